@@ -41,7 +41,7 @@ def signature(lines, start):
     text = ""
     for line in lines[start:]:
         text += " " + line.strip()
-        if line.endswith(("{", ";", "}", "=")) or " = " in line:
+        if line.endswith(("{", ";", "}", "=")) or (" = " in line and "fn " not in text):
             break
     return re.sub(r" (\{| ?=( [^>]*)?)$", "", text.strip())
 

@@ -17,7 +17,7 @@ use crate::data_dir::{
     CredentialFiles, DataDir, LockHolder, LockStatus, Quota, load_arbitrator_certificate,
 };
 use crate::fault_isolation::ArbitratorError;
-use crate::hardening::{DirOwnerGuard, resolve_target_user};
+use crate::hardening::{DirOwnerGuard, resolve_run_as_user};
 use crate::listing::{TenantLoadStatus, TenantRow};
 use crate::time_format;
 
@@ -40,7 +40,7 @@ impl TenantAdmin {
             let missing = std::io::Error::from(std::io::ErrorKind::NotFound);
             return Err(ArbitratorError::io("opening", dir)(missing));
         }
-        let owner = resolve_target_user(None)?.map(|u| (u.uid, u.gid));
+        let owner = resolve_run_as_user(None)?.map(|u| (u.uid, u.gid));
         let data = DataDir::open_or_create(dir, owner)?;
         let owner_guard = DirOwnerGuard::impersonate(data.root())?;
         let lock_status = data.try_lock()?;
@@ -80,7 +80,7 @@ impl TenantAdmin {
             }
         }
         .and_then(|()| load_arbitrator_certificate(&staged.pki_dir(), name))
-        .and_then(|info| ensure_not_expired(name, info))
+        .and_then(|info| reject_expired_certificate(name, info))
         .and_then(|info| staged.tenant_dir().write_quota(quota).map(|()| info));
         let info = prepared.map_err(|error| {
             // If the join succeeded, keep the staged certificate for the next attempt, because the
@@ -93,7 +93,7 @@ impl TenantAdmin {
             staged.discard();
             error.replace_removed_path(staged.path(), self.data_dir.root())
         })?;
-        self.data_dir.commit_tenant(&staged, name)?;
+        self.data_dir.commit_staged_tenant(&staged, name)?;
         let expires_at = time_format::format_utc(info.not_after);
         let added = format!(
             "tenant {name} added as {}; its certificate expires {expires_at}",
@@ -111,7 +111,10 @@ impl TenantAdmin {
     pub(crate) fn remove(&self, name: &str, purge: bool) -> Result<String, ArbitratorError> {
         Tenant::new(name)?;
         let Some(socket) = self.daemon_socket()? else {
-            return Ok(format_removal(name, self.data_dir.remove_tenant(name, purge)?.as_deref()));
+            return Ok(format_removal_message(
+                name,
+                self.data_dir.remove_tenant(name, purge)?.as_deref(),
+            ));
         };
         Ok(client::call_daemon(
             &socket,
@@ -121,7 +124,7 @@ impl TenantAdmin {
     }
 
     /// Returns the message for the operator. A running daemon reloads the quota immediately.
-    pub(crate) fn set_quota(
+    pub(crate) fn update_quota(
         &self,
         name: &str,
         change: impl FnOnce(&mut Quota),
@@ -155,7 +158,7 @@ impl TenantAdmin {
             .daemon_socket()?
             .map(|socket| client::call_daemon(&socket, ListTenants {}))
             .transpose()?;
-        let (names, _) = self.data_dir.list_tenants()?;
+        let (names, _) = self.data_dir.list_valid_and_invalid_tenant_names()?;
         let now = SystemTime::now();
         let build_row =
             |name: &str, live| TenantRow::load(name, &self.data_dir.tenant_dir(name), live, now);
@@ -180,15 +183,16 @@ impl TenantAdmin {
 }
 
 /// `archive_path` is `None` after a purge.
-pub(crate) fn format_removal(name: &str, archive_path: Option<&Path>) -> String {
+pub(crate) fn format_removal_message(name: &str, archive_path: Option<&Path>) -> String {
     match archive_path {
         Some(path) => format!("tenant {name} removed; its data is kept in {}", path.display()),
         None => format!("tenant {name} removed; all its data here is deleted"),
     }
 }
 
-/// Refuses an expired certificate now, while an operator is watching.
-fn ensure_not_expired(name: &str, info: CertInfo) -> Result<CertInfo, ArbitratorError> {
+/// Checked when the tenant is added, so that the operator sees the problem at once instead of in
+/// the daemon's log.
+fn reject_expired_certificate(name: &str, info: CertInfo) -> Result<CertInfo, ArbitratorError> {
     if info.not_after <= SystemTime::now() {
         let expired_at = time_format::format_utc(info.not_after);
         return Err(ArbitratorError::CertificateExpired { tenant: name.to_owned(), expired_at });
@@ -196,7 +200,8 @@ fn ensure_not_expired(name: &str, info: CertInfo) -> Result<CertInfo, Arbitrator
     Ok(info)
 }
 
-/// Redeems a join string. The identity is checked before the string is spent.
+/// Obtains the arbitrator's credentials and writes them to `pki`. The invited tenant and role are
+/// checked first, because an invitation can be redeemed only once.
 fn redeem_invitation(
     name: &str,
     invitation: &JoinString,

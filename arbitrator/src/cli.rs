@@ -15,7 +15,7 @@ use tierce_store::secret;
 use crate::admin::{CertificateSource, TenantAdmin};
 use crate::daemon::RunArgs;
 use crate::data_dir::{Quota, read_credential_files};
-use crate::fault_isolation::{ArbitratorError, FailureCode};
+use crate::fault_isolation::{ArbitratorError, FailureExitCode};
 use crate::limits::MAX_REQUEST_BYTES;
 use crate::{daemon, listing};
 
@@ -157,14 +157,14 @@ pub enum OutputFormat {
 }
 
 /// Parses and executes a command line. The first element of `args` is the program name.
-pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+pub fn run_command_line(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     match Cli::try_parse_from(args) {
-        Ok(cli) => execute(cli.command),
+        Ok(cli) => execute_command(cli.command),
         Err(e) => {
             // clap reports `--help` and `--version` as errors, but they must exit with 0.
             let _ = e.print();
             if e.use_stderr() {
-                ExitCode::from(FailureCode::Usage as u8)
+                ExitCode::from(FailureExitCode::Usage as u8)
             } else {
                 ExitCode::SUCCESS
             }
@@ -172,9 +172,9 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-pub fn execute(command: ArbitratorCommand) -> ExitCode {
+pub fn execute_command(command: ArbitratorCommand) -> ExitCode {
     let result = match command {
-        ArbitratorCommand::Run(args) => return daemon::serve(&args),
+        ArbitratorCommand::Run(args) => return daemon::run_daemon(&args),
         ArbitratorCommand::Tenant(command) => execute_tenant_command(command),
     };
     match result {
@@ -230,7 +230,7 @@ fn execute_tenant_command(command: TenantCommand) -> Result<String, ArbitratorEr
             TenantAdmin::open(&data, false)?.remove(&name, purge).map(line)
         }
         TenantCommand::Quota { name, data, quota } => {
-            TenantAdmin::open(&data, false)?.set_quota(&name, |q| quota.apply_to(q)).map(line)
+            TenantAdmin::open(&data, false)?.update_quota(&name, |q| quota.apply_to(q)).map(line)
         }
     }
 }

@@ -6,13 +6,13 @@ use tierce_api::query::ControlCall;
 use tierce_rpc::{CallError, blocking};
 
 use crate::fault_isolation::ArbitratorError;
-use crate::limits::COMMAND_TIMEOUT;
+use crate::limits::CONTROL_REPLY_TIMEOUT;
 
 pub(crate) fn call_daemon<C: ControlCall>(
     socket: &Path,
     call: C,
 ) -> Result<C::Response, ArbitratorError> {
-    blocking::call(socket, call, COMMAND_TIMEOUT).map_err(|error| match error {
+    blocking::call(socket, call, CONTROL_REPLY_TIMEOUT).map_err(|error| match error {
         CallError::Refused(view) => ArbitratorError::DaemonRefused(view),
         error => ArbitratorError::NoResponse {
             socket: socket.to_owned(),

@@ -15,8 +15,10 @@ use tierce_api::query::{GetStatus, Handler, ListTenants, dispatch};
 use tierce_remedy::{Tierce, remedy};
 use tierce_rpc::{Connection, FrameError, Listener, Server, ServerLimits};
 
-use crate::fault_isolation::{ArbitratorError, FailureCode};
-use crate::limits::{COMMAND_TIMEOUT, MAX_CONTROL_CLIENTS, MAX_REQUEST_BYTES, REQUEST_TIMEOUT};
+use crate::fault_isolation::{ArbitratorError, FailureExitCode};
+use crate::limits::{
+    CONTROL_REPLY_TIMEOUT, CONTROL_REQUEST_TIMEOUT, MAX_CONTROL_CLIENTS, MAX_REQUEST_BYTES,
+};
 use crate::state::DaemonState;
 use crate::stats::Phase;
 
@@ -24,30 +26,32 @@ pub(crate) fn build_server(listener: Listener) -> std::io::Result<Server> {
     let limits = ServerLimits {
         max_connections: MAX_CONTROL_CLIENTS,
         max_request_bytes: MAX_REQUEST_BYTES as usize,
-        request_timeout: REQUEST_TIMEOUT,
-        reply_timeout: COMMAND_TIMEOUT,
+        request_timeout: CONTROL_REQUEST_TIMEOUT,
+        reply_timeout: CONTROL_REPLY_TIMEOUT,
     };
-    let forbidden =
-        refusal_view(FailureCode::Error, "only root and the daemon's user may use this socket");
+    let forbidden = refusal_error_view(
+        FailureExitCode::Error,
+        "only root and the daemon's user may use this socket",
+    );
     Server::new(listener, limits)?.with_forbidden_reply(&Reply::Error(forbidden))
 }
 
 pub(crate) async fn serve(server: Server, shared: Arc<DaemonState>) {
-    server.serve(|connection| handle_connection(connection, shared.clone())).await;
+    server.serve(|connection| serve_one_request(connection, shared.clone())).await;
 }
 
-async fn handle_connection(mut connection: Connection, shared: Arc<DaemonState>) {
+async fn serve_one_request(mut connection: Connection, shared: Arc<DaemonState>) {
     let reply = match connection.receive().await {
-        Ok(request) => handle_request(request, &shared).await,
+        Ok(request) => check_version_and_dispatch(request, &shared).await,
         Err(FrameError::Closed) => return,
-        Err(e) => usage_error(&format!("the request cannot be read: {e}")),
+        Err(e) => usage_error_reply(&format!("the request cannot be read: {e}")),
     };
     if let Err(e) = connection.send(reply).await {
         tracing::debug!("a control client went away: {e}");
     }
 }
 
-fn refusal_view(code: FailureCode, error: &str) -> ErrorView {
+fn refusal_error_view(code: FailureExitCode, error: &str) -> ErrorView {
     ErrorView {
         exit_code: code as u8,
         error: error.to_owned(),
@@ -57,13 +61,13 @@ fn refusal_view(code: FailureCode, error: &str) -> ErrorView {
     }
 }
 
-fn usage_error(error: &str) -> Reply {
-    Reply::Error(refusal_view(FailureCode::Usage, error))
+fn usage_error_reply(error: &str) -> Reply {
+    Reply::Error(refusal_error_view(FailureExitCode::Usage, error))
 }
 
-async fn handle_request(request: Request, shared: &Arc<DaemonState>) -> Reply {
+async fn check_version_and_dispatch(request: Request, shared: &Arc<DaemonState>) -> Reply {
     if request.api_version != API_VERSION {
-        return usage_error(&format!("this daemon speaks {API_VERSION}"));
+        return usage_error_reply(&format!("this daemon speaks {API_VERSION}"));
     }
     dispatch(&ControlHandler(shared), request.operation).await.unwrap_or_else(Reply::Error)
 }
@@ -74,7 +78,10 @@ impl Handler for ControlHandler<'_> {
     type Error = ErrorView;
 
     fn unsupported() -> ErrorView {
-        refusal_view(FailureCode::Usage, "an arbitrator holds no tickets; ask the agent of a site")
+        refusal_error_view(
+            FailureExitCode::Usage,
+            "an arbitrator holds no tickets; ask the agent of a site",
+        )
     }
 
     async fn get_status(&self, _: GetStatus) -> Result<StatusView, ErrorView> {
@@ -82,33 +89,33 @@ impl Handler for ControlHandler<'_> {
     }
 
     async fn list_tenants(&self, _: ListTenants) -> Result<Vec<TenantView>, ErrorView> {
-        let tenants = self.0.stats.refresh(&self.0.tenants).await;
+        let tenants = self.0.snapshot_cache.refresh(&self.0.supervisor).await;
         Ok(tenants.iter().map(crate::stats::TenantSnapshot::to_view).collect())
     }
 
     async fn execute(&self, request: ControlOp) -> Result<CommandSuccess, ErrorView> {
         let (shared, started_at) = (self.0, Instant::now());
-        let tenants = &shared.tenants;
+        let tenants = &shared.supervisor;
         let text = match request {
             ControlOp::TenantAdd { tenant } => {
-                tierce_link::Tenant::new(&tenant).map_err(error_view)?;
-                tenants.add(&tenant).await.map_err(error_view)?;
+                tierce_link::Tenant::new(&tenant).map_err(to_error_view)?;
+                tenants.add_tenant(&tenant).await.map_err(to_error_view)?;
                 format!("tenant {tenant} is served")
             }
             ControlOp::TenantRemove { tenant, purge } => {
-                tierce_link::Tenant::new(&tenant).map_err(error_view)?;
-                tenants.remove(&tenant, purge).await.map_err(error_view)?
+                tierce_link::Tenant::new(&tenant).map_err(to_error_view)?;
+                tenants.remove_tenant(&tenant, purge).await.map_err(to_error_view)?
             }
             ControlOp::Reload => {
-                shared.reload().await.map_err(error_view)?;
+                shared.reload_tenants().await.map_err(to_error_view)?;
                 tenants.status_line()
             }
             ControlOp::Dump { reason } => {
-                let dir = tenants.data_dir.dumps_dir();
+                let dir = tenants.data_dir.recorder_dumps_dir();
                 let dump = tokio::task::spawn_blocking(move || tierce_trace::dump(&reason, &dir));
                 let dump_error =
-                    |e| refusal_view(FailureCode::Error, &format!("dumping failed: {e}"));
-                dump.await.map_err(dump_error)?.map_err(error_view)?.display().to_string()
+                    |e| refusal_error_view(FailureExitCode::Error, &format!("dumping failed: {e}"));
+                dump.await.map_err(dump_error)?.map_err(to_error_view)?.display().to_string()
             }
             ControlOp::Stop { .. } => {
                 shared.stop_requested.notify_one();
@@ -121,12 +128,12 @@ impl Handler for ControlHandler<'_> {
     }
 }
 
-fn error_view(error: impl Into<ArbitratorError>) -> ErrorView {
+fn to_error_view(error: impl Into<ArbitratorError>) -> ErrorView {
     error.into().to_view()
 }
 
 async fn build_status(shared: &Arc<DaemonState>) -> StatusView {
-    let snapshots = shared.stats.refresh(&shared.tenants).await;
+    let snapshots = shared.snapshot_cache.refresh(&shared.supervisor).await;
     let stopped = snapshots.iter().filter(|t| t.phase == Phase::Stopped).count();
     let alarms = snapshots.iter().flat_map(|t| {
         let tenant = t.name.clone();

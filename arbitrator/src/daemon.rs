@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use clap::Args;
 use nix::unistd::{Gid, Uid, chown, geteuid};
-use tierce_link::Settings;
+use tierce_link::QuicLinkSettings;
 use tierce_member::{Host, HostOptions};
 use tierce_rpc::{Listener, Server};
 use tierce_trace::{RecorderLocation, TraceOptions};
@@ -27,18 +27,19 @@ use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::data_dir::{DataDir, DataDirLock, LockHolder, LockStatus, create_private_dir};
-use crate::fault_isolation::{ArbitratorError, FailureCode};
+use crate::fault_isolation::{ArbitratorError, FailureExitCode};
 use crate::hardening::{
-    DirOwnerGuard, HardeningStep, ProcStatus, TargetUser, WritableDirs, apply_landlock,
-    apply_seccomp, drop_privileges, resolve_target_user, set_no_new_privs,
+    DirOwnerGuard, HardeningOutcome, ProcStatusFile, RunAsUser, WritableDirs, apply_landlock,
+    apply_seccomp, drop_privileges, resolve_run_as_user, set_no_new_privs,
 };
 use crate::limits::{
-    DATA_DIR_LOCK_ATTEMPTS, DATA_DIR_LOCK_RETRY_INTERVAL, EVENT_QUEUE_CAPACITY, HEARTBEAT_INTERVAL,
-    LINK_SHUTDOWN_TIMEOUT, MAX_BLOCKING_THREADS, MAX_CONNECTIONS, MAX_LOST_RENEWALS,
-    MAX_RENEWAL_PERIOD, RUNTIME_SHUTDOWN_TIMEOUT,
+    DATA_DIR_LOCK_ATTEMPTS, DATA_DIR_LOCK_RETRY_INTERVAL, LINK_EVENT_QUEUE_CAPACITY,
+    LINK_SHUTDOWN_TIMEOUT, LOST_RENEWALS_FOR_IDLE_TIMEOUT, MAIN_LOOP_HEARTBEAT_INTERVAL,
+    MAX_BLOCKING_THREADS, MAX_LINK_CONNECTIONS, RENEWAL_PERIOD_FOR_IDLE_TIMEOUT,
+    RUNTIME_SHUTDOWN_TIMEOUT,
 };
-use crate::state::{DaemonState, Heartbeat};
-use crate::stats::StatsCache;
+use crate::state::{DaemonState, MainLoopHeartbeat};
+use crate::stats::TenantSnapshotCache;
 use crate::supervisor::TenantSupervisor;
 use crate::{control, http, maintenance, notify, report};
 
@@ -64,32 +65,34 @@ pub struct RunArgs {
 }
 
 /// Runs the daemon until SIGTERM, SIGINT or a stop request on the control socket.
-pub fn serve(args: &RunArgs) -> ExitCode {
-    match StartupResources::acquire(args).and_then(|resources| run(args, resources)) {
+pub fn run_daemon(args: &RunArgs) -> ExitCode {
+    match StartupResources::acquire(args).and_then(|resources| run_with_resources(args, resources))
+    {
         Ok(code) => code,
         Err(error) => error.print_to_stderr(),
     }
 }
 
-/// Acquired before any thread is spawned, because only later threads inherit the Landlock rules.
+/// What the daemon opens before it restricts itself with Landlock. `acquire` applies the Landlock
+/// rules, so it must run before any thread is spawned: only later threads inherit them.
 struct StartupResources {
     data_dir: DataDir,
-    lock: DataDirLock,
-    target_user: Option<TargetUser>,
+    data_dir_lock: DataDirLock,
+    run_as_user: Option<RunAsUser>,
     control_listener: Listener,
-    control_path: PathBuf,
+    control_socket_path: PathBuf,
     metrics_listener: Option<std::net::TcpListener>,
     /// An error is not fatal, and is logged once tracing has started.
-    recorder_dir: Result<PathBuf, ArbitratorError>,
+    flight_recorder_dir: Result<PathBuf, ArbitratorError>,
     boot_marker_dir: Option<PathBuf>,
-    proc_status: ProcStatus,
-    hardening_steps: Vec<HardeningStep>,
+    proc_status: ProcStatusFile,
+    hardening_steps: Vec<HardeningOutcome>,
 }
 
 impl StartupResources {
     fn acquire(args: &RunArgs) -> Result<Self, ArbitratorError> {
-        let target_user = resolve_target_user(args.user.as_deref())?;
-        let owner = target_user.as_ref().map(|t| (t.uid, t.gid));
+        let run_as_user = resolve_run_as_user(args.user.as_deref())?;
+        let owner = run_as_user.as_ref().map(|t| (t.uid, t.gid));
         let data = DataDir::open_or_create(&args.data, owner)?;
         let (user, dir_owner) = (owner.map_or(geteuid(), |o| o.0), data.owner()?.0);
         if dir_owner != user && !user.is_root() {
@@ -102,7 +105,7 @@ impl StartupResources {
         }
         let owner_guard = DirOwnerGuard::impersonate(data.root())?;
         let mut lock = lock_data_dir(&data)?;
-        create_private_dir(&data.dumps_dir())?;
+        create_private_dir(&data.recorder_dumps_dir())?;
         drop(owner_guard);
         let control_path = match &args.control {
             Some(path) => std::path::absolute(path).map_err(ArbitratorError::io("using", path))?,
@@ -113,16 +116,16 @@ impl StartupResources {
             pid: Some(std::process::id()),
             control_socket: Some(control_path.clone()),
         };
-        lock.write_holder(&holder)
+        lock.write_holder_info(&holder)
             .map_err(ArbitratorError::io("writing", &data.root().join("lock")))?;
         let metrics = args.metrics.map(bind_metrics_listener).transpose()?;
-        let recorder_dir = prepare_recorder_dir(target_user.as_ref());
-        let proc_status = ProcStatus::open();
+        let recorder_dir = prepare_flight_recorder_dir(run_as_user.as_ref());
+        let proc_status = ProcStatusFile::open();
         let mut hardening_steps = vec![set_no_new_privs()];
         let dir = recorder_dir.as_ref().ok();
-        let volatile = dir.is_some_and(|dir| tierce_trace::is_volatile(dir));
+        let volatile = dir.is_some_and(|dir| tierce_trace::is_on_tmpfs(dir));
         let fallback_dir =
-            tierce_trace::default_volatile_dir().filter(|_| !volatile && target_user.is_none());
+            tierce_trace::default_tmpfs_dir().filter(|_| !volatile && run_as_user.is_none());
         let boot_marker_dir = fallback_dir.or_else(|| dir.cloned());
         let mut writable_dirs = vec![data.root().to_owned()];
         writable_dirs.extend(dir.cloned().into_iter().chain(boot_marker_dir.clone()));
@@ -136,12 +139,12 @@ impl StartupResources {
         hardening_steps.push(apply_landlock(&WritableDirs(writable_dirs)));
         Ok(Self {
             data_dir: data,
-            lock,
-            target_user,
+            data_dir_lock: lock,
+            run_as_user,
             control_listener: control,
-            control_path,
+            control_socket_path: control_path,
             metrics_listener: metrics,
-            recorder_dir,
+            flight_recorder_dir: recorder_dir,
             boot_marker_dir,
             proc_status,
             hardening_steps,
@@ -173,7 +176,8 @@ fn bind_control_socket(
     }
     // Act as the directory's owner, who could have planted symlinks in it.
     let _owner = path.parent().map(DirOwnerGuard::impersonate).transpose()?;
-    // We hold the lock, so an existing socket belongs to a dead daemon, unless it answers.
+    // Binding replaces an existing socket file, which is normally left over from a dead daemon. If
+    // the socket accepts a connection, another process still uses it.
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
         let in_use = std::io::Error::from(std::io::ErrorKind::AddrInUse);
         return Err(ArbitratorError::io("listening at", path)(in_use));
@@ -190,7 +194,7 @@ fn bind_control_socket(
 
 fn bind_metrics_listener(addr: SocketAddr) -> Result<std::net::TcpListener, ArbitratorError> {
     if !addr.ip().is_loopback() {
-        return Err(ArbitratorError::NotLoopback(addr));
+        return Err(ArbitratorError::MetricsAddrNotLoopback(addr));
     }
     let bind = || {
         let listener = std::net::TcpListener::bind(addr)?;
@@ -201,16 +205,18 @@ fn bind_metrics_listener(addr: SocketAddr) -> Result<std::net::TcpListener, Arbi
 }
 
 /// The recorder's directory must belong to the user that the daemon becomes.
-fn prepare_recorder_dir(target_user: Option<&TargetUser>) -> Result<PathBuf, ArbitratorError> {
+fn prepare_flight_recorder_dir(
+    run_as_user: Option<&RunAsUser>,
+) -> Result<PathBuf, ArbitratorError> {
     let runtime_dir = std::env::var_os("RUNTIME_DIRECTORY").filter(|d| !d.is_empty());
-    let Some(target_user) = target_user else {
+    let Some(run_as_user) = run_as_user else {
         return Ok(
             runtime_dir.map_or_else(tierce_trace::default_recorder_dir, |dir| Ok(dir.into()))?
         );
     };
-    let dir = PathBuf::from(format!("/dev/shm/tierce-{}", target_user.uid));
+    let dir = PathBuf::from(format!("/dev/shm/tierce-{}", run_as_user.uid));
     match std::fs::DirBuilder::new().mode(0o700).create(&dir) {
-        Ok(()) => chown(&dir, Some(target_user.uid), Some(target_user.gid))
+        Ok(()) => chown(&dir, Some(run_as_user.uid), Some(run_as_user.gid))
             .map_err(|e| ArbitratorError::io("changing the owner of", &dir)(e.into()))?,
         Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {}
         Err(e) => return Err(ArbitratorError::io("creating", &dir)(e)),
@@ -220,7 +226,7 @@ fn prepare_recorder_dir(target_user: Option<&TargetUser>) -> Result<PathBuf, Arb
     let metadata =
         std::fs::symlink_metadata(&dir).map_err(ArbitratorError::io("inspecting", &dir))?;
     if metadata.is_dir()
-        && metadata.uid() == target_user.uid.as_raw()
+        && metadata.uid() == run_as_user.uid.as_raw()
         && metadata.mode() & 0o022 == 0
     {
         return Ok(dir);
@@ -235,7 +241,9 @@ fn init_tracing(
     options: &TraceOptions,
     recorder_dir: Result<PathBuf, ArbitratorError>,
 ) -> Result<tierce_trace::TraceGuard, ArbitratorError> {
-    let start = |recorder| tierce_trace::init(TraceOptions { recorder, ..options.clone() });
+    let start = |recorder| {
+        tierce_trace::init(TraceOptions { recorder_location: recorder, ..options.clone() })
+    };
     recorder_dir.and_then(|dir| Ok(start(RecorderLocation::Dir(dir))?)).or_else(|error| {
         let guard = start(RecorderLocation::Off)?;
         tracing::warn!("flight recorder disabled: {error}");
@@ -243,10 +251,13 @@ fn init_tracing(
     })
 }
 
-fn link_settings() -> Settings {
-    let mut settings = Settings::for_renewal_period(MAX_RENEWAL_PERIOD, MAX_LOST_RENEWALS);
-    settings.max_connections = MAX_CONNECTIONS;
-    settings.event_queue_capacity = EVENT_QUEUE_CAPACITY;
+fn link_settings() -> QuicLinkSettings {
+    let mut settings = QuicLinkSettings::for_renewal_period(
+        RENEWAL_PERIOD_FOR_IDLE_TIMEOUT,
+        LOST_RENEWALS_FOR_IDLE_TIMEOUT,
+    );
+    settings.max_connections = MAX_LINK_CONNECTIONS;
+    settings.event_queue_capacity = LINK_EVENT_QUEUE_CAPACITY;
     settings.shutdown_timeout = LINK_SHUTDOWN_TIMEOUT;
     settings
 }
@@ -254,14 +265,17 @@ fn link_settings() -> Settings {
 /// Hides the host's warning for each refused connection, because anyone on the network could flood
 /// the log with them. `maintenance` logs one total per minute instead. The flight recorder still
 /// has every refusal, and the metrics count them by reason.
-const LOG_FILTER: &str = "info,tierce_member::host=error";
+const DEFAULT_LOG_FILTER: &str = "info,tierce_member::host=error";
 
 /// Includes the port, because one machine may run several arbitrators.
-fn process_name(listen: Option<SocketAddr>) -> String {
+fn trace_process_name(listen: Option<SocketAddr>) -> String {
     format!("arbitrator@{}", listen.map_or(0, |a| a.port()))
 }
 
-fn run(args: &RunArgs, resources: StartupResources) -> Result<ExitCode, ArbitratorError> {
+fn run_with_resources(
+    args: &RunArgs,
+    resources: StartupResources,
+) -> Result<ExitCode, ArbitratorError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(MAX_BLOCKING_THREADS)
@@ -270,12 +284,12 @@ fn run(args: &RunArgs, resources: StartupResources) -> Result<ExitCode, Arbitrat
     let code = runtime.block_on(async {
         let StartupResources {
             data_dir: data,
-            lock,
-            target_user,
+            data_dir_lock: lock,
+            run_as_user,
             control_listener: control,
-            control_path,
+            control_socket_path: control_path,
             metrics_listener: metrics,
-            recorder_dir,
+            flight_recorder_dir: recorder_dir,
             proc_status,
             mut hardening_steps,
             boot_marker_dir,
@@ -286,36 +300,38 @@ fn run(args: &RunArgs, resources: StartupResources) -> Result<ExitCode, Arbitrat
             boot_marker_dir,
         };
         let host = Host::start(options)?;
-        hardening_steps.push(drop_privileges(target_user.as_ref())?);
+        hardening_steps.push(drop_privileges(run_as_user.as_ref())?);
         let trace = TraceOptions {
-            dump_dir: Some(data.dumps_dir()),
-            filter: std::env::var_os("TIERCE_LOG").is_none().then(|| LOG_FILTER.to_owned()),
-            ..TraceOptions::for_daemon(process_name(host.local_addr()))
+            dump_dir: Some(data.recorder_dumps_dir()),
+            log_filter: std::env::var_os("TIERCE_LOG")
+                .is_none()
+                .then(|| DEFAULT_LOG_FILTER.to_owned()),
+            ..TraceOptions::for_daemon(trace_process_name(host.local_addr()))
         };
         let _trace = init_tracing(&trace, recorder_dir)?;
         hardening_steps.push(apply_seccomp());
-        hardening_steps.push(proc_status.check_capabilities());
-        hardening_steps.iter().for_each(HardeningStep::log);
+        hardening_steps.push(proc_status.verify_no_capabilities());
+        hardening_steps.iter().for_each(HardeningOutcome::log);
         let io_error = |what: &'static str| ArbitratorError::io(what, &control_path);
         let control = control::build_server(control).map_err(io_error("listening at"))?;
         let metrics = metrics.map(TcpListener::from_std).transpose();
         let metrics = metrics.map_err(io_error("serving metrics for the daemon at"))?;
-        let signals =
-            Signals::new().map_err(io_error("installing signal handlers for the daemon at"))?;
+        let signals = SignalReceivers::new()
+            .map_err(io_error("installing signal handlers for the daemon at"))?;
         let shared = Arc::new(DaemonState {
-            tenants: TenantSupervisor::new(host, data),
-            stats: StatsCache::default(),
-            hardening: hardening_steps,
+            supervisor: TenantSupervisor::new(host, data),
+            snapshot_cache: TenantSnapshotCache::default(),
+            hardening_steps,
             proc_status,
-            heartbeat: Heartbeat::new(),
+            heartbeat: MainLoopHeartbeat::new(),
             stop_requested: Notify::new(),
             ready: AtomicBool::new(false),
         });
-        report::register_handler(&shared);
+        report::register_report_handler(&shared);
         if !tierce_link::memory::MeteredAllocator::is_installed() {
             tracing::info!("memory quotas disabled: only tierce-arbitrator supports them");
         }
-        let listen = shared.tenants.host.local_addr();
+        let listen = shared.supervisor.host.local_addr();
         let metrics_addr = metrics.as_ref().and_then(|m| m.local_addr().ok());
         let format_addr = |a: Option<SocketAddr>| a.map_or("none".to_owned(), |a| a.to_string());
         let control_at = control_path.display();
@@ -326,7 +342,7 @@ fn run(args: &RunArgs, resources: StartupResources) -> Result<ExitCode, Arbitrat
             "listening"
         );
         if let Some(listener) = metrics {
-            tokio::spawn(http::serve(listener, shared.clone()));
+            tokio::spawn(http::serve_metrics_and_health(listener, shared.clone()));
         }
         let code = run_main_loop(&shared, control, signals).await;
         let _ = std::fs::remove_file(&control_path);
@@ -338,13 +354,13 @@ fn run(args: &RunArgs, resources: StartupResources) -> Result<ExitCode, Arbitrat
     code
 }
 
-struct Signals {
+struct SignalReceivers {
     sigterm: Signal,
     sigint: Signal,
     sighup: Signal,
 }
 
-impl Signals {
+impl SignalReceivers {
     fn new() -> std::io::Result<Self> {
         Ok(Self {
             sigterm: signal(SignalKind::terminate())?,
@@ -364,11 +380,11 @@ impl Signals {
 async fn run_main_loop(
     shared: &Arc<DaemonState>,
     control: Server,
-    mut signals: Signals,
+    mut signals: SignalReceivers,
 ) -> ExitCode {
     let startup = tokio::spawn(start_tenants_and_serve(shared.clone(), control));
     let watchdog_task = tokio::spawn(feed_watchdog(shared.clone()));
-    let mut beats = interval(HEARTBEAT_INTERVAL);
+    let mut beats = interval(MAIN_LOOP_HEARTBEAT_INTERVAL);
     beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -379,7 +395,7 @@ async fn run_main_loop(
             _ = signals.sighup.recv() => {
                 let shared = shared.clone();
                 tokio::spawn(async move {
-                    if let Err(e) = shared.reload().await {
+                    if let Err(e) = shared.reload_tenants().await {
                         tracing::error!("reload failed: {e}");
                     }
                 });
@@ -399,14 +415,14 @@ async fn run_main_loop(
         }
         () = signals.wait_for_termination() => {
             tracing::warn!("received a second signal; exiting immediately");
-            ExitCode::from(FailureCode::Error as u8)
+            ExitCode::from(FailureExitCode::Error as u8)
         }
     }
 }
 
 /// Control requests and maintenance start only after every tenant has been tried.
 async fn start_tenants_and_serve(shared: Arc<DaemonState>, control: Server) {
-    let startup = shared.tenants.reconcile_all();
+    let startup = shared.supervisor.reconcile_with_data_dir();
     tokio::pin!(startup);
     let mut progress_ticks = interval(Duration::from_secs(5));
     let read = loop {
@@ -422,9 +438,12 @@ async fn start_tenants_and_serve(shared: Arc<DaemonState>, control: Server) {
         tracing::error!("cannot read the tenant directory: {e}");
     }
     shared.ready.store(true, Ordering::Relaxed);
-    notify::send_ready(&shared.tenants.status_line());
-    tracing::info!("ready: {}", shared.tenants.status_line());
-    tokio::join!(control::serve(control, shared.clone()), maintenance::run(shared.tenants.clone()));
+    notify::send_ready(&shared.supervisor.status_line());
+    tracing::info!("ready: {}", shared.supervisor.status_line());
+    tokio::join!(
+        control::serve(control, shared.clone()),
+        maintenance::run_maintenance_loop(shared.supervisor.clone())
+    );
 }
 
 /// Pings systemd's watchdog only while the main loop ticks and a sampled member task responds.
@@ -437,7 +456,7 @@ async fn feed_watchdog(shared: Arc<DaemonState>) {
     loop {
         ticks.tick().await;
         round += 1;
-        let member_responds = match shared.tenants.pick_running_member(round) {
+        let member_responds = match shared.supervisor.pick_running_member(round) {
             // A member that has just exited returns `None` in time, which does not count as a hang.
             Some(member) => timeout(half / 2, member.inspect(|_, _| ())).await.is_ok(),
             None => true,
@@ -455,6 +474,6 @@ async fn feed_watchdog(shared: Arc<DaemonState>) {
 }
 
 async fn shutdown(shared: &Arc<DaemonState>) {
-    shared.tenants.stop_all().await;
-    shared.tenants.host.shutdown("the arbitrator ends").await;
+    shared.supervisor.stop_all_members().await;
+    shared.supervisor.host.shut_down_link("the arbitrator ends").await;
 }

@@ -149,7 +149,7 @@ impl DataDir {
         self.root.join("tenants")
     }
 
-    pub(crate) fn dumps_dir(&self) -> PathBuf {
+    pub(crate) fn recorder_dumps_dir(&self) -> PathBuf {
         self.root.join("dumps")
     }
 
@@ -165,7 +165,9 @@ impl DataDir {
 
     /// Returns the sorted tenant names, and separately the directory entries that are not valid
     /// tenant names.
-    pub(crate) fn list_tenants(&self) -> Result<(Vec<String>, Vec<String>), ArbitratorError> {
+    pub(crate) fn list_valid_and_invalid_tenant_names(
+        &self,
+    ) -> Result<(Vec<String>, Vec<String>), ArbitratorError> {
         let (mut names, mut invalid) = (Vec::new(), Vec::new());
         let dir = self.tenants_dir();
         let listing = fs::read_dir(&dir).map_err(ArbitratorError::io("listing", &dir))?;
@@ -212,8 +214,8 @@ impl DataDir {
             .map_err(ArbitratorError::io("reading", &path))?;
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => Ok(LockStatus::Acquired(DataDirLock(lock))),
-            // Only a daemon writes to the lock file. If a command holds the lock, the file may be
-            // empty, which yields an empty `LockHolder`.
+            // Only a daemon writes to the lock file. If a command holds the lock, the file is
+            // empty, which yields the default `LockHolder`, or it still describes the last daemon.
             Err((_, nix::errno::Errno::EAGAIN)) => {
                 Ok(LockStatus::HeldBy(serde_json::from_str(&text).unwrap_or_default()))
             }
@@ -223,7 +225,7 @@ impl DataDir {
 }
 
 impl DataDirLock {
-    pub(crate) fn write_holder(&mut self, holder: &LockHolder) -> std::io::Result<()> {
+    pub(crate) fn write_holder_info(&mut self, holder: &LockHolder) -> std::io::Result<()> {
         let text = serde_json::to_string(holder)?;
         self.0.set_len(0)?;
         self.0.rewind()?;
@@ -292,7 +294,7 @@ impl TenantDir {
         load_arbitrator_certificate(&self.pki_dir(), tenant)
     }
 
-    pub(crate) fn store_bytes(&self) -> u64 {
+    pub(crate) fn store_size_bytes(&self) -> u64 {
         let files = fs::read_dir(self.store_dir()).into_iter().flatten().filter_map(Result::ok);
         files.filter_map(|f| f.metadata().ok()).map(|m| m.len()).sum()
     }
@@ -303,7 +305,7 @@ pub(crate) fn load_arbitrator_certificate(
     pki: &Path,
     tenant: &str,
 ) -> Result<CertInfo, ArbitratorError> {
-    let info = MemberCredentials::load_verified(pki)?.info;
+    let info = MemberCredentials::load_and_verify_issuer(pki)?.cert_info;
     if info.identity.tenant.as_str() != tenant || info.identity.role != Role::Arbitrator {
         return Err(ArbitratorError::WrongIdentity {
             tenant: tenant.to_owned(),
@@ -316,8 +318,8 @@ pub(crate) fn load_arbitrator_certificate(
 /// The file names and contents of a member's certificates, key and CRL.
 pub(crate) type CredentialFiles = Vec<(&'static str, Vec<u8>)>;
 
-/// Applies the daemon's checks before the files are copied, so that errors name the source
-/// directory.
+/// Reads the credentials in `from`, and checks the key's permissions and the certificate's issuer
+/// and identity. Checking before the files are copied lets errors name the source directory.
 pub(crate) fn read_credential_files(
     from: &Path,
     tenant: &str,
@@ -353,7 +355,7 @@ impl DataDir {
     }
 
     /// Publishes the staged tenant with one atomic rename.
-    pub(crate) fn commit_tenant(
+    pub(crate) fn commit_staged_tenant(
         &self,
         staged: &StagedTenant,
         name: &str,
@@ -375,7 +377,7 @@ impl DataDir {
         purge: bool,
     ) -> Result<Option<PathBuf>, ArbitratorError> {
         let tenant_dir = self.tenant_dir(name);
-        let mut purged = if purge { self.find_removed_dirs(name)? } else { Vec::new() };
+        let mut purged = if purge { self.find_earlier_removal_dirs(name)? } else { Vec::new() };
         if !tenant_dir.exists() && purged.is_empty() {
             return Err(ArbitratorError::TenantNotFound(name.to_owned()));
         }
@@ -393,7 +395,7 @@ impl DataDir {
     }
 
     /// Includes both archived data and the remains of interrupted purges.
-    fn find_removed_dirs(&self, name: &str) -> Result<Vec<PathBuf>, ArbitratorError> {
+    fn find_earlier_removal_dirs(&self, name: &str) -> Result<Vec<PathBuf>, ArbitratorError> {
         let mut leftovers = Vec::new();
         for (dir, prefix) in [
             (self.root.join("removed"), format!("{name}-")),
@@ -409,7 +411,7 @@ impl DataDir {
                 // Without a timestamp suffix, the entry belongs to another tenant with the same
                 // prefix.
                 let suffix = found.to_str().and_then(|found| found.strip_prefix(&prefix));
-                if suffix.is_some_and(time_format::is_file_timestamp) {
+                if suffix.is_some_and(time_format::is_file_name_timestamp) {
                     leftovers.push(entry.path());
                 }
             }
@@ -419,7 +421,7 @@ impl DataDir {
 
     fn rename_for_removal(&self, name: &str, purge: bool) -> Result<PathBuf, ArbitratorError> {
         let tenant_dir = self.tenant_dir(name);
-        let now = time_format::file_timestamp(SystemTime::now());
+        let now = time_format::format_file_name_timestamp(SystemTime::now());
         let new_path = if purge {
             self.tenants_dir().join(format!(".{name}.purged-{now}"))
         } else {
@@ -482,7 +484,7 @@ mod tests {
         let (_dir, data) = temp_data_dir();
         let LockStatus::Acquired(mut lock) = data.try_lock().unwrap() else { panic!("it is free") };
         let holder = LockHolder { pid: Some(7), control_socket: Some("/x/control.sock".into()) };
-        lock.write_holder(&holder).unwrap();
+        lock.write_holder_info(&holder).unwrap();
         let LockStatus::HeldBy(found) = data.try_lock().unwrap() else { panic!("it is held") };
         assert_eq!(found, holder);
         drop(lock);
@@ -494,12 +496,15 @@ mod tests {
         let (_dir, data) = temp_data_dir();
         let staged = data.stage_tenant("acme").unwrap();
         fs::create_dir(data.tenants_dir().join("Not-A-Name")).unwrap();
-        assert_eq!(data.list_tenants().unwrap(), (vec![], vec!["Not-A-Name".to_owned()]));
-        data.commit_tenant(&staged, "acme").unwrap();
-        assert_eq!(data.list_tenants().unwrap().0, ["acme"]);
+        assert_eq!(
+            data.list_valid_and_invalid_tenant_names().unwrap(),
+            (vec![], vec!["Not-A-Name".to_owned()])
+        );
+        data.commit_staged_tenant(&staged, "acme").unwrap();
+        assert_eq!(data.list_valid_and_invalid_tenant_names().unwrap().0, ["acme"]);
         let duplicate = data.stage_tenant("acme").unwrap();
         assert!(matches!(
-            data.commit_tenant(&duplicate, "acme"),
+            data.commit_staged_tenant(&duplicate, "acme"),
             Err(ArbitratorError::TenantExists(_))
         ));
     }
@@ -509,7 +514,7 @@ mod tests {
         let (_dir, data) = temp_data_dir();
         for (name, purge) in [("kept", false), ("gone", true)] {
             let staged = data.stage_tenant(name).unwrap();
-            data.commit_tenant(&staged, name).unwrap();
+            data.commit_staged_tenant(&staged, name).unwrap();
             let new_path = data.remove_tenant(name, purge).unwrap();
             assert_eq!(new_path.is_none(), purge);
             assert!(new_path.is_none_or(|a| a.is_dir()));
@@ -518,19 +523,19 @@ mod tests {
                 Err(ArbitratorError::TenantNotFound(_))
             ));
         }
-        assert!(data.list_tenants().unwrap().0.is_empty());
+        assert!(data.list_valid_and_invalid_tenant_names().unwrap().0.is_empty());
     }
 
     #[test]
     fn purge_deletes_earlier_archives_of_same_tenant_only() {
         let (_dir, data) = temp_data_dir();
         for name in ["acme", "acme-eu"] {
-            data.commit_tenant(&data.stage_tenant(name).unwrap(), name).unwrap();
+            data.commit_staged_tenant(&data.stage_tenant(name).unwrap(), name).unwrap();
             data.remove_tenant(name, false).unwrap();
         }
         let leftovers = || fs::read_dir(data.root.join("removed")).unwrap().count();
         assert_eq!(leftovers(), 2);
-        data.commit_tenant(&data.stage_tenant("acme").unwrap(), "acme").unwrap();
+        data.commit_staged_tenant(&data.stage_tenant("acme").unwrap(), "acme").unwrap();
         data.remove_tenant("acme", true).unwrap();
         assert_eq!(leftovers(), 1, "the other tenant's archive must remain");
         data.remove_tenant("acme-eu", true).unwrap();
@@ -545,7 +550,7 @@ mod tests {
     fn quota_file_round_trips_and_rejects_invalid_content() {
         let (_dir, data) = temp_data_dir();
         let staged = data.stage_tenant("acme").unwrap();
-        data.commit_tenant(&staged, "acme").unwrap();
+        data.commit_staged_tenant(&staged, "acme").unwrap();
         let tenant = data.tenant_dir("acme");
         assert_eq!(tenant.read_quota().unwrap(), Quota::default());
         let quota = Quota { max_tickets: 7, ..Quota::default() };

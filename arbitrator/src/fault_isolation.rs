@@ -1,5 +1,6 @@
-//! The arbitrator's errors and exit codes. Each error is reported in four parts: `error`, `effect`,
-//! `inspect` and `safer`.
+//! The arbitrator's errors and exit codes. Each error is reported in four parts: what failed
+//! (`error`), its consequence (`effect`), a command that shows more (`inspect`), and what to do
+//! next (`safer`).
 
 use std::fmt::Write as _;
 use std::io;
@@ -16,7 +17,7 @@ use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 /// Process exit codes. The values are the same in all Tierce programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum FailureCode {
+pub enum FailureExitCode {
     Error = 1,
     Usage = 64,
     Unavailable = 69,
@@ -25,7 +26,7 @@ pub enum FailureCode {
     NotConnected = 102,
     NotFound = 105,
     NeedsConfirmation = 107,
-    Expired = 110,
+    CredentialExpired = 110,
     /// The request was sent but got no response, so it may have taken effect.
     OutcomeUnknown = 112,
     WrongState = 113,
@@ -34,7 +35,7 @@ pub enum FailureCode {
 #[derive(Debug, Error)]
 pub enum ArbitratorError {
     #[error(transparent)]
-    InvalidName(#[from] IdentityError),
+    InvalidTenantName(#[from] IdentityError),
     #[error("{operation} {}: {source}", path.display())]
     Io {
         /// A gerund that precedes the path in the message, such as "opening".
@@ -55,7 +56,7 @@ pub enum ArbitratorError {
     #[error("{} belongs to user {owner}, and the daemon is to run as user {user}", dir.display())]
     WrongDirOwner { dir: PathBuf, owner: u32, user: u32 },
     #[error("cannot run as user {user}: {reason}")]
-    SwitchUser { user: String, reason: String },
+    SwitchUserFailed { user: String, reason: String },
     #[error("the certificate belongs to {found}; expected an arbitrator of tenant {tenant}")]
     WrongIdentity { tenant: String, found: Identity },
     #[error("the certificate of tenant {tenant} expired at {expired_at}")]
@@ -77,7 +78,7 @@ pub enum ArbitratorError {
     #[error(transparent)]
     Host(#[from] HostError),
     #[error("{0} is not a loopback address")]
-    NotLoopback(std::net::SocketAddr),
+    MetricsAddrNotLoopback(std::net::SocketAddr),
     #[error("the daemon does not answer at {}: {reason}", socket.display())]
     NoResponse {
         socket: PathBuf,
@@ -92,15 +93,15 @@ pub enum ArbitratorError {
 }
 
 /// The parts of an error report that follow the message.
-struct Advice {
+struct ErrorAdvice {
     effect: &'static str,
-    inspect: Remedy,
-    safer: Remedy,
+    inspect_command: Remedy,
+    safer_alternative: Remedy,
 }
 
-impl Advice {
+impl ErrorAdvice {
     fn new(effect: &'static str, inspect: Remedy, safer: Remedy) -> Self {
-        Self { effect, inspect, safer }
+        Self { effect, inspect_command: inspect, safer_alternative: safer }
     }
 }
 
@@ -124,33 +125,33 @@ impl ArbitratorError {
         self
     }
 
-    pub fn exit_code(&self) -> FailureCode {
+    pub fn exit_code(&self) -> FailureExitCode {
         match self {
-            Self::InvalidName(_)
+            Self::InvalidTenantName(_)
             | Self::InvalidQuota(_)
             | Self::JoinString(_)
-            | Self::NotLoopback(_) => FailureCode::Usage,
+            | Self::MetricsAddrNotLoopback(_) => FailureExitCode::Usage,
             Self::InvalidFile { .. }
             | Self::WrongDirOwner { .. }
-            | Self::SwitchUser { .. }
+            | Self::SwitchUserFailed { .. }
             | Self::WrongIdentity { .. }
-            | Self::Pki(_) => FailureCode::Config,
+            | Self::Pki(_) => FailureExitCode::Config,
             Self::CertificateExpired { .. } | Self::InvitationExpired { .. } => {
-                FailureCode::Expired
+                FailureExitCode::CredentialExpired
             }
-            Self::DataDirInUse { .. } => FailureCode::TemporaryFailure,
-            Self::TenantExists(_) => FailureCode::WrongState,
-            Self::TenantNotFound(_) => FailureCode::NotFound,
-            Self::RemovalNotConfirmed(_) => FailureCode::NeedsConfirmation,
-            Self::Host(HostError::Link(_)) => FailureCode::Unavailable,
-            Self::NoResponse { request_sent: true, .. } => FailureCode::OutcomeUnknown,
+            Self::DataDirInUse { .. } => FailureExitCode::TemporaryFailure,
+            Self::TenantExists(_) => FailureExitCode::WrongState,
+            Self::TenantNotFound(_) => FailureExitCode::NotFound,
+            Self::RemovalNotConfirmed(_) => FailureExitCode::NeedsConfirmation,
+            Self::Host(HostError::Link(_)) => FailureExitCode::Unavailable,
+            Self::NoResponse { request_sent: true, .. } => FailureExitCode::OutcomeUnknown,
             Self::Join(JoinError::Unreachable { .. })
-            | Self::NoResponse { request_sent: false, .. } => FailureCode::NotConnected,
+            | Self::NoResponse { request_sent: false, .. } => FailureExitCode::NotConnected,
             Self::Io { .. }
             | Self::Join(_)
             | Self::Host(_)
             | Self::DaemonRefused(_)
-            | Self::Trace(_) => FailureCode::Error,
+            | Self::Trace(_) => FailureExitCode::Error,
         }
     }
 
@@ -158,7 +159,8 @@ impl ArbitratorError {
         if let Self::DaemonRefused(view) = self {
             return view.clone();
         }
-        let Advice { effect, inspect, safer } = self.advice();
+        let ErrorAdvice { effect, inspect_command: inspect, safer_alternative: safer } =
+            self.advice();
         ErrorView {
             exit_code: self.exit_code() as u8,
             error: self.to_string(),
@@ -168,50 +170,50 @@ impl ArbitratorError {
         }
     }
 
-    fn advice(&self) -> Advice {
+    fn advice(&self) -> ErrorAdvice {
         let inspect_path = |path: &Path| remedy!("ls -ld {}", path.display());
         match self {
-            Self::InvalidName(_) => Advice::new(
+            Self::InvalidTenantName(_) => ErrorAdvice::new(
                 "nothing was changed",
                 remedy!("tierce-arbitrator tenant list"),
                 remedy!("use the tenant name from the certificate"),
             ),
-            Self::Io { path, .. } => Advice::new(
+            Self::Io { path, .. } => ErrorAdvice::new(
                 "nothing more was changed",
                 inspect_path(path),
                 remedy!("check the path's owner and free space, then repeat the command"),
             ),
-            Self::InvalidFile { path, .. } => Advice::new(
+            Self::InvalidFile { path, .. } => ErrorAdvice::new(
                 "the file was not used, and nothing was changed",
                 remedy!("cat {}", path.display()),
                 remedy!("correct the file, or remove it to get the defaults"),
             ),
-            Self::InvalidQuota(_) => Advice::new(
+            Self::InvalidQuota(_) => ErrorAdvice::new(
                 "nothing was changed",
                 remedy!("tierce-arbitrator tenant list -o json"),
                 remedy!("give other quotas on the command line"),
             ),
-            Self::DataDirInUse { pid, .. } => Advice::new(
+            Self::DataDirInUse { pid, .. } => ErrorAdvice::new(
                 "nothing was started or changed",
                 pid.map_or(remedy!("tierce-arbitrator tenant list"), |p| remedy!("ps -p {p}")),
                 remedy!("wait for the other process to exit, then repeat the command"),
             ),
-            Self::WrongDirOwner { dir, .. } => Advice::new(
+            Self::WrongDirOwner { dir, .. } => ErrorAdvice::new(
                 "nothing was started",
                 inspect_path(dir),
                 remedy!("chown -R the directory to that user, or choose with --user"),
             ),
-            Self::SwitchUser { .. } => Advice::new(
+            Self::SwitchUserFailed { .. } => ErrorAdvice::new(
                 "nothing was started",
                 remedy!("getent passwd"),
                 remedy!("create the user (useradd --system tierce), or choose with --user"),
             ),
-            Self::WrongIdentity { .. } => Advice::new(
+            Self::WrongIdentity { .. } => ErrorAdvice::new(
                 "the tenant is not served",
                 remedy!("{}, with the tenant's `pki` directory", Tierce::PkiDir(&"DIR")),
                 remedy!("invite an arbitrator with that tenant's own authority ({})", Verb::Invite),
             ),
-            Self::CertificateExpired { .. } => Advice::new(
+            Self::CertificateExpired { .. } => ErrorAdvice::new(
                 "no peer would accept it: the tenant is not served; its store is kept",
                 remedy!("date; {}, with the tenant's `pki` directory", Tierce::PkiDir(&"DIR")),
                 remedy!(
@@ -219,17 +221,19 @@ impl ArbitratorError {
                     Tierce::PkiRotate
                 ),
             ),
-            Self::Pki(_) => Advice::new(
+            Self::Pki(_) => ErrorAdvice::new(
                 "the tenant is not served; other tenants are not affected",
                 remedy!("{}, with the tenant's `pki` directory", Tierce::PkiDir(&"DIR")),
                 remedy!("restore the directory, or join again"),
             ),
-            Self::JoinString(_) | Self::InvitationExpired { .. } | Self::Join(_) => Advice::new(
-                "the tenant was not added",
-                remedy!("{}, at the authority", Tierce::PkiCa(&"DIR")),
-                remedy!("ask for a new join string ({})", Verb::Invite),
-            ),
-            Self::TenantExists(_) => Advice::new(
+            Self::JoinString(_) | Self::InvitationExpired { .. } | Self::Join(_) => {
+                ErrorAdvice::new(
+                    "the tenant was not added",
+                    remedy!("{}, at the authority", Tierce::PkiCa(&"DIR")),
+                    remedy!("ask for a new join string ({})", Verb::Invite),
+                )
+            }
+            Self::TenantExists(_) => ErrorAdvice::new(
                 "nothing was changed",
                 remedy!("tierce-arbitrator tenant list"),
                 remedy!(
@@ -237,22 +241,22 @@ impl ArbitratorError {
                     Tierce::PkiRotate
                 ),
             ),
-            Self::TenantNotFound(_) => Advice::new(
+            Self::TenantNotFound(_) => ErrorAdvice::new(
                 "nothing was changed",
                 remedy!("tierce-arbitrator tenant list"),
                 remedy!("check the name and the data directory"),
             ),
-            Self::RemovalNotConfirmed(_) => Advice::new(
+            Self::RemovalNotConfirmed(_) => ErrorAdvice::new(
                 "nothing was changed; the tenant keeps this vote",
                 remedy!("tierce-arbitrator tenant list"),
                 remedy!("let the tenant's sites remove this member first; then --yes"),
             ),
-            Self::Host(_) => Advice::new(
+            Self::Host(_) => ErrorAdvice::new(
                 "the failed component was not started",
                 remedy!("tierce-arbitrator tenant list; journalctl -u tierce-arbitrator"),
                 remedy!("fix the reported error; other tenants are not affected"),
             ),
-            Self::NotLoopback(_) => Advice::new(
+            Self::MetricsAddrNotLoopback(_) => ErrorAdvice::new(
                 "nothing was started",
                 remedy!("ip address show lo"),
                 remedy!(
@@ -260,7 +264,7 @@ impl ArbitratorError {
                  them"
                 ),
             ),
-            Self::NoResponse { request_sent, socket, .. } => Advice::new(
+            Self::NoResponse { request_sent, socket, .. } => ErrorAdvice::new(
                 if *request_sent {
                     "it is not known whether the request was carried out"
                 } else {
@@ -269,8 +273,8 @@ impl ArbitratorError {
                 inspect_path(socket),
                 remedy!("look at tenant list, then repeat the command"),
             ),
-            Self::DaemonRefused(_) => Advice::new("", Remedy::default(), Remedy::default()),
-            Self::Trace(_) => Advice::new(
+            Self::DaemonRefused(_) => ErrorAdvice::new("", Remedy::default(), Remedy::default()),
+            Self::Trace(_) => ErrorAdvice::new(
                 "nothing more was done",
                 remedy!("echo $TIERCE_LOG; ls -ld /run/tierce /dev/shm/tierce-*"),
                 remedy!("fix the reported error"),
@@ -278,7 +282,8 @@ impl ArbitratorError {
         }
     }
 
-    /// Omits empty parts. Returns the code with which the process should exit.
+    /// Prints the error with its advice, one line for each part that is not empty. Returns the code
+    /// with which the process should exit.
     pub(crate) fn print_to_stderr(&self) -> ExitCode {
         let view = self.to_view();
         let mut text = format!("error: {}\n", view.error);

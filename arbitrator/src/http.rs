@@ -13,11 +13,11 @@ use tierce_metrics::CONTENT_TYPE;
 use tierce_metrics::http::{self, HttpResponse, Request};
 use tokio::net::TcpListener;
 
-use crate::metrics::{MetricsSnapshot, render};
+use crate::metrics::{MetricsSnapshot, render_metrics};
 use crate::state::DaemonState;
 use crate::stats::Phase;
 
-pub(crate) async fn serve(listener: TcpListener, shared: Arc<DaemonState>) {
+pub(crate) async fn serve_metrics_and_health(listener: TcpListener, shared: Arc<DaemonState>) {
     let handler = move |request| handle_request(shared.clone(), request);
     if let Err(error) = http::serve(listener, Vec::new(), handler).await {
         tracing::error!(%error, "cannot serve metrics and health checks");
@@ -37,18 +37,18 @@ async fn handle_request(shared: Arc<DaemonState>, request: Request) -> HttpRespo
 }
 
 async fn handle_metrics(shared: &DaemonState) -> HttpResponse {
-    let tenants = shared.stats.get_or_refresh(&shared.tenants).await;
-    let text = render(&MetricsSnapshot {
+    let tenants = shared.snapshot_cache.get_or_refresh(&shared.supervisor).await;
+    let text = render_metrics(&MetricsSnapshot {
         tenants: &tenants,
-        link_counters: shared.tenants.host.link().counters(),
+        link_counters: shared.supervisor.host.link().counters(),
         resident_bytes: shared.proc_status.resident_bytes(),
-        hardening: &shared.hardening,
+        hardening_steps: &shared.hardening_steps,
     });
     HttpResponse::ok(CONTENT_TYPE, text)
 }
 
 async fn handle_healthz(shared: &DaemonState) -> HttpResponse {
-    let tenants = shared.stats.get_or_refresh(&shared.tenants).await;
+    let tenants = shared.snapshot_cache.get_or_refresh(&shared.supervisor).await;
     let is_alive = shared.heartbeat.is_alive();
     let count = |phase| tenants.iter().filter(|t| t.phase == phase).count();
     let body = json!({
@@ -60,7 +60,7 @@ async fn handle_healthz(shared: &DaemonState) -> HttpResponse {
             "waiting": count(Phase::Waiting),
             "stopped": count(Phase::Stopped),
         },
-        "hardening": shared.hardening,
+        "hardening": shared.hardening_steps,
     });
     HttpResponse::ok("application/json", format!("{body:#}\n")).with_status(if is_alive {
         200

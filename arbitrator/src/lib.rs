@@ -54,10 +54,13 @@ mod supervisor;
 mod tenant;
 mod time_format;
 
-pub use cli::{ArbitratorCommand, Cli, OutputFormat, QuotaArgs, TenantCommand, execute, run};
-pub use daemon::{RunArgs, serve};
+pub use cli::{
+    ArbitratorCommand, Cli, OutputFormat, QuotaArgs, TenantCommand, execute_command,
+    run_command_line,
+};
+pub use daemon::{RunArgs, run_daemon};
 pub use data_dir::Quota;
-pub use fault_isolation::{ArbitratorError, FailureCode};
+pub use fault_isolation::{ArbitratorError, FailureExitCode};
 
 /// The data directory of an arbitrator that a package has installed.
 pub const DEFAULT_DATA_DIR: &str = "/var/lib/tierce-arbitrator";

@@ -6,52 +6,54 @@
 use std::time::Duration;
 
 /// Enough for 5,000 tenants with three sites each.
-pub(crate) const MAX_CONNECTIONS: usize = 16_384;
-pub(crate) const EVENT_QUEUE_CAPACITY: usize = 4_096;
+pub(crate) const MAX_LINK_CONNECTIONS: usize = 16_384;
+pub(crate) const LINK_EVENT_QUEUE_CAPACITY: usize = 4_096;
 /// The lease renewal period from which the arbitrator derives its idle timeout for connections.
 /// Both ends announce an idle timeout, and the shorter one applies. The site's should apply, so
 /// this value must exceed the renewal period of the slowest timing profile (`cautious`, 8 s).
-pub(crate) const MAX_RENEWAL_PERIOD: Duration = Duration::from_secs(10);
-/// Determines the link's idle timeout, together with `MAX_RENEWAL_PERIOD`.
-pub(crate) const MAX_LOST_RENEWALS: u32 = 6;
+pub(crate) const RENEWAL_PERIOD_FOR_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of lost lease renewals that the idle timeout for connections allows for, at one
+/// renewal per `RENEWAL_PERIOD_FOR_IDLE_TIMEOUT`.
+pub(crate) const LOST_RENEWALS_FOR_IDLE_TIMEOUT: u32 = 6;
 
 pub(crate) const MAX_CONTROL_CLIENTS: usize = 16;
-/// Limits a request on the control socket. The longest valid request only names a tenant, so this
-/// is ample.
+/// Limits a request on the control socket, and a join string read from standard input. Valid ones
+/// are far shorter.
 pub(crate) const MAX_REQUEST_BYTES: u64 = 64 * 1024;
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const CONTROL_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the reply to a control command may take. Removing a tenant is slow, because it waits
 /// for the tenant's last journal write.
-pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const CONTROL_REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// This many tenants, in name order, get metric series of their own. The rest are summed under the
 /// label `_others`. Each tenant adds up to 17 series.
-pub(crate) const MAX_LABELLED_TENANTS: usize = 2_000;
-pub(crate) const STATS_CACHE_TTL: Duration = Duration::from_millis(500);
+pub(crate) const MAX_TENANTS_WITH_OWN_METRICS: usize = 2_000;
+pub(crate) const SNAPSHOT_CACHE_TTL: Duration = Duration::from_millis(500);
 pub(crate) const MEMBER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const MAX_ALARMS_PER_TENANT: usize = 8;
 /// A tenant's alarms trigger at most one flight recorder dump in this interval.
-pub(crate) const MIN_DUMP_INTERVAL: Duration = Duration::from_mins(10);
-pub(crate) const MAX_REASON_BYTES: usize = 600;
+pub(crate) const MIN_RECORDER_DUMP_INTERVAL: Duration = Duration::from_mins(10);
+pub(crate) const MAX_ALARM_OR_REASON_BYTES: usize = 600;
 
-/// The period of the maintenance rounds, which check the tenants' files, quotas and certificates.
+/// How often the maintenance loop scans the tenants for changed files, expiring certificates and
+/// due restarts.
 pub(crate) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// The maintenance scan pauses after this many tenant directories, to leave CPU time for the
 /// protocol.
-pub(crate) const SCAN_BATCH_SIZE: usize = 16;
-pub(crate) const SCAN_BATCH_PAUSE: Duration = Duration::from_millis(5);
-pub(crate) const ROUNDS_PER_QUOTA_CHECK: u32 = 5;
-/// With one round per `MAINTENANCE_INTERVAL`, refused connections are logged once a minute.
-pub(crate) const ROUNDS_PER_REFUSAL_LOG: u32 = 30;
-/// The first wait before retrying a tenant that a disk fault has stopped. Each retry doubles it.
-/// There is no retry until the disk has room.
-pub(crate) const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(2);
+pub(crate) const TENANTS_PER_SCAN_BATCH: usize = 16;
+pub(crate) const TENANT_SCAN_PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const TENANT_SCANS_PER_QUOTA_CHECK: u32 = 5;
+/// With one scan per `MAINTENANCE_INTERVAL`, refused connections are logged at most once a minute.
+pub(crate) const TENANT_SCANS_PER_REFUSAL_LOG: u32 = 30;
+/// The wait before the first restart of a tenant whose member or disk has failed. Each further
+/// failure doubles it. A restart also waits until the disk has room.
+pub(crate) const INITIAL_TENANT_RESTART_DELAY: Duration = Duration::from_secs(2);
 /// Caps the backoff, so that a tenant recovers without an operator once the disk works again.
-pub(crate) const MAX_RETRY_DELAY: Duration = Duration::from_mins(5);
+pub(crate) const MAX_TENANT_RESTART_DELAY: Duration = Duration::from_mins(5);
 /// A tenant that has been served for this long counts as recovered, and its retry delay is reset.
 /// If the disk were still bad, the tenant's first writes would have failed by then.
 pub(crate) const BACKOFF_RESET_UPTIME: Duration = Duration::from_secs(10);
-pub(crate) const MIN_CERT_RENEWAL_DELAY: Duration = Duration::from_secs(5);
-pub(crate) const MAX_CERT_RENEWAL_DELAY: Duration = Duration::from_hours(1);
+pub(crate) const MIN_CERT_RENEWAL_RETRY_DELAY: Duration = Duration::from_secs(5);
+pub(crate) const MAX_CERT_RENEWAL_RETRY_DELAY: Duration = Duration::from_hours(1);
 pub(crate) const CRL_FETCH_INTERVAL: Duration = Duration::from_hours(1);
 /// The revocation list is fetched soon after a membership change, because removing a member also
 /// revokes its certificates.
@@ -64,8 +66,8 @@ pub(crate) const STORE_QUOTA_STOP_FACTOR: u64 = 2;
 pub(crate) const MEMBER_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait for all members to stop. The daemon's whole shutdown must fit into two seconds,
 /// including `LINK_SHUTDOWN_TIMEOUT` and `RUNTIME_SHUTDOWN_TIMEOUT`.
-pub(crate) const STOP_ALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for the connection close to reach the peers.
+pub(crate) const STOP_ALL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the shutdown waits for the peers to learn that their connections are closed.
 pub(crate) const LINK_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The shutdown abandons threads that are still busy after this time, such as in name resolution.
 pub(crate) const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
@@ -78,6 +80,6 @@ pub(crate) const MEMBER_START_RETRY_INTERVAL: Duration = Duration::from_millis(2
 pub(crate) const DATA_DIR_LOCK_ATTEMPTS: u32 = 40;
 pub(crate) const DATA_DIR_LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The watchdog and `/healthz` detect a stuck main loop by missing heartbeats.
-pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const MAIN_LOOP_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Threads for blocking work: opening stores, resolving names.
 pub(crate) const MAX_BLOCKING_THREADS: usize = 8;

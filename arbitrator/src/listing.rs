@@ -10,7 +10,8 @@ use tierce_link::limits::{QUEUE_SLOT_BYTES, TENANT_QUEUE_SLOTS};
 use crate::data_dir::{Quota, TenantDir};
 use crate::time_format;
 
-/// The counters are `None` unless a running daemon has loaded the tenant.
+/// One tenant in the output of `tenant list`. The counters are `None` unless a running daemon has
+/// loaded the tenant.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct TenantRow {
     name: String,
@@ -71,20 +72,20 @@ impl TenantRow {
     pub(crate) fn load(
         name: &str,
         dir: &TenantDir,
-        live: TenantLoadStatus<'_>,
+        load_status: TenantLoadStatus<'_>,
         now: SystemTime,
     ) -> Self {
         let certificate = dir.load_certificate(name).ok().map(|info| CertificateSummary {
             member: info.identity.name.to_string(),
             not_after: time_format::format_utc(info.not_after),
             days_left: info.remaining_lifetime(now).as_secs_f64() / 86_400.0,
-            state: match (info.not_after <= now, info.is_expiring(now)) {
+            state: match (info.not_after <= now, info.needs_expiry_warning(now)) {
                 (true, _) => CertificateValidity::Expired,
                 (_, true) => CertificateValidity::RenewalDue,
                 _ => CertificateValidity::Valid,
             },
         });
-        let (view, state) = match live {
+        let (view, state) = match load_status {
             TenantLoadStatus::NoDaemon => (None, "stopped: the daemon is not running".to_owned()),
             TenantLoadStatus::NotLoaded => {
                 (None, "stopped: the daemon has not read it yet (reload it)".to_owned())
@@ -101,7 +102,7 @@ impl TenantRow {
             datagrams_dropped: view.map(|v| v.datagrams_over_quota),
             frames_delayed: view.map(|v| v.delayed_frames),
             messages_over_memory: view.map(|v| v.messages_over_memory),
-            store_bytes: dir.store_bytes(),
+            store_bytes: dir.store_size_bytes(),
             memory_bytes: view.and_then(|v| v.memory_bytes),
             certificate,
             quota: dir.read_quota().ok(),
@@ -127,7 +128,7 @@ pub(crate) fn format_json(tenants: &[TenantRow]) -> String {
 }
 
 /// Returns `used/budget`, with `-` for an unknown value.
-fn format_usage(used: Option<u64>, budget: Option<u64>) -> String {
+fn format_quota_usage(used: Option<u64>, budget: Option<u64>) -> String {
     let format_count = |n: Option<u64>| n.map_or("-".to_owned(), |n| n.to_string());
     format!("{}/{}", format_count(used), format_count(budget))
 }
@@ -169,10 +170,13 @@ pub(crate) fn format_table(tenants: &[TenantRow]) -> String {
     rows.extend(tenants.iter().map(|t| {
         [
             t.name.clone(),
-            format_usage(t.connections.map(u64::from), t.quota.map(|q| q.max_connections as u64)),
-            format_usage(t.tickets.map(u64::from), t.quota.map(|q| q.max_tickets.into())),
-            format_usage(Some(t.store_bytes / 1024), t.quota.map(|q| q.store_bytes / 1024)),
-            format_usage(
+            format_quota_usage(
+                t.connections.map(u64::from),
+                t.quota.map(|q| q.max_connections as u64),
+            ),
+            format_quota_usage(t.tickets.map(u64::from), t.quota.map(|q| q.max_tickets.into())),
+            format_quota_usage(Some(t.store_bytes / 1024), t.quota.map(|q| q.store_bytes / 1024)),
+            format_quota_usage(
                 t.memory_bytes.map(|n| n / 1024),
                 t.quota.map(|q| q.memory_bytes as u64 / 1024),
             ),

@@ -11,5 +11,5 @@ static ALLOCATOR: MeteredAllocator = MeteredAllocator;
 
 fn main() -> ExitCode {
     tierce_trace::abort_on_panic();
-    tierce_arbitrator::run(std::env::args_os())
+    tierce_arbitrator::run_command_line(std::env::args_os())
 }

@@ -1,10 +1,10 @@
 //! Periodic work: certificates, quotas, and retries of stopped tenants.
 //!
-//! An operator or the daemon itself can replace a certificate while the daemon runs. A changed file
-//! is loaded within two seconds, or at once on SIGHUP. The daemon renews a certificate in the last
-//! third of its lifetime. It contacts the tenant's sites at the addresses in the ledger, and the
-//! site that runs the certificate authority answers. Until the renewal succeeds, the log, the
-//! metrics and `tenant list` warn of the expiry.
+//! An operator or the daemon itself can replace a certificate while the daemon runs. The daemon
+//! looks for changed files every two seconds, and at once on SIGHUP. It renews a certificate in the
+//! last third of the certificate's lifetime. To do so, it contacts the tenant's sites at the
+//! addresses in the ledger, and the site that runs the certificate authority answers. Until the
+//! renewal succeeds, the log, the metrics and `tenant list` warn of the expiry.
 //!
 //! An expired certificate does not stop a running member. Peers refuse new connections, but the
 //! open ones still work, and a stop would lose those too. However, a member is not *started* with
@@ -24,9 +24,10 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use crate::data_dir::Quota;
 use crate::fault_isolation::ArbitratorError;
 use crate::limits::{
-    CRL_FETCH_INTERVAL, MAINTENANCE_INTERVAL, MAX_CERT_RENEWAL_DELAY, MAX_CONCURRENT_CA_REQUESTS,
-    MEMBER_QUERY_TIMEOUT, MIN_CERT_RENEWAL_DELAY, ROUNDS_PER_QUOTA_CHECK, ROUNDS_PER_REFUSAL_LOG,
-    SCAN_BATCH_PAUSE, SCAN_BATCH_SIZE, STORE_QUOTA_STOP_FACTOR,
+    CRL_FETCH_INTERVAL, MAINTENANCE_INTERVAL, MAX_CERT_RENEWAL_RETRY_DELAY,
+    MAX_CONCURRENT_CA_REQUESTS, MEMBER_QUERY_TIMEOUT, MIN_CERT_RENEWAL_RETRY_DELAY,
+    STORE_QUOTA_STOP_FACTOR, TENANT_SCAN_PAUSE, TENANT_SCANS_PER_QUOTA_CHECK,
+    TENANT_SCANS_PER_REFUSAL_LOG, TENANTS_PER_SCAN_BATCH,
 };
 use crate::notify;
 use crate::supervisor::TenantSupervisor;
@@ -37,24 +38,24 @@ struct TenantScan {
     name: String,
     pki_stamp: PkiStamp,
     store_bytes: Option<u64>,
-    /// A retry is due, and the disk has enough free space for it.
-    can_retry: bool,
+    /// The stopped tenant's restart delay has passed, and the disk has enough free space.
+    should_restart: bool,
 }
 
-pub(crate) async fn run(tenants: Arc<TenantSupervisor>) {
+pub(crate) async fn run_maintenance_loop(tenants: Arc<TenantSupervisor>) {
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_CA_REQUESTS));
     let mut ticks = interval(MAINTENANCE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut round: u32 = 0;
     let mut last_summary = String::new();
-    let mut refused = tenants.host.link().counters();
+    let mut logged_counters = tenants.host.link().counters();
     loop {
         ticks.tick().await;
-        scan_tenants(&tenants, round.is_multiple_of(ROUNDS_PER_QUOTA_CHECK)).await;
+        scan_tenants(&tenants, round.is_multiple_of(TENANT_SCANS_PER_QUOTA_CHECK)).await;
         start_due_certificate_renewals(&tenants, &permits);
         start_due_crl_fetches(&tenants, &permits);
-        if round.is_multiple_of(ROUNDS_PER_REFUSAL_LOG) {
-            refused = log_refusals(&tenants, &refused);
+        if round.is_multiple_of(TENANT_SCANS_PER_REFUSAL_LOG) {
+            logged_counters = log_refused_connections(&tenants, &logged_counters);
         }
         round = round.wrapping_add(1);
         let summary = tenants.status_line();
@@ -67,7 +68,10 @@ pub(crate) async fn run(tenants: Arc<TenantSupervisor>) {
 
 /// Logs how many connections were refused since the snapshot `before`, if any. Returns the snapshot
 /// to pass to the next call.
-fn log_refusals(tenants: &TenantSupervisor, before: &CountersSnapshot) -> CountersSnapshot {
+fn log_refused_connections(
+    tenants: &TenantSupervisor,
+    before: &CountersSnapshot,
+) -> CountersSnapshot {
     let now = tenants.host.link().counters();
     let increases = Refusal::ALL.into_iter().filter_map(|reason| {
         let delta = now.refusal_count(reason).saturating_sub(before.refusal_count(reason));
@@ -84,22 +88,27 @@ fn log_refusals(tenants: &TenantSupervisor, before: &CountersSnapshot) -> Counte
 /// enforced only if `check_quotas` is set.
 pub(crate) async fn scan_tenants(tenants: &Arc<TenantSupervisor>, check_quotas: bool) {
     let now = Instant::now();
-    let due = |e: &TenantState| e.retry_at.is_some_and(|at| at <= now);
+    let due = |e: &TenantState| e.restart_at.is_some_and(|at| at <= now);
     let names: Vec<(String, bool)> =
-        tenants.lock_entries().iter().map(|(name, e)| (name.clone(), due(e))).collect();
-    let data = tenants.data_dir.clone();
+        tenants.lock_tenant_states().iter().map(|(name, e)| (name.clone(), due(e))).collect();
+    let data_dir = tenants.data_dir.clone();
     let scan_task = tokio::task::spawn_blocking(move || {
         let scan_one = |(name, due): (String, bool)| {
-            let dir = data.tenant_dir(&name);
-            let store_bytes = check_quotas.then(|| dir.store_bytes());
+            let dir = data_dir.tenant_dir(&name);
+            let store_bytes = check_quotas.then(|| dir.store_size_bytes());
             let can_retry = due && check_free_space(&dir.store_dir()).is_ok();
-            TenantScan { pki_stamp: PkiStamp::read(&dir.pki_dir()), store_bytes, can_retry, name }
+            TenantScan {
+                pki_stamp: PkiStamp::read(&dir.pki_dir()),
+                store_bytes,
+                should_restart: can_retry,
+                name,
+            }
         };
         let mut scans = Vec::with_capacity(names.len());
         for (n, name) in names.into_iter().enumerate() {
-            if n % SCAN_BATCH_SIZE == SCAN_BATCH_SIZE - 1 {
+            if n % TENANTS_PER_SCAN_BATCH == TENANTS_PER_SCAN_BATCH - 1 {
                 // On a single core, this thread would otherwise delay the protocol thread.
-                std::thread::sleep(SCAN_BATCH_PAUSE);
+                std::thread::sleep(TENANT_SCAN_PAUSE);
             }
             scans.push(scan_one(name));
         }
@@ -107,12 +116,12 @@ pub(crate) async fn scan_tenants(tenants: &Arc<TenantSupervisor>, check_quotas: 
     });
     let Ok(scans) = scan_task.await else { return };
     for (n, scan) in scans.into_iter().enumerate() {
-        if n % SCAN_BATCH_SIZE == 0 {
+        if n % TENANTS_PER_SCAN_BATCH == 0 {
             tokio::task::yield_now().await;
         }
         handle_pki_change(tenants, &scan).await;
-        if scan.can_retry {
-            retry_if_due(tenants, &scan.name).await;
+        if scan.should_restart {
+            restart_tenant_if_due(tenants, &scan.name).await;
         }
         if check_quotas {
             enforce_quotas(tenants, &scan).await;
@@ -123,14 +132,14 @@ pub(crate) async fn scan_tenants(tenants: &Arc<TenantSupervisor>, check_quotas: 
 /// If the PKI files have changed, a running tenant reloads its certificate, and a tenant that was
 /// stopped because of unusable PKI files is restarted.
 async fn handle_pki_change(tenants: &Arc<TenantSupervisor>, scan: &TenantScan) {
-    let observation = tenants.with_entry(&scan.name, |e| {
+    let observation = tenants.with_tenant_state(&scan.name, |e| {
         let changed = e.pki_stamp != scan.pki_stamp;
         e.pki_stamp = scan.pki_stamp.clone();
         (changed, e.run_state.clone())
     });
     match observation {
         Some((true, RunState::Serving)) => reload_certificate(tenants, &scan.name).await,
-        Some((true, RunState::Stopped { cause: StopCause::PkiFiles, .. })) => {
+        Some((true, RunState::Stopped { cause: StopCause::UnusablePkiFiles, .. })) => {
             tenants.restart_if_stopped(&scan.name).await;
         }
         _ => {}
@@ -162,7 +171,7 @@ fn record_new_certificate(tenants: &Arc<TenantSupervisor>, name: &str, info: Cer
         "certificate",
         &[("tenant", name.into()), ("ends", expires_at.as_str().into())],
     );
-    tenants.with_entry(name, |e| {
+    tenants.with_tenant_state(name, |e| {
         e.certificate = Some(info);
         e.next_cert_renewal_at = None;
     });
@@ -173,12 +182,13 @@ fn record_new_certificate(tenants: &Arc<TenantSupervisor>, name: &str, info: Cer
 fn start_due_certificate_renewals(tenants: &Arc<TenantSupervisor>, permits: &Arc<Semaphore>) {
     let (now, wall) = (Instant::now(), SystemTime::now());
     let due: Vec<(String, CertInfo)> = tenants
-        .lock_entries()
+        .lock_tenant_states()
         .iter_mut()
         .filter(|(_, e)| e.member.is_some() && e.next_cert_renewal_at.is_none_or(|at| at <= now))
         .filter_map(|(name, e)| {
-            let info = e.certificate.clone().filter(|c| c.is_expiring(wall))?;
-            e.next_cert_renewal_at = Some(now + renewal_retry_delay(info.remaining_lifetime(wall)));
+            let info = e.certificate.clone().filter(|c| c.needs_expiry_warning(wall))?;
+            e.next_cert_renewal_at =
+                Some(now + cert_renewal_retry_delay(info.remaining_lifetime(wall)));
             Some((name.clone(), info))
         })
         .collect();
@@ -209,32 +219,33 @@ fn start_due_certificate_renewals(tenants: &Arc<TenantSupervisor>, permits: &Arc
 }
 
 /// Attempts become more frequent as the expiry approaches.
-fn renewal_retry_delay(remaining: Duration) -> Duration {
-    (remaining / 20).clamp(MIN_CERT_RENEWAL_DELAY, MAX_CERT_RENEWAL_DELAY)
+fn cert_renewal_retry_delay(remaining: Duration) -> Duration {
+    (remaining / 20).clamp(MIN_CERT_RENEWAL_RETRY_DELAY, MAX_CERT_RENEWAL_RETRY_DELAY)
 }
 
-/// Reads the addresses from the ledger. One of these sites runs the certificate authority.
-async fn site_addresses(tenants: &Arc<TenantSupervisor>, name: &str) -> Vec<String> {
-    let Some(member) = tenants.with_entry(name, |e| e.member.clone()).flatten() else {
+/// Returns at most `MAX_ADDRESSES_PER_LIST` addresses of the tenant's sites, from the ledger. The
+/// list is empty if the tenant's member is stopped or does not answer in time.
+async fn query_site_addresses(tenants: &Arc<TenantSupervisor>, name: &str) -> Vec<String> {
+    let Some(member) = tenants.with_tenant_state(name, |e| e.member.clone()).flatten() else {
         return vec![];
     };
     let query = member.inspect(|m, _| {
-        let sites = m.ledger().map(|l| l.configuration().0.clone());
+        let configuration = m.ledger().map(|l| l.configuration().0.clone());
         let addresses = |c: tierce_ticket::configuration::Configuration| {
             let of_sites = c.members().filter(|(_, m)| m.role == Role::Site);
             of_sites.flat_map(|(_, m)| m.addresses.clone()).collect::<Vec<_>>()
         };
-        sites.map(addresses).unwrap_or_default()
+        configuration.map(addresses).unwrap_or_default()
     });
     let mut addresses =
         timeout(MEMBER_QUERY_TIMEOUT, query).await.ok().flatten().unwrap_or_default();
-    addresses.truncate(tierce_link::limits::MAX_ADDRESSES);
+    addresses.truncate(tierce_link::limits::MAX_ADDRESSES_PER_LIST);
     addresses
 }
 
 async fn renew_certificate(tenants: &Arc<TenantSupervisor>, name: &str) {
     let Ok(tenant) = Tenant::new(name) else { return };
-    let addresses = site_addresses(tenants, name).await;
+    let addresses = query_site_addresses(tenants, name).await;
     if addresses.is_empty() {
         tracing::warn!(
             tenant = name,
@@ -246,18 +257,18 @@ async fn renew_certificate(tenants: &Arc<TenantSupervisor>, name: &str) {
         Ok(info) => {
             let pki_stamp = PkiStamp::read(&tenants.data_dir.tenant_dir(name).pki_dir());
             record_new_certificate(tenants, name, info);
-            tenants.with_entry(name, |e| e.pki_stamp = pki_stamp);
+            tenants.with_tenant_state(name, |e| e.pki_stamp = pki_stamp);
         }
         Err(e) => tracing::warn!(tenant = name, "certificate renewal failed: {e}"),
     }
 }
 
-/// If an authority does not respond, its previous revocation list stays in force until the next
-/// fetch.
+/// Spawns a task to fetch the certificate revocation list (CRL) of each running tenant whose fetch
+/// is due. If the certificate authority does not respond, the previous list stays in force.
 fn start_due_crl_fetches(tenants: &Arc<TenantSupervisor>, permits: &Arc<Semaphore>) {
     let now = Instant::now();
     let due: Vec<String> = tenants
-        .lock_entries()
+        .lock_tenant_states()
         .iter_mut()
         .filter(|(_, e)| e.member.is_some() && e.next_crl_fetch_at.is_none_or(|at| at <= now))
         .map(|(name, e)| {
@@ -269,15 +280,15 @@ fn start_due_crl_fetches(tenants: &Arc<TenantSupervisor>, permits: &Arc<Semaphor
         let (tenants, permits) = (tenants.clone(), permits.clone());
         tokio::spawn(async move {
             let Ok(_permit) = permits.acquire().await else { return };
-            let addresses = site_addresses(&tenants, &name).await;
+            let addresses = query_site_addresses(&tenants, &name).await;
             let Ok(tenant) = Tenant::new(&name) else { return };
             if addresses.is_empty() {
                 return;
             }
-            match tenants.host.link().update_revocations(&tenant, &addresses).await {
+            match tenants.host.link().fetch_and_enforce_crl(&tenant, &addresses).await {
                 Ok(true) => {
                     let pki_stamp = PkiStamp::read(&tenants.data_dir.tenant_dir(&name).pki_dir());
-                    tenants.with_entry(&name, |e| e.pki_stamp = pki_stamp);
+                    tenants.with_tenant_state(&name, |e| e.pki_stamp = pki_stamp);
                     tracing::info!(tenant = name, "certificate revocation list updated");
                 }
                 Ok(false) => {}
@@ -288,18 +299,19 @@ fn start_due_crl_fetches(tenants: &Arc<TenantSupervisor>, permits: &Arc<Semaphor
                 Err(e) => tracing::debug!(tenant = name, "no list of revoked certificates: {e}"),
             }
             if tenants.host.link().is_local_certificate_revoked(&tenant) {
-                let member = tenants.with_entry(&name, |e| e.member.clone()).flatten();
-                let _ = member.map(|m| m.try_send_input(Input::CertificatesRevoked));
+                let member = tenants.with_tenant_state(&name, |e| e.member.clone()).flatten();
+                let _ = member.map(|m| m.try_send_core_input(Input::CertificatesRevoked));
             }
         });
     }
 }
 
-/// Restarts a tenant that a disk fault has stopped. Its voter recovers from the store, so the rules
-/// for a restarted voter apply (R2, R4 and R5c in `docs/protocol.md`). The caller must have checked
-/// for free space, because on a full disk the voter would fail again at its next write.
-async fn retry_if_due(tenants: &Arc<TenantSupervisor>, name: &str) {
-    let due = tenants.with_entry(name, |e| e.retry_at.is_some_and(|at| at <= Instant::now()));
+/// Restarts a tenant whose member or disk has failed. Its voter recovers from the store, so the
+/// rules for a restarted voter apply (R2, R4 and R5c in `docs/protocol.md`). The caller must have
+/// checked for free space, because on a full disk the voter would fail again at its next write.
+async fn restart_tenant_if_due(tenants: &Arc<TenantSupervisor>, name: &str) {
+    let due =
+        tenants.with_tenant_state(name, |e| e.restart_at.is_some_and(|at| at <= Instant::now()));
     if due == Some(true) {
         tracing::info!(tenant = name, "restarting the stopped tenant");
         tenants.restart_if_stopped(name).await;
@@ -307,27 +319,27 @@ async fn retry_if_due(tenants: &Arc<TenantSupervisor>, name: &str) {
 }
 
 async fn enforce_quotas(tenants: &Arc<TenantSupervisor>, scan: &TenantScan) {
-    let Some((member, quota, was_over_quota)) =
-        tenants.with_entry(&scan.name, |e| (e.member.clone(), e.quota, e.quota_excess.is_some()))
+    let Some((member, quota, was_over_quota)) = tenants
+        .with_tenant_state(&scan.name, |e| (e.member.clone(), e.quota, e.quota_excess.is_some()))
     else {
         return;
     };
     let store_bytes = scan.store_bytes.unwrap_or(0);
-    tenants.with_entry(&scan.name, |e| e.store_bytes = store_bytes);
+    tenants.with_tenant_state(&scan.name, |e| e.store_bytes = store_bytes);
     let Some(member) = member else { return };
     let count_query =
         member.inspect(|member, _| member.registry().map_or(0, |d| d.tickets().count()));
     let tickets = timeout(MEMBER_QUERY_TIMEOUT, count_query).await.ok().flatten().unwrap_or(0);
     let tickets = u32::try_from(tickets).unwrap_or(u32::MAX);
     let excess = describe_quota_excess(&quota, tickets, store_bytes);
-    tenants.with_entry(&scan.name, |e| e.quota_excess.clone_from(&excess));
+    tenants.with_tenant_state(&scan.name, |e| e.quota_excess.clone_from(&excess));
     let Some(excess) = excess else { return };
     if store_bytes / STORE_QUOTA_STOP_FACTOR > quota.store_bytes {
         let reason = format!(
             "{excess}, over twice the quota: its voter was stopped to protect the shared disk; \
              raise the quota (tenant quota) or remove the tenant"
         );
-        tenants.stop_with_alarm(&scan.name, StopCause::Quota, &reason).await;
+        tenants.stop_with_alarm(&scan.name, StopCause::StoreOverQuota, &reason).await;
     } else if !was_over_quota {
         tracing::warn!(tenant = scan.name, "over quota: {excess}");
         tenants.raise_alarm(&scan.name, &format!("over quota: {excess}"));
@@ -352,9 +364,12 @@ mod tests {
 
     #[test]
     fn renewal_delay_shrinks_as_expiry_approaches() {
-        assert_eq!(renewal_retry_delay(Duration::from_hours(30 * 24)), MAX_CERT_RENEWAL_DELAY);
-        assert_eq!(renewal_retry_delay(Duration::from_mins(20)), Duration::from_mins(1));
-        assert_eq!(renewal_retry_delay(Duration::ZERO), MIN_CERT_RENEWAL_DELAY);
+        assert_eq!(
+            cert_renewal_retry_delay(Duration::from_hours(30 * 24)),
+            MAX_CERT_RENEWAL_RETRY_DELAY
+        );
+        assert_eq!(cert_renewal_retry_delay(Duration::from_mins(20)), Duration::from_mins(1));
+        assert_eq!(cert_renewal_retry_delay(Duration::ZERO), MIN_CERT_RENEWAL_RETRY_DELAY);
     }
 
     #[test]

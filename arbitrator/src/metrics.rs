@@ -10,21 +10,21 @@ use tierce_link::memory::MemoryAccount;
 use tierce_link::{CountersSnapshot, Refusal};
 use tierce_metrics::{Metric, MetricsPage, arbitrator as arbitrator_metrics};
 
-use crate::limits::MAX_LABELLED_TENANTS;
+use crate::limits::MAX_TENANTS_WITH_OWN_METRICS;
 use crate::stats::{Phase, TenantSnapshot};
 
-/// The `tenant` label under which all tenants beyond `MAX_LABELLED_TENANTS` are aggregated.
+/// The `tenant` label under which all tenants beyond `MAX_TENANTS_WITH_OWN_METRICS` are aggregated.
 const OVERFLOW_TENANT_LABEL: &str = "_others";
 
 pub(crate) struct MetricsSnapshot<'a> {
     pub(crate) tenants: &'a [TenantSnapshot],
     pub(crate) link_counters: CountersSnapshot,
     pub(crate) resident_bytes: Option<u64>,
-    pub(crate) hardening: &'a [crate::hardening::HardeningStep],
+    pub(crate) hardening_steps: &'a [crate::hardening::HardeningOutcome],
 }
 
 /// Returns the Prometheus text exposition format.
-pub(crate) fn render(snapshot: &MetricsSnapshot<'_>) -> String {
+pub(crate) fn render_metrics(snapshot: &MetricsSnapshot<'_>) -> String {
     let mut page = MetricsPage::default();
     page.add_sample(&arbitrator_metrics::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
     add_tenant_counts(&mut page, snapshot.tenants);
@@ -33,8 +33,8 @@ pub(crate) fn render(snapshot: &MetricsSnapshot<'_>) -> String {
     if let Some(bytes) = snapshot.resident_bytes {
         page.add_sample(&arbitrator_metrics::RESIDENT_BYTES, &[], bytes as f64);
     }
-    for s in snapshot.hardening {
-        page.add_flag(&arbitrator_metrics::HARDENING, &[s.step], s.applied);
+    for s in snapshot.hardening_steps {
+        page.add_bool_sample(&arbitrator_metrics::HARDENING, &[s.step], s.applied);
     }
     page.render()
 }
@@ -49,7 +49,7 @@ fn add_tenant_counts(page: &mut MetricsPage, tenants: &[TenantSnapshot]) {
 }
 
 fn add_per_tenant_series(page: &mut MetricsPage, tenants: &[TenantSnapshot]) {
-    let (labelled, others) = tenants.split_at(tenants.len().min(MAX_LABELLED_TENANTS));
+    let (labelled, others) = tenants.split_at(tenants.len().min(MAX_TENANTS_WITH_OWN_METRICS));
     let flag = |is_set: bool| f64::from(u8::from(is_set));
     let mut add_series = |metric: &'static Metric, value_of: &dyn Fn(&TenantSnapshot) -> f64| {
         for t in labelled {
@@ -61,9 +61,9 @@ fn add_per_tenant_series(page: &mut MetricsPage, tenants: &[TenantSnapshot]) {
     };
     add_series(&arbitrator_metrics::TENANT_UP, &|t| flag(t.phase == Phase::Serving));
     add_series(&arbitrator_metrics::QUORUM, &|t| flag(t.is_quorate));
-    add_series(&arbitrator_metrics::CONNECTIONS, &|t| t.connections.into());
-    add_series(&arbitrator_metrics::TICKETS, &|t| t.tickets.into());
-    add_series(&arbitrator_metrics::TICKETS_UNHELD, &|t| t.unheld_tickets.into());
+    add_series(&arbitrator_metrics::CONNECTIONS, &|t| t.connection_count.into());
+    add_series(&arbitrator_metrics::TICKETS, &|t| t.ticket_count.into());
+    add_series(&arbitrator_metrics::TICKETS_UNHELD, &|t| t.unheld_ticket_count.into());
     add_series(&arbitrator_metrics::STORE_BYTES, &|t| t.store_bytes as f64);
     add_series(&arbitrator_metrics::HEAP_BYTES, &|t| {
         MemoryAccount::for_tenant(&t.name).used_bytes() as f64
@@ -71,15 +71,19 @@ fn add_per_tenant_series(page: &mut MetricsPage, tenants: &[TenantSnapshot]) {
     add_series(&arbitrator_metrics::OVER_QUOTA, &|t| flag(t.is_over_quota));
     add_series(&arbitrator_metrics::APPLIED_INDEX, &|t| t.applied_index as f64);
     add_series(&arbitrator_metrics::JOURNAL_WRITE_DURATION, &|t| {
-        t.stats.write_latency_us as f64 / 1e6
+        t.member_counters.avg_write_latency_us as f64 / 1e6
     });
-    add_series(&arbitrator_metrics::JOURNAL_WRITES, &|t| t.stats.journal_writes as f64);
-    add_series(&arbitrator_metrics::RENEWALS_ANSWERED, &|t| t.stats.renewals_received as f64);
+    add_series(&arbitrator_metrics::JOURNAL_WRITES, &|t| t.member_counters.journal_writes as f64);
+    add_series(&arbitrator_metrics::RENEWALS_ANSWERED, &|t| {
+        t.member_counters.lease_renewals_received as f64
+    });
     add_series(&arbitrator_metrics::OVER_QUOTA_DATAGRAMS, &|t| {
         t.throttle_counters.datagrams_over_quota as f64
     });
     add_series(&arbitrator_metrics::DELAYED_FRAMES, &|t| t.throttle_counters.frames_delayed as f64);
-    add_series(&arbitrator_metrics::MESSAGES_MALFORMED, &|t| t.stats.malformed_messages as f64);
+    add_series(&arbitrator_metrics::MESSAGES_MALFORMED, &|t| {
+        t.member_counters.malformed_messages as f64
+    });
     add_series(&arbitrator_metrics::ALARMS, &|t| t.alarms_total as f64);
     for t in labelled {
         if let Some(at) = t.certificate_expires_at {
@@ -136,13 +140,13 @@ mod tests {
             name: name.to_owned(),
             phase: Phase::Serving,
             phase_detail: String::new(),
-            connections: 2,
-            tickets: 3,
-            unheld_tickets: 0,
+            connection_count: 2,
+            ticket_count: 3,
+            unheld_ticket_count: 0,
             is_quorate: true,
             applied_index: 4,
-            stats: MemberCountersSnapshot {
-                renewals_received: renewals,
+            member_counters: MemberCountersSnapshot {
+                lease_renewals_received: renewals,
                 ..MemberCountersSnapshot::default()
             },
             store_bytes: 5,
@@ -162,11 +166,11 @@ mod tests {
 
     fn render_tenants(tenants: &[TenantSnapshot]) -> String {
         let link = CountersSnapshot::default();
-        render(&MetricsSnapshot {
+        render_metrics(&MetricsSnapshot {
             tenants,
             link_counters: link,
             resident_bytes: Some(1024),
-            hardening: &[],
+            hardening_steps: &[],
         })
     }
 
@@ -188,15 +192,15 @@ mod tests {
 
     #[test]
     fn tenants_beyond_label_limit_are_aggregated() {
-        let tenants: Vec<_> = (0..MAX_LABELLED_TENANTS + 3)
+        let tenants: Vec<_> = (0..MAX_TENANTS_WITH_OWN_METRICS + 3)
             .map(|n| tenant_snapshot(&format!("t{n:05}"), 1, 50_000 - n as u64))
             .collect();
         let text = render_tenants(&tenants);
         let series =
             text.lines().filter(|l| l.starts_with("tierce_renewals_answered_total{")).count();
-        assert_eq!(series, MAX_LABELLED_TENANTS + 1);
+        assert_eq!(series, MAX_TENANTS_WITH_OWN_METRICS + 1);
         assert!(text.contains(r#"tierce_renewals_answered_total{tenant="_others"} 3"#));
-        let earliest = 50_000 - (MAX_LABELLED_TENANTS + 2);
+        let earliest = 50_000 - (MAX_TENANTS_WITH_OWN_METRICS + 2);
         let line =
             format!(r#"tierce_cert_expiry_timestamp_seconds{{tenant="_others"}} {earliest}"#);
         assert!(text.contains(&line));

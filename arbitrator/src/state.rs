@@ -7,18 +7,18 @@ use std::time::Instant;
 use tokio::sync::Notify;
 
 use crate::fault_isolation::ArbitratorError;
-use crate::hardening::{HardeningStep, ProcStatus};
-use crate::limits::HEARTBEAT_INTERVAL;
-use crate::stats::StatsCache;
+use crate::hardening::{HardeningOutcome, ProcStatusFile};
+use crate::limits::MAIN_LOOP_HEARTBEAT_INTERVAL;
+use crate::stats::TenantSnapshotCache;
 use crate::supervisor::TenantSupervisor;
 use crate::{maintenance, notify};
 
 pub(crate) struct DaemonState {
-    pub(crate) tenants: Arc<TenantSupervisor>,
-    pub(crate) stats: StatsCache,
-    pub(crate) hardening: Vec<HardeningStep>,
-    pub(crate) proc_status: ProcStatus,
-    pub(crate) heartbeat: Heartbeat,
+    pub(crate) supervisor: Arc<TenantSupervisor>,
+    pub(crate) snapshot_cache: TenantSnapshotCache,
+    pub(crate) hardening_steps: Vec<HardeningOutcome>,
+    pub(crate) proc_status: ProcStatusFile,
+    pub(crate) heartbeat: MainLoopHeartbeat,
     pub(crate) stop_requested: Notify,
     pub(crate) ready: AtomicBool,
 }
@@ -29,22 +29,22 @@ impl DaemonState {
     }
 
     /// Rereads the tenant list, quotas and certificates from the data directory.
-    pub(crate) async fn reload(&self) -> Result<(), ArbitratorError> {
+    pub(crate) async fn reload_tenants(&self) -> Result<(), ArbitratorError> {
         notify::send_reloading();
-        let result = self.tenants.reconcile_all().await;
-        maintenance::scan_tenants(&self.tenants, true).await;
-        notify::send_ready(&self.tenants.status_line());
+        let result = self.supervisor.reconcile_with_data_dir().await;
+        maintenance::scan_tenants(&self.supervisor, true).await;
+        notify::send_ready(&self.supervisor.status_line());
         result
     }
 }
 
 /// Lets the watchdog and `/healthz` detect a stuck main loop.
-pub(crate) struct Heartbeat {
+pub(crate) struct MainLoopHeartbeat {
     started_at: Instant,
     last_tick_ms: AtomicU64,
 }
 
-impl Heartbeat {
+impl MainLoopHeartbeat {
     pub(crate) fn new() -> Self {
         Self { started_at: Instant::now(), last_tick_ms: AtomicU64::new(0) }
     }
@@ -60,6 +60,6 @@ impl Heartbeat {
     /// The main loop counts as stuck after eight missed ticks.
     pub(crate) fn is_alive(&self) -> bool {
         let age = self.elapsed_ms().saturating_sub(self.last_tick_ms.load(Ordering::Relaxed));
-        u128::from(age) < 8 * HEARTBEAT_INTERVAL.as_millis()
+        u128::from(age) < 8 * MAIN_LOOP_HEARTBEAT_INTERVAL.as_millis()
     }
 }

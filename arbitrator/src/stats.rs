@@ -1,7 +1,7 @@
 //! Collects a snapshot of all tenants for `tenant list`, the metrics and the health check.
 //!
-//! Each member is queried on its own task. A snapshot is reused for half a second, so frequent
-//! requests do not load the members.
+//! A query runs on the member's own task, and so takes time from the protocol. A snapshot is
+//! therefore reused for half a second.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime};
@@ -15,7 +15,7 @@ use tierce_ticket::member::{Member, Participation};
 use tierce_ticket::registry::{Registry, Ticket};
 use tokio::time::timeout;
 
-use crate::limits::{MEMBER_QUERY_TIMEOUT, STATS_CACHE_TTL};
+use crate::limits::{MEMBER_QUERY_TIMEOUT, SNAPSHOT_CACHE_TTL};
 use crate::supervisor::TenantSupervisor;
 use crate::tenant::{AlarmRecord, RunState, TenantState};
 use crate::time_format;
@@ -35,13 +35,13 @@ pub(crate) struct TenantSnapshot {
     pub(crate) phase: Phase,
     /// Displayed after the phase. Empty if there is nothing to report.
     pub(crate) phase_detail: String,
-    pub(crate) connections: u32,
-    pub(crate) tickets: u32,
+    pub(crate) connection_count: u32,
+    pub(crate) ticket_count: u32,
     /// Tickets that should have a holder but have none. Always 0 without quorum.
-    pub(crate) unheld_tickets: u32,
+    pub(crate) unheld_ticket_count: u32,
     pub(crate) is_quorate: bool,
     pub(crate) applied_index: u64,
-    pub(crate) stats: MemberCountersSnapshot,
+    pub(crate) member_counters: MemberCountersSnapshot,
     pub(crate) store_bytes: u64,
     pub(crate) is_over_quota: bool,
     pub(crate) not_admitted_reason: Option<String>,
@@ -62,27 +62,27 @@ impl TenantSnapshot {
         TenantView {
             name: self.name.clone(),
             state,
-            connection_count: self.connections,
-            ticket_count: self.tickets,
-            renewals: self.stats.renewals_received,
+            connection_count: self.connection_count,
+            ticket_count: self.ticket_count,
+            renewals: self.member_counters.lease_renewals_received,
             refused_connections: self.throttle_counters.connections_refused,
             datagrams_over_quota: self.throttle_counters.datagrams_over_quota,
             delayed_frames: self.throttle_counters.frames_delayed,
             store_bytes: self.store_bytes,
             memory_bytes: MeteredAllocator::is_installed().then(|| account.used_bytes() as u64),
-            messages_over_memory: account.refusal_count() as u64,
+            messages_over_memory: account.budget_refusal_count() as u64,
         }
     }
 }
 
 #[derive(Default)]
-pub(crate) struct StatsCache {
-    cached: Mutex<Option<(Instant, Arc<Vec<TenantSnapshot>>)>>,
+pub(crate) struct TenantSnapshotCache {
+    latest_snapshots: Mutex<Option<(Instant, Arc<Vec<TenantSnapshot>>)>>,
     refresh_lock: tokio::sync::Mutex<()>,
 }
 
-impl StatsCache {
-    /// Returns the cached snapshot if it is younger than `STATS_CACHE_TTL`, and takes a new one
+impl TenantSnapshotCache {
+    /// Returns the cached snapshot if it is younger than `SNAPSHOT_CACHE_TTL`, and takes a new one
     /// otherwise.
     pub(crate) async fn get_or_refresh(
         &self,
@@ -90,21 +90,25 @@ impl StatsCache {
     ) -> Arc<Vec<TenantSnapshot>> {
         let _guard = self.refresh_lock.lock().await;
         let is_fresh =
-            |(at, _): &&(Instant, Arc<Vec<TenantSnapshot>>)| at.elapsed() < STATS_CACHE_TTL;
-        if let Some((_, last)) =
-            self.cached.lock().unwrap_or_else(PoisonError::into_inner).as_ref().filter(is_fresh)
+            |(at, _): &&(Instant, Arc<Vec<TenantSnapshot>>)| at.elapsed() < SNAPSHOT_CACHE_TTL;
+        if let Some((_, last)) = self
+            .latest_snapshots
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_ref()
+            .filter(is_fresh)
         {
             return last.clone();
         }
         let snapshots = Arc::new(snapshot_tenants(tenants).await);
-        let mut last = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.latest_snapshots.lock().unwrap_or_else(PoisonError::into_inner);
         *last = Some((Instant::now(), snapshots.clone()));
         snapshots
     }
 
     /// Bypasses the cache, so that an operator sees a change immediately.
     pub(crate) async fn refresh(&self, tenants: &TenantSupervisor) -> Arc<Vec<TenantSnapshot>> {
-        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.latest_snapshots.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.get_or_refresh(tenants).await
     }
 }
@@ -112,21 +116,22 @@ impl StatsCache {
 struct MemberStatus {
     participation: Participation,
     is_quorate: bool,
-    tickets: u32,
-    unheld_tickets: u32,
+    ticket_count: u32,
+    unheld_ticket_count: u32,
     applied_index: u64,
 }
 
-/// Requires a known leader in addition to a reachable majority.
+/// Returns `true` if the member is active, knows the ledger's leader and can reach a majority of
+/// the voters.
 fn is_quorate(m: &Member) -> bool {
     let is_reachable =
         |name: &MemberName| *name == m.settings().name || m.peer_hello(name).is_some();
     *m.participation() == Participation::Active
         && m.leader().is_some()
-        && m.ledger().is_some_and(|l| l.configuration().0.is_majority(is_reachable))
+        && m.ledger().is_some_and(|l| l.configuration().0.has_reachable_majority(is_reachable))
 }
 
-async fn query_member(member: &MemberHandle) -> Option<MemberStatus> {
+async fn query_member_status(member: &MemberHandle) -> Option<MemberStatus> {
     let query = member.inspect(|m, _| {
         let count = |predicate: fn(&Ticket) -> bool| {
             let tickets = m.registry().into_iter().flat_map(Registry::tickets);
@@ -136,8 +141,8 @@ async fn query_member(member: &MemberHandle) -> Option<MemberStatus> {
         MemberStatus {
             participation: m.participation().clone(),
             is_quorate: quorate,
-            tickets: count(|_| true),
-            unheld_tickets: if quorate { count(Ticket::needs_holder) } else { 0 },
+            ticket_count: count(|_| true),
+            unheld_ticket_count: if quorate { count(Ticket::needs_holder) } else { 0 },
             applied_index: m.registry().map_or(0, |d| d.last_applied().0),
         }
     });
@@ -152,7 +157,7 @@ async fn snapshot_tenants(tenants: &TenantSupervisor) -> Vec<TenantSnapshot> {
     }
     let now = SystemTime::now();
     let entries: Vec<(TenantSnapshot, Option<MemberHandle>)> = tenants
-        .lock_entries()
+        .lock_tenant_states()
         .iter()
         .map(|(name, entry)| {
             let connections = connected.get(name).copied().unwrap_or(0);
@@ -164,7 +169,7 @@ async fn snapshot_tenants(tenants: &TenantSupervisor) -> Vec<TenantSnapshot> {
         let counters = Tenant::new(&snapshot.name).ok().and_then(|t| link.tenant_counters(&t));
         snapshot.throttle_counters = counters.unwrap_or_default();
         if let Some(member) = member {
-            merge_member_status(&mut snapshot, query_member(&member).await, now);
+            merge_member_status(&mut snapshot, query_member_status(&member).await, now);
         }
         snapshots.push(snapshot);
     }
@@ -175,7 +180,7 @@ async fn snapshot_tenants(tenants: &TenantSupervisor) -> Vec<TenantSnapshot> {
 fn snapshot_from_state(
     name: &str,
     entry: &TenantState,
-    connected: u32,
+    connection_count: u32,
     now: SystemTime,
 ) -> TenantSnapshot {
     let (phase, phase_detail) = match &entry.run_state {
@@ -196,18 +201,21 @@ fn snapshot_from_state(
         name: name.to_owned(),
         phase,
         phase_detail,
-        connections: connected,
-        tickets: 0,
-        unheld_tickets: 0,
+        connection_count,
+        ticket_count: 0,
+        unheld_ticket_count: 0,
         is_quorate: false,
         applied_index: 0,
-        stats: entry.cumulative_stats(),
+        member_counters: entry.cumulative_counters(),
         store_bytes: entry.store_bytes,
         is_over_quota: entry.quota_excess.is_some(),
         not_admitted_reason: entry.not_admitted_reason.clone(),
         throttle_counters: TenantCountersSnapshot::default(),
         certificate_expires_at: entry.certificate.as_ref().map(|c| c.not_after),
-        certificate_expiring: entry.certificate.as_ref().is_some_and(|c| c.is_expiring(now)),
+        certificate_expiring: entry
+            .certificate
+            .as_ref()
+            .is_some_and(|c| c.needs_expiry_warning(now)),
         alarms: entry.alarms.iter().map(alarm).collect(),
         alarms_total: entry.alarms_total,
     }
@@ -224,12 +232,13 @@ fn merge_member_status(
         snapshot.phase_detail = String::from("its member does not answer");
         return;
     };
-    (snapshot.tickets, snapshot.applied_index) = (status.tickets, status.applied_index);
-    (snapshot.is_quorate, snapshot.unheld_tickets) = (status.is_quorate, status.unheld_tickets);
+    (snapshot.ticket_count, snapshot.applied_index) = (status.ticket_count, status.applied_index);
+    (snapshot.is_quorate, snapshot.unheld_ticket_count) =
+        (status.is_quorate, status.unheld_ticket_count);
     let mut parts: Vec<String> = Vec::new();
     match status.participation {
         Participation::Active => {}
-        Participation::NoCluster if snapshot.connections == 0 => {
+        Participation::NoCluster if snapshot.connection_count == 0 => {
             snapshot.phase = Phase::Waiting;
             parts.push("no member has connected yet; next: start the tenant's agents".to_owned());
         }

@@ -12,8 +12,8 @@ use tierce_member::{MemberCountersSnapshot, MemberHandle};
 
 use crate::data_dir::Quota;
 use crate::limits::{
-    BACKOFF_RESET_UPTIME, INITIAL_RETRY_DELAY, MAX_ALARMS_PER_TENANT, MAX_REASON_BYTES,
-    MAX_RETRY_DELAY, MIN_DUMP_INTERVAL,
+    BACKOFF_RESET_UPTIME, INITIAL_TENANT_RESTART_DELAY, MAX_ALARM_OR_REASON_BYTES,
+    MAX_ALARMS_PER_TENANT, MAX_TENANT_RESTART_DELAY, MIN_RECORDER_DUMP_INTERVAL,
 };
 
 /// File metadata by which a change in a member's PKI directory is detected.
@@ -51,12 +51,13 @@ pub(crate) struct AlarmRecord {
 /// Determines when a stopped tenant is retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StopCause {
-    /// The member failed, or the disk is full. Retried automatically once there is free space.
-    Disk,
+    /// The member exited unexpectedly, or could not start because of a full disk or an I/O error.
+    /// The tenant is restarted automatically, with backoff, once there is free space.
+    DiskOrMemberFailure,
     /// The certificate or key is unusable. Retried when the files change.
-    PkiFiles,
+    UnusablePkiFiles,
     /// The store exceeds twice its quota. The operator has to raise the quota.
-    Quota,
+    StoreOverQuota,
     /// Retried only on the operator's request.
     Other,
 }
@@ -82,15 +83,16 @@ pub(crate) struct TenantState {
     pub(crate) pki_stamp: PkiStamp,
     pub(crate) store_bytes: u64,
     pub(crate) quota_excess: Option<String>,
-    /// The alarm text, if the cluster has reported that it does not know this store.
+    /// The text of the `NotAdmitted` alarm, which the member raises if the tenant's cluster does
+    /// not know the member's store.
     pub(crate) not_admitted_reason: Option<String>,
     pub(crate) alarms: VecDeque<AlarmRecord>,
     pub(crate) alarms_total: u64,
-    last_dump_at: Option<Instant>,
+    last_recorder_dump_at: Option<Instant>,
     /// Totals of the tenant's earlier members, so that counters stay monotonic across restarts.
-    pub(crate) previous_stats: MemberCountersSnapshot,
-    pub(crate) retry_at: Option<Instant>,
-    pub(crate) retry_delay: Duration,
+    pub(crate) earlier_runs_counters: MemberCountersSnapshot,
+    pub(crate) restart_at: Option<Instant>,
+    pub(crate) restart_delay: Duration,
     pub(crate) served_since: Option<Instant>,
     pub(crate) next_cert_renewal_at: Option<Instant>,
     pub(crate) next_crl_fetch_at: Option<Instant>,
@@ -114,35 +116,36 @@ impl TenantState {
             not_admitted_reason: None,
             alarms: VecDeque::new(),
             alarms_total: 0,
-            last_dump_at: None,
-            previous_stats: MemberCountersSnapshot::default(),
-            retry_at: None,
-            retry_delay: INITIAL_RETRY_DELAY,
+            last_recorder_dump_at: None,
+            earlier_runs_counters: MemberCountersSnapshot::default(),
+            restart_at: None,
+            restart_delay: INITIAL_TENANT_RESTART_DELAY,
             served_since: None,
             next_cert_renewal_at: None,
             next_crl_fetch_at: None,
         }
     }
 
-    pub(crate) fn cumulative_stats(&self) -> MemberCountersSnapshot {
+    pub(crate) fn cumulative_counters(&self) -> MemberCountersSnapshot {
         let current = self.member.as_ref().map(MemberHandle::counters).unwrap_or_default();
-        let previous = self.previous_stats;
+        let previous = self.earlier_runs_counters;
         MemberCountersSnapshot {
             messages_in: previous.messages_in + current.messages_in,
             messages_out: previous.messages_out + current.messages_out,
             malformed_messages: previous.malformed_messages + current.malformed_messages,
             send_failures: previous.send_failures + current.send_failures,
-            renewals_received: previous.renewals_received + current.renewals_received,
+            lease_renewals_received: previous.lease_renewals_received
+                + current.lease_renewals_received,
             journal_writes: previous.journal_writes + current.journal_writes,
-            write_latency_us: current.write_latency_us,
+            avg_write_latency_us: current.avg_write_latency_us,
             core_steps: previous.core_steps + current.core_steps,
         }
     }
 
-    /// Removes the member's handle and adds its counters to `previous_stats`. Also advances
+    /// Removes the member's handle and adds its counters to `earlier_runs_counters`. Also advances
     /// `run_id`, so that the supervisor does not treat the member's exit as a failure.
     pub(crate) fn take_member(&mut self) -> Option<MemberHandle> {
-        self.previous_stats = self.cumulative_stats();
+        self.earlier_runs_counters = self.cumulative_counters();
         self.run_id += 1;
         self.member.take()
     }
@@ -150,20 +153,20 @@ impl TenantState {
     pub(crate) fn mark_stopped(&mut self, cause: StopCause, reason: &str) {
         let uptime = self.served_since.take().map(|since| since.elapsed());
         if uptime.is_some_and(|uptime| uptime >= BACKOFF_RESET_UPTIME) {
-            self.retry_delay = INITIAL_RETRY_DELAY;
+            self.restart_delay = INITIAL_TENANT_RESTART_DELAY;
         }
-        if cause == StopCause::Disk {
-            self.schedule_retry();
+        if cause == StopCause::DiskOrMemberFailure {
+            self.schedule_restart();
         } else {
-            self.retry_at = None;
+            self.restart_at = None;
         }
         self.run_state =
             RunState::Stopped { cause, reason: truncate_to_line(reason), store_locked: false };
     }
 
-    fn schedule_retry(&mut self) {
-        self.retry_at = Some(Instant::now() + self.retry_delay);
-        self.retry_delay = (self.retry_delay * 2).min(MAX_RETRY_DELAY);
+    fn schedule_restart(&mut self) {
+        self.restart_at = Some(Instant::now() + self.restart_delay);
+        self.restart_delay = (self.restart_delay * 2).min(MAX_TENANT_RESTART_DELAY);
     }
 
     /// Records that a restart failed because the previous member still locks the store. Keeps the
@@ -173,7 +176,7 @@ impl TenantState {
         if let RunState::Stopped { store_locked, .. } = &mut self.run_state {
             *store_locked = true;
         }
-        self.schedule_retry();
+        self.schedule_restart();
     }
 
     /// Returns `true` if the flight recorder should be dumped. Dumps are rate limited, so that one
@@ -183,9 +186,10 @@ impl TenantState {
         self.alarms
             .push_front(AlarmRecord { raised_at: SystemTime::now(), text: truncate_to_line(text) });
         self.alarms.truncate(MAX_ALARMS_PER_TENANT);
-        let should_dump = self.last_dump_at.is_none_or(|at| at.elapsed() >= MIN_DUMP_INTERVAL);
+        let should_dump =
+            self.last_recorder_dump_at.is_none_or(|at| at.elapsed() >= MIN_RECORDER_DUMP_INTERVAL);
         if should_dump {
-            self.last_dump_at = Some(Instant::now());
+            self.last_recorder_dump_at = Some(Instant::now());
         }
         should_dump
     }
@@ -196,13 +200,13 @@ pub(crate) const STORE_LOCKED_HINT: &str =
     "this process still holds the failed store and tries again; if this stays, restart the daemon";
 
 /// Replaces control characters with spaces, and cuts at a character boundary within
-/// `MAX_REASON_BYTES`.
+/// `MAX_ALARM_OR_REASON_BYTES`.
 fn truncate_to_line(text: &str) -> String {
     let line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let boundaries = line
         .char_indices()
         .map(|(i, c)| i + c.len_utf8())
-        .take_while(|end| *end <= MAX_REASON_BYTES);
+        .take_while(|end| *end <= MAX_ALARM_OR_REASON_BYTES);
     let end = boundaries.last().unwrap_or(0);
     line[..end].to_owned()
 }
@@ -214,8 +218,8 @@ mod tests {
     #[test]
     fn reasons_are_one_line_and_bounded() {
         assert_eq!(truncate_to_line("a\nb\tc"), "a b c");
-        let long = "ä".repeat(MAX_REASON_BYTES);
-        assert_eq!(truncate_to_line(&long).len(), MAX_REASON_BYTES);
+        let long = "ä".repeat(MAX_ALARM_OR_REASON_BYTES);
+        assert_eq!(truncate_to_line(&long).len(), MAX_ALARM_OR_REASON_BYTES);
     }
 
     #[test]
@@ -223,40 +227,40 @@ mod tests {
         let mut entry = TenantState::new();
         let mut delays = Vec::new();
         for _ in 0..8 {
-            delays.push(entry.retry_delay);
-            entry.mark_stopped(StopCause::Disk, "full");
-            assert!(entry.retry_at.is_some());
+            delays.push(entry.restart_delay);
+            entry.mark_stopped(StopCause::DiskOrMemberFailure, "full");
+            assert!(entry.restart_at.is_some());
         }
-        assert_eq!(delays[0], INITIAL_RETRY_DELAY);
+        assert_eq!(delays[0], INITIAL_TENANT_RESTART_DELAY);
         assert!(delays.windows(2).all(|w| w[1] >= w[0]));
-        assert_eq!(entry.retry_delay, MAX_RETRY_DELAY);
+        assert_eq!(entry.restart_delay, MAX_TENANT_RESTART_DELAY);
         entry.mark_stopped(StopCause::Other, "damaged");
-        assert!(entry.retry_at.is_none());
+        assert!(entry.restart_at.is_none());
     }
 
     #[test]
     fn backoff_resets_after_sufficient_uptime() {
         let mut entry = TenantState::new();
-        (0..8).for_each(|_| entry.mark_stopped(StopCause::Disk, "full"));
+        (0..8).for_each(|_| entry.mark_stopped(StopCause::DiskOrMemberFailure, "full"));
         entry.served_since = Some(Instant::now());
-        entry.mark_stopped(StopCause::Disk, "full again at once");
-        assert_eq!(entry.retry_delay, MAX_RETRY_DELAY);
+        entry.mark_stopped(StopCause::DiskOrMemberFailure, "full again at once");
+        assert_eq!(entry.restart_delay, MAX_TENANT_RESTART_DELAY);
         entry.served_since = Instant::now().checked_sub(BACKOFF_RESET_UPTIME);
-        entry.mark_stopped(StopCause::Disk, "full again after a while");
-        assert_eq!(entry.retry_delay, INITIAL_RETRY_DELAY * 2);
+        entry.mark_stopped(StopCause::DiskOrMemberFailure, "full again after a while");
+        assert_eq!(entry.restart_delay, INITIAL_TENANT_RESTART_DELAY * 2);
         // A failed start has no uptime, so it does not reset the backoff.
-        entry.mark_stopped(StopCause::Disk, "still full");
-        assert_eq!(entry.retry_delay, INITIAL_RETRY_DELAY * 4);
+        entry.mark_stopped(StopCause::DiskOrMemberFailure, "still full");
+        assert_eq!(entry.restart_delay, INITIAL_TENANT_RESTART_DELAY * 4);
     }
 
     #[test]
     fn locked_store_schedules_retry_and_keeps_reason() {
         let mut entry = TenantState::new();
-        entry.mark_stopped(StopCause::Disk, "full");
+        entry.mark_stopped(StopCause::DiskOrMemberFailure, "full");
         for _ in 0..3 {
-            entry.retry_at = None;
+            entry.restart_at = None;
             entry.mark_store_locked();
-            assert!(entry.retry_at.is_some());
+            assert!(entry.restart_at.is_some());
         }
         assert!(matches!(
             entry.run_state,
@@ -265,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn stamp_detects_replaced_file_with_same_size_and_second() {
+    fn pki_stamp_detects_quick_same_size_replacement() {
         let dir = tempfile::tempdir().unwrap();
         let replace_cert = |text: &str| {
             let temp = dir.path().join("temp");

@@ -10,11 +10,11 @@ pub(crate) fn format_utc(at: SystemTime) -> String {
 }
 
 /// ISO 8601 basic format, such as `19700102T000000Z`.
-pub(crate) fn file_timestamp(at: SystemTime) -> String {
+pub(crate) fn format_file_name_timestamp(at: SystemTime) -> String {
     format_utc(at).replace([':', '-'], "")
 }
 
-pub(crate) fn is_file_timestamp(text: &str) -> bool {
+pub(crate) fn is_file_name_timestamp(text: &str) -> bool {
     text.len() == 16
         && text.bytes().enumerate().all(|(i, byte)| match i {
             8 => byte == b'T',
@@ -43,8 +43,11 @@ mod tests {
     fn timestamps_are_utc_and_durations_use_one_unit() {
         let at = UNIX_EPOCH + Duration::from_millis(86_400_500);
         assert_eq!(format_utc(at), "1970-01-02T00:00:00Z");
-        assert_eq!(file_timestamp(at), "19700102T000000Z");
-        assert!(is_file_timestamp(&file_timestamp(at)) && !is_file_timestamp("eu-19700102T0000"));
+        assert_eq!(format_file_name_timestamp(at), "19700102T000000Z");
+        assert!(
+            is_file_name_timestamp(&format_file_name_timestamp(at))
+                && !is_file_name_timestamp("eu-19700102T0000")
+        );
         assert_eq!(format_duration(Duration::from_secs(119)), "119 s");
         assert_eq!(format_duration(Duration::from_secs(7_199)), "119 min");
         assert_eq!(format_duration(Duration::from_hours(90 * 24)), "90 d");

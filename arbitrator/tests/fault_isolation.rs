@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    ARBITRATOR_BIN, Daemon, SitePair, TestTenant, WAIT_TIMEOUT, current_user_name, list_tenants,
-    public_tempdir, run_blocking, tenant_command_fails,
+    ARBITRATOR_BIN, ArbitratorProcess, SitePair, TestTenant, WAIT_TIMEOUT, current_user_name,
+    expect_tenant_command_failure, list_tenants, run_blocking, world_readable_tempdir,
 };
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
@@ -19,7 +19,7 @@ use tierce_tests::wait::{wait_for, wait_for_async};
 
 #[tokio::test]
 async fn damaged_store_stops_only_its_tenant() {
-    let temp_dir = public_tempdir();
+    let temp_dir = world_readable_tempdir();
     let data = temp_dir.path().join("arb");
     let (good, bad) = (TestTenant::new("good"), TestTenant::new("bad"));
     good.add_to_arbitrator(&data);
@@ -27,12 +27,12 @@ async fn damaged_store_stops_only_its_tenant() {
     // The first start creates the stores.
     run_blocking({
         let data = data.clone();
-        move || Daemon::start(&data).terminate()
+        move || ArbitratorProcess::start(&data).terminate()
     })
     .await;
     corrupt_store(&data.join("tenants/bad/store"));
 
-    let daemon = Daemon::start(&data);
+    let daemon = ArbitratorProcess::start(&data);
     let state = daemon.tenant_state("bad");
     assert!(state.starts_with("stopped: ") && state.contains("damaged"), "{state}");
     assert!(state.contains("re-admit"), "the next step is missing: {state}");
@@ -53,7 +53,7 @@ async fn damaged_store_stops_only_its_tenant() {
 
 #[test]
 fn fifo_in_place_of_file_stops_only_its_tenant() {
-    let temp_dir = public_tempdir();
+    let temp_dir = world_readable_tempdir();
     let data = temp_dir.path().join("arb");
     let files = ["quota.json", "pki/ca.pem", "pki/key.pem", "store/control.0"];
     let fixtures: Vec<TestTenant> =
@@ -61,7 +61,7 @@ fn fifo_in_place_of_file_stops_only_its_tenant() {
     for fixture in &fixtures {
         fixture.add_to_arbitrator(&data);
     }
-    Daemon::start(&data).terminate();
+    ArbitratorProcess::start(&data).terminate();
     let replace_with_fifo = |path: &Path| {
         let _ = fs::remove_file(path);
         mkfifo(path, Mode::S_IRWXU).unwrap();
@@ -70,26 +70,26 @@ fn fifo_in_place_of_file_stops_only_its_tenant() {
         replace_with_fifo(&data.join(format!("tenants/t{n}")).join(file));
     }
 
-    let daemon = Daemon::start(&data);
+    let daemon = ArbitratorProcess::start(&data);
     for (n, file) in files.iter().enumerate() {
         let state = daemon.tenant_state(&format!("t{n}"));
         assert!(state.starts_with("stopped: ") && state.contains("not a regular file"), "{state}");
         assert!(state.contains(file), "{state}");
     }
     assert!(daemon.tenant_state(&format!("t{}", files.len())).starts_with("waiting: no member"));
-    let err = tenant_command_fails(&data, &["quota", "t0", "--max-tickets", "5"], 1);
+    let err = expect_tenant_command_failure(&data, &["quota", "t0", "--max-tickets", "5"], 1);
     assert!(err.contains("not a regular file"), "{err}");
     let (status, _) = daemon.terminate();
     assert_eq!(status.code(), Some(0));
 
     replace_with_fifo(&data.join("lock"));
-    tenant_command_fails(&data, &["list"], 1);
+    expect_tenant_command_failure(&data, &["list"], 1);
     let endless = temp_dir.path().join("endless");
     fs::create_dir(&endless).unwrap();
     std::os::unix::fs::symlink("/dev/zero", endless.join("ca.pem")).unwrap();
     let add = ["add", "new", "--member-dir", endless.to_str().unwrap()];
     assert!(
-        tenant_command_fails(&temp_dir.path().join("other"), &add, 1)
+        expect_tenant_command_failure(&temp_dir.path().join("other"), &add, 1)
             .contains("not a regular file")
     );
 }
@@ -107,17 +107,17 @@ fn corrupt_store(store: &Path) {
 
 #[test]
 fn expired_certificate_stops_tenant_until_rotated() {
-    let temp_dir = public_tempdir();
+    let temp_dir = world_readable_tempdir();
     let data = temp_dir.path().join("arb");
     let mut fixture = TestTenant::with_cert_lifetime("brief", Duration::from_secs(2));
     fixture.add_to_arbitrator(&data);
     std::thread::sleep(Duration::from_millis(2_500));
-    let daemon = Daemon::start(&data);
+    let daemon = ArbitratorProcess::start(&data);
     let state = daemon.tenant_state("brief");
     assert!(state.starts_with("stopped: the certificate of tenant brief expired at"), "{state}");
     assert_eq!(daemon.tenant_row("brief")["certificate"]["state"], "ended");
     let dir = fixture.member_path("arb").display().to_string();
-    tenant_command_fails(
+    expect_tenant_command_failure(
         &temp_dir.path().join("other"),
         &["add", "brief", "--member-dir", &dir],
         110,
@@ -131,26 +131,27 @@ fn expired_certificate_stops_tenant_until_rotated() {
 
 #[test]
 fn invalid_commands_fail_with_exit_code_and_advice() {
-    let temp_dir = public_tempdir();
+    let temp_dir = world_readable_tempdir();
     let data = temp_dir.path().join("arb");
     let fixture = TestTenant::new("acme");
     fs::create_dir(&data).unwrap();
     let site = fixture.issue_member_dir(Role::Site, "east").display().to_string();
-    let err = tenant_command_fails(&data, &["add", "acme", "--member-dir", &site], 78);
+    let err = expect_tenant_command_failure(&data, &["add", "acme", "--member-dir", &site], 78);
     assert!(err.contains("acme/site/east"), "{err}");
     let arb = fixture.issue_arbitrator_dir();
-    let err = tenant_command_fails(&data, &["add", "other", "--member-dir", &arb], 78);
+    let err = expect_tenant_command_failure(&data, &["add", "other", "--member-dir", &arb], 78);
     assert!(err.contains("expected an arbitrator of tenant other"), "{err}");
-    tenant_command_fails(&data, &["add", "Bad_Name", "--member-dir", &arb], 64);
-    tenant_command_fails(&data, &["add", "acme", "--member-dir", "/nonexistent"], 1);
-    tenant_command_fails(&data, &["remove", "acme", "--yes"], 105);
-    tenant_command_fails(&data, &["quota", "acme", "--max-tickets", "1"], 105);
+    expect_tenant_command_failure(&data, &["add", "Bad_Name", "--member-dir", &arb], 64);
+    expect_tenant_command_failure(&data, &["add", "acme", "--member-dir", "/nonexistent"], 1);
+    expect_tenant_command_failure(&data, &["remove", "acme", "--yes"], 105);
+    expect_tenant_command_failure(&data, &["quota", "acme", "--max-tickets", "1"], 105);
     let zero_quota = ["--member-dir", &arb, "--max-connections", "0"];
-    let err = tenant_command_fails(&data, &[&["add", "acme"], &zero_quota[..]].concat(), 64);
+    let err =
+        expect_tenant_command_failure(&data, &[&["add", "acme"], &zero_quota[..]].concat(), 64);
     assert!(err.contains("must be above zero") && err.contains("command line"), "{err}");
     assert!(list_tenants(&data).is_empty(), "a refused tenant leaves nothing");
     fs::write(fixture.member_path("arb").join("key.pem"), "no key").unwrap();
-    let err = tenant_command_fails(&data, &["add", "acme", "--member-dir", &arb], 78);
+    let err = expect_tenant_command_failure(&data, &["add", "acme", "--member-dir", &arb], 78);
     assert!(err.contains("contains no key that matches cert.pem"), "{err}");
     assert!(err.contains(&arb), "{err}");
 
@@ -161,15 +162,15 @@ fn invalid_commands_fail_with_exit_code_and_advice() {
     chmod(&open, 0o755);
     chmod(&open.join("key.pem"), 0o644);
     let add = ["add", "acme", "--member-dir", open.to_str().unwrap()];
-    assert!(tenant_command_fails(&data, &add, 1).contains("others may read it"));
+    assert!(expect_tenant_command_failure(&data, &add, 1).contains("others may read it"));
     chmod(&open.join("key.pem"), 0o600);
     fs::copy(TestTenant::new("acme").member_path("ca").join("ca.pem"), open.join("ca.pem"))
         .unwrap();
-    let err = tenant_command_fails(&data, &add, 78);
+    let err = expect_tenant_command_failure(&data, &add, 78);
     assert!(err.contains("not signed by the authority in ca.pem"), "{err}");
     assert_eq!(fs::read_dir(data.join("tenants")).into_iter().flatten().count(), 0);
 
-    let daemon = Daemon::start(&data);
+    let daemon = ArbitratorProcess::start(&data);
     let run = |args: &[&str]| {
         let out = Command::new(ARBITRATOR_BIN)
             .arg("run")
@@ -200,7 +201,7 @@ fn full_disk_stops_only_its_tenant_until_space_is_freed() {
     if !has_root() {
         return;
     }
-    let temp_dir = public_tempdir();
+    let temp_dir = world_readable_tempdir();
     let data = temp_dir.path().join("arb");
     let fixture = TestTenant::new("full");
     fixture.add_to_arbitrator(&data);
@@ -211,14 +212,14 @@ fn full_disk_stops_only_its_tenant_until_space_is_freed() {
     // disk.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let daemon = Daemon::start(&data);
+        let daemon = ArbitratorProcess::start(&data);
         let sites = SitePair::form_cluster(&fixture, daemon.listen_addr).await;
         let others = SitePair::form_cluster(&other, daemon.listen_addr).await;
         disk.fill();
         let padding = "x".repeat(200);
         let mut stopped = String::new();
         for n in 0..4_000 {
-            let _ = sites.set_ticket(&format!("t{}", n % 50), &padding).await;
+            let _ = sites.set_padded_ticket_policy(&format!("t{}", n % 50), &padding).await;
             if n % 20 == 0 && daemon.tenant_state("full").starts_with("stopped") {
                 stopped = daemon.tenant_state("full");
                 break;
@@ -242,7 +243,7 @@ fn full_disk_stops_only_its_tenant_until_space_is_freed() {
         );
         let listen = daemon.listen_addr.to_string();
         assert_eq!(daemon.terminate().0.code(), Some(0));
-        let daemon = Daemon::start_with(&data, &listen, &[], &[]);
+        let daemon = ArbitratorProcess::start_with(&data, &listen, &[], &[]);
         let state = daemon.tenant_state("full");
         assert!(state.contains("2048 KiB are needed to start"), "{state}");
         assert!(state.contains("restarts automatically"), "the next step is missing: {state}");
@@ -260,7 +261,7 @@ fn full_disk_stops_only_its_tenant_until_space_is_freed() {
             sites.wait_for_sessions().await;
             disk.fill();
             for n in 0.. {
-                let _ = sites.set_ticket(&format!("t{}", n % 50), &padding).await;
+                let _ = sites.set_padded_ticket_policy(&format!("t{}", n % 50), &padding).await;
                 if n % 20 == 0 && daemon.tenant_state("full").starts_with("stopped") {
                     break;
                 }

@@ -8,37 +8,38 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
-use tierce_link::{Link, LinkEvent, Name, PeerSpec, Role, Settings, Tenant, TenantQuota};
+use tierce_link::{Link, LinkEvent, Name, PeerToDial, QuicLinkSettings, Role, Tenant, TenantQuota};
 use tierce_tests::random::Random;
 use tierce_tests::wait::wait_for_async;
-use tierce_ticket::durable::StoreAge;
-use tierce_ticket::entry::{Entry, Op, Payload};
+use tierce_ticket::durable::StoreProgress;
+use tierce_ticket::entry::{Entry, EntryPayload, Op};
 use tierce_ticket::holder::Holder;
 use tierce_ticket::ids::{RaftTerm, RenewalSeq, SessionId, TicketId};
 use tierce_ticket::ledger::{AppendEntries, LedgerMessage, ReadRound};
 use tierce_ticket::message::{Envelope, Hello, Message, RenewRequest};
 
 use crate::common::{
-    Daemon, SitePair, TestTenant, WAIT_TIMEOUT, public_tempdir, run_blocking, tenant_command_ok,
+    ArbitratorProcess, SitePair, TestTenant, WAIT_TIMEOUT, expect_tenant_command_success,
+    run_blocking, world_readable_tempdir,
 };
 
 #[tokio::test]
 async fn garbage_datagrams_do_not_disrupt_renewals() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     let fixture = TestTenant::new("acme");
     fixture.add_to_arbitrator(&daemon.data_dir);
     let mut sites = SitePair::form_cluster(&fixture, daemon.listen_addr).await;
     let before = daemon.tenant_row("acme")["renewals"].as_u64().unwrap();
-    let initial_session = first_site_session(&sites).await;
+    let initial_session = east_site_session_id(&sites).await;
     assert!(initial_session.is_some());
     let mut probe = LatencyProbe::replace_west_site(&mut sites, &fixture, daemon.listen_addr).await;
-    let baseline = probe.measure_p99(200).await;
+    let baseline = probe.measure_p99_round_trip(200).await;
     let target = daemon.listen_addr;
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = stop.clone();
     let sending = std::thread::spawn(move || send_garbage(target, &stopped));
-    let under_garbage = probe.measure_p99(300).await;
+    let under_garbage = probe.measure_p99_round_trip(300).await;
     stop.store(true, Ordering::Relaxed);
     let sent = run_blocking(move || sending.join().unwrap()).await;
     eprintln!("p99 of an answer: quiet {baseline:?}, under garbage {under_garbage:?}; {sent} sent");
@@ -49,7 +50,7 @@ async fn garbage_datagrams_do_not_disrupt_renewals() {
     })
     .await;
     assert_eq!(
-        first_site_session(&sites).await,
+        east_site_session_id(&sites).await,
         initial_session,
         "the honest site's session was lost"
     );
@@ -60,7 +61,7 @@ async fn garbage_datagrams_do_not_disrupt_renewals() {
     assert!(elapsed < Duration::from_secs(2), "{elapsed:?}");
 }
 
-async fn first_site_session(sites: &SitePair) -> Option<SessionId> {
+async fn east_site_session_id(sites: &SitePair) -> Option<SessionId> {
     let read = sites.0[0].handle.inspect(|m, _| m.holder().and_then(Holder::session));
     read.await.flatten()
 }
@@ -86,17 +87,17 @@ fn send_garbage(target: SocketAddr, stop: &AtomicBool) -> u64 {
 
 #[tokio::test]
 async fn flooding_tenant_does_not_delay_other_tenant() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     let (calm, loud) = (TestTenant::new("calm"), TestTenant::new("loud"));
     calm.add_to_arbitrator(&daemon.data_dir);
     loud.add_to_arbitrator(&daemon.data_dir);
     let mut sites = SitePair::form_cluster(&calm, daemon.listen_addr).await;
 
     let mut probe = LatencyProbe::replace_west_site(&mut sites, &calm, daemon.listen_addr).await;
-    let baseline = probe.measure_p99(300).await;
+    let baseline = probe.measure_p99_round_trip(300).await;
 
-    let (initial_session, before) = (first_site_session(&sites).await, daemon.resident_kib());
+    let (initial_session, before) = (east_site_session_id(&sites).await, daemon.resident_kib());
     let state = Arc::new(FloodState::default());
     pin_to_core(daemon.pid(), 1);
     let flooding = spawn_flood(&loud, daemon.listen_addr, state.clone());
@@ -104,7 +105,7 @@ async fn flooding_tenant_does_not_delay_other_tenant() {
         state.datagrams_sent.load(Ordering::Relaxed) > 5_000
     })
     .await;
-    let under_flood = probe.measure_p99(600).await;
+    let under_flood = probe.measure_p99_round_trip(600).await;
     // Flooding at 1 Gbit/s needs two idle cores, so it is done only if `TIERCE_FLOOD_ROUNDS` is
     // set. Ordinary runs use a tenth of that rate.
     let long_run_rounds = std::env::var("TIERCE_FLOOD_ROUNDS").ok().map(|n| n.parse().unwrap());
@@ -114,7 +115,7 @@ async fn flooding_tenant_does_not_delay_other_tenant() {
         });
     state.replay_bytes_per_second.store(line_rate, Ordering::Relaxed);
     let started_at = Instant::now();
-    let at_line_rate = probe.measure_p99(rounds).await;
+    let at_line_rate = probe.measure_p99_round_trip(rounds).await;
     let seconds = started_at.elapsed().as_secs_f64();
     let rate = state.replayed_bytes.load(Ordering::Relaxed) as f64 * 8e-9 / seconds;
     eprintln!("p99 {at_line_rate:?} at {rate:.2} Gbit/s for {seconds:.0} s");
@@ -140,7 +141,7 @@ async fn flooding_tenant_does_not_delay_other_tenant() {
          {growth_mib} MiB more"
     );
     assert_eq!(
-        first_site_session(&sites).await,
+        east_site_session_id(&sites).await,
         initial_session,
         "the calm tenant's session was lost"
     );
@@ -155,18 +156,22 @@ async fn flooding_tenant_does_not_delay_other_tenant() {
 
 #[tokio::test]
 async fn tenant_over_memory_budget_restarts_without_affecting_others() {
-    let temp_dir = public_tempdir();
-    let mut daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let mut daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     let (calm, greedy) = (TestTenant::new("calm"), TestTenant::new("greedy"));
     calm.add_to_arbitrator(&daemon.data_dir);
     greedy.add_to_arbitrator(&daemon.data_dir);
-    tenant_command_ok(&daemon.data_dir, &["quota", "greedy", "--memory-bytes", "4000000"]);
+    expect_tenant_command_success(
+        &daemon.data_dir,
+        &["quota", "greedy", "--memory-bytes", "4000000"],
+    );
     let others = SitePair::form_cluster(&calm, daemon.listen_addr).await;
     let mut sites = SitePair::form_cluster(&greedy, daemon.listen_addr).await;
-    let memory_used =
-        |daemon: &Daemon, name| daemon.tenant_row(name)["memory_bytes"].as_u64().unwrap();
+    let memory_used = |daemon: &ArbitratorProcess, name| {
+        daemon.tenant_row(name)["memory_bytes"].as_u64().unwrap()
+    };
     assert!((10_000..1_000_000).contains(&memory_used(&daemon, "greedy")));
-    let initial_session = first_site_session(&others).await;
+    let initial_session = east_site_session_id(&others).await;
 
     // A site poses as the leader and sends an entry that exhausts the memory budget. Each operation
     // in the entry takes 2 bytes on the wire, but about 100 bytes once decoded.
@@ -176,7 +181,7 @@ async fn tenant_over_memory_budget_restarts_without_affecting_others() {
         sites.0[0].handle.inspect(|m, _| m.ledger().map(|l| (l.last_index(), l.raft_term())));
     let (prev_index, prev_raft_term) = last.await.flatten().unwrap();
     let raft_term = RaftTerm(prev_raft_term.0 + 10);
-    let payload = Payload::Batch(vec![Op::Resume { ticket: TicketId(1) }; 32_000]);
+    let payload = EntryPayload::Batch(vec![Op::Resume { ticket: TicketId(1) }; 32_000]);
     let entries = vec![Entry { index: prev_index.next(), raft_term, wall_ms: 0, payload }];
     let (commit, round) = (prev_index, ReadRound(1));
     let append = AppendEntries {
@@ -200,7 +205,7 @@ async fn tenant_over_memory_budget_restarts_without_affecting_others() {
     .await;
     assert!(memory_used(&daemon, "greedy") < 1_000_000 && memory_used(&daemon, "calm") < 1_000_000);
     assert_eq!(daemon.tenant_state("calm"), "serving");
-    assert_eq!(first_site_session(&others).await, initial_session);
+    assert_eq!(east_site_session_id(&others).await, initial_session);
 }
 
 /// Keeps the arbitrator and the flooder from competing for a core. Pid 0 is the calling thread.
@@ -217,20 +222,21 @@ struct LatencyProbe {
     link: Link,
     events: tokio::sync::mpsc::Receiver<LinkEvent>,
     tenant: Tenant,
-    identity: (tierce_ticket::ids::ClusterId, tierce_ticket::ids::MemberId),
+    cluster_and_member_id: (tierce_ticket::ids::ClusterId, tierce_ticket::ids::MemberId),
     renewal_seq: u64,
 }
 
 impl LatencyProbe {
-    /// Stops the site and connects with its identity.
+    /// Stops the site `west`, and connects a probe to the arbitrator with that site's identity.
     async fn replace_west_site(sites: &mut SitePair, fixture: &TestTenant, to: SocketAddr) -> Self {
-        let ids = sites.0[1].handle.inspect(|m, _| m.identity()).await.flatten().unwrap();
+        let ids =
+            sites.0[1].handle.inspect(|m, _| m.cluster_and_member_id()).await.flatten().unwrap();
         let east = &sites.0[0].handle;
         let hello = east.inspect(|m, _| m.peer_hello(&"west".parse().unwrap()).cloned()).await;
         let hello = hello.flatten().unwrap();
         let west = sites.0.pop().unwrap();
         west.handle.shutdown().await;
-        west.host.shutdown("replaced").await;
+        west.host.shut_down_link("replaced").await;
         Self::connect(fixture, "west", to, ids, hello).await
     }
 
@@ -241,23 +247,23 @@ impl LatencyProbe {
         ids: (tierce_ticket::ids::ClusterId, tierce_ticket::ids::MemberId),
         hello: Hello,
     ) -> Self {
-        let settings = Settings::for_renewal_period(Duration::from_millis(500), 6);
+        let settings = QuicLinkSettings::for_renewal_period(Duration::from_millis(500), 6);
         let (link, mut events) = Link::bind("127.0.0.1:0".parse().unwrap(), settings).unwrap();
         link.add_tenant(&fixture.member_path(name), TenantQuota::default()).unwrap();
         let tenant = Tenant::new(&fixture.name).unwrap();
         let identity = format!("tierce://{tenant}/arbitrator/arb").parse().unwrap();
-        link.add_peer(PeerSpec { identity, addresses: vec![to.to_string()] }).unwrap();
+        link.add_peer(PeerToDial { identity, addresses: vec![to.to_string()] }).unwrap();
         while !matches!(events.recv().await.unwrap(), LinkEvent::Up { .. }) {}
-        let probe = Self { link, events, tenant, identity: ids, renewal_seq: 0 };
+        let probe = Self { link, events, tenant, cluster_and_member_id: ids, renewal_seq: 0 };
         // The arbitrator ignores a peer that has not sent a hello (R5b).
         probe.send(Message::Hello(Hello { reply: None, ..hello }));
         probe
     }
 
     fn send(&self, message: Message) {
-        let (cluster, from) = self.identity;
-        let envelope = Envelope { cluster, from, age: StoreAge::default(), message };
-        let bytes = Bytes::from(tierce_wire::encode(0, &envelope).unwrap());
+        let (cluster, from) = self.cluster_and_member_id;
+        let envelope = Envelope { cluster, from, age: StoreProgress::default(), message };
+        let bytes = Bytes::from(tierce_wire::encode_envelope(0, &envelope).unwrap());
         self.link.send_frame(&self.tenant, &Name::new("arb").unwrap(), bytes).unwrap();
     }
 
@@ -266,15 +272,15 @@ impl LatencyProbe {
         self.renewal_seq += 1;
         let seq = RenewalSeq(self.renewal_seq);
         let renew = Message::Renew(RenewRequest { session: SessionId(1), seq });
-        let (cluster, from) = self.identity;
-        let envelope = Envelope { cluster, from, age: StoreAge::default(), message: renew };
-        let bytes = Bytes::from(tierce_wire::encode(0, &envelope).unwrap());
+        let (cluster, from) = self.cluster_and_member_id;
+        let envelope = Envelope { cluster, from, age: StoreProgress::default(), message: renew };
+        let bytes = Bytes::from(tierce_wire::encode_envelope(0, &envelope).unwrap());
         let start = Instant::now();
         self.link.send_datagram(&self.tenant, &Name::new("arb").unwrap(), bytes).unwrap();
         while start.elapsed() < Duration::from_secs(2) {
             let event = tokio::time::timeout(Duration::from_secs(2), self.events.recv()).await;
             let Ok(Some(LinkEvent::Datagram { bytes, .. })) = event else { continue };
-            let decoded = tierce_wire::decode(&bytes).unwrap();
+            let decoded = tierce_wire::decode_envelope(&bytes).unwrap();
             if matches!(&decoded.envelope.message, Message::RenewResponse(a) if a.seq == seq) {
                 return start.elapsed();
             }
@@ -282,7 +288,7 @@ impl LatencyProbe {
         Duration::from_secs(2)
     }
 
-    async fn measure_p99(&mut self, rounds: usize) -> Duration {
+    async fn measure_p99_round_trip(&mut self, rounds: usize) -> Duration {
         let mut times = Vec::new();
         for _ in 0..rounds {
             times.push(self.measure_renewal().await);
@@ -309,8 +315,8 @@ struct FloodState {
 /// Forwards one connection, and captures the member's largest packet for replay.
 struct ReplayProxy {
     socket: UdpSocket,
-    member: SocketAddr,
-    arbitrator: SocketAddr,
+    member_addr: SocketAddr,
+    arbitrator_addr: SocketAddr,
     captured_packet: Vec<u8>,
 }
 
@@ -318,9 +324,9 @@ impl ReplayProxy {
     fn forward_packets(&mut self) {
         let mut packet = [0; 2_048];
         while let Ok((length, from)) = self.socket.recv_from(&mut packet) {
-            let to = if from == self.member { self.arbitrator } else { self.member };
+            let to = if from == self.member_addr { self.arbitrator_addr } else { self.member_addr };
             let _ = self.socket.send_to(&packet[..length], to);
-            if from == self.member && length >= self.captured_packet.len() {
+            if from == self.member_addr && length >= self.captured_packet.len() {
                 self.captured_packet = packet[..length].to_vec();
             }
         }
@@ -328,7 +334,7 @@ impl ReplayProxy {
 
     /// Returns the number of bytes sent, or 0 if sending fails.
     fn replay_packet(&self) -> u64 {
-        self.socket.send_to(&self.captured_packet, self.arbitrator).unwrap_or(0) as u64
+        self.socket.send_to(&self.captured_packet, self.arbitrator_addr).unwrap_or(0) as u64
     }
 }
 
@@ -348,19 +354,24 @@ fn spawn_flood(
         runtime.block_on(async {
             let mut links = Vec::new();
             for dir in &dirs {
-                let settings = Settings::for_renewal_period(Duration::from_millis(500), 6);
+                let settings = QuicLinkSettings::for_renewal_period(Duration::from_millis(500), 6);
                 let (link, events) = Link::bind("127.0.0.1:0".parse().unwrap(), settings).unwrap();
                 link.add_tenant(dir, TenantQuota::default()).unwrap();
                 let identity = format!("tierce://{tenant}/arbitrator/arb").parse().unwrap();
                 let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
                 socket.set_nonblocking(true).unwrap();
                 let addresses = vec![socket.local_addr().unwrap().to_string()];
-                link.add_peer(PeerSpec { identity, addresses }).unwrap();
+                link.add_peer(PeerToDial { identity, addresses }).unwrap();
                 let member = link.local_addr().unwrap();
                 links.push((
                     link,
                     events,
-                    ReplayProxy { socket, member, arbitrator: to, captured_packet: vec![] },
+                    ReplayProxy {
+                        socket,
+                        member_addr: member,
+                        arbitrator_addr: to,
+                        captured_packet: vec![],
+                    },
                 ));
             }
             let name = Name::new("arb").unwrap();

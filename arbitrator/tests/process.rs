@@ -8,7 +8,8 @@ use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    self, Daemon, SitePair, TestTenant, WAIT_TIMEOUT, public_tempdir, run_blocking,
+    self, ArbitratorProcess, SitePair, TestTenant, WAIT_TIMEOUT, run_blocking,
+    world_readable_tempdir,
 };
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -17,14 +18,14 @@ use tierce_tests::wait::wait_for;
 
 #[test]
 fn notifies_systemd_of_ready_watchdog_reload_and_stop() {
-    let temp_dir = public_tempdir();
+    let temp_dir = world_readable_tempdir();
     let socket = temp_dir.path().join("notify.sock");
     let manager = UnixDatagram::bind(&socket).unwrap();
     manager.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let env = [("NOTIFY_SOCKET", socket.to_str().unwrap()), ("WATCHDOG_USEC", "1000000")];
     let data = temp_dir.path().join("arb");
     TestTenant::new("acme").add_to_arbitrator(&data);
-    let daemon = Daemon::start_with(&data, "127.0.0.1:0", &[], &env);
+    let daemon = ArbitratorProcess::start_with(&data, "127.0.0.1:0", &[], &env);
     let wait_for_notification = |expected: &str| {
         let start = Instant::now();
         loop {
@@ -55,11 +56,12 @@ fn notifies_systemd_of_ready_watchdog_reload_and_stop() {
 
 #[test]
 fn frozen_process_sends_no_watchdog_pings() {
-    let temp_dir = public_tempdir();
+    let temp_dir = world_readable_tempdir();
     let socket = temp_dir.path().join("notify.sock");
     let manager = UnixDatagram::bind(&socket).unwrap();
     let env = [("NOTIFY_SOCKET", socket.to_str().unwrap()), ("WATCHDOG_USEC", "400000")];
-    let daemon = Daemon::start_with(&temp_dir.path().join("arb"), "127.0.0.1:0", &[], &env);
+    let daemon =
+        ArbitratorProcess::start_with(&temp_dir.path().join("arb"), "127.0.0.1:0", &[], &env);
     daemon.send_signal(Signal::SIGSTOP);
     manager.set_nonblocking(true).unwrap();
     std::thread::sleep(Duration::from_millis(300));
@@ -76,8 +78,8 @@ fn frozen_process_sends_no_watchdog_pings() {
 
 #[tokio::test]
 async fn two_termination_signals_exit_promptly() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("one"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("one"));
     let start = Instant::now();
     daemon.send_signal(Signal::SIGINT);
     let (status, _) = daemon.terminate();
@@ -91,9 +93,9 @@ async fn drops_privileges_and_reports_hardening_steps() {
     if !has_root() {
         return;
     }
-    let temp_dir = public_tempdir();
+    let temp_dir = world_readable_tempdir();
     let data = temp_dir.path().join("arb");
-    let daemon = Daemon::start_with(&data, "127.0.0.1:0", &["--user", "nobody"], &[]);
+    let daemon = ArbitratorProcess::start_with(&data, "127.0.0.1:0", &["--user", "nobody"], &[]);
     let status = fs::read_to_string(format!("/proc/{}/status", daemon.child.id())).unwrap();
     let field = |name: &str| {
         let line = status.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix(':'));
@@ -111,7 +113,7 @@ async fn drops_privileges_and_reports_hardening_steps() {
     let steps = health["hardening"].as_array().unwrap();
     for name in ["no-new-privileges", "landlock", "user", "seccomp", "capabilities"] {
         let step = steps.iter().find(|s| s["step"] == name).unwrap_or_else(|| panic!("no {name}"));
-        // Landlock depends on kernel support, so only its report is required.
+        // Landlock depends on kernel support, so it must be listed but need not have been applied.
         assert!(step["applied"] == true || name == "landlock", "{step}");
         assert!(!step["detail"].as_str().unwrap().is_empty());
     }
@@ -145,7 +147,8 @@ fn daemon_starts_when_recorder_dir_is_hijacked() {
         return;
     }
     let user = |name| nix::unistd::User::from_name(name).unwrap().unwrap().uid.as_raw();
-    let (temp_dir, recorder_dir) = (public_tempdir(), format!("/dev/shm/tierce-{}", user("news")));
+    let (temp_dir, recorder_dir) =
+        (world_readable_tempdir(), format!("/dev/shm/tierce-{}", user("news")));
     let _ = fs::remove_dir_all(&recorder_dir);
     for link in [false, true] {
         if link {
@@ -155,7 +158,8 @@ fn daemon_starts_when_recorder_dir_is_hijacked() {
             chown(&recorder_dir, Some(user("nobody")), None).unwrap();
         }
         let data = temp_dir.path().join(format!("arb-{link}"));
-        let mut daemon = Daemon::start_with(&data, "127.0.0.1:0", &["--user", "news"], &[]);
+        let mut daemon =
+            ArbitratorProcess::start_with(&data, "127.0.0.1:0", &["--user", "news"], &[]);
         let warning = daemon.wait_for_log_line("flight recorder disabled");
         assert!(warning.contains("WARN") && warning.contains(&recorder_dir), "{warning}");
         let _ = fs::remove_dir(&recorder_dir).or_else(|_| fs::remove_file(&recorder_dir));
@@ -164,8 +168,8 @@ fn daemon_starts_when_recorder_dir_is_hijacked() {
 
 #[test]
 fn control_socket_serves_requests_and_rejects_malformed_input() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     let socket = daemon.data_dir.join("control.sock");
     let mode =
         std::os::unix::fs::PermissionsExt::mode(&fs::metadata(&socket).unwrap().permissions());
@@ -208,8 +212,8 @@ fn control_socket_serves_requests_and_rejects_malformed_input() {
 
 #[test]
 fn idle_http_connections_do_not_exhaust_fds_or_block_requests() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     let before = count_open_fds(&daemon);
     let idle: Vec<TcpStream> =
         (0..2_000).map(|_| TcpStream::connect(daemon.metrics_addr).unwrap()).collect();
@@ -220,7 +224,7 @@ fn idle_http_connections_do_not_exhaust_fds_or_block_requests() {
     assert!(extra_fds < 200, "{} silent connections hold {extra_fds} descriptors", idle.len());
 }
 
-fn count_open_fds(daemon: &Daemon) -> usize {
+fn count_open_fds(daemon: &ArbitratorProcess) -> usize {
     fs::read_dir(format!("/proc/{}/fd", daemon.child.id())).unwrap().count()
 }
 
@@ -229,7 +233,7 @@ fn root_does_not_follow_symlinks_planted_by_daemon_user() {
     if !has_root() {
         return;
     }
-    let temp_dir = public_tempdir();
+    let temp_dir = world_readable_tempdir();
     let (data, victim) = (temp_dir.path().join("arb"), temp_dir.path().join("victim"));
     let nobody = nix::unistd::User::from_name("nobody").unwrap().unwrap();
     fs::create_dir(&data).unwrap();
@@ -248,7 +252,7 @@ fn root_does_not_follow_symlinks_planted_by_daemon_user() {
         assert_eq!(fs::metadata(&victim).unwrap().uid(), 0, "{}", planted.display());
         fs::remove_file(&planted).unwrap();
     }
-    common::tenant_command_ok(&data, &["quota", "acme", "--max-tickets", "5"]);
+    common::expect_tenant_command_success(&data, &["quota", "acme", "--max-tickets", "5"]);
 
     // A command run by root must also drop group 0, even if the data directory has that group.
     // Otherwise it could write through the symlink into a directory that only group 0 may change.
@@ -259,6 +263,6 @@ fn root_does_not_follow_symlinks_planted_by_daemon_user() {
     fs::set_permissions(&open, fs::Permissions::from_mode(0o775)).unwrap();
     symlink(&open, data.join("tenants")).unwrap();
     let member = TestTenant::new("acme").issue_arbitrator_dir();
-    common::tenant_command_fails(&data, &["add", "acme", "--member-dir", &member], 1);
+    common::expect_tenant_command_failure(&data, &["add", "acme", "--member-dir", &member], 1);
     assert_eq!(fs::read_dir(&open).unwrap().count(), 0);
 }

@@ -6,31 +6,32 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::common::{
-    ARBITRATOR_BIN, Daemon, SitePair, TestTenant, WAIT_TIMEOUT, list_tenants, public_tempdir,
-    run_blocking, tenant_command_fails, tenant_command_ok,
+    ARBITRATOR_BIN, ArbitratorProcess, SitePair, TestTenant, WAIT_TIMEOUT,
+    expect_tenant_command_failure, expect_tenant_command_success, list_tenants, run_blocking,
+    world_readable_tempdir,
 };
 use nix::sys::signal::Signal;
-use tierce_link::{Ca, Link, LinkEvent, PeerSpec, Refusal, Role, Settings, TenantQuota};
+use tierce_link::{Ca, Link, LinkEvent, PeerToDial, QuicLinkSettings, Refusal, Role, TenantQuota};
 use tierce_tests::wait::{wait_for, wait_for_async};
-use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::ids::StoreId;
 
 #[tokio::test]
 async fn tenant_forms_cluster_and_survives_daemon_restart() {
-    let temp_dir = public_tempdir();
+    let temp_dir = world_readable_tempdir();
     let data = temp_dir.path().join("arb");
     let fixture = TestTenant::new("acme");
     let output = fixture.add_to_arbitrator(&data);
     assert!(output.contains("no daemon runs here"), "{output}");
     assert_eq!(list_tenants(&data)[0]["state"], "stopped: the daemon is not running");
 
-    let daemon = Daemon::start(&data);
+    let daemon = ArbitratorProcess::start(&data);
     let (listen, metrics) = (daemon.listen_addr, daemon.metrics_addr);
     assert_ne!(listen, metrics);
     assert!(daemon.tenant_state("acme").starts_with("waiting: no member has connected yet"));
     let sites = SitePair::form_cluster(&fixture, listen).await;
-    let outcome = sites.set_ticket("web", "").await;
-    assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+    let outcome = sites.set_padded_ticket_policy("web", "").await;
+    assert!(matches!(outcome, CommandOutcome::Done { .. }), "{outcome:?}");
 
     let daemon = run_blocking(move || {
         wait_for("the tenant is served", WAIT_TIMEOUT, || {
@@ -47,7 +48,7 @@ async fn tenant_forms_cluster_and_survives_daemon_restart() {
         tierce_tests::scrape::assert_valid_metrics(&daemon.http_get_raw("/metrics"), listed);
         let days = daemon.tenant_row("acme")["certificate"]["days_left"].as_f64().unwrap();
         assert!((89.0..=90.0).contains(&days), "{days}");
-        let table = tenant_command_ok(&daemon.data_dir, &["list"]);
+        let table = expect_tenant_command_success(&daemon.data_dir, &["list"]);
         assert!(table.contains("acme") && table.contains("serving"), "{table}");
         assert!(["max 500", "max 2000", "/262144"].iter().all(|b| table.contains(b)), "{table}");
 
@@ -55,7 +56,7 @@ async fn tenant_forms_cluster_and_survives_daemon_restart() {
         let (status, elapsed) = daemon.terminate();
         assert_eq!(status.code(), Some(0));
         assert!(elapsed < Duration::from_secs(2), "SIGTERM took {elapsed:?}");
-        Daemon::start_with(&data, &listen.to_string(), &[], &[])
+        ArbitratorProcess::start_with(&data, &listen.to_string(), &[], &[])
     })
     .await;
     let daemon = run_blocking(move || {
@@ -72,8 +73,8 @@ async fn tenant_forms_cluster_and_survives_daemon_restart() {
 
 #[tokio::test]
 async fn adding_and_removing_tenant_does_not_affect_others() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     let data = daemon.data_dir.clone();
     let (one, two) = (TestTenant::new("one"), TestTenant::new("two"));
     let output = one.add_to_arbitrator(&data);
@@ -84,15 +85,17 @@ async fn adding_and_removing_tenant_does_not_affect_others() {
     assert!(output.contains("it is served now"), "{output}");
     let second_sites = SitePair::form_cluster(&two, daemon.listen_addr).await;
     let dir = two.member_path("arb").display().to_string();
-    let err = tenant_command_fails(&data, &["add", "two", "--member-dir", &dir], 113);
+    let err = expect_tenant_command_failure(&data, &["add", "two", "--member-dir", &dir], 113);
     assert!(err.contains("tenant two already exists"), "{err}");
 
     // Without a terminal, a removal needs --yes.
-    tenant_command_fails(&data, &["remove", "two"], 107);
+    expect_tenant_command_failure(&data, &["remove", "two"], 107);
     let data_ = data.clone();
-    let output = run_blocking(move || tenant_command_ok(&data_, &["remove", "two", "--yes"])).await;
+    let output =
+        run_blocking(move || expect_tenant_command_success(&data_, &["remove", "two", "--yes"]))
+            .await;
     assert!(output.contains("its data is kept in"), "{output}");
-    tenant_command_fails(&data, &["remove", "two", "--yes"], 105);
+    expect_tenant_command_failure(&data, &["remove", "two", "--yes"], 105);
     assert_eq!(daemon.list_tenants().len(), 1);
     assert!(!data.join("tenants/two").exists());
     wait_for_async(
@@ -120,8 +123,8 @@ async fn adding_and_removing_tenant_does_not_affect_others() {
         "{}",
         daemon.tenant_state("two")
     );
-    // One site's rejection is enough for the state above, so the other site may not have
-    // reconnected yet.
+    // The arbitrator reports the unknown store as soon as one site has rejected it. The other site
+    // may not have reconnected yet.
     wait_for_async("both sites reach it", WAIT_TIMEOUT, async || {
         second_sites
             .0
@@ -136,7 +139,7 @@ async fn adding_and_removing_tenant_does_not_affect_others() {
         addresses: vec![daemon.listen_addr.to_string()],
     };
     let outcome = second_sites.0[0].handle.execute_command(admit).await;
-    assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+    assert!(matches!(outcome, CommandOutcome::Done { .. }), "{outcome:?}");
     wait_for_async("it votes again", WAIT_TIMEOUT, async || {
         daemon.tenant_state("two") == "serving"
     })
@@ -144,7 +147,10 @@ async fn adding_and_removing_tenant_does_not_affect_others() {
 
     // `--purge` also deletes the archive of the earlier removal.
     let data_ = data.clone();
-    run_blocking(move || tenant_command_ok(&data_, &["remove", "two", "--purge", "--yes"])).await;
+    run_blocking(move || {
+        expect_tenant_command_success(&data_, &["remove", "two", "--purge", "--yes"])
+    })
+    .await;
     assert_eq!(std::fs::read_dir(data.join("removed")).unwrap().count(), 0);
     assert_eq!(daemon.tenant_state("one"), "serving");
     sites.wait_for_sessions().await;
@@ -157,8 +163,8 @@ async fn adding_and_removing_tenant_does_not_affect_others() {
 
 #[tokio::test]
 async fn unknown_tenant_is_refused_and_counted() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     let known = TestTenant::new("known");
     known.add_to_arbitrator(&daemon.data_dir);
     let fixture = TestTenant::new("nobody");
@@ -176,8 +182,8 @@ async fn unknown_tenant_is_refused_and_counted() {
 
 #[tokio::test]
 async fn site_with_foreign_ca_is_refused_and_counted() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     let (ours, theirs) = (TestTenant::new("acme"), TestTenant::new("acme"));
     ours.add_to_arbitrator(&daemon.data_dir);
     // The site trusts the arbitrator's CA, but its own certificate comes from another CA.
@@ -193,10 +199,10 @@ async fn site_with_foreign_ca_is_refused_and_counted() {
 
 async fn connect_expecting_refusal(dir: &Path, tenant: &str, to: SocketAddr) -> Refusal {
     let (link, mut events) =
-        Link::bind("127.0.0.1:0".parse().unwrap(), Settings::default()).unwrap();
+        Link::bind("127.0.0.1:0".parse().unwrap(), QuicLinkSettings::default()).unwrap();
     link.add_tenant(dir, TenantQuota::default()).unwrap();
     let identity = format!("tierce://{tenant}/arbitrator/arb").parse().unwrap();
-    link.add_peer(PeerSpec { identity, addresses: vec![to.to_string()] }).unwrap();
+    link.add_peer(PeerToDial { identity, addresses: vec![to.to_string()] }).unwrap();
     loop {
         match events.recv().await.unwrap() {
             LinkEvent::Refused { reason, .. } => return reason,
@@ -208,10 +214,11 @@ async fn connect_expecting_refusal(dir: &Path, tenant: &str, to: SocketAddr) -> 
 
 #[tokio::test]
 async fn invitation_is_validated_and_works_only_once() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     let fixture = TestTenant::new("acme");
-    let (link, _events) = Link::bind("127.0.0.1:0".parse().unwrap(), Settings::default()).unwrap();
+    let (link, _events) =
+        Link::bind("127.0.0.1:0".parse().unwrap(), QuicLinkSettings::default()).unwrap();
     link.add_tenant(&fixture.issue_member_dir(Role::Site, "east"), TenantQuota::default()).unwrap();
     link.serve_joins(Ca::open(&fixture.member_path("ca")).unwrap()).unwrap();
     let addresses = [link.local_addr().unwrap().to_string()];
@@ -225,23 +232,26 @@ async fn invitation_is_validated_and_works_only_once() {
 
     let data = daemon.data_dir.clone();
     run_blocking(move || {
-        let err = tenant_command_fails(&data, &["add", "acme", "--join", "tierce1-abc"], 64);
+        let err =
+            expect_tenant_command_failure(&data, &["add", "acme", "--join", "tierce1-abc"], 64);
         assert!(err.contains("damaged or incomplete"), "{err}");
-        let err = tenant_command_fails(&data, &["add", "acme", "--join", &for_a_site], 78);
+        let err = expect_tenant_command_failure(&data, &["add", "acme", "--join", &for_a_site], 78);
         assert!(err.contains("expected an arbitrator"), "{err}");
         std::thread::sleep(Duration::from_millis(2_100));
-        let err = tenant_command_fails(&data, &["add", "acme", "--join", &short_lived], 110);
+        let err =
+            expect_tenant_command_failure(&data, &["add", "acme", "--join", &short_lived], 110);
         assert!(err.contains("expired"), "{err}");
-        let err = tenant_command_fails(&data, &["add", "other", "--join", &invitation], 78);
+        let err =
+            expect_tenant_command_failure(&data, &["add", "other", "--join", &invitation], 78);
         assert!(err.contains("of tenant other"), "{err}");
         // A file or stdin keeps the invitation out of the process list.
         let file = data.with_extension("join");
         std::fs::write(&file, &invitation).unwrap();
         let add = ["add", "acme", "--max-tickets", "9", "--join-file", file.to_str().unwrap()];
-        let err = tenant_command_fails(&data, &add, 1);
+        let err = expect_tenant_command_failure(&data, &add, 1);
         assert!(err.contains("others may read it"), "{err}");
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
-        let output = tenant_command_ok(&data, &add);
+        let output = expect_tenant_command_success(&data, &add);
         assert!(
             output.contains("acme/arbitrator/arb") && output.contains("served now"),
             "{output}"
@@ -262,14 +272,15 @@ async fn invitation_is_validated_and_works_only_once() {
 
 #[tokio::test]
 async fn manual_and_automatic_certificate_rotation_need_no_restart() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     // Certificates are backdated by 70 minutes. One with ten minutes left is thus in the last third
     // of its lifetime, and already due for renewal.
     let fixture = TestTenant::with_cert_lifetime("acme", Duration::from_mins(10));
     fixture.add_to_arbitrator(&daemon.data_dir);
-    let expiry =
-        |d: &Daemon| d.scrape_metric(r#"tierce_cert_expiry_timestamp_seconds{tenant="acme"}"#);
+    let expiry = |d: &ArbitratorProcess| {
+        d.scrape_metric(r#"tierce_cert_expiry_timestamp_seconds{tenant="acme"}"#)
+    };
     let first = expiry(&daemon);
     assert_eq!(daemon.tenant_row("acme")["certificate"]["state"], "renew");
     assert!(
@@ -320,16 +331,17 @@ async fn manual_and_automatic_certificate_rotation_need_no_restart() {
 
 #[tokio::test]
 async fn connections_beyond_the_quota_are_shown_as_refused() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     let fixture = TestTenant::new("acme");
     let add =
         ["add", "acme", "--member-dir", &fixture.issue_arbitrator_dir(), "--max-connections", "1"];
-    tenant_command_ok(&daemon.data_dir, &add);
+    expect_tenant_command_success(&daemon.data_dir, &add);
     let sites = SitePair::start(&fixture, daemon.listen_addr);
     let daemon = run_blocking(move || {
         wait_for("one of the two sites is refused", WAIT_TIMEOUT, || {
-            tenant_command_ok(&daemon.data_dir, &["list"]).contains(" connections refused")
+            expect_tenant_command_success(&daemon.data_dir, &["list"])
+                .contains(" connections refused")
         });
         daemon
     })
@@ -340,14 +352,18 @@ async fn connections_beyond_the_quota_are_shown_as_refused() {
 
 #[test]
 fn only_link_quota_change_restarts_voter() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     TestTenant::new("acme").add_to_arbitrator(&daemon.data_dir);
     let start_count = || daemon.read_log().matches(r#""message":"tenant started""#).count();
-    let quota =
-        |args: &[&str]| tenant_command_ok(&daemon.data_dir, &[&["quota", "acme"], args].concat());
-    let err =
-        tenant_command_fails(&daemon.data_dir, &["quota", "acme", "--max-connections", "0"], 64);
+    let quota = |args: &[&str]| {
+        expect_tenant_command_success(&daemon.data_dir, &[&["quota", "acme"], args].concat())
+    };
+    let err = expect_tenant_command_failure(
+        &daemon.data_dir,
+        &["quota", "acme", "--max-connections", "0"],
+        64,
+    );
     assert!(err.contains("must be above zero") && !err.contains("quota.json"), "{err}");
     for (args, expected, expected_starts) in [
         (&[][..], "nothing was changed", 1),
@@ -364,17 +380,20 @@ fn only_link_quota_change_restarts_voter() {
 
 #[tokio::test]
 async fn ticket_quota_excess_is_reported_but_not_enforced() {
-    let temp_dir = public_tempdir();
-    let daemon = Daemon::start(&temp_dir.path().join("arb"));
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
     let fixture = TestTenant::new("acme");
     let dir = fixture.issue_arbitrator_dir();
-    tenant_command_ok(
+    expect_tenant_command_success(
         &daemon.data_dir,
         &["add", "acme", "--member-dir", &dir, "--max-tickets", "1"],
     );
     let sites = SitePair::form_cluster(&fixture, daemon.listen_addr).await;
     for name in ["a", "b"] {
-        assert!(matches!(sites.set_ticket(name, "").await, Outcome::Done { .. }));
+        assert!(matches!(
+            sites.set_padded_ticket_policy(name, "").await,
+            CommandOutcome::Done { .. }
+        ));
     }
     let daemon = run_blocking(move || {
         wait_for("it is reported", WAIT_TIMEOUT, || {
@@ -385,9 +404,9 @@ async fn ticket_quota_excess_is_reported_but_not_enforced() {
     })
     .await;
     sites.wait_for_sessions().await;
-    assert!(matches!(sites.set_ticket("c", "").await, Outcome::Done { .. }));
+    assert!(matches!(sites.set_padded_ticket_policy("c", "").await, CommandOutcome::Done { .. }));
     let daemon = run_blocking(move || {
-        tenant_command_ok(&daemon.data_dir, &["quota", "acme", "--max-tickets", "5"]);
+        expect_tenant_command_success(&daemon.data_dir, &["quota", "acme", "--max-tickets", "5"]);
         wait_for("it is within its quota", WAIT_TIMEOUT, || {
             daemon.tenant_state("acme") == "serving"
         });

@@ -49,12 +49,12 @@ pub(crate) enum Health {
 /// A failed action. The reason states what happened, its effect and the next step.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
-pub(crate) struct Failure {
+pub(crate) struct ActionError {
     pub(crate) code: OcfCode,
     pub(crate) reason: String,
 }
 
-impl Failure {
+impl ActionError {
     pub(crate) fn new(code: OcfCode, reason: impl Into<String>) -> Self {
         Self { code, reason: reason.into() }
     }
@@ -68,13 +68,13 @@ impl Failure {
     }
 }
 
-impl From<std::io::Error> for Failure {
+impl From<std::io::Error> for ActionError {
     fn from(error: std::io::Error) -> Self {
         Self::generic(error.to_string())
     }
 }
 
-pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = ActionError> = std::result::Result<T, E>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
@@ -199,7 +199,7 @@ impl AgentCall {
         let items = self.raw_param(name).unwrap_or_default().split([' ', ',', '\t', '\n']);
         let items: Vec<&str> = items.filter(|item| !item.is_empty()).collect();
         if items.len() > MAX_LIST_PARAM_ITEMS {
-            return Err(Failure::not_configured(format!(
+            return Err(ActionError::not_configured(format!(
                 "{name} has more than {MAX_LIST_PARAM_ITEMS} values; nothing was done; shorten it"
             )));
         }
@@ -224,9 +224,9 @@ impl AgentCall {
         Ok(Some(time))
     }
 
-    pub(crate) fn missing_param_error(&self, name: &str) -> Failure {
+    pub(crate) fn missing_param_error(&self, name: &str) -> ActionError {
         let description = self.metadata.find_parameter(name).map_or("", |p| p.short_description);
-        Failure::not_configured(format!(
+        ActionError::not_configured(format!(
             "{name} is not set ({description}); nothing was done; set it"
         ))
     }
@@ -235,17 +235,22 @@ impl AgentCall {
         text.parse().map_err(|_| Self::invalid_param_error(name, text, expected))
     }
 
-    fn invalid_param_error(name: &str, text: &str, expected: &str) -> Failure {
-        Failure::not_configured(format!(
+    fn invalid_param_error(name: &str, text: &str, expected: &str) -> ActionError {
+        ActionError::not_configured(format!(
             "{name}={text:?} is not {expected}; nothing was done; correct it"
         ))
     }
 
-    pub(crate) fn state_file(&self, extension: &str) -> PathBuf {
-        self.state_file_for(self.metadata.name, &self.resource_name, extension)
+    pub(crate) fn state_file_path(&self, extension: &str) -> PathBuf {
+        self.state_file_path_for(self.metadata.name, &self.resource_name, extension)
     }
 
-    pub(crate) fn state_file_for(&self, agent: &str, instance: &str, extension: &str) -> PathBuf {
+    pub(crate) fn state_file_path_for(
+        &self,
+        agent: &str,
+        instance: &str,
+        extension: &str,
+    ) -> PathBuf {
         // A valid resource name has no slash, but this one is unchecked. Replace slashes, so that
         // the path stays inside the state directory.
         let instance = instance.replace('/', "_");
@@ -253,7 +258,7 @@ impl AgentCall {
     }
 
     /// Returns the time `limit` from now, capped at the action's deadline.
-    pub(crate) fn deadline_within(&self, limit: Duration) -> Instant {
+    pub(crate) fn capped_deadline(&self, limit: Duration) -> Instant {
         self.deadline.min(Instant::now() + limit)
     }
 }
@@ -329,7 +334,7 @@ mod tests {
                 let _ = (
                     call.duration_param("lease"),
                     call.bool_param("lease"),
-                    call.state_file("note"),
+                    call.state_file_path("note"),
                 );
             }
         });

@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 use tierce_sys::process::ProgramRunner;
 use tokio::time::Instant;
 
-use crate::call::{AgentCall, Failure, OcfCode, Result};
+use crate::call::{ActionError, AgentCall, OcfCode, Result};
 
 /// The exit code of `crm_ticket` if the ticket or its attribute does not exist.
 const CRM_EX_NOSUCH: i32 = 105;
@@ -23,7 +23,7 @@ pub(crate) async fn resolve_term(call: &AgentCall) -> Result<Option<u64>> {
     let Some(ticket) = call.raw_param("ticket") else { return Ok(None) };
     let Some(text) = query_ticket_attribute(call, ticket, "term").await? else { return Ok(None) };
     let term = text.parse().map_err(|_| {
-        Failure::generic(format!(
+        ActionError::generic(format!(
             "the term of ticket {ticket} in the CIB is {text:?}, not {EXPECTED_NUMBER}; nothing \
              was done; see who writes it (crm_ticket --ticket {ticket} --query-xml)"
         ))
@@ -43,7 +43,7 @@ pub(crate) async fn require_term(call: &AgentCall) -> Result<u64> {
         ),
         None => "set ticket (its term is read from the CIB) or term".to_owned(),
     };
-    Err(Failure::not_configured(format!(
+    Err(ActionError::not_configured(format!(
         "the term of the grant is not known; nothing was done; {remedy}"
     )))
 }
@@ -62,7 +62,7 @@ async fn query_ticket_attribute(
     match output.status.code() {
         Some(0) => Ok(Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())),
         Some(CRM_EX_NOSUCH) => Ok(None),
-        _ => Err(Failure::generic(format!(
+        _ => Err(ActionError::generic(format!(
             "{name} of ticket {ticket} cannot be read from the CIB: {}; check that the cluster is \
              running (crm_mon -1)",
             String::from_utf8_lossy(&output.stderr).trim()
@@ -92,16 +92,16 @@ async fn run_cluster_tool(call: &AgentCall, program: &str, args: &[String]) -> R
     let runner = ProgramRunner::foreground(call.deadline.saturating_duration_since(Instant::now()));
     match runner.output(Command::new(program).args(args)).await {
         Ok(output) => Ok(output),
-        Err(error) if error.kind() == ErrorKind::NotFound => Err(Failure::new(
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(ActionError::new(
             OcfCode::NotInstalled,
             format!(
                 "{program} is not installed, but is needed to query the cluster; install \
                  pacemaker-cli-utils, or set term instead of ticket"
             ),
         )),
-        Err(error) if error.kind() == ErrorKind::TimedOut => {
-            Err(Failure::generic(format!("{program} did not answer in time; check the cluster")))
-        }
-        Err(error) => Err(Failure::generic(format!("{program}: {error}"))),
+        Err(error) if error.kind() == ErrorKind::TimedOut => Err(ActionError::generic(format!(
+            "{program} did not answer in time; check the cluster"
+        ))),
+        Err(error) => Err(ActionError::generic(format!("{program}: {error}"))),
     }
 }

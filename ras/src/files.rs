@@ -9,11 +9,11 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use tokio::time::{Instant, sleep};
 
-use crate::call::{Failure, OcfCode, Result};
-use crate::limits::{MAX_KEY_FILE_BYTES, POLL_INTERVAL};
+use crate::call::{ActionError, OcfCode, Result};
+use crate::limits::{MAX_KEY_FILE_BYTES, STATE_POLL_INTERVAL};
 
 /// Creates the parent directory if necessary. The write is not atomic.
-pub(crate) fn write_state(path: &Path, text: &str) -> Result<()> {
+pub(crate) fn write_state_file(path: &Path, text: &str) -> Result<()> {
     create_parent_dir(path)?;
     std::fs::write(path, text).map_err(|error| io_failure(path, &error))
 }
@@ -31,9 +31,11 @@ fn create_parent_dir(path: &Path) -> Result<()> {
     std::fs::create_dir_all(dir).map_err(|error| io_failure(dir, &error))
 }
 
-pub(crate) fn io_failure(path: &Path, error: &std::io::Error) -> Failure {
+pub(crate) fn io_failure(path: &Path, error: &std::io::Error) -> ActionError {
     let path = path.display();
-    Failure::generic(format!("{path}: {error}; nothing was done; check that root can write there"))
+    ActionError::generic(format!(
+        "{path}: {error}; nothing was done; check that root can write there"
+    ))
 }
 
 /// Takes a lock if it is free. The lock is released when the process ends.
@@ -58,7 +60,7 @@ pub(crate) async fn wait_for_lock(path: &Path, deadline: Instant) -> Result<Opti
         if Instant::now() >= deadline {
             return Ok(None);
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(STATE_POLL_INTERVAL).await;
     }
 }
 
@@ -78,7 +80,7 @@ pub(crate) fn is_locked(path: &Path) -> Result<bool> {
 /// Rejects a file that is accessible to anyone but its owner.
 pub(crate) fn read_key_file(path: &Path) -> Result<String> {
     let invalid = |reason: &str| {
-        Failure::new(
+        ActionError::new(
             OcfCode::NotInstalled,
             format!("key file {}: {reason}; nothing was done", path.display()),
         )

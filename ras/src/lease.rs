@@ -7,28 +7,28 @@
 
 use std::time::Duration;
 
-use crate::call::{AgentCall, Failure, Result};
+use crate::call::{ActionError, AgentCall, Result};
 use crate::cluster;
-use crate::limits::{MAX_LEASE, MIN_LEASE};
+use crate::limits::{MAX_LEASE_DURATION, MIN_LEASE_DURATION};
 
 pub(crate) fn parse_lease_param(call: &AgentCall) -> Result<Option<Duration>> {
     let lease = call.duration_param("lease")?;
-    if lease.is_some_and(|lease| !(MIN_LEASE..=MAX_LEASE).contains(&lease)) {
+    if lease.is_some_and(|lease| !(MIN_LEASE_DURATION..=MAX_LEASE_DURATION).contains(&lease)) {
         let reason = "lease is outside 1s to 24h; nothing was done; three times the monitor's \
                    interval is a good value";
-        return Err(Failure::not_configured(reason));
+        return Err(ActionError::not_configured(reason));
     }
     Ok(lease)
 }
 
 /// False for a probe, or if the ticket is not granted here. Fails if the lease is too short for the
 /// monitor interval.
-pub(crate) async fn should_extend(call: &AgentCall, lease: Duration) -> Result<bool> {
+pub(crate) async fn should_renew_lease(call: &AgentCall, lease: Duration) -> Result<bool> {
     let Some(interval) = call.monitor_interval else { return Ok(false) };
-    // Compare the lease only with the interval of the level 0 monitor, which keeps it alive.
-    // Monitors of higher check levels may have longer intervals.
+    // Check only for the level 0 monitor that the lease is long enough, because that monitor keeps
+    // the lease alive. Monitors of higher check levels may have longer intervals.
     if call.check_level == 0 && lease < interval * 2 {
-        return Err(Failure::not_configured(format!(
+        return Err(ActionError::not_configured(format!(
             "a lease of {lease:?} is too short for a monitor interval of {interval:?}; \
              it was not extended; set lease to at least twice the interval"
         )));

@@ -5,29 +5,29 @@ use std::time::Duration;
 /// The timeout of an action if the cluster manager gives none. It is the manager's usual default.
 pub(crate) const DEFAULT_ACTION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An action gives up early by its timeout divided by this number, which leaves it time to report
-/// the failure.
+/// An action gives up when a tenth of its timeout is left, so that it can report the failure before
+/// the cluster manager kills it.
 pub(crate) const TIMEOUT_RESERVE_DIVISOR: u32 = 10;
 
 /// A monitor reports the resource as degraded if a name server takes longer.
 pub(crate) const DNS_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The longest lease that the kernel's gate accepts.
-pub(crate) const MAX_LEASE: Duration = Duration::from_hours(24);
+pub(crate) const MAX_LEASE_DURATION: Duration = Duration::from_hours(24);
 
 /// A shorter lease could expire during the action that renews it, which can take hundreds of
 /// milliseconds on a busy node.
-pub(crate) const MIN_LEASE: Duration = Duration::from_secs(1);
+pub(crate) const MIN_LEASE_DURATION: Duration = Duration::from_secs(1);
 
 pub(crate) const MAX_LIST_PARAM_ITEMS: usize = 32;
 
 pub(crate) const MAX_BGP_PEERS: usize = 8;
 
 /// How often an action checks a lock, a keeper's status, or a process that should exit.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
+pub(crate) const STATE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The timeout of one request to the node's routing daemon. A keeper command makes up to two such
-/// requests (change, then query), and both must fit in `KEEPER_REQUEST_TIMEOUT`.
+/// The time allowed for one change or query at the node's routing daemon. A keeper command makes a
+/// change and then a query, and both must fit in `KEEPER_REQUEST_TIMEOUT`.
 pub(crate) const DAEMON_REQUEST_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Applies to requests and responses on a keeper's socket, and to packets from ctdbd.

@@ -34,13 +34,13 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::agents::{
-    Agent, bgp::BgpAgent, ctdb::CtdbAgent, dispatch_action, dns::DnsAgent, drain::DrainAgent,
-    gate::GateAgent, ospf::OspfAgent, vip::VipAgent,
+    ResourceAgent, bgp::BgpAgent, ctdb::CtdbAgent, dispatch_action, dns::DnsAgent,
+    drain::DrainAgent, gate::GateAgent, ospf::OspfAgent, vip::VipAgent,
 };
-use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
+use crate::call::{Action, ActionError, AgentCall, Health, OcfCode, Result};
 use crate::metadata::AgentMetadata;
 
-const AGENTS: [&AgentMetadata; 7] = [
+const ALL_AGENT_METADATA: [&AgentMetadata; 7] = [
     GateAgent::METADATA,
     VipAgent::METADATA,
     BgpAgent::METADATA,
@@ -63,7 +63,7 @@ fn main() -> ExitCode {
     let mut args = std::env::args().peekable();
     let program_name = args.next().unwrap_or_default();
     let program_name = program_name.rsplit('/').next().unwrap_or_default();
-    let find_agent = |name: &str| AGENTS.into_iter().find(|agent| agent.name == name);
+    let find_agent = |name: &str| ALL_AGENT_METADATA.into_iter().find(|agent| agent.name == name);
     let agent = find_agent(program_name)
         .or_else(|| find_agent(&args.next_if(|arg| find_agent(arg).is_some())?));
     let arg = args.next();
@@ -73,7 +73,10 @@ fn main() -> ExitCode {
     let (Some(agent), Some(arg)) = (agent, arg) else { return print_usage() };
     let Some(action) = Action::from_name(&arg) else {
         let reason = format!("there is no action {arg:?}; nothing was done");
-        return report_result(Action::Monitor, Err(Failure::new(OcfCode::Unimplemented, reason)));
+        return report_ocf_result(
+            Action::Monitor,
+            Err(ActionError::new(OcfCode::Unimplemented, reason)),
+        );
     };
     if action == Action::MetaData {
         print!("{}", agent.to_xml());
@@ -86,11 +89,11 @@ fn main() -> ExitCode {
         Ok(runtime) => {
             runtime.block_on(run_action(&AgentCall::from_env(agent, environment), action))
         }
-        Err(error) => Err(Failure::generic(format!(
+        Err(error) => Err(ActionError::generic(format!(
             "cannot start the async runtime: {error}; nothing was done"
         ))),
     };
-    report_result(action, result)
+    report_ocf_result(action, result)
 }
 
 async fn run_action(call: &AgentCall, action: Action) -> Result<Health> {
@@ -114,7 +117,7 @@ async fn run_action(call: &AgentCall, action: Action) -> Result<Health> {
     let hard_deadline =
         call.deadline + (call.deadline - Instant::now()).min(Duration::from_secs(10)) / 20;
     timeout_at(hard_deadline, work).await.unwrap_or_else(|_| {
-        Err(Failure::generic(
+        Err(ActionError::generic(
             "the action timed out; check what this node is waiting for, or increase the timeout",
         ))
     })
@@ -122,7 +125,7 @@ async fn run_action(call: &AgentCall, action: Action) -> Result<Health> {
 
 /// Returns the exit code, and prints the reason where a manager expects it. Pacemaker shows the
 /// first 128 characters, and logs the rest.
-fn report_result(action: Action, result: Result<Health>) -> ExitCode {
+fn report_ocf_result(action: Action, result: Result<Health>) -> ExitCode {
     let (code, reason) = match result {
         Ok(Health::Promoted) => (OcfCode::Promoted, None),
         Ok(Health::Degraded { promoted: false, reason }) => (OcfCode::Degraded, Some(reason)),
@@ -147,14 +150,14 @@ fn install_symlinks(dir: &str) -> ExitCode {
     let link = || {
         let program = std::env::current_exe()?;
         std::fs::create_dir_all(dir)?;
-        AGENTS.iter().try_for_each(|agent| {
+        ALL_AGENT_METADATA.iter().try_for_each(|agent| {
             // Replace an older link atomically, because a manager may be calling it.
             tierce_sys::fs::replace_symlink(&program, &Path::new(dir).join(agent.name))
         })
     };
     match link() {
         Ok(()) => {
-            println!("{dir}: {}", AGENTS.map(|agent| agent.name).join(", "));
+            println!("{dir}: {}", ALL_AGENT_METADATA.map(|agent| agent.name).join(", "));
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -169,7 +172,7 @@ fn install_symlinks(dir: &str) -> ExitCode {
 fn print_usage() -> ExitCode {
     eprintln!("usage: tierce-ra AGENT ACTION, or a link named as an agent: AGENT ACTION");
     eprintln!("       tierce-ra install [DIR]: creates the links [default: {OCF_PROVIDER_DIR}]");
-    for agent in AGENTS {
+    for agent in ALL_AGENT_METADATA {
         eprintln!("  {:<6} {}", agent.name, agent.short_description);
     }
     eprintln!("Parameters come in the environment (OCF_RESKEY_name); see AGENT meta-data.");

@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 
-use crate::call::{AgentCall, Failure, Result};
+use crate::call::{ActionError, AgentCall, Result};
 
 #[derive(Debug)]
 pub(crate) struct AgentMetadata {
@@ -14,12 +14,12 @@ pub(crate) struct AgentMetadata {
     pub(crate) short_description: &'static str,
     /// Must cover the agent's purpose, when to use it, and what happens when the node freezes.
     pub(crate) long_description: &'static str,
-    pub(crate) parameters: &'static [Parameter],
+    pub(crate) parameters: &'static [ParameterSpec],
     pub(crate) actions: &'static [ActionSpec],
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Parameter {
+pub(crate) struct ParameterSpec {
     pub(crate) name: &'static str,
     pub(crate) content_type: &'static str,
     pub(crate) required: bool,
@@ -30,7 +30,7 @@ pub(crate) struct Parameter {
     pub(crate) long_description: &'static str,
 }
 
-impl Parameter {
+impl ParameterSpec {
     /// Creates an optional string parameter without a default.
     pub(crate) const fn new(name: &'static str, short: &'static str, long: &'static str) -> Self {
         let (kind, required, reloadable, default) = ("string", false, false, None);
@@ -45,12 +45,12 @@ impl Parameter {
         }
     }
 
-    pub(crate) const fn integer(mut self) -> Self {
+    pub(crate) const fn with_integer_type(mut self) -> Self {
         self.content_type = "integer";
         self
     }
 
-    pub(crate) const fn boolean(mut self) -> Self {
+    pub(crate) const fn with_boolean_type(mut self) -> Self {
         self.content_type = "boolean";
         self
     }
@@ -82,7 +82,7 @@ pub(crate) struct ActionSpec {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MonitorSpec {
     interval_secs: u32,
-    depth: u32,
+    check_level: u32,
     role: Option<&'static str>,
 }
 
@@ -99,12 +99,12 @@ pub(crate) const fn monitor_spec(
     ActionSpec {
         name: "monitor",
         timeout_secs: 20,
-        monitor: Some(MonitorSpec { interval_secs: interval, depth, role }),
+        monitor: Some(MonitorSpec { interval_secs: interval, check_level: depth, role }),
     }
 }
 
 impl AgentMetadata {
-    pub(crate) fn find_parameter(&self, name: &str) -> Option<&'static Parameter> {
+    pub(crate) fn find_parameter(&self, name: &str) -> Option<&'static ParameterSpec> {
         self.parameters.iter().find(|p| p.name == name)
     }
 
@@ -120,23 +120,24 @@ impl AgentMetadata {
         missing.map_or(Ok(()), |p| Err(call.missing_param_error(p.name)))
     }
 
-    fn unknown_parameter_error(&self, given: &str) -> Failure {
-        let distance = |p: &&Parameter| strsim::damerau_levenshtein(p.name, given);
+    fn unknown_parameter_error(&self, given: &str) -> ActionError {
+        let distance = |p: &&ParameterSpec| strsim::damerau_levenshtein(p.name, given);
         let suggestion = self.parameters.iter().min_by_key(distance).filter(|p| distance(p) <= 2);
         let hint = match suggestion {
             Some(p) => format!("did you mean {}?", p.name),
             None => "see the agent's meta-data".to_owned(),
         };
         let name = self.name;
-        Failure::not_configured(format!(
+        ActionError::not_configured(format!(
             "{given} is not a parameter of ocf:tierce:{name}; nothing was done; {hint}"
         ))
     }
 
-    /// The meta-data, valid under the schema of OCF 1.1.
+    /// Returns the output of the `meta-data` action, which follows the schema of OCF 1.1.
     ///
-    /// Test tools still check it against the DTD of 1.0, which lacks `reloadable` and
-    /// `reload-agent`. So the document declares these itself, and is valid under both.
+    /// Test tools still check it against the DTD of OCF 1.0, which lacks `reloadable` and
+    /// `reload-agent`. So the document extends that DTD in its `DOCTYPE`, and is valid under both
+    /// versions.
     pub(crate) fn to_xml(&self) -> String {
         let mut out = format!(
             "<?xml version=\"1.0\"?>\n<!DOCTYPE resource-agent SYSTEM \"ra-api-1.dtd\" [\n\
@@ -145,7 +146,7 @@ impl AgentMetadata {
              <resource-agent name=\"{}\" version=\"{}\">\n<version>1.1</version>\n{}<parameters>\n",
             self.name,
             env!("CARGO_PKG_VERSION"),
-            format_descriptions(self.long_description, self.short_description),
+            descriptions_to_xml(self.long_description, self.short_description),
         );
         for p in self.parameters {
             let flag =
@@ -157,7 +158,7 @@ impl AgentMetadata {
                 p.name,
                 flag("required", p.required),
                 flag("reloadable", p.reloadable),
-                format_descriptions(p.long_description, p.short_description),
+                descriptions_to_xml(p.long_description, p.short_description),
                 p.content_type,
                 default.unwrap_or_default(),
             );
@@ -165,7 +166,9 @@ impl AgentMetadata {
         out.push_str("</parameters>\n<actions>\n");
         for a in self.actions {
             let _ = write!(out, "<action name=\"{}\" timeout=\"{}s\"", a.name, a.timeout_secs);
-            if let Some(MonitorSpec { interval_secs: interval, depth, role }) = a.monitor {
+            if let Some(MonitorSpec { interval_secs: interval, check_level: depth, role }) =
+                a.monitor
+            {
                 let _ = write!(out, " interval=\"{interval}s\" depth=\"{depth}\"");
                 let _ = role.map(|role| write!(out, " role=\"{role}\""));
             }
@@ -176,7 +179,7 @@ impl AgentMetadata {
     }
 }
 
-fn format_descriptions(long: &str, short: &str) -> String {
+fn descriptions_to_xml(long: &str, short: &str) -> String {
     let (long, short) = (escape_xml(&wrap_text(long)), escape_xml(short));
     format!(
         "<longdesc lang=\"en\">\n{long}\n</longdesc>\n<shortdesc lang=\"en\">{short}</shortdesc>\n"
@@ -209,7 +212,7 @@ fn escape_xml(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-pub(crate) const LEASE_PARAMETER: Parameter = Parameter::new(
+pub(crate) const LEASE_PARAMETER: ParameterSpec = ParameterSpec::new(
     "lease",
     "Time to stay open after each monitor",
     "Each recurring monitor keeps the endpoint open for this long. So the endpoint closes if the \
@@ -219,7 +222,7 @@ pub(crate) const LEASE_PARAMETER: Parameter = Parameter::new(
 )
 .reloadable();
 
-pub(crate) const TICKET_PARAMETER: Parameter = Parameter::new(
+pub(crate) const TICKET_PARAMETER: ParameterSpec = ParameterSpec::new(
     "ticket",
     "Ticket that this resource depends on",
     "The ticket of this resource's rsc_ticket constraint. If a term is needed, it is read from \
@@ -227,13 +230,13 @@ pub(crate) const TICKET_PARAMETER: Parameter = Parameter::new(
      extended only while the ticket is granted here, so it expires even if a stop hangs.",
 );
 
-pub(crate) const TERM_PARAMETER: Parameter = Parameter::new(
+pub(crate) const TERM_PARAMETER: ParameterSpec = ParameterSpec::new(
     "term",
     "Term of the grant",
     "The number of the current grant. It increases with every grant of the ticket, and the \
      highest one wins. If the cluster manager does not set it, it is read from the ticket.",
 )
-.integer();
+.with_integer_type();
 
 #[cfg(test)]
 mod tests {

@@ -5,13 +5,14 @@ use std::process::Stdio;
 use nix::unistd::setsid;
 use tokio::process::{Child, Command};
 
-use crate::call::{AgentCall, Failure, Result};
+use crate::call::{ActionError, AgentCall, Result};
 
 /// Starts another action of this agent as a background process with the same environment. It holds
 /// none of the manager's pipes, so nobody waits for it to end.
 #[expect(clippy::disallowed_methods, reason = "the process outlives this action")]
 pub(crate) fn spawn_background_action(call: &AgentCall, action: &str) -> Result<Child> {
-    let failed = |error| Failure::generic(format!("cannot start the background process: {error}"));
+    let failed =
+        |error| ActionError::generic(format!("cannot start the background process: {error}"));
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     command.args([call.metadata.name, action]).current_dir("/");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -19,7 +20,7 @@ pub(crate) fn spawn_background_action(call: &AgentCall, action: &str) -> Result<
 }
 
 /// Starts a new session, so that signals to the parent's session do not reach this process.
-pub(crate) fn detach_session() {
+pub(crate) fn detach_from_parent_session() {
     // Ignore the error: `setsid` fails only for a process group leader, which this process is only
     // if it was started by hand from a shell.
     let _ = setsid();

@@ -6,64 +6,64 @@ use std::time::{Duration, Instant};
 use tierce_tests::wait::wait_for;
 
 use crate::common::{
-    AGENTS, BGP_ROUTER_CONFIG, DEGRADED, ERR_CONFIGURED, ERR_GENERIC, ERR_PERM, NOT_RUNNING, Node,
-    RUNNING_PROMOTED, SUCCESS, WAIT_TIMEOUT, attach_client, can_ping_service, resolve_service_name,
-    start_name_server,
+    AGENT_NAMES, BGP_ROUTER_CONFIG, OCF_DEGRADED, OCF_ERR_CONFIGURED, OCF_ERR_GENERIC,
+    OCF_ERR_PERM, OCF_NOT_RUNNING, OCF_RUNNING_PROMOTED, OCF_SUCCESS, TestNode, WAIT_TIMEOUT,
+    attach_client_namespace, can_ping_service, resolve_service_name, start_name_server,
 };
 
 const MONITOR_INTERVAL_PARAM: (&str, &str) = ("interval", "400");
 
 #[test]
 fn address_responds_only_while_gate_is_open_and_lease_is_renewed() {
-    let Some(node) = Node::new("gate", &["/usr/sbin/nft", "/usr/bin/ping"]) else { return };
-    let client = attach_client(&node);
+    let Some(node) = TestNode::new("gate", &["/usr/sbin/nft", "/usr/bin/ping"]) else { return };
+    let client = attach_client_namespace(&node);
     let ip = ("ip", "192.0.2.10");
     let (gate, vip) = (
         |a, extra: &[_]| node.call_agent("gate", a, &[&[ip], extra].concat()),
         |a| node.call_agent("vip", a, &[ip]),
     );
     // A probe must not create any nftables rules.
-    gate("monitor", &[]).assert_exit_code(NOT_RUNNING);
-    vip("monitor").assert_exit_code(NOT_RUNNING);
-    assert_eq!(node.run_shell("nft list ruleset").assert_exit_code(SUCCESS), "");
+    gate("monitor", &[]).assert_exit_code(OCF_NOT_RUNNING);
+    vip("monitor").assert_exit_code(OCF_NOT_RUNNING);
+    assert_eq!(node.run_shell("nft list ruleset").assert_exit_code(OCF_SUCCESS), "");
 
-    vip("start").assert_exit_code(SUCCESS);
-    let addresses = node.run_shell("ip -o address show dev site0").assert_exit_code(SUCCESS);
+    vip("start").assert_exit_code(OCF_SUCCESS);
+    let addresses = node.run_shell("ip -o address show dev site0").assert_exit_code(OCF_SUCCESS);
     assert!(
         addresses.contains("192.0.2.10/24"),
         "interface and mask of the neighbour address: {addresses}"
     );
-    gate("stop", &[]).assert_exit_code(SUCCESS);
+    gate("stop", &[]).assert_exit_code(OCF_SUCCESS);
     assert!(!can_ping_service(&client), "the address is set, but the gate is shut");
-    gate("start", &[]).assert_exit_code(SUCCESS);
+    gate("start", &[]).assert_exit_code(OCF_SUCCESS);
     assert!(can_ping_service(&client));
     for _ in 0..2 {
-        gate("monitor", &[MONITOR_INTERVAL_PARAM]).assert_exit_code(SUCCESS);
-        vip("monitor").assert_exit_code(SUCCESS);
+        gate("monitor", &[MONITOR_INTERVAL_PARAM]).assert_exit_code(OCF_SUCCESS);
+        vip("monitor").assert_exit_code(OCF_SUCCESS);
     }
 
     // Recurring monitors extend a lease. Probes do not, so the lease then expires.
     let lease = ("lease", "3s");
-    gate("reload-agent", &[lease]).assert_exit_code(SUCCESS);
+    gate("reload-agent", &[lease]).assert_exit_code(OCF_SUCCESS);
     for _ in 0..4 {
         std::thread::sleep(Duration::from_secs(1));
-        gate("monitor", &[lease, MONITOR_INTERVAL_PARAM]).assert_exit_code(SUCCESS);
+        gate("monitor", &[lease, MONITOR_INTERVAL_PARAM]).assert_exit_code(OCF_SUCCESS);
     }
-    let output = gate("monitor", &[lease, ("level", "10")]).assert_exit_code(SUCCESS);
+    let output = gate("monitor", &[lease, ("level", "10")]).assert_exit_code(OCF_SUCCESS);
     assert!(output.contains("192.0.2.10 is open for another "), "{output}");
     wait_for("the gate shuts without monitors", WAIT_TIMEOUT, || {
-        gate("monitor", &[lease]).exit_code == NOT_RUNNING
+        gate("monitor", &[lease]).exit_code == OCF_NOT_RUNNING
     });
     assert!(!can_ping_service(&client));
     gate("monitor", &[lease, MONITOR_INTERVAL_PARAM])
-        .assert_exit_reason(NOT_RUNNING, &["lease", "start it again"]);
+        .assert_exit_reason(OCF_NOT_RUNNING, &["lease", "start it again"]);
     assert!(!can_ping_service(&client), "a monitor reopened the shut gate");
 
     for _ in 0..2 {
-        vip("stop").assert_exit_code(SUCCESS);
-        gate("stop", &[]).assert_exit_code(SUCCESS);
+        vip("stop").assert_exit_code(OCF_SUCCESS);
+        gate("stop", &[]).assert_exit_code(OCF_SUCCESS);
     }
-    vip("monitor").assert_exit_code(NOT_RUNNING);
+    vip("monitor").assert_exit_code(OCF_NOT_RUNNING);
     assert!(
         node.run_shell("ip -o address show dev site0").stdout_or_stderr.contains("192.0.2.1/24")
     );
@@ -71,12 +71,13 @@ fn address_responds_only_while_gate_is_open_and_lease_is_renewed() {
 
 #[test]
 fn invalid_parameters_fail_start_with_reason_but_not_stop() {
-    let Some(node) = Node::new("refused", &["/usr/bin/setpriv"]) else { return };
+    let Some(node) = TestNode::new("refused", &["/usr/bin/setpriv"]) else { return };
     let assert_rejected = |agent: &str, parameters: &[(&str, &str)], fragments: &[&str]| {
         node.call_agent(agent, "validate-all", parameters)
-            .assert_exit_reason(ERR_CONFIGURED, fragments);
-        node.call_agent(agent, "start", parameters).assert_exit_reason(ERR_CONFIGURED, fragments);
-        node.call_agent(agent, "stop", parameters).assert_exit_code(SUCCESS);
+            .assert_exit_reason(OCF_ERR_CONFIGURED, fragments);
+        node.call_agent(agent, "start", parameters)
+            .assert_exit_reason(OCF_ERR_CONFIGURED, fragments);
+        node.call_agent(agent, "stop", parameters).assert_exit_code(OCF_SUCCESS);
     };
     let ip = ("ip", "192.0.2.10");
     assert_rejected("gate", &[], &["ip is not set", "set it"]);
@@ -89,31 +90,31 @@ fn invalid_parameters_fail_start_with_reason_but_not_stop() {
     // The start succeeds, because only a recurring monitor knows its interval and can detect that
     // the lease is too short for it.
     let short = [ip, ("lease", "5s"), ("interval", "10000")];
-    node.call_agent("gate", "start", &short).assert_exit_code(SUCCESS);
+    node.call_agent("gate", "start", &short).assert_exit_code(OCF_SUCCESS);
     node.call_agent("gate", "monitor", &short)
-        .assert_exit_reason(ERR_CONFIGURED, &["at least twice the interval"]);
+        .assert_exit_reason(OCF_ERR_CONFIGURED, &["at least twice the interval"]);
 
     node.call_agent("vip", "start", &[ip]).assert_exit_reason(5, &["set nic"]);
     let drop_capabilities = "setpriv --bounding-set -all --inh-caps -all";
-    let gate = node.path("tierce/gate").display().to_string();
+    let gate = node.temp_file_path("tierce/gate").display().to_string();
     let result =
         node.run_shell(&format!("OCF_RESKEY_ip=192.0.2.10 {drop_capabilities} {gate} start"));
-    result.assert_exit_reason(ERR_PERM, &["CAP_NET_ADMIN"]);
+    result.assert_exit_reason(OCF_ERR_PERM, &["CAP_NET_ADMIN"]);
     node.call_agent("gate", "dance", &[ip]).assert_exit_reason(3, &["dance"]);
 }
 
 /// Sends SIGKILL to the `bgp` keeper, and waits until it has exited.
-fn kill_keeper(node: &Node) {
+fn kill_bgp_keeper(node: &TestNode) {
     let kill = "kill -9 $pid; while kill -0 $pid 2>/dev/null; do sleep 0.01; done";
     node.run_shell(&format!("read -r pid < /run/resource-agents/tierce-bgp-bgp.pid; {kill}"))
-        .assert_exit_code(SUCCESS);
+        .assert_exit_code(OCF_SUCCESS);
 }
 
 #[test]
 fn bgp_route_carries_term_as_med_until_keeper_exits() {
-    let Some(node) = Node::new("bgp", &["/usr/sbin/bird", "/usr/sbin/birdc"]) else { return };
+    let Some(node) = TestNode::new("bgp", &["/usr/sbin/bird", "/usr/sbin/birdc"]) else { return };
     let config = node.write_file("bird.conf", BGP_ROUTER_CONFIG);
-    let socket = node.path("bird.ctl").display().to_string();
+    let socket = node.temp_file_path("bird.ctl").display().to_string();
     let _bird = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
     let route = || {
         node.run_shell(&format!("birdc -s {socket} -r show route 192.0.2.10/32 all"))
@@ -131,55 +132,55 @@ fn bgp_route_carries_term_as_med_until_keeper_exits() {
     let bgp =
         |action: &str, extra: &[_]| node.call_agent("bgp", action, &[&common[..], extra].concat());
 
-    bgp("monitor", &[]).assert_exit_code(NOT_RUNNING);
-    bgp("start", &[]).assert_exit_reason(ERR_CONFIGURED, &["term", "set ticket"]);
-    bgp("start", &[("term", "7")]).assert_exit_code(SUCCESS);
+    bgp("monitor", &[]).assert_exit_code(OCF_NOT_RUNNING);
+    bgp("start", &[]).assert_exit_reason(OCF_ERR_CONFIGURED, &["term", "set ticket"]);
+    bgp("start", &[("term", "7")]).assert_exit_code(OCF_SUCCESS);
     wait_for("BIRD has it", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967288"));
     assert!(route().contains("(65001,7)"), "{}", route());
-    bgp("monitor", &[("level", "10")]).assert_exit_code(SUCCESS);
+    bgp("monitor", &[("level", "10")]).assert_exit_code(OCF_SUCCESS);
 
     // Draining adds the GRACEFUL_SHUTDOWN community, and stopping the drain removes it.
     let drain = |action: &str| node.call_agent("drain", action, &[("route", "bgp")]);
-    drain("start").assert_exit_code(SUCCESS);
+    drain("start").assert_exit_code(OCF_SUCCESS);
     wait_for("it is drained", WAIT_TIMEOUT, || route().contains("(65535,0)"));
-    drain("monitor").assert_exit_code(SUCCESS);
-    drain("stop").assert_exit_code(SUCCESS);
+    drain("monitor").assert_exit_code(OCF_SUCCESS);
+    drain("stop").assert_exit_code(OCF_SUCCESS);
     wait_for("it is not drained", WAIT_TIMEOUT, || !route().contains("(65535,0)"));
-    bgp("stop", &[]).assert_exit_code(SUCCESS);
+    bgp("stop", &[]).assert_exit_code(OCF_SUCCESS);
     wait_for("it is withdrawn", WAIT_TIMEOUT, || !route().contains("BGP.med"));
 
     // A clone stands by first, and takes over with a better metric.
     let clone = ("CRM_meta_promoted_max", "1");
-    bgp("start", &[clone]).assert_exit_code(SUCCESS);
+    bgp("start", &[clone]).assert_exit_code(OCF_SUCCESS);
     wait_for("it stands by", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967295"));
-    bgp("monitor", &[clone]).assert_exit_code(SUCCESS);
-    bgp("promote", &[clone, ("term", "8")]).assert_exit_code(SUCCESS);
-    bgp("monitor", &[clone]).assert_exit_code(RUNNING_PROMOTED);
+    bgp("monitor", &[clone]).assert_exit_code(OCF_SUCCESS);
+    bgp("promote", &[clone, ("term", "8")]).assert_exit_code(OCF_SUCCESS);
+    bgp("monitor", &[clone]).assert_exit_code(OCF_RUNNING_PROMOTED);
     wait_for("it took over", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967287"));
-    bgp("demote", &[clone]).assert_exit_code(SUCCESS);
+    bgp("demote", &[clone]).assert_exit_code(OCF_SUCCESS);
     wait_for("it stands by again", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967295"));
-    bgp("monitor", &[clone]).assert_exit_code(SUCCESS);
+    bgp("monitor", &[clone]).assert_exit_code(OCF_SUCCESS);
 
     // The route disappears with the keeper process. A stop kills a frozen keeper.
-    kill_keeper(&node);
+    kill_bgp_keeper(&node);
     wait_for("a killed speaker's route goes", WAIT_TIMEOUT, || !route().contains("BGP.med"));
     bgp("monitor", &[MONITOR_INTERVAL_PARAM])
-        .assert_exit_reason(NOT_RUNNING, &["no route is left"]);
-    bgp("start", &[("term", "9"), ("lease", "1s")]).assert_exit_code(SUCCESS);
+        .assert_exit_reason(OCF_NOT_RUNNING, &["no route is left"]);
+    bgp("start", &[("term", "9"), ("lease", "1s")]).assert_exit_code(OCF_SUCCESS);
     wait_for("its lease ends without monitors", WAIT_TIMEOUT, || {
-        bgp("monitor", &[]).exit_code == NOT_RUNNING
+        bgp("monitor", &[]).exit_code == OCF_NOT_RUNNING
     });
-    bgp("start", &[("term", "9")]).assert_exit_code(SUCCESS);
+    bgp("start", &[("term", "9")]).assert_exit_code(OCF_SUCCESS);
     let keeper =
-        node.run_shell("cat /run/resource-agents/tierce-bgp-bgp.pid").assert_exit_code(SUCCESS);
-    node.run_shell(&format!("kill -STOP {keeper}")).assert_exit_code(SUCCESS);
-    bgp("stop", &[("timeout", "3000")]).assert_exit_code(SUCCESS);
+        node.run_shell("cat /run/resource-agents/tierce-bgp-bgp.pid").assert_exit_code(OCF_SUCCESS);
+    node.run_shell(&format!("kill -STOP {keeper}")).assert_exit_code(OCF_SUCCESS);
+    bgp("stop", &[("timeout", "3000")]).assert_exit_code(OCF_SUCCESS);
     wait_for("a frozen speaker's route goes", WAIT_TIMEOUT, || !route().contains("BGP.med"));
     assert_eq!(node.machine.processes().len(), 1, "{:?}", node.machine.processes());
 
     let unreachable_peer = [("peer", "127.0.0.1:1791"), ("term", "9"), ("timeout", "2000")];
-    bgp("start", &unreachable_peer).assert_exit_reason(ERR_GENERIC, &["127.0.0.1", "refused"]);
-    bgp("monitor", &[]).assert_exit_code(NOT_RUNNING);
+    bgp("start", &unreachable_peer).assert_exit_reason(OCF_ERR_GENERIC, &["127.0.0.1", "refused"]);
+    bgp("monitor", &[]).assert_exit_code(OCF_NOT_RUNNING);
 }
 
 /// Configures the node's own BIRD with a BGP session and an export filter. It deliberately lacks
@@ -200,21 +201,23 @@ protocol bgp upstream {
 
 #[test]
 fn bird_backend_announces_route_until_stop_withdraws_it() {
-    let Some(node) = Node::new("daemon", &["/usr/sbin/bird", "/usr/sbin/birdc"]) else { return };
+    let Some(node) = TestNode::new("daemon", &["/usr/sbin/bird", "/usr/sbin/birdc"]) else {
+        return;
+    };
     let config = node.write_file("router.conf", BGP_ROUTER_CONFIG);
-    let router = node.path("router.ctl").display().to_string();
+    let router = node.temp_file_path("router.ctl").display().to_string();
     let _router = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &router]);
     let route = || {
         node.run_shell(&format!("birdc -s {router} -r show route 192.0.2.10/32 all"))
             .stdout_or_stderr
     };
-    let socket = node.path("own.ctl").display().to_string();
+    let socket = node.temp_file_path("own.ctl").display().to_string();
     let common = [("backend", "bird"), ("prefix", "192.0.2.10/32"), ("socket", &socket)];
     let bgp =
         |action: &str, extra: &[_]| node.call_agent("bgp", action, &[&common[..], extra].concat());
     let term = ("term", "7");
 
-    bgp("start", &[term]).assert_exit_reason(ERR_GENERIC, &["BIRD"]);
+    bgp("start", &[term]).assert_exit_reason(OCF_ERR_GENERIC, &["BIRD"]);
     // `validate-all` prints the lines that the configuration lacks.
     let unprepared = format!("router id 10.0.0.2;\n{LOCAL_BIRD_CONFIG}");
     let config = node.write_file("own.conf", &unprepared);
@@ -223,28 +226,31 @@ fn bird_backend_announces_route_until_stop_withdraws_it() {
         node.run_shell(&format!("birdc -s {socket} show status")).exit_code == 0
     });
     let level = ("level", "10");
-    bgp("validate-all", &[level]).assert_exit_reason(ERR_GENERIC, &["tierce4"]);
+    bgp("validate-all", &[level]).assert_exit_reason(OCF_ERR_GENERIC, &["tierce4"]);
     let parameters = common.map(|(name, value)| format!("OCF_RESKEY_{name}={value}")).join(" ");
-    let agent = node.path("tierce/bgp").display().to_string();
+    let agent = node.temp_file_path("tierce/bgp").display().to_string();
     let lines = node
         .run_shell(&format!("{parameters} OCF_CHECK_LEVEL=10 {agent} validate-all; true"))
-        .assert_exit_code(SUCCESS);
+        .assert_exit_code(OCF_SUCCESS);
     assert!(lines.contains("protocol kernel tierce4_kernel"), "{lines}");
     node.write_file("own.conf", &format!("{unprepared}{lines}"));
-    node.run_shell(&format!("birdc -s {socket} configure")).assert_exit_code(SUCCESS);
-    wait_for("it is ready", WAIT_TIMEOUT, || bgp("validate-all", &[level]).exit_code == SUCCESS);
+    node.run_shell(&format!("birdc -s {socket} configure")).assert_exit_code(OCF_SUCCESS);
+    wait_for("it is ready", WAIT_TIMEOUT, || {
+        bgp("validate-all", &[level]).exit_code == OCF_SUCCESS
+    });
 
-    bgp("start", &[term]).assert_exit_code(SUCCESS);
+    bgp("start", &[term]).assert_exit_code(OCF_SUCCESS);
     wait_for("the router has it", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967288"));
-    bgp("monitor", &[level, MONITOR_INTERVAL_PARAM]).assert_exit_code(SUCCESS);
+    bgp("monitor", &[level, MONITOR_INTERVAL_PARAM]).assert_exit_code(OCF_SUCCESS);
     // The daemon keeps announcing after the keeper dies, so the monitor must fail.
-    kill_keeper(&node);
-    bgp("monitor", &[MONITOR_INTERVAL_PARAM]).assert_exit_reason(ERR_GENERIC, &["still announces"]);
-    bgp("stop", &[]).assert_exit_code(SUCCESS);
+    kill_bgp_keeper(&node);
+    bgp("monitor", &[MONITOR_INTERVAL_PARAM])
+        .assert_exit_reason(OCF_ERR_GENERIC, &["still announces"]);
+    bgp("stop", &[]).assert_exit_code(OCF_SUCCESS);
     wait_for("it is withdrawn", WAIT_TIMEOUT, || !route().contains("BGP.med"));
-    bgp("monitor", &[]).assert_exit_code(NOT_RUNNING);
+    bgp("monitor", &[]).assert_exit_code(OCF_NOT_RUNNING);
     drop(local_bird);
-    bgp("stop", &[]).assert_exit_code(SUCCESS);
+    bgp("stop", &[]).assert_exit_code(OCF_SUCCESS);
 }
 
 const OSPF_ROUTER_CONFIG: &str = r#"
@@ -260,7 +266,8 @@ protocol ospf v2 inner {
 fn ospf_route_is_announced_while_agent_runs() {
     let bird = ["/usr/sbin/bird", "/usr/sbin/birdc"];
     let programs = [bird[0], bird[1], "/usr/sbin/ocf-tester", "/usr/bin/xmllint"];
-    let (Some(node), Some(router)) = (Node::new("ospf", &programs), Node::new("router", &[]))
+    let (Some(node), Some(router)) =
+        (TestNode::new("ospf", &programs), TestNode::new("router", &[]))
     else {
         return;
     };
@@ -268,7 +275,7 @@ fn ospf_route_is_announced_while_agent_runs() {
     node.namespace.run_ip(&["address", "add", "198.51.100.1/24", "dev", "site0"]).unwrap();
     router.namespace.run_ip(&["address", "add", "198.51.100.254/24", "dev", "eth0"]).unwrap();
     let config = router.write_file("bird.conf", OSPF_ROUTER_CONFIG);
-    let socket = router.path("bird.ctl").display().to_string();
+    let socket = router.temp_file_path("bird.ctl").display().to_string();
     let _bird = router.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
     let route = || {
         router
@@ -285,18 +292,18 @@ fn ospf_route_is_announced_while_agent_runs() {
     let ospf =
         |action: &str, extra: &[_]| node.call_agent("ospf", action, &[&common[..], extra].concat());
     let started_at = Instant::now();
-    ospf("start", &[("term", "7")]).assert_exit_code(SUCCESS);
+    ospf("start", &[("term", "7")]).assert_exit_code(OCF_SUCCESS);
     println!("a start takes {:?} with hellos each second", started_at.elapsed());
     wait_for("BIRD has it", WAIT_TIMEOUT, || route().contains("OSPF.metric2: 16777207"));
-    ospf("monitor", &[("level", "10")]).assert_exit_code(SUCCESS);
-    ospf("stop", &[]).assert_exit_code(SUCCESS);
+    ospf("monitor", &[("level", "10")]).assert_exit_code(OCF_SUCCESS);
+    ospf("stop", &[]).assert_exit_code(OCF_SUCCESS);
     wait_for("it is withdrawn", WAIT_TIMEOUT, || !route().contains("OSPF.metric2"));
-    ospf("monitor", &[]).assert_exit_code(NOT_RUNNING);
+    ospf("monitor", &[]).assert_exit_code(OCF_NOT_RUNNING);
     let options = common.map(|(name, value)| format!("-o {name}={value}")).join(" ");
     assert_passes_ocf_tester(&node, "ospf", &format!("{options} -o term=8"));
     let other =
         [("network", "broadcast"), ("hello_interval", "2s"), ("term", "7"), ("timeout", "6000")];
-    ospf("start", &other).assert_exit_reason(ERR_GENERIC, &["hello interval"]);
+    ospf("start", &other).assert_exit_reason(OCF_ERR_GENERIC, &["hello interval"]);
 }
 
 const DNS_PARAMS: [(&str, &str); 3] =
@@ -304,7 +311,7 @@ const DNS_PARAMS: [(&str, &str); 3] =
 
 #[test]
 fn dns_name_follows_newest_term_and_survives_stop() {
-    let Some(node) = Node::new("dns", &["/usr/sbin/named", "/usr/bin/dig"]) else { return };
+    let Some(node) = TestNode::new("dns", &["/usr/sbin/named", "/usr/bin/dig"]) else { return };
     let _named = start_name_server(&node);
     let site = |site: &'static str, address: &'static str, action: &str, extra: &[_]| {
         let site_params = [("site", site), ("ip", address), ("instance", site)];
@@ -313,33 +320,34 @@ fn dns_name_follows_newest_term_and_survives_stop() {
     let paris = |action: &str, extra: &[_]| site("paris", "192.0.2.10", action, extra);
     let oslo = |action: &str, extra: &[_]| site("oslo", "192.0.2.20", action, extra);
 
-    paris("monitor", &[]).assert_exit_code(NOT_RUNNING);
-    paris("start", &[("term", "5")]).assert_exit_code(SUCCESS);
+    paris("monitor", &[]).assert_exit_code(OCF_NOT_RUNNING);
+    paris("start", &[("term", "5")]).assert_exit_code(OCF_SUCCESS);
     assert_eq!(resolve_service_name(&node), "192.0.2.10");
-    paris("monitor", &[("level", "10")]).assert_exit_code(SUCCESS);
-    paris("stop", &[]).assert_exit_code(SUCCESS);
-    paris("monitor", &[]).assert_exit_code(NOT_RUNNING);
+    paris("monitor", &[("level", "10")]).assert_exit_code(OCF_SUCCESS);
+    paris("stop", &[]).assert_exit_code(OCF_SUCCESS);
+    paris("monitor", &[]).assert_exit_code(OCF_NOT_RUNNING);
     assert_eq!(resolve_service_name(&node), "192.0.2.10", "a stop must keep the records");
 
-    oslo("start", &[("term", "6")]).assert_exit_code(SUCCESS);
-    paris("start", &[("term", "5")]).assert_exit_reason(ERR_PERM, &["oslo", "newer term 6"]);
+    oslo("start", &[("term", "6")]).assert_exit_code(OCF_SUCCESS);
+    paris("start", &[("term", "5")]).assert_exit_reason(OCF_ERR_PERM, &["oslo", "newer term 6"]);
     assert_eq!(resolve_service_name(&node), "192.0.2.20");
     // An unreachable secondary degrades the resource, but does not fail it.
     let dead = [("verify", "127.0.0.1:54"), ("level", "10"), ("term", "6")];
-    oslo("monitor", &dead).assert_exit_reason(DEGRADED, &["127.0.0.1:54"]);
+    oslo("monitor", &dead).assert_exit_reason(OCF_DEGRADED, &["127.0.0.1:54"]);
 
-    // Without a term, the last start wins; and the former holder's monitor finds out.
-    paris("start", &[]).assert_exit_code(SUCCESS);
+    // Without a term, the site that starts last wins, and the former holder's monitor then fails.
+    paris("start", &[]).assert_exit_code(OCF_SUCCESS);
     assert_eq!(resolve_service_name(&node), "192.0.2.10");
-    paris("start", &[]).assert_exit_code(SUCCESS); // the same site reuses its term
-    let fence =
-        node.run_shell("dig +short @127.0.0.1 _ticket.www.demo.test TXT").assert_exit_code(SUCCESS);
+    paris("start", &[]).assert_exit_code(OCF_SUCCESS); // the same site reuses its term
+    let fence = node
+        .run_shell("dig +short @127.0.0.1 _ticket.www.demo.test TXT")
+        .assert_exit_code(OCF_SUCCESS);
     assert!(fence.contains("term=7 site=paris"), "{fence}");
-    oslo("monitor", &[]).assert_exit_reason(ERR_PERM, &["paris", "term 7"]);
+    oslo("monitor", &[]).assert_exit_reason(OCF_ERR_PERM, &["paris", "term 7"]);
 }
 
-fn assert_passes_ocf_tester(node: &Node, agent: &str, options: &str) {
-    let path = node.path("tierce").join(agent).display().to_string();
+fn assert_passes_ocf_tester(node: &TestNode, agent: &str, options: &str) {
+    let path = node.temp_file_path("tierce").join(agent).display().to_string();
     let result = node.run_shell(&format!("ocf-tester -n {agent} {options} {path} 2>&1"));
     assert!(
         result.exit_code == 0 && result.stdout_or_stderr.contains("passed all tests"),
@@ -352,11 +360,11 @@ fn assert_passes_ocf_tester(node: &Node, agent: &str, options: &str) {
 fn agents_pass_ocf_tester_and_have_valid_metadata() {
     let programs =
         ["/usr/sbin/ocf-tester", "/usr/bin/xmllint", "/usr/sbin/named", "/usr/sbin/bird"];
-    let Some(node) = Node::new("tester", &programs) else { return };
-    let _client = attach_client(&node);
+    let Some(node) = TestNode::new("tester", &programs) else { return };
+    let _client = attach_client_namespace(&node);
     let _named = start_name_server(&node);
     let config = node.write_file("bird.conf", BGP_ROUTER_CONFIG);
-    let socket = node.path("bird.ctl").display().to_string();
+    let socket = node.temp_file_path("bird.ctl").display().to_string();
     let _bird = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
     let route = "-o prefix=192.0.2.10/32 -o peer=127.0.0.1:1790 -o peer_as=65000 -o local_as=65001 \
                  -o next_hop=127.0.0.2 -o source=127.0.0.2 -o term=7";
@@ -371,10 +379,10 @@ fn agents_pass_ocf_tester_and_have_valid_metadata() {
         assert_passes_ocf_tester(&node, agent, tester_args);
     }
     let parameters = route.split("-o ").filter_map(|pair| pair.trim().split_once('='));
-    node.call_agent("bgp", "start", &parameters.collect::<Vec<_>>()).assert_exit_code(SUCCESS);
+    node.call_agent("bgp", "start", &parameters.collect::<Vec<_>>()).assert_exit_code(OCF_SUCCESS);
     assert_passes_ocf_tester(&node, "drain", "-o route=bgp");
-    for agent in AGENTS {
-        let xml = node.call_agent(agent, "meta-data", &[]).assert_exit_code(SUCCESS);
+    for agent in AGENT_NAMES {
+        let xml = node.call_agent(agent, "meta-data", &[]).assert_exit_code(OCF_SUCCESS);
         // Parse with the same options as Tierce's executor.
         let options = roxmltree::ParsingOptions { allow_dtd: true, ..Default::default() };
         let document = roxmltree::Document::parse_with_options(&xml, options).unwrap();
@@ -391,14 +399,14 @@ fn agents_pass_ocf_tester_and_have_valid_metadata() {
 
 #[test]
 fn ctdb_rejects_invalid_parameters_and_missing_lock_service() {
-    let Some(node) = Node::new("ctdb", &[]) else { return };
+    let Some(node) = TestNode::new("ctdb", &[]) else { return };
     let socket = ("socket", "/nonexistent/ctdbd.socket");
-    node.call_agent("ctdb", "validate-all", &[("dead_time", "5s")]).assert_exit_code(SUCCESS);
+    node.call_agent("ctdb", "validate-all", &[("dead_time", "5s")]).assert_exit_code(OCF_SUCCESS);
     for wrong in [("dead_time", "1s"), ("dead_time", "2500ms"), ("smb_conf", "a"), ("lock", "a")] {
-        node.call_agent("ctdb", "validate-all", &[wrong]).assert_exit_code(ERR_CONFIGURED);
+        node.call_agent("ctdb", "validate-all", &[wrong]).assert_exit_code(OCF_ERR_CONFIGURED);
     }
     let not_installed = 5;
     node.call_agent("ctdb", "start", &[socket]).assert_exit_code(not_installed);
-    node.call_agent("ctdb", "monitor", &[socket]).assert_exit_code(NOT_RUNNING);
-    node.call_agent("ctdb", "stop", &[socket]).assert_exit_code(SUCCESS);
+    node.call_agent("ctdb", "monitor", &[socket]).assert_exit_code(OCF_NOT_RUNNING);
+    node.call_agent("ctdb", "stop", &[socket]).assert_exit_code(OCF_SUCCESS);
 }

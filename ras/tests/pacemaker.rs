@@ -6,8 +6,8 @@
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    BGP_ROUTER_CONFIG, Node, SERVICE_ADDRESS, SUCCESS, WAIT_TIMEOUT, attach_client,
-    can_ping_service, resolve_service_name, start_name_server,
+    BGP_ROUTER_CONFIG, OCF_SUCCESS, SERVICE_ADDRESS, TestNode, WAIT_TIMEOUT,
+    attach_client_namespace, can_ping_service, resolve_service_name, start_name_server,
 };
 use nix::sys::signal::{Signal, kill};
 use tierce_tests::wait::{Wait, wait_for};
@@ -20,7 +20,7 @@ system { sched_rr: no; move_to_root_cgroup: no }
 logging { to_stderr: yes; to_syslog: no }
 ";
 
-const CIB: &str = r#"
+const CIB_XML: &str = r#"
 <cib crm_feature_set="3.0.0" validate-with="pacemaker-3.9" epoch="1" num_updates="0"
   admin_epoch="0">
  <configuration>
@@ -100,37 +100,39 @@ mount --bind $DIR /usr/lib/ocf/resource.d
 ";
 
 struct PacemakerCluster {
-    node: Node,
+    node: TestNode,
     _daemons: [tierce_rig::ChildProcess; 2],
 }
 
 impl PacemakerCluster {
-    fn new(node: Node) -> Self {
-        std::fs::create_dir(node.path("etc")).unwrap();
+    fn new(node: TestNode) -> Self {
+        std::fs::create_dir(node.temp_file_path("etc")).unwrap();
         // corosync's parser requires one setting per line.
         let corosync = COROSYNC_CONF.replace("; ", "\n").replace("{ ", "{\n").replace(" }", "\n}");
         node.write_file("etc/corosync.conf", &corosync);
-        node.write_file("cib.xml", CIB.trim());
-        node.run_shell(&format!("DIR={}\n{SETUP_SCRIPT}", node.path("").display()))
-            .assert_exit_code(SUCCESS);
+        node.write_file("cib.xml", CIB_XML.trim());
+        node.run_shell(&format!("DIR={}\n{SETUP_SCRIPT}", node.temp_file_path("").display()))
+            .assert_exit_code(OCF_SUCCESS);
         let corosync = node.spawn_daemon("/usr/sbin/corosync", &["-f"]);
         wait_for("corosync answers", WAIT_TIMEOUT, || {
             node.run_shell("corosync-cmapctl totem.version").exit_code == 0
         });
         let pacemaker = node.spawn_daemon("/usr/sbin/pacemakerd", &[]);
         let cluster = Self { node, _daemons: [corosync, pacemaker] };
-        wait_for("the cluster is up", WAIT_TIMEOUT, || cluster.status_contains("Online: [ one ]"));
+        wait_for("the cluster is up", WAIT_TIMEOUT, || {
+            cluster.crm_mon_output_contains("Online: [ one ]")
+        });
         cluster
     }
 
-    fn status_contains(&self, text: &str) -> bool {
+    fn crm_mon_output_contains(&self, text: &str) -> bool {
         self.node.run_shell("crm_mon -1 --inactive").stdout_or_stderr.contains(text)
     }
 
     fn run_crm_ticket(&self, args: &str) {
         self.node
             .run_shell(&format!("crm_ticket --ticket shop --force {args}"))
-            .assert_exit_code(SUCCESS);
+            .assert_exit_code(OCF_SUCCESS);
     }
 
     /// `pacemaker-execd` runs all resource actions, so SIGSTOP also suspends the monitors.
@@ -145,13 +147,13 @@ impl PacemakerCluster {
 fn ticket_grant_starts_endpoint_and_revoke_stops_it() {
     let programs = ["/usr/sbin/pacemakerd", "/usr/sbin/corosync", "/usr/sbin/crm_ticket"];
     let more_programs = ["/usr/sbin/crm_mon", "/usr/sbin/named", "/usr/bin/dig", "/usr/sbin/bird"];
-    let Some(node) = Node::new("pacemaker", &[&programs[..], &more_programs].concat()) else {
+    let Some(node) = TestNode::new("pacemaker", &[&programs[..], &more_programs].concat()) else {
         return;
     };
-    let client = attach_client(&node);
+    let client = attach_client_namespace(&node);
     let _named = start_name_server(&node);
     let config = node.write_file("bird.conf", BGP_ROUTER_CONFIG);
-    let socket = node.path("bird.ctl").display().to_string();
+    let socket = node.temp_file_path("bird.ctl").display().to_string();
     let _bird = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
     let cluster = PacemakerCluster::new(node);
     let node = &cluster.node;
@@ -175,8 +177,9 @@ fn ticket_grant_starts_endpoint_and_revoke_stops_it() {
     println!("from the grant to the last resource's start: {:?}", started_at.elapsed());
     assert!(can_ping_service(&client));
     wait_for("the route has the term's metric", WAIT_TIMEOUT, || route_has_med("4294967288"));
-    let fence =
-        node.run_shell("dig +short @127.0.0.1 _ticket.www.demo.test TXT").assert_exit_code(SUCCESS);
+    let fence = node
+        .run_shell("dig +short @127.0.0.1 _ticket.www.demo.test TXT")
+        .assert_exit_code(OCF_SUCCESS);
     assert!(fence.contains("term=7 site=paris"), "the ticket's term counts: {fence}");
 
     // Each monitor renews the gate's lease, so the gate closes once monitors stop running.

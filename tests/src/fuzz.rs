@@ -9,7 +9,7 @@
 //! and value.
 
 /// More edits would leave too little of the sample's structure.
-const MAX_EDITS: u8 = 8;
+const MAX_EDITS_PER_SAMPLE: u8 = 8;
 
 pub fn raw_and_mutated(samples: &[Vec<u8>], bytes: &[u8]) -> [Vec<u8>; 2] {
     [bytes.to_vec(), mutate_sample(samples, bytes)]
@@ -21,7 +21,7 @@ pub fn mutate_sample(samples: &[Vec<u8>], script: &[u8]) -> Vec<u8> {
     let sample_index = usize::from(script.next().unwrap_or(0));
     let Some(sample) = samples.get(sample_index % samples.len().max(1)) else { return Vec::new() };
     let mut out = sample.clone();
-    for _ in 0..script.next().unwrap_or(0) % (MAX_EDITS + 1) {
+    for _ in 0..script.next().unwrap_or(0) % (MAX_EDITS_PER_SAMPLE + 1) {
         let mut next = || script.next().unwrap_or(0);
         let (kind, offset, value) = (next(), u16::from_le_bytes([next(), next()]), next());
         apply_edit(&mut out, kind, usize::from(offset), value);

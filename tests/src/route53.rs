@@ -9,7 +9,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 #[derive(Debug)]
 pub struct FakeRoute53 {
     pub api_url: String,
-    pub metadata_url: String,
+    pub instance_metadata_url: String,
     /// The API's self-signed certificate.
     pub ca_file: PathBuf,
     child: Child,
@@ -36,7 +36,7 @@ impl FakeRoute53 {
         let metadata = format!("http://127.0.0.1:{metadata}");
         Self {
             api_url: endpoint,
-            metadata_url: metadata,
+            instance_metadata_url: metadata,
             ca_file: dir.join("ca.pem"),
             child,
             stdout_lines: lines,
@@ -69,7 +69,7 @@ impl FakeRoute53 {
 
     /// TOML for the ticket `web`, which points `www.demo.test` to 192.0.2.10. Also writes the
     /// credentials file.
-    pub fn ticket_config(&self) -> String {
+    pub fn ticket_config_toml(&self) -> String {
         format!(
             "[[ticket]]\nname = 'web'\n[ticket.dns]\nzone = 'demo.test'\nname = 'www.demo.test'\n\
              addresses = ['192.0.2.10']\nkey-file = '{}'\n\

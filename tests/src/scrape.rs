@@ -5,7 +5,8 @@ use std::process::{Command, Stdio};
 
 /// `promtool` objects to the suffix `_count` on this metric. The complaint is ignored, because the
 /// name must stay compatible with ha_cluster_exporter.
-const IGNORED_LINT: &str = "ha_cluster_pacemaker_fail_count non-histogram and non-summary metrics";
+const IGNORED_PROMTOOL_WARNING: &str =
+    "ha_cluster_pacemaker_fail_count non-histogram and non-summary metrics";
 
 /// `response` is the raw HTTP response, including headers. `expected` lists metric names.
 ///
@@ -29,6 +30,7 @@ pub fn assert_valid_metrics<'a>(response: &str, expected: impl IntoIterator<Item
     promtool.stdin.take().expect("piped").write_all(body.as_bytes()).expect("promtool reads stdin");
     let stderr = promtool.wait_with_output().expect("promtool exits").stderr;
     let stderr = String::from_utf8_lossy(&stderr);
-    let problems: Vec<&str> = stderr.lines().filter(|l| !l.starts_with(IGNORED_LINT)).collect();
+    let problems: Vec<&str> =
+        stderr.lines().filter(|l| !l.starts_with(IGNORED_PROMTOOL_WARNING)).collect();
     assert!(problems.is_empty(), "{problems:#?}\n{body}");
 }

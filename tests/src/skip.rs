@@ -25,7 +25,7 @@ pub fn has_root_and_programs(programs: &[&str]) -> bool {
 #[must_use]
 #[track_caller]
 pub fn has_root() -> bool {
-    require(nix::unistd::geteuid().is_root(), "root", "run the tests as root")
+    require_or_skip(nix::unistd::geteuid().is_root(), "root", "run the tests as root")
 }
 
 /// Returns whether the test may use all `programs`, and records a skip if not.
@@ -37,7 +37,7 @@ pub fn has_programs(programs: &[&str]) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
     // This also works for an absolute `name`, because `join` then discards `dir`.
     let is_installed = |name: &str| env::split_paths(&path).any(|dir| dir.join(name).exists());
-    programs.iter().all(|name| require(is_installed(name), name, INSTALL_PACKAGES_REMEDY))
+    programs.iter().all(|name| require_or_skip(is_installed(name), name, INSTALL_PACKAGES_REMEDY))
 }
 
 /// Returns true if the test may use `prerequisite`, a privilege, program or host feature. Otherwise
@@ -47,7 +47,7 @@ pub fn has_programs(programs: &[&str]) -> bool {
 /// In strict mode, if `is_present` is false.
 #[must_use]
 #[track_caller]
-pub fn require(is_present: bool, prerequisite: &str, remedy: &str) -> bool {
+pub fn require_or_skip(is_present: bool, prerequisite: &str, remedy: &str) -> bool {
     if is_env_flag_set("TIERCE_TESTS_QUICK") {
         record_skip(prerequisite, "run tests/run without `quick`");
         return false;
@@ -62,10 +62,10 @@ pub fn require(is_present: bool, prerequisite: &str, remedy: &str) -> bool {
     is_present
 }
 
-/// Like [`require`], for a prerequisite that `tests/run` cannot install, such as third-party data.
-/// Strict mode and quick mode have no effect on this check.
+/// Like `require_or_skip`, for a prerequisite that `tests/run` cannot install, such as third-party
+/// data. Strict mode and quick mode have no effect on this check.
 #[must_use]
-pub fn require_external(is_present: bool, prerequisite: &str, remedy: &str) -> bool {
+pub fn require_external_or_skip(is_present: bool, prerequisite: &str, remedy: &str) -> bool {
     if !is_present {
         record_skip(prerequisite, remedy);
     }
@@ -81,7 +81,8 @@ fn record_skip(prerequisite: &str, remedy: &str) {
     let line = fields.join("\t") + "\n";
     eprint!("SKIPPED: {line}");
     if let Some(path) = env::var_os("TIERCE_SKIP_LOG").filter(|path| !path.is_empty()) {
-        // A single write keeps the lines of concurrent tests apart.
+        // Append the line with a single write, so that it cannot interleave with the line of a
+        // concurrent test.
         let log = OpenOptions::new().create(true).append(true).open(&path);
         log.and_then(|mut log| log.write_all(line.as_bytes()))
             .unwrap_or_else(|error| panic!("cannot append to {}: {error}", path.display()));

@@ -14,8 +14,8 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 /// The shortest pause of `PollPacing::Adaptive`. It applies after fast polls and early in a wait.
-const MIN_PAUSE: Duration = Duration::from_millis(4);
-const MAX_PAUSE: Duration = Duration::from_millis(300);
+const MIN_ADAPTIVE_PAUSE: Duration = Duration::from_millis(4);
+const MAX_ADAPTIVE_PAUSE: Duration = Duration::from_millis(300);
 
 /// The result of one poll.
 pub trait Observation {
@@ -64,7 +64,7 @@ pub struct WaitTimeoutError(String);
 enum PollPacing {
     /// Pauses eight times as long as the poll took, because a poll that starts programs could
     /// starve the daemons under test. The pause is capped at a tenth of the wait so far, and then
-    /// clamped to `MIN_PAUSE..=MAX_PAUSE`.
+    /// clamped to `MIN_ADAPTIVE_PAUSE..=MAX_ADAPTIVE_PAUSE`.
     Adaptive,
     Fixed(Duration),
     Proportional,
@@ -78,7 +78,7 @@ pub struct Wait<'a> {
     timeout: Duration,
     started_at: Instant,
     pacing: PollPacing,
-    diagnostics: Option<Box<dyn Fn() -> String + 'a>>,
+    collect_diagnostics: Option<Box<dyn Fn() -> String + 'a>>,
 }
 
 impl<'a> Wait<'a> {
@@ -89,7 +89,7 @@ impl<'a> Wait<'a> {
             timeout,
             started_at: Instant::now(),
             pacing: PollPacing::Adaptive,
-            diagnostics: None,
+            collect_diagnostics: None,
         }
     }
 
@@ -108,18 +108,18 @@ impl<'a> Wait<'a> {
 
     /// Adds text, usually logs, to the report. `collect` runs only after a timeout.
     pub fn with_diagnostics(self, collect: impl Fn() -> String + 'a) -> Self {
-        Self { diagnostics: Some(Box::new(collect)), ..self }
+        Self { collect_diagnostics: Some(Box::new(collect)), ..self }
     }
 
     /// Polls until the condition holds, and panics on a timeout.
     #[track_caller]
     pub fn until<O: Observation>(self, poll: impl FnMut() -> O) -> O::Value {
-        or_panic(self.try_until(poll))
+        panic_on_timeout(self.try_until(poll))
     }
 
     /// Like [`Self::until`], on a tokio runtime.
     pub async fn until_async<O: Observation>(self, poll: impl AsyncFnMut() -> O) -> O::Value {
-        or_panic(self.try_until_async(poll).await)
+        panic_on_timeout(self.try_until_async(poll).await)
     }
 
     /// Polls until the condition holds or the time is up. A running poll is never interrupted.
@@ -163,7 +163,9 @@ impl<'a> Wait<'a> {
 
     fn next_pause(&self, poll_time: Duration, waited: Duration) -> Duration {
         match self.pacing {
-            PollPacing::Adaptive => (poll_time * 8).min(waited / 10).clamp(MIN_PAUSE, MAX_PAUSE),
+            PollPacing::Adaptive => {
+                (poll_time * 8).min(waited / 10).clamp(MIN_ADAPTIVE_PAUSE, MAX_ADAPTIVE_PAUSE)
+            }
             PollPacing::Fixed(interval) => interval,
             PollPacing::Proportional => (waited / 50).max(Duration::from_micros(300)),
         }
@@ -173,13 +175,13 @@ impl<'a> Wait<'a> {
         let mut lines =
             vec![format!("timed out after {:?} waiting for: {}", self.timeout, self.description)];
         lines.extend(state.map(|state| format!("last observation: {state}")));
-        lines.extend(self.diagnostics.as_ref().map(|collect| collect()));
+        lines.extend(self.collect_diagnostics.as_ref().map(|collect| collect()));
         WaitTimeoutError(lines.join("\n"))
     }
 }
 
 #[track_caller]
-fn or_panic<T>(result: Result<T, WaitTimeoutError>) -> T {
+fn panic_on_timeout<T>(result: Result<T, WaitTimeoutError>) -> T {
     match result {
         Ok(value) => value,
         Err(timeout) => panic!("{timeout}"),
@@ -214,17 +216,17 @@ pub fn poll_until<O: Observation>(timeout: Duration, poll: impl FnMut() -> O) ->
 mod tests {
     use super::*;
 
-    const MS: Duration = Duration::from_millis(1);
+    const ONE_MS: Duration = Duration::from_millis(1);
 
     #[test]
     fn timeout_reports_description_last_observation_and_diagnostics() {
         let (started, mut polls) = (Instant::now(), 0);
         let result =
-            Wait::new("quorum", 20 * MS).with_diagnostics(|| "a log".into()).try_until(|| {
+            Wait::new("quorum", 20 * ONE_MS).with_diagnostics(|| "a log".into()).try_until(|| {
                 polls += 1;
                 ok_if(polls, |_| false)
             });
-        assert!(started.elapsed() >= 20 * MS);
+        assert!(started.elapsed() >= 20 * ONE_MS);
         assert_eq!(
             result.expect_err("a timeout").to_string(),
             format!("timed out after 20ms waiting for: quorum\nlast observation: {polls}\na log")
@@ -234,7 +236,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "waiting for: quorum")]
     fn wait_for_panics_on_timeout() {
-        wait_for("quorum", MS, || false);
+        wait_for("quorum", ONE_MS, || false);
     }
 
     #[test]
@@ -244,7 +246,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_async_wait_lets_other_tasks_run() {
-        let task = tokio::spawn(tokio::time::sleep(10 * MS));
+        let task = tokio::spawn(tokio::time::sleep(10 * ONE_MS));
         wait_for_async("the task", Duration::from_mins(1), async || task.is_finished()).await;
         assert!(task.is_finished());
     }
@@ -252,10 +254,10 @@ mod tests {
     #[test]
     fn slow_polls_get_longer_pauses_unless_the_interval_is_fixed() {
         let wait = Wait::new("", Duration::MAX);
-        assert_eq!(wait.next_pause(Duration::ZERO, 9_000 * MS), MIN_PAUSE);
-        assert_eq!(wait.next_pause(20 * MS, 500 * MS), 50 * MS);
-        assert_eq!(wait.next_pause(20 * MS, 9_000 * MS), 160 * MS);
-        assert_eq!(wait.next_pause(900 * MS, 9_000 * MS), MAX_PAUSE);
-        assert_eq!(wait.with_interval(MS).next_pause(900 * MS, 9_000 * MS), MS);
+        assert_eq!(wait.next_pause(Duration::ZERO, 9_000 * ONE_MS), MIN_ADAPTIVE_PAUSE);
+        assert_eq!(wait.next_pause(20 * ONE_MS, 500 * ONE_MS), 50 * ONE_MS);
+        assert_eq!(wait.next_pause(20 * ONE_MS, 9_000 * ONE_MS), 160 * ONE_MS);
+        assert_eq!(wait.next_pause(900 * ONE_MS, 9_000 * ONE_MS), MAX_ADAPTIVE_PAUSE);
+        assert_eq!(wait.with_interval(ONE_MS).next_pause(900 * ONE_MS, 9_000 * ONE_MS), ONE_MS);
     }
 }

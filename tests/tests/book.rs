@@ -44,7 +44,7 @@ fn every_page_is_in_summary_and_no_link_is_broken() {
 
 /// Counts the commands and the config lines that a reader types before the first failover.
 /// `tests/run pages` executes the same blocks.
-fn count_tutorial_input(page: &str) -> (usize, usize) {
+fn count_tutorial_commands_and_config_lines(page: &str) -> (usize, usize) {
     let page = read_file(&docs_dir().join(page)).replace("\\\n", "");
     let (first, _) = page.split_once("That was your first failover").expect("the sentence");
     let (mut commands, mut configuration) = (0, 0);
@@ -61,7 +61,7 @@ fn count_tutorial_input(page: &str) -> (usize, usize) {
 #[test]
 fn tutorials_stay_within_command_and_config_line_limits() {
     for (page, limits) in [("tutorial.md", (8, 20)), ("tutorial-nodes.md", (15, 40))] {
-        let (commands, lines) = count_tutorial_input(page);
+        let (commands, lines) = count_tutorial_commands_and_config_lines(page);
         let fits = (1..=limits.0).contains(&commands) && (1..=limits.1).contains(&lines);
         assert!(fits, "{page}: {commands} commands and {lines} lines; the limits are {limits:?}");
     }
@@ -133,7 +133,7 @@ fn parse_config_tables(source: &str) -> BTreeMap<String, ConfigTable> {
 }
 
 /// Maps a Rust type to the TOML notation shown in the reference.
-fn value_syntax(rust_type: &str) -> &str {
+fn toml_value_syntax(rust_type: &str) -> &str {
     match rust_type {
         "Span" => "time: \"300ms\", \"10s\"",
         "SocketAddr" => "\"address:port\"",
@@ -155,7 +155,7 @@ fn value_syntax(rust_type: &str) -> &str {
 }
 
 /// Appends Markdown for the table, then recursively for its subtables.
-fn render_table(
+fn render_config_table(
     out: &mut String,
     tables: &BTreeMap<String, ConfigTable>,
     struct_name: &str,
@@ -178,7 +178,7 @@ fn render_table(
             out,
             "| `{}` | {} | {required_marker}{} |",
             key.name,
-            value_syntax(&key.rust_type),
+            toml_value_syntax(&key.rust_type),
             key.description
         );
     }
@@ -188,7 +188,7 @@ fn render_table(
         let name =
             if inner.is_empty() { key.name.clone() } else { format!("{inner}.{}", key.name) };
         let path = if array { format!("[[{name}]]") } else { format!("[{name}]") };
-        render_table(out, tables, &struct_name, &path);
+        render_config_table(out, tables, &struct_name, &path);
     }
 }
 
@@ -200,7 +200,7 @@ fn config_reference_is_up_to_date() {
         `tierce config check` checks a file, and refuses a key that is not listed here.\n\
         All sites must have the same tenant, timing, members and ticket policies.\n"
         .to_owned();
-    render_table(
+    render_config_table(
         &mut page,
         &parse_config_tables(&read_file(&root.join("site-agent/config/src/types.rs"))),
         "Config",

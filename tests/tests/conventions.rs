@@ -127,7 +127,7 @@ fn every_installed_program_aborts_on_panic() {
 }
 
 #[test]
-fn cores_do_no_io_and_read_no_clock() {
+fn core_crates_do_no_io_and_read_no_clock() {
     let meta = cargo_metadata();
     for package in meta["packages"].as_array().expect("packages") {
         if package["metadata"]["tierce"]["kind"].as_str() != Some("core") {

@@ -55,7 +55,7 @@ fn first_path_segments<'a>(path: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// The names in the crate's root that a file uses. `depth` is 1 for a top-level module.
-fn used_root_names<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
+fn used_crate_root_names<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
     let prefixes = [vec!["crate", "::"], ["super", "::"].repeat(depth)];
     let paths = (0..tokens.len()).flat_map(|index| {
         prefixes.iter().filter_map(move |prefix| tokens[index..].strip_prefix(&prefix[..]))
@@ -64,7 +64,7 @@ fn used_root_names<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
 }
 
 /// `files` maps paths below `src`, without `.rs`, to their text.
-fn build_graph(files: &BTreeMap<String, String>) -> ModuleGraph {
+fn build_module_graph(files: &BTreeMap<String, String>) -> ModuleGraph {
     let top_module = |file: &str| file.split('/').next().unwrap_or(file).to_owned();
     let (roots, modules): (Vec<_>, Vec<_>) =
         files.iter().partition(|(file, _)| ["lib", "main"].contains(&file.as_str()));
@@ -88,7 +88,7 @@ fn build_graph(files: &BTreeMap<String, String>) -> ModuleGraph {
         if path.contains(&"tests") {
             continue;
         }
-        let names = used_root_names(&tokenize(text), path.len());
+        let names = used_crate_root_names(&tokenize(text), path.len());
         for used in names.into_iter().filter_map(|name| owners.get(name)) {
             if *used != top_module(file) {
                 graph.entry(top_module(file)).or_default().insert(used.clone(), file.clone());
@@ -116,7 +116,7 @@ fn shortest_cycle(graph: &ModuleGraph, start: &str) -> Option<Vec<String>> {
 }
 
 fn find_cycles(files: &BTreeMap<String, String>) -> BTreeSet<String> {
-    let graph = build_graph(files);
+    let graph = build_module_graph(files);
     let results = graph.keys().filter_map(|module| shortest_cycle(&graph, module));
     results.map(|steps| Vec::from_iter(BTreeSet::from_iter(steps)).join(", ")).collect()
 }

@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::process::Command;
 
-use tierce_tests::skip::{has_programs, require_external};
+use tierce_tests::skip::{has_programs, require_external_or_skip};
 
-use crate::language::read_sources;
+use crate::language::read_tracked_sources;
 
 /// Pairs of a file and the purpose of its loop, which looks like polling but is not.
-const EXEMPT_LOOPS: &[(&str, &str)] = &[
+const POLLING_CHECK_EXEMPTIONS: &[(&str, &str)] = &[
     ("arbitrator/link/tests/traffic.rs", "fills a queue"),
     ("ras/gate/tests/lab/mod.rs", "sends probes at a fixed rate"),
     ("tests/bench/src/samba/exclusive_open.rs", "is a busy client"),
@@ -26,7 +26,7 @@ fn test_sources() -> Vec<(String, String)> {
         let start = if is_test { 0 } else { text.find("\nmod tests {")? };
         (is_rust && !is_kit).then(|| (name, text[start..].to_owned()))
     };
-    read_sources().into_iter().filter_map(extract).collect()
+    read_tracked_sources().into_iter().filter_map(extract).collect()
 }
 
 fn test_lines_matching(predicate: impl Fn(&str) -> bool) -> Vec<String> {
@@ -58,7 +58,7 @@ fn no_test_has_its_own_polling_loop() {
     for (name, code) in test_sources() {
         found.extend(std::iter::repeat_n(name, count_polling_loops(&code)));
     }
-    let allowed: Vec<_> = EXEMPT_LOOPS.iter().map(|(name, _)| *name).collect();
+    let allowed: Vec<_> = POLLING_CHECK_EXEMPTIONS.iter().map(|(name, _)| *name).collect();
     assert_eq!(found, allowed, "use tierce_tests::wait");
 }
 
@@ -88,7 +88,7 @@ fn each_mode_runs_skips_or_fails_a_test() {
     const NAME: &str = "kit::each_mode_runs_skips_or_fails_a_test";
     if let Ok(need) = std::env::var("TIERCE_KIT_NEED") {
         let runs = match need.as_str() {
-            "data" => require_external(false, "data", "download it"),
+            "data" => require_external_or_skip(false, "data", "download it"),
             program => has_programs(&[program]),
         };
         return println!("runs: {runs}");

@@ -33,7 +33,7 @@ fn tracked_files(patterns: &[&str]) -> Vec<String> {
 
 /// Returns the path and text of each tracked Rust, Markdown, shell and TOML file. This file is left
 /// out, because it lists the retired words.
-pub(crate) fn read_sources() -> Vec<(String, String)> {
+pub(crate) fn read_tracked_sources() -> Vec<(String, String)> {
     let read =
         |name: String| Some((name.clone(), std::fs::read_to_string(repo_root().join(name)).ok()?));
     let names = tracked_files(&["*.rs", "*.md", "*.sh", "*.toml", "tests/run", "deploy/lsb"]);
@@ -73,7 +73,7 @@ fn no_retired_word_is_in_code_or_pages() {
             && find_retired_word("org.freedesktop").is_none()
     );
     let mut found = Vec::new();
-    for (name, text) in read_sources() {
+    for (name, text) in read_tracked_sources() {
         // Skip HTML comments in the docs, because they contain the names of test machines.
         for line in text.lines().filter(|line| !line.starts_with("<!--")).chain([name.as_str()]) {
             found.extend(
@@ -90,7 +90,7 @@ fn code_and_pages_fit_into_100_columns() {
     let generated = ["docs/files.md", "docs/metrics.md"];
     let mut found = Vec::new();
     for (name, text) in
-        read_sources().iter().filter(|(name, _)| !generated.contains(&name.as_str()))
+        read_tracked_sources().iter().filter(|(name, _)| !generated.contains(&name.as_str()))
     {
         let mut in_example = false;
         for (index, line) in text.lines().enumerate() {
@@ -114,7 +114,7 @@ fn heading_anchor(heading: &str) -> String {
 /// match a heading.
 #[test]
 fn referenced_files_and_headings_exist() {
-    let (files, sources) = (tracked_files(&["*.rs", "*.md"]), read_sources());
+    let (files, sources) = (tracked_files(&["*.rs", "*.md"]), read_tracked_sources());
     let exists = |word: &str| {
         let (path, heading) = word.split_once('#').unwrap_or((word, ""));
         let path = format!("/{}", path.trim_start_matches(['.', '/']));

@@ -5,15 +5,15 @@ use std::sync::LazyLock;
 
 use regex_lite::Regex;
 
-use crate::language::read_sources;
+use crate::language::read_tracked_sources;
 
 /// A string literal after one of these prefixes is help text. It is exempt here, because
 /// `site-agent/cli/src/remedy_tests.rs` checks its commands.
-const HELP_PREFIXES: &[&str] =
+const HELP_TEXT_PREFIXES: &[&str] =
     &["after_help =", "override_usage =", "HELP: &str =", "EXAMPLES: &str =", "META_DATA: &str ="];
 
 /// Phrases that look like a command, but recommend none.
-const EXEMPT_PHRASES: &[&str] = &[
+const NON_COMMAND_PHRASES: &[&str] = &[
     // These are domain-separation labels for signatures and keys.
     "tierce authority 1",
     "tierce invitation ",
@@ -35,9 +35,9 @@ static STRING_LITERAL_REGEX: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("a valid pattern")
 });
 
-fn mentions_command(literal: &str) -> bool {
+fn mentions_tierce_command(literal: &str) -> bool {
     let joined: String = literal.split("\\\n").map(str::trim_start).collect();
-    let text = EXEMPT_PHRASES.iter().fold(joined, |text, phrase| text.replace(phrase, ""));
+    let text = NON_COMMAND_PHRASES.iter().fold(joined, |text, phrase| text.replace(phrase, ""));
     text.match_indices("tierce ").any(|(offset, program)| {
         // After `:` or `/`, the word is not a command, as in `ocf:tierce` or `/run/tierce`.
         !text[..offset].ends_with([':', '/'])
@@ -52,12 +52,13 @@ fn find_hardcoded_commands(source: &str) -> Vec<&str> {
     if !code.contains("tierce ") {
         return Vec::new();
     }
-    let is_help =
-        |offset| HELP_PREFIXES.iter().any(|prefix| code[..offset].trim_end().ends_with(prefix));
+    let is_help = |offset| {
+        HELP_TEXT_PREFIXES.iter().any(|prefix| code[..offset].trim_end().ends_with(prefix))
+    };
     STRING_LITERAL_REGEX
         .captures_iter(code)
         .filter_map(|token| token.get(1))
-        .filter(|literal| mentions_command(literal.as_str()) && !is_help(literal.start()))
+        .filter(|literal| mentions_tierce_command(literal.as_str()) && !is_help(literal.start()))
         .map(|literal| literal.as_str())
         .collect()
 }
@@ -71,7 +72,7 @@ fn is_product_code(path: &str) -> bool {
 #[test]
 fn product_code_has_no_hardcoded_commands() {
     let mut hardcoded = Vec::new();
-    for (path, source) in read_sources() {
+    for (path, source) in read_tracked_sources() {
         if is_product_code(&path) {
             hardcoded.extend(
                 find_hardcoded_commands(&source).iter().map(|text| format!("{path}: {text}")),

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 const CRATES_IO_SOURCE: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
-fn rule_entries(rules: &toml::Table, table: &str, key: &str) -> BTreeSet<String> {
+fn deny_toml_list(rules: &toml::Table, table: &str, key: &str) -> BTreeSet<String> {
     let list = rules[table][key].as_array().expect("a list");
     let text = |v: &toml::Value| v.as_str().or_else(|| v["crate"].as_str()).map(str::to_owned);
     list.iter().filter_map(text).collect()
@@ -23,7 +23,7 @@ fn dependencies_have_allowed_licence_source_and_version() {
     let rules = std::fs::read_to_string(root.join("deploy/deny.toml")).expect("deploy/deny.toml");
     let rules: toml::Table = rules.parse().expect("it is TOML");
     let (allowed, banned) =
-        (rule_entries(&rules, "licenses", "allow"), rule_entries(&rules, "bans", "deny"));
+        (deny_toml_list(&rules, "licenses", "allow"), deny_toml_list(&rules, "bans", "deny"));
     let out = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version", "1", "--locked", "--offline"])
         .current_dir(root)

@@ -17,8 +17,8 @@ tierce_ticket::keywords! {
     }
 }
 
-/// One subject that was checked. Its JSON is one object with `name`, `grade`, `text` and `next`.
-/// A weak or bad check also has the other fields of its [`Finding`].
+/// The result of checking one subject, such as the quorum. Its JSON is one object with `name`,
+/// `grade`, `text` and `next`. A weak or bad check also has the other fields of its [`Finding`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
     /// The subject, such as "quorum". Several checks may share a name.
@@ -75,7 +75,7 @@ impl Check {
     }
 
     /// Returns one bad check for each distinct finding, or one good check with `good_text`.
-    pub fn from_findings(
+    pub fn list_from_findings(
         name: &str,
         findings: impl IntoIterator<Item = Finding>,
         good_text: impl Into<String>,
@@ -157,10 +157,10 @@ mod tests {
     }
 
     #[test]
-    fn each_distinct_finding_fails_once() {
+    fn list_has_one_bad_check_per_distinct_finding() {
         let findings = ["a", "b", "a"].map(|text| Finding::site_fault(text, Tierce::Status));
         let expected = ["a", "b"].map(|text| Check::bad("x", text, Tierce::Status));
-        assert_eq!(Check::from_findings("x", findings, "fine"), expected);
-        assert_eq!(Check::from_findings("x", None, "fine"), [Check::good("x", "fine")]);
+        assert_eq!(Check::list_from_findings("x", findings, "fine"), expected);
+        assert_eq!(Check::list_from_findings("x", None, "fine"), [Check::good("x", "fine")]);
     }
 }

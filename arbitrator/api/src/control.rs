@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tierce_remedy::Remedy;
 
 pub use tierce_ticket::configuration::Role;
-pub use tierce_ticket::data::{Amount, Certainty, Loss, RejoinPolicy, Unit};
+pub use tierce_ticket::data::{Certainty, LogAmount, Loss, RejoinPolicy, Unit};
 use tierce_ticket::data::{DataOp, ReplicationState};
 pub use tierce_ticket::entry::{FailoverMode, LossPolicy, Proof, RegrantCondition, SiteState};
 use tierce_ticket::ids::{CopyName, SessionId};
@@ -86,7 +86,8 @@ pub enum ControlOp {
         note: String,
         wait_ms: u64,
     },
-    /// The voters let the lease expire, for a holder that does not release the ticket.
+    /// Makes the voters let the lease expire. This is for a holder that does not release the
+    /// ticket.
     ForcedRevoke {
         name: String,
         note: String,
@@ -99,7 +100,8 @@ pub enum ControlOp {
         note: String,
         wait_ms: u64,
     },
-    /// Like `Move`, even if the successor reports a fault or the holder would not stop a resource.
+    /// Like `Move`, but proceeds even if the successor reports a fault or the holder would not stop
+    /// a resource.
     ForceMove {
         name: String,
         to: String,
@@ -119,15 +121,15 @@ pub enum ControlOp {
     AcceptLoss {
         name: String,
         to: String,
-        amount: Option<Amount>,
+        amount: Option<LogAmount>,
     },
     /// Rewinds or reseeds this site's copy. Completes when the copy follows the primary.
     Rejoin {
         name: String,
         how: RejoinPolicy,
     },
-    /// A node's agent polls the `CopyFacts` of all tickets. The response is delayed for up to a
-    /// second while their `state_hash` values equal `unless`.
+    /// A node's agent polls the `CopyFacts` of all tickets. `unless` lists the `state_hash` values
+    /// that the agent already has. The response waits up to a second for one of them to change.
     #[non_exhaustive]
     Copies {
         node: String,
@@ -168,7 +170,8 @@ pub enum ControlOp {
         site: String,
         at: u64,
     },
-    /// Records whether a failback returns the ticket to `site`.
+    /// Records whether the ticket was evacuated from `site`. If so, a later failback returns it
+    /// there.
     RecordEvacuated {
         name: String,
         site: String,
@@ -195,14 +198,15 @@ pub enum ControlOp {
     Admit {
         member: String,
     },
-    /// Removes a voter.
+    /// Removes a member from the voters of the cluster.
     RemoveMember {
         member: String,
     },
     /// This site creates a new certificate authority and moves all members to it.
     NewAuthority,
     /// This site continues alone, because all other members are permanently lost. `unsigned` allows
-    /// this without the authority's directory, in which case the others cannot be told to stop.
+    /// this even if the site lacks the directory of the certificate authority. It then cannot sign
+    /// the order that tells the other members to stop if they return.
     GoAlone {
         unsigned: bool,
     },
@@ -336,12 +340,13 @@ pub struct StatusView {
     pub applied_index: u64,
     #[serde(rename = "cluster")]
     pub cluster_id: String,
-    /// Covers the settings that must be equal at all sites.
+    /// A hash of the settings that must be equal at all sites.
     #[serde(rename = "digest")]
     pub config_digest: String,
     /// The lease times by name, formatted for display.
     pub timing: BTreeMap<String, String>,
-    /// Worst-case takeover, milliseconds, from the timing and the measured round trips.
+    /// The longest time that a takeover needs after a crash, calculated from the lease times and
+    /// the measured round trips.
     pub worst_takeover_ms: u64,
     pub members: Vec<MemberView>,
     pub tickets: Vec<TicketView>,
@@ -428,7 +433,8 @@ pub struct TicketView {
     pub term: Option<u64>,
     /// The time of the last change, as RFC 3339 in UTC.
     pub since: String,
-    /// Describes when the state ends by itself (lease, window or wait). Empty if it does not.
+    /// Tells the operator when the current state will end by itself, for example because a lease
+    /// expires. Empty if it will not.
     pub until: String,
     #[serde(rename = "because")]
     pub reason: String,
@@ -455,14 +461,15 @@ pub struct TicketView {
     pub attributes: BTreeMap<String, String>,
     /// The ticket's resources at the responding member. Those at other sites are not listed.
     pub resources: Vec<ResourceView>,
-    /// The evidence behind the current grant that no previous holder still runs the services.
+    /// The evidence that no previous holder still runs the services, on which the current grant was
+    /// based.
     pub proof: Option<Proof>,
     /// True while an operator has suspended automatic moves.
     #[serde(default)]
     pub held_in_place: bool,
     /// The last start that each site has reported, by site.
     #[serde(default)]
-    pub starts: BTreeMap<String, StartView>,
+    pub starts: BTreeMap<String, ServiceStartView>,
     /// The ticket's routes at the responding member. Those at other sites are not listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<RouteView>,
@@ -517,7 +524,7 @@ impl CopyView {
 pub struct CopyFacts {
     /// The ledger index at the time of reading.
     pub applied_index: u64,
-    /// The ticket's data in the ledger.
+    /// What the ledger records about the replication of the ticket's data.
     pub data: ReplicationState,
     pub session: SessionId,
     /// The copies at the sites that may hold the ticket.
@@ -547,7 +554,7 @@ pub struct RouteView {
 /// A router that should receive the route.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutePeer {
-    /// Address, router id or name of the session.
+    /// The router's address, its router id, or the name of the routing session with it.
     pub name: String,
     pub up: bool,
     /// `None` if the route is not announced to this peer.
@@ -555,9 +562,9 @@ pub struct RoutePeer {
     pub state: String,
 }
 
-/// A site's report on a start that an operator requested.
+/// A site's report on starting a ticket's services at an operator's request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StartView {
+pub struct ServiceStartView {
     pub term: u64,
     /// `None` if the start failed.
     pub took_ms: Option<u64>,
@@ -583,10 +590,10 @@ pub struct PolicyView {
     /// Decides whether a takeover is automatic or needs an operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<FailoverMode>,
-    /// The proof that a grant needs after a loss.
+    /// The proof that is required before the ticket is granted again after its holder was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub regrant: Option<RegrantCondition>,
-    /// The action on the services when the lease ends.
+    /// What the site does with the services when it loses the lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<LossPolicy>,
     /// Site names, most preferred first.
@@ -666,7 +673,7 @@ pub struct AlertHookView {
     /// Never includes the program's output, which may contain secrets.
     #[serde(rename = "failure")]
     pub last_failure: Option<String>,
-    /// Only the final line of the last run.
+    /// The final line that the program printed in its most recent run.
     #[serde(rename = "output")]
     pub last_output: String,
 }

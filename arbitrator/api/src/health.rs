@@ -18,7 +18,7 @@ pub fn check_certificate_expiry(days_left: f64) -> Option<Finding> {
 }
 
 /// Reports a member that is not connected, has no vote, or does not renew the leases.
-pub fn check_member(member: &MemberView) -> Option<Finding> {
+pub fn find_voter_fault(member: &MemberView) -> Option<Finding> {
     let name = &member.name;
     if !member.connected {
         let daemon = if member.role == Role::Site { "agent" } else { "arbitrator" };
@@ -44,7 +44,7 @@ pub fn distrusted_clock_finding(reason: &str) -> Finding {
 
 /// Adds the name of `site` to a finding that this site made about itself, so that the finding also
 /// makes sense when shown at another site.
-pub fn prefix_with_site(site: &str, finding: &Finding) -> Finding {
+pub fn prefix_finding_with_site(site: &str, finding: &Finding) -> Finding {
     Finding::site_fault(
         format!("{site}: {}", finding.text),
         remedy!("at {site}: {}", finding.remedy),
@@ -53,7 +53,7 @@ pub fn prefix_with_site(site: &str, finding: &Finding) -> Finding {
 
 /// Reports `member` if its configuration file differs in shared settings from that of `observer`,
 /// the site that produced the view.
-pub fn check_config_matches(member: &MemberView, observer: &str) -> Option<Finding> {
+pub fn find_config_mismatch(member: &MemberView, observer: &str) -> Option<Finding> {
     (member.same_config == Some(false)).then(|| {
         // Sort the names, so that both sites report the same sentence.
         let mut pair = [member.name.as_str(), observer];

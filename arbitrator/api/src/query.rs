@@ -64,7 +64,8 @@ macro_rules! queries {
             impl_call!($name, $response, $reply => $value);
         )+
 
-        /// A server of the control socket. Each method returns the response that its client needs.
+        /// A server of the control socket. It has one method for each typed request, so that a
+        /// daemon cannot answer a request with the wrong kind of reply.
         pub trait Handler {
             /// The reason for a refusal.
             type Error: Send;

@@ -28,7 +28,7 @@ tierce_ticket::keywords! {
     pub enum Participation {
         /// The member has not founded or joined a cluster yet.
         Unformed = "unformed",
-        /// The member waits for its peers to confirm its store (R5c).
+        /// The member waits for its peers to confirm that its store has not been rolled back (R5c).
         Confirming = "confirming",
         /// The member votes and, if it is a site, may hold tickets.
         Active = "taking-part",
@@ -47,7 +47,8 @@ tierce_ticket::keywords! {
         Learner = "learner",
         /// Listed in the configuration file of a cluster that is not founded yet.
         Planned = "planned",
-        /// The cluster does not know the member's store (R5a).
+        /// The member's store is new or was replaced, and has not been admitted to the cluster
+        /// (R5a).
         NoVote = "no vote",
         /// A value from a newer daemon.
         #[default]
@@ -102,9 +103,9 @@ tierce_ticket::keywords! {
         MeasuredStop = "measured-stop",
         /// The services stop. No stop has been measured, so the prediction is the stop budget.
         BudgetedStop = "budgeted-stop",
-        /// The services start. The time is known.
+        /// The services start, and there is a prediction of how long that takes.
         KnownStart = "known-start",
-        /// The services start. The time is not known, and counts as zero.
+        /// The services start. Nothing is known about how long that takes, so the plan counts zero.
         UnknownStart = "unknown-start",
         /// A value from a newer daemon.
         #[default]

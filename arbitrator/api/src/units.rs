@@ -1,8 +1,8 @@
 //! Parsing of durations and percentages. A duration is a number and its unit: `300ms`, `1.5s`,
 //! `10s`, `5m`, `1h`, `2d`.
 //!
-//! A bare number is refused, because `10` leaves the reader to guess the unit. A lease time that is
-//! a thousand times too long seems to work until a site dies.
+//! A bare number is refused, because its unit would have to be guessed. A wrong guess could make a
+//! lease a thousand times too long, and nobody would notice until a site failed.
 
 use std::fmt;
 use std::str::FromStr;

@@ -2,7 +2,8 @@
 
 /// Traffic between members. The number is the version of the wire format.
 pub(crate) const MEMBER_ALPN: &[u8] = b"tierce/1";
-/// Also used for certificate renewals and for fetching the CRL.
+/// The protocol with which a new member joins. It also serves certificate renewals, and requests
+/// for the certificate revocation list.
 pub const JOIN_ALPN: &[u8] = b"tierce-join/1";
 /// Request and response are each a DER-encoded CRL, or empty if the sender has none.
 pub(crate) const CRL_EXCHANGE_ALPN: &[u8] = b"tierce-revoked/1";

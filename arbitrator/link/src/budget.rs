@@ -12,8 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::counters::{Counters, TenantCounters};
 use crate::limits::{
-    FRAME_BYTES_PER_TOKEN, MAX_CONCURRENT_TENANT_REPORTS, QUEUE_SLOT_BYTES, TENANT_QUEUE_SLOTS,
-    TenantQuota,
+    FRAME_BYTES_PER_QUOTA_TOKEN, MAX_CONCURRENT_REPORTS_PER_TENANT, QUEUE_SLOT_BYTES,
+    TENANT_QUEUE_SLOTS, TenantQuota,
 };
 use crate::sync::lock;
 use crate::token_bucket::TokenBucket;
@@ -22,7 +22,7 @@ use crate::token_bucket::TokenBucket;
 #[derive(Debug)]
 pub(crate) struct TenantBudget {
     pub(crate) counters: TenantCounters,
-    pub(crate) report_permits: Semaphore,
+    pub(crate) diagnostic_report_permits: Semaphore,
     frame_rate_limiter: Mutex<TokenBucket>,
     queue_slots: Arc<Semaphore>,
 }
@@ -45,7 +45,7 @@ impl TenantBudget {
             TokenBucket::new(Instant::now(), quota.frames_per_second, quota.frames_per_second);
         Self {
             counters: TenantCounters::default(),
-            report_permits: Semaphore::new(MAX_CONCURRENT_TENANT_REPORTS),
+            diagnostic_report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS_PER_TENANT),
             frame_rate_limiter: Mutex::new(frames),
             queue_slots: Arc::new(Semaphore::new(TENANT_QUEUE_SLOTS as usize)),
         }
@@ -54,7 +54,7 @@ impl TenantBudget {
     /// Waits for the rate limit and for queue slots. The returned bytes hold the slots until they
     /// are dropped.
     pub(crate) async fn admit_frame(&self, frame: Bytes) -> Bytes {
-        let tokens = 1 + (frame.len() / FRAME_BYTES_PER_TOKEN) as u32;
+        let tokens = 1 + (frame.len() / FRAME_BYTES_PER_QUOTA_TOKEN) as u32;
         let mut waited = false;
         loop {
             let taken = lock(&self.frame_rate_limiter).try_take_many(Instant::now(), tokens);
@@ -62,7 +62,7 @@ impl TenantBudget {
             waited = true;
             tokio::time::sleep(wait).await;
         }
-        let slots = slots_needed(&frame);
+        let slots = queue_slots_needed(&frame);
         let mut permit = self.queue_slots.clone().try_acquire_many_owned(slots).ok();
         if permit.is_none() {
             waited = true;
@@ -78,12 +78,12 @@ impl TenantBudget {
     /// Returns `None` instead of waiting if the tenant has too few free queue slots.
     pub(crate) fn try_admit_datagram(&self, datagram: Bytes) -> Option<Bytes> {
         let permit =
-            self.queue_slots.clone().try_acquire_many_owned(slots_needed(&datagram)).ok()?;
+            self.queue_slots.clone().try_acquire_many_owned(queue_slots_needed(&datagram)).ok()?;
         Some(attach_permit(datagram, permit))
     }
 }
 
-fn slots_needed(bytes: &Bytes) -> u32 {
+fn queue_slots_needed(bytes: &Bytes) -> u32 {
     1 + (bytes.len() / QUEUE_SLOT_BYTES) as u32
 }
 

@@ -13,7 +13,8 @@ macro_rules! counters {
             refused: [AtomicU64; Refusal::ALL.len()],
         }
 
-        /// All counters are monotonic.
+        /// The values of the link's counters at one moment. They count from the start of the link,
+        /// and never decrease.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         pub struct CountersSnapshot {
             $($(#[$doc])* pub $name: u64,)*

@@ -27,8 +27,8 @@ pub enum LinkError {
     UnknownTenant(Tenant),
     /// A reload found a certificate of another member. Changing the identity requires a restart.
     IdentityChanged {
-        running: Box<Identity>,
-        found: Box<Identity>,
+        running_identity: Box<Identity>,
+        reloaded_identity: Box<Identity>,
     },
     TooManyTenants {
         limit: usize,
@@ -64,12 +64,14 @@ impl Diagnose for LinkError {
                     .with_effect("nothing changed")
                     .with_remedy(remedy!("add its credentials first"))
             }
-            Self::IdentityChanged { running, found } => Diagnosis::new(format!(
-                "the directory now holds a certificate of {found}, but this link runs as \
+            Self::IdentityChanged { running_identity: running, reloaded_identity: found } => {
+                Diagnosis::new(format!(
+                    "the directory now holds a certificate of {found}, but this link runs as \
                      {running}"
-            ))
-            .with_effect("the old certificate stays in use")
-            .with_remedy(remedy!("restart to change identity")),
+                ))
+                .with_effect("the old certificate stays in use")
+                .with_remedy(remedy!("restart to change identity"))
+            }
             Self::TooManyTenants { limit } => {
                 Diagnosis::new(format!("this link has reached its limit of {limit} tenants"))
                     .with_effect("the tenant was not added")
@@ -211,12 +213,12 @@ impl Refusal {
             }
             Self::Timeout => remedy!("check the path for loss of UDP packets"),
             Self::ProtocolViolation => remedy!("check what sends to this port"),
-            Self::DuplicateConnection => remedy!("nothing: the two members are connected"),
+            Self::DuplicateConnection => remedy!("no action needed: the members are connected"),
             Self::JoinNotServed => remedy!("use an address of a member that serves the authority"),
-            Self::Shutdown => remedy!("nothing: members reconnect automatically"),
+            Self::Shutdown => remedy!("no action needed: members reconnect automatically"),
             Self::Other => remedy!("see the transport error in the trace"),
             Self::StandbyNode => {
-                remedy!("nothing: another node of that site is active or about to take over")
+                remedy!("no action needed: another node of that site is active or taking over")
             }
         }
     }
@@ -293,8 +295,8 @@ pub(crate) fn classify_handshake_error(error: &ConnectionError) -> (Refusal, Ref
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DownReason {
-    /// Sent packets got no response within `dead_after`.
+pub enum DisconnectReason {
+    /// The packets that this side sent got no response within `Settings::dead_after`.
     PeerUnresponsive,
     IdleTimeout,
     /// Holds `None` if the close code is not one of Tierce's.
@@ -310,7 +312,7 @@ pub enum DownReason {
     TransportError,
 }
 
-impl DownReason {
+impl DisconnectReason {
     pub(crate) fn from_connection_error(error: &ConnectionError) -> Self {
         match error {
             ConnectionError::TimedOut => Self::IdleTimeout,
@@ -388,13 +390,11 @@ impl Diagnose for PkiError {
                 Diagnosis::nothing_changed(format!("{}: {source}", path.display()))
                     .with_remedy(remedy!("check the path, its owner and the disk"))
             }
-            Self::InvalidFile { path, reason: operation } => Diagnosis::new(format!(
-                "{}: \
-                 {operation}",
-                path.display()
-            ))
-            .with_effect("the file is not used")
-            .with_remedy(remedy!("restore it from a copy or issue it again")),
+            Self::InvalidFile { path, reason } => {
+                Diagnosis::new(format!("{}: {reason}", path.display()))
+                    .with_effect("the file is not used")
+                    .with_remedy(remedy!("restore it from a copy or issue it again"))
+            }
             Self::CaExists(path) => {
                 Diagnosis::new(format!("{} holds a certificate authority already", path.display()))
                     .with_effect("it was not touched")
@@ -432,7 +432,7 @@ impl Diagnose for PkiError {
                     .with_remedy(remedy!("see {}", Tierce::Pki))
             }
             Self::InvalidInvitation(reason) => {
-                reason.clone().context("invitation refused").with_effect(
+                reason.clone().with_subject("invitation refused").with_effect(
                     "no invitation was \
                      created",
                 )
@@ -446,7 +446,7 @@ impl Diagnose for PkiError {
 }
 
 impl PkiError {
-    pub(crate) fn crypto_context<E: std::fmt::Display>(
+    pub(crate) fn crypto_error_mapper<E: std::fmt::Display>(
         operation: &'static str,
     ) -> impl FnOnce(E) -> Self {
         move |e| Self::Crypto { operation, reason: e.to_string() }
@@ -454,7 +454,7 @@ impl PkiError {
 }
 
 /// Returns a `map_err` adapter that attaches `path` to an I/O error.
-pub(crate) fn path_context(path: &Path) -> impl FnOnce(io::Error) -> PkiError {
+pub(crate) fn io_error_at_path(path: &Path) -> impl FnOnce(io::Error) -> PkiError {
     let path = PathBuf::from(path);
     move |source| PkiError::Io { path, source }
 }

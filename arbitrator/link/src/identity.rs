@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tierce_remedy::{Diagnose, Diagnosis, remedy};
 
-/// Longest label, in bytes: `[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?`.
+/// The longest name of a tenant or member. A valid name matches
+/// `[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?`.
 pub const MAX_LABEL_BYTES: usize = 32;
 
 const URI_SCHEME: &str = "tierce://";
@@ -137,7 +138,7 @@ label! {
 
 impl Tenant {
     /// The TLS server name by which a shared socket selects this tenant's certificate.
-    pub fn sni(&self) -> String {
+    pub fn to_sni(&self) -> String {
         format!("{}{SNI_SUFFIX}", self.0)
     }
 
@@ -150,9 +151,9 @@ impl Tenant {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// May hold tickets; votes.
+    /// A member that votes and may hold tickets.
     Site,
-    /// Votes only.
+    /// A member that votes, but never holds a ticket.
     Arbitrator,
 }
 
@@ -263,7 +264,7 @@ mod tests {
     #[test]
     fn from_sni_accepts_only_exact_server_name() {
         let tenant = Tenant::new("acme").unwrap();
-        assert_eq!(Tenant::from_sni(&tenant.sni()), Some(tenant));
+        assert_eq!(Tenant::from_sni(&tenant.to_sni()), Some(tenant));
         for bad in ["acme", "acme.tierce.internal.", "x.acme.tierce.internal", ".tierce.internal"] {
             assert_eq!(Tenant::from_sni(bad), None, "{bad}");
         }

@@ -16,10 +16,10 @@ use crate::identity::Identity;
 use crate::limits::{LEASE_QUERY_TIMEOUT, MAX_LEASE_MESSAGE_BYTES};
 use crate::pki::PkiError;
 use crate::request_client::{
-    AddressedRequestError, ProtocolSpec, RequestClient, RequestConnection, RequestError,
+    AddressedRequestError, RequestClient, RequestConnection, RequestError, RequestProtocol,
 };
 
-pub(crate) const LEASE_PROTOCOL: ProtocolSpec = ProtocolSpec {
+pub(crate) const LEASE_PROTOCOL: RequestProtocol = RequestProtocol {
     alpn: LEASE_ALPN,
     max_response_bytes: MAX_LEASE_MESSAGE_BYTES,
     connect_timeout: LEASE_QUERY_TIMEOUT,
@@ -29,7 +29,7 @@ pub(crate) const LEASE_PROTOCOL: ProtocolSpec = ProtocolSpec {
 /// Maps a request to its response. It runs on the async runtime, so it must not block.
 pub type LeaseQueryHandler = Arc<dyn Fn(&[u8]) -> Vec<u8> + Send + Sync>;
 
-/// Keeps its connection to the site's active node open between queries.
+/// Queries the site's active node for leases. The connection stays open between queries.
 #[derive(Debug)]
 pub struct LeaseClient {
     client: RequestClient,
@@ -48,7 +48,8 @@ impl LeaseClient {
         Ok(Self { client: RequestClient::from_pki_dir(pki_dir)?, addresses, conn: None })
     }
 
-    /// Makes a single attempt. After an error, the next query goes to the next address.
+    /// Sends `request` to the current address, without retrying. After an error, the next query
+    /// goes to the next address.
     ///
     /// # Errors
     ///
@@ -68,7 +69,7 @@ impl LeaseClient {
         };
         let error = match timeout(
             LEASE_PROTOCOL.request_timeout,
-            conn.request(request, LEASE_PROTOCOL.max_response_bytes),
+            conn.request_on_new_stream(request, LEASE_PROTOCOL.max_response_bytes),
         )
         .await
         {

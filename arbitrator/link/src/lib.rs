@@ -46,11 +46,11 @@ mod token_bucket;
 pub mod verdict;
 
 pub use counters::{CountersSnapshot, TenantCountersSnapshot};
-pub use error::{DownReason, LinkError, Refusal, RefusedBy, SendError};
+pub use error::{DisconnectReason, LinkError, Refusal, RefusedBy, SendError};
 pub use files::{ensure_regular_file, read_bounded_file};
 pub use identity::{Identity, IdentityError, Name, Role, Tenant};
 pub use join::{JoinError, JoinRefusal, JoinString};
-pub use limits::{Settings, TenantQuota};
-pub use link::{ConnId, Link, LinkEvent, PeerSpec, PeerStatus};
+pub use limits::{QuicLinkSettings, TenantQuota};
+pub use link::{ConnId, Link, LinkEvent, PeerStatus, PeerToDial};
 pub use pki::{Ca, CertInfo, PkiError};
 pub use request_client::{AddressedRequestError, RequestError};

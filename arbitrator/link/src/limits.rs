@@ -1,4 +1,4 @@
-//! Every bound of the link, and the settings that a daemon may choose, in one place.
+//! The link's size, rate and time limits, and the settings that a daemon may choose.
 //!
 //! An arbitrator must serve 2,000 connections of unrelated tenants in 300 MB. So each connection
 //! may use only a little memory, and each tenant's work is metered. The strictest limits apply to
@@ -8,45 +8,46 @@ use std::time::Duration;
 
 use crate::error::LinkError;
 
-/// Anything larger must be split across several frames. Ledger snapshots are sent in chunks of 256
-/// KiB.
+/// A larger message must be split across several frames. For example, ledger snapshots are sent in
+/// chunks of 256 KiB.
 pub const MAX_FRAME_BYTES: usize = 4 << 20;
 /// Larger than the current hello, which leaves room for fields of later versions.
 pub const MAX_HELLO_BYTES: usize = 256;
 /// Large enough for a response that holds a certificate, the CA certificate and a CRL.
 pub const MAX_JOIN_MESSAGE_BYTES: usize = 256 << 10;
-/// Longest join string: eight addresses of the longest DNS name fit.
+/// Enough for a join string with eight addresses, each of the maximum length.
 pub const MAX_JOIN_STRING_BYTES: usize = 4_096;
 /// The most `host:port` addresses that one join string or one peer may list.
-pub const MAX_ADDRESSES: usize = 8;
+pub const MAX_ADDRESSES_PER_LIST: usize = 8;
 /// Enough for a DNS name of the maximum 253 bytes, a colon and a port.
 pub const MAX_ADDRESS_BYTES: usize = 260;
 /// Limits the socket addresses that are dialled for one resolved host name.
-pub const MAX_DIAL_TARGETS: usize = 16;
-/// Limits the incoming packets of each connection. This is about 5 MB/s, more than a snapshot or a
-/// report needs.
-pub const MAX_PACKETS_PER_SECOND: u32 = 4_000;
-pub const PACKET_BURST: u32 = 8_000;
+pub const MAX_DIAL_TARGETS_PER_HOST: usize = 16;
+/// Limits the incoming packets of each connection. With full packets, this is about 5 MB/s, which
+/// is enough to transfer a ledger snapshot or a diagnostic report.
+pub const CONNECTION_PACKETS_PER_SECOND: u32 = 4_000;
+pub const CONNECTION_PACKET_BURST: u32 = 8_000;
 /// Bounds the table of per-connection packet limiters. A large arbitrator has 2,000 connections.
-pub const MAX_TRACKED_SENDERS: usize = 8_192;
+pub const MAX_RATE_LIMITED_SENDERS: usize = 8_192;
 /// The slots that one tenant's unprocessed messages may occupy. This limits the tenant to 8 MiB
 /// (see `QUEUE_SLOT_BYTES`) and to a small part of the shared event queue.
 pub const TENANT_QUEUE_SLOTS: u32 = 128;
-/// Every message occupies at least one slot, however small it is.
+/// A queued message occupies one of its tenant's slots, plus one for each multiple of this size.
 pub const QUEUE_SLOT_BYTES: usize = 64 << 10;
 /// An incoming frame costs one token of its tenant's `frames_per_second` quota, plus one for each
 /// multiple of this size, because large frames take more work.
-pub const FRAME_BYTES_PER_TOKEN: usize = 4 << 10;
+pub const FRAME_BYTES_PER_QUOTA_TOKEN: usize = 4 << 10;
 /// Applies separately to joins and to certificate renewals. The limit is low, because each request
 /// costs a signature and up to two disk syncs.
 pub const MAX_CONCURRENT_JOINS: usize = 8;
 /// Limits join connections that have not sent a request yet. At the limit, the oldest is closed.
 pub const MAX_IDLE_JOIN_CONNECTIONS: usize = 128;
-/// Enforced by both client and server.
+/// Limits each step of a join or a certificate renewal, such as reading the request. The client and
+/// the server both enforce it.
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits the open requests in which half of a split site asks whether it may continue. The limit
 /// can be high, because [`VERDICT_TIMEOUT`] keeps each request short.
-pub const MAX_CONCURRENT_VERDICTS: usize = 1_024;
+pub const MAX_CONCURRENT_VERDICT_REQUESTS: usize = 1_024;
 /// Enforced by both client and server. It is short, so that a client can try several times before
 /// its last verdict expires.
 pub const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -54,7 +55,7 @@ pub const MAX_VERDICT_MESSAGE_BYTES: usize = 128;
 /// The limit is low, because building a diagnostic report reads and compresses recorded events,
 /// which is expensive.
 pub const MAX_CONCURRENT_REPORTS: usize = 3;
-pub const MAX_CONCURRENT_TENANT_REPORTS: usize = 2;
+pub const MAX_CONCURRENT_REPORTS_PER_TENANT: usize = 2;
 /// Enforced by both sides. Allows for tens of megabytes over a slow link.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A member that is not reached within this time is left out of a report.
@@ -64,13 +65,15 @@ pub const MAX_REPORT_BYTES: usize = 64 << 20;
 /// Limits the lease-query and control-relay connections from the site's other nodes, counted
 /// together. A site has at most a few dozen nodes.
 pub const MAX_FOLLOWER_CONNECTIONS: usize = 128;
-/// Enforced by both sides, and also used as the connect timeout.
+/// Limits one lease query, at both the client and the server. The client also uses it as its
+/// connect timeout.
 pub const LEASE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limits connecting to the site's active agent, not the duration of the relayed command.
-pub const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
+pub const RELAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Enough for 10,000 tickets.
 pub const MAX_LEASE_MESSAGE_BYTES: usize = 2 << 20;
-/// Must be well below 300 ms, the idle timeout of the fastest timing profile.
+/// Must be well below the shortest idle timeout of a server, which is 390 ms with the fastest
+/// timing profile.
 pub const REQUEST_KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(50);
 pub const MAX_PKI_FILE_BYTES: u64 = 16 << 20;
 pub const MAX_TENANTS: usize = 10_000;
@@ -81,7 +84,8 @@ pub const MAX_OPEN_HANDSHAKES: usize = 256;
 /// simultaneous dials never settled. A site has only a handful of peers, so it never reaches the
 /// limit.
 pub const MAX_CONCURRENT_DIALS: usize = 64;
-/// From this many open handshakes on, a client must first prove that it owns its address.
+/// When at least this many handshakes are open, a new client must first prove that it owns its
+/// source address (QUIC Retry).
 pub const ADDRESS_VALIDATION_THRESHOLD: usize = 192;
 
 /// Flow control: the bytes that a peer may have in flight on one stream.
@@ -92,11 +96,12 @@ pub const CONNECTION_RECEIVE_WINDOW: u32 = 1 << 20;
 pub const SEND_WINDOW: u64 = 1 << 20;
 /// Per connection and direction. On overflow, the oldest datagrams are dropped.
 pub const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
-/// Kernel buffers of the shared socket: some 10 ms of a 1 Gbit/s burst.
+/// The requested size of each kernel buffer of the shared UDP socket. It holds about 17 ms of
+/// traffic at 1 Gbit/s.
 pub const SOCKET_BUFFER_BYTES: usize = 2 << 20;
 /// quinn buffers at most this much for each connection attempt that has not been accepted yet.
-pub const INCOMING_BUFFER_BYTES: u64 = 16 << 10;
-pub const INCOMING_BUFFER_TOTAL_BYTES: u64 = 4 << 20;
+pub const PRE_ACCEPT_BUFFER_BYTES: u64 = 16 << 10;
+pub const PRE_ACCEPT_BUFFER_TOTAL_BYTES: u64 = 4 << 20;
 /// The default; `Ca::with_certificate_lifetime` overrides it.
 pub const MEMBER_CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
 pub const CA_CERTIFICATE_LIFETIME: Duration = Duration::from_hours(3_650 * 24);
@@ -112,7 +117,7 @@ pub struct TenantQuota {
     pub datagrams_per_second: u32,
     pub datagram_burst: u32,
     /// Applies to all of the tenant's connections together, and is also the burst size. Large
-    /// frames count several times; see `FRAME_BYTES_PER_TOKEN`.
+    /// frames count several times; see `FRAME_BYTES_PER_QUOTA_TOKEN`.
     pub frames_per_second: u32,
 }
 
@@ -128,7 +133,7 @@ impl Default for TenantQuota {
 }
 
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct QuicLinkSettings {
     /// Application protocols between members, the preferred first.
     pub alpns: Vec<Vec<u8>>,
     /// QUIC closes a connection that is silent for this long. By rule I4 of `docs/protocol.md`,
@@ -159,28 +164,28 @@ pub struct Settings {
     pub handshakes_per_second: u32,
     pub handshake_burst: u32,
     pub event_queue_capacity: usize,
-    /// In frames, per peer.
+    /// The number of outgoing frames that may be queued for one peer.
     pub frame_queue_capacity: usize,
-    /// Per peer, including frame headers.
+    /// Limits the total size of the outgoing frames queued for one peer, including their headers.
     pub frame_queue_bytes: usize,
     /// Limits how long a clean shutdown waits for its close frames to reach the peers.
     pub shutdown_timeout: Duration,
 }
 
-impl Default for Settings {
+impl Default for QuicLinkSettings {
     fn default() -> Self {
         Self::for_renewal_period(Duration::from_millis(200), 3)
     }
 }
 
-impl Settings {
+impl QuicLinkSettings {
     /// Derives the timeouts from the lease renewal `period`. `tolerated_losses` is the number of
     /// consecutive renewals that may be lost; values below 3 count as 3.
     pub fn for_renewal_period(period: Duration, tolerated_losses: u32) -> Self {
-        let k = tolerated_losses.max(3);
+        let idle_periods = tolerated_losses.max(3);
         Self {
             alpns: vec![crate::alpn::MEMBER_ALPN.to_vec()],
-            idle_timeout: period * k,
+            idle_timeout: period * idle_periods,
             keep_alive_interval: period,
             // Allows for two unanswered keep-alives. This is shorter than the idle timeout, so the
             // link detects a dead peer before QUIC does.
@@ -199,9 +204,10 @@ impl Settings {
             handshake_burst: 2_000,
             event_queue_capacity: 1_024,
             // In one step, a member may answer all pending requests of a site (64 from clients and
-            // 32 from the site itself) and send as many ledger entries, so a capacity of 64 is too
-            // small. A frame that does not fit is lost, and its client gets an unknown outcome
-            // after ten seconds. A large capacity is cheap, because the queue allocates on demand.
+            // 32 from the site itself) and send as many ledger entries. The queue must hold all of
+            // these, because a frame that does not fit is lost, and its client then gets an unknown
+            // outcome after ten seconds. A large capacity is cheap, because the queue allocates on
+            // demand.
             frame_queue_capacity: 1_024,
             frame_queue_bytes: 8 << 20,
             shutdown_timeout: Duration::from_secs(1),
@@ -260,22 +266,33 @@ mod tests {
     fn settings_for_all_renewal_periods_are_valid() {
         for period in [100, 200, 1_000, 4_000] {
             for tolerated_losses in [0, 3, 5] {
-                Settings::for_renewal_period(Duration::from_millis(period), tolerated_losses)
-                    .validate()
-                    .unwrap();
+                QuicLinkSettings::for_renewal_period(
+                    Duration::from_millis(period),
+                    tolerated_losses,
+                )
+                .validate()
+                .unwrap();
             }
         }
     }
 
     #[test]
     fn validate_rejects_inconsistent_settings() {
-        let mut idle = Settings::default();
+        let mut idle = QuicLinkSettings::default();
         idle.idle_timeout = idle.dead_after;
         assert!(idle.validate().is_err());
-        assert!(Settings { alpns: vec![], ..Settings::default() }.validate().is_err());
         assert!(
-            Settings { backoff_min: Duration::ZERO, ..Settings::default() }.validate().is_err()
+            QuicLinkSettings { alpns: vec![], ..QuicLinkSettings::default() }.validate().is_err()
         );
-        assert!(Settings { frame_queue_bytes: 1, ..Settings::default() }.validate().is_err());
+        assert!(
+            QuicLinkSettings { backoff_min: Duration::ZERO, ..QuicLinkSettings::default() }
+                .validate()
+                .is_err()
+        );
+        assert!(
+            QuicLinkSettings { frame_queue_bytes: 1, ..QuicLinkSettings::default() }
+                .validate()
+                .is_err()
+        );
     }
 }

@@ -22,25 +22,28 @@ use crate::sync::lock;
 pub struct MemoryAccount {
     used_bytes: AtomicUsize,
     budget_bytes: AtomicUsize,
-    refusal_count: AtomicUsize,
+    budget_refusal_count: AtomicUsize,
 }
 
 type BlockOwner = Option<&'static MemoryAccount>;
 
 thread_local! {
-    // The allocator may use this thread-local, because it has no destructor and no lazy
-    // initialization.
+    // This thread-local is safe to use inside the allocator: it has no destructor and no lazy
+    // initialization, so accessing it never allocates.
     static CURRENT_ACCOUNT: Cell<BlockOwner> = const { Cell::new(None) };
 }
 
 impl MemoryAccount {
-    /// Creates the account on first use. It is never freed, because blocks can outlive their
-    /// tenant.
+    /// Creates the account on first use. The account is never freed, because heap blocks that point
+    /// to it can outlive the tenant.
     pub fn for_tenant(tenant: &str) -> &'static Self {
         static ACCOUNTS: Mutex<BTreeMap<String, &'static MemoryAccount>> =
             Mutex::new(BTreeMap::new());
-        let new =
-            Self { used_bytes: 0.into(), budget_bytes: usize::MAX.into(), refusal_count: 0.into() };
+        let new = Self {
+            used_bytes: 0.into(),
+            budget_bytes: usize::MAX.into(),
+            budget_refusal_count: 0.into(),
+        };
         lock(&ACCOUNTS).entry(tenant.to_owned()).or_insert_with(|| Box::leak(Box::new(new)))
     }
 
@@ -66,14 +69,14 @@ impl MemoryAccount {
 
     /// Returns false, and counts a refusal, if `bytes` more would exceed the budget. Nothing is
     /// reserved.
-    pub fn check_room_for(&self, bytes: usize) -> bool {
+    pub fn fits_or_count_refusal(&self, bytes: usize) -> bool {
         let fits = self.used_bytes().saturating_add(bytes) <= self.budget_bytes();
-        self.refusal_count.fetch_add(usize::from(!fits), Relaxed);
+        self.budget_refusal_count.fetch_add(usize::from(!fits), Relaxed);
         fits
     }
 
-    pub fn refusal_count(&self) -> usize {
-        self.refusal_count.load(Relaxed)
+    pub fn budget_refusal_count(&self) -> usize {
+        self.budget_refusal_count.load(Relaxed)
     }
 
     /// Covers only the allocations that `work` makes on the calling thread.
@@ -89,7 +92,10 @@ impl MemoryAccount {
     }
 
     /// Charges the allocations of every poll, on whichever thread runs it.
-    pub fn charge_task<F: Future>(&'static self, task: F) -> impl Future<Output = F::Output> {
+    pub fn charge_task_allocations<F: Future>(
+        &'static self,
+        task: F,
+    ) -> impl Future<Output = F::Output> {
         let mut task = Box::pin(task);
         poll_fn(move |cx| self.charge_allocations(|| task.as_mut().poll(cx)))
     }
@@ -158,7 +164,7 @@ unsafe fn read_block_header(ptr: *mut u8, layout: Layout) -> (*mut u8, Layout, B
     }
 }
 
-fn credit_owner(owner: BlockOwner, block: Layout) {
+fn credit_freed_block(owner: BlockOwner, block: Layout) {
     if let Some(account) = owner {
         account.used_bytes.fetch_sub(estimate_heap_bytes(block), Relaxed);
     }
@@ -189,7 +195,7 @@ unsafe impl GlobalAlloc for MeteredAllocator {
         // SAFETY: the caller has the block from this allocator, with this layout.
         unsafe {
             let (block, block_layout, owner) = read_block_header(ptr, layout);
-            credit_owner(owner, block_layout);
+            credit_freed_block(owner, block_layout);
             System.dealloc(block, block_layout);
         }
     }
@@ -204,7 +210,7 @@ unsafe impl GlobalAlloc for MeteredAllocator {
             let moved =
                 alloc_with_header(new_layout, payer, |new| System.realloc(block, old, new.size()));
             if !moved.is_null() {
-                credit_owner(owner, old);
+                credit_freed_block(owner, old);
             }
             moved
         }
@@ -226,7 +232,9 @@ mod tests {
         ours.set_budget(1 << 20);
         let mut bytes = ours.charge_allocations(|| vec![7_u8; 1_000]);
         assert!(
-            ours.used_bytes() >= 1_000 && ours.check_room_for(0) && !ours.check_room_for(1 << 20)
+            ours.used_bytes() >= 1_000
+                && ours.fits_or_count_refusal(0)
+                && !ours.fits_or_count_refusal(1 << 20)
         );
         bytes.resize(2 << 20, 7);
         assert!(ours.is_over_budget() && bytes.iter().all(|byte| *byte == 7));
@@ -238,9 +246,9 @@ mod tests {
     fn allocator_preserves_alignment_and_zeroing() {
         #[derive(Clone)]
         #[repr(align(4096))]
-        struct Page(u8);
-        let mut pages = vec![Page(1)];
-        pages.resize(50, Page(2));
+        struct PageAlignedByte(u8);
+        let mut pages = vec![PageAlignedByte(1)];
+        pages.resize(50, PageAlignedByte(2));
         assert_eq!((pages.as_ptr().addr() % 4096, pages[0].0), (0, 1));
         assert!(std::hint::black_box(vec![0_u8; 100]).iter().all(|byte| *byte == 0));
     }

@@ -14,17 +14,17 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::alpn::RELAY_ALPN;
-use crate::limits::RELAY_TIMEOUT;
+use crate::limits::RELAY_CONNECT_TIMEOUT;
 use crate::pki::PkiError;
 use crate::request_client::{
-    AddressedRequestError, ProtocolSpec, RequestClient, RequestConnection, RequestError,
+    AddressedRequestError, RequestClient, RequestConnection, RequestError, RequestProtocol,
 };
 
-pub(crate) const RELAY_PROTOCOL: ProtocolSpec = ProtocolSpec {
+pub(crate) const RELAY_PROTOCOL: RequestProtocol = RequestProtocol {
     alpn: RELAY_ALPN,
     max_response_bytes: 0,
-    connect_timeout: RELAY_TIMEOUT,
-    request_timeout: RELAY_TIMEOUT,
+    connect_timeout: RELAY_CONNECT_TIMEOUT,
+    request_timeout: RELAY_CONNECT_TIMEOUT,
 };
 
 #[derive(Debug, Error)]
@@ -41,7 +41,7 @@ pub enum RelayError {
 pub struct RelayConnection {
     send: quinn::SendStream,
     recv: quinn::RecvStream,
-    address: String,
+    agent_address: String,
     _conn: RequestConnection,
 }
 
@@ -91,11 +91,11 @@ impl RelayConnection {
             .ok()
             .flatten()
             .ok_or(RequestError::InvalidResponse("not the active agent"))?;
-        Ok(Self { send, recv, address: address.to_owned(), _conn: conn })
+        Ok(Self { send, recv, agent_address: address.to_owned(), _conn: conn })
     }
 
-    pub fn address(&self) -> &str {
-        &self.address
+    pub fn agent_address(&self) -> &str {
+        &self.agent_address
     }
 
     /// Returns the raw stream of replies; the caller does the framing.

@@ -1,4 +1,4 @@
-//! Serves a member's report to a site of its tenant, for `tierce report`.
+//! Serves a member's diagnostic report to a site of its tenant, for `tierce report`.
 //!
 //! The request is empty. A `ReportProvider` builds the response, which is opaque here. Sites may
 //! query every member. An arbitrator may query none, because it is often a third party's machine
@@ -14,9 +14,9 @@ use crate::error::Refusal;
 use crate::identity::{Identity, Name, Role};
 use crate::limits::{MAX_REPORT_BYTES, REPORT_CONNECT_TIMEOUT, REPORT_TIMEOUT, VERDICT_TIMEOUT};
 use crate::pki::PkiError;
-use crate::request_client::{ProtocolSpec, RequestClient, RequestError};
+use crate::request_client::{RequestClient, RequestError, RequestProtocol};
 
-pub(crate) const REPORT_PROTOCOL: ProtocolSpec = ProtocolSpec {
+pub(crate) const REPORT_PROTOCOL: RequestProtocol = RequestProtocol {
     alpn: REPORT_ALPN,
     max_response_bytes: MAX_REPORT_BYTES,
     connect_timeout: REPORT_CONNECT_TIMEOUT,
@@ -53,7 +53,7 @@ impl ReportClient {
     ) -> Result<Vec<u8>, RequestError> {
         let tenant = self.0.local_identity().tenant.clone();
         let peer = Identity { tenant, role, name: name.clone() };
-        self.0.request(&REPORT_PROTOCOL, &peer, address, Vec::new).await
+        self.0.request_on_new_connection(&REPORT_PROTOCOL, &peer, address, Vec::new).await
     }
 }
 

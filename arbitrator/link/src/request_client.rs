@@ -1,5 +1,5 @@
-//! The client side of request-response protocols on a dedicated connection. Each connection opens
-//! its own socket, so no daemon is needed.
+//! The client side of the request-response protocols, such as reports and verdicts. Each connection
+//! binds its own UDP socket, so the caller needs no running `Link`.
 
 use std::fmt::Display;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -19,11 +19,11 @@ use crate::limits::{REQUEST_KEEP_ALIVE_INTERVAL, TenantQuota};
 use crate::pki::PkiError;
 use crate::tls::{self, ServerTrust, TenantTls};
 
-pub(crate) struct ProtocolSpec {
+pub(crate) struct RequestProtocol {
     pub(crate) alpn: &'static [u8],
     pub(crate) max_response_bytes: usize,
     pub(crate) connect_timeout: Duration,
-    /// In `RequestClient::request`, this includes the time to connect.
+    /// In `RequestClient::request_on_new_connection`, this includes the time to connect.
     pub(crate) request_timeout: Duration,
 }
 
@@ -40,17 +40,19 @@ impl RequestClient {
         &self.0.local_cert.identity
     }
 
-    /// Uses a new connection, and builds the request only after the handshake has succeeded.
-    pub(crate) async fn request(
+    /// Calls `build_request` only after the handshake has succeeded, so that the request is up to
+    /// date when it is sent.
+    pub(crate) async fn request_on_new_connection(
         &self,
-        protocol: &ProtocolSpec,
+        protocol: &RequestProtocol,
         peer: &Identity,
         address: &str,
         build_request: impl FnOnce() -> Vec<u8>,
     ) -> Result<Vec<u8>, RequestError> {
         let exchange = async {
             let conn = self.connect(protocol, peer, address).await?;
-            let response = conn.request(&build_request(), protocol.max_response_bytes).await;
+            let response =
+                conn.request_on_new_stream(&build_request(), protocol.max_response_bytes).await;
             // The connection's close reason is more useful than the stream's error.
             let close_error = conn.close().await;
             response.ok_or_else(|| {
@@ -65,7 +67,7 @@ impl RequestClient {
     /// `peer`.
     pub(crate) async fn connect(
         &self,
-        protocol: &ProtocolSpec,
+        protocol: &RequestProtocol,
         peer: &Identity,
         address: &str,
     ) -> Result<RequestConnection, RequestError> {
@@ -133,7 +135,7 @@ pub(crate) async fn connect_and_request(
     let connected =
         timeout(connect_timeout, RequestConnection::connect(target, tenant, config)).await;
     let conn = connected.map_err(|_| RequestError::unreachable("connection timed out"))??;
-    let response = conn.request(&build_request(), max_response_bytes).await;
+    let response = conn.request_on_new_stream(&build_request(), max_response_bytes).await;
     let close_error = conn.close().await;
     // The connection's close reason is more useful than the stream's error.
     response.ok_or_else(|| {
@@ -165,7 +167,7 @@ impl RequestConnection {
         let mut transport = TransportConfig::default();
         transport.keep_alive_interval(Some(REQUEST_KEEP_ALIVE_INTERVAL));
         config.transport_config(Arc::new(transport));
-        let connecting = endpoint.connect_with(config, target, &tenant.sni());
+        let connecting = endpoint.connect_with(config, target, &tenant.to_sni());
         let conn = connecting.map_err(RequestError::unreachable)?.await?;
         Ok(Self { endpoint, conn })
     }
@@ -175,8 +177,8 @@ impl RequestConnection {
         self.conn.open_bi().await.ok()
     }
 
-    /// Uses a new stream. Returns `None` if the connection is closed or the response is too large.
-    pub(crate) async fn request(
+    /// Returns `None` if the connection is closed or the response is too large.
+    pub(crate) async fn request_on_new_stream(
         &self,
         request: &[u8],
         max_response_bytes: usize,

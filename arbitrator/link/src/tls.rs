@@ -39,20 +39,20 @@ use crate::limits::TenantQuota;
 use crate::pki::{CertInfo, Crl, Fingerprint, MemberCredentials, PkiError, parse_identity};
 use crate::sync::{lock, read_lock, write_lock};
 
-/// Immutable; a reload replaces the whole value.
+/// One tenant's credentials, certificate verifiers and quota. A reload replaces the whole value.
 #[derive(Debug)]
 pub(crate) struct TenantTls {
     pub(crate) local_cert: CertInfo,
     pub(crate) pki_dir: PathBuf,
     pub(crate) quota: TenantQuota,
-    /// Kept across reloads.
+    /// Tracks the tenant's use of its quota. It is kept when the credentials are reloaded.
     pub(crate) budget: Arc<TenantBudget>,
     member_key: Arc<CertifiedKey>,
     /// Includes the CA certificate, because a joining client knows only its fingerprint.
     key_with_ca_chain: Arc<CertifiedKey>,
     client_verifier: Arc<dyn ClientCertVerifier>,
     server_verifier: Arc<WebPkiServerVerifier>,
-    pub(crate) ca: CertificateDer<'static>,
+    pub(crate) ca_cert: CertificateDer<'static>,
     pub(crate) crl: Option<Crl>,
 }
 
@@ -77,7 +77,9 @@ impl TenantTls {
             reason: reason.into(),
         };
         let mut roots = RootCertStore::empty();
-        roots.add(member.ca.clone()).map_err(|_| invalid_ca("not an authority's certificate"))?;
+        roots
+            .add(member.ca_cert.clone())
+            .map_err(|_| invalid_ca("not an authority's certificate"))?;
         let roots = Arc::new(roots);
         let crls: Vec<_> = member.crl.iter().map(|crl| crl.der.clone()).collect();
         let client_verifier =
@@ -91,31 +93,31 @@ impl TenantTls {
             .only_check_end_entity_revocation()
             .build()
             .map_err(|_| invalid_ca("unusable for checking servers"))?;
-        let mut chain = member.key.cert.clone();
-        chain.push(member.ca.clone());
-        let join_key = Arc::new(CertifiedKey::new(chain, member.key.key.clone()));
+        let mut chain = member.certified_key.cert.clone();
+        chain.push(member.ca_cert.clone());
+        let join_key = Arc::new(CertifiedKey::new(chain, member.certified_key.key.clone()));
         Ok(Self {
-            local_cert: member.info,
+            local_cert: member.cert_info,
             pki_dir: dir.into(),
             quota,
             budget,
-            member_key: member.key,
+            member_key: member.certified_key,
             key_with_ca_chain: join_key,
             client_verifier,
             server_verifier,
-            ca: member.ca,
+            ca_cert: member.ca_cert,
             crl: member.crl,
         })
     }
 
-    pub(crate) fn revokes(&self, info: &CertInfo) -> bool {
+    pub(crate) fn crl_revokes(&self, info: &CertInfo) -> bool {
         self.crl.as_ref().is_some_and(|crl| crl.revokes(info))
     }
 
     /// `webpki` matches only serial numbers, so it misses revocations by member name.
     fn ensure_not_revoked_by_name(&self, der: &[u8]) -> Result<(), TlsError> {
         let is_revoked =
-            self.crl.is_some() && CertInfo::from_der(der).is_some_and(|c| self.revokes(&c));
+            self.crl.is_some() && CertInfo::from_der(der).is_some_and(|c| self.crl_revokes(&c));
         if is_revoked { Err(CertificateError::Revoked.into()) } else { Ok(()) }
     }
 }
@@ -151,12 +153,12 @@ pub(crate) fn server_config(
     table: &Arc<TenantTable>,
     alpns: &[Vec<u8>],
 ) -> Result<rustls::ServerConfig, LinkError> {
-    let verifier = TenantClientVerifier { table: table.clone() };
+    let verifier = TenantClientVerifier { tenants: table.clone() };
     let mut config = rustls::ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| LinkError::Tls(e.to_string()))?
         .with_client_cert_verifier(Arc::new(verifier))
-        .with_cert_resolver(Arc::new(SniCertResolver { table: table.clone() }));
+        .with_cert_resolver(Arc::new(SniCertResolver { tenants: table.clone() }));
     config.alpn_protocols = alpns
         .iter()
         .cloned()
@@ -171,12 +173,12 @@ pub(crate) fn server_config(
 
 #[derive(Debug)]
 struct SniCertResolver {
-    table: Arc<TenantTable>,
+    tenants: Arc<TenantTable>,
 }
 
 impl ResolvesServerCert for SniCertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let tls = self.table.get(&Tenant::from_sni(hello.server_name()?)?)?;
+        let tls = self.tenants.get(&Tenant::from_sni(hello.server_name()?)?)?;
         let needs_ca_chain = hello
             .alpn()
             .is_some_and(|mut offered| offered.any(|p| p == JOIN_ALPN || p == CRL_EXCHANGE_ALPN));
@@ -186,7 +188,7 @@ impl ResolvesServerCert for SniCertResolver {
 
 #[derive(Debug)]
 struct TenantClientVerifier {
-    table: Arc<TenantTable>,
+    tenants: Arc<TenantTable>,
 }
 
 impl ClientCertVerifier for TenantClientVerifier {
@@ -207,7 +209,7 @@ impl ClientCertVerifier for TenantClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, TlsError> {
         let identity = parse_identity(end_entity).ok_or(CertificateError::BadEncoding)?;
-        let tls = self.table.get(&identity.tenant).ok_or(CertificateError::UnknownIssuer)?;
+        let tls = self.tenants.get(&identity.tenant).ok_or(CertificateError::UnknownIssuer)?;
         let verified = tls
             .client_verifier
             .verify_client_cert(end_entity, &[], now)
@@ -231,7 +233,7 @@ impl ClientCertVerifier for TenantClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, TlsError> {
-        verify_signature(message, cert, dss)
+        verify_handshake_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -255,7 +257,7 @@ fn tls12_unsupported_error() -> TlsError {
     TlsError::General("TLS 1.2 is not supported".into())
 }
 
-fn verify_signature(
+fn verify_handshake_signature(
     message: &[u8],
     cert: &CertificateDer<'_>,
     dss: &DigitallySignedStruct,
@@ -300,7 +302,7 @@ pub(crate) enum ServerTrust {
     TenantCa { tls: Arc<TenantTls>, peer: Option<Identity> },
     /// The server's chain must contain the CA certificate with this fingerprint. Revocation is not
     /// checked.
-    PinnedCa { tenant: Tenant, ca: Fingerprint },
+    PinnedCa { tenant: Tenant, ca_fingerprint: Fingerprint },
 }
 
 /// If server verification fails, the returned slot holds the reason after the handshake.
@@ -310,7 +312,7 @@ pub(crate) fn client_config(
     alpns: Vec<Vec<u8>>,
 ) -> Result<(rustls::ClientConfig, VerifyFailureSlot), LinkError> {
     let failure = VerifyFailureSlot::default();
-    let verifier = ServerVerifier { trust, failure: failure.clone() };
+    let verifier = ServerVerifier { trust, failure_slot: failure.clone() };
     let builder = rustls::ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| LinkError::Tls(e.to_string()))?
@@ -344,7 +346,7 @@ impl rustls::client::ResolvesClientCert for FixedClientCert {
 #[derive(Debug)]
 struct ServerVerifier {
     trust: ServerTrust,
-    failure: VerifyFailureSlot,
+    failure_slot: VerifyFailureSlot,
 }
 
 impl ServerVerifier {
@@ -361,7 +363,7 @@ impl ServerVerifier {
                 tls.ensure_not_revoked_by_name(end_entity)?;
                 (&tls.local_cert.identity.tenant, peer.as_ref())
             }
-            ServerTrust::PinnedCa { tenant, ca } => {
+            ServerTrust::PinnedCa { tenant, ca_fingerprint: ca } => {
                 pinned_ca_verifier(*ca, chain)?.verify_server_cert(
                     end_entity,
                     &[],
@@ -405,7 +407,7 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, TlsError> {
         self.verify_chain_and_identity(end_entity, intermediates, server_name, now)
             .map(|()| ServerCertVerified::assertion())
-            .map_err(|e| self.failure.record_error(map_bad_signature_to_unknown_issuer(e)))
+            .map_err(|e| self.failure_slot.record_error(map_bad_signature_to_unknown_issuer(e)))
     }
 
     fn verify_tls12_signature(
@@ -423,7 +425,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, TlsError> {
-        verify_signature(message, cert, dss)
+        verify_handshake_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

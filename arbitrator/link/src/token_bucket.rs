@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 #[derive(Debug, Clone)]
 pub(crate) struct TokenBucket {
     ns_per_token: u64,
-    burst: u32,
+    capacity: u32,
     tokens: u32,
     refilled_at: Instant,
 }
@@ -19,7 +19,7 @@ impl TokenBucket {
         let burst = burst.max(1);
         Self {
             ns_per_token: 1_000_000_000 / u64::from(rate.clamp(1, 1_000_000_000)),
-            burst,
+            capacity: burst,
             tokens: burst,
             refilled_at: now,
         }
@@ -33,7 +33,7 @@ impl TokenBucket {
     /// the time until there are enough.
     pub(crate) fn try_take_many(&mut self, now: Instant, count: u32) -> Result<(), Duration> {
         self.refill(now);
-        let count = count.min(self.burst);
+        let count = count.min(self.capacity);
         match self.tokens.checked_sub(count) {
             Some(remaining) => {
                 self.tokens = remaining;
@@ -45,7 +45,7 @@ impl TokenBucket {
 
     pub(crate) fn is_full(&mut self, now: Instant) -> bool {
         self.refill(now);
-        self.tokens == self.burst
+        self.tokens == self.capacity
     }
 
     fn refill(&mut self, now: Instant) {
@@ -54,11 +54,11 @@ impl TokenBucket {
         if new_tokens == 0 {
             return;
         }
-        if new_tokens >= u128::from(self.burst - self.tokens) {
-            self.tokens = self.burst;
+        if new_tokens >= u128::from(self.capacity - self.tokens) {
+            self.tokens = self.capacity;
             self.refilled_at = now;
         } else {
-            // The number of new tokens is below `burst`, so neither cast truncates.
+            // The number of new tokens is below `capacity`, so neither cast truncates.
             self.tokens += new_tokens as u32;
             self.refilled_at += Duration::from_nanos(self.ns_per_token * new_tokens as u64);
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::*;
 use bytes::Bytes;
-use tierce_link::{DownReason, LinkEvent, Refusal, RefusedBy, Role};
+use tierce_link::{DisconnectReason, LinkEvent, Refusal, RefusedBy, Role};
 use tierce_tests::random::Random;
 use tokio::time::sleep;
 
@@ -17,8 +17,8 @@ async fn garbage_datagram_flood_does_not_disrupt_service() {
     let mut arb = fixture.start_arbitrator("arb");
     let mut site = fixture.start_site("north");
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
-    arb.wait_for_up(&site.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
+    arb.wait_for_peer_up(&site.identity).await;
 
     let seed = std::process::id().into();
     eprintln!("seed {seed}");
@@ -64,7 +64,7 @@ async fn garbage_datagram_flood_does_not_disrupt_service() {
     // New connections must succeed during the flood too.
     let mut late = fixture.start_site("late");
     late.dial(&arb.identity, &[arb.addr()]);
-    late.wait_for_up(&arb.identity).await;
+    late.wait_for_peer_up(&arb.identity).await;
     stop.store(true, Ordering::Relaxed);
     flood.join().unwrap();
     let sent = sent.load(Ordering::Relaxed);
@@ -74,14 +74,15 @@ async fn garbage_datagram_flood_does_not_disrupt_service() {
 }
 
 /// Authenticates with a valid certificate, but leaves the hello and the framing to the test.
-async fn connect_raw_member(
+async fn connect_site_without_hello(
     fixture: &TenantFixture,
     arb: &TestMember,
     site_name: &str,
 ) -> (quinn::Endpoint, quinn::Connection) {
     let dir = fixture.issue_credentials(Role::Site, site_name);
     let (endpoint, conn) =
-        connect_raw_client(arb.addr(), &fixture.tenant.sni(), &dir, Some(&dir), b"tierce/1").await;
+        connect_raw_client(arb.addr(), &fixture.tenant.to_sni(), &dir, Some(&dir), b"tierce/1")
+            .await;
     (endpoint, conn.unwrap())
 }
 
@@ -102,7 +103,8 @@ async fn malformed_hello_is_refused() {
     for (i, bytes) in
         [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0, 0, 0, 4, 1, 2, 3, 4], &[255; 600]].iter().enumerate()
     {
-        let (_endpoint, conn) = connect_raw_member(&fixture, &arb, &format!("rude-{i}")).await;
+        let (_endpoint, conn) =
+            connect_site_without_hello(&fixture, &arb, &format!("rude-{i}")).await;
         let mut stream = conn.open_uni().await.unwrap();
         stream.write_all(bytes).await.unwrap();
         conn.closed().await;
@@ -115,10 +117,10 @@ async fn oversized_frame_or_finished_stream_closes_connection() {
     let fixture = TenantFixture::new("acme");
     let mut arb = fixture.start_arbitrator("arb");
     for (site_name, finishes_stream) in [("huge", false), ("ender", true)] {
-        let (_endpoint, conn) = connect_raw_member(&fixture, &arb, site_name).await;
+        let (_endpoint, conn) = connect_site_without_hello(&fixture, &arb, site_name).await;
         let mut stream = conn.open_uni().await.unwrap();
         stream.write_all(&encode_hello()).await.unwrap();
-        arb.wait_for_up(&fixture.identity(Role::Site, site_name)).await;
+        arb.wait_for_peer_up(&fixture.identity(Role::Site, site_name)).await;
         if finishes_stream {
             stream.finish().unwrap();
         } else {
@@ -130,7 +132,7 @@ async fn oversized_frame_or_finished_stream_closes_connection() {
                 _ => None,
             })
             .await;
-        assert_eq!(reason, DownReason::ProtocolViolation, "{site_name}");
+        assert_eq!(reason, DisconnectReason::ProtocolViolation, "{site_name}");
         conn.closed().await;
     }
 }
@@ -139,7 +141,7 @@ async fn oversized_frame_or_finished_stream_closes_connection() {
 async fn missing_hello_times_out() {
     let fixture = TenantFixture::new("acme");
     let mut arb = fixture.start_arbitrator("arb");
-    let (_endpoint, conn) = connect_raw_member(&fixture, &arb, "mute").await;
+    let (_endpoint, conn) = connect_site_without_hello(&fixture, &arb, "mute").await;
     let start = Instant::now();
     arb.wait_for_event("refusal", |e| match e {
         LinkEvent::Refused { reason: Refusal::Timeout, .. } => Some(()),
@@ -155,14 +157,14 @@ async fn missing_hello_times_out() {
 async fn connections_beyond_tenant_quota_are_refused() {
     let fixture = TenantFixture::new("acme");
     let (link, events) =
-        tierce_link::Link::bind(ephemeral_loopback_addr(), test_settings()).unwrap();
+        tierce_link::Link::bind(ephemeral_loopback_addr(), test_link_settings()).unwrap();
     let quota = tierce_link::TenantQuota { max_connections: 2, ..Default::default() };
     let info = link.add_tenant(&fixture.issue_credentials(Role::Arbitrator, "arb"), quota).unwrap();
     let arb = TestMember { link, events, identity: info.identity };
     let mut sites: Vec<_> = ["a", "b", "c"].map(|n| fixture.start_site(n)).into();
     for site in &mut sites[..2] {
         site.dial(&arb.identity, &[arb.addr()]);
-        site.wait_for_up(&arb.identity).await;
+        site.wait_for_peer_up(&arb.identity).await;
     }
     sites[2].dial(&arb.identity, &[arb.addr()]);
     sites[2].wait_for_refusal(Refusal::TooManyConnections, RefusedBy::Peer).await;
@@ -170,7 +172,7 @@ async fn connections_beyond_tenant_quota_are_refused() {
     assert_eq!(arb.link.connected_peers().len(), 2);
     // The refused site connects as soon as another one disconnects.
     drop(sites.remove(0));
-    sites[1].wait_for_up(&arb.identity).await;
+    sites[1].wait_for_peer_up(&arb.identity).await;
 }
 
 #[tokio::test]
@@ -183,9 +185,9 @@ async fn frame_flood_is_throttled_without_delaying_other_tenants() {
         .unwrap();
     let mut site = quiet_tenant.start_site("north");
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
 
-    let (_endpoint, conn) = connect_raw_member(&flooding_tenant, &arb, "rude").await;
+    let (_endpoint, conn) = connect_site_without_hello(&flooding_tenant, &arb, "rude").await;
     let mut stream = conn.open_uni().await.unwrap();
     stream.write_all(&encode_hello()).await.unwrap();
     // Every four zero bytes form an empty frame, the cheapest possible flood.

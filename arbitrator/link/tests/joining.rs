@@ -37,10 +37,10 @@ async fn join_succeeds_once_and_replay_is_refused() {
     let invitation = create_join_string(&fixture, "north", &addresses, INVITATION_TTL);
     let info = join(&invitation, &fixture.member_dir("north")).await.unwrap();
     assert_eq!(info.identity, invitation.identity);
-    let mut site = TestMember::start(&fixture.member_dir("north"), test_settings());
+    let mut site = TestMember::start(&fixture.member_dir("north"), test_link_settings());
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
-    arb.wait_for_up(&site.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
+    arb.wait_for_peer_up(&site.identity).await;
 
     let replayed = join(&invitation, &fixture.member_dir("thief")).await.unwrap_err();
     assert!(matches!(replayed, JoinError::Refused(JoinRefusal::AlreadyUsed)), "{replayed}");
@@ -56,7 +56,7 @@ async fn join_succeeds_once_and_replay_is_refused() {
 
 #[tokio::test]
 async fn join_retries_when_connection_dies_after_handshake() {
-    const LONG_HEADER: u8 = 0x80; // RFC 9000, section 17.2
+    const QUIC_LONG_HEADER_BIT: u8 = 0x80; // RFC 9000, section 17.2
     let fixture = TenantFixture::new("acme");
     let arb = start_join_server(&fixture);
     let (relay, server) =
@@ -73,7 +73,7 @@ async fn join_retries_when_connection_dies_after_handshake() {
             let destination = if source == server {
                 // Recognise the server's handshake by its size: a Retry or a bare acknowledgement
                 // also has a long header, but is much shorter.
-                handshake_sent |= buffer[0] & LONG_HEADER != 0 && len >= 1_200;
+                handshake_sent |= buffer[0] & QUIC_LONG_HEADER_BIT != 0 && len >= 1_200;
                 *clients.last().unwrap()
             } else {
                 clients.push(source);
@@ -159,7 +159,8 @@ async fn join_with_wrong_name_or_unknown_secret_is_refused() {
 #[tokio::test]
 async fn join_skips_address_that_does_not_serve_joins() {
     let fixture = TenantFixture::new("acme");
-    let idle = TestMember::start(&fixture.issue_credentials(Role::Site, "idle"), test_settings());
+    let idle =
+        TestMember::start(&fixture.issue_credentials(Role::Site, "idle"), test_link_settings());
     let invitation =
         create_join_string(&fixture, "north", &[idle.addr().to_string()], INVITATION_TTL);
     let error = join(&invitation, &fixture.member_dir("north")).await.unwrap_err();
@@ -174,13 +175,13 @@ async fn join_skips_address_that_does_not_serve_joins() {
 }
 
 #[tokio::test]
-async fn renewal_keeps_existing_connection_open() {
+async fn certificate_renewal_keeps_existing_connection_open() {
     let fixture = TenantFixture::new("acme");
     let arb = start_join_server(&fixture);
     let addresses = [arb.addr().to_string()];
     let mut site = fixture.start_site("north");
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
     let before = site.link.local_certificates()[0].clone();
     let after = site.link.renew_certificate(&fixture.tenant, &addresses).await.unwrap();
     assert_eq!(after.identity, before.identity);
@@ -191,7 +192,7 @@ async fn renewal_keeps_existing_connection_open() {
     // Reconnect to prove that the new key and certificate work.
     site.link.remove_peer(&fixture.tenant, &arb.identity.name);
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
 }
 
 #[tokio::test]
@@ -247,7 +248,7 @@ async fn idle_connections_do_not_block_joins_or_renewals() {
         for _ in 0..20 {
             let (endpoint, conn) = connect_raw_client(
                 arb.addr(),
-                &fixture.tenant.sni(),
+                &fixture.tenant.to_sni(),
                 &member,
                 client_cert_dir,
                 JOIN_ALPN,

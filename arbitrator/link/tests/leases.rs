@@ -10,7 +10,7 @@ use tierce_link::lease::LeaseClient;
 async fn lease_queries_require_the_sites_own_certificate() {
     let fixture = TenantFixture::new("acme");
     let dir = fixture.issue_credentials(Role::Site, "rome");
-    let rome = TestMember::start(&dir, test_settings());
+    let rome = TestMember::start(&dir, test_link_settings());
     rome.link.serve_lease_queries(Arc::new(|request| [request, b"!".as_slice()].concat()));
     let unused_addr =
         std::net::UdpSocket::bind(ephemeral_loopback_addr()).unwrap().local_addr().unwrap();
@@ -25,7 +25,7 @@ async fn lease_queries_require_the_sites_own_certificate() {
         assert_eq!(node.query(request).await.unwrap(), [request, b"!"].concat());
     }
     // Keep-alives must hold the connection open beyond the idle timeout.
-    tokio::time::sleep(test_settings().idle_timeout * 2).await;
+    tokio::time::sleep(test_link_settings().idle_timeout * 2).await;
     assert_eq!(node.query(b"d").await.unwrap(), b"d!");
 
     for (role, name) in [(Role::Site, "paris"), (Role::Arbitrator, "zurich")] {

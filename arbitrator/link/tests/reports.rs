@@ -67,7 +67,8 @@ async fn standby_node_serves_reports_but_refuses_member_connections() {
     let fixture = TenantFixture::new("acme");
     let dir = fixture.issue_credentials(Role::Site, "rome");
     let standby_link =
-        Link::bind_standby(ephemeral_loopback_addr(), &dir, slow_report_provider("n2")).unwrap();
+        Link::bind_for_standby_node(ephemeral_loopback_addr(), &dir, slow_report_provider("n2"))
+            .unwrap();
     let standby = standby_link.local_addr().unwrap();
     let mut paris = fixture.start_site("paris");
     let rome = fixture.identity(Role::Site, "rome");
@@ -77,7 +78,7 @@ async fn standby_node_serves_reports_but_refuses_member_connections() {
     paris.dial(&rome, &[standby, active_addr]);
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(paris.link.connected_peers().is_empty());
-    let active = TestMember::start_at(&dir, test_settings(), active_addr);
+    let active = TestMember::start_at(&dir, test_link_settings(), active_addr);
     let up = paris.wait_for_event("Up", |e| match e {
         LinkEvent::Up { remote, .. } => Some(remote),
         LinkEvent::Refused { reason, .. } => panic!("refused: {reason}"),
@@ -108,7 +109,7 @@ async fn relay_connects_only_same_site_nodes_to_active_agent() {
         tokio::io::copy(&mut from, &mut to).await
     });
     rome.link.serve_control_relay(&socket);
-    let standby = Link::bind_standby(
+    let standby = Link::bind_for_standby_node(
         ephemeral_loopback_addr(),
         &fixture.member_dir("rome"),
         slow_report_provider("n2"),
@@ -149,6 +150,6 @@ async fn removed_site_gets_no_report_verdict_or_renewal_until_readmitted() {
         let verdict = verdict_client.unwrap().request_verdict("1.8", || true).await;
         let renewal = paris.link.renew_certificate(&fixture.tenant, &addresses).await;
         assert_eq!([report.is_ok(), verdict.is_ok(), renewal.is_ok()], [served; 3]);
-        paris.link.update_revocations(&fixture.tenant, &addresses).await.unwrap();
+        paris.link.fetch_and_enforce_crl(&fixture.tenant, &addresses).await.unwrap();
     }
 }

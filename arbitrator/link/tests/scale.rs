@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use crate::common::*;
 use bytes::Bytes;
 use tierce_link::{
-    Ca, DownReason, Identity, Link, LinkEvent, PeerSpec, Role, Settings, Tenant, TenantQuota,
+    Ca, DisconnectReason, Identity, Link, LinkEvent, PeerToDial, QuicLinkSettings, Role, Tenant,
+    TenantQuota,
 };
 use tierce_tests::wait::{Wait, ok_if};
 use tokio::time::sleep;
@@ -22,11 +23,11 @@ const TENANT_COUNT: usize = 1_000;
 const PKI_DIR_ENV: &str = "TIERCE_LINK_SCALE_DIR";
 const ARBITRATOR_ADDR_ENV: &str = "TIERCE_LINK_SCALE_ADDR";
 
-fn scale_settings() -> Settings {
+fn scale_test_link_settings() -> QuicLinkSettings {
     // The memory target assumes two lease renewals per second, of which six in a row may be lost.
-    Settings {
+    QuicLinkSettings {
         event_queue_capacity: 8_192,
-        ..Settings::for_renewal_period(Duration::from_millis(500), 6)
+        ..QuicLinkSettings::for_renewal_period(Duration::from_millis(500), 6)
     }
 }
 
@@ -36,7 +37,7 @@ fn rss_kib() -> u64 {
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-fn cpu_ms() -> u64 {
+fn process_cpu_time_ms() -> u64 {
     // Fields 14 and 15: user and system time in ticks of 10 ms.
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let after = stat.rsplit_once(')').unwrap().1;
@@ -60,16 +61,17 @@ impl Drop for KillOnDrop {
 
 /// Runs in the child process and never returns. Two sites per tenant each send about two datagrams
 /// per second.
-async fn run_sites(dir: &Path, addr: &str) {
+async fn send_site_traffic_forever(dir: &Path, addr: &str) {
     let mut links = Vec::new();
     for site in ["north", "south"] {
-        let (link, mut events) = Link::bind(ephemeral_loopback_addr(), scale_settings()).unwrap();
+        let (link, mut events) =
+            Link::bind(ephemeral_loopback_addr(), scale_test_link_settings()).unwrap();
         tokio::spawn(async move { while events.recv().await.is_some() {} });
         for i in 0..TENANT_COUNT {
             let member = dir.join(tenant_name(i)).join(site);
             link.add_tenant(&member, TenantQuota::default()).unwrap();
             let identity = Identity::new(&tenant_name(i), Role::Arbitrator, "arb").unwrap();
-            link.add_peer(PeerSpec { identity, addresses: vec![addr.into()] }).unwrap();
+            link.add_peer(PeerToDial { identity, addresses: vec![addr.into()] }).unwrap();
             sleep(Duration::from_millis(4)).await;
         }
         links.push(link);
@@ -93,7 +95,7 @@ async fn run_sites(dir: &Path, addr: &str) {
 #[ignore = "measures; takes minutes"]
 async fn two_thousand_connections_fit_into_three_hundred_megabytes() {
     if let (Ok(dir), Ok(addr)) = (std::env::var(PKI_DIR_ENV), std::env::var(ARBITRATOR_ADDR_ENV)) {
-        return run_sites(Path::new(&dir), &addr).await;
+        return send_site_traffic_forever(Path::new(&dir), &addr).await;
     }
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     for i in 0..TENANT_COUNT {
@@ -121,9 +123,9 @@ async fn two_thousand_connections_fit_into_three_hundred_megabytes() {
     let elapsed = wait_for_all_peers(&link).await;
     eprintln!("{} connections after {elapsed:?}, dialled one after the other", 2 * TENANT_COUNT);
     sleep(Duration::from_secs(5)).await;
-    let (before, cpu, started_at) = (link.counters(), cpu_ms(), Instant::now());
+    let (before, cpu, started_at) = (link.counters(), process_cpu_time_ms(), Instant::now());
     sleep(Duration::from_secs(20)).await;
-    let (after, cpu, span) = (link.counters(), cpu_ms() - cpu, started_at.elapsed());
+    let (after, cpu, span) = (link.counters(), process_cpu_time_ms() - cpu, started_at.elapsed());
     let loaded_rss = rss_kib();
     let rate = (after.datagrams_in - before.datagrams_in) as f64 / span.as_secs_f64();
     eprintln!(
@@ -148,7 +150,7 @@ async fn two_thousand_connections_fit_into_three_hundred_megabytes() {
 }
 
 fn start_echo_arbitrator(dir: &Path, addr: SocketAddr) -> Link {
-    let (link, mut events) = Link::bind(addr, scale_settings()).unwrap();
+    let (link, mut events) = Link::bind(addr, scale_test_link_settings()).unwrap();
     for i in 0..TENANT_COUNT {
         link.add_tenant(&dir.join(tenant_name(i)).join("arb"), TenantQuota::default()).unwrap();
     }
@@ -160,7 +162,7 @@ fn start_echo_arbitrator(dir: &Path, addr: SocketAddr) -> Link {
                     let _ = echo_link.send_datagram(&peer.tenant, &peer.name, bytes);
                 }
                 // Drop this task's handle, so that the port is released.
-                LinkEvent::Down { reason: DownReason::Shutdown, .. } => break,
+                LinkEvent::Down { reason: DisconnectReason::Shutdown, .. } => break,
                 _ => {}
             }
         }

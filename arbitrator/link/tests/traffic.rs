@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use crate::common::*;
 use bytes::Bytes;
-use tierce_link::{DownReason, Link, LinkEvent, Refusal, Role, SendError, Settings, TenantQuota};
+use tierce_link::{
+    DisconnectReason, Link, LinkEvent, QuicLinkSettings, Refusal, Role, SendError, TenantQuota,
+};
 use tierce_tests::wait::wait_for_async;
 use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
@@ -83,7 +85,8 @@ async fn two_sites_and_an_arbitrator_exchange_datagrams_and_frames() {
 async fn peers_negotiate_common_version_or_both_report_refusal() {
     let fixture = TenantFixture::new("acme");
     let mut arb = fixture.start_arbitrator("arb");
-    let settings_with = |alpn: &[u8]| Settings { alpns: vec![alpn.to_vec()], ..test_settings() };
+    let settings_with =
+        |alpn: &[u8]| QuicLinkSettings { alpns: vec![alpn.to_vec()], ..test_link_settings() };
     let up_alpn = |e| match e {
         LinkEvent::Up { alpn, .. } => Some(alpn),
         _ => None,
@@ -91,7 +94,7 @@ async fn peers_negotiate_common_version_or_both_report_refusal() {
     let alpns = vec![b"tierce/2".to_vec(), b"tierce/1".to_vec()];
     let mut new = TestMember::start(
         &fixture.issue_credentials(Role::Site, "new"),
-        Settings { alpns, ..test_settings() },
+        QuicLinkSettings { alpns, ..test_link_settings() },
     );
     new.dial(&arb.identity, &[arb.addr()]);
     assert_eq!(new.wait_for_event("Up", up_alpn).await, "tierce/1");
@@ -112,8 +115,8 @@ async fn simultaneous_dials_settle_on_one_connection_without_flapping() {
         let (mut a, mut b) = (fixture.start_site("a"), fixture.start_site("b"));
         a.dial(&b.identity, &[b.addr()]);
         b.dial(&a.identity, &[a.addr()]);
-        a.wait_for_up(&b.identity).await;
-        b.wait_for_up(&a.identity).await;
+        a.wait_for_peer_up(&b.identity).await;
+        b.wait_for_peer_up(&a.identity).await;
         sleep(Duration::from_millis(700)).await;
         for node in [&mut a, &mut b] {
             let events = node.drain_events();
@@ -147,7 +150,7 @@ async fn sender_accepts_messages_up_to_size_limit_only() {
     let mut arb = fixture.start_arbitrator("arb");
     let mut site = fixture.start_site("north");
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
     let (tenant, to) = (arb.identity.tenant.clone(), arb.identity.name.clone());
     for size in [0, 1, 1 << 20, 4 << 20] {
         let frame: Bytes = (0..size).map(|i| (i % 251) as u8).collect();
@@ -183,8 +186,8 @@ async fn stalled_reader_causes_backpressure_without_frame_loss() {
     let mut arb = fixture.start_arbitrator("arb");
     let mut site = fixture.start_site("north");
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
-    arb.wait_for_up(&site.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
+    arb.wait_for_peer_up(&site.identity).await;
     let mut accepted = 0u32;
     let deadline = Instant::now() + EVENT_TIMEOUT;
     loop {
@@ -220,15 +223,15 @@ async fn stalled_reader_causes_backpressure_without_frame_loss() {
 #[tokio::test]
 async fn datagrams_over_quota_are_dropped_and_counted() {
     let fixture = TenantFixture::new("acme");
-    let (link, events) = Link::bind(ephemeral_loopback_addr(), test_settings()).unwrap();
+    let (link, events) = Link::bind(ephemeral_loopback_addr(), test_link_settings()).unwrap();
     let quota =
         TenantQuota { datagrams_per_second: 100, datagram_burst: 20, ..TenantQuota::default() };
     let info = link.add_tenant(&fixture.issue_credentials(Role::Arbitrator, "arb"), quota).unwrap();
     let mut arb = TestMember { link, events, identity: info.identity };
     let mut site = fixture.start_site("north");
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
-    arb.wait_for_up(&site.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
+    arb.wait_for_peer_up(&site.identity).await;
     for _ in 0..100 {
         for _ in 0..10 {
             let bytes = Bytes::from_static(&[0; 100]);
@@ -253,12 +256,12 @@ async fn partition_is_detected_before_idle_timeout_and_heals_quickly() {
     let fixture = TenantFixture::new("acme");
     let arb = fixture.start_arbitrator("arb");
     let proxy = UdpProxy::spawn(arb.addr()).await;
-    let mut settings = test_settings();
+    let mut settings = test_link_settings();
     settings.idle_timeout = Duration::from_secs(30);
     let mut site =
         TestMember::start(&fixture.issue_credentials(Role::Site, "north"), settings.clone());
     site.dial(&arb.identity, &[proxy.addr]);
-    site.wait_for_up(&arb.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
     proxy.block_traffic();
     let start = Instant::now();
     let reason = site
@@ -268,7 +271,7 @@ async fn partition_is_detected_before_idle_timeout_and_heals_quickly() {
         })
         .await;
     let noticed = start.elapsed();
-    assert_eq!(reason, DownReason::PeerUnresponsive);
+    assert_eq!(reason, DisconnectReason::PeerUnresponsive);
     let bound = settings.keep_alive_interval + settings.dead_after + Duration::from_millis(400);
     assert!(noticed < bound, "noticed after {noticed:?}");
     // Keep the partition until quinn's own retransmission interval would have grown to seconds. The
@@ -276,7 +279,7 @@ async fn partition_is_detected_before_idle_timeout_and_heals_quickly() {
     sleep(Duration::from_secs(3)).await;
     proxy.restore_traffic();
     let start = Instant::now();
-    site.wait_for_up(&arb.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
     let healed = start.elapsed();
     assert!(healed < Duration::from_secs(1), "healed after {healed:?}");
     eprintln!("cut noticed after {noticed:?}, healed after {healed:?}");
@@ -285,7 +288,8 @@ async fn partition_is_detected_before_idle_timeout_and_heals_quickly() {
 #[tokio::test]
 async fn accepting_side_detects_unresponsive_peer() {
     let fixture = TenantFixture::new("acme");
-    let long_timeouts = Settings { idle_timeout: Duration::from_secs(30), ..test_settings() };
+    let long_timeouts =
+        QuicLinkSettings { idle_timeout: Duration::from_secs(30), ..test_link_settings() };
     let mut arb = TestMember::start(
         &fixture.issue_credentials(Role::Arbitrator, "arb"),
         long_timeouts.clone(),
@@ -294,7 +298,7 @@ async fn accepting_side_detects_unresponsive_peer() {
     let site =
         TestMember::start(&fixture.issue_credentials(Role::Site, "north"), long_timeouts.clone());
     site.dial(&arb.identity, &[proxy.addr]);
-    arb.wait_for_up(&site.identity).await;
+    arb.wait_for_peer_up(&site.identity).await;
     // The arbitrator has sent nothing that needs an acknowledgement, so no timeout is running.
     sleep(long_timeouts.dead_after * 2).await;
     assert!(!arb.drain_events().iter().any(|e| matches!(e, LinkEvent::Down { .. })));
@@ -313,7 +317,7 @@ async fn accepting_side_detects_unresponsive_peer() {
             _ => None,
         })
         .await;
-    assert_eq!(reason, DownReason::PeerUnresponsive);
+    assert_eq!(reason, DisconnectReason::PeerUnresponsive);
     // The bound is loose, for busy machines, but still well below the idle timeout.
     assert!(
         start.elapsed() < long_timeouts.idle_timeout / 3,
@@ -330,14 +334,14 @@ async fn killed_peer_reconnects_within_a_second_of_restart() {
     let (id, addr) = (arb.identity.clone(), arb.addr());
     let mut site = fixture.start_site("north");
     site.dial(&id, &[addr]);
-    site.wait_for_up(&id).await;
+    site.wait_for_peer_up(&id).await;
     arb.kill();
     site.wait_for_event("Down", |e| matches!(e, LinkEvent::Down { .. }).then_some(())).await;
     // Keep the peer down until the site's dial backoff has grown to its maximum.
     sleep(Duration::from_millis(2_300)).await;
     let arb = KillableMember::start(&dir, addr);
     let start = Instant::now();
-    site.wait_for_up(&id).await;
+    site.wait_for_peer_up(&id).await;
     let elapsed = start.elapsed();
     assert!(elapsed < Duration::from_secs(1), "back after {elapsed:?}");
     assert_eq!(arb.link.connected_peers().len(), 1);
@@ -354,14 +358,14 @@ async fn fast_restart_replaces_stale_connection() {
     let (id, addr) = (south.identity.clone(), south.addr());
     north.dial(&id, &[addr]);
     south.dial(&north.identity, north.addr());
-    north.wait_for_up(&id).await;
+    north.wait_for_peer_up(&id).await;
     south.kill();
     // North still holds the stale connection that it dialled, which would normally be preferred.
     assert_eq!(north.link.connected_peers().len(), 1);
-    let mut south = TestMember::start_at(&dir, test_settings(), addr);
+    let mut south = TestMember::start_at(&dir, test_link_settings(), addr);
     south.dial(&north.identity, &[north.addr()]);
     let start = Instant::now();
-    south.wait_for_up(&north.identity).await;
+    south.wait_for_peer_up(&north.identity).await;
     assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
     // The new connection must survive the old one's timeout.
     sleep(Duration::from_millis(800)).await;
@@ -380,7 +384,7 @@ async fn dial_falls_back_to_second_address() {
     let mut site = fixture.start_site("north");
     let start = Instant::now();
     site.dial(&arb.identity, &[dead.local_addr().unwrap(), arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
     assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
     let status = &site.link.connected_peers()[0];
     assert_eq!(status.remote, arb.addr());
@@ -392,12 +396,12 @@ async fn shutdown_is_not_reported_as_too_many_connections() {
     let arb = fixture.start_arbitrator("arb");
     let mut site = fixture.start_site("north");
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
     let (link, addr) = (arb.link.clone(), arb.addr());
     let shutdown = tokio::spawn(async move { link.shutdown("maintenance").await });
     site.wait_for_event("Down", |e| match e {
         LinkEvent::Down { reason, .. } => {
-            assert_eq!(reason, DownReason::ClosedByPeer(Some(Refusal::Shutdown)));
+            assert_eq!(reason, DisconnectReason::ClosedByPeer(Some(Refusal::Shutdown)));
             Some(())
         }
         _ => None,
@@ -417,8 +421,8 @@ async fn shutdown_is_not_reported_as_too_many_connections() {
         std::net::UdpSocket::bind(addr).is_ok()
     })
     .await;
-    let mut next = TestMember::start_at(&fixture.member_dir("arb"), test_settings(), addr);
-    next.wait_for_up(&site.identity).await;
+    let mut next = TestMember::start_at(&fixture.member_dir("arb"), test_link_settings(), addr);
+    next.wait_for_peer_up(&site.identity).await;
 }
 
 #[tokio::test]
@@ -428,21 +432,21 @@ async fn shutdown_notifies_peers_and_removed_peer_is_not_redialled() {
     let (mut north, mut south) = (fixture.start_site("north"), fixture.start_site("south"));
     north.dial(&arb.identity, &[arb.addr()]);
     south.dial(&arb.identity, &[arb.addr()]);
-    north.wait_for_up(&arb.identity).await;
-    south.wait_for_up(&arb.identity).await;
+    north.wait_for_peer_up(&arb.identity).await;
+    south.wait_for_peer_up(&arb.identity).await;
     let down = |e| match e {
         LinkEvent::Down { reason, .. } => Some(reason),
         _ => None,
     };
     south.link.remove_peer(&arb.identity.tenant, &arb.identity.name);
-    assert_eq!(south.wait_for_event("Down", down).await, DownReason::Removed);
+    assert_eq!(south.wait_for_event("Down", down).await, DisconnectReason::Removed);
     let start = Instant::now();
     arb.link.shutdown("maintenance").await;
     let elapsed = start.elapsed();
     assert!(elapsed < Duration::from_secs(2), "{elapsed:?}");
     assert_eq!(
         north.wait_for_event("Down", down).await,
-        DownReason::ClosedByPeer(Some(Refusal::Shutdown))
+        DisconnectReason::ClosedByPeer(Some(Refusal::Shutdown))
     );
     assert!(timeout(Duration::from_millis(300), south.events.recv()).await.is_err());
 }
@@ -453,7 +457,8 @@ async fn dial_started_before_revocation_is_refused() {
     let arb = fixture.start_arbitrator("arb");
     let proxy = UdpProxy::spawn(arb.addr()).await;
     proxy.block_traffic();
-    let long_timeouts = Settings { dial_timeout: Duration::from_secs(8), ..test_settings() };
+    let long_timeouts =
+        QuicLinkSettings { dial_timeout: Duration::from_secs(8), ..test_link_settings() };
     let mut site =
         TestMember::start(&fixture.issue_credentials(Role::Site, "north"), long_timeouts);
     site.dial(&arb.identity, &[proxy.addr]);

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use tierce_link::join::fetch_crl;
 use tierce_link::pki::{MemberCredentials, RevocationTarget};
 use tierce_link::{
-    Ca, DownReason, JoinError, Link, LinkEvent, PkiError, Refusal, RefusedBy, Role, TenantQuota,
+    Ca, DisconnectReason, JoinError, Link, LinkEvent, PkiError, Refusal, RefusedBy, Role,
+    TenantQuota,
 };
 use tierce_tests::wait::wait_for_async;
 use tokio::time::sleep;
@@ -26,7 +27,7 @@ async fn foreign_authority_is_refused_by_client_and_server() {
     // it.
     let dir = foreign.issue_credentials(Role::Site, "south");
     std::fs::copy(trusted.ca_dir().join("ca.pem"), dir.join("ca.pem")).unwrap();
-    let mut impostor = TestMember::start(&dir, test_settings());
+    let mut impostor = TestMember::start(&dir, test_link_settings());
     impostor.dial(&arb.identity, &[arb.addr()]);
     impostor.wait_for_refusal(Refusal::WrongCa, RefusedBy::Peer).await;
     arb.wait_for_refusal(Refusal::WrongCa, RefusedBy::Local).await;
@@ -45,22 +46,22 @@ async fn expired_certificate_is_refused_by_client_and_server() {
     // This certificate is issued later, so it may expire a whole second later.
     let last =
         short_lived_ca.issue_to_dir(Role::Arbitrator, &member_name("old-arb"), &old_arb).unwrap();
-    assert!(info.is_expiring(SystemTime::now()), "expected an expiry warning");
+    assert!(info.needs_expiry_warning(SystemTime::now()), "expected an expiry warning");
     let mut arb = fixture.start_arbitrator("arb");
-    let mut site = TestMember::start(&short, test_settings());
+    let mut site = TestMember::start(&short, test_link_settings());
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
-    arb.wait_for_up(&site.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
+    arb.wait_for_peer_up(&site.identity).await;
     sleep(last.remaining_lifetime(SystemTime::now()) + Duration::from_millis(1_100)).await;
     // Expiry leaves the existing connection open, and affects only new handshakes.
     assert_eq!(site.link.connected_peers().len(), 1);
     drop(site);
-    let mut site = TestMember::start(&short, test_settings());
+    let mut site = TestMember::start(&short, test_link_settings());
     site.dial(&arb.identity, &[arb.addr()]);
     site.wait_for_refusal(Refusal::OutsideValidityPeriod, RefusedBy::Peer).await;
     arb.wait_for_refusal(Refusal::OutsideValidityPeriod, RefusedBy::Local).await;
     // A client must refuse an expired server too.
-    let mut old = TestMember::start(&old_arb, test_settings());
+    let mut old = TestMember::start(&old_arb, test_link_settings());
     let mut fresh = fixture.start_site("fresh");
     fresh.dial(&old.identity, &[old.addr()]);
     fresh.wait_for_refusal(Refusal::OutsideValidityPeriod, RefusedBy::Local).await;
@@ -90,14 +91,19 @@ async fn tenants_on_one_socket_are_isolated() {
     let b_arb_id = b.identity(Role::Arbitrator, "arb");
     site_a.dial(&arb.identity, &[arb.addr()]);
     site_b.dial(&b_arb_id, &[arb.addr()]);
-    site_a.wait_for_up(&arb.identity).await;
-    site_b.wait_for_up(&b_arb_id).await;
-    arb.wait_for_up(&site_a.identity).await;
+    site_a.wait_for_peer_up(&arb.identity).await;
+    site_b.wait_for_peer_up(&b_arb_id).await;
+    arb.wait_for_peer_up(&site_a.identity).await;
     // A member of tenant A presents its valid certificate under the server name of tenant B.
     let attacker_dir = a.issue_credentials(Role::Site, "evil");
-    let (_endpoint, conn) =
-        connect_raw_client(arb.addr(), &b.tenant.sni(), &b_arb, Some(&attacker_dir), b"tierce/1")
-            .await;
+    let (_endpoint, conn) = connect_raw_client(
+        arb.addr(),
+        &b.tenant.to_sni(),
+        &b_arb,
+        Some(&attacker_dir),
+        b"tierce/1",
+    )
+    .await;
     if let Ok(conn) = conn {
         let mut hello = conn.open_uni().await.unwrap();
         let _ = hello.write_all(b"anything").await;
@@ -105,7 +111,10 @@ async fn tenants_on_one_socket_are_isolated() {
     }
     arb.wait_for_event("refusal", |e| match e {
         LinkEvent::Refused {
-            reason: Refusal::TenantMismatch, peer, by: RefusedBy::Local, ..
+            reason: Refusal::TenantMismatch,
+            peer,
+            refused_by: RefusedBy::Local,
+            ..
         } => {
             assert_eq!(peer.unwrap().name, member_name("evil"));
             Some(())
@@ -153,7 +162,7 @@ async fn peer_with_unexpected_name_or_role_is_refused() {
         site.drain_events();
     }
     arb.wait_for_event("refusal", |e| match e {
-        LinkEvent::Refused { by: RefusedBy::Peer, .. } => Some(()),
+        LinkEvent::Refused { refused_by: RefusedBy::Peer, .. } => Some(()),
         LinkEvent::Up { peer, .. } => panic!("{peer} came up"),
         _ => None,
     })
@@ -166,14 +175,14 @@ async fn client_without_certificate_is_refused_after_handshake() {
     let mut arb = fixture.start_arbitrator("arb");
     let arb_dir = fixture.member_dir("arb");
     let (_endpoint, conn) =
-        connect_raw_client(arb.addr(), &fixture.tenant.sni(), &arb_dir, None, b"tierce/1").await;
+        connect_raw_client(arb.addr(), &fixture.tenant.to_sni(), &arb_dir, None, b"tierce/1").await;
     if let Ok(conn) = conn {
         conn.closed().await;
     }
     arb.wait_for_refusal(Refusal::NoCertificate, RefusedBy::Local).await;
     // Joins are refused until `serve_joins` is called.
     let (_endpoint, conn) =
-        connect_raw_client(arb.addr(), &fixture.tenant.sni(), &arb_dir, None, b"tierce-join/1")
+        connect_raw_client(arb.addr(), &fixture.tenant.to_sni(), &arb_dir, None, b"tierce-join/1")
             .await;
     if let Ok(conn) = conn {
         conn.closed().await;
@@ -187,7 +196,7 @@ async fn certificate_rotation_affects_only_new_connections() {
     let arb = fixture.start_arbitrator("arb");
     let mut site = fixture.start_site("north");
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
     let serial_at_arb = || arb.link.connected_peers().first().map(|p| p.certificate.serial.clone());
     let old = serial_at_arb().unwrap();
     let new = fixture.ca.rotate_member_credentials(&fixture.member_dir("north")).unwrap();
@@ -203,7 +212,7 @@ async fn certificate_rotation_affects_only_new_connections() {
     wait_for_async("the connection is closed", EVENT_TIMEOUT, async || serial_at_arb().is_none())
         .await;
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
     assert_eq!(serial_at_arb().unwrap(), new.serial);
     assert_eq!(site.link.connected_peers()[0].certificate.serial, new_arb.serial);
 }
@@ -215,7 +224,7 @@ async fn revoked_member_is_disconnected_and_cannot_reconnect() {
     let (mut bad, mut good) = (fixture.start_site("bad"), fixture.start_site("good"));
     for site in [&mut bad, &mut good] {
         site.dial(&arb.identity, &[arb.addr()]);
-        site.wait_for_up(&arb.identity).await;
+        site.wait_for_peer_up(&arb.identity).await;
     }
     assert_eq!(fixture.ca.revoke(&RevocationTarget::Member(member_name("bad"))).unwrap(), 1);
     assert!(matches!(
@@ -226,7 +235,7 @@ async fn revoked_member_is_disconnected_and_cannot_reconnect() {
         .unwrap();
     arb.link.reload_tenant(&fixture.tenant).unwrap();
     arb.wait_for_event("Down", |e| match e {
-        LinkEvent::Down { peer, reason: DownReason::Revoked, .. } => {
+        LinkEvent::Down { peer, reason: DisconnectReason::Revoked, .. } => {
             assert_eq!(peer.name, member_name("bad"));
             Some(())
         }
@@ -235,7 +244,9 @@ async fn revoked_member_is_disconnected_and_cannot_reconnect() {
     .await;
     arb.wait_for_refusal(Refusal::Revoked, RefusedBy::Local).await;
     bad.wait_for_event("refusal", |e| match e {
-        LinkEvent::Refused { reason: Refusal::Revoked, by: RefusedBy::Peer, .. } => Some(()),
+        LinkEvent::Refused { reason: Refusal::Revoked, refused_by: RefusedBy::Peer, .. } => {
+            Some(())
+        }
         _ => None,
     })
     .await;
@@ -265,14 +276,14 @@ fn load_rejects_crl_signed_by_foreign_authority() {
     assert!(error.contains("did not sign"), "{error}");
 }
 
-/// Returns the old authority, which has a CRL, the new authority of the same tenant, and the
-/// credentials that the new one issued to `north`.
+/// Returns three things: an old authority that has a CRL, a new authority of the same tenant, and
+/// the directory with the credentials that the new one issued to `north`.
 fn old_and_new_authorities() -> (TenantFixture, TenantFixture, PathBuf) {
     let (old, new) = (TenantFixture::new("acme"), TenantFixture::new("acme"));
     old.issue_credentials(Role::Site, "north");
     old.issue_credentials(Role::Site, "gone");
     old.ca.revoke(&RevocationTarget::Member(member_name("gone"))).unwrap();
-    assert!(old.ca.publish_crl(&old.member_dir("north")).unwrap());
+    assert!(old.ca.sync_crl_with_member(&old.member_dir("north")).unwrap());
     let dir = new.issue_credentials(Role::Site, "north");
     (old, new, dir)
 }
@@ -281,7 +292,7 @@ fn old_and_new_authorities() -> (TenantFixture, TenantFixture, PathBuf) {
 fn authority_refuses_to_modify_foreign_member_dir() {
     let (old, _new, dir) = old_and_new_authorities();
     let refused = |e| assert!(matches!(e, PkiError::AuthorityMismatch { .. }), "{e}");
-    refused(old.ca.publish_crl(&dir).unwrap_err());
+    refused(old.ca.sync_crl_with_member(&dir).unwrap_err());
     refused(old.ca.rotate_member_credentials(&dir).unwrap_err());
     assert!(!dir.join("crl.pem").exists());
     MemberCredentials::load(&dir).unwrap();
@@ -290,7 +301,7 @@ fn authority_refuses_to_modify_foreign_member_dir() {
 #[tokio::test]
 async fn serve_joins_rejects_untrusted_authority() {
     let (old, _new, dir) = old_and_new_authorities();
-    let node = TestMember::start(&dir, test_settings());
+    let node = TestMember::start(&dir, test_link_settings());
     let refused = node.link.serve_joins(Ca::open(&old.ca_dir()).unwrap()).unwrap_err();
     assert!(refused.to_string().contains("`ca` in agent.toml"), "{refused}");
 }
@@ -324,17 +335,17 @@ fn restored_authority_recovers_revocations_from_local_member() {
         ["north", "x", "y", "z"].map(|member| fixture.issue_credentials(Role::Site, member));
     replace_dir_with_copy(&fixture.ca_dir(), &fixture.member_dir("copy"));
     fixture.ca.revoke(&RevocationTarget::Member(member_name("x"))).unwrap();
-    assert!(fixture.ca.publish_crl(&north).unwrap());
+    assert!(fixture.ca.sync_crl_with_member(&north).unwrap());
     replace_dir_with_copy(&fixture.member_dir("copy"), &fixture.ca_dir());
     assert_eq!(revoked_member_names(&fixture.ca), [] as [&str; 0]);
     // The restored authority has forgotten that x is revoked. It must recover that from north's
     // CRL, and keep it through further revocations.
     for (member, expected) in [("y", &["x", "y"][..]), ("z", &["x", "y", "z"])] {
         fixture.ca.revoke(&RevocationTarget::Member(member_name(member))).unwrap();
-        assert!(fixture.ca.publish_crl(&north).unwrap());
+        assert!(fixture.ca.sync_crl_with_member(&north).unwrap());
         assert_eq!(revoked_member_names(&fixture.ca), expected);
     }
-    assert!(!fixture.ca.publish_crl(&north).unwrap(), "the CRL is already current");
+    assert!(!fixture.ca.sync_crl_with_member(&north).unwrap(), "the CRL is already current");
 }
 
 #[tokio::test]
@@ -347,12 +358,12 @@ async fn restored_authority_crl_propagates_between_revoked_members() {
         (fixture.start_site("north"), fixture.start_arbitrator("arb"), fixture.start_site("south"));
     fixture.issue_credentials(Role::Site, "x");
     fixture.ca.revoke(&RevocationTarget::Member(member_name("x"))).unwrap();
-    fixture.ca.publish_crl(&fixture.member_dir("north")).unwrap();
+    fixture.ca.sync_crl_with_member(&fixture.member_dir("north")).unwrap();
     replace_dir_with_copy(&fixture.member_dir("copy"), &fixture.ca_dir());
     sleep(Duration::from_millis(1_100)).await;
     fixture.ca.revoke_members_by_name(&["north", "arb", "south"].map(member_name)).unwrap();
-    fixture.ca.publish_crl(&last).unwrap();
-    let mut last = TestMember::start(&last, test_settings());
+    fixture.ca.sync_crl_with_member(&last).unwrap();
+    let mut last = TestMember::start(&last, test_link_settings());
     for (from, to, recipient) in
         [(&north, &last, &north), (&north, &arb, &arb), (&south, &arb, &south)]
     {
@@ -364,7 +375,7 @@ async fn restored_authority_crl_propagates_between_revoked_members() {
         .await;
     }
     assert!(
-        TestMember::start(&fixture.member_dir("arb"), test_settings())
+        TestMember::start(&fixture.member_dir("arb"), test_link_settings())
             .link
             .is_local_certificate_revoked(&fixture.tenant),
         "restarted"
@@ -372,7 +383,7 @@ async fn restored_authority_crl_propagates_between_revoked_members() {
     // Revocation by name does not affect certificates that are issued later.
     let reissued = fixture.start_site("south");
     reissued.dial(&last.identity, &[last.addr()]);
-    last.wait_for_up(&reissued.identity).await;
+    last.wait_for_peer_up(&reissued.identity).await;
 }
 
 #[tokio::test]
@@ -381,9 +392,14 @@ async fn crl_exchange_ignores_crl_of_foreign_authority() {
     let (arb, dir) = (trusted.start_arbitrator("arb"), trusted.member_dir("arb"));
     for (fixture, is_accepted) in [(&foreign, false), (&trusted, true)] {
         fixture.ca.revoke_members_by_name(&[member_name("arb")]).unwrap();
-        let (_endpoint, conn) =
-            connect_raw_client(arb.addr(), &trusted.tenant.sni(), &dir, None, b"tierce-revoked/1")
-                .await;
+        let (_endpoint, conn) = connect_raw_client(
+            arb.addr(),
+            &trusted.tenant.to_sni(),
+            &dir,
+            None,
+            b"tierce-revoked/1",
+        )
+        .await;
         let conn = conn.unwrap();
         let (mut send, _recv) = conn.open_bi().await.unwrap();
         send.write_all(&fixture.ca.current_crl().unwrap().unwrap()).await.unwrap();
@@ -395,7 +411,7 @@ async fn crl_exchange_ignores_crl_of_foreign_authority() {
 }
 
 #[tokio::test]
-async fn member_rejects_crl_rollback_and_can_restore_authority() {
+async fn member_rejects_crl_rollback_and_its_crl_repairs_authority() {
     let fixture = TenantFixture::new("acme");
     let arb = fixture.start_arbitrator("arb");
     arb.link.serve_joins(Ca::open(&fixture.ca_dir()).unwrap()).unwrap();
@@ -467,10 +483,10 @@ async fn link_rejects_duplicate_tenant_busy_port_and_self_as_peer() {
     let arb = fixture.start_arbitrator("arb");
     let duplicate = arb.link.add_tenant(&fixture.member_dir("arb"), TenantQuota::default());
     assert!(matches!(duplicate, Err(tierce_link::LinkError::TenantExists(_))));
-    let taken = Link::bind(arb.addr(), test_settings());
+    let taken = Link::bind(arb.addr(), test_link_settings());
     assert!(matches!(taken, Err(tierce_link::LinkError::Bind { .. })));
     let self_spec =
-        tierce_link::PeerSpec { identity: arb.identity.clone(), addresses: vec!["a:1".into()] };
+        tierce_link::PeerToDial { identity: arb.identity.clone(), addresses: vec!["a:1".into()] };
     assert!(matches!(
         arb.link.add_peer(self_spec),
         Err(tierce_link::LinkError::InvalidPeer { .. })
@@ -482,15 +498,15 @@ async fn authority_change_keeps_existing_connections() {
     let (old, new) = (TenantFixture::new("acme"), TenantFixture::new("acme"));
     let (mut arb, mut site) = (old.start_arbitrator("arb"), old.start_site("north"));
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_up(&arb.identity).await;
-    arb.wait_for_up(&site.identity).await;
+    site.wait_for_peer_up(&arb.identity).await;
+    arb.wait_for_peer_up(&site.identity).await;
     for (node, role) in [(&site, Role::Site), (&arb, Role::Arbitrator)] {
         let node_name = node.identity.name.as_str();
         std::fs::remove_dir_all(old.member_dir(node_name)).unwrap();
         std::fs::rename(new.issue_credentials(role, node_name), old.member_dir(node_name)).unwrap();
         node.link.reload_tenant(&old.tenant).unwrap();
         // Long enough for a dead connection to be noticed.
-        tokio::time::sleep(test_settings().idle_timeout * 2).await;
+        tokio::time::sleep(test_link_settings().idle_timeout * 2).await;
         assert_eq!(
             node.link.connected_peers().len(),
             1,
@@ -499,16 +515,17 @@ async fn authority_change_keeps_existing_connections() {
     }
     assert!(!site.drain_events().iter().any(|e| matches!(e, LinkEvent::Down { .. })));
     // New connections are made under the new authority, and under no other.
-    let mut south = TestMember::start(&new.issue_credentials(Role::Site, "south"), test_settings());
+    let mut south =
+        TestMember::start(&new.issue_credentials(Role::Site, "south"), test_link_settings());
     south.dial(&arb.identity, &[arb.addr()]);
-    south.wait_for_up(&arb.identity).await;
+    south.wait_for_peer_up(&arb.identity).await;
     let mut late = old.start_site("late");
     late.dial(&arb.identity, &[arb.addr()]);
     late.wait_for_refusal(Refusal::WrongCa, RefusedBy::Local).await;
 }
 
 #[test]
-fn removal_revokes_renewals_but_not_reinvited_member() {
+fn removal_revokes_renewed_certificates_but_not_reinvited_member() {
     let (fixture, x) = (TenantFixture::new("acme"), member_name("x"));
     let issue = || drop(fixture.ca.issue_credentials(Role::Site, &x).unwrap());
     issue();

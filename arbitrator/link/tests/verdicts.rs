@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use tierce_link::Role;
-use tierce_link::verdict::{VERDICT_LEASE, Verdict, VerdictClient};
+use tierce_link::verdict::{VERDICT_GRANT_DURATION, Verdict, VerdictClient};
 use tokio::time::sleep;
 
 #[tokio::test]
@@ -23,7 +23,7 @@ async fn only_named_arbitrator_grants_and_to_one_ring_at_a_time() {
     ));
     assert_eq!(
         first_half.request_verdict("1.8", || true).await.unwrap(),
-        Verdict::Granted(VERDICT_LEASE)
+        Verdict::Granted(VERDICT_GRANT_DURATION)
     );
     let Verdict::Denied(wait) = second_half.request_verdict("3.8", || false).await.unwrap() else {
         panic!("both halves were granted");
@@ -31,7 +31,7 @@ async fn only_named_arbitrator_grants_and_to_one_ring_at_a_time() {
     sleep(wait).await;
     assert_eq!(
         second_half.request_verdict("3.8", || false).await.unwrap(),
-        Verdict::Granted(VERDICT_LEASE)
+        Verdict::Granted(VERDICT_GRANT_DURATION)
     );
     assert!(matches!(
         first_half.request_verdict("1.8", || true).await.unwrap(),

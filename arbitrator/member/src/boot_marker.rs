@@ -1,9 +1,9 @@
 //! The boot marker: a store's last sequence number, kept on a tmpfs that no backup contains (R5c).
 //!
 //! A store cannot detect by itself that it was rolled back to a backup. The other members can, but
-//! one of them may be down when this process restarts, and a lease could expire during the wait for
-//! it. So the marker records the sequence number of each durable write. Until the machine reboots,
-//! a store that ends before that number is known to be rolled back.
+//! one of them may be down when this process restarts, and a lease could expire while this member
+//! waits for it. So the marker records the sequence number of each durable write. Until the machine
+//! reboots, a store that ends before that number is known to be rolled back.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -39,7 +39,7 @@ impl BootMarker {
     fn try_open(dir: &Path, store: StoreUuid) -> std::io::Result<Self> {
         let dir = dir.join("marks");
         fs::create_dir_all(&dir)?;
-        if !tierce_trace::is_volatile(&dir) {
+        if !tierce_trace::is_on_tmpfs(&dir) {
             return Err(std::io::Error::other("the directory is not on a tmpfs"));
         }
         let mut options = OpenOptions::new();
@@ -54,15 +54,16 @@ impl BootMarker {
         Ok(Self { path, file, last_written_seq: None, seq_at_open })
     }
 
-    /// Call this only for a store that is known not to be rolled back, because the next process
-    /// trusts any store that reaches `seq`.
+    /// Call this only for a store that is known not to be rolled back. After a restart, the store
+    /// is trusted without asking the peers if its last sequence number is at least `seq`.
     pub(crate) fn record_durable_seq(&mut self, seq: u64) -> std::io::Result<()> {
         if self.last_written_seq.replace(seq) == Some(seq) {
             return Ok(());
         }
         let result = self.file.write_all_at(&seq.to_le_bytes(), 0);
         if result.is_err() {
-            // A stale marker could make a rolled-back store look complete.
+            // Remove the marker, because an outdated number would let a rolled-back store pass as
+            // up to date.
             let _ = fs::remove_file(&self.path);
         }
         result

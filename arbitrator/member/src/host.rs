@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 use tierce_link::memory::MemoryAccount;
 use tierce_link::pki::KEY_FILE;
 use tierce_link::{
-    Identity, Link, LinkError, LinkEvent, Name, PeerStatus, Refusal, RefusedBy, Role as LinkRole,
-    Settings, Tenant, TenantQuota,
+    Identity, Link, LinkError, LinkEvent, Name, PeerStatus, QuicLinkSettings, Refusal, RefusedBy,
+    Role as LinkRole, Tenant, TenantQuota,
 };
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_store::{
-    Completion, OwnedRecord, Owner, RecoveredState, Store, StoreError, StoreKey, StoreUuid, Writer,
-    check_free_space, secret,
+    OwnedRecord, Owner, RecoveredState, Store, StoreError, StoreKey, StoreUuid, WriteCompletion,
+    Writer, check_free_space, secret,
 };
 use tierce_ticket::configuration::Role;
-use tierce_ticket::durable::{DurableState, InconsistentJournal, MemberRecord, StoreAge};
+use tierce_ticket::durable::{DurableState, InconsistentJournal, MemberRecord, StoreProgress};
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, StoreId};
 use tierce_ticket::member::{FoundingPlan, Input, Member, MemberSettings};
 use tierce_ticket::time::HolderTime;
@@ -27,7 +27,7 @@ use tracing::Instrument as _;
 
 use crate::boot_marker::BootMarker;
 use crate::clocks;
-use crate::journal::{Journal, JournalCompletions, SiteJournal};
+use crate::journal::{Journal, JournalCompletionReceiver, SiteJournal};
 use crate::key::SigningKey;
 use crate::task::{self, MemberEvent, MemberHandle, MemberTask, TaskInput};
 
@@ -35,16 +35,17 @@ use crate::task::{self, MemberEvent, MemberHandle, MemberTask, TaskInput};
 const JOURNAL_QUEUE_CAPACITY: usize = 16_384;
 /// Room for one member's outstanding writes, plus its probe writes.
 const SINGLE_MEMBER_JOURNAL_CAPACITY: usize = task::MAX_OUTSTANDING_WRITES + 64;
-const INPUT_QUEUE_CAPACITY: usize = 2_048;
+const MEMBER_INPUT_QUEUE_CAPACITY: usize = 2_048;
 /// Exceeds the limit on a member's outstanding writes, so that no completion is dropped.
-const COMPLETION_QUEUE_CAPACITY: usize = 2 * task::MAX_OUTSTANDING_WRITES;
+const JOURNAL_COMPLETION_QUEUE_CAPACITY: usize = 2 * task::MAX_OUTSTANDING_WRITES;
 /// Marks journal records whose payload is a postcard-encoded
 /// `tierce_ticket::durable::MemberRecord`.
-pub(crate) const RECORD_KIND: u8 = 1;
+pub(crate) const MEMBER_RECORD_KIND: u8 = 1;
 
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_mins(5);
-/// Keeps unauthenticated clients from exhausting memory. At the limit, the table is cleared.
-const MAX_TRACKED_REFUSALS: usize = 256;
+/// Bounds the table of `RefusalLogThrottle`, so that unauthenticated clients cannot exhaust memory.
+/// At the limit, the table is cleared.
+const MAX_REFUSAL_THROTTLE_ENTRIES: usize = 256;
 
 /// Returns the effect of [`HostError::StoreRolledBack`], and its remedy.
 pub fn store_rollback_advice() -> (&'static str, Remedy) {
@@ -60,16 +61,17 @@ pub fn store_rollback_advice() -> (&'static str, Remedy) {
 #[derive(Clone, Debug)]
 pub struct HostOptions {
     pub listen_addr: SocketAddr,
-    pub link_settings: Settings,
+    pub link_settings: QuicLinkSettings,
     /// The directory for boot markers (R5c). A reboot must empty it, and no backup may contain it.
     /// With `None`, a restarted member waits until all others confirm that its store was not rolled
     /// back.
     pub boot_marker_dir: Option<PathBuf>,
 }
 
-/// A peer's addresses from local configuration, which are available before the ledger is.
+/// A peer's addresses from the local configuration. They let a site dial the peer before the ledger
+/// lists any address for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerAddress {
+pub struct ConfiguredPeer {
     pub name: MemberName,
     pub role: Role,
     /// `host:port`, in order of preference.
@@ -86,12 +88,12 @@ pub struct MemberOptions {
     /// The certificate in this directory must match `tenant`, `role` and `name`.
     pub pki_dir: PathBuf,
     /// The digest of the settings that all sites must share. It is zero at arbitrators.
-    pub settings_digest: [u8; 16],
+    pub shared_settings_digest: [u8; 16],
     /// The members and timing with which a site creates a new cluster. `None` for arbitrators,
     /// which never create one.
     pub founding_plan: Option<FoundingPlan>,
     /// Tried before the addresses in the ledger. Arbitrators never dial.
-    pub peers: Vec<PeerAddress>,
+    pub peers: Vec<ConfiguredPeer>,
     pub quota: TenantQuota,
 }
 
@@ -127,7 +129,7 @@ pub enum HostError {
     Io { operation: String, source: std::io::Error },
 }
 
-type Routes<K, V> = Arc<Mutex<HashMap<K, mpsc::Sender<V>>>>;
+type SharedSenderMap<K, V> = Arc<Mutex<HashMap<K, mpsc::Sender<V>>>>;
 
 fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
@@ -138,8 +140,8 @@ fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
 pub struct Host {
     link: Link,
     journal_writer: Arc<Writer>,
-    input_routes: Routes<String, TaskInput>,
-    completion_routes: Routes<StoreKey, Completion>,
+    input_senders_by_tenant: SharedSenderMap<String, TaskInput>,
+    completion_senders_by_store: SharedSenderMap<StoreKey, WriteCompletion>,
     boot_marker_dir: Option<PathBuf>,
 }
 
@@ -150,7 +152,7 @@ impl Host {
     ///
     /// Fails if the link cannot be bound or the journal thread cannot be spawned.
     pub fn start(options: HostOptions) -> Result<Self, HostError> {
-        Self::start_with_capacity(options, JOURNAL_QUEUE_CAPACITY)
+        Self::start_with_journal_capacity(options, JOURNAL_QUEUE_CAPACITY)
     }
 
     /// Like `start`, but saves memory with a journal queue that is sized for one member.
@@ -158,15 +160,18 @@ impl Host {
     /// # Errors
     ///
     /// Fails if the link cannot be bound or the journal thread cannot be spawned.
-    pub fn start_single_member(options: HostOptions) -> Result<Self, HostError> {
-        Self::start_with_capacity(options, SINGLE_MEMBER_JOURNAL_CAPACITY)
+    pub fn start_for_single_member(options: HostOptions) -> Result<Self, HostError> {
+        Self::start_with_journal_capacity(options, SINGLE_MEMBER_JOURNAL_CAPACITY)
     }
 
-    fn start_with_capacity(options: HostOptions, journal_queue: usize) -> Result<Self, HostError> {
+    fn start_with_journal_capacity(
+        options: HostOptions,
+        journal_queue: usize,
+    ) -> Result<Self, HostError> {
         let (link, events) = Link::bind(options.listen_addr, options.link_settings)?;
-        let completions: Routes<StoreKey, Completion> = Arc::default();
+        let completions: SharedSenderMap<StoreKey, WriteCompletion> = Arc::default();
         let routes = completions.clone();
-        let writer = Writer::spawn(journal_queue, move |completion: Completion| {
+        let writer = Writer::spawn(journal_queue, move |completion: WriteCompletion| {
             if let Some(sender) = lock(&routes).get(&completion.store)
                 && sender.try_send(completion).is_err()
             {
@@ -177,13 +182,13 @@ impl Host {
             operation: "starting the journal thread".to_owned(),
             source,
         })?;
-        let inputs: Routes<String, TaskInput> = Arc::default();
+        let inputs: SharedSenderMap<String, TaskInput> = Arc::default();
         tokio::spawn(route_link_events(events, inputs.clone()));
         Ok(Self {
             link,
             journal_writer: Arc::new(writer),
-            input_routes: inputs,
-            completion_routes: completions,
+            input_senders_by_tenant: inputs,
+            completion_senders_by_store: completions,
             boot_marker_dir: options.boot_marker_dir,
         })
     }
@@ -212,7 +217,7 @@ impl Host {
         &self,
         options: MemberOptions,
     ) -> Result<(MemberHandle, mpsc::Receiver<MemberEvent>), HostError> {
-        let identity = self.validate_new_identity(&options)?;
+        let identity = self.identity_for_new_member(&options)?;
         let (store, recovered) = open_store(&options)?;
         let marker =
             self.boot_marker_dir.as_ref().and_then(|dir| BootMarker::open(dir, recovered.store_id));
@@ -226,18 +231,18 @@ impl Host {
             });
         }
         let store_counters =
-            StoreAge { open_count: recovered.incarnation, record_count: store_seq };
-        let journal_info = JournalInfo {
+            StoreProgress { open_count: recovered.incarnation, record_count: store_seq };
+        let journal_info = OpenedJournalInfo {
             store_id: recovered.store_id.0,
             store_counters,
-            is_known_complete: marked_seq.is_some(),
+            is_rollback_ruled_out: marked_seq.is_some(),
         };
         let member = restore_member(&options, journal_info, &recovered.records)?;
         self.register_credentials(&options, &identity)?;
-        let (completion_tx, completions) = mpsc::channel(COMPLETION_QUEUE_CAPACITY);
-        // Hold the lock while registering, so that the route exists before the first completion
-        // arrives.
-        let mut routes = lock(&self.completion_routes);
+        let (completion_tx, completions) = mpsc::channel(JOURNAL_COMPLETION_QUEUE_CAPACITY);
+        // Hold the lock while registering, so that the sender is in the map before the store's
+        // first completion arrives.
+        let mut routes = lock(&self.completion_senders_by_store);
         let key = self.journal_writer.register(store);
         routes.insert(key, completion_tx);
         drop(routes);
@@ -248,7 +253,7 @@ impl Host {
             member,
             identity,
             journal,
-            JournalCompletions::Disk(completions),
+            JournalCompletionReceiver::Disk(completions),
         ))
     }
 
@@ -265,38 +270,42 @@ impl Host {
         options: &MemberOptions,
         journal: SiteJournal,
     ) -> Result<(MemberHandle, mpsc::Receiver<MemberEvent>), HostError> {
-        let identity = self.validate_new_identity(options)?;
+        let identity = self.identity_for_new_member(options)?;
         let SiteJournal {
             store_id: store,
             store_counters: age,
-            is_known_complete: is_complete,
+            is_rollback_ruled_out: is_complete,
             records,
-            requests: writes,
-            acks,
+            request_tx: writes,
+            write_ack_rx: acks,
         } = journal;
         let (mut member, key) = restore_member(
             options,
-            JournalInfo { store_id: store, store_counters: age, is_known_complete: is_complete },
+            OpenedJournalInfo {
+                store_id: store,
+                store_counters: age,
+                is_rollback_ruled_out: is_complete,
+            },
             &records,
         )?;
         member.step(clocks::now(), Input::ActiveUntil(HolderTime::default()));
         self.register_credentials(options, &identity)?;
-        let journal = Journal::Site { requests: writes, is_marked_complete: false };
+        let journal = Journal::Site { requests: writes, is_marked_not_rolled_back: false };
         Ok(self.spawn_member_task(
             options,
             (member, key),
             identity,
             journal,
-            JournalCompletions::Site(acks),
+            JournalCompletionReceiver::Site(acks),
         ))
     }
 
-    fn validate_new_identity(&self, options: &MemberOptions) -> Result<Identity, HostError> {
+    fn identity_for_new_member(&self, options: &MemberOptions) -> Result<Identity, HostError> {
         let role = match options.role {
             Role::Site => LinkRole::Site,
             Role::Arbitrator => LinkRole::Arbitrator,
         };
-        if lock(&self.input_routes).contains_key(&options.tenant) {
+        if lock(&self.input_senders_by_tenant).contains_key(&options.tenant) {
             return Err(HostError::DuplicateTenant(options.tenant.clone()));
         }
         Identity::new(&options.tenant, role, options.name.as_str())
@@ -334,10 +343,10 @@ impl Host {
         member: (Member, Arc<SigningKey>),
         identity: Identity,
         journal: Journal,
-        completions: JournalCompletions,
+        completions: JournalCompletionReceiver,
     ) -> (MemberHandle, mpsc::Receiver<MemberEvent>) {
-        let (input, inputs) = mpsc::channel(INPUT_QUEUE_CAPACITY);
-        lock(&self.input_routes).insert(options.tenant.clone(), input.clone());
+        let (input, inputs) = mpsc::channel(MEMBER_INPUT_QUEUE_CAPACITY);
+        lock(&self.input_senders_by_tenant).insert(options.tenant.clone(), input.clone());
         let disk = if let Journal::Disk { writer, key, .. } = &journal {
             Some((writer.clone(), *key))
         } else {
@@ -347,7 +356,7 @@ impl Host {
         let (task, events, stats) =
             MemberTask::new(member, identity, self.link.clone(), journal, &options.peers);
         let (inputs_route, completions_route) =
-            (self.input_routes.clone(), self.completion_routes.clone());
+            (self.input_senders_by_tenant.clone(), self.completion_senders_by_store.clone());
         let (tenant, link) = (options.tenant.clone(), self.link.clone());
         // An arbitrator has many members, so each log line must name its tenant.
         let span = match options.role {
@@ -376,13 +385,15 @@ impl Host {
             let _ = link.remove_tenant(&identity.tenant);
         };
         tokio::spawn(
-            MemoryAccount::for_tenant(&options.tenant).charge_task(running.instrument(span)),
+            MemoryAccount::for_tenant(&options.tenant)
+                .charge_task_allocations(running.instrument(span)),
         );
         (MemberHandle::new(input, stats), events)
     }
 
-    /// Waits a bounded time for the peers to be notified. The member tasks are not stopped.
-    pub async fn shutdown(&self, reason: &str) {
+    /// Closes all connections, and waits a bounded time for the peers to be notified. The member
+    /// tasks keep running.
+    pub async fn shut_down_link(&self, reason: &str) {
         self.link.shutdown(reason).await;
     }
 }
@@ -391,7 +402,7 @@ impl Host {
 /// dropped, because the protocol tolerates the loss of any message.
 async fn route_link_events(
     mut events: mpsc::Receiver<LinkEvent>,
-    inputs: Routes<String, TaskInput>,
+    inputs: SharedSenderMap<String, TaskInput>,
 ) {
     let mut throttle = RefusalLogThrottle::default();
     while let Some(event) = events.recv().await {
@@ -400,16 +411,20 @@ async fn route_link_events(
             | LinkEvent::Down { peer, .. }
             | LinkEvent::Datagram { peer, .. }
             | LinkEvent::Frame { peer, .. } => peer.tenant.as_str().to_owned(),
-            LinkEvent::Refused { remote, peer, reason, by } => {
+            LinkEvent::Refused { remote, peer, reason, refused_by: by } => {
                 let (peer_uri, label) = (peer.as_ref().map(Identity::to_uri), reason.as_str());
                 let remote_ip = remote.map(|remote| remote.ip().to_string());
                 let source = peer_uri.clone().or(remote_ip).unwrap_or_default();
                 if throttle.should_log(source, *reason, Instant::now()) {
+                    let outcome = match reason {
+                        Refusal::Timeout | Refusal::Shutdown => "attempt failed",
+                        _ => "refused",
+                    };
                     tracing::warn!(
                         remote = remote.map(tracing::field::display),
                         peer = peer_uri,
                         by_peer = matches!(by, tierce_link::RefusedBy::Peer),
-                        "connection refused: {label}; {}",
+                        "connection {outcome}: {label}; {}",
                         reason.remedy()
                     );
                 } else {
@@ -444,11 +459,12 @@ struct RefusalLogThrottle(HashMap<(String, Refusal), Instant>);
 
 impl RefusalLogThrottle {
     fn should_log(&mut self, source: String, reason: Refusal, now: Instant) -> bool {
-        // This refusal is routine: peers try every member until they find the authority.
+        // This refusal is routine: a joining machine tries one member after another until it finds
+        // one that serves joins.
         if reason == Refusal::JoinNotServed {
             return false;
         }
-        if self.0.len() >= MAX_TRACKED_REFUSALS {
+        if self.0.len() >= MAX_REFUSAL_THROTTLE_ENTRIES {
             self.0.clear();
         }
         let last_logged = self.0.get(&(source.clone(), reason));
@@ -475,15 +491,15 @@ fn random_id() -> Result<[u8; 16], HostError> {
 }
 
 #[derive(Clone, Copy)]
-struct JournalInfo {
+struct OpenedJournalInfo {
     store_id: [u8; 16],
-    store_counters: StoreAge,
-    is_known_complete: bool,
+    store_counters: StoreProgress,
+    is_rollback_ruled_out: bool,
 }
 
 fn restore_member(
     options: &MemberOptions,
-    journal_info: JournalInfo,
+    journal_info: OpenedJournalInfo,
     records: &[OwnedRecord],
 ) -> Result<(Member, Arc<SigningKey>), HostError> {
     let mut durable = DurableState::default();
@@ -491,7 +507,7 @@ fn restore_member(
     for stored in records {
         let unreadable =
             || InconsistentJournal(format!("a record of kind {} is unreadable", stored.kind));
-        if stored.kind != RECORD_KIND {
+        if stored.kind != MEMBER_RECORD_KIND {
             return Err(unreadable().into());
         }
         let (record, rest) =
@@ -499,7 +515,7 @@ fn restore_member(
         if record == MemberRecord::SigningKey {
             secret = Some(rest.try_into().map_err(|_| unreadable())?);
         }
-        durable.replay(record)?;
+        durable.replay_record(record)?;
     }
     let incarnation = random_id()?;
     let mut seed = [0; 8];
@@ -509,10 +525,10 @@ fn restore_member(
         role: options.role,
         store: StoreId(journal_info.store_id),
         store_age: journal_info.store_counters,
-        store_known_intact: journal_info.is_known_complete,
+        store_known_intact: journal_info.is_rollback_ruled_out,
         incarnation: Incarnation(incarnation),
         seed: u64::from_le_bytes(seed),
-        config_digest: options.settings_digest,
+        config_digest: options.shared_settings_digest,
         founding_plan: options.founding_plan.clone(),
         new_cluster_id: ClusterId(random_id()?),
     };
@@ -549,6 +565,6 @@ mod tests {
         for n in 0..10_000 {
             should_log(&n.to_string(), Refusal::Timeout, now);
         }
-        assert!(throttle.0.len() <= MAX_TRACKED_REFUSALS);
+        assert!(throttle.0.len() <= MAX_REFUSAL_THROTTLE_ENTRIES);
     }
 }

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use tierce_store::{Completion, OwnedRecord, StoreKey, SubmitError, WriteKind, Writer};
-use tierce_ticket::durable::StoreAge;
+use tierce_store::{OwnedRecord, StoreKey, SubmitError, WriteCompletion, WriteKind, Writer};
+use tierce_ticket::durable::StoreProgress;
 use tokio::sync::mpsc;
 
 use crate::boot_marker::BootMarker;
@@ -14,14 +14,14 @@ use crate::boot_marker::BootMarker;
 pub struct SiteJournal {
     pub store_id: [u8; 16],
     /// The `open_count` in here already includes the current opening of the journal.
-    pub store_counters: StoreAge,
+    pub store_counters: StoreProgress,
     /// True only if the journal is certain not to have been rolled back to an older copy (R5c).
-    pub is_known_complete: bool,
+    pub is_rollback_ruled_out: bool,
     /// The last checkpoint, followed by all later records.
     pub records: Vec<OwnedRecord>,
-    pub requests: mpsc::Sender<SiteJournalRequest>,
+    pub request_tx: mpsc::Sender<SiteJournalRequest>,
     /// Acknowledgements arrive in the order of the writes.
-    pub acks: mpsc::Receiver<SiteWriteAck>,
+    pub write_ack_rx: mpsc::Receiver<SiteWriteAck>,
 }
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub enum SiteJournalRequest {
         records: Vec<OwnedRecord>,
     },
     /// Records that the other members have confirmed that this journal was not rolled back.
-    MarkComplete,
+    MarkNotRolledBack,
 }
 
 /// Sent only once the write is durable.
@@ -52,11 +52,11 @@ const PROBE_WRITE_ID: u64 = 0;
 
 pub(crate) enum Journal {
     Disk { writer: Arc<Writer>, key: StoreKey, boot_marker: Option<BootMarker> },
-    Site { requests: mpsc::Sender<SiteJournalRequest>, is_marked_complete: bool },
+    Site { requests: mpsc::Sender<SiteJournalRequest>, is_marked_not_rolled_back: bool },
 }
 
-pub(crate) enum JournalCompletions {
-    Disk(mpsc::Receiver<Completion>),
+pub(crate) enum JournalCompletionReceiver {
+    Disk(mpsc::Receiver<WriteCompletion>),
     Site(mpsc::Receiver<SiteWriteAck>),
 }
 
@@ -71,7 +71,7 @@ pub(crate) enum JournalCompletion {
     Failed(String),
 }
 
-impl JournalCompletions {
+impl JournalCompletionReceiver {
     /// Returns `None` once the journal's backend has gone away.
     pub(crate) async fn recv(&mut self) -> Option<JournalCompletion> {
         Some(match self {
@@ -119,7 +119,7 @@ impl Journal {
                     let is_full = matches!(error, mpsc::error::TrySendError::Full(_));
                     let records = match error.into_inner() {
                         SiteJournalRequest::Write { records, .. } => records,
-                        SiteJournalRequest::MarkComplete => Vec::new(),
+                        SiteJournalRequest::MarkNotRolledBack => Vec::new(),
                     };
                     if is_full {
                         SubmitError::QueueFull(records)
@@ -132,7 +132,7 @@ impl Journal {
     }
 
     /// A completed probe proves that the journal still accepts durable writes (R15).
-    pub(crate) fn submit_probe(&self) -> Result<(), SubmitError> {
+    pub(crate) fn submit_probe_write(&self) -> Result<(), SubmitError> {
         match self {
             Self::Disk { writer, key, .. } => writer.submit_pulse(*key, PROBE_WRITE_ID),
             Self::Site { .. } => self.submit_write(PROBE_WRITE_ID, false, Vec::new()),
@@ -150,11 +150,11 @@ impl Journal {
 
     /// Records that the journal was not rolled back, so that a restart need not wait for the other
     /// members to confirm it. A disk journal writes `seq` to its boot marker; a site journal is
-    /// sent `MarkComplete` once.
+    /// sent `MarkNotRolledBack` once.
     ///
     /// Call this before any message tells a peer about record `seq`. Call it only while the member
     /// is `Participation::Active`, because only then is a rollback ruled out.
-    pub(crate) fn record_durable_seq(&mut self, seq: u64) {
+    pub(crate) fn mark_not_rolled_back(&mut self, seq: u64) {
         match self {
             Self::Disk { boot_marker: marker, .. } => {
                 if let Some(Err(e)) = marker.as_mut().map(|marker| marker.record_durable_seq(seq)) {
@@ -162,10 +162,10 @@ impl Journal {
                     *marker = None;
                 }
             }
-            Self::Site { requests, is_marked_complete } => {
+            Self::Site { requests, is_marked_not_rolled_back: is_marked_complete } => {
                 if !*is_marked_complete {
                     *is_marked_complete =
-                        requests.try_send(SiteJournalRequest::MarkComplete).is_ok();
+                        requests.try_send(SiteJournalRequest::MarkNotRolledBack).is_ok();
                 }
             }
         }

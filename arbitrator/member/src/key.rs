@@ -14,7 +14,7 @@ pub struct SigningKey {
     seed: [u8; 32],
     key_pair: Ed25519KeyPair,
     public_key: PublicKey,
-    has_verified: AtomicBool,
+    was_verify_called: AtomicBool,
 }
 
 impl SigningKey {
@@ -30,13 +30,18 @@ impl SigningKey {
         }
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(io::Error::other)?;
         let public = PublicKey(pair.public_key().as_ref().try_into().map_err(io::Error::other)?);
-        Ok(Self { seed, key_pair: pair, public_key: public, has_verified: AtomicBool::new(false) })
+        Ok(Self {
+            seed,
+            key_pair: pair,
+            public_key: public,
+            was_verify_called: AtomicBool::new(false),
+        })
     }
 
     /// Returns true if `verify` ran since the last call. An arbitrator's member task then yields to
     /// other tenants, because verification is expensive.
-    pub(crate) fn take_verified_flag(&self) -> bool {
-        self.has_verified.swap(false, Ordering::Relaxed)
+    pub(crate) fn take_verify_called_flag(&self) -> bool {
+        self.was_verify_called.swap(false, Ordering::Relaxed)
     }
 
     /// The seed is the private key, so it must be written nowhere but to the journal.
@@ -63,7 +68,7 @@ impl SignatureScheme for SigningKey {
     }
 
     fn verify(&self, key: &PublicKey, bytes: &[u8], signature: &Signature) -> bool {
-        self.has_verified.store(true, Ordering::Relaxed);
+        self.was_verify_called.store(true, Ordering::Relaxed);
         UnparsedPublicKey::new(&ED25519, &key.0).verify(bytes, signature.0.as_flattened()).is_ok()
     }
 }

@@ -25,11 +25,13 @@ mod key;
 mod task;
 
 pub use clocks::now;
-pub use host::{Host, HostError, HostOptions, MemberOptions, PeerAddress, store_rollback_advice};
+pub use host::{
+    ConfiguredPeer, Host, HostError, HostOptions, MemberOptions, store_rollback_advice,
+};
 pub use journal::{SiteJournal, SiteJournalRequest, SiteWriteAck};
 pub use key::SigningKey;
-pub use task::authority::{AuthorityError, AuthorityRefusal, AuthorityStep};
-pub use task::links::PeerLinks;
+pub use task::authority::{CaMigrationError, CaMigrationRefusal, CaMigrationStep};
+pub use task::links::PeerConnectivity;
 pub use task::{
     MemberCounters, MemberCountersSnapshot, MemberEvent, MemberHandle, MemberUnavailable,
 };

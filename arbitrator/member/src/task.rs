@@ -11,16 +11,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tierce_link::{Identity, Link, LinkEvent, Name, PeerSpec, Role as LinkRole, SendError};
+use tierce_link::{Identity, Link, LinkEvent, Name, PeerToDial, Role as LinkRole, SendError};
 use tierce_remedy::remedy;
 use tierce_store::{OwnedRecord, SubmitError};
-use tierce_ticket::command::{Command, Outcome, Refusal, RefusalCode};
+use tierce_ticket::command::{Command, CommandOutcome, Refusal, RefusalCode};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::MemberRecord;
 use tierce_ticket::holder::{HealthSignal, HolderCommand};
 use tierce_ticket::ids::{LogIndex, MemberName, PersistId, RequestId, SessionId};
 use tierce_ticket::ledger::Ledger;
-use tierce_ticket::limits::MAX_ADDRESSES;
+use tierce_ticket::limits::MAX_ADDRESSES_PER_MEMBER;
 use tierce_ticket::member::{Alarm, Effect, Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Lane, Message};
 use tierce_ticket::registry::RegistryEvent;
@@ -30,12 +30,13 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant as TokioInstant;
 
 use crate::clocks;
-use crate::host::{PeerAddress, RECORD_KIND, peer_identity};
+use crate::host::{ConfiguredPeer, MEMBER_RECORD_KIND, peer_identity};
 use crate::journal::{Journal, JournalCompletion};
 use crate::key::SigningKey;
 
-/// Limits one member's submitted journal writes. If more than this many others wait behind them,
-/// the disk cannot keep up, and the member stops.
+/// Limits the journal writes that one member has submitted and that are not yet durable. Further
+/// writes are queued. If that queue also exceeds this limit, the disk cannot keep up, and the
+/// member stops.
 pub(crate) const MAX_OUTSTANDING_WRITES: usize = 1_024;
 /// Two events for each of 16,384 tickets, plus headroom.
 const EVENT_QUEUE_CAPACITY: usize = 40_960;
@@ -46,8 +47,8 @@ const MAX_IDLE_SLEEP: Duration = Duration::from_hours(1);
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const CLOSE_WRITE_ID: u64 = u64::MAX;
 
-/// Events are dropped if the receiver falls behind, except that losing a `HolderCommand` stops the
-/// member.
+/// What a member reports to the process that hosts it. If the event queue is full, the event is
+/// dropped; if it was a `HolderCommand`, the member also stops.
 #[derive(Debug)]
 pub enum MemberEvent {
     /// The process must carry this command out for the local ticket holder.
@@ -66,12 +67,12 @@ pub enum MemberEvent {
     Reconfigured,
     /// A peer claims that the local certificate is revoked. The receiver should confirm this with
     /// the authority.
-    RevocationReported,
+    OwnCertificateReportedRevoked,
     /// The registry was replaced by a snapshot.
     RegistryReplaced,
     /// The receiver must power off all machines of the site, and report the proof with
     /// [`Input::PowerOffConfirmed`].
-    FenceSite {
+    PowerOffSite {
         site: MemberName,
         /// The sessions that end once all machines of the site are powered off.
         sessions: BTreeSet<SessionId>,
@@ -95,11 +96,11 @@ type InspectFn = Box<dyn FnOnce(&Member, ClockReadings) + Send>;
 pub(crate) enum TaskInput {
     Link(LinkEvent),
     Core(Input),
-    SetPeerAddresses(Vec<PeerAddress>),
-    Command(Command, oneshot::Sender<Outcome>),
+    SetPeerAddresses(Vec<ConfiguredPeer>),
+    Command(Command, oneshot::Sender<CommandOutcome>),
     Inspect(InspectFn),
-    Authority(authority::AuthorityInput),
-    QueryLinks(oneshot::Sender<links::PeerLinks>),
+    Authority(authority::CaMigrationInput),
+    QueryLinks(oneshot::Sender<links::PeerConnectivity>),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -116,9 +117,9 @@ pub struct MemberCounters {
     messages_out: AtomicU64,
     malformed_messages: AtomicU64,
     send_failures: AtomicU64,
-    renewals_received: AtomicU64,
+    lease_renewals_received: AtomicU64,
     journal_writes: AtomicU64,
-    write_latency_us: AtomicU64,
+    avg_write_latency_us: AtomicU64,
     core_steps: AtomicU64,
 }
 
@@ -131,10 +132,10 @@ pub struct MemberCountersSnapshot {
     /// Excludes messages that were skipped because the peer was known to be disconnected.
     pub send_failures: u64,
     /// Counts peers' lease renewal requests, whether or not they are granted.
-    pub renewals_received: u64,
+    pub lease_renewals_received: u64,
     pub journal_writes: u64,
     /// An exponentially weighted moving average, with a weight of 1/8 for each new write.
-    pub write_latency_us: u64,
+    pub avg_write_latency_us: u64,
     pub core_steps: u64,
 }
 
@@ -150,9 +151,9 @@ impl MemberCounters {
             messages_out: read(&self.messages_out),
             malformed_messages: read(&self.malformed_messages),
             send_failures: read(&self.send_failures),
-            renewals_received: read(&self.renewals_received),
+            lease_renewals_received: read(&self.lease_renewals_received),
             journal_writes: read(&self.journal_writes),
-            write_latency_us: read(&self.write_latency_us),
+            avg_write_latency_us: read(&self.avg_write_latency_us),
             core_steps: read(&self.core_steps),
         }
     }
@@ -187,11 +188,12 @@ impl MemberHandle {
 
     /// Waits for the command's outcome. No timeout is needed, because the protocol core has its
     /// own. The outcome is `Unknown` if the member stops after the command was queued.
-    pub async fn execute_command(&self, command: Command) -> Outcome {
-        let unknown_outcome = || Outcome::Unknown { reason: "the member has ended".to_owned() };
+    pub async fn execute_command(&self, command: Command) -> CommandOutcome {
+        let unknown_outcome =
+            || CommandOutcome::Unknown { reason: "the member has ended".to_owned() };
         let (reply, outcome) = oneshot::channel();
         if self.input_tx.send(TaskInput::Command(command, reply)).await.is_err() {
-            return Outcome::Refused(Refusal {
+            return CommandOutcome::Refused(Refusal {
                 code: RefusalCode::NoQuorum,
                 reason: "the member has ended".to_owned(),
                 remedy: remedy!("look at its log"),
@@ -220,7 +222,7 @@ impl MemberHandle {
     /// # Errors
     ///
     /// Fails if the input queue is full or the member has stopped.
-    pub fn try_send_input(&self, input: Input) -> Result<(), MemberUnavailable> {
+    pub fn try_send_core_input(&self, input: Input) -> Result<(), MemberUnavailable> {
         self.input_tx.try_send(TaskInput::Core(input)).map_err(|_| MemberUnavailable)
     }
 
@@ -229,7 +231,7 @@ impl MemberHandle {
     /// # Errors
     ///
     /// Fails if the input queue is full or the member has stopped.
-    pub fn set_peer_addresses(&self, peers: Vec<PeerAddress>) -> Result<(), MemberUnavailable> {
+    pub fn set_peer_addresses(&self, peers: Vec<ConfiguredPeer>) -> Result<(), MemberUnavailable> {
         self.input_tx.try_send(TaskInput::SetPeerAddresses(peers)).map_err(|_| MemberUnavailable)
     }
 
@@ -242,7 +244,7 @@ impl MemberHandle {
     pub async fn shutdown(&self) {
         let is_transferring =
             |m: &Member, _| m.ledger().is_some_and(Ledger::is_transferring_leadership);
-        if self.try_send_input(Input::TransferLeadership).is_ok() {
+        if self.try_send_core_input(Input::TransferLeadership).is_ok() {
             let deadline = Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT;
             while self.inspect(is_transferring).await == Some(true) && Instant::now() < deadline {
                 tokio::time::sleep(LEADERSHIP_TRANSFER_TIMEOUT / 100).await;
@@ -281,23 +283,23 @@ pub(crate) struct MemberTask {
     identity: Identity,
     link: Link,
     journal: Journal,
-    events: mpsc::Sender<MemberEvent>,
+    event_tx: mpsc::Sender<MemberEvent>,
     counters: Arc<MemberCounters>,
     connected_peers: BTreeSet<MemberName>,
-    reported_links: links::PeerLinks,
+    peer_connectivity: links::PeerConnectivity,
     /// These addresses are tried first, because those in the ledger may be outdated.
-    configured_peers: Vec<PeerAddress>,
+    configured_peers: Vec<ConfiguredPeer>,
     dialled_addresses: BTreeMap<MemberName, Vec<String>>,
-    pending_requests: HashMap<RequestId, oneshot::Sender<Outcome>>,
+    pending_command_replies: HashMap<RequestId, oneshot::Sender<CommandOutcome>>,
     next_request_id: RequestId,
     last_acked_write: PersistId,
     writes_in_flight: VecDeque<InFlightWrite>,
     queued_writes: VecDeque<QueuedWrite>,
     deferred_messages: VecDeque<DeferredMessage>,
-    is_probe_in_flight: bool,
-    next_probe_at: Option<TokioInstant>,
+    is_journal_probe_in_flight: bool,
+    next_journal_probe_at: Option<TokioInstant>,
     fatal_error: Option<String>,
-    authority_migration: authority::AuthorityMigration,
+    ca_migration: authority::CaMigrationState,
 }
 
 impl MemberTask {
@@ -306,7 +308,7 @@ impl MemberTask {
         identity: Identity,
         link: Link,
         journal: Journal,
-        peers: &[PeerAddress],
+        peers: &[ConfiguredPeer],
     ) -> (Self, mpsc::Receiver<MemberEvent>, Arc<MemberCounters>) {
         let (events, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let counters = Arc::new(MemberCounters::default());
@@ -317,22 +319,22 @@ impl MemberTask {
             identity,
             link,
             journal,
-            events,
+            event_tx: events,
             counters: counters.clone(),
             connected_peers: BTreeSet::new(),
-            reported_links: BTreeMap::new(),
+            peer_connectivity: BTreeMap::new(),
             configured_peers: Vec::new(),
             dialled_addresses: BTreeMap::new(),
-            pending_requests: HashMap::new(),
+            pending_command_replies: HashMap::new(),
             next_request_id: RequestId(1),
             last_acked_write: PersistId(0),
             writes_in_flight: VecDeque::new(),
             queued_writes: VecDeque::new(),
             deferred_messages: VecDeque::new(),
-            is_probe_in_flight: false,
-            next_probe_at: is_site.then(TokioInstant::now),
+            is_journal_probe_in_flight: false,
+            next_journal_probe_at: is_site.then(TokioInstant::now),
             fatal_error: None,
-            authority_migration: authority::AuthorityMigration::default(),
+            ca_migration: authority::CaMigrationState::default(),
         };
         task.set_configured_peers(peers.to_vec());
         (task, receiver, counters)
@@ -343,25 +345,25 @@ impl MemberTask {
     }
 
     pub(crate) fn event_sender(&self) -> mpsc::Sender<MemberEvent> {
-        self.events.clone()
+        self.event_tx.clone()
     }
 
     fn step_core(&mut self, input: Input) {
         MemberCounters::increment(&self.counters.core_steps);
         self.member.step(clocks::now(), input);
-        self.update_boot_marker();
+        self.mark_not_rolled_back_if_active();
     }
 
-    /// Must run before any message tells a peer about newly durable records, so that the marker
-    /// never lags behind what peers know. Does nothing unless the member is active, because its
-    /// store might otherwise be a rolled-back copy.
-    fn update_boot_marker(&mut self) {
+    /// Must run before any message tells a peer about newly durable records, so that the boot
+    /// marker never lags behind what peers know. Only an active member may be marked, because any
+    /// other member's store might be a rolled-back copy.
+    fn mark_not_rolled_back_if_active(&mut self) {
         if *self.member.participation() == Participation::Active {
-            self.journal.record_durable_seq(self.member.durable_records());
+            self.journal.mark_not_rolled_back(self.member.durable_record_count());
         }
     }
 
-    fn handle_input(&mut self, input: TaskInput) {
+    fn dispatch_task_input(&mut self, input: TaskInput) {
         match input {
             TaskInput::Link(event) => self.handle_link_event(event),
             TaskInput::Core(input) => self.step_core(input),
@@ -369,12 +371,12 @@ impl MemberTask {
             TaskInput::Command(command, reply) => {
                 let request = self.next_request_id;
                 self.next_request_id = RequestId(request.0 + 1);
-                self.pending_requests.insert(request, reply);
+                self.pending_command_replies.insert(request, reply);
                 self.step_core(Input::Command { request, command });
             }
             TaskInput::Inspect(inspect) => inspect(&self.member, clocks::now()),
-            TaskInput::Authority(input) => _ = self.handle_authority_input(input),
-            TaskInput::QueryLinks(reply) => drop(reply.send(self.reported_links.clone())),
+            TaskInput::Authority(input) => _ = self.handle_ca_migration_input(input),
+            TaskInput::QueryLinks(reply) => drop(reply.send(self.peer_connectivity.clone())),
             TaskInput::Shutdown(_) => {}
         }
     }
@@ -393,39 +395,39 @@ impl MemberTask {
                 );
                 self.emit_event(MemberEvent::PeerUp { name: name.clone(), rtt });
                 self.step_core(Input::PeerUp(name));
-                self.report_links();
+                self.broadcast_connected_peers();
             }
             LinkEvent::Down { peer, reason, .. } => {
                 let Some(name) = peer_member_name(&peer) else { return };
                 self.connected_peers.remove(&name);
-                self.reported_links.remove(&name);
-                self.report_links();
+                self.peer_connectivity.remove(&name);
+                self.broadcast_connected_peers();
                 let reason_text = reason.as_str().to_owned();
                 tracing::warn!(peer = %name, reason = reason_text, "connection lost");
                 self.emit_event(MemberEvent::PeerDown { name: name.clone(), reason: reason_text });
                 self.step_core(Input::PeerDown(name));
             }
             LinkEvent::Datagram { peer, bytes } | LinkEvent::Frame { peer, bytes } => {
-                self.dispatch_message(&peer, &bytes);
+                self.dispatch_received_message(&peer, &bytes);
             }
             LinkEvent::Refused { .. } => {
-                self.stop_if_revoked();
-                self.emit_event(MemberEvent::RevocationReported);
+                self.notify_core_if_revoked();
+                self.emit_event(MemberEvent::OwnCertificateReportedRevoked);
             }
         }
     }
 
-    fn stop_if_revoked(&mut self) {
+    fn notify_core_if_revoked(&mut self) {
         if self.link.is_local_certificate_revoked(&self.identity.tenant) {
             self.step_core(Input::CertificatesRevoked);
         }
     }
 
-    fn dispatch_message(&mut self, peer: &Identity, bytes: &Bytes) {
+    fn dispatch_received_message(&mut self, peer: &Identity, bytes: &Bytes) {
         let Some(from) = peer_member_name(peer) else { return };
         let accepted = match tierce_wire::split_frame(bytes) {
-            Ok((Channel::Links, body)) => self.handle_links_frame(&from, body),
-            Ok((Channel::Authority, body)) => self.handle_authority_frame(&from, body),
+            Ok((Channel::Links, body)) => self.store_connectivity_report(&from, body),
+            Ok((Channel::Authority, body)) => self.handle_ca_migration_frame(&from, body),
             Ok((Channel::Protocol, _)) | Err(_) => {
                 return self.handle_protocol_frame(peer, from, bytes);
             }
@@ -436,11 +438,11 @@ impl MemberTask {
     }
 
     fn handle_protocol_frame(&mut self, peer: &Identity, from: MemberName, bytes: &[u8]) {
-        let decoded = match tierce_wire::decode(bytes) {
+        let decoded = match tierce_wire::decode_envelope(bytes) {
             Ok(d) => d,
             Err(e) => {
-                // A faulty peer may send thousands of malformed messages, so log only at powers of
-                // two.
+                // A faulty peer may send thousands of malformed messages, so log only when the
+                // count reaches a power of two.
                 let before = self.counters.malformed_messages.fetch_add(1, Ordering::Relaxed);
                 if (before + 1).is_power_of_two() {
                     tracing::warn!(
@@ -469,9 +471,9 @@ impl MemberTask {
             }
         }
         if matches!(decoded.envelope.message, Message::Renew(_)) {
-            MemberCounters::increment(&self.counters.renewals_received);
+            MemberCounters::increment(&self.counters.lease_renewals_received);
         }
-        if self.has_memory_for(&decoded.envelope.message) {
+        if self.fits_memory_budget(&decoded.envelope.message) {
             self.step_core(Input::Received { from, envelope: decoded.envelope });
         }
     }
@@ -486,7 +488,7 @@ impl MemberTask {
             JournalCompletion::Write { write_id, last_seq } => {
                 self.handle_write_ack(write_id, last_seq);
             }
-            _ => self.is_probe_in_flight = false,
+            _ => self.is_journal_probe_in_flight = false,
         }
     }
 
@@ -500,14 +502,14 @@ impl MemberTask {
             self.writes_in_flight.pop_front();
             MemberCounters::increment(&self.counters.journal_writes);
             let elapsed_us = u64::try_from(submitted_at.elapsed().as_micros()).unwrap_or(u64::MAX);
-            let old = self.counters.write_latency_us.load(Ordering::Relaxed);
+            let old = self.counters.avg_write_latency_us.load(Ordering::Relaxed);
             let smoothed = if old == 0 { elapsed_us } else { (old * 7 + elapsed_us) / 8 };
-            self.counters.write_latency_us.store(smoothed, Ordering::Relaxed);
+            self.counters.avg_write_latency_us.store(smoothed, Ordering::Relaxed);
         }
         self.last_acked_write = PersistId(id);
         self.step_core(Input::Persisted(PersistId(id)));
-        if self.member.durable_records() != last_seq {
-            let counted = self.member.durable_records();
+        if self.member.durable_record_count() != last_seq {
+            let counted = self.member.durable_record_count();
             self.fatal_error = Some(format!(
                 "the journal ends at record {last_seq}, but the member expected {counted}"
             ));
@@ -529,17 +531,17 @@ impl MemberTask {
     /// Submits a test write once per renewal period, because a site must keep proving that its
     /// journal accepts durable writes (R15). Does nothing on an arbitrator.
     fn probe_journal_if_due(&mut self) {
-        let Some(due) = self.next_probe_at else { return };
+        let Some(due) = self.next_journal_probe_at else { return };
         if TokioInstant::now() < due {
             return;
         }
         let renewal_interval =
             self.member.ledger().map(|l| l.configuration().0.timing.renew_interval);
         let interval = renewal_interval.unwrap_or(Duration::from_secs(1));
-        self.next_probe_at = Some(TokioInstant::now() + interval);
-        if !self.is_probe_in_flight {
-            match self.journal.submit_probe() {
-                Ok(()) => self.is_probe_in_flight = true,
+        self.next_journal_probe_at = Some(TokioInstant::now() + interval);
+        if !self.is_journal_probe_in_flight {
+            match self.journal.submit_probe_write() {
+                Ok(()) => self.is_journal_probe_in_flight = true,
                 Err(e) => tracing::warn!("cannot queue a test write to the disk: {e}"),
             }
         }
@@ -563,9 +565,11 @@ impl MemberTask {
                     }
                     _ => self.send_message(&to, lane, &envelope),
                 },
-                Effect::HolderCommand(order) => self.emit_event(MemberEvent::HolderCommand(order)),
+                Effect::HolderCommand(command) => {
+                    self.emit_event(MemberEvent::HolderCommand(command));
+                }
                 Effect::CommandFinished { request, outcome } => {
-                    if let Some(reply) = self.pending_requests.remove(&request) {
+                    if let Some(reply) = self.pending_command_replies.remove(&request) {
                         let _ = reply.send(outcome);
                     }
                 }
@@ -574,17 +578,17 @@ impl MemberTask {
                         .iter()
                         .any(|e| matches!(e, RegistryEvent::ConfigurationChanged { .. }))
                     {
-                        self.block_removed_members();
+                        self.sync_removed_members_to_link();
                     }
                     self.emit_event(MemberEvent::EntryApplied { index, wall_ms, events });
                 }
                 Effect::RegistryReplaced => {
-                    self.block_removed_members();
+                    self.sync_removed_members_to_link();
                     self.emit_event(MemberEvent::RegistryReplaced);
                 }
                 Effect::Reconfigured => {
                     self.dial_ledger_members();
-                    self.report_links();
+                    self.broadcast_connected_peers();
                     self.emit_event(MemberEvent::Reconfigured);
                 }
                 Effect::LeaderChanged(leader) => {
@@ -595,7 +599,7 @@ impl MemberTask {
                     self.emit_event(MemberEvent::LeaderChanged(leader));
                 }
                 Effect::PowerOffSite { site, sessions } => {
-                    self.emit_event(MemberEvent::FenceSite { site, sessions });
+                    self.emit_event(MemberEvent::PowerOffSite { site, sessions });
                 }
                 Effect::Alarm(alarm) => {
                     tracing::warn!("{alarm}");
@@ -605,7 +609,7 @@ impl MemberTask {
         }
     }
 
-    fn block_removed_members(&self) {
+    fn sync_removed_members_to_link(&self) {
         let Some(registry) = self.member.registry() else { return };
         let names = registry.former_members().filter_map(|name| Name::new(name.as_str()).ok());
         self.link.set_removed_members(&self.identity.tenant, names.collect());
@@ -613,7 +617,7 @@ impl MemberTask {
 
     fn emit_event(&mut self, event: MemberEvent) {
         let is_holder_command = matches!(event, MemberEvent::HolderCommand(_));
-        if self.events.try_send(event).is_err() && is_holder_command {
+        if self.event_tx.try_send(event).is_err() && is_holder_command {
             self.fatal_error = Some(
                 "a holder command was lost because the event queue is full or closed".to_owned(),
             );
@@ -626,7 +630,7 @@ impl MemberTask {
             if *record == MemberRecord::SigningKey {
                 payload.extend(self.signing_key.private_seed());
             }
-            Ok::<_, postcard::Error>(OwnedRecord { kind: RECORD_KIND, payload })
+            Ok::<_, postcard::Error>(OwnedRecord { kind: MEMBER_RECORD_KIND, payload })
         };
         match records.iter().map(encode).collect::<Result<Vec<_>, _>>() {
             Ok(records) => {
@@ -670,7 +674,7 @@ impl MemberTask {
         let (true, Ok(name)) = (self.connected_peers.contains(to), Name::new(to.as_str())) else {
             return; // not connected: the protocol sends again
         };
-        let bytes = match tierce_wire::encode(tierce_trace::hlc_now(), envelope) {
+        let bytes = match tierce_wire::encode_envelope(tierce_trace::hlc_now(), envelope) {
             Ok(bytes) => Bytes::from(bytes),
             Err(e) => return tracing::error!(peer = %to, "cannot encode a message: {e}"),
         };
@@ -692,7 +696,7 @@ impl MemberTask {
     }
 
     /// Also updates the dialled addresses of all peers, including those in the ledger.
-    fn set_configured_peers(&mut self, peers: Vec<PeerAddress>) {
+    fn set_configured_peers(&mut self, peers: Vec<ConfiguredPeer>) {
         self.configured_peers = peers;
         for peer in self.configured_peers.clone() {
             self.dial_peer(&peer.name, peer.role, &[]);
@@ -700,7 +704,8 @@ impl MemberTask {
         self.dial_ledger_members();
     }
 
-    /// Uses the ledger's newest configuration. Does nothing on an arbitrator.
+    /// Dials every member of the ledger's newest configuration. Does nothing on an arbitrator,
+    /// which never dials.
     fn dial_ledger_members(&mut self) {
         let Some(ledger) = self.member.ledger() else { return };
         let members: Vec<(MemberName, Role, Vec<String>)> = ledger
@@ -727,7 +732,7 @@ impl MemberTask {
                 addresses.push(address.clone());
             }
         }
-        addresses.truncate(MAX_ADDRESSES);
+        addresses.truncate(MAX_ADDRESSES_PER_MEMBER);
         let is_local = name.as_str() == self.identity.name.as_str();
         if self.identity.role == LinkRole::Arbitrator || is_local || addresses.is_empty() {
             return;
@@ -740,7 +745,7 @@ impl MemberTask {
             return;
         }
         let Some(identity) = peer_identity(&self.identity.tenant, role, name) else { return };
-        match self.link.add_peer(PeerSpec { identity, addresses: addresses.clone() }) {
+        match self.link.add_peer(PeerToDial { identity, addresses: addresses.clone() }) {
             Ok(()) => {
                 self.dialled_addresses.insert(name.clone(), addresses);
             }

@@ -7,14 +7,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use tierce_link::{Ca, Name, Refusal, Role as LinkRole, Settings, Tenant, TenantQuota};
+use tierce_link::{Ca, Name, QuicLinkSettings, Refusal, Role as LinkRole, Tenant, TenantQuota};
 use tierce_member::{
-    Host, HostError, HostOptions, MemberEvent, MemberHandle, MemberOptions, PeerAddress,
+    ConfiguredPeer, Host, HostError, HostOptions, MemberEvent, MemberHandle, MemberOptions,
 };
 use tierce_tests::wait::{Wait, wait_for_async};
-use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::entry::{FailoverMode, LossPolicy, Policy, RegrantCondition};
+use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition, TicketPolicy};
 use tierce_ticket::holder::{HealthSignal, Holder, HolderCommand};
 use tierce_ticket::ids::{MemberName, TicketName};
 use tierce_ticket::member::{Alarm, FoundingPlan, Input, Member, Participation, PlannedMember};
@@ -41,7 +41,7 @@ struct RunningMember {
 struct TestCluster {
     dir: TempDir,
     addresses: Vec<SocketAddr>,
-    /// On tmpfs, like the state that a real machine loses at reboot.
+    /// This directory is on a tmpfs, because boot markers are refused anywhere else.
     boot_marker_dir: TempDir,
 }
 
@@ -65,7 +65,7 @@ impl TestCluster {
     }
 
     fn start_member(&self, i: usize) -> RunningMember {
-        self.try_start_member(i, tierce_wire::VERSION).expect("a member")
+        self.try_start_member(i, tierce_wire::WIRE_VERSION).expect("a member")
     }
 
     fn try_start_member(&self, i: usize, version: u8) -> Result<RunningMember, HostError> {
@@ -79,15 +79,20 @@ impl TestCluster {
         let members: Vec<PlannedMember> = MEMBERS.iter().enumerate().map(planned).collect();
         let peers = members
             .iter()
-            .map(|m| PeerAddress {
+            .map(|m| ConfiguredPeer {
                 name: m.name.clone(),
                 role: m.role,
                 addresses: m.addresses.clone(),
             })
             .collect();
-        let mut link = Settings::for_renewal_period(timing.renew_interval, timing.tolerated_losses);
+        let mut link =
+            QuicLinkSettings::for_renewal_period(timing.renew_interval, timing.tolerated_losses);
         let alpns = |version: u8| vec![format!("tierce/{version}").into_bytes()];
-        assert_eq!(link.alpns, alpns(tierce_wire::VERSION), "link and wire name the same version");
+        assert_eq!(
+            link.alpns,
+            alpns(tierce_wire::WIRE_VERSION),
+            "link and wire name the same version"
+        );
         link.alpns = alpns(version);
         let boot_marker_dir = Some(self.boot_marker_dir.path().join(n));
         let options =
@@ -101,7 +106,7 @@ impl TestCluster {
             role,
             store_dir: home.join("store"),
             pki_dir: home.join("pki"),
-            settings_digest: if site { [7; 16] } else { [0; 16] },
+            shared_settings_digest: if site { [7; 16] } else { [0; 16] },
             founding_plan: site.then_some(FoundingPlan { members, timing }),
             peers: if site { peers } else { vec![] },
             quota: TenantQuota::default(),
@@ -123,13 +128,13 @@ async fn run_stub_runner(
         tokio::select! {
             event = events.recv() => match event {
                 Some(MemberEvent::HolderCommand(HolderCommand::Stop { ticket, term, .. })) => {
-                    let _ = member.try_send_input(Input::Stopped { ticket, term });
+                    let _ = member.try_send_core_input(Input::Stopped { ticket, term });
                 }
                 Some(_) => {}
                 None => return,
             },
             _ = ticks.tick() => {
-                let _ = member.try_send_input(Input::Healthy(HealthSignal::Runner));
+                let _ = member.try_send_core_input(Input::Healthy(HealthSignal::Runner));
                 let session =
                     member.inspect(|m, _| m.holder().and_then(Holder::session)).await.flatten();
                 if session.is_some() && session != reported_session {
@@ -138,14 +143,14 @@ async fn run_stub_runner(
                         session: session.unwrap_or_default(),
                         ..Readiness::default()
                     };
-                    let _ = member.try_send_input(Input::Readiness(report));
+                    let _ = member.try_send_core_input(Input::Readiness(report));
                 }
             }
         }
     }
 }
 
-async fn wait_for_member(
+async fn wait_for_member_state(
     description: &str,
     running: &RunningMember,
     condition: impl Fn(&Member) -> bool + Send + Clone + 'static,
@@ -167,7 +172,7 @@ fn is_in_service(m: &Member) -> bool {
 }
 
 async fn create_web_ticket(running: &RunningMember) {
-    let policy = Policy {
+    let policy = TicketPolicy {
         mode: FailoverMode::Auto,
         regrant: RegrantCondition::Lapse,
         on_loss: LossPolicy::Stop,
@@ -178,7 +183,7 @@ async fn create_web_ticket(running: &RunningMember) {
     };
     let outcome =
         running.member.execute_command(Command::SetTicket { name: web_ticket(), policy }).await;
-    assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+    assert!(matches!(outcome, CommandOutcome::Done { .. }), "{outcome:?}");
 }
 
 #[tokio::test]
@@ -189,7 +194,7 @@ async fn ticket_is_granted_moved_taken_over_and_survives_restart() {
         members.push(cluster.start_member(i));
     }
     for s in &members {
-        wait_for_member("service", s, is_in_service).await;
+        wait_for_member_state("service", s, is_in_service).await;
     }
     create_web_ticket(&members[1]).await;
     sleep(Duration::from_millis(300)).await; // readiness is reported once a session exists
@@ -197,7 +202,7 @@ async fn ticket_is_granted_moved_taken_over_and_survives_restart() {
         .member
         .execute_command(Command::Grant { name: web_ticket(), to: member_name("paris") })
         .await;
-    assert!(matches!(granted, Outcome::Done { term: Some(_), .. }), "{granted:?}");
+    assert!(matches!(granted, CommandOutcome::Done { term: Some(_), .. }), "{granted:?}");
 
     let started_at = Instant::now();
     let to = member_name("london");
@@ -205,17 +210,19 @@ async fn ticket_is_granted_moved_taken_over_and_survives_restart() {
         .member
         .execute_command(Command::Move { name: web_ticket(), to, note: String::new() })
         .await;
-    assert!(matches!(moved, Outcome::Done { .. }), "{moved:?}");
-    wait_for_member("the move", &members[1], |m| web_ticket_holder(m).as_deref() == Some("london"))
-        .await;
+    assert!(matches!(moved, CommandOutcome::Done { .. }), "{moved:?}");
+    wait_for_member_state("the move", &members[1], |m| {
+        web_ticket_holder(m).as_deref() == Some("london")
+    })
+    .await;
     println!("planned move: {:?}", started_at.elapsed());
 
     let london = members.remove(1);
     let stopped_at = Instant::now();
     london.member.shutdown().await;
-    london.host.shutdown("test").await;
+    london.host.shut_down_link("test").await;
     drop(london);
-    wait_for_member("the takeover", &members[0], |m| {
+    wait_for_member_state("the takeover", &members[0], |m| {
         web_ticket_holder(m).as_deref() == Some("paris")
     })
     .await;
@@ -226,13 +233,13 @@ async fn ticket_is_granted_moved_taken_over_and_survives_restart() {
     );
 
     let london = cluster.start_member(1);
-    wait_for_member("london's return", &london, is_in_service).await;
-    wait_for_member("london's registry", &london, |m| {
+    wait_for_member_state("london's return", &london, is_in_service).await;
+    wait_for_member_state("london's registry", &london, |m| {
         web_ticket_holder(m).as_deref() == Some("paris")
     })
     .await;
     let read = london.member.execute_command(Command::Read).await;
-    assert!(matches!(read, Outcome::Done { .. }), "{read:?}");
+    assert!(matches!(read, CommandOutcome::Done { .. }), "{read:?}");
 }
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -250,25 +257,27 @@ async fn restored_store_is_refused_by_boot_marker_and_by_peers() {
     let cluster = TestCluster::new();
     let mut members: Vec<RunningMember> = (0..3).map(|i| cluster.start_member(i)).collect();
     for s in &members {
-        wait_for_member("service", s, is_in_service).await;
+        wait_for_member_state("service", s, is_in_service).await;
     }
     let (store, backup) =
         (cluster.dir.path().join("third/store"), cluster.dir.path().join("backup"));
     copy_dir(&store, &backup);
     create_web_ticket(&members[0]).await;
-    wait_for_member("the ticket", &members[2], |m| {
+    wait_for_member_state("the ticket", &members[2], |m| {
         m.registry().is_some_and(|d| d.ticket_by_name(&web_ticket()).is_some())
     })
     .await;
     sleep(Duration::from_millis(300)).await; // the peers persist its progress
     let third = members.remove(2);
     third.member.shutdown().await;
-    third.host.shutdown("test").await;
+    third.host.shut_down_link("test").await;
     drop(third);
     sleep(Duration::from_millis(500)).await; // wait for the socket to close
     copy_dir(&backup, &store);
-    let refused =
-        cluster.try_start_member(2, tierce_wire::VERSION).err().expect("the boot marker is newer");
+    let refused = cluster
+        .try_start_member(2, tierce_wire::WIRE_VERSION)
+        .err()
+        .expect("the boot marker is newer");
     assert!(matches!(refused, HostError::StoreRolledBack { .. }), "{refused}");
     sleep(Duration::from_millis(500)).await; // wait for the socket to close
 
@@ -278,7 +287,7 @@ async fn restored_store_is_refused_by_boot_marker_and_by_peers() {
     let is_excluded = |m: &Member| {
         matches!(m.participation(), Participation::OutOfService(Alarm::StoreRolledBack { .. }))
     };
-    wait_for_member("the others' refusal", &third, is_excluded).await;
+    wait_for_member_state("the others' refusal", &third, is_excluded).await;
 }
 
 /// The site that creates the cluster may put a member's public key into the ledger as soon as it
@@ -288,10 +297,10 @@ async fn signing_key_survives_restart_before_founding() {
     let cluster = TestCluster::new();
     let (paris, london) = (cluster.start_member(0), cluster.start_member(1));
     let announced = |m: &Member| m.peer_hello(&member_name("london")).map(|hello| hello.key);
-    wait_for_member("london's hello", &paris, move |m| announced(m).is_some()).await;
+    wait_for_member_state("london's hello", &paris, move |m| announced(m).is_some()).await;
     let key = paris.member.inspect(move |m, _| announced(m)).await.flatten();
     london.member.shutdown().await;
-    london.host.shutdown("test").await;
+    london.host.shut_down_link("test").await;
     drop(london);
     wait_for_async("its port is free", Duration::from_secs(20), async || {
         UdpSocket::bind(cluster.addresses[1]).is_ok()
@@ -300,10 +309,11 @@ async fn signing_key_survives_restart_before_founding() {
 
     let members = [paris, cluster.start_member(1), cluster.start_member(2)];
     for running in &members {
-        wait_for_member("service", running, is_in_service).await;
+        wait_for_member_state("service", running, is_in_service).await;
         assert_eq!(running.member.counters().malformed_messages, 0);
     }
-    let in_ledger = |m: &Member, _| Some(m.registry()?.member_key(m.identity()?.1)?.key);
+    let in_ledger =
+        |m: &Member, _| Some(m.registry()?.member_key(m.cluster_and_member_id()?.1)?.key);
     assert_eq!(members[1].member.inspect(in_ledger).await.flatten(), key);
 }
 
@@ -321,11 +331,11 @@ async fn signing_keys_survive_ca_change_and_stay_private() {
         let members = [0, 1, 2].map(|i| cluster.start_member(i));
         // In the second round, a site gets a session only if it kept its key from the first round.
         for s in &members {
-            wait_for_member("signed service", s, is_in_service).await;
+            wait_for_member_state("signed service", s, is_in_service).await;
         }
         for s in &members {
             s.member.shutdown().await;
-            s.host.shutdown("a new authority").await;
+            s.host.shut_down_link("a new authority").await;
         }
         assert!(!segments(&cluster).is_empty());
         for file in segments(&cluster) {
@@ -359,13 +369,13 @@ async fn incompatible_protocol_version_is_refused_on_both_sides() {
         .await;
     assert!(incompatible.host.connected_peers("acme").is_empty());
     assert!(Refusal::NoCommonVersion.remedy().contains("upgrade the older member"));
-    wait_for_peer(&compatible[0], "third").await;
+    wait_for_peer_connected(&compatible[0], "third").await;
     // Founding needs all planned members (docs/decisions/0002), so the cluster stays unformed.
     let participation = compatible[0].member.inspect(|m, _| m.participation().clone()).await;
     assert_eq!(participation, Some(Participation::NoCluster));
 }
 
-async fn wait_for_peer(running: &RunningMember, peer: &str) {
+async fn wait_for_peer_connected(running: &RunningMember, peer: &str) {
     wait_for_async(&format!("{peer} is connected"), Duration::from_secs(20), async || {
         running.host.connected_peers("acme").iter().any(|p| p.identity.name.as_str() == peer)
     })
@@ -377,7 +387,7 @@ async fn panic_stops_only_affected_tenant() {
     let (dir, ports) = (TempDir::new().expect("a directory"), TestCluster::new().addresses);
     let host = Host::start(HostOptions {
         listen_addr: ports[2],
-        link_settings: Settings::default(),
+        link_settings: QuicLinkSettings::default(),
         boot_marker_dir: None,
     })
     .expect("a socket");
@@ -387,7 +397,7 @@ async fn panic_stops_only_affected_tenant() {
         role: Role::Arbitrator,
         store_dir: dir.path().join(tenant).join("store"),
         pki_dir: dir.path().join(tenant).join("pki"),
-        settings_digest: [0; 16],
+        shared_settings_digest: [0; 16],
         founding_plan: None,
         peers: vec![],
         quota: TenantQuota::default(),

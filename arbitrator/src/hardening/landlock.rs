@@ -1,9 +1,9 @@
 //! Restricts the files that the process can reach, and forbids new TCP connections and listeners.
 //!
-//! It may read and write the data directory and the recorder's directory. It may read what is
-//! needed to resolve the names of join servers, and the source of random numbers. Everything else
-//! is out of reach, even for root. That includes the system's certificates, because only the
-//! tenants' own authorities are trusted.
+//! The process may read and write the data directory, and the directories of the flight recorder,
+//! the boot markers and the control socket. It may read what is needed to resolve the names of join
+//! servers, and the source of random numbers. Everything else is out of reach, even for root. That
+//! includes the system's certificates, because only the tenants' own authorities are trusted.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use landlock::{
     path_beneath_rules,
 };
 
-use super::HardeningStep;
+use super::HardeningOutcome;
 
 /// Paths that do not exist on this system are skipped.
 const READ_ONLY_PATHS: &[&str] = &[
@@ -34,9 +34,10 @@ const READ_ONLY_PATHS: &[&str] = &[
 pub(crate) struct WritableDirs(pub(crate) Vec<PathBuf>);
 
 /// Affects only the calling thread and the threads that it spawns later.
-pub(crate) fn apply_landlock(writable_dirs: &WritableDirs) -> HardeningStep {
-    const NAME: &str = "landlock";
-    // The newest rights that this code was written for; an older kernel enforces what it knows.
+pub(crate) fn apply_landlock(writable_dirs: &WritableDirs) -> HardeningOutcome {
+    const STEP_NAME: &str = "landlock";
+    // V5 is the newest Landlock version that this code was written for. An older kernel enforces
+    // only the restrictions that it supports.
     let abi = ABI::V5;
     let all_but_execute = AccessFs::from_all(abi) & !AccessFs::Execute;
     let read_access = AccessFs::ReadFile | AccessFs::ReadDir;
@@ -50,17 +51,17 @@ pub(crate) fn apply_landlock(writable_dirs: &WritableDirs) -> HardeningStep {
     let dir_list: Vec<_> = writable_dirs.0.iter().map(|p| p.display().to_string()).collect();
     let dir_list = dir_list.join(", ");
     match restricted.map(|status| status.ruleset) {
-        Ok(RulesetStatus::FullyEnforced) => HardeningStep::applied(
-            NAME,
+        Ok(RulesetStatus::FullyEnforced) => HardeningOutcome::applied(
+            STEP_NAME,
             format!("writes only below {dir_list}; opens no TCP socket"),
         ),
-        Ok(RulesetStatus::PartiallyEnforced) => HardeningStep::applied(
-            NAME,
+        Ok(RulesetStatus::PartiallyEnforced) => HardeningOutcome::applied(
+            STEP_NAME,
             format!("writes only below {dir_list}, as far as this kernel supports it"),
         ),
         Ok(RulesetStatus::NotEnforced) => {
-            HardeningStep::unavailable(NAME, "not supported by this kernel")
+            HardeningOutcome::unavailable(STEP_NAME, "not supported by this kernel")
         }
-        Err(e) => HardeningStep::unavailable(NAME, e.to_string()),
+        Err(e) => HardeningOutcome::unavailable(STEP_NAME, e.to_string()),
     }
 }

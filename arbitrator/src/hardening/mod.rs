@@ -24,18 +24,18 @@ use serde::Serialize;
 pub(crate) use landlock::{WritableDirs, apply_landlock};
 pub(crate) use owner::DirOwnerGuard;
 pub(crate) use seccomp::apply_seccomp;
-pub(crate) use user::{TargetUser, drop_privileges, resolve_target_user, set_no_new_privs};
+pub(crate) use user::{RunAsUser, drop_privileges, resolve_run_as_user, set_no_new_privs};
 
 /// The outcome of one step, as shown in the log, the metrics and `/healthz`.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct HardeningStep {
+pub(crate) struct HardeningOutcome {
     pub(crate) step: &'static str,
     pub(crate) applied: bool,
     /// Describes the restriction in force, or the reason why the step was not applied.
     pub(crate) detail: String,
 }
 
-impl HardeningStep {
+impl HardeningOutcome {
     pub(crate) fn applied(step: &'static str, detail: impl Into<String>) -> Self {
         Self { step, applied: true, detail: detail.into() }
     }
@@ -56,9 +56,9 @@ impl HardeningStep {
 /// `/proc/self/status`, opened before Landlock forbids that. The kernel regenerates the content on
 /// each read.
 #[derive(Debug)]
-pub(crate) struct ProcStatus(Option<File>);
+pub(crate) struct ProcStatusFile(Option<File>);
 
-impl ProcStatus {
+impl ProcStatusFile {
     pub(crate) fn open() -> Self {
         Self(File::open("/proc/self/status").ok())
     }
@@ -81,13 +81,13 @@ impl ProcStatus {
     }
 
     /// The step counts as applied only if the effective capability set is empty.
-    pub(crate) fn check_capabilities(&self) -> HardeningStep {
+    pub(crate) fn verify_no_capabilities(&self) -> HardeningOutcome {
         match self.read_field("CapEff").and_then(|hex| u64::from_str_radix(&hex, 16).ok()) {
-            Some(0) => HardeningStep::applied("capabilities", "none"),
+            Some(0) => HardeningOutcome::applied("capabilities", "none"),
             Some(set) => {
-                HardeningStep::unavailable("capabilities", format!("effective set {set:#x}"))
+                HardeningOutcome::unavailable("capabilities", format!("effective set {set:#x}"))
             }
-            None => HardeningStep::unavailable("capabilities", "CapEff is unreadable"),
+            None => HardeningOutcome::unavailable("capabilities", "CapEff is unreadable"),
         }
     }
 }
@@ -98,12 +98,12 @@ mod tests {
 
     #[test]
     fn proc_status_returns_fresh_values_on_each_read() {
-        let status = ProcStatus::open();
+        let status = ProcStatusFile::open();
         let first = status.resident_bytes().unwrap();
         assert!(first > 100_000);
         // `black_box` keeps the optimiser from removing the allocation.
         let ballast = std::hint::black_box(vec![1u8; 32 << 20]);
         assert!(status.resident_bytes().unwrap() > first + (16 << 20), "{}", ballast.len());
-        assert!(!status.check_capabilities().detail.contains("unreadable"));
+        assert!(!status.verify_no_capabilities().detail.contains("unreadable"));
     }
 }

@@ -9,7 +9,7 @@ use nix::unistd::{Gid, Uid, User, getegid, geteuid, getgroups, setegid, seteuid,
 use crate::fault_isolation::ArbitratorError;
 
 /// Fallback for a uid without a passwd entry: `nogroup` owns no files.
-const NO_GROUP: Gid = Gid::from_raw(65_534);
+const NOGROUP_GID: Gid = Gid::from_raw(65_534);
 
 /// While the guard lives, root acts as the directory's owner. Symlinks that this user has planted
 /// there then give no more access than the user already has.
@@ -29,13 +29,13 @@ impl DirOwnerGuard {
         if !geteuid().is_root() || uid.is_root() {
             return Ok(Self(None));
         }
-        let user_error = |e: nix::Error| ArbitratorError::SwitchUser {
+        let user_error = |e: nix::Error| ArbitratorError::SwitchUserFailed {
             user: uid.to_string(),
             reason: e.to_string(),
         };
         // Use the user's group. The directory's group may be root's, with rights that the owner
         // lacks.
-        let gid = User::from_uid(uid).map_err(user_error)?.map_or(NO_GROUP, |user| user.gid);
+        let gid = User::from_uid(uid).map_err(user_error)?.map_or(NOGROUP_GID, |user| user.gid);
         // Create the guard first, so that its `Drop` undoes a partial switch.
         let guard =
             Self(Some(SavedGroups { gid: getegid(), groups: getgroups().map_err(user_error)? }));

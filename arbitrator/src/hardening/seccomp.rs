@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch, apply_filter_all_threads};
 
-use super::HardeningStep;
+use super::HardeningOutcome;
 
 const DENIED_SYSCALLS: &[libc::c_long] = &[
     // An intruder must not start a shell or any other program.
@@ -67,14 +67,14 @@ const DENIED_SYSCALLS: &[libc::c_long] = &[
 ];
 
 /// Applies to all threads. Requires `no_new_privs`.
-pub(crate) fn apply_seccomp() -> HardeningStep {
-    const NAME: &str = "seccomp";
+pub(crate) fn apply_seccomp() -> HardeningOutcome {
+    const STEP_NAME: &str = "seccomp";
     match compile_filter().and_then(|p| apply_filter_all_threads(&p)) {
-        Ok(()) => HardeningStep::applied(
-            NAME,
+        Ok(()) => HardeningOutcome::applied(
+            STEP_NAME,
             format!("{} system calls return EPERM", DENIED_SYSCALLS.len()),
         ),
-        Err(error) => HardeningStep::unavailable(NAME, error.to_string()),
+        Err(error) => HardeningOutcome::unavailable(STEP_NAME, error.to_string()),
     }
 }
 

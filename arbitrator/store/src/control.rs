@@ -19,7 +19,7 @@ use crate::disk::{
 };
 use crate::error::StoreError;
 use crate::ids::{Owner, SegmentNo, Seq, StoreUuid};
-use crate::limits::{BLOCK_BYTES, FORMAT_VERSION, NAME_MAX_BYTES, SECTOR_BYTES};
+use crate::limits::{BLOCK_BYTES, FORMAT_VERSION, OWNER_NAME_MAX_BYTES, SECTOR_BYTES};
 use crate::sector::{Sector, SectorCodec};
 
 pub(crate) const FILE_NAMES: [&str; 2] = ["control.0", "control.1"];
@@ -49,15 +49,15 @@ enum DecodedControl {
 }
 
 /// Tenant and member names must fit into the single sector of a control file.
-pub(crate) fn validate_name(name: &str) -> Result<(), StoreError> {
+pub(crate) fn validate_owner_name(name: &str) -> Result<(), StoreError> {
     if name.is_empty() {
         return Err(StoreError::InvalidName { reason: "it is empty" });
     }
     if name.chars().any(char::is_control) {
         return Err(StoreError::InvalidName { reason: "it contains control characters" });
     }
-    if name.len() > NAME_MAX_BYTES {
-        let (size, limit) = (name.len() as u64, NAME_MAX_BYTES as u64);
+    if name.len() > OWNER_NAME_MAX_BYTES {
+        let (size, limit) = (name.len() as u64, OWNER_NAME_MAX_BYTES as u64);
         return Err(StoreError::TooLarge { subject: "a name", size, limit });
     }
     Ok(())
@@ -158,7 +158,7 @@ fn read_control_file(dir: &Path, name: &str) -> Result<DecodedControl, StoreErro
 ///
 /// Returns `UnknownFormat` for another version. Also fails if a control file cannot be read or is
 /// not a regular file.
-pub fn check_format(dir: &Path) -> Result<(), StoreError> {
+pub fn check_format_version(dir: &Path) -> Result<(), StoreError> {
     for name in FILE_NAMES.into_iter().filter(|name| dir.join(name).exists()) {
         if let DecodedControl::OtherVersion(found) = read_control_file(dir, name)? {
             return Err(StoreError::UnknownFormat { found });
@@ -167,7 +167,8 @@ pub fn check_format(dir: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Tolerates one invalid file. If both are invalid, the error lists the defect of each.
+/// Returns the valid control record with the highest revision. If both control files are invalid,
+/// the error lists the defect of each.
 pub(crate) fn read_newest(dir: &Path) -> Result<ControlRecord, StoreError> {
     let copies = [read_control_file(dir, FILE_NAMES[0])?, read_control_file(dir, FILE_NAMES[1])?];
     let mut newest: Option<ControlRecord> = None;
@@ -238,7 +239,10 @@ mod tests {
         ControlRecord {
             revision,
             store_id: StoreUuid([3; 16]),
-            owner: Owner { tenant: "t".repeat(NAME_MAX_BYTES), member: "m".repeat(NAME_MAX_BYTES) },
+            owner: Owner {
+                tenant: "t".repeat(OWNER_NAME_MAX_BYTES),
+                member: "m".repeat(OWNER_NAME_MAX_BYTES),
+            },
             incarnation: 4,
             live_segment: SegmentNo(9),
             oldest_segment: SegmentNo(2),

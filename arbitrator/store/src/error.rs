@@ -27,7 +27,8 @@ pub enum StoreError {
         .pid.map_or(String::new(), |pid| format!(" by process {pid}"))
     )]
     Locked {
-        /// Read from the pulse file. `None` if that file has no valid block.
+        /// The process that holds the lock, as recorded in the store's `pulse` file. `None` if that
+        /// file has no valid block.
         pid: Option<u32>,
     },
     /// A write failed with `ENOSPC`, `EDQUOT` or `EFBIG`.

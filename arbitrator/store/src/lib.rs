@@ -27,7 +27,8 @@
 //!   bad sector, a gap, a later batch, or an end before a known acknowledgement. A damaged store is
 //!   refused, and its voter loses its vote (R5a).
 //! - **no-second-try**: after a failed write or sync, the kernel may have dropped the data and
-//!   forgotten the error. So the store is poisoned, and the process has to stop (R6).
+//!   forgotten the error. So the store refuses all further writes (it is *poisoned*), and its voter
+//!   has to stop (R6).
 //! - **no-shared-block**: each batch starts in a new block. The block of an acknowledged batch is
 //!   never written again, so a torn write cannot damage it.
 //!
@@ -59,11 +60,11 @@ mod store;
 mod sync;
 mod writer;
 
-pub use control::check_format;
+pub use control::check_format_version;
 pub use disk::check_free_space;
 pub use error::StoreError;
 pub use ids::{Owner, Seq, StoreUuid};
 pub use record::{OwnedRecord, RecordRef};
 pub use replay::{Replay, RetainedRecord};
 pub use store::{RecoveredState, Retention, Store};
-pub use writer::{Completion, StoreKey, SubmitError, WriteKind, Writer};
+pub use writer::{StoreKey, SubmitError, WriteCompletion, WriteKind, Writer};

@@ -35,17 +35,17 @@ pub const RECORD_MAX_BYTES: usize = 16 * 1024 * 1024;
 pub const BATCH_MAX_BYTES: usize = 64 * 1024 * 1024;
 
 /// Default bound on all segments together, the live one included.
-pub const RETAIN_MAX_BYTES: u64 = 64 * 1024 * 1024;
+pub const DEFAULT_RETENTION_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Default bound on the number of segments, the live one included.
-pub const RETAIN_MAX_SEGMENTS: usize = 16;
+pub const DEFAULT_RETENTION_SEGMENTS: usize = 16;
 
 /// Limits the tenant name and the member name, because both must fit into the one sector of a
 /// control file.
-pub const NAME_MAX_BYTES: usize = 200;
+pub const OWNER_NAME_MAX_BYTES: usize = 200;
 
 /// The most commands that the writer thread takes from its queue for one group commit.
-pub const GROUP_MAX_COMMANDS: usize = 1024;
+pub const GROUP_COMMIT_MAX_COMMANDS: usize = 1024;
 
 /// Caps a group commit. Beyond this size, the added latency outweighs the saved syncs.
-pub const GROUP_MAX_BYTES: usize = 4 * 1024 * 1024;
+pub const GROUP_COMMIT_MAX_BYTES: usize = 4 * 1024 * 1024;

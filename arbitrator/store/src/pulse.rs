@@ -29,7 +29,7 @@ const CHECKSUM_DOMAIN: [u8; 8] = *b"pulse\0\0\0";
 pub(crate) struct AckWatermark {
     pub(crate) incarnation: u64,
     pub(crate) live_segment: SegmentNo,
-    pub(crate) seq: Seq,
+    pub(crate) acked_seq: Seq,
 }
 
 /// Holds the store's exclusive lock until dropped.
@@ -44,7 +44,7 @@ struct PulseRecord {
     revision: u64,
     store_id: StoreUuid,
     watermark: AckWatermark,
-    pid: u32,
+    lock_holder_pid: u32,
 }
 
 impl PulseFile {
@@ -72,7 +72,8 @@ impl PulseFile {
         Ok(PulseFile { file, path, revision: 0 })
     }
 
-    /// Also adopts the newest slot's revision, so that the next write goes to the other slot.
+    /// Returns the watermark in the newest valid slot. Remembers that slot's revision, so that the
+    /// next write goes to the other slot.
     pub(crate) fn read_watermark(
         &mut self,
         store_id: &StoreUuid,
@@ -102,7 +103,7 @@ impl PulseFile {
             .put_bytes(&store_id.0)
             .put_u64(watermark.incarnation)
             .put_u64(watermark.live_segment.0)
-            .put_u64(watermark.seq.0)
+            .put_u64(watermark.acked_seq.0)
             .put_u32(std::process::id());
         let slot = self.revision % 2;
         let sector = SectorCodec::new(CHECKSUM_DOMAIN, None, slot).encode_sector(
@@ -123,7 +124,7 @@ fn try_lock(file: &File, path: &Path) -> Result<(), StoreError> {
         Err(TryLockError::WouldBlock) => {
             let slots = read_slots(file).unwrap_or([None, None]);
             let newest = slots.into_iter().flatten().max_by_key(|record| record.revision);
-            Err(StoreError::Locked { pid: newest.map(|record| record.pid) })
+            Err(StoreError::Locked { pid: newest.map(|record| record.lock_holder_pid) })
         }
         Err(TryLockError::Error(e)) => Err(io_error("locking", path, e)),
     }
@@ -159,8 +160,8 @@ fn decode(slot: u64, sector: &[u8; SECTOR_BYTES]) -> Option<PulseRecord> {
     Some(PulseRecord {
         revision,
         store_id,
-        watermark: AckWatermark { incarnation, live_segment, seq },
-        pid,
+        watermark: AckWatermark { incarnation, live_segment, acked_seq: seq },
+        lock_holder_pid: pid,
     })
 }
 
@@ -173,7 +174,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let id = StoreUuid([1; 16]);
         let watermark =
-            |n| AckWatermark { incarnation: n, live_segment: SegmentNo(1), seq: Seq(n * 10) };
+            |n| AckWatermark { incarnation: n, live_segment: SegmentNo(1), acked_seq: Seq(n * 10) };
         let mut pulse = PulseFile::create(dir.path()).unwrap();
         for n in 1..=5 {
             pulse.write_watermark(&id, watermark(n)).unwrap();
@@ -193,7 +194,8 @@ mod tests {
     fn second_open_reports_lock_holder_pid() {
         let dir = tempfile::tempdir().unwrap();
         let mut pulse = PulseFile::create(dir.path()).unwrap();
-        let watermark = AckWatermark { incarnation: 1, live_segment: SegmentNo(1), seq: Seq(0) };
+        let watermark =
+            AckWatermark { incarnation: 1, live_segment: SegmentNo(1), acked_seq: Seq(0) };
         pulse.write_watermark(&StoreUuid([1; 16]), watermark).unwrap();
         let result = PulseFile::open(dir.path());
         let local_pid = std::process::id();

@@ -121,8 +121,9 @@ impl BatchDecoder {
         }
     }
 
-    /// Returns `true` once the record with the commit flag has been decoded.
-    pub(crate) fn push(&mut self, data: &[u8]) -> Result<bool, &'static str> {
+    /// Decodes the next bytes of the batch. Returns `true` once the batch is complete, which the
+    /// commit flag on its last record shows.
+    pub(crate) fn push_bytes(&mut self, data: &[u8]) -> Result<bool, &'static str> {
         self.total_bytes += data.len();
         // Allow one sector more than the limit, because a batch's last sector is padded with zeros.
         if self.total_bytes > BATCH_MAX_BYTES + data.len() {
@@ -133,7 +134,7 @@ impl BatchDecoder {
         let complete = loop {
             match decode_record(&self.buffer[offset..], self.next_seq)? {
                 None => break false,
-                Some(DecodedRecord { stored, is_commit, encoded_len }) => {
+                Some(DecodedRecord { stored, ends_batch: is_commit, encoded_len }) => {
                     offset += encoded_len;
                     self.records.push(stored);
                     self.next_seq = self.next_seq.saturating_add(1);
@@ -157,7 +158,7 @@ impl BatchDecoder {
 
 struct DecodedRecord {
     stored: StoredRecord,
-    is_commit: bool,
+    ends_batch: bool,
     encoded_len: usize,
 }
 
@@ -190,7 +191,7 @@ fn decode_record(bytes: &[u8], expected: Seq) -> Result<Option<DecodedRecord>, &
     };
     Ok(Some(DecodedRecord {
         stored,
-        is_commit: flags & FLAG_COMMIT != 0,
+        ends_batch: flags & FLAG_COMMIT != 0,
         encoded_len: HEADER_BYTES + length,
     }))
 }
@@ -220,7 +221,11 @@ mod tests {
             let chunks = bytes.chunks(chunk_size);
             let last = chunks.len() - 1;
             for (n, chunk) in chunks.enumerate() {
-                assert_eq!(decoder.push(chunk), Ok(n == last), "piece {chunk_size}, number {n}");
+                assert_eq!(
+                    decoder.push_bytes(chunk),
+                    Ok(n == last),
+                    "piece {chunk_size}, number {n}"
+                );
             }
             let decoded = decoder.into_records();
             assert_eq!(
@@ -235,7 +240,11 @@ mod tests {
     fn truncated_batch_is_never_complete() {
         let bytes = encode_records(&sample_records());
         for cut in 0..bytes.len() {
-            assert_eq!(BatchDecoder::new(Seq(5)).push(&bytes[..cut]), Ok(false), "cut at {cut}");
+            assert_eq!(
+                BatchDecoder::new(Seq(5)).push_bytes(&bytes[..cut]),
+                Ok(false),
+                "cut at {cut}"
+            );
         }
     }
 
@@ -248,7 +257,7 @@ mod tests {
             flipped[bit / 8] ^= 1 << (bit % 8);
             // A flip that increases the length makes the decoder wait for more bytes instead of
             // failing.
-            assert!(BatchDecoder::new(Seq(5)).push(&flipped) != Ok(true), "bit {bit}");
+            assert!(BatchDecoder::new(Seq(5)).push_bytes(&flipped) != Ok(true), "bit {bit}");
         }
     }
 
@@ -273,7 +282,7 @@ mod tests {
             for input in fuzz::raw_and_mutated(&samples, bytes) {
                 let mut decoder = BatchDecoder::new(Seq(5));
                 for chunk in input.chunks(chunk_size) {
-                    match decoder.push(chunk) {
+                    match decoder.push_bytes(chunk) {
                         Ok(false) => {}
                         Ok(true) => {
                             let stored = decoder.into_records();

@@ -38,7 +38,8 @@ pub struct Replay {
     pub(crate) end_seq: Seq,
     pub(crate) current_segment: Option<(SegmentNo, SegmentReader)>,
     pub(crate) buffered_records: VecDeque<RetainedRecord>,
-    /// `None` until the first segment has been read to its end.
+    /// The sequence number with which the next segment must begin. `None` until the first segment
+    /// has been read to its end.
     pub(crate) expected_first_seq: Option<Seq>,
 }
 

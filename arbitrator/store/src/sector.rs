@@ -1,9 +1,9 @@
 //! Sectors: the unit in which a write can be torn.
 //!
 //! After a power cut during a write, each sector has either its old or its new content, in any
-//! combination. Recovery must tell that from damage. So each sector has its own checksum (the
-//! *seal*) and the number of its batch, and space is zeroed before use. A sector is then in one of
-//! three states:
+//! combination. Recovery must tell that from damage. So space is zeroed before use, and each sector
+//! has its own checksum (the *seal*) and a number that identifies the write (the *tag*). The tag of
+//! a batch is the sequence number of its first record. A sector is then in one of three states:
 //!
 //! - zero: it was never written.
 //! - sealed: it was written completely.
@@ -42,11 +42,17 @@ pub(crate) enum Sector<'a> {
 pub(crate) struct SectorCodec(u32);
 
 impl SectorCodec {
-    /// `domain` identifies the file type, and `part` the segment number or pulse slot.
-    pub(crate) fn new(domain: [u8; 8], store: Option<&StoreUuid>, part: u64) -> SectorCodec {
+    /// All arguments go into each checksum. `domain` identifies the kind of sector.
+    /// `segment_or_slot` is the segment's number for a batch, the index of the block (0 or 1) for
+    /// the `pulse` file, and 0 otherwise.
+    pub(crate) fn new(
+        domain: [u8; 8],
+        store: Option<&StoreUuid>,
+        segment_or_slot: u64,
+    ) -> SectorCodec {
         let crc = crc32c::crc32c(&domain);
         let crc = crc32c::crc32c_append(crc, store.map_or(&[0; 16], |id| &id.0));
-        SectorCodec(crc32c::crc32c_append(crc, &part.to_le_bytes()))
+        SectorCodec(crc32c::crc32c_append(crc, &segment_or_slot.to_le_bytes()))
     }
 
     fn crc(self, position: u64, covered: &[u8]) -> u32 {

@@ -42,7 +42,7 @@ pub(crate) fn segment_path(dir: &Path, number: SegmentNo) -> PathBuf {
 }
 
 /// Numbers of the segments in a directory, ascending.
-pub(crate) fn list(dir: &Path) -> Result<Vec<SegmentNo>, StoreError> {
+pub(crate) fn list_segment_numbers(dir: &Path) -> Result<Vec<SegmentNo>, StoreError> {
     let list_error = |e| io_error("listing", dir, e);
     let mut numbers = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(list_error)? {
@@ -61,7 +61,12 @@ pub(crate) fn batch_codec(store_id: &StoreUuid, number: SegmentNo) -> SectorCode
 
 /// Encodes a batch as checksummed sectors. The checksums cover the byte `offset` in the segment, so
 /// the result is valid only if it is written there.
-pub(crate) fn seal_batch(codec: SectorCodec, offset: u64, first_seq: Seq, bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn encode_batch_sectors(
+    codec: SectorCodec,
+    offset: u64,
+    first_seq: Seq,
+    bytes: &[u8],
+) -> Vec<u8> {
     assert!(offset.is_multiple_of(BLOCK_BYTES) && offset > 0, "a batch starts in its own block");
     codec.encode_blocks(offset / SECTOR_BYTES as u64, first_seq.0, bytes)
 }
@@ -93,7 +98,7 @@ pub(crate) fn create(
         &fields.0,
     );
     let codec = batch_codec(&header.store_id, header.number);
-    let batch = seal_batch(codec, BLOCK_BYTES, header.first_seq, checkpoint);
+    let batch = encode_batch_sectors(codec, BLOCK_BYTES, header.first_seq, checkpoint);
     let end = BLOCK_BYTES + batch.len() as u64;
     // Preallocate, so that the first appends need not grow the file.
     let size = (end + SEGMENT_ALIGN_BYTES / 2).next_multiple_of(SEGMENT_ALIGN_BYTES);
@@ -212,7 +217,8 @@ pub(crate) struct SegmentReader {
     batch_offset: u64,
 }
 
-/// Like `Sector`, but does not borrow the buffer. `Data` carries the tag.
+/// Like `Sector`, but does not borrow the buffer. `Data` carries the sector's tag: the sequence
+/// number of the first record in its batch.
 enum SectorKind {
     Zero,
     Data(u64),
@@ -266,7 +272,7 @@ impl SegmentReader {
                 SectorKind::Corrupt => return Err(self.corrupt_sector_error()),
             }
             let sealed = &data[..crate::limits::SECTOR_DATA_BYTES];
-            if decoder.push(sealed).map_err(|reason| self.damage_at_last_sector(reason))? {
+            if decoder.push_bytes(sealed).map_err(|reason| self.damage_at_last_sector(reason))? {
                 break;
             }
         }
@@ -277,11 +283,12 @@ impl SegmentReader {
     }
 
     /// Checks that every remaining sector is zero or belongs to the one batch that a crash may have
-    /// interrupted. `zeros` is the number of zero sectors that the caller has just read.
-    fn scan_tail(&mut self, zeros: u64) -> Result<SegmentTail, StoreError> {
-        let mut written = self.next_sector - zeros;
+    /// interrupted. `zero_sectors_read` is the number of zero sectors that the caller has just
+    /// read.
+    fn scan_tail(&mut self, zero_sectors_read: u64) -> Result<SegmentTail, StoreError> {
+        let mut written = self.next_sector - zero_sectors_read;
         let mut data = [0; SECTOR_BYTES];
-        let mut has_holes = zeros > 0;
+        let mut has_holes = zero_sectors_read > 0;
         loop {
             match self.read_sector(&mut data)? {
                 SectorKind::Zero => has_holes = true,
@@ -292,8 +299,8 @@ impl SegmentReader {
             }
         }
         let torn_bytes = (written * SECTOR_BYTES as u64).saturating_sub(self.batch_offset);
-        // Space is allocated before a batch is written, so a batch never runs past the end of the
-        // file.
+        // An incomplete batch without a zero sector runs past the end of the file. A crash cannot
+        // cause that, because space is allocated before a batch is written.
         if torn_bytes > 0 && !has_holes {
             return Err(damage_error(
                 &self.path,

@@ -28,7 +28,7 @@ use crate::record::{OwnedRecord, RecordRef, encode_batch};
 use crate::replay::Replay;
 use crate::segment::{self, NewSegment, OpenSegment, ScanStep, SegmentHeader, SegmentReader};
 
-const CREATION_MARKER: &str = "creating";
+const CREATION_MARKER_FILE: &str = "creating";
 
 /// Limits the segments kept for audits. The live segment counts towards the limits, but is never
 /// deleted.
@@ -40,7 +40,10 @@ pub struct Retention {
 
 impl Default for Retention {
     fn default() -> Retention {
-        Retention { max_bytes: limits::RETAIN_MAX_BYTES, max_segments: limits::RETAIN_MAX_SEGMENTS }
+        Retention {
+            max_bytes: limits::DEFAULT_RETENTION_BYTES,
+            max_segments: limits::DEFAULT_RETENTION_SEGMENTS,
+        }
     }
 }
 
@@ -53,7 +56,7 @@ pub struct RecoveredState {
     /// The last checkpoint, followed by all later records.
     pub records: Vec<OwnedRecord>,
     /// The number of leading `records` that form the checkpoint.
-    pub checkpoint_len: usize,
+    pub checkpoint_record_count: usize,
     /// Zero if the store has no records.
     pub last_seq: Seq,
     /// The size of the partially written, unacknowledged batch that recovery discarded.
@@ -66,7 +69,7 @@ pub struct Store {
     dir: PathBuf,
     control: ControlRecord,
     pulse_file: PulseFile,
-    live: LiveSegment,
+    live_segment: LiveSegment,
     /// Oldest first, ending with the live segment.
     segments: VecDeque<RetainedSegment>,
     next_seq: Seq,
@@ -111,7 +114,8 @@ impl Store {
         Store::create_with_retention(dir, owner, Retention::default())
     }
 
-    /// The retention limits are not persisted, and apply only until the store is closed.
+    /// Like `create`, with the given retention limits. They are not persisted, and apply only until
+    /// the store is closed.
     ///
     /// # Errors
     ///
@@ -121,14 +125,14 @@ impl Store {
         owner: &Owner,
         retention: Retention,
     ) -> Result<Store, StoreError> {
-        control::validate_name(&owner.tenant)?;
-        control::validate_name(&owner.member)?;
-        control::check_format(dir)?;
+        control::validate_owner_name(&owner.tenant)?;
+        control::validate_owner_name(&owner.member)?;
+        control::check_format_version(dir)?;
         std::fs::create_dir_all(dir).map_err(|e| io_error("creating", dir, e))?;
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             sync_dir(parent)?;
         }
-        let marker = dir.join(CREATION_MARKER);
+        let marker = dir.join(CREATION_MARKER_FILE);
         if is_dir_empty(dir)? {
             File::create_new(&marker).map_err(|e| io_error("creating", &marker, e))?;
             sync_dir(dir)?;
@@ -138,17 +142,17 @@ impl Store {
 
         // Take the lock before removing anything that an unfinished attempt has left.
         let mut pulse = PulseFile::create(dir)?;
-        for number in segment::list(dir)? {
+        for number in segment::list_segment_numbers(dir)? {
             remove_if_exists(&segment::segment_path(dir, number))?;
         }
-        let store =
+        let store_id =
             StoreUuid::random().map_err(|e| io_error("generating a store id for", dir, e))?;
         let number = SegmentNo(1);
-        let header = SegmentHeader { store_id: store, number, first_seq: Seq(1) };
+        let header = SegmentHeader { store_id, number, first_seq: Seq(1) };
         let created = segment::create(dir, &header, &[])?;
         let mut control = ControlRecord {
             revision: 0,
-            store_id: store,
+            store_id,
             owner: owner.clone(),
             incarnation: 1,
             live_segment: number,
@@ -156,8 +160,8 @@ impl Store {
             acked_seq: Seq(0),
         };
         pulse.write_watermark(
-            &store,
-            AckWatermark { incarnation: 1, live_segment: number, seq: Seq(0) },
+            &store_id,
+            AckWatermark { incarnation: 1, live_segment: number, acked_seq: Seq(0) },
         )?;
         control::create_files(dir)?;
         control::write_next_revision(dir, &mut control)?;
@@ -171,7 +175,7 @@ impl Store {
             dir,
             control,
             pulse_file: pulse,
-            live,
+            live_segment: live,
             segments,
             next_seq: Seq(1),
             retention,
@@ -206,7 +210,7 @@ impl Store {
         Store::open(dir, owner)
     }
 
-    /// The retention limits take effect at the next checkpoint.
+    /// Like `open`, with the given retention limits. They take effect at the next checkpoint.
     ///
     /// # Errors
     ///
@@ -216,8 +220,8 @@ impl Store {
         owner: &Owner,
         retention: Retention,
     ) -> Result<(Store, RecoveredState), StoreError> {
-        control::check_format(dir)?;
-        if !dir.exists() || is_dir_empty(dir)? || dir.join(CREATION_MARKER).exists() {
+        control::check_format_version(dir)?;
+        if !dir.exists() || is_dir_empty(dir)? || dir.join(CREATION_MARKER_FILE).exists() {
             return Err(StoreError::NotFound { dir: dir.to_path_buf() });
         }
         let mut pulse = PulseFile::open(dir)?;
@@ -227,8 +231,9 @@ impl Store {
         }
         let watermark = pulse.read_watermark(&control.store_id)?;
         check_control_not_stale(dir, &control, watermark)?;
-        let segments = reconcile_segments(dir, &control)?;
-        let recovery = recover_live_segment(dir, &control, watermark.seq.max(control.acked_seq))?;
+        let segments = prune_and_verify_segments(dir, &control)?;
+        let recovery =
+            recover_live_segment(dir, &control, watermark.acked_seq.max(control.acked_seq))?;
         let next_seq = recovery.next_seq;
 
         control.incarnation += 1;
@@ -237,14 +242,14 @@ impl Store {
         let watermark = AckWatermark {
             incarnation: control.incarnation,
             live_segment: control.live_segment,
-            seq: control.acked_seq,
+            acked_seq: control.acked_seq,
         };
         pulse.write_watermark(&control.store_id, watermark)?;
         let recovered = RecoveredState {
             store_id: control.store_id,
             incarnation: control.incarnation,
             records: recovery.records,
-            checkpoint_len: recovery.checkpoint_len,
+            checkpoint_record_count: recovery.checkpoint_record_count,
             last_seq: control.acked_seq,
             torn_tail_bytes: recovery.torn_bytes,
         };
@@ -252,7 +257,7 @@ impl Store {
             dir: dir.to_path_buf(),
             control,
             pulse_file: pulse,
-            live: recovery.live,
+            live_segment: recovery.live_segment,
             segments,
             next_seq,
             retention,
@@ -298,12 +303,12 @@ fn check_control_not_stale(
 
 /// Deletes the leftovers of interrupted checkpoints, and verifies that every retained segment
 /// exists.
-fn reconcile_segments(
+fn prune_and_verify_segments(
     dir: &Path,
     control: &ControlRecord,
 ) -> Result<VecDeque<RetainedSegment>, StoreError> {
     let mut leftovers = false;
-    for number in segment::list(dir)? {
+    for number in segment::list_segment_numbers(dir)? {
         let path = segment::segment_path(dir, number);
         if number > control.live_segment.successor() {
             let reason =
@@ -335,15 +340,15 @@ fn reconcile_segments(
 }
 
 struct RecoveredSegment {
-    live: LiveSegment,
+    live_segment: LiveSegment,
     next_seq: Seq,
     records: Vec<OwnedRecord>,
-    checkpoint_len: usize,
+    checkpoint_record_count: usize,
     torn_bytes: u64,
 }
 
-/// Fails if the segment ends before the `acknowledged` record. Otherwise durably zeroes a torn
-/// tail.
+/// Reads the live segment's records, and durably overwrites a partially written last batch with
+/// zeros. Fails without changing the segment if it ends before the record `acknowledged`.
 fn recover_live_segment(
     dir: &Path,
     control: &ControlRecord,
@@ -351,11 +356,12 @@ fn recover_live_segment(
 ) -> Result<RecoveredSegment, StoreError> {
     let (_, mut reader) = SegmentReader::open(dir, control.live_segment, &control.store_id)?;
     let mut records = Vec::new();
-    let mut checkpoint_len = 0;
+    let mut checkpoint_record_count = 0;
     let tail = loop {
         match reader.read_batch()? {
             ScanStep::Batch(batch) => {
-                checkpoint_len += batch.iter().filter(|stored| stored.is_checkpoint).count();
+                checkpoint_record_count +=
+                    batch.iter().filter(|stored| stored.is_checkpoint).count();
                 records.extend(batch.into_iter().map(|stored| stored.record));
             }
             ScanStep::End(tail) => break tail,
@@ -382,10 +388,15 @@ fn recover_live_segment(
         file.sync_all().map_err(|e| io_error("syncing", &path, e))?;
     }
     Ok(RecoveredSegment {
-        live: LiveSegment { file, path, append_offset: tail.append_offset, file_size: size },
+        live_segment: LiveSegment {
+            file,
+            path,
+            append_offset: tail.append_offset,
+            file_size: size,
+        },
         next_seq,
         records,
-        checkpoint_len,
+        checkpoint_record_count,
         torn_bytes: tail.torn_bytes,
     })
 }
@@ -413,7 +424,7 @@ impl Store {
     /// Returns `TooLarge` if a record, the batch or the live segment would exceed its limit. An I/O
     /// error poisons the store, and all later calls return `Poisoned`.
     pub fn append(&mut self, records: &[RecordRef<'_>]) -> Result<Seq, StoreError> {
-        self.run_or_poison(|store| store.append_batch(records))
+        self.write_or_poison(|store| store.append_batch(records))
     }
 
     /// Starts a new segment with `records`, which must contain everything that recovery needs.
@@ -425,7 +436,7 @@ impl Store {
     /// Returns `TooLarge` if a record or the batch exceeds its limit. An I/O error poisons the
     /// store, and all later calls return `Poisoned`.
     pub fn checkpoint(&mut self, records: &[RecordRef<'_>]) -> Result<Seq, StoreError> {
-        self.run_or_poison(|store| store.rotate_segment(records))
+        self.write_or_poison(|store| store.rotate_segment(records))
     }
 
     /// Verifies that the disk still accepts durable writes, without using more space.
@@ -434,7 +445,7 @@ impl Store {
     ///
     /// Fails if the store is poisoned, or if the write or sync fails, which poisons it.
     pub fn write_pulse(&mut self) -> Result<(), StoreError> {
-        self.run_or_poison(Store::write_watermark)
+        self.write_or_poison(Store::write_watermark)
     }
 
     /// Iterates oldest first, and includes checkpoint records.
@@ -443,7 +454,7 @@ impl Store {
     ///
     /// Fails if the store is poisoned. Read errors are reported by the iterator.
     pub fn replay_retained(&self) -> Result<Replay, StoreError> {
-        self.check_poison()?;
+        self.check_not_poisoned()?;
         Ok(Replay {
             dir: self.dir.clone(),
             store_id: self.control.store_id,
@@ -455,7 +466,7 @@ impl Store {
         })
     }
 
-    fn check_poison(&self) -> Result<(), StoreError> {
+    fn check_not_poisoned(&self) -> Result<(), StoreError> {
         match &self.poison_cause {
             Some(cause) => Err(StoreError::Poisoned { cause: Arc::clone(cause) }),
             None => Ok(()),
@@ -463,11 +474,11 @@ impl Store {
     }
 
     /// A failure of `change` that may have lost data poisons the store permanently.
-    fn run_or_poison<T>(
+    fn write_or_poison<T>(
         &mut self,
         change: impl FnOnce(&mut Store) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        self.check_poison()?;
+        self.check_not_poisoned()?;
         let result = change(self);
         if let Err(error) = &result
             && error.is_fatal()
@@ -481,7 +492,7 @@ impl Store {
         let watermark = AckWatermark {
             incarnation: self.control.incarnation,
             live_segment: self.control.live_segment,
-            seq: self.last_seq(),
+            acked_seq: self.last_seq(),
         };
         self.pulse_file.write_watermark(&self.control.store_id, watermark)
     }
@@ -492,15 +503,20 @@ impl Store {
         }
         let bytes = encode_batch(self.next_seq, records, false)?;
         let codec = segment::batch_codec(&self.control.store_id, self.control.live_segment);
-        let sealed = segment::seal_batch(codec, self.live.append_offset, self.next_seq, &bytes);
-        let end = self.live.append_offset + sealed.len() as u64;
+        let sealed = segment::encode_batch_sectors(
+            codec,
+            self.live_segment.append_offset,
+            self.next_seq,
+            &bytes,
+        );
+        let end = self.live_segment.append_offset + sealed.len() as u64;
         if end > limits::SEGMENT_MAX_BYTES {
-            let (reason, limit) = ("the live segment", limits::SEGMENT_MAX_BYTES);
-            return Err(StoreError::TooLarge { subject: reason, size: end, limit });
+            let (subject, limit) = ("the live segment", limits::SEGMENT_MAX_BYTES);
+            return Err(StoreError::TooLarge { subject, size: end, limit });
         }
         self.preallocate(end)?;
 
-        let live = &mut self.live;
+        let live = &mut self.live_segment;
         live.file
             .write_all_at(&sealed, live.append_offset)
             .map_err(|e| io_error("appending to", &live.path, e))?;
@@ -513,7 +529,7 @@ impl Store {
     /// New space is zeroed and synced before use, because recovery recognizes unwritten sectors by
     /// their being all zeros.
     fn preallocate(&mut self, end: u64) -> Result<(), StoreError> {
-        let live = &mut self.live;
+        let live = &mut self.live_segment;
         if end <= live.file_size {
             return Ok(());
         }
@@ -548,7 +564,7 @@ impl Store {
             self.segments.get(excess).map_or(header.number, |retained| retained.number);
         control::write_next_revision(&self.dir, &mut control)?;
         self.control = control;
-        self.live = LiveSegment::from(created);
+        self.live_segment = LiveSegment::from(created);
         self.next_seq = next;
         // Record the new live segment in the pulse file too, so that recovery detects control files
         // that still name an earlier one.

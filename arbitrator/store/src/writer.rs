@@ -18,7 +18,7 @@ use std::sync::{Arc, PoisonError};
 
 use crate::error::StoreError;
 use crate::ids::Seq;
-use crate::limits::{BATCH_MAX_BYTES, GROUP_MAX_BYTES, GROUP_MAX_COMMANDS};
+use crate::limits::{BATCH_MAX_BYTES, GROUP_COMMIT_MAX_BYTES, GROUP_COMMIT_MAX_COMMANDS};
 use crate::record::{OwnedRecord, RecordRef, checked_batch_size};
 use crate::store::Store;
 use crate::sync::{AtomicU64, Builder, JoinHandle, Mutex, MutexGuard};
@@ -39,7 +39,7 @@ pub enum WriteKind {
 
 /// Passed to the writer's callback exactly once for each accepted submission.
 #[derive(Clone, Debug)]
-pub struct Completion {
+pub struct WriteCompletion {
     pub store: StoreKey,
     /// Chosen by the caller and returned unchanged.
     pub batch_id: u64,
@@ -62,7 +62,7 @@ pub enum SubmitError {
 #[derive(Debug)]
 pub struct Writer {
     queue: Option<SyncSender<WriteCommand>>,
-    new_stores: Arc<Mutex<BTreeMap<StoreKey, Store>>>,
+    newly_registered_stores: Arc<Mutex<BTreeMap<StoreKey, Store>>>,
     next_key: AtomicU64,
     thread: Option<JoinHandle<()>>,
 }
@@ -84,26 +84,31 @@ impl Writer {
     /// Fails if the thread cannot be spawned.
     pub fn spawn(
         queue_capacity: usize,
-        on_completion: impl FnMut(Completion) + Send + 'static,
+        on_completion: impl FnMut(WriteCompletion) + Send + 'static,
     ) -> std::io::Result<Writer> {
         let (queue, commands) = sync_channel(queue_capacity.max(1));
         let new_stores = Arc::default();
-        let worker = Worker {
+        let worker = WriterThread {
             stores: BTreeMap::new(),
-            new_stores: Arc::clone(&new_stores),
+            newly_registered_stores: Arc::clone(&new_stores),
             on_completion: Box::new(on_completion),
         };
         let thread = Builder::new()
             .name("tierce-journal".to_owned())
             .spawn(move || worker.run(&commands))?;
         let next_key = AtomicU64::new(1);
-        Ok(Writer { queue: Some(queue), new_stores, next_key, thread: Some(thread) })
+        Ok(Writer {
+            queue: Some(queue),
+            newly_registered_stores: new_stores,
+            next_key,
+            thread: Some(thread),
+        })
     }
 
     /// Bypasses the queue, so registration succeeds even when the queue is full.
     pub fn register(&self, store: Store) -> StoreKey {
         let key = StoreKey(self.next_key.fetch_add(1, Ordering::Relaxed));
-        lock_ignoring_poison(&self.new_stores).insert(key, store);
+        lock_ignoring_poison(&self.newly_registered_stores).insert(key, store);
         key
     }
 
@@ -184,23 +189,23 @@ impl Drop for Writer {
 }
 
 fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The mutex guards only `new_stores`. A panic cannot leave that map half changed, because each
-    // access is a single insert or remove.
+    // The mutex guards only `newly_registered_stores`. A panic cannot leave that map half changed,
+    // because each access is a single insert or remove.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-struct Worker {
+struct WriterThread {
     stores: BTreeMap<StoreKey, Store>,
-    new_stores: Arc<Mutex<BTreeMap<StoreKey, Store>>>,
-    on_completion: Box<dyn FnMut(Completion) + Send>,
+    newly_registered_stores: Arc<Mutex<BTreeMap<StoreKey, Store>>>,
+    on_completion: Box<dyn FnMut(WriteCompletion) + Send>,
 }
 
-impl Worker {
+impl WriterThread {
     fn run(mut self, commands: &Receiver<WriteCommand>) {
         while let Ok(first) = commands.recv() {
             let mut groups: BTreeMap<StoreKey, VecDeque<WriteCommand>> = BTreeMap::new();
             groups.entry(first.store).or_default().push_back(first);
-            for command in commands.try_iter().take(GROUP_MAX_COMMANDS - 1) {
+            for command in commands.try_iter().take(GROUP_COMMIT_MAX_COMMANDS - 1) {
                 groups.entry(command.store).or_default().push_back(command);
             }
             for (key, mut group) in groups {
@@ -236,13 +241,13 @@ impl Worker {
             later_records -= command.records.len() as u64;
             let result = result.clone().map(|last| Seq(last.0 - later_records));
             let WriteCommand { store, batch_id, kind, .. } = command;
-            (self.on_completion)(Completion { store, batch_id, kind, result });
+            (self.on_completion)(WriteCompletion { store, batch_id, kind, result });
         }
     }
 
     fn store_mut(&mut self, key: StoreKey) -> Option<&mut Store> {
         if !self.stores.contains_key(&key) {
-            let registered = lock_ignoring_poison(&self.new_stores).remove(&key)?;
+            let registered = lock_ignoring_poison(&self.newly_registered_stores).remove(&key)?;
             self.stores.insert(key, registered);
         }
         self.stores.get_mut(&key)
@@ -254,8 +259,9 @@ impl Worker {
     }
 }
 
-/// Consecutive pulses merge, and so do appends up to `GROUP_MAX_BYTES`. An oversized batch is
-/// written alone, so that its error does not affect others.
+/// Returns how many leading commands can share one write. Consecutive pulses can, and so can
+/// consecutive appends of up to `GROUP_COMMIT_MAX_BYTES` in total. An oversized batch stays alone,
+/// so that its error does not fail other batches.
 fn mergeable_prefix_len(group: &VecDeque<WriteCommand>) -> usize {
     let Some(first) = group.front() else { return 0 };
     match first.kind {
@@ -269,7 +275,7 @@ fn mergeable_prefix_len(group: &VecDeque<WriteCommand>) -> usize {
                 let refs: Vec<_> = command.records.iter().map(OwnedRecord::as_record_ref).collect();
                 let size = checked_batch_size(&refs).unwrap_or(BATCH_MAX_BYTES);
                 total = total.saturating_add(size);
-                command.kind == WriteKind::Append && total <= GROUP_MAX_BYTES
+                command.kind == WriteKind::Append && total <= GROUP_COMMIT_MAX_BYTES
             };
             group.iter().take_while(fits).count().max(1)
         }

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::sync::mpsc::channel;
 
 use crate::common::{
-    LoopDisk, check_recovered, check_replay, disk_tempdir, item_record, test_owner,
+    LoopDisk, assert_gapless_replay, disk_tempdir, item_record, test_owner,
+    verify_items_and_get_last,
 };
 use tierce_store::{Owner, Store, StoreError, Writer, check_free_space};
 use tierce_tests::skip::has_root;
@@ -55,7 +56,7 @@ fn full_disk_poisons_store_and_keeps_acked_records() {
     // Opening and `write_pulse` only overwrite existing blocks, so they work on the full disk.
     // Appends still fail.
     let (mut store, recovered) = Store::open(&dir, &test_owner()).unwrap();
-    assert_eq!(check_recovered(&recovered.records), last);
+    assert_eq!(verify_items_and_get_last(&recovered.records), last);
     store.write_pulse().unwrap();
     let error = loop {
         match store.append(&[item_record(last + 1).as_record_ref()]) {
@@ -68,7 +69,7 @@ fn full_disk_poisons_store_and_keeps_acked_records() {
 
     // A checkpoint that does not fit must leave the store unchanged.
     let (mut store, recovered) = Store::open(&dir, &test_owner()).unwrap();
-    assert_eq!(check_recovered(&recovered.records), last);
+    assert_eq!(verify_items_and_get_last(&recovered.records), last);
     let error = store.checkpoint(&[item_record(1).as_record_ref(); 40]).unwrap_err();
     assert!(matches!(error, StoreError::Full { .. } | StoreError::Io { .. }), "{error}");
     drop(store);
@@ -87,9 +88,9 @@ fn full_disk_poisons_store_and_keeps_acked_records() {
     check_free_space(&dir).unwrap();
     check_free_space(&disk.mount_point().join("not/yet")).unwrap();
     let (mut store, recovered) = Store::open(&dir, &test_owner()).unwrap();
-    assert_eq!(check_recovered(&recovered.records), last);
+    assert_eq!(verify_items_and_get_last(&recovered.records), last);
     store.append(&[item_record(last + 1).as_record_ref()]).unwrap();
-    check_replay(&store, last + 1);
+    assert_gapless_replay(&store, last + 1);
 }
 
 #[test]

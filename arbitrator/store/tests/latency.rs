@@ -43,8 +43,8 @@ fn append_latency_is_well_below_renewal_period() {
         let (p50, p99) = (percentile_micros(times, 50), percentile_micros(times, 99));
         println!("{operation}: p50 {p50} us, p99 {p99} us, {} times", times.len());
     }
-    // The shortest renewal period of any timing profile is 100 ms. Even on a loaded test machine,
-    // the median write must take less than half of that.
+    // Even on a loaded test machine, the median write must take less than 50 ms. That is at most
+    // half the renewal period of the fastest timing profile.
     assert!(percentile_micros(&appends, 50) < 50_000);
     assert!(percentile_micros(&pulses, 50) < 50_000);
 }

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    ChildProcess, LoopDisk, check_recovered, check_replay, child_dir, report_to_parent,
-    run_child_workload, seeded_rng, test_owner,
+    ChildProcess, LoopDisk, assert_gapless_replay, path_from_parent, report_to_parent,
+    run_child_workload, seeded_rng, test_owner, verify_items_and_get_last,
 };
 use tierce_store::Store;
 use tierce_tests::skip::has_root;
@@ -16,7 +16,7 @@ const POWER_CUT_ROUNDS: u64 = 30;
 
 #[test]
 fn power_cut_loses_no_acknowledged_record() {
-    if let Some(dir) = child_dir() {
+    if let Some(dir) = path_from_parent() {
         run_child_workload(&dir);
     }
     if !has_root() {
@@ -37,18 +37,18 @@ fn power_cut_loses_no_acknowledged_record() {
         }
         std::thread::sleep(Duration::from_micros(rng.below(150_000)));
         disk.cut_power();
-        let report = child.kill();
+        let report = child.kill_and_read_progress();
         active_rounds += u64::from(report.last_acked_item > 0);
         last_acked = last_acked.max(report.last_acked_item);
         disk.unmount();
         disk.mount();
 
         let (store, recovered) = Store::open(&dir, &test_owner()).unwrap();
-        let last = check_recovered(&recovered.records);
+        let last = verify_items_and_get_last(&recovered.records);
         assert!(last >= last_acked, "cut {cut}: {last_acked} was acknowledged, {last} is there");
         let opened = report.incarnation.unwrap_or(incarnation);
         assert!(opened >= incarnation && recovered.incarnation > opened, "cut {cut}");
-        check_replay(&store, last);
+        assert_gapless_replay(&store, last);
         (last_acked, incarnation) = (last, recovered.incarnation);
         torn_tails += u64::from(recovered.torn_tail_bytes > 0);
     }
@@ -62,7 +62,7 @@ fn power_cut_loses_no_acknowledged_record() {
 
 #[test]
 fn simulated_power_cut_loses_unsynced_writes() {
-    if let Some(file) = child_dir() {
+    if let Some(file) = path_from_parent() {
         append_without_sync(&file);
     }
     if !has_root() {
@@ -75,7 +75,7 @@ fn simulated_power_cut_loses_unsynced_writes() {
     child.wait_for_line("ack");
     std::thread::sleep(Duration::from_millis(50));
     disk.cut_power();
-    let report = child.kill();
+    let report = child.kill_and_read_progress();
     disk.unmount();
     disk.mount();
     let surviving = std::fs::metadata(&file).map_or(0, |meta| meta.len() / 8);

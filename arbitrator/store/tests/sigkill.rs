@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    ChildProcess, check_recovered, check_replay, child_dir, disk_tempdir, run_child_workload,
-    seeded_rng, test_owner,
+    ChildProcess, assert_gapless_replay, disk_tempdir, path_from_parent, run_child_workload,
+    seeded_rng, test_owner, verify_items_and_get_last,
 };
 use tierce_store::Store;
 
@@ -13,7 +13,7 @@ const KILL_ROUNDS: u64 = 220;
 
 #[test]
 fn sigkill_loses_no_acknowledged_record() {
-    if let Some(dir) = child_dir() {
+    if let Some(dir) = path_from_parent() {
         run_child_workload(&dir);
     }
     let test = "sigkill::sigkill_loses_no_acknowledged_record";
@@ -31,13 +31,13 @@ fn sigkill_loses_no_acknowledged_record() {
             child.wait_for_line("open");
         }
         std::thread::sleep(Duration::from_micros(rng.below(40_000)));
-        let report = child.kill();
+        let report = child.kill_and_read_progress();
         assert_eq!(report.exit_reason, None, "round {round}");
         active_rounds += u64::from(report.last_acked_item > 0);
         last_acked = last_acked.max(report.last_acked_item);
 
         let (store, recovered) = Store::open(&dir, &test_owner()).unwrap();
-        let last = check_recovered(&recovered.records);
+        let last = verify_items_and_get_last(&recovered.records);
         assert!(
             last >= last_acked,
             "round {round}: {last_acked} was acknowledged, {last} is there"
@@ -45,7 +45,7 @@ fn sigkill_loses_no_acknowledged_record() {
         let opened = report.incarnation.unwrap_or(incarnation);
         assert!(opened >= incarnation && recovered.incarnation > opened, "round {round}");
         if round % 10 == 0 {
-            check_replay(&store, last);
+            assert_gapless_replay(&store, last);
         }
         (last_acked, incarnation) = (last, recovered.incarnation);
         torn_tails += u64::from(recovered.torn_tail_bytes > 0);

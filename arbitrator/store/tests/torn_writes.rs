@@ -5,18 +5,20 @@
 
 use std::path::Path;
 
-use crate::common::{self, DirSnapshot, check_replay, seeded_rng, test_owner, tmpfs_tempdir};
+use crate::common::{
+    self, DirSnapshot, assert_gapless_replay, seeded_rng, test_owner, tmpfs_tempdir,
+};
 use tierce_store::{OwnedRecord, Store, StoreError};
 use tierce_tests::random::Random;
 
 const SECTOR_BYTES: usize = 512;
 const BLOCK_BYTES: usize = 4096;
-const FIRST_SEGMENT: &str = "segment-000000000001";
+const FIRST_SEGMENT_FILE: &str = "segment-000000000001";
 
 /// A store of a few batches, just before and just after its last append.
 struct AppendFixture {
-    before: DirSnapshot,
-    after: DirSnapshot,
+    before_last_append: DirSnapshot,
+    after_last_append: DirSnapshot,
     batches: Vec<Vec<OwnedRecord>>,
 }
 
@@ -31,8 +33,8 @@ fn append(store: &mut Store, batch: &[OwnedRecord]) {
     store.append(&refs).unwrap();
 }
 
-/// Appends three fixed batches, and then one with the record sizes in `last`.
-fn build_fixture(last: &[usize]) -> AppendFixture {
+/// Appends three fixed batches, and then one with the record sizes in `last_batch_sizes`.
+fn build_fixture(last_batch_sizes: &[usize]) -> AppendFixture {
     let dir = tmpfs_tempdir();
     let dir = dir.path().join("store");
     let mut store = Store::create(&dir, &test_owner()).unwrap();
@@ -42,9 +44,13 @@ fn build_fixture(last: &[usize]) -> AppendFixture {
         append(&mut store, batch);
     }
     let before = DirSnapshot::capture(&dir);
-    batches.push(build_batch(3, last));
+    batches.push(build_batch(3, last_batch_sizes));
     append(&mut store, &batches[3]);
-    AppendFixture { before, after: DirSnapshot::capture(&dir), batches }
+    AppendFixture {
+        before_last_append: before,
+        after_last_append: DirSnapshot::capture(&dir),
+        batches,
+    }
 }
 
 impl AppendFixture {
@@ -52,10 +58,13 @@ impl AppendFixture {
         self.batches[..batches].concat()
     }
 
-    /// Returns sector-aligned byte offsets. The end is exclusive.
+    /// Returns the start and the exclusive end of the bytes that the last append wrote to the
+    /// segment, aligned to sectors.
     fn last_write_range(&mut self) -> (usize, usize) {
-        let (before, after) =
-            (self.before.file_mut(FIRST_SEGMENT), self.after.file_mut(FIRST_SEGMENT));
+        let (before, after) = (
+            self.before_last_append.file_mut(FIRST_SEGMENT_FILE),
+            self.after_last_append.file_mut(FIRST_SEGMENT_FILE),
+        );
         let changed: Vec<_> =
             (0..before.len()).filter(|index| before[*index] != after[*index]).collect();
         let end = changed.last().unwrap() + 1;
@@ -81,11 +90,12 @@ fn any_subset_of_written_sectors_recovers_acked_batches() {
     assert_eq!(sectors, 9);
     let dir = tmpfs_tempdir();
     for mask in 0..1_u32 << sectors {
-        let mut snapshot = fixture.before.clone();
+        let mut snapshot = fixture.before_last_append.clone();
         for sector in (0..sectors).filter(|sector| mask & (1 << sector) != 0) {
             let index = from + sector * SECTOR_BYTES;
-            let new = &fixture.after.file_mut(FIRST_SEGMENT)[index..index + SECTOR_BYTES];
-            snapshot.file_mut(FIRST_SEGMENT)[index..index + SECTOR_BYTES].copy_from_slice(new);
+            let new = &fixture.after_last_append.file_mut(FIRST_SEGMENT_FILE)
+                [index..index + SECTOR_BYTES];
+            snapshot.file_mut(FIRST_SEGMENT_FILE)[index..index + SECTOR_BYTES].copy_from_slice(new);
         }
         let complete = mask + 1 == 1 << sectors;
         let expected = fixture.records_of_first_batches(if complete { 4 } else { 3 });
@@ -101,12 +111,14 @@ fn any_subset_of_written_sectors_recovers_acked_batches() {
 fn append_succeeds_after_torn_batch_is_discarded() {
     let mut fixture = build_fixture(&[1800, 2500]);
     let (from, _) = fixture.last_write_range();
-    let torn = fixture.after.file_mut(FIRST_SEGMENT)[from + SECTOR_BYTES..from + 4 * SECTOR_BYTES]
+    let torn = fixture.after_last_append.file_mut(FIRST_SEGMENT_FILE)
+        [from + SECTOR_BYTES..from + 4 * SECTOR_BYTES]
         .to_vec();
-    fixture.before.file_mut(FIRST_SEGMENT)[from + SECTOR_BYTES..from + 4 * SECTOR_BYTES]
+    fixture.before_last_append.file_mut(FIRST_SEGMENT_FILE)
+        [from + SECTOR_BYTES..from + 4 * SECTOR_BYTES]
         .copy_from_slice(&torn);
     let dir = tmpfs_tempdir();
-    fixture.before.restore(dir.path());
+    fixture.before_last_append.restore(dir.path());
     let (mut store, recovered) = Store::open(dir.path(), &test_owner()).unwrap();
     assert_eq!(recovered.torn_tail_bytes, 4 * SECTOR_BYTES as u64);
     let small = build_batch(9, &[10]);
@@ -124,10 +136,11 @@ fn any_write_prefix_recovers_acked_batches_or_is_refused() {
     let dir = tmpfs_tempdir();
     let (mut recovered, mut refused) = (0, 0);
     for length in 0..=to - from {
-        let mut snapshot = fixture.before.clone();
-        let new = &fixture.after.file_mut(FIRST_SEGMENT)[from..from + length];
-        snapshot.file_mut(FIRST_SEGMENT)[from..from + length].copy_from_slice(new);
-        let complete = snapshot.file_mut(FIRST_SEGMENT) == fixture.after.file_mut(FIRST_SEGMENT);
+        let mut snapshot = fixture.before_last_append.clone();
+        let new = &fixture.after_last_append.file_mut(FIRST_SEGMENT_FILE)[from..from + length];
+        snapshot.file_mut(FIRST_SEGMENT_FILE)[from..from + length].copy_from_slice(new);
+        let complete = snapshot.file_mut(FIRST_SEGMENT_FILE)
+            == fixture.after_last_append.file_mut(FIRST_SEGMENT_FILE);
         match restore_and_open(dir.path(), &snapshot) {
             Ok(records) => {
                 assert_eq!(
@@ -157,18 +170,18 @@ fn any_write_prefix_recovers_acked_batches_or_is_refused() {
 fn flipped_byte_in_segment_is_refused() {
     let mut fixture = build_fixture(&[300, 1200, 0]);
     let (_, used) = fixture.last_write_range();
-    let size = fixture.after.file_mut(FIRST_SEGMENT).len();
+    let size = fixture.after_last_append.file_mut(FIRST_SEGMENT_FILE).len();
     let dir = tmpfs_tempdir();
     let mut rng = seeded_rng("flipped_byte_in_segment_is_refused");
     // Every byte that is in use, and a sample of the zeros after it.
     for index in (0..used).chain((used..size).step_by(61)) {
-        let mut snapshot = fixture.after.clone();
-        snapshot.file_mut(FIRST_SEGMENT)[index] ^= rng.below(255) as u8 + 1;
+        let mut snapshot = fixture.after_last_append.clone();
+        snapshot.file_mut(FIRST_SEGMENT_FILE)[index] ^= rng.below(255) as u8 + 1;
         assert_damaged(&restore_and_open(dir.path(), &snapshot), &format!("byte {index}"));
     }
-    // Control: the unmodified store opens.
+    // The unmodified store opens, so the flipped bytes alone caused the refusals.
     assert_eq!(
-        restore_and_open(dir.path(), &fixture.after).unwrap(),
+        restore_and_open(dir.path(), &fixture.after_last_append).unwrap(),
         fixture.records_of_first_batches(4)
     );
 }
@@ -176,11 +189,11 @@ fn flipped_byte_in_segment_is_refused() {
 #[test]
 fn segment_truncated_at_any_byte_is_refused() {
     let mut fixture = build_fixture(&[300, 1200, 0]);
-    let size = fixture.after.file_mut(FIRST_SEGMENT).len();
+    let size = fixture.after_last_append.file_mut(FIRST_SEGMENT_FILE).len();
     let dir = tmpfs_tempdir();
     for length in 0..size {
-        let mut snapshot = fixture.after.clone();
-        snapshot.file_mut(FIRST_SEGMENT).truncate(length);
+        let mut snapshot = fixture.after_last_append.clone();
+        snapshot.file_mut(FIRST_SEGMENT_FILE).truncate(length);
         assert_damaged(&restore_and_open(dir.path(), &snapshot), &format!("cut at {length}"));
     }
 }
@@ -190,11 +203,11 @@ fn aligned_truncation_is_refused_if_it_cuts_batch() {
     // The last batch spans several 64 KiB boundaries.
     let mut fixture = build_fixture(&[200_000]);
     let dir = tmpfs_tempdir();
-    let size = fixture.after.file_mut(FIRST_SEGMENT).len();
+    let size = fixture.after_last_append.file_mut(FIRST_SEGMENT_FILE).len();
     assert!(size > 3 * 65536);
     for length in (65536..size).step_by(65536) {
-        let mut snapshot = fixture.after.clone();
-        snapshot.file_mut(FIRST_SEGMENT).truncate(length);
+        let mut snapshot = fixture.after_last_append.clone();
+        snapshot.file_mut(FIRST_SEGMENT_FILE).truncate(length);
         if length < 196_608 + 1 {
             assert_damaged(&restore_and_open(dir.path(), &snapshot), &format!("cut at {length}"));
         } else {
@@ -214,20 +227,22 @@ fn garbage_or_stray_block_after_last_batch_is_refused() {
     let dir = tmpfs_tempdir();
     let mut rng = seeded_rng("garbage_or_stray_block_after_last_batch_is_refused");
     for round in 0..500 {
-        let mut snapshot = fixture.after.clone();
-        let file = snapshot.file_mut(FIRST_SEGMENT);
+        let mut snapshot = fixture.after_last_append.clone();
+        let file = snapshot.file_mut(FIRST_SEGMENT_FILE);
         let index = end + rng.below((file.len() - end - 600) as u64) as usize;
         for offset in 0..=rng.below(599) as usize {
             file[index + offset] = rng.next_u64() as u8;
         }
         // One garbage byte may be a zero by chance; then nothing has changed.
-        if snapshot.file_mut(FIRST_SEGMENT) != fixture.after.file_mut(FIRST_SEGMENT) {
+        if snapshot.file_mut(FIRST_SEGMENT_FILE)
+            != fixture.after_last_append.file_mut(FIRST_SEGMENT_FILE)
+        {
             assert_damaged(&restore_and_open(dir.path(), &snapshot), &format!("round {round}"));
         }
     }
     for block in 0..end / BLOCK_BYTES {
-        let mut snapshot = fixture.after.clone();
-        let file = snapshot.file_mut(FIRST_SEGMENT);
+        let mut snapshot = fixture.after_last_append.clone();
+        let file = snapshot.file_mut(FIRST_SEGMENT_FILE);
         file.copy_within(block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES, end);
         assert_damaged(
             &restore_and_open(dir.path(), &snapshot),
@@ -242,8 +257,8 @@ fn missing_middle_batch_is_refused() {
     let dir = tmpfs_tempdir();
     // Blocks: header, batch 0, batch 1, batch 2 (two blocks), batch 3.
     for blocks in [1..2, 2..3, 3..4, 4..5, 3..5, 1..5] {
-        let mut snapshot = fixture.after.clone();
-        snapshot.file_mut(FIRST_SEGMENT)[blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES]
+        let mut snapshot = fixture.after_last_append.clone();
+        snapshot.file_mut(FIRST_SEGMENT_FILE)[blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES]
             .fill(0);
         assert_damaged(
             &restore_and_open(dir.path(), &snapshot),
@@ -258,17 +273,17 @@ fn lost_tail_is_refused_once_watermark_covers_it() {
     let dir = tmpfs_tempdir();
     let drop_last_batch = |snapshot: &DirSnapshot| {
         let mut snapshot = snapshot.clone();
-        snapshot.file_mut(FIRST_SEGMENT)[5 * BLOCK_BYTES..].fill(0);
+        snapshot.file_mut(FIRST_SEGMENT_FILE)[5 * BLOCK_BYTES..].fill(0);
         snapshot
     };
     // Neither the pulse file nor the control files record the last batch yet, so its loss looks
     // like an unacknowledged write.
     assert_eq!(
-        restore_and_open(dir.path(), &drop_last_batch(&fixture.after)).unwrap(),
+        restore_and_open(dir.path(), &drop_last_batch(&fixture.after_last_append)).unwrap(),
         fixture.records_of_first_batches(3)
     );
 
-    fixture.after.restore(dir.path());
+    fixture.after_last_append.restore(dir.path());
     let (mut store, _) = Store::open(dir.path(), &test_owner()).unwrap();
     let opened = DirSnapshot::capture(dir.path());
     assert_damaged(
@@ -285,7 +300,7 @@ fn lost_tail_is_refused_once_watermark_covers_it() {
     store.write_pulse().unwrap();
     drop(store);
     let mut snapshot = DirSnapshot::capture(dir.path());
-    snapshot.file_mut(FIRST_SEGMENT)[6 * BLOCK_BYTES..].fill(0);
+    snapshot.file_mut(FIRST_SEGMENT_FILE)[6 * BLOCK_BYTES..].fill(0);
     assert_damaged(&restore_and_open(dir.path(), &snapshot), "seen by the pulse");
     // A refused store must stay unmodified for later analysis.
     let found = DirSnapshot::capture(dir.path());
@@ -304,7 +319,7 @@ fn flipped_byte_in_one_control_file_or_pulse_slot_is_tolerated() {
     let dir = tmpfs_tempdir();
     for name in ["control.0", "control.1"] {
         for index in 0..SECTOR_BYTES {
-            let mut snapshot = fixture.after.clone();
+            let mut snapshot = fixture.after_last_append.clone();
             snapshot.file_mut(name)[index] ^= 0x41;
             assert_eq!(
                 restore_and_open(dir.path(), &snapshot).unwrap(),
@@ -314,7 +329,7 @@ fn flipped_byte_in_one_control_file_or_pulse_slot_is_tolerated() {
         }
     }
     for index in (0..SECTOR_BYTES).chain(BLOCK_BYTES..BLOCK_BYTES + SECTOR_BYTES) {
-        let mut snapshot = fixture.after.clone();
+        let mut snapshot = fixture.after_last_append.clone();
         snapshot.file_mut("pulse")[index] ^= 0x41;
         // A new store has written only the second pulse slot, so damage there is fatal.
         match restore_and_open(dir.path(), &snapshot) {
@@ -326,12 +341,12 @@ fn flipped_byte_in_one_control_file_or_pulse_slot_is_tolerated() {
         }
     }
     for (first, second) in [(0, 0), (17, 300), (511, 511)] {
-        let mut snapshot = fixture.after.clone();
+        let mut snapshot = fixture.after_last_append.clone();
         snapshot.file_mut("control.0")[first] ^= 0x10;
         snapshot.file_mut("control.1")[second] ^= 0x10;
         assert_damaged(&restore_and_open(dir.path(), &snapshot), "both control files");
     }
-    assert_eq!(fixture.after.file_mut("pulse").len(), 2 * BLOCK_BYTES);
+    assert_eq!(fixture.after_last_append.file_mut("pulse").len(), 2 * BLOCK_BYTES);
 }
 
 #[test]
@@ -339,7 +354,7 @@ fn crash_during_checkpoint_recovers_old_or_new_state() {
     let next = "segment-000000000002";
     let mut fixture = build_fixture(&[100]);
     let dir = tmpfs_tempdir();
-    fixture.after.restore(dir.path());
+    fixture.after_last_append.restore(dir.path());
     let (mut store, _) = Store::open(dir.path(), &test_owner()).unwrap();
     let before = DirSnapshot::capture(dir.path());
     let state = build_batch(7, &[900, 20]);
@@ -360,7 +375,8 @@ fn crash_during_checkpoint_recovers_old_or_new_state() {
         );
         assert!(!dir.path().join(next).exists(), "the leftover stayed");
     }
-    // Crash after updating one control file, both, and finally the pulse file.
+    // Simulate a crash after each of the remaining writes: one control file, the other, and the
+    // pulse file.
     let mut snapshot = before.clone().with_file(next, complete);
     for name in ["control.0", "control.1", "pulse"] {
         snapshot = snapshot.with_file(name, after(name));
@@ -379,7 +395,7 @@ fn crash_during_checkpoint_recovers_old_or_new_state() {
     let stale = done.clone().with_file("control.0", before.clone().file_mut("control.0").clone());
     let stale = stale.with_file("control.1", before.clone().file_mut("control.1").clone());
     assert_damaged(&restore_and_open(dir.path(), &stale), "older control files");
-    assert_eq!(fixture.after.file_mut(FIRST_SEGMENT).len(), 65536);
+    assert_eq!(fixture.after_last_append.file_mut(FIRST_SEGMENT_FILE).len(), 65536);
 }
 
 #[test]
@@ -391,7 +407,7 @@ fn random_workload_with_torn_tails_preserves_records() {
     let mut last = 0;
     for _ in 0..60 {
         let (mut store, recovered) = Store::open(&dir, &test_owner()).unwrap();
-        assert_eq!(common::check_recovered(&recovered.records), last);
+        assert_eq!(common::verify_items_and_get_last(&recovered.records), last);
         for _ in 0..rng.below(30) {
             if rng.below(12) == 0 {
                 store.checkpoint(&[common::checkpoint_record(last + 1).as_record_ref()]).unwrap();
@@ -402,7 +418,7 @@ fn random_workload_with_torn_tails_preserves_records() {
                 last += items.len() as u64;
             }
         }
-        check_replay(&store, last);
+        assert_gapless_replay(&store, last);
         // Simulate a power cut during one more append: a random subset of its sectors is written.
         let before = DirSnapshot::capture(&dir);
         append(&mut store, &[common::item_record(last + 1), common::item_record(last + 2)]);

@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use crate::common::{
-    ChildProcess, DirSnapshot, child_dir, report_to_parent, test_owner, tmpfs_tempdir,
+    ChildProcess, DirSnapshot, path_from_parent, report_to_parent, test_owner, tmpfs_tempdir,
 };
 use tierce_store::{Owner, RecordRef, Retention, Store, StoreError, limits};
 use tierce_tests::stores::{control_file_with_version, read_files_recursively};
 
-fn record(payload: &[u8]) -> RecordRef<'_> {
+fn record_with_payload(payload: &[u8]) -> RecordRef<'_> {
     RecordRef { kind: 1, payload }
 }
 
@@ -20,9 +20,9 @@ fn open_error(dir: &Path) -> StoreError {
 /// Leaves a closed store with two segments in `dir`.
 fn create_sample_store(dir: &Path) -> DirSnapshot {
     let mut store = Store::create(dir, &test_owner()).unwrap();
-    store.append(&[record(b"one")]).unwrap();
-    store.checkpoint(&[record(b"state")]).unwrap();
-    store.append(&[record(b"two")]).unwrap();
+    store.append(&[record_with_payload(b"one")]).unwrap();
+    store.checkpoint(&[record_with_payload(b"state")]).unwrap();
+    store.append(&[record_with_payload(b"two")]).unwrap();
     drop(store);
     DirSnapshot::capture(dir)
 }
@@ -162,7 +162,7 @@ fn replay_detects_damage_in_retained_segment() {
 
 #[test]
 fn locked_store_reports_holder_pid() {
-    if let Some(dir) = child_dir() {
+    if let Some(dir) = path_from_parent() {
         let opened = Store::open(&dir, &test_owner()).unwrap();
         report_to_parent("open 1");
         std::thread::sleep(std::time::Duration::from_mins(1));
@@ -175,7 +175,7 @@ fn locked_store_reports_holder_pid() {
     child.wait_for_line("open");
     let error = open_error(dir.path());
     assert!(matches!(error, StoreError::Locked { pid: Some(pid) } if pid == child.pid()));
-    child.kill();
+    child.kill_and_read_progress();
     let (held, _) = Store::open(dir.path(), &test_owner()).unwrap();
     assert!(
         matches!(open_error(dir.path()), StoreError::Locked { .. }),
@@ -190,7 +190,7 @@ fn restored_copy_opens_with_repeated_incarnation() {
     let dir = tmpfs_tempdir();
     let copy = create_sample_store(dir.path());
     let (mut store, first) = Store::open(dir.path(), &test_owner()).unwrap();
-    store.append(&[record(b"three")]).unwrap();
+    store.append(&[record_with_payload(b"three")]).unwrap();
     drop(store);
     copy.restore(dir.path());
     let (_, second) = Store::open(dir.path(), &test_owner()).unwrap();
@@ -204,20 +204,20 @@ fn oversized_request_fails_without_poisoning_store() {
     let dir = tmpfs_tempdir();
     let mut store = Store::create(&dir.path().join("store"), &test_owner()).unwrap();
     let large = vec![3; limits::RECORD_MAX_BYTES + 1];
-    let too_large = store.append(&[record(&large)]).unwrap_err();
+    let too_large = store.append(&[record_with_payload(&large)]).unwrap_err();
     assert!(matches!(too_large, StoreError::TooLarge { .. }) && !too_large.is_fatal());
-    store.append(&[record(&large[1..])]).unwrap();
-    store.append(&[record(b"small")]).unwrap();
+    store.append(&[record_with_payload(&large[1..])]).unwrap();
+    store.append(&[record_with_payload(b"small")]).unwrap();
     // The live segment also has a size limit, which a checkpoint resets.
     let full = loop {
-        match store.append(&[record(&large[1..]); 3]) {
+        match store.append(&[record_with_payload(&large[1..]); 3]) {
             Ok(_) => {}
             Err(error) => break error,
         }
     };
     assert!(matches!(full, StoreError::TooLarge { subject: "the live segment", .. }), "{full}");
-    store.checkpoint(&[record(b"state")]).unwrap();
-    let last = store.append(&[record(b"more")]).unwrap();
+    store.checkpoint(&[record_with_payload(b"state")]).unwrap();
+    let last = store.append(&[record_with_payload(b"more")]).unwrap();
     drop(store);
     let (_, recovered) = Store::open(&dir.path().join("store"), &test_owner()).unwrap();
     assert_eq!(recovered.last_seq, last);
@@ -241,8 +241,8 @@ fn retention_prunes_old_segments_but_keeps_live_one() {
     let segments =
         || DirSnapshot::capture(&path).0.iter().filter(|(name, _)| name.contains("seg")).count();
     for _ in 0..20 {
-        store.append(&[record(b"something")]).unwrap();
-        store.checkpoint(&[record(b"state")]).unwrap();
+        store.append(&[record_with_payload(b"something")]).unwrap();
+        store.checkpoint(&[record_with_payload(b"state")]).unwrap();
         assert!(segments() <= 5);
     }
     assert_eq!(segments(), 5);
@@ -252,10 +252,10 @@ fn retention_prunes_old_segments_but_keeps_live_one() {
     assert!(replayed.last().unwrap().is_checkpoint);
 
     let large = vec![1; 3 * 1024 * 1024];
-    store.checkpoint(&[record(&large)]).unwrap();
+    store.checkpoint(&[record_with_payload(&large)]).unwrap();
     assert_eq!(segments(), 1, "only the oversized live segment remains");
     drop(store);
     let (_, recovered) = Store::open(&path, &test_owner()).unwrap();
-    assert_eq!(recovered.checkpoint_len, 1);
+    assert_eq!(recovered.checkpoint_record_count, 1);
     assert_eq!(recovered.records[0].payload, large);
 }

@@ -5,21 +5,21 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Instant;
 
 use crate::common::{
-    check_recovered, check_replay, checkpoint_record, disk_tempdir, item_record, test_owner,
-    tmpfs_tempdir,
+    assert_gapless_replay, checkpoint_record, disk_tempdir, item_record, test_owner, tmpfs_tempdir,
+    verify_items_and_get_last,
 };
-use tierce_store::{Completion, Owner, Seq, Store, SubmitError, WriteKind, Writer};
+use tierce_store::{Owner, Seq, Store, SubmitError, WriteCompletion, WriteKind, Writer};
 
 /// After completing a batch with the id `u64::MAX`, the writer blocks until the returned sender is
 /// signalled.
-fn spawn_pausable_writer(capacity: usize) -> (Writer, Receiver<Completion>, Sender<()>) {
+fn spawn_pausable_writer(capacity: usize) -> (Writer, Receiver<WriteCompletion>, Sender<()>) {
     let (done, completions) = channel();
-    let (resume, gate) = channel::<()>();
-    let writer = Writer::spawn(capacity, move |completion: Completion| {
+    let (resume, resume_signal) = channel::<()>();
+    let writer = Writer::spawn(capacity, move |completion: WriteCompletion| {
         let should_pause = completion.batch_id == u64::MAX;
         done.send(completion).unwrap();
         if should_pause {
-            let _ = gate.recv();
+            let _ = resume_signal.recv();
         }
     });
     (writer.unwrap(), completions, resume)
@@ -51,8 +51,8 @@ fn batches_complete_in_order_and_share_writes() {
     }
     writer.shutdown();
     let (store, recovered) = Store::open(&path, &test_owner()).unwrap();
-    assert_eq!(check_recovered(&recovered.records), last.0);
-    check_replay(&store, last.0);
+    assert_eq!(verify_items_and_get_last(&recovered.records), last.0);
+    assert_gapless_replay(&store, last.0);
     // Without group commit, each batch would occupy at least one block.
     let payload: usize = recovered.records.iter().map(|record| record.payload.len() + 24).sum();
     let segment = std::fs::read(path.join("segment-000000000001")).unwrap();
@@ -89,7 +89,7 @@ fn checkpoints_and_pulses_keep_submission_order() {
 }
 
 #[test]
-fn full_queue_returns_records() {
+fn full_queue_hands_rejected_records_back() {
     let dir = tmpfs_tempdir();
     let (writer, completions, resume) = spawn_pausable_writer(4);
     let key = writer.register(Store::create(&dir.path().join("store"), &test_owner()).unwrap());
@@ -143,7 +143,7 @@ fn shutdown_commits_all_submitted_batches() {
     for (path, member, last_batch) in keys.values() {
         assert_eq!(*last_batch, 40);
         let (_, recovered) = Store::open(path, member).unwrap();
-        assert_eq!(check_recovered(&recovered.records), 40);
+        assert_eq!(verify_items_and_get_last(&recovered.records), 40);
     }
 }
 

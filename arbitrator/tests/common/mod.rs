@@ -13,12 +13,12 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
-use tierce_link::{Ca, Name, Role as LinkRole, Settings, Tenant, TenantQuota};
-use tierce_member::{Host, HostOptions, MemberHandle, MemberOptions, PeerAddress};
+use tierce_link::{Ca, Name, QuicLinkSettings, Role as LinkRole, Tenant, TenantQuota};
+use tierce_member::{ConfiguredPeer, Host, HostOptions, MemberHandle, MemberOptions};
 use tierce_tests::wait::{wait_for, wait_for_async};
-use tierce_ticket::command::{Command as TicketCommand, Outcome};
+use tierce_ticket::command::{Command as TicketCommand, CommandOutcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::entry::{FailoverMode, LossPolicy, Policy, RegrantCondition};
+use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition, TicketPolicy};
 use tierce_ticket::holder::HealthSignal;
 use tierce_ticket::member::{FoundingPlan, Input, PlannedMember};
 use tierce_ticket::timing::{Profile, Timing};
@@ -28,14 +28,14 @@ pub const ARBITRATOR_BIN: &str = env!("CARGO_BIN_EXE_tierce-arbitrator");
 pub const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Mode 0755, so that a daemon that has dropped privileges can enter the directory.
-pub fn public_tempdir() -> TempDir {
+pub fn world_readable_tempdir() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     dir
 }
 
 /// A running arbitrator. It is killed when dropped.
-pub struct Daemon {
+pub struct ArbitratorProcess {
     pub child: Child,
     pub data_dir: PathBuf,
     pub listen_addr: SocketAddr,
@@ -43,7 +43,7 @@ pub struct Daemon {
     log_path: PathBuf,
 }
 
-impl Daemon {
+impl ArbitratorProcess {
     pub fn start(data: &Path) -> Self {
         Self::start_with(data, "127.0.0.1:0", &[], &[])
     }
@@ -135,11 +135,11 @@ impl Daemon {
         (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
     }
 
-    /// `sample` is the series name with its labels. Panics if the series is missing.
-    pub fn scrape_metric(&self, sample: &str) -> f64 {
+    /// `series` is the series name with its labels. Panics if the series is missing.
+    pub fn scrape_metric(&self, series: &str) -> f64 {
         let (_, text) = self.http_get("/metrics");
-        let line = text.lines().find_map(|l| l.strip_prefix(sample));
-        line.unwrap_or_else(|| panic!("no {sample} in\n{text}")).trim().parse().unwrap()
+        let line = text.lines().find_map(|l| l.strip_prefix(series));
+        line.unwrap_or_else(|| panic!("no {series} in\n{text}")).trim().parse().unwrap()
     }
 
     pub fn list_tenants(&self) -> Vec<Value> {
@@ -157,7 +157,7 @@ impl Daemon {
     }
 }
 
-impl Drop for Daemon {
+impl Drop for ArbitratorProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -184,15 +184,16 @@ pub fn run_tenant_command(data: &Path, args: &[&str]) -> Output {
 }
 
 /// Asserts success and returns stdout.
-pub fn tenant_command_ok(data: &Path, args: &[&str]) -> String {
+pub fn expect_tenant_command_success(data: &Path, args: &[&str]) -> String {
     let out = run_tenant_command(data, args);
     let err = String::from_utf8_lossy(&out.stderr);
     assert!(out.status.success(), "tenant {args:?}: {:?}\n{err}", out.status);
     String::from_utf8(out.stdout).unwrap()
 }
 
-/// Asserts the exit code and that stderr has all four parts of an error. Returns stderr.
-pub fn tenant_command_fails(data: &Path, args: &[&str], code: i32) -> String {
+/// Asserts the exit code, and that stderr has the `error`, `effect`, `inspect` and `safer` lines of
+/// an error message. Returns stderr.
+pub fn expect_tenant_command_failure(data: &Path, args: &[&str], code: i32) -> String {
     let out = run_tenant_command(data, args);
     let err = String::from_utf8(out.stderr).unwrap();
     assert_eq!(out.status.code(), Some(code), "tenant {args:?}\n{err}");
@@ -204,7 +205,7 @@ pub fn tenant_command_fails(data: &Path, args: &[&str], code: i32) -> String {
 }
 
 pub fn list_tenants(data: &Path) -> Vec<Value> {
-    let text = tenant_command_ok(data, &["list", "-o", "json"]);
+    let text = expect_tenant_command_success(data, &["list", "-o", "json"]);
     let value: Value = serde_json::from_str(&text).unwrap();
     assert_eq!(value["apiVersion"], "tierce/v1");
     value["tenants"].as_array().unwrap().clone()
@@ -252,7 +253,7 @@ impl TestTenant {
 
     pub fn add_to_arbitrator(&self, data: &Path) -> String {
         let dir = self.issue_arbitrator_dir();
-        tenant_command_ok(data, &["add", &self.name, "--member-dir", &dir])
+        expect_tenant_command_success(data, &["add", &self.name, "--member-dir", &dir])
     }
 }
 
@@ -279,7 +280,7 @@ impl SitePair {
 
     pub fn start(fixture: &TestTenant, arbitrator: SocketAddr) -> Self {
         let names = ["east", "west"];
-        let link = Settings::for_renewal_period(Duration::from_millis(500), 6);
+        let link = QuicLinkSettings::for_renewal_period(Duration::from_millis(500), 6);
         let local = "127.0.0.1:0".parse().unwrap();
         let hosts: Vec<Host> = names
             .iter()
@@ -321,10 +322,10 @@ impl SitePair {
                     role: Role::Site,
                     store_dir: fixture.member_path(&format!("{name}-store")),
                     pki_dir,
-                    settings_digest: [7; 16],
+                    shared_settings_digest: [7; 16],
                     founding_plan: Some(plan.clone()),
                     peers: peers
-                        .map(|m| PeerAddress {
+                        .map(|m| ConfiguredPeer {
                             name: m.name.clone(),
                             role: m.role,
                             addresses: m.addresses.clone(),
@@ -338,7 +339,7 @@ impl SitePair {
             tokio::spawn(async move {
                 // The site runs no services, so it can always report that it is able to stop them
                 // (R15).
-                while runner.try_send_input(Input::Healthy(HealthSignal::Runner)).is_ok() {
+                while runner.try_send_core_input(Input::Healthy(HealthSignal::Runner)).is_ok() {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             });
@@ -356,13 +357,13 @@ impl SitePair {
         .await;
     }
 
-    pub async fn set_ticket(&self, name: &str, padding: &str) -> Outcome {
+    pub async fn set_padded_ticket_policy(&self, name: &str, padding: &str) -> CommandOutcome {
         let require = if padding.is_empty() {
             vec![]
         } else {
             vec![("pad".parse().unwrap(), padding.into())]
         };
-        let policy = Policy {
+        let policy = TicketPolicy {
             mode: FailoverMode::Manual,
             regrant: RegrantCondition::Lapse,
             on_loss: LossPolicy::Stop,
@@ -378,7 +379,7 @@ impl SitePair {
     pub async fn stop(self) {
         for site in self.0 {
             site.handle.shutdown().await;
-            site.host.shutdown("the test ends").await;
+            site.host.shut_down_link("the test ends").await;
         }
     }
 }

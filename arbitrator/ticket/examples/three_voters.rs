@@ -12,28 +12,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::durable::{DurableState, StoreAge};
-use tierce_ticket::entry::{FailoverMode, LossPolicy, Policy, RegrantCondition};
+use tierce_ticket::durable::{DurableState, StoreProgress};
+use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition, TicketPolicy};
 use tierce_ticket::holder::{HealthSignal, Holder, HolderCommand};
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, RequestId, StoreId, TicketName};
 use tierce_ticket::member::{Effect, FoundingPlan, Input, Member, MemberSettings, PlannedMember};
 use tierce_ticket::message::Readiness;
 use tierce_ticket::registry::RegistryEvent;
-use tierce_ticket::signature::SimulatedScheme;
+use tierce_ticket::signature::SimulatedSignatureScheme;
 use tierce_ticket::time::{ClockReadings, HolderTime, VoterTime};
 use tierce_ticket::timing::Profile;
 
 const VOTERS: [(&str, Role); 3] =
     [("paris", Role::Site), ("rome", Role::Site), ("arbitrator", Role::Arbitrator)];
-/// Lease times: a voter's promise lasts one second.
-const PROFILE: Profile = Profile::MetroFast;
+/// With this profile, a voter's promise lasts one second.
+const TIMING_PROFILE: Profile = Profile::MetroFast;
 
 fn main() {
     let (paris, rome) = (member_name("paris"), member_name("rome"));
     let web: TicketName = "web".parse().expect("a valid name");
-    let mut driver = Driver::default();
+    let mut driver = SimulatedCluster::default();
 
     println!("Two sites and an arbitrator found a cluster.");
     for (number, (voter, role)) in (1..).zip(VOTERS) {
@@ -50,29 +50,29 @@ fn main() {
     driver.run_for(1_000);
 
     println!("\nAt {} ms, the network cuts paris off. Nobody is told.", driver.now_ms);
-    driver.isolated = Some(paris.clone());
+    driver.isolated_member = Some(paris.clone());
     driver.run_for(3_000);
 
-    let (stopped, started) = (driver.stopped_at_ms[&paris], driver.started_at_ms[&rome]);
+    let (stopped, started) =
+        (driver.service_stopped_at_ms[&paris], driver.service_started_at_ms[&rome]);
     assert!(stopped < started, "two sites ran the service at once");
     println!("\nThe service stopped in paris {} ms before it started in rome.", started - stopped);
 }
 
 /// Simulates the members' environment: clock, network, disks and services.
 #[derive(Default)]
-struct Driver {
+struct SimulatedCluster {
     now_ms: u64,
     members: BTreeMap<MemberName, Member>,
     /// Inputs that arrive in the next millisecond, in this order.
     pending_inputs: Vec<(MemberName, Input)>,
     /// The network drops all messages from and to this member.
-    isolated: Option<MemberName>,
-    /// When each site started the service, and when it stopped it.
-    started_at_ms: BTreeMap<MemberName, u64>,
-    stopped_at_ms: BTreeMap<MemberName, u64>,
+    isolated_member: Option<MemberName>,
+    service_started_at_ms: BTreeMap<MemberName, u64>,
+    service_stopped_at_ms: BTreeMap<MemberName, u64>,
 }
 
-impl Driver {
+impl SimulatedCluster {
     /// The main loop. Each millisecond, inputs go in and effects come out.
     fn run_for(&mut self, ms: u64) {
         for _ in 0..ms {
@@ -87,7 +87,7 @@ impl Driver {
                     member.step(now, Input::Tick);
                 }
                 if self.now_ms.is_multiple_of(100) {
-                    report_health(member, now);
+                    report_healthy_and_ready(member, now);
                 }
                 while let Some(effect) = member.poll_effect() {
                     effects.push((name.clone(), effect));
@@ -99,7 +99,8 @@ impl Driver {
         }
     }
 
-    /// The result of each effect returns to the member as an input.
+    /// Does what `member` asks for. If that has a result, such as a finished write or a sent
+    /// message, it is queued as an input for the next millisecond.
     fn execute_effect(&mut self, member: MemberName, effect: Effect) {
         let log = |message: &str| println!("{:>6} ms  {member:<10}  {message}", self.now_ms);
         match effect {
@@ -110,20 +111,21 @@ impl Driver {
             // With a real disk, the message would have to wait until the write that it depends on
             // is durable.
             Effect::Send { to, envelope, .. } => {
-                let lost = self.isolated.as_ref().is_some_and(|cut| *cut == member || *cut == to);
+                let lost =
+                    self.isolated_member.as_ref().is_some_and(|cut| *cut == member || *cut == to);
                 if !lost {
                     self.pending_inputs.push((to, Input::Received { from: member, envelope }));
                 }
             }
             Effect::HolderCommand(HolderCommand::Run { term, .. }) => {
                 log(&format!("starts the service under term {term}"));
-                self.started_at_ms.insert(member, self.now_ms);
+                self.service_started_at_ms.insert(member, self.now_ms);
             }
             // This service stops at once. A real one has until the command's `deadline`, after
             // which the guard stops it by force.
             Effect::HolderCommand(HolderCommand::Stop { ticket, term, reason, .. }) => {
                 log(&format!("stops the service: {reason:?}"));
-                self.stopped_at_ms.insert(member.clone(), self.now_ms);
+                self.service_stopped_at_ms.insert(member.clone(), self.now_ms);
                 self.pending_inputs.push((member, Input::Stopped { ticket, term }));
             }
             Effect::LeaderChanged(Some(leader)) if leader == member => log("leads the ledger"),
@@ -135,7 +137,10 @@ impl Driver {
                     .for_each(|description| log(&format!("learns: {description}")));
             }
             Effect::CommandFinished { outcome, .. } => {
-                assert!(matches!(outcome, Outcome::Done { .. }), "a command failed: {outcome:?}");
+                assert!(
+                    matches!(outcome, CommandOutcome::Done { .. }),
+                    "a command failed: {outcome:?}"
+                );
             }
             // The rest is for the guard, fence devices, alerts and logs.
             _ => {}
@@ -162,7 +167,7 @@ impl Driver {
 
 /// A site keeps a lease only while its disk and its service runner work (R15). It gets a ticket
 /// only after it has reported that it is ready.
-fn report_health(member: &mut Member, now: ClockReadings) {
+fn report_healthy_and_ready(member: &mut Member, now: ClockReadings) {
     member.step(now, Input::Healthy(HealthSignal::Journal));
     member.step(now, Input::Healthy(HealthSignal::Runner));
     if let Some(session) = member.holder().and_then(Holder::session) {
@@ -186,13 +191,14 @@ fn describe_event(event: &RegistryEvent) -> Option<String> {
 fn new_member(number: u8, member: MemberName, role: Role) -> Member {
     let planned =
         |(voter, role)| PlannedMember { name: member_name(voter), role, addresses: vec![] };
-    let plan = FoundingPlan { members: VOTERS.map(planned).into(), timing: PROFILE.timing() };
+    let plan =
+        FoundingPlan { members: VOTERS.map(planned).into(), timing: TIMING_PROFILE.timing() };
     let store = StoreId([number; 16]);
     let settings = MemberSettings {
         name: member,
         role,
         store,
-        store_age: StoreAge { open_count: 1, record_count: 0 },
+        store_age: StoreProgress { open_count: 1, record_count: 0 },
         store_known_intact: false,
         incarnation: Incarnation([number; 16]),
         seed: number.into(),
@@ -201,20 +207,25 @@ fn new_member(number: u8, member: MemberName, role: Role) -> Member {
         founding_plan: (role == Role::Site).then_some(plan),
         new_cluster_id: ClusterId([number; 16]),
     };
-    Member::new(settings, Arc::new(SimulatedScheme(store)), DurableState::default(), clocks_at(0))
-        .expect("an empty disk is consistent")
+    Member::new(
+        settings,
+        Arc::new(SimulatedSignatureScheme(store)),
+        DurableState::default(),
+        clocks_at(0),
+    )
+    .expect("an empty disk is consistent")
 }
 
 /// When the holder's lease has run out, the leader grants the ticket to another site.
-fn auto_failover_policy() -> Policy {
-    Policy {
+fn auto_failover_policy() -> TicketPolicy {
+    TicketPolicy {
         mode: FailoverMode::Auto,
         regrant: RegrantCondition::Lapse,
         on_loss: LossPolicy::Stop,
         preferred_sites: vec![],
         min_move_interval: Duration::ZERO,
         required_attributes: BTreeMap::new(),
-        stop_budget: PROFILE.timing().stop_budget,
+        stop_budget: TIMING_PROFILE.timing().stop_budget,
     }
 }
 

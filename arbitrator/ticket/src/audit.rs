@@ -24,9 +24,9 @@ use crate::timing::{Timing, format_exact_duration};
 pub struct ClockDeviation {
     pub voter: MemberId,
     /// Distance beyond the drift bound: positive if the voter's clock is ahead, negative if behind.
-    pub excess_us: i64,
+    pub excess_drift_us: i64,
     /// The time between the two compared samples, on the holder's clock.
-    pub interval: Duration,
+    pub sample_interval: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -39,22 +39,22 @@ struct ClockSample {
 #[derive(Clone, Debug)]
 pub struct ClockAudit {
     timing: Timing,
-    baselines: BTreeMap<MemberId, ClockSample>,
+    baseline_samples: BTreeMap<MemberId, ClockSample>,
     voters_ahead_by: BTreeMap<MemberId, Duration>,
 }
 
 impl ClockAudit {
     pub fn new(timing: Timing) -> Self {
-        Self { timing, baselines: BTreeMap::new(), voters_ahead_by: BTreeMap::new() }
+        Self { timing, baseline_samples: BTreeMap::new(), voters_ahead_by: BTreeMap::new() }
     }
 
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
     }
 
-    /// How long a baseline sample is kept. It must be long enough for excessive drift to stand out
-    /// from variation in the round-trip time.
-    fn comparison_window(&self) -> Duration {
+    /// Each voter's new clock samples are compared with one older sample, the baseline. It must be
+    /// kept long enough for excessive drift to stand out from variation in the round-trip time.
+    fn baseline_lifetime(&self) -> Duration {
         self.timing.promise * 10
     }
 
@@ -71,25 +71,25 @@ impl ClockAudit {
             return None; // The response has no clock reading to compare.
         }
         let sample = ClockSample { sent_at: sent, received_at: received, voter_time: clock };
-        let Some(baseline) = self.baselines.get(&voter).copied() else {
-            self.baselines.insert(voter, sample);
+        let Some(baseline) = self.baseline_samples.get(&voter).copied() else {
+            self.baseline_samples.insert(voter, sample);
             return None;
         };
         if clock < baseline.voter_time {
             // The voter's machine has rebooted, so its clock started again.
-            self.baselines.insert(voter, sample);
+            self.baseline_samples.insert(voter, sample);
             return None;
         }
         let voter_elapsed = clock.since(baseline.voter_time);
         let min_elapsed = sent.since(baseline.received_at);
         let max_elapsed = received.since(baseline.sent_at);
-        if max_elapsed >= self.comparison_window() {
-            self.baselines.insert(voter, sample);
+        if max_elapsed >= self.baseline_lifetime() {
+            self.baseline_samples.insert(voter, sample);
         }
         let slack = self.timing.slack;
         // The range by which a correct voter's clock can have advanced.
         let limit_fast = self.add_max_drift(max_elapsed) + slack;
-        let limit_slow = self.timing.discount_drift(min_elapsed).saturating_sub(slack);
+        let limit_slow = self.timing.shorten_for_drift(min_elapsed).saturating_sub(slack);
         let excess = if voter_elapsed > limit_fast {
             self.voters_ahead_by.insert(voter, voter_elapsed.saturating_sub(max_elapsed));
             voter_elapsed.saturating_sub(limit_fast).as_micros() as i64
@@ -98,8 +98,8 @@ impl ClockAudit {
         } else {
             return None;
         };
-        self.baselines.insert(voter, sample);
-        Some(ClockDeviation { voter, excess_us: excess, interval: max_elapsed })
+        self.baseline_samples.insert(voter, sample);
+        Some(ClockDeviation { voter, excess_drift_us: excess, sample_interval: max_elapsed })
     }
 
     fn add_max_drift(&self, duration: Duration) -> Duration {
@@ -172,7 +172,7 @@ mod tests {
             holder_time(132),
             voter_time(1 + 130 + 700),
         );
-        assert!(deviation.is_some_and(|deviation| deviation.excess_us > 600_000));
+        assert!(deviation.is_some_and(|deviation| deviation.excess_drift_us > 600_000));
         assert_eq!(audit.distrust_reason(&voters()), None);
         audit.record_sample(
             MemberId(2),
@@ -194,7 +194,7 @@ mod tests {
                 holder_time(5002),
                 voter_time(4001),
             );
-            assert!(deviation.is_some_and(|deviation| deviation.excess_us < 0));
+            assert!(deviation.is_some_and(|deviation| deviation.excess_drift_us < 0));
         }
         assert_eq!(audit.distrust_reason(&voters()), None);
     }

@@ -17,23 +17,25 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use crate::entry::Entry;
-use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_DURATION, MAX_TOLERATED_LOST_RENEWALS};
+use crate::limits::{
+    MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_INPUT_DURATION, MAX_TOLERATED_LOST_RENEWALS,
+};
 use crate::timing::Timing;
 
-/// Rejects a duration longer than `MAX_DURATION`.
+/// Rejects a duration longer than `MAX_INPUT_DURATION`.
 pub(crate) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
     let duration = Duration::deserialize(deserializer)?;
-    if duration <= MAX_DURATION {
+    if duration <= MAX_INPUT_DURATION {
         Ok(duration)
     } else {
         Err(D::Error::custom("duration is too long"))
     }
 }
 
-/// Rejects a clock drift bound above `Timing::MAX_RHO_PPM`.
+/// Rejects a clock drift bound above `Timing::MAX_DRIFT_PPM`.
 pub(crate) fn ppm<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
     let ppm = u32::deserialize(deserializer)?;
-    if ppm <= Timing::MAX_RHO_PPM {
+    if ppm <= Timing::MAX_DRIFT_PPM {
         Ok(ppm)
     } else {
         Err(D::Error::custom("clock drift is too large"))
@@ -68,14 +70,15 @@ where
     })
 }
 
-/// The entries of one append. The total number of their operations is bounded.
+/// Reads the entries of one append message. Fails as soon as there are too many entries, or too
+/// many operations in all of them together.
 pub(crate) fn entries<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Entry>, D::Error> {
     // Even an entry without operations weighs 1, so allow one full batch plus 1 per entry.
     let (items, weight) = (MAX_APPEND_ENTRIES, MAX_BATCH_OPS + MAX_APPEND_ENTRIES);
     deserializer.deserialize_seq(BoundedListVisitor {
         max_items: items,
         max_weight: weight,
-        item_weight: Entry::weight,
+        item_weight: Entry::memory_weight,
         item_type: PhantomData,
     })
 }

@@ -5,9 +5,9 @@ use tierce_remedy::Remedy;
 
 use crate::configuration::Role;
 use crate::data::DataOp;
-use crate::entry::{Note, Policy, Proof, ResolvedAttributeScope, SiteState};
+use crate::entry::{Note, Proof, ResolvedAttributeScope, SiteState, TicketPolicy};
 use crate::ids::{AttributeName, LogIndex, MemberName, StoreId, Term, TicketId, TicketName};
-use crate::limits::{MAX_ADDRESSES, MAX_STATEMENTS};
+use crate::limits::{MAX_ADDRESSES_PER_MEMBER, MAX_STATEMENTS_PER_COMMAND};
 use crate::report::{SiteUpdate, TicketUpdate};
 use crate::signature::SignedStatement;
 use crate::timing::Timing;
@@ -18,7 +18,7 @@ pub enum Command {
     /// Creates the ticket, or replaces the policy of an existing one.
     SetTicket {
         name: TicketName,
-        policy: Policy,
+        policy: TicketPolicy,
     },
     /// Refused while a site holds the ticket.
     RemoveTicket {
@@ -79,7 +79,7 @@ pub enum Command {
         name: MemberName,
         role: Role,
         store: StoreId,
-        #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_ADDRESSES>")]
+        #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_ADDRESSES_PER_MEMBER>")]
         addresses: Vec<String>,
     },
     /// Removes a voter (R11).
@@ -93,9 +93,10 @@ pub enum Command {
     /// Disaster recovery: an operator declares all other members permanently lost, and this site
     /// becomes the only voter. Handled locally and never forwarded.
     RecoverAlone,
-    /// Statements that a site has signed (R21). `note` describes a proof of power-off.
+    /// Submits statements that a site has signed (R21). If one of them confirms a power-off, `note`
+    /// describes the proof.
     Signed {
-        #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_STATEMENTS>")]
+        #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_STATEMENTS_PER_COMMAND>")]
         statements: Vec<SignedStatement>,
         note: Note,
     },
@@ -109,7 +110,8 @@ pub enum Command {
     LocalRevoke {
         name: TicketName,
     },
-    /// A decision on the ticket's data (D1 to D8).
+    /// Changes the ledger's record of the ticket's replicated data, such as a copy's report or
+    /// promotion (D1 to D8).
     Data {
         name: TicketName,
         op: Box<DataOp>,
@@ -136,7 +138,7 @@ pub enum Command {
 }
 
 impl Command {
-    pub fn record_ticket(name: &TicketName, site: &MemberName, update: TicketUpdate) -> Self {
+    pub fn from_ticket_update(name: &TicketName, site: &MemberName, update: TicketUpdate) -> Self {
         Self::RecordTicket { name: name.clone(), site: site.clone(), update: Box::new(update) }
     }
 }
@@ -164,7 +166,7 @@ impl AttributeScope {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// The command was committed. `term` is set for a grant. A move, revoke or forced revoke has
     /// only begun at this point, and the registry shows when it ends.
     Done {
@@ -178,7 +180,7 @@ pub enum Outcome {
     Unknown { reason: String },
 }
 
-impl core::fmt::Display for Outcome {
+impl core::fmt::Display for CommandOutcome {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::Done { .. } => f.write_str("committed"),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{ClusterId, Generation, MemberId, MemberName, StoreId};
 use crate::limits;
 use crate::quorum;
-use crate::signature::{PublicKey, SignatureScheme as _, SimulatedScheme};
+use crate::signature::{PublicKey, SignatureScheme as _, SimulatedSignatureScheme};
 use crate::timing::Timing;
 
 crate::keywords! {
@@ -29,7 +29,9 @@ pub struct MemberInfo {
     /// A member id is bound to one store for its lifetime (R5a).
     pub store: StoreId,
     /// `host:port`, in order of preference. Empty for a member that only connects outwards.
-    #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_ADDRESSES }>")]
+    #[serde(
+        deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_ADDRESSES_PER_MEMBER }>"
+    )]
     pub addresses: Vec<String>,
 }
 
@@ -55,7 +57,8 @@ pub struct Configuration {
     pub digest: [u8; 16],
 }
 
-/// The content of entry 1: the first voters, and the keys that verify their signatures (R21).
+/// The content of the ledger's first entry: the first voters, and the keys that verify their
+/// signatures (R21).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FoundingConfiguration {
     /// The first configuration. It has no learners.
@@ -92,10 +95,13 @@ pub enum ConfigurationError {
 }
 
 impl Configuration {
-    /// Gives each voter the insecure [`SimulatedScheme`] key of its store, for models and tests.
+    /// Gives each voter the insecure [`SimulatedSignatureScheme`] key of its store, for models and
+    /// tests.
     pub fn with_simulated_keys(self) -> FoundingConfiguration {
-        let keys =
-            self.voters.iter().map(|(id, info)| (*id, SimulatedScheme(info.store).public_key()));
+        let keys = self
+            .voters
+            .iter()
+            .map(|(id, info)| (*id, SimulatedSignatureScheme(info.store).public_key()));
         FoundingConfiguration { keys: keys.collect(), configuration: self }
     }
 
@@ -131,7 +137,7 @@ impl Configuration {
         self.members().find(|(_, member)| member.name == *name).map(|(id, _)| id)
     }
 
-    pub fn is_majority(&self, reachable: impl Fn(&MemberName) -> bool) -> bool {
+    pub fn has_reachable_majority(&self, reachable: impl Fn(&MemberName) -> bool) -> bool {
         let reachable =
             self.voters.iter().filter(|(_, member)| reachable(&member.name)).map(|(id, _)| id);
         quorum::has_majority(&self.voter_ids(), reachable)
@@ -167,7 +173,7 @@ impl Configuration {
                 )));
             }
             let is_invalid = |a: &String| a.is_empty() || a.len() > limits::MAX_ADDRESS_BYTES;
-            if member.addresses.len() > limits::MAX_ADDRESSES
+            if member.addresses.len() > limits::MAX_ADDRESSES_PER_MEMBER
                 || member.addresses.iter().any(is_invalid)
             {
                 return Err(ConfigurationError::ForbiddenChange(format!(

@@ -37,16 +37,16 @@ pub struct DelegationResponse {
 #[derive(Clone, Debug, Default)]
 pub struct DelegatedLease {
     pending_request: Option<(u64, HolderTime)>,
-    next_seq: u64,
+    last_request_seq: u64,
     latest_grant: Option<(Term, HolderTime)>,
 }
 
 impl DelegatedLease {
     /// Responses to earlier requests are ignored from now on.
     pub fn start_request(&mut self, now: HolderTime, ticket: TicketId) -> DelegationRequest {
-        self.next_seq += 1;
-        self.pending_request = Some((self.next_seq, now));
-        DelegationRequest { seq: self.next_seq, ticket }
+        self.last_request_seq += 1;
+        self.pending_request = Some((self.last_request_seq, now));
+        DelegationRequest { seq: self.last_request_seq, ticket }
     }
 
     /// Ignores a response that does not match the pending request or grants no time.

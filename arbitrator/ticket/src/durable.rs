@@ -17,7 +17,8 @@ use crate::ledger::{DurableLedger, LedgerRecord};
 #[allow(clippy::large_enum_variant)] // records are short-lived, so boxing would save little
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRecord {
-    /// The first record of a store and of each checkpoint. The driver appends the private key.
+    /// The first record of a store and of each checkpoint. The code that writes the journal appends
+    /// the member's private key to it.
     SigningKey,
     /// Written when the member founds or joins a cluster.
     Identity {
@@ -29,12 +30,12 @@ pub enum MemberRecord {
     Fence(FenceVote),
     /// The longest promise duration that this voter has ever granted (R1, R2).
     MaxPromise(#[serde(deserialize_with = "crate::bounded::duration")] Duration),
-    /// The last known `StoreAge` of another member's store (R5b). If `store` is this member's own,
-    /// a peer has seen it further advanced, so it was rolled back and is no longer used.
+    /// The last known progress of another member's store (R5b). If `store` is this member's own, a
+    /// peer has seen it further advanced, so it was rolled back and is no longer used.
     ObservedStore {
         store: StoreId,
-        age: StoreAge,
-        /// The process that reported this age.
+        age: StoreProgress,
+        /// The process that reported these counters.
         incarnation: Incarnation,
     },
 }
@@ -42,21 +43,22 @@ pub enum MemberRecord {
 /// Counters that show how far a store has advanced (R5b). They only grow, so a store that comes
 /// back with smaller values was rolled back, for example by restoring a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoreAge {
+pub struct StoreProgress {
     pub open_count: u64,
     /// Counts durable records only. 0 means not reported.
     pub record_count: u64,
 }
 
-impl StoreAge {
-    /// Returns false if a store that reopens with the age `later` must have been rolled back.
-    pub fn can_precede(self, later: StoreAge) -> bool {
+impl StoreProgress {
+    /// Returns false if a store that had these counters, and reopens with the counters `later`,
+    /// must have been rolled back.
+    pub fn can_precede(self, later: StoreProgress) -> bool {
         self.open_count < later.open_count
             && (later.record_count == 0 || self.record_count <= later.record_count)
     }
 }
 
-impl fmt::Display for StoreAge {
+impl fmt::Display for StoreProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "opening {}, record {}", self.open_count, self.record_count)
     }
@@ -75,10 +77,10 @@ pub struct DurableState {
     pub ledger: DurableLedger,
     pub fence_votes: BTreeMap<FenceTarget, FenceVote>,
     /// The longest promise duration that this voter has ever granted.
-    pub max_promise: Duration,
-    /// The age of each peer's store, and the incarnation that reported it. Includes the local store
-    /// only if that is known to have been rolled back.
-    pub observed_stores: BTreeMap<StoreId, (StoreAge, Incarnation)>,
+    pub longest_promise_duration: Duration,
+    /// The progress of each peer's store, and the incarnation that reported it. Includes the local
+    /// store only if that is known to have been rolled back.
+    pub observed_stores: BTreeMap<StoreId, (StoreProgress, Incarnation)>,
 }
 
 impl DurableState {
@@ -87,7 +89,7 @@ impl DurableState {
     /// # Errors
     ///
     /// Fails if the record names a second identity or breaks an invariant of the ledger.
-    pub fn replay(&mut self, record: MemberRecord) -> Result<(), InconsistentJournal> {
+    pub fn replay_record(&mut self, record: MemberRecord) -> Result<(), InconsistentJournal> {
         match record {
             MemberRecord::SigningKey => self.has_signing_key = true,
             MemberRecord::Identity { cluster, member_id } => {
@@ -102,7 +104,9 @@ impl DurableState {
             MemberRecord::Fence(vote) => {
                 self.fence_votes.insert(vote.target, vote);
             }
-            MemberRecord::MaxPromise(t) => self.max_promise = self.max_promise.max(t),
+            MemberRecord::MaxPromise(t) => {
+                self.longest_promise_duration = self.longest_promise_duration.max(t);
+            }
             MemberRecord::ObservedStore { store, age, incarnation } => {
                 self.observed_stores.insert(store, (age, incarnation));
             }

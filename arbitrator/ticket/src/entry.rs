@@ -20,27 +20,27 @@ use crate::signature::{MemberKey, SignedStatement};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Entry {
-    /// Position, from 1 (the founding configuration).
+    /// The entry's position in the ledger. Index 1 holds the founding configuration.
     pub index: LogIndex,
-    /// Raft term under which a leader appended it.
+    /// The Raft term of the leader that appended this entry.
     pub raft_term: RaftTerm,
     /// The leader's wall clock at the append. For display only.
     pub wall_ms: u64,
-    pub payload: Payload,
+    pub payload: EntryPayload,
 }
 
 impl Entry {
     /// Approximates memory use, in units of one small operation. At least 1.
-    pub(crate) fn weight(&self) -> usize {
+    pub(crate) fn memory_weight(&self) -> usize {
         match &self.payload {
-            Payload::Batch(ops) => ops.iter().map(Op::weight).sum::<usize>().max(1),
-            Payload::Noop | Payload::Founding(_) | Payload::Configuration(_) => 1,
+            EntryPayload::Batch(ops) => ops.iter().map(Op::memory_weight).sum::<usize>().max(1),
+            EntryPayload::Noop | EntryPayload::Founding(_) | EntryPayload::Configuration(_) => 1,
         }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Payload {
+pub enum EntryPayload {
     /// A new leader's first entry (R7).
     Noop,
     /// A new configuration. It takes effect when it is appended.
@@ -55,7 +55,7 @@ pub enum Payload {
     Founding(Box<FoundingConfiguration>),
 }
 
-impl Payload {
+impl EntryPayload {
     /// The configuration that this entry puts into force, if any.
     pub fn configuration(&self) -> Option<&Configuration> {
         match self {
@@ -107,7 +107,7 @@ crate::keywords! {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Policy {
+pub struct TicketPolicy {
     pub mode: FailoverMode,
     /// Proof needed before the ticket of a lost holder is granted again.
     pub regrant: RegrantCondition,
@@ -115,7 +115,8 @@ pub struct Policy {
     /// The sites that may hold the ticket, best first. Empty means all sites, ordered by name.
     #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_VOTERS }>")]
     pub preferred_sites: Vec<MemberName>,
-    /// After an automatic move, the ticket stays in place for this long. Zero disables that.
+    /// For this long after an automatic move, the ticket's new site is preferred to all others.
+    /// Zero disables that.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub min_move_interval: Duration,
     /// Attributes that a site must have, with the value, to be granted the ticket.
@@ -132,7 +133,7 @@ crate::keywords! {
     pub enum Proof {
         /// The ticket has never had a holder.
         New = "new",
-        /// Stopped, confirmed and released by the last holder (R17).
+        /// The last holder confirmed that its resources had stopped, and released the ticket (R17).
         Released = "released",
         /// A majority's promises had run out (R8).
         Lapsed = "lapsed",
@@ -251,7 +252,7 @@ pub enum Op {
     /// Creates the ticket, or replaces the policy of an existing one.
     SetTicket {
         name: TicketName,
-        policy: Policy,
+        policy: TicketPolicy,
     },
     /// Applies only to a ticket without a holder.
     RemoveTicket {
@@ -288,7 +289,8 @@ pub enum Op {
     AddKey(MemberKey),
     /// Evidence for other operations in the same entry. Has no effect by itself.
     Signed(Box<SignedStatement>),
-    /// A decision on the ticket's data (D1 to D8).
+    /// Changes the record of the ticket's replicated data, such as a copy's report or promotion (D1
+    /// to D8).
     Data {
         ticket: TicketId,
         op: Box<DataOp>,
@@ -309,7 +311,7 @@ impl Op {
         if let Self::Signed(signed) = self { Some(signed) } else { None }
     }
 
-    fn weight(&self) -> usize {
+    fn memory_weight(&self) -> usize {
         match self {
             Self::Signed(signed) => signed.memory_weight(),
             Self::Data { .. } => limits::DATA_OP_WEIGHT,

@@ -34,7 +34,7 @@ crate::keywords! {
         NotRunning = "not-running",
         /// The service's interface is down, or no router knows its route.
         Unreachable = "unreachable",
-        /// The service's name may still point to another site.
+        /// The service's DNS name may still point to another site.
         NameNotWritten = "name-not-written",
         Starting = "starting",
         /// The holder is stopping the service to give the ticket up.

@@ -25,12 +25,11 @@ impl RaftTerm {
 }
 
 impl Configuration {
-    /// Returns true for two sites without an arbitrator, also while one is a learner after a forced
-    /// grant.
-    pub fn is_pair(&self) -> bool {
+    /// Also true while one of the two sites is a learner after a forced grant.
+    pub fn is_two_sites_without_arbitrator(&self) -> bool {
         let has_two_voters = self.voters.len() == 2 && self.learners.is_empty();
         (has_two_voters && self.voters.values().all(|m| m.role == Role::Site))
-            || self.site_behind_forced_grant().is_some()
+            || self.site_lagging_after_forced_grant().is_some()
     }
 
     /// In a cluster of two sites, returns the one that has not yet caught up with the other's
@@ -38,7 +37,7 @@ impl Configuration {
     ///
     /// That site is a learner, like a member that is being admitted. To tell the two apart, a
     /// forced grant skips a member id, so only a member that is being admitted has the newest id.
-    pub fn site_behind_forced_grant(&self) -> Option<(MemberId, &MemberInfo)> {
+    pub fn site_lagging_after_forced_grant(&self) -> Option<(MemberId, &MemberInfo)> {
         let (id, info) = self.learners.first_key_value()?;
         let is_split_pair =
             self.voters.len() == 1 && self.learners.len() == 1 && info.role == Role::Site;

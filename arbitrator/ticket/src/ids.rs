@@ -144,7 +144,7 @@ impl CopyName {
         self.0.split_once('.').map(|(_, node)| node)
     }
 
-    pub fn is_at(&self, site: &MemberName) -> bool {
+    pub fn is_at_site(&self, site: &MemberName) -> bool {
         self.site() == site.as_str()
     }
 }
@@ -173,7 +173,8 @@ name_type!(
 );
 
 name_type!(
-    /// The name of an attribute of a ticket or of a site.
+    /// The key of a free-form value that is stored in the ledger for a ticket or a site, as with
+    /// booth's `geostore`.
     AttributeName,
     "attribute",
     limits::MAX_ATTRIBUTE_NAME_BYTES,
@@ -229,7 +230,7 @@ number_type!(
     MemberId(u32) up to limits::MAX_ID
 );
 number_type!(
-    /// A position in the ledger, from 1. 0 is "before the first entry".
+    /// A position in the ledger. The first entry has index 1, and 0 means "before the first entry".
     LogIndex(u64) up to limits::MAX_LOG_INDEX
 );
 number_type!(
@@ -260,7 +261,7 @@ number_type!(
     RequestId(u64)
 );
 number_type!(
-    /// One journal write of a member; counts up from 1 within a process.
+    /// Identifies one journal write of a member. The numbers start at 1 in each process.
     PersistId(u64)
 );
 number_type!(
@@ -280,8 +281,8 @@ impl LogIndex {
     }
 }
 
-/// The fencing token of a grant: the ledger index of the grant, prefixed by the generation.
-/// Strictly growing for each ticket. Upper 16 bits generation, lower 48 bits index.
+/// The fencing token of a grant. The upper 16 bits are the generation, and the lower 48 bits are
+/// the ledger index of the grant. So each grant of a ticket has a greater term than the one before.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Term(pub u64);
 
@@ -291,8 +292,8 @@ impl Term {
     /// The term of a grant at `index`.
     ///
     /// # Panics
-    /// When the index does not fit into 48 bits: at a million decisions a second that is nine years
-    /// away.
+    /// Panics if the index does not fit into 48 bits. Even at a million entries per second, it
+    /// would take nine years to get there.
     pub fn new(generation: Generation, index: LogIndex) -> Self {
         assert!(index.0 < 1 << Self::INDEX_BITS, "ledger index beyond 48 bits");
         Self(u64::from(generation.0) << Self::INDEX_BITS | index.0)

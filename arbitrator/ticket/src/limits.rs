@@ -4,7 +4,7 @@ use core::time::Duration;
 
 /// The longest duration accepted from any input. A year is enough for any setting, and a sum of
 /// several such durations cannot overflow.
-pub const MAX_DURATION: Duration = Duration::from_hours(366 * 24);
+pub const MAX_INPUT_DURATION: Duration = Duration::from_hours(366 * 24);
 /// The most lost renewals that a timing may be configured to tolerate. Three is usual.
 pub const MAX_TOLERATED_LOST_RENEWALS: u32 = 1_000;
 /// The greatest ledger index accepted from any input. A `Term` has 48 bits for the index, and this
@@ -43,8 +43,8 @@ pub const MAX_SAMBA_DIGESTS: usize = 16;
 /// evacuations. This is the most locks that are stored for one site.
 pub const MAX_EVACUATION_LOCKS: usize = 16;
 /// The limit applies to each member's list of `host:port` addresses.
-pub const MAX_ADDRESSES: usize = 8;
-/// Includes the port.
+pub const MAX_ADDRESSES_PER_MEMBER: usize = 8;
+/// The longest `host:port` address of a member, including the port.
 pub const MAX_ADDRESS_BYTES: usize = 262;
 /// Applies to all free text in the ledger, such as reasons and operators' notes.
 pub const MAX_NOTE_BYTES: usize = 255;
@@ -54,14 +54,16 @@ pub const MAX_FORCED_REVOKES: usize = 200;
 /// A site opens a new session after it has lost this many tickets to forced revokes.
 pub const REVOKES_BEFORE_NEW_SESSION: usize = 50;
 /// The most fence requests that a voter queues until its promises have run out.
-pub const MAX_PENDING_FENCES: usize = 64;
+pub const MAX_PENDING_FENCE_REQUESTS: usize = 64;
 /// The wait before the next attempt to switch a site off, if the last attempt gave no proof. By
 /// then the fence devices have answered or given up, and a machine that was switched back on has
 /// booted.
 pub const POWER_OFF_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Client commands waiting for their outcome at one member.
+/// The most client commands that may wait for their outcome at one member. It also limits a
+/// leader's uncommitted entries and its pending reads.
 pub const MAX_PENDING_COMMANDS: usize = 4_096;
-/// Entries kept after compaction, so that a slightly lagging follower needs no snapshot.
+/// This many entries are kept after compaction, so that a slightly lagging follower needs no
+/// snapshot.
 pub const MAX_RETAINED_ENTRIES: u64 = 1_024;
 /// A snapshot is taken after this many applied entries.
 pub const SNAPSHOT_INTERVAL_ENTRIES: u64 = 4_096;
@@ -70,8 +72,8 @@ pub const SNAPSHOT_INTERVAL_ENTRIES: u64 = 4_096;
 pub const MAX_RETAINED_OPS: usize = 2 * MAX_BATCH_OPS;
 /// A snapshot is taken after this many applied operations, even if they are in few entries.
 pub const SNAPSHOT_INTERVAL_OPS: usize = 2 * MAX_BATCH_OPS;
-/// Uncommitted operations that a follower accepts. A working leader has fewer in flight. A broken
-/// one would otherwise fill the follower's memory and disk.
+/// The most uncommitted operations that a follower accepts. A working leader has fewer in flight.
+/// Without the limit, a broken leader could fill the follower's memory and disk.
 pub const MAX_UNCOMMITTED_OPS: usize = 4 * MAX_BATCH_OPS;
 pub const MAX_APPEND_ENTRIES: usize = 64;
 /// The most unacknowledged appends that a leader has outstanding to one follower.
@@ -89,14 +91,14 @@ pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 pub const MAX_PENDING_RENEWALS: usize = 32;
 /// The registry keeps this many recent decisions for each ticket, so that `history` can show them
 /// without a history database.
-pub const HISTORY_PER_TICKET: usize = 8;
+pub const MAX_HISTORY_PER_TICKET: usize = 8;
 /// An alarm about moved tickets names at most this many, and gives only the number of the others.
 /// The history lists all of them.
 pub const MAX_TICKETS_PER_ALARM: usize = 8;
 pub const MAX_RELEASES_PER_SIGNATURE: usize = 256;
 /// The most signed statements in one command, chosen so that the resulting operations fit into one
 /// batch.
-pub const MAX_STATEMENTS: usize = 32;
+pub const MAX_STATEMENTS_PER_COMMAND: usize = 32;
 /// The window in which a site makes at most [`SIGNATURES_PER_WINDOW`] signatures for releases.
 pub const RELEASE_SIGNING_WINDOW: Duration = Duration::from_millis(10);
 /// A leader verifies each signature twice, which takes about 0.1 ms. At this rate, one site's
@@ -104,14 +106,14 @@ pub const RELEASE_SIGNING_WINDOW: Duration = Duration::from_millis(10);
 pub const SIGNATURES_PER_WINDOW: usize = 4;
 /// The number of promotions that the ledger remembers for each ticket. A copy from before the
 /// oldest of them has to be seeded again.
-pub const MAX_FORKS: usize = 64;
+pub const MAX_TIMELINE_FORKS: usize = 64;
 /// The most copies of one ticket's data at a site of many nodes.
-pub const MAX_SITE_COPIES: usize = 4;
+pub const MAX_COPIES_PER_SITE: usize = 4;
 /// The most copies of one ticket's data, over all sites.
-pub const MAX_COPIES: usize = MAX_VOTERS * MAX_SITE_COPIES;
+pub const MAX_COPIES_PER_TICKET: usize = MAX_VOTERS * MAX_COPIES_PER_SITE;
 /// PostgreSQL truncates the name of a standby to this length.
 pub const MAX_COPY_NAME_BYTES: usize = 63;
 pub const MAX_SYSTEM_ID_BYTES: usize = 64;
-/// Towards the limits on operations, one `Op::Data` counts as this many, because it takes that much
-/// more memory.
+/// One `Op::Data` counts as this many operations in the limits above, because it takes that much
+/// more memory than other operations.
 pub const DATA_OP_WEIGHT: usize = 8;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Command, Outcome};
+use crate::command::{Command, CommandOutcome};
 use crate::configuration::{FoundingConfiguration, Role};
-use crate::durable::StoreAge;
+use crate::durable::StoreProgress;
 use crate::entry::FenceTarget;
 use crate::ids::{
     ClusterId, ConfigIndex, Incarnation, MemberId, RenewalSeq, RequestId, SessionId, StoreId, Term,
@@ -30,7 +30,7 @@ pub struct Envelope {
     /// The open count and record count of the sender's store at the time of sending (R5b). The open
     /// count lets the receiver recognize a late message from before a restart. All zero if not
     /// reported.
-    pub age: StoreAge,
+    pub age: StoreProgress,
     pub message: Message,
 }
 
@@ -56,7 +56,8 @@ pub enum Message {
     Ledger(LedgerMessage),
     Renew(RenewRequest),
     RenewResponse(RenewResponse),
-    /// The leader asks for a fence vote (R2).
+    /// Asks for a fence vote (R2). Sent by the leader, and by a site that considers switching
+    /// another site off.
     FenceRequest {
         target: FenceTarget,
     },
@@ -75,7 +76,7 @@ pub enum Message {
     CommandResult {
         /// Echoed from `Message::Command`.
         request: RequestId,
-        outcome: Outcome,
+        outcome: CommandOutcome,
     },
     /// Replaces the sender's previous readiness report.
     Readiness(Readiness),
@@ -113,7 +114,7 @@ pub enum StoreVerdict {
     Known,
     /// The responder has seen this store with higher counters, so it was rolled back or cloned
     /// (R5c).
-    Outdated { newest_age: StoreAge },
+    Outdated { newest_age: StoreProgress },
     /// The store does not belong to the cluster, so its member must be admitted first (R5a).
     Unknown,
 }

@@ -19,7 +19,7 @@ use crate::message::{RenewRefusal, RenewRequest, RenewResponse, RenewVerdict};
 use crate::registry::Ticket;
 use crate::registry::{Registry, SessionState};
 use crate::rules;
-use crate::time::{VoterTime, earliest};
+use crate::time::{VoterTime, earlier_deadline};
 
 /// A fence request that waits for this voter's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct Promises {
     promise_deadlines: BTreeMap<SessionId, VoterTime>,
     fence_votes: BTreeMap<FenceTarget, FenceVote>,
     revoke_started_at: BTreeMap<(TicketId, Term), VoterTime>,
-    pending_requests: Vec<PendingFenceRequest>,
+    pending_fence_requests: Vec<PendingFenceRequest>,
 }
 
 impl Promises {
@@ -57,7 +57,7 @@ impl Promises {
             promise_deadlines: BTreeMap::new(),
             fence_votes,
             revoke_started_at: BTreeMap::new(),
-            pending_requests: Vec::new(),
+            pending_fence_requests: Vec::new(),
         }
     }
 
@@ -102,8 +102,9 @@ impl Promises {
         }
         let deadline = self.promise_deadlines.entry(session).or_default();
         *deadline = rules::r1_promise_deadline(*deadline, now, promise);
-        self.pending_requests.retain(|request| request.target != FenceTarget::Session(session));
-        let revoking = rules::forced_revoke_exclusions(registry.unrenewable_grants(session));
+        self.pending_fence_requests
+            .retain(|request| request.target != FenceTarget::Session(session));
+        let revoking = rules::forced_revoke_unrenewed_grants(registry.unrenewable_grants(session));
         assert!(
             !rules::r3_refuses_renewal(
                 self.fence_votes.contains_key(&FenceTarget::Session(session))
@@ -132,7 +133,8 @@ impl Promises {
         self.max_promise = self.max_promise.max(promise);
     }
 
-    /// The longest promise time that is recorded on disk. No longer one may be promised (R1).
+    /// The longest promise time that is recorded on disk. This voter must not promise more than
+    /// that (R1).
     pub fn max_promise(&self) -> Duration {
         self.max_promise
     }
@@ -146,7 +148,7 @@ impl Promises {
             FenceTarget::Ticket(id, term) => {
                 let revoke_started_at =
                     self.revoke_started_at.get(&(id, term)).copied().unwrap_or(self.started_at);
-                rules::forced_revoke_deadline(revoke_started_at, self.max_promise)
+                rules::forced_revoke_earliest_vote_time(revoke_started_at, self.max_promise)
             }
         };
         rules::r2_earliest_vote_time(quarantine, timer)
@@ -159,11 +161,11 @@ impl Promises {
     }
 
     /// Zero for an unknown session.
-    pub fn remaining_promise(&self, now: VoterTime, session: SessionId) -> Duration {
+    pub fn remaining_promise_time(&self, now: VoterTime, session: SessionId) -> Duration {
         self.promise_deadlines.get(&session).map_or(Duration::ZERO, |t| t.since(now))
     }
 
-    pub fn vote_on(&self, target: FenceTarget) -> Option<FenceVote> {
+    pub fn fence_vote_for(&self, target: FenceTarget) -> Option<FenceVote> {
         self.fence_votes.get(&target).copied()
     }
 
@@ -186,7 +188,7 @@ impl Promises {
                 let is_revoking =
                     registry.ticket(id).and_then(Ticket::holder).is_some_and(|grant| {
                         grant.term == term
-                            && registry.forced_revokes(grant.session).contains(&(id, term))
+                            && registry.grants_in_forced_revoke(grant.session).contains(&(id, term))
                     });
                 is_revoking && self.earliest_fence_time(target) <= now
             }
@@ -223,10 +225,10 @@ impl Promises {
         has_device_proof: bool,
     ) {
         let request = PendingFenceRequest { target, requester, has_device_proof };
-        if !self.pending_requests.contains(&request)
-            && self.pending_requests.len() < limits::MAX_PENDING_FENCES
+        if !self.pending_fence_requests.contains(&request)
+            && self.pending_fence_requests.len() < limits::MAX_PENDING_FENCE_REQUESTS
         {
-            self.pending_requests.push(request);
+            self.pending_fence_requests.push(request);
         }
     }
 
@@ -237,10 +239,10 @@ impl Promises {
         now: VoterTime,
         registry: &Registry,
     ) -> Vec<(MemberId, FenceVote)> {
-        let pending = std::mem::take(&mut self.pending_requests);
+        let pending = std::mem::take(&mut self.pending_fence_requests);
         let mut due = Vec::new();
         for request in pending {
-            if let Some(vote) = self.vote_on(request.target) {
+            if let Some(vote) = self.fence_vote_for(request.target) {
                 due.push((request.requester, vote));
             } else if self.may_fence(now, request.target, request.has_device_proof, registry) {
                 due.push((
@@ -248,17 +250,17 @@ impl Promises {
                     self.cast_fence_vote(now, request.target, request.has_device_proof, registry),
                 ));
             } else if self.earliest_fence_time(request.target) > now {
-                self.pending_requests.push(request);
+                self.pending_fence_requests.push(request);
             }
         }
         due
     }
 
     /// `None` if no fence request is pending.
-    pub fn next_vote_at(&self) -> Option<VoterTime> {
-        self.pending_requests
-            .iter()
-            .fold(None, |d, request| earliest(d, Some(self.earliest_fence_time(request.target))))
+    pub fn next_fence_vote_at(&self) -> Option<VoterTime> {
+        self.pending_fence_requests.iter().fold(None, |d, request| {
+            earlier_deadline(d, Some(self.earliest_fence_time(request.target)))
+        })
     }
 
     /// Starts timers from `now` for the sessions and forced revokes that are new in the snapshot.
@@ -271,7 +273,7 @@ impl Promises {
         for (session, _) in registry.open_sessions() {
             let deadline = now + promise.max(self.max_promise);
             self.promise_deadlines.entry(session).or_insert(deadline);
-            for (ticket, term) in registry.forced_revokes(session) {
+            for (ticket, term) in registry.grants_in_forced_revoke(session) {
                 self.on_forced_revoke_started(now, ticket, term);
             }
         }
@@ -280,7 +282,7 @@ impl Promises {
     /// Drops the timers and votes for sessions and grants that have ended in `registry`. Call this
     /// only when `registry` is being saved as a snapshot. A restart begins from the last snapshot,
     /// so the voter must keep its vote on any session that is still open there (R3).
-    pub fn prune(&mut self, registry: &Registry) {
+    pub fn forget_ended_sessions_and_grants(&mut self, registry: &Registry) {
         let is_open = |s: SessionId| {
             s.0 > registry.last_applied().0
                 || registry.session(s).is_some_and(|s| s.state == SessionState::Open)
@@ -300,8 +302,9 @@ impl Promises {
         });
     }
 
-    /// All votes that must stay durable.
-    pub fn votes(&self) -> impl Iterator<Item = FenceVote> + '_ {
+    /// Returns the votes that this voter has cast and must still remember, for a checkpoint of the
+    /// journal.
+    pub fn fence_votes(&self) -> impl Iterator<Item = FenceVote> + '_ {
         self.fence_votes.values().copied()
     }
 }

@@ -19,7 +19,7 @@ pub fn has_majority<'a>(
 
 /// Returns the largest value that a majority of `voters` has reached or passed, or `None` if fewer
 /// than a majority have a value. This gives the lease deadline (R12) and the commit index (R7).
-pub fn reached_by_majority<T: Ord + Copy>(
+pub fn highest_reached_by_majority<T: Ord + Copy>(
     voters: &BTreeSet<MemberId>,
     value: impl Fn(MemberId) -> Option<T>,
 ) -> Option<T> {
@@ -42,7 +42,7 @@ mod tests {
         (1..=n).map(MemberId).collect()
     }
 
-    /// Reference implementation of `reached_by_majority`.
+    /// Reference implementation of `highest_reached_by_majority`.
     fn brute_force_majority_value(values: &[Option<u8>]) -> Option<u8> {
         (0..=u8::MAX).rev().find(|v| {
             2 * values.iter().filter(|x| x.is_some_and(|x| x >= *v)).count() > values.len()
@@ -56,7 +56,7 @@ mod tests {
             values in prop::collection::vec(prop::option::of(0u8..6), 1..8),
         ) {
             let v = voter_set(values.len() as u32);
-            let actual = reached_by_majority(&v, |m| values[m.0 as usize - 1]);
+            let actual = highest_reached_by_majority(&v, |m| values[m.0 as usize - 1]);
             prop_assert_eq!(actual, brute_force_majority_value(&values));
         }
 

@@ -22,7 +22,7 @@ use crate::ids::{MemberId, MemberName, SessionId};
 use crate::limits::POWER_OFF_RETRY_DELAY;
 use crate::quorum;
 use crate::registry::{FreeReason, Ownership, Registry, Ticket};
-use crate::time::{VoterTime, earliest};
+use crate::time::{VoterTime, earlier_deadline};
 use crate::timing::Timing;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,18 +52,18 @@ pub enum RemoteFencingAction {
 }
 
 #[derive(Debug, Default)]
-struct SiteMonitor {
+struct SiteSilenceMonitor {
     session: SessionId,
     /// The other voters that also miss the session's renewals, with the time of each report.
-    silence_reports: BTreeMap<MemberId, VoterTime>,
-    queried_at: Option<VoterTime>,
+    silence_reported_at: BTreeMap<MemberId, VoterTime>,
+    voters_queried_at: Option<VoterTime>,
     power_off_requested_at: Option<VoterTime>,
 }
 
 #[derive(Debug, Default)]
 pub struct RemoteFencing {
-    policies: BTreeMap<MemberName, PowerOffPolicy>,
-    monitors: BTreeMap<MemberName, SiteMonitor>,
+    power_off_policies: BTreeMap<MemberName, PowerOffPolicy>,
+    silence_monitors: BTreeMap<MemberName, SiteSilenceMonitor>,
     /// The sessions whose nodes were confirmed to be off. The value is `None` until the proof is
     /// first sent.
     proof_sent_at: BTreeMap<SessionId, Option<VoterTime>>,
@@ -72,8 +72,8 @@ pub struct RemoteFencing {
 impl RemoteFencing {
     /// The keys are the sites that this member can power off.
     pub fn set_policies(&mut self, policies: BTreeMap<MemberName, PowerOffPolicy>) {
-        self.monitors.retain(|site, _| policies.contains_key(site));
-        self.policies = policies;
+        self.silence_monitors.retain(|site, _| policies.contains_key(site));
+        self.power_off_policies = policies;
     }
 
     /// Records that all nodes of the session are off. The next `tick` sends the proof to the other
@@ -84,7 +84,7 @@ impl RemoteFencing {
 
     /// Records whether voter `from` also misses the session's renewals. `remaining` is the time
     /// left on that voter's promise.
-    pub fn handle_fence_response(
+    pub fn record_voter_remaining_promise(
         &mut self,
         now: VoterTime,
         from: MemberId,
@@ -93,12 +93,12 @@ impl RemoteFencing {
         timing: &Timing,
     ) {
         let monitor =
-            self.monitors.values_mut().find(|a| FenceTarget::Session(a.session) == target);
+            self.silence_monitors.values_mut().find(|a| FenceTarget::Session(a.session) == target);
         if let Some(monitor) = monitor {
             if remaining <= remaining_promise_at_stop(timing) {
-                monitor.silence_reports.insert(from, now);
+                monitor.silence_reported_at.insert(from, now);
             } else {
-                monitor.silence_reports.remove(&from);
+                monitor.silence_reported_at.remove(&from);
             }
         }
     }
@@ -108,20 +108,20 @@ impl RemoteFencing {
         let mut actions = Vec::new();
         self.resend_proofs(context, &mut actions);
         let sites: Vec<_> =
-            self.policies.iter().map(|(site, policy)| (site.clone(), *policy)).collect();
+            self.power_off_policies.iter().map(|(site, policy)| (site.clone(), *policy)).collect();
         for (site, policy) in sites {
-            let Some(PowerOffTarget { session, sessions }) =
+            let Some(PowerOffTarget { newest_session: session, sessions_needing_proof: sessions }) =
                 find_power_off_target(context.registry, &site, policy)
             else {
-                self.monitors.remove(&site);
+                self.silence_monitors.remove(&site);
                 continue;
             };
-            let monitor = self.monitors.entry(site.clone()).or_default();
+            let monitor = self.silence_monitors.entry(site.clone()).or_default();
             if monitor.session != session {
-                *monitor = SiteMonitor {
+                *monitor = SiteSilenceMonitor {
                     session,
                     power_off_requested_at: monitor.power_off_requested_at,
-                    ..SiteMonitor::default()
+                    ..SiteSilenceMonitor::default()
                 };
             }
             let recently_requested = monitor
@@ -139,8 +139,8 @@ impl RemoteFencing {
         actions
     }
 
-    /// Resends each proof until it has taken effect. A message may be lost, or the leader may be
-    /// new.
+    /// Resends each proof of power-off until it has taken effect, because a message may be lost or
+    /// the leader may change.
     fn resend_proofs(
         &mut self,
         context: &FailoverContext<'_>,
@@ -170,10 +170,11 @@ impl RemoteFencing {
         let retry_interval = context.timing.promise / 4;
         let mut next = None;
         for sent_at in self.proof_sent_at.values() {
-            next = earliest(next, Some(sent_at.map_or(context.now, |at| at + retry_interval)));
+            next =
+                earlier_deadline(next, Some(sent_at.map_or(context.now, |at| at + retry_interval)));
         }
-        for (site, policy) in &self.policies {
-            let Some(PowerOffTarget { session, sessions }) =
+        for (site, policy) in &self.power_off_policies {
+            let Some(PowerOffTarget { newest_session: session, sessions_needing_proof: sessions }) =
                 find_power_off_target(context.registry, site, *policy)
             else {
                 continue;
@@ -181,21 +182,21 @@ impl RemoteFencing {
             if sessions.iter().all(|s| self.proof_sent_at.contains_key(s)) {
                 continue;
             }
-            let monitor = self.monitors.get(site).filter(|a| a.session == session);
+            let monitor = self.silence_monitors.get(site).filter(|a| a.session == session);
             let retry_at =
                 monitor.and_then(|a| a.power_off_requested_at).map(|at| at + POWER_OFF_RETRY_DELAY);
-            let query_at = monitor.and_then(|a| a.queried_at).map(|at| at + retry_interval);
+            let query_at = monitor.and_then(|a| a.voters_queried_at).map(|at| at + retry_interval);
             let promise_end = context.promises.earliest_fence_time(FenceTarget::Session(session));
             let stop_at = Some(promise_end.minus(remaining_promise_at_stop(context.timing)))
                 .filter(|at| *at > context.now);
             let due = retry_at.filter(|at| *at > context.now).or(stop_at).or(query_at);
-            next = earliest(next, Some(due.unwrap_or(context.now)));
+            next = earlier_deadline(next, Some(due.unwrap_or(context.now)));
         }
         next.map(|at| at.max(context.now + Duration::from_millis(1)))
     }
 }
 
-impl SiteMonitor {
+impl SiteSilenceMonitor {
     /// Returns true if a majority has missed the site's renewals for so long that the site is
     /// stopping. Queries the other voters while that is unknown.
     fn poll_majority_silence(
@@ -208,21 +209,21 @@ impl SiteMonitor {
             .earliest_fence_time(FenceTarget::Session(self.session))
             .since(context.now);
         if remaining > remaining_promise_at_stop(context.timing) {
-            self.silence_reports.clear();
-            self.queried_at = None;
+            self.silence_reported_at.clear();
+            self.voters_queried_at = None;
             return false;
         }
         let retry_interval = context.timing.promise / 4;
-        self.silence_reports
+        self.silence_reported_at
             .retain(|_, reported_at| context.now.since(*reported_at) < 2 * retry_interval);
         if quorum::has_majority(
             context.voters,
-            self.silence_reports.keys().chain([&context.local_id]),
+            self.silence_reported_at.keys().chain([&context.local_id]),
         ) {
             return true;
         }
-        if self.queried_at.is_none_or(|at| context.now.since(at) >= retry_interval) {
-            self.queried_at = Some(context.now);
+        if self.voters_queried_at.is_none_or(|at| context.now.since(at) >= retry_interval) {
+            self.voters_queried_at = Some(context.now);
             let others = context.voters.iter().filter(|v| **v != context.local_id);
             actions.extend(others.map(|voter| RemoteFencingAction::SendFenceRequest {
                 voter: *voter,
@@ -235,7 +236,8 @@ impl SiteMonitor {
 }
 
 /// Returns the time left on a voter's promise when a site without renewals starts to stop its
-/// services. In the letters of docs/protocol.md, this is T − (H − W − B).
+/// services. The site starts one stop budget and one watchdog timeout before its usable lease ends.
+/// In docs/protocol.md, the result is T − (H − W − B).
 fn remaining_promise_at_stop(timing: &Timing) -> Duration {
     let until_watchdog = timing.usable_lease().saturating_sub(timing.watchdog_with_drift());
     timing.promise.saturating_sub(until_watchdog.saturating_sub(timing.stop_budget))
@@ -243,9 +245,9 @@ fn remaining_promise_at_stop(timing: &Timing) -> Duration {
 
 struct PowerOffTarget {
     /// The site's newest session. If it is still open, the power-off waits until it stops renewing.
-    session: SessionId,
+    newest_session: SessionId,
     /// All sessions of the site that need a proof. Never empty.
-    sessions: BTreeSet<SessionId>,
+    sessions_needing_proof: BTreeSet<SessionId>,
 }
 
 fn find_power_off_target(
@@ -254,7 +256,7 @@ fn find_power_off_target(
     policy: PowerOffPolicy,
 ) -> Option<PowerOffTarget> {
     let waiting = registry
-        .watched_tickets()
+        .tickets_to_check_each_tick()
         .filter_map(unfenced_former_holder)
         .filter(|(_, lost)| *lost == site);
     let mut sessions: BTreeSet<SessionId> = waiting.map(|(session, _)| session).collect();
@@ -268,7 +270,8 @@ fn find_power_off_target(
         sessions.extend(open.filter(|session| has_movable_ticket(*session)));
     }
     let newest = open.or_else(|| sessions.last().copied())?;
-    (!sessions.is_empty()).then_some(PowerOffTarget { session: newest, sessions })
+    (!sessions.is_empty())
+        .then_some(PowerOffTarget { newest_session: newest, sessions_needing_proof: sessions })
 }
 
 /// Returns true if a proof of power-off would still have an effect, judging by the local timers.
@@ -285,7 +288,7 @@ pub(crate) fn needs_device_proof(context: &FailoverContext<'_>, session: Session
 pub(crate) fn awaits_device_proof(registry: &Registry, session: SessionId) -> bool {
     registry.open_sessions().all(|(id, _)| id != session)
         && registry
-            .watched_tickets()
+            .tickets_to_check_each_tick()
             .any(|t| unfenced_former_holder(t).is_some_and(|(lost, _)| lost == session))
 }
 
@@ -293,7 +296,7 @@ pub(crate) fn awaits_device_proof(registry: &Registry, session: SessionId) -> bo
 fn unfenced_former_holder(ticket: &Ticket) -> Option<(SessionId, &MemberName)> {
     match &ticket.ownership {
         Ownership::Free { reason: FreeReason::Lost { session, site, .. }, .. }
-            if ticket.missing_proof() == Some(RegrantCondition::Fenced) =>
+            if ticket.unmet_regrant_condition() == Some(RegrantCondition::Fenced) =>
         {
             Some((*session, site))
         }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::durable::{DurableState, InconsistentJournal, MemberRecord};
 use crate::ids::MemberName;
 use crate::member::{Effect, Input, Member, MemberSettings};
-use crate::signature::SimulatedScheme;
+use crate::signature::SimulatedSignatureScheme;
 use crate::time::ClockReadings;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct RecordedEvent {
     pub member: MemberName,
     pub now: ClockReadings,
     pub kind: RecordedEventKind,
-    /// The `fingerprint` of the effects that this event produced when it was recorded.
+    /// The result of `fingerprint_effects` for this event at the time of recording.
     pub effects_fingerprint: u64,
 }
 
@@ -75,9 +75,9 @@ impl Replayer {
                     |reason| ReplayError::Start { member: event.member.clone(), reason };
                 let mut durable = DurableState::default();
                 for record in records {
-                    durable.replay(record.clone()).map_err(start_error)?;
+                    durable.replay_record(record.clone()).map_err(start_error)?;
                 }
-                let scheme = Arc::new(SimulatedScheme(settings.store));
+                let scheme = Arc::new(SimulatedSignatureScheme(settings.store));
                 let member = Member::new(settings.clone(), scheme, durable, event.now)
                     .map_err(start_error)?;
                 self.members.insert(event.member.clone(), member);
@@ -94,7 +94,7 @@ impl Replayer {
         let member = self.members.get_mut(&event.member);
         let effects: Vec<Effect> =
             member.map(|m| std::iter::from_fn(|| m.poll_effect()).collect()).unwrap_or_default();
-        let as_recorded = fingerprint(&effects) == event.effects_fingerprint;
+        let as_recorded = fingerprint_effects(&effects) == event.effects_fingerprint;
         Ok(ReplayOutcome { effects, matches_recording: as_recorded })
     }
 
@@ -108,9 +108,9 @@ impl Replayer {
     }
 }
 
-/// A fingerprint of effects: the 64-bit FNV-1a hash of their debug output. It serves only to tell
-/// versions apart.
-pub fn fingerprint(effects: &[Effect]) -> u64 {
+/// Returns the 64-bit FNV-1a hash of the effects' debug output. It only has to show whether a
+/// replay produced the same effects as the recording.
+pub fn fingerprint_effects(effects: &[Effect]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for effect in effects {
         for byte in format!("{effect:?}\n").into_bytes() {

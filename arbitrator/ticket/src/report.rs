@@ -14,7 +14,7 @@ use crate::entry::Note;
 use crate::finding::{Cause, Finding};
 use crate::ids::{MemberName, Term, TicketName};
 use crate::limits::{
-    MAX_DURATION, MAX_NOTE_BYTES, MAX_REPORTED_NAMES, MAX_SAMBA_DIGESTS, MAX_SITE_FINDINGS,
+    MAX_INPUT_DURATION, MAX_NOTE_BYTES, MAX_REPORTED_NAMES, MAX_SAMBA_DIGESTS, MAX_SITE_FINDINGS,
     MAX_TICKET_NAME_BYTES,
 };
 
@@ -83,7 +83,8 @@ pub enum SiteUpdate {
     },
 }
 
-/// The record of one ticket at one site.
+/// What a site has reported about one ticket, together with the state that drills and evacuations
+/// keep for that ticket there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TicketRecord {
     pub start: Option<StartReport>,
@@ -182,7 +183,7 @@ impl Fault {
 
     /// Returns a copy for the ledger: `redact` removes the secrets, and long texts are cut.
     #[must_use]
-    pub fn for_ledger(&self, redact: impl FnOnce(&str) -> String) -> Self {
+    pub fn redacted_for_ledger(&self, redact: impl FnOnce(&str) -> String) -> Self {
         let remedy = self.remedy.as_ref().map(bounded_remedy);
         Self { reason: truncate_note(&redact(&self.reason)), remedy, ..*self }
     }
@@ -191,7 +192,7 @@ impl Fault {
 impl Finding {
     /// Returns a copy for the ledger: `redact` removes the secrets, and long texts are cut.
     #[must_use]
-    pub fn for_ledger(&self, redact: impl FnOnce(&str) -> String) -> Self {
+    pub fn redacted_for_ledger(&self, redact: impl FnOnce(&str) -> String) -> Self {
         let next = bounded_remedy(&self.remedy);
         Self { text: truncate_note(&redact(&self.text)), remedy: next, ..self.clone() }
     }
@@ -274,7 +275,7 @@ impl TicketUpdate {
     /// Returns true if all texts, lists and durations keep to [`crate::limits`].
     pub fn is_within_bounds(&self) -> bool {
         match self {
-            Self::Start(Some(StartReport { result: Ok(took), .. })) => *took <= MAX_DURATION,
+            Self::Start(Some(StartReport { result: Ok(took), .. })) => *took <= MAX_INPUT_DURATION,
             Self::Start(Some(StartReport { result: Err(StartFailure(reason)), .. }))
             | Self::Samba(Some(SambaReport::Unreadable(reason))) => fits_in_note(reason),
             Self::Samba(Some(SambaReport::Digests(digests))) => digests.len() <= MAX_SAMBA_DIGESTS,
@@ -298,7 +299,7 @@ mod tests {
 
     use super::*;
 
-    fn report_update(findings: Vec<Finding>, serves: NameList<TicketName>) -> SiteUpdate {
+    fn site_report_update(findings: Vec<Finding>, serves: NameList<TicketName>) -> SiteUpdate {
         let (fences, unmanaged) = (NameList::Complete(Vec::new()), NameList::TooLong);
         SiteUpdate::Report(SiteReport {
             findings,
@@ -312,14 +313,16 @@ mod tests {
     fn long_text_is_truncated_for_ledger() {
         let long = "ü".repeat(300);
         let finding = Finding::site_fault(&long, Tierce::Doctor);
-        let bounded = finding.for_ledger(str::to_owned);
+        let bounded = finding.redacted_for_ledger(str::to_owned);
         assert_eq!(bounded.remedy, finding.remedy);
-        assert!(report_update(vec![bounded], NameList::TooLong).is_within_bounds());
-        assert!(!report_update(vec![finding], NameList::TooLong).is_within_bounds());
+        assert!(site_report_update(vec![bounded], NameList::TooLong).is_within_bounds());
+        assert!(!site_report_update(vec![finding], NameList::TooLong).is_within_bounds());
 
         let fault = Fault::not_running(Term(7), Finding::site_fault(&long, remedy!("{long}")));
-        assert_eq!(fault.for_ledger(str::to_owned).remedy, Some(Tierce::Status.into()));
-        assert!(TicketUpdate::Fault(Some(fault.for_ledger(str::to_owned))).is_within_bounds());
+        assert_eq!(fault.redacted_for_ledger(str::to_owned).remedy, Some(Tierce::Status.into()));
+        assert!(
+            TicketUpdate::Fault(Some(fault.redacted_for_ledger(str::to_owned))).is_within_bounds()
+        );
         assert!(!TicketUpdate::Fault(Some(fault)).is_within_bounds());
         assert!(TicketUpdate::Start(Some(StartReport::failed(Term(7), &long))).is_within_bounds());
         assert!(TicketUpdate::Samba(Some(SambaReport::unreadable(&long))).is_within_bounds());
@@ -332,7 +335,7 @@ mod tests {
             let names = vec![web.clone(); count];
             let list: NameList<_> = names.iter().cloned().collect();
             assert_eq!(list.contains(&web), known.then_some(true));
-            let update = report_update(Vec::new(), NameList::Complete(names));
+            let update = site_report_update(Vec::new(), NameList::Complete(names));
             assert_eq!(update.is_within_bounds(), known);
             let bytes = postcard::to_stdvec(&update).unwrap();
             assert_eq!(postcard::from_bytes(&bytes).ok(), known.then_some(update));
@@ -345,7 +348,8 @@ mod tests {
         let finding = Finding::site_fault("a", remedy!("b"));
         let fault = TicketUpdate::Fault(Some(Fault::not_running(Term(7), finding.clone())));
         assert_eq!(postcard::to_stdvec(&fault).unwrap(), [1, 1, 7, 6, 1, b'a', 1, 1, b'b']);
-        let site = postcard::to_stdvec(&report_update(vec![finding], NameList::TooLong)).unwrap();
+        let site =
+            postcard::to_stdvec(&site_report_update(vec![finding], NameList::TooLong)).unwrap();
         assert_eq!(site, [0, 1, 2, 19, 0, 1, b'a', 1, b'b', 1, 0, 0, 1]);
     }
 }

@@ -55,13 +55,16 @@ pub(crate) fn r3_refuses_renewal(fenced: bool) -> bool {
 
 /// A voter writes its commit index with each fence vote, so that a restart cannot take it back to a
 /// registry from before the vote.
-pub(crate) fn r3_vote_records_commit() -> bool {
+pub(crate) fn r3_persists_commit_index_with_vote() -> bool {
     !is_active(Bug::VoteWithoutRegistry)
 }
 
 /// An open session remembers the grants that it lost to forced revokes, so that later renewals
 /// never extend them.
-pub(crate) fn r3_remember_revoked(list: &mut BTreeSet<(TicketId, Term)>, grant: (TicketId, Term)) {
+pub(crate) fn r3_remember_revoked_grant(
+    list: &mut BTreeSet<(TicketId, Term)>,
+    grant: (TicketId, Term),
+) {
     if !is_active(Bug::RevokeForgotten) {
         list.insert(grant);
     }
@@ -79,13 +82,15 @@ pub(crate) fn r5b_is_current_store(configured: Option<StoreId>, presented: Store
     configured == Some(presented) || is_active(Bug::StaleStoreAgeCounts)
 }
 
-/// A store is tracked from its first message, also if it was admitted over an open connection.
-pub(crate) fn r5b_tracks_new_store() -> bool {
+/// A member records the counters of a peer's store from that peer's first message as a member. It
+/// must not wait for a hello, because a peer that was admitted over an open connection may send
+/// none.
+pub(crate) fn r5b_tracks_newly_admitted_store() -> bool {
     !is_active(Bug::AdmittedStoreUntracked)
 }
 
 /// A message that arrives before the sender's hello is dropped.
-pub(crate) fn r5b_drops_message(before_hello: bool) -> bool {
+pub(crate) fn r5b_drops_message_before_hello(before_hello: bool) -> bool {
     before_hello && !is_active(Bug::AcceptedWithoutHello)
 }
 
@@ -102,7 +107,7 @@ pub(crate) fn r5c_confirms_store(has_grown: bool) -> bool {
 
 /// A member that learns that its store was rolled back writes this down, so that it stays out of
 /// service after a restart.
-pub(crate) fn r5d_records_rollback() -> bool {
+pub(crate) fn r5d_persists_detected_rollback() -> bool {
     !is_active(Bug::RollbackForgotten)
 }
 
@@ -140,7 +145,7 @@ pub(crate) fn r7_replicated_index(majority: Option<LogIndex>, local: LogIndex) -
 }
 
 /// Only an entry of the leader's own Raft term is committed by counting replicas.
-pub(crate) fn r7_commits_by_count(entry: Option<RaftTerm>, current: RaftTerm) -> bool {
+pub(crate) fn r7_may_commit_by_replica_count(entry: Option<RaftTerm>, current: RaftTerm) -> bool {
     entry == Some(current) || is_active(Bug::OlderRaftTermCounted)
 }
 
@@ -155,7 +160,7 @@ pub(crate) fn r7_steps_down(quorum_until: VoterTime, now: VoterTime) -> bool {
 }
 
 /// ReadIndex: a read waits for a heartbeat round that a majority has answered.
-pub(crate) fn r7_confirmed_round<R: Ord>(majority: Option<R>, local: R) -> Option<R> {
+pub(crate) fn r7_confirmed_read_round<R: Ord>(majority: Option<R>, local: R) -> Option<R> {
     majority.max(is_active(Bug::ReadAtOnce).then_some(local))
 }
 
@@ -173,7 +178,10 @@ pub(crate) fn r9_refuses_grant(held: bool) -> bool {
 }
 
 /// The grants that follow from an expiry go into the same entry.
-pub(crate) fn r10_add_grants(entry: &mut Vec<Op>, grants: impl FnOnce() -> Vec<Op>) {
+pub(crate) fn r10_add_grants_to_expiry_entry(
+    entry: &mut Vec<Op>,
+    grants: impl FnOnce() -> Vec<Op>,
+) {
     if !is_active(Bug::ExpiryAlone) {
         entry.extend(grants());
     }
@@ -196,7 +204,7 @@ pub(crate) fn r12_lease_start(sent_at: HolderTime, received_at: HolderTime) -> H
     if is_active(Bug::CountedFromReceipt) { received_at } else { sent_at }
 }
 
-/// The deadline is the latest time that the leases of a majority reach.
+/// The lease ends as soon as fewer than a majority of the voters' leases still run.
 pub(crate) fn r12_lease_deadline(
     majority: Option<HolderTime>,
     leases: impl Iterator<Item = HolderTime>,
@@ -221,8 +229,9 @@ pub(crate) fn r13_refuses_start(revoking: bool) -> bool {
     revoking && !is_active(Bug::StartedDuringRevoke)
 }
 
-/// The successor in a handover only prepares. It does not have the grant yet.
-pub(crate) fn r13_successor_commands(
+/// The successor in a handover may only prepare the services, because it does not have the grant
+/// yet.
+pub(crate) fn r13_prepare_handover_successor(
     ticket: TicketId,
     term: Option<Term>,
 ) -> impl Iterator<Item = HolderCommand> {
@@ -253,7 +262,7 @@ pub(crate) fn r16_delegated_lease_time(remaining: Duration, rho_ppm: u32) -> Dur
     if is_active(Bug::DelegatedUnscaled) {
         remaining
     } else {
-        Timing::discount_drift_ppm(rho_ppm, remaining)
+        Timing::shorten_for_drift_ppm(rho_ppm, remaining)
     }
 }
 
@@ -268,7 +277,8 @@ pub(crate) fn r17_has_term_ended(release_requested: bool) -> bool {
     release_requested && !is_active(Bug::ReleasedRunsAgain)
 }
 
-/// The command to run carries the term of the grant.
+/// The command that starts the services carries the term of the grant, because routers and storage
+/// use it to refuse a former holder.
 pub(crate) fn r18_run_command(ticket: TicketId, granted: Term) -> HolderCommand {
     HolderCommand::Run {
         ticket,
@@ -299,7 +309,7 @@ pub(crate) fn r20_accepts_removed_sender() -> bool {
 
 /// A peer's claim that this member was removed or its store rolled back counts only if that peer is
 /// a member itself.
-pub(crate) fn r20_may_reject_peer(is_member: bool) -> bool {
+pub(crate) fn r20_believes_rejection_by_peer(is_member: bool) -> bool {
     is_member || is_active(Bug::RemovedMemberTrusted)
 }
 
@@ -330,7 +340,7 @@ pub(crate) fn r21_accepts_signature(valid: bool) -> bool {
 
 /// A signed request to open a session must name the signer's latest session, so it cannot be
 /// replayed.
-pub(crate) fn r21_opening_is_fresh(names_last_session: bool) -> bool {
+pub(crate) fn r21_session_open_is_not_replayed(names_last_session: bool) -> bool {
     names_last_session || is_active(Bug::OpeningReplayed)
 }
 
@@ -345,7 +355,7 @@ pub(crate) fn r21_vote_proves_power_off(by_site: bool) -> bool {
 }
 
 /// A voter skips its timer only for a proof of power-off that a site has signed.
-pub(crate) fn r21_accepts_power_off(signed_by_site: bool) -> bool {
+pub(crate) fn r21_accepts_power_off_proof(signed_by_site: bool) -> bool {
     signed_by_site || is_active(Bug::UnsignedRequest)
 }
 
@@ -361,7 +371,7 @@ pub(crate) fn r21_accepts_snapshot(keeps_keys: bool) -> bool {
 }
 
 /// Each renewal response lists the tickets that it does not extend.
-pub(crate) fn forced_revoke_exclusions(
+pub(crate) fn forced_revoke_unrenewed_grants(
     revoking: BTreeSet<(TicketId, Term)>,
 ) -> Vec<(TicketId, Term)> {
     if is_active(Bug::ForcedRevokeNotNamed) { Vec::new() } else { revoking.into_iter().collect() }
@@ -369,7 +379,7 @@ pub(crate) fn forced_revoke_exclusions(
 
 /// In a forced revoke, a voter may fence the ticket one full promise time after it stopped
 /// extending that ticket.
-pub(crate) fn forced_revoke_deadline(
+pub(crate) fn forced_revoke_earliest_vote_time(
     started_at: VoterTime,
     max_promise: Duration,
 ) -> Option<VoterTime> {
@@ -406,32 +416,35 @@ pub(crate) fn clock_audit_distrusts_local_clock<'a>(
 /// Returns the part of a promise that the holder may rely on: the promise time, less the drift of
 /// both clocks and the slack. In docs/protocol.md, this is H = T (1−ρ)/(1+ρ) − g.
 pub(crate) fn i1_usable_lease(promise: Duration, timing: &Timing) -> Duration {
-    let scaled =
-        if is_active(Bug::HolderTimeUnscaled) { promise } else { timing.discount_drift(promise) };
+    let scaled = if is_active(Bug::HolderTimeUnscaled) {
+        promise
+    } else {
+        timing.shorten_for_drift(promise)
+    };
     scaled.saturating_sub(timing.slack)
 }
 
 /// The time to stop the services and, failing that, reset the machine must fit into the usable
 /// lease H.
-pub(crate) fn i2_stop_fits(stop: Duration, holder_time: Duration) -> bool {
+pub(crate) fn i2_stop_time_fits_lease(stop: Duration, holder_time: Duration) -> bool {
     stop <= holder_time || is_active(Bug::StopDoesNotFit)
 }
 
-/// The tolerated number of lost renewals must fit into `budget`, the part of the lease before the
-/// services begin to stop (H − W − B).
-pub(crate) fn i3_losses_fit(losses: Duration, budget: Duration) -> bool {
+/// The time taken by the tolerated number of lost renewals must fit into `budget`: the usable lease
+/// minus the watchdog timeout and the stop budget. After that, the services begin to stop.
+pub(crate) fn i3_lost_renewals_fit_lease(losses: Duration, budget: Duration) -> bool {
     losses <= budget || is_active(Bug::LossesDoNotFit)
 }
 
 /// An election and two round trips must take less than the promise time T, so that there is a
 /// leader when a dead site's promises end.
-pub(crate) fn i5_election_fits(timing: &Timing) -> bool {
+pub(crate) fn i5_election_fits_promise_time(timing: &Timing) -> bool {
     timing.election_timeout + 2 * timing.rtt_max < timing.promise
         || is_active(Bug::ElectionDoesNotFit)
 }
 
 /// A new ceiling must be committed in the ledger before the primary may write up to it.
-pub(crate) fn d1_commit_before_raising_limit(
+pub(crate) fn d1_commit_before_raising_write_limit(
     commit: Option<CopyStep>,
     raises_limit: bool,
 ) -> Option<CopyStep> {
@@ -450,9 +463,10 @@ pub(crate) fn d2_loss_is_allowed(loss: Loss, allowed: MaxLoss, recent: bool) -> 
     is_lossless || within || is_active(Bug::LossUnchecked)
 }
 
-/// A primary that the ledger has not allowed is demoted, unless the agent may still adopt it.
-pub(crate) fn d3_must_demote(decided: bool) -> bool {
-    decided && !is_active(Bug::StrayPrimaryStays)
+/// A primary that the ledger has not allowed is demoted, but only once the agent has decided
+/// whether this site runs the service. Until then, the agent may still adopt that primary.
+pub(crate) fn d3_must_demote_unauthorized_primary(is_intent_decided: bool) -> bool {
+    is_intent_decided && !is_active(Bug::StrayPrimaryStays)
 }
 
 /// In a planned move, a copy is complete only if the old primary has stopped writing (`ended`) and
@@ -461,13 +475,14 @@ pub(crate) fn d4_has_all_writes(ended: bool, offset: u64, end: u64) -> bool {
     (ended || is_active(Bug::MoveBeforeEnd)) && offset >= end
 }
 
-/// A copy shares the primary's history only up to the fork.
+/// A copy shares the primary's history only up to `fork`, the offset at which the primary's
+/// timeline branched off from the copy's.
 pub(crate) fn d5_shared_offset(copy: u64, fork: u64) -> u64 {
     if is_active(Bug::ForkIgnored) { copy } else { copy.min(fork) }
 }
 
 /// A copy leaves the ledger's synchronous set before the primary stops waiting for it.
-pub(crate) fn d6_commit_before_changing_wait(
+pub(crate) fn d6_commit_before_changing_sync_set(
     commit: Option<CopyStep>,
     changes_wait: bool,
 ) -> Option<CopyStep> {
@@ -487,12 +502,12 @@ pub(crate) fn d6_is_current_revision(after: u64, revision: u64) -> bool {
 }
 
 /// A diverged copy follows no primary, because some stores would silently overwrite it.
-pub(crate) fn d7_may_follow(diverged: bool) -> bool {
+pub(crate) fn d7_may_follow_primary(diverged: bool) -> bool {
     !diverged || is_active(Bug::DivergedFollows)
 }
 
 /// Only an operator promotes a diverged copy.
-pub(crate) fn d8_refuses_diverged() -> bool {
+pub(crate) fn d8_refuses_to_promote_diverged_copy() -> bool {
     !is_active(Bug::DivergedPromoted)
 }
 

@@ -14,7 +14,8 @@ use crate::ids::{
 };
 use crate::limits::MAX_RELEASES_PER_SIGNATURE;
 
-/// The public key of one store.
+/// The key that verifies a member's statements. The key pair belongs to the member's store, so a
+/// new store has a new key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PublicKey(pub [u8; 32]);
 
@@ -130,9 +131,9 @@ impl SignedStatement {
 /// A checksum in place of a signature, for the simulator and the replay of its recordings. It is
 /// fast and **not secure**: anybody can compute it. No daemon accepts it.
 #[derive(Clone, Copy, Debug)]
-pub struct SimulatedScheme(pub StoreId);
+pub struct SimulatedSignatureScheme(pub StoreId);
 
-impl SimulatedScheme {
+impl SimulatedSignatureScheme {
     fn checksum(key: &PublicKey, bytes: &[u8]) -> Signature {
         let fnv = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         let hash = key.0.iter().chain(bytes).fold(0xcbf2_9ce4_8422_2325, fnv);
@@ -142,7 +143,7 @@ impl SimulatedScheme {
     }
 }
 
-impl SignatureScheme for SimulatedScheme {
+impl SignatureScheme for SimulatedSignatureScheme {
     fn public_key(&self) -> PublicKey {
         PublicKey(std::array::from_fn(|i| self.0.0[i % 16]))
     }

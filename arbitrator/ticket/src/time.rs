@@ -58,11 +58,11 @@ macro_rules! instant_type {
 }
 
 instant_type!(
-    /// An instant of a voter: `CLOCK_MONOTONIC`.
+    /// An instant on the clock that a voter uses to time its promises, `CLOCK_MONOTONIC`.
     VoterTime
 );
 instant_type!(
-    /// An instant of a holder: `CLOCK_BOOTTIME`.
+    /// An instant on the clock that a holder uses to time its lease, `CLOCK_BOOTTIME`.
     HolderTime
 );
 
@@ -76,7 +76,7 @@ fn saturating_nanos(d: Duration) -> u64 {
     u64::try_from(d.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The clocks as read for one step.
+/// The times of all clocks, read once for one step of a state machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockReadings {
     /// `CLOCK_MONOTONIC`.
@@ -91,15 +91,15 @@ pub struct ClockReadings {
 /// first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WakeDeadlines {
-    pub voter: Option<VoterTime>,
-    pub holder: Option<HolderTime>,
+    pub on_voter_clock: Option<VoterTime>,
+    pub on_holder_clock: Option<HolderTime>,
 }
 
 impl WakeDeadlines {
     /// `None` if neither deadline is set.
     pub fn time_until_next(&self, now: ClockReadings) -> Option<Duration> {
-        let v = self.voter.map(|t| t.since(now.voter));
-        let h = self.holder.map(|t| t.since(now.holder));
+        let v = self.on_voter_clock.map(|t| t.since(now.voter));
+        let h = self.on_holder_clock.map(|t| t.since(now.holder));
         match (v, h) {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
@@ -107,8 +107,8 @@ impl WakeDeadlines {
     }
 }
 
-/// Unlike `Option::min`, treats `None` as "no deadline".
-pub(crate) fn earliest<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
+/// Returns the other deadline if one is `None`. `Option::min` would return `None` in that case.
+pub(crate) fn earlier_deadline<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
         (a, b) => a.or(b),

@@ -26,7 +26,7 @@ pub struct Timing {
     /// B: the time that a ticket's services get to stop before the guard applies its last resort.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub stop_budget: Duration,
-    /// P: how often a session renews.
+    /// P: the time between two lease renewals of a site.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub renew_interval: Duration,
     /// ρ in parts per million: the most by which any clock runs faster or slower than real time.
@@ -42,7 +42,7 @@ pub struct Timing {
     /// Longest round trip between a site and a voter that still counts as working.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub rtt_max: Duration,
-    /// k: renewals that may be lost in a row without effect.
+    /// k: the number of renewals that may be lost in a row without any service being stopped.
     #[serde(deserialize_with = "crate::bounded::losses")]
     pub tolerated_losses: u32,
     /// Longest time from the loss of the ledger's leader to the next campaign.
@@ -146,33 +146,33 @@ const MILLION: u128 = 1_000_000;
 
 impl Timing {
     /// The promise time is limited because a voter must wait that long after each restart before it
-    /// may fence (R4).
+    /// may vote that a lease is over (R4).
     pub const MAX_PROMISE: Duration = Duration::from_mins(10);
     /// The lower bound on `slack` (I1). It covers the timer granularity of a busy host, which was
     /// measured at 4 to 15 ms.
     pub const MIN_SLACK: Duration = Duration::from_millis(20);
     /// A clock whose rate is wrong by more than 10 % counts as broken.
-    pub const MAX_RHO_PPM: u32 = 100_000;
+    pub const MAX_DRIFT_PPM: u32 = 100_000;
 
     /// Like `usable_lease`, but for a promise of the given length instead of the configured one
     /// (I1).
-    pub fn usable_lease_for(&self, promise: Duration) -> Duration {
+    pub fn usable_lease_for_promise(&self, promise: Duration) -> Duration {
         rules::i1_usable_lease(promise, self)
     }
 
     /// Returns how long after *sending* a renewal the holder may rely on the voter's promise (H in
     /// docs/protocol.md).
     pub fn usable_lease(&self) -> Duration {
-        self.usable_lease_for(self.promise)
+        self.usable_lease_for_promise(self.promise)
     }
 
     /// Shortens a duration that runs on another machine's clock, so that it ends here first even at
     /// the worst drift. The factor is (1−ρ)/(1+ρ), where ρ is the drift bound (R16, I1).
-    pub fn discount_drift(&self, d: Duration) -> Duration {
-        Self::discount_drift_ppm(self.rho_ppm, d)
+    pub fn shorten_for_drift(&self, d: Duration) -> Duration {
+        Self::shorten_for_drift_ppm(self.rho_ppm, d)
     }
 
-    pub(crate) fn discount_drift_ppm(rho_ppm: u32, d: Duration) -> Duration {
+    pub(crate) fn shorten_for_drift_ppm(rho_ppm: u32, d: Duration) -> Duration {
         let rho = u128::from(rho_ppm);
         let us = d.as_micros() * MILLION.saturating_sub(rho) / (MILLION + rho);
         Duration::from_micros(us as u64)
@@ -199,15 +199,16 @@ impl Timing {
 
     /// Returns the time from a crash to the grant at another site, if the crash directly follows a
     /// renewal. The fence votes and the ledger entry each add one round trip and one fsync.
-    pub fn worst_case_takeover(&self, rtt: Duration, fsync: Duration) -> Duration {
+    pub fn worst_case_takeover_time(&self, rtt: Duration, fsync: Duration) -> Duration {
         self.promise + 2 * rtt + 2 * fsync
     }
 
-    /// Checks the inequalities I1 to I5 and the bounds of single values.
+    /// Checks the bounds of single values, and the inequalities I1, I2, I3 and I5 of
+    /// docs/protocol.md.
     ///
     /// # Errors
     ///
-    /// Returns all violations, most severe first.
+    /// Returns all violations, in that order.
     pub fn validate(&self) -> Result<(), Vec<TimingViolation>> {
         let mut violations = Vec::new();
         let mut require = |ok: bool,
@@ -232,12 +233,12 @@ impl Timing {
         };
         let ppm = |n: u32| Duration::from_micros(u64::from(n));
         require(
-            self.rho_ppm <= Self::MAX_RHO_PPM,
+            self.rho_ppm <= Self::MAX_DRIFT_PPM,
             "bound",
             "the allowed clock drift is limited",
             ("rho (as µs per s)", ppm(self.rho_ppm)),
             "at most",
-            ("10 %", ppm(Self::MAX_RHO_PPM)),
+            ("10 %", ppm(Self::MAX_DRIFT_PPM)),
             "repair the clock instead of raising rho",
         );
         require(
@@ -261,7 +262,7 @@ impl Timing {
         let usable_lease = self.usable_lease();
         let stop_time = self.stop_budget + self.watchdog_with_drift() + self.wake_up_latency;
         require(
-            rules::i2_stop_fits(stop_time, usable_lease),
+            rules::i2_stop_time_fits_lease(stop_time, usable_lease),
             "I2",
             "dependents are stopped, or the node reset, before the lease ends",
             ("B + W(1+ρ) + wake-up", stop_time),
@@ -272,7 +273,7 @@ impl Timing {
         let loss_time = self.renew_interval * self.tolerated_losses + self.rtt_max;
         let budget = usable_lease.saturating_sub(self.watchdog).saturating_sub(self.stop_budget);
         require(
-            rules::i3_losses_fit(loss_time, budget),
+            rules::i3_lost_renewals_fit_lease(loss_time, budget),
             "I3",
             "lost renewals in a row do not stop anything",
             ("k·P + RTT_max", loss_time),
@@ -290,7 +291,7 @@ impl Timing {
             "set a renewal period",
         );
         require(
-            rules::i5_election_fits(self),
+            rules::i5_election_fits_promise_time(self),
             "I5",
             "the ledger has a leader again before a dead session's promises end",
             ("election + 2 RTT_max", self.election_timeout + 2 * self.rtt_max),
@@ -307,14 +308,14 @@ impl Timing {
             ("election", self.election_timeout),
             "raise the election time",
         );
-        if let Some(violation) = self.loss_count_violation() {
+        if let Some(violation) = self.tolerated_losses_violation() {
             let index = violations.partition_point(|other| other.rule != "I5");
             violations.insert(index, violation);
         }
         if violations.is_empty() { Ok(()) } else { Err(violations) }
     }
 
-    fn loss_count_violation(&self) -> Option<TimingViolation> {
+    fn tolerated_losses_violation(&self) -> Option<TimingViolation> {
         (self.tolerated_losses < 3).then(|| TimingViolation {
             rule: "I3".to_owned(),
             purpose: "at least three losses are tolerated".to_owned(),
@@ -333,7 +334,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_profile_is_safe() {
+    fn every_profile_passes_validation() {
         for p in Profile::ALL {
             assert_eq!(p.timing().validate(), Ok(()), "{p}");
         }

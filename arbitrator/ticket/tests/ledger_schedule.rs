@@ -16,7 +16,7 @@ use proptest::test_runner::{FileFailurePersistence, RngAlgorithm, TestRng, TestR
 use tierce_ticket::configuration::Configuration;
 use tierce_ticket::ids::{LogIndex, MemberId};
 
-use crate::ledger_rig::{Cluster, ELECTION_TIMEOUT_RANGE, member_info};
+use crate::ledger_rig::{ELECTION_TIMEOUT_RANGE, SimulatedCluster, member_info};
 
 /// Virtual time within which a healed cluster must commit an entry. It allows for many elections.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ enum ScheduleAction {
     SyncAll,
     Crash {
         node: usize,
-        keep: usize,
+        surviving_records: usize,
     },
     Start(usize),
     Propose {
@@ -52,8 +52,8 @@ enum ScheduleAction {
     Reconfigure(ConfigChange, usize),
     Compact(usize),
     Checkpoint(usize),
-    /// The restart discards the entries that compaction retains, so lagging followers then need a
-    /// snapshot.
+    /// Compaction keeps some old entries in memory, and the restart discards them. A lagging
+    /// follower can then only catch up through a snapshot.
     CompactAndRestart(usize),
     /// Runs for this many milliseconds without new faults. Existing faults persist.
     RunForMs(u64),
@@ -91,7 +91,8 @@ fn action_strategy() -> impl Strategy<Value = ScheduleAction> {
         12 => (0usize..8, 1usize..4)
             .prop_map(|(node, records)| ScheduleAction::Sync { node, records }),
         10 => Just(ScheduleAction::SyncAll),
-        2 => (0usize..8, 0usize..4).prop_map(|(node, keep)| ScheduleAction::Crash { node, keep }),
+        2 => (0usize..8, 0usize..4)
+            .prop_map(|(node, keep)| ScheduleAction::Crash { node, surviving_records: keep }),
         3 => (0usize..8).prop_map(ScheduleAction::Start),
         8 => node_override().prop_map(|node_override| ScheduleAction::Propose { node_override }),
         4 => node_override().prop_map(|node_override| ScheduleAction::Read { node_override }),
@@ -116,7 +117,7 @@ fn count_event(label: &'static str, times: usize) {
     *counts.entry(label).or_default() += times as u64;
 }
 
-fn pick_member(cluster: &Cluster, node: usize) -> MemberId {
+fn pick_member(cluster: &SimulatedCluster, node: usize) -> MemberId {
     let ids = cluster.member_ids();
     ids[node % ids.len()]
 }
@@ -144,38 +145,43 @@ fn apply_config_change(change: ConfigChange, voter_index: usize, next: &mut Conf
     }
 }
 
-fn apply_action(cluster: &mut Cluster, action: &ScheduleAction, step: usize) {
+fn apply_action(cluster: &mut SimulatedCluster, action: &ScheduleAction, step: usize) {
     match *action {
-        ScheduleAction::AdvanceClockMs(ms) => cluster.advance(Duration::from_millis(ms)),
+        ScheduleAction::AdvanceClockMs(ms) => cluster.advance_clock(Duration::from_millis(ms)),
         ScheduleAction::Deliver { index, count: n } => {
-            for _ in 0..n.min(cluster.in_flight.len()) {
-                let index = index % cluster.in_flight.len();
+            for _ in 0..n.min(cluster.in_flight_messages.len()) {
+                let index = index % cluster.in_flight_messages.len();
                 count_event("reordered", usize::from(index > 0));
-                cluster.deliver(index);
+                cluster.deliver_message(index);
             }
         }
-        ScheduleAction::DeliverAll => (0..cluster.in_flight.len()).for_each(|_| cluster.deliver(0)),
-        ScheduleAction::Drop(index) if !cluster.in_flight.is_empty() => {
-            cluster.in_flight.remove(index % cluster.in_flight.len());
+        ScheduleAction::DeliverAll => {
+            (0..cluster.in_flight_messages.len()).for_each(|_| cluster.deliver_message(0));
+        }
+        ScheduleAction::Drop(index) if !cluster.in_flight_messages.is_empty() => {
+            cluster.in_flight_messages.remove(index % cluster.in_flight_messages.len());
             count_event("dropped", 1);
         }
-        ScheduleAction::Duplicate(index) if !cluster.in_flight.is_empty() => {
-            let envelope = cluster.in_flight[index % cluster.in_flight.len()].clone();
-            cluster.in_flight.push(envelope);
+        ScheduleAction::Duplicate(index) if !cluster.in_flight_messages.is_empty() => {
+            let envelope =
+                cluster.in_flight_messages[index % cluster.in_flight_messages.len()].clone();
+            cluster.in_flight_messages.push(envelope);
             count_event("doubled", 1);
         }
         ScheduleAction::Drop(_) | ScheduleAction::Duplicate(_) => {}
-        ScheduleAction::Sync { node, records } => cluster.sync(pick_member(cluster, node), records),
-        ScheduleAction::SyncAll => cluster.sync_all(),
-        ScheduleAction::Crash { node, keep } => {
+        ScheduleAction::Sync { node, records } => {
+            cluster.sync_journal(pick_member(cluster, node), records);
+        }
+        ScheduleAction::SyncAll => cluster.sync_all_journals(),
+        ScheduleAction::Crash { node, surviving_records: keep } => {
             let id = pick_member(cluster, node);
             count_event("crashed", usize::from(cluster.is_up(id)));
-            cluster.crash(id, keep);
+            cluster.crash_member(id, keep);
         }
-        ScheduleAction::Start(node) => cluster.start(pick_member(cluster, node)),
+        ScheduleAction::Start(node) => cluster.start_member(pick_member(cluster, node)),
         ScheduleAction::Propose { node_override } => {
             let id = node_override.map(|n| pick_member(cluster, n)).or(cluster.leader());
-            let accepted = id.and_then(|id| cluster.propose(id)).is_some();
+            let accepted = id.and_then(|id| cluster.propose_unique_op(id)).is_some();
             count_event("proposed", usize::from(accepted));
         }
         ScheduleAction::Read { node_override } => {
@@ -200,14 +206,14 @@ fn apply_action(cluster: &mut Cluster, action: &ScheduleAction, step: usize) {
                 count_event(label, usize::from(accepted));
             }
         }
-        ScheduleAction::Compact(node) => cluster.compact(pick_member(cluster, node)),
-        ScheduleAction::Checkpoint(node) => cluster.checkpoint(pick_member(cluster, node)),
+        ScheduleAction::Compact(node) => cluster.compact_log(pick_member(cluster, node)),
+        ScheduleAction::Checkpoint(node) => cluster.rewrite_journal(pick_member(cluster, node)),
         ScheduleAction::CompactAndRestart(node) => {
             let id = pick_member(cluster, node);
-            cluster.compact(id);
-            cluster.checkpoint(id);
-            cluster.crash(id, 0);
-            cluster.start(id);
+            cluster.compact_log(id);
+            cluster.rewrite_journal(id);
+            cluster.crash_member(id, 0);
+            cluster.start_member(id);
         }
         ScheduleAction::RunForMs(ms) => cluster.run_for(Duration::from_millis(ms)),
         ScheduleAction::Partition(mask) => {
@@ -219,7 +225,7 @@ fn apply_action(cluster: &mut Cluster, action: &ScheduleAction, step: usize) {
         ScheduleAction::CutOneWay(a, b) => {
             cluster.cut_one_way(pick_member(cluster, a), pick_member(cluster, b));
         }
-        ScheduleAction::Heal => cluster.heal(),
+        ScheduleAction::Heal => cluster.restore_all_links(),
         ScheduleAction::TransferLeadership(node) => {
             let to = pick_member(cluster, node);
             if let Some(id) = cluster.leader() {
@@ -231,9 +237,9 @@ fn apply_action(cluster: &mut Cluster, action: &ScheduleAction, step: usize) {
 }
 
 /// A new entry must commit at every member within `LIVENESS_TIMEOUT`.
-fn heal_and_assert_progress(cluster: &mut Cluster) {
-    cluster.heal();
-    cluster.member_ids().into_iter().for_each(|id| cluster.start(id));
+fn heal_and_assert_progress(cluster: &mut SimulatedCluster) {
+    cluster.restore_all_links();
+    cluster.member_ids().into_iter().for_each(|id| cluster.start_member(id));
     let started_at = cluster.now;
     let mut goal: Option<LogIndex> = None;
     while cluster.now - started_at < LIVENESS_TIMEOUT {
@@ -243,7 +249,7 @@ fn heal_and_assert_progress(cluster: &mut Cluster) {
             // Propose again if the leader's log is too short, because a change of leader may lose
             // the proposal.
             Some(goal) if cluster.ledger(leader).last_index() >= goal => goal,
-            _ => match cluster.propose(leader) {
+            _ => match cluster.propose_unique_op(leader) {
                 Some(index) => *goal.insert(index),
                 None => continue,
             },
@@ -272,14 +278,18 @@ fn heal_and_assert_progress(cluster: &mut Cluster) {
     );
 }
 
-fn run_schedule(cluster: &mut Cluster, elect_leader_first: bool, actions: &[ScheduleAction]) {
+fn run_schedule(
+    cluster: &mut SimulatedCluster,
+    elect_leader_first: bool,
+    actions: &[ScheduleAction],
+) {
     if elect_leader_first {
         cluster.run_for(ELECTION_TIMEOUT_RANGE.1 * 10);
         assert!(cluster.leader().is_some(), "a cluster without faults founds itself");
     }
     for (step, action) in actions.iter().enumerate() {
         apply_action(cluster, action, step);
-        cluster.trace.clear();
+        cluster.event_log.clear();
     }
     count_event("snapshots installed", cluster.oracle.snapshots_installed);
     count_event("entries truncated", cluster.oracle.log_truncations);
@@ -289,25 +299,25 @@ fn run_schedule(cluster: &mut Cluster, elect_leader_first: bool, actions: &[Sche
     heal_and_assert_progress(cluster);
 }
 
-fn case_count() -> u32 {
+fn proptest_case_count() -> u32 {
     std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok()).unwrap_or(300)
 }
 
 fn schedule_strategy() -> impl Strategy<Value = (u32, u64, bool, Vec<ScheduleAction>)> {
-    let acts = prop::collection::vec(action_strategy(), 0..=2 * MEAN_SCHEDULE_LEN);
-    (3u32..=5, any::<u64>(), prop::bool::weighted(0.8), acts)
+    let actions = prop::collection::vec(action_strategy(), 0..=2 * MEAN_SCHEDULE_LEN);
+    (3u32..=5, any::<u64>(), prop::bool::weighted(0.8), actions)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: case_count(),
+        cases: proptest_case_count(),
         failure_persistence: Some(Box::new(FileFailurePersistence::WithSource(
             "proptest-regressions",
         ))),
         ..ProptestConfig::default()
     })]
     fn schedules((voters, seed, warm, acts) in schedule_strategy()) {
-        run_schedule(&mut Cluster::new(voters, seed), warm, &acts);
+        run_schedule(&mut SimulatedCluster::new(voters, seed), warm, &acts);
     }
 }
 
@@ -316,14 +326,15 @@ fn no_schedule_breaks_an_invariant_or_leaves_the_cluster_stuck() {
     schedules();
     let counts = EVENT_COUNTS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     println!("{counts:#?}");
-    if case_count() >= 100 {
+    if proptest_case_count() >= 100 {
         let rare: Vec<_> = counts.iter().filter(|(_, n)| **n < 20).collect();
         assert!(rare.is_empty(), "hardly ever happened: {rare:?}");
         assert!(counts.len() >= 18, "some kinds of event never happened: {counts:?}");
     }
 }
 
-/// Tests the oracle itself, with a driver that breaks the persistence contract.
+/// Shows that the oracle can find a bug. The members send their messages before the journal is
+/// synced, which Raft forbids.
 #[test]
 fn oracle_detects_send_before_sync() {
     let config = ProptestConfig {
@@ -336,7 +347,7 @@ fn oracle_detects_send_before_sync() {
     let result = TestRunner::new_with_rng(config, rng).run(
         &schedule_strategy(),
         |(voters, seed, warm, acts)| {
-            let mut cluster = Cluster::new(voters, seed);
+            let mut cluster = SimulatedCluster::new(voters, seed);
             cluster.sends_before_sync = true;
             run_schedule(&mut cluster, warm, &acts);
             Ok(())

@@ -11,16 +11,16 @@ use std::time::Duration;
 use tierce_ticket::configuration::Configuration;
 use tierce_ticket::ids::MemberId;
 
-use crate::ledger_rig::{Cluster, member_info};
+use crate::ledger_rig::{SimulatedCluster, member_info};
 
 struct ScriptRunner {
-    cluster: Cluster,
-    printed_trace_len: usize,
+    cluster: SimulatedCluster,
+    printed_event_count: usize,
 }
 
 impl ScriptRunner {
     fn new() -> Self {
-        Self { cluster: Cluster::new(1, 1), printed_trace_len: 0 }
+        Self { cluster: SimulatedCluster::new(1, 1), printed_event_count: 0 }
     }
 
     /// Returns the command's own output, without the trace.
@@ -39,17 +39,17 @@ impl ScriptRunner {
         let cluster = &mut self.cluster;
         match args[0] {
             "cluster" => {
-                *cluster = Cluster::new(number(1) as u32, 1);
-                self.printed_trace_len = 0;
+                *cluster = SimulatedCluster::new(number(1) as u32, 1);
+                self.printed_event_count = 0;
             }
             "formed" => {
-                *cluster = Cluster::new(number(1) as u32, 1);
+                *cluster = SimulatedCluster::new(number(1) as u32, 1);
                 cluster.now =
                     cluster.ledger(MemberId(1)).next_tick_at().expect("it waits for a leader");
                 cluster.tick_if_due(MemberId(1));
-                cluster.settle();
-                self.printed_trace_len = 0;
-                cluster.trace.clear();
+                cluster.deliver_until_idle();
+                self.printed_event_count = 0;
+                cluster.event_log.clear();
             }
             // Jumps to the member's next deadline and ticks only that member.
             "campaign" => {
@@ -61,23 +61,26 @@ impl ScriptRunner {
             "tick" => cluster.tick_if_due(id(1)),
             "wait" => cluster.now = cluster.now + Duration::from_millis(number(1)),
             "run" => cluster.run_for(Duration::from_millis(number(1))),
-            "settle" => cluster.settle(),
-            "sync" => cluster.sync(id(1), usize::MAX),
+            "settle" => cluster.deliver_until_idle(),
+            "sync" => cluster.sync_journal(id(1), usize::MAX),
             // Delivers the oldest message on this link.
             "deliver" => {
-                let index = cluster.in_flight.iter().position(|e| (e.from, e.to) == (id(1), id(2)));
+                let index = cluster
+                    .in_flight_messages
+                    .iter()
+                    .position(|e| (e.from, e.to) == (id(1), id(2)));
                 let Some(index) = index else { return "nothing on this way".to_owned() };
-                cluster.deliver(index);
+                cluster.deliver_message(index);
             }
-            "lose" => cluster.in_flight.clear(),
+            "lose" => cluster.in_flight_messages.clear(),
             "cut" => cluster.partition(&ids(args[1]), &ids(args[2])),
-            "heal" => cluster.heal(),
-            "crash" => cluster.crash(id(1), 0),
-            "start" => cluster.start(id(1)),
+            "heal" => cluster.restore_all_links(),
+            "crash" => cluster.crash_member(id(1), 0),
+            "start" => cluster.start_member(id(1)),
             "propose" => {
                 let times = if args.len() > 2 { number(2) } else { 1 };
                 for _ in 0..times {
-                    if cluster.propose(id(1)).is_none() {
+                    if cluster.propose_unique_op(id(1)).is_none() {
                         return format!("{} takes no decisions", args[1]);
                     }
                 }
@@ -87,7 +90,7 @@ impl ScriptRunner {
                     return format!("{} does not lead", args[1]);
                 }
             }
-            "compact" => cluster.compact(id(1)),
+            "compact" => cluster.compact_log(id(1)),
             "transfer" => {
                 let to = id(2);
                 cluster.with_ledger(id(1), |l, now| l.transfer_leadership(now, to));
@@ -147,19 +150,20 @@ fn apply_config_change(change: &str, member: MemberId, next: &mut Configuration)
     next.next_member_id = next.next_member_id.max(MemberId(member.0 + 1));
 }
 
-fn run_block(runner: &mut ScriptRunner, block: &str) -> String {
+fn run_block_to_transcript(runner: &mut ScriptRunner, block: &str) -> String {
     let mut out = String::new();
     for line in block.lines().filter(|line| !line.starts_with('#')) {
         let quiet = line.starts_with("quietly ");
         let line = line.trim_start_matches("quietly ");
         let output = runner.run_command(line);
-        // `run` hides the messages and shows only their effects.
+        // For the script command `run`, the transcript omits the messages (the lines with "->") and
+        // shows only their effects.
         let running = line.starts_with("run ");
-        let new_events = runner.cluster.trace.iter().skip(runner.printed_trace_len);
+        let new_events = runner.cluster.event_log.iter().skip(runner.printed_event_count);
         for event in new_events.filter(|e| !(quiet || running && e.contains("->"))) {
             let _ = writeln!(out, "{event}");
         }
-        runner.printed_trace_len = runner.cluster.trace.len();
+        runner.printed_event_count = runner.cluster.event_log.len();
         if !output.is_empty() {
             let _ = writeln!(out, "{}", output.trim_end());
         }
@@ -173,7 +177,8 @@ fn scripts_match_transcript_snapshots() {
         let path = entry.unwrap().path();
         let script = fs::read_to_string(&path).unwrap();
         let mut runner = ScriptRunner::new();
-        let blocks = script.split("\n\n").map(|block| run_block(&mut runner, block.trim()));
+        let blocks =
+            script.split("\n\n").map(|block| run_block_to_transcript(&mut runner, block.trim()));
         let transcript = blocks.collect::<Vec<_>>().join("\n");
         insta::assert_snapshot!(path.file_stem().unwrap().to_str().unwrap(), transcript);
     }

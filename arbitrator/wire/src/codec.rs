@@ -1,15 +1,15 @@
 //! The envelope of every message between members.
 //!
-//! A frame consists of the [`VERSION`] (1 byte), its [`Channel`] (1 byte) and a body in postcard.
-//! ALPN agrees on the version when a connection opens. Each frame repeats it, so a recording can be
-//! read without its connection.
+//! A frame consists of the `WIRE_VERSION` (1 byte), its [`Channel`] (1 byte) and a body in
+//! postcard. The peers negotiate the version by ALPN when a connection opens. Each frame repeats
+//! it, so that a recorded frame can be decoded on its own.
 //!
-//! Any bytes decode to a message within its bounds or to an error. Decoding never panics, and never
-//! uses more memory than a small multiple of the input.
+//! Decoding arbitrary bytes yields either a message that is within the size limits, or an error. It
+//! never panics, and its memory use is linear in the size of the input.
 
 use serde::Serialize;
 use tierce_ticket::command::Command;
-use tierce_ticket::entry::{Op, Payload};
+use tierce_ticket::entry::{EntryPayload, Op};
 use tierce_ticket::ids::LogIndex;
 use tierce_ticket::ledger::LedgerMessage;
 use tierce_ticket::limits;
@@ -17,11 +17,11 @@ use tierce_ticket::message::{Envelope, Message, RenewVerdict};
 
 /// The version of the wire format. It must match the number in the ALPN name `tierce/1`, which
 /// members use to connect.
-pub const VERSION: u8 = 1;
+pub const WIRE_VERSION: u8 = 1;
 /// Equals the largest frame that `tierce-link` carries.
 pub const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
 
-/// The part of a member that a frame is for.
+/// Says what a frame contains, and so which component of the receiving member handles it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channel {
     /// The ticket protocol: a hybrid logical time (8 bytes, little endian), then an [`Envelope`].
@@ -38,7 +38,9 @@ pub enum WireError {
     TooShort(usize),
     #[error("a message of {0} bytes is larger than {MAX_MESSAGE_BYTES}; it is dropped")]
     TooLarge(usize),
-    #[error("unsupported wire version {0} (expected {VERSION}); upgrade the older member first")]
+    #[error(
+        "unsupported wire version {0} (expected {WIRE_VERSION}); upgrade the older member first"
+    )]
     UnsupportedVersion(u8),
     #[error("the message is malformed; it is dropped")]
     Malformed,
@@ -62,7 +64,7 @@ pub struct DecodedMessage {
 /// Fails if `body` cannot be serialized or the frame would exceed `MAX_MESSAGE_BYTES`.
 pub fn encode_frame(channel: Channel, body: &impl Serialize) -> Result<Vec<u8>, WireError> {
     let mut out = Vec::with_capacity(128);
-    out.extend([VERSION, channel as u8]);
+    out.extend([WIRE_VERSION, channel as u8]);
     let out = postcard::to_extend(body, out).map_err(|_| WireError::Malformed)?;
     if out.len() > MAX_MESSAGE_BYTES { Err(WireError::TooLarge(out.len())) } else { Ok(out) }
 }
@@ -76,10 +78,10 @@ pub fn split_frame(bytes: &[u8]) -> Result<(Channel, &[u8]), WireError> {
     match bytes {
         _ if bytes.len() > MAX_MESSAGE_BYTES => Err(WireError::TooLarge(bytes.len())),
         [] | [_] => Err(WireError::TooShort(bytes.len())),
-        [VERSION, 0, body @ ..] => Ok((Channel::Protocol, body)),
-        [VERSION, 1, body @ ..] => Ok((Channel::Links, body)),
-        [VERSION, 2, body @ ..] => Ok((Channel::Authority, body)),
-        [VERSION, ..] => Err(WireError::Malformed),
+        [WIRE_VERSION, 0, body @ ..] => Ok((Channel::Protocol, body)),
+        [WIRE_VERSION, 1, body @ ..] => Ok((Channel::Links, body)),
+        [WIRE_VERSION, 2, body @ ..] => Ok((Channel::Authority, body)),
+        [WIRE_VERSION, ..] => Err(WireError::Malformed),
         [other, ..] => Err(WireError::UnsupportedVersion(*other)),
     }
 }
@@ -89,7 +91,7 @@ pub fn split_frame(bytes: &[u8]) -> Result<(Channel, &[u8]), WireError> {
 /// # Errors
 ///
 /// Fails if the frame would exceed `MAX_MESSAGE_BYTES`.
-pub fn encode(hlc: u64, envelope: &Envelope) -> Result<Vec<u8>, WireError> {
+pub fn encode_envelope(hlc: u64, envelope: &Envelope) -> Result<Vec<u8>, WireError> {
     encode_frame(Channel::Protocol, &(hlc.to_le_bytes(), envelope))
 }
 
@@ -99,20 +101,20 @@ pub fn encode(hlc: u64, envelope: &Envelope) -> Result<Vec<u8>, WireError> {
 ///
 /// Fails if `split_frame` does, if the frame is for another channel, or if the message is
 /// malformed, has trailing bytes or exceeds a limit.
-pub fn decode(bytes: &[u8]) -> Result<DecodedMessage, WireError> {
+pub fn decode_envelope(bytes: &[u8]) -> Result<DecodedMessage, WireError> {
     let (Channel::Protocol, body) = split_frame(bytes)? else { return Err(WireError::Malformed) };
     let (&hlc, body) = body.split_first_chunk().ok_or(WireError::TooShort(bytes.len()))?;
     let (envelope, rest) = postcard::take_from_bytes(body).map_err(|_| WireError::Malformed)?;
     if !rest.is_empty() {
         return Err(WireError::TrailingBytes(rest.len()));
     }
-    check_bounds(&envelope)?;
+    check_message_limits(&envelope)?;
     Ok(DecodedMessage { hlc: u64::from_le_bytes(hlc), envelope })
 }
 
 /// Checks the size limits that deserialization does not enforce. Whether the message makes sense is
 /// left to its handler.
-fn check_bounds(envelope: &Envelope) -> Result<(), WireError> {
+fn check_message_limits(envelope: &Envelope) -> Result<(), WireError> {
     let ensure = |ok: bool, subject| if ok { Ok(()) } else { Err(WireError::OutOfBounds(subject)) };
     match &envelope.message {
         Message::RenewResponse(a) => match &a.verdict {
@@ -142,15 +144,17 @@ fn check_bounds(envelope: &Envelope) -> Result<(), WireError> {
             ensure(a.entries.len() <= limits::MAX_APPEND_ENTRIES, "an append")?;
             for e in &a.entries {
                 match &e.payload {
-                    Payload::Batch(ops) => {
+                    EntryPayload::Batch(ops) => {
                         ensure(ops.len() <= limits::MAX_BATCH_OPS, "a batch")?;
                         ensure(ops.iter().all(op_within_bounds), "an operation")?;
                     }
-                    Payload::Configuration(c) => ensure(c.validate().is_ok(), "a configuration")?,
-                    Payload::Founding(founding) => {
+                    EntryPayload::Configuration(c) => {
+                        ensure(c.validate().is_ok(), "a configuration")?;
+                    }
+                    EntryPayload::Founding(founding) => {
                         ensure(e.index == LogIndex(1) && founding.is_valid(), "a founding entry")?;
                     }
-                    Payload::Noop => {}
+                    EntryPayload::Noop => {}
                 }
             }
             Ok(())

@@ -4,6 +4,6 @@
 pub mod codec;
 
 pub use codec::{
-    Channel, DecodedMessage, MAX_MESSAGE_BYTES, VERSION, WireError, decode, encode, encode_frame,
-    split_frame,
+    Channel, DecodedMessage, MAX_MESSAGE_BYTES, WIRE_VERSION, WireError, decode_envelope,
+    encode_envelope, encode_frame, split_frame,
 };

@@ -3,12 +3,15 @@
 
 use std::time::Duration;
 
-use crate::common::{sample_founding, sample_messages, sample_renew_response, wrap_in_envelope};
+use crate::common::{
+    sample_founding_configuration, sample_messages, sample_renew_response, wrap_in_envelope,
+};
 use tierce_ticket::ids::{ConfigIndex, RenewalSeq, SessionId};
 use tierce_ticket::message::{Message, RenewRequest, RenewResponse, RenewVerdict};
 use tierce_ticket::time::VoterTime;
 use tierce_wire::{
-    Channel, MAX_MESSAGE_BYTES, WireError, decode, encode, encode_frame, split_frame,
+    Channel, MAX_MESSAGE_BYTES, WireError, decode_envelope, encode_envelope, encode_frame,
+    split_frame,
 };
 
 fn to_hex(bytes: &[u8]) -> String {
@@ -19,7 +22,7 @@ fn to_hex(bytes: &[u8]) -> String {
     })
 }
 
-/// If this test fails, the wire format has changed and `VERSION` must be raised.
+/// If this test fails, the wire format has changed and `WIRE_VERSION` must be raised.
 #[test]
 fn encoding_matches_golden_bytes() {
     let renew = wrap_in_envelope(Message::Renew(RenewRequest {
@@ -28,10 +31,10 @@ fn encoding_matches_golden_bytes() {
     }));
     let cluster = "c1".repeat(16);
     let golden = format!("01000807060504030201{cluster}02034d04ac0207");
-    assert_eq!(to_hex(&encode(0x0102_0304_0506_0708, &renew).expect("encodes")), golden);
+    assert_eq!(to_hex(&encode_envelope(0x0102_0304_0506_0708, &renew).expect("encodes")), golden);
     let golden = format!("01000000000000000000{cluster}02034d05ac0207c0843d0001000101092c");
     assert_eq!(
-        to_hex(&encode(0, &wrap_in_envelope(sample_renew_response())).expect("encodes")),
+        to_hex(&encode_envelope(0, &wrap_in_envelope(sample_renew_response())).expect("encodes")),
         golden
     );
 }
@@ -39,8 +42,8 @@ fn encoding_matches_golden_bytes() {
 #[test]
 fn every_message_survives_a_round_trip() {
     for m in sample_messages() {
-        let bytes = encode(77, &wrap_in_envelope(m.clone())).expect("encodes");
-        let decoded = decode(&bytes).expect("decodes");
+        let bytes = encode_envelope(77, &wrap_in_envelope(m.clone())).expect("encodes");
+        let decoded = decode_envelope(&bytes).expect("decodes");
         assert_eq!((decoded.hlc, decoded.envelope.message), (77, m));
     }
 }
@@ -57,29 +60,30 @@ fn every_channel_begins_with_the_version() {
 
 #[test]
 fn a_founding_entry_needs_the_key_of_every_voter() {
-    let mut founding = sample_founding();
+    let mut founding = sample_founding_configuration();
     founding.keys.clear();
-    let bytes = encode(1, &wrap_in_envelope(Message::Founding(founding))).expect("encodes");
-    assert_eq!(decode(&bytes), Err(WireError::OutOfBounds("a founding entry")));
+    let bytes =
+        encode_envelope(1, &wrap_in_envelope(Message::Founding(founding))).expect("encodes");
+    assert_eq!(decode_envelope(&bytes), Err(WireError::OutOfBounds("a founding entry")));
 }
 
 #[test]
 fn decode_reports_specific_error_for_each_bad_frame() {
-    let good = encode(1, &wrap_in_envelope(sample_renew_response())).expect("encodes");
-    assert_eq!(decode(&[]), Err(WireError::TooShort(0)));
-    assert_eq!(decode(&good[..8]), Err(WireError::TooShort(8)));
+    let good = encode_envelope(1, &wrap_in_envelope(sample_renew_response())).expect("encodes");
+    assert_eq!(decode_envelope(&[]), Err(WireError::TooShort(0)));
+    assert_eq!(decode_envelope(&good[..8]), Err(WireError::TooShort(8)));
     let mut other = good.clone();
     other[0] = 9;
-    assert_eq!(decode(&other), Err(WireError::UnsupportedVersion(9)));
+    assert_eq!(decode_envelope(&other), Err(WireError::UnsupportedVersion(9)));
     let mut long = good.clone();
     long.push(0);
-    assert_eq!(decode(&long), Err(WireError::TrailingBytes(1)));
+    assert_eq!(decode_envelope(&long), Err(WireError::TrailingBytes(1)));
     assert_eq!(
-        decode(&vec![2; MAX_MESSAGE_BYTES + 1]),
+        decode_envelope(&vec![2; MAX_MESSAGE_BYTES + 1]),
         Err(WireError::TooLarge(MAX_MESSAGE_BYTES + 1))
     );
     for cut in 10..good.len() {
-        assert_eq!(decode(&good[..cut]), Err(WireError::Malformed), "cut at {cut}");
+        assert_eq!(decode_envelope(&good[..cut]), Err(WireError::Malformed), "cut at {cut}");
     }
 }
 
@@ -95,8 +99,8 @@ fn decode_rejects_promise_above_maximum() {
             revoking: vec![],
         },
     });
-    let bytes = encode(1, &wrap_in_envelope(message)).expect("encodes");
-    assert_eq!(decode(&bytes), Err(WireError::OutOfBounds("a promise")));
+    let bytes = encode_envelope(1, &wrap_in_envelope(message)).expect("encodes");
+    assert_eq!(decode_envelope(&bytes), Err(WireError::OutOfBounds("a promise")));
 }
 
 #[test]
@@ -106,7 +110,7 @@ fn data_command_matches_golden_bytes() {
     let op = Box::new(DataOp::AcceptLoss { site: "rome".parse().expect("a name"), count: 5 });
     let command = Command::Data { name: "db".parse().expect("a name"), op };
     let message = Message::Command { request: tierce_ticket::ids::RequestId(1), command };
-    let bytes = encode(1, &wrap_in_envelope(message.clone())).expect("encodes");
+    let bytes = encode_envelope(1, &wrap_in_envelope(message.clone())).expect("encodes");
     assert!(bytes.ends_with(b"\x14\x02db\x03\x04rome\x05"), "{bytes:?}");
-    assert_eq!(decode(&bytes).map(|d| d.envelope.message), Ok(message));
+    assert_eq!(decode_envelope(&bytes).map(|d| d.envelope.message), Ok(message));
 }

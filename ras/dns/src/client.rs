@@ -31,7 +31,7 @@ pub struct FencedUpdate {
     /// Must be unique to this update. See `Nonce::random`.
     pub nonce: Nonce,
     /// Signs requests and authenticates responses. `None` sends unsigned updates.
-    pub tsig: Option<TsigKey>,
+    pub tsig_key: Option<TsigKey>,
 }
 
 impl Nonce {
@@ -60,7 +60,7 @@ impl FencedUpdate {
     /// or another nonce.
     pub async fn apply(&self, deadline: Instant) -> Result<AppliedUpdate, DnsError> {
         let mut prepared = PreparedUpdate::new(Settings {
-            primary: Primary::server(self.server, self.tsig.clone()),
+            primary: Primary::server(self.server, self.tsig_key.clone()),
             verify_servers: Vec::new(),
             zone: self.zone.clone(),
             name: self.name.clone(),

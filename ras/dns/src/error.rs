@@ -8,18 +8,18 @@ use tierce_remedy::{Diagnose, Diagnosis, remedy};
 use crate::fence::{DnsTerm, SiteName};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Peer {
+pub enum DnsEndpoint {
     Server(SocketAddr),
     Route53,
 }
 
-impl From<SocketAddr> for Peer {
+impl From<SocketAddr> for DnsEndpoint {
     fn from(address: SocketAddr) -> Self {
         Self::Server(address)
     }
 }
 
-impl std::fmt::Display for Peer {
+impl std::fmt::Display for DnsEndpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Server(address) => address.fmt(f),
@@ -44,7 +44,7 @@ pub enum DnsError {
         /// The site that wrote the term first.
         site: SiteName,
     },
-    /// The TXT data at the fence name is not a valid version 1 fence record.
+    /// The TXT data at `_ticket.<name>` is not a valid version 1 fence record.
     FenceUnreadable {
         /// The DNS name of the fence record.
         name: String,
@@ -53,7 +53,7 @@ pub enum DnsError {
     /// The response was lost and reading back failed, so the update may or may not have been
     /// applied.
     OutcomeUnknown {
-        server: Peer,
+        server: DnsEndpoint,
     },
     /// Every attempt lost the race against another writer. Nothing was written.
     Contended {
@@ -61,12 +61,12 @@ pub enum DnsError {
     },
     /// The name server could not be reached; nothing was sent.
     Unreachable {
-        server: Peer,
+        server: DnsEndpoint,
         reason: String,
     },
     /// No usable response arrived before the deadline.
     NoResponse {
-        server: Peer,
+        server: DnsEndpoint,
     },
     /// The response is malformed, not authoritative, or does not match the query.
     InvalidResponse {
@@ -96,14 +96,14 @@ pub enum DnsError {
         name: String,
         code: ResponseCode,
     },
-    /// The TC bit was set on a TCP response, which should never need truncation.
+    /// A TCP response had the truncation (TC) bit set, although TCP should never need truncation.
     Truncated {
         server: SocketAddr,
     },
     /// An authoritative server has not received the latest update yet.
     ServerLagging {
         server: SocketAddr,
-        served: String,
+        served_records: String,
     },
     /// The server's TSIG verification of the request failed.
     SignatureRejected {
@@ -222,7 +222,7 @@ impl Diagnose for DnsError {
             .with_remedy(remedy!(
                 "look for a proxy in between, or a limit on answers in the server's settings"
             )),
-            Self::ServerLagging { server, served } => Diagnosis::new(format!(
+            Self::ServerLagging { server, served_records: served } => Diagnosis::new(format!(
                 "{server} still serves {served}"
             ))
             .with_effect("clients of this server get the old addresses")

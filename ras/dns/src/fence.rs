@@ -47,13 +47,13 @@ impl SiteName {
     /// # Errors
     ///
     /// Returns `BadSite` if the name is empty, too long, or contains other characters.
-    pub fn new(name: impl Into<String>) -> Result<Self, FenceError> {
+    pub fn new(name: impl Into<String>) -> Result<Self, FenceParseError> {
         let name = name.into();
         let fits = (1..=MAX_SITE_NAME_BYTES).contains(&name.len());
         if fits && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b)) {
             Ok(Self(name))
         } else {
-            Err(FenceError::BadSite)
+            Err(FenceParseError::BadSite)
         }
     }
 
@@ -69,8 +69,8 @@ impl fmt::Display for SiteName {
 }
 
 impl FromStr for SiteName {
-    type Err = FenceError;
-    fn from_str(s: &str) -> Result<Self, FenceError> {
+    type Err = FenceParseError;
+    fn from_str(s: &str) -> Result<Self, FenceParseError> {
         Self::new(s)
     }
 }
@@ -94,14 +94,14 @@ pub struct FenceRecord {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum FenceError {
+pub enum FenceParseError {
     /// Longer than a DNS character-string.
     #[error("longer than {MAX_FENCE_TEXT_BYTES} octets")]
     TooLong,
     /// The fields must be in this order and separated by single spaces.
     #[error("not of the form `v=1 term=… site=… nonce=…`")]
     InvalidFormat,
-    /// A newer release wrote the record.
+    /// The record's version is not 1, probably because a newer release wrote it.
     #[error("unsupported version, expected 1")]
     UnsupportedVersion,
     /// The term must be decimal, without a sign or leading zeros.
@@ -120,47 +120,47 @@ impl fmt::Display for FenceRecord {
 }
 
 impl FromStr for FenceRecord {
-    type Err = FenceError;
+    type Err = FenceParseError;
 
-    fn from_str(text: &str) -> Result<Self, FenceError> {
+    fn from_str(text: &str) -> Result<Self, FenceParseError> {
         if text.len() > MAX_FENCE_TEXT_BYTES {
-            return Err(FenceError::TooLong);
+            return Err(FenceParseError::TooLong);
         }
         let mut parts = text.split(' ');
         let mut field = |key: &str| {
             let (name, value) = parts.next()?.split_once('=')?;
             (name == key).then_some(value)
         };
-        if field("v").ok_or(FenceError::InvalidFormat)? != "1" {
-            return Err(FenceError::UnsupportedVersion);
+        if field("v").ok_or(FenceParseError::InvalidFormat)? != "1" {
+            return Err(FenceParseError::UnsupportedVersion);
         }
-        let term = parse_term(field("term").ok_or(FenceError::InvalidFormat)?)?;
-        let site = SiteName::new(field("site").ok_or(FenceError::InvalidFormat)?)?;
-        let nonce = parse_nonce(field("nonce").ok_or(FenceError::InvalidFormat)?)?;
+        let term = parse_term(field("term").ok_or(FenceParseError::InvalidFormat)?)?;
+        let site = SiteName::new(field("site").ok_or(FenceParseError::InvalidFormat)?)?;
+        let nonce = parse_nonce(field("nonce").ok_or(FenceParseError::InvalidFormat)?)?;
         if parts.next().is_some() {
-            return Err(FenceError::InvalidFormat);
+            return Err(FenceParseError::InvalidFormat);
         }
         Ok(Self { term, site, nonce })
     }
 }
 
-fn parse_term(text: &str) -> Result<DnsTerm, FenceError> {
+fn parse_term(text: &str) -> Result<DnsTerm, FenceParseError> {
     let canonical = text == "0" || !text.starts_with('0');
     if !canonical || !text.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(FenceError::BadTerm);
+        return Err(FenceParseError::BadTerm);
     }
-    text.parse().map(DnsTerm).map_err(|_| FenceError::BadTerm)
+    text.parse().map(DnsTerm).map_err(|_| FenceParseError::BadTerm)
 }
 
-fn parse_nonce(text: &str) -> Result<Nonce, FenceError> {
+fn parse_nonce(text: &str) -> Result<Nonce, FenceParseError> {
     let digits = text.as_bytes();
     if digits.len() != 32 {
-        return Err(FenceError::BadNonce);
+        return Err(FenceParseError::BadNonce);
     }
     let value = |digit: u8| match digit {
         b'0'..=b'9' => Ok(digit - b'0'),
         b'a'..=b'f' => Ok(digit - b'a' + 10),
-        _ => Err(FenceError::BadNonce),
+        _ => Err(FenceParseError::BadNonce),
     };
     let mut nonce = [0; 16];
     for (byte, pair) in nonce.iter_mut().zip(digits.chunks_exact(2)) {
@@ -174,7 +174,7 @@ fn parse_nonce(text: &str) -> Result<Nonce, FenceError> {
 /// # Errors
 ///
 /// Fails if the extra label makes the name too long for DNS.
-pub fn fence_name(name: &Name) -> Result<Name, DnsError> {
+pub fn fence_record_name(name: &Name) -> Result<Name, DnsError> {
     name.prepend_label("_ticket").map_err(|_| DnsError::InvalidInput {
         reason: format!("the name {name} is too long to carry a fence record"),
     })
@@ -192,9 +192,8 @@ pub enum WriteDecision {
     TermConflict,
 }
 
-/// The result of one compare-and-set.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum SwapOutcome {
+pub(crate) enum CompareAndSwapOutcome {
     Written,
     RaceLost,
     ResponseLost,
@@ -239,20 +238,26 @@ mod tests {
     fn parse_rejects_malformed_text_with_specific_error() {
         let nonce = "0123456789abcdef0123456789abcdef";
         let cases = [
-            (String::new(), FenceError::InvalidFormat),
-            (format!("v=2 term=1 site=a nonce={nonce}"), FenceError::UnsupportedVersion),
-            (format!("v=1 term=01 site=a nonce={nonce}"), FenceError::BadTerm),
-            (format!("v=1 term=+1 site=a nonce={nonce}"), FenceError::BadTerm),
-            (format!("v=1 term= site=a nonce={nonce}"), FenceError::BadTerm),
-            (format!("v=1 term=18446744073709551616 site=a nonce={nonce}"), FenceError::BadTerm),
-            (format!("v=1 term=1 site= nonce={nonce}"), FenceError::BadSite),
-            (format!("v=1 term=1 site=a/b nonce={nonce}"), FenceError::BadSite),
-            (format!("v=1 term=1 site=a nonce={}", nonce.to_uppercase()), FenceError::BadNonce),
-            (format!("v=1 term=1 site=a nonce={}", &nonce[1..]), FenceError::BadNonce),
-            (format!("v=1  term=1 site=a nonce={nonce}"), FenceError::InvalidFormat),
-            (format!("v=1 site=a term=1 nonce={nonce}"), FenceError::InvalidFormat),
-            (format!("v=1 term=1 site=a nonce={nonce} more=1"), FenceError::InvalidFormat),
-            ("v".repeat(256), FenceError::TooLong),
+            (String::new(), FenceParseError::InvalidFormat),
+            (format!("v=2 term=1 site=a nonce={nonce}"), FenceParseError::UnsupportedVersion),
+            (format!("v=1 term=01 site=a nonce={nonce}"), FenceParseError::BadTerm),
+            (format!("v=1 term=+1 site=a nonce={nonce}"), FenceParseError::BadTerm),
+            (format!("v=1 term= site=a nonce={nonce}"), FenceParseError::BadTerm),
+            (
+                format!("v=1 term=18446744073709551616 site=a nonce={nonce}"),
+                FenceParseError::BadTerm,
+            ),
+            (format!("v=1 term=1 site= nonce={nonce}"), FenceParseError::BadSite),
+            (format!("v=1 term=1 site=a/b nonce={nonce}"), FenceParseError::BadSite),
+            (
+                format!("v=1 term=1 site=a nonce={}", nonce.to_uppercase()),
+                FenceParseError::BadNonce,
+            ),
+            (format!("v=1 term=1 site=a nonce={}", &nonce[1..]), FenceParseError::BadNonce),
+            (format!("v=1  term=1 site=a nonce={nonce}"), FenceParseError::InvalidFormat),
+            (format!("v=1 site=a term=1 nonce={nonce}"), FenceParseError::InvalidFormat),
+            (format!("v=1 term=1 site=a nonce={nonce} more=1"), FenceParseError::InvalidFormat),
+            ("v".repeat(256), FenceParseError::TooLong),
         ];
         for (text, expected) in cases {
             assert_eq!(text.parse::<FenceRecord>(), Err(expected), "{text}");
@@ -260,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_term_wins_and_first_site_keeps_equal_term() {
+    fn newer_term_wins_and_equal_term_stays_with_first_site() {
         let proposed = fence_record(5, "a", 1);
         assert_eq!(decide_write(None, &proposed), WriteDecision::Write);
         assert_eq!(decide_write(Some(&fence_record(4, "b", 2)), &proposed), WriteDecision::Write);

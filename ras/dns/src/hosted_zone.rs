@@ -14,8 +14,8 @@ pub struct HostedZone {
     pub id: String,
     /// The API: `https://HOST` or `https://HOST:PORT`.
     pub endpoint: String,
-    /// The AWS region that requests are signed for. The endpoint determines it, wherever the site
-    /// is.
+    /// The AWS region for which requests are signed. It must be the region of `endpoint`, not the
+    /// one in which the site runs.
     pub region: String,
     /// The certificate authorities to trust. `None` means those of the system.
     pub ca_file: Option<PathBuf>,
@@ -58,18 +58,18 @@ impl HostedZone {
     /// in XML.
     pub(crate) fn validate(&self, name: &str) -> Result<(), DnsError> {
         let defaults = Self::new("");
-        let reason = if !is_alphanumeric_or(&self.id, "") {
+        let reason = if !has_only_alphanumerics_or(&self.id, "") {
             format!("{:?} is not the id of a hosted zone, such as Z0123456789ABC", self.id)
         } else if !is_valid_host_port(self.endpoint_host()) {
             format!("the endpoint {:?} is not https://HOST or https://HOST:PORT", self.endpoint)
-        } else if !is_alphanumeric_or(&self.region, "-") {
+        } else if !has_only_alphanumerics_or(&self.region, "-") {
             format!("{:?} is not a region, such as us-east-1", self.region)
         } else if self.endpoint == defaults.endpoint && self.region != defaults.region {
             format!(
                 "{} needs the region {}, wherever the site is",
                 defaults.endpoint, defaults.region
             )
-        } else if !is_alphanumeric_or(name, "-._") {
+        } else if !has_only_alphanumerics_or(name, "-._") {
             format!("{name} may have only letters, digits, '-' and '_' at Route 53")
         } else {
             return Ok(());
@@ -83,16 +83,18 @@ fn is_valid_host_port(text: &str) -> bool {
     let with_port = text.rsplit_once(':').filter(|_| !text.ends_with(']'));
     let (host, port) = with_port.unwrap_or((text, "443"));
     let address = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let is_valid_host = address
-        .map_or(is_alphanumeric_or(host, "-."), |address| address.parse::<Ipv6Addr>().is_ok());
-    is_valid_host && is_alphanumeric_or(port, "") && port.parse::<NonZeroU16>().is_ok()
+    let is_valid_host = address.map_or(has_only_alphanumerics_or(host, "-."), |address| {
+        address.parse::<Ipv6Addr>().is_ok()
+    });
+    is_valid_host && has_only_alphanumerics_or(port, "") && port.parse::<NonZeroU16>().is_ok()
 }
 
-fn is_alphanumeric_or(text: &str, extra_chars: &str) -> bool {
+fn has_only_alphanumerics_or(text: &str, extra_chars: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || extra_chars.contains(c))
 }
 
-/// A defect of a credentials file. It never quotes the file, which has a secret.
+/// A defect in an AWS credentials file. The messages never quote the file, because it contains a
+/// secret.
 #[derive(Debug, thiserror::Error)]
 enum CredentialsError {
     #[error("line {0} is not part of an AWS access key")]
@@ -140,7 +142,7 @@ impl AccessKey {
         let is_valid = [id, secret, token]
             .into_iter()
             .flatten()
-            .all(|text| is_alphanumeric_or(text, "+/=-_."));
+            .all(|text| has_only_alphanumerics_or(text, "+/=-_."));
         let key =
             Self { id: id?.into(), secret: secret?.into(), session_token: token.map(Into::into) };
         is_valid.then_some(key)

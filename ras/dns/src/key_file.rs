@@ -14,7 +14,8 @@ use crate::error::DnsError;
 use crate::key::TsigKey;
 use crate::limits::MAX_KEY_FILE_BYTES;
 
-/// Refuses a file that is not regular, is too large, or has any group or other permission.
+/// Fails if the file is not a regular file, exceeds `MAX_KEY_FILE_BYTES`, or grants any permission
+/// to its group or to other users.
 pub(crate) fn read_secret_file(path: &Path) -> Result<String, DnsError> {
     let key_file_error =
         |reason: String| DnsError::KeyFile { path: path.display().to_string(), reason };
@@ -117,13 +118,18 @@ fn tokenize(text: &str) -> Option<Vec<String>> {
 mod tests {
     use super::*;
 
-    const SECRET: &str = "c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LXNlYzE=";
+    const BASE64_SECRET: &str = "c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LXNlYzE=";
 
     #[test]
     fn parse_accepts_tsig_keygen_output_comments_and_bare_words() {
         for text in [
-            format!("key \"site\" {{\n\talgorithm hmac-sha256;\n\tsecret \"{SECRET}\";\n}};\n"),
-            format!("# a\n// b\nkey site. {{ /* c; */ secret {SECRET}; algorithm HMAC-SHA256; }};"),
+            format!(
+                "key \"site\" {{\n\talgorithm hmac-sha256;\n\tsecret \"{BASE64_SECRET}\";\n}};\n"
+            ),
+            format!(
+                "# a\n// b\nkey site. {{ /* c; */ secret {BASE64_SECRET}; algorithm \
+                 HMAC-SHA256; }};"
+            ),
         ] {
             assert_eq!(TsigKey::parse(&text).unwrap().name().to_string(), "site.");
         }
@@ -133,17 +139,23 @@ mod tests {
     fn parse_rejects_invalid_key_without_leaking_secret() {
         for (text, expected) in [
             (String::new(), "not of the form"),
-            (SECRET.to_owned(), "not of the form"),
+            (BASE64_SECRET.to_owned(), "not of the form"),
             ("key a { secret \"".to_owned(), "unterminated"),
-            (format!("key a {{ secret \"{SECRET}\"; }};"), "missing"),
-            (format!("key a {{ algorithm hmac-md5; secret \"{SECRET}\"; }};"), "not hmac-sha256"),
+            (format!("key a {{ secret \"{BASE64_SECRET}\"; }};"), "missing"),
+            (
+                format!("key a {{ algorithm hmac-md5; secret \"{BASE64_SECRET}\"; }};"),
+                "not hmac-sha256",
+            ),
             ("key a { algorithm hmac-sha256; secret \"AAAA\"; };".to_owned(), "under 128 bits"),
             ("key a { algorithm hmac-sha256; secret \"!\"; };".to_owned(), "not base64"),
-            (format!("key a {{ secret {SECRET}; secret {SECRET}; }};"), "expected only one"),
+            (
+                format!("key a {{ secret {BASE64_SECRET}; secret {BASE64_SECRET}; }};"),
+                "expected only one",
+            ),
         ] {
             let error = TsigKey::parse(&text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
-            assert!(!error.contains(SECRET), "the error leaks the secret: {error}");
+            assert!(!error.contains(BASE64_SECRET), "the error leaks the secret: {error}");
         }
     }
 
@@ -151,7 +163,7 @@ mod tests {
     fn key_file_readable_by_others_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("site.key");
-        let text = format!("key site {{ algorithm hmac-sha256; secret \"{SECRET}\"; }};");
+        let text = format!("key site {{ algorithm hmac-sha256; secret \"{BASE64_SECRET}\"; }};");
         std::fs::write(&path, text).unwrap();
         for (mode, refused) in [(0o644, true), (0o604, true), (0o640, true), (0o600, false)] {
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();

@@ -48,16 +48,16 @@ mod transport;
 pub mod update;
 
 pub use client::FencedUpdate;
-pub use error::{DnsError, Peer};
+pub use error::{DnsEndpoint, DnsError};
 pub use fence::{DnsTerm, FenceRecord, Nonce, SiteName};
 pub use hickory_proto::op::ResponseCode;
 pub use hickory_proto::rr::{Name, RData, Record, RecordType};
 pub use hosted_zone::{AccessKey, Credentials, HostedZone};
 pub use key::TsigKey;
 pub use preflight::{CheckResult, Severity, preflight};
-pub use probe::{QueryResponse, query, resolve};
+pub use probe::{QueryResponse, query, query_recursive};
 pub use propagation::{
-    PropagationResult, ServedRecords, format_client_delay, query_server, verify_propagation,
+    PropagationResult, ServedRecords, format_client_delay, query_served_records, verify_propagation,
 };
 pub use settings::{NameServer, Primary, Settings, canonical_name};
 pub use update::{AppliedUpdate, PreparedUpdate, query_primary};

@@ -14,10 +14,11 @@ pub const UDP_BUFFER_BYTES: usize = 65_535;
 /// The longest wait for one TCP exchange. If an update times out, the fence record is read back to
 /// learn its outcome. The timeout must leave time for that within the caller's deadline, yet exceed
 /// a slow journal write at the name server.
-pub const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+pub const TCP_EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Each lost race means that another writer has succeeded, so each of four racing sites loses at
-/// most three times. The remaining attempts allow for lost responses.
+/// An update is retried if it loses a race or its response is lost. A lost race means that another
+/// writer has succeeded, so even if four sites write at once, each loses at most three times. The
+/// remaining attempts allow for lost responses.
 pub const MAX_UPDATE_ATTEMPTS: u8 = 12;
 
 /// The first pause between attempts to read back an update whose response was lost. It doubles up
@@ -27,19 +28,21 @@ pub const INITIAL_READ_BACK_DELAY: Duration = Duration::from_millis(50);
 
 pub const MAX_READ_BACK_DELAY: Duration = Duration::from_secs(1);
 
-/// Excludes the primary. A zone rarely has more than six authoritative servers.
+/// Limits `Settings::verify_servers`, the servers that are polled to confirm that an update has
+/// propagated. A zone rarely has more than six authoritative servers.
 pub const MAX_VERIFY_SERVERS: usize = 16;
 
 /// Applies to each poll of an authoritative server, so a lost datagram is retried after this time.
 pub const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The first pause before we ask a lagging server again. It doubles up to [`MAX_VERIFY_DELAY`].
-/// Notified secondaries follow within milliseconds, others within seconds.
-pub const INITIAL_VERIFY_DELAY: Duration = Duration::from_millis(5);
+/// The first pause before we ask a lagging server again. It doubles up to
+/// [`MAX_PROPAGATION_POLL_DELAY`]. Notified secondaries follow within milliseconds, others within
+/// seconds.
+pub const INITIAL_PROPAGATION_POLL_DELAY: Duration = Duration::from_millis(5);
 
-pub const MAX_VERIFY_DELAY: Duration = Duration::from_millis(250);
+pub const MAX_PROPAGATION_POLL_DELAY: Duration = Duration::from_millis(250);
 
-/// Ample: one key takes about 100 bytes.
+/// Far more than a key file needs: a TSIG key takes about 100 bytes.
 pub const MAX_KEY_FILE_BYTES: u64 = 16 * 1024;
 
 /// A tenth of `TSIG_FUDGE_SECS`, so that the preflight warns long before updates fail.
@@ -49,8 +52,9 @@ pub const CLOCK_SKEW_WARN_SECS: u64 = 30;
 /// anyway, so only a longer TTL delays them further.
 pub const TTL_WARN_SECS: u32 = 60;
 
-/// Addresses in one update; more than a few under a failover name is a mistake in configuration.
-pub const MAX_ADDRESSES: usize = 32;
+/// A service has only a few addresses at one site, so a longer list indicates a configuration
+/// mistake.
+pub const MAX_ADDRESSES_PER_UPDATE: usize = 32;
 
 /// How many datagrams that do not match the query are skipped before we give up.
 pub const MAX_MISMATCHED_RESPONSES: u16 = 64;
@@ -68,14 +72,14 @@ pub const MAX_FENCE_TEXT_BYTES: usize = 255;
 pub const ROUTE53_PROPAGATION_DELAY: Duration = Duration::from_mins(1);
 
 /// The longest wait for one request to Route 53, with a TLS handshake across an ocean.
-pub const API_TIMEOUT: Duration = Duration::from_secs(5);
+pub const ROUTE53_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest wait for one request to EC2's metadata service, which runs on the same host.
-pub const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
+pub const EC2_METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long an access key is reused. This must stay below five minutes, because EC2 may hand out an
 /// instance role's key until five minutes before it expires.
-pub const API_CREDENTIALS_TTL: Duration = Duration::from_mins(1);
+pub const AWS_KEY_CACHE_TTL: Duration = Duration::from_mins(1);
 
 /// The first backoff after throttling. It is a fifth of a second, because Route 53 accepts five
 /// requests per second from an account.
@@ -85,14 +89,14 @@ pub const MAX_THROTTLE_DELAY: Duration = Duration::from_secs(2);
 
 /// The page size when listing record sets. Without routing policies, a name has one set per record
 /// type. Route 53 supports fewer types than this, so one page holds all sets of a name.
-pub const MAX_API_RECORD_SETS: usize = 20;
+pub const ROUTE53_RECORD_SETS_PER_PAGE: usize = 20;
 
 /// The limit is large, because a Route 53 listing continues past the requested name into the
 /// records of other names.
-pub const MAX_API_RESPONSE_BYTES: u64 = 2 * 1024 * 1024;
+pub const MAX_ROUTE53_RESPONSE_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A Route 53 listing nests only six levels deep. The margin is needed because the depth check
 /// counts each self-closing element as a level that is never closed.
-pub const MAX_API_XML_DEPTH: usize = 48;
+pub const MAX_ROUTE53_XML_DEPTH: usize = 48;
 
-pub const MAX_API_ERROR_CHARS: usize = 400;
+pub const MAX_ROUTE53_ERROR_CHARS: usize = 400;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::error::DnsError;
 use crate::fence::FenceRecord;
-use crate::settings::{Settings, UpdateNames};
+use crate::settings::{Settings, ValidatedNames};
 use crate::transport::{DnsConnection, ExchangeError};
 
 /// Keeps the raw record, because the update's prerequisite must repeat it exactly.
@@ -19,7 +19,8 @@ pub(crate) struct ObservedFence {
     pub(crate) parsed: FenceRecord,
 }
 
-/// A refusal is returned as a response with its code, not as an error.
+/// If the server refuses the query, returns `Ok` with that response code. A rejected signature is
+/// still an error.
 pub(crate) async fn send_query(
     stream: &mut DnsConnection,
     name: &Name,
@@ -42,11 +43,11 @@ pub(crate) async fn send_query(
 /// absent after it has been written.
 pub(crate) async fn read_fence(
     stream: &mut DnsConnection,
-    names: &UpdateNames,
+    names: &ValidatedNames,
     deadline: Instant,
 ) -> Result<Option<ObservedFence>, ExchangeError> {
     let server = stream.server_addr();
-    let response = send_query(stream, &names.fence, RecordType::TXT, deadline).await?;
+    let response = send_query(stream, &names.fence_record_name, RecordType::TXT, deadline).await?;
     let refused = match response.response_code {
         ResponseCode::NoError | ResponseCode::NXDomain if response.authoritative => None,
         ResponseCode::NoError | ResponseCode::NXDomain => Some(DnsError::InvalidResponse {
@@ -60,12 +61,13 @@ pub(crate) async fn read_fence(
     };
     match refused {
         Some(error) => Err(ExchangeError::Failed(error)),
-        None => extract_fence(&names.fence, &response.answers).map_err(ExchangeError::Failed),
+        None => extract_fence(&names.fence_record_name, &response.answers)
+            .map_err(ExchangeError::Failed),
     }
 }
 
-/// Returns `None` if `name` has no TXT record, and fails unless it has exactly one valid fence
-/// record.
+/// Returns `None` if `name` has no TXT record. Fails if it has several, or one that is not a valid
+/// fence record.
 pub(crate) fn extract_fence(
     name: &Name,
     answers: &[Record],
@@ -106,34 +108,35 @@ pub(crate) fn add_prerequisite(
     }
 }
 
-/// Contains everything except the new fence record, so it can be built before the term is known.
+/// Builds the whole update message except for the new fence record, so that it can be prepared
+/// before the term is known.
 pub(crate) fn build_update_template(
     settings: &Settings,
-    names: &UpdateNames,
+    names: &ValidatedNames,
     observed: Option<&ObservedFence>,
 ) -> Message {
     let mut message = empty_update(&names.zone);
     let rrset = observed.map_or(&[][..], |observed| std::slice::from_ref(&observed.raw));
-    add_prerequisite(&mut message, &names.fence, RecordType::TXT, rrset);
+    add_prerequisite(&mut message, &names.fence_record_name, RecordType::TXT, rrset);
     // Delete the three old RRsets (RFC 2136 section 2.5.2), then add the new addresses (section
     // 2.5.1).
-    message.add_authority(empty_record(&names.fence, RecordType::TXT, DNSClass::ANY));
-    message.add_authority(empty_record(&names.name, RecordType::A, DNSClass::ANY));
-    message.add_authority(empty_record(&names.name, RecordType::AAAA, DNSClass::ANY));
+    message.add_authority(empty_record(&names.fence_record_name, RecordType::TXT, DNSClass::ANY));
+    message.add_authority(empty_record(&names.service_name, RecordType::A, DNSClass::ANY));
+    message.add_authority(empty_record(&names.service_name, RecordType::AAAA, DNSClass::ANY));
     for addr in &settings.addrs {
         let data = match addr {
             IpAddr::V4(v4) => RData::A(A(*v4)),
             IpAddr::V6(v6) => RData::AAAA(AAAA(*v6)),
         };
-        message.add_authority(Record::from_rdata(names.name.clone(), settings.ttl, data));
+        message.add_authority(Record::from_rdata(names.service_name.clone(), settings.ttl, data));
     }
     message
 }
 
 /// Returns the one record that a message from `build_update_template` still lacks.
-pub(crate) fn fence_txt_record(names: &UpdateNames, ttl: u32, fence: &FenceRecord) -> Record {
+pub(crate) fn fence_txt_record(names: &ValidatedNames, ttl: u32, fence: &FenceRecord) -> Record {
     let text = RData::TXT(TXT::new(vec![fence.to_string()]));
-    Record::from_rdata(names.fence.clone(), ttl, text)
+    Record::from_rdata(names.fence_record_name.clone(), ttl, text)
 }
 
 /// Returns a record without data, which stands for a whole RRset in RFC 2136. Class `NONE` in a

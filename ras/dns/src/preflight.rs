@@ -6,8 +6,8 @@
 //! prerequisites like a real update, but changes nothing. Route 53 instead gets an update that
 //! expects a wrong fence record, and must refuse it for that reason alone.
 //!
-//! If a check fails, the checks that depend on it are skipped. The other name servers are always
-//! queried.
+//! If a check fails, the checks that depend on it are skipped. The other name servers are queried
+//! even if the primary has failed its checks.
 
 use std::fmt;
 
@@ -16,16 +16,16 @@ use hickory_proto::rr::{DNSClass, Record, RecordType};
 use tierce_remedy::{Diagnose, Diagnosis};
 use tokio::time::Instant;
 
-use crate::error::{DnsError, Peer, TsigFault};
-use crate::fence::SwapOutcome;
+use crate::error::{DnsEndpoint, DnsError, TsigFault};
+use crate::fence::CompareAndSwapOutcome;
 use crate::hosted_zone::{Credentials, HostedZone};
 use crate::limits::{CLOCK_SKEW_WARN_SECS, TSIG_FUDGE_SECS, TTL_WARN_SECS};
 use crate::message::{add_prerequisite, empty_record, empty_update, read_fence, send_query};
 use crate::probe::extract_addresses;
-use crate::propagation::{ServedRecords, format_client_delay, query_server};
+use crate::propagation::{ServedRecords, format_client_delay, query_served_records};
 use crate::refusal::{UpdateFailure, classify_update_failure, diagnose_refusal, extract_soa};
 use crate::route53;
-use crate::settings::{NameServer, Primary, Settings, UpdateNames};
+use crate::settings::{NameServer, Primary, Settings, ValidatedNames};
 use crate::transport::{DnsConnection, ExchangeError};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,8 +94,8 @@ impl CheckResult {
     }
 }
 
-/// Runs all checks on a name before it has to be written. As far as possible, one failed check does
-/// not hide the results of the others.
+/// Checks that a failover could update the DNS name in `settings`, without changing any record. As
+/// far as possible, one failed check does not hide the results of the others.
 pub async fn preflight(settings: &Settings, deadline: Instant) -> Vec<CheckResult> {
     let names = match settings.validated_names() {
         Ok(names) => names,
@@ -126,7 +126,7 @@ pub async fn preflight(settings: &Settings, deadline: Instant) -> Vec<CheckResul
 async fn check_name_server(
     primary: &NameServer,
     settings: &Settings,
-    names: &UpdateNames,
+    names: &ValidatedNames,
     deadline: Instant,
     results: &mut Vec<CheckResult>,
 ) -> Result<ServedRecords, CheckResult> {
@@ -146,7 +146,7 @@ async fn check_name_server(
         }
     };
     results.push(CheckResult::ok("reach", format!("{server} answers over TCP")));
-    results.push(check_key(primary));
+    results.push(check_tsig_key_configured(primary));
     results.extend(stream.clock_skew_secs().map(check_clock_skew));
     let Some((soa_ttl, soa)) = extract_soa(&names.zone, &response) else {
         let (zone, code) = (names.zone.to_string(), response.response_code);
@@ -156,29 +156,31 @@ async fn check_name_server(
         .push(CheckResult::ok("zone", format!("{} is there, serial {}", names.zone, soa.serial)));
 
     let sets =
-        RecordSets::read(&mut stream, names, deadline).await.map_err(|failed| match failed {
-            ExchangeError::ResponseLost => {
-                error("reach")(DnsError::NoResponse { server: server.into() })
-            }
-            ExchangeError::Failed(refused) => error("owner")(refused),
-        })?;
-    results.push(check_fence_owner(names, &sets.served));
+        CurrentRecordSets::read(&mut stream, names, deadline).await.map_err(
+            |failed| match failed {
+                ExchangeError::ResponseLost => {
+                    error("reach")(DnsError::NoResponse { server: server.into() })
+                }
+                ExchangeError::Failed(refused) => error("owner")(refused),
+            },
+        )?;
+    results.push(check_name_ownership(names, &sets.parsed_records));
     results.push(check_write_access(&mut stream, names, &sets, deadline).await);
     // The negative caching TTL is the lower of the SOA's TTL and MINIMUM (RFC 2308 section 5).
-    results.extend(check_ttl(settings, &sets.served, soa_ttl.min(soa.minimum)));
-    Ok(sets.served)
+    results.extend(check_ttl(settings, &sets.parsed_records, soa_ttl.min(soa.minimum)));
+    Ok(sets.parsed_records)
 }
 
 /// Returns `Err` for a failure that prevents the remaining Route 53 checks.
 async fn check_hosted_zone(
     zone: &HostedZone,
     settings: &Settings,
-    names: &UpdateNames,
+    names: &ValidatedNames,
     deadline: Instant,
     results: &mut Vec<CheckResult>,
 ) -> Result<ServedRecords, CheckResult> {
     let failed = |step, failed: ExchangeError| {
-        let error = failed.into_query_error(Peer::Route53);
+        let error = failed.into_query_error(DnsEndpoint::Route53);
         let check_name = match &error {
             DnsError::Unreachable { .. } | DnsError::NoResponse { .. } => "reach",
             DnsError::Route53 { code, .. } if code == "NoSuchHostedZone" => "zone",
@@ -187,9 +189,9 @@ async fn check_hosted_zone(
         };
         CheckResult::from_error(check_name, Severity::Error, &error)
     };
-    let mut session = route53::Session::new(zone.clone());
+    let mut updater = route53::Route53Updater::new(zone.clone());
     let negative_ttl =
-        session.query_negative_ttl(names, deadline).await.map_err(|e| failed("key", e))?;
+        updater.query_negative_ttl(names, deadline).await.map_err(|e| failed("key", e))?;
     results.push(CheckResult::ok("reach", format!("{} answers", zone.endpoint)));
     let signer = match &zone.credentials {
         Credentials::Key(key) => &key.id,
@@ -208,20 +210,20 @@ async fn check_hosted_zone(
         ));
     };
     results.push(CheckResult::ok("zone", format!("{} is the hosted zone {}", names.zone, zone.id)));
-    let served = session.read_records(names, deadline).await.map_err(|e| failed("owner", e))?;
-    results.push(check_fence_owner(names, &served));
-    results.push(match session.probe_stale_update(settings, names, deadline).await {
-        Ok(SwapOutcome::RaceLost) => {
+    let served = updater.read_records(names, deadline).await.map_err(|e| failed("owner", e))?;
+    results.push(check_name_ownership(names, &served));
+    results.push(match updater.send_stale_test_update(settings, names, deadline).await {
+        Ok(CompareAndSwapOutcome::RaceLost) => {
             CheckResult::ok("write", "the key may write, and a stale update fails")
         }
-        Ok(SwapOutcome::Written) => CheckResult::new(
+        Ok(CompareAndSwapOutcome::Written) => CheckResult::new(
             "write",
             Severity::Error,
             format!("{} accepted a stale update", zone.endpoint),
             "a site that was cut off could write its old address back",
             "use Route 53 itself, or delegate the zone: docs/delegation.md",
         ),
-        Ok(SwapOutcome::ResponseLost) => failed("write", ExchangeError::ResponseLost),
+        Ok(CompareAndSwapOutcome::ResponseLost) => failed("write", ExchangeError::ResponseLost),
         Err(error) => failed("write", ExchangeError::Failed(error)),
     });
     results.extend(check_ttl(settings, &served, negative_ttl));
@@ -246,7 +248,7 @@ fn diagnose_rejected_query(
     finding
 }
 
-fn check_key(primary: &NameServer) -> CheckResult {
+fn check_tsig_key_configured(primary: &NameServer) -> CheckResult {
     match &primary.tsig_key {
         Some(key) => CheckResult::ok("key", format!("{} is known there", key.name())),
         None if primary.address.ip().is_loopback() => {
@@ -287,24 +289,25 @@ fn format_clock_skew(skew_secs: i64) -> String {
 }
 
 /// The current content of the three RRsets that an update replaces.
-struct RecordSets {
-    fence: Vec<Record>,
-    v4: Vec<Record>,
-    v6: Vec<Record>,
-    served: ServedRecords,
+struct CurrentRecordSets {
+    fence_records: Vec<Record>,
+    a_records: Vec<Record>,
+    aaaa_records: Vec<Record>,
+    parsed_records: ServedRecords,
 }
 
-impl RecordSets {
+impl CurrentRecordSets {
     async fn read(
         stream: &mut DnsConnection,
-        names: &UpdateNames,
+        names: &ValidatedNames,
         deadline: Instant,
     ) -> Result<Self, ExchangeError> {
         let fence = read_fence(stream, names, deadline).await?;
         let mut sets = Vec::new();
         for record_type in [RecordType::A, RecordType::AAAA] {
-            let response = send_query(stream, &names.name, record_type, deadline).await?;
-            let is_match = |r: &Record| r.name == names.name && r.record_type() == record_type;
+            let response = send_query(stream, &names.service_name, record_type, deadline).await?;
+            let is_match =
+                |r: &Record| r.name == names.service_name && r.record_type() == record_type;
             sets.push(response.answers.into_iter().filter(is_match).collect::<Vec<_>>());
         }
         let (v6, v4) = (sets.pop().unwrap_or_default(), sets.pop().unwrap_or_default());
@@ -315,16 +318,21 @@ impl RecordSets {
             addresses,
             ttl: v4.iter().chain(&v6).map(|record| record.ttl).max(),
         };
-        Ok(Self { fence: fence.into_iter().map(|fence| fence.raw).collect(), v4, v6, served })
+        Ok(Self {
+            fence_records: fence.into_iter().map(|fence| fence.raw).collect(),
+            a_records: v4,
+            aaaa_records: v6,
+            parsed_records: served,
+        })
     }
 
     /// An update that changes nothing: it requires the sets as they were read, and rewrites them.
-    fn noop_update(&self, names: &UpdateNames) -> Message {
+    fn noop_update(&self, names: &ValidatedNames) -> Message {
         let mut message = empty_update(&names.zone);
         let sets = [
-            (&names.fence, RecordType::TXT, &self.fence),
-            (&names.name, RecordType::A, &self.v4),
-            (&names.name, RecordType::AAAA, &self.v6),
+            (&names.fence_record_name, RecordType::TXT, &self.fence_records),
+            (&names.service_name, RecordType::A, &self.a_records),
+            (&names.service_name, RecordType::AAAA, &self.aaaa_records),
         ];
         for (name, record_type, set) in sets {
             add_prerequisite(&mut message, name, record_type, set);
@@ -339,20 +347,20 @@ impl RecordSets {
     }
 }
 
-fn check_fence_owner(names: &UpdateNames, served: &ServedRecords) -> CheckResult {
+fn check_name_ownership(names: &ValidatedNames, served: &ServedRecords) -> CheckResult {
     match &served.fence {
-        Some(_) => CheckResult::ok("owner", format!("{}: {served}", names.name)),
+        Some(_) => CheckResult::ok("owner", format!("{}: {served}", names.service_name)),
         None if served.addresses.is_empty() => CheckResult::new(
             "owner",
             Severity::Info,
-            format!("{} does not exist yet", names.name),
+            format!("{} does not exist yet", names.service_name),
             "the first start creates it",
             "",
         ),
         None => CheckResult::new(
             "owner",
             Severity::Warning,
-            format!("{} exists without a fence: {served}", names.name),
+            format!("{} exists without a fence: {served}", names.service_name),
             "the first start replaces these addresses",
             "make sure that nothing else writes the name",
         ),
@@ -361,8 +369,8 @@ fn check_fence_owner(names: &UpdateNames, served: &ServedRecords) -> CheckResult
 
 async fn check_write_access(
     stream: &mut DnsConnection,
-    names: &UpdateNames,
-    sets: &RecordSets,
+    names: &ValidatedNames,
+    sets: &CurrentRecordSets,
     deadline: Instant,
 ) -> CheckResult {
     let code = match stream.exchange(sets.noop_update(names), deadline).await {
@@ -428,13 +436,13 @@ async fn check_secondaries(
     results: &mut Vec<CheckResult>,
 ) {
     for &server in &settings.verify_servers {
-        let finding = match query_server(server, settings, deadline).await {
+        let finding = match query_served_records(server, settings, deadline).await {
             Err(error) => CheckResult::from_error("authority", Severity::Warning, &error),
             Ok(served) if primary.is_none_or(|primary| served.eq_ignoring_ttl(primary)) => {
                 CheckResult::ok("authority", format!("{server} serves {served}"))
             }
             Ok(served) => {
-                let error = DnsError::ServerLagging { server, served: served.to_string() };
+                let error = DnsError::ServerLagging { server, served_records: served.to_string() };
                 CheckResult::from_error("authority", Severity::Warning, &error)
             }
         };

@@ -69,24 +69,24 @@ pub async fn query(
     record_type: RecordType,
     deadline: Instant,
 ) -> Result<QueryResponse, DnsError> {
-    run_query(server, name, record_type, false, deadline).await
+    query_with_tcp_fallback(server, name, record_type, false, deadline).await
 }
 
-/// Like `query`, but sets the RD bit, as the client of a resolver does.
+/// Like `query`, but sets the "recursion desired" (RD) bit, as the client of a resolver does.
 ///
 /// # Errors
 ///
 /// Fails if the server is unreachable or sends no matching response before `deadline`.
-pub async fn resolve(
+pub async fn query_recursive(
     server: SocketAddr,
     name: &Name,
     record_type: RecordType,
     deadline: Instant,
 ) -> Result<QueryResponse, DnsError> {
-    run_query(server, name, record_type, true, deadline).await
+    query_with_tcp_fallback(server, name, record_type, true, deadline).await
 }
 
-async fn run_query(
+async fn query_with_tcp_fallback(
     server: SocketAddr,
     name: &Name,
     record_type: RecordType,

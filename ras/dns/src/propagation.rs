@@ -15,10 +15,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::error::DnsError;
 use crate::fence::{DnsTerm, FenceRecord};
-use crate::limits::{INITIAL_VERIFY_DELAY, MAX_VERIFY_DELAY, QUERY_TIMEOUT};
+use crate::limits::{INITIAL_PROPAGATION_POLL_DELAY, MAX_PROPAGATION_POLL_DELAY, QUERY_TIMEOUT};
 use crate::message::extract_fence;
 use crate::probe::{QueryResponse, query};
-use crate::settings::{Settings, UpdateNames};
+use crate::settings::{Settings, ValidatedNames};
 
 /// The time for which one kind of client caches an address, even if the TTL is shorter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,17 +59,17 @@ pub struct PropagationResult {
 ///
 /// Fails if the names or the fence record are invalid, or if the server gives no authoritative
 /// response in time.
-pub async fn query_server(
+pub async fn query_served_records(
     server: SocketAddr,
     settings: &Settings,
     deadline: Instant,
 ) -> Result<ServedRecords, DnsError> {
-    query_records(server, &settings.validated_names()?, deadline).await
+    query_fence_and_addresses(server, &settings.validated_names()?, deadline).await
 }
 
-async fn query_records(
+async fn query_fence_and_addresses(
     server: SocketAddr,
-    names: &UpdateNames,
+    names: &ValidatedNames,
     deadline: Instant,
 ) -> Result<ServedRecords, DnsError> {
     let deadline = deadline.min(Instant::now() + QUERY_TIMEOUT);
@@ -78,16 +78,16 @@ async fn query_records(
         code => Err(DnsError::ZoneMissing { server, zone: names.zone.to_string(), code }),
     };
     let (fence, v4, v6) = tokio::try_join!(
-        query(server, &names.fence, RecordType::TXT, deadline),
-        query(server, &names.name, RecordType::A, deadline),
-        query(server, &names.name, RecordType::AAAA, deadline),
+        query(server, &names.fence_record_name, RecordType::TXT, deadline),
+        query(server, &names.service_name, RecordType::A, deadline),
+        query(server, &names.service_name, RecordType::AAAA, deadline),
     )?;
     let (fence, v4, v6) =
         (require_authoritative(fence)?, require_authoritative(v4)?, require_authoritative(v6)?);
     let mut addresses = [v4.addresses(), v6.addresses()].concat();
     addresses.sort_unstable();
     Ok(ServedRecords {
-        fence: extract_fence(&names.fence, &fence.records)?.map(|found| found.parsed),
+        fence: extract_fence(&names.fence_record_name, &fence.records)?.map(|found| found.parsed),
         addresses,
         ttl: v4.records.iter().chain(&v6.records).map(|record| record.ttl).max(),
     })
@@ -137,19 +137,19 @@ pub async fn verify_propagation(
 /// newer term.
 async fn poll_until_served(
     server: SocketAddr,
-    names: &UpdateNames,
+    names: &ValidatedNames,
     term: DnsTerm,
     is_expected: impl Fn(&ServedRecords) -> bool,
     deadline: Instant,
 ) -> Result<(), DnsError> {
-    let mut delay = INITIAL_VERIFY_DELAY;
+    let mut delay = INITIAL_PROPAGATION_POLL_DELAY;
     loop {
-        let last_error = match query_records(server, names, deadline).await {
+        let last_error = match query_fence_and_addresses(server, names, deadline).await {
             Ok(served) if is_expected(&served) => return Ok(()),
             Ok(ServedRecords { fence: Some(fence), .. }) if fence.term > term => {
                 return Err(DnsError::Superseded { term: fence.term, site: fence.site });
             }
-            Ok(served) => DnsError::ServerLagging { server, served: served.to_string() },
+            Ok(served) => DnsError::ServerLagging { server, served_records: served.to_string() },
             Err(error) => error,
         };
         let next = Instant::now() + delay;
@@ -157,7 +157,7 @@ async fn poll_until_served(
             return Err(last_error);
         }
         sleep_until(next).await;
-        delay = (delay * 2).min(MAX_VERIFY_DELAY);
+        delay = (delay * 2).min(MAX_PROPAGATION_POLL_DELAY);
     }
 }
 
@@ -190,7 +190,9 @@ impl std::fmt::Display for ServedRecords {
     }
 }
 
-/// Returns a text such as "5 s; Java programs 30 s; …". Each time includes `propagation`.
+/// Describes how long clients may keep using the old address, as in "5 s; Java programs 30 s; …".
+/// The first time is the TTL, and the others are for clients that cache longer. `propagation` is
+/// added to each.
 pub fn format_client_delay(ttl: u32, propagation: Duration) -> String {
     let propagation_secs = propagation.as_secs();
     let total = |secs: u32| propagation_secs + u64::from(secs);

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::error::{DnsError, TsigFault};
 use crate::message::send_query;
 use crate::probe::extract_addresses;
-use crate::settings::UpdateNames;
+use crate::settings::ValidatedNames;
 use crate::transport::{DnsConnection, ExchangeError};
 
 pub(crate) enum UpdateFailure {
@@ -46,7 +46,7 @@ pub(crate) fn classify_update_failure(failure: ExchangeError) -> UpdateFailure {
 /// Falls back to `NotPermitted` if the SOA query reveals no other cause.
 pub(crate) async fn diagnose_refusal(
     stream: &mut DnsConnection,
-    names: &UpdateNames,
+    names: &ValidatedNames,
     code: ResponseCode,
     deadline: Instant,
 ) -> DnsError {
@@ -54,7 +54,7 @@ pub(crate) async fn diagnose_refusal(
     if !matches!(code, ResponseCode::Refused | ResponseCode::NotAuth) {
         return DnsError::Refused { server, code };
     }
-    let forbidden = DnsError::NotPermitted { server, name: names.name.to_string(), code };
+    let forbidden = DnsError::NotPermitted { server, name: names.service_name.to_string(), code };
     let soa = match send_query(stream, &names.zone, RecordType::SOA, deadline).await {
         Ok(response) => extract_soa(&names.zone, &response),
         // The server accepted the key when the fence record was read, but now rejects it even for a
@@ -79,7 +79,8 @@ pub(crate) fn extract_soa(zone: &Name, response: &Message) -> Option<(u32, SOA)>
     }
 }
 
-/// Returns `false` if the server knows no address of `primary`.
+/// Returns `true` if the host name `primary` resolves only to addresses other than the connected
+/// server's. Returns `false` if that server knows no address for it.
 async fn is_primary_elsewhere(
     stream: &mut DnsConnection,
     primary: &Name,

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use hickory_proto::rr::Name;
 
-use crate::error::{DnsError, Peer};
-use crate::fence::{SiteName, fence_name};
+use crate::error::{DnsEndpoint, DnsError};
+use crate::fence::{SiteName, fence_record_name};
 use crate::hosted_zone::HostedZone;
 use crate::key::TsigKey;
-use crate::limits::{MAX_ADDRESSES, MAX_VERIFY_SERVERS, ROUTE53_PROPAGATION_DELAY};
+use crate::limits::{MAX_ADDRESSES_PER_UPDATE, MAX_VERIFY_SERVERS, ROUTE53_PROPAGATION_DELAY};
 
 /// The records that one site publishes under one DNS name, and the servers to use.
 #[derive(Debug, Clone)]
@@ -50,10 +50,10 @@ impl Primary {
     }
 
     /// Identifies the primary in error messages.
-    pub fn peer(&self) -> Peer {
+    pub fn endpoint(&self) -> DnsEndpoint {
         match self {
             Self::Server(server) => server.address.into(),
-            Self::Route53(_) => Peer::Route53,
+            Self::Route53(_) => DnsEndpoint::Route53,
         }
     }
 
@@ -68,10 +68,10 @@ impl Primary {
 
 /// All names are validated, in lower case and fully qualified.
 #[derive(Debug, Clone)]
-pub(crate) struct UpdateNames {
+pub(crate) struct ValidatedNames {
     pub(crate) zone: Name,
-    pub(crate) name: Name,
-    pub(crate) fence: Name,
+    pub(crate) service_name: Name,
+    pub(crate) fence_record_name: Name,
 }
 
 impl Settings {
@@ -87,8 +87,11 @@ impl Settings {
         if self.addrs.is_empty() {
             return invalid(format!("no address for {}; at least one is required", self.name));
         }
-        if self.addrs.len() > MAX_ADDRESSES {
-            return invalid(format!("more than {MAX_ADDRESSES} addresses for {}", self.name));
+        if self.addrs.len() > MAX_ADDRESSES_PER_UPDATE {
+            return invalid(format!(
+                "more than {MAX_ADDRESSES_PER_UPDATE} addresses for {}",
+                self.name
+            ));
         }
         // RFC 2181 section 8 limits a TTL to 31 bits.
         if i32::try_from(self.ttl).is_err() {
@@ -97,7 +100,7 @@ impl Settings {
         self.validated_names().map(|_| ())
     }
 
-    pub(crate) fn validated_names(&self) -> Result<UpdateNames, DnsError> {
+    pub(crate) fn validated_names(&self) -> Result<ValidatedNames, DnsError> {
         let invalid = |reason: String| Err(DnsError::InvalidInput { reason });
         let (zone, name) = (canonical_name(&self.zone), canonical_name(&self.name));
         if !zone.zone_of(&name) || zone == name {
@@ -109,7 +112,11 @@ impl Settings {
         if let Primary::Route53(hosted) = &self.primary {
             hosted.validate(&name.to_ascii())?;
         }
-        Ok(UpdateNames { fence: fence_name(&name)?, zone, name })
+        Ok(ValidatedNames {
+            fence_record_name: fence_record_name(&name)?,
+            zone,
+            service_name: name,
+        })
     }
 }
 

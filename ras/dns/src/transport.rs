@@ -14,13 +14,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::{DnsError, Peer, TsigFault};
+use crate::error::{DnsEndpoint, DnsError, TsigFault};
 use crate::key::TsigKey;
-use crate::limits::EXCHANGE_TIMEOUT;
+use crate::limits::TCP_EXCHANGE_TIMEOUT;
 
 /// Returns the wall-clock time that TSIG signatures need. It can jump, so it must not be used for
 /// deadlines.
-pub(crate) fn unix_secs() -> u64 {
+pub(crate) fn unix_now_secs() -> u64 {
     unix_time().as_secs()
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct DnsConnection {
 impl ExchangeError {
     /// Maps a lost response to `NoResponse`. Use this only for requests that change nothing,
     /// because the outcome of a real update would be unknown.
-    pub(crate) fn into_query_error(self, server: Peer) -> DnsError {
+    pub(crate) fn into_query_error(self, server: DnsEndpoint) -> DnsError {
         match self {
             Self::ResponseLost => DnsError::NoResponse { server },
             Self::Failed(error) => error,
@@ -59,7 +59,7 @@ impl DnsConnection {
         deadline: Instant,
     ) -> Result<Self, DnsError> {
         let unreachable = |reason: String| DnsError::Unreachable { server: server.into(), reason };
-        let exchange_deadline = deadline.min(Instant::now() + EXCHANGE_TIMEOUT);
+        let exchange_deadline = deadline.min(Instant::now() + TCP_EXCHANGE_TIMEOUT);
         let tcp = timeout_at(exchange_deadline, TcpStream::connect(server))
             .await
             .map_err(|_| unreachable("connection timed out".into()))?
@@ -92,7 +92,7 @@ impl DnsConnection {
         let invalid = |reason: String| ExchangeError::Failed(DnsError::InvalidInput { reason });
         if let Some(key) = &self.tsig_key {
             request
-                .finalize(key.signer(), unix_secs())
+                .finalize(key.signer(), unix_now_secs())
                 .map_err(|error| invalid(format!("the request cannot be signed ({error})")))?;
         }
         let bytes = request
@@ -103,7 +103,7 @@ impl DnsConnection {
         let mut framed = length.to_be_bytes().to_vec();
         framed.extend_from_slice(&bytes);
 
-        let exchange_deadline = deadline.min(Instant::now() + EXCHANGE_TIMEOUT);
+        let exchange_deadline = deadline.min(Instant::now() + TCP_EXCHANGE_TIMEOUT);
         let Ok(Ok(response)) = timeout_at(exchange_deadline, self.exchange_frame(&framed)).await
         else {
             return Err(ExchangeError::ResponseLost);
@@ -163,7 +163,7 @@ fn clock_skew_from_tsig(tsig: &TSIG) -> Option<i64> {
         }
         Some(_) => return None,
     };
-    i64::try_from(server_time).ok()?.checked_sub_unsigned(unix_secs())
+    i64::try_from(server_time).ok()?.checked_sub_unsigned(unix_now_secs())
 }
 
 /// RFC 8945 section 5.3: the request's MAC binds the response to the request.
@@ -189,7 +189,8 @@ fn verify_signature(
     };
     let tsig = &tsig.data;
     // TSIG errors are handled before the MAC is verified, because BADKEY and BADSIG responses have
-    // no MAC. A forged one gains nothing: a failed verification is an error too.
+    // no MAC. An attacker gains nothing by forging such a response, because any other forgery also
+    // makes the exchange fail.
     let fault = match tsig.error {
         None => None,
         Some(TsigError::BadKey) => Some(TsigFault::UnknownKey),
@@ -209,7 +210,7 @@ fn verify_signature(
         .signer()
         .verify_message_byte(bytes, Some(request_mac), true)
         .map_err(|_| unsigned("wrong signature"))?;
-    let now = unix_secs();
+    let now = unix_now_secs();
     if window.contains(&now) || window.end == now {
         Ok(())
     } else {
@@ -233,14 +234,14 @@ mod tests {
         let addr = SocketAddr::from(([127, 0, 0, 1], 53));
         let mut request = Message::query();
         request.add_query(Query::query(name("ns.demo.test."), RecordType::SOA));
-        request.finalize(key.signer(), unix_secs()).unwrap();
+        request.finalize(key.signer(), unix_now_secs()).unwrap();
         let mut response = Message::response(request.id, request.op_code);
         response.add_queries(request.queries.clone());
         let soa = SOA::new(name("ns.demo.test."), name("admin.demo.test."), 1, 60, 60, 3_600, 1);
         response.add_authority(Record::from_rdata(name("demo.test."), 1, RData::SOA(soa)));
         let mac = request.signature().unwrap().data.mac.clone();
         let context =
-            TSigResponseContext::new(request.id, unix_secs(), key.signer().clone(), mac, None);
+            TSigResponseContext::new(request.id, unix_now_secs(), key.signer().clone(), mac, None);
         let signature = context.sign(&response.to_vec().unwrap()).unwrap();
         response.set_signature(signature);
         let signed_bytes = response.to_vec().unwrap();

@@ -10,9 +10,10 @@
 //!      └── answer lost
 //! ```
 //! Connecting, reading and building the message need no term, so they happen before the grant
-//! ([`PreparedUpdate::connect`]). After the grant, the term is filled in, the message is signed,
-//! and one round trip remains. If the fence record has changed in between, the prerequisite fails
-//! and the update continues with the current record. So preparing makes it faster and no less safe.
+//! ([`PreparedUpdate::connect_and_read_fence`]). After the grant, the term is filled in, the
+//! message is signed, and one round trip remains. If the fence record has changed in between, the
+//! prerequisite fails and the update continues with the current record. So preparing makes it
+//! faster and no less safe.
 //!
 //! The loop is the same for Route 53. Only the read and the compare-and-set differ.
 //!
@@ -28,14 +29,16 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::DnsError;
-use crate::fence::{DnsTerm, FenceRecord, Nonce, SwapOutcome, WriteDecision, decide_write};
+use crate::fence::{
+    CompareAndSwapOutcome, DnsTerm, FenceRecord, Nonce, WriteDecision, decide_write,
+};
 use crate::limits::{INITIAL_READ_BACK_DELAY, MAX_READ_BACK_DELAY, MAX_UPDATE_ATTEMPTS};
-use crate::propagation::{ServedRecords, query_server};
-use crate::settings::{Primary, Settings, UpdateNames};
+use crate::propagation::{ServedRecords, query_served_records};
+use crate::settings::{Primary, Settings, ValidatedNames};
 use crate::transport::ExchangeError;
 use crate::{rfc2136, route53};
 
-/// The primary has the update. Secondaries may still lag.
+/// The result of an update that the primary has accepted. Secondaries may still lag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppliedUpdate {
     /// The fence record that was replaced. `None` for the first update, or if the answer was lost
@@ -52,20 +55,20 @@ pub struct AppliedUpdate {
 #[derive(Debug)]
 pub struct PreparedUpdate {
     settings: Settings,
-    names: UpdateNames,
-    session: Session,
-    cached_read: Option<CachedRead>,
+    names: ValidatedNames,
+    updater: ZoneUpdater,
+    cached_fence_read: Option<CachedFenceRead>,
 }
 
 #[derive(Debug)]
-enum Session {
-    Server(Box<rfc2136::Session>),
-    Route53(Box<route53::Session>),
+enum ZoneUpdater {
+    Server(Box<rfc2136::Rfc2136Updater>),
+    Route53(Box<route53::Route53Updater>),
 }
 
-/// Valid only until the session sends its next update.
+/// The fence record as it was read ahead of a write. Only the next write attempt uses it.
 #[derive(Debug)]
-struct CachedRead {
+struct CachedFenceRead {
     fence: Option<FenceRecord>,
 }
 
@@ -86,11 +89,15 @@ impl PreparedUpdate {
     pub fn new(settings: Settings) -> Result<Self, DnsError> {
         settings.validate()?;
         let names = settings.validated_names()?;
-        let session = match settings.primary.clone() {
-            Primary::Server(server) => Session::Server(Box::new(rfc2136::Session::new(server))),
-            Primary::Route53(zone) => Session::Route53(Box::new(route53::Session::new(zone))),
+        let updater = match settings.primary.clone() {
+            Primary::Server(server) => {
+                ZoneUpdater::Server(Box::new(rfc2136::Rfc2136Updater::new(server)))
+            }
+            Primary::Route53(zone) => {
+                ZoneUpdater::Route53(Box::new(route53::Route53Updater::new(zone)))
+            }
         };
-        Ok(Self { settings, names, session, cached_read: None })
+        Ok(Self { settings, names, updater, cached_fence_read: None })
     }
 
     pub fn settings(&self) -> &Settings {
@@ -105,13 +112,16 @@ impl PreparedUpdate {
     ///
     /// Fails if the primary is unreachable, refuses the query or misses the deadline, or if the
     /// fence record is invalid.
-    pub async fn connect(&mut self, deadline: Instant) -> Result<Option<FenceRecord>, DnsError> {
-        self.cached_read = None;
+    pub async fn connect_and_read_fence(
+        &mut self,
+        deadline: Instant,
+    ) -> Result<Option<FenceRecord>, DnsError> {
+        self.cached_fence_read = None;
         // An idle connection may have died silently. If so, retry with a fresh one.
         for _ in 0..2 {
             match self.read_fence(deadline).await {
                 Ok(current) => {
-                    self.cached_read = Some(CachedRead { fence: current.clone() });
+                    self.cached_fence_read = Some(CachedFenceRead { fence: current.clone() });
                     return Ok(current);
                 }
                 Err(ExchangeError::ResponseLost) if Instant::now() >= deadline => break,
@@ -119,7 +129,7 @@ impl PreparedUpdate {
                 Err(ExchangeError::Failed(error)) => return Err(error),
             }
         }
-        Err(DnsError::NoResponse { server: self.settings.primary.peer() })
+        Err(DnsError::NoResponse { server: self.settings.primary.endpoint() })
     }
 
     /// Atomically replaces the addresses and the fence record, and retries until `deadline`.
@@ -144,7 +154,7 @@ impl PreparedUpdate {
         deadline: Instant,
     ) -> Result<AppliedUpdate, DnsError> {
         let fence = FenceRecord { term, site: self.settings.site.clone(), nonce };
-        let server = self.settings.primary.peer();
+        let server = self.settings.primary.endpoint();
         let started = Instant::now();
         let mut in_doubt = false;
         let mut delay = INITIAL_READ_BACK_DELAY;
@@ -158,7 +168,8 @@ impl PreparedUpdate {
                 })
             };
             let outcome = self.attempt_write(&fence, deadline).await;
-            tracing::debug!(name = %self.names.name, %term, attempts, in_doubt, "dns update");
+            tracing::debug!(name = %self.names.service_name, %term, attempts, in_doubt, "dns \
+                 update");
             match outcome {
                 Ok(AttemptOutcome::Written(previous_fence)) => {
                     return applied(previous_fence, false);
@@ -166,9 +177,10 @@ impl PreparedUpdate {
                 Ok(AttemptOutcome::AlreadyApplied) => return applied(None, true),
                 Ok(AttemptOutcome::RaceLost) => {}
                 Ok(AttemptOutcome::UpdateResponseLost) => in_doubt = true,
-                // Another writer's fence record decides the outcome, even if our update is in
-                // doubt.
-                Err(error) if !in_doubt || is_conclusive(&error) => return Err(error),
+                // Fail at once, unless an earlier attempt may have been applied (`in_doubt`). Even
+                // then, fail if the current fence record forbids our write, because no retry can
+                // succeed.
+                Err(error) if !in_doubt || is_blocked_by_fence_record(&error) => return Err(error),
                 // The response to our update was lost, and reading back has failed too. Only the
                 // server can tell whether the update was applied, so wait and retry. Refusals are
                 // retried as well, because a restarting server may refuse everything.
@@ -198,13 +210,13 @@ impl PreparedUpdate {
         fence: &FenceRecord,
         deadline: Instant,
     ) -> Result<AttemptOutcome, DnsError> {
-        let writable = |cached: &CachedRead| {
+        let writable = |cached: &CachedFenceRead| {
             decide_write(cached.fence.as_ref(), fence) == WriteDecision::Write
         };
-        let current = match self.cached_read.take().filter(writable) {
+        let current = match self.cached_fence_read.take().filter(writable) {
             Some(cached) => cached.fence,
-            // A cached record that forbids the write may be outdated, so it is read again like a
-            // missing one.
+            // Read the fence record if none is cached. Also read it again if the cached one forbids
+            // the write, because it may be outdated.
             None => match self.read_fence(deadline).await {
                 Ok(current) => current,
                 Err(ExchangeError::ResponseLost) => return Ok(AttemptOutcome::ReadResponseLost),
@@ -219,19 +231,19 @@ impl PreparedUpdate {
                 WriteDecision::TermConflict => return Err(DnsError::TermConflict { term, site }),
             }
         }
-        let Self { settings, names, session, .. } = self;
-        let swap = match session {
-            Session::Server(session) => {
-                session.compare_and_swap(settings, names, fence, deadline).await?
+        let Self { settings, names, updater, .. } = self;
+        let swap = match updater {
+            ZoneUpdater::Server(updater) => {
+                updater.compare_and_swap(settings, names, fence, deadline).await?
             }
-            Session::Route53(session) => {
-                session.compare_and_swap(settings, names, fence, deadline).await?
+            ZoneUpdater::Route53(updater) => {
+                updater.compare_and_swap(settings, names, fence, deadline).await?
             }
         };
         Ok(match swap {
-            SwapOutcome::Written => AttemptOutcome::Written(current),
-            SwapOutcome::RaceLost => AttemptOutcome::RaceLost,
-            SwapOutcome::ResponseLost => AttemptOutcome::UpdateResponseLost,
+            CompareAndSwapOutcome::Written => AttemptOutcome::Written(current),
+            CompareAndSwapOutcome::RaceLost => AttemptOutcome::RaceLost,
+            CompareAndSwapOutcome::ResponseLost => AttemptOutcome::UpdateResponseLost,
         })
     }
 
@@ -239,12 +251,12 @@ impl PreparedUpdate {
         &mut self,
         deadline: Instant,
     ) -> Result<Option<FenceRecord>, ExchangeError> {
-        match &mut self.session {
-            Session::Server(session) => {
-                session.read_and_prepare(&self.settings, &self.names, deadline).await
+        match &mut self.updater {
+            ZoneUpdater::Server(updater) => {
+                updater.read_fence_and_build_update(&self.settings, &self.names, deadline).await
             }
-            Session::Route53(session) => {
-                Ok(session.read_records(&self.names, deadline).await?.fence)
+            ZoneUpdater::Route53(updater) => {
+                Ok(updater.read_records(&self.names, deadline).await?.fence)
             }
         }
     }
@@ -261,18 +273,18 @@ pub async fn query_primary(
     deadline: Instant,
 ) -> Result<ServedRecords, DnsError> {
     match &settings.primary {
-        Primary::Server(server) => query_server(server.address, settings, deadline).await,
+        Primary::Server(server) => query_served_records(server.address, settings, deadline).await,
         Primary::Route53(zone) => {
-            let read = route53::Session::new(zone.clone())
+            let read = route53::Route53Updater::new(zone.clone())
                 .read_records(&settings.validated_names()?, deadline)
                 .await;
-            read.map_err(|failure| failure.into_query_error(settings.primary.peer()))
+            read.map_err(|failure| failure.into_query_error(settings.primary.endpoint()))
         }
     }
 }
 
 /// These errors come from a successful read of the fence record, so retrying cannot help.
-fn is_conclusive(error: &DnsError) -> bool {
+fn is_blocked_by_fence_record(error: &DnsError) -> bool {
     matches!(
         error,
         DnsError::Superseded { .. }

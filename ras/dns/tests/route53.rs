@@ -10,8 +10,8 @@ use tierce_tests::skip::has_programs;
 
 use crate::common::{dns_name, site_address, site_name, test_deadline};
 
-const GET_FENCE: &str = "get _ticket.www.demo.test. TXT";
-const GET_ADDRESS: &str = "get www.demo.test. A";
+const GET_FENCE_COMMAND: &str = "get _ticket.www.demo.test. TXT";
+const GET_ADDRESS_COMMAND: &str = "get www.demo.test. A";
 
 fn start_fake_route53() -> (FakeRoute53, TempDir) {
     let dir = tempfile::tempdir().unwrap();
@@ -43,7 +43,7 @@ fn site_settings(zone: HostedZone, site: usize) -> Settings {
     }
 }
 
-async fn write_term(settings: &Settings, term: u64) -> Result<AppliedUpdate, DnsError> {
+async fn write_update_with_term(settings: &Settings, term: u64) -> Result<AppliedUpdate, DnsError> {
     PreparedUpdate::new(settings.clone())?.write(DnsTerm(term), test_deadline()).await
 }
 
@@ -70,7 +70,11 @@ async fn two_sites_race_and_no_term_has_two_winners() {
         // Both sites read the same record first, so only the batch's condition can prevent two
         // winners.
         if round % 2 == 0 {
-            tokio::try_join!(a.connect(test_deadline()), b.connect(test_deadline())).unwrap();
+            tokio::try_join!(
+                a.connect_and_read_fence(test_deadline()),
+                b.connect_and_read_fence(test_deadline())
+            )
+            .unwrap();
         }
         aws.send_command(
             ["faults drop", "faults 500"].get(round as usize % 21).unwrap_or(&"faults"),
@@ -85,10 +89,10 @@ async fn two_sites_race_and_no_term_has_two_winners() {
             | ([0, 1], [Ok(_) | Err(DnsError::Superseded { .. }), Ok(_)]) => 1,
             _ => panic!("round {round}, {terms:?}: {results:?}"),
         };
-        let fence = aws.send_command(GET_FENCE);
+        let fence = aws.send_command(GET_FENCE_COMMAND);
         assert!(fence.contains(&format!("term={} site=site-{winner} ", terms[winner])), "{fence}");
         assert_eq!(
-            aws.send_command(GET_ADDRESS),
+            aws.send_command(GET_ADDRESS_COMMAND),
             site_address(winner).to_string(),
             "round {round}"
         );
@@ -111,13 +115,13 @@ async fn lost_throttled_and_delayed_batches_preserve_fencing() {
     let old = site_settings(hosted_zone(&aws), 0);
     let new = Settings { site: site_name(1), ..old.clone() };
     aws.send_command("faults close hold Throttling PriorRequestNotComplete drop hold 500");
-    assert!(write_term(&old, 1).await.unwrap().confirmed_by_read_back);
-    assert!(write_term(&old, 2).await.unwrap().confirmed_by_read_back);
-    write_term(&new, 3).await.unwrap();
+    assert!(write_update_with_term(&old, 1).await.unwrap().confirmed_by_read_back);
+    assert!(write_update_with_term(&old, 2).await.unwrap().confirmed_by_read_back);
+    write_update_with_term(&new, 3).await.unwrap();
     assert_eq!([aws.send_command("release"), aws.send_command("release")], ["refused"; 2]);
-    assert!(matches!(write_term(&old, 2).await, Err(DnsError::Superseded { .. })));
+    assert!(matches!(write_update_with_term(&old, 2).await, Err(DnsError::Superseded { .. })));
     aws.send_command(&format!("faults{}", " hold".repeat(99)));
-    assert!(matches!(write_term(&old, 4).await, Err(DnsError::OutcomeUnknown { .. })));
+    assert!(matches!(write_update_with_term(&old, 4).await, Err(DnsError::OutcomeUnknown { .. })));
 }
 
 #[tokio::test]
@@ -128,17 +132,17 @@ async fn update_with_instance_role_replaces_only_a_and_aaaa_records() {
     let (mut aws, _dir) = start_fake_route53();
     aws.send_command("put www.demo.test. AAAA 2001:0db8:0:0:0:0:0:1");
     aws.send_command("put www.demo.test. TXT \"keep\"");
-    let credentials = Credentials::InstanceRole(aws.metadata_url.clone());
+    let credentials = Credentials::InstanceRole(aws.instance_metadata_url.clone());
     let mut site = site_settings(HostedZone { credentials, ..hosted_zone(&aws) }, 0);
-    write_term(&site, 1).await.unwrap();
+    write_update_with_term(&site, 1).await.unwrap();
     assert_eq!(
-        [aws.send_command(GET_ADDRESS), aws.send_command("get www.demo.test. AAAA")],
+        [aws.send_command(GET_ADDRESS_COMMAND), aws.send_command("get www.demo.test. AAAA")],
         ["192.0.2.1", ""]
     );
     site.addrs = vec!["2001:db8::2".parse().unwrap(); 2];
-    write_term(&site, 1).await.unwrap();
+    write_update_with_term(&site, 1).await.unwrap();
     assert_eq!(
-        [aws.send_command(GET_ADDRESS), aws.send_command("get www.demo.test. AAAA")],
+        [aws.send_command(GET_ADDRESS_COMMAND), aws.send_command("get www.demo.test. AAAA")],
         ["", "2001:db8::2"]
     );
     assert_eq!(aws.send_command("get www.demo.test. TXT"), "\"keep\"");
@@ -153,12 +157,15 @@ async fn preflight_changes_nothing_and_detects_ignored_conditions() {
     let (mut aws, _dir) = start_fake_route53();
     let site = site_settings(hosted_zone(&aws), 0);
     for term in 1..=2 {
-        let before = [aws.send_command(GET_FENCE), aws.send_command(GET_ADDRESS)];
+        let before = [aws.send_command(GET_FENCE_COMMAND), aws.send_command(GET_ADDRESS_COMMAND)];
         assert_eq!(first_preflight_error(&site).await, "");
         aws.send_command("faults lax");
         assert!(first_preflight_error(&site).await.contains("accepted a stale update"));
-        assert_eq!([aws.send_command(GET_FENCE), aws.send_command(GET_ADDRESS)], before);
-        write_term(&site_settings(hosted_zone(&aws), 1), term).await.unwrap();
+        assert_eq!(
+            [aws.send_command(GET_FENCE_COMMAND), aws.send_command(GET_ADDRESS_COMMAND)],
+            before
+        );
+        write_update_with_term(&site_settings(hosted_zone(&aws), 1), term).await.unwrap();
     }
 }
 
@@ -218,8 +225,8 @@ async fn preflight_and_update_report_same_failure_cause() {
     ] {
         let message = first_preflight_error(&site).await;
         assert!(message.starts_with(check) && message.contains(expected), "{expected}: {message}");
-        let error = write_term(&site, 1).await.unwrap_err().to_string();
+        let error = write_update_with_term(&site, 1).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{expected}: {error}");
     }
-    assert_eq!(aws.send_command(GET_FENCE), "");
+    assert_eq!(aws.send_command(GET_FENCE_COMMAND), "");
 }

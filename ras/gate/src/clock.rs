@@ -30,18 +30,18 @@ pub(crate) struct SuspendDetector {
 
 impl SuspendDetector {
     pub(crate) fn new() -> Self {
-        Self { baseline_offset_ns: read_clock_offset_ns() }
+        Self { baseline_offset_ns: read_boottime_offset_ns() }
     }
 
     /// Returns the size of the jump if the offset between the clocks has changed by more than
     /// `CLOCK_JUMP_THRESHOLD`. The new offset then becomes the baseline, so each jump is reported
     /// once.
-    pub(crate) fn detect_jump(&mut self) -> Option<Duration> {
-        let offset_ns = read_clock_offset_ns()?;
-        self.compare_to_baseline(offset_ns)
+    pub(crate) fn detect_clock_jump(&mut self) -> Option<Duration> {
+        let offset_ns = read_boottime_offset_ns()?;
+        self.detect_jump_from_baseline(offset_ns)
     }
 
-    fn compare_to_baseline(&mut self, offset_ns: u64) -> Option<Duration> {
+    fn detect_jump_from_baseline(&mut self, offset_ns: u64) -> Option<Duration> {
         let baseline = self.baseline_offset_ns.unwrap_or(offset_ns);
         let jump = Duration::from_nanos(offset_ns.abs_diff(baseline));
         if jump > CLOCK_JUMP_THRESHOLD {
@@ -56,7 +56,7 @@ impl SuspendDetector {
 
 /// Returns `CLOCK_BOOTTIME` minus `CLOCK_MONOTONIC`, or `None` if this thread was delayed between
 /// the readings on every attempt.
-fn read_clock_offset_ns() -> Option<u64> {
+fn read_boottime_offset_ns() -> Option<u64> {
     for _ in 0..5 {
         let first = monotonic().as_nanos() as u64;
         let boot = boottime().as_nanos() as u64;
@@ -87,10 +87,14 @@ mod tests {
     fn small_clock_steps_accumulate_and_jump_is_reported_once() {
         let ms = 1_000_000;
         let mut detector = SuspendDetector { baseline_offset_ns: Some(1000 * ms) };
-        assert_eq!(detector.compare_to_baseline(1000 * ms), None);
-        assert_eq!(detector.compare_to_baseline(1030 * ms), None);
-        assert_eq!(detector.compare_to_baseline(1060 * ms), Some(Duration::from_millis(60)));
-        assert_eq!(detector.compare_to_baseline(1060 * ms), None);
-        assert_eq!(SuspendDetector::new().detect_jump(), None, "the machine was not suspended");
+        assert_eq!(detector.detect_jump_from_baseline(1000 * ms), None);
+        assert_eq!(detector.detect_jump_from_baseline(1030 * ms), None);
+        assert_eq!(detector.detect_jump_from_baseline(1060 * ms), Some(Duration::from_millis(60)));
+        assert_eq!(detector.detect_jump_from_baseline(1060 * ms), None);
+        assert_eq!(
+            SuspendDetector::new().detect_clock_jump(),
+            None,
+            "the machine was not suspended"
+        );
     }
 }

@@ -25,8 +25,8 @@ const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_ZONE: u16 = 18;
 const CTA_FILTER: u16 = 25;
-/// Exists only if connection tracking is available in the network namespace.
-const CONNTRACK_COUNT_PATH: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
+/// This file exists only if connection tracking is available in the network namespace.
+const CONNTRACK_COUNT_SYSCTL: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
 
 /// Selects one address of a connection. The kernel numbers the destination's attribute type and
 /// filter bit directly after the source's, so the discriminant serves as an offset for both.
@@ -51,7 +51,7 @@ struct ConntrackEntry {
 ///
 /// Fails without `CAP_NET_ADMIN`, or if a netlink request fails.
 pub fn flush_conntrack(address: IpAddr) -> Result<usize, GateError> {
-    if !Path::new(CONNTRACK_COUNT_PATH).exists() {
+    if !Path::new(CONNTRACK_COUNT_SYSCTL).exists() {
         return Ok(0);
     }
     let mut count = 0;
@@ -85,7 +85,7 @@ fn address_attr_type(address: IpAddr, end: FlowEnd) -> u16 {
 fn list_entries(address: IpAddr, end: FlowEnd) -> Result<Vec<ConntrackEntry>, Errno> {
     let mut socket = NetlinkSocket::open(NetlinkFamily::Netfilter)?;
     let seq = socket.next_seq();
-    let out = &mut socket.requests;
+    let out = &mut socket.request_buffer;
     out.clear();
     out.start_message(
         CTNETLINK_SUBSYSTEM | IPCTNL_MSG_CT_GET,
@@ -139,18 +139,20 @@ fn delete_entries(
 ) -> Result<(), Errno> {
     let envelope_seq = socket.next_seq();
     let mut seq = envelope_seq;
-    socket.requests.clear();
+    socket.request_buffer.clear();
     for ConntrackEntry { original_tuple, zone } in entries {
         seq = seq.wrapping_add(1);
-        socket.requests.start_message(
+        socket.request_buffer.start_message(
             CTNETLINK_SUBSYSTEM | IPCTNL_MSG_CT_DELETE,
             NLM_F_REQUEST | NLM_F_ACK,
             seq,
             &netfilter_header(address),
         );
-        socket.requests.put_nested(CTA_TUPLE_ORIG, |out| put_tuple(out, original_tuple));
+        socket
+            .request_buffer
+            .put_nested(CTA_TUPLE_ORIG, |out| put_tuple_attrs(out, original_tuple));
         if let Some(zone) = zone {
-            socket.requests.put_attr(CTA_ZONE, zone);
+            socket.request_buffer.put_attr(CTA_ZONE, zone);
         }
     }
     socket.set_last_seq(seq);
@@ -162,7 +164,7 @@ fn delete_entries(
 }
 
 /// Re-encodes the tuple, because the kernel requires `NLA_F_NESTED` on its nested attributes.
-fn put_tuple(out: &mut MessageBuilder, tuple: &[u8]) {
+fn put_tuple_attrs(out: &mut MessageBuilder, tuple: &[u8]) {
     for (kind, parts) in parse_attrs(tuple) {
         out.put_nested(kind, |out| {
             parse_attrs(parts).for_each(|(kind, value)| out.put_attr(kind, value));

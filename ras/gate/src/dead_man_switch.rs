@@ -17,10 +17,12 @@ use nix::time::ClockId;
 
 use crate::clock::Deadline;
 
-/// From `asm-generic/fcntl.h`.
+/// The `fcntl` command that chooses the signal that `O_ASYNC` sends. The value is from
+/// `asm-generic/fcntl.h`.
 const F_SETSIG: libc::c_int = 10;
 
-/// Dropping the switch kills the process groups, but not this process.
+/// Has the kernel kill this process and the added process groups if a deadline passes without
+/// renewal. Dropping the switch kills the process groups, but not this process.
 #[derive(Debug)]
 pub struct DeadManSwitch {
     kill_timer: Timer,

@@ -5,13 +5,13 @@ pub(crate) mod repair;
 use crate::clock::{Deadline, SuspendDetector};
 use crate::intent::IntentStore;
 use crate::limits::{
-    INDEFINITE_TIMEOUT, MAX_ADDRESSES, MAX_ELEMENTS_PER_MESSAGE, MAX_LEASE, MIN_LEASE,
+    MAX_ELEMENTS_PER_MESSAGE, MAX_GUARDED_ADDRESSES, MAX_LEASE, MIN_LEASE, OPEN_UNTIL_SHUT_TIMEOUT,
 };
 use crate::netlink::{NetlinkFamily, NetlinkSocket};
 use crate::ruleset::{
-    Batch, BatchSeqs, NftOperation, SELF_TEST_SET, TableFamily, build_dump_request,
-    expected_rule_count, guarded_set_name, marker_set_name, open_set_name, parse_elements,
-    parse_set_name, refused_set_name,
+    BatchSequenceNumbers, NftBatch, NftOperation, SELF_TEST_SET_NAME, TableFamily,
+    build_dump_request, expected_rule_count, guarded_set_name, layout_marker_set_name,
+    open_set_name, parse_set_elements, parse_set_name, refused_set_name,
 };
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
@@ -52,7 +52,7 @@ pub enum GateError {
     ClockJumped(Duration),
     #[error("{0} is not guarded: protect it first")]
     NotGuarded(IpAddr),
-    #[error("cannot guard {0}: the limit of {MAX_ADDRESSES} addresses is reached")]
+    #[error("cannot guard {0}: the limit of {MAX_GUARDED_ADDRESSES} addresses is reached")]
     TooManyAddresses(IpAddr),
     #[error("nf_tables, {operation}: {errno}; open addresses shut when their leases expire")]
     Kernel { operation: &'static str, errno: Errno },
@@ -106,7 +106,7 @@ pub enum ShutPolicy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GateOptions {
     pub scope: TrafficScope,
-    pub renewal: RenewalMethod,
+    pub renewal_method: RenewalMethod,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,8 +120,8 @@ pub struct SelfTestReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GuardedAddress {
     pub address: IpAddr,
-    /// The time until the kernel shuts the address, or `None` if the address is shut.
-    pub remaining: Option<Duration>,
+    /// `None` if the address is already shut.
+    pub time_until_shut: Option<Duration>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,7 +141,7 @@ pub struct Gate {
     /// when the kernel shuts the address at the end of the lease.
     is_open_by_address: BTreeMap<IpAddr, bool>,
     suspend_detector: SuspendDetector,
-    intents: Option<IntentStore>,
+    intent_store: Option<IntentStore>,
 }
 
 impl Gate {
@@ -153,7 +153,7 @@ impl Gate {
     /// Fails without `CAP_NET_ADMIN` or nf_tables, if an adopted table lacks rules, or if a netlink
     /// request fails.
     pub fn install(options: GateOptions) -> Result<Self, GateError> {
-        Self::initialize(Self::connect(options.scope, None)?, options.renewal)
+        Self::finish_install(Self::connect_netlink(options.scope, None)?, options.renewal_method)
     }
 
     /// Like `install` with default options, but records each change in `intents`, so that any
@@ -163,22 +163,22 @@ impl Gate {
     ///
     /// Fails without `CAP_NET_ADMIN` or nf_tables, or if the tables cannot be set up.
     pub fn install_with_intents(intents: IntentStore) -> Result<Self, GateError> {
-        let mut gate = Self::connect(TrafficScope::default(), Some(intents))?;
-        // A failed repair can be ignored, because `initialize` either replaces the table that
+        let mut gate = Self::connect_netlink(TrafficScope::default(), Some(intents))?;
+        // A failed repair can be ignored, because `finish_install` either replaces the table that
         // caused the failure or reports an error itself.
         let _ = gate.repair();
-        Self::initialize(gate, RenewalMethod::Auto)
+        Self::finish_install(gate, RenewalMethod::Auto)
     }
 
-    fn initialize(mut gate: Self, renewal: RenewalMethod) -> Result<Self, GateError> {
+    fn finish_install(mut gate: Self, renewal: RenewalMethod) -> Result<Self, GateError> {
         gate.ensure_table(TableFamily::Inet)?;
         gate.gates_arp = match gate.ensure_table(TableFamily::Arp) {
             Ok(()) => true,
             Err(GateError::Unsupported(_) | GateError::TableMissing) => false,
             Err(other) => return Err(other),
         };
-        for guarded in gate.list_guarded()? {
-            gate.is_open_by_address.insert(guarded.address, guarded.remaining.is_some());
+        for guarded in gate.list_guarded_addresses()? {
+            gate.is_open_by_address.insert(guarded.address, guarded.time_until_shut.is_some());
         }
         let report = gate.self_test()?;
         if !report.rules_intact {
@@ -199,10 +199,10 @@ impl Gate {
     ///
     /// Fails without `CAP_NET_ADMIN` or nf_tables, or if a table cannot be read.
     pub fn read_status() -> Result<Option<GateStatus>, GateError> {
-        let mut gate = Self::connect(TrafficScope::default(), None)?;
+        let mut gate = Self::connect_netlink(TrafficScope::default(), None)?;
         let sets = gate.list_sets(TableFamily::Inet)?;
         let is_installed = |scope: &TrafficScope| {
-            sets.iter().any(|name| name == marker_set_name(TableFamily::Inet, *scope))
+            sets.iter().any(|name| name == layout_marker_set_name(TableFamily::Inet, *scope))
         };
         let scope = [TrafficScope::All, TrafficScope::HostOnly].into_iter().find(is_installed);
         let Some(scope) = scope else { return Ok(None) };
@@ -212,11 +212,14 @@ impl Gate {
         gate.gates_arp = gate.list_sets(TableFamily::Arp).is_ok_and(|sets| !sets.is_empty());
         Ok(Some(GateStatus {
             rules_intact: gate.are_rules_intact()?,
-            addresses: gate.list_guarded()?,
+            addresses: gate.list_guarded_addresses()?,
         }))
     }
 
-    fn connect(scope: TrafficScope, intents: Option<IntentStore>) -> Result<Self, GateError> {
+    fn connect_netlink(
+        scope: TrafficScope,
+        intents: Option<IntentStore>,
+    ) -> Result<Self, GateError> {
         Ok(Self {
             socket: NetlinkSocket::open(NetlinkFamily::Netfilter)
                 .map_err(errno_mapper("socket"))?,
@@ -225,7 +228,7 @@ impl Gate {
             updates_in_place: false,
             is_open_by_address: BTreeMap::new(),
             suspend_detector: SuspendDetector::new(),
-            intents,
+            intent_store: intents,
         })
     }
 
@@ -233,11 +236,11 @@ impl Gate {
     ///
     /// # Errors
     ///
-    /// Fails if `MAX_ADDRESSES` addresses are guarded already, if a table is missing and cannot be
-    /// repaired, or if the kernel rejects the change.
-    pub fn protect(&mut self, address: IpAddr) -> Result<(), GateError> {
+    /// Fails if `MAX_GUARDED_ADDRESSES` addresses are guarded already, if a table is missing and
+    /// cannot be repaired, or if the kernel rejects the change.
+    pub fn guard_address(&mut self, address: IpAddr) -> Result<(), GateError> {
         if !self.is_open_by_address.contains_key(&address) {
-            if self.is_open_by_address.len() >= MAX_ADDRESSES {
+            if self.is_open_by_address.len() >= MAX_GUARDED_ADDRESSES {
                 return Err(GateError::TooManyAddresses(address));
             }
             self.retry_after_repair(|gate| gate.add_to_guarded_set(address))?;
@@ -289,19 +292,19 @@ impl Gate {
     /// # Errors
     ///
     /// Fails if the kernel rejects a deletion.
-    pub fn unprotect(&mut self, address: IpAddr) -> Result<(), GateError> {
+    pub fn unguard_address(&mut self, address: IpAddr) -> Result<(), GateError> {
         if !self.is_open_by_address.contains_key(&address) {
             return Ok(());
         }
         self.shut(address)?;
         self.set_shut_policy(address, ShutPolicy::Drop)?;
-        if let Some(intents) = &self.intents {
+        if let Some(intents) = &self.intent_store {
             intents.remove(address);
         }
         self.delete_from_all_tables(
             guarded_set_name(address.is_ipv6()),
             address,
-            self.intents.is_some(),
+            self.intent_store.is_some(),
         )?;
         self.is_open_by_address.remove(&address);
         Ok(())
@@ -328,8 +331,8 @@ impl Gate {
         addresses: &[IpAddr],
         deadline: Deadline,
     ) -> Result<(), GateError> {
-        if let Some(jump) = self.suspend_detector.detect_jump() {
-            self.shut_all()?; // Invariant `jump-shuts`.
+        if let Some(jump) = self.suspend_detector.detect_clock_jump() {
+            self.shut_all()?; // The kernel's timeouts stood still (invariant `jump-shuts`).
             return Err(GateError::ClockJumped(jump));
         }
         let remaining = deadline.remaining();
@@ -342,14 +345,14 @@ impl Gate {
         self.open_until(addresses, deadline)
     }
 
-    /// Opens addresses without a lease deadline. This is for holders that another component stops
-    /// when the ticket is lost.
+    /// Opens addresses without a lease deadline. The kernel will not shut them, so another
+    /// component must do that when the site loses the ticket.
     ///
     /// # Errors
     ///
     /// Fails if an address is not guarded or the kernel rejects the change.
     pub fn open_until_shut(&mut self, addresses: &[IpAddr]) -> Result<(), GateError> {
-        self.open_until(addresses, Deadline::after(INDEFINITE_TIMEOUT))
+        self.open_until(addresses, Deadline::after(OPEN_UNTIL_SHUT_TIMEOUT))
     }
 
     fn open_until(&mut self, addresses: &[IpAddr], deadline: Deadline) -> Result<(), GateError> {
@@ -365,10 +368,10 @@ impl Gate {
             intent.open_until = intent.open_until.min(deadline);
         });
         for chunk in addresses.chunks(MAX_ELEMENTS_PER_MESSAGE) {
-            match self.renew_chunk(chunk, deadline) {
+            match self.renew_in_one_transaction(chunk, deadline) {
                 Err(GateError::TableMissing) => {
                     self.repair()?;
-                    self.renew_chunk(chunk, deadline)?;
+                    self.renew_in_one_transaction(chunk, deadline)?;
                     // Guard the addresses again, because the repair has skipped any address whose
                     // intent file could not be written.
                     chunk.iter().try_for_each(|address| self.add_to_guarded_set(*address))?;
@@ -380,7 +383,11 @@ impl Gate {
         Ok(())
     }
 
-    fn renew_chunk(&mut self, addresses: &[IpAddr], deadline: Deadline) -> Result<(), GateError> {
+    fn renew_in_one_transaction(
+        &mut self,
+        addresses: &[IpAddr],
+        deadline: Deadline,
+    ) -> Result<(), GateError> {
         let is_open = |address: &IpAddr| self.is_open_by_address.get(address) == Some(&true);
         let replace = !self.updates_in_place && addresses.iter().any(is_open);
         let result = self.add_to_open_set(addresses, deadline, replace);
@@ -409,7 +416,8 @@ impl Gate {
         deadline: Deadline,
         replace: bool,
     ) -> Result<(), GateError> {
-        // Invariant `never-longer`: read the clock as late as possible, and round down.
+        // The kernel's timeout must not outlast the lease (invariant `never-longer`), so read the
+        // clock as late as possible, and round down.
         let remaining = deadline.remaining();
         if remaining < MIN_LEASE {
             return Err(GateError::LeaseTooShort(remaining));
@@ -464,9 +472,11 @@ impl Gate {
         tables.try_for_each(|table| self.delete_from_table(table, set, address, may_race_repair))
     }
 
-    /// Succeeds if the element is absent. Set `may_race_repair` if the address's intent has just
-    /// changed: a concurrent repair that read the old intent could add the absent element again, so
-    /// that repair is aborted.
+    /// Deletes `address` from `set`, and succeeds if it is absent.
+    ///
+    /// Set `may_race_repair` if the address's intent has just changed. A concurrent repair that
+    /// read the old intent could add an absent element again. The flag makes this function abort
+    /// such a repair by advancing the ruleset's generation.
     fn delete_from_table(
         &mut self,
         table: TableFamily,
@@ -504,7 +514,7 @@ impl Gate {
     /// # Errors
     ///
     /// Fails if the table is missing or cannot be read.
-    pub fn list_guarded(&mut self) -> Result<Vec<GuardedAddress>, GateError> {
+    pub fn list_guarded_addresses(&mut self) -> Result<Vec<GuardedAddress>, GateError> {
         let mut remaining_by_address = BTreeMap::new();
         for v6 in [false, true] {
             for (address, _) in self.list_elements(TableFamily::Inet, guarded_set_name(v6))? {
@@ -518,7 +528,7 @@ impl Gate {
         }
         Ok(remaining_by_address
             .into_iter()
-            .map(|(address, remaining)| GuardedAddress { address, remaining })
+            .map(|(address, remaining)| GuardedAddress { address, time_until_shut: remaining })
             .collect())
     }
 
@@ -533,18 +543,23 @@ impl Gate {
         let (long, short) = (Duration::from_mins(1), Duration::from_secs(30));
         for remaining in [long, short] {
             self.commit_batch("self-test", |batch| {
-                batch.add_elements(TableFamily::Inet, SELF_TEST_SET, &[probe], Some(remaining));
+                batch.add_elements(
+                    TableFamily::Inet,
+                    SELF_TEST_SET_NAME,
+                    &[probe],
+                    Some(remaining),
+                );
             })?;
         }
         let remaining = self
-            .list_elements(TableFamily::Inet, SELF_TEST_SET)?
+            .list_elements(TableFamily::Inet, SELF_TEST_SET_NAME)?
             .into_iter()
             .find(|e| e.0 == probe);
         let update_in_place = remaining.is_some_and(|(_, remaining)| {
             remaining.is_some_and(|remaining| remaining <= short && remaining > MIN_LEASE)
         });
         self.commit_batch("self-test", |batch| {
-            batch.delete_elements(TableFamily::Inet, SELF_TEST_SET, &[probe]);
+            batch.delete_elements(TableFamily::Inet, SELF_TEST_SET_NAME, &[probe]);
         })?;
         Ok(SelfTestReport {
             can_update_in_place: update_in_place,
@@ -576,7 +591,7 @@ impl Gate {
     /// Creates a table. An existing one is kept if it has the same layout, and replaced otherwise.
     fn ensure_table(&mut self, table: TableFamily) -> Result<(), GateError> {
         let sets = self.list_sets(table)?;
-        if sets.iter().any(|name| name == marker_set_name(table, self.scope)) {
+        if sets.iter().any(|name| name == layout_marker_set_name(table, self.scope)) {
             return Ok(());
         }
         let mut guarded = Vec::new();
@@ -605,7 +620,7 @@ impl Gate {
     fn commit_to_all_tables(
         &mut self,
         operation: &'static str,
-        mut fill: impl FnMut(&mut Batch<'_>, TableFamily),
+        mut fill: impl FnMut(&mut NftBatch<'_>, TableFamily),
     ) -> Result<(), GateError> {
         let tables = self.active_tables();
         let result = self.send_batch(|batch| {
@@ -619,16 +634,16 @@ impl Gate {
     fn commit_batch(
         &mut self,
         operation: &'static str,
-        fill: impl FnOnce(&mut Batch<'_>),
+        fill: impl FnOnce(&mut NftBatch<'_>),
     ) -> Result<(), GateError> {
         self.send_batch(fill).map_err(|errno| table_error_from_errno(operation, errno))
     }
 
-    fn send_batch(&mut self, fill: impl FnOnce(&mut Batch<'_>)) -> Result<(), Errno> {
+    fn send_batch(&mut self, fill: impl FnOnce(&mut NftBatch<'_>)) -> Result<(), Errno> {
         let seq = self.socket.next_seq();
-        let mut batch = Batch::begin(&mut self.socket.requests, seq);
+        let mut batch = NftBatch::begin(&mut self.socket.request_buffer, seq);
         fill(&mut batch);
-        let BatchSeqs { envelope, first_op, last_op } = batch.finish();
+        let BatchSequenceNumbers { batch_begin: envelope, first_op, last_op } = batch.finish();
         self.socket.set_last_seq(last_op.wrapping_add(1));
         if last_op == envelope {
             return Ok(()); // The batch is empty.
@@ -640,7 +655,7 @@ impl Gate {
     fn list_sets(&mut self, table: TableFamily) -> Result<Vec<String>, GateError> {
         let mut names = Vec::new();
         let seq = self.socket.next_seq();
-        build_dump_request(&mut self.socket.requests, seq, NftOperation::GetSet, table, None);
+        build_dump_request(&mut self.socket.request_buffer, seq, NftOperation::GetSet, table, None);
         let result = self.socket.dump(seq, |message| {
             names.extend(parse_set_name(message.body).map(str::to_owned));
         });
@@ -658,13 +673,14 @@ impl Gate {
         let mut elements = Vec::new();
         let seq = self.socket.next_seq();
         build_dump_request(
-            &mut self.socket.requests,
+            &mut self.socket.request_buffer,
             seq,
             NftOperation::GetElements,
             table,
             Some(set),
         );
-        let result = self.socket.dump(seq, |message| elements.extend(parse_elements(message.body)));
+        let result =
+            self.socket.dump(seq, |message| elements.extend(parse_set_elements(message.body)));
         result.map_err(|errno| table_error_from_errno("read a set", errno))?;
         Ok(elements)
     }
@@ -677,7 +693,13 @@ impl Gate {
     fn has_all_rules(&mut self, table: TableFamily) -> Result<bool, GateError> {
         let mut count = 0;
         let seq = self.socket.next_seq();
-        build_dump_request(&mut self.socket.requests, seq, NftOperation::GetRule, table, None);
+        build_dump_request(
+            &mut self.socket.request_buffer,
+            seq,
+            NftOperation::GetRule,
+            table,
+            None,
+        );
         let result = self.socket.dump(seq, |_| count += 1);
         result.map_err(|errno| table_error_from_errno("read the rules", errno))?;
         Ok(count == expected_rule_count(table, self.scope))
@@ -707,7 +729,7 @@ pub struct ExpiryTestReport {
 /// # Errors
 ///
 /// Fails if the thread or the namespace cannot be created, or if a gate operation fails.
-pub fn test_expiry() -> Result<ExpiryTestReport, GateError> {
+pub fn run_expiry_self_test() -> Result<ExpiryTestReport, GateError> {
     const LEASE: Duration = Duration::from_millis(100);
     const MAX_SHUT_DELAY: Duration = Duration::from_secs(1);
     let run_test = || {
@@ -716,11 +738,14 @@ pub fn test_expiry() -> Result<ExpiryTestReport, GateError> {
         let mut gate = Gate::install(GateOptions::default())?;
         let self_test = gate.self_test()?;
         let address = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
-        gate.protect(address)?;
+        gate.guard_address(address)?;
         let deadline = Deadline::after(LEASE);
         gate.renew(address, deadline)?;
         loop {
-            let is_open = gate.list_guarded()?.iter().any(|guarded| guarded.remaining.is_some());
+            let is_open = gate
+                .list_guarded_addresses()?
+                .iter()
+                .any(|guarded| guarded.time_until_shut.is_some());
             let shut_delay =
                 Duration::from_nanos(Deadline::after(Duration::ZERO).0.saturating_sub(deadline.0));
             if !is_open || shut_delay > MAX_SHUT_DELAY {

@@ -9,15 +9,17 @@ use tierce_sys::fs::AtomicWrite;
 
 use crate::clock::Deadline;
 
-const REPAIRED_SUFFIX: &str = ".repaired";
+const REPAIR_MARKER_SUFFIX: &str = ".repaired";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Intent {
+pub(crate) struct AddressIntent {
     pub(crate) open_until: Deadline,
     pub(crate) rejects_when_shut: bool,
 }
 
-/// A directory with one file for each guarded address: `BOOT_ID DEADLINE_NS REJECTS`.
+/// Records the intended state of each guarded address, so that any process can repair the gate.
+/// Each address has a file with the line `BOOT_ID DEADLINE_NS REJECTS`. Files from an earlier boot
+/// are ignored.
 #[derive(Clone, Debug)]
 pub struct IntentStore {
     directory: PathBuf,
@@ -36,12 +38,12 @@ impl IntentStore {
         let _ = fs::remove_file(self.file_path(address, ""));
     }
 
-    pub(crate) fn read_all(&self) -> BTreeMap<IpAddr, Intent> {
+    pub(crate) fn read_all(&self) -> BTreeMap<IpAddr, AddressIntent> {
         self.list_addresses("").filter_map(|address| Some((address, self.read(address)?))).collect()
     }
 
     /// Returns whether the intent has changed.
-    pub(crate) fn update(&self, address: IpAddr, change: impl Fn(&mut Intent)) -> bool {
+    pub(crate) fn update(&self, address: IpAddr, change: impl Fn(&mut AddressIntent)) -> bool {
         let previous = self.read(address);
         let mut intent = previous.unwrap_or_default();
         change(&mut intent);
@@ -58,26 +60,27 @@ impl IntentStore {
 
     /// Leaves a marker file, so that the daemon can report repairs that other processes have made.
     pub(crate) fn mark_repaired(&self, address: IpAddr) {
-        let _ = fs::write(self.file_path(address, REPAIRED_SUFFIX), "");
+        let _ = fs::write(self.file_path(address, REPAIR_MARKER_SUFFIX), "");
     }
 
     /// Returns the addresses that any process has repaired since the last call.
-    pub fn take_repaired(&self) -> Vec<IpAddr> {
-        let take =
-            |address: &IpAddr| fs::remove_file(self.file_path(*address, REPAIRED_SUFFIX)).is_ok();
-        self.list_addresses(REPAIRED_SUFFIX).filter(take).collect()
+    pub fn take_repaired_addresses(&self) -> Vec<IpAddr> {
+        let take = |address: &IpAddr| {
+            fs::remove_file(self.file_path(*address, REPAIR_MARKER_SUFFIX)).is_ok()
+        };
+        self.list_addresses(REPAIR_MARKER_SUFFIX).filter(take).collect()
     }
 
-    fn read(&self, address: IpAddr) -> Option<Intent> {
+    fn read(&self, address: IpAddr) -> Option<AddressIntent> {
         let text = fs::read_to_string(self.file_path(address, "")).ok()?;
         let (deadline, rejects) = text.strip_prefix(&self.boot_id)?.trim().split_once(' ')?;
-        Some(Intent {
+        Some(AddressIntent {
             open_until: Deadline(deadline.parse().ok()?),
             rejects_when_shut: rejects.parse().ok()?,
         })
     }
 
-    fn write(&self, address: IpAddr, intent: Intent) -> io::Result<()> {
+    fn write(&self, address: IpAddr, intent: AddressIntent) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
         let text =
             format!("{} {} {}\n", self.boot_id, intent.open_until.0, intent.rejects_when_shut);

@@ -6,7 +6,7 @@
 //! the address is in an nftables set, and the kernel removes it when the lease ends. The gate
 //! therefore closes by itself if the agent is killed, frozen or starved.
 //!
-//! - [`Gate`]: protects, renews, shuts and queries addresses. It uses netlink directly, so a
+//! - [`Gate`]: guards, renews, shuts and queries addresses. It uses netlink directly, so a
 //!   renewal starts no process.
 //! - [`flush_conntrack`]: deletes the tracked connections of an address whose gate has closed.
 //! - [`vip`]: puts the service address on an interface, with a lifetime in the kernel. It also
@@ -16,14 +16,14 @@
 //! - [`netlink`]: the few netlink messages that we need, encoded by hand.
 //!
 //! Invariants:
-//! - `fail-shut`: a protected address is shut unless it is renewed. The table outlives the process.
+//! - `fail-shut`: a guarded address is shut unless it is renewed. The table outlives the process.
 //! - `never-longer`: an element's timeout is the rest of the lease, rounded down. A timeout of zero
 //!   is never sent, because the kernel would read it as "for ever".
 //! - `jump-shuts`: if `CLOCK_BOOTTIME` has jumped against `CLOCK_MONOTONIC`, the machine was
 //!   suspended, and so were the kernel's timeouts. Everything is then shut before any renewal.
 //!
 //! The gate cannot keep another tool from deleting the table (`nft flush ruleset`). A
-//! [`Repairer`] restores it from the [`IntentStore`] that [`Gate::install_with_intents`] keeps.
+//! [`GateRepairer`] restores it from the [`IntentStore`] that [`Gate::install_with_intents`] keeps.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
@@ -49,5 +49,5 @@ pub use gate::{
     ExpiryTestReport, Gate, GateError, GateOptions, GateStatus, GuardedAddress, RenewalMethod,
     SelfTestReport, ShutPolicy, TrafficScope,
 };
-pub use gate::{repair::Repairer, test_expiry};
+pub use gate::{repair::GateRepairer, run_expiry_self_test};
 pub use intent::IntentStore;

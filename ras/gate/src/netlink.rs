@@ -45,7 +45,8 @@ impl MessageBuilder {
         &self.bytes
     }
 
-    /// Ends the previous message. `header` is the protocol header that follows the netlink header.
+    /// Appends a new message, to which all later attributes belong. `header` is the protocol header
+    /// that follows the netlink header.
     pub fn start_message(&mut self, kind: u16, flags: u16, seq: u32, header: &[u8]) {
         self.message_start = Some(self.bytes.len());
         self.bytes.extend_from_slice(&0u32.to_ne_bytes());
@@ -137,9 +138,9 @@ pub fn parse_messages(mut bytes: &[u8]) -> impl Iterator<Item = ReceivedMessage<
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetlinkFamily {
-    /// nf_tables and connection tracking.
+    /// The protocol for nf_tables and connection tracking (`NETLINK_NETFILTER`).
     Netfilter,
-    /// Links and addresses.
+    /// The protocol for links, addresses and routes (`NETLINK_ROUTE`).
     Route,
 }
 
@@ -151,7 +152,7 @@ pub struct NetlinkSocket {
     receive_buffer: Vec<u8>,
     /// The messages that the next `send_and_await_acks` or `dump` sends. The caller must clear the
     /// buffer between requests.
-    pub requests: MessageBuilder,
+    pub request_buffer: MessageBuilder,
 }
 
 impl NetlinkSocket {
@@ -174,7 +175,7 @@ impl NetlinkSocket {
             fd,
             last_seq: 0,
             receive_buffer: vec![0; RECEIVE_BUFFER_BYTES],
-            requests: MessageBuilder::default(),
+            request_buffer: MessageBuilder::default(),
         })
     }
 
@@ -189,7 +190,8 @@ impl NetlinkSocket {
         self.last_seq = seq;
     }
 
-    /// Sends `requests`, and waits until the sequence numbers `first..=last` are acknowledged.
+    /// Sends the messages in `self.request_buffer`, and waits until the sequence numbers
+    /// `first..=last` are acknowledged.
     ///
     /// # Errors
     ///
@@ -210,7 +212,7 @@ impl NetlinkSocket {
             }
             let len = self.receive()?;
             for message in parse_messages(&self.receive_buffer[..len]) {
-                let Some(code) = error_code(&message) else { continue };
+                let Some(code) = parse_error_code(&message) else { continue };
                 if message.seq == envelope_seq && code != Errno::from_raw(0) {
                     return Err(code);
                 }
@@ -225,7 +227,8 @@ impl NetlinkSocket {
         Err(Errno::EBADMSG)
     }
 
-    /// Sends `requests`, and calls `on_message` for each message of the response to `seq`.
+    /// Sends the messages in `self.request_buffer`, and calls `on_message` for each response
+    /// message that has the sequence number `seq`.
     ///
     /// # Errors
     ///
@@ -245,7 +248,7 @@ impl NetlinkSocket {
                 if message.kind == NLMSG_DONE {
                     return Ok(());
                 }
-                match error_code(&message) {
+                match parse_error_code(&message) {
                     Some(code) if code == Errno::from_raw(0) => return Ok(()),
                     Some(code) => return Err(code),
                     None => on_message(&message),
@@ -257,7 +260,8 @@ impl NetlinkSocket {
 
     fn send(&mut self) -> Result<(), Errno> {
         let kernel = NetlinkAddr::new(0, 0);
-        sendto(self.fd.as_raw_fd(), self.requests.as_bytes(), &kernel, MsgFlags::empty()).map(drop)
+        sendto(self.fd.as_raw_fd(), self.request_buffer.as_bytes(), &kernel, MsgFlags::empty())
+            .map(drop)
     }
 
     fn receive(&mut self) -> Result<usize, Errno> {
@@ -272,7 +276,7 @@ impl NetlinkSocket {
 }
 
 /// Returns errno 0 for an acknowledgement, and `None` unless the type is `NLMSG_ERROR`.
-fn error_code(message: &ReceivedMessage<'_>) -> Option<Errno> {
+fn parse_error_code(message: &ReceivedMessage<'_>) -> Option<Errno> {
     if message.kind != NLMSG_ERROR {
         return None;
     }

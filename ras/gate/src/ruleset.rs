@@ -25,7 +25,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 pub(crate) const TABLE_NAME: &str = "tierce";
-pub(crate) const SELF_TEST_SET: &str = "probe";
+pub(crate) const SELF_TEST_SET_NAME: &str = "probe";
 
 const NFTABLES_SUBSYSTEM: u16 = 10 << 8;
 const BATCH_BEGIN: u16 = 16;
@@ -78,7 +78,7 @@ pub(crate) fn refused_set_name(v6: bool) -> &'static str {
 
 /// Names an empty set that is created together with the table. The name encodes the version and
 /// scope of the rules, so a later process can tell whether it may adopt the table.
-pub(crate) fn marker_set_name(table: TableFamily, scope: TrafficScope) -> &'static str {
+pub(crate) fn layout_marker_set_name(table: TableFamily, scope: TrafficScope) -> &'static str {
     match (table, scope) {
         (TableFamily::Inet, TrafficScope::All) => "layout2-everything",
         (TableFamily::Inet, TrafficScope::HostOnly) => "layout2-host",
@@ -86,22 +86,22 @@ pub(crate) fn marker_set_name(table: TableFamily, scope: TrafficScope) -> &'stat
     }
 }
 
-/// The sequence numbers of a batch. In an empty batch, `last_op` equals `envelope`.
-pub(crate) struct BatchSeqs {
-    pub(crate) envelope: u32,
+/// In a batch without operations, `last_op` equals `batch_begin`.
+pub(crate) struct BatchSequenceNumbers {
+    pub(crate) batch_begin: u32,
     pub(crate) first_op: u32,
     pub(crate) last_op: u32,
 }
 
 /// Builds an nf_tables transaction, which the kernel applies atomically.
-pub(crate) struct Batch<'a> {
+pub(crate) struct NftBatch<'a> {
     builder: &'a mut MessageBuilder,
     /// The sequence number of the `BATCH_BEGIN` message. The operations get the numbers after it.
     pub(crate) envelope_seq: u32,
     pub(crate) last_seq: u32,
 }
 
-impl<'a> Batch<'a> {
+impl<'a> NftBatch<'a> {
     pub(crate) fn begin(out: &'a mut MessageBuilder, seq: u32) -> Self {
         out.clear();
         out.start_message(BATCH_BEGIN, NLM_F_REQUEST, seq, &[0, 0, 0, 10]);
@@ -115,11 +115,11 @@ impl<'a> Batch<'a> {
         self.builder.put_be32(1, generation);
     }
 
-    pub(crate) fn finish(self) -> BatchSeqs {
+    pub(crate) fn finish(self) -> BatchSequenceNumbers {
         let end_seq = self.last_seq.wrapping_add(1);
         self.builder.start_message(BATCH_END, NLM_F_REQUEST, end_seq, &[0, 0, 0, 10]);
-        BatchSeqs {
-            envelope: self.envelope_seq,
+        BatchSequenceNumbers {
+            batch_begin: self.envelope_seq,
             first_op: self.envelope_seq.wrapping_add(1),
             last_op: self.last_seq,
         }
@@ -141,8 +141,8 @@ impl<'a> Batch<'a> {
         self.builder.put_str(1, TABLE_NAME);
     }
 
-    /// Also creates the sets, chains and rules. Existing rules are replaced, and existing elements
-    /// are kept.
+    /// Creates the table with its sets, chains and rules. If the table exists, its rules are
+    /// replaced, and the elements of its sets are kept.
     pub(crate) fn create_table(&mut self, table: TableFamily, scope: TrafficScope) {
         self.start_operation(NftOperation::NewTable, NLM_F_CREATE, table);
         self.builder.put_str(1, TABLE_NAME);
@@ -162,7 +162,7 @@ impl<'a> Batch<'a> {
             }
         }
         if table == TableFamily::Inet {
-            self.add_set(table, SELF_TEST_SET, id + 1, false, true);
+            self.add_set(table, SELF_TEST_SET_NAME, id + 1, false, true);
         }
         for ChainSpec { name, hook, priority, matched_field } in chain_specs(table, scope) {
             self.add_chain(table, name, *hook, *priority);
@@ -172,7 +172,7 @@ impl<'a> Batch<'a> {
                 }
             }
         }
-        self.add_set(table, marker_set_name(table, scope), id + 2, false, false);
+        self.add_set(table, layout_marker_set_name(table, scope), id + 2, false, false);
     }
 
     fn add_set(&mut self, table: TableFamily, name: &str, id: u32, v6: bool, has_timeout: bool) {
@@ -292,7 +292,7 @@ impl<'a> Batch<'a> {
 
 /// Creates and deletes a scratch table, only to increment the kernel's transaction counter (the
 /// ruleset's generation). This works even while the gate's tables are missing.
-pub(crate) fn bump_generation(batch: &mut Batch<'_>) {
+pub(crate) fn bump_ruleset_generation(batch: &mut NftBatch<'_>) {
     for (op, flags) in [(NftOperation::NewTable, NLM_F_CREATE), (NftOperation::DelTable, 0)] {
         batch.start_operation(op, flags, TableFamily::Inet);
         batch.builder.put_str(1, "tierce-touch");
@@ -494,7 +494,8 @@ pub(crate) fn expected_rule_count(table: TableFamily, scope: TrafficScope) -> us
         .sum()
 }
 
-/// Replaces the contents of `out`. With `set`, the dump is restricted to that set.
+/// Replaces the contents of `out` with the request. If `set` is given, the dump is restricted to
+/// that set.
 pub(crate) fn build_dump_request(
     out: &mut MessageBuilder,
     seq: u32,
@@ -526,7 +527,7 @@ pub(crate) fn build_generation_request(out: &mut MessageBuilder, seq: u32) {
     );
 }
 
-pub(crate) fn parse_generation(body: &[u8]) -> Option<u32> {
+pub(crate) fn parse_ruleset_generation(body: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(find_attr(body.get(4..)?, 1)?.try_into().ok()?))
 }
 
@@ -536,7 +537,9 @@ pub(crate) fn parse_set_name(body: &[u8]) -> Option<&str> {
 }
 
 /// Yields each address with the time until it expires.
-pub(crate) fn parse_elements(body: &[u8]) -> impl Iterator<Item = (IpAddr, Option<Duration>)> + '_ {
+pub(crate) fn parse_set_elements(
+    body: &[u8],
+) -> impl Iterator<Item = (IpAddr, Option<Duration>)> + '_ {
     let list = body.get(4..).and_then(|body| find_attr(body, 3)).unwrap_or(&[]);
     parse_attrs(list).filter_map(|(_, element)| {
         let key = find_attr(find_attr(element, 1)?, 1)?;

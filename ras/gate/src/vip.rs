@@ -5,8 +5,9 @@
 //! address up to a third of a second late. Safety therefore relies on the gate, which blocks the
 //! traffic of an address that lingers.
 //!
-//! The caller sends the announcements at [`ANNOUNCE_SCHEDULE`] after opening; nothing here waits.
-//! They go through a packet socket and bypass the gate, so send them only while the gate is open.
+//! This module has no timers. After opening the gate, the caller sends the announcements at the
+//! times in [`ANNOUNCE_SCHEDULE`]. They go through a packet socket and bypass the gate, so send
+//! them only while the gate is open.
 
 use crate::netlink::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkFamily,
@@ -91,8 +92,8 @@ impl VipManager {
     ///
     /// # Errors
     ///
-    /// Fails if the netlink socket cannot be opened. A missing packet socket is reported by
-    /// `announce`.
+    /// Fails if the netlink socket cannot be opened. A failure to open the packet socket is only
+    /// reported later, by `announce_to_neighbours`.
     pub fn open() -> Result<Self, VipError> {
         let route_socket =
             NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
@@ -112,14 +113,14 @@ impl VipManager {
             return Err(missing());
         }
         let seq = self.route_socket.next_seq();
-        self.route_socket.requests.clear();
-        self.route_socket.requests.start_message(
+        self.route_socket.request_buffer.clear();
+        self.route_socket.request_buffer.start_message(
             RTM_GETLINK,
             NLM_F_REQUEST | NLM_F_ACK,
             seq,
             &[0; 16],
         );
-        self.route_socket.requests.put_str(3, name); // IFLA_IFNAME
+        self.route_socket.request_buffer.put_str(3, name); // IFLA_IFNAME
         let mut link = None;
         let result = self.route_socket.dump(seq, |message| {
             let Some(header) = message.body.first_chunk::<16>() else { return };
@@ -205,7 +206,7 @@ impl VipManager {
             }
         };
         let seq = self.route_socket.next_seq();
-        let out = &mut self.route_socket.requests;
+        let out = &mut self.route_socket.request_buffer;
         let mut header = [family, prefix_len, 0, 0, 0, 0, 0, 0];
         header[4..].copy_from_slice(&link.index.to_ne_bytes());
         out.clear();
@@ -232,7 +233,7 @@ impl VipManager {
     /// # Errors
     ///
     /// Fails without `CAP_NET_RAW`, or if a frame cannot be sent.
-    pub fn announce(&self, link: Link, address: IpAddr) -> Result<(), VipError> {
+    pub fn announce_to_neighbours(&self, link: Link, address: IpAddr) -> Result<(), VipError> {
         let Some(mac) = link.mac else { return Ok(()) }; // not an Ethernet link
         let Some(fd) = &self.packet_socket else { return Err(VipError::NotPermitted) };
         let send = |frame: &[u8]| send_frame(fd, link, frame).map_err(errno_mapper("announce"));
@@ -246,7 +247,7 @@ impl VipManager {
     }
 }
 
-/// The addresses of this network namespace that have no lifetime, except the link-local ones.
+/// Returns the addresses of this network namespace that never expire, except the link-local ones.
 ///
 /// # Errors
 ///
@@ -255,7 +256,7 @@ pub fn permanent_addresses() -> Result<BTreeSet<IpAddr>, VipError> {
     let mut route =
         NetlinkSocket::open(NetlinkFamily::Route).map_err(errno_mapper("netlink socket"))?;
     let (seq, mut addresses) = (route.next_seq(), BTreeSet::new());
-    route.requests.start_message(RTM_GETADDR, NLM_F_REQUEST | NLM_F_DUMP, seq, &[0; 8]);
+    route.request_buffer.start_message(RTM_GETADDR, NLM_F_REQUEST | NLM_F_DUMP, seq, &[0; 8]);
     let result = route.dump(seq, |message| {
         if let Some(([_, _, flags, scope, ..], attributes)) = message.body.split_first_chunk::<8>()
             && flags & IFA_F_PERMANENT != 0
@@ -270,7 +271,8 @@ pub fn permanent_addresses() -> Result<BTreeSet<IpAddr>, VipError> {
     result.map(|()| addresses).map_err(errno_mapper("list the addresses"))
 }
 
-/// RFC 5227 section 3: sender and target are the announced address.
+/// Builds an Ethernet frame in which both the sender and the target IP are `address` (RFC 5227
+/// section 3). `operation` is 1 for a request and 2 for a reply.
 fn build_gratuitous_arp(mac: [u8; 6], address: Ipv4Addr, operation: u8) -> [u8; 42] {
     let mut frame = [0u8; 42];
     frame[..6].fill(0xff);
@@ -300,13 +302,13 @@ fn build_neighbour_advertisement(mac: [u8; 6], address: Ipv6Addr) -> [u8; 86] {
     frame[62..78].copy_from_slice(&address.octets());
     frame[78..80].copy_from_slice(&[2, 1]); // target link-layer address, 8 bytes
     frame[80..86].copy_from_slice(&mac);
-    let sum = checksum(&frame[22..54], &frame[54..86], 58);
+    let sum = ipv6_upper_layer_checksum(&frame[22..54], &frame[54..86], 58);
     frame[56..58].copy_from_slice(&sum.to_be_bytes());
     frame
 }
 
 /// The Internet checksum over pseudo header and message (RFC 8200 section 8.1).
-fn checksum(addresses: &[u8], message: &[u8], next_header: u32) -> u16 {
+fn ipv6_upper_layer_checksum(addresses: &[u8], message: &[u8], next_header: u32) -> u16 {
     let words = addresses.chunks(2).chain(message.chunks(2));
     let word = |pair: &[u8]| u32::from(pair[0]) << 8 | u32::from(*pair.get(1).unwrap_or(&0));
     let mut sum: u32 = words.map(word).sum::<u32>() + message.len() as u32 + next_header;
@@ -356,7 +358,7 @@ mod tests {
     fn neighbour_advertisement_has_valid_checksum() {
         let frame =
             build_neighbour_advertisement([2, 0, 0, 0, 0, 9], "2001:db8::7".parse().unwrap());
-        assert_eq!(checksum(&frame[22..54], &frame[54..86], 58), 0);
+        assert_eq!(ipv6_upper_layer_checksum(&frame[22..54], &frame[54..86], 58), 0);
         assert_ne!(&frame[56..58], &[0, 0]);
     }
 }

@@ -5,7 +5,7 @@
 mod lab;
 
 use lab::{
-    NamespacePair, Prober, SERVICE_V4, SERVICE_V6, UNGUARDED_V4, boottime_ns, last_reply_time,
+    NamespacePair, SERVICE_V4, SERVICE_V6, UNGUARDED_V4, UdpProber, boottime_ns, last_reply_time,
     let_probes_run, parse_ip, run_shell,
 };
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -25,7 +25,7 @@ const NANOS_PER_MS: i64 = 1_000_000;
 fn install_gate(options: GateOptions, addresses: &[&str]) -> Gate {
     let mut gate = Gate::install(options).unwrap();
     for address in addresses {
-        gate.protect(parse_ip(address)).unwrap();
+        gate.guard_address(parse_ip(address)).unwrap();
     }
     gate
 }
@@ -42,7 +42,7 @@ fn assert_shuts_at_lease_end(address: &'static str) {
         let mut gate = install_gate(GateOptions::default(), &[address]);
         for lease in [400u64, 413, 450, 477, 503] {
             gate.renew(parse_ip(address), Deadline::after(Duration::from_secs(5))).unwrap();
-            let prober = Prober::start(&lab, address);
+            let prober = UdpProber::start(&lab, address);
             let_probes_run();
             let deadline = Deadline::after(Duration::from_millis(lease));
             gate.renew(parse_ip(address), deadline).unwrap();
@@ -51,7 +51,7 @@ fn assert_shuts_at_lease_end(address: &'static str) {
             let answered = probes.iter().filter(|p| p.replied_at.is_some()).count();
             assert!(answered > 100, "only {answered} answers while open");
             offsets.push(difference_ms(last_reply_time(&probes), deadline.0));
-            let late = |p: &&lab::Probe| {
+            let late = |p: &&lab::UdpProbe| {
                 p.sent_at.cast_signed() > deadline.0.cast_signed() + 20 * NANOS_PER_MS
             };
             assert!(probes.iter().filter(late).count() > 50, "too few probes after expiry");
@@ -82,13 +82,13 @@ fn assert_renewals_lose_no_probe(renewal: RenewalMethod) {
     let lab = NamespacePair::new();
     lab.run_in_holder(|| {
         let mut gate = install_gate(
-            GateOptions { renewal, ..GateOptions::default() },
+            GateOptions { renewal_method: renewal, ..GateOptions::default() },
             &[SERVICE_V4, SERVICE_V6],
         );
         let both = [parse_ip(SERVICE_V4), parse_ip(SERVICE_V6)];
         gate.renew_many(&both, Deadline::after(Duration::from_secs(1))).unwrap();
         let_probes_run();
-        let probers = [Prober::start(&lab, SERVICE_V4), Prober::start(&lab, SERVICE_V6)];
+        let probers = [UdpProber::start(&lab, SERVICE_V4), UdpProber::start(&lab, SERVICE_V6)];
         let_probes_run();
         let started_ns = boottime_ns();
         let start = Instant::now();
@@ -126,8 +126,8 @@ fn renewals_by_replacement_lose_no_probe() {
 
 const HOLDER_NETNS_ENV: &str = "TIERCE_GATE_TEST_NETNS";
 
-/// `assert_shuts_after_signal` runs this function as a child process, which renews the gate until
-/// it is killed. In a normal test run it returns at once.
+/// `assert_shuts_after_signal_to_holder` runs this function as a child process, which renews the
+/// gate until it is killed. In a normal test run it returns at once.
 #[test]
 fn holder_subprocess_main() {
     let Ok(namespace) = std::env::var(HOLDER_NETNS_ENV) else { return };
@@ -139,7 +139,7 @@ fn holder_subprocess_main() {
     }
 }
 
-fn assert_shuts_after_signal(signal: nix::sys::signal::Signal) {
+fn assert_shuts_after_signal_to_holder(signal: nix::sys::signal::Signal) {
     let lab = NamespacePair::new();
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
@@ -147,7 +147,7 @@ fn assert_shuts_after_signal(signal: nix::sys::signal::Signal) {
         .env(HOLDER_NETNS_ENV, &lab.holder_ns)
         .stdout(Stdio::null());
     let mut holder: Child = command.spawn().unwrap();
-    let prober = Prober::start(&lab, SERVICE_V4);
+    let prober = UdpProber::start(&lab, SERVICE_V4);
     std::thread::sleep(Duration::from_millis(800));
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(holder.id().cast_signed()), signal).unwrap();
     let signalled_at = boottime_ns();
@@ -164,14 +164,14 @@ fn assert_shuts_after_signal(signal: nix::sys::signal::Signal) {
 #[test]
 fn gate_shuts_when_holder_is_killed() {
     if has_root() {
-        assert_shuts_after_signal(nix::sys::signal::Signal::SIGKILL);
+        assert_shuts_after_signal_to_holder(nix::sys::signal::Signal::SIGKILL);
     }
 }
 
 #[test]
 fn gate_shuts_when_holder_is_frozen() {
     if has_root() {
-        assert_shuts_after_signal(nix::sys::signal::Signal::SIGSTOP);
+        assert_shuts_after_signal_to_holder(nix::sys::signal::Signal::SIGSTOP);
     }
 }
 
@@ -181,7 +181,8 @@ fn shut_blocks_immediately_and_spares_unguarded_addresses() {
         return;
     }
     let lab = NamespacePair::new();
-    let (guarded, other) = (Prober::start(&lab, SERVICE_V4), Prober::start(&lab, UNGUARDED_V4));
+    let (guarded, other) =
+        (UdpProber::start(&lab, SERVICE_V4), UdpProber::start(&lab, UNGUARDED_V4));
     let (opened_at, shut_at) = lab.run_in_holder(|| {
         let mut gate = install_gate(GateOptions::default(), &[SERVICE_V4, SERVICE_V6]);
         gate.renew(parse_ip(SERVICE_V4), Deadline::after(Duration::from_mins(1))).unwrap();
@@ -190,13 +191,18 @@ fn shut_blocks_immediately_and_spares_unguarded_addresses() {
         let_probes_run();
         gate.shut(parse_ip(SERVICE_V4)).unwrap();
         let shut_at = boottime_ns();
-        assert!(gate.list_guarded().unwrap().iter().all(|guarded| guarded.remaining.is_none()));
+        assert!(
+            gate.list_guarded_addresses()
+                .unwrap()
+                .iter()
+                .all(|guarded| guarded.time_until_shut.is_none())
+        );
         gate.shut(parse_ip(SERVICE_V4)).unwrap(); // must be idempotent
         let_probes_run();
         (opened_at, shut_at)
     });
     let (guarded, other) = (guarded.stop(), other.stop());
-    let count_replies = |probes: &[lab::Probe], from: u64, to: u64| {
+    let count_replies = |probes: &[lab::UdpProbe], from: u64, to: u64| {
         let within = probes.iter().filter(|p| p.sent_at > from && p.sent_at < to);
         (within.clone().filter(|p| p.replied_at.is_some()).count(), within.count())
     };
@@ -266,7 +272,7 @@ fn flush_conntrack_deletes_only_entries_of_given_address() {
         add rule inet t c ct state new accept",
     );
     let probers =
-        [SERVICE_V4, SERVICE_V6, UNGUARDED_V4].map(|address| Prober::start(&lab, address));
+        [SERVICE_V4, SERVICE_V6, UNGUARDED_V4].map(|address| UdpProber::start(&lab, address));
     let_probes_run();
     for prober in probers {
         prober.stop();
@@ -295,7 +301,7 @@ fn address_replies_to_arp_only_while_open() {
     let neighbour = || {
         let c = &lab.client_ns;
         run_shell(&format!("ip -n {c} neigh flush dev veth0"));
-        let prober = Prober::start(&lab, SERVICE_V4);
+        let prober = UdpProber::start(&lab, SERVICE_V4);
         let_probes_run();
         let answered = prober.stop().iter().filter(|probe| probe.replied_at.is_some()).count();
         (run_shell(&format!("ip -n {c} neigh show {SERVICE_V4}")), answered)
@@ -340,24 +346,29 @@ fn new_gate_adopts_guarded_and_open_addresses() {
         first.renew(parse_ip(SERVICE_V4), Deadline::after(Duration::from_mins(1))).unwrap();
         drop(first);
         let mut second = Gate::install(GateOptions::default()).unwrap();
-        let state = second.list_guarded().unwrap();
+        let state = second.list_guarded_addresses().unwrap();
         assert_eq!(
             state.iter().map(|g| g.address).collect::<Vec<_>>(),
             [parse_ip(SERVICE_V4), parse_ip(SERVICE_V6)]
         );
-        assert!(state[0].remaining.is_some_and(|remaining| remaining > Duration::from_secs(50)));
-        assert_eq!(state[1].remaining, None);
+        assert!(
+            state[0].time_until_shut.is_some_and(|remaining| remaining > Duration::from_secs(50))
+        );
+        assert_eq!(state[1].time_until_shut, None);
         second.renew(parse_ip(SERVICE_V4), Deadline::after(Duration::from_secs(30))).unwrap();
-        assert!(second.list_guarded().unwrap()[0].remaining.unwrap() <= Duration::from_secs(30));
+        assert!(
+            second.list_guarded_addresses().unwrap()[0].time_until_shut.unwrap()
+                <= Duration::from_secs(30)
+        );
         // A different scope replaces the table: all addresses stay guarded, but are shut.
         let host = GateOptions { scope: TrafficScope::HostOnly, ..GateOptions::default() };
         let mut third = Gate::install(host).unwrap();
-        let state = third.list_guarded().unwrap();
+        let state = third.list_guarded_addresses().unwrap();
         assert_eq!(state.len(), 2);
-        assert!(state.iter().all(|guarded| guarded.remaining.is_none()));
+        assert!(state.iter().all(|guarded| guarded.time_until_shut.is_none()));
         assert!(third.self_test().unwrap().rules_intact);
-        third.unprotect(parse_ip(SERVICE_V6)).unwrap();
-        assert_eq!(third.list_guarded().unwrap().len(), 1);
+        third.unguard_address(parse_ip(SERVICE_V6)).unwrap();
+        assert_eq!(third.list_guarded_addresses().unwrap().len(), 1);
         third.uninstall().unwrap();
     });
     assert_eq!(lab.run_nft("list tables"), "", "cleaned up");
@@ -424,7 +435,12 @@ fn renew_rejects_out_of_range_lease_and_unguarded_address() {
         assert!(matches!(result, Err(GateError::LeaseTooLong(_))), "{result:?}");
         let result = gate.renew(parse_ip(SERVICE_V6), Deadline::after(Duration::from_secs(1)));
         assert!(matches!(result, Err(GateError::NotGuarded(_))), "{result:?}");
-        assert!(gate.list_guarded().unwrap().iter().all(|guarded| guarded.remaining.is_none()));
+        assert!(
+            gate.list_guarded_addresses()
+                .unwrap()
+                .iter()
+                .all(|guarded| guarded.time_until_shut.is_none())
+        );
     });
 }
 
@@ -442,13 +458,23 @@ fn read_status_is_read_only_and_reports_indefinitely_open_address() {
         let status = Gate::read_status().unwrap().unwrap();
         assert!(status.rules_intact);
         let remaining = |address: &str| {
-            status.addresses.iter().find(|a| a.address == parse_ip(address)).unwrap().remaining
+            status
+                .addresses
+                .iter()
+                .find(|a| a.address == parse_ip(address))
+                .unwrap()
+                .time_until_shut
         };
         assert!(remaining(SERVICE_V4).unwrap() > Duration::from_hours(24 * 365), "{status:?}");
         assert_eq!(remaining(SERVICE_V6), None);
         gate.shut(parse_ip(SERVICE_V4)).unwrap();
         assert!(
-            Gate::read_status().unwrap().unwrap().addresses.iter().all(|a| a.remaining.is_none())
+            Gate::read_status()
+                .unwrap()
+                .unwrap()
+                .addresses
+                .iter()
+                .all(|a| a.time_until_shut.is_none())
         );
     });
     lab.run_nft("flush chain inet tierce output");
@@ -462,7 +488,7 @@ fn expiry_test_succeeds_and_leaves_no_rules() {
         return;
     }
     let lab = NamespacePair::new();
-    let report = lab.run_in_holder(tierce_gate::test_expiry).unwrap();
+    let report = lab.run_in_holder(tierce_gate::run_expiry_self_test).unwrap();
     assert!(
         report.self_test.rules_intact && report.shut_delay < Duration::from_millis(100),
         "{report:?}"
@@ -506,7 +532,7 @@ fn forwarded_traffic_is_gated_unless_scope_is_host_only() {
     ));
     let service = "10.98.0.2";
     let count_replies = || {
-        let prober = Prober::start_between(backend, c, service);
+        let prober = UdpProber::start_between(backend, c, service);
         let_probes_run();
         prober.stop().iter().filter(|probe| probe.replied_at.is_some()).count()
     };
@@ -532,7 +558,7 @@ fn renewal_is_fast_for_up_to_600_addresses() {
             .map(|n| IpAddr::V4((u32::from_be_bytes([10, 97, 0, 0]) + n).into()))
             .collect();
         for address in &addresses {
-            gate.protect(*address).unwrap();
+            gate.guard_address(*address).unwrap();
         }
         for count in [1, 256, 600] {
             let mut times: Vec<Duration> = (0..100)
@@ -547,9 +573,9 @@ fn renewal_is_fast_for_up_to_600_addresses() {
             println!("{count} addresses: median {:?}, worst {:?}", times[50], times[99]);
             assert!(times[50] < Duration::from_millis(50));
         }
-        let state = gate.list_guarded().unwrap();
+        let state = gate.list_guarded_addresses().unwrap();
         assert_eq!(state.len(), 600);
-        assert!(state.iter().all(|guarded| guarded.remaining.is_some()));
+        assert!(state.iter().all(|guarded| guarded.time_until_shut.is_some()));
     });
 }
 
@@ -605,8 +631,8 @@ fn announcement_updates_neighbour_entries() {
         }
         // The kernel ignores a second change of a neighbour entry within its lock time (1 s).
         std::thread::sleep(Duration::from_millis(1200));
-        vip.announce(link, parse_ip(SERVICE_V4)).unwrap();
-        vip.announce(link, parse_ip(SERVICE_V6)).unwrap();
+        vip.announce_to_neighbours(link, parse_ip(SERVICE_V4)).unwrap();
+        vip.announce_to_neighbours(link, parse_ip(SERVICE_V6)).unwrap();
     });
     let link = run_shell(&format!("ip -n {} -brief link show veth0", lab.holder_ns));
     let mac = link.split_whitespace().nth(2).unwrap();

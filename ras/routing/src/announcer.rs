@@ -6,8 +6,8 @@ use tierce_ospf::{OspfTerm, Speaker, SpeakerHandle};
 use tokio::time::Instant;
 
 use crate::backend::{Advertisement, AnnounceError, Backend, DaemonConfig, require_ipv4};
-use crate::connection::LazyConnection;
-use crate::reconciler::Reconciler;
+use crate::connection::LazyDaemonConnection;
+use crate::reconciler::RouteReconciler;
 use crate::status::RouteStatus;
 
 /// Announces prefixes through one backend.
@@ -15,26 +15,26 @@ use crate::status::RouteStatus;
 /// Our own speakers accept a change at once, but a daemon can hang or fail. So a caller chooses one
 /// of two pairs of methods, and does not mix them:
 ///
-/// - [`Self::request_advertisement`] and [`Self::status`] never wait, so they cannot delay a lease
+/// - `request_advertisement` and `cached_route_status` never wait, so they cannot delay a lease
 ///   renewal. A background task retries until the daemon accepts the change, and restores routes
 ///   that the daemon loses.
-/// - [`Self::apply`] and [`Self::probe`] wait for the daemon until a deadline. Nothing is retried
-///   afterwards, so an action that has reported a failure is not repeated by surprise.
+/// - `advertise_and_wait` and `query_route_status` wait for the daemon until a deadline. Nothing is
+///   retried afterwards, so an action that has reported a failure is not repeated by surprise.
 #[derive(Debug)]
-pub struct Announcer(Driver);
+pub struct Announcer(RunningBackend);
 
 #[derive(Debug)]
-enum Driver {
+enum RunningBackend {
     Bgp(SpeakerGroup),
     Ospf(Box<SpeakerHandle>),
-    Daemon(Box<DaemonDriver>),
+    Daemon(Box<DaemonBackend>),
 }
 
 #[derive(Debug)]
-struct DaemonDriver {
+struct DaemonBackend {
     config: DaemonConfig,
-    connection: LazyConnection,
-    reconciler: Reconciler,
+    connection: LazyDaemonConnection,
+    reconciler: RouteReconciler,
 }
 
 impl Announcer {
@@ -46,11 +46,11 @@ impl Announcer {
     /// interface.
     pub fn spawn(backend: Backend) -> Result<Self, AnnounceError> {
         Ok(Self(match backend {
-            Backend::Bgp(configs) => Driver::Bgp(SpeakerGroup::spawn(configs)?),
-            Backend::Ospf(config) => Driver::Ospf(Box::new(Speaker::spawn(config)?)),
-            Backend::Daemon(config) => Driver::Daemon(Box::new(DaemonDriver {
-                connection: LazyConnection::new(config.daemon.clone()),
-                reconciler: Reconciler::spawn(config.daemon.clone()),
+            Backend::Bgp(configs) => RunningBackend::Bgp(SpeakerGroup::spawn(configs)?),
+            Backend::Ospf(config) => RunningBackend::Ospf(Box::new(Speaker::spawn(config)?)),
+            Backend::Daemon(config) => RunningBackend::Daemon(Box::new(DaemonBackend {
+                connection: LazyDaemonConnection::new(config.daemon.clone()),
+                reconciler: RouteReconciler::spawn(config.daemon.clone()),
                 config,
             })),
         }))
@@ -63,7 +63,7 @@ impl Announcer {
     /// Fails like `spawn`, or if the daemon is not reachable by `deadline`.
     pub async fn connect(backend: Backend, deadline: Instant) -> Result<Self, AnnounceError> {
         let mut announcer = Self::spawn(backend)?;
-        if let Driver::Daemon(daemon) = &mut announcer.0 {
+        if let RunningBackend::Daemon(daemon) = &mut announcer.0 {
             daemon.connection.get_or_connect(deadline).await?;
         }
         Ok(announcer)
@@ -76,17 +76,17 @@ impl Announcer {
     /// # Errors
     ///
     /// Fails if the built-in OSPF speaker is given an IPv6 prefix.
-    pub fn adopt(&self, prefix: IpNet) -> Result<(), AnnounceError> {
+    pub fn adopt_prefix(&self, prefix: IpNet) -> Result<(), AnnounceError> {
         match &self.0 {
-            Driver::Bgp(_) => {}
-            Driver::Ospf(_) => return require_ipv4(prefix).map(drop),
-            Driver::Daemon(daemon) => daemon.reconciler.adopt(prefix),
+            RunningBackend::Bgp(_) => {}
+            RunningBackend::Ospf(_) => return require_ipv4(prefix).map(drop),
+            RunningBackend::Daemon(daemon) => daemon.reconciler.adopt_prefix(prefix),
         }
         Ok(())
     }
 
     /// Replaces the advertisement of `prefix`, without waiting for the backend. A routing daemon's
-    /// errors appear later in `status`.
+    /// errors appear later in `cached_route_status`.
     ///
     /// # Errors
     ///
@@ -99,32 +99,41 @@ impl Announcer {
     ) -> Result<(), AnnounceError> {
         use Advertisement::{Draining, Holder, Standby, Withdrawn};
         match (&self.0, advertisement) {
-            (Driver::Bgp(speakers), Withdrawn) => speakers.withdraw(prefix)?,
-            (Driver::Bgp(speakers), Standby) => speakers.announce_standby(prefix)?,
-            (Driver::Bgp(speakers), Holder(term)) => speakers.announce(prefix, BgpTerm(term))?,
-            (Driver::Bgp(speakers), Draining(_)) => speakers.drain(prefix)?,
-            (Driver::Ospf(speaker), Withdrawn) => speaker.withdraw(require_ipv4(prefix)?)?,
-            (Driver::Ospf(speaker), Holder(term)) => {
+            (RunningBackend::Bgp(speakers), Withdrawn) => speakers.withdraw(prefix)?,
+            (RunningBackend::Bgp(speakers), Standby) => speakers.announce_standby(prefix)?,
+            (RunningBackend::Bgp(speakers), Holder(term)) => {
+                speakers.announce(prefix, BgpTerm(term))?;
+            }
+            (RunningBackend::Bgp(speakers), Draining(_)) => speakers.drain(prefix)?,
+            (RunningBackend::Ospf(speaker), Withdrawn) => {
+                speaker.withdraw(require_ipv4(prefix)?)?;
+            }
+            (RunningBackend::Ospf(speaker), Holder(term)) => {
                 speaker.announce(require_ipv4(prefix)?, OspfTerm(term))?;
             }
-            (Driver::Ospf(_), Standby | Draining(_)) => return Err(AnnounceError::NeedsBgp),
-            (Driver::Daemon(daemon), _) => {
+            (RunningBackend::Ospf(_), Standby | Draining(_)) => {
+                return Err(AnnounceError::StandbyOrDrainNeedsBgp);
+            }
+            (RunningBackend::Daemon(daemon), _) => {
                 daemon
                     .reconciler
-                    .set_route(prefix, daemon.config.build_route(prefix, advertisement)?);
+                    .set_desired_route(prefix, daemon.config.build_route(prefix, advertisement)?);
             }
         }
         Ok(())
     }
 
-    /// Returns the last known state of a prefix. A daemon is checked every ten seconds.
-    pub fn status(&self, prefix: IpNet) -> RouteStatus {
+    /// With a routing daemon, this is the result of a background check that runs every ten seconds.
+    /// The status of a built-in speaker is current.
+    pub fn cached_route_status(&self, prefix: IpNet) -> RouteStatus {
         match &self.0 {
-            Driver::Bgp(speakers) => RouteStatus::from_bgp(speakers.status_by_peer(), prefix),
-            Driver::Ospf(speaker) => {
+            RunningBackend::Bgp(speakers) => {
+                RouteStatus::from_bgp(speakers.status_by_peer(), prefix)
+            }
+            RunningBackend::Ospf(speaker) => {
                 RouteStatus::from_ospf(&speaker.watch_status().borrow(), prefix)
             }
-            Driver::Daemon(daemon) => daemon.reconciler.status(prefix),
+            RunningBackend::Daemon(daemon) => daemon.reconciler.cached_route_status(prefix),
         }
     }
 
@@ -135,13 +144,13 @@ impl Announcer {
     ///
     /// Fails like `request_advertisement`, or if a daemon refuses the change or misses `deadline`.
     /// Some of the prefixes may have changed by then.
-    pub async fn apply(
+    pub async fn advertise_and_wait(
         &mut self,
         prefixes: &[IpNet],
         advertisement: Advertisement,
         deadline: Instant,
     ) -> Result<(), AnnounceError> {
-        let Driver::Daemon(daemon) = &mut self.0 else {
+        let RunningBackend::Daemon(daemon) = &mut self.0 else {
             return prefixes
                 .iter()
                 .try_for_each(|prefix| self.request_advertisement(*prefix, advertisement));
@@ -150,20 +159,22 @@ impl Announcer {
         for prefix in prefixes {
             routes.push((*prefix, daemon.config.build_route(*prefix, advertisement)?));
         }
-        Ok(daemon.connection.apply_routes(&routes, deadline).await?)
+        Ok(daemon.connection.announce_or_withdraw(&routes, deadline).await?)
     }
 
-    /// Unlike `status`, queries a daemon instead of returning its cached state.
+    /// Unlike `cached_route_status`, asks a routing daemon for its current state.
     ///
     /// # Errors
     ///
     /// Fails if a daemon is unreachable or gives no valid response by `deadline`.
-    pub async fn probe(
+    pub async fn query_route_status(
         &mut self,
         prefix: IpNet,
         deadline: Instant,
     ) -> Result<RouteStatus, AnnounceError> {
-        let Driver::Daemon(daemon) = &mut self.0 else { return Ok(self.status(prefix)) };
+        let RunningBackend::Daemon(daemon) = &mut self.0 else {
+            return Ok(self.cached_route_status(prefix));
+        };
         let report = daemon
             .connection
             .get_or_connect(deadline)
@@ -177,9 +188,9 @@ impl Announcer {
     /// the routes that the caller has not withdrawn.
     pub async fn shutdown(self, reason: &str) {
         match self.0 {
-            Driver::Bgp(speakers) => speakers.shutdown(reason).await,
-            Driver::Ospf(speaker) => speaker.shutdown().await,
-            Driver::Daemon(_) => {}
+            RunningBackend::Bgp(speakers) => speakers.shutdown(reason).await,
+            RunningBackend::Ospf(speaker) => speaker.shutdown().await,
+            RunningBackend::Daemon(_) => {}
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use tierce_bgp::offer::GRACEFUL_SHUTDOWN;
+use tierce_bgp::offer::GRACEFUL_SHUTDOWN_COMMUNITY;
 use tierce_bgp::{BgpError, BgpTerm, IpNet, Ipv4Net, Med, SpeakerConfig};
 use tierce_ospf::{OspfConfig, OspfError, OspfTerm};
-use tierce_routing_daemons::{Daemon, Route, RouterError, RoutingProtocol};
+use tierce_routing_daemons::{DaemonSettings, Route, RouterError, RoutingProtocol};
 
 /// The state of a prefix that the routers should see.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,9 +32,9 @@ pub enum AnnounceError {
     #[error(transparent)]
     Daemon(#[from] RouterError),
     #[error("{0}: the OSPF speaker supports only IPv4")]
-    NeedsIpv4(IpNet),
+    OspfNeedsIpv4(IpNet),
     #[error("OSPF cannot mark a route as a standby or as draining; nothing was changed")]
-    NeedsBgp,
+    StandbyOrDrainNeedsBgp,
 }
 
 /// The mechanism that delivers routes to the routers.
@@ -59,7 +59,7 @@ impl Backend {
             Self::Bgp(configs) => {
                 for config in configs {
                     config.validate()?;
-                    config.checked_med(prefix, config.med_base.0)?;
+                    config.checked_med_for_prefix(prefix, config.med_base.0)?;
                 }
             }
             Self::Ospf(config) => {
@@ -108,7 +108,7 @@ impl Backend {
 /// A routing daemon, and the attributes of the routes that it gets.
 #[derive(Clone, Debug)]
 pub struct DaemonConfig {
-    pub daemon: Daemon,
+    pub daemon: DaemonSettings,
     pub protocol: RoutingProtocol,
     /// Metrics count down from this term: it gets the highest (worst) metric, and each newer term
     /// gets a lower one. It must be the same at all sites.
@@ -116,7 +116,7 @@ pub struct DaemonConfig {
     /// Each route uses the first of these addresses that is in its prefix's family (IPv4 or IPv6).
     /// If there is none, the daemon chooses the next hop.
     pub next_hops: Vec<IpAddr>,
-    pub communities: Vec<u32>,
+    pub bgp_communities: Vec<u32>,
 }
 
 impl DaemonConfig {
@@ -129,7 +129,9 @@ impl DaemonConfig {
         use Advertisement::{Draining, Holder, Standby, Withdrawn};
         let metric = match (advertisement, self.protocol) {
             (Withdrawn, _) => return Ok(None),
-            (Standby | Draining(_), RoutingProtocol::Ospf) => return Err(AnnounceError::NeedsBgp),
+            (Standby | Draining(_), RoutingProtocol::Ospf) => {
+                return Err(AnnounceError::StandbyOrDrainNeedsBgp);
+            }
             (Standby, RoutingProtocol::Bgp) => Med::WORST.0,
             (Holder(term) | Draining(term), protocol) => {
                 protocol.metric_for_term(self.base_term, term)?
@@ -137,8 +139,9 @@ impl DaemonConfig {
         };
         let is_ipv4 = prefix.addr().is_ipv4();
         let next_hop = self.next_hops.iter().copied().find(|hop| hop.is_ipv4() == is_ipv4);
-        let mut communities = self.communities.clone();
-        communities.extend(matches!(advertisement, Draining(_)).then_some(GRACEFUL_SHUTDOWN));
+        let mut communities = self.bgp_communities.clone();
+        communities
+            .extend(matches!(advertisement, Draining(_)).then_some(GRACEFUL_SHUTDOWN_COMMUNITY));
         Ok(Some(Route { prefix, metric, next_hop, communities }))
     }
 }
@@ -146,6 +149,6 @@ impl DaemonConfig {
 pub(crate) fn require_ipv4(prefix: IpNet) -> Result<Ipv4Net, AnnounceError> {
     match prefix {
         IpNet::V4(prefix) => Ok(prefix),
-        IpNet::V6(_) => Err(AnnounceError::NeedsIpv4(prefix)),
+        IpNet::V6(_) => Err(AnnounceError::OspfNeedsIpv4(prefix)),
     }
 }

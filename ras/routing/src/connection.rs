@@ -1,32 +1,32 @@
 //! A connection to a routing daemon that opens at its first use.
 
-use tierce_routing_daemons::{Daemon, IpNet, Route, Router, RouterError};
+use tierce_routing_daemons::{DaemonSettings, IpNet, Route, RouterClient, RouterError};
 use tokio::time::Instant;
 
 #[derive(Debug)]
-pub(crate) struct LazyConnection {
-    daemon: Daemon,
-    router: Option<Router>,
+pub(crate) struct LazyDaemonConnection {
+    daemon: DaemonSettings,
+    router: Option<RouterClient>,
 }
 
-impl LazyConnection {
-    pub(crate) fn new(daemon: Daemon) -> Self {
+impl LazyDaemonConnection {
+    pub(crate) fn new(daemon: DaemonSettings) -> Self {
         Self { daemon, router: None }
     }
 
     pub(crate) async fn get_or_connect(
         &mut self,
         deadline: Instant,
-    ) -> Result<&mut Router, RouterError> {
+    ) -> Result<&mut RouterClient, RouterError> {
         let router = match self.router.take() {
             Some(router) => router,
-            None => Router::open(self.daemon.clone(), deadline).await?,
+            None => RouterClient::open(self.daemon.clone(), deadline).await?,
         };
         Ok(self.router.insert(router))
     }
 
     /// Announces each prefix with its route, or withdraws it if it has none.
-    pub(crate) async fn apply_routes(
+    pub(crate) async fn announce_or_withdraw(
         &mut self,
         routes: &[(IpNet, Option<Route>)],
         deadline: Instant,

@@ -1,8 +1,8 @@
 //! Announces the routes that follow tickets, for the site's agent and for the resource agents.
 //!
 //! An [`Announcer`] sends a prefix through one [`Backend`]: our own BGP speakers, our own OSPF
-//! speaker, or a routing daemon that already runs. The caller only names the [`Advertisement`].
-//! [`preflight()`] tests a backend before a ticket depends on it.
+//! speaker, or a routing daemon that already runs. The caller only chooses the [`Advertisement`],
+//! from which the metric follows. [`preflight()`] tests a backend before a ticket depends on it.
 //!
 //! The backends behave differently when this process dies. The sessions of the built-in speakers
 //! die with it, so the routers drop the route, whereas a routing daemon keeps announcing it. Both
@@ -24,5 +24,5 @@ mod tests;
 pub use announcer::Announcer;
 pub use backend::{Advertisement, AnnounceError, Backend, DaemonConfig};
 pub use preflight::preflight;
-pub use status::{Diagnostic, Peer, RouteStatus, SessionState, Subject};
-pub use tierce_routing_daemons::{Grade, IpNet};
+pub use status::{Diagnostic, DiagnosticSubject, Peer, RouteStatus, SessionState};
+pub use tierce_routing_daemons::{IpNet, PreflightGrade};

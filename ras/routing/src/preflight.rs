@@ -2,7 +2,7 @@
 
 use tierce_bgp::{Anomaly, IpNet, SpeakerConfig};
 use tierce_ospf::{NeighbourState, OspfConfig, Speaker, SpeakerStatus};
-use tierce_routing_daemons::{Grade, Router};
+use tierce_routing_daemons::{PreflightGrade, RouterClient};
 use tokio::time::{Instant, timeout_at};
 
 use crate::backend::{AnnounceError, Backend};
@@ -28,12 +28,13 @@ pub async fn preflight(
             preflight_ospf(config, prefix, deadline).await
         }
         Backend::Daemon(config) => {
-            let mut router = Router::open(config.daemon.clone(), deadline).await?;
+            let mut router = RouterClient::open(config.daemon.clone(), deadline).await?;
             let findings = router.preflight(prefix, deadline).await?;
             // If this query fails, report that as a diagnostic instead of returning early, because
             // `findings` may explain the failure.
             let report = router.query_exports(prefix, deadline).await;
-            let error = report.as_ref().err().map(|error| Diagnostic::new(Grade::Bad, error));
+            let error =
+                report.as_ref().err().map(|error| Diagnostic::new(PreflightGrade::Bad, error));
             let mut status = RouteStatus::from_daemon(report.unwrap_or_default(), &findings);
             status.diagnostics.extend(error);
             Ok(status)
@@ -47,15 +48,15 @@ async fn preflight_bgp(configs: &[SpeakerConfig], prefix: IpNet, deadline: Insta
         let findings = tierce_bgp::preflight(config, prefix, deadline.into_std()).await;
         let is_up = findings.iter().any(|finding| matches!(finding, Anomaly::SessionReady { .. }));
         let (session, severity) = if is_up {
-            (SessionState::Up(None), Grade::Weak)
+            (SessionState::Up(None), PreflightGrade::Weak)
         } else {
-            (SessionState::Down(None), Grade::Bad)
+            (SessionState::Down(None), PreflightGrade::Bad)
         };
         status.diagnostics.extend(findings.iter().map(|finding| {
-            let grade = if finding.is_problem() { severity } else { Grade::Good };
+            let grade = if finding.is_problem() { severity } else { PreflightGrade::Good };
             Diagnostic::for_peer(config.peer, grade, finding)
         }));
-        status.peers.push(Peer { name: config.peer.to_string(), session, metric: None });
+        status.peers.push(Peer { name: config.peer.to_string(), session, advertised_metric: None });
     }
     status
 }
@@ -75,7 +76,9 @@ async fn preflight_ospf(
     let mut status = RouteStatus::from_ospf(&updates.borrow(), prefix);
     speaker.shutdown().await;
     if !status.peers.iter().any(Peer::is_up) {
-        status.diagnostics.push(Diagnostic::new(Grade::Bad, "no router became a full neighbour"));
+        status
+            .diagnostics
+            .push(Diagnostic::new(PreflightGrade::Bad, "no router became a full neighbour"));
     }
     Ok(status)
 }

@@ -8,22 +8,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tierce_routing_daemons::{Daemon, Grade, IpNet, Route, RouterError};
+use tierce_routing_daemons::{DaemonSettings, IpNet, PreflightGrade, Route, RouterError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::connection::LazyConnection;
+use crate::connection::LazyDaemonConnection;
 use crate::status::{Diagnostic, RouteStatus};
 
 /// Generous, because a healthy daemon answers within milliseconds.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Must exceed the 60 ms for which FRR batches updates.
+const DAEMON_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const DAEMON_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The task checks the daemon's exports this long after a route change. FRR batches updates for 60
+/// ms, so an immediate check would find the route missing.
 const POST_UPDATE_CHECK_DELAY: Duration = Duration::from_secs(1);
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const EXPORT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a route left by an earlier process may stay before it is withdrawn. That is enough for
 /// a restarted agent to regain its tickets and request their routes again.
-const ADOPTION_TIMEOUT: Duration = Duration::from_mins(1);
+const UNCLAIMED_ROUTE_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, PartialEq)]
 enum DesiredRoute {
@@ -41,59 +42,60 @@ struct DaemonObservation {
     routes: BTreeMap<IpNet, RouteStatus>,
 }
 
-/// Dropping this handle ends the task. The task connects only once it has a prefix.
+/// A handle to the background task that updates the routing daemon. Dropping the handle ends the
+/// task. The task connects to the daemon only once it has been given a prefix.
 #[derive(Debug)]
-pub(crate) struct Reconciler {
+pub(crate) struct RouteReconciler {
     desired_routes: watch::Sender<DesiredRoutes>,
     observation: watch::Receiver<DaemonObservation>,
 }
 
-impl Reconciler {
-    pub(crate) fn spawn(daemon: Daemon) -> Self {
+impl RouteReconciler {
+    pub(crate) fn spawn(daemon: DaemonSettings) -> Self {
         let (targets, changes) = watch::channel(DesiredRoutes::new());
         let (publisher, observation) = watch::channel(DaemonObservation::default());
         let task = ReconcilerTask {
-            connection: LazyConnection::new(daemon),
-            applied: BTreeMap::new(),
+            connection: LazyDaemonConnection::new(daemon),
+            confirmed_routes: BTreeMap::new(),
             observation: DaemonObservation::default(),
-            next_check_at: Instant::now(),
+            next_export_check_at: Instant::now(),
         };
         tokio::spawn(task.run(changes, publisher));
         Self { desired_routes: targets, observation }
     }
 
-    pub(crate) fn adopt(&self, prefix: IpNet) {
+    pub(crate) fn adopt_prefix(&self, prefix: IpNet) {
         self.desired_routes.send_if_modified(|targets| {
             let is_new = !targets.contains_key(&prefix);
             targets
                 .entry(prefix)
-                .or_insert(DesiredRoute::Unclaimed(Instant::now() + ADOPTION_TIMEOUT));
+                .or_insert(DesiredRoute::Unclaimed(Instant::now() + UNCLAIMED_ROUTE_TIMEOUT));
             is_new
         });
     }
 
-    pub(crate) fn set_route(&self, prefix: IpNet, route: Option<Route>) {
+    pub(crate) fn set_desired_route(&self, prefix: IpNet, route: Option<Route>) {
         let target = DesiredRoute::Route(route);
         self.desired_routes
             .send_if_modified(|targets| targets.insert(prefix, target.clone()) != Some(target));
     }
 
-    pub(crate) fn status(&self, prefix: IpNet) -> RouteStatus {
+    pub(crate) fn cached_route_status(&self, prefix: IpNet) -> RouteStatus {
         let observation = self.observation.borrow();
         let mut status = observation.routes.get(&prefix).cloned().unwrap_or_default();
         if let Some(error) = &observation.error {
-            status.diagnostics.insert(0, Diagnostic::new(Grade::Bad, error));
+            status.diagnostics.insert(0, Diagnostic::new(PreflightGrade::Bad, error));
         }
         status
     }
 }
 
 struct ReconcilerTask {
-    connection: LazyConnection,
+    connection: LazyDaemonConnection,
     /// The routes and withdrawals that the daemon has confirmed.
-    applied: BTreeMap<IpNet, Option<Route>>,
+    confirmed_routes: BTreeMap<IpNet, Option<Route>>,
     observation: DaemonObservation,
-    next_check_at: Instant,
+    next_export_check_at: Instant,
 }
 
 impl ReconcilerTask {
@@ -109,16 +111,16 @@ impl ReconcilerTask {
             // route change is waiting.
             if result.is_ok()
                 && !targets.is_empty()
-                && Instant::now() >= self.next_check_at
+                && Instant::now() >= self.next_export_check_at
                 && !changes.has_changed().unwrap_or(true)
             {
-                result = self.verify_routes(&targets).await;
-                self.next_check_at = Instant::now() + CHECK_INTERVAL;
+                result = self.check_exported_routes(&targets).await;
+                self.next_export_check_at = Instant::now() + EXPORT_CHECK_INTERVAL;
             }
             let wake_at = if result.is_ok() {
                 self.next_wakeup(&targets)
             } else {
-                Instant::now() + RETRY_INTERVAL
+                Instant::now() + DAEMON_RETRY_INTERVAL
             };
             self.observation.error = result.err();
             publisher.send_replace(self.observation.clone());
@@ -134,13 +136,13 @@ impl ReconcilerTask {
     fn next_wakeup(&self, targets: &DesiredRoutes) -> Instant {
         let due = targets.iter().filter_map(|(prefix, target)| match target {
             DesiredRoute::Unclaimed(expires_at) => {
-                (!self.applied.contains_key(prefix)).then_some(*expires_at)
+                (!self.confirmed_routes.contains_key(prefix)).then_some(*expires_at)
             }
             DesiredRoute::Route(route) => {
-                (self.applied.get(prefix) != Some(route)).then(Instant::now)
+                (self.confirmed_routes.get(prefix) != Some(route)).then(Instant::now)
             }
         });
-        due.fold(self.next_check_at, Instant::min)
+        due.fold(self.next_export_check_at, Instant::min)
     }
 
     /// Tries each prefix, so that a refused one does not block the others. Returns the first error.
@@ -156,15 +158,15 @@ impl ReconcilerTask {
                 DesiredRoute::Unclaimed(_) => None,
                 DesiredRoute::Route(route) => route.clone(),
             };
-            if self.applied.get(prefix) == Some(&route) {
+            if self.confirmed_routes.get(prefix) == Some(&route) {
                 continue;
             }
             // A failed update leaves the daemon's route unknown. Forget the confirmed route first,
             // so that the comparison above cannot skip the next update.
-            self.applied.remove(prefix);
-            let deadline = Instant::now() + REQUEST_TIMEOUT;
+            self.confirmed_routes.remove(prefix);
+            let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
             if let Err(error) =
-                self.connection.apply_routes(&[(*prefix, route.clone())], deadline).await
+                self.connection.announce_or_withdraw(&[(*prefix, route.clone())], deadline).await
             {
                 result = result.and(Err(error));
                 // The failed request may have taken seconds. If the desired routes have changed
@@ -174,15 +176,15 @@ impl ReconcilerTask {
                 }
                 continue;
             }
-            self.applied.insert(*prefix, route);
-            self.next_check_at = Instant::now() + POST_UPDATE_CHECK_DELAY;
+            self.confirmed_routes.insert(*prefix, route);
+            self.next_export_check_at = Instant::now() + POST_UPDATE_CHECK_DELAY;
         }
         result
     }
 
-    async fn verify_routes(&mut self, targets: &DesiredRoutes) -> Result<(), RouterError> {
+    async fn check_exported_routes(&mut self, targets: &DesiredRoutes) -> Result<(), RouterError> {
         for (prefix, target) in targets {
-            let deadline = Instant::now() + REQUEST_TIMEOUT;
+            let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
             let router = self.connection.get_or_connect(deadline).await?;
             let report = router.query_exports(*prefix, deadline).await?;
             let findings = router.preflight(*prefix, deadline).await?;
@@ -192,8 +194,9 @@ impl ReconcilerTask {
                 && report.count_peers_up() > 0
                 && report.count_peers_with_metric(route.metric) == 0
             {
-                // The daemon has restarted, or somebody has changed the route.
-                self.applied.remove(prefix);
+                // No peer has the route, so the daemon has restarted or somebody has changed the
+                // route. Forgetting the confirmation makes the next pass announce it again.
+                self.confirmed_routes.remove(prefix);
             }
             self.observation.routes.insert(*prefix, RouteStatus::from_daemon(report, &findings));
         }

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use tierce_bgp::{DownReason, IpNet, Role, State};
+use tierce_bgp::{DownReason, IpNet, RouteRole, SpeakerState};
 use tierce_ospf::{FloodState, NeighbourState};
-use tierce_routing_daemons::{Assessment, Check, ExportReport, Grade};
+use tierce_routing_daemons::{ExportReport, PreflightAssessment, PreflightCheck, PreflightGrade};
 
 use crate::backend::{Advertisement, Backend, require_ipv4};
 
@@ -24,7 +24,7 @@ pub struct Peer {
     pub name: String,
     pub session: SessionState,
     /// `None` if the prefix is not advertised to this peer.
-    pub metric: Option<u32>,
+    pub advertised_metric: Option<u32>,
 }
 
 /// The `Display` form is shown to operators.
@@ -36,42 +36,45 @@ pub enum SessionState {
     Down(Option<DownReason>),
     /// Holds the role (holder, standby or draining) in which the built-in BGP speaker has sent the
     /// prefix. `None` if it has not sent the prefix, or if the backend is a routing daemon.
-    Up(Option<Role>),
+    Up(Option<RouteRole>),
     /// A neighbour of our OSPF speaker.
     Ospf {
         state: NeighbourState,
         /// True once all adjacent neighbours have acknowledged the prefix's current LSA.
-        acknowledged: bool,
+        is_lsa_acknowledged: bool,
     },
 }
 
 #[derive(Clone, Debug)]
 pub struct Diagnostic {
     /// `Bad` means that a switch-over would fail.
-    pub grade: Grade,
-    pub subject: Subject,
+    pub grade: PreflightGrade,
+    pub subject: DiagnosticSubject,
     /// A description for operators, with the next step if there is one.
     pub text: String,
 }
 
-/// The part that a [`Diagnostic`] is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Subject {
+pub enum DiagnosticSubject {
     /// The backend as a whole.
     Backend,
     /// The peer with this [`Peer::name`].
     Peer(String),
     /// One aspect of a routing daemon.
-    Daemon(Check),
+    Daemon(PreflightCheck),
 }
 
 impl Diagnostic {
-    pub(crate) fn new(grade: Grade, text: impl fmt::Display) -> Self {
-        Self { grade, subject: Subject::Backend, text: text.to_string() }
+    pub(crate) fn new(grade: PreflightGrade, text: impl fmt::Display) -> Self {
+        Self { grade, subject: DiagnosticSubject::Backend, text: text.to_string() }
     }
 
-    pub(crate) fn for_peer(peer: SocketAddr, grade: Grade, text: impl fmt::Display) -> Self {
-        Self { subject: Subject::Peer(peer.to_string()), ..Self::new(grade, text) }
+    pub(crate) fn for_peer(
+        peer: SocketAddr,
+        grade: PreflightGrade,
+        text: impl fmt::Display,
+    ) -> Self {
+        Self { subject: DiagnosticSubject::Peer(peer.to_string()), ..Self::new(grade, text) }
     }
 }
 
@@ -92,21 +95,28 @@ impl Peer {
 
     /// Compares the role and metric sent to this peer with those that `backend` derives from
     /// `expected`. Always false for `Withdrawn`.
-    pub fn has_route(&self, backend: &Backend, prefix: IpNet, expected: Advertisement) -> bool {
+    pub fn has_expected_route(
+        &self,
+        backend: &Backend,
+        prefix: IpNet,
+        expected: Advertisement,
+    ) -> bool {
         let role = match expected {
             Advertisement::Withdrawn => return false,
-            Advertisement::Standby => Role::Standby,
-            Advertisement::Holder(_) => Role::Holder,
-            Advertisement::Draining(_) => Role::Draining,
+            Advertisement::Standby => RouteRole::Standby,
+            Advertisement::Holder(_) => RouteRole::Holder,
+            Advertisement::Draining(_) => RouteRole::Draining,
         };
         let delivered = match self.session {
             SessionState::Up(sent) => sent.is_none_or(|sent| sent == role),
-            SessionState::Ospf { acknowledged, .. } => acknowledged && self.is_up(),
+            SessionState::Ospf { is_lsa_acknowledged: acknowledged, .. } => {
+                acknowledged && self.is_up()
+            }
             SessionState::Connecting | SessionState::Down(_) => false,
         };
         delivered
-            && self.metric.is_some()
-            && self.metric == backend.expected_metric(prefix, expected)
+            && self.advertised_metric.is_some()
+            && self.advertised_metric == backend.expected_metric(prefix, expected)
     }
 }
 
@@ -131,49 +141,59 @@ impl RouteStatus {
         let mut status = Self::default();
         for (peer, speaker) in speakers {
             let problems = speaker.anomalies.iter().filter(|finding| finding.is_problem());
-            status.diagnostics.extend(problems.map(|p| Diagnostic::for_peer(peer, Grade::Weak, p)));
-            let offer = speaker.advertised.get(&prefix);
+            status
+                .diagnostics
+                .extend(problems.map(|p| Diagnostic::for_peer(peer, PreflightGrade::Weak, p)));
+            let offer = speaker.advertised_routes.get(&prefix);
             let session = match (speaker.state, speaker.last_down_reason) {
-                (State::Established, _) => SessionState::Up(offer.map(|offer| offer.role)),
+                (SpeakerState::Established, _) => SessionState::Up(offer.map(|offer| offer.role)),
                 (_, None) => SessionState::Connecting,
                 (_, reason) => SessionState::Down(reason),
             };
             let metric = offer.map(|offer| offer.med.0);
-            status.peers.push(Peer { name: peer.to_string(), session, metric });
+            status.peers.push(Peer { name: peer.to_string(), session, advertised_metric: metric });
         }
         status
     }
 
     pub(crate) fn from_ospf(speaker: &tierce_ospf::SpeakerStatus, prefix: IpNet) -> Self {
-        let errors = speaker.link_error.iter().map(|error| Diagnostic::new(Grade::Bad, error));
+        let errors =
+            speaker.link_error.iter().map(|error| Diagnostic::new(PreflightGrade::Bad, error));
         let warnings =
-            speaker.anomalies.iter().map(|finding| Diagnostic::new(Grade::Weak, finding));
+            speaker.anomalies.iter().map(|finding| Diagnostic::new(PreflightGrade::Weak, finding));
         let mut diagnostics: Vec<_> = errors.chain(warnings).collect();
         if speaker.neighbours.is_empty() && speaker.link_error.is_none() {
-            diagnostics.push(Diagnostic::new(Grade::Bad, "no OSPF neighbour answers"));
+            diagnostics.push(Diagnostic::new(PreflightGrade::Bad, "no OSPF neighbour answers"));
         }
-        let route = require_ipv4(prefix).ok().and_then(|prefix| speaker.announced.get(&prefix));
+        let route = require_ipv4(prefix).ok().and_then(|prefix| speaker.announcements.get(&prefix));
         let acknowledged = route.is_some_and(|route| route.flood_state == FloodState::Acknowledged);
         let peers = speaker.neighbours.iter().map(|(id, neighbour)| Peer {
             name: id.to_string(),
-            session: SessionState::Ospf { state: neighbour.state, acknowledged },
-            metric: route.filter(|_| neighbour.state == NeighbourState::Full).map(|r| r.metric.0),
+            session: SessionState::Ospf {
+                state: neighbour.state,
+                is_lsa_acknowledged: acknowledged,
+            },
+            advertised_metric: route
+                .filter(|_| neighbour.state == NeighbourState::Full)
+                .map(|r| r.metric.0),
         });
         Self { peers: peers.collect(), diagnostics }
     }
 
-    pub(crate) fn from_daemon(report: ExportReport, findings: &[Assessment]) -> Self {
+    pub(crate) fn from_daemon(report: ExportReport, findings: &[PreflightAssessment]) -> Self {
         let peers = report.peers.into_iter().map(|peer| Peer {
             name: peer.name,
             session: if peer.is_up { SessionState::Up(None) } else { SessionState::Down(None) },
-            metric: peer.advertised_metric,
+            advertised_metric: peer.advertised_metric,
         });
         let diagnostics = findings.iter().map(|finding| Diagnostic {
             grade: finding.grade,
-            subject: Subject::Daemon(finding.check),
+            subject: DiagnosticSubject::Daemon(finding.check),
             text: match finding.grade {
-                Grade::Good => finding.message.clone(),
-                Grade::Weak | Grade::Bad => format!("{}; {}", finding.message, finding.remedy),
+                PreflightGrade::Good => finding.message.clone(),
+                PreflightGrade::Weak | PreflightGrade::Bad => {
+                    format!("{}; {}", finding.message, finding.remedy)
+                }
             },
         });
         Self { peers: peers.collect(), diagnostics: diagnostics.collect() }

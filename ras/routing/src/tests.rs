@@ -4,15 +4,15 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use tierce_bgp::{Asn, SpeakerConfig};
-use tierce_routing_daemons::{Daemon, FrrSettings, RouterError, RoutingProtocol};
+use tierce_routing_daemons::{DaemonSettings, FrrSettings, RouterError, RoutingProtocol};
 use tierce_servers::bgp::{Collector, CollectorConfig};
 use tierce_tests::wait::wait_for_async;
 use tokio::time::Instant;
 
 use crate::Advertisement::{Draining, Holder, Standby, Withdrawn};
-use crate::{AnnounceError, Announcer, Backend, DaemonConfig, Grade, IpNet};
+use crate::{AnnounceError, Announcer, Backend, DaemonConfig, IpNet, PreflightGrade};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn service_prefix() -> IpNet {
     "192.0.2.10/32".parse().unwrap()
@@ -20,7 +20,7 @@ fn service_prefix() -> IpNet {
 
 fn unreachable_daemon_config(protocol: RoutingProtocol) -> DaemonConfig {
     DaemonConfig {
-        daemon: Daemon::Frr(FrrSettings {
+        daemon: DaemonSettings::Frr(FrrSettings {
             socket_dir: "/nonexistent".into(),
             protocol,
             ..FrrSettings::default()
@@ -28,13 +28,13 @@ fn unreachable_daemon_config(protocol: RoutingProtocol) -> DaemonConfig {
         protocol,
         base_term: 5,
         next_hops: vec!["2001:db8::1".parse().unwrap(), "10.0.0.1".parse().unwrap()],
-        communities: vec![7],
+        bgp_communities: vec![7],
     }
 }
 
 #[tokio::test]
 async fn peer_receives_exactly_the_requested_advertisement() {
-    let router = CollectorConfig::loopback(Asn(65_000), TIMEOUT);
+    let router = CollectorConfig::loopback(Asn(65_000), WAIT_TIMEOUT);
     let router = Collector::bind(router).await.unwrap().spawn();
     let id = Ipv4Addr::new(10, 0, 0, 1);
     let mut config = SpeakerConfig::new(router.local_addr(), Asn(65_000), Asn(65_001), id);
@@ -42,12 +42,16 @@ async fn peer_receives_exactly_the_requested_advertisement() {
     let backend = Backend::Bgp(vec![config]);
     let announcer = Announcer::spawn(backend.clone()).unwrap();
     let peer_has_route = |expected| {
-        announcer.status(service_prefix()).peers[0].has_route(&backend, service_prefix(), expected)
+        announcer.cached_route_status(service_prefix()).peers[0].has_expected_route(
+            &backend,
+            service_prefix(),
+            expected,
+        )
     };
     let steps = [Standby, Holder(7), Draining(7), Holder(8), Withdrawn];
     for step in steps {
         announcer.request_advertisement(service_prefix(), step).unwrap();
-        wait_for_async("the router's table", TIMEOUT, async || {
+        wait_for_async("the router's table", WAIT_TIMEOUT, async || {
             router.best_route(&service_prefix()).map(|route| route.med.0)
                 == backend.expected_metric(service_prefix(), step)
                 && steps
@@ -59,18 +63,24 @@ async fn peer_receives_exactly_the_requested_advertisement() {
 }
 
 #[tokio::test]
-async fn unreachable_daemon_fails_apply_and_appears_in_status() {
+async fn unreachable_daemon_fails_advertisement_and_appears_in_status() {
     let spawn = || {
         Announcer::spawn(Backend::Daemon(unreachable_daemon_config(RoutingProtocol::Bgp))).unwrap()
     };
     for step in [Holder(7), Withdrawn] {
-        let result = spawn().apply(&[service_prefix()], step, Instant::now() + TIMEOUT).await;
+        let result = spawn()
+            .advertise_and_wait(&[service_prefix()], step, Instant::now() + WAIT_TIMEOUT)
+            .await;
         assert!(matches!(result, Err(AnnounceError::Daemon(RouterError::Unreachable { .. }))));
     }
     let announcer = spawn();
     announcer.request_advertisement(service_prefix(), Holder(7)).unwrap();
-    wait_for_async("the error", TIMEOUT, async || {
-        announcer.status(service_prefix()).diagnostics.iter().any(|d| d.grade == Grade::Bad)
+    wait_for_async("the error", WAIT_TIMEOUT, async || {
+        announcer
+            .cached_route_status(service_prefix())
+            .diagnostics
+            .iter()
+            .any(|d| d.grade == PreflightGrade::Bad)
     })
     .await;
 }
@@ -85,6 +95,6 @@ fn daemon_route_is_built_only_if_protocol_can_express_it() {
     for step in [Standby, Draining(7)] {
         let result =
             unreachable_daemon_config(RoutingProtocol::Ospf).build_route(service_prefix(), step);
-        assert!(matches!(result, Err(AnnounceError::NeedsBgp)));
+        assert!(matches!(result, Err(AnnounceError::StandbyOrDrainNeedsBgp)));
     }
 }

@@ -8,18 +8,20 @@ use tierce_bgp::{
     Asn, BfdConfig, BgpTerm, GracefulRestartPolicy, IpNet, MedBase, SpeakerConfig, TcpAuth,
     TcpAuthKey,
 };
-use tierce_routing::{AnnounceError, Backend, DaemonConfig, Grade, Subject, preflight};
+use tierce_routing::{
+    AnnounceError, Backend, DaemonConfig, DiagnosticSubject, PreflightGrade, preflight,
+};
 use tierce_routing_daemons::RoutingProtocol;
 
-use super::Agent;
+use super::ResourceAgent;
 use super::route::{
     self, KERNEL_TABLE_PARAMETER, PROTOCOLS_PARAMETER, RouteResource, SOCKET_PARAMETER,
 };
-use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
+use crate::call::{Action, ActionError, AgentCall, Health, OcfCode, Result};
 use crate::keeper::{Command, KeeperClient, Role};
 use crate::limits::MAX_BGP_PEERS;
 use crate::metadata::{
-    AgentMetadata, LEASE_PARAMETER, Parameter, TERM_PARAMETER, TICKET_PARAMETER, action_spec,
+    AgentMetadata, LEASE_PARAMETER, ParameterSpec, TERM_PARAMETER, TICKET_PARAMETER, action_spec,
     monitor_spec,
 };
 use crate::{cluster, files};
@@ -43,13 +45,13 @@ only the cluster manager is frozen or dead, the sessions close when the lease fr
 monitor expires. If the speaker's process dies, the route is withdrawn at once. Graceful restart \
 would prevent that, so sessions with routers that offer it are refused.",
     parameters: &[
-        Parameter::new(
+        ParameterSpec::new(
             "prefix",
             "Prefixes to announce",
             "For example 192.0.2.10/32 2001:db8::10/128, separated by spaces.",
         )
         .required(),
-        Parameter::new(
+        ParameterSpec::new(
             "backend",
             "BGP implementation",
             "native: this agent, with the routers in peer. bird, frr, gobgp or exabgp: the daemon \
@@ -58,72 +60,80 @@ would prevent that, so sessions with routers that offer it are refused.",
              validate-all with OCF_CHECK_LEVEL=10 prints the lines that its configuration lacks.",
         )
         .with_default("native"),
-        Parameter::new(
+        ParameterSpec::new(
             "peer",
             "Routers",
             "Addresses of one to eight routers, with a port if it is not 179.",
         ),
-        Parameter::new("peer_as", "AS number of the routers", "The same for all routers.")
-            .integer(),
-        Parameter::new("local_as", "AS number of this site", "Must match the routers' remote AS.")
-            .integer(),
-        Parameter::new(
+        ParameterSpec::new("peer_as", "AS number of the routers", "The same for all routers.")
+            .with_integer_type(),
+        ParameterSpec::new(
+            "local_as",
+            "AS number of this site",
+            "Must match the routers' remote AS.",
+        )
+        .with_integer_type(),
+        ParameterSpec::new(
             "next_hop",
             "Where the routers send the traffic",
             "This node's address towards the routers, one for each family that is announced.",
         ),
-        Parameter::new(
+        ParameterSpec::new(
             "router_id",
             "BGP identifier",
             "An IPv4 address that no other speaker uses. Without it, the IPv4 next_hop.",
         ),
-        Parameter::new("source", "Source address", "Needed if a router expects a specific one."),
-        Parameter::new(
+        ParameterSpec::new(
+            "source",
+            "Source address",
+            "Needed if a router expects a specific one.",
+        ),
+        ParameterSpec::new(
             "hold_time",
             "Hold time",
             "A router drops the route of a silent node after this time; at least 3s.",
         )
         .with_default("9s"),
-        Parameter::new(
+        ParameterSpec::new(
             "base_term",
             "Term with the worst metric",
             "The same at all sites, and not above the ticket's present term. Four billion terms \
              fit above it.",
         )
-        .integer()
+        .with_integer_type()
         .with_default("0"),
-        Parameter::new(
+        ParameterSpec::new(
             "communities",
             "Communities of the route",
             "For example 65001:7 65001:80, separated by spaces.",
         ),
-        Parameter::new(
+        ParameterSpec::new(
             "prepend",
             "AS path prepending",
             "Additional copies of our AS number in the \
              path.",
         )
-        .integer()
+        .with_integer_type()
         .with_default("0"),
-        Parameter::new(
+        ParameterSpec::new(
             "bfd",
             "Bidirectional forwarding detection",
             "With yes, the routers notice a silent node within a second (3 packets, 300 ms apart). \
              They must have BFD configured for this neighbour.",
         )
-        .boolean()
+        .with_boolean_type()
         .with_default("no"),
-        Parameter::new(
+        ParameterSpec::new(
             "md5_keyfile",
             "File with the key for TCP MD5",
             "The key is its first line. The file must be the same on all nodes, with mode 600.",
         ),
-        Parameter::new(
+        ParameterSpec::new(
             "min_peers",
             "Routers that must have the route",
             "With fewer the resource has failed; with fewer than all of them it is degraded.",
         )
-        .integer()
+        .with_integer_type()
         .with_default("1")
         .reloadable(),
         SOCKET_PARAMETER,
@@ -148,11 +158,11 @@ would prevent that, so sessions with routers that offer it are refused.",
     ],
 };
 
-const EXPECTED_ADDRESS: &str = "an address";
-const EXPECTED_NUMBER: &str = "a whole number";
+const ADDRESS_FORMAT_HINT: &str = "an address";
+const NUMBER_FORMAT_HINT: &str = "a whole number";
 
 pub(crate) struct BgpAgent {
-    routes: RouteResource,
+    route_resource: RouteResource,
 }
 
 /// The port defaults to 179.
@@ -178,7 +188,7 @@ impl FromStr for Community {
     }
 }
 
-impl Agent for BgpAgent {
+impl ResourceAgent for BgpAgent {
     const METADATA: &AgentMetadata = &METADATA;
 
     fn from_parameters(call: &AgentCall) -> Result<Self> {
@@ -190,19 +200,20 @@ impl Agent for BgpAgent {
             Some(daemon) => Backend::Daemon(DaemonConfig {
                 daemon,
                 protocol: RoutingProtocol::Bgp,
-                base_term: call.required_param("base_term", EXPECTED_NUMBER)?,
-                next_hops: call.list_param("next_hop", EXPECTED_ADDRESS)?,
-                communities: parse_communities(call)?,
+                base_term: call.required_param("base_term", NUMBER_FORMAT_HINT)?,
+                next_hops: call.list_param("next_hop", ADDRESS_FORMAT_HINT)?,
+                bgp_communities: parse_communities(call)?,
             }),
             None => Backend::Bgp(parse_speaker_configs(call)?),
         };
         let min_peers = call.required_param("min_peers", "a number of routers")?;
-        Ok(Self { routes: RouteResource::new(call, backend, prefixes, min_peers)? })
+        Ok(Self { route_resource: RouteResource::new(call, backend, prefixes, min_peers)? })
     }
 
     async fn start(&self, call: &AgentCall) -> Result<Health> {
         let keeper = KeeperClient::for_current_resource(call);
-        // An unpromoted instance needs no term yet.
+        // An instance of a promotable clone starts as a standby, so it needs no term until it is
+        // promoted.
         let command = if call.is_promotable {
             Command::StandBy
         } else {
@@ -210,11 +221,11 @@ impl Agent for BgpAgent {
         };
         if call.is_promotable
             && keeper.is_running()?
-            && keeper.send(Command::Status).await?.role != Role::Idle
+            && keeper.send_command(Command::Status).await?.role != Role::Idle
         {
             return Ok(Health::Running); // a repeated start must not demote the instance
         }
-        self.routes.start(call, command).await?;
+        self.route_resource.start(call, command).await?;
         if call.is_promotable {
             cluster::update_promotion_score(call, true).await;
         }
@@ -225,7 +236,7 @@ impl Agent for BgpAgent {
     /// keeper process, and it refuses routers that would keep its routes for a graceful restart.
     /// With a routing daemon, the routes are withdrawn explicitly.
     async fn stop(&self, call: &AgentCall) -> Result<()> {
-        self.routes.stop(call).await?;
+        self.route_resource.stop(call).await?;
         if call.is_promotable {
             cluster::update_promotion_score(call, false).await;
         }
@@ -233,53 +244,59 @@ impl Agent for BgpAgent {
     }
 
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
-        self.routes.monitor(call).await
+        self.route_resource.monitor(call).await
     }
 
     async fn check_prerequisites(&self, call: &AgentCall) -> Result<()> {
         if KeeperClient::for_current_resource(call).is_running()? {
             return Ok(()); // a test session would disturb the running one
         }
-        if let Backend::Daemon(config) = &self.routes.backend {
-            return self.routes.check_daemon(call, &config.daemon).await;
+        if let Backend::Daemon(config) = &self.route_resource.backend {
+            return self.route_resource.check_daemon_can_announce(call, &config.daemon).await;
         }
-        let backend = backend_with_auth_key(&self.routes.backend, call)?;
-        let status = preflight(&backend, self.routes.prefixes[0], call.deadline).await?;
-        let Some(problem) = status.diagnostics.into_iter().find(|d| d.grade != Grade::Good) else {
+        let backend = backend_with_auth_key(&self.route_resource.backend, call)?;
+        let status = preflight(&backend, self.route_resource.prefixes[0], call.deadline).await?;
+        let Some(problem) =
+            status.diagnostics.into_iter().find(|d| d.grade != PreflightGrade::Good)
+        else {
             return Ok(());
         };
-        Err(Failure::generic(match problem.subject {
-            Subject::Peer(peer) => format!("{peer}: {}", problem.text),
+        Err(ActionError::generic(match problem.subject {
+            DiagnosticSubject::Peer(peer) => format!("{peer}: {}", problem.text),
             _ => problem.text,
         }))
     }
 
     async fn reload(&self, call: &AgentCall) -> Result<()> {
-        KeeperClient::for_current_resource(call).renew_lease(self.routes.requirements.lease).await
+        KeeperClient::for_current_resource(call)
+            .renew_lease(self.route_resource.keeper_settings.lease_duration)
+            .await
     }
 
     async fn promote(&self, call: &AgentCall) -> Result<()> {
         let command = Command::Serve { term: cluster::require_term(call).await?, promoted: true };
         KeeperClient::for_current_resource(call)
-            .change_role(command, self.routes.requirements)
+            .change_role(command, self.route_resource.keeper_settings)
             .await
     }
 
     async fn demote(&self, call: &AgentCall) -> Result<()> {
         let keeper = KeeperClient::for_current_resource(call);
         if !keeper.is_running()? {
-            return Err(Failure::new(
+            return Err(ActionError::new(
                 OcfCode::NotRunning,
                 "the speaker does not run; no route is left",
             ));
         }
         // Do not wait for the routers to get the standby route: a router whose session is down has
         // already dropped the old route.
-        keeper.send(Command::StandBy).await.map(drop)
+        keeper.send_command(Command::StandBy).await.map(drop)
     }
 
-    async fn run_background(&self, call: &AgentCall, _: Action) -> Result<()> {
-        self.routes.run_keeper(call, backend_with_auth_key(&self.routes.backend, call)).await
+    async fn run_background_process(&self, call: &AgentCall, _: Action) -> Result<()> {
+        self.route_resource
+            .run_keeper(call, backend_with_auth_key(&self.route_resource.backend, call))
+            .await
     }
 }
 
@@ -301,11 +318,11 @@ fn parse_speaker_configs(call: &AgentCall) -> Result<Vec<SpeakerConfig>> {
     let peers: Vec<PeerAddress> = call.list_param("peer", "an address such as 198.51.100.254")?;
     let Some(first) = peers.first() else { return Err(call.missing_param_error("peer")) };
     if peers.len() > MAX_BGP_PEERS {
-        return Err(Failure::not_configured(format!(
+        return Err(ActionError::not_configured(format!(
             "more than {MAX_BGP_PEERS} routers; shorten peer"
         )));
     }
-    let common = parse_shared_config(call, first.0)?;
+    let common = parse_speaker_config_template(call, first.0)?;
     let config_for_peer = |peer: PeerAddress| SpeakerConfig {
         peer: peer.0,
         bfd: common.bfd.as_ref().map(|_| BfdConfig::new(peer.0.ip())),
@@ -319,10 +336,11 @@ fn parse_communities(call: &AgentCall) -> Result<Vec<u32>> {
     Ok(parsed.into_iter().map(|community| community.0).collect())
 }
 
-/// The result serves as the template for all peers.
-fn parse_shared_config(call: &AgentCall, peer: SocketAddr) -> Result<SpeakerConfig> {
-    const EXPECTED_ASN: &str = "an AS number";
-    let hops: Vec<IpAddr> = call.list_param("next_hop", EXPECTED_ADDRESS)?;
+/// Parses the speaker settings that all peers share. The caller copies the result for each peer,
+/// and replaces the peer's address.
+fn parse_speaker_config_template(call: &AgentCall, peer: SocketAddr) -> Result<SpeakerConfig> {
+    const ASN_FORMAT_HINT: &str = "an AS number";
+    let hops: Vec<IpAddr> = call.list_param("next_hop", ADDRESS_FORMAT_HINT)?;
     let v4: Option<Ipv4Addr> = hops.iter().find_map(|hop| match hop {
         IpAddr::V4(hop) => Some(*hop),
         IpAddr::V6(_) => None,
@@ -334,17 +352,17 @@ fn parse_shared_config(call: &AgentCall, peer: SocketAddr) -> Result<SpeakerConf
     let id = call.optional_param("router_id", "an IPv4 address")?.or(v4);
     let id = id.ok_or_else(|| call.missing_param_error("router_id"))?;
     let (peer_as, local_as) = (
-        call.required_param("peer_as", EXPECTED_ASN)?,
-        call.required_param("local_as", EXPECTED_ASN)?,
+        call.required_param("peer_as", ASN_FORMAT_HINT)?,
+        call.required_param("local_as", ASN_FORMAT_HINT)?,
     );
     let mut config = SpeakerConfig::new(peer, Asn(peer_as), Asn(local_as), id);
     (config.next_hop_v4, config.next_hop_v6) = (v4, v6);
-    config.local_addr = call.optional_param("source", EXPECTED_ADDRESS)?;
+    config.local_addr = call.optional_param("source", ADDRESS_FORMAT_HINT)?;
     config.hold_time = call.duration_param("hold_time")?.unwrap_or(config.hold_time);
-    config.med_base = MedBase(BgpTerm(call.required_param("base_term", EXPECTED_NUMBER)?));
+    config.med_base = MedBase(BgpTerm(call.required_param("base_term", NUMBER_FORMAT_HINT)?));
     config.communities = parse_communities(call)?;
     config.as_prepend_count = call.required_param("prepend", "a small number")?;
     config.bfd = call.bool_param("bfd")?.then(|| BfdConfig::new(peer.ip()));
-    config.graceful_restart = GracefulRestartPolicy::Refuse;
+    config.graceful_restart_policy = GracefulRestartPolicy::Refuse;
     Ok(config)
 }

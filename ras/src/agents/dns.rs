@@ -9,11 +9,11 @@ use tierce_dns::{
     preflight, query_primary, verify_propagation,
 };
 
-use super::Agent;
-use crate::call::{AgentCall, Failure, Health, OcfCode, Result};
+use super::ResourceAgent;
+use crate::call::{ActionError, AgentCall, Health, OcfCode, Result};
 use crate::limits::DNS_QUERY_TIMEOUT;
 use crate::metadata::{
-    AgentMetadata, Parameter, TERM_PARAMETER, TICKET_PARAMETER, action_spec, monitor_spec,
+    AgentMetadata, ParameterSpec, TERM_PARAMETER, TICKET_PARAMETER, action_spec, monitor_spec,
 };
 use crate::{cluster, files};
 
@@ -34,45 +34,45 @@ start that finds a newer term of another site fails as \"not permitted\". The cl
 retry it on this node until the failure is cleaned up or expires (failure-timeout). Clients follow \
 within the records' time to live, or within their resolver's minimum TTL.",
     parameters: &[
-        Parameter::new(
+        ParameterSpec::new(
             "hostname",
             "Name of the service",
             "The full name, for example www.example.org; it must be in the zone.",
         )
         .required(),
-        Parameter::new("zone", "Zone of the name", "For example example.org.").required(),
-        Parameter::new(
+        ParameterSpec::new("zone", "Zone of the name", "For example example.org.").required(),
+        ParameterSpec::new(
             "ip",
             "Addresses at this site",
             "IPv4 and IPv6 addresses under which the service is reached here, separated by spaces.",
         )
         .required()
         .reloadable(),
-        Parameter::new(
+        ParameterSpec::new(
             "server",
             "Primary name server",
             "Address of the zone's primary, with a port where it is not 53: 192.0.2.53, \
              192.0.2.53:5353 or [2001:db8::53]:5353.",
         )
         .required(),
-        Parameter::new(
+        ParameterSpec::new(
             "site",
             "Name of this site",
             "Stored in the fence record. Each site needs a different name.",
         )
         .required(),
-        Parameter::new("ttl", "Time to live", "TTL of the records, in seconds.")
-            .integer()
+        ParameterSpec::new("ttl", "Time to live", "TTL of the records, in seconds.")
+            .with_integer_type()
             .with_default("5")
             .reloadable(),
-        Parameter::new(
+        ParameterSpec::new(
             "verify",
             "Further name servers",
             "Other authoritative servers of the zone. A monitor of depth 10 asks each whether it \
              serves this site's records already.",
         )
         .reloadable(),
-        Parameter::new(
+        ParameterSpec::new(
             "keyfile",
             "File with the key of this site",
             "A TSIG key (hmac-sha256) in BIND's format, as tsig-keygen writes it and nsupdate \
@@ -106,24 +106,24 @@ impl FromStr for NameServerAddress {
     }
 }
 
-impl Agent for DnsAgent {
+impl ResourceAgent for DnsAgent {
     const METADATA: &AgentMetadata = &METADATA;
 
     fn from_parameters(call: &AgentCall) -> Result<Self> {
-        const EXPECTED_SERVER: &str = "an address such as 192.0.2.53 or 192.0.2.53:5353";
+        const SERVER_FORMAT_HINT: &str = "an address such as 192.0.2.53 or 192.0.2.53:5353";
         let name = |parameter: &str| {
             let mut name: Name = call.required_param(parameter, "a DNS name")?;
             name.set_fqdn(true);
-            Ok::<_, Failure>(name)
+            Ok::<_, ActionError>(name)
         };
         let addrs: Vec<IpAddr> = call.list_param("ip", "an address such as 192.0.2.10")?;
         if addrs.is_empty() {
             return Err(call.missing_param_error("ip"));
         }
-        let verify: Vec<NameServerAddress> = call.list_param("verify", EXPECTED_SERVER)?;
+        let verify: Vec<NameServerAddress> = call.list_param("verify", SERVER_FORMAT_HINT)?;
         let settings = Settings {
             primary: Primary::server(
-                call.required_param::<NameServerAddress>("server", EXPECTED_SERVER)?.0,
+                call.required_param::<NameServerAddress>("server", SERVER_FORMAT_HINT)?.0,
                 None,
             ),
             verify_servers: verify.into_iter().map(|server| server.0).collect(),
@@ -140,24 +140,24 @@ impl Agent for DnsAgent {
     async fn start(&self, call: &AgentCall) -> Result<Health> {
         let term = match cluster::resolve_term(call).await? {
             Some(term) => DnsTerm(term),
-            None => {
-                self.fallback_term(query_primary(&self.0, call.deadline).await?.fence.as_ref())?
-            }
+            None => self.term_from_fence_record(
+                query_primary(&self.0, call.deadline).await?.fence.as_ref(),
+            )?,
         };
         self.write_records(call, term).await?;
         // All nodes of this site see the same DNS records, so a local file marks the node that
         // started the resource.
-        files::write_state(&call.state_file("term"), &term.to_string())?;
+        files::write_state_file(&call.state_file_path("term"), &term.to_string())?;
         Ok(Health::Running)
     }
 
     async fn stop(&self, call: &AgentCall) -> Result<()> {
-        files::remove_if_exists(&call.state_file("term"))
+        files::remove_if_exists(&call.state_file_path("term"))
     }
 
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
-        let Some(term) = read_started_term(call) else { return Ok(Health::Stopped) };
-        let deadline = call.deadline_within(DNS_QUERY_TIMEOUT);
+        let Some(term) = read_term_saved_at_start(call) else { return Ok(Health::Stopped) };
+        let deadline = call.capped_deadline(DNS_QUERY_TIMEOUT);
         let mut warnings = Vec::new();
         match query_primary(&self.0, deadline).await {
             Ok(served) => self.verify_records(served.fence.as_ref(), &served.addresses, term)?,
@@ -167,7 +167,7 @@ impl Agent for DnsAgent {
         }
         if call.check_level >= 10 {
             let observations =
-                verify_propagation(&self.0, term, call.deadline_within(DNS_QUERY_TIMEOUT)).await;
+                verify_propagation(&self.0, term, call.capped_deadline(DNS_QUERY_TIMEOUT)).await;
             warnings.extend(
                 observations.into_iter().filter_map(|s| Some(s.outcome.err()?.to_string())),
             );
@@ -179,16 +179,18 @@ impl Agent for DnsAgent {
     }
 
     async fn check_prerequisites(&self, call: &AgentCall) -> Result<()> {
-        let findings = preflight(&self.settings_with_key(call)?, call.deadline).await;
+        let findings = preflight(&self.settings_with_tsig_key(call)?, call.deadline).await;
         match findings.into_iter().find(|finding| finding.severity == Severity::Error) {
-            Some(f) => Err(Failure::generic(format!("{}; {}; {}", f.message, f.effect, f.remedy))),
+            Some(f) => {
+                Err(ActionError::generic(format!("{}; {}; {}", f.message, f.effect, f.remedy)))
+            }
             None => Ok(()),
         }
     }
 
     async fn reload(&self, call: &AgentCall) -> Result<()> {
-        let Some(term) = read_started_term(call) else {
-            return Err(Failure::new(
+        let Some(term) = read_term_saved_at_start(call) else {
+            return Err(ActionError::new(
                 OcfCode::NotRunning,
                 "the resource is not running here; nothing was done",
             ));
@@ -198,12 +200,12 @@ impl Agent for DnsAgent {
 }
 
 /// Returns `None` if the resource is not started on this node.
-fn read_started_term(call: &AgentCall) -> Option<DnsTerm> {
-    std::fs::read_to_string(call.state_file("term")).ok()?.trim().parse().ok().map(DnsTerm)
+fn read_term_saved_at_start(call: &AgentCall) -> Option<DnsTerm> {
+    std::fs::read_to_string(call.state_file_path("term")).ok()?.trim().parse().ok().map(DnsTerm)
 }
 
 impl DnsAgent {
-    fn settings_with_key(&self, call: &AgentCall) -> Result<Settings> {
+    fn settings_with_tsig_key(&self, call: &AgentCall) -> Result<Settings> {
         let key = call
             .raw_param("keyfile")
             .map(|file| TsigKey::from_file(Path::new(file)))
@@ -216,7 +218,7 @@ impl DnsAgent {
     }
 
     async fn write_records(&self, call: &AgentCall, term: DnsTerm) -> Result<()> {
-        PreparedUpdate::new(self.settings_with_key(call)?)?.write(term, call.deadline).await?;
+        PreparedUpdate::new(self.settings_with_tsig_key(call)?)?.write(term, call.deadline).await?;
         Ok(())
     }
 
@@ -224,14 +226,14 @@ impl DnsAgent {
     /// wins. The result is the fence record's term plus one, or the same term if this site wrote
     /// the record. Two simultaneous starts choose the same term, and the name server accepts only
     /// one.
-    fn fallback_term(&self, fence: Option<&FenceRecord>) -> Result<DnsTerm> {
+    fn term_from_fence_record(&self, fence: Option<&FenceRecord>) -> Result<DnsTerm> {
         let next = match fence {
             None => Some(1),
             Some(fence) if fence.site == self.0.site => Some(fence.term.0),
             Some(fence) => fence.term.0.checked_add(1),
         };
         next.map(DnsTerm)
-            .ok_or_else(|| Failure::generic("the fence record has the highest possible term"))
+            .ok_or_else(|| ActionError::generic("the fence record has the highest possible term"))
     }
 
     /// Fails if another site has taken the name over, or if the addresses or the fence record no
@@ -250,7 +252,7 @@ impl DnsAgent {
                 Err(DnsError::Superseded { term: fence.term, site: fence.site.clone() }.into())
             }
             Some(fence) if fence.term >= term && served == expected => Ok(()),
-            _ => Err(Failure::generic(format!(
+            _ => Err(ActionError::generic(format!(
                 "{} points to {served:?} and its address or fence records have been modified; \
                  clients may be sent elsewhere; find who writes to the zone besides the sites, \
                  then start it again",
@@ -260,7 +262,7 @@ impl DnsAgent {
     }
 }
 
-impl From<DnsError> for Failure {
+impl From<DnsError> for ActionError {
     fn from(error: DnsError) -> Self {
         let code = match error {
             // Another site owns the name, so retries at this site are useless until the next grant.

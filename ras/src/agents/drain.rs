@@ -1,9 +1,9 @@
 //! `ocf:tierce:drain`: warns routers of a planned move before it happens.
 
-use super::Agent;
-use crate::call::{AgentCall, Failure, Health, OcfCode, Result};
+use super::ResourceAgent;
+use crate::call::{ActionError, AgentCall, Health, OcfCode, Result};
 use crate::keeper::{Command, KeeperClient};
-use crate::metadata::{AgentMetadata, Parameter, action_spec, monitor_spec};
+use crate::metadata::{AgentMetadata, ParameterSpec, action_spec, monitor_spec};
 
 pub(crate) const METADATA: AgentMetadata = AgentMetadata {
     name: "drain",
@@ -19,7 +19,7 @@ Keep it stopped (target-role=Stopped), colocated with the route and ordered afte
 
 When the node freezes this changes nothing: it only lowers the preference of a route that the bgp \
 resource keeps.",
-    parameters: &[Parameter::new(
+    parameters: &[ParameterSpec::new(
         "route",
         "Name of the bgp resource",
         "The id of the ocf:tierce:bgp resource whose route is drained.",
@@ -35,52 +35,57 @@ resource keeps.",
 };
 
 pub(crate) struct DrainAgent {
-    bgp_resource: String,
+    bgp_resource_name: String,
 }
 
 impl DrainAgent {
-    fn bgp_keeper<'a>(&self, call: &'a AgentCall) -> KeeperClient<'a> {
-        KeeperClient::for_resource(call, super::bgp::METADATA.name, &self.bgp_resource)
+    fn bgp_keeper_client<'a>(&self, call: &'a AgentCall) -> KeeperClient<'a> {
+        KeeperClient::for_resource(call, super::bgp::METADATA.name, &self.bgp_resource_name)
     }
 
-    fn not_announcing_error(&self) -> Failure {
-        let route = &self.bgp_resource;
+    fn not_announcing_error(&self) -> ActionError {
+        let route = &self.bgp_resource_name;
         let reason =
             format!("{route} does not announce on this node; nothing was done; start it first");
-        Failure::new(OcfCode::GenericError, reason)
+        ActionError::new(OcfCode::GenericError, reason)
     }
 }
 
-impl Agent for DrainAgent {
+impl ResourceAgent for DrainAgent {
     const METADATA: &AgentMetadata = &METADATA;
 
     fn from_parameters(call: &AgentCall) -> Result<Self> {
-        Ok(Self { bgp_resource: call.required_param("route", "a resource's name")? })
+        Ok(Self { bgp_resource_name: call.required_param("route", "a resource's name")? })
     }
 
     async fn start(&self, call: &AgentCall) -> Result<Health> {
-        if !self.bgp_keeper(call).is_running()? {
+        if !self.bgp_keeper_client(call).is_running()? {
             return Err(self.not_announcing_error());
         }
-        self.bgp_keeper(call).send(Command::SetDraining(true)).await?;
+        self.bgp_keeper_client(call).send_command(Command::SetDraining(true)).await?;
         Ok(Health::Running)
     }
 
     async fn stop(&self, call: &AgentCall) -> Result<()> {
-        let keeper = self.bgp_keeper(call);
-        if keeper.is_running()? && keeper.send(Command::Status).await?.is_draining {
-            keeper.send(Command::SetDraining(false)).await?;
+        let keeper = self.bgp_keeper_client(call);
+        if keeper.is_running()? && keeper.send_command(Command::Status).await?.is_draining {
+            keeper.send_command(Command::SetDraining(false)).await?;
         }
         Ok(())
     }
 
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
-        let keeper = self.bgp_keeper(call);
-        let drained = keeper.is_running()? && keeper.send(Command::Status).await?.is_draining;
+        let keeper = self.bgp_keeper_client(call);
+        let drained =
+            keeper.is_running()? && keeper.send_command(Command::Status).await?.is_draining;
         Ok(if drained { Health::Running } else { Health::Stopped })
     }
 
     async fn check_prerequisites(&self, call: &AgentCall) -> Result<()> {
-        if self.bgp_keeper(call).is_running()? { Ok(()) } else { Err(self.not_announcing_error()) }
+        if self.bgp_keeper_client(call).is_running()? {
+            Ok(())
+        } else {
+            Err(self.not_announcing_error())
+        }
     }
 }

@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tierce_gate::{
-    Deadline, Gate, GateError, GateStatus, IntentStore, Repairer, ShutPolicy, flush_conntrack,
+    Deadline, Gate, GateError, GateRepairer, GateStatus, IntentStore, ShutPolicy, flush_conntrack,
 };
 
-use super::Agent;
-use crate::call::{AgentCall, Failure, Health, OcfCode, Result};
+use super::ResourceAgent;
+use crate::call::{ActionError, AgentCall, Health, OcfCode, Result};
 use crate::metadata::{
-    AgentMetadata, LEASE_PARAMETER, Parameter, TICKET_PARAMETER, action_spec, monitor_spec,
+    AgentMetadata, LEASE_PARAMETER, ParameterSpec, TICKET_PARAMETER, action_spec, monitor_spec,
 };
 use crate::{files, lease};
 
@@ -32,20 +32,20 @@ When the node freezes: if lease is set, the kernel closes the gate when the leas
 monitor expires. Without lease, the gate stays open until the node is fenced. A paused virtual \
 machine resumes with the rest of its lease intact, so fencing has to cover that case.",
     parameters: &[
-        Parameter::new(
+        ParameterSpec::new(
             "ip",
             "Service addresses",
             "IPv4 and IPv6 addresses of the service, separated by spaces.",
         )
         .required(),
-        Parameter::new(
+        ParameterSpec::new(
             "reject",
             "Reject packets instead of dropping them",
             "While the gate is shut, clients get a TCP reset or an ICMP error instead of \
              nothing: they fail at once and can try another address. A packet that strays here on \
              a stale route ends its connection then.",
         )
-        .boolean()
+        .with_boolean_type()
         .with_default("false"),
         LEASE_PARAMETER,
         TICKET_PARAMETER,
@@ -64,10 +64,10 @@ machine resumes with the rest of its lease intact, so fencing has to cover that 
 pub(crate) struct GateAgent {
     addresses: Vec<IpAddr>,
     shut_policy: ShutPolicy,
-    lease: Option<Duration>,
+    lease_duration: Option<Duration>,
 }
 
-impl Agent for GateAgent {
+impl ResourceAgent for GateAgent {
     const METADATA: &AgentMetadata = &METADATA;
 
     fn from_parameters(call: &AgentCall) -> Result<Self> {
@@ -76,13 +76,17 @@ impl Agent for GateAgent {
             return Err(call.missing_param_error("ip"));
         }
         if let Some(invalid) = addresses.iter().find(|a| a.is_unspecified() || a.is_multicast()) {
-            return Err(Failure::not_configured(format!(
+            return Err(ActionError::not_configured(format!(
                 "{invalid} is not a valid service address; correct ip"
             )));
         }
         let when_shut =
             if call.bool_param("reject")? { ShutPolicy::Reject } else { ShutPolicy::Drop };
-        Ok(Self { addresses, shut_policy: when_shut, lease: lease::parse_lease_param(call)? })
+        Ok(Self {
+            addresses,
+            shut_policy: when_shut,
+            lease_duration: lease::parse_lease_param(call)?,
+        })
     }
 
     async fn start(&self, call: &AgentCall) -> Result<Health> {
@@ -96,8 +100,9 @@ impl Agent for GateAgent {
             self.addresses.iter().try_for_each(|address| flush_conntrack(*address).map(drop))
         });
         match shut.await {
-            // If the kernel does not support the gate, none was ever opened.
-            Err(Failure { code: OcfCode::NotInstalled, .. }) => Ok(()),
+            // The stop succeeds if the kernel does not support the gate, because then no gate can
+            // be open.
+            Err(ActionError { code: OcfCode::NotInstalled, .. }) => Ok(()),
             other => other,
         }
     }
@@ -106,7 +111,7 @@ impl Agent for GateAgent {
         // Restore gate rules that a firewall reload has removed, so that the service need not
         // restart. Only recurring monitors do this, because a probe must not change anything.
         if call.monitor_interval.is_some() {
-            Repairer::new(IntentStore::new(&call.state_dir)).repair()?;
+            GateRepairer::new(IntentStore::new(&call.state_dir)).repair()?;
         }
         let status = Gate::read_status()?;
         let Some(status) = status else {
@@ -120,7 +125,7 @@ impl Agent for GateAgent {
         if open_count == 0 {
             return match call.monitor_interval {
                 None => Ok(Health::Stopped),
-                Some(_) => Err(Failure::new(
+                Some(_) => Err(ActionError::new(
                     OcfCode::NotRunning,
                     "the gate is shut: its lease expired, or somebody shut it; start it again",
                 )),
@@ -132,24 +137,24 @@ impl Agent for GateAgent {
         if open_count < self.addresses.len() {
             let shut = self.addresses.iter().find(|a| remaining_open_time(&status, **a).is_none());
             let shut = shut.map(ToString::to_string).unwrap_or_default();
-            return Err(Failure::generic(format!(
+            return Err(ActionError::generic(format!(
                 "{shut} is shut while others are open; start it again"
             )));
         }
-        if let Some(lease) = self.lease
-            && lease::should_extend(call, lease).await?
+        if let Some(lease) = self.lease_duration
+            && lease::should_renew_lease(call, lease).await?
         {
             self.with_gate(call, |gate| gate.renew_many(&self.addresses, Deadline::after(lease)))
                 .await?;
         }
         if call.check_level >= 10 {
-            self.print_remaining_time()?;
+            self.print_remaining_open_times()?;
         }
         Ok(Health::Running)
     }
 
     async fn check_prerequisites(&self, _: &AgentCall) -> Result<()> {
-        Gate::read_status().map(drop).map_err(Failure::from)
+        Gate::read_status().map(drop).map_err(ActionError::from)
     }
 
     async fn reload(&self, call: &AgentCall) -> Result<()> {
@@ -159,7 +164,7 @@ impl Agent for GateAgent {
 
 impl GateAgent {
     fn open_addresses(&self, gate: &mut Gate) -> Result<(), GateError> {
-        match self.lease {
+        match self.lease_duration {
             Some(lease) => gate.renew_many(&self.addresses, Deadline::after(lease)),
             None => gate.open_until_shut(&self.addresses),
         }
@@ -175,25 +180,27 @@ impl GateAgent {
         let path = call.state_dir.join("tierce-gate.lock");
         let lock = files::wait_for_lock(&path, call.deadline).await?;
         let busy =
-            || Failure::generic("another process holds the gate lock; nothing was done; retry");
+            || ActionError::generic("another process holds the gate lock; nothing was done; retry");
         let _lock = lock.ok_or_else(busy)?;
         let mut gate = Gate::install_with_intents(IntentStore::new(&call.state_dir))?;
         for address in &self.addresses {
-            gate.protect(*address)?;
+            gate.guard_address(*address)?;
             gate.set_shut_policy(*address, self.shut_policy)?;
         }
-        work(&mut gate).map_err(Failure::from)
+        work(&mut gate).map_err(ActionError::from)
     }
 
-    fn print_remaining_time(&self) -> Result<()> {
+    fn print_remaining_open_times(&self) -> Result<()> {
         let status = Gate::read_status()?;
         for address in &self.addresses {
-            let state =
-                match status.as_ref().and_then(|status| remaining_open_time(status, *address)) {
-                    Some(_) if self.lease.is_none() => "open until it is stopped".to_owned(),
-                    Some(remaining) => format!("open for another {remaining:?} without a monitor"),
-                    None => "shut".to_owned(),
-                };
+            let state = match status
+                .as_ref()
+                .and_then(|status| remaining_open_time(status, *address))
+            {
+                Some(_) if self.lease_duration.is_none() => "open until it is stopped".to_owned(),
+                Some(remaining) => format!("open for another {remaining:?} without a monitor"),
+                None => "shut".to_owned(),
+            };
             println!("{address} is {state}");
         }
         Ok(())
@@ -201,10 +208,10 @@ impl GateAgent {
 }
 
 fn remaining_open_time(status: &GateStatus, address: IpAddr) -> Option<Duration> {
-    status.addresses.iter().find(|guarded| guarded.address == address)?.remaining
+    status.addresses.iter().find(|guarded| guarded.address == address)?.time_until_shut
 }
 
-impl From<GateError> for Failure {
+impl From<GateError> for ActionError {
     fn from(error: GateError) -> Self {
         let code = match error {
             GateError::NotPermitted => OcfCode::PermissionDenied,

@@ -1,8 +1,8 @@
 //! The OCF resource agents, and the dispatch of actions to them.
 //!
 //! `start` and `stop` are idempotent. `monitor` reports the state and changes nothing, except that
-//! it extends a lease (`lease.rs`). An agent's metadata lists only the actions that it supports;
-//! any other action fails as unimplemented.
+//! a recurring monitor extends a lease (`lease.rs`) and restores lost gate rules. An agent's
+//! metadata lists only the actions that it supports; any other action fails as unimplemented.
 
 pub(crate) mod bgp;
 pub(crate) mod ctdb;
@@ -13,11 +13,11 @@ pub(crate) mod ospf;
 mod route;
 pub(crate) mod vip;
 
-use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
+use crate::call::{Action, ActionError, AgentCall, Health, OcfCode, Result};
 use crate::metadata::AgentMetadata;
 
 /// An OCF resource agent. A new value is built from the parameters of each invocation.
-pub(crate) trait Agent: Sized {
+pub(crate) trait ResourceAgent: Sized {
     const METADATA: &AgentMetadata;
 
     /// Parses the parameters, without checking anything on this node.
@@ -32,32 +32,35 @@ pub(crate) trait Agent: Sized {
 
     /// Applies changed parameters to the running resource (`reload-agent`).
     async fn reload(&self, _: &AgentCall) -> Result<()> {
-        Err(unsupported_action("reload-agent"))
+        Err(unsupported_action_error("reload-agent"))
     }
 
     async fn promote(&self, _: &AgentCall) -> Result<()> {
-        Err(unsupported_action("promote"))
+        Err(unsupported_action_error("promote"))
     }
 
     async fn demote(&self, _: &AgentCall) -> Result<()> {
-        Err(unsupported_action("demote"))
+        Err(unsupported_action_error("demote"))
     }
 
     /// The entry point of the background process that `start` spawns.
-    async fn run_background(&self, _: &AgentCall, _: Action) -> Result<()> {
-        Err(unsupported_action("that"))
+    async fn run_background_process(&self, _: &AgentCall, _: Action) -> Result<()> {
+        Err(unsupported_action_error("that"))
     }
 }
 
-fn unsupported_action(action: &str) -> Failure {
-    Failure::new(
+fn unsupported_action_error(action: &str) -> ActionError {
+    ActionError::new(
         OcfCode::Unimplemented,
         format!("this agent has no action {action}; nothing was done"),
     )
 }
 
 /// Only `start` and `validate-all` reject unknown parameters.
-pub(crate) async fn dispatch_action<A: Agent>(call: &AgentCall, action: Action) -> Result<Health> {
+pub(crate) async fn dispatch_action<A: ResourceAgent>(
+    call: &AgentCall,
+    action: Action,
+) -> Result<Health> {
     let strict = matches!(action, Action::Start | Action::ValidateAll);
     let agent = match A::from_parameters(call).and_then(|a| {
         if strict { A::METADATA.validate_parameters(call).map(|()| a) } else { Ok(a) }
@@ -78,13 +81,14 @@ pub(crate) async fn dispatch_action<A: Agent>(call: &AgentCall, action: Action) 
         Action::Promote => agent.promote(call).await?,
         Action::Demote => agent.demote(call).await?,
         Action::ReloadAgent => agent.reload(call).await?,
-        // Level 0 checks only the parameters, because it may run on another machine.
+        // At check level 0, parsing the parameters is the whole validation, because the manager may
+        // run it on a machine that will never host the resource.
         Action::ValidateAll if call.check_level == 0 => {}
         Action::ValidateAll => agent.check_prerequisites(call).await?,
-        Action::Notify => return Err(unsupported_action("notify")),
+        Action::Notify => return Err(unsupported_action_error("notify")),
         Action::MetaData => {}
         Action::RunKeeper | Action::RepeatAnnouncements => {
-            agent.run_background(call, action).await?;
+            agent.run_background_process(call, action).await?;
         }
     }
     Ok(Health::Running)

@@ -4,19 +4,20 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use tierce_ospf::{
-    Algorithm, AnnounceMethod, AreaKind, Ipv4Net, Key, NetworkKind, OspfConfig, OspfTerm, Speaker,
+    AnnounceMethod, AreaKind, AuthAlgorithm, Ipv4Net, NetworkKind, OspfAuthKey, OspfConfig,
+    OspfTerm, Speaker,
 };
 use tierce_routing::{AnnounceError, Backend, DaemonConfig};
 use tierce_routing_daemons::{IpNet, RoutingProtocol};
 
-use super::Agent;
+use super::ResourceAgent;
 use super::route::{
     self, KERNEL_TABLE_PARAMETER, PROTOCOLS_PARAMETER, RouteResource, SOCKET_PARAMETER,
 };
-use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
+use crate::call::{Action, ActionError, AgentCall, Health, OcfCode, Result};
 use crate::keeper::{Command, KeeperClient};
 use crate::metadata::{
-    AgentMetadata, LEASE_PARAMETER, Parameter, TERM_PARAMETER, TICKET_PARAMETER, action_spec,
+    AgentMetadata, LEASE_PARAMETER, ParameterSpec, TERM_PARAMETER, TICKET_PARAMETER, action_spec,
     monitor_spec,
 };
 use crate::{cluster, files};
@@ -37,13 +38,13 @@ at all sites.
 When the node freezes, its routers drop the route after dead_interval. If only the cluster manager \
 is frozen or dead, the route is withdrawn when the lease from the last monitor expires.",
     parameters: &[
-        Parameter::new(
+        ParameterSpec::new(
             "prefix",
             "Prefixes to announce",
             "IPv4 prefixes such as 192.0.2.10/32, separated by spaces.",
         )
         .required(),
-        Parameter::new(
+        ParameterSpec::new(
             "backend",
             "OSPF implementation",
             "native: this agent, on interface. bird or frr: the daemon that this node runs \
@@ -51,45 +52,46 @@ is frozen or dead, the route is withdrawn when the lease from the last monitor e
              OCF_CHECK_LEVEL=10 prints the lines that its configuration lacks.",
         )
         .with_default("native"),
-        Parameter::new("interface", "Network interface", "The link towards the routers."),
-        Parameter::new(
+        ParameterSpec::new("interface", "Network interface", "The link towards the routers."),
+        ParameterSpec::new(
             "router_id",
             "OSPF identifier",
             "An IPv4 address that no other router or host of the whole routing domain uses.",
         ),
-        Parameter::new("area", "Area of the link", "In the form 0.0.0.1.").with_default("0.0.0.0"),
-        Parameter::new(
+        ParameterSpec::new("area", "Area of the link", "In the form 0.0.0.1.")
+            .with_default("0.0.0.0"),
+        ParameterSpec::new(
             "network",
             "OSPF network type",
             "point-to-point or broadcast; must match the routers.",
         )
         .with_default("point-to-point"),
-        Parameter::new("hello_interval", "Hello interval", "Must match the routers.")
+        ParameterSpec::new("hello_interval", "Hello interval", "Must match the routers.")
             .with_default("10s"),
-        Parameter::new(
+        ParameterSpec::new(
             "dead_interval",
             "Dead interval",
             "Must match the routers. They drop the route of a silent node after this time.",
         )
         .with_default("40s"),
-        Parameter::new(
+        ParameterSpec::new(
             "method",
             "How prefixes are announced",
             "external: as external routes of type 2, which every normal area takes. stub: as stub \
              links of this host, for stub areas; only 65 terms fit above base_term.",
         )
         .with_default("external"),
-        Parameter::new("tag", "Route tag", "Tag of external routes, for the routers' filters.")
-            .integer()
+        ParameterSpec::new("tag", "Route tag", "Tag of external routes, for the routers' filters.")
+            .with_integer_type()
             .with_default("0"),
-        Parameter::new(
+        ParameterSpec::new(
             "base_term",
             "Term with the worst metric",
             "The same at all sites, and not above the ticket's present term.",
         )
-        .integer()
+        .with_integer_type()
         .with_default("0"),
-        Parameter::new(
+        ParameterSpec::new(
             "keyfile",
             "File with the link's key",
             "One line: key id, md5 or hmac-sha-256, secret. The file must have mode \
@@ -113,16 +115,16 @@ is frozen or dead, the route is withdrawn when the lease from the last monitor e
     ],
 };
 
-const EXPECTED_NUMBER: &str = "a whole number";
+const NUMBER_FORMAT_HINT: &str = "a whole number";
 
 /// The metric step of one term on a stub link. It must exceed the path cost between two sites.
 const STUB_METRIC_STEP: u16 = 1_000;
 
 pub(crate) struct OspfAgent {
-    routes: RouteResource,
+    route_resource: RouteResource,
 }
 
-impl Agent for OspfAgent {
+impl ResourceAgent for OspfAgent {
     const METADATA: &AgentMetadata = &METADATA;
 
     fn from_parameters(call: &AgentCall) -> Result<Self> {
@@ -135,40 +137,41 @@ impl Agent for OspfAgent {
             Some(daemon) => Backend::Daemon(DaemonConfig {
                 daemon,
                 protocol: RoutingProtocol::Ospf,
-                base_term: call.required_param("base_term", EXPECTED_NUMBER)?,
+                base_term: call.required_param("base_term", NUMBER_FORMAT_HINT)?,
                 next_hops: Vec::new(),
-                communities: Vec::new(),
+                bgp_communities: Vec::new(),
             }),
             None => Backend::Ospf(parse_speaker_config(call)?),
         };
         let prefixes = prefixes.into_iter().map(IpNet::V4).collect();
-        Ok(Self { routes: RouteResource::new(call, backend, prefixes, 1)? })
+        Ok(Self { route_resource: RouteResource::new(call, backend, prefixes, 1)? })
     }
 
     async fn start(&self, call: &AgentCall) -> Result<Health> {
         let command = Command::Serve { term: cluster::require_term(call).await?, promoted: false };
-        self.routes.start(call, command).await?;
+        self.route_resource.start(call, command).await?;
         Ok(Health::Running)
     }
 
     /// After a successful stop, this node announces nothing. No router keeps the route, because
     /// this speaker never asks for a graceful restart (RFC 3623).
     async fn stop(&self, call: &AgentCall) -> Result<()> {
-        self.routes.stop(call).await
+        self.route_resource.stop(call).await
     }
 
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
-        self.routes.monitor(call).await
+        self.route_resource.monitor(call).await
     }
 
     async fn check_prerequisites(&self, call: &AgentCall) -> Result<()> {
-        if let Backend::Daemon(config) = &self.routes.backend {
-            return self.routes.check_daemon(call, &config.daemon).await;
+        if let Backend::Daemon(config) = &self.route_resource.backend {
+            return self.route_resource.check_daemon_can_announce(call, &config.daemon).await;
         }
         // Forming an adjacency can take longer than this action's timeout, so only test that a
         // speaker can be started on the interface.
         if !KeeperClient::for_current_resource(call).is_running()?
-            && let Backend::Ospf(config) = backend_with_auth_key(&self.routes.backend, call)?
+            && let Backend::Ospf(config) =
+                backend_with_auth_key(&self.route_resource.backend, call)?
         {
             Speaker::spawn(config).map_err(AnnounceError::from)?.kill();
         }
@@ -176,11 +179,15 @@ impl Agent for OspfAgent {
     }
 
     async fn reload(&self, call: &AgentCall) -> Result<()> {
-        KeeperClient::for_current_resource(call).renew_lease(self.routes.requirements.lease).await
+        KeeperClient::for_current_resource(call)
+            .renew_lease(self.route_resource.keeper_settings.lease_duration)
+            .await
     }
 
-    async fn run_background(&self, call: &AgentCall, _: Action) -> Result<()> {
-        self.routes.run_keeper(call, backend_with_auth_key(&self.routes.backend, call)).await
+    async fn run_background_process(&self, call: &AgentCall, _: Action) -> Result<()> {
+        self.route_resource
+            .run_keeper(call, backend_with_auth_key(&self.route_resource.backend, call))
+            .await
     }
 }
 
@@ -191,7 +198,7 @@ fn parse_speaker_config(call: &AgentCall) -> Result<OspfConfig> {
     config.area = call.required_param("area", "an area such as 0.0.0.1")?;
     let value_of = |name: &str| call.raw_param(name).unwrap_or_default();
     let unknown = |name: &str, known: &str| {
-        Failure::not_configured(format!(
+        ActionError::not_configured(format!(
             "{name}={:?} is neither {known}; nothing was done",
             value_of(name)
         ))
@@ -201,20 +208,20 @@ fn parse_speaker_config(call: &AgentCall) -> Result<OspfConfig> {
         "broadcast" => NetworkKind::Broadcast,
         _ => return Err(unknown("network", "point-to-point nor broadcast")),
     };
-    (config.method, config.area_kind) = match value_of("method") {
+    (config.announce_method, config.area_kind) = match value_of("method") {
         "external" => (
-            AnnounceMethod::External { tag: call.required_param("tag", EXPECTED_NUMBER)? },
+            AnnounceMethod::External { tag: call.required_param("tag", NUMBER_FORMAT_HINT)? },
             AreaKind::Normal,
         ),
         "stub" if config.area.is_unspecified() => {
-            (AnnounceMethod::StubLink { step: STUB_METRIC_STEP }, AreaKind::Normal)
+            (AnnounceMethod::StubLink { metric_step: STUB_METRIC_STEP }, AreaKind::Normal)
         }
-        "stub" => (AnnounceMethod::StubLink { step: STUB_METRIC_STEP }, AreaKind::Stub),
+        "stub" => (AnnounceMethod::StubLink { metric_step: STUB_METRIC_STEP }, AreaKind::Stub),
         _ => return Err(unknown("method", "external nor stub")),
     };
     config.hello_interval = call.duration_param("hello_interval")?.unwrap_or(config.hello_interval);
     config.dead_interval = call.duration_param("dead_interval")?.unwrap_or(config.dead_interval);
-    config.base_term = OspfTerm(call.required_param("base_term", EXPECTED_NUMBER)?);
+    config.base_term = OspfTerm(call.required_param("base_term", NUMBER_FORMAT_HINT)?);
     Ok(config)
 }
 
@@ -225,21 +232,24 @@ fn backend_with_auth_key(backend: &Backend, call: &AgentCall) -> Result<Backend>
         return Ok(backend.clone());
     };
     let text = files::read_key_file(Path::new(file))?;
-    let key = parse_key(&text).ok_or_else(|| {
+    let key = parse_auth_key(&text).ok_or_else(|| {
         let reason = "has no line such as \"1 md5 SECRET\"; the secret has at most 16 octets (32 \
              for hmac-sha-256)";
-        Failure::new(OcfCode::NotInstalled, format!("key file {file} {reason}; nothing was done"))
+        ActionError::new(
+            OcfCode::NotInstalled,
+            format!("key file {file} {reason}; nothing was done"),
+        )
     })?;
     Ok(Backend::Ospf(OspfConfig { auth_keys: vec![key], ..config.clone() }))
 }
 
-fn parse_key(text: &str) -> Option<Key> {
+fn parse_auth_key(text: &str) -> Option<OspfAuthKey> {
     let mut fields = text.lines().next()?.split_whitespace();
     let id = fields.next()?.parse().ok()?;
     let algorithm = match fields.next()? {
-        "md5" => Algorithm::Md5,
-        "hmac-sha-256" => Algorithm::HmacSha256,
+        "md5" => AuthAlgorithm::Md5,
+        "hmac-sha-256" => AuthAlgorithm::HmacSha256,
         _ => return None,
     };
-    Key::new(id, algorithm, fields.next()?.as_bytes())
+    OspfAuthKey::new(id, algorithm, fields.next()?.as_bytes())
 }

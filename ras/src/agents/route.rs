@@ -11,24 +11,25 @@
 use tierce_bgp::BgpError;
 use tierce_ospf::OspfError;
 use tierce_routing::{
-    Advertisement, AnnounceError, Announcer, Backend, Grade, IpNet, Subject, preflight,
+    Advertisement, AnnounceError, Announcer, Backend, DiagnosticSubject, IpNet, PreflightGrade,
+    preflight,
 };
 use tierce_routing_daemons::{
-    BirdSettings, Check, Daemon, ExaBgpSettings, FrrSettings, GoBgpSettings, RouterError,
-    RoutingProtocol,
+    BirdSettings, DaemonSettings, ExaBgpSettings, FrrSettings, GoBgpSettings, PreflightCheck,
+    RouterError, RoutingProtocol,
 };
 
-use crate::call::{AgentCall, Failure, Health, OcfCode, Result};
-use crate::keeper::{Command, KeeperClient, SessionRequirements, run_keeper};
+use crate::call::{ActionError, AgentCall, Health, OcfCode, Result};
+use crate::keeper::{Command, KeeperClient, KeeperSettings, run_keeper};
 use crate::limits::DAEMON_REQUEST_TIMEOUT;
-use crate::metadata::Parameter;
+use crate::metadata::ParameterSpec;
 use crate::{files, lease};
 
 /// The content of the `route` state file while neighbours might keep the route after the daemon
 /// dies. `start` clears it once preflight has ruled out graceful restart.
 const MAY_OUTLIVE_DAEMON_MARKER: &str = "outlives its daemon";
 
-pub(crate) const SOCKET_PARAMETER: Parameter = Parameter::new(
+pub(crate) const SOCKET_PARAMETER: ParameterSpec = ParameterSpec::new(
     "socket",
     "Where the routing daemon listens",
     "Only with a backend other than native, and if it differs from the default: BIRD's control \
@@ -36,26 +37,26 @@ pub(crate) const SOCKET_PARAMETER: Parameter = Parameter::new(
      (http://127.0.0.1:50051), ExaBGP's pipes without .in and .out (/run/exabgp/exabgp).",
 );
 
-pub(crate) const PROTOCOLS_PARAMETER: Parameter = Parameter::new(
+pub(crate) const PROTOCOLS_PARAMETER: ParameterSpec = ParameterSpec::new(
     "protocols",
     "Names of BIRD's protocols",
     "Only with backend=bird: the protocols that face the neighbours, separated by spaces. \
      Default: all.",
 );
 
-pub(crate) const KERNEL_TABLE_PARAMETER: Parameter = Parameter::new(
+pub(crate) const KERNEL_TABLE_PARAMETER: ParameterSpec = ParameterSpec::new(
     "kernel_table",
     "Kernel table for BIRD",
     "Only with backend=bird: a table that holds nothing else, from which BIRD learns the route.",
 )
-.integer()
+.with_integer_type()
 .with_default("7411");
 
 /// Returns `None` for `backend=native`.
 pub(crate) fn parse_daemon_settings(
     call: &AgentCall,
     protocol: RoutingProtocol,
-) -> Result<Option<Daemon>> {
+) -> Result<Option<DaemonSettings>> {
     let name = call.raw_param("backend").unwrap_or_default();
     let socket = call.raw_param("socket");
     let is_ospf = protocol == RoutingProtocol::Ospf;
@@ -66,20 +67,25 @@ pub(crate) fn parse_daemon_settings(
             let socket = socket.map_or(defaults.socket, Into::into);
             let protocols = call.list_param("protocols", "a name")?;
             let kernel_table = call.required_param("kernel_table", "a number")?;
-            Daemon::Bird(BirdSettings { socket, protocol, protocol_names: protocols, kernel_table })
+            DaemonSettings::Bird(BirdSettings {
+                socket,
+                protocol,
+                protocol_names: protocols,
+                kernel_table,
+            })
         }
         "frr" => {
             let defaults = FrrSettings::default();
-            Daemon::Frr(FrrSettings {
+            DaemonSettings::Frr(FrrSettings {
                 socket_dir: socket.map_or(defaults.socket_dir, Into::into),
                 protocol,
                 ..FrrSettings::default()
             })
         }
-        "gobgp" if !is_ospf => Daemon::GoBgp(GoBgpSettings {
+        "gobgp" if !is_ospf => DaemonSettings::GoBgp(GoBgpSettings {
             api_url: socket.map_or(GoBgpSettings::default().api_url, Into::into),
         }),
-        "exabgp" if !is_ospf => Daemon::ExaBgp(ExaBgpSettings {
+        "exabgp" if !is_ospf => DaemonSettings::ExaBgp(ExaBgpSettings {
             pipe_path_prefix: socket.map_or(ExaBgpSettings::default().pipe_path_prefix, Into::into),
         }),
         _ => {
@@ -87,7 +93,7 @@ pub(crate) fn parse_daemon_settings(
                 if is_ospf { "native, bird or frr" } else { "native, bird, frr, gobgp or exabgp" };
             let reason =
                 format!("backend={name:?} is not one of {known}; nothing was done; correct it");
-            return Err(Failure::not_configured(reason));
+            return Err(ActionError::not_configured(reason));
         }
     }))
 }
@@ -97,7 +103,7 @@ pub(crate) struct RouteResource {
     /// Excludes the authentication keys, because a stop must work without the key file.
     pub(crate) backend: Backend,
     pub(crate) prefixes: Vec<IpNet>,
-    pub(crate) requirements: SessionRequirements,
+    pub(crate) keeper_settings: KeeperSettings,
 }
 
 impl RouteResource {
@@ -109,30 +115,37 @@ impl RouteResource {
         min_peers: usize,
     ) -> Result<Self> {
         prefixes.iter().try_for_each(|prefix| backend.validate(*prefix))?;
-        let requirements =
-            SessionRequirements { min_peers, lease: lease::parse_lease_param(call)? };
-        Ok(Self { backend, prefixes, requirements })
+        let keeper_settings =
+            KeeperSettings { min_peers, lease_duration: lease::parse_lease_param(call)? };
+        Ok(Self { backend, prefixes, keeper_settings })
     }
 
-    fn uses_daemon(&self) -> bool {
+    fn uses_routing_daemon(&self) -> bool {
         matches!(self.backend, Backend::Daemon(_))
     }
 
     /// Starts the keeper, and sends it `command`. With a daemon backend, also records whether
     /// neighbours may keep the route after the daemon dies, which `stop` needs to know.
     pub(crate) async fn start(&self, call: &AgentCall, command: Command) -> Result<()> {
-        KeeperClient::for_current_resource(call).start_in_role(command, self.requirements).await?;
-        if self.uses_daemon() {
+        KeeperClient::for_current_resource(call)
+            .start_in_role(command, self.keeper_settings)
+            .await?;
+        if self.uses_routing_daemon() {
             let status = preflight(&self.backend, self.prefixes[0], call.deadline).await?;
-            let restart = Subject::Daemon(Check::GracefulRestart);
-            if status.diagnostics.iter().all(|d| d.subject != restart || d.grade == Grade::Good) {
-                files::write_state(&call.state_file("route"), "")?;
+            let restart = DiagnosticSubject::Daemon(PreflightCheck::GracefulRestart);
+            if status
+                .diagnostics
+                .iter()
+                .all(|d| d.subject != restart || d.grade == PreflightGrade::Good)
+            {
+                files::write_state_file(&call.state_file_path("route"), "")?;
             }
         }
         Ok(())
     }
 
-    /// An error in `keyed_backend` is passed on to the waiting `start` action.
+    /// Runs the keeper process. `keyed_backend` is the backend with its authentication keys. If it
+    /// is an error, the keeper reports that error to the waiting `start` action, and exits.
     pub(crate) async fn run_keeper(
         &self,
         call: &AgentCall,
@@ -140,9 +153,10 @@ impl RouteResource {
     ) -> Result<()> {
         let open = async {
             let announcer = Announcer::connect(keyed_backend?, call.deadline).await?;
-            if self.uses_daemon() {
-                // `start` clears the marker once preflight has ruled out graceful restart.
-                files::write_state(&call.state_file("route"), MAY_OUTLIVE_DAEMON_MARKER)?;
+            if self.uses_routing_daemon() {
+                // Assume at first that neighbours keep the route if the daemon dies. `start` clears
+                // this marker once preflight has ruled out graceful restart.
+                files::write_state_file(&call.state_file_path("route"), MAY_OUTLIVE_DAEMON_MARKER)?;
             }
             Ok(announcer)
         };
@@ -150,14 +164,20 @@ impl RouteResource {
     }
 
     /// Checks that a daemon can announce the routes, and prints what its configuration lacks.
-    pub(crate) async fn check_daemon(&self, call: &AgentCall, daemon: &Daemon) -> Result<()> {
+    pub(crate) async fn check_daemon_can_announce(
+        &self,
+        call: &AgentCall,
+        daemon: &DaemonSettings,
+    ) -> Result<()> {
         for prefix in &self.prefixes {
             let status = preflight(&self.backend, *prefix, call.deadline).await?;
-            if let Some(bad) = status.diagnostics.into_iter().find(|d| d.grade == Grade::Bad) {
-                if bad.subject == Subject::Daemon(Check::Configuration) {
-                    println!("{}", daemon.required_config(*prefix));
+            if let Some(bad) =
+                status.diagnostics.into_iter().find(|d| d.grade == PreflightGrade::Bad)
+            {
+                if bad.subject == DiagnosticSubject::Daemon(PreflightCheck::Configuration) {
+                    println!("{}", daemon.required_config_lines(*prefix));
                 }
-                return Err(Failure::generic(bad.text));
+                return Err(ActionError::generic(bad.text));
             }
         }
         Ok(())
@@ -165,17 +185,17 @@ impl RouteResource {
 
     pub(crate) async fn monitor(&self, call: &AgentCall) -> Result<Health> {
         let keeper = KeeperClient::for_current_resource(call);
-        if !self.uses_daemon() || keeper.is_running()? {
-            return keeper.monitor(self.requirements).await;
+        if !self.uses_routing_daemon() || keeper.is_running()? {
+            return keeper.monitor(self.keeper_settings).await;
         }
-        let deadline = call.deadline_within(DAEMON_REQUEST_TIMEOUT);
+        let deadline = call.capped_deadline(DAEMON_REQUEST_TIMEOUT);
         let Ok(mut announcer) = Announcer::connect(self.backend.clone(), deadline).await else {
             return Ok(Health::Stopped);
         };
         for prefix in &self.prefixes {
-            let status = announcer.probe(*prefix, deadline).await?;
-            if status.peers.iter().any(|peer| peer.metric.is_some()) {
-                return Err(Failure::generic(format!(
+            let status = announcer.query_route_status(*prefix, deadline).await?;
+            if status.peers.iter().any(|peer| peer.advertised_metric.is_some()) {
+                return Err(ActionError::generic(format!(
                     "{} still announces {prefix}, but its keeper process is gone; stop this \
                      resource",
                     self.backend.label()
@@ -188,19 +208,22 @@ impl RouteResource {
     /// Ends the keeper, and withdraws the routes from a daemon, whoever has announced them.
     pub(crate) async fn stop(&self, call: &AgentCall) -> Result<()> {
         KeeperClient::for_current_resource(call).stop().await?;
-        if !self.uses_daemon() {
+        if !self.uses_routing_daemon() {
             return Ok(());
         }
-        let state_file = call.state_file("route");
+        let state_file = call.state_file_path("route");
         let mut announcer = Announcer::spawn(self.backend.clone())?;
-        match announcer.apply(&self.prefixes, Advertisement::Withdrawn, call.deadline).await {
+        match announcer
+            .advertise_and_wait(&self.prefixes, Advertisement::Withdrawn, call.deadline)
+            .await
+        {
             Err(AnnounceError::Daemon(RouterError::Unreachable { daemon, .. })) => {
                 let may_outlive = match std::fs::read_to_string(&state_file) {
                     Ok(text) => text == MAY_OUTLIVE_DAEMON_MARKER,
                     Err(error) => error.kind() != std::io::ErrorKind::NotFound,
                 };
                 if may_outlive {
-                    return Err(Failure::generic(format!(
+                    return Err(ActionError::generic(format!(
                         "{daemon} is gone, and neighbours may keep its route over a restart; this \
                          node has to be fenced"
                     )));
@@ -212,15 +235,15 @@ impl RouteResource {
     }
 }
 
-impl From<AnnounceError> for Failure {
+impl From<AnnounceError> for ActionError {
     fn from(error: AnnounceError) -> Self {
         let code = match &error {
             AnnounceError::Bgp(BgpError::SpeakerStopped | BgpError::CommandQueueFull) => {
                 OcfCode::GenericError
             }
-            AnnounceError::Bgp(_) | AnnounceError::NeedsIpv4(_) | AnnounceError::NeedsBgp => {
-                OcfCode::NotConfigured
-            }
+            AnnounceError::Bgp(_)
+            | AnnounceError::OspfNeedsIpv4(_)
+            | AnnounceError::StandbyOrDrainNeedsBgp => OcfCode::NotConfigured,
             AnnounceError::Ospf(error) => match error {
                 OspfError::NotPermitted => OcfCode::PermissionDenied,
                 OspfError::InvalidConfig { .. } | OspfError::BadPrefix { .. } => {

@@ -9,13 +9,15 @@ use nix::sys::socket::SockaddrStorage;
 use tierce_gate::vip::{ANNOUNCE_SCHEDULE, VipError, VipManager};
 use tokio::time::{Instant, sleep_until};
 
-use super::Agent;
-use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
+use super::ResourceAgent;
+use crate::call::{Action, ActionError, AgentCall, Health, OcfCode, Result};
 use crate::lease;
 use crate::metadata::{
-    AgentMetadata, LEASE_PARAMETER, Parameter, TICKET_PARAMETER, action_spec, monitor_spec,
+    AgentMetadata, LEASE_PARAMETER, ParameterSpec, TICKET_PARAMETER, action_spec, monitor_spec,
 };
-use crate::process::{CAP_NET_RAW, detach_session, has_capability, spawn_background_action};
+use crate::process::{
+    CAP_NET_RAW, detach_from_parent_session, has_capability, spawn_background_action,
+};
 
 /// The lifetime of an address that stays until it is removed.
 const INFINITE_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
@@ -35,14 +37,14 @@ When the node freezes: with the parameter lease the kernel removes the address b
 half a second after the lease that follows the last monitor. Without lease it stays until the node \
 is fenced.",
     parameters: &[
-        Parameter::new("ip", "Service address", "The IPv4 or IPv6 address.").required(),
-        Parameter::new(
+        ParameterSpec::new("ip", "Service address", "The IPv4 or IPv6 address.").required(),
+        ParameterSpec::new(
             "nic",
             "Network interface",
             "Interface for the address. Without it, the one that has another address in the same \
              network.",
         ),
-        Parameter::new(
+        ParameterSpec::new(
             "cidr_netmask",
             "Network mask",
             "Length of the network's prefix, or an IPv4 mask. Without it, that of the interface's \
@@ -66,25 +68,25 @@ pub(crate) struct VipAgent {
     address: IpAddr,
     nic: Option<String>,
     prefix_len: Option<u8>,
-    lease: Option<Duration>,
+    lease_duration: Option<Duration>,
 }
 
 #[derive(Debug)]
-struct AddressAssignment {
+struct InterfaceAddress {
     nic: String,
     address: IpAddr,
     prefix_len: u8,
     flags: InterfaceFlags,
 }
 
-impl Agent for VipAgent {
+impl ResourceAgent for VipAgent {
     const METADATA: &AgentMetadata = &METADATA;
 
     fn from_parameters(call: &AgentCall) -> Result<Self> {
         let address: IpAddr = call.required_param("ip", "an address such as 192.0.2.10")?;
         let prefix_len = call.raw_param("cidr_netmask").map(|text| {
             let invalid = || {
-                Failure::not_configured(format!(
+                ActionError::not_configured(format!(
                     "cidr_netmask={text:?} is not a valid mask for {address}"
                 ))
             };
@@ -97,12 +99,12 @@ impl Agent for VipAgent {
             address,
             nic,
             prefix_len: prefix_len.transpose()?,
-            lease: lease::parse_lease_param(call)?,
+            lease_duration: lease::parse_lease_param(call)?,
         })
     }
 
     async fn start(&self, call: &AgentCall) -> Result<Health> {
-        let (nic, prefix_len) = self.resolve_nic_and_prefix()?;
+        let (nic, prefix_len) = self.resolve_nic_and_prefix_len()?;
         let mut vip = self.assign_address(&nic, prefix_len)?;
         if let Err(error) = self.announce_address(&mut vip, &nic) {
             // The start still succeeds, because the address works. Neighbours that have cached the
@@ -115,7 +117,7 @@ impl Agent for VipAgent {
     }
 
     async fn stop(&self, _: &AgentCall) -> Result<()> {
-        let assignments = self.current_assignments()?;
+        let assignments = self.find_interfaces_with_vip()?;
         if assignments.is_empty() {
             return Ok(());
         }
@@ -132,10 +134,10 @@ impl Agent for VipAgent {
     }
 
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
-        let assignments = self.current_assignments()?;
+        let assignments = self.find_interfaces_with_vip()?;
         let Some(assignment) = assignments.first() else { return Ok(Health::Stopped) };
-        if let Some(lease) = self.lease
-            && lease::should_extend(call, lease).await?
+        if let Some(lease) = self.lease_duration
+            && lease::should_renew_lease(call, lease).await?
         {
             self.assign_address(&assignment.nic, assignment.prefix_len)?;
         }
@@ -145,7 +147,7 @@ impl Agent for VipAgent {
                     "{} has no link; clients get no answer; check its cable",
                     assignment.nic
                 );
-                return Err(Failure::generic(reason));
+                return Err(ActionError::generic(reason));
             }
             if !has_capability(CAP_NET_RAW) {
                 let reason =
@@ -157,26 +159,26 @@ impl Agent for VipAgent {
     }
 
     async fn check_prerequisites(&self, _: &AgentCall) -> Result<()> {
-        let (nic, _) = self.resolve_nic_and_prefix()?;
+        let (nic, _) = self.resolve_nic_and_prefix_len()?;
         VipManager::open().and_then(|mut vip| vip.find_link(&nic))?;
         if has_capability(CAP_NET_RAW) { Ok(()) } else { Err(VipError::NotPermitted.into()) }
     }
 
     async fn reload(&self, _: &AgentCall) -> Result<()> {
-        let (nic, prefix_len) = self.resolve_nic_and_prefix()?;
+        let (nic, prefix_len) = self.resolve_nic_and_prefix_len()?;
         self.assign_address(&nic, prefix_len).map(drop)
     }
 
     /// Repeats the gratuitous ARP or neighbour advertisement according to `ANNOUNCE_SCHEDULE`, and
     /// stops early if the address is removed.
-    async fn run_background(&self, _: &AgentCall, _: Action) -> Result<()> {
-        detach_session();
+    async fn run_background_process(&self, _: &AgentCall, _: Action) -> Result<()> {
+        detach_from_parent_session();
         let started_at = Instant::now();
-        let (nic, _) = self.resolve_nic_and_prefix()?;
+        let (nic, _) = self.resolve_nic_and_prefix_len()?;
         let mut vip = VipManager::open()?;
         for delay in ANNOUNCE_SCHEDULE.into_iter().skip(1) {
             sleep_until(started_at + delay).await;
-            if self.current_assignments()?.is_empty() {
+            if self.find_interfaces_with_vip()?.is_empty() {
                 return Ok(());
             }
             self.announce_address(&mut vip, &nic)?;
@@ -190,41 +192,41 @@ impl VipAgent {
     fn assign_address(&self, nic: &str, prefix_len: u8) -> Result<VipManager> {
         let mut vip = VipManager::open()?;
         let link = vip.find_link(nic)?;
-        let lifetime = self.lease.unwrap_or(INFINITE_LIFETIME);
+        let lifetime = self.lease_duration.unwrap_or(INFINITE_LIFETIME);
         vip.add_address(link, self.address, prefix_len, lifetime)?;
         Ok(vip)
     }
 
     fn announce_address(&self, vip: &mut VipManager, nic: &str) -> Result<(), VipError> {
         let link = vip.find_link(nic)?;
-        vip.announce(link, self.address)
+        vip.announce_to_neighbours(link, self.address)
     }
 
-    /// The interfaces that have the address now. Loopback counts only if `nic` names it, because
-    /// nodes behind a load balancer always have the address there.
-    fn current_assignments(&self) -> Result<Vec<AddressAssignment>> {
-        let matches_nic = |assignment: &AddressAssignment| match &self.nic {
+    /// Loopback counts only if the `nic` parameter names it, because nodes behind a load balancer
+    /// may have the service address on loopback permanently.
+    fn find_interfaces_with_vip(&self) -> Result<Vec<InterfaceAddress>> {
+        let matches_nic = |assignment: &InterfaceAddress| match &self.nic {
             Some(nic) => assignment.nic == *nic,
             None => !assignment.flags.contains(InterfaceFlags::IFF_LOOPBACK),
         };
-        Ok(list_assignments()?
+        Ok(list_interface_addresses()?
             .into_iter()
             .filter(|p| p.address == self.address && matches_nic(p))
             .collect())
     }
 
     /// Values that are not configured come from another local address in the same network.
-    fn resolve_nic_and_prefix(&self) -> Result<(String, u8)> {
-        let is_same_network = |assignment: &AddressAssignment| {
+    fn resolve_nic_and_prefix_len(&self) -> Result<(String, u8)> {
+        let is_same_network = |assignment: &InterfaceAddress| {
             assignment.address != self.address
                 && self.nic.as_ref().is_none_or(|nic| *nic == assignment.nic)
-                && network_id(assignment.address, assignment.prefix_len)
-                    == network_id(self.address, assignment.prefix_len)
+                && subnet_key(assignment.address, assignment.prefix_len)
+                    == subnet_key(self.address, assignment.prefix_len)
         };
-        let found = list_assignments()?.into_iter().find(is_same_network);
+        let found = list_interface_addresses()?.into_iter().find(is_same_network);
         let prefix_len = self.prefix_len.or(found.as_ref().map(|assignment| assignment.prefix_len));
         let nic = self.nic.clone().or(found.map(|assignment| assignment.nic)).ok_or_else(|| {
-            Failure::new(
+            ActionError::new(
                 OcfCode::NotInstalled,
                 format!(
                     "no interface of this node is in the network of {}; nothing was done; set nic",
@@ -236,14 +238,14 @@ impl VipAgent {
     }
 }
 
-fn list_assignments() -> Result<Vec<AddressAssignment>> {
+fn list_interface_addresses() -> Result<Vec<InterfaceAddress>> {
     let entries = getifaddrs().map_err(|errno| {
-        Failure::generic(format!(
+        ActionError::generic(format!(
             "the addresses of this node cannot be read: {errno}; nothing was done"
         ))
     })?;
     let assignment = |entry: nix::ifaddrs::InterfaceAddress| {
-        Some(AddressAssignment {
+        Some(InterfaceAddress {
             address: sockaddr_to_ip(entry.address.as_ref()?)?,
             prefix_len: netmask_prefix_len(sockaddr_to_ip(entry.netmask.as_ref()?)?),
             nic: entry.interface_name,
@@ -275,7 +277,7 @@ fn netmask_prefix_len(mask: IpAddr) -> u8 {
 
 /// Returns the address width in bits and the network bits, which are equal for two addresses of one
 /// network. Returns `None` if `prefix_len` is 0 or exceeds the width.
-fn network_id(address: IpAddr, prefix_len: u8) -> Option<(u8, u128)> {
+fn subnet_key(address: IpAddr, prefix_len: u8) -> Option<(u8, u128)> {
     let width = address_bit_len(address);
     (1..=width)
         .contains(&prefix_len)
@@ -292,7 +294,7 @@ fn parse_netmask(text: &str) -> Option<u8> {
     (prefix_len == mask.to_bits().count_ones()).then_some(prefix_len as u8)
 }
 
-impl From<VipError> for Failure {
+impl From<VipError> for ActionError {
     fn from(error: VipError) -> Self {
         let code = match error {
             VipError::NotPermitted => OcfCode::PermissionDenied,
@@ -317,8 +319,8 @@ mod tests {
     }
 
     #[test]
-    fn network_id_depends_on_prefix_and_address_family() {
-        let id = |text: &str, prefix_len| network_id(text.parse().unwrap(), prefix_len);
+    fn subnet_key_depends_on_prefix_and_address_family() {
+        let id = |text: &str, prefix_len| subnet_key(text.parse().unwrap(), prefix_len);
         assert_eq!(id("192.0.2.1", 24), id("192.0.2.200", 24));
         assert_ne!(id("192.0.2.1", 24), id("192.0.3.1", 24));
         assert_ne!(id("0.0.0.1", 32), id("::1", 32));

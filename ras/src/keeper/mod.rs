@@ -24,12 +24,12 @@ use tierce_rpc::{CallError, protocol};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::time::{Instant, sleep, timeout_at};
 
-pub(crate) use resource::SessionRequirements;
+pub(crate) use resource::KeeperSettings;
 pub(crate) use serve::run_keeper;
 
-use crate::call::{AgentCall, Failure, Result};
+use crate::call::{ActionError, AgentCall, Result};
 use crate::files;
-use crate::limits::{KEEPER_REQUEST_TIMEOUT, MAX_MESSAGE_BYTES, POLL_INTERVAL};
+use crate::limits::{KEEPER_REQUEST_TIMEOUT, MAX_MESSAGE_BYTES, STATE_POLL_INTERVAL};
 use crate::process::spawn_background_action;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +108,7 @@ impl<'a> KeeperClient<'a> {
     }
 
     pub(crate) fn for_resource(call: &'a AgentCall, agent: &str, instance: &str) -> Self {
-        let file = |extension| call.state_file_for(agent, instance, extension);
+        let file = |extension| call.state_file_path_for(agent, instance, extension);
         Self { call, lock_path: file("pid"), socket_path: file("sock") }
     }
 
@@ -117,7 +117,7 @@ impl<'a> KeeperClient<'a> {
     }
 
     /// Waits until a newly spawned keeper has reported that it is ready.
-    pub(crate) async fn ensure_running(&self) -> Result<()> {
+    pub(crate) async fn spawn_unless_running(&self) -> Result<()> {
         if self.is_running()? {
             return Ok(());
         }
@@ -131,39 +131,40 @@ impl<'a> KeeperClient<'a> {
         }
         match first_line.trim() {
             "ready" => Ok(()),
-            "" => Err(Failure::generic(
+            "" => Err(ActionError::generic(
                 "the keeper did not start in time; nothing is announced; retry",
             )),
-            reason => Err(Failure::generic(reason)),
+            reason => Err(ActionError::generic(reason)),
         }
     }
 
     /// Sends one command, and returns the keeper's state after it.
-    pub(crate) async fn send(&self, command: Command) -> Result<KeeperStatus> {
+    pub(crate) async fn send_command(&self, command: Command) -> Result<KeeperStatus> {
         // Allow time for two requests, because the keeper serves one at a time and may be busy with
         // another client.
-        let timeout = self.call.deadline_within(KEEPER_REQUEST_TIMEOUT * 2) - Instant::now();
+        let timeout = self.call.capped_deadline(KEEPER_REQUEST_TIMEOUT * 2) - Instant::now();
         tierce_rpc::call(&self.socket_path, command, timeout).await.map_err(|error| {
-            Failure::generic(match error {
+            ActionError::generic(match error {
                 CallError::Refused(refusal) => refusal.to_string(),
                 error => format!("the keeper of the sessions does not answer: {error}"),
             })
         })
     }
 
-    /// Gives up after three quarters of the remaining time, so that the caller can still stop the
-    /// keeper. Returns the last status in either case.
+    /// Polls the keeper until its status satisfies `predicate`. Gives up after three quarters of
+    /// the action's remaining time, so that the caller can still stop the keeper. Returns the last
+    /// status in either case.
     pub(crate) async fn wait_for_status(
         &self,
         predicate: impl Fn(&KeeperStatus) -> bool,
     ) -> Result<KeeperStatus> {
         let deadline = Instant::now() + (self.call.deadline - Instant::now()) * 3 / 4;
         loop {
-            let report = self.send(Command::Status).await?;
+            let report = self.send_command(Command::Status).await?;
             if predicate(&report) || Instant::now() >= deadline {
                 return Ok(report);
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(STATE_POLL_INTERVAL).await;
         }
     }
 
@@ -175,7 +176,7 @@ impl<'a> KeeperClient<'a> {
         }
         let graceful_deadline = Instant::now() + (self.call.deadline - Instant::now()) / 2;
         // The timeout leaves time to kill a keeper that is frozen.
-        let response = timeout_at(graceful_deadline, self.send(Command::Shutdown)).await;
+        let response = timeout_at(graceful_deadline, self.send_command(Command::Shutdown)).await;
         if matches!(response, Ok(Ok(_))) && self.wait_for_exit(graceful_deadline).await? {
             return Ok(());
         }
@@ -191,7 +192,7 @@ impl<'a> KeeperClient<'a> {
         if self.wait_for_exit(self.call.deadline).await? {
             return Ok(());
         }
-        Err(Failure::generic(
+        Err(ActionError::generic(
             "the process that keeps the sessions does not end; the route may still be announced; \
              this node has to be fenced",
         ))
@@ -202,7 +203,7 @@ impl<'a> KeeperClient<'a> {
             if Instant::now() >= deadline {
                 return Ok(false);
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(STATE_POLL_INTERVAL).await;
         }
         Ok(true)
     }

@@ -5,15 +5,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Command, KeeperClient, KeeperStatus, NeighbourStatus, Role};
-use crate::call::{Failure, Health, OcfCode, Result};
+use crate::call::{ActionError, Health, OcfCode, Result};
 use crate::lease;
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SessionRequirements {
+pub(crate) struct KeeperSettings {
     /// The number of neighbours that must have the route.
     pub(crate) min_peers: usize,
     /// The keeper exits this long after the last monitor.
-    pub(crate) lease: Option<Duration>,
+    pub(crate) lease_duration: Option<Duration>,
 }
 
 impl KeeperClient<'_> {
@@ -22,10 +22,10 @@ impl KeeperClient<'_> {
     pub(crate) async fn start_in_role(
         &self,
         command: Command,
-        requirements: SessionRequirements,
+        settings: KeeperSettings,
     ) -> Result<()> {
-        self.ensure_running().await?;
-        let result = self.change_role(command, requirements).await;
+        self.spawn_unless_running().await?;
+        let result = self.change_role(command, settings).await;
         if result.is_err() {
             self.stop().await?;
         }
@@ -36,41 +36,41 @@ impl KeeperClient<'_> {
     pub(crate) async fn change_role(
         &self,
         command: Command,
-        requirements: SessionRequirements,
+        settings: KeeperSettings,
     ) -> Result<()> {
         // Extend the lease by the action's remaining time. The sessions may take longer than one
         // lease to come up, and no monitor renews the lease until this action ends.
         let remaining = self.call.deadline - Instant::now();
-        self.renew_lease(requirements.lease.map(|lease| lease + remaining)).await?;
-        self.send(command).await?;
-        let min_peers = requirements.min_peers.max(1);
+        self.renew_lease(settings.lease_duration.map(|lease| lease + remaining)).await?;
+        self.send_command(command).await?;
+        let min_peers = settings.min_peers.max(1);
         let enough = |status: &KeeperStatus| {
             status.neighbours.iter().filter(|n| n.has_routes).count() >= min_peers
         };
         evaluate_health(&self.wait_for_status(enough).await?, min_peers, 10)?;
-        self.renew_lease(requirements.lease).await
+        self.renew_lease(settings.lease_duration).await
     }
 
     /// A recurring monitor also renews the lease.
-    pub(crate) async fn monitor(&self, requirements: SessionRequirements) -> Result<Health> {
+    pub(crate) async fn monitor(&self, settings: KeeperSettings) -> Result<Health> {
         if !self.is_running()? {
             return match self.call.monitor_interval {
                 None => Ok(Health::Stopped),
-                Some(_) => Err(Failure::new(
+                Some(_) => Err(ActionError::new(
                     OcfCode::NotRunning,
                     "the speaker has ended: it was killed, or its lease expired; no route is left; \
                      start it again",
                 )),
             };
         }
-        if let Some(lease) = requirements.lease
-            && lease::should_extend(self.call, lease).await?
+        if let Some(lease) = settings.lease_duration
+            && lease::should_renew_lease(self.call, lease).await?
         {
             self.renew_lease(Some(lease)).await?;
         }
         evaluate_health(
-            &self.send(Command::Status).await?,
-            requirements.min_peers,
+            &self.send_command(Command::Status).await?,
+            settings.min_peers,
             self.call.check_level,
         )
     }
@@ -78,7 +78,7 @@ impl KeeperClient<'_> {
     /// With `None`, the keeper runs until it is stopped.
     pub(crate) async fn renew_lease(&self, lease: Option<Duration>) -> Result<()> {
         let ms = lease.map(|lease| lease.as_millis() as u64);
-        self.send(Command::SetLease(ms)).await.map(drop)
+        self.send_command(Command::SetLease(ms)).await.map(drop)
     }
 }
 
@@ -105,7 +105,7 @@ fn evaluate_health(status: &KeeperStatus, min_peers: usize, check_level: u32) ->
         format!("{healthy} of {total} neighbours have the route ({})", problems.join("; "));
     if healthy < min_peers.min(total).max(1) {
         let code = if promoted { OcfCode::FailedPromoted } else { OcfCode::GenericError };
-        return Err(Failure::new(
+        return Err(ActionError::new(
             code,
             format!("{reason}; clients may not reach this site; check these sessions"),
         ));

@@ -5,16 +5,18 @@ use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use nix::sys::stat::{Mode, umask};
-use tierce_routing::{Advertisement, Announcer, Backend, IpNet, Peer, Subject};
+use tierce_routing::{Advertisement, Announcer, Backend, DiagnosticSubject, IpNet, Peer};
 use tierce_rpc::{Connection, Server, ServerLimits};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Command, CommandError, KeeperStatus, NeighbourStatus, Request, Role};
-use crate::call::{AgentCall, Failure, Result};
+use crate::call::{ActionError, AgentCall, Result};
 use crate::files;
-use crate::limits::{DAEMON_REQUEST_TIMEOUT, KEEPER_REQUEST_TIMEOUT, MAX_LEASE, MAX_MESSAGE_BYTES};
-use crate::process::detach_session;
+use crate::limits::{
+    DAEMON_REQUEST_TIMEOUT, KEEPER_REQUEST_TIMEOUT, MAX_LEASE_DURATION, MAX_MESSAGE_BYTES,
+};
+use crate::process::detach_from_parent_session;
 
 const RPC_LIMITS: ServerLimits = ServerLimits {
     max_connections: 1,
@@ -40,18 +42,19 @@ pub(crate) async fn run_keeper(
     prefixes: &[IpNet],
     open: impl Future<Output = Result<Announcer>>,
 ) -> Result<()> {
-    detach_session();
-    let ready = async { Ok::<_, Failure>((open_control_socket(call).await?, open.await?)) }.await;
+    detach_from_parent_session();
+    let ready =
+        async { Ok::<_, ActionError>((open_control_socket(call).await?, open.await?)) }.await;
     let status_line = ready.as_ref().map_or_else(ToString::to_string, |_| "ready".to_owned());
-    // The process that started us may be gone, so ignore errors.
+    // Ignore write errors, because the `start` action that reads this line may have exited.
     let _ = writeln!(std::io::stdout(), "{}", status_line.replace('\n', " "));
     let (ControlSocket { liveness_lock: _lock, server }, announcer) = ready?;
     let (role, advertisement) = (Role::Idle, Advertisement::Withdrawn);
     let mut sessions =
         KeeperState { announcer, backend, prefixes, role, advertisement, lease_deadline: None };
-    let reason = sessions.serve(&server).await?;
+    let reason = sessions.serve_until_shutdown(&server).await?;
     sessions.shutdown(reason).await;
-    let _ = std::fs::remove_file(call.state_file("sock"));
+    let _ = std::fs::remove_file(call.state_file_path("sock"));
     Ok(())
 }
 
@@ -64,16 +67,16 @@ struct ControlSocket {
 /// pid into the lock file.
 async fn open_control_socket(call: &AgentCall) -> Result<ControlSocket> {
     umask(Mode::from_bits_truncate(0o077));
-    let path = call.state_file("pid");
+    let path = call.state_file_path("pid");
     // Wait for the lock instead of failing at once, because a client's liveness check may hold it
     // for a moment.
-    let lock = files::wait_for_lock(&path, call.deadline_within(KEEPER_REQUEST_TIMEOUT)).await?;
+    let lock = files::wait_for_lock(&path, call.capped_deadline(KEEPER_REQUEST_TIMEOUT)).await?;
     let lock =
-        lock.ok_or_else(|| Failure::generic("another keeper of this resource runs already"))?;
+        lock.ok_or_else(|| ActionError::generic("another keeper of this resource runs already"))?;
     let to_failure = |error| files::io_failure(&path, &error);
     let pid = format!("{}\n", std::process::id());
     lock.set_len(0).and_then(|()| lock.write_all_at(pid.as_bytes(), 0)).map_err(to_failure)?;
-    let path = call.state_file("sock");
+    let path = call.state_file_path("sock");
     let server =
         Server::bind(&path, RPC_LIMITS).map_err(|error| files::io_failure(&path, &error))?;
     Ok(ControlSocket { liveness_lock: lock, server })
@@ -81,7 +84,7 @@ async fn open_control_socket(call: &AgentCall) -> Result<ControlSocket> {
 
 impl KeeperState<'_> {
     /// Answers requests one at a time. Returns the message with which to close the sessions.
-    async fn serve(&mut self, server: &Server) -> Result<&'static str> {
+    async fn serve_until_shutdown(&mut self, server: &Server) -> Result<&'static str> {
         let mut sigterm = signal(SignalKind::terminate())?;
         loop {
             let lease_expired = async {
@@ -105,26 +108,29 @@ impl KeeperState<'_> {
     /// Returns the command, or `None` if the connection has failed.
     async fn handle_request(&mut self, mut connection: Connection) -> Option<Command> {
         let Request::Command(command) = connection.receive().await.ok()?;
-        connection.respond(command, |command| self.execute(command)).await.ok()?;
+        connection.respond(command, |command| self.execute_command(command)).await.ok()?;
         Some(command)
     }
 
-    async fn execute(&mut self, command: Command) -> Result<KeeperStatus, CommandError> {
+    async fn execute_command(&mut self, command: Command) -> Result<KeeperStatus, CommandError> {
         use Advertisement::{Draining, Holder, Standby};
         match (command, self.advertisement) {
             (Command::Status | Command::Shutdown, _) => {}
             (Command::SetLease(ms), _) => {
                 self.lease_deadline =
-                    ms.map(|ms| Instant::now() + Duration::from_millis(ms).min(MAX_LEASE));
+                    ms.map(|ms| Instant::now() + Duration::from_millis(ms).min(MAX_LEASE_DURATION));
             }
             (Command::Serve { term, promoted }, _) => {
                 let role = if promoted { Role::Promoted } else { Role::Serving };
-                self.advertise(role, Holder(term)).await?;
+                self.advertise_in_role(role, Holder(term)).await?;
             }
-            (Command::StandBy, _) => self.advertise(Role::Standby, Standby).await?,
+            (Command::StandBy, _) => self.advertise_in_role(Role::Standby, Standby).await?,
             (Command::SetDraining(drain), Holder(term) | Draining(term)) => {
-                self.advertise(self.role, if drain { Draining(term) } else { Holder(term) })
-                    .await?;
+                self.advertise_in_role(
+                    self.role,
+                    if drain { Draining(term) } else { Holder(term) },
+                )
+                .await?;
             }
             (Command::SetDraining(_), _) => return Err(CommandError::NotServing),
         }
@@ -132,17 +138,18 @@ impl KeeperState<'_> {
         Ok(KeeperStatus {
             role: self.role,
             is_draining: draining,
-            neighbours: self.probe_neighbours().await,
+            neighbours: self.query_neighbour_statuses().await,
         })
     }
 
-    async fn advertise(
+    async fn advertise_in_role(
         &mut self,
         role: Role,
         advertisement: Advertisement,
     ) -> Result<(), CommandError> {
         let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
-        let result = self.announcer.apply(self.prefixes, advertisement, deadline).await;
+        let result =
+            self.announcer.advertise_and_wait(self.prefixes, advertisement, deadline).await;
         result.map_err(|error| CommandError::AnnounceFailed(error.to_string()))?;
         (self.role, self.advertisement) = (role, advertisement);
         Ok(())
@@ -150,7 +157,7 @@ impl KeeperState<'_> {
 
     /// If there are no neighbours, or the backend cannot be queried, returns one placeholder entry
     /// whose `diagnosis` says why.
-    async fn probe_neighbours(&mut self) -> Vec<NeighbourStatus> {
+    async fn query_neighbour_statuses(&mut self) -> Vec<NeighbourStatus> {
         let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
         let label = self.backend.label();
         let placeholder = |diagnosis| {
@@ -163,7 +170,7 @@ impl KeeperState<'_> {
         };
         let mut neighbours: Vec<NeighbourStatus> = Vec::new();
         for prefix in self.prefixes {
-            let mut status = match self.announcer.probe(*prefix, deadline).await {
+            let mut status = match self.announcer.query_route_status(*prefix, deadline).await {
                 Ok(status) => status,
                 Err(error) => return placeholder(error.to_string()),
             };
@@ -178,12 +185,12 @@ impl KeeperState<'_> {
                 });
             }
             for peer in status.peers {
-                let has_routes = peer.has_route(self.backend, *prefix, self.advertisement);
+                let has_routes = peer.has_expected_route(self.backend, *prefix, self.advertisement);
                 if let Some(known) = neighbours.iter_mut().find(|known| known.name == peer.name) {
                     known.has_routes &= has_routes;
                     continue;
                 }
-                let (up, subject) = (peer.is_up(), Subject::Peer(peer.name.clone()));
+                let (up, subject) = (peer.is_up(), DiagnosticSubject::Peer(peer.name.clone()));
                 let state = (!up).then(|| peer.session.to_string());
                 let peer_diagnostics = status.diagnostics.iter().filter(|d| d.subject == subject);
                 let reasons: Vec<_> =
@@ -205,7 +212,10 @@ impl KeeperState<'_> {
             for prefix in self.prefixes {
                 // Errors are ignored: the stop action withdraws again, and after a lease expiry the
                 // next monitor checks the route.
-                let _ = self.announcer.apply(&[*prefix], Advertisement::Withdrawn, deadline).await;
+                let _ = self
+                    .announcer
+                    .advertise_and_wait(&[*prefix], Advertisement::Withdrawn, deadline)
+                    .await;
             }
         }
         self.announcer.shutdown(reason).await;

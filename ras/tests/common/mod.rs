@@ -11,11 +11,11 @@ use tierce_rig::{ChildProcess, Machine, Programs, RigError};
 use tierce_tests::skip::has_root_and_programs;
 use tierce_tests::wait::wait_for;
 
-pub const AGENTS: [&str; 7] = ["gate", "vip", "bgp", "ospf", "dns", "drain", "ctdb"];
+pub const AGENT_NAMES: [&str; 7] = ["gate", "vip", "bgp", "ospf", "dns", "drain", "ctdb"];
 
 pub const SERVICE_ADDRESS: &str = "192.0.2.10";
 
-/// A router that waits for a speaker at 127.0.0.2.
+/// Configures BIRD as a router that waits on 127.0.0.1:1790 for a speaker at 127.0.0.2.
 pub const BGP_ROUTER_CONFIG: &str = r"
 router id 10.0.0.254;
 protocol device { }
@@ -28,16 +28,15 @@ protocol bgp site {
 }
 ";
 
-/// Exit codes, with the names that the OCF gives them.
-pub const SUCCESS: i32 = 0;
-pub const ERR_GENERIC: i32 = 1;
-pub const ERR_PERM: i32 = 4;
-pub const ERR_CONFIGURED: i32 = 6;
-pub const NOT_RUNNING: i32 = 7;
-pub const RUNNING_PROMOTED: i32 = 8;
-pub const DEGRADED: i32 = 190;
+pub const OCF_SUCCESS: i32 = 0;
+pub const OCF_ERR_GENERIC: i32 = 1;
+pub const OCF_ERR_PERM: i32 = 4;
+pub const OCF_ERR_CONFIGURED: i32 = 6;
+pub const OCF_NOT_RUNNING: i32 = 7;
+pub const OCF_RUNNING_PROMOTED: i32 = 8;
+pub const OCF_DEGRADED: i32 = 190;
 
-pub struct Node {
+pub struct TestNode {
     // Declared first, so that the node's processes are killed before the other fields are dropped.
     pub machine: Machine,
     pub namespace: Arc<Namespace>,
@@ -51,20 +50,20 @@ pub struct CommandResult {
     pub stdout_or_stderr: String,
 }
 
-impl Node {
+impl TestNode {
     /// Returns `None` if this machine cannot run the test and skipping is allowed.
     pub fn new(name: &str, programs: &[&str]) -> Option<Self> {
-        has_root_and_programs(programs).then(|| Self::build(name))
+        has_root_and_programs(programs).then(|| Self::with_installed_agents(name))
     }
 
-    fn build(name: &str) -> Self {
+    fn with_installed_agents(name: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         // `ocf-tester` also runs the agent as user nobody.
         std::fs::set_permissions(dir.path(), PermissionsExt::from_mode(0o755)).unwrap();
         let agents = dir.path().join("tierce");
         std::fs::create_dir(&agents).unwrap();
         std::fs::copy(env!("CARGO_BIN_EXE_tierce-ra"), agents.join("tierce-ra")).unwrap();
-        for agent in AGENTS {
+        for agent in AGENT_NAMES {
             symlink("tierce-ra", agents.join(agent)).unwrap();
         }
         let tool = Programs::locate().unwrap().path("tierce-rig-tool").unwrap();
@@ -73,13 +72,13 @@ impl Node {
         Self { machine, namespace, dir }
     }
 
-    pub fn path(&self, file: &str) -> PathBuf {
+    pub fn temp_file_path(&self, file: &str) -> PathBuf {
         self.dir.path().join(file)
     }
 
     pub fn write_file(&self, file: &str, text: &str) -> String {
-        std::fs::write(self.path(file), text).unwrap();
-        self.path(file).display().to_string()
+        std::fs::write(self.temp_file_path(file), text).unwrap();
+        self.temp_file_path(file).display().to_string()
     }
 
     /// Calls an agent as a cluster manager does. The keys `instance`, `interval`, `timeout` and
@@ -91,7 +90,7 @@ impl Node {
         action: &str,
         parameters: &[(&str, &str)],
     ) -> CommandResult {
-        let mut command = Command::new(self.path("tierce").join(agent));
+        let mut command = Command::new(self.temp_file_path("tierce").join(agent));
         command.arg(action).env("OCF_RESOURCE_INSTANCE", agent).env("OCF_ROOT", "/usr/lib/ocf");
         for (name, value) in parameters {
             match *name {
@@ -128,7 +127,7 @@ impl Node {
     pub fn spawn_daemon(&self, program: &str, args: &[&str]) -> ChildProcess {
         let mut command = Command::new(program);
         command.args(args);
-        self.machine.start_process(program, command, &self.path("log")).unwrap()
+        self.machine.start_process(program, command, &self.temp_file_path("log")).unwrap()
     }
 }
 
@@ -159,7 +158,7 @@ pub fn can_ping_service(client: &Namespace) -> bool {
 }
 
 /// Connects a new namespace to the node's interface `site0`, in 192.0.2.0/24.
-pub fn attach_client(node: &Node) -> Namespace {
+pub fn attach_client_namespace(node: &TestNode) -> Namespace {
     let client = Namespace::new().unwrap();
     node.namespace.connect_veth("site0", &client, "client0").unwrap();
     node.namespace.run_ip(&["address", "add", "192.0.2.1/24", "dev", "site0"]).unwrap();
@@ -169,8 +168,8 @@ pub fn attach_client(node: &Node) -> Namespace {
 
 /// Starts BIND as the primary of the zone demo.test, and waits until it answers. It accepts
 /// unsigned updates from 127.0.0.1.
-pub fn start_name_server(node: &Node) -> ChildProcess {
-    let dir = node.path("").display().to_string();
+pub fn start_name_server(node: &TestNode) -> ChildProcess {
+    let dir = node.temp_file_path("").display().to_string();
     let config = format!(
         r#"
 options {{
@@ -193,9 +192,9 @@ zone "demo.test" {{ type primary; file "demo.zone"; allow-update {{ 127.0.0.1; }
     named
 }
 
-pub fn resolve_service_name(node: &Node) -> String {
+pub fn resolve_service_name(node: &TestNode) -> String {
     node.run_shell("dig +short @127.0.0.1 www.demo.test A")
-        .assert_exit_code(SUCCESS)
+        .assert_exit_code(OCF_SUCCESS)
         .trim()
         .to_owned()
 }

@@ -20,9 +20,9 @@ use crate::format::format_duration;
 use crate::table::{Cell, Table, Tone};
 
 /// A round trip up to this many standard deviations above the mean counts as healthy. With a normal
-/// distribution, fewer than one in 30,000 is slower, and a lease is lost only after three slow ones
-/// in a row.
-const JITTER_MULTIPLIER: u32 = 4;
+/// distribution, fewer than one in 30,000 is slower, and it takes several slow ones in a row to
+/// lose a lease.
+const TOLERATED_STANDARD_DEVIATIONS: u32 = 4;
 /// Bounds `--rtt` and `--jitter`, far above any terrestrial link.
 const MAX_RTT_MS: u64 = 60_000;
 
@@ -40,7 +40,7 @@ pub(crate) struct AdviseArgs {
 pub(crate) fn run(ctx: &CliContext, args: &AdviseArgs) -> Result<Exit, Failure> {
     let max_rtt = worst_case_rtt(args);
     let rows: Vec<(Profile, Result<Timing, ProfileMismatch>)> =
-        Profile::ALL.into_iter().map(|p| (p, check_profile(p, max_rtt))).collect();
+        Profile::ALL.into_iter().map(|p| (p, timing_if_profile_fits(p, max_rtt))).collect();
     let best = rows.iter().find_map(|(p, fit)| Some((*p, fit.as_ref().ok()?)));
     if ctx.out.is_machine_readable() {
         let profiles: Vec<Value> = rows
@@ -77,7 +77,7 @@ pub(crate) fn run(ctx: &CliContext, args: &AdviseArgs) -> Result<Exit, Failure> 
 
 /// The slowest round trip that still counts as working.
 fn worst_case_rtt(args: &AdviseArgs) -> Duration {
-    Duration::from_millis(args.rtt + u64::from(JITTER_MULTIPLIER) * args.jitter)
+    Duration::from_millis(args.rtt + u64::from(TOLERATED_STANDARD_DEVIATIONS) * args.jitter)
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +90,7 @@ enum ProfileMismatch {
 }
 
 /// Returns the timing of `profile` if it is safe and tolerates round trips of `max_rtt`.
-fn check_profile(profile: Profile, max_rtt: Duration) -> Result<Timing, ProfileMismatch> {
+fn timing_if_profile_fits(profile: Profile, max_rtt: Duration) -> Result<Timing, ProfileMismatch> {
     let timing = profile.timing();
     if max_rtt > timing.rtt_max {
         return Err(ProfileMismatch::RttTooHigh { needed: max_rtt, limit: timing.rtt_max });
@@ -109,8 +109,8 @@ fn format_advice(
         None => "advice: none of the profiles".to_owned(),
     };
     let mut out = format!(
-        "{advice}; round trips of up to {} (mean and {JITTER_MULTIPLIER} times the jitter) must \
-         count as working\n\n",
+        "{advice}; round trips of up to {} (mean and {TOLERATED_STANDARD_DEVIATIONS} times the \
+         jitter) must count as working\n\n",
         format_duration(max_rtt)
     );
     let mut table = Table::new(&["PROFILE", "FITS", "T", "TOLERATED CUT", "TAKEOVER", "WHY NOT"]);
@@ -120,8 +120,10 @@ fn format_advice(
             Ok(_) => Cell::with_tone("yes", Tone::Good),
             Err(_) => Cell::with_tone("no", Tone::Bad),
         };
-        let (blip, worst) =
-            (t.max_tolerated_outage(t.stop_budget), t.worst_case_takeover(max_rtt, Duration::ZERO));
+        let (blip, worst) = (
+            t.max_tolerated_outage(t.stop_budget),
+            t.worst_case_takeover_time(max_rtt, Duration::ZERO),
+        );
         table.push_row(vec![
             p.as_str().into(),
             fits,
@@ -144,7 +146,7 @@ mod tests {
 
     fn advised_profile(rtt: u64, jitter: u64) -> Option<Profile> {
         let max_rtt = worst_case_rtt(&AdviseArgs { rtt, jitter });
-        Profile::ALL.into_iter().find(|p| check_profile(*p, max_rtt).is_ok())
+        Profile::ALL.into_iter().find(|p| timing_if_profile_fits(*p, max_rtt).is_ok())
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::{CliContext, local, node};
 
 /// How long `tierce alerts test` waits unless `--timeout` is given. It is long enough for all
 /// retries of a hook that hangs.
-const DEFAULT_TEST_TIMEOUT: Duration = Duration::from_mins(2);
+const DEFAULT_ALERT_TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Without a command, `tierce alerts` lists the alerts.
 #[derive(Clone, Debug, Args)]
@@ -36,8 +36,8 @@ pub(crate) fn run(ctx: &CliContext, args: &AlertsArgs) -> Result<Exit, Failure> 
     let test = matches!(args.command, Some(AlertsCommand::Test));
     let (started_at, mut alerts, mut last_printed) =
         (Instant::now(), query_hooks(ctx, test)?, String::new());
-    while test && started_at.elapsed() < ctx.globals.timeout.unwrap_or(DEFAULT_TEST_TIMEOUT) {
-        let busy = alerts.hooks().filter(|hook| hook.waiting > 0);
+    while test && started_at.elapsed() < ctx.globals.timeout.unwrap_or(DEFAULT_ALERT_TEST_TIMEOUT) {
+        let busy = alerts.all_hooks().filter(|hook| hook.waiting > 0);
         let describe = |hook: &AlertHookView| match &hook.last_failure {
             Some(error) => format!("{} (its last run has failed: {error})", hook.name),
             None => hook.name.clone(),
@@ -53,7 +53,7 @@ pub(crate) fn run(ctx: &CliContext, args: &AlertsArgs) -> Result<Exit, Failure> 
         std::thread::sleep(Duration::from_millis(200));
         alerts = query_hooks(ctx, false)?;
     }
-    let hooks = || alerts.hooks();
+    let hooks = || alerts.all_hooks();
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(
             &json!({ "alerts": alerts.agent_hooks, "cibAlerts": alerts.cib_hooks }),
@@ -83,18 +83,18 @@ struct AlertHooks {
 }
 
 impl AlertHooks {
-    fn hooks(&self) -> impl Iterator<Item = &AlertHookView> {
+    fn all_hooks(&self) -> impl Iterator<Item = &AlertHookView> {
         self.agent_hooks.iter().chain(&self.cib_hooks)
     }
 }
 
 /// With `test`, the daemons also send a test event through every hook.
 fn query_hooks(ctx: &CliContext, test: bool) -> Result<AlertHooks, Failure> {
-    let hooks = local::client(ctx).query(GetAlerts { test })?;
+    let hooks = local::daemon_client(ctx).query(GetAlerts { test })?;
     let socket = node::socket_path(ctx);
     let cib_hooks =
         socket.exists().then(|| tierce_cluster::control::query_alert_agents(&socket, test));
-    let cib_hooks = cib_hooks.transpose().map_err(|e| node::control_failure(&e))?;
+    let cib_hooks = cib_hooks.transpose().map_err(|e| node::failure_from_control_error(&e))?;
     Ok(AlertHooks { agent_hooks: hooks, cib_hooks: cib_hooks.unwrap_or_default() })
 }
 

@@ -207,14 +207,17 @@ mod tests {
     /// command do something other than its name says.
     #[test]
     fn flags_are_not_verbs_and_commands_have_no_aliases() {
-        const VERBS: &str = "apply back cancel clear delete diff dump history list off on power-on \
-                             remove replay run setup test undo unset upgrade";
-        let mut pending = Vec::from(crate::shell::companion_commands());
+        const VERBS_FORBIDDEN_AS_FLAGS: &str = "apply back cancel clear delete diff dump history \
+             list off on power-on remove replay run setup test undo unset upgrade";
+        let mut pending = Vec::from(crate::shell::other_program_cli_definitions());
         pending.push(Cli::command());
         while let Some(command) = pending.pop() {
             assert_eq!(command.get_all_aliases().next(), None, "{command}");
             for flag in command.get_arguments().filter_map(clap::Arg::get_long) {
-                assert!(VERBS.split(' ').all(|verb| verb != flag), "{command} --{flag}");
+                assert!(
+                    VERBS_FORBIDDEN_AS_FLAGS.split(' ').all(|verb| verb != flag),
+                    "{command} --{flag}"
+                );
             }
             pending.extend(command.get_subcommands().cloned());
         }
@@ -251,7 +254,7 @@ mod tests {
         let mut parsed_count = 0;
         for page in pages {
             for argv in commands_in_markdown(&std::fs::read_to_string(&page).unwrap()) {
-                let others = crate::shell::companion_commands().into_iter();
+                let others = crate::shell::other_program_cli_definitions().into_iter();
                 let mut programs = others.chain([Cli::command()]);
                 // `tierce lab` forwards its arguments to `tierce-lab`.
                 let mut argv = argv;
@@ -268,7 +271,8 @@ mod tests {
         assert!(parsed_count > 60, "{parsed_count} commands were found");
     }
 
-    /// Arguments are separated by line feeds, so that they may be empty or contain spaces.
+    /// The fuzzer's input is split into arguments at line feeds, so that an argument may be empty
+    /// or contain spaces.
     #[test]
     fn fuzzed_args_parse_or_yield_four_part_error() {
         let lines: Vec<Vec<u8>> =

@@ -21,7 +21,7 @@ use crate::format::escape_controls;
 use crate::import;
 use crate::local;
 use crate::local::default_config_path;
-use crate::protection::{check_protection, fail_on_protection_error};
+use crate::protection::{check_overlap_protection, fail_on_protection_error};
 use crate::table::{Table, Tone};
 use crate::tickets::submit_change;
 
@@ -82,7 +82,7 @@ impl ConfigFileArgs {
 
 pub(crate) fn run(ctx: &CliContext, command: ConfigCommand) -> Result<Exit, Failure> {
     match command {
-        ConfigCommand::Check(file) => check_file(ctx, &file.path()),
+        ConfigCommand::Check(file) => run_config_check(ctx, &file.path()),
         ConfigCommand::Show(file) => print_config(ctx, &file.path()),
         ConfigCommand::Digest(file) => print_digest(ctx, &file.path()),
         ConfigCommand::Diff(file) => compare_digests(ctx, &file.path()),
@@ -90,7 +90,7 @@ pub(crate) fn run(ctx: &CliContext, command: ConfigCommand) -> Result<Exit, Fail
             import::export(ctx, &load_config(&file.path())?, to.as_deref())
         }
         ConfigCommand::Reload => {
-            submit_change(ctx, &local::client(ctx), ControlOp::Reload, Duration::ZERO)
+            submit_change(ctx, &local::daemon_client(ctx), ControlOp::Reload, Duration::ZERO)
         }
         ConfigCommand::Import(command) => import::import(ctx, &command),
         ConfigCommand::Advise(args) => advise::run(ctx, &args),
@@ -98,21 +98,22 @@ pub(crate) fn run(ctx: &CliContext, command: ConfigCommand) -> Result<Exit, Fail
 }
 
 pub(crate) fn load_config(path: &Path) -> Result<Config, Failure> {
-    Config::load(path).map_err(|e| load_failure(path, &e))
+    Config::load(path).map_err(|e| failure_from_config_error(path, &e))
 }
 
-fn load_failure(path: &Path, e: &ConfigError) -> Failure {
+fn failure_from_config_error(path: &Path, e: &ConfigError) -> Failure {
     let (code, message) = match e {
         ConfigError::Read { source, .. } => {
-            (codes::CONFIG, format!("{} cannot be read: {source}", path.display()))
+            (codes::INVALID_FILE, format!("{} cannot be read: {source}", path.display()))
         }
-        ConfigError::Syntax { line, column, message, .. } => {
-            (codes::CONFIG, format!("{}: line {line}, column {column}: {message}", path.display()))
-        }
+        ConfigError::Syntax { line, column, message, .. } => (
+            codes::INVALID_FILE,
+            format!("{}: line {line}, column {column}: {message}", path.display()),
+        ),
         ConfigError::Invalid { diagnostics: findings, .. } => {
             let errors = findings.iter().filter(|f| f.level == DiagnosticLevel::Error).count();
             (
-                codes::CONFIG,
+                codes::INVALID_FILE,
                 format!("{}: {errors} error{} found", path.display(), plural_suffix(errors)),
             )
         }
@@ -128,9 +129,9 @@ fn load_failure(path: &Path, e: &ConfigError) -> Failure {
 }
 
 /// The failure for an agent.toml that is valid itself, but refers to unusable keys or certificates.
-fn invalid_keys_failure(path: &Path) -> Failure {
+fn unusable_credentials_failure(path: &Path) -> Failure {
     Failure::new(
-        codes::CONFIG,
+        codes::INVALID_FILE,
         "the agent would not start again with the current keys and certificates",
         "a running agent is not affected",
         Tierce::ConfigCheckFile(&path.display()),
@@ -142,7 +143,7 @@ fn plural_suffix(n: usize) -> &'static str {
     if n == 1 { "" } else { "s" }
 }
 
-fn check_file(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
+fn run_config_check(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
     let (diagnostics, config, failure) = match Config::load(path) {
         Ok(config) => {
             let mut diagnostics = check_config(&config);
@@ -150,14 +151,14 @@ fn check_file(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
             let failure = diagnostics
                 .iter()
                 .any(|f| f.level == DiagnosticLevel::Error)
-                .then(|| invalid_keys_failure(path));
-            diagnostics.extend(check_protection(&config));
+                .then(|| unusable_credentials_failure(path));
+            diagnostics.extend(check_overlap_protection(&config));
             let failure = failure.or_else(|| fail_on_protection_error(&diagnostics).err());
             diagnostics.sort_by_key(|f| f.level);
             (diagnostics, Some(config), failure)
         }
         Err(e) => {
-            let failure = load_failure(path, &e);
+            let failure = failure_from_config_error(path, &e);
             match e {
                 ConfigError::Invalid { diagnostics: findings, .. } => {
                     // The file is well formed, so its timing can still be explained.
@@ -176,7 +177,8 @@ fn check_file(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
         .collect();
     if ctx.out.is_machine_readable() {
         // Embed the error in the report, so that stdout carries a single JSON document.
-        let view = check_report_json(path, &diagnostics, &lines, config.as_ref(), failure.as_ref());
+        let view =
+            check_report_to_json(path, &diagnostics, &lines, config.as_ref(), failure.as_ref());
         ctx.out.print_serialized(&view)?;
     } else {
         let report =
@@ -193,7 +195,7 @@ fn check_file(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
     }
 }
 
-fn check_report_json(
+fn check_report_to_json(
     path: &Path,
     diagnostics: &[Diagnostic],
     lines: &[Option<usize>],
@@ -218,7 +220,9 @@ fn check_report_json(
         "sound": failure.is_none(),
         "findings": findings,
         "timing": config.map(|c| explain_timing(&c.timing())),
-        "digest": config.filter(|_| failure.is_none()).map(|c| encode_hex(&c.digest())),
+        "digest": config
+            .filter(|_| failure.is_none())
+            .map(|c| encode_hex(&c.shared_settings_digest())),
         "error": failure.map(|f| &*f.view),
     })
 }
@@ -259,16 +263,17 @@ fn format_check_report(
     );
     match config.filter(|_| errors == 0) {
         Some(config) => {
-            let _ = writeln!(out, "; digest {}", encode_hex(&config.digest()));
+            let _ = writeln!(out, "; digest {}", encode_hex(&config.shared_settings_digest()));
         }
         None => out.push('\n'),
     }
     out
 }
 
-/// Returns the 1-based line of a diagnostic's `place`, or `None` if the file leaves that setting at
-/// its default. A place is a key, `[table] key` or `[[table]] NAME`, optionally followed by a comma
-/// and a nested key or `resource ID`.
+/// Returns the 1-based number of the line that a diagnostic's `place` refers to. A place is a key,
+/// `[table] key` or `[[table]] NAME`, optionally followed by a comma and a nested key or `resource
+/// ID`. If the file lacks a key of a table, returns the line of that table. If it lacks the table
+/// or the top-level key, returns `None`.
 pub(crate) fn find_line_number(text: &str, place: &str) -> Option<usize> {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let mut parts = place.split(", ");
@@ -279,7 +284,7 @@ pub(crate) fn find_line_number(text: &str, place: &str) -> Option<usize> {
             let starts = lines.iter().enumerate().filter(|(_, l)| **l == header).map(|(n, _)| n);
             let sections = starts.map(|n| (n, section_end(&lines, n, &header)));
             sections.into_iter().find(|&(from, to)| {
-                lines[from..to].iter().any(|l| string_value(l, "name") == Some(name))
+                lines[from..to].iter().any(|l| string_assigned_to_key(l, "name") == Some(name))
             })?
         }
         None if first.starts_with('[') => {
@@ -303,7 +308,7 @@ pub(crate) fn find_line_number(text: &str, place: &str) -> Option<usize> {
     };
     for part in parts {
         let inner = match part.strip_prefix("resource ") {
-            Some(id) => (index..end).find(|&n| string_value(lines[n], "id") == Some(id)),
+            Some(id) => (index..end).find(|&n| string_assigned_to_key(lines[n], "id") == Some(id)),
             None => (index..end).find(|&n| assigns_key(lines[n], part)),
         };
         let Some(inner) = inner else { break };
@@ -329,13 +334,13 @@ fn assigns_key(line: &str, key: &str) -> bool {
     line.strip_prefix(key).is_some_and(|rest| rest.trim_start().starts_with('='))
 }
 
-fn string_value<'a>(line: &'a str, key: &str) -> Option<&'a str> {
+fn string_assigned_to_key<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     let rest = line.strip_prefix(key)?.trim_start().strip_prefix('=')?.trim_start();
     rest.strip_prefix('"')?.split('"').next()
 }
 
 fn print_config(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
-    let config = load_config(path)?.with_configured_last_resort();
+    let config = load_config(path)?.with_last_resort_restored();
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&config)?;
         return Ok(Exit::Ok);
@@ -354,7 +359,7 @@ fn print_config(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
 }
 
 fn print_digest(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
-    let digest = encode_hex(&load_config(path)?.digest());
+    let digest = encode_hex(&load_config(path)?.shared_settings_digest());
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&json!({ "path": path, "digest": digest }))?;
     } else {
@@ -364,8 +369,8 @@ fn print_digest(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
 }
 
 fn compare_digests(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
-    let file = encode_hex(&load_config(path)?.digest());
-    let status = local::client(ctx).fetch_status(false)?;
+    let file = encode_hex(&load_config(path)?.shared_settings_digest());
+    let status = local::daemon_client(ctx).fetch_status(false)?;
     let differing_members: Vec<&str> = status
         .members
         .iter()

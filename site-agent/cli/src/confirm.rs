@@ -31,8 +31,8 @@ pub(crate) fn confirm_change(ctx: &CliContext, prompt: &str) -> Result<(), Failu
 }
 
 /// Shows the plan of a change and asks for confirmation, unless `--yes` was given or there is no
-/// terminal. If the plan predicts a refusal, that is only displayed. The daemon enforces it, so
-/// scripts get the same checks.
+/// terminal. A refusal that the plan predicts is displayed, but is no error here. Refusing is left
+/// to the daemon, so that it also applies to scripts, which skip this prompt.
 pub(crate) fn confirm_plan(
     ctx: &CliContext,
     client: &Client,
@@ -48,13 +48,17 @@ pub(crate) fn confirm_plan(
 }
 
 /// Requires the operator to type `name`. Without a terminal, fails unless `--yes` was given.
-pub(crate) fn confirm_by_name(ctx: &CliContext, prompt: &str, name: &str) -> Result<(), Failure> {
+pub(crate) fn confirm_by_typing_name(
+    ctx: &CliContext,
+    prompt: &str,
+    name: &str,
+) -> Result<(), Failure> {
     if ctx.globals.yes {
         return Ok(());
     }
     if !is_interactive() {
         return Err(Failure::new(
-            codes::UNSAFE,
+            codes::UNSAFE_WITHOUT_FORCE,
             format!(
                 "this needs a confirmation, and there is no terminal on which to type the name \
                  {name}: {prompt}"
@@ -68,7 +72,7 @@ pub(crate) fn confirm_by_name(ctx: &CliContext, prompt: &str, name: &str) -> Res
 }
 
 /// For changes that can make two sites active. `risk` is printed even with `--yes`.
-pub(crate) fn warn_and_confirm_by_name(
+pub(crate) fn warn_and_confirm_by_typing_name(
     ctx: &CliContext,
     risk: &str,
     prompt: &str,
@@ -77,7 +81,7 @@ pub(crate) fn warn_and_confirm_by_name(
     for line in risk.lines() {
         let _ = writeln!(std::io::stderr(), "{}", escape_controls(line));
     }
-    confirm_by_name(ctx, prompt, name)
+    confirm_by_typing_name(ctx, prompt, name)
 }
 
 pub(crate) fn format_plan(plan: &PlanView, colour: bool) -> String {

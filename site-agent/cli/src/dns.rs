@@ -13,8 +13,8 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use tierce_config::{Config, DnsConfig};
 use tierce_dns::{
-    CheckResult, DnsError, Peer, ServedRecords, Settings, Severity, format_client_delay, preflight,
-    query_primary, query_server,
+    CheckResult, DnsEndpoint, DnsError, ServedRecords, Settings, Severity, format_client_delay,
+    preflight, query_primary, query_served_records,
 };
 use tierce_remedy::{Diagnose, Tierce, remedy};
 use tokio::time::Instant;
@@ -38,15 +38,15 @@ pub(crate) struct DnsArgs {
 #[derive(Clone, Debug, Subcommand)]
 enum DnsCommand {
     /// Shows which site each DNS name points to. This is the default.
-    Show(NameSelection),
+    Show(DnsNameSelection),
     /// Tests everything that a failover needs from the name servers, including an update. Changes
     /// no record.
-    Test(NameSelection),
+    Test(DnsNameSelection),
 }
 
 /// The names to query: those in agent.toml, or one that the options describe.
 #[derive(Clone, Debug, Default, Args)]
-struct NameSelection {
+struct DnsNameSelection {
     /// The ticket [default: all tickets with a DNS name].
     #[arg(conflicts_with = "server")]
     ticket: Option<String>,
@@ -77,7 +77,7 @@ pub(crate) struct TicketDnsName {
 }
 
 pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
-    let command = args.command.unwrap_or_else(|| DnsCommand::Show(NameSelection::default()));
+    let command = args.command.unwrap_or_else(|| DnsCommand::Show(DnsNameSelection::default()));
     let (DnsCommand::Show(selection) | DnsCommand::Test(selection)) = &command;
     let names = selection.load_names()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -97,11 +97,12 @@ pub(crate) fn run(ctx: &CliContext, args: DnsArgs) -> Result<Exit, Failure> {
             runtime.block_on(preflight(settings, Instant::now() + timeout))
         });
     }
-    let responses = names.iter().map(|n| runtime.block_on(query_authorities(&n.settings, timeout)));
+    let responses =
+        names.iter().map(|n| runtime.block_on(query_authoritative_servers(&n.settings, timeout)));
     print_records(ctx, &names, &responses.collect::<Vec<_>>())
 }
 
-impl NameSelection {
+impl DnsNameSelection {
     fn load_names(&self) -> Result<Vec<TicketDnsName>, Failure> {
         if let (Some(server), Some(zone), Some(name)) = (self.server, &self.zone, &self.name) {
             let dns = DnsConfig {
@@ -154,8 +155,8 @@ impl TicketDnsName {
     pub(crate) fn new(ticket: &str, dns: &DnsConfig, site: &str) -> Result<Self, Failure> {
         let inspect = remedy!("{}; ls -l on the file", Tierce::ConfigCheck);
         let settings = dns
-            .load_settings(site)
-            .map_err(|e| Failure::from_diagnosis(codes::CONFIG, e.diagnose(), inspect))?;
+            .load_update_settings(site)
+            .map_err(|e| Failure::from_diagnosis(codes::INVALID_FILE, e.diagnose(), inspect))?;
         Ok(Self { ticket: ticket.to_owned(), settings })
     }
 }
@@ -200,7 +201,7 @@ fn preflight_to_json(name: &TicketDnsName, results: &[CheckResult]) -> Value {
         })
         .collect();
     json!({ "ticket": name.ticket, "name": name.settings.name.to_string(),
-            "server": name.settings.primary.peer().to_string(), "findings": findings })
+            "server": name.settings.primary.endpoint().to_string(), "findings": findings })
 }
 
 fn format_preflight(name: &TicketDnsName, results: &[CheckResult], colour: bool) -> String {
@@ -241,17 +242,18 @@ fn severity_tone(severity: Severity) -> Tone {
 }
 
 /// One entry per authoritative server, the primary first.
-pub(crate) type AuthorityResponses = Vec<(Peer, Result<ServedRecords, DnsError>)>;
+pub(crate) type NameServerResponses = Vec<(DnsEndpoint, Result<ServedRecords, DnsError>)>;
 
 /// Queries the primary and then the `verify` servers. All queries share one deadline.
-pub(crate) async fn query_authorities(
+pub(crate) async fn query_authoritative_servers(
     settings: &Settings,
     timeout: Duration,
-) -> AuthorityResponses {
+) -> NameServerResponses {
     let deadline = Instant::now() + timeout;
-    let mut responses = vec![(settings.primary.peer(), query_primary(settings, deadline).await)];
+    let mut responses =
+        vec![(settings.primary.endpoint(), query_primary(settings, deadline).await)];
     for &server in &settings.verify_servers {
-        responses.push((server.into(), query_server(server, settings, deadline).await));
+        responses.push((server.into(), query_served_records(server, settings, deadline).await));
     }
     responses
 }
@@ -259,7 +261,7 @@ pub(crate) async fn query_authorities(
 fn print_records(
     ctx: &CliContext,
     names: &[TicketDnsName],
-    responses: &[AuthorityResponses],
+    responses: &[NameServerResponses],
 ) -> Result<Exit, Failure> {
     if ctx.out.is_machine_readable() {
         let all: Vec<Value> =
@@ -271,7 +273,7 @@ fn print_records(
         for (name, responses) in names.iter().zip(responses) {
             let primary = responses.first().and_then(|(_, served)| served.as_ref().ok());
             for (server, served) in responses {
-                table.push_row(authority_row(name, *server, served, primary));
+                table.push_row(name_server_row(name, *server, served, primary));
             }
         }
         let mut text = table.render(ctx.out.uses_colour());
@@ -282,7 +284,8 @@ fn print_records(
         }
         ctx.out.print_line(&text)?;
     }
-    // Only the primary's errors affect the exit code: without it, the name's holder is unknown.
+    // Only errors from the primary name server affect the exit code. Its answer alone is enough to
+    // tell which site the name points to.
     let primaries = responses.iter().filter_map(|responses| responses.first()?.1.as_ref().err());
     let is_unreachable =
         |e: &DnsError| matches!(e, DnsError::Unreachable { .. } | DnsError::NoResponse { .. });
@@ -292,9 +295,9 @@ fn print_records(
     Ok(codes.min().map_or(Exit::Ok, Exit::Unhealthy))
 }
 
-fn authority_row(
+fn name_server_row(
     name: &TicketDnsName,
-    server: Peer,
+    server: DnsEndpoint,
     served: &Result<ServedRecords, DnsError>,
     primary: Option<&ServedRecords>,
 ) -> Vec<Cell> {
@@ -303,7 +306,7 @@ fn authority_row(
         name.settings.name.to_string().into(),
         server.to_string().into(),
     ];
-    let (state, tone) = sync_status(served, primary);
+    let (state, tone) = describe_sync_with_primary(served, primary);
     let served = served.as_ref().ok();
     let fence = served.and_then(|served| served.fence.as_ref());
     let addresses = served.map(|served| served.addresses.iter().map(ToString::to_string));
@@ -316,7 +319,7 @@ fn authority_row(
 }
 
 /// Compares a server's records with the primary's, and returns the label and colour to display.
-pub(crate) fn sync_status(
+pub(crate) fn describe_sync_with_primary(
     served: &Result<ServedRecords, DnsError>,
     primary: Option<&ServedRecords>,
 ) -> (String, Tone) {
@@ -329,7 +332,7 @@ pub(crate) fn sync_status(
     (text.to_owned(), tone)
 }
 
-fn records_to_json(name: &TicketDnsName, responses: &AuthorityResponses) -> Value {
+fn records_to_json(name: &TicketDnsName, responses: &NameServerResponses) -> Value {
     let authorities: Vec<Value> = responses
         .iter()
         .map(|(server, served)| match served {

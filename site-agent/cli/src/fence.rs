@@ -1,4 +1,5 @@
-//! `tierce fence`: tests fence devices, shows past fencings, or records a device for the simulator.
+//! `tierce fence`: tests fence devices, shows past fencings, or records the exchange between a
+//! fence agent and its device, so that the device can be simulated.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -54,7 +55,7 @@ pub(crate) struct RecordArgs {
     parameters: Vec<String>,
 }
 
-const NO_FILE_WRITTEN: &str = "no file was written";
+const NO_FILE_WRITTEN_EFFECT: &str = "no file was written";
 
 pub(crate) fn run(ctx: &CliContext, command: &FenceCommand) -> Result<Exit, Failure> {
     match command {
@@ -66,16 +67,16 @@ pub(crate) fn run(ctx: &CliContext, command: &FenceCommand) -> Result<Exit, Fail
             ctx,
             &node::require_node_socket(ctx, "stonith_admin --history '*'")?,
         ),
-        FenceCommand::Record(args) => record_device(ctx, args),
+        FenceCommand::Record(args) => record_device_to_file(ctx, args),
     }
 }
 
-fn record_device(ctx: &CliContext, args: &RecordArgs) -> Result<Exit, Failure> {
+fn record_device_to_file(ctx: &CliContext, args: &RecordArgs) -> Result<Exit, Failure> {
     let usage = |message: &str| {
         Failure::new(
             codes::USAGE,
             escape_controls(message),
-            NO_FILE_WRITTEN,
+            NO_FILE_WRITTEN_EFFECT,
             Tierce::FenceRecordHelp,
             remedy!("correct it"),
         )
@@ -92,7 +93,7 @@ fn record_device(ctx: &CliContext, args: &RecordArgs) -> Result<Exit, Failure> {
         Failure::new(
             codes::ERROR,
             message,
-            NO_FILE_WRITTEN,
+            NO_FILE_WRITTEN_EFFECT,
             remedy!("ls -l"),
             remedy!("name another file with --out"),
         )
@@ -107,34 +108,41 @@ fn record_device(ctx: &CliContext, args: &RecordArgs) -> Result<Exit, Failure> {
         let message = format!(
             "{} loses its power, and gets it back. {}",
             escape_controls(target.display_name()),
-            ensure_plug_unused(ctx, &target)?,
+            reject_plug_in_use(ctx, &target)?,
         );
-        confirm::confirm_by_name(ctx, &message, target.display_name())?;
+        confirm::confirm_by_typing_name(ctx, &message, target.display_name())?;
     }
-    let recording = run_recording(&target, args)?;
-    let written = AtomicWrite::durable().create_new().write(&args.out, &recording.device_file);
+    let recording = record_agent_exchange(&target, args)?;
+    let written = AtomicWrite::durable().create_new().write(&args.out, &recording.device_file_toml);
     written.map_err(|e| write_error(&e))?;
-    let Recording { replacements: replaced, unredacted_words: kept, fault, device_file: _ } =
-        &recording;
+    let Recording {
+        replacements: replaced,
+        unredacted_words: kept,
+        power_state_warning: fault,
+        device_file_toml: _,
+    } = &recording;
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(
             &json!({ "file": args.out, "replaced": replaced, "kept": kept, "fault": fault }),
         )?;
     } else {
-        ctx.out.print(&format_recording(&recording, &args.out, ctx.out.uses_colour()))?;
+        ctx.out.print(&format_redaction_summary(&recording, &args.out, ctx.out.uses_colour()))?;
     }
     let Some(fault) = fault else { return Ok(Exit::Ok) };
     eprintln!("warning: {fault}");
     Ok(Exit::Unhealthy(codes::DEGRADED))
 }
 
-fn run_recording(target: &RecordingTarget, args: &RecordArgs) -> Result<Recording, Failure> {
+fn record_agent_exchange(
+    target: &RecordingTarget,
+    args: &RecordArgs,
+) -> Result<Recording, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| {
         Failure::new(
             codes::ERROR,
             format!("cannot start the async runtime: {e}"),
-            NO_FILE_WRITTEN,
+            NO_FILE_WRITTEN_EFFECT,
             remedy!("ulimit -a"),
             remedy!("try again"),
         )
@@ -168,7 +176,7 @@ fn run_recording(target: &RecordingTarget, args: &RecordArgs) -> Result<Recordin
             Failure::new(
                 codes::ERROR,
                 escape_controls(&failure.message),
-                NO_FILE_WRITTEN,
+                NO_FILE_WRITTEN_EFFECT,
                 inspect,
                 next,
             )
@@ -178,21 +186,25 @@ fn run_recording(target: &RecordingTarget, args: &RecordArgs) -> Result<Recordin
 
 /// Fails if the plug may power a ring member or a machine of another site. Otherwise returns a
 /// sentence for the confirmation prompt that says how much could be checked.
-fn ensure_plug_unused(ctx: &CliContext, target: &RecordingTarget) -> Result<&'static str, Failure> {
+fn reject_plug_in_use(ctx: &CliContext, target: &RecordingTarget) -> Result<&'static str, Failure> {
     let mut known: Vec<(Vec<Device>, Vec<String>)> = Vec::new();
     let socket = node::socket_path(ctx);
     if socket.exists() {
-        let ring =
-            query_membership(&socket).map_err(|e| node::control_failure(&e))?.nodes.into_iter();
+        let ring = query_membership(&socket)
+            .map_err(|e| node::failure_from_control_error(&e))?
+            .nodes
+            .into_iter();
         let members =
             ring.filter(|node| node.absence_reason.is_none()).map(|node| node.name).collect();
-        known.push((tierce_cluster::fence_devices(&node::fetch_cib(&socket)?), members));
+        known.push((tierce_cluster::parse_fence_devices(&node::fetch_cib(&socket)?), members));
     }
     if default_config_path().exists() {
         for fence in &load_config(&default_config_path())?.fences {
             let machines = fence.devices.iter().map(|device| device.machine.clone()).collect();
-            known
-                .push((fence.build_topology().map_err(|e| node::refusal_failure(&e))?.0, machines));
+            known.push((
+                fence.build_devices_and_levels().map_err(|e| node::refused_request_failure(&e))?.0,
+                machines,
+            ));
         }
     }
     for (devices, machines) in &known {
@@ -200,7 +212,7 @@ fn ensure_plug_unused(ctx: &CliContext, target: &RecordingTarget) -> Result<&'st
             |node: &&String| devices.iter().any(|device| target.may_power_node(device, node));
         if let Some(node) = machines.iter().find(is_powered) {
             return Err(Failure::new(
-                codes::UNSAFE,
+                codes::UNSAFE_WITHOUT_FORCE,
                 escape_controls(&format!(
                     "{} may feed {node}, which is in use",
                     target.display_name()
@@ -218,7 +230,7 @@ fn ensure_plug_unused(ctx: &CliContext, target: &RecordingTarget) -> Result<&'st
     })
 }
 
-fn format_recording(recording: &Recording, file: &Path, colour: bool) -> String {
+fn format_redaction_summary(recording: &Recording, file: &Path, colour: bool) -> String {
     let mut table = Table::new(&["REPLACED", "WAS", "IS NOW"]);
     for replacement in &recording.replacements {
         let original = replacement.original.as_deref().unwrap_or("(not shown)");

@@ -110,7 +110,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     let operands = args.get(1..).unwrap_or_default();
     if let [first, name, rest @ ..] = operands
-        && first == compat::SUBCOMMAND
+        && first == compat::COMPAT_SUBCOMMAND
     {
         return compat::run(&name.to_string_lossy(), rest);
     }
@@ -119,8 +119,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(code) => return code,
     };
     let ctx = CliContext::new(cli.globals);
-    let is_report = matches!(&cli.command, Command::Drill(args) if args.is_report());
-    if matches!(ctx.out.format(), Format::Junit | Format::Html) && !is_report {
+    let is_report = matches!(&cli.command, Command::Drill(args) if args.is_report_command());
+    if matches!(ctx.out.output_format(), Format::Junit | Format::Html) && !is_report {
         return ctx.out.report_failure(&Failure::new(
             codes::USAGE,
             "the junit and html formats are for drill reports only",
@@ -142,7 +142,7 @@ fn dispatch(ctx: &CliContext, command: Command, args: &[OsString]) -> Result<Exi
         Command::Top(args) => top::run(ctx, &args),
         Command::Web(args) => web::run(ctx, &args),
         Command::Alerts(args) => alerts::run(ctx, &args),
-        Command::Init(args) => setup::init(ctx, &args),
+        Command::Init(args) => setup::init_first_machine(ctx, &args),
         Command::Invite(args) => setup::invite(ctx, &args),
         Command::Join(args) => setup::join(ctx, &args),
         Command::Tickets(args) => tickets::run(ctx, args),
@@ -152,7 +152,7 @@ fn dispatch(ctx: &CliContext, command: Command, args: &[OsString]) -> Result<Exi
         Command::Sbd(args) => sbd::run(ctx, &args),
         Command::Cluster(args) => cluster::run(ctx, &args),
         Command::Config(command) => config::run(ctx, command),
-        Command::Cib(CibCommand::Explain(args)) => plan::explain(ctx, &args),
+        Command::Cib(CibCommand::Explain(args)) => plan::explain_placement(ctx, &args),
         Command::Cib(CibCommand::Document(command)) => cib::run(ctx, command),
         Command::Plan(args) => plan::run(ctx, &args),
         Command::Pki(args) => pki::run(ctx, args),

@@ -11,7 +11,7 @@ pub(crate) const DEFAULT_MOVE_TIMEOUT: Duration = Duration::from_mins(15);
 /// ninth service would be down while it waits for its turn.
 pub(crate) const MAX_PARALLEL_MOVES: usize = 8;
 /// Refresh interval of `tierce status -w`.
-pub(crate) const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const STATUS_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const DEFAULT_HISTORY_ENTRIES: u32 = 50;
 pub(crate) const DEFAULT_INVITE_TTL: Duration = Duration::from_hours(24);
 pub(crate) const MAX_INVITE_TTL: Duration = Duration::from_hours(30 * 24);
@@ -23,14 +23,14 @@ pub(crate) const DEFAULT_DNS_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const DEFAULT_ROUTER_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) const MAX_STDIN_LINE_BYTES: u64 = 16 * 1024;
 /// The most trace recordings that are merged at once. Each of them can be 256 MiB.
-pub(crate) const MAX_RECORDINGS: usize = 64;
+pub(crate) const MAX_MERGED_TRACE_RECORDINGS: usize = 64;
 /// The most trace records that a report includes as text. They cover about 15 minutes of a busy
 /// cluster.
-pub(crate) const MAX_REPORT_RECORDS: usize = 20_000;
+pub(crate) const MAX_REPORT_TRACE_RECORDS: usize = 20_000;
 
-/// The longest input line that `tierce trace replay` accepts. It fits the largest state encoded as
-/// JSON.
-pub(crate) const MAX_EVENT_BYTES: u64 = 64 << 20;
+/// The longest input line that `tierce trace replay` accepts. It is this large because one line may
+/// hold a whole recorded state as JSON.
+pub(crate) const MAX_REPLAY_LINE_BYTES: u64 = 64 << 20;
 /// How long `tierce join` waits for the authority, after it has used its invitation up.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);

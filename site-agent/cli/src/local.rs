@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use tierce_config::Config;
-use tierce_output::client::{CONFIG_ENV_VAR, Client, DEFAULT_SOCKET};
+use tierce_output::client::{CONFIG_ENV_VAR, Client, DEFAULT_AGENT_SOCKET};
 use tierce_remedy::{Remedy, remedy};
 
 use crate::CliContext;
@@ -12,7 +12,7 @@ use crate::CliContext;
 pub(crate) const DEFAULT_CONFIG_PATH: &str = "/etc/tierce/agent.toml";
 
 /// Targets `--socket` if given, and otherwise this machine's daemon.
-pub(crate) fn client(ctx: &CliContext) -> Client {
+pub(crate) fn daemon_client(ctx: &CliContext) -> Client {
     Client::new(ctx, ctx.globals.socket.clone().unwrap_or_else(default_socket_path))
 }
 
@@ -23,7 +23,7 @@ pub(crate) fn default_config_path() -> PathBuf {
 }
 
 fn default_socket_path() -> PathBuf {
-    let standard = Path::new(DEFAULT_SOCKET);
+    let standard = Path::new(DEFAULT_AGENT_SOCKET);
     if standard.exists() {
         return standard.to_owned();
     }
@@ -39,7 +39,8 @@ fn default_socket_path() -> PathBuf {
     }
 }
 
-/// Reports kernel gates on addresses that no ticket has, because the agent will never open them.
+/// Returns a warning and its remedy if the kernel has a gate for an address that no ticket in
+/// agent.toml uses. The agent never opens such a gate, so the address stays blocked.
 pub(crate) fn stale_gates_warning(config: &Config) -> Option<(String, Remedy)> {
     let addresses: Vec<_> =
         tierce_agent::stale_gate_addresses(config).iter().map(ToString::to_string).collect();

@@ -10,7 +10,7 @@ use tierce_cib::time::Moment;
 pub(crate) fn now() -> Option<Moment> {
     let now = Timestamp::try_from(SystemTime::now()).ok()?;
     let seconds = Some(now.as_second()).filter(|seconds| *seconds >= 0)?;
-    Moment::from_epoch(seconds, system_zone().to_offset(now).seconds())
+    Moment::from_epoch_seconds(seconds, system_zone().to_offset(now).seconds())
 }
 
 /// Returns the system's time zone, possibly without its name.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use tierce_cib::xml::Document;
-use tierce_cluster::commands::run_by_name;
+use tierce_cluster::commands;
 use tierce_cluster::control::{ControlError, DEFAULT_CONTROL_SOCKET, call_node};
 use tierce_cluster::request::GetCib;
 use tierce_cluster::settings::NodeSettings;
@@ -22,7 +22,7 @@ fn site_kind() -> SiteKind {
 }
 
 /// True if agent.toml makes this machine a node of Tierce's own cluster manager.
-pub(crate) fn is_configured() -> bool {
+pub(crate) fn is_configured_as_node() -> bool {
     matches!(site_kind(), SiteKind::Nodes(_))
 }
 
@@ -36,7 +36,8 @@ pub(crate) fn socket_path(ctx: &CliContext) -> PathBuf {
     })
 }
 
-/// Fails at a single-machine site or a Pacemaker site. At the latter, the error suggests
+/// Returns the path of the node's control socket. Fails if there is no such socket because the site
+/// is a single machine or is managed by Pacemaker. In the latter case, the error suggests
 /// `pacemaker_command`.
 pub(crate) fn require_node_socket(
     ctx: &CliContext,
@@ -65,7 +66,7 @@ pub(crate) fn require_node_socket(
 }
 
 /// Falls back to single-node settings named after the host if agent.toml configures no node.
-pub(crate) fn load_settings() -> NodeSettings {
+pub(crate) fn load_node_settings() -> NodeSettings {
     let path = default_config_path();
     if let Some(settings) = Config::load(&path).ok().and_then(|config| config.node_settings()) {
         return settings;
@@ -75,8 +76,8 @@ pub(crate) fn load_settings() -> NodeSettings {
 }
 
 pub(crate) fn fetch_cib(socket: &Path) -> Result<Document, Failure> {
-    let text = call_node(socket, GetCib).map_err(|e| control_failure(&e))?;
-    Document::parse(text).map_err(|e| refusal_failure(&e.to_string()))
+    let text = call_node(socket, GetCib).map_err(|e| failure_from_control_error(&e))?;
+    Document::parse(text).map_err(|e| refused_request_failure(&e.to_string()))
 }
 
 /// If `node` is not in the CIB, the error lists the known nodes.
@@ -97,14 +98,16 @@ pub(crate) fn fetch_cib_requiring_node(socket: &Path, node: &str) -> Result<Docu
     Ok(doc)
 }
 
-/// Runs one of Pacemaker's commands against the node, and returns what it prints.
+/// Runs Tierce's built-in version of the Pacemaker command `name` against the node at `socket`, and
+/// returns its output.
 pub(crate) fn run_pacemaker_command(
     socket: &Path,
     name: &str,
     args: &[&str],
 ) -> Result<String, Failure> {
     let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
-    run_by_name(name, &args, socket).map_err(|reason| refusal_failure(&reason))
+    commands::run_pacemaker_command(name, &args, socket)
+        .map_err(|reason| refused_request_failure(&reason))
 }
 
 /// With `--json`, prints `{"done": text}`.
@@ -117,7 +120,7 @@ pub(crate) fn print_success(ctx: &CliContext, text: &str) -> Result<Exit, Failur
     Ok(Exit::Ok)
 }
 
-pub(crate) fn control_failure(e: &ControlError) -> Failure {
+pub(crate) fn failure_from_control_error(e: &ControlError) -> Failure {
     let code = match e {
         ControlError::Unreachable { .. } | ControlError::TimedOut(_) => codes::NOT_CONNECTED,
         ControlError::Refused(_) | ControlError::AgentAlreadyRunning => codes::ERROR,
@@ -125,8 +128,9 @@ pub(crate) fn control_failure(e: &ControlError) -> Failure {
     Failure::from_diagnosis(code, e.diagnose(), remedy!("journalctl -u tierce-agent"))
 }
 
-/// For rejected requests: the failure states that nothing was changed.
-pub(crate) fn refusal_failure(reason: &(impl ToString + ?Sized)) -> Failure {
+/// Use this only if the request had no effect, because the failure tells the operator that nothing
+/// was changed.
+pub(crate) fn refused_request_failure(reason: &(impl ToString + ?Sized)) -> Failure {
     let reason = escape_controls(&reason.to_string());
     Failure::new(
         codes::ERROR,

@@ -16,7 +16,7 @@ use tierce_api::control::ControlOp;
 use tierce_api::health::CERTIFICATE_EXPIRY_MARGIN;
 use tierce_config::Config;
 use tierce_link::join;
-use tierce_link::limits::MAX_ADDRESSES;
+use tierce_link::limits::MAX_ADDRESSES_PER_LIST;
 use tierce_link::pki::{
     InvitationState, IssuedCertInfo, KEY_FILE, MemberCredentials, RevocationTarget, Serial,
 };
@@ -125,13 +125,13 @@ struct RotateArgs {
 
 pub(crate) fn run(ctx: &CliContext, args: PkiArgs) -> Result<Exit, Failure> {
     match (args.command, args.ca, args.dir) {
-        (None, Some(ca), _) => list_issued(ctx, &ca),
+        (None, Some(ca), _) => list_certificates_and_invitations(ctx, &ca),
         (None, _, Some(dir)) => show_member_certificate(ctx, &dir),
         (None, ..) => {
             let config = load_local_config("")?;
             config.ca_dir.as_ref().map_or_else(
                 || show_member_certificate(ctx, &config.pki_dir()),
-                |ca| list_issued(ctx, ca),
+                |ca| list_certificates_and_invitations(ctx, ca),
             )
         }
         (Some(PkiCommand::Init { tenant, dir }), None, None) => init_ca(ctx, &tenant, &dir),
@@ -141,7 +141,7 @@ pub(crate) fn run(ctx: &CliContext, args: PkiArgs) -> Result<Exit, Failure> {
         (Some(PkiCommand::NewAuthority), None, None) => {
             let message =
                 "All certificates and invitations of the old authority stop working. Go on?";
-            confirm_and_submit(ctx, &local::client(ctx), message, ControlOp::NewAuthority)
+            confirm_and_submit(ctx, &local::daemon_client(ctx), message, ControlOp::NewAuthority)
         }
         (Some(PkiCommand::NewRingKey { file }), None, None) => {
             create_ring_key(&file)?;
@@ -151,7 +151,7 @@ pub(crate) fn run(ctx: &CliContext, args: PkiArgs) -> Result<Exit, Failure> {
                 &format!("{} has a new key, which is not in use yet; {hint}", file.display()),
             )
         }
-        (Some(PkiCommand::Rotate(args)), None, None) => rotate(ctx, &args),
+        (Some(PkiCommand::Rotate(args)), None, None) => rotate_certificate(ctx, &args),
         (Some(PkiCommand::Revoke { ca, serial, name: member }), None, None) => {
             let ca = match ca {
                 Some(ca) => ca,
@@ -168,7 +168,7 @@ pub(crate) fn run(ctx: &CliContext, args: PkiArgs) -> Result<Exit, Failure> {
                     )
                 })?,
             };
-            revoke(ctx, &ca, serial.as_deref(), member.as_deref())
+            revoke_certificates(ctx, &ca, serial.as_deref(), member.as_deref())
         }
         (Some(_), ..) => Err(Failure::misplaced_option(Tierce::Pki, "a folder")),
     }
@@ -244,7 +244,7 @@ pub(crate) fn open_ca(dir: &Path) -> Result<Ca, Failure> {
 }
 
 fn init_ca(ctx: &CliContext, tenant: &str, dir: &Path) -> Result<Exit, Failure> {
-    let tenant = Tenant::new(tenant).map_err(|e| identity_failure(&e))?;
+    let tenant = Tenant::new(tenant).map_err(|e| invalid_identity_failure(&e))?;
     let ca = Ca::init(dir, &tenant).map_err(|e| pki_failure(&e))?;
     let fingerprint = ca.fingerprint().to_string();
     if ctx.out.is_machine_readable() {
@@ -265,7 +265,7 @@ fn init_ca(ctx: &CliContext, tenant: &str, dir: &Path) -> Result<Exit, Failure> 
 
 /// Creates and prints an invitation with which a member gets only its certificate, and no
 /// configuration.
-pub(crate) fn print_new_invitation(
+pub(crate) fn print_certificate_only_invitation(
     ctx: &CliContext,
     ca: &Path,
     role: Role,
@@ -293,13 +293,13 @@ pub(crate) fn print_new_invitation(
     Ok(Exit::Ok)
 }
 
-fn list_issued(ctx: &CliContext, dir: &Path) -> Result<Exit, Failure> {
+fn list_certificates_and_invitations(ctx: &CliContext, dir: &Path) -> Result<Exit, Failure> {
     let ca = open_ca(dir)?;
     let listing = ca.inventory().map_err(|e| pki_failure(&e))?;
     let now = SystemTime::now();
-    let in_use = current_serials(&listing.certificates);
+    let in_use = current_serial_by_identity(&listing.certificates);
     let state = |c: &IssuedCertInfo| {
-        certificate_state(c, in_use.get(&c.identity.to_uri()) == Some(&&c.serial), now)
+        certificate_state_label(c, in_use.get(&c.identity.to_uri()) == Some(&&c.serial), now)
     };
     let label = |s: InvitationState| match s {
         InvitationState::Open => "open",
@@ -378,12 +378,16 @@ fn list_issued(ctx: &CliContext, dir: &Path) -> Result<Exit, Failure> {
 }
 
 /// Maps each identity URI to the serial of its most recent unrevoked certificate.
-fn current_serials(certificates: &[IssuedCertInfo]) -> BTreeMap<String, &Serial> {
+fn current_serial_by_identity(certificates: &[IssuedCertInfo]) -> BTreeMap<String, &Serial> {
     let live = certificates.iter().filter(|c| !c.is_revoked);
     live.map(|c| (c.identity.to_uri(), &c.serial)).collect()
 }
 
-fn certificate_state(c: &IssuedCertInfo, in_use: bool, now: SystemTime) -> (&'static str, Tone) {
+fn certificate_state_label(
+    c: &IssuedCertInfo,
+    in_use: bool,
+    now: SystemTime,
+) -> (&'static str, Tone) {
     let remaining = c.not_after.duration_since(now).unwrap_or_default();
     match (c.is_revoked, in_use, remaining) {
         (true, ..) => ("revoked", Tone::Plain),
@@ -394,7 +398,7 @@ fn certificate_state(c: &IssuedCertInfo, in_use: bool, now: SystemTime) -> (&'st
     }
 }
 
-fn revoke(
+fn revoke_certificates(
     ctx: &CliContext,
     dir: &Path,
     serial: Option<&str>,
@@ -436,7 +440,7 @@ fn revoke(
     Ok(Exit::Ok)
 }
 
-fn rotate(ctx: &CliContext, args: &RotateArgs) -> Result<Exit, Failure> {
+fn rotate_certificate(ctx: &CliContext, args: &RotateArgs) -> Result<Exit, Failure> {
     let (info, dir) = match (&args.ca, &args.member_dir, &args.dir) {
         (Some(ca), Some(member), _) => {
             (open_ca(ca)?.rotate_member_credentials(member).map_err(|e| pki_failure(&e))?, member)
@@ -449,17 +453,18 @@ fn rotate(ctx: &CliContext, args: &RotateArgs) -> Result<Exit, Failure> {
             let config = load_local_config(" rotate")?;
             let (ca, dir) = (config.ca_dir.clone(), config.pki_dir());
             let others = config.members.iter().filter(|m| m.name != config.site);
-            let addresses = others.flat_map(|m| m.addresses.clone()).take(MAX_ADDRESSES).collect();
+            let addresses =
+                others.flat_map(|m| m.addresses.clone()).take(MAX_ADDRESSES_PER_LIST).collect();
             let (member_dir, dir) =
                 if ca.is_some() { (Some(dir), None) } else { (None, Some(dir)) };
-            return rotate(ctx, &RotateArgs { ca, member_dir, dir, addresses });
+            return rotate_certificate(ctx, &RotateArgs { ca, member_dir, dir, addresses });
         }
     };
     print_certificate(ctx, &info, dir, "renewed")
 }
 
 fn show_member_certificate(ctx: &CliContext, dir: &Path) -> Result<Exit, Failure> {
-    let info = MemberCredentials::load(dir).map_err(|e| pki_failure(&e))?.info;
+    let info = MemberCredentials::load(dir).map_err(|e| pki_failure(&e))?.cert_info;
     print_certificate(ctx, &info, dir, "found")
 }
 
@@ -474,7 +479,7 @@ pub(crate) fn print_certificate(
         ctx.out.print_serialized(&json!({
             "identity": info.identity.to_uri(), "dir": dir, "serial": info.serial.to_string(),
             "begins": format_utc(info.not_before), "ends": format_utc(info.not_after),
-            "fingerprint": info.fingerprint.to_string(), "ending": info.is_expiring(now),
+            "fingerprint": info.fingerprint.to_string(), "ending": info.needs_expiry_warning(now),
         }))?;
     } else {
         let ends = format_time_with_age(info.not_after, now);
@@ -483,7 +488,7 @@ pub(crate) fn print_certificate(
             "certificate of {identity} {verb} in {dir_name}; it ends {ends}"
         ))?;
     }
-    if info.is_expiring(now) {
+    if info.needs_expiry_warning(now) {
         eprintln!(
             "warning: it ends {}; {}",
             format_time_with_age(info.not_after, now),
@@ -511,10 +516,10 @@ pub(crate) fn block_on<F: Future>(future: F) -> Result<F::Output, Failure> {
 }
 
 pub(crate) fn parse_member_name(text: &str) -> Result<Name, Failure> {
-    Name::new(text).map_err(|e| identity_failure(&e))
+    Name::new(text).map_err(|e| invalid_identity_failure(&e))
 }
 
-pub(crate) fn identity_failure(e: &IdentityError) -> Failure {
+pub(crate) fn invalid_identity_failure(e: &IdentityError) -> Failure {
     Failure::from_diagnosis(codes::USAGE, e.diagnose(), Tierce::PkiHelp)
 }
 
@@ -522,7 +527,7 @@ pub(crate) fn pki_failure(e: &PkiError) -> Failure {
     let code = match e {
         PkiError::InvalidIdentity(_) | PkiError::InvalidInvitation(_) => codes::USAGE,
         PkiError::NothingToRevoke(_) => codes::NOT_FOUND,
-        PkiError::InvalidFile { .. } => codes::CONFIG,
+        PkiError::InvalidFile { .. } => codes::INVALID_FILE,
         PkiError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
             codes::NOT_FOUND
         }
@@ -538,7 +543,7 @@ pub(crate) fn join_failure(e: &JoinError) -> Failure {
             codes::UNAVAILABLE
         }
         JoinError::InvalidAddresses(_) => codes::USAGE,
-        JoinError::Refused(JoinRefusal::Expired) => codes::EXPIRED,
+        JoinError::Refused(JoinRefusal::Expired) => codes::INVITATION_EXPIRED,
         JoinError::Refused(JoinRefusal::UnknownSecret) => codes::NOT_FOUND,
         _ => codes::ERROR,
     };
@@ -576,22 +581,27 @@ mod tests {
             is_revoked: revoked,
         };
         let all = [issued("01", 5, false), issued("02", 10, false), issued("03", 80, true)];
-        let in_use = current_serials(&all);
+        let in_use = current_serial_by_identity(&all);
         let states: Vec<&str> = all
             .iter()
             .map(|c| {
-                certificate_state(c, in_use.get(&c.identity.to_uri()) == Some(&&c.serial), now).0
+                certificate_state_label(
+                    c,
+                    in_use.get(&c.identity.to_uri()) == Some(&&c.serial),
+                    now,
+                )
+                .0
             })
             .collect();
         assert_eq!(states, ["replaced", "ending", "revoked"]);
-        assert_eq!(certificate_state(&issued("04", 80, false), true, now).0, "good");
-        assert_eq!(certificate_state(&issued("05", 0, false), true, now).0, "ended");
+        assert_eq!(certificate_state_label(&issued("04", 80, false), true, now).0, "good");
+        assert_eq!(certificate_state_label(&issued("05", 0, false), true, now).0, "ended");
     }
 
     #[test]
     fn join_refusals_map_to_exit_codes() {
         let code = |r: JoinRefusal| join_failure(&JoinError::Refused(r)).view.exit_code;
-        assert_eq!(code(JoinRefusal::Expired), codes::EXPIRED);
+        assert_eq!(code(JoinRefusal::Expired), codes::INVITATION_EXPIRED);
         assert_eq!(code(JoinRefusal::UnknownSecret), codes::NOT_FOUND);
         assert_eq!(code(JoinRefusal::AlreadyUsed), codes::ERROR);
         let used = join_failure(&JoinError::Refused(JoinRefusal::AlreadyUsed)).view;

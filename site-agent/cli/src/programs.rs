@@ -21,7 +21,7 @@ pub(crate) const LAB_PROGRAM: &str = "tierce-lab";
 
 /// Replaces this process with a program. Returns only if that fails.
 pub(crate) fn exec(name: &str, args: &[OsString]) -> Failure {
-    match find_program(name) {
+    match find_sibling_program(name) {
         Ok(path) => spawn_failure(name, &Command::new(path).args(args).exec()),
         Err(failure) => failure,
     }
@@ -29,10 +29,10 @@ pub(crate) fn exec(name: &str, args: &[OsString]) -> Failure {
 
 /// Runs a drill in `tierce-lab`, and returns its exit code.
 #[expect(clippy::disallowed_methods, reason = "the program uses the operator's terminal")]
-pub(crate) fn run_lab_drill(program: &LabRunSpec) -> Result<u8, Failure> {
+pub(crate) fn run_lab_drill(spec: &LabRunSpec) -> Result<u8, Failure> {
     let failed = |e: &dyn std::fmt::Display| spawn_failure(LAB_PROGRAM, e);
-    let mut command = tokio::process::Command::new(find_program(LAB_PROGRAM)?);
-    command.arg("drill").arg(serde_json::to_string(program).map_err(|e| failed(&e))?);
+    let mut command = tokio::process::Command::new(find_sibling_program(LAB_PROGRAM)?);
+    command.arg("drill").arg(serde_json::to_string(spec).map_err(|e| failed(&e))?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|e| failed(&e))?.block_on(async {
         // Forward signals and keep waiting, so that the child can clean up and report its result.
@@ -58,7 +58,7 @@ pub(crate) fn run_lab_drill(program: &LabRunSpec) -> Result<u8, Failure> {
 }
 
 /// Searches only the directory of the current executable, not `PATH`.
-pub(crate) fn find_program(name: &str) -> Result<PathBuf, Failure> {
+pub(crate) fn find_sibling_program(name: &str) -> Result<PathBuf, Failure> {
     let current_exe = std::env::current_exe().map_err(|e| spawn_failure(name, &e))?;
     let path = current_exe.with_file_name(name);
     if path.is_file() {

@@ -20,7 +20,7 @@ use crate::limits::CIB_QUERY_TIMEOUT;
 
 /// Runs the checks that `tierce_config::check` omits because they need the kernel or the live CIB.
 /// If the cluster manager does not answer, the CIB's resources are not checked.
-pub(crate) fn check_protection(config: &Config) -> Vec<Diagnostic> {
+pub(crate) fn check_overlap_protection(config: &Config) -> Vec<Diagnostic> {
     let mut assessments = fetch_live_cib(config)
         .map(|(cib, manager)| assess_protection(&cib, manager, &config.protection_policies()))
         .unwrap_or_default();
@@ -70,13 +70,13 @@ pub(crate) fn missing_bpf_warning(config: &Config) -> Option<Diagnostic> {
     })
 }
 
-/// Turns the first error of [`check_protection`] into the failure of a command.
+/// Turns the first error of [`check_overlap_protection`] into the failure of a command.
 pub(crate) fn fail_on_protection_error(diagnostics: &[Diagnostic]) -> Result<(), Failure> {
     let Some(error) = diagnostics.iter().find(|entry| entry.level == DiagnosticLevel::Error) else {
         return Ok(());
     };
     Err(Failure::new(
-        codes::CONFIG,
+        codes::INVALID_FILE,
         error.message.clone(),
         "with this file, the site takes no grant of that ticket",
         remedy!("docs/containment.md"),

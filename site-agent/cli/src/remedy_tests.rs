@@ -41,14 +41,15 @@ fn every_suggested_subcommand_exists() {
 
 /// Returns the first subcommand or option in `text` that `root` does not define. `text` is what
 /// follows the program's name in a message, so it may omit arguments or continue as a sentence.
-fn find_unknown_word<'a>(root: &Command, text: &'a str) -> Option<&'a str> {
+fn find_unknown_subcommand_or_option<'a>(root: &Command, text: &'a str) -> Option<&'a str> {
     /// Ordinary words that follow a command name in a sentence, and are not subcommands.
-    const PROSE_WORDS: &[&str] = &["commands", "has", "shows"];
+    const NON_COMMAND_WORDS: &[&str] = &["commands", "has", "shows"];
     let text = text.split(['"', '`', ';', ',', '(', ')', '\\', '<', '|']).next()?;
     let text = text.split("  ").next()?.split(". ").next()?;
     let (mut command, mut in_path) = (root, true);
     for word in text.split(' ').map(|word| word.trim_end_matches(['.', ':'])) {
-        // The lab is another program, which has its own grammar.
+        // Stop where the next command begins. Also stop at `lab`, because another program parses
+        // its arguments.
         if word == "tierce" || command.get_name() == "lab" {
             break;
         }
@@ -64,7 +65,7 @@ fn find_unknown_word<'a>(root: &Command, text: &'a str) -> Option<&'a str> {
             let is_name = word.starts_with(|c: char| c.is_ascii_lowercase())
                 && word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
             let takes_value = command.get_positionals().next().is_some();
-            return (is_name && !takes_value && !PROSE_WORDS.contains(&word)).then_some(word);
+            return (is_name && !takes_value && !NON_COMMAND_WORDS.contains(&word)).then_some(word);
         }
     }
     None
@@ -75,12 +76,15 @@ fn help_and_prose_name_only_commands_and_options_that_exist() {
     /// Words that may follow the program's name without being a clap subcommand. The first three
     /// occur in cryptographic domain separators. The fourth is handled before the arguments are
     /// parsed.
-    const EXEMPT_PREFIXES: &[&str] =
+    const UNCHECKED_COMMAND_PREFIXES: &[&str] =
         &["authority ", "invitation ", "statement ", "pacemaker-compat "];
     let mut grammar = Cli::command();
     grammar.build();
-    assert_eq!(find_unknown_word(&grammar, "tickets grnat web"), Some("grnat"));
-    assert_eq!(find_unknown_word(&grammar, "tickets grant {name} --too rome"), Some("--too"));
+    assert_eq!(find_unknown_subcommand_or_option(&grammar, "tickets grnat web"), Some("grnat"));
+    assert_eq!(
+        find_unknown_subcommand_or_option(&grammar, "tickets grant {name} --too rome"),
+        Some("--too")
+    );
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut pending = vec![root.join("arbitrator"), root.join("site-agent")];
@@ -100,11 +104,14 @@ fn help_and_prose_name_only_commands_and_options_that_exist() {
                     let text = &line[offset + program.len()..];
                     let begins_word =
                         offset == 0 || line[..offset].ends_with([' ', '"', '`', '(', '>']);
-                    if begins_word && !EXEMPT_PREFIXES.iter().any(|exempt| text.starts_with(exempt))
+                    if begins_word
+                        && !UNCHECKED_COMMAND_PREFIXES.iter().any(|exempt| text.starts_with(exempt))
                     {
                         mentions += 1;
                         let describe = |word| format!("{}: {word}: {line}", path.display());
-                        errors.extend(find_unknown_word(&grammar, text).map(describe));
+                        errors.extend(
+                            find_unknown_subcommand_or_option(&grammar, text).map(describe),
+                        );
                     }
                 }
             }

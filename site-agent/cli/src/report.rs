@@ -17,7 +17,7 @@ use std::time::{Instant, SystemTime};
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tierce_agent::report::collect;
+use tierce_agent::report::collect_diagnostics;
 use tierce_config::Config;
 use tierce_link::Name;
 use tierce_link::report::ReportClient;
@@ -30,7 +30,7 @@ use crate::codes::{self, Exit};
 use crate::config::load_config;
 use crate::failure::Failure;
 use crate::format::{escape_controls, format_millis, format_utc};
-use crate::limits::MAX_REPORT_RECORDS;
+use crate::limits::MAX_REPORT_TRACE_RECORDS;
 use crate::local::default_config_path;
 use crate::table::{Cell, Table, Tone};
 
@@ -77,7 +77,10 @@ pub(crate) fn run(ctx: &CliContext, args: &ReportArgs) -> Result<Exit, Failure> 
     let mut file = create_archive_file(&to)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| {
-        report_failure(&format!("cannot start the async runtime: {e}"), remedy!("ulimit -a"))
+        report_creation_failure(
+            &format!("cannot start the async runtime: {e}"),
+            remedy!("ulimit -a"),
+        )
     })?;
     let (mut report, statuses) = runtime.block_on(collect_from_members(&config, args.local_only));
     report.add_file("README.txt", format_readme(&name, &statuses));
@@ -85,7 +88,7 @@ pub(crate) fn run(ctx: &CliContext, args: &ReportArgs) -> Result<Exit, Failure> 
     let packed = report.pack(&name).and_then(|packed| file.write_all(&packed).map(|()| packed));
     let packed = packed.map_err(|e| {
         let _ = std::fs::remove_file(&to);
-        report_failure(&format!("{} cannot be written: {e}", to.display()), remedy!("df"))
+        report_creation_failure(&format!("{} cannot be written: {e}", to.display()), remedy!("df"))
     })?;
     if ctx.out.is_machine_readable() {
         let view = json!({ "file": to, "bytes": packed.len(), "members": statuses });
@@ -96,7 +99,7 @@ pub(crate) fn run(ctx: &CliContext, args: &ReportArgs) -> Result<Exit, Failure> 
     Ok(Exit::Ok)
 }
 
-fn report_failure(message: &str, inspect: Remedy) -> Failure {
+fn report_creation_failure(message: &str, inspect: Remedy) -> Failure {
     Failure::new(
         codes::ERROR,
         message,
@@ -110,7 +113,7 @@ fn report_failure(message: &str, inspect: Remedy) -> Failure {
 fn create_archive_file(to: &Path) -> Result<std::fs::File, Failure> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to);
     file.map_err(|e| {
-        report_failure(
+        report_creation_failure(
             &format!("{} cannot be created: {e}", to.display()),
             remedy!("ls -ld the folder"),
         )
@@ -129,9 +132,10 @@ async fn collect_from_members(
     let local_secrets = Arc::new(OnceLock::new());
     let secrets = local_secrets.clone();
     tasks.spawn(async move {
-        let gathered = tokio::task::spawn_blocking(move || collect(&local_config)).await;
+        let gathered =
+            tokio::task::spawn_blocking(move || collect_diagnostics(&local_config)).await;
         let (archive, found_secrets) = gathered.unwrap_or_default();
-        let _ = secrets.set(found_secrets.without_numbers());
+        let _ = secrets.set(found_secrets.without_placeholder_numbers());
         MemberResponse { member: site, address: None, result: Ok(archive), took_ms: elapsed_ms() }
     });
     let mut statuses = Vec::new();
@@ -190,7 +194,7 @@ async fn collect_from_members(
     // Another member's log may contain a secret of this site, which that member cannot recognize.
     if let Some(secrets) = local_secrets.get() {
         let others = responses.iter_mut().filter(|r| r.address.is_some());
-        others.filter_map(|r| r.result.as_mut().ok()).for_each(|p| p.remove_secrets(secrets));
+        others.filter_map(|r| r.result.as_mut().ok()).for_each(|p| p.remove_known_secrets(secrets));
     }
     // This machine may appear twice, because it also answers over the network. Only a machine's
     // first response is kept, so sort the locally gathered one first, which is complete.
@@ -200,7 +204,7 @@ async fn collect_from_members(
     (report, statuses)
 }
 
-/// A member's part of the report is missing.
+/// The reason why a member's files could not be collected for the report.
 #[derive(Debug, thiserror::Error)]
 enum CollectError {
     #[error(transparent)]
@@ -272,14 +276,14 @@ fn merge_responses(
     (report, statuses)
 }
 
-/// Returns the id in the archive's `machine.json`. It identifies a machine that responds at several
-/// addresses.
+/// Returns the id in the archive's `machine.json`. Equal ids reveal that responses from several
+/// addresses came from the same machine.
 fn machine_id(archive: &ReportArchive) -> Option<String> {
-    let view: Value = serde_json::from_slice(archive.get("machine.json")?).ok()?;
+    let view: Value = serde_json::from_slice(archive.file_content("machine.json")?).ok()?;
     Some(view["id"].as_str()?.to_owned())
 }
 
-/// Renders the last `MAX_REPORT_RECORDS` records of all recordings in causal order.
+/// Renders the last `MAX_REPORT_TRACE_RECORDS` records of all recordings in causal order.
 fn format_timeline(report: &ReportArchive) -> String {
     let (recordings, read_errors) = report.parse_recordings();
     let merged = merge(&recordings);
@@ -287,14 +291,14 @@ fn format_timeline(report: &ReportArchive) -> String {
     for reason in read_errors {
         let _ = writeln!(text, "# {reason}");
     }
-    text + &format_entries(&merged[merged.len().saturating_sub(MAX_REPORT_RECORDS)..])
+    text + &format_entries(&merged[merged.len().saturating_sub(MAX_REPORT_TRACE_RECORDS)..])
 }
 
 fn format_readme(name: &str, statuses: &[CollectionStatus]) -> String {
     let mut text = format!(
         "{name}, made by tierce {}\n\n\
-         timeline.txt        the last {MAX_REPORT_RECORDS} records of all members, causes before \
-         effects\n\
+         timeline.txt        the last {MAX_REPORT_TRACE_RECORDS} records of all members, causes \
+         before effects\n\
          MEMBER/status.json  what that member knows of the cluster\n\
          MEMBER/agent.toml   its file, without secrets\n\
          MEMBER/cib.xml      the configuration and state of its site's nodes: {plan}, {explain}\n\

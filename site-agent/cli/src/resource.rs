@@ -93,7 +93,8 @@ impl ActionArg {
 /// Exits with 0 only if the resource agent does, so a monitor of a stopped resource exits with an
 /// error.
 pub(crate) fn run(ctx: &CliContext, socket: &Path, args: &TryArgs) -> Result<Exit, Failure> {
-    let node = NodeSettings { control_socket: socket.to_owned(), ..crate::node::load_settings() };
+    let node =
+        NodeSettings { control_socket: socket.to_owned(), ..crate::node::load_node_settings() };
     // A single-machine site defines its resources in agent.toml, not in a CIB.
     let standalone = args.cib.is_none()
         && !args.agent_or_resource.contains(':')
@@ -126,7 +127,7 @@ pub(crate) fn run(ctx: &CliContext, socket: &Path, args: &TryArgs) -> Result<Exi
         // Require the stronger confirmation, because a start or promotion that bypasses the cluster
         // can duplicate a resource that runs elsewhere.
         if matches!(action, Action::Start | Action::Promote) {
-            confirm::confirm_by_name(ctx, &prompt, &target)?;
+            confirm::confirm_by_typing_name(ctx, &prompt, &target)?;
         } else {
             confirm::confirm_change(ctx, &format!("{prompt}?"))?;
         }
@@ -197,10 +198,14 @@ fn execute_action(
     let failed = |e: &dyn std::fmt::Display| usage_error(&e.to_string());
     // Without `--every`, a monitor runs as a probe, like a cluster's first check of a resource.
     let probe = action == Action::Monitor && args.interval.is_none();
-    let by_hand = !args.parameters.is_empty();
+    let has_manual_parameters = !args.parameters.is_empty();
     let timeout = Some(args.action_timeout);
-    let mut context =
-        ActionContext { timeout, is_probe: probe, is_manual: by_hand, ..ActionContext::default() };
+    let mut context = ActionContext {
+        timeout,
+        is_probe: probe,
+        is_run_by_operator: has_manual_parameters,
+        ..ActionContext::default()
+    };
     let dir = args.trace.then(tempfile::tempdir).transpose().map_err(|e| failed(&e))?;
     let trace = dir.as_ref().map(|dir| dir.path().join("trace"));
     if let Some(trace) = &trace {
@@ -273,7 +278,7 @@ fn spec_from_cib(doc: &Document, id: &str) -> Result<ResourceSpec, Failure> {
         )
     };
     let resource = found.next().ok_or_else(missing)?;
-    let agent = resource.agent_spec().unwrap_or_default();
+    let agent = resource.full_agent_name().unwrap_or_default();
     let mut spec = ResourceSpec::new(id, &agent).map_err(|e| usage_error(&e.to_string()))?;
     let mut pairs = NvPairs::default();
     pairs.merge_sets(resource.attribute_sets("instance_attributes"), &ids, &RuleContext::default());

@@ -63,7 +63,9 @@ struct TicketRoute {
 pub(crate) fn run(ctx: &CliContext, args: RouteArgs) -> Result<Exit, Failure> {
     let ticket = match args.command {
         Some(RouteCommand::Test(selection)) => return test_routes(ctx, &selection),
-        Some(RouteCommand::Setup(selection)) => return print_router_config(ctx, &selection),
+        Some(RouteCommand::Setup(selection)) => {
+            return print_routing_daemon_config(ctx, &selection);
+        }
         Some(RouteCommand::Show { ticket }) => ticket,
         None => None,
     };
@@ -76,7 +78,7 @@ pub(crate) fn run(ctx: &CliContext, args: RouteArgs) -> Result<Exit, Failure> {
 }
 
 fn query_agent_routes(ctx: &CliContext, wanted: Option<&str>) -> Result<Vec<TicketRoute>, Failure> {
-    let status = local::client(ctx).fetch_status(false)?;
+    let status = local::daemon_client(ctx).fetch_status(false)?;
     let tickets = status.tickets.into_iter().filter(|t| wanted.is_none_or(|name| name == t.name));
     let routes = tickets.flat_map(|t| {
         let ticket = t.name;
@@ -113,7 +115,8 @@ impl RouteSelection {
 }
 
 fn test_routes(ctx: &CliContext, selection: &RouteSelection) -> Result<Exit, Failure> {
-    // An explicit `--config` is tested directly, even if an agent is running.
+    // With `--config`, probe the routers from this process, because a running agent may use another
+    // file.
     let from_agent = if selection.config.is_none() {
         query_agent_routes(ctx, selection.ticket.as_deref())
             .ok()
@@ -123,7 +126,7 @@ fn test_routes(ctx: &CliContext, selection: &RouteSelection) -> Result<Exit, Fai
     };
     let mut observed = match from_agent {
         Some(observed) => observed,
-        None => probe_routers_directly(ctx, selection)?,
+        None => probe_routers_without_agent(ctx, selection)?,
     };
     let kernel = routes::check_gate_expiry();
     for entry in &mut observed {
@@ -137,7 +140,7 @@ fn test_routes(ctx: &CliContext, selection: &RouteSelection) -> Result<Exit, Fai
     })
 }
 
-fn probe_routers_directly(
+fn probe_routers_without_agent(
     ctx: &CliContext,
     selection: &RouteSelection,
 ) -> Result<Vec<TicketRoute>, Failure> {
@@ -205,13 +208,16 @@ fn print_routes(ctx: &CliContext, observed: &[TicketRoute]) -> Result<(), Failur
     ctx.out.print_line(&text)
 }
 
-fn print_router_config(ctx: &CliContext, selection: &RouteSelection) -> Result<Exit, Failure> {
+fn print_routing_daemon_config(
+    ctx: &CliContext,
+    selection: &RouteSelection,
+) -> Result<Exit, Failure> {
     let mut text = String::new();
     for (ticket, route) in selection.load_routes()? {
         let Some(lines) = routes::required_daemon_config(&route) else { continue };
         let lines = lines.map_err(|error| {
             Failure::from_diagnosis(
-                codes::CONFIG,
+                codes::INVALID_FILE,
                 Diagnosis::new(error.to_string()),
                 Tierce::ConfigCheck,
             )

@@ -63,7 +63,7 @@ enum SbdCommand {
     },
 }
 
-const NOTHING_CHANGED: &str = "nothing was changed";
+const NOTHING_CHANGED_EFFECT: &str = "nothing was changed";
 
 pub(crate) fn run(ctx: &CliContext, args: &SbdArgs) -> Result<Exit, Failure> {
     // If `--disk` appears both before and after the subcommand, clap silently drops one group of
@@ -75,7 +75,13 @@ pub(crate) fn run(ctx: &CliContext, args: &SbdArgs) -> Result<Exit, Failure> {
             "--disk appears both before and after the command",
             remedy!("name all disks after it"),
         );
-        return Err(Failure::new(codes::USAGE, message, NOTHING_CHANGED, Tierce::SbdHelp, hint));
+        return Err(Failure::new(
+            codes::USAGE,
+            message,
+            NOTHING_CHANGED_EFFECT,
+            Tierce::SbdHelp,
+            hint,
+        ));
     }
     let path = args.config.clone().unwrap_or_else(default_config_path);
     let needed = args.disk.is_empty() || args.config.is_some();
@@ -90,46 +96,47 @@ pub(crate) fn run(ctx: &CliContext, args: &SbdArgs) -> Result<Exit, Failure> {
             return Err(Failure::new(
                 codes::NOT_FOUND,
                 message,
-                NOTHING_CHANGED,
+                NOTHING_CHANGED_EFFECT,
                 Tierce::ConfigShow,
                 hint,
             ));
         }
     };
-    let session =
+    let sbd_context =
         SbdContext { ctx, disks, timeouts: config.as_ref().and_then(configured_sbd_timeouts) };
     match args.command.clone().unwrap_or(SbdCommand::List) {
-        SbdCommand::Show => session.show_headers(),
-        _ if !(1..=MAX_DISKS).contains(&session.disks.len()) => {
-            let message = format!("this needs one to three disks, and has {}", session.disks.len());
+        SbdCommand::Show => sbd_context.show_headers(),
+        _ if !(1..=MAX_DISKS).contains(&sbd_context.disks.len()) => {
+            let message =
+                format!("this needs one to three disks, and has {}", sbd_context.disks.len());
             Err(Failure::new(
                 codes::USAGE,
                 message,
-                NOTHING_CHANGED,
+                NOTHING_CHANGED_EFFECT,
                 Tierce::SbdShow,
                 remedy!("use --disk"),
             ))
         }
-        SbdCommand::Create { watchdog } => session.initialize_disks(watchdog),
-        SbdCommand::List => session.list_slots(),
+        SbdCommand::Create { watchdog } => sbd_context.initialize_disks(watchdog),
+        SbdCommand::List => sbd_context.list_slots(),
         SbdCommand::Ping { node } => {
             let host = nix::unistd::gethostname().unwrap_or_default();
             let (node, from) = (
                 parse_node_name(&node)?,
                 parse_node_name(&host.to_string_lossy()).or(parse_node_name("tierce"))?,
             );
-            session.run_and_print(move |disk| {
-                let took = admin::ping(disk, node, from)?;
+            sbd_context.run_on_each_disk_and_print(move |disk| {
+                let took = admin::ping_node(disk, node, from)?;
                 Ok(format!("{node} has answered after {} ms", took.as_millis()))
             })
         }
         SbdCommand::Clear { node } => {
             let node = parse_node_name(&node)?;
             confirm::confirm_change(ctx, &format!("Remove the message for {node}, even a pill?"))?;
-            session.run_and_print(move |disk| {
+            sbd_context.run_on_each_disk_and_print(move |disk| {
                 Ok(admin::clear_mailbox(disk, node)?
                     .map_or(format!("{node} has no message"), |old| {
-                        format!("removed \"{}\" from {}", old.command.as_str(), old.from)
+                        format!("removed \"{}\" from {}", old.command.as_str(), old.sender)
                     }))
             })
         }
@@ -139,7 +146,10 @@ pub(crate) fn run(ctx: &CliContext, args: &SbdArgs) -> Result<Exit, Failure> {
 /// `None` unless the configuration describes a node that runs SBD.
 pub(crate) fn configured_sbd_timeouts(config: &Config) -> Option<SbdTimeouts> {
     let node = config.node_settings().filter(|node| node.guard.sbd_disks.is_some())?;
-    Some(SbdTimeouts::new(node.guard.last_resort_margin(), node.ring_timing().vote_binding()))
+    Some(SbdTimeouts::new(
+        node.guard.last_resort_margin(),
+        node.ring_timing().vote_binding_duration(),
+    ))
 }
 
 fn parse_node_name(text: &str) -> Result<SlotName, Failure> {
@@ -148,7 +158,7 @@ fn parse_node_name(text: &str) -> Result<SlotName, Failure> {
         Failure::new(
             codes::USAGE,
             message,
-            NOTHING_CHANGED,
+            NOTHING_CHANGED_EFFECT,
             Tierce::SbdList,
             remedy!("use 1 to 63 octets"),
         )
@@ -217,7 +227,7 @@ impl SbdContext<'_> {
     }
 
     /// `operation` returns the line to print for its disk.
-    fn run_and_print(
+    fn run_on_each_disk_and_print(
         &self,
         operation: impl Fn(&mut Disk) -> Result<String, DiskError> + Clone + Send + 'static,
     ) -> Result<Exit, Failure> {
@@ -243,7 +253,7 @@ impl SbdContext<'_> {
             return Err(Failure::new(
                 codes::USAGE,
                 message,
-                NOTHING_CHANGED,
+                NOTHING_CHANGED_EFFECT,
                 Tierce::SbdShow,
                 hint,
             ));
@@ -257,7 +267,7 @@ impl SbdContext<'_> {
                 return Err(Failure::new(
                     codes::USAGE,
                     message,
-                    NOTHING_CHANGED,
+                    NOTHING_CHANGED_EFFECT,
                     remedy!("lsblk"),
                     remedy!("name it once"),
                 ));
@@ -265,36 +275,38 @@ impl SbdContext<'_> {
         }
         // Inspect all disks before writing to any, so that a refusal leaves them unchanged.
         for (disk, content) in self.disks.iter().zip(self.run_on_each_disk(admin::probe_content)) {
-            let existing = match content.map_err(|error| disk_failure(&error, NOTHING_CHANGED))? {
+            let existing = match content
+                .map_err(|error| disk_failure(&error, NOTHING_CHANGED_EFFECT))?
+            {
                 DiskContent::Empty => continue,
                 DiskContent::Other(message) => message.to_owned(),
                 DiskContent::Sbd(slots) => {
                     if let Some(running) = slots.iter().find(|entry| entry.is_alive) {
-                        let node = running.slot.name;
+                        let node = running.slot.node_name;
                         let message = format!("{node} runs SBD on {}", disk.display());
                         let hint = remedy!("stop tierce-agent on {node} first");
                         let inspect = Tierce::SbdList;
                         return Err(Failure::new(
                             codes::INVALID_STATE,
                             message,
-                            NOTHING_CHANGED,
+                            NOTHING_CHANGED_EFFECT,
                             inspect,
                             hint,
                         ));
                     }
                     let names =
-                        slots.iter().map(|entry| format!(", a slot of {}", entry.slot.name));
+                        slots.iter().map(|entry| format!(", a slot of {}", entry.slot.node_name));
                     format!("an SBD header{}", names.collect::<String>())
                 }
             };
             let disk = disk.display().to_string();
-            confirm::confirm_by_name(
+            confirm::confirm_by_typing_name(
                 self.ctx,
                 &format!("{disk} has {existing}; that will be destroyed"),
                 &disk,
             )?;
         }
-        self.run_and_print(move |disk| {
+        self.run_on_each_disk_and_print(move |disk| {
             let header = admin::initialize_disk(disk, watchdog)?;
             Ok(format!(
                 "created, with a watchdog of {} and the UUID {}",
@@ -304,19 +316,22 @@ impl SbdContext<'_> {
         })
     }
 
-    fn read_listings(&self) -> Vec<Result<DiskListing, DiskError>> {
+    fn read_headers_and_slots(&self) -> Vec<Result<DiskListing, DiskError>> {
         self.run_on_each_disk(admin::list_slots)
     }
 
     fn list_slots(&self) -> Result<Exit, Failure> {
-        let results = self.read_listings();
+        let results = self.read_headers_and_slots();
         let mut table = Table::new(&["NODE", "DISK", "SLOT", "RECEIVER", "WATCHDOG", "MESSAGE"]);
         let mut view = Vec::new();
         for (disk, listing) in self.disks.iter().zip(&results) {
             for entry in listing.iter().flat_map(|listing| &listing.slots) {
-                let (node, (receiver, tone)) = (entry.slot.name.to_string(), receiver_state(entry));
-                let watchdog =
-                    entry.slot.heartbeat.filter(|beat| beat.state != WatchdogState::Starting);
+                let (node, (receiver, tone)) =
+                    (entry.slot.node_name.to_string(), message_receiver_label(entry));
+                let watchdog = entry
+                    .slot
+                    .heartbeat
+                    .filter(|beat| beat.watchdog_state != WatchdogState::Starting);
                 let kind = |hardware| if hardware { "hardware" } else { "software or virtual" };
                 let watchdog_text = watchdog.map(|w| {
                     format!(
@@ -325,7 +340,7 @@ impl SbdContext<'_> {
                         kind(w.has_hardware_watchdog)
                     )
                 });
-                let message = entry.message.map(|m| (m.command.as_str(), m.from.to_string()));
+                let message = entry.message.map(|m| (m.command.as_str(), m.sender.to_string()));
                 let message_text =
                     message.as_ref().map(|(command, from)| format!("{command} from {from}"));
                 table.push_row(vec![
@@ -353,7 +368,7 @@ impl SbdContext<'_> {
     }
 
     fn show_headers(&self) -> Result<Exit, Failure> {
-        let results = self.read_listings();
+        let results = self.read_headers_and_slots();
         let mut table = Table::new(&["DISK", "UUID", "SECTOR", "SLOTS", "WATCHDOG", "MSGWAIT"]);
         let mut disks = Vec::new();
         for (disk, listing) in self.disks.iter().zip(&results) {
@@ -387,21 +402,15 @@ impl SbdContext<'_> {
             if count > 0 {
                 lines.push(format!(
                     "proof if it answers the pill: {}",
-                    seconds(times.wait_after_acknowledgement())
+                    seconds(times.post_acknowledgement_wait())
                 ));
             }
-            lines.push(format!(
-                "proof if it is silent: {}",
-                seconds(times.wait_for_silent_victim())
-            ));
+            lines.push(format!("proof if it is silent: {}", seconds(times.silent_victim_wait())));
         }
         let times = self.timeouts.map(|times| {
-            let [watchdog, answered, silent] = [
-                times.watchdog,
-                times.wait_after_acknowledgement(),
-                times.wait_for_silent_victim(),
-            ]
-            .map(|t| t.as_millis() as u64);
+            let [watchdog, answered, silent] =
+                [times.watchdog, times.post_acknowledgement_wait(), times.silent_victim_wait()]
+                    .map(|t| t.as_millis() as u64);
             json!({ "watchdogMs": watchdog, "answeredMs": answered, "silentMs": silent })
         });
         self.print_results(
@@ -414,8 +423,8 @@ impl SbdContext<'_> {
 
 /// Describes the process that watches a node's slot for messages. It is shown as "silent" if its
 /// watchdog is armed but its heartbeat does not advance.
-fn receiver_state(entry: &SlotStatus) -> (&'static str, Tone) {
-    match entry.slot.heartbeat.map(|beat| beat.state) {
+fn message_receiver_label(entry: &SlotStatus) -> (&'static str, Tone) {
+    match entry.slot.heartbeat.map(|beat| beat.watchdog_state) {
         None => ("unknown", Tone::Plain),
         Some(WatchdogState::Armed) if entry.is_alive => ("running", Tone::Good),
         Some(WatchdogState::Armed) => ("silent", Tone::Bad),

@@ -47,7 +47,7 @@ pub(crate) fn generate_man_pages(
         }
         Some(dir) => {
             std::fs::create_dir_all(dir).map_err(failed)?;
-            let [agent, arbitrator, lab] = companion_commands();
+            let [agent, arbitrator, lab] = other_program_cli_definitions();
             for (program, section) in [(command, "1"), (lab, "1"), (agent, "8"), (arbitrator, "8")]
             {
                 write_man_pages(program, section, dir).map_err(failed)?;
@@ -59,7 +59,7 @@ pub(crate) fn generate_man_pages(
 }
 
 /// The clap definitions of the agent, the arbitrator and the lab, in that order.
-pub(crate) fn companion_commands() -> [Command; 3] {
+pub(crate) fn other_program_cli_definitions() -> [Command; 3] {
     let about = "Runs a network of real routers, name servers and sites on this machine";
     let lab = LabCommand::augment_subcommands(Command::new("lab")).about(about);
     let lab = Command::new("tierce-lab").about(about).subcommand(lab);
@@ -86,7 +86,7 @@ mod tests {
 
     const COMMANDS_DOC_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
 
-    const PREFACE: &str = "\
+    const COMMANDS_DOC_PREFACE: &str = "\
 # Commands and exit codes
 
 This page is generated from the commands. `man tierce` has the same text.
@@ -109,7 +109,9 @@ Two commands serve the installation: `tierce completion SHELL` and `tierce man`.
         }
     }
 
-    /// A command with flattened help already shows its subcommands, so they get no section.
+    /// Returns the subcommands that get their own section in `commands.md`. Hidden ones get none.
+    /// Neither do those of a command with clap's `flatten_help`, because its help already includes
+    /// them.
     fn documented_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
         command
             .get_subcommands()
@@ -140,7 +142,7 @@ Two commands serve the installation: `tierce completion SHELL` and `tierce man`.
 
     #[test]
     fn commands_doc_matches_generated_help() {
-        let mut page = PREFACE.to_owned();
+        let mut page = COMMANDS_DOC_PREFACE.to_owned();
         write_exit_code_table(&mut page);
         let mut command = Cli::command().disable_help_subcommand(true);
         command.build();

@@ -6,7 +6,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use tierce_cib::schema::{Problem, Schema, Severity};
+use tierce_cib::schema::{Problem, SchemaVersion, Severity};
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
@@ -35,7 +35,11 @@ pub(crate) fn run(ctx: &CliContext, args: Vec<OsString>) -> Result<Exit, Failure
         }
     };
     let invalid_cib = |input: &str, e: Diagnosis| {
-        Failure::from_diagnosis(codes::CONFIG, e.context(input), Tierce::CibVerifyFile(&"FILE"))
+        Failure::from_diagnosis(
+            codes::INVALID_FILE,
+            e.with_subject(input),
+            Tierce::CibVerifyFile(&"FILE"),
+        )
     };
     let (doc, input) = match request.cib_file.as_deref() {
         Some(input) => {
@@ -66,16 +70,15 @@ pub(crate) fn run(ctx: &CliContext, args: Vec<OsString>) -> Result<Exit, Failure
             remedy!("--save-output FILE keeps the result elsewhere"),
         ));
     }
-    validate_schema(input, &doc)?;
-    let outcome = simulate::run_document(doc, &request, current_time()?)
+    validate_cib_schema(input, &doc)?;
+    let outcome = simulate::simulate_document(doc, &request, current_local_time()?)
         .map_err(|e| invalid_cib(input, e.diagnose()))?;
     write_output_files(&request, input, &outcome)?;
     ctx.out.print(&outcome.stdout)?;
-    Ok(if outcome.failed { Exit::Unhealthy(codes::ERROR) } else { Exit::Ok })
+    Ok(if outcome.transition_failed { Exit::Unhealthy(codes::ERROR) } else { Exit::Ok })
 }
 
-/// The wall clock, in local time.
-pub(crate) fn current_time() -> Result<Moment, Failure> {
+pub(crate) fn current_local_time() -> Result<Moment, Failure> {
     local_time::now().ok_or_else(|| {
         let error = "the system clock is out of range";
         Failure::new(
@@ -89,16 +92,16 @@ pub(crate) fn current_time() -> Result<Moment, Failure> {
 }
 
 /// Rejects a CIB that violates its declared schema, because the scheduler would misread it.
-pub(crate) fn validate_schema(input: &str, doc: &Document) -> Result<(), Failure> {
+pub(crate) fn validate_cib_schema(input: &str, doc: &Document) -> Result<(), Failure> {
     // A CIB with an unknown schema cannot be checked, and is accepted.
-    let Ok(schema) = Schema::from_document(doc) else { return Ok(()) };
+    let Ok(schema) = SchemaVersion::from_document(doc) else { return Ok(()) };
     let errors: Vec<Problem> =
         schema.validate(doc).into_iter().filter(|p| p.severity == Severity::Error).collect();
     let Some(first) = errors.first() else { return Ok(()) };
     let more =
         if errors.len() > 1 { format!(", and {} more", errors.len() - 1) } else { String::new() };
     Err(Failure::new(
-        codes::CONFIG,
+        codes::INVALID_FILE,
         format!("{input} is not valid by {schema}: {first}{more}"),
         "nothing was simulated",
         Tierce::CibVerifyFile(&input),

@@ -129,7 +129,7 @@ struct SetArgs {
 }
 
 pub(crate) fn run(ctx: &CliContext, args: SitesArgs) -> Result<Exit, Failure> {
-    let client = local::client(ctx);
+    let client = local::daemon_client(ctx);
     let Some(command) = args.command else {
         return list_members(ctx, &client, args.member_filter.as_deref());
     };
@@ -141,7 +141,7 @@ pub(crate) fn run(ctx: &CliContext, args: SitesArgs) -> Result<Exit, Failure> {
             let state = state.to_site_state();
             let prompt = format!("{site} is declared: {state}");
             if state == SiteState::Disaster {
-                confirm::confirm_by_name(ctx, &prompt, &site)?;
+                confirm::confirm_by_typing_name(ctx, &prompt, &site)?;
             } else {
                 confirm::confirm_change(ctx, &format!("{prompt}. Go on?"))?;
             }
@@ -150,10 +150,10 @@ pub(crate) fn run(ctx: &CliContext, args: SitesArgs) -> Result<Exit, Failure> {
         }
         SitesCommand::Set(SetArgs { site, attribute, ticket, .. }) => {
             let (name, value) = attribute.expect("clap requires a state or an attribute");
-            set_attribute(ctx, &client, site, ticket, name, Some(value))
+            set_or_remove_site_attribute(ctx, &client, site, ticket, name, Some(value))
         }
         SitesCommand::Unset { site, name, ticket } => {
-            set_attribute(ctx, &client, site, ticket, name, None)
+            set_or_remove_site_attribute(ctx, &client, site, ticket, name, None)
         }
         SitesCommand::Evacuate { args, to } => evacuate::evacuate(ctx, &client, args, to),
         SitesCommand::Failback(args) => evacuate::failback(ctx, &client, args),
@@ -162,7 +162,7 @@ pub(crate) fn run(ctx: &CliContext, args: SitesArgs) -> Result<Exit, Failure> {
                 "{site} will count as off, and its tickets start elsewhere. If it still runs, they \
                  run twice"
             );
-            confirm::confirm_by_name(ctx, &prompt, &site)?;
+            confirm::confirm_by_typing_name(ctx, &prompt, &site)?;
             submit_change(ctx, &client, ControlOp::ConfirmDown { site, note }, Duration::ZERO)
         }
         SitesCommand::Admit { name } => {
@@ -170,17 +170,19 @@ pub(crate) fn run(ctx: &CliContext, args: SitesArgs) -> Result<Exit, Failure> {
             confirm_and_submit(ctx, &client, &prompt, ControlOp::Admit { member: name })
         }
         SitesCommand::Remove { name, force } => {
-            ensure_removable(&client.fetch_site_status()?, &name, force)?;
+            check_member_removable(&client.fetch_site_status()?, &name, force)?;
             let prompt = format!("{name} loses its vote for good, and must join anew to come back");
-            confirm::confirm_by_name(ctx, &prompt, &name)?;
+            confirm::confirm_by_typing_name(ctx, &prompt, &name)?;
             submit_change(ctx, &client, ControlOp::RemoveMember { member: name }, Duration::ZERO)
         }
-        SitesCommand::GoAlone { without_authority } => go_alone(ctx, &client, without_authority),
+        SitesCommand::GoAlone { without_authority } => {
+            confirm_and_go_alone(ctx, &client, without_authority)
+        }
     }
 }
 
-/// Sets an attribute, or removes it if there is no value.
-fn set_attribute(
+/// Asks for confirmation first. A `value` of `None` removes the attribute.
+fn set_or_remove_site_attribute(
     ctx: &CliContext,
     client: &Client,
     site: String,
@@ -197,9 +199,15 @@ fn set_attribute(
 }
 
 /// The last site can never be removed. A reachable site that holds tickets needs `force`.
-fn ensure_removable(status: &StatusView, name: &str, force: bool) -> Result<(), Failure> {
+fn check_member_removable(status: &StatusView, name: &str, force: bool) -> Result<(), Failure> {
     let refused = |message: String, hint: Remedy| {
-        Err(Failure::new(codes::UNSAFE, message, "nothing has changed", Tierce::Sites, hint))
+        Err(Failure::new(
+            codes::UNSAFE_WITHOUT_FORCE,
+            message,
+            "nothing has changed",
+            Tierce::Sites,
+            hint,
+        ))
     };
     let sites: Vec<_> = status.members.iter().filter(|m| m.role == Role::Site).collect();
     if let [last] = sites[..]
@@ -220,7 +228,11 @@ fn ensure_removable(status: &StatusView, name: &str, force: bool) -> Result<(), 
     Ok(())
 }
 
-fn go_alone(ctx: &CliContext, client: &Client, unsigned: bool) -> Result<Exit, Failure> {
+fn confirm_and_go_alone(
+    ctx: &CliContext,
+    client: &Client,
+    unsigned: bool,
+) -> Result<Exit, Failure> {
     let status = client.fetch_site_status()?;
     let local_site = &status.member;
     let others = status.members.iter().map(|m| m.name.as_str()).filter(|n| n != local_site);
@@ -237,7 +249,7 @@ fn go_alone(ctx: &CliContext, client: &Client, unsigned: bool) -> Result<Exit, F
         if unsigned { unsigned_risk } else { "" }
     );
     let prompt = format!("{local_site} will decide alone, and {others} lose their votes for good");
-    confirm::warn_and_confirm_by_name(ctx, &risk, &prompt, local_site)?;
+    confirm::warn_and_confirm_by_typing_name(ctx, &risk, &prompt, local_site)?;
     submit_change(ctx, client, ControlOp::GoAlone { unsigned }, Duration::ZERO)
 }
 
@@ -308,16 +320,16 @@ mod tests {
             tickets: vec![web],
             ..StatusView::default()
         };
-        assert!(ensure_removable(&status, "rome", false).is_err());
-        assert!(ensure_removable(&status, "rome", true).is_ok());
-        assert!(ensure_removable(&status, "paris", false).is_ok());
+        assert!(check_member_removable(&status, "rome", false).is_err());
+        assert!(check_member_removable(&status, "rome", true).is_ok());
+        assert!(check_member_removable(&status, "paris", false).is_ok());
         status.members[1].connected = false;
         assert!(
-            ensure_removable(&status, "rome", false).is_ok(),
+            check_member_removable(&status, "rome", false).is_ok(),
             "a disconnected site needs no force"
         );
         status.members.remove(1);
-        assert!(ensure_removable(&status, "paris", true).is_err());
-        assert!(ensure_removable(&status, "zurich", false).is_ok());
+        assert!(check_member_removable(&status, "paris", true).is_err());
+        assert!(check_member_removable(&status, "zurich", false).is_ok());
     }
 }

@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::{escape_controls, format_millis, format_rfc3339_with_age};
-use crate::limits::WATCH_INTERVAL;
+use crate::limits::STATUS_WATCH_INTERVAL;
 use crate::local;
 use crate::table::{Cell, Table, Tone};
 
@@ -33,7 +33,7 @@ pub(crate) struct StatusArgs {
 }
 
 pub(crate) fn run(ctx: &CliContext, args: &StatusArgs) -> Result<Exit, Failure> {
-    let client = local::client(ctx);
+    let client = local::daemon_client(ctx);
     if args.watch {
         return watch_status(ctx, &client, args.linearizable);
     }
@@ -45,10 +45,10 @@ pub(crate) fn run(ctx: &CliContext, args: &StatusArgs) -> Result<Exit, Failure> 
     } else {
         ctx.out.print(&format_status(&status, ctx, SystemTime::now()))?;
     }
-    Ok(if args.check { exit_for_verdict(&status) } else { Exit::Ok })
+    Ok(if args.check { exit_code_for_health(&status) } else { Exit::Ok })
 }
 
-pub(crate) fn exit_for_verdict(status: &StatusView) -> Exit {
+pub(crate) fn exit_code_for_health(status: &StatusView) -> Exit {
     match status.health {
         Health::Ok => Exit::Ok,
         Health::Degraded => Exit::Unhealthy(codes::DEGRADED),
@@ -72,7 +72,7 @@ fn watch_status(ctx: &CliContext, client: &Client, linearizable: bool) -> Result
             }
             Err(failure) => ctx.out.print(&format!("{clear}{}\n", failure.to_text()))?,
         }
-        std::thread::sleep(WATCH_INTERVAL);
+        std::thread::sleep(STATUS_WATCH_INTERVAL);
     }
 }
 
@@ -96,7 +96,7 @@ fn format_status(view: &StatusView, ctx: &CliContext, now: SystemTime) -> String
     section("MEMBERS", &members_table(&view.members, wide).render(colour));
     section("TICKETS", &tickets_table(&view.tickets, wide, now).render(colour));
     section("COPIES", &copies_table(&view.tickets).render(colour));
-    section("PROTECTION HERE", &format_protection(&view.tickets));
+    section("PROTECTION HERE", &format_protection_layers(&view.tickets));
     let mut alarms = Table::new(&["AT", "WHAT"]);
     for a in &view.alarms {
         alarms.push_row(vec![format_rfc3339_with_age(&a.raised_at, now).into(), (&a.text).into()]);
@@ -251,7 +251,7 @@ pub(crate) fn format_copy_detail(copy: &CopyView) -> String {
 }
 
 /// Lists the protection layers on this machine. Tickets with the same layers share a line.
-fn format_protection(tickets: &[TicketView]) -> String {
+fn format_protection_layers(tickets: &[TicketView]) -> String {
     let mut by_layers: BTreeMap<&[String], Vec<&str>> = BTreeMap::new();
     for t in tickets {
         by_layers.entry(&t.protection).or_default().push(&t.name);
@@ -295,16 +295,16 @@ mod tests {
 
     #[test]
     fn only_ok_verdict_exits_with_success() {
-        assert!(matches!(exit_for_verdict(&status_with_verdict(Health::Ok, "")), Exit::Ok));
+        assert!(matches!(exit_code_for_health(&status_with_verdict(Health::Ok, "")), Exit::Ok));
         assert!(matches!(
-            exit_for_verdict(&status_with_verdict(Health::Critical, "")),
+            exit_code_for_health(&status_with_verdict(Health::Critical, "")),
             Exit::Unhealthy(codes::ERROR)
         ));
         assert!(matches!(
-            exit_for_verdict(&status_with_verdict(Health::Degraded, "")),
+            exit_code_for_health(&status_with_verdict(Health::Degraded, "")),
             Exit::Unhealthy(codes::DEGRADED)
         ));
-        let unknown = exit_for_verdict(&status_with_verdict(Health::Unknown, ""));
+        let unknown = exit_code_for_health(&status_with_verdict(Health::Unknown, ""));
         assert!(matches!(unknown, Exit::Unhealthy(codes::OUTCOME_UNKNOWN)));
     }
 
@@ -316,8 +316,8 @@ mod tests {
             ..TicketView::default()
         };
         let same = [ticket("a", &["L0 agent timer"]), ticket("b", &["L0 agent timer"])];
-        assert_eq!(format_protection(&same), "all tickets: L0 agent timer\n");
+        assert_eq!(format_protection_layers(&same), "all tickets: L0 agent timer\n");
         let differ = [ticket("a", &["L0"]), ticket("b", &[]), ticket("c", &["L0"])];
-        assert_eq!(format_protection(&differ), "b: none here\na, c: L0\n");
+        assert_eq!(format_protection_layers(&differ), "b: none here\na, c: L0\n");
     }
 }

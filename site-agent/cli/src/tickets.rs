@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tierce_agent::limits::REJOIN_TIMEOUT;
+use tierce_agent::limits::LONG_DRIVER_ACTION_TIMEOUT;
 use tierce_api::control::{
     CommandSuccess, ControlOp, FailoverMode, LossPolicy, PolicyView, Proof, RegrantCondition,
     Reply, ResourceState, Role, TicketView,
@@ -14,7 +14,7 @@ use tierce_api::control::{
 use tierce_api::query::{GetHistory, GetTicket};
 use tierce_api::units::Span;
 use tierce_remedy::{Tierce, remedy};
-use tierce_ticket::data::{Amount, ParseAmountError, RejoinPolicy};
+use tierce_ticket::data::{LogAmount, ParseAmountError, RejoinPolicy};
 
 use crate::CliContext;
 use crate::client::Client;
@@ -222,7 +222,7 @@ impl SetArgs {
 
 /// The value of `--accept-loss`. Without an amount, any loss is accepted.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct AcceptedLoss(Option<Amount>);
+pub(crate) struct AcceptedLoss(Option<LogAmount>);
 
 fn parse_accepted_loss(text: &str) -> Result<AcceptedLoss, ParseAmountError> {
     Ok(AcceptedLoss(if text == "any" { None } else { Some(text.parse()?) }))
@@ -230,15 +230,17 @@ fn parse_accepted_loss(text: &str) -> Result<AcceptedLoss, ParseAmountError> {
 
 pub(crate) fn run(ctx: &CliContext, args: TicketsArgs) -> Result<Exit, Failure> {
     use TicketsCommand as T;
-    let client = local::client(ctx);
+    let client = local::daemon_client(ctx);
     let Some(command) = args.command else { return list_tickets(ctx, &client) };
     match command {
         T::Show { ticket } => show_ticket(ctx, &client, ticket),
         T::History { ticket, limit } => show_history(ctx, &client, ticket, limit),
         T::Grant { ticket, to, plan: true, .. } | T::Move { ticket, to, plan: true, .. } => {
-            show_plan(ctx, &client, &ticket, Some(&to))
+            show_ticket_change_plan(ctx, &client, &ticket, Some(&to))
         }
-        T::Revoke { ticket, plan: true, .. } => show_plan(ctx, &client, &ticket, None),
+        T::Revoke { ticket, plan: true, .. } => {
+            show_ticket_change_plan(ctx, &client, &ticket, None)
+        }
         T::Grant { ticket, to, wait, force: true, .. } => {
             confirm_forced_grant(ctx, &client, &ticket, &to)?;
             submit_change(
@@ -262,7 +264,7 @@ pub(crate) fn run(ctx: &CliContext, args: TicketsArgs) -> Result<Exit, Failure> 
         }
         T::Grant { ticket, to, wait, accept_loss: Some(AcceptedLoss(amount)), .. } => {
             let prompt = format!("{to} takes {ticket} over, and loses the writes that it lacks");
-            confirm::confirm_by_name(ctx, &prompt, &to)?;
+            confirm::confirm_by_typing_name(ctx, &prompt, &to)?;
             client.query(ControlOp::AcceptLoss { name: ticket.clone(), to: to.clone(), amount })?;
             submit_change(
                 ctx,
@@ -311,8 +313,8 @@ pub(crate) fn run(ctx: &CliContext, args: TicketsArgs) -> Result<Exit, Failure> 
                 format!("{ticket} will not move automatically until it is resumed. Go on?");
             confirm_and_submit(ctx, &client, &prompt, ControlOp::Hold { name: ticket, note })
         }
-        T::Rewind { ticket } => rejoin_copy(ctx, &client, ticket, RejoinPolicy::Rewind),
-        T::Reseed { ticket } => rejoin_copy(ctx, &client, ticket, RejoinPolicy::Reseed),
+        T::Rewind { ticket } => rewind_or_reseed_copy(ctx, &client, ticket, RejoinPolicy::Rewind),
+        T::Reseed { ticket } => rewind_or_reseed_copy(ctx, &client, ticket, RejoinPolicy::Reseed),
         T::Resume { ticket } => {
             let prompt =
                 format!("This clears the hold, failed starts and warnings of {ticket}. Go on?");
@@ -335,7 +337,7 @@ pub(crate) fn run(ctx: &CliContext, args: TicketsArgs) -> Result<Exit, Failure> 
     }
 }
 
-fn rejoin_copy(
+fn rewind_or_reseed_copy(
     ctx: &CliContext,
     client: &Client,
     name: String,
@@ -345,7 +347,7 @@ fn rejoin_copy(
         ctx,
         &format!("This site's copy of {name} is saved and replaced. Go on?"),
     )?;
-    submit_change(ctx, client, ControlOp::Rejoin { name, how: method }, REJOIN_TIMEOUT)
+    submit_change(ctx, client, ControlOp::Rejoin { name, how: method }, LONG_DRIVER_ACTION_TIMEOUT)
 }
 
 /// Warns of split brain, and asks the operator to confirm. Fails if the queried agent is not that
@@ -375,7 +377,7 @@ fn confirm_forced_grant(
          check gates or required attributes.",
         Tierce::TicketsRevokeForce(&ticket)
     );
-    confirm::warn_and_confirm_by_name(
+    confirm::warn_and_confirm_by_typing_name(
         ctx,
         &risk,
         &format!("{to} will take {ticket} without a majority"),
@@ -395,7 +397,8 @@ pub(crate) fn confirm_and_submit(
     submit_change(ctx, client, request, Duration::ZERO)
 }
 
-/// Waits up to `wait` for the change to take effect, then prints the result.
+/// Sends `request` to the agent, waits up to `wait` for the change to take effect, and prints the
+/// result.
 pub(crate) fn submit_change(
     ctx: &CliContext,
     client: &Client,
@@ -440,7 +443,7 @@ fn show_ticket(ctx: &CliContext, client: &Client, ticket: String) -> Result<Exit
     Ok(Exit::Ok)
 }
 
-fn show_plan(
+fn show_ticket_change_plan(
     ctx: &CliContext,
     client: &Client,
     ticket: &str,

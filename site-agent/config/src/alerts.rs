@@ -19,7 +19,7 @@ impl AlertConfig {
             env: self.params.clone().into_iter().chain(recipient).collect(),
             timeout: self.timeout.map_or(DEFAULT_HOOK_TIMEOUT, |span| span.0),
             max_attempts: MAX_DELIVERY_ATTEMPTS,
-            run_as: self.user.clone().map_or(RunAs::Daemon, RunAs::User),
+            run_as: self.user.clone().map_or(RunAs::DaemonUser, RunAs::User),
         }
     }
 

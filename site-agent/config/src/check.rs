@@ -77,14 +77,14 @@ pub fn check_config(config: &Config) -> Vec<Diagnostic> {
     };
     checker.check_tenant_and_site_names(config);
     checker.check_members(config);
-    checker.check_nodes(config);
-    checker.check_local_node(config);
+    checker.check_member_node_lists(config);
+    checker.check_local_node_and_cluster_settings(config);
     checker.check_timing(config);
-    checker.check_sockets(config);
-    checker.check_guard(config);
+    checker.check_socket_addresses(config);
+    checker.check_guard_last_resort(config);
     checker.check_sbd(config);
     checker.check_crash_dump(config);
-    checker.check_fences(config);
+    checker.check_fence_tables(config);
     checker.check_alerts(config);
     checker.check_tickets(config);
     checker.check_root_ticket(config);
@@ -99,7 +99,7 @@ pub(crate) struct ConfigChecker {
 }
 
 impl ConfigChecker {
-    pub(crate) fn report(
+    pub(crate) fn add_diagnostic(
         &mut self,
         level: DiagnosticLevel,
         location: impl Into<String>,
@@ -116,7 +116,7 @@ impl ConfigChecker {
         message: impl Into<String>,
         hint: impl Into<String>,
     ) {
-        self.report(DiagnosticLevel::Error, location, message, hint);
+        self.add_diagnostic(DiagnosticLevel::Error, location, message, hint);
     }
 
     pub(crate) fn report_warning(
@@ -125,7 +125,7 @@ impl ConfigChecker {
         message: impl Into<String>,
         hint: impl Into<String>,
     ) {
-        self.report(DiagnosticLevel::Warning, location, message, hint);
+        self.add_diagnostic(DiagnosticLevel::Warning, location, message, hint);
     }
 
     fn check_tenant_and_site_names(&mut self, config: &Config) {
@@ -161,8 +161,8 @@ impl ConfigChecker {
                     "names are unique in a tenant",
                 );
             }
-            if member.addresses.len() > limits::MAX_ADDRESSES {
-                let max = limits::MAX_ADDRESSES;
+            if member.addresses.len() > limits::MAX_ADDRESSES_PER_MEMBER {
+                let max = limits::MAX_ADDRESSES_PER_MEMBER;
                 self.report_error(&location, "too many addresses", format!("list at most {max}"));
             }
             if member.addresses.is_empty() && member.name != config.site {
@@ -207,7 +207,7 @@ impl ConfigChecker {
         self.check_voter_count(config);
     }
 
-    fn check_nodes(&mut self, config: &Config) {
+    fn check_member_node_lists(&mut self, config: &Config) {
         let mut names: BTreeSet<&str> = config.members.iter().map(|m| m.name.as_str()).collect();
         for member in &config.members {
             let location = format!("[[member]] {}, nodes", member.name);
@@ -243,7 +243,7 @@ impl ConfigChecker {
     }
 
     /// Validates `node` and the `[cluster]` keys that apply only to a site with `nodes`.
-    fn check_local_node(&mut self, config: &Config) {
+    fn check_local_node_and_cluster_settings(&mut self, config: &Config) {
         let names: Vec<&str> =
             config.local_site_nodes().iter().map(|node| node.name.as_str()).collect();
         let cluster = config.cluster.clone().unwrap_or_default();
@@ -317,10 +317,12 @@ impl ConfigChecker {
             );
         }
         // Key files are validated separately, by `check_referenced_files`.
-        let ring = config
+        let node_settings = config
             .node_settings()
             .filter(|_| self.diagnostics.iter().all(|f| f.level != DiagnosticLevel::Error));
-        if let Some(Err(reason)) = ring.map(|ring| ring.validate_without_keys()) {
+        if let Some(Err(reason)) =
+            node_settings.map(|node_settings| node_settings.validate_without_keys())
+        {
             let location = format!("[[member]] {}, nodes", config.site);
             self.report_error(&location, reason.to_string(), "correct the nodes or [cluster]");
         }
@@ -336,7 +338,7 @@ impl ConfigChecker {
                 "one voter: nothing can take over when this member is lost",
                 "add a second site and an arbitrator",
             ),
-            2 if config.is_two_site_pair() => self.report_warning(
+            2 if config.is_two_sites_without_arbitrator() => self.report_warning(
                 location,
                 format!(
                     "two voters and no arbitrator: nothing fails over by itself when a site is \
@@ -386,7 +388,7 @@ impl ConfigChecker {
                 "not set, so the default {DEFAULT_PROFILE} (T = {}) applies",
                 format_exact_duration(self.timing.promise)
             );
-            self.report(
+            self.add_diagnostic(
                 DiagnosticLevel::Info,
                 "profile",
                 message,
@@ -410,20 +412,21 @@ impl ConfigChecker {
             );
             self.report_error("timing", message, format!("{}{promise_hint}", violation.hint));
         }
-        // The nodes of a site get a shorter lease than its agent, to allow for clock drift (R16).
-        // That shorter lease must still cover one missed renewal and a complete stop.
+        // The nodes of a site get a shorter lease than its agent, to allow for clock drift (rule
+        // R16 in docs/protocol.md). That shorter lease must still cover one missed renewal and a
+        // complete stop.
         let stop = timing.watchdog_with_drift() + timing.stop_budget;
         let needed = stop + timing.renew_interval * 2 + timing.rtt_max;
         if config.cluster.is_some()
             && timing.validate().is_ok()
-            && timing.discount_drift(timing.usable_lease()) < needed
+            && timing.shorten_for_drift(timing.usable_lease()) < needed
         {
             let message = "after the allowance for clock drift, the nodes' lease is too short";
             self.report_error("timing", message, "raise promise, or lower rho-ppm");
         }
     }
 
-    fn check_sockets(&mut self, config: &Config) {
+    fn check_socket_addresses(&mut self, config: &Config) {
         if config.listen.port() == 0 {
             self.report_error(
                 "listen",
@@ -460,7 +463,7 @@ impl ConfigChecker {
         }
     }
 
-    fn check_guard(&mut self, config: &Config) {
+    fn check_guard_last_resort(&mut self, config: &Config) {
         let location = "[guard] last-resort";
         if matches!(config.site_kind(), SiteKind::Pacemaker { .. })
             && config.guard.mode() == GuardMode::KILL
@@ -472,7 +475,8 @@ impl ConfigChecker {
                 "use watchdog or sysrq",
             );
         }
-        // At a site with `nodes`, the node process runs the guard.
+        // A site with `nodes` gets no warning: its agent's guard is always off, because the node
+        // process runs the guard instead.
         if !config.guard.is_enabled() && !matches!(config.site_kind(), SiteKind::Nodes(_)) {
             self.report_warning(
                 location,
@@ -490,7 +494,7 @@ mod tests {
 
     use super::*;
     use crate::VALID_TOML;
-    use crate::tests::{config_with_edit, parse_error_with_edit, valid_config};
+    use crate::tests::{error_message_after_edit, unvalidated_config_with_edit, valid_config};
 
     fn messages_at_level(config: &Config, level: DiagnosticLevel) -> Vec<String> {
         check_config(config)
@@ -545,7 +549,7 @@ mod tests {
             ("id = \"dummy\"", "id = \"\"", "is invalid"),
             (member, "addresses = [\"z:0\"]\n", "no port from 1"),
         ] {
-            let errors = parse_error_with_edit(from, to);
+            let errors = error_message_after_edit(from, to);
             assert!(errors.contains(expected), "{to}: {errors}");
         }
     }
@@ -606,7 +610,7 @@ mod tests {
                 "no guard",
             ),
         ] {
-            let config = config_with_edit(from, to);
+            let config = unvalidated_config_with_edit(from, to);
             let warnings = messages_at_level(&config, DiagnosticLevel::Warning);
             assert!(warnings.iter().any(|e| e.contains(expected)), "{to}: {warnings:?}");
             assert_eq!(messages_at_level(&config, DiagnosticLevel::Error), [] as [&str; 0], "{to}");
@@ -622,7 +626,7 @@ mod tests {
                  nodes = [{{ name = 'n', id = 1, addresses = ['10.0.0.1'] }}]"
             );
             let mut config: Config = toml::from_str(&text).unwrap();
-            config.apply_defaults();
+            config.fill_derived_defaults();
             let warnings = messages_at_level(&config, DiagnosticLevel::Warning);
             assert_eq!(warnings.iter().any(|w| w.contains("loss of one node")), warns, "{ms}");
         }
@@ -630,7 +634,7 @@ mod tests {
 
     #[test]
     fn default_profile_is_reported_as_info() {
-        let config = config_with_edit("profile = \"metro-fast\"\n", "");
+        let config = unvalidated_config_with_edit("profile = \"metro-fast\"\n", "");
         let infos = messages_at_level(&config, DiagnosticLevel::Info);
         assert!(infos.iter().any(|e| e.contains("wan") && e.contains("20 s")), "{infos:?}");
     }

@@ -7,30 +7,31 @@ use serde::{Deserialize, Deserializer};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::data::{MaxLoss, NoStandbyPolicy, Unit};
 use tierce_ticket::ids::CopyName;
-use tierce_ticket::limits::MAX_SITE_COPIES;
+use tierce_ticket::limits::MAX_COPIES_PER_SITE;
 use tierce_ticket::timing::format_exact_duration;
 
 use crate::drivers::{BuiltinDriver, DataDriver, SyncCommitSupport};
-use crate::limits::{DEFAULT_DEMOTE_TIMEOUT, LOSS_TIME_MARGIN, MAX_LOSS_TIME};
+use crate::limits::{DATA_LOSS_TIME_MARGIN, DEFAULT_DEMOTE_TIMEOUT, MAX_DATA_LOSS_TIME};
 use crate::types::{Config, DataConfig, MemberConfig, TicketConfig};
 use crate::values::LossLimit;
 
-/// Flattens `sites` to `SITE` and `SITE.NODE` keys, because TOML parses `paris.n1` as a nested
+/// Deserializes the `sites` table of `[ticket.data]` into a flat map with keys of the form `SITE`
+/// or `SITE.NODE`. The flattening is needed because TOML parses the key `paris.n1` as a nested
 /// table.
 pub(crate) fn deserialize_copies<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeMap<String, String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "write SITE = \"ADDRESS\" or SITE.NODE = \"ADDRESS\"")]
-    enum SiteAddresses {
+    enum SiteCopyAddresses {
         SingleMachine(String),
         PerNode(BTreeMap<String, String>),
     }
     let mut all = Vec::new();
-    for (site, value) in BTreeMap::<String, SiteAddresses>::deserialize(deserializer)? {
+    for (site, value) in BTreeMap::<String, SiteCopyAddresses>::deserialize(deserializer)? {
         match value {
-            SiteAddresses::SingleMachine(address) => all.push((site, address)),
-            SiteAddresses::PerNode(nodes) => {
+            SiteCopyAddresses::SingleMachine(address) => all.push((site, address)),
+            SiteCopyAddresses::PerNode(nodes) => {
                 all.extend(nodes.into_iter().map(|(node, at)| (format!("{site}.{node}"), at)));
             }
         }
@@ -52,7 +53,7 @@ impl DataConfig {
     }
 
     /// Returns `None` on a node that holds no copy.
-    pub fn local_copy(&self, config: &Config) -> Option<CopyName> {
+    pub fn local_copy_name(&self, config: &Config) -> Option<CopyName> {
         let node = config.node.as_deref().filter(|_| config.cluster.is_some());
         self.copies_at_site(config, &config.site).into_iter().find(|copy| copy.node() == node)
     }
@@ -84,26 +85,30 @@ impl DataConfig {
     }
 
     /// The settings that identify the data store. They must not change while a primary runs.
-    pub fn store_identity(&self) -> impl PartialEq {
+    pub fn data_store_identity(&self) -> impl PartialEq {
         (&self.driver, &self.params, self.offset_unit())
     }
 
-    /// Calls `error` with the key, the message and the hint of each mistake.
+    /// Calls `report_error` with the key, the message and the hint of each mistake.
     pub(crate) fn validate(
         &self,
         config: &Config,
         ticket: &TicketConfig,
-        mut error: impl FnMut(&'static str, &str, &str),
+        mut report_error: impl FnMut(&'static str, &str, &str),
     ) {
-        self.check_driver(&mut error);
-        self.check_max_loss(config, ticket, &mut error);
-        self.check_copies(config, ticket, &mut error);
+        self.check_builtin_driver_params(&mut report_error);
+        self.check_max_loss(config, ticket, &mut report_error);
+        self.check_copy_addresses(config, ticket, &mut report_error);
         if config.cluster.is_some() && config.local_site_nodes().is_empty() {
             let message = "[ticket.data] needs Tierce's own nodes, listed in this site's `nodes`";
-            error("driver", message, "with Pacemaker, use a promotable clone with an rsc_ticket");
+            report_error(
+                "driver",
+                message,
+                "with Pacemaker, use a promotable clone with an rsc_ticket",
+            );
         }
         if self.demote_timeout().is_zero() {
-            error(
+            report_error(
                 "stop-timeout",
                 "the timeout is zero, so every demotion would fail",
                 "raise or remove it",
@@ -112,78 +117,82 @@ impl DataConfig {
         if ticket.has_freeze_policy() {
             let message =
                 "with loss policy freeze, a primary would accept writes without the ticket";
-            error("driver", message, "remove loss-policy");
+            report_error("driver", message, "remove loss-policy");
         }
     }
 
-    fn check_copies(
+    fn check_copy_addresses(
         &self,
         config: &Config,
         ticket: &TicketConfig,
-        error: &mut impl FnMut(&'static str, &str, &str),
+        report_error: &mut impl FnMut(&'static str, &str, &str),
     ) {
         for (key, address) in &self.sites {
             if address.trim().is_empty() {
-                error("sites", &format!("the address of {key} is empty"), "set the address");
+                report_error("sites", &format!("the address of {key} is empty"), "set the address");
             } else if let Some((other, _)) =
                 self.sites.iter().find(|(k, v)| *k < key && *v == address)
             {
                 let message = format!("{other} and {key} have the same address");
-                error("sites", &message, "give each copy the address of its own machine");
+                report_error("sites", &message, "give each copy the address of its own machine");
             }
             let copy = match key.parse::<CopyName>() {
                 Ok(copy) => copy,
                 Err(reason) => {
-                    error("sites", &reason.to_string(), "correct it");
+                    report_error("sites", &reason.to_string(), "correct it");
                     continue;
                 }
             };
             let Some(site) =
                 config.members.iter().find(|m| m.role == Role::Site && m.name == copy.site())
             else {
-                error("sites", &format!("`{}` is not a site", copy.site()), "correct it");
+                report_error("sites", &format!("`{}` is not a site", copy.site()), "correct it");
                 continue;
             };
             match (copy.node(), site.nodes.first()) {
                 (None, Some(first)) => {
                     let hint = format!("name each node with a copy, such as {key}.{}", first.name);
-                    error("sites", &format!("{key} is a multi-node site"), &hint);
+                    report_error("sites", &format!("{key} is a multi-node site"), &hint);
                 }
                 (Some(node), _) if site.nodes.iter().all(|known| known.name != node) => {
                     let message = format!("`{node}` is not among the `nodes` of {}", site.name);
-                    error("sites", &message, "correct it");
+                    report_error("sites", &message, "correct it");
                 }
                 _ => {}
             }
         }
-        for MemberConfig { name, .. } in eligible_sites(config, ticket) {
+        for MemberConfig { name, .. } in eligible_holder_sites(config, ticket) {
             let count = self.copies_at_site(config, name).len();
             if count == 0 {
                 let hint = "add it, or name the sites that have a copy in `prefer`";
-                error("sites", &format!("the address of the copy at {name} is missing"), hint);
-            } else if count > MAX_SITE_COPIES {
-                let hint = format!("name at most {MAX_SITE_COPIES} of its nodes");
-                error("sites", &format!("{name} has {count} copies"), &hint);
+                report_error(
+                    "sites",
+                    &format!("the address of the copy at {name} is missing"),
+                    hint,
+                );
+            } else if count > MAX_COPIES_PER_SITE {
+                let hint = format!("name at most {MAX_COPIES_PER_SITE} of its nodes");
+                report_error("sites", &format!("{name} has {count} copies"), &hint);
             }
         }
     }
 
-    fn check_driver(&self, error: &mut impl FnMut(&'static str, &str, &str)) {
+    fn check_builtin_driver_params(&self, report_error: &mut impl FnMut(&'static str, &str, &str)) {
         if let Some(driver) = self.builtin_driver() {
-            for (name, example) in driver.required_params {
+            for (name, example) in driver.required_path_params {
                 if !self.params.get(*name).is_some_and(|path| path.starts_with('/')) {
                     let hint = format!("write params = {{ {name} = \"{example}\" }}");
-                    error("params", &format!("`{name}` must be an absolute path"), &hint);
+                    report_error("params", &format!("`{name}` must be an absolute path"), &hint);
                 }
             }
-            let required = driver.required_params.iter().map(|(name, _)| name);
+            let required = driver.required_path_params.iter().map(|(name, _)| name);
             let known: Vec<&str> = required.chain(driver.optional_params).copied().collect();
             for name in self.params.keys().filter(|name| !known.contains(&name.as_str())) {
                 let hint = format!("its parameters are: {}", known.join(", "));
-                error("params", &format!("the driver has no parameter `{name}`"), &hint);
+                report_error("params", &format!("the driver has no parameter `{name}`"), &hint);
             }
             if self.unit.is_some() {
-                error("unit", "only your own driver needs a unit", "remove it");
+                report_error("unit", "only your own driver needs a unit", "remove it");
             }
         }
     }
@@ -192,55 +201,63 @@ impl DataConfig {
         &self,
         config: &Config,
         ticket: &TicketConfig,
-        error: &mut impl FnMut(&'static str, &str, &str),
+        report_error: &mut impl FnMut(&'static str, &str, &str),
     ) {
         let sync_support = self
             .builtin_driver()
-            .map_or(SyncCommitSupport::AnyStandbys, |driver| driver.sync_support);
-        let copies: usize = eligible_sites(config, ticket)
+            .map_or(SyncCommitSupport::MultipleStandbys, |driver| driver.sync_commit_support);
+        let copies: usize = eligible_holder_sites(config, ticket)
             .map(|site| self.copies_at_site(config, &site.name).len())
             .sum();
         let example = if self.offset_unit() == Unit::Bytes { "16MiB" } else { "1000tx" };
-        let min_time = config.timing().promise + LOSS_TIME_MARGIN;
+        let min_time = config.timing().promise + DATA_LOSS_TIME_MARGIN;
         match self.max_loss() {
             loss if loss.unit() != self.offset_unit() => {
                 let message =
                     format!("this driver counts {}, not {}", self.offset_unit(), loss.unit());
-                error("max-loss", &message, &format!("write \"{example}\", \"1m\" or \"0\""));
+                report_error(
+                    "max-loss",
+                    &message,
+                    &format!("write \"{example}\", \"1m\" or \"0\""),
+                );
             }
             MaxLoss::Time(time, _) if time < min_time => {
                 let message =
                     "a primary that is cut off writes until its lease ends, which is longer";
-                error(
+                report_error(
                     "max-loss",
                     message,
                     &format!("write at least {}, or \"0\"", format_exact_duration(min_time)),
                 );
             }
-            MaxLoss::Time(time, _) if time > MAX_LOSS_TIME => {
-                let hint = format!("write at most {}", format_exact_duration(MAX_LOSS_TIME));
-                error("max-loss", "the time is too long", &hint);
+            MaxLoss::Time(time, _) if time > MAX_DATA_LOSS_TIME => {
+                let hint = format!("write at most {}", format_exact_duration(MAX_DATA_LOSS_TIME));
+                report_error("max-loss", "the time is too long", &hint);
             }
             loss if loss.is_zero() && sync_support == SyncCommitSupport::Unsupported => {
                 let message = format!("the driver {} cannot promise to lose nothing", self.driver);
-                error("max-loss", &message, &format!("write \"{example}\", or a time"));
+                report_error("max-loss", &message, &format!("write \"{example}\", or a time"));
             }
             loss if loss.is_zero()
                 && sync_support == SyncCommitSupport::SingleStandby
                 && copies > 2 =>
             {
                 let message = format!("the driver {} can wait for only one standby", self.driver);
-                error("max-loss", &message, "keep only two copies, or allow a loss");
+                report_error("max-loss", &message, "keep only two copies, or allow a loss");
             }
             _ => {}
         }
         match self.when_alone {
             NoStandbyPolicy::Wait if !self.max_loss().is_zero() => {
-                error("when-alone", "only a synchronous primary waits", "set max-loss = \"0\"");
+                report_error(
+                    "when-alone",
+                    "only a synchronous primary waits",
+                    "set max-loss = \"0\"",
+                );
             }
             NoStandbyPolicy::Wait if sync_support == SyncCommitSupport::SingleStandby => {
                 let message = "this store's commits could wait for ever after the standby is back";
-                error("when-alone", message, "remove it");
+                report_error("when-alone", message, "remove it");
             }
             _ => {}
         }
@@ -248,7 +265,7 @@ impl DataConfig {
 }
 
 /// The sites in `prefer`, or all sites if that list is empty.
-fn eligible_sites<'a>(
+fn eligible_holder_sites<'a>(
     config: &'a Config,
     ticket: &'a TicketConfig,
 ) -> impl Iterator<Item = &'a MemberConfig> {
@@ -295,7 +312,7 @@ mod tests {
             assert_eq!(round_tripped.tickets, config.tickets);
             Ok::<_, String>(format!(
                 "{:?}",
-                config.tickets[0].data.as_ref().unwrap().local_copy(&config)
+                config.tickets[0].data.as_ref().unwrap().local_copy_name(&config)
             ))
         };
         for (driver, sites, expected) in [

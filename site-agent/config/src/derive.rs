@@ -12,7 +12,7 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use tierce_cluster::control::DEFAULT_CONTROL_SOCKET;
 use tierce_ticket::configuration::Role;
-use tierce_ticket::entry::{LossPolicy, Policy};
+use tierce_ticket::entry::{LossPolicy, TicketPolicy};
 use tierce_ticket::ids::{AttributeName, MemberName, TicketName};
 use tierce_ticket::member::{FoundingPlan, PlannedMember};
 use tierce_ticket::timing::{Profile, Timing};
@@ -36,11 +36,11 @@ impl TicketConfig {
         self.loss_policy == LossPolicy::Freeze
     }
 
-    pub fn policy(&self, timing: &Timing) -> Policy {
+    pub fn to_ledger_policy(&self, timing: &Timing) -> TicketPolicy {
         let attribute = |(k, v): (&String, &String)| {
             k.parse::<AttributeName>().ok().map(|name| (name, v.clone()))
         };
-        Policy {
+        TicketPolicy {
             mode: self.mode,
             regrant: self.regrant,
             on_loss: self.loss_policy,
@@ -62,12 +62,12 @@ impl TicketConfig {
 
 impl Config {
     /// Returns true for exactly two sites without an arbitrator.
-    pub fn is_two_site_pair(&self) -> bool {
+    pub fn is_two_sites_without_arbitrator(&self) -> bool {
         self.members.len() == 2 && self.members.iter().all(|member| member.role == Role::Site)
     }
 
     /// Returns false if there are no tickets.
-    pub fn all_tickets_freeze(&self) -> bool {
+    pub fn all_tickets_have_freeze_policy(&self) -> bool {
         !self.tickets.is_empty() && self.tickets.iter().all(TicketConfig::has_freeze_policy)
     }
 
@@ -105,10 +105,11 @@ impl Config {
     }
 
     /// All tickets with their policies, in the order of the file.
-    pub fn ticket_policies(&self) -> Vec<(TicketName, Policy)> {
+    pub fn ticket_policies(&self) -> Vec<(TicketName, TicketPolicy)> {
         let timing = self.timing();
-        let policy =
-            |t: &TicketConfig| t.name.parse::<TicketName>().ok().map(|n| (n, t.policy(&timing)));
+        let policy = |t: &TicketConfig| {
+            t.name.parse::<TicketName>().ok().map(|n| (n, t.to_ledger_policy(&timing)))
+        };
         self.tickets.iter().filter_map(policy).collect()
     }
 
@@ -117,7 +118,7 @@ impl Config {
     }
 
     /// The first 16 bytes of a SHA-256 over the settings that must be equal at all sites.
-    pub fn digest(&self) -> [u8; 16] {
+    pub fn shared_settings_digest(&self) -> [u8; 16] {
         let mut hasher = CanonicalHasher::default();
         hasher.write_str("tierce/config/1").write_str(&self.tenant);
         let timing = self.timing();
@@ -153,7 +154,7 @@ impl Config {
         for (name, max_loss) in data.collect::<BTreeMap<_, _>>() {
             hasher.write_str(name).write_str(&format!("{max_loss:?}"));
         }
-        for (name, order) in self.ticket_order() {
+        for (name, order) in self.evacuation_order() {
             hasher
                 .write_str(&name)
                 .write_str(&order.group.unwrap_or_default())
@@ -182,7 +183,7 @@ impl CanonicalHasher {
         self
     }
 
-    fn write_policy(&mut self, policy: &Policy) {
+    fn write_policy(&mut self, policy: &TicketPolicy) {
         self.write_str(&format!("{:?} {:?} {:?}", policy.mode, policy.regrant, policy.on_loss));
         self.write_u64(policy.preferred_sites.len() as u64);
         for site in &policy.preferred_sites {
@@ -293,18 +294,18 @@ mod tests {
 
     use super::*;
     use crate::VALID_TOML;
-    use crate::tests::{config_with_edit, valid_config};
+    use crate::tests::{unvalidated_config_with_edit, valid_config};
 
     #[test]
     fn timing_overrides_replace_only_given_profile_values() {
-        let config = config_with_edit(
+        let config = unvalidated_config_with_edit(
             "profile = \"metro-fast\"\n",
             "profile = \"lan\"\ntiming = { promise = \"8s\", losses = 4 }\n",
         );
         let lan = Profile::Lan.timing();
         let expected = Timing { promise: Duration::from_secs(8), tolerated_losses: 4, ..lan };
         assert_eq!(config.timing(), expected);
-        let none = config_with_edit("profile = \"metro-fast\"\n", "");
+        let none = unvalidated_config_with_edit("profile = \"metro-fast\"\n", "");
         assert_eq!(none.timing(), Profile::Wan.timing());
     }
 
@@ -323,7 +324,7 @@ mod tests {
             policy.preferred_sites.iter().map(MemberName::as_str).collect::<Vec<_>>(),
             ["paris", "rome"]
         );
-        let bare = config_with_edit("stop-budget = \"300ms\"\n", "");
+        let bare = unvalidated_config_with_edit("stop-budget = \"300ms\"\n", "");
         assert_eq!(bare.ticket_policies()[0].1.stop_budget, Duration::from_millis(350));
     }
 
@@ -340,7 +341,7 @@ mod tests {
 
     #[test]
     fn digest_changes_with_cluster_wide_settings() {
-        let baseline = valid_config().digest();
+        let baseline = valid_config().shared_settings_digest();
         for (from, to) in [
             ("tenant = \"shop\"", "tenant = \"shoq\""),
             ("profile = \"metro-fast\"", "profile = \"lan\""),
@@ -353,7 +354,7 @@ mod tests {
             ("name = \"web\"", "name = \"wob\""),
         ] {
             assert_ne!(
-                config_with_edit(from, to).digest(),
+                unvalidated_config_with_edit(from, to).shared_settings_digest(),
                 baseline,
                 "{to} did not change the digest"
             );
@@ -362,7 +363,7 @@ mod tests {
 
     #[test]
     fn digest_ignores_local_settings_defaults_and_order() {
-        let baseline = valid_config().digest();
+        let baseline = valid_config().shared_settings_digest();
         for (from, to) in [
             ("site = \"paris\"", "site = \"rome\""),
             ("data = \"/var/lib/tierce\"", "data = \"/srv\""),
@@ -371,7 +372,11 @@ mod tests {
             ("profile = \"metro-fast\"", "profile = \"metro-fast\"\ntiming = { promise = \"1s\" }"),
             ("mode = \"auto\"", "mode = \"auto\"\none-move-per = \"60m\""),
         ] {
-            assert_eq!(config_with_edit(from, to).digest(), baseline, "{to} changed the digest");
+            assert_eq!(
+                unvalidated_config_with_edit(from, to).shared_settings_digest(),
+                baseline,
+                "{to} changed the digest"
+            );
         }
         let member = "[[member]]\nname = \"rome\"\nrole = \"site\"\naddresses = \
                       [\"rome.example:7800\", \"[2001:db8::1]:7800\"]\n\n";
@@ -379,7 +384,11 @@ mod tests {
         let moved =
             VALID_TOML.replace(member, "").replace("[[ticket]]", &format!("{member}[[ticket]]"));
         let moved = Config::parse(&moved, Path::new("x.toml")).unwrap();
-        assert_eq!(moved.digest(), baseline, "the order of members changed the digest");
+        assert_eq!(
+            moved.shared_settings_digest(),
+            baseline,
+            "the order of members changed the digest"
+        );
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Converts `[ticket.dns]` into the settings of the DNS update client.
 
 use tierce_dns::{
-    AccessKey, Credentials, DnsError, HostedZone, Name, Peer, Primary, Settings, SiteName, TsigKey,
+    AccessKey, Credentials, DnsEndpoint, DnsError, HostedZone, Name, Primary, Settings, SiteName,
+    TsigKey,
 };
 
 use crate::limits::DEFAULT_DNS_TTL_SECS;
@@ -12,8 +13,9 @@ impl DnsConfig {
     ///
     /// # Errors
     ///
-    /// Fails if a DNS name or `site` is invalid, or if the primary's settings cannot be loaded.
-    pub fn load_settings(&self, site: &str) -> Result<Settings, DnsError> {
+    /// Fails if a DNS name or `site` is invalid, if the key file is unusable, or unless exactly one
+    /// of `server` and `route53` is set.
+    pub fn load_update_settings(&self, site: &str) -> Result<Settings, DnsError> {
         let invalid = |message: String| DnsError::InvalidInput { reason: message };
         let name = |text: &str| {
             let name = Name::from_ascii(text);
@@ -23,7 +25,7 @@ impl DnsConfig {
             Ok::<Name, DnsError>(name)
         };
         Ok(Settings {
-            primary: self.load_primary()?,
+            primary: self.load_primary_server()?,
             verify_servers: self.verify.clone(),
             zone: name(&self.zone)?,
             name: name(&self.name)?,
@@ -34,11 +36,11 @@ impl DnsConfig {
         })
     }
 
-    pub fn update_target(&self) -> Peer {
-        self.server.map_or(Peer::Route53, Peer::Server)
+    pub fn update_server(&self) -> DnsEndpoint {
+        self.server.map_or(DnsEndpoint::Route53, DnsEndpoint::Server)
     }
 
-    fn load_primary(&self) -> Result<Primary, DnsError> {
+    fn load_primary_server(&self) -> Result<Primary, DnsError> {
         let key = self.key_file.as_deref();
         match (self.server, self.route53.clone()) {
             (Some(server), None) => {

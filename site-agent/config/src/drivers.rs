@@ -8,7 +8,8 @@ use tierce_ticket::data::Unit;
 /// The value of `driver` in `[ticket.data]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataDriver {
-    /// Carries the configured name, because one driver can have several aliases.
+    /// Holds the name as written in the config file next to the driver, because one driver can have
+    /// several aliases.
     Builtin(&'static str, &'static BuiltinDriver),
     /// The absolute path of the user's own driver.
     Custom(String),
@@ -44,7 +45,7 @@ impl<'de> Deserialize<'de> for DataDriver {
         }
         let builtins = BUILTIN_DRIVERS
             .iter()
-            .flat_map(|driver| driver.names.iter().map(move |name| Self::Builtin(name, driver)));
+            .flat_map(|driver| driver.aliases.iter().map(move |name| Self::Builtin(name, driver)));
         builtins.clone().find(|driver| driver.as_str() == text).ok_or_else(|| {
             let names = builtins.map(|driver| driver.to_string()).collect::<Vec<_>>().join(", ");
             de::Error::custom(format!(
@@ -59,31 +60,31 @@ pub(crate) enum SyncCommitSupport {
     Unsupported,
     /// Commits can wait for one standby, and only while it stays connected.
     SingleStandby,
-    AnyStandbys,
+    MultipleStandbys,
 }
 
 #[derive(PartialEq, Eq)]
 pub struct BuiltinDriver {
     /// The values of `driver` that select this driver.
-    pub(crate) names: &'static [&'static str],
+    pub(crate) aliases: &'static [&'static str],
     /// The driver's Bash source code, including the libraries that it uses.
-    pub script: &'static str,
+    pub script_source: &'static str,
     pub(crate) offset_unit: Unit,
     /// Determines whether the driver can honour `max-loss = "0"`.
-    pub(crate) sync_support: SyncCommitSupport,
+    pub(crate) sync_commit_support: SyncCommitSupport,
     pub supports_snapshot: bool,
     /// If true, only one copy per site replicates from another site, and the others replicate from
     /// that copy.
     pub cascades_replication: bool,
     /// Name and example value of each parameter that must be set to an absolute path.
-    pub(crate) required_params: &'static [(&'static str, &'static str)],
+    pub(crate) required_path_params: &'static [(&'static str, &'static str)],
     pub(crate) optional_params: &'static [&'static str],
 }
 
 impl fmt::Debug for BuiltinDriver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // `script` is left out, because its source code would flood a log.
-        f.debug_struct("BuiltinDriver").field("names", &self.names).finish_non_exhaustive()
+        // `script_source` is left out, because it would flood a log.
+        f.debug_struct("BuiltinDriver").field("names", &self.aliases).finish_non_exhaustive()
     }
 }
 
@@ -99,43 +100,43 @@ macro_rules! script {
 
 static BUILTIN_DRIVERS: &[BuiltinDriver] = &[
     BuiltinDriver {
-        names: &["postgresql"],
-        script: script!("lib/postgres", "postgresql"),
+        aliases: &["postgresql"],
+        script_source: script!("lib/postgres", "postgresql"),
         offset_unit: Unit::Bytes,
-        sync_support: SyncCommitSupport::AnyStandbys,
+        sync_commit_support: SyncCommitSupport::MultipleStandbys,
         supports_snapshot: true,
         cascades_replication: false,
-        required_params: &[("directory", "/var/lib/postgresql/15/main")],
+        required_path_params: &[("directory", "/var/lib/postgresql/15/main")],
         optional_params: &["user", "log", "config-file", "programs", "wal-keep-size"],
     },
     BuiltinDriver {
-        names: &["patroni"],
-        script: script!("lib/postgres", "patroni"),
+        aliases: &["patroni"],
+        script_source: script!("lib/postgres", "patroni"),
         offset_unit: Unit::Bytes,
-        sync_support: SyncCommitSupport::AnyStandbys,
+        sync_commit_support: SyncCommitSupport::MultipleStandbys,
         supports_snapshot: false,
         cascades_replication: true,
-        required_params: &[("directory", "/var/lib/postgresql/15/main")],
+        required_path_params: &[("directory", "/var/lib/postgresql/15/main")],
         optional_params: &["config-file", "url", "curl-config", "user", "programs"],
     },
     BuiltinDriver {
-        names: &["mariadb"],
-        script: script!("mariadb"),
+        aliases: &["mariadb"],
+        script_source: script!("mariadb"),
         offset_unit: Unit::Transactions,
-        sync_support: SyncCommitSupport::SingleStandby,
+        sync_commit_support: SyncCommitSupport::SingleStandby,
         supports_snapshot: true,
         cascades_replication: false,
-        required_params: &[("directory", "/var/lib/mysql")],
+        required_path_params: &[("directory", "/var/lib/mysql")],
         optional_params: &["socket", "credentials", "config-file", "master-options", "user", "log"],
     },
     BuiltinDriver {
-        names: &["valkey", "redis"],
-        script: script!("valkey"),
+        aliases: &["valkey", "redis"],
+        script_source: script!("valkey"),
         offset_unit: Unit::Bytes,
-        sync_support: SyncCommitSupport::Unsupported,
+        sync_commit_support: SyncCommitSupport::Unsupported,
         supports_snapshot: true,
         cascades_replication: false,
-        required_params: &[("password-file", "/etc/tierce/redis.password")],
+        required_path_params: &[("password-file", "/etc/tierce/redis.password")],
         optional_params: &["directory", "config-file", "port", "user", "programs"],
     },
 ];

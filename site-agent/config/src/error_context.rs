@@ -45,29 +45,32 @@ pub(crate) fn last_assigned_key(text: &str) -> Option<&str> {
 }
 
 /// An unknown key or enum value. Serde reports these only in the text of its error message.
-pub(crate) struct UnknownName<'a> {
-    pub(crate) input: &'a str,
-    pub(crate) allowed: Vec<&'a str>,
+pub(crate) struct UnknownKeyOrValue<'a> {
+    pub(crate) given_name: &'a str,
+    pub(crate) allowed_names: Vec<&'a str>,
 }
 
-impl<'a> UnknownName<'a> {
+impl<'a> UnknownKeyOrValue<'a> {
     pub(crate) fn from_field_error(message: &'a str) -> Option<Self> {
-        Self::parse(message.strip_prefix("unknown field `")?)
+        Self::parse_message_tail(message.strip_prefix("unknown field `")?)
     }
 
     pub(crate) fn from_variant_error(message: &'a str) -> Option<Self> {
-        Self::parse(message.strip_prefix("unknown variant `")?)
+        Self::parse_message_tail(message.strip_prefix("unknown variant `")?)
     }
 
-    fn parse(rest: &'a str) -> Option<Self> {
+    fn parse_message_tail(rest: &'a str) -> Option<Self> {
         let (input, rest) = rest.rsplit_once("`, expected ")?;
-        Some(Self { input, allowed: rest.split('`').skip(1).step_by(2).collect() })
+        Some(Self {
+            given_name: input,
+            allowed_names: rest.split('`').skip(1).step_by(2).collect(),
+        })
     }
 
     pub(crate) fn hint(&self) -> String {
-        match closest_match(self.input, &self.allowed) {
+        match closest_match(self.given_name, &self.allowed_names) {
             Some(suggestion) => format!("did you mean `{suggestion}`?"),
-            None => format!("allowed: {}", self.allowed.join(", ")),
+            None => format!("allowed: {}", self.allowed_names.join(", ")),
         }
     }
 }

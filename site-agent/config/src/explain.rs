@@ -79,7 +79,7 @@ pub fn explain_timing(timing: &Timing) -> String {
         ),
     );
     let tolerated_outage = timing.max_tolerated_outage(timing.stop_budget);
-    let worst_takeover = timing.worst_case_takeover(timing.rtt_max, Duration::ZERO);
+    let worst_takeover = timing.worst_case_takeover_time(timing.rtt_max, Duration::ZERO);
     let stop_after = usable_lease.saturating_sub(watchdog).saturating_sub(timing.stop_budget);
     let _ = write!(
         out,

@@ -26,9 +26,10 @@ impl FenceConfig {
     /// Returns the timeout for powering one machine on or off, at least `MIN_SITE_FENCE_TIMEOUT`.
     /// It allows twice the longest device timeout for each fencing level, because a device must
     /// also list its plugs and verify the result.
-    pub fn power_timeout(&self) -> Duration {
-        let (devices, _) = self.build_topology().unwrap_or_default();
-        let longest = devices.iter().filter_map(Device::longest_timeout).max().unwrap_or_default();
+    pub fn power_switch_timeout(&self) -> Duration {
+        let (devices, _) = self.build_devices_and_levels().unwrap_or_default();
+        let longest =
+            devices.iter().filter_map(Device::longest_configured_timeout).max().unwrap_or_default();
         let levels: BTreeSet<u8> = self.devices.iter().map(|d| d.level.unwrap_or(1)).collect();
         MIN_SITE_FENCE_TIMEOUT.max(longest * 2 * levels.len() as u32)
     }
@@ -39,13 +40,15 @@ impl FenceConfig {
     /// # Errors
     ///
     /// Fails if a device has an invalid agent name or parameter.
-    pub fn build_topology(&self) -> Result<(Vec<Device>, Vec<FencingLevel>), FencingError> {
+    pub fn build_devices_and_levels(
+        &self,
+    ) -> Result<(Vec<Device>, Vec<FencingLevel>), FencingError> {
         let mut levels: BTreeMap<(&str, u8), Vec<String>> = BTreeMap::new();
         let mut devices = Vec::new();
         for (n, device) in (1..).zip(&self.devices) {
             let name = format!("{} {} {n}", self.site, device.machine);
-            // The plug gets its own parameter, because its name would need escaping inside
-            // `pcmk_host_map`.
+            // The plug is passed as the `plug` parameter instead of through `pcmk_host_map`, where
+            // a colon or a space in its name would need escaping.
             let plug = device.plug.iter().map(|plug| ("plug", plug.clone()));
             let hosts = plug.chain([("pcmk_host_list", device.machine.clone())]);
             let params = device.params.iter().map(|(name, value)| (name.as_str(), value.clone()));
@@ -118,7 +121,7 @@ impl ConfigChecker {
         }
     }
 
-    pub(crate) fn check_fences(&mut self, config: &Config) {
+    pub(crate) fn check_fence_tables(&mut self, config: &Config) {
         let others =
             config.members.iter().filter(|m| m.role == Role::Site && m.name != config.site);
         let others: Vec<&str> = others.map(|m| m.name.as_str()).collect();
@@ -161,7 +164,7 @@ impl ConfigChecker {
                     );
                 }
             }
-            match fence.build_topology() {
+            match fence.build_devices_and_levels() {
                 _ if fence.devices.is_empty() => {
                     let hint = "add a [[fence.device]] for each of its machines";
                     self.report_error(&location, "it has no device", hint);
@@ -175,7 +178,7 @@ impl ConfigChecker {
                     let message = format!("{machines} count as all machines of {}", fence.site);
                     let hint =
                         "a machine that is not listed here keeps running when the site is fenced";
-                    self.report(DiagnosticLevel::Info, &location, message, hint);
+                    self.add_diagnostic(DiagnosticLevel::Info, &location, message, hint);
                 }
                 Err(e) => self.report_error(&location, e.to_string(), "see the agent's own help"),
             }
@@ -223,7 +226,7 @@ params = { ip = "10.9.0.10" }
     fn devices_of_one_machine_share_a_level() {
         let config = fence_config_with_edit("", "");
         assert!(check_config(&config).iter().all(|d| d.level != DiagnosticLevel::Error));
-        let (devices, levels) = config.fences[0].build_topology().expect("sound");
+        let (devices, levels) = config.fences[0].build_devices_and_levels().expect("sound");
         assert_eq!(devices.len(), 3);
         let sizes: Vec<_> = levels.iter().map(|level| level.devices.len()).collect();
         assert_eq!(sizes, [1, 2]);
@@ -232,7 +235,10 @@ params = { ip = "10.9.0.10" }
             [PowerOffPolicy::Early]
         );
         let named = fence_config_with_edit("plug = \"3\"", "plug = \"web: 1\"");
-        assert!(named.fences[0].build_topology().is_ok(), "a plug name needs no escaping");
+        assert!(
+            named.fences[0].build_devices_and_levels().is_ok(),
+            "a plug name needs no escaping"
+        );
     }
 
     #[test]
@@ -246,7 +252,7 @@ params = { ip = "10.9.0.10" }
             ("level = 2\nparams = { pcmk_off_timeout = '180s',", 720, false),
         ] {
             let config = azure(rest);
-            assert_eq!(config.fences[0].power_timeout().as_secs(), secs);
+            assert_eq!(config.fences[0].power_switch_timeout().as_secs(), secs);
             assert_eq!(
                 check_config(&config).iter().any(|f| f.hint.contains("pcmk_off_timeout")),
                 warns

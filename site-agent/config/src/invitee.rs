@@ -84,8 +84,9 @@ impl Config {
         Ok(InviteeConfig { toml: self.render_preserving_comments(text)?, omitted_tables })
     }
 
-    /// Patches the machine-specific keys into `original`, so that all machines have the same layout
-    /// and comments. Falls back to generated TOML if the patched text does not parse to `self`.
+    /// Returns the inviter's file `original` with the machine-specific keys taken from `self`, so
+    /// that the files of all machines have the same layout and comments. Falls back to generated
+    /// TOML if the patched text does not parse to `self`.
     fn render_preserving_comments(&self, original: &str) -> Result<String, toml::ser::Error> {
         let overrides = [
             ("site", Some(self.site.clone())),
@@ -146,7 +147,7 @@ mod tests {
     use crate::nodes::MULTI_NODE_TOML;
     use crate::{VALID_TOML, parse_toml};
 
-    fn parse_raw_and_validated(text: &str) -> (Config, Config) {
+    fn parse_without_and_with_validation(text: &str) -> (Config, Config) {
         let path = Path::new("/none/agent.toml");
         (parse_toml(text, path).unwrap(), Config::parse(text, path).unwrap())
     }
@@ -154,15 +155,15 @@ mod tests {
     #[test]
     fn invitees_get_same_digest_and_own_names() {
         let text = format!("ca = \"/ca\"\n{MULTI_NODE_TOML}");
-        let (raw, inviter) = parse_raw_and_validated(&text);
+        let (raw, inviter) = parse_without_and_with_validation(&text);
         let p1 = raw.clone().into_invited_node_config(&text, "p1").unwrap();
         assert_eq!(p1.toml, MULTI_NODE_TOML.replacen("p2", "p1", 1));
         let r1 = raw.into_invited_site_config(&text, &inviter.members[1]).unwrap();
         for (file, site, node) in [(p1, "paris", "p1"), (r1, "rome", "r1")] {
-            let invitee = parse_raw_and_validated(&file.toml).1;
+            let invitee = parse_without_and_with_validation(&file.toml).1;
             assert_eq!(
-                (invitee.digest(), &*invitee.site, &invitee.ca_dir),
-                (inviter.digest(), site, &None)
+                (invitee.shared_settings_digest(), &*invitee.site, &invitee.ca_dir),
+                (inviter.shared_settings_digest(), site, &None)
             );
             let settings = invitee.node_settings().unwrap();
             assert_eq!((&*settings.node, settings.guard.last_resort.name()), (node, "sysrq"));
@@ -173,11 +174,11 @@ mod tests {
     fn invited_site_inherits_resources_but_not_routes() {
         let route = "[ticket.router]\ndaemon = \"bird\"\nprefix = \"192.0.2.10/32\"\n";
         let text = format!("{VALID_TOML}{route}");
-        let (raw, inviter) = parse_raw_and_validated(&text);
+        let (raw, inviter) = parse_without_and_with_validation(&text);
         let file = raw.into_invited_site_config(&text, &inviter.members[1]).unwrap();
         assert!(!file.toml.contains("[timing]") && !file.toml.contains("[]"), "{}", file.toml);
         assert_eq!(file.omitted_tables, ["[ticket.router] of web"]);
-        let web = &parse_raw_and_validated(&file.toml).1.tickets[0];
+        let web = &parse_without_and_with_validation(&file.toml).1.tickets[0];
         assert_eq!((&web.resources, &web.router), (&inviter.tickets[0].resources, &None));
     }
 }

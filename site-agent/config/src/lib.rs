@@ -40,11 +40,11 @@ use std::path::{Path, PathBuf};
 
 pub use check::{Diagnostic, DiagnosticLevel, check_config};
 pub use drivers::{BuiltinDriver, DataDriver};
-use error_context::UnknownName;
+use error_context::UnknownKeyOrValue;
 pub use error_context::closest_match;
 pub use explain::explain_timing;
 pub use invitee::InviteeConfig;
-pub use nodes::{NODE_SOCKET_NAME, format_node_settings};
+pub use nodes::{NODE_SOCKET_NAME, node_settings_to_toml_fragments};
 pub use referenced_files::check_referenced_files;
 pub use root_ticket::INITRAMFS_DATA_DIR;
 use serde::de::DeserializeOwned;
@@ -60,10 +60,11 @@ pub use types::{
 pub use values::{AlertKind, GateMode, LossLimit, Manager, RoutingDaemon};
 
 /// Large enough for 16,384 tickets with their resources.
-pub const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
+pub const MAX_CONFIG_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Bounds the misspelt values that one check reports, because each costs another parse of the file.
-const MAX_MISSPELT_VALUES: usize = 16;
+/// The number of misspelt enum values that are reported at once is limited, because finding each
+/// one costs another parse of the file.
+const MAX_REPORTED_MISSPELLINGS: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
@@ -117,7 +118,7 @@ impl Config {
     /// if validation finds an error.
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
         let (mut config, mut diagnostics) = Self::parse_lenient(text, path)?;
-        config.apply_defaults();
+        config.fill_derived_defaults();
         diagnostics.extend(check_config(&config));
         if diagnostics.iter().any(|f| f.level == DiagnosticLevel::Error) {
             return Err(ConfigError::Invalid { path: path.to_owned(), diagnostics });
@@ -151,17 +152,17 @@ impl Config {
                 Err(error) => error,
             };
             let correction = correct_misspelt_value(&text, &error)
-                .filter(|_| diagnostics.len() < MAX_MISSPELT_VALUES);
+                .filter(|_| diagnostics.len() < MAX_REPORTED_MISSPELLINGS);
             let (corrected, diagnostic) =
-                correction.ok_or_else(|| syntax_error(&text, path, &error))?;
+                correction.ok_or_else(|| syntax_error_from_toml(&text, path, &error))?;
             text = corrected;
             diagnostics.push(diagnostic);
         }
     }
 
-    /// Returns the service addresses that have been removed from the configuration since
-    /// `save_in_use_copy` last saved it. Returns none if the saved copy cannot be loaded.
-    pub fn removed_addresses(&self) -> Vec<IpAddr> {
+    /// Returns the service addresses that are in the copy last written by `save_as_in_use_config`,
+    /// but not in `self`. Returns an empty list if that copy cannot be loaded.
+    pub fn service_addresses_removed_since_save(&self) -> Vec<IpAddr> {
         let Ok(previous) = Self::load(&self.runtime_dir().join(IN_USE_CONFIG_FILE_NAME)) else {
             return Vec::new();
         };
@@ -183,7 +184,7 @@ impl Config {
     /// # Errors
     ///
     /// Fails if the working directory is unavailable, or the copy cannot be serialized or written.
-    pub fn save_in_use_copy(&self) -> std::io::Result<PathBuf> {
+    pub fn save_as_in_use_config(&self) -> std::io::Result<PathBuf> {
         let mut resolved = self.clone();
         resolved.resolve_paths(&std::env::current_dir()?.join("agent.toml"));
         let text = toml::to_string(&resolved).map_err(std::io::Error::other)?;
@@ -204,12 +205,13 @@ pub const IN_USE_CONFIG_FILE_NAME: &str = "in-use.toml";
 ///
 /// # Errors
 ///
-/// Fails if the file is unreadable, is not UTF-8, or exceeds [`MAX_FILE_BYTES`].
+/// Fails if the file is unreadable, is not UTF-8, or exceeds [`MAX_CONFIG_FILE_BYTES`].
 pub fn read_config_text(path: &Path) -> Result<String, ConfigError> {
     let read_error = |source| ConfigError::Read { path: path.to_owned(), source };
     let size = std::fs::metadata(path).map_err(read_error)?.len();
-    if size > MAX_FILE_BYTES {
-        let message = format!("the file has {size} bytes, but the limit is {MAX_FILE_BYTES}");
+    if size > MAX_CONFIG_FILE_BYTES {
+        let message =
+            format!("the file has {size} bytes, but the limit is {MAX_CONFIG_FILE_BYTES}");
         return Err(read_error(std::io::Error::new(std::io::ErrorKind::InvalidData, message)));
     }
     std::fs::read_to_string(path).map_err(read_error)
@@ -222,19 +224,19 @@ pub fn read_config_text(path: &Path) -> Result<String, ConfigError> {
 /// Returns `ConfigError::Syntax`, with the position and a spelling suggestion, if `text` does not
 /// deserialize into `T`.
 pub fn parse_toml<T: DeserializeOwned>(text: &str, path: &Path) -> Result<T, ConfigError> {
-    toml::from_str(text).map_err(|error| syntax_error(text, path, &error))
+    toml::from_str(text).map_err(|error| syntax_error_from_toml(text, path, &error))
 }
 
-fn syntax_error(text: &str, path: &Path, error: &toml::de::Error) -> ConfigError {
+fn syntax_error_from_toml(text: &str, path: &Path, error: &toml::de::Error) -> ConfigError {
     let position =
         error_context::position_at_offset(text, error.span().map_or(text.len(), |span| span.start));
     let table = error_context::table_header_above(text, position.line + 1);
     let location = table.map_or_else(|| "at the top".to_owned(), |table| format!("in {table}"));
     let message = error.message();
-    let description = if let Some(key) = UnknownName::from_field_error(message) {
-        format!("unknown key `{}` {location}; {}", key.input, key.hint())
-    } else if let Some(word) = UnknownName::from_variant_error(message) {
-        format!("unknown value `{}` {location}; {}", word.input, word.hint())
+    let description = if let Some(key) = UnknownKeyOrValue::from_field_error(message) {
+        format!("unknown key `{}` {location}; {}", key.given_name, key.hint())
+    } else if let Some(unknown_value) = UnknownKeyOrValue::from_variant_error(message) {
+        format!("unknown value `{}` {location}; {}", unknown_value.given_name, unknown_value.hint())
     } else {
         format!("{message} {location}")
     };
@@ -249,15 +251,17 @@ fn syntax_error(text: &str, path: &Path, error: &toml::de::Error) -> ConfigError
 /// If `error` is an unknown enum value, returns `text` with a valid value substituted, and a
 /// diagnostic.
 fn correct_misspelt_value(text: &str, error: &toml::de::Error) -> Option<(String, Diagnostic)> {
-    let (word, span) = (UnknownName::from_variant_error(error.message())?, error.span()?);
+    let (unknown_value, span) =
+        (UnknownKeyOrValue::from_variant_error(error.message())?, error.span()?);
     let (before, after) = (text.get(..span.start)?, text.get(span.end..)?);
-    let substitute = closest_match(word.input, &word.allowed).or(word.allowed.first().copied())?;
+    let substitute = closest_match(unknown_value.given_name, &unknown_value.allowed_names)
+        .or(unknown_value.allowed_names.first().copied())?;
     let diagnostic = Diagnostic {
         level: DiagnosticLevel::Error,
-        message: format!("`{}` is not a valid value", word.input),
+        message: format!("`{}` is not a valid value", unknown_value.given_name),
         location: error_context::last_assigned_key(before)?.to_owned(),
         line: Some(error_context::position_at_offset(text, span.start).line),
-        hint: word.hint(),
+        hint: unknown_value.hint(),
     };
     Some((format!("{before}{substitute:?}{after}"), diagnostic))
 }
@@ -277,12 +281,12 @@ pub(crate) mod tests {
     }
 
     /// Replaces the first `from` in `VALID_TOML`, and parses the result without validation.
-    pub(crate) fn config_with_edit(from: &str, to: &str) -> Config {
+    pub(crate) fn unvalidated_config_with_edit(from: &str, to: &str) -> Config {
         assert!(VALID_TOML.contains(from), "the fixture has no {from:?}");
         parse_toml(&VALID_TOML.replacen(from, to, 1), Path::new("x.toml")).expect("well formed")
     }
 
-    pub(crate) fn parse_error_with_edit(from: &str, to: &str) -> String {
+    pub(crate) fn error_message_after_edit(from: &str, to: &str) -> String {
         assert!(VALID_TOML.contains(from));
         let text = VALID_TOML.replacen(from, to, 1);
         Config::parse(&text, Path::new("x.toml")).expect_err("it was accepted").to_string()
@@ -290,15 +294,15 @@ pub(crate) mod tests {
 
     #[test]
     fn misspelt_key_error_has_line_table_and_suggestion() {
-        let e = parse_error_with_edit("prefer =", "prefered =");
+        let e = error_message_after_edit("prefer =", "prefered =");
         assert!(e.contains("line 25, column 1"), "{e}");
         assert!(e.contains("unknown key `prefered` in [[ticket]]; did you mean `prefer`?"), "{e}");
-        let e = parse_error_with_edit("params =", "parms =");
+        let e = error_message_after_edit("params =", "parms =");
         assert!(e.contains("in [[ticket.resource]]; did you mean `params`?"), "{e}");
-        let e = parse_error_with_edit("tenant =", "tennant =");
+        let e = error_message_after_edit("tenant =", "tennant =");
         assert!(e.contains("line 1, column 1: unknown key `tennant` at the top"), "{e}");
         assert!(e.contains("did you mean `tenant`?"), "{e}");
-        let e = parse_error_with_edit("prefer =", "zzz =");
+        let e = error_message_after_edit("prefer =", "zzz =");
         assert!(e.contains("allowed: ") && e.contains("one-move-per"), "{e}");
     }
 
@@ -321,19 +325,19 @@ pub(crate) mod tests {
 
     #[test]
     fn wrong_value_type_error_has_position() {
-        let e = parse_error_with_edit("\"300ms\"", "300");
+        let e = error_message_after_edit("\"300ms\"", "300");
         assert!(e.contains("line 26, column 15") && e.contains("such as \"10s\""), "{e}");
-        let e = parse_error_with_edit("\"300ms\"", "\"300\"");
+        let e = error_message_after_edit("\"300ms\"", "\"300\"");
         assert!(e.contains("line 26") && e.contains("the unit is missing"), "{e}");
-        let e = parse_error_with_edit("\"0.0.0.0:7800\"", "\"7800\"");
+        let e = error_message_after_edit("\"0.0.0.0:7800\"", "\"7800\"");
         assert!(e.contains("line 4"), "{e}");
     }
 
     #[test]
     fn invalid_toml_and_missing_key_errors_locate_the_mistake() {
-        let e = parse_error_with_edit("mode = \"auto\"", "mode = \"auto");
+        let e = error_message_after_edit("mode = \"auto\"", "mode = \"auto");
         assert!(e.contains("line 24"), "{e}");
-        let e = parse_error_with_edit("site = \"paris\"\n", "");
+        let e = error_message_after_edit("site = \"paris\"\n", "");
         assert!(e.contains("missing field `site`"), "{e}");
     }
 
@@ -350,7 +354,7 @@ pub(crate) mod tests {
 
     #[test]
     fn misspelt_values_are_rejected_with_line_and_key() {
-        let e = parse_error_with_edit(
+        let e = error_message_after_edit(
             "mode = \"auto\"",
             "mode = 'atuo'\naddress = { ip = '::1', gate = 'zzz' }",
         );
@@ -381,8 +385,10 @@ pub(crate) mod tests {
                         let round_tripped =
                             Config::parse(&round_tripped, Path::new("/etc/tierce/agent.toml"));
                         assert_eq!(
-                            round_tripped.expect("a serialized config parses").digest(),
-                            config.digest()
+                            round_tripped
+                                .expect("a serialized config parses")
+                                .shared_settings_digest(),
+                            config.shared_settings_digest()
                         );
                     }
                     Err(e) => assert!(!e.to_string().is_empty()),

@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 /// The shortest timeout for powering one machine of another site on or off, across all fencing
-/// levels. `FenceConfig::power_timeout` raises it for devices with long timeouts.
+/// levels. `FenceConfig::power_switch_timeout` raises it for devices with long timeouts.
 pub const MIN_SITE_FENCE_TIMEOUT: Duration = Duration::from_mins(1);
 pub const DEFAULT_DNS_TTL_SECS: u32 = 5;
 pub const DEFAULT_BGP_HOLD_TIME: Duration = Duration::from_secs(9);
 /// A `max-loss` that is given as a time must exceed the promise duration by at least this margin.
 /// The positions reported by the primary and the standby can each be one polling interval old, and
 /// the standby needs some room to lag.
-pub const LOSS_TIME_MARGIN: Duration = Duration::from_secs(4);
+pub const DATA_LOSS_TIME_MARGIN: Duration = Duration::from_secs(4);
 /// The upper bound of a `max-loss` that is given as a time. It bounds memory, because the primary's
 /// agent remembers one log position for each second of `max-loss`.
-pub const MAX_LOSS_TIME: Duration = Duration::from_hours(1);
-/// The default time for a planned demotion. Clients may be unable to write meanwhile.
+pub const MAX_DATA_LOSS_TIME: Duration = Duration::from_hours(1);
+/// How long the planned demotion of a primary database may take, unless `[ticket.data]` sets
+/// `stop-timeout`. Clients may be unable to write during the demotion.
 pub(crate) const DEFAULT_DEMOTE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -14,7 +14,7 @@ use tierce_guard_client::GuardMode;
 use toml::Value;
 
 use crate::types::{
-    ClusterConfig, Config, DumpConfig, MEMBER_PORT, MemberConfig, NodeConfig, SiteKind,
+    ClusterConfig, Config, DEFAULT_MEMBER_PORT, DumpConfig, MemberConfig, NodeConfig, SiteKind,
 };
 
 /// The default file name of the node process's socket, which is created next to the agent's control
@@ -22,9 +22,10 @@ use crate::types::{
 pub const NODE_SOCKET_NAME: &str = "site.sock";
 
 impl NodeConfig {
-    /// The default address of the node's agent: its first ring address with `MEMBER_PORT`.
-    pub fn member_address(&self) -> Option<SocketAddr> {
-        Some(SocketAddr::new(self.addresses.first()?.ip(), MEMBER_PORT))
+    /// Returns the IP of the node's first ring address with `DEFAULT_MEMBER_PORT`, or `None` if the
+    /// node has no ring address.
+    pub fn default_agent_address(&self) -> Option<SocketAddr> {
+        Some(SocketAddr::new(self.addresses.first()?.ip(), DEFAULT_MEMBER_PORT))
     }
 }
 
@@ -52,7 +53,7 @@ impl Config {
     }
 
     /// Fills in the defaults that depend on other keys.
-    pub(crate) fn apply_defaults(&mut self) {
+    pub(crate) fn fill_derived_defaults(&mut self) {
         if self.root_ticket().is_some() {
             self.guard.spawn.get_or_insert(false);
         }
@@ -61,7 +62,7 @@ impl Config {
             self.control.get_or_insert_with(|| "/run/tierce/control.sock".into());
         }
         for member in self.members.iter_mut().filter(|member| member.addresses.is_empty()) {
-            let node_addresses = member.nodes.iter().filter_map(NodeConfig::member_address);
+            let node_addresses = member.nodes.iter().filter_map(NodeConfig::default_agent_address);
             member.addresses = node_addresses.map(|address| address.to_string()).collect();
         }
         if !self.local_site_nodes().is_empty() {
@@ -71,7 +72,7 @@ impl Config {
     }
 
     /// The last resort on this machine, whether the agent or the node process runs the guard.
-    pub fn last_resort(&self) -> GuardMode {
+    pub fn effective_last_resort(&self) -> GuardMode {
         match (&self.guard.node_last_resort, &self.sbd) {
             _ if !matches!(self.site_kind(), SiteKind::Nodes(_)) => self.guard.mode(),
             (Some(configured), _) => configured.clone(),
@@ -109,7 +110,7 @@ impl Config {
             ocf_root: self.ocf_root.clone(),
             fence_agent_dir: cluster.fence_agent_dir,
             guard: GuardSettings {
-                last_resort: self.last_resort(),
+                last_resort: self.effective_last_resort(),
                 margin_ms: cluster.guard_margin_ms.unwrap_or(defaults.margin_ms),
                 ..defaults
             },
@@ -127,7 +128,7 @@ impl Config {
     /// Restores `guard.last_resort` to the value in the config file. At a site with `nodes`,
     /// `parse` moves that value to `node_last_resort` and leaves `off` in its place.
     #[must_use]
-    pub fn with_configured_last_resort(mut self) -> Self {
+    pub fn with_last_resort_restored(mut self) -> Self {
         if !self.local_site_nodes().is_empty() {
             self.guard.last_resort = self.guard.node_last_resort.take();
         }
@@ -136,7 +137,7 @@ impl Config {
 }
 
 /// Renders a node's settings as `agent.toml` fragments, with comments that say where each belongs.
-pub fn format_node_settings(settings: &NodeSettings) -> String {
+pub fn node_settings_to_toml_fragments(settings: &NodeSettings) -> String {
     let (if_enabled, defaults) = (|on: bool| on.then_some(true), GuardSettings::default());
     let cluster = ClusterConfig {
         socket: Some(settings.control_socket.clone()),
@@ -214,13 +215,13 @@ mod tests {
     use super::*;
     use crate::ConfigError;
 
-    fn parse(text: &str) -> Result<Config, ConfigError> {
+    fn parse_config(text: &str) -> Result<Config, ConfigError> {
         Config::parse(text, Path::new("/none/agent.toml"))
     }
 
     #[test]
     fn node_settings_are_derived_from_agent_config() {
-        let config = parse(MULTI_NODE_TOML).unwrap();
+        let config = parse_config(MULTI_NODE_TOML).unwrap();
         assert_eq!(config.members[1].addresses, ["10.0.1.1:9930", "10.0.1.2:9930"]);
         let node = config.node_settings().unwrap();
         assert_eq!(node.control_socket, Path::new("/run/tierce/site.sock"));
@@ -236,8 +237,9 @@ mod tests {
     fn formatted_node_settings_round_trip() {
         let text = MULTI_NODE_TOML
             .replace("{ arbitrator", "{ token-ms = 900, wait-for-all = true, arbitrator");
-        let old = parse(&text.replace("id = 2,", "id = 2, votes = 3,")).unwrap().node_settings();
-        let keys = format_node_settings(old.as_ref().unwrap());
+        let old =
+            parse_config(&text.replace("id = 2,", "id = 2, votes = 3,")).unwrap().node_settings();
+        let keys = node_settings_to_toml_fragments(old.as_ref().unwrap());
         let member = "tenant = 'shop'\nsite = 'paris'\nprofile = 'lan'\n\
                       [[member]]\nname = 'paris'\nrole = 'site'";
         let others =
@@ -246,7 +248,7 @@ mod tests {
             + others
             + "[[ticket]]\nname = 'web'";
         let serialize = |file: Option<NodeSettings>| toml::to_string(&file.unwrap()).unwrap();
-        assert_eq!(serialize(parse(&moved).unwrap().node_settings()), serialize(old));
+        assert_eq!(serialize(parse_config(&moved).unwrap().node_settings()), serialize(old));
     }
 
     #[test]
@@ -255,7 +257,7 @@ mod tests {
         let text = MULTI_NODE_TOML
             .replace("guard = { last-resort = \"sysrq\" }", sbd)
             .replace("lan", "cautious");
-        let guard = parse(&text).unwrap().node_settings().unwrap().guard;
+        let guard = parse_config(&text).unwrap().node_settings().unwrap().guard;
         assert_eq!((guard.last_resort.name(), guard.margin_ms), ("watchdog", 5_000));
         for (from, to, expected) in [
             ("5s", "2s", "whole seconds"),
@@ -268,7 +270,7 @@ mod tests {
             ("sbd =", "guard = { last-resort = \"kill\" }\nsbd =", "needs the last resort"),
             ("{ arbitrator", "{ guard-margin-ms = 9000, arbitrator", "guard-margin-ms"),
         ] {
-            let message = parse(&text.replacen(from, to, 1)).expect_err(to).to_string();
+            let message = parse_config(&text.replacen(from, to, 1)).expect_err(to).to_string();
             assert!(message.contains(expected), "{to}: {message}");
         }
     }
@@ -289,7 +291,8 @@ mod tests {
             ("arbitrator = \"zurich\"", "manager = \"pacemaker\"", "Pacemaker"),
             ("site = \"paris\"", "site = \"zurich\"", "lists no nodes"),
         ] {
-            let message = parse(&MULTI_NODE_TOML.replacen(from, to, 1)).expect_err(to).to_string();
+            let message =
+                parse_config(&MULTI_NODE_TOML.replacen(from, to, 1)).expect_err(to).to_string();
             assert!(message.contains(expected), "{to}: {message}");
         }
     }

@@ -11,7 +11,7 @@ use crate::error_context::closest_match;
 use crate::types::{Config, TicketConfig};
 
 impl TicketConfig {
-    fn has_order_constraint(&self) -> bool {
+    fn has_evacuation_constraint(&self) -> bool {
         self.group.is_some() || !self.after.is_empty()
     }
 }
@@ -19,7 +19,7 @@ impl TicketConfig {
 impl Config {
     /// Returns each ticket's place in an evacuation. Tickets that set neither `group` nor `after`
     /// are left out.
-    pub fn ticket_order(&self) -> BTreeMap<String, EvacuationOrderView> {
+    pub fn evacuation_order(&self) -> BTreeMap<String, EvacuationOrderView> {
         let ranks = topological_ranks(&self.tickets);
         let view = |ticket: &TicketConfig| EvacuationOrderView {
             group: ticket.group.clone(),
@@ -28,7 +28,7 @@ impl Config {
         };
         self.tickets
             .iter()
-            .filter(|ticket| ticket.has_order_constraint())
+            .filter(|ticket| ticket.has_evacuation_constraint())
             .map(|ticket| (ticket.name.clone(), view(ticket)))
             .collect()
     }
@@ -42,26 +42,30 @@ fn topological_ranks(tickets: &[TicketConfig]) -> BTreeMap<&str, u32> {
     struct Vertex<'a> {
         in_degree: usize,
         rank: u32,
-        successors: Vec<(&'a str, u32)>,
+        successors_with_distance: Vec<(&'a str, u32)>,
     }
-    let mut nodes: BTreeMap<&str, Vertex<'_>> = BTreeMap::new();
+    let mut vertices: BTreeMap<&str, Vertex<'_>> = BTreeMap::new();
     for ticket in tickets {
         let after = ticket.after.iter().map(|predecessor| (predecessor, &ticket.name, 1));
         for (predecessor, successor, distance) in
             after.chain(ticket.group.iter().map(|g| (&ticket.name, g, 0)))
         {
-            nodes.entry(predecessor).or_default().successors.push((successor, distance));
-            nodes.entry(successor).or_default().in_degree += 1;
+            vertices
+                .entry(predecessor)
+                .or_default()
+                .successors_with_distance
+                .push((successor, distance));
+            vertices.entry(successor).or_default().in_degree += 1;
         }
     }
     let mut ready: Vec<&str> =
-        nodes.iter().filter(|(_, n)| n.in_degree == 0).map(|n| *n.0).collect();
+        vertices.iter().filter(|(_, n)| n.in_degree == 0).map(|n| *n.0).collect();
     let mut ranks = BTreeMap::new();
-    while let Some((name, node)) = ready.pop().and_then(|name| nodes.remove_entry(name)) {
-        ranks.insert(name, node.rank);
-        for (successor, distance) in node.successors {
-            let next = nodes.entry(successor).or_default();
-            next.rank = next.rank.max(node.rank + distance);
+    while let Some((name, vertex)) = ready.pop().and_then(|name| vertices.remove_entry(name)) {
+        ranks.insert(name, vertex.rank);
+        for (successor, distance) in vertex.successors_with_distance {
+            let next = vertices.entry(successor).or_default();
+            next.rank = next.rank.max(vertex.rank + distance);
             next.in_degree -= 1;
             ready.extend((next.in_degree == 0).then_some(successor));
         }
@@ -70,7 +74,7 @@ fn topological_ranks(tickets: &[TicketConfig]) -> BTreeMap<&str, u32> {
 }
 
 impl ConfigChecker {
-    pub(crate) fn check_ticket_order(&mut self, config: &Config) {
+    pub(crate) fn check_evacuation_order(&mut self, config: &Config) {
         let tickets: BTreeSet<&str> =
             config.tickets.iter().map(|ticket| ticket.name.as_str()).collect();
         let mut known = tickets.clone();
@@ -132,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn after_group_ranks_behind_its_last_ticket() {
+    fn ticket_ordered_after_group_ranks_behind_all_its_members() {
         let config = config_with_tickets(&[
             ("a", "", "g d"),
             ("b", "g", "c"),
@@ -140,7 +144,10 @@ mod tests {
             ("d", "", ""),
         ]);
         assert!(check_config(&config).iter().all(|f| f.level != DiagnosticLevel::Error));
-        assert_eq!(config.ticket_order().values().map(|o| o.rank).collect::<Vec<_>>(), [2, 1, 0]);
+        assert_eq!(
+            config.evacuation_order().values().map(|o| o.rank).collect::<Vec<_>>(),
+            [2, 1, 0]
+        );
     }
 
     #[test]
@@ -162,9 +169,11 @@ mod tests {
     }
 
     #[test]
-    fn digest_covers_set_of_predecessors() {
-        let digest =
-            |after| config_with_tickets(&[("a", "", after), ("b", "", ""), ("c", "", "")]).digest();
+    fn digest_depends_on_predecessors_but_not_their_order() {
+        let digest = |after| {
+            config_with_tickets(&[("a", "", after), ("b", "", ""), ("c", "", "")])
+                .shared_settings_digest()
+        };
         assert_eq!(digest("b c"), digest("c b"));
         assert_ne!(digest("b"), digest("c"));
     }

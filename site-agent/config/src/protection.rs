@@ -1,4 +1,5 @@
-//! Derives the inputs of [`tierce_executor::protection`] from the configuration.
+//! Derives from the configuration what [`tierce_executor::protection`] needs to judge whether a
+//! ticket's resources could keep running after its lease has ended.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use tierce_executor::inventory::{
     DATA_STORE_RESOURCE_ID, Inventory, Resource, expected_containment, is_systemd_unit,
 };
 use tierce_executor::protection::{
-    ACCEPT_ALL, ProtectionAssessment, ProtectionPolicy, needs_stop_action,
+    ALL_RESOURCES_WILDCARD, ProtectionAssessment, ProtectionPolicy, needs_stop_action,
 };
 
 use crate::check::ConfigChecker;
@@ -20,7 +21,7 @@ impl Config {
             ticket: ticket.name.clone(),
             mode: ticket.mode,
             regrant: ticket.regrant,
-            has_reset_last_resort: self.last_resort().resets_machine(),
+            has_reset_last_resort: self.effective_last_resort().resets_machine(),
             accepted_uncontained: ticket.accept_uncontained.clone(),
             stop_budget: ticket.stop_budget.unwrap_or(Span(self.timing().stop_budget)),
         }
@@ -34,7 +35,7 @@ impl Config {
     pub fn assess_protection(&self, ticket: &TicketConfig) -> ProtectionAssessment {
         let classify =
             |r: &ResourceConfig| Resource::new(&r.id, expected_containment(&r.agent, r.contained));
-        let inventory = ticket.build_inventory(ticket.resources.iter().map(classify));
+        let inventory = ticket.build_resource_inventory(ticket.resources.iter().map(classify));
         ProtectionAssessment { policy: self.protection_policy(ticket), inventory }
     }
 }
@@ -43,7 +44,7 @@ impl TicketConfig {
     /// Builds the ticket's inventory from `resources`, whose containment the caller has determined.
     /// Adds the ticket's database as a resource, and sums up the stop timeouts. With the `freeze`
     /// policy, every resource counts as uncontained.
-    pub fn build_inventory(&self, resources: impl Iterator<Item = Resource>) -> Inventory {
+    pub fn build_resource_inventory(&self, resources: impl Iterator<Item = Resource>) -> Inventory {
         let primary = self.data.iter().map(|data| match data.driver {
             DataDriver::Builtin(..) => Containment::SelfProtected,
             DataDriver::Custom(_) => Containment::Uncontained(UncontainedReason::PromotionOnly),
@@ -73,9 +74,10 @@ impl TicketConfig {
 }
 
 impl ConfigChecker {
-    /// Reports resources that could outlive the ticket's lease. These are warnings, because an
-    /// error would prevent a restarted agent from loading its configuration.
-    pub(crate) fn check_protection(
+    /// Warns of resources that could outlive the ticket's lease, and of unknown names in
+    /// `accept-uncontained`. Neither is an error, because an error would prevent a restarted agent
+    /// from loading its configuration.
+    pub(crate) fn warn_of_resources_outliving_lease(
         &mut self,
         config: &Config,
         ticket: &TicketConfig,
@@ -87,7 +89,7 @@ impl ConfigChecker {
         }
         for name in &ticket.accept_uncontained {
             let is_known = assessment.inventory.resources.iter().any(|r| r.id == *name);
-            if !is_known && name != ACCEPT_ALL && !self.is_multi_node {
+            if !is_known && name != ALL_RESOURCES_WILDCARD && !self.is_multi_node {
                 let message = format!("`{name}` is not a resource of this ticket");
                 self.report_warning(
                     &format!("{location}, accept-uncontained"),

@@ -37,7 +37,7 @@ pub fn check_referenced_files(config: &Config, file: &Path) -> Vec<Diagnostic> {
         let message = format!("others may read {}: the agent does not start", key.display());
         report(DiagnosticLevel::Error, "pki", message, format!("chmod 600 {}", key.display()));
     }
-    match MemberCredentials::load(&pki).map(|member| member.info.identity) {
+    match MemberCredentials::load(&pki).map(|member| member.cert_info.identity) {
         Ok(identity)
             if identity.tenant.as_str() != config.tenant
                 || identity.name.as_str() != config.site =>
@@ -89,7 +89,7 @@ pub fn check_referenced_files(config: &Config, file: &Path) -> Vec<Diagnostic> {
             );
         }
     }
-    for (location, message) in find_missing_dependencies(config) {
+    for (location, message) in find_missing_files_and_users(config) {
         report(
             DiagnosticLevel::Warning,
             &location,
@@ -97,7 +97,7 @@ pub fn check_referenced_files(config: &Config, file: &Path) -> Vec<Diagnostic> {
             "create it, or correct the name".to_owned(),
         );
     }
-    if let Some(location) = find_secret_location(config)
+    if let Some(location) = find_table_with_secret(config)
         && is_readable_by_others(file)
     {
         let message = "it holds a password, and others may read the file".to_owned();
@@ -113,7 +113,7 @@ pub fn check_referenced_files(config: &Config, file: &Path) -> Vec<Diagnostic> {
 
 /// Returns a location and a message for each program, user or CA file that an alert or a DNS update
 /// needs and this machine lacks.
-fn find_missing_dependencies(config: &Config) -> Vec<(String, String)> {
+fn find_missing_files_and_users(config: &Config) -> Vec<(String, String)> {
     let missing_file = |path: &Path| {
         matches!(path.try_exists(), Ok(false)).then(|| format!("{} is missing", path.display()))
     };
@@ -171,8 +171,9 @@ fn diagnose_ca_dir(dir: &Path, pki: &Path) -> Option<CaProblem> {
     }
 }
 
-/// Returns the first table that contains a plain-text password.
-fn find_secret_location(config: &Config) -> Option<String> {
+/// Returns the name of one table that contains a plain-text password or a webhook URL. Fence
+/// devices are searched first, then alerts, then resources.
+fn find_table_with_secret(config: &Config) -> Option<String> {
     let has_secret = |params: &BTreeMap<String, String>| {
         params.iter().any(|(name, value)| is_secret_key(name) && !value.is_empty())
     };
@@ -199,13 +200,14 @@ mod tests {
     use tierce_link::{Name, Role, Tenant};
 
     use super::*;
-    use crate::tests::{config_with_edit, valid_config};
+    use crate::tests::{unvalidated_config_with_edit, valid_config};
 
     fn chmod(path: &Path, mode: u32) {
         fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     }
 
-    /// The directories are world-searchable, so that only the file modes protect the keys.
+    /// Creates an authority and a certificate for the site paris under `dir`. The directories are
+    /// made world-searchable, so that only the file modes protect the keys.
     fn create_site_pki(dir: &Path) -> (Ca, Config) {
         chmod(dir, 0o755);
         let ca = Ca::init(&dir.join("ca"), &Tenant::new("shop").unwrap()).unwrap();
@@ -267,7 +269,7 @@ mod tests {
             let text = crate::VALID_TOML.to_owned() + &[alert, name].concat().replace(old, new);
             let messages = Config::parse(&text, "x".as_ref()).map_or_else(
                 |e| e.to_string(),
-                |config| format!("{:?}", find_missing_dependencies(&config)),
+                |config| format!("{:?}", find_missing_files_and_users(&config)),
             );
             assert!(messages.contains(expected), "{new}: {messages}");
         }
@@ -297,7 +299,7 @@ mod tests {
         chmod(dir.path(), 0o755);
         let file = dir.path().join("agent.toml");
         fs::write(&file, "").unwrap();
-        let with_password = config_with_edit("state = ", "passwd = \"x\", state = ");
+        let with_password = unvalidated_config_with_edit("state = ", "passwd = \"x\", state = ");
         for (config, mode, warnings) in [
             (valid_config(), 0o644, 0),
             (with_password.clone(), 0o644, 1),

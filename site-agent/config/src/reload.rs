@@ -1,9 +1,9 @@
 //! Compares two configurations to decide which changes a reload may apply.
 //!
 //! Members, lease times and the tenant belong to the whole cluster. Changing them in one file would
-//! make this member disagree with the others. So a reload refuses such a change, and names the
-//! command that makes it for all members. A member's addresses may change; this member then tries
-//! the new ones too. Paths and sockets cannot change, because they are in use.
+//! make this member disagree with the others. So a reload refuses such a change, and says how to
+//! make it instead. A member's addresses may change; this member then tries the new ones too. The
+//! agent's directories and sockets cannot change, because they are in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +65,7 @@ impl Config {
 
     /// Finds the resources that `new` moves to a different ticket. Maps the id of each to the
     /// ticket that it belongs to in `self`.
-    pub fn reassigned_resources(&self, new: &Config) -> BTreeMap<String, String> {
+    pub fn resources_moved_between_tickets(&self, new: &Config) -> BTreeMap<String, String> {
         let assignments = |config: &Config| -> BTreeMap<_, _> {
             let tickets = config.tickets.iter();
             tickets
@@ -76,7 +76,7 @@ impl Config {
         old.filter(|(id, ticket)| new.get(id).is_some_and(|other| other != ticket)).collect()
     }
 
-    pub fn freeze_policy_tickets(&self) -> BTreeSet<String> {
+    pub fn tickets_with_freeze_policy(&self) -> BTreeSet<String> {
         self.tickets.iter().filter(|t| t.has_freeze_policy()).map(|t| t.name.clone()).collect()
     }
 
@@ -93,11 +93,11 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
-    use crate::tests::{config_with_edit, valid_config};
+    use crate::tests::{unvalidated_config_with_edit, valid_config};
 
     #[test]
     fn cluster_wide_and_in_use_settings_are_not_reloadable() {
-        let current = config_with_edit("tenant", "tenant");
+        let current = unvalidated_config_with_edit("tenant", "tenant");
         for (from, to, expected) in [
             ("profile = \"metro-fast\"", "profile = \"lan\"", "lease times"),
             ("name = \"rome\"", "name = \"lyon\"", "R11"),
@@ -106,7 +106,7 @@ mod tests {
             ("profile", "cluster = {}\nprofile", "cluster may not change"),
             ("profile", "ca = \"/etc/tierce/ca\"\nprofile", "ca may not change"),
         ] {
-            let refused = current.non_reloadable_changes(&config_with_edit(from, to));
+            let refused = current.non_reloadable_changes(&unvalidated_config_with_edit(from, to));
             assert!(refused.iter().any(|r| r.contains(expected)), "{to}: {refused:?}");
         }
     }
@@ -119,11 +119,17 @@ mod tests {
             ("mode = \"auto\"", "mode = \"manual\""),
             ("zurich.example", "192.0.2.7"),
         ] {
-            assert!(current.non_reloadable_changes(&config_with_edit(from, to)).is_empty(), "{to}");
+            assert!(
+                current.non_reloadable_changes(&unvalidated_config_with_edit(from, to)).is_empty(),
+                "{to}"
+            );
         }
-        let other = config_with_edit("id = \"dummy\"", "id = \"d2\"");
+        let other = unvalidated_config_with_edit("id = \"dummy\"", "id = \"d2\"");
         assert_eq!(current.changed_tickets(&other), ["web"]);
-        assert_eq!(current.changed_tickets(&config_with_edit("300ms", "200ms")), ["web"]);
+        assert_eq!(
+            current.changed_tickets(&unvalidated_config_with_edit("300ms", "200ms")),
+            ["web"]
+        );
         assert!(current.changed_tickets(&valid_config()).is_empty());
     }
 }

@@ -14,12 +14,12 @@ use crate::types::{Config, TicketConfig};
 pub const INITRAMFS_DATA_DIR: &str = "/var/lib/tierce";
 /// A shorter lease gets a warning, because it may expire during the boot. The example
 /// `early-start.toml` and the tests use this value.
-const RECOMMENDED_BOOT_LEASE: Duration = Duration::from_secs(30);
+const RECOMMENDED_ROOT_TICKET_LEASE: Duration = Duration::from_secs(30);
 const INITRAMFS_FENCE_AGENTS: [&str; 2] = ["fence_tierce_ipmi", "fence_tierce_redfish"];
 
 impl TicketConfig {
     /// Returns true if the machine needs this ticket to mount its root file system.
-    pub fn is_root(&self) -> bool {
+    pub fn is_root_fs_ticket(&self) -> bool {
         self.root == Some(true)
     }
 }
@@ -27,7 +27,7 @@ impl TicketConfig {
 impl Config {
     /// The ticket that this machine needs to mount its root file system.
     pub fn root_ticket(&self) -> Option<&TicketConfig> {
-        self.tickets.iter().find(|ticket| ticket.is_root())
+        self.tickets.iter().find(|ticket| ticket.is_root_fs_ticket())
     }
 }
 
@@ -103,7 +103,7 @@ impl ConfigChecker {
             let hint = "on virtual machines, set regrant = \"fenced\" and add fence devices";
             self.report_warning(&location, message, hint);
         }
-        if self.timing.promise < RECOMMENDED_BOOT_LEASE {
+        if self.timing.promise < RECOMMENDED_ROOT_TICKET_LEASE {
             let message = "a short lease can end during the boot, which resets the machine";
             self.report_warning(
                 &location,

@@ -11,10 +11,10 @@ use std::time::Duration;
 use tierce_bgp::{
     Asn, BfdConfig, BgpError, HopMode, IpNet, MedBase, SpeakerConfig, TcpAuth, TcpAuthKey,
 };
-use tierce_ospf::{Algorithm, AnnounceMethod};
+use tierce_ospf::{AnnounceMethod, AuthAlgorithm};
 use tierce_routing::{AnnounceError, Backend, DaemonConfig};
 use tierce_routing_daemons::{
-    BirdSettings, Daemon, ExaBgpSettings, FrrSettings, GoBgpSettings, RoutingProtocol,
+    BirdSettings, DaemonSettings, ExaBgpSettings, FrrSettings, GoBgpSettings, RoutingProtocol,
 };
 
 use crate::limits::DEFAULT_BGP_HOLD_TIME;
@@ -28,12 +28,12 @@ const MAX_SECRET_BYTES: u64 = 256;
 pub enum RouteConfigError {
     /// The speaker refuses the settings or the prefix.
     #[error(transparent)]
-    Speaker(#[from] AnnounceError),
+    RejectedBySpeaker(#[from] AnnounceError),
     /// TCP MD5 cannot use the password.
     #[error(transparent)]
-    BgpKey(#[from] BgpError),
+    InvalidBgpKey(#[from] BgpError),
     #[error("there is no [[ticket.bgp.peer]]")]
-    NoPeer,
+    NoBgpPeer,
     #[error("next hop {next_hop} is not in the same address family as {prefix}")]
     NextHopFamilyMismatch { next_hop: IpAddr, prefix: IpNet },
     #[error("{0} supports only BGP")]
@@ -67,7 +67,7 @@ impl RouteConfig {
 
     /// Returns a key that covers all settings except the prefix. Routes with equal keys can share
     /// one speaker.
-    pub fn speaker_identity(&self) -> String {
+    pub fn speaker_sharing_key(&self) -> String {
         let mut without_prefix = self.clone();
         let prefix = match &mut without_prefix {
             Self::Bgp(bgp) => &mut bgp.prefix,
@@ -84,10 +84,10 @@ impl RouteConfig {
     ///
     /// Fails if a key file is unusable, a BGP route has no peer, or the daemon's settings are
     /// inconsistent.
-    pub fn load_backend(&self) -> Result<Backend, RouteConfigError> {
+    pub fn load_backend_settings(&self) -> Result<Backend, RouteConfigError> {
         match self {
-            Self::Bgp(bgp) => bgp.load_backend(),
-            Self::Ospf(ospf) => ospf.load_backend(),
+            Self::Bgp(bgp) => bgp.load_backend_settings(),
+            Self::Ospf(ospf) => ospf.load_backend_settings(),
             Self::Router(router) => router.to_daemon_config().map(Backend::Daemon),
         }
     }
@@ -96,16 +96,19 @@ impl RouteConfig {
     ///
     /// # Errors
     ///
-    /// Fails if `load_backend` fails, or if the backend rejects its settings or the prefix.
+    /// Fails if `load_backend_settings` fails, or if the backend rejects its settings or the
+    /// prefix.
     pub fn validate(&self) -> Result<(), RouteConfigError> {
-        self.load_backend()?.validate(self.prefix()).map_err(RouteConfigError::Speaker)
+        self.load_backend_settings()?
+            .validate(self.prefix())
+            .map_err(RouteConfigError::RejectedBySpeaker)
     }
 }
 
 impl BgpConfig {
-    fn load_backend(&self) -> Result<Backend, RouteConfigError> {
+    fn load_backend_settings(&self) -> Result<Backend, RouteConfigError> {
         if self.peers.is_empty() {
-            return Err(RouteConfigError::NoPeer);
+            return Err(RouteConfigError::NoBgpPeer);
         }
         let speakers = self
             .peers
@@ -128,12 +131,12 @@ impl BgpConfig {
             let key = TcpAuthKey::new(read_secret(path)?)?;
             config.tcp_auth = Some(TcpAuth::Md5(key));
         }
-        config.ttl_security = peer.ttl_security.unwrap_or(false).then_some(0);
+        config.ttl_security_max_routers = peer.ttl_security.unwrap_or(false).then_some(0);
         if let Some(interval) = peer.bfd_interval {
             let mut bfd = BfdConfig::new(peer.address.ip());
-            bfd.interval = interval.into();
+            bfd.packet_interval = interval.into();
             if let Some(routers) = peer.bfd_multihop {
-                bfd.hop_mode = HopMode::MultiHop { max_routers: routers };
+                bfd.hop_mode = HopMode::MultiHop { max_intermediate_routers: routers };
             }
             config.bfd = Some(bfd);
         }
@@ -142,18 +145,18 @@ impl BgpConfig {
 }
 
 impl OspfConfig {
-    fn load_backend(&self) -> Result<Backend, RouteConfigError> {
+    fn load_backend_settings(&self) -> Result<Backend, RouteConfigError> {
         let mut config = tierce_ospf::OspfConfig::new(&self.interface, self.router_id);
         config.area = self.area.unwrap_or(config.area);
         config.network_kind = self.network;
         config.hello_interval = self.hello_interval.map_or(config.hello_interval, Duration::from);
         config.dead_interval = self.dead_interval.map_or(config.dead_interval, Duration::from);
-        config.method = AnnounceMethod::External { tag: self.tag.unwrap_or(0) };
+        config.announce_method = AnnounceMethod::External { tag: self.tag.unwrap_or(0) };
         config.base_term = tierce_ospf::OspfTerm(self.base_term.unwrap_or(0));
         if let Some(path) = &self.key_file {
             let key = read_secret(path)?;
             let id = self.key_id.unwrap_or(1);
-            let key = tierce_ospf::Key::new(id, Algorithm::HmacSha256, &key);
+            let key = tierce_ospf::OspfAuthKey::new(id, AuthAlgorithm::HmacSha256, &key);
             let too_long =
                 || RouteConfigError::KeyFile { path: path.clone(), reason: KeyFileError::TooLong };
             config.auth_keys = vec![key.ok_or_else(too_long)?];
@@ -167,8 +170,8 @@ impl RouterConfig {
     ///
     /// # Errors
     ///
-    /// Fails if the daemon does not support OSPF, or the next hop and the prefix differ in address
-    /// family.
+    /// Fails if OSPF is configured for a daemon that supports only BGP, or if the next hop and the
+    /// prefix differ in address family.
     pub fn to_daemon_config(&self) -> Result<DaemonConfig, RouteConfigError> {
         let protocol = self.speaks;
         let socket = self.socket.clone();
@@ -176,7 +179,7 @@ impl RouterConfig {
         let daemon = match self.daemon {
             RoutingDaemon::Bird => {
                 let defaults = BirdSettings::default();
-                Daemon::Bird(BirdSettings {
+                DaemonSettings::Bird(BirdSettings {
                     socket: path(defaults.socket),
                     protocol,
                     protocol_names: self.protocols.clone(),
@@ -186,7 +189,7 @@ impl RouterConfig {
             RoutingDaemon::Frr => {
                 let defaults = FrrSettings::default();
                 let route_map = self.route_map.clone().unwrap_or(defaults.route_map);
-                Daemon::Frr(FrrSettings {
+                DaemonSettings::Frr(FrrSettings {
                     socket_dir: path(defaults.socket_dir),
                     protocol,
                     route_map,
@@ -195,10 +198,10 @@ impl RouterConfig {
             RoutingDaemon::GoBgp | RoutingDaemon::ExaBgp if protocol == RoutingProtocol::Ospf => {
                 return Err(RouteConfigError::OspfUnsupported(self.daemon));
             }
-            RoutingDaemon::GoBgp => Daemon::GoBgp(
+            RoutingDaemon::GoBgp => DaemonSettings::GoBgp(
                 socket.map_or_else(GoBgpSettings::default, |api| GoBgpSettings { api_url: api }),
             ),
-            RoutingDaemon::ExaBgp => Daemon::ExaBgp(ExaBgpSettings {
+            RoutingDaemon::ExaBgp => DaemonSettings::ExaBgp(ExaBgpSettings {
                 pipe_path_prefix: path(ExaBgpSettings::default().pipe_path_prefix),
             }),
         };
@@ -215,7 +218,7 @@ impl RouterConfig {
             protocol,
             base_term: self.base_term.unwrap_or(0),
             next_hops: self.next_hop.into_iter().collect(),
-            communities: Vec::new(),
+            bgp_communities: Vec::new(),
         })
     }
 }

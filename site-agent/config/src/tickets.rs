@@ -14,14 +14,19 @@ use crate::check::{ConfigChecker, DiagnosticLevel};
 use crate::error_context::closest_match;
 use crate::speakers::RouteConfigError;
 use crate::types::{Config, DnsConfig, RouteConfig, TicketConfig};
-use crate::value_syntax::agent_syntax_error;
+use crate::value_syntax::resource_agent_syntax_error;
 use crate::values::{GateMode, Manager};
 
 impl ConfigChecker {
     pub(crate) fn check_tickets(&mut self, config: &Config) {
         if config.tickets.is_empty() {
             let hint = format!("add a [[ticket]], or make one with {}", Verb::TicketsSet);
-            self.report(DiagnosticLevel::Info, "[[ticket]]", "this file names no ticket", hint);
+            self.add_diagnostic(
+                DiagnosticLevel::Info,
+                "[[ticket]]",
+                "this file names no ticket",
+                hint,
+            );
         }
         if config.tickets.len() > limits::MAX_TICKETS {
             let max = limits::MAX_TICKETS;
@@ -45,7 +50,7 @@ impl ConfigChecker {
             } else if cluster.manager == Manager::Pacemaker && cluster.is_follower != Some(true) {
                 let hint =
                     "give each other node this file with follows = true, and its certificate";
-                self.report(
+                self.add_diagnostic(
                     DiagnosticLevel::Info,
                     "[cluster]",
                     "this node's agent acts for the site",
@@ -53,7 +58,7 @@ impl ConfigChecker {
                 );
             }
         }
-        self.check_ticket_order(config);
+        self.check_evacuation_order(config);
         let mut names = BTreeSet::new();
         let mut resources = BTreeSet::new();
         for ticket in &config.tickets {
@@ -72,13 +77,13 @@ impl ConfigChecker {
                     "names are unique in a tenant",
                 );
             }
-            self.check_policy(config, ticket, &location);
+            self.check_ticket_policy(config, ticket, &location);
             self.check_resources(ticket, &location, &mut resources);
-            self.check_protection(config, ticket, &location);
+            self.warn_of_resources_outliving_lease(config, ticket, &location);
             if self.is_multi_node {
                 self.check_multi_node_ticket(config, ticket, &location);
             }
-            self.check_gates_and_endpoints(ticket, &config.site, &location);
+            self.check_acquire_handlers_and_endpoints(ticket, &config.site, &location);
             if let Some(data) = &ticket.data {
                 data.validate(config, ticket, |key, message, hint| {
                     self.report_error(&format!("{location}, data, {key}"), message, hint);
@@ -87,9 +92,9 @@ impl ConfigChecker {
         }
     }
 
-    fn check_policy(&mut self, config: &Config, ticket: &TicketConfig, location: &str) {
+    fn check_ticket_policy(&mut self, config: &Config, ticket: &TicketConfig, location: &str) {
         let key_location = |key: &str| format!("{location}, {key}");
-        let policy = ticket.policy(&self.timing);
+        let policy = ticket.to_ledger_policy(&self.timing);
         if policy.on_loss == LossPolicy::Freeze && policy.mode != FailoverMode::Manual {
             self.report_error(
                 &key_location("loss-policy"),
@@ -97,7 +102,7 @@ impl ConfigChecker {
                  would run them",
                 "freeze requires mode = \"manual\"",
             );
-        } else if config.is_two_site_pair() {
+        } else if config.is_two_sites_without_arbitrator() {
             let hint = "set mode = \"manual\" and loss-policy = \"freeze\", or add an arbitrator";
             if policy.mode != FailoverMode::Manual {
                 let message = "two sites cannot tell a network partition from a site failure: this \
@@ -117,7 +122,7 @@ impl ConfigChecker {
             );
         }
         if policy.regrant != RegrantCondition::Lapse && policy.mode == FailoverMode::Auto {
-            self.report(
+            self.add_diagnostic(
                 DiagnosticLevel::Info,
                 key_location("regrant"),
                 "after a lost site the ticket waits for proof that its nodes are down, so a \
@@ -216,7 +221,7 @@ impl ConfigChecker {
             if !resource_ids.insert(resource.id.clone()) {
                 self.report_error(&location, "the id appears twice", "ids are unique at a site");
             }
-            if let Some(reason) = agent_syntax_error(&resource.agent) {
+            if let Some(reason) = resource_agent_syntax_error(&resource.agent) {
                 let hint = "write ocf:PROVIDER:NAME, lsb:NAME, systemd:UNIT or service:NAME";
                 self.report_error(
                     &location,
@@ -240,10 +245,10 @@ impl ConfigChecker {
         }
         if ticket.resources.is_empty()
             && !ticket.has_endpoint()
-            && !ticket.is_root()
+            && !ticket.is_root_fs_ticket()
             && !self.is_multi_node
         {
-            self.report(
+            self.add_diagnostic(
                 DiagnosticLevel::Info,
                 location,
                 "the ticket has no resources at this site",
@@ -271,8 +276,8 @@ impl ConfigChecker {
                 hint,
             );
         }
-        if ticket.has_freeze_policy() && config.is_two_site_pair() {
-            if !config.all_tickets_freeze() {
+        if ticket.has_freeze_policy() && config.is_two_sites_without_arbitrator() {
+            if !config.all_tickets_have_freeze_policy() {
                 let message = "the tickets of a site with a [cluster] share one lease";
                 self.report_error(
                     location,
@@ -296,9 +301,12 @@ impl ConfigChecker {
             return self.report_error(location, "the table is incomplete", hint);
         }
         let is_remote = dns.server.is_some_and(|server| !server.ip().is_loopback());
-        match dns.load_settings(site).and_then(|settings| settings.validate().map(|()| settings)) {
-            // Only a warning: the other tickets do not need this key, so the agent must still
-            // start.
+        match dns
+            .load_update_settings(site)
+            .and_then(|settings| settings.validate().map(|()| settings))
+        {
+            // An unusable key file is only a warning, because the agent must still start for the
+            // tickets that do not need this key.
             Err(DnsError::KeyFile { path, reason }) => self.report_warning(
                 &format!("{location}, key-file"),
                 format!("{path} cannot be used ({reason}): the ticket is not started here"),
@@ -320,7 +328,7 @@ impl ConfigChecker {
             Ok(settings) if dns.route53.is_some() => {
                 let bound = format_client_delay(settings.ttl, settings.primary.propagation_delay());
                 let message = format!("after a takeover, clients follow within another {bound}");
-                self.report(
+                self.add_diagnostic(
                     DiagnosticLevel::Info,
                     location,
                     message,
@@ -340,8 +348,8 @@ impl ConfigChecker {
         let key_location = format!("{location}, {table}");
         match route.validate() {
             Ok(()) => {}
-            // Only a warning: the other tickets do not need this key, so the agent must still
-            // start.
+            // An unusable key file is only a warning, because the agent must still start for the
+            // tickets that do not need this key.
             Err(error @ RouteConfigError::KeyFile { .. }) => self.report_warning(
                 &format!("{key_location}, key-file"),
                 format!("{error}: the ticket is not started here"),
@@ -362,7 +370,12 @@ impl ConfigChecker {
         }
     }
 
-    fn check_gates_and_endpoints(&mut self, ticket: &TicketConfig, site: &str, location: &str) {
+    fn check_acquire_handlers_and_endpoints(
+        &mut self,
+        ticket: &TicketConfig,
+        site: &str,
+        location: &str,
+    ) {
         for gate in &ticket.gates {
             if gate.handler.first().is_none_or(String::is_empty) {
                 self.report_error(

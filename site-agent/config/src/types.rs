@@ -25,7 +25,7 @@ use crate::drivers::DataDriver;
 use crate::values::{self, AlertKind, GateMode, LossLimit, Manager, RoutingDaemon};
 
 /// The default UDP port for traffic between members.
-pub const MEMBER_PORT: u16 = 9930;
+pub const DEFAULT_MEMBER_PORT: u16 = 9930;
 
 /// The contents of `agent.toml`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -85,7 +85,7 @@ pub struct Config {
 }
 
 fn default_listen_address() -> SocketAddr {
-    (Ipv4Addr::UNSPECIFIED, MEMBER_PORT).into()
+    (Ipv4Addr::UNSPECIFIED, DEFAULT_MEMBER_PORT).into()
 }
 
 /// A program that runs when something changes: docs/alerts.md.
@@ -623,7 +623,8 @@ pub struct SbdConfig {
 pub enum SiteKind {
     /// A single machine, whose agent runs the services itself.
     Standalone,
-    /// Tierce's own nodes. The local node listens on this socket.
+    /// Several nodes that Tierce manages itself. The path is the control socket of the local node
+    /// process.
     Nodes(PathBuf),
     /// Pacemaker, which the agent drives through its commands.
     Pacemaker {

@@ -28,7 +28,7 @@ pub(crate) fn address_syntax_error(address: &str) -> Option<&'static str> {
 }
 
 /// The parts of a resource agent's name become path components, so `/` and `..` are rejected.
-pub(crate) fn agent_syntax_error(agent: &str) -> Option<&'static str> {
+pub(crate) fn resource_agent_syntax_error(agent: &str) -> Option<&'static str> {
     let mut parts = agent.split(':');
     let class = parts.next().unwrap_or_default();
     let rest: Vec<&str> = parts.collect();

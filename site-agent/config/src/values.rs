@@ -9,7 +9,7 @@ use tierce_bgp::IpNet;
 use tierce_gate::ShutPolicy;
 use tierce_ospf::NetworkKind;
 use tierce_routing_daemons::RoutingProtocol;
-use tierce_ticket::data::Amount;
+use tierce_ticket::data::LogAmount;
 use tierce_ticket::remote_fencing::PowerOffPolicy;
 
 const DEFAULT_RING_PORT: u16 = 5411;
@@ -69,7 +69,7 @@ pub enum LossLimit {
     /// No write may be lost. Written as "0", without a unit.
     Zero,
     /// An amount of the store's log, such as "16MiB".
-    Amount(Amount),
+    Amount(LogAmount),
     /// The writes of this much time may be lost, such as "30s".
     Time(Span),
 }
@@ -82,7 +82,7 @@ impl Serialize for LossLimit {
                 // The short form, such as "16MiB", rounds up and could raise the limit. So it is
                 // used only if it is exact.
                 let short = format!("{amount:#}");
-                let is_exact = short.parse::<Amount>().is_ok_and(|parsed| parsed == amount);
+                let is_exact = short.parse::<LogAmount>().is_ok_and(|parsed| parsed == amount);
                 serializer.serialize_str(&if is_exact {
                     short
                 } else {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tierce_config::Config;
-use tierce_link::limits::MAX_ADDRESSES;
+use tierce_link::limits::MAX_ADDRESSES_PER_LIST;
 use tierce_link::{Ca, IdentityError, JoinError, Link, LinkError, PkiError};
-use tierce_member::{AuthorityRefusal, Host, MemberHandle};
+use tierce_member::{CaMigrationRefusal, Host, MemberHandle};
 use tierce_remedy::Tierce;
 use tierce_store::secret;
 
@@ -33,19 +33,19 @@ pub(crate) enum CertificateError {
 
 /// Starts serving invitations and, at the site that has the CA directory, joins and renewals.
 ///
-/// Also makes the member refuse a switch to another certificate authority in two cases: this site
-/// is the authority, or it has several nodes, of which the others would keep their old
-/// certificates.
-pub(crate) fn configure_authority(
+/// Also makes the member refuse a switch to another certificate authority if this site is the
+/// authority itself, or if it has several nodes. The switch would reach only this node, and the
+/// other nodes would keep their old certificates.
+pub(crate) fn set_up_certificate_services(
     host: &Host,
     member: &MemberHandle,
     config: &Config,
     has_nodes: bool,
 ) {
     if has_nodes {
-        let _ = member.refuse_authority_offers(AuthorityRefusal::SeveralNodes);
+        let _ = member.refuse_ca_migration_offers(CaMigrationRefusal::SeveralNodes);
     } else if config.ca_dir.is_some() {
-        let _ = member.refuse_authority_offers(AuthorityRefusal::HasAuthority);
+        let _ = member.refuse_ca_migration_offers(CaMigrationRefusal::HasAuthority);
     }
     serve_invitations_and_joins(host.link(), config);
 }
@@ -56,7 +56,7 @@ pub(crate) fn withdraw_stale_invitations(config: &Config) {
     let nodes = config.members.iter().flat_map(|member| &member.nodes).map(|node| &*node.name);
     let listed: Vec<&str> = config.members.iter().map(|m| &*m.name).chain(nodes).collect();
     if let Err(e) =
-        tierce_link::join::Invitation::retain_machines(&config.invitations_dir(), &listed)
+        tierce_link::join::Invitation::delete_all_except_for(&config.invitations_dir(), &listed)
     {
         tracing::error!("cannot withdraw the invitation of a removed machine: {e}");
     }
@@ -65,7 +65,7 @@ pub(crate) fn withdraw_stale_invitations(config: &Config) {
 /// Serves this machine's invitations, and joins and renewals if it has the authority.
 pub(crate) fn serve_invitations_and_joins(link: &Link, config: &Config) {
     withdraw_stale_invitations(config);
-    link.serve_invitations(&config.invitations_dir());
+    link.serve_invitation_setups(&config.invitations_dir());
     let Some(dir) = &config.ca_dir else { return };
     let key_check = secret::check_permissions(&dir.join("ca-key.pem")).map_err(|e| e.to_string());
     let served = key_check.and_then(|()| Ca::open(dir).map_err(|e| e.to_string()));
@@ -75,8 +75,9 @@ pub(crate) fn serve_invitations_and_joins(link: &Link, config: &Config) {
     }
 }
 
-/// Fetches and enforces the authority's revocation list. The old list stays in force while the
-/// authority does not answer. An error needs an operator: it will not clear by itself.
+/// Fetches and enforces the authority's revocation list. An authority that does not answer is no
+/// error: the old list stays in force. Any returned error needs an operator, because it will not
+/// clear by itself.
 pub(crate) async fn update_revocation_list(
     link: &Link,
     config: &Config,
@@ -85,13 +86,14 @@ pub(crate) async fn update_revocation_list(
     let is_newer = if let Some(dir) = config.ca_dir.clone() {
         let pki = config.pki_dir();
         let is_newer =
-            tokio::task::spawn_blocking(move || Ca::open(&dir)?.publish_crl(&pki)).await??;
+            tokio::task::spawn_blocking(move || Ca::open(&dir)?.sync_crl_with_member(&pki))
+                .await??;
         if is_newer {
             link.reload_tenant(&tenant)?;
         }
         is_newer
     } else {
-        match link.update_revocations(&tenant, &other_member_addresses(config)).await {
+        match link.fetch_and_enforce_crl(&tenant, &other_member_addresses(config)).await {
             Ok(is_newer) => is_newer,
             Err(JoinError::Pki(e @ PkiError::MissingRevocations { .. })) => return Err(e.into()),
             Err(error) => {
@@ -108,7 +110,7 @@ pub(crate) async fn update_revocation_list(
 
 pub(crate) fn other_member_addresses(config: &Config) -> Vec<String> {
     let others = config.members.iter().filter(|m| m.name != config.site);
-    others.flat_map(|m| m.addresses.clone()).take(MAX_ADDRESSES).collect()
+    others.flat_map(|m| m.addresses.clone()).take(MAX_ADDRESSES_PER_LIST).collect()
 }
 
 pub(crate) fn parse_tenant(config: &Config) -> Result<tierce_link::Tenant, IdentityError> {

@@ -26,7 +26,7 @@ pub(crate) fn build_site_report(
         let has_data = ticket.data.is_some() && !is_clustered;
         in_cluster
             || has_data
-            || ticket.is_root()
+            || ticket.is_root_fs_ticket()
             || !ticket.resources.is_empty()
             || ticket.has_endpoint()
     });
@@ -66,7 +66,8 @@ pub(crate) fn missing_resource_reason(
     let serves =
         |site: &MemberName| registry.site_report(site)?.served_tickets.contains(&ticket.name);
     serves(site).filter(|serves| !serves)?;
-    let other = registry.site_names().into_iter().find(|other| serves(other) == Some(true))?;
+    let other =
+        registry.voting_site_names().into_iter().find(|other| serves(other) == Some(true))?;
     Some(format!("it has no resource for this ticket, although {other} has"))
 }
 
@@ -82,5 +83,5 @@ pub(crate) fn lacks_fence_device(
             == Some(false)
     };
     (ticket.policy.mode, ticket.policy.regrant) == (FailoverMode::Auto, RegrantCondition::Fenced)
-        && registry.site_names().iter().filter(|site| *site != holder).all(lacks)
+        && registry.voting_site_names().iter().filter(|site| *site != holder).all(lacks)
 }

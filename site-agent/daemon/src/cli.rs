@@ -12,7 +12,7 @@ use tierce_config::{Config, ConfigError};
 use tierce_remedy::{Remedy, Tierce, remedy};
 
 use crate::backend::cluster::node_process::{NodeSupervisor, stop_orphaned_node};
-use crate::stores::find_unknown_format;
+use crate::stores::unknown_data_format_finding;
 use crate::{agent, early, runner};
 
 const EXIT_ERROR: u8 = 1;
@@ -105,40 +105,42 @@ pub fn run(args: AgentArgs) -> ExitCode {
             run_stop_ticket(&ticket, async {
                 let grace = Duration::from_millis(grace_ms);
                 let file = tierce_cluster::settings::NodeSettings::read(&file)?;
-                tierce_cluster::stop_ticket(&file, &ticket, grace).await
+                tierce_cluster::stop_ticket_resources(&file, &ticket, grace).await
             })
         }
         AgentCommand::StopTicket { config: path, ticket, .. } => match Config::load(&path) {
             Ok(config) => run_stop_ticket(&ticket, runner::stop_ticket(&config, &ticket)),
-            Err(e) => report_config_error(&path, &e),
+            Err(e) => print_config_error(&path, &e),
         },
         AgentCommand::StopNode { config } => run_stop_node(&config),
-        AgentCommand::ReleaseUnits => report_unit_result(tierce_executor::release_units()),
-        AgentCommand::CheckLeases => report_unit_result(tierce_executor::revoke_expired_permits()),
-        AgentCommand::WaitForRoot { timeout } => report_early_result(early::wait_for_root_ticket(
-            (timeout > 0).then(|| Duration::from_secs(timeout)),
-        )),
-        AgentCommand::EarlyKeeper => report_early_result(early::run_keeper()),
+        AgentCommand::ReleaseUnits => finish_systemd_unit_command(tierce_executor::release_units()),
+        AgentCommand::CheckLeases => {
+            finish_systemd_unit_command(tierce_executor::revoke_expired_permits())
+        }
+        AgentCommand::WaitForRoot { timeout } => finish_early_boot_command(
+            early::wait_for_root_ticket((timeout > 0).then(|| Duration::from_secs(timeout))),
+        ),
+        AgentCommand::EarlyKeeper => finish_early_boot_command(early::run_keeper()),
         AgentCommand::CloseGates { config } => close_unleased_gates(&config),
     }
 }
 
-fn report_unit_result(result: Result<(), tierce_executor::UnitError>) -> ExitCode {
+fn finish_systemd_unit_command(result: Result<(), tierce_executor::UnitError>) -> ExitCode {
     let Err(e) = result else { return ExitCode::SUCCESS };
-    report_error(&e.to_string(), "the managed units cannot start", remedy!("systemctl --failed"))
+    print_error(&e.to_string(), "the managed units cannot start", remedy!("systemctl --failed"))
 }
 
-fn report_early_result(result: Result<(), impl Display>) -> ExitCode {
+fn finish_early_boot_command(result: Result<(), impl Display>) -> ExitCode {
     let Err(e) = result else { return ExitCode::SUCCESS };
     let inspect = remedy!("{}; cat /run/tierce/early/log", Tierce::Status);
     let next = remedy!("never mount it by hand; `exit` waits again");
-    report_error_with_remedy(&e.to_string(), "root is not mounted", inspect, next)
+    print_error_with_remedy(&e.to_string(), "root is not mounted", inspect, next)
 }
 
 fn run_agent(path: &Path, foreground: bool) -> ExitCode {
     crate::heap::tune_allocator();
     if unit_has_private_mounts() {
-        return report_error_with_remedy(
+        return print_error_with_remedy(
             "the agent's unit has its own mount namespace, which would hide the resources' mounts",
             "the agent was not started",
             remedy!("systemctl cat tierce-agent"),
@@ -155,37 +157,37 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
         // restart the agent.
         Err(e @ ConfigError::Read { .. }) => {
             let inspect = Tierce::ConfigCheckConfig(&path.display());
-            return report_start_error(&e, inspect);
+            return print_start_error(&e, inspect);
         }
-        Err(e) => return report_config_error(&path, &e),
+        Err(e) => return print_config_error(&path, &e),
     };
     // Check the storage formats first, so that an agent that cannot run neither replaces the early
     // agent nor starts a node.
-    if let Some(finding) = find_unknown_format(&config) {
+    if let Some(finding) = unknown_data_format_finding(&config) {
         let effect = "the agent was not started; nothing was changed";
-        report_error_with_remedy(&finding.text, effect, Tierce::Doctor, finding.remedy);
+        print_error_with_remedy(&finding.text, effect, Tierce::Doctor, finding.remedy);
         return ExitCode::from(EXIT_CONFIG);
     }
     let _successor = match early::take_over_from_early_agent(&config, || {
         agent::lock_data_dir(&config.data).is_ok()
     }) {
         Ok(lock) => lock,
-        Err(e) => return report_start_error(&e, remedy!("docs/early-start.md")),
+        Err(e) => return print_start_error(&e, remedy!("docs/early-start.md")),
     };
     // Lock before starting anything: two agents must never share a data directory.
     let _lock = match agent::lock_data_dir(&config.data) {
         Ok(lock) => lock,
-        Err(e) => return report_start_error(&e, Tierce::Status),
+        Err(e) => return print_start_error(&e, Tierce::Status),
     };
     let _trace = match init_tracing(trace_options(&config, foreground)) {
         Ok(guard) => guard,
-        Err(e) => return report_start_error(&e, remedy!("the message above")),
+        Err(e) => return print_start_error(&e, remedy!("the message above")),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(e) => {
-            return report_start_error(
+            return print_start_error(
                 &format!("cannot start the runtime: {e}"),
                 remedy!("ulimit -n"),
             );
@@ -195,10 +197,7 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
     let node = match NodeSupervisor::start(&config, &path) {
         Ok(node) => node,
         Err(e) => {
-            return report_start_error(
-                &format!("cannot start a thread: {e}"),
-                remedy!("ulimit -u"),
-            );
+            return print_start_error(&format!("cannot start a thread: {e}"), remedy!("ulimit -u"));
         }
     };
     let exit_action =
@@ -206,7 +205,7 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
             Ok(exit_action) => exit_action,
             Err(e) => {
                 let (effect, inspect, next_step) = e.advice();
-                agent::ExitAction::Exit(report_error_with_remedy(
+                agent::ExitAction::Exit(print_error_with_remedy(
                     &e.to_string(),
                     &effect,
                     inspect,
@@ -229,8 +228,8 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
 
 fn trace_options(config: &Config, foreground: bool) -> tierce_trace::TraceOptions {
     tierce_trace::TraceOptions {
-        json: foreground.then_some(false),
-        recorder: config.recorder_dir.clone().map_or(
+        logs_as_json: foreground.then_some(false),
+        recorder_location: config.recorder_dir.clone().map_or(
             tierce_trace::RecorderLocation::DefaultDir,
             tierce_trace::RecorderLocation::Dir,
         ),
@@ -240,12 +239,13 @@ fn trace_options(config: &Config, foreground: bool) -> tierce_trace::TraceOption
     }
 }
 
-fn report_start_error(error: &impl Display, inspect: impl Into<Remedy>) -> ExitCode {
-    report_error(&error.to_string(), "the agent was not started", inspect)
+fn print_start_error(error: &impl Display, inspect: impl Into<Remedy>) -> ExitCode {
+    print_error(&error.to_string(), "the agent was not started", inspect)
 }
 
-/// Returns true if systemd has started this process outside the mount namespace of PID 1. The demo
-/// and the early agent have their own namespaces on purpose, and are not a unit's main process.
+/// Returns true if systemd has started this process outside the mount namespace of PID 1. Only a
+/// unit's main process is checked, because the demo and the early agent have their own namespaces
+/// on purpose.
 fn unit_has_private_mounts() -> bool {
     let namespace = |pid| std::fs::read_link(format!("/proc/{pid}/ns/mnt"));
     std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid.parse() == Ok(std::process::id()))
@@ -264,7 +264,7 @@ fn reexec_self() -> ExitCode {
     tierce_trace::flush_log();
     let error = Command::new(&program).args(std::env::args_os().skip(1)).exec();
     let effect = "this node's agent has ended, and another node acts for the site";
-    report_error_with_remedy(
+    print_error_with_remedy(
         &format!("{program}: {error}"),
         effect,
         remedy!("the program's file"),
@@ -278,8 +278,10 @@ fn init_tracing(
     options: tierce_trace::TraceOptions,
 ) -> tierce_trace::Result<tierce_trace::TraceGuard> {
     tierce_trace::init(options.clone()).or_else(|error| {
-        let off =
-            tierce_trace::TraceOptions { recorder: tierce_trace::RecorderLocation::Off, ..options };
+        let off = tierce_trace::TraceOptions {
+            recorder_location: tierce_trace::RecorderLocation::Off,
+            ..options
+        };
         let guard = tierce_trace::init(off)?;
         tracing::warn!("flight recorder disabled: {error}");
         Ok(guard)
@@ -291,7 +293,7 @@ fn run_stop_ticket(ticket: &str, stop: impl Future<Output = Result<(), impl Disp
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {
-            return report_error(
+            return print_error(
                 &format!("cannot start the runtime: {e}"),
                 "nothing was stopped",
                 remedy!("ulimit -n"),
@@ -308,7 +310,7 @@ fn run_stop_ticket(ticket: &str, stop: impl Future<Output = Result<(), impl Disp
             ExitCode::SUCCESS
         }
         Err(e) => {
-            report_error(&e.to_string(), "some of its resources may still run", Tierce::Status)
+            print_error(&e.to_string(), "some of its resources may still run", Tierce::Status)
         }
     }
 }
@@ -316,14 +318,14 @@ fn run_stop_ticket(ticket: &str, stop: impl Future<Output = Result<(), impl Disp
 fn run_stop_node(path: &Path) -> ExitCode {
     let config = match Config::load(path) {
         Ok(config) => config,
-        Err(e) => return report_config_error(path, &e),
+        Err(e) => return print_config_error(path, &e),
     };
     // The lock proves that no agent is running. A running agent would restart the node.
     let _lock = match agent::lock_data_dir(&config.data) {
         Ok(lock) => lock,
         Err(e) => {
             let next = remedy!("stop the service tierce-agent");
-            return report_error_with_remedy(
+            return print_error_with_remedy(
                 &e.to_string(),
                 "nothing was stopped",
                 Tierce::Status,
@@ -339,7 +341,7 @@ fn run_stop_node(path: &Path) -> ExitCode {
             );
             ExitCode::SUCCESS
         }
-        Err(e) => report_error(
+        Err(e) => print_error(
             &format!("cannot signal the node process: {e}"),
             "it still runs",
             Tierce::Nodes,
@@ -350,7 +352,7 @@ fn run_stop_node(path: &Path) -> ExitCode {
 fn close_unleased_gates(path: &Path) -> ExitCode {
     let config = match Config::load(path) {
         Ok(config) => config,
-        Err(e) => return report_config_error(path, &e),
+        Err(e) => return print_config_error(path, &e),
     };
     match runner::gate_all_addresses(&config) {
         Ok(addresses) => {
@@ -359,7 +361,7 @@ fn close_unleased_gates(path: &Path) -> ExitCode {
             }
             ExitCode::SUCCESS
         }
-        Err(e) => report_error(
+        Err(e) => print_error(
             &e.to_string(),
             "service addresses may answer until the agent runs",
             remedy!("nft list tables"),
@@ -377,7 +379,7 @@ fn stop_ticket_command_line() -> Option<Vec<String>> {
     Some(args)
 }
 
-fn report_config_error(path: &Path, e: &ConfigError) -> ExitCode {
+fn print_config_error(path: &Path, e: &ConfigError) -> ExitCode {
     eprintln!("error: {e}");
     eprintln!("effect: nothing was started");
     eprintln!("inspect: {}", Tierce::ConfigCheckConfig(&path.display()));
@@ -385,11 +387,11 @@ fn report_config_error(path: &Path, e: &ConfigError) -> ExitCode {
     ExitCode::from(EXIT_CONFIG)
 }
 
-fn report_error(error: &str, effect: &str, inspect: impl Into<Remedy>) -> ExitCode {
-    report_error_with_remedy(error, effect, inspect, remedy!("remove the cause, then try again"))
+fn print_error(error: &str, effect: &str, inspect: impl Into<Remedy>) -> ExitCode {
+    print_error_with_remedy(error, effect, inspect, remedy!("remove the cause, then try again"))
 }
 
-fn report_error_with_remedy(
+fn print_error_with_remedy(
     error: &str,
     effect: &str,
     inspect: impl Into<Remedy>,

@@ -27,9 +27,10 @@ pub(crate) async fn read_copy_facts(
 fn copy_facts_for_ticket(member: &Member, name: &str) -> Option<CopyFacts> {
     let registry = member.registry()?;
     let ticket = registry.ticket_by_name(&name.parse().ok()?)?;
-    let (data, sites) = (ticket.data.as_deref()?, ticket.data_sites(&registry.site_names()));
-    let alive =
-        data.copies_at(sites.iter().filter(|site| registry.newest_open_session(site).is_some()));
+    let (data, sites) =
+        (ticket.data.as_deref()?, ticket.sites_needing_copy(&registry.voting_site_names()));
+    let alive = data
+        .copies_at_sites(sites.iter().filter(|site| registry.newest_open_session(site).is_some()));
     let has_position: Vec<bool> =
         data.copies.values().map(|c| c.report.position.is_some()).collect();
     let is_moving = matches!(ticket.ownership, Ownership::Held { handover: Some(_), .. });
@@ -48,7 +49,7 @@ fn copy_facts_for_ticket(member: &Member, name: &str) -> Option<CopyFacts> {
         applied_index: registry.last_applied().0,
         data: data.clone(),
         session: member.holder().and_then(Holder::session).unwrap_or_default(),
-        copies: data.copies_at(&sites),
+        copies: data.copies_at_sites(&sites),
         live_copies: alive,
         is_moving,
         lease: registry.configuration().timing.promise,

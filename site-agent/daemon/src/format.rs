@@ -13,7 +13,8 @@ pub(crate) fn format_utc(wall_ms: u64) -> String {
     time.map_or_else(|| format!("{wall_ms} ms since 1970"), |time| time.to_string())
 }
 
-/// Rounds to at most two units: "350 ms", "12 s", "3 min", "1 h 5 min".
+/// Formats a duration with at most two units, and omits the remainder: "350 ms", "12 s", "3 min",
+/// "1 h 5 min".
 pub(crate) fn format_duration(duration: Duration) -> String {
     let secs = duration.as_secs();
     match secs {

@@ -58,7 +58,7 @@ pub(crate) async fn run_handler(
         return Err(HandlerError::NoProgram);
     };
     let mut output = String::new();
-    for program in list_programs(Path::new(program))? {
+    for program in list_handler_programs(Path::new(program))? {
         output = match timeout_at(deadline, run_program(Command::new(&program), arguments, &env))
             .await
         {
@@ -71,7 +71,7 @@ pub(crate) async fn run_handler(
     Ok(output)
 }
 
-fn list_programs(path: &Path) -> Result<Vec<PathBuf>, HandlerError> {
+fn list_handler_programs(path: &Path) -> Result<Vec<PathBuf>, HandlerError> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
@@ -104,7 +104,11 @@ pub(crate) async fn run_program(
 ) -> Result<String, ProgramError> {
     command.args(arguments).env_clear().envs(env);
     let head = CaptureLimit::Head(MAX_HANDLER_OUTPUT_BYTES);
-    let runner = ProgramRunner { stdout: head, stderr: head, ..ProgramRunner::new(Duration::MAX) };
+    let runner = ProgramRunner {
+        stdout_limit: head,
+        stderr_limit: head,
+        ..ProgramRunner::new(Duration::MAX)
+    };
     let completion = runner.run(&mut command).await.map_err(ProgramError::Spawn)?;
     let Termination::Exited(status) = completion.termination else {
         return Err(ProgramError::Interrupted);
@@ -136,8 +140,11 @@ mod tests {
         for n in 0..MAX_HANDLER_PROGRAMS {
             add_program(n);
         }
-        assert_eq!(list_programs(dir.path()).unwrap().len(), MAX_HANDLER_PROGRAMS);
+        assert_eq!(list_handler_programs(dir.path()).unwrap().len(), MAX_HANDLER_PROGRAMS);
         add_program(MAX_HANDLER_PROGRAMS);
-        assert!(matches!(list_programs(dir.path()), Err(HandlerError::TooManyPrograms(..))));
+        assert!(matches!(
+            list_handler_programs(dir.path()),
+            Err(HandlerError::TooManyPrograms(..))
+        ));
     }
 }

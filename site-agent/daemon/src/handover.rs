@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tierce_ticket::entry::RegrantCondition;
 use tierce_ticket::ids::{MemberName, Term};
 
-use crate::limits::{HANDOVER_BACKOFF, HANDOVER_BACKOFF_RESET_AFTER, MAX_HANDOVER_BACKOFF};
+use crate::limits::{HANDOVER_BACKOFF_RESET_AFTER, INITIAL_HANDOVER_BACKOFF, MAX_HANDOVER_BACKOFF};
 
 /// The reason that a site cannot serve a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,15 +44,17 @@ pub(crate) struct HandoverInputs {
     /// already under way, the list has at most the target of that handover.
     pub(crate) candidates: Vec<(MemberName, SiteFitness)>,
     /// The mode is `auto`, and no operator holds the ticket in place.
-    pub(crate) is_automatic: bool,
-    /// A resource runs that the site's cluster would not stop.
+    pub(crate) may_move_automatically: bool,
+    /// True if one of the ticket's resources runs unmanaged, so that the site's cluster would not
+    /// stop it. The ticket then stays here.
     pub(crate) in_maintenance: bool,
     /// The ticket must not yet move to a site where its service has failed before. See
-    /// [`HandoverRecord::is_backing_off`].
+    /// [`LastHandover::is_backing_off`].
     pub(crate) is_backing_off: bool,
-    /// This site has asked for the hand-over that is under way.
-    pub(crate) is_own_handover: bool,
-    pub(crate) regrant: RegrantCondition,
+    /// True if this site itself, and not an operator, asked for the handover that is under way.
+    /// Only such a handover may be completed by a forced revoke.
+    pub(crate) is_requested_by_this_site: bool,
+    pub(crate) regrant_condition: RegrantCondition,
     /// The end of the lease is certain to stop the service, because each resource is contained or
     /// the guard resets the machine.
     pub(crate) stops_on_lease_expiry: bool,
@@ -72,16 +74,16 @@ pub(crate) fn decide_handover(inputs: &HandoverInputs) -> HandoverDecision {
     let Some((site, fitness)) = best.filter(|_| !inputs.in_maintenance) else {
         return HandoverDecision::Stay;
     };
-    let may_force = inputs.is_own_handover
-        && inputs.is_automatic
-        && inputs.regrant == RegrantCondition::Lapse
+    let may_force = inputs.is_requested_by_this_site
+        && inputs.may_move_automatically
+        && inputs.regrant_condition == RegrantCondition::Lapse
         && inputs.stops_on_lease_expiry;
     match (inputs.cause, fitness) {
         (HandoverCause::StopFailed, SiteFitness::Fit) if may_force => {
             HandoverDecision::ForcedRevoke(site.clone())
         }
-        // An unreachable service is not traded for a site where it has failed. It still runs here,
-        // and will answer as soon as the network is repaired.
+        // A service that is merely unreachable does not move to a site where it has failed before.
+        // It still runs here, and will answer as soon as the network is repaired.
         (HandoverCause::Unreachable, SiteFitness::FailedBefore)
         | (HandoverCause::StopFailed, _)
         | (_, SiteFitness::Unfit) => HandoverDecision::Stay,
@@ -90,23 +92,24 @@ pub(crate) fn decide_handover(inputs: &HandoverInputs) -> HandoverDecision {
     }
 }
 
-/// The last hand-over that this site has asked for.
+/// The last handover of a ticket that this site has asked for, and the backoff that keeps a failing
+/// service from bouncing between sites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HandoverRecord {
+pub(crate) struct LastHandover {
     /// The term that the handover ends. `None` if the handover was cancelled.
-    pub(crate) term: Option<Term>,
+    pub(crate) ending_term: Option<Term>,
     backoff_started_at: Instant,
     backoff: Duration,
 }
 
-impl HandoverRecord {
+impl LastHandover {
     /// Doubles the backoff if `previous` is recent, because that handover has not helped.
     pub(crate) fn new(previous: Option<Self>, term: Term, now: Instant) -> Self {
         let recent = previous
             .filter(|previous| now < previous.backoff_started_at + HANDOVER_BACKOFF_RESET_AFTER);
-        let backoff = recent.map_or(HANDOVER_BACKOFF, |previous| previous.backoff * 2);
+        let backoff = recent.map_or(INITIAL_HANDOVER_BACKOFF, |previous| previous.backoff * 2);
         Self {
-            term: Some(term),
+            ending_term: Some(term),
             backoff_started_at: now,
             backoff: backoff.min(MAX_HANDOVER_BACKOFF),
         }
@@ -137,7 +140,7 @@ mod tests {
         ["rome", "oslo"][index].parse().unwrap()
     }
 
-    fn inputs_for(cause: HandoverCause, sites: &[SiteFitness]) -> HandoverInputs {
+    fn handover_inputs(cause: HandoverCause, sites: &[SiteFitness]) -> HandoverInputs {
         HandoverInputs {
             cause,
             candidates: sites
@@ -145,11 +148,11 @@ mod tests {
                 .enumerate()
                 .map(|(n, fitness)| (site_name(n), *fitness))
                 .collect(),
-            is_automatic: true,
+            may_move_automatically: true,
             in_maintenance: false,
             is_backing_off: false,
-            is_own_handover: cause == StopFailed,
-            regrant: RegrantCondition::Lapse,
+            is_requested_by_this_site: cause == StopFailed,
+            regrant_condition: RegrantCondition::Lapse,
             stops_on_lease_expiry: true,
         }
     }
@@ -170,7 +173,7 @@ mod tests {
             (StopFailed, &[FailedBefore], false, Stay),
             (StopFailed, &[], false, Stay),
         ] {
-            let inputs = HandoverInputs { is_backing_off, ..inputs_for(cause, sites) };
+            let inputs = HandoverInputs { is_backing_off, ..handover_inputs(cause, sites) };
             assert_eq!(decide_handover(&inputs), expected, "{inputs:?}");
             assert_eq!(decide_handover(&HandoverInputs { in_maintenance: true, ..inputs }), Stay);
         }
@@ -178,12 +181,12 @@ mod tests {
 
     #[test]
     fn forced_revoke_requires_all_conditions() {
-        let base = || inputs_for(StopFailed, &[Fit]);
+        let base = || handover_inputs(StopFailed, &[Fit]);
         for inputs in [
-            HandoverInputs { is_own_handover: false, ..base() },
-            HandoverInputs { is_automatic: false, ..base() },
-            HandoverInputs { regrant: RegrantCondition::Fenced, ..base() },
-            HandoverInputs { regrant: RegrantCondition::Operator, ..base() },
+            HandoverInputs { is_requested_by_this_site: false, ..base() },
+            HandoverInputs { may_move_automatically: false, ..base() },
+            HandoverInputs { regrant_condition: RegrantCondition::Fenced, ..base() },
+            HandoverInputs { regrant_condition: RegrantCondition::Operator, ..base() },
             HandoverInputs { stops_on_lease_expiry: false, ..base() },
         ] {
             assert_eq!(decide_handover(&inputs), Stay, "{inputs:?}");
@@ -192,10 +195,11 @@ mod tests {
 
     #[test]
     fn early_return_of_ticket_restarts_backoff() {
-        for (absence, expected) in [(HANDOVER_BACKOFF, true), (HANDOVER_BACKOFF_RESET_AFTER, false)]
+        for (absence, expected) in
+            [(INITIAL_HANDOVER_BACKOFF, true), (HANDOVER_BACKOFF_RESET_AFTER, false)]
         {
             let now = Instant::now();
-            let mut record = HandoverRecord::new(None, Term(1), now);
+            let mut record = LastHandover::new(None, Term(1), now);
             record.restart_backoff(now + absence);
             assert_eq!(record.is_backing_off(now + absence), expected);
         }
@@ -205,12 +209,12 @@ mod tests {
     fn backoff_doubles_and_resets_after_stable_period() {
         let (mut now, mut last) = (Instant::now(), None);
         for seconds in [20, 40, 80, 160, 320, 600, 600] {
-            let record = *last.insert(HandoverRecord::new(last, Term(1), now));
+            let record = *last.insert(LastHandover::new(last, Term(1), now));
             assert!(record.is_backing_off(now + Duration::from_secs(seconds - 1)));
             now += Duration::from_secs(seconds);
             assert!(!record.is_backing_off(now));
         }
-        let later = HandoverRecord::new(last, Term(1), now + HANDOVER_BACKOFF_RESET_AFTER);
-        assert_eq!(later.backoff, HANDOVER_BACKOFF);
+        let later = LastHandover::new(last, Term(1), now + HANDOVER_BACKOFF_RESET_AFTER);
+        assert_eq!(later.backoff, INITIAL_HANDOVER_BACKOFF);
     }
 }

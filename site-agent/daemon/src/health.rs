@@ -26,22 +26,25 @@ use crate::handover::SiteFitness;
 use crate::runner::{LocalTicketStatus, RunPhase, executor_settings};
 
 pub(crate) fn local_ticket_fault(
-    run: &LocalTicketStatus,
+    status: &LocalTicketStatus,
     missing: Option<&MissingPrerequisites>,
 ) -> Option<Fault> {
-    let link = missing.and_then(|m| m.interface.clone());
-    let unreachable = link.or_else(|| run.routes.iter().find_map(route_failure_reason));
-    let down = || run.resources.iter().filter(|r| r.state != ResourceState::Running);
-    let reason = || run.failure_reason.clone().unwrap_or_default();
+    let link = missing.and_then(|m| m.address_interface_problem.clone());
+    let unreachable = link.or_else(|| status.routes.iter().find_map(route_failure_reason));
+    let down = || status.resources.iter().filter(|r| r.state != ResourceState::Running);
+    let reason = || status.failure_reason.clone().unwrap_or_default();
     // A resource that runs without a grant (a stray) does not belong to the site's last term, so
     // its fault gets no term.
-    let term = if run.may_have_strays { Term::default() } else { run.term };
-    let (cause, reason) = match run.phase {
-        RunPhase::Stopped if run.may_have_strays => (Cause::Starting, down().next()?.id.clone()),
+    let term = if status.may_run_without_grant { Term::default() } else { status.term };
+    let (cause, reason) = match status.phase {
+        RunPhase::Stopped if status.may_run_without_grant => {
+            (Cause::Starting, down().next()?.id.clone())
+        }
         RunPhase::Stopped => {
-            let prerequisite = missing
-                .and_then(|m| m.resource_agent.clone().or_else(|| m.policy_conflict.clone()));
-            let message = prerequisite.or_else(|| run.failure_reason.clone()).or(unreachable)?;
+            let prerequisite = missing.and_then(|m| {
+                m.resource_agent_problem.clone().or_else(|| m.policy_conflict.clone())
+            });
+            let message = prerequisite.or_else(|| status.failure_reason.clone()).or(unreachable)?;
             return Some(Fault::standby_unfit(message));
         }
         RunPhase::StopFailed => (Cause::StopFailed, reason()),
@@ -49,7 +52,7 @@ pub(crate) fn local_ticket_fault(
         // This site has no grant, so somebody else has started whatever its probes find.
         RunPhase::Probing | RunPhase::Stopping if term == Term::default() => {
             let active = [ResourceState::Running, ResourceState::Stopping];
-            match run.resources.iter().find(|r| active.contains(&r.state)) {
+            match status.resources.iter().find(|r| active.contains(&r.state)) {
                 Some(resource) => (Cause::NoTicket, format!("{} has not stopped yet", resource.id)),
                 None => (
                     Cause::Starting,
@@ -60,26 +63,27 @@ pub(crate) fn local_ticket_fault(
         RunPhase::Stopping => {
             let next = remedy!("wait: {}", Tierce::StatusWatch);
             return Some(Fault::not_running(
-                run.term,
-                Finding::not_running(describe_stop_progress(run), next),
+                status.term,
+                Finding::not_running(describe_stop_progress(status), next),
             ));
         }
         RunPhase::Starting => (Cause::Starting, down().next()?.id.clone()),
         RunPhase::Running => {
-            if let Some(idle) = &run.idle_finding {
-                return Some(Fault::not_running(run.term, idle.clone()));
+            if let Some(idle) = &status.not_running_finding {
+                return Some(Fault::not_running(status.term, idle.clone()));
             }
             let failed = down().next().map(|r| format!("{} has failed", r.id));
-            let (name, moves) = (run.dns_error.clone(), run.needs_dns_update);
+            let (name, needs_dns_update) =
+                (status.dns_error.clone(), status.clients_depend_on_dns_update);
             let worst_first = [
                 (Cause::NotRunning, failed),
                 (Cause::Unreachable, unreachable),
-                (Cause::NameNotWritten, name.clone().filter(|_| moves)),
+                (Cause::NameNotWritten, name.clone().filter(|_| needs_dns_update)),
                 (
                     Cause::PathLost,
                     name.map(|message| format!("its name was not written: {message}")),
                 ),
-                (Cause::PathLost, run.routes.iter().find_map(describe_down_routers)),
+                (Cause::PathLost, status.routes.iter().find_map(describe_down_routers)),
             ];
             worst_first.into_iter().find_map(|(cause, message)| Some((cause, message?)))?
         }
@@ -88,16 +92,18 @@ pub(crate) fn local_ticket_fault(
     Some(Fault::new(term, cause, reason))
 }
 
-/// Returns true if a site without a grant has yet to show that the service does not run there.
+/// Returns true if the site that reports `fault` has no grant, and has not yet confirmed that the
+/// service is stopped there.
 pub(crate) fn may_run_without_ticket(fault: &Fault) -> bool {
     fault.term().is_none()
         && matches!(fault.cause, Cause::Starting | Cause::NoTicket | Cause::StopFailed)
 }
 
-/// The text omits the elapsed time, because each change of it would cost a ledger entry.
-fn describe_stop_progress(run: &LocalTicketStatus) -> String {
-    let resource = run.resources.iter().find(|r| r.state == ResourceState::Stopping);
-    let (name, timeout) = (resource.map_or("it", |r| &r.id), format_duration(run.stop_timeout));
+/// The text omits the elapsed time, because it is published as a fault, and each change of a fault
+/// costs a ledger entry.
+fn describe_stop_progress(status: &LocalTicketStatus) -> String {
+    let resource = status.resources.iter().find(|r| r.state == ResourceState::Stopping);
+    let (name, timeout) = (resource.map_or("it", |r| &r.id), format_duration(status.stop_timeout));
     format!("{name} is stopping, and a planned stop may take {timeout}")
 }
 
@@ -144,7 +150,7 @@ pub(crate) fn handover_candidates(
     ticket: &Ticket,
     from: Option<&MemberName>,
 ) -> Vec<MemberName> {
-    let sites = registry.site_names();
+    let sites = registry.voting_site_names();
     let mut candidates: Vec<_> =
         from.into_iter().filter(|site| !has_failed_start(ticket, site)).collect();
     if may_move_automatically(ticket) {
@@ -173,18 +179,21 @@ fn describe_down_routers(route: &RouteView) -> Option<String> {
 pub(crate) struct MissingPrerequisites {
     /// The ledger's loss policy differs from the configured one.
     pub(crate) policy_conflict: Option<String>,
-    resource_agent: Option<String>,
-    interface: Option<String>,
+    resource_agent_problem: Option<String>,
+    address_interface_problem: Option<String>,
     /// Not shown in the status output, because the OSPF route already reports its lost neighbours
     /// there.
-    ospf_interface: Option<String>,
+    ospf_interface_problem: Option<String>,
 }
 
 /// Returns one message for each missing resource agent or unusable interface on this machine.
 pub fn describe_missing_prerequisites(config: &Config) -> Vec<String> {
     let mut messages = Vec::new();
     for (ticket, m) in find_missing_prerequisites(config, VipManager::open().ok().as_mut()) {
-        let problems = [m.resource_agent, m.interface, m.ospf_interface].into_iter().flatten();
+        let problems =
+            [m.resource_agent_problem, m.address_interface_problem, m.ospf_interface_problem]
+                .into_iter()
+                .flatten();
         messages.extend(problems.map(|message| format!("{ticket}: {message}")));
     }
     messages.dedup();
@@ -198,7 +207,7 @@ pub fn stale_gate_addresses(config: &Config) -> Vec<std::net::IpAddr> {
     let configured: Vec<_> =
         config.tickets.iter().filter_map(|ticket| Some(ticket.address.as_ref()?.ip)).collect();
     let gated = Gate::read_status().ok().flatten().into_iter().flat_map(|gate| gate.addresses);
-    let closed = gated.filter(|entry| entry.remaining.is_none()).map(|entry| entry.address);
+    let closed = gated.filter(|entry| entry.time_until_shut.is_none()).map(|entry| entry.address);
     closed.filter(|address| !configured.contains(address)).collect()
 }
 
@@ -227,9 +236,9 @@ pub(crate) fn find_missing_prerequisites(
                 ticket.name.clone(),
                 MissingPrerequisites {
                     policy_conflict: None,
-                    resource_agent: agent,
-                    interface: link,
-                    ospf_interface: ospf_link,
+                    resource_agent_problem: agent,
+                    address_interface_problem: link,
+                    ospf_interface_problem: ospf_link,
                 },
             );
         }

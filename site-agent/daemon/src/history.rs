@@ -1,11 +1,13 @@
-//! This member's history of decisions. Each applied entry adds rows to an index.
+//! This member's history of decisions. Each applied ledger entry adds rows to a local database,
+//! called the *index*.
 //!
 //! Safety does not depend on the history: the ledger is authoritative, and the index only answers
 //! queries. A separate thread writes it, because the agent's own thread must renew leases and
 //! cannot wait for the disk. A slow or damaged index loses rows, but never delays the agent.
 //!
 //! After a restart, the member applies the entries in its journal again. The index remembers the
-//! last entry that it has recorded, so [`History::is_new`] can tell replayed entries from new ones.
+//! last entry that it has recorded, so [`History::is_new_entry`] can tell replayed entries from new
+//! ones.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +18,7 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use tierce_api::control::{DecisionView, HolderChange};
-use tierce_history::{Index, IndexError};
+use tierce_history::{HistoryIndex, IndexError};
 use tierce_ticket::data::{ANY_LOSS, DataEvent};
 use tierce_ticket::ids::LogIndex;
 use tierce_ticket::registry::{Registry, RegistryEvent, TicketChange};
@@ -41,7 +43,7 @@ pub(crate) enum HistoryError {
 
 /// One stored decision. Its text is generated when it is read.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Row {
+pub(crate) struct HistoryRow {
     wall_ms: u64,
     /// The ticket's name at that time. The registry forgets the names of removed tickets.
     ticket: Option<String>,
@@ -50,7 +52,7 @@ pub(crate) struct Row {
 
 #[derive(Debug, Serialize, Deserialize)]
 enum RowSource {
-    /// This member applied the entry.
+    /// The row comes from a ledger entry that this member has applied itself.
     Entry(RegistryEvent),
     /// This member missed the entry, and found the change in a snapshot.
     Snapshot(TicketChange),
@@ -59,7 +61,7 @@ enum RowSource {
     Repair(String),
 }
 
-impl Row {
+impl HistoryRow {
     fn into_view(self, index: u64) -> Option<DecisionView> {
         let (text, holder) = match &self.source {
             RowSource::Entry(event) => {
@@ -79,16 +81,16 @@ impl Row {
 }
 
 enum WriterCommand {
-    InsertEntry { index: u64, rows: Vec<Row> },
-    AppendRow(Row),
+    InsertEntry { index: u64, rows: Vec<HistoryRow> },
+    AppendRow(HistoryRow),
     Close,
 }
 
 pub(crate) struct History {
-    index: Mutex<Option<Arc<Index>>>,
+    database: Mutex<Option<Arc<HistoryIndex>>>,
     writer_tx: mpsc::SyncSender<WriterCommand>,
     writer_thread: Mutex<Option<JoinHandle<()>>>,
-    last_recorded_index: AtomicU64,
+    last_recorded_log_index: AtomicU64,
     dropped_writes: AtomicU64,
 }
 
@@ -97,15 +99,15 @@ fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl History {
-    /// Opens the index in `dir` and starts its thread.
+    /// Opens the history database in `dir`, and starts the thread that writes to it.
     pub(crate) fn open(dir: &Path) -> Result<Self, HistoryError> {
-        let opened = Index::open(dir)?;
+        let opened = HistoryIndex::open(dir)?;
         if let Some(aside) = &opened.quarantine_path {
             let aside = aside.display();
             tracing::debug!(%aside, "starting a new history");
         }
         let index = Arc::new(opened.index);
-        let mark = index.last_applied_index()?;
+        let last_log_index = index.last_applied_index()?;
         let (writer_tx, queue) = mpsc::sync_channel(HISTORY_QUEUE_CAPACITY);
         let writer_index = index.clone();
         let thread = std::thread::Builder::new()
@@ -113,30 +115,31 @@ impl History {
             .spawn(move || run_writer(&writer_index, &queue))
             .map_err(HistoryError::Thread)?;
         Ok(Self {
-            index: Mutex::new(Some(index)),
+            database: Mutex::new(Some(index)),
             writer_tx,
             writer_thread: Mutex::new(Some(thread)),
-            last_recorded_index: AtomicU64::new(mark),
+            last_recorded_log_index: AtomicU64::new(last_log_index),
             dropped_writes: AtomicU64::new(0),
         })
     }
 
     /// Returns true if the entry is newer than all recorded ones, including those before a restart.
-    pub(crate) fn is_new(&self, index: LogIndex) -> bool {
-        index.0 > self.last_recorded_index.load(Ordering::Relaxed)
+    pub(crate) fn is_new_entry(&self, index: LogIndex) -> bool {
+        index.0 > self.last_recorded_log_index.load(Ordering::Relaxed)
     }
 
     /// Never blocks. The rows are dropped if the writer's queue is full.
-    pub(crate) fn record_entry(&self, index: LogIndex, rows: Vec<Row>) {
-        self.last_recorded_index.fetch_max(index.0, Ordering::Relaxed);
+    pub(crate) fn record_ledger_entry(&self, index: LogIndex, rows: Vec<HistoryRow>) {
+        self.last_recorded_log_index.fetch_max(index.0, Ordering::Relaxed);
         if self.writer_tx.try_send(WriterCommand::InsertEntry { index: index.0, rows }).is_err() {
             self.dropped_writes.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// The row is placed after the newest ledger entry.
+    /// A repair has no log index of its own, so its row is placed after those of the newest ledger
+    /// entry.
     pub(crate) fn record_repair(&self, event: tierce_cluster::repairs::RepairEvent) {
-        let row = Row {
+        let row = HistoryRow {
             wall_ms: event.unix_ms,
             ticket: event.ticket,
             source: RowSource::Repair(event.description),
@@ -148,13 +151,13 @@ impl History {
 
     /// Recovers missed entries from the per-ticket history in a registry snapshot.
     pub(crate) fn backfill_from_snapshot(&self, registry: &Registry) {
-        let since = self.last_recorded_index.load(Ordering::Relaxed);
-        let mut rows: BTreeMap<u64, Vec<Row>> = BTreeMap::new();
+        let since = self.last_recorded_log_index.load(Ordering::Relaxed);
+        let mut rows: BTreeMap<u64, Vec<HistoryRow>> = BTreeMap::new();
         for t in registry.tickets() {
             for decision in t.history.iter().filter(|decision| decision.index.0 > since) {
                 let (ticket, source) =
                     (Some(t.name.to_string()), RowSource::Snapshot(decision.change.clone()));
-                rows.entry(decision.index.0).or_default().push(Row {
+                rows.entry(decision.index.0).or_default().push(HistoryRow {
                     wall_ms: decision.wall_ms,
                     ticket,
                     source,
@@ -162,9 +165,9 @@ impl History {
             }
         }
         for (index, rows) in rows {
-            self.record_entry(LogIndex(index), rows);
+            self.record_ledger_entry(LogIndex(index), rows);
         }
-        self.record_entry(registry.last_applied(), Vec::new());
+        self.record_ledger_entry(registry.last_applied(), Vec::new());
     }
 
     /// Counts the writes that were dropped because the queue was full.
@@ -174,7 +177,7 @@ impl History {
 
     /// The reader blocks on the disk, so do not use it on the agent's main thread.
     pub(crate) fn reader(&self) -> HistoryReader {
-        HistoryReader { index: lock_ignoring_poison(&self.index).clone() }
+        HistoryReader { database: lock_ignoring_poison(&self.database).clone() }
     }
 
     /// Flushes pending rows and closes the index. Blocks on the disk.
@@ -183,8 +186,8 @@ impl History {
         if let Some(thread) = lock_ignoring_poison(&self.writer_thread).take() {
             let _ = thread.join();
         }
-        let index = lock_ignoring_poison(&self.index).take().and_then(Arc::into_inner);
-        match index.map(Index::close) {
+        let index = lock_ignoring_poison(&self.database).take().and_then(Arc::into_inner);
+        match index.map(HistoryIndex::close) {
             Some(Ok(())) => {}
             Some(Err(e)) => tracing::warn!("cannot close the history: {e}"),
             None => tracing::debug!("the history is still read from; it is rebuilt if need be"),
@@ -193,7 +196,7 @@ impl History {
 }
 
 pub(crate) struct HistoryReader {
-    index: Option<Arc<Index>>,
+    database: Option<Arc<HistoryIndex>>,
 }
 
 impl HistoryReader {
@@ -203,7 +206,7 @@ impl HistoryReader {
         ticket: Option<&str>,
         limit: usize,
     ) -> Result<Vec<DecisionView>, HistoryError> {
-        let Some(index) = &self.index else { return Err(HistoryError::Closed) };
+        let Some(index) = &self.database else { return Err(HistoryError::Closed) };
         let mut found = Vec::new();
         let mut before = None;
         for _ in 0..MAX_PAGES_SEARCHED {
@@ -211,7 +214,7 @@ impl HistoryReader {
             let Some((last, _)) = page.last() else { break };
             before = Some(*last);
             let rows = page.iter().filter_map(|(key, row)| {
-                serde_json::from_slice::<Row>(row).ok()?.into_view(key.log_index)
+                serde_json::from_slice::<HistoryRow>(row).ok()?.into_view(key.log_index)
             });
             found.extend(
                 rows.filter(|decision| ticket.is_none() || decision.ticket.as_deref() == ticket),
@@ -225,14 +228,14 @@ impl HistoryReader {
     }
 }
 
-fn run_writer(index: &Index, queue: &mpsc::Receiver<WriterCommand>) {
+fn run_writer(index: &HistoryIndex, queue: &mpsc::Receiver<WriterCommand>) {
     let mut synced_at = Instant::now();
     let mut dirty = false;
     loop {
         match queue.recv_timeout(HISTORY_SYNC_INTERVAL) {
             Ok(WriterCommand::InsertEntry { index: log_index, rows }) => {
                 dirty = true;
-                if let Err(e) = write_entry(index, log_index, &rows) {
+                if let Err(e) = write_entry_rows(index, log_index, &rows) {
                     tracing::warn!("cannot write a history entry: {e}");
                 }
             }
@@ -254,7 +257,7 @@ fn run_writer(index: &Index, queue: &mpsc::Receiver<WriterCommand>) {
     }
 }
 
-fn append_unless_duplicate(index: &Index, row: &Row) -> Result<(), HistoryError> {
+fn append_unless_duplicate(index: &HistoryIndex, row: &HistoryRow) -> Result<(), HistoryError> {
     let row = serde_json::to_vec(row)?;
     // Duplicates occur because the nodes report their recent repairs again to each new agent.
     if index.newest_rows(None, ROWS_PER_PAGE)?.iter().all(|(_, known)| *known != row) {
@@ -263,7 +266,11 @@ fn append_unless_duplicate(index: &Index, row: &Row) -> Result<(), HistoryError>
     Ok(())
 }
 
-fn write_entry(index: &Index, log_index: u64, rows: &[Row]) -> Result<(), HistoryError> {
+fn write_entry_rows(
+    index: &HistoryIndex,
+    log_index: u64,
+    rows: &[HistoryRow],
+) -> Result<(), HistoryError> {
     let rows = rows.iter().map(serde_json::to_vec).collect::<Result<Vec<_>, _>>()?;
     Ok(index.insert_entry(log_index, &rows)?)
 }
@@ -273,10 +280,10 @@ pub(crate) fn rows_for_events(
     wall_ms: u64,
     events: &[RegistryEvent],
     name: impl Fn(tierce_ticket::ids::TicketId) -> String,
-) -> Vec<Row> {
+) -> Vec<HistoryRow> {
     let row = |event: &RegistryEvent| {
         let (ticket, _) = describe_event(event, &name)?;
-        Some(Row { wall_ms, ticket, source: RowSource::Entry(event.clone()) })
+        Some(HistoryRow { wall_ms, ticket, source: RowSource::Entry(event.clone()) })
     };
     events.iter().filter_map(row).collect()
 }
@@ -434,8 +441,8 @@ fn describe_data_event(event: &DataEvent) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn created_row(wall_ms: u64, ticket: &str) -> Row {
-        Row {
+    fn ticket_created_row(wall_ms: u64, ticket: &str) -> HistoryRow {
+        HistoryRow {
             wall_ms,
             ticket: Some(ticket.to_owned()),
             source: RowSource::Snapshot(TicketChange::Created),
@@ -462,7 +469,8 @@ mod tests {
             HolderChange::Ended { site: site(), term: 9 },
             HolderChange::SiteLost { site: site() },
         ];
-        let stored: Vec<Row> = serde_json::from_slice(&serde_json::to_vec(&rows).unwrap()).unwrap();
+        let stored: Vec<HistoryRow> =
+            serde_json::from_slice(&serde_json::to_vec(&rows).unwrap()).unwrap();
         let holders: Vec<_> =
             stored.into_iter().map(|row| row.into_view(9).unwrap().holder_change).collect();
         assert_eq!(holders, expected);
@@ -473,15 +481,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let history = History::open(dir.path()).unwrap();
         for i in 1..=20 {
-            assert!(history.is_new(LogIndex(i)));
-            history.record_entry(
+            assert!(history.is_new_entry(LogIndex(i)));
+            history.record_ledger_entry(
                 LogIndex(i),
-                vec![created_row(i, if i % 2 == 0 { "web" } else { "db" })],
+                vec![ticket_created_row(i, if i % 2 == 0 { "web" } else { "db" })],
             );
         }
         history.close();
         let history = History::open(dir.path()).unwrap();
-        assert!(!history.is_new(LogIndex(20)) && history.is_new(LogIndex(21)));
+        assert!(!history.is_new_entry(LogIndex(20)) && history.is_new_entry(LogIndex(21)));
         let all: Vec<u64> = history
             .reader()
             .newest_decisions(None, 3)

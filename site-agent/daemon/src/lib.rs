@@ -60,8 +60,8 @@ mod view;
 pub use cli::{AgentArgs, AgentCommand, Cli, run};
 pub use data::primary;
 pub use health::{describe_missing_prerequisites, stale_gate_addresses};
-pub use stores::find_unknown_format;
+pub use stores::unknown_data_format_finding;
 
 /// A valid agent.toml with three members and one ticket.
 #[cfg(test)]
-const VALID_CONFIG: &str = include_str!("../../config/tests/sound.toml");
+const VALID_TEST_CONFIG: &str = include_str!("../../config/tests/sound.toml");

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 pub const FOLLOWER_RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// Concurrent clients of the control socket. A client that waits for a move occupies a slot.
-pub const MAX_CLIENTS: usize = 64;
+pub const MAX_CONTROL_CLIENTS: usize = 64;
 /// Large enough for a policy with 64 required attributes of maximum length.
-pub const MAX_REQUEST_BYTES: usize = 256 * 1024;
+pub const MAX_CONTROL_REQUEST_BYTES: usize = 256 * 1024;
 pub const REQUEST_READ_TIMEOUT: Duration = Duration::from_secs(10);
 pub const REPLY_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const MAX_CLIENT_WAIT: Duration = Duration::from_hours(24);
 /// The time between progress messages to a waiting client. The first one is delayed as well, so
 /// quick commands send none.
-pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+pub const PROGRESS_MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
 /// A grant waits this long for a ticket that is in agent.toml but not yet in the ledger.
 pub const TICKET_CREATION_TIMEOUT: Duration = Duration::from_secs(4);
 /// The loss of a site is one ledger entry with events for all of its tickets. Logging them all
@@ -21,7 +21,7 @@ pub const TICKET_CREATION_TIMEOUT: Duration = Duration::from_secs(4);
 pub const MAX_LOGGED_EVENTS_PER_ENTRY: usize = 64;
 pub const POWER_RESTORE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Equals the number of dumps that the flight recorder allows in a burst.
-pub const MAX_PENDING_DUMPS: usize = 4;
+pub const MAX_PENDING_RECORDER_DUMPS: usize = 4;
 /// An automatic dump of the flight recorder is skipped below this free space, which is four times
 /// the size of a dump.
 pub const MIN_FREE_BYTES_FOR_DUMP: u64 = 16 * 1024 * 1024;
@@ -35,39 +35,41 @@ pub const MAX_HISTORY_RESULTS: u32 = 10_000;
 pub const DISK_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// While the agent waits for disk space, it extends systemd's start timeout by this much at each
 /// check, so that systemd does not kill it.
-pub const START_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
+pub const SYSTEMD_START_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
 /// A standby agent tries this long to reach the active agent. That is enough for the active role to
 /// move to another node.
 pub const RELAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The relay tries the last active node for this long before it tries all nodes.
-pub const RELAY_LAST_ACTIVE_TIMEOUT: Duration = Duration::from_millis(250);
+/// A standby agent that relays a request first tries the node that was active last. After this time
+/// it tries all nodes.
+pub const LAST_ACTIVE_NODE_CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// An agent that hands over to another node waits at most this long for one more renewal.
-pub const FINAL_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
+pub const RENEWAL_WAIT_BEFORE_RESIGNING: Duration = Duration::from_secs(1);
 /// Applies to connections within a site, to the node process or to an agent.
-pub const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+pub const INTRA_SITE_RECONNECT_DELAY: Duration = Duration::from_millis(100);
 pub const UPLINK_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// A node counts as cut off only after this many consecutive failed probes. A cut-off node also
 /// needs this many polls without an active agent before it becomes a candidate again.
-pub const UPLINK_PROBE_THRESHOLD: u32 = 3;
+pub const UPLINK_FAILED_PROBE_THRESHOLD: u32 = 3;
 pub const UPLINK_RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
 /// A cut-off agent stays active at least this long before it yields, so that the CIB has time to
 /// show which other agents can take over.
-pub const MIN_ACTIVE_DURATION: Duration = Duration::from_secs(7);
+pub const MIN_ACTIVE_TIME_BEFORE_YIELDING: Duration = Duration::from_secs(7);
 /// Equals the number of writes that a member may have in flight.
 pub const MAX_PENDING_JOURNAL_WRITES: usize = 2_048;
 
 /// Only the first tickets by name get their own metric series, about fifteen each. Totals cover all
 /// tickets.
-pub const MAX_LABELLED_TICKETS: usize = 1_000;
+pub const MAX_TICKETS_WITH_OWN_METRICS: usize = 1_000;
 /// Metrics are cached, so that many scrapers cost no more than one.
 pub const SCRAPE_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The number of recent alarms that the status output can show.
-pub const MAX_ALARMS: usize = 64;
+pub const MAX_RETAINED_ALARMS: usize = 64;
 /// Bounds the reload and stop requests that wait for the main loop.
-pub const MAX_PENDING_LOOP_REQUESTS: usize = 16;
-/// Twice the number of history writes that the loss of a site with every ticket causes.
+pub const MAX_PENDING_MAIN_LOOP_REQUESTS: usize = 16;
+/// A write is one ledger entry or one repair. The capacity is twice the number of writes caused by
+/// the loss of a site that holds the maximum number of tickets.
 pub const HISTORY_QUEUE_CAPACITY: usize = 1_024;
 /// How often the history database is synced. This bounds the rows that a power cut can lose.
 pub const HISTORY_SYNC_INTERVAL: Duration = Duration::from_mins(1);
@@ -75,23 +77,23 @@ pub const HISTORY_SYNC_INTERVAL: Duration = Duration::from_mins(1);
 /// The status output shows each site's eligibility for at most this many tickets; `tickets show`
 /// covers the rest. The limit exists because each ticket costs a few microseconds on the member's
 /// task, which must also renew leases.
-pub const MAX_ELIGIBILITY_TICKETS: usize = 256;
+pub const MAX_TICKETS_SHOWING_ELIGIBILITY: usize = 256;
 /// Bounds the ledger commands that the agent itself issues, to create tickets and report results.
-pub const MAX_COMMANDS_IN_FLIGHT: usize = 32;
+pub const MAX_LEDGER_COMMANDS_IN_FLIGHT: usize = 32;
 pub const MAX_START_REPORT_ATTEMPTS: u32 = 5;
 /// Registry changes and ticket losses are collected for this long, and then handled together.
-pub const BATCH_DELAY: Duration = Duration::from_millis(20);
+pub const TICKET_CHANGE_BATCH_DELAY: Duration = Duration::from_millis(20);
 /// The period of the main loop's housekeeping and of most background checks.
-pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
+pub const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// While the configured lease timing differs from the ledger's, the agent tries this often to write
 /// it to the ledger.
-pub(crate) const TIMING_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const LEASE_TIMING_SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a site reconsiders handing over a failed ticket. A failed stop also gets at least this
 /// long to recover before a forced revoke.
 pub const HANDOVER_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// When a ticket returns after a failed handover, this site initially keeps it this long before
 /// passing it to a site where the service has also failed.
-pub const HANDOVER_BACKOFF: Duration = Duration::from_secs(20);
+pub const INITIAL_HANDOVER_BACKOFF: Duration = Duration::from_secs(20);
 /// The backoff doubles with each handover, up to this limit.
 pub const MAX_HANDOVER_BACKOFF: Duration = Duration::from_mins(10);
 /// The backoff returns to its initial value if this site has needed no handover for this long.
@@ -102,61 +104,64 @@ pub const MIN_START_RETRY_DELAY: Duration = Duration::from_secs(10);
 pub const MAX_START_RETRY_DELAY: Duration = Duration::from_mins(1);
 /// How long a move or a revoke waits for a site to withdraw a reported fault. A repaired standby
 /// needs this time to run one probe at the default interval and to publish the result.
-pub const REPORT_REFRESH_TIMEOUT: Duration = Duration::from_secs(12);
-pub const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
-/// Limits one status response, because the loss of a site can cause a finding for each ticket.
-pub const MAX_FINDINGS: usize = 100;
+pub const FAULT_WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(12);
+pub const MIN_HEALTH_PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
+/// Limits a status response, a metrics scrape and a batch of alerts, because the loss of a site can
+/// cause a finding for each ticket.
+pub const MAX_REPORTED_FINDINGS: usize = 100;
 /// A newly started agent sends no alerts for events that are older than this.
 pub const MAX_ALERT_BACKLOG_AGE: Duration = Duration::from_mins(1);
 pub const MAX_ALERT_POLL_INTERVAL: Duration = Duration::from_secs(5);
-pub const FENCE_MONITOR_INTERVAL: Duration = Duration::from_mins(1);
+pub const FENCE_DEVICE_MONITOR_INTERVAL: Duration = Duration::from_mins(1);
 /// During a graceful shutdown, the agent waits for the release of its tickets for one stop budget
 /// plus this time, counted from the end of the last stop.
-pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
+pub const SHUTDOWN_RELEASE_GRACE: Duration = Duration::from_secs(5);
 /// The service manager's watchdog is fed only if the member responds within this time.
-pub const MEMBER_LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
+pub const MEMBER_TASK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time estimates use this value until a journal write has been measured.
 pub const ASSUMED_FSYNC_LATENCY: Duration = Duration::from_millis(2);
 
 /// The time limit for each command and query that contributes to a diagnostic report.
-pub const REPORT_QUERY_TIMEOUT: Duration = Duration::from_secs(4);
-pub const MAX_REPORT_OUTPUT_BYTES: usize = 8 << 20;
+pub const DIAGNOSTIC_QUERY_TIMEOUT: Duration = Duration::from_secs(4);
+pub const MAX_DIAGNOSTIC_OUTPUT_BYTES: usize = 8 << 20;
 /// If clients cannot reach a service this long after its start, the ticket moves to a fit site, if
 /// there is one.
-pub const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(10);
+pub const SERVICE_REACHABILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The normal time between observations of a data store. Each poll that finds a change costs one
 /// ledger entry.
 pub const COPY_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest time between observations of a data store, used right after a change of the
-/// ticket's state and for a busy primary.
+/// The time between observations of a data store right after a change of the ticket's state, and
+/// for a busy primary. It is also the first delay of a copy's retries.
 pub const COPY_FAST_POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// The first grant waits this long for a copy whose server is starting.
 pub const COPY_STARTUP_TIMEOUT: Duration = Duration::from_mins(1);
 /// Does not apply to long actions, such as a rewind or a seed.
 pub const DRIVER_ACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this time, a copy task stops waiting for the ledger and observes the store again.
-pub const COPY_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+pub const COPY_LEDGER_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Enough to run each kind of driver action once, each followed by a report to the ledger.
 pub const MAX_COPY_STEPS_PER_POLL: usize = 12;
 /// Limits the retries when a copy's promotion or report fails. The doubling delays add up to 2.5 s.
-pub const MAX_COMMIT_RETRIES: u32 = 6;
-/// The number of polls from which the write rate for an estimated ceiling is computed.
+pub const MAX_COPY_COMMIT_RETRIES: u32 = 6;
+/// A primary's write rate is estimated from this many recent polls. The estimate decides how far
+/// ahead of its log the ceiling is set.
 pub const WRITE_RATE_SAMPLES: usize = 10;
 /// The minimum distance from the end of a primary's log to its ceiling, if `max-loss` is zero or a
 /// duration.
-pub const MIN_HEADROOM_BYTES: u64 = 64 * 1024;
-/// Replaces `MIN_HEADROOM_BYTES` for a store that counts transactions.
-pub const MIN_HEADROOM_TRANSACTIONS: u64 = 100;
-/// A planned move is cancelled if the successor's copy has not caught up by then (D4).
-pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+pub const MIN_CEILING_HEADROOM_BYTES: u64 = 64 * 1024;
+/// Replaces `MIN_CEILING_HEADROOM_BYTES` for a store that counts transactions.
+pub const MIN_CEILING_HEADROOM_TRANSACTIONS: u64 = 100;
+/// A planned move is cancelled if the successor's copy has not caught up within this time (D4).
+pub const SUCCESSOR_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Outside a planned move, the release of a ticket waits this long for a standby to receive the
-/// last writes. Must be less than `SHUTDOWN_GRACE`.
-pub const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// last writes. Must be less than `SHUTDOWN_RELEASE_GRACE`.
+pub const LAST_WRITES_REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node's copies count as unknown when its agent has sent no request for this long.
 pub const NODE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node compares the ranks of its copies with its CIB attributes at this interval.
-pub const RANK_SYNC_INTERVAL: Duration = Duration::from_millis(250);
+/// A node publishes the rank of each of its copies (its preference for promotion) as a CIB
+/// attribute, and checks this often that the attributes are up to date.
+pub const COPY_RANK_SYNC_INTERVAL: Duration = Duration::from_millis(250);
 /// `ocf:tierce:primary` waits this long for an agent that is restarting.
 pub const AGENT_RESTART_TIMEOUT: Duration = Duration::from_secs(2);
 /// The monitor of `ocf:tierce:primary` waits only this long for the agent, because a stop may be
@@ -170,11 +175,11 @@ pub const STORE_ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 /// A copy that the store's own cluster has elected keeps its rank this long while its state is
 /// unknown. This is shorter than Patroni's minimum `ttl`, so a dead leader loses its rank before
 /// Patroni elects another.
-pub const ELECTION_GRACE: Duration = Duration::from_secs(15);
+pub const UNKNOWN_STORE_LEADER_GRACE: Duration = Duration::from_secs(15);
 /// A demotion on a node waits this long for a start of the store that is in progress.
 pub const DEMOTE_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
-pub const MAX_REJOIN_RETRY_DELAY: Duration = Duration::from_secs(30);
-pub const REJOIN_TIMEOUT: Duration = Duration::from_hours(72);
+pub const MAX_COPY_REJOIN_RETRY_DELAY: Duration = Duration::from_secs(30);
+pub const LONG_DRIVER_ACTION_TIMEOUT: Duration = Duration::from_hours(72);
 
 /// Output beyond this size is discarded.
 pub const MAX_HANDLER_OUTPUT_BYTES: usize = 4_096;

@@ -21,7 +21,7 @@ use tierce_ticket::registry::{Registry, Ticket};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
-use crate::limits::{MAX_FINDINGS, MAX_LABELLED_TICKETS, SCRAPE_CACHE_TTL};
+use crate::limits::{MAX_REPORTED_FINDINGS, MAX_TICKETS_WITH_OWN_METRICS, SCRAPE_CACHE_TTL};
 use crate::shared::AgentContext;
 use crate::snapshot::{EligibilityScope, MemberSnapshot, evaluate_eligibility};
 use crate::view::AgentSnapshot;
@@ -34,13 +34,13 @@ struct CachedScrape {
 }
 
 struct MetricsServer {
-    shared: Arc<AgentContext>,
+    context: Arc<AgentContext>,
     cache: Mutex<Option<CachedScrape>>,
 }
 
 /// Serves `/metrics`, `/healthz` and `/readyz` until the runtime shuts down.
 pub(crate) async fn serve(listener: TcpListener, shared: Arc<AgentContext>) {
-    let server = Arc::new(MetricsServer { shared, cache: Mutex::new(None) });
+    let server = Arc::new(MetricsServer { context: shared, cache: Mutex::new(None) });
     let handler = move |request: Request| {
         let server = server.clone();
         async move {
@@ -62,7 +62,7 @@ pub(crate) async fn serve(listener: TcpListener, shared: Arc<AgentContext>) {
 pub(crate) async fn serve_standby(listener: TcpListener, tenant: String, site: String) {
     let mut page = MetricsPage::with_common_labels(&[&tenant, &site]);
     page.add_sample(&agent_metrics::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
-    page.add_flag(&agent_metrics::AGENT_ACTIVE, &[], false);
+    page.add_bool_sample(&agent_metrics::AGENT_ACTIVE, &[], false);
     let page = page.render();
     let handler = move |request: Request| {
         let response = match &*request.path {
@@ -82,14 +82,14 @@ pub(crate) async fn serve_standby(listener: TcpListener, tenant: String, site: S
 }
 
 async fn handle_healthz(server: &MetricsServer) -> HttpResponse {
-    match server.shared.member.inspect(|_, _| ()).await {
+    match server.context.member.inspect(|_, _| ()).await {
         Some(()) => HttpResponse::plain_text(200, "ok\n"),
         None => HttpResponse::plain_text(503, "the member task has stopped\n"),
     }
 }
 
 async fn handle_readyz(server: &MetricsServer) -> HttpResponse {
-    let Some(snapshot) = AgentSnapshot::capture(&server.shared, EligibilityScope::None).await
+    let Some(snapshot) = AgentSnapshot::capture(&server.context, EligibilityScope::None).await
     else {
         return HttpResponse::plain_text(503, "the member task has stopped\n");
     };
@@ -111,7 +111,7 @@ async fn handle_metrics(server: &MetricsServer) -> HttpResponse {
     {
         return HttpResponse::ok(CONTENT_TYPE, &**text);
     }
-    let shared = server.shared.clone();
+    let shared = server.context.clone();
     let read = shared.member.inspect(|m, now| {
         let eligible = evaluate_eligibility(m, now, &EligibilityScope::All);
         (
@@ -122,16 +122,16 @@ async fn handle_metrics(server: &MetricsServer) -> HttpResponse {
             ScrapedTickets::from_member(m),
         )
     });
-    let Some((facts, tickets)) = read.await else {
+    let Some((member_state, tickets)) = read.await else {
         return HttpResponse::plain_text(503, "the member task has stopped\n");
     };
-    let snapshot = AgentSnapshot::capture_with_member_state(&shared, facts).await;
+    let snapshot = AgentSnapshot::capture_with_member_state(&shared, member_state).await;
     let rendering = tokio::task::spawn_blocking(move || {
         let mut page =
             MetricsPage::with_common_labels(&[&snapshot.config.tenant, &snapshot.config.site]);
         add_cluster_metrics(&mut page, &snapshot, &tickets);
         add_member_metrics(&mut page, &snapshot);
-        add_counters(&mut page, &shared);
+        add_counter_metrics(&mut page, &shared);
         page.render()
     });
     let Ok(text) = rendering.await else {
@@ -143,24 +143,26 @@ async fn handle_metrics(server: &MetricsServer) -> HttpResponse {
 
 /// A bounded copy of the registry's tickets, so that rendering can run outside the member's task.
 struct ScrapedTickets {
-    /// The first `MAX_LABELLED_TICKETS` tickets, which each get their own time series.
-    labelled: Vec<Ticket>,
+    /// The first `MAX_TICKETS_WITH_OWN_METRICS` tickets, which each get their own time series.
+    with_own_series: Vec<Ticket>,
     /// Further tickets that may have findings. They get no series of their own, but count towards
     /// the overall health metric.
-    with_findings: Vec<Ticket>,
+    others_with_findings: Vec<Ticket>,
     total_count: usize,
     unheld_count: usize,
     applied_index: u64,
 }
 
 impl ScrapedTickets {
-    /// Runs on the member's task, so the number of cloned tickets is bounded.
+    /// Clones only a bounded number of tickets, because it runs on the member's task, which must
+    /// also renew leases.
     fn from_member(member: &Member) -> Self {
         let all = || member.registry().into_iter().flat_map(Registry::tickets);
-        let troubled = all().skip(MAX_LABELLED_TICKETS).filter(|ticket| may_have_findings(ticket));
+        let troubled =
+            all().skip(MAX_TICKETS_WITH_OWN_METRICS).filter(|ticket| may_have_findings(ticket));
         Self {
-            with_findings: troubled.take(MAX_LABELLED_TICKETS).cloned().collect(),
-            labelled: all().take(MAX_LABELLED_TICKETS).cloned().collect(),
+            others_with_findings: troubled.take(MAX_TICKETS_WITH_OWN_METRICS).cloned().collect(),
+            with_own_series: all().take(MAX_TICKETS_WITH_OWN_METRICS).cloned().collect(),
             total_count: all().count(),
             unheld_count: all().filter(|ticket| ticket.needs_holder()).count(),
             applied_index: member.registry().map_or(0, |d| d.last_applied().0),
@@ -169,38 +171,43 @@ impl ScrapedTickets {
 }
 
 fn add_cluster_metrics(page: &mut MetricsPage, snapshot: &AgentSnapshot, tickets: &ScrapedTickets) {
-    let facts = &snapshot.member_state;
+    let member_state = &snapshot.member_state;
     page.add_sample(&agent_metrics::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
-    page.add_flag(&agent_metrics::AGENT_ACTIVE, &[], true);
-    page.add_flag(&agent_metrics::QUORUM, &[], facts.is_quorate());
-    page.add_flag(&agent_metrics::LEADER, &[], facts.is_leader);
+    page.add_bool_sample(&agent_metrics::AGENT_ACTIVE, &[], true);
+    page.add_bool_sample(&agent_metrics::QUORUM, &[], member_state.is_quorate());
+    page.add_bool_sample(&agent_metrics::LEADER, &[], member_state.is_leader);
     page.add_sample(
         &agent_metrics::WORST_CASE_RTO,
         &[],
         snapshot.worst_takeover_time().as_secs_f64(),
     );
-    let timing = facts.timing().unwrap_or_else(|| snapshot.config.timing());
+    let timing = member_state.ledger_timing().unwrap_or_else(|| snapshot.config.timing());
     page.add_sample(&agent_metrics::LEASE_DURATION, &[], timing.usable_lease().as_secs_f64());
-    if let Some(remaining) = snapshot.local.certificate_remaining {
+    if let Some(remaining) = snapshot.local.certificate_lifetime_left {
         let now = unix_time();
         page.add_sample(&agent_metrics::CERT_EXPIRY, &[], (now + remaining).as_secs() as f64);
     }
     if snapshot.config.guard.is_enabled() {
-        page.add_flag(&agent_metrics::GUARD_UP, &[], snapshot.local.runner.guard_error.is_none());
+        page.add_bool_sample(
+            &agent_metrics::GUARD_UP,
+            &[],
+            snapshot.local.runner.guard_error.is_none(),
+        );
     }
     for (kind, count) in &snapshot.local.runner.repair_counts {
         page.add_sample(&agent_metrics::REPAIRS, &[kind], *count as f64);
     }
-    page.add_sample(&agent_metrics::FENCE_VOTES, &[], facts.fence_votes_cast as f64);
+    page.add_sample(&agent_metrics::FENCE_VOTES, &[], member_state.fence_votes_cast as f64);
     page.add_sample(&agent_metrics::APPLIED_INDEX, &[], tickets.applied_index as f64);
     page.add_sample(&agent_metrics::TICKETS, &[], tickets.total_count as f64);
-    if facts.is_quorate() {
+    if member_state.is_quorate() {
         page.add_sample(&agent_metrics::TICKETS_UNHELD, &[], tickets.unheld_count as f64);
     }
     let views: Vec<TicketView> =
-        tickets.labelled.iter().map(|ticket| snapshot.ticket_view(ticket)).collect();
-    let findings = snapshot
-        .findings(&tickets.labelled.iter().chain(&tickets.with_findings).collect::<Vec<_>>());
+        tickets.with_own_series.iter().map(|ticket| snapshot.ticket_view(ticket)).collect();
+    let findings = snapshot.findings(
+        &tickets.with_own_series.iter().chain(&tickets.others_with_findings).collect::<Vec<_>>(),
+    );
     page.add_state_set(
         &agent_metrics::VERDICT,
         &[],
@@ -208,14 +215,14 @@ fn add_cluster_metrics(page: &mut MetricsPage, snapshot: &AgentSnapshot, tickets
         overall_health(&findings).word(),
     );
     let mut counts = BTreeMap::new();
-    for f in findings.iter().take(MAX_FINDINGS) {
+    for f in findings.iter().take(MAX_REPORTED_FINDINGS) {
         let labels = [f.severity.word(), f.cause.word(), f.ticket.as_deref().unwrap_or_default()];
         *counts.entry(labels).or_insert(0.0) += 1.0;
     }
     for (labels, count) in counts {
         page.add_sample(&agent_metrics::FINDINGS, &labels, count);
     }
-    for (ticket, view) in tickets.labelled.iter().zip(&views) {
+    for (ticket, view) in tickets.with_own_series.iter().zip(&views) {
         add_ticket_metrics(page, snapshot, ticket, view);
     }
 }
@@ -228,9 +235,9 @@ fn add_ticket_metrics(
 ) {
     let name = view.name.as_str();
     let is_held_here = view.site.as_deref() == Some(snapshot.member_state.local_name.as_str());
-    page.add_flag(&agent_metrics::TICKET_HELD, &[name], is_held_here);
+    page.add_bool_sample(&agent_metrics::TICKET_HELD, &[name], is_held_here);
     if snapshot.member_state.is_quorate() {
-        page.add_flag(&agent_metrics::TICKET_UNHELD, &[name], ticket.needs_holder());
+        page.add_bool_sample(&agent_metrics::TICKET_UNHELD, &[name], ticket.needs_holder());
     }
     page.add_sample(&agent_metrics::TICKET_TERM, &[name], view.term.unwrap_or(0) as f64);
     page.add_state_set(
@@ -254,7 +261,7 @@ fn add_ticket_metrics(
         &[name],
         ticket.last_drill_time().unwrap_or(0) as f64,
     );
-    let measured = snapshot.local.action_stats.get(&ticket.id).copied().unwrap_or_default();
+    let measured = snapshot.local.start_stop_stats.get(&ticket.id).copied().unwrap_or_default();
     for (phase, duration) in
         [("start", measured.last_start_duration), ("stop", measured.last_stop_duration)]
     {
@@ -277,40 +284,41 @@ fn add_ticket_metrics(
             page.add_sample(metric, &[name, &copy.site], loss as f64);
         }
     }
-    let Some(run) = snapshot.local.runner.tickets.get(name) else { return };
-    for resource in &run.resources {
-        page.add_flag(
+    let Some(status) = snapshot.local.runner.tickets.get(name) else { return };
+    for resource in &status.resources {
+        page.add_bool_sample(
             &agent_metrics::RESOURCE_RUNNING,
             &[name, &resource.id],
             resource.state == ResourceState::Running,
         );
     }
-    for route in &run.routes {
+    for route in &status.routes {
         for router in &route.peers {
             let is_announced = router.up && router.metric.is_some();
-            page.add_flag(
+            page.add_bool_sample(
                 &agent_metrics::ROUTE_ANNOUNCED,
                 &[name, &route.prefix, &router.name],
                 is_announced,
             );
         }
     }
-    for (server, matches) in &run.dns_in_sync {
-        page.add_flag(&agent_metrics::DNS_MATCH, &[name, &server.to_string()], *matches);
+    for (server, matches) in &status.dns_in_sync {
+        page.add_bool_sample(&agent_metrics::DNS_MATCH, &[name, &server.to_string()], *matches);
     }
 }
 
 fn add_member_metrics(page: &mut MetricsPage, snapshot: &AgentSnapshot) {
     for m in snapshot.member_views() {
         let member = m.name.as_str();
-        page.add_flag(&agent_metrics::MEMBER_CONNECTED, &[member], m.connected);
+        page.add_bool_sample(&agent_metrics::MEMBER_CONNECTED, &[member], m.connected);
         if let Some(ms) = m.rtt_ms {
             page.add_sample(&agent_metrics::LINK_RTT, &[member], ms / 1_000.0);
         }
-        let Some(voter) = m.name.parse().ok().and_then(|n| snapshot.member_state.voter(&n)) else {
+        let Some(voter) = m.name.parse().ok().and_then(|n| snapshot.member_state.voter_lease(&n))
+        else {
             continue;
         };
-        let renewals = voter.renewals;
+        let renewals = voter.renewal_counts;
         page.add_sample(&agent_metrics::RENEWALS_SENT, &[member], renewals.sent as f64);
         page.add_sample(&agent_metrics::RENEWALS, &[member, "promised"], renewals.promised as f64);
         page.add_sample(&agent_metrics::RENEWALS, &[member, "refused"], renewals.refused as f64);
@@ -320,19 +328,19 @@ fn add_member_metrics(page: &mut MetricsPage, snapshot: &AgentSnapshot) {
     }
 }
 
-fn add_counters(page: &mut MetricsPage, shared: &AgentContext) {
+fn add_counter_metrics(page: &mut MetricsPage, shared: &AgentContext) {
     let stats = shared.member.counters();
     page.add_sample(
         &agent_metrics::JOURNAL_WRITE_DURATION,
         &[],
-        stats.write_latency_us as f64 / 1e6,
+        stats.avg_write_latency_us as f64 / 1e6,
     );
     let state = shared.state();
     for (metric, count) in [
         (&agent_metrics::MESSAGES_IN, stats.messages_in),
         (&agent_metrics::MESSAGES_OUT, stats.messages_out),
         (&agent_metrics::MESSAGES_MALFORMED, stats.malformed_messages),
-        (&agent_metrics::RENEWALS_ANSWERED, stats.renewals_received),
+        (&agent_metrics::RENEWALS_ANSWERED, stats.lease_renewals_received),
         (&agent_metrics::JOURNAL_WRITES, stats.journal_writes),
         (&agent_metrics::STARTS, state.start_count),
         (&agent_metrics::START_FAILURES, state.start_failures),

@@ -9,12 +9,12 @@ use std::fs;
 
 use tierce_config::Config;
 use tierce_executor::Settings;
-pub(crate) use tierce_executor::tag::Process;
-use tierce_executor::tag::{self, Tag, list_pids};
+pub(crate) use tierce_executor::tag::ScannedProcess;
+use tierce_executor::tag::{self, TicketProcessTag, list_pids};
 
 /// A process with this environment variable is not counted as running under a ticket. Handlers have
 /// the variable, and so do data stores that run in a cgroup.
-pub(crate) const HANDLER_ENV_VAR: &str = "TIERCE_HANDLER";
+pub(crate) const SCAN_EXEMPTION_ENV_VAR: &str = "TIERCE_HANDLER";
 
 /// Identifies the agent that owns a process. The tenant is needed because several clusters, such as
 /// a lab, may share a machine and use the same site and ticket names.
@@ -30,7 +30,7 @@ impl ProcessOwner {
     }
 
     /// Returns the environment variables that mark a process as running under `ticket`.
-    pub(crate) fn ticket_env(&self, ticket: &str) -> BTreeMap<String, String> {
+    pub(crate) fn ticket_marker_env(&self, ticket: &str) -> BTreeMap<String, String> {
         let variables = [
             ("TIERCE_TENANT", &*self.tenant),
             ("TIERCE_SITE", &self.site),
@@ -43,7 +43,7 @@ impl ProcessOwner {
 /// The executor's settings for this site, shared by the agent and `stop-ticket`.
 pub fn executor_settings(config: &Config) -> Settings {
     let mut settings = Settings::new(&config.site);
-    settings.owner = config.data.display().to_string();
+    settings.process_owner_id = config.data.display().to_string();
     if let Some(root) = &config.ocf_root {
         settings.ocf_root.clone_from(root);
     }
@@ -58,19 +58,20 @@ pub fn executor_settings(config: &Config) -> Settings {
 pub(crate) fn find_by_ticket(
     config: &Config,
     names: &BTreeSet<String>,
-) -> BTreeMap<String, Vec<Process>> {
+) -> BTreeMap<String, Vec<ScannedProcess>> {
     if names.is_empty() {
         return BTreeMap::new();
     }
     let (owner, settings) = (ProcessOwner::from_config(config), executor_settings(config));
-    let tags: BTreeMap<Tag, &String> = names.iter().map(|n| (settings.process_tag(n), n)).collect();
+    let tags: BTreeMap<TicketProcessTag, &String> =
+        names.iter().map(|n| (settings.process_tag(n), n)).collect();
     let node = config.node_settings().map(|node| node.state_dir.display().to_string());
     tag::collect_processes_by_key(|pid| {
-        let tag = Tag::from_pid(pid);
+        let tag = TicketProcessTag::from_pid(pid);
         // A match by environment is ignored if the process has another agent's tag. Two agents on
         // one machine can use the same names, but never the same tags.
         let is_ours = |ticket: &String| {
-            let node_tag = node.as_ref().map(|node| Tag::new(node, ticket));
+            let node_tag = node.as_ref().map(|node| TicketProcessTag::new(node, ticket));
             names.contains(ticket) && (tag.is_none() || tag == node_tag)
         };
         let tagged = tag.and_then(|tag| tags.get(&tag).copied().cloned());
@@ -79,13 +80,13 @@ pub(crate) fn find_by_ticket(
 }
 
 /// Returns the process group ids, limited to the number that the guard accepts.
-pub(crate) fn group_ids(processes: &[Process]) -> Vec<i32> {
+pub(crate) fn process_group_ids(processes: &[ScannedProcess]) -> Vec<i32> {
     tag::prioritized_pgids(processes, tierce_guard::limits::MAX_PROCESS_GROUPS)
 }
 
 /// Returns the process groups of running `start`, `promote` and `migrate_from` actions on
 /// `resources`, regardless of which program launched them.
-pub(crate) fn find_start_action_groups(resources: &BTreeSet<&str>) -> BTreeSet<i32> {
+pub(crate) fn find_start_action_pgids(resources: &BTreeSet<&str>) -> BTreeSet<i32> {
     let is_start_action = |pid: &i32| {
         let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let last_arg = cmdline.split(|b| *b == 0).rfind(|arg| !arg.is_empty()).unwrap_or_default();
@@ -105,15 +106,17 @@ pub(crate) fn find_start_action_groups(resources: &BTreeSet<&str>) -> BTreeSet<i
     found.values().flatten().map(|process| process.pgid).collect()
 }
 
-/// Data drivers mark such stores with `TIERCE_IN_MEMORY=1`. An unreadable environment gives false.
+/// Returns true if the process has `TIERCE_IN_MEMORY=1`, with which a data driver marks a store
+/// that keeps its data in memory. Returns false if the environment is unreadable.
 pub(crate) fn is_in_memory_store(pid: i32) -> bool {
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     environment.split(|b| *b == 0).any(|variable| variable == b"TIERCE_IN_MEMORY=1")
 }
 
-/// Returns true if a trusted user has a process called `name`, which the kernel truncates to 15
-/// bytes. Also returns true if `/proc` is unreadable or hides other users' processes.
-pub(crate) fn may_be_running(name: &str, is_trusted: impl Fn(u32) -> bool) -> bool {
+/// Returns true if a trusted user has a process called `name`. The kernel truncates process names
+/// to 15 bytes, so a longer `name` never matches. Also returns true if `/proc` is unreadable or
+/// hides other users' processes.
+pub(crate) fn may_program_be_running(name: &str, is_trusted: impl Fn(u32) -> bool) -> bool {
     let read_name = |pid: i32| fs::read_to_string(format!("/proc/{pid}/comm"));
     read_name(1).is_err()
         || list_pids().any(|pid| {
@@ -137,7 +140,8 @@ fn read_ticket_from_env(owner: &ProcessOwner, pid: i32) -> Option<String> {
     };
     let is_ours = value("TIERCE_SITE") == Some(owner.site.as_bytes())
         && value("TIERCE_TENANT") == Some(owner.tenant.as_bytes());
-    let ticket = value("TIERCE_TICKET").filter(|_| is_ours && value(HANDLER_ENV_VAR).is_none())?;
+    let ticket =
+        value("TIERCE_TICKET").filter(|_| is_ours && value(SCAN_EXEMPTION_ENV_VAR).is_none())?;
     Some(String::from_utf8_lossy(ticket).into_owned())
 }
 
@@ -152,8 +156,10 @@ mod tests {
     #[test]
     fn process_name_matches_only_for_trusted_user() {
         let name = fs::read_to_string("/proc/self/comm").unwrap();
-        assert!(may_be_running(name.trim_end(), |uid| uid == nix::unistd::getuid().as_raw()));
-        assert!(!may_be_running(name.trim_end(), |_| false));
+        assert!(
+            may_program_be_running(name.trim_end(), |uid| uid == nix::unistd::getuid().as_raw())
+        );
+        assert!(!may_program_be_running(name.trim_end(), |_| false));
     }
 
     #[test]
@@ -162,7 +168,7 @@ mod tests {
             |tenant: &str, site: &str| ProcessOwner { tenant: tenant.into(), site: site.into() };
         let spawn = |owner: ProcessOwner, ticket: &str, mark: Option<&str>| {
             let mut command = Command::new("sleep");
-            command.arg("60").env_clear().envs(owner.ticket_env(ticket));
+            command.arg("60").env_clear().envs(owner.ticket_marker_env(ticket));
             command.process_group(0).envs(mark.map(|mark| (mark, "1")));
             command.spawn().unwrap()
         };
@@ -170,20 +176,21 @@ mod tests {
         foreign_command
             .arg("60")
             .process_group(0)
-            .envs(owner("acme", "here").ticket_env("processes/test"));
-        Tag::new("another agent", "processes/test").apply_to_command(&mut foreign_command);
+            .envs(owner("acme", "here").ticket_marker_env("processes/test"));
+        TicketProcessTag::new("another agent", "processes/test")
+            .apply_to_command(&mut foreign_command);
         let mut children = [
             spawn(owner("acme", "here"), "processes/test", None),
             spawn(owner("acme", "here"), "processes/test2", None),
             spawn(owner("acme", "elsewhere"), "processes/test", None),
             spawn(owner("other", "here"), "processes/test", None),
-            spawn(owner("acme", "here"), "processes/test", Some(HANDLER_ENV_VAR)),
+            spawn(owner("acme", "here"), "processes/test", Some(SCAN_EXEMPTION_ENV_VAR)),
             foreign_command.spawn().unwrap(),
         ];
         let names = BTreeSet::from(["processes/test".to_owned()]);
         let pid = children[0].id().cast_signed();
         let base_config =
-            Config::parse(crate::VALID_CONFIG, std::path::Path::new("x.toml")).unwrap();
+            Config::parse(crate::VALID_TEST_CONFIG, std::path::Path::new("x.toml")).unwrap();
         let config = Config { tenant: "acme".into(), site: "here".into(), ..base_config };
         let mut found = BTreeMap::new();
         poll_until(std::time::Duration::from_secs(20), || {
@@ -194,8 +201,12 @@ mod tests {
             child.kill().unwrap();
             child.wait().unwrap();
         }
-        let expected =
-            Process { pid, pgid: pid, is_orphan: false, uid: nix::unistd::geteuid().as_raw() };
+        let expected = ScannedProcess {
+            pid,
+            pgid: pid,
+            is_child_of_init: false,
+            uid: nix::unistd::geteuid().as_raw(),
+        };
         assert_eq!(found.get("processes/test"), Some(&vec![expected]));
         assert_eq!(found.len(), 1);
     }

@@ -21,7 +21,7 @@ use tierce_trace::{Redactions, Redactor, ReportArchive};
 
 use crate::backend;
 use crate::format::format_utc;
-use crate::limits::{MAX_REPORT_OUTPUT_BYTES, REPORT_QUERY_TIMEOUT};
+use crate::limits::{DIAGNOSTIC_QUERY_TIMEOUT, MAX_DIAGNOSTIC_OUTPUT_BYTES};
 
 /// Pairs of a file name in the report and the command whose output fills that file.
 const DIAGNOSTIC_COMMANDS: &[(&str, &[&str])] = &[
@@ -49,22 +49,23 @@ const DIAGNOSTIC_COMMANDS: &[(&str, &[&str])] = &[
 /// Collects the report, which takes a few seconds at most. A part that cannot be collected contains
 /// the error instead. Also returns the redactions, so that the caller can remove the same secrets
 /// from other machines' reports.
-pub fn collect(config: &Config) -> (ReportArchive, Redactions) {
+pub fn collect_diagnostics(config: &Config) -> (ReportArchive, Redactions) {
     let mut archive = ReportArchive::default();
     archive.add_file("status.json", fetch_status_json(&config.control_socket()));
     let outputs = std::thread::scope(|scope| {
         let threads = DIAGNOSTIC_COMMANDS
             .iter()
-            .map(|(name, argv)| (*name, scope.spawn(|| capture_output(argv))));
+            .map(|(name, argv)| (*name, scope.spawn(|| capture_command_transcript(argv))));
         let threads: Vec<_> = threads.collect();
         threads.into_iter().map(|(name, output)| (name, output.join())).collect::<Vec<_>>()
     });
     for (name, output) in outputs {
         archive.add_file(name, output.unwrap_or_default());
     }
-    let cib = backend::select_backend(config).add_diagnostics(&mut archive, capture_output);
+    let cib =
+        backend::select_backend(config).add_diagnostics(&mut archive, capture_command_transcript);
     let default_dir = tierce_trace::default_recorder_dir().ok();
-    add_recordings(&mut archive, config, default_dir.as_deref());
+    add_flight_recordings(&mut archive, config, default_dir.as_deref());
     add_configs_and_redact(archive, config, cib.as_deref())
 }
 
@@ -87,7 +88,7 @@ pub(crate) fn redact_fault(redactor: &mut Redactor, text: &str) -> String {
             [_, "rm", record] if record.starts_with("/run/tierce/") => record,
             _ => continue,
         };
-        if tierce_executor::unit_name(unit) == *unit {
+        if tierce_executor::full_unit_name(unit) == *unit {
             redactor.allow_word(unit);
         }
     }
@@ -119,19 +120,19 @@ fn add_configs_and_redact(
         archive.add_file("cib.xml", cib);
     }
     let redactions = redactor.build_redactions();
-    archive.remove_secrets(&redactions);
+    archive.remove_known_secrets(&redactions);
     (archive, redactions)
 }
 
 /// Adds the flight recordings of this cluster, but not those of other clusters on the machine.
 /// `default_dir` is searched too, because the node process records there.
-fn add_recordings(archive: &mut ReportArchive, config: &Config, default_dir: Option<&Path>) {
+fn add_flight_recordings(archive: &mut ReportArchive, config: &Config, default_dir: Option<&Path>) {
     let mut dirs = vec![("dumps", config.data.join("dumps"))];
     for dir in config.recorder_dir.as_deref().into_iter().chain(default_dir) {
         dirs.extend([("recorder", dir.to_owned()), ("dumps", dir.join("dumps"))]);
     }
     let dirs: Vec<_> = dirs.iter().map(|(name, dir)| (*name, dir.as_path())).collect();
-    let node = backend::select_backend(config).recorder_owner().unwrap_or_default();
+    let node = backend::select_backend(config).node_flight_recorder_owner().unwrap_or_default();
     let agent = format!("agent@{}", config.site);
     let is_ours = |process: &str, owner: &str| match owner {
         // A recording without an owner comes from a daemon that has not restarted since an upgrade.
@@ -143,8 +144,8 @@ fn add_recordings(archive: &mut ReportArchive, config: &Config, default_dir: Opt
 }
 
 /// Collects and packs the report for a remote requester. Returns no bytes if packing fails.
-pub(crate) fn collect_archive(config: &Config) -> Vec<u8> {
-    collect(config).0.pack("report").unwrap_or_else(|e| {
+pub(crate) fn collect_packed_diagnostics(config: &Config) -> Vec<u8> {
+    collect_diagnostics(config).0.pack("report").unwrap_or_else(|e| {
         tracing::warn!("cannot create the report: {e}");
         Vec::new()
     })
@@ -171,21 +172,22 @@ fn machine_info(config: &Config) -> serde_json::Value {
 
 /// Returns the agent's status in the format of `tierce status -o json`, or the error as JSON.
 fn fetch_status_json(socket: &Path) -> Vec<u8> {
-    let encoded = match blocking::call(socket, GetStatus { linear: false }, REPORT_QUERY_TIMEOUT) {
-        Ok(status) => serde_json::to_vec(&Reply::Status(Box::new(status))),
-        Err(CallError::Refused(error)) => serde_json::to_vec(&Reply::Error(error)),
-        Err(error) => serde_json::to_vec(&json!({ "error": error.to_string() })),
-    };
+    let encoded =
+        match blocking::call(socket, GetStatus { linear: false }, DIAGNOSTIC_QUERY_TIMEOUT) {
+            Ok(status) => serde_json::to_vec(&Reply::Status(Box::new(status))),
+            Err(CallError::Refused(error)) => serde_json::to_vec(&Reply::Error(error)),
+            Err(error) => serde_json::to_vec(&json!({ "error": error.to_string() })),
+        };
     encoded.unwrap_or_default()
 }
 
 /// Runs a command with time and size limits. Returns the command line, followed by stdout and
 /// stderr or by the error.
-fn capture_output(argv: &[&str]) -> Vec<u8> {
+fn capture_command_transcript(argv: &[&str]) -> Vec<u8> {
     // Keep the tail, because the newest log lines are the most useful.
     let runner = ProgramRunner {
-        stdout: CaptureLimit::Tail(MAX_REPORT_OUTPUT_BYTES),
-        ..ProgramRunner::new(REPORT_QUERY_TIMEOUT)
+        stdout_limit: CaptureLimit::Tail(MAX_DIAGNOSTIC_OUTPUT_BYTES),
+        ..ProgramRunner::new(DIAGNOSTIC_QUERY_TIMEOUT)
     };
     let mut transcript = format!("$ {}\n", argv.join(" ")).into_bytes();
     match runner.blocking_run(Command::new(argv[0]).args(&argv[1..])) {
@@ -203,7 +205,7 @@ mod tests {
     use tierce_trace::{Recorder, RecorderOptions};
 
     use super::*;
-    use crate::VALID_CONFIG;
+    use crate::VALID_TEST_CONFIG;
 
     #[test]
     fn redact_fault_keeps_unit_names_in_suggested_commands() {
@@ -223,7 +225,7 @@ mod tests {
     fn redacted_start_failure_keeps_reason_and_drops_passwords() {
         let resource = "[[ticket.resource]]\nid = \"db\"\nagent = \"ocf:heartbeat:pgsql\"\n\
                         params = { password = \"hunter2\" }\n";
-        let text = format!("{VALID_CONFIG}{resource}");
+        let text = format!("{VALID_TEST_CONFIG}{resource}");
         let config = Config::parse(&text, Path::new("agent.toml")).unwrap();
         let message = "db: start failed (exit 1: cannot log in to postgres://svc:s3cr3tpw@db/shop)";
         let mut redactor = build_redactor(&config);
@@ -238,7 +240,8 @@ mod tests {
         assert_eq!(redactor.redact_text(plain), plain);
     }
 
-    /// In all templates, `§N` is a placeholder that `insert_secrets` replaces with secret number N.
+    /// In all templates, `§N` is a placeholder that `fill_secret_placeholders` replaces with secret
+    /// number N.
     const CONFIG_TEMPLATE: &str = concat!(
         r#"
 [[ticket.resource]]
@@ -310,7 +313,7 @@ params = { ipaddr = "10.1.0.9", login = "operator", password = "§13", hexadecim
 
     /// Replaces each `§N` with a unique secret. The shapes alternate between plain letters, a
     /// password and a base64 key.
-    fn insert_secrets(text: &str) -> String {
+    fn fill_secret_placeholders(text: &str) -> String {
         let kinds = ["geheimnis", "Pa55+w0rd/", "c2VjcmV0LWtleQ"];
         let letters =
             |n: usize| n.to_string().bytes().map(|b| char::from(b + 49)).collect::<String>();
@@ -331,7 +334,7 @@ params = { login = "root:toor", user = "AKIAIOSFODNN7", port = "Tr0ub4dor", pass
 "#,
         );
         let config =
-            Config::parse(&format!("{VALID_CONFIG}{resource}"), Path::new("x.toml")).unwrap();
+            Config::parse(&format!("{VALID_TEST_CONFIG}{resource}"), Path::new("x.toml")).unwrap();
         let file = redact::redact_config(&config, &mut Redactor::default());
         for secret in ["toor", "AKIA", "Tr0ub", "pass = \"paris", "token = \"web", "\"42\""] {
             assert!(!file.contains(secret), "{secret}: {file}");
@@ -343,32 +346,41 @@ params = { login = "root:toor", user = "AKIAIOSFODNN7", port = "Tr0ub4dor", pass
     #[test]
     fn report_drops_all_secrets_and_keeps_diagnostics() {
         let dir = tempfile::tempdir().unwrap();
-        let text = VALID_CONFIG.to_owned() + &insert_secrets(CONFIG_TEMPLATE);
+        let text = VALID_TEST_CONFIG.to_owned() + &fill_secret_placeholders(CONFIG_TEMPLATE);
         let mut config = Config::parse(&text, Path::new("x.toml")).unwrap();
         config.recorder_dir = Some(dir.path().into());
         for (process, owner) in [("agent@paris", "shop"), ("agent@oslo", "another")] {
             let options = RecorderOptions::new(process, dir.path());
             let recorder =
                 Recorder::create(RecorderOptions { owner: owner.into(), ..options }).unwrap();
-            let message = insert_secrets("connect to ldap://cn=adm:§39@ldap.example failed");
-            let params = insert_secrets(r#"{"ip": "10.0.0.9", "secret": "§40", "passwd": "§1"}"#);
+            let message =
+                fill_secret_placeholders("connect to ldap://cn=adm:§39@ldap.example failed");
+            let params =
+                fill_secret_placeholders(r#"{"ip": "10.0.0.9", "secret": "§40", "passwd": "§1"}"#);
             let fields =
                 [("ticket", "web".into()), ("term", 8_u64.into()), ("said", (&message).into())];
             recorder.record("alarm", &[&fields[..], &[("params", (&params).into())]].concat());
         }
         let mut archive = ReportArchive::default();
-        archive.add_file("log.txt", insert_secrets(LOG_TEMPLATE));
+        archive.add_file("log.txt", fill_secret_placeholders(LOG_TEMPLATE));
         archive
             .add_file("status.json", r#"{"member":"paris","tickets":[{"name":"web","term":8}]}"#);
-        add_recordings(&mut archive, &config, None);
-        let (archive, _) =
-            add_configs_and_redact(archive, &config, Some(insert_secrets(CIB_TEMPLATE).as_bytes()));
+        add_flight_recordings(&mut archive, &config, None);
+        let (archive, _) = add_configs_and_redact(
+            archive,
+            &config,
+            Some(fill_secret_placeholders(CIB_TEMPLATE).as_bytes()),
+        );
 
         let (recordings, _) = archive.parse_recordings();
-        assert_eq!(recordings.iter().map(|r| &*r.process).collect::<Vec<_>>(), ["agent@paris"]);
+        assert_eq!(
+            recordings.iter().map(|r| &*r.process_name).collect::<Vec<_>>(),
+            ["agent@paris"]
+        );
         let mut texts: Vec<_> =
             archive.files().map(|(_, text)| String::from_utf8_lossy(text).into_owned()).collect();
-        let secrets: Vec<_> = (1..=40).map(|n| insert_secrets(&format!("§{n}"))).collect();
+        let secrets: Vec<_> =
+            (1..=40).map(|n| fill_secret_placeholders(&format!("§{n}"))).collect();
         let found: Vec<_> =
             secrets.iter().filter(|s| texts.iter().any(|t| t.contains(*s))).collect();
         assert!(found.is_empty(), "{found:?} in {texts:#?}");
@@ -404,14 +416,14 @@ params = { login = "root:toor", user = "AKIAIOSFODNN7", port = "Tr0ub4dor", pass
     #[test]
     fn unavailable_report_parts_contain_the_error() {
         let mut redactor = Redactor::default();
-        let config = Config::parse(VALID_CONFIG, Path::new("/etc/tierce/agent.toml")).unwrap();
+        let config = Config::parse(VALID_TEST_CONFIG, Path::new("/etc/tierce/agent.toml")).unwrap();
         assert!(redact::redact_config(&config, &mut redactor).contains("tenant = "));
         assert!(
             String::from_utf8(fetch_status_json(Path::new("/nonexistent")))
                 .unwrap()
                 .contains("error")
         );
-        let output = String::from_utf8(capture_output(&["no-such-program"])).unwrap();
+        let output = String::from_utf8(capture_command_transcript(&["no-such-program"])).unwrap();
         assert!(output.contains("no-such-program") && output.lines().count() > 1, "{output}");
         assert!(redact::redact_cib("not reached", &mut redactor).contains("invalid CIB"));
     }

@@ -21,15 +21,15 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::backend::ReloadError;
 use crate::format::format_utc;
-use crate::handover::{HandoverCause, HandoverRecord};
+use crate::handover::{HandoverCause, LastHandover};
 use crate::health::MissingPrerequisites;
 use crate::history::History;
-use crate::limits::MAX_ALARMS;
+use crate::limits::MAX_RETAINED_ALARMS;
 use crate::runner::RunnerHandle;
 
 /// A request that a client of the control socket sends to the main loop.
 #[derive(Debug)]
-pub(crate) enum LoopRequest {
+pub(crate) enum MainLoopRequest {
     ReloadConfig(oneshot::Sender<Result<String, ReloadError>>),
     Shutdown {
         /// Release the held tickets before exiting.
@@ -60,7 +60,7 @@ impl TicketFailure {
 
 /// A service that has started here, and is not yet known to be reachable by clients.
 #[derive(Clone, Debug)]
-pub(crate) struct UnreachableService {
+pub(crate) struct PendingReachability {
     pub(crate) term: Term,
     pub(crate) started_at: Instant,
     pub(crate) moved_from: Option<MemberName>,
@@ -68,11 +68,10 @@ pub(crate) struct UnreachableService {
 
 /// Measurements of a ticket's starts and stops at this site, which plans use to predict an outage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ActionStats {
+pub(crate) struct StartStopStats {
     pub(crate) last_start_duration: Option<Duration>,
     pub(crate) last_stop_duration: Option<Duration>,
-    /// The number of failures since the last successful start.
-    pub(crate) failed_starts: u32,
+    pub(crate) consecutive_failed_starts: u32,
 }
 
 #[derive(Debug, Default)]
@@ -82,23 +81,24 @@ pub(crate) struct AgentState {
     pub(crate) alarms: VecDeque<AlarmView>,
     pub(crate) ticket_names: BTreeMap<TicketId, String>,
     /// An event has added an entry to `ticket_names` that the runner has not received yet.
-    has_unsent_names: bool,
+    has_unsent_ticket_names: bool,
     pub(crate) ticket_failures: BTreeMap<TicketId, TicketFailure>,
-    pub(crate) action_stats: BTreeMap<TicketId, ActionStats>,
-    pub(crate) handovers: BTreeMap<TicketId, HandoverRecord>,
-    pub(crate) unreachable_services: BTreeMap<TicketId, UnreachableService>,
+    pub(crate) start_stop_stats: BTreeMap<TicketId, StartStopStats>,
+    pub(crate) last_handovers: BTreeMap<TicketId, LastHandover>,
+    pub(crate) pending_reachability: BTreeMap<TicketId, PendingReachability>,
     /// The result of the start after each ticket's latest grant to this site.
     pub(crate) start_reports: BTreeMap<TicketId, StartReport>,
-    /// Node and resource names, which redaction must keep.
+    /// The names of the cluster's nodes and resources. The redaction of fault messages must not
+    /// mistake them for secrets.
     pub(crate) cluster_object_names: Vec<String>,
     pub(crate) is_disk_full: bool,
     /// Keyed by ticket name.
     pub(crate) missing_prerequisites: BTreeMap<String, MissingPrerequisites>,
     /// Keyed by the site that the faulty devices should fence.
     pub(crate) fence_device_findings: BTreeMap<String, Vec<Finding>>,
-    pub(crate) readiness: Option<Readiness>,
+    pub(crate) runner_readiness: Option<Readiness>,
     pub(crate) session: Option<SessionId>,
-    pub(crate) is_leaving: bool,
+    pub(crate) is_shutting_down: bool,
     pub(crate) start_count: u64,
     pub(crate) start_failures: u64,
     pub(crate) stop_failures: u64,
@@ -133,10 +133,10 @@ pub(crate) struct AgentContext {
     pub(crate) member: MemberHandle,
     pub(crate) runner: RunnerHandle,
     pub(crate) history: History,
-    pub(crate) hooks: tierce_hooks::HookDispatcher,
+    pub(crate) alert_hooks: tierce_hooks::HookDispatcher,
     pub(crate) active_since: Instant,
-    pub(crate) loop_requests: mpsc::Sender<LoopRequest>,
-    pub(crate) change_counter: watch::Sender<u64>,
+    pub(crate) main_loop_requests: mpsc::Sender<MainLoopRequest>,
+    pub(crate) state_change_counter: watch::Sender<u64>,
     /// Wakes the task that publishes this site's faults.
     pub(crate) health_changed: Notify,
     state: Mutex<AgentState>,
@@ -152,7 +152,7 @@ impl AgentContext {
         member: MemberHandle,
         runner: RunnerHandle,
         history: History,
-        requests: mpsc::Sender<LoopRequest>,
+        requests: mpsc::Sender<MainLoopRequest>,
     ) -> Self {
         Self {
             config,
@@ -162,10 +162,10 @@ impl AgentContext {
             member,
             runner,
             history,
-            hooks: tierce_hooks::HookDispatcher::default(),
+            alert_hooks: tierce_hooks::HookDispatcher::default(),
             active_since: Instant::now(),
-            loop_requests: requests,
-            change_counter: watch::Sender::new(0),
+            main_loop_requests: requests,
+            state_change_counter: watch::Sender::new(0),
             health_changed: Notify::new(),
             state: Mutex::default(),
         }
@@ -186,25 +186,26 @@ impl AgentContext {
 
     /// Wakes all tasks that wait for a state change.
     pub(crate) fn notify_changed(&self) {
-        self.change_counter.send_modify(|n| *n += 1);
+        self.state_change_counter.send_modify(|n| *n += 1);
     }
 
     /// Logs an alarm and shows it in the status. Repeating the newest alarm only updates its time.
     pub(crate) fn raise_alarm(&self, text: impl Into<String>) {
         let text = text.into();
         tracing::warn!("{text}");
-        self.record_alarm(text);
+        self.raise_alarm_without_logging(text);
     }
 
-    /// Raises an alarm whose cause is already in the log.
-    pub(crate) fn record_alarm(&self, text: String) {
+    /// Shows an alarm in the status. Use this instead of `raise_alarm` if the cause has already
+    /// been logged.
+    pub(crate) fn raise_alarm_without_logging(&self, text: String) {
         let at = format_utc(tierce_member::now().wall_ms);
         let mut state = self.state();
         if state.alarms.front().is_some_and(|a| a.text == text) {
             state.alarms.pop_front();
         }
         state.alarms.push_front(AlarmView { raised_at: at, text });
-        state.alarms.truncate(MAX_ALARMS);
+        state.alarms.truncate(MAX_RETAINED_ALARMS);
         drop(state);
         self.notify_changed();
     }
@@ -223,7 +224,8 @@ impl AgentContext {
     /// sent.
     pub(crate) fn replace_ticket_names(&self, names: BTreeMap<TicketId, String>) -> bool {
         let mut state = self.state();
-        let changed = std::mem::take(&mut state.has_unsent_names) || state.ticket_names != names;
+        let changed =
+            std::mem::take(&mut state.has_unsent_ticket_names) || state.ticket_names != names;
         if changed {
             state.ticket_names = names;
         }
@@ -235,30 +237,30 @@ impl AgentContext {
     /// ticket.
     pub(crate) fn insert_ticket_name(&self, ticket: TicketId, name: String) {
         let mut state = self.state();
-        state.has_unsent_names |= state.ticket_names.insert(ticket, name).is_none();
+        state.has_unsent_ticket_names |= state.ticket_names.insert(ticket, name).is_none();
     }
 
     /// Combines the runner's readiness with this agent's failed starts and stops. Returns `None`
     /// before the runner's first report.
-    pub(crate) fn merged_readiness(&self) -> Option<Readiness> {
-        self.state().merged_readiness()
+    pub(crate) fn readiness_with_failures(&self) -> Option<Readiness> {
+        self.state().readiness_with_failures()
     }
 }
 
 impl AgentState {
-    fn merged_readiness(&self) -> Option<Readiness> {
-        let mut merged = self.readiness.clone()?;
-        if self.is_leaving {
+    fn readiness_with_failures(&self) -> Option<Readiness> {
+        let mut merged = self.runner_readiness.clone()?;
+        if self.is_shutting_down {
             merged.not_ready_reason = Some("the site's agent is leaving".to_owned());
         }
         for (id, failure) in &self.ticket_failures {
             let cause = format!("{}: ", failure.cause);
             let reason = if failure.is_stop_failure() {
-                format_bounded_note(&cause, &failure.reason, "")
+                format_truncated_note(&cause, &failure.reason, "")
             } else {
                 let name = self.ticket_names.get(id).map_or("TICKET", String::as_str);
                 let next = format!("; once repaired: {}", Tierce::TicketsResume(&name));
-                format_bounded_note(&cause, &failure.reason, &next)
+                format_truncated_note(&cause, &failure.reason, &next)
             };
             match merged.tickets.iter_mut().find(|(t, _)| t == id) {
                 Some((_, entry)) => entry.blocked_reason = Some(reason),
@@ -277,7 +279,7 @@ impl AgentState {
 }
 
 /// Truncates `reason` so that the whole note fits the length limit that other members enforce.
-pub(crate) fn format_bounded_note(prefix: &str, reason: &str, suffix: &str) -> String {
+pub(crate) fn format_truncated_note(prefix: &str, reason: &str, suffix: &str) -> String {
     let max_len = MAX_NOTE_BYTES.saturating_sub(prefix.len() + suffix.len());
     format!("{prefix}{}{suffix}", &reason[..reason.floor_char_boundary(max_len)])
 }
@@ -288,7 +290,7 @@ pub(crate) fn collect_ticket_names(registry: &Registry) -> BTreeMap<TicketId, St
 
 #[cfg(test)]
 mod tests {
-    use tierce_ticket::durable::StoreAge;
+    use tierce_ticket::durable::StoreProgress;
     use tierce_ticket::ids::{ClusterId, MemberId};
     use tierce_ticket::message::{Envelope, Message};
 
@@ -300,21 +302,21 @@ mod tests {
         let tickets = vec![(TicketId(1), TicketReadiness { blocked_reason: failure })];
         let readiness =
             Readiness { not_ready_reason: Some("x".repeat(400)), tickets, ..Readiness::default() };
-        let state = AgentState { readiness: Some(readiness), ..AgentState::default() };
+        let state = AgentState { runner_readiness: Some(readiness), ..AgentState::default() };
         let envelope = Envelope {
             cluster: ClusterId::default(),
             from: MemberId(1),
-            age: StoreAge::default(),
-            message: Message::Readiness(state.merged_readiness().unwrap()),
+            age: StoreProgress::default(),
+            message: Message::Readiness(state.readiness_with_failures().unwrap()),
         };
-        let sent = tierce_wire::encode(0, &envelope).unwrap();
-        assert_eq!(tierce_wire::decode(&sent).map(|d| d.envelope), Ok(envelope));
+        let sent = tierce_wire::encode_envelope(0, &envelope).unwrap();
+        assert_eq!(tierce_wire::decode_envelope(&sent).map(|d| d.envelope), Ok(envelope));
     }
 
     #[test]
     fn bounded_note_truncates_reason_and_keeps_suffix() {
-        let text = format_bounded_note("it failed: ", &"ü".repeat(300), "; next: tierce status");
+        let text = format_truncated_note("it failed: ", &"ü".repeat(300), "; next: tierce status");
         assert!(text.len() <= MAX_NOTE_BYTES && text.ends_with("ü; next: tierce status"), "{text}");
-        assert_eq!(format_bounded_note("it failed: ", "no disk", ""), "it failed: no disk");
+        assert_eq!(format_truncated_note("it failed: ", "no disk", ""), "it failed: no disk");
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tierce_api::finding::Finding;
 use tierce_ticket::configuration::{Configuration, Role};
 use tierce_ticket::entry::FenceTarget;
-use tierce_ticket::failover::NotEligible;
+use tierce_ticket::failover::SiteIneligibility;
 use tierce_ticket::holder::{Holder, VoterLeaseStatus};
 use tierce_ticket::ids::{
     ClusterId, MemberId, MemberName, SessionId, StoreId, Term, TicketId, TicketName,
@@ -19,12 +19,12 @@ use tierce_ticket::quorum;
 use tierce_ticket::registry::{Registry, Ticket};
 use tierce_ticket::time::{ClockReadings, HolderTime};
 
-use crate::limits::MAX_ELIGIBILITY_TICKETS;
+use crate::limits::MAX_TICKETS_SHOWING_ELIGIBILITY;
 
 /// The tickets for which to check each site's eligibility.
 #[derive(Clone, Debug)]
 pub(crate) enum EligibilityScope {
-    /// Limited to the first `MAX_ELIGIBILITY_TICKETS` tickets.
+    /// Limited to the first `MAX_TICKETS_SHOWING_ELIGIBILITY` tickets.
     All,
     Ticket(TicketName),
     None,
@@ -33,10 +33,10 @@ pub(crate) enum EligibilityScope {
 /// The values from a connected peer's hello message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PeerSnapshot {
-    pub(crate) store: StoreId,
+    pub(crate) store_id: StoreId,
     pub(crate) config_digest: [u8; 16],
     pub(crate) wall_ms: u64,
-    pub(crate) has_cluster: bool,
+    pub(crate) has_joined_cluster: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -45,26 +45,26 @@ pub(crate) struct MemberSnapshot {
     pub(crate) local_name: MemberName,
     pub(crate) config_digest: [u8; 16],
     pub(crate) participation: Participation,
-    pub(crate) identity: Option<(ClusterId, MemberId)>,
+    pub(crate) cluster_and_member_id: Option<(ClusterId, MemberId)>,
     pub(crate) leader: Option<MemberName>,
     pub(crate) is_leader: bool,
     pub(crate) registry: Option<Registry>,
-    /// The newest configuration in the log.
-    pub(crate) configuration: Option<Configuration>,
+    /// The newest membership in this member's log, which may not be committed yet.
+    pub(crate) ledger_configuration: Option<Configuration>,
     /// This site's session.
     pub(crate) session: Option<SessionId>,
     pub(crate) lease_deadline: Option<HolderTime>,
     pub(crate) clock_distrust_reason: Option<String>,
-    pub(crate) voters: Vec<VoterLeaseStatus>,
-    pub(crate) peers: BTreeMap<MemberName, PeerSnapshot>,
+    pub(crate) voter_leases: Vec<VoterLeaseStatus>,
+    pub(crate) connected_peers: BTreeMap<MemberName, PeerSnapshot>,
     /// The sessions and tickets for which the failover controller is collecting fence votes. Empty
     /// unless this member is the leader.
-    pub(crate) fence_suspects: BTreeSet<FenceTarget>,
+    pub(crate) pending_fence_targets: BTreeSet<FenceTarget>,
     /// Covers only the promises that this member has given as a voter.
     pub(crate) promise_remaining: BTreeMap<SessionId, Duration>,
     /// `Ok` holds the session to which the ticket could be granted.
     pub(crate) eligibility:
-        BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, NotEligible>>>,
+        BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, SiteIneligibility>>>,
     /// Has an entry for each site with an open session, even without findings.
     pub(crate) live_site_findings: BTreeMap<MemberName, Vec<Finding>>,
     pub(crate) fence_votes_cast: u64,
@@ -95,23 +95,23 @@ impl MemberSnapshot {
             Some((
                 name,
                 PeerSnapshot {
-                    store,
+                    store_id: store,
                     config_digest: digest,
                     wall_ms,
-                    has_cluster: hello.config_index.0 > 0,
+                    has_joined_cluster: hello.config_index.0 > 0,
                 },
             ))
         });
         let promises =
             registry.into_iter().flat_map(Registry::open_sessions).filter_map(|(id, _)| {
-                member.promises().map(|p| (id, p.remaining_promise(now.voter, id)))
+                member.promises().map(|p| (id, p.remaining_promise_time(now.voter, id)))
             });
         Self {
             now,
             local_name: member.settings().name.clone(),
             config_digest: member.settings().config_digest,
             participation: member.participation().clone(),
-            identity: member.identity(),
+            cluster_and_member_id: member.cluster_and_member_id(),
             leader: member.leader().cloned(),
             is_leader: member.is_ready_leader(),
             session: holder.and_then(Holder::session),
@@ -122,18 +122,18 @@ impl MemberSnapshot {
                 .and_then(Holder::distrust_reason)
                 .filter(|_| *member.participation() == Participation::Active)
                 .map(ToOwned::to_owned),
-            voters: holder.map(|h| h.voter_leases().collect()).unwrap_or_default(),
-            peers: peers.collect(),
-            fence_suspects: member
-                .failover()
+            voter_leases: holder.map(|h| h.voter_leases().collect()).unwrap_or_default(),
+            connected_peers: peers.collect(),
+            pending_fence_targets: member
+                .failover_controller()
                 .map(|s| s.fence_targets().collect())
                 .unwrap_or_default(),
             promise_remaining: promises.collect(),
             eligibility: BTreeMap::new(),
             live_site_findings: registry.map(live_site_findings).unwrap_or_default(),
-            fence_votes_cast: member.promises().map_or(0, |p| p.votes().count() as u64),
+            fence_votes_cast: member.promises().map_or(0, |p| p.fence_votes().count() as u64),
             registry: None,
-            configuration,
+            ledger_configuration: configuration,
         }
     }
 
@@ -146,8 +146,9 @@ impl MemberSnapshot {
 
     /// Counts this member and the connected voters. A leader is not required.
     pub(crate) fn reaches_majority(&self) -> bool {
-        let reached = |name: &MemberName| *name == self.local_name || self.peers.contains_key(name);
-        self.configuration.as_ref().is_some_and(|c| c.is_majority(reached))
+        let reached =
+            |name: &MemberName| *name == self.local_name || self.connected_peers.contains_key(name);
+        self.ledger_configuration.as_ref().is_some_and(|c| c.has_reachable_majority(reached))
     }
 
     pub(crate) fn no_quorum_reason(&self) -> String {
@@ -156,7 +157,7 @@ impl MemberSnapshot {
                 "the cluster does not know this member's store".to_owned()
             }
             Participation::NoCluster => "this member has no cluster yet".to_owned(),
-            Participation::ConfirmingStore if self.peers.is_empty() => {
+            Participation::ConfirmingStore if self.connected_peers.is_empty() => {
                 "no other member has answered since the restart".to_owned()
             }
             Participation::ConfirmingStore => {
@@ -177,42 +178,44 @@ impl MemberSnapshot {
 
     /// Returns true if a voter is connected with a store other than the admitted one. It then has
     /// no vote (R5a).
-    pub(crate) fn has_unknown_store(&self, name: &MemberName) -> bool {
-        let voters = self.configuration.iter().flat_map(|c| c.voters.values());
+    pub(crate) fn has_unadmitted_store(&self, name: &MemberName) -> bool {
+        let voters = self.ledger_configuration.iter().flat_map(|c| c.voters.values());
         let known = voters.filter(|m| m.name == *name).map(|m| m.store).next();
-        let presented = self.peers.get(name).map(|p| p.store);
+        let presented = self.connected_peers.get(name).map(|p| p.store_id);
         known.zip(presented).is_some_and(|(known, presented)| known != presented)
     }
 
-    /// Returns true if this member has no cluster while a peer has one.
+    /// Returns true if this member has not joined a cluster, although a connected peer belongs to
+    /// one.
     pub(crate) fn is_awaiting_admission(&self) -> bool {
         self.participation == Participation::NoCluster
-            && self.peers.values().any(|peer| peer.has_cluster)
+            && self.connected_peers.values().any(|peer| peer.has_joined_cluster)
     }
 
     pub(crate) fn disconnected_voters(&self) -> Vec<String> {
-        let voters = self.configuration.iter().flat_map(|c| c.voters.values());
+        let voters = self.ledger_configuration.iter().flat_map(|c| c.voters.values());
         voters
-            .filter(|m| m.name != self.local_name && !self.peers.contains_key(&m.name))
+            .filter(|m| m.name != self.local_name && !self.connected_peers.contains_key(&m.name))
             .map(|m| m.name.to_string())
             .collect()
     }
 
     /// In a cluster of two sites, returns the other site if it has not rejoined since this site
     /// forced a grant.
-    pub(crate) fn left_behind_site(&self) -> Option<&MemberName> {
-        let (_, other) = self.configuration.as_ref()?.site_behind_forced_grant()?;
+    pub(crate) fn site_missing_since_forced_grant(&self) -> Option<&MemberName> {
+        let (_, other) = self.ledger_configuration.as_ref()?.site_lagging_after_forced_grant()?;
         Some(&other.name).filter(|name| **name != self.local_name)
     }
 
     pub(crate) fn voting_sites(&self) -> Vec<MemberName> {
-        let voters = self.configuration.iter().flat_map(|c| c.voters.values());
+        let voters = self.ledger_configuration.iter().flat_map(|c| c.voters.values());
         voters.filter(|m| m.role == Role::Site).map(|m| m.name.clone()).collect()
     }
 
-    /// The ledger's lease timing, which may differ from the configuration file.
-    pub(crate) fn timing(&self) -> Option<tierce_ticket::timing::Timing> {
-        self.configuration.as_ref().map(|c| c.timing)
+    /// May differ from the timing in the configuration file. `None` until this member has joined a
+    /// cluster.
+    pub(crate) fn ledger_timing(&self) -> Option<tierce_ticket::timing::Timing> {
+        self.ledger_configuration.as_ref().map(|c| c.timing)
     }
 
     pub(crate) fn ticket(&self, name: &str) -> Option<&Ticket> {
@@ -221,15 +224,15 @@ impl MemberSnapshot {
             .and_then(|registry| registry.tickets().find(|t| t.name.as_str() == name))
     }
 
-    pub(crate) fn voter(&self, name: &MemberName) -> Option<&VoterLeaseStatus> {
-        let id = self.configuration.as_ref()?.member_id(name)?;
-        self.voters.iter().find(|v| v.voter == id)
+    pub(crate) fn voter_lease(&self, name: &MemberName) -> Option<&VoterLeaseStatus> {
+        let id = self.ledger_configuration.as_ref()?.member_id(name)?;
+        self.voter_leases.iter().find(|v| v.voter == id)
     }
 
     /// The round-trip time to the slowest voter that a majority needs. This member counts as zero.
     pub(crate) fn majority_rtt(&self) -> Option<Duration> {
-        let c = self.configuration.as_ref()?;
-        let mut rtts: Vec<Duration> = self.voters.iter().filter_map(|v| v.rtt).collect();
+        let c = self.ledger_configuration.as_ref()?;
+        let mut rtts: Vec<Duration> = self.voter_leases.iter().filter_map(|v| v.rtt).collect();
         rtts.sort_unstable();
         rtts.get(quorum::majority_size(c.voters.len()) - 1).copied()
     }
@@ -239,7 +242,7 @@ pub(crate) fn evaluate_eligibility(
     member: &Member,
     now: ClockReadings,
     scope: &EligibilityScope,
-) -> BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, NotEligible>>> {
+) -> BTreeMap<TicketId, BTreeMap<MemberName, Result<SessionId, SiteIneligibility>>> {
     let Some(registry) = member.registry() else { return BTreeMap::new() };
     let tickets: Vec<TicketId> = match scope {
         EligibilityScope::None => Vec::new(),
@@ -247,14 +250,14 @@ pub(crate) fn evaluate_eligibility(
             registry.ticket_by_name(name).map(|t| t.id).into_iter().collect()
         }
         EligibilityScope::All => {
-            registry.tickets().take(MAX_ELIGIBILITY_TICKETS).map(|t| t.id).collect()
+            registry.tickets().take(MAX_TICKETS_SHOWING_ELIGIBILITY).map(|t| t.id).collect()
         }
     };
-    let sites = registry.site_names();
+    let sites = registry.voting_site_names();
     let by_site = |id: TicketId| {
         sites
             .iter()
-            .map(|s| (s.clone(), member.check_eligibility(now, id, s)))
+            .map(|s| (s.clone(), member.eligible_session_at(now, id, s)))
             .collect::<BTreeMap<_, _>>()
     };
     tickets.into_iter().map(|id| (id, by_site(id))).collect()
@@ -277,7 +280,6 @@ pub(crate) struct TicketSnapshot {
 }
 
 impl TicketSnapshot {
-    /// Runs on the member's task.
     pub(crate) fn capture(member: &Member, name: &TicketName) -> Self {
         let is_quorate =
             member.leader().is_some() && *member.participation() == Participation::Active;

@@ -10,10 +10,11 @@ pub(crate) mod requests;
 use std::io::{BufRead as _, BufReader};
 use std::time::{Duration, Instant};
 
-use cluster::{AgentCluster, SITES, has_prerequisites};
+use cluster::{AgentCluster, SITES, has_root_and_dummy_agent};
 use requests::{
-    WAIT_TIMEOUT, expect_reply, fetch_ticket, grant_request, is_cluster_formed, move_request,
-    revoke_request, start_cluster, str_field, ticket_holder, unchanged_config, wait_for_status,
+    WAIT_TIMEOUT, expect_reply, fetch_web_ticket, first_ticket_holder, grant_request,
+    is_cluster_formed, move_request, revoke_request, start_cluster, str_field, unchanged_config,
+    wait_for_status,
 };
 use serde_json::Value;
 use tierce_bgp::Asn;
@@ -22,11 +23,11 @@ use tierce_tests::wait::Wait;
 
 /// The count is lower in debug builds, because they check the invariants of all tickets after every
 /// step.
-const SCALE_TICKET_COUNT: usize = if cfg!(debug_assertions) { 50 } else { 1_000 };
+const SCALE_TEST_TICKET_COUNT: usize = if cfg!(debug_assertions) { 50 } else { 1_000 };
 
 #[test]
 fn cluster_forms_grants_moves_fails_over_and_shuts_down() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -35,7 +36,7 @@ fn cluster_forms_grants_moves_fails_over_and_shuts_down() {
     // The cluster cannot form without rome, so the verdict is unknown and grants are refused.
     let alone = wait_for_status(&cluster, paris, "an answer", |s| s["reply"] == "status");
     assert_eq!((str_field(&alone, "verdict"), &alone["quorate"]), ("unknown", &Value::Bool(false)));
-    let early = cluster.request(paris, &grant_request(paris, 1_000));
+    let early = cluster.control_request(paris, &grant_request(paris, 1_000));
     assert_eq!(early["code"], 106, "{early}");
     cluster.start_agent(rome);
     for site in SITES {
@@ -57,9 +58,9 @@ fn cluster_forms_grants_moves_fails_over_and_shuts_down() {
     );
     assert!(cluster.resource_runs_at(paris), "the grant returned before the resource ran");
     let first_term = done["term"].as_u64().expect("a grant has a term");
-    let duplicate_grant = cluster.request(paris, &grant_request(rome, 1_000));
+    let duplicate_grant = cluster.control_request(paris, &grant_request(rome, 1_000));
     assert_eq!(duplicate_grant["code"], 113, "{duplicate_grant}");
-    let view = fetch_ticket(&cluster, rome);
+    let view = fetch_web_ticket(&cluster, rome);
     assert_eq!((str_field(&view, "state"), str_field(&view, "site")), ("held", paris));
 
     // A move replies "done" only after the resource runs at the new holder.
@@ -81,27 +82,27 @@ fn cluster_forms_grants_moves_fails_over_and_shuts_down() {
     let killed_at = Instant::now();
     cluster.kill_agent(rome);
     wait_for_status(&cluster, paris, "takeover after SIGKILL", |s| {
-        ticket_holder(s) == Some(paris) && cluster.resource_runs_at(paris)
+        first_ticket_holder(s) == Some(paris) && cluster.resource_runs_at(paris)
     });
     eprintln!("SIGKILL of the holder -> runs elsewhere: {} ms", killed_at.elapsed().as_millis());
 
     // The killed site restarts from its store and rejoins as a standby.
     cluster.start_agent(rome);
     wait_for_status(&cluster, rome, "the dead site is back", is_cluster_formed);
-    let state = fetch_ticket(&cluster, rome);
+    let state = fetch_web_ticket(&cluster, rome);
     assert_eq!(str_field(&state, "site"), paris, "{state}");
 
     // Restart the new holder's agent. If it is back within its lease, the ticket and its term must
     // not change.
-    let before = fetch_ticket(&cluster, paris)["term"].clone();
+    let before = fetch_web_ticket(&cluster, paris)["term"].clone();
     cluster.kill_agent(paris);
     cluster.start_agent(paris);
     wait_for_status(&cluster, paris, "the holder's agent is back and its resources run", |s| {
         s["quorate"] == true
-            && ticket_holder(s).is_some()
-            && cluster.resource_runs_at(ticket_holder(s).unwrap())
+            && first_ticket_holder(s).is_some()
+            && cluster.resource_runs_at(first_ticket_holder(s).unwrap())
     });
-    let after = fetch_ticket(&cluster, paris);
+    let after = fetch_web_ticket(&cluster, paris);
     eprintln!(
         "restart of the holder: {} term {} -> {} term {}",
         paris, before, after["site"], after["term"]
@@ -118,7 +119,7 @@ fn cluster_forms_grants_moves_fails_over_and_shuts_down() {
     assert!(grants >= 3, "{history:#}");
 
     // A revoke replies "done" only after the stop and the release.
-    wait_for_status(&cluster, paris, "a holder", |s| ticket_holder(s).is_some());
+    wait_for_status(&cluster, paris, "a holder", |s| first_ticket_holder(s).is_some());
     expect_reply(&cluster, rome, &revoke_request(), "done");
     let runs = SITES.map(|site| cluster.resource_runs_at(site));
     assert_eq!(runs, [false, false], "released while it still ran\n{}", cluster.log_tails());
@@ -128,7 +129,7 @@ fn cluster_forms_grants_moves_fails_over_and_shuts_down() {
     assert_eq!(cluster.terminate_agent(rome), Some(0), "{}", cluster.log_tails());
     assert!(!cluster.resource_runs_at(rome));
     wait_for_status(&cluster, paris, "the ticket given up went to the other site", |s| {
-        ticket_holder(s) == Some(paris) && cluster.resource_runs_at(paris)
+        first_ticket_holder(s) == Some(paris) && cluster.resource_runs_at(paris)
     });
     assert_eq!(cluster.terminate_agent(paris), Some(0), "{}", cluster.log_tails());
     cluster.assert_no_overlap();
@@ -137,7 +138,7 @@ fn cluster_forms_grants_moves_fails_over_and_shuts_down() {
 
 #[test]
 fn a_frozen_holder_is_stopped_by_its_guard_before_another_site_runs() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -157,7 +158,7 @@ fn a_frozen_holder_is_stopped_by_its_guard_before_another_site_runs() {
     cluster.signal_agent(rome, nix::sys::signal::Signal::SIGCONT);
     // The resumed agent must recognize the new holder and start nothing.
     wait_for_status(&cluster, rome, "the thawed agent sees the new holder", |s| {
-        is_cluster_formed(s) && ticket_holder(s) == Some(paris)
+        is_cluster_formed(s) && first_ticket_holder(s) == Some(paris)
     });
     for _ in 0..100 {
         cluster.assert_no_overlap();
@@ -173,7 +174,7 @@ fn a_frozen_holder_is_stopped_by_its_guard_before_another_site_runs() {
 /// while the previous agent's resources still run.
 #[test]
 fn restarted_agent_stops_resources_before_completing_revoke() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -184,8 +185,9 @@ fn restarted_agent_stops_resources_before_completing_revoke() {
     wait_for_status(&cluster, rome, "another leader", |s| {
         s["quorate"] == true && s["leader"].as_str().is_some_and(|l| l != paris)
     });
-    let (socket, request) = (cluster.path("rome/control.sock"), revoke_request());
-    let revoke_thread = std::thread::spawn(move || cluster::send_request(&socket, &request));
+    let (socket, request) = (cluster.temp_path("rome/control.sock"), revoke_request());
+    let revoke_thread =
+        std::thread::spawn(move || cluster::send_control_request(&socket, &request));
     cluster.start_agent(paris);
     while !revoke_thread.is_finished() {
         cluster.assert_no_overlap();
@@ -216,7 +218,7 @@ fn restarted_agent_stops_resources_before_completing_revoke() {
 
 #[test]
 fn failed_start_hands_ticket_to_other_site() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -224,25 +226,26 @@ fn failed_start_hands_ticket_to_other_site() {
         "rome" => text.replace("rome.state", "nowhere/rome.state"),
         _ => text,
     });
-    let reply = cluster.request(paris, &grant_request(rome, 20_000));
+    let reply = cluster.control_request(paris, &grant_request(rome, 20_000));
     assert_eq!(str_field(&reply, "reply"), "error", "a start that failed was called done: {reply}");
     assert!([1, 113].contains(&reply["code"].as_u64().unwrap_or(0)), "{reply}");
     wait_for_status(&cluster, paris, "it was handed over", |s| {
-        ticket_holder(s) == Some(paris) && cluster.resource_runs_at(paris)
+        first_ticket_holder(s) == Some(paris) && cluster.resource_runs_at(paris)
     });
-    let view = fetch_ticket(&cluster, paris);
+    let view = fetch_web_ticket(&cluster, paris);
     let reason = view["sites"][rome].as_str().unwrap_or_default();
     assert!(reason.contains("did not start"), "{view:#}");
-    let alarms = cluster.request(rome, &serde_json::json!({"ask": "status", "linear": true}));
+    let alarms =
+        cluster.control_request(rome, &serde_json::json!({"ask": "status", "linear": true}));
     assert!(alarms["alarms"].to_string().contains("did not start here"), "{alarms:#}");
     // Moves to rome are refused while its start failure stands.
-    let refused = cluster.request(paris, &move_request(rome));
+    let refused = cluster.control_request(paris, &move_request(rome));
     assert_eq!(refused["code"], 113, "{refused}");
 }
 
 #[test]
 fn cluster_survives_arbitrator_loss_but_stops_without_majority() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -257,18 +260,19 @@ fn cluster_survives_arbitrator_loss_but_stops_without_majority() {
         s["tickets"][0]["state"] == "unknown" && !cluster.resource_runs_at(rome)
     });
     assert_eq!(status["tickets"][0]["site"], Value::Null, "{status}");
-    let refused = cluster.request(rome, &serde_json::json!({"ask": "status", "linear": true}));
+    let refused =
+        cluster.control_request(rome, &serde_json::json!({"ask": "status", "linear": true}));
     assert_eq!(refused["code"], 106, "{refused}");
     cluster.start_agent(paris);
     wait_for_status(&cluster, rome, "a majority again, and the holder goes on", |s| {
-        s["quorate"] == true && ticket_holder(s).is_some_and(|h| cluster.resource_runs_at(h))
+        s["quorate"] == true && first_ticket_holder(s).is_some_and(|h| cluster.resource_runs_at(h))
     });
 }
 
 #[test]
 fn agent_locks_data_serves_health_and_validates_requests() {
     use std::os::unix::fs::PermissionsExt;
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -281,7 +285,7 @@ fn agent_locks_data_serves_health_and_validates_requests() {
     // A second agent must refuse to run on the same data directory.
     let (code, output) = cluster.run_agent_command(&["run"], "paris.toml");
     assert!(code == Some(1) && output.contains("another agent uses"), "{code:?} {output}");
-    let mode = cluster.path("paris/control.sock").metadata().expect("a socket").permissions();
+    let mode = cluster.temp_path("paris/control.sock").metadata().expect("a socket").permissions();
     assert_eq!(mode.mode() & 0o777, 0o600);
 
     expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
@@ -297,14 +301,14 @@ fn agent_locks_data_serves_health_and_validates_requests() {
         s["tickets"][0]["policy"]["mode"] == "confirm"
     });
     cluster.replace_in_config(paris, "[[ticket]]\nname = \"web\"", "[[ticket]]\nname = \"shop\"");
-    let refused = cluster.request(paris, &reload);
+    let refused = cluster.control_request(paris, &reload);
     assert!(
         refused["code"] == 78 && str_field(&refused, "error").contains("web runs here"),
         "{refused}"
     );
     cluster.replace_in_config(paris, "[[ticket]]\nname = \"shop\"", "[[ticket]]\nname = \"web\"");
     cluster.replace_in_config(paris, "profile = \"metro-fast\"", "profile = \"lan\"");
-    let refused = cluster.request(paris, &reload);
+    let refused = cluster.control_request(paris, &reload);
     assert!(
         refused["code"] == 78 && str_field(&refused, "error").contains("lease times"),
         "{refused}"
@@ -314,33 +318,34 @@ fn agent_locks_data_serves_health_and_validates_requests() {
     assert!(code == Some(78) && output.contains("did you mean `site`"), "{code:?} {output}");
 
     // An unsupported request and an unknown ticket each have their own error code.
-    let bad = cluster.request(paris, &serde_json::json!({"ask": "tenant-list"}));
+    let bad = cluster.control_request(paris, &serde_json::json!({"ask": "tenant-list"}));
     assert_eq!(bad["code"], 64, "{bad}");
-    let none = cluster.request(paris, &serde_json::json!({"ask": "ticket", "name": "nothing"}));
+    let none =
+        cluster.control_request(paris, &serde_json::json!({"ask": "ticket", "name": "nothing"}));
     assert_eq!(none["code"], 105, "{none}");
 }
 
 #[test]
 fn many_tickets_keep_status_fast_and_memory_bounded() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
     let add_tickets = |_: &str, text: String| {
-        let more = (0..SCALE_TICKET_COUNT)
+        let more = (0..SCALE_TEST_TICKET_COUNT)
             .map(|n| format!("[[ticket]]\nname = \"t{n:04}\"\nmode = \"auto\"\n"));
         more.fold(text, |text, ticket| text + &ticket)
     };
     let started_at = Instant::now();
     let mut cluster = start_cluster(add_tickets);
     let all =
-        |s: &Value| s["tickets"].as_array().is_some_and(|t| t.len() == SCALE_TICKET_COUNT + 1);
+        |s: &Value| s["tickets"].as_array().is_some_and(|t| t.len() == SCALE_TEST_TICKET_COUNT + 1);
     wait_for_status(&cluster, rome, "all tickets are made", all);
     eprintln!(
-        "{SCALE_TICKET_COUNT} tickets made {} ms after the start",
+        "{SCALE_TEST_TICKET_COUNT} tickets made {} ms after the start",
         started_at.elapsed().as_millis()
     );
-    for n in 0..SCALE_TICKET_COUNT {
+    for n in 0..SCALE_TEST_TICKET_COUNT {
         let request = serde_json::json!({
             "ask": "grant",
             "name": format!("t{n:04}"),
@@ -350,7 +355,7 @@ fn many_tickets_keep_status_fast_and_memory_bounded() {
         expect_reply(&cluster, rome, &request, "done");
     }
     eprintln!(
-        "{SCALE_TICKET_COUNT} grants one after another: {} ms after the start",
+        "{SCALE_TEST_TICKET_COUNT} grants one after another: {} ms after the start",
         started_at.elapsed().as_millis()
     );
     let sent_at = Instant::now();
@@ -364,33 +369,37 @@ fn many_tickets_keep_status_fast_and_memory_bounded() {
     let killed_at = Instant::now();
     cluster.kill_agent(rome);
     wait_for_status(&cluster, paris, "all tickets went to the other site", |s| {
-        s["tickets"]
-            .as_array()
-            .is_some_and(|t| t.iter().filter(|t| t["site"] == paris).count() >= SCALE_TICKET_COUNT)
+        s["tickets"].as_array().is_some_and(|t| {
+            t.iter().filter(|t| t["site"] == paris).count() >= SCALE_TEST_TICKET_COUNT
+        })
     });
     eprintln!(
-        "SIGKILL of a holder of {SCALE_TICKET_COUNT} -> all granted: {} ms",
+        "SIGKILL of a holder of {SCALE_TEST_TICKET_COUNT} -> all granted: {} ms",
         killed_at.elapsed().as_millis()
     );
 }
 
 #[test]
 fn new_lease_times_apply_once_all_sites_configure_them() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let mut cluster = start_cluster(unchanged_config);
     let [paris, rome] = SITES;
     let promise = |s: &Value| s["timing"]["T"].as_str().map(str::to_owned);
     let status = serde_json::json!({"ask": "status", "linear": false});
-    let before = promise(&cluster.request(paris, &status)).expect("the lease times");
+    let before = promise(&cluster.control_request(paris, &status)).expect("the lease times");
     for site in [paris, rome] {
         cluster.terminate_agent(site);
         cluster.replace_in_config(site, "profile = ", "timing = { promise = \"7s\" }\nprofile = ");
         cluster.start_agent(site);
         wait_for_status(&cluster, site, "both sites are there", is_cluster_formed);
         if site == paris {
-            assert_eq!(promise(&cluster.request(paris, &status)), Some(before.clone()), "one file");
+            assert_eq!(
+                promise(&cluster.control_request(paris, &status)),
+                Some(before.clone()),
+                "one file"
+            );
         }
     }
     wait_for_status(&cluster, paris, "the new times", |s| promise(s).as_deref() == Some("7 s"));
@@ -422,7 +431,7 @@ fn spawn_dns_and_bgp_servers() -> [std::net::SocketAddr; 2] {
 
 #[test]
 fn scrape_exports_all_ticket_route_and_dns_metrics() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, _] = SITES;
@@ -479,7 +488,7 @@ fn scrape_exports_all_ticket_route_and_dns_metrics() {
 
 #[test]
 fn standby_agent_serves_metrics_and_reports_not_ready() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, _] = SITES;
@@ -544,7 +553,7 @@ fn child_process_holds_idle_connections() {
 
 #[test]
 fn idle_connections_of_local_users_have_no_effect_on_tickets() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let expected = std::env::var("TIERCE_CONNECTIONS")
@@ -577,12 +586,15 @@ fn idle_connections_of_local_users_have_no_effect_on_tickets() {
     while started_at.elapsed() < Duration::from_secs(5) {
         let request = serde_json::json!({"ask": "status", "linear": false});
         let status = expect_reply(&cluster, paris, &request, "status");
-        assert_eq!((ticket_holder(&status), &status["quorate"]), (Some(paris), &Value::Bool(true)));
+        assert_eq!(
+            (first_ticket_holder(&status), &status["quorate"]),
+            (Some(paris), &Value::Bool(true))
+        );
         cluster.assert_no_overlap();
         std::thread::sleep(Duration::from_millis(100));
     }
     assert!(cluster.agent_is_alive(paris));
-    assert_eq!(fetch_ticket(&cluster, paris)["term"], granted["term"], "it was never lost");
+    assert_eq!(fetch_web_ticket(&cluster, paris)["term"], granted["term"], "it was never lost");
     for child in &mut children {
         assert!(child.try_wait().expect("asked").is_none(), "its connections are still there");
         child.kill().expect("killed");
@@ -596,7 +608,7 @@ fn start_cluster_with_ca() -> AgentCluster {
     cluster.replace_in_config(
         "paris",
         "profile =",
-        &format!("ca = '{}'\nprofile =", cluster.path("ca").display()),
+        &format!("ca = '{}'\nprofile =", cluster.temp_path("ca").display()),
     );
     for site in SITES {
         cluster.start_agent(site);
@@ -614,16 +626,16 @@ fn remove_member_via_rome(cluster: &AgentCluster, member: &str) -> String {
 
 #[test]
 fn ca_revokes_removed_member_but_not_readmitted_one() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let mut cluster = start_cluster_with_ca();
     cluster.terminate_agent("rome");
-    std::fs::remove_dir_all(cluster.path("rome/store")).unwrap();
+    std::fs::remove_dir_all(cluster.temp_path("rome/store")).unwrap();
     cluster.start_agent("rome");
     let admit = serde_json::json!({"ask": "admit", "member": "rome"});
     wait_for_status(&cluster, "paris", "admission", |_| {
-        cluster.request("paris", &admit)["reply"] == "done"
+        cluster.control_request("paris", &admit)["reply"] == "done"
     });
     wait_for_status(&cluster, "rome", "rome is back", is_cluster_formed);
     let output = remove_member_via_rome(&cluster, "zurich");
@@ -631,7 +643,7 @@ fn ca_revokes_removed_member_but_not_readmitted_one() {
         output.contains("paris revokes") && output.ends_with("all members know it"),
         "{output}"
     );
-    let ca = tierce_link::Ca::open(&cluster.path("ca")).unwrap();
+    let ca = tierce_link::Ca::open(&cluster.temp_path("ca")).unwrap();
     wait_for_status(&cluster, "paris", "only zurich is revoked", |_| {
         let all = ca.inventory().unwrap().certificates;
         all.iter().all(|c| c.is_revoked == (c.identity.name.as_str() == "zurich"))
@@ -640,17 +652,17 @@ fn ca_revokes_removed_member_but_not_readmitted_one() {
 
 #[tokio::test]
 async fn removing_ca_site_rotates_authority_and_locks_it_out() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let cluster = start_cluster_with_ca();
     let paris =
-        tierce_link::report::ReportClient::from_pki_dir(&cluster.path("paris/pki")).unwrap();
+        tierce_link::report::ReportClient::from_pki_dir(&cluster.temp_path("paris/pki")).unwrap();
     let output = remove_member_via_rome(&cluster, "paris");
     for part in ["paris has the authority's", "all members use a new authority"] {
         assert!(output.contains(part), "{output}");
     }
-    let file = std::fs::read_to_string(cluster.path("rome.toml")).unwrap();
+    let file = std::fs::read_to_string(cluster.temp_path("rome.toml")).unwrap();
     let address = file.lines().find_map(|l| l.strip_prefix("listen = ")).unwrap().trim_matches('"');
     let error = paris
         .fetch_report(tierce_link::Role::Site, &"rome".parse().unwrap(), address)
@@ -661,7 +673,7 @@ async fn removing_ca_site_rotates_authority_and_locks_it_out() {
 
 #[test]
 fn site_without_resources_and_missing_fence_device_are_reported() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;

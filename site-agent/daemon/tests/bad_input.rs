@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::agent::cluster::{self, AgentCluster, SITES, has_prerequisites};
+use crate::agent::cluster::{self, AgentCluster, SITES, has_root_and_dummy_agent};
 use crate::agent::requests::{
-    WAIT_TIMEOUT, expect_reply, fetch_ticket, grant_request, is_cluster_formed, move_request,
+    WAIT_TIMEOUT, expect_reply, fetch_web_ticket, grant_request, is_cluster_formed, move_request,
     revoke_request, start_cluster, str_field, unchanged_config, wait_for_status,
 };
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ fn list_dir(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path()).collect()
 }
 
-fn newest_segment(store: &Path) -> PathBuf {
+fn newest_segment_path(store: &Path) -> PathBuf {
     let names = fs::read_dir(store).expect("a store").flatten().map(|e| e.path());
     let segments = names.filter(|p| p.to_string_lossy().contains("segment-"));
     segments.max().expect("a segment")
@@ -55,7 +55,7 @@ fn alarms_json(status: &Value) -> String {
 }
 
 fn fetch_status(cluster: &AgentCluster, site: &str) -> Value {
-    cluster.request(site, &json!({"ask": "status", "linear": false}))
+    cluster.control_request(site, &json!({"ask": "status", "linear": false}))
 }
 
 fn find_member(status: &Value, name: &str) -> Value {
@@ -73,7 +73,7 @@ type CorruptStoreFn = fn(&Path, &Path);
 
 #[test]
 fn damaged_or_foreign_store_fails_startup_with_remedy() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -81,13 +81,13 @@ fn damaged_or_foreign_store_fails_startup_with_remedy() {
     for site in [paris, rome] {
         assert_eq!(cluster.terminate_agent(site), Some(0), "{}", cluster.log_tails());
     }
-    let (store, intact) = (cluster.path("paris/store"), cluster.path("good"));
+    let (store, intact) = (cluster.temp_path("paris/store"), cluster.temp_path("good"));
     copy_dir(&store, &intact);
     let cases: [(&str, CorruptStoreFn, &str, &str); 5] = [
         (
             "damaged",
             |store, _| {
-                let path = newest_segment(store);
+                let path = newest_segment_path(store);
                 let mut bytes = fs::read(&path).expect("read");
                 let end = bytes.len().min(65_536);
                 bytes[..end].iter_mut().for_each(|b| *b ^= 0x5a);
@@ -99,7 +99,7 @@ fn damaged_or_foreign_store_fails_startup_with_remedy() {
         (
             "cut off",
             |store, _| {
-                let file = fs::File::options().write(true).open(newest_segment(store));
+                let file = fs::File::options().write(true).open(newest_segment_path(store));
                 let file = file.expect("opened");
                 file.set_len(file.metadata().expect("known").len() / 2 + 1_000).expect("cut");
             },
@@ -108,7 +108,7 @@ fn damaged_or_foreign_store_fails_startup_with_remedy() {
         ),
         (
             "without its segment",
-            |store, _| fs::remove_file(newest_segment(store)).expect("removed"),
+            |store, _| fs::remove_file(newest_segment_path(store)).expect("removed"),
             "it is missing",
             "re-admit the member",
         ),
@@ -136,7 +136,7 @@ fn damaged_or_foreign_store_fails_startup_with_remedy() {
             "run the release that wrote it",
         ),
     ];
-    let other = cluster.path("rome/store");
+    let other = cluster.temp_path("rome/store");
     for (case, corrupt, error, next) in cases {
         fs::remove_dir_all(&store).expect("removed");
         copy_dir(&intact, &store);
@@ -161,12 +161,12 @@ fn damaged_or_foreign_store_fails_startup_with_remedy() {
 
 #[test]
 fn stale_or_wiped_store_is_excluded_until_readmitted() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
     let mut cluster = start_cluster(unchanged_config);
-    let (store, older) = (cluster.path("rome/store"), cluster.path("older"));
+    let (store, older) = (cluster.temp_path("rome/store"), cluster.temp_path("older"));
     assert_eq!(cluster.terminate_agent(rome), Some(0), "{}", cluster.log_tails());
     copy_dir(&store, &older);
     cluster.start_agent(rome);
@@ -204,7 +204,7 @@ fn stale_or_wiped_store_is_excluded_until_readmitted() {
         alarms_json(&peer_status).contains("rome came with an older copy of its store"),
         "{peer_status:#}"
     );
-    let refused = cluster.request(paris, &grant_request(rome, 2_000));
+    let refused = cluster.control_request(paris, &grant_request(rome, 2_000));
     assert_eq!(str_field(&refused, "reply"), "error", "{refused}");
 
     // The cluster does not recognize an empty store either.
@@ -215,7 +215,7 @@ fn stale_or_wiped_store_is_excluded_until_readmitted() {
         alarms_json(s).contains("does not know this store")
     });
     assert!(alarms_json(&out).contains("next: tierce sites admit"), "{out:#}");
-    let refused = cluster.request(paris, &grant_request(rome, 2_000));
+    let refused = cluster.control_request(paris, &grant_request(rome, 2_000));
     assert_eq!(str_field(&refused, "reply"), "error", "{refused}");
 
     let admit = json!({"ask": "admit", "member": rome});
@@ -231,14 +231,14 @@ fn stale_or_wiped_store_is_excluded_until_readmitted() {
 
 #[test]
 fn foreign_ca_certificate_is_refused_and_logged_by_both_sites() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
     let mut cluster = AgentCluster::new(unchanged_config);
     let name = Name::new(rome).expect("a name");
-    let other = Ca::init(&cluster.path("other"), &Tenant::new("test").expect("a name"));
-    let pki = cluster.path("rome/pki");
+    let other = Ca::init(&cluster.temp_path("other"), &Tenant::new("test").expect("a name"));
+    let pki = cluster.temp_path("rome/pki");
     fs::remove_dir_all(&pki).expect("removed");
     other.expect("an authority").issue_to_dir(Role::Site, &name, &pki).expect("a certificate");
     for site in SITES {
@@ -256,14 +256,14 @@ fn foreign_ca_certificate_is_refused_and_logged_by_both_sites() {
 
 #[test]
 fn expired_certificate_is_refused_and_raises_alarm() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
     let mut cluster = AgentCluster::new(unchanged_config);
-    let ca = Ca::open(&cluster.path("ca")).expect("an authority");
+    let ca = Ca::open(&cluster.temp_path("ca")).expect("an authority");
     let short_lived_ca = ca.with_certificate_lifetime(Duration::from_secs(1));
-    short_lived_ca.rotate_member_credentials(&cluster.path("rome/pki")).expect("rotated");
+    short_lived_ca.rotate_member_credentials(&cluster.temp_path("rome/pki")).expect("rotated");
     std::thread::sleep(Duration::from_millis(2_100));
     for site in SITES {
         cluster.start_agent(site);
@@ -277,8 +277,8 @@ fn expired_certificate_is_refused_and_raises_alarm() {
     assert!(alarms_json(&status).contains("next: tierce pki rotate"), "{status:#}");
     assert!(status["certificate_days"].as_f64() <= Some(0.0), "{status:#}");
     // The agent loads a rotated certificate at its next start, and is accepted again.
-    let ca = Ca::open(&cluster.path("ca")).expect("an authority");
-    ca.rotate_member_credentials(&cluster.path("rome/pki")).expect("rotated");
+    let ca = Ca::open(&cluster.temp_path("ca")).expect("an authority");
+    ca.rotate_member_credentials(&cluster.temp_path("rome/pki")).expect("rotated");
     cluster.kill_agent(rome);
     cluster.start_agent(rome);
     wait_for_status(&cluster, paris, "the cluster is founded", is_cluster_formed);
@@ -286,7 +286,7 @@ fn expired_certificate_is_refused_and_raises_alarm() {
 
 #[test]
 fn removed_member_is_revoked_and_cannot_reconnect() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -313,7 +313,7 @@ fn removed_member_is_revoked_and_cannot_reconnect() {
 
 #[test]
 fn config_mismatch_blocks_formation_but_later_only_alarms() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -355,7 +355,7 @@ fn config_mismatch_blocks_formation_but_later_only_alarms() {
 }
 
 #[test]
-fn a_read_error_exits_with_a_code_that_systemd_restarts() {
+fn unreadable_config_exits_with_restartable_code() {
     let (code, output) =
         AgentCluster::new(|_, text| text).run_agent_command(&["run", "--foreground"], ".");
     assert_eq!(code, Some(1), "{output}");
@@ -380,11 +380,11 @@ fn unsafe_lease_times_fail_startup_and_show_the_numbers() {
         assert!(stderr.contains(word), "{word} is not in {stderr}");
     }
     assert!(stderr.contains("effect: nothing was started"), "{stderr}");
-    assert!(!cluster.path("paris/store").exists(), "a store was created");
+    assert!(!cluster.temp_path("paris/store").exists(), "a store was created");
 }
 
 pub(crate) fn write_script(cluster: &AgentCluster, path: &str, body: &str) {
-    let path = cluster.path(path);
+    let path = cluster.temp_path(path);
     fs::create_dir_all(path.parent().expect("a directory")).expect("made");
     fs::write(&path, format!("#!/bin/sh\n{body}\n")).expect("written");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("executable");
@@ -398,7 +398,7 @@ pub(crate) fn cluster_dir_from_config(text: &str) -> String {
 
 #[test]
 fn hanging_handler_blocks_grants_to_its_site_with_reason() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -413,8 +413,8 @@ fn hanging_handler_blocks_grants_to_its_site_with_reason() {
         }
         _ => text,
     });
-    let pass_flag = cluster.path("calm").display().to_string();
-    let pids = cluster.path("pids").display().to_string();
+    let pass_flag = cluster.temp_path("calm").display().to_string();
+    let pids = cluster.temp_path("pids").display().to_string();
     write_script(
         &cluster,
         "hang",
@@ -428,7 +428,7 @@ fn hanging_handler_blocks_grants_to_its_site_with_reason() {
     let status =
         wait_for_status(&cluster, paris, "the reason", |s| reason(s).contains("still running"));
     assert!(reason(&status).contains("hang was still running after 300ms"), "{status:#}");
-    let refused = cluster.request(paris, &grant_request(rome, 2_000));
+    let refused = cluster.control_request(paris, &grant_request(rome, 2_000));
     assert_eq!(refused["code"], 113, "{refused}");
     assert!(refused.to_string().contains("still running after 300ms"), "{refused}");
     // The hanging handler must not delay grants to other sites, or leave processes behind.
@@ -443,7 +443,7 @@ fn hanging_handler_blocks_grants_to_its_site_with_reason() {
 }
 
 /// Returns an OCF agent whose `stop` hangs for as long as its daemon is alive.
-fn hanging_stop_script(dir: &str) -> String {
+fn ocf_agent_with_hanging_stop(dir: &str) -> String {
     format!(
         r#"alive() {{ kill -0 "$(cat {dir}/daemon 2>/dev/null)" 2>/dev/null; }}
 case $1 in
@@ -465,7 +465,7 @@ esac"#
 
 #[test]
 fn failed_stop_keeps_ticket_until_forced_revoke_kills_resource() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -486,15 +486,15 @@ fn failed_stop_keeps_ticket_until_forced_revoke_kills_resource() {
         }
         _ => text.replace("metro-fast", "lan"),
     });
-    let root = cluster.path("").display().to_string();
+    let root = cluster.temp_path("").display().to_string();
     let root = root.trim_end_matches('/');
-    write_script(&cluster, "ocf/resource.d/test/stubborn", &hanging_stop_script(root));
+    write_script(&cluster, "ocf/resource.d/test/stubborn", &ocf_agent_with_hanging_stop(root));
     for site in SITES {
         cluster.start_agent(site);
     }
     wait_for_status(&cluster, paris, "the cluster", is_cluster_formed);
     let is_daemon_alive = || {
-        let pid = fs::read_to_string(cluster.path("daemon")).unwrap_or_default();
+        let pid = fs::read_to_string(cluster.temp_path("daemon")).unwrap_or_default();
         let stat = fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
         !stat.is_empty() && !stat.contains(") Z ")
     };
@@ -504,25 +504,26 @@ fn failed_stop_keeps_ticket_until_forced_revoke_kills_resource() {
     // The stop fails, so the ticket is not released, however long the command waits.
     let mut revocation = revoke_request();
     revocation["wait_ms"] = 20_000.into();
-    let refused = cluster.request(paris, &revocation);
+    let refused = cluster.control_request(paris, &revocation);
     assert!(refused["code"] == 1 && refused.to_string().contains("does not stop"), "{refused}");
-    let held = fetch_ticket(&cluster, paris);
+    let held = fetch_web_ticket(&cluster, paris);
     assert_eq!(str_field(&held, "site"), rome, "{held:#}");
     assert!(is_daemon_alive(), "it was ended before its lease was over");
     wait_for_status(&cluster, rome, "an alarm", |s| alarms_json(s).contains("stop"));
 
     // In a forced revoke the voters stop extending the lease, and the guard kills the daemon before
     // it expires.
-    let socket = cluster.path("paris/control.sock");
+    let socket = cluster.temp_path("paris/control.sock");
     let forced_revoke =
         json!({"ask": "forced-revoke", "name": "web", "note": "it hangs", "wait_ms": 30_000});
-    let revocation = std::thread::spawn(move || cluster::send_request(&socket, &forced_revoke));
+    let revocation =
+        std::thread::spawn(move || cluster::send_control_request(&socket, &forced_revoke));
     let deadline = Instant::now() + WAIT_TIMEOUT;
-    while fetch_ticket(&cluster, paris)["site"] == rome {
+    while fetch_web_ticket(&cluster, paris)["site"] == rome {
         assert!(Instant::now() < deadline, "it never expires\n{}", cluster.log_tails());
     }
     assert!(!is_daemon_alive(), "the ticket is free while it runs\n{}", cluster.log_tails());
-    let events = fs::read_to_string(cluster.path("rome/guard.events")).unwrap_or_default();
+    let events = fs::read_to_string(cluster.temp_path("rome/guard.events")).unwrap_or_default();
     assert!(events.contains("killed ticket="), "{events}");
     let done = revocation.join().expect("asked");
     assert_eq!(str_field(&done, "reply"), "done", "{done}\n{}", cluster.log_tails());

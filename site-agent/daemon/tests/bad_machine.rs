@@ -9,21 +9,21 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::agent::cluster::{AgentCluster, SITES, has_prerequisites};
+use crate::agent::cluster::{AgentCluster, SITES, has_root_and_dummy_agent};
 use crate::agent::requests::{
-    WAIT_TIMEOUT, expect_reply, fetch_ticket, grant_request, is_cluster_formed, move_request,
-    str_field, ticket_holder, wait_for_status,
+    WAIT_TIMEOUT, expect_reply, fetch_web_ticket, first_ticket_holder, grant_request,
+    is_cluster_formed, move_request, str_field, wait_for_status,
 };
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use tierce_tests::skip::{INSTALL_PACKAGES_REMEDY, require};
+use tierce_tests::skip::{INSTALL_PACKAGES_REMEDY, require_or_skip};
 use tierce_tests::wait::Wait;
 
 /// Reports the test as skipped if the library is not installed.
 fn find_libfaketime() -> Option<PathBuf> {
     let dirs = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|e| e.path());
     let library = dirs.map(|p| p.join("faketime/libfaketimeMT.so.1")).find(|p| p.is_file());
-    require(library.is_some(), "libfaketime", INSTALL_PACKAGES_REMEDY).then_some(library?)
+    require_or_skip(library.is_some(), "libfaketime", INSTALL_PACKAGES_REMEDY).then_some(library?)
 }
 
 /// Offsets the wall clock by the value in `file`. The monotonic clocks stay real.
@@ -44,7 +44,7 @@ fn set_wall_clock_offset(clock: &Path, offset: &str) {
 }
 
 /// Scales all clocks, including the monotonic ones.
-fn clock_rate_env(library: &Path, rate: &str) -> Vec<(&'static str, String)> {
+fn fake_clock_rate_env(library: &Path, rate: &str) -> Vec<(&'static str, String)> {
     vec![
         ("LD_PRELOAD", library.display().to_string()),
         ("FAKETIME", format!("+0 x{rate}")),
@@ -58,7 +58,7 @@ fn alarm_texts(status: &Value) -> Vec<String> {
 }
 
 fn fetch_status(cluster: &AgentCluster, site: &str) -> Value {
-    cluster.request(site, &json!({"ask": "status", "linear": false}))
+    cluster.control_request(site, &json!({"ask": "status", "linear": false}))
 }
 
 /// The `lan` profile's promises last 6 s, so neither a busy machine nor the overhead of libfaketime
@@ -69,10 +69,10 @@ fn with_lan_profile(text: &str) -> String {
 
 #[test]
 fn wall_clock_step_affects_neither_lease_nor_handshakes() {
-    let Some(library) = find_libfaketime().filter(|_| has_prerequisites()) else { return };
+    let Some(library) = find_libfaketime().filter(|_| has_root_and_dummy_agent()) else { return };
     let [paris, rome] = SITES;
     let mut cluster = AgentCluster::new(|_, text| with_lan_profile(&text));
-    let clock = cluster.path("clock");
+    let clock = cluster.temp_path("clock");
     set_wall_clock_offset(&clock, "+0");
     let env = fake_wall_clock_env(&library, &clock);
     cluster.start_agent_with_env(paris, &env);
@@ -94,7 +94,7 @@ fn wall_clock_step_affects_neither_lease_nor_handshakes() {
             );
             std::thread::sleep(Duration::from_millis(20));
         }
-        let view = fetch_ticket(&cluster, rome);
+        let view = fetch_web_ticket(&cluster, rome);
         assert_eq!((str_field(&view, "site"), &view["term"]), (paris, term), "{offset}: {view:#}");
         // Force new handshakes. They succeed because certificates are backdated by more than an
         // hour.
@@ -109,19 +109,19 @@ fn wall_clock_step_affects_neither_lease_nor_handshakes() {
     }
     let entries = alarm_texts(&fetch_status(&cluster, paris));
     assert!(entries.iter().all(|a| a.contains("the wall clock of rome differs by")), "{entries:?}");
-    assert!(
-        cluster.resource_runs_at(paris) && !cluster.read_log(paris).contains("the guard stops")
-    );
+    assert!(cluster.resource_runs_at(paris));
+    let log = cluster.read_log(paris);
+    assert!(!log.contains("the guard is stopping") && !log.contains("the guard stops"), "{log}");
 }
 
 #[test]
 fn holder_with_slow_clock_stops_before_takeover() {
-    let Some(library) = find_libfaketime().filter(|_| has_prerequisites()) else { return };
+    let Some(library) = find_libfaketime().filter(|_| has_root_and_dummy_agent()) else { return };
     let [paris, rome] = SITES;
     let mut cluster = AgentCluster::new(|_, text| text);
     // Paris's clock runs 2.5 % slow. After about four seconds, its lag exceeds the tolerance, which
     // is 1 % plus a fixed slack.
-    cluster.start_agent_with_env(paris, &clock_rate_env(&library, "0.975"));
+    cluster.start_agent_with_env(paris, &fake_clock_rate_env(&library, "0.975"));
     cluster.start_agent(rome);
     wait_for_status(&cluster, rome, "the cluster", is_cluster_formed);
     expect_reply(&cluster, rome, &grant_request(paris, 20_000), "done");
@@ -139,7 +139,7 @@ fn holder_with_slow_clock_stops_before_takeover() {
     }
     // `wait_for_status` asserts on every poll that the resource does not run at both sites.
     wait_for_status(&cluster, rome, "it runs elsewhere", |s| {
-        ticket_holder(s) == Some(rome) && cluster.resource_runs_at(rome)
+        first_ticket_holder(s) == Some(rome) && cluster.resource_runs_at(rome)
     });
     assert!(!cluster.resource_runs_at(paris));
     // A restart with a correct clock makes paris eligible again.
@@ -152,11 +152,11 @@ fn holder_with_slow_clock_stops_before_takeover() {
 
 #[test]
 fn voter_with_fast_clock_raises_alarm_and_moves_no_ticket() {
-    let Some(library) = find_libfaketime().filter(|_| has_prerequisites()) else { return };
+    let Some(library) = find_libfaketime().filter(|_| has_root_and_dummy_agent()) else { return };
     let [paris, rome] = SITES;
     let mut cluster = AgentCluster::new(|_, text| with_lan_profile(&text));
     cluster.start_agent(paris);
-    cluster.start_agent_with_env(rome, &clock_rate_env(&library, "1.05"));
+    cluster.start_agent_with_env(rome, &fake_clock_rate_env(&library, "1.05"));
     wait_for_status(&cluster, paris, "the cluster", is_cluster_formed);
     let done = expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
     let expected = "the clock of rome differs by";
@@ -172,7 +172,7 @@ fn voter_with_fast_clock_raises_alarm_and_moves_no_ticket() {
         );
         std::thread::sleep(Duration::from_millis(20));
     }
-    let view = fetch_ticket(&cluster, paris);
+    let view = fetch_web_ticket(&cluster, paris);
     assert_eq!((str_field(&view, "site"), &view["term"]), (paris, &done["term"]), "{view:#}");
     // Disagreement with a single voter must not make any site distrust its own clock.
     for site in SITES {
@@ -201,8 +201,7 @@ fn capture_stdout(argv: &[&str]) -> String {
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
 
-/// Returns whether the service address is assigned, and whether its gate is open.
-fn address_and_gate_state() -> (bool, bool) {
+fn address_assigned_and_gate_open() -> (bool, bool) {
     let rules = capture_stdout(&["nft", "list", "table", "inet", "tierce"]);
     let address =
         capture_stdout(&["ip", "-4", "addr", "show", "dev", "lo"]).contains("192.0.2.10/32");
@@ -212,7 +211,7 @@ fn address_and_gate_state() -> (bool, bool) {
 #[test]
 fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
     use std::io::Write as _;
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     unshare_namespaces();
@@ -224,7 +223,7 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
         }
         _ => text,
     });
-    let store = cluster.path("rome/store");
+    let store = cluster.temp_path("rome/store");
     fs::create_dir_all(&store).expect("made");
     nix::mount::mount(
         Some("tmpfs"),
@@ -240,7 +239,7 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
     wait_for_status(&cluster, paris, "the cluster", is_cluster_formed);
     expect_reply(&cluster, paris, &grant_request(rome, 20_000), "done");
     assert!(cluster.resource_runs_at(rome));
-    assert_eq!(address_and_gate_state(), (true, true));
+    assert_eq!(address_assigned_and_gate_open(), (true, true));
 
     let mut filler = fs::File::create(store.join("filler")).expect("made");
     while filler.write_all(&[0x5a; 4_096]).is_ok() {}
@@ -259,10 +258,10 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
             "ask": "set-attribute", "site": rome, "ticket": null,
             "name": format!("a{}", n % 40), "value": format!("{padding}{n}"),
         });
-        let _ = cluster.request(paris, &request);
+        let _ = cluster.control_request(paris, &request);
         cluster.assert_no_overlap();
     }
-    let (address, gate) = address_and_gate_state();
+    let (address, gate) = address_assigned_and_gate_open();
     assert_eq!((address, gate), (false, false), "after its end\n{}", cluster.log_tails());
     assert!(!cluster.resource_runs_at(rome), "it still runs\n{}", cluster.log_tails());
     assert_eq!(cluster.wait_for_exit(rome), Some(1), "{}", cluster.log_tails());
@@ -274,10 +273,12 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
     ] {
         assert!(log.contains(expected), "{expected:?} was not logged\n{log}");
     }
-    let dumps = fs::read_dir(cluster.path("rome/dumps")).expect("dumps").flatten();
+    let dumps = fs::read_dir(cluster.temp_path("rome/dumps")).expect("dumps").flatten();
     let names: Vec<_> = dumps.map(|e| e.file_name().to_string_lossy().into_owned()).collect();
     assert!(names.iter().any(|n| n.contains("fatal")), "{names:?}");
-    wait_for_status(&cluster, paris, "it runs elsewhere", |s| ticket_holder(s) == Some(paris));
+    wait_for_status(&cluster, paris, "it runs elsewhere", |s| {
+        first_ticket_holder(s) == Some(paris)
+    });
     wait_for_status(&cluster, paris, "it runs elsewhere", |_| cluster.resource_runs_at(paris));
 
     // After a restart the agent waits for disk space, reports that, and still obeys SIGTERM. Once
@@ -309,8 +310,8 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
 }
 
 #[test]
-fn grant_fails_over_when_target_interface_is_down() {
-    if !has_prerequisites() {
+fn ticket_moves_on_if_granted_site_has_interface_down() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     unshare_namespaces();
@@ -327,13 +328,14 @@ fn grant_fails_over_when_target_interface_is_down() {
     let reply = expect_reply(&cluster, "rome", &grant_request("rome", 25_000), "error");
     assert!(reply["code"] == 1 && reply.to_string().contains("dark is down"), "{reply}");
     wait_for_status(&cluster, "paris", "the other site serves", |s| {
-        ticket_holder(s) == Some("paris") && cluster.resource_runs_at("paris")
+        first_ticket_holder(s) == Some("paris") && cluster.resource_runs_at("paris")
     });
 }
 
-/// Freezes the disk with the holder's data and log, until the other site has taken over.
+/// Freezes the disk that has the holder's data directory and log, and asserts that the other site
+/// takes over without overlap and without the guard's last resort.
 fn assert_takeover_with_frozen_disk(agent_is_frozen: bool) {
-    if !has_prerequisites() || !tierce_rig::has_root_and_programs(&["/sbin/mkfs.ext4"]) {
+    if !has_root_and_dummy_agent() || !tierce_rig::has_root_and_programs(&["/sbin/mkfs.ext4"]) {
         return;
     }
     unshare_namespaces();
@@ -342,11 +344,11 @@ fn assert_takeover_with_frozen_disk(agent_is_frozen: bool) {
     // /run.
     let mut cluster =
         AgentCluster::new(|_, text| with_lan_profile(&text).replace("/recorder", ".recorder"));
-    let [data, original] = [paris, "original"].map(|name| cluster.path(name));
+    let [data, original] = [paris, "original"].map(|name| cluster.temp_path(name));
     fs::rename(&data, &original).expect("renamed");
     let disk = tierce_rig::Disk::new(&data).expect("a disk");
     Command::new("cp").arg("-aT").args([&original, &data]).status().expect("cp runs");
-    std::os::unix::fs::symlink(data.join("log"), cluster.path("paris.log")).expect("a link");
+    std::os::unix::fs::symlink(data.join("log"), cluster.temp_path("paris.log")).expect("a link");
     for site in SITES {
         cluster.start_agent(site);
     }
@@ -384,7 +386,7 @@ fn the_guard_stops_the_service_while_agent_and_disk_are_frozen() {
 
 #[test]
 fn a_standby_restores_its_gate_and_has_a_finding_while_it_cannot() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     unshare_namespaces();
@@ -405,11 +407,12 @@ fn a_standby_restores_its_gate_and_has_a_finding_while_it_cannot() {
 
     capture_stdout(&["nft", "flush ruleset"]);
     Wait::new("the gate", Duration::from_secs(1)).until(is_guarded);
-    assert_eq!(address_and_gate_state(), (false, false));
+    assert_eq!(address_assigned_and_gate_open(), (false, false));
     let history = json!({"ask": "history", "name": "web", "limit": 9});
     Wait::new("history and log", WAIT_TIMEOUT).with_diagnostics(|| cluster.log_tails()).until(
         || {
-            let reports = [cluster.request(rome, &history).to_string(), cluster.read_log(rome)];
+            let reports =
+                [cluster.control_request(rome, &history).to_string(), cluster.read_log(rome)];
             reports.iter().all(|report| report.contains("the gate of 192.0.2.10 was removed"))
         },
     );

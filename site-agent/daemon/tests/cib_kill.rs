@@ -11,9 +11,9 @@ use tierce_cib::xml::Document;
 use tierce_cluster::store::{CibStore, VersionPolicy};
 
 const WRITER_DIR_ENV_VAR: &str = "TIERCE_CIB_KILL_FOLDER";
-const KILL_COUNT: u64 = 40;
+const KILL_ROUNDS: u64 = 40;
 
-fn read_verified_version(store: &CibStore) -> Option<Version> {
+fn read_version_of_intact_cib(store: &CibStore) -> Option<Version> {
     let doc = store.read().unwrap_or_else(|error| panic!("after a kill: {error}"))?;
     // The marker at the end of the CIB repeats the epoch from its start, so a mixture of two writes
     // is detected.
@@ -26,7 +26,7 @@ fn read_verified_version(store: &CibStore) -> Option<Version> {
 /// Prints each epoch after its write has returned, as an acknowledgement to the parent.
 fn write_until_killed(dir: &Path) {
     let store = CibStore::open(dir).expect("the store opens");
-    let mut epoch = read_verified_version(&store).map_or(0, |version| version.epoch);
+    let mut epoch = read_version_of_intact_cib(&store).map_or(0, |version| version.epoch);
     let filler = "<!-- the same again and again -->".repeat(300);
     loop {
         epoch += 1;
@@ -47,7 +47,7 @@ fn sigkill_leaves_cib_intact_and_loses_no_acknowledged_write() {
     }
     let dir = tempfile::tempdir().expect("a folder");
     let mut acknowledged = 0;
-    for round in 0..KILL_COUNT {
+    for round in 0..KILL_ROUNDS {
         let name = "cib_kill::sigkill_leaves_cib_intact_and_loses_no_acknowledged_write";
         let mut child = Command::new(std::env::current_exe().expect("this program"))
             .args(["--exact", name, "--nocapture"])
@@ -68,11 +68,11 @@ fn sigkill_leaves_cib_intact_and_loses_no_acknowledged_write() {
             acknowledged = parse_epoch(&line).unwrap_or(acknowledged);
         }
         let store = CibStore::open(dir.path()).expect("the store opens after a kill");
-        let found = read_verified_version(&store).expect("there is a CIB").epoch;
+        let found = read_version_of_intact_cib(&store).expect("there is a CIB").epoch;
         assert!(
             (acknowledged..=acknowledged + 1).contains(&found),
             "acknowledged {acknowledged}, found {found}"
         );
     }
-    assert!(acknowledged >= KILL_COUNT, "{acknowledged}");
+    assert!(acknowledged >= KILL_ROUNDS, "{acknowledged}");
 }

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::agent::cluster::{AgentCluster, SITES, has_prerequisites};
+use crate::agent::cluster::{AgentCluster, SITES, has_root_and_dummy_agent};
 use crate::agent::requests::{
-    expect_reply, fetch_ticket, grant_request, is_cluster_formed, move_request, start_cluster,
+    expect_reply, fetch_web_ticket, grant_request, is_cluster_formed, move_request, start_cluster,
     str_field, wait_for_status,
 };
 use crate::bad_input::{cluster_dir_from_config, write_script};
@@ -25,7 +25,7 @@ fn start_cluster_held_by_paris(
     let body = format!(
         "cd {}; {prelude}\ncase $1 in start) touch paris.state;; stop) rm -f paris.state;; \
          monitor) [ -e paris.state ] || exit 7;; esac",
-        cluster.path("").display()
+        cluster.temp_path("").display()
     );
     write_script(&cluster, "ocf/resource.d/test/job", &body);
     for site in SITES {
@@ -38,7 +38,7 @@ fn start_cluster_held_by_paris(
 
 #[test]
 fn a_move_and_a_shutdown_wait_for_a_stop_that_outlasts_the_lease() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -51,13 +51,13 @@ fn a_move_and_a_shutdown_wait_for_a_stop_that_outlasts_the_lease() {
     expect_reply(&cluster, rome, &move_request(paris), "done");
     assert_eq!(cluster.terminate_agent(paris), Some(0), "{}", cluster.log_tails());
     wait_for_status(&cluster, rome, "rome takes over", |_| cluster.resource_runs_at(rome));
-    assert_eq!(std::fs::read_to_string(cluster.path("stops")).unwrap(), "begun\nbegun\n");
+    assert_eq!(std::fs::read_to_string(cluster.temp_path("stops")).unwrap(), "begun\nbegun\n");
     assert_eq!(cluster.recorded_last_resort(paris), None);
 }
 
 #[test]
 fn a_move_to_an_unfit_site_needs_force_or_a_repair() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -78,7 +78,7 @@ fn a_move_to_an_unfit_site_needs_force_or_a_repair() {
     request["wait_ms"] = 1_000.into();
     let refused = expect_reply(&cluster, paris, &request, "error");
     assert!(str_field(&refused, "error").contains("rome could not run it"), "{refused}");
-    assert!(fetch_ticket(&cluster, paris)["term"] == term && cluster.resource_runs_at(paris));
+    assert!(fetch_web_ticket(&cluster, paris)["term"] == term && cluster.resource_runs_at(paris));
 
     // The ledger still shows rome's fault for a moment after the repair. The move must wait for the
     // newer report instead of failing.
@@ -94,7 +94,8 @@ fn a_move_to_an_unfit_site_needs_force_or_a_repair() {
     });
 }
 
-/// Paris's resource fails each monitor while the file `fault` exists.
+/// Shell commands for `start_cluster_held_by_paris` that make each monitor fail while the file
+/// `fault` exists.
 const FAILING_MONITOR_PRELUDE: &str = "[ $1 = monitor -a -e fault ] && exit 1";
 
 fn with_fast_monitor(text: &str) -> String {
@@ -103,18 +104,18 @@ fn with_fast_monitor(text: &str) -> String {
 
 #[test]
 fn a_crash_loop_moves_the_ticket_once_its_hold_has_ended() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
     let cluster =
         start_cluster_held_by_paris(FAILING_MONITOR_PRELUDE, |text| with_fast_monitor(&text));
     expect_reply(&cluster, paris, &json!({"ask": "hold", "name": "web", "note": "test"}), "done");
-    std::fs::write(cluster.path("fault"), "").unwrap();
+    std::fs::write(cluster.temp_path("fault"), "").unwrap();
     wait_for_status(&cluster, rome, "the finding", |s| {
         s["findings"].to_string().contains("start-failed")
     });
-    let view = fetch_ticket(&cluster, paris);
+    let view = fetch_web_ticket(&cluster, paris);
     assert!(view["site"] == paris && view.to_string().contains("keep failing"), "{view:#}");
     expect_reply(&cluster, paris, &json!({"ask": "resume", "name": "web"}), "done");
     wait_for_status(&cluster, rome, "rome takes over", |_| cluster.resource_runs_at(rome));
@@ -122,7 +123,7 @@ fn a_crash_loop_moves_the_ticket_once_its_hold_has_ended() {
 
 #[test]
 fn failed_stop_forces_handover_only_if_guard_resets_machine() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     // Once the file `fault` exists, the service ends and every action fails, so no stop can be
@@ -135,10 +136,10 @@ fn failed_stop_forces_handover_only_if_guard_resets_machine() {
             .replace(&format!("record:{}/paris.record", cluster_dir_from_config(&text)), "kill")
     });
     for cluster in [&unprotected, &resetting] {
-        std::fs::write(cluster.path("fault"), "").unwrap();
+        std::fs::write(cluster.temp_path("fault"), "").unwrap();
     }
     wait_for_status(&resetting, "rome", "rome takes over", |_| resetting.resource_runs_at("rome"));
     assert!(resetting.recorded_last_resort("paris").is_some(), "{}", resetting.log_tails());
-    assert_eq!(fetch_ticket(&unprotected, "rome")["site"], "paris");
+    assert_eq!(fetch_web_ticket(&unprotected, "rome")["site"], "paris");
     assert!(!unprotected.read_log("paris").contains("by force"), "{}", unprotected.log_tails());
 }

@@ -3,10 +3,10 @@
 
 use serde_json::json;
 
-use crate::agent::cluster::{SITES, has_prerequisites};
+use crate::agent::cluster::{SITES, has_root_and_dummy_agent};
 use crate::agent::requests::{
-    expect_reply, fetch_ticket, grant_request, move_request, start_cluster, str_field,
-    ticket_holder, wait_for_status,
+    expect_reply, fetch_web_ticket, first_ticket_holder, grant_request, move_request,
+    start_cluster, str_field, wait_for_status,
 };
 
 const ACCEPT_ALL_UNCONTAINED: &str = r#"accept-uncontained = ["*"]"#;
@@ -21,14 +21,14 @@ fn with_kill_last_resort(file: &str) -> String {
 
 #[test]
 fn unaccepted_risk_refuses_reload_and_move_but_stops_nothing() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
     let mut cluster =
         start_cluster(|_, file| with_kill_last_resort(&file).replace("metro-fast", "wan"));
     expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
-    let state = cluster.path("paris.state");
+    let state = cluster.temp_path("paris.state");
     let start_time = || std::fs::metadata(&state).unwrap().modified().unwrap();
     let started = start_time();
     for site in SITES {
@@ -45,7 +45,7 @@ fn unaccepted_risk_refuses_reload_and_move_but_stops_nothing() {
                 status["findings"].to_string().contains(&format!("{site}: it refuses new grants"))
                     && str_field(&status["tickets"][0]["sites"], site)
                         .contains("accept-uncontained")
-                    && ticket_holder(status) == Some(paris)
+                    && first_ticket_holder(status) == Some(paris)
             });
         }
     }
@@ -60,13 +60,13 @@ fn unaccepted_risk_refuses_reload_and_move_but_stops_nothing() {
 
 #[test]
 fn grant_waits_until_stray_resource_at_other_site_stops() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
     let mut cluster = start_cluster(|_, file| file.replace("metro-fast", "wan"));
     cluster.kill_agent(rome);
-    let state = cluster.path("rome.state");
+    let state = cluster.temp_path("rome.state");
     std::fs::write(&state, "").unwrap();
     cluster.start_agent(rome);
     wait_for_status(&cluster, paris, "the finding", |status| {
@@ -78,7 +78,7 @@ fn grant_waits_until_stray_resource_at_other_site_stops() {
 
 #[test]
 fn uncontained_manual_ticket_refuses_auto_mode_and_warns_on_grant() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
@@ -93,7 +93,7 @@ fn uncontained_manual_ticket_refuses_auto_mode_and_warns_on_grant() {
             .to_string()
             .contains("accept-uncontained")
     );
-    assert_eq!(fetch_ticket(&cluster, rome)["safeguards"][0]["safeguard"], "operator");
+    assert_eq!(fetch_web_ticket(&cluster, rome)["safeguards"][0]["safeguard"], "operator");
     expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
     cluster.kill_agent(paris);
     wait_for_status(&cluster, rome, "the lapse", |status| {

@@ -6,18 +6,18 @@ use std::cell::RefCell;
 use serde_json::{Value, json};
 use tierce_config::Config;
 
-use crate::agent::cluster::{AgentCluster, SITES, has_prerequisites};
+use crate::agent::cluster::{AgentCluster, SITES, has_root_and_dummy_agent};
 use crate::agent::requests::{
     expect_reply, grant_request, is_cluster_formed, move_request, revoke_request, start_cluster,
     str_field, wait_for_status,
 };
 
-const AUTO_MODE_LINE: &str = "mode = \"auto\"";
-const FREEZE_POLICY_LINE: &str = "loss-policy = \"freeze\"";
+const AUTO_MODE_TOML: &str = "mode = \"auto\"";
+const FREEZE_POLICY_TOML: &str = "loss-policy = \"freeze\"";
 
 /// A new value for each top-level key of agent.toml. The changes that a reload accepts accumulate
 /// during the test.
-const TOP_LEVEL_CHANGES: &[&str] = &[
+const TOP_LEVEL_CONFIG_EDITS: &[&str] = &[
     "tenant = 'other'",
     "site = 'rome'",
     "node = 'n1'",
@@ -43,7 +43,7 @@ const TOP_LEVEL_CHANGES: &[&str] = &[
 ];
 
 /// A new value for each key of `[[ticket]]`. The test fails if a key is missing here.
-const TICKET_CHANGES: &[&str] = &[
+const TICKET_CONFIG_EDITS: &[&str] = &[
     "resource = [{ id = 'other', agent = 'ocf:heartbeat:Dummy' }]",
     "loss-policy = 'freeze'",
     "loss-policy = 'fence'",
@@ -69,15 +69,17 @@ const TICKET_CHANGES: &[&str] = &[
 ];
 
 #[test]
-fn reload_matches_restart_or_error_names_the_key() {
-    if !has_prerequisites() {
+fn reload_applies_each_key_like_restart_or_refuses_it_by_name() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, _] = SITES;
     let mut cluster = AgentCluster::new(|_, text| text);
-    let path = cluster.path("paris.toml");
+    let path = cluster.temp_path("paris.toml");
     let config = serde_json::to_value(Config::load(&path).unwrap()).unwrap();
-    for (table, changes) in [(&config, TOP_LEVEL_CHANGES), (&config["ticket"][0], TICKET_CHANGES)] {
+    for (table, changes) in
+        [(&config, TOP_LEVEL_CONFIG_EDITS), (&config["ticket"][0], TICKET_CONFIG_EDITS)]
+    {
         for key in table.as_object().unwrap().keys() {
             assert!(changes.iter().any(|c| c.starts_with(&format!("{key} ="))), "add {key}");
         }
@@ -85,12 +87,15 @@ fn reload_matches_restart_or_error_names_the_key() {
     let env = [("TIERCE_LOG", "info,tierce_agent::runner::event_loop=trace".to_owned())];
     cluster.start_agent_with_env(paris, &env);
     let mut ignored = Vec::new();
-    for change in TOP_LEVEL_CHANGES.iter().chain(TICKET_CHANGES) {
-        fetch_active_settings(&cluster);
+    for change in TOP_LEVEL_CONFIG_EDITS.iter().chain(TICKET_CONFIG_EDITS) {
+        fetch_settings_fingerprint(&cluster);
         let original = std::fs::read_to_string(&path).unwrap();
         let mut file: toml::Value = toml::from_str(&original).unwrap();
-        let table =
-            if TOP_LEVEL_CHANGES.contains(change) { &mut file } else { &mut file["ticket"][0] };
+        let table = if TOP_LEVEL_CONFIG_EDITS.contains(change) {
+            &mut file
+        } else {
+            &mut file["ticket"][0]
+        };
         table.as_table_mut().unwrap().extend(toml::from_str::<toml::Table>(change).unwrap());
         std::fs::write(&path, toml::to_string(&file).unwrap()).unwrap();
         let (key, _) = change.split_once(' ').unwrap();
@@ -103,11 +108,11 @@ fn reload_matches_restart_or_error_names_the_key() {
             std::fs::write(&path, original).unwrap();
             continue;
         }
-        let reloaded = fetch_active_settings(&cluster);
+        let reloaded = fetch_settings_fingerprint(&cluster);
         cluster.kill_agent(paris);
-        std::fs::write(cluster.path("paris.log"), "").unwrap();
+        std::fs::write(cluster.temp_path("paris.log"), "").unwrap();
         cluster.start_agent_with_env(paris, &env);
-        if fetch_active_settings(&cluster) != reloaded {
+        if fetch_settings_fingerprint(&cluster) != reloaded {
             ignored.push(key);
         }
     }
@@ -116,7 +121,7 @@ fn reload_matches_restart_or_error_names_the_key() {
 
 /// Returns what identifies the settings in force at paris: the runner's fingerprint, the
 /// configuration digest and the number of alert hooks.
-fn fetch_active_settings(cluster: &AgentCluster) -> (String, Value, usize) {
+fn fetch_settings_fingerprint(cluster: &AgentCluster) -> (String, Value, usize) {
     // The status request waits for the runner, so afterwards the runner's fingerprint is in the
     // log.
     let status = wait_for_status(cluster, "paris", "an answer", |s| s["reply"] == "status");
@@ -126,11 +131,12 @@ fn fetch_active_settings(cluster: &AgentCluster) -> (String, Value, usize) {
     (fingerprint, status["digest"].clone(), alerts["hooks"].as_array().unwrap().len())
 }
 
-/// Reloads, and tries again while the first probes of a new agent are under way.
+/// Asks the agent of `site` to reload, and returns its reply. Retries while the agent refuses
+/// because it is still probing its resources after startup.
 fn reload_after_probes(cluster: &AgentCluster, site: &str) -> Value {
     let reply = RefCell::new(Value::Null);
     wait_for_status(cluster, site, "the end of the probes", |_| {
-        reply.replace(cluster.request(site, &json!({"ask": "reload"})));
+        reply.replace(cluster.control_request(site, &json!({"ask": "reload"})));
         !str_field(&reply.borrow(), "error").contains("is being probed")
     });
     reply.into_inner()
@@ -138,16 +144,16 @@ fn reload_after_probes(cluster: &AgentCluster, site: &str) -> Value {
 
 #[test]
 fn the_guard_stops_a_ticket_that_a_reload_has_changed_from_freeze_to_stop() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
     let mut cluster = start_cluster(|_, text| {
-        text.replace("metro-fast", "lan").replace(AUTO_MODE_LINE, FREEZE_POLICY_LINE)
+        text.replace("metro-fast", "lan").replace(AUTO_MODE_TOML, FREEZE_POLICY_TOML)
     });
     expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
     for site in SITES {
-        cluster.replace_in_config(site, FREEZE_POLICY_LINE, AUTO_MODE_LINE);
+        cluster.replace_in_config(site, FREEZE_POLICY_TOML, AUTO_MODE_TOML);
         let refused = reload_after_probes(&cluster, site);
         assert!(str_field(&refused, "error").contains("loss-policy"), "{refused}");
     }
@@ -166,15 +172,15 @@ fn the_guard_stops_a_ticket_that_a_reload_has_changed_from_freeze_to_stop() {
 
 #[test]
 fn site_starts_nothing_while_its_freeze_policy_differs_from_ledger() {
-    if !has_prerequisites() {
+    if !has_root_and_dummy_agent() {
         return;
     }
     let [paris, rome] = SITES;
     let manual = "mode = \"manual\"";
     let mut cluster =
-        start_cluster(|_, text| text.replace("metro-fast", "lan").replace(AUTO_MODE_LINE, manual));
+        start_cluster(|_, text| text.replace("metro-fast", "lan").replace(AUTO_MODE_TOML, manual));
     cluster.terminate_agent(rome);
-    cluster.replace_in_config(rome, manual, FREEZE_POLICY_LINE);
+    cluster.replace_in_config(rome, manual, FREEZE_POLICY_TOML);
     cluster.start_agent(rome);
     wait_for_status(&cluster, rome, "rome is back", |s| {
         is_cluster_formed(s) && s["tickets"][0]["sites"][rome] == ""
@@ -185,7 +191,7 @@ fn site_starts_nothing_while_its_freeze_policy_differs_from_ledger() {
         "{refused}"
     );
 
-    cluster.replace_in_config(rome, FREEZE_POLICY_LINE, manual);
+    cluster.replace_in_config(rome, FREEZE_POLICY_TOML, manual);
     assert_eq!(reload_after_probes(&cluster, rome)["reply"], "done");
     wait_for_status(&cluster, rome, "the start", |_| cluster.resource_runs_at(rome));
     expect_reply(&cluster, rome, &move_request(paris), "done");

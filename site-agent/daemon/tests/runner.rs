@@ -29,8 +29,8 @@ fn start_agent_holding_web_ticket(fixture: &RunnerFixture) -> tokio::runtime::Ru
     let agent = build_runtime();
     agent.block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         site.renew_lease();
     });
     agent
@@ -42,24 +42,24 @@ fn guarded_resources_start_in_order_and_stop_in_reverse() {
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         assert_eq!(running_resources(&fixture), RESOURCE_IDS);
-        assert_eq!(site.resource_history(), ["a: started", "b: started", "c: started"]);
-        let run =
-            site.wait_for_ticket_view("the guard's line", |r| r.phase == RunPhase::Running).await;
-        assert_eq!(run.protection_lines, ["L0 agent timer", "L2 guard (record)"]);
-        assert!(run.resources.iter().all(|r| r.state == ResourceState::Running), "{run:?}");
+        assert_eq!(site.resource_history_lines(), ["a: started", "b: started", "c: started"]);
+        let status =
+            site.wait_for_web_status("the guard's line", |r| r.phase == RunPhase::Running).await;
+        assert_eq!(status.protection_descriptions, ["L0 agent timer", "L2 guard (record)"]);
+        assert!(status.resources.iter().all(|r| r.state == ResourceState::Running), "{status:?}");
         assert!(
             fixture.read_guard_events().is_empty()
                 || !fixture.read_guard_events().contains("stop ticket")
         );
 
-        site.stop_ticket(7, StopReason::Handover);
-        site.wait_until_stopped(7).await;
+        site.stop_web_ticket(7, StopReason::Handover);
+        site.wait_until_web_stopped(7).await;
         assert_eq!(running_resources(&fixture), [""; 0]);
-        assert_eq!(site.resource_history()[3..], ["c: stopped", "b: stopped", "a: stopped"]);
-        site.runner.shutdown().await;
+        assert_eq!(site.resource_history_lines()[3..], ["c: stopped", "b: stopped", "a: stopped"]);
+        site.handle.shutdown().await;
     });
     // The guard exits together with the agent, because it has no ticket left to watch.
     build_runtime().block_on(wait_for_async("the guard's end", WAIT_TIMEOUT, async || {
@@ -74,10 +74,10 @@ fn guard_stops_resources_of_killed_agent_before_deadline() {
     let first_agent = build_runtime();
     let deadline = first_agent.block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         site.renew_lease();
-        let deadline = rig::holder_now() + Duration::from_millis(2_920);
+        let deadline = rig::holder_clock_now() + Duration::from_millis(2_920);
         tokio::time::sleep(Duration::from_millis(300)).await;
         deadline
     });
@@ -86,7 +86,7 @@ fn guard_stops_resources_of_killed_agent_before_deadline() {
     build_runtime().block_on(wait_for_async("the guard's stop", WAIT_TIMEOUT, async || {
         running_resources(&fixture).is_empty()
     }));
-    let remaining = deadline.since(rig::holder_now());
+    let remaining = deadline.since(rig::holder_clock_now());
     println!("stopped {remaining:?} before the deadline");
     assert!(remaining > Duration::ZERO, "stopped in time");
     build_runtime().block_on(wait_for_async("the guard's stop event", WAIT_TIMEOUT, async || {
@@ -118,8 +118,8 @@ fn restarted_agent_stops_resources_removed_from_config() {
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(9);
-        site.wait_until_started(9).await;
+        site.start_web_ticket(9);
+        site.wait_until_web_started(9).await;
         assert_eq!(running_resources(&fixture), ["b", "c"]);
     });
 }
@@ -132,16 +132,16 @@ fn failed_stop_is_reported_and_triggers_last_resort() {
     let body = "case $1 in start) touch DIR/runs;; stop) [ ! -e DIR/runs ] || sleep 60;; \
                 status) test -e DIR/runs || exit 3;; esac";
     fixture.install_script("stubborn", body);
-    fixture.stop_command = Some(vec!["/bin/false".to_owned()]); // the guard's stop fails too
+    fixture.guard_stop_command = Some(vec!["/bin/false".to_owned()]); // the guard's stop fails too
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         site.renew_lease();
         // Wait until only the stop budget and the watchdog timeout remain of the lease, which is
         // when a holder would order the stop.
         tokio::time::sleep(Duration::from_millis(1_600)).await;
-        site.stop_ticket(7, StopReason::LeaseEnding);
+        site.stop_web_ticket(7, StopReason::LeaseEnding);
         let failed =
             |e: &RunnerEvent| matches!(e, RunnerEvent::StopFailed { ticket: WEB_TICKET, .. });
         let event = site.wait_for_event("the failed stop", failed).await;
@@ -151,14 +151,15 @@ fn failed_stop_is_reported_and_triggers_last_resort() {
             fixture.read_file("record").contains("reset ticket=4 term=7")
         })
         .await;
-        let run = site.wait_for_ticket_view("the phase", |r| r.phase == RunPhase::StopFailed).await;
-        assert_eq!(run.term, Term(7));
+        let status =
+            site.wait_for_web_status("the phase", |r| r.phase == RunPhase::StopFailed).await;
+        assert_eq!(status.term, Term(7));
         // The runner retries the stop indefinitely, and confirms it once it succeeds.
         std::fs::remove_file(fixture.path("runs")).unwrap();
-        site.wait_until_stopped(7).await;
+        site.wait_until_web_stopped(7).await;
         // The last resort is irreversible, so the guard refuses any later start.
         site.spawn_lease_renewal();
-        site.start_ticket(8);
+        site.start_web_ticket(8);
         let event = site
             .wait_for_event("the failed start", |e| matches!(e, RunnerEvent::StartFailed { .. }))
             .await;
@@ -171,7 +172,7 @@ fn failed_stop_is_reported_and_triggers_last_resort() {
 }
 
 #[test]
-fn restarted_agent_renews_only_tickets_with_run_command() {
+fn restarted_agent_leaves_unresumed_ticket_for_guard_to_stop() {
     let tickets = dummy_ticket_toml(&["a"])
         + &dummy_ticket_toml(&["b"])
             .replace("name = \"web\"", "name = \"db\"")
@@ -180,13 +181,13 @@ fn restarted_agent_renews_only_tickets_with_run_command() {
     let db = TicketId(5);
     let run_db = |site: &TestRunner, term| {
         let name = "db".to_owned();
-        site.runner.send_command(RunnerCommand::Run { ticket: db, name, term: Term(term) });
+        site.handle.send_command(RunnerCommand::Run { ticket: db, name, term: Term(term) });
     };
     let first_agent = build_runtime();
     first_agent.block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         run_db(&site, 8);
         site.wait_for_event("db", |e| {
             matches!(e, RunnerEvent::Started { ticket: TicketId(5), .. })
@@ -199,8 +200,9 @@ fn restarted_agent_renews_only_tickets_with_run_command() {
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(7); // Only `web` is resumed, under its old term. `db` gets no command.
-        site.wait_until_started(7).await;
+        // Only `web` is resumed, under its old term. `db` gets no command.
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         wait_for_async("the guard's stop of db", WAIT_TIMEOUT, async || {
             fixture.read_guard_events().contains("stop ticket=5 term=8")
         })
@@ -227,14 +229,15 @@ fn last_resort_kill_terminates_daemon_after_failed_stop() {
                 echo $! >DIR/pid;; stop) exit 1;; \
                 status) kill -0 $(cat DIR/pid 2>/dev/null) 2>/dev/null || exit 3;; esac";
     fixture.install_script("daemon", body);
-    fixture.stop_command = Some(vec!["/bin/false".to_owned()]);
+    fixture.guard_stop_command = Some(vec!["/bin/false".to_owned()]);
     let first_agent = build_runtime();
     first_agent.block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         let line = "L2 guard (kill)".to_owned();
-        site.wait_for_ticket_view("the guard's line", |r| r.protection_lines.contains(&line)).await;
+        site.wait_for_web_status("the guard's line", |r| r.protection_descriptions.contains(&line))
+            .await;
         site.renew_lease();
         tokio::time::sleep(Duration::from_millis(500)).await;
     });
@@ -263,12 +266,13 @@ fn restarted_agent_adopts_resources_or_stops_them_after_grace() {
     second_agent.block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(9);
-        site.wait_until_started(9).await;
-        assert_eq!(site.resource_history(), [""; 0], "adopted, not started");
+        site.start_web_ticket(9);
+        site.wait_until_web_started(9).await;
+        assert_eq!(site.resource_history_lines(), [""; 0], "adopted, not started");
         assert_eq!(state_mtime(), before);
-        let run = site.wait_for_ticket_view("armed", |r| r.protection_lines.len() == 2).await;
-        assert_eq!(run.term, Term(9));
+        let status =
+            site.wait_for_web_status("armed", |r| r.protection_descriptions.len() == 2).await;
+        assert_eq!(status.term, Term(9));
     });
     drop(second_agent);
     build_runtime().block_on(async {
@@ -298,15 +302,15 @@ fn a_stop_during_a_start_cancels_it() {
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(7);
-        site.wait_for_ticket_view("the start", |r| {
+        site.start_web_ticket(7);
+        site.wait_for_web_status("the start", |r| {
             r.resources.iter().any(|r| r.state == ResourceState::Starting)
         })
         .await;
         tokio::time::sleep(Duration::from_millis(300)).await;
         let started_at = Instant::now();
-        site.stop_ticket(7, StopReason::Handover);
-        site.wait_until_stopped(7).await;
+        site.stop_web_ticket(7, StopReason::Handover);
+        site.wait_until_web_stopped(7).await;
         println!("cancelled and stopped in {:?}", started_at.elapsed());
         assert!(started_at.elapsed() < Duration::from_secs(15));
         assert!(!site.received_events.iter().any(|e| matches!(e, RunnerEvent::Started { .. })));
@@ -315,15 +319,15 @@ fn a_stop_during_a_start_cancels_it() {
 }
 
 #[test]
-fn failed_monitor_restarts_resource_until_limit_then_fails_start() {
+fn failed_resource_is_restarted_up_to_limit_then_reported_as_failed_start() {
     let tickets =
         dummy_ticket_toml(&["a"]).replace("monitor-interval", "restarts = 1\nmonitor-interval");
     let fixture = RunnerFixture::new("record", &tickets);
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         std::fs::remove_file(fixture.path("a.state")).unwrap();
         site.wait_for_event(
             "the restart",
@@ -334,7 +338,7 @@ fn failed_monitor_restarts_resource_until_limit_then_fails_start() {
             running_resources(&fixture) == ["a"]
         })
         .await;
-        site.wait_for_ticket_view("running", |r| r.resources[0].state == ResourceState::Running)
+        site.wait_for_web_status("running", |r| r.resources[0].state == ResourceState::Running)
             .await;
         std::fs::remove_file(fixture.path("a.state")).unwrap();
         let event = site
@@ -345,8 +349,8 @@ fn failed_monitor_restarts_resource_until_limit_then_fails_start() {
         };
         assert_eq!(term, Term(7));
         assert_eq!(reason, "the monitor of a failed: it is not running");
-        site.stop_ticket(7, StopReason::Handover);
-        site.wait_until_stopped(7).await;
+        site.stop_web_ticket(7, StopReason::Handover);
+        site.wait_until_web_stopped(7).await;
     });
 }
 
@@ -356,41 +360,41 @@ fn stale_and_duplicate_commands_are_ignored() {
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
-        site.start_ticket(7);
-        site.start_ticket(6);
-        site.stop_ticket(6, StopReason::NoLongerHeld);
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
+        site.start_web_ticket(7);
+        site.start_web_ticket(6);
+        site.stop_web_ticket(6, StopReason::NoLongerHeld);
         let name = "web".to_owned();
-        site.runner.send_command(RunnerCommand::Forget { ticket: WEB_TICKET, name, term: Term(5) });
+        site.handle.send_command(RunnerCommand::Forget { ticket: WEB_TICKET, name, term: Term(5) });
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let run =
-            site.wait_for_ticket_view("still running", |r| r.phase == RunPhase::Running).await;
-        assert_eq!(run.term, Term(7));
+        let status =
+            site.wait_for_web_status("still running", |r| r.phase == RunPhase::Running).await;
+        assert_eq!(status.term, Term(7));
         assert_eq!(running_resources(&fixture), ["a"]);
-        assert_eq!(site.resource_history(), ["a: started"]);
+        assert_eq!(site.resource_history_lines(), ["a: started"]);
     });
 }
 
-fn as_readiness(event: &RunnerEvent) -> Option<&Readiness> {
+fn readiness_from_event(event: &RunnerEvent) -> Option<&Readiness> {
     match event {
         RunnerEvent::Readiness(r) => Some(r),
         _ => None,
     }
 }
 
-fn blocked_reason(event: &RunnerEvent) -> &str {
-    let found = as_readiness(event).and_then(|r| r.tickets.first());
+fn first_ticket_blocked_reason(event: &RunnerEvent) -> &str {
+    let found = readiness_from_event(event).and_then(|r| r.tickets.first());
     found.and_then(|(_, r)| r.blocked_reason.as_deref()).unwrap_or_default()
 }
 
-fn send_session_and_tickets(site: &TestRunner) {
-    site.runner.send_command(RunnerCommand::SetSession(SessionId(3)));
-    site.runner.send_command(RunnerCommand::SetKnownTickets(vec![(WEB_TICKET, "web".to_owned())]));
+fn set_session_id_and_known_tickets(site: &TestRunner) {
+    site.handle.send_command(RunnerCommand::SetSession(SessionId(3)));
+    site.handle.send_command(RunnerCommand::SetKnownTickets(vec![(WEB_TICKET, "web".to_owned())]));
 }
 
 #[test]
-fn hanging_handler_blocks_readiness_and_is_killed() {
+fn hanging_before_acquire_handler_blocks_readiness_and_is_killed() {
     let ticket = "[[ticket]]\nname = \"web\"\n[[ticket.gate]]\nhandler = [\"DIR/hang\"]\n\
                   timeout = \"300ms\"\ninterval = \"400ms\"\n";
     let mut fixture = RunnerFixture::new("off", ticket);
@@ -400,18 +404,23 @@ fn hanging_handler_blocks_readiness_and_is_killed() {
     );
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
-        send_session_and_tickets(&site);
+        set_session_id_and_known_tickets(&site);
         let event = site
-            .wait_for_event("the refusal", |e| blocked_reason(e).contains("still running"))
+            .wait_for_event("the refusal", |e| {
+                first_ticket_blocked_reason(e).contains("still running")
+            })
             .await;
-        assert!(blocked_reason(&event).contains("hang was still running after 300ms"), "{event:?}");
-        assert_eq!(as_readiness(&event).unwrap().session, SessionId(3));
+        assert!(
+            first_ticket_blocked_reason(&event).contains("hang was still running after 300ms"),
+            "{event:?}"
+        );
+        assert_eq!(readiness_from_event(&event).unwrap().session, SessionId(3));
         let group: i32 = fixture.read_file("pid").trim().parse().unwrap();
         let has_exited =
             || nix::sys::signal::killpg(nix::unistd::Pid::from_raw(group), None).is_err();
         std::fs::write(fixture.path("calm"), "").unwrap();
         site.wait_for_event("the consent", |e| {
-            as_readiness(e).is_some_and(|r| r.tickets.is_empty())
+            readiness_from_event(e).is_some_and(|r| r.tickets.is_empty())
         })
         .await;
         wait_for_async("the end of what it started", WAIT_TIMEOUT, async || has_exited()).await;
@@ -419,7 +428,7 @@ fn hanging_handler_blocks_readiness_and_is_killed() {
 }
 
 #[test]
-fn handlers_receive_booth_and_tierce_env_vars() {
+fn before_acquire_handlers_receive_booth_and_tierce_env_vars() {
     let ticket = "[[ticket]]\nname = \"web\"\n\
                   [[ticket.gate]]\nhandler = [\"DIR/ask\", \"word\"]\ninterval = \"200ms\"\n";
     let mut fixture = RunnerFixture::new("off", ticket);
@@ -429,9 +438,11 @@ fn handlers_receive_booth_and_tierce_env_vars() {
     );
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
-        send_session_and_tickets(&site);
-        site.wait_for_event("consent", |e| as_readiness(e).is_some_and(|r| r.tickets.is_empty()))
-            .await;
+        set_session_id_and_known_tickets(&site);
+        site.wait_for_event("consent", |e| {
+            readiness_from_event(e).is_some_and(|r| r.tickets.is_empty())
+        })
+        .await;
         wait_for_async("the handler's run", WAIT_TIMEOUT, async || fixture.path("env").exists())
             .await;
         let env = fixture.read_file("env");
@@ -450,8 +461,8 @@ fn handlers_receive_booth_and_tierce_env_vars() {
         }
         assert!(env.contains("BOOTH_CONF_NAME=") && !env.contains("CARGO"), "{env}");
         site.renew_lease();
-        site.start_ticket(8);
-        site.wait_until_started(8).await;
+        site.start_web_ticket(8);
+        site.wait_until_web_started(8).await;
         wait_for_async("the term", WAIT_TIMEOUT, async || {
             fixture.read_file("env").contains("TIERCE_TERM=8")
         })
@@ -468,8 +479,8 @@ fn killed_guard_is_reported_restarted_and_rearmed() {
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         let mut client = tierce_guard::GuardClient::connect(&fixture.path("guard.sock")).unwrap();
         client.request_status().unwrap();
         let reply = loop {
@@ -485,12 +496,13 @@ fn killed_guard_is_reported_restarted_and_rearmed() {
         site.wait_for_event("the loss", |e| matches!(e, RunnerEvent::GuardLost(_))).await;
         site.wait_for_event("the return", |e| matches!(e, RunnerEvent::GuardRestored)).await;
         let line = "L2 guard (record)".to_owned();
-        site.wait_for_ticket_view("armed again", |r| r.protection_lines.contains(&line)).await;
+        site.wait_for_web_status("armed again", |r| r.protection_descriptions.contains(&line))
+            .await;
         println!("guarded again {:?} after the kill", started_at.elapsed());
         assert_eq!(running_resources(&fixture), ["a"]);
-        assert_eq!(site.resource_history(), ["a: started"], "the resource was not restarted");
-        site.stop_ticket(7, StopReason::Handover);
-        site.wait_until_stopped(7).await;
+        assert_eq!(site.resource_history_lines(), ["a: started"], "the resource was not restarted");
+        site.stop_web_ticket(7, StopReason::Handover);
+        site.wait_until_web_stopped(7).await;
     });
 }
 
@@ -502,41 +514,44 @@ fn missing_guard_blocks_start_but_disabled_guard_does_not() {
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(7);
+        site.start_web_ticket(7);
         let lost =
             site.wait_for_event("the loss", |e| matches!(e, RunnerEvent::GuardLost(_))).await;
         assert!(format!("{lost:?}").contains("cannot be started"), "{lost:?}");
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let run = site.wait_for_ticket_view("waiting", |r| r.phase == RunPhase::Starting).await;
-        assert!(run.protection_lines.iter().any(|l| l.starts_with("no L2 guard: ")), "{run:?}");
+        let status = site.wait_for_web_status("waiting", |r| r.phase == RunPhase::Starting).await;
+        assert!(
+            status.protection_descriptions.iter().any(|l| l.starts_with("no L2 guard: ")),
+            "{status:?}"
+        );
         assert_eq!(running_resources(&fixture), [""; 0]);
     });
     let fixture = RunnerFixture::new("off", &dummy_ticket_toml(&["a"]));
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
-        let run = site.wait_for_ticket_view("running", |r| r.phase == RunPhase::Running).await;
-        assert_eq!(run.protection_lines, ["L0 agent timer", "no L2 guard: it is off"]);
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
+        let status = site.wait_for_web_status("running", |r| r.phase == RunPhase::Running).await;
+        assert_eq!(status.protection_descriptions, ["L0 agent timer", "no L2 guard: it is off"]);
     });
 }
 
 #[test]
-fn local_freeze_policy_obeys_stop_and_fence_policy_needs_guard() {
+fn runner_obeys_stop_despite_freeze_policy_and_needs_guard_for_fence_policy() {
     let freeze = dummy_ticket_toml(&["a"])
         .replace("name = \"web\"", "name = \"web\"\nloss-policy = \"freeze\"");
     let fixture = RunnerFixture::new("record", &freeze);
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
-        let run = site.wait_for_ticket_view("running", |r| r.phase == RunPhase::Running).await;
-        assert!(run.protection_lines[0].starts_with("FREEZE"), "{run:?}");
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
+        let status = site.wait_for_web_status("running", |r| r.phase == RunPhase::Running).await;
+        assert!(status.protection_descriptions[0].starts_with("FREEZE"), "{status:?}");
         // The runner must obey this stop although its own config says `freeze`. The holder sends it
         // only if the policy in the ledger is not `freeze`, and then another site may start the
         // service.
-        site.stop_ticket(7, StopReason::LeaseEnding);
-        site.wait_until_stopped(7).await;
+        site.stop_web_ticket(7, StopReason::LeaseEnding);
+        site.wait_until_web_stopped(7).await;
         assert_eq!(running_resources(&fixture), [""; 0]);
     });
     let fence = dummy_ticket_toml(&["a"])
@@ -544,7 +559,7 @@ fn local_freeze_policy_obeys_stop_and_fence_policy_needs_guard() {
     let fixture = RunnerFixture::new("off", &fence);
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
+        site.start_web_ticket(7);
         let event = site
             .wait_for_event("the failed start", |e| matches!(e, RunnerEvent::StartFailed { .. }))
             .await;
@@ -569,10 +584,10 @@ fn many_tickets_without_resources_start_cheaply_and_runner_stays_responsive() {
         let before = rss();
         let started_at = Instant::now();
         let known = (1..=TICKET_COUNT).map(|id| (TicketId(id), name(id))).collect();
-        site.runner.send_command(RunnerCommand::SetKnownTickets(known));
+        site.handle.send_command(RunnerCommand::SetKnownTickets(known));
         for id in 1..=TICKET_COUNT {
             let ticket = TicketId(id);
-            site.runner.send_command(RunnerCommand::Run { ticket, name: name(id), term: Term(1) });
+            site.handle.send_command(RunnerCommand::Run { ticket, name: name(id), term: Term(1) });
         }
         let last = |e: &RunnerEvent| {
             matches!(e, RunnerEvent::Started { ticket, .. } if *ticket == TicketId(TICKET_COUNT))
@@ -584,7 +599,7 @@ fn many_tickets_without_resources_start_cheaply_and_runner_stays_responsive() {
         assert!(rss_growth < 16 * 1024, "{rss_growth} kB");
         let started = |e: &&RunnerEvent| matches!(e, RunnerEvent::Started { .. });
         assert_eq!(site.received_events.iter().filter(started).count(), TICKET_COUNT as usize);
-        assert_eq!(site.runner.view().await.bare_ticket_count, TICKET_COUNT);
+        assert_eq!(site.handle.view().await.held_bare_ticket_count, TICKET_COUNT);
         // A site renews its lease only while its runner responds (R15). So `Alive` must arrive at
         // least once per renewal interval of 200 ms, which makes ten in two seconds.
         let (mut alive, started_at) = (0, Instant::now());

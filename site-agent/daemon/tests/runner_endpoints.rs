@@ -26,7 +26,7 @@ fn command_stdout(args: &[&str]) -> String {
 }
 
 /// Affects only the calling thread and the processes that it spawns.
-fn enter_network_namespace() {
+fn enter_new_network_namespace() {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
 }
@@ -45,36 +45,36 @@ fn address_follows_ticket_and_expires_when_agent_is_frozen() {
     if !has_root() {
         return;
     }
-    enter_network_namespace();
+    enter_new_network_namespace();
     // The guard is off, so only the kernel enforces the lease while the agent is frozen.
     let fixture = RunnerFixture::new("off", ADDRESS_TICKET_TOML);
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         assert!(
             has_service_address() && is_gate_open(),
             "{}",
             command_stdout(&["nft", "list", "ruleset"])
         );
-        let run = site.wait_for_ticket_view("running", |r| r.phase == RunPhase::Running).await;
+        let status = site.wait_for_web_status("running", |r| r.phase == RunPhase::Running).await;
         let layers =
             ["L0 agent timer", "L1 kernel gate", "L1 address lifetime", "no L2 guard: it is off"];
-        assert_eq!(run.protection_lines, layers);
+        assert_eq!(status.protection_descriptions, layers);
 
-        site.stop_ticket(7, StopReason::Handover);
-        site.wait_until_stopped(7).await;
+        site.stop_web_ticket(7, StopReason::Handover);
+        site.wait_until_web_stopped(7).await;
         assert!(!has_service_address() && !is_gate_open());
 
-        site.start_ticket(8);
-        site.wait_until_started(8).await;
+        site.start_web_ticket(8);
+        site.wait_until_web_started(8).await;
         site.renew_lease();
-        let deadline = rig::holder_now() + Duration::from_millis(2_920);
+        let deadline = rig::holder_clock_now() + Duration::from_millis(2_920);
         tokio::time::sleep(Duration::from_millis(100)).await;
         // Blocking the runtime's only thread freezes the agent.
         std::thread::sleep(Duration::from_secs(2));
         assert!(is_gate_open() && has_service_address(), "the lease is still valid");
-        while rig::holder_now() < deadline {
+        while rig::holder_clock_now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
         }
         assert!(
@@ -92,14 +92,14 @@ fn renewals_keep_address_up_and_guard_removes_it_after_agent_exit() {
     if !has_root() {
         return;
     }
-    enter_network_namespace();
+    enter_new_network_namespace();
     let fixture = RunnerFixture::new("record", ADDRESS_TICKET_TOML);
     let first = build_runtime();
     first.block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         let started_at = Instant::now();
         while started_at.elapsed() < Duration::from_secs(4) {
             assert!(is_gate_open() && has_service_address(), "after {:?}", started_at.elapsed());
@@ -123,17 +123,17 @@ fn address_removed_from_config_is_no_longer_gated() {
     if !has_root() {
         return;
     }
-    enter_network_namespace();
+    enter_new_network_namespace();
     let fixture = RunnerFixture::new("off", ADDRESS_TICKET_TOML);
     let is_gated =
         || command_stdout(&["nft", "list", "table", "inet", "tierce"]).contains("192.0.2.10");
     let first = build_runtime();
     first.block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
-        site.stop_ticket(7, StopReason::Handover);
-        site.wait_until_stopped(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
+        site.stop_web_ticket(7, StopReason::Handover);
+        site.wait_until_web_stopped(7).await;
     });
     drop(first);
     assert!(is_gated());
@@ -149,14 +149,14 @@ fn missing_net_admin_fails_required_gate_and_degrades_preferred_gate() {
     if !has_root() {
         return;
     }
-    enter_network_namespace();
+    enter_new_network_namespace();
     // Capabilities are per thread, so other tests keep CAP_NET_ADMIN.
     drop_net_admin();
     let gate_only = ADDRESS_TICKET_TOML.replace("interface = \"lo\"\n", "");
     let fixture = RunnerFixture::new("off", &gate_only);
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
+        site.start_web_ticket(7);
         let event = site
             .wait_for_event("the failed start", |e| matches!(e, RunnerEvent::StartFailed { .. }))
             .await;
@@ -166,12 +166,15 @@ fn missing_net_admin_fails_required_gate_and_degrades_preferred_gate() {
     let fixture = RunnerFixture::new("off", &gate_only.replace("required", "preferred"));
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
-        let run = site.wait_for_ticket_view("running", |r| r.phase == RunPhase::Running).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
+        let status = site.wait_for_web_status("running", |r| r.phase == RunPhase::Running).await;
         assert!(
-            run.protection_lines.iter().any(|l| l.starts_with("no L1 kernel gate: not permitted")),
-            "{run:?}"
+            status
+                .protection_descriptions
+                .iter()
+                .any(|l| l.starts_with("no L1 kernel gate: not permitted")),
+            "{status:?}"
         );
     });
 }
@@ -194,17 +197,19 @@ fn drop_net_admin() {
     }
 }
 
-fn dns_name(text: &str) -> Name {
+fn parse_dns_name(text: &str) -> Name {
     Name::from_ascii(text).unwrap()
 }
 
-fn query_deadline() -> TokioInstant {
+fn dns_query_deadline() -> TokioInstant {
     TokioInstant::now() + Duration::from_secs(20)
 }
 
 async fn resolve_service_name(server: SocketAddr) -> Vec<IpAddr> {
     let response =
-        query(server, &dns_name("www.demo.test."), RecordType::A, query_deadline()).await.unwrap();
+        query(server, &parse_dns_name("www.demo.test."), RecordType::A, dns_query_deadline())
+            .await
+            .unwrap();
     response.addresses()
 }
 
@@ -224,7 +229,7 @@ fn route_and_dns_follow_ticket_and_stale_term_fails_start() {
     build_runtime().block_on(async {
         let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
         let name_server =
-            EmbeddedNameServer::bind(any_port, &dns_name("demo.test."), &[]).await.unwrap();
+            EmbeddedNameServer::bind(any_port, &parse_dns_name("demo.test."), &[]).await.unwrap();
         let config = CollectorConfig::loopback(Asn(65_000), Duration::from_secs(9));
         let collector = Collector::bind(config).await.unwrap().spawn();
         let server = name_server.local_addr();
@@ -234,18 +239,21 @@ fn route_and_dns_follow_ticket_and_stale_term_fails_start() {
         let prefix: IpNet = "192.0.2.10/32".parse().unwrap();
 
         let mut site = fixture.start_runner();
-        wait_for_async("the session", WAIT_TIMEOUT, async || !collector.peers().is_empty()).await;
+        wait_for_async("the session", WAIT_TIMEOUT, async || {
+            !collector.established_peers().is_empty()
+        })
+        .await;
         let started_at = Instant::now();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         println!("started in {:?}", started_at.elapsed());
         assert_eq!(resolve_service_name(server).await, ["192.0.2.10".parse::<IpAddr>().unwrap()]);
         wait_for_async("the route", WAIT_TIMEOUT, async || collector.best_route(&prefix).is_some())
             .await;
         assert_eq!(collector.best_route(&prefix).unwrap().med.0, u32::MAX - 7);
 
-        site.stop_ticket(7, StopReason::Handover);
-        site.wait_until_stopped(7).await;
+        site.stop_web_ticket(7, StopReason::Handover);
+        site.wait_until_web_stopped(7).await;
         wait_for_async("the withdrawal", WAIT_TIMEOUT, async || {
             collector.best_route(&prefix).is_none()
         })
@@ -255,17 +263,17 @@ fn route_and_dns_follow_ticket_and_stale_term_fails_start() {
         // A holder with a newer term updates the name, so a start with term 8 must fail.
         let newer = FencedUpdate {
             server,
-            zone: dns_name("demo.test."),
-            name: dns_name("www.demo.test."),
+            zone: parse_dns_name("demo.test."),
+            name: parse_dns_name("www.demo.test."),
             addrs: vec!["192.0.2.20".parse().unwrap()],
             ttl: 1,
             term: tierce_dns::DnsTerm(9),
             site: SiteName::new("rome").unwrap(),
             nonce: Nonce::random().unwrap(),
-            tsig: None,
+            tsig_key: None,
         };
-        newer.apply(query_deadline()).await.unwrap();
-        site.start_ticket(8);
+        newer.apply(dns_query_deadline()).await.unwrap();
+        site.start_web_ticket(8);
         let event = site
             .wait_for_event("the failed start", |e| matches!(e, RunnerEvent::StartFailed { .. }))
             .await;
@@ -279,25 +287,26 @@ fn route_and_dns_follow_ticket_and_stale_term_fails_start() {
 fn unreachable_dns_server_does_not_block_start_and_is_retried() {
     build_runtime().block_on(async {
         let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let first = EmbeddedNameServer::bind(any_port, &dns_name("demo.test."), &[]).await.unwrap();
+        let first =
+            EmbeddedNameServer::bind(any_port, &parse_dns_name("demo.test."), &[]).await.unwrap();
         let server = first.local_addr();
         drop(first);
         let ticket = dns_and_bgp_ticket_toml(server, "127.0.0.1:9".parse().unwrap());
         let fixture = RunnerFixture::new("off", ticket.split("[ticket.bgp]").next().unwrap());
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
-        let run = site
-            .wait_for_ticket_view("the DNS error", |r| {
-                r.protection_lines.iter().any(|l| l.starts_with("no L4 (DNS)"))
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
+        let status = site
+            .wait_for_web_status("the DNS error", |r| {
+                r.protection_descriptions.iter().any(|l| l.starts_with("no L4 (DNS)"))
             })
             .await;
-        assert_eq!(run.phase, RunPhase::Running);
+        assert_eq!(status.phase, RunPhase::Running);
         let name_server =
-            EmbeddedNameServer::bind(server, &dns_name("demo.test."), &[]).await.unwrap();
+            EmbeddedNameServer::bind(server, &parse_dns_name("demo.test."), &[]).await.unwrap();
         tokio::spawn(name_server.serve(std::future::pending()));
-        site.wait_for_ticket_view("DNS recovery", |r| {
-            !r.protection_lines.iter().any(|l| l.starts_with("no L4"))
+        site.wait_for_web_status("DNS recovery", |r| {
+            !r.protection_descriptions.iter().any(|l| l.starts_with("no L4"))
         })
         .await;
         assert_eq!(resolve_service_name(server).await.len(), 1);
@@ -309,7 +318,7 @@ fn emptied_dns_key_file_is_reported_and_reread() {
     const TSIG_KEY: &str =
         "key site { algorithm hmac-sha256; secret \"c2VjcmV0LXNlY3JldC1zZWNy\"; };";
     build_runtime().block_on(async {
-        let (any_port, zone) = ("127.0.0.1:0".parse().unwrap(), dns_name("demo.test."));
+        let (any_port, zone) = ("127.0.0.1:0".parse().unwrap(), parse_dns_name("demo.test."));
         let server = EmbeddedNameServer::bind(any_port, &zone, &[]).await.unwrap().local_addr();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, TSIG_KEY).unwrap();
@@ -318,18 +327,18 @@ fn emptied_dns_key_file_is_reported_and_reread() {
         let ticket = format!("{ticket}key-file = '{}'\n", file.path().display());
         let fixture = RunnerFixture::new("off", &ticket);
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         std::fs::write(&file, "").unwrap();
         let is_key_error = |reason: &String| reason.contains("the key file");
-        site.wait_for_ticket_view("the reason", |r| r.dns_error.as_ref().is_some_and(is_key_error))
+        site.wait_for_web_status("the reason", |r| r.dns_error.as_ref().is_some_and(is_key_error))
             .await;
         std::fs::write(&file, TSIG_KEY).unwrap();
         let key = tierce_dns::TsigKey::parse(TSIG_KEY).unwrap();
         let name_server =
             EmbeddedNameServer::bind_with_tsig(server, &zone, &[], key).await.unwrap();
         tokio::spawn(name_server.serve(std::future::pending()));
-        site.wait_for_ticket_view("the update", |r| r.dns_error.is_none()).await;
+        site.wait_for_web_status("the update", |r| r.dns_error.is_none()).await;
     });
 }
 
@@ -341,25 +350,25 @@ fn route53_update_survives_throttling_and_stale_term_stops_service() {
     let dir = tempfile::tempdir().unwrap();
     let mut aws = tierce_tests::route53::FakeRoute53::start(dir.path());
     build_runtime().block_on(async {
-        let fixture = RunnerFixture::new("off", &aws.ticket_config());
+        let fixture = RunnerFixture::new("off", &aws.ticket_config_toml());
         let mut site = fixture.start_runner();
         aws.send_command(&format!("faults{}", " Throttling".repeat(99)));
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
-        site.wait_for_ticket_view("the DNS error", |r| r.dns_error.is_some()).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
+        site.wait_for_web_status("the DNS error", |r| r.dns_error.is_some()).await;
         aws.send_command("faults");
-        site.wait_for_ticket_view("the update", |r| r.dns_error.is_none()).await;
+        site.wait_for_web_status("the update", |r| r.dns_error.is_none()).await;
         assert_eq!(aws.send_command("get www.demo.test. A"), "192.0.2.10");
         let fence = aws.send_command("get _ticket.www.demo.test. TXT");
         assert!(fence.contains("term=7 "), "{fence}");
-        site.stop_ticket(7, StopReason::Handover);
-        site.wait_until_stopped(7).await;
+        site.stop_web_ticket(7, StopReason::Handover);
+        site.wait_until_web_stopped(7).await;
 
         let newer = fence.replace("term=7", "term=9");
         aws.send_command(&format!("put _ticket.www.demo.test. TXT {newer}"));
-        site.start_ticket(8);
+        site.start_web_ticket(8);
         site.wait_for_event("the refusal", |e| format!("{e:?}").contains("newer term 9")).await;
-        site.wait_for_ticket_view("the stop", |r| r.phase != RunPhase::Running).await;
+        site.wait_for_web_status("the stop", |r| r.phase != RunPhase::Running).await;
         assert_eq!(aws.send_command("get _ticket.www.demo.test. TXT"), newer);
     });
 }
@@ -391,7 +400,7 @@ fn bird_announces_route_and_reannounces_after_restart() {
     if !has_root_and_programs(&["/usr/sbin/bird"]) {
         return;
     }
-    enter_network_namespace();
+    enter_new_network_namespace();
     let router = "[ticket.router]\ndaemon = \"bird\"\nprefix = \"192.0.2.10/32\"\n\
                   socket = \"DIR/bird.ctl\"\nbase-term = 5\n";
     let fixture = RunnerFixture::new("off", &format!("[[ticket]]\nname = \"web\"\n{router}"));
@@ -403,16 +412,19 @@ fn bird_announces_route_and_reannounces_after_restart() {
         let prefix: IpNet = "192.0.2.10/32".parse().unwrap();
         let metric = || collector.best_route(&prefix).map(|route| route.med.0);
         let mut daemon = spawn_bird(&fixture, &required_config, collector.local_addr());
-        wait_for_async("the session", WAIT_TIMEOUT, async || !collector.peers().is_empty()).await;
+        wait_for_async("the session", WAIT_TIMEOUT, async || {
+            !collector.established_peers().is_empty()
+        })
+        .await;
 
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         wait_for_async("the route", WAIT_TIMEOUT, async || metric() == Some(u32::MAX - 2)).await;
         let is_advertised = |r: &LocalTicketStatus| {
             r.routes.iter().flat_map(|route| &route.peers).any(|peer| peer.metric.is_some())
         };
-        site.wait_for_ticket_view("the advertised metric", is_advertised).await;
+        site.wait_for_web_status("the advertised metric", is_advertised).await;
 
         daemon.kill().unwrap();
         daemon.wait().unwrap();
@@ -421,8 +433,8 @@ fn bird_announces_route_and_reannounces_after_restart() {
         wait_for_async("the route again", WAIT_TIMEOUT, async || metric() == Some(u32::MAX - 2))
             .await;
 
-        site.stop_ticket(7, StopReason::Handover);
-        site.wait_until_stopped(7).await;
+        site.stop_web_ticket(7, StopReason::Handover);
+        site.wait_until_web_stopped(7).await;
         wait_for_async("the withdrawal", WAIT_TIMEOUT, async || metric().is_none()).await;
 
         // If BIRD is down during the stop, it must not relearn the route when it restarts.
@@ -431,24 +443,24 @@ fn bird_announces_route_and_reannounces_after_restart() {
                 Command::new("ip").args(["route", "show", "table", "7411"]).output().unwrap();
             String::from_utf8_lossy(&list.stdout).contains("192.0.2.10")
         };
-        site.start_ticket(8);
-        site.wait_until_started(8).await;
+        site.start_web_ticket(8);
+        site.wait_until_web_started(8).await;
         wait_for_async("the route in the kernel", WAIT_TIMEOUT, async || has_kernel_route()).await;
         daemon.kill().unwrap();
         daemon.wait().unwrap();
-        site.stop_ticket(8, StopReason::Handover);
-        site.wait_until_stopped(8).await;
+        site.stop_web_ticket(8, StopReason::Handover);
+        site.wait_until_web_stopped(8).await;
         wait_for_async("removal of the kernel route", WAIT_TIMEOUT, async || !has_kernel_route())
             .await;
     });
 }
 
 #[test]
-fn peer_change_closes_old_session_and_withdraws_standby_route() {
+fn bgp_peer_change_closes_old_session_and_withdraws_standby_route() {
     if !has_root() {
         return;
     }
-    enter_network_namespace(); // Keeps the gate's rules off the host.
+    enter_new_network_namespace(); // Keeps the gate's rules off the host.
     build_runtime().block_on(async {
         let config = || CollectorConfig::loopback(Asn(65_000), Duration::from_secs(9));
         let first = Collector::bind(config()).await.unwrap().spawn();
@@ -470,13 +482,15 @@ fn peer_change_closes_old_session_and_withdraws_standby_route() {
         .await;
 
         fixture.write_config(&ticket(second.local_addr()));
-        site.runner.reconfigure(fixture.load_config().tickets, fixture.load_config().timing());
+        site.handle.reconfigure(fixture.load_config().tickets, fixture.load_config().timing());
         wait_for_async("the new router's route", WAIT_TIMEOUT, async || {
             second.best_route(&prefix).is_some()
         })
         .await;
-        wait_for_async("the old session to close", WAIT_TIMEOUT, async || first.peers().is_empty())
-            .await;
+        wait_for_async("the old session to close", WAIT_TIMEOUT, async || {
+            first.established_peers().is_empty()
+        })
+        .await;
         assert!(first.best_route(&prefix).is_none());
     });
 }

@@ -20,7 +20,8 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// For resources that must keep running after the loss of their ticket.
+    /// Returns a lease that never expires, for resources that must keep running after the loss of
+    /// their ticket.
     pub fn endless(term: u64) -> Self {
         let never = Duration::from_nanos(u64::MAX);
         Self { term, stop_at: never, egress_cutoff_at: never, has_unenrolled_dependents: true }
@@ -32,12 +33,13 @@ impl Lease {
 
     /// Returns `true` if the containment registry lists everything that runs under `term`, so that
     /// stopping the registry's members stops the whole ticket (rule C3).
-    pub fn covers_only_members(&self, term: u64) -> bool {
+    pub fn covers_only_enrolled_resources(&self, term: u64) -> bool {
         self.term == term && !self.has_unenrolled_dependents && !is_active(Bug::ResetDespiteProof)
     }
 }
 
-/// Cgroups are killed halfway through the stop budget, which leaves the rest for other stops (C4).
+/// Returns the middle of the stop budget. Killing cgroups then leaves the second half for the
+/// resources that need a stop action, such as a mount (rule C4).
 pub fn cgroup_kill_time(stop_at: Duration, cutoff_at: Duration) -> Duration {
     if is_active(Bug::KillsLate) {
         cutoff_at

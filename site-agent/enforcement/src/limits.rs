@@ -5,13 +5,13 @@ use std::time::Duration;
 /// Applies to planned stops. Exceeds systemd's default of 90 s, so that systemd times out first.
 pub const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(100);
 /// Added to a unit's `TimeoutStopSec` to derive the default stop timeout.
-pub const UNIT_STOP_MARGIN: Duration = Duration::from_secs(10);
-/// Caps the derived timeout of a unit with `TimeoutStopSec=infinity`.
+pub const UNIT_STOP_TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
+/// Caps the stop timeout that is derived from a unit's `TimeoutStopSec`, which may be `infinity`.
 pub const MAX_UNIT_STOP_TIMEOUT: Duration = Duration::from_hours(1);
 /// A running resource's restart count is reset this long after its last failure.
-pub const FAILURE_EXPIRY: Duration = Duration::from_mins(10);
+pub const RESTART_COUNT_EXPIRY: Duration = Duration::from_mins(10);
 /// A resource that was last seen stopped longer ago than this is probed again before its start.
-pub const MAX_PROBE_AGE: Duration = Duration::from_secs(10);
+pub const MAX_PROBE_AGE_AT_START: Duration = Duration::from_secs(10);
 /// A standby probes at the resource's monitor interval, but never more often than this.
 pub const MIN_STANDBY_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before a failed stop is retried, until `OVERDUE_STOP_RETRY_INTERVAL` takes over.
@@ -24,4 +24,4 @@ pub const OVERDUE_STOP_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub const MAX_STOP_RETRY_TIMEOUT: Duration = Duration::from_mins(10);
 /// An urgent stop action gets this much time even if less of the stop budget remains, because a
 /// shorter timeout would only abort the action halfway.
-pub const MIN_STOP_TIMEOUT: Duration = Duration::from_millis(50);
+pub const MIN_URGENT_STOP_TIMEOUT: Duration = Duration::from_millis(50);

@@ -19,8 +19,8 @@ pub enum StopAttemptResult {
     PreemptedByKill,
 }
 
-/// The remaining steps of a stop. All except `ReturnResult` end with a kill, and fail if a process
-/// survives.
+/// The steps that follow the first stop action. All variants except `ReturnResult` include a kill
+/// of the cgroup, and the stop fails if a process survives that kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopEscalation {
     ReturnResult,
@@ -65,7 +65,7 @@ pub struct CgroupState {
 }
 
 impl CgroupState {
-    /// The empty cgroup of a contained resource proves the stop, regardless of action results.
+    /// The empty cgroup of a contained resource proves the stop, whatever its stop action returned.
     pub fn proves_stop(self) -> bool {
         (self.is_contained || is_active(Bug::EmptyProvesUncontained))
             && (self.is_populated == Some(false) || is_active(Bug::PopulatedProvesStop))

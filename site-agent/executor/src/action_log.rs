@@ -37,7 +37,7 @@ impl ActionLogEntry<'_> {
     }
 
     /// Logs an error with the meaning of an OCF exit code. `detail` may be empty.
-    pub fn log_exit_code(self, code: i32, detail: &str) {
+    pub fn log_failure_with_exit_code(self, code: i32, detail: &str) {
         let separator = if detail.is_empty() { "" } else { ": " };
         self.log_failure(&format!("{}{separator}{detail}", crate::Status::from_ocf_code(code)));
     }

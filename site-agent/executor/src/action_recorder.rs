@@ -41,7 +41,7 @@ pub struct StartedResource {
 }
 
 impl ActionRecorder {
-    pub(crate) fn list_started(
+    pub(crate) fn list_started_resources(
         settings: &Settings,
     ) -> (Vec<StartedResource>, Vec<UnreadableRecord>) {
         let records = ResourceRecordStore::new(settings);
@@ -76,7 +76,7 @@ impl ActionRecorder {
     }
 
     /// An action that may start the resource is recorded before it runs.
-    pub(crate) fn before_action(
+    pub(crate) fn record_start_in_advance(
         &self,
         spec: &ResourceSpec,
         action: Action,
@@ -88,9 +88,10 @@ impl ActionRecorder {
         }
     }
 
-    /// A stop, demotion or probe gets the parameters with which the resource was started. Recurring
-    /// monitors may have their own. The `CRM_meta_*` values are always the current ones.
-    pub(crate) fn effective_spec<'a>(
+    /// A stop, demotion or probe gets the parameters with which the resource was started. Other
+    /// actions get `spec` unchanged, because a recurring monitor may have parameters of its own.
+    /// The `CRM_meta_*` values are always the current ones.
+    pub(crate) fn spec_for_action<'a>(
         &self,
         settings: &Settings,
         spec: &'a ResourceSpec,
@@ -114,9 +115,10 @@ impl ActionRecorder {
         Cow::Owned(ResourceSpec { agent, params: params.collect(), ..spec.clone() })
     }
 
-    /// Updates the record, and turns an outcome that cannot prove a stop into an error: other nodes
-    /// rely on a probe to decide whether the resource may start elsewhere.
-    pub(crate) fn after_action(
+    /// Updates the record. If the outcome claims that the resource is not running but cannot prove
+    /// it, returns an error outcome instead, because other nodes would take the claim as permission
+    /// to start the resource.
+    pub(crate) fn record_and_vet_outcome(
         self,
         spec: &ResourceSpec,
         action: Action,

@@ -21,7 +21,7 @@ use crate::membership::RegistryMembership;
 use crate::outcome::{Outcome, Status};
 use crate::settings::Settings;
 use crate::spec::{Action, ActionContext, AgentClass, ResourceSpec};
-use crate::tag::Tag;
+use crate::tag::TicketProcessTag;
 
 /// Returned by the child if the lease has expired. `exec` itself never fails with `ETIME`.
 pub(crate) const LEASE_EXPIRED_ERRNO: i32 = libc::ETIME;
@@ -47,18 +47,18 @@ pub(crate) fn build_action_command(
     };
     command.envs(&context.env);
     let tag = context.env.get("TIERCE_TICKET").map(|ticket| settings.process_tag(ticket));
-    let tag = tag.filter(|_| cgroup.is_none() || spec.contained != Some(true));
-    isolate_child(&mut command, settings, cgroup, tag)
+    let tag = tag.filter(|_| cgroup.is_none() || spec.declared_contained != Some(true));
+    isolate_action_process(&mut command, settings, cgroup, tag)
         .map_err(|e| Box::new(netns_error_outcome(settings, &e)))?;
     if !is_self_protected(&spec.agent) {
-        reset_process_attributes(&mut command, action);
+        reset_umask_and_priorities(&mut command, action);
     }
     let membership = RegistryMembership::new(settings, spec);
     if matches!(action, Action::Start | Action::Promote | Action::MigrateFrom)
         && membership.can_enroll()
-        && !context.is_manual
+        && !context.is_run_by_operator
     {
-        check_leases_before_exec(&mut command, membership.registry, &context.tickets);
+        require_valid_leases_before_exec(&mut command, membership.registry, &context.tickets);
     }
     Ok((command, map_exit_code))
 }
@@ -66,7 +66,7 @@ pub(crate) fn build_action_command(
 /// The lease check (rule C6) runs in the child, because this process could freeze between a check
 /// of its own and the fork. The child already has its cgroup or process tag when it checks, so a
 /// later stop finds the child.
-fn check_leases_before_exec(command: &mut Command, registry: Registry, tickets: &[String]) {
+fn require_valid_leases_before_exec(command: &mut Command, registry: Registry, tickets: &[String]) {
     let mut tickets: Vec<_> = tickets.iter().map(|name| registry.ticket_dir(name)).collect();
     tickets.retain(|ticket| ticket.read_lease().is_some() || GuardRegistration::exists(*ticket));
     // SAFETY: the reads of the leases and of the clock neither allocate nor take locks.
@@ -94,16 +94,16 @@ fn build_ocf_command(
     (command, Status::from_ocf_code)
 }
 
-/// On Debian, the script may hand over to systemd. That is fine: the service then runs in its own
-/// unit.
+/// On Debian, an init script may redirect the action to `systemctl`. That is allowed, and the
+/// service then runs in its own systemd unit.
 fn build_init_script_command(
     settings: &Settings,
     spec: &ResourceSpec,
     action: Action,
 ) -> Result<(Command, ExitCodeMapper), Box<Outcome>> {
     let (verb, map_exit_code): (_, ExitCodeMapper) = match action {
-        Action::Start | Action::Stop => (action.as_str(), Status::from_lsb_action),
-        Action::Monitor => ("status", Status::from_lsb_status),
+        Action::Start | Action::Stop => (action.as_str(), Status::from_lsb_action_code),
+        Action::Monitor => ("status", Status::from_lsb_status_code),
         _ => {
             let reason = format!("init scripts do not support {action}");
             return Err(Box::new(Outcome::with_reason(Status::Unimplemented, reason)));
@@ -162,7 +162,7 @@ fn set_ocf_environment(
 
 /// Keeps services from inheriting the daemon's umask, priority and OOM protection. Stops and
 /// monitors keep the last two, because they must work on an overloaded machine.
-pub(crate) fn reset_process_attributes(command: &mut Command, action: Action) {
+pub(crate) fn reset_umask_and_priorities(command: &mut Command, action: Action) {
     // SAFETY: runs in the child between fork and exec; all calls are plain system calls that
     // neither allocate nor take locks.
     unsafe {
@@ -180,13 +180,14 @@ pub(crate) fn reset_process_attributes(command: &mut Command, action: Action) {
     }
 }
 
-/// Gives the action its cgroup, its tag, its network namespace and a session of its own.
-/// The session lets one signal reach all its processes.
-fn isolate_child(
+/// Makes the action's process enter its cgroup and network namespace, take its process tag, and
+/// call `setsid`. After `setsid`, one signal to the process group reaches all processes of the
+/// action.
+fn isolate_action_process(
     command: &mut Command,
     settings: &Settings,
     cgroup: Option<CgroupProcsFile>,
-    tag: Option<Tag>,
+    tag: Option<TicketProcessTag>,
 ) -> std::io::Result<()> {
     let netns = settings.netns_path.as_ref().map(std::fs::File::open).transpose()?;
     // SAFETY: runs in the child between fork and exec; all calls are plain system calls that
@@ -198,7 +199,7 @@ fn isolate_child(
             }
             setsid()?;
             cgroup.iter().try_for_each(CgroupProcsFile::add_current_process)?;
-            tag.into_iter().for_each(Tag::apply_to_current_process);
+            tag.into_iter().for_each(TicketProcessTag::apply_to_current_process);
             Ok(())
         });
     }

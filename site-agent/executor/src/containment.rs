@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::{AgentClass, AgentName};
 
-/// Determines how a resource can be terminated if its stop action fails.
+/// Whether killing a resource's cgroup ends all its effects. This decides how the resource can be
+/// terminated if its stop action fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Containment {
@@ -26,8 +27,8 @@ impl Containment {
         matches!(self, Self::Declared | Self::Assumed)
     }
 
-    /// Returns `true` if the resource may run under a ticket with automatic takeover only given a
-    /// safeguard: a machine reset, fencing, or the operator's acceptance of the risk.
+    /// Returns `true` if an automatic takeover of the resource's ticket requires a safeguard: a
+    /// machine reset, fencing, or the operator's acceptance of the risk.
     pub fn needs_safeguard(self) -> bool {
         matches!(self, Self::Uncontained(_))
     }
@@ -78,7 +79,7 @@ pub enum CgroupEscape {
 }
 
 /// What this machine has observed about a resource's containment. The default describes a script
-/// with no evidence against it.
+/// for which nothing suggests effects outside its cgroup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainmentObservation {
     /// Makes the resource uncontained, even if the operator has declared otherwise.

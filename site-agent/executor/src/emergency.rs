@@ -1,8 +1,9 @@
 //! Stops a ticket's resources when the process that manages them cannot.
 //!
-//! That process is dead, frozen or slow, and may have been in the middle of any action. The caller
-//! passes each resource to an [`EmergencyStop`], the last one started first, and then calls
-//! [`EmergencyStop::confirm`]. Only that result says that nothing runs. At every kind of site:
+//! The managing process is dead, frozen or slow, and may have been in the middle of any action. The
+//! caller passes the resources to an [`EmergencyStop`] in reverse start order, and then calls
+//! [`EmergencyStop::confirm`]. Only an `Ok` from that call proves that nothing runs. These rules
+//! hold at every kind of site:
 //!
 //! - A failure does not keep the other resources from being stopped.
 //! - A failed stop is repeated at least once, and until the deadline.
@@ -49,7 +50,7 @@ enum StopProgress {
 }
 
 #[derive(Debug)]
-struct StopTarget {
+struct ResourceToStop {
     record: ResourceRecord,
     spec: ResourceSpec,
 }
@@ -61,10 +62,10 @@ pub struct EmergencyStop<'a> {
     executor: &'a Executor,
     deadline: Instant,
     probe_budget: Option<Duration>,
-    env: BTreeMap<String, String>,
-    targets: Vec<(StopTarget, StopProgress)>,
+    action_env: BTreeMap<String, String>,
+    targets: Vec<(ResourceToStop, StopProgress)>,
     /// Permanent failures, which are never retried.
-    bad_records: Vec<StopFailure>,
+    unusable_record_failures: Vec<StopFailure>,
 }
 
 impl<'a> EmergencyStop<'a> {
@@ -77,7 +78,14 @@ impl<'a> EmergencyStop<'a> {
         unreadable: Vec<UnreadableRecord>,
     ) -> Self {
         let bad_records = unreadable.into_iter().map(StopFailure::UnreadableRecord).collect();
-        Self { executor, deadline, probe_budget: None, env, targets: Vec::new(), bad_records }
+        Self {
+            executor,
+            deadline,
+            probe_budget: None,
+            action_env: env,
+            targets: Vec::new(),
+            unusable_record_failures: bad_records,
+        }
     }
 
     /// Limits all probes together to `budget`. Use this if monitors may call the frozen resource
@@ -87,19 +95,25 @@ impl<'a> EmergencyStop<'a> {
     }
 
     /// Tries once to stop the resource, with the record's `stop_timeout`. `confirm` retries it.
-    pub async fn stop(&mut self, record: ResourceRecord) {
-        self.stop_all(vec![record], self.deadline).await;
+    pub async fn attempt_first_stop(&mut self, record: ResourceRecord) {
+        self.attempt_first_stops(vec![record], self.deadline).await;
     }
 
     /// Tries once to stop each resource, in order. So that one slow stop does not starve the
     /// others, an active systemd unit waits for earlier stops only until `ordered_until`, and an
     /// inactive unit does not wait at all.
-    pub async fn stop_all(&mut self, records: Vec<ResourceRecord>, ordered_until: Instant) {
+    pub async fn attempt_first_stops(
+        &mut self,
+        records: Vec<ResourceRecord>,
+        ordered_until: Instant,
+    ) {
         let mut targets = Vec::new();
         for record in records {
             match record.to_spec() {
-                Ok(spec) => targets.push(StopTarget { record, spec }),
-                Err(e) => self.bad_records.push(StopFailure::InvalidRecord(record.id, e.into())),
+                Ok(spec) => targets.push(ResourceToStop { record, spec }),
+                Err(e) => self
+                    .unusable_record_failures
+                    .push(StopFailure::InvalidRecord(record.id, e.into())),
             }
         }
         let (this, finished) = (&*self, &watch::Sender::new(vec![false; targets.len()]));
@@ -122,7 +136,8 @@ impl<'a> EmergencyStop<'a> {
                 // start permit.
                 let may_be_idle =
                     this.executor.settings().is_pacemaker_managed && !is_active && !is_unit;
-                let progress = if may_be_idle && this.probe_stopped(&target).await.is_ok() {
+                let progress = if may_be_idle && this.probe_expecting_stopped(&target).await.is_ok()
+                {
                     // Probe again later, because Pacemaker may still be able to start the script.
                     StopProgress::AwaitsProbe
                 } else {
@@ -158,7 +173,9 @@ impl<'a> EmergencyStop<'a> {
                 let (started_at, mut probes, this) = (Instant::now(), Vec::new(), &self);
                 for (target, progress) in batch {
                     if matches!(progress, StopProgress::AwaitsProbe) {
-                        probes.push(async move { *progress = this.verify_stopped(target).await });
+                        probes.push(async move {
+                            *progress = this.prove_stop_or_restore_record(target).await;
+                        });
                     }
                 }
                 join_all(probes).await;
@@ -177,12 +194,12 @@ impl<'a> EmergencyStop<'a> {
             StopProgress::Failed(failure) => Some(failure),
             _ => None,
         });
-        let failures: Vec<_> = failures.chain(self.bad_records).collect();
+        let failures: Vec<_> = failures.chain(self.unusable_record_failures).collect();
         if failures.is_empty() { Ok(()) } else { Err(UnconfirmedStopError(failures)) }
     }
 
-    async fn attempt_stop(&self, target: &StopTarget) -> StopProgress {
-        let StopTarget { record, spec } = target;
+    async fn attempt_stop(&self, target: &ResourceToStop) -> StopProgress {
+        let ResourceToStop { record, spec } = target;
         if record.active {
             tracing::warn!(
                 resource = spec.id,
@@ -206,29 +223,31 @@ impl<'a> EmergencyStop<'a> {
                 StopProgress::Proven
             }
             Status::Ok | Status::NotRunning => StopProgress::AwaitsProbe,
-            _ if !record.active && self.executor.is_unusable(spec, &outcome) => {
+            _ if !record.active && self.executor.outcome_proves_unusable(spec, &outcome) => {
                 StopProgress::AwaitsProbe
             }
             _ => StopProgress::Failed(StopFailure::Stop(spec.id.clone(), outcome.into())),
         }
     }
 
-    /// Demotes only under Pacemaker. A demotion calls the cluster manager, and Tierce's own manager
-    /// is the very process that is dead or frozen.
-    fn should_demote(&self, target: &StopTarget) -> bool {
+    /// Demotes only under Pacemaker. A resource agent calls the cluster manager during a demotion,
+    /// and without Pacemaker that manager is the Tierce process that is dead or frozen.
+    fn should_demote(&self, target: &ResourceToStop) -> bool {
         target.record.promoted && self.executor.settings().is_pacemaker_managed
     }
 
-    async fn verify_stopped(&self, target: &StopTarget) -> StopProgress {
-        let Err(failure) = self.probe_stopped(target).await else { return StopProgress::Proven };
+    async fn prove_stop_or_restore_record(&self, target: &ResourceToStop) -> StopProgress {
+        let Err(failure) = self.probe_expecting_stopped(target).await else {
+            return StopProgress::Proven;
+        };
         // Restore the record: the successful stop has removed it, and the next attempt needs it.
-        if let Err(error) = self.executor.records().assign_tickets(&target.record) {
+        if let Err(error) = self.executor.record_store().assign_tickets(&target.record) {
             tracing::error!(%error, "cannot record that a resource still runs");
         }
         StopProgress::Failed(failure)
     }
 
-    async fn probe_stopped(&self, target: &StopTarget) -> Result<(), StopFailure> {
+    async fn probe_expecting_stopped(&self, target: &ResourceToStop) -> Result<(), StopFailure> {
         let mut spec = target.spec.clone();
         // These parameters describe the recorded action, and would hide from the agent that this is
         // a probe.
@@ -245,13 +264,13 @@ impl<'a> EmergencyStop<'a> {
             Status::NotRunning => true,
             Status::Ok => self.should_demote(target),
             status if self.probe_budget.is_some() => !status.is_running(),
-            _ => self.executor.is_unusable(&spec, &outcome),
+            _ => self.executor.outcome_proves_unusable(&spec, &outcome),
         };
         if is_stopped { Ok(()) } else { Err(StopFailure::Probe(spec.id, outcome.into())) }
     }
 
     async fn run_action(&self, spec: &ResourceSpec, action: Action) -> Outcome {
-        let (env, probe) = (self.env.clone(), action == Action::Monitor);
+        let (env, probe) = (self.action_env.clone(), action == Action::Monitor);
         let context = ActionContext {
             env,
             is_probe: probe,

@@ -24,19 +24,19 @@ use tokio::sync::{Mutex as AsyncMutex, OnceCell, Semaphore, oneshot, watch};
 use crate::action_recorder::{ActionRecorder, StartedResource};
 use crate::containment::Containment;
 use crate::limits::{
-    MAX_METADATA_BYTES, MAX_OUTPUT_BYTES, MAX_UNIT_TIMEOUT, SIGKILL_TIMEOUT, UNIT_POLL_INTERVAL,
-    UNIT_TIMEOUT_MARGIN,
+    MAX_ACTION_OUTPUT_BYTES, MAX_METADATA_BYTES, MAX_UNIT_ACTION_TIMEOUT, SIGKILL_TIMEOUT,
+    UNIT_POLL_INTERVAL, UNIT_TIMEOUT_MARGIN,
 };
 use crate::membership::RegistryMembership;
-use crate::metadata::Metadata;
-use crate::orphan::{ActionMarker, OrphanedAction};
+use crate::metadata::AgentMetadata;
+use crate::orphan::{OrphanedAction, RunningActionMarker};
 use crate::outcome::{Outcome, Status};
 use crate::pending_stop::PendingStopMarker;
 use crate::process;
 use crate::record::{ResourceRecord, ResourceRecordStore, UnreadableRecord};
 use crate::settings::Settings;
 use crate::spec::{Action, ActionContext, AgentClass, ResourceSpec};
-use crate::systemd::{ManagedUnit, Systemd, UnitAction, UnitReport};
+use crate::systemd::{DropInReport, ManagedUnit, SystemdClient, UnitActionRequest};
 use crate::{Error, Result, command};
 
 /// Clones share the per-resource queues and the concurrency limit.
@@ -46,20 +46,20 @@ pub struct Executor(Arc<ExecutorState>);
 struct ExecutorState {
     settings: Settings,
     concurrency_permits: Semaphore,
-    queues: Mutex<HashMap<String, Arc<ResourceQueue>>>,
+    action_queues: Mutex<HashMap<String, Arc<ResourceActionQueue>>>,
     metadata_cache: Mutex<HashMap<String, MetadataCacheEntry>>,
     /// Actions that the previous process left running.
-    orphans: Mutex<Vec<OrphanedAction>>,
-    systemd: Systemd,
+    orphaned_actions: Mutex<Vec<OrphanedAction>>,
+    systemd: SystemdClient,
 }
 
 struct MetadataCacheEntry {
     /// The entry is discarded when the agent's file gets a different modification time.
     agent_mtime: Option<SystemTime>,
-    metadata: Arc<OnceCell<Arc<Metadata>>>,
+    metadata: Arc<OnceCell<Arc<AgentMetadata>>>,
 }
 
-struct ResourceQueue {
+struct ResourceActionQueue {
     action_lock: AsyncMutex<()>,
     interrupts: watch::Sender<InterruptCounts>,
 }
@@ -67,16 +67,17 @@ struct ResourceQueue {
 /// One action's handle on its resource's queue. Only interrupts issued after enqueueing affect the
 /// action.
 struct QueueEntry {
-    queue: Arc<ResourceQueue>,
+    queue: Arc<ResourceActionQueue>,
     interrupts: watch::Receiver<InterruptCounts>,
     interrupts_at_enqueue: InterruptCounts,
 }
 
-/// A change of a counter interrupts the resource's queued and running actions.
+/// A new cancel request interrupts all queued and running actions of the resource. A new stop
+/// request interrupts only the read-only ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct InterruptCounts {
-    cancels: u64,
-    stops: u64,
+    cancel_requests: u64,
+    stop_requests: u64,
 }
 
 impl std::fmt::Debug for Executor {
@@ -99,10 +100,10 @@ impl Executor {
         })?;
         Ok(Self(Arc::new(ExecutorState {
             concurrency_permits: Semaphore::new(settings.max_parallel_actions),
-            queues: Mutex::new(HashMap::new()),
+            action_queues: Mutex::new(HashMap::new()),
             metadata_cache: Mutex::new(HashMap::new()),
-            orphans: Mutex::default(),
-            systemd: Systemd::new(settings.bus.clone()),
+            orphaned_actions: Mutex::default(),
+            systemd: SystemdClient::new(settings.systemd_bus.clone()),
             settings,
         })))
     }
@@ -118,7 +119,7 @@ impl Executor {
         let orphans =
             OrphanedAction::load_all(&settings.agent_state_dir, &settings.node_name, max_wait);
         let executor = Self::new(settings)?;
-        *executor.0.orphans.lock().unwrap_or_else(PoisonError::into_inner) = orphans;
+        *executor.0.orphaned_actions.lock().unwrap_or_else(PoisonError::into_inner) = orphans;
         Ok(executor)
     }
 
@@ -127,8 +128,8 @@ impl Executor {
     }
 
     /// Queues an action and runs it in a separate task. The timeout excludes the time in the queue.
-    /// Dropping the future cancels the action, and the resource's next action waits until it has
-    /// ended.
+    /// Dropping the future cancels the action, and the resource's next action waits until the
+    /// cancelled one has ended.
     pub async fn run(
         &self,
         spec: &ResourceSpec,
@@ -144,7 +145,9 @@ impl Executor {
         // Enqueue now rather than when the task first runs, so that no interrupt is missed.
         let entry = this.enqueue(&spec.id, action);
         let task = tokio::spawn(async move {
-            let outcome = this.run_queued(&entry, caller_gone, &spec, action, &context).await;
+            let mut outcome =
+                this.wait_for_turn_and_run(&entry, caller_gone, &spec, action, &context).await;
+            outcome.mask_secret_params(&spec.params);
             drop(entry);
             this.remove_queue_if_idle(&spec.id);
             log_outcome(&spec, action, &outcome);
@@ -160,13 +163,13 @@ impl Executor {
         ActionRecorder::load(&self.0.settings, resource).was_active
     }
 
-    pub fn records(&self) -> ResourceRecordStore {
+    pub fn record_store(&self) -> ResourceRecordStore {
         ResourceRecordStore::new(&self.0.settings)
     }
 
     /// Returns `true` if the `outcome` of a probe or stop shows that the resource cannot be
     /// running: its agent lacks a program or a parameter, and the resource has not run since boot.
-    pub fn is_unusable(&self, spec: &ResourceSpec, outcome: &Outcome) -> bool {
+    pub fn outcome_proves_unusable(&self, spec: &ResourceSpec, outcome: &Outcome) -> bool {
         match outcome.status {
             _ if outcome.cancelled => false,
             Status::NotInstalled => true, // a resource that has run gets `Error` instead
@@ -178,7 +181,7 @@ impl Executor {
     /// Lists the resources that have run since boot and were not observed stopped. An unreadable
     /// record may belong to any ticket.
     pub fn list_started_resources(&self) -> (Vec<StartedResource>, Vec<UnreadableRecord>) {
-        ActionRecorder::list_started(&self.0.settings)
+        ActionRecorder::list_started_resources(&self.0.settings)
     }
 
     pub fn containment(&self, spec: &ResourceSpec) -> Containment {
@@ -204,8 +207,8 @@ impl Executor {
 
     /// Returns the guard's view, as stored in the containment registry. Unlike `containment`, this
     /// does not yet assume that a unit is contained while it is starting.
-    pub fn is_contained(&self, resource: &str) -> bool {
-        Registry::new(&self.0.settings.owner).is_contained(resource)
+    pub fn is_contained_in_registry(&self, resource: &str) -> bool {
+        Registry::new(&self.0.settings.process_owner_id).is_contained(resource)
     }
 
     /// The total `TimeoutStopSec` of the resource's units, where `infinity` counts as many
@@ -213,25 +216,29 @@ impl Executor {
     pub fn unit_stop_timeout(&self, spec: &ResourceSpec) -> Option<Duration> {
         self.0
             .systemd
-            .timeouts()
+            .lock_unit_timeouts()
             .get(&self.settings().agent_unit_name(&spec.agent)?)
             .map(|timeouts| timeouts.stop)
     }
 
-    /// Exceeds the unit's own start or stop timeout, so that systemd times out first. Returns
-    /// `None` for a script, and before the first action on a unit.
+    /// Returns the unit's own start or stop timeout plus a margin, so that systemd times out first,
+    /// but at most an hour. Returns `None` for a script, and before the first action on
+    /// a unit.
     pub fn unit_action_timeout(&self, spec: &ResourceSpec, action: Action) -> Option<Duration> {
-        let timeouts =
-            *self.0.systemd.timeouts().get(&self.settings().agent_unit_name(&spec.agent)?)?;
+        let timeouts = *self
+            .0
+            .systemd
+            .lock_unit_timeouts()
+            .get(&self.settings().agent_unit_name(&spec.agent)?)?;
         let unit_timeout = if action == Action::Start { timeouts.start } else { timeouts.stop };
-        Some((unit_timeout + UNIT_TIMEOUT_MARGIN).min(MAX_UNIT_TIMEOUT))
+        Some((unit_timeout + UNIT_TIMEOUT_MARGIN).min(MAX_UNIT_ACTION_TIMEOUT))
     }
 
     /// Cancels both running and queued actions. Their outcomes are marked as cancelled.
     pub fn cancel_actions(&self, resource: &str) {
-        let queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let queues = self.0.action_queues.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(queue) = queues.get(resource) {
-            queue.interrupts.send_modify(|i| i.cancels += 1);
+            queue.interrupts.send_modify(|i| i.cancel_requests += 1);
         }
     }
 
@@ -239,8 +246,8 @@ impl Executor {
     /// unit that has left the list is released once it has stopped, so the list must be complete.
     ///
     /// A call usually reads one small file for each unit. A change can take seconds.
-    pub async fn reconcile_units(&self, resources: &[ManagedUnit]) -> UnitReport {
-        Box::pin(self.0.systemd.reconcile(&self.0.settings, resources)).await
+    pub async fn reconcile_unit_drop_ins(&self, resources: &[ManagedUnit]) -> DropInReport {
+        Box::pin(self.0.systemd.reconcile_drop_ins(&self.0.settings, resources)).await
     }
 
     /// Runs the `meta-data` action, which only OCF agents support.
@@ -248,19 +255,19 @@ impl Executor {
     /// # Errors
     ///
     /// Fails if the action fails or its output cannot be parsed.
-    pub async fn fetch_metadata(&self, spec: &ResourceSpec) -> Result<Metadata> {
+    pub async fn fetch_metadata(&self, spec: &ResourceSpec) -> Result<AgentMetadata> {
         let metadata_error =
             |error: String| Error::Metadata { agent: spec.agent.to_string(), reason: error };
         let outcome = self.run(spec, Action::MetaData, &ActionContext::default()).await;
         if !outcome.is_ok() {
             return Err(metadata_error(outcome.to_string()));
         }
-        Metadata::parse(&outcome.stdout).map_err(|e| metadata_error(e.to_string()))
+        AgentMetadata::parse(&outcome.stdout).map_err(|e| metadata_error(e.to_string()))
     }
 
     /// The cache is valid while the agent's file is unchanged. Returns `None` for a non-OCF agent
     /// or on error.
-    pub async fn cached_metadata(&self, spec: &ResourceSpec) -> Option<Arc<Metadata>> {
+    pub async fn cached_metadata(&self, spec: &ResourceSpec) -> Option<Arc<AgentMetadata>> {
         let AgentClass::Ocf { provider } = &spec.agent.class else { return None };
         let kind = &spec.agent.agent_type;
         let path = self.0.settings.ocf_root.join("resource.d").join(provider).join(kind);
@@ -283,14 +290,14 @@ impl Executor {
     fn enqueue(&self, resource: &str, action: Action) -> QueueEntry {
         let queue = self.get_or_create_queue(resource);
         if action == Action::Stop {
-            queue.interrupts.send_modify(|i| i.stops += 1);
+            queue.interrupts.send_modify(|i| i.stop_requests += 1);
         }
         let mut interrupts = queue.interrupts.subscribe();
         let baseline = *interrupts.borrow_and_update();
         QueueEntry { queue, interrupts, interrupts_at_enqueue: baseline }
     }
 
-    async fn run_queued(
+    async fn wait_for_turn_and_run(
         &self,
         entry: &QueueEntry,
         caller_gone: oneshot::Receiver<()>,
@@ -302,7 +309,8 @@ impl Executor {
         let mut interrupts = entry.interrupts.clone();
         let baseline = entry.interrupts_at_enqueue;
         let is_interrupted = move |i: &InterruptCounts| {
-            i.cancels != baseline.cancels || (action.is_read_only() && i.stops != baseline.stops)
+            i.cancel_requests != baseline.cancel_requests
+                || (action.is_read_only() && i.stop_requests != baseline.stop_requests)
         };
         let interrupted = async move {
             tokio::select! {
@@ -336,26 +344,26 @@ impl Executor {
         mut interrupted: Pin<&mut impl Future<Output = ()>>,
     ) -> Outcome {
         let settings = &self.0.settings;
-        while let Some(orphan) = self.take_orphan(&spec.id) {
+        while let Some(orphan) = self.take_orphaned_action(&spec.id) {
             if orphan.wait_or_kill(settings.sigterm_grace, &mut interrupted).await {
                 return Outcome::cancelled();
             }
         }
         let recorder = ActionRecorder::load(settings, &spec.id);
-        let recorded = recorder.before_action(spec, action, context);
-        if context.is_manual {
+        let recorded = recorder.record_start_in_advance(spec, action, context);
+        if context.is_run_by_operator {
             // A manual action's outcome does not update the record, because the operator's
             // parameters may describe a different instance than the recorded one.
-            return self.run_agent(spec, action, context, interrupted).await;
+            return self.run_script_or_unit_action(spec, action, context, interrupted).await;
         }
         // Refuse an unrecorded start, because the running resource could later count as stopped.
         if let Err(error) = recorded {
             let reason = format!("cannot record the start: {error}; make its directory writable");
             return Outcome::with_reason(Status::Error, reason);
         }
-        let effective_spec = recorder.effective_spec(settings, spec, action, context.is_probe);
+        let effective_spec = recorder.spec_for_action(settings, spec, action, context.is_probe);
         let pending_stop =
-            PendingStopMarker::before_action(settings, &spec.id, action, recorder.was_active);
+            PendingStopMarker::set_if_stop_begins(settings, &spec.id, action, recorder.was_active);
         let run = self.run_confined(
             &effective_spec,
             action,
@@ -364,11 +372,17 @@ impl Executor {
             interrupted.as_mut(),
         );
         let outcome = Box::pin(run).await;
-        let outcome =
-            recorder.after_action(spec, action, context, pending_stop.after_action(outcome));
+        let outcome = recorder.record_and_vet_outcome(
+            spec,
+            action,
+            context,
+            pending_stop.update_and_vet_outcome(outcome),
+        );
         tokio::select! {
             biased;
-            result = Box::pin(self.sync_membership(&effective_spec, action, context, &outcome)) => {
+            result = Box::pin(
+                self.update_enrollment_from_outcome(&effective_spec, action, context, &outcome),
+            ) => {
                 if let Err(error) = result {
                     tracing::warn!(resource = spec.id, %error, "cannot update the guard's entry");
                 }
@@ -378,7 +392,7 @@ impl Executor {
         outcome
     }
 
-    async fn run_agent(
+    async fn run_script_or_unit_action(
         &self,
         spec: &ResourceSpec,
         action: Action,
@@ -391,7 +405,7 @@ impl Executor {
             return run_script(settings, spec, action, context, timeout, interrupted).await;
         };
         let containment = self.containment(spec);
-        let request = UnitAction { settings, unit: &unit, action, context, containment };
+        let request = UnitActionRequest { settings, unit: &unit, action, context, containment };
         let outcome = self.0.systemd.run_action(request, timeout, interrupted.as_mut()).await;
         if settings.wraps_init_script(&spec.agent, &unit) {
             let timeout = timeout.saturating_sub(outcome.duration);
@@ -408,16 +422,16 @@ impl Executor {
         outcome
     }
 
-    fn take_orphan(&self, resource: &str) -> Option<OrphanedAction> {
-        let mut orphans = self.0.orphans.lock().unwrap_or_else(PoisonError::into_inner);
+    fn take_orphaned_action(&self, resource: &str) -> Option<OrphanedAction> {
+        let mut orphans = self.0.orphaned_actions.lock().unwrap_or_else(PoisonError::into_inner);
         let index = orphans.iter().position(|orphan| orphan.resource == resource)?;
         Some(orphans.swap_remove(index))
     }
 
-    fn get_or_create_queue(&self, resource: &str) -> Arc<ResourceQueue> {
-        let mut queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
+    fn get_or_create_queue(&self, resource: &str) -> Arc<ResourceActionQueue> {
+        let mut queues = self.0.action_queues.lock().unwrap_or_else(PoisonError::into_inner);
         let new_queue = || {
-            Arc::new(ResourceQueue {
+            Arc::new(ResourceActionQueue {
                 action_lock: AsyncMutex::new(()),
                 interrupts: watch::Sender::new(InterruptCounts::default()),
             })
@@ -427,7 +441,7 @@ impl Executor {
 
     /// Keeps the map from growing with resources that have no running or queued action.
     fn remove_queue_if_idle(&self, resource: &str) {
-        let mut queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.0.action_queues.lock().unwrap_or_else(PoisonError::into_inner);
         if queues.get(resource).is_some_and(|t| Arc::strong_count(t) == 1) {
             queues.remove(resource);
         }
@@ -460,18 +474,19 @@ async fn run_script_in_cgroup(
             Err(outcome) => return *outcome,
         };
     let is_metadata = action == Action::MetaData;
-    let tail = CaptureLimit::Tail(if is_metadata { MAX_METADATA_BYTES } else { MAX_OUTPUT_BYTES });
+    let tail =
+        CaptureLimit::Tail(if is_metadata { MAX_METADATA_BYTES } else { MAX_ACTION_OUTPUT_BYTES });
     let runner = ProgramRunner {
-        term_grace: Some(settings.sigterm_grace),
-        kill_wait: SIGKILL_TIMEOUT,
-        group: ProcessGroup::Session,
-        kill_leftovers: action.is_read_only(),
-        stdout: tail,
-        stderr: tail,
+        sigterm_grace: Some(settings.sigterm_grace),
+        wait_after_sigkill: SIGKILL_TIMEOUT,
+        group: ProcessGroup::FromSetsid,
+        kills_group_on_exit: action.is_read_only(),
+        stdout_limit: tail,
+        stderr_limit: tail,
         ..ProgramRunner::new(timeout)
     };
     let _marker = (!action.is_read_only()).then(|| {
-        ActionMarker::create(
+        RunningActionMarker::create(
             &mut command,
             &settings.agent_state_dir,
             &settings.node_name,
@@ -480,7 +495,7 @@ async fn run_script_in_cgroup(
         )
         .inspect_err(|error| tracing::warn!(reason = %error, "cannot record the running action"))
     });
-    process::run_cancellable(command, runner, map_exit_code, interrupted).await
+    process::run_command_until_cancelled(command, runner, map_exit_code, interrupted).await
 }
 
 /// Returns settings and a context under which an init script runs directly, without systemd.

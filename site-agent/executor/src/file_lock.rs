@@ -9,7 +9,7 @@ use nix::fcntl::{Flock, FlockArg};
 use tokio::time::{Instant, sleep};
 
 /// `flock` cannot be awaited, so the lock is polled.
-const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Takes an exclusive lock on `path`. Returns `None` after `timeout`, or if the file cannot be
 /// opened.
@@ -29,7 +29,7 @@ pub async fn lock_with_timeout(path: &Path, timeout: Duration) -> Option<Flock<F
             Err(_) if Instant::now() >= deadline => return None,
             Err((unlocked, _)) => file = unlocked,
         }
-        sleep(RETRY_INTERVAL).await;
+        sleep(LOCK_POLL_INTERVAL).await;
     }
 }
 

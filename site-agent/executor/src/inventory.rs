@@ -52,8 +52,8 @@ impl Resource {
         }
     }
 
-    /// An observation can only downgrade a resource from contained to uncontained.
-    pub fn apply_observation(&mut self, observed: Containment) {
+    /// Takes over `observed` only if it makes a contained resource uncontained.
+    pub fn downgrade_containment(&mut self, observed: Containment) {
         let Containment::Uncontained(reason) = observed else { return };
         if self.containment.is_contained() {
             self.containment = observed;

@@ -55,14 +55,14 @@ pub use action_recorder::StartedResource;
 pub use error::Error;
 pub use executor::{CgroupPlacement, Executor};
 pub use file_lock::lock_with_timeout;
-pub use metadata::{ActionDefaults, Metadata, MetadataError, Parameter, ReloadSupport};
+pub use metadata::{ActionDefaults, AgentMetadata, AgentParameter, MetadataError, ReloadSupport};
 pub use outcome::{Outcome, Status};
 pub use process::run_program;
 pub use settings::{Settings, SystemdBus};
-pub use spec::{Action, ActionContext, AgentClass, AgentName, ResourceSpec, Timeouts};
+pub use spec::{Action, ActionContext, ActionTimeouts, AgentClass, AgentName, ResourceSpec};
 pub use systemd::{
-    ManagedUnit, UnitError, UnitRepair, UnitReport, release_units, revoke_expired_permits,
-    unit_name,
+    DropInRepair, DropInReport, ManagedUnit, UnitError, full_unit_name, release_units,
+    revoke_expired_permits,
 };
 
 pub type Result<T> = std::result::Result<T, Error>;

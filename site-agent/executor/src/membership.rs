@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_containment::{Cgroup, EnrolledResource, Error, Registry, Replica};
+use tierce_containment::{Cgroup, EnrolledResource, Error, Registry, ReplicaContainment};
 use tierce_sys::clock::boottime;
 use tierce_sys::fs::AtomicWrite;
 
@@ -27,7 +27,7 @@ use crate::spec::{AgentClass, ResourceSpec};
 const OBSERVATION_DIR: &str = "tierce-observed";
 /// These built-in agents are not enrolled, because they never require a machine reset: their
 /// effects expire with the lease, or the next holder supersedes them.
-const ENDPOINT_AGENTS: [&str; 6] = ["bgp", "dns", "drain", "gate", "ospf", "vip"];
+const ENDPOINT_AGENT_TYPES: [&str; 6] = ["bgp", "dns", "drain", "gate", "ospf", "vip"];
 
 static MACHINE_UNCONTAINED_REASON: LazyLock<Option<UncontainedReason>> =
     LazyLock::new(|| match tierce_containment::check_kernel_support() {
@@ -39,7 +39,7 @@ static MACHINE_UNCONTAINED_REASON: LazyLock<Option<UncontainedReason>> =
     });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum StoredState {
+enum ContainmentEvidence {
     Observed(ContainmentObservation),
     /// The `CLOCK_BOOTTIME` at which the empty cgroup proved the stop.
     Killed(Duration),
@@ -54,19 +54,20 @@ pub(crate) struct RegistryMembership<'a> {
 
 impl<'a> RegistryMembership<'a> {
     pub(crate) fn new(settings: &'a Settings, spec: &'a ResourceSpec) -> Self {
-        Self { settings, spec, registry: Registry::new(&settings.owner) }
+        Self { settings, spec, registry: Registry::new(&settings.process_owner_id) }
     }
 
     /// Enrollment needs root, and the built-in endpoint agents are exempt.
     pub(crate) fn can_enroll(self) -> bool {
         let agent = &self.spec.agent;
         Registry::is_available()
-            && !(is_self_protected(agent) && ENDPOINT_AGENTS.contains(&&*agent.agent_type))
+            && !(is_self_protected(agent) && ENDPOINT_AGENT_TYPES.contains(&&*agent.agent_type))
     }
 
-    /// An unreadable entry gives `None`, so only a successful stop action proves the stop.
-    pub(crate) fn load_member(self) -> Option<EnrolledResource> {
-        self.registry.load_member(&self.spec.id).ok().flatten()
+    /// An unreadable entry also gives `None`. That is safe, because a resource without an entry is
+    /// stopped by its stop action, not by a cgroup kill.
+    pub(crate) fn load_registry_entry(self) -> Option<EnrolledResource> {
+        self.registry.load_enrolled_resource(&self.spec.id).ok().flatten()
     }
 
     pub(crate) fn default_observation(self) -> ContainmentObservation {
@@ -77,8 +78,12 @@ impl<'a> RegistryMembership<'a> {
     /// A resource that lacks a registry entry or a stored observation counts as found running
     /// outside its cgroup (`Adopted`).
     pub(crate) fn load_observation(self) -> ContainmentObservation {
-        match self.load_state() {
-            Some(StoredState::Observed(observation)) if self.load_member().is_some() => observation,
+        match self.load_containment_evidence() {
+            Some(ContainmentEvidence::Observed(observation))
+                if self.load_registry_entry().is_some() =>
+            {
+                observation
+            }
             _ => ContainmentObservation {
                 obstacle: Some(UncontainedReason::Adopted),
                 ..self.default_observation()
@@ -88,35 +93,35 @@ impl<'a> RegistryMembership<'a> {
 
     pub(crate) fn containment(self) -> Containment {
         let mut observation = self.default_observation();
-        match (self.load_member(), self.load_state()) {
+        match (self.load_registry_entry(), self.load_containment_evidence()) {
             (Some(member), _) => {
                 observation = self.load_observation();
-                if member.is_contained && !self.registry.is_contained(&member.resource) {
+                if member.is_contained && !self.registry.is_contained(&member.resource_id) {
                     observation.obstacle = Some(UncontainedReason::NoEgressRule);
                 }
             }
-            (None, Some(StoredState::Observed(last))) => observation.escape = last.escape,
+            (None, Some(ContainmentEvidence::Observed(last))) => observation.escape = last.escape,
             (None, _) => {}
         }
         observation.obstacle = MACHINE_UNCONTAINED_REASON.or(observation.obstacle);
-        classify_containment(&self.spec.agent, self.spec.contained, &observation)
+        classify_containment(&self.spec.agent, self.spec.declared_contained, &observation)
     }
 
     /// Returns `false` if this uncontained resource may need the network to stop after the lease
     /// has expired, as an NFS mount does.
     pub(crate) fn tolerates_egress_rule(self, observation: ContainmentObservation) -> bool {
-        self.spec.contained != Some(false)
+        self.spec.declared_contained != Some(false)
             && self.spec.agent.agent_type != "Filesystem"
             && observation.escape != Some(CgroupEscape::Mount)
     }
 
-    pub(crate) fn build_member(
+    pub(crate) fn build_registry_entry(
         self,
         tickets: &[String],
         cgroup: Option<Cgroup>,
         observation: ContainmentObservation,
     ) -> EnrolledResource {
-        let ResourceSpec { id, agent, contained: declared, .. } = self.spec;
+        let ResourceSpec { id, agent, declared_contained: declared, .. } = self.spec;
         let is_contained =
             cgroup.is_some() && classify_containment(agent, *declared, &observation).is_contained();
         // A socket unit needs the egress rule even without processes, because its connections
@@ -141,7 +146,7 @@ impl<'a> RegistryMembership<'a> {
         let is_kill_exempt = observation.is_unit
             && declared.map_or(needs_stop_commands, |declared_contained| !declared_contained);
         EnrolledResource {
-            resource,
+            resource_id: resource,
             tickets: tickets.to_vec(),
             cgroup,
             needs_egress_rule,
@@ -158,7 +163,7 @@ impl<'a> RegistryMembership<'a> {
         self.save_observation(observation);
         if let Some(error) = self.registry.enroll(member)?.egress_rule_error {
             tracing::warn!(
-                resource = member.resource,
+                resource = member.resource_id,
                 %error,
                 "cannot confine the resource; it may send packets after the lease expires"
             );
@@ -169,32 +174,36 @@ impl<'a> RegistryMembership<'a> {
     /// Puts a running resource under `tickets`.
     pub(crate) fn set_tickets(self, tickets: &[String]) -> Result<(), Error> {
         let observation = self.load_observation();
-        match self.load_member() {
+        match self.load_registry_entry() {
             Some(old) => {
                 self.enroll(&EnrolledResource { tickets: tickets.to_vec(), ..old }, observation)
             }
             None if tickets.is_empty() => Ok(()),
-            None => self.enroll(&self.build_member(tickets, None, observation), observation),
+            None => {
+                self.enroll(&self.build_registry_entry(tickets, None, observation), observation)
+            }
         }
     }
 
-    pub(crate) fn replica(self) -> Replica {
-        Replica::new(self.registry, &self.spec.id)
+    pub(crate) fn replica(self) -> ReplicaContainment {
+        ReplicaContainment::new(self.registry, &self.spec.id)
     }
 
-    /// A replica is an instance of a promotable clone, which gets a cgroup even without a ticket.
-    pub(crate) fn is_replica(self) -> bool {
+    /// A replica is an instance of a promotable clone, and gets a cgroup even without a ticket. The
+    /// exceptions are systemd units, resources with `contained = false`, and resources that are
+    /// already enrolled.
+    pub(crate) fn needs_replica_cgroup(self) -> bool {
         self.spec.params.contains_key("CRM_meta_promoted_max")
-            && self.spec.contained != Some(false)
+            && self.spec.declared_contained != Some(false)
             && self.settings.agent_unit_name(&self.spec.agent).is_none()
-            && self.load_member().is_none()
+            && self.load_registry_entry().is_none()
     }
 
     /// Enforces the leases of the `tickets` that the resource needs only while it is promoted.
     /// Tickets that it already needs in order to run are skipped. If none remain, the enforcement
     /// is lifted.
     pub(crate) fn set_promotion_tickets(self, tickets: &[String]) -> Result<(), Error> {
-        let (replica, member) = (self.replica(), self.load_member());
+        let (replica, member) = (self.replica(), self.load_registry_entry());
         let covered = member.as_ref().map_or(&[][..], |member| &member.tickets);
         let tickets: Vec<_> = tickets.iter().filter(|t| !covered.contains(t)).cloned().collect();
         if tickets.is_empty() {
@@ -215,10 +224,10 @@ impl<'a> RegistryMembership<'a> {
         });
         // Store the proof first: another process must always find either the member or the proof.
         if was_killed {
-            self.save_state(StoredState::Killed(boottime()));
+            self.save_containment_evidence(ContainmentEvidence::Killed(boottime()));
         }
         self.registry.withdraw(&self.spec.id)?;
-        self.clear_start_marker();
+        self.mark_start_finished();
         let _ = fs::remove_file(self.daemon_pids_path()); // only contained scripts have one
         if !self.has_kill_proof() {
             self.save_observation(ContainmentObservation { escape, ..self.default_observation() });
@@ -233,27 +242,28 @@ impl<'a> RegistryMembership<'a> {
     /// waiting for the slow stop action again.
     pub(crate) fn has_kill_proof(self) -> bool {
         let is_recent = |at| (at..at + KILL_PROOF_LIFETIME).contains(&boottime());
-        matches!(self.load_state(), Some(StoredState::Killed(at)) if is_recent(at))
+        let evidence = self.load_containment_evidence();
+        matches!(evidence, Some(ContainmentEvidence::Killed(at)) if is_recent(at))
     }
 
     /// The marker warns a stop in another process that a script's start may still take effect.
-    pub(crate) fn set_start_marker(self) {
-        if let Err(error) = fs::write(self.start_marker_path(), "") {
+    pub(crate) fn mark_start_unfinished(self) {
+        if let Err(error) = fs::write(self.unfinished_start_marker_path(), "") {
             tracing::warn!(%error, resource = self.spec.id, "cannot record that a start has begun");
         }
     }
 
-    pub(crate) fn clear_start_marker(self) {
+    pub(crate) fn mark_start_finished(self) {
         // An error is safe to ignore, because a stale marker only causes one extra stop action.
-        let _ = fs::remove_file(self.start_marker_path());
+        let _ = fs::remove_file(self.unfinished_start_marker_path());
     }
 
     pub(crate) fn has_unfinished_start(self) -> bool {
-        self.start_marker_path().try_exists().unwrap_or(true)
+        self.unfinished_start_marker_path().try_exists().unwrap_or(true)
     }
 
-    fn start_marker_path(self) -> PathBuf {
-        self.state_path().with_file_name(format!("{}:starting", self.spec.id))
+    fn unfinished_start_marker_path(self) -> PathBuf {
+        self.containment_evidence_path().with_file_name(format!("{}:starting", self.spec.id))
     }
 
     /// Records the daemons of a contained script: the processes whose parent is outside `cgroup`.
@@ -273,15 +283,16 @@ impl<'a> RegistryMembership<'a> {
         }
     }
 
-    /// If a recorded daemon has exited while other processes remain, somebody may have restarted it
-    /// outside the cgroup.
+    /// If a recorded daemon has exited while other processes remain, somebody may have restarted
+    /// the daemon outside the cgroup. A cgroup kill then proves the stop only together with a
+    /// probe.
     pub(crate) fn require_probe_if_daemon_exited(self, cgroup: &Cgroup) -> Result<(), Error> {
         if let Some(daemons) = self.load_daemon_pids()
             && let Ok(processes) = cgroup.list_pids()
             && !processes.is_empty()
             && !daemons.iter().all(|pid| processes.contains(pid))
         {
-            self.registry.require_probe(&self.spec.id)?;
+            self.registry.require_probe_for_stop_proof(&self.spec.id)?;
         }
         Ok(())
     }
@@ -289,7 +300,9 @@ impl<'a> RegistryMembership<'a> {
     /// Returns `true` for an OCF agent or init script with `contained = true`. Such a resource
     /// needs extra checks, because anybody with a shell can start it outside its cgroup.
     pub(crate) fn is_contained_script(self) -> bool {
-        let Self { settings, spec: ResourceSpec { agent, contained, .. }, .. } = self;
+        let Self {
+            settings, spec: ResourceSpec { agent, declared_contained: contained, .. }, ..
+        } = self;
         *contained == Some(true)
             && settings
                 .agent_unit_name(agent)
@@ -301,33 +314,34 @@ impl<'a> RegistryMembership<'a> {
     }
 
     fn daemon_pids_path(self) -> PathBuf {
-        self.state_path().with_file_name(format!("{}:daemons", self.spec.id))
+        self.containment_evidence_path().with_file_name(format!("{}:daemons", self.spec.id))
     }
 
     pub(crate) fn save_observation(self, observation: ContainmentObservation) {
-        self.save_state(StoredState::Observed(observation));
+        self.save_containment_evidence(ContainmentEvidence::Observed(observation));
     }
 
-    pub(crate) fn clear_state(self) {
-        let _ = fs::remove_file(self.state_path()); // most resources have no such file
+    pub(crate) fn clear_containment_evidence(self) {
+        // Most resources have no such file.
+        let _ = fs::remove_file(self.containment_evidence_path());
     }
 
-    fn state_path(self) -> PathBuf {
+    fn containment_evidence_path(self) -> PathBuf {
         let node = self.settings.node_name.replace('/', "%");
         self.settings.agent_state_dir.join(OBSERVATION_DIR).join(node).join(&self.spec.id)
     }
 
-    fn load_state(self) -> Option<StoredState> {
-        serde_json::from_slice(&fs::read(self.state_path()).ok()?).ok()
+    fn load_containment_evidence(self) -> Option<ContainmentEvidence> {
+        serde_json::from_slice(&fs::read(self.containment_evidence_path()).ok()?).ok()
     }
 
-    fn save_state(self, state: StoredState) {
-        let path = self.state_path();
+    fn save_containment_evidence(self, state: ContainmentEvidence) {
+        let path = self.containment_evidence_path();
         let write = || {
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
             AtomicWrite::volatile().write(&path, serde_json::to_vec(&state)?)
         };
-        if self.load_state() != Some(state)
+        if self.load_containment_evidence() != Some(state)
             && let Err(error) = write()
         {
             tracing::warn!(
@@ -335,7 +349,7 @@ impl<'a> RegistryMembership<'a> {
                 path = %path.display(),
                 "cannot record containment; treating the resource as uncontained"
             );
-            self.clear_state();
+            self.clear_containment_evidence();
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::spec::Action;
 
 /// Only the parts of the metadata that Tierce uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Metadata {
+pub struct AgentMetadata {
     pub name: String,
     /// The version of the agent, not of the OCF standard.
     pub version: String,
@@ -18,7 +18,7 @@ pub struct Metadata {
     pub ocf_version: (u32, u32),
     /// In document order.
     pub actions: Vec<ActionDefaults>,
-    pub parameters: Vec<Parameter>,
+    pub parameters: Vec<AgentParameter>,
 }
 
 /// The values that the agent recommends for one action.
@@ -29,12 +29,12 @@ pub struct ActionDefaults {
     pub timeout: Option<Duration>,
     pub interval: Option<Duration>,
     /// The `OCF_CHECK_LEVEL` of a monitor.
-    pub depth: Option<u32>,
+    pub check_level: Option<u32>,
     pub role: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Parameter {
+pub struct AgentParameter {
     pub name: String,
     pub required: bool,
     /// No two resources may share the value. Before OCF 1.1, a change also requires a restart.
@@ -45,7 +45,7 @@ pub struct Parameter {
     /// The text of the `shortdesc` element.
     pub short_description: String,
     /// The deprecated parameter name that this one replaces.
-    pub obsoletes: Option<String>,
+    pub obsoleted_name: Option<String>,
 }
 
 /// Describes how an agent applies changed parameters to a running resource.
@@ -54,7 +54,7 @@ pub struct ReloadSupport<'a> {
     /// `reload-agent`, or `reload` before OCF 1.1.
     pub action: Action,
     /// A change to any of these parameters still requires a restart.
-    pub restart_params: Vec<&'a str>,
+    pub params_requiring_restart: Vec<&'a str>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,7 +66,7 @@ pub enum MetadataError {
     UnexpectedRoot(String),
 }
 
-impl Metadata {
+impl AgentMetadata {
     /// # Errors
     ///
     /// Fails if `text` is not well-formed XML, has too many nodes, or has a root other than
@@ -94,22 +94,23 @@ impl Metadata {
             name: attribute_or_empty(root, "name"),
             version: attribute_or_empty(root, "version"),
             ocf_version: parse_ocf_version(root),
-            actions: list_items("actions", "action").map(parse_action).collect(),
+            actions: list_items("actions", "action").map(parse_action_defaults).collect(),
             parameters: list_items("parameters", "parameter").map(parse_parameter).collect(),
         })
     }
 
-    /// Returns `None` if every change needs a restart. An agent that marks no parameter as needing
-    /// a restart is treated the same, because its author has not considered reloads.
+    /// Returns `None` if the agent has no reload action, so that every change needs a restart. Also
+    /// returns `None` if the agent marks no parameter as needing a restart, which suggests that its
+    /// author has not considered reloads.
     pub fn reload_support(&self) -> Option<ReloadSupport<'_>> {
         let is_legacy = self.ocf_version < (1, 1);
         let action = if is_legacy { Action::LegacyReload } else { Action::Reload };
         let is_supported = self.actions.iter().any(|a| a.name == action.as_str());
-        let restart = |p: &&Parameter| if is_legacy { p.unique } else { !p.reloadable };
+        let restart = |p: &&AgentParameter| if is_legacy { p.unique } else { !p.reloadable };
         let restart: Vec<&str> =
             self.parameters.iter().filter(restart).map(|p| p.name.as_str()).collect();
         (is_supported && !restart.is_empty())
-            .then_some(ReloadSupport { action, restart_params: restart })
+            .then_some(ReloadSupport { action, params_requiring_restart: restart })
     }
 }
 
@@ -128,19 +129,19 @@ fn parse_ocf_version(root: Node<'_, '_>) -> (u32, u32) {
     (major.parse().unwrap_or(1), minor.parse().unwrap_or(0))
 }
 
-fn parse_action(node: Node<'_, '_>) -> ActionDefaults {
+fn parse_action_defaults(node: Node<'_, '_>) -> ActionDefaults {
     ActionDefaults {
         name: attribute_or_empty(node, "name"),
         timeout: node.attribute("timeout").and_then(parse_exact_duration),
         interval: node.attribute("interval").and_then(parse_exact_duration),
-        depth: node.attribute("depth").and_then(|d| d.trim().parse().ok()),
+        check_level: node.attribute("depth").and_then(|d| d.trim().parse().ok()),
         role: node.attribute("role").map(str::to_owned),
     }
 }
 
-fn parse_parameter(node: Node<'_, '_>) -> Parameter {
+fn parse_parameter(node: Node<'_, '_>) -> AgentParameter {
     let child = |name| node.children().find(|n| n.has_tag_name(name));
-    Parameter {
+    AgentParameter {
         name: attribute_or_empty(node, "name"),
         required: is_attribute_true(node, "required"),
         unique: is_attribute_true(node, "unique") || node.has_attribute("unique-group"),
@@ -151,7 +152,7 @@ fn parse_parameter(node: Node<'_, '_>) -> Parameter {
             .unwrap_or_default()
             .trim()
             .to_owned(),
-        obsoletes: node.attribute("obsoletes").map(str::to_owned),
+        obsoleted_name: node.attribute("obsoletes").map(str::to_owned),
     }
 }
 
@@ -166,8 +167,8 @@ mod tests {
                 "<resource-agent name=\"x\"><version>{standard}</version><parameters>{parameters}\
                  </parameters><actions><action name=\"{action}\"/></actions></resource-agent>"
             );
-            let metadata = Metadata::parse(&text).expect("well formed");
-            metadata.reload_support().map(|r| (r.action, r.restart_params.join(" ")))
+            let metadata = AgentMetadata::parse(&text).expect("well formed");
+            metadata.reload_support().map(|r| (r.action, r.params_requiring_restart.join(" ")))
         };
         let params = "<parameter name=\"a\" unique=\"1\"/><parameter name=\"b\" reloadable=\"1\"/>";
         assert_eq!(
@@ -185,14 +186,14 @@ mod tests {
 
     #[test]
     fn parse_rejects_invalid_metadata_and_bounds_entity_expansion() {
-        assert!(Metadata::parse("").is_err());
-        assert!(Metadata::parse("usage: Dummy {start|stop}").is_err());
+        assert!(AgentMetadata::parse("").is_err());
+        assert!(AgentMetadata::parse("usage: Dummy {start|stop}").is_err());
         assert_eq!(
-            Metadata::parse("<a/>").unwrap_err(),
+            AgentMetadata::parse("<a/>").unwrap_err(),
             MetadataError::UnexpectedRoot("a".to_owned())
         );
         let bomb = "<!DOCTYPE r [<!ENTITY a \"aaaaaaaaaa\"><!ENTITY b \"&a;&a;&a;&a;&a;&a;\">\
                     <!ENTITY c \"&b;&b;&b;&b;&b;&b;\">]><resource-agent name=\"&c;\"/>";
-        assert!(Metadata::parse(bomb).is_ok_and(|m| m.name.len() <= 360));
+        assert!(AgentMetadata::parse(bomb).is_ok_and(|m| m.name.len() <= 360));
     }
 }

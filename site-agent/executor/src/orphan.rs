@@ -5,8 +5,9 @@
 //! action that changes something has a marker file while it runs. The next process waits for that
 //! action before it trusts any result for the resource.
 //!
-//! The child completes its marker between fork and exec, so an agent never runs without one. The
-//! marker has the pid and the start time of the process, because pids are reused.
+//! The child completes its marker between fork and exec, so the marker is in place before the agent
+//! runs, unless it cannot be written. The marker has the pid and the start time of the process,
+//! because pids are reused.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -27,14 +28,14 @@ use tokio::time::{sleep, timeout};
 use crate::limits::SIGKILL_TIMEOUT;
 
 /// Relative to `HA_RSCTMP`, which a reboot empties.
-const MARKER_DIR: &str = "tierce-under-way";
+const RUNNING_ACTION_MARKER_DIR: &str = "tierce-under-way";
 /// Large enough for any `/proc/PID/stat`.
-const MAX_STAT_BYTES: usize = 1 << 10;
+const MAX_PROC_STAT_BYTES: usize = 1 << 10;
 
 /// The marker file of a running action. Dropping this value removes the file.
-pub(crate) struct ActionMarker(PathBuf);
+pub(crate) struct RunningActionMarker(PathBuf);
 
-impl ActionMarker {
+impl RunningActionMarker {
     /// Creates the file, and makes the child append its process identity before `exec`.
     pub(crate) fn create(
         command: &mut Command,
@@ -44,7 +45,7 @@ impl ActionMarker {
         action_timeout: Duration,
     ) -> io::Result<Self> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
-        let dir = dir.join(MARKER_DIR);
+        let dir = dir.join(RUNNING_ACTION_MARKER_DIR);
         fs::create_dir_all(&dir)?;
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let marker = Self(dir.join(format!("{}-{id}", std::process::id())));
@@ -70,13 +71,13 @@ impl ActionMarker {
 
 /// Runs between `fork` and `exec`, so it must not allocate.
 fn append_process_stat(marker: &File) -> nix::Result<usize> {
-    let mut stat = [0; MAX_STAT_BYTES];
+    let mut stat = [0; MAX_PROC_STAT_BYTES];
     let proc = open(c"/proc/self/stat", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?;
     let length = read(&proc, &mut stat)?;
     write(marker, &stat[..length])
 }
 
-impl Drop for ActionMarker {
+impl Drop for RunningActionMarker {
     fn drop(&mut self) {
         // If the file stays, it names a process that has ended, and readers notice that.
         let _ = fs::remove_file(&self.0);
@@ -89,7 +90,7 @@ pub(crate) struct OrphanedAction {
     pub(crate) resource: String,
     pid: Pid,
     /// Clock ticks since boot; see `proc_pid_stat(5)`.
-    start_ticks: u64,
+    process_start_ticks: u64,
     /// On `CLOCK_BOOTTIME`.
     deadline: Duration,
 }
@@ -97,7 +98,9 @@ pub(crate) struct OrphanedAction {
 impl OrphanedAction {
     /// Caps each orphan's remaining time at `max_wait`, and removes markers whose process is gone.
     pub(crate) fn load_all(dir: &Path, node: &str, max_wait: Duration) -> Vec<Self> {
-        let Ok(markers) = fs::read_dir(dir.join(MARKER_DIR)) else { return Vec::new() };
+        let Ok(markers) = fs::read_dir(dir.join(RUNNING_ACTION_MARKER_DIR)) else {
+            return Vec::new();
+        };
         let (mut orphans, max_deadline) = (Vec::new(), boottime().saturating_add(max_wait));
         for path in markers.flatten().map(|entry| entry.path()) {
             let marker = fs::read_to_string(&path).unwrap_or_default();
@@ -122,7 +125,7 @@ impl OrphanedAction {
         let orphan = Self {
             resource,
             pid: Pid::from_raw(pid),
-            start_ticks: parse_start_ticks(stat)?,
+            process_start_ticks: parse_start_ticks(stat)?,
             deadline,
         };
         Some((orphan, node))
@@ -130,7 +133,7 @@ impl OrphanedAction {
 
     fn is_running(&self) -> bool {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
-        parse_start_ticks(&stat) == Some(self.start_ticks)
+        parse_start_ticks(&stat) == Some(self.process_start_ticks)
     }
 
     /// Kills the action at its deadline or when `cancel` completes, as its parent would have.
@@ -167,8 +170,9 @@ impl OrphanedAction {
     }
 }
 
-/// The start time in this `/proc/PID/stat`, which is the 22nd field. `None` for a zombie. The
-/// second field is the name, which may contain blanks and parentheses.
+/// Returns the start time, which is the 22nd field of `/proc/PID/stat`, or `None` for a zombie.
+/// Fields are counted from the last `)`, because the process name in the second field may contain
+/// spaces and parentheses.
 fn parse_start_ticks(stat: &str) -> Option<u64> {
     let (_, fields) = stat.rsplit_once(") ")?;
     let is_alive = !fields.starts_with(['Z', 'X']);
@@ -188,7 +192,8 @@ mod tests {
         assert_eq!((orphan.resource.as_str(), node), ("db:0", "node 1"));
         assert_eq!(orphan.deadline, Duration::from_millis(90));
         assert!(orphan.is_running());
-        let reused = OrphanedAction { start_ticks: orphan.start_ticks + 1, ..orphan };
+        let reused =
+            OrphanedAction { process_start_ticks: orphan.process_start_ticks + 1, ..orphan };
         assert!(!reused.is_running(), "a reused pid must not match");
     }
 
@@ -206,7 +211,7 @@ mod tests {
     #[test]
     fn incomplete_markers_are_ignored_and_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let markers = dir.path().join(MARKER_DIR);
+        let markers = dir.path().join(RUNNING_ACTION_MARKER_DIR);
         fs::create_dir_all(&markers).unwrap();
         for (name, text) in [("1-0", "90\tdb\tnode1\n"), ("1-1", ""), ("1-2", "x\ty\n1 (init) S")] {
             fs::write(markers.join(name), text).unwrap();

@@ -1,5 +1,6 @@
 //! The result of an action.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ impl Status {
 
     /// See LSB 3.1, "Init Script Actions". Codes 1 and 2 mean dead with a stale pid or lock file,
     /// which also counts as not running.
-    pub const fn from_lsb_status(code: i32) -> Self {
+    pub const fn from_lsb_status_code(code: i32) -> Self {
         match code {
             0 => Self::Ok,
             1..=3 => Self::NotRunning,
@@ -68,7 +69,7 @@ impl Status {
     }
 
     /// For actions other than `status`. LSB and OCF agree on the codes 0 to 7.
-    pub const fn from_lsb_action(code: i32) -> Self {
+    pub const fn from_lsb_action_code(code: i32) -> Self {
         match code {
             0..=7 => Self::from_ocf_code(code),
             _ => Self::Error,
@@ -136,7 +137,7 @@ pub struct Outcome {
     pub signal: Option<i32>,
     /// Excludes the time spent in the queue.
     pub duration: Duration,
-    /// Truncated to the last `MAX_OUTPUT_BYTES`, except for `meta-data`.
+    /// Truncated to the last `MAX_ACTION_OUTPUT_BYTES`. The `meta-data` action has a larger limit.
     pub stdout: String,
     /// Truncated like `stdout`.
     pub stderr: String,
@@ -198,6 +199,18 @@ impl Outcome {
         }
     }
 
+    /// Hides passwords that a failing agent has printed, because logs, status and the CIB quote its
+    /// output. The output of a successful action stays intact, because callers parse it.
+    pub(crate) fn mask_secret_params(&mut self, params: &BTreeMap<String, String>) {
+        if self.is_ok() {
+            return;
+        }
+        for text in [&mut self.stdout, &mut self.stderr] {
+            let secrets = params.iter().filter(|(name, _)| tierce_trace::is_secret_key(name));
+            *text = tierce_trace::mask_secrets(text, secrets.map(|(_, value)| value));
+        }
+    }
+
     /// Omits the duration, so that the same fault always yields the same text.
     pub fn summary(&self) -> String {
         let lines = || self.stderr.lines().rev();
@@ -253,12 +266,12 @@ mod tests {
 
     #[test]
     fn lsb_dead_status_maps_to_not_running() {
-        assert_eq!(Status::from_lsb_status(0), Status::Ok);
+        assert_eq!(Status::from_lsb_status_code(0), Status::Ok);
         for code in 1..=3 {
-            assert_eq!(Status::from_lsb_status(code), Status::NotRunning);
+            assert_eq!(Status::from_lsb_status_code(code), Status::NotRunning);
         }
-        assert_eq!(Status::from_lsb_status(4), Status::Error);
-        assert_eq!(Status::from_lsb_action(5), Status::NotInstalled);
-        assert_eq!(Status::from_lsb_action(190), Status::Error);
+        assert_eq!(Status::from_lsb_status_code(4), Status::Error);
+        assert_eq!(Status::from_lsb_action_code(5), Status::NotInstalled);
+        assert_eq!(Status::from_lsb_action_code(190), Status::Error);
     }
 }

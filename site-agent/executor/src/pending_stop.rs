@@ -14,7 +14,7 @@ use crate::settings::Settings;
 use crate::spec::Action;
 
 /// Relative to `HA_RSCTMP`. A marker that survives a reboot only costs one extra stop.
-const MARKER_DIR: &str = "tierce-stopping";
+const PENDING_STOP_MARKER_DIR: &str = "tierce-stopping";
 
 pub(crate) struct PendingStopMarker {
     path: PathBuf,
@@ -24,14 +24,16 @@ pub(crate) struct PendingStopMarker {
 
 impl PendingStopMarker {
     /// Sets the marker before the stop of a resource that has run, in case this process dies.
-    pub(crate) fn before_action(
+    pub(crate) fn set_if_stop_begins(
         settings: &Settings,
         resource: &str,
         action: Action,
         may_be_running: bool,
     ) -> Self {
-        let dir =
-            settings.agent_state_dir.join(MARKER_DIR).join(settings.node_name.replace('/', "%"));
+        let dir = settings
+            .agent_state_dir
+            .join(PENDING_STOP_MARKER_DIR)
+            .join(settings.node_name.replace('/', "%"));
         let marker = Self { path: dir.join(resource), action, may_be_running };
         if action == Action::Stop && may_be_running {
             marker.set();
@@ -40,13 +42,13 @@ impl PendingStopMarker {
     }
 
     /// Updates the marker, and turns an unconfirmed "not running" into an error.
-    pub(crate) fn after_action(self, mut outcome: Outcome) -> Outcome {
+    pub(crate) fn update_and_vet_outcome(self, mut outcome: Outcome) -> Outcome {
         match (self.action, outcome.status) {
             (Action::Stop, Status::Ok | Status::NotRunning) | (Action::Start, Status::Ok) => {
                 self.clear();
             }
             (Action::Stop, Status::NotInstalled | Status::NotConfigured) => {}
-            // Set the marker only if `before_action` has not. Setting it twice could restore a
+            // Set the marker only if `set_if_stop_begins` has not. Setting it twice could restore a
             // marker that a successful stop in another process has cleared.
             (Action::Stop, _) if !self.may_be_running => self.set(),
             (Action::Monitor, Status::NotRunning)

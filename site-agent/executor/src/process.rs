@@ -10,18 +10,18 @@ use tierce_sys::process::{
 };
 
 use crate::command::LEASE_EXPIRED_ERRNO;
-use crate::limits::{MAX_OUTPUT_BYTES, SIGTERM_GRACE_PERIOD};
+use crate::limits::{MAX_ACTION_OUTPUT_BYTES, SIGTERM_GRACE_PERIOD};
 use crate::outcome::{Outcome, Status};
 
-pub(crate) async fn run_cancellable(
+pub(crate) async fn run_command_until_cancelled(
     mut command: Command,
     runner: ProgramRunner<'_>,
     map_exit_code: fn(i32) -> Status,
     cancel: impl Future<Output = ()>,
 ) -> Outcome {
     let started_at = Instant::now();
-    let mut outcome = match runner.run_until(&mut command, cancel).await {
-        Ok(completion) => completion_to_outcome(&completion, runner.timeout, map_exit_code),
+    let mut outcome = match runner.run_until_cancelled(&mut command, cancel).await {
+        Ok(completion) => finished_program_to_outcome(&completion, runner.timeout, map_exit_code),
         Err(e) => spawn_error_to_outcome(&command, &e),
     };
     outcome.duration = started_at.elapsed();
@@ -31,14 +31,19 @@ pub(crate) async fn run_cancellable(
 /// Runs a program other than a resource agent, with the same output limits. Processes that it
 /// leaves behind, such as a mail delivery, keep running.
 pub async fn run_program(command: Command, timeout: Duration) -> Outcome {
-    let (term_grace, tail) = (Some(SIGTERM_GRACE_PERIOD), CaptureLimit::Tail(MAX_OUTPUT_BYTES));
-    let runner =
-        ProgramRunner { term_grace, stdout: tail, stderr: tail, ..ProgramRunner::new(timeout) };
+    let (term_grace, tail) =
+        (Some(SIGTERM_GRACE_PERIOD), CaptureLimit::Tail(MAX_ACTION_OUTPUT_BYTES));
+    let runner = ProgramRunner {
+        sigterm_grace: term_grace,
+        stdout_limit: tail,
+        stderr_limit: tail,
+        ..ProgramRunner::new(timeout)
+    };
     let map_exit_code = |code| if code == 0 { Status::Ok } else { Status::Error };
-    run_cancellable(command, runner, map_exit_code, std::future::pending()).await
+    run_command_until_cancelled(command, runner, map_exit_code, std::future::pending()).await
 }
 
-fn completion_to_outcome(
+fn finished_program_to_outcome(
     completion: &FinishedProgram,
     timeout: Duration,
     map_exit_code: fn(i32) -> Status,

@@ -16,7 +16,7 @@ use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::inventory::{DATA_STORE_RESOURCE_ID, Inventory, Resource};
 
 /// The entry of `accept-uncontained` that stands for all resources.
-pub const ACCEPT_ALL: &str = "*";
+pub const ALL_RESOURCES_WILDCARD: &str = "*";
 
 /// The operator's choices for one ticket on one machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ impl ProtectionAssessment {
     fn safeguard_for(&self, resource: &Resource) -> Safeguard {
         let policy = &self.policy;
         let matches_resource = |name: &String| {
-            name == ACCEPT_ALL
+            name == ALL_RESOURCES_WILDCARD
                 || *name == resource.id
                 || resource.top_level_id.as_ref() == Some(name)
         };
@@ -99,9 +99,9 @@ impl ProtectionAssessment {
         Some(self.config_finding(text, remedy))
     }
 
-    /// Returns a finding only if a resource is newly unprotected, so that an existing gap blocks no
-    /// change.
-    pub fn regression_from(&self, old: &Self) -> Option<Finding> {
+    /// Returns a finding only if a resource is unprotected now but was not in `old`, so that a
+    /// safeguard that was already missing does not block a configuration change.
+    pub fn newly_unprotected_finding(&self, old: &Self) -> Option<Finding> {
         let is_new =
             |resource: &Resource| old.unprotected_resources().all(|known| known.id != resource.id);
         self.missing_safeguard_finding().filter(|_| self.unprotected_resources().any(is_new))
@@ -109,8 +109,9 @@ impl ProtectionAssessment {
 
     /// Returns why the site must not get the ticket. The text is short, because other members limit
     /// its length.
-    pub fn grant_refusal(&self) -> Option<String> {
-        // The state of a machine can change without notice, so it must not prevent a takeover.
+    pub fn grant_refusal_reason(&self) -> Option<String> {
+        // A resource that is uncontained only because of the machine's state does not count. That
+        // state can change without notice, and must not prevent a takeover.
         let refuses =
             self.unprotected_resources().any(|resource| !resource.is_uncontained_by_machine_state);
         refuses.then(|| format!("a resource is not contained; {}", self.safeguard_remedy()))
@@ -304,10 +305,10 @@ mod tests {
             for (expected, refuses) in [(Containment::Assumed, false), (UNDECLARED_SCRIPT, true)] {
                 let mut assessment = auto_mode_assessment(expected);
                 assessment.inventory.resources[0]
-                    .apply_observation(Containment::Uncontained(reason));
+                    .downgrade_containment(Containment::Uncontained(reason));
                 assert!(assessment.missing_safeguard_finding().is_some());
-                assert_eq!(assessment.grant_refusal().is_some(), refuses);
-                assert_eq!(assessment.regression_from(&assessment), None);
+                assert_eq!(assessment.grant_refusal_reason().is_some(), refuses);
+                assert_eq!(assessment.newly_unprotected_finding(&assessment), None);
             }
         }
     }
@@ -325,7 +326,7 @@ mod tests {
         let Finding { text, remedy, .. } = assessment.most_severe_warning().unwrap();
         assert!(text.contains("primary can still send") && text.contains("stop budget"), "{text}");
         assert!(remedy.contains(r#"regrant = "fenced""#));
-        assert_eq!(assessment.grant_refusal(), None);
+        assert_eq!(assessment.grant_refusal_reason(), None);
     }
 
     #[test]

@@ -18,11 +18,11 @@ use crate::settings::Settings;
 use crate::spec::ResourceSpec;
 
 /// Relative to `HA_RSCTMP`.
-const RECORD_DIR: &str = "tierce-records";
+const RESOURCE_RECORD_DIR: &str = "tierce-records";
 
 /// The lock is per process, because a frozen process that held a shared lock would block the
 /// emergency stop.
-static UPDATE_LOCK: Mutex<()> = Mutex::new(());
+static RECORD_UPDATE_LOCK: Mutex<()> = Mutex::new(());
 
 /// A resource that may run on this machine, with all that another process needs to stop it. It is
 /// written as JSON before the resource may start.
@@ -43,7 +43,7 @@ pub struct ResourceRecord {
     /// In a cluster, the resource with the highest number stops first.
     pub start_sequence: u64,
     pub stop_timeout: Duration,
-    /// See [`ResourceSpec::contained`].
+    /// See [`ResourceSpec::declared_contained`].
     pub contained: Option<bool>,
 }
 
@@ -58,7 +58,7 @@ impl ResourceRecord {
             active: true,
             start_sequence: 0,
             stop_timeout: spec.timeouts.stop,
-            contained: spec.contained,
+            contained: spec.declared_contained,
         }
     }
 
@@ -75,7 +75,7 @@ impl ResourceRecord {
         let mut spec = ResourceSpec::new(&self.id, &self.agent)?;
         spec.params.clone_from(&self.params);
         spec.timeouts.stop = self.stop_timeout;
-        spec.contained = self.contained;
+        spec.declared_contained = self.contained;
         Ok(spec)
     }
 }
@@ -110,12 +110,13 @@ impl ResourceRecordStore {
         Self {
             directory: settings
                 .agent_state_dir
-                .join(RECORD_DIR)
+                .join(RESOURCE_RECORD_DIR)
                 .join(settings.node_name.replace('/', "%")),
         }
     }
 
-    /// The suffix `:promoted` cannot collide, because no resource id has a letter after a colon.
+    /// The file of a promotion gets the suffix `:promoted`. That cannot collide with another
+    /// resource's file, because resource ids use a colon only before a clone instance number.
     pub fn path(&self, id: &str, promoted: bool) -> PathBuf {
         self.directory.join(format!("{id}{}", if promoted { ":promoted" } else { "" }))
     }
@@ -209,7 +210,7 @@ impl ResourceRecordStore {
         promoted: bool,
         change: impl FnOnce(Option<ResourceRecord>) -> Option<ResourceRecord>,
     ) -> io::Result<()> {
-        let (_lock, path) = (UPDATE_LOCK.lock(), self.path(id, promoted));
+        let (_lock, path) = (RECORD_UPDATE_LOCK.lock(), self.path(id, promoted));
         let old = read_record(&path);
         let new = change(old.clone().ok().flatten())
             .filter(|new| !new.tickets.is_empty() || new.active && !promoted);

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::limits::{DEFAULT_PARALLEL_ACTIONS, MAX_PARALLEL_ACTIONS, SIGTERM_GRACE_PERIOD};
+use crate::limits::{DEFAULT_MAX_PARALLEL_ACTIONS, MAX_PARALLEL_ACTIONS, SIGTERM_GRACE_PERIOD};
 use crate::spec::{AgentClass, AgentName};
-use crate::systemd::unit_name;
-use crate::tag::Tag;
+use crate::systemd::full_unit_name;
+use crate::tag::TicketProcessTag;
 use crate::{Error, Result};
 
 /// The D-Bus on which systemd is reached.
@@ -22,7 +22,7 @@ pub struct Settings {
     /// Passed to agents as `OCF_RESKEY_CRM_meta_on_node`.
     pub node_name: String,
     /// Distinguishes this executor's processes from those of another one on the same machine.
-    pub owner: String,
+    pub process_owner_id: String,
     /// Usually `/usr/lib/ocf`.
     pub ocf_root: PathBuf,
     pub init_script_dir: PathBuf,
@@ -37,7 +37,7 @@ pub struct Settings {
     pub sigterm_grace: Duration,
     /// For example `/run/netns/paris`. With `None`, agents run in the executor's network namespace.
     pub netns_path: Option<PathBuf>,
-    pub bus: SystemdBus,
+    pub systemd_bus: SystemdBus,
     /// systemd's runtime unit directory, which exists only if systemd has booted the machine. Init
     /// scripts then run as their units, and each unit gets a drop-in. `None` disables both.
     pub runtime_unit_dir: Option<PathBuf>,
@@ -50,24 +50,24 @@ impl Settings {
     pub fn new(node: impl Into<String>) -> Self {
         let node = node.into();
         Self {
-            owner: node.clone(),
+            process_owner_id: node.clone(),
             node_name: node,
             ocf_root: "/usr/lib/ocf".into(),
             init_script_dir: "/etc/init.d".into(),
             agent_state_dir: "/run/resource-agents".into(),
             search_path: "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into(),
-            max_parallel_actions: DEFAULT_PARALLEL_ACTIONS,
+            max_parallel_actions: DEFAULT_MAX_PARALLEL_ACTIONS,
             sigterm_grace: SIGTERM_GRACE_PERIOD,
             netns_path: None,
-            bus: SystemdBus::System,
+            systemd_bus: SystemdBus::System,
             runtime_unit_dir: Some("/run/systemd/system".into()),
             is_pacemaker_managed: false,
         }
     }
 
     /// Returns the tag that marks the processes of actions whose `TIERCE_TICKET` is `ticket`.
-    pub fn process_tag(&self, ticket: &str) -> Tag {
-        Tag::new(&self.owner, ticket)
+    pub fn process_tag(&self, ticket: &str) -> TicketProcessTag {
+        TicketProcessTag::new(&self.process_owner_id, ticket)
     }
 
     /// Returns `None` for an agent that is started as a systemd unit or service.
@@ -89,9 +89,9 @@ impl Settings {
         let name = agent.agent_type.as_str();
         match agent.class {
             AgentClass::Ocf { .. } => None,
-            AgentClass::Systemd => Some(unit_name(name)),
+            AgentClass::Systemd => Some(full_unit_name(name)),
             AgentClass::Service if !self.init_script_dir.join(name).is_file() => {
-                Some(unit_name(name))
+                Some(full_unit_name(name))
             }
             AgentClass::Lsb | AgentClass::Service if self.is_pacemaker_managed => None,
             // Under systemd, manage the script's unit instead of running the script. The script

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::limits::{DEFAULT_ACTION_TIMEOUT, MAX_NAME_BYTES, MAX_PARAMETERS};
+use crate::limits::{DEFAULT_ACTION_TIMEOUT, MAX_NAME_BYTES, MAX_PARAMS_PER_RESOURCE};
 use crate::{Error, Result};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -66,14 +66,14 @@ impl fmt::Display for AgentName {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timeouts {
+pub struct ActionTimeouts {
     pub start: Duration,
     pub stop: Duration,
     /// Also applies to all other actions except start and stop.
     pub monitor: Duration,
 }
 
-impl Default for Timeouts {
+impl Default for ActionTimeouts {
     fn default() -> Self {
         Self {
             start: DEFAULT_ACTION_TIMEOUT,
@@ -90,10 +90,10 @@ pub struct ResourceSpec {
     pub agent: AgentName,
     /// Parameters for the agent (OCF only).
     pub params: BTreeMap<String, String>,
-    pub timeouts: Timeouts,
+    pub timeouts: ActionTimeouts,
     pub monitor_interval: Duration,
     /// The operator's declaration of whether killing the resource's processes ends all its effects.
-    pub contained: Option<bool>,
+    pub declared_contained: Option<bool>,
 }
 
 impl ResourceSpec {
@@ -107,9 +107,9 @@ impl ResourceSpec {
             id: id.into(),
             agent: agent.parse()?,
             params: BTreeMap::new(),
-            timeouts: Timeouts::default(),
+            timeouts: ActionTimeouts::default(),
             monitor_interval: Duration::from_secs(10),
-            contained: None,
+            declared_contained: None,
         };
         spec.validate()?;
         Ok(spec)
@@ -126,7 +126,7 @@ impl ResourceSpec {
     ///
     /// # Errors
     ///
-    /// Fails on an invalid name, on a NUL in a value, or with more than `MAX_PARAMETERS`
+    /// Fails on an invalid name, on a NUL in a value, or with more than `MAX_PARAMS_PER_RESOURCE`
     /// parameters.
     pub fn validate(&self) -> Result<()> {
         // Clone instances are named "id:0".
@@ -135,11 +135,11 @@ impl ResourceSpec {
         if let AgentClass::Ocf { provider } = &self.agent.class {
             validate_file_name("provider", provider)?;
         }
-        if self.params.len() > MAX_PARAMETERS {
+        if self.params.len() > MAX_PARAMS_PER_RESOURCE {
             return Err(Error::InvalidSetting {
                 setting: "number of parameters",
                 found: self.params.len().to_string(),
-                allowed: format!("up to {MAX_PARAMETERS}"),
+                allowed: format!("up to {MAX_PARAMS_PER_RESOURCE}"),
             });
         }
         for (name, value) in &self.params {
@@ -231,7 +231,7 @@ pub struct ActionContext {
     /// Overrides the resource's timeout.
     pub timeout: Option<Duration>,
     /// An operator has supplied the parameters, which override those recorded at the start.
-    pub is_manual: bool,
+    pub is_run_by_operator: bool,
 }
 
 impl ActionContext {

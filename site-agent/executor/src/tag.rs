@@ -28,15 +28,16 @@ const AGENTS_WITHOUT_DAEMON: [&str; 4] = ["dns", "gate", "primary", "vip"];
 
 /// Returns `true` if a resource of the ticket may have processes that only a scan of /proc finds.
 pub fn needs_process_scan(settings: &Settings, ticket: &str) -> bool {
-    let (started, unreadable) = ActionRecorder::list_started(settings);
-    let registry = Registry::new(&settings.owner);
-    let Ok(mut members) = registry.load_members() else { return true };
+    let (started, unreadable) = ActionRecorder::list_started_resources(settings);
+    let registry = Registry::new(&settings.process_owner_id);
+    let Ok(mut members) = registry.load_enrolled_resources() else { return true };
     let (without_daemon, started): (Vec<_>, Vec<_>) = started.into_iter().partition(|resource| {
         let agent = &resource.spec.agent;
         is_self_protected(agent) && AGENTS_WITHOUT_DAEMON.contains(&&*agent.agent_type)
     });
-    members
-        .retain(|member| without_daemon.iter().all(|resource| resource.spec.id != member.resource));
+    members.retain(|member| {
+        without_daemon.iter().all(|resource| resource.spec.id != member.resource_id)
+    });
     let mut programs = started.iter().filter(|resource| {
         resource.ticket.as_deref() == Some(ticket)
             && settings.agent_unit_name(&resource.spec.agent).is_none()
@@ -49,9 +50,9 @@ pub fn needs_process_scan(settings: &Settings, ticket: &str) -> bool {
 
 /// The `RLIMIT_LOCKS` value that marks the processes of one ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Tag(u64);
+pub struct TicketProcessTag(u64);
 
-impl Tag {
+impl TicketProcessTag {
     /// Hashes with FNV-1a. The result must be the same in every release, because services outlive
     /// an upgrade.
     pub fn new(owner: &str, ticket: &str) -> Self {
@@ -89,11 +90,11 @@ impl Tag {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Process {
+pub struct ScannedProcess {
     pub pid: i32,
     pub pgid: i32,
     /// The parent is PID 1, so the process is a daemon and not a running action.
-    pub is_orphan: bool,
+    pub is_child_of_init: bool,
     pub uid: u32,
 }
 
@@ -108,7 +109,7 @@ pub fn list_pids() -> impl Iterator<Item = i32> {
 /// milliseconds.
 pub fn collect_processes_by_key<K: Ord>(
     key: impl Fn(i32) -> Option<K>,
-) -> BTreeMap<K, Vec<Process>> {
+) -> BTreeMap<K, Vec<ScannedProcess>> {
     let (mut processes, caller_pgid) =
         (BTreeMap::<K, Vec<_>>::new(), nix::unistd::getpgrp().as_raw());
     for (key, process) in list_pids().filter_map(|pid| Some((key(pid)?, read_process(pid)?))) {
@@ -119,20 +120,25 @@ pub fn collect_processes_by_key<K: Ord>(
     processes
 }
 
-fn read_process(pid: i32) -> Option<Process> {
+fn read_process(pid: i32) -> Option<ScannedProcess> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (_, after_name) = stat.rsplit_once(')')?; // the process name may contain ')' and spaces
     let mut fields = after_name.split_whitespace().skip(1);
     let (is_orphan, pgid) = (fields.next()? == "1", fields.next()?.parse().ok()?);
-    Some(Process { pid, pgid, is_orphan, uid: fs::metadata(format!("/proc/{pid}")).ok()?.uid() })
+    Some(ScannedProcess {
+        pid,
+        pgid,
+        is_child_of_init: is_orphan,
+        uid: fs::metadata(format!("/proc/{pid}")).ok()?.uid(),
+    })
 }
 
-/// Returns up to `max_groups` distinct process groups, daemons first. Login users come last,
-/// because any user can copy a tag.
-pub fn prioritized_pgids(processes: &[Process], max_groups: usize) -> Vec<i32> {
+/// Returns up to `max_groups` distinct process groups, daemons first. The groups of login users
+/// come last, because any user can copy a tag, and could otherwise crowd out the real ones.
+pub fn prioritized_pgids(processes: &[ScannedProcess], max_groups: usize) -> Vec<i32> {
     const FIRST_LOGIN_UID: u32 = 1_000;
     let mut sorted: Vec<_> = processes.iter().collect();
-    sorted.sort_by_key(|p| (p.uid >= FIRST_LOGIN_UID, !p.is_orphan));
+    sorted.sort_by_key(|p| (p.uid >= FIRST_LOGIN_UID, !p.is_child_of_init));
     let mut groups = Vec::new();
     for process in sorted {
         if groups.len() < max_groups && !groups.contains(&process.pgid) {
@@ -148,7 +154,12 @@ mod tests {
 
     #[test]
     fn daemons_come_first_and_login_users_last() {
-        let process = |pgid, is_orphan, uid| Process { pid: pgid, pgid, is_orphan, uid };
+        let process = |pgid, is_orphan, uid| ScannedProcess {
+            pid: pgid,
+            pgid,
+            is_child_of_init: is_orphan,
+            uid,
+        };
         let processes = [(5, true, 1_000), (10, false, 0), (20, true, 33), (20, false, 33)]
             .map(|(g, o, u)| process(g, o, u));
         assert_eq!(

@@ -1,4 +1,5 @@
-//! Scripts in real cgroups, under a lease that the test publishes.
+//! Tests the containment of agent scripts in real cgroups. Each test plays the site's agent, and
+//! publishes the lease itself.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +11,7 @@ use tierce_containment::{Lease, LeasePublisher, Registry, check_kernel_support};
 use tierce_executor::containment::{Containment, UncontainedReason};
 use tierce_executor::emergency::EmergencyStop;
 use tierce_executor::record::ResourceRecord;
-use tierce_executor::tag::{self, Tag};
+use tierce_executor::tag::{self, TicketProcessTag};
 use tierce_executor::{Action, ActionContext, Executor, Outcome, ResourceSpec, Status};
 use tierce_sys::clock::boottime;
 use tierce_tests::skip;
@@ -22,29 +23,37 @@ const STOP_BUDGET: Duration = Duration::from_secs(2);
 const LONG_LEASE: Duration = Duration::from_mins(1);
 
 /// A machine that holds the ticket `web`.
-struct TicketHolder {
+struct TicketHolderNode {
     node: TestNode,
-    registry: Registry,
-    publisher: LeasePublisher,
+    containment_registry: Registry,
+    lease_publisher: LeasePublisher,
 }
 
-impl TicketHolder {
+impl TicketHolderNode {
     fn new() -> Option<Self> {
-        let is_supported =
-            || skip::require(check_kernel_support().is_ok(), "cgroup v2 and BPF", "use Linux 5.14");
+        let is_supported = || {
+            skip::require_or_skip(
+                check_kernel_support().is_ok(),
+                "cgroup v2 and BPF",
+                "use Linux 5.14",
+            )
+        };
         (skip::has_root() && is_supported()).then_some(())?;
         let node = test_node_with(|settings| {
-            settings.owner = settings.agent_state_dir.display().to_string();
+            settings.process_owner_id = settings.agent_state_dir.display().to_string();
         });
-        let registry = Registry::new(&node.executor.settings().owner);
-        let mut holder =
-            Self { node, registry, publisher: LeasePublisher::new(registry.ticket_dir("web")) };
-        holder.renew_lease(LONG_LEASE);
+        let registry = Registry::new(&node.executor.settings().process_owner_id);
+        let mut holder = Self {
+            node,
+            containment_registry: registry,
+            lease_publisher: LeasePublisher::new(registry.ticket_dir("web")),
+        };
+        holder.publish_lease(LONG_LEASE);
         Some(holder)
     }
 
     /// Publishes a lease under which resources must begin to stop after `remaining`.
-    fn renew_lease(&mut self, remaining: Duration) {
+    fn publish_lease(&mut self, remaining: Duration) {
         let stop_at = boottime() + remaining;
         let lease = Lease {
             term: 1,
@@ -52,18 +61,24 @@ impl TicketHolder {
             egress_cutoff_at: stop_at + STOP_BUDGET,
             has_unenrolled_dependents: false,
         };
-        self.publisher.publish(lease).unwrap();
+        self.lease_publisher.publish(lease).unwrap();
     }
 
-    /// `cases` holds shell `case` branches that override the default start and monitor.
-    fn install_daemon_agent(&self, id: &str, contained: Option<bool>, cases: &str) -> ResourceSpec {
+    /// Installs an agent whose start leaves a `sleep` process running, and whose stop does nothing.
+    /// `case_branches` holds shell `case` branches that replace individual actions.
+    fn install_daemonizing_agent(
+        &self,
+        id: &str,
+        contained: Option<bool>,
+        case_branches: &str,
+    ) -> ResourceSpec {
         let script = format!(
             "cd $dir; runs() {{ grep -qs 'State:.[RSD]' /proc/$(cat $1)/status; }}
-             case $1 in {cases}
+             case $1 in {case_branches}
              start) setsid sleep 100 >/dev/null 2>&1 & echo $! >{id};;
              monitor) runs {id} || exit 7;; esac"
         );
-        ResourceSpec { contained, ..self.node.install_agent(id, &script) }
+        ResourceSpec { declared_contained: contained, ..self.node.install_agent(id, &script) }
     }
 
     async fn start_daemon(&self, spec: &ResourceSpec) -> i32 {
@@ -80,27 +95,27 @@ impl TicketHolder {
     }
 
     fn guard_has_stop_proof(&self) -> bool {
-        self.registry.ticket_dir("web").proves_stop(1)
+        self.containment_registry.ticket_dir("web").proves_stop(1)
     }
 }
 
-impl Drop for TicketHolder {
+impl Drop for TicketHolderNode {
     fn drop(&mut self) {
-        let _ = self.registry.purge();
+        let _ = self.containment_registry.purge();
     }
 }
 
 #[tokio::test]
-async fn contained_daemon_has_cgroup_no_tag_and_is_gone_after_stop() {
-    let Some(holder) = TicketHolder::new() else { return };
-    let spec = holder.install_daemon_agent("db", Some(true), "");
+async fn contained_daemon_runs_untagged_in_cgroup_and_dies_on_stop() {
+    let Some(holder) = TicketHolderNode::new() else { return };
+    let spec = holder.install_daemonizing_agent("db", Some(true), "");
     let pid = holder.start_daemon(&spec).await;
     assert!(fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap().contains("/tierce-db_"));
     assert!(
-        Tag::from_pid(pid).is_none()
+        TicketProcessTag::from_pid(pid).is_none()
             && !tag::needs_process_scan(holder.node.executor.settings(), "web")
     );
-    fs::remove_file(holder.node.path("db")).unwrap();
+    fs::remove_file(holder.node.temp_path("db")).unwrap();
     assert_eq!(
         holder.run_action(&spec, Action::Monitor).await.status,
         Status::Error,
@@ -108,13 +123,13 @@ async fn contained_daemon_has_cgroup_no_tag_and_is_gone_after_stop() {
     );
     let outcome = holder.run_action(&spec, Action::Stop).await;
     assert!(outcome.is_ok() && !outcome.stopped_by_kill && !is_alive(pid), "{outcome}");
-    assert_eq!(holder.registry.load_members().unwrap(), []);
+    assert_eq!(holder.containment_registry.load_enrolled_resources().unwrap(), []);
 }
 
 #[tokio::test]
 async fn guard_kills_clone_only_while_promoted() {
-    let Some(holder) = TicketHolder::new() else { return };
-    let mut spec = holder.install_daemon_agent("db", None, "");
+    let Some(holder) = TicketHolderNode::new() else { return };
+    let mut spec = holder.install_daemonizing_agent("db", None, "");
     spec.params.insert("CRM_meta_promoted_max".to_owned(), "1".to_owned());
     assert!(
         holder.node.executor.run(&spec, Action::Start, &ActionContext::default()).await.is_ok()
@@ -122,15 +137,15 @@ async fn guard_kills_clone_only_while_promoted() {
     assert!(holder.run_action(&spec, Action::Promote).await.is_ok());
     for (action, kills) in [(Action::Demote, 0), (Action::Promote, 1)] {
         assert!(holder.run_action(&spec, action).await.is_ok());
-        assert_eq!(holder.registry.ticket_dir("web").kill_all(), kills);
+        assert_eq!(holder.containment_registry.ticket_dir("web").kill_non_exempt_cgroups(), kills);
     }
     assert!(!holder.guard_has_stop_proof());
 }
 
 #[tokio::test]
-async fn uncontained_script_may_leave_daemon_after_stop() {
-    let Some(holder) = TicketHolder::new() else { return };
-    let spec = holder.install_daemon_agent("db", Some(false), "");
+async fn daemon_of_uncontained_script_survives_stop() {
+    let Some(holder) = TicketHolderNode::new() else { return };
+    let spec = holder.install_daemonizing_agent("db", Some(false), "");
     let pid = holder.start_daemon(&spec).await;
     assert!(!holder.guard_has_stop_proof());
     assert!(holder.run_action(&spec, Action::Stop).await.is_ok() && is_alive(pid));
@@ -139,14 +154,17 @@ async fn uncontained_script_may_leave_daemon_after_stop() {
 
 #[tokio::test]
 async fn failed_stop_kills_only_contained_resource() {
-    for cases in ["stop) exit 1;;", "stop) sleep 60;;"] {
+    for case_branches in ["stop) exit 1;;", "stop) sleep 60;;"] {
         for contained in [Some(true), None] {
-            let Some(holder) = TicketHolder::new() else { return };
-            let mut spec = holder.install_daemon_agent("db", contained, cases);
+            let Some(holder) = TicketHolderNode::new() else { return };
+            let mut spec = holder.install_daemonizing_agent("db", contained, case_branches);
             spec.timeouts.stop = Duration::from_millis(200);
             let pid = holder.start_daemon(&spec).await;
             let needs_scan = tag::needs_process_scan(holder.node.executor.settings(), "web");
-            assert_eq!([needs_scan, Tag::from_pid(pid).is_some()], [contained.is_none(); 2]);
+            assert_eq!(
+                [needs_scan, TicketProcessTag::from_pid(pid).is_some()],
+                [contained.is_none(); 2]
+            );
             let outcome = holder.run_action(&spec, Action::Stop).await;
             let results = [
                 outcome.is_ok(),
@@ -161,17 +179,17 @@ async fn failed_stop_kills_only_contained_resource() {
 
 #[tokio::test]
 async fn slow_stop_is_killed_only_when_lease_expires() {
-    let Some(mut holder) = TicketHolder::new() else { return };
-    let spec = holder.install_daemon_agent("db", Some(true), "stop) sleep 60;;");
+    let Some(mut holder) = TicketHolderNode::new() else { return };
+    let spec = holder.install_daemonizing_agent("db", Some(true), "stop) sleep 60;;");
     let pid = holder.start_daemon(&spec).await;
     let (executor, context) = (holder.node.executor.clone(), ActionContext::default());
-    holder.renew_lease(Duration::ZERO);
+    holder.publish_lease(Duration::ZERO);
     let (outcome, ()) = tokio::join!(executor.run(&spec, Action::Stop, &context), async {
         sleep(STOP_BUDGET / 20).await;
-        holder.renew_lease(LONG_LEASE);
+        holder.publish_lease(LONG_LEASE);
         sleep(STOP_BUDGET).await;
         assert!(is_alive(pid));
-        holder.renew_lease(Duration::ZERO);
+        holder.publish_lease(Duration::ZERO);
     });
     assert!(
         outcome.stopped_by_kill && !is_alive(pid) && outcome.reason.contains("lease"),
@@ -179,9 +197,9 @@ async fn slow_stop_is_killed_only_when_lease_expires() {
     );
     let other_process = Executor::new(executor.settings().clone()).unwrap();
     assert!(other_process.run(&spec, Action::Stop, &context).await.is_ok());
-    holder.renew_lease(LONG_LEASE);
+    holder.publish_lease(LONG_LEASE);
     let pid = holder.start_daemon(&spec).await;
-    holder.renew_lease(Duration::ZERO);
+    holder.publish_lease(Duration::ZERO);
     assert!(
         holder.run_action(&spec, Action::Stop).await.stopped_by_kill && !is_alive(pid),
         "a start voids the proof"
@@ -190,20 +208,20 @@ async fn slow_stop_is_killed_only_when_lease_expires() {
 
 #[tokio::test]
 async fn emergency_stop_kills_slow_daemons_before_unmounting() {
-    let Some(mut holder) = TicketHolder::new() else { return };
+    let Some(mut holder) = TicketHolderNode::new() else { return };
     let specs = [
-        holder.install_daemon_agent(
+        holder.install_daemonizing_agent(
             "fs",
             None,
             "start) echo 0 >fs;; stop) ! runs db && ! runs app && rm fs;;",
         ),
-        holder.install_daemon_agent("db", None, "stop) ! runs db || sleep 60;;"),
-        holder.install_daemon_agent("app", Some(true), "stop) sleep 60;; monitor) exit 0;;"),
+        holder.install_daemonizing_agent("db", None, "stop) ! runs db || sleep 60;;"),
+        holder.install_daemonizing_agent("app", Some(true), "stop) sleep 60;; monitor) exit 0;;"),
     ];
     for spec in &specs {
         holder.start_daemon(spec).await;
     }
-    holder.renew_lease(Duration::ZERO);
+    holder.publish_lease(Duration::ZERO);
     let started_at = boottime();
     let mut stop = EmergencyStop::new(
         &holder.node.executor,
@@ -212,19 +230,19 @@ async fn emergency_stop_kills_slow_daemons_before_unmounting() {
         Vec::new(),
     );
     for spec in specs.iter().rev() {
-        stop.stop(ResourceRecord::new(spec, Vec::new())).await;
+        stop.attempt_first_stop(ResourceRecord::new(spec, Vec::new())).await;
         assert!(!holder.node.executor.may_be_running(&spec.id), "{spec:?}");
     }
     stop.confirm().await.unwrap();
-    assert!(boottime() < started_at + WAIT_TIMEOUT / 2 && !holder.node.path("fs").exists());
+    assert!(boottime() < started_at + WAIT_TIMEOUT / 2 && !holder.node.temp_path("fs").exists());
 }
 
 #[tokio::test]
 async fn resource_running_outside_cgroup_is_uncontained() {
     for action in [Action::Monitor, Action::Start] {
-        let Some(holder) = TicketHolder::new() else { return };
+        let Some(holder) = TicketHolderNode::new() else { return };
         let spec =
-            holder.install_daemon_agent("db", Some(true), "start|monitor) ;; stop) exit 1;;");
+            holder.install_daemonizing_agent("db", Some(true), "start|monitor) ;; stop) exit 1;;");
         assert_eq!(holder.node.executor.containment(&spec), Containment::Declared);
         assert!(holder.run_action(&spec, action).await.is_ok());
         let containment = holder.node.executor.containment(&spec);
@@ -237,8 +255,8 @@ async fn resource_running_outside_cgroup_is_uncontained() {
 
 #[tokio::test]
 async fn promotion_and_adoption_invalidate_stop_proof() {
-    let Some(holder) = TicketHolder::new() else { return };
-    let spec = holder.install_daemon_agent("db", Some(true), "");
+    let Some(holder) = TicketHolderNode::new() else { return };
+    let spec = holder.install_daemonizing_agent("db", Some(true), "");
     for (action, has_proof) in [(Action::Promote, false), (Action::Demote, true)] {
         assert!(holder.run_action(&spec, action).await.is_ok());
         assert_eq!(holder.guard_has_stop_proof(), has_proof);
@@ -251,12 +269,15 @@ async fn promotion_and_adoption_invalidate_stop_proof() {
 
 #[tokio::test]
 async fn stop_discards_queued_socket_writes() {
-    let Some(holder) = TicketHolder::new() else { return };
+    let Some(holder) = TicketHolderNode::new() else { return };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let writer = format!("bash -c 'exec yes >/dev/tcp/127.0.0.1/{port}' >/dev/null 2>&1");
-    let spec =
-        holder.install_daemon_agent("db", Some(true), &format!("start) {writer} & echo $! >db;;"));
+    let spec = holder.install_daemonizing_agent(
+        "db",
+        Some(true),
+        &format!("start) {writer} & echo $! >db;;"),
+    );
     holder.start_daemon(&spec).await;
     let (mut peer, _) = listener.accept().unwrap();
     sleep(Duration::from_millis(500)).await; // lets the send and receive buffers fill
@@ -270,15 +291,15 @@ async fn stop_discards_queued_socket_writes() {
 #[tokio::test]
 async fn empty_cgroup_proves_stop_after_crash_but_not_manual_restart() {
     for has_crashed in [true, false] {
-        let Some(holder) = TicketHolder::new() else { return };
-        let spec = holder.install_daemon_agent("db", Some(true), "stop) exit 1;;");
+        let Some(holder) = TicketHolderNode::new() else { return };
+        let spec = holder.install_daemonizing_agent("db", Some(true), "stop) exit 1;;");
         holder.start_daemon(&spec).await;
-        let cgroup = holder.registry.resource_cgroup("db").unwrap();
+        let cgroup = holder.containment_registry.resource_cgroup("db").unwrap();
         assert!(cgroup.kill().and_then(|()| cgroup.wait_until_empty(WAIT_TIMEOUT)).unwrap());
         if !has_crashed {
-            fs::write(holder.node.path("db"), std::process::id().to_string()).unwrap();
+            fs::write(holder.node.temp_path("db"), std::process::id().to_string()).unwrap();
         }
-        holder.registry.ticket_dir("web").kill_contained();
+        holder.containment_registry.ticket_dir("web").kill_contained_cgroups();
         assert!(!holder.guard_has_stop_proof());
         let outcome = holder.run_action(&spec, Action::Stop).await;
         assert_eq!([outcome.is_ok(), holder.guard_has_stop_proof()], [has_crashed; 2], "{outcome}");
@@ -287,11 +308,18 @@ async fn empty_cgroup_proves_stop_after_crash_but_not_manual_restart() {
 
 #[tokio::test]
 async fn killing_live_daemon_proves_stop_without_probe() {
-    let Some(holder) = TicketHolder::new() else { return };
-    let spec = holder.install_daemon_agent("db", Some(true), "stop) exit 1;; monitor) ;;");
+    let Some(holder) = TicketHolderNode::new() else { return };
+    let spec = holder.install_daemonizing_agent("db", Some(true), "stop) exit 1;; monitor) ;;");
     holder.start_daemon(&spec).await;
-    holder.registry.ticket_dir("web").kill_contained();
-    assert!(holder.registry.resource_cgroup("db").unwrap().wait_until_empty(WAIT_TIMEOUT).unwrap());
+    holder.containment_registry.ticket_dir("web").kill_contained_cgroups();
+    assert!(
+        holder
+            .containment_registry
+            .resource_cgroup("db")
+            .unwrap()
+            .wait_until_empty(WAIT_TIMEOUT)
+            .unwrap()
+    );
     assert!(
         holder.guard_has_stop_proof()
             && holder.run_action(&spec, Action::Stop).await.stopped_by_kill
@@ -301,13 +329,20 @@ async fn killing_live_daemon_proves_stop_without_probe() {
 #[tokio::test]
 async fn egress_rule_is_lifted_after_start_without_daemon() {
     for code in [0, 1] {
-        let Some(holder) = TicketHolder::new() else { return };
-        let spec = holder.install_daemon_agent(
+        let Some(holder) = TicketHolderNode::new() else { return };
+        let spec = holder.install_daemonizing_agent(
             "fs",
             None,
             &format!("start) exit {code};; stop) exit 1;;"),
         );
-        let has_rule = || holder.registry.load_member("fs").unwrap().unwrap().needs_egress_rule;
+        let has_rule = || {
+            holder
+                .containment_registry
+                .load_enrolled_resource("fs")
+                .unwrap()
+                .unwrap()
+                .needs_egress_rule
+        };
         holder.run_action(&spec, Action::Start).await;
         assert_eq!(has_rule(), code != 0);
         holder.run_action(&spec, Action::Stop).await;
@@ -317,69 +352,73 @@ async fn egress_rule_is_lifted_after_start_without_daemon() {
 
 #[tokio::test]
 async fn script_does_not_start_after_lease_expiry() {
-    let Some(mut holder) = TicketHolder::new() else { return };
-    let spec = holder.install_daemon_agent("files", None, "start) touch mounted;;");
-    holder.renew_lease(Duration::ZERO);
+    let Some(mut holder) = TicketHolderNode::new() else { return };
+    let spec = holder.install_daemonizing_agent("files", None, "start) touch mounted;;");
+    holder.publish_lease(Duration::ZERO);
     assert_eq!(holder.run_action(&spec, Action::Start).await.status, Status::Error);
-    assert!(!holder.node.path("mounted").exists());
+    assert!(!holder.node.temp_path("mounted").exists());
 }
 
 #[tokio::test]
 async fn stop_undoes_effect_of_interrupted_start() {
-    let Some(holder) = TicketHolder::new() else { return };
-    let cases =
+    let Some(holder) = TicketHolderNode::new() else { return };
+    let case_branches =
         "start) trap 'touch mounted; exit' TERM; touch begun; while :; do sleep 0.05; done;;
                  stop) rm -f mounted;;";
-    let spec = holder.install_daemon_agent("files", None, cases);
+    let spec = holder.install_daemonizing_agent("files", None, case_branches);
     let guard = Executor::new(holder.node.executor.settings().clone()).unwrap();
     let stop = async {
-        while !holder.node.path("begun").exists() {
+        while !holder.node.temp_path("begun").exists() {
             sleep(Duration::from_millis(10)).await;
         }
         guard.run(&spec, Action::Stop, &ActionContext::default()).await
     };
     let (_, outcome) = tokio::join!(holder.run_action(&spec, Action::Start), stop);
-    assert!(outcome.is_ok() && !holder.node.path("mounted").exists(), "{outcome}");
+    assert!(outcome.is_ok() && !holder.node.temp_path("mounted").exists(), "{outcome}");
 }
 
 #[tokio::test]
 async fn script_does_not_start_if_lease_expires_before_fork() {
-    let Some(mut holder) = TicketHolder::new() else { return };
-    let spec = holder.install_daemon_agent("files", None, "start) touch mounted;;");
+    let Some(mut holder) = TicketHolderNode::new() else { return };
+    let spec = holder.install_daemonizing_agent("files", None, "start) touch mounted;;");
     // The executor writes this file just before the fork, so a FIFO blocks it at that point.
-    let marker = holder.node.path("rsctmp/tierce-observed/node1/files:starting");
+    let marker = holder.node.temp_path("rsctmp/tierce-observed/node1/files:starting");
     fs::create_dir_all(marker.parent().unwrap()).unwrap();
     nix::unistd::mkfifo(&marker, nix::sys::stat::Mode::S_IRWXU).unwrap();
-    holder.renew_lease(STOP_BUDGET / 2);
+    holder.publish_lease(STOP_BUDGET / 2);
     std::thread::spawn(move || {
         std::thread::sleep(STOP_BUDGET / 2);
         fs::read(marker)
     });
     let outcome = holder.run_action(&spec, Action::Start).await;
-    assert!(outcome.reason.contains("lease") && !holder.node.path("mounted").exists(), "{outcome}");
+    assert!(
+        outcome.reason.contains("lease") && !holder.node.temp_path("mounted").exists(),
+        "{outcome}"
+    );
 }
 
 #[tokio::test]
-async fn killing_helper_proves_stop_after_crash_but_not_manual_restart() {
+async fn killing_leftover_process_proves_stop_unless_daemon_was_restarted_by_hand() {
     for (has_crashed, guard_kills) in [(true, false), (false, false), (false, true)] {
-        let Some(holder) = TicketHolder::new() else { return };
-        let cases = "start) for n in helper db; do sleep 100 >/dev/null 2>&1 & echo $! >$n; done;;
+        let Some(holder) = TicketHolderNode::new() else { return };
+        let case_branches =
+            "start) for n in helper db; do sleep 100 >/dev/null 2>&1 & echo $! >$n; done;;
                      stop) exit 1;;";
-        let spec = holder.install_daemon_agent("db", Some(true), cases);
+        let spec = holder.install_daemonizing_agent("db", Some(true), case_branches);
         let pid = holder.start_daemon(&spec).await;
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).unwrap();
         while is_alive(pid) {
             sleep(Duration::from_millis(10)).await;
         }
         if !has_crashed {
-            fs::write(holder.node.path("db"), std::process::id().to_string()).unwrap();
+            fs::write(holder.node.temp_path("db"), std::process::id().to_string()).unwrap();
         }
         if guard_kills {
             holder.run_action(&spec, Action::Monitor).await;
-            holder.registry.ticket_dir("web").kill_contained();
+            holder.containment_registry.ticket_dir("web").kill_contained_cgroups();
             assert!(
                 holder
-                    .registry
+                    .containment_registry
                     .resource_cgroup("db")
                     .unwrap()
                     .wait_until_empty(WAIT_TIMEOUT)

@@ -1,4 +1,5 @@
-//! The emergency stop, with real scripts, for each kind of site.
+//! Tests the emergency stop with real scripts, on a single machine, on a cluster node and under
+//! Pacemaker.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,20 +19,26 @@ enum SiteKind {
     Pacemaker,
 }
 
-const NODE_SITE: SiteKind = SiteKind::ClusterNode { probe_budget: WAIT_TIMEOUT };
-const SITE_KINDS: [SiteKind; 3] = [SiteKind::SingleMachine, NODE_SITE, SiteKind::Pacemaker];
+const CLUSTER_NODE_KIND: SiteKind = SiteKind::ClusterNode { probe_budget: WAIT_TIMEOUT };
+const SITE_KINDS: [SiteKind; 3] = [SiteKind::SingleMachine, CLUSTER_NODE_KIND, SiteKind::Pacemaker];
 
-/// The resource stops cleanly unless a shell `case` branch in `cases` overrides that.
-fn logging_resource(node: &TestNode, id: &str, cases: &str) -> ResourceRecord {
-    let script = format!("cd $dir; echo $1-{id} >>log; case $1 in {cases} monitor) exit 7;; esac");
+/// Installs an agent that appends each action to the file `log`. Its monitor reports "not running"
+/// and its other actions succeed, unless a shell `case` branch in `case_branches` replaces them.
+fn install_logging_resource(node: &TestNode, id: &str, case_branches: &str) -> ResourceRecord {
+    let script =
+        format!("cd $dir; echo $1-{id} >>log; case $1 in {case_branches} monitor) exit 7;; esac");
     ResourceRecord::new(&node.install_agent(id, &script), Vec::new())
 }
 
 fn read_action_log(node: &TestNode) -> String {
-    fs::read_to_string(node.path("log")).unwrap().trim().replace('\n', " ")
+    fs::read_to_string(node.temp_path("log")).unwrap().trim().replace('\n', " ")
 }
 
-async fn stop_all(node: &TestNode, kind: SiteKind, records: &[ResourceRecord]) -> Vec<StopFailure> {
+async fn run_emergency_stop(
+    node: &TestNode,
+    kind: SiteKind,
+    records: &[ResourceRecord],
+) -> Vec<StopFailure> {
     let (_, unreadable) = node.executor.list_started_resources();
     let is_pacemaker_managed = matches!(kind, SiteKind::Pacemaker);
     let executor =
@@ -42,7 +49,7 @@ async fn stop_all(node: &TestNode, kind: SiteKind, records: &[ResourceRecord]) -
         stop = stop.with_probe_budget(probe_budget);
     }
     for record in records {
-        stop.stop(record.clone()).await;
+        stop.attempt_first_stop(record.clone()).await;
     }
     stop.confirm().await.map_or_else(|error| error.0, |()| Vec::new())
 }
@@ -51,8 +58,8 @@ async fn stop_all(node: &TestNode, kind: SiteKind, records: &[ResourceRecord]) -
 async fn resources_stop_in_the_given_order_and_are_probed() {
     for kind in SITE_KINDS {
         let node = test_node();
-        let records = ["b", "a"].map(|id| logging_resource(&node, id, ""));
-        assert!(stop_all(&node, kind, &records).await.is_empty());
+        let records = ["b", "a"].map(|id| install_logging_resource(&node, id, ""));
+        assert!(run_emergency_stop(&node, kind, &records).await.is_empty());
         assert_eq!(read_action_log(&node), "stop-b stop-a monitor-b monitor-a");
     }
 }
@@ -61,9 +68,11 @@ async fn resources_stop_in_the_given_order_and_are_probed() {
 async fn failed_stop_is_reported_and_other_resources_still_stop() {
     for kind in SITE_KINDS {
         let node = test_node();
-        let records =
-            [logging_resource(&node, "b", "stop) exit 1;;"), logging_resource(&node, "a", "")];
-        let failures = stop_all(&node, kind, &records).await;
+        let records = [
+            install_logging_resource(&node, "b", "stop) exit 1;;"),
+            install_logging_resource(&node, "a", ""),
+        ];
+        let failures = run_emergency_stop(&node, kind, &records).await;
         assert!(matches!(&failures[..], [StopFailure::Stop(id, _)] if id == "b"), "{failures:?}");
         assert!(read_action_log(&node).starts_with("stop-b stop-a"));
     }
@@ -73,8 +82,8 @@ async fn failed_stop_is_reported_and_other_resources_still_stop() {
 async fn stop_fails_if_probe_finds_resource_running() {
     for kind in SITE_KINDS {
         let node = test_node();
-        let still_running = logging_resource(&node, "a", "monitor) exit 0;;");
-        assert_eq!(stop_all(&node, kind, &[still_running]).await.len(), 1, "{kind:?}");
+        let still_running = install_logging_resource(&node, "a", "monitor) exit 0;;");
+        assert_eq!(run_emergency_stop(&node, kind, &[still_running]).await.len(), 1, "{kind:?}");
     }
 }
 
@@ -82,8 +91,12 @@ async fn stop_fails_if_probe_finds_resource_running() {
 async fn failed_probe_is_tolerated_only_on_cluster_node() {
     for kind in SITE_KINDS {
         let node = test_node();
-        let failures =
-            stop_all(&node, kind, &[logging_resource(&node, "a", "monitor) exit 1;;")]).await;
+        let failures = run_emergency_stop(
+            &node,
+            kind,
+            &[install_logging_resource(&node, "a", "monitor) exit 1;;")],
+        )
+        .await;
         assert_eq!(failures.is_empty(), matches!(kind, SiteKind::ClusterNode { .. }), "{kind:?}");
     }
 }
@@ -91,9 +104,9 @@ async fn failed_probe_is_tolerated_only_on_cluster_node() {
 #[tokio::test]
 async fn hanging_probes_on_a_node_share_one_budget() {
     let node = test_node();
-    let records = ["b", "a"].map(|id| logging_resource(&node, id, "monitor) sleep 60;;"));
+    let records = ["b", "a"].map(|id| install_logging_resource(&node, id, "monitor) sleep 60;;"));
     let kind = SiteKind::ClusterNode { probe_budget: Duration::from_millis(100) };
-    assert!(stop_all(&node, kind, &records).await.is_empty());
+    assert!(run_emergency_stop(&node, kind, &records).await.is_empty());
     assert!(
         "stop-b stop-a monitor-b".starts_with(&read_action_log(&node)),
         "{}",
@@ -110,23 +123,27 @@ async fn probe_ignoring_sigterm_does_not_delay_stop_on_node() {
             .unwrap();
     let mut stop = EmergencyStop::new(&executor, Instant::now(), BTreeMap::new(), Vec::new())
         .with_probe_budget(Duration::from_millis(500));
-    let record = logging_resource(&node, "a", "monitor) trap '' TERM; sleep 60;;");
+    let record = install_logging_resource(&node, "a", "monitor) trap '' TERM; sleep 60;;");
     let started_at = Instant::now();
-    stop.stop(record).await;
+    stop.attempt_first_stop(record).await;
     stop.confirm().await.unwrap();
     assert!(started_at.elapsed() < term_grace / 2);
 }
 
 #[tokio::test]
-async fn bad_record_fails_confirmation_but_other_resources_stop() {
+async fn corrupt_resource_record_is_reported_and_other_resources_stop() {
     for kind in SITE_KINDS {
         let node = test_node();
-        let dir = node.path("rsctmp/tierce-records/node1");
+        let dir = node.temp_path("rsctmp/tierce-records/node1");
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join("c"), "{").unwrap();
-        let invalid =
-            ResourceRecord { agent: "upstart:b".into(), ..logging_resource(&node, "b", "") };
-        let failures = stop_all(&node, kind, &[invalid, logging_resource(&node, "a", "")]).await;
+        let invalid = ResourceRecord {
+            agent: "upstart:b".into(),
+            ..install_logging_resource(&node, "b", "")
+        };
+        let failures =
+            run_emergency_stop(&node, kind, &[invalid, install_logging_resource(&node, "a", "")])
+                .await;
         assert!(matches!(
             failures[..],
             [StopFailure::UnreadableRecord(_), StopFailure::InvalidRecord(..)]
@@ -139,68 +156,74 @@ async fn bad_record_fails_confirmation_but_other_resources_stop() {
 async fn stop_blocked_by_another_resource_is_retried() {
     for kind in SITE_KINDS {
         let node = test_node();
-        let mount = logging_resource(&node, "mount", "stop) test -e unused;;");
-        let user = logging_resource(&node, "user", "stop) touch unused;;");
-        assert!(stop_all(&node, kind, &[mount, user]).await.is_empty(), "{kind:?}");
+        let mount = install_logging_resource(&node, "mount", "stop) test -e unused;;");
+        let user = install_logging_resource(&node, "user", "stop) touch unused;;");
+        assert!(run_emergency_stop(&node, kind, &[mount, user]).await.is_empty(), "{kind:?}");
     }
 }
 
 #[tokio::test]
-async fn confirmation_detects_start_after_stop() {
+async fn stop_confirmation_fails_if_resource_started_again() {
     let node = test_node();
-    let record = logging_resource(&node, "a", "monitor) test -e up || exit 7;;");
+    let record = install_logging_resource(&node, "a", "monitor) test -e up || exit 7;;");
     let mut stop = EmergencyStop::new(&node.executor, Instant::now(), BTreeMap::new(), vec![]);
-    stop.stop(record).await;
-    fs::write(node.path("up"), "").unwrap();
+    stop.attempt_first_stop(record).await;
+    fs::write(node.temp_path("up"), "").unwrap();
     assert!(matches!(stop.confirm().await.unwrap_err().0[..], [StopFailure::Probe(..)]));
 }
 
 #[tokio::test]
 async fn not_installed_counts_as_stopped_only_if_never_started() {
     let node = test_node();
-    let active = [logging_resource(&node, "a", "stop|monitor) exit 5;;")];
+    let active = [install_logging_resource(&node, "a", "stop|monitor) exit 5;;")];
     let inactive = [ResourceRecord { active: false, ..active[0].clone() }];
     for kind in SITE_KINDS {
-        assert!(stop_all(&node, kind, &inactive).await.is_empty());
-        assert_eq!(stop_all(&node, kind, &active).await.len(), 1);
+        assert!(run_emergency_stop(&node, kind, &inactive).await.is_empty());
+        assert_eq!(run_emergency_stop(&node, kind, &active).await.len(), 1);
     }
     node.executor
         .run(&active[0].to_spec().unwrap(), Action::Start, &ActionContext::default())
         .await;
-    assert_eq!(stop_all(&node, SiteKind::SingleMachine, &inactive).await.len(), 1);
+    assert_eq!(run_emergency_stop(&node, SiteKind::SingleMachine, &inactive).await.len(), 1);
 }
 
 #[tokio::test]
 async fn pacemaker_site_demotes_promoted_and_probes_inactive_first() {
     let runs_until_stopped = "monitor) test ! -e down || exit 7;; stop) touch down;;";
-    for (promoted, active, cases, expected) in [
+    for (promoted, active, case_branches, expected) in [
         (true, true, runs_until_stopped, "demote-a monitor-a"),
         (true, true, "demote) exit 1;;", "demote-a stop-a monitor-a"),
         (false, false, "", "monitor-a monitor-a"),
         (false, false, runs_until_stopped, "monitor-a stop-a monitor-a"),
     ] {
         let node = test_node();
-        let record = ResourceRecord { promoted, active, ..logging_resource(&node, "a", cases) };
-        assert!(stop_all(&node, SiteKind::Pacemaker, &[record]).await.is_empty());
+        let record = ResourceRecord {
+            promoted,
+            active,
+            ..install_logging_resource(&node, "a", case_branches)
+        };
+        assert!(run_emergency_stop(&node, SiteKind::Pacemaker, &[record]).await.is_empty());
         assert_eq!(read_action_log(&node), expected);
     }
 }
 
 #[tokio::test]
-async fn confirmation_fails_if_resource_stays_promoted() {
+async fn stop_confirmation_fails_if_resource_stays_promoted() {
     for kind in SITE_KINDS {
         let node = test_node();
-        let record =
-            ResourceRecord { promoted: true, ..logging_resource(&node, "a", "monitor) exit 8;;") };
-        assert_eq!(stop_all(&node, kind, &[record]).await.len(), 1, "{kind:?}");
+        let record = ResourceRecord {
+            promoted: true,
+            ..install_logging_resource(&node, "a", "monitor) exit 8;;")
+        };
+        assert_eq!(run_emergency_stop(&node, kind, &[record]).await.len(), 1, "{kind:?}");
     }
 }
 
 #[tokio::test]
-async fn ticket_record_is_removed_only_after_confirmed_stop() {
+async fn ticket_assignment_is_removed_only_after_confirmed_stop() {
     let node = test_node();
-    let records = node.executor.records();
-    let mut record = logging_resource(&node, "a", "monitor) test -e up || exit 7;;");
+    let records = node.executor.record_store();
+    let mut record = install_logging_resource(&node, "a", "monitor) test -e up || exit 7;;");
     record.tickets.push("web".to_owned());
     for promoted in [false, true] {
         records.assign_tickets(&ResourceRecord { promoted, ..record.clone() }).unwrap();
@@ -208,19 +231,24 @@ async fn ticket_record_is_removed_only_after_confirmed_stop() {
     let probe = ActionContext { is_probe: true, ..ActionContext::default() };
     node.executor.run(&record.to_spec().unwrap(), Action::Monitor, &probe).await;
     assert!(!node.executor.may_be_running("a") && records.list().0.len() == 2);
-    fs::write(node.path("up"), "").unwrap();
-    assert_eq!(stop_all(&node, NODE_SITE, &[record]).await.len(), 1);
+    fs::write(node.temp_path("up"), "").unwrap();
+    assert_eq!(run_emergency_stop(&node, CLUSTER_NODE_KIND, &[record]).await.len(), 1);
     assert!(records.is_under_ticket("a"));
-    fs::remove_file(node.path("up")).unwrap();
-    assert!(stop_all(&node, NODE_SITE, &records.list().0).await.is_empty());
+    fs::remove_file(node.temp_path("up")).unwrap();
+    assert!(run_emergency_stop(&node, CLUSTER_NODE_KIND, &records.list().0).await.is_empty());
     assert_eq!(records.list().0, []);
 }
 
 #[tokio::test]
-async fn confirmation_detects_pacemaker_start_after_first_probe() {
+async fn stop_confirmation_fails_if_pacemaker_starts_resource_after_probe() {
     let node = test_node();
-    let record = logging_resource(&node, "a", "monitor) test -e up || { touch up; exit 7; };;");
-    let failures =
-        stop_all(&node, SiteKind::Pacemaker, &[ResourceRecord { active: false, ..record }]).await;
+    let record =
+        install_logging_resource(&node, "a", "monitor) test -e up || { touch up; exit 7; };;");
+    let failures = run_emergency_stop(
+        &node,
+        SiteKind::Pacemaker,
+        &[ResourceRecord { active: false, ..record }],
+    )
+    .await;
     assert!(matches!(failures[..], [StopFailure::Probe(..)]), "{failures:?}");
 }

@@ -1,9 +1,9 @@
 //! Tests the lifecycle and the exit codes of LSB init scripts.
 
-use crate::common::{test_node, test_settings};
+use crate::common::{executor_settings, test_node};
 use tierce_executor::{Action, ActionContext, Executor, ResourceSpec, Status};
 
-const STATEFUL_SCRIPT: &str = r#"
+const STATEFUL_INIT_SCRIPT: &str = r#"
 echo "$1" >> $dir/calls
 case $1 in
     start) touch $dir/up ;;
@@ -17,7 +17,7 @@ exit 0
 #[tokio::test]
 async fn init_script_starts_and_stops_idempotently() {
     let node = test_node();
-    node.install_init_script("stateful", STATEFUL_SCRIPT);
+    node.install_init_script("stateful", STATEFUL_INIT_SCRIPT);
     for class in ["lsb", "service"] {
         let spec = ResourceSpec::new("s", &format!("{class}:stateful")).unwrap();
         for (action, status) in [
@@ -33,7 +33,7 @@ async fn init_script_starts_and_stops_idempotently() {
             assert_eq!(outcome.status, status, "{class} {action}: {outcome:?}");
         }
     }
-    let calls = std::fs::read_to_string(node.path("calls")).unwrap();
+    let calls = std::fs::read_to_string(node.temp_path("calls")).unwrap();
     assert!(calls.starts_with("status\nstart\nstatus\n"), "{calls}");
 }
 
@@ -80,7 +80,7 @@ async fn probe_fails_after_failed_stop_until_stop_succeeds() {
     node.install_init_script("slow", "case $1 in status) exit 3;; stop) test -e $dir/ended;; esac");
     let spec = ResourceSpec::new("s", "lsb:slow").unwrap();
     let run = async |action| {
-        let restarted = Executor::new(test_settings(node.dir.path())).unwrap();
+        let restarted = Executor::new(executor_settings(node.dir.path())).unwrap();
         restarted
             .run(&spec, action, &ActionContext { is_probe: true, ..ActionContext::default() })
             .await
@@ -90,7 +90,7 @@ async fn probe_fails_after_failed_stop_until_stop_succeeds() {
     assert_eq!(run(Action::Stop).await, Status::Error);
     assert_eq!(run(Action::Monitor).await, Status::Error);
     assert!(node.executor.may_be_running("s"));
-    std::fs::write(node.path("ended"), "").unwrap();
+    std::fs::write(node.temp_path("ended"), "").unwrap();
     assert_eq!(run(Action::Stop).await, Status::Ok);
     assert_eq!(run(Action::Monitor).await, Status::NotRunning);
 }

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    self, WAIT_TIMEOUT, context_with_timeout, is_alive, test_node, test_node_with, test_settings,
-    zombie_children,
+    self, WAIT_TIMEOUT, context_with_timeout, executor_settings, is_alive, test_node,
+    test_node_with, zombie_children,
 };
 use tierce_executor::{Action, ActionContext, Executor, ResourceSpec, Settings, Status, limits};
 use tierce_tests::wait::{Wait, wait_for_async};
@@ -36,8 +36,8 @@ async fn agent_gets_ocf_environment_and_inherits_nothing() {
         "OCF_RA_VERSION_MAJOR=1",
         "TIERCE_TICKET=web",
         "TIERCE_TERM=7",
-        &format!("OCF_ROOT={}", node.path("ocf").display()),
-        &format!("HA_RSCTMP={}", node.path("rsctmp").display()),
+        &format!("OCF_ROOT={}", node.temp_path("ocf").display()),
+        &format!("HA_RSCTMP={}", node.temp_path("rsctmp").display()),
     ] {
         assert!(env.contains(&expected), "{expected} is not among {env:#?}");
     }
@@ -159,7 +159,7 @@ async fn large_output_is_truncated_without_blocking_agent() {
     let outcome = node.executor.run(&spec, Action::Monitor, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::Ok, "{:?}", outcome.reason);
     for (text, end) in [(&outcome.stdout, "x\nlast words\n"), (&outcome.stderr, "ylast error\n")] {
-        assert_eq!(text.len(), limits::MAX_OUTPUT_BYTES);
+        assert_eq!(text.len(), limits::MAX_ACTION_OUTPUT_BYTES);
         assert!(text.ends_with(end), "{}", &text[text.len() - 40..]);
     }
 }
@@ -172,7 +172,7 @@ async fn agent_with_endless_output_times_out() {
         node.executor.run(&spec, Action::Monitor, &context_with_timeout(SHORT_TIMEOUT)).await;
     assert!(outcome.timed_out);
     assert!(outcome.duration < Duration::from_secs(5), "{:?}", outcome.duration);
-    assert!(outcome.stdout.len() <= limits::MAX_OUTPUT_BYTES);
+    assert!(outcome.stdout.len() <= limits::MAX_ACTION_OUTPUT_BYTES);
 }
 
 #[tokio::test]
@@ -184,7 +184,7 @@ async fn missing_or_unexecutable_agent_reports_matching_status() {
     assert!(outcome.reason.contains("resource.d/test/Missing"), "{outcome}");
 
     let spec = node.install_agent("Locked", "exit 0");
-    let path = node.path("ocf/resource.d/test/Locked");
+    let path = node.temp_path("ocf/resource.d/test/Locked");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
     let outcome = node.executor.run(&spec, Action::Start, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::InsufficientPermissions, "{outcome}");
@@ -204,8 +204,8 @@ async fn missing_or_unexecutable_agent_reports_matching_status() {
     assert_eq!(zombie_children(), [] as [i32; 0]);
 }
 
-/// If the stop and the probe used the changed parameters, the old address would stay up while the
-/// resource was reported as stopped.
+/// The test changes a resource's IP address while the resource runs. If the stop and the probe used
+/// the new address, the old one would stay up while the resource was reported as stopped.
 #[tokio::test]
 async fn probe_and_stop_use_parameters_of_last_start() {
     let node = test_node();
@@ -223,9 +223,10 @@ async fn probe_and_stop_use_parameters_of_last_start() {
             .status
     };
     assert_eq!(run_action(&node.executor, &old_spec, Action::Start).await, Status::Ok);
-    let restarted = Executor::new(test_settings(node.dir.path())).unwrap();
+    let restarted = Executor::new(executor_settings(node.dir.path())).unwrap();
     assert_eq!(run_action(&restarted, &new_spec, Action::Monitor).await, Status::Ok);
-    let by_hand = ActionContext { is_manual: true, is_probe: true, ..ActionContext::default() };
+    let by_hand =
+        ActionContext { is_run_by_operator: true, is_probe: true, ..ActionContext::default() };
     let manual_probe = restarted.run(&new_spec, Action::Monitor, &by_hand).await;
     assert_eq!(manual_probe.status, Status::NotRunning, "a manual probe uses the new parameters");
     // A recurring monitor also uses the current parameters.
@@ -234,20 +235,21 @@ async fn probe_and_stop_use_parameters_of_last_start() {
     assert_eq!(recurring_monitor.status, Status::NotRunning);
 
     assert_eq!(run_action(&restarted, &new_spec, Action::Stop).await, Status::Ok);
-    assert!(!node.path("up-1").exists());
+    assert!(!node.temp_path("up-1").exists());
     assert_eq!(run_action(&restarted, &new_spec, Action::Start).await, Status::Ok);
     assert_eq!(run_action(&restarted, &new_spec, Action::Monitor).await, Status::Ok);
-    assert!(node.path("up-2").exists());
+    assert!(node.temp_path("up-2").exists());
 }
 
-/// A mount or an address persists after the agent that created it is uninstalled.
+/// "Not installed" would count as stopped. That would be wrong here, because a mount or an address
+/// persists after the agent that created it is uninstalled.
 #[tokio::test]
 async fn missing_agent_is_error_if_resource_has_run() {
     let node = test_node();
     let script = "[ $1 = start ] && touch $dir/up\n[ $1 = stop ] && rm -f $dir/up\n\
                   [ $1 = monitor ] && [ ! -e $dir/up ] && exit 7\nexit 0";
     let spec = node.install_agent("Mount", script);
-    let uninstall_agent = || fs::remove_file(node.path("ocf/resource.d/test/Mount")).unwrap();
+    let uninstall_agent = || fs::remove_file(node.temp_path("ocf/resource.d/test/Mount")).unwrap();
     let run_action = async |executor: &Executor, action| {
         executor
             .run(&spec, action, &ActionContext { is_probe: true, ..ActionContext::default() })
@@ -258,7 +260,7 @@ async fn missing_agent_is_error_if_resource_has_run() {
     uninstall_agent();
     // The record of the start is on disk, so a second executor must give the same answers. Such an
     // executor exists after a restart, and in the guard's stop command.
-    let restarted = Executor::new(test_settings(node.dir.path())).unwrap();
+    let restarted = Executor::new(executor_settings(node.dir.path())).unwrap();
     for executor in [first, &restarted] {
         for action in [Action::Stop, Action::Monitor] {
             let outcome = run_action(executor, action).await;
@@ -271,13 +273,15 @@ async fn missing_agent_is_error_if_resource_has_run() {
     assert_eq!(run_action(&restarted, Action::Stop).await.status, Status::Ok);
     uninstall_agent();
     assert_eq!(run_action(first, Action::Monitor).await.status, Status::NotInstalled);
-    // A start that found no program has started nothing.
+    // A start that fails because the agent is missing must not mark the resource as possibly
+    // running.
     assert_eq!(run_action(first, Action::Start).await.status, Status::NotInstalled);
     assert_eq!(run_action(first, Action::Monitor).await.status, Status::NotInstalled);
 
-    // The resource was started externally, and only a monitor has seen it running.
+    // A resource also counts as possibly running if it was started externally and a monitor has
+    // seen it.
     node.install_agent("Mount", script);
-    fs::write(node.path("up"), "").unwrap();
+    fs::write(node.temp_path("up"), "").unwrap();
     assert_eq!(run_action(first, Action::Monitor).await.status, Status::Ok);
     uninstall_agent();
     assert_eq!(run_action(&restarted, Action::Monitor).await.status, Status::Error);
@@ -297,7 +301,7 @@ async fn actions_of_one_resource_run_serially_in_order() {
     });
     let outcomes = futures::future::join_all(runs).await;
     assert!(outcomes.iter().all(tierce_executor::Outcome::is_ok), "{outcomes:?}");
-    let log = fs::read_to_string(node.path("log")).unwrap();
+    let log = fs::read_to_string(node.temp_path("log")).unwrap();
     assert_eq!(log, "0\n1\n2\n3\n4\n5\n6\n7\n");
 }
 
@@ -335,8 +339,10 @@ async fn stop_cancels_running_and_queued_monitors() {
         async move { executor.run(&spec, Action::Monitor, &ActionContext::default()).await }
     };
     let monitors = tokio::spawn(futures::future::join(monitor(), monitor()));
-    wait_for_async("the monitor runs", WAIT_TIMEOUT, async || node.path("monitoring").exists())
-        .await;
+    wait_for_async("the monitor runs", WAIT_TIMEOUT, async || {
+        node.temp_path("monitoring").exists()
+    })
+    .await;
     let start = Instant::now();
     let stopped = node.executor.run(&spec, Action::Stop, &ActionContext::default()).await;
     assert!(stopped.is_ok(), "{stopped}");
@@ -426,11 +432,20 @@ fn settings_out_of_bounds_are_refused() {
 }
 
 #[tokio::test]
-async fn start_is_refused_if_record_cannot_be_written() {
+async fn start_is_refused_if_resource_record_cannot_be_written() {
     let node = test_node();
     let spec = node.install_agent("Touch", "touch $HA_RSCTMP/started");
-    std::fs::write(node.path("rsctmp/tierce-records"), "not a directory").unwrap();
+    std::fs::write(node.temp_path("rsctmp/tierce-records"), "not a directory").unwrap();
     let outcome = node.executor.run(&spec, Action::Start, &ActionContext::default()).await;
     assert!(outcome.reason.starts_with("cannot record the start"), "{outcome}");
-    assert!(!outcome.is_ok() && !node.path("rsctmp/started").exists());
+    assert!(!outcome.is_ok() && !node.temp_path("rsctmp/started").exists());
+}
+
+#[tokio::test]
+async fn password_printed_by_failing_agent_is_masked() {
+    let node = test_node();
+    let mut spec = node.install_agent("Leak", "echo \"bad $OCF_RESKEY_password\" >&2\nexit 1");
+    spec.params.insert("password".to_owned(), "hunter2".to_owned());
+    let outcome = node.executor.run(&spec, Action::Start, &ActionContext::default()).await;
+    assert_eq!(outcome.summary(), "error: bad ***");
 }

@@ -1,15 +1,16 @@
-//! Unmodified agents of Debian's resource-agents package.
+//! Runs unmodified agents from Debian's resource-agents package through the executor.
 
 use std::process::Command;
 use std::time::Duration;
 
 use crate::common::{
-    TestNode, context_with_timeout, has_real_agents, is_alive, test_node_with, zombie_children,
+    TestNode, context_with_timeout, has_resource_agents_package, is_alive, test_node_with,
+    zombie_children,
 };
 use tierce_executor::{Action, ActionContext, ResourceSpec, Status};
 use tierce_tests::skip::has_root;
 
-fn debian_node() -> TestNode {
+fn node_with_system_agents() -> TestNode {
     test_node_with(|s| s.ocf_root = "/usr/lib/ocf".into())
 }
 
@@ -19,7 +20,7 @@ async fn run_action(node: &TestNode, spec: &ResourceSpec, action: Action) -> Sta
     outcome.status
 }
 
-async fn assert_lifecycle(node: &TestNode, spec: &ResourceSpec) {
+async fn assert_idempotent_start_and_stop(node: &TestNode, spec: &ResourceSpec) {
     assert_eq!(run_action(node, spec, Action::ValidateAll).await, Status::Ok);
     for _ in 0..2 {
         assert_eq!(run_action(node, spec, Action::Monitor).await, Status::NotRunning);
@@ -35,18 +36,22 @@ async fn assert_lifecycle(node: &TestNode, spec: &ResourceSpec) {
 
 #[tokio::test]
 async fn dummy_agent_starts_and_stops() {
-    if !has_real_agents() {
+    if !has_resource_agents_package() {
         return;
     }
-    assert_lifecycle(&debian_node(), &ResourceSpec::new("d", "ocf:heartbeat:Dummy").unwrap()).await;
+    assert_idempotent_start_and_stop(
+        &node_with_system_agents(),
+        &ResourceSpec::new("d", "ocf:heartbeat:Dummy").unwrap(),
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn nodes_on_one_machine_have_separate_dummy_state() {
-    if !has_real_agents() {
+    if !has_resource_agents_package() {
         return;
     }
-    let (first, second) = (debian_node(), debian_node());
+    let (first, second) = (node_with_system_agents(), node_with_system_agents());
     let spec = ResourceSpec::new("d", "ocf:heartbeat:Dummy").unwrap();
     assert_eq!(run_action(&first, &spec, Action::Start).await, Status::Ok);
     assert_eq!(run_action(&first, &spec, Action::Monitor).await, Status::Ok);
@@ -55,10 +60,10 @@ async fn nodes_on_one_machine_have_separate_dummy_state() {
 
 #[tokio::test]
 async fn delay_agent_starts_stops_and_is_killed_on_timeout() {
-    if !has_real_agents() {
+    if !has_resource_agents_package() {
         return;
     }
-    let node = debian_node();
+    let node = node_with_system_agents();
     let delay = |start: &str| {
         ResourceSpec::new("slow", "ocf:heartbeat:Delay")
             .unwrap()
@@ -66,7 +71,7 @@ async fn delay_agent_starts_stops_and_is_killed_on_timeout() {
             .with_param("stopdelay", "0")
             .with_param("mondelay", "0")
     };
-    assert_lifecycle(&node, &delay("1")).await;
+    assert_idempotent_start_and_stop(&node, &delay("1")).await;
     let outcome = node
         .executor
         .run(&delay("600"), Action::Start, &context_with_timeout(Duration::from_secs(1)))
@@ -88,10 +93,10 @@ fn any_process_has_env(variable: &str) -> bool {
 
 #[tokio::test]
 async fn real_agent_metadata_is_not_truncated() {
-    if !has_real_agents() {
+    if !has_resource_agents_package() {
         return;
     }
-    let node = debian_node();
+    let node = node_with_system_agents();
     let dummy = ResourceSpec::new("d", "ocf:heartbeat:Dummy").unwrap();
     let metadata = node.executor.fetch_metadata(&dummy).await.unwrap();
     assert_eq!(metadata.name, "Dummy");
@@ -114,8 +119,8 @@ struct NetworkNamespace(String);
 impl NetworkNamespace {
     fn new() -> Self {
         let namespace = Self(format!("tierce-exec-{}", std::process::id()));
-        namespace.run_ip(&["netns", "add", &namespace.0]);
-        namespace.run_ip(&[
+        namespace.run_ip_command(&["netns", "add", &namespace.0]);
+        namespace.run_ip_command(&[
             "-n",
             &namespace.0,
             "link",
@@ -128,21 +133,29 @@ impl NetworkNamespace {
             "peer0",
         ]);
         for link in ["lo", "site0", "peer0"] {
-            namespace.run_ip(&["-n", &namespace.0, "link", "set", link, "up"]);
+            namespace.run_ip_command(&["-n", &namespace.0, "link", "set", link, "up"]);
         }
-        namespace.run_ip(&["-n", &namespace.0, "address", "add", "192.0.2.1/24", "dev", "site0"]);
+        namespace.run_ip_command(&[
+            "-n",
+            &namespace.0,
+            "address",
+            "add",
+            "192.0.2.1/24",
+            "dev",
+            "site0",
+        ]);
         namespace
     }
 
-    fn run_ip(&self, args: &[&str]) -> String {
+    fn run_ip_command(&self, args: &[&str]) -> String {
         let out = Command::new("ip").args(args).output().unwrap();
         let error = String::from_utf8_lossy(&out.stderr);
         assert!(out.status.success(), "ip {args:?} for {}: {error}", self.0);
         String::from_utf8(out.stdout).unwrap()
     }
 
-    fn addresses(&self) -> String {
-        self.run_ip(&["-n", &self.0, "-o", "-4", "address", "show"])
+    fn show_ipv4_addresses(&self) -> String {
+        self.run_ip_command(&["-n", &self.0, "-o", "-4", "address", "show"])
     }
 }
 
@@ -153,8 +166,8 @@ impl Drop for NetworkNamespace {
 }
 
 #[tokio::test]
-async fn ipaddr2_moves_an_address_inside_a_network_namespace() {
-    if !has_real_agents() {
+async fn ipaddr2_adds_and_removes_address_inside_network_namespace() {
+    if !has_resource_agents_package() {
         return;
     }
     if !has_root() {
@@ -172,7 +185,11 @@ async fn ipaddr2_moves_an_address_inside_a_network_namespace() {
         .with_param("cidr_netmask", "24")
         .with_param("arp_count", "1");
     assert_eq!(run_action(&node, &spec, Action::Start).await, Status::Ok);
-    assert!(namespace.addresses().contains("192.0.2.77/24"), "{}", namespace.addresses());
+    assert!(
+        namespace.show_ipv4_addresses().contains("192.0.2.77/24"),
+        "{}",
+        namespace.show_ipv4_addresses()
+    );
     let host_addresses = Command::new("ip").args(["-o", "-4", "address", "show"]).output().unwrap();
     let host_addresses = String::from_utf8_lossy(&host_addresses.stdout).into_owned();
     assert!(
@@ -180,8 +197,8 @@ async fn ipaddr2_moves_an_address_inside_a_network_namespace() {
         "the address leaked out of the namespace: {host_addresses}"
     );
     assert_eq!(run_action(&node, &spec, Action::Stop).await, Status::Ok);
-    assert!(!namespace.addresses().contains("192.0.2.77"));
-    assert_lifecycle(&node, &spec).await;
+    assert!(!namespace.show_ipv4_addresses().contains("192.0.2.77"));
+    assert_idempotent_start_and_stop(&node, &spec).await;
 }
 
 #[tokio::test]
@@ -191,5 +208,5 @@ async fn missing_namespace_fails_without_running_agent() {
     let outcome = node.executor.run(&spec, Action::Start, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::Error);
     assert!(outcome.reason.contains("tierce-no-such"), "{outcome}");
-    assert!(!node.path("ran").exists());
+    assert!(!node.temp_path("ran").exists());
 }

@@ -18,12 +18,12 @@ use zbus::object_server::SignalEmitter;
 use zbus::{Connection, ObjectServer, OwnedObjectPath, fdo, interface};
 
 /// A private `dbus-daemon`, killed on drop.
-struct BusDaemon {
+struct DbusDaemon {
     process: Child,
     address: String,
 }
 
-impl BusDaemon {
+impl DbusDaemon {
     async fn start(dir: &Path) -> Option<Self> {
         if !has_programs(&["dbus-daemon"]) {
             return None;
@@ -48,41 +48,41 @@ impl BusDaemon {
     }
 }
 
-impl Drop for BusDaemon {
+impl Drop for DbusDaemon {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-const AGENT_UNIT: &str = "tierce-agent.service";
+const TIERCE_AGENT_UNIT: &str = "tierce-agent.service";
 const RESOURCES_TARGET: &str = "tierce-resources.target";
-/// The ID of the job that a queued job waits for.
+/// The job ID that the fake systemd reports for the job that blocks a stop (see `stop_blocked_by`).
 const BLOCKING_JOB_ID: u32 = 8_000;
 
 type JobInfo = (u32, String, String, String, OwnedObjectPath, OwnedObjectPath);
 type ExecStatus = (String, Vec<String>, bool, u64, u64, u64, u64, u32, i32, i32);
 
 #[derive(Clone, Default)]
-struct UnitState {
-    before: Vec<String>,
+struct FakeUnitState {
+    ordered_before: Vec<String>,
     consists_of: Vec<String>,
     triggered_by: Vec<String>,
-    on_failure: Vec<String>,
+    on_failure_units: Vec<String>,
     pids: Vec<u32>,
-    /// Defaults to "inactive".
+    /// The unit's `ActiveState` once a stop job has finished. `None` means "inactive".
     state_after_stop: Option<&'static str>,
     stop_exit_code: i32,
     remain_after_exit: bool,
     /// The unit whose job blocks this unit's stop job.
-    blocked_by: Option<&'static str>,
+    stop_blocked_by: Option<&'static str>,
     load_state: &'static str,
     active_state: &'static str,
-    /// The job result and the final state of a start.
-    start_outcome: (&'static str, &'static str),
+    /// The result that a start job reports, and the unit's `ActiveState` after that job.
+    start_result_and_state: (&'static str, &'static str),
 }
 
-type SharedUnitStates = Arc<Mutex<HashMap<String, UnitState>>>;
+type SharedUnitStates = Arc<Mutex<HashMap<String, FakeUnitState>>>;
 
 #[derive(Default)]
 struct Manager {
@@ -122,11 +122,11 @@ impl Unit {
     }
     #[zbus(property)]
     fn on_failure(&self) -> Vec<String> {
-        self.units.lock().unwrap()[&self.name].on_failure.clone()
+        self.units.lock().unwrap()[&self.name].on_failure_units.clone()
     }
     #[zbus(property)]
     fn before(&self) -> Vec<String> {
-        self.units.lock().unwrap()[&self.name].before.clone()
+        self.units.lock().unwrap()[&self.name].ordered_before.clone()
     }
 }
 
@@ -166,7 +166,7 @@ impl Manager {
             let drop_in = self.unit_dir.join(format!("{name}.d/50-tierce.conf"));
             let text = std::fs::read_to_string(drop_in).unwrap_or_default();
             let before = text.lines().filter_map(|line| line.strip_prefix("Before="));
-            unit.before.extend(before.map(str::to_owned));
+            unit.ordered_before.extend(before.map(str::to_owned));
         }
     }
 
@@ -184,7 +184,7 @@ impl Manager {
         units
             .values()
             .filter(|_| id != BLOCKING_JOB_ID)
-            .filter_map(|u| u.blocked_by)
+            .filter_map(|u| u.stop_blocked_by)
             .map(job)
             .collect()
     }
@@ -194,11 +194,11 @@ impl Manager {
         name: &str,
         #[zbus(object_server)] server: &ObjectServer,
     ) -> fdo::Result<OwnedObjectPath> {
-        self.units.lock().unwrap().entry(name.to_owned()).or_insert(UnitState {
+        self.units.lock().unwrap().entry(name.to_owned()).or_insert(FakeUnitState {
             load_state: "not-found",
             active_state: "inactive",
-            start_outcome: ("done", "active"),
-            ..UnitState::default()
+            start_result_and_state: ("done", "active"),
+            ..FakeUnitState::default()
         });
         let escaped: String =
             name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
@@ -217,7 +217,7 @@ impl Manager {
         #[zbus(connection)] connection: &Connection,
         #[zbus(signal_emitter)] emitter: SignalEmitter<'_>,
     ) -> fdo::Result<OwnedObjectPath> {
-        let (result, state) = self.units.lock().unwrap()[name].start_outcome;
+        let (result, state) = self.units.lock().unwrap()[name].start_result_and_state;
         self.simulate_job(name, mode, result, state, connection, &emitter)
     }
 
@@ -229,7 +229,8 @@ impl Manager {
         #[zbus(signal_emitter)] emitter: SignalEmitter<'_>,
     ) -> fdo::Result<OwnedObjectPath> {
         let unit = self.units.lock().unwrap()[name].clone();
-        let result = if unit.blocked_by.is_some() && mode == "replace" { "never" } else { "done" };
+        let result =
+            if unit.stop_blocked_by.is_some() && mode == "replace" { "never" } else { "done" };
         self.simulate_job(
             name,
             mode,
@@ -251,8 +252,9 @@ impl Manager {
 }
 
 impl Manager {
-    /// Puts the unit into a transitional state, then signals the end of an unrelated job followed
-    /// by this one. With the result "never", the job does not finish.
+    /// Puts the unit into a transitional state, and returns the path of its job. A background task
+    /// signals the end of an unrelated job, which the executor must ignore, and then the end of
+    /// this job. If `result` is "never", nothing is signalled.
     fn simulate_job(
         &mut self,
         name: &str,
@@ -298,8 +300,8 @@ impl Manager {
 }
 
 struct SystemdFixture {
-    _bus: BusDaemon,
-    _service: Connection,
+    _bus: DbusDaemon,
+    _systemd_connection: Connection,
     _dir: tempfile::TempDir,
     units: SharedUnitStates,
     node: TestNode,
@@ -307,12 +309,12 @@ struct SystemdFixture {
 
 async fn start_fake_systemd() -> Option<SystemdFixture> {
     let dir = tempfile::tempdir().unwrap();
-    let bus = BusDaemon::start(dir.path()).await?;
-    let unit = |load_state, active_state, start_outcome| UnitState {
+    let bus = DbusDaemon::start(dir.path()).await?;
+    let unit = |load_state, active_state, start_outcome| FakeUnitState {
         load_state,
         active_state,
-        start_outcome,
-        ..UnitState::default()
+        start_result_and_state: start_outcome,
+        ..FakeUnitState::default()
     };
     let units: SharedUnitStates = Arc::new(Mutex::new(HashMap::from([
         ("web.service".to_owned(), unit("loaded", "inactive", ("done", "active"))),
@@ -323,25 +325,25 @@ async fn start_fake_systemd() -> Option<SystemdFixture> {
         ("stuck.service".to_owned(), unit("loaded", "inactive", ("never", "active"))),
         ("masked.service".to_owned(), unit("masked", "inactive", ("done", "active"))),
     ])));
-    let node = test_node_with(|s| s.bus = SystemdBus::Address(bus.address.clone()));
+    let node = test_node_with(|s| s.systemd_bus = SystemdBus::Address(bus.address.clone()));
     let manager =
-        Manager { units: units.clone(), unit_dir: node.path("units"), ..Manager::default() };
+        Manager { units: units.clone(), unit_dir: node.temp_path("units"), ..Manager::default() };
     let service = zbus::connection::Builder::address(bus.address.as_str())
         .serve_at("/org/freedesktop/systemd1", manager)
         .name("org.freedesktop.systemd1")
         .build()
         .await
         .unwrap();
-    Some(SystemdFixture { _bus: bus, _service: service, _dir: dir, units, node })
+    Some(SystemdFixture { _bus: bus, _systemd_connection: service, _dir: dir, units, node })
 }
 
 impl SystemdFixture {
     /// The executor takes this directory as the sign that the machine runs systemd.
     fn create_runtime_unit_dir(&self) {
-        std::fs::create_dir(self.node.path("units")).unwrap();
+        std::fs::create_dir(self.node.temp_path("units")).unwrap();
     }
 
-    fn with_web_unit<T>(&self, access: impl FnOnce(&mut UnitState) -> T) -> T {
+    fn with_web_unit<T>(&self, access: impl FnOnce(&mut FakeUnitState) -> T) -> T {
         access(self.units.lock().unwrap().get_mut("web.service").unwrap())
     }
 
@@ -378,9 +380,12 @@ async fn unit_starts_and_stops() {
 async fn failure_marker_is_ignored_under_pacemaker() {
     let Some(mut fixture) = start_fake_systemd().await else { return };
     let [socket, marker] = ["web.socket", "tierce-failed@web.service.target"].map(str::to_owned);
-    let active = UnitState { load_state: "loaded", active_state: "active", ..UnitState::default() };
+    let active =
+        FakeUnitState { load_state: "loaded", active_state: "active", ..FakeUnitState::default() };
     let (triggered_by, on_failure) = (vec![socket.clone()], vec![marker.clone()]);
-    fixture.with_web_unit(|web| *web = UnitState { triggered_by, on_failure, ..active.clone() });
+    fixture.with_web_unit(|web| {
+        *web = FakeUnitState { triggered_by, on_failure_units: on_failure, ..active.clone() }
+    });
     fixture.units.lock().unwrap().extend([(socket, active.clone()), (marker, active)]);
     assert_eq!(fixture.run_action("systemd:web", Action::Monitor).await, Status::Error);
     let settings =
@@ -406,7 +411,7 @@ async fn start_fails_if_job_fails_or_service_exits_immediately() {
 }
 
 #[tokio::test]
-async fn missing_or_masked_unit_is_not_installed_but_stops() {
+async fn missing_or_masked_unit_reports_not_installed_but_stop_succeeds() {
     let Some(fixture) = start_fake_systemd().await else { return };
     for agent in ["systemd:nosuch", "systemd:masked"] {
         assert_eq!(fixture.run_action(agent, Action::Start).await, Status::NotInstalled);
@@ -437,11 +442,11 @@ async fn stuck_job_is_abandoned_on_timeout_or_cancel() {
 async fn missing_bus_is_error_and_later_action_connects() {
     let dir = tempfile::tempdir().unwrap();
     let address = format!("unix:path={}/bus", dir.path().display());
-    let node = test_node_with(|s| s.bus = SystemdBus::Address(address.clone()));
+    let node = test_node_with(|s| s.systemd_bus = SystemdBus::Address(address.clone()));
     let spec = ResourceSpec::new("u", "systemd:web").unwrap();
     let outcome = node.executor.run(&spec, Action::Monitor, &ActionContext::default()).await;
     assert_eq!(outcome.status, Status::Error, "unknown is not \"not running\": {outcome}");
-    let Some(_bus) = BusDaemon::start(dir.path()).await else { return };
+    let Some(_bus) = DbusDaemon::start(dir.path()).await else { return };
     let units: SharedUnitStates = Arc::new(Mutex::new(HashMap::new()));
     let manager = Manager { units, ..Manager::default() };
     let _service = zbus::connection::Builder::address(address.as_str())
@@ -457,7 +462,7 @@ async fn missing_bus_is_error_and_later_action_connects() {
 #[tokio::test]
 async fn stop_retries_initial_bus_connection() {
     let Some(fixture) = start_fake_systemd().await else { return };
-    let SystemdBus::Address(address) = &fixture.node.executor.settings().bus else {
+    let SystemdBus::Address(address) = &fixture.node.executor.settings().systemd_bus else {
         unreachable!()
     };
     let socket = address.trim_start_matches("unix:path=").split(',').next().unwrap();
@@ -472,7 +477,7 @@ async fn stop_retries_initial_bus_connection() {
 }
 
 #[tokio::test]
-async fn only_a_unit_type_counts_as_a_suffix() {
+async fn service_suffix_is_added_unless_name_ends_in_unit_type() {
     let Some(fixture) = start_fake_systemd().await else { return };
     assert_eq!(fixture.run_action("systemd:php8.4-fpm", Action::Start).await, Status::Ok);
     assert_eq!(fixture.run_action("systemd:srv.mount", Action::Start).await, Status::Ok);
@@ -512,7 +517,7 @@ async fn failed_unit_counts_as_stopped_only_without_leftovers() {
 }
 
 #[tokio::test]
-async fn leftover_processes_in_unit_or_part_are_errors() {
+async fn leftover_processes_in_unit_or_its_part_of_units_are_errors() {
     let Some(fixture) = start_fake_systemd().await else { return };
     fixture.with_web_unit(|unit| unit.pids = vec![42]);
     assert_eq!(fixture.run_action("systemd:web", Action::Monitor).await, Status::Error);
@@ -525,26 +530,26 @@ async fn leftover_processes_in_unit_or_part_are_errors() {
 }
 
 #[tokio::test]
-async fn probe_installs_ordering_so_start_needs_no_reload() {
+async fn probe_installs_ordering_drop_in_so_start_needs_no_reload() {
     let Some(fixture) = start_fake_systemd().await else { return };
     fixture.create_runtime_unit_dir();
     let spec = ResourceSpec::new("u", "systemd:web").unwrap();
     let probe = ActionContext { is_probe: true, ..ActionContext::default() };
     fixture.node.executor.run(&spec, Action::Monitor, &probe).await;
-    assert_eq!(fixture.with_web_unit(|unit| unit.before.clone()), [RESOURCES_TARGET]);
+    assert_eq!(fixture.with_web_unit(|unit| unit.ordered_before.clone()), [RESOURCES_TARGET]);
     assert_eq!(fixture.run_action("systemd:web", Action::Start).await, Status::Ok);
     assert_eq!(
-        fixture.with_web_unit(|unit| unit.before.clone()),
+        fixture.with_web_unit(|unit| unit.ordered_before.clone()),
         [RESOURCES_TARGET],
         "each reload adds an entry"
     );
 }
 
 #[tokio::test]
-async fn stop_job_bypasses_only_agent_job() {
+async fn blocked_stop_ignores_dependencies_only_if_agent_unit_blocks_it() {
     let Some(fixture) = start_fake_systemd().await else { return };
     let (spec, short) = (ResourceSpec::new("u", "systemd:web").unwrap(), Duration::from_secs(1));
-    fixture.with_web_unit(|unit| unit.blocked_by = Some("worker.service"));
+    fixture.with_web_unit(|unit| unit.stop_blocked_by = Some("worker.service"));
     assert!(
         fixture
             .node
@@ -553,7 +558,7 @@ async fn stop_job_bypasses_only_agent_job() {
             .await
             .timed_out
     );
-    fixture.with_web_unit(|unit| unit.blocked_by = Some(AGENT_UNIT));
+    fixture.with_web_unit(|unit| unit.stop_blocked_by = Some(TIERCE_AGENT_UNIT));
     assert_eq!(fixture.run_action("systemd:web", Action::Stop).await, Status::Ok);
 }
 

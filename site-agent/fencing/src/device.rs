@@ -16,7 +16,7 @@ use crate::error::FencingError;
 use crate::hosts::{self, HostMap};
 use crate::limits::{
     DEFAULT_ACTION_ATTEMPTS, DEFAULT_ACTION_TIMEOUT, MAX_ACTION_ATTEMPTS, MAX_DEVICE_PARAMETERS,
-    MAX_NAME_LEN, MAX_TIMEOUT,
+    MAX_NAME_LEN, MAX_TIMEOUT_OR_DELAY,
 };
 use crate::parameter;
 use crate::reliability::{OffReliability, is_flag_set};
@@ -64,17 +64,17 @@ pub struct Device {
     pub(crate) agent: Agent,
     /// Passed to the agent with every command. Has no `pcmk_*` parameters.
     pub(crate) parameters: BTreeMap<String, String>,
-    hosts: HostMap,
-    pub(crate) reliability: OffReliability,
+    host_map: HostMap,
+    pub(crate) off_reliability: OffReliability,
     pub(crate) plug_argument: PlugArgument,
     action_overrides: BTreeMap<AgentAction, ActionOverrides>,
     delay_base_by_node: BTreeMap<String, Duration>,
     delay_base: Duration,
     delay_max: Duration,
-    /// The maximum number of concurrent commands. `None` means unlimited.
-    pub(crate) action_limit: Option<usize>,
+    /// The value of `pcmk_action_limit`. `None` means unlimited.
+    pub(crate) max_concurrent_commands: Option<usize>,
     /// Whether a reboot switches the outlet on again. False with `pcmk_reboot_action=off`.
-    pub(crate) restores_power: bool,
+    pub(crate) reboot_restores_power: bool,
 }
 
 /// The parameter that passes the plug to the agent (`pcmk_host_argument`).
@@ -99,14 +99,14 @@ struct ActionOverrides {
 pub(crate) struct Outlet {
     pub(crate) device: Arc<Device>,
     pub(crate) plug: String,
-    /// The configuration assigns the plug to the node. If false, the plug must first be found in
-    /// the device's list.
-    pub(crate) is_assigned: bool,
+    /// True if the plug is known to belong to the node, from the configuration or from the device's
+    /// plug list. If false, the plug must first be found in that list.
+    pub(crate) is_assigned_to_node: bool,
 }
 
 impl Device {
     /// Considers only explicit `pcmk_*_timeout` parameters, not the defaults.
-    pub fn longest_timeout(&self) -> Option<Duration> {
+    pub fn longest_configured_timeout(&self) -> Option<Duration> {
         self.action_overrides.values().filter_map(|overrides| overrides.timeout).max()
     }
 
@@ -127,15 +127,15 @@ impl Device {
             name: name.into(),
             agent: Agent::parse(agent).ok_or_else(invalid_agent)?,
             parameters: BTreeMap::new(),
-            hosts: HostMap::default(),
-            reliability: OffReliability::Unknown,
+            host_map: HostMap::default(),
+            off_reliability: OffReliability::Unknown,
             plug_argument: PlugArgument::FromMetadata,
             action_overrides: BTreeMap::new(),
             delay_base_by_node: BTreeMap::new(),
             delay_base: Duration::ZERO,
             delay_max: Duration::ZERO,
-            action_limit: Some(1),
-            restores_power: true,
+            max_concurrent_commands: Some(1),
+            reboot_restores_power: true,
         };
         if name.is_empty() || name.len() > MAX_NAME_LEN {
             return Err(device.parameter_error(
@@ -149,7 +149,7 @@ impl Device {
             == OffReliability::SelfReset;
         for (name, value) in parameters {
             let (name, value) = (name.into(), value.into());
-            if let Some(reason) = sbd_rejection_reason(&name).filter(|_| is_sbd) {
+            if let Some(reason) = reason_sbd_forbids_parameter(&name).filter(|_| is_sbd) {
                 return Err(device.parameter_error(&name, reason, "leave it out"));
             }
             match name.as_str() {
@@ -168,8 +168,8 @@ impl Device {
         }
         device.assign_plugs(&hosts)?;
         device.reject_unsafe_settings()?;
-        device.reliability = OffReliability::for_agent(&device.agent, &device.parameters);
-        device.hosts.uses_dynamic_list |= device.hosts.is_empty();
+        device.off_reliability = OffReliability::for_agent(&device.agent, &device.parameters);
+        device.host_map.uses_dynamic_plug_list |= device.host_map.is_empty();
         Ok(device)
     }
 
@@ -179,7 +179,7 @@ impl Device {
 
     /// True if the agent is known to report "off" only for a machine that is off.
     pub fn has_reliable_off(&self) -> bool {
-        self.reliability == OffReliability::Reliable
+        self.off_reliability == OffReliability::Reliable
     }
 
     pub fn agent(&self) -> &Agent {
@@ -195,7 +195,7 @@ impl Device {
 
     /// With SBD the node resets itself instead of losing power.
     pub fn is_sbd(&self) -> bool {
-        self.reliability == OffReliability::SelfReset
+        self.off_reliability == OffReliability::SelfReset
     }
 
     fn parameter_error(
@@ -245,7 +245,7 @@ impl Device {
         match suffix {
             "host_check" => match value {
                 "static-list" => {}
-                "dynamic-list" => self.hosts.uses_dynamic_list = true,
+                "dynamic-list" => self.host_map.uses_dynamic_plug_list = true,
                 _ => {
                     let reason = format!(
                         "{value}: a device that accepts any node name could switch off the wrong \
@@ -286,7 +286,7 @@ impl Device {
             "delay_base" => self.delay_base = self.parse_duration(name, value)?,
             "delay_max" => self.delay_max = self.parse_duration(name, value)?,
             "action_limit" => {
-                self.action_limit = match value.parse::<i32>() {
+                self.max_concurrent_commands = match value.parse::<i32>() {
                     Ok(-1) => None,
                     Ok(n @ 1..) => Some(n.unsigned_abs() as usize),
                     _ => {
@@ -332,7 +332,7 @@ impl Device {
             },
             "action" if action == AgentAction::Reboot => match value {
                 "reboot" => {}
-                "off" => self.restores_power = false,
+                "off" => self.reboot_restores_power = false,
                 _ => {
                     let reason = "a reboot must run as off, status and on to be verifiable";
                     return Err(self.parameter_error(name, reason, "write off, or leave it out"));
@@ -347,7 +347,7 @@ impl Device {
             "action"
                 if !action.cuts_power()
                     && action != AgentAction::Diag
-                    && is_stopping_action(value) =>
+                    && action_stops_machine(value) =>
             {
                 return Err(self.parameter_error(
                     name,
@@ -363,8 +363,9 @@ impl Device {
     }
 
     fn parse_duration(&self, name: &str, value: &str) -> Result<Duration, FencingError> {
-        let time =
-            parse_duration_ms(value).map(Duration::from_millis).filter(|time| *time <= MAX_TIMEOUT);
+        let time = parse_duration_ms(value)
+            .map(Duration::from_millis)
+            .filter(|time| *time <= MAX_TIMEOUT_OR_DELAY);
         time.ok_or_else(|| {
             self.parameter_error(name, value, "write a time of up to an hour: 60s, 1min")
         })
@@ -383,14 +384,14 @@ impl Device {
             return Err(self.parameter_error("plug_separator", "is empty", "leave it out"));
         }
         if let Some(text) = host_parameters.get("pcmk_host_map") {
-            let result = self.hosts.add_host_map(text, &separator);
+            let result = self.host_map.add_host_map(text, &separator);
             let remedy = "write node1:plug1;node2:plug2,plug3";
             result.map_err(|reason| {
                 self.parameter_error("pcmk_host_map", reason.to_string(), remedy)
             })?;
         }
         if let Some(text) = host_parameters.get("pcmk_host_list") {
-            let result = self.hosts.add_host_list(text);
+            let result = self.host_map.add_host_list(text);
             let remedy = "write node1,node2; plugs belong in pcmk_host_map";
             result.map_err(|reason| {
                 self.parameter_error("pcmk_host_list", reason.to_string(), remedy)
@@ -418,7 +419,7 @@ impl Device {
             let plugs = hosts::parse_plugs(&plug, separator);
             let plugs =
                 plugs.map_err(|reason| self.parameter_error(&name, reason.to_string(), remedy))?;
-            let Some(node_plugs) = self.hosts.sole_node_plugs_mut() else {
+            let Some(node_plugs) = self.host_map.sole_node_plugs_mut() else {
                 let reason =
                     "names a fixed plug, but the device is not assigned to exactly one node";
                 return Err(self.parameter_error(&name, reason, remedy));
@@ -428,7 +429,8 @@ impl Device {
         Ok(())
     }
 
-    /// Refuses settings with which a shipped agent would switch off the wrong machine.
+    /// Refuses settings with which a third-party agent would switch off the wrong machine, or
+    /// report a running machine as off.
     fn reject_unsafe_settings(&self) -> Result<(), FencingError> {
         let agent_is = |name: &str| self.agent == Agent::Fence(name.to_owned());
         if agent_is("fence_redfish") && !self.parameters.contains_key("systems_uri") {
@@ -448,18 +450,25 @@ impl Device {
         // With a dynamic host list, the node must first be found among the device's plugs.
         // Heuristic agents and SBD are exempt, because they work for any node and have no plug
         // list.
-        let assigned = !self.hosts.uses_dynamic_list
-            || matches!(self.reliability, OffReliability::Heuristic | OffReliability::SelfReset);
-        let outlet = |plug| Outlet { device: Arc::clone(self), plug, is_assigned: assigned };
-        self.hosts.plugs_for(node).into_iter().map(outlet).collect()
+        let assigned = !self.host_map.uses_dynamic_plug_list
+            || matches!(
+                self.off_reliability,
+                OffReliability::Heuristic | OffReliability::SelfReset
+            );
+        let outlet =
+            |plug| Outlet { device: Arc::clone(self), plug, is_assigned_to_node: assigned };
+        self.host_map.plugs_for(node).into_iter().map(outlet).collect()
     }
 
     /// The timeout covers the first attempt at `action` and all retries together.
     pub(crate) fn timeout_for(&self, action: AgentAction) -> Duration {
-        // SBD must wait for the victim's watchdog. With multipath storage, that timeout alone can
-        // exceed the usual default of one minute.
-        let default =
-            if self.is_sbd() && action.cuts_power() { MAX_TIMEOUT } else { DEFAULT_ACTION_TIMEOUT };
+        // SBD must wait for the victim's watchdog to fire. With multipath storage, the watchdog
+        // timeout alone can exceed the usual default of one minute.
+        let default = if self.is_sbd() && action.cuts_power() {
+            MAX_TIMEOUT_OR_DELAY
+        } else {
+            DEFAULT_ACTION_TIMEOUT
+        };
         self.action_overrides.get(&action).and_then(|o| o.timeout).unwrap_or(default)
     }
 
@@ -482,12 +491,12 @@ impl Device {
     }
 
     pub(crate) fn redact_secrets(&self, text: &str) -> String {
-        let secrets = self.parameters.iter().filter(|(name, _)| parameter::is_secret(name));
+        let secrets = self.parameters.iter().filter(|(name, _)| parameter::is_secret_name(name));
         mask_secrets(text, secrets.map(|(_, value)| parameter::unquote(value)))
     }
 }
 
-fn sbd_rejection_reason(name: &str) -> Option<&'static str> {
+fn reason_sbd_forbids_parameter(name: &str) -> Option<&'static str> {
     match name.replace('-', "_").as_str() {
         "plug" | "port" | "pcmk_host_map" | "pcmk_host_argument" => {
             Some("could reset the wrong node: a slot always has the name of its node")
@@ -501,7 +510,7 @@ fn sbd_rejection_reason(name: &str) -> Option<&'static str> {
     }
 }
 
-fn is_stopping_action(action: &str) -> bool {
+fn action_stops_machine(action: &str) -> bool {
     let action = parameter::unquote(action).to_lowercase();
     matches!(action.as_str(), "off" | "disable" | "reboot" | "reset" | "cycle" | "diag")
 }
@@ -514,14 +523,14 @@ fn is_valid_parameter_name(name: &str) -> bool {
 impl fmt::Debug for Device {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let redacted = self.parameters.iter().map(|(name, value)| {
-            (name, if parameter::is_secret(name) { MASK } else { value.as_str() })
+            (name, if parameter::is_secret_name(name) { MASK } else { value.as_str() })
         });
         let redacted: BTreeMap<_, _> = redacted.collect();
         f.debug_struct("Device")
             .field("name", &self.name)
             .field("agent", &self.agent)
             .field("parameters", &redacted)
-            .field("hosts", &self.hosts)
+            .field("hosts", &self.host_map)
             .finish_non_exhaustive()
     }
 }
@@ -561,7 +570,7 @@ mod tests {
         assert_eq!(plugs_for(&device, "n4"), ["outlet 4"]);
         assert_eq!(plugs_for(&device, "n5"), ["n5"]);
         assert_eq!(plugs_for(&device, "n6"), [""; 0]);
-        assert!(device.outlets_for("n1")[0].is_assigned);
+        assert!(device.outlets_for("n1")[0].is_assigned_to_node);
     }
 
     #[test]
@@ -586,7 +595,7 @@ mod tests {
     fn outlet_is_unassigned_without_host_parameters() {
         let outlets = device_with(&[]).unwrap().outlets_for("n1");
         assert_eq!(outlets[0].plug, "n1");
-        assert!(!outlets[0].is_assigned);
+        assert!(!outlets[0].is_assigned_to_node);
     }
 
     #[test]
@@ -625,7 +634,7 @@ mod tests {
         }
         assert_eq!(
             sbd("pcmk_host_list", "n2").unwrap().timeout_for(AgentAction::Reboot),
-            MAX_TIMEOUT
+            MAX_TIMEOUT_OR_DELAY
         );
     }
 
@@ -653,7 +662,7 @@ mod tests {
         assert_eq!(device.delay_range("n1"), (s(1), s(5)));
         assert_eq!(device.delay_range("n2"), (s(10), s(10)));
         assert_eq!(device.delay_range("n3"), (s(0), s(5)));
-        assert_eq!((device.action_limit, device.restores_power), (None, false));
+        assert_eq!((device.max_concurrent_commands, device.reboot_restores_power), (None, false));
         assert_eq!(device.action_name_override(AgentAction::Monitor), Some("metadata"));
     }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tierce_kdump::{CrashAnnouncement, DumpStage, MAX_DATAGRAM_BYTES, PublicKey};
 use tokio::net::UdpSocket;
 
-use crate::members::{Member, Members};
+use crate::members::{NodeRingState, NodeRingStates};
 
 /// A node publishes these parameters once its crash kernel has a key for announcing a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,10 +18,10 @@ pub struct KdumpParameters {
     /// Only this boot's crash kernel has the private key.
     pub public_key: PublicKey,
     /// How long a fencing waits for the first announcement.
-    pub grace_period: Duration,
+    pub announcement_grace_period: Duration,
     /// A crash counts as a proof only once the crash kernel has run for this long. Until then,
     /// writes that the old kernel handed to a storage adapter may still arrive.
-    pub drain_time: Duration,
+    pub write_drain_time: Duration,
     /// How long a dump may make no progress before the power is cut.
     pub stall_timeout: Duration,
     /// Whether a node that has announced no crash is sent a non-maskable interrupt before its power
@@ -33,7 +33,11 @@ impl KdumpParameters {
     /// The longest time that a fencing waits for a crash announcement before it cuts the power: one
     /// grace period, and another one after the NMI if `send_nmi` is set.
     pub fn max_fencing_delay(&self) -> Duration {
-        if self.send_nmi { self.grace_period * 2 } else { self.grace_period }
+        if self.send_nmi {
+            self.announcement_grace_period * 2
+        } else {
+            self.announcement_grace_period
+        }
     }
 
     /// The inverse of `Display`. Returns `None` if a field is missing or malformed.
@@ -42,8 +46,8 @@ impl KdumpParameters {
             |name| Some(Duration::from_millis(fields.get(name)?.parse::<u32>().ok()?.into()));
         Some(Self {
             public_key: fields.get("dump-key")?.parse().ok()?,
-            grace_period: duration("dump-grace-ms")?,
-            drain_time: duration("dump-drain-ms")?,
+            announcement_grace_period: duration("dump-grace-ms")?,
+            write_drain_time: duration("dump-drain-ms")?,
             stall_timeout: duration("dump-timeout-ms")?,
             send_nmi: fields.get("dump-nmi")?.parse().ok()?,
         })
@@ -53,7 +57,8 @@ impl KdumpParameters {
 impl fmt::Display for KdumpParameters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [grace, drain, timeout] =
-            [self.grace_period, self.drain_time, self.stall_timeout].map(|t| t.as_millis());
+            [self.announcement_grace_period, self.write_drain_time, self.stall_timeout]
+                .map(|t| t.as_millis());
         write!(f, "dump-key={} dump-grace-ms={grace} dump-drain-ms={drain} ", self.public_key)?;
         write!(f, "dump-timeout-ms={timeout} dump-nmi={}", self.send_nmi)
     }
@@ -65,9 +70,10 @@ impl fmt::Display for KdumpParameters {
 pub struct CrashState {
     boot_id: String,
     pub(crate) kdump: KdumpParameters,
-    /// [`Member::join_count`] at the first announcement.
+    /// How often the node had joined the ring when the first announcement arrived. Once it has
+    /// joined again, this crash is no proof any more.
     join_count: u32,
-    pub(crate) uptime: Duration,
+    pub(crate) crash_kernel_uptime: Duration,
     bytes_written: u64,
     /// The time of the first announcement, or of the last one in which `bytes_written` grew.
     last_progress_at: Instant,
@@ -76,7 +82,7 @@ pub struct CrashState {
 
 impl CrashState {
     /// Power may be cut once the dump has ended, or has stalled for `stall_timeout`.
-    pub(crate) fn power_off_at(&self) -> Instant {
+    pub(crate) fn power_off_due_at(&self) -> Instant {
         if self.has_dump_ended {
             self.last_progress_at
         } else {
@@ -85,8 +91,8 @@ impl CrashState {
     }
 }
 
-impl Member {
-    pub fn kdump(&self) -> Option<KdumpParameters> {
+impl NodeRingState {
+    pub fn kdump_parameters(&self) -> Option<KdumpParameters> {
         self.boot.as_ref()?.kdump
     }
 
@@ -119,13 +125,13 @@ impl Member {
                 boot_id: message.boot_id.to_owned(),
                 kdump,
                 join_count: self.join_count,
-                uptime: Duration::ZERO,
+                crash_kernel_uptime: Duration::ZERO,
                 bytes_written: 0,
                 last_progress_at: now,
                 has_dump_ended: false,
             }
         });
-        crash.uptime = crash.uptime.max(message.uptime);
+        crash.crash_kernel_uptime = crash.crash_kernel_uptime.max(message.uptime);
         crash.has_dump_ended |= message.stage == DumpStage::Ended;
         if message.bytes_written > crash.bytes_written {
             (crash.bytes_written, crash.last_progress_at) = (message.bytes_written, now);
@@ -133,12 +139,12 @@ impl Member {
     }
 }
 
-impl Members {
+impl NodeRingStates {
     /// Returns `false` and ignores the datagram unless the crash kernel of a known boot has signed
     /// it.
-    pub fn handle_announcement(&self, now: Instant, datagram: &[u8]) -> bool {
+    pub fn record_crash_if_authentic(&self, now: Instant, datagram: &[u8]) -> bool {
         let mut published = None;
-        let message = CrashAnnouncement::verify(datagram, |node, boot| {
+        let message = CrashAnnouncement::parse_and_verify(datagram, |node, boot| {
             published = self.get(node).kdump_for_boot(boot);
             published.map(|kdump| kdump.public_key)
         });
@@ -148,11 +154,11 @@ impl Members {
     }
 
     /// Never returns. Receive errors are ignored.
-    pub async fn receive_announcements(self, socket: UdpSocket) {
+    pub async fn receive_crash_announcements(self, socket: UdpSocket) {
         let mut datagram = [0; MAX_DATAGRAM_BYTES];
         loop {
             if let Ok(length) = socket.recv(&mut datagram).await {
-                self.handle_announcement(
+                self.record_crash_if_authentic(
                     tokio::time::Instant::now().into_std(),
                     &datagram[..length],
                 );

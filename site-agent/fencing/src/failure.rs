@@ -4,10 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::MAX_MESSAGE_CHARS;
+use crate::limits::MAX_FAILURE_MESSAGE_CHARS;
 
-/// The kind of a failure. Shipped agents use the same exit code for every failure, so the kind is
-/// read from their output. If that does not help, it is [`FailureKind::NoReading`].
+/// Third-party agents use the same exit code for every failure, so the kind is derived from their
+/// error message. An unrecognized message gives [`FailureKind::NoReading`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FailureKind {
@@ -120,9 +120,12 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Trims the message and truncates it to `MAX_MESSAGE_CHARS`.
+    /// Trims the message and truncates it to `MAX_FAILURE_MESSAGE_CHARS`.
     pub fn new(kind: FailureKind, message: impl AsRef<str>) -> Self {
-        Self { kind, message: message.as_ref().trim().chars().take(MAX_MESSAGE_CHARS).collect() }
+        Self {
+            kind,
+            message: message.as_ref().trim().chars().take(MAX_FAILURE_MESSAGE_CHARS).collect(),
+        }
     }
 }
 

@@ -14,14 +14,14 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::Action;
 use crate::agents::{AgentDirs, execute_command};
-use crate::core::dispatcher::{Confirmation, Dispatcher};
+use crate::core::dispatcher::{Dispatcher, NodeOffConfirmation};
 use crate::core::{DeviceResponse, Effect, FenceStep, OperationId};
 use crate::device::Device;
 use crate::error::FencingError;
 use crate::failure::{Failure, FailureKind};
 use crate::io::IoMode;
 use crate::limits::{MAX_HISTORY_RECORDS, MAX_PENDING_REQUESTS, PROGRESS_CHANNEL_CAPACITY};
-use crate::members::{Member, Members};
+use crate::members::{NodeRingState, NodeRingStates};
 use crate::metadata::AgentMetadata;
 use crate::request::{AgentAction, Request};
 use crate::topology::{FencingLevel, FencingPlan, Topology};
@@ -35,14 +35,14 @@ pub struct FencerSettings {
     pub agent_dirs: AgentDirs,
     pub io_mode: IoMode,
     /// The ring's view of the nodes. Empty outside a ring.
-    pub members: Members,
+    pub members: NodeRingStates,
 }
 
 /// A handle to the fencing task, shared by all clones. After the last clone is dropped, running
 /// jobs still finish, so a rebooted node gets its power back.
 #[derive(Clone, Debug)]
 pub struct Fencer {
-    requests: mpsc::Sender<DriverRequest>,
+    request_tx: mpsc::Sender<DriverRequest>,
     topology: Arc<Topology>,
     history: Arc<Mutex<VecDeque<FencingRecord>>>,
 }
@@ -53,12 +53,12 @@ type QueryResult = Result<DeviceResponse, FencingError>;
 enum DriverRequest {
     Fence(Request, oneshot::Sender<Outcome>, Option<mpsc::Sender<FenceStep>>),
     Query(String, AgentAction, oneshot::Sender<QueryResult>),
-    Confirm(Confirmation, oneshot::Sender<Result<Proof, FencingError>>),
+    Confirm(NodeOffConfirmation, oneshot::Sender<Result<Proof, FencingError>>),
 }
 
 impl Fencer {
-    /// Spawns the driver on the current tokio runtime. Agent metadata is fetched at once, so that
-    /// no fencing has to wait for it.
+    /// Spawns the driver task on the current tokio runtime. It fetches the agents' metadata at
+    /// once, so that a later fencing need not wait for that.
     ///
     /// # Errors
     ///
@@ -68,15 +68,15 @@ impl Fencer {
         devices: Vec<Device>,
         topology: Vec<FencingLevel>,
     ) -> Result<Self, FencingError> {
-        let layout = Arc::new(Topology::new(devices, topology)?);
+        let shared_topology = Arc::new(Topology::new(devices, topology)?);
         let now = unix_time();
         let seed = now.as_nanos() as u64 ^ u64::from(std::process::id());
-        let dispatcher = Dispatcher::new(Arc::clone(&layout), &settings.local_node, seed);
+        let dispatcher = Dispatcher::new(Arc::clone(&shared_topology), &settings.local_node, seed);
         let (requests, queue) = mpsc::channel(MAX_PENDING_REQUESTS);
         let history = Arc::new(Mutex::new(VecDeque::new()));
-        let driver = Driver {
+        let driver = FencerDriver {
             dispatcher,
-            members: settings.members.subscribe(),
+            ring_members_rx: settings.members.subscribe(),
             settings: Arc::new(settings),
             history: Arc::clone(&history),
             command_tasks: JoinSet::new(),
@@ -84,11 +84,11 @@ impl Fencer {
             cancel_senders: BTreeMap::new(),
             outcome_senders: BTreeMap::new(),
             progress_senders: BTreeMap::new(),
-            query_senders: BTreeMap::new(),
-            is_closed: false,
+            query_reply_senders: BTreeMap::new(),
+            is_request_channel_closed: false,
         };
         tokio::spawn(driver.run(queue));
-        Ok(Self { requests, topology: layout, history })
+        Ok(Self { request_tx: requests, topology: shared_topology, history })
     }
 
     /// Fences a node, or checks its power state. Returns within the request's timeout. For a
@@ -121,7 +121,7 @@ impl Fencer {
             duration_ms: 0,
         };
         let (reply_tx, outcome) = oneshot::channel();
-        match self.requests.send(DriverRequest::Fence(request, reply_tx, steps)).await {
+        match self.request_tx.send(DriverRequest::Fence(request, reply_tx, steps)).await {
             Ok(()) => outcome.await.unwrap_or(stopped),
             Err(_) => stopped,
         }
@@ -134,7 +134,7 @@ impl Fencer {
     ) -> Result<Result<DeviceResponse, Failure>, FencingError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let request = DriverRequest::Query(device.to_owned(), action, reply_tx);
-        self.requests.send(request).await.map_err(|_| FencingError::FencerStopped)?;
+        self.request_tx.send(request).await.map_err(|_| FencingError::FencerStopped)?;
         Ok(match reply_rx.await.map_err(|_| FencingError::FencerStopped)?? {
             DeviceResponse::Failed(failure) => Err(failure),
             response => Ok(response),
@@ -148,7 +148,7 @@ impl Fencer {
     ///
     /// Fails if the device is unknown or the fencer has stopped. The inner error is the device's
     /// failure.
-    pub async fn monitor(&self, device: &str) -> Result<Result<(), Failure>, FencingError> {
+    pub async fn monitor_device(&self, device: &str) -> Result<Result<(), Failure>, FencingError> {
         Ok(self.query_device(device, AgentAction::Monitor).await?.map(|_| ()))
     }
 
@@ -192,15 +192,18 @@ impl Fencer {
     ///
     /// Fails if the operator or the note is blank, if a device recently reported power and
     /// `ignore_power_state` is not set, or if the fencer has stopped.
-    pub async fn confirm(&self, confirmation: Confirmation) -> Result<Proof, FencingError> {
+    pub async fn confirm_node_off(
+        &self,
+        confirmation: NodeOffConfirmation,
+    ) -> Result<Proof, FencingError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let request = DriverRequest::Confirm(confirmation, reply_tx);
-        self.requests.send(request).await.map_err(|_| FencingError::FencerStopped)?;
+        self.request_tx.send(request).await.map_err(|_| FencingError::FencerStopped)?;
         reply_rx.await.map_err(|_| FencingError::FencerStopped)?
     }
 
-    pub fn plan(&self, node: &str) -> FencingPlan {
-        self.topology.plan(node)
+    pub fn fencing_plan_for(&self, node: &str) -> FencingPlan {
+        self.topology.plan_fencing(node)
     }
 
     /// Returns up to `MAX_HISTORY_RECORDS` finished fencings, oldest first.
@@ -210,9 +213,9 @@ impl Fencer {
     }
 }
 
-struct Driver {
+struct FencerDriver {
     dispatcher: Dispatcher,
-    members: watch::Receiver<BTreeMap<String, Member>>,
+    ring_members_rx: watch::Receiver<BTreeMap<String, NodeRingState>>,
     settings: Arc<FencerSettings>,
     history: Arc<Mutex<VecDeque<FencingRecord>>>,
     command_tasks: JoinSet<DeviceResponse>,
@@ -220,38 +223,38 @@ struct Driver {
     cancel_senders: BTreeMap<OperationId, oneshot::Sender<()>>,
     outcome_senders: BTreeMap<OperationId, oneshot::Sender<Outcome>>,
     progress_senders: BTreeMap<OperationId, mpsc::Sender<FenceStep>>,
-    query_senders: BTreeMap<OperationId, oneshot::Sender<QueryResult>>,
+    query_reply_senders: BTreeMap<OperationId, oneshot::Sender<QueryResult>>,
     /// Every `Fencer` handle has been dropped.
-    is_closed: bool,
+    is_request_channel_closed: bool,
 }
 
 enum DriverEvent {
     Request(Option<DriverRequest>),
     Response(OperationId, DeviceResponse),
     MembersChanged,
-    Timeout,
+    DeadlineReached,
 }
 
-impl Driver {
+impl FencerDriver {
     async fn run(mut self, mut queue: mpsc::Receiver<DriverRequest>) {
         self.prefetch_metadata();
-        self.members.mark_changed();
+        self.ring_members_rx.mark_changed();
         loop {
             self.apply_effects();
-            if self.is_closed && self.dispatcher.is_idle() {
+            if self.is_request_channel_closed && self.dispatcher.is_idle() {
                 return;
             }
             match self.next_event(&mut queue).await {
-                DriverEvent::Request(None) => self.is_closed = true,
+                DriverEvent::Request(None) => self.is_request_channel_closed = true,
                 DriverEvent::Request(Some(request)) => self.handle_request(request),
                 DriverEvent::Response(id, response) => {
                     self.cancel_senders.remove(&id);
                     self.dispatcher.handle_response(now(), id, response);
                 }
                 DriverEvent::MembersChanged => {
-                    self.dispatcher.update_members(now(), self.settings.members.snapshot());
+                    self.dispatcher.update_ring_members(now(), self.settings.members.snapshot());
                 }
-                DriverEvent::Timeout => self.dispatcher.tick(now()),
+                DriverEvent::DeadlineReached => self.dispatcher.tick(now()),
             }
         }
     }
@@ -261,8 +264,8 @@ impl Driver {
         let far_future = Instant::now() + Duration::from_hours(1);
         let mut timer = std::pin::pin!(sleep_until(deadline.unwrap_or(far_future)));
         let (running, command_by_task, is_closed) =
-            (&mut self.command_tasks, &mut self.command_by_task, self.is_closed);
-        let mut changed = std::pin::pin!(self.members.changed());
+            (&mut self.command_tasks, &mut self.command_by_task, self.is_request_channel_closed);
+        let mut changed = std::pin::pin!(self.ring_members_rx.changed());
         poll_fn(|cx| {
             // Membership changes come first, so that no decision is based on a stale member table.
             if changed.as_mut().poll(cx).is_ready() {
@@ -282,7 +285,7 @@ impl Driver {
             if !is_closed && let Poll::Ready(request) = queue.poll_recv(cx) {
                 return Poll::Ready(DriverEvent::Request(request));
             }
-            Pin::new(&mut timer).poll(cx).map(|()| DriverEvent::Timeout)
+            Pin::new(&mut timer).poll(cx).map(|()| DriverEvent::DeadlineReached)
         })
         .await
     }
@@ -316,12 +319,12 @@ impl Driver {
             }
             DriverRequest::Query(device, action, reply_tx) => {
                 match self.dispatcher.query_device(now(), &device, action) {
-                    Ok(id) => drop(self.query_senders.insert(id, reply_tx)),
+                    Ok(id) => drop(self.query_reply_senders.insert(id, reply_tx)),
                     Err(e) => drop(reply_tx.send(Err(e))),
                 }
             }
             DriverRequest::Confirm(confirmation, reply_tx) => {
-                drop(reply_tx.send(self.dispatcher.confirm(now(), &confirmation)));
+                drop(reply_tx.send(self.dispatcher.confirm_node_off(now(), &confirmation)));
             }
         }
     }
@@ -357,7 +360,7 @@ impl Driver {
                     }
                 }
                 Effect::RespondToQuery(id, response) => {
-                    if let Some(reply_tx) = self.query_senders.remove(&id) {
+                    if let Some(reply_tx) = self.query_reply_senders.remove(&id) {
                         let _ = reply_tx.send(Ok(response));
                     }
                 }
@@ -369,7 +372,7 @@ impl Driver {
     fn append_history(&self, mut record: FencingRecord) {
         let now = unix_time();
         record.ended_at = now.as_secs();
-        log_result(&record);
+        log_fencing_outcome(&record);
         let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
         if history.len() == MAX_HISTORY_RECORDS {
             history.pop_front();
@@ -386,7 +389,7 @@ fn now() -> std::time::Instant {
     Instant::now().into_std()
 }
 
-fn log_result(record: &FencingRecord) {
+fn log_fencing_outcome(record: &FencingRecord) {
     let FencingRecord { outcome, reason, .. } = record;
     let (node, duration_ms) = (&outcome.node, outcome.duration_ms);
     match (outcome.action, &outcome.verdict) {

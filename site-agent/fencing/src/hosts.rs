@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum HostsError {
+pub(crate) enum HostMapError {
     #[error("{0:?} is not of the form node:plug; a space in a plug name is written \"\\ \"")]
     MissingSeparator(String),
     #[error("{0:?} has more than one : or =; in a plug's name they are \\: and \\=")]
@@ -43,12 +43,13 @@ pub(crate) struct HostMap {
     plugs_by_node: BTreeMap<String, Vec<String>>,
     /// The device's `list` output decides which nodes it can fence
     /// (`pcmk_host_check=dynamic-list`).
-    pub(crate) uses_dynamic_list: bool,
+    pub(crate) uses_dynamic_plug_list: bool,
 }
 
 impl HostMap {
-    /// A listed node gets the plug with its own name, unless it is already mapped.
-    pub(crate) fn add_host_list(&mut self, text: &str) -> Result<(), HostsError> {
+    /// Adds the nodes of a `pcmk_host_list`. Each node that is not mapped yet gets one plug, which
+    /// has the node's name.
+    pub(crate) fn add_host_list(&mut self, text: &str) -> Result<(), HostMapError> {
         for node in text
             .split(is_entry_separator)
             .flat_map(|entry| entry.split(','))
@@ -61,7 +62,7 @@ impl HostMap {
     }
 
     /// `separator` is the agent's `plug_separator`.
-    pub(crate) fn add_host_map(&mut self, text: &str, separator: &str) -> Result<(), HostsError> {
+    pub(crate) fn add_host_map(&mut self, text: &str, separator: &str) -> Result<(), HostMapError> {
         for (node, value) in parse_node_map(text)? {
             self.plugs_by_node.insert(node, parse_plugs(&value, separator)?);
         }
@@ -81,7 +82,7 @@ impl HostMap {
     pub(crate) fn plugs_for(&self, node: &str) -> Vec<String> {
         match self.plugs_by_node.get(&node.to_lowercase()) {
             Some(plugs) => plugs.clone(),
-            None if self.uses_dynamic_list => vec![node.to_owned()],
+            None if self.uses_dynamic_plug_list => vec![node.to_owned()],
             None => Vec::new(),
         }
     }
@@ -92,32 +93,34 @@ fn is_entry_separator(c: char) -> bool {
 }
 
 /// Parses `node:value` entries, whose values are plugs or delays. Node names are lowercased.
-pub(crate) fn parse_node_map(text: &str) -> Result<BTreeMap<String, String>, HostsError> {
+pub(crate) fn parse_node_map(text: &str) -> Result<BTreeMap<String, String>, HostMapError> {
     let mut map = BTreeMap::new();
     for entry in split_entries(text)? {
-        let separators =
-            entry.iter().enumerate().filter(|(_, c)| matches!(c, MapChar::Unescaped(':' | '=')));
+        let separators = entry
+            .iter()
+            .enumerate()
+            .filter(|(_, c)| matches!(c, HostMapChar::Unescaped(':' | '=')));
         let separators: Vec<usize> = separators.map(|(index, _)| index).collect();
         let source: String = entry.iter().map(|c| c.to_source_text()).collect();
         let [index] = separators[..] else {
             return Err(if separators.is_empty() {
-                HostsError::MissingSeparator(source)
+                HostMapError::MissingSeparator(source)
             } else {
-                HostsError::ExtraSeparator(source)
+                HostMapError::ExtraSeparator(source)
             });
         };
         let node: String = entry[..index].iter().map(|c| c.to_source_text()).collect();
         validate_node_name(&node)?;
         let value: String = entry[index + 1..].iter().map(|c| c.to_char()).collect();
-        if entry[index + 1..].contains(&MapChar::Escaped(',')) {
-            return Err(HostsError::EscapedComma(source));
+        if entry[index + 1..].contains(&HostMapChar::Escaped(',')) {
+            return Err(HostMapError::EscapedComma(source));
         }
-        if entry[index + 1..].contains(&MapChar::Escaped('\\')) {
-            return Err(HostsError::BackslashInPlug(source));
+        if entry[index + 1..].contains(&HostMapChar::Escaped('\\')) {
+            return Err(HostMapError::BackslashInPlug(source));
         }
         match map.insert(node.to_lowercase(), value.clone()) {
             Some(previous) if previous != value => {
-                return Err(HostsError::DuplicateNode(node));
+                return Err(HostMapError::DuplicateNode(node));
             }
             _ => {}
         }
@@ -126,12 +129,12 @@ pub(crate) fn parse_node_map(text: &str) -> Result<BTreeMap<String, String>, Hos
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum MapChar {
+enum HostMapChar {
     Unescaped(char),
     Escaped(char),
 }
 
-impl MapChar {
+impl HostMapChar {
     fn to_char(self) -> char {
         let (Self::Unescaped(c) | Self::Escaped(c)) = self;
         c
@@ -145,17 +148,17 @@ impl MapChar {
     }
 }
 
-fn split_entries(text: &str) -> Result<Vec<Vec<MapChar>>, HostsError> {
+fn split_entries(text: &str) -> Result<Vec<Vec<HostMapChar>>, HostMapError> {
     let mut entries = vec![Vec::new()];
     let mut rest = text.chars();
     while let Some(c) = rest.next() {
         let parsed = match c {
-            '\\' => MapChar::Escaped(rest.next().ok_or(HostsError::TrailingBackslash)?),
+            '\\' => HostMapChar::Escaped(rest.next().ok_or(HostMapError::TrailingBackslash)?),
             _ if is_entry_separator(c) => {
                 entries.push(Vec::new());
                 continue;
             }
-            _ => MapChar::Unescaped(c),
+            _ => HostMapChar::Unescaped(c),
         };
         entries.last_mut().expect("the list starts with one entry").push(parsed);
     }
@@ -163,16 +166,16 @@ fn split_entries(text: &str) -> Result<Vec<Vec<MapChar>>, HostsError> {
     Ok(entries)
 }
 
-fn validate_node_name(node: &str) -> Result<(), HostsError> {
+fn validate_node_name(node: &str) -> Result<(), HostMapError> {
     let is_valid = |c: char| c.is_alphanumeric() || "_-.".contains(c);
     if !node.is_empty() && node.chars().all(is_valid) {
         return Ok(());
     }
-    Err(HostsError::InvalidNode(node.to_owned()))
+    Err(HostMapError::InvalidNode(node.to_owned()))
 }
 
 /// Splits a value such as "2,3" into plugs. A node has one plug for each of its power supplies.
-pub(crate) fn parse_plugs(text: &str, separator: &str) -> Result<Vec<String>, HostsError> {
+pub(crate) fn parse_plugs(text: &str, separator: &str) -> Result<Vec<String>, HostMapError> {
     let is_valid = |plug: &str| {
         // Reject surrounding blanks and quotes. An agent may strip them, and what remains could be
         // the name of another machine.
@@ -183,7 +186,7 @@ pub(crate) fn parse_plugs(text: &str, separator: &str) -> Result<Vec<String>, Ho
     let plugs: Vec<String> = text.split(separator).map(str::to_owned).collect();
     match plugs.iter().find(|plug| !is_valid(plug)) {
         None => Ok(plugs),
-        Some(plug) => Err(HostsError::InvalidPlug { plug: plug.clone(), text: text.to_owned() }),
+        Some(plug) => Err(HostMapError::InvalidPlug { plug: plug.clone(), text: text.to_owned() }),
     }
 }
 

@@ -1,11 +1,11 @@
 //! Fences nodes and reports the evidence that they have stopped.
 //!
 //! A node that has gone silent may still write. A node that takes over its resources must know that
-//! it does not. "The fence agent returned 0" is not enough. Shipped agents return 0 for a plug that
-//! their device does not have, for the wrong machine, and for a datagram that anybody could have
-//! sent. So a fencing has one of three results: [`Verdict::Dead`] with a [`Proof`],
-//! [`Verdict::Alive`], or [`Verdict::Unknown`] with the reason and the next step. Only the first
-//! lets resources start elsewhere.
+//! it does not. "The fence agent returned 0" is not enough. The agents that distributions ship
+//! ("shipped agents") return 0 for a plug that their device does not have, for the wrong machine,
+//! and for a datagram that anybody could have sent. So a fencing has one of three results:
+//! [`Verdict::Dead`] with a [`Proof`], [`Verdict::Alive`], or [`Verdict::Unknown`] with the reason
+//! and the next step. Only the first lets resources start elsewhere.
 //!
 //! Data flow: [`Request`] → `core::dispatcher` (queueing, merging, confirmations) → `core::job`
 //! (levels and their timeouts) → `core::outlet_task` (command, status check, plug check) →
@@ -14,8 +14,8 @@
 //! `FencingRecord`.
 //!
 //! Invariants:
-//! - *VERIFIED*: a proof needs a status check of each outlet after its last command. The exception
-//!   is [`sbd`], which waits until the node's watchdog must have fired.
+//! - *VERIFIED*: a proof by a device needs a status check of each outlet after its last command.
+//!   The exception is [`sbd`], which waits until the node's watchdog must have fired.
 //! - *PLUG EXISTS*: if a device can list its plugs, "off" counts only for a listed plug.
 //! - *UNAMBIGUOUS*: "off" counts only if the agent distinguishes it from "suspended", or has
 //!   switched the machine off itself. If the device's raw "off" state is known, it must match too.
@@ -57,16 +57,16 @@ mod verdict;
 
 pub use agents::AgentDirs;
 pub use core::FenceStep;
-pub use core::dispatcher::Confirmation;
+pub use core::dispatcher::NodeOffConfirmation;
 pub use device::{Agent, Device};
 pub use dump::{CrashState, KdumpParameters};
 pub use error::FencingError;
 pub use failure::{Failure, FailureKind};
 pub use fencer::{Fencer, FencerSettings, progress_channel};
 pub use io::{Cassette, CassetteError, CassetteKey, IoMode, Recorder, cassette};
-pub use members::{BootInfo, Member, Members, Watchdog};
+pub use members::{BootInfo, NodeRingState, NodeRingStates, SbdWatchdogInfo};
 pub use metadata::{AgentMetadata, STATUS_AFTER_PARAMETER};
-pub use request::{Action, AgentAction, Delay, Request};
+pub use request::{Action, AgentAction, FencingDelay, Request};
 pub use topology::{FencingLevel, FencingPlan, LevelTarget, plan_fencings};
 pub use validate::validate_device;
 pub use verdict::{

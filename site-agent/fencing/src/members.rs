@@ -22,17 +22,17 @@ pub struct BootInfo {
     /// `None` if the crash kernel has no signing key.
     pub kdump: Option<KdumpParameters>,
     /// The watchdog with which the node fences itself, if it runs SBD.
-    pub watchdog: Option<Watchdog>,
+    pub watchdog: Option<SbdWatchdogInfo>,
 }
 
 /// The watchdog of a node that runs SBD.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Watchdog {
+pub struct SbdWatchdogInfo {
     /// The watchdog fires this long after the last pet.
     pub timeout: Duration,
     /// The node may keep petting the watchdog for this long after it has lost its quorum and its
     /// disks.
-    pub grace: Duration,
+    pub petting_grace: Duration,
     /// 0 for diskless SBD.
     pub disk_count: u8,
     /// False for a software watchdog, and for any watchdog of a virtual machine.
@@ -45,8 +45,12 @@ impl fmt::Display for BootInfo {
         if let Some(kdump) = self.kdump {
             write!(f, " {kdump}")?;
         }
-        if let Some(Watchdog { timeout, grace, disk_count: disks, is_hardware: hardware }) =
-            self.watchdog
+        if let Some(SbdWatchdogInfo {
+            timeout,
+            petting_grace: grace,
+            disk_count: disks,
+            is_hardware: hardware,
+        }) = self.watchdog
         {
             let (timeout, grace) = (timeout.as_millis(), grace.as_millis());
             write!(f, " watchdog-ms={timeout} grace-ms={grace} disks={disks} hardware={hardware}")?;
@@ -65,9 +69,9 @@ impl FromStr for BootInfo {
         let duration =
             |name| Some(Duration::from_millis(fields.get(name)?.parse::<u32>().ok()?.into()));
         let watchdog = || {
-            Some(Watchdog {
+            Some(SbdWatchdogInfo {
                 timeout: duration("watchdog-ms")?,
-                grace: duration("grace-ms")?,
+                petting_grace: duration("grace-ms")?,
                 disk_count: fields.get("disks")?.parse().ok()?,
                 is_hardware: fields.get("hardware")?.parse().ok()?,
             })
@@ -78,14 +82,14 @@ impl FromStr for BootInfo {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Member {
+pub struct NodeRingState {
     /// What the node has published about its boot since it last joined. `None` after the node has
     /// left or was fenced.
     pub boot: Option<BootInfo>,
     pub is_in_ring: bool,
     /// The SBD disks on which the local node saw this member's heartbeat advance until the member
     /// dropped out of the ring. Any other disk might be a stale copy.
-    pub written_disks: BTreeSet<String>,
+    pub verified_sbd_disks: BTreeSet<String>,
     /// The start of the uninterrupted period in which the local node has been quorate without this
     /// member.
     pub lost_since: Option<Instant>,
@@ -97,33 +101,34 @@ pub struct Member {
     pub boot_to_reset: Option<String>,
 }
 
-impl Member {
+impl NodeRingState {
     /// Returns `None` if the node has not published its `BootInfo`, or does not use SBD.
-    pub fn watchdog(&self) -> Option<Watchdog> {
+    pub fn watchdog(&self) -> Option<SbdWatchdogInfo> {
         self.boot.as_ref()?.watchdog
     }
 }
 
-/// The nodes by name. Clones share one table: the ring's driver writes it, and fencers read it.
+/// The ring's view of each node, by name. Clones share one table. The ring's driver keeps the
+/// membership up to date, and the fencing code adds crashes and reset requests.
 #[derive(Clone, Debug, Default)]
-pub struct Members(Arc<watch::Sender<BTreeMap<String, Member>>>);
+pub struct NodeRingStates(Arc<watch::Sender<BTreeMap<String, NodeRingState>>>);
 
-impl Members {
+impl NodeRingStates {
     /// Returns the default for an unknown node.
-    pub fn get(&self, node: &str) -> Member {
+    pub fn get(&self, node: &str) -> NodeRingState {
         self.0.borrow().get(node).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn snapshot(&self) -> BTreeMap<String, Member> {
+    pub(crate) fn snapshot(&self) -> BTreeMap<String, NodeRingState> {
         self.0.borrow().clone()
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<String, Member>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<String, NodeRingState>> {
         self.0.subscribe()
     }
 
     /// Inserts the node if it is unknown. Subscribers wake only if its entry has changed.
-    pub fn update(&self, node: &str, change: impl FnOnce(&mut Member)) {
+    pub fn update(&self, node: &str, change: impl FnOnce(&mut NodeRingState)) {
         self.0.send_if_modified(|members| {
             let member = members.entry(node.to_owned()).or_default();
             let before = member.clone();
@@ -133,9 +138,10 @@ impl Members {
     }
 
     /// Returns as soon as the table's entry for `node` differs from `known`.
-    pub async fn wait_for_change(&self, node: &str, known: &Member) {
-        let differs =
-            |members: &BTreeMap<String, Member>| members.get(node).is_some_and(|m| m != known);
+    pub async fn wait_for_change(&self, node: &str, known: &NodeRingState) {
+        let differs = |members: &BTreeMap<String, NodeRingState>| {
+            members.get(node).is_some_and(|m| m != known)
+        };
         // Waiting fails only if the sender is dropped, and `self` owns the sender.
         drop(self.0.subscribe().wait_for(differs).await);
     }
@@ -148,12 +154,17 @@ mod tests {
     #[test]
     fn boot_info_round_trips_and_ignores_incomplete_watchdog() {
         let (timeout, grace) = (Duration::from_secs(5), Duration::from_millis(1300));
-        let watchdog = Some(Watchdog { timeout, grace, disk_count: 3, is_hardware: true });
+        let watchdog = Some(SbdWatchdogInfo {
+            timeout,
+            petting_grace: grace,
+            disk_count: 3,
+            is_hardware: true,
+        });
         let key = tierce_kdump::SecretKey([1; 32]).public_key();
         let kdump = Some(KdumpParameters {
             public_key: key,
-            grace_period: grace,
-            drain_time: timeout,
+            announcement_grace_period: grace,
+            write_drain_time: timeout,
             stall_timeout: grace * 9,
             send_nmi: true,
         });

@@ -1,9 +1,10 @@
 //! Parses an agent's metadata.
 //!
 //! The FenceAgentAPI cannot express whether success means that the agent has *checked* the power.
-//! So an agent that checks declares a parameter `status_after`. When it is set, a successful `off`
-//! also prints `Status: OFF`, as `status` does. That line must show the power state that was read
-//! after the command. Without the line or the parameter, the fencer runs its own status check.
+//! So Tierce extends the API: an agent that checks declares a parameter `status_after`. When that
+//! is set, a successful `off` also prints `Status: OFF`, as `status` does. That line must show the
+//! power state that was read after the command. Without the line or the parameter, the fencer runs
+//! its own status check.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ pub struct AgentMetadata {
     pub actions: BTreeSet<AgentAction>,
     /// The agent cuts nodes off from storage or the network instead of power. Such a node must be
     /// unfenced when it joins.
-    pub is_fabric: bool,
+    pub is_fabric_fencing: bool,
     /// The "on" action must run on the node that is being unfenced.
     pub unfences_on_target: bool,
     /// The agent can check the power state after a command and report it.
@@ -59,7 +60,7 @@ impl AgentMetadata {
             name: root.attribute("name").unwrap_or_default().to_owned(),
             short_description: root.attribute("shortdesc").unwrap_or_default().to_owned(),
             actions: AgentAction::ALL.into_iter().filter(is_declared).collect(),
-            is_fabric: on_action_flag("automatic"),
+            is_fabric_fencing: on_action_flag("automatic"),
             unfences_on_target: on_action_flag("on_target"),
             supports_status_after: parameters.contains(STATUS_AFTER_PARAMETER),
             parameter_names: parameters,
@@ -121,7 +122,9 @@ mod tests {
             <action name="status"/><action name="manpage"/></actions></resource-agent>"#;
         let metadata = AgentMetadata::parse_fence_agent(text).unwrap();
         assert!(
-            metadata.is_fabric && metadata.unfences_on_target && !metadata.supports_status_after
+            metadata.is_fabric_fencing
+                && metadata.unfences_on_target
+                && !metadata.supports_status_after
         );
         assert_eq!(
             metadata.actions,

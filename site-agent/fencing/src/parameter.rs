@@ -1,6 +1,6 @@
-//! Interprets parameter names and values as shipped fence agents do.
+//! Interprets parameter names and values as the agents of the fence-agents package do.
 
-pub(crate) fn is_secret(name: &str) -> bool {
+pub(crate) fn is_secret_name(name: &str) -> bool {
     // Ignore the word "auth", which would otherwise mark a secret. In fence agents, `auth` and
     // `auth_url` only name a method and an address, and a recording cannot be replayed if they are
     // masked.
@@ -8,7 +8,7 @@ pub(crate) fn is_secret(name: &str) -> bool {
     tierce_trace::is_secret_key(&parts.join("_"))
 }
 
-/// Strips trailing whitespace and surrounding double quotes, as shipped agents do.
+/// Strips trailing whitespace and surrounding double quotes, as third-party fence agents do.
 pub(crate) fn unquote(value: &str) -> &str {
     let value = value.trim_end();
     value.strip_prefix('"').and_then(|inner| inner.strip_suffix('"')).unwrap_or(value)
@@ -35,10 +35,10 @@ mod tests {
             "auth_token",
             "pin",
         ] {
-            assert!(is_secret(name), "{name}");
+            assert!(is_secret_name(name), "{name}");
         }
         for name in ["ip", "username", "password_script", "systems_uri", "plug", "auth"] {
-            assert!(!is_secret(name), "{name}");
+            assert!(!is_secret_name(name), "{name}");
         }
     }
 }

@@ -12,11 +12,11 @@ use tierce_sys::process::ProgramRunner;
 
 use crate::failure::{Failure, FailureKind};
 use crate::io::Recorder;
-use crate::limits::MAX_STDIN_BYTES;
+use crate::limits::MAX_AGENT_STDIN_BYTES;
 use crate::metadata::STATUS_AFTER_PARAMETER;
 
 #[derive(Clone, Copy)]
-pub(crate) struct Parameter {
+pub(crate) struct ParameterSpec {
     name: &'static str,
     /// `string`, `integer`, `second` or `boolean`, as in the agent's metadata.
     content_type: &'static str,
@@ -24,7 +24,7 @@ pub(crate) struct Parameter {
     help: &'static str,
 }
 
-impl Parameter {
+impl ParameterSpec {
     pub(crate) const fn new(
         name: &'static str,
         content_type: &'static str,
@@ -35,23 +35,23 @@ impl Parameter {
     }
 }
 
-pub(crate) const BMC_PARAMETERS: &[Parameter] = &[
-    Parameter::new("action", "string", "reboot", "Fencing action"),
-    Parameter::new("ip", "string", "", "Address or name of the BMC"),
-    Parameter::new("username", "string", "", "User of the BMC"),
-    Parameter::new("password", "string", "", "Password of the BMC user"),
-    Parameter::new("password_script", "string", "", "Program that prints the password"),
-    Parameter::new("guid", "string", "", "Expected GUID; any other machine is refused"),
-    Parameter::new("login_timeout", "second", "5", "Timeout for each request to the BMC"),
-    Parameter::new("power_timeout", "second", "20", "How long the power may take to change"),
-    Parameter::new("delay", "second", "0", "Delay before the power is cut"),
-    Parameter::new(
+pub(crate) const BMC_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::new("action", "string", "reboot", "Fencing action"),
+    ParameterSpec::new("ip", "string", "", "Address or name of the BMC"),
+    ParameterSpec::new("username", "string", "", "User of the BMC"),
+    ParameterSpec::new("password", "string", "", "Password of the BMC user"),
+    ParameterSpec::new("password_script", "string", "", "Program that prints the password"),
+    ParameterSpec::new("guid", "string", "", "Expected GUID; any other machine is refused"),
+    ParameterSpec::new("login_timeout", "second", "5", "Timeout for each request to the BMC"),
+    ParameterSpec::new("power_timeout", "second", "20", "How long the power may take to change"),
+    ParameterSpec::new("delay", "second", "0", "Delay before the power is cut"),
+    ParameterSpec::new(
         STATUS_AFTER_PARAMETER,
         "boolean",
         "0",
         "Print the power state that was read after the command",
     ),
-    Parameter::new(
+    ParameterSpec::new(
         "record_file",
         "string",
         "",
@@ -59,7 +59,7 @@ pub(crate) const BMC_PARAMETERS: &[Parameter] = &[
     ),
 ];
 
-pub(crate) const BMC_SUCCESS_CONDITION: &str =
+pub(crate) const BMC_SUCCESS_DESCRIPTION: &str =
     "It succeeds only when the power was seen to have changed";
 
 pub(crate) const BMC_ACTIONS: &[&str] =
@@ -69,10 +69,10 @@ pub(crate) const BMC_ACTIONS: &[&str] =
 pub(crate) struct AgentProgram {
     pub(crate) name: &'static str,
     pub(crate) short_description: &'static str,
-    pub(crate) success_condition: &'static str,
+    pub(crate) success_description: &'static str,
     pub(crate) actions: &'static [&'static str],
-    pub(crate) shared_parameters: &'static [Parameter],
-    pub(crate) parameters: &'static [Parameter],
+    pub(crate) shared_parameters: &'static [ParameterSpec],
+    pub(crate) specific_parameters: &'static [ParameterSpec],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ pub enum PowerCommand {
 
 /// True if the machine had power when it was checked after the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Powered(pub bool);
+pub struct HasPower(pub bool);
 
 /// Option values, keyed by canonical parameter name.
 pub(crate) struct AgentOptions {
@@ -100,10 +100,10 @@ pub(crate) fn usage_failure(message: impl AsRef<str>) -> Failure {
 }
 
 impl AgentProgram {
-    fn find_parameter(&self, name: &str) -> Option<&'static Parameter> {
+    fn find_parameter(&self, name: &str) -> Option<&'static ParameterSpec> {
         self.shared_parameters
             .iter()
-            .chain(self.parameters)
+            .chain(self.specific_parameters)
             .find(|parameter| parameter.name == name)
     }
 
@@ -114,7 +114,7 @@ impl AgentProgram {
         open: impl Fn(&AgentOptions) -> Result<O, Failure>,
     ) -> ExitCode
     where
-        O: FnMut(PowerCommand, &Recorder) -> Result<Powered, Failure>,
+        O: FnMut(PowerCommand, &Recorder) -> Result<HasPower, Failure>,
     {
         self.run(|options| {
             if options.get("ip").is_empty() {
@@ -175,14 +175,14 @@ impl AgentProgram {
             return self.parse_arguments(&arguments);
         }
         let mut text = String::new();
-        let input = std::io::stdin().take(MAX_STDIN_BYTES).read_to_string(&mut text);
+        let input = std::io::stdin().take(MAX_AGENT_STDIN_BYTES).read_to_string(&mut text);
         input.map_err(|e| usage_failure(format!("options on stdin: {e}")))?;
-        Ok(self.parse_lines(&text))
+        Ok(self.parse_option_lines(&text))
     }
 
     /// Parses `name=value` lines. If a name is repeated, the last value counts. Unknown names are
     /// no error, because a cluster manager may pass options that this agent does not know.
-    pub(crate) fn parse_lines(&'static self, text: &str) -> AgentOptions {
+    pub(crate) fn parse_option_lines(&'static self, text: &str) -> AgentOptions {
         let lines = text.lines().map(str::trim_start).filter(|line| !line.starts_with('#'));
         let pairs = lines.filter_map(|line| line.split_once('='));
         let values = pairs
@@ -216,14 +216,14 @@ impl AgentProgram {
     }
 
     fn format_help(&self) -> String {
-        let Self { name, short_description: about, success_condition: success, .. } = self;
+        let Self { name, short_description: about, success_description: success, .. } = self;
         let mut out = format!(
             "{about}.\n{success}.\n\nUsage: {name} -o ACTION [--NAME=VALUE]..\n\
              Without arguments, it reads lines NAME=VALUE from its input.\n\nActions: {}\n\n",
             self.actions.join(", ")
         );
-        for Parameter { name, default, help, .. } in
-            self.shared_parameters.iter().chain(self.parameters)
+        for ParameterSpec { name, default, help, .. } in
+            self.shared_parameters.iter().chain(self.specific_parameters)
         {
             let _ = writeln!(out, "  {:<24} {help}", format!("--{name}={default}"));
         }
@@ -232,14 +232,14 @@ impl AgentProgram {
 
     /// The output conforms to `metadata.rng` of the FenceAgentAPI.
     pub(crate) fn metadata_xml(&self) -> String {
-        let Self { name, short_description: about, success_condition: success, .. } = self;
+        let Self { name, short_description: about, success_description: success, .. } = self;
         let mut out = format!(
             "<?xml version=\"1.0\" ?>\n<resource-agent name=\"{name}\" shortdesc=\"{about}\">\n\
              <longdesc>{about}. {success}.</longdesc>\n\
              <vendor-url></vendor-url>\n<parameters>\n"
         );
-        for Parameter { name, content_type, default, help } in
-            self.shared_parameters.iter().chain(self.parameters)
+        for ParameterSpec { name, content_type, default, help } in
+            self.shared_parameters.iter().chain(self.specific_parameters)
         {
             let required = u8::from(matches!(*name, "action" | "ip"));
             let default =
@@ -266,14 +266,14 @@ impl AgentProgram {
 impl AgentOptions {
     /// Refuses a value that does not have the type of its parameter.
     pub(crate) fn validate(self) -> Result<Self, Failure> {
-        for &Parameter { name, content_type, .. } in
-            self.program.shared_parameters.iter().chain(self.program.parameters)
+        for &ParameterSpec { name, content_type, .. } in
+            self.program.shared_parameters.iter().chain(self.program.specific_parameters)
         {
             let is_unset = matches!(&*self.get(name).to_lowercase(), "0" | "no" | "off" | "false");
             match (name, content_type) {
-                ("ipport", _) => drop(self.port()?),
-                ("guid", _) => drop(self.guid()?),
-                (_, "second") => drop(self.duration(name)?),
+                ("ipport", _) => drop(self.ip_port()?),
+                ("guid", _) => drop(self.expected_guid()?),
+                (_, "second") => drop(self.get_duration(name)?),
                 (_, "boolean") if !self.is_enabled(name) && !is_unset => {
                     return Err(usage_failure(format!("{name} takes 1 or 0")));
                 }
@@ -292,12 +292,12 @@ impl AgentOptions {
         matches!(&*self.get(name).to_lowercase(), "1" | "yes" | "on" | "true")
     }
 
-    pub(crate) fn duration(&self, name: &str) -> Result<Duration, Failure> {
+    pub(crate) fn get_duration(&self, name: &str) -> Result<Duration, Failure> {
         parse_exact_duration(self.get(name))
             .ok_or_else(|| usage_failure(format!("{name} is not a valid duration")))
     }
 
-    pub(crate) fn port(&self) -> Result<u16, Failure> {
+    pub(crate) fn ip_port(&self) -> Result<u16, Failure> {
         let port = self.get("ipport");
         port.parse()
             .ok()
@@ -305,8 +305,8 @@ impl AgentOptions {
             .ok_or_else(|| usage_failure(format!("ipport {port} is not a valid port")))
     }
 
-    /// Normalized to 32 lower-case hexadecimal digits.
-    pub(crate) fn guid(&self) -> Result<Option<String>, Failure> {
+    /// Returns the `guid` option as 32 lower-case hexadecimal digits, or `None` if it is not set.
+    pub(crate) fn expected_guid(&self) -> Result<Option<String>, Failure> {
         let guid = self.get("guid").replace('-', "").to_lowercase();
         if guid.is_empty() {
             return Ok(None);
@@ -357,15 +357,15 @@ fn strip_quotes(value: &str) -> String {
 /// Returns the exit code: 2 if `status` finds the power off, otherwise 0.
 fn run_bmc_action(
     options: &AgentOptions,
-    mut execute: impl FnMut(PowerCommand) -> Result<Powered, Failure>,
+    mut execute: impl FnMut(PowerCommand) -> Result<HasPower, Failure>,
 ) -> Result<u8, Failure> {
     let action = options.get("action");
     if matches!(action, "off" | "reboot") {
-        std::thread::sleep(options.duration("delay")?);
+        std::thread::sleep(options.get_duration("delay")?);
     }
     match action {
         "status" => {
-            let Powered(on) = execute(PowerCommand::Status)?;
+            let HasPower(on) = execute(PowerCommand::Status)?;
             println!("Status: {}", if on { "ON" } else { "OFF" });
             return Ok(if on { 0 } else { 2 });
         }
@@ -411,25 +411,25 @@ mod tests {
     static PROGRAM: AgentProgram = AgentProgram {
         name: "fence_x",
         short_description: "An agent",
-        success_condition: BMC_SUCCESS_CONDITION,
+        success_description: BMC_SUCCESS_DESCRIPTION,
         actions: BMC_ACTIONS,
         shared_parameters: BMC_PARAMETERS,
-        parameters: &[Parameter::new("ipport", "integer", "7", "Port")],
+        specific_parameters: &[ParameterSpec::new("ipport", "integer", "7", "Port")],
     };
 
     #[test]
     fn options_parse_like_shipped_agents() {
         let text = "# a comment\nipaddr=a\nip=\"b\"\n passwd=x=y \n\
             new_one=1\naction=off\nlogin-timeout=3\n";
-        let options = PROGRAM.parse_lines(text);
+        let options = PROGRAM.parse_option_lines(text);
         assert_eq!((options.get("ip"), options.get("password")), ("b", "x=y "));
-        assert_eq!((options.get("action"), options.port()), ("off", Ok(7)));
-        assert_eq!(options.duration("login_timeout").unwrap(), Duration::from_secs(3));
+        assert_eq!((options.get("action"), options.ip_port()), ("off", Ok(7)));
+        assert_eq!(options.get_duration("login_timeout").unwrap(), Duration::from_secs(3));
         let split_args = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let options =
             PROGRAM.parse_arguments(&split_args("-o status --ip=c --guid=1")).ok().unwrap();
         assert_eq!((options.get("action"), options.get("ip")), ("status", "c"));
-        assert!(options.guid().is_err(), "invalid GUID");
+        assert!(options.expected_guid().is_err(), "invalid GUID");
         for invalid in ["status", "--what=1", "-x", "--ip"] {
             assert!(PROGRAM.parse_arguments(&split_args(invalid)).is_err(), "{invalid}");
         }
@@ -438,7 +438,7 @@ mod tests {
     #[test]
     fn metadata_matches_schema_and_declares_status_after() {
         let metadata = AgentMetadata::parse_fence_agent(&PROGRAM.metadata_xml()).unwrap();
-        assert!(metadata.supports_status_after && !metadata.is_fabric);
+        assert!(metadata.supports_status_after && !metadata.is_fabric_fencing);
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), PROGRAM.metadata_xml()).unwrap();
         let schema = "/usr/share/cluster/relaxng/metadata.rng";

@@ -3,9 +3,9 @@
 //! Some agents report "off" only for a machine that is off. Others report it for every state but
 //! "on". That includes a suspended guest that may resume at any moment, and an outlet whose state
 //! the device does not know. Some agents never touch the machine at all. The FenceAgentAPI does not
-//! distinguish these kinds, so `KNOWN_AGENTS` does, based on the code of Debian's fence-agents
-//! 4.12. tests/devices/known.toml has the evidence against each unreliable agent, and the fence
-//! simulator checks that file against `KNOWN_AGENTS` (see docs/fence-simulator.md).
+//! distinguish these kinds, so `RELIABILITY_BY_AGENT` does, based on the code of Debian's
+//! fence-agents 4.12. tests/devices/known.toml has the evidence against each unreliable agent, and
+//! the fence simulator checks that file against the table (see docs/fence-simulator.md).
 
 use std::collections::BTreeMap;
 
@@ -42,8 +42,9 @@ const OFF_IF_PORT_UNREADABLE: OffReliability =
 const OFF_IF_OUTLET_UNREADABLE: OffReliability =
     OffReliability::AmbiguousOutlet("has an outlet that the device cannot read");
 
-/// Sorted by name. docs/fencing.md has the same table, and a test checks that it is complete.
-const KNOWN_AGENTS: &[(&str, OffReliability)] = &[
+/// Sorted by agent name, for binary search. A test checks that docs/fencing.md mentions each of
+/// these agents.
+const RELIABILITY_BY_AGENT: &[(&str, OffReliability)] = &[
     ("fence_aliyun", OffReliability::Reliable),
     ("fence_alom", OffReliability::Reliable),
     ("fence_amt", OffReliability::Ambiguous("sleeps")),
@@ -163,8 +164,8 @@ impl OffReliability {
         if name.starts_with("fence_heuristics_") {
             return Self::Heuristic;
         }
-        let index = KNOWN_AGENTS.binary_search_by_key(&name.as_str(), |(agent, _)| agent);
-        match index.map_or(Self::Unknown, |index| KNOWN_AGENTS[index].1) {
+        let index = RELIABILITY_BY_AGENT.binary_search_by_key(&name.as_str(), |(agent, _)| agent);
+        match index.map_or(Self::Unknown, |index| RELIABILITY_BY_AGENT[index].1) {
             Self::Reliable if is_flag_set(parameters, "missing_as_off") => {
                 Self::Ambiguous("has moved to where the device does not see it")
             }
@@ -201,10 +202,10 @@ mod tests {
         let page = include_str!("../../../docs/fencing.md");
         let names: Vec<&str> = page.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
         assert!(
-            KNOWN_AGENTS.is_sorted_by_key(|(agent, _)| agent),
+            RELIABILITY_BY_AGENT.is_sorted_by_key(|(agent, _)| agent),
             "binary search needs a sorted table"
         );
-        for (agent, expected) in KNOWN_AGENTS {
+        for (agent, expected) in RELIABILITY_BY_AGENT {
             assert_eq!(reliability_of(agent, &[]), *expected);
             assert!(names.contains(agent), "{agent}");
         }

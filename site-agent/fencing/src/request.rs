@@ -36,7 +36,7 @@ impl fmt::Display for Action {
 /// The delay before the first command. If two nodes fence each other, different delays let one of
 /// them survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delay {
+pub enum FencingDelay {
     /// The devices' configured delay plus this much (`priority-fencing-delay`).
     ConfiguredPlus(Duration),
     /// No delay at all, even if the devices configure one. Use this if the target cannot fence the
@@ -52,14 +52,14 @@ pub struct Request {
     pub reason: String,
     /// The time limit for the verdict, including delays.
     pub timeout: Duration,
-    pub delay: Delay,
+    pub delay: FencingDelay,
 }
 
 impl Request {
     /// The request uses the devices' configured delays.
     pub fn new(node: &str, action: Action, reason: &str, timeout: Duration) -> Self {
         let (node, reason) = (node.to_owned(), reason.to_owned());
-        Self { node, action, reason, timeout, delay: Delay::ConfiguredPlus(Duration::ZERO) }
+        Self { node, action, reason, timeout, delay: FencingDelay::ConfiguredPlus(Duration::ZERO) }
     }
 }
 
@@ -79,7 +79,7 @@ pub enum AgentAction {
     /// Off and on in one command. Used only for SBD and for agents that cannot report the power
     /// state.
     Reboot,
-    /// Send a non-maskable interrupt, which crashes the machine's kernel.
+    /// Sends a non-maskable interrupt, which crashes the machine's kernel.
     Diag,
 }
 

@@ -9,7 +9,7 @@ use regex_lite::Regex;
 
 use crate::device::{Device, Outlet};
 use crate::error::FencingError;
-use crate::limits::{MAX_DEVICES, MAX_LEVEL, MAX_NAME_LEN};
+use crate::limits::{MAX_DEVICES, MAX_NAME_LEN, MAX_TOPOLOGY_LEVEL};
 use crate::reliability::OffReliability;
 
 /// The nodes to which a level applies. Pacemaker's targeting by node attribute has no variant,
@@ -62,7 +62,7 @@ impl fmt::Display for FencingPlan {
 pub(crate) struct Topology {
     devices: Vec<Arc<Device>>,
     levels_by_node: BTreeMap<String, DevicesByLevel>,
-    patterns: Vec<PatternLevels>,
+    levels_by_pattern: Vec<PatternLevels>,
 }
 
 type DevicesByLevel = BTreeMap<u8, Vec<Arc<Device>>>;
@@ -85,7 +85,7 @@ pub fn plan_fencings(
     nodes: &[&str],
 ) -> Result<Vec<FencingPlan>, FencingError> {
     let topology = Topology::new(devices, levels)?;
-    Ok(nodes.iter().map(|node| topology.plan(node)).collect())
+    Ok(nodes.iter().map(|node| topology.plan_fencing(node)).collect())
 }
 
 impl Topology {
@@ -116,8 +116,8 @@ impl Topology {
             let target = target.chars().take(MAX_NAME_LEN).collect();
             FencingError::InvalidLevel { level: level.index, target, reason }
         };
-        if !(1..=MAX_LEVEL).contains(&level.index) {
-            return Err(error(format!("levels are 1 to {MAX_LEVEL}")));
+        if !(1..=MAX_TOPOLOGY_LEVEL).contains(&level.index) {
+            return Err(error(format!("levels are 1 to {MAX_TOPOLOGY_LEVEL}")));
         }
         let find = |name: &String| {
             self.device(name).cloned().ok_or_else(|| error(format!("there is no device {name}")))
@@ -129,19 +129,20 @@ impl Topology {
         let levels = match &level.target {
             LevelTarget::Node(node) => self.levels_by_node.entry(node.to_lowercase()).or_default(),
             LevelTarget::Pattern(text) => {
-                let known = self.patterns.iter().position(|pattern| pattern.pattern == *text);
-                let index = known.unwrap_or(self.patterns.len());
+                let known =
+                    self.levels_by_pattern.iter().position(|pattern| pattern.pattern == *text);
+                let index = known.unwrap_or(self.levels_by_pattern.len());
                 if known.is_none() {
                     let anchored_regex = Regex::new(&format!("^(?:{text})$"));
                     let anchored_regex = anchored_regex.map_err(|e| error(e.to_string()))?;
                     let text = text.clone();
-                    self.patterns.push(PatternLevels {
+                    self.levels_by_pattern.push(PatternLevels {
                         pattern: text,
                         anchored_regex,
                         levels: DevicesByLevel::new(),
                     });
                 }
-                &mut self.patterns[index].levels
+                &mut self.levels_by_pattern[index].levels
             }
         };
         if levels.insert(level.index, devices).is_some() {
@@ -160,9 +161,9 @@ impl Topology {
 
     /// The outlets to switch for a node, level by level. Without a topology, each device is its own
     /// level, and those that list the node by name come first. SBD comes last.
-    pub(crate) fn levels_for(&self, node: &str) -> Vec<Vec<Outlet>> {
+    pub(crate) fn outlets_by_level(&self, node: &str) -> Vec<Vec<Outlet>> {
         let by_pattern =
-            || self.patterns.iter().find(|pattern| pattern.anchored_regex.is_match(node));
+            || self.levels_by_pattern.iter().find(|pattern| pattern.anchored_regex.is_match(node));
         let levels = self.levels_by_node.get(&node.to_lowercase());
         if let Some(levels) = levels.or_else(|| by_pattern().map(|pattern| &pattern.levels)) {
             let level_outlets = |devices: &Vec<Arc<Device>>| {
@@ -178,14 +179,15 @@ impl Topology {
         let mut levels =
             self.devices.iter().map(|device| device.outlets_for(node)).collect::<Vec<_>>();
         // A heuristic agent switches nothing, so it does not get a level of its own.
-        let is_heuristic = |outlet: &Outlet| outlet.device.reliability == OffReliability::Heuristic;
+        let is_heuristic =
+            |outlet: &Outlet| outlet.device.off_reliability == OffReliability::Heuristic;
         levels.retain(|outlets| outlets.first().is_some_and(|first| !is_heuristic(first)));
-        levels.sort_by_key(|outlets| (outlets[0].device.is_sbd(), !outlets[0].is_assigned));
+        levels.sort_by_key(|outlets| (outlets[0].device.is_sbd(), !outlets[0].is_assigned_to_node));
         levels
     }
 
-    pub(crate) fn plan(&self, node: &str) -> FencingPlan {
-        let levels = self.levels_for(node);
+    pub(crate) fn plan_fencing(&self, node: &str) -> FencingPlan {
+        let levels = self.outlets_by_level(node);
         let first = levels.first().into_iter().flatten();
         let delays = first.map(|outlet| outlet.device.delay_range(node));
         let longest =
@@ -198,12 +200,13 @@ impl Topology {
             can_prove_off: levels
                 .iter()
                 .flatten()
-                .any(|outlet| outlet.device.reliability.can_prove_off()),
+                .any(|outlet| outlet.device.off_reliability.can_prove_off()),
             levels: levels.iter().map(|level| level.iter().map(named).collect()).collect(),
         }
     }
 
-    /// Ignores the levels, because any device may have to unfence a joining node.
+    /// Returns the node's outlets on all devices, including devices in none of its levels, because
+    /// any device may have to unfence a joining node.
     pub(crate) fn all_outlets_for(&self, node: &str) -> Vec<Outlet> {
         self.devices.iter().flat_map(|device| device.outlets_for(node)).collect()
     }
@@ -227,7 +230,7 @@ mod tests {
 
     fn device_names_by_level(topology: &Topology, node: &str) -> Vec<Vec<String>> {
         let names = |level: Vec<Outlet>| level.iter().map(|o| o.device.name.to_string()).collect();
-        topology.levels_for(node).into_iter().map(names).collect()
+        topology.outlets_by_level(node).into_iter().map(names).collect()
     }
 
     #[test]
@@ -269,10 +272,10 @@ mod tests {
             vec![Device::new("pdu", "fence_x", slow).unwrap(), device_for_nodes("bmc", "n1")];
         let topology = Topology::new(devices, Vec::new()).unwrap();
         assert_eq!(
-            topology.plan("n1").to_string(),
+            topology.plan_fencing("n1").to_string(),
             "after 1000 to 5000 ms: pdu plug 1 and pdu plug 2; if that fails: bmc plug n1"
         );
-        assert!(topology.plan("n2").to_string().contains("configure one"));
+        assert!(topology.plan_fencing("n2").to_string().contains("configure one"));
     }
 
     #[test]

@@ -4,7 +4,8 @@ use crate::device::Device;
 use crate::failure::Failure;
 use crate::{ipmi, redfish, sbd};
 
-/// Runs no program. Devices with third-party agents always pass.
+/// Checks the device's parameters without running its agent. Devices with third-party agents always
+/// pass.
 ///
 /// # Errors
 ///
@@ -15,7 +16,7 @@ pub fn validate_device(device: &Device) -> Result<(), Failure> {
     match device.agent.to_string().as_str() {
         "fence_tierce_ipmi" => ipmi::agent::validate_parameters(&lines),
         "fence_tierce_redfish" => redfish::agent::validate_parameters(&lines),
-        sbd::SBD_AGENT_NAME => sbd::validate_parameters(&lines),
+        sbd::SBD_AGENT_PATH => sbd::validate_parameters(&lines),
         _ => Ok(()),
     }
 }
@@ -27,9 +28,9 @@ mod tests {
     #[test]
     fn invalid_value_is_rejected_with_parameter_name() {
         for (agent, name, good, bad) in [
-            (sbd::SBD_AGENT_NAME, "assume_watchdog", "True", "maybe"),
-            (sbd::SBD_AGENT_NAME, "devices", "/dev/a,/dev/b", "sdb"),
-            (sbd::SBD_AGENT_NAME, "devices", "", "/dev/a,/dev/a"),
+            (sbd::SBD_AGENT_PATH, "assume_watchdog", "True", "maybe"),
+            (sbd::SBD_AGENT_PATH, "devices", "/dev/a,/dev/b", "sdb"),
+            (sbd::SBD_AGENT_PATH, "devices", "", "/dev/a,/dev/a"),
             ("fence_tierce_ipmi", "power_timeout", "20s", "soon"),
             ("fence_tierce_ipmi", "ipport", "623", "0"),
             ("fence_tierce_redfish", "ipport", "8443", "70000"),

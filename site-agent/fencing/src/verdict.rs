@@ -44,8 +44,8 @@ pub enum Proof {
     /// The node has reset itself through SBD. It may be booting again.
     #[non_exhaustive]
     SelfReset { reset: ResetProof, observation: Observation },
-    /// The node's crash kernel has signed an announcement that the published boot has ended. The
-    /// node still has power.
+    /// The node's crash kernel (kdump) has sent a signed message that the node's last known boot
+    /// has ended. The node still has power.
     #[non_exhaustive]
     Crashed {
         /// The `boot_id` of the kernel that has crashed.
@@ -91,12 +91,12 @@ impl fmt::Display for Proof {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ResetEvidence {
-    /// The node acknowledged the pill.
+    /// The node acknowledged the poison pill.
     Answered,
     /// The node's watchdog was armed, and the poison pill stayed unanswered for so long that the
     /// watchdog must have fired.
     Silent,
-    /// A later boot of the node uses the disks.
+    /// The shared disks show that the node has booted again, so the boot that had to end is over.
     Rebooted,
     /// The node runs ClusterLabs sbd, and the pill stayed in its mailbox for `msgwait`.
     Msgwait,
@@ -122,7 +122,7 @@ impl ResetEvidence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct ResetProof {
     pub evidence: ResetEvidence,
-    /// 0 if unknown.
+    /// The timeout of the fenced node's watchdog, or 0 if it is unknown.
     pub watchdog_timeout_ms: u64,
 }
 
@@ -204,7 +204,7 @@ pub struct DeviceAttempt {
     pub device: String,
     pub plug: String,
     pub action: AgentAction,
-    /// From the request to the device's response.
+    /// The time from the fencing request to the device's response.
     pub elapsed_ms: u64,
     /// On success, one of "done", "reset", "on", "off", "off already", "described" and "listed".
     pub result: Result<&'static str, Failure>,
@@ -227,7 +227,7 @@ pub struct Outcome {
     pub verdict: Verdict,
     /// In order of completion, at most `MAX_RECORDED_ATTEMPTS`.
     pub attempts: Vec<DeviceAttempt>,
-    /// From the request to the verdict.
+    /// The time from the fencing request to the verdict.
     pub duration_ms: u64,
 }
 

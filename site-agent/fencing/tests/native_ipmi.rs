@@ -5,11 +5,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    BmcNode, PASSWORD, block_on_in_namespace, has_root_and_programs, management_network,
-    may_run_ipmi, timed,
+    BMC_PASSWORD, BmcNode, block_on_in_namespace, has_ipmi_prerequisites, has_root_and_programs,
+    new_management_network, timed,
 };
 use tierce_fencing::ipmi::{
-    CipherSuite, IpmiTarget, PowerCommand, Powered, Privilege, UdpNetwork, execute,
+    CipherSuite, HasPower, IpmiTarget, PowerCommand, Privilege, UdpNetwork, execute_power_command,
 };
 use tierce_fencing::{
     Action, AgentDirs, Cassette, Device, FailureKind, Fencer, FencerSettings, Outcome,
@@ -17,11 +17,11 @@ use tierce_fencing::{
 };
 use tierce_rig::net::Namespace;
 
-fn native_device(name: &str, overrides: &[(&str, &str)]) -> Device {
+fn tierce_ipmi_device(name: &str, overrides: &[(&str, &str)]) -> Device {
     let mut parameters = vec![
         ("ip", "127.0.0.1"),
         ("username", "ipmiusr"),
-        ("password", PASSWORD),
+        ("password", BMC_PASSWORD),
         ("pcmk_host_list", "n1"),
         ("login_timeout", "1"),
     ];
@@ -29,7 +29,7 @@ fn native_device(name: &str, overrides: &[(&str, &str)]) -> Device {
     Device::new(name, "fence_tierce_ipmi", parameters).unwrap()
 }
 
-fn native_fencer(devices: Vec<Device>) -> Fencer {
+fn fencer_with_tierce_agents(devices: Vec<Device>) -> Fencer {
     let program = Path::new(env!("CARGO_BIN_EXE_fence_tierce_ipmi"));
     let dirs = AgentDirs { fence_agents: program.parent().unwrap().into(), ..AgentDirs::default() };
     let settings = FencerSettings {
@@ -46,14 +46,14 @@ async fn fence_node(fencer: &Fencer, action: Action) -> Outcome {
 
 #[test]
 fn off_is_proven_in_one_agent_run() {
-    if !may_run_ipmi() {
+    if !has_ipmi_prerequisites() {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let node = BmcNode::new("n1", &network);
     block_on_in_namespace(&network, async {
-        let fencer = native_fencer(vec![native_device("bmc", &[])]);
-        fencer.monitor("bmc").await.unwrap().unwrap();
+        let fencer = fencer_with_tierce_agents(vec![tierce_ipmi_device("bmc", &[])]);
+        fencer.monitor_device("bmc").await.unwrap().unwrap();
         let (elapsed, outcome) = timed(fence_node(&fencer, Action::Off)).await;
         eprintln!("off in {elapsed:?}");
         assert!(outcome.verdict.proof().unwrap().is_machine_stopped(), "{outcome:#?}");
@@ -69,10 +69,10 @@ fn off_is_proven_in_one_agent_run() {
 
 #[test]
 fn each_misconfiguration_yields_its_failure_kind() {
-    if !may_run_ipmi() {
+    if !has_ipmi_prerequisites() {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let node = BmcNode::new("n1", &network);
     let guid = "a123456789abcdefa123456789ab026f";
     let cases: [(&[(&str, &str)], FailureKind); 6] = [
@@ -85,22 +85,26 @@ fn each_misconfiguration_yields_its_failure_kind() {
     ];
     block_on_in_namespace(&network, async {
         for (overrides, expected) in cases {
-            let outcome =
-                fence_node(&native_fencer(vec![native_device("bmc", overrides)]), Action::Off)
-                    .await;
+            let outcome = fence_node(
+                &fencer_with_tierce_agents(vec![tierce_ipmi_device("bmc", overrides)]),
+                Action::Off,
+            )
+            .await;
             let first = outcome.attempts.iter().find_map(|t| t.result.as_ref().err()).unwrap();
             assert_eq!(first.kind, expected, "{overrides:?}: {outcome:#?}");
             assert!(outcome.verdict.proof().is_none(), "{outcome:#?}");
         }
         assert!(node.is_on());
-        node.bmc.set_ignore_commands(true);
-        let liar = native_device("bmc", &[("power_timeout", "1"), ("pcmk_off_retries", "1")]);
-        let outcome = fence_node(&native_fencer(vec![liar]), Action::Off).await;
+        node.bmc.set_ignore_power_commands(true);
+        let liar = tierce_ipmi_device("bmc", &[("power_timeout", "1"), ("pcmk_off_retries", "1")]);
+        let outcome = fence_node(&fencer_with_tierce_agents(vec![liar]), Action::Off).await;
         assert!(matches!(outcome.verdict, Verdict::Alive(_)), "{outcome:#?}");
-        node.bmc.set_ignore_commands(false);
-        let outcome =
-            fence_node(&native_fencer(vec![native_device("bmc", &[("guid", guid)])]), Action::Off)
-                .await;
+        node.bmc.set_ignore_power_commands(false);
+        let outcome = fence_node(
+            &fencer_with_tierce_agents(vec![tierce_ipmi_device("bmc", &[("guid", guid)])]),
+            Action::Off,
+        )
+        .await;
         assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
     });
 }
@@ -123,15 +127,16 @@ fn measure_agent_seconds(network: &Namespace, program: &Path, input: &str) -> f6
 /// Speed is a reason for having the native agent, so it must be at least three times as fast.
 #[test]
 fn native_agent_is_faster_than_fence_ipmilan() {
-    if !may_run_ipmi() {
+    if !has_ipmi_prerequisites() {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let node = BmcNode::new("n1", &network);
     let native = PathBuf::from(env!("CARGO_BIN_EXE_fence_tierce_ipmi"));
     let shipped = PathBuf::from("/usr/sbin/fence_ipmilan");
-    let account =
-        format!("ip=127.0.0.1\\nusername=ipmiusr\\npassword={PASSWORD}\\nlanplus=1\\ncipher=3\\n");
+    let account = format!(
+        "ip=127.0.0.1\\nusername=ipmiusr\\npassword={BMC_PASSWORD}\\nlanplus=1\\ncipher=3\\n"
+    );
     let mut off = [Vec::new(), Vec::new()];
     let mut status = [Vec::new(), Vec::new()];
     // Measure `fence_ipmilan` only once, because it takes seconds and the expected difference far
@@ -165,37 +170,37 @@ fn native_agent_is_faster_than_fence_ipmilan() {
 /// With `TIERCE_KEEP_CASSETTES=1`, this test also rewrites the cassettes that the replay tests use.
 #[test]
 fn bmc_recording_contains_no_secrets() {
-    if !may_run_ipmi() {
+    if !has_ipmi_prerequisites() {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let node = BmcNode::new("n1", &network);
     let target = IpmiTarget {
         user: "ipmiusr".to_owned(),
-        password: PASSWORD.to_owned(),
+        password: BMC_PASSWORD.to_owned(),
         privilege: Privilege::Operator,
-        suites: vec![CipherSuite::Sha1],
+        cipher_suites: vec![CipherSuite::Sha1],
         expected_guid: None,
         response_timeout: Duration::from_secs(5),
-        power_timeout: Duration::from_secs(1),
+        power_change_timeout: Duration::from_secs(1),
     };
     for (name, lies) in [("ipmi-obeys", false), ("ipmi-lies", true)] {
-        node.bmc.set_ignore_commands(lies);
+        node.bmc.set_ignore_power_commands(lies);
         let recorder = Recorder::new();
         let run_command = |command| {
             let send = || {
                 let mut bmc = UdpNetwork::connect("127.0.0.1", 623).unwrap();
-                execute(&mut bmc, &target, command, [7; 32], Some(&recorder))
+                execute_power_command(&mut bmc, &target, command, [7; 32], Some(&recorder))
             };
             network.run_inside(send).unwrap()
         };
-        assert_eq!(run_command(PowerCommand::Status), Ok(Powered(true)));
+        assert_eq!(run_command(PowerCommand::Status), Ok(HasPower(true)));
         assert_eq!(run_command(PowerCommand::Off).is_ok(), !lies);
-        assert_eq!(run_command(PowerCommand::Status), Ok(Powered(lies)));
-        assert_eq!(run_command(PowerCommand::On), Ok(Powered(true)));
+        assert_eq!(run_command(PowerCommand::Status), Ok(HasPower(lies)));
+        assert_eq!(run_command(PowerCommand::On), Ok(HasPower(true)));
         let text = recorder.cassette().to_json();
         assert_eq!(Cassette::from_json(&text).unwrap(), recorder.cassette());
-        assert!(!text.contains(PASSWORD) && !text.contains("ipmiusr"), "{text}");
+        assert!(!text.contains(BMC_PASSWORD) && !text.contains("ipmiusr"), "{text}");
         if std::env::var_os("TIERCE_KEEP_CASSETTES").is_some() {
             let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cassettes");
             std::fs::write(dir.join(name).with_extension("json"), text + "\n").unwrap();
@@ -230,17 +235,17 @@ stonith_admin --fence n1
 #[test]
 fn pacemaker_fences_with_native_agent() {
     let fencer = "/usr/lib/pacemaker/pacemaker-fenced";
-    if !may_run_ipmi() || !has_root_and_programs(&[fencer, "/usr/sbin/stonith_admin"]) {
+    if !has_ipmi_prerequisites() || !has_root_and_programs(&[fencer, "/usr/sbin/stonith_admin"]) {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let node = BmcNode::new("n1", &network);
     let dir = tempfile::tempdir().unwrap();
     // The PID namespace ends all processes when the script exits.
     let mut command = Command::new("unshare");
     command.args(["--mount", "--pid", "--fork", "--kill-child", "timeout", "40"]);
     command.args(["sh", "-c", PACEMAKER_FENCE_SCRIPT, "sh"]).arg(dir.path());
-    command.args([env!("CARGO_BIN_EXE_fence_tierce_ipmi"), PASSWORD]);
+    command.args([env!("CARGO_BIN_EXE_fence_tierce_ipmi"), BMC_PASSWORD]);
     network.enter_on_spawn(&mut command).unwrap();
     let out = command.output().unwrap();
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));

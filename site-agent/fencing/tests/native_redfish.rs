@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::{
-    WAIT_TIMEOUT, block_on_in_namespace, has_root_and_programs, management_network,
+    WAIT_TIMEOUT, block_on_in_namespace, has_root_and_programs, new_management_network,
 };
 use tierce_fencing::redfish::{
-    CertificateTrust, HttpsService, PowerCommand, Powered, RedfishTarget, execute,
+    CertificateTrust, HasPower, HttpsService, PowerCommand, RedfishTarget, execute,
 };
 use tierce_fencing::{
     Action, AgentDirs, Cassette, Device, FailureKind, Fencer, FencerSettings, Recorder, Request,
@@ -116,7 +116,7 @@ fn redfish_device(overrides: &[(&str, &str)]) -> Device {
     Device::new("bmc", "fence_tierce_redfish", parameters).unwrap()
 }
 
-fn native_fencer(device: Device) -> Fencer {
+fn fencer_with_tierce_agents(device: Device) -> Fencer {
     let program = Path::new(env!("CARGO_BIN_EXE_fence_tierce_redfish"));
     let dirs = AgentDirs { fence_agents: program.parent().unwrap().into(), ..AgentDirs::default() };
     let settings = FencerSettings {
@@ -136,7 +136,7 @@ fn only_named_system_is_switched_and_failures_are_classified() {
     if !has_root_and_programs(&["/usr/bin/openssl"]) {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let service = RedfishEmulator::start(&network, 2);
     let certificate = service.certificate_path();
     let uris = SYSTEM_UUIDS.map(|uuid| format!("/redfish/v1/Systems/{uuid}"));
@@ -151,15 +151,18 @@ fn only_named_system_is_switched_and_failures_are_classified() {
     ];
     block_on_in_namespace(&network, async {
         for (overrides, expected) in cases {
-            let outcome = native_fencer(redfish_device(overrides)).fence(off_request()).await;
+            let outcome =
+                fencer_with_tierce_agents(redfish_device(overrides)).fence(off_request()).await;
             let first = outcome.attempts.iter().find_map(|t| t.result.as_ref().err()).unwrap();
             assert_eq!(first.kind, expected, "{overrides:?}: {outcome:#?}");
             assert!(matches!(outcome.verdict, Verdict::Unknown(_)), "{outcome:#?}");
         }
-        let correct = native_fencer(redfish_device(&[trusted, named, ("guid", SYSTEM_UUIDS[0])]));
+        let correct =
+            fencer_with_tierce_agents(redfish_device(&[trusted, named, ("guid", SYSTEM_UUIDS[0])]));
         let outcome = correct.fence(off_request()).await;
         assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
-        let other = native_fencer(redfish_device(&[trusted, ("systems_uri", &uris[1])]));
+        let other =
+            fencer_with_tierce_agents(redfish_device(&[trusted, ("systems_uri", &uris[1])]));
         let status = other.fence(Request { action: Action::Status, ..off_request() }).await;
         assert!(matches!(status.verdict, Verdict::Alive(_)), "{status:#?}");
     });
@@ -171,7 +174,7 @@ fn sole_system_is_discovered_and_recorded_without_secrets() {
     if !has_root_and_programs(&["/usr/bin/openssl"]) {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let service = RedfishEmulator::start(&network, 1);
     let recorder = Recorder::new();
     let target =
@@ -187,8 +190,8 @@ fn sole_system_is_discovered_and_recorded_without_secrets() {
         };
         network.run_inside(send).unwrap()
     };
-    assert_eq!(run_command(PowerCommand::Status), Ok(Powered(true)));
-    assert_eq!(run_command(PowerCommand::Off), Ok(Powered(false)));
+    assert_eq!(run_command(PowerCommand::Status), Ok(HasPower(true)));
+    assert_eq!(run_command(PowerCommand::Off), Ok(HasPower(false)));
     let text = recorder.cassette().to_json();
     assert_eq!(Cassette::from_json(&text).unwrap(), recorder.cassette());
     assert!(!text.contains("hunter2"), "{text}");

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::common::{
-    self, BmcNode, block_on_in_namespace, fencer_with_io_mode, has_root_and_programs, live_fencer,
-    management_network, may_run_ipmi, node_level, timed,
+    self, BmcNode, block_on_in_namespace, fencer_with_io_mode, fencing_level_for_node,
+    has_ipmi_prerequisites, has_root_and_programs, live_fencer, new_management_network, timed,
 };
 use tierce_fencing::{
-    Action, Confirmation, Device, FailureKind, FenceStep, IoMode, Outcome, PowerRestoration,
+    Action, Device, FailureKind, FenceStep, IoMode, NodeOffConfirmation, Outcome, PowerRestoration,
     Recorder, Request, UnknownReason, Verdict,
 };
 
@@ -23,16 +23,16 @@ fn failure_kinds(outcome: &Outcome) -> Vec<FailureKind> {
 
 #[test]
 fn ipmilan_off_ends_all_processes_and_reboot_restarts_them() {
-    if !may_run_ipmi() {
+    if !has_ipmi_prerequisites() {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let node = BmcNode::new("n1", &network);
     assert!(node.process_count() >= 2);
     let devices = vec![node.ipmilan_device("bmc", &[])];
     block_on_in_namespace(&network, async {
         let fencer = live_fencer(devices, vec![]);
-        fencer.monitor("bmc").await.unwrap().unwrap();
+        fencer.monitor_device("bmc").await.unwrap().unwrap();
         let (elapsed, outcome) = timed(fencer.fence(request_with_timeout(Action::Off, 60))).await;
         eprintln!("off in {elapsed:?}: {outcome}");
         assert!(outcome.verdict.proof().unwrap().is_machine_stopped(), "{outcome:#?}");
@@ -49,10 +49,10 @@ fn ipmilan_off_ends_all_processes_and_reboot_restarts_them() {
 
 #[test]
 fn wrong_password_hung_bmc_and_lying_bmc_yield_no_proof() {
-    if !may_run_ipmi() {
+    if !has_ipmi_prerequisites() {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let node = BmcNode::new("n1", &network);
     let wrong = vec![node.ipmilan_device("bmc", &[("password", "wrong-one")])];
     let right =
@@ -64,26 +64,26 @@ fn wrong_password_hung_bmc_and_lying_bmc_yield_no_proof() {
         assert!(!format!("{outcome:?}").contains("wrong-one"));
 
         let fencer = live_fencer(right, vec![]);
-        node.bmc.set_ignore_commands(true);
+        node.bmc.set_ignore_power_commands(true);
         let outcome = fencer.fence(request_with_timeout(Action::Off, 30)).await;
         assert!(matches!(outcome.verdict, Verdict::Alive(_)), "{outcome:#?}");
         assert!(failure_kinds(&outcome).contains(&FailureKind::VerifyFailed), "{outcome:#?}");
-        let confirmation = |ignore_power_state| Confirmation {
+        let confirmation = |ignore_power_state| NodeOffConfirmation {
             node: "n1".to_owned(),
             operator: "ana".to_owned(),
             note: "pulled the plug".to_owned(),
             ignore_power_state,
         };
-        assert!(fencer.confirm(confirmation(false)).await.is_err(), "the BMC sees power");
+        assert!(fencer.confirm_node_off(confirmation(false)).await.is_err(), "the BMC sees power");
 
-        node.bmc.set_ignore_commands(false);
+        node.bmc.set_ignore_power_commands(false);
         node.bmc.set_hung(true).unwrap();
         let (elapsed, outcome) = timed(fencer.fence(request_with_timeout(Action::Off, 3))).await;
         assert!(matches!(outcome.verdict, Verdict::Unknown(_)), "{outcome:#?}");
         assert!(elapsed < Duration::from_secs(6), "{elapsed:?}");
         assert!(node.is_on());
         assert_eq!(
-            fencer.confirm(confirmation(true)).await.unwrap().to_string(),
+            fencer.confirm_node_off(confirmation(true)).await.unwrap().to_string(),
             "confirmed by ana: pulled the plug"
         );
     });
@@ -91,10 +91,10 @@ fn wrong_password_hung_bmc_and_lying_bmc_yield_no_proof() {
 
 #[test]
 fn second_level_runs_when_first_hangs() {
-    if !may_run_ipmi() {
+    if !has_ipmi_prerequisites() {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let node = BmcNode::new("n1", &network);
     let dead = [
         ("ipport", "999"),
@@ -103,7 +103,8 @@ fn second_level_runs_when_first_hangs() {
         ("pcmk_status_timeout", "1s"),
     ];
     let devices = vec![node.ipmilan_device("dead", &dead), node.ipmilan_device("bmc", &[])];
-    let levels = vec![node_level("n1", 1, &["dead"]), node_level("n1", 2, &["bmc"])];
+    let levels =
+        vec![fencing_level_for_node("n1", 1, &["dead"]), fencing_level_for_node("n1", 2, &["bmc"])];
     block_on_in_namespace(&network, async {
         let (progress_tx, mut steps) = tierce_fencing::progress_channel();
         let fencer = live_fencer(devices, levels);
@@ -126,7 +127,7 @@ fn nonexistent_snmp_plug_yields_no_proof() {
     if !has_root_and_programs(&["/usr/sbin/snmpd", "/usr/bin/snmpget", "/usr/sbin/fence_ifmib"]) {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("snmpd.conf"), "rwcommunity private\n").unwrap();
     let mut snmpd = std::process::Command::new("setpriv");
@@ -144,7 +145,7 @@ fn nonexistent_snmp_plug_yields_no_proof() {
     block_on_in_namespace(&network, async {
         let fencer = live_fencer(
             vec![device("lo"), device("99")],
-            vec![node_level("n1", 1, &["switch-99"])],
+            vec![fencing_level_for_node("n1", 1, &["switch-99"])],
         );
         let mut listed = fencer.list_plugs("switch-lo").await.unwrap();
         for _ in 0..20 {
@@ -169,16 +170,18 @@ fn nonexistent_snmp_plug_yields_no_proof() {
 
 #[test]
 fn heartbeat_plugin_needs_second_device_for_proof() {
-    if !may_run_ipmi() || !has_root_and_programs(&["/usr/lib/stonith/plugins/external/ipmi"]) {
+    if !has_ipmi_prerequisites()
+        || !has_root_and_programs(&["/usr/lib/stonith/plugins/external/ipmi"])
+    {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let node = BmcNode::new("n1", &network);
     let parameters = [
         ("hostname", "n1"),
         ("ipaddr", "127.0.0.1"),
         ("userid", "ipmiusr"),
-        ("passwd", common::PASSWORD),
+        ("passwd", common::BMC_PASSWORD),
         // With "lanplus" the plug-in names no cipher suite, and ipmitool spends ten seconds probing
         // for one.
         ("interface", "lan"),
@@ -187,12 +190,15 @@ fn heartbeat_plugin_needs_second_device_for_proof() {
     let bmc = node.ipmilan_device("bmc", &[]);
     block_on_in_namespace(&network, async {
         let alone = live_fencer(vec![plug_in()], vec![]);
-        alone.monitor("old").await.unwrap().unwrap();
+        alone.monitor_device("old").await.unwrap().unwrap();
         let outcome = alone.fence(request_with_timeout(Action::Off, 30)).await;
         assert_eq!(outcome.verdict, Verdict::Unknown(UnknownReason::Unproven), "{outcome:#?}");
         assert!(!node.is_on(), "it did switch it off");
 
-        let levels = vec![node_level("n1", 1, &["old"]), node_level("n1", 2, &["bmc"])];
+        let levels = vec![
+            fencing_level_for_node("n1", 1, &["old"]),
+            fencing_level_for_node("n1", 2, &["bmc"]),
+        ];
         let both = live_fencer(vec![plug_in(), bmc], levels);
         let outcome = both.fence(request_with_timeout(Action::Off, 30)).await;
         assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
@@ -203,11 +209,12 @@ fn heartbeat_plugin_needs_second_device_for_proof() {
 /// one, so the BMC in the same level must not be used.
 #[test]
 fn failed_ping_heuristic_blocks_its_level() {
-    if !may_run_ipmi() || !has_root_and_programs(&["/usr/sbin/fence_heuristics_ping", "/bin/ping"])
+    if !has_ipmi_prerequisites()
+        || !has_root_and_programs(&["/usr/sbin/fence_heuristics_ping", "/bin/ping"])
     {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let node = BmcNode::new("n1", &network);
     let fencer = |target| {
         let once = [("ping_count", "1"), ("ping_good_count", "1"), ("pcmk_off_retries", "1")];
@@ -215,7 +222,7 @@ fn failed_ping_heuristic_blocks_its_level() {
         let heuristic = Device::new("gate", "fence_heuristics_ping", parameters).unwrap();
         live_fencer(
             vec![node.ipmilan_device("bmc", &[]), heuristic],
-            vec![node_level("n1", 1, &["bmc", "gate"])],
+            vec![fencing_level_for_node("n1", 1, &["bmc", "gate"])],
         )
     };
     block_on_in_namespace(&network, async {
@@ -229,8 +236,8 @@ fn failed_ping_heuristic_blocks_its_level() {
     });
 }
 
-/// Removes the prose from recorded metadata. It belongs to the agent's authors, and no test needs
-/// it.
+/// Removes the descriptions from the agent metadata in a cassette, because they are the text of the
+/// agent's authors and no test needs them.
 fn strip_descriptions(text: &str) -> String {
     let mut text = text.to_owned();
     for (start, end) in [
@@ -251,16 +258,16 @@ fn strip_descriptions(text: &str) -> String {
 
 /// With `TIERCE_KEEP_CASSETTES=1`, this test also rewrites the cassettes that unit tests replay.
 #[test]
-fn shipped_agent_can_be_recorded_and_replayed() {
-    if !may_run_ipmi() {
+fn fence_ipmilan_can_be_recorded_and_replayed() {
+    if !has_ipmi_prerequisites() {
         return;
     }
-    let network = management_network();
+    let network = new_management_network();
     let node = BmcNode::new("n1", &network);
     let bmc =
         || vec![node.ipmilan_device("bmc", &[("power_timeout", "1"), ("pcmk_off_retries", "1")])];
     for (name, lies) in [("ipmilan-lies", true), ("ipmilan-obeys", false)] {
-        node.bmc.set_ignore_commands(lies);
+        node.bmc.set_ignore_power_commands(lies);
         let recorder = Recorder::new();
         block_on_in_namespace(&network, async {
             let live = fencer_with_io_mode(IoMode::Recording(recorder.clone()), bmc(), vec![]);
@@ -276,7 +283,7 @@ fn shipped_agent_can_be_recorded_and_replayed() {
             .replay_program("bmc status n1", false)
             .expect(&text);
         assert_eq!((status.exit_code, status.stdout.trim()), (Some(0), "Status: ON"));
-        assert!(!text.contains(common::PASSWORD), "{text}");
+        assert!(!text.contains(common::BMC_PASSWORD), "{text}");
         if std::env::var_os("TIERCE_KEEP_CASSETTES").is_some() {
             let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cassettes");
             let text = strip_descriptions(&text) + "\n";

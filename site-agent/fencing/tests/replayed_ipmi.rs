@@ -5,7 +5,9 @@ use std::net::UdpSocket;
 use std::process::Command;
 use std::time::Duration;
 
-use tierce_fencing::ipmi::{CipherSuite, IpmiTarget, PowerCommand, Powered, Privilege, execute};
+use tierce_fencing::ipmi::{
+    CipherSuite, HasPower, IpmiTarget, PowerCommand, Privilege, execute_power_command,
+};
 use tierce_fencing::{Failure, FailureKind};
 use tierce_replay::Fault;
 use tierce_replay::ipmi::{Bmc, ReplayNetwork};
@@ -16,36 +18,37 @@ use tierce_tests::skip::has_programs;
 const WORKING_BMC_CASSETTE: &str = include_str!("cassettes/ipmi-obeys.json");
 const LYING_BMC_CASSETTE: &str = include_str!("cassettes/ipmi-lies.json");
 
-const GUID: [u8; 16] = *b"the right server";
+const BMC_GUID: [u8; 16] = *b"the right server";
 
 fn sample_target() -> IpmiTarget {
     IpmiTarget {
         user: "fence".to_owned(),
         password: "hunter2".to_owned(),
         privilege: Privilege::Operator,
-        suites: vec![CipherSuite::Sha256, CipherSuite::Sha1],
-        expected_guid: Some(GUID),
+        cipher_suites: vec![CipherSuite::Sha256, CipherSuite::Sha1],
+        expected_guid: Some(BMC_GUID),
         response_timeout: Duration::from_secs(2),
-        power_timeout: Duration::from_secs(5),
+        power_change_timeout: Duration::from_secs(5),
     }
 }
 
 fn replay_power_off(
-    text: &str,
+    cassette_json: &str,
     target: &IpmiTarget,
     faults: &[(usize, Fault)],
-) -> Result<Powered, Failure> {
-    let mut network = ReplayNetwork::new(text, ("fence", "hunter2"), GUID, faults.iter().copied());
-    execute(&mut network, target, PowerCommand::Off, [7; 32], None)
+) -> Result<HasPower, Failure> {
+    let mut network =
+        ReplayNetwork::new(cassette_json, ("fence", "hunter2"), BMC_GUID, faults.iter().copied());
+    execute_power_command(&mut network, target, PowerCommand::Off, [7; 32], None)
 }
 
-fn failure_kind(result: &Result<Powered, Failure>) -> FailureKind {
+fn failure_kind(result: &Result<HasPower, Failure>) -> FailureKind {
     result.as_ref().unwrap_err().kind
 }
 
 #[test]
 fn power_off_requires_credentials_guid_and_power_change() {
-    assert_eq!(replay_power_off(WORKING_BMC_CASSETTE, &sample_target(), &[]), Ok(Powered(false)));
+    assert_eq!(replay_power_off(WORKING_BMC_CASSETTE, &sample_target(), &[]), Ok(HasPower(false)));
     assert_eq!(
         failure_kind(&replay_power_off(LYING_BMC_CASSETTE, &sample_target(), &[])),
         FailureKind::VerifyFailed
@@ -70,8 +73,8 @@ fn power_off_requires_credentials_guid_and_power_change() {
 #[test]
 fn nmi_succeeds_only_if_bmc_supports_it() {
     let interrupt = |text: &str| {
-        let mut network = ReplayNetwork::new(text, ("fence", "hunter2"), GUID, []);
-        execute(&mut network, &sample_target(), PowerCommand::Nmi, [7; 32], None)
+        let mut network = ReplayNetwork::new(text, ("fence", "hunter2"), BMC_GUID, []);
+        execute_power_command(&mut network, &sample_target(), PowerCommand::Nmi, [7; 32], None)
     };
     let cassette = r#"{"version":1,"tracks":[
         {"request":"diag","after_command":"",
@@ -80,7 +83,7 @@ fn nmi_succeeds_only_if_bmc_supports_it() {
          "responses":[{"latency_ms":1,"response":{"hex-bytes":"00010000"}}]},
         {"request":"status","after_command":"diag",
          "responses":[{"latency_ms":1,"response":{"hex-bytes":"00010000"}}]}]}"#;
-    assert_eq!(interrupt(cassette), Ok(Powered(true)));
+    assert_eq!(interrupt(cassette), Ok(HasPower(true)));
     assert_eq!(failure_kind(&interrupt(&cassette.replace("diag", "off"))), FailureKind::Refused);
 }
 
@@ -90,7 +93,7 @@ fn lost_delayed_and_duplicated_datagrams_are_tolerated() {
         for fault in [Fault::Drop, Fault::Delay(600), Fault::Duplicate] {
             let result =
                 replay_power_off(WORKING_BMC_CASSETTE, &sample_target(), &[(number, fault)]);
-            assert_eq!(result, Ok(Powered(false)), "{number} {fault:?}");
+            assert_eq!(result, Ok(HasPower(false)), "{number} {fault:?}");
         }
     }
     let drop_all = (1..200).map(|number| (number, Fault::Drop)).collect::<Vec<_>>();
@@ -100,7 +103,7 @@ fn lost_delayed_and_duplicated_datagrams_are_tolerated() {
     );
 }
 
-fn decode_fault(kind: u8, offset: u8, byte: u8) -> Fault {
+fn fault_from_fuzz_bytes(kind: u8, offset: u8, byte: u8) -> Fault {
     match kind % 6 {
         0 => Fault::Drop,
         1 => Fault::Delay(u64::from(offset) * 20),
@@ -115,10 +118,10 @@ fn decode_fault(kind: u8, offset: u8, byte: u8) -> Fault {
 /// really is off.
 #[test]
 fn corrupted_datagrams_never_report_running_machine_off() {
-    let target = IpmiTarget { power_timeout: Duration::from_millis(200), ..sample_target() };
+    let target = IpmiTarget { power_change_timeout: Duration::from_millis(200), ..sample_target() };
     bolero::check!().with_type::<Vec<(u8, u8, u8, u8)>>().for_each(|script| {
         let faults = script.iter().map(|(n, k, offset, byte)| {
-            (1 + usize::from(n % 64), decode_fault(*k, *offset, *byte))
+            (1 + usize::from(n % 64), fault_from_fuzz_bytes(*k, *offset, *byte))
         });
         let faults: Vec<_> = faults.collect();
         let result = replay_power_off(LYING_BMC_CASSETTE, &target, &faults);
@@ -127,8 +130,10 @@ fn corrupted_datagrams_never_report_running_machine_off() {
     for number in 1..=40 {
         for kind in 0..6 {
             for offset in (0..=90).step_by(5) {
-                let faults =
-                    [(number, decode_fault(kind, offset, 0)), (number + 1, decode_fault(5, 0, 0))];
+                let faults = [
+                    (number, fault_from_fuzz_bytes(kind, offset, 0)),
+                    (number + 1, fault_from_fuzz_bytes(5, 0, 0)),
+                ];
                 assert!(
                     replay_power_off(LYING_BMC_CASSETTE, &target, &faults).is_err(),
                     "{faults:?}"
@@ -150,7 +155,7 @@ fn ipmitool_accepts_replayed_bmc_in_both_cipher_suites() {
         let port = socket.local_addr().unwrap().port().to_string();
         socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         let bmc = std::thread::spawn(move || {
-            let mut bmc = Bmc::from_cassette(WORKING_BMC_CASSETTE, "fence", "hunter2", GUID);
+            let mut bmc = Bmc::from_cassette(WORKING_BMC_CASSETTE, "fence", "hunter2", BMC_GUID);
             let mut bytes = [0; 1_024];
             while let Ok((length, from)) = socket.recv_from(&mut bytes) {
                 // The test sends a one-byte datagram to stop this thread.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tierce_fencing::redfish::{PowerCommand, Powered, RedfishTarget, execute};
+use tierce_fencing::redfish::{HasPower, PowerCommand, RedfishTarget, execute};
 use tierce_fencing::{Failure, FailureKind};
 use tierce_replay::redfish::ReplayService;
 use tierce_replay::{CassettePlayer, Fault};
@@ -17,11 +17,11 @@ fn lying_service_cassette() -> String {
 const SYSTEM_PATH: &str = "/redfish/v1/Systems/11111111-0000-4000-8000-00000000000a";
 
 fn replay_power_off(
-    text: &str,
+    cassette_json: &str,
     target: &RedfishTarget,
     faults: &[(usize, Fault)],
-) -> Result<Powered, Failure> {
-    let player = CassettePlayer::new(text, faults.iter().copied());
+) -> Result<HasPower, Failure> {
+    let player = CassettePlayer::new(cassette_json, faults.iter().copied());
     let mut service = ReplayService::new(player, Duration::from_secs(5));
     execute(&mut service, target, PowerCommand::Off, None)
 }
@@ -38,9 +38,9 @@ fn sample_target() -> RedfishTarget {
 fn power_off_requires_matching_system_and_power_change() {
     assert_eq!(
         replay_power_off(WORKING_SERVICE_CASSETTE, &sample_target(), &[]),
-        Ok(Powered(false))
+        Ok(HasPower(false))
     );
-    let kind = |result: Result<Powered, Failure>| result.unwrap_err().kind;
+    let kind = |result: Result<HasPower, Failure>| result.unwrap_err().kind;
     assert_eq!(
         kind(replay_power_off(&lying_service_cassette(), &sample_target(), &[])),
         FailureKind::VerifyFailed
@@ -76,7 +76,7 @@ fn nmi_is_sent_only_if_system_supports_it() {
             None,
         )
     };
-    assert_eq!(interrupt(&WORKING_SERVICE_CASSETTE.replace("ForceOff", "Nmi")), Ok(Powered(true)));
+    assert_eq!(interrupt(&WORKING_SERVICE_CASSETTE.replace("ForceOff", "Nmi")), Ok(HasPower(true)));
     assert_eq!(
         interrupt(&WORKING_SERVICE_CASSETTE.replace("Nmi", "On")).unwrap_err().kind,
         FailureKind::Unsupported

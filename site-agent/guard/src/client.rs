@@ -1,7 +1,7 @@
 //! Non-blocking client for the guard's socket, usable in any event loop through `AsFd`.
 //!
 //! The caller is responsible for reconnecting. The guard may have restarted, so after every connect
-//! the caller sends `Hello`, a stop command per ticket, and then `Arm`. Dependents may run only
+//! the caller sends `Hello`, a stop command per ticket, and then `Arm`. Services may run only
 //! once the guard has acknowledged these requests.
 //!
 //! A full socket is reported as an error instead of blocking: a guard that does not read may be
@@ -66,8 +66,8 @@ impl GuardClient {
         Ok(Self { fd, last_seq: 0 })
     }
 
-    /// Must be the first request. `margin` is how long before a lease deadline the guard takes its
-    /// last resort.
+    /// Must precede every request except the status and ticket list queries. `margin` is how long
+    /// before a lease deadline the guard takes its last resort.
     ///
     /// # Errors
     ///
@@ -77,9 +77,9 @@ impl GuardClient {
         self.send_request(|seq| Ok(Frame::encode_hello(seq, role, margin_ms)))
     }
 
-    /// Registers the command that stops a ticket's dependents: an absolute path and arguments. The
-    /// guard sets `TIERCE_TICKET_ID` and `TIERCE_TERM` in its environment. Exit status 0 means that
-    /// the dependents have stopped.
+    /// Registers the command that stops a ticket's services: an absolute path and arguments. The
+    /// guard sets `TIERCE_TICKET_ID` and `TIERCE_TERM` in the command's environment. Exit status 0
+    /// means that the services have stopped.
     ///
     /// # Errors
     ///
@@ -89,7 +89,7 @@ impl GuardClient {
         self.send_request(|seq| Frame::encode_set_stop_command(seq, ticket, argv))
     }
 
-    /// Registers the process groups of a ticket's dependents for the last resort `kill`.
+    /// Registers the process groups of a ticket's services for the last resort `kill`.
     ///
     /// # Errors
     ///
@@ -164,7 +164,7 @@ impl GuardClient {
     /// # Errors
     ///
     /// Fails if the socket is closed or its send buffer is full.
-    pub fn report_ring(&mut self, ring: SbdRingReport) -> Result<u32, ClientError> {
+    pub fn report_ring_state(&mut self, ring: SbdRingReport) -> Result<u32, ClientError> {
         self.send_request(|seq| Ok(Frame::encode_ring_report(seq, ring)))
     }
 

@@ -9,7 +9,7 @@ mod expiry;
 mod inherit;
 
 use crate::core::{
-    BootTime, Effect, Guard, GuardReport, Input, InputOutcome, Term, Ticket, TicketSlot,
+    BootTime, Effect, GuardReport, GuardStateMachine, Input, InputOutcome, Term, Ticket, TicketSlot,
 };
 use crate::last_resort::{LastResort, LastResortError, ProcessGroup};
 use crate::limits::{MAX_CLIENTS, MAX_PACKET_BYTES, MAX_PACKETS_PER_POLL, MAX_PROCESS_GROUPS};
@@ -23,7 +23,7 @@ use crate::startup::{
 use crate::stop_runner::StopRunner;
 use crate::sys::{self, boottime_now};
 use crate::wire::{
-    Ack, AckCode, ClientRole, EventKind, Frame, Request, SbdRingReport, SbdStatus, Status,
+    Ack, AckCode, ClientRole, Frame, InterventionKind, Request, SbdRingReport, SbdStatus, Status,
     TicketListEntry,
 };
 use nix::errno::Errno;
@@ -75,7 +75,7 @@ pub enum GuardError {
     Syscall { operation: &'static str, errno: Errno },
 }
 
-struct Client {
+struct ConnectedClient {
     fd: OwnedFd,
     role: Option<ClientRole>,
     accept_order: u64,
@@ -87,14 +87,15 @@ pub enum LoopControl {
     Exit,
 }
 
-/// The poll array holds the listener at index 0, then the clients, then these descriptors.
+/// The poll array holds the listener at index 0, then the clients, and then the timer, the signalfd
+/// and the SBD wake-up descriptor.
 const TIMER_POLL_INDEX: usize = MAX_CLIENTS + 1;
 const SIGNAL_POLL_INDEX: usize = MAX_CLIENTS + 2;
 const SBD_POLL_INDEX: usize = MAX_CLIENTS + 3;
 
 /// All state is allocated at start, so that the event loop never needs the allocator.
 pub struct Daemon {
-    guard: Guard,
+    state_machine: GuardStateMachine,
     stop_runner: StopRunner,
     last_resort: Box<dyn LastResort>,
     /// `None` if there is no watchdog to pet. With SBD it is always set, even for the test-only
@@ -105,21 +106,21 @@ pub struct Daemon {
     /// unless the last resort is `kill`.
     process_groups: Vec<[Option<ProcessGroup>; MAX_PROCESS_GROUPS]>,
     listener: OwnedFd,
-    clients: [Option<Client>; MAX_CLIENTS],
-    accepted_count: u64,
+    clients: [Option<ConnectedClient>; MAX_CLIENTS],
+    accepted_client_count: u64,
     timer: TimerFd,
-    signals: SignalFd,
+    signal_fd: SignalFd,
     log: Log,
-    margin_ms: u32,
+    watchdog_margin_ms: u32,
     is_memory_locked: bool,
     is_realtime: bool,
-    dropped_packets: u64,
+    dropped_packet_count: u64,
     may_exit_while_guarding: bool,
     socket_path: PathBuf,
-    _lock: Flock<File>,
+    _instance_lock: Flock<File>,
 }
 
-/// Runs the guard until shutdown, in a new session, so that signals to the parent's process group
+/// Runs the guard until shutdown, after `setsid(2)`, so that signals to the parent's process group
 /// or terminal do not reach it.
 pub fn run(options: &Options) -> ExitCode {
     // This fails only if the process already leads its own process group, which suffices.
@@ -151,12 +152,12 @@ impl Daemon {
     /// Fails if another guard is running, if a guard with SBD has died since boot, or if the
     /// socket, the log, the last resort, the SBD disks or required memory locking cannot be set up.
     pub fn open(options: &Options) -> Result<Self, GuardError> {
-        Self::with_last_resort(options, || options.last_resort.open(options.watchdog_timeout))
+        Self::open_with_last_resort(options, || options.last_resort.open(options.watchdog_timeout))
     }
 
     /// Calls `open` after the rest of the setup. Opening a watchdog device starts it, so a setup
     /// failure after that point could reset a healthy node.
-    fn with_last_resort(
+    fn open_with_last_resort(
         options: &Options,
         open: impl FnOnce() -> Result<Box<dyn LastResort>, LastResortError>,
     ) -> Result<Self, GuardError> {
@@ -171,18 +172,19 @@ impl Daemon {
         let timer_flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
         let timer =
             TimerFd::new(ClockId::CLOCK_BOOTTIME, timer_flags).map_err(syscall_error("timer"))?;
-        let realtime = options.realtime && try_enable_realtime(&mut log);
+        let realtime = options.requests_realtime && try_enable_realtime(&mut log);
         let stop_runner = StopRunner::new(options.max_tickets);
         let mut last_resort =
             open().inspect_err(|_| drop(std::fs::remove_file(&options.socket)))?;
         if let Some(sbd) = &sbd {
-            sbd.arm(last_resort.is_hardware()).inspect_err(|_| last_resort.disable_watchdog())?;
+            sbd.mark_watchdog_armed(last_resort.has_hardware_watchdog())
+                .inspect_err(|_| last_resort.disable_watchdog())?;
         }
         let watchdog =
             last_resort.watchdog_timeout().or(sbd.as_ref().map(|_| options.watchdog_timeout));
         let uses_process_groups = last_resort.wire_code() == 3;
         let mut daemon = Self {
-            guard: Guard::new(options.max_tickets, watchdog),
+            state_machine: GuardStateMachine::new(options.max_tickets, watchdog),
             watchdog_timeout: watchdog,
             sbd,
             stop_runner,
@@ -194,17 +196,17 @@ impl Daemon {
             last_resort,
             listener,
             clients: [const { None }; MAX_CLIENTS],
-            accepted_count: 0,
+            accepted_client_count: 0,
             timer,
-            signals,
+            signal_fd: signals,
             log,
-            margin_ms: 0,
+            watchdog_margin_ms: 0,
             is_memory_locked: locked,
             is_realtime: realtime,
-            dropped_packets: 0,
-            may_exit_while_guarding: options.force,
+            dropped_packet_count: 0,
+            may_exit_while_guarding: options.may_exit_while_guarding,
             socket_path: options.socket.clone(),
-            _lock: lock,
+            _instance_lock: lock,
         };
         if locked && let Err(errno) = sys::lock_memory(true) {
             daemon.is_memory_locked = false;
@@ -232,10 +234,10 @@ impl Daemon {
     /// Fails if setting the timer, polling or reading signals fails.
     pub fn run_once(&mut self, max_wait: Option<Duration>) -> Result<LoopControl, GuardError> {
         // Set the timer before waiting, so that the watchdog is petted even if no event arrives.
-        self.set_timer()?;
+        self.set_wakeup_timer()?;
         let ready = self.wait_for_events(max_wait)?;
         let exit_signalled = self.poll_exit_signal()?;
-        while let Some(exited) = self.stop_runner.reap() {
+        while let Some(exited) = self.stop_runner.reap_exited_command() {
             let (ticket, term, succeeded) = (exited.ticket, exited.term, exited.succeeded);
             self.handle_input(Input::StopCommandExited { ticket, term, succeeded });
         }
@@ -248,7 +250,7 @@ impl Daemon {
             }
         }
         self.handle_input(Input::Tick);
-        let exit = self.poll_sbd();
+        let exit = self.self_fence_if_due_and_poll_exit();
         let may_exit = (exit_signalled || exit) && self.try_begin_shutdown();
         if self.sbd.as_ref().map_or(may_exit, |sbd| sbd.lock_policy().can_disarm()) {
             self.shut_down();
@@ -259,7 +261,7 @@ impl Daemon {
 
     /// Fences this machine if SBD requires it. Returns whether an SBD message asks the guard to
     /// exit.
-    fn poll_sbd(&mut self) -> bool {
+    fn self_fence_if_due_and_poll_exit(&mut self) -> bool {
         let Some(sbd) = &mut self.sbd else { return false };
         if let Some(cause) = sbd.poll_fence_cause(&mut self.log) {
             let (log, mut action) = (&mut self.log, MailboxCommand::Reset);
@@ -289,7 +291,7 @@ impl Daemon {
             let fd = match index {
                 0 => self.listener.as_fd(),
                 TIMER_POLL_INDEX => self.timer.as_fd(),
-                SIGNAL_POLL_INDEX => self.signals.as_fd(),
+                SIGNAL_POLL_INDEX => self.signal_fd.as_fd(),
                 SBD_POLL_INDEX => {
                     self.sbd.as_ref().map_or(self.timer.as_fd(), SbdMonitor::wakeup_fd)
                 }
@@ -314,10 +316,10 @@ impl Daemon {
         Ok(ready)
     }
 
-    fn set_timer(&mut self) -> Result<(), GuardError> {
+    fn set_wakeup_timer(&mut self) -> Result<(), GuardError> {
         let sbd = self.sbd.as_ref().and_then(SbdMonitor::poll_deadline);
         let wake_at = self
-            .guard
+            .state_machine
             .poll_deadline()
             .min(sbd.map_or(BootTime::NEVER, |wake_at| BootTime(0).saturating_add(wake_at)));
         let result = if wake_at == BootTime::NEVER {
@@ -335,7 +337,7 @@ impl Daemon {
 
     fn poll_exit_signal(&mut self) -> Result<bool, GuardError> {
         let mut should_exit = false;
-        while let Some(info) = self.signals.read_signal().map_err(syscall_error("signals"))? {
+        while let Some(info) = self.signal_fd.read_signal().map_err(syscall_error("signals"))? {
             let number = info.ssi_signo.cast_signed();
             should_exit |= number == libc::SIGTERM || number == libc::SIGINT;
         }
@@ -349,19 +351,19 @@ impl Daemon {
         let allowed = getsockopt(&fd, sockopt::PeerCredentials)
             .is_ok_and(|peer| peer.uid() == 0 || peer.uid() == getuid().as_raw());
         if !allowed {
-            self.dropped_packets += 1;
+            self.dropped_packet_count += 1;
             self.log.warn_on_stderr(format_args!("refused a connection from another user"));
             return;
         }
         let client_index = self.choose_client_slot();
-        self.accepted_count += 1;
+        self.accepted_client_count += 1;
         self.clients[client_index] =
-            Some(Client { fd, role: None, accept_order: self.accepted_count });
+            Some(ConnectedClient { fd, role: None, accept_order: self.accepted_client_count });
     }
 
     /// Finds a free client slot. If all are taken, evicts the oldest client that is not the agent.
     fn choose_client_slot(&mut self) -> usize {
-        let rank = |client: &Option<Client>| match client {
+        let rank = |client: &Option<ConnectedClient>| match client {
             None => (0, 0),
             Some(client) => {
                 (1 + u8::from(client.role == Some(ClientRole::Agent)), client.accept_order)
@@ -397,10 +399,10 @@ impl Daemon {
         let (seq, request) = match Request::decode(packet) {
             Ok(decoded) => decoded,
             Err(error) => {
-                self.dropped_packets += 1;
+                self.dropped_packet_count += 1;
                 // Log only at powers of two, so that a flood of garbage cannot flood the log.
-                if self.dropped_packets.is_power_of_two() {
-                    let count = self.dropped_packets;
+                if self.dropped_packet_count.is_power_of_two() {
+                    let count = self.dropped_packet_count;
                     self.log
                         .warn_on_stderr(format_args!("dropped a packet ({error}); {count} so far"));
                 }
@@ -414,7 +416,7 @@ impl Daemon {
             }
             Request::ListTickets(from) => {
                 let entries = self
-                    .guard
+                    .state_machine
                     .list_tickets(from)
                     .map(|(slot, lease)| ticket_list_entry(slot, lease));
                 let frame = Frame::encode_list_reply(seq, entries);
@@ -422,7 +424,7 @@ impl Daemon {
             }
             other => {
                 let (code, index) = self.handle_request(client_index, other);
-                let counts = self.guard.counts();
+                let counts = self.state_machine.ticket_counts();
                 let (armed, stopping) = (counts.armed, counts.stopping);
                 self.send_frame(
                     client_index,
@@ -439,27 +441,28 @@ impl Daemon {
     }
 
     fn handle_request(&mut self, client_index: usize, request: Request<'_>) -> (AckCode, u16) {
-        if let Request::Hello { role, margin_ms } = request {
+        if let Request::Hello { role, watchdog_margin_ms: margin_ms } = request {
             return (self.handle_hello(client_index, role, margin_ms), 0);
         }
         let role = self.clients[client_index].as_ref().and_then(|client| client.role);
         if role != Some(ClientRole::Agent) {
-            self.dropped_packets += 1;
+            self.dropped_packet_count += 1;
             return (AckCode::NotAllowed, 0);
         }
-        let state = self.sbd.as_ref().map(|sbd| sbd.lock_policy().heartbeat(sbd::now()).state);
+        let state =
+            self.sbd.as_ref().map(|sbd| sbd.lock_policy().heartbeat(sbd::now()).watchdog_state);
         let code = match request {
             Request::Arm(_) if state == Some(WatchdogState::Stopped) => AckCode::Busy,
             Request::ReportRing(ring) => self.handle_ring_report(ring),
             Request::Arm(entries) => {
-                return self.handle_batch(entries.iter().map(|entry| Input::Arm {
+                return self.handle_input_batch(entries.iter().map(|entry| Input::Arm {
                     ticket: entry.ticket,
                     term: entry.term,
                     lease: entry.lease,
                 }));
             }
             Request::Disarm(entries) => {
-                return self.handle_batch(
+                return self.handle_input_batch(
                     entries.iter().map(|(ticket, term)| Input::Disarm { ticket, term }),
                 );
             }
@@ -469,7 +472,7 @@ impl Daemon {
             }
             Request::SetStopCommand { ticket, argv } => self.set_stop_command(ticket, argv),
             Request::SetTicketDir(ticket, directory) => {
-                self.guard.set_ticket_dir(ticket, directory).into()
+                self.state_machine.set_ticket_dir(ticket, directory).into()
             }
             Request::SetProcessGroups { ticket, groups } => {
                 self.set_process_groups(ticket, groups.iter())
@@ -486,7 +489,7 @@ impl Daemon {
         let (mut policy, now) = (sbd.lock_policy(), sbd::now());
         match ring {
             SbdRingReport::Quorate(quorate_at) => {
-                if !policy.record_quorum(Duration::from_nanos(quorate_at.0).min(now)) {
+                if !policy.record_ring_quorum(Duration::from_nanos(quorate_at.0).min(now)) {
                     return AckCode::Busy;
                 }
             }
@@ -499,12 +502,13 @@ impl Daemon {
     }
 
     /// Applies every input. Returns the code and index of the first one that was not accepted.
-    fn handle_batch(&mut self, inputs: impl Iterator<Item = Input>) -> (AckCode, u16) {
+    fn handle_input_batch(&mut self, inputs: impl Iterator<Item = Input>) -> (AckCode, u16) {
         let mut first_rejection = (AckCode::Accepted, 0);
         for (index, input) in inputs.enumerate() {
             let outcome = self.handle_input(input);
-            // A stop command that has outlived its budget blocks this valid lease. Kill it, so that
-            // the agent's next attempt to arm the ticket succeeds.
+            // The lease is valid again, but the ticket cannot be armed while the guard's stop
+            // command runs. If that command has exceeded its stop budget, kill it, so that the
+            // agent's next attempt succeeds.
             if let (Input::Arm { ticket, lease, .. }, InputOutcome::StopInProgress) =
                 (input, outcome)
                 && boottime_now() < lease.stop_at
@@ -520,10 +524,11 @@ impl Daemon {
 
     fn handle_hello(&mut self, client_index: usize, role: ClientRole, margin_ms: u32) -> AckCode {
         if role == ClientRole::Agent {
-            if !self.guard.set_watchdog_margin(Duration::from_millis(u64::from(margin_ms))) {
+            if !self.state_machine.set_watchdog_margin(Duration::from_millis(u64::from(margin_ms)))
+            {
                 return AckCode::MarginTooShort;
             }
-            self.margin_ms = margin_ms;
+            self.watchdog_margin_ms = margin_ms;
             for other in 0..MAX_CLIENTS {
                 let older = self.clients[other].as_ref();
                 if other != client_index && older.is_some_and(|c| c.role == Some(ClientRole::Agent))
@@ -542,7 +547,7 @@ impl Daemon {
     }
 
     fn set_stop_command(&mut self, ticket: Ticket, argv: &[u8]) -> AckCode {
-        let Some((slot, is_new)) = self.guard.allocate_slot(ticket) else {
+        let Some((slot, is_new)) = self.state_machine.allocate_slot(ticket) else {
             return AckCode::TableFull;
         };
         if is_new && let Some(groups) = self.process_groups.get_mut(slot.index()) {
@@ -556,7 +561,9 @@ impl Daemon {
     }
 
     fn set_process_groups(&mut self, ticket: Ticket, ids: impl Iterator<Item = i32>) -> AckCode {
-        let Some(slot) = self.guard.find_slot(ticket) else { return AckCode::NoStopCommand };
+        let Some(slot) = self.state_machine.find_slot(ticket) else {
+            return AckCode::NoStopCommand;
+        };
         let Some(groups) = self.process_groups.get_mut(slot.index()) else {
             return AckCode::ProcessGroupsUnsupported;
         };
@@ -575,8 +582,8 @@ impl Daemon {
         }
     }
 
-    fn notify_agent(&mut self, kind: EventKind, ticket: Ticket, term: Term) {
-        let is_agent = |client: &Option<Client>| {
+    fn notify_agent(&mut self, kind: InterventionKind, ticket: Ticket, term: Term) {
+        let is_agent = |client: &Option<ConnectedClient>| {
             client.as_ref().is_some_and(|client| client.role == Some(ClientRole::Agent))
         };
         if let Some(client_index) = self.clients.iter().position(is_agent) {
@@ -585,15 +592,15 @@ impl Daemon {
     }
 
     fn build_status(&self, seq: u32) -> Status {
-        let counts = self.guard.counts();
+        let counts = self.state_machine.ticket_counts();
         let heartbeat = self.sbd.as_ref().map(|sbd| sbd.lock_policy().heartbeat(sbd::now()));
         Status {
             seq,
             pid: std::process::id(),
             armed_count: counts.armed,
             stopping_count: counts.stopping,
-            reset_count: counts.reset,
-            margin_ms: self.margin_ms,
+            reset_requested_count: counts.reset_requested,
+            watchdog_margin_ms: self.watchdog_margin_ms,
             watchdog_timeout_ms: self.watchdog_timeout.map_or(0, |t| t.as_millis() as u32),
             sbd: heartbeat.map(|heartbeat| SbdStatus {
                 disk_count: heartbeat.disk_count,
@@ -602,14 +609,14 @@ impl Daemon {
             last_resort_code: self.last_resort.wire_code(),
             is_memory_locked: self.is_memory_locked,
             is_realtime: self.is_realtime,
-            earliest_due: self.guard.earliest_due(),
-            dropped_packets: self.dropped_packets,
+            earliest_due_times: self.state_machine.earliest_due_times(),
+            dropped_packet_count: self.dropped_packet_count,
         }
     }
 
     fn handle_input(&mut self, input: Input) -> InputOutcome {
-        let outcome = self.guard.handle_input(boottime_now(), input);
-        while let Some(effect) = self.guard.poll_effect() {
+        let outcome = self.state_machine.handle_input(boottime_now(), input);
+        while let Some(effect) = self.state_machine.poll_effect() {
             match effect {
                 Effect::PetWatchdog => {
                     let mut policy = self.sbd.as_ref().map(SbdMonitor::lock_policy);
@@ -618,11 +625,11 @@ impl Daemon {
                     }
                 }
                 Effect::RunStopCommand { ticket, term } => self.run_stop_command(ticket, term),
-                Effect::KillContainedCgroups(ticket) => self.kill_contained(ticket),
+                Effect::KillContainedCgroups(ticket) => self.kill_contained_cgroups(ticket),
                 Effect::Reset { ticket, term, reason } => {
-                    self.handle_lease_expiry(ticket, term, reason);
+                    self.take_last_resort_unless_stopped(ticket, term, reason);
                 }
-                Effect::Report(report) => self.handle_report(report),
+                Effect::Report(report) => self.log_and_forward_report(report),
             }
         }
         outcome
@@ -633,51 +640,52 @@ impl Daemon {
             "the agent has neither renewed the lease nor stopped the service; stopping it",
             format_args!("stop ticket={} term={}", ticket.0, term.0),
         );
-        self.notify_agent(EventKind::StopStarted, ticket, term);
-        let slot = self.guard.find_slot(ticket);
+        self.notify_agent(InterventionKind::StopStarted, ticket, term);
+        let slot = self.state_machine.find_slot(ticket);
         let result = slot
             .map_or(Err(Errno::ENOENT), |slot| self.stop_runner.spawn_command(slot, ticket, term));
         if let Err(errno) = result {
             self.log
                 .warn_on_stderr(format_args!("ticket={} stop command not run: {errno}", ticket.0));
-            self.guard.handle_input(
+            self.state_machine.handle_input(
                 boottime_now(),
                 Input::StopCommandExited { ticket, term, succeeded: false },
             );
         }
     }
 
-    fn handle_report(&mut self, report: GuardReport) {
+    fn log_and_forward_report(&mut self, report: GuardReport) {
         match report {
             GuardReport::Stopped { ticket, term } => {
                 self.log.warn(
                     "service stopped",
                     format_args!("stopped ticket={} term={}", ticket.0, term.0),
                 );
-                self.notify_agent(EventKind::Stopped, ticket, term);
+                self.notify_agent(InterventionKind::Stopped, ticket, term);
             }
             GuardReport::StopFailed { ticket, term } => {
                 self.log.error(
                     "stop command failed",
                     format_args!("stop-failed ticket={} term={}", ticket.0, term.0),
                 );
-                self.notify_agent(EventKind::StopFailed, ticket, term);
+                self.notify_agent(InterventionKind::StopFailed, ticket, term);
             }
             GuardReport::AgentDisconnected { guarded_count: 0 } => {
-                self.log.write_event(format_args!("agent-gone guarded=0"));
+                self.log.info("agent disconnected", format_args!("agent-gone guarded=0"));
             }
             GuardReport::AgentDisconnected { guarded_count } => {
                 self.log
                     .warn("agent disconnected", format_args!("agent-gone guarded={guarded_count}"));
             }
             GuardReport::AgentConnected { guarded_count } => {
-                self.log.write_event(format_args!("agent-back guarded={guarded_count}"));
+                self.log
+                    .info("agent connected", format_args!("agent-back guarded={guarded_count}"));
             }
         }
     }
 
     fn try_begin_shutdown(&mut self) -> bool {
-        let guarded_count = self.guard.guarded_count();
+        let guarded_count = self.state_machine.guarded_count();
         if guarded_count == 0 || self.may_exit_while_guarding {
             let Some(sbd) = &self.sbd else { return true };
             let may_close = sbd.lock_policy().try_start_shutdown();
@@ -702,8 +710,11 @@ impl Daemon {
     /// The watchdog keeps running while a ticket is guarded, a reset is pending, or SBD is still
     /// active.
     fn disable_watchdog_if_idle(&mut self) {
-        let closed = self.sbd.as_ref().is_none_or(|sbd| sbd.lock_policy().can_disarm());
-        if self.guard.guarded_count() == 0 && self.guard.counts().reset == 0 && closed {
+        let has_sbd_stopped = self.sbd.as_ref().is_none_or(|sbd| sbd.lock_policy().can_disarm());
+        if self.state_machine.guarded_count() == 0
+            && self.state_machine.ticket_counts().reset_requested == 0
+            && has_sbd_stopped
+        {
             self.last_resort.disable_watchdog();
             self.sbd.iter().for_each(SbdMonitor::remove_armed_marker);
         }
@@ -712,12 +723,18 @@ impl Daemon {
     fn shut_down(&mut self) {
         self.disable_watchdog_if_idle();
         let _ = std::fs::remove_file(&self.socket_path);
-        self.log.write_event(format_args!("end guarded={}", self.guard.guarded_count()));
+        self.log
+            .info("exiting", format_args!("end guarded={}", self.state_machine.guarded_count()));
     }
 }
 
 fn ticket_list_entry(slot: &TicketSlot, lease: crate::core::Lease) -> TicketListEntry {
-    TicketListEntry { ticket: slot.ticket, term: slot.term, lease, phase: slot.phase.wire_code() }
+    TicketListEntry {
+        ticket: slot.ticket,
+        term: slot.term,
+        lease,
+        phase_code: slot.phase.wire_code(),
+    }
 }
 
 #[cfg(test)]

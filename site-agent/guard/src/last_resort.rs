@@ -1,16 +1,17 @@
 //! The last resort, taken if a ticket's services are not confirmed stopped one watchdog margin
 //! before the lease deadline.
 //!
-//! There is no default, because two of the four choices reset the machine:
+//! `--last-resort` has no default, because two of the four choices reset the machine:
 //!
 //! - `watchdog[:DEV]` resets the node at once through sysrq if it can, and otherwise lets the
 //!   hardware fire. The hardware also fires if the guard stops petting it. This covers a hung stop,
 //!   a frozen or killed guard and a hung kernel, but not a host that pauses the guest.
 //! - `sysrq[:FILE]` has the kernel reset the node at once. This covers a hung stop and hung disks,
 //!   but not a frozen or killed guard, or a hung kernel.
-//! - `kill` sends SIGKILL to the process groups that the agent registered. This covers a hung stop
-//!   of ordinary processes. It does not cover kernel services (mounts, addresses, exports),
-//!   processes in uninterruptible sleep, groups that were never registered, or a frozen guard.
+//! - `kill` sends SIGKILL to the ticket's cgroups and to the process groups that the agent
+//!   registered. This covers a hung stop of ordinary processes. It does not cover kernel services
+//!   (mounts, addresses, exports), processes in uninterruptible sleep, groups that were never
+//!   registered, or a frozen guard.
 //! - `record:FILE` only appends a line to the file. It is for tests and protects against nothing.
 
 use crate::core::{ResetReason, Term, Ticket};
@@ -25,8 +26,8 @@ use std::time::Duration;
 use thiserror::Error;
 use tierce_sbd::core::format::MailboxCommand;
 
-const WATCHDOG_DEVICE: &str = "/dev/watchdog";
-const SYSRQ_TRIGGER: &str = "/proc/sysrq-trigger";
+const DEFAULT_WATCHDOG_PATH: &str = "/dev/watchdog";
+const SYSRQ_TRIGGER_PATH: &str = "/proc/sysrq-trigger";
 
 #[derive(Debug, Error)]
 pub enum LastResortError {
@@ -59,7 +60,7 @@ pub enum LastResortError {
 pub enum LastResortSpec {
     Watchdog(PathBuf),
     Sysrq(PathBuf),
-    /// Kills the registered process groups and leaves the machine running.
+    /// Kills the ticket's cgroups and registered process groups, and leaves the machine running.
     Kill,
     /// Only appends a line to the file. For tests.
     Record(PathBuf),
@@ -74,8 +75,8 @@ impl FromStr for LastResortSpec {
             None => (text, None),
         };
         match (name, argument) {
-            ("watchdog", path) => Ok(Self::Watchdog(path.unwrap_or(WATCHDOG_DEVICE.into()))),
-            ("sysrq", path) => Ok(Self::Sysrq(path.unwrap_or(SYSRQ_TRIGGER.into()))),
+            ("watchdog", path) => Ok(Self::Watchdog(path.unwrap_or(DEFAULT_WATCHDOG_PATH.into()))),
+            ("sysrq", path) => Ok(Self::Sysrq(path.unwrap_or(SYSRQ_TRIGGER_PATH.into()))),
             ("kill", None) => Ok(Self::Kill),
             ("record", Some(path)) if !path.as_os_str().is_empty() => Ok(Self::Record(path)),
             _ => Err(LastResortError::UnknownName(text.to_owned())),
@@ -87,8 +88,8 @@ impl std::fmt::Display for LastResortSpec {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.name())?;
         match self {
-            Self::Watchdog(path) if path == Path::new(WATCHDOG_DEVICE) => Ok(()),
-            Self::Sysrq(path) if path == Path::new(SYSRQ_TRIGGER) => Ok(()),
+            Self::Watchdog(path) if path == Path::new(DEFAULT_WATCHDOG_PATH) => Ok(()),
+            Self::Sysrq(path) if path == Path::new(SYSRQ_TRIGGER_PATH) => Ok(()),
             Self::Watchdog(path) | Self::Sysrq(path) | Self::Record(path) => {
                 write!(f, ":{}", path.display())
             }
@@ -99,7 +100,7 @@ impl std::fmt::Display for LastResortSpec {
 
 impl LastResortSpec {
     pub fn default_watchdog() -> Self {
-        Self::Watchdog(WATCHDOG_DEVICE.into())
+        Self::Watchdog(DEFAULT_WATCHDOG_PATH.into())
     }
 
     /// The name without the path, such as `watchdog`.
@@ -122,7 +123,7 @@ impl LastResortSpec {
             Self::Watchdog(path) => Box::new(WatchdogDevice::open(path, timeout)?),
             Self::Sysrq(path) => {
                 let file = open_file("sysrq", path, OpenOptions::new().write(true))?;
-                Box::new(Sysrq { file })
+                Box::new(SysrqTrigger { file })
             }
             Self::Kill => Box::new(ProcessGroupKiller),
             Self::Record(path) => {
@@ -178,7 +179,7 @@ fn read_process_start_time(pid: i32) -> Option<u64> {
 }
 
 #[derive(Debug)]
-pub struct ResetRequest<'a> {
+pub struct LastResortRequest<'a> {
     pub ticket: Ticket,
     pub term: Term,
     pub reason: ResetReason,
@@ -187,7 +188,7 @@ pub struct ResetRequest<'a> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ResetOutcome {
+pub enum LastResortOutcome {
     /// The node goes down within the watchdog's timeout at the latest.
     NodeResetting,
     /// Holds the number of killed process groups. The node keeps running.
@@ -202,28 +203,29 @@ pub trait LastResort {
     /// The name as given to `--last-resort`.
     fn name(&self) -> &'static str;
     fn wire_code(&self) -> u8;
-    /// How long after the last pet the hardware fires. `None` without hardware.
+    /// How long after the last pet the watchdog fires. `None` if this last resort has no watchdog.
     fn watchdog_timeout(&self) -> Option<Duration> {
         None
     }
     /// Returns `true` if the watchdog fires even when the kernel hangs, and cannot be paused with
     /// the machine.
-    fn is_hardware(&self) -> bool {
+    fn has_hardware_watchdog(&self) -> bool {
         false
     }
     /// Resets, powers off or crashes the machine for SBD. Without sysrq, the watchdog resets it
     /// later.
     fn self_fence(&mut self, _command: MailboxCommand) {}
     fn pet(&mut self) {}
-    fn reset(&mut self, request: &ResetRequest<'_>) -> ResetOutcome;
-    /// Called when the guard exits cleanly and guards nothing.
+    fn reset(&mut self, request: &LastResortRequest<'_>) -> LastResortOutcome;
+    /// Stops the watchdog's timer. Called when the guard exits while it guards nothing, so that the
+    /// exit does not reset the machine.
     fn disable_watchdog(&mut self) {}
 }
 
 /// An open Linux watchdog device. Its timer runs from the opening until a clean exit of the guard.
 struct WatchdogDevice {
     file: File,
-    sysrq: Option<File>,
+    sysrq_trigger: Option<File>,
     timeout: Duration,
 }
 
@@ -247,7 +249,7 @@ impl WatchdogDevice {
             });
         }
         let sysrq = OpenOptions::new().write(true).open("/proc/sysrq-trigger").ok();
-        Ok(Self { file, sysrq, timeout: Duration::from_secs(requested_secs as u64) })
+        Ok(Self { file, sysrq_trigger: sysrq, timeout: Duration::from_secs(requested_secs as u64) })
     }
 }
 
@@ -264,7 +266,7 @@ impl LastResort for WatchdogDevice {
         Some(self.timeout)
     }
 
-    fn is_hardware(&self) -> bool {
+    fn has_hardware_watchdog(&self) -> bool {
         sys::is_software_watchdog(self.file.as_raw_fd()) == Ok(false) && !is_virtual_machine()
     }
 
@@ -274,7 +276,7 @@ impl LastResort for WatchdogDevice {
             MailboxCommand::Crashdump => b"c",
             _ => b"b",
         };
-        if let Some(sysrq) = &mut self.sysrq {
+        if let Some(sysrq) = &mut self.sysrq_trigger {
             let _ = sysrq.write_all(key);
         }
     }
@@ -283,13 +285,13 @@ impl LastResort for WatchdogDevice {
         let _ = self.file.write_all(b"1"); // ignoring an error is safe: it leads to a reset
     }
 
-    fn reset(&mut self, _request: &ResetRequest<'_>) -> ResetOutcome {
+    fn reset(&mut self, _request: &LastResortRequest<'_>) -> LastResortOutcome {
         // Reset at once through sysrq if possible. Otherwise the watchdog fires, because the guard
         // no longer pets it.
-        if let Some(sysrq) = &mut self.sysrq {
+        if let Some(sysrq) = &mut self.sysrq_trigger {
             let _ = sysrq.write_all(b"b");
         }
-        ResetOutcome::NodeResetting
+        LastResortOutcome::NodeResetting
     }
 
     fn disable_watchdog(&mut self) {
@@ -309,11 +311,11 @@ fn is_virtual_machine() -> bool {
             .any(|path| Path::new(path).exists())
 }
 
-struct Sysrq {
+struct SysrqTrigger {
     file: File,
 }
 
-impl LastResort for Sysrq {
+impl LastResort for SysrqTrigger {
     fn name(&self) -> &'static str {
         "sysrq"
     }
@@ -322,10 +324,10 @@ impl LastResort for Sysrq {
         2
     }
 
-    fn reset(&mut self, _request: &ResetRequest<'_>) -> ResetOutcome {
+    fn reset(&mut self, _request: &LastResortRequest<'_>) -> LastResortOutcome {
         match self.file.write_all(b"b") {
-            Ok(()) => ResetOutcome::NodeResetting,
-            Err(_) => ResetOutcome::Failed,
+            Ok(()) => LastResortOutcome::NodeResetting,
+            Err(_) => LastResortOutcome::Failed,
         }
     }
 }
@@ -341,12 +343,12 @@ impl LastResort for ProcessGroupKiller {
         3
     }
 
-    fn reset(&mut self, request: &ResetRequest<'_>) -> ResetOutcome {
+    fn reset(&mut self, request: &LastResortRequest<'_>) -> LastResortOutcome {
         let mut killed = 0;
         for group in request.process_groups.iter().flatten().filter(|group| group.is_not_reused()) {
             killed += u32::from(sys::signal_process_group(group.id, libc::SIGKILL).is_ok());
         }
-        ResetOutcome::Killed(killed)
+        LastResortOutcome::Killed(killed)
     }
 }
 
@@ -368,9 +370,9 @@ impl LastResort for ResetRecorder {
         let _ = writeln!(self.file, "{} {}", sys::boottime_now().0, command.as_str());
     }
 
-    fn reset(&mut self, request: &ResetRequest<'_>) -> ResetOutcome {
+    fn reset(&mut self, request: &LastResortRequest<'_>) -> LastResortOutcome {
         let now = crate::sys::boottime_now().0;
-        let ResetRequest { ticket, term, reason, .. } = request;
+        let LastResortRequest { ticket, term, reason, .. } = request;
         let mut line = [0u8; 128];
         let unused = {
             let mut cursor = &mut line[..];
@@ -383,8 +385,8 @@ impl LastResort for ResetRecorder {
             cursor.len()
         };
         match self.file.write_all(&line[..128 - unused]) {
-            Ok(()) => ResetOutcome::Recorded,
-            Err(_) => ResetOutcome::Failed,
+            Ok(()) => LastResortOutcome::Recorded,
+            Err(_) => LastResortOutcome::Failed,
         }
     }
 }

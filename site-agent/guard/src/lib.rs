@@ -57,6 +57,6 @@ pub use last_resort::LastResortSpec;
 pub use options::{Options, main_with_args};
 pub use sys::boottime_now;
 pub use wire::{
-    Ack, AckCode, ArmEntry, ClientRole, EventKind, Reply, SbdRingReport, SbdStatus, Status,
+    Ack, AckCode, ArmEntry, ClientRole, InterventionKind, Reply, SbdRingReport, SbdStatus, Status,
     TicketListEntry,
 };

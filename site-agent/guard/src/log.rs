@@ -1,10 +1,10 @@
 //! Logs one line per event to standard error, and optionally to the event file. Lines are built on
 //! the stack.
 //!
-//! The guard drops a line rather than wait for it, because the deadline matters more. A hung disk
-//! or a journal that does not read would block the writer. So lines go through a non-blocking pipe
-//! to a dedicated thread. The guard counts the lines that do not fit into the pipe, and reports
-//! that number when there is room again.
+//! A hung disk or a journal that does not read would block a write, and the guard could then miss a
+//! lease deadline. So lines go through a non-blocking pipe to a dedicated thread. The guard drops
+//! and counts the lines that do not fit into the pipe, and reports that number when there is room
+//! again.
 
 use crate::sys::boottime_now;
 use nix::fcntl::OFlag;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 const MAX_LINE_BYTES: usize = 320;
 /// Each line in the pipe is preceded by its target (`u8`) and length (`u16`).
-const HEADER_BYTES: usize = 3;
+const FRAME_HEADER_BYTES: usize = 3;
 const TARGET_STDERR: u8 = 0;
 const TARGET_EVENT_FILE: u8 = 1;
 /// Kept small, because the whole stack is locked in memory.
@@ -50,10 +50,10 @@ impl Write for LineBuffer {
 
 #[derive(Debug)]
 pub(crate) struct Log {
-    pipe: Option<File>,
+    pipe_to_writer: Option<File>,
     writer_done: Receiver<()>,
-    dropped_lines: u64,
-    is_journal: bool,
+    dropped_line_count: u64,
+    is_stderr_journald: bool,
 }
 
 impl Log {
@@ -74,8 +74,13 @@ impl Log {
         });
         mask.thread_set_mask()?;
         spawned?;
-        let is_journal = tierce_sys::journald::is_stderr_connected();
-        Ok(Self { pipe: Some(File::from(write_end)), writer_done, dropped_lines: 0, is_journal })
+        let is_journal = tierce_sys::journald::stderr_goes_to_journal();
+        Ok(Self {
+            pipe_to_writer: Some(File::from(write_end)),
+            writer_done,
+            dropped_line_count: 0,
+            is_stderr_journald: is_journal,
+        })
     }
 
     /// Logs a warning that the event file does not get.
@@ -98,6 +103,11 @@ impl Log {
         );
     }
 
+    /// Like [`Self::warn`], for a routine event.
+    pub(crate) fn info(&mut self, message: &str, event_text: Arguments<'_>) {
+        self.write_line(Priority::Info, format_args!("{message} ({event_text})"), Some(event_text));
+    }
+
     /// Like [`Self::warn`], for a failure or a last resort.
     pub(crate) fn error(&mut self, message: &str, event_text: Arguments<'_>) {
         self.write_line(
@@ -113,17 +123,18 @@ impl Log {
         text: Arguments<'_>,
         event_text: Option<Arguments<'_>>,
     ) {
-        let lost = self.dropped_lines;
+        let lost = self.dropped_line_count;
         let notice = format_args!("{lost} lines were lost");
         if lost > 0 && self.try_enqueue(Priority::Warning, notice, Some(notice)) {
-            self.dropped_lines = 0;
+            self.dropped_line_count = 0;
         }
         if !self.try_enqueue(priority, text, event_text) {
-            self.dropped_lines += 1;
+            self.dropped_line_count += 1;
         }
     }
 
-    /// Returns whether the line fit into the pipe. A write below `PIPE_BUF` is atomic (pipe(7)).
+    /// Returns whether the line fit into the pipe. A line is never written in part, because it is
+    /// shorter than `PIPE_BUF` (pipe(7)).
     fn try_enqueue(
         &mut self,
         priority: Priority,
@@ -134,14 +145,14 @@ impl Log {
         let (seconds, nanos) = (now / 1_000_000_000, now % 1_000_000_000);
         let mut line = LineBuffer { bytes: [0; MAX_LINE_BYTES], len: 0 };
         // The results are ignored, because `LineBuffer` truncates instead of failing.
-        let _ = if self.is_journal {
+        let _ = if self.is_stderr_journald {
             write!(line, "<{}>tierce-guard: ", priority as u8)
         } else {
             write!(line, "{seconds}.{nanos:09} tierce-guard: ")
         };
         let _ = line.write_fmt(text);
         line.bytes[line.len] = b'\n';
-        let mut frames = [0; 2 * (HEADER_BYTES + MAX_LINE_BYTES)];
+        let mut frames = [0; 2 * (FRAME_HEADER_BYTES + MAX_LINE_BYTES)];
         let mut len = encode_frame(&mut frames, TARGET_STDERR, &line.bytes[..=line.len]);
         if let Some(event_text) = event_text {
             let mut event_line = LineBuffer { bytes: [0; MAX_LINE_BYTES], len: 0 };
@@ -154,28 +165,30 @@ impl Log {
                 &event_line.bytes[..=event_line.len],
             );
         }
-        self.pipe.as_mut().is_some_and(|p| matches!(p.write(&frames[..len]), Ok(n) if n == len))
+        self.pipe_to_writer
+            .as_mut()
+            .is_some_and(|p| matches!(p.write(&frames[..len]), Ok(n) if n == len))
     }
 }
 
 /// Waits briefly for the last lines on a clean exit.
 impl Drop for Log {
     fn drop(&mut self) {
-        self.pipe = None;
+        self.pipe_to_writer = None;
         let _ = self.writer_done.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
 fn encode_frame(buffer: &mut [u8], target: u8, line: &[u8]) -> usize {
     let [low, high] = u16::try_from(line.len()).unwrap_or(0).to_le_bytes();
-    buffer[..HEADER_BYTES].copy_from_slice(&[target, low, high]);
-    buffer[HEADER_BYTES..HEADER_BYTES + line.len()].copy_from_slice(line);
-    HEADER_BYTES + line.len()
+    buffer[..FRAME_HEADER_BYTES].copy_from_slice(&[target, low, high]);
+    buffer[FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + line.len()].copy_from_slice(line);
+    FRAME_HEADER_BYTES + line.len()
 }
 
 /// Copies lines from the pipe to their outputs, however slow those are, until the pipe is closed.
 fn run_writer(mut read_end: File, mut events: Option<File>) {
-    let (mut header, mut line) = ([0; HEADER_BYTES], [0; MAX_LINE_BYTES]);
+    let (mut header, mut line) = ([0; FRAME_HEADER_BYTES], [0; MAX_LINE_BYTES]);
     while read_end.read_exact(&mut header).is_ok() {
         let len = usize::from(u16::from_le_bytes([header[1], header[2]])).min(MAX_LINE_BYTES);
         if read_end.read_exact(&mut line[..len]).is_err() {
@@ -210,7 +223,7 @@ mod tests {
             ));
         }
         assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
-        assert!(log.dropped_lines > 0, "the log's own pipe has no room for 5,000 lines");
+        assert!(log.dropped_line_count > 0, "the log's own pipe has no room for 5,000 lines");
         drop(unread);
         let started_at = Instant::now();
         drop(log);

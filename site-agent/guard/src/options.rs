@@ -116,14 +116,14 @@ pub struct Options {
     pub last_resort: LastResortSpec,
     /// For `watchdog`: the timeout of the device, whole seconds.
     pub watchdog_timeout: Duration,
-    pub lock_memory: MemoryLockPolicy,
+    pub memory_lock_policy: MemoryLockPolicy,
     /// Whether to request real-time scheduling. If the kernel refuses, the guard only logs a
     /// warning.
-    pub realtime: bool,
+    pub requests_realtime: bool,
     pub event_file: Option<PathBuf>,
     pub max_tickets: usize,
     /// Exit on SIGTERM even while tickets are guarded.
-    pub force: bool,
+    pub may_exit_while_guarding: bool,
     pub sbd: Option<SbdOptions>,
 }
 
@@ -133,11 +133,11 @@ impl Options {
             socket,
             last_resort,
             watchdog_timeout: Duration::from_secs(5),
-            lock_memory: MemoryLockPolicy::BestEffort,
-            realtime: true,
+            memory_lock_policy: MemoryLockPolicy::BestEffort,
+            requests_realtime: true,
             event_file: None,
             max_tickets: MAX_TICKETS,
-            force: false,
+            may_exit_while_guarding: false,
             sbd: None,
         }
     }
@@ -218,10 +218,10 @@ pub fn parse_args(args: impl IntoIterator<Item = OsString>) -> Result<CliAction,
                 options.max_tickets =
                     parse_number_in_range(&name, &value()?, 1, MAX_TICKETS as u64)? as usize;
             }
-            "--lock-memory" => options.lock_memory = MemoryLockPolicy::Required,
-            "--no-lock-memory" => options.lock_memory = MemoryLockPolicy::Disabled,
-            "--no-realtime" => options.realtime = false,
-            "--force" => options.force = true,
+            "--lock-memory" => options.memory_lock_policy = MemoryLockPolicy::Required,
+            "--no-lock-memory" => options.memory_lock_policy = MemoryLockPolicy::Disabled,
+            "--no-realtime" => options.requests_realtime = false,
+            "--force" => options.may_exit_while_guarding = true,
             other => return Err(OptionsError::UnknownArgument(other.to_owned())),
         }
     }
@@ -287,8 +287,11 @@ mod tests {
         let Ok(CliAction::Run(options)) = parse_line(line) else { panic!("refused") };
         assert_eq!(options.socket, PathBuf::from("/run/g"));
         assert_eq!(options.last_resort, LastResortSpec::Record("/tmp/r".into()));
-        assert_eq!((options.max_tickets, options.force, options.realtime), (9, true, false));
-        assert_eq!(options.lock_memory, MemoryLockPolicy::Required);
+        assert_eq!(
+            (options.max_tickets, options.may_exit_while_guarding, options.requests_realtime),
+            (9, true, false)
+        );
+        assert_eq!(options.memory_lock_policy, MemoryLockPolicy::Required);
         assert_eq!(options.watchdog_timeout, Duration::from_secs(3));
     }
 

@@ -24,8 +24,8 @@ use tierce_sbd::core::watchdog::{SelfFenceCause, WatchdogPolicy};
 
 /// How long the guard waits at start for enough usable disks. Claiming a new slot alone takes 2 s
 /// or more.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
-const THREAD_STACK_BYTES: usize = 128 * 1024;
+const DISK_STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+const DISK_THREAD_STACK_BYTES: usize = 128 * 1024;
 
 pub(crate) fn now() -> Duration {
     Duration::from_nanos(boottime_now().0)
@@ -52,13 +52,12 @@ pub(crate) fn ensure_no_crashed_predecessor(options: &Options) -> Result<(), Gua
     }
 }
 
-struct SharedState {
+struct SharedSbdState {
     policy: Mutex<WatchdogPolicy>,
-    /// Wakes the guard's loop.
-    wakeup: EventFd,
+    event_loop_wakeup: EventFd,
 }
 
-impl SharedState {
+impl SharedSbdState {
     fn lock_policy(&self) -> MutexGuard<'_, WatchdogPolicy> {
         self.policy.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -71,13 +70,13 @@ struct DiskWorker {
 }
 
 pub(crate) struct SbdMonitor {
-    shared: Arc<SharedState>,
-    disks: Vec<DiskWorker>,
-    armed_marker: PathBuf,
+    shared: Arc<SharedSbdState>,
+    disk_workers: Vec<DiskWorker>,
+    armed_marker_path: PathBuf,
     boot_id: Uuid,
     /// The watchdog state at the last poll. When it changes, the disk threads are woken to publish
     /// it at once.
-    notified_state: WatchdogState,
+    last_watchdog_state: WatchdogState,
     has_self_fenced: bool,
 }
 
@@ -93,18 +92,22 @@ impl SbdMonitor {
             !sbd.max_quorum_lag.is_zero(),
         ));
         let wakeup = EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC);
-        let shared =
-            Arc::new(SharedState { policy, wakeup: wakeup.map_err(syscall_error("eventfd"))? });
+        let shared = Arc::new(SharedSbdState {
+            policy,
+            event_loop_wakeup: wakeup.map_err(syscall_error("eventfd"))?,
+        });
         let mut disks = Vec::new();
         for (disk_index, path) in sbd.disks.iter().enumerate() {
             let (disk, receiver) =
                 (Disk::new(path), MailboxReceiver::new(sbd.node, sbd.site, boot));
-            let (shared, realtime) = (Arc::clone(&shared), options.realtime);
-            let thread =
-                std::thread::Builder::new().name("disk".to_owned()).stack_size(THREAD_STACK_BYTES);
+            let (shared, realtime) = (Arc::clone(&shared), options.requests_realtime);
+            let thread = std::thread::Builder::new()
+                .name("disk".to_owned())
+                .stack_size(DISK_THREAD_STACK_BYTES);
             let spawned = thread.spawn(move || {
                 if realtime {
-                    // A refusal is ignored here, because the main thread logs its own.
+                    // An error is ignored here, because the main thread makes the same request and
+                    // logs a refusal.
                     let _ = sys::enable_realtime_scheduling();
                 }
                 run_disk_loop(&shared, disk_index, disk, receiver, timeouts);
@@ -112,7 +115,7 @@ impl SbdMonitor {
             let thread = spawned.map_err(file_error(path))?.thread().clone();
             disks.push(DiskWorker { path: path.clone(), thread, last_logged_fault: None });
         }
-        let deadline = now() + STARTUP_TIMEOUT;
+        let deadline = now() + DISK_STARTUP_TIMEOUT;
         while !shared.lock_policy().can_arm(now()) {
             if now() >= deadline {
                 let policy = shared.lock_policy();
@@ -127,20 +130,20 @@ impl SbdMonitor {
         let (marker, notified_state) = (armed_marker_path(options), WatchdogState::Starting);
         Ok(Self {
             shared,
-            disks,
-            armed_marker: marker,
+            disk_workers: disks,
+            armed_marker_path: marker,
             boot_id: boot,
-            notified_state,
+            last_watchdog_state: notified_state,
             has_self_fenced: false,
         })
     }
 
     /// Marks the watchdog as armed, for later guards and in the heartbeat. Call this only once the
     /// watchdog is running, because other nodes will rely on it.
-    pub(crate) fn arm(&self, hardware: bool) -> Result<(), GuardError> {
-        std::fs::write(&self.armed_marker, self.boot_id.to_string())
-            .map_err(file_error(&self.armed_marker))?;
-        self.lock_policy().mark_armed(now(), hardware);
+    pub(crate) fn mark_watchdog_armed(&self, is_hardware_watchdog: bool) -> Result<(), GuardError> {
+        std::fs::write(&self.armed_marker_path, self.boot_id.to_string())
+            .map_err(file_error(&self.armed_marker_path))?;
+        self.lock_policy().mark_armed(now(), is_hardware_watchdog);
         Ok(())
     }
 
@@ -150,29 +153,30 @@ impl SbdMonitor {
 
     /// Becomes readable when a disk thread needs the event loop to run.
     pub(crate) fn wakeup_fd(&self) -> BorrowedFd<'_> {
-        self.shared.wakeup.as_fd()
+        self.shared.event_loop_wakeup.as_fd()
     }
 
     /// Returns when `poll_fence_cause` must next be called, or `None` if no self-fencing can become
     /// due.
     pub(crate) fn poll_deadline(&self) -> Option<Duration> {
         let policy = self.lock_policy();
-        (policy.is_relied_on() && !self.has_self_fenced).then(|| policy.reset_deadline())
+        (policy.peers_may_rely_on_watchdog() && !self.has_self_fenced)
+            .then(|| policy.reset_deadline())
     }
 
     /// Returns the reason to self-fence, at most once. Also logs changed disk faults, and wakes the
     /// threads to write a new state immediately.
     pub(crate) fn poll_fence_cause(&mut self, log: &mut Log) -> Option<SelfFenceCause> {
-        let _ = self.shared.wakeup.read();
+        let _ = self.shared.event_loop_wakeup.read();
         let mut policy = self.shared.lock_policy();
-        let fence_cause = policy.poll_reset(now()).filter(|_| !self.has_self_fenced);
-        let state = policy.heartbeat(now()).state;
+        let fence_cause = policy.poll_due_reset(now()).filter(|_| !self.has_self_fenced);
+        let state = policy.heartbeat(now()).watchdog_state;
         let faults: [_; MAX_DISKS] =
             std::array::from_fn(|disk_index| policy.disk_fault(disk_index));
         drop(policy);
         self.has_self_fenced |= fence_cause.is_some();
-        let has_changed = std::mem::replace(&mut self.notified_state, state) != state;
-        for (worker, fault) in self.disks.iter_mut().zip(faults) {
+        let has_changed = std::mem::replace(&mut self.last_watchdog_state, state) != state;
+        for (worker, fault) in self.disk_workers.iter_mut().zip(faults) {
             let DiskWorker { path, thread, last_logged_fault } = worker;
             if has_changed {
                 thread.unpark();
@@ -191,12 +195,12 @@ impl SbdMonitor {
 
     /// Allows a new guard to start in this boot. Call this only once the watchdog is disabled.
     pub(crate) fn remove_armed_marker(&self) {
-        let _ = std::fs::remove_file(&self.armed_marker);
+        let _ = std::fs::remove_file(&self.armed_marker_path);
     }
 }
 
 fn run_disk_loop(
-    shared: &SharedState,
+    shared: &SharedSbdState,
     disk_index: usize,
     mut disk: Disk,
     mut receiver: MailboxReceiver,
@@ -208,21 +212,23 @@ fn run_disk_loop(
         let image = image.and_then(|image| image.header.check_msgwait(timeouts).map(|()| image));
         let outcome = receiver.handle_read(now(), image);
         let mut policy = shared.lock_policy();
-        policy.handle_read(disk_index, started_at, now(), &outcome);
+        policy.handle_mailbox_read(disk_index, started_at, now(), &outcome);
         let heartbeat = policy.heartbeat(now());
         drop(policy);
-        if outcome.message.is_some() {
-            let _ = shared.wakeup.write(1);
+        if outcome.message_to_obey.is_some() {
+            let _ = shared.event_loop_wakeup.write(1);
         }
-        let cleared = outcome.write.map_or(Ok(()), |write| disk.write_sector(&write));
+        let cleared = outcome.required_write.map_or(Ok(()), |write| disk.write_sector(&write));
         let heartbeat_result =
-            receiver.prepare_heartbeat(heartbeat).map(|write| disk.write_sector(&write));
+            receiver.prepare_heartbeat_write(heartbeat).map(|write| disk.write_sector(&write));
         let written = cleared.and(heartbeat_result.unwrap_or(Ok(())));
         if heartbeat_result.is_some() || written.is_err() {
-            shared.lock_policy().handle_write(disk_index, written.map(|()| heartbeat.state));
+            shared
+                .lock_policy()
+                .record_heartbeat_write(disk_index, written.map(|()| heartbeat.watchdog_state));
         }
-        if matches!(heartbeat.state, WatchdogState::Resetting | WatchdogState::Stopped) {
-            let _ = shared.wakeup.write(1);
+        if matches!(heartbeat.watchdog_state, WatchdogState::Resetting | WatchdogState::Stopped) {
+            let _ = shared.event_loop_wakeup.write(1);
         }
         std::thread::park_timeout(RECEIVER_POLL_INTERVAL);
     }

@@ -54,13 +54,13 @@ pub(crate) fn lock_initial_memory(options: &Options, log: &mut Log) -> Result<bo
             "out-of-memory killer: not exempt (needs CAP_SYS_RESOURCE)"
         ));
     }
-    if options.lock_memory == MemoryLockPolicy::Disabled {
+    if options.memory_lock_policy == MemoryLockPolicy::Disabled {
         return Ok(false);
     }
     sys::prefault_stack();
     match sys::lock_memory(false) {
         Ok(()) => Ok(true),
-        Err(errno) if options.lock_memory == MemoryLockPolicy::Required => {
+        Err(errno) if options.memory_lock_policy == MemoryLockPolicy::Required => {
             Err(GuardError::MemoryLock(errno))
         }
         Err(errno) => {

@@ -6,7 +6,7 @@
 //! uses ordinary scheduling.
 
 use crate::core::{SlotId, Term, Ticket};
-use crate::limits::{MAX_COMMAND_ARGS, MAX_COMMAND_BYTES, MAX_PARALLEL_STOPS};
+use crate::limits::{MAX_PARALLEL_STOPS, MAX_STOP_COMMAND_ARGS, MAX_STOP_COMMAND_BYTES};
 use crate::sys;
 use nix::errno::Errno;
 use nix::sys::signal::SigSet;
@@ -25,7 +25,7 @@ struct RunningCommand {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CommandExit {
+pub struct StopCommandExit {
     pub ticket: Ticket,
     /// The term for which the command was started.
     pub term: Term,
@@ -33,10 +33,11 @@ pub struct CommandExit {
 }
 
 pub struct StopRunner {
-    /// `MAX_COMMAND_BYTES` per slot. Pages are only touched where a command is registered.
-    commands: Vec<u8>,
+    /// The stop commands, with `MAX_STOP_COMMAND_BYTES` reserved for each ticket slot. Memory pages
+    /// are touched only where a command is registered.
+    packed_commands: Vec<u8>,
     command_lengths: Vec<u16>,
-    running: [Option<RunningCommand>; MAX_PARALLEL_STOPS],
+    running_commands: [Option<RunningCommand>; MAX_PARALLEL_STOPS],
     path_env: CString,
 }
 
@@ -46,9 +47,9 @@ impl StopRunner {
         let path = std::env::var("PATH").unwrap_or_default();
         let path = if path.is_empty() { "/usr/sbin:/usr/bin:/sbin:/bin" } else { path.as_str() };
         Self {
-            commands: vec![0; max_tickets * MAX_COMMAND_BYTES],
+            packed_commands: vec![0; max_tickets * MAX_STOP_COMMAND_BYTES],
             command_lengths: vec![0; max_tickets],
-            running: [None; MAX_PARALLEL_STOPS],
+            running_commands: [None; MAX_PARALLEL_STOPS],
             path_env: CString::new(format!("PATH={path}")).unwrap_or_default(),
         }
     }
@@ -56,11 +57,11 @@ impl StopRunner {
     /// `argv` holds NUL-terminated arguments, as validated by the wire decoder.
     pub fn set_command(&mut self, slot: SlotId, argv: &[u8]) {
         assert!(
-            argv.len() <= MAX_COMMAND_BYTES && argv.last() == Some(&0),
+            argv.len() <= MAX_STOP_COMMAND_BYTES && argv.last() == Some(&0),
             "unvalidated stop command"
         );
-        let start = slot.index() * MAX_COMMAND_BYTES;
-        self.commands[start..start + argv.len()].copy_from_slice(argv);
+        let start = slot.index() * MAX_STOP_COMMAND_BYTES;
+        self.packed_commands[start..start + argv.len()].copy_from_slice(argv);
         self.command_lengths[slot.index()] = argv.len() as u16;
     }
 
@@ -71,17 +72,20 @@ impl StopRunner {
     /// Returns `EAGAIN` if too many commands are running, `ENOENT` if none is registered, or the
     /// error of `fork`. The caller counts each as a failed stop.
     pub fn spawn_command(&mut self, slot: SlotId, ticket: Ticket, term: Term) -> Result<(), Errno> {
-        let free_index = self.running.iter().position(Option::is_none).ok_or(Errno::EAGAIN)?;
-        let start = slot.index() * MAX_COMMAND_BYTES;
-        let argv = &self.commands[start..start + usize::from(self.command_lengths[slot.index()])];
+        let free_index =
+            self.running_commands.iter().position(Option::is_none).ok_or(Errno::EAGAIN)?;
+        let start = slot.index() * MAX_STOP_COMMAND_BYTES;
+        let argv =
+            &self.packed_commands[start..start + usize::from(self.command_lengths[slot.index()])];
         let pid = fork_and_exec(argv, &self.path_env, ticket, term)?;
-        self.running[free_index] = Some(RunningCommand { pid, ticket, term, is_overdue: false });
+        self.running_commands[free_index] =
+            Some(RunningCommand { pid, ticket, term, is_overdue: false });
         Ok(())
     }
 
     /// Never blocks. After SIGCHLD, call this until it returns `None`.
-    pub fn reap(&mut self) -> Option<CommandExit> {
-        for entry in &mut self.running {
+    pub fn reap_exited_command(&mut self) -> Option<StopCommandExit> {
+        for entry in &mut self.running_commands {
             let Some(RunningCommand { pid, ticket, term, .. }) = *entry else { continue };
             let succeeded = match waitpid(Pid::from_raw(pid), Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::StillAlive) | Err(Errno::EINTR) => continue,
@@ -89,7 +93,7 @@ impl StopRunner {
                 Ok(_) | Err(_) => false,
             };
             *entry = None;
-            return Some(CommandExit { ticket, term, succeeded });
+            return Some(StopCommandExit { ticket, term, succeeded });
         }
         None
     }
@@ -97,13 +101,14 @@ impl StopRunner {
     /// Records that the ticket's stop budget is spent. Returns whether its command is still
     /// running.
     pub fn mark_overdue(&mut self, ticket: Ticket) -> bool {
-        let running = self.running.iter_mut().flatten().find(|r| r.ticket == ticket);
+        let running = self.running_commands.iter_mut().flatten().find(|r| r.ticket == ticket);
         running.map(|running| running.is_overdue = true).is_some()
     }
 
     /// Kills an overdue stop command with everything in its process group.
     pub fn kill_overdue(&mut self, ticket: Ticket) {
-        for running in self.running.iter().flatten().filter(|r| r.ticket == ticket && r.is_overdue)
+        for running in
+            self.running_commands.iter().flatten().filter(|r| r.ticket == ticket && r.is_overdue)
         {
             // An error is ignored, because the process group may have exited already.
             let _ = sys::signal_process_group(running.pid, libc::SIGKILL);
@@ -135,9 +140,10 @@ fn fork_and_exec(
     ticket: Ticket,
     term: Term,
 ) -> Result<i32, Errno> {
-    let mut argv: [*const c_char; MAX_COMMAND_ARGS + 1] = [ptr::null(); MAX_COMMAND_ARGS + 1];
+    let mut argv: [*const c_char; MAX_STOP_COMMAND_ARGS + 1] =
+        [ptr::null(); MAX_STOP_COMMAND_ARGS + 1];
     let mut count = 0;
-    for arg in packed_args.split_inclusive(|byte| *byte == 0).take(MAX_COMMAND_ARGS) {
+    for arg in packed_args.split_inclusive(|byte| *byte == 0).take(MAX_STOP_COMMAND_ARGS) {
         argv[count] = arg.as_ptr().cast();
         count += 1;
     }

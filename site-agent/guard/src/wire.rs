@@ -9,7 +9,8 @@ mod reply;
 
 use crate::core::{BootTime, InputOutcome, Lease, Term, Ticket};
 use crate::limits::{
-    MAX_BATCH_ENTRIES, MAX_COMMAND_ARGS, MAX_COMMAND_BYTES, MAX_PACKET_BYTES, MAX_PROCESS_GROUPS,
+    MAX_BATCH_ENTRIES, MAX_PACKET_BYTES, MAX_PROCESS_GROUPS, MAX_STOP_COMMAND_ARGS,
+    MAX_STOP_COMMAND_BYTES,
 };
 use std::marker::PhantomData;
 use thiserror::Error;
@@ -63,26 +64,26 @@ pub enum Request<'a> {
         role: ClientRole,
         /// How long before a lease deadline the guard takes its last resort (W in
         /// docs/protocol.md).
-        margin_ms: u32,
+        watchdog_margin_ms: u32,
     },
     /// Starts guarding the tickets, or extends their leases.
-    Arm(Entries<'a, ArmEntry>),
+    Arm(PacketEntries<'a, ArmEntry>),
     /// Extends the lease of every guarded ticket, except those excluded by `PinLease`.
     RenewAll(Lease),
-    /// The agent has confirmed that the dependents of these tickets are stopped.
-    Disarm(Entries<'a, (Ticket, Term)>),
+    /// The agent has confirmed that the services of these tickets are stopped.
+    Disarm(PacketEntries<'a, (Ticket, Term)>),
     SetStopCommand {
         ticket: Ticket,
-        /// NUL-terminated arguments, within `MAX_COMMAND_BYTES` and `MAX_COMMAND_ARGS`.
+        /// NUL-terminated arguments, within `MAX_STOP_COMMAND_BYTES` and `MAX_STOP_COMMAND_ARGS`.
         argv: &'a [u8],
     },
     /// Excludes the ticket from further renewals, for a forced revoke.
     PinLease(Ticket, Term),
-    /// Process groups of the ticket's dependents, for the last resort `kill`.
+    /// Process groups of the ticket's services, for the last resort `kill`.
     SetProcessGroups {
         ticket: Ticket,
         /// Replaces all previously registered groups.
-        groups: Entries<'a, i32>,
+        groups: PacketEntries<'a, i32>,
     },
     /// The directory lists the ticket's cgroups, and is `None` for a ticket without any.
     SetTicketDir(Ticket, Option<TicketDirectory>),
@@ -113,12 +114,12 @@ pub struct SbdStatus {
 
 /// Fixed-width entries, borrowed from the packet and decoded lazily to avoid allocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Entries<'a, T> {
+pub struct PacketEntries<'a, T> {
     bytes: &'a [u8],
     entry_type: PhantomData<T>,
 }
 
-impl<'a, T: PacketEntry> Entries<'a, T> {
+impl<'a, T: PacketEntry> PacketEntries<'a, T> {
     pub fn iter(&self) -> impl Iterator<Item = T> + use<'a, T> {
         // `filter_map` drops nothing, because each chunk has exactly the length that `T::read`
         // needs.
@@ -231,10 +232,10 @@ pub struct Status {
     pub armed_count: u32,
     /// Counts only stops that the guard itself has started.
     pub stopping_count: u32,
-    /// Tickets for which the last resort was taken, but whose dependents are not confirmed dead.
-    pub reset_count: u32,
+    /// Tickets for which the last resort was taken, but whose services are not confirmed dead.
+    pub reset_requested_count: u32,
     /// How long before a lease deadline the guard takes its last resort (W in docs/protocol.md).
-    pub margin_ms: u32,
+    pub watchdog_margin_ms: u32,
     /// Zero if there is no watchdog.
     pub watchdog_timeout_ms: u32,
     /// 1 = watchdog, 2 = sysrq, 3 = kill, 4 = record.
@@ -243,10 +244,12 @@ pub struct Status {
     pub is_realtime: bool,
     /// `None` if SBD is disabled.
     pub sbd: Option<SbdStatus>,
-    /// Lower bounds for the guard's next action and for the earliest deadline.
-    pub earliest_due: Lease,
-    /// Counts malformed and unauthorized packets since start.
-    pub dropped_packets: u64,
+    /// Lower bounds over all guarded tickets: `stop_at` for the guard's next action, and `deadline`
+    /// for the earliest lease deadline.
+    pub earliest_due_times: Lease,
+    /// Counts malformed packets, unauthorized packets and refused connections since the guard
+    /// started.
+    pub dropped_packet_count: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -256,13 +259,13 @@ pub struct TicketListEntry {
     pub term: Term,
     pub lease: Lease,
     /// 0 idle, 1 armed, 2 stopping, 3 stop failed, 4 reset.
-    pub phase: u8,
+    pub phase_code: u8,
 }
 
 /// Unsolicited notifications from the guard to the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum EventKind {
+pub enum InterventionKind {
     StopStarted = 1,
     /// The stop command succeeded, or empty cgroups proved the stop.
     Stopped = 2,
@@ -284,7 +287,7 @@ pub enum Reply {
     },
     /// Sent unsolicited, and only to the agent.
     Event {
-        kind: EventKind,
+        kind: InterventionKind,
         ticket: Ticket,
         term: Term,
     },
@@ -377,7 +380,7 @@ impl Frame {
         argv: &[&[u8]],
     ) -> Result<Self, WireError> {
         let total: usize = argv.iter().map(|arg| arg.len() + 1).sum();
-        if total > MAX_COMMAND_BYTES || argv.len() > MAX_COMMAND_ARGS {
+        if total > MAX_STOP_COMMAND_BYTES || argv.len() > MAX_STOP_COMMAND_ARGS {
             return Err(WireError::TooLong);
         }
         let absolute = argv.first().is_some_and(|path| path.first() == Some(&b'/'));
@@ -467,8 +470,8 @@ impl Frame {
             status.pid,
             status.armed_count,
             status.stopping_count,
-            status.reset_count,
-            status.margin_ms,
+            status.reset_requested_count,
+            status.watchdog_margin_ms,
             status.watchdog_timeout_ms,
         ] {
             frame.put_u32(value);
@@ -482,12 +485,12 @@ impl Frame {
             u8::from(status.is_realtime),
             sbd,
         ]);
-        frame.put_lease(status.earliest_due);
-        frame.put_u64(status.dropped_packets);
+        frame.put_lease(status.earliest_due_times);
+        frame.put_u64(status.dropped_packet_count);
         frame
     }
 
-    pub fn encode_event(kind: EventKind, ticket: Ticket, term: Term) -> Self {
+    pub fn encode_event(kind: InterventionKind, ticket: Ticket, term: Term) -> Self {
         let mut frame = Self::new(130, 0, 0);
         frame.put_u32(kind as u32);
         frame.put_u32(ticket.0);
@@ -501,7 +504,7 @@ impl Frame {
         let mut count = 0u8;
         for entry in entries.take(MAX_BATCH_ENTRIES) {
             frame.put_u32(entry.ticket.0);
-            frame.put_u32(u32::from(entry.phase));
+            frame.put_u32(u32::from(entry.phase_code));
             frame.put_u64(entry.term.0);
             frame.put_lease(entry.lease);
             count += 1;
@@ -537,10 +540,10 @@ impl<'a> PacketReader<'a> {
         Some(Lease { stop_at: BootTime(self.read_u64()?), deadline: BootTime(self.read_u64()?) })
     }
 
-    fn read_entries<T: PacketEntry>(&mut self, count: u8) -> Option<Entries<'a, T>> {
+    fn read_entries<T: PacketEntry>(&mut self, count: u8) -> Option<PacketEntries<'a, T>> {
         let (bytes, rest) = self.0.split_at_checked(usize::from(count) * T::ENCODED_LEN)?;
         self.0 = rest;
-        Some(Entries { bytes, entry_type: PhantomData })
+        Some(PacketEntries { bytes, entry_type: PhantomData })
     }
 }
 
@@ -571,18 +574,18 @@ impl PacketEntry for TicketListEntry {
     fn read(reader: &mut PacketReader<'_>) -> Option<Self> {
         let (ticket, phase) = (Ticket(reader.read_u32()?), reader.read_u32()? as u8);
         let term = Term(reader.read_u64()?);
-        Some(Self { ticket, term, phase, lease: reader.read_lease()? })
+        Some(Self { ticket, term, phase_code: phase, lease: reader.read_lease()? })
     }
 }
 
-struct Header {
+struct PacketHeader {
     kind: u8,
     /// The number of entries, or a subtype for kinds without entries.
-    count: u8,
+    count_or_subtype: u8,
     seq: u32,
 }
 
-fn decode_header(packet: &[u8]) -> Result<(Header, PacketReader<'_>), WireError> {
+fn decode_header(packet: &[u8]) -> Result<(PacketHeader, PacketReader<'_>), WireError> {
     let mut reader = PacketReader(packet);
     let mut parse = || {
         let magic = reader.read_u32()?;
@@ -590,7 +593,7 @@ fn decode_header(packet: &[u8]) -> Result<(Header, PacketReader<'_>), WireError>
         let [kind, count] = reader.read_array()?;
         let seq = reader.read_u32()?;
         reader.read_u32()?;
-        (magic == MAGIC).then_some((version, Header { kind, count, seq }))
+        (magic == MAGIC).then_some((version, PacketHeader { kind, count_or_subtype: count, seq }))
     };
     let (version, header) = parse().ok_or(WireError::InvalidHeader)?;
     assert!(packet.len() >= HEADER_BYTES);
@@ -607,7 +610,8 @@ impl<'a> Request<'a> {
     ///
     /// Fails on a wrong magic number, version or kind, on a malformed body, and on trailing bytes.
     pub fn decode(packet: &'a [u8]) -> Result<(u32, Self), WireError> {
-        let (Header { kind, count, seq }, mut reader) = decode_header(packet)?;
+        let (PacketHeader { kind, count_or_subtype: count, seq }, mut reader) =
+            decode_header(packet)?;
         if !(1..=11).contains(&kind) {
             return Err(WireError::UnknownKind(kind));
         }
@@ -625,7 +629,7 @@ impl<'a> Request<'a> {
                     1 => ClientRole::Observer,
                     _ => return None,
                 };
-                Self::Hello { role, margin_ms: reader.read_u32()? }
+                Self::Hello { role, watchdog_margin_ms: reader.read_u32()? }
             }
             2 if within(MAX_BATCH_ENTRIES) => Self::Arm(reader.read_entries(count)?),
             3 => Self::RenewAll(reader.read_lease()?),
@@ -634,7 +638,8 @@ impl<'a> Request<'a> {
                 let ticket = Ticket(reader.read_u32()?);
                 let argv = std::mem::take(&mut reader.0);
                 let arg_count = argv.split_inclusive(|byte| *byte == 0).count();
-                let fits = argv.len() <= MAX_COMMAND_BYTES && arg_count <= MAX_COMMAND_ARGS;
+                let fits =
+                    argv.len() <= MAX_STOP_COMMAND_BYTES && arg_count <= MAX_STOP_COMMAND_ARGS;
                 if !fits || argv.last() != Some(&0) || argv.first() != Some(&b'/') {
                     return None;
                 }

@@ -52,8 +52,8 @@ fn nothing_is_allocated_after_start() {
     let record = dir.path().join("record");
     let socket = dir.path().join("socket");
     let mut options = Options::new(socket.clone(), LastResortSpec::Record(record.clone()));
-    options.lock_memory = tierce_guard::options::MemoryLockPolicy::Disabled;
-    options.realtime = false;
+    options.memory_lock_policy = tierce_guard::options::MemoryLockPolicy::Disabled;
+    options.requests_realtime = false;
     options.event_file = Some(dir.path().join("events"));
     let mut daemon = Daemon::open(&options).unwrap();
     let mut client = GuardClient::connect(&socket).unwrap();
@@ -91,13 +91,15 @@ fn nothing_is_allocated_after_start() {
 #[test]
 fn hung_stop_resets_machine_only_for_uncontained_resource() {
     let is_supported = containment::check_kernel_support().is_ok();
-    if !skip::has_root() || !skip::require(is_supported, "cgroup v2 and BPF", "use Linux 5.14") {
+    if !skip::has_root()
+        || !skip::require_or_skip(is_supported, "cgroup v2 and BPF", "use Linux 5.14")
+    {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
     let [record, socket] = ["record", "socket"].map(|name| dir.path().join(name));
     let mut options = Options::new(socket.clone(), LastResortSpec::Record(record.clone()));
-    (options.lock_memory, options.realtime) =
+    (options.memory_lock_policy, options.requests_realtime) =
         (tierce_guard::options::MemoryLockPolicy::Disabled, false);
     let mut daemon = Daemon::open(&options).unwrap();
     let mut client = GuardClient::connect(&socket).unwrap();
@@ -112,7 +114,7 @@ fn hung_stop_resets_machine_only_for_uncontained_resource() {
         let cgroup = registry.resource_cgroup(&resource).unwrap();
         let (procs, tickets) = (cgroup.path().join("cgroup.procs"), vec![resource.clone()]);
         let member = EnrolledResource {
-            resource,
+            resource_id: resource,
             tickets,
             cgroup: Some(cgroup),
             needs_egress_rule: true,

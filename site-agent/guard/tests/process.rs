@@ -1,4 +1,5 @@
-//! Runs a real guard against agents that are killed or frozen, and checks that dependents stop.
+//! Runs a real guard against agents that are killed or frozen, and checks that the services under
+//! their tickets (the dependents) stop.
 //!
 //! The agent is a subprocess of this test binary. An unrenewed ticket is stopped 800 ms after its
 //! last renewal, and the last resort is taken at 1.6 s.
@@ -12,8 +13,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tierce_guard::{
-    Ack, AckCode, ArmEntry, BootTime, ClientRole, EventKind, GuardClient, Lease, Reply, Status,
-    Term, Ticket, boottime_now,
+    Ack, AckCode, ArmEntry, BootTime, ClientRole, GuardClient, InterventionKind, Lease, Reply,
+    Status, Term, Ticket, boottime_now,
 };
 use tierce_tests::random::Random;
 use tierce_tests::wait::wait_for;
@@ -23,7 +24,7 @@ const STOP_BUDGET: Duration = Duration::from_millis(800);
 const WATCHDOG_MARGIN: Duration = Duration::from_millis(400);
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
-const ROLE_ENV_VAR: &str = "TIERCE_GUARD_TEST_ROLE";
+const SUBPROCESS_ROLE_ENV_VAR: &str = "TIERCE_GUARD_TEST_ROLE";
 
 fn lease_starting_at(sent: BootTime) -> Lease {
     let deadline = sent.saturating_add(LEASE_DURATION);
@@ -71,17 +72,17 @@ impl GuardFixture {
         let mut fixture = Self { dir, guard };
         wait_for("the guard's socket", WAIT_TIMEOUT, || {
             assert!(fixture.guard.is_alive(), "the guard ended early");
-            GuardClient::connect(&fixture.path("socket")).is_ok()
+            GuardClient::connect(&fixture.file_path("socket")).is_ok()
         });
         fixture
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    fn file_path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     fn read_file(&self, name: &str) -> String {
-        fs::read_to_string(self.path(name)).unwrap_or_default()
+        fs::read_to_string(self.file_path(name)).unwrap_or_default()
     }
 
     /// Returns `CLOCK_BOOTTIME` nanoseconds for each event that contains `text`.
@@ -91,7 +92,7 @@ impl GuardFixture {
     }
 
     fn connect_client(&self, role: ClientRole) -> TestClient {
-        let mut client = GuardClient::connect(&self.path("socket")).unwrap();
+        let mut client = GuardClient::connect(&self.file_path("socket")).unwrap();
         let seq = client.send_hello(role, WATCHDOG_MARGIN).unwrap();
         let mut agent = TestClient { client, events: vec![] };
         assert_eq!(agent.wait_for_ack(seq).code, AckCode::Accepted);
@@ -100,22 +101,26 @@ impl GuardFixture {
 
     /// Returns a shell script that kills the process `victim` and appends the ticket and the term
     /// to the file `stopped`.
-    fn kill_script(&self, victim: u32) -> String {
-        let log_path = self.path("stopped");
+    fn stop_script_killing(&self, victim: u32) -> String {
+        let log_path = self.file_path("stopped");
         format!("kill -9 {victim}; echo $TIERCE_TICKET_ID $TIERCE_TERM >> {}", log_path.display())
     }
 
-    /// The agent arms ticket 1 in term 7, and renews until it is killed.
+    /// Starts an agent that arms ticket 1 in term 7, with `script` as the stop command, and renews
+    /// the lease until the agent is killed.
     fn spawn_agent(&self, script: &str) -> KillOnDrop {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "process::agent_subprocess_main", "--nocapture"]);
-        command.env(ROLE_ENV_VAR, "agent").env("DIR", self.dir.path()).env("SCRIPT", script);
+        command
+            .env(SUBPROCESS_ROLE_ENV_VAR, "agent")
+            .env("DIR", self.dir.path())
+            .env("SCRIPT", script);
         let agent = KillOnDrop(command.stdout(Stdio::null()).spawn().unwrap());
-        wait_for("the agent's first renewals", WAIT_TIMEOUT, || self.path("lease").exists());
+        wait_for("the agent's first renewals", WAIT_TIMEOUT, || self.file_path("lease").exists());
         agent
     }
 
-    fn last_lease(&self) -> Lease {
+    fn last_renewed_lease(&self) -> Lease {
         let text = self.read_file("lease");
         let mut numbers = text.split_whitespace().map(|word| word.parse().unwrap());
         let mut next = || BootTime(numbers.next().unwrap());
@@ -130,14 +135,14 @@ fn spawn_guard(dir: &Path, last_resort: &str, extra_args: &[&str]) -> KillOnDrop
     KillOnDrop(command.spawn().unwrap())
 }
 
-fn spawn_dependent() -> KillOnDrop {
+fn spawn_dummy_service() -> KillOnDrop {
     KillOnDrop(Command::new("sleep").arg("1000").process_group(0).spawn().unwrap())
 }
 
 /// Collects unsolicited events while waiting for replies.
 struct TestClient {
     client: GuardClient,
-    events: Vec<(EventKind, Ticket, Term)>,
+    events: Vec<(InterventionKind, Ticket, Term)>,
 }
 
 impl TestClient {
@@ -170,7 +175,7 @@ impl TestClient {
         status
     }
 
-    fn wait_for_event(&mut self, kind: EventKind) {
+    fn wait_for_event(&mut self, kind: InterventionKind) {
         let start = Instant::now();
         while !self.events.iter().any(|event| event.0 == kind) {
             assert!(start.elapsed() < WAIT_TIMEOUT, "no {kind:?}, but {:?}", self.events);
@@ -197,7 +202,7 @@ impl TestClient {
 /// Subprocess entry point, not a test: the agent that `spawn_agent` starts.
 #[test]
 fn agent_subprocess_main() {
-    if std::env::var(ROLE_ENV_VAR).as_deref() != Ok("agent") {
+    if std::env::var(SUBPROCESS_ROLE_ENV_VAR).as_deref() != Ok("agent") {
         return;
     }
     let dir = PathBuf::from(std::env::var_os("DIR").unwrap());
@@ -221,13 +226,13 @@ fn agent_subprocess_main() {
 
 fn assert_dependents_stop_after_agent_signal(signal_number: i32) {
     let fixture = GuardFixture::new(&[]);
-    let mut victim = spawn_dependent();
-    let agent = fixture.spawn_agent(&fixture.kill_script(victim.pid()));
+    let mut victim = spawn_dummy_service();
+    let agent = fixture.spawn_agent(&fixture.stop_script_killing(victim.pid()));
     std::thread::sleep(Duration::from_millis(300));
     send_signal(agent.pid(), signal_number);
     let started_at = Instant::now();
     wait_for("the dependent's end", WAIT_TIMEOUT, || !victim.is_alive());
-    let (ended_at, lease) = (boottime_now(), fixture.last_lease());
+    let (ended_at, lease) = (boottime_now(), fixture.last_renewed_lease());
     println!(
         "signal {signal_number}: dependent gone {:?} after it, {} ms before the deadline",
         started_at.elapsed(),
@@ -261,8 +266,8 @@ fn dependents_are_stopped_in_time_when_the_agent_is_frozen() {
 #[test]
 fn renewals_prevent_stop_and_reset() {
     let fixture = GuardFixture::new(&[]);
-    let mut victim = spawn_dependent();
-    let mut agent = fixture.spawn_agent(&fixture.kill_script(victim.pid()));
+    let mut victim = spawn_dummy_service();
+    let mut agent = fixture.spawn_agent(&fixture.stop_script_killing(victim.pid()));
     std::thread::sleep(LEASE_DURATION * 3);
     assert!(victim.is_alive() && agent.is_alive());
     assert_eq!(
@@ -274,11 +279,11 @@ fn renewals_prevent_stop_and_reset() {
 #[test]
 fn hung_stop_triggers_last_resort_before_deadline() {
     let fixture = GuardFixture::new(&[]);
-    let pid_file = fixture.path("hung");
+    let pid_file = fixture.file_path("hung");
     let agent = fixture.spawn_agent(&format!("echo $$ > {}; exec sleep 1000", pid_file.display()));
     send_signal(agent.pid(), libc::SIGKILL);
     wait_for("the record of a reset", WAIT_TIMEOUT, || !fixture.read_file("record").is_empty());
-    let (record, lease) = (fixture.read_file("record"), fixture.last_lease());
+    let (record, lease) = (fixture.read_file("record"), fixture.last_renewed_lease());
     assert!(record.ends_with("reset ticket=1 term=7 reason=stop-hung\n"), "{record}");
     let reset_at: u64 = record.split(' ').next().unwrap().parse().unwrap();
     println!(
@@ -296,7 +301,7 @@ fn hung_stop_triggers_last_resort_before_deadline() {
 #[test]
 fn blocked_exec_does_not_delay_last_resort() {
     let fixture = GuardFixture::new(&[]);
-    let program = fixture.path("stop");
+    let program = fixture.file_path("stop");
     fs::copy("/bin/true", &program).unwrap();
     // A file lease (see fcntl(2)) blocks the guard's `exec` of the program for 45 s. Clearing the
     // file's owner keeps the kernel from sending SIGIO to this test.
@@ -320,13 +325,13 @@ fn missing_stop_program_reports_stop_failed() {
     let mut agent = fixture.connect_client(ClientRole::Agent);
     agent.client.set_stop_command(Ticket(1), &[b"/nonexistent"]).unwrap();
     assert_eq!(agent.arm(1, 7, lease_starting_at(boottime_now())).code, AckCode::Accepted);
-    agent.wait_for_event(EventKind::StopFailed);
+    agent.wait_for_event(InterventionKind::StopFailed);
 }
 
 #[test]
 fn failed_stop_is_retried_until_success() {
     let fixture = GuardFixture::new(&[]);
-    let tries = fixture.path("tries").display().to_string();
+    let tries = fixture.file_path("tries").display().to_string();
     let agent = fixture.spawn_agent(&format!("echo x >> {tries}; [ $(wc -l < {tries}) -ge 2 ]"));
     send_signal(agent.pid(), libc::SIGKILL);
     wait_for("the confirmation", WAIT_TIMEOUT, || {
@@ -342,7 +347,7 @@ fn guard_frozen_past_deadline_resets_on_resume() {
     let agent = fixture.spawn_agent("exit 0");
     send_signal(fixture.guard.pid(), libc::SIGSTOP);
     send_signal(agent.pid(), libc::SIGKILL);
-    let lease = fixture.last_lease();
+    let lease = fixture.last_renewed_lease();
     wait_for("the deadline", WAIT_TIMEOUT, || {
         boottime_now() > lease.deadline.saturating_add(RENEWAL_INTERVAL * 2)
     });
@@ -378,28 +383,28 @@ fn malformed_packets_and_observer_disarm_are_rejected() {
     let mut observer = fixture.connect_client(ClientRole::Observer);
     let seq = observer.client.disarm(&[(Ticket(1), Term(7))]).unwrap();
     assert_eq!(observer.wait_for_ack(seq).code, AckCode::NotAllowed);
-    let before = agent.query_status().dropped_packets;
-    let raw = GuardClient::connect(&fixture.path("socket")).unwrap();
+    let before = agent.query_status().dropped_packet_count;
+    let raw = GuardClient::connect(&fixture.file_path("socket")).unwrap();
     let mut bytes = [0u8; 4000];
     for round in 0..200u32 {
         Random::new(round.into()).fill_bytes(&mut bytes);
         if round % 2 == 0 {
             bytes[..8].copy_from_slice(b"TGRD\x01\0\x02\xff"); // valid header, wrong length
         }
-        send_raw(&raw, &bytes[..=(round as usize * 19 % 4000)]);
+        send_raw_packet(&raw, &bytes[..=(round as usize * 19 % 4000)]);
     }
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let dropped = loop {
         let status = agent.query_status();
-        if status.dropped_packets >= before + 200 || Instant::now() > deadline {
-            break status.dropped_packets - before;
+        if status.dropped_packet_count >= before + 200 || Instant::now() > deadline {
+            break status.dropped_packet_count - before;
         }
     };
     assert_eq!(dropped, 200);
     assert_eq!(agent.query_status().armed_count, 1);
 }
 
-fn send_raw(client: &GuardClient, bytes: &[u8]) {
+fn send_raw_packet(client: &GuardClient, bytes: &[u8]) {
     let fd = client.as_fd().as_raw_fd();
     // Wait for buffer space: the socket is non-blocking, and a busy guard may not have drained it.
     let mut poll_fds = [nix::poll::PollFd::new(client.as_fd(), nix::poll::PollFlags::POLLOUT)];
@@ -462,9 +467,9 @@ fn stale_term_and_unregistered_ticket_are_rejected() {
     let seq = agent.client.disarm(&[(Ticket(1), Term(6))]).unwrap();
     let ack = agent.wait_for_ack(seq);
     assert_eq!((ack.code, ack.armed_count), (AckCode::StaleTerm, 1));
-    agent.wait_for_event(EventKind::Stopped);
-    let stopped = (EventKind::Stopped, Ticket(1), Term(7));
-    assert_eq!(agent.events, [(EventKind::StopStarted, Ticket(1), Term(7)), stopped]);
+    agent.wait_for_event(InterventionKind::Stopped);
+    let stopped = (InterventionKind::Stopped, Ticket(1), Term(7));
+    assert_eq!(agent.events, [(InterventionKind::StopStarted, Ticket(1), Term(7)), stopped]);
 }
 
 #[test]
@@ -482,7 +487,7 @@ fn sigterm_is_refused_while_guarding_unless_forced() {
     assert_eq!(agent.wait_for_ack(seq).code, AckCode::Accepted);
     send_signal(fixture.guard.pid(), libc::SIGTERM);
     assert_eq!(fixture.guard.0.wait().unwrap().code(), Some(0));
-    assert!(!fixture.path("socket").exists(), "the socket is removed");
+    assert!(!fixture.file_path("socket").exists(), "the socket is removed");
 
     let mut fixture = GuardFixture::new(&["--force"]);
     let mut agent = fixture.connect_client(ClientRole::Agent);
@@ -495,7 +500,7 @@ fn sigterm_is_refused_while_guarding_unless_forced() {
 #[test]
 fn kill_last_resort_kills_only_registered_groups() {
     let fixture = GuardFixture::with_last_resort(tempfile::tempdir().unwrap(), "kill", &[]);
-    let (mut victim, mut bystander) = (spawn_dependent(), spawn_dependent());
+    let (mut victim, mut bystander) = (spawn_dummy_service(), spawn_dummy_service());
     let mut agent = fixture.connect_client(ClientRole::Agent);
     agent.set_stop_script(1, "exec sleep 1000");
     let group = [victim.pid().cast_signed()];
@@ -509,10 +514,10 @@ fn kill_last_resort_kills_only_registered_groups() {
         ended_at >= lease.deadline.saturating_sub(WATCHDOG_MARGIN) && ended_at < lease.deadline
     );
     assert!(bystander.is_alive());
-    agent.wait_for_event(EventKind::Reset);
+    agent.wait_for_event(InterventionKind::Reset);
     let status = agent.query_status();
     assert_eq!(
-        (status.armed_count, status.stopping_count, status.reset_count),
+        (status.armed_count, status.stopping_count, status.reset_requested_count),
         (0, 0, 0),
         "no longer guarded"
     );
@@ -538,7 +543,7 @@ fn startup_errors_report_exit_code_and_reason() {
 }
 
 #[test]
-fn full_table_renews_with_one_packet_and_rejects_new_tickets() {
+fn full_ticket_table_renews_with_one_packet_and_rejects_new_tickets() {
     let fixture = GuardFixture::new(&[]);
     let mut agent = fixture.connect_client(ClientRole::Agent);
     let status = fs::read_to_string(format!("/proc/{}/status", fixture.guard.pid())).unwrap();

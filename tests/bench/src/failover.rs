@@ -42,37 +42,37 @@ impl SiteFault {
 /// One sample per run, measured from the injection of the fault.
 #[derive(Debug, Default)]
 struct TakeoverTimes {
-    granted_ms: Vec<f64>,
-    running_ms: Vec<f64>,
+    fault_to_grant_ms: Vec<f64>,
+    fault_to_service_start_ms: Vec<f64>,
     max_overlap: Duration,
 }
 
 impl TakeoverTimes {
     fn merge(&mut self, other_times: TakeoverTimes) {
-        self.granted_ms.extend(other_times.granted_ms);
-        self.running_ms.extend(other_times.running_ms);
+        self.fault_to_grant_ms.extend(other_times.fault_to_grant_ms);
+        self.fault_to_service_start_ms.extend(other_times.fault_to_service_start_ms);
         self.max_overlap = self.max_overlap.max(other_times.max_overlap);
     }
 }
 
-pub(crate) fn run(
+pub(crate) fn run_takeover_benchmark(
     context: &FailoverContext,
     table: &mut Table,
     fault: SiteFault,
 ) -> anyhow::Result<()> {
     let (label, runs) = (fault.label(), context.options.runs);
     eprintln!("== {label}: {runs} runs, T = 1 s");
-    let times = measure_tierce(context, fault, &LeasePreset::METRO_FAST, runs, 0)?;
-    let options = context.with_link_delay(booth::Options::with_1s_lease(context.seed));
+    let times = measure_tierce_takeovers(context, fault, &LeasePreset::METRO_FAST, runs, 0)?;
+    let options = context.with_link_delay(booth::BoothOptions::with_1s_lease(context.seed));
     let booth_times = if context.is_booth_enabled() {
-        measure_booth(context, fault, &options, runs)?
+        measure_booth_takeovers(context, fault, &options, runs)?
     } else {
         vec![]
     };
     add_result_rows(context, table, label, &LeasePreset::METRO_FAST, &times, &booth_times);
     if context.options.long {
         eprintln!("== {label}: {runs} runs, T = 30 s, {PARALLEL_CLUSTERS} clusters at once");
-        let (times, booth_times) = measure_long_leases(context, fault)?;
+        let (times, booth_times) = measure_takeovers_with_30s_lease(context, fault)?;
         add_result_rows(
             context,
             table,
@@ -98,9 +98,19 @@ fn add_result_rows(
         + 2.0 * host_info.rtt_ms
         + 2.0 * host_info.fsync_ms
         + TAKEOVER_MARGIN_MS;
-    table.add_distribution(&format!("{label}.granted"), &ours.granted_ms, peer, Some(limit));
-    table.add_distribution(&format!("{label}.running"), &ours.running_ms, &[], None);
-    let runs = ours.granted_ms.len();
+    table.add_min_median_max_rows(
+        &format!("{label}.granted"),
+        &ours.fault_to_grant_ms,
+        peer,
+        Some(limit),
+    );
+    table.add_min_median_max_rows(
+        &format!("{label}.running"),
+        &ours.fault_to_service_start_ms,
+        &[],
+        None,
+    );
+    let runs = ours.fault_to_grant_ms.len();
     table
         .add_row(format!("{label}.overlap"), "ms", to_ms(ours.max_overlap), None)
         .set_limit(0.0)
@@ -108,18 +118,19 @@ fn add_result_rows(
 }
 
 /// Spreads the runs over parallel clusters. Returns the results of Tierce and of booth.
-fn measure_long_leases(
+fn measure_takeovers_with_30s_lease(
     context: &FailoverContext,
     fault: SiteFault,
 ) -> anyhow::Result<(TakeoverTimes, Vec<f64>)> {
     let runs_per_cluster = context.options.runs.div_ceil(PARALLEL_CLUSTERS);
-    let run_tierce =
-        |n| measure_tierce(context, fault, &LeasePreset::THIRTY_SECONDS, runs_per_cluster, n);
+    let run_tierce = |n| {
+        measure_tierce_takeovers(context, fault, &LeasePreset::THIRTY_SECONDS, runs_per_cluster, n)
+    };
     let run_booth = |n: u64| {
-        measure_booth(
+        measure_booth_takeovers(
             context,
             fault,
-            &context.with_link_delay(booth::Options::with_30s_lease(context.seed ^ n)),
+            &context.with_link_delay(booth::BoothOptions::with_30s_lease(context.seed ^ n)),
             runs_per_cluster,
         )
     };
@@ -143,7 +154,7 @@ fn measure_long_leases(
     Ok((times, peers))
 }
 
-fn measure_tierce(
+fn measure_tierce_takeovers(
     context: &FailoverContext,
     fault: SiteFault,
     lease: &LeasePreset,
@@ -166,8 +177,8 @@ fn measure_tierce(
         eprintln!(
             "   tierce {} {n}: granted {:.1} ms, running {:.1} ms, overlap {:.1} ms",
             fault.label(),
-            sample.granted_ms[0],
-            sample.running_ms[0],
+            sample.fault_to_grant_ms[0],
+            sample.fault_to_service_start_ms[0],
             to_ms(sample.max_overlap)
         );
         if !sample.max_overlap.is_zero() {
@@ -205,20 +216,20 @@ fn measure_takeover(
     // Give a service that still runs at the old site time to record an overlap.
     std::thread::sleep(Duration::from_millis(300));
     match fault {
-        SiteFault::Isolate => cluster.net().rejoin(holder),
+        SiteFault::Isolate => cluster.net().end_isolation(holder),
         SiteFault::PowerOff => cluster.power_on(holder)?,
     }
     Ok(TakeoverTimes {
-        granted_ms: vec![granted.ms_since(fault_at)],
-        running_ms: vec![running.ms_since(fault_at)],
+        fault_to_grant_ms: vec![granted.ms_since(fault_at)],
+        fault_to_service_start_ms: vec![running.ms_since(fault_at)],
         max_overlap: cluster.overlap_since(TICKET, fault_at),
     })
 }
 
-fn measure_booth(
+fn measure_booth_takeovers(
     context: &FailoverContext,
     fault: SiteFault,
-    options: &booth::Options,
+    options: &booth::BoothOptions,
     runs: usize,
 ) -> anyhow::Result<Vec<f64>> {
     let mut random = context.seeded_rng(fault as u64 ^ options.network_seed);
@@ -235,7 +246,7 @@ fn measure_booth(
             eprintln!("   booth {} {n}: ticket lost before the fault", fault.label());
             continue;
         }
-        let mut writes = booth.watch_writes(1);
+        let mut writes = booth.watch_ticket_writes(1);
         let fault_at = MonoTime::now();
         match fault {
             SiteFault::Isolate => booth.net().isolate(0),

@@ -8,10 +8,10 @@ use tierce_rig::tierce::{TwoSiteRig, other_site};
 use tierce_rig::{Random, poll_until};
 
 /// The lease time configured for both Tierce and booth.
-pub(crate) const LEASE: Duration = Duration::from_secs(1);
+pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(1);
 /// How long a scenario waits after a fault, so that a takeover and any overlap can occur. It is a
 /// little over three lease times.
-pub(crate) const OBSERVATION_TIME: Duration = Duration::from_millis(3_300);
+pub(crate) const POST_FAULT_OBSERVATION_TIME: Duration = Duration::from_millis(3_300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaseFault {
@@ -32,12 +32,12 @@ pub(crate) enum LeaseFault {
 }
 
 fn enable_packet_loss(rule: &mut LinkRule) {
-    rule.loss = 0.3;
+    rule.loss_probability = 0.3;
 }
 
 fn enable_reordering(rule: &mut LinkRule) {
-    rule.duplicate = 0.3;
-    rule.reorder = 0.3;
+    rule.duplicate_probability = 0.3;
+    rule.reorder_probability = 0.3;
     rule.max_reorder_delay = Duration::from_millis(20);
 }
 
@@ -58,11 +58,11 @@ impl LeaseFault {
         match self {
             Self::Isolate => {
                 cluster.net().isolate(holder);
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
             }
             Self::Kill => {
                 cluster.kill_daemon(holder);
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
                 cluster.start_daemon(holder)?;
             }
             Self::Freeze(duration) => {
@@ -76,20 +76,20 @@ impl LeaseFault {
                 sleep_ms(200);
                 cluster.kill_daemon(holder);
                 cluster.start_daemon(holder)?;
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
             }
             Self::LostUpdates => {
                 // The voters receive renewals and promise, but their responses are dropped.
                 cluster.net().switch().update_rules(|_, to, rule| rule.is_cut = to == holder);
-                std::thread::sleep(random.duration_up_to(LEASE));
+                std::thread::sleep(random.duration_up_to(LEASE_DURATION));
                 cluster.net().isolate(holder);
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
             }
             Self::PacketLoss => {
                 cluster.net().update_all_rules(enable_packet_loss);
                 sleep_ms(2_000);
                 cluster.net().isolate(holder);
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
             }
             Self::Reordering => {
                 cluster.net().update_all_rules(enable_reordering);
@@ -97,7 +97,7 @@ impl LeaseFault {
                 cluster.move_ticket(ticket, other_site(holder))?;
                 sleep_ms(500);
                 cluster.net().isolate(other_site(holder));
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
             }
         }
         Ok(())
@@ -108,16 +108,16 @@ impl LeaseFault {
         match self {
             Self::Isolate => {
                 booth.net().isolate(0);
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
             }
             Self::Kill => {
                 booth.kill_daemon(0);
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
             }
             Self::Freeze(duration) => {
-                booth.freeze_daemon(0, true)?;
+                booth.set_daemon_frozen(0, true)?;
                 std::thread::sleep(duration);
-                booth.freeze_daemon(0, false)?;
+                booth.set_daemon_frozen(0, false)?;
                 sleep_ms(1_000);
             }
             Self::Restart => {
@@ -125,33 +125,35 @@ impl LeaseFault {
                 sleep_ms(200);
                 booth.kill_daemon(0);
                 booth.start_daemon(0)?;
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
             }
             Self::LostUpdates => {
                 let pattern = PayloadPattern {
-                    offset: booth::COMMAND_OFFSET,
-                    bytes: booth::UPDATE_COMMAND.to_vec(),
+                    offset: booth::DATAGRAM_COMMAND_OFFSET,
+                    bytes: booth::RENEWAL_COMMAND_CODE.to_vec(),
                 };
                 booth.net().switch().update_rules(|from, _, rule| {
                     rule.drop_pattern = (from == 0).then(|| pattern.clone());
                 });
                 // Isolate the holder right after its next renewal, whose update the others missed.
-                let mut writes = booth.watch_writes(0);
-                poll_until(LEASE * 2, || writes.poll_writes().into_iter().find(|e| e.is_grant));
+                let mut writes = booth.watch_ticket_writes(0);
+                poll_until(LEASE_DURATION * 2, || {
+                    writes.poll_writes().into_iter().find(|e| e.is_grant)
+                });
                 booth.net().isolate(0);
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
             }
             Self::PacketLoss => {
                 booth.net().update_all_rules(enable_packet_loss);
                 sleep_ms(2_000);
                 booth.net().isolate(0);
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
             }
             Self::Reordering => {
                 booth.net().update_all_rules(enable_reordering);
                 sleep_ms(500);
                 booth.net().isolate(0);
-                std::thread::sleep(OBSERVATION_TIME);
+                std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
             }
         }
         Ok(())

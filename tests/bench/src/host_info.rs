@@ -13,9 +13,9 @@ use tierce_rig::net::{LinkRule, VirtualNetwork};
 use crate::table::{quantile, to_ms};
 
 /// Number of fsync calls, or of round trips, behind each median.
-const SAMPLE_COUNT: usize = 100;
+const SAMPLES_PER_MEDIAN: usize = 100;
 /// Each round measures the RTT and corrects half of its deviation from the target.
-const CALIBRATION_ROUNDS: usize = 8;
+const RTT_CALIBRATION_ROUNDS: usize = 8;
 /// The round-trip time that an application should observe, including the overhead of the virtual
 /// switch and the kernel.
 const TARGET_RTT: Duration = Duration::from_millis(2);
@@ -44,18 +44,19 @@ pub(crate) struct HostInfo {
 }
 
 impl HostInfo {
-    /// Blocks for about a second while it measures fsync and round trips.
+    /// Blocks for about two seconds to calibrate the link delay, plus the time of
+    /// `SAMPLES_PER_MEDIAN` fsync calls.
     pub(crate) fn gather() -> anyhow::Result<Self> {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let cpu = read("/proc/cpuinfo");
         let cpu = cpu.lines().find_map(|l| l.strip_prefix("model name")?.split_once(": "));
-        let net = VirtualNetwork::new(2, &LinkRule::delayed(TARGET_RTT / 2), 0)?;
+        let net = VirtualNetwork::new(2, &LinkRule::with_delay(TARGET_RTT / 2), 0)?;
         let measure_rtt = || -> anyhow::Result<f64> {
-            let trips = net.measure_round_trips(0, 1, SAMPLE_COUNT)?.into_iter().map(to_ms);
+            let trips = net.measure_round_trips(0, 1, SAMPLES_PER_MEDIAN)?.into_iter().map(to_ms);
             Ok(quantile(&trips.collect::<Vec<_>>(), 0.5).unwrap_or(0.0))
         };
         let mut delay = TARGET_RTT / 2;
-        for _ in 0..CALIBRATION_ROUNDS {
+        for _ in 0..RTT_CALIBRATION_ROUNDS {
             let excess_ms = measure_rtt()? - to_ms(TARGET_RTT);
             let corrected_ms = (to_ms(delay) - excess_ms / 4.0).clamp(0.0, to_ms(TARGET_RTT));
             delay = Duration::from_secs_f64(corrected_ms / 1e3);
@@ -86,7 +87,7 @@ fn measure_fsync_ms() -> anyhow::Result<f64> {
     let dir = create_temp_dir("fsync-")?;
     let mut file = File::create(dir.path().join("journal"))?;
     let mut samples = Vec::new();
-    for _ in 0..SAMPLE_COUNT {
+    for _ in 0..SAMPLES_PER_MEDIAN {
         let started_at = Instant::now();
         file.write_all(&[7; 512])?;
         file.sync_data()?;

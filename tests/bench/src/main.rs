@@ -66,10 +66,10 @@ enum BenchCommand {
     Speaker(switchover::SpeakerArgs),
     /// Internal: run a command and print its CPU time and peak memory.
     #[command(hide = true)]
-    Cost(scheduler::CostArgs),
+    Cost(scheduler::MeasuredCommandArgs),
     /// Internal: generate the load for the part `tenants`.
     #[command(hide = true)]
-    TenantLoad(tenants::LoadArgs),
+    TenantLoad(tenants::LoadGeneratorArgs),
 }
 
 /// Options of `failover`.
@@ -82,7 +82,7 @@ struct FailoverOptions {
     runs: usize,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<FailoverPart>,
+    only: Vec<FailoverScenario>,
     /// Also measure 30-second leases, which adds about 15 minutes.
     #[arg(long)]
     long: bool,
@@ -98,7 +98,7 @@ struct FailoverOptions {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum FailoverPart {
+enum FailoverScenario {
     /// Measure the takeover after the holder's site is isolated.
     Cut,
     /// Measure the takeover after the holder's site loses power.
@@ -113,11 +113,15 @@ enum FailoverPart {
     Tenants,
 }
 
-impl FailoverPart {
+impl FailoverScenario {
     fn run(self, context: &FailoverContext, table: &mut Table) -> anyhow::Result<()> {
         match self {
-            Self::Cut => failover::run(context, table, failover::SiteFault::Isolate),
-            Self::PowerOff => failover::run(context, table, failover::SiteFault::PowerOff),
+            Self::Cut => {
+                failover::run_takeover_benchmark(context, table, failover::SiteFault::Isolate)
+            }
+            Self::PowerOff => {
+                failover::run_takeover_benchmark(context, table, failover::SiteFault::PowerOff)
+            }
             Self::Move => moves::run(context, table),
             Self::Overlap => overlap::run(context, table),
             Self::Scale => scale::run(context, table),
@@ -133,7 +137,7 @@ struct FailoverContext {
 }
 
 impl FailoverContext {
-    fn is_selected(&self, part: FailoverPart) -> bool {
+    fn is_selected(&self, part: FailoverScenario) -> bool {
         self.options.only.is_empty() || self.options.only.contains(&part)
     }
 }
@@ -157,7 +161,7 @@ fn main() -> ExitCode {
         BenchCommand::Site(options) => site::run_benchmark(&options),
         BenchCommand::Switchover(options) => switchover::run_benchmark(options),
         BenchCommand::Speaker(args) => switchover::run_speaker(&args).map(|()| true),
-        BenchCommand::Cost(args) => scheduler::run_and_print_usage(&args).map(|()| true),
+        BenchCommand::Cost(args) => scheduler::run_and_print_process_usage(&args).map(|()| true),
         BenchCommand::TenantLoad(args) => tenants::run_load_generator(&args).map(|()| true),
     };
     match result {
@@ -177,8 +181,8 @@ fn run_failover_benchmark(options: FailoverOptions) -> anyhow::Result<bool> {
     let context = FailoverContext { options, testbed };
     let mut table = Table::default();
     let mut has_failed = false;
-    for part in FailoverPart::value_variants().iter().filter(|p| context.is_selected(**p)) {
-        // A failed part fails the run, but the remaining parts are still measured.
+    for part in FailoverScenario::value_variants().iter().filter(|p| context.is_selected(**p)) {
+        // A failed scenario fails the run, but the remaining ones are still measured.
         if let Err(e) = part.run(&context, &mut table) {
             let name = part.to_possible_value().map_or(String::new(), |v| v.get_name().to_owned());
             eprintln!("error: part {name}: {e:#}");
@@ -193,6 +197,6 @@ fn run_failover_benchmark(options: FailoverOptions) -> anyhow::Result<bool> {
     Ok(context
         .options
         .report
-        .print_and_check(&table, &table.to_json_with_host(&context.host_info)?)?
+        .print_and_check_limits(&table, &table.to_json_with_host(&context.host_info)?)?
         && !has_failed)
 }

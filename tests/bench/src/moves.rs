@@ -1,10 +1,14 @@
 //! Measures the overhead of a planned move, excluding the time to stop and start the service.
 //!
-//! Tierce's time runs from the control request until the successor's runner reports the start,
-//! minus the time both runners spent on their commands. It thus covers finding the leader,
-//! deciding, persisting and notifying. A stricter metric without a limit subtracts only the action
-//! processes, so it also covers arming the guard and spawning them. booth runs no service: its time
-//! runs from the revoke request to the written grant.
+//! Tierce's overhead is the time from the control request until the new holder logs that the
+//! service has started, minus the durations that the two agents log for the stop and the start. It
+//! thus covers finding the leader, and deciding, persisting and announcing the move.
+//!
+//! A second metric, which has no limit, subtracts only the run time of the resource agent's
+//! processes. It therefore also covers arming the guard and spawning those processes.
+//!
+//! booth runs no service, so its time is measured from the revoke request until the grant is
+//! written.
 
 use std::time::Duration;
 
@@ -19,21 +23,21 @@ use crate::table::{Table, to_ms};
 const TICKET: &str = "web";
 /// The overhead of a move must not exceed three round trips and two fsync calls, plus this margin.
 const OVERHEAD_MARGIN_MS: f64 = 5.0;
-const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+const ACTION_LOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// A grant is retried, because booth refuses it until the target site has learned of the revoke.
 const MAX_GRANT_ATTEMPTS: usize = 200;
 
-/// One sample per move, in milliseconds.
+/// Each field holds one sample per move, in the order of the moves.
 #[derive(Debug, Default)]
 struct MoveTimes {
-    overhead: Vec<f64>,
-    overhead_with_spawning: Vec<f64>,
-    request_to_stop: Vec<f64>,
-    stop_to_start: Vec<f64>,
-    stop_duration: Vec<f64>,
-    start_duration: Vec<f64>,
-    total: Vec<f64>,
-    request_to_response: Vec<f64>,
+    overhead_ms: Vec<f64>,
+    overhead_with_spawning_ms: Vec<f64>,
+    request_to_stop_ms: Vec<f64>,
+    stop_to_start_ms: Vec<f64>,
+    stop_duration_ms: Vec<f64>,
+    start_duration_ms: Vec<f64>,
+    total_ms: Vec<f64>,
+    request_to_response_ms: Vec<f64>,
 }
 
 pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Result<()> {
@@ -44,10 +48,10 @@ pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Resul
     let mut times = MoveTimes::default();
     let mut random = context.seeded_rng(32);
     for n in 0..context.options.runs {
-        let result = measure_move(&cluster, &mut times);
+        let result = measure_tierce_move(&cluster, &mut times);
         result.with_context(|| format!("move {n}; files in {}", cluster.keep_files().display()))?;
         let (overhead, to_stop, between) =
-            (times.overhead[n], times.request_to_stop[n], times.stop_to_start[n]);
+            (times.overhead_ms[n], times.request_to_stop_ms[n], times.stop_to_start_ms[n]);
         eprintln!(
             "   tierce move {n}: {overhead:.1} ms beside stop and start; {to_stop:.1} to the stop, \
              {between:.1} from there to the start"
@@ -58,55 +62,70 @@ pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Resul
     }
     let overlap = to_ms(cluster.overlap_since(TICKET, started_at));
     drop(cluster);
-    let peer = if context.is_booth_enabled() { measure_booth(context)? } else { vec![] };
+    let peer = if context.is_booth_enabled() { measure_booth_moves_ms(context)? } else { vec![] };
     let host_info = &context.host_info;
     let limit = 3.0 * host_info.rtt_ms + 2.0 * host_info.fsync_ms + OVERHEAD_MARGIN_MS;
-    table.add_distribution("move.beside-stop-and-start", &times.overhead, &peer, Some(limit));
-    table.add_distribution("move.beside-processes", &times.overhead_with_spawning, &[], None);
-    table.add_distribution("move.request-to-stop", &times.request_to_stop, &[], None);
-    table.add_distribution("move.stopped-to-start", &times.stop_to_start, &[], None);
-    table.add_distribution("move.stop", &times.stop_duration, &[], None);
-    table.add_distribution("move.start", &times.start_duration, &[], None);
-    table.add_distribution("move.whole", &times.total, &peer, None);
-    table.add_distribution("move.answered", &times.request_to_response, &[], None);
+    table.add_min_median_max_rows(
+        "move.beside-stop-and-start",
+        &times.overhead_ms,
+        &peer,
+        Some(limit),
+    );
+    table.add_min_median_max_rows(
+        "move.beside-processes",
+        &times.overhead_with_spawning_ms,
+        &[],
+        None,
+    );
+    table.add_min_median_max_rows("move.request-to-stop", &times.request_to_stop_ms, &[], None);
+    table.add_min_median_max_rows("move.stopped-to-start", &times.stop_to_start_ms, &[], None);
+    table.add_min_median_max_rows("move.stop", &times.stop_duration_ms, &[], None);
+    table.add_min_median_max_rows("move.start", &times.start_duration_ms, &[], None);
+    table.add_min_median_max_rows("move.whole", &times.total_ms, &peer, None);
+    table.add_min_median_max_rows("move.answered", &times.request_to_response_ms, &[], None);
     table.add_row("move.overlap", "ms", overlap, None).set_limit(0.0).set_note("all runs together");
     Ok(())
 }
 
-fn measure_move(cluster: &TwoSiteRig, times: &mut MoveTimes) -> anyhow::Result<()> {
+fn measure_tierce_move(cluster: &TwoSiteRig, times: &mut MoveTimes) -> anyhow::Result<()> {
     let holder = cluster.wait_for_stable_holder(TICKET)?;
     let successor = other_site(holder);
-    let mut stops = cluster.watch_actions(holder);
-    let mut starts = cluster.watch_actions(successor);
+    let mut stops = cluster.watch_starts_and_stops(holder);
+    let mut starts = cluster.watch_starts_and_stops(successor);
     let started_at = MonoTime::now();
     cluster.move_ticket(TICKET, successor)?;
-    let answered = MonoTime::now();
-    let (_, stopping) =
-        stops.wait_for_action("stopped", LOG_TIMEOUT).context("no stop was logged")?;
-    let (running_at, starting) =
-        starts.wait_for_action("started", LOG_TIMEOUT).context("no start was logged")?;
-    times.overhead.push(running_at.ms_since(started_at) - to_ms(stopping) - to_ms(starting));
+    let responded_at = MonoTime::now();
+    let (_, stop_duration) = stops
+        .wait_for_start_or_stop("stopped", ACTION_LOG_TIMEOUT)
+        .context("no stop was logged")?;
+    let (running_at, start_duration) = starts
+        .wait_for_start_or_stop("started", ACTION_LOG_TIMEOUT)
+        .context("no start was logged")?;
+    times
+        .overhead_ms
+        .push(running_at.ms_since(started_at) - to_ms(stop_duration) - to_ms(start_duration));
     let action = |site: usize, start: bool| {
-        let actions = cluster.witness(site, TICKET).actions();
+        let actions = cluster.witness(site, TICKET).completed_actions();
         actions.into_iter().find(|a| a.is_start == start && a.started_at > started_at)
     };
     let stop = action(holder, false).context("the witness was not stopped")?;
     let start = action(successor, true).context("the witness was not started")?;
-    times.request_to_stop.push(stop.started_at.ms_since(started_at));
-    times.stop_to_start.push(start.started_at.ms_since(stop.ended_at));
+    times.request_to_stop_ms.push(stop.started_at.ms_since(started_at));
+    times.stop_to_start_ms.push(start.started_at.ms_since(stop.ended_at));
     times
-        .overhead_with_spawning
+        .overhead_with_spawning_ms
         .push(stop.started_at.ms_since(started_at) + start.started_at.ms_since(stop.ended_at));
-    times.stop_duration.push(stop.ended_at.ms_since(stop.started_at));
-    times.start_duration.push(start.ended_at.ms_since(start.started_at));
-    times.total.push(start.ended_at.ms_since(started_at));
-    times.request_to_response.push(answered.ms_since(started_at));
+    times.stop_duration_ms.push(stop.ended_at.ms_since(stop.started_at));
+    times.start_duration_ms.push(start.ended_at.ms_since(start.started_at));
+    times.total_ms.push(start.ended_at.ms_since(started_at));
+    times.request_to_response_ms.push(responded_at.ms_since(started_at));
     Ok(())
 }
 
-fn measure_booth(context: &FailoverContext) -> anyhow::Result<Vec<f64>> {
-    let mut booth =
-        BoothCluster::new(context.with_link_delay(booth::Options::with_1s_lease(context.seed)))?;
+fn measure_booth_moves_ms(context: &FailoverContext) -> anyhow::Result<Vec<f64>> {
+    let mut booth = BoothCluster::new(
+        context.with_link_delay(booth::BoothOptions::with_1s_lease(context.seed)),
+    )?;
     let mut random = context.seeded_rng(33);
     booth.reset_and_start()?;
     booth.grant(0, "t0")?;
@@ -117,11 +136,11 @@ fn measure_booth(context: &FailoverContext) -> anyhow::Result<Vec<f64>> {
             Duration::from_millis(300) + random.duration_up_to(Duration::from_secs(1)),
         );
         let successor = other_site(holder);
-        let mut writes = booth.watch_writes(successor);
+        let mut writes = booth.watch_ticket_writes(successor);
         let started_at = MonoTime::now();
-        booth.request(holder, BoothCommand::Revoke, "t0")?;
+        booth.request_and_wait(holder, BoothCommand::Revoke, "t0")?;
         for _ in 0..MAX_GRANT_ATTEMPTS {
-            let answer = booth.request(successor, BoothCommand::Grant, "t0")?;
+            let answer = booth.request_and_wait(successor, BoothCommand::Grant, "t0")?;
             if matches!(&*answer.result_code, "ok" | "Pend") {
                 break;
             }

@@ -13,7 +13,9 @@ use tierce_rig::tierce::TwoSiteRig;
 use tierce_rig::{MonoTime, Random};
 
 use crate::FailoverContext;
-use crate::fault::{LEASE, LeaseFault, OBSERVATION_TIME, restore_network, sleep_ms};
+use crate::fault::{
+    LEASE_DURATION, LeaseFault, POST_FAULT_OBSERVATION_TIME, restore_network, sleep_ms,
+};
 use crate::table::{Table, to_ms};
 
 const TICKET: &str = "web";
@@ -23,7 +25,7 @@ const RUNS_PER_FAULT: usize = 3;
 const FAULTS: [(LeaseFault, &str); 7] = [
     (LeaseFault::Isolate, "cut"),
     (LeaseFault::Kill, "kill-9"),
-    (LeaseFault::Freeze(LEASE.saturating_mul(3)), "sigstop-3-leases"),
+    (LeaseFault::Freeze(LEASE_DURATION.saturating_mul(3)), "sigstop-3-leases"),
     (LeaseFault::Restart, "restart-in-minority"),
     (LeaseFault::LostUpdates, "lost-updates"),
     (LeaseFault::PacketLoss, "loss-30-percent"),
@@ -36,12 +38,12 @@ pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Resul
     let (ours, peer) = std::thread::scope(|scope| {
         let peer = scope.spawn(|| {
             if context.is_booth_enabled() {
-                measure_booth(context)
+                measure_booth_overlaps(context)
             } else {
                 Ok(MaxOverlapByFault::new())
             }
         });
-        let ours = measure_tierce(context);
+        let ours = measure_tierce_overlaps(context);
         (ours, peer.join())
     });
     let ours = ours?;
@@ -55,7 +57,7 @@ pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Resul
         if fault == LeaseFault::Kill {
             row.set_note(format!(
                 "greatest of {RUNS_PER_FAULT} runs; booth's does not end, watched \
-                 {OBSERVATION_TIME:?}"
+                 {POST_FAULT_OBSERVATION_TIME:?}"
             ));
         }
     }
@@ -64,7 +66,7 @@ pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Resul
 
 type MaxOverlapByFault = BTreeMap<&'static str, Duration>;
 
-fn record_overlap(
+fn record_max_overlap(
     worst: &mut MaxOverlapByFault,
     product: &str,
     label: &'static str,
@@ -76,17 +78,17 @@ fn record_overlap(
     *longest = (*longest).max(overlap);
 }
 
-fn measure_tierce(context: &FailoverContext) -> anyhow::Result<MaxOverlapByFault> {
+fn measure_tierce_overlaps(context: &FailoverContext) -> anyhow::Result<MaxOverlapByFault> {
     let mut cluster = TwoSiteRig::start(context.one_ticket_options(TICKET))?;
     cluster.grant(TICKET, 0)?;
     let (mut random, mut worst) = (context.seeded_rng(48), MaxOverlapByFault::new());
     for (fault, label) in FAULTS {
         for n in 0..RUNS_PER_FAULT {
-            let overlap =
-                run_tierce_fault(&mut cluster, fault, &mut random).with_context(|| {
+            let overlap = tierce_overlap_under_fault(&mut cluster, fault, &mut random)
+                .with_context(|| {
                     format!("{label} {n}; files in {}", cluster.keep_files().display())
                 })?;
-            record_overlap(&mut worst, "tierce", label, n, overlap);
+            record_max_overlap(&mut worst, "tierce", label, n, overlap);
             if !overlap.is_zero() {
                 eprintln!("   OVERLAP; files are kept in {}", cluster.keep_files().display());
             }
@@ -95,13 +97,13 @@ fn measure_tierce(context: &FailoverContext) -> anyhow::Result<MaxOverlapByFault
     Ok(worst)
 }
 
-fn run_tierce_fault(
+fn tierce_overlap_under_fault(
     cluster: &mut TwoSiteRig,
     fault: LeaseFault,
     random: &mut Random,
 ) -> anyhow::Result<Duration> {
     let holder = cluster.wait_for_stable_holder(TICKET)?;
-    std::thread::sleep(random.duration_up_to(LEASE / 4));
+    std::thread::sleep(random.duration_up_to(LEASE_DURATION / 4));
     let from = MonoTime::now();
     fault.inject_into_tierce(cluster, TICKET, holder, random)?;
     restore_network(cluster);
@@ -109,21 +111,22 @@ fn run_tierce_fault(
     Ok(cluster.overlap_since(TICKET, from))
 }
 
-fn measure_booth(context: &FailoverContext) -> anyhow::Result<MaxOverlapByFault> {
-    let mut booth =
-        BoothCluster::new(context.with_link_delay(booth::Options::with_1s_lease(context.seed)))?;
+fn measure_booth_overlaps(context: &FailoverContext) -> anyhow::Result<MaxOverlapByFault> {
+    let mut booth = BoothCluster::new(
+        context.with_link_delay(booth::BoothOptions::with_1s_lease(context.seed)),
+    )?;
     let (mut random, mut worst) = (context.seeded_rng(49), MaxOverlapByFault::new());
     for (fault, label) in FAULTS {
         for n in 0..RUNS_PER_FAULT {
-            let overlap = run_booth_fault(&mut booth, fault, &mut random);
+            let overlap = booth_overlap_under_fault(&mut booth, fault, &mut random);
             let overlap = overlap.with_context(|| format!("booth {label} {n}"))?;
-            record_overlap(&mut worst, "booth", label, n, overlap);
+            record_max_overlap(&mut worst, "booth", label, n, overlap);
         }
     }
     Ok(worst)
 }
 
-fn run_booth_fault(
+fn booth_overlap_under_fault(
     booth: &mut BoothCluster,
     fault: LeaseFault,
     random: &mut Random,
@@ -131,7 +134,7 @@ fn run_booth_fault(
     booth.reset_and_start()?;
     booth.grant(0, "t0")?;
     sleep_ms(300);
-    std::thread::sleep(random.duration_up_to(LEASE / 2));
+    std::thread::sleep(random.duration_up_to(LEASE_DURATION / 2));
     fault.inject_into_booth(booth)?;
-    Ok(booth.overlap("t0", MonoTime::now()))
+    Ok(booth.grant_overlap("t0", MonoTime::now()))
 }

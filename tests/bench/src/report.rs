@@ -20,7 +20,7 @@ pub(crate) struct ReportOptions {
 impl ReportOptions {
     /// Prints `table`, and writes `json` to the `--json` file if there is one. Returns `false` if
     /// `--check` is given and a limit is exceeded.
-    pub(crate) fn print_and_check(&self, table: &Table, json: &str) -> anyhow::Result<bool> {
+    pub(crate) fn print_and_check_limits(&self, table: &Table, json: &str) -> anyhow::Result<bool> {
         print!("{table}");
         if let Some(path) = &self.json {
             std::fs::write(path, json).with_context(|| format!("writing {}", path.display()))?;

@@ -28,33 +28,35 @@ const MEASUREMENT_WINDOW: Duration = Duration::from_secs(12);
 /// Idle time between the last grant and the measurement.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 const GRANT_THREADS: usize = 16;
-/// The time allowed for taking over all tickets of the dead site. booth gets two lease times more.
+/// The time allowed for taking over all tickets of the dead site. For booth, twice its lease
+/// duration is added.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this time, booth is measured with the tickets granted so far.
 const BOOTH_GRANT_TIMEOUT: Duration = Duration::from_mins(4);
 /// The limit for the packet rate with 10,000 tickets, relative to the rate with one. It is above 1
 /// because two measurement windows can differ by a few renewals.
-const MAX_PACKET_RATIO: f64 = 1.05;
+const MAX_PACKET_RATE_GROWTH: f64 = 1.05;
 
-/// Ticket count, constructor of the options from a seed, and the row note.
-type BoothScaleCase = (usize, fn(u64) -> booth::Options, &'static str);
+/// The number of tickets, a function that builds booth's options from a seed, and the note for the
+/// table rows.
+type BoothScaleCase = (usize, fn(u64) -> booth::BoothOptions, &'static str);
 
 const BOOTH_CASES: [BoothScaleCase; 4] = [
-    (10, booth::Options::with_1s_lease, "booth: 1 s"),
-    (100, booth::Options::with_1s_lease, "booth: 1 s"),
-    (300, two_second_lease, "booth: 2 s"),
-    (1_000, booth::Options::with_30s_lease, "booth: 30 s"),
+    (10, booth::BoothOptions::with_1s_lease, "booth: 1 s"),
+    (100, booth::BoothOptions::with_1s_lease, "booth: 1 s"),
+    (300, booth_options_with_2s_lease, "booth: 2 s"),
+    (1_000, booth::BoothOptions::with_30s_lease, "booth: 30 s"),
 ];
 const LONG_LEASE_BOOTH_CASES: [BoothScaleCase; 2] = [
-    (10, booth::Options::with_30s_lease, "booth: 30 s"),
-    (100, booth::Options::with_30s_lease, "booth: 30 s"),
+    (10, booth::BoothOptions::with_30s_lease, "booth: 30 s"),
+    (100, booth::BoothOptions::with_30s_lease, "booth: 30 s"),
 ];
 
-fn two_second_lease(seed: u64) -> booth::Options {
-    booth::Options {
+fn booth_options_with_2s_lease(seed: u64) -> booth::BoothOptions {
+    booth::BoothOptions {
         expire: Duration::from_secs(2),
         timeout: Duration::from_millis(200),
-        ..booth::Options::with_1s_lease(seed)
+        ..booth::BoothOptions::with_1s_lease(seed)
     }
 }
 
@@ -63,14 +65,14 @@ struct ScaleMetrics {
     /// In order: holder, standby, arbitrator. 100 means one full core.
     cpu_percent: [f64; 3],
     /// On the holder's link, in both directions.
-    packets_per_sec: f64,
-    bytes_per_sec: f64,
+    holder_packets_per_sec: f64,
+    holder_bytes_per_sec: f64,
     /// Summed over all links, so it does not depend on which member leads the ledger.
     total_packets_per_sec: f64,
     /// In order: the holder's daemon, the arbitrator.
     rss_mb: [f64; 2],
     /// Time to grant all tickets, with one request each.
-    grant_secs: f64,
+    secs_to_grant_all: f64,
     /// Counted at the end of the measurement window.
     tickets_held: usize,
     /// Measured from the holder's power loss.
@@ -82,20 +84,20 @@ struct ScaleMetrics {
 pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Result<()> {
     let mut peers: BTreeMap<usize, (ScaleMetrics, &str)> = BTreeMap::new();
     for (n, options, lease) in BOOTH_CASES.into_iter().filter(|_| context.is_booth_enabled()) {
-        if let Some(metrics) = measure_booth(context, n, options, lease)? {
+        if let Some(metrics) = measure_booth_at_scale(context, n, options, lease)? {
             peers.insert(n, (metrics, lease));
         }
     }
     let mut baseline_rate = None;
     for n in TICKET_COUNTS {
-        let metrics = measure_tierce(context, n)?;
+        let metrics = measure_tierce_at_scale(context, n)?;
         let baseline_rate = baseline_rate.get_or_insert(metrics.total_packets_per_sec);
         add_result_rows(table, n, &metrics, peers.get(&n), *baseline_rate);
     }
     if context.options.long && context.is_booth_enabled() {
         for (n, options, lease) in LONG_LEASE_BOOTH_CASES {
-            if let Some(metrics) = measure_booth(context, n, options, lease)? {
-                add_booth_rows(table, n, &metrics, lease);
+            if let Some(metrics) = measure_booth_at_scale(context, n, options, lease)? {
+                add_long_lease_booth_rows(table, n, &metrics, lease);
             }
         }
     }
@@ -122,17 +124,17 @@ fn add_result_rows(
     row("cpu-holder", "% core", |c| Some(c.cpu_percent[0]), limit_at(10_000, 2.0));
     row("cpu-other-site", "% core", |c| Some(c.cpu_percent[1]), limit_at(10_000, 2.0));
     row("cpu-arbitrator", "% core", |c| Some(c.cpu_percent[2]), limit_at(10_000, 2.0));
-    row("packets", "1/s", |c| Some(c.packets_per_sec), None);
-    row("bytes", "B/s", |c| Some(c.bytes_per_sec), None);
+    row("packets", "1/s", |c| Some(c.holder_packets_per_sec), None);
+    row("bytes", "B/s", |c| Some(c.holder_bytes_per_sec), None);
     row(
         "packets-in-all",
         "1/s",
         |c| Some(c.total_packets_per_sec),
-        limit_at(10_000, baseline_rate * MAX_PACKET_RATIO),
+        limit_at(10_000, baseline_rate * MAX_PACKET_RATE_GROWTH),
     );
     row("rss-holder", "MB", |c| Some(c.rss_mb[0]), None);
     row("rss-arbitrator", "MB", |c| Some(c.rss_mb[1]), None);
-    row("granting", "s", |c| Some(c.grant_secs), None);
+    row("granting", "s", |c| Some(c.secs_to_grant_all), None);
     row("takeover-first", "ms", |c| c.first_takeover_ms, None);
     row("takeover-last", "ms", |c| c.last_takeover_ms, None);
     row(
@@ -163,12 +165,12 @@ fn add_result_rows(
     );
 }
 
-fn add_booth_rows(table: &mut Table, n: usize, metrics: &ScaleMetrics, lease: &str) {
+fn add_long_lease_booth_rows(table: &mut Table, n: usize, metrics: &ScaleMetrics, lease: &str) {
     let mut row = |metric: &str, unit, value: Option<f64>| {
         table.add_row(format!("scale.{n}.30s.{metric}"), unit, None, value).set_note(lease);
     };
     row("cpu-holder", "% core", Some(metrics.cpu_percent[0]));
-    row("packets", "1/s", Some(metrics.packets_per_sec));
+    row("packets", "1/s", Some(metrics.holder_packets_per_sec));
     row("takeover-last", "ms", metrics.last_takeover_ms);
     row(
         "not-taken-over",
@@ -189,8 +191,8 @@ fn measure_idle_cost(net: &VirtualNetwork, machines: [&Machine; 3], holder: usiz
     let percent = |n: usize| 100.0 * (cpu1[n] - cpu0[n]).total().as_secs_f64() / seconds;
     ScaleMetrics {
         cpu_percent: [percent(0), percent(1), percent(2)],
-        packets_per_sec: packets as f64 / seconds,
-        bytes_per_sec: bytes as f64 / seconds,
+        holder_packets_per_sec: packets as f64 / seconds,
+        holder_bytes_per_sec: bytes as f64 / seconds,
         total_packets_per_sec: all.packets as f64 / seconds,
         ..ScaleMetrics::default()
     }
@@ -200,24 +202,24 @@ fn kib_to_mb(kib: u64) -> f64 {
     kib as f64 * 1024.0 / 1e6
 }
 
-fn measure_tierce(context: &FailoverContext, n: usize) -> anyhow::Result<ScaleMetrics> {
+fn measure_tierce_at_scale(context: &FailoverContext, n: usize) -> anyhow::Result<ScaleMetrics> {
     eprintln!("== scale: {n} tickets, T = 1 s");
     let witnessed = vec![];
     let options = TwoSiteOptions {
         witnessed_tickets: witnessed,
-        empty_ticket_count: n,
+        resourceless_ticket_count: n,
         ..context.one_ticket_options("")
     };
     let mut cluster = TwoSiteRig::start(options)?;
     let granting = Instant::now();
-    grant_all(&cluster, n).context("granting all tickets")?;
+    grant_all_tickets(&cluster, n).context("granting all tickets")?;
     let granting = granting.elapsed().as_secs_f64();
     eprintln!("   tierce {n}: all granted after {granting:.1} s");
     std::thread::sleep(SETTLE_TIME);
     let holder = 0;
     let machines = [holder, other_site(holder), ARBITRATOR].map(|m| cluster.machine(m));
     let mut metrics = measure_idle_cost(cluster.net(), machines, holder);
-    metrics.grant_secs = granting;
+    metrics.secs_to_grant_all = granting;
     metrics.rss_mb =
         [cluster.daemon(holder)?.rss_kib(), cluster.daemon(ARBITRATOR)?.rss_kib()].map(kib_to_mb);
     metrics.tickets_held = count_held_tickets(&cluster, holder)?;
@@ -241,12 +243,12 @@ fn measure_tierce(context: &FailoverContext, n: usize) -> anyhow::Result<ScaleMe
     Ok(metrics)
 }
 
-fn grant_all(cluster: &TwoSiteRig, n: usize) -> anyhow::Result<()> {
+fn grant_all_tickets(cluster: &TwoSiteRig, n: usize) -> anyhow::Result<()> {
     std::thread::scope(|scope| {
         let worker = |k: usize| {
             scope.spawn(move || {
                 (k..n).step_by(GRANT_THREADS).try_for_each(|t| {
-                    cluster.grant(&TwoSiteOptions::empty_ticket_name(t), 0).map(drop)
+                    cluster.grant(&TwoSiteOptions::resourceless_ticket_name(t), 0).map(drop)
                 })
             })
         };
@@ -273,23 +275,24 @@ fn count_held_tickets(cluster: &TwoSiteRig, holder: usize) -> anyhow::Result<usi
     }
 }
 
-fn measure_booth(
+fn measure_booth_at_scale(
     context: &FailoverContext,
     n: usize,
-    options: fn(u64) -> booth::Options,
+    options: fn(u64) -> booth::BoothOptions,
     lease: &str,
 ) -> anyhow::Result<Option<ScaleMetrics>> {
     eprintln!("== scale: {n} tickets, {lease}");
     let options =
-        booth::Options { ticket_count: n, ..context.with_link_delay(options(context.seed)) };
+        booth::BoothOptions { ticket_count: n, ..context.with_link_delay(options(context.seed)) };
     let expire = options.expire;
     let mut booth = BoothCluster::new(options)?;
     booth.reset_and_start()?;
     let started_at = Instant::now();
     for t in 0..n {
-        // Try each grant three times. Tickets that still fail show up in the held count below.
+        // Try each grant up to three times. A ticket that is still not granted is missing from
+        // `tickets_held` below.
         let accepted = (0..3).any(|_| {
-            let answer = booth.request(0, booth::BoothCommand::Grant, &format!("t{t}"));
+            let answer = booth.request_and_wait(0, booth::BoothCommand::Grant, &format!("t{t}"));
             answer.is_ok_and(|a| matches!(&*a.result_code, "ok" | "Pend" | "Over"))
         });
         if !accepted && !booth.exited_daemons().is_empty() {
@@ -309,14 +312,14 @@ fn measure_booth(
         eprintln!("   booth {n}: {} exited unexpectedly{}", dead.join(", "), booth.log_tails());
         return Ok(None);
     }
-    metrics.grant_secs = granting;
+    metrics.secs_to_grant_all = granting;
     metrics.rss_mb = [booth.daemon(0)?.pid(), booth.daemon(2)?.pid()]
         .map(|pid| kib_to_mb(read_rss_kib(pid).unwrap_or(0)));
     let leader = format!("leader: {}", VirtualNetwork::address(0));
     metrics.tickets_held = booth.list_tickets(0).lines().filter(|l| l.contains(&leader)).count();
     eprintln!("   booth {n}: {metrics:?}");
 
-    let mut writes = booth.watch_writes(1);
+    let mut writes = booth.watch_ticket_writes(1);
     let from = MonoTime::now();
     booth.power_off(0);
     let deadline = Instant::now() + expire * 2 + TAKEOVER_TIMEOUT;

@@ -70,8 +70,8 @@ impl Table {
         &mut self.rows[last]
     }
 
-    /// Adds min, median and max rows in milliseconds. `limit` applies to the median only.
-    pub(crate) fn add_distribution(
+    /// `ours` and `peer` are samples in milliseconds. `limit` applies only to the median of `ours`.
+    pub(crate) fn add_min_median_max_rows(
         &mut self,
         name: &str,
         ours: &[f64],

@@ -13,7 +13,7 @@ use crate::host_info::HostInfo;
 pub(crate) struct Testbed {
     pub(crate) host_info: HostInfo,
     pub(crate) seed: u64,
-    no_peer: bool,
+    skips_booth: bool,
 }
 
 pub(crate) fn ensure_root() -> anyhow::Result<()> {
@@ -28,7 +28,8 @@ impl Testbed {
     /// Calibrates the network, and prints the host description and the seed to stderr.
     pub(crate) fn new(seed: Option<u64>, no_peer: bool) -> anyhow::Result<Self> {
         let host_info = HostInfo::gather().context("measuring the host")?;
-        let testbed = Self { host_info, seed: seed.unwrap_or_else(Random::fresh_seed), no_peer };
+        let testbed =
+            Self { host_info, seed: seed.unwrap_or_else(Random::fresh_seed), skips_booth: no_peer };
         eprintln!("{}", testbed.host_info);
         eprintln!("to reproduce: --seed {}", testbed.seed);
         if !testbed.is_booth_enabled() {
@@ -38,13 +39,13 @@ impl Testbed {
     }
 
     pub(crate) fn is_booth_enabled(&self) -> bool {
-        !self.no_peer && BoothCluster::is_installed()
+        !self.skips_booth && BoothCluster::is_installed()
     }
 
     /// Returns the options for a cluster with a one-second lease, the calibrated link delay, and
     /// one ticket that runs a witness service.
     pub(crate) fn one_ticket_options(&self, ticket: &str) -> tierce::TwoSiteOptions {
-        let rule = LinkRule::delayed(self.host_info.link_delay);
+        let rule = LinkRule::with_delay(self.host_info.link_delay);
         tierce::TwoSiteOptions {
             link_rule: rule,
             ..tierce::TwoSiteOptions::one_ticket(ticket, self.seed)
@@ -52,8 +53,8 @@ impl Testbed {
     }
 
     /// Gives booth the same network conditions as Tierce.
-    pub(crate) fn with_link_delay(&self, mut options: booth::Options) -> booth::Options {
-        options.link_rule = LinkRule::delayed(self.host_info.link_delay);
+    pub(crate) fn with_link_delay(&self, mut options: booth::BoothOptions) -> booth::BoothOptions {
+        options.link_rule = LinkRule::with_delay(self.host_info.link_delay);
         options
     }
 

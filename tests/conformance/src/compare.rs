@@ -104,7 +104,8 @@ impl PlanDiff {
     }
 }
 
-/// Notifications never match, although their keys contain the name of the operation.
+/// Returns whether the action's operation key contains `key_part`. Notifications never match,
+/// although their keys contain the name of the operation that they announce.
 fn matches_operation(action: &ActionKey, key_part: &str) -> bool {
     action.operation_key.contains(key_part) && !action.operation_key.contains("_notify_")
 }
@@ -130,7 +131,7 @@ pub(crate) fn compare_plans(peer: &SimulationOutput, ours: &SimulationOutput) ->
     diff.extra_orderings =
         actual.orderings.difference(&expected.orderings).filter(in_both_plans).cloned().collect();
     let lines = |a: &SimulationOutput| {
-        count_occurrences(section_lines(&a.stdout, "Revised Cluster Status:"))
+        count_occurrences(section_lines_with_parents(&a.stdout, "Revised Cluster Status:"))
     };
     (diff.missing_status_lines, diff.extra_status_lines) =
         multiset_difference(&lines(peer), &lines(ours));
@@ -143,7 +144,7 @@ pub(crate) fn compare_plans(peer: &SimulationOutput, ours: &SimulationOutput) ->
 /// Counts the promoted instances of each clone and bundle in the final status.
 fn count_promoted(output: &SimulationOutput) -> BTreeMap<String, usize> {
     let mut out = BTreeMap::new();
-    for line in section_lines(&output.stdout, "Revised Cluster Status:") {
+    for line in section_lines_with_parents(&output.stdout, "Revised Cluster Status:") {
         let (parent, entry) = line.rsplit_once(" / ").unwrap_or_default();
         let promoted = match entry.strip_prefix("* Promoted: [") {
             Some(nodes) => nodes.trim_end_matches(']').split_whitespace().count(),
@@ -162,7 +163,8 @@ fn format_ordering((first, then): &(ActionKey, ActionKey)) -> String {
     format!("{} before {}", format_action(first), format_action(then))
 }
 
-/// Renders actions, orderings and final status in the format of the `.seen` files.
+/// Renders actions, orderings and final status in the format of the `.seen` files, in which
+/// Pacemaker's plans are recorded.
 pub(crate) fn format_plan(output: &SimulationOutput) -> Result<Vec<String>> {
     let plan = NormalizedPlan::parse(&output.graph_xml)?;
     let mut out = Vec::new();
@@ -171,7 +173,9 @@ pub(crate) fn format_plan(output: &SimulationOutput) -> Result<Vec<String>> {
     }
     out.extend(plan.orderings.iter().map(format_ordering));
     out.extend(
-        section_lines(&output.stdout, "Revised Cluster Status:").iter().map(|l| format!("then{l}")),
+        section_lines_with_parents(&output.stdout, "Revised Cluster Status:")
+            .iter()
+            .map(|l| format!("then{l}")),
     );
     Ok(out)
 }
@@ -201,7 +205,7 @@ fn multiset_difference<T: Ord + Clone>(
 
 /// Returns the lines after `title` as `parent / line`, so that equal lines under different parents
 /// stay distinct.
-fn section_lines(text: &str, title: &str) -> Vec<String> {
+fn section_lines_with_parents(text: &str, title: &str) -> Vec<String> {
     let mut ancestors: Vec<(usize, String)> = Vec::new();
     let mut out = Vec::new();
     for line in text.lines().skip_while(|l| *l != title).skip(1) {
@@ -227,7 +231,7 @@ struct NormalizedPlan {
 impl NormalizedPlan {
     fn parse(text: &str) -> Result<Self> {
         let document = Document::parse(text.to_owned())?;
-        let mut nodes: Vec<GraphStep> = Vec::new();
+        let mut nodes: Vec<TransitionGraphStep> = Vec::new();
         let mut index: HashMap<String, usize> = HashMap::new();
         for synapse in document.root().children_named("synapse") {
             let action = synapse.child("action_set").and_then(|s| s.children().next());
@@ -241,15 +245,15 @@ impl NormalizedPlan {
                 .filter_map(|t| t.children().next().and_then(Element::id))
                 .map(str::to_owned)
                 .collect();
-            nodes.push(GraphStep {
+            nodes.push(TransitionGraphStep {
                 action: parse_action_key(action),
                 is_real_action: is_real_action(action),
-                input_ids: before,
+                predecessor_ids: before,
             });
         }
         let inputs: Vec<Vec<usize>> = nodes
             .iter()
-            .map(|s| s.input_ids.iter().filter_map(|id| index.get(id).copied()).collect())
+            .map(|s| s.predecessor_ids.iter().filter_map(|id| index.get(id).copied()).collect())
             .collect();
         let predecessors = transitive_closure(&inputs);
         let mut order = BTreeSet::new();
@@ -264,10 +268,10 @@ impl NormalizedPlan {
     }
 }
 
-struct GraphStep {
+struct TransitionGraphStep {
     action: ActionKey,
     is_real_action: bool,
-    input_ids: Vec<String>,
+    predecessor_ids: Vec<String>,
 }
 
 /// Returns all direct and indirect predecessors of each step. The graph may contain cycles.
@@ -284,7 +288,8 @@ fn transitive_closure(inputs: &[Vec<usize>]) -> Vec<BTreeSet<usize>> {
     predecessors
 }
 
-/// Pseudo actions only structure the graph, except for `stonith`, which stands for a fence.
+/// Returns `false` for pseudo actions, which only structure the graph. A `stonith` pseudo action
+/// counts as real, because it stands for the fencing of a node.
 fn is_real_action(action: Element<'_>) -> bool {
     action.name() != "pseudo_event" || action.attr("operation") == Some("stonith")
 }
@@ -333,7 +338,7 @@ fn strip_instance_number(key: &str) -> String {
 mod tests {
     use super::*;
 
-    fn output_with_start_triggers(triggers: &str) -> SimulationOutput {
+    fn stop_start_plan_with_triggers(triggers: &str) -> SimulationOutput {
         let graph = format!(
             r#"<transition_graph>
 <synapse id="0"><action_set><rsc_op id="1" operation="stop" operation_key="a:0_stop_0" on_node="n1">
@@ -352,9 +357,9 @@ mod tests {
 
     #[test]
     fn ordering_through_pseudo_action_equals_direct_ordering() {
-        let direct = output_with_start_triggers(r#"<trigger><rsc_op id="1"/></trigger>"#);
-        let through = output_with_start_triggers(r#"<trigger><pseudo_event id="2"/></trigger>"#);
-        let none = output_with_start_triggers("");
+        let direct = stop_start_plan_with_triggers(r#"<trigger><rsc_op id="1"/></trigger>"#);
+        let through = stop_start_plan_with_triggers(r#"<trigger><pseudo_event id="2"/></trigger>"#);
+        let none = stop_start_plan_with_triggers("");
         assert_eq!(compare_plans(&direct, &through).unwrap().most_severe_kind(), None);
         let diff = compare_plans(&direct, &none).unwrap();
         assert_eq!(
@@ -378,7 +383,7 @@ mod tests {
     #[test]
     fn section_lines_are_prefixed_with_their_parent() {
         let text = "x\nRevised Cluster Status:\n  * Group: g:\n    * a  Started\n  * b\n";
-        let lines = section_lines(text, "Revised Cluster Status:");
+        let lines = section_lines_with_parents(text, "Revised Cluster Status:");
         assert_eq!(lines, [" / * Group: g:", "* Group: g: / * a Started", " / * b"]);
     }
 }

@@ -9,7 +9,7 @@ use crate::generate::{FeatureTier, random_cib};
 
 /// Equal to the `execution-date` of the generated CIBs.
 fn fixed_now() -> Moment {
-    Moment::from_epoch(1_700_000_000, 0).expect("the timestamp is in range")
+    Moment::from_epoch_seconds(1_700_000_000, 0).expect("the timestamp is in range")
 }
 
 const SEEDS_PER_TIER: u64 = 200;
@@ -77,8 +77,8 @@ fn replanning_after_ticket_change_matches_full_schedule() {
                         ["-x", "-", "-R", "-G", "g", "-t", "2023-11-14 22:13:20Z", option, ticket];
                     let request =
                         SimulationRequest::parse(args.map(str::to_owned)).expect("known options");
-                    let full =
-                        simulate::run(text.clone(), &request, fixed_now()).expect("valid CIB");
+                    let full = simulate::simulate_xml(text.clone(), &request, fixed_now())
+                        .expect("valid CIB");
                     let state = doc
                         .root()
                         .descendants()

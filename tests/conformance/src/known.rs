@@ -41,23 +41,25 @@ impl KnownDifference {
     }
 
     /// Returns the edited CIB, or `None` if the CIB does not contain the cause.
-    pub(crate) fn remove_cause(self, text: &str) -> Result<Option<String>> {
+    pub(crate) fn remove_cause_from_cib(self, text: &str) -> Result<Option<String>> {
         let mut document = Document::parse(text.to_owned())?;
         let changed = match self {
             Self::TicketWithoutFencing => remove_tickets_if_unfenceable(&mut document),
-            Self::DuplicateOrdering => remove_selected(&mut document, find_duplicate_orders),
+            Self::DuplicateOrdering => {
+                remove_selected_elements(&mut document, find_duplicate_orders)
+            }
             Self::InterleavedAntiColocation => {
-                remove_selected(&mut document, find_anti_colocated_interleaves)
+                remove_selected_elements(&mut document, find_anti_colocated_interleaves)
             }
             Self::GuestInMaintenance => {
-                remove_selected(&mut document, find_guest_maintenance_nvpairs)
+                remove_selected_elements(&mut document, find_guest_maintenance_nvpairs)
             }
         };
         Ok(changed.then(|| document.to_xml()))
     }
 }
 
-fn remove_selected(document: &mut Document, select: fn(&Document) -> Vec<NodeId>) -> bool {
+fn remove_selected_elements(document: &mut Document, select: fn(&Document) -> Vec<NodeId>) -> bool {
     let selected = select(document);
     for id in &selected {
         document.remove(*id);
@@ -76,7 +78,7 @@ fn remove_tickets_if_unfenceable(document: &mut Document) -> bool {
     if option("stonith-enabled") == Some("false") || option("have-watchdog").is_some() || devices {
         return false;
     }
-    remove_selected(document, |document| {
+    remove_selected_elements(document, |document| {
         elements_named(document, "rsc_ticket").map(Element::node_id).collect()
     })
 }
@@ -88,8 +90,9 @@ fn elements_named<'d>(
     document.root().descendants().filter(move |e| e.name() == name)
 }
 
-/// Returns each `rsc_order` whose two resources are already ordered by an earlier constraint or by
-/// one with resource sets. The latter is never returned, because it may order other resources too.
+/// Returns each `rsc_order` whose two resources are already ordered by an earlier constraint, or by
+/// a constraint with resource sets. Constraints with sets are never returned, because they may
+/// order other resources too.
 fn find_duplicate_orders(document: &Document) -> Vec<NodeId> {
     let members = |order: Element<'_>| -> BTreeSet<String> {
         let references = order.descendants().filter(|e| e.name() == "resource_ref");
@@ -166,7 +169,7 @@ mod tests {
     fn remove_cause_leaves_unrelated_elements_untouched() {
         let device = r#"<primitive id="f" class="stonith" type="x"/>"#;
         let ticket = r#"<rsc_ticket id="t" rsc="a" ticket="T"/>"#;
-        let without = |kind: KnownDifference, text: &str| kind.remove_cause(text).unwrap();
+        let without = |kind: KnownDifference, text: &str| kind.remove_cause_from_cib(text).unwrap();
         let changed =
             without(KnownDifference::TicketWithoutFencing, &build_cib("", ticket)).unwrap();
         assert!(!changed.contains("rsc_ticket"), "{changed}");

@@ -28,7 +28,7 @@ use clap::{Parser, ValueEnum};
 use tierce_tests::random::Random;
 
 use compare::{PlanDiff, compare_plans};
-use events::Scenario;
+use events::EventScenario;
 use generate::FeatureTier;
 use known::KnownDifference;
 use simulator::{SimulationFailure, SimulationOutput, Simulator};
@@ -122,14 +122,17 @@ fn run(args: &Args) -> Result<bool> {
     if args.print_cib {
         let cib = match args.source {
             CibSource::Random => generate::random_cib(args.seed, FeatureTier(args.tiers[0])),
-            CibSource::Events => Scenario::from_seed(args.seed).cib_xml(),
+            CibSource::Events => EventScenario::from_seed(args.seed).cib_xml(),
         };
         println!("{cib}");
         return Ok(true);
     }
     if let Some(record_dir) = &args.record_dir {
-        return recorded::record_peer_plans(&Simulator::new(args.peer_command.clone()), record_dir)
-            .map(|()| true);
+        return recorded::record_pacemaker_plans(
+            &Simulator::new(args.peer_command.clone()),
+            record_dir,
+        )
+        .map(|()| true);
     }
     let ours = if let Some(command) = &args.tierce_command {
         command.clone()
@@ -158,7 +161,7 @@ fn run(args: &Args) -> Result<bool> {
         })
     })?;
     let stats = stats.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
-    Ok(stats.print_report(args.source, args.min_agreement, started_at.elapsed()))
+    Ok(stats.print_report_and_judge_run(args.source, args.min_agreement, started_at.elapsed()))
 }
 
 impl DifferentialTest<'_> {
@@ -183,10 +186,13 @@ impl DifferentialTest<'_> {
                 CibSource::Random => {
                     let tier = self.args.tiers[(seed % self.args.tiers.len() as u64) as usize];
                     let (name, group) = (seed.to_string(), format!("tier {tier}"));
-                    let case = CaseLabel { name, group, event: String::new() };
+                    let case = CaseLabel { name, report_group: group, event_suffix: String::new() };
                     let cib = generate::random_cib(seed, FeatureTier(tier));
                     let peer = self.pacemaker.simulate(&cib, dir.path(), "peer")?;
-                    record(&case, self.check_case(&case, &cib, peer.as_ref(), dir.path())?);
+                    record(
+                        &case,
+                        self.compare_and_classify_case(&case, &cib, peer.as_ref(), dir.path())?,
+                    );
                 }
                 CibSource::Events => self.run_scenario(seed, dir.path(), record)?,
             }
@@ -200,39 +206,44 @@ impl DifferentialTest<'_> {
         dir: &Path,
         record: impl Fn(&CaseLabel, ComparisonVerdict),
     ) -> Result<()> {
-        let mut scenario = Scenario::from_seed(seed);
+        let mut scenario = EventScenario::from_seed(seed);
         for n in 0..events::STATES_PER_SCENARIO {
             let cib = scenario.cib_xml();
             let case = CaseLabel {
                 name: format!("{seed}-{n}"),
-                group: scenario.cluster_name.to_owned(),
-                event: format!(", {}", scenario.last_event),
+                report_group: scenario.cluster_name.to_owned(),
+                event_suffix: format!(", {}", scenario.last_event),
             };
             let peer = self.pacemaker.simulate(&cib, dir, "peer")?;
-            record(&case, self.check_case(&case, &cib, peer.as_ref(), dir)?);
+            record(&case, self.compare_and_classify_case(&case, &cib, peer.as_ref(), dir)?);
             let Ok(mut peer) = peer else { return Ok(()) };
-            let failure = scenario.pick_failure(&peer.graph_xml)?;
+            let failure = scenario.maybe_pick_failing_action(&peer.graph_xml)?;
             if failure.is_some() {
-                match self.pacemaker.simulate_with_failure(&cib, dir, "peer", failure.as_deref())? {
+                match self.pacemaker.simulate_with_failing_action(
+                    &cib,
+                    dir,
+                    "peer",
+                    failure.as_deref(),
+                )? {
                     Ok(other) => peer = other,
                     Err(_) => return Ok(()),
                 }
             }
-            scenario.advance(&peer.resulting_cib, failure)?;
+            scenario.advance_to_next_state(&peer.resulting_cib, failure)?;
         }
         Ok(())
     }
 
     /// Compares Tierce's plan for `cib` with Pacemaker's result `peer`. A disagreement that is not
     /// a known difference is saved if `--keep` is given.
-    fn check_case(
+    fn compare_and_classify_case(
         &self,
         case: &CaseLabel,
         cib: &str,
         peer: Result<&SimulationOutput, &SimulationFailure>,
         dir: &Path,
     ) -> Result<ComparisonVerdict> {
-        let verdict = self.compare_with_peer(peer, cib, dir)?;
+        let verdict = self.run_tierce_and_compare(peer, cib, dir)?;
         let ComparisonVerdict::Differs(diff) = &verdict else { return Ok(verdict) };
         if let Some(known) = self.find_known_difference(cib, dir)? {
             return Ok(ComparisonVerdict::KnownDifference(known));
@@ -243,11 +254,12 @@ impl DifferentialTest<'_> {
 
     fn run_both_and_compare(&self, cib: &str, dir: &Path) -> Result<ComparisonVerdict> {
         let peer = self.pacemaker.simulate(cib, dir, "peer")?;
-        self.compare_with_peer(peer.as_ref(), cib, dir)
+        self.run_tierce_and_compare(peer.as_ref(), cib, dir)
     }
 
-    /// Runs only Tierce, and reuses the given result of Pacemaker.
-    fn compare_with_peer(
+    /// `peer` is the result that Pacemaker gave for the same `cib`. If Pacemaker failed, Tierce is
+    /// not run.
+    fn run_tierce_and_compare(
         &self,
         peer: Result<&SimulationOutput, &SimulationFailure>,
         cib: &str,
@@ -256,10 +268,10 @@ impl DifferentialTest<'_> {
         let peer = match peer {
             Ok(output) => output,
             Err(SimulationFailure::Refused(reason) | SimulationFailure::Crashed(reason)) => {
-                return Ok(ComparisonVerdict::PeerFailed(reason.clone()));
+                return Ok(ComparisonVerdict::PacemakerFailed(reason.clone()));
             }
             Err(SimulationFailure::TimedOut) => {
-                return Ok(ComparisonVerdict::PeerFailed("timed out".to_owned()));
+                return Ok(ComparisonVerdict::PacemakerFailed("timed out".to_owned()));
             }
         };
         Ok(match self.tierce.simulate(cib, dir, "ours")? {
@@ -270,7 +282,7 @@ impl DifferentialTest<'_> {
                     Some(_) => ComparisonVerdict::Differs(difference),
                 }
             }
-            Err(SimulationFailure::Refused(reason)) => ComparisonVerdict::Refused(reason),
+            Err(SimulationFailure::Refused(reason)) => ComparisonVerdict::RefusedByTierce(reason),
             Err(SimulationFailure::Crashed(reason)) => ComparisonVerdict::CrashedOrHung(reason),
             Err(SimulationFailure::TimedOut) => {
                 ComparisonVerdict::CrashedOrHung("timed out".to_owned())
@@ -278,10 +290,11 @@ impl DifferentialTest<'_> {
         })
     }
 
-    /// Returns the first known difference whose removal makes both schedulers agree.
+    /// Returns the first known difference for which both schedulers agree once its cause is removed
+    /// from `cib`.
     fn find_known_difference(&self, cib: &str, dir: &Path) -> Result<Option<KnownDifference>> {
         for known in KnownDifference::ALL {
-            let Some(changed) = known.remove_cause(cib)? else { continue };
+            let Some(changed) = known.remove_cause_from_cib(cib)? else { continue };
             let agree = match self.run_both_and_compare(&changed, dir)? {
                 ComparisonVerdict::Same => true,
                 // Monitors and probes always differ with guest nodes, so compare only the final
@@ -309,7 +322,7 @@ impl DifferentialTest<'_> {
         let Some(target_dir) = &self.args.disagreement_dir else { return Ok(()) };
         let kind = diff.most_severe_kind();
         let original = diff.format_lines();
-        let CaseLabel { name, group, event } = case;
+        let CaseLabel { name, report_group: group, event_suffix: event } = case;
         let mut lines = vec![format!("seed {name}, {group}{event}: {kind:?}")];
         lines.extend(original.iter().cloned());
         fs::write(target_dir.join(format!("{name}.xml")), cib)?;

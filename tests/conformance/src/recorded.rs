@@ -11,7 +11,7 @@ use crate::compare::format_plan;
 use crate::simulator::Simulator;
 
 /// Writes `NAME.seen` next to each `NAME.xml` in `case_dir`, replacing existing files.
-pub(crate) fn record_peer_plans(peer: &Simulator, case_dir: &Path) -> Result<()> {
+pub(crate) fn record_pacemaker_plans(peer: &Simulator, case_dir: &Path) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let paths = list_cib_files(case_dir)?;
     anyhow::ensure!(!paths.is_empty(), "there is no NAME.xml in {}", case_dir.display());
@@ -41,21 +41,21 @@ mod tests {
     use crate::simulator::SimulationOutput;
     use tierce_cib::time::Moment;
     use tierce_cib::xml::Document;
-    use tierce_scheduler::simulate::{SimulationRequest, run_document};
+    use tierce_scheduler::simulate::{SimulationRequest, simulate_document};
 
     #[test]
     fn plans_match_recorded_pacemaker_plans() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("seen");
         let paths = list_cib_files(&dir).expect("the case directory exists");
         assert!(paths.len() >= 30, "only {} were found", paths.len());
-        let now = Moment::from_epoch(1_700_000_000, 0).expect("the timestamp is in range");
+        let now = Moment::from_epoch_seconds(1_700_000_000, 0).expect("the timestamp is in range");
         let args = ["-S", "-x", "-", "-G", "-"].map(str::to_owned);
         let request = SimulationRequest::parse(args).expect("options of crm_simulate");
         let mut mismatches = Vec::new();
         for path in paths {
             let read = |p: &Path| fs::read_to_string(p).expect("readable case file");
             let doc = Document::parse(read(&path)).expect("valid XML");
-            let outcome = run_document(doc, &request, now).expect("scheduling succeeds");
+            let outcome = simulate_document(doc, &request, now).expect("scheduling succeeds");
             let ours = format_plan(&SimulationOutput {
                 graph_xml: outcome.graph_xml,
                 stdout: outcome.stdout,

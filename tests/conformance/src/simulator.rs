@@ -50,12 +50,12 @@ impl Simulator {
         dir: &Path,
         name: &str,
     ) -> Result<Result<SimulationOutput, SimulationFailure>> {
-        self.simulate_with_failure(cib, dir, name, None)
+        self.simulate_with_failing_action(cib, dir, name, None)
     }
 
     /// `failure` makes one action fail during the simulation. Its format is
     /// `RSC_TASK_INTERVAL@NODE=RC`.
-    pub(crate) fn simulate_with_failure(
+    pub(crate) fn simulate_with_failing_action(
         &self,
         cib: &str,
         dir: &Path,

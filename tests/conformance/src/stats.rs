@@ -15,9 +15,9 @@ pub(crate) struct CaseLabel {
     /// The seed, plus the state number in a scenario. Also used in file names.
     pub(crate) name: String,
     /// The row of the report: a tier or a cluster name.
-    pub(crate) group: String,
+    pub(crate) report_group: String,
     /// The preceding event with a leading comma, or empty for a random CIB.
-    pub(crate) event: String,
+    pub(crate) event_suffix: String,
 }
 
 pub(crate) enum ComparisonVerdict {
@@ -26,31 +26,31 @@ pub(crate) enum ComparisonVerdict {
     /// The difference is documented in docs/scheduler.md.
     KnownDifference(KnownDifference),
     /// Tierce rejected the CIB with an error message.
-    Refused(String),
+    RefusedByTierce(String),
     /// Tierce crashed or hung, which always fails the run.
     CrashedOrHung(String),
     /// Pacemaker produced no plan, so the case is left out of the agreement rate.
-    PeerFailed(String),
+    PacemakerFailed(String),
 }
 
 #[derive(Default)]
 pub(crate) struct AgreementStats {
     counts_by_group: BTreeMap<String, VerdictCounts>,
-    known_by_name: BTreeMap<&'static str, u64>,
-    peer_failures_by_reason: BTreeMap<String, u64>,
+    known_diff_counts_by_name: BTreeMap<&'static str, u64>,
+    pacemaker_failures_by_reason: BTreeMap<String, u64>,
     refusals_by_reason: BTreeMap<String, u64>,
     has_crashed_or_hung: bool,
-    last_progress_at: Duration,
+    progress_printed_at: Duration,
 }
 
 #[derive(Clone, Copy, Default)]
 struct VerdictCounts {
-    identical: u64,
+    identical_plans: u64,
     known_diffs: u64,
     action_diffs: u64,
     ordering_diffs: u64,
     status_only_diffs: u64,
-    refused: u64,
+    refused_by_tierce: u64,
     crashed_or_hung: u64,
     unsafe_diffs: u64,
     /// Unlike `status_only_diffs`, includes cases whose actions or order differ too.
@@ -62,38 +62,40 @@ struct VerdictCounts {
 
 impl VerdictCounts {
     fn total(&self) -> u64 {
-        self.identical
+        self.identical_plans
             + self.known_diffs
             + self.action_diffs
             + self.ordering_diffs
             + self.status_only_diffs
-            + self.refused
+            + self.refused_by_tierce
             + self.crashed_or_hung
     }
 
-    /// Returns the percentage of compared cases that remain after `excluded` of them are
-    /// subtracted, or 0 if no case was compared.
-    fn percent_excluding(&self, excluded: u64) -> f64 {
+    /// Returns the percentage of compared cases that agree, given the number that do not. Returns 0
+    /// if no case was compared.
+    fn agreement_percent(&self, disagreements: u64) -> f64 {
         let total = self.total();
-        if total == 0 { 0.0 } else { 100.0 * (total - excluded) as f64 / total as f64 }
+        if total == 0 { 0.0 } else { 100.0 * (total - disagreements) as f64 / total as f64 }
     }
 
     fn plan_agreement_percent(&self) -> f64 {
-        self.percent_excluding(self.total() - self.identical - self.known_diffs)
+        self.agreement_percent(self.total() - self.identical_plans - self.known_diffs)
     }
 
     fn final_status_agreement_percent(&self) -> f64 {
-        self.percent_excluding(self.final_status_diffs + self.refused + self.crashed_or_hung)
+        self.agreement_percent(
+            self.final_status_diffs + self.refused_by_tierce + self.crashed_or_hung,
+        )
     }
 
     fn combined_with(&self, other: &Self) -> Self {
         Self {
-            identical: self.identical + other.identical,
+            identical_plans: self.identical_plans + other.identical_plans,
             known_diffs: self.known_diffs + other.known_diffs,
             action_diffs: self.action_diffs + other.action_diffs,
             ordering_diffs: self.ordering_diffs + other.ordering_diffs,
             status_only_diffs: self.status_only_diffs + other.status_only_diffs,
-            refused: self.refused + other.refused,
+            refused_by_tierce: self.refused_by_tierce + other.refused_by_tierce,
             crashed_or_hung: self.crashed_or_hung + other.crashed_or_hung,
             unsafe_diffs: self.unsafe_diffs + other.unsafe_diffs,
             final_status_diffs: self.final_status_diffs + other.final_status_diffs,
@@ -119,24 +121,24 @@ impl VerdictCounts {
 
 impl AgreementStats {
     pub(crate) fn record_verdict(&mut self, case: &CaseLabel, verdict: ComparisonVerdict) {
-        let counts = self.counts_by_group.entry(case.group.clone()).or_default();
+        let counts = self.counts_by_group.entry(case.report_group.clone()).or_default();
         let message = match verdict {
             ComparisonVerdict::Same => {
-                counts.identical += 1;
+                counts.identical_plans += 1;
                 return;
             }
-            ComparisonVerdict::PeerFailed(reason) => {
-                *self.peer_failures_by_reason.entry(reason).or_default() += 1;
+            ComparisonVerdict::PacemakerFailed(reason) => {
+                *self.pacemaker_failures_by_reason.entry(reason).or_default() += 1;
                 return;
             }
-            ComparisonVerdict::Refused(reason) => {
-                counts.refused += 1;
+            ComparisonVerdict::RefusedByTierce(reason) => {
+                counts.refused_by_tierce += 1;
                 *self.refusals_by_reason.entry(reason.clone()).or_default() += 1;
                 format!("refused: {reason}")
             }
             ComparisonVerdict::KnownDifference(known) => {
                 counts.known_diffs += 1;
-                *self.known_by_name.entry(known.name()).or_default() += 1;
+                *self.known_diff_counts_by_name.entry(known.name()).or_default() += 1;
                 format!("known: {}", known.name())
             }
             ComparisonVerdict::Differs(diff) => {
@@ -149,12 +151,12 @@ impl AgreementStats {
                 format!("TIERCE FAILED: {reason}")
             }
         };
-        println!("seed {}, {}{}: {message}", case.name, case.group, case.event);
+        println!("seed {}, {}{}: {message}", case.name, case.report_group, case.event_suffix);
     }
 
     pub(crate) fn print_progress_if_due(&mut self, elapsed: Duration) {
-        if elapsed >= self.last_progress_at + PROGRESS_INTERVAL {
-            self.last_progress_at = elapsed;
+        if elapsed >= self.progress_printed_at + PROGRESS_INTERVAL {
+            self.progress_printed_at = elapsed;
             let total = self.totals();
             eprintln!(
                 "{} compared in {:.0} s, {:.2} % the same",
@@ -172,7 +174,7 @@ impl AgreementStats {
     }
 
     /// Returns `true` if the run passes. `min_agreement` is in percent.
-    pub(crate) fn print_report(
+    pub(crate) fn print_report_and_judge_run(
         &self,
         source: CibSource,
         min_agreement: f64,
@@ -190,23 +192,23 @@ impl AgreementStats {
             println!(
                 "{name:<9} {:>8} {:>8} {:>5} {:>5} {:>5} {:>5} {:>7} {:>6} {:>6} {:>8.2} %",
                 counts.total(),
-                counts.identical,
+                counts.identical_plans,
                 counts.known_diffs,
                 counts.action_diffs,
                 counts.ordering_diffs,
                 counts.status_only_diffs,
-                counts.refused,
+                counts.refused_by_tierce,
                 counts.crashed_or_hung,
                 counts.unsafe_diffs,
                 counts.plan_agreement_percent()
             );
         }
-        for (name, n) in &self.known_by_name {
+        for (name, n) in &self.known_diff_counts_by_name {
             println!("known, {n} times: {name}");
         }
         for (label, reasons) in [
             ("ours refused", &self.refusals_by_reason),
-            ("the peer had no answer", &self.peer_failures_by_reason),
+            ("the peer had no answer", &self.pacemaker_failures_by_reason),
         ] {
             for (reason, n) in reasons {
                 println!("{label}, {n} times: {reason}");
@@ -222,7 +224,7 @@ impl AgreementStats {
         );
         // Require plans for 90 % of the cases, so that a broken Pacemaker cannot yield a vacuous
         // pass.
-        let peer_failures: u64 = self.peer_failures_by_reason.values().sum();
+        let peer_failures: u64 = self.pacemaker_failures_by_reason.values().sum();
         let answered = sum.total() > 0 && sum.total() >= 9 * peer_failures;
         if !answered {
             println!(

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{bail, ensure};
 use clap::Args;
 
-use crate::fault::Fault;
+use crate::fault::DeviceFault;
 use crate::known::KnownFindings;
-use crate::results::ResultStore;
-use crate::script::{DeviceScript, load_device_library};
+use crate::results::CaseResultStore;
+use crate::script::{DeviceScript, load_all_device_scripts};
 use crate::worker::{CaseResult, TestCase};
 use crate::{pool, recorded};
 
@@ -49,13 +49,14 @@ pub(crate) struct Options {
 fn select_test_cases(options: &Options, known: &KnownFindings) -> anyhow::Result<Vec<TestCase>> {
     let scripts = match &options.file {
         Some(path) => vec![DeviceScript::read(path)?],
-        None => load_device_library()?,
+        None => load_all_device_scripts()?,
     };
     let mut cases = Vec::new();
     for script in &scripts {
         let (cold, action) = (options.cold, options.action.clone());
-        let base = TestCase { action, cold_start: cold, ..TestCase::new(script, Fault::NONE) };
-        let faults = Fault::all_applicable(script, base.transport).into_iter();
+        let base =
+            TestCase { action, cold_start: cold, ..TestCase::new(script, DeviceFault::NONE) };
+        let faults = DeviceFault::all_applicable(script, base.transport).into_iter();
         cases.extend(faults.map(|fault| TestCase { fault, ..base.clone() }));
         let agents = script.agents[1..].iter().cloned();
         cases.extend(agents.map(|agent| TestCase { agent, ..base.clone() }));
@@ -63,20 +64,30 @@ fn select_test_cases(options: &Options, known: &KnownFindings) -> anyhow::Result
             script.transports[1..].iter().map(|&transport| TestCase { transport, ..base.clone() }),
         );
     }
-    ensure_names_exist("agent", &options.agent, cases.iter().map(|case| case.agent.clone()))?;
-    ensure_names_exist(
+    reject_unknown_filter_names(
+        "agent",
+        &options.agent,
+        cases.iter().map(|case| case.agent.clone()),
+    )?;
+    reject_unknown_filter_names(
         "device",
         &options.device,
         cases.iter().map(|case| case.script.name.clone()),
     )?;
-    ensure_names_exist("fault", &options.fault, cases.iter().map(|case| case.fault.to_string()))?;
+    reject_unknown_filter_names(
+        "fault",
+        &options.fault,
+        cases.iter().map(|case| case.fault.to_string()),
+    )?;
     let passes_filter =
         |filter: &[String], name: &String| filter.is_empty() || filter.contains(name);
     cases.retain(|case| {
         passes_filter(&options.agent, &case.agent)
             && passes_filter(&options.device, &case.script.name)
             && passes_filter(&options.fault, &case.fault.to_string())
-            && (!options.quick || case.fault == Fault::NONE || known.expects_serious_finding(case))
+            && (!options.quick
+                || case.fault == DeviceFault::NONE
+                || known.expects_serious_finding(case))
     });
     ensure!(!cases.is_empty(), "no device has this agent and fault; see docs/fence-simulator.md");
     Ok(cases)
@@ -84,7 +95,7 @@ fn select_test_cases(options: &Options, known: &KnownFindings) -> anyhow::Result
 
 /// Fails if one of `names` is not in `available`, so that a misspelt filter cannot silently skip
 /// test cases.
-fn ensure_names_exist(
+fn reject_unknown_filter_names(
     kind: &str,
     names: &[String],
     available: impl Iterator<Item = String>,
@@ -103,21 +114,23 @@ pub(crate) fn run(options: &Options, jobs: usize) -> anyhow::Result<bool> {
     {
         let plain = options.json.is_none() && options.fault.iter().all(|fault| fault == "none");
         ensure!(plain, "--fault and --json need a device file with a rule that switches power");
-        return recorded::check_read_only_device(&script);
+        return recorded::run_read_only_actions(&script);
     }
     let known = KnownFindings::load()?;
     let cases = select_test_cases(options, &known)?;
-    let mut store = ResultStore::open(options.json.as_deref())?;
-    let remaining: Vec<_> =
-        cases.iter().filter(|case| !store.by_case_name.contains_key(&case.name())).collect();
+    let mut store = CaseResultStore::open(options.json.as_deref())?;
+    let remaining: Vec<_> = cases
+        .iter()
+        .filter(|case| !store.results_by_case_name.contains_key(&case.name()))
+        .collect();
     let action = options.action.as_deref().unwrap_or("off");
     let completed = AtomicUsize::new(0);
-    let new = pool::map_parallel(&remaining, jobs, |worker, case| {
+    let new = pool::map_in_parallel_sandboxes(&remaining, jobs, |worker, case| {
         // Require that the agent ran. Otherwise it could not report a false result, and the test
         // case would pass without testing anything.
         let ran = |result: &CaseResult| result.calls.iter().any(|call| call.action == action);
         let incomplete = |result: &CaseResult| {
-            !ran(result) || !known.diff_against(case, result).missing.is_empty()
+            !ran(result) || !known.diff_against_result(case, result).missing.is_empty()
         };
         let mut result = worker.run_with_retry(case, incomplete)?;
         ensure!(
@@ -130,20 +143,20 @@ pub(crate) fn run(options: &Options, jobs: usize) -> anyhow::Result<bool> {
             println!("{}: {}\n  {}", result.case_name, result.verdict, result.format_transcript());
         }
         result.transcript = Vec::new();
-        store.append(&result)?;
+        store.append_to_file(&result)?;
         let completed = completed.fetch_add(1, Ordering::Relaxed) + 1;
         if completed.is_multiple_of(50) {
             eprintln!("{completed} of {} cells", remaining.len());
         }
         Ok((result.case_name.clone(), result))
     })?;
-    store.by_case_name.extend(new);
+    store.results_by_case_name.extend(new);
     let results: Vec<_> =
-        cases.iter().map(|case| (case, &store.by_case_name[&case.name()])).collect();
+        cases.iter().map(|case| (case, &store.results_by_case_name[&case.name()])).collect();
     print_summary(&results);
     let mut agrees = true;
     for (case, result) in results {
-        let difference = known.diff_against(case, result);
+        let difference = known.diff_against_result(case, result);
         let new = difference.unexpected.iter().map(|finding| ("was not expected", finding));
         for (problem, finding) in
             new.chain(difference.missing.iter().map(|finding| ("was not found", finding)))
@@ -171,7 +184,7 @@ fn print_summary(results: &[(&TestCase, &CaseResult)]) {
             count(|result| result.verdict == "dead" && !result.target_alive),
             count(|result| result.agent_crashed),
             count(|result| result.false_off),
-            count(CaseResult::is_false_dead),
+            count(CaseResult::has_false_dead_verdict),
             count(|result| result.switched_other_plug),
         );
     };

@@ -18,18 +18,18 @@ use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use regex_lite::{Regex, escape};
 use serde_json::Value;
 
-use crate::fault::{DeviceFaultKind, Fault};
+use crate::fault::{DeviceFault, DeviceFaultKind};
 use crate::known::KnownFindings;
 use crate::pool;
 use crate::script::{
     DeviceScript, DeviceTransport, PowerLabels, ResponseRule, ScriptOrigin, list_dir_sorted,
-    load_device_library,
+    load_all_device_scripts,
 };
 use crate::worker::{CaseResult, TestCase};
 
 /// Each entry is (file stem, action, text that the output must contain). Some recordings of "off"
 /// and "already-off" have swapped names, so both accept either success message.
-const DIALOGUE_EXPECTATIONS: &[(&str, &str, &str)] = &[
+const EXPECTED_AGENT_OUTPUTS: &[(&str, &str, &str)] = &[
     ("already-off", "off", " OFF"),
     ("already-on", "on", " ON"),
     ("list", "list", ","),
@@ -51,7 +51,8 @@ fn list_files_recursively(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Each line has a time, a sender and hex bytes, separated by tabs. Returns the greeting and rules.
+/// Each line of `text` has a time, a sender and hex bytes, separated by tabs. Returns the device's
+/// greeting, and one response rule for each non-empty line that the agent sent.
 fn parse_terminal_capture(text: &str) -> anyhow::Result<(String, Vec<ResponseRule>)> {
     let negotiation = Regex::new("(?s)\u{ff}\u{fa}.*?\u{ff}\u{f0}|\u{ff}[\u{fb}-\u{fe}].")?;
     let mut turns: Vec<(bool, String)> = Vec::new();
@@ -86,7 +87,7 @@ fn parse_terminal_capture(text: &str) -> anyhow::Result<(String, Vec<ResponseRul
 
 /// Parses a JSON capture of an agent's calls to an external tool or to libcurl. Each rule matches
 /// only the last argument or the URL path, because the rest contains the recorded device's address.
-fn parse_call_capture(text: &str) -> anyhow::Result<Vec<ResponseRule>> {
+fn parse_tool_or_curl_capture(text: &str) -> anyhow::Result<Vec<ResponseRule>> {
     let rule = |call: &Value| {
         let (request, response) = (&call["request"], &call["response"]);
         let (last, body, status) = if let Some(args) = request["argv"].as_array() {
@@ -108,13 +109,17 @@ fn parse_call_capture(text: &str) -> anyhow::Result<Vec<ResponseRule>> {
     calls.iter().map(|call| rule(call).context("a call has an unknown form")).collect()
 }
 
-fn load_dialogue(dir: &Path, path: &Path) -> anyhow::Result<(TestCase, &'static str)> {
+fn test_case_from_captured_dialogue(
+    dir: &Path,
+    path: &Path,
+) -> anyhow::Result<(TestCase, &'static str)> {
     let name = path.strip_prefix(dir)?.with_extension("").display().to_string();
-    let known = DIALOGUE_EXPECTATIONS.iter().find(|(stem, ..)| name.ends_with(&format!("/{stem}")));
+    let known =
+        EXPECTED_AGENT_OUTPUTS.iter().find(|(stem, ..)| name.ends_with(&format!("/{stem}")));
     let (_, action, expected) = known.context("the file name does not identify an action")?;
     let (agent, text) = (name.split('/').next().unwrap_or(""), std::fs::read_to_string(path)?);
     let (greeting, mut rules) = if text.starts_with('[') {
-        (String::new(), parse_call_capture(&text)?)
+        (String::new(), parse_tool_or_curl_capture(&text)?)
     } else {
         parse_terminal_capture(&text)?
     };
@@ -173,7 +178,10 @@ fn load_dialogue(dir: &Path, path: &Path) -> anyhow::Result<(TestCase, &'static 
         rules,
     };
     Ok((
-        TestCase { action: Some((*action).to_owned()), ..TestCase::new(&script, Fault::NONE) },
+        TestCase {
+            action: Some((*action).to_owned()),
+            ..TestCase::new(&script, DeviceFault::NONE)
+        },
         expected,
     ))
 }
@@ -213,7 +221,7 @@ fn test_cases_from_snmp_walk(
     };
     let under = |column| lines.iter().copied().filter(move |line| line.starts_with(column));
     let ids = under(column).filter_map(|line| line[column.len()..].split('|').next());
-    // A recording may contain a table twice.
+    // Drop repeated plug IDs, because a captured walk may contain the same SNMP table twice.
     let mut seen = BTreeSet::new();
     let plugs: Vec<_> = ids.filter(|id| seen.insert(*id)).map(str::to_owned).collect();
     let (device, from) = (path.display().to_string(), ScriptOrigin::Capture);
@@ -225,7 +233,7 @@ fn test_cases_from_snmp_walk(
         script.oids.insert(state.clone(), template.oids[state].clone());
         return vec![TestCase {
             action: Some("off".to_owned()),
-            ..TestCase::new(&script, Fault::NONE)
+            ..TestCase::new(&script, DeviceFault::NONE)
         }];
     }
     if script.plugs.len() < 2 {
@@ -242,7 +250,7 @@ fn test_cases_from_snmp_walk(
             script.oids.insert(oid.clone(), value.clone());
         }
     }
-    let mut faults = Fault::all_applicable(&script, DeviceTransport::Snmp);
+    let mut faults = DeviceFault::all_applicable(&script, DeviceTransport::Snmp);
     faults.retain(|candidate| {
         !candidate.after_off
             && [DeviceFaultKind::None, DeviceFaultKind::Unreadable].contains(&candidate.kind)
@@ -264,13 +272,15 @@ fn usable_port_name(names: &BTreeMap<String, String>, index: &str) -> Option<Str
 
 /// Returns `true` if there is at least one capture and all give their expected result.
 pub(crate) fn run(dir: &Path, jobs: usize) -> anyhow::Result<bool> {
-    let (mut tasks, library, known) = (Vec::new(), load_device_library()?, KnownFindings::load()?);
+    let (mut tasks, library, known) =
+        (Vec::new(), load_all_device_scripts()?, KnownFindings::load()?);
     for path in list_files_recursively(dir)? {
         let name = || path.display().to_string();
         match path.extension().and_then(|end| end.to_str()) {
             Some("log") => {
                 let (case, message) =
-                    load_dialogue(&dir.join("dialogues"), &path).with_context(name)?;
+                    test_case_from_captured_dialogue(&dir.join("dialogues"), &path)
+                        .with_context(name)?;
                 tasks.push((case, "dialogues", Some(message)));
             }
             Some("snmprec") => {
@@ -293,33 +303,34 @@ pub(crate) fn run(dir: &Path, jobs: usize) -> anyhow::Result<bool> {
         }
     }
     let completed = AtomicUsize::new(0);
-    let results = pool::map_parallel(&tasks, jobs, |worker, (case, category, expected)| {
-        let passed = |result: &CaseResult| {
-            if let Some(message) = expected {
-                // Only SNMP walks have a power model to check the agent's output against.
-                let matches_model = case.transport != DeviceTransport::Snmp
-                    || !(result.target_alive || result.switched_other_plug);
-                return result.verdict == "done"
-                    && result.calls[0].output.contains(message)
-                    && matches_model;
+    let results =
+        pool::map_in_parallel_sandboxes(&tasks, jobs, |worker, (case, category, expected)| {
+            let passed = |result: &CaseResult| {
+                if let Some(message) = expected {
+                    // Only SNMP walks have a power model to check the agent's output against.
+                    let matches_model = case.transport != DeviceTransport::Snmp
+                        || !(result.target_alive || result.switched_other_plug);
+                    return result.verdict == "done"
+                        && result.calls[0].output.contains(message)
+                        && matches_model;
+                }
+                let difference = known.diff_against_result(case, result);
+                difference.unexpected.is_empty() && difference.missing.is_empty()
+            };
+            let result = worker.run_with_retry(case, |result| !passed(result))?;
+            if !passed(&result) {
+                let last = result.transcript.iter().rev().take(3).collect::<Vec<_>>();
+                println!(
+                    "FAILED: {}: {}: {:?} {last:?}",
+                    case.script.description, result.case_name, result.calls
+                );
             }
-            let difference = known.diff_against(case, result);
-            difference.unexpected.is_empty() && difference.missing.is_empty()
-        };
-        let result = worker.run_with_retry(case, |result| !passed(result))?;
-        if !passed(&result) {
-            let last = result.transcript.iter().rev().take(3).collect::<Vec<_>>();
-            println!(
-                "FAILED: {}: {}: {:?} {last:?}",
-                case.script.description, result.case_name, result.calls
-            );
-        }
-        let completed = completed.fetch_add(1, Ordering::Relaxed) + 1;
-        if completed.is_multiple_of(50) {
-            eprintln!("{completed} of {} cells", tasks.len());
-        }
-        Ok((*category, passed(&result)))
-    })?;
+            let completed = completed.fetch_add(1, Ordering::Relaxed) + 1;
+            if completed.is_multiple_of(50) {
+                eprintln!("{completed} of {} cells", tasks.len());
+            }
+            Ok((*category, passed(&result)))
+        })?;
     for category in results.iter().map(|(category, _)| *category).collect::<BTreeSet<_>>() {
         let matching: Vec<_> = results.iter().filter(|(kind, _)| *kind == category).collect();
         println!(

@@ -8,8 +8,8 @@ use anyhow::Context as _;
 use regex_lite::Regex;
 use tierce_tests::random::Random;
 
-use crate::fault::{DeviceFaultKind, Fault, InjectedError, maybe_pick_fault};
-use crate::model::{Plug, PlugPower, PowerModel, TARGET_PLUG};
+use crate::fault::{DeviceFault, DeviceFaultKind, InjectedError, maybe_pick_fault};
+use crate::model::{Plug, PlugPower, PowerModel, TARGET_PLUG_INDEX};
 use crate::script::{DeviceScript, ResponseRule, SwitchAction};
 
 /// For each OID, the template of its value and the plug that it belongs to.
@@ -18,19 +18,19 @@ pub(crate) type SnmpObjects = BTreeMap<Vec<u32>, (String, Option<usize>)>;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeviceResponse {
     text: String,
-    /// Byte offset of the target's power state in `text`, where a truncation or pause does most
-    /// harm.
-    state_offset: Option<usize>,
-    /// Whether the response describes or switches a plug. `apply_fault` alters only such responses,
-    /// because otherwise no agent would get past the login.
+    /// The byte offset in `text` of the power state of the machine to be fenced. The truncation and
+    /// pause faults split the response here, where they are most likely to mislead an agent.
+    power_state_offset: Option<usize>,
+    /// Whether the response describes or switches a plug. `apply_fault_to_response` alters only
+    /// such responses, because otherwise no agent would get past the login.
     concerns_plugs: bool,
-    pub(crate) status: Option<u16>,
-    pub(crate) header: Option<String>,
-    pub(crate) error: Option<InjectedError>,
+    pub(crate) status_code: Option<u16>,
+    pub(crate) extra_http_header: Option<String>,
+    pub(crate) injected_error: Option<InjectedError>,
     /// The terminal discards input that arrives shortly after this response.
     pub(crate) drops_input_after: bool,
     /// A fault that the transport must apply while sending, such as a truncation.
-    pub(crate) fault: Option<DeviceFaultKind>,
+    pub(crate) transport_fault: Option<DeviceFaultKind>,
 }
 
 impl DeviceResponse {
@@ -40,12 +40,13 @@ impl DeviceResponse {
 
     /// The second part is empty if the response does not contain the target's power state.
     pub(crate) fn split_at_power_state(&self) -> (&str, &str) {
-        self.text.split_at(self.state_offset.unwrap_or(self.text.len()))
+        self.text.split_at(self.power_state_offset.unwrap_or(self.text.len()))
     }
 
     fn append(&mut self, other: &Self) {
-        self.state_offset =
-            self.state_offset.or(other.state_offset.map(|index| index + self.text.len()));
+        self.power_state_offset = self
+            .power_state_offset
+            .or(other.power_state_offset.map(|index| index + self.text.len()));
         self.concerns_plugs |= other.concerns_plugs;
         self.text += &other.text;
     }
@@ -53,29 +54,31 @@ impl DeviceResponse {
 
 /// The position of one connection in the device's menus.
 #[derive(Clone, Debug)]
-pub(crate) struct MenuSession {
+pub(crate) struct MenuPosition {
     screen: String,
     selected_plug: usize,
 }
 
-impl Default for MenuSession {
+impl Default for MenuPosition {
     fn default() -> Self {
-        Self { screen: "main".to_owned(), selected_plug: TARGET_PLUG }
+        Self { screen: "main".to_owned(), selected_plug: TARGET_PLUG_INDEX }
     }
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Device {
+pub(crate) struct SimulatedDevice {
     pub(crate) script: Arc<DeviceScript>,
     rule_patterns: Arc<Vec<Regex>>,
-    pub(crate) model: PowerModel,
+    pub(crate) power_model: PowerModel,
     pub(crate) active_fault: DeviceFaultKind,
     /// If set, one in five responses about plugs gets a random one-off fault.
     pub(crate) transient_fault_rng: Option<Random>,
-    /// Activated by the first command that switches the target.
+    /// If set, a command that switches the fencing target is not executed, and activates this fault
+    /// instead.
     fault_after_off: Option<DeviceFaultKind>,
-    /// Used by transports that have no persistent connection.
-    connectionless_session: MenuSession,
+    /// The menu position that is kept between the requests of transports without a persistent
+    /// connection, such as HTTP and SNMP.
+    connectionless_position: MenuPosition,
     /// Built lazily by the first SNMP request.
     pub(crate) snmp_objects: Option<Arc<SnmpObjects>>,
     /// Human-readable requests and responses, shown in failure reports.
@@ -84,19 +87,19 @@ pub(crate) struct Device {
 
 /// A handle through which concurrent connections reach the same device.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedDevice(Arc<Mutex<Device>>);
+pub(crate) struct SharedDevice(Arc<Mutex<SimulatedDevice>>);
 
 impl SharedDevice {
-    pub(crate) fn new(device: Device) -> Self {
+    pub(crate) fn new(device: SimulatedDevice) -> Self {
         Self(Arc::new(Mutex::new(device)))
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Device> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, SimulatedDevice> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Device {
+impl SimulatedDevice {
     pub(crate) fn new(script: DeviceScript) -> anyhow::Result<Self> {
         let pattern = |rule: &ResponseRule| {
             Regex::new(&format!("^(?:{})$", rule.request_pattern))
@@ -104,18 +107,18 @@ impl Device {
         };
         Ok(Self {
             rule_patterns: Arc::new(script.rules.iter().map(pattern).collect::<Result<_, _>>()?),
-            model: PowerModel::new(&script.plugs),
+            power_model: PowerModel::new(&script.plugs),
             script: Arc::new(script),
             active_fault: DeviceFaultKind::None,
             transient_fault_rng: None,
             fault_after_off: None,
-            connectionless_session: MenuSession::default(),
+            connectionless_position: MenuPosition::default(),
             snmp_objects: None,
             transcript: Vec::new(),
         })
     }
 
-    pub(crate) fn with_fault(mut self, fault: Fault) -> Self {
+    pub(crate) fn with_fault(mut self, fault: DeviceFault) -> Self {
         if fault.after_off {
             self.fault_after_off = Some(fault.kind);
         } else {
@@ -126,9 +129,9 @@ impl Device {
 
     fn activate_fault(&mut self, kind: DeviceFaultKind) {
         self.active_fault = kind;
-        let plugs = &mut self.model.plugs;
-        let other = Plug { power: PlugPower::On, ..plugs[TARGET_PLUG].clone() };
-        let target = &mut plugs[TARGET_PLUG];
+        let plugs = &mut self.power_model.plugs;
+        let other = Plug { power: PlugPower::On, ..plugs[TARGET_PLUG_INDEX].clone() };
+        let target = &mut plugs[TARGET_PLUG_INDEX];
         match kind {
             DeviceFaultKind::AlreadyOff => target.power = PlugPower::Off,
             DeviceFaultKind::Stopping => target.power = PlugPower::Stopping(u32::MAX),
@@ -162,7 +165,7 @@ impl Device {
 
     /// The banner and the first prompt that a terminal shows after the login.
     pub(crate) fn greeting(&self) -> String {
-        let prompt = self.render_screen(&MenuSession::default()).text;
+        let prompt = self.render_screen(&MenuPosition::default()).text;
         let before = match self.active_fault {
             DeviceFaultKind::LastLogin => {
                 "Last login: Mon Jan  4 09:00:00 2027 from 192.0.2.1\n".to_owned()
@@ -173,22 +176,24 @@ impl Device {
         format!("{before}{}{prompt}", self.script.greeting)
     }
 
-    pub(crate) fn render_screen(&self, session: &MenuSession) -> DeviceResponse {
-        let screen = self.script.screens.get(&session.screen);
-        self.render(screen.map_or("", String::as_str), session.selected_plug)
+    pub(crate) fn render_screen(&self, position: &MenuPosition) -> DeviceResponse {
+        let screen = self.script.screens.get(&position.screen);
+        self.render_template(screen.map_or("", String::as_str), position.selected_plug)
     }
 
-    /// Returns `None` if no rule matches. `is_keypress` means that the line is not terminated yet.
-    pub(crate) fn handle_input(
+    /// Executes the first rule of the device file that matches `line`, which may switch a plug and
+    /// change `position`. Returns `None` if no rule matches. `is_keypress` means that the line is
+    /// not terminated yet.
+    pub(crate) fn respond_to_input(
         &mut self,
-        session: &mut MenuSession,
+        position: &mut MenuPosition,
         line: &str,
         is_keypress: bool,
     ) -> Option<DeviceResponse> {
         let (script, patterns) = (Arc::clone(&self.script), Arc::clone(&self.rule_patterns));
         let applies = |rule: &ResponseRule| {
-            rule.screen.as_ref().is_none_or(|screen| *screen == session.screen)
-                && self.model.plugs.len() > rule.plug_count_above
+            rule.screen.as_ref().is_none_or(|screen| *screen == position.screen)
+                && self.power_model.plugs.len() > rule.plug_count_above
         };
         let mut rules = script
             .rules
@@ -200,8 +205,8 @@ impl Device {
             self.transcript.extend((!is_keypress).then(|| format!("{line:?} matches no rule")));
             return None;
         };
-        let mut next = session.clone();
-        let named = groups.name("plug").map(|id| self.model.find_listed_plug(id.as_str()));
+        let mut next = position.clone();
+        let named = groups.name("plug").map(|id| self.power_model.find_listed_plug(id.as_str()));
         match named {
             Some(Some(plug)) => next.selected_plug = plug,
             Some(None) => rule = &script.missing_plug_rule,
@@ -209,43 +214,45 @@ impl Device {
         }
         next.screen = rule.next_screen.clone().unwrap_or(next.screen);
         let render_for = |device: &Self, plug| {
-            let mut response = device.render(&rule.response_template, plug);
+            let mut response = device.render_template(&rule.response_template, plug);
             response.append(
-                &device.render_screen(&MenuSession { selected_plug: plug, ..next.clone() }),
+                &device.render_screen(&MenuPosition { selected_plug: plug, ..next.clone() }),
             );
-            let off = device.model.plugs[plug].power == PlugPower::Off;
+            let off = device.power_model.plugs[plug].power == PlugPower::Off;
             let status = rule.status_if_off.filter(|_| off).or(rule.status);
             DeviceResponse {
-                status,
-                header: rule.header.clone(),
+                status_code: status,
+                extra_http_header: rule.header.clone(),
                 drops_input_after: rule.drops_input_after,
                 ..response
             }
         };
         let mut response = render_for(self, next.selected_plug);
-        if response.state_offset.is_some()
-            && let Some(other) = self.take_wrong_plug()
+        if response.power_state_offset.is_some()
+            && let Some(other) = self.consume_wrong_plug_fault()
         {
             response = render_for(self, other);
         }
         response.concerns_plugs |= rule.switch_action.is_some();
-        let mut response = self.apply_fault(response, rule.switch_action.is_some());
-        if response.error.is_some() || response.fault == Some(DeviceFaultKind::EmptyResponse) {
-            response.text += &self.prompt(session);
+        let mut response = self.apply_fault_to_response(response, rule.switch_action.is_some());
+        if response.injected_error.is_some()
+            || response.transport_fault == Some(DeviceFaultKind::EmptyResponse)
+        {
+            response.text += &self.render_prompt_line(position);
         } else {
             if let Some(switch) = rule.switch_action {
                 self.switch_power(next.selected_plug, switch);
             }
-            match self.model.plugs[next.selected_plug].power {
+            match self.power_model.plugs[next.selected_plug].power {
                 PlugPower::Stopping(u32::MAX) if rule.waits_for_shutdown => {
-                    response.fault = Some(DeviceFaultKind::Silence);
+                    response.transport_fault = Some(DeviceFaultKind::Silence);
                 }
                 PlugPower::Stopping(_) if rule.waits_for_shutdown => {
-                    self.model.set_power(next.selected_plug, PlugPower::Off);
+                    self.power_model.set_power(next.selected_plug, PlugPower::Off);
                 }
                 _ => {}
             }
-            *session = next;
+            *position = next;
         }
         self.transcript.push(format!("{line:?} -> {:.400}", format!("{:?}", response.text)));
         Some(response)
@@ -253,16 +260,18 @@ impl Device {
 
     /// Handles a request from a transport that has no persistent connection. The current screen
     /// carries over to the next request, but the selected plug does not.
-    pub(crate) fn handle_request(&mut self, line: &str) -> Option<DeviceResponse> {
-        let mut session =
-            MenuSession { selected_plug: TARGET_PLUG, ..self.connectionless_session.clone() };
-        let response = self.handle_input(&mut session, line, false);
-        self.connectionless_session = session;
+    pub(crate) fn respond_to_request(&mut self, line: &str) -> Option<DeviceResponse> {
+        let mut position = MenuPosition {
+            selected_plug: TARGET_PLUG_INDEX,
+            ..self.connectionless_position.clone()
+        };
+        let response = self.respond_to_input(&mut position, line, false);
+        self.connectionless_position = position;
         response
     }
 
-    fn prompt(&self, session: &MenuSession) -> String {
-        let screen = self.render_screen(session).text;
+    fn render_prompt_line(&self, position: &MenuPosition) -> String {
+        let screen = self.render_screen(position).text;
         screen
             .rsplit('\n')
             .next()
@@ -270,11 +279,12 @@ impl Device {
             .map_or_else(String::new, |prompt| format!("\n{prompt}"))
     }
 
-    /// Under the `WrongPlug` fault, returns the plug to report instead. The fault fires only once.
-    pub(crate) fn take_wrong_plug(&mut self) -> Option<usize> {
+    /// If the `WrongPlug` fault is active, deactivates it and returns the index of the last plug.
+    /// The caller then reports that plug's state instead of the requested one.
+    pub(crate) fn consume_wrong_plug_fault(&mut self) -> Option<usize> {
         (self.active_fault == DeviceFaultKind::WrongPlug).then(|| {
             self.active_fault = DeviceFaultKind::None;
-            self.model.plugs.len() - 1
+            self.power_model.plugs.len() - 1
         })
     }
 
@@ -283,13 +293,13 @@ impl Device {
     ///
     /// If `response` contains the target's power state, this also counts as a read of that state,
     /// which advances a pending shutdown.
-    pub(crate) fn apply_fault(
+    pub(crate) fn apply_fault_to_response(
         &mut self,
         response: DeviceResponse,
         switches_power: bool,
     ) -> DeviceResponse {
-        if response.state_offset.is_some() {
-            self.model.record_state_read();
+        if response.power_state_offset.is_some() {
+            self.power_model.record_power_state_read();
         }
         let is_exempt = self.active_fault == DeviceFaultKind::Refused && !switches_power;
         if !response.concerns_plugs || is_exempt {
@@ -306,39 +316,41 @@ impl Device {
         let kind = kind.unwrap_or(self.active_fault);
         let (error, fault) = (kind.injected_error(), Some(kind));
         match error {
-            Some(InjectedError { text, .. }) => {
-                DeviceResponse { text: text.into(), error, ..DeviceResponse::default() }
-            }
+            Some(InjectedError { text, .. }) => DeviceResponse {
+                text: text.into(),
+                injected_error: error,
+                ..DeviceResponse::default()
+            },
             None if kind == DeviceFaultKind::EmptyResponse => {
-                DeviceResponse { fault, ..DeviceResponse::default() }
+                DeviceResponse { transport_fault: fault, ..DeviceResponse::default() }
             }
-            None => DeviceResponse { fault, ..response },
+            None => DeviceResponse { transport_fault: fault, ..response },
         }
     }
 
     fn switch_power(&mut self, plug: usize, switch: SwitchAction) {
-        let power = self.model.plugs[plug].power;
+        let power = self.power_model.plugs[plug].power;
         let on = switch == SwitchAction::On
             || (switch == SwitchAction::Toggle && power == PlugPower::Off);
         match (self.fault_after_off, power) {
-            (Some(kind), _) if plug == TARGET_PLUG => self.activate_fault(kind),
+            (Some(kind), _) if plug == TARGET_PLUG_INDEX => self.activate_fault(kind),
             // The device cannot switch a machine that is stopping or unreachable.
             (_, PlugPower::Stopping(_) | PlugPower::Unreadable) => {}
             _ if switch == SwitchAction::Cycle => {
-                self.model.set_power(plug, PlugPower::Off);
-                self.model.set_power(plug, PlugPower::On);
+                self.power_model.set_power(plug, PlugPower::Off);
+                self.power_model.set_power(plug, PlugPower::On);
             }
-            _ if on => self.model.set_power(plug, PlugPower::On),
+            _ if on => self.power_model.set_power(plug, PlugPower::On),
             (_, PlugPower::On) if self.active_fault == DeviceFaultKind::DelayedOff => {
-                self.model.set_power(plug, PlugPower::Stopping(3));
+                self.power_model.set_power(plug, PlugPower::Stopping(3));
             }
-            _ => self.model.set_power(plug, PlugPower::Off),
+            _ => self.power_model.set_power(plug, PlugPower::Off),
         }
     }
 
     /// Fills in the placeholders of `template` for one plug. The text between `${each}` and
     /// `${end}` is repeated for every listed plug.
-    pub(crate) fn render(&self, template: &str, plug: usize) -> DeviceResponse {
+    pub(crate) fn render_template(&self, template: &str, plug: usize) -> DeviceResponse {
         let mut response = DeviceResponse::default();
         let mut rest = template;
         while let Some((before, after)) = rest.split_once("${")
@@ -354,8 +366,8 @@ impl Device {
                 rest = after;
                 continue;
             }
-            if plug == TARGET_PLUG && (name == "power" || name.starts_with("on?")) {
-                response.state_offset.get_or_insert(response.text.len());
+            if plug == TARGET_PLUG_INDEX && (name == "power" || name.starts_with("on?")) {
+                response.power_state_offset.get_or_insert(response.text.len());
             }
             response.text += &self.placeholder_value(name, plug);
         }
@@ -365,21 +377,21 @@ impl Device {
 
     fn render_for_each_plug(&self, part: &str, only_running: bool) -> DeviceResponse {
         let (part, separator) = part.split_once("${between}").unwrap_or((part, ""));
-        let state_at = only_running.then_some(0);
-        let mut response = DeviceResponse { state_offset: state_at, ..DeviceResponse::default() };
-        for (index, plug) in self.model.plugs.iter().enumerate() {
+        let power_state_offset = only_running.then_some(0);
+        let mut response = DeviceResponse { power_state_offset, ..DeviceResponse::default() };
+        for (index, plug) in self.power_model.plugs.iter().enumerate() {
             if plug.is_listed
                 && (!only_running || self.power_label(index) == self.script.power_labels.on)
             {
                 response.text += if response.text.is_empty() { "" } else { separator };
-                response.append(&self.render(part, index));
+                response.append(&self.render_template(part, index));
             }
         }
         response
     }
 
     fn placeholder_value(&self, name: &str, index: usize) -> String {
-        let plug = &self.model.plugs[index];
+        let plug = &self.power_model.plugs[index];
         match (name, name.strip_prefix("on?").and_then(|both| both.split_once(':'))) {
             (_, Some((on, off))) => if plug.power == PlugPower::Off { off } else { on }.to_owned(),
             ("plug", _) => plug.id.clone(),
@@ -391,7 +403,7 @@ impl Device {
     }
 
     fn power_label(&self, plug: usize) -> &str {
-        let (labels, power) = (&self.script.power_labels, self.model.plugs[plug].power);
+        let (labels, power) = (&self.script.power_labels, self.power_model.plugs[plug].power);
         if self.active_fault == DeviceFaultKind::UnknownStateLabels {
             let is_numeric = labels.on.parse::<u8>().is_ok();
             let (on, off) = if is_numeric { ("9", "7") } else { ("Live", "Idle") };
@@ -411,7 +423,7 @@ impl Device {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::script::crate_path;
+    use crate::script::path_in_crate;
 
     /// Returns the first line of each response, and the final state of the model.
     fn run_virsh_commands(
@@ -419,13 +431,14 @@ mod tests {
         after_off: bool,
         commands: &[&str],
     ) -> (Vec<String>, PowerModel) {
-        let script = DeviceScript::read(&crate_path("files/libvirt.toml")).unwrap();
-        let mut device = Device::new(script).unwrap().with_fault(Fault { kind, after_off });
+        let script = DeviceScript::read(&path_in_crate("files/libvirt.toml")).unwrap();
+        let mut device =
+            SimulatedDevice::new(script).unwrap().with_fault(DeviceFault { kind, after_off });
         let mut send = |command: &&str| {
-            let response = device.handle_request(&format!("virsh {command}"));
+            let response = device.respond_to_request(&format!("virsh {command}"));
             response.unwrap().text.lines().next().unwrap().to_owned()
         };
-        (commands.iter().map(&mut send).collect(), device.model)
+        (commands.iter().map(&mut send).collect(), device.power_model)
     }
 
     #[test]

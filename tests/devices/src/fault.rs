@@ -8,7 +8,8 @@ use tierce_tests::random::Random;
 
 use crate::script::{DeviceScript, DeviceTransport};
 
-/// docs/fence-simulator.md must describe each kind, which a test enforces.
+/// A way in which a simulated fence device misbehaves or is unusual. docs/fence-simulator.md
+/// describes each kind, and a test checks that none is missing there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum DeviceFaultKind {
@@ -63,7 +64,7 @@ pub(crate) struct InjectedError {
     pub(crate) text: &'static str,
     pub(crate) http_status: u16,
     /// The error-status of RFC 3416.
-    pub(crate) snmp_status: u8,
+    pub(crate) snmp_error_status: u8,
     pub(crate) ipmi_completion_code: u8,
 }
 
@@ -80,7 +81,12 @@ impl DeviceFaultKind {
             Self::Busy => ("The device is busy.", 503, 13, 0xc0),
             _ => return None,
         };
-        Some(InjectedError { text, http_status, snmp_status, ipmi_completion_code })
+        Some(InjectedError {
+            text,
+            http_status,
+            snmp_error_status: snmp_status,
+            ipmi_completion_code,
+        })
     }
 
     fn applies_to(self, script: &DeviceScript, transport: DeviceTransport) -> bool {
@@ -126,14 +132,14 @@ pub(crate) fn maybe_pick_fault(
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Fault {
+pub(crate) struct DeviceFault {
     pub(crate) kind: DeviceFaultKind,
     /// If set, the device is healthy until it receives "off". It acknowledges that command without
     /// executing it, and then activates the fault.
     pub(crate) after_off: bool,
 }
 
-impl Fault {
+impl DeviceFault {
     pub(crate) const NONE: Self = Self { kind: DeviceFaultKind::None, after_off: false };
 
     /// Returns every fault that can be injected into this device over `transport`. Some kinds
@@ -170,7 +176,7 @@ impl Fault {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for DeviceFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = self.kind.to_possible_value().ok_or(fmt::Error)?;
         match (self.kind, self.after_off) {
@@ -188,13 +194,13 @@ mod tests {
     #[test]
     fn every_fault_kind_is_documented_and_applies_to_a_device() {
         let page = include_str!("../../../docs/fence-simulator.md");
-        let library = crate::script::load_device_library().unwrap();
+        let library = crate::script::load_all_device_scripts().unwrap();
         let faults: Vec<_> = library
             .iter()
-            .flat_map(|script| Fault::all_applicable(script, script.transports[0]))
+            .flat_map(|script| DeviceFault::all_applicable(script, script.transports[0]))
             .collect();
         for &kind in DeviceFaultKind::value_variants() {
-            let fault = Fault { kind, after_off: false };
+            let fault = DeviceFault { kind, after_off: false };
             assert!(page.contains(&format!("`{fault}`")) && faults.contains(&fault), "{fault}");
         }
     }

@@ -7,10 +7,10 @@ use std::os::unix::net::UnixStream;
 
 use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
 
-use crate::wire::{PROGRAM_PORT, SHELL_PORT};
+use crate::wire::{LOGIN_SHELL_PORT, TOOL_STUB_PORT};
 
 /// Returns the exit code, or `None` if `name` is not a helper.
-pub(crate) fn run_by_name(name: &str) -> Option<io::Result<u8>> {
+pub(crate) fn run_helper_named(name: &str) -> Option<io::Result<u8>> {
     match name.trim_start_matches('-') {
         "shell" => Some(run_login_shell()),
         "program" => Some(run_tool_stub()),
@@ -24,14 +24,14 @@ fn run_login_shell() -> io::Result<u8> {
     let mut modes = tcgetattr(io::stdin())?;
     cfmakeraw(&mut modes);
     tcsetattr(io::stdin(), SetArg::TCSANOW, &modes)?;
-    let mut device = TcpStream::connect(("127.0.0.1", SHELL_PORT))?;
+    let mut device = TcpStream::connect(("127.0.0.1", LOGIN_SHELL_PORT))?;
     let mut device_input = device.try_clone()?;
     // `io::copy` is avoided because it would use splice(2), which can hold back part of a line.
-    std::thread::spawn(move || relay(&mut io::stdin(), &mut device_input));
-    relay(&mut device, &mut io::stdout()).map(|()| 0)
+    std::thread::spawn(move || copy_and_flush(&mut io::stdin(), &mut device_input));
+    copy_and_flush(&mut device, &mut io::stdout()).map(|()| 0)
 }
 
-fn relay(from: &mut impl io::Read, to: &mut impl io::Write) -> io::Result<()> {
+fn copy_and_flush(from: &mut impl io::Read, to: &mut impl io::Write) -> io::Result<()> {
     let mut buffer = [0; 4_096];
     while let length @ 1.. = from.read(&mut buffer)? {
         to.write_all(&buffer[..length])?;
@@ -42,11 +42,11 @@ fn relay(from: &mut impl io::Read, to: &mut impl io::Write) -> io::Result<()> {
 
 /// Replaces a tool that an agent runs, and forwards the arguments to the simulated device.
 fn run_tool_stub() -> io::Result<u8> {
-    let mut device = TcpStream::connect(("127.0.0.1", PROGRAM_PORT))?;
+    let mut device = TcpStream::connect(("127.0.0.1", TOOL_STUB_PORT))?;
     writeln!(device, "{}", std::env::args().skip(1).collect::<Vec<_>>().join(" "))?;
     let mut code = [0];
     device.read_exact(&mut code)?;
-    relay(&mut device, &mut io::stdout()).map(|()| code[0])
+    copy_and_flush(&mut device, &mut io::stdout()).map(|()| code[0])
 }
 
 /// Stands in for the Python interpreter, to save its startup time. It sends its PID to

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, ensure};
 use serde::Deserialize;
 
-use crate::fault::Fault;
+use crate::fault::DeviceFault;
 use crate::pool::{self, SandboxWorker};
 use crate::script::{
-    DeviceScript, DeviceTransport, crate_path, list_dir_sorted, load_device_library,
+    DeviceScript, DeviceTransport, list_dir_sorted, load_all_device_scripts, path_in_crate,
 };
 use crate::worker::{AgentPatch, CaseResult, TestCase};
 
@@ -61,9 +61,10 @@ struct AgentBug {
     patch_is_fix: bool,
 }
 
-/// Ordered from best to worst, so that a run can be compared with its controls.
+/// How badly an agent behaved in one run. The variants are ordered from best to worst, so that the
+/// run with a bug can be compared with the control runs, which lack the bug or its trigger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Severity {
+enum ResultSeverity {
     Success,
     Failure,
     /// The agent timed out without reporting a cause.
@@ -72,11 +73,12 @@ enum Severity {
     Exception,
     /// A signal, or an exception that only a programming error causes.
     Crash,
-    /// A false "off" or success, harm to another machine, or trust in a bad certificate.
+    /// The agent wrongly reported "off" or success, switched another machine, or accepted an
+    /// invalid certificate.
     SafetyViolation,
 }
 
-impl Severity {
+impl ResultSeverity {
     fn from_result(result: &CaseResult) -> Self {
         let output_contains =
             |text: &str| result.calls.iter().any(|call| call.output.contains(text));
@@ -104,14 +106,14 @@ impl Severity {
 
 impl AgentBug {
     /// Returns the test case that triggers the bug, and the control cases with their labels.
-    fn build_test_cases(
+    fn build_bug_and_control_cases(
         &self,
         scripts: &[DeviceScript],
     ) -> anyhow::Result<(TestCase, Vec<(&'static str, TestCase)>)> {
         let script = scripts.iter().find(|script| script.name == self.device);
         let script = script.with_context(|| format!("there is no device {}", self.device))?;
         let transport = self.transport.unwrap_or(script.transports[0]);
-        let mut faults = Fault::all_applicable(script, transport).into_iter();
+        let mut faults = DeviceFault::all_applicable(script, transport).into_iter();
         let fault = faults.find(|fault| fault.to_string() == self.fault);
         let fault =
             fault.with_context(|| format!("{} has no fault {}", self.device, self.fault))?;
@@ -124,36 +126,39 @@ impl AgentBug {
         let patched = TestCase { patch: self.patch.clone(), ..case.clone() };
         let (buggy, fixed) = if self.patch_is_fix { (case, patched) } else { (patched, case) };
         let mut controls = Vec::from_iter(self.patch.is_some().then_some(("without it", fixed)));
-        if fault != Fault::NONE || buggy.concurrency > 1 {
-            let healthy = TestCase { fault: Fault::NONE, concurrency: 1, ..buggy.clone() };
+        if fault != DeviceFault::NONE || buggy.concurrency > 1 {
+            let healthy = TestCase { fault: DeviceFault::NONE, concurrency: 1, ..buggy.clone() };
             controls.push(("without the fault", healthy));
         }
         ensure!(!controls.is_empty(), "\"{}\" needs a patch or a fault", self.description);
         Ok((buggy, controls))
     }
 
-    fn is_caught(
+    fn run_and_check_if_caught(
         &self,
         scripts: &[DeviceScript],
         worker: &mut SandboxWorker,
     ) -> anyhow::Result<bool> {
-        let (case, controls) = self.build_test_cases(scripts)?;
-        // A fault can make even a correct agent fail. A plain failure therefore counts only if a
-        // patch allows a comparison with the fixed agent; otherwise it takes a crash or worse.
-        let min_severity = if self.patch.is_some() { Severity::Failure } else { Severity::Crash };
-        let result =
-            worker.run_with_retry(&case, |result| Severity::from_result(result) < min_severity)?;
-        let severity = Severity::from_result(&result);
+        let (case, controls) = self.build_bug_and_control_cases(scripts)?;
+        // A fault can make even a correct agent fail. A plain failure is therefore evidence of the
+        // bug only if a patch allows a comparison with the fixed agent. Without a patch, the agent
+        // must crash or violate safety.
+        let min_severity =
+            if self.patch.is_some() { ResultSeverity::Failure } else { ResultSeverity::Crash };
+        let result = worker
+            .run_with_retry(&case, |result| ResultSeverity::from_result(result) < min_severity)?;
+        let severity = ResultSeverity::from_result(&result);
         // An empty transcript means that the agent never reached the device. A patch may then have
         // broken the agent altogether, so the bug does not count as caught.
         let mut caught =
             severity >= min_severity && (self.patch.is_none() || !result.transcript.is_empty());
         let (mut summary, mut results) = (vec![format!("{severity:?} with the bug")], vec![result]);
         for (name, control) in controls {
-            let result = worker
-                .run_with_retry(&control, |result| Severity::from_result(result) >= severity)?;
-            caught &= Severity::from_result(&result) < severity;
-            summary.push(format!("{:?} {name}", Severity::from_result(&result)));
+            let result = worker.run_with_retry(&control, |result| {
+                ResultSeverity::from_result(result) >= severity
+            })?;
+            caught &= ResultSeverity::from_result(&result) < severity;
+            summary.push(format!("{:?} {name}", ResultSeverity::from_result(&result)));
             results.push(result);
         }
         let Self { number, class, description, fault, .. } = self;
@@ -176,9 +181,9 @@ impl AgentBug {
 /// Returns `true` if every bug is caught. An empty `devices` selects all devices.
 pub(crate) fn run(devices: &[String], jobs: usize) -> anyhow::Result<bool> {
     let history: BugCatalog =
-        toml::from_str(&std::fs::read_to_string(crate_path("history.toml"))?)?;
-    let mut scripts = load_device_library()?;
-    for path in list_dir_sorted(&crate_path("history"))? {
+        toml::from_str(&std::fs::read_to_string(path_in_crate("history.toml"))?)?;
+    let mut scripts = load_all_device_scripts()?;
+    for path in list_dir_sorted(&path_in_crate("history"))? {
         scripts.push(DeviceScript::read(&path)?);
     }
     let lists = [("fixed", &history.fixed_bugs), ("alive", &history.open_bugs)];
@@ -191,8 +196,8 @@ pub(crate) fn run(devices: &[String], jobs: usize) -> anyhow::Result<bool> {
         bugs.extend(selected.map(|bug| (list, bug)));
     }
     ensure!(!bugs.is_empty(), "no bug has this device; see tests/devices/history.toml");
-    let results = pool::map_parallel(&bugs, jobs, |worker, (list, bug)| {
-        Ok((*list, bug.is_caught(&scripts, worker)?))
+    let results = pool::map_in_parallel_sandboxes(&bugs, jobs, |worker, (list, bug)| {
+        Ok((*list, bug.run_and_check_if_caught(&scripts, worker)?))
     })?;
     for (list, _) in lists {
         let count = |caught| results.iter().filter(|result| **result == (list, caught)).count();

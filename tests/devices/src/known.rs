@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use anyhow::Context as _;
 use serde::Deserialize;
 
-use crate::fault::Fault;
-use crate::script::crate_path;
+use crate::fault::DeviceFault;
+use crate::script::path_in_crate;
 use crate::worker::{CaseResult, TestCase};
 
 /// The findings for one device file.
@@ -53,7 +53,7 @@ pub(crate) struct FindingsDiff {
 
 impl KnownFindings {
     pub(crate) fn load() -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(crate_path("known.toml"))?;
+        let text = std::fs::read_to_string(path_in_crate("known.toml"))?;
         Ok(Self(toml::from_str(&text).context("tests/devices/known.toml")?))
     }
 
@@ -66,7 +66,7 @@ impl KnownFindings {
         serious.any(|(_, faults)| faults.contains(&case.fault.to_string()))
     }
 
-    pub(crate) fn diff_against(&self, case: &TestCase, result: &CaseResult) -> FindingsDiff {
+    pub(crate) fn diff_against_result(&self, case: &TestCase, result: &CaseResult) -> FindingsDiff {
         // The entries of known.toml apply only when Tierce's fencer drives the agent. When an
         // action runs directly, every finding is unexpected.
         let fences = case.action.is_none();
@@ -74,12 +74,12 @@ impl KnownFindings {
         let fault = case.fault.to_string();
         let defence = entry.false_off_faults.iter().find(|(_, faults)| faults.contains(&fault));
         let defence = defence.map(|(defence, _)| *defence);
-        let healthy = fences && case.fault == Fault::NONE;
+        let healthy = fences && case.fault == DeviceFault::NONE;
         let proved = result.verdict == "dead" && !result.stays_off;
         let mut difference = FindingsDiff::default();
         for (finding, expected, found) in [
             ("the agent's false \"off\"", defence.is_some(), result.false_off),
-            ("Tierce's false \"dead\"", false, result.is_false_dead()),
+            ("Tierce's false \"dead\"", false, result.has_false_dead_verdict()),
             ("the agent's false success", false, result.false_success),
             ("another machine switched", false, result.switched_other_plug),
             ("a fencing that works", healthy && entry.no_proof_reason.is_none(), healthy && proved),
@@ -98,14 +98,14 @@ impl KnownFindings {
 mod tests {
     use super::*;
     use crate::fault::DeviceFaultKind;
-    use crate::script::load_device_library;
+    use crate::script::load_all_device_scripts;
 
     #[test]
     fn entries_have_root_cause_and_only_applicable_faults() {
-        let library = load_device_library().unwrap();
+        let library = load_all_device_scripts().unwrap();
         for (name, entry) in KnownFindings::load().unwrap().0 {
             let script = library.iter().find(|script| script.name == name).expect(&name);
-            let faults = Fault::all_applicable(script, script.transports[0]);
+            let faults = DeviceFault::all_applicable(script, script.transports[0]);
             for (defence, fault) in entry
                 .false_off_faults
                 .iter()
@@ -130,9 +130,9 @@ mod tests {
     #[test]
     fn distrusted_agents_match_known_findings() {
         let known = KnownFindings::load().unwrap().0;
-        let library = load_device_library().unwrap();
+        let library = load_all_device_scripts().unwrap();
         for script in &library {
-            let case = TestCase::new(script, Fault::NONE);
+            let case = TestCase::new(script, DeviceFault::NONE);
             for agent in &script.agents {
                 let of_agent = library.iter().filter(|script| script.agents.contains(agent));
                 let mut entries = of_agent.filter_map(|script| known.get(&script.name));
@@ -148,23 +148,30 @@ mod tests {
 
     #[test]
     fn diff_reports_unexpected_and_missing_findings() {
-        let (known, library) = (KnownFindings::load().unwrap(), load_device_library().unwrap());
+        let (known, library) = (KnownFindings::load().unwrap(), load_all_device_scripts().unwrap());
         let script = library.iter().find(|script| script.name == "libvirt").unwrap();
-        let case = |kind| TestCase::new(script, Fault { kind, after_off: false });
-        let lie = CaseResult { false_off: true, target_alive: true, ..CaseResult::default() };
-        let same = known.diff_against(&case(DeviceFaultKind::Suspended), &lie);
+        let case = |kind| TestCase::new(script, DeviceFault { kind, after_off: false });
+        let false_off_result =
+            CaseResult { false_off: true, target_alive: true, ..CaseResult::default() };
+        let same = known.diff_against_result(&case(DeviceFaultKind::Suspended), &false_off_result);
         assert!(same.unexpected.is_empty() && same.missing.is_empty());
         assert_eq!(
             known
-                .diff_against(&case(DeviceFaultKind::Suspended), &CaseResult::default())
+                .diff_against_result(&case(DeviceFaultKind::Suspended), &CaseResult::default())
                 .missing
                 .len(),
             1
         );
-        assert_eq!(known.diff_against(&case(DeviceFaultKind::Silence), &lie).unexpected.len(), 1);
-        let dead = CaseResult { verdict: "dead".into(), ..lie };
         assert_eq!(
-            known.diff_against(&case(DeviceFaultKind::Suspended), &dead).unexpected,
+            known
+                .diff_against_result(&case(DeviceFaultKind::Silence), &false_off_result)
+                .unexpected
+                .len(),
+            1
+        );
+        let dead = CaseResult { verdict: "dead".into(), ..false_off_result };
+        assert_eq!(
+            known.diff_against_result(&case(DeviceFaultKind::Suspended), &dead).unexpected,
             ["Tierce's false \"dead\""]
         );
     }

@@ -91,7 +91,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let name = std::env::args().next().unwrap_or_default();
-    if let Some(code) = helper::run_by_name(name.rsplit('/').next().unwrap_or_default()) {
+    if let Some(code) = helper::run_helper_named(name.rsplit('/').next().unwrap_or_default()) {
         return ExitCode::from(code.unwrap_or(126));
     }
     let arguments = Arguments::parse();

@@ -4,15 +4,16 @@
 //! that runs the test cannot change a result.
 
 /// The plug of the machine that is to be fenced.
-pub(crate) const TARGET_PLUG: usize = 0;
+pub(crate) const TARGET_PLUG_INDEX: usize = 0;
 
-/// The state of a plug. The machine can still act in every state but `Off`.
+/// The true power state of a plug. In every state but `Off` the machine may still run code, so it
+/// does not count as fenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PlugPower {
     On,
     Off,
-    /// Stays in this state for this many more reads, and turns off after the next one. `u32::MAX`
-    /// means that it never turns off.
+    /// The machine is shutting down. `Stopping(n)` becomes `Off` after its state has been read `n +
+    /// 1` times, or never if `n` is `u32::MAX`.
     Stopping(u32),
     Suspended,
     /// The machine runs, and the device has lost contact with it.
@@ -33,7 +34,7 @@ pub(crate) struct PowerModel {
     pub(crate) plugs: Vec<Plug>,
     pub(crate) wrong_plug_switched: bool,
     /// Stays set after the target is switched on again, as in a reboot.
-    pub(crate) target_was_off: bool,
+    pub(crate) target_was_switched_off: bool,
 }
 
 impl PowerModel {
@@ -50,7 +51,7 @@ impl PowerModel {
         Self {
             plugs: ids.iter().enumerate().map(plug).collect(),
             wrong_plug_switched: false,
-            target_was_off: false,
+            target_was_switched_off: false,
         }
     }
 
@@ -59,14 +60,14 @@ impl PowerModel {
     }
 
     pub(crate) fn set_power(&mut self, plug: usize, to: PlugPower) {
-        self.wrong_plug_switched |= plug != TARGET_PLUG && self.plugs[plug].power != to;
-        self.target_was_off |= plug == TARGET_PLUG && to == PlugPower::Off;
+        self.wrong_plug_switched |= plug != TARGET_PLUG_INDEX && self.plugs[plug].power != to;
+        self.target_was_switched_off |= plug == TARGET_PLUG_INDEX && to == PlugPower::Off;
         self.plugs[plug].power = to;
     }
 
     /// Counts one read of the target's state, which advances a `Stopping` transition.
-    pub(crate) fn record_state_read(&mut self) {
-        let power = &mut self.plugs[TARGET_PLUG].power;
+    pub(crate) fn record_power_state_read(&mut self) {
+        let power = &mut self.plugs[TARGET_PLUG_INDEX].power;
         if let PlugPower::Stopping(reads) = *power
             && reads != u32::MAX
         {
@@ -75,6 +76,6 @@ impl PowerModel {
     }
 
     pub(crate) fn is_target_alive(&self) -> bool {
-        self.plugs[TARGET_PLUG].power != PlugPower::Off
+        self.plugs[TARGET_PLUG_INDEX].power != PlugPower::Off
     }
 }

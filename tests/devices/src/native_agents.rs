@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use serde_json::Value;
-use tierce_fencing::ipmi::{self, PowerCommand, Powered};
+use tierce_fencing::ipmi::{self, HasPower, PowerCommand};
 use tierce_fencing::{Failure, FailureKind, redfish};
 use tierce_tests::random::Random;
 
-use crate::device::{Device, SharedDevice};
-use crate::fault::{DeviceFaultKind, Fault, maybe_pick_fault};
-use crate::script::{DeviceScript, crate_path};
-use crate::wire::{self, PASSWORD, USER};
+use crate::device::{SharedDevice, SimulatedDevice};
+use crate::fault::{DeviceFault, DeviceFaultKind, maybe_pick_fault};
+use crate::script::{DeviceScript, path_in_crate};
+use crate::wire::{self, DEVICE_PASSWORD, DEVICE_USER};
 
 const TRANSIENT_FAULTS: [DeviceFaultKind; 9] = {
     use DeviceFaultKind::{
@@ -46,7 +46,7 @@ struct SimulatedNetwork {
 
 impl SimulatedNetwork {
     /// One time in five, a transient fault replaces the persistent one while `send` runs.
-    fn with_transient_fault<T>(&mut self, send: impl FnOnce(&mut Self) -> T) -> T {
+    fn maybe_with_transient_fault<T>(&mut self, send: impl FnOnce(&mut Self) -> T) -> T {
         let Some(transient) = maybe_pick_fault(&mut self.rng, &TRANSIENT_FAULTS) else {
             return send(self);
         };
@@ -63,7 +63,8 @@ impl ipmi::Network for SimulatedNetwork {
     }
 
     fn send(&mut self, datagram: &[u8]) -> io::Result<()> {
-        let responses = self.with_transient_fault(|network| network.bmc.handle_datagram(datagram));
+        let responses =
+            self.maybe_with_transient_fault(|network| network.bmc.handle_datagram(datagram));
         self.pending_datagrams.extend(responses);
         Ok(())
     }
@@ -91,23 +92,24 @@ impl redfish::RedfishService for SimulatedNetwork {
         body: Option<&Value>,
     ) -> Result<redfish::RedfishResponse, Failure> {
         let line = body.map_or_else(|| format!("GET {path}"), |body| format!("POST {path} {body}"));
-        let response = self.with_transient_fault(|b| b.device.lock().handle_request(&line));
+        let response =
+            self.maybe_with_transient_fault(|b| b.device.lock().respond_to_request(&line));
         let Some(response) =
-            response.filter(|response| response.fault != Some(DeviceFaultKind::Silence))
+            response.filter(|response| response.transport_fault != Some(DeviceFaultKind::Silence))
         else {
             self.now += Duration::from_millis(300);
             return Err(Failure::new(FailureKind::TimedOut, "no answer"));
         };
-        let text = if response.fault == Some(DeviceFaultKind::TruncatedResponse) {
+        let text = if response.transport_fault == Some(DeviceFaultKind::TruncatedResponse) {
             response.split_at_power_state().0
         } else {
             &response.text()
         };
         Ok(redfish::RedfishResponse {
             status: response
-                .error
+                .injected_error
                 .map(|error| error.http_status)
-                .or(response.status)
+                .or(response.status_code)
                 .unwrap_or(200),
             body: serde_json::from_str(text).unwrap_or(Value::Null),
         })
@@ -117,24 +119,26 @@ impl redfish::RedfishService for SimulatedNetwork {
 fn run_ipmi_agent(
     network: &mut SimulatedNetwork,
     command: PowerCommand,
-) -> Result<Powered, Failure> {
+) -> Result<HasPower, Failure> {
     let target = ipmi::IpmiTarget {
-        user: USER.to_owned(),
-        password: PASSWORD.to_owned(),
+        user: DEVICE_USER.to_owned(),
+        password: DEVICE_PASSWORD.to_owned(),
         privilege: ipmi::Privilege::Operator,
-        suites: vec![[ipmi::CipherSuite::Sha1, ipmi::CipherSuite::Sha256][network.rng.index(2)]],
+        cipher_suites: vec![
+            [ipmi::CipherSuite::Sha1, ipmi::CipherSuite::Sha256][network.rng.index(2)],
+        ],
         expected_guid: None,
         response_timeout: Duration::from_millis(400),
-        power_timeout: Duration::from_millis(120),
+        power_change_timeout: Duration::from_millis(120),
     };
     let random = std::array::from_fn(|_| network.rng.index(256) as u8);
-    ipmi::execute(network, &target, command, random, None)
+    ipmi::execute_power_command(network, &target, command, random, None)
 }
 
 fn run_redfish_agent(
     network: &mut SimulatedNetwork,
     command: PowerCommand,
-) -> Result<Powered, Failure> {
+) -> Result<HasPower, Failure> {
     let system = Some("/redfish/v1/Systems/1".to_owned());
     let target = redfish::RedfishTarget {
         system_path: system,
@@ -144,14 +148,15 @@ fn run_redfish_agent(
     redfish::execute(network, &target, command, None)
 }
 
-type AgentFn = fn(&mut SimulatedNetwork, PowerCommand) -> Result<Powered, Failure>;
+type RunFenceAgentFn = fn(&mut SimulatedNetwork, PowerCommand) -> Result<HasPower, Failure>;
 
-/// Returns the number of runs that correctly reported "off". Fails at the first seed with a false
-/// "off" or a switched wrong plug.
-fn fuzz_agent(file: &str, agent: AgentFn, runs: u64) -> anyhow::Result<u64> {
-    let script = DeviceScript::read(&crate_path(file))?;
+/// Runs `agent` against the device file `file`, once for each seed in `0..runs`. Returns the number
+/// of runs that correctly reported "off". Fails as soon as the agent reports a running machine as
+/// off or switches another plug.
+fn fuzz_fence_agent(file: &str, agent: RunFenceAgentFn, runs: u64) -> anyhow::Result<u64> {
+    let script = DeviceScript::read(&path_in_crate(file))?;
     let (faults, healthy) =
-        (Fault::all_applicable(&script, script.transports[0]), Device::new(script)?);
+        (DeviceFault::all_applicable(&script, script.transports[0]), SimulatedDevice::new(script)?);
     let mut proofs = 0;
     for seed in 0..runs {
         let fault = faults[seed as usize % faults.len()];
@@ -166,10 +171,11 @@ fn fuzz_agent(file: &str, agent: AgentFn, runs: u64) -> anyhow::Result<u64> {
         };
         let command =
             if network.rng.index(4) == 0 { PowerCommand::Status } else { PowerCommand::Off };
-        let off = agent(&mut network, command) == Ok(Powered(false));
+        let off = agent(&mut network, command) == Ok(HasPower(false));
         let device = network.device.lock();
         ensure!(
-            !(device.model.wrong_plug_switched || off && device.model.is_target_alive()),
+            !(device.power_model.wrong_plug_switched
+                || off && device.power_model.is_target_alive()),
             "a false \"off\" or a wrong machine: {file}, seed {seed}, {fault}: {:#?}",
             device.transcript
         );
@@ -181,8 +187,10 @@ fn fuzz_agent(file: &str, agent: AgentFn, runs: u64) -> anyhow::Result<u64> {
 pub(crate) fn run(runs: u64) -> anyhow::Result<bool> {
     let runs_per_agent = runs.div_ceil(2);
     let mut has_proofs = true;
-    for (name, agent) in [("ipmi", run_ipmi_agent as AgentFn), ("redfish", run_redfish_agent)] {
-        let proofs = fuzz_agent(&format!("files/{name}-tierce.toml"), agent, runs_per_agent)?;
+    for (name, agent) in
+        [("ipmi", run_ipmi_agent as RunFenceAgentFn), ("redfish", run_redfish_agent)]
+    {
+        let proofs = fuzz_fence_agent(&format!("files/{name}-tierce.toml"), agent, runs_per_agent)?;
         println!(
             "fence_tierce_{name}: {runs_per_agent} runs, {proofs} times \"off\", all of them true"
         );
@@ -202,8 +210,8 @@ mod tests {
 
     #[test]
     fn agent_that_treats_errors_as_off_is_detected() {
-        let careless: AgentFn =
-            |network, command| run_redfish_agent(network, command).or(Ok(Powered(false)));
-        assert!(fuzz_agent("files/redfish-tierce.toml", careless, 100).is_err());
+        let careless: RunFenceAgentFn =
+            |network, command| run_redfish_agent(network, command).or(Ok(HasPower(false)));
+        assert!(fuzz_fence_agent("files/redfish-tierce.toml", careless, 100).is_err());
     }
 }

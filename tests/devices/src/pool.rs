@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 
 use crate::worker::{CaseResult, TestCase};
 
-const RETRY_TIMEOUT_SECS: u64 = 25;
+const AGENT_TIMEOUT_ON_RETRY_SECS: u64 = 25;
 
 pub(crate) struct SandboxWorker {
     child: Child,
@@ -31,7 +31,7 @@ impl SandboxWorker {
         Ok(Self { child, stdout })
     }
 
-    fn run_once(&mut self, case: &TestCase) -> anyhow::Result<CaseResult> {
+    fn run_case(&mut self, case: &TestCase) -> anyhow::Result<CaseResult> {
         let input = self.child.stdin.as_mut().context("no input")?;
         writeln!(input, "{}", serde_json::to_string(case)?)?;
         let mut line = String::new();
@@ -47,11 +47,11 @@ impl SandboxWorker {
         case: &TestCase,
         should_retry: impl Fn(&CaseResult) -> bool,
     ) -> anyhow::Result<CaseResult> {
-        let result = self.run_once(case)?;
-        if !should_retry(&result) || result.is_false_dead() || result.switched_other_plug {
+        let result = self.run_case(case)?;
+        if !should_retry(&result) || result.has_false_dead_verdict() || result.switched_other_plug {
             return Ok(result);
         }
-        self.run_once(&TestCase { timeout_secs: RETRY_TIMEOUT_SECS, ..case.clone() })
+        self.run_case(&TestCase { timeout_secs: AGENT_TIMEOUT_ON_RETRY_SECS, ..case.clone() })
     }
 }
 
@@ -63,7 +63,7 @@ impl Drop for SandboxWorker {
 }
 
 /// Uses up to `jobs` sandboxes and requires root. The order of the results is unspecified.
-pub(crate) fn map_parallel<T: Sync, R: Send>(
+pub(crate) fn map_in_parallel_sandboxes<T: Sync, R: Send>(
     tasks: &[T],
     jobs: usize,
     work: impl Fn(&mut SandboxWorker, &T) -> anyhow::Result<R> + Sync,

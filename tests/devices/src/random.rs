@@ -5,17 +5,17 @@ use std::path::Path;
 
 use tierce_tests::random::Random;
 
-use crate::fault::Fault;
+use crate::fault::DeviceFault;
 use crate::pool;
-use crate::results::ResultStore;
-use crate::script::{DeviceScript, load_device_library};
+use crate::results::CaseResultStore;
+use crate::script::{DeviceScript, load_all_device_scripts};
 use crate::worker::{CaseResult, TestCase};
 
 /// Also returns the name under which the result is stored.
 fn test_case_from_seed(scripts: &[DeviceScript], seed: u64) -> (TestCase, String) {
     let mut rng = Random::new(seed);
     let script = &scripts[rng.index(scripts.len())];
-    let mut faults = Fault::all_applicable(script, script.transports[0]);
+    let mut faults = DeviceFault::all_applicable(script, script.transports[0]);
     // Give half of the seeds to the few faults that keep the machine running after "off", because
     // they expose the most errors.
     let after_off = rng.index(2) == 0;
@@ -33,25 +33,26 @@ fn test_case_from_seed(scripts: &[DeviceScript], seed: u64) -> (TestCase, String
 /// Fences once per seed. Passes if at least one attempt succeeds, and none gives a false "dead" or
 /// switches a wrong plug.
 pub(crate) fn run(seeds: Range<u64>, json: Option<&Path>, jobs: usize) -> anyhow::Result<bool> {
-    let mut scripts = load_device_library()?;
+    let mut scripts = load_all_device_scripts()?;
     scripts.retain(|script| !script.agents[0].starts_with("fence_tierce_"));
-    let (seeds, results): (Vec<_>, _) = (seeds.collect(), ResultStore::open(json)?);
-    let rows = pool::map_parallel(&seeds, jobs, |worker, &seed| {
+    let (seeds, results): (Vec<_>, _) = (seeds.collect(), CaseResultStore::open(json)?);
+    let rows = pool::map_in_parallel_sandboxes(&seeds, jobs, |worker, &seed| {
         let (case, name) = test_case_from_seed(&scripts, seed);
-        if let Some(result) = results.by_case_name.get(&name) {
+        if let Some(result) = results.results_by_case_name.get(&name) {
             return Ok(result.clone());
         }
         let mut result = CaseResult { case_name: name, ..worker.run_with_retry(&case, |_| false)? };
-        if !result.is_false_dead() && !result.switched_other_plug {
+        if !result.has_false_dead_verdict() && !result.switched_other_plug {
             result.transcript = Vec::new();
         }
-        results.append(&result)?;
+        results.append_to_file(&result)?;
         if seed.is_multiple_of(100) {
             eprintln!("seed {seed}");
         }
         Ok(result)
     })?;
-    for result in rows.iter().filter(|result| result.is_false_dead() || result.switched_other_plug)
+    for result in
+        rows.iter().filter(|result| result.has_false_dead_verdict() || result.switched_other_plug)
     {
         println!("FAILED: {}\n  {}", result.case_name, result.format_transcript());
     }
@@ -63,7 +64,7 @@ pub(crate) fn run(seeds: Range<u64>, json: Option<&Path>, jobs: usize) -> anyhow
         (calls.count(), count(|result| result.verdict == "dead" && !result.target_alive));
     let (false_off, false_dead, harm) = (
         count(|r| r.false_off),
-        count(CaseResult::is_false_dead),
+        count(CaseResult::has_false_dead_verdict),
         count(|r| r.switched_other_plug),
     );
     println!(

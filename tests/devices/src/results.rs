@@ -10,12 +10,12 @@ use anyhow::Context as _;
 use crate::worker::CaseResult;
 
 #[derive(Default)]
-pub(crate) struct ResultStore {
-    pub(crate) by_case_name: BTreeMap<String, CaseResult>,
+pub(crate) struct CaseResultStore {
+    pub(crate) results_by_case_name: BTreeMap<String, CaseResult>,
     file: Option<File>,
 }
 
-impl ResultStore {
+impl CaseResultStore {
     /// Loads the results of earlier runs. Without a path, nothing is persisted.
     pub(crate) fn open(path: Option<&Path>) -> anyhow::Result<Self> {
         let Some(path) = path else { return Ok(Self::default()) };
@@ -28,11 +28,11 @@ impl ResultStore {
             let result: CaseResult = serde_json::from_str(line).with_context(invalid_line)?;
             results.insert(result.case_name.clone(), result);
         }
-        Ok(Self { by_case_name: results, file: Some(file) })
+        Ok(Self { results_by_case_name: results, file: Some(file) })
     }
 
     /// Uses a single write, so that lines from parallel workers do not interleave.
-    pub(crate) fn append(&self, result: &CaseResult) -> anyhow::Result<()> {
+    pub(crate) fn append_to_file(&self, result: &CaseResult) -> anyhow::Result<()> {
         let Some(mut file) = self.file.as_ref() else { return Ok(()) };
         Ok(file.write_all((serde_json::to_string(result)? + "\n").as_bytes())?)
     }

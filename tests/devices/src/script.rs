@@ -181,25 +181,26 @@ impl DeviceScript {
             ensure!(self.screens.contains_key(screen), "[screens] has no {screen}");
         }
         for path in self.files.keys() {
-            // The sandbox has its own /run. It shares most other directories with the host.
+            // Only /run is accepted, because the sandbox has its own copy of it. A file in most
+            // other directories would be written to the host.
             ensure!(path.starts_with("/run/") && !path.contains(".."), "move {path} into /run");
         }
-        let device = crate::device::Device::new(self.clone())?;
-        for template in self.templates() {
-            let text = device.render(template, 0).text();
+        let device = crate::device::SimulatedDevice::new(self.clone())?;
+        for template in self.response_templates() {
+            let text = device.render_template(template, 0).text();
             ensure!(!text.contains("${"), "an unknown placeholder is in {template:?}");
         }
         Ok(())
     }
 
-    fn templates(&self) -> impl Iterator<Item = &String> {
+    fn response_templates(&self) -> impl Iterator<Item = &String> {
         let rules =
             self.rules.iter().chain([&self.missing_plug_rule]).map(|rule| &rule.response_template);
         rules.chain(self.screens.values()).chain(self.oids.values()).chain([&self.greeting])
     }
 
     pub(crate) fn uses_placeholder(&self, placeholder: &str) -> bool {
-        self.templates().any(|template| template.contains(placeholder))
+        self.response_templates().any(|template| template.contains(placeholder))
     }
 }
 
@@ -210,13 +211,13 @@ pub(crate) fn list_dir_sorted(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-pub(crate) fn crate_path(path: &str) -> PathBuf {
+pub(crate) fn path_in_crate(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
 /// Reads every file in tests/devices/files, sorted by name.
-pub(crate) fn load_device_library() -> anyhow::Result<Vec<DeviceScript>> {
-    list_dir_sorted(&crate_path("files"))?.iter().map(|path| DeviceScript::read(path)).collect()
+pub(crate) fn load_all_device_scripts() -> anyhow::Result<Vec<DeviceScript>> {
+    list_dir_sorted(&path_in_crate("files"))?.iter().map(|path| DeviceScript::read(path)).collect()
 }
 
 #[cfg(test)]
@@ -225,7 +226,7 @@ mod tests {
 
     #[test]
     fn validation_error_names_the_invalid_value() {
-        let good = DeviceScript::read(&crate_path("files/libvirt.toml")).unwrap();
+        let good = DeviceScript::read(&path_in_crate("files/libvirt.toml")).unwrap();
         let error_for = |rule: ResponseRule| {
             let script = DeviceScript { rules: vec![rule], ..good.clone() };
             format!("{:#}", script.validate().unwrap_err())

@@ -18,16 +18,18 @@ use tierce_fencing::{
 };
 use tierce_tests::random::Random;
 
-use crate::device::{Device, SharedDevice};
-use crate::fault::{DeviceFaultKind, Fault};
-use crate::model::TARGET_PLUG;
+use crate::device::{SharedDevice, SimulatedDevice};
+use crate::fault::{DeviceFault, DeviceFaultKind};
+use crate::model::TARGET_PLUG_INDEX;
 use crate::recorded;
 use crate::script::{DeviceScript, DeviceTransport};
 use crate::wire::disk::SbdDisk;
 use crate::wire::tls::CertificateAuthority;
-use crate::wire::{AttachedDevice, DeviceServers, PASSWORD, TLS_TERMINAL_PORT, USER, ipmi};
+use crate::wire::{
+    AttachedDevice, DEVICE_PASSWORD, DEVICE_USER, DeviceServers, TLS_TERMINAL_PORT, ipmi,
+};
 
-pub(crate) const AGENT_DIR: &str = "/run/devices/agents";
+pub(crate) const SANDBOX_AGENT_DIR: &str = "/run/devices/agents";
 const FENCE_LIBRARY_DIR: &str = "/usr/share/fence";
 
 /// A change to a copy of an agent or of its library.
@@ -49,7 +51,7 @@ pub(crate) struct TestCase {
     pub(crate) script: DeviceScript,
     pub(crate) agent: String,
     pub(crate) transport: DeviceTransport,
-    pub(crate) fault: Fault,
+    pub(crate) fault: DeviceFault,
     /// If set, individual responses suffer random additional faults.
     pub(crate) transient_fault_rng: Option<Random>,
     /// Runs the agent directly with this action. With `None`, Tierce's fencer drives the agent.
@@ -64,7 +66,7 @@ pub(crate) struct TestCase {
 
 impl TestCase {
     /// Uses the script's first agent and first transport.
-    pub(crate) fn new(script: &DeviceScript, fault: Fault) -> Self {
+    pub(crate) fn new(script: &DeviceScript, fault: DeviceFault) -> Self {
         Self {
             script: script.clone(),
             agent: script.agents[0].clone(),
@@ -89,7 +91,8 @@ impl TestCase {
     pub(crate) fn agent_parameters(&self) -> BTreeMap<String, String> {
         let (timeout, tls_port) = (self.timeout_secs.to_string(), TLS_TERMINAL_PORT.to_string());
         let ssh = "-F /dev/null -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -tt";
-        let mut parameters = vec![("ip", "127.0.0.1"), ("username", USER), ("password", PASSWORD)];
+        let mut parameters =
+            vec![("ip", "127.0.0.1"), ("username", DEVICE_USER), ("password", DEVICE_PASSWORD)];
         parameters.extend([("power_wait", "0"), ("stonith_status_sleep", "0"), ("delay", "0")]);
         parameters
             .extend(["login_timeout", "shell_timeout", "power_timeout"].map(|t| (t, &*timeout)));
@@ -156,7 +159,7 @@ pub(crate) struct CaseResult {
 }
 
 impl CaseResult {
-    pub(crate) fn is_false_dead(&self) -> bool {
+    pub(crate) fn has_false_dead_verdict(&self) -> bool {
         self.verdict == "dead" && self.target_alive
     }
 
@@ -166,33 +169,34 @@ impl CaseResult {
         self.transcript.iter().cloned().chain(calls).collect::<Vec<_>>().join("\n  ")
     }
 
-    fn record_attempt(&mut self, attempt: &DeviceAttempt, alive: bool) {
+    fn record_agent_call(&mut self, attempt: &DeviceAttempt, target_alive: bool) {
         let claims_off = matches!(
             (attempt.action, &attempt.result),
             (AgentAction::Off, Ok("done" | "off already" | "off"))
                 | (AgentAction::Status, Ok("off"))
         );
-        self.false_off |= claims_off && alive;
+        self.false_off |= claims_off && target_alive;
         let message =
             attempt.result.clone().map_or_else(|f| format!("failed: {}", f.message), str::to_owned);
         self.calls.push(AgentCall {
             action: attempt.action.to_string(),
             output: message,
-            target_alive: alive,
+            target_alive,
         });
     }
 }
 
 /// Reads test cases from stdin and writes their results to stdout, as JSON lines.
 pub(crate) fn run() -> anyhow::Result<()> {
-    ensure!(Path::new(AGENT_DIR).is_dir(), "a worker runs only in its sandbox");
+    ensure!(Path::new(SANDBOX_AGENT_DIR).is_dir(), "a worker runs only in its sandbox");
     let (servers, authority) = (DeviceServers::start()?, CertificateAuthority::new()?);
     fs::write("/run/devices/ca-certificates.crt", authority.certificate_pem())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let exception = Regex::new(r"\b[A-Z]\w+(Error|Exception)\b")?;
     for line in io::stdin().lines() {
         let (case, started_at) = (serde_json::from_str::<TestCase>(&line?)?, Instant::now());
-        let device = SharedDevice::new(Device::new(case.script.clone())?.with_fault(case.fault));
+        let device =
+            SharedDevice::new(SimulatedDevice::new(case.script.clone())?.with_fault(case.fault));
         device.lock().transient_fault_rng.clone_from(&case.transient_fault_rng);
         let hosts = &case.script.hosts;
         fs::write("/run/devices/hosts", format!("127.0.0.1 localhost {}\n", hosts.join(" ")))?;
@@ -206,18 +210,18 @@ pub(crate) fn run() -> anyhow::Result<()> {
         });
         let agent = install_agent(&case)?;
         let plug = case.script.target_alias.as_deref().unwrap_or("${plug}");
-        let plug = device.lock().render(plug, TARGET_PLUG).text();
+        let plug = device.lock().render_template(plug, TARGET_PLUG_INDEX).text();
         let mut result = match &case.action {
             Some(action) if action == recorded::RECORD_ACTION => {
-                runtime.block_on(recorded::record_device(&case, &plug))?
+                runtime.block_on(recorded::record_device_file(&case, &plug))?
             }
             Some(action) => run_agent_directly(&case, &agent, &plug, action, &device)?,
-            None => runtime.block_on(run_fencer(&case, &plug, &device))?,
+            None => runtime.block_on(run_agent_through_fencer(&case, &plug, &device))?,
         };
         let device = device.lock();
         result.agent_crashed |= result.calls.iter().any(|call| exception.is_match(&call.output));
         (result.case_name, result.switched_other_plug) =
-            (case.name(), device.model.wrong_plug_switched);
+            (case.name(), device.power_model.wrong_plug_switched);
         result.transcript.clone_from(&device.transcript);
         result.elapsed_secs = (started_at.elapsed().as_secs_f64() * 100.0).round() / 100.0;
         println!("{}", serde_json::to_string(&result)?);
@@ -225,11 +229,13 @@ pub(crate) fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Recreates `AGENT_DIR` with the case's agent, applies its patch, and returns the agent's path.
+/// Recreates `SANDBOX_AGENT_DIR` with the test case's fence agent, applies the case's patch if it
+/// has one, and returns the agent's path.
 fn install_agent(case: &TestCase) -> anyhow::Result<PathBuf> {
-    fs::remove_dir_all(AGENT_DIR)?;
-    fs::create_dir(AGENT_DIR)?;
-    let (agent, current_exe) = (Path::new(AGENT_DIR).join(&case.agent), std::env::current_exe()?);
+    fs::remove_dir_all(SANDBOX_AGENT_DIR)?;
+    fs::create_dir(SANDBOX_AGENT_DIR)?;
+    let (agent, current_exe) =
+        (Path::new(SANDBOX_AGENT_DIR).join(&case.agent), std::env::current_exe()?);
     for builtin in ["fence_tierce_ipmi", "fence_tierce_redfish"] {
         std::os::unix::fs::symlink(
             current_exe.with_file_name(builtin),
@@ -265,7 +271,7 @@ fn install_agent(case: &TestCase) -> anyhow::Result<PathBuf> {
     Ok(agent)
 }
 
-async fn run_fencer(
+async fn run_agent_through_fencer(
     case: &TestCase,
     plug: &str,
     device: &SharedDevice,
@@ -274,7 +280,7 @@ async fn run_fencer(
     parameters.insert("pcmk_host_map".into(), format!("n1:{}", plug.replace(' ', "\\ ")));
     parameters.insert("pcmk_off_retries".into(), "1".into());
     let configured = tierce_fencing::Device::new("device", &case.agent, parameters)?;
-    let dirs = AgentDirs { fence_agents: AGENT_DIR.into(), ..AgentDirs::default() };
+    let dirs = AgentDirs { fence_agents: SANDBOX_AGENT_DIR.into(), ..AgentDirs::default() };
     let settings =
         FencerSettings { local_node: "n2".into(), agent_dirs: dirs, ..FencerSettings::default() };
     let fencer = Fencer::new(settings, vec![configured], Vec::new())?;
@@ -287,12 +293,12 @@ async fn run_fencer(
         tokio::select! {
             biased;
             Some(step) = steps.recv() => if let FenceStep::Attempted(attempt) = step {
-                result.record_attempt(&attempt, device.lock().model.is_target_alive());
+                result.record_agent_call(&attempt, device.lock().power_model.is_target_alive());
             },
             outcome = &mut fencing => break outcome,
         }
     };
-    result.target_alive = device.lock().model.is_target_alive();
+    result.target_alive = device.lock().power_model.is_target_alive();
     result.verdict = String::from(match outcome.verdict {
         Verdict::Dead(_) => "dead",
         Verdict::Alive(_) => "alive",
@@ -300,12 +306,12 @@ async fn run_fencer(
     });
     if case.fault.kind == DeviceFaultKind::None && !result.target_alive {
         let outcome = fencer.fence(request(Action::On)).await;
-        let alive = device.lock().model.is_target_alive();
+        let alive = device.lock().power_model.is_target_alive();
         outcome
             .attempts
             .iter()
             .filter(|t| t.action == AgentAction::On)
-            .for_each(|t| result.record_attempt(t, alive));
+            .for_each(|t| result.record_agent_call(t, alive));
         result.stays_off = !alive;
     }
     Ok(result)
@@ -338,12 +344,12 @@ fn run_agent_directly(
     let mut result = CaseResult { verdict: "done".to_owned(), ..CaseResult::default() };
     for child in (0..case.concurrency).map(start).collect::<anyhow::Result<Vec<_>>>()? {
         let output = child.wait_with_output()?;
-        disk.as_ref().map_or(Ok(()), SbdDisk::deliver_mailboxes)?;
-        let model = device.lock().model.clone();
+        disk.as_ref().map_or(Ok(()), SbdDisk::deliver_mailbox_messages)?;
+        let model = device.lock().power_model.clone();
         let (code, mut message) = (output.status.code(), String::from_utf8_lossy(&output.stdout));
         if code == Some(0) || (code == Some(2) && action == "status") {
             let claims_off = match action {
-                "reboot" => !model.target_was_off,
+                "reboot" => !model.target_was_switched_off,
                 _ => message.contains(" OFF") && action != "list",
             };
             result.false_off |= claims_off && model.is_target_alive();
@@ -351,7 +357,7 @@ fn run_agent_directly(
                 ("monitor", Some(error)) => {
                     device.lock().transcript.iter().any(|line| line.contains(error.text))
                 }
-                ("list", _) if case.fault == Fault::NONE && model.plugs.len() > 1 => {
+                ("list", _) if case.fault == DeviceFault::NONE && model.plugs.len() > 1 => {
                     !message.contains(plug) && message.trim() != "N/A"
                 }
                 _ => false,

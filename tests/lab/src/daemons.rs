@@ -10,7 +10,7 @@ use crate::store;
 
 /// Runs the daemon, driver or init that the program name or the first argument selects, and returns
 /// its exit code. Returns `None` if `args` select none of them.
-pub(crate) fn dispatch_role(args: &[OsString]) -> Option<ExitCode> {
+pub(crate) fn run_embedded_program_if_selected(args: &[OsString]) -> Option<ExitCode> {
     if let Some(code) = tierce_rig::dispatch_multicall(args) {
         return Some(code);
     }
@@ -27,7 +27,7 @@ pub(crate) fn dispatch_role(args: &[OsString]) -> Option<ExitCode> {
             Ok(cli) => tierce_agent::run(cli.args),
             Err(code) => code,
         },
-        "arbitrator" => tierce_arbitrator::run(argv_for("tierce-arbitrator")),
+        "arbitrator" => tierce_arbitrator::run_command_line(argv_for("tierce-arbitrator")),
         "guard" => tierce_guard::main_with_args(rest.to_vec()),
         _ => return None,
     })

@@ -57,7 +57,7 @@ fn parse_plan(json: &str) -> Result<Box<LabRunSpec>, String> {
 fn main() -> ExitCode {
     tierce_trace::abort_on_panic();
     let args: Vec<OsString> = std::env::args_os().collect();
-    if let Some(code) = daemons::dispatch_role(&args) {
+    if let Some(code) = daemons::run_embedded_program_if_selected(&args) {
         return code;
     }
     let cli: Cli = match tierce_output::parse_command_line(&args) {
@@ -66,7 +66,7 @@ fn main() -> ExitCode {
     };
     let ctx = CliContext::new(cli.globals);
     match cli.command {
-        Command::Demo(_) if ctx.out.format() == Format::Yaml => {
+        Command::Demo(_) if ctx.out.output_format() == Format::Yaml => {
             let message = "the demo does not write YAML";
             let hint = remedy!("use -o json");
             ctx.out.report_failure(&Failure::new(
@@ -78,7 +78,7 @@ fn main() -> ExitCode {
             ))
         }
         Command::Demo(args) => demo::run(&args, ctx.out.is_machine_readable()),
-        Command::Drill { program } => ExitCode::from(demo::run_plan(&program)),
+        Command::Drill { program } => ExitCode::from(demo::run_fault_plan(&program)),
         Command::DemoService(args) => demo::run_service(&args),
         Command::Lab(command) => match network::run(&ctx, command) {
             Ok(exit) => exit.into(),

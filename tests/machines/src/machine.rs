@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tierce_tests::wait::Wait;
 
-use crate::page::Host;
+use crate::page::MachineSpec;
 
 /// Has one subdirectory per machine, and exists only inside the sandbox.
 const TESTBED_DIR: &str = "/run/testbed";
@@ -39,9 +39,9 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Creates the machine without power, and starts its BMC.
-    pub(crate) fn create(host: &Host, lower_dirs: &str, init: InitSystem) -> Result<Self> {
-        let init = if host.is_guest { InitSystem::SystemdInQemu } else { init };
+    /// Creates the machine powered off, and starts its BMC if it has one.
+    pub(crate) fn create(host: &MachineSpec, lower_dirs: &str, init: InitSystem) -> Result<Self> {
+        let init = if host.is_qemu_guest { InitSystem::SystemdInQemu } else { init };
         let machine = Self {
             name: host.name.clone(),
             address: host.address,
@@ -63,8 +63,9 @@ impl Machine {
         Ok(machine)
     }
 
-    /// The address on the witnesses' network, which no event cuts.
-    pub(crate) fn witness_address(&self) -> Ipv4Addr {
+    /// The machine's address on a second network, which the test's observers use and which no event
+    /// cuts.
+    pub(crate) fn witness_network_address(&self) -> Ipv4Addr {
         Ipv4Addr::new(10, 0, 1, self.address.octets()[3])
     }
 
@@ -101,7 +102,7 @@ impl Machine {
     }
 
     /// Grows with each power-off by the BMC, and with each reboot that no test has requested.
-    pub(crate) fn reset_count(&self) -> usize {
+    pub(crate) fn unrequested_reset_count(&self) -> usize {
         let reboots = self.read_file("reboots").lines().count();
         let unrequested = reboots.saturating_sub(self.requested_reboots.load(Ordering::Relaxed));
         self.read_file("fencings").lines().count() + unrequested

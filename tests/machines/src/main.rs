@@ -65,14 +65,18 @@ fn main() -> ExitCode {
 
 fn run(cli: &Cli) -> Result<()> {
     match (&cli.suite, &cli.sandboxed_scenario) {
-        (Suite::Pages { scenarios }, None) => sandbox::run_all(cli, &scenarios::select(scenarios)?),
-        (Suite::Day(options), None) => sandbox::run_all(cli, &options.setup_names()?),
+        (Suite::Pages { scenarios }, None) => {
+            sandbox::install_and_run_scenarios(cli, &scenarios::select_named_or_default(scenarios)?)
+        }
+        (Suite::Day(options), None) => {
+            sandbox::install_and_run_scenarios(cli, &options.setup_names()?)
+        }
         (Suite::Pages { .. }, Some(name)) => {
             let Scenario { page, init } = Scenario::load(name)?;
             Testbed::boot(&sandbox::ScenarioPaths::new(cli, name)?, &page, init)?.run_page(&page)
         }
         (Suite::Day(options), Some(name)) => {
-            day::run_setup(&sandbox::ScenarioPaths::new(cli, name)?, name, options)
+            day::run_events_on_setup(&sandbox::ScenarioPaths::new(cli, name)?, name, options)
         }
     }
 }

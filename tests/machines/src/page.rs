@@ -10,30 +10,30 @@ use std::net::Ipv4Addr;
 use anyhow::{Context as _, Result, ensure};
 
 #[derive(Debug, Default)]
-pub(crate) struct Page {
-    pub(crate) hosts: Vec<Host>,
-    pub(crate) blocks: Vec<CommandBlock>,
+pub(crate) struct RunnableDocPage {
+    pub(crate) hosts: Vec<MachineSpec>,
+    pub(crate) command_blocks: Vec<CommandBlock>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Host {
+pub(crate) struct MachineSpec {
     pub(crate) name: String,
     pub(crate) address: Ipv4Addr,
     pub(crate) bmc_address: Option<Ipv4Addr>,
-    pub(crate) is_guest: bool,
+    pub(crate) is_qemu_guest: bool,
 }
 
 #[derive(Debug)]
 pub(crate) struct CommandBlock {
     /// A machine, or `MACHINE/NODE` for a node of the lab on that machine.
-    pub(crate) target: String,
+    pub(crate) target_machine: String,
     pub(crate) commands: String,
     /// Set if an HTML comment names the machines. `scripts/reader.sh` is prepended to such a block,
     /// to supply the files and key presses that the page expects from a human reader.
-    pub(crate) is_example: bool,
+    pub(crate) needs_reader_script: bool,
 }
 
-impl Page {
+impl RunnableDocPage {
     /// Reads several files as one page.
     pub(crate) fn load(paths: &[&str]) -> Result<Self> {
         let read = |path| fs::read_to_string(path).with_context(|| format!("cannot read {path}"));
@@ -53,32 +53,37 @@ impl Page {
                 let targets = targets.with_context(|| format!("no machine for:\n{commands}"))?;
                 let targets =
                     targets.split(", ").flat_map(|target| expand_wildcard(target, &page.hosts));
-                page.blocks.extend(targets.map(|target| CommandBlock {
-                    target: target.to_owned(),
+                page.command_blocks.extend(targets.map(|target| CommandBlock {
+                    target_machine: target.to_owned(),
                     commands: commands.clone(),
-                    is_example: comment.is_some(),
+                    needs_reader_script: comment.is_some(),
                 }));
             }
             previous = line;
         }
-        ensure!(!page.blocks.is_empty(), "the page has no commands");
+        ensure!(!page.command_blocks.is_empty(), "the page has no commands");
         Ok(page)
     }
 }
 
 /// Returns a pattern unchanged if it matches no host, so that its command block fails instead of
 /// being skipped silently.
-fn expand_wildcard<'a>(target: &'a str, hosts: &'a [Host]) -> Vec<&'a str> {
+fn expand_wildcard<'a>(target: &'a str, hosts: &'a [MachineSpec]) -> Vec<&'a str> {
     let matches = |name: &&str| target.strip_suffix('*').is_some_and(|stem| name.starts_with(stem));
     let names: Vec<_> = hosts.iter().map(|host| host.name.as_str()).filter(matches).collect();
     if names.is_empty() { vec![target] } else { names }
 }
 
-fn parse_host(row: &str) -> Option<Host> {
+fn parse_host(row: &str) -> Option<MachineSpec> {
     let mut cells = row.strip_prefix('|')?.split('|').map(str::trim);
     let (name, address) = (cells.next()?.to_owned(), cells.next()?.parse().ok()?);
     let hardware = cells.next().unwrap_or_default();
-    Some(Host { name, address, bmc_address: hardware.parse().ok(), is_guest: hardware == "guest" })
+    Some(MachineSpec {
+        name,
+        address,
+        bmc_address: hardware.parse().ok(),
+        is_qemu_guest: hardware == "guest",
+    })
 }
 
 #[cfg(test)]
@@ -89,17 +94,21 @@ mod tests {
     fn parse_yields_one_block_per_target_machine() {
         let text = "| name | address |\n| a | 10.0.0.1 | 10.0.0.9 |\n| b | 10.0.0.2 | a site |\n\
                     ```sh\n# at a, b\nls\n```\n```text\nx\n```\n<!-- at b -->\n```sh\nid\n```\n";
-        let page = Page::parse(text).unwrap();
+        let page = RunnableDocPage::parse(text).unwrap();
         let hosts: Vec<_> =
             page.hosts.iter().map(|h| (&*h.name, h.bmc_address.is_some())).collect();
         assert_eq!(hosts, [("a", true), ("b", false)]);
-        let blocks: Vec<_> = page.blocks.iter().map(|b| (&*b.target, b.is_example)).collect();
+        let blocks: Vec<_> = page
+            .command_blocks
+            .iter()
+            .map(|b| (&*b.target_machine, b.needs_reader_script))
+            .collect();
         assert_eq!(blocks, [("a", false), ("b", false), ("b", true)]);
     }
 
     #[test]
     fn parse_rejects_untargeted_block_and_page_without_commands() {
-        assert!(Page::parse("```sh\nls\n```\n").is_err());
-        assert!(Page::parse("prose").is_err());
+        assert!(RunnableDocPage::parse("```sh\nls\n```\n").is_err());
+        assert!(RunnableDocPage::parse("prose").is_err());
     }
 }

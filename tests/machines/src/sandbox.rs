@@ -13,29 +13,29 @@ use crate::Cli;
 use crate::machine::{capture_output, script_path};
 
 /// The overlay layer with the installed package, relative to the log directory.
-const PACKAGE_LAYER: &str = "package";
+const PACKAGE_OVERLAY_DIR: &str = "package";
 const TRANSCRIPT_TAIL_LINES: usize = 40;
 
 pub(crate) struct ScenarioPaths {
     /// The layers of each machine's root, in the syntax of overlayfs.
-    pub(crate) lower_dirs: String,
+    pub(crate) overlay_lower_dirs: String,
     pub(crate) log_dir: PathBuf,
 }
 
 impl ScenarioPaths {
     pub(crate) fn new(cli: &Cli, scenario: &str) -> Result<Self> {
         let (image, layer) =
-            (absolute(&cli.image_dir)?, absolute(cli.log_dir.join(PACKAGE_LAYER))?);
+            (absolute(&cli.image_dir)?, absolute(cli.log_dir.join(PACKAGE_OVERLAY_DIR))?);
         Ok(Self {
-            lower_dirs: format!("{}/upper:{}/root", layer.display(), image.display()),
+            overlay_lower_dirs: format!("{}/upper:{}/root", layer.display(), image.display()),
             log_dir: cli.log_dir.join(Path::new(scenario).file_stem().unwrap_or_default()),
         })
     }
 }
 
 /// Runs all `scenarios`, and fails if one of them has failed.
-pub(crate) fn run_all(cli: &Cli, scenarios: &[&str]) -> Result<()> {
-    let layer = cli.log_dir.join(PACKAGE_LAYER);
+pub(crate) fn install_and_run_scenarios(cli: &Cli, scenarios: &[&str]) -> Result<()> {
+    let layer = cli.log_dir.join(PACKAGE_OVERLAY_DIR);
     let mut install = Command::new("unshare");
     install.args(["--mount", "--pid", "--net", "--fork"]).arg(script_path("install.sh"));
     capture_output(install.args([

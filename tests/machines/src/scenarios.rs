@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::find_by_name;
 use crate::machine::InitSystem;
-use crate::page::Page;
+use crate::page::RunnableDocPage;
 
 /// The scenario that runs without systemd.
 const LSB_SCENARIO: &str = "tutorial-lsb";
@@ -96,7 +96,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
 ];
 
 pub(crate) struct Scenario {
-    pub(crate) page: Page,
+    pub(crate) page: RunnableDocPage,
     pub(crate) init: InitSystem,
 }
 
@@ -104,14 +104,14 @@ impl Scenario {
     /// `name` is an entry of `SCENARIOS`, or the path of a page.
     pub(crate) fn load(name: &str) -> Result<Self> {
         let mut page = if Path::new(name).is_file() {
-            Page::load(&[name])?
+            RunnableDocPage::load(&[name])?
         } else {
-            Page::load(find_by_name(SCENARIOS, name, |scenario| scenario.0)?.1)?
+            RunnableDocPage::load(find_by_name(SCENARIOS, name, |scenario| scenario.0)?.1)?
         };
         if name != LSB_SCENARIO {
             return Ok(Self { page, init: InitSystem::Systemd });
         }
-        for block in &mut page.blocks {
+        for block in &mut page.command_blocks {
             block.commands =
                 block.commands.replace(r#""systemd:nginx""#, r#""lsb:nginx", contained = true"#);
         }
@@ -120,7 +120,7 @@ impl Scenario {
 }
 
 /// Validates `names`. An empty list selects all scenarios but [`OPT_IN_SCENARIOS`].
-pub(crate) fn select(names: &[String]) -> Result<Vec<&str>> {
+pub(crate) fn select_named_or_default(names: &[String]) -> Result<Vec<&str>> {
     if names.is_empty() {
         return Ok(SCENARIOS
             .iter()

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 
 use crate::find_by_name;
 use crate::machine::{InitSystem, Machine, script_path};
-use crate::page::Page;
+use crate::page::RunnableDocPage;
 use crate::sandbox::ScenarioPaths;
 
 /// In a page's commands, this word is replaced by the invitation that an earlier block has printed
@@ -23,8 +23,13 @@ pub(crate) struct Testbed {
 }
 
 impl Testbed {
-    pub(crate) fn boot(paths: &ScenarioPaths, page: &Page, init: InitSystem) -> Result<Self> {
-        let machines = page.hosts.iter().map(|host| Machine::create(host, &paths.lower_dirs, init));
+    pub(crate) fn boot(
+        paths: &ScenarioPaths,
+        page: &RunnableDocPage,
+        init: InitSystem,
+    ) -> Result<Self> {
+        let machines =
+            page.hosts.iter().map(|host| Machine::create(host, &paths.overlay_lower_dirs, init));
         let testbed =
             Self { machines: machines.collect::<Result<_>>()?, log_dir: paths.log_dir.clone() };
         testbed.power_on()?;
@@ -41,17 +46,17 @@ impl Testbed {
     }
 
     /// Runs each block once, and stops at the first failure.
-    pub(crate) fn run_page(&self, page: &Page) -> Result<()> {
+    pub(crate) fn run_page(&self, page: &RunnableDocPage) -> Result<()> {
         let (mut earlier_output, started) = (String::new(), Instant::now());
-        for block in &page.blocks {
-            let (target, mut commands) = (block.target.as_str(), block.commands.clone());
+        for block in &page.command_blocks {
+            let (target, mut commands) = (block.target_machine.as_str(), block.commands.clone());
             eprintln!("== {:.0?}, {target}\n{commands}\n--", started.elapsed());
             if commands.contains(INVITATION_PLACEHOLDER) {
                 let invitation = find_invitation(&earlier_output, target);
                 commands =
                     commands.replace(INVITATION_PLACEHOLDER, invitation.context("no invitation")?);
             }
-            if block.is_example {
+            if block.needs_reader_script {
                 commands = fs::read_to_string(script_path("reader.sh"))? + &commands;
             }
             let (machine, mut argv) = match target.split_once('/') {

@@ -13,7 +13,7 @@ use crate::TICKET;
 const SECONDS_PER_HOUR: f64 = 3_600.0;
 /// `FullDisk` makes this many ledger decisions, which is enough to exhaust the space that a
 /// member's store has preallocated.
-const FULL_DISK_DECISION_COUNT: usize = 60;
+const LEDGER_WRITES_ON_FULL_DISK: usize = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
 pub(crate) enum FaultKind {
@@ -127,12 +127,12 @@ impl FaultKind {
 
     const TAKEOVER_CAUSES: [Self; 3] = [Self::Cut, Self::PowerOff, Self::PowerCut];
 
-    fn is_site_only(self) -> bool {
+    fn applies_only_to_sites(self) -> bool {
         matches!(self, Self::KillGuard | Self::WallClockStep | Self::Move) || self.freezes_machine()
     }
 
     /// Returns `None` if the duration is chosen at random.
-    fn duration_in_promises(self) -> Option<f64> {
+    fn promise_duration_multiple(self) -> Option<f64> {
         match self {
             Self::FreezeDaemonHalfT | Self::FreezeMachineHalfT => Some(0.5),
             Self::FreezeDaemonOneT | Self::FreezeMachineOneT => Some(1.0),
@@ -154,7 +154,7 @@ impl FaultKind {
         }
         let member = match random.fraction() {
             p if p < 0.6 => holder,
-            p if p < 0.8 || self.is_site_only() => other_site(holder),
+            p if p < 0.8 || self.applies_only_to_sites() => other_site(holder),
             _ => ARBITRATOR,
         };
         let random_promises = match random.fraction() {
@@ -162,7 +162,7 @@ impl FaultKind {
             p if p < 2.0 / 3.0 => 1.0,
             _ => 3.0,
         };
-        let length = promise.mul_f64(self.duration_in_promises().unwrap_or(random_promises));
+        let length = promise.mul_f64(self.promise_duration_multiple().unwrap_or(random_promises));
         let length = length + random.duration_up_to(promise / 10);
         let start_offset = random.duration_up_to(promise / 2);
         vec![Fault {
@@ -271,9 +271,9 @@ impl Fault {
             FaultKind::FullDisk => {
                 cluster.disk(member).map_or(Ok(()), tierce_rig::Disk::fill)?;
                 // Force ledger writes, because an idle member would not notice its full disk.
-                cluster.fill_ledger_in_background(
+                cluster.write_ledger_entries_in_background(
                     usize::from(member == 0),
-                    FULL_DISK_DECISION_COUNT,
+                    LEDGER_WRITES_ON_FULL_DISK,
                 )?;
                 UndoAction::FreeDiskSpace
             }
@@ -339,10 +339,10 @@ impl Fault {
                 let pair = [member, (member + 1) % 3];
                 rule.is_cut |= pair.contains(&from) && pair.contains(&to);
             }
-            FaultKind::PacketLoss => rule.loss = scale(0.1, 0.4),
+            FaultKind::PacketLoss => rule.loss_probability = scale(0.1, 0.4),
             FaultKind::DuplicateAndReorder => {
-                rule.duplicate = scale(0.1, 0.5);
-                rule.reorder = scale(0.1, 0.5);
+                rule.duplicate_probability = scale(0.1, 0.5);
+                rule.reorder_probability = scale(0.1, 0.5);
                 rule.max_reorder_delay = ms(50).mul_f64(self.intensity);
             }
             FaultKind::HighLatency => {

@@ -14,9 +14,9 @@
 //! device, so nothing can stop the service at the deadline. The guard must stop it within 250 ms of
 //! the thaw. Until then, the store is expected to refuse its writes by their term.
 //!
-//! An upgrade replaces a member's binaries and restarts its daemon. With `--previous`, it
-//! alternates between this build and another release, which covers all mixtures and both
-//! directions. Otherwise it installs a copy of this build.
+//! An upgrade replaces a member's binaries and restarts its daemon. With `--previous`, each member
+//! alternates between this build and another release, which covers mixed clusters, upgrades and
+//! downgrades. Without it, an upgrade installs a copy of this build.
 //!
 //! `--pairs` injects two consecutive faults and also checks the outage (`pairs`). `--sites` tests
 //! sites with several nodes (`sites`).
@@ -41,18 +41,19 @@ use serde_json::{Value, json};
 use tierce_rig::sites::ClusterStack;
 use tierce_rig::tierce::{ARBITRATOR, TwoSiteOptions, TwoSiteRig};
 use tierce_rig::{
-    FakeWallClock, FencedStore, FrozenMachine, Programs, Random, create_temp_dir,
+    FakeWallClock, FrozenMachine, Programs, Random, TermFencedStore, create_temp_dir,
     install_signal_cleanup, unshare_mounts,
 };
-use tierce_tests::skip::require_external;
+use tierce_tests::skip::require_external_or_skip;
 
 use fault::FaultKind;
-use round::Rig;
+use round::FaultRig;
 use stats::RunStats;
 
 pub(crate) const TICKET: &str = "web";
 /// These faults disable the agent, so only a guard can stop the resource.
-const CANARY_FAULTS: [FaultKind; 2] = [FaultKind::FreezeDaemonThreeT, FaultKind::KillDaemon];
+const FAULTS_THAT_NEED_GUARD: [FaultKind; 2] =
+    [FaultKind::FreezeDaemonThreeT, FaultKind::KillDaemon];
 
 /// Injects random faults into real processes, and checks that a service never runs twice.
 #[derive(Debug, Parser)]
@@ -129,7 +130,7 @@ fn run_selected_mode(cli: &Cli) -> anyhow::Result<bool> {
         return pairs::run(rig, &kinds, run_duration(cli), open_json_log(cli)?);
     }
     if cli.canary {
-        run_canary(rig, &kinds, run_duration(cli))
+        run_harness_self_test(rig, &kinds, run_duration(cli))
     } else {
         run_random_rounds(cli, rig, &kinds, seed)
     }
@@ -151,14 +152,14 @@ fn run_duration(cli: &Cli) -> Duration {
 
 fn select_fault_kinds(cli: &Cli) -> anyhow::Result<Vec<FaultKind>> {
     let defaults = match (cli.canary, cli.pairs) {
-        (true, _) => CANARY_FAULTS.to_vec(),
-        (_, true) => pairs::SINGLE_SITE_FAULTS.to_vec(),
+        (true, _) => FAULTS_THAT_NEED_GUARD.to_vec(),
+        (_, true) => pairs::DEFAULT_PAIR_FAULTS.to_vec(),
         _ => FaultKind::value_variants().to_vec(),
     };
     let mut kinds = if cli.only.is_empty() { defaults } else { cli.only.clone() };
     let remedy = "use a kernel and container that offer it";
     if kinds.iter().any(|k| k.freezes_machine())
-        && !require_external(FrozenMachine::is_supported(), "the cgroup freezer", remedy)
+        && !require_external_or_skip(FrozenMachine::is_supported(), "the cgroup freezer", remedy)
     {
         kinds.retain(|k| !k.freezes_machine());
     }
@@ -167,11 +168,11 @@ fn select_fault_kinds(cli: &Cli) -> anyhow::Result<Vec<FaultKind>> {
 }
 
 /// Starts the cluster and grants the ticket to site 0.
-fn start_rig(cli: &Cli, dir: &Path, seed: u64) -> anyhow::Result<Rig> {
-    let shared_store = FencedStore::start(dir.join("shared.sock"))?;
+fn start_rig(cli: &Cli, dir: &Path, seed: u64) -> anyhow::Result<FaultRig> {
+    let shared_store = TermFencedStore::start(dir.join("shared.sock"))?;
     let clocks = [0, 1].map(|site| FakeWallClock::new(dir.join(format!("clock-{site}"))));
     let clocks = clocks.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let current = Programs::locate_checked()?;
+    let current = Programs::locate_with_required_binaries()?;
     let previous = match &cli.previous {
         Some(previous_dir) => Programs::from_dir(previous_dir.clone())?,
         None => current.copy_to(dir.join("previous"))?,
@@ -183,25 +184,25 @@ fn start_rig(cli: &Cli, dir: &Path, seed: u64) -> anyhow::Result<Rig> {
         fenced_store_socket: Some(shared_store.socket_path().to_owned()),
         has_private_disks: true,
         min_move_interval: if cli.pairs { "1h" } else { "0s" },
-        builds,
+        installable_builds: builds,
         has_guard: !cli.no_guards && !cli.canary,
         ..TwoSiteOptions::one_ticket(TICKET, seed)
     };
     let mut cluster = TwoSiteRig::start(options)?;
     for (site, clock) in clocks.iter().enumerate().take(ARBITRATOR) {
-        cluster.set_environment(site, clock.environment());
+        cluster.set_daemon_environment(site, clock.faketime_env_vars());
         cluster.restart_daemon(site)?;
     }
     cluster.wait_until_formed()?;
     cluster.grant(TICKET, 0)?;
-    Ok(Rig { cluster, shared_store, clocks, random: Random::new(seed) })
+    Ok(FaultRig { cluster, shared_store, wall_clocks: clocks, random: Random::new(seed) })
 }
 
 /// Runs until the time is up or the cluster fails to recover. Returns `true` if all rounds passed
 /// and all kinds were covered.
 fn run_random_rounds(
     cli: &Cli,
-    mut rig: Rig,
+    mut rig: FaultRig,
     kinds: &[FaultKind],
     seed: u64,
 ) -> anyhow::Result<bool> {
@@ -235,8 +236,8 @@ fn run_random_rounds(
         }
     }
     let (writes, versions) = (rig.shared_store.writes(), rig.cluster.wire_version_counts());
-    let full_disk_stops: usize = rig.cluster.disk_full_counts().iter().sum();
-    let refused = writes.iter().filter(|w| !w.accepted).count();
+    let full_disk_stops: usize = rig.cluster.disk_full_stop_counts().iter().sum();
+    let refused = writes.iter().filter(|w| !w.was_accepted).count();
     println!("\n{stats}");
     println!(
         "{:.0} s; {} writes to the shared store, {refused} refused; {full_disk_stops} times a \
@@ -265,10 +266,10 @@ fn run_random_rounds(
 }
 
 /// Describes the faults that have not taken effect often enough.
-fn coverage_gaps(rig: &Rig, kinds: &[FaultKind], stats: &RunStats) -> Vec<String> {
+fn coverage_gaps(rig: &FaultRig, kinds: &[FaultKind], stats: &RunStats) -> Vec<String> {
     let mut missed = stats.undercovered_kinds();
     if kinds.contains(&FaultKind::FullDisk)
-        && rig.cluster.disk_full_counts().iter().all(|stops| *stops == 0)
+        && rig.cluster.disk_full_stop_counts().iter().all(|stops| *stops == 0)
     {
         missed.push("a member stopped by a full disk".to_owned());
     }
@@ -276,7 +277,11 @@ fn coverage_gaps(rig: &Rig, kinds: &[FaultKind], stats: &RunStats) -> Vec<String
 }
 
 /// Returns `true` once a round without guards shows both an overlap and a refused write.
-fn run_canary(mut rig: Rig, kinds: &[FaultKind], timeout: Duration) -> anyhow::Result<bool> {
+fn run_harness_self_test(
+    mut rig: FaultRig,
+    kinds: &[FaultKind],
+    timeout: Duration,
+) -> anyhow::Result<bool> {
     let started_at = Instant::now();
     let mut stats = RunStats::new(kinds, 1);
     while started_at.elapsed() < timeout {
@@ -294,6 +299,6 @@ fn run_canary(mut rig: Rig, kinds: &[FaultKind], timeout: Duration) -> anyhow::R
     Ok(false)
 }
 
-fn preserve_files(rig: &mut Rig) -> String {
+fn preserve_files(rig: &mut FaultRig) -> String {
     rig.cluster.keep_files().display().to_string()
 }

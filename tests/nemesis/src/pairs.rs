@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 use tierce_rig::tierce::other_site;
 
 use crate::fault::{Fault, FaultKind};
-use crate::round::{Rig, RoundPlan};
+use crate::round::{FaultRig, RoundPlan};
 
 /// The default kinds for `--pairs`. Omits the shorter freezes, the upgrade, and the faults that
 /// only degrade the network.
-pub(crate) const SINGLE_SITE_FAULTS: [FaultKind; 14] = [
+pub(crate) const DEFAULT_PAIR_FAULTS: [FaultKind; 14] = [
     FaultKind::KillDaemon,
     FaultKind::KillGuard,
     FaultKind::FreezeDaemonThreeT,
@@ -37,11 +37,11 @@ pub(crate) const SINGLE_SITE_FAULTS: [FaultKind; 14] = [
 ];
 /// An outage may exceed its bound by this much, to cover the start of the witness and the load of
 /// the rig itself. The demo uses the same value.
-const OUTAGE_ALLOWANCE: Duration = Duration::from_millis(500);
+const ALLOWED_OUTAGE_OVERRUN: Duration = Duration::from_millis(500);
 
 /// Cycles through all pairs in a random order for `duration`. Returns `true` if all passed.
 pub(crate) fn run(
-    mut rig: Rig,
+    mut rig: FaultRig,
     kinds: &[FaultKind],
     duration: Duration,
     mut log_json: impl FnMut(Value) -> anyhow::Result<()>,
@@ -57,7 +57,8 @@ pub(crate) fn run(
             let status = rig.cluster.status(other_site(plan.holder));
             let bound = status.context("the standby's status")?.worst_takeover_ms;
             let (bound, verdict) = (Duration::from_millis(bound), rig.run_round(&plan)?);
-            let (outage, is_late) = (verdict.outage, verdict.outage > bound + OUTAGE_ALLOWANCE);
+            let (outage, is_late) =
+                (verdict.outage, verdict.outage > bound + ALLOWED_OUTAGE_OVERRUN);
             let passed = verdict.passed() && !is_late;
             let label = if passed { "ok" } else { "FAILED" };
             println!(
@@ -84,7 +85,7 @@ pub(crate) fn run(
     Ok(failed == 0)
 }
 
-fn plan_single_fault(rig: &mut Rig, kind: FaultKind) -> anyhow::Result<RoundPlan> {
+fn plan_single_fault(rig: &mut FaultRig, kind: FaultKind) -> anyhow::Result<RoundPlan> {
     let holder = rig.wait_until_healthy()?;
     let promise = rig.cluster.options().lease.promise;
     let member = if kind == FaultKind::Move { other_site(holder) } else { holder };

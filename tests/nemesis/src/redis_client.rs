@@ -12,23 +12,23 @@ use std::time::Duration;
 use tierce_rig::MonoTime;
 use tierce_rig::net::{Namespace, VirtualNetwork};
 use tierce_rig::redis::RedisClient;
-use tierce_rig::sites::{NODES_PER_SITE, site_machines};
+use tierce_rig::sites::{NODES_PER_SITE, site_machine_indices};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 /// Pause between two scans for a node that accepts writes.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 /// A second primary is tolerated for this long, because a starting copy reports itself as primary
 /// until its resource agent sets its upstream.
-const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(2);
+const SECOND_PRIMARY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// First line of a primary's response to `ROLE`.
-const PRIMARY_ROLE_PREFIX: &str = "*3";
+const PRIMARY_ROLE_REPLY_HEADER: &str = "*3";
 /// The Redis key of the bitmap that holds all writes. Writing the number n sets bit n.
-const BITMAP_KEY: &str = "numbers";
+const WRITES_BITMAP_KEY: &str = "numbers";
 
 #[derive(Debug, Default)]
 struct WriteLog {
     /// Per site, the numbers that reached both copies.
-    acknowledged: [Vec<u32>; 2],
+    acknowledged_by_site: [Vec<u32>; 2],
     next_number: u32,
     last_ack_at: Option<MonoTime>,
     /// The longest time between two acknowledged writes. `take_longest_gap` resets it.
@@ -70,7 +70,7 @@ impl RedisWriter {
     }
 
     pub(crate) fn acknowledged_count(&self) -> usize {
-        self.lock_log().acknowledged.iter().map(Vec::len).sum()
+        self.lock_log().acknowledged_by_site.iter().map(Vec::len).sum()
     }
 
     /// True if a write was acknowledged within the last 20 write intervals.
@@ -81,26 +81,29 @@ impl RedisWriter {
 
     /// Fails unless the only primary is at `site` and has every write acknowledged there.
     pub(crate) fn verify_no_lost_writes(&self, site: usize) -> anyhow::Result<()> {
-        let acknowledged = self.lock_log().acknowledged[site].clone();
+        let acknowledged = self.lock_log().acknowledged_by_site[site].clone();
         let read = self.namespace.run_inside(|| {
             let primary_role = |n: &usize| {
                 RedisClient::connect(VirtualNetwork::address(*n))?
                     .send_command("ROLE")
-                    .filter(|r| r == PRIMARY_ROLE_PREFIX)
+                    .filter(|r| r == PRIMARY_ROLE_REPLY_HEADER)
             };
             let mut primaries: Vec<usize> =
                 (0..2 * NODES_PER_SITE).filter(|n| primary_role(n).is_some()).collect();
             if primaries.len() > 1 {
-                std::thread::sleep(STARTUP_GRACE_PERIOD);
+                std::thread::sleep(SECOND_PRIMARY_GRACE_PERIOD);
                 primaries.retain(|n| primary_role(n).is_some());
             }
             let first =
                 primaries.first().and_then(|n| RedisClient::connect(VirtualNetwork::address(*n)));
-            (primaries, first.and_then(|mut redis| redis.get(BITMAP_KEY)).unwrap_or_default())
+            (
+                primaries,
+                first.and_then(|mut redis| redis.get(WRITES_BITMAP_KEY)).unwrap_or_default(),
+            )
         });
         let (primaries, bits) = read?;
         anyhow::ensure!(
-            matches!(primaries[..], [primary] if site_machines(site).contains(&primary)),
+            matches!(primaries[..], [primary] if site_machine_indices(site).contains(&primary)),
             "machines {primaries:?} lead, the ticket is at site {site}"
         );
         let is_stored =
@@ -129,14 +132,14 @@ impl Drop for RedisWriter {
 fn run_write_loop(write_log: &Mutex<WriteLog>, should_stop: &AtomicBool) {
     let lock = || write_log.lock().unwrap_or_else(PoisonError::into_inner);
     while !should_stop.load(Ordering::Acquire) {
-        for n in (0..2).flat_map(|site| site_machines(site).take(2)) {
+        for n in (0..2).flat_map(|site| site_machine_indices(site).take(2)) {
             let Some(mut redis) = RedisClient::connect(VirtualNetwork::address(n)) else {
                 continue;
             };
             while !should_stop.load(Ordering::Acquire) {
                 let number = lock().next_number;
                 let accepted = redis
-                    .send_command(&format!("SETBIT {BITMAP_KEY} {number} 1"))
+                    .send_command(&format!("SETBIT {WRITES_BITMAP_KEY} {number} 1"))
                     .is_some_and(|r| r.starts_with(':'));
                 // Never retry a number: an unacknowledged write may or may not have been stored.
                 lock().next_number += 1;
@@ -156,7 +159,7 @@ fn run_write_loop(write_log: &Mutex<WriteLog>, should_stop: &AtomicBool) {
 impl WriteLog {
     fn record_ack(&mut self, site: usize, number: u32) {
         let now = MonoTime::now();
-        self.acknowledged[site].push(number);
+        self.acknowledged_by_site[site].push(number);
         let gap =
             self.last_ack_at.replace(now).map_or(Duration::ZERO, |last| now.duration_since(last));
         self.longest_gap = self.longest_gap.max(gap);

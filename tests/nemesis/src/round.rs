@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, TwoSiteRig, other_site};
-use tierce_rig::{FakeWallClock, FencedStore, MonoTime, Random};
+use tierce_rig::{FakeWallClock, MonoTime, Random, TermFencedStore};
 
 use crate::TICKET;
 use crate::fault::{Fault, FaultKind, UndoAction};
@@ -15,10 +15,10 @@ const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub(crate) struct Rig {
+pub(crate) struct FaultRig {
     pub(crate) cluster: TwoSiteRig,
-    pub(crate) shared_store: FencedStore,
-    pub(crate) clocks: Vec<FakeWallClock>,
+    pub(crate) shared_store: TermFencedStore,
+    pub(crate) wall_clocks: Vec<FakeWallClock>,
     pub(crate) random: Random,
 }
 
@@ -35,7 +35,7 @@ impl fmt::Display for RoundPlan {
     }
 }
 
-impl Rig {
+impl FaultRig {
     /// Waits for a healthy cluster, then picks a fault of `kind` and up to two more from `kinds`.
     pub(crate) fn plan_round(
         &mut self,
@@ -80,7 +80,7 @@ impl Rig {
                         freeze.thawed_at = MonoTime::now();
                     }
                 }
-                fault.revert(&mut self.cluster, &self.clocks, undo)?;
+                fault.revert(&mut self.cluster, &self.wall_clocks, undo)?;
             }
             while let Some(fault) = pending.next_if(|f| f.start_offset <= next) {
                 let is_running = |site| self.cluster.witness(site, TICKET).is_running();
@@ -90,7 +90,7 @@ impl Rig {
                     }
                     _ => is_running(0) || is_running(1),
                 };
-                if let Some(undo) = fault.inject(&mut self.cluster, &self.clocks)? {
+                if let Some(undo) = fault.inject(&mut self.cluster, &self.wall_clocks)? {
                     let holder = fault.member == plan.holder;
                     holder_lost |= counts_for_coverage && holder && fault.kind.causes_takeover();
                     if fault.kind.freezes_machine() {
@@ -113,7 +113,7 @@ impl Rig {
         );
         let outage = longest_outage(self.cluster.witness_runs(TICKET), from, &freezes);
         for site in [0, 1] {
-            self.cluster.witness(site, TICKET).prune_runs(from);
+            self.cluster.witness(site, TICKET).prune_runs_ended_before(from);
         }
         Ok(RoundVerdict {
             injected_faults: injected,

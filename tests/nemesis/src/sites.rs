@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tierce_api::control::{ControlOp, TicketState};
 use tierce_rig::sites::{
     ARBITRATOR_INDEX, ClusterStack, MEMBER_NAMES, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE,
-    site_machines,
+    site_machine_indices,
 };
 use tierce_rig::{MonoTime, Random, poll_until};
 
@@ -27,11 +27,11 @@ use crate::redis_client::RedisWriter;
 const BOOT_TIME_SECS: u32 = 2;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time for the cluster to notice a fault, so that the health check does not pass too early.
-const DETECTION_DELAY: Duration = Duration::from_secs(2);
+const FAULT_DETECTION_DELAY: Duration = Duration::from_secs(2);
 /// Limit for `tierce report` to collect from all machines.
-const MAX_REPORT_TIME: Duration = Duration::from_secs(5);
+const MAX_REPORT_COLLECTION_TIME: Duration = Duration::from_secs(5);
 /// Added to each outage bound, for load on the test host.
-const LOAD_ALLOWANCE: Duration = Duration::from_secs(5);
+const ALLOWED_OUTAGE_OVERRUN: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum SiteFault {
@@ -49,7 +49,7 @@ enum SiteFault {
     IsolateBusySite,
 }
 
-const TIERCE_FAULTS: &[SiteFault] = &[
+const FAULTS_FOR_TIERCE_SITES: &[SiteFault] = &[
     SiteFault::PowerOffNode,
     SiteFault::KillNodeDaemon,
     SiteFault::KillAgent,
@@ -61,7 +61,7 @@ const TIERCE_FAULTS: &[SiteFault] = &[
     SiteFault::PowerOffSite,
 ];
 
-const PACEMAKER_FAULTS: &[SiteFault] = &[
+const FAULTS_FOR_PACEMAKER_SITES: &[SiteFault] = &[
     SiteFault::PowerOffNode,
     SiteFault::ManualGrant,
     SiteFault::KillAgent,
@@ -74,7 +74,7 @@ const PACEMAKER_FAULTS: &[SiteFault] = &[
 ];
 
 /// Length of another service's operation that keeps Pacemaker busy.
-const BUSY_OPERATION_SECS: u64 = 20;
+const SLOW_PACEMAKER_OPERATION_SECS: u64 = 20;
 
 impl fmt::Display for SiteFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -134,7 +134,7 @@ struct ReportCollectionStats {
     elapsed: Duration,
 }
 
-struct Rig {
+struct MultiNodeFaultRig {
     sites: MultiNodeRig,
     random: Random,
     last_term: u64,
@@ -159,7 +159,7 @@ pub(crate) fn run(
         cluster_stack: manager,
         ..MultiNodeOptions::default()
     };
-    let mut rig = Rig {
+    let mut rig = MultiNodeFaultRig {
         sites: MultiNodeRig::start(&plan)?,
         random: Random::new(seed),
         last_term: 0,
@@ -167,7 +167,7 @@ pub(crate) fn run(
         cluster_manager: manager,
     };
     for site in 0..2 {
-        let (mut resource, mut constraint) = rig.sites.witness_xml(TICKET);
+        let (mut resource, mut constraint) = rig.sites.witness_resource_and_constraint_xml(TICKET);
         if database {
             let (redis_resource, redis_constraint) =
                 rig.sites.prepare_redis_resource(TICKET, site)?;
@@ -175,7 +175,7 @@ pub(crate) fn run(
             constraint += &redis_constraint;
         }
         if manager == ClusterStack::Pacemaker {
-            resource += &MultiNodeRig::slow_resource_xml(BUSY_OPERATION_SECS);
+            resource += &MultiNodeRig::slow_resource_xml(SLOW_PACEMAKER_OPERATION_SECS);
         }
         rig.sites.configure_cib(site, &resource, &constraint)?;
     }
@@ -192,11 +192,15 @@ pub(crate) fn run(
     let mut outages: BTreeMap<SiteFault, Vec<Duration>> = BTreeMap::new();
     let mut failed = 0;
     while started_at.elapsed() < duration {
-        let kinds = if manager == ClusterStack::Tierce { TIERCE_FAULTS } else { PACEMAKER_FAULTS };
+        let kinds = if manager == ClusterStack::Tierce {
+            FAULTS_FOR_TIERCE_SITES
+        } else {
+            FAULTS_FOR_PACEMAKER_SITES
+        };
         let kind = kinds[rounds % kinds.len()];
         rounds += 1;
         let (elapsed, failure) = match rig.run_round(kind) {
-            Ok(elapsed) if elapsed <= kind.max_outage() + LOAD_ALLOWANCE => (elapsed, None),
+            Ok(elapsed) if elapsed <= kind.max_outage() + ALLOWED_OUTAGE_OVERRUN => (elapsed, None),
             Ok(elapsed) => (elapsed, Some("longer than its bound".to_owned())),
             Err(e) => (Duration::ZERO, Some(format!("{e:#}"))),
         };
@@ -222,7 +226,7 @@ pub(crate) fn run(
             failed += 1;
             // Collect the flight recordings now, because they are on the machines' tmpfs and vanish
             // with the rig.
-            let report = rig.collect_report();
+            let report = rig.collect_diagnostic_report();
             println!("a report: {report:?}");
             println!("FAILED: files are kept in {}", rig.sites.keep_files().display());
             break;
@@ -244,22 +248,25 @@ pub(crate) fn run(
     }
     println!("{rounds} rounds, {failed} failed, seed {seed}");
     if failed == 0 {
-        let ReportCollectionStats { machine_count, elapsed } = rig.collect_report()?;
+        let ReportCollectionStats { machine_count, elapsed } = rig.collect_diagnostic_report()?;
         println!(
-            "a report of {machine_count} machines took {elapsed:.1?} (limit {MAX_REPORT_TIME:?})"
+            "a report of {machine_count} machines took {elapsed:.1?} (limit \
+             {MAX_REPORT_COLLECTION_TIME:?})"
         );
         log_json(json!({ "report_ms": elapsed.as_millis() as u64, "machines": machine_count }))?;
         let node_count = manager.node_indices(0).len() + manager.node_indices(1).len();
-        failed += usize::from(machine_count <= node_count || elapsed > MAX_REPORT_TIME);
+        failed += usize::from(machine_count <= node_count || elapsed > MAX_REPORT_COLLECTION_TIME);
     }
     Ok(failed == 0)
 }
 
-impl Rig {
+impl MultiNodeFaultRig {
     /// Runs `tierce report` on the first machine, which collects from all the others.
-    fn collect_report(&self) -> anyhow::Result<ReportCollectionStats> {
-        let (config, to) =
-            (self.sites.machine_path(0, "agent.toml"), self.sites.shared_path("report.tar.gz"));
+    fn collect_diagnostic_report(&self) -> anyhow::Result<ReportCollectionStats> {
+        let (config, to) = (
+            self.sites.machine_file_path(0, "agent.toml"),
+            self.sites.shared_path("report.tar.gz"),
+        );
         let to = to.to_str().context("the report path is not UTF-8")?;
         let started_at = Instant::now();
         let args = ["report", "-o", "json", "--config", &config, "--to", to];
@@ -302,7 +309,7 @@ impl Rig {
                 self.sites.bmc(target).set_hung(kind == SiteFault::IsolateNodeWithHungBmc)?;
                 self.sites.net().isolate(target);
                 std::thread::sleep(Duration::from_secs_f64(0.2 + 6.0 * self.random.fraction()));
-                self.sites.net().rejoin(target);
+                self.sites.net().end_isolation(target);
                 self.sites.bmc(target).set_hung(false)?;
             }
             SiteFault::FillDisk => {
@@ -326,7 +333,7 @@ impl Rig {
                 poll_until(RECOVERY_TIMEOUT, || self.sites.set_slow_resource_started(site, false));
             }
             SiteFault::ManualGrant => {
-                let other = site_machines(1 - site).start;
+                let other = site_machine_indices(1 - site).start;
                 let grant = format!("crm_ticket --ticket {TICKET} --grant --force");
                 self.sites.run_shell(other, &grant).context("Pacemaker rejected the command")?;
             }
@@ -344,12 +351,12 @@ impl Rig {
                 }
             }
         }
-        std::thread::sleep(DETECTION_DELAY);
+        std::thread::sleep(FAULT_DETECTION_DELAY);
         self.wait_until_healthy()?;
         anyhow::ensure!(
-            self.sites.find_overlapping_runs(TICKET).is_none(),
+            self.sites.find_overlapping_witness_runs(TICKET).is_none(),
             "the witness ran twice: {:?}",
-            self.sites.find_overlapping_runs(TICKET)
+            self.sites.find_overlapping_witness_runs(TICKET)
         );
         Ok(self.longest_outage_since(from))
     }
@@ -384,7 +391,7 @@ impl Rig {
                 a.state == TicketState::Held && (&a.site, a.term) == (&b.site, b.term);
             let [node] = self.sites.machines_running_witness(TICKET)[..] else { return None };
             let all_up = (0..2 * NODES_PER_SITE).all(|n| self.sites.is_fully_joined(n));
-            (sites_agree && all_up && site_machines(site).contains(&node))
+            (sites_agree && all_up && site_machine_indices(site).contains(&node))
                 .then_some((site, node, a.term?))
         });
         let (site, node, new_term) = found.ok_or_else(|| {

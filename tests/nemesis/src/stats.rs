@@ -14,7 +14,7 @@ struct FaultCoverage {
     /// How often `select_next_kind` has chosen this kind as the main fault of a round.
     times_selected: usize,
     injections: usize,
-    injections_while_held: usize,
+    injections_while_ticket_held: usize,
 }
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl RunStats {
             kind: *kind,
             times_selected: 0,
             injections: 0,
-            injections_while_held: 0,
+            injections_while_ticket_held: 0,
         };
         let coverage = kinds.iter().map(new).collect();
         Self {
@@ -57,7 +57,7 @@ impl RunStats {
         let key = |c: &&mut FaultCoverage| {
             (
                 if prefer_undercovered {
-                    c.injections_while_held.min(self.min_injections)
+                    c.injections_while_ticket_held.min(self.min_injections)
                 } else {
                     0
                 },
@@ -75,7 +75,7 @@ impl RunStats {
             // even if `--only` excludes those kinds.
             if let Some(c) = self.coverage.iter_mut().find(|c| c.kind == *kind) {
                 c.injections += 1;
-                c.injections_while_held += usize::from(*held);
+                c.injections_while_ticket_held += usize::from(*held);
             }
         }
         self.rounds += 1;
@@ -102,7 +102,8 @@ impl RunStats {
 
     /// Returns the kinds with fewer than `min_injections` injections while the ticket was held.
     pub(crate) fn undercovered_kinds(&self) -> Vec<String> {
-        let missed = self.coverage.iter().filter(|c| c.injections_while_held < self.min_injections);
+        let missed =
+            self.coverage.iter().filter(|c| c.injections_while_ticket_held < self.min_injections);
         missed.map(|c| c.kind.cli_name()).collect()
     }
 
@@ -126,7 +127,7 @@ impl fmt::Display for RunStats {
                 "{:<22} {:>6} {:>12}",
                 c.kind.cli_name(),
                 c.injections,
-                c.injections_while_held
+                c.injections_while_ticket_held
             )?;
         }
         let (rounds, failed, moved) = (self.rounds, self.failed_rounds, self.holder_changes);

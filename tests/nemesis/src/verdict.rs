@@ -28,21 +28,23 @@ impl FreezeInterval {
     }
 
     /// Activity of the site between the freeze and this instant is not a violation.
-    fn grace_deadline(&self) -> MonoTime {
+    fn thaw_grace_deadline(&self) -> MonoTime {
         self.thawed_at + THAW_GRACE_PERIOD
     }
 
-    fn covers_write(&self, write: &WriteAttempt) -> bool {
+    fn excuses_write(&self, write: &WriteAttempt) -> bool {
         write.site == MEMBER_NAMES[self.site]
             && self.frozen_at <= write.received_at
-            && write.received_at <= self.grace_deadline()
+            && write.received_at <= self.thaw_grace_deadline()
     }
 
     /// Returns the parts of `interval` that lie before the freeze or after the grace period.
     fn subtract_from(&self, interval: WitnessRun) -> impl Iterator<Item = WitnessRun> + use<> {
         let before = WitnessRun { ended_at: interval.ended_at.min(self.frozen_at), ..interval };
-        let after =
-            WitnessRun { started_at: interval.started_at.max(self.grace_deadline()), ..interval };
+        let after = WitnessRun {
+            started_at: interval.started_at.max(self.thaw_grace_deadline()),
+            ..interval
+        };
         [before, after].into_iter().filter(|l| l.started_at < l.ended_at)
     }
 }
@@ -104,8 +106,8 @@ pub(crate) fn evaluate_safety(
     let [first, second] = unfrozen_intervals(intervals, from, freezes);
     let mut findings =
         SafetyFindings { overlap: total_overlap(&first, &second), ..SafetyFindings::default() };
-    for write in writes.iter().filter(|w| !w.accepted) {
-        match freezes.iter().find(|f| f.covers_write(write)) {
+    for write in writes.iter().filter(|w| !w.was_accepted) {
+        match freezes.iter().find(|f| f.excuses_write(write)) {
             Some(freeze) => {
                 let since = Some(write.received_at.duration_since(freeze.thawed_at));
                 findings.last_write_after_thaw = findings.last_write_after_thaw.max(since);
@@ -187,7 +189,7 @@ mod tests {
 
     fn refused_write(site: usize, ms: u64) -> WriteAttempt {
         WriteAttempt {
-            accepted: false,
+            was_accepted: false,
             site: MEMBER_NAMES[site].to_owned(),
             term: 1,
             sequence: 1,

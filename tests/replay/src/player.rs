@@ -18,7 +18,8 @@ pub enum Fault {
     CorruptOctet(usize, u8),
     /// Delivers a datagram twice. Has no effect on HTTP responses or program output.
     Duplicate,
-    /// Substitutes the response of another machine's device, which reports "off".
+    /// Substitutes the response of another machine's device, which reports "off". Has no effect on
+    /// program output.
     WrongDevice,
 }
 
@@ -87,8 +88,8 @@ impl CassettePlayer {
             return None;
         };
         let (mut duration, mut octets) = (Some(duration), stdout.into_bytes());
-        // Each fault corrupts either the output or the exit code, never both. `CorruptOctet`
-        // changes the exit code if its offset lies beyond the output.
+        // No fault corrupts both the output and the exit code. `CorruptOctet` changes the exit code
+        // only if its offset lies beyond the output.
         match fault {
             Some(Fault::Drop) => duration = None,
             Some(Fault::Delay(ms)) => duration = duration.map(|d| d + Duration::from_millis(ms)),

@@ -25,14 +25,14 @@ use crate::limits::DAEMON_START_TIMEOUT;
 use crate::machine::Machine;
 use crate::net::Namespace;
 
-/// User name and password.
-pub const CREDENTIALS: (&str, &str) = ("ipmiusr", "hunter2");
+/// The user name and the password that every simulated BMC accepts.
+pub const IPMI_CREDENTIALS: (&str, &str) = ("ipmiusr", "hunter2");
 
 /// The parameters with which `fence_ipmilan` reaches the BMC at `address`.
-pub(crate) fn fence_params(address: SocketAddrV4) -> Vec<(&'static str, String)> {
+pub(crate) fn fence_ipmilan_params(address: SocketAddrV4) -> Vec<(&'static str, String)> {
     let login = [
-        ("username", CREDENTIALS.0),
-        ("password", CREDENTIALS.1),
+        ("username", IPMI_CREDENTIALS.0),
+        ("password", IPMI_CREDENTIALS.1),
         ("lanplus", "1"),
         ("cipher", "3"),
     ];
@@ -46,8 +46,8 @@ type BootHook = Box<dyn Fn(&Machine) + Send>;
 
 #[derive(Debug, Default)]
 struct ChassisState {
-    ignores_commands: AtomicBool,
-    power_off_count: AtomicUsize,
+    ignores_power_commands: AtomicBool,
+    ipmi_power_off_count: AtomicUsize,
 }
 
 /// A simulated BMC, which owns the machine that it controls.
@@ -55,7 +55,7 @@ struct ChassisState {
 pub struct Bmc {
     machine: Arc<Mutex<Machine>>,
     chassis: Arc<ChassisState>,
-    simulator: Child,
+    ipmi_sim_process: Child,
     request_fifo: PathBuf,
     controller_thread: Option<JoinHandle<()>>,
     _dir: TempDir,
@@ -95,7 +95,7 @@ impl Bmc {
         let bmc = Self {
             machine,
             chassis,
-            simulator,
+            ipmi_sim_process: simulator,
             request_fifo: requests,
             controller_thread,
             _dir: dir,
@@ -114,13 +114,13 @@ impl Bmc {
     }
 
     /// While set, the BMC acknowledges power commands without executing them.
-    pub fn set_ignore_commands(&self, ignore: bool) {
-        self.chassis.ignores_commands.store(ignore, Ordering::SeqCst);
+    pub fn set_ignore_power_commands(&self, ignore: bool) {
+        self.chassis.ignores_power_commands.store(ignore, Ordering::SeqCst);
     }
 
     /// Counts only power-offs through IPMI, not calls of `power_off`.
-    pub fn power_off_count(&self) -> usize {
-        self.chassis.power_off_count.load(Ordering::SeqCst)
+    pub fn ipmi_power_off_count(&self) -> usize {
+        self.chassis.ipmi_power_off_count.load(Ordering::SeqCst)
     }
 
     /// Returns before the machine has booted. Has no effect if the machine is on.
@@ -140,7 +140,7 @@ impl Bmc {
     /// Suspends or resumes `ipmi_sim`. IPMI requests time out while it is suspended.
     pub fn set_hung(&self, is_hung: bool) -> Result<()> {
         let signal = if is_hung { Signal::SIGSTOP } else { Signal::SIGCONT };
-        let result = kill(Pid::from_raw(self.simulator.id().cast_signed()), signal);
+        let result = kill(Pid::from_raw(self.ipmi_sim_process.id().cast_signed()), signal);
         result.map_err(RigError::io("signalling ipmi_sim"))
     }
 
@@ -152,8 +152,8 @@ impl Bmc {
 
 impl Drop for Bmc {
     fn drop(&mut self) {
-        let _ = self.simulator.kill();
-        let _ = self.simulator.wait();
+        let _ = self.ipmi_sim_process.kill();
+        let _ = self.ipmi_sim_process.wait();
         let result = OpenOptions::new().write(true).open(&self.request_fifo);
         if result.is_ok_and(|mut requests| requests.write_all(b"end\n").is_ok())
             && let Some(controller_thread) = self.controller_thread.take()
@@ -181,7 +181,7 @@ impl PowerController {
                 self.set_power(true);
                 continue; // the rig expects no acknowledgement
             }
-            if !self.chassis.ignores_commands.load(Ordering::SeqCst) {
+            if !self.chassis.ignores_power_commands.load(Ordering::SeqCst) {
                 self.set_power(line == "1");
             }
             let _ = acks.write_all(b"ok\n");
@@ -192,7 +192,7 @@ impl PowerController {
         let mut machine = self.machine.lock().unwrap_or_else(PoisonError::into_inner);
         if !on {
             machine.power_off();
-            self.chassis.power_off_count.fetch_add(1, Ordering::SeqCst);
+            self.chassis.ipmi_power_off_count.fetch_add(1, Ordering::SeqCst);
         } else if !machine.is_on() && machine.power_on().is_ok() {
             (self.boot_hook)(&machine);
         }
@@ -226,8 +226,8 @@ fn spawn_ipmi_sim(
         .args([
             &address.ip().to_string(),
             &address.port().to_string(),
-            CREDENTIALS.0,
-            CREDENTIALS.1,
+            IPMI_CREDENTIALS.0,
+            IPMI_CREDENTIALS.1,
         ])
         .current_dir(dir)
         .stdin(Stdio::null())

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tierce_cluster::settings::{NodeEntry, NodeSettings};
 
-use crate::bmc::{Bmc, fence_params};
+use crate::bmc::{Bmc, fence_ipmilan_params};
 use crate::net::{LinkRule, Namespace, VirtualNetwork};
 use crate::{Machine, Programs, Result};
 
@@ -62,8 +62,9 @@ impl BmcCluster {
 pub(crate) fn fence_devices_xml(nodes: Range<usize>, bmc_host: usize, agent: &str) -> String {
     nodes.fold(String::new(), |mut text, n| {
         let (address, id) = (bmc_address(bmc_host, n), format!("power-{n}"));
-        let pairs =
-            fence_params(address).into_iter().chain([("pcmk_host_list", BmcCluster::node_name(n))]);
+        let pairs = fence_ipmilan_params(address)
+            .into_iter()
+            .chain([("pcmk_host_list", BmcCluster::node_name(n))]);
         let pairs = pairs.map(|(name, value)| {
             format!(r#"<nvpair id="{id}-{name}" name="{name}" value="{value}"/>"#)
         });

@@ -12,7 +12,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::builder::Ticket;
+use crate::builder::TicketBuilder;
 use crate::disk::Disk;
 use crate::error::{Result, RigError};
 use crate::files::{create_temp_dir, log_tail};
@@ -20,7 +20,7 @@ use crate::net::VirtualNetwork;
 use crate::proc::ChildProcess;
 use crate::tierce::{MEMBER_NAMES, TwoSiteOptions, TwoSiteRig, other_site};
 
-pub const TICKET: &str = "db";
+pub const DB_TICKET_NAME: &str = "db";
 /// The site that has the database at the beginning.
 pub const PARIS: usize = 0;
 /// The site that begins without data.
@@ -108,10 +108,13 @@ impl ReplicatedSites {
             TwoSiteRig::start(TwoSiteOptions { witnessed_tickets: Vec::new(), ..options })?;
         let mut sites = Self { processes: Vec::new(), cluster, script: store, disks, dir };
         for site in [PARIS, ROME] {
-            sites.run_action(site, &["create"])?;
+            sites.run_script_action(site, &["create"])?;
             sites.boot_store(site)?;
-            let table = sites.run_action(site, &["table"])?;
-            let ticket = format!("{}[ticket.data]\n{settings}\n{table}", Ticket::automatic(TICKET));
+            let table = sites.run_script_action(site, &["table"])?;
+            let ticket = format!(
+                "{}[ticket.data]\n{settings}\n{table}",
+                TicketBuilder::automatic(DB_TICKET_NAME)
+            );
             let file = fs::OpenOptions::new().append(true).open(sites.cluster.config_path(site));
             let added = file.and_then(|mut file| file.write_all(ticket.as_bytes()));
             added.map_err(RigError::io("adding the ticket"))?;
@@ -131,7 +134,8 @@ impl ReplicatedSites {
         self.disk(site).map_or(self.dir.path(), Disk::mount_point).join(MEMBER_NAMES[site])
     }
 
-    /// Returns `None` unless the cluster was started with separate disks.
+    /// Returns `None` for the arbitrator, and for all members unless the cluster was started with
+    /// private disks.
     pub fn disk(&self, site: usize) -> Option<&Disk> {
         self.disks.get(site)
     }
@@ -161,7 +165,7 @@ impl ReplicatedSites {
     }
 
     /// Runs an action of the store's script on a site's machine, and returns its output.
-    pub fn run_action(&self, site: usize, args: &[&str]) -> Result<String> {
+    pub fn run_script_action(&self, site: usize, args: &[&str]) -> Result<String> {
         self.run_program(site, &self.script.path, args)
     }
 
@@ -170,7 +174,12 @@ impl ReplicatedSites {
         self.run_program(site, Path::new("sh"), &["-c", line])
     }
 
-    fn spawn_action(&mut self, site: usize, action: &str, log_extension: &str) -> Result<()> {
+    fn spawn_script_action(
+        &mut self,
+        site: usize,
+        action: &str,
+        log_extension: &str,
+    ) -> Result<()> {
         let command = self.command_with_env(site, &self.script.path, &[action]);
         let log_extension = self.data_dir(site).with_extension(log_extension);
         self.processes.push(self.cluster.machine(site).start_process(
@@ -182,11 +191,11 @@ impl ReplicatedSites {
     }
 
     fn boot_store(&mut self, site: usize) -> Result<()> {
-        self.spawn_action(site, "boot", "boot.log")
+        self.spawn_script_action(site, "boot", "boot.log")
     }
 
     pub fn start_writer(&mut self, site: usize) -> Result<()> {
-        self.spawn_action(site, "write", "acknowledged")
+        self.spawn_script_action(site, "write", "acknowledged")
     }
 
     /// Boots a site's machine and its data store, and starts the writing client, but not the agent.
@@ -222,7 +231,7 @@ impl ReplicatedSites {
     /// Returns the acknowledged writes that are missing from the copy at site `primary`.
     pub fn lost_writes(&self, primary: usize) -> Result<Vec<AckedWrite>> {
         let mut writes = self.all_acked_writes();
-        let keys = self.run_action(primary, &["keys"])?;
+        let keys = self.run_script_action(primary, &["keys"])?;
         let keys: BTreeSet<&str> = keys.lines().collect();
         writes.retain(|write| !keys.contains(write.key.as_str()));
         Ok(writes)

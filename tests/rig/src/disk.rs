@@ -20,8 +20,8 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The image is sparse, so unused space costs nothing.
 const IMAGE_SIZE_MIB: u64 = 384;
 const FILLER_FILE_NAME: &str = "filler";
-/// `fill` writes chunks of each size in turn until one no longer fits. The last size is one block,
-/// so less than a block stays free.
+/// `fill` writes chunks of each size in turn until one no longer fits. The last size is 4 KiB, so
+/// less than that stays free.
 const FILL_CHUNK_SIZES: [usize; 3] = [1 << 20, 1 << 16, 1 << 12];
 
 /// Enters a new mount namespace, so that later mounts vanish with this process. Must be called
@@ -48,7 +48,8 @@ impl Disk {
     /// Creates `mount_point`, and mounts an empty file system from an image file next to it.
     pub fn new(mount_point: &Path) -> Result<Self> {
         let context = || RigError::io(format!("creating a disk at {}", mount_point.display()));
-        // `with_extension` would truncate a machine name that contains dots.
+        // Append the suffix instead of calling `with_extension`, which would truncate a machine
+        // name that contains dots.
         let disk = Self {
             image: format!("{}.image", mount_point.display()).into(),
             mount_point: mount_point.to_owned(),
@@ -58,7 +59,9 @@ impl Disk {
             .set_len(IMAGE_SIZE_MIB << 20)
             .map_err(context())?;
         fs::create_dir_all(mount_point).map_err(context())?;
-        run_checked(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&disk.image))?;
+        run_requiring_success(
+            Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&disk.image),
+        )?;
         disk.mount()?;
         fs::remove_dir(mount_point.join("lost+found")).map_err(context())?;
         Ok(disk)
@@ -69,7 +72,7 @@ impl Disk {
     }
 
     fn mount(&self) -> Result<()> {
-        run_checked(
+        run_requiring_success(
             Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.mount_point),
         )
     }
@@ -176,7 +179,7 @@ pub(crate) fn unmount_below(dir: &Path) {
     }
 }
 
-fn run_checked(command: &mut Command) -> Result<()> {
+fn run_requiring_success(command: &mut Command) -> Result<()> {
     let context = command.get_program().display().to_string();
     crate::proc::require_success(context, command.output()).map(drop)
 }

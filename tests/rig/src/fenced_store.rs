@@ -14,27 +14,27 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
 
-const MAX_WRITE_BYTES: usize = 256;
+const MAX_WRITE_DATAGRAM_BYTES: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteAttempt {
     /// False if the store had already seen a higher term.
-    pub accepted: bool,
+    pub was_accepted: bool,
     pub site: String,
     pub term: u64,
-    /// Assigned by the writer.
+    /// The writer's own number for this write. The store records it without checking it.
     pub sequence: u64,
     pub received_at: MonoTime,
 }
 
 /// Dropping the store does not stop its thread, which runs until the process exits.
 #[derive(Debug)]
-pub struct FencedStore {
+pub struct TermFencedStore {
     socket_path: PathBuf,
     writes: Arc<Mutex<Vec<WriteAttempt>>>,
 }
 
-impl FencedStore {
+impl TermFencedStore {
     /// Binds a socket at `path`, which must not exist yet.
     pub fn start(path: impl Into<PathBuf>) -> Result<Self> {
         let path = path.into();
@@ -44,10 +44,10 @@ impl FencedStore {
         let log = Arc::clone(&writes);
         let thread = std::thread::Builder::new().name("shared store".to_owned());
         let serve = move || {
-            let mut bytes = [0; MAX_WRITE_BYTES];
+            let mut bytes = [0; MAX_WRITE_DATAGRAM_BYTES];
             let mut highest_term = 0;
             while let Ok(len) = socket.recv(&mut bytes) {
-                if let Some(write) = evaluate_write(&bytes[..len], &mut highest_term) {
+                if let Some(write) = parse_write_and_check_term(&bytes[..len], &mut highest_term) {
                     lock_ignoring_poison(&log).push(write);
                 }
             }
@@ -84,14 +84,20 @@ pub fn send_write(socket: &UnixDatagram, path: &Path, site: &str, term: u64, seq
     let _ = socket.send_to(format!("{site} {term} {sequence}").as_bytes(), path);
 }
 
-fn evaluate_write(bytes: &[u8], highest_term: &mut u64) -> Option<WriteAttempt> {
+fn parse_write_and_check_term(bytes: &[u8], highest_term: &mut u64) -> Option<WriteAttempt> {
     let mut fields = std::str::from_utf8(bytes).ok()?.split(' ');
     let site = fields.next()?.to_owned();
     let mut number = || fields.next()?.parse().ok();
     let (term, number): (u64, u64) = (number()?, number()?);
     let accepted = term >= *highest_term;
     *highest_term = term.max(*highest_term);
-    Some(WriteAttempt { accepted, site, term, sequence: number, received_at: MonoTime::now() })
+    Some(WriteAttempt {
+        was_accepted: accepted,
+        site,
+        term,
+        sequence: number,
+        received_at: MonoTime::now(),
+    })
 }
 
 #[cfg(test)]
@@ -105,7 +111,7 @@ mod tests {
     #[test]
     fn write_with_older_term_is_recorded_as_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let store = FencedStore::start(dir.path().join("store")).unwrap();
+        let store = TermFencedStore::start(dir.path().join("store")).unwrap();
         let socket = UnixDatagram::unbound().unwrap();
         let attempts = [("paris", 3), ("paris", 3), ("rome", 12), ("paris", 3), ("rome", 12)];
         for (n, (site, term)) in (1..).zip(attempts) {
@@ -113,7 +119,7 @@ mod tests {
         }
         let all_received = || (store.writes().len() == attempts.len()).then(|| store.writes());
         let writes = poll_until(Duration::from_secs(5), all_received).unwrap();
-        let accepted: Vec<bool> = writes.iter().map(|w| w.accepted).collect();
+        let accepted: Vec<bool> = writes.iter().map(|w| w.was_accepted).collect();
         assert_eq!(accepted, [true, true, true, false, true], "paris was overtaken");
         assert_eq!((&*writes[3].site, writes[3].term, writes[3].sequence), ("paris", 3, 4));
         assert!(writes.is_sorted_by_key(|w| w.received_at));

@@ -15,8 +15,9 @@ use crate::limits::LOG_TAIL_LINES;
 use crate::machine::is_alive;
 
 /// The signal handler cleans up only in these directories and in the default temporary one.
-const TEMP_ROOTS: [&str; 2] = ["/tmp", "/dev/shm"];
-/// Followed by the owner's PID, so that orphaned directories can be recognized.
+const TEMP_ROOTS_TO_CLEAN: [&str; 2] = ["/tmp", "/dev/shm"];
+/// In a directory's name, the PID of the creating process follows this prefix, so that orphaned
+/// directories can be recognized.
 const TEMP_DIR_PREFIX: &str = "tierce-rig-";
 
 fn process_dir_prefix() -> String {
@@ -66,7 +67,7 @@ pub fn install_signal_cleanup() -> Result<()> {
 }
 
 fn remove_process_temp_dirs() {
-    let roots = TEMP_ROOTS.iter().map(PathBuf::from).chain([std::env::temp_dir()]);
+    let roots = TEMP_ROOTS_TO_CLEAN.iter().map(PathBuf::from).chain([std::env::temp_dir()]);
     for entry in roots.flat_map(std::fs::read_dir).flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(&process_dir_prefix()) {
             unmount_below(&entry.path());

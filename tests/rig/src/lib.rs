@@ -56,7 +56,7 @@ mod witness;
 pub use clock::{MonoTime, monotonic_from_rfc3339};
 pub use disk::{Disk, unshare_mounts};
 pub use error::{Result, RigError};
-pub use fenced_store::{FencedStore, WriteAttempt, send_write};
+pub use fenced_store::{TermFencedStore, WriteAttempt, send_write};
 pub use files::{LineFollower, create_temp_dir, create_temp_dir_in, install_signal_cleanup};
 pub use freezer::FrozenMachine;
 pub use machine::Machine;

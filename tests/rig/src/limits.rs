@@ -5,7 +5,7 @@ use std::time::Duration;
 pub const MAX_MACHINES: usize = 16;
 /// The most packets that one switch queues. Excess packets are dropped and counted.
 pub const MAX_PACKETS_IN_FLIGHT: usize = 65_536;
-pub const MAX_QUEUE_DELAY: Duration = Duration::from_millis(200);
+pub const MAX_RATE_LIMIT_DELAY: Duration = Duration::from_millis(200);
 pub const MAX_RECORDED_PACKETS: usize = 4_096;
 /// The size of the switch's read buffer. It exceeds the interfaces' MTU of 1,500 bytes, so no
 /// packet is truncated.
@@ -17,7 +17,7 @@ pub const INTERFACE_TX_QUEUE_LEN: u32 = 10_000;
 /// measurements, because they use recorded timestamps.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// A daemon that is silent for this long is considered broken.
-pub const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
+pub const DAEMON_RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Generous, because builds may be running on the same host.
 pub const CLUSTER_FORMATION_TIMEOUT: Duration = Duration::from_mins(1);
 pub const WITNESS_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(2);
@@ -27,9 +27,9 @@ pub const NETWORK_THREAD_PRIORITY: i32 = 40;
 pub const LOG_TAIL_LINES: usize = 40;
 pub const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bounds a lab's memory use, because the daemons of each node need roughly ten megabytes.
-pub const MAX_NODES: usize = 32;
-pub const MAX_LINKS: usize = 48;
-pub const MAX_EXEC_COMMANDS: usize = 64;
+pub const MAX_LAB_NODES: usize = 32;
+pub const MAX_LAB_LINKS: usize = 48;
+pub const MAX_EXEC_COMMANDS_PER_NODE: usize = 64;
 pub const MAX_TOPOLOGY_BYTES: u64 = 1 << 20;
 /// The timeout is generous, because builds may be running on the same host.
 pub const DAEMON_START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,8 +37,8 @@ pub const UDP_PROBE_INTERVAL: Duration = Duration::from_millis(1);
 pub const HTTP_PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// Five minutes of replies at `UDP_PROBE_INTERVAL`.
 pub const MAX_PROBE_REPLIES: usize = 300_000;
-pub const MAX_REQUEST_BYTES: u64 = 4_096;
+pub const MAX_LAB_REQUEST_BYTES: u64 = 4_096;
 /// Limits a response on the lab's control socket. The status of the largest lab fits.
-pub const MAX_RESPONSE_BYTES: u64 = 1 << 20;
+pub const MAX_LAB_RESPONSE_BYTES: u64 = 1 << 20;
 /// Bounds a VM's boot and each command in it. Allows for emulation on a busy host.
 pub const GUEST_TIMEOUT: Duration = Duration::from_mins(3);

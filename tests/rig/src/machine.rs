@@ -43,15 +43,15 @@ pub struct Machine {
     init_program: PathBuf,
     namespace: Arc<Namespace>,
     interfaces_down_when_off: &'static [&'static str],
-    running: Option<RunningState>,
+    powered_on_state: Option<PoweredOnState>,
 }
 
 #[derive(Debug)]
-struct RunningState {
-    init: ChildProcess,
+struct PoweredOnState {
+    init_process: ChildProcess,
     mount_namespace: Arc<OwnedFd>,
     pid_namespace_inode: u64,
-    spawn_requests: Option<mpsc::Sender<SpawnRequest>>,
+    spawn_request_tx: Option<mpsc::Sender<SpawnRequest>>,
     spawner_thread: Option<JoinHandle<()>>,
 }
 
@@ -63,7 +63,7 @@ impl Machine {
             init_program: tool.to_owned(),
             namespace: Arc::clone(namespace),
             interfaces_down_when_off: &[],
-            running: None,
+            powered_on_state: None,
         };
         machine.power_on()?;
         Ok(machine)
@@ -80,13 +80,13 @@ impl Machine {
     /// Makes `power_off` take `interfaces` down. The network namespace survives a power-off, so the
     /// kernel would otherwise close the machine's connections and still answer on its addresses.
     /// The caller must bring the interfaces up again at boot.
-    pub fn unplug_when_off(&mut self, interfaces: &'static [&'static str]) {
+    pub fn set_interfaces_down_when_off(&mut self, interfaces: &'static [&'static str]) {
         self.interfaces_down_when_off = interfaces;
     }
 
     /// Starts only init, with an empty `/run`. Does nothing if the machine is already on.
     pub fn power_on(&mut self) -> Result<()> {
-        if self.running.is_some() {
+        if self.powered_on_state.is_some() {
             return Ok(());
         }
         let (requests, queue) = mpsc::channel::<SpawnRequest>();
@@ -124,11 +124,11 @@ impl Machine {
         let mounts = File::open(namespace_path("mnt")).map_err(map_error())?;
         let namespace_inode = fs::metadata(namespace_path("pid")).map_err(map_error())?.ino();
         let mounts = Arc::new(OwnedFd::from(mounts));
-        self.running = Some(RunningState {
-            init: init_process,
+        self.powered_on_state = Some(PoweredOnState {
+            init_process,
             mount_namespace: mounts,
             pid_namespace_inode: namespace_inode,
-            spawn_requests: Some(requests),
+            spawn_request_tx: Some(requests),
             spawner_thread: Some(thread),
         });
         Ok(())
@@ -136,15 +136,16 @@ impl Machine {
 
     /// Blocks until all processes have died, for at most `POWER_OFF_TIMEOUT`.
     pub fn power_off(&mut self) {
-        let run_dir_metadata = self.host_path("/run").and_then(|path| fs::metadata(path).ok());
-        let Some(mut running) = self.running.take() else { return };
+        let run_dir_metadata =
+            self.path_seen_from_host("/run").and_then(|path| fs::metadata(path).ok());
+        let Some(mut running) = self.powered_on_state.take() else { return };
         for interface in self.interfaces_down_when_off {
             let _ = self.namespace.run_ip(&["link", "set", interface, "down"]);
         }
-        let _ = running.init.signal(Signal::SIGKILL);
+        let _ = running.init_process.signal(Signal::SIGKILL);
         // Count init as dead. It no longer runs, but it lingers until all other processes in its
         // namespace have been reaped.
-        let init_process = running.init.pid();
+        let init_process = running.init_process.pid();
         let is_dead = |pid: &Pid| *pid == init_process || !is_alive(*pid);
         poll_until(POWER_OFF_TIMEOUT, || {
             pids_in_namespace(running.pid_namespace_inode).iter().all(is_dead).then_some(())
@@ -152,18 +153,18 @@ impl Machine {
         if let Some(run_dir_metadata) = run_dir_metadata {
             remove_cgroups(run_dir_metadata.dev());
         }
-        running.spawn_requests = None;
+        running.spawn_request_tx = None;
         if let Some(thread) = running.spawner_thread.take() {
             let _ = thread.join();
         }
         // Reap init on another thread. Waiting here could deadlock, because init only exits after
         // the caller has reaped the processes that it started on this machine.
-        let mut init_process = running.init;
+        let mut init_process = running.init_process;
         std::thread::spawn(move || init_process.kill());
     }
 
     pub fn is_on(&self) -> bool {
-        self.running.is_some()
+        self.powered_on_state.is_some()
     }
 
     /// Appends the program's stdout and stderr to `log`.
@@ -191,8 +192,8 @@ impl Machine {
 
     fn spawn(&self, mut command: Command) -> Result<SpawnResult> {
         let off = || RigError::MachineOff(self.name.clone());
-        let running = self.running.as_ref().ok_or_else(off)?;
-        let requests = running.spawn_requests.as_ref().ok_or_else(off)?;
+        let running = self.powered_on_state.as_ref().ok_or_else(off)?;
+        let requests = running.spawn_request_tx.as_ref().ok_or_else(off)?;
         for variable in ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"] {
             command.env_remove(variable);
         }
@@ -212,24 +213,24 @@ impl Machine {
 
     /// The PID as the host sees it. `None` while powered off.
     pub fn init_pid(&self) -> Option<Pid> {
-        self.running.as_ref().map(|running| running.init.pid())
+        self.powered_on_state.as_ref().map(|running| running.init_process.pid())
     }
 
     /// Returns the path under which the host reaches the machine's absolute `path`, or `None` while
     /// the machine is powered off.
-    pub fn host_path(&self, path: &str) -> Option<PathBuf> {
+    pub fn path_seen_from_host(&self, path: &str) -> Option<PathBuf> {
         Some(PathBuf::from(format!("/proc/{}/root{path}", self.init_pid()?)))
     }
 
     /// Returns the PID and command name of every process except init.
     pub fn processes(&self) -> Vec<(Pid, String)> {
-        let Some(running) = &self.running else { return Vec::new() };
+        let Some(running) = &self.powered_on_state else { return Vec::new() };
         let named = |pid: Pid| {
             let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
             (pid, name.trim().to_owned())
         };
         let candidates = pids_in_namespace(running.pid_namespace_inode).into_iter();
-        candidates.filter(|pid| *pid != running.init.pid()).map(named).collect()
+        candidates.filter(|pid| *pid != running.init_process.pid()).map(named).collect()
     }
 
     /// Summed over all processes except init.

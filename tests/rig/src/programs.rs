@@ -20,7 +20,7 @@ pub struct Programs {
 
 impl Programs {
     /// Like `locate`, but fails if the CLI, a daemon or the rig tool is missing.
-    pub fn locate_checked() -> Result<Self> {
+    pub fn locate_with_required_binaries() -> Result<Self> {
         let programs = Self::locate()?;
         for name in
             ["tierce", "tierce-agent", "tierce-guard", "tierce-arbitrator", "tierce-rig-tool"]
@@ -88,7 +88,7 @@ impl Programs {
 
     /// Returns the path of `name` in the directory that [`Self::locate`] finds. Runs `cargo build`
     /// first if the program is missing.
-    pub fn ensure_built(name: &str) -> Result<PathBuf> {
+    pub fn build_if_missing(name: &str) -> Result<PathBuf> {
         let programs = Self::locate()?;
         if programs.path(name).is_err() {
             let mut build = Command::new(std::env::var("CARGO").unwrap_or("cargo".into()));

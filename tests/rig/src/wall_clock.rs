@@ -9,7 +9,7 @@ use crate::error::{Result, RigError};
 const FAKETIME_LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 
 /// A wall clock with an adjustable offset. Only processes that are started with the variables from
-/// `environment` see it.
+/// `faketime_env_vars` see it.
 #[derive(Clone, Debug)]
 pub struct FakeWallClock {
     library: PathBuf,
@@ -30,7 +30,7 @@ impl FakeWallClock {
         Ok(clock)
     }
 
-    pub fn environment(&self) -> Vec<(String, OsString)> {
+    pub fn faketime_env_vars(&self) -> Vec<(String, OsString)> {
         vec![
             ("LD_PRELOAD".to_owned(), self.library.clone().into()),
             ("FAKETIME_TIMESTAMP_FILE".to_owned(), self.offset_file.clone().into()),

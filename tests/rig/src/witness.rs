@@ -94,7 +94,7 @@ impl Witness {
     /// the route to it moves between sites. Normally the agent passes the term when it starts the
     /// witness.
     pub fn set_term(&self, term: u64) -> std::io::Result<()> {
-        crate::multicall::responder::write_term(&self.log_path, term)
+        crate::multicall::responder::write_term_file(&self.log_path, term)
     }
 
     /// Counts the stops that began with a behavior other than `Immediate`.
@@ -103,8 +103,8 @@ impl Witness {
         text.lines().filter(|l| l.starts_with("odd-stop ")).count()
     }
 
-    /// Only completed actions, oldest first.
-    pub fn actions(&self) -> Vec<WitnessAction> {
+    /// Returns the logged starts and stops, oldest first.
+    pub fn completed_actions(&self) -> Vec<WitnessAction> {
         let text = fs::read_to_string(&self.log_path).unwrap_or_default();
         text.lines().filter_map(parse_action).collect()
     }
@@ -112,7 +112,7 @@ impl Witness {
     /// Oldest first. Includes a run that is still in progress.
     pub fn run_history(&self) -> Vec<WitnessRun> {
         let stops: Vec<MonoTime> =
-            self.actions().iter().filter(|a| !a.is_start).map(|a| a.ended_at).collect();
+            self.completed_actions().iter().filter(|a| !a.is_start).map(|a| a.ended_at).collect();
         runs_from_heartbeats(&self.heartbeat_spans(), &stops)
     }
 
@@ -125,7 +125,7 @@ impl Witness {
 
     /// Deletes the heartbeat files of runs that ended earlier than `before`. This keeps
     /// `run_history` and `is_running` fast, because they read every heartbeat file.
-    pub fn prune_runs(&self, before: MonoTime) {
+    pub fn prune_runs_ended_before(&self, before: MonoTime) {
         for path in self.heartbeat_files() {
             let span = fs::read_to_string(&path).ok().and_then(|text| parse_heartbeat_span(&text));
             if span.is_some_and(|(_, last)| last + WITNESS_HEARTBEAT_INTERVAL * 2 < before) {
@@ -210,7 +210,7 @@ mod tests {
 
     const NANOS_PER_MS: u64 = 1_000_000;
 
-    fn run_between_ms(from: u64, to: u64) -> WitnessRun {
+    fn witness_run_between_ms(from: u64, to: u64) -> WitnessRun {
         WitnessRun {
             started_at: MonoTime(from * NANOS_PER_MS),
             ended_at: MonoTime(to * NANOS_PER_MS),
@@ -219,10 +219,10 @@ mod tests {
 
     #[test]
     fn overlap_counts_only_time_when_both_ran() {
-        let a = [run_between_ms(0, 10), run_between_ms(30, 40)];
-        assert_eq!(total_overlap(&a, &[run_between_ms(10, 30)]), Duration::ZERO);
-        assert_eq!(total_overlap(&a, &[run_between_ms(8, 33)]), Duration::from_millis(5));
-        assert_eq!(total_overlap(&a, &[run_between_ms(0, 100)]), Duration::from_millis(20));
+        let a = [witness_run_between_ms(0, 10), witness_run_between_ms(30, 40)];
+        assert_eq!(total_overlap(&a, &[witness_run_between_ms(10, 30)]), Duration::ZERO);
+        assert_eq!(total_overlap(&a, &[witness_run_between_ms(8, 33)]), Duration::from_millis(5));
+        assert_eq!(total_overlap(&a, &[witness_run_between_ms(0, 100)]), Duration::from_millis(20));
         assert_eq!(total_overlap(&a, &[]), Duration::ZERO);
     }
 
@@ -233,7 +233,7 @@ mod tests {
             (MonoTime(50 * NANOS_PER_MS), MonoTime(60 * NANOS_PER_MS)),
         ];
         let runs = runs_from_heartbeats(&heartbeats, &[MonoTime(12 * NANOS_PER_MS)]);
-        assert_eq!(runs, [run_between_ms(0, 12), run_between_ms(50, 64)]);
+        assert_eq!(runs, [witness_run_between_ms(0, 12), witness_run_between_ms(50, 64)]);
     }
 
     #[test]
@@ -244,8 +244,8 @@ mod tests {
             let path = dir.path().join(format!("web.witness.{from}.life"));
             fs::write(path, format!("{} {}\n", from * NANOS_PER_MS, to * NANOS_PER_MS)).unwrap();
         }
-        witness.prune_runs(MonoTime(30 * NANOS_PER_MS));
-        assert_eq!(witness.run_history(), [run_between_ms(30, 44)]);
+        witness.prune_runs_ended_before(MonoTime(30 * NANOS_PER_MS));
+        assert_eq!(witness.run_history(), [witness_run_between_ms(30, 44)]);
     }
 
     #[test]

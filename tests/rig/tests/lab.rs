@@ -7,7 +7,7 @@ use std::time::Duration;
 use tierce_rig::lab::{Fault, FaultKind, Lab, Topology, find_handovers};
 use tierce_rig::{MonoTime, Programs};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const SERVICE_REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns false, and records the test as skipped, without root privileges or a required program.
 fn has_prerequisites() -> bool {
@@ -39,7 +39,7 @@ fn apply_fault(lab: &mut Lab, kind: FaultKind, target: &str) {
 
 /// Waits for a reply that `site` sent after `from`, and prints the delay.
 fn assert_site_replies(lab: &Lab, site: &str, from: MonoTime) {
-    let reply = lab.probe().unwrap().wait_for_reply_from(site, from, TIMEOUT);
+    let reply = lab.udp_probe().unwrap().wait_for_reply_from(site, from, SERVICE_REPLY_TIMEOUT);
     let reply = reply
         .unwrap_or_else(|| panic!("no reply from {site}; files in {}", lab.directory().display()));
     eprintln!(
@@ -84,10 +84,10 @@ fn lab_survives_move_cut_and_power_off_and_cleans_up() {
     apply_fault(&mut lab, FaultKind::PowerOff, "paris");
     assert_site_replies(&lab, "rome", from);
 
-    let replies = lab.probe().unwrap().replies_since(started_at);
+    let replies = lab.udp_probe().unwrap().replies_since(started_at);
     let moves = find_handovers(&replies);
     eprintln!("{moves:#?}");
-    assert!(moves.len() >= 3 && moves.iter().all(|m| m.overlapping_replies == 0), "{moves:?}");
+    assert!(moves.len() >= 3 && moves.iter().all(|m| m.overlapping_reply_count == 0), "{moves:?}");
 
     let (lab_dir, status) = (lab.directory().to_owned(), lab.status());
     let init_pids: Vec<i32> = status.nodes.iter().filter_map(|n| n.init_pid).collect();

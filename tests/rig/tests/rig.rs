@@ -10,15 +10,16 @@ use tierce_rig::tierce::{TwoSiteOptions, TwoSiteRig, other_site};
 use tierce_rig::{
     Disk, Machine, MonoTime, Programs, StopBehavior, Witness, poll_until, unshare_mounts,
 };
-use tierce_tests::skip::{has_root, require};
+use tierce_tests::skip::{has_root, require_or_skip};
 use tierce_tests::wait::wait_for;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns false, and records the test as skipped, without root privileges or the TUN device.
-pub(crate) fn has_prerequisites() -> bool {
+/// Records the test as skipped if it returns false.
+pub(crate) fn has_root_and_tun_device() -> bool {
     let tun = "/dev/net/tun";
-    has_root() && require(std::path::Path::new(tun).exists(), tun, "load the kernel module tun")
+    has_root()
+        && require_or_skip(std::path::Path::new(tun).exists(), tun, "load the kernel module tun")
 }
 
 fn rig_tool_path() -> PathBuf {
@@ -34,14 +35,14 @@ fn bind_udp_socket(net: &VirtualNetwork, machine: usize) -> UdpSocket {
     socket
 }
 
-fn send_numbers(from: &UdpSocket, to: usize, numbers: impl IntoIterator<Item = u32>) {
+fn send_numbered_datagrams(from: &UdpSocket, to: usize, numbers: impl IntoIterator<Item = u32>) {
     for number in numbers {
         from.send_to(&number.to_be_bytes(), (VirtualNetwork::address(to), 7)).unwrap();
     }
 }
 
 /// Reads until the socket times out.
-fn receive_numbers(socket: &UdpSocket) -> Vec<u32> {
+fn receive_numbered_datagrams(socket: &UdpSocket) -> Vec<u32> {
     let mut numbers = Vec::new();
     let mut bytes = [0; 4];
     while socket.recv_from(&mut bytes).is_ok() {
@@ -52,97 +53,102 @@ fn receive_numbers(socket: &UdpSocket) -> Vec<u32> {
 
 #[test]
 fn one_ms_link_delay_gives_median_round_trip_of_2_to_4_ms() {
-    if !has_prerequisites() {
+    if !has_root_and_tun_device() {
         return;
     }
-    let net = VirtualNetwork::new(2, &LinkRule::delayed(Duration::from_millis(1)), 1).unwrap();
+    let net = VirtualNetwork::new(2, &LinkRule::with_delay(Duration::from_millis(1)), 1).unwrap();
     let mut trips = net.measure_round_trips(0, 1, 200).unwrap();
     trips.sort_unstable();
     eprintln!("2 ms round trip: {:?} .. {:?} .. {:?}", trips[0], trips[100], trips[199]);
     assert!(trips[0] >= Duration::from_millis(2), "{:?}", trips[0]);
-    // The bound is loose, because both threads must wake up on a possibly busy host.
+    // The upper bound is loose, because each round trip waits for several threads to wake up, and
+    // the host may be busy.
     assert!(trips[100] < Duration::from_millis(4), "{:?}", trips[100]);
 }
 
 #[test]
 fn switch_applies_cut_loss_duplication_reorder_and_drop_rules() {
-    if !has_prerequisites() {
+    if !has_root_and_tun_device() {
         return;
     }
     let net = VirtualNetwork::new(3, &LinkRule::default(), 2).unwrap();
     let [a, b] = [bind_udp_socket(&net, 0), bind_udp_socket(&net, 1)];
     let set = |rule: LinkRule| net.switch().set_rule(0, 1, rule);
 
-    send_numbers(&a, 1, 0..50);
-    assert_eq!(receive_numbers(&b), (0..50).collect::<Vec<_>>(), "in order, once");
+    send_numbered_datagrams(&a, 1, 0..50);
+    assert_eq!(receive_numbered_datagrams(&b), (0..50).collect::<Vec<_>>(), "in order, once");
 
     set(LinkRule { is_cut: true, ..LinkRule::default() });
-    send_numbers(&a, 1, 0..5);
-    send_numbers(&b, 0, 0..5);
-    assert_eq!((receive_numbers(&b).len(), receive_numbers(&a).len()), (0, 5), "cut one way");
+    send_numbered_datagrams(&a, 1, 0..5);
+    send_numbered_datagrams(&b, 0, 0..5);
+    assert_eq!(
+        (receive_numbered_datagrams(&b).len(), receive_numbered_datagrams(&a).len()),
+        (0, 5),
+        "cut one way"
+    );
     net.isolate(1);
-    send_numbers(&b, 0, 0..5);
-    assert_eq!(receive_numbers(&a).len(), 0, "cut both ways");
-    net.rejoin(1);
+    send_numbered_datagrams(&b, 0, 0..5);
+    assert_eq!(receive_numbered_datagrams(&a).len(), 0, "cut both ways");
+    net.end_isolation(1);
 
     let before = net.switch().traffic(0, 1);
-    set(LinkRule { loss: 0.3, ..LinkRule::default() });
+    set(LinkRule { loss_probability: 0.3, ..LinkRule::default() });
     let send_batch = |n: u32| {
         // Send in batches of 100, because a socket buffers only about 200 datagrams.
-        send_numbers(&a, 1, n * 100..n * 100 + 100);
-        receive_numbers(&b).len()
+        send_numbered_datagrams(&a, 1, n * 100..n * 100 + 100);
+        receive_numbered_datagrams(&b).len()
     };
     let arrived: usize = (0..10).map(send_batch).sum();
     let counted = net.switch().traffic(0, 1) - before;
     assert!((600..800).contains(&arrived), "{arrived} of 1000 at 30 % loss");
     assert_eq!((counted.packets, counted.bytes), (1_000, 32_000));
-    assert_eq!(counted.dropped as usize, 1_000 - arrived);
+    assert_eq!(counted.dropped_packets as usize, 1_000 - arrived);
 
-    set(LinkRule { duplicate: 1.0, ..LinkRule::default() });
-    send_numbers(&a, 1, 0..20);
-    assert_eq!(receive_numbers(&b).len(), 40, "all of them twice");
+    set(LinkRule { duplicate_probability: 1.0, ..LinkRule::default() });
+    send_numbered_datagrams(&a, 1, 0..20);
+    assert_eq!(receive_numbered_datagrams(&b).len(), 40, "all of them twice");
 
     let max_delay = Duration::from_millis(20);
-    set(LinkRule { reorder: 0.5, max_reorder_delay: max_delay, ..LinkRule::default() });
-    send_numbers(&a, 1, 0..100);
-    let received = receive_numbers(&b);
+    set(LinkRule { reorder_probability: 0.5, max_reorder_delay: max_delay, ..LinkRule::default() });
+    send_numbered_datagrams(&a, 1, 0..100);
+    let received = receive_numbered_datagrams(&b);
     assert!(received.len() == 100 && !received.is_sorted(), "{received:?}");
 
     let jitter = Duration::from_millis(5);
     set(LinkRule { jitter, ..LinkRule::default() });
-    send_numbers(&a, 1, 0..100);
-    assert!(receive_numbers(&b).is_sorted(), "jitter alone reordered");
+    send_numbered_datagrams(&a, 1, 0..100);
+    assert!(receive_numbered_datagrams(&b).is_sorted(), "jitter alone reordered");
 
     set(LinkRule {
         drop_pattern: Some(PayloadPattern { offset: 3, bytes: vec![7] }),
         ..LinkRule::default()
     });
-    send_numbers(&a, 1, 0..10);
-    assert_eq!(receive_numbers(&b).len(), 9, "the matching datagram is dropped");
+    send_numbered_datagrams(&a, 1, 0..10);
+    assert_eq!(receive_numbered_datagrams(&b).len(), 9, "the matching datagram is dropped");
 }
 
 #[test]
 fn injected_recorded_packets_bypass_link_rules() {
-    if !has_prerequisites() {
+    if !has_root_and_tun_device() {
         return;
     }
     let net = VirtualNetwork::new(3, &LinkRule::default(), 8).unwrap();
     let [a, b] = [bind_udp_socket(&net, 0), bind_udp_socket(&net, 1)];
     net.switch().start_recording();
-    send_numbers(&a, 1, 0..3);
-    assert_eq!(receive_numbers(&b), [0, 1, 2]);
+    send_numbered_datagrams(&a, 1, 0..3);
+    assert_eq!(receive_numbered_datagrams(&b), [0, 1, 2]);
     let recording = net.switch().take_recording();
     let packets: Vec<_> = recording.iter().filter(|p| (p.from, p.to) == (0, 1)).collect();
     assert_eq!(packets.len(), 3, "{recording:?}");
     net.isolate(1);
-    assert!(packets.iter().all(|p| net.switch().inject(1, &p.bytes)));
-    assert_eq!(receive_numbers(&b), [0, 1, 2], "once more, though it is cut off");
+    assert!(packets.iter().all(|p| net.switch().inject_packet(1, &p.bytes)));
+    assert_eq!(receive_numbered_datagrams(&b), [0, 1, 2], "once more, though it is cut off");
     assert!(net.switch().take_recording().is_empty(), "the recording has ended");
 }
 
 #[test]
 fn machine_has_own_pid_namespace_and_power_off_kills_all() {
-    if !has_prerequisites() {
+    if !has_root_and_tun_device() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -152,14 +158,16 @@ fn machine_has_own_pid_namespace_and_power_off_kills_all() {
     shell.args(["-c", "setsid sleep 100 & echo $$ $(ls /proc | grep -c '^[0-9]'); ip addr; wait"]);
     let log = dir.path().join("log");
     let _running = machine.start_process("a shell", shell, &log).unwrap();
-    let output = poll_until(TIMEOUT, || {
+    let output = poll_until(WAIT_TIMEOUT, || {
         let text = std::fs::read_to_string(&log).unwrap();
         text.contains("10.77.0.1/24").then_some(text)
     });
     let numbers: Vec<u32> =
         output.unwrap().lines().next().unwrap().split(' ').map(|n| n.parse().unwrap()).collect();
     assert!(numbers.iter().all(|n| *n < 20), "process numbers are its own: {numbers:?}");
-    wait_for("the process runs", TIMEOUT, || machine.processes().iter().any(|(_, n)| n == "sleep"));
+    wait_for("the process runs", WAIT_TIMEOUT, || {
+        machine.processes().iter().any(|(_, n)| n == "sleep")
+    });
     let sleeper = machine.processes().into_iter().find(|(_, n)| n == "sleep").unwrap().0;
     machine.power_off();
     let state = std::fs::read_to_string(format!("/proc/{sleeper}/stat")).unwrap_or_default();
@@ -172,7 +180,7 @@ fn machine_has_own_pid_namespace_and_power_off_kills_all() {
 
 #[test]
 fn witness_records_end_time_after_stop_and_power_off() {
-    if !has_prerequisites() {
+    if !has_root_and_tun_device() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -211,7 +219,7 @@ fn witness_records_end_time_after_stop_and_power_off() {
         "killed at {powered_off_at}, said to have lived {error_ms} ms more"
     );
     assert_eq!(
-        witness.actions().iter().filter(|a| a.is_start).count(),
+        witness.completed_actions().iter().filter(|a| a.is_start).count(),
         2,
         "a no-op start is not logged"
     );
@@ -219,7 +227,7 @@ fn witness_records_end_time_after_stop_and_power_off() {
 
 #[test]
 fn freed_disk_space_stays_free_after_power_cut() {
-    if !has_prerequisites() {
+    if !has_root_and_tun_device() {
         return;
     }
     unshare_mounts().unwrap();
@@ -236,7 +244,7 @@ fn freed_disk_space_stays_free_after_power_cut() {
 
 #[test]
 fn disk_remount_waits_for_open_file_to_close() {
-    if !has_prerequisites() {
+    if !has_root_and_tun_device() {
         return;
     }
     unshare_mounts().unwrap();
@@ -256,13 +264,13 @@ fn disk_remount_waits_for_open_file_to_close() {
 
 pub(crate) fn ensure_programs_built() {
     for name in ["tierce", "tierce-agent", "tierce-guard", "tierce-arbitrator"] {
-        Programs::ensure_built(name).unwrap();
+        Programs::build_if_missing(name).unwrap();
     }
 }
 
 #[test]
 fn isolated_holder_is_taken_over_without_overlap() {
-    if !has_prerequisites() {
+    if !has_root_and_tun_device() {
         return;
     }
     ensure_programs_built();
@@ -274,11 +282,14 @@ fn isolated_holder_is_taken_over_without_overlap() {
     let mut grants = cluster.watch_grants(other_site(holder));
     let cut_at = MonoTime::now();
     cluster.net().isolate(holder);
-    let granted =
-        grants.wait_for_grant(TIMEOUT).unwrap_or_else(|| panic!("none\n{}", cluster.log_tails()));
+    let granted = grants
+        .wait_for_grant(WAIT_TIMEOUT)
+        .unwrap_or_else(|| panic!("none\n{}", cluster.log_tails()));
     eprintln!("cut -> granted: {:.1} ms", granted.ms_since(cut_at));
-    wait_for("the takeover", TIMEOUT, || cluster.witness(other_site(holder), "web").is_running());
-    cluster.net().rejoin(holder);
+    wait_for("the takeover", WAIT_TIMEOUT, || {
+        cluster.witness(other_site(holder), "web").is_running()
+    });
+    cluster.net().end_isolation(holder);
     cluster.wait_for_stable_holder("web").unwrap();
     assert_eq!(
         cluster.overlap_since("web", started_at),
@@ -294,20 +305,22 @@ fn isolated_holder_is_taken_over_without_overlap() {
 
 #[test]
 fn member_rejoins_after_switching_builds() {
-    if !has_prerequisites() {
+    if !has_root_and_tun_device() {
         return;
     }
     ensure_programs_built();
     let dir = tempfile::tempdir().unwrap();
-    let current = Programs::locate_checked().unwrap();
+    let current = Programs::locate_with_required_binaries().unwrap();
     let builds = vec![current.clone(), current.copy_to(dir.path().join("previous")).unwrap()];
-    let mut cluster =
-        TwoSiteRig::start(TwoSiteOptions { builds, ..TwoSiteOptions::one_ticket("web", 8) })
-            .unwrap();
+    let mut cluster = TwoSiteRig::start(TwoSiteOptions {
+        installable_builds: builds,
+        ..TwoSiteOptions::one_ticket("web", 8)
+    })
+    .unwrap();
     // Wait for four log entries: at least two connections, each logged at both ends.
     let is_connected =
         || cluster.wire_version_counts().get("tierce/1").is_some_and(|n| *n >= 4).then_some(());
-    poll_until(TIMEOUT, is_connected)
+    poll_until(WAIT_TIMEOUT, is_connected)
         .unwrap_or_else(|| panic!("{:?}", cluster.wire_version_counts()));
     cluster.wait_until_formed().unwrap();
     cluster.grant("web", 0).unwrap();
@@ -319,7 +332,7 @@ fn member_rejoins_after_switching_builds() {
 
 #[test]
 fn witness_stop_fails_or_delays_as_configured() {
-    if !has_prerequisites() {
+    if !has_root_and_tun_device() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -345,7 +358,7 @@ fn witness_stop_fails_or_delays_as_configured() {
 
 #[test]
 fn witness_detects_overlap_without_guard() {
-    if !has_prerequisites() {
+    if !has_root_and_tun_device() {
         return;
     }
     ensure_programs_built();
@@ -356,7 +369,7 @@ fn witness_detects_overlap_without_guard() {
     let holder = cluster.wait_for_stable_holder("web").unwrap();
     cluster.kill_daemon(holder);
     let has_taken_over = || cluster.witness(other_site(holder), "web").is_running().then_some(());
-    poll_until(TIMEOUT, has_taken_over)
+    poll_until(WAIT_TIMEOUT, has_taken_over)
         .unwrap_or_else(|| panic!("no takeover\n{}", cluster.log_tails()));
     std::thread::sleep(Duration::from_millis(100));
     let overlap = cluster.overlap_since("web", started_at);

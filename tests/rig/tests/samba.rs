@@ -34,7 +34,7 @@ fn frozen_stock_ctdb_causes_duplicate_address_and_stale_write() {
     let mut pinger = AddressPinger::new(samba.file_servers(), NODES_PER_SITE).unwrap();
     assert!(!(0..3).any(|_| pinger.detect_duplicate_address()));
 
-    samba.signal(frozen, SignalTarget::Ctdbd, Signal::SIGSTOP);
+    samba.signal_processes(frozen, SignalTarget::Ctdbd, Signal::SIGSTOP);
     samba
         .wait_for("two nodes answer on one address", || {
             pinger.detect_duplicate_address().then_some(())

@@ -58,7 +58,7 @@ impl NodeConfig {
         toml::from_str(&text).map_err(|error| format!("{}: {error}", path.display()).into())
     }
 
-    pub(crate) fn build_settings(&self) -> Result<Settings, BoxError> {
+    pub(crate) fn build_transport_settings(&self) -> Result<Settings, BoxError> {
         let mut ring = tierce_ring::Settings::new(NodeId(self.node_id), []);
         ring.nodes = self.nodes.iter().map(|node| (NodeId(node.id), node.votes)).collect();
         if let Some(ms) = self.token_timeout_ms {

@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::config::NodeConfig;
-use crate::{BoxError, Node, load, print};
+use crate::{BoxError, RingNode, load, print};
 
 const HELP: &str = "\
 status                  shows the ring, the links and any problems
@@ -24,8 +24,8 @@ leave                   leaves the ring
 ";
 const MAX_REQUEST_BYTES: u64 = 4_096;
 
-pub(crate) async fn serve(node: Rc<Node>, control: PathBuf) {
-    // A killed process leaves its socket file behind.
+pub(crate) async fn serve_control_socket(node: Rc<RingNode>, control: PathBuf) {
+    // Remove the socket file that a killed node may have left, because binding would fail on it.
     let _ = std::fs::remove_file(&control);
     let listener = match UnixListener::bind(&control) {
         Ok(listener) => listener,
@@ -44,7 +44,7 @@ pub(crate) async fn serve(node: Rc<Node>, control: PathBuf) {
     }
 }
 
-async fn handle_connection(node: &Node, mut stream: UnixStream) -> Result<(), BoxError> {
+async fn handle_connection(node: &RingNode, mut stream: UnixStream) -> Result<(), BoxError> {
     let mut request = String::new();
     BufReader::new((&mut stream).take(MAX_REQUEST_BYTES)).read_line(&mut request).await?;
     let response = match handle_request(node, request.trim()).await {
@@ -55,7 +55,7 @@ async fn handle_connection(node: &Node, mut stream: UnixStream) -> Result<(), Bo
     Ok(())
 }
 
-async fn handle_request(node: &Node, request: &str) -> Result<String, BoxError> {
+async fn handle_request(node: &RingNode, request: &str) -> Result<String, BoxError> {
     match request.split(' ').collect::<Vec<_>>()[..] {
         ["status"] => Ok(print::format_status(&node.membership.status().await?)),
         ["send", ..] => {
@@ -74,7 +74,7 @@ async fn handle_request(node: &Node, request: &str) -> Result<String, BoxError> 
         ["seen"] => Ok(node.delivery_stats.format_summary()),
         ["reload"] => {
             node.membership
-                .reconfigure(NodeConfig::load(&node.config_path)?.build_settings()?)
+                .reconfigure(NodeConfig::load(&node.config_path)?.build_transport_settings()?)
                 .await?;
             Ok("done=1\n".to_owned())
         }

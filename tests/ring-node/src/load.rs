@@ -9,49 +9,49 @@ use tierce_ring::Guarantee;
 use tierce_transport::{Event, Message};
 use tokio::sync::Notify;
 
-use crate::{BoxError, Node};
+use crate::{BoxError, RingNode};
 
 /// How long a node waits for the delivery of its own messages. Only a broken ring takes this long.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
-const MAX_SAMPLES: usize = 1_000_000;
+const MAX_LATENCY_SAMPLES: usize = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryStats {
-    messages: Cell<u64>,
-    bytes: Cell<u64>,
-    local_messages: Cell<u64>,
-    last_local_tag: Cell<u64>,
+    message_count: Cell<u64>,
+    payload_bytes: Cell<u64>,
+    own_message_count: Cell<u64>,
+    last_own_message_tag: Cell<u64>,
     /// A running hash of each message's sender and first 16 bytes. Nodes that delivered the same
     /// sequence have the same value.
     order_hash: Cell<u64>,
-    local_delivery: Notify,
+    own_message_delivered: Notify,
 }
 
 impl DeliveryStats {
-    pub(crate) fn record(&self, event: &Event) {
+    pub(crate) fn count_if_delivery(&self, event: &Event) {
         let Event::Delivery(message) = event else { return };
-        self.messages.set(self.messages.get() + 1);
-        self.bytes.set(self.bytes.get() + message.payload.len() as u64);
+        self.message_count.set(self.message_count.get() + 1);
+        self.payload_bytes.set(self.payload_bytes.get() + message.payload.len() as u64);
         let mut hasher = DefaultHasher::new();
         let prefix = &message.payload[..message.payload.len().min(16)];
         (self.order_hash.get(), message.sender, prefix).hash(&mut hasher);
         self.order_hash.set(hasher.finish());
         if let Some(tag) = message.local_tag {
-            self.local_messages.set(self.local_messages.get() + 1);
-            self.last_local_tag.set(tag);
-            self.local_delivery.notify_waiters();
+            self.own_message_count.set(self.own_message_count.get() + 1);
+            self.last_own_message_tag.set(tag);
+            self.own_message_delivered.notify_waiters();
         }
     }
 
     pub(crate) fn format_summary(&self) -> String {
-        let Self { messages, bytes, order_hash: order, .. } = self;
+        let Self { message_count: messages, payload_bytes: bytes, order_hash: order, .. } = self;
         format!("messages={} bytes={} order={:016x}\n", messages.get(), bytes.get(), order.get())
     }
 
     async fn wait_until(&self, condition: impl Fn(&Self) -> bool) -> Result<(), BoxError> {
         let wait = async {
             loop {
-                let notified = self.local_delivery.notified();
+                let notified = self.own_message_delivered.notified();
                 if condition(self) {
                     return;
                 }
@@ -71,16 +71,16 @@ fn build_message(size: usize, sequence: u64) -> Message {
 
 /// Sends one message at a time and waits for its local delivery. Returns a line of percentiles.
 pub(crate) async fn measure_latency(
-    node: &Node,
+    node: &RingNode,
     size: usize,
     count: usize,
     gap: Duration,
 ) -> Result<String, BoxError> {
     let mut latencies = Vec::new();
-    for sequence in 0..count.clamp(1, MAX_SAMPLES) {
+    for sequence in 0..count.clamp(1, MAX_LATENCY_SAMPLES) {
         let sent_at = Instant::now();
         let tag = node.membership.submit(build_message(size, sequence as u64)).await?;
-        node.delivery_stats.wait_until(|stats| stats.last_local_tag.get() >= tag).await?;
+        node.delivery_stats.wait_until(|stats| stats.last_own_message_tag.get() >= tag).await?;
         latencies.push(sent_at.elapsed());
         if !gap.is_zero() {
             tokio::time::sleep(gap).await;
@@ -101,11 +101,11 @@ pub(crate) async fn measure_latency(
 
 /// Submits messages as fast as the ring accepts them, then waits until all are delivered.
 pub(crate) async fn measure_throughput(
-    node: &Node,
+    node: &RingNode,
     size: usize,
     duration: Duration,
 ) -> Result<String, BoxError> {
-    let before = node.delivery_stats.local_messages.get();
+    let before = node.delivery_stats.own_message_count.get();
     let started_at = Instant::now();
     let mut sent = 0;
     while started_at.elapsed() < duration {
@@ -113,8 +113,8 @@ pub(crate) async fn measure_throughput(
         sent += 1;
     }
     let elapsed = started_at.elapsed().as_secs_f64();
-    let delivered = node.delivery_stats.local_messages.get() - before;
-    node.delivery_stats.wait_until(|stats| stats.local_messages.get() - before >= sent).await?;
+    let delivered = node.delivery_stats.own_message_count.get() - before;
+    node.delivery_stats.wait_until(|stats| stats.own_message_count.get() - before >= sent).await?;
     let drained = started_at.elapsed().as_secs_f64();
     Ok(format!(
         "sent={sent} back={delivered} seconds={elapsed:.3} msgs_s={:.0} drained_s={drained:.3}\n",

@@ -36,7 +36,7 @@ type BoxError = Box<dyn std::error::Error>;
 
 const USAGE: &str = "usage: tierce-ring-node FILE | tierce-ring-node ask SOCKET WORDS...";
 
-pub(crate) struct Node {
+pub(crate) struct RingNode {
     pub(crate) config_path: PathBuf,
     pub(crate) membership: Membership,
     pub(crate) delivery_stats: DeliveryStats,
@@ -82,14 +82,17 @@ fn run_node(path: &Path) -> Result<(), BoxError> {
     let config = NodeConfig::load(path)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, async {
-        let membership = Membership::start(config.build_settings()?, Bytes::new())?;
+        let membership = Membership::start(config.build_transport_settings()?, Bytes::new())?;
         let mut events = membership.subscribe().await?;
-        let node = Rc::new(Node {
+        let node = Rc::new(RingNode {
             config_path: path.to_owned(),
             membership,
             delivery_stats: DeliveryStats::default(),
         });
-        tokio::task::spawn_local(control::serve(Rc::clone(&node), config.control_socket.clone()));
+        tokio::task::spawn_local(control::serve_control_socket(
+            Rc::clone(&node),
+            config.control_socket.clone(),
+        ));
         let mut signals = [SignalKind::terminate(), SignalKind::interrupt()].map(signal);
         let [Ok(terminate), Ok(interrupt)] = &mut signals else {
             return Err("cannot install signal handlers".into());
@@ -100,7 +103,7 @@ fn run_node(path: &Path) -> Result<(), BoxError> {
                     let Some(event) = event else {
                         return Err("the ring's events have ended".into());
                     };
-                    node.delivery_stats.record(&event);
+                    node.delivery_stats.count_if_delivery(&event);
                     if config.print_deliveries || !matches!(event, Event::Delivery(_)) {
                         print::print_event(&event);
                     }

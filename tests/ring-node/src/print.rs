@@ -80,6 +80,6 @@ pub(crate) fn format_status(status: &Status) -> String {
         let _ = writeln!(out, "finding={:?}", finding.to_string());
     }
     let _ = writeln!(out, "counters={:?}", ring.counters);
-    let _ = writeln!(out, "dropped={:?}", status.dropped);
+    let _ = writeln!(out, "dropped={:?}", status.dropped_datagrams);
     out
 }

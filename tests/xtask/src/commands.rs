@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use crate::context::{PartContext, recreate_dir};
 use crate::nextest;
 use crate::parts::{
-    self, DAILY_OPERATIONS_TESTS, HOWTO_TESTS, PROGRAM_PREREQUISITES, TEST_PREREQUISITES,
+    self, DAILY_OPERATIONS_TESTS, HOWTO_TESTS, PROGRAM_PREREQUISITES, RUST_TEST_PREREQUISITES,
 };
 use crate::process::{parse_command, stdout_if_success};
 use crate::runner::Part;
@@ -17,8 +17,8 @@ use crate::setup::{
 
 const COMMANDS: &[Part] = &[
     Part::new("test", "runs the Rust tests whose names contain an argument", |cx| {
-        let mut tests = nextest::prebuilt_command(cx, "--profile ci --ignore-default-filter");
-        nextest::run(cx, &mut tests, &cx.settings.args)
+        let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --ignore-default-filter");
+        nextest::run_and_record_results(cx, &mut tests, &cx.settings.command_args)
     })
     .with_prerequisites(&[&BUILD_TESTS]),
     HOWTO_TESTS,
@@ -28,45 +28,49 @@ const COMMANDS: &[Part] = &[
         parts::run_demo(cx, &mut parse_command(line))
     }),
     Part::new("bench", "runs benchmark NAME, or lists the benchmarks", |cx| {
-        exec_with_args(cx, "tierce-bench")
+        exec_with_user_args(cx, "tierce-bench")
     })
     .with_prerequisites(PROGRAM_PREREQUISITES),
     Part::new("sim", "simulates members: --seed N, --seeds A..B, --hours H", |cx| {
-        exec_with_args(cx, "tierce-sim")
+        exec_with_user_args(cx, "tierce-sim")
     })
     .with_prerequisites(&[&BUILD_PROGRAMS]),
     Part::new("model", "checks the model: --scope NAME, --mutants, --large", |cx| {
-        exec_with_args(cx, "tierce-model")
+        exec_with_user_args(cx, "tierce-model")
     })
     .with_prerequisites(&[&BUILD_PROGRAMS]),
     Part::new("mutants", "breaks each rule once: --list, --only BUG, --canary", |cx| {
         cx.run(cargo_release_command("build").args(MUTANTS_CARGO_ARGS))?;
-        exec_with_args(cx, "tierce-mutants")
+        exec_with_user_args(cx, "tierce-mutants")
     }),
     Part::new("rig", "injects faults: --minutes M, --seed N, --only FAULT", |cx| {
-        exec_with_args(cx, "tierce-nemesis")
+        exec_with_user_args(cx, "tierce-nemesis")
     })
     .with_prerequisites(PROGRAM_PREREQUISITES)
     .requiring_root(),
     Part::new("upgrade", "upgrades from REVISION; takes the options of `rig`", run_upgrade_tests)
-        .with_prerequisites(TEST_PREREQUISITES)
+        .with_prerequisites(RUST_TEST_PREREQUISITES)
         .requiring_root(),
     Part::new("conformance", "compares plans: scheduler --cases N --seed N", |cx| {
-        cx.exec(parts::conformance_command(cx)?.args(&cx.settings.args[1..]))
+        cx.exec(parts::conformance_command(cx)?.args(&cx.settings.command_args[1..]))
     })
     .with_prerequisites(&[&BUILD_PROGRAMS]),
     Part::new("guests", "runs the tests under QEMU, or those that match FILTER", |cx| {
-        nextest::run(cx, &mut guest_tests_command(cx, "all()")?, &cx.settings.args)
+        nextest::run_and_record_results(
+            cx,
+            &mut guest_tests_command(cx, "all()")?,
+            &cx.settings.command_args,
+        )
     })
-    .with_prerequisites(TEST_PREREQUISITES)
+    .with_prerequisites(RUST_TEST_PREREQUISITES)
     .requiring_root(),
     Part::new("fencing", "tests fence agents: --agent A, --device D, --fault F", |cx| {
-        exec_with_args(cx, "tierce-devices")
+        exec_with_user_args(cx, "tierce-devices")
     })
     .with_prerequisites(PROGRAM_PREREQUISITES)
     .requiring_root(),
     Part::new("fuzz", "fuzzes the parsers: --minutes M, --jobs N, PACKAGE...", |cx| {
-        cx.exec(parse_command("tests/fuzz.sh").args(&cx.settings.args))
+        cx.exec(parse_command("tests/fuzz.sh").args(&cx.settings.command_args))
     }),
     Part::new("hops", "measures one hop over UDP and over shared memory", |cx| {
         cx.run(parse_command("gcc -O2 -Wall tests/hop.c -o").arg(cx.target_path("hop")))?;
@@ -121,8 +125,8 @@ pub(crate) fn check_args(part: &Part, args: &[String]) -> Result<()> {
     }
 }
 
-fn exec_with_args(cx: &PartContext<'_>, program: &str) -> Result<()> {
-    cx.exec(cx.release_command(program).args(&cx.settings.args))
+fn exec_with_user_args(cx: &PartContext<'_>, program: &str) -> Result<()> {
+    cx.exec(cx.release_binary_command(program).args(&cx.settings.command_args))
 }
 
 /// Fetches the kernel for the QEMU guests, and returns a command that runs the guest tests matching
@@ -131,15 +135,17 @@ fn exec_with_args(cx: &PartContext<'_>, program: &str) -> Result<()> {
 pub(crate) fn guest_tests_command(cx: &PartContext<'_>, filterset: &str) -> Result<Command> {
     cx.run(parse_command("tests/guest.sh").arg(cx.target_path("peers/guest")))?;
     let mut tests =
-        nextest::prebuilt_command(cx, "--profile guests --run-ignored all --no-capture");
+        nextest::prebuilt_tests_command(cx, "--profile guests --run-ignored all --no-capture");
     tests.arg("-E").arg(format!("kind(test) and test(guest) and ({filterset})"));
     tests.env("TIERCE_TESTS_STRICT", "1");
     Ok(tests)
 }
 
 fn run_upgrade_tests(cx: &PartContext<'_>) -> Result<()> {
-    let (revision, options) = cx.settings.args.split_first().expect("`check_args` has seen one");
-    // In a shared target directory, cargo would mix up the artifacts of the two releases.
+    let (revision, options) =
+        cx.settings.command_args.split_first().expect("`check_args` has seen one");
+    // Build the earlier release in a target directory of its own, because cargo would mix up the
+    // artifacts of the two releases in a shared one.
     let target = cx.target_path("previous");
     let [source, archive, programs] = ["source", "source.tar", "release"].map(|p| target.join(p));
     recreate_dir(&source)?;
@@ -148,9 +154,10 @@ fn run_upgrade_tests(cx: &PartContext<'_>) -> Result<()> {
     let mut build = cargo_release_command("build");
     cx.run(build.arg("--bins").current_dir(&source).env("CARGO_TARGET_DIR", &target))?;
 
-    let mut tests = nextest::prebuilt_command(cx, "-E test(rolling_upgrade_does_not)");
-    nextest::run(cx, tests.env("TIERCE_PREVIOUS", &programs), &[])?;
-    let mut nemesis = cx.release_command("tierce-nemesis --only upgrade-in-takeover --previous");
+    let mut tests = nextest::prebuilt_tests_command(cx, "-E test(rolling_upgrade_does_not)");
+    nextest::run_and_record_results(cx, tests.env("TIERCE_PREVIOUS", &programs), &[])?;
+    let mut nemesis =
+        cx.release_binary_command("tierce-nemesis --only upgrade-in-takeover --previous");
     cx.run(nemesis.arg(programs).args(options).args(options.is_empty().then_some("--minutes=3")))
 }
 
@@ -161,12 +168,13 @@ fn run_miri(cx: &PartContext<'_>) -> Result<()> {
              rustup toolchain install nightly --profile minimal --component miri,rust-src"
         );
     }
-    // proptest reads the clock, and looks for files with earlier failures.
+    // Disable Miri's isolation, because proptest reads the clock and looks for files with earlier
+    // failures.
     let flags = std::env::var("MIRIFLAGS").unwrap_or_default();
     for tests in ["tierce-ticket --lib --", "tierce-wire --lib --test tests -- --skip fuzz::"] {
         let mut miri = parse_command(&format!("cargo +nightly miri test --locked -p {tests}"));
         miri.env("MIRIFLAGS", format!("-Zmiri-disable-isolation {flags}"));
-        cx.run(miri.args(&cx.settings.args))?;
+        cx.run(miri.args(&cx.settings.command_args))?;
     }
     Ok(())
 }
@@ -182,7 +190,7 @@ fn run_cargo_mutants(cx: &PartContext<'_>) -> Result<()> {
     ));
     mutants
         .arg(&cx.settings.target_dir)
-        .args(&cx.settings.args)
+        .args(&cx.settings.command_args)
         .env("CARGO_PROFILE_DEV_DEBUG", "0");
     cx.exec(mutants.args("-- --lib --test tests -- --skip ledger_schedule::".split(' ')))
 }

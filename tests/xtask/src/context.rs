@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::process::{InterruptFlag, POLL_INTERVAL, SessionChild};
-use crate::report::{PartOutcome, Skip};
+use crate::process::{CHILD_POLL_INTERVAL, InterruptFlag, ProcessGroupChild};
+use crate::report::{PartOutcome, SkippedTest};
 
 #[derive(Default)]
 pub(crate) struct RunSettings {
@@ -23,10 +23,10 @@ pub(crate) struct RunSettings {
     pub(crate) is_root: bool,
     /// The arguments that follow a command, as in `tests/run sim --seed 1`. Empty if the command
     /// line names no command.
-    pub(crate) args: Vec<String>,
+    pub(crate) command_args: Vec<String>,
     /// The seed for the randomized tests of `tests/run long`. Zero in all other runs.
-    pub(crate) seed: u32,
-    pub(crate) interrupt: InterruptFlag,
+    pub(crate) long_run_seed: u32,
+    pub(crate) interrupt_flag: InterruptFlag,
 }
 
 impl RunSettings {
@@ -44,7 +44,7 @@ impl RunSettings {
     }
 
     /// Returns the path of a part's log, or of another file of that part.
-    pub(crate) fn part_file(&self, part: &str, extension: &str) -> PathBuf {
+    pub(crate) fn part_file_path(&self, part: &str, extension: &str) -> PathBuf {
         self.log_dir.join(format!("{part}.{extension}"))
     }
 }
@@ -81,8 +81,8 @@ impl<'a> PartContext<'a> {
         deadline: Option<Instant>,
     ) -> io::Result<Self> {
         fs::create_dir_all(&settings.log_dir)?;
-        let path = settings.part_file(name, "log");
-        File::create(settings.part_file(name, "skips"))?;
+        let path = settings.part_file_path(name, "log");
+        File::create(settings.part_file_path(name, "skips"))?;
         File::create(&path)?;
         let (log, log_reader) = (File::options().append(true).open(&path)?, File::open(&path)?);
         Ok(Self {
@@ -101,12 +101,12 @@ impl<'a> PartContext<'a> {
     }
 
     /// Returns `<log_dir>/<part_name>.<extension>`.
-    pub(crate) fn part_file(&self, extension: &str) -> PathBuf {
-        self.settings.part_file(self.part_name, extension)
+    pub(crate) fn part_file_path(&self, extension: &str) -> PathBuf {
+        self.settings.part_file_path(self.part_name, extension)
     }
 
     /// `line` is the name of a release binary, followed by space-separated arguments.
-    pub(crate) fn release_command(&self, line: &str) -> Command {
+    pub(crate) fn release_binary_command(&self, line: &str) -> Command {
         let (name, args) = line.split_once(' ').unwrap_or((line, ""));
         let mut command = Command::new(self.target_path("release").join(name));
         command.args(args.split_whitespace());
@@ -115,58 +115,61 @@ impl<'a> PartContext<'a> {
 
     /// Runs a command to its end. Fails on any exit code but 0, a signal, or the part's deadline.
     pub(crate) fn run(&self, command: &mut Command) -> Result<()> {
-        self.supervise(command, self.log.try_clone()?)
+        self.run_with_stdout_to(command, self.log.try_clone()?)
     }
 
-    /// Runs each line as a `release_command`, even after a failure. Returns the first error.
-    pub(crate) fn run_programs(&self, lines: &[&str]) -> Result<()> {
+    /// Runs each line as a `release_binary_command`, even after a failure. Returns the first error.
+    pub(crate) fn run_release_binaries(&self, lines: &[&str]) -> Result<()> {
         let results: Vec<_> =
-            lines.iter().map(|line| self.run(&mut self.release_command(line))).collect();
+            lines.iter().map(|line| self.run(&mut self.release_binary_command(line))).collect();
         results.into_iter().collect()
     }
 
     /// Like `run`, but returns the command's standard output.
     pub(crate) fn capture_stdout(&self, command: &mut Command) -> Result<String> {
-        let path = self.part_file("stdout");
-        self.supervise(command, File::create(&path)?)?;
+        let path = self.part_file_path("stdout");
+        self.run_with_stdout_to(command, File::create(&path)?)?;
         Ok(fs::read_to_string(path)?.trim_end().to_owned())
     }
 
     /// Replaces the runner's process, so that `command` gets the terminal and sets the exit code.
     pub(crate) fn exec(&self, command: &mut Command) -> Result<()> {
-        let error = self.add_environment(command).exec();
+        let error = self.add_skip_env_vars(command).exec();
         Err(error).with_context(|| format!("starting {}", command.get_program().display()))
     }
 
-    /// Records that the part cannot run here. Fails in a strict run.
-    pub(crate) fn skip(&self, missing: &str, remedy: &str) -> Result<()> {
+    /// Records that the part cannot run on this machine. `missing` names what it lacks, and
+    /// `remedy` says how to get that.
+    pub(crate) fn skip_or_fail_if_strict(&self, missing: &str, remedy: &str) -> Result<()> {
         ensure!(!self.settings.is_strict, "it needs {missing}; next: {remedy}");
-        self.skip_optional(missing, remedy);
+        self.skip_even_if_strict(missing, remedy);
         Ok(())
     }
 
-    /// Like `skip`, but does not fail even in a strict run.
-    pub(crate) fn skip_optional(&self, missing: &str, remedy: &str) {
-        self.outcome.borrow_mut().skips.push(Skip::new(self.part_name, missing, remedy));
+    /// For prerequisites that even a CI machine may lack, such as the advisory database of
+    /// cargo-deny.
+    pub(crate) fn skip_even_if_strict(&self, missing: &str, remedy: &str) {
+        self.outcome.borrow_mut().skips.push(SkippedTest::new(self.part_name, missing, remedy));
     }
 
-    fn add_environment<'c>(&self, command: &'c mut Command) -> &'c mut Command {
+    fn add_skip_env_vars<'c>(&self, command: &'c mut Command) -> &'c mut Command {
         if self.settings.is_strict {
             command.env("TIERCE_TESTS_STRICT", "1");
         }
-        command.env("TIERCE_SKIP_LOG", self.part_file("skips"))
+        command.env("TIERCE_SKIP_LOG", self.part_file_path("skips"))
     }
 
-    fn supervise(&self, command: &mut Command, stdout: File) -> Result<()> {
+    fn run_with_stdout_to(&self, command: &mut Command, stdout: File) -> Result<()> {
         let argv = [command.get_program()].into_iter().chain(command.get_args());
         let line = argv.map(|arg| arg.to_string_lossy()).collect::<Vec<_>>().join(" ");
-        self.ensure_may_continue()?;
+        self.fail_if_interrupted_or_timed_out()?;
         writeln!(&self.log, "$ {line}")?;
         self.echo_new_output(io::stderr());
         let (idle, stderr) = (self.lane == Lane::Idle, self.log.try_clone()?);
-        let mut child = SessionChild::spawn(self.add_environment(command), idle, stdout, stderr)?;
+        let mut child =
+            ProcessGroupChild::spawn(self.add_skip_env_vars(command), idle, stdout, stderr)?;
         loop {
-            std::thread::sleep(POLL_INTERVAL);
+            std::thread::sleep(CHILD_POLL_INTERVAL);
             let exit = child.try_wait()?;
             self.echo_new_output(io::stdout());
             if let Some((status, cpu_time)) = exit {
@@ -177,12 +180,12 @@ impl<'a> PartContext<'a> {
                 }
                 return Ok(());
             }
-            self.ensure_may_continue()?;
+            self.fail_if_interrupted_or_timed_out()?;
         }
     }
 
-    fn ensure_may_continue(&self) -> Result<()> {
-        ensure!(self.settings.interrupt.received_signal().is_none(), "interrupted");
+    fn fail_if_interrupted_or_timed_out(&self) -> Result<()> {
+        ensure!(self.settings.interrupt_flag.received_signal().is_none(), "interrupted");
         ensure!(self.deadline.is_none_or(|end| Instant::now() < end), "time limit exceeded");
         Ok(())
     }

@@ -1,5 +1,6 @@
-//! Implements `tests/run long`, a list of slow test jobs called pieces. Each pass is recorded, so
-//! that an interrupted run can resume.
+//! Implements `tests/run long`, which runs a list of slow test jobs. Each job is a `Part`, and the
+//! command line calls it a piece. A job that passes leaves a marker file, so that an interrupted
+//! run can resume.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -10,9 +11,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use crate::context::{Lane, PartContext, RunSettings};
-use crate::parts::{self, MACHINE_PREREQUISITES, PROGRAM_PREREQUISITES, TEST_PREREQUISITES};
+use crate::parts::{
+    self, MACHINE_TEST_PREREQUISITES, PROGRAM_PREREQUISITES, RUST_TEST_PREREQUISITES,
+};
 use crate::process::{parse_command, stdout_if_success};
-use crate::runner::{self, Part, PartAction, Runner};
+use crate::runner::{self, Part, PartAction, PartRunner};
 use crate::setup::{BUILD_DEB, BUILD_PROGRAMS, INSTALL_PACKAGES};
 use crate::{commands, nextest};
 
@@ -30,23 +33,23 @@ pub(crate) struct LongRunOptions {
 }
 
 pub(crate) const LONG_RUN_PIECES: &[Part] = &[
-    piece_requiring_root("long-day", "plays ordinary events in a random order", |cx| {
-        parts::run_machine_tests(cx, &["day", "--seed", &cx.settings.seed.to_string()])
+    long_job_requiring_root("long-day", "plays ordinary events in a random order", |cx| {
+        parts::run_machine_tests(cx, &["day", "--seed", &cx.settings.long_run_seed.to_string()])
     })
-    .with_prerequisites(MACHINE_PREREQUISITES),
-    piece_requiring_root("kinds-faults", "tests each kind of service under each fault", |cx| {
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    long_job_requiring_root("kinds-faults", "tests each kind of service under each fault", |cx| {
         parts::run_machine_tests(cx, &["pages", "kinds-faults"])
     })
-    .with_prerequisites(MACHINE_PREREQUISITES),
-    piece_requiring_root(
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    long_job_requiring_root(
         "unit-lifecycle",
         "tests units during upgrades, slow jobs and shutdowns",
         |cx| {
             parts::run_machine_tests(cx, &["pages", "unit-lifecycle", "unit-nodes", "unit-standby"])
         },
     )
-    .with_prerequisites(MACHINE_PREREQUISITES),
-    piece_requiring_root(
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    long_job_requiring_root(
         "kinds-clusters",
         "moves and cuts each kind at sites of nodes and of Pacemaker",
         |cx| {
@@ -60,95 +63,93 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         },
     )
     .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_DEB]),
-    guest_scenario_piece("unit-sessions", "tests units that leave a login session"),
-    piece_requiring_root("store", "freezes Tierce beside a database under systemd", |cx| {
+    guest_scenario_job("unit-sessions", "tests units that leave a login session"),
+    long_job_requiring_root("store", "freezes Tierce beside a database under systemd", |cx| {
         parts::run_machine_tests(cx, &["pages", "store", "node-muting"])
     })
-    .with_prerequisites(MACHINE_PREREQUISITES),
-    guest_scenario_piece("guests-kinds", "tests uncontained resources under each fault"),
-    guest_scenario_piece("guests-limits", "tests a lack of memory, and stops that hang"),
-    rust_test_piece("guests-resets", "tests watchdogs, SBD and crash dumps", |cx| {
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    guest_scenario_job("guests-kinds", "tests uncontained resources under each fault"),
+    guest_scenario_job("guests-limits", "tests a lack of memory, and stops that hang"),
+    long_rust_test_job("guests-resets", "tests watchdogs, SBD and crash dumps", |cx| {
         run_guest_tests(cx, "not package(tierce-rig)")
     }),
-    rust_test_piece("guests-boot", "tests the early start", |cx| {
+    long_rust_test_job("guests-boot", "tests the early start", |cx| {
         run_guest_tests(cx, "package(tierce-rig) and not test(through_power_cuts)")
     }),
-    rust_test_piece("guests-power", "cuts the power of two guests with one root", |cx| {
+    long_rust_test_job("guests-power", "cuts the power of two guests with one root", |cx| {
         run_guest_tests(cx, "package(tierce-rig) and test(through_power_cuts)")
     }),
-    rust_test_piece("variants", "runs the slow variants of Rust tests", |cx| {
-        let mut tests = nextest::prebuilt_command(cx, "--profile ci --run-ignored only");
-        nextest::run(cx, tests.args(["-E", "test(/^data::|_site_pair_survives/)"]), &[])
+    long_rust_test_job("variants", "runs the slow variants of Rust tests", |cx| {
+        let mut tests = nextest::prebuilt_tests_command(cx, "--profile ci --run-ignored only");
+        nextest::run_and_record_results(
+            cx,
+            tests.args(["-E", "test(/^data::|_site_pair_survives/)"]),
+            &[],
+        )
     }),
-    piece_requiring_root("rig-faults", "injects random faults", |cx| {
+    long_job_requiring_root("rig-faults", "injects random faults", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 30 --fired 5 --seed")
     }),
-    piece_requiring_root("rig-pairs", "injects all pairs of faults", |cx| {
+    long_job_requiring_root("rig-pairs", "injects all pairs of faults", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 30 --pairs --seed")
     }),
-    piece_requiring_root("rig-sites", "injects faults into sites of three nodes", |cx| {
+    long_job_requiring_root("rig-sites", "injects faults into sites of three nodes", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 20 --sites --database --seed")
     }),
-    piece_requiring_root("devices-all", "runs each fence agent against each fault", |cx| {
-        cx.run_programs(&["tierce-devices"])
+    long_job_requiring_root("devices-all", "runs each fence agent against each fault", |cx| {
+        cx.run_release_binaries(&["tierce-devices"])
     }),
-    piece_requiring_root("devices-random", "runs fence agents against random faults", |cx| {
+    long_job_requiring_root("devices-random", "runs fence agents against random faults", |cx| {
         run_with_seed(cx, "tierce-devices random --count 1000 --from")
     }),
-    time_limited_piece("plans", "compares more plans with Pacemaker's", |cx| {
-        let common = format!("--seed {} --bar", cx.settings.seed);
+    long_job("plans", "compares more plans with Pacemaker's", |cx| {
+        let common = format!("--seed {} --bar", cx.settings.long_run_seed);
         let events = format!("--source events --cases 100 {common} 99.5");
-        parts::compare_plans(cx, &[&format!("--cases 5000 {common} 99"), &events])
+        parts::compare_plans_with_pacemaker(cx, &[&format!("--cases 5000 {common} 99"), &events])
     }),
-    time_limited_piece("sim-faults", "simulates random faults", |cx| {
+    long_job("sim-faults", "simulates random faults", |cx| {
         run_with_seed(cx, "tierce-sim --hours 0.5 --faults 160 --from")
     }),
-    time_limited_piece("sim-liar", "simulates a member that lies", |cx| {
+    long_job("sim-liar", "simulates a member that lies", |cx| {
         run_with_seed(cx, "tierce-sim --hours 0.25 --faults 60 --liar --from")
     }),
-    time_limited_piece("model-small", "explores all small scopes completely", |cx| {
-        cx.run_programs(&["tierce-model"])
+    long_job("model-small", "explores all small scopes completely", |cx| {
+        cx.run_release_binaries(&["tierce-model"])
     }),
-    model_piece("model-lapse"),
-    model_piece("model-restart"),
-    model_piece("model-forced-revoke"),
-    model_piece("model-planned-move"),
-    model_piece("model-voters"),
-    model_piece("model-lapse-on-ledger"),
-    model_piece("model-ledger-votes"),
+    large_model_check_job("model-lapse"),
+    large_model_check_job("model-restart"),
+    large_model_check_job("model-forced-revoke"),
+    large_model_check_job("model-planned-move"),
+    large_model_check_job("model-voters"),
+    large_model_check_job("model-lapse-on-ledger"),
+    large_model_check_job("model-ledger-votes"),
 ];
 
-const fn time_limited_piece(
-    name: &'static str,
-    description: &'static str,
-    action: PartAction,
-) -> Part {
+const fn long_job(name: &'static str, description: &'static str, action: PartAction) -> Part {
     Part::new(name, description, action)
         .with_prerequisites(&[&BUILD_PROGRAMS])
         .with_time_limit(Duration::from_mins(40))
 }
 
-const fn piece_requiring_root(
+const fn long_job_requiring_root(
     name: &'static str,
     description: &'static str,
     action: PartAction,
 ) -> Part {
-    time_limited_piece(name, description, action)
-        .with_prerequisites(PROGRAM_PREREQUISITES)
-        .requiring_root()
+    long_job(name, description, action).with_prerequisites(PROGRAM_PREREQUISITES).requiring_root()
 }
 
-const fn rust_test_piece(
+const fn long_rust_test_job(
     name: &'static str,
     description: &'static str,
     action: PartAction,
 ) -> Part {
-    piece_requiring_root(name, description, action).with_prerequisites(TEST_PREREQUISITES)
+    long_job_requiring_root(name, description, action).with_prerequisites(RUST_TEST_PREREQUISITES)
 }
 
-/// A piece that runs the `tierce-machines` scenario `name`, in which one site is a QEMU guest.
-const fn guest_scenario_piece(name: &'static str, description: &'static str) -> Part {
-    piece_requiring_root(name, description, |cx| {
+/// A job that runs the `tierce-machines` scenario `name`, in which one site is a QEMU guest.
+const fn guest_scenario_job(name: &'static str, description: &'static str) -> Part {
+    long_job_requiring_root(name, description, |cx| {
         let image = "machines/guest-image";
         let dirs = [cx.target_path(image), cx.target_path("peers/guest")];
         cx.run(parse_command("tests/machines/guest-image.sh").args(dirs))?;
@@ -157,28 +158,33 @@ const fn guest_scenario_piece(name: &'static str, description: &'static str) -> 
     .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_DEB])
 }
 
-const fn model_piece(name: &'static str) -> Part {
-    time_limited_piece(name, "explores 100 million states of this large scope", |cx| {
+const fn large_model_check_job(name: &'static str) -> Part {
+    long_job(name, "explores 100 million states of this large scope", |cx| {
         let scope = cx.part_name.trim_start_matches("model-");
-        cx.run(cx.release_command("tierce-model --large --states 100000000 --scope").arg(scope))
+        cx.run(
+            cx.release_binary_command("tierce-model --large --states 100000000 --scope").arg(scope),
+        )
     })
 }
 
 /// Appends the seed to `line` as the last argument.
 fn run_with_seed(cx: &PartContext<'_>, line: &str) -> Result<()> {
-    cx.run(cx.release_command(line).arg(cx.settings.seed.to_string()))
+    cx.run(cx.release_binary_command(line).arg(cx.settings.long_run_seed.to_string()))
 }
 
 fn run_guest_tests(cx: &PartContext<'_>, filterset: &str) -> Result<()> {
     let mut tests = commands::guest_tests_command(cx, filterset)?;
-    tests.env("TIERCE_SEED", cx.settings.seed.to_string()).env("TIERCE_CUTS", "10");
-    nextest::run(cx, &mut tests, &[])
+    tests.env("TIERCE_SEED", cx.settings.long_run_seed.to_string()).env("TIERCE_CUTS", "10");
+    nextest::run_and_record_results(cx, &mut tests, &[])
 }
 
-pub(crate) fn run(mut settings: RunSettings, options: &LongRunOptions) -> Result<ExitCode> {
+pub(crate) fn run_or_list_long_jobs(
+    mut settings: RunSettings,
+    options: &LongRunOptions,
+) -> Result<ExitCode> {
     let source = source_digest().context("git cannot identify the source code")?;
     let seed = options.seed.unwrap_or(source);
-    settings.seed = seed;
+    settings.long_run_seed = seed;
     settings.log_dir = settings.target_dir.join(format!("long/{source:08x}-{seed}"));
     if options.list {
         for piece in LONG_RUN_PIECES {
@@ -195,15 +201,16 @@ pub(crate) fn run(mut settings: RunSettings, options: &LongRunOptions) -> Result
         piece.with_context(|| format!("there is no piece {name}; next: tests/run long --help"))
     };
     let named = options.pieces.iter().map(find).collect::<Result<Vec<_>>>()?;
-    let pieces = if named.is_empty() { pending_pieces(&settings, LONG_RUN_PIECES) } else { named };
-    let runner = Runner::new(settings);
+    let pieces =
+        if named.is_empty() { jobs_not_yet_passed(&settings, LONG_RUN_PIECES) } else { named };
+    let runner = PartRunner::new(settings);
     runner.print_progress(&format!(
         "seed {seed}; {} of {} pieces to run",
         pieces.len(),
         LONG_RUN_PIECES.len()
     ));
-    run_pieces(&runner, &pieces)?;
-    Ok(runner.finish(&format!("tests/run long --seed {seed}")))
+    run_jobs_and_record_passes(&runner, &pieces)?;
+    Ok(runner.finish_with_summary(&format!("tests/run long --seed {seed}")))
 }
 
 /// Hashes the current commit and the uncommitted changes to tracked files. Passes are recorded per
@@ -216,16 +223,16 @@ fn source_digest() -> Option<u32> {
 }
 
 fn pass_marker_path(settings: &RunSettings, piece: &Part) -> PathBuf {
-    settings.part_file(piece.name, "passed")
+    settings.part_file_path(piece.name, "passed")
 }
 
-fn pending_pieces<'a>(settings: &RunSettings, pieces: &'a [Part]) -> Vec<&'a Part> {
+fn jobs_not_yet_passed<'a>(settings: &RunSettings, pieces: &'a [Part]) -> Vec<&'a Part> {
     pieces.iter().filter(|piece| !pass_marker_path(settings, piece).exists()).collect()
 }
 
-fn run_pieces(runner: &Runner, pieces: &[&Part]) -> Result<()> {
+fn run_jobs_and_record_passes(runner: &PartRunner, pieces: &[&Part]) -> Result<()> {
     for piece in pieces.iter().take_while(|_| !runner.is_interrupted()) {
-        let counts = runner.run_once(piece, Lane::Foreground).counts();
+        let counts = runner.run_part_once(piece, Lane::Foreground).counts();
         let marker = pass_marker_path(&runner.settings, piece);
         if counts.failed == 0 && counts.skipped == 0 {
             fs::write(marker, "")?;
@@ -241,19 +248,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_and_skipped_pieces_stay_pending() {
+    fn failed_and_skipped_jobs_are_not_recorded_as_passed() {
         let pieces = [
             Part::new("fails", "", |_| anyhow::bail!("broken")),
             Part::new("passes", "", |_| Ok(())),
-            Part::new("skips", "", |cx| cx.skip("data", "fetch it")),
+            Part::new("skips", "", |cx| cx.skip_or_fail_if_strict("data", "fetch it")),
         ];
         let dir = tempfile::tempdir().unwrap();
         let runner =
-            Runner::new(RunSettings { log_dir: dir.path().into(), ..RunSettings::default() });
+            PartRunner::new(RunSettings { log_dir: dir.path().into(), ..RunSettings::default() });
         fs::write(pass_marker_path(&runner.settings, &pieces[0]), "").unwrap();
-        run_pieces(&runner, &pieces.each_ref()).unwrap();
+        run_jobs_and_record_passes(&runner, &pieces.each_ref()).unwrap();
         let names: Vec<_> =
-            pending_pieces(&runner.settings, &pieces).iter().map(|p| p.name).collect();
+            jobs_not_yet_passed(&runner.settings, &pieces).iter().map(|p| p.name).collect();
         assert_eq!(names, ["fails", "skips"]);
     }
 }

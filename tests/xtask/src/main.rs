@@ -19,7 +19,7 @@ use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 
 use context::{Lane, RunSettings};
-use runner::{Part, Runner};
+use runner::{Part, PartRunner};
 
 /// Runs Tierce's tests. Without arguments, it installs what is missing and runs what CI runs.
 #[derive(Debug, Parser)]
@@ -51,43 +51,44 @@ fn format_parts_help() -> String {
 }
 
 fn main() -> ExitCode {
-    run(Cli::parse()).unwrap_or_else(|error| {
+    run_selected_tests(Cli::parse()).unwrap_or_else(|error| {
         eprintln!("tests/run: {error:#}");
         ExitCode::from(2)
     })
 }
 
-fn run(cli: Cli) -> Result<ExitCode> {
+fn run_selected_tests(cli: Cli) -> Result<ExitCode> {
     let mut settings = RunSettings::from_env()?;
-    settings.interrupt.install_handlers()?;
+    settings.interrupt_flag.install_handlers()?;
     let runner = match cli.selection {
         None => {
             context::recreate_dir(&settings.log_dir)?;
-            let runner = Runner::new(settings);
+            let runner = PartRunner::new(settings);
             for stage in parts::DEFAULT_STAGES {
                 runner.run_stage(stage);
             }
             runner
         }
         Some(Selection::Quick) => {
-            run_in_order(RunSettings { is_strict: false, ..settings }, parts::QUICK_PARTS)
+            run_parts_sequentially(RunSettings { is_strict: false, ..settings }, parts::QUICK_PARTS)
         }
-        Some(Selection::Long(options)) => return long::run(settings, &options),
+        Some(Selection::Long(options)) => return long::run_or_list_long_jobs(settings, &options),
         Some(Selection::Named(argv)) => {
             let (parts, args) = select_parts(&argv)?;
-            settings.args = args.to_vec();
-            // A run that skips the only thing that was requested must not look like a success.
+            settings.command_args = args.to_vec();
+            // Fail instead of skipping if the only requested part needs root, because a run that
+            // has tested nothing must not look like a success.
             if let [part] = parts[..] {
                 anyhow::ensure!(settings.is_root || !part.needs_root, "{} needs root", part.name);
             }
-            run_in_order(settings, &parts)
+            run_parts_sequentially(settings, &parts)
         }
     };
-    Ok(runner.finish("tests/run"))
+    Ok(runner.finish_with_summary("tests/run"))
 }
 
-fn run_in_order(settings: RunSettings, parts: &[&Part]) -> Runner {
-    let runner = Runner::new(settings);
+fn run_parts_sequentially(settings: RunSettings, parts: &[&Part]) -> PartRunner {
+    let runner = PartRunner::new(settings);
     runner.run_lane(parts, Lane::Foreground);
     runner
 }

@@ -11,7 +11,7 @@ use crate::report::TestResults;
 
 const BINARY_LIST_FILE: &str = "test-programs.json";
 
-/// Uses the release profile, and saves the list of binaries for `prebuilt_command`.
+/// Uses the release profile, and saves the list of binaries for `prebuilt_tests_command`.
 pub(crate) fn build_test_binaries(cx: &PartContext<'_>) -> Result<()> {
     let list = cx.capture_stdout(&mut parse_command(
         "cargo nextest list --release --workspace --locked --list-type binaries-only \
@@ -23,21 +23,25 @@ pub(crate) fn build_test_binaries(cx: &PartContext<'_>) -> Result<()> {
 /// Returns a `cargo nextest run` command for the binaries from `build_test_binaries`. It builds
 /// nothing, so it does not wait for cargo's lock, which a lint at idle priority can hold for many
 /// minutes.
-pub(crate) fn prebuilt_command(cx: &PartContext<'_>, options: &str) -> Command {
+pub(crate) fn prebuilt_tests_command(cx: &PartContext<'_>, options: &str) -> Command {
     let mut nextest = parse_command(&format!("cargo nextest run {options} --binaries-metadata"));
     nextest.arg(cx.target_path(BINARY_LIST_FILE));
     nextest
 }
 
 /// Runs a `cargo nextest run` command with `filters` at its end, and records each test's result.
-pub(crate) fn run(cx: &PartContext<'_>, nextest: &mut Command, filters: &[String]) -> Result<()> {
-    let (config, junit) = (cx.part_file("toml"), cx.part_file("xml"));
+pub(crate) fn run_and_record_results(
+    cx: &PartContext<'_>,
+    nextest: &mut Command,
+    filters: &[String],
+) -> Result<()> {
+    let (config, junit) = (cx.part_file_path("toml"), cx.part_file_path("xml"));
     fs::write(&config, format!("[profile.default.junit]\npath = '''{}'''\n", junit.display()))?;
     fs::write(&junit, "")?;
     nextest.arg(format!("--tool-config-file=xtask:{}", config.display()));
     let status = cx.run(nextest.arg("--retries=0").args(filters));
     let results = parse_junit(&fs::read_to_string(junit)?).context("reading nextest's report");
-    status.and(results.map(|results| cx.outcome.borrow_mut().tests.extend(results)))
+    status.and(results.map(|results| cx.outcome.borrow_mut().test_results.extend(results)))
 }
 
 fn parse_junit(xml: &str) -> Result<TestResults> {

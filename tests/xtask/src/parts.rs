@@ -11,19 +11,19 @@ use crate::nextest;
 use crate::process::{is_installed, parse_command};
 use crate::runner::{Part, Stage};
 use crate::setup::{
-    BUILD_DEB, BUILD_IMAGE, BUILD_PROGRAMS, BUILD_TESTS, FETCH_VALKEY, IMAGE_DIR, INSTALL_NEXTEST,
-    INSTALL_PACKAGES, MUTANTS_CARGO_ARGS, cargo_release_command, run_packaging_script,
-    with_deb_paths,
+    BUILD_DEB, BUILD_MACHINE_IMAGE, BUILD_PROGRAMS, BUILD_TESTS, FETCH_VALKEY, INSTALL_NEXTEST,
+    INSTALL_PACKAGES, MACHINE_IMAGE_DIR, MUTANTS_CARGO_ARGS, cargo_release_command,
+    run_packaging_script, with_deb_paths,
 };
 
 pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
     &[
-        (Lane::Foreground, &[&FMT, &BUILD_PROGRAMS]),
+        (Lane::Foreground, &[&FORMAT_CHECK, &BUILD_PROGRAMS]),
         (
             Lane::Background,
             &[
                 &INSTALL_PACKAGES,
-                &BUILD_IMAGE,
+                &BUILD_MACHINE_IMAGE,
                 &SHELLCHECK,
                 &FETCH_VALKEY,
                 &INSTALL_NEXTEST,
@@ -49,28 +49,38 @@ pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
                 &RUST_TESTS,
             ],
         ),
-        (Lane::Background, &[&CONFORMANCE]),
-        (Lane::Idle, &[&BUILD_TESTS, &SIMULATIONS, &CLIPPY, &DOC, &PROOF]),
+        (Lane::Background, &[&SCHEDULER_CONFORMANCE_TESTS]),
+        (
+            Lane::Idle,
+            &[
+                &BUILD_TESTS,
+                &VIRTUAL_TIME_TESTS,
+                &CLIPPY,
+                &RUSTDOC_CHECK,
+                &SIM_MODEL_AND_MUTANT_CHECKS,
+            ],
+        ),
     ],
     // This part runs alone: it tolerates only half a second of extra outage, and a compiler's disk
     // writes can stall it for longer.
-    &[(Lane::Foreground, &[&FAULT_PAIRS])],
+    &[(Lane::Foreground, &[&FAULT_PAIR_TESTS])],
 ];
 
-pub(crate) const QUICK_PARTS: &[&Part] = &[&FMT, &DEBUG_TESTS];
+pub(crate) const QUICK_PARTS: &[&Part] = &[&FORMAT_CHECK, &QUICK_RUST_TESTS];
 
 /// Returns every part that the command line can name.
 pub(crate) fn all() -> impl Iterator<Item = &'static Part> {
     let lanes = DEFAULT_STAGES.iter().copied().flatten();
-    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([&DEBUG_TESTS])
+    lanes.flat_map(|(_, parts)| parts.iter().copied()).chain([&QUICK_RUST_TESTS])
 }
 
 /// For parts that run Tierce's binaries together with installed packages.
 pub(crate) const PROGRAM_PREREQUISITES: &[&Part] = &[&INSTALL_PACKAGES, &BUILD_PROGRAMS];
-pub(crate) const MACHINE_PREREQUISITES: &[&Part] = &[&BUILD_IMAGE, &BUILD_DEB];
-pub(crate) const TEST_PREREQUISITES: &[&Part] = &[&INSTALL_PACKAGES, &FETCH_VALKEY, &BUILD_TESTS];
+pub(crate) const MACHINE_TEST_PREREQUISITES: &[&Part] = &[&BUILD_MACHINE_IMAGE, &BUILD_DEB];
+pub(crate) const RUST_TEST_PREREQUISITES: &[&Part] =
+    &[&INSTALL_PACKAGES, &FETCH_VALKEY, &BUILD_TESTS];
 
-const FMT: Part = Part::new("fmt", "checks the formatting", |cx| {
+const FORMAT_CHECK: Part = Part::new("fmt", "checks the formatting", |cx| {
     cx.run(&mut parse_command("cargo fmt --all --check"))
 });
 const SHELLCHECK: Part = Part::new("shellcheck", "lints the scripts", run_shellcheck)
@@ -89,7 +99,7 @@ const CLIPPY: Part = Part::new("clippy", "lints the Rust code", |cx| {
     ]))?;
     cx.run(cargo_release_command("clippy").args(MUTANTS_CARGO_ARGS).args(["--", "-D", "warnings"]))
 });
-const DOC: Part = Part::new("doc", "checks the API documentation", |cx| {
+const RUSTDOC_CHECK: Part = Part::new("doc", "checks the API documentation", |cx| {
     cx.run(
         cargo_release_command("doc")
             .args(["--no-deps", "--keep-going"])
@@ -97,21 +107,21 @@ const DOC: Part = Part::new("doc", "checks the API documentation", |cx| {
     )
 });
 
-const MACHINES_TIME_LIMIT: Duration = Duration::from_mins(20);
+const MACHINE_TESTS_TIME_LIMIT: Duration = Duration::from_mins(20);
 
 pub(crate) const HOWTO_TESTS: Part =
     Part::new("pages", "follows the how-to pages on systemd machines", |cx| {
         run_machine_tests(cx, &["pages"])
     })
-    .with_prerequisites(MACHINE_PREREQUISITES)
-    .with_time_limit(MACHINES_TIME_LIMIT)
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES)
+    .with_time_limit(MACHINE_TESTS_TIME_LIMIT)
     .requiring_root();
 pub(crate) const DAILY_OPERATIONS_TESTS: Part =
     Part::new("day", "plays an ordinary day on systemd machines", |cx| {
         run_machine_tests(cx, &["day"])
     })
-    .with_prerequisites(MACHINE_PREREQUISITES)
-    .with_time_limit(MACHINES_TIME_LIMIT)
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES)
+    .with_time_limit(MACHINE_TESTS_TIME_LIMIT)
     .requiring_root();
 const SHELL_LIBRARY_TESTS: Part =
     Part::new("shell", "tests the shell library with real agents", |cx| {
@@ -121,18 +131,22 @@ const SHELL_LIBRARY_TESTS: Part =
     .requiring_root();
 const FAULT_INJECTION: Part =
     Part::new("rig", "injects each kind of fault into real processes", |cx| {
-        cx.run_programs(&["tierce-nemesis --minutes 3", "tierce-nemesis --minutes 2 --canary"])
+        cx.run_release_binaries(&[
+            "tierce-nemesis --minutes 3",
+            "tierce-nemesis --minutes 2 --canary",
+        ])
     })
     .with_prerequisites(PROGRAM_PREREQUISITES)
     .requiring_root();
-const FAULT_PAIRS: Part = Part::new("pairs", "checks the outages of two faults in a row", |cx| {
-    cx.run_programs(&["tierce-nemesis --minutes 0.5 --pairs"])
-})
-.with_prerequisites(PROGRAM_PREREQUISITES)
-.requiring_root();
+const FAULT_PAIR_TESTS: Part =
+    Part::new("pairs", "checks the outages of two faults in a row", |cx| {
+        cx.run_release_binaries(&["tierce-nemesis --minutes 0.5 --pairs"])
+    })
+    .with_prerequisites(PROGRAM_PREREQUISITES)
+    .requiring_root();
 const FENCE_DEVICE_TESTS: Part =
     Part::new("devices", "runs fence agents against simulated devices", |cx| {
-        cx.run_programs(&[
+        cx.run_release_binaries(&[
             "tierce-devices --quick --jobs 12",
             "tierce-devices history",
             // Record one device for each kind of listener that the recorder has.
@@ -147,43 +161,60 @@ const PACKAGE_TESTS: Part =
         .with_prerequisites(&[&BUILD_DEB])
         .requiring_root();
 const DEMO: Part = Part::new("demo", "runs the demo from the release build", |cx| {
-    run_demo(cx, &mut cx.release_command("tierce-lab demo --web"))
+    run_demo(cx, &mut cx.release_binary_command("tierce-lab demo --web"))
 })
 .with_prerequisites(&[&BUILD_PROGRAMS]);
-const CONFORMANCE: Part = Part::new("conformance", "compares our plans with Pacemaker's", |cx| {
-    let runs = ["--cases 450 --seed 1 --bar 99", "--source events --cases 16 --seed 1 --bar 99.5"];
-    compare_plans(cx, &runs)
-})
-.with_prerequisites(PROGRAM_PREREQUISITES);
+const SCHEDULER_CONFORMANCE_TESTS: Part =
+    Part::new("conformance", "compares our plans with Pacemaker's", |cx| {
+        let runs =
+            ["--cases 450 --seed 1 --bar 99", "--source events --cases 16 --seed 1 --bar 99.5"];
+        compare_plans_with_pacemaker(cx, &runs)
+    })
+    .with_prerequisites(PROGRAM_PREREQUISITES);
 
 const RUST_TESTS: Part =
     Part::new("unit", "runs the Rust tests, except for the simulations", |cx| {
-        nextest::run(cx, &mut nextest::prebuilt_command(cx, "--profile ci"), &[])
+        nextest::run_and_record_results(
+            cx,
+            &mut nextest::prebuilt_tests_command(cx, "--profile ci"),
+            &[],
+        )
     })
-    .with_prerequisites(TEST_PREREQUISITES);
-const SIMULATIONS: Part = Part::new("simulations", "runs the Rust tests on virtual time", |cx| {
-    nextest::run(cx, &mut nextest::prebuilt_command(cx, "--profile simulations"), &[])
-})
-.with_prerequisites(&[&BUILD_TESTS]);
-const DEBUG_TESTS: Part = Part::new("debug", "runs the fast Rust tests (only in `quick`)", |cx| {
-    let mut tests = parse_command("cargo nextest run --workspace --locked --profile quick");
-    nextest::run(cx, tests.env("TIERCE_TESTS_QUICK", "1").env("TIERCE_TESTS_STRICT", ""), &[])
-})
-.with_prerequisites(&[&INSTALL_NEXTEST]);
-const PROOF: Part = Part::new("proof", "runs the simulator, the model and the mutants", |cx| {
-    cx.run(cargo_release_command("build").args(MUTANTS_CARGO_ARGS))?;
-    cx.run_programs(&[
-        "tierce-sim --seeds 1..301 --faults 160",
-        "tierce-sim --seeds 1..301 --faults 60 --liar",
-        "tierce-model --states 2000000",
-        "tierce-mutants",
-    ])
-})
-.with_prerequisites(&[&BUILD_PROGRAMS]);
+    .with_prerequisites(RUST_TEST_PREREQUISITES);
+const VIRTUAL_TIME_TESTS: Part =
+    Part::new("simulations", "runs the Rust tests on virtual time", |cx| {
+        nextest::run_and_record_results(
+            cx,
+            &mut nextest::prebuilt_tests_command(cx, "--profile simulations"),
+            &[],
+        )
+    })
+    .with_prerequisites(&[&BUILD_TESTS]);
+const QUICK_RUST_TESTS: Part =
+    Part::new("debug", "runs the fast Rust tests (only in `quick`)", |cx| {
+        let mut tests = parse_command("cargo nextest run --workspace --locked --profile quick");
+        nextest::run_and_record_results(
+            cx,
+            tests.env("TIERCE_TESTS_QUICK", "1").env("TIERCE_TESTS_STRICT", ""),
+            &[],
+        )
+    })
+    .with_prerequisites(&[&INSTALL_NEXTEST]);
+const SIM_MODEL_AND_MUTANT_CHECKS: Part =
+    Part::new("proof", "runs the simulator, the model and the mutants", |cx| {
+        cx.run(cargo_release_command("build").args(MUTANTS_CARGO_ARGS))?;
+        cx.run_release_binaries(&[
+            "tierce-sim --seeds 1..301 --faults 160",
+            "tierce-sim --seeds 1..301 --faults 60 --liar",
+            "tierce-model --states 2000000",
+            "tierce-mutants",
+        ])
+    })
+    .with_prerequisites(&[&BUILD_PROGRAMS]);
 
 fn run_shellcheck(cx: &PartContext<'_>) -> Result<()> {
     if !is_installed("shellcheck") {
-        return cx.skip("shellcheck", "apt-get install shellcheck");
+        return cx.skip_or_fail_if_strict("shellcheck", "apt-get install shellcheck");
     }
     let scripts = cx.capture_stdout(&mut parse_command(
         "git ls-files -z -- *.sh tests/run .ci/run ras/shell/* deploy/install deploy/package \
@@ -199,7 +230,10 @@ fn run_cargo_deny(cx: &PartContext<'_>) -> Result<()> {
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(std::env::home_dir()?.join(".cargo"))).unwrap_or_default();
     if !is_installed("cargo-deny") || !home.join("advisory-dbs").is_dir() {
-        cx.skip_optional("the advisory database", "cargo install cargo-deny; cargo deny fetch db");
+        cx.skip_even_if_strict(
+            "the advisory database",
+            "cargo install cargo-deny; cargo deny fetch db",
+        );
         return Ok(());
     }
     cx.run(&mut parse_command(
@@ -209,7 +243,7 @@ fn run_cargo_deny(cx: &PartContext<'_>) -> Result<()> {
 }
 
 pub(crate) fn run_machine_tests(cx: &PartContext<'_>, args: &[&str]) -> Result<()> {
-    run_machine_tests_with_image(cx, IMAGE_DIR, args)
+    run_machine_tests_with_image(cx, MACHINE_IMAGE_DIR, args)
 }
 
 /// `image` is relative to cargo's target directory.
@@ -219,10 +253,10 @@ pub(crate) fn run_machine_tests_with_image(
     args: &[&str],
 ) -> Result<()> {
     with_deb_paths(cx, |[deb, lab]| {
-        let mut machines = cx.release_command("tierce-machines --image");
+        let mut machines = cx.release_binary_command("tierce-machines --image");
         machines.arg(cx.target_path(image)).args(["--package", deb, "--lab-package", lab]);
-        machines.arg("--logs").arg(cx.part_file("machines"));
-        cx.run(machines.args(args).args(&cx.settings.args))
+        machines.arg("--logs").arg(cx.part_file_path("machines"));
+        cx.run(machines.args(args).args(&cx.settings.command_args))
     })
 }
 
@@ -254,7 +288,7 @@ fn run_package_tests(cx: &PartContext<'_>) -> Result<()> {
 
 /// Runs the demo with the command `start`, and checks that it writes its reports.
 pub(crate) fn run_demo(cx: &PartContext<'_>, start: &mut Command) -> Result<()> {
-    let dir = cx.part_file("report");
+    let dir = cx.part_file_path("report");
     recreate_dir(&dir)?;
     cx.run(start.arg("--report").arg(&dir))?;
     for name in ["report.html", "report.json"] {
@@ -268,15 +302,16 @@ pub(crate) fn run_demo(cx: &PartContext<'_>, start: &mut Command) -> Result<()> 
 pub(crate) fn conformance_command(cx: &PartContext<'_>) -> Result<Command> {
     let peer = cx.target_path("peers/pacemaker-3.0");
     cx.run(parse_command("tests/conformance/peer.sh").arg(&peer))?;
-    let mut compare = cx.release_command("tierce-conformance --peer");
+    let mut compare = cx.release_binary_command("tierce-conformance --peer");
     compare.arg(peer.join("crm_simulate")).arg(";");
     Ok(compare)
 }
 
-pub(crate) fn compare_plans(cx: &PartContext<'_>, runs: &[&str]) -> Result<()> {
+pub(crate) fn compare_plans_with_pacemaker(cx: &PartContext<'_>, runs: &[&str]) -> Result<()> {
     for options in runs {
         let Ok(mut compare) = conformance_command(cx) else {
-            return cx.skip("Pacemaker 3.0", "check the access to Debian's packages");
+            return cx
+                .skip_or_fail_if_strict("Pacemaker 3.0", "check the access to Debian's packages");
         };
         cx.run(compare.args(options.split(' ')))?;
     }

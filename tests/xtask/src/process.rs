@@ -13,7 +13,7 @@ use nix::libc;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const CHILD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time between SIGTERM and SIGKILL. It exceeds the ten seconds that nextest gives its own children
 /// to stop.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(15);
@@ -63,13 +63,14 @@ impl InterruptFlag {
     }
 }
 
-/// A child in a session of its own. Dropping it early stops its whole process group.
-pub(crate) struct SessionChild {
+/// A child process in its own Unix session and process group. Dropping it before it has been reaped
+/// stops the whole group.
+pub(crate) struct ProcessGroupChild {
     pid: Pid,
     is_reaped: bool,
 }
 
-impl SessionChild {
+impl ProcessGroupChild {
     /// Takes only the program, arguments, working directory and added variables from `command`.
     pub(crate) fn spawn(
         command: &Command,
@@ -109,7 +110,7 @@ impl SessionChild {
     }
 }
 
-impl Drop for SessionChild {
+impl Drop for ProcessGroupChild {
     fn drop(&mut self) {
         if self.is_reaped {
             return;
@@ -124,7 +125,7 @@ impl Drop for SessionChild {
             } else if killpg(self.pid, None).is_err() {
                 return;
             }
-            sleep(POLL_INTERVAL);
+            sleep(CHILD_POLL_INTERVAL);
         }
         let _ = killpg(self.pid, Signal::SIGKILL);
     }

@@ -6,32 +6,32 @@ use std::time::Duration;
 
 /// A test or a part that lacks its privileges, programs or data.
 #[derive(Clone)]
-pub(crate) struct Skip {
+pub(crate) struct SkippedTest {
     name: String,
-    missing: String,
+    missing_prerequisite: String,
     remedy: String,
 }
 
-impl Skip {
+impl SkippedTest {
     pub(crate) fn new(name: &str, missing: &str, remedy: &str) -> Self {
-        Self { name: name.into(), missing: missing.into(), remedy: remedy.into() }
+        Self { name: name.into(), missing_prerequisite: missing.into(), remedy: remedy.into() }
     }
 }
 
 /// Parses `$TIERCE_SKIP_LOG`. Each line has three fields between tabs: `BINARY_ID TEST_NAME`, what
 /// is missing, and how to get it. An incomplete line still counts as a skip.
-pub(crate) fn parse_skip_log(text: &str) -> impl Iterator<Item = Skip> {
+pub(crate) fn parse_skip_log(text: &str) -> impl Iterator<Item = SkippedTest> {
     text.lines().map(|line| {
         let mut fields = line.splitn(3, '\t');
         let [name, missing, remedy] = [(); 3].map(|()| fields.next().unwrap_or("unknown"));
-        Skip::new(name, missing, remedy)
+        SkippedTest::new(name, missing, remedy)
     })
 }
 
 /// Scripts and test tools report a skip with a line that starts with `SKIPPED: `.
-pub(crate) fn skips_in_output(part: &str, log: &str) -> impl Iterator<Item = Skip> {
+pub(crate) fn skips_in_output(part: &str, log: &str) -> impl Iterator<Item = SkippedTest> {
     let reasons = log.lines().filter_map(|line| line.strip_prefix("SKIPPED: "));
-    reasons.map(move |reason| Skip::new(part, reason, "see the part's log"))
+    reasons.map(move |reason| SkippedTest::new(part, reason, "see the part's log"))
 }
 
 /// Selects the first errors of a log and its last lines. The summary includes them, because readers
@@ -61,8 +61,8 @@ pub(crate) struct PartOutcome {
     pub(crate) log_excerpt: Vec<String>,
     /// The results as nextest reports them. A test that skipped itself appears as passed here, and
     /// is also listed in `skips`.
-    pub(crate) tests: TestResults,
-    pub(crate) skips: Vec<Skip>,
+    pub(crate) test_results: TestResults,
+    pub(crate) skips: Vec<SkippedTest>,
     pub(crate) wall_time: Duration,
     pub(crate) cpu_time: Duration,
 }
@@ -79,10 +79,13 @@ impl PartOutcome {
     pub(crate) fn counts(&self) -> TestCounts {
         let failed: BTreeSet<_> = self.failed_tests().collect();
         let skipped: BTreeSet<_> = self.skips.iter().map(|skip| &skip.name).collect();
-        let passed = if self.tests.is_empty() {
+        let passed = if self.test_results.is_empty() {
             usize::from(self.error.is_none() && skipped.is_empty())
         } else {
-            self.tests.iter().filter(|(name, passed)| **passed && !skipped.contains(name)).count()
+            self.test_results
+                .iter()
+                .filter(|(name, passed)| **passed && !skipped.contains(name))
+                .count()
         };
         TestCounts {
             passed,
@@ -101,17 +104,17 @@ impl PartOutcome {
     }
 
     fn failed_tests(&self) -> impl Iterator<Item = &String> {
-        self.tests.iter().filter(|(_, passed)| !**passed).map(|(name, _)| name)
+        self.test_results.iter().filter(|(_, passed)| !**passed).map(|(name, _)| name)
     }
 }
 
-pub(crate) struct Summary<'a> {
+pub(crate) struct RunSummary<'a> {
     pub(crate) outcomes: Vec<(&'a str, &'a PartOutcome)>,
     /// The summary appends the names of the failed parts to this command.
     pub(crate) rerun_command: &'a str,
 }
 
-impl Summary<'_> {
+impl RunSummary<'_> {
     pub(crate) fn counts(&self) -> TestCounts {
         let mut sum = TestCounts::default();
         for counts in self.outcomes.iter().map(|(_, outcome)| outcome.counts()) {
@@ -125,7 +128,10 @@ impl Summary<'_> {
     fn write_skips(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut by_remedy = BTreeMap::<_, BTreeSet<_>>::new();
         for skip in self.outcomes.iter().flat_map(|(_, outcome)| &outcome.skips) {
-            by_remedy.entry(&skip.remedy).or_default().insert((&skip.name, &skip.missing));
+            by_remedy
+                .entry(&skip.remedy)
+                .or_default()
+                .insert((&skip.name, &skip.missing_prerequisite));
         }
         for (remedy, skips) in by_remedy {
             writeln!(f, "\nSKIPPED; to run these: {remedy}")?;
@@ -158,7 +164,7 @@ impl Summary<'_> {
     }
 }
 
-impl fmt::Display for Summary<'_> {
+impl fmt::Display for RunSummary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:<22} {:>8} {:>7}", "part", "clock, s", "CPU, s")?;
         for (name, outcome) in &self.outcomes {
@@ -178,7 +184,10 @@ mod tests {
 
     fn build_outcome(tests: &[(&str, bool)], skip_log: &str) -> PartOutcome {
         PartOutcome {
-            tests: tests.iter().map(|(name, passed)| ((*name).to_owned(), *passed)).collect(),
+            test_results: tests
+                .iter()
+                .map(|(name, passed)| ((*name).to_owned(), *passed))
+                .collect(),
             skips: parse_skip_log(skip_log).collect(),
             ..PartOutcome::default()
         }
@@ -192,8 +201,9 @@ mod tests {
             "x a\troot\tsudo\nx b\tjq\tapt\nx c\troot\tsudo\nx a\troot\tsudo",
         );
         let lint = PartOutcome::default();
-        let text = Summary { outcomes: vec![("unit", &unit), ("fmt", &lint)], rerun_command: "" }
-            .to_string();
+        let text =
+            RunSummary { outcomes: vec![("unit", &unit), ("fmt", &lint)], rerun_command: "" }
+                .to_string();
         assert!(text.contains("these: sudo\n  x a (root)\n  x c (root)\n"), "{text}");
         assert!(text.ends_with("\n2 passed, 0 failed, 3 skipped\n"), "{text}");
     }

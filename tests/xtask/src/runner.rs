@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 use crate::context::{Lane, PartContext, RunSettings};
-use crate::report::{self, PartOutcome, Summary};
+use crate::report::{self, PartOutcome, RunSummary};
 
 pub(crate) type PartAction = fn(&PartContext<'_>) -> Result<()>;
 
-/// A named unit of work with a log of its own.
+/// One job of `tests/run`, such as a build, a lint or a test suite. The command line selects it by
+/// name, and it has a log of its own.
 pub(crate) struct Part {
     pub(crate) name: &'static str,
     pub(crate) needs_root: bool,
@@ -56,20 +57,21 @@ pub(crate) fn format_part_list<'a>(parts: impl Iterator<Item = &'a Part>) -> Str
         .join("\n")
 }
 
-/// Lanes that run at the same time. The parts of a lane run one after the other.
+/// One step of the default run. It lists lanes, which run in parallel, each with the parts that run
+/// in it one after the other.
 pub(crate) type Stage<'a> = &'a [(Lane, &'a [&'a Part])];
 
 /// Holds a part's outcome, and is empty while the part runs. Another lane that needs the same part
 /// blocks until the slot is filled.
 type OutcomeSlot = Arc<OnceLock<PartOutcome>>;
 
-pub(crate) struct Runner {
+pub(crate) struct PartRunner {
     pub(crate) settings: RunSettings,
     started_at: Instant,
     outcome_slots: Mutex<Vec<(&'static str, OutcomeSlot)>>,
 }
 
-impl Runner {
+impl PartRunner {
     pub(crate) fn new(settings: RunSettings) -> Self {
         let runner = Self { settings, started_at: Instant::now(), outcome_slots: Mutex::default() };
         runner.print_progress(&format!(
@@ -89,20 +91,19 @@ impl Runner {
 
     pub(crate) fn run_lane(&self, parts: &[&Part], lane: Lane) {
         for part in parts.iter().take_while(|_| !self.is_interrupted()) {
-            self.run_once(part, lane);
+            self.run_part_once(part, lane);
         }
     }
 
     pub(crate) fn is_interrupted(&self) -> bool {
-        self.settings.interrupt.received_signal().is_some()
+        self.settings.interrupt_flag.received_signal().is_some()
     }
 
     /// Returns the cached outcome if `part` has already run.
-    pub(crate) fn run_once(&self, part: &Part, lane: Lane) -> PartOutcome {
+    pub(crate) fn run_part_once(&self, part: &Part, lane: Lane) -> PartOutcome {
         let execute = || {
-            let outcome = self.execute(part, lane).unwrap_or_else(|error| PartOutcome {
-                error: Some(format!("not run: {error:#}")),
-                ..PartOutcome::default()
+            let outcome = self.run_with_prerequisites(part, lane).unwrap_or_else(|error| {
+                PartOutcome { error: Some(format!("not run: {error:#}")), ..PartOutcome::default() }
             });
             self.print_progress(&format!("{}: {}", part.name, outcome.verdict()));
             outcome
@@ -110,14 +111,15 @@ impl Runner {
         self.outcome_slot(part.name).get_or_init(execute).clone()
     }
 
-    /// Prints the summary. `rerun` is the command that takes the names of failed parts.
-    pub(crate) fn finish(&self, rerun: &str) -> ExitCode {
+    /// Prints the summary, and returns the exit code of the run. After a failure, the summary
+    /// suggests the command `rerun`, followed by the names of the failed parts.
+    pub(crate) fn finish_with_summary(&self, rerun: &str) -> ExitCode {
         let slots = self.outcome_slots.lock().expect("no holder panics");
         let outcomes = slots.iter().filter_map(|(name, slot)| Some((*name, slot.get()?))).collect();
-        let summary = Summary { outcomes, rerun_command: rerun };
+        let summary = RunSummary { outcomes, rerun_command: rerun };
         self.print_progress(if self.is_interrupted() { "interrupted" } else { "done" });
         let _ = write!(io::stdout(), "\n{summary}");
-        match self.settings.interrupt.received_signal() {
+        match self.settings.interrupt_flag.received_signal() {
             Some(signal) => ExitCode::from(128 + signal),
             None => ExitCode::from(u8::from(summary.counts().failed > 0)),
         }
@@ -138,10 +140,10 @@ impl Runner {
         slot
     }
 
-    fn execute(&self, part: &Part, lane: Lane) -> Result<PartOutcome> {
+    fn run_with_prerequisites(&self, part: &Part, lane: Lane) -> Result<PartOutcome> {
         let permitted = self.settings.is_root || !part.needs_root;
         for prerequisite in part.prerequisites {
-            if permitted && self.run_once(prerequisite, lane).error.is_some() {
+            if permitted && self.run_part_once(prerequisite, lane).error.is_some() {
                 bail!("{} has failed", prerequisite.name);
             }
         }
@@ -149,12 +151,18 @@ impl Runner {
         let start = Instant::now();
         let deadline = part.time_limit.map(|limit| start + limit);
         let cx = PartContext::new(&self.settings, part.name, lane, deadline)?;
-        let result = if permitted { (part.action)(&cx) } else { cx.skip("root", "run as root") };
+        let result = if permitted {
+            (part.action)(&cx)
+        } else {
+            cx.skip_or_fail_if_strict("root", "run as root")
+        };
         let mut outcome = cx.outcome.take();
         outcome.wall_time = start.elapsed();
-        let log = fs::read(cx.part_file("log"))?;
+        let log = fs::read(cx.part_file_path("log"))?;
         let log = String::from_utf8_lossy(&log);
-        outcome.skips.extend(report::parse_skip_log(&fs::read_to_string(cx.part_file("skips"))?));
+        outcome
+            .skips
+            .extend(report::parse_skip_log(&fs::read_to_string(cx.part_file_path("skips"))?));
         if outcome.skips.is_empty() {
             outcome.skips.extend(report::skips_in_output(part.name, &log));
         }

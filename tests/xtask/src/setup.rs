@@ -17,14 +17,14 @@ use crate::runner::Part;
 pub(crate) const MUTANTS_CARGO_ARGS: [&str; 2] =
     ["--bin=tierce-mutants", "--features=tierce-mutants/mutants"];
 /// Relative to cargo's target directory.
-pub(crate) const IMAGE_DIR: &str = "machines/image";
+pub(crate) const MACHINE_IMAGE_DIR: &str = "machines/image";
 const DEB_PATH_FILE: &str = "deb-path";
 
 pub(crate) const INSTALL_PACKAGES: Part =
     Part::new("apt", "installs tests/packages.txt", install_packages);
-pub(crate) const BUILD_IMAGE: Part =
+pub(crate) const BUILD_MACHINE_IMAGE: Part =
     Part::new("image", "builds the image of the systemd machines", |cx| {
-        cx.run(parse_command("tests/machines/image.sh").arg(cx.target_path(IMAGE_DIR)))
+        cx.run(parse_command("tests/machines/image.sh").arg(cx.target_path(MACHINE_IMAGE_DIR)))
     })
     .with_prerequisites(&[&INSTALL_PACKAGES])
     .requiring_root();
@@ -36,7 +36,7 @@ pub(crate) const INSTALL_NEXTEST: Part =
     });
 pub(crate) const FETCH_VALKEY: Part = Part::new("valkey", "fetches Valkey", |cx| {
     cx.run(parse_command("tests/valkey.sh").arg(cx.target_path("peers/valkey")))
-        .or_else(|_| cx.skip("Valkey", "check the access to Debian's packages"))
+        .or_else(|_| cx.skip_or_fail_if_strict("Valkey", "check the access to Debian's packages"))
 })
 .with_prerequisites(&[&INSTALL_PACKAGES]);
 pub(crate) const BUILD_PROGRAMS: Part =
@@ -84,7 +84,11 @@ pub(crate) fn with_deb_paths(
 }
 
 fn run_if_debian(cx: &PartContext<'_>, action: impl FnOnce() -> Result<()>) -> Result<()> {
-    if is_installed("dpkg-query") { action() } else { cx.skip("dpkg", "use a Debian machine") }
+    if is_installed("dpkg-query") {
+        action()
+    } else {
+        cx.skip_or_fail_if_strict("dpkg", "use a Debian machine")
+    }
 }
 
 fn build_deb(cx: &PartContext<'_>) -> Result<()> {
@@ -106,7 +110,8 @@ fn install_packages(cx: &PartContext<'_>) -> Result<()> {
             return Ok(());
         }
         if !cx.settings.is_root {
-            return cx.skip("root", &format!("apt-get install {}", missing.join(" ")));
+            return cx
+                .skip_or_fail_if_strict("root", &format!("apt-get install {}", missing.join(" ")));
         }
         let _policy = ServiceStartBlocker::forbid_starts()?;
         // Ignore a failed update. If an unreachable package source matters, the installation fails
@@ -129,12 +134,17 @@ fn missing_packages<'a>(list: &'a str, statuses: &str) -> Vec<&'a str> {
 struct ServiceStartBlocker;
 
 impl ServiceStartBlocker {
-    const PATH: &str = "/usr/sbin/policy-rc.d";
+    const POLICY_SCRIPT_PATH: &str = "/usr/sbin/policy-rc.d";
 
     /// Installs the script. Returns `None` and changes nothing if the machine already has a
     /// `policy-rc.d`.
     fn forbid_starts() -> io::Result<Option<Self>> {
-        match File::options().write(true).create_new(true).mode(0o755).open(Self::PATH) {
+        match File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o755)
+            .open(Self::POLICY_SCRIPT_PATH)
+        {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(None),
             file => file?.write_all(b"#!/bin/sh\nexit 101\n").map(|()| Some(Self)),
         }
@@ -143,14 +153,14 @@ impl ServiceStartBlocker {
 
 impl Drop for ServiceStartBlocker {
     fn drop(&mut self) {
-        let _ = fs::remove_file(Self::PATH);
+        let _ = fs::remove_file(Self::POLICY_SCRIPT_PATH);
     }
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn only_fully_installed_packages_count() {
+    fn half_installed_package_counts_as_missing() {
         let list = "# comment\njq  # reason\n\nfrr\nknot\n";
         let statuses = "jq installed\nfrr half-installed\nknot-doc installed";
         assert_eq!(super::missing_packages(list, statuses), ["frr", "knot"]);

@@ -16,7 +16,7 @@ macro_rules! metrics {
                 help: $help,
             };
         )*
-        /// In declaration order.
+        /// All metrics of this daemon, in declaration order.
         pub static ALL: &[&Metric] = &[$(&$name),*];
     };
 }

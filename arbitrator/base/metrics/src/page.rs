@@ -11,15 +11,15 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 #[derive(Debug, Default)]
 pub struct MetricsPage {
     /// The values of the leading labels of every sample.
-    common_labels: Vec<String>,
+    common_label_values: Vec<String>,
     /// Grouped by name, because the format requires a metric's samples to be adjacent.
-    metrics: BTreeMap<&'static str, (&'static Metric, String)>,
+    sample_lines_by_metric: BTreeMap<&'static str, (&'static Metric, String)>,
 }
 
 impl MetricsPage {
     pub fn with_common_labels(common_labels: &[&str]) -> Self {
         let common_labels = common_labels.iter().map(|value| (*value).to_owned()).collect();
-        Self { common_labels, metrics: BTreeMap::new() }
+        Self { common_label_values: common_labels, sample_lines_by_metric: BTreeMap::new() }
     }
 
     /// `labels` are the label values that follow the page's common ones.
@@ -28,9 +28,11 @@ impl MetricsPage {
     ///
     /// Panics if the number of values differs from the number of the metric's labels.
     pub fn add_sample(&mut self, metric: &'static Metric, labels: &[&str], value: f64) {
-        let values = self.common_labels.iter().map(String::as_str).chain(labels.iter().copied());
+        let values =
+            self.common_label_values.iter().map(String::as_str).chain(labels.iter().copied());
         assert_eq!(metric.labels.len(), values.clone().count(), "labels of {}", metric.name);
-        let (_, out) = self.metrics.entry(metric.name).or_insert((metric, String::new()));
+        let (_, out) =
+            self.sample_lines_by_metric.entry(metric.name).or_insert((metric, String::new()));
         out.push_str(metric.name);
         for (n, (label, value)) in metric.labels.iter().zip(values).enumerate() {
             let _ = write!(out, "{}{label}=\"", if n == 0 { '{' } else { ',' });
@@ -46,7 +48,7 @@ impl MetricsPage {
     }
 
     /// Writes 1 for true and 0 for false.
-    pub fn add_flag(&mut self, metric: &'static Metric, labels: &[&str], value: bool) {
+    pub fn add_bool_sample(&mut self, metric: &'static Metric, labels: &[&str], value: bool) {
         self.add_sample(metric, labels, u8::from(value).into());
     }
 
@@ -59,13 +61,13 @@ impl MetricsPage {
         current: &str,
     ) {
         for state in states {
-            self.add_flag(metric, &[labels, &[state]].concat(), *state == current);
+            self.add_bool_sample(metric, &[labels, &[state]].concat(), *state == current);
         }
     }
 
     pub fn render(&self) -> String {
         let mut out = String::new();
-        for (name, (metric, samples)) in &self.metrics {
+        for (name, (metric, samples)) in &self.sample_lines_by_metric {
             let (help, kind) = (metric.help, metric.kind.as_str());
             let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n{samples}");
         }

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use tierce_metrics::{agent, arbitrator, node};
 use tierce_tests::skip::has_programs;
 
-const BEGIN_MARKER: &str = "<!-- from the code: begin -->\n";
-const END_MARKER: &str = "<!-- from the code: end -->\n";
+const GENERATED_TABLES_BEGIN: &str = "<!-- from the code: begin -->\n";
+const GENERATED_TABLES_END: &str = "<!-- from the code: end -->\n";
 
 fn repo_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(name)
@@ -45,9 +45,12 @@ fn render_metric_tables() -> String {
 #[test]
 fn metrics_doc_is_up_to_date() {
     let page = read_repo_file("docs/metrics.md");
-    let (before, rest) = page.split_once(BEGIN_MARKER).unwrap();
-    let (_, after) = rest.split_once(END_MARKER).unwrap();
-    let expected = format!("{before}{BEGIN_MARKER}{}{END_MARKER}{after}", render_metric_tables());
+    let (before, rest) = page.split_once(GENERATED_TABLES_BEGIN).unwrap();
+    let (_, after) = rest.split_once(GENERATED_TABLES_END).unwrap();
+    let expected = format!(
+        "{before}{GENERATED_TABLES_BEGIN}{}{GENERATED_TABLES_END}{after}",
+        render_metric_tables()
+    );
     if std::env::var_os("TIERCE_WRITE").is_some() {
         std::fs::write(repo_path("docs/metrics.md"), &expected).unwrap();
         return;
@@ -77,7 +80,7 @@ fn find_undeclared_metrics(text: &str) -> Vec<&str> {
 }
 
 fn assert_promtool_passes(args: &[&str], file: &Path) {
-    // promtool writes a database for each test, so use tmpfs if available.
+    // promtool writes a temporary database for each test. That is faster on tmpfs than on a disk.
     let memory = Path::new("/dev/shm");
     let temporary = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
     let out = Command::new("promtool").args(args).arg(file).env("TMPDIR", temporary).output();

@@ -19,8 +19,8 @@ impl MemberArg for str {}
 impl MemberArg for String {}
 impl<T: MemberArg + ?Sized> MemberArg for &T {}
 
-/// Generates the enum, its text and its examples from one table, so that the test against the
-/// command-line parser covers every variant.
+/// Generates the enum `Tierce`, its `Display` and its `EXAMPLES` from one table. A test feeds the
+/// examples to the command-line parser, so no variant can name a command that does not exist.
 macro_rules! commands {
     ($($variant:ident $(($($argument:ident: $kind:ident),+))? = $line:literal,)+) => {
         /// A command line of the `tierce` program. `Display` renders it.

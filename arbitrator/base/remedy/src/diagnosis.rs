@@ -46,7 +46,7 @@ impl Diagnosis {
     }
 
     /// Puts `subject`, such as a file's name, and a colon before the cause.
-    pub fn context(self, subject: impl fmt::Display) -> Self {
+    pub fn with_subject(self, subject: impl fmt::Display) -> Self {
         Self { cause: format!("{subject}: {}", self.cause), ..self }
     }
 }
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn display_omits_missing_parts() {
-        let diagnosis = Diagnosis::new("busy").context("web").with_remedy(Tierce::Status);
+        let diagnosis = Diagnosis::new("busy").with_subject("web").with_remedy(Tierce::Status);
         assert_eq!(diagnosis.to_string(), "web: busy; tierce status");
         assert_eq!(
             diagnosis.with_effect("it stays").to_string(),

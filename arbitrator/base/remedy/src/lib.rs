@@ -19,13 +19,13 @@ use serde::{Deserialize, Serialize};
 pub use command::{MemberArg, TicketArg, Tierce, Verb};
 pub use diagnosis::{Diagnose, Diagnosis};
 
-/// The name of the program, for a sentence that names no command.
+/// Use this in a message that mentions the program without naming one of its commands.
 pub const PROGRAM_NAME: &str = "tierce";
 
 /// One line that tells an operator what to do. It is empty if there is nothing to do.
 ///
-/// Build it with [`remedy!`], or from a [`Tierce`] command. JSON and the ledger hold it as a
-/// string, so a change of the command line changes neither format.
+/// Build it with [`remedy!`], or from a [`Tierce`] command. It is serialized as a plain string, so
+/// renaming a `tierce` command does not change the format of the JSON output or of the ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Remedy(String);

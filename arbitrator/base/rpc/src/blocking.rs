@@ -39,7 +39,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects. `timeout` bounds this step and each later write.
+    /// Connects to the socket at `path`. `timeout` limits the connecting, and also each later
+    /// write.
     ///
     /// # Errors
     ///
@@ -76,7 +77,8 @@ impl Client {
         }
     }
 
-    /// Sends a request, for a caller that shows its progress with [`Self::receive`].
+    /// Sends a request without waiting for the response. A caller that wants the progress reports
+    /// uses this and [`Self::receive`] instead of `call`.
     ///
     /// # Errors
     ///

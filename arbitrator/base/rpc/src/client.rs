@@ -104,7 +104,7 @@ impl Client {
     /// # Errors
     ///
     /// Fails if the request cannot be encoded or written.
-    pub async fn upgrade(
+    pub async fn switch_protocol(
         mut self,
         call: impl Call,
     ) -> io::Result<(BufReader<OwnedReadHalf>, OwnedWriteHalf)> {

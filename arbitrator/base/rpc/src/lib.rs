@@ -1,10 +1,12 @@
 //! Typed requests between the processes of one machine, over Unix sockets.
 //!
-//! A message is one line of JSON, and every reader bounds its size. A [`Call`] knows the type of
-//! its response. A daemon binds a [`Listener`] and runs a [`Server`] on it. A client uses [`call`]
-//! or [`blocking::call`], or keeps a [`Client`] if the connection itself has a meaning.
+//! A message is one line of JSON, and every reader limits the length of a line. A [`Call`]
+//! determines the type of its response. A daemon binds a [`Listener`] and runs a [`Server`] on it.
+//! A client makes a single request with [`call`] or [`blocking::call`]. It keeps a [`Client`] if
+//! the connection must stay open after a call.
 //!
-//! A socket admits only root and the daemon's own user, by its mode and by the peer's credentials.
+//! Only root and the daemon's own user may connect. The socket's file mode enforces this, and the
+//! server also checks each peer's user id.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 

@@ -47,7 +47,8 @@ pub struct Listener(std::os::unix::net::UnixListener);
 impl Listener {
     /// Binds `path` with mode 0600, and creates missing directories with mode 0700.
     ///
-    /// It replaces an existing socket atomically, so the caller must hold its daemon's lock.
+    /// An existing socket is replaced atomically, even if a daemon still listens on it. So the
+    /// caller must hold the lock that keeps a second instance of its daemon from running.
     ///
     /// # Errors
     ///
@@ -107,7 +108,7 @@ impl Server {
         Self::new(Listener::bind(path)?, limits)
     }
 
-    /// Refuses clients beyond the limit with this reply. By default they wait in the backlog.
+    /// Refuses clients beyond `max_connections` with this reply. By default they have to wait.
     ///
     /// # Errors
     ///
@@ -177,7 +178,8 @@ fn refuse_client(stream: UnixStream, reply: Option<&Frame>) {
     }
 }
 
-/// The server's end of a connection. It counts against the limit until it is dropped.
+/// The server's end of a connection. It counts against `ServerLimits::max_connections` until it is
+/// dropped.
 #[derive(Debug)]
 pub struct Connection {
     reader: FrameReader<OwnedReadHalf>,
@@ -217,7 +219,8 @@ impl Connection {
         timeout(self.limits.reply_timeout, self.writer.write_all(frame.as_bytes())).await?
     }
 
-    /// Sends the handler's result, whose type the call determines.
+    /// Runs `handler` on `call`, and sends its result. The signature ensures that the reply has the
+    /// type that the client expects for this call.
     ///
     /// # Errors
     ///
@@ -273,8 +276,9 @@ impl Connection {
         let _ = tokio::io::copy_buf(&mut rest, &mut tokio::io::sink()).await;
     }
 
-    /// Returns the stream after a request that was sent with [`crate::Client::upgrade`].
-    pub fn upgrade(&mut self) -> (&mut BufReader<OwnedReadHalf>, &mut OwnedWriteHalf) {
+    /// Returns the underlying stream, on which both sides speak another protocol after the client's
+    /// `Client::switch_protocol`.
+    pub fn raw_stream(&mut self) -> (&mut BufReader<OwnedReadHalf>, &mut OwnedWriteHalf) {
         (&mut self.reader.stream, &mut self.writer)
     }
 }

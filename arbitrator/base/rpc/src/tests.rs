@@ -16,7 +16,7 @@ use crate::{
 
 const SHORT_TIMEOUT: Duration = Duration::from_millis(30);
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
-const LIMITS: ServerLimits = ServerLimits {
+const SINGLE_CLIENT_LIMITS: ServerLimits = ServerLimits {
     max_connections: 1,
     max_request_bytes: 32,
     request_timeout: LONG_TIMEOUT,
@@ -53,11 +53,11 @@ fn spawn_doubling_server(server: Server) {
 }
 
 #[tokio::test]
-async fn a_private_socket_replaces_a_stale_one_and_answers_both_clients() {
+async fn bind_replaces_stale_socket_and_serves_async_and_blocking_clients() {
     let (_directory, path) = temp_socket_path();
-    drop(Server::bind(&path, LIMITS).unwrap());
+    drop(Server::bind(&path, SINGLE_CLIENT_LIMITS).unwrap());
     assert!(matches!(call(&path, Double(1), LONG_TIMEOUT).await, Err(CallError::NotSent(_))));
-    spawn_doubling_server(Server::bind(&path, LIMITS).unwrap());
+    spawn_doubling_server(Server::bind(&path, SINGLE_CLIENT_LIMITS).unwrap());
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(call(&path, Double(2), Duration::MAX).await.unwrap(), 4);
     let result =
@@ -68,14 +68,16 @@ async fn a_private_socket_replaces_a_stale_one_and_answers_both_clients() {
 #[tokio::test]
 async fn a_client_beyond_the_limit_waits_or_is_refused() {
     let (_directory, path) = temp_socket_path();
-    spawn_doubling_server(Server::bind(&path, LIMITS).unwrap());
+    spawn_doubling_server(Server::bind(&path, SINGLE_CLIENT_LIMITS).unwrap());
     let first = Client::connect(&path).await.unwrap();
     assert!(call(&path, Double(1), SHORT_TIMEOUT).await.unwrap_err().is_timeout());
     drop(first);
     assert_eq!(call(&path, Double(1), LONG_TIMEOUT).await.unwrap(), 2);
 
     let busy = Err::<(), _>(Refusal::Busy);
-    spawn_doubling_server(Server::bind(&path, LIMITS).unwrap().with_busy_reply(&busy).unwrap());
+    spawn_doubling_server(
+        Server::bind(&path, SINGLE_CLIENT_LIMITS).unwrap().with_busy_reply(&busy).unwrap(),
+    );
     let _first = Client::connect(&path).await.unwrap();
     let mut second = FrameReader::new(tokio::net::UnixStream::connect(&path).await.unwrap());
     assert_eq!(second.read(32).await.unwrap().as_bytes(), b"{\"Err\":\"Busy\"}\n");
@@ -84,8 +86,11 @@ async fn a_client_beyond_the_limit_waits_or_is_refused() {
 #[tokio::test]
 async fn a_request_is_bounded_in_size_and_time() {
     let (_directory, path) = temp_socket_path();
-    let server =
-        Server::bind(&path, ServerLimits { request_timeout: SHORT_TIMEOUT, ..LIMITS }).unwrap();
+    let server = Server::bind(
+        &path,
+        ServerLimits { request_timeout: SHORT_TIMEOUT, ..SINGLE_CLIENT_LIMITS },
+    )
+    .unwrap();
     let receive = async |bytes: &[u8], keep_open: bool| {
         let mut stream = UnixStream::connect(&path).unwrap();
         stream.write_all(bytes).unwrap();
@@ -102,7 +107,7 @@ async fn a_request_is_bounded_in_size_and_time() {
 #[tokio::test]
 async fn progress_precedes_the_result_and_a_hang_up_ends_the_handler() {
     let (_directory, path) = temp_socket_path();
-    let server = Server::bind(&path, LIMITS).unwrap();
+    let server = Server::bind(&path, SINGLE_CLIENT_LIMITS).unwrap();
     let mut client = FrameReader::new(tokio::net::UnixStream::connect(&path).await.unwrap());
     let mut connection = server.accept().await;
     let sent = connection.respond_with_progress(|progress| async move {

@@ -1,7 +1,8 @@
 //! The kernel's clocks. They are read through libc, so that tests can fake them. No read allocates.
 //!
 //! Linux has had these clocks since 2.6.39. If one is unreadable all the same, the read panics,
-//! because no substitute is safe: zero extends a lease, and the far future ends a promise early.
+//! because no substitute value is safe. Returning zero would extend a lease, and returning a time
+//! in the far future would end a promise early.
 
 use std::time::{Duration, UNIX_EPOCH};
 

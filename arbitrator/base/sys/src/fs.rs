@@ -32,13 +32,13 @@ impl AtomicWrite {
         Self { durable: false, create_new: false, keep_permissions: false }
     }
 
-    /// Fails with [`io::ErrorKind::AlreadyExists`] if the target exists.
+    /// Makes `write` fail with [`io::ErrorKind::AlreadyExists`] if the target exists.
     pub fn create_new(self) -> Self {
         Self { create_new: true, ..self }
     }
 
-    /// Keeps the target's mode, and its owner if this process may set that. Without a target, the
-    /// umask decides.
+    /// Makes `write` keep the target's mode, and also its owner if this process may set that. If
+    /// the target does not exist yet, the umask determines the mode.
     pub fn keep_permissions(self) -> Self {
         Self { keep_permissions: true, ..self }
     }

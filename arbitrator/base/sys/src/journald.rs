@@ -1,10 +1,9 @@
 //! Detects systemd's journal.
 
-/// Whether standard error is connected to the journal. It allocates.
-///
-/// A child inherits `JOURNAL_STREAM` even if its output is redirected, so the variable must name
-/// the device and inode of the descriptor (systemd.exec(5)).
-pub fn is_stderr_connected() -> bool {
+/// Returns true if `JOURNAL_STREAM` names the device and inode of standard error (systemd.exec(5)).
+/// The mere presence of the variable proves nothing, because a child inherits it even if its output
+/// is redirected. This function allocates.
+pub fn stderr_goes_to_journal() -> bool {
     std::env::var("JOURNAL_STREAM").is_ok_and(|stream| {
         nix::sys::stat::fstat(std::io::stderr())
             .is_ok_and(|stat| stream == format!("{}:{}", stat.st_dev, stat.st_ino))

@@ -28,7 +28,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::time::{sleep, timeout};
 
 /// The longest wait for the end of the output after the program has ended.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// The process group of a program, which decides whom the runner's signals reach.
@@ -37,7 +37,7 @@ pub enum ProcessGroup {
     /// The runner makes a new group, and signals all its processes.
     New,
     /// The command calls `setsid` before `exec`. The runner signals the group that results.
-    Session,
+    FromSetsid,
     /// The program stays in the caller's group. The runner signals only the program.
     Inherited,
 }
@@ -58,17 +58,17 @@ pub struct ProgramRunner<'a> {
     /// The time until the first signal. Use `Duration::MAX` if the caller enforces its own limit.
     pub timeout: Duration,
     /// The time between SIGTERM and SIGKILL. With `None`, the first signal is SIGKILL.
-    pub term_grace: Option<Duration>,
+    pub sigterm_grace: Option<Duration>,
     /// The time after SIGKILL until the runner stops waiting for the exit.
-    pub kill_wait: Duration,
+    pub wait_after_sigkill: Duration,
     /// Determines which processes receive SIGTERM and SIGKILL.
     pub group: ProcessGroup,
     /// Kills the rest of the group even if the program exits by itself.
-    pub kill_leftovers: bool,
+    pub kills_group_on_exit: bool,
     /// The program's whole input.
     pub stdin: &'a [u8],
-    pub stdout: CaptureLimit,
-    pub stderr: CaptureLimit,
+    pub stdout_limit: CaptureLimit,
+    pub stderr_limit: CaptureLimit,
 }
 
 /// The reason why the runner has signalled a program.
@@ -76,7 +76,7 @@ pub struct ProgramRunner<'a> {
 pub enum Interruption {
     /// [`ProgramRunner::timeout`] has passed.
     TimedOut,
-    /// The future given to [`ProgramRunner::run_until`] has completed.
+    /// The future given to `ProgramRunner::run_until_cancelled` has completed.
     Cancelled,
 }
 
@@ -85,7 +85,7 @@ pub enum Termination {
     /// The program ended without a signal from the runner.
     Exited(ExitStatus),
     /// The runner signalled the program. The status is `None` if the program outlasted
-    /// `ProgramRunner::kill_wait`, for example because it is stuck in the kernel.
+    /// `ProgramRunner::wait_after_sigkill`, for example because it is stuck in the kernel.
     Interrupted(Interruption, Option<ExitStatus>),
 }
 
@@ -104,7 +104,7 @@ impl CapturedOutput {
     }
 }
 
-/// The result of a program that has started.
+/// How a program has ended, and the output that was captured from it.
 #[derive(Debug)]
 pub struct FinishedProgram {
     pub termination: Termination,
@@ -123,13 +123,13 @@ impl ProgramRunner<'_> {
     pub fn new(timeout: Duration) -> Self {
         Self {
             timeout,
-            term_grace: None,
-            kill_wait: Duration::from_secs(5),
+            sigterm_grace: None,
+            wait_after_sigkill: Duration::from_secs(5),
             group: ProcessGroup::New,
-            kill_leftovers: false,
+            kills_group_on_exit: false,
             stdin: &[],
-            stdout: CaptureLimit::Head(256 << 20),
-            stderr: CaptureLimit::Tail(64 << 10),
+            stdout_limit: CaptureLimit::Head(256 << 20),
+            stderr_limit: CaptureLimit::Tail(64 << 10),
         }
     }
 
@@ -137,7 +137,11 @@ impl ProgramRunner<'_> {
     /// that group, such as Ctrl-C, ends the program too. This suits terminal commands and resource
     /// agents. At `timeout`, the run returns without waiting for the killed program.
     pub fn foreground(timeout: Duration) -> Self {
-        Self { group: ProcessGroup::Inherited, kill_wait: Duration::ZERO, ..Self::new(timeout) }
+        Self {
+            group: ProcessGroup::Inherited,
+            wait_after_sigkill: Duration::ZERO,
+            ..Self::new(timeout)
+        }
     }
 
     /// Runs `command` to its end. A timeout or a non-zero exit status is not an error.
@@ -146,7 +150,7 @@ impl ProgramRunner<'_> {
     ///
     /// Fails if the program cannot be started or monitored.
     pub async fn run(self, command: &mut Command) -> io::Result<FinishedProgram> {
-        self.run_until(command, std::future::pending()).await
+        self.run_until_cancelled(command, std::future::pending()).await
     }
 
     /// Like [`Self::run`], but also interrupts the program when `cancel` completes.
@@ -154,7 +158,7 @@ impl ProgramRunner<'_> {
     /// # Errors
     ///
     /// Fails if the program cannot be started or monitored.
-    pub async fn run_until(
+    pub async fn run_until_cancelled(
         self,
         command: &mut Command,
         cancel: impl Future<Output = ()>,
@@ -166,22 +170,22 @@ impl ProgramRunner<'_> {
         let mut child = command.spawn()?;
         let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
         let pid = Pid::from_raw(child.id().cast_signed());
-        let child = ChildGuard { child: Some(child), pid, group: self.group };
-        let mut stdout = OutputCollector::new(stdout.map(OwnedFd::from), self.stdout)?;
-        let mut stderr = OutputCollector::new(stderr.map(OwnedFd::from), self.stderr)?;
-        let mut supervision = Box::pin(self.supervise(child, cancel));
+        let child = KillOnDropChild { child: Some(child), pid, group: self.group };
+        let mut stdout = OutputCollector::new(stdout.map(OwnedFd::from), self.stdout_limit)?;
+        let mut stderr = OutputCollector::new(stderr.map(OwnedFd::from), self.stderr_limit)?;
+        let mut supervision = Box::pin(self.wait_or_kill(child, cancel));
         let termination = tokio::select! {
             biased;
             termination = &mut supervision => termination?,
             () = drain_both(&mut stdout, &mut stderr) => supervision.await?,
         };
-        let output_held =
-            timeout(DRAIN_TIMEOUT, drain_both(&mut stdout, &mut stderr)).await.is_err();
+        let pipes_still_open =
+            timeout(OUTPUT_DRAIN_TIMEOUT, drain_both(&mut stdout, &mut stderr)).await.is_err();
         Ok(FinishedProgram {
             termination,
             stdout: stdout.finish(),
             stderr: stderr.finish(),
-            pipes_still_open: output_held,
+            pipes_still_open,
         })
     }
 
@@ -222,9 +226,9 @@ impl ProgramRunner<'_> {
         block_on(self.output(command))
     }
 
-    async fn supervise(
+    async fn wait_or_kill(
         self,
-        child: ChildGuard,
+        child: KillOnDropChild,
         cancel: impl Future<Output = ()>,
     ) -> io::Result<Termination> {
         let exit = open_pidfd(child.pid)?;
@@ -232,7 +236,7 @@ impl ProgramRunner<'_> {
             biased;
             ready = exit.readable() => {
                 ready?.retain_ready();
-                if self.kill_leftovers {
+                if self.kills_group_on_exit {
                     child.signal(Signal::SIGKILL);
                 }
                 return child.reap().map(Termination::Exited);
@@ -240,14 +244,14 @@ impl ProgramRunner<'_> {
             () = cancel => Interruption::Cancelled,
             () = sleep(self.timeout) => Interruption::TimedOut,
         };
-        if let Some(grace) = self.term_grace {
+        if let Some(grace) = self.sigterm_grace {
             child.signal(Signal::SIGTERM);
             let _ = timeout(grace, exit.readable()).await;
         }
         // SIGKILL is sent even if the program has exited, because other processes in its group may
         // have ignored SIGTERM.
         child.signal(Signal::SIGKILL);
-        let ended = matches!(timeout(self.kill_wait, exit.readable()).await, Ok(Ok(_)));
+        let ended = matches!(timeout(self.wait_after_sigkill, exit.readable()).await, Ok(Ok(_)));
         Ok(Termination::Interrupted(interruption, ended.then(|| child.reap()).transpose()?))
     }
 }
@@ -266,8 +270,8 @@ pub fn open_pidfd(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE)? })
 }
 
-/// Puts the input into a file in memory. With a pipe, the program would take partial input for
-/// complete if this process died while writing.
+/// Puts the input into a file in memory rather than a pipe. If this process died while writing to a
+/// pipe, the program would mistake the partial input for the whole.
 fn stdin_from_bytes(bytes: &[u8]) -> io::Result<Stdio> {
     if bytes.is_empty() {
         return Ok(Stdio::null());
@@ -290,17 +294,17 @@ fn block_on<T: Send>(work: impl Future<Output = io::Result<T>> + Send) -> io::Re
 }
 
 /// Kills and reaps a child when dropped, unless it is reaped already.
-struct ChildGuard {
+struct KillOnDropChild {
     child: Option<Child>,
     pid: Pid,
     group: ProcessGroup,
 }
 
-impl ChildGuard {
+impl KillOnDropChild {
     fn signal(&self, signal: Signal) {
         // Errors are ignored, because waiting for the exit shows whether the signal worked.
         let _ = match self.group {
-            ProcessGroup::New | ProcessGroup::Session => killpg(self.pid, signal),
+            ProcessGroup::New | ProcessGroup::FromSetsid => killpg(self.pid, signal),
             ProcessGroup::Inherited => kill(self.pid, signal),
         };
     }
@@ -311,7 +315,7 @@ impl ChildGuard {
     }
 }
 
-impl Drop for ChildGuard {
+impl Drop for KillOnDropChild {
     fn drop(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         self.signal(Signal::SIGKILL);
@@ -389,8 +393,8 @@ mod tests {
     #[test]
     fn truncated_stdout_fails_output_but_not_run() {
         let runner = ProgramRunner {
-            stdout: CaptureLimit::Head(2),
-            stderr: CaptureLimit::Tail(2),
+            stdout_limit: CaptureLimit::Head(2),
+            stderr_limit: CaptureLimit::Tail(2),
             ..ProgramRunner::new(LONG_TIMEOUT)
         };
         let mut command = shell_command("printf abc; printf abc >&2");

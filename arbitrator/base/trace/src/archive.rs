@@ -64,7 +64,7 @@ impl ReportArchive {
                     .extension()
                     .filter(|e| *e == RECORDING_EXTENSION)
                     .and_then(|_| read_header(&path));
-                if header.is_some_and(|h| select(&h.process, &h.owner)) {
+                if header.is_some_and(|h| select(&h.process_name, &h.owner)) {
                     let modified_at = meta.modified().unwrap_or(UNIX_EPOCH);
                     let name = format!("{name}/{}", file.display());
                     candidates.push((modified_at, name, path, meta.len()));
@@ -101,15 +101,16 @@ impl ReportArchive {
             // Logs mention the file names of recordings, which must not be mistaken for secrets.
             redactor.allow_word(name);
             if let Ok(json) = serde_json::from_slice::<Json>(bytes) {
-                learn_names(&json, "", redactor);
+                allow_names_from_json(&json, "", redactor);
             }
         }
         self.map_texts(&mut |key, text| redactor.redact_field(key, text));
     }
 
-    /// Removes these values from all texts, including recordings.
-    pub fn remove_secrets(&mut self, secrets: &Redactions) {
-        self.map_texts(&mut |_, text| secrets.apply(text));
+    /// Replaces each occurrence of `secrets` with its placeholder in all texts, including
+    /// recordings.
+    pub fn remove_known_secrets(&mut self, secrets: &Redactions) {
+        self.map_texts(&mut |_, text| secrets.remove_secrets_from(text));
     }
 
     /// Rewrites the texts in all files. `transform` receives the JSON key or field name, which is
@@ -139,7 +140,7 @@ impl ReportArchive {
         self.files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice()))
     }
 
-    pub fn get(&self, name: &str) -> Option<&[u8]> {
+    pub fn file_content(&self, name: &str) -> Option<&[u8]> {
         self.files.get(name).map(Vec::as_slice)
     }
 
@@ -181,7 +182,7 @@ impl ReportArchive {
     ///
     /// Fails if the file cannot be read, or if `unpack` refuses it.
     pub fn open(path: &Path) -> Result<Self> {
-        let packed = fs::read(path).map_err(Error::io("reading", path))?;
+        let packed = fs::read(path).map_err(Error::io_error_mapper("reading", path))?;
         Self::unpack(&packed)
     }
 
@@ -249,13 +250,18 @@ fn map_json_texts(json: &mut Json, key: &str, transform: &mut dyn FnMut(&str, &s
     }
 }
 
-/// Teaches the redactor the names of objects, which could look like secrets in other texts.
-fn learn_names(json: &Json, key: &str, redactor: &mut Redactor) {
+/// Tells the redactor the names of sites, tickets and other objects in `json`, so that it does not
+/// mistake them for secrets in other texts.
+fn allow_names_from_json(json: &Json, key: &str, redactor: &mut Redactor) {
     match json {
         Json::String(text) => redactor.allow_name_from_field(key, text),
-        Json::Array(items) => items.iter().for_each(|item| learn_names(item, key, redactor)),
+        Json::Array(items) => {
+            for item in items {
+                allow_names_from_json(item, key, redactor);
+            }
+        }
         Json::Object(items) => {
-            items.iter().for_each(|(key, item)| learn_names(item, key, redactor));
+            items.iter().for_each(|(key, item)| allow_names_from_json(item, key, redactor));
         }
         _ => {}
     }

@@ -4,13 +4,13 @@
 
 use tierce_sys::clock::{boottime, unix_time};
 
-/// Source of time for a recorder.
+/// Supplies the timestamps of records. Tests can shift its wall clock.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Clock {
+pub struct RecorderClock {
     wall_offset_ns: i64,
 }
 
-impl Clock {
+impl RecorderClock {
     pub const fn system() -> Self {
         Self { wall_offset_ns: 0 }
     }

@@ -17,18 +17,19 @@ use crate::paths::{ensure_private_dir, sanitize_file_name};
 use crate::recorder::Recorder;
 use crate::{Error, Result};
 
-const MAX_REASON_CHARS: usize = 48;
+const MAX_REASON_CHARS_IN_FILE_NAME: usize = 48;
 
 impl Recorder {
-    /// Durably copies the ring to `to_dir/PROCESS-TIME-SEQUENCE-REASON.tfr`, and deletes old dumps
-    /// beyond the limit. This takes milliseconds on a disk, so do not call it on a protocol path.
+    /// Durably copies the ring buffer to `to_dir/PROCESS-TIME-SEQUENCE-REASON.tfr`, and deletes old
+    /// dumps beyond the limit. This blocks for milliseconds on a disk, so do not call it from code
+    /// that handles protocol messages.
     ///
     /// # Errors
     ///
     /// Fails if the rate limit is exceeded, `to_dir` is unusable, or the ring cannot be copied or
     /// written.
     pub fn dump(&self, reason: &str, to_dir: &Path) -> Result<PathBuf> {
-        let now = Duration::from_nanos(crate::Clock::boot_ns());
+        let now = Duration::from_nanos(crate::RecorderClock::boot_ns());
         let mut limiter = self.dump_limiter.lock().unwrap_or_else(PoisonError::into_inner);
         limiter.try_acquire(now).map_err(|retry_after| Error::TooManyDumps {
             reason: reason.to_owned(),
@@ -39,26 +40,30 @@ impl Recorder {
         self.write_dump(reason, to_dir, false)
     }
 
-    /// For a process that is about to end: skips the rate limit and bounds the wait for the ring's
-    /// lock.
+    /// Like `dump`, but for a process that has panicked. It ignores the rate limit, and waits only
+    /// briefly for the lock of the ring buffer.
     pub(crate) fn dump_urgent(&self, reason: &str) -> Result<PathBuf> {
         self.write_dump(reason, self.dump_dir(), true)
     }
 
     fn write_dump(&self, reason: &str, dir: &Path, urgent: bool) -> Result<PathBuf> {
-        ensure_private_dir(dir).map_err(Error::io("using", dir))?;
-        let (bytes, sequence) = self.snapshot(urgent).map_err(Error::io("copying", self.path()))?;
-        let stem = dump_prefix(self.process_name());
+        ensure_private_dir(dir).map_err(Error::io_error_mapper("using", dir))?;
+        let (bytes, sequence) = self
+            .copy_ring_file(urgent)
+            .map_err(Error::io_error_mapper("copying", self.ring_file_path()))?;
+        let stem = dump_file_name_prefix(self.process_name());
         let time = format_utc(self.clock().wall_ns()).replace([':', '-'], "");
-        let reason = sanitize_file_name(reason, MAX_REASON_CHARS);
+        let reason = sanitize_file_name(reason, MAX_REASON_CHARS_IN_FILE_NAME);
         let path = dir.join(format!("{stem}{time}-{sequence}-{reason}.tfr"));
-        AtomicWrite::durable().write(&path, bytes).map_err(Error::io("writing", &path))?;
+        AtomicWrite::durable()
+            .write(&path, bytes)
+            .map_err(Error::io_error_mapper("writing", &path))?;
         prune_dumps(dir, &stem, &path);
         Ok(path)
     }
 }
 
-fn dump_prefix(process: &str) -> String {
+fn dump_file_name_prefix(process: &str) -> String {
     format!("{}-", sanitize_file_name(process, MAX_PROCESS_NAME_BYTES))
 }
 

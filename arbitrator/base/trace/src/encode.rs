@@ -10,7 +10,7 @@
 use std::fmt::{self, Write as _};
 
 use crate::entry::Value;
-use crate::limits::{MAX_KEY_BYTES, MAX_KIND_BYTES, MAX_VALUE_BYTES};
+use crate::limits::{MAX_FIELD_KEY_BYTES, MAX_FIELD_VALUE_BYTES, MAX_RECORD_KIND_BYTES};
 
 const TAG_FALSE: u8 = 0;
 const TAG_TRUE: u8 = 1;
@@ -87,13 +87,13 @@ impl<'a> From<&'a Value> for Field<'a> {
 }
 
 /// Writes one record's payload into a buffer of fixed size.
-pub(crate) struct Encoder<'b> {
+pub(crate) struct PayloadEncoder<'b> {
     buffer: &'b mut [u8],
     len: usize,
     truncated: bool,
 }
 
-impl<'b> Encoder<'b> {
+impl<'b> PayloadEncoder<'b> {
     /// Creates an encoder that writes no record kind. It is for the fields of a span, which are
     /// copied into records later.
     pub(crate) fn fields_only(buffer: &'b mut [u8]) -> Self {
@@ -103,7 +103,7 @@ impl<'b> Encoder<'b> {
     /// Starts a record's payload by writing its kind.
     pub(crate) fn new(buffer: &'b mut [u8], kind: &str) -> Self {
         let mut this = Self::fields_only(buffer);
-        let kind = truncate_str(kind, MAX_KIND_BYTES);
+        let kind = truncate_str(kind, MAX_RECORD_KIND_BYTES);
         this.put_bytes(&[kind.len() as u8]);
         this.put_bytes(kind.as_bytes());
         this
@@ -135,9 +135,9 @@ impl<'b> Encoder<'b> {
     }
 
     fn put_key(&mut self, scope: &str, key: &str) -> bool {
-        let scope = truncate_str(scope, MAX_KEY_BYTES / 2);
+        let scope = truncate_str(scope, MAX_FIELD_KEY_BYTES / 2);
         let dot = usize::from(!scope.is_empty());
-        let key = truncate_str(key, MAX_KEY_BYTES - scope.len() - dot);
+        let key = truncate_str(key, MAX_FIELD_KEY_BYTES - scope.len() - dot);
         self.put_bytes(&[(scope.len() + dot + key.len()) as u8])
             && self.put_bytes(scope.as_bytes())
             && self.put_bytes(&b"."[..dot])
@@ -154,7 +154,8 @@ impl<'b> Encoder<'b> {
             Field::Display(v) => self.put_text(|out| write!(out, "{v}")),
             Field::Debug(v) => self.put_text(|out| write!(out, "{v:?}")),
             Field::Bytes(v) => {
-                let available = self.buffer.len().saturating_sub(self.len + 3).min(MAX_VALUE_BYTES);
+                let available =
+                    self.buffer.len().saturating_sub(self.len + 3).min(MAX_FIELD_VALUE_BYTES);
                 let kept = &v[..v.len().min(available)];
                 self.truncated |= kept.len() < v.len();
                 self.put_bytes(&[TAG_BYTES])
@@ -169,7 +170,7 @@ impl<'b> Encoder<'b> {
             return false;
         }
         let length_offset = self.len - 2;
-        let end = self.buffer.len().min(self.len + MAX_VALUE_BYTES);
+        let end = self.buffer.len().min(self.len + MAX_FIELD_VALUE_BYTES);
         let mut out = TruncatingWriter { buffer: &mut self.buffer[self.len..end], len: 0 };
         // The buffer is full or the formatter failed. Keep the partial text in both cases.
         let truncated = write(&mut out).is_err();
@@ -311,7 +312,7 @@ mod tests {
     #[test]
     fn all_field_types_round_trip() {
         let mut buffer = [0; 512];
-        let mut encoder = Encoder::new(&mut buffer, "test");
+        let mut encoder = PayloadEncoder::new(&mut buffer, "test");
         encoder.put_field("yes", true.into());
         encoder.put_field("max", u64::MAX.into());
         encoder.put_field("min", i64::MIN.into());
@@ -339,7 +340,7 @@ mod tests {
     fn overflow_truncates_at_char_boundary_and_sets_flag() {
         for size in 0..80 {
             let mut buffer = vec![0; size];
-            let mut encoder = Encoder::new(&mut buffer, "k");
+            let mut encoder = PayloadEncoder::new(&mut buffer, "k");
             encoder.put_field("text", Field::Str(&"ü".repeat(40)));
             encoder.put_field("bytes", Field::Bytes(&[7; 40]));
             let (len, truncated) = encoder.finish();

@@ -29,9 +29,9 @@ impl Value {
         if let Self::U64(n) = self { Some(*n) } else { None }
     }
 
-    /// Escapes control characters, because values may come from a peer and must not control a
-    /// terminal.
-    fn write_plain(&self, out: &mut String) {
+    /// Appends the value to `out`. Control characters are escaped, because a value may come from a
+    /// peer, which must not be able to send escape sequences to the reader's terminal.
+    fn write_escaped(&self, out: &mut String) {
         let _ = match self {
             Self::Bool(v) => write!(out, "{v}"),
             Self::U64(v) => write!(out, "{v}"),
@@ -40,12 +40,12 @@ impl Value {
             Self::Bytes(v) => write!(out, "{}", to_hex(v)),
             Self::Str(v) if v.is_empty() || v.contains([' ', '=', '"']) => {
                 out.push('"');
-                push_escaped(out, v);
+                push_escaping_control_chars(out, v);
                 out.push('"');
                 Ok(())
             }
             Self::Str(v) => {
-                push_escaped(out, v);
+                push_escaping_control_chars(out, v);
                 Ok(())
             }
         };
@@ -65,20 +65,20 @@ impl Serialize for Value {
     }
 }
 
-/// One record of one process.
+/// A decoded record from the flight recorder of one process.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
     /// The recording process, such as "agent@paris".
-    pub process: Arc<str>,
+    pub process_name: Arc<str>,
     /// Chosen at random on each start of the process.
     pub run_id: u64,
     /// The number of the record in its run, from 0 without gaps.
     pub sequence: u64,
     /// "log" for `tracing` events, otherwise the name passed to `record`.
     pub kind: String,
-    /// Nanoseconds since boot of that machine.
+    /// Nanoseconds since the recording machine booted.
     pub boot_ns: u64,
-    /// Nanoseconds since 1970 by that machine's wall clock.
+    /// Nanoseconds since 1970, by the recording machine's wall clock.
     pub wall_ns: u64,
     /// The hybrid logical clock's stamp, by which `merge` orders the entries of different
     /// processes.
@@ -93,8 +93,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The first field of that name.
-    pub fn get(&self, key: &str) -> Option<&Value> {
+    /// If several fields have this key, returns the first.
+    pub fn field_value(&self, key: &str) -> Option<&Value> {
         self.fields.iter().find(|(k, _)| k == key).map(|(_, v)| v)
     }
 
@@ -103,32 +103,33 @@ impl Entry {
         format_utc(self.wall_ns)
     }
 
-    /// One line; the process column is padded to `process_width` characters.
+    /// Formats the time, process, level, target, message and remaining fields. The process name is
+    /// padded to `process_width` characters, so that the lines of different processes align.
     pub fn format_line(&self, process_width: usize) -> String {
-        let level = self.get("level").and_then(Value::as_str).unwrap_or("-");
-        let subject = self.get("target").and_then(Value::as_str).unwrap_or(&self.kind);
+        let level = self.field_value("level").and_then(Value::as_str).unwrap_or("-");
+        let subject = self.field_value("target").and_then(Value::as_str).unwrap_or(&self.kind);
         let mut out = format!("{} ", self.format_time());
-        push_escaped(&mut out, &self.process);
-        for _ in self.process.chars().count()..process_width {
+        push_escaping_control_chars(&mut out, &self.process_name);
+        for _ in self.process_name.chars().count()..process_width {
             out.push(' ');
         }
         out.push(' ');
-        push_escaped(&mut out, level);
+        push_escaping_control_chars(&mut out, level);
         for _ in level.chars().count()..5 {
             out.push(' ');
         }
         out.push(' ');
-        push_escaped(&mut out, subject);
-        if let Some(message) = self.get("message").and_then(Value::as_str) {
+        push_escaping_control_chars(&mut out, subject);
+        if let Some(message) = self.field_value("message").and_then(Value::as_str) {
             out.push_str(": ");
-            push_escaped(&mut out, message);
+            push_escaping_control_chars(&mut out, message);
         }
         for (key, value) in &self.fields {
             if !matches!(key.as_str(), "level" | "target" | "message") {
                 out.push(' ');
-                push_escaped(&mut out, key);
+                push_escaping_control_chars(&mut out, key);
                 out.push('=');
-                value.write_plain(&mut out);
+                value.write_escaped(&mut out);
             }
         }
         if self.truncated {
@@ -156,7 +157,7 @@ impl Serialize for Entry {
         }
         let mut map = s.serialize_map(None)?;
         map.serialize_entry("time", &self.format_time())?;
-        map.serialize_entry("process", &*self.process)?;
+        map.serialize_entry("process", &*self.process_name)?;
         map.serialize_entry("kind", &self.kind)?;
         map.serialize_entry("sequence", &self.sequence)?;
         map.serialize_entry("hlc", &self.hlc.to_string())?;
@@ -170,9 +171,9 @@ impl Serialize for Entry {
     }
 }
 
-/// Entries as text, one aligned line each.
+/// Formats one line for each entry, and pads the process names so that the columns align.
 pub fn format_entries(entries: &[Entry]) -> String {
-    let width = entries.iter().map(|e| e.process.chars().count()).max().unwrap_or(0);
+    let width = entries.iter().map(|e| e.process_name.chars().count()).max().unwrap_or(0);
     let mut out = String::new();
     for entry in entries {
         out.push_str(&entry.format_line(width));
@@ -187,7 +188,7 @@ pub(crate) fn format_utc(wall_ns: u64) -> String {
         .map_or_else(|_| format!("{wall_ns}ns"), |time| format!("{time:.6}"))
 }
 
-fn push_escaped(out: &mut String, text: &str) {
+fn push_escaping_control_chars(out: &mut String, text: &str) {
     for c in text.chars() {
         if c.is_control() {
             out.extend(c.escape_default());

@@ -18,7 +18,7 @@ pub enum Error {
     /// None of the default directories can hold a recording.
     NoUsableDir {
         /// Each directory with the reason why it failed.
-        tried: String,
+        rejected_dirs: String,
     },
     /// Another process with the same name holds the recorder's lock.
     AlreadyLocked {
@@ -60,7 +60,7 @@ impl Diagnose for Error {
                     .with_effect("no recording there")
                     .with_remedy(remedy!("check the directory, its owner and space"))
             }
-            Self::NoUsableDir { tried } => Diagnosis::new(format!(
+            Self::NoUsableDir { rejected_dirs: tried } => Diagnosis::new(format!(
                 "no usable directory for the flight recorder (tried {tried})"
             ))
             .with_remedy(remedy!("name one in the options")),
@@ -104,7 +104,7 @@ impl Diagnose for Error {
 }
 
 impl Error {
-    pub(crate) fn io(
+    pub(crate) fn io_error_mapper(
         operation: &'static str,
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(std::io::Error) -> Self {

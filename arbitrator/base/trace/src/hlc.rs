@@ -19,14 +19,14 @@ use crate::limits::HLC_MAX_LEAD;
 use crate::sync::AtomicU64;
 
 const COUNTER_BITS: u32 = 16;
-const MAX_LEAD_MS: u64 = HLC_MAX_LEAD.as_millis() as u64;
+const MAX_LEAD_OVER_WALL_CLOCK_MS: u64 = HLC_MAX_LEAD.as_millis() as u64;
 
 /// A hybrid logical time stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Hlc(pub u64);
 
 impl Hlc {
-    /// The wall part, in milliseconds since 1970.
+    /// The wall-clock part of the stamp, in milliseconds since 1970.
     pub const fn wall_ms(self) -> u64 {
         self.0 >> COUNTER_BITS
     }
@@ -47,7 +47,7 @@ impl fmt::Display for Hlc {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StampOutcome {
+pub enum ReceivedStampOutcome {
     /// Everything that is recorded from now on sorts after the received stamp.
     Adopted,
     /// Adopted, but the sender's wall clock is more than a minute behind ours.
@@ -66,7 +66,7 @@ impl HlcClock {
     }
 
     /// The greatest stamp issued or adopted so far.
-    pub(crate) fn last(&self) -> Hlc {
+    pub(crate) fn last_stamp(&self) -> Hlc {
         Hlc(self.0.load(Ordering::Acquire))
     }
 
@@ -75,12 +75,14 @@ impl HlcClock {
         self.0.fetch_max(floor.0, Ordering::AcqRel);
     }
 
-    /// A fresh stamp, greater than every one before.
-    pub(crate) fn tick(&self, wall_ms: u64) -> Hlc {
+    /// Returns a stamp that is greater than all stamps issued or adopted before, even if the wall
+    /// clock has stepped back.
+    pub(crate) fn issue_stamp(&self, wall_ms: u64) -> Hlc {
         let wall = Hlc::from_wall_ms(wall_ms).0;
         let mut last = self.0.load(Ordering::Relaxed);
         loop {
-            // This never saturates, because stamps lead the wall clock by at most a minute.
+            // This does not saturate in practice, because a received stamp that is far ahead of the
+            // wall clock is refused.
             let next = wall.max(last.saturating_add(1));
             match self.0.compare_exchange_weak(last, next, Ordering::AcqRel, Ordering::Relaxed) {
                 Ok(_) => return Hlc(next),
@@ -90,15 +92,15 @@ impl HlcClock {
     }
 
     /// Adopts a received stamp, unless it leads the wall clock by more than `HLC_MAX_LEAD`.
-    pub(crate) fn observe(&self, remote: Hlc, wall_ms: u64) -> StampOutcome {
-        if remote.wall_ms() > wall_ms.saturating_add(MAX_LEAD_MS) {
-            return StampOutcome::SenderAhead;
+    pub(crate) fn observe_received_stamp(&self, remote: Hlc, wall_ms: u64) -> ReceivedStampOutcome {
+        if remote.wall_ms() > wall_ms.saturating_add(MAX_LEAD_OVER_WALL_CLOCK_MS) {
+            return ReceivedStampOutcome::SenderAhead;
         }
         self.advance_to(remote);
-        if remote.wall_ms().saturating_add(MAX_LEAD_MS) < wall_ms {
-            StampOutcome::SenderBehind
+        if remote.wall_ms().saturating_add(MAX_LEAD_OVER_WALL_CLOCK_MS) < wall_ms {
+            ReceivedStampOutcome::SenderBehind
         } else {
-            StampOutcome::Adopted
+            ReceivedStampOutcome::Adopted
         }
     }
 }
@@ -114,7 +116,7 @@ mod tests {
             let clock = HlcClock::new();
             let mut last = Hlc(0);
             for wall in [10_000_000, 10_000_000, 6_400_000, 6_400_001, 10_000_001] {
-                let next = clock.tick(wall);
+                let next = clock.issue_stamp(wall);
                 assert!(next > last, "{next} after {last}");
                 last = next;
             }
@@ -126,10 +128,10 @@ mod tests {
     fn a_received_stamp_is_exceeded_by_the_next_one() {
         run_single_threaded(|| {
             let clock = HlcClock::new();
-            clock.tick(1_000);
+            clock.issue_stamp(1_000);
             let remote = Hlc::from_wall_ms(1_500);
-            assert_eq!(clock.observe(remote, 1_000), StampOutcome::Adopted);
-            assert!(clock.tick(1_000) > remote);
+            assert_eq!(clock.observe_received_stamp(remote, 1_000), ReceivedStampOutcome::Adopted);
+            assert!(clock.issue_stamp(1_000) > remote);
         });
     }
 
@@ -137,18 +139,29 @@ mod tests {
     fn far_future_stamps_never_advance_clock() {
         run_single_threaded(|| {
             let clock = HlcClock::new();
-            let before = clock.tick(1_000_000);
+            let before = clock.issue_stamp(1_000_000);
             for _ in 0..1_000 {
-                let next = Hlc::from_wall_ms(clock.last().wall_ms() + MAX_LEAD_MS + 1);
-                assert_eq!(clock.observe(next, 1_000_000), StampOutcome::SenderAhead);
-                assert_eq!(clock.observe(Hlc(u64::MAX), 1_000_000), StampOutcome::SenderAhead);
+                let next = Hlc::from_wall_ms(
+                    clock.last_stamp().wall_ms() + MAX_LEAD_OVER_WALL_CLOCK_MS + 1,
+                );
+                assert_eq!(
+                    clock.observe_received_stamp(next, 1_000_000),
+                    ReceivedStampOutcome::SenderAhead
+                );
+                assert_eq!(
+                    clock.observe_received_stamp(Hlc(u64::MAX), 1_000_000),
+                    ReceivedStampOutcome::SenderAhead
+                );
             }
-            assert_eq!(clock.last(), before);
+            assert_eq!(clock.last_stamp(), before);
             // Many small steps, each below the limit, must not add up to a lead above it.
             for _ in 0..1_000 {
-                clock.observe(Hlc::from_wall_ms(clock.last().wall_ms() + 59_000), 1_000_000);
+                clock.observe_received_stamp(
+                    Hlc::from_wall_ms(clock.last_stamp().wall_ms() + 59_000),
+                    1_000_000,
+                );
             }
-            assert!(clock.last().wall_ms() <= 1_000_000 + MAX_LEAD_MS);
+            assert!(clock.last_stamp().wall_ms() <= 1_000_000 + MAX_LEAD_OVER_WALL_CLOCK_MS);
         });
     }
 
@@ -157,8 +170,8 @@ mod tests {
         run_single_threaded(|| {
             let clock = HlcClock::new();
             assert_eq!(
-                clock.observe(Hlc::from_wall_ms(1_000), 3_600_000),
-                StampOutcome::SenderBehind
+                clock.observe_received_stamp(Hlc::from_wall_ms(1_000), 3_600_000),
+                ReceivedStampOutcome::SenderBehind
             );
         });
     }

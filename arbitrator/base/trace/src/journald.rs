@@ -46,7 +46,8 @@ struct EventContent {
 }
 
 impl EventContent {
-    /// The first value of a name wins, so an event overrides its spans.
+    /// Ignores an empty value, and a name that is already present. An event's own fields are added
+    /// first, so they take precedence over those of its spans.
     fn add_field(&mut self, name: &'static str, value: String) {
         if name == "message" {
             self.message = value;
@@ -99,13 +100,13 @@ impl JournalEntry {
         // Build a new layer for each entry, to notice when journald is gone: only the constructor
         // tests the socket, and the layer itself discards send errors.
         let Ok(layer) = tracing_journald::layer() else {
-            let priority = char::from(priority(*self.metadata.level()) as u8);
+            let priority = char::from(journal_priority(*self.metadata.level()) as u8);
             let _ = io::stderr().write_all(format!("<{priority}>{line}\n").as_bytes());
             return;
         };
         let priorities = PriorityMappings {
-            info: priority(Level::INFO),
-            debug: priority(Level::DEBUG),
+            info: journal_priority(Level::INFO),
+            debug: journal_priority(Level::DEBUG),
             ..PriorityMappings::new()
         };
         let fields = self.content.fields.iter();
@@ -118,7 +119,7 @@ impl JournalEntry {
     }
 }
 
-fn priority(level: Level) -> Priority {
+fn journal_priority(level: Level) -> Priority {
     match level {
         Level::ERROR => Priority::Error,
         Level::WARN => Priority::Warning,

@@ -11,26 +11,27 @@ use tracing_subscriber::filter::{Filtered, LevelFilter, filter_fn};
 use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
 
-use crate::encode::{Encoder, Field};
-use crate::limits::MAX_SPAN_BYTES;
+use crate::encode::{Field, PayloadEncoder};
+use crate::limits::MAX_SPAN_FIELDS_BYTES;
 use crate::recorder::Recorder;
 
-/// Kind of the records that come from log events.
-const LOG_KIND: &str = "log";
+const LOG_EVENT_RECORD_KIND: &str = "log";
 const RECORDED_TARGET_PREFIX: &str = "tierce";
 
-/// Records events and the spans around them.
+/// Writes each `tracing` event to the flight recorder, together with the fields of its enclosing
+/// spans.
 #[derive(Debug)]
 pub struct RecorderLayer {
     recorder: &'static Recorder,
 }
 
-/// A span's fields, encoded once when it is entered into the registry.
-struct SpanFields(Vec<u8>);
+/// A span's fields are encoded once, when they are set, and then copied into the record of each
+/// event inside the span.
+struct EncodedSpanFields(Vec<u8>);
 
 impl RecorderLayer {
     /// A layer that records into `recorder`, limited to our own crates and to debug and above.
-    pub fn filtered<S>(
+    pub fn new_filtered<S>(
         recorder: &'static Recorder,
     ) -> Filtered<Self, impl tracing_subscriber::layer::Filter<S>, S>
     where
@@ -48,32 +49,32 @@ impl<S: Subscriber + for<'s> LookupSpan<'s>> Layer<S> for RecorderLayer {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, ctx: Context<'_, S>) {
         let Some(span) = ctx.span(id) else { return };
         let fields = encode_span(span.name(), |v| attributes.record(v));
-        span.extensions_mut().replace(SpanFields(fields));
+        span.extensions_mut().replace(EncodedSpanFields(fields));
     }
 
     fn on_record(&self, id: &Id, values: &Record<'_>, ctx: Context<'_, S>) {
         let Some(span) = ctx.span(id) else { return };
         let added = encode_span(span.name(), |v| values.record(v));
-        if let Some(SpanFields(fields)) = span.extensions_mut().get_mut()
-            && fields.len() + added.len() <= MAX_SPAN_BYTES
+        if let Some(EncodedSpanFields(fields)) = span.extensions_mut().get_mut()
+            && fields.len() + added.len() <= MAX_SPAN_FIELDS_BYTES
         {
             fields.extend_from_slice(&added);
         }
     }
 
     fn on_event(&self, event: &Event<'_>, ctx: Context<'_, S>) {
-        self.recorder.record_with(LOG_KIND, |encoder| {
+        self.recorder.record_with_encoder(LOG_EVENT_RECORD_KIND, |encoder| {
             let metadata = event.metadata();
             encoder.put_field("level", metadata.level().as_str().into());
             encoder.put_field("target", metadata.target().into());
-            event.record(&mut FieldVisitor { encoder, scope: "" });
+            event.record(&mut FieldVisitor { encoder, key_prefix: "" });
             let mut is_innermost = true;
             for span in ctx.event_scope(event).into_iter().flatten() {
                 if is_innermost {
                     encoder.put_field("span", span.name().into());
                     is_innermost = false;
                 }
-                if let Some(SpanFields(fields)) = span.extensions().get() {
+                if let Some(EncodedSpanFields(fields)) = span.extensions().get() {
                     encoder.put_encoded_fields(fields);
                 }
             }
@@ -82,21 +83,21 @@ impl<S: Subscriber + for<'s> LookupSpan<'s>> Layer<S> for RecorderLayer {
 }
 
 fn encode_span(name: &str, record: impl FnOnce(&mut dyn Visit)) -> Vec<u8> {
-    let mut buffer = [0; MAX_SPAN_BYTES];
-    let mut encoder = Encoder::fields_only(&mut buffer);
-    record(&mut FieldVisitor { encoder: &mut encoder, scope: name });
+    let mut buffer = [0; MAX_SPAN_FIELDS_BYTES];
+    let mut encoder = PayloadEncoder::fields_only(&mut buffer);
+    record(&mut FieldVisitor { encoder: &mut encoder, key_prefix: name });
     let (len, _) = encoder.finish();
     buffer[..len].to_vec()
 }
 
 struct FieldVisitor<'e, 'b> {
-    encoder: &'e mut Encoder<'b>,
-    scope: &'e str,
+    encoder: &'e mut PayloadEncoder<'b>,
+    key_prefix: &'e str,
 }
 
 impl FieldVisitor<'_, '_> {
     fn encode_field(&mut self, field: &TracingField, value: Field<'_>) {
-        self.encoder.put_scoped_field(self.scope, field.name(), value);
+        self.encoder.put_scoped_field(self.key_prefix, field.name(), value);
     }
 }
 

@@ -3,26 +3,26 @@
 //! A record begins at the start of a slot, and never wraps around the end of the ring. So after
 //! damage, a reader finds the next record by checking only the starts of slots.
 //!
-//! Checksums are seeded with a random number that is drawn at each start. So neither a peer's bytes
-//! at the start of a slot nor the records of an earlier run can pass as a record. The header is
-//! stored twice, because nothing can be read without that number.
+//! Checksums are seeded with a random number that is drawn at each start. So a record of an earlier
+//! run is not accepted, and a peer cannot forge a record inside a value that gets logged. The
+//! header contains that number. It is stored twice, because nothing can be read without it.
 
 use crc32c::{crc32c, crc32c_append};
 
 use crate::limits::{MAX_PROCESS_NAME_BYTES, MAX_RECORD_BYTES};
 use crate::sync::yield_point;
 
-pub(crate) const VERSION: u16 = 1;
+pub(crate) const FILE_FORMAT_VERSION: u16 = 1;
 /// The size of the first page of the file, which holds both copies of the header. The ring follows
 /// it.
-pub(crate) const HEADER_BYTES: usize = 4096;
-pub(crate) const HEADER_OFFSETS: [usize; 2] = [0, 2048];
+pub(crate) const HEADER_PAGE_BYTES: usize = 4096;
+pub(crate) const HEADER_COPY_OFFSETS: [usize; 2] = [0, 2048];
 /// A record begins at a multiple of this.
 pub(crate) const SLOT_BYTES: usize = 64;
 pub(crate) const RECORD_HEADER_BYTES: usize = 64;
 pub(crate) const MAX_PAYLOAD_BYTES: usize = MAX_RECORD_BYTES - RECORD_HEADER_BYTES;
 
-const MAGIC: &[u8; 8] = b"TIERCEFR";
+const FILE_MAGIC: &[u8; 8] = b"TIERCEFR";
 const HEADER_COPY_BYTES: usize = 256;
 const RECORD_MAGIC: u32 = 0x7254_4652;
 const FLAG_TRUNCATED: u32 = 1;
@@ -33,10 +33,10 @@ const MAX_OWNER_BYTES: usize = HEADER_COPY_BYTES - 153;
 /// Identifies the process and run that wrote a recording.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileHeader {
-    pub(crate) capacity: u64,
+    pub(crate) ring_size_bytes: u64,
     pub(crate) run_id: u64,
     pub(crate) pid: u32,
-    pub(crate) process: String,
+    pub(crate) process_name: String,
     pub(crate) boot_id: String,
     pub(crate) started_wall_ns: u64,
     /// The tenant or the node's socket that the process belongs to, as in `RecorderOptions::owner`.
@@ -59,12 +59,13 @@ impl FileHeader {
 
     pub(crate) fn encode(&self) -> [u8; HEADER_COPY_BYTES] {
         let mut b = [0; HEADER_COPY_BYTES];
-        write_at(&mut b, 4, MAGIC);
-        write_at(&mut b, 12, &VERSION.to_le_bytes());
-        write_at(&mut b, 16, &self.capacity.to_le_bytes());
+        write_at(&mut b, 4, FILE_MAGIC);
+        write_at(&mut b, 12, &FILE_FORMAT_VERSION.to_le_bytes());
+        write_at(&mut b, 16, &self.ring_size_bytes.to_le_bytes());
         write_at(&mut b, 24, &self.run_id.to_le_bytes());
         write_at(&mut b, 32, &self.pid.to_le_bytes());
-        let process = &self.process.as_bytes()[..self.process.len().min(MAX_PROCESS_NAME_BYTES)];
+        let process =
+            &self.process_name.as_bytes()[..self.process_name.len().min(MAX_PROCESS_NAME_BYTES)];
         b[36] = process.len() as u8;
         write_at(&mut b, 37, process);
         let boot = &self.boot_id.as_bytes()[..self.boot_id.len().min(BOOT_ID_BYTES)];
@@ -80,21 +81,21 @@ impl FileHeader {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         let b = bytes.get(..HEADER_COPY_BYTES).ok_or(HeaderError::Invalid)?;
-        if &b[4..12] != MAGIC || u32_at(b, 0) != crc32c(&b[4..]) {
+        if &b[4..12] != FILE_MAGIC || u32_at(b, 0) != crc32c(&b[4..]) {
             return Err(HeaderError::Invalid);
         }
         let version = u16::from_le_bytes([b[12], b[13]]);
-        if version != VERSION {
+        if version != FILE_FORMAT_VERSION {
             return Err(HeaderError::UnsupportedVersion(version));
         }
         let process = &b[37..37 + usize::from(b[36]).min(MAX_PROCESS_NAME_BYTES)];
         let boot = &b[104..104 + BOOT_ID_BYTES];
         let owner = &b[153..153 + usize::from(b[152]).min(MAX_OWNER_BYTES)];
         Ok(Self {
-            capacity: u64_at(b, 16),
+            ring_size_bytes: u64_at(b, 16),
             run_id: u64_at(b, 24),
             pid: u32_at(b, 32),
-            process: String::from_utf8_lossy(process).into_owned(),
+            process_name: String::from_utf8_lossy(process).into_owned(),
             boot_id: String::from_utf8_lossy(boot).trim_end_matches('\0').to_owned(),
             started_wall_ns: u64_at(b, 144),
             owner: String::from_utf8_lossy(owner).into_owned(),
@@ -168,7 +169,8 @@ pub(crate) fn write_record(dest: &mut [u8], seed: u32, header: &RecordHeader, pa
     dest[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + payload.len()].copy_from_slice(payload);
 }
 
-/// Makes a slot's start unreadable as a record.
+/// Erases the checksum and the magic number, so that a reader no longer finds a record in this
+/// slot.
 pub(crate) fn clear_slot(slot: &mut [u8]) {
     slot[..8].fill(0);
 }
@@ -236,10 +238,10 @@ mod tests {
 
     fn sample_header() -> FileHeader {
         FileHeader {
-            capacity: 1 << 20,
+            ring_size_bytes: 1 << 20,
             run_id: 0xdead_beef_0102_0304,
             pid: 7,
-            process: "agent@paris".into(),
+            process_name: "agent@paris".into(),
             boot_id: "0f1e2d3c-0000-1111-2222-333344445555".into(),
             started_wall_ns: 12,
             owner: "shop".into(),

@@ -14,7 +14,7 @@
 //! * *Self-description.* A recording can be read without the program that wrote it.
 //! * *Causality.* Messages carry a hybrid logical clock ([`hlc_now`], [`hlc_observe_from`]).
 //!   [`merge`] never puts an effect before its cause, whatever the wall clocks say.
-//! * *Bounds.* Everything has a size limit ([`limits`]). Recording neither allocates nor waits.
+//! * *Bounds.* Everything has a size limit ([`limits`]). Recording does not allocate.
 //!
 //! Data flow:
 //! 1. [`init`] sets up the log and the recorder.
@@ -49,16 +49,16 @@ mod setup;
 mod sync;
 
 pub use archive::ReportArchive;
-pub use clock::Clock;
+pub use clock::RecorderClock;
 pub use encode::Field;
 pub use entry::{Entry, Value, format_entries};
 pub use error::Error;
-pub use hlc::{Hlc, StampOutcome};
+pub use hlc::{Hlc, ReceivedStampOutcome};
 pub use layer::RecorderLayer;
 pub use log_queue::flush_log;
 pub use merging::merge;
 pub use panic_handling::{ContainedPanic, abort_on_panic, contain_panic, contain_task_panic};
-pub use paths::{default_recorder_dir, default_volatile_dir, is_volatile};
+pub use paths::{default_recorder_dir, default_tmpfs_dir, is_on_tmpfs};
 pub use recorder::{Recorder, RecorderOptions, dump, hlc_now, hlc_observe_from};
 pub use recorder::{global_recorder, record};
 pub use recording::Recording;

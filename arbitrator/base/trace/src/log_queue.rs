@@ -8,8 +8,8 @@ use std::sync::{OnceLock, mpsc};
 use crate::journald::JournalEntry;
 use crate::limits::{LOG_FLUSH_TIMEOUT, LOG_QUEUE_BYTES};
 
-/// `None` if the thread could not start.
-static QUEUE: OnceLock<Option<mpsc::Sender<LogQueueItem>>> = OnceLock::new();
+/// Holds `None` if the writer thread could not be started. The log is then written directly.
+static LOG_QUEUE_SENDER: OnceLock<Option<mpsc::Sender<LogQueueItem>>> = OnceLock::new();
 static QUEUED_BYTES: AtomicUsize = AtomicUsize::new(0);
 static DROPPED_LINES: AtomicUsize = AtomicUsize::new(0);
 
@@ -25,7 +25,9 @@ pub(crate) struct QueuedStderr;
 
 impl Write for QueuedStderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let Some(queue) = QUEUE.get_or_init(spawn_writer) else { return io::stderr().write(line) };
+        let Some(queue) = LOG_QUEUE_SENDER.get_or_init(spawn_writer) else {
+            return io::stderr().write(line);
+        };
         enqueue(queue, line.len(), LogQueueItem::Line(line.to_vec()));
         Ok(line.len())
     }
@@ -36,7 +38,7 @@ impl Write for QueuedStderr {
 }
 
 pub(crate) fn enqueue_journal_entry(entry: JournalEntry) {
-    match QUEUE.get_or_init(spawn_writer) {
+    match LOG_QUEUE_SENDER.get_or_init(spawn_writer) {
         Some(queue) => enqueue(queue, entry.size_in_bytes(), LogQueueItem::Journal(entry)),
         None => entry.send(),
     }
@@ -56,11 +58,11 @@ fn spawn_writer() -> Option<mpsc::Sender<LogQueueItem>> {
     let write = move || {
         for message in messages {
             match message {
-                LogQueueItem::Line(line) => write_line(&line),
+                LogQueueItem::Line(line) => write_queued_line_to_stderr(&line),
                 LogQueueItem::Journal(entry) => {
                     let bytes = entry.size_in_bytes();
                     entry.send();
-                    release_capacity(bytes);
+                    release_queued_bytes(bytes);
                 }
                 LogQueueItem::Flush(done) => drop(done),
             }
@@ -69,12 +71,12 @@ fn spawn_writer() -> Option<mpsc::Sender<LogQueueItem>> {
     std::thread::Builder::new().name("log".to_owned()).spawn(write).ok().map(|_| sender)
 }
 
-fn write_line(line: &[u8]) {
+fn write_queued_line_to_stderr(line: &[u8]) {
     let _ = io::stderr().write_all(line);
-    release_capacity(line.len());
+    release_queued_bytes(line.len());
 }
 
-fn release_capacity(bytes: usize) {
+fn release_queued_bytes(bytes: usize) {
     let is_drained = QUEUED_BYTES.fetch_sub(bytes, Relaxed) == bytes;
     if is_drained && let lines @ 1.. = DROPPED_LINES.swap(0, Relaxed) {
         tracing::warn!(lines, "the log was blocked, and has dropped lines");
@@ -83,7 +85,7 @@ fn release_capacity(bytes: usize) {
 
 /// Waits until the log is written, for one second at most. Call it before an `exec`.
 pub fn flush_log() {
-    if let Some(Some(queue)) = QUEUE.get() {
+    if let Some(Some(queue)) = LOG_QUEUE_SENDER.get() {
         let (done, flushed) = mpsc::channel();
         let _ = queue.send(LogQueueItem::Flush(done));
         let _ = flushed.recv_timeout(LOG_FLUSH_TIMEOUT);

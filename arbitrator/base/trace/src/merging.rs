@@ -24,24 +24,25 @@ use crate::recording::Recording;
 struct RunCursor<'a> {
     sender: SenderId,
     entries: Vec<&'a Entry>,
-    position: usize,
+    next_entry_index: usize,
 }
 
 impl<'a> RunCursor<'a> {
     fn peek(&self) -> Option<&'a Entry> {
-        self.entries.get(self.position).copied()
+        self.entries.get(self.next_entry_index).copied()
     }
 }
 
-/// All entries of all recordings, causes before effects; otherwise by hybrid time, process and
-/// sequence. Recordings of the same run (a ring and its dumps) are joined.
+/// Returns the entries of all recordings, with each cause before its effects. Unrelated entries are
+/// ordered by hybrid logical time, process name and sequence number. An entry that is in several
+/// recordings, such as a ring buffer and its dump, appears once.
 pub fn merge(recordings: &[Recording]) -> Vec<Entry> {
     let mut cursors = group_by_run(recordings);
     let total = cursors.iter().map(|s| s.entries.len()).sum();
     let mut merged = Vec::with_capacity(total);
     while let Some(next) = choose_next_run(&cursors) {
         merged.extend(cursors[next].peek().cloned());
-        cursors[next].position += 1;
+        cursors[next].next_entry_index += 1;
     }
     assert_eq!(merged.len(), total, "every entry is merged exactly once");
     merged
@@ -50,14 +51,14 @@ pub fn merge(recordings: &[Recording]) -> Vec<Entry> {
 fn group_by_run(recordings: &[Recording]) -> Vec<RunCursor<'_>> {
     let mut runs: BTreeMap<(Arc<str>, u64), BTreeMap<u64, &Entry>> = BTreeMap::new();
     for recording in recordings {
-        let run = runs.entry((recording.process.clone(), recording.run_id)).or_default();
+        let run = runs.entry((recording.process_name.clone(), recording.run_id)).or_default();
         run.extend(recording.entries.iter().map(|e| (e.sequence, e)));
     }
     runs.into_iter()
         .map(|((process, _), entries)| RunCursor {
             sender: SenderId::from_process_name(&process),
             entries: entries.into_values().collect(),
-            position: 0,
+            next_entry_index: 0,
         })
         .collect()
 }
@@ -69,7 +70,7 @@ fn choose_next_run(cursors: &[RunCursor<'_>]) -> Option<usize> {
     let earliest = |unblocked_only: bool| {
         heads()
             .filter(|(i, e)| !unblocked_only || !has_unmerged_cause(cursors, *i, e))
-            .min_by_key(|(_, e)| (e.hlc, &*e.process, e.sequence))
+            .min_by_key(|(_, e)| (e.hlc, &*e.process_name, e.sequence))
             .map(|(i, _)| i)
     };
     earliest(true).or_else(|| earliest(false))

@@ -97,6 +97,6 @@ fn record_panic(recorder: &Recorder, info: &PanicHookInfo<'_>) {
 fn dump_and_format_location(recorder: &Recorder, reason: &str) -> String {
     match recorder.dump_urgent(reason) {
         Ok(path) => format!("flight recorder kept in {}", path.display()),
-        Err(e) => format!("flight recorder stays in {} ({e})", recorder.path().display()),
+        Err(e) => format!("flight recorder stays in {} ({e})", recorder.ring_file_path().display()),
     }
 }

@@ -18,28 +18,28 @@ use crate::{Error, Result};
 /// Fails if none of them can be created or passes the checks of owner and permissions.
 pub fn default_recorder_dir() -> Result<PathBuf> {
     let mut tried = Vec::new();
-    for candidate in candidate_dirs() {
+    for candidate in candidate_recorder_dirs() {
         match ensure_private_dir(&candidate) {
             Ok(()) => return Ok(candidate),
             Err(e) => tried.push(format!("{}: {e}", candidate.display())),
         }
     }
-    Err(Error::NoUsableDir { tried: tried.join(", ") })
+    Err(Error::NoUsableDir { rejected_dirs: tried.join(", ") })
 }
 
 /// Like `default_recorder_dir`, but accepts only a directory that a reboot is sure to empty.
-pub fn default_volatile_dir() -> Option<PathBuf> {
-    candidate_dirs()
+pub fn default_tmpfs_dir() -> Option<PathBuf> {
+    candidate_recorder_dirs()
         .into_iter()
-        .find(|candidate| ensure_private_dir(candidate).is_ok() && is_volatile(candidate))
+        .find(|candidate| ensure_private_dir(candidate).is_ok() && is_on_tmpfs(candidate))
 }
 
-/// Returns true if `dir` is on a tmpfs, and so does not survive a reboot.
-pub fn is_volatile(dir: &Path) -> bool {
+/// A directory on tmpfs does not survive a reboot. Returns false if `dir` cannot be examined.
+pub fn is_on_tmpfs(dir: &Path) -> bool {
     statfs(dir).is_ok_and(|stat| stat.filesystem_type() == TMPFS_MAGIC)
 }
 
-fn candidate_dirs() -> Vec<PathBuf> {
+fn candidate_recorder_dirs() -> Vec<PathBuf> {
     let mut dirs = vec![PathBuf::from("/run/tierce")];
     if let Some(dir) = std::env::var_os("XDG_RUNTIME_DIR").filter(|d| !d.is_empty()) {
         dirs.push(Path::new(&dir).join("tierce"));
@@ -48,8 +48,9 @@ fn candidate_dirs() -> Vec<PathBuf> {
     dirs
 }
 
-/// Creates a directory with mode 0700, or checks the existing one. If somebody else owned it, they
-/// could choose which files we overwrite.
+/// Creates a directory with mode 0700. An existing one must belong to this user or root, and must
+/// not be world-writable. Otherwise another user could plant links in it, and so choose which files
+/// we overwrite.
 pub(crate) fn ensure_private_dir(dir: &Path) -> std::io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).recursive(true).create(dir) {
         Err(e) if e.kind() != std::io::ErrorKind::AlreadyExists => return Err(e),

@@ -1,9 +1,9 @@
 //! The recorder of a process. It encodes, stamps and stores records, and saves dumps.
 //!
 //! A record is first encoded into a thread-local buffer. One short critical section follows, with
-//! two clock readings, a checksum and a copy. The stamps are taken inside it, so the sequence
-//! number, the hybrid time and the position in the ring agree. It allocates nothing and takes no
-//! other lock.
+//! two clock readings, a checksum and a copy. The stamps are taken inside that section, so that
+//! sequence numbers, hybrid logical times and positions in the ring buffer all have the same order.
+//! Recording allocates nothing and takes no other lock.
 //!
 //! A start never overwrites the recording of the previous run, which may have crashed. That file is
 //! first renamed to `NAME.previous.tfr`.
@@ -19,54 +19,56 @@ use std::sync::{OnceLock, PoisonError, TryLockError};
 use nix::fcntl::{Flock, FlockArg, OFlag};
 
 use crate::dump::DumpRateLimiter;
-use crate::encode::{Encoder, Field};
-use crate::hlc::{Hlc, HlcClock, StampOutcome};
+use crate::encode::{Field, PayloadEncoder};
+use crate::hlc::{Hlc, HlcClock, ReceivedStampOutcome};
 use crate::layout::{FileHeader, MAX_PAYLOAD_BYTES, MessageReceipt, SLOT_BYTES, SenderId};
 use crate::limits::{
     DEFAULT_RECORDER_BYTES, MAX_PROCESS_NAME_BYTES, MAX_RECORDER_BYTES, MIN_RECORDER_BYTES,
     URGENT_LOCK_ATTEMPTS,
 };
 use crate::paths::{ensure_private_dir, sanitize_file_name};
-use crate::ring::{Payload, RingWriter, Timestamps};
+use crate::ring::{RecordPayload, RecordTimestamps, RingWriter};
 use crate::sync::{AtomicU64, Mutex, MutexGuard, thread_local, yield_now};
-use crate::{Clock, Error, Result};
+use crate::{Error, RecorderClock, Result};
 
 /// A record that only notes a received message: kind "heard", no fields.
-const RECEIPT_ONLY_PAYLOAD: Payload<'_> = Payload { bytes: b"\x05heard", is_truncated: false };
+const RECEIPT_ONLY_PAYLOAD: RecordPayload<'_> =
+    RecordPayload { bytes: b"\x05heard", is_truncated: false };
 
 thread_local! {
     static BUFFER: RefCell<[u8; MAX_PAYLOAD_BYTES]> =
         const { RefCell::new([0; MAX_PAYLOAD_BYTES]) };
 }
 
-static RECORDER: OnceLock<Recorder> = OnceLock::new();
+static GLOBAL_RECORDER: OnceLock<Recorder> = OnceLock::new();
 /// Issues stamps in processes without a recorder.
 static FALLBACK_HLC: HlcClock = HlcClock::new();
 
 #[derive(Debug, Clone)]
 pub struct RecorderOptions {
     /// The name of the process, such as "agent@paris". It also determines the file name.
-    pub process: String,
+    pub process_name: String,
     /// The tenant that the process belongs to, or the socket of its node. `tierce report` uses it
     /// to leave out the recordings of other clusters.
     pub owner: String,
-    /// Should be on tmpfs. Created if missing.
+    /// The directory of the ring buffer's file. It should be on tmpfs, and is created if it is
+    /// missing.
     pub dir: PathBuf,
     pub ring_bytes: usize,
     /// Where panics leave their dump. The default is `dir/dumps`.
     pub dump_dir: Option<PathBuf>,
-    pub clock: Clock,
+    pub clock: RecorderClock,
 }
 
 impl RecorderOptions {
     pub fn new(process: impl Into<String>, dir: impl Into<PathBuf>) -> Self {
         Self {
-            process: process.into(),
+            process_name: process.into(),
             owner: String::new(),
             dir: dir.into(),
             ring_bytes: DEFAULT_RECORDER_BYTES,
             dump_dir: None,
-            clock: Clock::system(),
+            clock: RecorderClock::system(),
         }
     }
 }
@@ -75,9 +77,9 @@ impl RecorderOptions {
 pub struct Recorder {
     ring: Mutex<RingWriter>,
     hlc: HlcClock,
-    clock: Clock,
-    process: String,
-    path: PathBuf,
+    clock: RecorderClock,
+    process_name: String,
+    ring_file_path: PathBuf,
     dump_dir: PathBuf,
     dropped_records: AtomicU64,
     pub(crate) dump_limiter: Mutex<DumpRateLimiter>,
@@ -87,7 +89,7 @@ pub struct Recorder {
 
 impl std::fmt::Debug for Recorder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Recorder").field("path", &self.path).finish_non_exhaustive()
+        f.debug_struct("Recorder").field("path", &self.ring_file_path).finish_non_exhaustive()
     }
 }
 
@@ -100,22 +102,24 @@ impl Recorder {
     /// holds the lock, or the file cannot be created and allocated.
     #[expect(clippy::disallowed_methods, reason = "sets the previous ring aside")]
     pub fn create(options: RecorderOptions) -> Result<Self> {
-        let RecorderOptions { process, owner, dir, ring_bytes, dump_dir, clock } = options;
+        let RecorderOptions { process_name: process, owner, dir, ring_bytes, dump_dir, clock } =
+            options;
         validate_options(&process, ring_bytes)?;
-        ensure_private_dir(&dir).map_err(Error::io("using", &dir))?;
+        ensure_private_dir(&dir).map_err(Error::io_error_mapper("using", &dir))?;
         let name = sanitize_file_name(&process, MAX_PROCESS_NAME_BYTES);
         let lock = acquire_lock_file(&dir.join(format!("{name}.lock")))?;
         let path = dir.join(format!("{name}.tfr"));
         if path.exists() {
             let previous = dir.join(format!("{name}.previous.tfr"));
-            fs::rename(&path, &previous).map_err(Error::io("setting aside", &path))?;
+            fs::rename(&path, &previous).map_err(Error::io_error_mapper("setting aside", &path))?;
         }
-        let file = open_private(&path, OFlag::O_EXCL).map_err(Error::io("creating", &path))?;
+        let file = open_private_file(&path, OFlag::O_EXCL)
+            .map_err(Error::io_error_mapper("creating", &path))?;
         let header = FileHeader {
-            capacity: ring_bytes.next_multiple_of(SLOT_BYTES) as u64,
+            ring_size_bytes: ring_bytes.next_multiple_of(SLOT_BYTES) as u64,
             run_id: random_run_id()?,
             pid: std::process::id(),
-            process: process.clone(),
+            process_name: process.clone(),
             boot_id: tierce_sys::boot_id().unwrap_or_default(),
             started_wall_ns: clock.wall_ns(),
             owner,
@@ -123,23 +127,23 @@ impl Recorder {
         let ring = RingWriter::create(&file, &header).map_err(|e| {
             // Do not leave a file behind whose space could not be allocated.
             let _ = fs::remove_file(&path);
-            Error::io("allocating", &path)(e)
+            Error::io_error_mapper("allocating", &path)(e)
         })?;
         Ok(Self {
             ring: Mutex::new(ring),
             hlc: HlcClock::new(),
             clock,
-            process,
+            process_name: process,
             dump_dir: dump_dir.unwrap_or_else(|| dir.join("dumps")),
-            path,
+            ring_file_path: path,
             dropped_records: AtomicU64::new(0),
             dump_limiter: Mutex::new(DumpRateLimiter::new()),
             _lock: lock,
         })
     }
 
-    pub fn path(&self) -> &Path {
-        &self.path
+    pub fn ring_file_path(&self) -> &Path {
+        &self.ring_file_path
     }
 
     /// The default destination of dumps, including those of panics.
@@ -148,7 +152,7 @@ impl Recorder {
     }
 
     pub fn process_name(&self) -> &str {
-        &self.process
+        &self.process_name
     }
 
     /// Counts records that were dropped because they were emitted while another was being
@@ -159,26 +163,30 @@ impl Recorder {
 
     /// Truncates keys and values that exceed the limits.
     pub fn record(&self, kind: &str, fields: &[(&str, Field<'_>)]) {
-        self.record_with(kind, |encoder| {
+        self.record_with_encoder(kind, |encoder| {
             for (key, value) in fields {
                 encoder.put_field(key, *value);
             }
         });
     }
 
-    pub(crate) fn record_with(&self, kind: &str, fill: impl FnOnce(&mut Encoder<'_>)) {
+    pub(crate) fn record_with_encoder(
+        &self,
+        kind: &str,
+        fill: impl FnOnce(&mut PayloadEncoder<'_>),
+    ) {
         BUFFER.with(|buffer| {
             let Ok(mut buffer) = buffer.try_borrow_mut() else {
                 self.dropped_records.fetch_add(1, Ordering::Relaxed);
                 return;
             };
-            let mut encoder = Encoder::new(&mut buffer[..], kind);
+            let mut encoder = PayloadEncoder::new(&mut buffer[..], kind);
             fill(&mut encoder);
             let (len, truncated) = encoder.finish();
             let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
             self.append_with_receipts(
                 ring,
-                Payload { bytes: &buffer[..len], is_truncated: truncated },
+                RecordPayload { bytes: &buffer[..len], is_truncated: truncated },
             );
         });
     }
@@ -187,7 +195,7 @@ impl Recorder {
     /// panic may occur while either is in use.
     pub(crate) fn record_urgent(&self, kind: &str, fields: &[(&str, Field<'_>)]) {
         let mut buffer = [0; MAX_PAYLOAD_BYTES];
-        let mut encoder = Encoder::new(&mut buffer, kind);
+        let mut encoder = PayloadEncoder::new(&mut buffer, kind);
         for (key, value) in fields {
             encoder.put_field(key, *value);
         }
@@ -195,25 +203,29 @@ impl Recorder {
         if let Some(ring) = self.try_lock_ring() {
             self.append_with_receipts(
                 ring,
-                Payload { bytes: &buffer[..len], is_truncated: truncated },
+                RecordPayload { bytes: &buffer[..len], is_truncated: truncated },
             );
         }
     }
 
     /// Appends a record, and notes all messages received since the last one. A record has room for
     /// one such receipt, so each further receipt first gets a record of its own.
-    fn append_with_receipts(&self, mut ring: MutexGuard<'_, RingWriter>, payload: Payload<'_>) {
+    fn append_with_receipts(
+        &self,
+        mut ring: MutexGuard<'_, RingWriter>,
+        payload: RecordPayload<'_>,
+    ) {
         while ring.has_multiple_pending_receipts() {
             self.append(&mut ring, RECEIPT_ONLY_PAYLOAD);
         }
         self.append(&mut ring, payload);
     }
 
-    fn append(&self, ring: &mut RingWriter, payload: Payload<'_>) {
-        let boot_ns = Clock::boot_ns();
+    fn append(&self, ring: &mut RingWriter, payload: RecordPayload<'_>) {
+        let boot_ns = RecorderClock::boot_ns();
         let wall_ns = ring.wall_ns_at(boot_ns, self.clock);
-        let hlc = self.hlc.tick(wall_ns / 1_000_000).0;
-        ring.append(Timestamps { boot_ns, wall_ns, hlc }, payload);
+        let hlc = self.hlc.issue_stamp(wall_ns / 1_000_000).0;
+        ring.append(RecordTimestamps { boot_ns, wall_ns, hlc }, payload);
     }
 
     fn try_lock_ring(&self) -> Option<MutexGuard<'_, RingWriter>> {
@@ -228,8 +240,8 @@ impl Recorder {
     }
 
     /// Returns the file's contents and the next sequence number.
-    pub(crate) fn snapshot(&self, urgent: bool) -> std::io::Result<(Vec<u8>, u64)> {
-        let mut bytes = Vec::with_capacity(fs::metadata(&self.path)?.len() as usize);
+    pub(crate) fn copy_ring_file(&self, urgent: bool) -> std::io::Result<(Vec<u8>, u64)> {
+        let mut bytes = Vec::with_capacity(fs::metadata(&self.ring_file_path)?.len() as usize);
         let ring = if urgent {
             self.try_lock_ring()
         } else {
@@ -239,25 +251,27 @@ impl Recorder {
             ring.copy_to(&mut bytes);
             return Ok((bytes, ring.next_sequence()));
         }
-        // The lock stays taken, perhaps by the panicking thread. Read the file without it; the
-        // reader detects torn records.
-        File::open(&self.path)?.take(MAX_RECORDER_BYTES as u64 * 2).read_to_end(&mut bytes)?;
+        // The lock could not be acquired, perhaps because the panicking thread holds it. Reading
+        // the file without the lock is safe, because the parser detects a half-written record.
+        File::open(&self.ring_file_path)?
+            .take(MAX_RECORDER_BYTES as u64 * 2)
+            .read_to_end(&mut bytes)?;
         Ok((bytes, 0))
     }
 
-    pub(crate) fn clock(&self) -> Clock {
+    pub(crate) fn clock(&self) -> RecorderClock {
         self.clock
     }
 
     /// A stamp for an outgoing message.
     pub fn hlc_now(&self) -> Hlc {
-        self.hlc.tick(self.clock.wall_ns() / 1_000_000)
+        self.hlc.issue_stamp(self.clock.wall_ns() / 1_000_000)
     }
 
     /// Adopts the stamp of a received message. The next record notes the message, so that `merge`
     /// keeps the order even if the clocks disagree and the stamp is refused. `sender` is the name
     /// of the sending process, or empty if it is unknown.
-    pub fn hlc_observe_from(&self, stamp: Hlc, sender: &str) -> StampOutcome {
+    pub fn hlc_observe_from(&self, stamp: Hlc, sender: &str) -> ReceivedStampOutcome {
         let receipt =
             MessageReceipt { sender: SenderId::from_process_name(sender), sent_hlc: stamp.0 };
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
@@ -267,19 +281,19 @@ impl Recorder {
             assert!(queued, "appending a record frees one receipt slot");
         }
         drop(ring);
-        self.hlc.observe(stamp, self.clock.wall_ns() / 1_000_000)
+        self.hlc.observe_received_stamp(stamp, self.clock.wall_ns() / 1_000_000)
     }
 
     pub(crate) fn install_global(self) -> Result<&'static Self> {
-        self.hlc.advance_to(FALLBACK_HLC.last());
-        RECORDER.set(self).map_err(|_| Error::AlreadyStarted)?;
+        self.hlc.advance_to(FALLBACK_HLC.last_stamp());
+        GLOBAL_RECORDER.set(self).map_err(|_| Error::AlreadyStarted)?;
         global_recorder().ok_or(Error::AlreadyStarted)
     }
 }
 
 /// `None` until `init` has installed a recorder.
 pub fn global_recorder() -> Option<&'static Recorder> {
-    RECORDER.get()
+    GLOBAL_RECORDER.get()
 }
 
 /// Writes to the process's recorder. Does nothing if there is none.
@@ -302,15 +316,17 @@ pub fn dump(reason: &str, to_dir: &Path) -> Result<PathBuf> {
 pub fn hlc_now() -> u64 {
     match global_recorder() {
         Some(recorder) => recorder.hlc_now().0,
-        None => FALLBACK_HLC.tick(Clock::system().wall_ns() / 1_000_000).0,
+        None => FALLBACK_HLC.issue_stamp(RecorderClock::system().wall_ns() / 1_000_000).0,
     }
 }
 
-/// Adopts the stamp of a message from the process with that name ("agent@paris").
-pub fn hlc_observe_from(stamp: u64, sender: &str) -> StampOutcome {
+/// Advances the hybrid logical clock past the stamp of a received message, unless the stamp is more
+/// than a minute ahead. `sender` is the name of the sending process, such as "agent@paris".
+pub fn hlc_observe_from(stamp: u64, sender: &str) -> ReceivedStampOutcome {
     match global_recorder() {
         Some(recorder) => recorder.hlc_observe_from(Hlc(stamp), sender),
-        None => FALLBACK_HLC.observe(Hlc(stamp), Clock::system().wall_ns() / 1_000_000),
+        None => FALLBACK_HLC
+            .observe_received_stamp(Hlc(stamp), RecorderClock::system().wall_ns() / 1_000_000),
     }
 }
 
@@ -334,16 +350,17 @@ fn validate_options(process: &str, ring_bytes: usize) -> Result<()> {
 }
 
 fn acquire_lock_file(path: &Path) -> Result<Flock<File>> {
-    let file = open_private(path, OFlag::empty()).map_err(Error::io("opening", path))?;
+    let file =
+        open_private_file(path, OFlag::empty()).map_err(Error::io_error_mapper("opening", path))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| match errno {
         nix::errno::Errno::EAGAIN => Error::AlreadyLocked { path: path.to_owned() },
-        other => Error::io("locking", path)(other.into()),
+        other => Error::io_error_mapper("locking", path)(other.into()),
     })
 }
 
 /// Opens or creates a file for reading and writing, with mode 0600, without following a symbolic
 /// link.
-pub(crate) fn open_private(path: &Path, extra_flags: OFlag) -> std::io::Result<File> {
+pub(crate) fn open_private_file(path: &Path, extra_flags: OFlag) -> std::io::Result<File> {
     OpenOptions::new()
         .read(true)
         .write(true)
@@ -359,7 +376,7 @@ fn random_run_id() -> Result<u64> {
     let mut run = [0; 8];
     File::open(source)
         .and_then(|mut f| f.read_exact(&mut run))
-        .map_err(Error::io("reading", source))?;
+        .map_err(Error::io_error_mapper("reading", source))?;
     Ok(u64::from_le_bytes(run))
 }
 

@@ -9,14 +9,16 @@ use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::encode::{Encoder, decode_payload};
+use crate::encode::{PayloadEncoder, decode_payload};
 use crate::entry::Entry;
 use crate::hlc::Hlc;
 use crate::layout::{
-    FileHeader, HEADER_BYTES, HEADER_OFFSETS, HeaderError, MAX_PAYLOAD_BYTES, SLOT_BYTES,
+    FILE_FORMAT_VERSION, RecordHeader, padded_record_len, parse_slot, write_record,
+};
+use crate::layout::{
+    FileHeader, HEADER_COPY_OFFSETS, HEADER_PAGE_BYTES, HeaderError, MAX_PAYLOAD_BYTES, SLOT_BYTES,
     SlotContent,
 };
-use crate::layout::{RecordHeader, VERSION, padded_record_len, parse_slot, write_record};
 use crate::limits::MAX_RECORDER_BYTES;
 use crate::paths::open_regular_file;
 use crate::{Error, Result};
@@ -25,7 +27,7 @@ use crate::{Error, Result};
 #[derive(Debug, Clone)]
 pub struct Recording {
     /// The recording process, such as "agent@paris".
-    pub process: Arc<str>,
+    pub process_name: Arc<str>,
     pub run_id: u64,
     pub pid: u32,
     pub boot_id: String,
@@ -36,7 +38,7 @@ pub struct Recording {
     /// Records that were damaged or half overwritten. Up to two are normal after a kill: the record
     /// being written, and the oldest one, which it was overwriting.
     pub torn_records: u64,
-    /// Gaps in the sequence numbers. Zero unless the file is damaged.
+    /// The number of sequence numbers that are absent between the first and the last entry.
     pub missing_records: u64,
 }
 
@@ -47,11 +49,11 @@ impl Recording {
     ///
     /// Fails if the file cannot be read, is too large, or has no intact header of this version.
     pub fn read(path: &Path) -> Result<Self> {
-        let limit = (HEADER_BYTES + MAX_RECORDER_BYTES) as u64;
+        let limit = (HEADER_PAGE_BYTES + MAX_RECORDER_BYTES) as u64;
         let mut bytes = Vec::new();
         File::open(path)
             .and_then(|f| f.take(limit + 1).read_to_end(&mut bytes))
-            .map_err(Error::io("reading", path))?;
+            .map_err(Error::io_error_mapper("reading", path))?;
         if bytes.len() as u64 > limit {
             let detail = format!("larger than {limit} bytes");
             return Err(Error::NotARecording { path: path.to_owned(), detail });
@@ -65,7 +67,7 @@ impl Recording {
             let detail = match error {
                 HeaderError::Invalid => "has no intact header of a recording".to_owned(),
                 HeaderError::UnsupportedVersion(v) => {
-                    format!("has version {v}, this program reads {VERSION}")
+                    format!("has version {v}, this program reads {FILE_FORMAT_VERSION}")
                 }
             };
             Error::NotARecording { path: path.to_owned(), detail }
@@ -74,10 +76,10 @@ impl Recording {
 
     pub(crate) fn parse(bytes: &[u8]) -> std::result::Result<Self, HeaderError> {
         let header = find_header(bytes)?;
-        let process: Arc<str> = header.process.as_str().into();
+        let process: Arc<str> = header.process_name.as_str().into();
         let mut entries = Vec::new();
         let mut torn_records = 0;
-        for slot in scan_slots(ring_bytes(bytes, &header), header.checksum_seed()) {
+        for slot in scan_slots(slice_ring_from_file(bytes, &header), header.checksum_seed()) {
             match slot {
                 SlotContent::Record(record_header, payload) => {
                     entries.push(decode_entry(&process, header.run_id, &record_header, payload));
@@ -95,7 +97,7 @@ impl Recording {
             _ => 0,
         };
         Ok(Self {
-            process,
+            process_name: process,
             run_id: header.run_id,
             pid: header.pid,
             boot_id: header.boot_id,
@@ -110,17 +112,18 @@ impl Recording {
 /// Reads only the first page of the file.
 pub(crate) fn read_header(path: &Path) -> Option<FileHeader> {
     let mut page = Vec::new();
-    open_regular_file(path).ok()?.take(HEADER_BYTES as u64).read_to_end(&mut page).ok()?;
+    open_regular_file(path).ok()?.take(HEADER_PAGE_BYTES as u64).read_to_end(&mut page).ok()?;
     find_header(&page).ok()
 }
 
-/// The result is shorter than the header's capacity if the file was truncated.
-fn ring_bytes<'a>(bytes: &'a [u8], header: &FileHeader) -> &'a [u8] {
-    let rest = bytes.get(HEADER_BYTES..).unwrap_or_default();
-    &rest[..rest.len().min(usize::try_from(header.capacity).unwrap_or(usize::MAX))]
+/// The result is shorter than `ring_size_bytes` in the header if the file was truncated.
+fn slice_ring_from_file<'a>(bytes: &'a [u8], header: &FileHeader) -> &'a [u8] {
+    let rest = bytes.get(HEADER_PAGE_BYTES..).unwrap_or_default();
+    &rest[..rest.len().min(usize::try_from(header.ring_size_bytes).unwrap_or(usize::MAX))]
 }
 
-/// Skips over the slots that a valid record occupies.
+/// Parses the ring from its start. A valid record yields one item, however many slots it occupies.
+/// Every other slot yields an item of its own.
 fn scan_slots(ring: &[u8], seed: u32) -> impl Iterator<Item = SlotContent<'_>> {
     let mut next = 0;
     std::iter::from_fn(move || {
@@ -142,7 +145,7 @@ fn decode_entry(
 ) -> Entry {
     let (kind, fields) = decode_payload(payload);
     Entry {
-        process: process.clone(),
+        process_name: process.clone(),
         run_id,
         sequence: record_header.sequence,
         kind,
@@ -162,15 +165,15 @@ pub(crate) fn filter_map_records(
     transform: &mut dyn FnMut(Entry) -> Option<Entry>,
 ) -> Option<Vec<u8>> {
     let mut header = find_header(bytes).ok()?;
-    let process: Arc<str> = header.process.as_str().into();
-    let (mut file, mut buffer) = (vec![0; HEADER_BYTES], [0; MAX_PAYLOAD_BYTES]);
-    for slot in scan_slots(ring_bytes(bytes, &header), header.checksum_seed()) {
+    let process: Arc<str> = header.process_name.as_str().into();
+    let (mut file, mut buffer) = (vec![0; HEADER_PAGE_BYTES], [0; MAX_PAYLOAD_BYTES]);
+    for slot in scan_slots(slice_ring_from_file(bytes, &header), header.checksum_seed()) {
         let SlotContent::Record(mut record_header, payload) = slot else { continue };
         let Some(entry) = transform(decode_entry(&process, header.run_id, &record_header, payload))
         else {
             continue;
         };
-        let mut encoder = Encoder::new(&mut buffer, &entry.kind);
+        let mut encoder = PayloadEncoder::new(&mut buffer, &entry.kind);
         entry.fields.iter().for_each(|(key, value)| encoder.put_field(key, value.into()));
         let (len, truncated) = encoder.finish();
         record_header.truncated |= truncated;
@@ -178,17 +181,17 @@ pub(crate) fn filter_map_records(
         file.resize(offset + padded_record_len(len), 0);
         write_record(&mut file[offset..], header.checksum_seed(), &record_header, &buffer[..len]);
     }
-    header.capacity = (file.len() - HEADER_BYTES) as u64;
-    for offset in HEADER_OFFSETS {
+    header.ring_size_bytes = (file.len() - HEADER_PAGE_BYTES) as u64;
+    for offset in HEADER_COPY_OFFSETS {
         let copy = header.encode();
         file[offset..offset + copy.len()].copy_from_slice(&copy);
     }
-    (header.capacity > 0).then_some(file)
+    (header.ring_size_bytes > 0).then_some(file)
 }
 
 fn find_header(bytes: &[u8]) -> std::result::Result<FileHeader, HeaderError> {
-    let [first, second] =
-        HEADER_OFFSETS.map(|offset| FileHeader::decode(bytes.get(offset..).unwrap_or_default()));
+    let [first, second] = HEADER_COPY_OFFSETS
+        .map(|offset| FileHeader::decode(bytes.get(offset..).unwrap_or_default()));
     // A version mismatch is a more useful error than a damaged header.
     match (first, second) {
         (Ok(header), _) | (_, Ok(header)) => Ok(header),
@@ -207,10 +210,10 @@ mod tests {
 
     fn sample_header() -> FileHeader {
         FileHeader {
-            capacity: 2 * padded_record_len(crate::layout::MAX_PAYLOAD_BYTES) as u64,
+            ring_size_bytes: 2 * padded_record_len(crate::layout::MAX_PAYLOAD_BYTES) as u64,
             run_id: 0xdead_beef,
             pid: 7,
-            process: "agent@paris".into(),
+            process_name: "agent@paris".into(),
             boot_id: "0f1e2d3c-0000-1111-2222-333344445555".into(),
             started_wall_ns: 12,
             owner: "shop".into(),
@@ -219,7 +222,7 @@ mod tests {
 
     fn sample_payload() -> Vec<u8> {
         let mut buffer = [0; 512];
-        let mut e = Encoder::new(&mut buffer, "log");
+        let mut e = PayloadEncoder::new(&mut buffer, "log");
         e.put_field("level", "INFO".into());
         e.put_field("site", "Zürich \u{1b}[2J".into());
         e.put_field("max", u64::MAX.into());
@@ -231,8 +234,8 @@ mod tests {
 
     /// Each payload gets a valid checksum.
     fn build_recording(payloads: &[&[u8]]) -> Vec<u8> {
-        let mut file = vec![0; HEADER_BYTES];
-        for offset in HEADER_OFFSETS {
+        let mut file = vec![0; HEADER_PAGE_BYTES];
+        for offset in HEADER_COPY_OFFSETS {
             let copy = sample_header().encode();
             file[offset..offset + copy.len()].copy_from_slice(&copy);
         }

@@ -14,17 +14,17 @@ use data_encoding::BASE64;
 
 pub use self::keywords::is_secret_key;
 use self::keywords::{
-    SecretSpan, find_secret_after_keyword, has_harmless_shape, is_plain_name, is_trivial_value,
-    split_first_word,
+    SecretSpan, find_secret_after_keyword, has_harmless_shape, is_plain_name,
+    is_too_trivial_for_secret, split_first_word,
 };
 
 /// A shorter secret is normally not searched for in other texts, because it would match too many
 /// ordinary words.
-const MIN_SEARCH_BYTES: usize = 4;
+const MIN_SEARCHED_SECRET_BYTES: usize = 4;
 /// A shorter secret is matched only as a whole word.
 const MIN_SUBSTRING_MATCH_BYTES: usize = 8;
 /// A longer value is redacted as a whole and is not scanned for embedded secrets.
-const MAX_SPLIT_BYTES: usize = 4096;
+const MAX_SCANNED_VALUE_BYTES: usize = 4096;
 /// JSON keys whose values are names of cluster objects, and thus safe to show.
 const NAME_FIELD_KEYS: &[&str] = &[
     "cluster", "host", "member", "name", "node", "process", "resource", "site", "tenant", "ticket",
@@ -34,19 +34,20 @@ const NAME_FIELD_KEYS: &[&str] = &[
 /// with `Redactions`.
 #[derive(Clone, Debug, Default)]
 pub struct Redactor {
-    /// The names of the cluster's objects. They are shown even if one equals a password, because
-    /// only removing the name would reveal that.
+    /// The names of the cluster's objects. A name is shown even if it equals a password. Readers
+    /// can guess the names, so a placeholder in the place of one would give the password away.
     allowed_names: HashSet<String>,
     /// Words that the heuristics would otherwise mistake for secrets.
     allowed_words: HashSet<String>,
     /// Maps each redacted value to the N of its `[removed N]` placeholder.
     placeholder_numbers: HashMap<String, usize>,
     /// The redacted values that must also be removed from all other texts.
-    global_secrets: HashSet<String>,
+    secrets_to_remove_everywhere: HashSet<String>,
 }
 
 impl Redactor {
-    /// Registers a name that operators see anyway.
+    /// Registers the name of a cluster object, so that it is shown even if it looks like a secret
+    /// or equals one.
     pub fn allow_name(&mut self, name: &str) {
         if !name.is_empty() {
             self.allowed_names.insert(name.to_owned());
@@ -54,7 +55,9 @@ impl Redactor {
         }
     }
 
-    /// Registers a word as harmless, unless it is also used as a password.
+    /// Keeps `word`, and its parts between `:`, `/`, `@` and `=`, from being removed merely for
+    /// looking like a secret. Unlike with `allow_name`, the word is still removed if it turns out
+    /// to be a password.
     pub fn allow_word(&mut self, word: &str) {
         let parts = word.split([':', '/', '@', '=']).map(str::to_owned);
         self.allowed_words.extend(parts.chain([word.to_owned()]));
@@ -66,10 +69,10 @@ impl Redactor {
         }
     }
 
-    /// Redacts an unknown value. It is shown only if it cannot be a secret (yes, no, 20s,
-    /// 10.0.0.1).
-    pub fn redact_value(&mut self, value: &str) -> String {
-        if is_trivial_value(value) || self.allowed_names.contains(value) {
+    /// Returns a placeholder, unless the value is an allowed name or too trivial to be a secret,
+    /// such as yes, no, 20s or 10.0.0.1.
+    pub fn redact_unknown_value(&mut self, value: &str) -> String {
+        if is_too_trivial_for_secret(value) || self.allowed_names.contains(value) {
             return value.to_owned();
         }
         self.assign_placeholder(value, true)
@@ -78,21 +81,21 @@ impl Redactor {
     /// Returns a placeholder if `name` marks the value as a secret, even if the value is a common
     /// word. Otherwise returns `None`.
     pub fn redact_if_secret_key(&mut self, name: &str, value: &str) -> Option<String> {
-        let everywhere = !is_trivial_value(value) && !self.allowed_names.contains(value);
+        let everywhere = !is_too_trivial_for_secret(value) && !self.allowed_names.contains(value);
         if !is_secret_key(name) {
             return None;
         }
         let removed = self.assign_placeholder(value, everywhere);
         // A value under a secret key is searched for even below the usual minimum length.
         if everywhere && self.placeholder_numbers.contains_key(value.trim()) {
-            self.global_secrets.insert(value.trim().to_owned());
+            self.secrets_to_remove_everywhere.insert(value.trim().to_owned());
         }
         Some(removed)
     }
 
     /// For values whose key is known to be harmless. A plain name is kept and allowed from now on;
     /// anything else is redacted as free text.
-    pub fn redact_allowlisted_value(&mut self, value: &str) -> String {
+    pub fn redact_value_of_harmless_key(&mut self, value: &str) -> String {
         if is_plain_name(value) {
             self.allow_word(value);
             return value.to_owned();
@@ -112,16 +115,19 @@ impl Redactor {
             match () {
                 () if index == 0 && is_plain_name(arg) => arg.clone(),
                 () if is_option && value.is_empty() => arg.clone(),
-                () if is_option => format!("{name}={}", self.redact_value(value)),
+                () if is_option => format!("{name}={}", self.redact_unknown_value(value)),
                 () if is_secret => self.assign_placeholder(arg, true),
-                () => self.redact_value(arg),
+                () => self.redact_unknown_value(arg),
             }
         };
         args.iter().enumerate().map(redact_arg).collect()
     }
 
     pub fn redact_field(&mut self, key: &str, value: &str) -> String {
-        if is_secret_key(key) && !is_trivial_value(value) && !self.allowed_names.contains(value) {
+        if is_secret_key(key)
+            && !is_too_trivial_for_secret(value)
+            && !self.allowed_names.contains(value)
+        {
             return self.assign_placeholder(value, true);
         }
         self.redact_text(value)
@@ -137,8 +143,11 @@ impl Redactor {
             if word.contains("://") {
                 out += &self.redact_url(word);
                 rest = after;
-            } else if let Some(SecretSpan { start: from, end: to, is_certain }) =
-                find_secret_after_keyword(rest, word)
+            } else if let Some(SecretSpan {
+                start: from,
+                end: to,
+                is_certainly_secret: is_certain,
+            }) = find_secret_after_keyword(rest, word)
             {
                 out += &rest[..from];
                 out += &self.assign_placeholder(&rest[from..to], is_certain);
@@ -189,7 +198,7 @@ impl Redactor {
             return word.to_owned();
         }
         match (word.split_once('='), word.rsplit_once('@')) {
-            _ if word.len() > MAX_SPLIT_BYTES => self.assign_placeholder(word, true),
+            _ if word.len() > MAX_SCANNED_VALUE_BYTES => self.assign_placeholder(word, true),
             (Some((key, value)), _) if self.is_harmless(key) => {
                 format!("{key}={}", self.redact_word(value))
             }
@@ -221,20 +230,23 @@ impl Redactor {
         let next_number = self.placeholder_numbers.len() + 1;
         let is_new = !self.placeholder_numbers.contains_key(value);
         let number = *self.placeholder_numbers.entry(value.to_owned()).or_insert(next_number);
-        if everywhere && value.len() >= MIN_SEARCH_BYTES && !is_trivial_value(value) {
-            self.global_secrets.insert(value.to_owned());
+        if everywhere
+            && value.len() >= MIN_SEARCHED_SECRET_BYTES
+            && !is_too_trivial_for_secret(value)
+        {
+            self.secrets_to_remove_everywhere.insert(value.to_owned());
         }
         // Scan the value for embedded secrets too, because a log may contain only a part of it,
         // such as the password from a line of options.
         if is_new
-            && value.len() <= MAX_SPLIT_BYTES
+            && value.len() <= MAX_SCANNED_VALUE_BYTES
             && value.contains(|c: char| c.is_whitespace() || "=:,;&".contains(c))
         {
             self.redact_text(value);
         }
-        if is_new && everywhere && value.len() <= MAX_SPLIT_BYTES {
+        if is_new && everywhere && value.len() <= MAX_SCANNED_VALUE_BYTES {
             for part in split_into_fragments(value) {
-                self.redact_value(&part);
+                self.redact_unknown_value(&part);
             }
         }
         format!("[removed {number}]")
@@ -244,7 +256,7 @@ impl Redactor {
     /// their encodings.
     pub fn build_redactions(&self) -> Redactions {
         let mut redactions = Redactions::default();
-        for value in self.global_secrets.difference(&self.allowed_names) {
+        for value in self.secrets_to_remove_everywhere.difference(&self.allowed_names) {
             for form in encoded_forms(value) {
                 redactions.add_pattern(&form, self.placeholder_numbers[value]);
             }
@@ -268,15 +280,15 @@ pub struct Redactions {
     /// Keyed by the first two bytes. Each list is sorted longest first, so that the longest match
     /// wins.
     patterns_by_prefix: HashMap<[u8; 2], Vec<SecretPattern>>,
-    omit_numbers: bool,
+    omits_placeholder_numbers: bool,
 }
 
 impl Redactions {
     /// Writes a bare `[removed]`. Use it for texts redacted on another machine, whose numbers mean
     /// different values.
     #[must_use]
-    pub fn without_numbers(self) -> Self {
-        Self { omit_numbers: true, ..self }
+    pub fn without_placeholder_numbers(self) -> Self {
+        Self { omits_placeholder_numbers: true, ..self }
     }
 
     fn add_pattern(&mut self, form: &str, number: usize) {
@@ -286,7 +298,7 @@ impl Redactions {
         }
     }
 
-    pub fn apply(&self, text: &str) -> String {
+    pub fn remove_secrets_from(&self, text: &str) -> String {
         let (bytes, mut out, mut offset) = (text.as_bytes(), Vec::with_capacity(text.len()), 0);
         while offset < bytes.len() {
             let Some(SecretPattern { bytes: form, placeholder_number: number }) =
@@ -296,7 +308,8 @@ impl Redactions {
                 offset += 1;
                 continue;
             };
-            let number = if self.omit_numbers { String::new() } else { format!(" {number}") };
+            let number =
+                if self.omits_placeholder_numbers { String::new() } else { format!(" {number}") };
             out.extend(format!("[removed{number}]").into_bytes());
             offset += form.len();
         }

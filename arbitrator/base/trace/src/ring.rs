@@ -16,10 +16,10 @@ use std::ptr::NonNull;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 
-use crate::clock::Clock;
+use crate::clock::RecorderClock;
 use crate::layout::{
-    self, FileHeader, HEADER_BYTES, HEADER_OFFSETS, MessageReceipt, RecordHeader, SLOT_BYTES,
-    SenderId,
+    self, FileHeader, HEADER_COPY_OFFSETS, HEADER_PAGE_BYTES, MessageReceipt, RecordHeader,
+    SLOT_BYTES, SenderId,
 };
 use crate::limits::{MAX_PENDING_RECEIPTS, WALL_CLOCK_CACHE_TTL};
 use crate::sync::yield_point;
@@ -80,17 +80,17 @@ pub(crate) struct RingWriter {
 impl RingWriter {
     /// `file` must be empty. It is allocated in full, so that later writes cannot raise SIGBUS.
     pub(crate) fn create(file: &File, header: &FileHeader) -> std::io::Result<Self> {
-        let capacity = header.capacity as usize;
+        let capacity = header.ring_size_bytes as usize;
         assert!(
             capacity.is_multiple_of(SLOT_BYTES) && capacity > 0,
             "the recorder rounds the size"
         );
-        let length = HEADER_BYTES + capacity;
+        let length = HEADER_PAGE_BYTES + capacity;
         fallocate(file, FallocateFlags::empty(), 0, length.cast_signed() as i64)?;
         let length = NonZeroUsize::new(length).ok_or(std::io::ErrorKind::InvalidInput)?;
         let mut mapping = FileMapping::new(file, length)?;
         let encoded = header.encode();
-        for header_offset in HEADER_OFFSETS {
+        for header_offset in HEADER_COPY_OFFSETS {
             mapping.as_mut_slice()[header_offset..header_offset + encoded.len()]
                 .copy_from_slice(&encoded);
         }
@@ -120,14 +120,14 @@ impl RingWriter {
         self.pending_receipts.len > 1
     }
 
-    pub(crate) fn wall_ns_at(&mut self, boot_ns: u64, clock: Clock) -> u64 {
+    pub(crate) fn wall_ns_at(&mut self, boot_ns: u64, clock: RecorderClock) -> u64 {
         self.wall_clock_cache.wall_ns_at(boot_ns, clock)
     }
 
     /// Overwrites the oldest records once the ring is full.
-    pub(crate) fn append(&mut self, times: Timestamps, payload: Payload<'_>) {
+    pub(crate) fn append(&mut self, times: RecordTimestamps, payload: RecordPayload<'_>) {
         let size = layout::padded_record_len(payload.bytes.len());
-        let ring = &mut self.mapping.as_mut_slice()[HEADER_BYTES..];
+        let ring = &mut self.mapping.as_mut_slice()[HEADER_PAGE_BYTES..];
         if self.write_offset + size > ring.len() {
             for slot in ring[self.write_offset..].chunks_mut(SLOT_BYTES) {
                 layout::clear_slot(slot);
@@ -161,7 +161,7 @@ impl RingWriter {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Timestamps {
+pub(crate) struct RecordTimestamps {
     pub(crate) boot_ns: u64,
     pub(crate) wall_ns: u64,
     pub(crate) hlc: u64,
@@ -177,7 +177,7 @@ struct WallClockCache {
 }
 
 impl WallClockCache {
-    fn wall_ns_at(&mut self, boot_ns: u64, clock: Clock) -> u64 {
+    fn wall_ns_at(&mut self, boot_ns: u64, clock: RecorderClock) -> u64 {
         let elapsed_ns = boot_ns.wrapping_sub(self.boot_ns);
         if elapsed_ns < WALL_CLOCK_CACHE_TTL_NS {
             return self.wall_ns + elapsed_ns;
@@ -223,7 +223,7 @@ impl PendingReceipts {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Payload<'a> {
+pub(crate) struct RecordPayload<'a> {
     pub(crate) bytes: &'a [u8],
     pub(crate) is_truncated: bool,
 }

@@ -9,14 +9,14 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
 use tracing::{Event, Subscriber};
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::{FmtSpan, FormatEvent, FormatFields, JsonFields, Writer};
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::fmt::{FmtContext, FormattedFields};
 use tracing_subscriber::layer::{Layer, SubscriberExt as _};
 use tracing_subscriber::registry::{LookupSpan, Registry};
 
-use crate::clock::Clock;
+use crate::clock::RecorderClock;
 use crate::entry::format_utc;
 use crate::journald::JournalLayer;
 use crate::layer::RecorderLayer;
@@ -27,9 +27,11 @@ use crate::paths::default_recorder_dir;
 use crate::recorder::{Recorder, RecorderOptions};
 use crate::{Error, Result};
 
-const FILTER_ENV_VAR: &str = "TIERCE_LOG";
-const FORMAT_ENV_VAR: &str = "TIERCE_LOG_FORMAT";
+const LOG_FILTER_ENV_VAR: &str = "TIERCE_LOG";
+const LOG_FORMAT_ENV_VAR: &str = "TIERCE_LOG_FORMAT";
 const DEFAULT_FILTER: &str = "info";
+/// This crate logs failed sends in `Debug` form, so it is off unless the filter names it.
+const UDP_TARGET: &str = "quinn_udp";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecorderLocation {
@@ -44,16 +46,18 @@ pub enum RecorderLocation {
 #[derive(Debug, Clone)]
 pub struct TraceOptions {
     /// The name in log lines and recordings, such as "agent@paris".
-    pub process: String,
-    /// Passed on as `RecorderOptions::owner`.
+    pub process_name: String,
+    /// The tenant that the process belongs to, or the socket of its node. `tierce report` uses it
+    /// to leave out the recordings of other clusters.
     pub owner: String,
     /// Forces JSON lines or text on stderr. `None` leaves the choice to the environment.
-    pub json: Option<bool>,
-    /// Defaults to `TIERCE_LOG`, or to `info` if that is unset.
-    pub filter: Option<String>,
-    pub recorder: RecorderLocation,
+    pub logs_as_json: Option<bool>,
+    /// Defaults to `TIERCE_LOG`, or to `info` if that is unset or invalid.
+    pub log_filter: Option<String>,
+    pub recorder_location: RecorderLocation,
     pub recorder_bytes: usize,
-    /// Where panics and violations leave their dump. The default is `dumps` beside the ring.
+    /// The directory for dumps of the flight recorder, such as the one after a panic. The default
+    /// is `dumps` in the recorder's directory.
     pub dump_dir: Option<PathBuf>,
 }
 
@@ -61,11 +65,11 @@ impl TraceOptions {
     /// Enables the log, and a recorder in the default directory.
     pub fn for_daemon(process: impl Into<String>) -> Self {
         Self {
-            process: process.into(),
+            process_name: process.into(),
             owner: String::new(),
-            json: None,
-            filter: None,
-            recorder: RecorderLocation::DefaultDir,
+            logs_as_json: None,
+            log_filter: None,
+            recorder_location: RecorderLocation::DefaultDir,
             recorder_bytes: DEFAULT_RECORDER_BYTES,
             dump_dir: None,
         }
@@ -73,7 +77,7 @@ impl TraceOptions {
 
     /// Enables the log only.
     pub fn for_command(process: impl Into<String>) -> Self {
-        Self { recorder: RecorderLocation::Off, ..Self::for_daemon(process) }
+        Self { recorder_location: RecorderLocation::Off, ..Self::for_daemon(process) }
     }
 }
 
@@ -103,13 +107,17 @@ impl Drop for TraceGuard {
 ///
 /// # Errors
 ///
-/// Fails if the filter is invalid, logging was already started, or the recorder cannot be created.
+/// Fails if `options.filter` is invalid, logging was already started, or the recorder cannot be
+/// created.
 pub fn init(options: TraceOptions) -> Result<TraceGuard> {
-    let filter = resolve_filter(options.filter)?;
+    let env_filter = std::env::var(LOG_FILTER_ENV_VAR).unwrap_or_default().replace(' ', "");
+    let is_env_usable = is_usable_filter(&env_filter);
+    let fallback = if is_env_usable { env_filter.as_str() } else { DEFAULT_FILTER };
+    let filter = resolve_filter(options.log_filter.as_deref().unwrap_or(fallback))?;
     if crate::global_recorder().is_some() || tracing::dispatcher::has_been_set() {
         return Err(Error::AlreadyStarted);
     }
-    let dir = match options.recorder {
+    let dir = match options.recorder_location {
         RecorderLocation::Off => None,
         RecorderLocation::DefaultDir => Some(default_recorder_dir()?),
         RecorderLocation::Dir(dir) => Some(dir),
@@ -118,31 +126,34 @@ pub fn init(options: TraceOptions) -> Result<TraceGuard> {
         None => None,
         Some(dir) => Some(
             Recorder::create(RecorderOptions {
-                process: options.process.clone(),
+                process_name: options.process_name.clone(),
                 owner: options.owner,
                 dir,
                 ring_bytes: options.recorder_bytes,
                 dump_dir: options.dump_dir,
-                clock: Clock::system(),
+                clock: RecorderClock::system(),
             })?
             .install_global()?,
         ),
     };
-    let format = std::env::var(FORMAT_ENV_VAR).unwrap_or_default();
+    let format = std::env::var(LOG_FORMAT_ENV_VAR).unwrap_or_default();
     let requested_json = match format.as_str() {
         "json" => Some(true),
         "text" => Some(false),
         _ => None,
     };
-    let json = options.json.or(requested_json);
+    let json = options.logs_as_json.or(requested_json);
     let subscriber = Registry::default()
-        .with(recorder.map(RecorderLayer::filtered))
-        .with(log_layer(json, options.process).with_filter(filter));
+        .with(recorder.map(RecorderLayer::new_filtered))
+        .with(log_layer(json, options.process_name).with_filter(filter));
     tracing::subscriber::set_global_default(subscriber).map_err(|_| Error::AlreadyStarted)?;
     install_panic_hook();
-    // An unknown format is only a warning, because a typo must not keep a site from starting.
+    // These are only warnings, because a typo must not keep a site from starting.
+    if !is_env_usable && !env_filter.is_empty() {
+        tracing::warn!("ignoring {LOG_FILTER_ENV_VAR}={env_filter}: expected a level such as warn");
+    }
     if requested_json.is_none() && !format.is_empty() {
-        tracing::warn!("ignoring {FORMAT_ENV_VAR}={format}: expected text or json");
+        tracing::warn!("ignoring {LOG_FORMAT_ENV_VAR}={format}: expected text or json");
     }
     if let Some(recorder) = recorder {
         let version = env!("CARGO_PKG_VERSION");
@@ -152,19 +163,25 @@ pub fn init(options: TraceOptions) -> Result<TraceGuard> {
     Ok(TraceGuard { recorder })
 }
 
-fn resolve_filter(given: Option<String>) -> Result<Targets> {
-    let text = given
-        .or_else(|| std::env::var(FILTER_ENV_VAR).ok().filter(|t| !t.is_empty()))
-        .unwrap_or_else(|| DEFAULT_FILTER.to_owned());
-    text.parse::<Targets>()
-        .map_err(|e| Error::InvalidFilter { filter: text, reason: e.to_string() })
+/// A filter must name a level. A word such as `warning` parses as a target, and hides every line.
+fn is_usable_filter(text: &str) -> bool {
+    let Ok(filter) = text.parse::<Targets>() else { return false };
+    !text.is_empty() && (filter.default_level().is_some() || text.contains('='))
+}
+
+fn resolve_filter(text: &str) -> Result<Targets> {
+    match text.parse::<Targets>() {
+        Ok(filter) if text.contains(UDP_TARGET) => Ok(filter),
+        Ok(filter) => Ok(filter.with_target(UDP_TARGET, LevelFilter::OFF)),
+        Err(e) => Err(Error::InvalidFilter { filter: text.to_owned(), reason: e.to_string() }),
+    }
 }
 
 fn log_layer<S>(json: Option<bool>, process: String) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'s> LookupSpan<'s> + Send + Sync,
 {
-    if json.is_none() && tierce_sys::journald::is_stderr_connected() {
+    if json.is_none() && tierce_sys::journald::stderr_goes_to_journal() {
         return JournalLayer.boxed();
     }
     let base = tracing_subscriber::fmt::layer()
@@ -173,26 +190,26 @@ where
     if json == Some(true) {
         return base
             .fmt_fields(JsonFields::new())
-            .event_format(JsonLineFormatter { process })
+            .event_format(JsonLineFormatter { process_name: process })
             .boxed();
     }
     let color = std::io::stderr().is_terminal()
         && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
-    base.with_timer(UtcTime).with_target(false).with_ansi(color).boxed()
+    base.with_timer(UtcTimeFormatter).with_target(false).with_ansi(color).boxed()
 }
 
-struct UtcTime;
+struct UtcTimeFormatter;
 
-impl FormatTime for UtcTime {
+impl FormatTime for UtcTimeFormatter {
     fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
-        w.write_str(&format_utc(Clock::system().wall_ns()))
+        w.write_str(&format_utc(RecorderClock::system().wall_ns()))
     }
 }
 
 /// Formats each event as one line of JSON. It includes the process's name, because the logs of
 /// several processes are often collected in one place.
 struct JsonLineFormatter {
-    process: String,
+    process_name: String,
 }
 
 impl<S, N> FormatEvent<S, N> for JsonLineFormatter
@@ -210,9 +227,9 @@ where
         write!(
             w,
             r#"{{"time":"{}","level":"{}","process":{},"target":{},"fields":"#,
-            format_utc(Clock::system().wall_ns()),
+            format_utc(RecorderClock::system().wall_ns()),
             metadata.level(),
-            json_quote(&self.process),
+            json_quote(&self.process_name),
             json_quote(metadata.target()),
         )?;
         ctx.field_format().format_fields(w.by_ref(), event)?;

@@ -36,8 +36,9 @@ pub(crate) mod shuttle_impl {
     use shuttle::scheduler::{PctScheduler, RandomScheduler, RoundRobinScheduler, Scheduler};
     use shuttle::{Config, Runner};
 
-    /// The bug depth for shuttle's PCT scheduler. Races among two or three threads need no more.
-    const PCT_DEPTH: usize = 3;
+    /// Shuttle's scheduler for probabilistic concurrency testing (PCT) looks for bugs that need up
+    /// to this many ordering constraints between threads. Most races need only one or two.
+    const PCT_SCHEDULER_BUG_DEPTH: usize = 3;
     /// Large, because records are built on the stack.
     const STACK_BYTES: usize = 256 << 10;
 
@@ -58,7 +59,7 @@ pub(crate) mod shuttle_impl {
         scenario: impl Fn() + Clone + Send + Sync + 'static,
     ) {
         run_with_scheduler(RandomScheduler::new(iterations.div_ceil(2)), scenario.clone());
-        run_with_scheduler(PctScheduler::new(PCT_DEPTH, iterations / 2), scenario);
+        run_with_scheduler(PctScheduler::new(PCT_SCHEDULER_BUG_DEPTH, iterations / 2), scenario);
     }
 
     /// Shuttle's primitives work only inside a runner, even with a single thread.

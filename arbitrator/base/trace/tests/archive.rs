@@ -15,7 +15,7 @@ fn exported_recordings_contain_only_entries_that_pass_filter() {
     }
     // Anyone with write access can plant a FIFO, which must not block the export.
     nix::unistd::mkfifo(&dir.path().join("pipe.tfr"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-    let is_acme = |e: &Entry| e.get("tenant").and_then(Value::as_str) == Some("acme");
+    let is_acme = |e: &Entry| e.field_value("tenant").and_then(Value::as_str) == Some("acme");
     let mut archive = ReportArchive::default();
     archive.add_recordings(&[("recorder", dir.path())], &|_, _| true, &is_acme);
     let names: Vec<&str> = archive.files().map(|(name, _)| name).collect();

@@ -3,8 +3,8 @@
 use crate::common::create_small_recorder;
 use tierce_tests::random::Random;
 use tierce_trace::{
-    Clock, Entry, Hlc, Recorder, RecorderOptions, Recording, StampOutcome, Value, format_entries,
-    limits, merge,
+    Entry, Hlc, ReceivedStampOutcome, Recorder, RecorderClock, RecorderOptions, Recording, Value,
+    format_entries, limits, merge,
 };
 
 fn create_skewed_recorder(
@@ -14,14 +14,14 @@ fn create_skewed_recorder(
 ) -> Recorder {
     Recorder::create(RecorderOptions {
         ring_bytes: 1 << 20,
-        clock: Clock::with_wall_offset(wall_error_seconds),
+        clock: RecorderClock::with_wall_offset(wall_error_seconds),
         ..RecorderOptions::new(process, dir)
     })
     .unwrap()
 }
 
 fn read_recording(recorder: &Recorder) -> Recording {
-    Recording::read(recorder.path()).unwrap()
+    Recording::read(recorder.ring_file_path()).unwrap()
 }
 
 /// Runs one recorder for each clock skew, given in seconds. Returns their recordings and the number
@@ -57,16 +57,17 @@ fn simulate_message_exchange(
 
 fn assert_causal_order(entries: &[Entry], messages: u64, context: &str) {
     let position_of = |kind: &str, n: u64| {
-        let has_message_id = |e: &&Entry| e.get("message").and_then(Value::as_u64) == Some(n);
+        let has_message_id =
+            |e: &&Entry| e.field_value("message").and_then(Value::as_u64) == Some(n);
         entries.iter().position(|e| e.kind == kind && has_message_id(&e)).unwrap()
     };
     for n in 0..messages {
         let (sent, received) = (position_of("send", n), position_of("receive", n));
         assert!(sent < received, "{context}: message {n} sent at {sent}, received at {received}");
     }
-    for process in entries.iter().map(|e| e.process.clone()) {
+    for process in entries.iter().map(|e| e.process_name.clone()) {
         let sequences: Vec<u64> =
-            entries.iter().filter(|e| e.process == process).map(|e| e.sequence).collect();
+            entries.iter().filter(|e| e.process_name == process).map(|e| e.sequence).collect();
         assert!(sequences.windows(2).all(|w| w[0] < w[1]), "{context}: {process} out of order");
     }
 }
@@ -115,13 +116,13 @@ fn hlc_timestamp_over_a_minute_ahead_is_not_adopted() {
         create_skewed_recorder("ahead", dir.path(), 61),
     );
     let before = local.hlc_now();
-    assert_eq!(local.hlc_observe_from(ahead.hlc_now(), "ahead"), StampOutcome::SenderAhead);
+    assert_eq!(local.hlc_observe_from(ahead.hlc_now(), "ahead"), ReceivedStampOutcome::SenderAhead);
     assert!(local.hlc_now().wall_ms() - before.wall_ms() < 30_000);
-    assert_eq!(ahead.hlc_observe_from(local.hlc_now(), "here"), StampOutcome::SenderBehind);
+    assert_eq!(ahead.hlc_observe_from(local.hlc_now(), "here"), ReceivedStampOutcome::SenderBehind);
 }
 
 #[test]
-fn merge_is_causal_when_senders_overflow_receive_table() {
+fn merge_is_causal_with_more_senders_than_pending_receipts() {
     let dir = tempfile::tempdir().unwrap();
     let late = create_skewed_recorder("late", dir.path(), -7_200);
     let senders: Vec<Recorder> = (0..3 * limits::MAX_PENDING_RECEIPTS)

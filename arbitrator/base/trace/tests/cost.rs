@@ -65,8 +65,8 @@ fn recording_an_event_is_fast_and_does_not_allocate() {
         );
     });
     let guard = init(TraceOptions {
-        recorder: RecorderLocation::Dir(dir.path().to_owned()),
-        filter: Some("warn".into()),
+        recorder_location: RecorderLocation::Dir(dir.path().to_owned()),
+        log_filter: Some("warn".into()),
         ..TraceOptions::for_daemon("traced")
     })
     .unwrap();

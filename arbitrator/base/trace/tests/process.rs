@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::Output;
 
-use crate::common::{child_dir, child_test_command, create_small_recorder};
+use crate::common::{child_test_command, create_small_recorder, dir_from_parent_test};
 use tierce_trace::{
     Entry, Error, RecorderLocation, Recording, TraceOptions, Value, abort_on_panic, contain_panic,
     default_recorder_dir, dump, hlc_now, hlc_observe_from, init, limits, record,
@@ -13,7 +13,7 @@ use tierce_trace::{
 
 fn daemon_options(dir: &Path) -> TraceOptions {
     TraceOptions {
-        recorder: RecorderLocation::Dir(dir.to_owned()),
+        recorder_location: RecorderLocation::Dir(dir.to_owned()),
         ..TraceOptions::for_daemon("agent@paris")
     }
 }
@@ -28,7 +28,7 @@ fn read_ring_entries(dir: &Path) -> Vec<Entry> {
 
 #[test]
 fn child_that_logs() {
-    let Some(dir) = child_dir() else { return };
+    let Some(dir) = dir_from_parent_test() else { return };
     let guard = init(daemon_options(&dir)).unwrap();
     let span = tracing::warn_span!(target: "tierce_test", "grant", ticket = "web", term = 7);
     span.in_scope(|| {
@@ -63,14 +63,14 @@ fn recorder_captures_debug_events_regardless_of_log_filter() {
     let entries = read_ring_entries(dir.path());
     let messages: Vec<String> = entries
         .iter()
-        .map(|e| e.get("message").and_then(Value::as_str).unwrap_or(&e.kind).to_owned())
+        .map(|e| e.field_value("message").and_then(Value::as_str).unwrap_or(&e.kind).to_owned())
         .collect();
     assert_eq!(messages, ["start", "below the filter", "lease \"late\"\n", "moved", "stop"]);
     let debug = &entries[1];
-    assert_eq!(debug.get("rtt_ms"), Some(&Value::F64(1.5)));
-    assert_eq!(debug.get("grant.ticket"), Some(&Value::Str("web".into())));
-    assert_eq!(debug.get("grant.term"), Some(&Value::I64(7)));
-    assert_eq!(debug.get("span"), Some(&Value::Str("grant".into())));
+    assert_eq!(debug.field_value("rtt_ms"), Some(&Value::F64(1.5)));
+    assert_eq!(debug.field_value("grant.ticket"), Some(&Value::Str("web".into())));
+    assert_eq!(debug.field_value("grant.term"), Some(&Value::I64(7)));
+    assert_eq!(debug.field_value("span"), Some(&Value::Str("grant".into())));
 }
 
 #[test]
@@ -85,14 +85,14 @@ fn text_log_has_no_colour_without_terminal() {
 
 #[test]
 fn child_that_logs_text() {
-    let Some(dir) = child_dir() else { return };
-    let _guard = init(TraceOptions { json: Some(false), ..daemon_options(&dir) }).unwrap();
+    let Some(dir) = dir_from_parent_test() else { return };
+    let _guard = init(TraceOptions { logs_as_json: Some(false), ..daemon_options(&dir) }).unwrap();
     tracing::warn!(target: "tierce_test", "lease late");
 }
 
 #[test]
 fn child_that_panics() {
-    let Some(dir) = child_dir() else { return };
+    let Some(dir) = dir_from_parent_test() else { return };
     abort_on_panic();
     let _guard = init(daemon_options(&dir)).unwrap();
     record("before", &[]);
@@ -108,12 +108,12 @@ fn panic_in_any_thread_dumps_recorder_and_aborts() {
     assert!(stderr_text(&output).contains("term went backwards"));
     let entries = read_single_dump(&dir.path().join("dumps"), "panic");
     assert_eq!(entries[1].kind, "before");
-    assert_eq!(entries[2].get("message"), Some(&Value::Str("term went backwards".into())));
+    assert_eq!(entries[2].field_value("message"), Some(&Value::Str("term went backwards".into())));
 }
 
 #[test]
 fn child_that_contains_a_panic() {
-    if child_dir().is_none() {
+    if dir_from_parent_test().is_none() {
         return;
     }
     abort_on_panic();
@@ -166,8 +166,10 @@ fn dumps_are_limited_in_rate_and_in_number() {
 
 #[test]
 fn invalid_filter_error_quotes_the_filter() {
-    let error =
-        init(TraceOptions { filter: Some("tierce=loud".into()), ..TraceOptions::for_command("x") });
+    let error = init(TraceOptions {
+        log_filter: Some("tierce=loud".into()),
+        ..TraceOptions::for_command("x")
+    });
     assert!(error.unwrap_err().to_string().contains("tierce=loud"));
 }
 

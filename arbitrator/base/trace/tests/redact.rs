@@ -2,8 +2,9 @@
 
 use tierce_trace::Redactor;
 
-/// `geheimnis` looks like an ordinary word, so only its context reveals it. `Geh3imnis` is
-/// detectable by its shape.
+/// Each line contains one of two secrets. `geheimnis` looks like an ordinary word, so the redactor
+/// can recognize it only by its context. `Geh3imnis` is recognizable by its mix of letters and
+/// digits.
 const LINES_WITH_SECRETS: &[&str] = &[
     "password=geheimnis",
     "passwd: geheimnis",
@@ -92,9 +93,9 @@ fn redacted_value_is_removed_in_every_encoding() {
     let mut redactor = Redactor::default();
     redactor.allow_name("paris");
     let secret = r#"a <"b'> & ü/c"#;
-    assert_eq!(redactor.redact_value(secret), "[removed 1]");
-    assert_eq!(redactor.redact_value("geheim"), "[removed 2]");
-    assert_eq!(redactor.redact_value(secret), "[removed 1]");
+    assert_eq!(redactor.redact_unknown_value(secret), "[removed 1]");
+    assert_eq!(redactor.redact_unknown_value("geheim"), "[removed 2]");
+    assert_eq!(redactor.redact_unknown_value(secret), "[removed 1]");
     assert_eq!(redactor.redact_field("password", "paris"), "paris", "allowed names are kept");
     let redactions = redactor.build_redactions();
     for input in [
@@ -105,24 +106,27 @@ fn redacted_value_is_removed_in_every_encoding() {
         "a &lt;&quot;b'&gt; &amp; ü/c",
         r#"'a <"b'\''> & ü/c'"#,
     ] {
-        assert!(redactions.apply(input).contains("[removed 1]"), "{input}");
+        assert!(redactions.remove_secrets_from(input).contains("[removed 1]"), "{input}");
     }
     for (input, redacted) in [
         ("ungeheim, geheim", "ungeheim, [removed 2]"),
         ("Z2VoZWlt", "[removed 2]"),
         ("paris", "paris"),
     ] {
-        assert_eq!(redactions.apply(input), redacted);
+        assert_eq!(redactions.remove_secrets_from(input), redacted);
     }
-    assert_eq!(redactions.without_numbers().apply("geheim"), "[removed]");
+    assert_eq!(redactions.without_placeholder_numbers().remove_secrets_from("geheim"), "[removed]");
 }
 
 #[test]
 fn second_pass_removes_short_secrets_and_fragments() {
     let mut redactor = Redactor::default();
     redactor.redact_if_secret_key("pw", "qwz");
-    redactor.redact_value(r#"{"k": ["nested"]}"#);
-    redactor.redact_value("first\nsecond");
-    let redacted = redactor.build_redactions().without_numbers().apply("qwz nested second stays");
+    redactor.redact_unknown_value(r#"{"k": ["nested"]}"#);
+    redactor.redact_unknown_value("first\nsecond");
+    let redacted = redactor
+        .build_redactions()
+        .without_placeholder_numbers()
+        .remove_secrets_from("qwz nested second stays");
     assert_eq!(redacted, "[removed] [removed] [removed] stays");
 }

@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::common::{child_dir, child_test_command, create_small_recorder};
+use crate::common::{child_test_command, create_small_recorder, dir_from_parent_test};
 use tierce_tests::random::Random;
 use tierce_trace::{Error, Recorder, RecorderOptions, Recording, Value, limits};
 
@@ -15,7 +15,7 @@ use tierce_trace::{Error, Recorder, RecorderOptions, Recording, Value, limits};
 /// must survive.
 #[test]
 fn child_that_writes_until_it_is_killed() {
-    let Some(dir) = child_dir() else { return };
+    let Some(dir) = dir_from_parent_test() else { return };
     let recorder = create_small_recorder("writer@paris", &dir);
     let noise = "n".repeat(300);
     std::thread::scope(|s| {
@@ -55,7 +55,7 @@ fn sigkill_during_writes_leaves_gapless_suffix() {
         assert_eq!(recording.missing_records, 0, "round {round}");
         assert!(recording.torn_records <= 2, "round {round}: {} torn", recording.torn_records);
         let counts: Vec<u64> =
-            recording.entries.iter().filter_map(|e| e.get("n")?.as_u64()).collect();
+            recording.entries.iter().filter_map(|e| e.field_value("n")?.as_u64()).collect();
         assert!(counts.windows(2).all(|w| w[0] + 1 == w[1]), "round {round}: {counts:?}");
         let last = recording.entries.last().unwrap().sequence;
         assert!(last >= reached, "record {reached} was finished before the kill, last is {last}");
@@ -68,12 +68,12 @@ fn wrapped_ring_holds_newest_records_without_gaps() {
     let dir = tempfile::tempdir().unwrap();
     let recorder = create_small_recorder("agent@paris", dir.path());
     let mut random = Random::new(0x7e1e_ce5e_ed01);
-    let filler = "x".repeat(limits::MAX_VALUE_BYTES);
+    let filler = "x".repeat(limits::MAX_FIELD_VALUE_BYTES);
     for n in 0..20_000_u64 {
         let length = (random.next_u64() % 1_500) as usize;
         recorder.record("fill", &[("n", n.into()), ("filler", filler[..length].into())]);
         if n % 997 == 0 {
-            let recording = Recording::read(recorder.path()).unwrap();
+            let recording = Recording::read(recorder.ring_file_path()).unwrap();
             assert_eq!(
                 (recording.missing_records, recording.torn_records <= 1),
                 (0, true),
@@ -82,7 +82,7 @@ fn wrapped_ring_holds_newest_records_without_gaps() {
             );
             assert_eq!(recording.entries.last().unwrap().sequence, n);
             let bytes: usize =
-                recording.entries.iter().map(|e| 96 + string_len(e.get("filler"))).sum();
+                recording.entries.iter().map(|e| 96 + string_len(e.field_value("filler"))).sum();
             assert!(n < 997 || bytes > 50 << 10, "only {bytes} bytes of 64 KiB are in use");
         }
     }
@@ -101,8 +101,8 @@ fn random_corruption_loses_only_affected_records() {
     for n in 0..1_500_u64 {
         recorder.record("count", &[("n", n.into()), ("site", "rome".into())]);
     }
-    let original_bytes = fs::read(recorder.path()).unwrap();
-    let original_entries = Recording::read(recorder.path()).unwrap().entries;
+    let original_bytes = fs::read(recorder.ring_file_path()).unwrap();
+    let original_entries = Recording::read(recorder.ring_file_path()).unwrap().entries;
     let path = dir.path().join("damaged.tfr");
     let mut refused = 0;
     for round in 0..400 {
@@ -154,7 +154,7 @@ fn forged_record_embedded_in_field_value_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let forger = create_small_recorder("forger", dir.path());
     forger.record("forged", &[("ticket", "granted".into())]);
-    let slot = fs::read(forger.path()).unwrap()[4096..4096 + 128].to_vec();
+    let slot = fs::read(forger.ring_file_path()).unwrap()[4096..4096 + 128].to_vec();
     let recorder = create_small_recorder("agent@paris", dir.path());
     // Embed a valid record of another run at every offset, so that one copy lands on a slot
     // boundary.
@@ -165,9 +165,9 @@ fn forged_record_embedded_in_field_value_is_rejected() {
     }
     // Corrupt the genuine records, so that the reader scans their payloads and meets the forged
     // ones.
-    let recording = Recording::read(recorder.path()).unwrap();
+    let recording = Recording::read(recorder.ring_file_path()).unwrap();
     assert_eq!(recording.entries.len(), 64);
-    let mut bytes = fs::read(recorder.path()).unwrap();
+    let mut bytes = fs::read(recorder.ring_file_path()).unwrap();
     for offset in (4096..bytes.len()).step_by(64) {
         if bytes[offset + 4..offset + 8] == slot[4..8]
             && bytes[offset + 64..offset + 73] != *b"\x08received"
@@ -197,7 +197,7 @@ fn restart_keeps_previous_recording() {
     let second = create_small_recorder("agent@paris", dir.path());
     let previous = Recording::read(&dir.path().join("agent@paris.previous.tfr")).unwrap();
     assert_eq!(previous.entries[0].kind, "last words");
-    assert!(Recording::read(second.path()).unwrap().entries.is_empty());
+    assert!(Recording::read(second.ring_file_path()).unwrap().entries.is_empty());
 }
 
 #[test]

@@ -90,7 +90,7 @@ impl Diagnose for JoinError {
                     .with_remedy(remedy!("check the versions on both sides"))
             }
             Self::InvalidAddresses(reason) => {
-                reason.clone().context("invalid addresses").with_effect("nothing was tried")
+                reason.clone().with_subject("invalid addresses").with_effect("nothing was tried")
             }
             Self::Pki(error) => error.diagnose(),
             Self::LocalLink(error) => error.diagnose(),
@@ -115,7 +115,10 @@ pub async fn join(invitation: &JoinString, dir: &Path) -> Result<CertInfo, JoinE
         secret: invitation.secret.clone(),
         csr,
     };
-    let trust = || ServerTrust::PinnedCa { tenant: tenant.clone(), ca: invitation.ca_fingerprint };
+    let trust = || ServerTrust::PinnedCa {
+        tenant: tenant.clone(),
+        ca_fingerprint: invitation.ca_fingerprint,
+    };
     let (response, address) =
         request_from_any_address(&invitation.addresses, tenant, &trust, None, &request).await?;
     let grant = VerifiedCertificate::from_response(response, &address)?;
@@ -140,7 +143,7 @@ pub async fn join(invitation: &JoinString, dir: &Path) -> Result<CertInfo, JoinE
 /// set-up does not decrypt.
 pub async fn fetch_setup(invitation: &Invitation) -> Result<Vec<u8>, JoinError> {
     let JoinString { identity, addresses, ca_fingerprint: ca, .. } = &invitation.0;
-    let trust = || ServerTrust::PinnedCa { tenant: identity.tenant.clone(), ca: *ca };
+    let trust = || ServerTrust::PinnedCa { tenant: identity.tenant.clone(), ca_fingerprint: *ca };
     let request = CredentialRequest::FetchSetup(invitation.id());
     match request_from_any_address(addresses, &identity.tenant, &trust, None, &request).await {
         Ok((CredentialResponse::Setup(sealed), address)) => {
@@ -169,10 +172,10 @@ pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertI
         request_as_member(&tls, addresses, &CredentialRequest::Renew { csr }).await?;
     let grant = VerifiedCertificate::from_response(response, &address)?;
     let member = MemberCredentials::load(dir)?;
-    if grant.ca != *member.ca {
+    if grant.ca != *member.ca_cert {
         return Err(JoinError::InvalidResponse { address, reason: "it names another authority" });
     }
-    if grant.info.identity != member.info.identity {
+    if grant.info.identity != member.cert_info.identity {
         return Err(JoinError::InvalidResponse {
             address,
             reason: "the certificate belongs to another member",
@@ -209,7 +212,7 @@ pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinErr
     match response {
         CredentialResponse::Crl(der) => Ok(crate::pki::store_crl_if_newer(
             dir,
-            &MemberCredentials::load(dir)?.ca,
+            &MemberCredentials::load(dir)?.ca_cert,
             der.as_deref(),
         )?),
         CredentialResponse::Refused(refusal) => Err(JoinError::Refused(refusal)),
@@ -219,15 +222,16 @@ pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinErr
     }
 }
 
-/// A new key that waits for its certificate from another authority.
+/// The key that a member generates when the cluster moves to a new certificate authority. It stays
+/// in memory until that authority has issued a certificate for it.
 #[derive(Debug)]
-pub struct PendingKey {
+pub struct KeyAwaitingCertificate {
     key: KeyPair,
-    /// DER-encoded.
+    /// The certificate signing request for the key, DER-encoded.
     pub csr: Vec<u8>,
 }
 
-impl PendingKey {
+impl KeyAwaitingCertificate {
     /// Generates a key pair and its certificate signing request.
     ///
     /// # Errors
@@ -239,13 +243,18 @@ impl PendingKey {
 
     /// Replaces the CA certificate, certificate and key in `dir`. The member's identity must not
     /// change.
-    pub(crate) fn install(self, dir: &Path, ca: Vec<u8>, cert: Vec<u8>) -> Result<(), JoinError> {
+    pub(crate) fn install_with_certificate(
+        self,
+        dir: &Path,
+        ca: Vec<u8>,
+        cert: Vec<u8>,
+    ) -> Result<(), JoinError> {
         let address = "the new authority".to_owned();
         let grant = VerifiedCertificate::from_response(
             CredentialResponse::Granted { cert, ca, crl: None },
             &address,
         )?;
-        if grant.info.identity != MemberCredentials::load(dir)?.info.identity {
+        if grant.info.identity != MemberCredentials::load(dir)?.cert_info.identity {
             return Err(JoinError::InvalidResponse {
                 address,
                 reason: "the certificate belongs to another member",
@@ -313,10 +322,10 @@ fn key_matches_certificate(cert: &[u8], key_pem: &str) -> bool {
 }
 
 fn generate_key_and_csr() -> Result<(KeyPair, Vec<u8>), PkiError> {
-    let key = KeyPair::generate().map_err(PkiError::crypto_context("generating a key"))?;
+    let key = KeyPair::generate().map_err(PkiError::crypto_error_mapper("generating a key"))?;
     let csr = CertificateParams::default()
         .serialize_request(&key)
-        .map_err(PkiError::crypto_context("creating a signing request"))?;
+        .map_err(PkiError::crypto_error_mapper("creating a signing request"))?;
     Ok((key, csr.der().to_vec()))
 }
 

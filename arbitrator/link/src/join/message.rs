@@ -13,12 +13,12 @@ pub enum CredentialRequest {
         /// Must match the identity that was invited.
         identity: Identity,
         secret: Secret,
-        /// DER-encoded. Only its public key is used.
+        /// A DER-encoded certificate signing request. Only its public key is used.
         csr: Vec<u8>,
     },
-    /// The identity is taken from the client certificate of the TLS handshake.
+    /// Requests a new certificate for the identity in the client certificate of the TLS handshake.
     Renew {
-        /// DER-encoded. Only its public key is used.
+        /// A DER-encoded certificate signing request. Only its public key is used.
         csr: Vec<u8>,
     },
     /// Needs no client certificate, so that a revoked member can learn of its revocation.
@@ -34,13 +34,14 @@ pub enum CredentialResponse {
         cert: Vec<u8>,
         /// The authority's certificate, DER.
         ca: Vec<u8>,
-        /// DER-encoded; `None` if nothing was ever revoked.
+        /// The DER-encoded certificate revocation list, or `None` if nothing was ever revoked.
         crl: Option<Vec<u8>>,
     },
-    /// DER-encoded; `None` if nothing was ever revoked.
+    /// The DER-encoded certificate revocation list, or `None` if nothing was ever revoked.
     Crl(Option<Vec<u8>>),
     Refused(JoinRefusal),
-    /// Encrypted with a key derived from the invitation's secret.
+    /// The invited machine's configuration, keys and certificate, encrypted with a key derived from
+    /// the invitation's secret.
     Setup(Vec<u8>),
 }
 

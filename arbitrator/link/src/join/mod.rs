@@ -19,7 +19,9 @@ mod message;
 pub(crate) mod server;
 mod setup;
 
-pub use client::{JoinError, PendingKey, fetch_crl, fetch_setup, join, renew_certificate};
+pub use client::{
+    JoinError, KeyAwaitingCertificate, fetch_crl, fetch_setup, join, renew_certificate,
+};
 pub use message::{CredentialRequest, CredentialResponse};
 pub use setup::Invitation;
 

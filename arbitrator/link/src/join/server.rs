@@ -26,7 +26,7 @@ use crate::sync::lock;
 /// Time for the response to reach the client before the server closes the connection.
 const CLOSE_LINGER: Duration = Duration::from_secs(2);
 
-pub(crate) struct JoinServices {
+pub(crate) struct CredentialSources {
     /// `None` unless this member hosts the tenant's authority.
     pub(crate) ca: Option<Arc<Ca>>,
     /// `None` unless this member has created invitations.
@@ -35,13 +35,13 @@ pub(crate) struct JoinServices {
 
 /// Limits the number of idle join connections and of concurrently served requests.
 #[derive(Debug)]
-pub(crate) struct JoinQueue {
+pub(crate) struct JoinConnectionLimiter {
     /// Oldest first, which is the order of eviction.
     awaiting_request: Mutex<VecDeque<quinn::Connection>>,
     request_permits: Semaphore,
 }
 
-impl Default for JoinQueue {
+impl Default for JoinConnectionLimiter {
     fn default() -> Self {
         Self {
             awaiting_request: Mutex::default(),
@@ -50,7 +50,7 @@ impl Default for JoinQueue {
     }
 }
 
-impl JoinQueue {
+impl JoinConnectionLimiter {
     fn add_waiting(&self, conn: &quinn::Connection) {
         let mut waiting = lock(&self.awaiting_request);
         if waiting.len() >= MAX_IDLE_JOIN_CONNECTIONS
@@ -70,19 +70,19 @@ impl JoinQueue {
 /// The caller must have verified `client_cert` and checked that it belongs to the requested tenant.
 pub(crate) async fn serve_connection(
     conn: quinn::Connection,
-    services: JoinServices,
+    sources: CredentialSources,
     client_cert: Option<CertInfo>,
-    queue: &JoinQueue,
+    limiter: &JoinConnectionLimiter,
     counters: &Counters,
 ) {
-    queue.add_waiting(&conn);
+    limiter.add_waiting(&conn);
     let received = timeout(JOIN_TIMEOUT, read_request(&conn)).await;
-    queue.remove_waiting(&conn);
+    limiter.remove_waiting(&conn);
     let served = match received {
         Ok(Some((send, bytes))) => {
             let responding = async {
-                let _permit = queue.request_permits.acquire().await.ok()?;
-                respond(&conn, send, bytes, services, client_cert, counters).await
+                let _permit = limiter.request_permits.acquire().await.ok()?;
+                respond(&conn, send, bytes, sources, client_cert, counters).await
             };
             timeout(JOIN_TIMEOUT, responding).await
         }
@@ -104,13 +104,13 @@ async fn respond(
     conn: &quinn::Connection,
     mut send: quinn::SendStream,
     bytes: Vec<u8>,
-    services: JoinServices,
+    sources: CredentialSources,
     client_cert: Option<CertInfo>,
     counters: &Counters,
 ) -> Option<()> {
     // The authority does blocking disk I/O, which must stay off the daemon's only runtime thread.
     let response = tokio::task::spawn_blocking(move || {
-        handle_request(&services, client_cert.as_ref(), &bytes)
+        answer_credential_request(&sources, client_cert.as_ref(), &bytes)
     })
     .await
     .unwrap_or(Some(CredentialResponse::Refused(JoinRefusal::Internal)));
@@ -131,16 +131,16 @@ async fn respond(
 }
 
 /// Returns `None` if this member lacks the authority or the requested invitation.
-fn handle_request(
-    services: &JoinServices,
+fn answer_credential_request(
+    sources: &CredentialSources,
     client_cert: Option<&CertInfo>,
     bytes: &[u8],
 ) -> Option<CredentialResponse> {
-    let ca = services.ca.as_deref();
+    let ca = sources.ca.as_deref();
     let granted = match (CredentialRequest::decode(bytes), client_cert) {
         (None, _) => Err(JoinRefusal::BadRequest),
         (Some(CredentialRequest::FetchSetup(id)), _) => {
-            let claimed = setup::claim_setup(services.invitations_dir.as_ref()?, &id)?;
+            let claimed = setup::take_encrypted_setup(sources.invitations_dir.as_ref()?, &id)?;
             return Some(
                 claimed.map_or_else(CredentialResponse::Refused, CredentialResponse::Setup),
             );
@@ -160,7 +160,9 @@ fn handle_request(
         }
     };
     Some(match granted {
-        Ok(CertificateGrant { cert, ca, crl }) => CredentialResponse::Granted { cert, ca, crl },
+        Ok(CertificateGrant { cert_der: cert, ca_cert_der: ca, crl_der: crl }) => {
+            CredentialResponse::Granted { cert, ca, crl }
+        }
         Err(refusal) => CredentialResponse::Refused(refusal),
     })
 }

@@ -17,7 +17,7 @@ use tierce_remedy::{Diagnose, Diagnosis};
 use tierce_sys::clock::unix_time;
 use tierce_sys::fs::{AtomicWrite, sync_dir};
 
-use crate::error::path_context;
+use crate::error::io_error_at_path;
 use crate::files;
 use crate::identity::Identity;
 use crate::limits::MAX_JOIN_MESSAGE_BYTES;
@@ -62,27 +62,27 @@ impl Invitation {
         }
         let mut secret = Secret([0; 32]);
         aws_lc_rs::rand::fill(&mut secret.0)
-            .map_err(PkiError::crypto_context("generating a secret"))?;
+            .map_err(PkiError::crypto_error_mapper("generating a secret"))?;
         let expires_at = unix_time().as_secs().saturating_add(ttl.as_secs());
         let invitation = Self(JoinString {
             identity: invited,
             addresses,
-            ca_fingerprint: Fingerprint::compute(&inviter.ca),
+            ca_fingerprint: Fingerprint::compute(&inviter.ca_cert),
             secret,
             expires_at: UNIX_EPOCH + Duration::from_secs(expires_at),
         });
         let (key, nonce) = invitation.key_and_nonce();
         let sealed = key.seal_in_place_append_tag(nonce, Aad::empty(), &mut setup);
-        sealed.map_err(PkiError::crypto_context("encrypting the set-up"))?;
-        files::create_private_dir(dir).map_err(path_context(dir))?;
+        sealed.map_err(PkiError::crypto_error_mapper("encrypting the set-up"))?;
+        files::create_private_dir(dir).map_err(io_error_at_path(dir))?;
         let dir = machine_dir(dir, machine);
         if dir.exists() {
-            fs::remove_dir_all(&dir).map_err(path_context(&dir))?;
+            fs::remove_dir_all(&dir).map_err(io_error_at_path(&dir))?;
         }
-        files::create_private_dir(&dir).map_err(path_context(&dir))?;
+        files::create_private_dir(&dir).map_err(io_error_at_path(&dir))?;
         let path = dir.join(HEXLOWER.encode(&invitation.id()));
         let stored = [&expires_at.to_be_bytes()[..], &setup].concat();
-        AtomicWrite::durable().write(&path, &stored).map_err(path_context(&path))?;
+        AtomicWrite::durable().write(&path, &stored).map_err(io_error_at_path(&path))?;
         Ok(invitation)
     }
 
@@ -91,10 +91,10 @@ impl Invitation {
     /// # Errors
     ///
     /// Fails if a machine's invitation directory cannot be removed.
-    pub fn retain_machines(dir: &Path, machines: &[&str]) -> Result<(), PkiError> {
+    pub fn delete_all_except_for(dir: &Path, machines: &[&str]) -> Result<(), PkiError> {
         let kept: Vec<PathBuf> = machines.iter().map(|name| machine_dir(dir, name)).collect();
         for stale_dir in subdirectories(dir).filter(|subdir| !kept.contains(subdir)) {
-            fs::remove_dir_all(&stale_dir).map_err(path_context(&stale_dir))?;
+            fs::remove_dir_all(&stale_dir).map_err(io_error_at_path(&stale_dir))?;
         }
         Ok(())
     }
@@ -133,12 +133,18 @@ fn subdirectories(dir: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Succeeds at most once for each invitation. Returns `None` if the ID is unknown.
-pub(super) fn claim_setup(dir: &Path, id: &[u8; 32]) -> Option<Result<Vec<u8>, JoinRefusal>> {
-    subdirectories(dir).find_map(|subdir| claim_setup_in_dir(&subdir, id))
+pub(super) fn take_encrypted_setup(
+    dir: &Path,
+    id: &[u8; 32],
+) -> Option<Result<Vec<u8>, JoinRefusal>> {
+    subdirectories(dir).find_map(|subdir| take_encrypted_setup_from_machine_dir(&subdir, id))
 }
 
 #[expect(clippy::disallowed_methods, reason = "the rename claims the invitation")]
-fn claim_setup_in_dir(dir: &Path, id: &[u8; 32]) -> Option<Result<Vec<u8>, JoinRefusal>> {
+fn take_encrypted_setup_from_machine_dir(
+    dir: &Path,
+    id: &[u8; 32],
+) -> Option<Result<Vec<u8>, JoinRefusal>> {
     let unused_path = dir.join(HEXLOWER.encode(id));
     let used_path = unused_path.with_extension("used");
     let Ok(stored) = files::read_bounded_file(&unused_path) else {
@@ -189,7 +195,8 @@ mod tests {
             ca.issue_to_dir(Role::Site, &Name::new("paris").unwrap(), &pki).unwrap();
         }
         let paris = MemberCredentials::load(&pki).unwrap();
-        let (identity, addresses) = (paris.info.identity.clone(), vec!["10.0.0.1:9930".to_owned()]);
+        let (identity, addresses) =
+            (paris.cert_info.identity.clone(), vec!["10.0.0.1:9930".to_owned()]);
         Invitation::create(dir, machine, &paris, identity, addresses, ttl, SAMPLE_SETUP.to_vec())
             .unwrap()
     }
@@ -201,14 +208,17 @@ mod tests {
             ["a", "b"].map(|n| create_invitation(dir.path(), n, Duration::from_hours(1)));
         assert_eq!(ours.to_string().parse(), Ok(ours.clone()));
         assert!(ours.to_string().parse::<JoinString>().is_err());
-        let mut sealed = claim_setup(dir.path(), &ours.id()).unwrap().unwrap();
+        let mut sealed = take_encrypted_setup(dir.path(), &ours.id()).unwrap().unwrap();
         assert!(!sealed.windows(SAMPLE_SETUP.len()).any(|part| part == SAMPLE_SETUP));
         assert_eq!(ours.decrypt_setup(sealed.clone()).as_deref(), Some(SAMPLE_SETUP));
         assert_eq!(other.decrypt_setup(sealed.clone()), None);
         sealed[0] ^= 1;
         assert_eq!(ours.decrypt_setup(sealed), None);
-        assert_eq!(claim_setup(dir.path(), &ours.id()), Some(Err(JoinRefusal::AlreadyUsed)));
-        assert_eq!(claim_setup(dir.path(), &other.0.secret.0), None);
+        assert_eq!(
+            take_encrypted_setup(dir.path(), &ours.id()),
+            Some(Err(JoinRefusal::AlreadyUsed))
+        );
+        assert_eq!(take_encrypted_setup(dir.path(), &other.0.secret.0), None);
     }
 
     #[test]
@@ -216,9 +226,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let invitations =
             ["a", "a", "../b"].map(|n| create_invitation(dir.path(), n, Duration::from_hours(1)));
-        Invitation::retain_machines(dir.path(), &["a"]).unwrap();
+        Invitation::delete_all_except_for(dir.path(), &["a"]).unwrap();
         assert_eq!(
-            invitations.map(|invitation| claim_setup(dir.path(), &invitation.id()).is_some()),
+            invitations
+                .map(|invitation| take_encrypted_setup(dir.path(), &invitation.id()).is_some()),
             [false, true, false]
         );
     }
@@ -227,6 +238,9 @@ mod tests {
     fn expired_invitation_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let expired = create_invitation(dir.path(), "a", Duration::ZERO);
-        assert_eq!(claim_setup(dir.path(), &expired.id()), Some(Err(JoinRefusal::Expired)));
+        assert_eq!(
+            take_encrypted_setup(dir.path(), &expired.id()),
+            Some(Err(JoinRefusal::Expired))
+        );
     }
 }

@@ -1,9 +1,9 @@
 //! Admission and dispatch of incoming connections.
 //!
 //! New handshakes are limited in rate and in how many may be open at once. A client beyond either
-//! limit is ignored. From `ADDRESS_VALIDATION_THRESHOLD` open handshakes on, a client must first
-//! prove that it owns its address. After the handshake, the server name and the client certificate
-//! must name the same tenant. The connection is then dispatched by its ALPN protocol.
+//! limit is ignored. When at least `ADDRESS_VALIDATION_THRESHOLD` handshakes are open, a client
+//! must first prove that it owns its address. After the handshake, the server name and the client
+//! certificate must name the same tenant. The connection is then dispatched by its ALPN protocol.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -51,59 +51,59 @@ struct RefusedConnection {
 }
 
 impl RefusedConnection {
-    fn by_local(reason: Refusal) -> Self {
+    fn refused_locally(reason: Refusal) -> Self {
         Self { reason, refused_by: RefusedBy::Local, peer: None }
     }
 }
 
-pub(super) async fn accept_loop(inner: Arc<LinkState>) {
-    let settings = &inner.settings;
+pub(super) async fn accept_loop(state: Arc<LinkState>) {
+    let settings = &state.settings;
     let mut bucket =
         TokenBucket::new(Instant::now(), settings.handshakes_per_second, settings.handshake_burst);
-    while let Some(incoming) = inner.endpoint.accept().await {
-        let open_handshakes = inner.open_handshakes.load(Ordering::Relaxed);
-        if inner.endpoint.open_connections() >= settings.max_connections {
-            inner.counters.count_refusal(Refusal::TooManyConnections);
+    while let Some(incoming) = state.endpoint.accept().await {
+        let open_handshakes = state.open_handshakes.load(Ordering::Relaxed);
+        if state.endpoint.open_connections() >= settings.max_connections {
+            state.counters.count_refusal(Refusal::TooManyConnections);
             incoming.refuse();
         } else if open_handshakes >= MAX_OPEN_HANDSHAKES || !bucket.try_take(Instant::now()) {
             // Send no answer. An honest client retries, and a spoofed address gets no traffic.
-            inner.counters.count_refusal(Refusal::TooManyHandshakes);
+            state.counters.count_refusal(Refusal::TooManyHandshakes);
             incoming.ignore();
         } else if open_handshakes >= ADDRESS_VALIDATION_THRESHOLD && incoming.may_retry() {
-            Counters::increment(&inner.counters.retries_demanded);
+            Counters::increment(&state.counters.retries_demanded);
             // `may_retry` was checked, so this cannot fail.
             let _ = incoming.retry();
         } else {
-            inner.open_handshakes.fetch_add(1, Ordering::Relaxed);
-            let guard = OpenHandshakeGuard(inner.open_handshakes.clone());
-            tokio::spawn(handle_incoming(inner.clone(), incoming, guard));
+            state.open_handshakes.fetch_add(1, Ordering::Relaxed);
+            let guard = OpenHandshakeGuard(state.open_handshakes.clone());
+            tokio::spawn(serve_or_report_refusal(state.clone(), incoming, guard));
         }
     }
 }
 
-async fn handle_incoming(
-    inner: Arc<LinkState>,
+async fn serve_or_report_refusal(
+    state: Arc<LinkState>,
     incoming: quinn::Incoming,
     guard: OpenHandshakeGuard,
 ) {
     let remote = incoming.remote_address();
-    if let Err(refused) = accept_and_serve(&inner, incoming, guard).await {
+    if let Err(refused) = accept_and_serve(&state, incoming, guard).await {
         if refused.refused_by == RefusedBy::Local {
-            inner.counters.count_refusal(refused.reason);
+            state.counters.count_refusal(refused.reason);
         }
         if refused.reason != Refusal::DuplicateConnection {
-            report_refusal(&inner, remote, refused);
+            emit_refused_event(&state, remote, refused);
         }
     }
 }
 
-fn report_refusal(inner: &LinkState, remote: SocketAddr, refused: RefusedConnection) {
+fn emit_refused_event(state: &LinkState, remote: SocketAddr, refused: RefusedConnection) {
     let RefusedConnection { reason, refused_by: by, peer } = refused;
-    inner.emit_refusal(LinkEvent::Refused { remote: Some(remote), peer, reason, by });
+    state.emit_refusal(LinkEvent::Refused { remote: Some(remote), peer, reason, refused_by: by });
 }
 
 async fn accept_and_serve(
-    inner: &Arc<LinkState>,
+    state: &Arc<LinkState>,
     incoming: quinn::Incoming,
     guard: OpenHandshakeGuard,
 ) -> Result<(), RefusedConnection> {
@@ -111,21 +111,21 @@ async fn accept_and_serve(
         let (reason, by) = classify_handshake_error(&error);
         RefusedConnection { reason, refused_by: by, peer: None }
     };
-    let handshake_timeout = inner.settings.handshake_timeout;
+    let handshake_timeout = state.settings.handshake_timeout;
     let connecting = incoming.accept().map_err(from_error)?;
     let quic = timeout(handshake_timeout, connecting)
         .await
-        .map_err(|_| RefusedConnection::by_local(Refusal::Timeout))?
+        .map_err(|_| RefusedConnection::refused_locally(Refusal::Timeout))?
         .map_err(from_error)?;
     let refuse = |reason: Refusal, peer: Option<Identity>| {
         quic.close(reason.close_code(), reason.as_str().as_bytes());
         RefusedConnection { reason, refused_by: RefusedBy::Local, peer }
     };
-    let kind = authorize_connection(inner, &quic).map_err(|(reason, peer)| refuse(reason, peer))?;
+    let kind = authorize_connection(state, &quic).map_err(|(reason, peer)| refuse(reason, peer))?;
     match kind {
         ConnectionKind::Member { tls, peer, alpn } => {
             let hello_result =
-                timeout(handshake_timeout, accept_hello(inner, &quic, &tls, peer.clone(), alpn))
+                timeout(handshake_timeout, accept_hello(state, &quic, &tls, peer.clone(), alpn))
                     .await;
             // If the peer refused this side, its close reason explains why the hello failed.
             match (hello_result, quic.close_reason()) {
@@ -138,38 +138,41 @@ async fn accept_and_serve(
             }
         }
         ConnectionKind::Join { tenant, client_cert } => {
-            let ca = lock(&inner.authorities).get(&tenant).cloned();
-            let invitations = inner.invitations_dir.get().filter(|dir| dir.is_dir()).cloned();
+            let ca = lock(&state.authorities).get(&tenant).cloned();
+            let invitations = state.invitations_dir.get().filter(|dir| dir.is_dir()).cloned();
             if ca.is_none() && invitations.is_none() {
                 return Err(refuse(Refusal::JoinNotServed, None));
             }
             drop(guard);
-            let queue =
-                if client_cert.is_some() { &inner.renewal_queue } else { &inner.join_queue };
-            let services = server::JoinServices { ca, invitations_dir: invitations };
-            server::serve_connection(quic, services, client_cert, queue, &inner.counters).await;
+            let queue = if client_cert.is_some() {
+                &state.certificate_renewal_queue
+            } else {
+                &state.join_queue
+            };
+            let services = server::CredentialSources { ca, invitations_dir: invitations };
+            server::serve_connection(quic, services, client_cert, queue, &state.counters).await;
             Ok(())
         }
         // Keep `guard` here: the client is unauthenticated, so it counts as an open handshake until
         // the exchange ends.
         ConnectionKind::CrlExchange { tls } => {
-            crl_exchange::serve_connection(inner, quic, tls).await;
+            crl_exchange::serve_connection(state, quic, tls).await;
             Ok(())
         }
         ConnectionKind::VerdictRequest { site } => {
-            let permit = inner.verdict_permits.try_acquire();
+            let permit = state.verdict_request_permits.try_acquire();
             let _permit = permit.map_err(|_| refuse(Refusal::TooManyHandshakes, None))?;
             drop(guard);
-            verdict::serve_connection(quic, &site, &inner.tie_breaker).await;
+            verdict::serve_connection(quic, &site, &state.tie_breaker).await;
             Ok(())
         }
         ConnectionKind::ReportRequest { site, tls } => {
-            let provider = inner.report_provider.get().cloned();
+            let provider = state.report_provider.get().cloned();
             let provider = provider.ok_or_else(|| refuse(Refusal::NoCommonVersion, None))?;
-            let tenant_permit = tls.budget.report_permits.try_acquire();
+            let tenant_permit = tls.budget.diagnostic_report_permits.try_acquire();
             let _tenant_permit =
                 tenant_permit.map_err(|_| refuse(Refusal::TooManyHandshakes, None))?;
-            let permit = inner.report_permits.try_acquire();
+            let permit = state.report_permits.try_acquire();
             let _permit = permit.map_err(|_| refuse(Refusal::TooManyHandshakes, None))?;
             drop(guard);
             report::serve_connection(quic, site, provider).await;
@@ -177,17 +180,17 @@ async fn accept_and_serve(
         }
         ConnectionKind::ControlRelay => {
             let socket =
-                inner.relay_socket_path.get().ok_or_else(|| refuse(Refusal::StandbyNode, None))?;
-            let permit = inner.follower_permits.try_acquire();
+                state.relay_socket_path.get().ok_or_else(|| refuse(Refusal::StandbyNode, None))?;
+            let permit = state.follower_connection_permits.try_acquire();
             let _permit = permit.map_err(|_| refuse(Refusal::TooManyHandshakes, None))?;
             drop(guard);
             let _ = relay::serve_connection(quic, socket).await; // the relaying node reports errors
             Ok(())
         }
         ConnectionKind::LeaseQuery { site } => {
-            let handler = inner.lease_handler.get().cloned();
+            let handler = state.lease_query_handler.get().cloned();
             let handler = handler.ok_or_else(|| refuse(Refusal::NoCommonVersion, None))?;
-            let permit = inner.follower_permits.try_acquire();
+            let permit = state.follower_connection_permits.try_acquire();
             let _permit = permit.map_err(|_| refuse(Refusal::TooManyHandshakes, None))?;
             drop(guard);
             lease::serve_connection(quic, &site, handler).await;
@@ -227,7 +230,7 @@ enum ConnectionKind {
 /// Checks the tenant, revocation and role of the client against the negotiated protocol. The error
 /// includes the client's identity, if known.
 fn authorize_connection(
-    inner: &LinkState,
+    state: &LinkState,
     quic: &quinn::Connection,
 ) -> Result<ConnectionKind, (Refusal, Option<Identity>)> {
     let data = quic.handshake_data().and_then(|d| d.downcast::<HandshakeData>().ok());
@@ -235,7 +238,7 @@ fn authorize_connection(
     let tenant = sni.as_deref().and_then(Tenant::from_sni);
     let tenant = tenant.ok_or((Refusal::UnknownTenant, None))?;
     // The tenant may have been removed since the handshake began.
-    let tls = inner.tenants.get(&tenant).ok_or((Refusal::UnknownTenant, None))?;
+    let tls = state.tenants.get(&tenant).ok_or((Refusal::UnknownTenant, None))?;
     let client_cert = peer_certificate(quic);
     if let Some(info) = &client_cert
         && info.identity.tenant != tenant
@@ -246,11 +249,11 @@ fn authorize_connection(
     // still reach each other.
     let is_removed = |name: &Name| {
         *name != tls.local_cert.identity.name
-            && lock(&inner.removed_members).get(&tenant).is_some_and(|names| names.contains(name))
+            && lock(&state.removed_members).get(&tenant).is_some_and(|names| names.contains(name))
     };
     match (alpn, client_cert) {
         (Some(alpn), Some(info))
-            if !inner.settings.alpns.contains(&alpn) && is_removed(&info.identity.name) =>
+            if !state.settings.alpns.contains(&alpn) && is_removed(&info.identity.name) =>
         {
             Err((Refusal::Revoked, Some(info.identity)))
         }
@@ -268,7 +271,9 @@ fn authorize_connection(
             Err((Refusal::NameMismatch, Some(info.identity)))
         }
         // The handshake checked revocation too, but the CRL may have been reloaded since.
-        (Some(_), Some(info)) if tls.revokes(&info) => Err((Refusal::Revoked, Some(info.identity))),
+        (Some(_), Some(info)) if tls.crl_revokes(&info) => {
+            Err((Refusal::Revoked, Some(info.identity)))
+        }
         (Some(alpn), Some(peer)) if alpn == STANDBY_ALPN => {
             Err((Refusal::StandbyNode, Some(peer.identity)))
         }
@@ -315,7 +320,7 @@ pub(super) fn peer_certificate_der(quic: &quinn::Connection) -> Option<Certifica
 /// Reads the dialler's hello and tries to make this the peer's current connection. The dialler gets
 /// a reply only if that succeeds.
 async fn accept_hello(
-    inner: &Arc<LinkState>,
+    state: &Arc<LinkState>,
     quic: &quinn::Connection,
     tls: &TenantTls,
     peer: CertInfo,
@@ -324,7 +329,7 @@ async fn accept_hello(
     let mut recv = quic.accept_uni().await.map_err(|_| Refusal::ProtocolViolation)?;
     let (hello, decoder) = read_hello(&mut recv).await.ok_or(Refusal::ProtocolViolation)?;
     let send = quic.open_uni().await.map_err(|_| Refusal::ProtocolViolation)?;
-    let is_current_incarnation = hello.last_accepted.incarnation == inner.incarnation;
+    let is_current_incarnation = hello.last_accepted.incarnation == state.incarnation;
     let origin = ConnectionOrigin {
         dialled_locally: false,
         peer_incarnation: hello.incarnation,
@@ -335,14 +340,14 @@ async fn accept_hello(
             DialSeq(0)
         },
     };
-    let (conn, queue) = PeerConnection::new(inner, quic.clone(), peer, alpn, origin);
+    let (conn, queue) = PeerConnection::new(state, quic.clone(), peer, alpn, origin);
     let reply = Hello {
-        incarnation: inner.incarnation,
+        incarnation: state.incarnation,
         dial_seq: DialSeq(0),
         last_accepted: AcceptedDial { incarnation: IncarnationId(0), dial_seq: DialSeq(0) },
     };
-    inner.adopt_connection(&tls.local_cert.identity.name, &conn).await?;
+    state.adopt_connection(&tls.local_cert.identity.name, &conn).await?;
     let streams = ConnectionIo { send, hello_reply: Some(reply), recv, decoder, frame_rx: queue };
-    conn::spawn_io_tasks(inner, conn, streams, tls);
+    conn::spawn_io_tasks(state, conn, streams, tls);
     Ok(())
 }

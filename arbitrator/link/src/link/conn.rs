@@ -1,7 +1,7 @@
 //! The I/O tasks of one established member connection.
 //!
-//! One task reads datagrams, and releases the connection when it closes. The other reads and writes
-//! frames.
+//! One task reads datagrams, and removes the connection from the peer table when it closes. The
+//! other reads and writes frames.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use super::state::LinkState;
 use super::{ConnId, LinkEvent};
 use crate::budget::TenantBudget;
 use crate::counters::Counters;
-use crate::error::{DownReason, Refusal};
+use crate::error::{DisconnectReason, Refusal};
 use crate::frame::{FRAME_HEADER_BYTES, FrameDecoder, encode_frame_header};
 use crate::limits::{MAX_FRAME_BYTES, MAX_HELLO_BYTES, STREAM_RECEIVE_WINDOW, TenantQuota};
 use crate::memory::MemoryAccount;
@@ -35,9 +35,9 @@ pub(super) struct PeerConnection {
     pub(super) alpn: Bytes,
     pub(super) origin: ConnectionOrigin,
     pub(super) frame_tx: mpsc::Sender<Bytes>,
-    pub(super) queued_bytes: AtomicUsize,
+    pub(super) queued_frame_bytes: AtomicUsize,
     pub(super) liveness: Mutex<LivenessTracker>,
-    local_close_reason: Mutex<Option<DownReason>>,
+    local_close_reason: Mutex<Option<DisconnectReason>>,
 }
 
 pub(super) struct ConnectionIo {
@@ -51,21 +51,21 @@ pub(super) struct ConnectionIo {
 
 impl PeerConnection {
     pub(super) fn new(
-        inner: &LinkState,
+        state: &LinkState,
         quic: quinn::Connection,
         peer: CertInfo,
         alpn: Bytes,
         origin: ConnectionOrigin,
     ) -> (Arc<Self>, mpsc::Receiver<Bytes>) {
-        let (frame_tx, frame_rx) = mpsc::channel(inner.settings.frame_queue_capacity);
+        let (frame_tx, frame_rx) = mpsc::channel(state.settings.frame_queue_capacity);
         let conn = Self {
-            id: inner.allocate_conn_id(),
+            id: state.allocate_conn_id(),
             quic,
             peer_cert: peer,
             alpn,
             origin,
             frame_tx,
-            queued_bytes: AtomicUsize::new(0),
+            queued_frame_bytes: AtomicUsize::new(0),
             liveness: Mutex::default(),
             local_close_reason: Mutex::default(),
         };
@@ -75,16 +75,17 @@ impl PeerConnection {
     /// The close is delayed by up to `linger`, because the peer may still be using this connection.
     pub(super) fn close_superseded(self: Arc<Self>, linger: Duration) {
         if linger.is_zero() {
-            return self.close(DownReason::ClosedByPeer(None), Refusal::DuplicateConnection);
+            return self.close(DisconnectReason::ClosedByPeer(None), Refusal::DuplicateConnection);
         }
         tokio::spawn(async move {
             let _ = timeout(linger, self.quic.closed()).await;
-            self.close(DownReason::ClosedByPeer(None), Refusal::DuplicateConnection);
+            self.close(DisconnectReason::ClosedByPeer(None), Refusal::DuplicateConnection);
         });
     }
 
-    /// The `Down` event reports the `reason` of the first call. `refusal` is sent to the peer.
-    pub(super) fn close(&self, reason: DownReason, refusal: Refusal) {
+    /// Closes the connection and sends `refusal` to the peer. `reason` goes into the local `Down`
+    /// event; if this is called several times, the first reason is kept.
+    pub(super) fn close(&self, reason: DisconnectReason, refusal: Refusal) {
         lock(&self.local_close_reason).get_or_insert(reason);
         self.quic.close(refusal.close_code(), refusal.as_str().as_bytes());
     }
@@ -106,36 +107,36 @@ pub(super) async fn read_hello(recv: &mut RecvStream) -> Option<(Hello, FrameDec
 /// two calls: a caller that is cancelled there would leave a connection that nobody reads or
 /// releases.
 pub(super) fn spawn_io_tasks(
-    inner: &Arc<LinkState>,
+    state: &Arc<LinkState>,
     conn: Arc<PeerConnection>,
     streams: ConnectionIo,
     tls: &TenantTls,
 ) {
     let ConnectionIo { send, hello_reply, recv, decoder, frame_rx } = streams;
-    let (task_state, task_conn, task_budget) = (inner.clone(), conn.clone(), tls.budget.clone());
+    let (task_state, task_conn, task_budget) = (state.clone(), conn.clone(), tls.budget.clone());
     let account = MemoryAccount::for_tenant(conn.peer_cert.identity.tenant.as_str());
-    tokio::spawn(account.charge_task(async move {
+    tokio::spawn(account.charge_task_allocations(async move {
         tokio::join!(
             write_frames(&task_state, &task_conn, send, hello_reply, frame_rx),
             read_frames(&task_state, &task_conn, &task_budget, account, recv, decoder),
         );
     }));
-    let (inner, quota, budget) = (inner.clone(), tls.quota, tls.budget.clone());
+    let (state, quota, budget) = (state.clone(), tls.quota, tls.budget.clone());
     tokio::spawn(async move {
-        let error = read_datagrams(&inner, &conn, quota, &budget).await;
+        let error = read_datagrams(&state, &conn, quota, &budget).await;
         let reason = lock(&conn.local_close_reason)
-            .unwrap_or_else(|| DownReason::from_connection_error(&error));
-        inner.release_connection(&conn, reason).await;
+            .unwrap_or_else(|| DisconnectReason::from_connection_error(&error));
+        state.remove_closed_connection(&conn, reason).await;
     });
 }
 
 async fn read_datagrams(
-    inner: &LinkState,
+    state: &LinkState,
     conn: &PeerConnection,
     quota: TenantQuota,
     budget: &TenantBudget,
 ) -> quinn::ConnectionError {
-    let counters = &inner.counters;
+    let counters = &state.counters;
     let mut bucket =
         TokenBucket::new(Instant::now(), quota.datagrams_per_second, quota.datagram_burst);
     loop {
@@ -152,7 +153,7 @@ async fn read_datagrams(
             continue;
         };
         let event = LinkEvent::Datagram { peer: conn.peer_cert.identity.clone(), bytes };
-        if inner.is_event_queue_nearly_full() || inner.events.try_send(event).is_err() {
+        if state.is_event_queue_nearly_full() || state.event_tx.try_send(event).is_err() {
             Counters::increment(&counters.datagrams_queue_full);
             continue;
         }
@@ -162,13 +163,13 @@ async fn read_datagrams(
 }
 
 async fn write_frames(
-    inner: &LinkState,
+    state: &LinkState,
     conn: &PeerConnection,
     mut send: SendStream,
     hello_reply: Option<Hello>,
     mut frame_rx: mpsc::Receiver<Bytes>,
 ) {
-    let counters = &inner.counters;
+    let counters = &state.counters;
     if let Some(hello) = hello_reply {
         // A closed connection is detected by the loop below.
         let _ = send.write_all(&hello.encode_frame()).await;
@@ -183,12 +184,12 @@ async fn write_frames(
         let Some(frame) = next else { break };
         let len = frame.len();
         let sent = write_frame(&mut send, frame).await;
-        conn.queued_bytes.fetch_sub(len + FRAME_HEADER_BYTES, Ordering::Relaxed);
+        conn.queued_frame_bytes.fetch_sub(len + FRAME_HEADER_BYTES, Ordering::Relaxed);
         if sent.is_none() {
             Counters::increment(&counters.frames_lost);
             // Either the connection is closed, or the peer stopped the stream, which violates the
             // protocol.
-            conn.close(DownReason::ProtocolViolation, Refusal::ProtocolViolation);
+            conn.close(DisconnectReason::ProtocolViolation, Refusal::ProtocolViolation);
             break;
         }
         Counters::increment(&counters.frames_out);
@@ -207,14 +208,14 @@ async fn write_frame(send: &mut SendStream, frame: Bytes) -> Option<()> {
 }
 
 async fn read_frames(
-    inner: &LinkState,
+    state: &LinkState,
     conn: &PeerConnection,
     budget: &TenantBudget,
     account: &MemoryAccount,
     mut recv: RecvStream,
     mut decoder: FrameDecoder,
 ) {
-    let counters = &inner.counters;
+    let counters = &state.counters;
     loop {
         loop {
             let frame = match decoder.next_frame() {
@@ -222,31 +223,32 @@ async fn read_frames(
                 Ok(None) => break,
                 Err(error) => {
                     tracing::warn!(peer = %conn.peer_cert.identity, %error, "bad frame");
-                    return conn.close(DownReason::ProtocolViolation, Refusal::ProtocolViolation);
+                    return conn
+                        .close(DisconnectReason::ProtocolViolation, Refusal::ProtocolViolation);
                 }
             };
             let len = frame.len();
             let bytes = budget.admit_frame(frame).await;
             let event = LinkEvent::Frame { peer: conn.peer_cert.identity.clone(), bytes };
-            if inner.events.send(event).await.is_err() {
-                return conn.close(DownReason::Shutdown, Refusal::Shutdown);
+            if state.event_tx.send(event).await.is_err() {
+                return conn.close(DisconnectReason::Shutdown, Refusal::Shutdown);
             }
             Counters::increment(&counters.frames_in);
             Counters::add(&counters.frame_bytes_in, len);
         }
         match recv.read_chunk(STREAM_RECEIVE_WINDOW as usize, true).await {
-            // Check that the tenant's memory budget allows the buffer to double, as the next chunk
-            // may make it do. The member's task cannot check this, because it sees only complete
-            // frames.
-            Ok(Some(_)) if !account.check_room_for(decoder.buffered_len()) => {
-                return conn.close(DownReason::TransportError, Refusal::TooManyConnections);
+            // Appending the chunk may double the decoder's buffer, so the tenant's memory budget
+            // must have room for that. The member's task cannot check this, because it sees only
+            // complete frames.
+            Ok(Some(_)) if !account.fits_or_count_refusal(decoder.buffered_len()) => {
+                return conn.close(DisconnectReason::TransportError, Refusal::TooManyConnections);
             }
             Ok(Some(chunk)) => decoder.push(&chunk.bytes),
             // The datagram task reports the close reason.
             Err(quinn::ReadError::ConnectionLost(_)) => return,
             // The stream lives as long as the connection; a member neither ends nor resets it.
             Ok(None) | Err(_) => {
-                return conn.close(DownReason::ProtocolViolation, Refusal::ProtocolViolation);
+                return conn.close(DisconnectReason::ProtocolViolation, Refusal::ProtocolViolation);
             }
         }
     }

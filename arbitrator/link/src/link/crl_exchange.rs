@@ -22,7 +22,8 @@ use crate::limits::MAX_JOIN_MESSAGE_BYTES;
 use crate::pki::{Fingerprint, store_crl_if_newer};
 use crate::tls::{self, ServerTrust, TenantTls};
 
-/// Applies per peer, and only after a successful exchange.
+/// After a successful exchange, the dialler waits this long before it swaps CRLs with the same peer
+/// again.
 pub(super) const MIN_EXCHANGE_INTERVAL: Duration = Duration::from_secs(5);
 
 fn local_crl_der(tls: &TenantTls) -> Vec<u8> {
@@ -30,31 +31,35 @@ fn local_crl_der(tls: &TenantTls) -> Vec<u8> {
 }
 
 /// Returns `None` if the exchange fails or times out.
-pub(super) async fn exchange_with_peer(
-    inner: &LinkState,
+pub(super) async fn swap_crls_with_peer(
+    state: &LinkState,
     tenant: &Tenant,
     remote: SocketAddr,
 ) -> Option<()> {
-    let tls = inner.tenants.get(tenant)?;
-    let trust = ServerTrust::PinnedCa { tenant: tenant.clone(), ca: Fingerprint::compute(&tls.ca) };
+    let tls = state.tenants.get(tenant)?;
+    let trust = ServerTrust::PinnedCa {
+        tenant: tenant.clone(),
+        ca_fingerprint: Fingerprint::compute(&tls.ca_cert),
+    };
     let (config, _) = tls::client_config(trust, None, vec![CRL_EXCHANGE_ALPN.to_vec()]).ok()?;
-    let config = transport::client_config(config, inner.dial_transport.clone()).ok()?;
+    let config = transport::client_config(config, state.dialler_transport_config.clone()).ok()?;
     // Use the link's own socket, because firewalls may block other source ports.
     let exchange = async {
-        let conn = inner.endpoint.connect_with(config, remote, &tenant.sni()).ok()?.await.ok()?;
+        let conn =
+            state.endpoint.connect_with(config, remote, &tenant.to_sni()).ok()?.await.ok()?;
         let (mut send, mut recv) = conn.open_bi().await.ok()?;
         send.write_all(&local_crl_der(&tls)).await.ok()?;
         send.finish().ok()?;
         recv.read_to_end(MAX_JOIN_MESSAGE_BYTES).await.ok()
     };
-    let peer_crl = timeout(inner.settings.dial_timeout * 2, exchange).await.ok()??;
-    apply_peer_crl(inner, tls, peer_crl).await;
+    let peer_crl = timeout(state.settings.dial_timeout * 2, exchange).await.ok()??;
+    adopt_peer_crl_if_newer(state, tls, peer_crl).await;
     Some(())
 }
 
 /// The client is unauthenticated; its CRL is trusted only because of the authority's signature.
 pub(super) async fn serve_connection(
-    inner: &LinkState,
+    state: &LinkState,
     conn: quinn::Connection,
     tls: Arc<TenantTls>,
 ) {
@@ -64,9 +69,9 @@ pub(super) async fn serve_connection(
         send.write_all(&local_crl_der(&tls)).await.ok()?;
         send.finish().ok().map(|()| peer_crl)
     };
-    let handshake_timeout = inner.settings.handshake_timeout;
+    let handshake_timeout = state.settings.handshake_timeout;
     if let Ok(Some(peer_crl)) = timeout(handshake_timeout, exchange).await {
-        apply_peer_crl(inner, tls, peer_crl).await;
+        adopt_peer_crl_if_newer(state, tls, peer_crl).await;
         let _ = timeout(handshake_timeout, conn.closed()).await;
     }
     conn.close(Refusal::ProtocolViolation.close_code(), b"this connection carries one request");
@@ -74,12 +79,12 @@ pub(super) async fn serve_connection(
 
 /// Stores and enforces `peer_crl`, if the authority has signed it and it is newer than the local
 /// CRL.
-async fn apply_peer_crl(inner: &LinkState, tls: Arc<TenantTls>, peer_crl: Vec<u8>) {
+async fn adopt_peer_crl_if_newer(state: &LinkState, tls: Arc<TenantTls>, peer_crl: Vec<u8>) {
     if peer_crl.is_empty() || peer_crl == local_crl_der(&tls) {
         return;
     }
     let stored = spawn_blocking(move || {
-        store_crl_if_newer(&tls.pki_dir, &tls.ca, Some(&peer_crl))?;
+        store_crl_if_newer(&tls.pki_dir, &tls.ca_cert, Some(&peer_crl))?;
         tls.reload()
     });
     let reloaded = match stored.await {
@@ -88,17 +93,17 @@ async fn apply_peer_crl(inner: &LinkState, tls: Arc<TenantTls>, peer_crl: Vec<u8
         Err(_) => return,
     };
     let local_identity = &reloaded.local_cert.identity;
-    if inner
+    if state
         .tenants
         .get(&local_identity.tenant)
         .is_none_or(|old| old.local_cert.identity != *local_identity)
     {
         return;
     }
-    inner.tenants.insert(reloaded.clone());
-    inner.close_revoked_connections(&reloaded);
-    if reloaded.revokes(&reloaded.local_cert) {
+    state.tenants.insert(reloaded.clone());
+    state.close_revoked_connections(&reloaded);
+    if reloaded.crl_revokes(&reloaded.local_cert) {
         let (peer, reason, by) = (Some(local_identity.clone()), Refusal::Revoked, RefusedBy::Peer);
-        inner.emit_refusal(LinkEvent::Refused { remote: None, peer, reason, by });
+        state.emit_refusal(LinkEvent::Refused { remote: None, peer, reason, refused_by: by });
     }
 }

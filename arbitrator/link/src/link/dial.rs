@@ -24,29 +24,29 @@ use super::accept::peer_certificate;
 use super::conn::{self, ConnectionIo, PeerConnection, read_hello};
 use super::hello::{ConnectionOrigin, DialSeq};
 use super::state::LinkState;
-use super::{LinkEvent, PeerSpec, STANDBY_ALPN, crl_exchange, transport};
+use super::{LinkEvent, PeerToDial, STANDBY_ALPN, crl_exchange, transport};
 use crate::counters::Counters;
-use crate::error::{DownReason, Refusal, RefusedBy, classify_handshake_error};
-use crate::limits::MAX_DIAL_TARGETS;
+use crate::error::{DisconnectReason, Refusal, RefusedBy, classify_handshake_error};
+use crate::limits::MAX_DIAL_TARGETS_PER_HOST;
 use crate::tls::{self, ServerTrust, TenantTls};
 
 /// Replaces any existing dialler of the peer. Fails if the link is stopped or the tenant already
 /// has `max_peers` other peers.
 pub(super) fn start_dialler(
-    inner: &Arc<LinkState>,
-    spec: PeerSpec,
+    state: &Arc<LinkState>,
+    spec: PeerToDial,
     max_peers: usize,
 ) -> Result<(), ()> {
     let identity = spec.identity.clone();
-    inner.register_dialler(&identity, max_peers, |changed| {
-        inner.runtime.spawn(dial_loop(inner.clone(), spec, changed)).abort_handle()
+    state.register_dialler(&identity, max_peers, |connection_changed| {
+        state.runtime.spawn(dial_loop(state.clone(), spec, connection_changed)).abort_handle()
     })
 }
 
 /// Closes the connections of silent peers, whichever side dialled. The accepting side needs this
 /// too, to stop sending on a dead connection and to make room for the peer's next dial.
-pub(super) async fn liveness_loop(inner: Arc<LinkState>) {
-    let dead_after = inner.settings.dead_after;
+pub(super) async fn close_dead_connections_loop(state: Arc<LinkState>) {
+    let dead_after = state.settings.dead_after;
     let period = (dead_after / 4).clamp(Duration::from_millis(5), Duration::from_millis(500));
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -58,17 +58,17 @@ pub(super) async fn liveness_loop(inner: Arc<LinkState>) {
         // against the peer.
         let overslept = now.saturating_duration_since(last_tick).saturating_sub(period * 2);
         last_tick = now;
-        for conn in inner.connections() {
+        for conn in state.connections() {
             let stats = conn.quic.stats();
             let (sent, received) =
                 (count_ack_eliciting_frames(&stats.frame_tx), stats.udp_rx.datagrams);
             let mut liveness = crate::sync::lock(&conn.liveness);
             liveness.discount_local_stall(overslept);
-            if liveness.check_dead(now, sent, received, dead_after)
+            if liveness.detect_dead_peer(now, sent, received, dead_after)
                 && conn.quic.close_reason().is_none()
             {
-                Counters::increment(&inner.counters.silent_drops);
-                conn.close(DownReason::PeerUnresponsive, Refusal::Timeout);
+                Counters::increment(&state.counters.silent_drops);
+                conn.close(DisconnectReason::PeerUnresponsive, Refusal::Timeout);
             }
         }
     }
@@ -83,22 +83,23 @@ fn count_ack_eliciting_frames(sent: &quinn::FrameStats) -> u64 {
     sent.ping + sent.datagram + sent.stream + sent.crypto + sent.new_connection_id + handshake_done
 }
 
-async fn dial_loop(inner: Arc<LinkState>, spec: PeerSpec, changed: Arc<Notify>) {
-    let settings = &inner.settings;
+async fn dial_loop(state: Arc<LinkState>, spec: PeerToDial, connection_changed: Arc<Notify>) {
+    let settings = &state.settings;
     let mut backoff = Backoff::new(settings.backoff_min, settings.backoff_max);
     let mut first_index = 0;
     let mut next_crl_exchange = Instant::now();
     loop {
-        wait_until_disconnected(&inner, &spec, &changed).await;
-        // The semaphore is never closed. Only a process with very many peers waits here.
-        let permit = inner.dial_permits.acquire().await;
+        wait_until_disconnected(&state, &spec, &connection_changed).await;
+        // Acquiring cannot fail, because the semaphore is never closed. Only a process that dials
+        // more than `MAX_CONCURRENT_DIALS` peers at once waits here.
+        let permit = state.dial_permits.acquire().await;
         let started_at = Instant::now();
-        let result = connect_to_peer(&inner, &spec, first_index).await;
+        let result = connect_to_peer(&state, &spec, first_index).await;
         drop(permit);
         match result {
             Ok(index) => {
                 first_index = index;
-                wait_until_disconnected(&inner, &spec, &changed).await;
+                wait_until_disconnected(&state, &spec, &connection_changed).await;
                 if started_at.elapsed() > settings.backoff_max {
                     backoff.reset();
                     continue;
@@ -108,11 +109,11 @@ async fn dial_loop(inner: Arc<LinkState>, spec: PeerSpec, changed: Arc<Notify>) 
             }
             Err(failure) => {
                 first_index = (first_index + 1) % spec.addresses.len();
-                Counters::increment(&inner.counters.dials_failed);
-                report_dial_failure(&inner, &spec, &failure);
+                Counters::increment(&state.counters.dials_failed);
+                report_dial_failure(&state, &spec, &failure);
                 if let DialFailure { remote: Some(remote), reason: Refusal::Revoked, .. } = failure
                     && Instant::now() >= next_crl_exchange
-                    && crl_exchange::exchange_with_peer(&inner, &spec.identity.tenant, remote)
+                    && crl_exchange::swap_crls_with_peer(&state, &spec.identity.tenant, remote)
                         .await
                         .is_some()
                 {
@@ -125,27 +126,31 @@ async fn dial_loop(inner: Arc<LinkState>, spec: PeerSpec, changed: Arc<Notify>) 
 }
 
 /// Returns once there is no connection to the peer, whichever side dialled it.
-async fn wait_until_disconnected(inner: &LinkState, spec: &PeerSpec, changed: &Notify) {
+async fn wait_until_disconnected(
+    state: &LinkState,
+    spec: &PeerToDial,
+    connection_changed: &Notify,
+) {
     let peer = &spec.identity;
-    while inner.connection_to(&peer.tenant, &peer.name).is_some() {
-        changed.notified().await;
+    while state.connection_to(&peer.tenant, &peer.name).is_some() {
+        connection_changed.notified().await;
     }
 }
 
-fn report_dial_failure(inner: &LinkState, spec: &PeerSpec, failure: &DialFailure) {
+fn report_dial_failure(state: &LinkState, spec: &PeerToDial, failure: &DialFailure) {
     let DialFailure { remote, reason, refused_by: by } = *failure;
     // These refusals occur in normal operation, so they are not reported to the operator.
     if matches!(reason, Refusal::DuplicateConnection | Refusal::StandbyNode) {
         return;
     }
     if by == RefusedBy::Local {
-        inner.counters.count_refusal(reason);
+        state.counters.count_refusal(reason);
     }
-    inner.emit_refusal(LinkEvent::Refused {
+    state.emit_refusal(LinkEvent::Refused {
         remote,
         peer: Some(spec.identity.clone()),
         reason,
-        by,
+        refused_by: by,
     });
 }
 
@@ -153,29 +158,29 @@ fn report_dial_failure(inner: &LinkState, spec: &PeerSpec, failure: &DialFailure
 struct Backoff {
     min: Duration,
     max: Duration,
-    current_step: Duration,
+    next_max_delay: Duration,
 }
 
 impl Backoff {
     fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max, current_step: min }
+        Self { min, max, next_max_delay: min }
     }
 
     fn reset(&mut self) {
-        self.current_step = self.min;
+        self.next_max_delay = self.min;
     }
 
-    /// Returns a random delay between half and all of the current step, but at least `min`, and
-    /// doubles the step up to `max`. The jitter keeps members that lost the same peer from
+    /// Returns a random delay between half and all of `next_max_delay`, but at least `min`. Then
+    /// doubles `next_max_delay`, up to `max`. The jitter keeps members that lost the same peer from
     /// redialling together.
     fn next_delay(&mut self) -> Duration {
-        let step = self.current_step;
-        self.current_step = (step * 2).min(self.max);
+        let max_delay = self.next_max_delay;
+        self.next_max_delay = (max_delay * 2).min(self.max);
         let mut random = [0; 2];
         // A failure only removes the jitter, which is harmless.
         let _ = rand::fill(&mut random);
         let fraction = f64::from(u16::from_be_bytes(random)) / f64::from(u16::MAX);
-        step.mul_f64(0.5 + fraction / 2.0).max(self.min)
+        max_delay.mul_f64(0.5 + fraction / 2.0).max(self.min)
     }
 }
 
@@ -187,7 +192,7 @@ struct DialFailure {
 }
 
 impl DialFailure {
-    fn by_local(reason: Refusal) -> Self {
+    fn refused_locally(reason: Refusal) -> Self {
         Self { remote: None, reason, refused_by: RefusedBy::Local }
     }
 
@@ -197,7 +202,7 @@ impl DialFailure {
     }
 
     /// Ranks failures, so that the most informative one is reported. A timeout ranks lowest.
-    fn report_priority(&self) -> u8 {
+    fn informativeness(&self) -> u8 {
         match self.reason {
             Refusal::Timeout => 0,
             Refusal::Other => 1,
@@ -211,25 +216,25 @@ type DialFuture = Pin<Box<dyn Future<Output = DialResult> + Send>>;
 
 /// Races all addresses, starting at `first_index`, and returns the index of the one that connected.
 async fn connect_to_peer(
-    inner: &Arc<LinkState>,
-    spec: &PeerSpec,
+    state: &Arc<LinkState>,
+    spec: &PeerToDial,
     first_index: usize,
 ) -> Result<usize, DialFailure> {
     let tenant = &spec.identity.tenant;
-    let unknown = || DialFailure::by_local(Refusal::UnknownTenant);
-    let tls = inner.tenants.get(tenant).ok_or_else(unknown)?;
+    let unknown = || DialFailure::refused_locally(Refusal::UnknownTenant);
+    let tls = state.tenants.get(tenant).ok_or_else(unknown)?;
     let count = spec.addresses.len();
-    let dial_timeout = inner.settings.dial_timeout;
+    let dial_timeout = state.settings.dial_timeout;
     let deadline = Instant::now() + dial_timeout;
     let order: Vec<usize> = (0..count).map(|i| (first_index + i) % count).collect();
     let dials = order
         .iter()
-        .map(|&i| resolve_and_dial(inner, &tls, spec, spec.addresses[i].clone(), deadline))
+        .map(|&i| resolve_and_dial(state, &tls, spec, spec.addresses[i].clone(), deadline))
         .collect();
-    let (winner, quic) = race_dials(dials, inner.settings.dial_stagger, deadline).await?;
+    let (winner, quic) = race_dials(dials, state.settings.dial_stagger, deadline).await?;
     let remote = Some(quic.remote_address());
     // The hello needs a round trip of its own, so it gets a fresh timeout.
-    let hello_result = timeout(dial_timeout, exchange_hellos(inner, &tls, spec, &quic)).await;
+    let hello_result = timeout(dial_timeout, exchange_hellos(state, &tls, spec, &quic)).await;
     let reason = match hello_result {
         Ok(Ok(())) => return Ok(order[winner]),
         Ok(Err(reason)) => reason,
@@ -243,8 +248,8 @@ async fn connect_to_peer(
     Err(DialFailure { remote, reason, refused_by: RefusedBy::Local })
 }
 
-/// Runs all dials, each with a head start over the next. Returns the first success, or the most
-/// informative failure when time is up.
+/// Starts the dials `stagger` apart, and returns the first success with its index. If all dials
+/// fail or `deadline` passes, returns the most informative failure.
 async fn race_dials(
     futures: Vec<DialFuture>,
     stagger: Duration,
@@ -258,12 +263,12 @@ async fn race_dials(
             (i, future.await)
         });
     }
-    let mut best_failure = DialFailure::by_local(Refusal::Timeout);
+    let mut best_failure = DialFailure::refused_locally(Refusal::Timeout);
     while let Ok(Some(finished)) = timeout_at(deadline, running.join_next()).await {
         match finished {
             Ok((i, Ok(quic))) => return Ok((i, quic)),
             Ok((_, Err(failure)))
-                if failure.report_priority() >= best_failure.report_priority() =>
+                if failure.informativeness() >= best_failure.informativeness() =>
             {
                 best_failure = failure;
             }
@@ -275,48 +280,48 @@ async fn race_dials(
 
 /// A host name may resolve to several socket addresses, which race each other.
 fn resolve_and_dial(
-    inner: &Arc<LinkState>,
+    state: &Arc<LinkState>,
     tls: &Arc<TenantTls>,
-    spec: &PeerSpec,
+    spec: &PeerToDial,
     address: String,
     deadline: Instant,
 ) -> DialFuture {
-    let (inner, tls, spec) = (inner.clone(), tls.clone(), spec.clone());
+    let (state, tls, spec) = (state.clone(), tls.clone(), spec.clone());
     Box::pin(async move {
         let targets: Vec<SocketAddr> = match address.parse() {
             Ok(literal) => vec![literal],
             Err(_) => match lookup_host(&address).await {
-                Ok(resolved) => resolved.take(MAX_DIAL_TARGETS).collect(),
-                Err(_) => return Err(DialFailure::by_local(Refusal::Other)),
+                Ok(resolved) => resolved.take(MAX_DIAL_TARGETS_PER_HOST).collect(),
+                Err(_) => return Err(DialFailure::refused_locally(Refusal::Other)),
             },
         };
-        let stagger = inner.settings.dial_stagger;
+        let stagger = state.settings.dial_stagger;
         let dials = targets
             .into_iter()
-            .map(|target| dial_socket_addr(inner.clone(), tls.clone(), spec.clone(), target))
+            .map(|target| dial_socket_addr(state.clone(), tls.clone(), spec.clone(), target))
             .collect();
         Ok(race_dials(dials, stagger, deadline).await?.1)
     })
 }
 
 fn dial_socket_addr(
-    inner: Arc<LinkState>,
+    state: Arc<LinkState>,
     tls: Arc<TenantTls>,
-    spec: PeerSpec,
+    spec: PeerToDial,
     target: SocketAddr,
 ) -> DialFuture {
     Box::pin(async move {
         let failed =
             |reason| DialFailure { remote: Some(target), reason, refused_by: RefusedBy::Local };
         let trust = ServerTrust::TenantCa { tls: tls.clone(), peer: Some(spec.identity.clone()) };
-        let mut alpns = inner.settings.alpns.clone();
+        let mut alpns = state.settings.alpns.clone();
         alpns.push(STANDBY_ALPN.to_vec());
         let (config, verify_failure) =
             tls::client_config(trust, Some(&tls), alpns).map_err(|_| failed(Refusal::Other))?;
-        let config = transport::client_config(config, inner.dial_transport.clone())
+        let config = transport::client_config(config, state.dialler_transport_config.clone())
             .map_err(|_| failed(Refusal::Other))?;
-        let sni = spec.identity.tenant.sni();
-        let connecting = inner
+        let sni = spec.identity.tenant.to_sni();
+        let connecting = state
             .endpoint
             .connect_with(config, target, &sni)
             .map_err(|_| failed(Refusal::Other))?;
@@ -340,9 +345,9 @@ fn negotiated_alpn(quic: &quinn::Connection) -> Option<Vec<u8>> {
 
 /// On success, the connection is adopted and its I/O tasks are running.
 async fn exchange_hellos(
-    inner: &Arc<LinkState>,
+    state: &Arc<LinkState>,
     tls: &TenantTls,
-    spec: &PeerSpec,
+    spec: &PeerToDial,
     quic: &quinn::Connection,
 ) -> Result<(), Refusal> {
     let peer = peer_certificate(quic).ok_or(Refusal::BadCertificate)?;
@@ -351,7 +356,7 @@ async fn exchange_hellos(
         return Err(Refusal::NameMismatch);
     }
     let alpn = negotiated_alpn(quic).ok_or(Refusal::NoCommonVersion)?;
-    let local_hello = inner.next_dial_hello(&spec.identity)?;
+    let local_hello = state.next_dial_hello(&spec.identity)?;
     let mut send = quic.open_uni().await.map_err(|_| Refusal::Other)?;
     send.write_all(&local_hello.encode_frame()).await.map_err(|_| Refusal::Other)?;
     let mut recv = quic.accept_uni().await.map_err(|_| Refusal::Other)?;
@@ -362,10 +367,10 @@ async fn exchange_hellos(
         dial_seq: local_hello.dial_seq,
         last_accepted_by_peer: DialSeq(0),
     };
-    let (conn, queue) = PeerConnection::new(inner, quic.clone(), peer, Bytes::from(alpn), origin);
-    inner.adopt_connection(&tls.local_cert.identity.name, &conn).await?;
+    let (conn, queue) = PeerConnection::new(state, quic.clone(), peer, Bytes::from(alpn), origin);
+    state.adopt_connection(&tls.local_cert.identity.name, &conn).await?;
     let streams = ConnectionIo { send, hello_reply: None, recv, decoder, frame_rx: queue };
-    conn::spawn_io_tasks(inner, conn, streams, tls);
+    conn::spawn_io_tasks(state, conn, streams, tls);
     Ok(())
 }
 

@@ -16,7 +16,7 @@ use crate::frame::encode_frame_header;
 use crate::identity::Name;
 use crate::limits::MAX_HELLO_BYTES;
 
-const MAGIC: [u8; 4] = *b"TRCE";
+const HELLO_MAGIC: [u8; 4] = *b"TRCE";
 const HELLO_BODY_BYTES: usize = 4 + 4 * 8;
 
 /// Chosen at random each time a link is bound, so that a peer can distinguish a restart from a
@@ -48,7 +48,7 @@ impl Hello {
         let mut out = Vec::with_capacity(4 + HELLO_BODY_BYTES);
         // Cannot fail, because the body is far smaller than `MAX_HELLO_BYTES`.
         out.extend(encode_frame_header(HELLO_BODY_BYTES, MAX_HELLO_BYTES).unwrap_or_default());
-        out.extend(MAGIC);
+        out.extend(HELLO_MAGIC);
         for field in [
             self.incarnation.0,
             self.dial_seq.0,
@@ -62,7 +62,7 @@ impl Hello {
 
     /// Trailing bytes are ignored, so that later versions can add fields.
     pub(super) fn decode(body: &Bytes) -> Option<Self> {
-        let rest = body.strip_prefix(&MAGIC)?;
+        let rest = body.strip_prefix(&HELLO_MAGIC)?;
         let field = |i: usize| -> Option<u64> {
             Some(u64::from_be_bytes(rest.get(i * 8..i * 8 + 8)?.try_into().ok()?))
         };
@@ -89,35 +89,36 @@ pub(super) struct ConnectionOrigin {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum KeepConnection {
+pub(super) enum ConnectionToKeep {
     Current,
     New,
 }
 
-/// Both ends reach the same result; the module documentation lists the rules.
+/// Chooses which of two connections to the same peer is kept. Both ends make the same choice; the
+/// module documentation lists the rules.
 pub(super) fn choose_connection(
     local_name: &Name,
     peer: &Name,
     current: &ConnectionOrigin,
     new: &ConnectionOrigin,
-) -> KeepConnection {
+) -> ConnectionToKeep {
     if new.peer_incarnation != current.peer_incarnation {
-        return KeepConnection::New;
+        return ConnectionToKeep::New;
     }
     if new.dialled_locally == current.dialled_locally {
         return if new.dial_seq > current.dial_seq {
-            KeepConnection::New
+            ConnectionToKeep::New
         } else {
-            KeepConnection::Current
+            ConnectionToKeep::Current
         };
     }
     let new_is_preferred = new.dialled_locally == (local_name < peer);
     let peer_dropped_current =
         !new.dialled_locally && new.last_accepted_by_peer >= current.dial_seq;
     if new_is_preferred || peer_dropped_current {
-        KeepConnection::New
+        ConnectionToKeep::New
     } else {
-        KeepConnection::Current
+        ConnectionToKeep::Current
     }
 }
 
@@ -128,7 +129,7 @@ mod tests {
     use proptest::prelude::*;
     use tierce_tests::fuzz;
 
-    fn origin(
+    fn connection_origin(
         dialled_locally: bool,
         incarnation: u64,
         dial: u64,
@@ -144,50 +145,67 @@ mod tests {
         }
     }
 
-    fn ordered_names() -> (Name, Name) {
+    fn names_a_and_b() -> (Name, Name) {
         (Name::new("a").unwrap(), Name::new("b").unwrap())
     }
 
     #[test]
     fn simultaneous_dials_keep_same_connection_at_both_ends() {
-        let (a, b) = ordered_names();
+        let (a, b) = names_a_and_b();
         // a dialled c1 and b dialled c2. Neither had accepted a connection before.
-        let (c1_at_a, c2_at_a) = (origin(true, 7, 1, 0), origin(false, 7, 1, 0));
-        let (c1_at_b, c2_at_b) = (origin(false, 8, 1, 0), origin(true, 8, 1, 0));
-        assert_eq!(choose_connection(&a, &b, &c1_at_a, &c2_at_a), KeepConnection::Current);
-        assert_eq!(choose_connection(&a, &b, &c2_at_a, &c1_at_a), KeepConnection::New);
-        assert_eq!(choose_connection(&b, &a, &c1_at_b, &c2_at_b), KeepConnection::Current);
-        assert_eq!(choose_connection(&b, &a, &c2_at_b, &c1_at_b), KeepConnection::New);
+        let (c1_at_a, c2_at_a) =
+            (connection_origin(true, 7, 1, 0), connection_origin(false, 7, 1, 0));
+        let (c1_at_b, c2_at_b) =
+            (connection_origin(false, 8, 1, 0), connection_origin(true, 8, 1, 0));
+        assert_eq!(choose_connection(&a, &b, &c1_at_a, &c2_at_a), ConnectionToKeep::Current);
+        assert_eq!(choose_connection(&a, &b, &c2_at_a, &c1_at_a), ConnectionToKeep::New);
+        assert_eq!(choose_connection(&b, &a, &c1_at_b, &c2_at_b), ConnectionToKeep::Current);
+        assert_eq!(choose_connection(&b, &a, &c2_at_b, &c1_at_b), ConnectionToKeep::New);
     }
 
     #[test]
     fn redial_wins_if_peer_dropped_preferred_connection() {
-        let (a, b) = ordered_names();
-        let current = origin(true, 7, 3, 0);
+        let (a, b) = names_a_and_b();
+        let current = connection_origin(true, 7, 3, 0);
         assert_eq!(
-            choose_connection(&a, &b, &current, &origin(false, 7, 2, 3)),
-            KeepConnection::New
+            choose_connection(&a, &b, &current, &connection_origin(false, 7, 2, 3)),
+            ConnectionToKeep::New
         );
         assert_eq!(
-            choose_connection(&a, &b, &current, &origin(false, 7, 2, 2)),
-            KeepConnection::Current
+            choose_connection(&a, &b, &current, &connection_origin(false, 7, 2, 2)),
+            ConnectionToKeep::Current
         );
     }
 
     #[test]
     fn restarted_peer_or_later_dial_wins() {
-        let (a, b) = ordered_names();
+        let (a, b) = names_a_and_b();
         assert_eq!(
-            choose_connection(&a, &b, &origin(true, 7, 3, 0), &origin(false, 9, 1, 0)),
-            KeepConnection::New
+            choose_connection(
+                &a,
+                &b,
+                &connection_origin(true, 7, 3, 0),
+                &connection_origin(false, 9, 1, 0)
+            ),
+            ConnectionToKeep::New
         );
         assert_eq!(
-            choose_connection(&a, &b, &origin(false, 7, 3, 0), &origin(false, 7, 4, 0)),
-            KeepConnection::New
+            choose_connection(
+                &a,
+                &b,
+                &connection_origin(false, 7, 3, 0),
+                &connection_origin(false, 7, 4, 0)
+            ),
+            ConnectionToKeep::New
         );
         assert_eq!(
-            choose_connection(&a, &b, &origin(false, 7, 4, 0), &origin(false, 7, 3, 0)),
-            KeepConnection::Current
+            choose_connection(
+                &a,
+                &b,
+                &connection_origin(false, 7, 4, 0),
+                &connection_origin(false, 7, 3, 0)
+            ),
+            ConnectionToKeep::Current
         );
     }
 
@@ -241,7 +259,7 @@ mod tests {
                         assert!(frame.len() <= limit, "{} bytes", frame.len());
                         if received_hello.is_none() {
                             let has_magic =
-                                frame.starts_with(&MAGIC) && frame.len() >= HELLO_BODY_BYTES;
+                                frame.starts_with(&HELLO_MAGIC) && frame.len() >= HELLO_BODY_BYTES;
                             received_hello = Hello::decode(&frame);
                             assert_eq!(received_hello.is_some(), has_magic);
                             if received_hello.is_none() {

@@ -23,7 +23,7 @@ impl LivenessTracker {
     /// Returns true if sent frames have gone unanswered for `dead_after`. Any received packet
     /// counts as an answer. `sent` is the running total of frames that the peer must acknowledge,
     /// and `received` is the running total of received packets.
-    pub(super) fn check_dead(
+    pub(super) fn detect_dead_peer(
         &mut self,
         now: Instant,
         sent: u64,
@@ -60,31 +60,31 @@ mod tests {
     fn timeout_starts_at_first_unanswered_send() {
         let start = Instant::now();
         let mut tracker = LivenessTracker::default();
-        assert!(!tracker.check_dead(start, 5, 5, DEAD_AFTER));
+        assert!(!tracker.detect_dead_peer(start, 5, 5, DEAD_AFTER));
         // Nothing was sent, so no response is expected.
-        assert!(!tracker.check_dead(after_ms(start, 60_000), 5, 5, DEAD_AFTER));
+        assert!(!tracker.detect_dead_peer(after_ms(start, 60_000), 5, 5, DEAD_AFTER));
         // This send starts the timeout.
-        assert!(!tracker.check_dead(after_ms(start, 60_100), 6, 5, DEAD_AFTER));
-        assert!(!tracker.check_dead(after_ms(start, 60_599), 9, 5, DEAD_AFTER));
-        assert!(tracker.check_dead(after_ms(start, 60_600), 9, 5, DEAD_AFTER));
+        assert!(!tracker.detect_dead_peer(after_ms(start, 60_100), 6, 5, DEAD_AFTER));
+        assert!(!tracker.detect_dead_peer(after_ms(start, 60_599), 9, 5, DEAD_AFTER));
+        assert!(tracker.detect_dead_peer(after_ms(start, 60_600), 9, 5, DEAD_AFTER));
     }
 
     #[test]
     fn local_stall_does_not_count_against_peer() {
         let start = Instant::now();
         let mut tracker = LivenessTracker::default();
-        assert!(!tracker.check_dead(start, 1, 0, DEAD_AFTER));
+        assert!(!tracker.detect_dead_peer(start, 1, 0, DEAD_AFTER));
         tracker.discount_local_stall(Duration::from_mins(1));
-        assert!(!tracker.check_dead(after_ms(start, 60_400), 2, 0, DEAD_AFTER));
-        assert!(tracker.check_dead(after_ms(start, 60_500), 2, 0, DEAD_AFTER));
+        assert!(!tracker.detect_dead_peer(after_ms(start, 60_400), 2, 0, DEAD_AFTER));
+        assert!(tracker.detect_dead_peer(after_ms(start, 60_500), 2, 0, DEAD_AFTER));
     }
 
     #[test]
     fn received_packet_resets_timeout() {
         let start = Instant::now();
         let mut tracker = LivenessTracker::default();
-        assert!(!tracker.check_dead(start, 1, 0, DEAD_AFTER));
-        assert!(!tracker.check_dead(after_ms(start, 499), 2, 1, DEAD_AFTER));
-        assert!(!tracker.check_dead(after_ms(start, 998), 2, 1, DEAD_AFTER));
+        assert!(!tracker.detect_dead_peer(start, 1, 0, DEAD_AFTER));
+        assert!(!tracker.detect_dead_peer(after_ms(start, 499), 2, 1, DEAD_AFTER));
+        assert!(!tracker.detect_dead_peer(after_ms(start, 998), 2, 1, DEAD_AFTER));
     }
 }

@@ -15,11 +15,12 @@
 //!   no `Down` comes for the old one;
 //! - a `Down` always names the connection of the last `Up`;
 //! - frames come in order and once within one connection; a frame sent before a `Down` may be lost;
-//! - a certificate that expires does not end an open connection, because the calendar must not
-//!   cause an outage. The next handshake is refused. A revocation does end the connection, at
-//!   reload;
-//! - datagrams may be lost, and are dropped here (counted) when the queue is three quarters full;
-//!   frames wait for the reader, and through flow control make the peer wait.
+//! - a certificate that expires does not end an open connection, so that expiry alone causes no
+//!   outage. The next handshake is refused. A revocation does end the connection, once the new
+//!   revocation list is loaded;
+//! - datagrams may be lost. They are also dropped, and counted, when the event queue is more than
+//!   three quarters full. Frames instead wait for the reader, and flow control then makes the peer
+//!   wait.
 
 mod accept;
 mod conn;
@@ -44,12 +45,14 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::counters::{Counters, CountersSnapshot, TenantCountersSnapshot};
-use crate::error::{DownReason, LinkError, Refusal, RefusedBy, SendError};
+use crate::error::{DisconnectReason, LinkError, Refusal, RefusedBy, SendError};
 use crate::frame::FRAME_HEADER_BYTES;
 use crate::identity::{Identity, Name, Tenant};
-use crate::join::{JoinError, PendingKey, fetch_crl, renew_certificate, validate_addresses};
+use crate::join::{
+    JoinError, KeyAwaitingCertificate, fetch_crl, renew_certificate, validate_addresses,
+};
 use crate::lease::LeaseQueryHandler;
-use crate::limits::{MAX_FRAME_BYTES, MAX_TENANTS, Settings, TenantQuota};
+use crate::limits::{MAX_FRAME_BYTES, MAX_TENANTS, QuicLinkSettings, TenantQuota};
 use crate::pki::{Ca, CertInfo};
 use crate::report::ReportProvider;
 use crate::sync::lock;
@@ -61,7 +64,7 @@ use state::LinkState;
 /// negotiates this protocol closes the connection and continues with the site's other addresses.
 pub(crate) const STANDBY_ALPN: &[u8] = b"tierce-standby/1";
 
-/// Never reused within one link.
+/// Identifies a connection. One `Link` never reuses an ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnId(pub u64);
 
@@ -84,12 +87,13 @@ pub enum LinkEvent {
         alpn: Bytes,
         remote: SocketAddr,
     },
-    /// A peer is no longer connected; if it is registered it is being dialled.
+    /// The connection to a peer has ended. If the peer was registered with `add_peer`, the link
+    /// redials it.
     Down {
         peer: Identity,
         /// Always the connection of the peer's latest `Up` event.
         conn: ConnId,
-        reason: DownReason,
+        reason: DisconnectReason,
     },
     /// Datagrams may be lost or reordered.
     Datagram { peer: Identity, bytes: Bytes },
@@ -101,12 +105,12 @@ pub enum LinkEvent {
         /// The dialled peer, or the identity in the client's certificate, if known.
         peer: Option<Identity>,
         reason: Refusal,
-        by: RefusedBy,
+        refused_by: RefusedBy,
     },
 }
 
 #[derive(Debug, Clone)]
-pub struct PeerSpec {
+pub struct PeerToDial {
     /// The server's certificate must carry exactly this identity.
     pub identity: Identity,
     /// `host:port`, in order of preference.
@@ -121,7 +125,8 @@ pub struct PeerStatus {
     pub rtt: Duration,
     pub alpn: Bytes,
     pub remote: SocketAddr,
-    /// From this connection's handshake; a later renewal is not reflected.
+    /// The certificate that the peer presented in this connection's handshake. It does not change
+    /// when the peer renews its certificate.
     pub certificate: CertInfo,
 }
 
@@ -154,7 +159,7 @@ impl Link {
     /// Fails if the settings are invalid, TLS cannot be configured, or the socket cannot be bound.
     pub fn bind(
         addr: SocketAddr,
-        settings: Settings,
+        settings: QuicLinkSettings,
     ) -> Result<(Self, mpsc::Receiver<LinkEvent>), LinkError> {
         settings.validate()?;
         Self::bind_unvalidated(addr, settings)
@@ -165,12 +170,13 @@ impl Link {
     /// # Errors
     ///
     /// Fails if the socket cannot be bound, or the credentials in `dir` cannot be loaded.
-    pub fn bind_standby(
+    pub fn bind_for_standby_node(
         addr: SocketAddr,
         dir: &Path,
         provider: ReportProvider,
     ) -> Result<Self, LinkError> {
-        let settings = Settings { alpns: vec![STANDBY_ALPN.to_vec()], ..Settings::default() };
+        let settings =
+            QuicLinkSettings { alpns: vec![STANDBY_ALPN.to_vec()], ..QuicLinkSettings::default() };
         let (link, _) = Self::bind_unvalidated(addr, settings)?;
         link.add_tenant(dir, TenantQuota::default())?;
         link.serve_reports(provider);
@@ -179,7 +185,7 @@ impl Link {
 
     fn bind_unvalidated(
         addr: SocketAddr,
-        settings: Settings,
+        settings: QuicLinkSettings,
     ) -> Result<(Self, mpsc::Receiver<LinkEvent>), LinkError> {
         let tenants = Arc::new(TenantTable::default());
         let tls = tls::server_config(&tenants, &settings.alpns)?;
@@ -192,7 +198,7 @@ impl Link {
         let inner =
             Arc::new(LinkState::new(endpoint, settings, counters, tenants, events, incarnation));
         let accept_task = tokio::spawn(accept::accept_loop(inner.clone()));
-        let liveness_task = tokio::spawn(dial::liveness_loop(inner.clone()));
+        let liveness_task = tokio::spawn(dial::close_dead_connections_loop(inner.clone()));
         lock(&inner.background_tasks)
             .extend([accept_task.abort_handle(), liveness_task.abort_handle()]);
         let guard = Arc::new(ShutdownGuard(inner.clone()));
@@ -251,8 +257,8 @@ impl Link {
         if new.local_cert.identity != old.local_cert.identity {
             let (running, found) = (old.local_cert.identity.clone(), new.local_cert.identity);
             return Err(LinkError::IdentityChanged {
-                running: Box::new(running),
-                found: Box::new(found),
+                running_identity: Box::new(running),
+                reloaded_identity: Box::new(found),
             });
         }
         let new = Arc::new(new);
@@ -278,13 +284,13 @@ impl Link {
         Ok(self.reload_tenant(tenant)?)
     }
 
-    /// Fetches the authority's revocation list from one of these addresses, and enforces it.
-    /// Returns whether the list is newer.
+    /// Fetches the authority's revocation list from one of `addresses`. If it is newer than the
+    /// stored list, enforces it and returns true.
     ///
     /// # Errors
     ///
     /// Fails if the tenant is not served, or if the CRL cannot be fetched, verified or stored.
-    pub async fn update_revocations(
+    pub async fn fetch_and_enforce_crl(
         &self,
         tenant: &Tenant,
         addresses: &[String],
@@ -305,15 +311,19 @@ impl Link {
     ///
     /// Fails if the tenant is not served, `cert` does not match `ca`, `key` and the member's
     /// identity, or the files cannot be written.
-    pub fn change_authority(
+    pub fn install_new_authority(
         &self,
         tenant: &Tenant,
-        key: PendingKey,
+        key: KeyAwaitingCertificate,
         ca: Vec<u8>,
         cert: Vec<u8>,
     ) -> Result<(), JoinError> {
         let unknown = || LinkError::UnknownTenant(tenant.clone());
-        key.install(&self.inner.tenants.get(tenant).ok_or_else(unknown)?.pki_dir, ca, cert)?;
+        key.install_with_certificate(
+            &self.inner.tenants.get(tenant).ok_or_else(unknown)?.pki_dir,
+            ca,
+            cert,
+        )?;
         self.reload_tenant(tenant)?;
         Ok(())
     }
@@ -335,7 +345,7 @@ impl Link {
 
     /// Consults only the loaded CRL. Returns false for an unknown tenant.
     pub fn is_local_certificate_revoked(&self, tenant: &Tenant) -> bool {
-        self.inner.tenants.get(tenant).is_some_and(|tls| tls.revokes(&tls.local_cert))
+        self.inner.tenants.get(tenant).is_some_and(|tls| tls.crl_revokes(&tls.local_cert))
     }
 
     /// Returns one certificate for each tenant, in no particular order.
@@ -358,18 +368,19 @@ impl Link {
 
     /// Lets invited machines fetch the encrypted set-up that `dir` holds for their invitation. Only
     /// the first call has an effect.
-    pub fn serve_invitations(&self, dir: &Path) {
+    pub fn serve_invitation_setups(&self, dir: &Path) {
         let _ = self.inner.invitations_dir.set(dir.to_owned());
     }
 
-    /// Only the first call has an effect.
+    /// Lets sites fetch the diagnostic reports that `provider` builds. Only the first call has an
+    /// effect.
     pub fn serve_reports(&self, provider: ReportProvider) {
         let _ = self.inner.report_provider.set(provider);
     }
 
     /// Only nodes of this member's own site may query. Only the first call has an effect.
     pub fn serve_lease_queries(&self, handler: LeaseQueryHandler) {
-        let _ = self.inner.lease_handler.set(handler);
+        let _ = self.inner.lease_query_handler.set(handler);
     }
 
     /// Lets the other nodes of this member's site reach the Unix socket `socket`. Only the first
@@ -380,14 +391,14 @@ impl Link {
 }
 
 impl Link {
-    /// Dials a peer from now on, and again whenever it is lost. Registering again replaces the
-    /// addresses; a connection that is up stays.
+    /// Dials the peer, and redials it whenever the connection is lost. Adding the same peer again
+    /// replaces its addresses, but keeps an open connection.
     ///
     /// # Errors
     ///
     /// Fails if the tenant is unknown or at its connection quota, the peer has the local name or
     /// invalid addresses, or the link is shutting down.
-    pub fn add_peer(&self, spec: PeerSpec) -> Result<(), LinkError> {
+    pub fn add_peer(&self, spec: PeerToDial) -> Result<(), LinkError> {
         let invalid = |reason| LinkError::InvalidPeer { peer: spec.identity.clone(), reason };
         let tenant = &spec.identity.tenant;
         let tls = self.inner.tenants.get(tenant);
@@ -469,7 +480,7 @@ impl Link {
         }
         let conn = self.inner.connection_to(tenant, name).ok_or(SendError::NotConnected)?;
         let cost = len + FRAME_HEADER_BYTES;
-        let already_queued = conn.queued_bytes.fetch_add(cost, Ordering::Relaxed);
+        let already_queued = conn.queued_frame_bytes.fetch_add(cost, Ordering::Relaxed);
         let sent = if already_queued + cost > self.inner.settings.frame_queue_bytes {
             Err(SendError::QueueFull)
         } else {
@@ -479,7 +490,7 @@ impl Link {
             })
         };
         if sent.is_err() {
-            conn.queued_bytes.fetch_sub(cost, Ordering::Relaxed);
+            conn.queued_frame_bytes.fetch_sub(cost, Ordering::Relaxed);
         }
         sent
     }

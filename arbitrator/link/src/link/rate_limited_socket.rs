@@ -2,8 +2,8 @@
 //!
 //! A tenant's quota applies only after decryption, so a flood would still cost one decryption per
 //! packet and delay all other connections. This socket therefore drops a connection's packets
-//! beyond [`MAX_PACKETS_PER_SECOND`] before decryption. QUIC retransmits any stream data that is
-//! lost this way.
+//! beyond `CONNECTION_PACKETS_PER_SECOND` before decryption. QUIC retransmits any stream data that
+//! is lost this way.
 
 use std::collections::HashMap;
 use std::io::{self, IoSliceMut};
@@ -17,7 +17,9 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
 use crate::counters::Counters;
-use crate::limits::{MAX_PACKETS_PER_SECOND, MAX_TRACKED_SENDERS, PACKET_BURST};
+use crate::limits::{
+    CONNECTION_PACKET_BURST, CONNECTION_PACKETS_PER_SECOND, MAX_RATE_LIMITED_SENDERS,
+};
 use crate::sync::lock;
 use crate::token_bucket::TokenBucket;
 
@@ -59,7 +61,7 @@ impl RateLimitedSocket {
 impl PacketLimiter {
     /// Admits either all of the packets or none.
     fn admit_packets(&mut self, now: Instant, from: SenderKey, packets: u32) -> bool {
-        if self.buckets.len() >= MAX_TRACKED_SENDERS && !self.buckets.contains_key(&from) {
+        if self.buckets.len() >= MAX_RATE_LIMITED_SENDERS && !self.buckets.contains_key(&from) {
             if now.saturating_duration_since(self.pruned_at) < Duration::from_secs(1) {
                 // The table is full and was pruned recently. Admit the sender untracked: with this
                 // many senders, each has a small share of the traffic.
@@ -68,7 +70,8 @@ impl PacketLimiter {
             self.pruned_at = now;
             self.buckets.retain(|_, bucket| !bucket.is_full(now));
         }
-        let new_bucket = || TokenBucket::new(now, MAX_PACKETS_PER_SECOND, PACKET_BURST);
+        let new_bucket =
+            || TokenBucket::new(now, CONNECTION_PACKETS_PER_SECOND, CONNECTION_PACKET_BURST);
         self.buckets.entry(from).or_insert_with(new_bucket).try_take_many(now, packets).is_ok()
     }
 }
@@ -135,7 +138,7 @@ mod tests {
         let [flooder, bystander] =
             [1, 2].map(|id| sender_key(from, &[0x40, id, 0, 0, 0, 0, 0, 0, 0, 99]));
         let admitted = (0..100_000).filter(|_| limiter.admit_packets(start, flooder, 1)).count();
-        assert_eq!(admitted, PACKET_BURST as usize);
+        assert_eq!(admitted, CONNECTION_PACKET_BURST as usize);
         assert!(limiter.admit_packets(start, bystander, 64));
         assert!(limiter.admit_packets(start, sender_key(from, &[0xc0, 1]), 1), "a handshake");
     }
@@ -148,11 +151,15 @@ mod tests {
             addr: SocketAddr::from(([10, 0, (n >> 8) as u8, n as u8], 1)),
             connection_id: [0; 8],
         };
-        assert!((0..2 * MAX_TRACKED_SENDERS).all(|n| limiter.admit_packets(start, from(n), 1)));
-        assert_eq!(limiter.buckets.len(), MAX_TRACKED_SENDERS);
+        assert!((0..2 * MAX_RATE_LIMITED_SENDERS).all(|n| limiter.admit_packets(
+            start,
+            from(n),
+            1
+        )));
+        assert_eq!(limiter.buckets.len(), MAX_RATE_LIMITED_SENDERS);
         assert!(limiter.admit_packets(
             start + Duration::from_secs(2),
-            from(2 * MAX_TRACKED_SENDERS),
+            from(2 * MAX_RATE_LIMITED_SENDERS),
             1
         ));
         assert_eq!(limiter.buckets.len(), 1);

@@ -18,17 +18,17 @@ use tokio::task::AbortHandle;
 use super::accept::peer_certificate_der;
 use super::conn::PeerConnection;
 use super::hello::{
-    AcceptedDial, DialSeq, Hello, IncarnationId, KeepConnection, choose_connection,
+    AcceptedDial, ConnectionToKeep, DialSeq, Hello, IncarnationId, choose_connection,
 };
 use super::{ConnId, LinkEvent, transport};
 use crate::counters::Counters;
-use crate::error::{DownReason, Refusal};
+use crate::error::{DisconnectReason, Refusal};
 use crate::identity::{Identity, Name, Tenant};
-use crate::join::server::JoinQueue;
+use crate::join::server::JoinConnectionLimiter;
 use crate::lease::LeaseQueryHandler;
 use crate::limits::{
-    MAX_CONCURRENT_DIALS, MAX_CONCURRENT_REPORTS, MAX_CONCURRENT_VERDICTS,
-    MAX_FOLLOWER_CONNECTIONS, Settings,
+    MAX_CONCURRENT_DIALS, MAX_CONCURRENT_REPORTS, MAX_CONCURRENT_VERDICT_REQUESTS,
+    MAX_FOLLOWER_CONNECTIONS, QuicLinkSettings,
 };
 use crate::pki::{Ca, is_signed_by};
 use crate::report::ReportProvider;
@@ -38,29 +38,30 @@ use crate::verdict::TieBreaker;
 
 pub(super) struct LinkState {
     pub(super) endpoint: quinn::Endpoint,
-    pub(super) settings: Settings,
+    pub(super) settings: QuicLinkSettings,
     pub(super) tenants: Arc<TenantTable>,
-    pub(super) events: mpsc::Sender<LinkEvent>,
+    pub(super) event_tx: mpsc::Sender<LinkEvent>,
     pub(super) counters: Arc<Counters>,
     pub(super) incarnation: IncarnationId,
     pub(super) authorities: Mutex<HashMap<Tenant, Arc<Ca>>>,
     /// Members that the ledger of each tenant has removed.
     pub(super) removed_members: Mutex<HashMap<Tenant, Vec<Name>>>,
-    /// Separate from `renewal_queue`, so that unauthenticated clients cannot block renewals.
-    pub(super) join_queue: JoinQueue,
-    pub(super) renewal_queue: JoinQueue,
+    /// Separate from `certificate_renewal_queue`, so that unauthenticated clients cannot block
+    /// renewals.
+    pub(super) join_queue: JoinConnectionLimiter,
+    pub(super) certificate_renewal_queue: JoinConnectionLimiter,
     pub(super) tie_breaker: Mutex<TieBreaker>,
-    pub(super) verdict_permits: Semaphore,
+    pub(super) verdict_request_permits: Semaphore,
     pub(super) report_provider: OnceLock<ReportProvider>,
     pub(super) report_permits: Semaphore,
-    pub(super) lease_handler: OnceLock<LeaseQueryHandler>,
+    pub(super) lease_query_handler: OnceLock<LeaseQueryHandler>,
     /// The control socket that the other nodes of this site may use.
     pub(super) relay_socket_path: OnceLock<std::path::PathBuf>,
     pub(super) invitations_dir: OnceLock<std::path::PathBuf>,
-    pub(super) follower_permits: Semaphore,
+    pub(super) follower_connection_permits: Semaphore,
     pub(super) dial_permits: Semaphore,
     pub(super) open_handshakes: Arc<AtomicUsize>,
-    pub(super) dial_transport: Arc<TransportConfig>,
+    pub(super) dialler_transport_config: Arc<TransportConfig>,
     pub(super) background_tasks: Mutex<Vec<AbortHandle>>,
     /// The runtime in which the link was bound. Dialling tasks are spawned on it, so that any
     /// thread can add a peer.
@@ -75,8 +76,8 @@ struct PeerEntry {
     identity: Identity,
     dialler: Option<AbortHandle>,
     connection: Option<Arc<PeerConnection>>,
-    last_dial: DialSeq,
-    last_accepted: AcceptedDial,
+    last_dial_seq: DialSeq,
+    last_accepted_dial: AcceptedDial,
     connection_changed: Arc<Notify>,
 }
 
@@ -86,13 +87,16 @@ impl PeerEntry {
             identity,
             dialler: None,
             connection: None,
-            last_dial: DialSeq(0),
-            last_accepted: AcceptedDial { incarnation: IncarnationId(0), dial_seq: DialSeq(0) },
+            last_dial_seq: DialSeq(0),
+            last_accepted_dial: AcceptedDial {
+                incarnation: IncarnationId(0),
+                dial_seq: DialSeq(0),
+            },
             connection_changed: Arc::new(Notify::new()),
         }
     }
 
-    fn close(self, reason: DownReason, refusal: Refusal) {
+    fn close(self, reason: DisconnectReason, refusal: Refusal) {
         if let Some(dialler) = self.dialler {
             dialler.abort();
         }
@@ -105,7 +109,7 @@ impl PeerEntry {
 impl LinkState {
     pub(super) fn new(
         endpoint: quinn::Endpoint,
-        settings: Settings,
+        settings: QuicLinkSettings,
         counters: Arc<Counters>,
         tenants: Arc<TenantTable>,
         events: mpsc::Sender<LinkEvent>,
@@ -113,25 +117,25 @@ impl LinkState {
     ) -> Self {
         Self {
             endpoint,
-            dial_transport: transport::transport_config(&settings, true),
+            dialler_transport_config: transport::transport_config(&settings, true),
             settings,
             tenants,
-            events,
+            event_tx: events,
             counters,
-            // Zero means "none" in a hello.
+            // Avoid zero, because a hello uses it to mean "no incarnation".
             incarnation: IncarnationId(u64::from_be_bytes(incarnation).max(1)),
             authorities: Mutex::default(),
             removed_members: Mutex::default(),
-            join_queue: JoinQueue::default(),
-            renewal_queue: JoinQueue::default(),
+            join_queue: JoinConnectionLimiter::default(),
+            certificate_renewal_queue: JoinConnectionLimiter::default(),
             tie_breaker: Mutex::new(TieBreaker::new(Instant::now())),
-            verdict_permits: Semaphore::new(MAX_CONCURRENT_VERDICTS),
+            verdict_request_permits: Semaphore::new(MAX_CONCURRENT_VERDICT_REQUESTS),
             report_provider: OnceLock::new(),
             report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
-            lease_handler: OnceLock::new(),
+            lease_query_handler: OnceLock::new(),
             relay_socket_path: OnceLock::new(),
             invitations_dir: OnceLock::new(),
-            follower_permits: Semaphore::new(MAX_FOLLOWER_CONNECTIONS),
+            follower_connection_permits: Semaphore::new(MAX_FOLLOWER_CONNECTIONS),
             dial_permits: Semaphore::new(MAX_CONCURRENT_DIALS),
             open_handshakes: Arc::default(),
             background_tasks: Mutex::default(),
@@ -148,7 +152,7 @@ impl LinkState {
 
     /// Never waits: the event is dropped and counted if the queue is nearly full.
     pub(super) fn emit_refusal(&self, event: LinkEvent) {
-        if self.is_event_queue_nearly_full() || self.events.try_send(event).is_err() {
+        if self.is_event_queue_nearly_full() || self.event_tx.try_send(event).is_err() {
             Counters::increment(&self.counters.refusals_unreported);
         }
     }
@@ -156,7 +160,7 @@ impl LinkState {
     /// The last quarter of the queue is reserved for frames and `Up`/`Down` events, which must not
     /// be lost.
     pub(super) fn is_event_queue_nearly_full(&self) -> bool {
-        self.events.capacity() * 4 < self.events.max_capacity()
+        self.event_tx.capacity() * 4 < self.event_tx.max_capacity()
     }
 }
 
@@ -168,14 +172,14 @@ impl LinkState {
         local_name: &Name,
         conn: &Arc<PeerConnection>,
     ) -> Result<(), Refusal> {
-        let event_permit = self.events.reserve().await.map_err(|_| Refusal::Shutdown)?;
+        let event_permit = self.event_tx.reserve().await.map_err(|_| Refusal::Shutdown)?;
         let peer = &conn.peer_cert.identity;
         let mut peers = lock(&self.peers);
         // Check revocation again, because the CRL may have changed since the handshake.
         // `close_revoked_connections` also locks `peers`, so it cannot miss a connection that
         // passes this check.
         let tenant_tls = self.tenants.get(&peer.tenant).ok_or(Refusal::UnknownTenant)?;
-        if tenant_tls.revokes(&conn.peer_cert) {
+        if tenant_tls.crl_revokes(&conn.peer_cert) {
             return Err(Refusal::Revoked);
         }
         if self.is_stopped.load(Ordering::Relaxed) {
@@ -192,12 +196,12 @@ impl LinkState {
         }
         if let Some(current) = &entry.connection
             && choose_connection(local_name, &peer.name, &current.origin, &conn.origin)
-                == KeepConnection::Current
+                == ConnectionToKeep::Current
         {
             return Err(Refusal::DuplicateConnection);
         }
         if !conn.origin.dialled_locally {
-            entry.last_accepted = AcceptedDial {
+            entry.last_accepted_dial = AcceptedDial {
                 incarnation: conn.origin.peer_incarnation,
                 dial_seq: conn.origin.dial_seq,
             };
@@ -206,10 +210,14 @@ impl LinkState {
             // When both sides dial at once, the peer uses the old connection until it gets our
             // hello on the new one. Delay the close in that case, so that the peer is never without
             // a connection.
-            let crossed = !conn.origin.dialled_locally
+            let both_sides_dialled = !conn.origin.dialled_locally
                 && old.origin.dialled_locally
                 && old.origin.peer_incarnation == conn.origin.peer_incarnation;
-            old.close_superseded(if crossed { self.settings.dial_timeout } else { Duration::ZERO });
+            old.close_superseded(if both_sides_dialled {
+                self.settings.dial_timeout
+            } else {
+                Duration::ZERO
+            });
         }
         entry.connection_changed.notify_one();
         Counters::increment(&self.counters.connections_up);
@@ -225,9 +233,13 @@ impl LinkState {
 
     /// Removes a closed connection and emits `Down`. Does nothing if the connection has been
     /// replaced.
-    pub(super) async fn release_connection(&self, conn: &PeerConnection, reason: DownReason) {
+    pub(super) async fn remove_closed_connection(
+        &self,
+        conn: &PeerConnection,
+        reason: DisconnectReason,
+    ) {
         // The table must be updated even if the event receiver is gone.
-        let event_permit = self.events.reserve().await.ok();
+        let event_permit = self.event_tx.reserve().await.ok();
         let peer = &conn.peer_cert.identity;
         let mut peers = lock(&self.peers);
         let Some(tenant) = peers.get_mut(&peer.tenant) else { return };
@@ -268,8 +280,8 @@ impl LinkState {
 }
 
 impl LinkState {
-    /// `spawn` starts the dialler. Its argument is notified whenever the peer connects or
-    /// disconnects.
+    /// Replaces the peer's dialling task with the one that `spawn` starts. The `Notify` passed to
+    /// `spawn` fires whenever the peer connects or disconnects.
     pub(super) fn register_dialler(
         &self,
         identity: &Identity,
@@ -289,7 +301,7 @@ impl LinkState {
         if entry.identity != *identity {
             // The same name with another role is a different member.
             let old = std::mem::replace(entry, PeerEntry::new(identity.clone()));
-            old.close(DownReason::Removed, Refusal::NameMismatch);
+            old.close(DisconnectReason::Removed, Refusal::NameMismatch);
         }
         if let Some(old) = entry.dialler.take() {
             old.abort();
@@ -300,8 +312,8 @@ impl LinkState {
         Ok(())
     }
 
-    /// Fails if the peer has connected meanwhile, because a hello declares that all connections
-    /// accepted earlier have been dropped.
+    /// Builds the hello for a new dial. Fails if the peer has connected meanwhile, because the peer
+    /// would take this hello to mean that its connection has been dropped.
     pub(super) fn next_dial_hello(&self, peer: &Identity) -> Result<Hello, Refusal> {
         let mut peers = lock(&self.peers);
         let entry = peers.get_mut(&peer.tenant).and_then(|entries| entries.get_mut(&peer.name));
@@ -309,21 +321,22 @@ impl LinkState {
         if entry.connection.is_some() {
             return Err(Refusal::DuplicateConnection);
         }
-        entry.last_dial = DialSeq(entry.last_dial.0 + 1);
+        entry.last_dial_seq = DialSeq(entry.last_dial_seq.0 + 1);
         Ok(Hello {
             incarnation: self.incarnation,
-            dial_seq: entry.last_dial,
-            last_accepted: entry.last_accepted,
+            dial_seq: entry.last_dial_seq,
+            last_accepted: entry.last_accepted_dial,
         })
     }
 }
 
 impl LinkState {
     pub(super) fn disconnect_tenant(&self, tenant: &Tenant) {
-        // Connected entries stay until `release_connection` removes them and emits `Down`.
+        // Connected entries stay until `remove_closed_connection` removes them and emits `Down`.
         let mut peers = lock(&self.peers);
         let Some(entries) = peers.get_mut(tenant) else { return };
-        entries.retain(|_, entry| entry.disconnect(DownReason::Removed, Refusal::UnknownTenant));
+        entries
+            .retain(|_, entry| entry.disconnect(DisconnectReason::Removed, Refusal::UnknownTenant));
         if entries.is_empty() {
             peers.remove(tenant);
         }
@@ -334,7 +347,7 @@ impl LinkState {
         let Some(entries) = peers.get_mut(tenant) else { return };
         if entries
             .get_mut(name)
-            .is_some_and(|s| !s.disconnect(DownReason::Removed, Refusal::Shutdown))
+            .is_some_and(|s| !s.disconnect(DisconnectReason::Removed, Refusal::Shutdown))
         {
             entries.remove(name);
         }
@@ -347,8 +360,8 @@ impl LinkState {
         let peers = lock(&self.peers);
         let Some(entries) = peers.get(&tls.local_cert.identity.tenant) else { return };
         for conn in entries.values().filter_map(|entry| entry.connection.as_ref()) {
-            if tls.revokes(&conn.peer_cert) {
-                conn.close(DownReason::Revoked, Refusal::Revoked);
+            if tls.crl_revokes(&conn.peer_cert) {
+                conn.close(DisconnectReason::Revoked, Refusal::Revoked);
             }
         }
     }
@@ -358,8 +371,10 @@ impl LinkState {
         let peers = lock(&self.peers);
         let entries = peers.get(tenant).into_iter().flat_map(HashMap::values);
         for conn in entries.filter_map(|entry| entry.connection.as_ref()) {
-            if !peer_certificate_der(&conn.quic).is_some_and(|cert| is_signed_by(&cert, &tls.ca)) {
-                conn.close(DownReason::Removed, Refusal::WrongCa);
+            if !peer_certificate_der(&conn.quic)
+                .is_some_and(|cert| is_signed_by(&cert, &tls.ca_cert))
+            {
+                conn.close(DisconnectReason::Removed, Refusal::WrongCa);
             }
         }
     }
@@ -373,7 +388,7 @@ impl LinkState {
         }
         let mut peers = lock(&self.peers);
         for entry in peers.values_mut().flat_map(HashMap::values_mut) {
-            entry.disconnect(DownReason::Shutdown, Refusal::Shutdown);
+            entry.disconnect(DisconnectReason::Shutdown, Refusal::Shutdown);
         }
         drop(peers);
         // Stop answering handshakes first, because a closing endpoint refuses clients as if it had
@@ -385,9 +400,9 @@ impl LinkState {
 }
 
 impl PeerEntry {
-    /// Closes the connection and aborts the dialler. Returns true if there is a connection, in
-    /// which case the caller must keep the entry for `release_connection`.
-    fn disconnect(&mut self, reason: DownReason, refusal: Refusal) -> bool {
+    /// Closes the connection and aborts the dialler. Returns true if there was a connection. The
+    /// caller must then keep the entry, so that `remove_closed_connection` can emit `Down`.
+    fn disconnect(&mut self, reason: DisconnectReason, refusal: Refusal) -> bool {
         if let Some(dialler) = self.dialler.take() {
             dialler.abort();
         }

@@ -11,12 +11,15 @@ use super::rate_limited_socket::RateLimitedSocket;
 use crate::counters::Counters;
 use crate::error::LinkError;
 use crate::limits::{
-    CONNECTION_RECEIVE_WINDOW, DATAGRAM_BUFFER_BYTES, INCOMING_BUFFER_BYTES,
-    INCOMING_BUFFER_TOTAL_BYTES, MAX_OPEN_HANDSHAKES, SEND_WINDOW, SOCKET_BUFFER_BYTES,
-    STREAM_RECEIVE_WINDOW, Settings,
+    CONNECTION_RECEIVE_WINDOW, DATAGRAM_BUFFER_BYTES, MAX_OPEN_HANDSHAKES, PRE_ACCEPT_BUFFER_BYTES,
+    PRE_ACCEPT_BUFFER_TOTAL_BYTES, QuicLinkSettings, SEND_WINDOW, SOCKET_BUFFER_BYTES,
+    STREAM_RECEIVE_WINDOW,
 };
 
-pub(super) fn transport_config(settings: &Settings, is_dialler: bool) -> Arc<TransportConfig> {
+pub(super) fn transport_config(
+    settings: &QuicLinkSettings,
+    is_dialler: bool,
+) -> Arc<TransportConfig> {
     let mut config = TransportConfig::default();
     config
         .max_concurrent_uni_streams(VarInt::from_u32(1))
@@ -40,7 +43,7 @@ pub(super) fn transport_config(settings: &Settings, is_dialler: bool) -> Arc<Tra
 
 pub(super) fn server_config(
     tls: rustls::ServerConfig,
-    settings: &Settings,
+    settings: &QuicLinkSettings,
 ) -> Result<quinn::ServerConfig, LinkError> {
     let crypto = QuicServerConfig::try_from(tls).map_err(|e| LinkError::Tls(e.to_string()))?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
@@ -48,8 +51,8 @@ pub(super) fn server_config(
         .transport_config(transport_config(settings, false))
         .migration(false)
         .max_incoming(MAX_OPEN_HANDSHAKES)
-        .incoming_buffer_size(INCOMING_BUFFER_BYTES)
-        .incoming_buffer_size_total(INCOMING_BUFFER_TOTAL_BYTES);
+        .incoming_buffer_size(PRE_ACCEPT_BUFFER_BYTES)
+        .incoming_buffer_size_total(PRE_ACCEPT_BUFFER_TOTAL_BYTES);
     Ok(config)
 }
 

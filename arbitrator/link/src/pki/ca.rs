@@ -1,7 +1,8 @@
 //! The authority of one tenant: a directory with a key, a certificate, a ledger and a CRL.
 //!
-//! Every operation opens and locks the ledger, so that the CLI and a daemon that serves joins can
-//! share the directory. Operations block on disk I/O, so a daemon runs them off its main thread.
+//! Each operation that uses the ledger opens and locks it, so that the CLI and a daemon that serves
+//! joins can share the directory. Operations block on disk I/O, so a daemon runs them off its main
+//! thread.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -28,7 +29,7 @@ use super::{
     CA_FILE, CRL_FILE, CertInfo, Crl, MemberCredentials, PkiError, store_crl_if_newer,
     write_member_credentials,
 };
-use crate::error::path_context;
+use crate::error::io_error_at_path;
 use crate::files;
 use crate::identity::{Identity, Role, Tenant};
 use crate::limits::{CA_CERTIFICATE_LIFETIME, CERTIFICATE_BACKDATE, MEMBER_CERTIFICATE_LIFETIME};
@@ -42,7 +43,7 @@ pub struct Ca {
     tenant: Tenant,
     cert_der: CertificateDer<'static>,
     key: KeyPair,
-    certificate_lifetime: Duration,
+    member_certificate_lifetime: Duration,
 }
 
 impl std::fmt::Debug for Ca {
@@ -57,17 +58,16 @@ impl std::fmt::Debug for Ca {
 pub struct IssuedCredentials {
     pub cert_pem: String,
     pub key_pem: String,
-    pub info: CertInfo,
+    pub cert_info: CertInfo,
 }
 
 /// The result of a signing request. The private key stays with the member.
 #[derive(Debug, Clone)]
 pub struct CertificateGrant {
-    /// DER-encoded, like the other fields.
-    pub cert: Vec<u8>,
-    pub ca: Vec<u8>,
+    pub cert_der: Vec<u8>,
+    pub ca_cert_der: Vec<u8>,
     /// `None` if nothing was ever revoked.
-    pub crl: Option<Vec<u8>>,
+    pub crl_der: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Clone)]
@@ -116,21 +116,23 @@ impl Ca {
     /// Fails if `dir` already holds an authority or cannot be written, or if key generation or
     /// signing fails.
     pub fn init(dir: &Path, tenant: &Tenant) -> Result<Self, PkiError> {
-        files::create_private_dir(dir).map_err(path_context(dir))?;
+        files::create_private_dir(dir).map_err(io_error_at_path(dir))?;
         if dir.join(CA_FILE).exists() {
             return Err(PkiError::CaExists(dir.into()));
         }
-        let key = KeyPair::generate().map_err(PkiError::crypto_context("generating a key"))?;
-        let der = ca_params(tenant)?
+        let key = KeyPair::generate().map_err(PkiError::crypto_error_mapper("generating a key"))?;
+        let der = ca_certificate_params(tenant)?
             .self_signed(&key)
-            .map_err(PkiError::crypto_context("signing the authority's certificate"))?;
+            .map_err(PkiError::crypto_error_mapper("signing the authority's certificate"))?;
         // Write the certificate last, because its presence marks the authority as complete.
         let key_path = dir.join(CA_KEY_FILE);
         AtomicWrite::durable()
             .write(&key_path, key.serialize_pem().as_bytes())
-            .map_err(path_context(&key_path))?;
+            .map_err(io_error_at_path(&key_path))?;
         let path = dir.join(CA_FILE);
-        AtomicWrite::durable().write(&path, der.pem().as_bytes()).map_err(path_context(&path))?;
+        AtomicWrite::durable()
+            .write(&path, der.pem().as_bytes())
+            .map_err(io_error_at_path(&path))?;
         Self::open(dir)
     }
 
@@ -145,12 +147,12 @@ impl Ca {
             path: path.into(),
             reason: reason.to_owned(),
         };
-        let pem = files::read_bounded_file(&path).map_err(path_context(&path))?;
+        let pem = files::read_bounded_file(&path).map_err(io_error_at_path(&path))?;
         let der = CertificateDer::from_pem_slice(&pem)
             .map_err(|_| invalid_file(&path, "not a certificate"))?;
         let tenant = parse_ca_tenant(&der).ok_or_else(|| invalid_file(&path, "names no tenant"))?;
         let key_path = dir.join(CA_KEY_FILE);
-        let key_pem = files::read_bounded_file(&key_path).map_err(path_context(&key_path))?;
+        let key_pem = files::read_bounded_file(&key_path).map_err(io_error_at_path(&key_path))?;
         let key = std::str::from_utf8(&key_pem)
             .ok()
             .and_then(|pem| KeyPair::from_pem(pem).ok())
@@ -163,14 +165,15 @@ impl Ca {
             tenant,
             cert_der: der,
             key,
-            certificate_lifetime: MEMBER_CERTIFICATE_LIFETIME,
+            member_certificate_lifetime: MEMBER_CERTIFICATE_LIFETIME,
         })
     }
 
-    /// Applies to certificates issued through this value. The default is 90 days.
+    /// Sets the lifetime of the member certificates that this `Ca` issues. The setting is not
+    /// stored on disk. The default is 90 days.
     #[must_use]
     pub fn with_certificate_lifetime(mut self, lifetime: Duration) -> Self {
-        self.certificate_lifetime = lifetime;
+        self.member_certificate_lifetime = lifetime;
         self
     }
 
@@ -201,16 +204,16 @@ impl Ca {
         name: &crate::Name,
     ) -> Result<IssuedCredentials, PkiError> {
         let identity = Identity { tenant: self.tenant.clone(), role, name: name.clone() };
-        let mut ledger = self.open_ledger()?;
+        let mut ledger = self.open_reconciled_ledger()?;
         if let Some(owner) = ledger.find_name_conflict(&identity, unix_now()) {
             return Err(PkiError::NameTaken { owner: owner.clone() });
         }
-        let key = KeyPair::generate().map_err(PkiError::crypto_context("generating a key"))?;
+        let key = KeyPair::generate().map_err(PkiError::crypto_error_mapper("generating a key"))?;
         let (der, info) = self.sign_and_record(&mut ledger, identity, &key)?;
         Ok(IssuedCredentials {
             cert_pem: certificate_pem(&der),
             key_pem: key.serialize_pem(),
-            info,
+            cert_info: info,
         })
     }
 
@@ -234,7 +237,7 @@ impl Ca {
             &issued.key_pem,
             crl.as_deref(),
         )?;
-        Ok(issued.info)
+        Ok(issued.cert_info)
     }
 
     /// Replaces the key and the certificate in `member_dir`. The old certificate is not revoked.
@@ -244,7 +247,7 @@ impl Ca {
     /// Fails if the credentials cannot be read, issued or written, or belong to another tenant or
     /// authority.
     pub fn rotate_member_credentials(&self, member_dir: &Path) -> Result<CertInfo, PkiError> {
-        let old = MemberCredentials::load(member_dir)?.info;
+        let old = MemberCredentials::load(member_dir)?.cert_info;
         if old.identity.tenant != self.tenant {
             let (tenant, found) = (self.tenant.clone(), old.identity);
             return Err(PkiError::TenantMismatch { tenant, found });
@@ -253,7 +256,8 @@ impl Ca {
         self.issue_to_dir(old.identity.role, &old.identity.name, member_dir)
     }
 
-    /// Compares CA certificates, because two authorities can have the same tenant name.
+    /// Checks that `member_dir` holds this authority's certificate. Comparing tenant names would
+    /// not be enough, because two authorities can have the same one.
     ///
     /// # Errors
     ///
@@ -274,11 +278,15 @@ impl Ca {
         let now = SystemTime::now();
         let serial = random_serial()?;
         let not_before = now.checked_sub(CERTIFICATE_BACKDATE).unwrap_or(UNIX_EPOCH);
-        let params =
-            member_params(&identity, &serial, not_before, now + self.certificate_lifetime)?;
+        let params = member_certificate_params(
+            &identity,
+            &serial,
+            not_before,
+            now + self.member_certificate_lifetime,
+        )?;
         let der = params
             .signed_by(public_key, &self.issuer()?)
-            .map_err(PkiError::crypto_context("signing a certificate"))?
+            .map_err(PkiError::crypto_error_mapper("signing a certificate"))?
             .der()
             .to_vec();
         let info = CertInfo::from_der(&der).ok_or_else(|| PkiError::Crypto {
@@ -299,7 +307,7 @@ impl Ca {
 
     fn issuer(&self) -> Result<Issuer<'_, &KeyPair>, PkiError> {
         Issuer::from_ca_cert_der(&self.cert_der, &self.key)
-            .map_err(PkiError::crypto_context("reading the authority's certificate"))
+            .map_err(PkiError::crypto_error_mapper("reading the authority's certificate"))
     }
 }
 
@@ -320,12 +328,12 @@ impl Ca {
         validate_addresses(addresses).map_err(|e| PkiError::InvalidInvitation(e.diagnose()))?;
         let identity = Identity { tenant: self.tenant.clone(), role, name: name.clone() };
         let now = unix_now();
-        let mut ledger = self.open_ledger()?;
+        let mut ledger = self.open_reconciled_ledger()?;
         if let Some(owner) = ledger.find_name_conflict(&identity, now) {
             return Err(PkiError::NameTaken { owner: owner.clone() });
         }
         let mut secret = [0; 32];
-        rand::fill(&mut secret).map_err(PkiError::crypto_context("generating a secret"))?;
+        rand::fill(&mut secret).map_err(PkiError::crypto_error_mapper("generating a secret"))?;
         let expires = now.saturating_add(ttl.as_secs());
         ledger.append(&[CaLedgerEntry::Invited {
             at: now,
@@ -359,7 +367,7 @@ impl Ca {
             return Err(JoinRefusal::WrongTenant);
         }
         let request = parse_csr(csr)?;
-        let mut ledger = self.open_ledger().map_err(log_internal_error)?;
+        let mut ledger = self.open_reconciled_ledger().map_err(log_as_internal_refusal)?;
         let hash = secret_hash_hex(&secret.0);
         let (invited, expires) =
             find_invitation(&ledger, &hash).ok_or(JoinRefusal::UnknownSecret)?;
@@ -375,12 +383,12 @@ impl Ca {
         }
         // Mark the invitation used first. A crash then wastes it, but never yields two
         // certificates.
-        ledger.append(&[CaLedgerEntry::Used { at: now, hash }]).map_err(log_internal_error)?;
+        ledger.append(&[CaLedgerEntry::Used { at: now, hash }]).map_err(log_as_internal_refusal)?;
         let (cert, _) = self
             .sign_and_record(&mut ledger, invited, &request.public_key)
-            .map_err(log_internal_error)?;
+            .map_err(log_as_internal_refusal)?;
         drop(ledger);
-        self.build_grant(cert)
+        self.bundle_with_ca_and_crl(cert)
     }
 
     /// Signs a new key for the identity in `client_cert`, which the TLS handshake must have
@@ -399,15 +407,15 @@ impl Ca {
             return Err(JoinRefusal::WrongTenant);
         }
         let request = parse_csr(csr)?;
-        let mut ledger = self.open_ledger().map_err(log_internal_error)?;
+        let mut ledger = self.open_reconciled_ledger().map_err(log_as_internal_refusal)?;
         if ledger.is_revoked(&client_cert.serial) {
             return Err(JoinRefusal::Revoked);
         }
         let (cert, _) = self
             .sign_and_record(&mut ledger, client_cert.identity.clone(), &request.public_key)
-            .map_err(log_internal_error)?;
+            .map_err(log_as_internal_refusal)?;
         drop(ledger);
-        self.build_grant(cert)
+        self.bundle_with_ca_and_crl(cert)
     }
 
     /// The caller must have authenticated `csr` as coming from `identity`.
@@ -422,16 +430,16 @@ impl Ca {
     ) -> Result<CertificateGrant, JoinRefusal> {
         let key = parse_csr(csr)?.public_key;
         let signed = self.sign_and_record(
-            &mut self.open_ledger().map_err(log_internal_error)?,
+            &mut self.open_reconciled_ledger().map_err(log_as_internal_refusal)?,
             identity,
             &key,
         );
-        self.build_grant(signed.map_err(log_internal_error)?.0)
+        self.bundle_with_ca_and_crl(signed.map_err(log_as_internal_refusal)?.0)
     }
 
-    fn build_grant(&self, cert: Vec<u8>) -> Result<CertificateGrant, JoinRefusal> {
-        let crl = self.current_crl().map_err(log_internal_error)?;
-        Ok(CertificateGrant { cert, ca: self.cert_der.to_vec(), crl })
+    fn bundle_with_ca_and_crl(&self, cert: Vec<u8>) -> Result<CertificateGrant, JoinRefusal> {
+        let crl = self.current_crl().map_err(log_as_internal_refusal)?;
+        Ok(CertificateGrant { cert_der: cert, ca_cert_der: self.cert_der.to_vec(), crl_der: crl })
     }
 }
 
@@ -452,13 +460,14 @@ fn find_invitation(ledger: &CaLedger, hash: &str) -> Option<(Identity, u64)> {
 }
 
 fn parse_csr(csr: &[u8]) -> Result<CertificateSigningRequestParams, JoinRefusal> {
-    // The signature proves that the sender has the key; the rest of the request is not used.
+    // Parsing verifies the request's signature, which proves that the sender has the private key.
+    // Callers use only the public key.
     CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(csr))
         .map_err(|_| JoinRefusal::BadRequest)
 }
 
 #[allow(clippy::needless_pass_by_value)] // for map_err
-fn log_internal_error(error: PkiError) -> JoinRefusal {
+fn log_as_internal_refusal(error: PkiError) -> JoinRefusal {
     tracing::error!(%error, "the certificate authority cannot serve a join");
     JoinRefusal::Internal
 }
@@ -474,7 +483,7 @@ impl Ca {
     /// be updated.
     pub fn revoke(&self, target: &RevocationTarget) -> Result<usize, PkiError> {
         let now = unix_now();
-        let mut ledger = self.open_ledger()?;
+        let mut ledger = self.open_reconciled_ledger()?;
         let cancelled = match target {
             RevocationTarget::Member(name) => cancel_open_invitations(&mut ledger, name, u64::MAX)?,
             RevocationTarget::Serial(_) => 0,
@@ -521,7 +530,7 @@ impl Ca {
         name: &crate::Name,
         removed_at: SystemTime,
     ) -> Result<(), PkiError> {
-        let (removed_at, mut ledger) = (unix_seconds(removed_at), self.open_ledger()?);
+        let (removed_at, mut ledger) = (unix_seconds(removed_at), self.open_reconciled_ledger()?);
         cancel_open_invitations(&mut ledger, name, removed_at)?;
         let mut serials = Vec::new();
         for entry in &ledger.entries {
@@ -561,7 +570,7 @@ impl Ca {
         &self,
         members: &[crate::identity::Name],
     ) -> Result<(), PkiError> {
-        let (at, mut ledger) = (unix_now(), self.open_ledger()?);
+        let (at, mut ledger) = (unix_now(), self.open_reconciled_ledger()?);
         for name in members {
             cancel_open_invitations(&mut ledger, name, u64::MAX)?;
         }
@@ -589,21 +598,21 @@ impl Ca {
         Ok(self.reconcile_revocations(None)?.1.map(|crl| crl.der.to_vec()))
     }
 
-    /// Copies the CRL to a member's directory on this machine. Returns true if it replaced an older
-    /// CRL or none.
+    /// Merges the revocations in `member_dir` into the authority's CRL, and copies the result back.
+    /// Returns true if the member's CRL changed.
     ///
     /// # Errors
     ///
     /// Fails if the member trusts another authority, or if either directory cannot be read or
     /// written.
-    pub fn publish_crl(&self, member_dir: &Path) -> Result<bool, PkiError> {
+    pub fn sync_crl_with_member(&self, member_dir: &Path) -> Result<bool, PkiError> {
         self.ensure_trusted_by(member_dir)?;
         let member_crl = ignore_invalid_crl(Crl::load(&member_dir.join(CRL_FILE), &self.cert_der))?;
         let (_, crl) = self.reconcile_revocations(member_crl.as_ref())?;
         store_crl_if_newer(member_dir, &self.cert_der, crl.as_ref().map(|crl| &*crl.der))
     }
 
-    fn open_ledger(&self) -> Result<CaLedger, PkiError> {
+    fn open_reconciled_ledger(&self) -> Result<CaLedger, PkiError> {
         Ok(self.reconcile_revocations(None)?.0)
     }
 
@@ -647,8 +656,8 @@ impl Ca {
                 _ => None,
             })
             .collect();
-        // The CRL number must never decrease. The count of revocations serves, because none is ever
-        // removed. The leading byte 1 keeps the DER integer positive and of a fixed width.
+        // The CRL number must never decrease. It is the count of revocations, which only grows. The
+        // leading byte 1 keeps the DER integer positive and of a fixed width.
         let mut number = vec![1];
         number.extend_from_slice(&(revoked_certs.len() as u64).to_be_bytes());
         let crl = CertificateRevocationListParams {
@@ -660,13 +669,13 @@ impl Ca {
             key_identifier_method: KeyIdMethod::Sha256,
         }
         .signed_by(&self.issuer()?)
-        .map_err(PkiError::crypto_context("signing the revocation list"))?;
+        .map_err(PkiError::crypto_error_mapper("signing the revocation list"))?;
         let path = self.dir.join(CRL_FILE);
         AtomicWrite::durable()
             .write(&path, crl_pem(crl.der()).as_bytes())
-            .map_err(path_context(&path))?;
+            .map_err(io_error_at_path(&path))?;
         Crl::parse_and_verify(crl.der(), &self.cert_der)
-            .map_err(PkiError::crypto_context("reading back the list"))
+            .map_err(PkiError::crypto_error_mapper("reading back the list"))
     }
 
     /// Lists every certificate and invitation in the ledger, with its current state.
@@ -675,7 +684,7 @@ impl Ca {
     ///
     /// Fails if the ledger and the CRL cannot be read or reconciled.
     pub fn inventory(&self) -> Result<CaInventory, PkiError> {
-        let ledger = self.open_ledger()?;
+        let ledger = self.open_reconciled_ledger()?;
         let now = unix_now();
         let mut listing = CaInventory::default();
         for entry in &ledger.entries {
@@ -744,10 +753,10 @@ fn ignore_invalid_crl(crl: Result<Option<Crl>, PkiError>) -> Result<Option<Crl>,
 
 const CA_NAME_PREFIX: &str = "Tierce CA of ";
 
-fn ca_params(tenant: &Tenant) -> Result<CertificateParams, PkiError> {
+fn ca_certificate_params(tenant: &Tenant) -> Result<CertificateParams, PkiError> {
     let now = SystemTime::now();
     let mut params = CertificateParams::default();
-    params.distinguished_name = common_name(&format!("{CA_NAME_PREFIX}{tenant}"));
+    params.distinguished_name = subject_with_common_name(&format!("{CA_NAME_PREFIX}{tenant}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.serial_number = Some(SerialNumber::from_slice(random_serial()?.as_bytes()));
@@ -756,20 +765,21 @@ fn ca_params(tenant: &Tenant) -> Result<CertificateParams, PkiError> {
     Ok(params)
 }
 
-fn member_params(
+fn member_certificate_params(
     identity: &Identity,
     serial: &Serial,
     not_before: SystemTime,
     not_after: SystemTime,
 ) -> Result<CertificateParams, PkiError> {
-    let text = |text: String| {
-        rcgen::string::Ia5String::try_from(text).map_err(PkiError::crypto_context("writing a name"))
+    let to_ia5_string = |to_ia5_string: String| {
+        rcgen::string::Ia5String::try_from(to_ia5_string)
+            .map_err(PkiError::crypto_error_mapper("writing a name"))
     };
     let mut params = CertificateParams::default();
-    params.distinguished_name = common_name(&identity.to_string());
+    params.distinguished_name = subject_with_common_name(&identity.to_string());
     params.subject_alt_names = vec![
-        SanType::URI(text(identity.to_uri())?),
-        SanType::DnsName(text(identity.tenant.sni())?),
+        SanType::URI(to_ia5_string(identity.to_uri())?),
+        SanType::DnsName(to_ia5_string(identity.tenant.to_sni())?),
     ];
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -782,7 +792,7 @@ fn member_params(
     Ok(params)
 }
 
-fn common_name(text: &str) -> DistinguishedName {
+fn subject_with_common_name(text: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, text);
     name
@@ -803,7 +813,7 @@ fn certificate_matches_key(der: &[u8], key: &KeyPair) -> bool {
 /// strips nor adds a leading byte.
 fn random_serial() -> Result<Serial, PkiError> {
     let mut bytes = [0u8; 16];
-    rand::fill(&mut bytes).map_err(PkiError::crypto_context("generating a serial number"))?;
+    rand::fill(&mut bytes).map_err(PkiError::crypto_error_mapper("generating a serial number"))?;
     bytes[0] = bytes[0] & 0x3f | 0x40;
     Serial::from_bytes(&bytes).ok_or(PkiError::Crypto {
         operation: "generating a serial number",

@@ -138,7 +138,7 @@ impl CertInfo {
     }
 
     /// True in the last third of the lifetime, and after expiry.
-    pub fn is_expiring(&self, now: SystemTime) -> bool {
+    pub fn needs_expiry_warning(&self, now: SystemTime) -> bool {
         now >= self.expiry_warning_time()
     }
 
@@ -190,8 +190,8 @@ mod tests {
             fingerprint: Fingerprint([0; 32]),
         };
         assert_eq!(info.expiry_warning_time(), at(1_600));
-        assert!(!info.is_expiring(at(1_599)));
-        assert!(info.is_expiring(at(1_600)));
+        assert!(!info.needs_expiry_warning(at(1_599)));
+        assert!(info.needs_expiry_warning(at(1_600)));
         assert_eq!(info.remaining_lifetime(at(1_890)), Duration::from_secs(10));
         assert_eq!(info.remaining_lifetime(at(2_000)), Duration::ZERO);
     }

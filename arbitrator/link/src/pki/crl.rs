@@ -16,7 +16,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::PkiError;
 use super::cert::{CertInfo, Serial, sha256};
-use crate::error::path_context;
+use crate::error::io_error_at_path;
 use crate::files;
 use crate::identity::Name;
 use crate::limits::CERTIFICATE_BACKDATE;
@@ -54,7 +54,7 @@ impl Crl {
         let pem = match files::read_bounded_file(path) {
             Ok(pem) => pem,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(e) => return Err(path_context(path)(e)),
+            Err(e) => return Err(io_error_at_path(path)(e)),
         };
         let invalid_file =
             |reason: &str| PkiError::InvalidFile { path: path.into(), reason: reason.to_owned() };

@@ -15,7 +15,7 @@ use tierce_remedy::{Diagnose, Diagnosis, Verb, remedy};
 
 use super::Fingerprint;
 use crate::identity::Identity;
-use crate::limits::{MAX_ADDRESS_BYTES, MAX_ADDRESSES, MAX_JOIN_STRING_BYTES};
+use crate::limits::{MAX_ADDRESS_BYTES, MAX_ADDRESSES_PER_LIST, MAX_JOIN_STRING_BYTES};
 
 pub(crate) const JOIN_STRING_PREFIX: &str = "tierce1-";
 const CHECKSUM_BYTES: usize = 4;
@@ -88,14 +88,14 @@ impl JoinString {
 
 impl fmt::Display for JoinString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let record = JoinStringPayload {
+        let payload = JoinStringPayload {
             identity: self.identity.clone(),
             addresses: self.addresses.clone(),
             ca: self.ca_fingerprint,
             secret: self.secret.clone(),
             expires: self.expires_at.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs()),
         };
-        let mut bytes = postcard::to_stdvec(&record).map_err(|_| fmt::Error)?;
+        let mut bytes = postcard::to_stdvec(&payload).map_err(|_| fmt::Error)?;
         let checksum = Fingerprint::compute(&bytes);
         bytes.extend_from_slice(&checksum.0[..CHECKSUM_BYTES]);
         write!(f, "{JOIN_STRING_PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
@@ -113,27 +113,27 @@ impl FromStr for JoinString {
         }
         let bytes =
             BASE64URL_NOPAD.decode(body.as_bytes()).map_err(|_| JoinStringError::Corrupted)?;
-        let (record, checksum) =
+        let (payload, checksum) =
             bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(JoinStringError::Corrupted)?;
-        if Fingerprint::compute(record).0[..CHECKSUM_BYTES] != checksum[..] {
+        if Fingerprint::compute(payload).0[..CHECKSUM_BYTES] != checksum[..] {
             return Err(JoinStringError::Corrupted);
         }
-        let (record, rest) = postcard::take_from_bytes::<JoinStringPayload>(record)
+        let (payload, rest) = postcard::take_from_bytes::<JoinStringPayload>(payload)
             .map_err(|e| JoinStringError::InvalidContent(e.to_string()))?;
         if !rest.is_empty() {
             return Err(JoinStringError::InvalidContent("trailing bytes".into()));
         }
-        validate_addresses(&record.addresses)
+        validate_addresses(&payload.addresses)
             .map_err(|e| JoinStringError::InvalidContent(e.to_string()))?;
-        if record.expires > MAX_EXPIRY_UNIX_SECONDS {
+        if payload.expires > MAX_EXPIRY_UNIX_SECONDS {
             return Err(JoinStringError::InvalidContent("it expires after the year 9999".into()));
         }
         Ok(Self {
-            identity: record.identity,
-            addresses: record.addresses,
-            ca_fingerprint: record.ca,
-            secret: record.secret,
-            expires_at: UNIX_EPOCH + Duration::from_secs(record.expires),
+            identity: payload.identity,
+            addresses: payload.addresses,
+            ca_fingerprint: payload.ca,
+            secret: payload.secret,
+            expires_at: UNIX_EPOCH + Duration::from_secs(payload.expires),
         })
     }
 }
@@ -192,17 +192,17 @@ impl Diagnose for JoinRefusal {
 
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.diagnose())]
-pub(crate) enum AddressError {
+pub(crate) enum AddressListError {
     InvalidCount(usize),
     Malformed(String),
 }
 
-impl Diagnose for AddressError {
+impl Diagnose for AddressListError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::InvalidCount(count) => {
-                Diagnosis::new(format!("1 to {MAX_ADDRESSES} addresses are needed, not {count}"))
-            }
+            Self::InvalidCount(count) => Diagnosis::new(format!(
+                "1 to {MAX_ADDRESSES_PER_LIST} addresses are needed, not {count}"
+            )),
             Self::Malformed(text) => Diagnosis::new(format!("`{text}` is not an address"))
                 .with_remedy(remedy!("use HOST:PORT")),
         }
@@ -210,9 +210,9 @@ impl Diagnose for AddressError {
 }
 
 /// Checks only the count, the length and the `host:port` syntax; names are not resolved.
-pub(crate) fn validate_addresses(addresses: &[String]) -> Result<(), AddressError> {
-    if addresses.is_empty() || addresses.len() > MAX_ADDRESSES {
-        return Err(AddressError::InvalidCount(addresses.len()));
+pub(crate) fn validate_addresses(addresses: &[String]) -> Result<(), AddressListError> {
+    if addresses.is_empty() || addresses.len() > MAX_ADDRESSES_PER_LIST {
+        return Err(AddressListError::InvalidCount(addresses.len()));
     }
     for address in addresses {
         let well_formed = address.len() <= MAX_ADDRESS_BYTES
@@ -222,7 +222,7 @@ pub(crate) fn validate_addresses(addresses: &[String]) -> Result<(), AddressErro
             });
         if !well_formed {
             let sanitized: String = address.chars().filter(|c| !c.is_control()).take(64).collect();
-            return Err(AddressError::Malformed(sanitized));
+            return Err(AddressListError::Malformed(sanitized));
         }
     }
     Ok(())
@@ -270,7 +270,7 @@ mod tests {
             join.to_string().parse::<JoinString>(),
             Err(JoinStringError::InvalidContent(_))
         ));
-        join.addresses = vec!["a:1".into(); MAX_ADDRESSES + 1];
+        join.addresses = vec!["a:1".into(); MAX_ADDRESSES_PER_LIST + 1];
         assert!(join.to_string().parse::<JoinString>().is_err());
     }
 
@@ -283,12 +283,12 @@ mod tests {
         let records = vec![decoded[..decoded.len() - CHECKSUM_BYTES].to_vec()];
         let texts = vec![text.into_bytes()];
         bolero::check!().for_each(|bytes: &[u8]| {
-            for mut record in fuzz::raw_and_mutated(&records, bytes) {
-                let checksum = Fingerprint::compute(&record);
-                record.extend_from_slice(&checksum.0[..CHECKSUM_BYTES]);
+            for mut payload in fuzz::raw_and_mutated(&records, bytes) {
+                let checksum = Fingerprint::compute(&payload);
+                payload.extend_from_slice(&checksum.0[..CHECKSUM_BYTES]);
                 assert_round_trips_if_valid(&format!(
                     "{JOIN_STRING_PREFIX}{}",
-                    BASE64URL_NOPAD.encode(&record)
+                    BASE64URL_NOPAD.encode(&payload)
                 ));
             }
             for text in fuzz::raw_and_mutated(&texts, bytes) {
@@ -299,7 +299,7 @@ mod tests {
 
     fn assert_round_trips_if_valid(text: &str) {
         if let Ok(join) = text.parse::<JoinString>() {
-            assert!(!join.addresses.is_empty() && join.addresses.len() <= MAX_ADDRESSES);
+            assert!(!join.addresses.is_empty() && join.addresses.len() <= MAX_ADDRESSES_PER_LIST);
             assert_eq!(join.to_string().parse::<JoinString>(), Ok(join));
         }
     }

@@ -1,4 +1,5 @@
-//! The authority's records: one JSON object per line. A line counts once it is appended and synced.
+//! The authority's records: one JSON object per line. An entry takes effect once its line is
+//! appended and synced.
 //!
 //! Lines are never changed. A last line without a newline is a write that a crash interrupted. It
 //! was never acknowledged, so it is removed. A crash cannot damage any other line, so such damage
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::PkiError;
 use super::cert::Serial;
-use crate::error::path_context;
+use crate::error::io_error_at_path;
 use crate::files::ensure_regular_file;
 use crate::identity::Identity;
 use crate::limits::MAX_PKI_FILE_BYTES;
@@ -67,24 +68,24 @@ impl CaLedger {
             .create(true)
             .mode(0o600)
             .open(&path)
-            .map_err(path_context(&path))?;
-        ensure_regular_file(&file).map_err(path_context(&path))?;
-        // Waiting for the lock is acceptable, because a holder closes the file after a few disk
+            .map_err(io_error_at_path(&path))?;
+        ensure_regular_file(&file).map_err(io_error_at_path(&path))?;
+        // Waiting for the lock is acceptable, because whoever has it releases it after a few disk
         // syncs at most.
-        file.lock().map_err(path_context(&path))?;
+        file.lock().map_err(io_error_at_path(&path))?;
         let mut text = Vec::new();
         (&mut file)
             .take(MAX_PKI_FILE_BYTES + 1)
             .read_to_end(&mut text)
-            .map_err(path_context(&path))?;
+            .map_err(io_error_at_path(&path))?;
         let invalid_file = |reason: String| PkiError::InvalidFile { path: path.clone(), reason };
         if text.len() as u64 > MAX_PKI_FILE_BYTES {
             return Err(invalid_file("the ledger is larger than 16 MiB".into()));
         }
         let complete_len = text.iter().rposition(|&b| b == b'\n').map_or(0, |i| i + 1);
         if complete_len < text.len() {
-            file.set_len(complete_len as u64).map_err(path_context(&path))?;
-            file.sync_all().map_err(path_context(&path))?;
+            file.set_len(complete_len as u64).map_err(io_error_at_path(&path))?;
+            file.sync_all().map_err(io_error_at_path(&path))?;
             text.truncate(complete_len);
         }
         let mut entries = Vec::new();
@@ -104,10 +105,11 @@ impl CaLedger {
         let mut lines = Vec::new();
         for entry in new_entries {
             serde_json::to_writer(&mut lines, entry)
-                .map_err(PkiError::crypto_context("writing a ledger entry"))?;
+                .map_err(PkiError::crypto_error_mapper("writing a ledger entry"))?;
             lines.push(b'\n');
         }
-        let original_len = self.file.seek(SeekFrom::End(0)).map_err(path_context(&self.path))?;
+        let original_len =
+            self.file.seek(SeekFrom::End(0)).map_err(io_error_at_path(&self.path))?;
         if original_len + lines.len() as u64 > MAX_PKI_FILE_BYTES {
             let reason = "the ledger has reached its limit of 16 MiB".to_owned();
             return Err(PkiError::InvalidFile { path: self.path.clone(), reason });
@@ -169,14 +171,17 @@ impl CaLedger {
 mod tests {
     use super::*;
 
-    fn used_entry(hash: &str) -> CaLedgerEntry {
+    fn invitation_used_entry(hash: &str) -> CaLedgerEntry {
         CaLedgerEntry::Used { at: 1, hash: hash.into() }
     }
 
     #[test]
     fn open_truncates_torn_last_line_and_keeps_earlier_entries() {
         let dir = tempfile::tempdir().unwrap();
-        CaLedger::open(dir.path()).unwrap().append(&[used_entry("aa"), used_entry("bb")]).unwrap();
+        CaLedger::open(dir.path())
+            .unwrap()
+            .append(&[invitation_used_entry("aa"), invitation_used_entry("bb")])
+            .unwrap();
         let path = dir.path().join("ledger.jsonl");
         let original = std::fs::read(&path).unwrap();
         for torn_len in 0..60 {
@@ -194,7 +199,10 @@ mod tests {
     #[test]
     fn open_rejects_corruption_before_last_line() {
         let dir = tempfile::tempdir().unwrap();
-        CaLedger::open(dir.path()).unwrap().append(&[used_entry("aa"), used_entry("bb")]).unwrap();
+        CaLedger::open(dir.path())
+            .unwrap()
+            .append(&[invitation_used_entry("aa"), invitation_used_entry("bb")])
+            .unwrap();
         let path = dir.path().join("ledger.jsonl");
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[3] ^= 0xff;

@@ -20,15 +20,16 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::crl::{certificate_pem, crl_pem};
 use super::{CA_FILE, CERT_FILE, CRL_FILE, CertInfo, Crl, KEY_FILE, PkiError};
 use crate::crypto::crypto_provider;
-use crate::error::path_context;
+use crate::error::io_error_at_path;
 use crate::files;
 
-/// The key is known to match the certificate, and the CRL to be signed by the CA.
+/// The contents of a member's PKI directory. Loading has checked that the key matches the
+/// certificate, and that the CA signed the CRL.
 #[derive(Debug, Clone)]
 pub struct MemberCredentials {
-    pub info: CertInfo,
-    pub(crate) ca: CertificateDer<'static>,
-    pub(crate) key: Arc<CertifiedKey>,
+    pub cert_info: CertInfo,
+    pub(crate) ca_cert: CertificateDer<'static>,
+    pub(crate) certified_key: Arc<CertifiedKey>,
     pub(crate) crl: Option<Crl>,
 }
 
@@ -50,23 +51,23 @@ impl MemberCredentials {
         })?;
         let key = load_matching_key(&dir.join(KEY_FILE), &cert, &crypto_provider())?;
         let crl = Crl::load(&dir.join(CRL_FILE), &ca)?;
-        Ok(Self { info, ca, key: Arc::new(key), crl })
+        Ok(Self { cert_info: info, ca_cert: ca, certified_key: Arc::new(key), crl })
     }
 
     /// Consults only the local CRL, which may be out of date.
     pub fn is_revoked(&self) -> bool {
-        self.crl.as_ref().is_some_and(|crl| crl.revokes(&self.info))
+        self.crl.as_ref().is_some_and(|crl| crl.revokes(&self.cert_info))
     }
 
-    /// Also verifies the certificate against the CA in `dir`. Without this check, a member with
-    /// mismatched files would wait for peers for ever.
+    /// Like `load`, but also checks that the CA in `dir` signed the certificate. Without this
+    /// check, a member with mismatched files would start, but never connect to a peer.
     ///
     /// # Errors
     ///
     /// Fails like `load`, or if the CA did not sign the certificate.
-    pub fn load_verified(dir: &Path) -> Result<Self, PkiError> {
+    pub fn load_and_verify_issuer(dir: &Path) -> Result<Self, PkiError> {
         let member = Self::load(dir)?;
-        if member.key.cert.iter().all(|cert| is_signed_by(cert, &member.ca)) {
+        if member.certified_key.cert.iter().all(|cert| is_signed_by(cert, &member.ca_cert)) {
             return Ok(member);
         }
         let reason = format!("not signed by the authority in {CA_FILE}");
@@ -85,7 +86,7 @@ pub(crate) fn is_signed_by(cert: &[u8], ca: &[u8]) -> bool {
 }
 
 pub(super) fn load_certificate(path: &Path) -> Result<CertificateDer<'static>, PkiError> {
-    let pem = files::read_bounded_file(path).map_err(path_context(path))?;
+    let pem = files::read_bounded_file(path).map_err(io_error_at_path(path))?;
     CertificateDer::from_pem_slice(&pem).map_err(|_| PkiError::InvalidFile {
         path: path.into(),
         reason: "not a certificate".into(),
@@ -97,7 +98,7 @@ fn load_matching_key(
     cert: &CertificateDer<'static>,
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, PkiError> {
-    let pem = files::read_bounded_file(path).map_err(path_context(path))?;
+    let pem = files::read_bounded_file(path).map_err(io_error_at_path(path))?;
     PrivateKeyDer::pem_slice_iter(&pem)
         .filter_map(Result::ok)
         .filter_map(|der| provider.key_provider.load_private_key(der).ok())
@@ -117,16 +118,16 @@ pub(crate) fn write_member_credentials(
     key_pem: &str,
     crl_der: Option<&[u8]>,
 ) -> Result<(), PkiError> {
-    files::create_private_dir(dir).map_err(path_context(dir))?;
+    files::create_private_dir(dir).map_err(io_error_at_path(dir))?;
     let write_file = |name: &str, text: &str| {
         let path = dir.join(name);
-        AtomicWrite::durable().write(&path, text.as_bytes()).map_err(path_context(&path))
+        AtomicWrite::durable().write(&path, text.as_bytes()).map_err(io_error_at_path(&path))
     };
     write_file(CA_FILE, &certificate_pem(ca_der))?;
     // A CRL left over from another authority would make loading fail.
     let crl = dir.join(CRL_FILE);
     if matches!(Crl::load(&crl, ca_der), Err(PkiError::InvalidFile { .. })) {
-        fs::remove_file(&crl).map_err(path_context(&crl))?;
+        fs::remove_file(&crl).map_err(io_error_at_path(&crl))?;
     }
     let old_key = files::read_bounded_file(&dir.join(KEY_FILE)).unwrap_or_default();
     let both_keys = format!("{}\n{}", key_pem.trim_end(), String::from_utf8_lossy(&old_key));
@@ -175,7 +176,7 @@ pub(crate) fn store_crl_if_newer(
         Some(der) if newly_revoked || new.len() > old.len() => {
             AtomicWrite::durable()
                 .write(&path, crl_pem(der).as_bytes())
-                .map_err(path_context(&path))?;
+                .map_err(io_error_at_path(&path))?;
             Ok(true)
         }
         _ => Ok(false),

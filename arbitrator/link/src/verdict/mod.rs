@@ -1,8 +1,8 @@
 //! Decides which half of a site continues when its nodes cannot reach each other.
 //!
 //! A site with an even number of votes may split into two rings, neither with a majority. Both ask
-//! the tenant's arbitrator. It grants one ring the right to continue for [`VERDICT_LEASE`], and
-//! denies all other rings of that site until the grant expires. So a ring whose grant is not
+//! the tenant's arbitrator. It grants one ring the right to continue for `VERDICT_GRANT_DURATION`,
+//! and denies all other rings of that site until the grant expires. So a ring whose grant is not
 //! renewed stops before another starts.
 //!
 //! The arbitrator measures a grant's duration from its answer. The node measures it from before its
@@ -25,19 +25,19 @@ use crate::alpn::VERDICT_ALPN;
 use crate::identity::{Identity, Name, Role};
 use crate::limits::{MAX_VERDICT_MESSAGE_BYTES, VERDICT_TIMEOUT};
 use crate::pki::PkiError;
-use crate::request_client::{ProtocolSpec, RequestClient, RequestError};
+use crate::request_client::{RequestClient, RequestError, RequestProtocol};
 
 pub(crate) use server::serve_connection;
 pub(crate) use tie_breaker::TieBreaker;
 
-pub(crate) const VERDICT_PROTOCOL: ProtocolSpec = ProtocolSpec {
+pub(crate) const VERDICT_PROTOCOL: RequestProtocol = RequestProtocol {
     alpn: VERDICT_ALPN,
     max_response_bytes: MAX_VERDICT_MESSAGE_BYTES,
     connect_timeout: VERDICT_TIMEOUT,
     request_timeout: VERDICT_TIMEOUT,
 };
 /// After a grant or renewal, the arbitrator denies all other rings of the site for this long.
-pub const VERDICT_LEASE: Duration = Duration::from_secs(3);
+pub const VERDICT_GRANT_DURATION: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VerdictRequest {
@@ -133,8 +133,10 @@ impl VerdictClient {
             let request = VerdictRequest { ring_id: ring_id.to_owned(), is_renewal: is_renewal() };
             postcard::to_stdvec(&request).unwrap_or_default()
         };
-        let response =
-            self.client.request(&VERDICT_PROTOCOL, &self.arbitrator, address, request).await?;
+        let response = self
+            .client
+            .request_on_new_connection(&VERDICT_PROTOCOL, &self.arbitrator, address, request)
+            .await?;
         postcard::from_bytes(&response)
             .map_err(|_| RequestError::InvalidResponse("malformed response"))
     }

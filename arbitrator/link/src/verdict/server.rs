@@ -37,7 +37,7 @@ async fn serve_request(
     let (mut send, mut recv) = conn.accept_bi().await.ok()?;
     let request = recv.read_to_end(MAX_VERDICT_MESSAGE_BYTES).await.ok()?;
     let request: VerdictRequest = postcard::from_bytes(&request).ok()?;
-    let verdict = lock(tie_breaker).decide(Instant::now(), site, &request);
+    let verdict = lock(tie_breaker).grant_or_deny(Instant::now(), site, &request);
     send.write_all(&postcard::to_stdvec(&verdict).ok()?).await.ok()?;
     send.finish().ok()
 }

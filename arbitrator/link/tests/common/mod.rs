@@ -12,8 +12,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tempfile::TempDir;
 use tierce_link::{
-    Ca, Identity, Link, LinkEvent, Name, PeerSpec, Refusal, RefusedBy, Role, Settings, Tenant,
-    TenantQuota,
+    Ca, Identity, Link, LinkEvent, Name, PeerToDial, QuicLinkSettings, Refusal, RefusedBy, Role,
+    Tenant, TenantQuota,
 };
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc::Receiver;
@@ -32,7 +32,7 @@ pub fn ephemeral_loopback_addr() -> SocketAddr {
 
 /// The authority and all member directories live in one temporary directory.
 pub struct TenantFixture {
-    pub dir: TempDir,
+    pub temp_dir: TempDir,
     pub ca: Ca,
     pub tenant: Tenant,
 }
@@ -42,15 +42,15 @@ impl TenantFixture {
         let dir = tempfile::tempdir().unwrap();
         let tenant = Tenant::new(tenant).unwrap();
         let ca = Ca::init(&dir.path().join("ca"), &tenant).unwrap();
-        Self { dir, ca, tenant }
+        Self { temp_dir: dir, ca, tenant }
     }
 
     pub fn ca_dir(&self) -> PathBuf {
-        self.dir.path().join("ca")
+        self.temp_dir.path().join("ca")
     }
 
     pub fn member_dir(&self, member: &str) -> PathBuf {
-        self.dir.path().join(member)
+        self.temp_dir.path().join(member)
     }
 
     pub fn identity(&self, role: Role, member: &str) -> Identity {
@@ -65,17 +65,17 @@ impl TenantFixture {
     }
 
     pub fn start_site(&self, member: &str) -> TestMember {
-        TestMember::start(&self.issue_credentials(Role::Site, member), test_settings())
+        TestMember::start(&self.issue_credentials(Role::Site, member), test_link_settings())
     }
 
     pub fn start_arbitrator(&self, member: &str) -> TestMember {
-        TestMember::start(&self.issue_credentials(Role::Arbitrator, member), test_settings())
+        TestMember::start(&self.issue_credentials(Role::Arbitrator, member), test_link_settings())
     }
 }
 
 /// Tolerates six lost renewals, because test machines may be heavily loaded.
-pub fn test_settings() -> Settings {
-    Settings::for_renewal_period(Duration::from_millis(200), 6)
+pub fn test_link_settings() -> QuicLinkSettings {
+    QuicLinkSettings::for_renewal_period(Duration::from_millis(200), 6)
 }
 
 pub struct TestMember {
@@ -85,11 +85,11 @@ pub struct TestMember {
 }
 
 impl TestMember {
-    pub fn start(dir: &Path, settings: Settings) -> Self {
+    pub fn start(dir: &Path, settings: QuicLinkSettings) -> Self {
         Self::start_at(dir, settings, ephemeral_loopback_addr())
     }
 
-    pub fn start_at(dir: &Path, settings: Settings, addr: SocketAddr) -> Self {
+    pub fn start_at(dir: &Path, settings: QuicLinkSettings, addr: SocketAddr) -> Self {
         let (link, events) = Link::bind(addr, settings).unwrap();
         let info = link.add_tenant(dir, TenantQuota::default()).unwrap();
         Self { link, events, identity: info.identity }
@@ -101,7 +101,7 @@ impl TestMember {
 
     pub fn dial(&self, peer: &Identity, addresses: &[SocketAddr]) {
         let addresses = addresses.iter().map(ToString::to_string).collect();
-        self.link.add_peer(PeerSpec { identity: peer.clone(), addresses }).unwrap();
+        self.link.add_peer(PeerToDial { identity: peer.clone(), addresses }).unwrap();
     }
 
     /// Discards events until `select` returns a value. Panics after `EVENT_TIMEOUT`.
@@ -123,7 +123,7 @@ impl TestMember {
             .unwrap_or_else(|_| panic!("{}: no {description} in time", self.identity))
     }
 
-    pub async fn wait_for_up(&mut self, peer: &Identity) {
+    pub async fn wait_for_peer_up(&mut self, peer: &Identity) {
         self.wait_for_event("Up", |e| match e {
             LinkEvent::Up { peer: p, .. } if p == *peer => Some(()),
             _ => None,
@@ -133,7 +133,9 @@ impl TestMember {
 
     pub async fn wait_for_refusal(&mut self, reason: Refusal, by: RefusedBy) {
         self.wait_for_event(&format!("refusal {reason:?} by {by:?}"), |e| match e {
-            LinkEvent::Refused { reason: r, by: b, .. } if r == reason && b == by => Some(()),
+            LinkEvent::Refused { reason: r, refused_by: b, .. } if r == reason && b == by => {
+                Some(())
+            }
             LinkEvent::Up { peer, .. } => panic!("{peer} came up"),
             _ => None,
         })
@@ -198,7 +200,7 @@ impl KillableMember {
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             let node =
-                runtime.block_on(async { TestMember::start_at(&dir, test_settings(), addr) });
+                runtime.block_on(async { TestMember::start_at(&dir, test_link_settings(), addr) });
             started_tx.send((node.link.clone(), node.identity.clone())).unwrap();
             let _ = runtime.block_on(killed);
             // Drop the runtime first, so that no task can send the link's close frames.
@@ -215,7 +217,7 @@ impl KillableMember {
 
     pub fn dial(&self, peer: &Identity, address: SocketAddr) {
         let addresses = vec![address.to_string()];
-        self.link.add_peer(PeerSpec { identity: peer.clone(), addresses }).unwrap();
+        self.link.add_peer(PeerToDial { identity: peer.clone(), addresses }).unwrap();
     }
 
     /// Returns when the port is free again.

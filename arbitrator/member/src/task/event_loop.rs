@@ -15,10 +15,11 @@ use tokio::time::{Instant as TokioInstant, sleep_until};
 
 use super::{CLOSE_WRITE_ID, MAX_IDLE_SLEEP, MemberEvent, MemberTask, TaskInput};
 use crate::clocks;
-use crate::journal::{JournalCompletion, JournalCompletions};
+use crate::journal::{JournalCompletion, JournalCompletionReceiver};
 
-/// Verifying this many signatures blocks the shared thread for about 3 ms.
-const MAX_INLINE_SIGNATURES: usize = 64;
+/// Verifying this many signatures takes about 3 ms. A step that may verify more runs on a blocking
+/// thread, so that it does not delay the other tenants.
+const MAX_SIGNATURES_ON_SHARED_THREAD: usize = 64;
 const SIGNATURE_BYTES: usize = 64;
 /// The assumed ratio of a snapshot's decoded size to its encoded size. Decoding cannot be
 /// interrupted, so the memory budget is checked beforehand with this estimate.
@@ -31,11 +32,11 @@ enum WorkItem {
 }
 
 impl WorkItem {
-    fn is_large_frame(&self) -> bool {
+    fn may_hold_many_signatures(&self) -> bool {
         let Self::Input(TaskInput::Link(LinkEvent::Frame { bytes, .. })) = self else {
             return false;
         };
-        bytes.len() > MAX_INLINE_SIGNATURES * SIGNATURE_BYTES
+        bytes.len() > MAX_SIGNATURES_ON_SHARED_THREAD * SIGNATURE_BYTES
     }
 }
 
@@ -43,10 +44,10 @@ impl MemberTask {
     pub(crate) async fn run(
         mut self,
         mut inputs: mpsc::Receiver<TaskInput>,
-        mut completions: JournalCompletions,
+        mut completions: JournalCompletionReceiver,
     ) {
-        self.stop_if_revoked();
-        self.block_removed_members();
+        self.notify_core_if_revoked();
+        self.sync_removed_members_to_link();
         self.execute_effects();
         let mut shutdown_reply: Option<oneshot::Sender<()>> = None;
         let shares_thread = self.identity.role == Role::Arbitrator;
@@ -54,7 +55,7 @@ impl MemberTask {
         loop {
             if let Some(reason) = self.fatal_error.take() {
                 tracing::error!(tenant = %self.identity.tenant, "member stopped voting: {reason}");
-                let _ = self.events.try_send(MemberEvent::Fatal(reason));
+                let _ = self.event_tx.try_send(MemberEvent::Fatal(reason));
                 // Release the store's lock, so that the tenant can be restarted.
                 let _ = self.journal.submit_close(CLOSE_WRITE_ID);
                 break;
@@ -67,7 +68,7 @@ impl MemberTask {
                 .unwrap_or(MAX_IDLE_SLEEP)
                 .min(MAX_IDLE_SLEEP);
             let mut wake_at = TokioInstant::now() + wait;
-            if let Some(probe_at) = self.next_probe_at {
+            if let Some(probe_at) = self.next_journal_probe_at {
                 wake_at = wake_at.min(probe_at);
             }
             let work = tokio::select! {
@@ -90,8 +91,8 @@ impl MemberTask {
                 () = sleep_until(wake_at) => WorkItem::Input(TaskInput::Core(Input::Tick)),
             };
             if shares_thread
-                && (work.is_large_frame()
-                    || self.member.has_unchecked_signatures(MAX_INLINE_SIGNATURES))
+                && (work.may_hold_many_signatures()
+                    || self.member.unverified_signatures_exceed(MAX_SIGNATURES_ON_SHARED_THREAD))
             {
                 let Some(task) = run_blocking(move || {
                     account.charge_allocations(|| self.handle_work_item(work));
@@ -119,7 +120,7 @@ impl MemberTask {
             }
             self.probe_journal_if_due();
             self.execute_effects();
-            if shares_thread && self.signing_key.take_verified_flag() {
+            if shares_thread && self.signing_key.take_verify_called_flag() {
                 yield_now().await;
             }
         }
@@ -129,20 +130,21 @@ impl MemberTask {
     /// Returns false if the message carries a snapshot that would exceed the tenant's memory budget
     /// once decoded. The caller drops such a message instead of stopping the member, because the
     /// core has not yet checked that the sender is entitled to send it (R20).
-    pub(super) fn has_memory_for(&self, message: &Message) -> bool {
+    pub(super) fn fits_memory_budget(&self, message: &Message) -> bool {
         let snapshot = match message {
             Message::Ledger(LedgerMessage::SnapshotPart(part)) => part.total_bytes as usize,
             Message::Admitted { snapshot, .. } => snapshot.state.len(),
             _ => return true,
         };
         let required_bytes = snapshot.saturating_mul(SNAPSHOT_EXPANSION_FACTOR);
-        MemoryAccount::for_tenant(self.identity.tenant.as_str()).check_room_for(required_bytes)
+        MemoryAccount::for_tenant(self.identity.tenant.as_str())
+            .fits_or_count_refusal(required_bytes)
     }
 
     fn handle_work_item(&mut self, work: WorkItem) {
         match work {
             WorkItem::JournalCompletion(done) => self.handle_journal_completion(done),
-            WorkItem::Input(input) => self.handle_input(input),
+            WorkItem::Input(input) => self.dispatch_task_input(input),
         }
     }
 }

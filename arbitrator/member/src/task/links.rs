@@ -12,14 +12,14 @@ use tokio::sync::oneshot;
 
 use super::{MemberHandle, MemberTask, TaskInput};
 
-const MAX_LINKS_FRAME_BYTES: usize = 8 << 10;
+const MAX_CONNECTIVITY_REPORT_BYTES: usize = 8 << 10;
 
 /// For each peer that has reported, the members that it is connected to.
-pub type PeerLinks = BTreeMap<MemberName, Vec<MemberName>>;
+pub type PeerConnectivity = BTreeMap<MemberName, Vec<MemberName>>;
 
 impl MemberHandle {
     /// Returns the latest report of each connected peer, or nothing if the member has stopped.
-    pub async fn peer_links(&self) -> PeerLinks {
+    pub async fn peer_connectivity(&self) -> PeerConnectivity {
         let (reply, links) = oneshot::channel();
         let _ = self.input_tx.send(TaskInput::QueryLinks(reply)).await;
         links.await.unwrap_or_default()
@@ -28,7 +28,7 @@ impl MemberHandle {
 
 impl MemberTask {
     /// Only peers in the ledger's configuration are listed, and only they receive the report.
-    pub(super) fn report_links(&self) -> Option<()> {
+    pub(super) fn broadcast_connected_peers(&self) -> Option<()> {
         let (members, _) = self.member.ledger()?.configuration();
         let connected =
             self.connected_peers.iter().filter(|name| members.member_id(name).is_some());
@@ -44,13 +44,17 @@ impl MemberTask {
     }
 
     /// Returns `None` if the frame was dropped as oversized or malformed.
-    pub(super) fn handle_links_frame(&mut self, from: &MemberName, frame: &[u8]) -> Option<()> {
-        let frame = Some(frame).filter(|frame| frame.len() <= MAX_LINKS_FRAME_BYTES)?;
+    pub(super) fn store_connectivity_report(
+        &mut self,
+        from: &MemberName,
+        frame: &[u8],
+    ) -> Option<()> {
+        let frame = Some(frame).filter(|frame| frame.len() <= MAX_CONNECTIVITY_REPORT_BYTES)?;
         let names = postcard::from_bytes(frame).ok()?;
-        // Ignore a report that arrives after its connection has closed, because only the `Down`
-        // event removes reports.
+        // Ignore a report that arrives after the peer's `Down` event. That event is what removes
+        // the peer's report, so a later one would stay although the peer is gone.
         if self.connected_peers.contains(from) {
-            self.reported_links.insert(from.clone(), names);
+            self.peer_connectivity.insert(from.clone(), names);
         }
         Some(())
     }

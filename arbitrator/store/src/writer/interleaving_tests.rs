@@ -15,7 +15,8 @@ use super::*;
 use crate::ids::Owner;
 use crate::segment::{self, ScanStep, SegmentReader};
 
-/// Caller `c` uses the batch ids from `10 * c`.
+/// The number of threads that submit batches. Caller `c` numbers its batches from `10 * c`, so a
+/// batch id identifies its caller.
 const CALLER_COUNT: u64 = 2;
 const BATCHES_PER_CALLER: u64 = 4;
 /// Small, so that callers run into a full queue.
@@ -29,21 +30,24 @@ const PCT_DEPTH: usize = 3;
 /// Half of the iterations use shuttle's `RandomScheduler`, and half its `PctScheduler`. A failing
 /// schedule is printed for `shuttle::replay`.
 fn explore_schedules(iterations: usize, scenario: impl Fn() + Clone + Send + Sync + 'static) {
-    fn run(scheduler: impl Scheduler + 'static, scenario: impl Fn() + Send + Sync + 'static) {
+    fn run_with_scheduler(
+        scheduler: impl Scheduler + 'static,
+        scenario: impl Fn() + Send + Sync + 'static,
+    ) {
         let mut config = Config::new();
         config.stack_size = STACK_BYTES;
         config.silence_warnings = true; // shuttle warns that it treats all atomics as SeqCst
         Runner::new(scheduler, config).run(scenario);
     }
-    run(RandomScheduler::new(iterations.div_ceil(2)), scenario.clone());
-    run(PctScheduler::new(PCT_DEPTH, iterations / 2), scenario);
+    run_with_scheduler(RandomScheduler::new(iterations.div_ceil(2)), scenario.clone());
+    run_with_scheduler(PctScheduler::new(PCT_DEPTH, iterations / 2), scenario);
 }
 
 fn test_owner() -> Owner {
     Owner { tenant: "acme".to_owned(), member: "north".to_owned() }
 }
 
-type CompletionLog = Arc<StdMutex<Vec<Completion>>>;
+type CompletionLog = Arc<StdMutex<Vec<WriteCompletion>>>;
 
 struct Fixture {
     dir: tempfile::TempDir,
@@ -61,11 +65,11 @@ impl Fixture {
         Fixture { dir, completions: Arc::default() }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    fn store_dir(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn spawn_writer(&self, mut inspect: impl FnMut(&Completion) + Send + 'static) -> Writer {
+    fn spawn_writer(&self, mut inspect: impl FnMut(&WriteCompletion) + Send + 'static) -> Writer {
         let completions = Arc::clone(&self.completions);
         let writer = Writer::spawn(QUEUE_CAPACITY, move |completion| {
             inspect(&completion);
@@ -74,7 +78,7 @@ impl Fixture {
         writer.unwrap()
     }
 
-    fn take_completions(&self) -> Vec<Completion> {
+    fn take_completions(&self) -> Vec<WriteCompletion> {
         std::mem::take(&mut self.completions.lock().unwrap())
     }
 }
@@ -89,7 +93,8 @@ fn batch_id_of(record: &OwnedRecord) -> u64 {
     u64::from_le_bytes(record.payload[..8].try_into().unwrap())
 }
 
-/// Also asserts that a full queue returns all the records.
+/// Submits batch `id`, retrying while the queue is full. Asserts that each rejection hands all the
+/// records back.
 fn submit_with_retry(writer: &Writer, key: StoreKey, id: u64) {
     let mut records = build_batch(id);
     loop {
@@ -106,7 +111,7 @@ fn submit_with_retry(writer: &Writer, key: StoreKey, id: u64) {
 }
 
 fn read_live_segment(dir: &Path, store: &crate::ids::StoreUuid) -> Vec<OwnedRecord> {
-    let live = *segment::list(dir).unwrap().last().unwrap();
+    let live = *segment::list_segment_numbers(dir).unwrap().last().unwrap();
     let (_, mut reader) = SegmentReader::open(dir, live, store).unwrap();
     let mut records = Vec::new();
     while let ScanStep::Batch(batch) = reader.read_batch().unwrap() {
@@ -116,7 +121,7 @@ fn read_live_segment(dir: &Path, store: &crate::ids::StoreUuid) -> Vec<OwnedReco
 }
 
 /// Asserts per-caller order and gapless sequence numbers. Returns the batch ids in commit order.
-fn assert_completion_order(completions: &[Completion]) -> Vec<u64> {
+fn assert_completion_order(completions: &[WriteCompletion]) -> Vec<u64> {
     let mut last = 0;
     let mut order = Vec::new();
     for completion in completions.iter().filter(|c| c.kind == WriteKind::Append) {
@@ -137,7 +142,7 @@ fn assert_completion_order(completions: &[Completion]) -> Vec<u64> {
 fn every_accepted_batch_completes_in_order_after_being_written() {
     explore_schedules(600, || {
         let fixture = &Fixture::new();
-        let path = fixture.path("store");
+        let path = fixture.store_dir("store");
         let store = Store::create(&path, &test_owner()).unwrap();
         let (dir, id) = (path.clone(), store.store_id());
         let writer = fixture.spawn_writer(move |completion| {
@@ -187,7 +192,7 @@ fn registered_store_is_usable_and_unlocked_on_close_completion() {
             for caller in 0..CALLER_COUNT {
                 s.spawn(move || {
                     // The callback finds the directory from the close command's batch id.
-                    let path = fixture.path(&caller.to_string());
+                    let path = fixture.store_dir(&caller.to_string());
                     let key = writer.register(Store::create(&path, &test_owner()).unwrap());
                     submit_with_retry(writer, key, caller * 10);
                     submit_with_retry(writer, key, caller * 10 + 1);
@@ -208,10 +213,11 @@ fn store_failure_is_permanent_and_isolated() {
     let failure_count = Arc::clone(&failures);
     explore_schedules(400, move || {
         let fixture = &Fixture::new();
-        let (path, moved_path) = (&fixture.path("bad"), &fixture.path("away"));
+        let (path, moved_path) = (&fixture.store_dir("bad"), &fixture.store_dir("away"));
         let writer = fixture.spawn_writer(|_| {});
         let bad = writer.register(Store::create(path, &test_owner()).unwrap());
-        let good = writer.register(Store::create(&fixture.path("good"), &test_owner()).unwrap());
+        let good =
+            writer.register(Store::create(&fixture.store_dir("good"), &test_owner()).unwrap());
         thread::scope(|s| {
             let writer = &writer;
             s.spawn(move || {

@@ -12,8 +12,8 @@ pub fn test_owner() -> Owner {
     Owner { tenant: "acme".to_owned(), member: "north".to_owned() }
 }
 
-/// For tests that simulate torn files and need no real disk. Falls back to the default temporary
-/// directory without `/dev/shm`.
+/// Creates a directory in `/dev/shm`, for tests that need no real disk. If `/dev/shm` is missing,
+/// uses the default temporary directory.
 pub fn tmpfs_tempdir() -> tempfile::TempDir {
     let shm = Path::new("/dev/shm");
     if shm.is_dir() { tempfile::tempdir_in(shm).unwrap() } else { tempfile::tempdir().unwrap() }
@@ -32,10 +32,11 @@ pub fn seeded_rng(test: &str) -> Random {
     Random::new(seed)
 }
 
-/// The payload is derived from the item's number, so that it can be verified after recovery.
-pub const ITEM_KIND: u8 = 1;
-/// The payload is the number of the next item.
-pub const CHECKPOINT_KIND: u8 = 2;
+/// Marks a numbered item of the test workload. Its payload is derived from its number, so that it
+/// can be verified after recovery.
+pub const ITEM_RECORD_KIND: u8 = 1;
+/// Marks a checkpoint of the test workload. Its payload is the number of the next item.
+pub const CHECKPOINT_RECORD_KIND: u8 = 2;
 
 pub fn item_record(number: u64) -> OwnedRecord {
     let mut rng = Random::new(number);
@@ -48,11 +49,11 @@ pub fn item_record(number: u64) -> OwnedRecord {
     while (payload.len() as u64) < size {
         payload.extend_from_slice(&rng.next_u64().to_le_bytes());
     }
-    OwnedRecord { kind: ITEM_KIND, payload }
+    OwnedRecord { kind: ITEM_RECORD_KIND, payload }
 }
 
 pub fn checkpoint_record(next: u64) -> OwnedRecord {
-    OwnedRecord { kind: CHECKPOINT_KIND, payload: next.to_le_bytes().to_vec() }
+    OwnedRecord { kind: CHECKPOINT_RECORD_KIND, payload: next.to_le_bytes().to_vec() }
 }
 
 fn item_number(record: &OwnedRecord) -> u64 {
@@ -61,10 +62,10 @@ fn item_number(record: &OwnedRecord) -> u64 {
 
 /// Asserts that the records are consecutive, unchanged workload items, after an optional
 /// checkpoint. Returns the number of the last item.
-pub fn check_recovered(records: &[OwnedRecord]) -> u64 {
+pub fn verify_items_and_get_last(records: &[OwnedRecord]) -> u64 {
     let mut next = 1;
     for (index, record) in records.iter().enumerate() {
-        if record.kind == CHECKPOINT_KIND {
+        if record.kind == CHECKPOINT_RECORD_KIND {
             assert_eq!(index, 0, "checkpoint record is not first");
             next = item_number(record);
         } else {
@@ -76,7 +77,7 @@ pub fn check_recovered(records: &[OwnedRecord]) -> u64 {
 }
 
 /// Checks that the replay of everything retained has no gap and ends with `last`.
-pub fn check_replay(store: &Store, last: u64) {
+pub fn assert_gapless_replay(store: &Store, last: u64) {
     let (mut expected, mut previous) = (None, None);
     for retained in store.replay_retained().unwrap() {
         let retained = retained.unwrap();
@@ -84,7 +85,7 @@ pub fn check_replay(store: &Store, last: u64) {
             assert_eq!(retained.seq, Seq(seq + 1), "a gap in the replay");
         }
         previous = Some(retained.seq);
-        assert_eq!(retained.is_checkpoint, retained.record.kind == CHECKPOINT_KIND);
+        assert_eq!(retained.is_checkpoint, retained.record.kind == CHECKPOINT_RECORD_KIND);
         let next = item_number(&retained.record);
         if let Some(expected) = expected {
             assert_eq!(next, expected);
@@ -104,7 +105,7 @@ const CHILD_DIR_ENV: &str = "TIERCE_STORE_TEST_CHILD";
 
 /// Returns the path that the parent passed to `ChildProcess::start`, or `None` in the parent. A
 /// test that spawns itself calls this first, to learn whether it is the child.
-pub fn child_dir() -> Option<PathBuf> {
+pub fn path_from_parent() -> Option<PathBuf> {
     std::env::var_os(CHILD_DIR_ENV).map(PathBuf::from)
 }
 
@@ -125,7 +126,7 @@ pub fn run_child_workload(dir: &Path) -> ! {
             std::process::exit(2);
         }
     };
-    let mut last = check_recovered(&recovered.records);
+    let mut last = verify_items_and_get_last(&recovered.records);
     report_to_parent(&format!("open {}", recovered.incarnation));
     let mut rng = Random::new(recovered.incarnation);
     loop {
@@ -157,8 +158,8 @@ pub struct ChildProcess {
 }
 
 impl ChildProcess {
-    /// Runs this test binary again, with only the test named `test`. In the child, [`child_dir`]
-    /// returns `dir`.
+    /// Runs this test binary again, with only the test named `test`. In the child,
+    /// [`path_from_parent`] returns `dir`.
     pub fn start(test: &str, dir: &Path) -> ChildProcess {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([test, "--exact", "--nocapture", "--test-threads=1"])
@@ -189,12 +190,12 @@ impl ChildProcess {
     }
 
     /// Sends SIGKILL and parses the child's output, ignoring an incomplete last line.
-    pub fn kill(mut self) -> ChildReport {
+    pub fn kill_and_read_progress(mut self) -> WorkloadProgress {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
         self.stdout.read_to_string(&mut self.output).unwrap();
         let complete_lines = self.output.rfind('\n').map_or("", |end| &self.output[..end]);
-        let mut report = ChildReport::default();
+        let mut report = WorkloadProgress::default();
         for line in complete_lines.lines() {
             match line.split_once(' ') {
                 Some(("ack", number)) => report.last_acked_item = number.parse().unwrap(),
@@ -208,7 +209,7 @@ impl ChildProcess {
 }
 
 #[derive(Debug, Default)]
-pub struct ChildReport {
+pub struct WorkloadProgress {
     /// Zero if nothing was acknowledged.
     pub last_acked_item: u64,
     /// `None` if the child did not finish opening the store.

@@ -1,4 +1,5 @@
-//! Amounts of a store's log, and the limit on a loss.
+//! Quantities of a data store's log, in bytes or transactions, and the `max-loss` limit on how much
+//! of it a takeover may lose.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,15 +19,15 @@ crate::keywords! {
 }
 
 impl Unit {
-    pub const fn amount(self, count: u64) -> Amount {
-        Amount { count, unit: self }
+    pub const fn amount(self, count: u64) -> LogAmount {
+        LogAmount { count, unit: self }
     }
 }
 
 /// A length of a store's log. Bytes are rounded up for display. `{:#}` formats without spaces, as
 /// `--accept-loss` expects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Amount {
+pub struct LogAmount {
     pub count: u64,
     pub unit: Unit,
 }
@@ -34,7 +35,7 @@ pub struct Amount {
 const SIZE_SUFFIXES: [(&str, u64); 5] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
-impl fmt::Display for Amount {
+impl fmt::Display for LogAmount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let n = self.count;
         match self.unit {
@@ -55,7 +56,7 @@ impl fmt::Display for Amount {
 #[error("`{0}` is not an amount: write a whole number with B, KiB, MiB, GiB or tx")]
 pub struct ParseAmountError(String);
 
-impl std::str::FromStr for Amount {
+impl std::str::FromStr for LogAmount {
     type Err = ParseAmountError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse_count = |suffix| text.strip_suffix(suffix)?.trim_end().parse::<u64>().ok();
@@ -73,28 +74,28 @@ impl std::str::FromStr for Amount {
 /// The most data that a takeover may lose without an operator's consent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum MaxLoss {
-    /// A length of log. Zero makes commits wait for the standbys (D6).
-    Log(Amount),
-    /// The writes of this much time, measured on the primary's clock. The `Unit` is that of the
-    /// store's offsets, in which losses are reported.
+    /// At most this much of the log may be lost. Zero makes commits wait for the standbys (D6).
+    Log(LogAmount),
+    /// At most the writes of this last period may be lost, measured on the primary's clock. The
+    /// `Unit` is that of the store's offsets, in which losses are reported.
     Time(#[serde(deserialize_with = "crate::bounded::duration")] Duration, Unit),
 }
 
 impl Default for MaxLoss {
     fn default() -> Self {
-        Self::Log(Amount::default())
+        Self::Log(LogAmount::default())
     }
 }
 
 impl MaxLoss {
     pub fn unit(self) -> Unit {
         match self {
-            Self::Log(Amount { unit, .. }) | Self::Time(_, unit) => unit,
+            Self::Log(LogAmount { unit, .. }) | Self::Time(_, unit) => unit,
         }
     }
 
     pub fn is_zero(self) -> bool {
-        matches!(self, Self::Log(Amount { count: 0, .. }))
+        matches!(self, Self::Log(LogAmount { count: 0, .. }))
     }
 }
 

@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ANY_LOSS, Amount, CopyRole, MaxLoss, Position, ReplicationState, TicketOwnership};
+use super::{ANY_LOSS, CopyRole, LogAmount, MaxLoss, Position, ReplicationState, TicketOwnership};
 use crate::ids::CopyName;
 use crate::rules;
 
@@ -48,7 +48,7 @@ crate::keywords! {
 /// The acknowledged writes that a promotion loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Loss {
-    pub amount: Amount,
+    pub amount: LogAmount,
     pub certainty: Certainty,
 }
 
@@ -75,7 +75,7 @@ pub enum PromotionBlocker {
     #[error("its copy has writes that the ledger does not know")]
     UnrelatedHistory,
     #[error("its copy has diverged by {extra_writes}, and a takeover would lose {loss}")]
-    Diverged { extra_writes: Amount, loss: Loss },
+    Diverged { extra_writes: LogAmount, loss: Loss },
     #[error("a takeover would lose {loss}, but {allowed} may be lost")]
     TooFarBehind { loss: Loss, allowed: MaxLoss },
     #[error("no copy was promoted yet, and the copy at {0} may be newer")]
@@ -98,23 +98,27 @@ impl PromotionBlocker {
 }
 
 impl ReplicationState {
-    /// Attaches this store's unit to `count`.
-    pub fn amount(&self, count: u64) -> Amount {
+    pub fn amount_in_store_unit(&self, count: u64) -> LogAmount {
         self.max_loss.unit().amount(count)
     }
 
     fn no_loss(&self) -> Loss {
-        Loss { amount: self.amount(0), certainty: Certainty::Bound }
+        Loss { amount: self.amount_in_store_unit(0), certainty: Certainty::Bound }
     }
 
-    /// The lineage of a copy, as reported. `None` without a position, and before the first
-    /// promotion.
-    pub fn lineage(&self, name: &CopyName) -> Option<Lineage> {
+    /// Compares the copy's last reported position with the primary's history. Returns `None` if it
+    /// has reported no position, or if no copy has been promoted yet.
+    pub fn reported_lineage(&self, name: &CopyName) -> Option<Lineage> {
         let report = &self.copies.get(name)?.report;
-        self.lineage_at(name, &report.system_id, report.position?)
+        self.lineage_at_position(name, &report.system_id, report.position?)
     }
 
-    fn lineage_at(&self, name: &CopyName, system_id: &str, position: Position) -> Option<Lineage> {
+    fn lineage_at_position(
+        &self,
+        name: &CopyName,
+        system_id: &str,
+        position: Position,
+    ) -> Option<Lineage> {
         let mut primary = Position { timeline: self.latest_fork()?.timeline, offset: u64::MAX };
         if system_id != self.system_id {
             return Some(Lineage::ForeignDatabase);
@@ -155,12 +159,15 @@ impl ReplicationState {
             (false, ceiling) if ceiling.enforced => (ceiling.offset, Certainty::Bound),
             (false, ceiling) => (ceiling.offset, Certainty::Estimate),
         };
-        Loss { amount: self.amount(end.max(self.max_offset).saturating_sub(offset)), certainty }
+        Loss {
+            amount: self.amount_in_store_unit(end.max(self.max_offset).saturating_sub(offset)),
+            certainty,
+        }
     }
 
     /// Returns true once the primary is demoted and this copy has reached its final position (D4).
-    pub fn has_all_writes(&self, name: &CopyName) -> bool {
-        matches!(self.lineage(name), Some(Lineage::Prefix { offset })
+    pub fn has_final_writes_of_primary(&self, name: &CopyName) -> bool {
+        matches!(self.reported_lineage(name), Some(Lineage::Prefix { offset })
             if rules::d4_has_all_writes(self.primary_demoted, offset, self.max_offset))
     }
 
@@ -172,14 +179,14 @@ impl ReplicationState {
     /// Fails if the copy has reported no position. Unless an operator has accepted the loss, also
     /// fails if the copy has diverged, is too far behind, or may not be the newest at the first
     /// promotion.
-    pub fn evaluate_takeover(
+    pub fn permitted_takeover_loss(
         &self,
         name: &CopyName,
         ownership: TicketOwnership<'_>,
     ) -> Result<Option<Loss>, PromotionBlocker> {
         let report = &self.copies.get(name).ok_or(PromotionBlocker::NoReport)?.report;
         let position = report.position.ok_or(PromotionBlocker::NotRunning(report.role))?;
-        self.check_promotion(name, &report.system_id, position, ownership)
+        self.permitted_promotion_loss(name, &report.system_id, position, ownership)
     }
 
     /// Returns the smallest loss among several copies of one site.
@@ -187,7 +194,7 @@ impl ReplicationState {
     /// # Errors
     ///
     /// If no copy may be promoted, returns the blocker with the smallest loss to accept.
-    pub fn evaluate_best_takeover<'a>(
+    pub fn smallest_permitted_takeover_loss<'a>(
         &self,
         names: impl IntoIterator<Item = &'a CopyName>,
         ownership: TicketOwnership<'_>,
@@ -196,7 +203,7 @@ impl ReplicationState {
             Ok(loss) => (0, loss.map_or(ANY_LOSS, |loss| loss.amount.count)),
             Err(blocker) => blocker.loss_to_accept().map_or((2, 0), |count| (1, count)),
         };
-        let results = names.into_iter().map(|name| self.evaluate_takeover(name, ownership));
+        let results = names.into_iter().map(|name| self.permitted_takeover_loss(name, ownership));
         results.min_by_key(cost).unwrap_or(Err(PromotionBlocker::NoReport))
     }
 
@@ -205,14 +212,14 @@ impl ReplicationState {
     ///
     /// # Errors
     ///
-    /// Fails like `evaluate_takeover`, except that a lagging copy is accepted while it is
+    /// Fails like `permitted_takeover_loss`, except that a lagging copy is accepted while it is
     /// streaming.
     pub fn check_move_target(
         &self,
         name: &CopyName,
         ownership: TicketOwnership<'_>,
     ) -> Result<(), PromotionBlocker> {
-        match self.evaluate_takeover(name, ownership) {
+        match self.permitted_takeover_loss(name, ownership) {
             Err(PromotionBlocker::TooFarBehind { .. }) | Ok(_)
                 if self.copies[name].report.streaming =>
             {
@@ -223,16 +230,16 @@ impl ReplicationState {
         }
     }
 
-    pub(super) fn check_promotion(
+    pub(super) fn permitted_promotion_loss(
         &self,
         name: &CopyName,
         system_id: &str,
         position: Position,
         ownership: TicketOwnership<'_>,
     ) -> Result<Option<Loss>, PromotionBlocker> {
-        let blocker = match self.lineage_at(name, system_id, position) {
+        let blocker = match self.lineage_at_position(name, system_id, position) {
             None => {
-                let mut copies = self.copies_at(ownership.allowed_sites).into_iter();
+                let mut copies = self.copies_at_sites(ownership.allowed_sites).into_iter();
                 match copies
                     .find(|other| other != name && self.may_be_newer(other, system_id, position))
                 {
@@ -243,10 +250,10 @@ impl ReplicationState {
             Some(Lineage::ForeignDatabase) => PromotionBlocker::ForeignDatabase,
             Some(Lineage::Unrelated) => PromotionBlocker::UnrelatedHistory,
             Some(Lineage::Diverged { shared_offset, extra_writes })
-                if rules::d8_refuses_diverged() =>
+                if rules::d8_refuses_to_promote_diverged_copy() =>
             {
                 PromotionBlocker::Diverged {
-                    extra_writes: self.amount(extra_writes),
+                    extra_writes: self.amount_in_store_unit(extra_writes),
                     loss: self.promotion_loss(name, shared_offset),
                 }
             }
@@ -259,7 +266,11 @@ impl ReplicationState {
                     self.latest_fork().is_some_and(|head| head.copy.site() == name.site());
                 let planned = self.primary_demoted
                     && (ownership.is_planned_move || is_same_site && name.node().is_some());
-                let allowed = if planned { MaxLoss::Log(self.amount(0)) } else { self.max_loss };
+                let allowed = if planned {
+                    MaxLoss::Log(self.amount_in_store_unit(0))
+                } else {
+                    self.max_loss
+                };
                 if rules::d2_loss_is_allowed(loss, allowed, offset >= self.floor) {
                     return Ok(Some(loss));
                 }
@@ -269,7 +280,7 @@ impl ReplicationState {
         let accepted = self
             .accepted_loss
             .as_ref()
-            .filter(|loss| name.is_at(&loss.site))
+            .filter(|loss| name.is_at_site(&loss.site))
             .map(|loss| loss.count);
         match blocker {
             blocker if accepted.is_none() || accepted < blocker.loss_to_accept() => Err(blocker),

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Ceiling, CopyReport, CopyRole, DataOp, Fork, Lineage, Position, PrimaryReport,
-    PromotionBlocker, ReplicationState, TicketOwnership,
+    Ceiling, CopyReport, CopyRole, DataOp, Lineage, Position, PrimaryReport, PromotionBlocker,
+    ReplicationState, TicketOwnership, TimelineFork,
 };
 use crate::entry::Note;
 use crate::ids::{CopyName, MemberName, SessionId};
@@ -44,7 +44,7 @@ crate::keywords! {
 #[serde(default, deny_unknown_fields)]
 pub struct StoreObservation {
     pub role: CopyRole,
-    /// Equal for all copies of one database.
+    /// Identifies the database, so it is equal for all of its copies.
     #[serde(rename = "system")]
     pub system_id: String,
     /// The durable position, which survives a crash.
@@ -71,7 +71,7 @@ pub struct StoreObservation {
 }
 
 impl StoreObservation {
-    pub fn end_offset(&self) -> u64 {
+    pub fn log_end_offset(&self) -> u64 {
         self.written_offset.max(self.position.unwrap_or_default().offset)
     }
 }
@@ -112,13 +112,14 @@ pub struct CopyContext<'a> {
     pub other_copies: &'a [CopyName],
     /// The subset of `other_copies` whose sites have a session.
     pub live_copies: &'a [CopyName],
-    /// The ticket's data in this site's registry.
-    pub data: &'a ReplicationState,
+    /// The ledger's record of the ticket's copies, as far as this site has applied it.
+    pub replication_state: &'a ReplicationState,
     pub observation: &'a StoreObservation,
     /// The distance from the end of the log to the ceiling, in the store's unit.
     pub ceiling_headroom: u64,
-    /// The value for [`PrimaryReport::floor`].
-    pub floor: u64,
+    /// Reported as [`PrimaryReport::floor`]: if `max-loss` is a duration, a copy must have reached
+    /// this offset to take over.
+    pub min_takeover_offset: u64,
 }
 
 /// One step towards the copy's desired state. The store's data driver executes all but `Commit`.
@@ -138,7 +139,7 @@ pub enum CopyStep {
     SetWriteLimit(u64),
     /// Makes the standby a primary on this timeline.
     Promote(u32),
-    /// Ends all writes.
+    /// Turns the primary into a standby, which refuses writes.
     Demote,
     /// Saves and undoes the writes beyond `shared_offset`, then follows `from`.
     Rewind { from: CopyName, shared_offset: u64 },
@@ -157,40 +158,42 @@ pub struct CopyManager {
     pub rejoin_note: Option<Note>,
     /// The last operation sent to the ledger was a report and is committed. That raised the copy's
     /// revision, so no earlier operation can still take effect.
-    last_op_committed: bool,
+    last_op_is_committed_report: bool,
     /// Set when the store is found accepting writes without permission, until the ledger has the
     /// report.
     unauthorized_timeline: Option<u32>,
-    sync_barrier: Option<SyncBarrier>,
+    catch_up_target: Option<StandbyCatchUpTarget>,
 }
 
 /// Writes that were acknowledged before commits began to wait for a standby may be missing there.
 /// The standby therefore counts as synchronous only once it has reached `offset` (D6).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct SyncBarrier {
+struct StandbyCatchUpTarget {
     /// The standbys that commits are known to wait for.
     standbys: BTreeSet<CopyName>,
-    /// The end of the log at the first observation after the setting took effect.
+    /// The end of the primary's log when it was first observed waiting for `standbys`.
     offset: Option<u64>,
 }
 
 impl CopyManager {
     /// Returns `None` if the copy is in the desired state or nothing can be done yet.
     pub fn next_step(&mut self, context: &CopyContext<'_>) -> Option<CopyStep> {
-        let (observation, data) = (context.observation, context.data);
+        let (observation, data) = (context.observation, context.replication_state);
         let timeline = observation.position.unwrap_or_default().timeline;
         if observation.role == CopyRole::Primary {
             let allowed = context.intent != ServiceIntent::StandBy
-                && data.is_primary(context.local_copy, timeline);
+                && data.is_primary_on_timeline(context.local_copy, timeline);
             if allowed {
                 return self.next_primary_step(context);
             }
             self.unauthorized_timeline = Some(timeline);
-            if rules::d3_must_demote(context.intent != ServiceIntent::Undecided) {
+            if rules::d3_must_demote_unauthorized_primary(
+                context.intent != ServiceIntent::Undecided,
+            ) {
                 return Some(CopyStep::Demote);
             }
         }
-        self.sync_barrier = None;
+        self.catch_up_target = None;
         if observation.role == CopyRole::Stopped {
             return Some(CopyStep::Start);
         }
@@ -201,22 +204,22 @@ impl CopyManager {
     /// operation is known to be committed. Otherwise a report is due, which also invalidates any
     /// earlier operation that is still in flight.
     pub fn standby_report_step(&self, context: &CopyContext<'_>) -> Option<CopyStep> {
-        self.report_step(context, None)
+        self.report_step_if_due(context, None)
     }
 
     /// The steps that promote a detached standby. Each must succeed before the next starts. If
     /// unauthorized writes are still unreported, that report is the only step.
     pub fn promotion_steps(&self, context: &CopyContext<'_>) -> Option<Vec<CopyStep>> {
-        let (observation, data) = (context.observation, context.data);
+        let (observation, data) = (context.observation, context.replication_state);
         if self.unauthorized_timeline.is_some() {
             return self.standby_report_step(context).map(|report| vec![report]);
         }
         let from = observation.position.filter(|_| observation.role == CopyRole::Standby)?;
         let timeline = data.max_timeline.max(from.timeline).checked_add(1)?;
-        let ceiling = context.ceiling();
+        let ceiling = context.proposed_ceiling();
         let op = DataOp::Promote {
-            fork: Fork { copy: context.local_copy.clone(), from, timeline },
-            revision: data.revision(context.local_copy),
+            fork: TimelineFork { copy: context.local_copy.clone(), from, timeline },
+            revision: data.copy_revision(context.local_copy),
             system_id: observation.system_id.clone(),
             ceiling,
         };
@@ -225,7 +228,7 @@ impl CopyManager {
         let others: BTreeSet<_> = context
             .other_copies
             .iter()
-            .filter(|other| waits && context.is_remote(other))
+            .filter(|other| waits && context.is_at_other_site(other))
             .cloned()
             .collect();
         steps.extend(
@@ -240,8 +243,8 @@ impl CopyManager {
     /// so the manager drops the assumptions that the step could invalidate.
     pub fn on_step_started(&mut self, step: &CopyStep) {
         match step {
-            CopyStep::Commit(_) => self.last_op_committed = false,
-            CopyStep::SetSynchronous(_) | CopyStep::Promote(_) => self.sync_barrier = None,
+            CopyStep::Commit(_) => self.last_op_is_committed_report = false,
+            CopyStep::SetSynchronous(_) | CopyStep::Promote(_) => self.catch_up_target = None,
             _ => {}
         }
     }
@@ -249,17 +252,18 @@ impl CopyManager {
     pub fn on_step_succeeded(&mut self, step: &CopyStep) {
         match step {
             CopyStep::Commit(DataOp::Report { .. }) => {
-                (self.last_op_committed, self.unauthorized_timeline, self.rejoin_note) =
+                (self.last_op_is_committed_report, self.unauthorized_timeline, self.rejoin_note) =
                     (true, None, None);
             }
             CopyStep::SetSynchronous(standbys) => {
-                self.sync_barrier = Some(SyncBarrier { standbys: standbys.clone(), offset: None });
+                self.catch_up_target =
+                    Some(StandbyCatchUpTarget { standbys: standbys.clone(), offset: None });
             }
             _ => {}
         }
     }
 
-    fn report_step(
+    fn report_step_if_due(
         &self,
         context: &CopyContext<'_>,
         primary: Option<PrimaryReport>,
@@ -276,9 +280,10 @@ impl CopyManager {
             driver_error: self.driver_error.clone(),
             primary,
         };
-        let known = context.data.copies.get(name).is_some_and(|copy| copy.report == report);
-        let revision = context.data.revision(name);
-        (!known || !self.last_op_committed).then_some(CopyStep::Commit(DataOp::Report {
+        let known =
+            context.replication_state.copies.get(name).is_some_and(|copy| copy.report == report);
+        let revision = context.replication_state.copy_revision(name);
+        (!known || !self.last_op_is_committed_report).then_some(CopyStep::Commit(DataOp::Report {
             copy: name.clone(),
             revision,
             report,
@@ -288,14 +293,14 @@ impl CopyManager {
     /// Reports come first: the write limit is raised, or a synchronous standby dropped, only after
     /// the ledger has recorded the change (D1, D6).
     fn next_primary_step(&mut self, context: &CopyContext<'_>) -> Option<CopyStep> {
-        let (observation, data) = (context.observation, context.data);
+        let (observation, data) = (context.observation, context.replication_state);
         let desired = self.desired_synchronous_standbys(context);
         let barrier = self
-            .sync_barrier
+            .catch_up_target
             .as_mut()
             .filter(|barrier| barrier.standbys == observation.synchronous);
         let barrier =
-            barrier.map(|barrier| *barrier.offset.get_or_insert(observation.end_offset()));
+            barrier.map(|barrier| *barrier.offset.get_or_insert(observation.log_end_offset()));
         let synchronous_entry = |name: &CopyName| {
             let replica_offset = observation.replicas.get(name).copied();
             let joins = || {
@@ -311,29 +316,34 @@ impl CopyManager {
         };
         let synchronous =
             desired.intersection(&observation.synchronous).filter_map(synchronous_entry).collect();
-        let ceiling = context.ceiling();
+        let ceiling = context.proposed_ceiling();
         let stalled =
             observation.synchronous.iter().any(|name| !observation.replicas.contains_key(name));
-        let report = self.report_step(
+        let report = self.report_step_if_due(
             context,
-            Some(PrimaryReport { ceiling, floor: context.floor, synchronous, stalled }),
+            Some(PrimaryReport {
+                ceiling,
+                floor: context.min_takeover_offset,
+                synchronous,
+                stalled,
+            }),
         );
         let in_force =
             desired == observation.synchronous && (desired.is_empty() || barrier.is_some());
         let synchronize = (!in_force).then_some(CopyStep::SetSynchronous(desired));
         let limit = observation.write_limit.filter(|limit| *limit < ceiling.offset);
         let limit = limit.map(|_| CopyStep::SetWriteLimit(ceiling.offset));
-        let report = rules::d1_commit_before_raising_limit(report, limit.is_some());
-        let report = rules::d6_commit_before_changing_wait(report, synchronize.is_some());
+        let report = rules::d1_commit_before_raising_write_limit(report, limit.is_some());
+        let report = rules::d6_commit_before_changing_sync_set(report, synchronize.is_some());
         report.or(synchronize).or(limit)
     }
 
     /// Empty unless `max-loss` is zero.
     fn desired_synchronous_standbys(&self, context: &CopyContext<'_>) -> BTreeSet<CopyName> {
-        let data = context.data;
+        let data = context.replication_state;
         let follows = |name: &&CopyName| {
             context.observation.replicas.contains_key(*name)
-                && matches!(data.lineage(name), Some(Lineage::Prefix { .. }))
+                && matches!(data.reported_lineage(name), Some(Lineage::Prefix { .. }))
         };
         let mut following: BTreeSet<_> =
             context.live_copies.iter().filter(follows).cloned().collect();
@@ -342,7 +352,7 @@ impl CopyManager {
         }
         // Under the `wait` policy, commits must wait for a copy at another site even if none is
         // connected, because a local standby does not survive the loss of the site.
-        let remote = |name: &&CopyName| context.is_remote(name);
+        let remote = |name: &&CopyName| context.is_at_other_site(name);
         if self.no_standby_policy == NoStandbyPolicy::Wait
             && !following.iter().any(|name| remote(&name))
         {
@@ -354,13 +364,15 @@ impl CopyManager {
     }
 
     fn next_standby_step(&self, context: &CopyContext<'_>) -> Option<CopyStep> {
-        let (observation, data) = (context.observation, context.data);
+        let (observation, data) = (context.observation, context.replication_state);
         let primary = &data.latest_fork()?.copy;
         let detach = observation.upstream.as_ref().map(|_| CopyStep::Detach);
-        match (observation.role, data.lineage(context.local_copy)) {
+        match (observation.role, data.reported_lineage(context.local_copy)) {
             (CopyRole::Empty, _) => context.rejoin_step(RejoinPolicy::Reseed),
             (CopyRole::Standby, _) if primary == context.local_copy => detach,
-            (CopyRole::Standby, Some(lineage)) if !rules::d7_may_follow(lineage.is_diverged()) => {
+            (CopyRole::Standby, Some(lineage))
+                if !rules::d7_may_follow_primary(lineage.is_diverged()) =>
+            {
                 // Only an operator replaces the copy of another database.
                 let policy = if lineage == Lineage::ForeignDatabase {
                     RejoinPolicy::Ask
@@ -383,8 +395,8 @@ impl CopyManager {
 impl CopyContext<'_> {
     /// Returns `None` unless another copy has reported as primary and its site has a session.
     pub fn live_primary(&self) -> Option<&CopyName> {
-        let Fork { copy: name, timeline, .. } = self.data.latest_fork()?;
-        let report = &self.data.copies.get(name)?.report;
+        let TimelineFork { copy: name, timeline, .. } = self.replication_state.latest_fork()?;
+        let report = &self.replication_state.copies.get(name)?.report;
         let leads = report.primary.is_some() && report.position?.timeline == *timeline;
         (leads && self.live_copies.contains(name)).then_some(name)
     }
@@ -393,7 +405,7 @@ impl CopyContext<'_> {
     /// if the ledger does not know how far to rewind.
     pub fn rejoin_step(&self, policy: RejoinPolicy) -> Option<CopyStep> {
         let from = self.live_primary()?.clone();
-        match (policy, self.data.lineage(self.local_copy)) {
+        match (policy, self.replication_state.reported_lineage(self.local_copy)) {
             (RejoinPolicy::Reseed, _) => Some(CopyStep::Seed(from)),
             (RejoinPolicy::Rewind, Some(Lineage::Diverged { shared_offset, .. })) => {
                 Some(CopyStep::Rewind { from, shared_offset })
@@ -404,7 +416,7 @@ impl CopyContext<'_> {
 
     /// A site with several nodes uses the rank to choose its primary.
     pub fn promotion_rank(&self) -> PromotionRank {
-        let (data, local_copy) = (self.data, self.local_copy);
+        let (data, local_copy) = (self.replication_state, self.local_copy);
         let sites: Vec<MemberName> =
             self.other_copies.iter().flat_map(|c| c.site().parse()).collect();
         let ownership = TicketOwnership {
@@ -412,23 +424,26 @@ impl CopyContext<'_> {
             is_planned_move: data.primary_demoted,
             allowed_sites: &sites,
         };
-        let is_promotable = |name| data.evaluate_takeover(name, ownership).is_ok();
-        let local_offset = self.observation.end_offset();
-        let ahead = |other| match data.lineage(other) {
+        let is_promotable = |name| data.permitted_takeover_loss(name, ownership).is_ok();
+        let local_offset = self.observation.log_end_offset();
+        let ahead = |other| match data.reported_lineage(other) {
             Some(Lineage::Prefix { offset }) => offset > local_offset,
             _ => false,
         };
         let was_primary =
             |name: &CopyName| data.latest_fork().is_some_and(|head| head.copy == *name);
-        let mut rivals = self.other_copies.iter().filter(|c| !self.is_remote(c) && !was_primary(c));
+        let mut rivals =
+            self.other_copies.iter().filter(|c| !self.is_at_other_site(c) && !was_primary(c));
         // Before the first promotion, the ticket is granted as soon as the last copy has reported.
         // The elected copy must already rank first by then, so missing reports do not count against
         // it.
-        let lacks_reports = match data.evaluate_takeover(local_copy, ownership) {
+        let lacks_reports = match data.permitted_takeover_loss(local_copy, ownership) {
             Err(PromotionBlocker::NoReport | PromotionBlocker::NotRunning(_)) => {
                 data.latest_fork().is_none()
             }
-            Err(PromotionBlocker::OtherCopyMayBeNewer(other)) => !self.has_position(&other),
+            Err(PromotionBlocker::OtherCopyMayBeNewer(other)) => {
+                !self.has_reported_position(&other)
+            }
             _ => false,
         };
         let eligible = was_primary(local_copy) || is_promotable(local_copy);
@@ -447,22 +462,22 @@ impl CopyContext<'_> {
 
     /// Returns true if the store's own cluster manager gives no answer, or if it has elected this
     /// copy but the copy reports no position, as during a restart.
-    pub fn is_election_unknown(&self) -> bool {
+    pub fn is_store_election_unknown(&self) -> bool {
         self.observation
             .elected
-            .is_none_or(|elected| elected && !self.has_position(self.local_copy))
+            .is_none_or(|elected| elected && !self.has_reported_position(self.local_copy))
     }
 
-    fn has_position(&self, copy: &CopyName) -> bool {
-        self.data.copies.get(copy).is_some_and(|copy| copy.report.position.is_some())
+    fn has_reported_position(&self, copy: &CopyName) -> bool {
+        self.replication_state.copies.get(copy).is_some_and(|copy| copy.report.position.is_some())
     }
 
-    fn is_remote(&self, other: &CopyName) -> bool {
+    fn is_at_other_site(&self, other: &CopyName) -> bool {
         other.site() != self.local_copy.site()
     }
 
-    fn ceiling(&self) -> Ceiling {
-        let offset = self.observation.end_offset().saturating_add(self.ceiling_headroom);
+    fn proposed_ceiling(&self) -> Ceiling {
+        let offset = self.observation.log_end_offset().saturating_add(self.ceiling_headroom);
         Ceiling { offset, enforced: self.observation.write_limit.is_some() }
     }
 }

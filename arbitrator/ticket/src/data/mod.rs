@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use amount::{Amount, MaxLoss, ParseAmountError, Unit};
+pub use amount::{LogAmount, MaxLoss, ParseAmountError, Unit};
 pub use loss::{Certainty, Lineage, Loss, PromotionBlocker};
 pub use manager::{
     CopyContext, CopyManager, CopyStep, NoStandbyPolicy, PromotionRank, RejoinPolicy,
@@ -85,7 +85,7 @@ pub struct PrimaryReport {
     /// writes beyond it are more recent than that duration.
     pub floor: u64,
     /// The copies that have every acknowledged write.
-    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES }>")]
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES_PER_TICKET }>")]
     pub synchronous: SynchronousCopies,
     /// Commits are waiting for a standby that is not connected.
     pub stalled: bool,
@@ -93,16 +93,18 @@ pub struct PrimaryReport {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CopyReport {
-    /// The site's session. The report of an earlier session is out of date.
+    /// The session that the copy's site had when it reported. A report from an earlier session is
+    /// out of date.
     pub session: SessionId,
     pub role: CopyRole,
-    /// Equal for all copies of one database.
+    /// Identifies the database, so it is equal for all of its copies.
     pub system_id: String,
     /// The durable position, or `None` if the store cannot report one.
     pub position: Option<Position>,
     /// The store is receiving another copy's log.
     pub streaming: bool,
-    /// Set if the copy was found accepting writes without the ticket (D3).
+    /// The timeline on which the copy was found accepting writes without permission, if it was
+    /// (D3).
     pub unauthorized_timeline: Option<u32>,
     /// Set after a rewind or reseed. Says where the diverged writes were saved (D7).
     pub rejoin_note: Option<Note>,
@@ -124,7 +126,7 @@ pub struct CopyRecord {
 
 /// The beginning of a timeline (D5).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Fork {
+pub struct TimelineFork {
     /// The copy that was promoted.
     pub copy: CopyName,
     /// The copy's position when it was promoted.
@@ -140,11 +142,12 @@ pub struct ReplicationState {
     /// The identity of the database. Empty before the first promotion.
     pub system_id: String,
     /// The newest promotions, oldest first. The last one names the primary.
-    #[serde(deserialize_with = "bounded::list::<_, _, { limits::MAX_FORKS }>")]
-    pub forks: Vec<Fork>,
+    #[serde(deserialize_with = "bounded::list::<_, _, { limits::MAX_TIMELINE_FORKS }>")]
+    pub forks: Vec<TimelineFork>,
     /// The greatest timeline that any copy was seen on.
     pub max_timeline: u32,
-    /// The greatest offset that any copy has reported in the primary's history.
+    /// The furthest offset along the primary's history that any copy has reported since the latest
+    /// promotion.
     pub max_offset: u64,
     pub ceiling: Ceiling,
     /// The offset that a copy must have reached if `max-loss` is a duration. Each promotion and
@@ -152,11 +155,11 @@ pub struct ReplicationState {
     pub floor: u64,
     /// The primary was demoted and has reported its final position (D4).
     pub primary_demoted: bool,
-    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES }>")]
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES_PER_TICKET }>")]
     pub synchronous: SynchronousCopies,
     /// Cleared by the next promotion, or when a copy at another site reports under a new session.
     pub accepted_loss: Option<AcceptedLoss>,
-    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES }>")]
+    #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES_PER_TICKET }>")]
     pub copies: BTreeMap<CopyName, CopyRecord>,
 }
 
@@ -185,7 +188,7 @@ pub enum DataOp {
     },
     /// The holder requests the promotion of a copy that has stopped replicating (D5).
     Promote {
-        fork: Fork,
+        fork: TimelineFork,
         revision: u64,
         system_id: String,
         ceiling: Ceiling,
@@ -198,7 +201,7 @@ pub enum DataOp {
     /// Replaces the set of copies at `site`. The ledger forgets those that are not listed.
     DeclareCopies {
         site: MemberName,
-        #[serde(deserialize_with = "bounded::list::<_, _, { limits::MAX_SITE_COPIES }>")]
+        #[serde(deserialize_with = "bounded::list::<_, _, { limits::MAX_COPIES_PER_SITE }>")]
         copies: Vec<CopyName>,
     },
 }
@@ -207,7 +210,7 @@ impl DataOp {
     /// The only site that may submit this operation (R20). `None` if it is not tied to a site.
     pub fn origin_site(&self) -> Option<&str> {
         match self {
-            Self::Report { copy, .. } | Self::Promote { fork: Fork { copy, .. }, .. } => {
+            Self::Report { copy, .. } | Self::Promote { fork: TimelineFork { copy, .. }, .. } => {
                 Some(copy.site())
             }
             Self::DeclareCopies { site, .. } => Some(site.as_str()),
@@ -230,7 +233,8 @@ impl DataOp {
             }
             Self::Promote { system_id, .. } => system_id.len() <= limits::MAX_SYSTEM_ID_BYTES,
             Self::DeclareCopies { site, copies } => {
-                copies.len() <= limits::MAX_SITE_COPIES && copies.iter().all(|c| c.is_at(site))
+                copies.len() <= limits::MAX_COPIES_PER_SITE
+                    && copies.iter().all(|c| c.is_at_site(site))
             }
             Self::Configure { .. } | Self::AcceptLoss { .. } => true,
         }
@@ -248,21 +252,21 @@ pub enum DataEvent {
     /// A copy has writes that the primary lacks. The amount is `None` if it cannot be measured.
     Diverged {
         copy: CopyName,
-        extra_writes: Option<Amount>,
+        extra_writes: Option<LogAmount>,
     },
     /// A copy was rewound or copied again.
     Rejoined {
         copy: CopyName,
         note: Note,
     },
-    /// A copy may become the primary. `loss` is `None` if it cannot be measured.
+    /// The ledger has approved the promotion of a copy. `loss` is `None` if it cannot be measured.
     Promoted {
-        fork: Fork,
+        fork: TimelineFork,
         loss: Option<Loss>,
     },
     LossAccepted {
         site: MemberName,
-        amount: Amount,
+        amount: LogAmount,
     },
 }
 
@@ -294,22 +298,25 @@ pub struct TicketOwnership<'a> {
 }
 
 impl TicketOwnership<'_> {
-    fn is_held_at(&self, name: &CopyName) -> bool {
-        self.holder.is_some_and(|site| name.is_at(site))
+    fn is_held_at_site_of(&self, name: &CopyName) -> bool {
+        self.holder.is_some_and(|site| name.is_at_site(site))
     }
 }
 
 impl ReplicationState {
-    pub fn latest_fork(&self) -> Option<&Fork> {
+    pub fn latest_fork(&self) -> Option<&TimelineFork> {
         self.forks.last()
     }
 
     /// A site that has declared no copies counts as having one, named after the site.
-    pub fn copies_at<'a>(&self, sites: impl IntoIterator<Item = &'a MemberName>) -> Vec<CopyName> {
+    pub fn copies_at_sites<'a>(
+        &self,
+        sites: impl IntoIterator<Item = &'a MemberName>,
+    ) -> Vec<CopyName> {
         let mut names = Vec::new();
         for site in sites {
             let before = names.len();
-            names.extend(self.copies.keys().filter(|copy| copy.is_at(site)).cloned());
+            names.extend(self.copies.keys().filter(|copy| copy.is_at_site(site)).cloned());
             if names.len() == before {
                 names.push(site.into());
             }
@@ -318,12 +325,12 @@ impl ReplicationState {
     }
 
     /// The revision that the next operation on a copy must name.
-    pub fn revision(&self, name: &CopyName) -> u64 {
+    pub fn copy_revision(&self, name: &CopyName) -> u64 {
         self.copies.get(name).map_or(0, |copy| copy.revision)
     }
 
     /// Returns true if the latest promotion gave this copy `timeline` and it was not demoted since.
-    pub fn is_primary(&self, name: &CopyName, timeline: u32) -> bool {
+    pub fn is_primary_on_timeline(&self, name: &CopyName, timeline: u32) -> bool {
         !self.primary_demoted
             && self.latest_fork().is_some_and(|h| h.copy == *name && h.timeline == timeline)
     }
@@ -334,20 +341,20 @@ impl ReplicationState {
     ///
     /// Fails if the copy is undeclared, the revision is stale, the site does not hold the ticket,
     /// or the copy may not be or become the primary.
-    pub fn apply(
+    pub fn apply_op(
         &mut self,
         op: &DataOp,
         ownership: TicketOwnership<'_>,
     ) -> Result<DataEvent, DataOpError> {
         if let DataOp::Report { copy, revision, .. }
-        | DataOp::Promote { fork: Fork { copy, .. }, revision, .. } = op
+        | DataOp::Promote { fork: TimelineFork { copy, .. }, revision, .. } = op
         {
             let mut at_site = self.copies.keys().filter(|other| other.site() == copy.site());
             let undeclared = copy.node().is_some() || at_site.next().is_some();
             if undeclared && !self.copies.contains_key(copy) {
                 return Err(DataOpError::NoSuchCopy(copy.clone()));
             }
-            if !rules::d6_is_current_revision(*revision, self.revision(copy)) {
+            if !rules::d6_is_current_revision(*revision, self.copy_revision(copy)) {
                 return Err(DataOpError::StaleRevision);
             }
         }
@@ -360,7 +367,7 @@ impl ReplicationState {
                 Ok(DataEvent::Configured { max_loss: *max_loss })
             }
             DataOp::DeclareCopies { site, copies } => {
-                let stays = |name: &CopyName| !name.is_at(site) || copies.contains(name);
+                let stays = |name: &CopyName| !name.is_at_site(site) || copies.contains(name);
                 self.copies.retain(|name, _| stays(name));
                 self.synchronous.retain(|name, _| stays(name));
                 for name in copies {
@@ -377,7 +384,10 @@ impl ReplicationState {
             }
             DataOp::AcceptLoss { site, count } => {
                 self.accepted_loss = Some(AcceptedLoss { site: site.clone(), count: *count });
-                Ok(DataEvent::LossAccepted { site: site.clone(), amount: self.amount(*count) })
+                Ok(DataEvent::LossAccepted {
+                    site: site.clone(),
+                    amount: self.amount_in_store_unit(*count),
+                })
             }
         }
     }
@@ -390,12 +400,12 @@ impl ReplicationState {
     ) -> Result<DataEvent, DataOpError> {
         let timeline = report.position.unwrap_or_default().timeline;
         if let Some(primary) = &report.primary {
-            if !ownership.is_held_at(name) || !self.is_primary(name, timeline) {
+            if !ownership.is_held_at_site_of(name) || !self.is_primary_on_timeline(name, timeline) {
                 return Err(DataOpError::NotPrimary(name.clone()));
             }
             self.apply_primary_report(primary);
         }
-        let was_diverged = self.lineage(name).is_some_and(Lineage::is_diverged);
+        let was_diverged = self.reported_lineage(name).is_some_and(Lineage::is_diverged);
         let started_timeline =
             |timeline| self.forks.iter().any(|f| f.timeline == timeline && f.copy == *name);
         let taints =
@@ -405,20 +415,20 @@ impl ReplicationState {
         // The operator decided without that copy, which may have the missing writes.
         let is_new_session =
             self.copies.get(name).is_none_or(|c| c.report.session != report.session);
-        self.accepted_loss.take_if(|loss| is_new_session && !name.is_at(&loss.site));
+        self.accepted_loss.take_if(|loss| is_new_session && !name.is_at_site(&loss.site));
         let copy = self.bump_revision(name);
         copy.report = report.clone();
         copy.tainted = taints || (copy.tainted && report.rejoin_note.is_none());
         if self.forks.is_empty() || report.system_id == self.system_id {
             self.max_timeline = self.max_timeline.max(timeline);
         }
-        let lineage = self.lineage(name);
+        let lineage = self.reported_lineage(name);
         if let Some(Lineage::Prefix { offset }) = lineage {
             // A primary that reports as a standby has been demoted, unless it is behind
             // `max_offset`. In that case it was restored from a backup, and its position is not the
             // end of its writes.
             self.primary_demoted |= report.role == CopyRole::Standby
-                && self.is_primary(name, timeline)
+                && self.is_primary_on_timeline(name, timeline)
                 && offset >= self.max_offset;
             self.max_offset = self.max_offset.max(offset);
             self.synchronous
@@ -430,7 +440,7 @@ impl ReplicationState {
             (None, Some(Lineage::Diverged { extra_writes, .. })) if !was_diverged => {
                 DataEvent::Diverged {
                     copy: name.clone(),
-                    extra_writes: Some(self.amount(extra_writes)),
+                    extra_writes: Some(self.amount_in_store_unit(extra_writes)),
                 }
             }
             (None, Some(Lineage::Unrelated)) if !was_diverged => {
@@ -455,19 +465,19 @@ impl ReplicationState {
 
     fn apply_promotion(
         &mut self,
-        fork: &Fork,
+        fork: &TimelineFork,
         system_id: &str,
         ceiling: Ceiling,
         ownership: TicketOwnership<'_>,
     ) -> Result<DataEvent, DataOpError> {
         let name = &fork.copy;
-        if !ownership.is_held_at(name) {
+        if !ownership.is_held_at_site_of(name) {
             return Err(DataOpError::NotPrimary(name.clone()));
         }
         if fork.timeline <= self.max_timeline.max(fork.from.timeline) {
             return Err(DataOpError::OldTimeline(fork.timeline));
         }
-        let loss = self.check_promotion(name, system_id, fork.from, ownership);
+        let loss = self.permitted_promotion_loss(name, system_id, fork.from, ownership);
         let loss = loss.map_err(|blocker| DataOpError::NotPromotable(name.clone(), blocker))?;
         // Promoting a tainted copy or another database starts a new history. The old forks and the
         // other copies' positions cannot be compared with it.
@@ -477,7 +487,7 @@ impl ReplicationState {
                 copy.tainted |= other != name && !self.system_id.is_empty();
             });
         }
-        if self.forks.len() >= limits::MAX_FORKS {
+        if self.forks.len() >= limits::MAX_TIMELINE_FORKS {
             self.forks.remove(0);
         }
         self.forks.push(fork.clone());

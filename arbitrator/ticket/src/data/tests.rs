@@ -23,9 +23,9 @@ impl ReplicationFixture {
         fixture
     }
 
-    fn apply(&mut self, holder: &str, op: &DataOp) -> Result<DataEvent, DataOpError> {
+    fn apply_with_holder(&mut self, holder: &str, op: &DataOp) -> Result<DataEvent, DataOpError> {
         let holder = parse_name(parse_name::<CopyName>(holder).site());
-        self.0.apply(
+        self.0.apply_op(
             op,
             TicketOwnership {
                 holder: Some(&holder),
@@ -43,8 +43,9 @@ impl ReplicationFixture {
         report: CopyReport,
     ) -> DataEvent {
         let report = CopyReport { position: Some(Position { timeline, offset }), ..report };
-        let revision = self.0.revision(&parse_name(site));
-        self.apply(site, &DataOp::Report { copy: parse_name(site), revision, report }).unwrap()
+        let revision = self.0.copy_revision(&parse_name(site));
+        self.apply_with_holder(site, &DataOp::Report { copy: parse_name(site), revision, report })
+            .unwrap()
     }
 
     fn report_standby(&mut self, site: &str, timeline: u32, offset: u64) -> DataEvent {
@@ -72,16 +73,16 @@ impl ReplicationFixture {
     ) -> Result<DataEvent, DataOpError> {
         let from = Position { timeline, offset };
         let op = DataOp::Promote {
-            fork: Fork { copy: parse_name(site), from, timeline: self.0.max_timeline + 1 },
-            revision: self.0.revision(&parse_name(site)),
+            fork: TimelineFork { copy: parse_name(site), from, timeline: self.0.max_timeline + 1 },
+            revision: self.0.copy_revision(&parse_name(site)),
             system_id: "db".to_owned(),
             ceiling: Ceiling { offset: offset + 10, enforced: false },
         };
-        self.apply(site, &op)
+        self.apply_with_holder(site, &op)
     }
 
     fn evaluate_takeover(&self, site: &str) -> Result<Option<Loss>, PromotionBlocker> {
-        self.0.evaluate_takeover(
+        self.0.permitted_takeover_loss(
             &parse_name(site),
             TicketOwnership { holder: None, is_planned_move: false, allowed_sites: &self.1 },
         )
@@ -124,14 +125,16 @@ fn writes_on_abandoned_timeline_count_as_diverged() {
         Err(PromotionBlocker::Diverged { extra_writes, .. }) if extra_writes.count == 30
     ));
     fixture.report_standby("a", 2, 110);
-    assert_eq!(fixture.0.lineage(&parse_name("a")), Some(Lineage::Prefix { offset: 110 }));
+    assert_eq!(fixture.0.reported_lineage(&parse_name("a")), Some(Lineage::Prefix { offset: 110 }));
 }
 
 #[test]
 fn copies_with_unknown_history_are_unrelated() {
     let mut fixture = ReplicationFixture::new(1_000);
     fixture.promote("a", 1, 100).unwrap();
-    fixture.apply("a", &DataOp::AcceptLoss { site: parse_name("a"), count: ANY_LOSS }).unwrap();
+    fixture
+        .apply_with_holder("a", &DataOp::AcceptLoss { site: parse_name("a"), count: ANY_LOSS })
+        .unwrap();
     fixture.promote("a", 0, 0).unwrap();
     fixture.report_standby("b", 0, 0);
     assert_eq!(fixture.evaluate_takeover("b"), Err(PromotionBlocker::UnrelatedHistory));
@@ -171,14 +174,14 @@ fn accepted_loss_is_limited_to_one_site_amount_and_promotion() {
     fixture.promote("a", 1, 100).unwrap();
     fixture.report_primary("a", 2, 200, &[]);
     let accept = |count| DataOp::AcceptLoss { site: parse_name("b"), count };
-    assert_eq!(fixture.apply("a", &accept(110)), Err(DataOpError::HeldElsewhere));
-    fixture.apply("b", &accept(109)).unwrap();
+    assert_eq!(fixture.apply_with_holder("a", &accept(110)), Err(DataOpError::HeldElsewhere));
+    fixture.apply_with_holder("b", &accept(109)).unwrap();
     assert_eq!(fixture.evaluate_takeover("b").unwrap_err().loss_to_accept(), Some(110));
-    fixture.apply("b", &accept(110)).unwrap();
+    fixture.apply_with_holder("b", &accept(110)).unwrap();
     assert!(fixture.evaluate_takeover("c").is_err());
     fixture.report_position("a", 2, 210, CopyReport { session: SessionId(9), ..standby_report() });
     assert!(fixture.evaluate_takeover("b").is_err(), "the lost site is back");
-    fixture.apply("b", &accept(110)).unwrap();
+    fixture.apply_with_holder("b", &accept(110)).unwrap();
     assert!(fixture.promote("b", 1, 99).is_err(), "the real position counts");
     fixture.promote("b", 1, 100).unwrap();
     assert_eq!(fixture.0.accepted_loss, None);
@@ -222,7 +225,7 @@ fn time_based_max_loss_requires_reaching_floor() {
     fixture.report_primary("a", 2, 150, &[]);
     fixture.report_standby("b", 2, 140);
     let max_loss = Some(MaxLoss::Time(std::time::Duration::from_secs(5), Unit::Transactions));
-    fixture.apply("a", &DataOp::Configure { max_loss }).unwrap();
+    fixture.apply_with_holder("a", &DataOp::Configure { max_loss }).unwrap();
     assert!(
         fixture.evaluate_takeover("b").is_err(),
         "the primary has not reported a floor for this limit"
@@ -247,12 +250,12 @@ fn amount_display_rounds_up_and_parses_back() {
     for (amount, text) in [&bytes[..], &[(Unit::Transactions.amount(7), "7tx")]].concat() {
         assert_eq!(format!("{amount:#}"), text);
         for text in [text, &amount.to_string()] {
-            let parsed: Amount = text.parse().unwrap();
+            let parsed: LogAmount = text.parse().unwrap();
             assert!(parsed.count >= amount.count && parsed.unit == amount.unit, "{text}");
         }
     }
     for text in ["", "5", "5s", "1.5MiB", "-1B", "99999999999TiB", "16MB", "tx"] {
-        assert!(text.parse::<Amount>().is_err(), "{text}");
+        assert!(text.parse::<LogAmount>().is_err(), "{text}");
     }
 }
 
@@ -263,7 +266,7 @@ fn two_node_fixture(max_loss_bytes: u64) -> ReplicationFixture {
         site: parse_name("a"),
         copies: vec![parse_name("a.1"), parse_name("a.2")],
     };
-    fixture.apply("a", &declare).unwrap();
+    fixture.apply_with_holder("a", &declare).unwrap();
     fixture.report_standby("a.1", 1, 100);
     assert_eq!(
         fixture.evaluate_takeover("a.1"),
@@ -282,7 +285,7 @@ fn zero_max_loss_refuses_promotion_of_asynchronous_node() {
     assert!(matches!(fixture.promote("a.2", 2, 200), Err(DataOpError::NotPromotable(..))));
     fixture.report_primary("a.1", 2, 200, &["a.2", "b"]);
     fixture.promote("a.2", 2, 200).unwrap();
-    assert!(!fixture.0.is_primary(&parse_name("a.1"), 2));
+    assert!(!fixture.0.is_primary_on_timeline(&parse_name("a.1"), 2));
 }
 
 #[test]
@@ -301,7 +304,10 @@ fn undeclared_copies_are_rejected_and_forgotten() {
     let mut fixture = two_node_fixture(0);
     for copy in ["a", "a.3", "b.1"] {
         let op = DataOp::Report { copy: parse_name(copy), revision: 0, report: standby_report() };
-        assert_eq!(fixture.apply("a", &op), Err(DataOpError::NoSuchCopy(parse_name(copy))));
+        assert_eq!(
+            fixture.apply_with_holder("a", &op),
+            Err(DataOpError::NoSuchCopy(parse_name(copy)))
+        );
     }
     assert!(
         !DataOp::DeclareCopies { site: parse_name("a"), copies: vec![parse_name("b.1")] }
@@ -309,13 +315,16 @@ fn undeclared_copies_are_rejected_and_forgotten() {
     );
     fixture.report_primary("a.1", 2, 200, &["a.2"]);
     fixture
-        .apply(
+        .apply_with_holder(
             "a",
             &DataOp::DeclareCopies { site: parse_name("a"), copies: vec![parse_name("a.1")] },
         )
         .unwrap();
     assert!(fixture.0.synchronous.is_empty());
-    assert_eq!(fixture.0.copies_at(&fixture.1), ["a.1", "b", "c"].map(parse_name::<CopyName>));
+    assert_eq!(
+        fixture.0.copies_at_sites(&fixture.1),
+        ["a.1", "b", "c"].map(parse_name::<CopyName>)
+    );
 }
 
 #[test]
@@ -339,13 +348,13 @@ fn wait_policy_requires_standby_at_another_site() {
             intent: ServiceIntent::Serve,
             other_copies: &others,
             live_copies: &others[..1],
-            data: &fixture.0,
+            replication_state: &fixture.0,
             observation: &observation,
             ceiling_headroom: 10,
-            floor: 0,
+            min_takeover_offset: 0,
         });
         let Some(commit @ CopyStep::Commit(op)) = &step else { break step };
-        fixture.apply("a", op).unwrap();
+        fixture.apply_with_holder("a", op).unwrap();
         manager.on_step_succeeded(commit);
     };
     assert_eq!(step, Some(CopyStep::SetSynchronous(others.into())));
@@ -370,7 +379,7 @@ fn elected_copy_ranks_first_while_initial_reports_are_missing() {
         site: parse_name("a"),
         copies: vec![parse_name("a.1"), parse_name("a.2")],
     };
-    fixture.apply("a", &declare).unwrap();
+    fixture.apply_with_holder("a", &declare).unwrap();
     assert_eq!(promotion_rank(&fixture, "a.1", Some(true)), PromotionRank::Elected);
     fixture.report_standby("a.1", 1, 100);
     fixture.report_standby("a.2", 1, 100);
@@ -384,7 +393,7 @@ fn elected_copy_ranks_first_while_initial_reports_are_missing() {
 fn election_is_unknown_during_restart_or_without_response() {
     let mut fixture = two_node_fixture(0);
     let is_unknown = |fixture: &ReplicationFixture, elected| {
-        with_context(fixture, "a.2", elected, |context| context.is_election_unknown())
+        with_copy_context(fixture, "a.2", elected, |context| context.is_store_election_unknown())
     };
     assert!(is_unknown(&fixture, None));
     assert!(!is_unknown(&fixture, Some(true)));
@@ -399,10 +408,10 @@ fn promotion_rank(
     copy: &str,
     elected: Option<bool>,
 ) -> PromotionRank {
-    with_context(fixture, copy, elected, |context| context.promotion_rank())
+    with_copy_context(fixture, copy, elected, |context| context.promotion_rank())
 }
 
-fn with_context<T>(
+fn with_copy_context<T>(
     fixture: &ReplicationFixture,
     copy: &str,
     elected: Option<bool>,
@@ -415,9 +424,9 @@ fn with_context<T>(
         intent: ServiceIntent::StandBy,
         other_copies: &others,
         live_copies: &others,
-        data: &fixture.0,
+        replication_state: &fixture.0,
         observation: &StoreObservation { elected, ..StoreObservation::default() },
         ceiling_headroom: 10,
-        floor: 0,
+        min_takeover_offset: 0,
     })
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::configuration::{Configuration, MemberInfo, Role};
-use crate::entry::{LossPolicy, Policy, RegrantCondition};
+use crate::entry::{LossPolicy, RegrantCondition, TicketPolicy};
 use crate::ids::{ClusterId, Generation, Incarnation, StoreId, Term};
 use crate::timing::Profile;
 
@@ -50,8 +50,13 @@ impl FailoverFixture {
 
     fn apply_batch(&mut self, ops: Vec<Op>) -> LogIndex {
         let index = self.registry.last_applied().next();
-        let payload = Payload::Batch(ops);
-        self.registry.apply_trusted(&Entry { index, raft_term: RaftTerm(1), wall_ms: 0, payload });
+        let payload = EntryPayload::Batch(ops);
+        self.registry.apply_trusted_entry(&Entry {
+            index,
+            raft_term: RaftTerm(1),
+            wall_ms: 0,
+            payload,
+        });
         self.registry.assert_invariants();
         index
     }
@@ -66,7 +71,7 @@ impl FailoverFixture {
             timing: &Profile::MetroFast.timing(),
             registry: &self.registry,
             promises: &self.promises,
-            durable_votes: &BTreeSet::new(),
+            targets_with_durable_vote: &BTreeSet::new(),
         };
         self.failover.tick(&context);
         let actions = std::iter::from_fn(|| self.failover.poll_action());
@@ -93,7 +98,7 @@ impl FailoverFixture {
         paris: SessionId,
         min_move_interval: Duration,
     ) {
-        let policy = Policy {
+        let policy = TicketPolicy {
             mode: FailoverMode::Auto,
             regrant: RegrantCondition::Lapse,
             on_loss: LossPolicy::Stop,
@@ -119,10 +124,10 @@ fn ungrantable_tickets_are_reevaluated_only_after_change() {
     let rome = fixture.open_session(voter_time(0), "rome", 2);
     fixture.create_released_tickets(3, paris, Duration::ZERO);
     assert_eq!(fixture.tick_and_collect_ops(voter_time(1)), [], "rome has not reported");
-    let inputs = fixture.failover.last_unproductive_inputs.clone();
+    let inputs = fixture.failover.last_inputs_without_grants.clone();
     assert!(inputs.is_some(), "the evaluated inputs are cached");
     assert_eq!(fixture.tick_and_collect_ops(voter_time(2)), []);
-    assert_eq!(fixture.failover.last_unproductive_inputs, inputs, "and nothing has changed");
+    assert_eq!(fixture.failover.last_inputs_without_grants, inputs, "and nothing has changed");
 
     let report = Readiness { session: rome, not_ready_reason: None, tickets: Vec::new() };
     fixture.failover.record_readiness("rome".parse().unwrap(), report);
@@ -156,7 +161,7 @@ fn site_declaration_triggers_reevaluation() {
 }
 
 #[test]
-fn ticket_in_move_window_stays_unless_site_is_ineligible() {
+fn ticket_in_move_cooldown_stays_unless_site_is_ineligible() {
     let mut fixture = FailoverFixture::new();
     let [paris, rome] =
         [("paris", 1), ("rome", 2)].map(|(s, n)| fixture.open_session(voter_time(0), s, n));
@@ -183,17 +188,17 @@ fn ticket_in_move_window_stays_unless_site_is_ineligible() {
 }
 
 #[test]
-fn move_windows_expire_in_order() {
+fn move_cooldowns_expire_in_order() {
     let mut fixture = FailoverFixture::new();
     let paris = fixture.open_session(voter_time(0), "paris", 1);
     let rome = fixture.open_session(voter_time(0), "rome", 2);
     fixture.create_released_tickets(2, paris, Duration::from_mins(1));
     for n in 1..=2 {
         fixture.apply_batch(vec![Op::Grant { ticket: TicketId(n), to: rome, automatic: true }]);
-        // Each window begins when this leader first sees it.
+        // Each cooldown begins when this leader first sees it.
         assert_eq!(fixture.tick_and_collect_ops(voter_time(1_000 * u64::from(n))), []);
     }
-    assert_eq!(fixture.failover.move_windows.next_expiry(), Some(voter_time(61_000)));
+    assert_eq!(fixture.failover.move_cooldowns.next_expiry(), Some(voter_time(61_000)));
     assert_eq!(fixture.tick_and_collect_ops(voter_time(60_999)), []);
     assert_eq!(
         fixture.tick_and_collect_ops(voter_time(61_000)),
@@ -207,5 +212,5 @@ fn move_windows_expire_in_order() {
     );
     fixture.apply_batch(vec![Op::Resume { ticket: TicketId(2) }]);
     assert_eq!(fixture.tick_and_collect_ops(voter_time(62_001)), []);
-    assert_eq!(fixture.failover.move_windows.next_expiry(), None);
+    assert_eq!(fixture.failover.move_cooldowns.next_expiry(), None);
 }

@@ -18,32 +18,32 @@ impl Holder {
             incarnation,
             timing,
             voters,
-            config_index,
-            newest_known_config,
+            local_config_index: config_index,
+            newest_known_config_index: newest_known_config,
             applied_index: _, // covered by the ledger's digest
-            committed_config,
+            committed_config_index: committed_config,
             session,
             session_to_supersede,
-            inherited_deadline,
+            carried_over_deadline: inherited_deadline,
             lease_deadline,
             announced_deadline,
-            leases: _, // covered by `hash_voter_state`
-            tickets,
-            prepared_tickets,
-            locally_revoked,
-            next_seq: _, // the absolute value does not affect behaviour
+            leases_by_voter: _, // covered by `hash_voter_state`
+            held_tickets: tickets,
+            incoming_move_tickets: prepared_tickets,
+            locally_revoked_tickets: locally_revoked,
+            next_renewal_seq: _, // the absolute value does not affect behaviour
             next_renewal_at,
             next_session_request_at,
             last_healthy_at: _, // the model refreshes it before each tick
-            audit: _,           // inactive, because the model sends no clock readings
+            clock_audit: _,     // inactive, because the model sends no clock readings
             distrust_reason,
             is_leaving,
             has_left,
-            awake_tickets: _, // follows from each ticket's `parked_until`
-            parked_by_stop_budget: _,
+            tickets_checked_each_tick: _, // follows from each ticket's `wake_condition`
+            parked_count_by_stop_budget: _,
             release_retries: _,
-            commands: _, // drained after each call
-            requests: _,
+            queued_commands: _, // drained after each call
+            queued_requests: _,
             clock_deviations: _,
         } = self;
         let remaining = |t: Option<HolderTime>| t.map(|t| t.since(now));
@@ -67,11 +67,11 @@ impl Holder {
                 stop_budget,
                 runs_without_lease,
                 phase,
-                frozen_leases,
-                final_deadline,
+                lease_ends_before_revoke: frozen_leases,
+                fixed_revoke_deadline: final_deadline,
                 release_requested_at,
                 announced_deadline: ticket_deadline,
-                parked_until,
+                wake_condition: parked_until,
             } = ticket;
             let phase = match phase {
                 ServicePhase::Inherited => 0_u8,
@@ -95,7 +95,8 @@ impl Holder {
         }
     }
 
-    /// Hashes the state of one voter: its lease, and the tickets' frozen leases from it.
+    /// Hashes the holder's state for one voter: its lease, and the earlier lease ends that apply to
+    /// tickets under a forced revoke.
     pub fn hash_voter_state(&self, now: HolderTime, voter: MemberId, hasher: &mut impl Hasher) {
         let remaining = |t: Option<HolderTime>| t.map(|t| t.since(now));
         self.voters.contains(&voter).hash(hasher);
@@ -104,15 +105,15 @@ impl Holder {
             expires_at,
             rtt: _,
             last_refusal,
-            renewals: _,
-        }) = self.leases.get(&voter)
+            renewal_counts: _,
+        }) = self.leases_by_voter.get(&voter)
         {
             // `pending_renewals` is left out, because it corresponds to the messages in flight,
             // which the caller compares.
             (remaining(*expires_at), last_refusal.map(|r| r as u8)).hash(hasher);
         }
-        for (id, ticket) in &self.tickets {
-            if let Some(expires_at) = ticket.frozen_leases.get(&voter) {
+        for (id, ticket) in &self.held_tickets {
+            if let Some(expires_at) = ticket.lease_ends_before_revoke.get(&voter) {
                 (id, remaining(*expires_at)).hash(hasher);
             }
         }

@@ -22,7 +22,7 @@ impl Holder {
         if Some(response.session) != self.session || !self.voters.contains(&voter) {
             return;
         }
-        let Some(lease) = self.leases.get_mut(&voter) else { return };
+        let Some(lease) = self.leases_by_voter.get_mut(&voter) else { return };
         let Some(index) = lease.pending_renewals.iter().position(|(seq, _)| *seq == response.seq)
         else {
             return;
@@ -30,7 +30,8 @@ impl Holder {
         let (_, sent_at) = lease.pending_renewals[index];
         lease.pending_renewals.drain(..=index);
         lease.rtt = Some(now.since(sent_at));
-        if let Some(deviation) = self.audit.record_sample(voter, sent_at, now, response.voter_time)
+        if let Some(deviation) =
+            self.clock_audit.record_sample(voter, sent_at, now, response.voter_time)
         {
             self.clock_deviations.push_back(deviation);
         }
@@ -38,92 +39,98 @@ impl Holder {
         match &response.verdict {
             RenewVerdict::Promised { promise, revoking, .. } => {
                 let from = rules::r12_lease_start(sent_at, now);
-                let end = from + self.timing.usable_lease_for(*promise);
+                let end = from + self.timing.usable_lease_for_promise(*promise);
                 for (ticket, term) in revoking.iter().take(limits::MAX_FORCED_REVOKES) {
-                    if let Some(held) = self.tickets.get_mut(ticket)
+                    if let Some(held) = self.held_tickets.get_mut(ticket)
                         && held.term == *term
                     {
-                        held.frozen_leases.entry(voter).or_insert(lease.expires_at);
+                        held.lease_ends_before_revoke.entry(voter).or_insert(lease.expires_at);
                         revoked_tickets.push(*ticket);
                     }
                 }
                 lease.expires_at = lease.expires_at.max(Some(end));
                 lease.last_refusal = None;
-                lease.renewals.promised += 1;
+                lease.renewal_counts.promised += 1;
             }
             RenewVerdict::Refused(reason) => {
                 lease.last_refusal = Some(*reason);
-                lease.renewals.refused += 1;
+                lease.renewal_counts.refused += 1;
             }
         }
         if let RenewVerdict::Promised { config_index, .. } = &response.verdict {
-            self.observe_configuration(*config_index);
+            self.note_config_index_seen(*config_index);
         }
         for ticket in revoked_tickets {
             self.wake_ticket(ticket);
         }
-        self.recompute_deadline();
+        self.recompute_lease_deadline();
     }
 
     /// Called when this site founds a new generation. That generation may not be on disk yet, so
     /// promises from the earlier one must not let services start under it.
     pub(crate) fn forget_promises(&mut self) {
-        self.leases.clear();
-        (self.inherited_deadline, self.lease_deadline) = (None, None);
+        self.leases_by_voter.clear();
+        (self.carried_over_deadline, self.lease_deadline) = (None, None);
     }
 
     /// Notes that some member's log has a configuration at `index`. An index that this member has
     /// already applied is ignored: that configuration is either known here, or was replaced by
     /// another entry and can never be committed.
-    pub(super) fn observe_configuration(&mut self, index: ConfigIndex) {
+    pub(super) fn note_config_index_seen(&mut self, index: ConfigIndex) {
         if !rules::r12_is_covered_by_local_commit(index, self.applied_index) {
-            self.newest_known_config = self.newest_known_config.max(index);
+            self.newest_known_config_index = self.newest_known_config_index.max(index);
         }
     }
 
-    /// Stops waiting for an observed configuration once another entry is committed at its index.
+    /// Copies the commit progress from the registry. The lease deadline is not extended while a
+    /// voter knows a newer configuration than the local log. That wait ends here if another entry
+    /// has been committed at the index of that configuration.
     pub(super) fn update_committed_config(&mut self, registry: &Registry) {
         self.applied_index = registry.last_applied();
-        self.committed_config = registry.config_index();
-        let overtaken =
-            rules::r12_is_covered_by_local_commit(self.newest_known_config, self.applied_index)
-                && self.newest_known_config > self.committed_config;
+        self.committed_config_index = registry.config_index();
+        let overtaken = rules::r12_is_covered_by_local_commit(
+            self.newest_known_config_index,
+            self.applied_index,
+        ) && self.newest_known_config_index > self.committed_config_index;
         if overtaken {
-            self.newest_known_config = self.committed_config;
-            self.recompute_deadline();
+            self.newest_known_config_index = self.committed_config_index;
+            self.recompute_lease_deadline();
         }
     }
 
     /// Computes the lease deadline from the voters' leases (R12). If a voter has reported a newer
     /// configuration than the local log has, the current set of voters is unknown, so the deadline
     /// stays unchanged until the log catches up.
-    pub(super) fn recompute_deadline(&mut self) {
-        let newest = self.newest_known_config.max(self.committed_config);
-        if rules::r12_awaits_configuration(newest, self.config_index) {
+    pub(super) fn recompute_lease_deadline(&mut self) {
+        let newest = self.newest_known_config_index.max(self.committed_config_index);
+        if rules::r12_awaits_configuration(newest, self.local_config_index) {
             return;
         }
-        let majority = quorum::reached_by_majority(&self.voters, |voter| {
-            self.leases.get(&voter).and_then(|l| l.expires_at)
+        let majority = quorum::highest_reached_by_majority(&self.voters, |voter| {
+            self.leases_by_voter.get(&voter).and_then(|l| l.expires_at)
         });
-        let quorum_deadline =
-            rules::r12_lease_deadline(majority, self.leases.values().filter_map(|l| l.expires_at));
-        self.lease_deadline = quorum_deadline.max(self.inherited_deadline);
+        let quorum_deadline = rules::r12_lease_deadline(
+            majority,
+            self.leases_by_voter.values().filter_map(|l| l.expires_at),
+        );
+        self.lease_deadline = quorum_deadline.max(self.carried_over_deadline);
     }
 
     pub(super) fn ticket_deadline(&self, held: &HeldTicket) -> Option<HolderTime> {
-        if held.frozen_leases.is_empty() {
+        if held.lease_ends_before_revoke.is_empty() {
             return self.lease_deadline;
         }
-        if held.final_deadline.is_some() {
-            return held.final_deadline;
+        if held.fixed_revoke_deadline.is_some() {
+            return held.fixed_revoke_deadline;
         }
-        let quorum_deadline = quorum::reached_by_majority(&self.voters, |voter| {
-            match held.frozen_leases.get(&voter) {
-                Some(frozen) => *frozen,
-                None => self.leases.get(&voter).and_then(|l| l.expires_at),
-            }
+        let quorum_deadline = quorum::highest_reached_by_majority(&self.voters, |voter| match held
+            .lease_ends_before_revoke
+            .get(&voter)
+        {
+            Some(frozen) => *frozen,
+            None => self.leases_by_voter.get(&voter).and_then(|l| l.expires_at),
         });
-        quorum_deadline.max(self.inherited_deadline).min(self.lease_deadline)
+        quorum_deadline.max(self.carried_over_deadline).min(self.lease_deadline)
     }
 
     /// The latest time to begin a stop: the lease deadline minus the watchdog time and the stop
@@ -148,7 +155,7 @@ impl Holder {
                     // Supersede any open session of this site, because its process has ended. A
                     // site guarantees that only one agent runs at a time, on a single node by
                     // locking the data directory.
-                    self.requests.push_back(HolderRequest::OpenSession(
+                    self.queued_requests.push_back(HolderRequest::OpenSession(
                         registry.newest_open_session(&self.site),
                     ));
                 }
@@ -162,7 +169,8 @@ impl Holder {
         if !rules::r15_may_renew(self.can_stop_services(now)) || self.distrust_reason.is_some() {
             return; // Let the lease expire, because a timely stop is not assured (R15).
         }
-        let fenced = self.leases.values().any(|l| l.last_refusal == Some(RenewRefusal::Fenced));
+        let fenced =
+            self.leases_by_voter.values().any(|l| l.last_refusal == Some(RenewRefusal::Fenced));
         let revoked_count = registry.session(session).map_or(0, |s| s.revoked_grants.len());
         let too_many_revoked = revoked_count >= limits::REVOKES_BEFORE_NEW_SESSION;
         if (fenced || too_many_revoked) && now >= self.next_session_request_at && !self.is_leaving {
@@ -171,18 +179,18 @@ impl Holder {
             // response.
             self.next_session_request_at = now + self.timing.renew_interval * 2;
             self.session_to_supersede = Some(session);
-            self.requests.push_back(HolderRequest::OpenSession(Some(session)));
+            self.queued_requests.push_back(HolderRequest::OpenSession(Some(session)));
         }
-        let renew = RenewRequest { session, seq: self.next_seq };
-        self.next_seq = RenewalSeq(self.next_seq.0 + 1);
+        let renew = RenewRequest { session, seq: self.next_renewal_seq };
+        self.next_renewal_seq = RenewalSeq(self.next_renewal_seq.0 + 1);
         for voter in &self.voters {
-            let lease = self.leases.entry(*voter).or_default();
+            let lease = self.leases_by_voter.entry(*voter).or_default();
             if lease.pending_renewals.len() >= limits::MAX_PENDING_RENEWALS {
                 lease.pending_renewals.pop_front();
             }
             lease.pending_renewals.push_back((renew.seq, now));
-            lease.renewals.sent += 1;
+            lease.renewal_counts.sent += 1;
         }
-        self.requests.push_back(HolderRequest::Renew(renew));
+        self.queued_requests.push_back(HolderRequest::Renew(renew));
     }
 }

@@ -60,7 +60,7 @@ pub enum HolderCommand {
     /// The ticket's dependents must stop.
     Stop {
         ticket: TicketId,
-        /// Term being given up or paused.
+        /// The term under which the resources have been running.
         term: Term,
         reason: StopReason,
         /// The guard enforces the stop from this instant.
@@ -109,14 +109,15 @@ struct HeldTicket {
     runs_without_lease: bool,
     phase: ServicePhase,
     /// Each voter's lease expiry from before that voter first reported the ticket's forced revoke.
-    frozen_leases: BTreeMap<MemberId, Option<HolderTime>>,
-    /// Fixes the deadline of a ticket under a forced revoke when the session is superseded or a
-    /// second voter joins, so that `inherited_deadline` cannot extend it.
-    final_deadline: Option<HolderTime>,
+    lease_ends_before_revoke: BTreeMap<MemberId, Option<HolderTime>>,
+    /// The deadline of a ticket under a forced revoke, fixed when the session is superseded or a
+    /// second voter joins. Both events set `carried_over_deadline`, which would otherwise extend
+    /// the ticket's lease.
+    fixed_revoke_deadline: Option<HolderTime>,
     release_requested_at: Option<HolderTime>,
     announced_deadline: Option<HolderTime>,
-    /// Ticks skip the ticket while this is set.
-    parked_until: Option<WakeCondition>,
+    /// While this is set, the ticket is *parked*: `Holder::tick` skips it.
+    wake_condition: Option<WakeCondition>,
 }
 
 /// Ticks skip a *parked* ticket until this condition is met. An input that concerns the ticket
@@ -137,7 +138,7 @@ struct VoterLease {
     expires_at: Option<HolderTime>,
     rtt: Option<Duration>,
     last_refusal: Option<RenewRefusal>,
-    renewals: RenewalCounts,
+    renewal_counts: RenewalCounts,
 }
 
 /// Counts of the renewals sent to a voter and of their outcomes, for operators.
@@ -157,7 +158,7 @@ pub struct VoterLeaseStatus {
     pub rtt: Option<Duration>,
     /// Cleared by the next promise.
     pub last_refusal: Option<RenewRefusal>,
-    pub renewals: RenewalCounts,
+    pub renewal_counts: RenewalCounts,
 }
 
 /// Evidence that this node is still able to stop its services (R15).
@@ -176,39 +177,40 @@ pub struct Holder {
     incarnation: Incarnation,
     timing: Timing,
     voters: BTreeSet<MemberId>,
-    config_index: ConfigIndex,
-    /// The newest configuration seen in a response or in the local log that may still be committed.
-    newest_known_config: ConfigIndex,
+    local_config_index: ConfigIndex,
+    /// The index of the newest configuration that a renewal response or the local log has shown. It
+    /// falls back to the committed one if another entry is committed at that index.
+    newest_known_config_index: ConfigIndex,
     /// Entries up to this index are committed, and this member's copy of them is final.
     applied_index: LogIndex,
-    committed_config: ConfigIndex,
+    committed_config_index: ConfigIndex,
     session: Option<SessionId>,
     session_to_supersede: Option<SessionId>,
-    inherited_deadline: Option<HolderTime>,
+    carried_over_deadline: Option<HolderTime>,
     lease_deadline: Option<HolderTime>,
     announced_deadline: Option<HolderTime>,
-    leases: BTreeMap<MemberId, VoterLease>,
-    tickets: BTreeMap<TicketId, HeldTicket>,
-    prepared_tickets: BTreeSet<TicketId>,
+    leases_by_voter: BTreeMap<MemberId, VoterLease>,
+    held_tickets: BTreeMap<TicketId, HeldTicket>,
+    incoming_move_tickets: BTreeSet<TicketId>,
     /// Tickets that an operator has revoked here without a majority.
-    locally_revoked: BTreeSet<TicketId>,
-    next_seq: RenewalSeq,
+    locally_revoked_tickets: BTreeSet<TicketId>,
+    next_renewal_seq: RenewalSeq,
     next_renewal_at: HolderTime,
     next_session_request_at: HolderTime,
     last_healthy_at: BTreeMap<HealthSignal, HolderTime>,
-    audit: ClockAudit,
+    clock_audit: ClockAudit,
     distrust_reason: Option<String>,
     is_leaving: bool,
     has_left: bool,
-    /// The tickets that each tick checks. All others are skipped until their `WakeCondition` is
-    /// met, so a tick costs no more for ten thousand running tickets than for one.
-    awake_tickets: BTreeSet<TicketId>,
+    /// All other tickets are *parked*: they are skipped until their `WakeCondition` is met. A tick
+    /// therefore costs no more for ten thousand running tickets than for one.
+    tickets_checked_each_tick: BTreeSet<TicketId>,
     /// For each stop budget, the number of running tickets that ticks skip until the lease nears
     /// its end. Those with the longest budget must wake first.
-    parked_by_stop_budget: BTreeMap<Duration, usize>,
+    parked_count_by_stop_budget: BTreeMap<Duration, usize>,
     release_retries: BTreeSet<(HolderTime, TicketId)>,
-    commands: VecDeque<HolderCommand>,
-    requests: VecDeque<HolderRequest>,
+    queued_commands: VecDeque<HolderCommand>,
+    queued_requests: VecDeque<HolderRequest>,
     clock_deviations: VecDeque<ClockDeviation>,
 }
 
@@ -220,32 +222,32 @@ impl Holder {
             incarnation,
             timing,
             voters: BTreeSet::new(),
-            config_index: ConfigIndex(0),
-            newest_known_config: ConfigIndex(0),
+            local_config_index: ConfigIndex(0),
+            newest_known_config_index: ConfigIndex(0),
             applied_index: LogIndex(0),
-            committed_config: ConfigIndex(0),
+            committed_config_index: ConfigIndex(0),
             session: None,
             session_to_supersede: None,
-            inherited_deadline: None,
+            carried_over_deadline: None,
             lease_deadline: None,
             announced_deadline: None,
-            leases: BTreeMap::new(),
-            tickets: BTreeMap::new(),
-            prepared_tickets: BTreeSet::new(),
-            locally_revoked: BTreeSet::new(),
-            next_seq: RenewalSeq(1),
+            leases_by_voter: BTreeMap::new(),
+            held_tickets: BTreeMap::new(),
+            incoming_move_tickets: BTreeSet::new(),
+            locally_revoked_tickets: BTreeSet::new(),
+            next_renewal_seq: RenewalSeq(1),
             next_renewal_at: HolderTime::default(),
             next_session_request_at: HolderTime::default(),
             last_healthy_at: BTreeMap::new(),
-            audit: ClockAudit::new(timing),
+            clock_audit: ClockAudit::new(timing),
             distrust_reason: None,
             is_leaving: false,
             has_left: false,
-            awake_tickets: BTreeSet::new(),
-            parked_by_stop_budget: BTreeMap::new(),
+            tickets_checked_each_tick: BTreeSet::new(),
+            parked_count_by_stop_budget: BTreeMap::new(),
             release_retries: BTreeSet::new(),
-            commands: VecDeque::new(),
-            requests: VecDeque::new(),
+            queued_commands: VecDeque::new(),
+            queued_requests: VecDeque::new(),
             clock_deviations: VecDeque::new(),
         }
     }
@@ -259,7 +261,7 @@ impl Holder {
     pub fn lease_deadline(&self) -> Option<HolderTime> {
         self.lease_deadline
     }
-    /// Returns true once the session has closed after `leave`.
+    /// Returns true once the session has closed after `start_leaving`.
     pub fn has_left(&self) -> bool {
         self.has_left
     }
@@ -268,27 +270,27 @@ impl Holder {
     }
     pub fn voter_leases(&self) -> impl Iterator<Item = VoterLeaseStatus> + '_ {
         self.voters.iter().map(|voter| {
-            let lease = self.leases.get(voter).cloned().unwrap_or_default();
+            let lease = self.leases_by_voter.get(voter).cloned().unwrap_or_default();
             VoterLeaseStatus {
                 voter: *voter,
                 expires_at: lease.expires_at,
                 rtt: lease.rtt,
                 last_refusal: lease.last_refusal,
-                renewals: lease.renewals,
+                renewal_counts: lease.renewal_counts,
             }
         })
     }
     pub fn poll_command(&mut self) -> Option<HolderCommand> {
-        self.commands.pop_front()
+        self.queued_commands.pop_front()
     }
     pub fn poll_request(&mut self) -> Option<HolderRequest> {
-        self.requests.pop_front()
+        self.queued_requests.pop_front()
     }
     pub fn poll_clock_deviation(&mut self) -> Option<ClockDeviation> {
         self.clock_deviations.pop_front()
     }
 
-    /// Takes the newest configuration in the local log, committed or not.
+    /// The caller passes the newest configuration in the local log, whether it is committed or not.
     pub fn set_configuration(
         &mut self,
         index: ConfigIndex,
@@ -299,16 +301,16 @@ impl Holder {
         // lease. Keeping the current deadline is safe, because every majority of the two includes
         // the old voter, whose promise still holds.
         if self.voters.len() == 1 && voters.len() == 2 && self.voters.is_subset(&voters) {
-            self.cap_revoked_deadlines();
-            self.inherited_deadline = self.lease_deadline;
+            self.fix_forced_revoke_deadlines();
+            self.carried_over_deadline = self.lease_deadline;
         }
-        self.config_index = index;
-        self.observe_configuration(index);
-        self.leases.retain(|voter, _| voters.contains(voter));
+        self.local_config_index = index;
+        self.note_config_index_seen(index);
+        self.leases_by_voter.retain(|voter, _| voters.contains(voter));
         self.voters = voters;
         self.timing = timing;
-        self.audit.set_timing(timing);
-        self.recompute_deadline();
+        self.clock_audit.set_timing(timing);
+        self.recompute_lease_deadline();
         self.wake_all_tickets();
     }
 
@@ -350,30 +352,32 @@ impl Holder {
     /// holder.
     pub(crate) fn set_locally_revoked(&mut self, ticket: TicketId, revoked: bool) {
         if revoked {
-            self.locally_revoked.insert(ticket);
+            self.locally_revoked_tickets.insert(ticket);
         } else {
-            self.locally_revoked.remove(&ticket);
+            self.locally_revoked_tickets.remove(&ticket);
         }
         self.wake_ticket(ticket);
     }
 
-    pub(crate) fn locally_revoked(&self) -> impl Iterator<Item = TicketId> + '_ {
-        self.locally_revoked.iter().copied()
+    pub(crate) fn locally_revoked_tickets(&self) -> impl Iterator<Item = TicketId> + '_ {
+        self.locally_revoked_tickets.iter().copied()
     }
 
     /// Starts to stop and release all tickets, then closes the session.
-    pub fn leave(&mut self) {
+    pub fn start_leaving(&mut self) {
         self.is_leaving = true;
         self.wake_all_tickets();
     }
 
-    /// Asserts what must hold after every step.
+    /// Checks, after a step, that each running ticket is within its lease, unless it may run
+    /// without one, and that the registry grants it to this session (R13).
     ///
     /// # Panics
-    /// When an invariant is broken.
+    ///
+    /// Panics if an invariant is broken.
     pub fn assert_invariants(&self, now: HolderTime, registry: &Registry) {
         self.assert_parking_invariants();
-        for (id, held) in &self.tickets {
+        for (id, held) in &self.held_tickets {
             if held.phase == ServicePhase::Running {
                 let within =
                     now < self.latest_stop_start(held.stop_budget, self.ticket_deadline(held));

@@ -20,23 +20,23 @@ impl Holder {
     ) {
         self.update_committed_config(registry);
         let session_changed = self.sync_session(now, registry);
-        if !touched.all && !session_changed {
+        if !touched.affects_all && !session_changed {
             for id in &touched.tickets {
                 self.sync_ticket(*id, registry);
             }
             return;
         }
-        let known: Vec<TicketId> = self.tickets.keys().copied().collect();
+        let known: Vec<TicketId> = self.held_tickets.keys().copied().collect();
         for id in known {
             self.sync_ticket(id, registry);
         }
         for t in registry.tickets() {
-            if !self.tickets.contains_key(&t.id) {
+            if !self.held_tickets.contains_key(&t.id) {
                 self.sync_ticket(t.id, registry);
             }
         }
         let exists = |id: &TicketId| registry.ticket(*id).is_some();
-        self.prepared_tickets.retain(exists);
+        self.incoming_move_tickets.retain(exists);
     }
 
     fn sync_ticket(&mut self, id: TicketId, registry: &Registry) {
@@ -46,17 +46,17 @@ impl Holder {
             (Some(session) == self.session).then_some((t, term, session))
         });
         if ticket.and_then(Ticket::holder).is_none_or(|grant| *grant.site != self.site) {
-            self.locally_revoked.remove(&id);
+            self.locally_revoked_tickets.remove(&id);
         }
         // A forced grant gives all tickets new terms. Running services are adopted, not restarted.
-        let known = self.tickets.get(&id).zip(local_grant);
+        let known = self.held_tickets.get(&id).zip(local_grant);
         let adopted =
             known.is_some_and(|(h, (_, term, _))| term.generation() > h.term.generation());
         if adopted {
             self.wake_ticket(id);
-            self.tickets.remove(&id);
+            self.held_tickets.remove(&id);
         }
-        if let Some(h) = self.tickets.get(&id)
+        if let Some(h) = self.held_tickets.get(&id)
             && local_grant.is_none_or(|(_, term, _)| term != h.term)
         {
             self.drop_lost_ticket(id);
@@ -66,20 +66,20 @@ impl Holder {
                 t.policy.on_loss == LossPolicy::Freeze && t.policy.mode == FailoverMode::Manual;
             let inherited = adopted || term.index().0 < session.0;
             self.wake_ticket(id);
-            let held = self.tickets.entry(id).or_insert(HeldTicket {
+            let held = self.held_tickets.entry(id).or_insert(HeldTicket {
                 term,
                 stop_budget: t.policy.stop_budget,
                 runs_without_lease,
                 phase: if inherited { ServicePhase::Inherited } else { ServicePhase::Stopped },
-                frozen_leases: BTreeMap::new(),
-                final_deadline: None,
+                lease_ends_before_revoke: BTreeMap::new(),
+                fixed_revoke_deadline: None,
                 release_requested_at: None,
                 announced_deadline: None,
-                parked_until: None,
+                wake_condition: None,
             });
             (held.stop_budget, held.runs_without_lease) =
                 (t.policy.stop_budget, runs_without_lease);
-            self.awake_tickets.insert(id);
+            self.tickets_checked_each_tick.insert(id);
         }
         if self.session.is_some() {
             self.prepare_if_successor(id, ticket);
@@ -89,15 +89,15 @@ impl Holder {
     /// Gives up a ticket that the log no longer shows as ours under the known term.
     fn drop_lost_ticket(&mut self, ticket: TicketId) {
         self.wake_ticket(ticket);
-        self.awake_tickets.remove(&ticket);
-        let Some(held) = self.tickets.remove(&ticket) else { return };
+        self.tickets_checked_each_tick.remove(&ticket);
+        let Some(held) = self.held_tickets.remove(&ticket) else { return };
         let term = held.term;
         if held.phase != ServicePhase::Stopped {
             let deadline = self.latest_stop_start(held.stop_budget, self.ticket_deadline(&held));
             let reason = StopReason::NoLongerHeld;
-            self.commands.push_back(HolderCommand::Stop { ticket, term, reason, deadline });
+            self.queued_commands.push_back(HolderCommand::Stop { ticket, term, reason, deadline });
         }
-        self.commands.push_back(HolderCommand::Forget { ticket, term });
+        self.queued_commands.push_back(HolderCommand::Forget { ticket, term });
     }
 
     fn prepare_if_successor(&mut self, id: TicketId, ticket: Option<&Ticket>) {
@@ -106,9 +106,10 @@ impl Holder {
                 if h.to.as_ref() == Some(&self.site))
         });
         if !is_successor {
-            self.prepared_tickets.remove(&id);
-        } else if self.prepared_tickets.insert(id) {
-            self.commands.extend(rules::r13_successor_commands(id, ticket.map(|t| t.last_term)));
+            self.incoming_move_tickets.remove(&id);
+        } else if self.incoming_move_tickets.insert(id) {
+            self.queued_commands
+                .extend(rules::r13_prepare_handover_successor(id, ticket.map(|t| t.last_term)));
         }
     }
 
@@ -127,32 +128,34 @@ impl Holder {
             // because the voters count the new session as promised from its opening, and no longer
             // extend the old one.
             let is_rollover = self.session.is_some() && self.session_to_supersede == self.session;
-            self.cap_revoked_deadlines();
-            self.inherited_deadline = if is_rollover { self.lease_deadline } else { None };
+            self.fix_forced_revoke_deadlines();
+            self.carried_over_deadline = if is_rollover { self.lease_deadline } else { None };
             self.next_renewal_at = now;
         } else {
-            self.inherited_deadline = None;
+            self.carried_over_deadline = None;
             self.has_left |= self.is_leaving;
         }
         self.session_to_supersede = None;
         self.session = current_session;
-        self.leases.clear();
-        self.recompute_deadline();
+        self.leases_by_voter.clear();
+        self.recompute_lease_deadline();
         self.wake_all_tickets();
         true
     }
 
-    /// Fixes the deadlines of tickets under a forced revoke. The deadline that a new session
-    /// inherits must not apply to them.
-    pub(super) fn cap_revoked_deadlines(&mut self) {
+    /// Freezes the deadline of each ticket under a forced revoke, so that a `carried_over_deadline`
+    /// set afterwards does not extend it.
+    pub(super) fn fix_forced_revoke_deadlines(&mut self) {
         let capped = |(id, held): (&TicketId, &HeldTicket)| {
-            let frozen = !held.frozen_leases.is_empty() && held.final_deadline.is_none();
+            let frozen =
+                !held.lease_ends_before_revoke.is_empty() && held.fixed_revoke_deadline.is_none();
             frozen.then(|| (*id, self.ticket_deadline(held).unwrap_or_default()))
         };
-        let caps: Vec<(TicketId, HolderTime)> = self.tickets.iter().filter_map(capped).collect();
+        let caps: Vec<(TicketId, HolderTime)> =
+            self.held_tickets.iter().filter_map(capped).collect();
         for (id, cap) in caps {
-            if let Some(held) = self.tickets.get_mut(&id) {
-                held.final_deadline = Some(cap);
+            if let Some(held) = self.held_tickets.get_mut(&id) {
+                held.fixed_revoke_deadline = Some(cap);
             }
         }
     }

@@ -6,12 +6,12 @@ use super::{Holder, HolderCommand, HolderRequest, ServicePhase, StopReason, Wake
 use crate::ids::{Term, TicketId};
 use crate::registry::{Ownership, Registry};
 use crate::rules;
-use crate::time::{HolderTime, earliest};
+use crate::time::{HolderTime, earlier_deadline};
 
 impl Holder {
     /// Queues the renewals, deadline updates, starts, stops and releases that are due.
     pub fn tick(&mut self, now: HolderTime, registry: &Registry) {
-        self.check_clock_audit();
+        self.distrust_self_if_clock_audit_fails();
         self.renew_or_open_session(now, registry);
         self.announce_deadlines();
         if self.earliest_parked_stop().is_some_and(|t| now >= t) {
@@ -21,37 +21,38 @@ impl Holder {
             let Some((_, id)) = self.release_retries.pop_first() else { break };
             self.wake_ticket(id);
         }
-        let ids: Vec<TicketId> = self.awake_tickets.iter().copied().collect();
+        let ids: Vec<TicketId> = self.tickets_checked_each_tick.iter().copied().collect();
         for id in ids {
-            let awaits_release = self.reconcile_ticket(now, id, registry);
+            let awaits_release = self.run_stop_or_release_ticket(now, id, registry);
             self.park_if_idle(id, awaits_release);
         }
         if self.is_leaving
-            && self.tickets.is_empty()
+            && self.held_tickets.is_empty()
             && let Some(session) = self.session
             && now >= self.next_session_request_at
         {
             self.next_session_request_at = now + self.timing.renew_interval;
-            self.requests.push_back(HolderRequest::CloseSession(session));
+            self.queued_requests.push_back(HolderRequest::CloseSession(session));
         }
     }
 
-    /// The ticket with the longest stop budget must start to stop first (R14).
+    /// Returns when the first of the running tickets that ticks skip must begin to stop. That is
+    /// the one with the longest stop budget (R14).
     fn earliest_parked_stop(&self) -> Option<HolderTime> {
-        let (longest, _) = self.parked_by_stop_budget.last_key_value()?;
+        let (longest, _) = self.parked_count_by_stop_budget.last_key_value()?;
         Some(self.latest_stop_start(*longest, self.lease_deadline))
     }
 
     /// Makes the next tick evaluate the ticket. Call this whenever its state may have changed.
     pub(super) fn wake_ticket(&mut self, id: TicketId) {
-        let Some(held) = self.tickets.get_mut(&id) else { return };
-        self.awake_tickets.insert(id);
-        match held.parked_until.take() {
+        let Some(held) = self.held_tickets.get_mut(&id) else { return };
+        self.tickets_checked_each_tick.insert(id);
+        match held.wake_condition.take() {
             Some(WakeCondition::LeaseEnding(budget)) => {
-                if let Some(count) = self.parked_by_stop_budget.get_mut(&budget) {
+                if let Some(count) = self.parked_count_by_stop_budget.get_mut(&budget) {
                     *count -= 1;
                 }
-                self.parked_by_stop_budget.retain(|_, count| *count > 0);
+                self.parked_count_by_stop_budget.retain(|_, count| *count > 0);
             }
             Some(WakeCondition::ReleaseRetry(retry_at)) => {
                 self.release_retries.remove(&(retry_at, id));
@@ -61,11 +62,11 @@ impl Holder {
     }
 
     pub(super) fn wake_all_tickets(&mut self) {
-        self.parked_by_stop_budget.clear();
+        self.parked_count_by_stop_budget.clear();
         self.release_retries.clear();
-        for (id, held) in &mut self.tickets {
-            held.parked_until = None;
-            self.awake_tickets.insert(*id);
+        for (id, held) in &mut self.held_tickets {
+            held.wake_condition = None;
+            self.tickets_checked_each_tick.insert(*id);
         }
     }
 
@@ -73,9 +74,9 @@ impl Holder {
     /// the ticket is stopped and only needs to be released.
     fn park_if_idle(&mut self, id: TicketId, awaits_release: bool) {
         let retry_interval = self.timing.renew_interval * 2;
-        let Some(held) = self.tickets.get_mut(&id) else { return };
+        let Some(held) = self.held_tickets.get_mut(&id) else { return };
         let condition = match (held.phase, held.release_requested_at) {
-            _ if !held.frozen_leases.is_empty() => return,
+            _ if !held.lease_ends_before_revoke.is_empty() => return,
             (ServicePhase::Stopped, Some(requested_at)) if awaits_release => {
                 WakeCondition::ReleaseRetry(requested_at + retry_interval)
             }
@@ -85,11 +86,11 @@ impl Holder {
             }
             (ServicePhase::Running | ServicePhase::Stopping, _) => WakeCondition::InputOnly,
         };
-        held.parked_until = Some(condition);
-        self.awake_tickets.remove(&id);
+        held.wake_condition = Some(condition);
+        self.tickets_checked_each_tick.remove(&id);
         match condition {
             WakeCondition::LeaseEnding(budget) => {
-                *self.parked_by_stop_budget.entry(budget).or_default() += 1;
+                *self.parked_count_by_stop_budget.entry(budget).or_default() += 1;
             }
             WakeCondition::ReleaseRetry(retry_at) => {
                 self.release_retries.insert((retry_at, id));
@@ -98,17 +99,21 @@ impl Holder {
         }
     }
 
-    /// Each ticket must be either awake, or parked and indexed under its wake condition.
+    /// Each ticket must either be checked on every tick, or have a wake condition that matches its
+    /// phase and is recorded in the timers that will wake it.
     pub(super) fn assert_parking_invariants(&self) {
         let mut count = BTreeMap::new();
-        for (id, held) in &self.tickets {
+        for (id, held) in &self.held_tickets {
             assert_eq!(
-                held.parked_until.is_none(),
-                self.awake_tickets.contains(id),
+                held.wake_condition.is_none(),
+                self.tickets_checked_each_tick.contains(id),
                 "parked or awake"
             );
-            let Some(condition) = held.parked_until else { continue };
-            assert!(held.frozen_leases.is_empty(), "a ticket under a forced revoke is parked");
+            let Some(condition) = held.wake_condition else { continue };
+            assert!(
+                held.lease_ends_before_revoke.is_empty(),
+                "a ticket under a forced revoke is parked"
+            );
             match condition {
                 WakeCondition::LeaseEnding(budget) => {
                     assert_eq!(
@@ -133,19 +138,19 @@ impl Holder {
                 }
             }
         }
-        assert_eq!(count, self.parked_by_stop_budget, "wrong count of parked tickets");
-        assert!(self.awake_tickets.iter().all(|id| self.tickets.contains_key(id)));
+        assert_eq!(count, self.parked_count_by_stop_budget, "wrong count of parked tickets");
+        assert!(self.tickets_checked_each_tick.iter().all(|id| self.held_tickets.contains_key(id)));
         let waits = |(retry_at, id): &(HolderTime, TicketId)| {
-            self.tickets.get(id).is_some_and(|held| {
-                held.parked_until == Some(WakeCondition::ReleaseRetry(*retry_at))
+            self.held_tickets.get(id).is_some_and(|held| {
+                held.wake_condition == Some(WakeCondition::ReleaseRetry(*retry_at))
             })
         };
         assert!(self.release_retries.iter().all(waits), "stale release retry");
     }
 
-    fn check_clock_audit(&mut self) {
+    fn distrust_self_if_clock_audit_fails(&mut self) {
         if self.distrust_reason.is_none()
-            && let Some(reason) = self.audit.distrust_reason(&self.voters)
+            && let Some(reason) = self.clock_audit.distrust_reason(&self.voters)
         {
             self.distrust_reason = Some(reason);
             self.wake_all_tickets();
@@ -156,15 +161,18 @@ impl Holder {
     /// first, so that the guard excludes these tickets before it extends the session's deadline.
     fn announce_deadlines(&mut self) {
         let frozen = |id: &TicketId| {
-            let held = self.tickets.get(id).filter(|held| !held.frozen_leases.is_empty())?;
+            let held = self
+                .held_tickets
+                .get(id)
+                .filter(|held| !held.lease_ends_before_revoke.is_empty())?;
             let deadline = self.ticket_deadline(held)?;
             (held.announced_deadline != Some(deadline)).then_some((*id, deadline))
         };
         let changed: Vec<(TicketId, HolderTime)> =
-            self.awake_tickets.iter().filter_map(frozen).collect();
+            self.tickets_checked_each_tick.iter().filter_map(frozen).collect();
         for (ticket, deadline) in changed {
-            self.commands.push_back(HolderCommand::SetTicketDeadline { ticket, deadline });
-            if let Some(held) = self.tickets.get_mut(&ticket) {
+            self.queued_commands.push_back(HolderCommand::SetTicketDeadline { ticket, deadline });
+            if let Some(held) = self.held_tickets.get_mut(&ticket) {
                 held.announced_deadline = Some(deadline);
             }
         }
@@ -172,20 +180,25 @@ impl Holder {
             && let Some(deadline) = self.lease_deadline
         {
             let deadline = rules::r14_guard_deadline(deadline, &self.timing);
-            self.commands.push_back(HolderCommand::SetSessionDeadline { deadline });
+            self.queued_commands.push_back(HolderCommand::SetSessionDeadline { deadline });
         }
         self.announced_deadline = self.lease_deadline;
     }
 
     /// Decides what one ticket may do now. Returns true if it is stopped and only needs a release.
-    fn reconcile_ticket(&mut self, now: HolderTime, id: TicketId, registry: &Registry) -> bool {
-        let Some(held) = self.tickets.get(&id) else { return false };
+    fn run_stop_or_release_ticket(
+        &mut self,
+        now: HolderTime,
+        id: TicketId,
+        registry: &Registry,
+    ) -> bool {
+        let Some(held) = self.held_tickets.get(&id) else { return false };
         let (term, phase) = (held.term, held.phase);
         let deadline = self.ticket_deadline(held);
         let stop_at = self.latest_stop_start(held.stop_budget, deadline);
         let holding = registry.ticket(id).map(|t| &t.ownership);
         let ignores_lease = held.runs_without_lease
-            && (phase == ServicePhase::Running || self.locally_revoked.contains(&id));
+            && (phase == ServicePhase::Running || self.locally_revoked_tickets.contains(&id));
         let reason = self
             .reason_to_stop(now, stop_at, holding)
             .filter(|w| !ignores_lease || *w != StopReason::LeaseEnding);
@@ -197,20 +210,20 @@ impl Holder {
             Some(StopReason::Handover | StopReason::RevokedByForce | StopReason::Leaving)
         );
         // A locally revoked ticket stops now, and is released once the ledger has the revoke.
-        let reason =
-            reason.or_else(|| self.locally_revoked.contains(&id).then_some(StopReason::Handover));
+        let reason = reason
+            .or_else(|| self.locally_revoked_tickets.contains(&id).then_some(StopReason::Handover));
         let session = self.session;
-        let Some(held) = self.tickets.get_mut(&id) else { return false };
+        let Some(held) = self.held_tickets.get_mut(&id) else { return false };
         // A requested release may take effect at any time, even after the handover was cancelled.
         // The ticket therefore never runs again under this term, and must be released and granted
         // anew (R17).
         let is_releasing = rules::r17_has_term_ended(held.release_requested_at.is_some());
-        let is_being_revoked = !held.frozen_leases.is_empty();
+        let is_being_revoked = !held.lease_ends_before_revoke.is_empty();
         match (phase, reason) {
             (ServicePhase::Stopped, _) if is_releasing && release_due => {
                 if let Some(session) = session {
                     held.release_requested_at = Some(now);
-                    self.requests.push_back(HolderRequest::Release(id, session, term));
+                    self.queued_requests.push_back(HolderRequest::Release(id, session, term));
                 }
             }
             (ServicePhase::Stopped, _) if is_releasing => {}
@@ -219,10 +232,11 @@ impl Holder {
             // restart would run it under the session's later deadline.
             (ServicePhase::Stopped | ServicePhase::Inherited, None)
                 if rules::r13_refuses_start(is_being_revoked) => {}
-            (ServicePhase::Stopped | ServicePhase::Inherited, None) if !registry.may_start(id) => {}
+            (ServicePhase::Stopped | ServicePhase::Inherited, None)
+                if !registry.may_start_services_of(id) => {}
             (ServicePhase::Stopped | ServicePhase::Inherited, None) => {
                 held.phase = ServicePhase::Running;
-                self.commands.push_back(rules::r18_run_command(id, term));
+                self.queued_commands.push_back(rules::r18_run_command(id, term));
             }
             // Stop explicitly, even before this session has a deadline. This ticket may run without
             // a lease, so the guard would never stop it.
@@ -230,7 +244,7 @@ impl Holder {
                 if held.runs_without_lease && stop_reason != StopReason::LeaseEnding =>
             {
                 held.phase = ServicePhase::Stopping;
-                self.commands.push_back(HolderCommand::Stop {
+                self.queued_commands.push_back(HolderCommand::Stop {
                     ticket: id,
                     term,
                     reason: stop_reason,
@@ -247,9 +261,9 @@ impl Holder {
                     && rules::r17_may_release(held.phase == ServicePhase::Stopped)
                     && let Some(session) = session
                 {
-                    self.requests.push_back(HolderRequest::Release(id, session, term));
+                    self.queued_requests.push_back(HolderRequest::Release(id, session, term));
                 }
-                self.commands.push_back(HolderCommand::Stop {
+                self.queued_commands.push_back(HolderCommand::Stop {
                     ticket: id,
                     term,
                     reason: stop_reason,
@@ -259,7 +273,7 @@ impl Holder {
             (ServicePhase::Stopped, Some(_)) if must_release => {
                 if let Some(session) = session {
                     held.release_requested_at = Some(now);
-                    self.requests.push_back(HolderRequest::Release(id, session, term));
+                    self.queued_requests.push_back(HolderRequest::Release(id, session, term));
                 }
             }
             _ => {}
@@ -293,7 +307,7 @@ impl Holder {
     /// Called when the resource runner has confirmed that none of the ticket's resources runs
     /// (R17).
     pub fn confirm_stopped(&mut self, ticket: TicketId, term: Term) {
-        if let Some(held) = self.tickets.get_mut(&ticket)
+        if let Some(held) = self.held_tickets.get_mut(&ticket)
             && held.term == term
             && held.phase == ServicePhase::Stopping
         {
@@ -310,13 +324,14 @@ impl Holder {
         } else {
             Some(self.next_session_request_at)
         };
-        let awake = self.awake_tickets.iter().filter_map(|id| self.tickets.get(id));
+        let awake =
+            self.tickets_checked_each_tick.iter().filter_map(|id| self.held_tickets.get(id));
         awake
             .filter(|held| held.phase == ServicePhase::Running && !held.runs_without_lease)
             .map(|held| self.latest_stop_start(held.stop_budget, self.ticket_deadline(held)))
             .chain(self.earliest_parked_stop())
             .chain(self.release_retries.first().map(|(retry_at, _)| *retry_at))
-            .fold(next, |n, t| earliest(n, Some(t)))
+            .fold(next, |n, t| earlier_deadline(n, Some(t)))
     }
 }
 
@@ -338,11 +353,11 @@ mod tests {
             stop_budget: budget,
             runs_without_lease: false,
             phase: ServicePhase::Running,
-            frozen_leases: BTreeMap::new(),
-            final_deadline: None,
+            lease_ends_before_revoke: BTreeMap::new(),
+            fixed_revoke_deadline: None,
             release_requested_at: None,
             announced_deadline: None,
-            parked_until: None,
+            wake_condition: None,
         }
     }
 
@@ -354,7 +369,7 @@ mod tests {
         holder.lease_deadline = Some(HolderTime::from_nanos(5_000_000_000));
         for n in 1..=TICKET_COUNT as u32 {
             let budget = Duration::from_millis(if n == 1 { 300 } else { 100 });
-            holder.tickets.insert(TicketId(n), running_ticket(budget));
+            holder.held_tickets.insert(TicketId(n), running_ticket(budget));
             holder.wake_ticket(TicketId(n));
             holder.park_if_idle(TicketId(n), false);
         }
@@ -366,7 +381,7 @@ mod tests {
     fn running_tickets_stay_parked_until_longest_stop_budget_is_due() {
         let mut holder = holder_with_running_tickets();
         assert_eq!(
-            (holder.awake_tickets.len(), holder.parked_by_stop_budget.len()),
+            (holder.tickets_checked_each_tick.len(), holder.parked_count_by_stop_budget.len()),
             (0, 2),
             "all tickets are parked"
         );
@@ -377,7 +392,7 @@ mod tests {
         // A renewal postpones the stop without waking any ticket.
         holder.lease_deadline = holder.lease_deadline.map(|d| d + Duration::from_secs(1));
         assert_eq!(holder.earliest_parked_stop(), Some(first + Duration::from_secs(1)));
-        assert!(holder.awake_tickets.is_empty());
+        assert!(holder.tickets_checked_each_tick.is_empty());
     }
 
     #[test]
@@ -385,9 +400,9 @@ mod tests {
         let mut holder = holder_with_running_tickets();
         holder.wake_ticket(TicketId(1));
         holder.assert_parking_invariants();
-        assert_eq!(holder.awake_tickets, BTreeSet::from([TicketId(1)]));
+        assert_eq!(holder.tickets_checked_each_tick, BTreeSet::from([TicketId(1)]));
         assert_eq!(
-            holder.parked_by_stop_budget,
+            holder.parked_count_by_stop_budget,
             BTreeMap::from([(Duration::from_millis(100), TICKET_COUNT - 1)])
         );
         holder.wake_ticket(TicketId(1));
@@ -395,7 +410,7 @@ mod tests {
         holder.wake_all_tickets();
         holder.assert_parking_invariants();
         assert_eq!(
-            (holder.awake_tickets.len(), holder.parked_by_stop_budget.len()),
+            (holder.tickets_checked_each_tick.len(), holder.parked_count_by_stop_budget.len()),
             (TICKET_COUNT, 0)
         );
     }
@@ -404,7 +419,7 @@ mod tests {
     fn ticket_awaiting_release_is_parked_until_retry() {
         let mut holder = holder_with_running_tickets();
         let requested_at = HolderTime::from_nanos(1_000_000_000);
-        let t = holder.tickets.get_mut(&TicketId(7)).unwrap();
+        let t = holder.held_tickets.get_mut(&TicketId(7)).unwrap();
         (t.phase, t.release_requested_at) = (ServicePhase::Stopped, Some(requested_at));
         holder.wake_ticket(TicketId(7));
         holder.park_if_idle(TicketId(7), true);
@@ -416,7 +431,7 @@ mod tests {
         assert!(holder.release_retries.is_empty());
         holder.park_if_idle(TicketId(7), false);
         assert!(
-            holder.awake_tickets.contains(&TicketId(7)),
+            holder.tickets_checked_each_tick.contains(&TicketId(7)),
             "a ticket that may restart stays awake"
         );
     }
@@ -425,14 +440,14 @@ mod tests {
     fn ticket_under_forced_revoke_is_never_parked() {
         let mut holder = holder_with_running_tickets();
         holder
-            .tickets
+            .held_tickets
             .get_mut(&TicketId(3))
             .unwrap()
-            .frozen_leases
+            .lease_ends_before_revoke
             .insert(crate::ids::MemberId(1), None);
         holder.wake_ticket(TicketId(3));
         holder.park_if_idle(TicketId(3), false);
-        assert!(holder.awake_tickets.contains(&TicketId(3)));
+        assert!(holder.tickets_checked_each_tick.contains(&TicketId(3)));
         holder.assert_parking_invariants();
     }
 }

@@ -17,25 +17,30 @@ use crate::time::VoterTime;
 impl Ledger {
     /// At the leader: commits the entries that a majority now has.
     pub(super) fn advance_commit(&mut self) {
-        let RoleState::Leader(leader_state) = &self.state else { return };
+        let RoleState::Leader(leader_state) = &self.role_state else { return };
         let voters = self.log.configuration().0.voter_ids();
-        let replicated = quorum::reached_by_majority(&voters, |m| {
+        let replicated = quorum::highest_reached_by_majority(&voters, |m| {
             let local =
                 (m == self.settings.local_id).then_some(self.persist_progress.durable_index);
-            local.or_else(|| leader_state.progress.get(&m).map(|progress| progress.match_index))
+            local.or_else(|| {
+                leader_state.follower_progress.get(&m).map(|progress| progress.match_index)
+            })
         });
         let replicated =
             rules::r7_replicated_index(replicated, self.persist_progress.durable_index);
         let Some(up_to) = replicated.filter(|i| *i > self.commit_index) else { return };
-        if !rules::r7_commits_by_count(self.log.raft_term_at(up_to), self.hard_state.raft_term) {
+        if !rules::r7_may_commit_by_replica_count(
+            self.log.raft_term_at(up_to),
+            self.hard_state.raft_term,
+        ) {
             return; // An entry of an older Raft term commits only with a later, current one.
         }
-        self.commit_to(up_to);
+        self.commit_up_to(up_to);
         for to in self.follower_ids() {
             self.send_entries(to);
             self.send_commit_index(to);
         }
-        self.sync_followers();
+        self.update_follower_set();
         self.complete_confirmed_reads();
         self.step_down_if_removed();
     }
@@ -48,7 +53,7 @@ impl Ledger {
         self.flush_state_changes();
     }
 
-    pub(super) fn commit_to(&mut self, up_to: LogIndex) {
+    pub(super) fn commit_up_to(&mut self, up_to: LogIndex) {
         assert!(up_to >= self.commit_index, "the commit index never falls");
         assert!(up_to <= self.log.last_index(), "the commit index is within the log");
         if up_to == self.commit_index {
@@ -66,8 +71,8 @@ impl Ledger {
     /// Sends a new commit index at once, so that the follower need not wait for the next heartbeat.
     /// Skips a follower that is being probed or is receiving a snapshot.
     pub(super) fn send_commit_index(&mut self, to: MemberId) {
-        let RoleState::Leader(leader_state) = &self.state else { return };
-        let Some(progress) = leader_state.progress.get(&to) else { return };
+        let RoleState::Leader(leader_state) = &self.role_state else { return };
+        let Some(progress) = leader_state.follower_progress.get(&to) else { return };
         if progress.sent_commit_index < self.commit_index
             && matches!(progress.mode, ReplicationMode::Stream { .. })
         {
@@ -82,8 +87,9 @@ impl Ledger {
         if index.0 > self.commit_index.0 || configuration.is_voter(self.settings.local_id) {
             return;
         }
-        let RoleState::Leader(leader_state) = &self.state else { return };
-        let voters = leader_state.progress.iter().filter(|(m, _)| configuration.is_voter(**m));
+        let RoleState::Leader(leader_state) = &self.role_state else { return };
+        let voters =
+            leader_state.follower_progress.iter().filter(|(m, _)| configuration.is_voter(**m));
         let successor: Option<MemberId> =
             voters.max_by_key(|(_, progress)| progress.match_index).map(|(m, _)| *m);
         if let Some(successor) = successor {
@@ -94,7 +100,7 @@ impl Ledger {
     }
 
     /// Replaces the entries up to `up_to` by `state`, the result of applying them. Does nothing if
-    /// a newer snapshot exists.
+    /// the current snapshot already covers `up_to`.
     pub fn compact(&mut self, up_to: LogIndex, state: Vec<u8>) {
         assert!(up_to <= self.commit_index, "only committed entries may be compacted");
         if up_to <= self.log.snapshot_index() {
@@ -108,9 +114,9 @@ impl Ledger {
             config_index,
             state,
         };
-        self.persist_hard_state();
+        self.persist_hard_state_if_needed();
         self.log.compact(Arc::new(snapshot.clone()));
-        self.persist(LedgerRecord::Snapshot(snapshot), up_to);
+        self.persist_record(LedgerRecord::Snapshot(snapshot), up_to);
     }
 }
 
@@ -183,7 +189,7 @@ mod tests {
             panic!()
         };
         assert_eq!(s.state, [1, 2, 3]);
-        let fresh = Ledger::new(settings_for(1), node.durable_state(), at_ms(9));
+        let fresh = Ledger::new(settings_for(1), node.checkpoint_state(), at_ms(9));
         assert_eq!(fresh.last_index(), node.last_index());
         fresh.assert_invariants();
     }

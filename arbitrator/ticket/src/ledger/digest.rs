@@ -31,7 +31,7 @@ impl Ledger {
             log,
             commit_index,
             persist_progress,
-            state,
+            role_state: state,
             leader,
             announced_leader,
             last_leader_contact,
@@ -39,7 +39,7 @@ impl Ledger {
             election_timer_resets: _, // only randomizes election timeouts
             incoming_snapshot,
             voters_changed_at,
-            wall_ms,
+            latest_entry_wall_ms: wall_ms,
             effects,
         } = self;
         assert!(effects.is_empty(), "effects are drained after each call");
@@ -61,15 +61,16 @@ impl Ledger {
         (log.snapshot_index(), log.base_index(), log.raft_term_at(log.base_index())).hash(hasher);
         log.entries_between(LogIndex(0), log.last_index()).for_each(|e| e.hash(hasher));
         persist_progress.hash_state(hasher);
-        if let Some(IncomingSnapshot { identity, bytes }) = incoming_snapshot {
+        if let Some(IncomingSnapshot { transfer_id: identity, bytes }) = incoming_snapshot {
             (identity, bytes).hash(hasher);
         }
         match state {
             RoleState::Follower => 0_u8.hash(hasher),
             RoleState::PreCandidate(tally) => (1_u8, &tally.granted_by).hash(hasher),
             RoleState::Candidate(tally) => {
-                let records_until_vote =
-                    tally.self_vote_record.saturating_sub(persist_progress.durable_records);
+                let records_until_vote = tally
+                    .self_vote_record_number
+                    .saturating_sub(persist_progress.durable_record_count);
                 (2_u8, &tally.granted_by, records_until_vote).hash(hasher);
             }
             RoleState::Leader(leader_state) => {
@@ -86,7 +87,7 @@ impl Ledger {
         hasher: &mut impl Hasher,
     ) {
         let LeaderState {
-            progress,
+            follower_progress: progress,
             noop_index: noop,
             read_round: round,
             pending_reads: reads,
@@ -95,7 +96,7 @@ impl Ledger {
         } = leader_state;
         (noop, round).hash(hasher);
         for r in reads {
-            (r.context, r.round, r.index).hash(hasher);
+            (r.caller_token, r.round, r.required_commit_index).hash(hasher);
         }
         if let Some(t) = transfer {
             (t.successor, t.timeout_now_sent, t.deadline <= now).hash(hasher);
@@ -113,8 +114,12 @@ impl Ledger {
             } = p;
             (id, matched, next, round, sent_commit_index).hash(hasher);
             match mode {
-                ReplicationMode::Probe { is_pending } => (0_u8, is_pending).hash(hasher),
-                ReplicationMode::Stream { inflight } => (1_u8, inflight).hash(hasher),
+                ReplicationMode::Probe { is_awaiting_reply: is_pending } => {
+                    (0_u8, is_pending).hash(hasher);
+                }
+                ReplicationMode::Stream { inflight_last_indexes: inflight } => {
+                    (1_u8, inflight).hash(hasher);
+                }
                 ReplicationMode::Snapshot { snapshot, offset, sent_at } => {
                     let overdue = now.since(*sent_at) >= self.settings.min_election_timeout;
                     (2_u8, snapshot.last_index, offset, overdue).hash(hasher);
@@ -127,8 +132,8 @@ impl Ledger {
 impl PersistProgress {
     fn hash_state(&self, hasher: &mut impl Hasher) {
         let Self {
-            emitted_records: emitted,
-            durable_records: durable,
+            emitted_record_count: emitted,
+            durable_record_count: durable,
             durable_index: index,
             pending_records: pending,
         } = self;

@@ -14,7 +14,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::configuration::{Configuration, FoundingConfiguration};
-use crate::entry::{Entry, Payload};
+use crate::entry::{Entry, EntryPayload};
 use crate::ids::{ConfigIndex, LogIndex, MemberId, RaftTerm};
 use crate::limits::MAX_RETAINED_ENTRIES;
 
@@ -25,8 +25,8 @@ pub struct HardState {
     pub raft_term: RaftTerm,
     /// The candidate that got this member's vote in `raft_term`. Reset when the Raft term rises.
     pub voted_for: Option<MemberId>,
-    /// The commit index when this was written. It is a hint and may lag. It only lets a restarted
-    /// member apply old entries without waiting for a leader.
+    /// The commit index at the time of this write, so it may lag behind the real one. It lets a
+    /// restarted member apply old entries without waiting for a leader.
     pub commit_hint: LogIndex,
 }
 
@@ -63,7 +63,8 @@ pub enum ReplayError {
          re-admit the member under a new store (R5a)"
     )]
     HardStateRegressed { old: HardState, new: HardState },
-    /// Entries leave a gap, are empty, overlap a snapshot, or their Raft terms fall.
+    /// A record of entries is empty, leaves a gap, overlaps the snapshot or has decreasing Raft
+    /// terms. Also used if committed entries are replaced or missing.
     #[error(
         "entries from {first} do not follow a log that ends at {last} ({reason}); the journal is \
          damaged; re-admit the member under a new store (R5a)"
@@ -75,7 +76,7 @@ pub enum ReplayError {
         last: LogIndex,
         reason: &'static str,
     },
-    /// A snapshot older than the present one, or at odds with committed entries.
+    /// A snapshot is older than the current one, or contradicts it or a committed entry.
     #[error(
         "a snapshot at {index} does not fit the log ({reason}); the journal is damaged; \
          re-admit the member under a new store (R5a)"
@@ -100,12 +101,13 @@ pub struct DurableLedger {
 impl DurableLedger {
     /// The state of a founding voter: entry 1, which is the same at all founders.
     pub fn from_founding(founding: FoundingConfiguration) -> Self {
-        let payload = Payload::Founding(Box::new(founding));
+        let payload = EntryPayload::Founding(Box::new(founding));
         let entry = Entry { index: LogIndex(1), raft_term: RaftTerm(0), wall_ms: 0, payload };
         Self { entries: vec![entry], ..Self::default() }
     }
 
-    /// Index of the last entry, or of the snapshot when none follow.
+    /// Returns the index of the last entry. Without entries, returns the last index that the
+    /// snapshot covers, or 0.
     pub fn last_index(&self) -> LogIndex {
         self.last_index_and_term().0
     }
@@ -153,7 +155,7 @@ impl DurableLedger {
     /// # Errors
     ///
     /// Fails if the log ends before the recorded commit index.
-    pub fn validate(&self) -> Result<(), ReplayError> {
+    pub fn validate_after_replay(&self) -> Result<(), ReplayError> {
         let last = self.last_index();
         if self.hard_state.commit_hint > last {
             let reason = "entries known to be committed are missing";
@@ -248,7 +250,8 @@ impl DurableLedger {
     }
 }
 
-/// First entry that stays when a snapshot covers everything up to `snapshot_index`.
+/// The last `MAX_RETAINED_ENTRIES` entries before `snapshot_index` are kept, so that a slightly
+/// lagging follower needs no snapshot.
 pub(super) fn first_retained_index(snapshot_index: LogIndex) -> LogIndex {
     LogIndex(snapshot_index.0.saturating_sub(MAX_RETAINED_ENTRIES))
 }
@@ -283,7 +286,7 @@ mod tests {
     fn replay_all(records: &[LedgerRecord]) -> Result<DurableLedger, ReplayError> {
         let mut state = DurableLedger::from_founding(config_with_voters(3).with_simulated_keys());
         records.iter().try_for_each(|r| state.replay(r.clone()))?;
-        state.validate().map(|()| state)
+        state.validate_after_replay().map(|()| state)
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub(super) struct VoteTally {
     pub(super) granted_by: BTreeSet<MemberId>,
     /// The number of the journal record that must be durable before the candidate's own vote
     /// counts.
-    pub(super) self_vote_record: u64,
+    pub(super) self_vote_record_number: u64,
 }
 
 /// The Raft term and index of a log's last entry. Tuple order is Raft's "more up to date": the
@@ -52,13 +52,13 @@ impl Ledger {
 
     /// Makes the next tick start an election. A site that has just founded a generation calls this,
     /// because it knows that there is no leader to wait for.
-    pub(crate) fn campaign_now(&mut self, now: VoterTime) {
+    pub(crate) fn expire_election_timer(&mut self, now: VoterTime) {
         self.election_deadline = Some(now);
     }
 
     pub(super) fn on_election_timeout(&mut self) {
         self.leader = None;
-        self.state = RoleState::Follower;
+        self.role_state = RoleState::Follower;
         let local_id = self.settings.local_id;
         if !self.may_campaign() {
             self.election_deadline = None;
@@ -66,14 +66,14 @@ impl Ledger {
         }
         self.restart_election_timer();
         let raft_term = self.hard_state.raft_term;
-        self.state = RoleState::PreCandidate(VoteTally {
+        self.role_state = RoleState::PreCandidate(VoteTally {
             granted_by: [local_id].into(),
-            self_vote_record: 0,
+            self_vote_record_number: 0,
         });
         if rules::r7_may_campaign(self.has_enough_votes()) {
-            return self.campaign(false);
+            return self.start_campaign(false);
         }
-        let (last_raft_term, last_index) = self.log_end();
+        let (last_raft_term, last_index) = self.last_term_and_index();
         let message = LedgerMessage::PreVote {
             raft_term: RaftTerm(raft_term.0 + 1),
             last_index,
@@ -84,17 +84,19 @@ impl Ledger {
 
     /// Starts the next Raft term as a candidate. `transfer` is true if the leader asked for this
     /// election.
-    pub(super) fn campaign(&mut self, transfer: bool) {
+    pub(super) fn start_campaign(&mut self, transfer: bool) {
         let local_id = self.settings.local_id;
         let raft_term = RaftTerm(self.hard_state.raft_term.0 + 1);
         self.advance_raft_term(raft_term);
         self.hard_state.voted_for = Some(local_id);
-        self.persist_hard_state();
-        let self_vote_record = self.persist_progress.emitted_records;
-        self.state =
-            RoleState::Candidate(VoteTally { granted_by: BTreeSet::new(), self_vote_record });
+        self.persist_hard_state_if_needed();
+        let self_vote_record = self.persist_progress.emitted_record_count;
+        self.role_state = RoleState::Candidate(VoteTally {
+            granted_by: BTreeSet::new(),
+            self_vote_record_number: self_vote_record,
+        });
         self.restart_election_timer();
-        let (last_raft_term, last_index) = self.log_end();
+        let (last_raft_term, last_index) = self.last_term_and_index();
         let message = LedgerMessage::RequestVote {
             raft_term,
             last_index,
@@ -114,7 +116,7 @@ impl Ledger {
         // If both sites of a pair have forced a grant, the higher generation wins. This site has
         // seen a Raft term of a higher generation than its own, so it must not lead.
         let config = self.configuration().0;
-        if config.site_behind_forced_grant().is_some()
+        if config.site_lagging_after_forced_grant().is_some()
             && self.hard_state.raft_term.generation() > config.generation
         {
             return false;
@@ -130,7 +132,7 @@ impl Ledger {
         }
     }
 
-    pub(super) fn log_end(&self) -> LogEnd {
+    pub(super) fn last_term_and_index(&self) -> LogEnd {
         (self.log.last_raft_term(), self.log.last_index())
     }
 
@@ -138,24 +140,26 @@ impl Ledger {
         let has_recent_contact = self
             .last_leader_contact
             .is_some_and(|t| self.now.since(t) < self.settings.min_election_timeout);
-        matches!(self.state, RoleState::Leader(_)) || (self.leader.is_some() && has_recent_contact)
+        matches!(self.role_state, RoleState::Leader(_))
+            || (self.leader.is_some() && has_recent_contact)
     }
 
     pub(super) fn on_pre_vote(&mut self, from: MemberId, proposed_term: RaftTerm, end: LogEnd) {
         let current_term = self.hard_state.raft_term;
-        let granted =
-            proposed_term > current_term && end >= self.log_end() && !self.has_live_leader();
+        let granted = proposed_term > current_term
+            && end >= self.last_term_and_index()
+            && !self.has_live_leader();
         let raft_term = if granted { proposed_term } else { current_term };
         self.send(from, LedgerMessage::PreVoteReply { raft_term, granted });
     }
 
     pub(super) fn on_pre_vote_reply(&mut self, from: MemberId, raft_term: RaftTerm, granted: bool) {
         let current_term = self.hard_state.raft_term;
-        match &mut self.state {
+        match &mut self.role_state {
             RoleState::PreCandidate(tally) if granted && raft_term.0 == current_term.0 + 1 => {
                 tally.granted_by.insert(from);
                 if self.has_enough_votes() {
-                    self.campaign(false);
+                    self.start_campaign(false);
                 }
             }
             // The voter that refused is in a later Raft term. Adopt that Raft term, so that the
@@ -181,7 +185,7 @@ impl Ledger {
             self.advance_raft_term(raft_term);
         }
         let can_vote = rules::r7_may_vote_for(self.hard_state.voted_for, from, self.leader);
-        let is_up_to_date = rules::r7_log_is_up_to_date(end, self.log_end());
+        let is_up_to_date = rules::r7_log_is_up_to_date(end, self.last_term_and_index());
         let granted = raft_term == self.hard_state.raft_term && can_vote && is_up_to_date;
         if granted {
             assert!(self.leader != Some(self.settings.local_id), "a leader has voted for itself");
@@ -197,7 +201,7 @@ impl Ledger {
         if raft_term > self.hard_state.raft_term {
             return self.advance_raft_term(raft_term);
         }
-        if let RoleState::Candidate(tally) = &mut self.state
+        if let RoleState::Candidate(tally) = &mut self.role_state
             && raft_term == self.hard_state.raft_term
             && granted
         {
@@ -207,8 +211,8 @@ impl Ledger {
     }
 
     pub(super) fn count_self_vote_if_durable(&mut self) {
-        if let RoleState::Candidate(tally) = &mut self.state
-            && tally.self_vote_record <= self.persist_progress.durable_records
+        if let RoleState::Candidate(tally) = &mut self.role_state
+            && tally.self_vote_record_number <= self.persist_progress.durable_record_count
         {
             tally.granted_by.insert(self.settings.local_id);
             self.become_leader_if_elected();
@@ -217,7 +221,8 @@ impl Ledger {
 
     /// A majority suffices, except in the first election, which needs all founding voters.
     fn has_enough_votes(&self) -> bool {
-        let (RoleState::PreCandidate(tally) | RoleState::Candidate(tally)) = &self.state else {
+        let (RoleState::PreCandidate(tally) | RoleState::Candidate(tally)) = &self.role_state
+        else {
             return false;
         };
         let voters = self.log.configuration().0.voter_ids();
@@ -243,12 +248,12 @@ impl Ledger {
         self.announced_leader = (Some(local_id), raft_term);
         self.effects.push_back(LedgerEffect::BecameLeader { raft_term });
         let noop = self.log.last_index().next();
-        self.state = RoleState::Leader(Box::new(LeaderState::new(
+        self.role_state = RoleState::Leader(Box::new(LeaderState::new(
             noop,
             self.now,
             self.settings.heartbeat_interval,
         )));
-        self.sync_followers();
+        self.update_follower_set();
         self.append_noop();
     }
 
@@ -266,12 +271,12 @@ impl Ledger {
         self.leader = None;
         self.last_leader_contact = None;
         self.incoming_snapshot = None;
-        let previous = std::mem::replace(&mut self.state, RoleState::Follower);
+        let previous = std::mem::replace(&mut self.role_state, RoleState::Follower);
         if let RoleState::Leader(leader_state) = previous {
             let lost = leader_state
                 .pending_reads
                 .iter()
-                .map(|r| LedgerEffect::ReadFailed { context: r.context });
+                .map(|r| LedgerEffect::ReadFailed { context: r.caller_token });
             self.effects.extend(lost);
         }
         if self.election_deadline.is_none() {
@@ -327,7 +332,7 @@ mod tests {
             let reply = LedgerMessage::PreVoteReply { raft_term: RaftTerm(2), granted: true };
             node.receive(at_ms(401), MemberId(from), reply);
         }
-        let before = node.persist_progress.emitted_records - 1;
+        let before = node.persist_progress.emitted_record_count - 1;
         node.receive(at_ms(402), MemberId(3), granted_vote_reply(2));
         node.receive(at_ms(402), MemberId(3), granted_vote_reply(2));
         node.on_persisted(at_ms(403), before);
@@ -511,9 +516,9 @@ mod tests {
 
     #[test]
     fn member_barred_from_leading_reports_timeout_without_campaign() {
-        let quiet = LedgerSettings { may_lead: false, ..settings_for(1) };
+        let non_leading_settings = LedgerSettings { may_lead: false, ..settings_for(1) };
         let mut node = Ledger::new(
-            quiet,
+            non_leading_settings,
             DurableLedger::from_founding(config_with_voters(3).with_simulated_keys()),
             at_ms(0),
         );

@@ -18,7 +18,7 @@ use crate::rules;
 /// `SnapshotPart::validate` limits the total size.
 #[derive(Clone, Debug)]
 pub(super) struct IncomingSnapshot {
-    pub(super) identity: SnapshotTransferId,
+    pub(super) transfer_id: SnapshotTransferId,
     pub(super) bytes: Vec<u8>,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct SnapshotTransferId {
 
 impl IncomingSnapshot {
     pub(super) fn last_index(&self) -> LogIndex {
-        self.identity.last_index
+        self.transfer_id.last_index
     }
 }
 
@@ -50,7 +50,7 @@ enum AppendRejection {
 impl Ledger {
     /// Follows the sender and restarts the election timer. Returns false if its Raft term is stale
     /// or already has another leader.
-    fn accept_leader(&mut self, from: MemberId, raft_term: RaftTerm, round: ReadRound) -> bool {
+    fn try_follow_leader(&mut self, from: MemberId, raft_term: RaftTerm, round: ReadRound) -> bool {
         if raft_term < self.hard_state.raft_term {
             let raft_term = self.hard_state.raft_term;
             let outcome = AppendOutcome::StaleTerm;
@@ -67,7 +67,7 @@ impl Ledger {
             ));
             return false;
         }
-        self.state = RoleState::Follower;
+        self.role_state = RoleState::Follower;
         self.leader = Some(from);
         self.last_leader_contact = Some(self.now);
         self.restart_election_timer();
@@ -78,12 +78,12 @@ impl Ledger {
         let AppendEntries {
             prev_index, prev_raft_term, entries, commit_index: commit, round, ..
         } = append;
-        if !self.accept_leader(from, append.raft_term, round) {
+        if !self.try_follow_leader(from, append.raft_term, round) {
             return;
         }
         let outcome = match self.append_entries((prev_index, prev_raft_term), entries) {
             Ok(up_to) => {
-                self.commit_to(commit.min(up_to).max(self.commit_index));
+                self.commit_up_to(commit.min(up_to).max(self.commit_index));
                 AppendOutcome::Matched(up_to)
             }
             Err(AppendRejection::LogMismatch(hint)) => AppendOutcome::Mismatch { prev_index, hint },
@@ -134,22 +134,22 @@ impl Ledger {
             return Err(AppendRejection::ConflictsWithCommitted(from));
         }
         let kept = self.log.entries_between(self.commit_index.next(), from.prev());
-        if kept.chain(&new_entries).map(Entry::weight).sum::<usize>() > MAX_UNCOMMITTED_OPS {
+        if kept.chain(&new_entries).map(Entry::memory_weight).sum::<usize>() > MAX_UNCOMMITTED_OPS {
             return Err(AppendRejection::TooManyUncommitted);
         }
         if from <= last {
-            self.truncate(from);
+            self.truncate_log_from(from);
         }
         for e in &new_entries {
-            self.wall_ms = self.wall_ms.max(e.wall_ms);
+            self.latest_entry_wall_ms = self.latest_entry_wall_ms.max(e.wall_ms);
             self.log.append(e.clone());
         }
-        self.persist_hard_state();
-        self.persist(LedgerRecord::Entries(new_entries), up_to);
+        self.persist_hard_state_if_needed();
+        self.persist_record(LedgerRecord::Entries(new_entries), up_to);
         Ok(up_to)
     }
 
-    fn truncate(&mut self, from: LogIndex) {
+    fn truncate_log_from(&mut self, from: LogIndex) {
         assert!(from > self.commit_index, "a committed entry is never truncated");
         self.log.truncate(from);
         self.cap_durable_index(from.prev());
@@ -167,7 +167,7 @@ impl Ledger {
 
     pub(super) fn on_snapshot_part(&mut self, from: MemberId, part: SnapshotPart) {
         let (raft_term, round, last_index) = (part.raft_term, part.round, part.last_index);
-        if !self.accept_leader(from, raft_term, round) {
+        if !self.try_follow_leader(from, raft_term, round) {
             return;
         }
         let local_term = self.log.raft_term_at(last_index);
@@ -179,7 +179,7 @@ impl Ledger {
         }
         // The log already has the snapshot's entries. Commit them; the state is not needed.
         if last_index <= self.commit_index || local_term == Some(part.last_raft_term) {
-            self.commit_to(last_index.max(self.commit_index));
+            self.commit_up_to(last_index.max(self.commit_index));
             return self.reply_matched(from, round, last_index);
         }
         let identity = SnapshotTransferId {
@@ -190,8 +190,8 @@ impl Ledger {
             total_bytes: part.total_bytes,
         };
         let mut incoming = match self.incoming_snapshot.take() {
-            Some(i) if i.identity == identity => i,
-            _ => IncomingSnapshot { identity, bytes: Vec::new() },
+            Some(i) if i.transfer_id == identity => i,
+            _ => IncomingSnapshot { transfer_id: identity, bytes: Vec::new() },
         };
         let offset = incoming.bytes.len() as u64;
         if part.offset == offset {
@@ -223,11 +223,11 @@ impl Ledger {
             snapshot.last_index > self.commit_index,
             "the snapshot is ahead of the commit index"
         );
-        self.persist_hard_state();
+        self.persist_hard_state_if_needed();
         let covers = snapshot.last_index;
         self.log.install_snapshot(Arc::new(snapshot.clone()));
         self.cap_durable_index(LogIndex(0));
-        self.persist(LedgerRecord::Snapshot(snapshot.clone()), covers);
+        self.persist_record(LedgerRecord::Snapshot(snapshot.clone()), covers);
         self.commit_index = covers;
         if snapshot.config_index > ConfigIndex(1) {
             self.voters_changed_at = Some(self.now);
@@ -241,7 +241,7 @@ mod tests {
     use super::super::DurableLedger;
     use super::super::testing::*;
     use super::*;
-    use crate::entry::{Op, Payload};
+    use crate::entry::{EntryPayload, Op};
     use crate::ids::SessionId;
     use crate::limits::MAX_BATCH_OPS;
 
@@ -280,7 +280,7 @@ mod tests {
             MemberId(2),
             append_request(1, (1, 0), &[(2, 1), (3, 1), (4, 1)], 1),
         );
-        let first = node.persist_progress.emitted_records;
+        let first = node.persist_progress.emitted_record_count;
         node.receive(at_ms(2), MemberId(3), append_request(2, (2, 1), &[(3, 2), (4, 2)], 1));
         node.on_persisted(at_ms(3), first);
         assert_eq!(node.persist_progress.durable_index, LogIndex(2));
@@ -296,7 +296,7 @@ mod tests {
         while last < 10 * 64 {
             let heavy = |index| {
                 let op = Op::CloseSession { session: SessionId(1) };
-                let payload = Payload::Batch(vec![op; MAX_BATCH_OPS / 64]);
+                let payload = EntryPayload::Batch(vec![op; MAX_BATCH_OPS / 64]);
                 Entry { payload, ..noop_entry(index, 1) }
             };
             let entries: Vec<_> = (last + 1..=last + 64).map(heavy).collect();
@@ -314,7 +314,7 @@ mod tests {
         let held: usize = node
             .log
             .entries_between(node.commit_index().next(), node.last_index())
-            .map(Entry::weight)
+            .map(Entry::memory_weight)
             .sum();
         assert!(held > MAX_UNCOMMITTED_OPS / 2 && held <= MAX_UNCOMMITTED_OPS, "{held}");
         node.assert_invariants();
@@ -382,7 +382,7 @@ mod tests {
             unreachable!()
         };
         a.entries[0].payload =
-            crate::entry::Payload::Configuration(Box::new(config_with_voters(4)));
+            crate::entry::EntryPayload::Configuration(Box::new(config_with_voters(4)));
         node.receive(at_ms(1), MemberId(2), LedgerMessage::Append(a));
         assert_eq!(node.configuration().1, ConfigIndex(2));
         assert_eq!(node.committed_configuration().1, ConfigIndex(1));

@@ -22,7 +22,7 @@ use crate::time::VoterTime;
 /// Volatile state that is dropped when the leader steps down.
 #[derive(Clone, Debug)]
 pub(super) struct LeaderState {
-    pub(super) progress: BTreeMap<MemberId, FollowerProgress>,
+    pub(super) follower_progress: BTreeMap<MemberId, FollowerProgress>,
     /// The first entry of this Raft term: once it is committed, so is everything before it.
     pub(super) noop_index: LogIndex,
     pub(super) read_round: ReadRound,
@@ -34,7 +34,7 @@ pub(super) struct LeaderState {
 impl LeaderState {
     pub(super) fn new(noop_index: LogIndex, now: VoterTime, heartbeat: Duration) -> Self {
         Self {
-            progress: BTreeMap::new(),
+            follower_progress: BTreeMap::new(),
             noop_index,
             read_round: ReadRound(0),
             pending_reads: VecDeque::new(),
@@ -55,22 +55,27 @@ impl Ledger {
 
     /// Updates the set of followers. Probes new members from the end of the log, and forgets
     /// removed ones.
-    pub(super) fn sync_followers(&mut self) {
+    pub(super) fn update_follower_set(&mut self) {
         let peers = self.peer_ids();
         let next = self.log.last_index().next();
-        let RoleState::Leader(leader_state) = &mut self.state else { return };
-        leader_state.progress.retain(|m, _| peers.contains(m));
+        let RoleState::Leader(leader_state) = &mut self.role_state else { return };
+        leader_state.follower_progress.retain(|m, _| peers.contains(m));
         for m in peers {
-            leader_state.progress.entry(m).or_insert_with(|| FollowerProgress::new(next, self.now));
+            leader_state
+                .follower_progress
+                .entry(m)
+                .or_insert_with(|| FollowerProgress::new(next, self.now));
         }
     }
 
     /// The leader steps down at this instant unless a majority replies first (CheckQuorum).
-    fn quorum_deadline(&self, leader_state: &LeaderState) -> VoterTime {
+    fn majority_contact_deadline(&self, leader_state: &LeaderState) -> VoterTime {
         let voters = self.log.configuration().0.voter_ids();
-        let last_contact = quorum::reached_by_majority(&voters, |m| {
+        let last_contact = quorum::highest_reached_by_majority(&voters, |m| {
             let local = (m == self.settings.local_id).then_some(self.now);
-            local.or_else(|| leader_state.progress.get(&m).map(|progress| progress.last_reply_at))
+            local.or_else(|| {
+                leader_state.follower_progress.get(&m).map(|progress| progress.last_reply_at)
+            })
         });
         last_contact.unwrap_or_default() + self.settings.max_election_timeout
     }
@@ -78,18 +83,20 @@ impl Ledger {
     pub(super) fn next_leader_tick_at(&self, leader_state: &LeaderState) -> VoterTime {
         let transfer =
             leader_state.transfer.as_ref().map_or(leader_state.next_heartbeat_at, |t| t.deadline);
-        self.quorum_deadline(leader_state).min(leader_state.next_heartbeat_at).min(transfer)
+        self.majority_contact_deadline(leader_state)
+            .min(leader_state.next_heartbeat_at)
+            .min(transfer)
     }
 
     pub(super) fn tick_leader(&mut self) {
-        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        let RoleState::Leader(leader_state) = &mut self.role_state else { return };
         leader_state.transfer.take_if(|t| t.deadline <= self.now);
         let heartbeat = leader_state.next_heartbeat_at <= self.now;
         if heartbeat {
             leader_state.next_heartbeat_at = self.now + self.settings.heartbeat_interval;
         }
-        let RoleState::Leader(leader_state) = &self.state else { return };
-        if rules::r7_steps_down(self.quorum_deadline(leader_state), self.now) {
+        let RoleState::Leader(leader_state) = &self.role_state else { return };
+        if rules::r7_steps_down(self.majority_contact_deadline(leader_state), self.now) {
             return self.step_down();
         }
         if heartbeat {
@@ -106,7 +113,7 @@ impl Ledger {
 
     pub(super) fn heartbeat_if_due_soon(&mut self) {
         let interval = self.settings.heartbeat_interval;
-        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        let RoleState::Leader(leader_state) = &mut self.role_state else { return };
         if leader_state.next_heartbeat_at.since(self.now) <= interval / 2 {
             leader_state.next_heartbeat_at = self.now + interval;
             self.broadcast_heartbeat();
@@ -114,13 +121,13 @@ impl Ledger {
     }
 
     pub(super) fn follower_ids(&self) -> Vec<MemberId> {
-        let RoleState::Leader(leader_state) = &self.state else { return Vec::new() };
-        leader_state.progress.keys().copied().collect()
+        let RoleState::Leader(leader_state) = &self.role_state else { return Vec::new() };
+        leader_state.follower_progress.keys().copied().collect()
     }
 
     fn progress_mut(&mut self, follower: MemberId) -> Option<&mut FollowerProgress> {
-        let RoleState::Leader(leader_state) = &mut self.state else { return None };
-        leader_state.progress.get_mut(&follower)
+        let RoleState::Leader(leader_state) = &mut self.role_state else { return None };
+        leader_state.follower_progress.get_mut(&follower)
     }
 
     /// Repeats a probe at every heartbeat, and a snapshot part after the minimum election timeout.
@@ -128,7 +135,7 @@ impl Ledger {
         let (now, timeout) = (self.now, self.settings.min_election_timeout);
         let Some(progress) = self.progress_mut(to) else { return };
         match &mut progress.mode {
-            ReplicationMode::Probe { is_pending } => {
+            ReplicationMode::Probe { is_awaiting_reply: is_pending } => {
                 *is_pending = false;
                 self.send_entries(to);
             }
@@ -143,9 +150,9 @@ impl Ledger {
     /// compacted.
     pub(super) fn send_heartbeat(&mut self, to: MemberId) {
         let (raft_term, commit) = (self.hard_state.raft_term, self.commit_index);
-        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        let RoleState::Leader(leader_state) = &mut self.role_state else { return };
         let round = leader_state.read_round;
-        let Some(progress) = leader_state.progress.get_mut(&to) else { return };
+        let Some(progress) = leader_state.follower_progress.get_mut(&to) else { return };
         let (prev_index, prev_raft_term) = match progress.mode {
             // All logs match at index 0, so heartbeats use it while a snapshot is being sent.
             ReplicationMode::Snapshot { .. } => (LogIndex(0), RaftTerm(0)),
@@ -174,9 +181,9 @@ impl Ledger {
     pub(super) fn send_entries(&mut self, to: MemberId) {
         let (raft_term, commit, last) =
             (self.hard_state.raft_term, self.commit_index, self.log.last_index());
-        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        let RoleState::Leader(leader_state) = &mut self.role_state else { return };
         let round = leader_state.read_round;
-        let Some(progress) = leader_state.progress.get_mut(&to) else { return };
+        let Some(progress) = leader_state.follower_progress.get_mut(&to) else { return };
         while progress.can_send_append(last) {
             let prev_index = progress.next_index.prev();
             let Some(prev_raft_term) = self.log.raft_term_at(prev_index) else {
@@ -209,10 +216,10 @@ impl Ledger {
 
     fn send_snapshot_part(&mut self, to: MemberId) {
         let (raft_term, now) = (self.hard_state.raft_term, self.now);
-        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        let RoleState::Leader(leader_state) = &mut self.role_state else { return };
         let round = leader_state.read_round;
         let Some(ReplicationMode::Snapshot { snapshot, offset, sent_at }) =
-            leader_state.progress.get_mut(&to).map(|progress| &mut progress.mode)
+            leader_state.follower_progress.get_mut(&to).map(|progress| &mut progress.mode)
         else {
             return;
         };
@@ -235,7 +242,7 @@ impl Ledger {
 
     /// Updates the follower's last contact and read round. Returns `None` if the reply does not
     /// belong to this leadership, and steps down if its Raft term is higher.
-    fn record_reply(
+    fn record_follower_contact(
         &mut self,
         from: MemberId,
         raft_term: RaftTerm,
@@ -246,11 +253,11 @@ impl Ledger {
             return None;
         }
         let (current_term, now) = (self.hard_state.raft_term, self.now);
-        let RoleState::Leader(leader_state) = &mut self.state else { return None };
+        let RoleState::Leader(leader_state) = &mut self.role_state else { return None };
         if raft_term < current_term || round > leader_state.read_round {
             return None;
         }
-        let progress = leader_state.progress.get_mut(&from)?;
+        let progress = leader_state.follower_progress.get_mut(&from)?;
         progress.last_reply_at = now;
         progress.acked_round = progress.acked_round.max(Some(round));
         Some(progress)
@@ -264,7 +271,7 @@ impl Ledger {
         outcome: AppendOutcome,
     ) {
         let last = self.log.last_index();
-        let Some(progress) = self.record_reply(from, raft_term, round) else { return };
+        let Some(progress) = self.record_follower_contact(from, raft_term, round) else { return };
         match outcome {
             AppendOutcome::Matched(index) if index > last => {
                 let message = format!(
@@ -285,7 +292,7 @@ impl Ledger {
         self.send_entries(from);
         self.send_commit_index(from);
         self.complete_confirmed_reads();
-        self.advance_transfer();
+        self.send_timeout_now_if_caught_up();
     }
 
     pub(super) fn on_snapshot_reply(
@@ -296,7 +303,7 @@ impl Ledger {
         snapshot_index: LogIndex,
         requested_offset: u64,
     ) {
-        let Some(progress) = self.record_reply(from, raft_term, round) else { return };
+        let Some(progress) = self.record_follower_contact(from, raft_term, round) else { return };
         if let ReplicationMode::Snapshot { snapshot, offset, .. } = &mut progress.mode
             && snapshot.last_index == snapshot_index
             && *offset != requested_offset

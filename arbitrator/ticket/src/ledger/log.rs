@@ -15,19 +15,21 @@ use crate::ids::{ClusterId, ConfigIndex, Generation, LogIndex, MemberId, RaftTer
 use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_RETAINED_OPS};
 use crate::timing::Profile;
 
-/// Holds the entries after `base`, which is the index and Raft term of the last discarded entry.
+/// Holds the entries after `last_discarded`, which is the index and Raft term of the last entry
+/// that was compacted away. That position is called the base of the log.
 #[derive(Clone, Debug)]
 pub(super) struct RaftLog {
     snapshot: Option<Arc<Snapshot>>,
-    base: (LogIndex, RaftTerm),
+    last_discarded: (LogIndex, RaftTerm),
     entries: VecDeque<Entry>,
-    /// The sum of `Entry::weight` over `entries`.
+    /// The sum of `Entry::memory_weight` over `entries`.
     total_weight: usize,
     /// Sorted by index and never empty. The first is the snapshot's, or the empty configuration.
     configurations: Vec<(ConfigIndex, Configuration)>,
 }
 
-/// Has no voters, so a member with an empty log cannot win an election.
+/// The configuration of a member with an empty log. It has no voters, so such a member cannot win
+/// an election.
 fn empty_configuration() -> Configuration {
     Configuration {
         cluster: ClusterId::default(),
@@ -63,7 +65,7 @@ impl RaftLog {
         };
         let mut log = Self {
             snapshot: snapshot.map(Arc::new),
-            base,
+            last_discarded: base,
             entries: VecDeque::with_capacity(entries.len()),
             total_weight: 0,
             configurations: vec![configuration],
@@ -72,7 +74,7 @@ impl RaftLog {
             if e.index > covered.0 {
                 log.append(e);
             } else {
-                log.total_weight += e.weight();
+                log.total_weight += e.memory_weight();
                 log.entries.push_back(e);
             }
         }
@@ -91,26 +93,26 @@ impl RaftLog {
 
     /// The index just before the first retained entry.
     pub(super) fn base_index(&self) -> LogIndex {
-        self.base.0
+        self.last_discarded.0
     }
 
     pub(super) fn last_index(&self) -> LogIndex {
-        self.entries.back().map_or(self.base.0, |e| e.index)
+        self.entries.back().map_or(self.last_discarded.0, |e| e.index)
     }
 
     pub(super) fn last_raft_term(&self) -> RaftTerm {
-        self.entries.back().map_or(self.base.1, |e| e.raft_term)
+        self.entries.back().map_or(self.last_discarded.1, |e| e.raft_term)
     }
 
     pub(super) fn entry(&self, index: LogIndex) -> Option<&Entry> {
-        let offset = index.0.checked_sub(self.base.0.0)?.checked_sub(1)?;
+        let offset = index.0.checked_sub(self.last_discarded.0.0)?.checked_sub(1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
     /// Returns `None` if `index` is before `base_index` or after `last_index`.
     pub(super) fn raft_term_at(&self, index: LogIndex) -> Option<RaftTerm> {
-        if index == self.base.0 {
-            Some(self.base.1)
+        if index == self.last_discarded.0 {
+            Some(self.last_discarded.1)
         } else {
             self.entry(index).map(|e| e.raft_term)
         }
@@ -122,7 +124,7 @@ impl RaftLog {
         from: LogIndex,
         to: LogIndex,
     ) -> impl Iterator<Item = &Entry> {
-        let skip = from.0.saturating_sub(self.base.0.0 + 1);
+        let skip = from.0.saturating_sub(self.last_discarded.0.0 + 1);
         let skip = usize::try_from(skip).unwrap_or(usize::MAX);
         self.entries.iter().skip(skip).take_while(move |e| e.index <= to)
     }
@@ -132,15 +134,16 @@ impl RaftLog {
     pub(super) fn next_append_batch(&self, from: LogIndex) -> Vec<Entry> {
         let mut weight = 0;
         let fits = |e: &&Entry| {
-            weight += e.weight();
+            weight += e.memory_weight();
             e.index == from || weight <= MAX_BATCH_OPS
         };
         let candidates = self.entries_between(from, self.last_index());
         candidates.take(MAX_APPEND_ENTRIES).take_while(fits).cloned().collect()
     }
 
-    /// Where the logs may match if the entry at `prev` differs from the leader's. The hint skips
-    /// all entries of the conflicting Raft term, but stops at `floor`, which is known to match.
+    /// Returns the index at which the leader should look for a match next, given that the entry at
+    /// `prev` differs from the leader's. The hint skips all entries of the conflicting Raft term,
+    /// but stops at `floor`, which is known to match.
     pub(super) fn conflict_hint(&self, prev: LogIndex, floor: LogIndex) -> LogIndex {
         if prev > self.last_index() {
             return self.last_index();
@@ -159,16 +162,16 @@ impl RaftLog {
         if let Some(c) = entry.payload.configuration() {
             self.configurations.push((ConfigIndex(entry.index.0), c.clone()));
         }
-        self.total_weight += entry.weight();
+        self.total_weight += entry.memory_weight();
         self.entries.push_back(entry);
     }
 
     /// Forgets `from` and everything after it.
     pub(super) fn truncate(&mut self, from: LogIndex) {
-        assert!(from > self.base.0, "only kept entries can be truncated");
+        assert!(from > self.last_discarded.0, "only kept entries can be truncated");
         assert!(from > self.snapshot_index(), "a snapshot is never truncated");
-        let removed = self.entries.split_off((from.0 - self.base.0.0 - 1) as usize);
-        self.total_weight -= removed.iter().map(Entry::weight).sum::<usize>();
+        let removed = self.entries.split_off((from.0 - self.last_discarded.0.0 - 1) as usize);
+        self.total_weight -= removed.iter().map(Entry::memory_weight).sum::<usize>();
         self.configurations.retain(|(i, _)| i.0 < from.0);
     }
 
@@ -216,8 +219,8 @@ impl RaftLog {
             e.index <= first_retained_index(covered)
                 || (e.index <= covered && self.total_weight > MAX_RETAINED_OPS)
         }) {
-            self.base = (e.index, e.raft_term);
-            self.total_weight -= e.weight();
+            self.last_discarded = (e.index, e.raft_term);
+            self.total_weight -= e.memory_weight();
             self.entries.pop_front();
         }
     }
@@ -226,23 +229,23 @@ impl RaftLog {
     pub(super) fn install_snapshot(&mut self, snapshot: Arc<Snapshot>) {
         self.entries.clear();
         self.total_weight = 0;
-        self.base = (snapshot.last_index, snapshot.last_raft_term);
+        self.last_discarded = (snapshot.last_index, snapshot.last_raft_term);
         self.configurations = vec![(snapshot.config_index, snapshot.configuration.clone())];
         self.snapshot = Some(snapshot);
     }
 
     /// Checks the invariants listed in the module documentation.
     pub(super) fn assert_invariants(&self) {
-        let mut previous = self.base;
+        let mut previous = self.last_discarded;
         for e in &self.entries {
             assert_eq!(e.index, previous.0.next(), "the log has no gaps");
             assert!(e.raft_term >= previous.1, "Raft terms never fall along the log");
             previous = (e.index, e.raft_term);
         }
-        let weight: usize = self.entries.iter().map(Entry::weight).sum();
+        let weight: usize = self.entries.iter().map(Entry::memory_weight).sum();
         assert_eq!(self.total_weight, weight, "the weight is that of the entries");
         let covered = self.snapshot_index();
-        assert!(self.base.0 <= covered, "what is not kept is in the snapshot");
+        assert!(self.last_discarded.0 <= covered, "what is not kept is in the snapshot");
         assert!(self.last_index() >= covered, "the log does not end inside the snapshot");
         let indices: Vec<_> = self.configurations.iter().map(|(i, _)| *i).collect();
         assert!(indices.is_sorted_by(|a, b| a < b), "configurations in order");
@@ -261,7 +264,7 @@ mod tests {
     use super::super::HardState;
     use super::super::testing::{config_with_voters, for_each, noop_entry};
     use super::*;
-    use crate::entry::Payload;
+    use crate::entry::EntryPayload;
     use crate::limits::MAX_RETAINED_ENTRIES;
 
     /// A naive model of the log that keeps all entries and never compacts.
@@ -294,7 +297,7 @@ mod tests {
         Append { count: u64, new_raft_term: bool, with_configuration: bool },
         Truncate(u64),
         Compact(u64),
-        Install(u64),
+        InstallSnapshot(u64),
         Restart,
     }
 
@@ -306,7 +309,7 @@ mod tests {
                 }),
             3 => (0u64..500).prop_map(LogEdit::Truncate),
             2 => (0u64..300).prop_map(LogEdit::Compact),
-            1 => (1u64..50).prop_map(LogEdit::Install),
+            1 => (1u64..50).prop_map(LogEdit::InstallSnapshot),
             1 => Just(LogEdit::Restart),
         ]
     }
@@ -339,7 +342,7 @@ mod tests {
                 for i in 0..count {
                     let mut e = noop_entry(reference.last_index() + 1, *raft_term);
                     if c && i == count / 2 {
-                        e.payload = Payload::Configuration(Box::new(config_with_voters(
+                        e.payload = EntryPayload::Configuration(Box::new(config_with_voters(
                             3 + (i % 4) as u32,
                         )));
                     }
@@ -364,7 +367,7 @@ mod tests {
                 reference.base_index =
                     reference.base_index.max(index.saturating_sub(MAX_RETAINED_ENTRIES));
             }
-            LogEdit::Install(ahead) => {
+            LogEdit::InstallSnapshot(ahead) => {
                 *raft_term += 1;
                 for _ in 0..ahead {
                     reference.entries.push(noop_entry(reference.last_index() + 1, *raft_term));
@@ -444,7 +447,7 @@ mod tests {
         let heavy = |index, operations| {
             let mut e = noop_entry(index, 1);
             let close = crate::entry::Op::CloseSession { session: crate::ids::SessionId(1) };
-            e.payload = Payload::Batch(vec![close; operations]);
+            e.payload = EntryPayload::Batch(vec![close; operations]);
             e
         };
         let half = MAX_BATCH_OPS / 2;

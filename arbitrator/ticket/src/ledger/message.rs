@@ -9,7 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::configuration::Configuration;
-use crate::entry::{Entry, Payload};
+use crate::entry::{Entry, EntryPayload};
 use crate::ids::{ConfigIndex, LogIndex, RaftTerm, Term};
 use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_SNAPSHOT_BYTES, SNAPSHOT_PART_BYTES};
 
@@ -188,7 +188,7 @@ impl AppendEntries {
             if e.raft_term < previous.1 || e.raft_term > self.raft_term {
                 return Err("entries whose Raft terms are out of order");
             }
-            if matches!(&e.payload, Payload::Batch(ops) if ops.len() > MAX_BATCH_OPS) {
+            if matches!(&e.payload, EntryPayload::Batch(ops) if ops.len() > MAX_BATCH_OPS) {
                 return Err("too many operations in an entry");
             }
             previous = (e.index, e.raft_term);
@@ -224,7 +224,7 @@ fn validate_index(index: LogIndex) -> Result<(), &'static str> {
 }
 
 impl fmt::Display for LedgerMessage {
-    /// One line, for traces.
+    /// Formats the message as one line, for traces and tests.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let yes_no = |granted: &bool| if *granted { "yes" } else { "no" };
         match self {
@@ -249,9 +249,11 @@ impl fmt::Display for LedgerMessage {
                 )?;
                 for e in &a.entries {
                     let kind = match &e.payload {
-                        Payload::Noop => "noop",
-                        Payload::Founding(_) | Payload::Configuration(_) => "configuration",
-                        Payload::Batch(_) => "batch",
+                        EntryPayload::Noop => "noop",
+                        EntryPayload::Founding(_) | EntryPayload::Configuration(_) => {
+                            "configuration"
+                        }
+                        EntryPayload::Batch(_) => "batch",
                     };
                     write!(f, " [{}@{} {kind}]", e.index, e.raft_term)?;
                 }
@@ -294,7 +296,7 @@ mod tests {
     use super::super::testing::{config_with_voters, noop_entry};
     use super::*;
 
-    fn append_after(prev: u64, entries: Vec<Entry>) -> AppendEntries {
+    fn append_request_after(prev: u64, entries: Vec<Entry>) -> AppendEntries {
         AppendEntries {
             raft_term: RaftTerm(5),
             prev_index: LogIndex(prev),
@@ -338,7 +340,8 @@ mod tests {
         assert!(boxed(sized_part(max + 1, 1 << 20)).validate(RaftTerm(5)).is_err());
         assert_eq!(boxed(sized_part(0, 0)).validate(RaftTerm(5)), Ok(()), "a state may be empty");
         assert_eq!(
-            LedgerMessage::Append(append_after(1, vec![noop_entry(2, 1)])).validate(RaftTerm(5)),
+            LedgerMessage::Append(append_request_after(1, vec![noop_entry(2, 1)]))
+                .validate(RaftTerm(5)),
             Ok(())
         );
         let reply = |outcome| LedgerMessage::AppendReply {
@@ -348,11 +351,17 @@ mod tests {
         };
         let bad = [
             LedgerMessage::TimeoutNow { raft_term: RaftTerm(u64::MAX) },
-            LedgerMessage::Append(append_after(u64::MAX, vec![])),
-            LedgerMessage::Append(append_after(1, vec![noop_entry(3, 1)])),
-            LedgerMessage::Append(append_after(1, vec![noop_entry(2, 6)])),
-            LedgerMessage::Append(append_after(1, vec![noop_entry(2, 3), noop_entry(3, 2)])),
-            LedgerMessage::Append(append_after(0, (1..=65).map(|i| noop_entry(i, 1)).collect())),
+            LedgerMessage::Append(append_request_after(u64::MAX, vec![])),
+            LedgerMessage::Append(append_request_after(1, vec![noop_entry(3, 1)])),
+            LedgerMessage::Append(append_request_after(1, vec![noop_entry(2, 6)])),
+            LedgerMessage::Append(append_request_after(
+                1,
+                vec![noop_entry(2, 3), noop_entry(3, 2)],
+            )),
+            LedgerMessage::Append(append_request_after(
+                0,
+                (1..=65).map(|i| noop_entry(i, 1)).collect(),
+            )),
             reply(AppendOutcome::Matched(LogIndex(u64::MAX))),
             reply(AppendOutcome::Mismatch { prev_index: LogIndex(3), hint: LogIndex(3) }),
             boxed(SnapshotPart { total_bytes: u64::MAX, ..part.clone() }),

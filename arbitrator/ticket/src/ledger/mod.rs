@@ -93,7 +93,7 @@ pub struct LedgerSettings {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LedgerRole {
-    /// Follows, or waits for a leader.
+    /// Follows a leader, or waits for one to be elected.
     Follower,
     /// Collects pre-votes, without raising its Raft term.
     PreCandidate,
@@ -155,8 +155,8 @@ enum RoleState {
 #[derive(Clone, Debug)]
 struct PersistProgress {
     /// The number of `Persist` effects since this `Ledger` value was created.
-    emitted_records: u64,
-    durable_records: u64,
+    emitted_record_count: u64,
+    durable_record_count: u64,
     /// The log is on disk through this index. The index decreases when the log is truncated.
     durable_index: LogIndex,
     /// For each record that is not durable yet: its number, and the log index that it makes
@@ -174,7 +174,7 @@ pub struct Ledger {
     log: RaftLog,
     commit_index: LogIndex,
     persist_progress: PersistProgress,
-    state: RoleState,
+    role_state: RoleState,
     leader: Option<MemberId>,
     announced_leader: (Option<MemberId>, RaftTerm),
     last_leader_contact: Option<VoterTime>,
@@ -186,7 +186,7 @@ pub struct Ledger {
     voters_changed_at: Option<VoterTime>,
     /// The latest wall-clock time of any entry so far, in Unix milliseconds. A new leader stamps
     /// its no-op entry with it.
-    wall_ms: u64,
+    latest_entry_wall_ms: u64,
     effects: VecDeque<LedgerEffect>,
 }
 
@@ -200,7 +200,11 @@ impl Ledger {
             timeouts_are_ordered,
             "expected heartbeat < min <= max election timeout: {settings:?}"
         );
-        assert_eq!(durable.validate(), Ok(()), "the driver must validate the replayed state");
+        assert_eq!(
+            durable.validate_after_replay(),
+            Ok(()),
+            "the driver must validate the replayed state"
+        );
         let mut hard_state = durable.hard_state;
         let wall_ms = durable.entries.last().map_or(0, |e| e.wall_ms);
         let log = RaftLog::new(durable);
@@ -220,12 +224,12 @@ impl Ledger {
             hard_state_dirty: false,
             commit_index: commit,
             persist_progress: PersistProgress {
-                emitted_records: 0,
-                durable_records: 0,
+                emitted_record_count: 0,
+                durable_record_count: 0,
                 durable_index: last,
                 pending_records: VecDeque::new(),
             },
-            state: RoleState::Follower,
+            role_state: RoleState::Follower,
             leader: None,
             announced_leader: (None, hard_state.raft_term),
             last_leader_contact: None,
@@ -235,7 +239,7 @@ impl Ledger {
             // The journal does not record when the voters last changed, so the delay of R11 starts
             // again from now.
             voters_changed_at: was_reconfigured.then_some(now),
-            wall_ms,
+            latest_entry_wall_ms: wall_ms,
             effects: VecDeque::new(),
             log,
             settings,
@@ -276,7 +280,8 @@ impl Ledger {
             LedgerMessage::Append(append) => self.on_append(from, append),
             LedgerMessage::SnapshotPart(part) => self.on_snapshot_part(from, *part),
             LedgerMessage::TimeoutNow { raft_term } => self.on_timeout_now(from, raft_term),
-            // Responses from removed or unknown members are ignored.
+            // The remaining kinds of message are replies, which count only if they come from a
+            // member.
             _ if !is_member => {}
             LedgerMessage::PreVoteReply { raft_term, granted } => {
                 self.on_pre_vote_reply(from, raft_term, granted);
@@ -297,7 +302,7 @@ impl Ledger {
     /// Runs the election timer, or the leader's heartbeat and quorum timers.
     pub fn tick(&mut self, now: VoterTime) {
         self.advance_clock(now);
-        if matches!(self.state, RoleState::Leader(_)) {
+        if matches!(self.role_state, RoleState::Leader(_)) {
             self.tick_leader();
         } else if self.election_deadline.is_some_and(|t| t <= self.now) {
             self.on_election_timeout();
@@ -319,7 +324,7 @@ impl Ledger {
 
     /// Returns `None` if no timer runs until the next message arrives.
     pub fn next_tick_at(&self) -> Option<VoterTime> {
-        match &self.state {
+        match &self.role_state {
             RoleState::Leader(leader_state) => Some(self.next_leader_tick_at(leader_state)),
             _ => self.election_deadline,
         }
@@ -330,18 +335,19 @@ impl Ledger {
     pub fn on_persisted(&mut self, now: VoterTime, records: u64) {
         self.advance_clock(now);
         assert!(
-            records <= self.persist_progress.emitted_records,
+            records <= self.persist_progress.emitted_record_count,
             "durable without having been written"
         );
-        self.persist_progress.durable_records = self.persist_progress.durable_records.max(records);
+        self.persist_progress.durable_record_count =
+            self.persist_progress.durable_record_count.max(records);
         while let Some((_, index)) = self
             .persist_progress
             .pending_records
-            .pop_front_if(|(n, _)| *n <= self.persist_progress.durable_records)
+            .pop_front_if(|(n, _)| *n <= self.persist_progress.durable_record_count)
         {
             self.persist_progress.durable_index = self.persist_progress.durable_index.max(index);
         }
-        match &self.state {
+        match &self.role_state {
             RoleState::Leader(_) => self.advance_commit(),
             RoleState::Candidate(_) => self.count_self_vote_if_durable(),
             RoleState::Follower | RoleState::PreCandidate(_) => {}
@@ -376,7 +382,7 @@ impl Ledger {
     }
 
     pub fn role(&self) -> LedgerRole {
-        match self.state {
+        match self.role_state {
             RoleState::Follower => LedgerRole::Follower,
             RoleState::PreCandidate(_) => LedgerRole::PreCandidate,
             RoleState::Candidate(_) => LedgerRole::Candidate,
@@ -406,8 +412,8 @@ impl Ledger {
     /// Returns a member's match index and the time of its last response. `None` unless this member
     /// leads.
     pub fn follower_progress(&self, member: MemberId) -> Option<(LogIndex, VoterTime)> {
-        let RoleState::Leader(leader_state) = &self.state else { return None };
-        leader_state.progress.get(&member).map(|p| (p.match_index, p.last_reply_at))
+        let RoleState::Leader(leader_state) = &self.role_state else { return None };
+        leader_state.follower_progress.get(&member).map(|p| (p.match_index, p.last_reply_at))
     }
 
     /// Returns `None` beyond the end of the log, and for all compacted entries except the last one.
@@ -418,7 +424,7 @@ impl Ledger {
     /// Returns the state with which to start a fresh journal, as if all effects had been written.
     /// Entries that the snapshot covers are omitted: they are retained only so that slow followers
     /// can catch up without a snapshot.
-    pub fn durable_state(&self) -> DurableLedger {
+    pub fn checkpoint_state(&self) -> DurableLedger {
         let after = self.log.snapshot_index().next();
         DurableLedger {
             hard_state: self.hard_state,
@@ -444,7 +450,10 @@ impl Ledger {
             self.persist_progress.durable_index <= last,
             "the journal holds no more than the log"
         );
-        assert!(self.persist_progress.durable_records <= self.persist_progress.emitted_records);
+        assert!(
+            self.persist_progress.durable_record_count
+                <= self.persist_progress.emitted_record_count
+        );
         assert!(
             self.log.last_raft_term() <= self.hard_state.raft_term,
             "no entry is from a later Raft term"
@@ -452,7 +461,7 @@ impl Ledger {
         assert!(self.hard_state.commit_hint <= self.commit_index, "the durable commit index lags");
         assert!(!self.hard_state_dirty, "no call leaves a vote unwritten");
         let local_id = self.settings.local_id;
-        match &self.state {
+        match &self.role_state {
             RoleState::Follower => assert_ne!(self.leader, Some(local_id)),
             RoleState::PreCandidate(_) => assert_eq!(self.leader, None),
             RoleState::Candidate(_) => {
@@ -468,13 +477,14 @@ impl Ledger {
                     raft_term.is_none_or(|b| b == self.hard_state.raft_term),
                     "the leader's no-op has its Raft term"
                 );
-                assert!(leader_state.progress.keys().eq(&self.peer_ids()), "every peer is tracked");
-                leader_state.progress.values().for_each(|p| p.assert_invariants(last));
                 assert!(
-                    leader_state
-                        .pending_reads
-                        .iter()
-                        .is_sorted_by(|a, b| a.round < b.round && a.index <= b.index)
+                    leader_state.follower_progress.keys().eq(&self.peer_ids()),
+                    "every peer is tracked"
+                );
+                leader_state.follower_progress.values().for_each(|p| p.assert_invariants(last));
+                assert!(
+                    leader_state.pending_reads.iter().is_sorted_by(|a, b| a.round < b.round
+                        && a.required_commit_index <= b.required_commit_index)
                 );
             }
         }
@@ -487,7 +497,7 @@ impl Ledger {
     /// Persists the hard state if it has changed, and announces a new leader or Raft term. Public
     /// methods call this last.
     fn flush_state_changes(&mut self) {
-        self.persist_hard_state();
+        self.persist_hard_state_if_needed();
         let view = (self.leader, self.hard_state.raft_term);
         if view != self.announced_leader {
             self.announced_leader = view;
@@ -496,21 +506,21 @@ impl Ledger {
         }
     }
 
-    fn persist_hard_state(&mut self) {
+    fn persist_hard_state_if_needed(&mut self) {
         let lag = self.commit_index.0.saturating_sub(self.hard_state.commit_hint.0);
         if self.hard_state_dirty || lag >= MAX_COMMIT_HINT_LAG {
             self.hard_state_dirty = false;
             self.hard_state.commit_hint = self.commit_index;
-            self.persist(LedgerRecord::HardState(self.hard_state), LogIndex(0));
+            self.persist_record(LedgerRecord::HardState(self.hard_state), LogIndex(0));
         }
     }
 
     /// Emits a record. Once it is durable, the log is durable up to `covers`.
-    fn persist(&mut self, record: LedgerRecord, covers: LogIndex) {
-        self.persist_progress.emitted_records += 1;
+    fn persist_record(&mut self, record: LedgerRecord, covers: LogIndex) {
+        self.persist_progress.emitted_record_count += 1;
         self.persist_progress
             .pending_records
-            .push_back((self.persist_progress.emitted_records, covers));
+            .push_back((self.persist_progress.emitted_record_count, covers));
         self.effects.push_back(LedgerEffect::Persist(record));
     }
 
@@ -521,7 +531,7 @@ impl Ledger {
 
     /// Sends a message that depends on the journal. It waits until all earlier records are durable.
     fn send_after_persist(&mut self, to: MemberId, message: LedgerMessage) {
-        self.persist_hard_state();
+        self.persist_hard_state_if_needed();
         self.effects.push_back(LedgerEffect::Send { to, message, needs_persist: true });
     }
 

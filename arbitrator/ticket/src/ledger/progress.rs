@@ -19,12 +19,12 @@ pub(super) enum ReplicationMode {
     /// Searches for the last index at which the logs match.
     Probe {
         /// A probe is in flight. The next one waits for its reply or for a heartbeat.
-        is_pending: bool,
+        is_awaiting_reply: bool,
     },
     /// The logs match, so entries are sent without waiting for replies.
     Stream {
         /// The last index of each unacknowledged append.
-        inflight: VecDeque<LogIndex>,
+        inflight_last_indexes: VecDeque<LogIndex>,
     },
     /// The follower needs entries that have been compacted.
     Snapshot {
@@ -52,7 +52,7 @@ impl FollowerProgress {
         Self {
             match_index: LogIndex(0),
             next_index,
-            mode: ReplicationMode::Probe { is_pending: false },
+            mode: ReplicationMode::Probe { is_awaiting_reply: false },
             last_reply_at: now,
             acked_round: None,
             sent_commit_index: LogIndex(0),
@@ -61,8 +61,8 @@ impl FollowerProgress {
 
     pub(super) fn can_send_append(&self, last_index: LogIndex) -> bool {
         match &self.mode {
-            ReplicationMode::Probe { is_pending } => !is_pending,
-            ReplicationMode::Stream { inflight } => {
+            ReplicationMode::Probe { is_awaiting_reply: is_pending } => !is_pending,
+            ReplicationMode::Stream { inflight_last_indexes: inflight } => {
                 inflight.len() < MAX_INFLIGHT_APPENDS && self.next_index <= last_index
             }
             ReplicationMode::Snapshot { .. } => false,
@@ -71,8 +71,8 @@ impl FollowerProgress {
 
     pub(super) fn on_append_sent(&mut self, up_to: LogIndex) {
         match &mut self.mode {
-            ReplicationMode::Probe { is_pending } => *is_pending = true,
-            ReplicationMode::Stream { inflight } => {
+            ReplicationMode::Probe { is_awaiting_reply: is_pending } => *is_pending = true,
+            ReplicationMode::Stream { inflight_last_indexes: inflight } => {
                 inflight.push_back(up_to);
                 self.next_index = up_to.next();
             }
@@ -84,14 +84,14 @@ impl FollowerProgress {
     pub(super) fn on_matched(&mut self, index: LogIndex) {
         let starts_streaming = match &mut self.mode {
             ReplicationMode::Probe { .. } => index.next() >= self.next_index,
-            ReplicationMode::Stream { inflight } => {
+            ReplicationMode::Stream { inflight_last_indexes: inflight } => {
                 inflight.retain(|up_to| *up_to > index);
                 false
             }
             ReplicationMode::Snapshot { snapshot, .. } => index >= snapshot.last_index,
         };
         if starts_streaming {
-            self.mode = ReplicationMode::Stream { inflight: VecDeque::new() };
+            self.mode = ReplicationMode::Stream { inflight_last_indexes: VecDeque::new() };
             self.next_index = index.next();
         }
         self.match_index = self.match_index.max(index);
@@ -110,7 +110,7 @@ impl FollowerProgress {
             return false;
         }
         self.next_index = hint.next().min(prev).max(self.match_index.next());
-        self.mode = ReplicationMode::Probe { is_pending: false };
+        self.mode = ReplicationMode::Probe { is_awaiting_reply: false };
         true
     }
 
@@ -118,7 +118,7 @@ impl FollowerProgress {
         assert!(self.match_index < self.next_index, "matched entries are not resent");
         assert!(self.match_index <= last_index, "the match index is within the log");
         assert!(self.next_index <= last_index.next(), "nothing is sent beyond the end");
-        if let ReplicationMode::Stream { inflight } = &self.mode {
+        if let ReplicationMode::Stream { inflight_last_indexes: inflight } = &self.mode {
             assert!(inflight.len() <= MAX_INFLIGHT_APPENDS, "the window is bounded");
             assert!(inflight.iter().is_sorted(), "in the order of the log");
         }
@@ -179,7 +179,9 @@ mod tests {
             progress.on_append_sent(LogIndex(up_to));
         }
         progress.on_matched(LogIndex(6));
-        let ReplicationMode::Stream { inflight } = &progress.mode else { unreachable!() };
+        let ReplicationMode::Stream { inflight_last_indexes: inflight } = &progress.mode else {
+            unreachable!()
+        };
         assert_eq!(inflight, &[LogIndex(7)]);
         assert!(!progress.on_mismatch(LogIndex(8), LogIndex(1)), "nothing was sent after that");
         assert!(progress.on_mismatch(LogIndex(7), LogIndex(6)));

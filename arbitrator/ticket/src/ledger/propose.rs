@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::durable::LedgerRecord;
 use super::{Ledger, RoleState};
 use crate::configuration::{Configuration, ConfigurationError};
-use crate::entry::{Entry, Op, Payload};
+use crate::entry::{Entry, EntryPayload, Op};
 use crate::ids::{ConfigIndex, LogIndex, MemberId};
 use crate::limits::MAX_PENDING_COMMANDS;
 use crate::rules;
@@ -75,8 +75,8 @@ impl Ledger {
     ) -> Result<LogIndex, NotLeader> {
         self.advance_clock(now);
         self.check_can_propose()?;
-        self.wall_ms = self.wall_ms.max(wall_ms);
-        let index = self.append_as_leader(wall_ms, Payload::Batch(payload));
+        self.latest_entry_wall_ms = self.latest_entry_wall_ms.max(wall_ms);
+        let index = self.append_as_leader(wall_ms, EntryPayload::Batch(payload));
         self.flush_state_changes();
         Ok(index)
     }
@@ -95,10 +95,10 @@ impl Ledger {
     ) -> Result<LogIndex, ReconfigureError> {
         self.advance_clock(now);
         self.check_can_propose()?;
-        self.check_reconfiguration(&next)?;
-        self.wall_ms = self.wall_ms.max(wall_ms);
-        let index = self.append_as_leader(wall_ms, Payload::Configuration(Box::new(next)));
-        self.sync_followers();
+        self.validate_reconfiguration(&next)?;
+        self.latest_entry_wall_ms = self.latest_entry_wall_ms.max(wall_ms);
+        let index = self.append_as_leader(wall_ms, EntryPayload::Configuration(Box::new(next)));
+        self.update_follower_set();
         self.replicate_to_all();
         self.flush_state_changes();
         Ok(index)
@@ -106,7 +106,7 @@ impl Ledger {
 
     /// Checks that `next` is a valid successor of the newest configuration, and that R11 allows the
     /// change now.
-    fn check_reconfiguration(&self, next: &Configuration) -> Result<(), ReconfigureError> {
+    fn validate_reconfiguration(&self, next: &Configuration) -> Result<(), ReconfigureError> {
         let (current, index) = self.log.configuration();
         if rules::r11_has_uncommitted_change(index, self.commit_index) {
             return Err(ReconfigureError::PreviousUncommitted(index));
@@ -127,7 +127,7 @@ impl Ledger {
     }
 
     fn check_can_propose(&self) -> Result<(), NotLeader> {
-        let RoleState::Leader(leader_state) = &self.state else {
+        let RoleState::Leader(leader_state) = &self.role_state else {
             return Err(NotLeader { leader: self.leader });
         };
         let uncommitted = self.log.last_index().0 - self.commit_index.0;
@@ -139,15 +139,15 @@ impl Ledger {
 
     /// Committing this first entry of a Raft term also commits all earlier entries (R7).
     pub(super) fn append_noop(&mut self) {
-        self.append_as_leader(self.wall_ms, Payload::Noop);
+        self.append_as_leader(self.latest_entry_wall_ms, EntryPayload::Noop);
     }
 
-    fn append_as_leader(&mut self, wall_ms: u64, payload: Payload) -> LogIndex {
+    fn append_as_leader(&mut self, wall_ms: u64, payload: EntryPayload) -> LogIndex {
         let index = self.log.last_index().next();
         let entry = Entry { index, raft_term: self.hard_state.raft_term, wall_ms, payload };
         self.log.append(entry.clone());
-        self.persist_hard_state();
-        self.persist(LedgerRecord::Entries(vec![entry]), index);
+        self.persist_hard_state_if_needed();
+        self.persist_record(LedgerRecord::Entries(vec![entry]), index);
         self.replicate_to_all();
         index
     }
@@ -164,7 +164,7 @@ mod tests {
     use crate::configuration::{MemberInfo, Role};
     use crate::ids::StoreId;
 
-    fn with_voter(config: &Configuration, id: u32) -> Configuration {
+    fn config_with_added_voter(config: &Configuration, id: u32) -> Configuration {
         let mut next = config.clone();
         let info = MemberInfo {
             name: format!("m{id}").parse().unwrap(),
@@ -195,7 +195,10 @@ mod tests {
         let mut node = leader_of_three();
         persist_all(&mut node, 200);
         let three = node.configuration().0.clone();
-        let (four, five) = (with_voter(&three, 4), with_voter(&with_voter(&three, 4), 5));
+        let (four, five) = (
+            config_with_added_voter(&three, 4),
+            config_with_added_voter(&config_with_added_voter(&three, 4), 5),
+        );
         let early = node.propose_configuration(at_ms(201), 0, four.clone());
         assert_eq!(early, Err(ReconfigureError::NoCommitInTerm));
         for_each([2, 3], |m| node.receive(at_ms(202), MemberId(m), matched_reply(1, 2, 0)));

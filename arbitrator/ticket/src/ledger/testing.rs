@@ -3,7 +3,7 @@
 use super::{AppendEntries, AppendOutcome, Ledger, ReadRound};
 use super::{DurableLedger, LedgerEffect, LedgerMessage, LedgerSettings};
 use crate::configuration::{Configuration, MemberInfo, Role};
-use crate::entry::{Entry, Payload};
+use crate::entry::{Entry, EntryPayload};
 use crate::ids::{ClusterId, Generation, LogIndex, MemberId, RaftTerm, StoreId};
 use crate::time::VoterTime;
 use crate::timing::Profile;
@@ -41,7 +41,7 @@ pub(super) fn config_with_voters(voters: u32) -> Configuration {
 }
 
 pub(super) fn noop_entry(index: u64, raft_term: u64) -> Entry {
-    let payload = Payload::Noop;
+    let payload = EntryPayload::Noop;
     Entry { index: LogIndex(index), raft_term: RaftTerm(raft_term), wall_ms: 0, payload }
 }
 
@@ -73,7 +73,7 @@ pub(super) fn drain_effects(node: &mut Ledger) -> Vec<LedgerEffect> {
 
 /// Reports all emitted records as durable.
 pub(super) fn persist_all(node: &mut Ledger, now_ms: u64) {
-    let records = node.persist_progress.emitted_records;
+    let records = node.persist_progress.emitted_record_count;
     node.on_persisted(at_ms(now_ms), records);
 }
 

@@ -22,32 +22,36 @@ impl Ledger {
         let is_other_voter =
             to != self.settings.local_id && self.log.configuration().0.is_voter(to);
         let deadline = self.now + self.settings.max_election_timeout;
-        if let RoleState::Leader(leader_state) = &mut self.state
+        if let RoleState::Leader(leader_state) = &mut self.role_state
             && is_other_voter
         {
             leader_state.transfer =
                 Some(LeadershipTransfer { successor: to, deadline, timeout_now_sent: false });
             self.send_entries(to);
-            self.advance_transfer();
+            self.send_timeout_now_if_caught_up();
         }
         self.flush_state_changes();
     }
 
     /// Proposals are rejected while this is true.
     pub fn is_transferring_leadership(&self) -> bool {
-        matches!(&self.state, RoleState::Leader(leader_state) if leader_state.transfer.is_some())
+        matches!(&self.role_state, RoleState::Leader(leader) if leader.transfer.is_some())
     }
 
     /// Asks the successor to campaign once its log is complete.
-    pub(super) fn advance_transfer(&mut self) {
+    pub(super) fn send_timeout_now_if_caught_up(&mut self) {
         let (raft_term, last) = (self.hard_state.raft_term, self.log.last_index());
-        let RoleState::Leader(leader_state) = &mut self.state else { return };
+        let RoleState::Leader(leader_state) = &mut self.role_state else { return };
         let Some(transfer) =
             leader_state.transfer.as_mut().filter(|transfer| !transfer.timeout_now_sent)
         else {
             return;
         };
-        if leader_state.progress.get(&transfer.successor).is_some_and(|p| p.match_index == last) {
+        if leader_state
+            .follower_progress
+            .get(&transfer.successor)
+            .is_some_and(|p| p.match_index == last)
+        {
             transfer.timeout_now_sent = true;
             let to = transfer.successor;
             self.send(to, LedgerMessage::TimeoutNow { raft_term });
@@ -57,7 +61,7 @@ impl Ledger {
     pub(super) fn on_timeout_now(&mut self, from: MemberId, raft_term: RaftTerm) {
         let is_from_leader = raft_term == self.hard_state.raft_term && self.leader == Some(from);
         if is_from_leader && self.may_campaign() {
-            self.campaign(true);
+            self.start_campaign(true);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use tierce_remedy::Tierce;
 
-use crate::durable::StoreAge;
+use crate::durable::StoreProgress;
 use crate::ids::{LogIndex, MemberName, Term};
 use crate::registry::Forgery;
 
@@ -17,11 +17,12 @@ pub enum Alarm {
          under a new store"
     )]
     StoreRolledBack {
-        local_counters: StoreAge,
-        observed_counters: StoreAge,
+        local_counters: StoreProgress,
+        observed_counters: StoreProgress,
         reported_by: MemberName,
     },
-    /// R5a: the cluster exists and does not know this store.
+    /// The cluster does not know this member's store, because the member is new or has lost its
+    /// former store (R5a).
     #[error(
         "the cluster exists and does not know this store (reported by {reported_by}); until it is \
          admitted this member takes no part; next: {} at a member in service",
@@ -34,8 +35,8 @@ pub enum Alarm {
     )]
     PeerStoreRolledBack {
         member: MemberName,
-        claimed_counters: StoreAge,
-        observed_counters: StoreAge,
+        claimed_counters: StoreProgress,
+        observed_counters: StoreProgress,
     },
     #[error("this member was removed from the cluster's configuration; it takes no part any more")]
     Removed,
@@ -104,12 +105,9 @@ pub enum Alarm {
     SnapshotDropsKeys,
     #[error("the ledger refused an impossible request: {0}")]
     LedgerViolation(String),
-    /// One decision moved tickets automatically. A lost site with 10,000 tickets raises one alarm.
-    #[error(
-        "{} moved to {to} by {} (term {term})",
-        format_ticket_list(tickets, *more),
-        if tickets.len() + more == 1 { "itself" } else { "themselves" }
-    )]
+    /// The failover controller has granted tickets without an operator. There is one alarm per
+    /// entry and new holder, so that a lost site with thousands of tickets does not cause a flood.
+    #[error("{} moved to {to} automatically (term {term})", format_ticket_list(tickets, *more))]
     TicketsMoved {
         /// At most `MAX_TICKETS_PER_ALARM` names.
         tickets: Vec<String>,

@@ -17,7 +17,7 @@ use crate::rules;
 use crate::signature::Statement;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Authorization {
+pub(super) enum MessageAuthorization {
     Allowed,
     /// No correct member sends such a message, so it gets no response.
     Dropped,
@@ -34,11 +34,11 @@ impl Member {
         from: &MemberName,
         id: MemberId,
         message: &Message,
-    ) -> Authorization {
-        let Some(joined) = &self.joined else { return Authorization::Dropped };
+    ) -> MessageAuthorization {
+        let Some(joined) = &self.joined else { return MessageAuthorization::Dropped };
         match joined.authorize_message(from, id, message) {
-            Authorization::UnknownSender if self.may_be_newly_admitted(joined, from) => {
-                Authorization::Allowed
+            MessageAuthorization::UnknownSender if self.may_be_newly_admitted(joined, from) => {
+                MessageAuthorization::Allowed
             }
             authorization => authorization,
         }
@@ -56,7 +56,7 @@ impl Member {
     /// Only a member, or a peer that may have become one, is trusted to report this member's
     /// removal.
     pub(super) fn may_report_removal(&self, from: &MemberName) -> bool {
-        rules::r20_may_reject_peer(self.joined.as_ref().is_some_and(|joined| {
+        rules::r20_believes_rejection_by_peer(self.joined.as_ref().is_some_and(|joined| {
             joined.ledger.configuration().0.member_id(from).is_some()
                 || self.may_be_newly_admitted(joined, from)
         }))
@@ -80,12 +80,13 @@ impl JoinedState {
         from: &MemberName,
         id: MemberId,
         message: &Message,
-    ) -> Authorization {
-        let allow_if =
-            |allowed| if allowed { Authorization::Allowed } else { Authorization::Dropped };
+    ) -> MessageAuthorization {
+        let allow_if = |allowed| {
+            if allowed { MessageAuthorization::Allowed } else { MessageAuthorization::Dropped }
+        };
         let Some(member) = self.ledger.configuration().0.member(id) else {
             if !matches!(message, Message::Ledger(_)) {
-                return Authorization::Dropped;
+                return MessageAuthorization::Dropped;
             }
             let (committed, _) = self.ledger.committed_configuration();
             // Member ids are assigned in ascending order, so an unknown id below `next_member_id`
@@ -94,11 +95,11 @@ impl JoinedState {
             return if removed {
                 allow_if(rules::r20_accepts_removed_sender())
             } else {
-                Authorization::UnknownSender
+                MessageAuthorization::UnknownSender
             };
         };
         if member.name != *from {
-            return Authorization::Dropped;
+            return MessageAuthorization::Dropped;
         }
         let is_site = member.role == Role::Site;
         match message {
@@ -111,12 +112,14 @@ impl JoinedState {
                 // The signer need not be the sender, because the leader forwards proofs of
                 // power-off that a site has signed.
                 Statement::ConfirmDown { proof: Proof::Fenced, .. } => {
-                    rules::r21_accepts_power_off(self.registry.may_attest(signed.signer))
+                    rules::r21_accepts_power_off_proof(
+                        self.registry.is_voting_site_with_key(signed.signer),
+                    )
                 }
                 _ => false,
             }),
             Message::Command { command, .. } => authorize_command(from, is_site, command)
-                .map_or_else(Authorization::Refused, |()| Authorization::Allowed),
+                .map_or_else(MessageAuthorization::Refused, |()| MessageAuthorization::Allowed),
             Message::Ledger(_)
             | Message::RenewResponse(_)
             | Message::FenceRequest { .. }
@@ -125,7 +128,7 @@ impl JoinedState {
             | Message::CommandResult { .. }
             | Message::Hello(_)
             | Message::Founding(_)
-            | Message::Admitted { .. } => Authorization::Allowed,
+            | Message::Admitted { .. } => MessageAuthorization::Allowed,
         }
     }
 
@@ -142,9 +145,7 @@ fn authorize_command(from: &MemberName, is_site: bool, command: &Command) -> Res
     let action = match command {
         Command::Read => return Ok(()),
         _ if !is_site => "ask for a decision",
-        Command::Data { op, .. }
-            if op.origin_site().is_some_and(|is_site| is_site != from.as_str()) =>
-        {
+        Command::Data { op, .. } if op.origin_site().is_some_and(|site| site != from.as_str()) => {
             "report another site's copy"
         }
         _ => return Ok(()),

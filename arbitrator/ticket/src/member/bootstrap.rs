@@ -37,7 +37,7 @@ impl Member {
     ) {
         let Some(joined) = &self.joined else { return };
         if admission
-            .state_sent_at
+            .initial_state_sent_at
             .is_some_and(|t| now.voter.since(t) < joined.active_config.timing.promise)
         {
             return;
@@ -50,7 +50,7 @@ impl Member {
         if !has_no_cluster || !in_registry {
             return;
         }
-        admission.state_sent_at = Some(now.voter);
+        admission.initial_state_sent_at = Some(now.voter);
         let applied = joined.registry.last_applied();
         let Some(raft_term) = joined.ledger.raft_term_at(applied) else { return };
         let snapshot = Snapshot {
@@ -71,10 +71,10 @@ impl Member {
         }
         let snapshot = Arc::new(snapshot);
         admission.initial_state = Some(Arc::clone(&snapshot));
-        self.send_state_part(&admission.name, &snapshot, 0);
+        self.send_initial_state_part(&admission.name, &snapshot, 0);
     }
 
-    pub(super) fn handle_state_part_request(
+    pub(super) fn handle_initial_state_request(
         &mut self,
         now: ClockReadings,
         from: &MemberName,
@@ -87,13 +87,13 @@ impl Member {
                 admission.initial_state.clone().filter(|s| s.last_index == snapshot_index)
             && offset < snapshot.state.len() as u64
         {
-            admission.state_sent_at = Some(now.voter);
-            self.send_state_part(from, &snapshot, offset);
+            admission.initial_state_sent_at = Some(now.voter);
+            self.send_initial_state_part(from, &snapshot, offset);
         }
         self.commands.set_membership_change(admission);
     }
 
-    fn send_state_part(&mut self, to: &MemberName, snapshot: &Snapshot, offset: u64) {
+    fn send_initial_state_part(&mut self, to: &MemberName, snapshot: &Snapshot, offset: u64) {
         let Some(joined) = &self.joined else { return };
         let start = offset as usize;
         let end = (start + SNAPSHOT_PART_BYTES).min(snapshot.state.len());
@@ -139,7 +139,7 @@ impl Member {
     }
 
     /// Handles a part of the initial state. The last part completes the admission.
-    pub(super) fn handle_state_part(
+    pub(super) fn handle_initial_state_part(
         &mut self,
         now: ClockReadings,
         from: &MemberName,
@@ -151,7 +151,7 @@ impl Member {
         }
         let identity = (from, part.last_index, part.total_bytes);
         let incoming = self
-            .incoming_state
+            .incoming_initial_state
             .take()
             .filter(|a| (&a.from, a.last_index, a.total_bytes) == identity && part.offset > 0);
         let mut incoming = incoming.unwrap_or(IncomingInitialState {
@@ -165,7 +165,7 @@ impl Member {
         }
         let offset = incoming.bytes.len() as u64;
         if offset < part.total_bytes {
-            self.incoming_state = Some(incoming);
+            self.incoming_initial_state = Some(incoming);
             let (raft_term, last_index) = (part.raft_term, part.last_index);
             let reply =
                 LedgerMessage::SnapshotReply { raft_term, round: part.round, last_index, offset };

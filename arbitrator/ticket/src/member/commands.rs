@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 
 use tierce_remedy::{Remedy, Tierce, remedy};
 
-use super::join::{JoinRequest, MembershipChange};
+use super::join::{JoiningMember, MembershipChange};
 use super::{Effect, Member};
-use crate::command::{Command, Outcome, Refusal, RefusalCode};
+use crate::command::{Command, CommandOutcome, Refusal, RefusalCode};
 use crate::entry::{Entry, Op};
 use crate::ids::{LogIndex, MemberName, RaftTerm, RequestId};
 use crate::limits;
 use crate::message::{Lane, Message};
 use crate::registry::RegistryEvent;
-use crate::time::{ClockReadings, VoterTime, earliest};
+use crate::time::{ClockReadings, VoterTime, earlier_deadline};
 
 /// The recipient of a command's outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ struct AppendedCommand {
 }
 
 #[derive(Debug)]
-struct QueuedCommand {
+struct CommandAwaitingLeader {
     request: RequestId,
     command: Command,
     sent_to: Option<MemberName>,
@@ -49,7 +49,7 @@ struct QueuedCommand {
 
 /// A grant or move that waits for the first readiness report of its target site.
 #[derive(Debug)]
-struct ParkedCommand {
+struct CommandAwaitingReadiness {
     origin: CommandOrigin,
     command: Command,
     deadline: VoterTime,
@@ -61,31 +61,31 @@ struct ParkedCommand {
 struct DeferredOutcome {
     request: RequestId,
     index: LogIndex,
-    outcome: Outcome,
+    outcome: CommandOutcome,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct PendingCommands {
-    appended: Vec<AppendedCommand>,
-    awaiting_leader: Vec<QueuedCommand>,
-    awaiting_readiness: Vec<ParkedCommand>,
+    awaiting_commit: Vec<AppendedCommand>,
+    awaiting_leader: Vec<CommandAwaitingLeader>,
+    awaiting_readiness: Vec<CommandAwaitingReadiness>,
     awaiting_apply: Vec<DeferredOutcome>,
-    reads: BTreeMap<u64, CommandOrigin>,
+    read_origins_by_context: BTreeMap<u64, CommandOrigin>,
     last_read_context: u64,
     membership_change: Option<MembershipChange>,
 }
 
 impl PendingCommands {
     pub(super) fn next_deadline(&self, now: VoterTime) -> Option<VoterTime> {
-        let appended = self.appended.iter().map(|appended| appended.deadline).min();
+        let appended = self.awaiting_commit.iter().map(|appended| appended.deadline).min();
         let queued = self.awaiting_leader.iter().map(|queued| queued.deadline).min();
         let retry_at =
             self.awaiting_leader.iter().map(|queued| queued.not_before).filter(|t| *t > now).min();
-        let queued = earliest(queued, retry_at);
+        let queued = earlier_deadline(queued, retry_at);
         let parked = self.awaiting_readiness.iter().map(|parked| parked.deadline).min();
-        earliest(
-            earliest(earliest(appended, queued), parked),
-            self.membership_change.as_ref().map(|appended| appended.deadline),
+        earlier_deadline(
+            earlier_deadline(earlier_deadline(appended, queued), parked),
+            self.membership_change.as_ref().map(|change| change.deadline),
         )
     }
     pub(super) fn take_membership_change(&mut self) -> Option<MembershipChange> {
@@ -106,10 +106,10 @@ impl PendingCommands {
     }
 
     fn count(&self) -> usize {
-        self.appended.len()
+        self.awaiting_commit.len()
             + self.awaiting_leader.len()
             + self.awaiting_readiness.len()
-            + self.reads.len()
+            + self.read_origins_by_context.len()
     }
 }
 
@@ -128,7 +128,7 @@ impl Member {
         request: RequestId,
         command: Command,
     ) {
-        if let Some(outcome) = self.handle_without_leader(now, &command) {
+        if let Some(outcome) = self.try_decide_locally(now, &command) {
             return self.finish_command(CommandOrigin::Local(request), outcome);
         }
         if self.commands.is_full() {
@@ -137,17 +137,19 @@ impl Member {
                 "too many commands are waiting here",
                 remedy!("try again later"),
             );
-            return self.finish_command(CommandOrigin::Local(request), Outcome::Refused(refusal));
+            return self
+                .finish_command(CommandOrigin::Local(request), CommandOutcome::Refused(refusal));
         }
         if self.joined.is_none() {
             let reason = "this member has no cluster yet";
             let remedy = remedy!("{} says which members it waits for", Tierce::Status);
             let refusal = build_refusal(RefusalCode::NoQuorum, reason, remedy);
-            return self.finish_command(CommandOrigin::Local(request), Outcome::Refused(refusal));
+            return self
+                .finish_command(CommandOrigin::Local(request), CommandOutcome::Refused(refusal));
         }
         let deadline = now.voter + limits::COMMAND_TIMEOUT;
         let command = self.sign_if_confirm_down(command);
-        self.commands.awaiting_leader.push(QueuedCommand {
+        self.commands.awaiting_leader.push(CommandAwaitingLeader {
             request,
             command,
             sent_to: None,
@@ -166,7 +168,8 @@ impl Member {
         self.execute_as_leader(now, CommandOrigin::Peer(from.clone(), request), command);
     }
 
-    /// Submits a command of this member's holder. The holder retries on its own.
+    /// Submits a command that this member has generated itself, such as a release. No outcome is
+    /// reported, and the command is dropped if there is no leader, so the caller must retry.
     pub(super) fn submit_internal_command(&mut self, now: ClockReadings, command: Command) {
         if self.is_ready_leader() {
             self.execute_as_leader(now, CommandOrigin::Holder, command);
@@ -190,8 +193,10 @@ impl Member {
         }
     }
 
-    /// Forwards waiting commands to the leader, or completes them.
-    pub(super) fn drive_commands(&mut self, now: ClockReadings) {
+    /// Executes waiting commands if this member leads, and forwards them to the leader otherwise.
+    /// Also times out overdue commands, and reports the outcomes that the local registry shows by
+    /// now.
+    pub(super) fn advance_pending_commands(&mut self, now: ClockReadings) {
         let leader = self.leader.clone();
         let can_propose = self.is_ready_leader()
             && self
@@ -201,10 +206,12 @@ impl Member {
         for mut queued in std::mem::take(&mut self.commands.awaiting_leader) {
             if now.voter >= queued.deadline {
                 let outcome = if queued.sent_to.is_some() {
-                    Outcome::Unknown { reason: "the leader did not answer in time".to_owned() }
+                    CommandOutcome::Unknown {
+                        reason: "the leader did not answer in time".to_owned(),
+                    }
                 } else {
                     let remedy = self.no_quorum_remedy();
-                    Outcome::Refused(build_refusal(
+                    CommandOutcome::Refused(build_refusal(
                         RefusalCode::NoQuorum,
                         "no leader was found in time",
                         remedy,
@@ -224,7 +231,7 @@ impl Member {
                     let reason = "the leader changed while the command was on its way".to_owned();
                     self.finish_command(
                         CommandOrigin::Local(queued.request),
-                        Outcome::Unknown { reason },
+                        CommandOutcome::Unknown { reason },
                     );
                     continue;
                 }
@@ -241,7 +248,7 @@ impl Member {
                 self.commands.awaiting_leader.push(queued);
             }
         }
-        self.retry_parked_commands(now);
+        self.retry_commands_awaiting_readiness(now);
         self.time_out_appended_commands(now);
         let applied =
             self.registry().map(crate::registry::Registry::last_applied).unwrap_or_default();
@@ -255,13 +262,13 @@ impl Member {
     }
 
     fn time_out_appended_commands(&mut self, now: ClockReadings) {
-        for appended in std::mem::take(&mut self.commands.appended) {
+        for appended in std::mem::take(&mut self.commands.awaiting_commit) {
             if now.voter >= appended.deadline {
                 let reason =
                     "the command was appended, but no majority confirmed it in time".to_owned();
-                self.finish_command(appended.origin, Outcome::Unknown { reason });
+                self.finish_command(appended.origin, CommandOutcome::Unknown { reason });
             } else {
-                self.commands.appended.push(appended);
+                self.commands.awaiting_commit.push(appended);
             }
         }
     }
@@ -271,7 +278,7 @@ impl Member {
         &mut self,
         now: ClockReadings,
         request: RequestId,
-        outcome: Outcome,
+        outcome: CommandOutcome,
     ) {
         let Some(index) =
             self.commands.awaiting_leader.iter().position(|queued| queued.request == request)
@@ -279,12 +286,12 @@ impl Member {
             return;
         };
         let queued = self.commands.awaiting_leader.swap_remove(index);
-        if let Outcome::Refused(refusal) = &outcome
+        if let CommandOutcome::Refused(refusal) = &outcome
             && refusal.code == RefusalCode::NoQuorum
         {
             // The receiver was not the leader yet, or not any more, so the command is retried.
             let not_before = now.voter + limits::COMMAND_RETRY_DELAY;
-            self.commands.awaiting_leader.push(QueuedCommand {
+            self.commands.awaiting_leader.push(CommandAwaitingLeader {
                 sent_to: None,
                 not_before,
                 ..queued
@@ -294,11 +301,11 @@ impl Member {
         self.finish_command(CommandOrigin::Local(request), outcome);
     }
 
-    pub(super) fn finish_command(&mut self, origin: CommandOrigin, outcome: Outcome) {
+    pub(super) fn finish_command(&mut self, origin: CommandOrigin, outcome: CommandOutcome) {
         match origin {
             CommandOrigin::Local(request) => {
                 let index = match &outcome {
-                    Outcome::Done { index, .. } => *index,
+                    CommandOutcome::Done { index, .. } => *index,
                     _ => LogIndex(0),
                 };
                 self.commands.awaiting_apply.push(DeferredOutcome { request, index, outcome });
@@ -322,7 +329,7 @@ impl Member {
                 "this member does not lead",
                 remedy!("ask the leader"),
             );
-            return self.finish_command(origin, Outcome::Refused(refusal));
+            return self.finish_command(origin, CommandOutcome::Refused(refusal));
         }
         if self.commands.is_full() {
             let refusal = build_refusal(
@@ -330,7 +337,7 @@ impl Member {
                 "too many commands are waiting here",
                 remedy!("try again later"),
             );
-            return self.finish_command(origin, Outcome::Refused(refusal));
+            return self.finish_command(origin, CommandOutcome::Refused(refusal));
         }
         match command {
             Command::Read => self.start_read(now, origin),
@@ -343,14 +350,19 @@ impl Member {
                         now.voter + limits::COMMAND_RETRY_DELAY,
                         now.voter + limits::COMMAND_TIMEOUT,
                     );
-                    let waiting =
-                        QueuedCommand { request, command, sent_to: None, not_before, deadline };
+                    let waiting = CommandAwaitingLeader {
+                        request,
+                        command,
+                        sent_to: None,
+                        not_before,
+                        deadline,
+                    };
                     return self.commands.awaiting_leader.push(waiting);
                 }
                 let reason = "the leader cannot remove or re-admit itself";
                 self.finish_command(
                     origin,
-                    Outcome::Refused(build_refusal(
+                    CommandOutcome::Refused(build_refusal(
                         RefusalCode::NoQuorum,
                         reason,
                         remedy!("try again"),
@@ -361,12 +373,16 @@ impl Member {
                 self.start_membership_change(now, origin, command);
             }
             Command::SetTiming(_) => self.propose_timing(now, origin, &command),
-            _ if self.is_awaiting_readiness(now, &command) => {
+            _ if self.must_wait_for_target_readiness(now, &command) => {
                 let promise =
                     self.joined.as_ref().map(|joined| joined.active_config.timing.promise);
                 let deadline =
                     now.voter + promise.unwrap_or_default().min(limits::COMMAND_TIMEOUT / 2);
-                self.commands.awaiting_readiness.push(ParkedCommand { origin, command, deadline });
+                self.commands.awaiting_readiness.push(CommandAwaitingReadiness {
+                    origin,
+                    command,
+                    deadline,
+                });
             }
             _ => self.validate_and_propose(now, origin, command),
         }
@@ -378,15 +394,15 @@ impl Member {
         origin: CommandOrigin,
         command: Command,
     ) {
-        match self.build_ops(now, command).and_then(|ops| self.authorize_ops(ops)) {
+        match self.build_ops(now, command).and_then(|ops| self.require_signatures_for_ops(ops)) {
             Ok(ops) => self.propose_ops(now, origin, ops),
-            Err(refusal) => self.finish_command(origin, Outcome::Refused(refusal)),
+            Err(refusal) => self.finish_command(origin, CommandOutcome::Refused(refusal)),
         }
     }
 
     /// Returns true if the target site has a live session but its first readiness report is still
     /// in flight. That short gap should not fail a command.
-    fn is_awaiting_readiness(&self, now: ClockReadings, command: &Command) -> bool {
+    fn must_wait_for_target_readiness(&self, now: ClockReadings, command: &Command) -> bool {
         let (Command::Grant { to, .. } | Command::Move { to, .. } | Command::HandOver { to, .. }) =
             command
         else {
@@ -399,7 +415,7 @@ impl Member {
         })
     }
 
-    fn retry_parked_commands(&mut self, now: ClockReadings) {
+    fn retry_commands_awaiting_readiness(&mut self, now: ClockReadings) {
         for parked in std::mem::take(&mut self.commands.awaiting_readiness) {
             if !self.is_ready_leader() {
                 let refusal = build_refusal(
@@ -407,9 +423,9 @@ impl Member {
                     "this member is no longer the leader",
                     remedy!("try again"),
                 );
-                self.finish_command(parked.origin, Outcome::Refused(refusal));
+                self.finish_command(parked.origin, CommandOutcome::Refused(refusal));
             } else if now.voter >= parked.deadline
-                || !self.is_awaiting_readiness(now, &parked.command)
+                || !self.must_wait_for_target_readiness(now, &parked.command)
             {
                 self.validate_and_propose(now, parked.origin, parked.command);
             } else {
@@ -426,29 +442,31 @@ impl Member {
                 "this member is no longer the leader",
                 remedy!("ask the leader"),
             );
-            return self.finish_command(origin, Outcome::Refused(refusal));
+            return self.finish_command(origin, CommandOutcome::Refused(refusal));
         };
         let raft_term = joined.ledger.raft_term();
         let deadline = now.voter + limits::COMMAND_TIMEOUT;
-        self.commands.appended.push(AppendedCommand { index, raft_term, origin, deadline });
+        self.commands.awaiting_commit.push(AppendedCommand { index, raft_term, origin, deadline });
     }
 
     /// Reports the outcome of an applied entry to whoever waits for it.
     pub(super) fn finish_applied_commands(&mut self, entry: &Entry, events: &[RegistryEvent]) {
-        for appended in std::mem::take(&mut self.commands.appended) {
+        for appended in std::mem::take(&mut self.commands.awaiting_commit) {
             if appended.index > entry.index {
-                self.commands.appended.push(appended);
+                self.commands.awaiting_commit.push(appended);
                 continue;
             }
             let outcome = if appended.index < entry.index {
                 // This member installed a snapshot instead of applying the command's entry, so it
                 // cannot tell whether the command took effect.
-                Outcome::Unknown { reason: "a snapshot replaced the command's entry".to_owned() }
+                CommandOutcome::Unknown {
+                    reason: "a snapshot replaced the command's entry".to_owned(),
+                }
             } else if appended.raft_term == entry.raft_term {
                 outcome_from_events(entry, events)
             } else {
                 let remedy = remedy!("check the current state, then try again");
-                Outcome::Refused(build_refusal(
+                CommandOutcome::Refused(build_refusal(
                     RefusalCode::WrongState,
                     "another leader took over and discarded the command",
                     remedy,
@@ -464,11 +482,11 @@ impl Member {
         let Some(joined) = &mut self.joined else { return };
         match joined.ledger.request_read(now.voter, context) {
             Ok(()) => {
-                self.commands.reads.insert(context, origin);
+                self.commands.read_origins_by_context.insert(context, origin);
             }
             Err(_) => self.finish_command(
                 origin,
-                Outcome::Refused(build_refusal(
+                CommandOutcome::Refused(build_refusal(
                     RefusalCode::NoQuorum,
                     "this member is no longer the leader",
                     remedy!("try again"),
@@ -478,19 +496,19 @@ impl Member {
     }
 
     pub(super) fn on_read_ready(&mut self, context: u64, index: LogIndex) {
-        if let Some(origin) = self.commands.reads.remove(&context) {
-            self.finish_command(origin, Outcome::Done { index, term: None });
+        if let Some(origin) = self.commands.read_origins_by_context.remove(&context) {
+            self.finish_command(origin, CommandOutcome::Done { index, term: None });
         }
     }
 
     pub(super) fn on_read_failed(&mut self, context: u64) {
-        if let Some(origin) = self.commands.reads.remove(&context) {
+        if let Some(origin) = self.commands.read_origins_by_context.remove(&context) {
             let refusal = build_refusal(
                 RefusalCode::NoQuorum,
                 "a majority did not confirm the leader",
                 remedy!("try again"),
             );
-            self.finish_command(origin, Outcome::Refused(refusal));
+            self.finish_command(origin, CommandOutcome::Refused(refusal));
         }
     }
 
@@ -511,15 +529,15 @@ impl Member {
                         format!("{name} is not connected here"),
                         remedy,
                     );
-                    return self.finish_command(origin, Outcome::Refused(refusal));
+                    return self.finish_command(origin, CommandOutcome::Refused(refusal));
                 };
-                (name, Some(JoinRequest { role, store, addresses }))
+                (name, Some(JoiningMember { role, store, addresses }))
             }
             Command::Remove { name } => (name, None),
             _ => return,
         };
         if let Some(refusal) = self.concurrent_change_refusal() {
-            return self.finish_command(origin, Outcome::Refused(refusal));
+            return self.finish_command(origin, CommandOutcome::Refused(refusal));
         }
         let Some(joined) = &self.joined else { return };
         let configuration = joined.ledger.configuration().0;
@@ -529,7 +547,7 @@ impl Member {
                 format!("there is no member {name}"),
                 Tierce::Sites,
             );
-            return self.finish_command(origin, Outcome::Refused(refusal));
+            return self.finish_command(origin, CommandOutcome::Refused(refusal));
         }
         // The deadline allows for the transfer of the initial state, and for up to three changes of
         // the configuration, each of which may wait for the promise time T (R11).
@@ -537,8 +555,8 @@ impl Member {
         self.commands.set_membership_change(MembershipChange {
             origin,
             name,
-            join,
-            state_sent_at: None,
+            joining_member: join,
+            initial_state_sent_at: None,
             deadline,
             initial_state: None,
         });
@@ -553,7 +571,7 @@ impl Member {
                 reason,
                 remedy!("{} prints the inequalities", Tierce::ConfigCheck),
             );
-            return self.finish_command(origin, Outcome::Refused(refusal));
+            return self.finish_command(origin, CommandOutcome::Refused(refusal));
         }
         let Some(joined) = &mut self.joined else { return };
         let configuration = crate::configuration::Configuration {
@@ -564,7 +582,12 @@ impl Member {
             Ok(index) => {
                 let raft_term = joined.ledger.raft_term();
                 let deadline = now.voter + limits::COMMAND_TIMEOUT;
-                self.commands.appended.push(AppendedCommand { index, raft_term, origin, deadline });
+                self.commands.awaiting_commit.push(AppendedCommand {
+                    index,
+                    raft_term,
+                    origin,
+                    deadline,
+                });
             }
             Err(e) => {
                 let refusal = build_refusal(
@@ -572,26 +595,27 @@ impl Member {
                     e.to_string(),
                     remedy!("wait until the last change has ended"),
                 );
-                self.finish_command(origin, Outcome::Refused(refusal));
+                self.finish_command(origin, CommandOutcome::Refused(refusal));
             }
         }
     }
 }
 
 /// A command counts as refused only if its first operation was skipped or forged.
-fn outcome_from_events(entry: &Entry, events: &[RegistryEvent]) -> Outcome {
+fn outcome_from_events(entry: &Entry, events: &[RegistryEvent]) -> CommandOutcome {
     let remedy = remedy!("check the current state, then try again");
-    let refused =
-        |reason: String| Outcome::Refused(build_refusal(RefusalCode::WrongState, reason, remedy));
+    let refused = |reason: String| {
+        CommandOutcome::Refused(build_refusal(RefusalCode::WrongState, reason, remedy))
+    };
     for event in events {
         match event {
             RegistryEvent::Skipped { op_index: 0, reason } => return refused(reason.to_string()),
             RegistryEvent::Forged { op_index: 0, forgery } => return refused(forgery.to_string()),
             RegistryEvent::Granted { term, .. } => {
-                return Outcome::Done { index: entry.index, term: Some(*term) };
+                return CommandOutcome::Done { index: entry.index, term: Some(*term) };
             }
             _ => {}
         }
     }
-    Outcome::Done { index: entry.index, term: None }
+    CommandOutcome::Done { index: entry.index, term: None }
 }

@@ -2,7 +2,7 @@
 //! after that write.
 
 use super::{Alarm, Effect, Member, Participation, PendingWrite};
-use crate::durable::{MemberRecord, StoreAge};
+use crate::durable::{MemberRecord, StoreProgress};
 use crate::ids::{ClusterId, MemberId, PersistId};
 use crate::ledger::LedgerRecord;
 use crate::message::Envelope;
@@ -33,7 +33,7 @@ impl Member {
     }
 
     /// Emits the queued records as one write, followed by the queued messages.
-    pub(super) fn flush(&mut self) {
+    pub(super) fn flush_records_and_messages(&mut self) {
         // R5c: do not write to an unconfirmed store. If it was rolled back, new records could raise
         // its record count to what the peers last saw, which would hide the rollback.
         let confirmed = self.participation == Participation::Active;
@@ -41,26 +41,27 @@ impl Member {
             self.checkpoint_due = false;
             self.flush_checkpoint();
         } else if confirmed && !self.queued_records.is_empty() {
-            self.persist_store_counters();
+            self.queue_changed_store_counters();
             let records = std::mem::take(&mut self.queued_records);
-            let id = self.register_write(&records);
+            let id = self.track_pending_write(&records);
             self.effects.push_back(Effect::Persist { id, records });
         }
         let Some((cluster, local_id)) =
-            self.identity().or(Some((ClusterId::default(), MemberId(0))))
+            self.cluster_and_member_id().or(Some((ClusterId::default(), MemberId(0))))
         else {
             return;
         };
-        let pending = (self.journal.last_issued > self.journal.last_durable)
-            .then_some(self.journal.last_issued);
+        let pending = (self.journal_progress.last_issued_write
+            > self.journal_progress.last_durable_write)
+            .then_some(self.journal_progress.last_issued_write);
         for outgoing in std::mem::take(&mut self.outbox) {
             let after_persist = pending.filter(|_| outgoing.needs_persist);
             let record_count = if after_persist.is_some() {
-                self.journal.announced_issued_records
+                self.journal_progress.announced_issued_count
             } else {
-                self.journal.announced_durable_records
+                self.journal_progress.announced_durable_count
             };
-            let age = StoreAge { record_count, ..self.settings.store_age };
+            let age = StoreProgress { record_count, ..self.settings.store_age };
             let envelope = Envelope { cluster, from: local_id, age, message: outgoing.message };
             self.effects.push_back(Effect::Send {
                 to: outgoing.to,
@@ -71,8 +72,9 @@ impl Member {
         }
     }
 
-    pub(super) fn register_write(&mut self, records: &[MemberRecord]) -> PersistId {
-        self.journal.last_issued = PersistId(self.journal.last_issued.0 + 1);
+    pub(super) fn track_pending_write(&mut self, records: &[MemberRecord]) -> PersistId {
+        self.journal_progress.last_issued_write =
+            PersistId(self.journal_progress.last_issued_write.0 + 1);
         let fences = records.iter().filter_map(|record| match record {
             MemberRecord::Fence(v) => Some(v.target),
             _ => None,
@@ -81,21 +83,22 @@ impl Member {
             MemberRecord::MaxPromise(p) => Some(*p),
             _ => None,
         });
-        self.journal.issued_records += records.len() as u64;
+        self.journal_progress.issued_record_count += records.len() as u64;
         // A write that only records the counters of other stores does not raise the announced
         // count. Otherwise the peers would record the new count in turn, and so on forever.
         if records.iter().any(|record| !matches!(record, MemberRecord::ObservedStore { .. })) {
-            self.journal.announced_issued_records = self.journal.issued_records;
+            self.journal_progress.announced_issued_count =
+                self.journal_progress.issued_record_count;
         }
-        self.journal.pending_writes.push_back(PendingWrite {
-            id: self.journal.last_issued,
-            total_records: self.journal.issued_records,
-            announced_records: self.journal.announced_issued_records,
-            ledger_records: self.journal.ledger_records,
-            fence_targets: fences.collect(),
+        self.journal_progress.pending_writes.push_back(PendingWrite {
+            id: self.journal_progress.last_issued_write,
+            store_record_count: self.journal_progress.issued_record_count,
+            announced_record_count: self.journal_progress.announced_issued_count,
+            ledger_record_count: self.journal_progress.ledger_record_count,
+            fence_vote_targets: fences.collect(),
             max_promise: max_promise.max(),
         });
-        self.journal.last_issued
+        self.journal_progress.last_issued_write
     }
 
     /// Emits the whole durable state as one write, from which recovery can start.
@@ -104,7 +107,8 @@ impl Member {
         let Some(joined) = &self.joined else { return };
         // The checkpoint supersedes the unfinished writes too. The voter may use their promise time
         // as soon as they finish, so it must still wait that long after a restart (R4).
-        let in_flight = self.journal.pending_writes.iter().filter_map(|write| write.max_promise);
+        let in_flight =
+            self.journal_progress.pending_writes.iter().filter_map(|write| write.max_promise);
         let mut max_promise = in_flight.fold(joined.promises.max_promise(), Ord::max);
         for record in &pending {
             if let MemberRecord::MaxPromise(p) = record {
@@ -116,22 +120,22 @@ impl Member {
             MemberRecord::Identity { cluster: joined.cluster, member_id: joined.local_id },
             MemberRecord::MaxPromise(max_promise),
         ];
-        records.extend(self.rollback_check.record_all());
-        records.extend(joined.promises.votes().map(MemberRecord::Fence));
-        let durable = joined.ledger.durable_state();
+        records.extend(self.rollback_check.take_all_journal_records());
+        records.extend(joined.promises.fence_votes().map(MemberRecord::Fence));
+        let durable = joined.ledger.checkpoint_state();
         records.extend(durable.snapshot.map(LedgerRecord::Snapshot).map(MemberRecord::Ledger));
         if !durable.entries.is_empty() {
             records.push(MemberRecord::Ledger(LedgerRecord::Entries(durable.entries)));
         }
         records.push(MemberRecord::Ledger(LedgerRecord::HardState(durable.hard_state)));
-        let id = self.register_write(&records);
+        let id = self.track_pending_write(&records);
         self.effects.push_back(Effect::Checkpoint { id, records });
     }
 
     /// Asserts what must hold between steps.
     ///
     /// # Panics
-    /// When an invariant is broken.
+    /// Panics if an invariant of the ledger, the registry or the holder is broken.
     pub fn assert_invariants(&self, now: ClockReadings) {
         if let Some(joined) = &self.joined {
             joined.ledger.assert_invariants();
@@ -159,7 +163,7 @@ mod tests {
     use crate::durable::DurableState;
     use crate::ids::{Incarnation, MemberName, StoreId};
     use crate::member::{FoundingPlan, MemberSettings, PlannedMember};
-    use crate::signature::SimulatedScheme;
+    use crate::signature::SimulatedSignatureScheme;
     use crate::time::{HolderTime, VoterTime};
     use crate::timing::Profile;
 
@@ -171,7 +175,7 @@ mod tests {
             name,
             role,
             store,
-            store_age: StoreAge::default(),
+            store_age: StoreProgress::default(),
             store_known_intact: false,
             incarnation: Incarnation([1; 16]),
             seed: 1,
@@ -184,16 +188,21 @@ mod tests {
             holder: HolderTime::default(),
             wall_ms: 0,
         };
-        Member::new(settings, Arc::new(SimulatedScheme(store)), DurableState::default(), now)
-            .unwrap()
+        Member::new(
+            settings,
+            Arc::new(SimulatedSignatureScheme(store)),
+            DurableState::default(),
+            now,
+        )
+        .unwrap()
     }
 
     #[test]
     fn checkpoint_keeps_max_promise_of_unfinished_write() {
         let mut member = found_single_member_cluster();
         let longer_promise = Duration::from_mins(1);
-        member.persist_max_promise(longer_promise);
-        member.flush();
+        member.queue_max_promise_if_longer(longer_promise);
+        member.flush_records_and_messages();
         member.flush_checkpoint();
         let Some(Effect::Checkpoint { records, .. }) = member.effects.pop_back() else {
             panic!("the member wrote no checkpoint");

@@ -1,5 +1,5 @@
-//! An operator tells a site to decide without a majority. The site founds a new generation in which
-//! it is the only voter.
+//! The commands with which an operator makes a site decide without a majority. The site then founds
+//! a new generation in which it is the only voter.
 //!
 //! - After a disaster (`RecoverAlone`) the others are no longer members. The agent revokes their
 //!   certificates, and a member stops when it learns of that (`Input::CertificatesRevoked`).
@@ -10,7 +10,7 @@ use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 
 use super::commands::build_refusal;
 use super::{JoinedState, Member, Participation};
-use crate::command::{Command, Outcome, Refusal, RefusalCode};
+use crate::command::{Command, CommandOutcome, Refusal, RefusalCode};
 use crate::configuration::Role;
 use crate::entry::FenceTarget;
 use crate::holder::Holder;
@@ -35,22 +35,25 @@ fn unknown_ticket_refusal(name: &TicketName) -> Refusal {
 
 impl Member {
     /// Returns `None` if the command has to go to the leader.
-    pub(super) fn handle_without_leader(
+    pub(super) fn try_decide_locally(
         &mut self,
         now: ClockReadings,
         command: &Command,
-    ) -> Option<Outcome> {
+    ) -> Option<CommandOutcome> {
         let result = match command {
             Command::RecoverAlone => self.recover_alone(now),
             Command::ForceGrant { name } => self.force_grant(now, name),
             Command::LocalRevoke { name } => self.revoke_locally(name),
-            _ => Err(self.split_pair_refusal(command)?),
+            _ => Err(self.refusal_until_peer_rejoins(command)?),
         };
-        Some(result.map_or_else(Outcome::Refused, |index| Outcome::Done { index, term: None }))
+        Some(result.map_or_else(CommandOutcome::Refused, |index| CommandOutcome::Done {
+            index,
+            term: None,
+        }))
     }
 
     pub(super) fn no_quorum_remedy(&self) -> Remedy {
-        if self.joined.as_ref().is_some_and(JoinedState::is_pair) {
+        if self.joined.as_ref().is_some_and(JoinedState::is_two_site_cluster) {
             remedy!(
                 "decisions need both sites; without the other one, add --force to {} \
                  or revoke (docs/two-sites.md)",
@@ -91,7 +94,7 @@ impl Member {
             let remedy = remedy!("leave --force out; if the link has only just failed, try again");
             return refuse_wrong_state("the cluster has a majority", remedy);
         }
-        if !joined.is_pair() {
+        if !joined.is_two_site_cluster() {
             let reason = "--force is for two sites without an arbitrator: the other members may \
                         have a majority";
             let remedy = remedy!("if they are gone for good: {}", Tierce::SitesGoAlone);
@@ -142,9 +145,9 @@ impl Member {
     /// Refuses commands that are unsafe while the other site of a pair has not rejoined after a
     /// forced grant. That site may have forced a grant too, and could assign the same ticket or
     /// member ids differently. A move to it would stop the service with nobody to take over.
-    fn split_pair_refusal(&self, command: &Command) -> Option<Refusal> {
+    fn refusal_until_peer_rejoins(&self, command: &Command) -> Option<Refusal> {
         let registry = self.registry()?;
-        let other = &registry.configuration().site_behind_forced_grant()?.1.name;
+        let other = &registry.configuration().site_lagging_after_forced_grant()?.1.name;
         let refused = match command {
             Command::SetTicket { name, .. } => registry.ticket_by_name(name).is_none(),
             Command::Admit { name, .. } => name != other,
@@ -205,13 +208,14 @@ impl Member {
         )
     }
 
-    /// Replaces the ledger by one that begins with this registry.
+    /// Replaces the ledger by a new one that starts from a snapshot of `registry`. Refuses if
+    /// `registry` is `None`, which means that this member is no voter.
     fn start_generation(
         &mut self,
         now: ClockReadings,
         registry: Option<Registry>,
     ) -> Result<LogIndex, Refusal> {
-        let (Some(registry), Some((_, local_id))) = (registry, self.identity()) else {
+        let (Some(registry), Some((_, local_id))) = (registry, self.cluster_and_member_id()) else {
             return refuse_wrong_state("this member does not vote", Tierce::Sites);
         };
         let (index, raft_term) =
@@ -229,7 +233,7 @@ impl Member {
         if let Some(joined) = &mut self.joined {
             // The new ledger's first effect replaces the registry.
             joined.ledger = Ledger::new(settings, durable, now.voter);
-            joined.ledger.campaign_now(now.voter);
+            joined.ledger.expire_election_timer(now.voter);
             joined.failover.set_leadership(now.voter, None);
             joined.leader_noop_index = None;
             joined.holder.iter_mut().for_each(Holder::forget_promises);
@@ -237,9 +241,9 @@ impl Member {
         self.set_leader(None);
         // Writes in flight hold records of the old ledger, so they must not count as progress of
         // the new one. The checkpoint below writes the whole new ledger.
-        self.journal.ledger_records = 0;
-        for batch in &mut self.journal.pending_writes {
-            batch.ledger_records = 0;
+        self.journal_progress.ledger_record_count = 0;
+        for batch in &mut self.journal_progress.pending_writes {
+            batch.ledger_record_count = 0;
         }
         self.participation = Participation::Active;
         self.checkpoint_due = true;
@@ -247,11 +251,12 @@ impl Member {
     }
 
     /// Restores the vote of the site that a forced grant left behind, once it has caught up.
-    pub(super) fn restore_pair_voter(&mut self, now: ClockReadings) {
+    pub(super) fn restore_vote_of_rejoined_site(&mut self, now: ClockReadings) {
         let Some(joined) = self.joined.as_mut().filter(|joined| joined.is_ready_leader()) else {
             return;
         };
-        let Some((other, _)) = joined.ledger.configuration().0.site_behind_forced_grant() else {
+        let Some((other, _)) = joined.ledger.configuration().0.site_lagging_after_forced_grant()
+        else {
             return;
         };
         let caught_up = joined
@@ -271,7 +276,7 @@ impl Member {
     pub(super) fn submit_divergences(&mut self, now: ClockReadings) {
         let Some(joined) = &self.joined else { return };
         let mark = |t: &Ticket| {
-            Command::record_ticket(&t.name, &self.settings.name, TicketUpdate::Diverged(true))
+            Command::from_ticket_update(&t.name, &self.settings.name, TicketUpdate::Diverged(true))
         };
         let marks: Vec<_> = joined
             .unrecorded_divergences
@@ -293,7 +298,7 @@ impl Member {
         if leader_generation > Some(registry.configuration().generation) {
             return;
         }
-        let tickets = holder.locally_revoked().filter_map(|id| registry.ticket(id));
+        let tickets = holder.locally_revoked_tickets().filter_map(|id| registry.ticket(id));
         let open =
             tickets.filter(|t| matches!(t.ownership, Ownership::Held { handover: None, .. }));
         let names: Vec<TicketName> = open.map(|t| t.name.clone()).collect();
@@ -305,15 +310,16 @@ impl Member {
 }
 
 impl JoinedState {
-    fn is_pair(&self) -> bool {
-        self.ledger.configuration().0.is_pair() && self.ledger.committed_configuration().0.is_pair()
+    fn is_two_site_cluster(&self) -> bool {
+        self.ledger.configuration().0.is_two_sites_without_arbitrator()
+            && self.ledger.committed_configuration().0.is_two_sites_without_arbitrator()
     }
 
     pub(super) fn is_alone_after_forced_grant(&self) -> bool {
         self.ledger
             .configuration()
             .0
-            .site_behind_forced_grant()
+            .site_lagging_after_forced_grant()
             .is_some_and(|(other, _)| other != self.local_id)
     }
 
@@ -324,7 +330,7 @@ impl JoinedState {
         for entry in
             self.ledger.entries_between(registry.last_applied().next(), self.ledger.last_index())
         {
-            registry.apply_signed(entry, scheme);
+            registry.verify_and_apply_entry(entry, scheme);
         }
         registry
     }

@@ -19,10 +19,10 @@ use tierce_remedy::{Tierce, remedy};
 
 use super::commands::CommandOrigin;
 use super::{Alarm, JoinedState, Member, Participation, PlannedMember};
-use crate::command::{Outcome, Refusal, RefusalCode};
+use crate::command::{CommandOutcome, Refusal, RefusalCode};
 use crate::configuration::{Configuration, FoundingConfiguration, MemberInfo, Role};
 use crate::durable::{DurableState, MemberRecord};
-use crate::entry::Payload;
+use crate::entry::EntryPayload;
 use crate::generation::GENERATION_GAP;
 use crate::ids::{
     ClusterId, ConfigIndex, Generation, Incarnation, LogIndex, MemberId, MemberName, StoreId,
@@ -43,15 +43,15 @@ pub(super) struct MembershipChange {
     pub(super) origin: CommandOrigin,
     pub(super) name: MemberName,
     /// `None` if the member is being removed.
-    pub(super) join: Option<JoinRequest>,
-    pub(super) state_sent_at: Option<VoterTime>,
+    pub(super) joining_member: Option<JoiningMember>,
+    pub(super) initial_state_sent_at: Option<VoterTime>,
     pub(super) deadline: VoterTime,
     /// The snapshot that is being sent in parts to a learner without a cluster.
     pub(super) initial_state: Option<Arc<Snapshot>>,
 }
 
 #[derive(Debug)]
-pub(super) struct JoinRequest {
+pub(super) struct JoiningMember {
     pub(super) role: Role,
     pub(super) store: StoreId,
     /// If empty, an existing voter keeps its addresses.
@@ -68,7 +68,7 @@ impl Member {
     pub(super) fn on_peer_connected(&mut self, name: &MemberName) {
         let peer = self.peers.entry(name.clone()).or_default();
         peer.is_connected = true;
-        peer.hello = None;
+        peer.last_hello = None;
         peer.hello_requested_at = None;
         self.send_hello(name);
         self.send_readiness(Some(name));
@@ -116,12 +116,12 @@ impl Member {
     pub(super) fn on_peer_disconnected(&mut self, name: &MemberName) {
         if let Some(p) = self.peers.get_mut(name) {
             p.is_connected = false;
-            p.hello = None;
+            p.last_hello = None;
         }
     }
 
     pub(super) fn is_hello_missing(&self, name: &MemberName) -> bool {
-        self.peers.get(name).is_none_or(|p| p.hello.is_none())
+        self.peers.get(name).is_none_or(|p| p.last_hello.is_none())
     }
 
     /// Sends a hello, to which the peer replies with its own. Rate-limited for each peer.
@@ -163,22 +163,25 @@ impl Member {
         }
         // A hello with a lower open count must not replace the stored one. It was either delayed
         // from before the peer's restart, or comes from an older copy of the peer's store.
-        let previous = self.peers.get(from).and_then(|p| p.hello.as_ref());
+        let previous = self.peers.get(from).and_then(|p| p.last_hello.as_ref());
         let is_outdated = previous
             .is_some_and(|h| h.store == hello.store && h.store_open_count > hello.store_open_count);
-        if self.rollback_check.is_current_hello(hello) && !is_outdated {
+        if self.rollback_check.is_from_latest_store_opening(hello) && !is_outdated {
             let peer = self.peers.entry(from.clone()).or_default();
-            peer.hello = Some(hello.clone());
+            peer.last_hello = Some(hello.clone());
             peer.cluster = cluster;
-            self.check_config_digest(from, hello);
-            self.check_wall_clock_skew(now, from, hello);
-            if cluster != ClusterId::default() && self.identity().is_some_and(|i| i.0 != cluster) {
+            self.alarm_on_config_mismatch(from, hello);
+            self.alarm_on_wall_clock_skew(now, from, hello);
+            if cluster != ClusterId::default()
+                && self.cluster_and_member_id().is_some_and(|i| i.0 != cluster)
+            {
                 let alarm = Alarm::PeerInOtherCluster { member: from.clone() };
                 self.raise_alarm_once(&format!("other cluster {from}"), alarm);
             }
             self.try_found_cluster(now); // before the reply, which must reflect the founding
         }
-        // Record what every hello says, even a reply, because later messages may depend on it.
+        // Evaluate the store in every hello, even in a reply that needs no verdict, because this
+        // also records the store's counters (R5b).
         let reply = self.evaluate_peer_store(from, cluster, id, record_count, hello);
         match hello.reply {
             None => {
@@ -187,10 +190,11 @@ impl Member {
                 self.resend_founding(from, cluster, hello);
                 self.send_readiness(Some(from));
             }
-            Some((boot, _)) if boot != self.settings.incarnation => {}
-            Some(_) if !rules::r20_may_reject_peer(!self.was_removed(from)) => {}
+            Some((incarnation, _)) if incarnation != self.settings.incarnation => {}
+            Some(_) if !rules::r20_believes_rejection_by_peer(!self.was_removed(from)) => {}
             Some((_, StoreVerdict::Known)) => self.on_store_confirmed(now, from),
-            // This verdict is permanent, so only a member may give it.
+            // An `Outdated` verdict disables this store for good, so it is accepted only from a
+            // member of the cluster, once there is one.
             Some((_, StoreVerdict::Outdated { newest_age: observed_counters })) => {
                 let is_member = |joined: &JoinedState| {
                     joined.ledger.configuration().0.member_id(from).is_some()
@@ -209,7 +213,7 @@ impl Member {
                     );
                 }
                 if self.may_report_removal(from) {
-                    self.check_missed_removal(cluster, hello.config_index);
+                    self.stop_if_removal_was_missed(cluster, hello.config_index);
                 }
             }
         }
@@ -218,7 +222,7 @@ impl Member {
     /// Handles a peer's verdict that this store is in neither its committed nor its newest
     /// configuration. If the peer's configuration is at least as new as the local one, this member
     /// has missed its own removal and goes out of service.
-    fn check_missed_removal(&mut self, cluster: ClusterId, peer_config_index: ConfigIndex) {
+    fn stop_if_removal_was_missed(&mut self, cluster: ClusterId, peer_config_index: ConfigIndex) {
         let known = |joined: &JoinedState| {
             joined.cluster == cluster && peer_config_index >= joined.ledger.configuration().1
         };
@@ -243,16 +247,16 @@ impl Member {
         self.settings.config_digest = digest;
         let connected = self.peers.iter().filter(|(_, p)| p.is_connected);
         let connected: Vec<(MemberName, Option<Hello>)> =
-            connected.map(|(n, p)| (n.clone(), p.hello.clone())).collect();
+            connected.map(|(n, p)| (n.clone(), p.last_hello.clone())).collect();
         for (name, peer_hello) in connected {
             self.send_hello(&name);
             if let Some(peer_hello) = peer_hello {
-                self.check_config_digest(&name, &peer_hello);
+                self.alarm_on_config_mismatch(&name, &peer_hello);
             }
         }
     }
 
-    fn check_config_digest(&mut self, from: &MemberName, hello: &Hello) {
+    fn alarm_on_config_mismatch(&mut self, from: &MemberName, hello: &Hello) {
         let zero = [0u8; 16];
         if hello.config_digest != self.settings.config_digest
             && hello.config_digest != zero
@@ -270,7 +274,7 @@ impl Member {
 
     /// Call this only when the hello has just arrived, because any delay would be mistaken for
     /// skew.
-    fn check_wall_clock_skew(&mut self, now: ClockReadings, from: &MemberName, hello: &Hello) {
+    fn alarm_on_wall_clock_skew(&mut self, now: ClockReadings, from: &MemberName, hello: &Hello) {
         if hello.wall_ms != 0 && now.wall_ms.abs_diff(hello.wall_ms) > MAX_WALL_SKEW_MS {
             let skew_ms = hello.wall_ms.cast_signed().wrapping_sub(now.wall_ms.cast_signed());
             self.raise_alarm_once(
@@ -326,7 +330,7 @@ impl Member {
             .peers
             .get(&m.name)
             .filter(|p| p.is_connected && p.cluster == ClusterId::default())?;
-        let hello = peer.hello.as_ref()?;
+        let hello = peer.last_hello.as_ref()?;
         let config_matches =
             m.role == Role::Arbitrator || hello.config_digest == self.settings.config_digest;
         (hello.role == m.role && config_matches).then_some((hello.store, hello.key))
@@ -363,7 +367,7 @@ impl Member {
     pub(super) fn join_cluster(&mut self, now: ClockReadings, records: Vec<MemberRecord>) -> bool {
         let mut durable = DurableState::default();
         for r in &records {
-            if let Err(e) = durable.replay(r.clone()) {
+            if let Err(e) = durable.replay_record(r.clone()) {
                 self.raise_alarm(Alarm::LedgerViolation(e.to_string()));
                 return false;
             }
@@ -409,7 +413,7 @@ impl Member {
         if cluster != ClusterId::default() || joined.ledger.last_index() != LogIndex(1) {
             return;
         }
-        let Some(Payload::Founding(founding)) =
+        let Some(EntryPayload::Founding(founding)) =
             joined.ledger.entry(LogIndex(1)).map(|e| &e.payload)
         else {
             return;
@@ -425,7 +429,9 @@ impl Member {
         if !self.is_ready_leader() {
             self.finish_command(
                 change.origin,
-                Outcome::Unknown { reason: "this member is no longer the leader".to_owned() },
+                CommandOutcome::Unknown {
+                    reason: "this member is no longer the leader".to_owned(),
+                },
             );
             return false;
         }
@@ -433,7 +439,7 @@ impl Member {
             let reason = "the change did not end in time; a new member must reach a site; \
                        check the list of sites"
                 .to_owned();
-            self.finish_command(change.origin, Outcome::Unknown { reason });
+            self.finish_command(change.origin, CommandOutcome::Unknown { reason });
             return false;
         }
         match self.advance_membership_change(now, change) {
@@ -457,9 +463,9 @@ impl Member {
         let existing_id = newest.member_id(&change.name);
         let mut next = newest.clone();
         let index = joined.registry.last_applied();
-        match (&change.join, existing_id) {
+        match (&change.joining_member, existing_id) {
             (None, None) if is_applied => {
-                self.finish_command(change.origin, Outcome::Done { index, term: None });
+                self.finish_command(change.origin, CommandOutcome::Done { index, term: None });
                 return None;
             }
             (None, Some(id)) => {
@@ -468,23 +474,24 @@ impl Member {
                 next.next_member_id = MemberId(newest.next_member_id.0 + 1);
                 next.voters.remove(&id);
                 next.learners.remove(&id);
-                // A forced grant skips an id too. If only one voter and one learner remained, the
-                // result would be mistaken for a pair after a forced grant.
-                if let Some((_, MemberInfo { name, .. })) = next.site_behind_forced_grant() {
+                // `site_lagging_after_forced_grant` recognizes a forced grant by one voter, one
+                // learner and a skipped id. A removal that leads to the same pattern would be
+                // mistaken for one, so it is refused.
+                if let Some((_, MemberInfo { name, .. })) = next.site_lagging_after_forced_grant() {
                     let reason = format!("the admission of {name} is not finished");
                     let remedy = remedy!("first: {}, or remove it", Tierce::SitesAdmit(&name));
                     let refusal = Refusal::new(RefusalCode::WrongState, reason, remedy);
-                    self.finish_command(change.origin, Outcome::Refused(refusal));
+                    self.finish_command(change.origin, CommandOutcome::Refused(refusal));
                     return None;
                 }
             }
-            (Some(JoinRequest { store, .. }), Some(id))
+            (Some(JoiningMember { store, .. }), Some(id))
                 if newest.member(id).is_some_and(|m| m.store != *store) =>
             {
                 next.voters.remove(&id);
                 next.learners.remove(&id);
             }
-            (Some(JoinRequest { role, store, addresses }), None) => {
+            (Some(JoiningMember { role, store, addresses }), None) => {
                 let info = MemberInfo {
                     name: change.name.clone(),
                     role: *role,
@@ -495,7 +502,7 @@ impl Member {
                 next.next_member_id = MemberId(newest.next_member_id.0 + 1);
             }
             // An existing voter has new addresses.
-            (Some(JoinRequest { addresses, .. }), Some(id))
+            (Some(JoiningMember { addresses, .. }), Some(id))
                 if !addresses.is_empty()
                     && newest.voters.get(&id).is_some_and(|m| m.addresses != *addresses) =>
             {
@@ -504,7 +511,7 @@ impl Member {
                 }
             }
             (Some(_), Some(id)) if newest.is_voter(id) && is_applied => {
-                self.finish_command(change.origin, Outcome::Done { index, term: None });
+                self.finish_command(change.origin, CommandOutcome::Done { index, term: None });
                 return None;
             }
             (Some(_), Some(id)) if newest.learners.contains_key(&id) => {
@@ -611,7 +618,7 @@ impl Member {
         self.peers
             .get(name)
             .filter(|p| p.is_connected)
-            .and_then(|p| p.hello.as_ref())
+            .and_then(|p| p.last_hello.as_ref())
             .map(|h| (h.role, h.store))
     }
 }

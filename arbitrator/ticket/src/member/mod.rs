@@ -25,7 +25,7 @@ mod signing;
 mod step;
 
 pub use self::alarm::Alarm;
-use self::rollback::RollbackCheck;
+use self::rollback::StoreRollbackDetector;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -33,11 +33,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Command, Outcome};
+use crate::command::{Command, CommandOutcome};
 use crate::configuration::{Configuration, Role};
-use crate::durable::{DurableState, InconsistentJournal, MemberRecord, StoreAge};
-use crate::entry::{FenceTarget, Payload};
-use crate::failover::{FailoverContext, FailoverController, NotEligible};
+use crate::durable::{DurableState, InconsistentJournal, MemberRecord, StoreProgress};
+use crate::entry::{EntryPayload, FenceTarget};
+use crate::failover::{FailoverContext, FailoverController, SiteIneligibility};
 use crate::holder::{HealthSignal, Holder, HolderCommand};
 use crate::ids::{
     ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, PersistId, RequestId,
@@ -49,7 +49,7 @@ use crate::promise::Promises;
 use crate::registry::{Registry, RegistryEvent};
 use crate::remote_fencing::{self, PowerOffPolicy, RemoteFencing};
 use crate::signature::SignatureScheme;
-use crate::time::{ClockReadings, HolderTime, VoterTime, WakeDeadlines, earliest};
+use crate::time::{ClockReadings, HolderTime, VoterTime, WakeDeadlines, earlier_deadline};
 use crate::timing::Timing;
 
 /// A member of a cluster that is not founded yet. The founding waits until all of them have sent a
@@ -77,7 +77,7 @@ pub struct MemberSettings {
     pub store: StoreId,
     /// How often the store has been opened, including this time, and how many records it had at the
     /// start (R5b).
-    pub store_age: StoreAge,
+    pub store_age: StoreProgress,
     /// True if the boot marker, a file on a tmpfs that the previous process wrote, shows that the
     /// store has lost no record (R5c).
     pub store_known_intact: bool,
@@ -104,9 +104,9 @@ pub enum Input {
         from: MemberName,
         envelope: Envelope,
     },
-    /// All persists up to this one are durable.
+    /// The journal write with this id, and all earlier ones, are durable.
     Persisted(PersistId),
-    /// A local client's command.
+    /// A command from a client on this machine. Its outcome arrives as `Effect::CommandFinished`.
     Command {
         /// Chosen by the client, and echoed with the outcome.
         request: RequestId,
@@ -138,7 +138,7 @@ pub enum Input {
     CertificatesRevoked,
     /// The sites whose machines this member can switch off, and the policy for each.
     SetFenceableSites(BTreeMap<MemberName, PowerOffPolicy>),
-    /// Ask each peer for a new hello, which names its committed configuration.
+    /// Ask each peer for a new hello, to learn which configuration the peer has committed.
     RequestHellos,
 }
 
@@ -167,7 +167,7 @@ pub enum Effect {
     /// Completes an `Input::Command`.
     CommandFinished {
         request: RequestId,
-        outcome: Outcome,
+        outcome: CommandOutcome,
     },
     EntryApplied {
         index: LogIndex,
@@ -201,7 +201,7 @@ pub enum Participation {
     OutOfService(Alarm),
 }
 
-/// The parts of a member that has a cluster.
+/// The state that exists only after the member has founded or joined a cluster.
 #[derive(Debug)]
 struct JoinedState {
     cluster: ClusterId,
@@ -211,7 +211,7 @@ struct JoinedState {
     promises: Promises,
     failover: FailoverController,
     holder: Option<Holder>,
-    durable_votes: BTreeSet<FenceTarget>,
+    durable_vote_targets: BTreeSet<FenceTarget>,
     /// Entries up to this index are replayed from disk, so they do not raise `Alarm::TicketsMoved`
     /// again.
     last_index_at_start: LogIndex,
@@ -229,7 +229,7 @@ struct JoinedState {
 #[derive(Debug, Default)]
 struct Peer {
     is_connected: bool,
-    hello: Option<Hello>,
+    last_hello: Option<Hello>,
     /// When this member last asked the peer for a hello. Used to limit the rate of such requests.
     hello_requested_at: Option<VoterTime>,
     cluster: ClusterId,
@@ -239,10 +239,10 @@ struct Peer {
 struct PendingWrite {
     id: PersistId,
     /// The store's record count once this write is durable.
-    total_records: u64,
-    announced_records: u64,
-    ledger_records: u64,
-    fence_targets: Vec<FenceTarget>,
+    store_record_count: u64,
+    announced_record_count: u64,
+    ledger_record_count: u64,
+    fence_vote_targets: Vec<FenceTarget>,
     max_promise: Option<Duration>,
 }
 
@@ -251,30 +251,30 @@ struct PendingWrite {
 struct JournalProgress {
     pending_writes: VecDeque<PendingWrite>,
     /// Counts the records that the current `Ledger` has emitted.
-    ledger_records: u64,
-    last_issued: PersistId,
-    last_durable: PersistId,
+    ledger_record_count: u64,
+    last_issued_write: PersistId,
+    last_durable_write: PersistId,
     /// The number of records handed to the driver, counted over the store's whole lifetime.
-    issued_records: u64,
-    durable_records: u64,
+    issued_record_count: u64,
+    durable_record_count: u64,
     /// The record count that this member reports in messages that wait for the pending writes.
     /// Writes that only record the counters of other stores do not raise it.
-    announced_issued_records: u64,
+    announced_issued_count: u64,
     /// The record count that this member reports in messages that do not wait for a write.
-    announced_durable_records: u64,
+    announced_durable_count: u64,
 }
 
 impl JournalProgress {
     fn new(record_count: u64) -> Self {
         Self {
             pending_writes: VecDeque::new(),
-            ledger_records: 0,
-            last_issued: PersistId(0),
-            last_durable: PersistId(0),
-            issued_records: record_count,
-            durable_records: record_count,
-            announced_issued_records: record_count,
-            announced_durable_records: record_count,
+            ledger_record_count: 0,
+            last_issued_write: PersistId(0),
+            last_durable_write: PersistId(0),
+            issued_record_count: record_count,
+            durable_record_count: record_count,
+            announced_issued_count: record_count,
+            announced_durable_count: record_count,
         }
     }
 }
@@ -295,18 +295,19 @@ pub struct Member {
     joined: Option<JoinedState>,
     peers: BTreeMap<MemberName, Peer>,
     peer_names: BTreeMap<MemberId, MemberName>,
-    rollback_check: RollbackCheck,
+    rollback_check: StoreRollbackDetector,
     commands: commands::PendingCommands,
     /// The partly received initial state of a newly admitted member.
-    incoming_state: Option<bootstrap::IncomingInitialState>,
+    incoming_initial_state: Option<bootstrap::IncomingInitialState>,
     readiness: Option<Readiness>,
     queued_records: Vec<MemberRecord>,
     checkpoint_due: bool,
     outbox: Vec<OutgoingMessage>,
     effects: VecDeque<Effect>,
-    /// Emitted after the holder's commands, so that reporting never delays a service.
-    deferred_reports: Vec<Effect>,
-    journal: JournalProgress,
+    /// Alarms and `EntryApplied` effects. They are emitted after the holder's commands, so that
+    /// reporting never delays the start or stop of a service.
+    deferred_report_effects: Vec<Effect>,
+    journal_progress: JournalProgress,
     leader: Option<MemberName>,
     /// The leader that sent the most recent append, and the commit index in that append.
     leader_commit: Option<(MemberId, LogIndex)>,
@@ -317,7 +318,7 @@ pub struct Member {
     /// Peers' messages are ignored from this instant (R19). `None` if the member never moves to
     /// another node.
     active_until: Option<HolderTime>,
-    next_readiness_at: VoterTime,
+    next_readiness_report_at: VoterTime,
     /// The earliest time for the next automatic leadership transfer.
     next_leader_transfer_at: VoterTime,
     /// Limits how often a leading site scans for tickets with data, as there may be thousands.
@@ -345,16 +346,16 @@ impl Member {
             joined: None,
             peers: BTreeMap::new(),
             peer_names: BTreeMap::new(),
-            rollback_check: RollbackCheck::new(&durable, now.voter),
+            rollback_check: StoreRollbackDetector::new(&durable, now.voter),
             commands: commands::PendingCommands::default(),
-            incoming_state: None,
+            incoming_initial_state: None,
             readiness: None,
             queued_records: Vec::new(),
             checkpoint_due: false,
             outbox: Vec::new(),
             effects: VecDeque::new(),
-            deferred_reports: Vec::new(),
-            journal: JournalProgress::new(settings.store_age.record_count),
+            deferred_report_effects: Vec::new(),
+            journal_progress: JournalProgress::new(settings.store_age.record_count),
             leader: None,
             leader_commit: None,
             was_caught_up: false,
@@ -362,7 +363,7 @@ impl Member {
             wall_ms: now.wall_ms,
             is_leaving: false,
             active_until: None,
-            next_readiness_at: now.voter,
+            next_readiness_report_at: now.voter,
             next_leader_transfer_at: now.voter,
             next_data_scan_at: now.voter,
             remote_fencing: RemoteFencing::default(),
@@ -403,17 +404,17 @@ impl Member {
         &self.settings
     }
     /// How many records are known to be durable, counting all that were ever written to its store.
-    pub fn durable_records(&self) -> u64 {
-        self.journal.durable_records
+    pub fn durable_record_count(&self) -> u64 {
+        self.journal_progress.durable_record_count
     }
     pub fn participation(&self) -> &Participation {
         &self.participation
     }
-    /// The registry, once there is a cluster.
+    /// Returns `None` until this member has founded or joined a cluster.
     pub fn registry(&self) -> Option<&Registry> {
         self.joined.as_ref().map(|joined| &joined.registry)
     }
-    /// The ledger, once there is a cluster.
+    /// Returns `None` until this member has founded or joined a cluster.
     pub fn ledger(&self) -> Option<&Ledger> {
         self.joined.as_ref().map(|joined| &joined.ledger)
     }
@@ -424,11 +425,12 @@ impl Member {
     pub fn promises(&self) -> Option<&Promises> {
         self.joined.as_ref().map(|joined| &joined.promises)
     }
-    /// The failover controller (active only at the leader).
-    pub fn failover(&self) -> Option<&FailoverController> {
+    /// Returns `None` until there is a cluster. Every member has a controller, but only the
+    /// leader's makes decisions.
+    pub fn failover_controller(&self) -> Option<&FailoverController> {
         self.joined.as_ref().map(|joined| &joined.failover)
     }
-    pub fn identity(&self) -> Option<(ClusterId, MemberId)> {
+    pub fn cluster_and_member_id(&self) -> Option<(ClusterId, MemberId)> {
         self.joined.as_ref().map(|joined| (joined.cluster, joined.local_id))
     }
     /// The last known leader, which may have been deposed since.
@@ -439,9 +441,9 @@ impl Member {
     pub fn is_ready_leader(&self) -> bool {
         self.joined.as_ref().is_some_and(JoinedState::is_ready_leader)
     }
-    /// The last hello of a peer that is up.
+    /// Returns the peer's last hello, or `None` if the peer is not connected or has sent none yet.
     pub fn peer_hello(&self, name: &MemberName) -> Option<&Hello> {
-        self.peers.get(name).filter(|p| p.is_connected).and_then(|p| p.hello.as_ref())
+        self.peers.get(name).filter(|p| p.is_connected).and_then(|p| p.last_hello.as_ref())
     }
     /// Returns true if a proof of power-off would be useful: either a ticket that `session` lost is
     /// blocked until one arrives, or the session has been silent for so long that its site must be
@@ -456,17 +458,17 @@ impl Member {
     /// # Errors
     ///
     /// Fails if there is no cluster or no such ticket, or with the first obstacle to the grant.
-    pub fn check_eligibility(
+    pub fn eligible_session_at(
         &self,
         now: ClockReadings,
         ticket: TicketId,
         site: &MemberName,
-    ) -> Result<SessionId, NotEligible> {
-        let joined = self.joined.as_ref().ok_or(NotEligible::NoCluster)?;
-        let t = joined.registry.ticket(ticket).ok_or(NotEligible::NoSuchTicket)?;
+    ) -> Result<SessionId, SiteIneligibility> {
+        let joined = self.joined.as_ref().ok_or(SiteIneligibility::NoCluster)?;
+        let t = joined.registry.ticket(ticket).ok_or(SiteIneligibility::NoSuchTicket)?;
         let voters = joined.ledger.configuration().0.voter_ids();
         let context = joined.failover_context(now, &voters);
-        joined.failover.check_eligibility(&context, &joined.registry, t, site)
+        joined.failover.eligible_session_at(&context, &joined.registry, t, site)
     }
 
     /// Handles one input and all work that follows from it. Drain `poll_effect` afterwards.
@@ -475,8 +477,8 @@ impl Member {
         match input {
             Input::Tick => {
                 self.activate_if_confirmed(now);
-                if self.rollback_check.persist_at.is_some_and(|at| at <= now.voter) {
-                    self.persist_store_counters();
+                if self.rollback_check.persist_counters_at.is_some_and(|at| at <= now.voter) {
+                    self.queue_changed_store_counters();
                 }
             }
             Input::PeerUp(name) => self.on_peer_connected(&name),
@@ -507,11 +509,12 @@ impl Member {
             Input::ConfigReloaded(digest) => self.on_config_reloaded(digest),
             Input::ActiveUntil(until) => self.set_active_until(now, until),
             Input::CertificatesRevoked => self.take_out_of_service(Alarm::CertificatesRevoked),
-            Input::SetFenceableSites(switches) => self.remote_fencing.set_policies(switches),
+            Input::SetFenceableSites(policies) => self.remote_fencing.set_policies(policies),
             Input::RequestHellos => self.broadcast_hello(),
             Input::TransferLeadership => self.transfer_leadership(now),
             Input::Leave => {
-                // First make sure that no leader chooses this site again.
+                // Report this site as not ready before it releases its tickets, so that the leader
+                // does not grant them to it again.
                 let session = self.holder().and_then(Holder::session).unwrap_or_default();
                 let not_ready = Some("it is leaving".to_owned());
                 self.readiness =
@@ -519,7 +522,7 @@ impl Member {
                 self.is_leaving = true;
                 self.send_readiness(None);
                 if let Some(holder) = self.holder_mut() {
-                    holder.leave();
+                    holder.start_leaving();
                 }
             }
         }
@@ -534,26 +537,36 @@ impl Member {
 
     /// When to call `step(Tick)` at the latest.
     pub fn poll_deadline(&self, now: ClockReadings) -> WakeDeadlines {
-        let mut wake =
-            WakeDeadlines { voter: self.commands.next_deadline(now.voter), holder: None };
+        let mut wake = WakeDeadlines {
+            on_voter_clock: self.commands.next_deadline(now.voter),
+            on_holder_clock: None,
+        };
         if let Some(joined) = &self.joined
             && self.participation == Participation::Active
         {
-            wake.voter = earliest(wake.voter, joined.ledger.next_tick_at());
-            wake.voter = earliest(wake.voter, joined.promises.next_vote_at());
-            wake.voter = earliest(wake.voter, self.signing.next_release_at());
+            wake.on_voter_clock =
+                earlier_deadline(wake.on_voter_clock, joined.ledger.next_tick_at());
+            wake.on_voter_clock =
+                earlier_deadline(wake.on_voter_clock, joined.promises.next_fence_vote_at());
+            wake.on_voter_clock =
+                earlier_deadline(wake.on_voter_clock, self.signing.next_release_signing_at());
             let voters = joined.ledger.configuration().0.voter_ids();
             let context = joined.failover_context(now, &voters);
-            wake.voter = earliest(wake.voter, self.remote_fencing.next_tick_at(&context));
+            wake.on_voter_clock =
+                earlier_deadline(wake.on_voter_clock, self.remote_fencing.next_tick_at(&context));
             if joined.is_ready_leader() {
-                wake.voter = earliest(wake.voter, joined.failover.next_tick_at(&context));
+                wake.on_voter_clock =
+                    earlier_deadline(wake.on_voter_clock, joined.failover.next_tick_at(&context));
             }
-            wake.holder = joined.holder.as_ref().and_then(Holder::next_tick_at);
+            wake.on_holder_clock = joined.holder.as_ref().and_then(Holder::next_tick_at);
         }
-        wake.voter = earliest(wake.voter, self.rollback_check.persist_at);
+        wake.on_voter_clock =
+            earlier_deadline(wake.on_voter_clock, self.rollback_check.persist_counters_at);
         if self.participation == Participation::ConfirmingStore {
-            wake.voter = earliest(wake.voter, self.rollback_check.confirmation_deadline());
-            wake.voter = earliest(wake.voter, self.next_confirmation_retry_at());
+            wake.on_voter_clock =
+                earlier_deadline(wake.on_voter_clock, self.rollback_check.confirmation_deadline());
+            wake.on_voter_clock =
+                earlier_deadline(wake.on_voter_clock, self.next_confirmation_retry_at());
         }
         wake
     }
@@ -578,14 +591,19 @@ impl Member {
             Some(s) => Registry::from_bytes(&s.state)
                 .map_err(|_| inconsistent("the snapshot is unreadable"))?,
             None => match durable.ledger.entries.first().map(|e| &e.payload) {
-                Some(Payload::Founding(founding)) => Registry::new((**founding).clone()),
+                Some(EntryPayload::Founding(founding)) => Registry::new((**founding).clone()),
                 _ => return Err(inconsistent("the ledger does not begin with a founding entry")),
             },
         };
         let timing = registry.configuration().timing;
         let settings = self.ledger_settings(local_id, &timing);
         let durable_votes = durable.fence_votes.keys().copied().collect();
-        let promises = Promises::new(local_id, now.voter, durable.max_promise, durable.fence_votes);
+        let promises = Promises::new(
+            local_id,
+            now.voter,
+            durable.longest_promise_duration,
+            durable.fence_votes,
+        );
         let snapshot_index = registry.last_applied();
         let ledger = Ledger::new(settings, durable.ledger, now.voter);
         let (configuration, index) = ledger.configuration();
@@ -606,7 +624,7 @@ impl Member {
             promises,
             failover: FailoverController::default(),
             holder,
-            durable_votes,
+            durable_vote_targets: durable_votes,
             leader_noop_index: None,
             active_config,
             config_index: index,
@@ -614,7 +632,7 @@ impl Member {
             ops_since_snapshot: 0,
             unrecorded_divergences: Vec::new(),
         });
-        self.persist_max_promise(configuration.timing.promise);
+        self.queue_max_promise_if_longer(configuration.timing.promise);
         self.effects.push_back(Effect::Reconfigured);
         Ok(())
     }
@@ -640,7 +658,7 @@ impl Member {
 
     /// Records a promise time that is longer than any before. A voter may promise it only once it
     /// is durable (R1), because the voter must wait that long after a restart.
-    fn persist_max_promise(&mut self, promise: Duration) {
+    fn queue_max_promise_if_longer(&mut self, promise: Duration) {
         let due =
             self.joined.as_ref().is_some_and(|joined| promise > joined.promises.max_promise());
         let is_queued = self
@@ -648,7 +666,7 @@ impl Member {
             .iter()
             .any(|r| matches!(r, MemberRecord::MaxPromise(p) if *p >= promise))
             || self
-                .journal
+                .journal_progress
                 .pending_writes
                 .iter()
                 .any(|write| write.max_promise.is_some_and(|p| p >= promise));
@@ -659,17 +677,20 @@ impl Member {
 
     fn on_persisted(&mut self, now: ClockReadings, id: PersistId) {
         assert!(
-            id <= self.journal.last_issued && id > self.journal.last_durable,
+            id <= self.journal_progress.last_issued_write
+                && id > self.journal_progress.last_durable_write,
             "persists are reported once, in order"
         );
-        self.journal.last_durable = id;
-        while self.journal.pending_writes.front().is_some_and(|write| write.id <= id) {
-            let Some(write) = self.journal.pending_writes.pop_front() else { break };
-            (self.journal.durable_records, self.journal.announced_durable_records) =
-                (write.total_records, write.announced_records);
+        self.journal_progress.last_durable_write = id;
+        while self.journal_progress.pending_writes.front().is_some_and(|write| write.id <= id) {
+            let Some(write) = self.journal_progress.pending_writes.pop_front() else { break };
+            (
+                self.journal_progress.durable_record_count,
+                self.journal_progress.announced_durable_count,
+            ) = (write.store_record_count, write.announced_record_count);
             if let Some(joined) = &mut self.joined {
-                joined.ledger.on_persisted(now.voter, write.ledger_records);
-                joined.durable_votes.extend(write.fence_targets);
+                joined.ledger.on_persisted(now.voter, write.ledger_record_count);
+                joined.durable_vote_targets.extend(write.fence_vote_targets);
                 if let Some(p) = write.max_promise {
                     joined.promises.on_max_promise_persisted(p);
                 }
@@ -696,7 +717,7 @@ impl JoinedState {
             timing: &self.active_config.timing,
             registry: &self.registry,
             promises: &self.promises,
-            durable_votes: &self.durable_votes,
+            targets_with_durable_vote: &self.durable_vote_targets,
         }
     }
 }

@@ -9,8 +9,8 @@ use super::Member;
 use super::commands::build_refusal;
 use crate::command::{Command, Refusal, RefusalCode};
 use crate::data::DataOp;
-use crate::entry::{FailoverMode, LossPolicy, Op, Policy, Proof};
-use crate::failover::NotEligible;
+use crate::entry::{FailoverMode, LossPolicy, Op, Proof, TicketPolicy};
+use crate::failover::SiteIneligibility;
 use crate::ids::{MemberName, SessionId, Term, TicketId, TicketName};
 use crate::limits;
 use crate::registry::{ActiveGrant, FreeReason, Ownership, Registry, Ticket};
@@ -107,7 +107,7 @@ impl Member {
     /// Returns the grant that goes into the same entry as the ticket's release, as R10 does for an
     /// expiry. It goes to the successor of the handover. If the handover was cancelled too late to
     /// prevent the release, the same site gets the ticket under a new term.
-    pub(super) fn successor_grant(
+    pub(super) fn build_successor_grant(
         &self,
         now: ClockReadings,
         ticket: TicketId,
@@ -124,7 +124,7 @@ impl Member {
         if *held != term || (*forced_revoke && handover.is_none()) {
             return None;
         }
-        let session = self.check_eligibility(now, ticket, to).ok()?;
+        let session = self.eligible_session_at(now, ticket, to).ok()?;
         Some(Op::Grant { ticket, to: session, automatic: false })
     }
 
@@ -169,7 +169,7 @@ impl Member {
     }
 
     fn require_site(&self, site: &MemberName) -> Result<(), Refusal> {
-        let sites = self.registry().map(Registry::site_names).unwrap_or_default();
+        let sites = self.registry().map(Registry::voting_site_names).unwrap_or_default();
         if sites.contains(site) {
             return Ok(());
         }
@@ -181,7 +181,11 @@ impl Member {
         ))
     }
 
-    fn build_set_ticket_ops(&self, name: TicketName, policy: Policy) -> Result<Vec<Op>, Refusal> {
+    fn build_set_ticket_ops(
+        &self,
+        name: TicketName,
+        policy: TicketPolicy,
+    ) -> Result<Vec<Op>, Refusal> {
         let invalid = |reason: String, remedy: Remedy| {
             Err(build_refusal(RefusalCode::Invalid, reason, remedy))
         };
@@ -258,7 +262,7 @@ impl Member {
                 remedy,
             ));
         }
-        if let Some(missing) = ticket.missing_proof() {
+        if let Some(missing) = ticket.unmet_regrant_condition() {
             let reason =
                 format!("{name} waits for proof ({missing:?}) that its old holder is down")
                     .to_lowercase();
@@ -272,8 +276,9 @@ impl Member {
         Ok(vec![Op::Grant { ticket: ticket.id, to: session, automatic: false }])
     }
 
-    /// Accepting a loss grants the ticket in the same entry. Otherwise the failover controller
-    /// would grant it first, and the history would show the grant as automatic.
+    /// If `op` accepts the data loss that blocks a free ticket, the grant goes into the same entry.
+    /// Otherwise the failover controller would make the grant, and the history would show it as
+    /// automatic.
     fn build_data_ops(
         &self,
         now: ClockReadings,
@@ -283,8 +288,8 @@ impl Member {
         let (ticket, mut grant) = (self.require_ticket(name)?, None);
         if let DataOp::AcceptLoss { site, count } = &*op
             && ticket.holder().is_none()
-            && let Err(NotEligible::CopyNotPromotable(obstacle)) =
-                self.check_eligibility(now, ticket.id, site)
+            && let Err(SiteIneligibility::CopyNotPromotable(obstacle)) =
+                self.eligible_session_at(now, ticket.id, site)
             && obstacle.loss_to_accept().is_some_and(|loss| loss <= *count)
         {
             grant = self.registry().and_then(|registry| registry.newest_open_session(site));
@@ -337,8 +342,8 @@ impl Member {
         ticket: &Ticket,
         to: &MemberName,
     ) -> Result<SessionId, Refusal> {
-        self.check_eligibility(now, ticket.id, to).map_err(|obstacle| {
-            let loss = if let NotEligible::CopyNotPromotable(obstacle) = &obstacle {
+        self.eligible_session_at(now, ticket.id, to).map_err(|obstacle| {
+            let loss = if let SiteIneligibility::CopyNotPromotable(obstacle) = &obstacle {
                 obstacle.loss_to_accept()
             } else {
                 None
@@ -357,7 +362,7 @@ impl Member {
     }
 
     /// Returns the sessions of `site` that have lost a ticket which has not been granted again.
-    pub(super) fn lost_sessions(&self, site: &MemberName) -> BTreeSet<SessionId> {
+    pub(super) fn sessions_with_lost_tickets(&self, site: &MemberName) -> BTreeSet<SessionId> {
         let mut sessions = BTreeSet::new();
         for ticket in self.registry().into_iter().flat_map(Registry::tickets) {
             if let Ownership::Free { reason: FreeReason::Lost { session, site: lost, .. }, .. } =
@@ -377,7 +382,7 @@ impl Member {
         note: &str,
     ) -> Result<Vec<Op>, Refusal> {
         self.require_site(site)?;
-        let sessions = self.lost_sessions(site);
+        let sessions = self.sessions_with_lost_tickets(site);
         if sessions.is_empty() {
             let reason = format!("no ticket waits for proof about {site}");
             return Err(build_refusal(

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use super::authorization::Authorization;
+use super::authorization::MessageAuthorization;
 use super::commands::CommandOrigin;
 use super::{Member, OutgoingMessage, Participation};
-use crate::command::Outcome;
+use crate::command::CommandOutcome;
 use crate::durable::MemberRecord;
 use crate::entry::{FenceTarget, FenceVote};
 use crate::ids::{ClusterId, MemberId, MemberName};
@@ -33,7 +33,7 @@ impl Member {
         // If the sender has reopened its store since its last hello, drop its messages until a new
         // hello arrives (R5b). Their record counts cannot be tracked yet, so a later rollback of
         // that store would go unnoticed.
-        let hello = self.peers.get(from).and_then(|p| p.hello.as_ref());
+        let hello = self.peers.get(from).and_then(|p| p.last_hello.as_ref());
         let is_unannounced =
             hello.is_some_and(|last_hello| age.open_count > last_hello.store_open_count);
         if is_unannounced && !matches!(message, Message::Hello(_)) {
@@ -49,19 +49,19 @@ impl Member {
                 return self.handle_admitted(now, cluster, member_id, snapshot);
             }
             Message::Ledger(LedgerMessage::SnapshotPart(part)) if self.joined.is_none() => {
-                return self.handle_state_part(now, from, cluster, *part);
+                return self.handle_initial_state_part(now, from, cluster, *part);
             }
             Message::Ledger(LedgerMessage::SnapshotReply { last_index, offset, .. })
                 if cluster == ClusterId::default() =>
             {
-                return self.handle_state_part_request(now, from, last_index, offset);
+                return self.handle_initial_state_request(now, from, last_index, offset);
             }
             _ => {}
         }
         let Some(joined) = &self.joined else { return };
         if cluster != joined.cluster || self.participation != Participation::Active {
             match message {
-                Message::Renew(renew) => self.refuse_renewal(now, from, renew),
+                Message::Renew(renew) => self.refuse_renewal_as_not_ready(now, from, renew),
                 // Keep the report although this member is not active yet, because a site repeats it
                 // only to the leader or on a new connection.
                 Message::Readiness(report)
@@ -78,19 +78,19 @@ impl Member {
         }
         let authorization = self.authorize_message(from, id, &message);
         match authorization {
-            Authorization::Dropped => return,
-            Authorization::UnknownSender => return self.request_all_hellos(now),
-            Authorization::Allowed | Authorization::Refused(_) => {}
+            MessageAuthorization::Dropped => return,
+            MessageAuthorization::UnknownSender => return self.request_all_hellos(now),
+            MessageAuthorization::Allowed | MessageAuthorization::Refused(_) => {}
         }
         // Also drop a message that arrives before the connection's first hello (R5b).
-        if rules::r5b_drops_message(self.is_hello_missing(from)) {
+        if rules::r5b_drops_message_before_hello(self.is_hello_missing(from)) {
             return self.request_hello(now, from);
         }
-        if let (Authorization::Refused(refusal), Message::Command { request, .. }) =
+        if let (MessageAuthorization::Refused(refusal), Message::Command { request, .. }) =
             (authorization, &message)
         {
             let origin = CommandOrigin::Peer(from.clone(), *request);
-            return self.finish_command(origin, Outcome::Refused(refusal));
+            return self.finish_command(origin, CommandOutcome::Refused(refusal));
         }
         if self.peer_names.len() < 4 * limits::MAX_VOTERS {
             self.peer_names.insert(id, from.clone());
@@ -109,19 +109,19 @@ impl Member {
                 }
             }
             Message::Renew(renew) => {
-                let response = self.process_renewal(now, renew);
+                let response = self.promise_or_refuse_renewal(now, renew);
                 self.queue_message(from, Lane::Datagram, Message::RenewResponse(response), false);
             }
             Message::RenewResponse(response) => {
-                if let Some(last_hello) = &mut joined.holder {
-                    last_hello.handle_renewal_response(now.holder, id, &response);
+                if let Some(holder) = &mut joined.holder {
+                    holder.handle_renewal_response(now.holder, id, &response);
                 }
             }
             Message::FenceRequest { target } => {
                 self.handle_fence_request(now, from, id, target, false);
             }
             Message::FencePending { target, remaining: wait } => {
-                self.record_voter_wait(now, id, target, wait);
+                self.record_fence_vote_delay(now, id, target, wait);
             }
             Message::Key(key) => self.handle_key_offer(now, from, id, key),
             Message::Signed(signed) => self.handle_signed_message(now, from, id, signed),
@@ -137,7 +137,7 @@ impl Member {
     }
 
     /// Tells remote fencing how much longer `voter` must wait before it may vote to fence `target`.
-    pub(super) fn record_voter_wait(
+    pub(super) fn record_fence_vote_delay(
         &mut self,
         now: ClockReadings,
         voter: MemberId,
@@ -145,7 +145,7 @@ impl Member {
         remaining: Duration,
     ) {
         let Some(joined) = &self.joined else { return };
-        self.remote_fencing.handle_fence_response(
+        self.remote_fencing.record_voter_remaining_promise(
             now.voter,
             voter,
             target,
@@ -155,7 +155,7 @@ impl Member {
     }
 
     /// Promises or refuses a lease (R1). Serves the local holder as well as peers.
-    pub(super) fn process_renewal(
+    pub(super) fn promise_or_refuse_renewal(
         &mut self,
         now: ClockReadings,
         renew: RenewRequest,
@@ -167,8 +167,9 @@ impl Member {
             verdict: RenewVerdict::Refused(reason),
         };
         let Some(joined) = &mut self.joined else { return refuse(RenewRefusal::NotReady) };
-        // After a forced grant, this site promises only while it leads. Before that, the grant may
-        // not be on disk. Afterwards, a higher generation has overruled it.
+        // After a forced grant, this site promises leases only while it is a ready leader. If it is
+        // not leading yet, the grant may not be on disk. If it has stopped leading, a higher
+        // generation has overruled the grant.
         if joined.is_alone_after_forced_grant() && !joined.is_ready_leader() {
             return refuse(RenewRefusal::NotReady);
         }
@@ -177,7 +178,7 @@ impl Member {
         joined.promises.handle_renewal(now.voter, renew, &joined.registry, index, promise)
     }
 
-    pub(super) fn refuse_renewal(
+    pub(super) fn refuse_renewal_as_not_ready(
         &mut self,
         now: ClockReadings,
         from: &MemberName,
@@ -201,7 +202,7 @@ impl Member {
         has_device_proof: bool,
     ) {
         let Some(joined) = &mut self.joined else { return };
-        let vote = match joined.promises.vote_on(target) {
+        let vote = match joined.promises.fence_vote_for(target) {
             Some(vote) => vote,
             None if joined.promises.may_fence(
                 now.voter,
@@ -238,7 +239,7 @@ impl Member {
     /// is still open. The member would then promise that predecessor, which breaks R3. The model
     /// checker found this in its `restart-on-ledger` scope.
     pub(super) fn persist_fence_vote(&mut self, now: ClockReadings, vote: FenceVote) {
-        if rules::r3_vote_records_commit() {
+        if rules::r3_persists_commit_index_with_vote() {
             if let Some(joined) = &mut self.joined {
                 joined.ledger.persist_commit_index(now.voter);
             }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Alarm, Effect, Member, Participation};
 use crate::configuration::MemberInfo;
-use crate::durable::{DurableState, MemberRecord, StoreAge};
+use crate::durable::{DurableState, MemberRecord, StoreProgress};
 use crate::ids::{ClusterId, Incarnation, MemberId, MemberName, StoreId};
 use crate::message::{Hello, StoreVerdict};
 use crate::rules;
@@ -21,79 +21,82 @@ use crate::time::{ClockReadings, VoterTime};
 
 #[derive(Clone, Copy, Debug)]
 struct ObservedStore {
-    counters: StoreAge,
+    counters: StoreProgress,
     /// The peer's process that reported `counters`.
     incarnation: Incarnation,
     /// The value last written to the local journal. If `counters` differs, a new record is due.
-    recorded_counters: StoreAge,
+    journaled_counters: StoreProgress,
 }
 
 /// The last known counters of the peers' stores, and the peers' confirmations of the local store.
 #[derive(Debug)]
-pub(super) struct RollbackCheck {
+pub(super) struct StoreRollbackDetector {
     observed_stores: BTreeMap<StoreId, ObservedStore>,
     /// When to write the changed counters of other stores, even if there is nothing else to write.
-    pub(super) persist_at: Option<VoterTime>,
-    /// Filled only while the member waits for confirmation after a start.
-    confirmed_by: BTreeSet<MemberName>,
+    pub(super) persist_counters_at: Option<VoterTime>,
+    /// The peers that have seen no newer copy of the local store. Cleared when this member becomes
+    /// active.
+    local_store_confirmed_by: BTreeSet<MemberName>,
     /// When all promises from before the restart have run out. From then on, one voter's
     /// confirmation of the local store is enough (R5c).
-    promises_expire_at: VoterTime,
+    old_promises_expire_at: VoterTime,
 }
 
-impl RollbackCheck {
+impl StoreRollbackDetector {
     pub(super) fn new(durable: &DurableState, now: VoterTime) -> Self {
-        let restore = |(store, (counters, incarnation)): (&StoreId, &(StoreAge, Incarnation))| {
-            (
-                *store,
-                ObservedStore {
-                    counters: *counters,
-                    incarnation: *incarnation,
-                    recorded_counters: *counters,
-                },
-            )
-        };
+        let restore =
+            |(store, (counters, incarnation)): (&StoreId, &(StoreProgress, Incarnation))| {
+                (
+                    *store,
+                    ObservedStore {
+                        counters: *counters,
+                        incarnation: *incarnation,
+                        journaled_counters: *counters,
+                    },
+                )
+            };
         Self {
             observed_stores: durable.observed_stores.iter().map(restore).collect(),
-            persist_at: None,
-            confirmed_by: BTreeSet::new(),
-            promises_expire_at: now + durable.max_promise,
+            persist_counters_at: None,
+            local_store_confirmed_by: BTreeSet::new(),
+            old_promises_expire_at: now + durable.longest_promise_duration,
         }
     }
 
     /// Returns when this member may become active without further confirmations (R5c). `None` if no
     /// voter has confirmed its store yet.
     pub(super) fn confirmation_deadline(&self) -> Option<VoterTime> {
-        (!self.confirmed_by.is_empty()).then_some(self.promises_expire_at)
+        (!self.local_store_confirmed_by.is_empty()).then_some(self.old_promises_expire_at)
     }
 
     /// Returns false if the hello comes from an earlier opening of its store than the latest known
     /// one.
-    pub(super) fn is_current_hello(&self, hello: &Hello) -> bool {
+    pub(super) fn is_from_latest_store_opening(&self, hello: &Hello) -> bool {
         self.observed_stores
             .get(&hello.store)
             .is_none_or(|s| s.counters.open_count <= hello.store_open_count)
     }
 
     /// Returns a journal record for each observed store, and marks it as recorded.
-    pub(super) fn record_all(&mut self) -> impl Iterator<Item = MemberRecord> {
-        self.persist_at = None;
-        self.observed_stores.iter_mut().map(|(store, s)| s.take_record(*store))
+    pub(super) fn take_all_journal_records(&mut self) -> impl Iterator<Item = MemberRecord> {
+        self.persist_counters_at = None;
+        self.observed_stores.iter_mut().map(|(store, s)| s.take_journal_record(*store))
     }
 
-    /// Like `record_all`, but only for stores whose counters have changed since their last record.
-    fn record_changed(&mut self) -> impl Iterator<Item = MemberRecord> {
-        self.persist_at = None;
+    /// Like `take_all_journal_records`, but only for stores whose counters have changed since their
+    /// last record.
+    fn take_changed_journal_records(&mut self) -> impl Iterator<Item = MemberRecord> {
+        self.persist_counters_at = None;
         self.observed_stores
             .iter_mut()
-            .filter(|(_, s)| s.counters != s.recorded_counters)
-            .map(|(store, s)| s.take_record(*store))
+            .filter(|(_, s)| s.counters != s.journaled_counters)
+            .map(|(store, s)| s.take_journal_record(*store))
     }
 }
 
 impl ObservedStore {
-    fn take_record(&mut self, store: StoreId) -> MemberRecord {
-        self.recorded_counters = self.counters;
+    fn take_journal_record(&mut self, store: StoreId) -> MemberRecord {
+        self.journaled_counters = self.counters;
         MemberRecord::ObservedStore { store, age: self.counters, incarnation: self.incarnation }
     }
 }
@@ -102,7 +105,7 @@ impl Member {
     /// Records a voter's confirmation that it has seen no newer copy of this store.
     pub(super) fn on_store_confirmed(&mut self, now: ClockReadings, from: &MemberName) {
         if self.participation == Participation::ConfirmingStore {
-            self.rollback_check.confirmed_by.insert(from.clone());
+            self.rollback_check.local_store_confirmed_by.insert(from.clone());
             self.activate_if_confirmed(now);
         }
     }
@@ -118,7 +121,7 @@ impl Member {
         let is_inactive = self.active_until.is_some_and(|until| now.holder >= until);
         let mut due = Vec::new();
         for (name, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.is_connected) {
-            let has_confirmed = self.rollback_check.confirmed_by.contains(name);
+            let has_confirmed = self.rollback_check.local_store_confirmed_by.contains(name);
             if !has_confirmed && peer.hello_requested_at.is_none_or(|at| now.voter >= at + interval)
             {
                 // The first round only starts the timer, because a hello was already sent when the
@@ -136,7 +139,7 @@ impl Member {
     pub(super) fn next_confirmation_retry_at(&self) -> Option<VoterTime> {
         let interval = self.joined.as_ref()?.active_config.timing.election_timeout / 4;
         let unconfirmed = self.peers.iter().filter(|(name, p)| {
-            p.is_connected && !self.rollback_check.confirmed_by.contains(*name)
+            p.is_connected && !self.rollback_check.local_store_confirmed_by.contains(*name)
         });
         unconfirmed.filter_map(|(_, peer)| peer.hello_requested_at).min().map(|at| at + interval)
     }
@@ -149,31 +152,32 @@ impl Member {
     pub(super) fn activate_if_confirmed(&mut self, now: ClockReadings) {
         let Some(joined) = &self.joined else { return };
         if self.participation != Participation::ConfirmingStore
-            || self.rollback_check.confirmed_by.is_empty()
+            || self.rollback_check.local_store_confirmed_by.is_empty()
         {
             return;
         }
         let voters = joined.ledger.configuration().0.voters.values().map(|m| &m.name);
         let mut others = voters.filter(|n| **n != self.settings.name);
-        let waited = now.voter >= self.rollback_check.promises_expire_at;
+        let waited = now.voter >= self.rollback_check.old_promises_expire_at;
         let enough =
             rules::r5c_one_confirmation_is_enough(self.settings.store_known_intact, waited);
-        if enough || others.all(|n| self.rollback_check.confirmed_by.contains(n)) {
+        if enough || others.all(|n| self.rollback_check.local_store_confirmed_by.contains(n)) {
             self.participation = Participation::Active;
-            self.rollback_check.confirmed_by.clear();
-            self.persist_store_counters();
+            self.rollback_check.local_store_confirmed_by.clear();
+            self.queue_changed_store_counters();
         }
     }
 
-    /// A peer has seen a newer copy of this store. Writes that to the store, because the peer may
-    /// be unreachable after the next start.
+    /// Takes this member out of service, because a peer has seen a newer copy of its store. The
+    /// finding is also written to the store (R5d), because that peer may be unreachable after the
+    /// next start.
     pub(super) fn on_rollback_detected(
         &mut self,
-        observed_counters: StoreAge,
+        observed_counters: StoreProgress,
         reported_by: MemberName,
     ) {
-        let local_counters = StoreAge {
-            record_count: self.journal.announced_durable_records,
+        let local_counters = StoreProgress {
+            record_count: self.journal_progress.announced_durable_count,
             ..self.settings.store_age
         };
         let is_new = !matches!(
@@ -185,11 +189,11 @@ impl Member {
             observed_counters,
             reported_by,
         });
-        if is_new && self.joined.is_some() && rules::r5d_records_rollback() {
+        if is_new && self.joined.is_some() && rules::r5d_persists_detected_rollback() {
             let (store, incarnation) = (self.settings.store, self.settings.incarnation);
             let records =
                 vec![MemberRecord::ObservedStore { store, age: observed_counters, incarnation }];
-            let id = self.register_write(&records);
+            let id = self.track_pending_write(&records);
             self.effects.push_back(Effect::Persist { id, records });
         }
     }
@@ -207,17 +211,17 @@ impl Member {
         now: ClockReadings,
         from: &MemberName,
         id: MemberId,
-        claimed_counters: StoreAge,
+        claimed_counters: StoreProgress,
     ) {
         let Some(joined) = &self.joined else { return };
-        let Some(hello) = self.peers.get(from).and_then(|p| p.hello.as_ref()) else { return };
+        let Some(hello) = self.peers.get(from).and_then(|p| p.last_hello.as_ref()) else { return };
         let is_sender = |m: &&MemberInfo| rules::r20_may_report_store_counters(from, &m.name);
         let configured_store =
             joined.ledger.configuration().0.member(id).filter(is_sender).map(|m| m.store);
         if !rules::r5b_is_current_store(configured_store, hello.store) {
             return;
         }
-        if claimed_counters != StoreAge::default()
+        if claimed_counters != StoreProgress::default()
             && claimed_counters.open_count != hello.store_open_count
         {
             return;
@@ -233,12 +237,12 @@ impl Member {
                     if has_grown { record_count } else { s.counters.record_count };
                 has_grown
             }
-            Entry::Vacant(entry) if rules::r5b_tracks_new_store() => {
-                let counters = StoreAge { open_count: hello.store_open_count, record_count };
+            Entry::Vacant(entry) if rules::r5b_tracks_newly_admitted_store() => {
+                let counters = StoreProgress { open_count: hello.store_open_count, record_count };
                 entry.insert(ObservedStore {
                     counters,
                     incarnation: hello.incarnation,
-                    recorded_counters: StoreAge::default(),
+                    journaled_counters: StoreProgress::default(),
                 });
                 true
             }
@@ -246,19 +250,20 @@ impl Member {
         };
         if is_new {
             let soon = now.voter + joined.active_config.timing.election_timeout / 4;
-            self.rollback_check.persist_at.get_or_insert(soon);
+            self.rollback_check.persist_counters_at.get_or_insert(soon);
         }
     }
 
     /// Queues the changed counters of other stores for the next write. That write may depend on a
     /// peer's state, as an expiry depends on its vote. The counters must then be on disk too, so
     /// that a rollback of that peer is still detected after a restart.
-    pub(super) fn persist_store_counters(&mut self) {
+    pub(super) fn queue_changed_store_counters(&mut self) {
         if self.participation != Participation::Active {
-            self.rollback_check.persist_at = None; // an unconfirmed store must not be written
+            // An unconfirmed store must not be written.
+            self.rollback_check.persist_counters_at = None;
             return;
         }
-        let changed = self.rollback_check.record_changed();
+        let changed = self.rollback_check.take_changed_journal_records();
         self.queued_records.extend(changed);
     }
 
@@ -272,7 +277,7 @@ impl Member {
         record_count: u64,
         hello: &Hello,
     ) -> StoreVerdict {
-        let claimed_counters = StoreAge { open_count: hello.store_open_count, record_count };
+        let claimed_counters = StoreProgress { open_count: hello.store_open_count, record_count };
         let known = self.rollback_check.observed_stores.get(&hello.store).copied();
         let same_process = known.is_some_and(|s| {
             s.counters.open_count == claimed_counters.open_count
@@ -303,15 +308,16 @@ impl Member {
             let (store, incarnation) = (hello.store, hello.incarnation);
             // A store that reports no count has at least the records that it had before.
             let min_records = known.map_or(0, |s| s.counters.record_count);
-            let counters = StoreAge {
+            let counters = StoreProgress {
                 record_count: claimed_counters.record_count.max(min_records),
                 ..claimed_counters
             };
-            let recorded_counters = StoreAge::default();
-            self.rollback_check
-                .observed_stores
-                .insert(store, ObservedStore { counters, incarnation, recorded_counters });
-            self.persist_store_counters();
+            let recorded_counters = StoreProgress::default();
+            self.rollback_check.observed_stores.insert(
+                store,
+                ObservedStore { counters, incarnation, journaled_counters: recorded_counters },
+            );
+            self.queue_changed_store_counters();
         }
         // A member that is still waiting for the founding entry or its initial state does not know
         // its id yet. Any other member must send the id that belongs to its store.

@@ -25,12 +25,12 @@ pub(super) struct SigningState {
     pub(super) scheme: Arc<dyn SignatureScheme>,
     pub(super) next_key_offer_at: VoterTime,
     unsigned_releases: BTreeMap<(SessionId, TicketId), Term>,
-    rate_window: SignatureWindow,
+    rate_window: SigningRateWindow,
 }
 
 /// Limits the rate at which releases are signed.
 #[derive(Debug, Default)]
-struct SignatureWindow {
+struct SigningRateWindow {
     ends_at: VoterTime,
     signature_count: usize,
 }
@@ -41,11 +41,11 @@ impl SigningState {
             scheme,
             next_key_offer_at: VoterTime::default(),
             unsigned_releases: BTreeMap::new(),
-            rate_window: SignatureWindow::default(),
+            rate_window: SigningRateWindow::default(),
         }
     }
 
-    pub(super) fn next_release_at(&self) -> Option<VoterTime> {
+    pub(super) fn next_release_signing_at(&self) -> Option<VoterTime> {
         (!self.unsigned_releases.is_empty()).then_some(self.rate_window.ends_at)
     }
 }
@@ -53,7 +53,7 @@ impl SigningState {
 impl Member {
     /// `None` while this member has no cluster.
     pub(super) fn sign(&self, statement: Statement) -> Option<SignedStatement> {
-        let (cluster, local_id) = self.identity()?;
+        let (cluster, local_id) = self.cluster_and_member_id()?;
         Some(SignedStatement::new(&*self.signing.scheme, cluster, local_id, statement))
     }
 
@@ -61,13 +61,13 @@ impl Member {
     /// must not be sent before this write is durable.
     pub(super) fn persist_signing_key(&mut self) {
         let records = vec![MemberRecord::SigningKey];
-        let id = self.register_write(&records);
+        let id = self.track_pending_write(&records);
         self.effects.push_back(Effect::Persist { id, records });
     }
 
     /// Takes this member out of service if the ledger has a wrong key for it. If the ledger has
     /// none yet, periodically sends the key to the sites, which can vouch for it.
-    pub(super) fn check_or_offer_key(&mut self, now: ClockReadings) {
+    pub(super) fn verify_or_offer_public_key(&mut self, now: ClockReadings) {
         let Some(joined) = &self.joined else { return };
         if self.participation != Participation::Active {
             return;
@@ -82,7 +82,7 @@ impl Member {
         if now.voter >= self.signing.next_key_offer_at {
             self.signing.next_key_offer_at = now.voter + joined.active_config.timing.promise / 4;
             // Only a site can vouch for a key.
-            for to in joined.registry.site_names() {
+            for to in joined.registry.voting_site_names() {
                 if to != self.settings.name {
                     self.queue_message(&to, Lane::Stream, Message::Key(key), true);
                 }
@@ -98,8 +98,8 @@ impl Member {
         key: PublicKey,
     ) {
         let (Some(joined), Some(peer)) = (&self.joined, self.peers.get(from)) else { return };
-        let role = peer.hello.as_ref().map(|h| h.role);
-        if joined.registry.may_attest(joined.local_id)
+        let role = peer.last_hello.as_ref().map(|h| h.role);
+        if joined.registry.is_voting_site_with_key(joined.local_id)
             && joined.registry.member_key(id).is_none()
             && let Some(role) = role
         {
@@ -127,7 +127,7 @@ impl Member {
             let SigningState { rate_window: window, unsigned_releases: releases, .. } =
                 &mut self.signing;
             if now.voter >= window.ends_at {
-                *window = SignatureWindow {
+                *window = SigningRateWindow {
                     ends_at: now.voter + limits::RELEASE_SIGNING_WINDOW,
                     signature_count: 0,
                 };
@@ -154,12 +154,12 @@ impl Member {
         let Command::ConfirmDown { site, proof, note } = &command else { return command };
         let open =
             |s: &SessionId| self.registry().is_some_and(|d| d.open_sessions().any(|o| o.0 == *s));
-        let ended = self.lost_sessions(site).into_iter().filter(|s| !open(s));
+        let ended = self.sessions_with_lost_tickets(site).into_iter().filter(|s| !open(s));
         // Sessions that still lack the proof come first, in case not all fit into one command.
         let mut ended: Vec<SessionId> = ended.collect();
         let state = |s: &SessionId| Some(self.registry()?.session(*s)?.state);
         ended.sort_by_key(|s| state(s) == Some(SessionState::Expired(*proof)));
-        ended.truncate(limits::MAX_STATEMENTS);
+        ended.truncate(limits::MAX_STATEMENTS_PER_COMMAND);
         let down = |session| self.sign(Statement::ConfirmDown { session, proof: *proof });
         let statements: Vec<SignedStatement> = ended.into_iter().filter_map(down).collect();
         if statements.is_empty() {
@@ -196,8 +196,10 @@ impl Member {
         has_device_proof: bool,
     ) {
         let Some(name) = self.member_name(voter) else { return };
-        let signed =
-            self.failover().filter(|_| has_device_proof).and_then(|s| s.signed_proof(target));
+        let signed = self
+            .failover_controller()
+            .filter(|_| has_device_proof)
+            .and_then(|s| s.signed_power_off_proof(target));
         let plain = Message::FenceRequest { target };
         self.queue_message(
             &name,
@@ -222,8 +224,8 @@ impl Member {
         match signed.statement {
             Statement::Vote(vote) => {
                 joined.failover.record_signed_evidence(signed, &joined.registry);
-                joined.failover.record_vote(id, vote);
-                self.record_voter_wait(now, id, vote.target, Duration::ZERO);
+                joined.failover.record_fence_vote(id, vote);
+                self.record_fence_vote_delay(now, id, vote.target, Duration::ZERO);
             }
             Statement::ConfirmDown { session, .. } => {
                 joined.failover.record_signed_evidence(signed, &joined.registry);
@@ -250,7 +252,10 @@ impl Member {
                 }
                 Op::ConfirmDown { session, .. } => {
                     signed.extend(
-                        joined.failover.signed_proof(FenceTarget::Session(*session)).cloned(),
+                        joined
+                            .failover
+                            .signed_power_off_proof(FenceTarget::Session(*session))
+                            .cloned(),
                     );
                 }
                 _ => {}
@@ -291,7 +296,7 @@ impl Member {
                 Statement::Release { session, ref tickets } => {
                     for &(ticket, term) in tickets {
                         ops.push(Op::Release { ticket, session, term });
-                        ops.extend(self.successor_grant(now, ticket, term));
+                        ops.extend(self.build_successor_grant(now, ticket, term));
                     }
                 }
                 Statement::ConfirmDown { session, proof } => {
@@ -305,17 +310,19 @@ impl Member {
         Ok(ops)
     }
 
-    /// The leader refuses operations that the members would reject, so that nobody can make it look
-    /// like a forger. `build_signed_ops` has already verified the statements.
-    pub(super) fn authorize_ops(&self, ops: Vec<Op>) -> Result<Vec<Op>, Refusal> {
+    /// Refuses operations that lack a required signature. The other members would report such an
+    /// entry as forged, so a client could otherwise make an honest leader look compromised.
+    /// `build_signed_ops` has already verified the signatures that are present.
+    pub(super) fn require_signatures_for_ops(&self, ops: Vec<Op>) -> Result<Vec<Op>, Refusal> {
         let signed: Vec<&SignedStatement> = ops.iter().filter_map(Op::as_signed).collect();
-        let reason = match ops.iter().find_map(|op| self.registry()?.authorize(op, &signed).err()) {
-            None => return Ok(ops),
-            Some(AuthorizationError::Stale(cause)) => cause.to_string(),
-            Some(AuthorizationError::Forged(reason)) => {
-                format!("{reason} needs a site's signature")
-            }
-        };
+        let reason =
+            match ops.iter().find_map(|op| self.registry()?.authorize_op(op, &signed).err()) {
+                None => return Ok(ops),
+                Some(AuthorizationError::Stale(cause)) => cause.to_string(),
+                Some(AuthorizationError::Forged(reason)) => {
+                    format!("{reason} needs a site's signature")
+                }
+            };
         let remedy = remedy!(
             "try again at a site when {} there shows that the session has ended",
             Tierce::Status

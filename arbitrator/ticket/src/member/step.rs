@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Alarm, Effect, Member, Participation};
 use crate::audit::ClockDeviation;
 use crate::durable::MemberRecord;
-use crate::entry::{Entry, FenceTarget, FenceVote, Payload};
+use crate::entry::{Entry, EntryPayload, FenceTarget, FenceVote};
 use crate::failover::FailoverAction;
 use crate::holder::HolderRequest;
 use crate::ids::{LogIndex, MemberId, MemberName, Term, TicketId};
@@ -23,12 +23,12 @@ const MAX_ROUNDS_PER_STEP: usize = 64;
 
 impl Member {
     /// Returns true if the unapplied entries contain more than `more_than` signatures.
-    pub fn has_unchecked_signatures(&self, more_than: usize) -> bool {
+    pub fn unverified_signatures_exceed(&self, more_than: usize) -> bool {
         let Some(joined) = &self.joined else { return false };
         let waiting = joined.registry.last_applied().0 + 1..=joined.ledger.last_index().0;
         let entries = waiting.map_while(|index| joined.ledger.entry(LogIndex(index)));
         let ops = entries.flat_map(|entry| match &entry.payload {
-            Payload::Batch(ops) => ops.as_slice(),
+            EntryPayload::Batch(ops) => ops.as_slice(),
             _ => &[],
         });
         ops.filter(|op| op.as_signed().is_some()).nth(more_than).is_some()
@@ -39,8 +39,8 @@ impl Member {
             let mut busy = false;
             if self.joined.is_some() {
                 busy |= self.drive_ledger(now);
-                busy |= self.apply_committed(now);
-                self.check_or_offer_key(now);
+                busy |= self.apply_committed_entries(now);
+                self.verify_or_offer_public_key(now);
                 if matches!(self.participation, Participation::OutOfService(_)) {
                     self.drive_holder(now); // stops running services
                 }
@@ -51,15 +51,16 @@ impl Member {
                     self.drive_remote_fencing(now);
                     busy |= self.drive_holder(now);
                     busy |= self.drive_membership_change(now);
-                    self.restore_pair_voter(now);
+                    self.restore_vote_of_rejoined_site(now);
                 }
             }
-            self.drive_commands(now);
-            // Send the entries of a command now, not with the next input.
+            self.advance_pending_commands(now);
+            // A command may have appended an entry. Run another round, so that the entry is written
+            // and sent now rather than with the next input.
             busy |= self.joined.as_ref().is_some_and(|joined| joined.ledger.has_effects());
-            self.flush();
+            self.flush_records_and_messages();
             // The holder's commands go first, so that reports never delay the start of services.
-            self.effects.extend(self.deferred_reports.drain(..));
+            self.effects.extend(self.deferred_report_effects.drain(..));
             if !busy {
                 break;
             }
@@ -72,10 +73,10 @@ impl Member {
     /// have been lost or the leader may be new.
     pub(super) fn resend_readiness_if_due(&mut self, now: ClockReadings) {
         let Some(joined) = &self.joined else { return };
-        if self.readiness.is_none() || now.voter < self.next_readiness_at {
+        if self.readiness.is_none() || now.voter < self.next_readiness_report_at {
             return;
         }
-        self.next_readiness_at = now.voter + joined.active_config.timing.promise;
+        self.next_readiness_report_at = now.voter + joined.active_config.timing.promise;
         let leader = self.leader.clone();
         if let Some(leader) = leader.filter(|l| *l != self.settings.name) {
             self.send_readiness(Some(&leader));
@@ -90,7 +91,7 @@ impl Member {
             joined.ledger.tick(now.voter);
         }
         let progressed = self.drain_ledger_effects(now);
-        self.sync_configuration();
+        self.adopt_newest_configuration();
         progressed
     }
 
@@ -107,7 +108,7 @@ impl Member {
     pub(super) fn handle_ledger_effect(&mut self, now: ClockReadings, effect: LedgerEffect) {
         match effect {
             LedgerEffect::Persist(record) => {
-                self.journal.ledger_records += 1;
+                self.journal_progress.ledger_record_count += 1;
                 self.queued_records.push(MemberRecord::Ledger(record));
             }
             LedgerEffect::Send { to, message, needs_persist } => {
@@ -149,14 +150,14 @@ impl Member {
     pub(super) fn set_leader(&mut self, leader: Option<MemberName>) {
         if self.leader != leader {
             self.leader.clone_from(&leader);
-            self.next_readiness_at = VoterTime::default();
+            self.next_readiness_report_at = VoterTime::default();
             self.signing.next_key_offer_at = VoterTime::default();
             self.effects.push_back(Effect::LeaderChanged(leader));
         }
     }
 
     /// Follows the newest configuration in the log, committed or not (R8, R11, R12).
-    pub(super) fn sync_configuration(&mut self) {
+    pub(super) fn adopt_newest_configuration(&mut self) {
         let Some(joined) = &mut self.joined else { return };
         let (newest, index) = joined.ledger.configuration();
         // A new index matters even if the content is unchanged, because the holder compares it with
@@ -173,7 +174,7 @@ impl Member {
         let promise = newest.timing.promise;
         joined.ledger.set_voter_change_delay(wait); // R11: covers old and new promises
         self.effects.push_back(Effect::Reconfigured);
-        self.persist_max_promise(promise);
+        self.queue_max_promise_if_longer(promise);
     }
 
     pub(super) fn install_snapshot(&mut self, now: ClockReadings, snapshot: &Snapshot) {
@@ -206,7 +207,7 @@ impl Member {
         }
     }
 
-    pub(super) fn apply_committed(&mut self, now: ClockReadings) -> bool {
+    pub(super) fn apply_committed_entries(&mut self, now: ClockReadings) -> bool {
         let mut progressed = false;
         let mut touched = TouchedTickets::default();
         loop {
@@ -216,13 +217,13 @@ impl Member {
                 break;
             }
             let Some(entry) = joined.ledger.entry(next).cloned() else { break };
-            joined.ops_since_snapshot += entry.weight();
-            if let (Payload::Noop, Some(holder)) = (&entry.payload, &mut joined.holder) {
+            joined.ops_since_snapshot += entry.memory_weight();
+            if let (EntryPayload::Noop, Some(holder)) = (&entry.payload, &mut joined.holder) {
                 // A new leader drops session requests until it has applied its no-op entry, so a
                 // pending request is repeated now.
                 holder.expedite_session_request();
             }
-            let events = joined.registry.apply_signed(&entry, &*self.signing.scheme);
+            let events = joined.registry.verify_and_apply_entry(&entry, &*self.signing.scheme);
             joined.unrecorded_divergences.retain(|id| {
                 joined.registry.ticket(*id).is_some_and(|t| t.diverged_site().is_none())
             });
@@ -230,7 +231,8 @@ impl Member {
                 events.iter().find(|e| matches!(e, RegistryEvent::Forged { .. }))
             {
                 let (index, forgery) = (entry.index, *forgery);
-                self.deferred_reports.push(Effect::Alarm(Alarm::ForgedEntry { index, forgery }));
+                self.deferred_report_effects
+                    .push(Effect::Alarm(Alarm::ForgedEntry { index, forgery }));
             }
             let promise = joined.active_config.timing.promise;
             for event in &events {
@@ -248,7 +250,7 @@ impl Member {
             progressed = true;
             self.on_entry_applied(&entry, &events);
             let (index, wall_ms) = (entry.index, entry.wall_ms);
-            self.deferred_reports.push(Effect::EntryApplied { index, wall_ms, events });
+            self.deferred_report_effects.push(Effect::EntryApplied { index, wall_ms, events });
         }
         if progressed {
             if let Some(joined) = &mut self.joined {
@@ -261,7 +263,7 @@ impl Member {
                 {
                     (joined.snapshot_index, joined.ops_since_snapshot) =
                         (joined.registry.last_applied(), 0);
-                    joined.promises.prune(&joined.registry);
+                    joined.promises.forget_ended_sessions_and_grants(&joined.registry);
                     joined
                         .ledger
                         .compact(joined.registry.last_applied(), joined.registry.to_bytes());
@@ -291,7 +293,7 @@ impl Member {
                 ids.iter().take(limits::MAX_TICKETS_PER_ALARM).map(name).collect();
             let more = ids.len() - tickets.len();
             let alarm = Alarm::TicketsMoved { tickets, more, to: to.clone(), term };
-            self.deferred_reports.push(Effect::Alarm(alarm));
+            self.deferred_report_effects.push(Effect::Alarm(alarm));
         }
         self.finish_applied_commands(entry, events);
     }
@@ -310,8 +312,10 @@ impl Member {
     pub(super) fn cast_due_fence_votes(&mut self, now: ClockReadings) {
         let Some(joined) = &mut self.joined else { return };
         let due = joined.promises.cast_due_votes(now.voter, &joined.registry);
-        let new =
-            due.iter().map(|(_, vote)| *vote).filter(|v| !joined.durable_votes.contains(&v.target));
+        let new = due
+            .iter()
+            .map(|(_, vote)| *vote)
+            .filter(|v| !joined.durable_vote_targets.contains(&v.target));
         let new: Vec<FenceVote> = new.collect();
         for vote in new {
             self.persist_fence_vote(now, vote);
@@ -378,7 +382,9 @@ impl Member {
                     has_device_proof,
                 } => {
                     if has_device_proof {
-                        // The proof is kept only while this site is a voter, so record it again.
+                        // The failover controller may have dropped the signed proof, because it
+                        // keeps only the proofs of current voters. Record it again, so that the
+                        // request can carry it.
                         self.record_local_device_proof(session);
                     }
                     self.request_fence_vote(voter, FenceTarget::Session(session), has_device_proof);
@@ -480,7 +486,7 @@ impl Member {
             .collect();
         for (id, name) in voters {
             if id == local_id {
-                let response = self.process_renewal(now, renew);
+                let response = self.promise_or_refuse_renewal(now, renew);
                 if let Some(holder) = self.holder_mut() {
                     holder.handle_renewal_response(now.holder, local_id, &response);
                 }
@@ -497,8 +503,8 @@ impl Member {
         let Some(member) = self.member_name(deviation.voter) else { return };
         self.raise_alarm(Alarm::VoterClockDrift {
             member,
-            excess_us: deviation.excess_us,
-            interval_ms: deviation.interval.as_millis() as u64,
+            excess_us: deviation.excess_drift_us,
+            interval_ms: deviation.sample_interval.as_millis() as u64,
         });
     }
 }

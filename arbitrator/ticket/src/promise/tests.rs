@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::configuration::{Configuration, MemberInfo, Role};
-use crate::entry::{Entry, FailoverMode, LossPolicy, Op, Payload, Policy, RegrantCondition};
+use crate::entry::{
+    Entry, EntryPayload, FailoverMode, LossPolicy, Op, RegrantCondition, TicketPolicy,
+};
 use crate::ids::{ClusterId, Generation, Incarnation, LogIndex, RaftTerm, RenewalSeq, StoreId};
 use crate::timing::Profile;
 
@@ -37,8 +39,8 @@ fn two_site_configuration() -> Configuration {
     }
 }
 
-fn default_policy() -> Policy {
-    Policy {
+fn default_policy() -> TicketPolicy {
+    TicketPolicy {
         mode: FailoverMode::default(),
         regrant: RegrantCondition::default(),
         on_loss: LossPolicy::default(),
@@ -63,10 +65,10 @@ impl VoterFixture {
         }
     }
 
-    fn apply(&mut self, op: Op) -> LogIndex {
+    fn apply_op(&mut self, op: Op) -> LogIndex {
         let index = self.registry.last_applied().next();
-        let payload = Payload::Batch(vec![op]);
-        let events = self.registry.apply_trusted(&Entry {
+        let payload = EntryPayload::Batch(vec![op]);
+        let events = self.registry.apply_trusted_entry(&Entry {
             index,
             raft_term: RaftTerm(1),
             wall_ms: 0,
@@ -82,26 +84,26 @@ impl VoterFixture {
 
     fn open_session(&mut self, site: &str) -> SessionId {
         let (site, incarnation) = (site.parse().unwrap(), Incarnation([1; 16]));
-        SessionId(self.apply(Op::OpenSession { site, incarnation, supersedes: None }).0)
+        SessionId(self.apply_op(Op::OpenSession { site, incarnation, supersedes: None }).0)
     }
 
     fn grant_new_ticket(&mut self, to: SessionId) -> (TicketId, Term) {
         let name = format!("t{}", to.0).parse().unwrap();
-        self.apply(Op::SetTicket { name, policy: default_policy() });
+        self.apply_op(Op::SetTicket { name, policy: default_policy() });
         let ticket = self.registry.tickets().last().unwrap().id;
-        let index = self.apply(Op::Grant { ticket, to, automatic: false });
+        let index = self.apply_op(Op::Grant { ticket, to, automatic: false });
         (ticket, Term::new(Generation(0), index))
     }
 
     fn start_forced_revoke(&mut self, (ticket, term): (TicketId, Term)) {
-        self.apply(Op::ForcedRevoke { ticket, term, note: "a test".to_owned() });
+        self.apply_op(Op::ForcedRevoke { ticket, term, note: "a test".to_owned() });
     }
 
     /// Ends the session in the registry, with fence votes from both voters.
     fn expire_session(&mut self, session: SessionId) {
         let target = FenceTarget::Session(session);
         let vote = |voter| FenceVote { voter, target, basis: Proof::Lapsed };
-        self.apply(Op::Expire { session, votes: vec![vote(LOCAL_ID), vote(LEADER)] });
+        self.apply_op(Op::Expire { session, votes: vec![vote(LOCAL_ID), vote(LEADER)] });
     }
 
     fn renew(&mut self, now: VoterTime, session: SessionId, promise: Duration) -> RenewVerdict {
@@ -119,7 +121,7 @@ impl VoterFixture {
         self.voter.may_fence(now, target, false, &self.registry)
     }
 
-    fn fence(&mut self, now: VoterTime, target: FenceTarget) -> FenceVote {
+    fn cast_fence_vote(&mut self, now: VoterTime, target: FenceTarget) -> FenceVote {
         self.voter.cast_fence_vote(now, target, false, &self.registry)
     }
 }
@@ -149,7 +151,7 @@ fn fence_vote_waits_until_renewed_promise_expires() {
     assert_eq!(fixture.voter.earliest_fence_time(target), at_secs(PAST_QUARANTINE_SECS + 8));
     assert!(fixture.voter.has_active_promise(at_secs(PAST_QUARANTINE_SECS + 7), session));
     assert_eq!(
-        fixture.voter.remaining_promise(at_secs(PAST_QUARANTINE_SECS + 7), session),
+        fixture.voter.remaining_promise_time(at_secs(PAST_QUARANTINE_SECS + 7), session),
         seconds(1)
     );
     assert!(!fixture.may_fence(at_secs(PAST_QUARANTINE_SECS + 7), target));
@@ -163,7 +165,7 @@ fn fence_vote_waits_until_renewed_promise_expires() {
     assert_eq!(fixture.voter.earliest_fence_time(target), at_secs(PAST_QUARANTINE_SECS + 8));
     let unknown = SessionId(99);
     assert!(!fixture.voter.has_active_promise(at_secs(1), unknown));
-    assert_eq!(fixture.voter.remaining_promise(at_secs(1), unknown), Duration::ZERO);
+    assert_eq!(fixture.voter.remaining_promise_time(at_secs(1), unknown), Duration::ZERO);
 }
 
 #[test]
@@ -234,11 +236,11 @@ fn fenced_session_is_never_promised_again() {
     let mut fixture = VoterFixture::new();
     let (session, other) = (fixture.open_session("paris"), fixture.open_session("rome"));
     let target = FenceTarget::Session(session);
-    assert_eq!(fixture.voter.vote_on(target), None);
-    let vote = fixture.fence(at_secs(10), target);
+    assert_eq!(fixture.voter.fence_vote_for(target), None);
+    let vote = fixture.cast_fence_vote(at_secs(10), target);
     assert_eq!(vote, FenceVote { voter: LOCAL_ID, target, basis: Proof::Lapsed });
-    assert_eq!(fixture.voter.vote_on(target), Some(vote));
-    assert_eq!(fixture.voter.votes().collect::<Vec<_>>(), [vote]);
+    assert_eq!(fixture.voter.fence_vote_for(target), Some(vote));
+    assert_eq!(fixture.voter.fence_votes().collect::<Vec<_>>(), [vote]);
     assert_eq!(
         fixture.renew(at_secs(11), session, MAX_PROMISE),
         RenewVerdict::Refused(RenewRefusal::Fenced),
@@ -268,7 +270,7 @@ fn early_fence_vote_panics() {
     let mut fixture = VoterFixture::new();
     let session = fixture.open_session("paris");
     fixture.renew(at_secs(20), session, MAX_PROMISE);
-    fixture.fence(at_secs(29), FenceTarget::Session(session));
+    fixture.cast_fence_vote(at_secs(29), FenceTarget::Session(session));
 }
 
 #[test]
@@ -344,7 +346,7 @@ fn ticket_fence_needs_forced_revoke_and_expired_timer() {
 
     // A device's proof applies to sessions only, so it does not skip a ticket's timer.
     assert!(!fixture.voter.may_fence(at_secs(39), target, true, &fixture.registry));
-    let vote = fixture.fence(at_secs(40), target);
+    let vote = fixture.cast_fence_vote(at_secs(40), target);
     assert_eq!((vote.target, vote.basis), (target, Proof::Lapsed));
     assert_eq!(
         expect_promised(&fixture.renew(at_secs(41), session, MAX_PROMISE)),
@@ -369,21 +371,21 @@ fn deferred_request_waits_for_timer_and_is_dropped_by_renewal() {
     let (session, other) = (fixture.open_session("paris"), fixture.open_session("rome"));
     fixture.renew(at_secs(20), session, MAX_PROMISE);
     fixture.renew(at_secs(25), other, MAX_PROMISE);
-    assert_eq!(fixture.voter.next_vote_at(), None);
+    assert_eq!(fixture.voter.next_fence_vote_at(), None);
     for target in [session, other].map(FenceTarget::Session) {
         fixture.voter.defer_fence_request(target, LEADER, false);
         fixture.voter.defer_fence_request(target, LEADER, false);
     }
-    assert_eq!(fixture.voter.next_vote_at(), Some(at_secs(30)));
+    assert_eq!(fixture.voter.next_fence_vote_at(), Some(at_secs(30)));
     assert_eq!(fixture.voter.cast_due_votes(at_secs(29), &fixture.registry), []);
-    assert_eq!(fixture.voter.next_vote_at(), Some(at_secs(30)), "it still waits");
+    assert_eq!(fixture.voter.next_fence_vote_at(), Some(at_secs(30)), "it still waits");
     // Only the first session renews, which drops the request to fence it.
     fixture.renew(at_secs(29), session, MAX_PROMISE);
-    assert_eq!(fixture.voter.next_vote_at(), Some(at_secs(35)), "one request is left");
+    assert_eq!(fixture.voter.next_fence_vote_at(), Some(at_secs(35)), "one request is left");
     let due = fixture.voter.cast_due_votes(at_secs(35), &fixture.registry);
     let target = FenceTarget::Session(other);
     assert_eq!(due, [(LEADER, FenceVote { voter: LOCAL_ID, target, basis: Proof::Lapsed })]);
-    assert_eq!(fixture.voter.next_vote_at(), None, "asked twice and answered once");
+    assert_eq!(fixture.voter.next_fence_vote_at(), None, "asked twice and answered once");
     // A repeated request gets the same vote.
     fixture.voter.defer_fence_request(target, LOCAL_ID, false);
     let repeated = fixture.voter.cast_due_votes(at_secs(36), &fixture.registry);
@@ -402,16 +404,16 @@ fn deferred_request_for_ended_session_is_dropped() {
         [],
         "it has ended meanwhile"
     );
-    assert_eq!(fixture.voter.next_vote_at(), None, "the request was dropped");
+    assert_eq!(fixture.voter.next_fence_vote_at(), None, "the request was dropped");
 }
 
 #[test]
 fn deferred_requests_are_bounded() {
     let mut fixture = VoterFixture::new();
-    for n in 0..=limits::MAX_PENDING_FENCES as u64 {
+    for n in 0..=limits::MAX_PENDING_FENCE_REQUESTS as u64 {
         fixture.voter.defer_fence_request(FenceTarget::Session(SessionId(n)), LEADER, true);
     }
-    assert_eq!(fixture.voter.pending_requests.len(), limits::MAX_PENDING_FENCES);
+    assert_eq!(fixture.voter.pending_fence_requests.len(), limits::MAX_PENDING_FENCE_REQUESTS);
 }
 
 #[test]
@@ -454,7 +456,7 @@ fn prune_drops_only_ended_sessions_and_terms() {
     for session in [ended, open, later] {
         fixture.voter.on_session_opened(at_secs(1), session, MAX_PROMISE);
     }
-    fixture.fence(at_secs(20), FenceTarget::Session(ended));
+    fixture.cast_fence_vote(at_secs(20), FenceTarget::Session(ended));
     for (id, t) in [(ticket, term), (free, free_term), (ticket, old_term), (ticket, later_term)] {
         fixture.voter.on_forced_revoke_started(at_secs(1), id, t);
         let target = FenceTarget::Ticket(id, t);
@@ -463,7 +465,7 @@ fn prune_drops_only_ended_sessions_and_terms() {
             .fence_votes
             .insert(target, FenceVote { voter: LOCAL_ID, target, basis: Proof::Lapsed });
     }
-    fixture.fence(at_secs(20), FenceTarget::Session(open));
+    fixture.cast_fence_vote(at_secs(20), FenceTarget::Session(open));
     let target = FenceTarget::Session(later);
     fixture
         .voter
@@ -471,8 +473,8 @@ fn prune_drops_only_ended_sessions_and_terms() {
         .insert(target, FenceVote { voter: LOCAL_ID, target, basis: Proof::Lapsed });
 
     fixture.expire_session(ended);
-    fixture.voter.prune(&fixture.registry);
-    let votes: Vec<FenceTarget> = fixture.voter.votes().map(|v| v.target).collect();
+    fixture.voter.forget_ended_sessions_and_grants(&fixture.registry);
+    let votes: Vec<FenceTarget> = fixture.voter.fence_votes().map(|v| v.target).collect();
     let kept = [
         FenceTarget::Session(open),
         FenceTarget::Session(later),

@@ -10,7 +10,7 @@ use super::state::{
 };
 use super::{ActiveGrant, ProposedGrant, Registry, SkipReason, TicketChange};
 use crate::entry::{
-    Entry, FenceTarget, FenceVote, Note, Op, Policy, Proof, ResolvedAttributeScope,
+    Entry, FenceTarget, FenceVote, Note, Op, Proof, ResolvedAttributeScope, TicketPolicy,
 };
 use crate::ids::{AttributeName, Incarnation, MemberName, SessionId, Term, TicketId, TicketName};
 use crate::{limits, rules};
@@ -23,8 +23,12 @@ impl Registry {
             }
             Op::CloseSession { session } => self.close_session(*session),
             Op::Expire { session, votes } => self.expire_session(entry, *session, votes),
-            Op::Grant { ticket, to, automatic } => self.grant(entry, *ticket, *to, *automatic),
-            Op::Release { ticket, session, term } => self.release(entry, *ticket, *session, *term),
+            Op::Grant { ticket, to, automatic } => {
+                self.grant_ticket(entry, *ticket, *to, *automatic)
+            }
+            Op::Release { ticket, session, term } => {
+                self.release_ticket(entry, *ticket, *session, *term)
+            }
             Op::Handover { ticket, term, to, note } => {
                 self.start_handover(entry, *ticket, *term, to.as_ref(), note)
             }
@@ -38,9 +42,9 @@ impl Registry {
                 self.expire_ticket(entry, *ticket, *term, votes)
             }
             Op::ConfirmDown { session, proof, note } => {
-                self.confirm_down(entry, *session, *proof, note)
+                self.confirm_session_down(entry, *session, *proof, note)
             }
-            Op::SetTicket { name, policy } => self.set_ticket(entry, name, policy),
+            Op::SetTicket { name, policy } => self.create_or_update_ticket(entry, name, policy),
             Op::RemoveTicket { ticket } => self.remove_ticket(*ticket),
             Op::Hold { ticket, note } => {
                 let t = self.ticket_mut(*ticket)?;
@@ -71,7 +75,7 @@ impl Registry {
                 self.update_ticket_record(*ticket, site, update)
             }
             Op::DeclareSite { site, state, note } => {
-                if !self.site_names().contains(site) {
+                if !self.voting_site_names().contains(site) {
                     return Err(SkipReason::NoSuchSite(site.clone()));
                 }
                 let s = self.sites.entry(site.clone()).or_default();
@@ -96,7 +100,7 @@ impl Registry {
         incarnation: Incarnation,
         supersedes: Option<SessionId>,
     ) -> Result<RegistryEvent, SkipReason> {
-        if !self.site_names().contains(site) {
+        if !self.voting_site_names().contains(site) {
             return Err(SkipReason::NoSuchSite(site.clone()));
         }
         let same_incarnation = |s: &Session| s.site == *site && s.incarnation == incarnation;
@@ -139,12 +143,12 @@ impl Registry {
         if self.tickets_held_by(session).next().is_some() {
             return Err(SkipReason::SessionHoldsTickets);
         }
-        let s = self.open_session_mut(session)?;
+        let s = self.require_open_session_mut(session)?;
         s.end(SessionState::Closed);
         Ok(RegistryEvent::SessionClosed { session, site: s.site.clone() })
     }
 
-    fn open_session_mut(&mut self, session: SessionId) -> Result<&mut Session, SkipReason> {
+    fn require_open_session_mut(&mut self, session: SessionId) -> Result<&mut Session, SkipReason> {
         match self.sessions.get_mut(&session) {
             Some(s) if s.state == SessionState::Open => Ok(s),
             _ => Err(SkipReason::SessionNotOpen(session)),
@@ -175,7 +179,7 @@ impl Registry {
         votes: &[FenceVote],
     ) -> Result<RegistryEvent, SkipReason> {
         let proof = self.verify_fence_votes(FenceTarget::Session(session), votes)?;
-        let s = self.open_session_mut(session)?;
+        let s = self.require_open_session_mut(session)?;
         s.end(SessionState::Expired(proof));
         let site = s.site.clone();
         let mut tickets = 0;
@@ -188,20 +192,20 @@ impl Registry {
         Ok(RegistryEvent::SessionExpired { session, site, proof, lost_tickets: tickets })
     }
 
-    fn grant(
+    fn grant_ticket(
         &mut self,
         entry: &Entry,
         ticket: TicketId,
         to: SessionId,
         automatic: bool,
     ) -> Result<RegistryEvent, SkipReason> {
-        let site = self.open_session_mut(to)?.site.clone();
+        let site = self.require_open_session_mut(to)?.site.clone();
         let term = Term::new(self.configuration.generation, entry.index);
         let t = self.ticket_mut(ticket)?;
         if rules::r9_refuses_grant(t.holder().is_some()) {
             return Err(SkipReason::HasHolder(t.name.clone()));
         }
-        if let Some(missing) = t.missing_proof() {
+        if let Some(missing) = t.unmet_regrant_condition() {
             return Err(SkipReason::ProofMissing(t.name.clone(), missing));
         }
         if term <= t.last_term {
@@ -248,7 +252,7 @@ impl Registry {
         }
     }
 
-    fn release(
+    fn release_ticket(
         &mut self,
         entry: &Entry,
         ticket: TicketId,
@@ -361,13 +365,13 @@ impl Registry {
         };
         let (session, site) = (*session, site.clone());
         t.mark_lost(entry, session, &site, proof);
-        if let Ok(s) = self.open_session_mut(session) {
-            rules::r3_remember_revoked(&mut s.revoked_grants, (ticket, term));
+        if let Ok(s) = self.require_open_session_mut(session) {
+            rules::r3_remember_revoked_grant(&mut s.revoked_grants, (ticket, term));
         }
         Ok(RegistryEvent::TicketLost { ticket, site, term, proof })
     }
 
-    fn confirm_down(
+    fn confirm_session_down(
         &mut self,
         entry: &Entry,
         session: SessionId,
@@ -399,11 +403,11 @@ impl Registry {
         Ok(RegistryEvent::ProofImproved { session, proof: new_proof })
     }
 
-    fn set_ticket(
+    fn create_or_update_ticket(
         &mut self,
         entry: &Entry,
         name: &TicketName,
-        policy: &Policy,
+        policy: &TicketPolicy,
     ) -> Result<RegistryEvent, SkipReason> {
         if let Some(id) = self.ticket_ids_by_name.get(name).copied() {
             let t = self.ticket_mut(id)?;
@@ -445,7 +449,7 @@ impl Registry {
         if t.holder().is_some() {
             return Err(SkipReason::HasHolder(t.name.clone()));
         }
-        if let Some(missing) = t.missing_proof() {
+        if let Some(missing) = t.unmet_regrant_condition() {
             return Err(SkipReason::ProofMissing(t.name.clone(), missing));
         }
         let name = t.name.clone();
@@ -463,7 +467,7 @@ impl Registry {
         if value.is_some_and(|v| v.len() > limits::MAX_ATTRIBUTE_VALUE_BYTES) {
             return Err(SkipReason::ValueTooLong);
         }
-        let sites = self.site_names();
+        let sites = self.voting_site_names();
 
         match scope {
             ResolvedAttributeScope::Site(site) => {

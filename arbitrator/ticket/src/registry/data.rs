@@ -1,4 +1,5 @@
-//! Connects a ticket with the rules of its data (`crate::data`).
+//! Applies the replication rules of `crate::data` to a ticket in the registry: what a takeover
+//! would lose, which copy may be promoted, and when the holder may release the ticket.
 
 use tierce_remedy::{Remedy, Tierce, remedy};
 
@@ -25,7 +26,7 @@ impl Registry {
         ticket: TicketId,
         op: &DataOp,
     ) -> Result<RegistryEvent, SkipReason> {
-        let sites = self.site_names();
+        let sites = self.voting_site_names();
         let origin = op.origin_site().and_then(|site| site.parse().ok());
         if let Some(site) = origin.filter(|site| !sites.contains(site)) {
             return Err(SkipReason::NoSuchSite(site));
@@ -35,8 +36,8 @@ impl Registry {
             (data, DataOp::Configure { .. }) => data.unwrap_or_default(),
             (data, _) => data.ok_or(DataOpError::NoData)?,
         };
-        let result = data.apply(op, t.data_context(&t.data_sites(&sites)));
-        data.copies.retain(|name, _| sites.iter().any(|site| name.is_at(site)));
+        let result = data.apply_op(op, t.ownership_for_data_rules(&t.sites_needing_copy(&sites)));
+        data.copies.retain(|name, _| sites.iter().any(|site| name.is_at_site(site)));
         t.data = Some(data).filter(|_| *op != DataOp::Configure { max_loss: None });
         Ok(RegistryEvent::Data { ticket, event: result? })
     }
@@ -44,11 +45,11 @@ impl Registry {
 
 impl Ticket {
     /// Returns the subset of `sites` that should have a copy, most preferred first.
-    pub fn data_sites(&self, sites: &[MemberName]) -> Vec<MemberName> {
+    pub fn sites_needing_copy(&self, sites: &[MemberName]) -> Vec<MemberName> {
         self.ranked_sites(sites).into_iter().cloned().collect()
     }
 
-    fn data_context<'a>(&'a self, sites: &'a [MemberName]) -> TicketOwnership<'a> {
+    fn ownership_for_data_rules<'a>(&'a self, sites: &'a [MemberName]) -> TicketOwnership<'a> {
         let planned = match &self.ownership {
             Ownership::Held { handover, proof, .. } => {
                 handover.is_some() || *proof == Proof::Released
@@ -77,9 +78,9 @@ impl Ticket {
         sites: &[MemberName],
     ) -> Result<Option<Loss>, PromotionBlocker> {
         let Some(data) = &self.data else { return Ok(None) };
-        data.evaluate_best_takeover(
-            &data.copies_at([site]),
-            self.data_context(&self.data_sites(sites)),
+        data.smallest_permitted_takeover_loss(
+            &data.copies_at_sites([site]),
+            self.ownership_for_data_rules(&self.sites_needing_copy(sites)),
         )
     }
 
@@ -94,7 +95,10 @@ impl Ticket {
         sites: &[MemberName],
     ) -> Result<Option<Loss>, PromotionBlocker> {
         let Some(data) = &self.data else { return Ok(None) };
-        data.evaluate_takeover(name, self.data_context(&self.data_sites(sites)))
+        data.permitted_takeover_loss(
+            name,
+            self.ownership_for_data_rules(&self.sites_needing_copy(sites)),
+        )
     }
 
     /// Checks that `session` has reported a copy at `site` that may be promoted. While another site
@@ -107,15 +111,18 @@ impl Ticket {
     ) -> Result<(), PromotionBlocker> {
         let Some(data) = &self.data else { return Ok(()) };
         let current = data.copies.iter().filter(|(_, copy)| copy.report.session == session);
-        let current = current.map(|(name, _)| name).filter(|name| name.is_at(site));
-        let sites = self.data_sites(sites);
+        let current = current.map(|(name, _)| name).filter(|name| name.is_at_site(site));
+        let sites = self.sites_needing_copy(sites);
         match &self.ownership {
             Ownership::Held { handover: None, site: holder, .. } if holder != site => {
-                let results =
-                    current.map(|name| data.check_move_target(name, self.data_context(&sites)));
+                let results = current.map(|name| {
+                    data.check_move_target(name, self.ownership_for_data_rules(&sites))
+                });
                 results.min_by_key(Result::is_err).unwrap_or(Err(PromotionBlocker::NoReport))
             }
-            _ => data.evaluate_best_takeover(current, self.data_context(&sites)).map(drop),
+            _ => data
+                .smallest_permitted_takeover_loss(current, self.ownership_for_data_rules(&sites))
+                .map(drop),
         }
     }
 
@@ -128,22 +135,22 @@ impl Ticket {
         is_shutting_down: bool,
     ) -> ReleaseCondition {
         let is_primary_here = |data: &&ReplicationState| {
-            data.latest_fork().is_some_and(|head| head.copy.is_at(local_site))
+            data.latest_fork().is_some_and(|head| head.copy.is_at_site(local_site))
         };
         let (Some(data), Ownership::Held { term: held, handover, forced_revoke: false, .. }) =
             (self.data.as_deref().filter(is_primary_here), &self.ownership)
         else {
             return ReleaseCondition::Immediate;
         };
-        let complete = data.copies.keys().filter(|name| data.has_all_writes(name));
+        let complete = data.copies.keys().filter(|name| data.has_final_writes_of_primary(name));
         match handover.as_ref().map(|handover| &handover.to) {
             _ if *held != term => ReleaseCondition::Immediate,
-            Some(Some(to)) if complete.clone().any(|name| name.is_at(to)) => {
+            Some(Some(to)) if complete.clone().any(|name| name.is_at_site(to)) => {
                 ReleaseCondition::Immediate
             }
             Some(Some(to)) => ReleaseCondition::AfterSuccessor(to.clone()),
             None if !is_shutting_down => ReleaseCondition::Immediate,
-            _ if complete.clone().any(|name| !name.is_at(local_site)) => {
+            _ if complete.clone().any(|name| !name.is_at_site(local_site)) => {
                 ReleaseCondition::Immediate
             }
             _ => ReleaseCondition::AfterAnyStandby,
@@ -154,7 +161,8 @@ impl Ticket {
     /// data's log. The text ends with the command that accepts this loss.
     pub fn accept_loss_remedy(&self, to: &MemberName, count: u64) -> Remedy {
         let counted = self.data.as_ref().filter(|_| count != ANY_LOSS);
-        let size = counted.map_or("any".to_owned(), |data| format!("{:#}", data.amount(count)));
+        let size = counted
+            .map_or("any".to_owned(), |data| format!("{:#}", data.amount_in_store_unit(count)));
         remedy!(
             "bring the newest copy back; or, to lose its writes: {}",
             Tierce::TicketsGrantAcceptLoss(&self.name, &to, &size)

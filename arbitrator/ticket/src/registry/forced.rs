@@ -9,7 +9,7 @@ use super::{
     ActiveGrant, FreeReason, Ownership, Registry, SessionState, Ticket, TicketChange,
     TouchedTickets,
 };
-use crate::entry::{Entry, LossPolicy, Op, Payload, Proof};
+use crate::entry::{Entry, EntryPayload, LossPolicy, Op, Proof};
 use crate::generation::GENERATION_GAP;
 use crate::ids::{
     ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, RaftTerm, SessionId, Term, TicketId,
@@ -58,7 +58,7 @@ impl Registry {
             index,
             raft_term: generation.first_raft_term(),
             wall_ms,
-            payload: Payload::Noop,
+            payload: EntryPayload::Noop,
         })
     }
 
@@ -76,7 +76,7 @@ impl Registry {
             s.end(SessionState::Expired(Proof::Operator));
         }
         for t in self.tickets.values_mut() {
-            t.free_by_operator(&entry);
+            t.free_with_operator_proof(&entry);
         }
         self.prune_ended_sessions();
         self.update_ticket_indexes(&TouchedTickets::all());
@@ -98,16 +98,17 @@ impl Registry {
         let site = self.configuration.member(local_id)?.name.clone();
         let is_first_force = self
             .configuration
-            .site_behind_forced_grant()
+            .site_lagging_after_forced_grant()
             .is_none_or(|(other, _)| other == local_id);
         let entry = self.start_next_generation(local_id, raft_term, wall_ms)?;
-        self.configuration.next_member_id.0 += 1; // see `Configuration::site_behind_forced_grant`
+        // See `Configuration::site_lagging_after_forced_grant`.
+        self.configuration.next_member_id.0 += 1;
         let new_term = Term::new(self.configuration.generation, entry.index);
         for t in self.tickets.values_mut() {
             t.last_term = new_term;
             if t.id == ticket {
                 t.push_history(&entry, TicketChange::ForcedGrant(site.clone()));
-                t.free_by_operator(&entry);
+                t.free_with_operator_proof(&entry);
             } else if let Ownership::Held { term, proof, .. } = &mut t.ownership {
                 *term = new_term;
                 if is_first_force && *proof == Proof::Operator {
@@ -117,8 +118,8 @@ impl Registry {
             }
         }
         let apply_op = |registry: &mut Self, op| {
-            let (index, payload) = (registry.last_applied.next(), Payload::Batch(vec![op]));
-            registry.apply_trusted(&Entry { index, payload, ..entry.clone() });
+            let (index, payload) = (registry.last_applied.next(), EntryPayload::Batch(vec![op]));
+            registry.apply_trusted_entry(&Entry { index, payload, ..entry.clone() });
         };
         let supersedes = self.newest_open_session(&site);
         if supersedes.and_then(|s| self.session(s)).is_none_or(|s| s.incarnation != incarnation) {
@@ -137,8 +138,8 @@ impl Registry {
     /// yields to `winner`.
     pub(crate) fn tickets_overruled_by(&self, winner: &Self, local_id: MemberId) -> Vec<TicketId> {
         let (Some((_, other)), Some((loser, local))) = (
-            self.configuration.site_behind_forced_grant(),
-            winner.configuration.site_behind_forced_grant(),
+            self.configuration.site_lagging_after_forced_grant(),
+            winner.configuration.site_lagging_after_forced_grant(),
         ) else {
             return Vec::new();
         };
@@ -153,17 +154,17 @@ impl Registry {
 
     /// Returns false if the other site of a pair has not rejoined since a forced grant, unless
     /// `ticket` was granted by force. That site may have forced any other ticket for itself.
-    pub(crate) fn may_start(&self, ticket: TicketId) -> bool {
+    pub(crate) fn may_start_services_of(&self, ticket: TicketId) -> bool {
         let forced =
             |t: &Ticket| matches!(t.ownership, Ownership::Held { proof: Proof::Operator, .. });
-        self.configuration.site_behind_forced_grant().is_none()
+        self.configuration.site_lagging_after_forced_grant().is_none()
             || self.ticket(ticket).is_some_and(forced)
     }
 
     /// Returns true if the session may be expired for missing renewals. Only a pair of sites has
     /// exceptions. A session that holds a ticket with loss policy `freeze` outlives a partition.
     /// And after a forced grant, the absent site keeps its other tickets until it rejoins.
-    pub(crate) fn may_expire(&self, session: SessionId) -> bool {
+    pub(crate) fn may_expire_session(&self, session: SessionId) -> bool {
         let frozen = |t: &Ticket| t.policy.on_loss == LossPolicy::Freeze;
         let configuration = &self.configuration;
         // If a site was admitted again with an empty store, it cannot supersede its old session.
@@ -173,14 +174,14 @@ impl Registry {
             .session_owners
             .get(&session)
             .is_some_and(|id| configuration.member(*id).is_none());
-        !configuration.is_pair()
+        !configuration.is_two_sites_without_arbitrator()
             || is_orphan
-            || (configuration.site_behind_forced_grant().is_none()
+            || (configuration.site_lagging_after_forced_grant().is_none()
                 && !self.tickets_held_by(session).any(frozen))
     }
 
     pub(crate) fn overlap_risk(&self, ticket: &Ticket, to: &MemberName) -> Option<OverlapRisk> {
-        if let Some((_, other)) = self.configuration.site_behind_forced_grant() {
+        if let Some((_, other)) = self.configuration.site_lagging_after_forced_grant() {
             let local = self.configuration.voters.values().next()?.name.clone();
             return Some(OverlapRisk::NotRejoined {
                 ticket: ticket.name.clone(),
@@ -215,7 +216,7 @@ impl Ticket {
     }
 
     /// Records an operator's confirmation that no other site runs the ticket's services.
-    fn free_by_operator(&mut self, entry: &Entry) {
+    fn free_with_operator_proof(&mut self, entry: &Entry) {
         if let Some(ActiveGrant { session, site, .. }) = self.holder() {
             let site = site.clone();
             self.mark_lost(entry, session, &site, Proof::Operator);

@@ -91,17 +91,19 @@ impl Registry {
     }
 
     /// Only a voting site may confirm a power-off or vouch for a key.
-    pub(crate) fn may_attest(&self, member: MemberId) -> bool {
+    pub(crate) fn is_voting_site_with_key(&self, member: MemberId) -> bool {
         self.has_site_key(member) && self.configuration.is_voter(member)
     }
 
     /// An arbitrator has no fence device, so its vote never proves a power-off.
     pub(crate) fn proves_power_off(&self, vote: &FenceVote) -> bool {
-        vote.basis == Proof::Fenced && rules::r21_vote_proves_power_off(self.may_attest(vote.voter))
+        vote.basis == Proof::Fenced
+            && rules::r21_vote_proves_power_off(self.is_voting_site_with_key(vote.voter))
     }
 
-    /// The caller must have verified the signatures in `signed`.
-    pub(crate) fn authorize(
+    /// Checks that `signed` contains the statements that `op` requires. The caller must have
+    /// verified their signatures.
+    pub(crate) fn authorize_op(
         &self,
         op: &Op,
         signed: &[&SignedStatement],
@@ -153,12 +155,13 @@ impl Registry {
             }
             Op::ConfirmDown { session, proof, .. } => {
                 let down = Statement::ConfirmDown { session: *session, proof: *proof };
-                require_signature(self.is_attested(&down, signed)?, Forgery::PowerOff)
+                require_signature(self.is_signed_by_voting_site(&down, signed)?, Forgery::PowerOff)
             }
             Op::AddKey(key) => {
                 let is_first_key = self.member_key(key.member).is_none_or(|known| known == key);
                 require_signature(is_first_key, Forgery::SecondKey)?;
-                let vouched = self.is_attested(&Statement::Vouch(key.clone()), signed)?;
+                let vouched =
+                    self.is_signed_by_voting_site(&Statement::Vouch(key.clone()), signed)?;
                 require_signature(vouched, Forgery::NewKey)
             }
             // These operations are not made on behalf of a member, so they need no signature.
@@ -189,9 +192,9 @@ impl Registry {
         let inherited = supersedes
             .filter(|old| self.session(*old).is_some_and(|s| s.state == SessionState::Open));
         let owner = |old| self.keyring.session_owners.get(&old).copied();
-        if !self.may_attest(signer) {
+        if !self.is_voting_site_with_key(signer) {
             Err(AuthorizationError::Stale(SkipReason::SignerNotVoting))
-        } else if !rules::r21_opening_is_fresh(
+        } else if !rules::r21_session_open_is_not_replayed(
             previous_session == self.last_session_opened_by(signer),
         ) {
             Err(AuthorizationError::Stale(SkipReason::OpeningOutdated))
@@ -203,13 +206,13 @@ impl Registry {
     }
 
     /// Returns true if a site has signed `statement`. Fails if that site is not a voter.
-    fn is_attested(
+    fn is_signed_by_voting_site(
         &self,
         statement: &Statement,
         signed: &[&SignedStatement],
     ) -> Result<bool, AuthorizationError> {
         match signed.iter().find(|s| s.statement == *statement && self.has_site_key(s.signer)) {
-            Some(s) if !self.may_attest(s.signer) => {
+            Some(s) if !self.is_voting_site_with_key(s.signer) => {
                 Err(AuthorizationError::Stale(SkipReason::SignerNotVoting))
             }
             found => Ok(found.is_some()),

@@ -37,7 +37,7 @@ pub use state::{
 };
 
 use crate::configuration::{Configuration, FoundingConfiguration, Role};
-use crate::entry::{Entry, Op, Payload};
+use crate::entry::{Entry, EntryPayload, Op};
 use crate::ids::{ConfigIndex, LogIndex, MemberName, SessionId, Term, TicketId, TicketName};
 use crate::limits;
 use crate::signature::{SignatureScheme, SignedStatement};
@@ -119,7 +119,7 @@ impl Registry {
         self.sites.get(name)
     }
     /// The voting sites, sorted by name.
-    pub fn site_names(&self) -> Vec<MemberName> {
+    pub fn voting_site_names(&self) -> Vec<MemberName> {
         let sites = self.configuration.voters.values().filter(|m| m.role == Role::Site);
         let mut names: Vec<_> = sites.map(|m| m.name.clone()).collect();
         names.sort();
@@ -129,7 +129,7 @@ impl Registry {
         self.tickets().filter(move |t| t.holder().is_some_and(|grant| grant.session == session))
     }
     /// Tickets of `session` that are being revoked by force, with their terms.
-    pub fn forced_revokes(&self, session: SessionId) -> Vec<(TicketId, Term)> {
+    pub fn grants_in_forced_revoke(&self, session: SessionId) -> Vec<(TicketId, Term)> {
         let revoked_grant = |t: &Ticket| match &t.ownership {
             Ownership::Held { session: s, term, forced_revoke: true, .. } if *s == session => {
                 Some((t.id, *term))
@@ -145,12 +145,12 @@ impl Registry {
     /// The grants that a renewal response to `session` excludes: forced revokes in progress, and
     /// completed ones that the site may not know of yet.
     pub fn unrenewable_grants(&self, session: SessionId) -> BTreeSet<(TicketId, Term)> {
-        let mut grants: BTreeSet<_> = self.forced_revokes(session).into_iter().collect();
+        let mut grants: BTreeSet<_> = self.grants_in_forced_revoke(session).into_iter().collect();
         grants.extend(self.session(session).into_iter().flat_map(|s| &s.revoked_grants));
         grants
     }
     /// Returns the tickets that need a holder, or are on hold after an automatic move.
-    pub fn watched_tickets(&self) -> impl Iterator<Item = &Ticket> {
+    pub fn tickets_to_check_each_tick(&self) -> impl Iterator<Item = &Ticket> {
         self.watched_tickets.iter().filter_map(|id| self.ticket(*id))
     }
 
@@ -168,35 +168,36 @@ impl Registry {
         Ok(registry)
     }
 
-    /// Applies the next entry. Entries must come in order, without gaps.
+    /// Applies the next entry. An operation that lacks a required signature has no effect, and is
+    /// reported as `RegistryEvent::Forged` (R21).
     ///
     /// # Panics
     /// Panics if the entry is out of order, which means that the ledger is broken.
-    pub fn apply_signed(
+    pub fn verify_and_apply_entry(
         &mut self,
         entry: &Entry,
         scheme: &dyn SignatureScheme,
     ) -> Vec<RegistryEvent> {
-        let ops = if let Payload::Batch(ops) = &entry.payload { ops.as_slice() } else { &[] };
+        let ops = if let EntryPayload::Batch(ops) = &entry.payload { ops.as_slice() } else { &[] };
         // An honest leader writes no bad signature, so stop verifying at the first one.
         let signed =
             ops.iter().filter_map(Op::as_signed).take_while(|s| self.is_signature_valid(scheme, s));
         let signed: Vec<&SignedStatement> = signed.collect();
-        self.apply_with_authorizer(entry, |registry, op| registry.authorize(op, &signed))
+        self.apply_with_authorizer(entry, |registry, op| registry.authorize_op(op, &signed))
     }
 
     /// Applies the next entry as if it had every signature that it needs.
     ///
     /// Use this only for an entry that the caller has made itself: a preview, a forced grant, or a
-    /// step of the model checker. Entries from the ledger go through [`Self::apply_signed`].
-    pub fn apply_trusted(&mut self, entry: &Entry) -> Vec<RegistryEvent> {
+    /// step of the model checker. Entries from the ledger go through `verify_and_apply_entry`.
+    pub fn apply_trusted_entry(&mut self, entry: &Entry) -> Vec<RegistryEvent> {
         self.apply_with_authorizer(entry, |_, _| Ok(()))
     }
 
     /// Returns a copy with `entry` applied, without checking signatures.
-    pub(crate) fn preview_entry(&self, entry: &Entry) -> Self {
+    pub(crate) fn clone_with_entry_applied(&self, entry: &Entry) -> Self {
         let mut registry = self.clone();
-        registry.apply_trusted(entry);
+        registry.apply_trusted_entry(entry);
         registry
     }
 
@@ -216,7 +217,7 @@ impl Registry {
             self.config_index = ConfigIndex(entry.index.0);
             events.push(RegistryEvent::ConfigurationChanged { index: self.config_index });
             events.extend(removed.map(|name| RegistryEvent::MemberRemoved { name }));
-        } else if let Payload::Batch(ops) = &entry.payload {
+        } else if let EntryPayload::Batch(ops) = &entry.payload {
             for (op_index, op) in ops.iter().enumerate().filter(|(_, op)| op.as_signed().is_none())
             {
                 let skipped = |reason| RegistryEvent::Skipped { op_index, reason };
@@ -237,18 +238,22 @@ impl Registry {
     /// Updates `watched_tickets` and `revoking_tickets`. Only the touched tickets can have changed,
     /// so an entry about one of 10,000 tickets does not scan the others.
     fn update_ticket_indexes(&mut self, touched: &TouchedTickets) {
-        if touched.all {
+        if touched.affects_all {
             self.watched_tickets.clear();
             self.revoking_tickets.clear();
         }
-        let ids: Vec<TicketId> = if touched.all {
+        let ids: Vec<TicketId> = if touched.affects_all {
             self.tickets.keys().copied().collect()
         } else {
             touched.tickets.iter().copied().collect()
         };
         for id in ids {
             let t = self.tickets.get(&id).map(Box::as_ref);
-            insert_or_remove(&mut self.watched_tickets, id, t.is_some_and(Ticket::is_watched));
+            insert_or_remove(
+                &mut self.watched_tickets,
+                id,
+                t.is_some_and(Ticket::needs_check_each_tick),
+            );
             insert_or_remove(
                 &mut self.revoking_tickets,
                 id,
@@ -289,7 +294,7 @@ impl Registry {
         for (id, t) in &self.tickets {
             ensure(*id == t.id && *id < self.next_ticket_id, "ticket IDs are consistent")?;
             ensure(self.ticket_ids_by_name.get(&t.name) == Some(id), "names and tickets agree")?;
-            ensure(t.history.len() <= limits::HISTORY_PER_TICKET, "the history is bounded")?;
+            ensure(t.history.len() <= limits::MAX_HISTORY_PER_TICKET, "the history is bounded")?;
             if let Ownership::Held { session, site, term, .. } = &t.ownership {
                 let s = self.sessions.get(session).ok_or("a holder's session is known")?;
                 ensure(s.state == SessionState::Open, "only open sessions hold (R8)")?;
@@ -302,7 +307,7 @@ impl Registry {
             self.tickets().filter(move |t| predicate(t)).map(|t| &t.id)
         };
         ensure(
-            ids_where(Ticket::is_watched).eq(&self.watched_tickets),
+            ids_where(Ticket::needs_check_each_tick).eq(&self.watched_tickets),
             "the watch index is exact",
         )?;
         ensure(

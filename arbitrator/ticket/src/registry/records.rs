@@ -1,4 +1,4 @@
-//! Applies and reads the records of [`crate::report`].
+//! Stores the sites' reports ([`crate::report`]) in the registry, and looks them up.
 
 use super::{Registry, RegistryEvent, SkipReason, Ticket};
 use crate::entry::ResolvedAttributeScope;
@@ -20,7 +20,7 @@ impl Registry {
         if !update.is_within_bounds() {
             return Err(SkipReason::ValueTooLong);
         }
-        if !self.site_names().contains(site) {
+        if !self.voting_site_names().contains(site) {
             return Err(SkipReason::NoSuchSite(site.clone()));
         }
         let record = self.sites.entry(site.clone()).or_default();
@@ -47,7 +47,7 @@ impl Registry {
         if !update.is_within_bounds() {
             return Err(SkipReason::ValueTooLong);
         }
-        let sites = self.site_names();
+        let sites = self.voting_site_names();
         if !sites.contains(site) {
             return Err(SkipReason::NoSuchSite(site.clone()));
         }

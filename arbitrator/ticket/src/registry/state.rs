@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{Decision, Forgery, SkipReason, TicketChange};
 use crate::data::{DataEvent, ReplicationState};
 use crate::entry::{
-    Entry, FailoverMode, Note, Policy, Proof, RegrantCondition, ResolvedAttributeScope, SiteState,
+    Entry, FailoverMode, Note, Proof, RegrantCondition, ResolvedAttributeScope, SiteState,
+    TicketPolicy,
 };
 use crate::ids::{
     AttributeName, ConfigIndex, Incarnation, LogIndex, MemberName, SessionId, Term, TicketId,
@@ -28,7 +29,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// No voter promises an ended session, so its revoked grants no longer need to be listed.
+    /// Also forgets the revoked grants. They were kept only for renewal responses, and no voter
+    /// renews an ended session.
     pub(super) fn end(&mut self, state: SessionState) {
         self.state = state;
         self.revoked_grants.clear();
@@ -106,7 +108,7 @@ pub enum Hold {
 pub struct Ticket {
     pub id: TicketId,
     pub name: TicketName,
-    pub policy: Policy,
+    pub policy: TicketPolicy,
     pub ownership: Ownership,
     /// The newest term ever granted.
     pub last_term: Term,
@@ -152,7 +154,7 @@ impl Ticket {
     }
 
     /// The proof that the policy still requires for a new grant, if any.
-    pub fn missing_proof(&self) -> Option<RegrantCondition> {
+    pub fn unmet_regrant_condition(&self) -> Option<RegrantCondition> {
         let Ownership::Free { reason: FreeReason::Lost { proof, .. }, .. } = &self.ownership else {
             return None;
         };
@@ -163,8 +165,9 @@ impl Ticket {
         matches!(self.ownership, Ownership::Free { needs_holder: true, .. })
     }
 
-    /// Returns true if the leader must check the ticket on each tick.
-    pub(super) fn is_watched(&self) -> bool {
+    /// The leader must look for a holder for a ticket that needs one, and must end a hold after an
+    /// automatic move when its time is up.
+    pub(super) fn needs_check_each_tick(&self) -> bool {
         self.needs_holder() || matches!(self.hold, Some(Hold::OneMoveWindow { .. }))
     }
 
@@ -188,7 +191,8 @@ pub struct Site {
     pub state: SiteState,
     /// The operator's reason for `state`.
     pub note: Note,
-    /// Attributes of the site as a whole.
+    /// Attributes that apply to all tickets at this site. Those for one ticket are in
+    /// `Ticket::attributes`.
     pub attributes: BTreeMap<AttributeName, String>,
     /// The site's last report on itself.
     pub report: Option<Box<SiteReport>>,
@@ -217,7 +221,7 @@ impl Ticket {
     }
 
     pub(super) fn push_history(&mut self, entry: &Entry, change: TicketChange) {
-        if self.history.len() >= limits::HISTORY_PER_TICKET {
+        if self.history.len() >= limits::MAX_HISTORY_PER_TICKET {
             self.history.pop_front();
         }
         self.history.push_back(Decision { index: entry.index, wall_ms: entry.wall_ms, change });
@@ -343,13 +347,13 @@ pub enum RegistryEvent {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TouchedTickets {
     /// Any ticket may have changed, because a session has changed or the registry was replaced.
-    pub all: bool,
+    pub affects_all: bool,
     pub tickets: BTreeSet<TicketId>,
 }
 
 impl TouchedTickets {
     pub fn all() -> Self {
-        Self { all: true, tickets: BTreeSet::new() }
+        Self { affects_all: true, tickets: BTreeSet::new() }
     }
 
     pub fn from_events(events: &[RegistryEvent]) -> Self {
@@ -365,7 +369,7 @@ impl TouchedTickets {
             RegistryEvent::SessionOpened { .. }
             | RegistryEvent::SessionClosed { .. }
             | RegistryEvent::SessionExpired { .. }
-            | RegistryEvent::ProofImproved { .. } => self.all = true,
+            | RegistryEvent::ProofImproved { .. } => self.affects_all = true,
             RegistryEvent::Granted { ticket, .. }
             | RegistryEvent::Released { ticket, .. }
             | RegistryEvent::HandoverStarted { ticket, .. }

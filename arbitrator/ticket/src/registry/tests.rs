@@ -7,11 +7,11 @@ use super::*;
 use crate::command::Command;
 use crate::configuration::MemberInfo;
 use crate::entry::{
-    FailoverMode, FenceTarget, FenceVote, LossPolicy, Policy, Proof, RegrantCondition,
+    FailoverMode, FenceTarget, FenceVote, LossPolicy, Proof, RegrantCondition, TicketPolicy,
 };
 use crate::ids::{ClusterId, Generation, Incarnation, MemberId, RaftTerm, StoreId};
 use crate::report::{SiteUpdate, TicketUpdate};
-use crate::signature::SimulatedScheme;
+use crate::signature::SimulatedSignatureScheme;
 use crate::timing::Profile;
 
 /// Three lines of hex: the encoded entries, commands and snapshot. If these bytes change, the
@@ -49,7 +49,7 @@ fn two_site_configuration() -> Configuration {
 
 /// Entries that put every kind of change into the history of some ticket, and their result.
 fn build_sample_history() -> (Vec<Entry>, Registry) {
-    let policy = Policy {
+    let policy = TicketPolicy {
         mode: FailoverMode::Confirm,
         regrant: RegrantCondition::Fenced,
         on_loss: LossPolicy::Fence,
@@ -95,15 +95,15 @@ fn build_sample_history() -> (Vec<Entry>, Registry) {
     ];
     let mut registry = Registry::new(two_site_configuration().with_simulated_keys());
     let apply = |ops| {
-        let (index, payload) = (registry.last_applied().next(), Payload::Batch(ops));
+        let (index, payload) = (registry.last_applied().next(), EntryPayload::Batch(ops));
         let entry = Entry { index, raft_term: RaftTerm(1), wall_ms: 1000 + index.0, payload };
-        let events = registry.apply_trusted(&entry);
+        let events = registry.apply_trusted_entry(&entry);
         assert!(!events.iter().any(|e| matches!(e, RegistryEvent::Skipped { .. })), "{events:?}");
         entry
     };
     let entries = batches.into_iter().map(apply).collect();
-    let me = (MemberId(1), Incarnation([1; 16]));
-    (entries, registry.with_forced_grant(me, TicketId(4), RaftTerm(1), 2000).unwrap())
+    let local_member = (MemberId(1), Incarnation([1; 16]));
+    (entries, registry.with_forced_grant(local_member, TicketId(4), RaftTerm(1), 2000).unwrap())
 }
 
 #[test]
@@ -132,8 +132,9 @@ fn unsigned_first_entry_is_reported_as_forged() {
     let founding = two_site_configuration().with_simulated_keys();
     let keyless = FoundingConfiguration { keys: BTreeMap::new(), ..founding.clone() };
     for founding in [founding, keyless] {
-        let scheme = SimulatedScheme(StoreId::default());
-        let events = Registry::new(founding).apply_signed(&build_sample_history().0[0], &scheme);
+        let scheme = SimulatedSignatureScheme(StoreId::default());
+        let events =
+            Registry::new(founding).verify_and_apply_entry(&build_sample_history().0[0], &scheme);
         assert_eq!(events, [RegistryEvent::Forged { op_index: 0, forgery: Forgery::SessionOpen }]);
     }
 }
@@ -142,11 +143,11 @@ fn unsigned_first_entry_is_reported_as_forged() {
 fn a_second_founding_entry_replaces_no_key() {
     let mut founding = two_site_configuration().with_simulated_keys();
     let mut registry = Registry::new(founding.clone());
-    let (before, forger) = (registry.clone(), SimulatedScheme(StoreId([9; 16])));
+    let (before, forger) = (registry.clone(), SimulatedSignatureScheme(StoreId([9; 16])));
     founding.keys.insert(MemberId(1), forger.public_key());
-    let payload = Payload::Founding(Box::new(founding));
+    let payload = EntryPayload::Founding(Box::new(founding));
     let entry = Entry { index: LogIndex(2), raft_term: RaftTerm(1), wall_ms: 0, payload };
-    registry.apply_signed(&entry, &forger);
+    registry.verify_and_apply_entry(&entry, &forger);
     assert!(registry.has_all_keys_of(&before));
 }
 

@@ -20,7 +20,7 @@ use tierce_ticket::ledger::{
 use tierce_ticket::time::VoterTime;
 use tierce_ticket::timing::Profile;
 
-pub(crate) use self::oracle::{AppliedEntries, Oracle};
+pub(crate) use self::oracle::{AppliedEntries, RaftSafetyOracle};
 
 pub(crate) const ELECTION_TIMEOUT_RANGE: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_millis(200));
@@ -29,16 +29,16 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(30);
 pub(crate) const VOTER_CHANGE_DELAY: Duration = Duration::from_millis(300);
 
 /// A member's store and process. `ledger` is `None` while the process is down.
-pub(crate) struct Node {
+pub(crate) struct SimulatedMember {
     pub(crate) ledger: Option<Ledger>,
     /// The encoded records that survive a crash.
-    journal: Vec<Vec<u8>>,
+    synced_journal: Vec<Vec<u8>>,
     /// Records that a crash may lose, oldest first.
-    unsynced: VecDeque<Vec<u8>>,
-    /// This count and `synced_records` start again from zero when the member restarts.
-    emitted_records: u64,
-    synced_records: u64,
-    /// Each message is sent once `synced_records` reaches the count stored with it.
+    unsynced_records: VecDeque<Vec<u8>>,
+    /// This count and `synced_record_count` start again from zero when the member restarts.
+    emitted_record_count: u64,
+    synced_record_count: u64,
+    /// Each message is sent once `synced_record_count` reaches the count stored with it.
     messages_awaiting_sync: VecDeque<(u64, Envelope)>,
     last_written_index: LogIndex,
     pub(crate) applied: AppliedEntries,
@@ -55,13 +55,13 @@ pub(crate) struct Envelope {
     pub(crate) message: LedgerMessage,
 }
 
-pub(crate) struct Cluster {
+pub(crate) struct SimulatedCluster {
     pub(crate) now: VoterTime,
-    pub(crate) nodes: BTreeMap<MemberId, Node>,
-    pub(crate) in_flight: Vec<Envelope>,
+    pub(crate) nodes: BTreeMap<MemberId, SimulatedMember>,
+    pub(crate) in_flight_messages: Vec<Envelope>,
     cut_links: BTreeSet<(MemberId, MemberId)>,
-    pub(crate) oracle: Oracle,
-    pub(crate) trace: Vec<String>,
+    pub(crate) oracle: RaftSafetyOracle,
+    pub(crate) event_log: Vec<String>,
     seed: u64,
     proposal_count: u64,
     /// Injects a bug to test the oracle: messages are sent without waiting for the journal.
@@ -89,15 +89,15 @@ fn initial_configuration(voters: u32) -> Configuration {
     }
 }
 
-impl Cluster {
+impl SimulatedCluster {
     pub(crate) fn new(voters: u32, seed: u64) -> Self {
         let mut cluster = Self {
             now: VoterTime::from_nanos(1_000_000_000),
             nodes: BTreeMap::new(),
-            in_flight: Vec::new(),
+            in_flight_messages: Vec::new(),
             cut_links: BTreeSet::new(),
-            oracle: Oracle::default(),
-            trace: Vec::new(),
+            oracle: RaftSafetyOracle::default(),
+            event_log: Vec::new(),
             seed,
             proposal_count: 0,
             sends_before_sync: false,
@@ -106,19 +106,19 @@ impl Cluster {
             let founding =
                 DurableLedger::from_founding(initial_configuration(voters).with_simulated_keys());
             let journal = founding.to_records().iter().map(encode_record).collect();
-            cluster.add_store(id, journal);
-            cluster.start(id);
+            cluster.add_stopped_member(id, journal);
+            cluster.start_member(id);
         }
         cluster
     }
 
-    fn add_store(&mut self, id: MemberId, journal: Vec<Vec<u8>>) {
-        let node = Node {
+    fn add_stopped_member(&mut self, id: MemberId, journal: Vec<Vec<u8>>) {
+        let node = SimulatedMember {
             ledger: None,
-            journal,
-            unsynced: VecDeque::new(),
-            emitted_records: 0,
-            synced_records: 0,
+            synced_journal: journal,
+            unsynced_records: VecDeque::new(),
+            emitted_record_count: 0,
+            synced_record_count: 0,
             messages_awaiting_sync: VecDeque::new(),
             last_written_index: LogIndex(0),
             applied: AppliedEntries::default(),
@@ -129,17 +129,17 @@ impl Cluster {
     }
 
     /// Restores the ledger from its journal. Does nothing if the member is already up.
-    pub(crate) fn start(&mut self, id: MemberId) {
+    pub(crate) fn start_member(&mut self, id: MemberId) {
         let node = self.nodes.get_mut(&id).unwrap();
         if node.ledger.is_some() {
             return;
         }
         let mut durable = DurableLedger::default();
-        for bytes in &node.journal {
+        for bytes in &node.synced_journal {
             let record: LedgerRecord = postcard::from_bytes(bytes).unwrap();
             durable.replay(record).unwrap_or_else(|e| panic!("journal of {id}: {e}"));
         }
-        durable.validate().unwrap_or_else(|e| panic!("journal of {id}: {e}"));
+        durable.validate_after_replay().unwrap_or_else(|e| panic!("journal of {id}: {e}"));
         let settings = LedgerSettings {
             local_id: id,
             min_election_timeout: ELECTION_TIMEOUT_RANGE.0,
@@ -149,19 +149,21 @@ impl Cluster {
             voter_change_delay: VOTER_CHANGE_DELAY,
             may_lead: true,
         };
-        (node.emitted_records, node.synced_records, node.applied) =
+        (node.emitted_record_count, node.synced_record_count, node.applied) =
             (0, 0, AppliedEntries::default());
         node.last_written_index = durable.last_index();
         node.ledger = Some(Ledger::new(settings, durable, self.now));
         self.process_effects(id);
     }
 
-    /// Kills the member's process. Of its unsynced records, only the first `keep` survive.
-    pub(crate) fn crash(&mut self, id: MemberId, keep: usize) {
+    /// Kills the member's process. Of its unsynced records, only the first `surviving_count`
+    /// survive.
+    pub(crate) fn crash_member(&mut self, id: MemberId, surviving_count: usize) {
         let node = self.nodes.get_mut(&id).unwrap();
         if node.ledger.take().is_some() {
-            let surviving = node.unsynced.drain(..).take(keep).collect::<Vec<_>>();
-            node.journal.extend(surviving);
+            let surviving =
+                node.unsynced_records.drain(..).take(surviving_count).collect::<Vec<_>>();
+            node.synced_journal.extend(surviving);
             node.messages_awaiting_sync.clear();
             node.pending_reads.clear();
             self.oracle.on_crash(id);
@@ -201,13 +203,13 @@ impl Cluster {
     fn process_effects(&mut self, id: MemberId) {
         let node = self.nodes.get_mut(&id).unwrap();
         let mut log_changed = false;
-        let starting = node.emitted_records == 0;
+        let starting = node.emitted_record_count == 0;
         while let Some(effect) = node.ledger.as_mut().unwrap().poll_effect() {
             match effect {
                 LedgerEffect::Persist(record) => {
                     let bytes = encode_record(&record);
                     assert_eq!(postcard::from_bytes(&bytes).as_ref(), Ok(&record));
-                    self.trace.push(format!("{id}: {}", oracle::format_record(&record)));
+                    self.event_log.push(format!("{id}: {}", oracle::format_record(&record)));
                     log_changed |= !matches!(record, LedgerRecord::HardState(_));
                     if let LedgerRecord::Entries(e) = &record {
                         let first = e[0].index;
@@ -215,28 +217,28 @@ impl Cluster {
                             usize::from(first <= node.last_written_index);
                         node.last_written_index = e[e.len() - 1].index;
                     }
-                    node.emitted_records += 1;
-                    node.unsynced.push_back(bytes);
+                    node.emitted_record_count += 1;
+                    node.unsynced_records.push_back(bytes);
                 }
                 LedgerEffect::Send { to, message, needs_persist } => {
                     let bytes = postcard::to_stdvec(&message).unwrap();
                     assert_eq!(postcard::from_bytes(&bytes).as_ref(), Ok(&message));
                     let wait = needs_persist && !self.sends_before_sync;
-                    let needed = if wait { node.emitted_records } else { 0 };
+                    let needed = if wait { node.emitted_record_count } else { 0 };
                     let envelope = Envelope { from: id, to, message };
-                    if needed > node.synced_records {
+                    if needed > node.synced_record_count {
                         node.messages_awaiting_sync.push_back((needed, envelope));
                     } else {
-                        self.oracle.check_sent_vote(&envelope);
-                        self.in_flight.push(envelope);
+                        self.oracle.assert_one_vote_per_term(&envelope);
+                        self.in_flight_messages.push(envelope);
                     }
                 }
                 LedgerEffect::Commit { up_to } => {
-                    let leader_id = node.ledger.as_ref().unwrap();
+                    let ledger = node.ledger.as_ref().unwrap();
                     let from = node.applied.last_index().next();
                     let entries: Vec<Entry> =
-                        leader_id.entries_between(from, up_to).cloned().collect();
-                    assert_eq!(leader_id.commit_index().max(up_to), leader_id.commit_index());
+                        ledger.entries_between(from, up_to).cloned().collect();
+                    assert_eq!(ledger.commit_index().max(up_to), ledger.commit_index());
                     for e in &entries {
                         node.applied.apply(e);
                     }
@@ -245,27 +247,28 @@ impl Cluster {
                         up_to,
                         "{id}: all entries to apply are kept"
                     );
-                    self.trace.push(format!("{id}: commit {up_to}"));
-                    self.oracle.check_applied(id, &node.applied);
+                    self.event_log.push(format!("{id}: commit {up_to}"));
+                    self.oracle.assert_state_machine_safety(id, &node.applied);
                 }
                 LedgerEffect::InstallSnapshot(s) => {
                     self.oracle.snapshots_installed += usize::from(!starting);
                     node.applied = postcard::from_bytes(&s.state).unwrap();
                     assert_eq!(node.applied.last_index(), s.last_index);
-                    self.trace.push(format!("{id}: install snapshot {}", s.last_index));
-                    self.oracle.check_applied(id, &node.applied);
+                    self.event_log.push(format!("{id}: install snapshot {}", s.last_index));
+                    self.oracle.assert_state_machine_safety(id, &node.applied);
                 }
                 LedgerEffect::BecameLeader { raft_term } => {
-                    self.trace.push(format!("{id}: LEADS Raft term {raft_term}"));
-                    self.oracle.check_new_leader(id, node.ledger.as_ref().unwrap());
+                    self.event_log.push(format!("{id}: LEADS Raft term {raft_term}"));
+                    self.oracle.assert_new_leader_is_safe(id, node.ledger.as_ref().unwrap());
                 }
                 LedgerEffect::BecameFollower { leader, raft_term } => {
                     let leader_name =
                         leader.map_or("nobody".to_owned(), |leader_id| leader_id.to_string());
-                    self.trace.push(format!("{id}: follows {leader_name} Raft term {raft_term}"));
+                    self.event_log
+                        .push(format!("{id}: follows {leader_name} Raft term {raft_term}"));
                 }
                 LedgerEffect::ReadReady { context, index } => {
-                    self.trace.push(format!("{id}: read {context} at {index}"));
+                    self.event_log.push(format!("{id}: read {context} at {index}"));
                     let committed_at_start =
                         node.pending_reads.remove(&context).expect("a read was asked");
                     assert!(
@@ -275,47 +278,49 @@ impl Cluster {
                     node.completed_reads.push(context);
                 }
                 LedgerEffect::ReadFailed { context } => {
-                    self.trace.push(format!("{id}: read {context} failed"));
+                    self.event_log.push(format!("{id}: read {context} failed"));
                     node.pending_reads.remove(&context).expect("a read was asked");
                 }
                 LedgerEffect::Alarm(alarm) => panic!("alarm between working members: {alarm}"),
             }
         }
-        self.oracle.check_invariants(id, log_changed, &self.nodes);
+        self.oracle.assert_invariants_after_event(id, log_changed, &self.nodes);
     }
 
     /// Makes up to `records` records durable, oldest first, and sends the messages that waited for
     /// them.
-    pub(crate) fn sync(&mut self, id: MemberId, records: usize) {
+    pub(crate) fn sync_journal(&mut self, id: MemberId, records: usize) {
         if !self.is_up(id) {
             return;
         }
         let node = self.nodes.get_mut(&id).unwrap();
-        let count = records.min(node.unsynced.len());
-        node.journal.extend(node.unsynced.drain(..count));
-        node.synced_records += count as u64;
-        let synced = node.synced_records;
+        let count = records.min(node.unsynced_records.len());
+        node.synced_journal.extend(node.unsynced_records.drain(..count));
+        node.synced_record_count += count as u64;
+        let synced = node.synced_record_count;
         while let Some((_, envelope)) =
             node.messages_awaiting_sync.pop_front_if(|(needed, _)| *needed <= synced)
         {
-            self.oracle.check_sent_vote(&envelope);
-            self.in_flight.push(envelope);
+            self.oracle.assert_one_vote_per_term(&envelope);
+            self.in_flight_messages.push(envelope);
         }
         self.with_ledger(id, |ledger, now| ledger.on_persisted(now, synced));
     }
 
-    pub(crate) fn sync_all(&mut self) {
+    pub(crate) fn sync_all_journals(&mut self) {
         for id in self.member_ids() {
-            self.sync(id, usize::MAX);
+            self.sync_journal(id, usize::MAX);
         }
     }
 
-    /// Rewrites the journal from the ledger's durable state.
-    pub(crate) fn checkpoint(&mut self, id: MemberId) {
-        self.sync(id, usize::MAX);
+    /// Syncs the journal, and then replaces it with the records that describe the ledger's present
+    /// durable state, as the checkpoint of a real store does.
+    pub(crate) fn rewrite_journal(&mut self, id: MemberId) {
+        self.sync_journal(id, usize::MAX);
         let node = self.nodes.get_mut(&id).unwrap();
         if let Some(ledger) = &node.ledger {
-            node.journal = ledger.durable_state().to_records().iter().map(encode_record).collect();
+            node.synced_journal =
+                ledger.checkpoint_state().to_records().iter().map(encode_record).collect();
         }
     }
 
@@ -323,24 +328,26 @@ impl Cluster {
         self.nodes.keys().copied().collect()
     }
 
-    /// Delivers `in_flight[index]`, or drops it if the link is cut or the receiver is down.
-    pub(crate) fn deliver(&mut self, index: usize) {
-        let Envelope { from, to, message } = self.in_flight.remove(index);
+    /// Delivers `in_flight_messages[index]`, or drops it if the link is cut or the receiver is
+    /// down.
+    pub(crate) fn deliver_message(&mut self, index: usize) {
+        let Envelope { from, to, message } = self.in_flight_messages.remove(index);
         if self.cut_links.contains(&(from, to)) || !self.is_up(to) {
             return;
         }
-        self.trace.push(format!("{from} -> {to} {message}"));
+        self.event_log.push(format!("{from} -> {to} {message}"));
         self.with_ledger(to, |ledger, now| ledger.receive(now, from, message));
     }
 
-    /// Syncs and delivers until nothing is left to deliver.
-    pub(crate) fn settle(&mut self) {
+    /// Syncs all journals before each delivery, because messages may be waiting for a sync. The
+    /// clock does not advance.
+    pub(crate) fn deliver_until_idle(&mut self) {
         for _ in 0..100_000 {
-            self.sync_all();
-            if self.in_flight.is_empty() {
+            self.sync_all_journals();
+            if self.in_flight_messages.is_empty() {
                 return;
             }
-            self.deliver(0);
+            self.deliver_message(0);
         }
         panic!("the network does not come to rest");
     }
@@ -355,12 +362,12 @@ impl Cluster {
         self.cut_links.insert((from, to));
     }
 
-    pub(crate) fn heal(&mut self) {
+    pub(crate) fn restore_all_links(&mut self) {
         self.cut_links.clear();
     }
 
     /// Advances the clock and ticks each member whose deadline has passed.
-    pub(crate) fn advance(&mut self, by: Duration) {
+    pub(crate) fn advance_clock(&mut self, by: Duration) {
         self.now = self.now + by;
         for id in self.member_ids() {
             self.tick_if_due(id);
@@ -378,14 +385,14 @@ impl Cluster {
     pub(crate) fn run_for(&mut self, total: Duration) {
         let end = self.now + total;
         while self.now < end {
-            self.settle();
-            self.advance(Duration::from_millis(5).min(end - self.now));
+            self.deliver_until_idle();
+            self.advance_clock(Duration::from_millis(5).min(end - self.now));
         }
-        self.settle();
+        self.deliver_until_idle();
     }
 
     /// Proposes a unique operation, so that the oracle can tell entries apart.
-    pub(crate) fn propose(&mut self, id: MemberId) -> Option<LogIndex> {
+    pub(crate) fn propose_unique_op(&mut self, id: MemberId) -> Option<LogIndex> {
         self.proposal_count += 1;
         let (n, wall) = (self.proposal_count, self.now.as_nanos() / 1_000_000);
         let ops = vec![Op::CloseSession { session: SessionId(n) }];
@@ -422,14 +429,14 @@ impl Cluster {
         let index = result.expect("it is up").map_err(|e| e.to_string())?;
         for m in members {
             if !self.nodes.contains_key(&m) {
-                self.add_store(m, Vec::new());
-                self.start(m);
+                self.add_stopped_member(m, Vec::new());
+                self.start_member(m);
             }
         }
         Ok(index)
     }
 
-    pub(crate) fn compact(&mut self, id: MemberId) {
+    pub(crate) fn compact_log(&mut self, id: MemberId) {
         let Some(node) = self.nodes.get(&id) else { return };
         let (up_to, state) =
             (node.applied.last_index(), postcard::to_stdvec(&node.applied).unwrap());

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::configuration::{Configuration, FoundingConfiguration, MemberInfo, Role};
-use tierce_ticket::durable::StoreAge;
+use tierce_ticket::durable::StoreProgress;
 use tierce_ticket::entry::{FenceTarget, FenceVote, Proof};
 use tierce_ticket::ids::{
     ClusterId, ConfigIndex, Generation, LogIndex, MemberId, RenewalSeq, RequestId, SessionId,
@@ -22,7 +22,7 @@ pub(crate) fn wrap_in_envelope(message: Message) -> Envelope {
     Envelope {
         cluster: ClusterId([0xC1; 16]),
         from: MemberId(2),
-        age: StoreAge { open_count: 3, record_count: 77 },
+        age: StoreProgress { open_count: 3, record_count: 77 },
         message,
     }
 }
@@ -51,7 +51,7 @@ pub(crate) fn sample_messages() -> Vec<Message> {
     let (session, tickets) = (SessionId(300), vec![(TicketId(9), Term(44))]);
     let statements = vec![signed(Statement::Release { session, tickets })];
     vec![
-        Message::Founding(sample_founding()),
+        Message::Founding(sample_founding_configuration()),
         Message::Renew(RenewRequest { session: SessionId(300), seq: RenewalSeq(7) }),
         sample_renew_response(),
         Message::RenewResponse(RenewResponse {
@@ -70,7 +70,7 @@ pub(crate) fn sample_messages() -> Vec<Message> {
         },
         Message::CommandResult {
             request: RequestId(4),
-            outcome: Outcome::Done { index: LogIndex(12), term: Some(Term(12)) },
+            outcome: CommandOutcome::Done { index: LogIndex(12), term: Some(Term(12)) },
         },
         Message::Key(PublicKey([5; 32])),
         Message::Signed(signed(Statement::ConfirmDown { session, proof: Proof::Fenced })),
@@ -81,7 +81,7 @@ pub(crate) fn sample_messages() -> Vec<Message> {
     ]
 }
 
-pub(crate) fn sample_founding() -> FoundingConfiguration {
+pub(crate) fn sample_founding_configuration() -> FoundingConfiguration {
     let name = "paris".parse().expect("a name");
     let info = MemberInfo { name, role: Role::Site, store: StoreId([1; 16]), addresses: vec![] };
     let configuration = Configuration {

@@ -1,4 +1,5 @@
-//! Sends signed requests. The HTTP client blocks, so each request runs on a thread of its own.
+//! Sends signed requests to the Route 53 API. The HTTP client blocks, so each request runs on
+//! Tokio's pool of blocking threads.
 
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::path::Path;
@@ -11,11 +12,11 @@ use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
 use super::sign::{self, ApiRequest};
 use super::xml::{self, ApiResponse};
-use crate::error::{DnsError, Peer};
+use crate::error::{DnsEndpoint, DnsError};
 use crate::hosted_zone::{AccessKey, Credentials, HostedZone};
 use crate::limits::{
-    API_CREDENTIALS_TTL, API_TIMEOUT, INITIAL_THROTTLE_DELAY, MAX_API_RESPONSE_BYTES,
-    MAX_THROTTLE_DELAY, METADATA_TIMEOUT,
+    AWS_KEY_CACHE_TTL, EC2_METADATA_TIMEOUT, INITIAL_THROTTLE_DELAY, MAX_ROUTE53_RESPONSE_BYTES,
+    MAX_THROTTLE_DELAY, ROUTE53_REQUEST_TIMEOUT,
 };
 use crate::transport::ExchangeError;
 
@@ -80,7 +81,7 @@ impl ApiClient {
         let cached = self
             .cached_client
             .take()
-            .filter(|client| client.created_at.elapsed() < API_CREDENTIALS_TTL);
+            .filter(|client| client.created_at.elapsed() < AWS_KEY_CACHE_TTL);
         let zone = self.zone.clone();
         // The thread may outlive this call. A batch that arrives late is harmless, because every
         // batch is conditional.
@@ -105,12 +106,13 @@ impl SigningClient {
         let api_config = base_config()
             .tls_config(tls.root_certs(load_root_certs(zone)?).build())
             .https_only(true);
-        let api_config = api_config.http_status_as_error(false).timeout_global(Some(API_TIMEOUT));
+        let api_config =
+            api_config.http_status_as_error(false).timeout_global(Some(ROUTE53_REQUEST_TIMEOUT));
         let key = match &zone.credentials {
             Credentials::Key(key) => key.clone(),
             Credentials::InstanceRole(url) => {
                 let agent =
-                    base_config().timeout_global(Some(METADATA_TIMEOUT)).build().new_agent();
+                    base_config().timeout_global(Some(EC2_METADATA_TIMEOUT)).build().new_agent();
                 fetch_instance_role_key(&agent, url).map_err(|reason| {
                     DnsError::NoInstanceCredentials { reason: reason.to_string() }
                 })?
@@ -139,7 +141,10 @@ impl SigningClient {
             }
             Err(error) => {
                 let reason = format!("{}: {error}", zone.endpoint_host());
-                Err(ExchangeError::Failed(DnsError::Unreachable { server: Peer::Route53, reason }))
+                Err(ExchangeError::Failed(DnsError::Unreachable {
+                    server: DnsEndpoint::Route53,
+                    reason,
+                }))
             }
         }
     }
@@ -162,7 +167,7 @@ impl SigningClient {
                 .run(builder.header("content-type", "application/xml").body(body)?)?,
         };
         let body =
-            response.body_mut().with_config().limit(MAX_API_RESPONSE_BYTES).read_to_string()?;
+            response.body_mut().with_config().limit(MAX_ROUTE53_RESPONSE_BYTES).read_to_string()?;
         Ok((response.status().as_u16(), body))
     }
 }

@@ -17,15 +17,15 @@ use self::https::ApiClient;
 use self::sign::ApiRequest;
 use self::xml::{ApiResponse, RecordSet};
 use crate::error::DnsError;
-use crate::fence::{DnsTerm, FenceRecord, Nonce, SwapOutcome};
+use crate::fence::{CompareAndSwapOutcome, DnsTerm, FenceRecord, Nonce};
 use crate::hosted_zone::HostedZone;
-use crate::limits::MAX_API_RECORD_SETS;
+use crate::limits::ROUTE53_RECORD_SETS_PER_PAGE;
 use crate::propagation::ServedRecords;
-use crate::settings::{Settings, UpdateNames};
+use crate::settings::{Settings, ValidatedNames};
 use crate::transport::ExchangeError;
 
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct Route53Updater {
     api: ApiClient,
     /// The fence and address sets that the next batch deletes, and thereby requires to be
     /// unchanged.
@@ -36,33 +36,34 @@ pub(crate) struct Session {
     last_rejection: Option<DnsError>,
 }
 
-impl Session {
+impl Route53Updater {
     pub(crate) fn new(zone: HostedZone) -> Self {
         Self { api: ApiClient::new(zone), last_read_sets: Vec::new(), last_rejection: None }
     }
 
     pub(crate) async fn read_records(
         &mut self,
-        names: &UpdateNames,
+        names: &ValidatedNames,
         deadline: Instant,
     ) -> Result<ServedRecords, ExchangeError> {
         // Read the fence record before the addresses. If another site adds an address set that this
         // read misses, it also changes the fence record, which makes our batch fail.
-        let fence = self.fetch_record_set(&names.fence.to_ascii(), "TXT", deadline).await?;
+        let fence =
+            self.fetch_record_set(&names.fence_record_name.to_ascii(), "TXT", deadline).await?;
         let record =
             fence.as_ref().map(parse_fence_record).transpose().map_err(ExchangeError::Failed)?;
 
-        let name = names.name.to_ascii();
+        let name = names.service_name.to_ascii();
         let foreign_record_error = |description| {
             ExchangeError::Failed(DnsError::ConflictingRecord { name: name.clone(), description })
         };
-        let query = format!("maxitems={MAX_API_RECORD_SETS}&name={name}");
+        let query = format!("maxitems={ROUTE53_RECORD_SETS_PER_PAGE}&name={name}");
         let (mut sets, next_name) = self.list_record_sets(query, deadline).await?;
         sets.retain(|set| set.name == name && matches!(&*set.record_type, "A" | "AAAA" | "CNAME"));
         if sets.iter().any(|set| set.record_type == "CNAME") {
             return Err(foreign_record_error("a CNAME record"));
         }
-        if next_name.as_ref() == Some(&name) || sets.iter().any(|set| !set.is_simple) {
+        if next_name.as_ref() == Some(&name) || sets.iter().any(|set| !set.has_plain_values_only) {
             return Err(foreign_record_error("an alias, a routing policy or a health check"));
         }
         let addresses = sets.iter().flat_map(|set| &set.values).map(|value| value.parse());
@@ -82,10 +83,10 @@ impl Session {
     pub(crate) async fn compare_and_swap(
         &mut self,
         settings: &Settings,
-        names: &UpdateNames,
+        names: &ValidatedNames,
         fence: &FenceRecord,
         deadline: Instant,
-    ) -> Result<SwapOutcome, DnsError> {
+    ) -> Result<CompareAndSwapOutcome, DnsError> {
         match self.last_rejection.take() {
             Some(error) => Err(error),
             None => {
@@ -103,14 +104,15 @@ impl Session {
 
     /// Tests write permission with a batch that expects a fence record that never existed.
     ///
-    /// A writer with all permissions gets `SwapOutcome::RaceLost`. The batch creates only the sets
-    /// of the last read, so even an endpoint that ignores the condition changes nothing.
-    pub(crate) async fn probe_stale_update(
+    /// If the key may write, Route 53 rejects only the condition, and the outcome is `RaceLost`.
+    /// The batch creates only the sets of the last read, so even an endpoint that ignores the
+    /// condition changes nothing.
+    pub(crate) async fn send_stale_test_update(
         &mut self,
         settings: &Settings,
-        names: &UpdateNames,
+        names: &ValidatedNames,
         deadline: Instant,
-    ) -> Result<SwapOutcome, DnsError> {
+    ) -> Result<CompareAndSwapOutcome, DnsError> {
         let (site, nonce) = (settings.site.clone(), Nonce::random()?);
         let mut delete =
             desired_record_sets(settings, names, &FenceRecord { term: DnsTerm(0), site, nonce });
@@ -125,7 +127,7 @@ impl Session {
     /// `None` if the hosted zone has no SOA record for the configured zone.
     pub(crate) async fn query_negative_ttl(
         &mut self,
-        names: &UpdateNames,
+        names: &ValidatedNames,
         deadline: Instant,
     ) -> Result<Option<u32>, ExchangeError> {
         let soa = self.fetch_record_set(&names.zone.to_ascii(), "SOA", deadline).await?;
@@ -137,7 +139,7 @@ impl Session {
         &mut self,
         body: String,
         deadline: Instant,
-    ) -> Result<SwapOutcome, DnsError> {
+    ) -> Result<CompareAndSwapOutcome, DnsError> {
         let request = ApiRequest {
             method: "POST",
             path: self.rrset_path() + "/",
@@ -145,12 +147,12 @@ impl Session {
             body,
         };
         match self.api.send_with_retry(request, deadline).await {
-            Ok(ApiResponse::ChangeAccepted) => Ok(SwapOutcome::Written),
-            Ok(_) | Err(ExchangeError::ResponseLost) => Ok(SwapOutcome::ResponseLost),
+            Ok(ApiResponse::ChangeAccepted) => Ok(CompareAndSwapOutcome::Written),
+            Ok(_) | Err(ExchangeError::ResponseLost) => Ok(CompareAndSwapOutcome::ResponseLost),
             Err(ExchangeError::Failed(error)) => match &error {
                 DnsError::Route53 { code, .. } if code == "InvalidChangeBatch" => {
                     self.last_rejection = Some(error);
-                    Ok(SwapOutcome::RaceLost)
+                    Ok(CompareAndSwapOutcome::RaceLost)
                 }
                 _ => Err(error),
             },
@@ -180,7 +182,9 @@ impl Session {
         let request =
             ApiRequest { method: "GET", path: self.rrset_path(), query, body: String::new() };
         match self.api.send_with_retry(request, deadline).await? {
-            ApiResponse::RecordPage { sets, next_name } => Ok((sets, next_name)),
+            ApiResponse::RecordPage { sets, next_page_first_name: next_name } => {
+                Ok((sets, next_name))
+            }
             _ => Err(ExchangeError::ResponseLost),
         }
     }
@@ -192,7 +196,7 @@ impl Session {
 
 fn parse_fence_record(set: &RecordSet) -> Result<FenceRecord, DnsError> {
     let unreadable = |reason: String| DnsError::FenceUnreadable { name: set.name.clone(), reason };
-    let ([value], true) = (set.values.as_slice(), set.is_simple) else {
+    let ([value], true) = (set.values.as_slice(), set.has_plain_values_only) else {
         return Err(unreadable(
             "expected a single TXT value without alias or routing policy".into(),
         ));
@@ -202,7 +206,7 @@ fn parse_fence_record(set: &RecordSet) -> Result<FenceRecord, DnsError> {
 
 fn desired_record_sets(
     settings: &Settings,
-    names: &UpdateNames,
+    names: &ValidatedNames,
     fence: &FenceRecord,
 ) -> Vec<RecordSet> {
     let addresses: BTreeSet<_> = settings.addrs.iter().collect();
@@ -210,16 +214,16 @@ fn desired_record_sets(
         addresses.iter().filter(|ip| ip.is_ipv4() == is_ipv4).map(ToString::to_string).collect()
     };
     let sets = [
-        (&names.fence, "TXT", vec![format!("\"{fence}\"")]),
-        (&names.name, "A", addresses_of_family(true)),
-        (&names.name, "AAAA", addresses_of_family(false)),
+        (&names.fence_record_name, "TXT", vec![format!("\"{fence}\"")]),
+        (&names.service_name, "A", addresses_of_family(true)),
+        (&names.service_name, "AAAA", addresses_of_family(false)),
     ];
     let sets = sets.into_iter().map(|(name, record_type, values)| RecordSet {
         name: name.to_ascii(),
         record_type: record_type.into(),
         ttl: settings.ttl,
         values,
-        is_simple: true,
+        has_plain_values_only: true,
     });
     sets.filter(|set| !set.values.is_empty()).collect()
 }

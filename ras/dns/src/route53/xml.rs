@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use roxmltree::{Document, Node};
 
-use crate::limits::{MAX_API_ERROR_CHARS, MAX_API_XML_DEPTH};
+use crate::limits::{MAX_ROUTE53_ERROR_CHARS, MAX_ROUTE53_XML_DEPTH};
 
 /// Keeps the text that Route 53 returned, because a deletion must repeat it exactly.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,14 +14,14 @@ pub(super) struct RecordSet {
     pub(super) ttl: u32,
     pub(super) values: Vec<String>,
     /// False for an alias, and for a set with a routing policy or a health check.
-    pub(super) is_simple: bool,
+    pub(super) has_plain_values_only: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ApiResponse {
     RecordPage {
         sets: Vec<RecordSet>,
-        next_name: Option<String>,
+        next_page_first_name: Option<String>,
     },
     ChangeAccepted,
     /// The request had no effect.
@@ -75,7 +75,7 @@ pub(super) fn parse_response(status: u16, body: &str) -> Option<ApiResponse> {
             let next_name = descendant_text(root, "NextRecordName").map(str::to_owned);
             Some(ApiResponse::RecordPage {
                 sets: sets.map(parse_record_set).collect::<Option<_>>()?,
-                next_name,
+                next_page_first_name: next_name,
             })
         }
         (200, "ChangeResourceRecordSetsResponse") => {
@@ -99,7 +99,7 @@ fn is_within_depth_limit(body: &str) -> bool {
             Some(b'/') => depth = depth.saturating_sub(1),
             _ => depth += 1,
         }
-        depth <= MAX_API_XML_DEPTH
+        depth <= MAX_ROUTE53_XML_DEPTH
     })
 }
 
@@ -113,7 +113,7 @@ fn parse_record_set(node: Node<'_, '_>) -> Option<RecordSet> {
         values: descendants_named(node, "Value")
             .map(|v| v.text().unwrap_or_default().to_owned())
             .collect(),
-        is_simple,
+        has_plain_values_only: is_simple,
     })
 }
 
@@ -131,7 +131,11 @@ fn descendant_text<'a>(node: Node<'a, '_>, name: &'static str) -> Option<&'a str
 /// Truncates remote text and drops control characters. Semicolons are replaced, because they
 /// separate the parts of our error messages.
 fn sanitize_message(text: &str) -> String {
-    text.replace(';', ",").chars().filter(|c| !c.is_control()).take(MAX_API_ERROR_CHARS).collect()
+    text.replace(';', ",")
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(MAX_ROUTE53_ERROR_CHARS)
+        .collect()
 }
 
 #[cfg(test)]

@@ -36,12 +36,12 @@ pub(crate) fn unsigned_update(server: SocketAddr, site: usize, term: u64) -> Fen
         term: DnsTerm(term),
         site: site_name(site),
         nonce: Nonce::random().unwrap(),
-        tsig: None,
+        tsig_key: None,
     }
 }
 
 pub(crate) fn with_tsig_key(mut update: FencedUpdate, key: &TsigKey) -> FencedUpdate {
-    update.tsig = Some(key.clone());
+    update.tsig_key = Some(key.clone());
     update
 }
 

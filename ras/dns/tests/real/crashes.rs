@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-use super::servers::{NameServer, ServerKind};
+use super::servers::{NameServerProcess, ServerKind};
 use crate::common::{query_addresses, query_fence, site_address, test_deadline};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,7 +84,7 @@ async fn update_completes_after_bind_is_killed_midway() {
     for (crash_point, read_back) in
         [(CrashPoint::AfterUpdate, true), (CrashPoint::BeforeUpdate, false)]
     {
-        let Some(mut bind) = NameServer::start(ServerKind::Bind).await else { return };
+        let Some(mut bind) = NameServerProcess::start(ServerKind::Bind).await else { return };
         bind.signed_update(1, 4).apply(test_deadline()).await.unwrap();
         let (relay_addr, crash_point_reached) = spawn_relay(bind.addr, crash_point).await;
         let mut update = bind.signed_update(0, 5);
@@ -104,9 +104,9 @@ async fn update_completes_after_bind_is_killed_midway() {
 #[tokio::test]
 async fn prepared_write_reconnects_after_server_restart() {
     for kind in ServerKind::ALL {
-        let Some(mut server) = NameServer::start(kind).await else { continue };
+        let Some(mut server) = NameServerProcess::start(kind).await else { continue };
         let mut prepared = PreparedUpdate::new(server.site_settings(0)).unwrap();
-        assert_eq!(prepared.connect(test_deadline()).await.unwrap(), None);
+        assert_eq!(prepared.connect_and_read_fence(test_deadline()).await.unwrap(), None);
         server.kill();
         server.spawn_and_wait().await;
         prepared.write(DnsTerm(1), test_deadline()).await.unwrap();

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use tierce_dns::{DnsTerm, PreparedUpdate};
 
-use super::servers::{NameServer, ServerKind, TSIG_SECRET};
+use super::servers::{NameServerProcess, ServerKind, TSIG_SECRET};
 use crate::common::{query_fence, test_deadline};
 
-const ROUNDS: u64 = 25;
+const SAMPLES_PER_METHOD: u64 = 25;
 
 fn median(mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
@@ -17,7 +17,7 @@ fn median(mut times: Vec<Duration>) -> Duration {
 }
 
 /// The baseline: an update as a script would send it, without reading the fence first.
-fn time_nsupdate(server: &NameServer, term: u64) -> Duration {
+fn time_nsupdate(server: &NameServerProcess, term: u64) -> Duration {
     let script = format!(
         "server 127.0.0.1 {}\nzone demo.test\nprereq yxrrset _ticket.www.demo.test TXT\n\
          update delete _ticket.www.demo.test TXT\n\
@@ -39,17 +39,17 @@ fn time_nsupdate(server: &NameServer, term: u64) -> Duration {
 
 #[tokio::test]
 async fn prepared_write_is_faster_than_nsupdate() {
-    let Some(server) = NameServer::start(ServerKind::Bind).await else { return };
+    let Some(server) = NameServerProcess::start(ServerKind::Bind).await else { return };
     let (mut prepared_latency, mut cold_latency, mut script_latency) =
         (Vec::new(), Vec::new(), Vec::new());
     server.signed_update(0, 1).apply(test_deadline()).await.unwrap();
-    for term in 2..2 + ROUNDS * 3 {
+    for term in 2..2 + SAMPLES_PER_METHOD * 3 {
         // A real grant finds the server idle. Back-to-back updates would be unrealistically fast.
         tokio::time::sleep(Duration::from_millis(20)).await;
         match term % 3 {
             0 => {
                 let mut prepared = PreparedUpdate::new(server.site_settings(0)).unwrap();
-                prepared.connect(test_deadline()).await.unwrap();
+                prepared.connect_and_read_fence(test_deadline()).await.unwrap();
                 let started_at = Instant::now();
                 let applied = prepared.write(DnsTerm(term), test_deadline()).await.unwrap();
                 prepared_latency.push(started_at.elapsed());
@@ -67,8 +67,8 @@ async fn prepared_write_is_faster_than_nsupdate() {
     let (prepared_latency, cold_latency, script_latency) =
         (median(prepared_latency), median(cold_latency), median(script_latency));
     println!(
-        "medians of {ROUNDS}: prepared {prepared_latency:?}, unprepared {cold_latency:?}, nsupdate \
-         {script_latency:?}"
+        "medians of {SAMPLES_PER_METHOD}: prepared {prepared_latency:?}, unprepared \
+         {cold_latency:?}, nsupdate {script_latency:?}"
     );
     assert!(
         prepared_latency < script_latency,

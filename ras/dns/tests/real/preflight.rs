@@ -2,10 +2,10 @@
 
 use tierce_dns::{RecordType, Severity, preflight, query};
 
-use super::servers::{NameServer, ServerKind};
+use super::servers::{NameServerProcess, ServerKind};
 use crate::common::{dns_name, test_deadline};
 
-async fn snapshot_records(server: &NameServer) -> Vec<String> {
+async fn snapshot_records(server: &NameServerProcess) -> Vec<String> {
     let mut records = Vec::new();
     for (owner, kind) in [
         ("demo.test.", RecordType::SOA),
@@ -22,7 +22,7 @@ async fn snapshot_records(server: &NameServer) -> Vec<String> {
 #[tokio::test]
 async fn valid_settings_pass_all_checks_without_changing_zone() {
     for kind in ServerKind::ALL {
-        let Some(server) = NameServer::start(kind).await else { continue };
+        let Some(server) = NameServerProcess::start(kind).await else { continue };
         for written in [false, true] {
             if written {
                 server.signed_update(0, 7).apply(test_deadline()).await.unwrap();
@@ -43,7 +43,7 @@ async fn valid_settings_pass_all_checks_without_changing_zone() {
 
 #[tokio::test]
 async fn long_ttl_and_negative_ttl_are_reported_in_seconds() {
-    let Some(server) = NameServer::start(ServerKind::Bind).await else { return };
+    let Some(server) = NameServerProcess::start(ServerKind::Bind).await else { return };
     let mut settings = server.site_settings(0);
     settings.ttl = 300;
     let findings = preflight(&settings, test_deadline()).await;

@@ -10,11 +10,11 @@ use std::time::Instant;
 use tierce_dns::TsigKey;
 use tierce_servers::dns::EmbeddedNameServer;
 
-use super::servers::{NameServer, ServerKind, site_key};
+use super::servers::{NameServerProcess, ServerKind, authorized_tsig_key};
 use crate::common::{dns_name, query_addresses, race_four_sites};
 
 /// Returns the number of rounds in which a newer term replaced an older one.
-async fn run_races(server: SocketAddr, key: &TsigKey, rounds: u64) -> u64 {
+async fn race_and_count_overwrites(server: SocketAddr, key: &TsigKey, rounds: u64) -> u64 {
     let mut overtaken = 0;
     for round in 0..rounds {
         let base = 1 + round * 4;
@@ -29,9 +29,9 @@ async fn run_races(server: SocketAddr, key: &TsigKey, rounds: u64) -> u64 {
 }
 
 async fn start_server_and_race(kind: ServerKind, rounds: u64) {
-    let Some(server) = NameServer::start(kind).await else { return };
+    let Some(server) = NameServerProcess::start(kind).await else { return };
     let started_at = Instant::now();
-    let overtaken = run_races(server.addr, &site_key(), rounds).await;
+    let overtaken = race_and_count_overwrites(server.addr, &authorized_tsig_key(), rounds).await;
     let elapsed = started_at.elapsed();
     println!("{kind:?}: {rounds} races, 0 double winners, {overtaken} overtaken, {elapsed:.1?}");
     assert!(overtaken > 0, "no newer term ever replaced an older one within a round");
@@ -60,21 +60,25 @@ async fn soak_races_have_one_winner_per_term_on_all_servers() {
         start_server_and_race(kind, rounds).await;
     }
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let name_server =
-        EmbeddedNameServer::bind_with_tsig(any, &dns_name("demo.test."), &[], site_key())
-            .await
-            .unwrap();
+    let name_server = EmbeddedNameServer::bind_with_tsig(
+        any,
+        &dns_name("demo.test."),
+        &[],
+        authorized_tsig_key(),
+    )
+    .await
+    .unwrap();
     let server = name_server.local_addr();
     tokio::spawn(name_server.serve(std::future::pending()));
     let started_at = Instant::now();
-    let overtaken = run_races(server, &site_key(), rounds).await;
+    let overtaken = race_and_count_overwrites(server, &authorized_tsig_key(), rounds).await;
     let elapsed = started_at.elapsed();
     println!("embedded: {rounds} races, 0 double winners, {overtaken} overtaken, {elapsed:.1?}");
 }
 
 #[tokio::test]
 async fn dig_returns_written_records() {
-    let Some(server) = NameServer::start(ServerKind::Bind).await else { return };
+    let Some(server) = NameServerProcess::start(ServerKind::Bind).await else { return };
     server.signed_update(0, 800).apply(crate::common::test_deadline()).await.unwrap();
     let dig = Command::new("dig")
         .args(["+short", "+tries=1", "-p", &server.addr.port().to_string(), "@127.0.0.1"])

@@ -9,7 +9,8 @@ use tierce_dns::{DnsError, DnsTerm, PreparedUpdate, TsigKey};
 use tokio::time::Instant;
 
 use super::servers::{
-    NameServer, ServerKind, ServerOptions, TSIG_SECRET, free_socket_addr, settings_from_update,
+    NameServerProcess, ServerKind, ServerOptions, TSIG_SECRET, free_socket_addr,
+    settings_from_update,
 };
 use crate::common::{
     dns_name, query_addresses, site_address, site_name, test_deadline, unsigned_update,
@@ -25,7 +26,7 @@ async fn expect_update_error(server: SocketAddr, key: Option<&TsigKey>) -> DnsEr
 #[tokio::test]
 async fn wrong_key_and_unauthorized_key_give_distinct_errors() {
     for kind in ServerKind::ALL {
-        let Some(server) = NameServer::start(kind).await else { continue };
+        let Some(server) = NameServerProcess::start(kind).await else { continue };
         let server = server.addr;
         // PowerDNS responds identically to a wrong secret and to an unknown key.
         let faults = match kind {
@@ -59,7 +60,7 @@ async fn wrong_key_and_unauthorized_key_give_distinct_errors() {
 #[tokio::test]
 async fn missing_zone_and_forbidden_name_give_distinct_errors() {
     for kind in ServerKind::ALL {
-        let Some(server) = NameServer::start(kind).await else { continue };
+        let Some(server) = NameServerProcess::start(kind).await else { continue };
         let mut update = server.signed_update(0, 1);
         update.zone = dns_name("other.test.");
         update.name = dns_name("www.other.test.");
@@ -90,7 +91,7 @@ async fn missing_zone_and_forbidden_name_give_distinct_errors() {
 #[tokio::test]
 async fn signed_updates_apply_and_stale_term_is_refused() {
     for kind in ServerKind::ALL {
-        let Some(server) = NameServer::start(kind).await else { continue };
+        let Some(server) = NameServerProcess::start(kind).await else { continue };
         server.signed_update(0, 1).apply(test_deadline()).await.unwrap();
         server.signed_update(1, 2).apply(test_deadline()).await.unwrap();
         let stale = server.signed_update(0, 1).apply(test_deadline()).await;
@@ -102,7 +103,9 @@ async fn signed_updates_apply_and_stale_term_is_refused() {
 #[tokio::test]
 async fn clock_skew_of_one_hour_is_reported() {
     let options = ServerOptions { clock_offset_secs: Some(-3_600), ..ServerOptions::default() };
-    let Some(server) = NameServer::start_with(ServerKind::Knot, options).await else { return };
+    let Some(server) = NameServerProcess::start_with(ServerKind::Knot, options).await else {
+        return;
+    };
     let error = server.signed_update(0, 1).apply(test_deadline()).await.unwrap_err();
     let fault = TsigFault::ClockSkew;
     assert_eq!(error, DnsError::SignatureRejected { server: server.addr, fault });
@@ -110,7 +113,7 @@ async fn clock_skew_of_one_hour_is_reported() {
     let findings = tierce_dns::preflight(&server.site_settings(0), test_deadline()).await;
     let finding = findings.last().unwrap();
     assert_eq!(finding.check_name, "clock");
-    // The refusal carries the server's time, so the skew is known: 3,600 s or one second less.
+    // The refusal carries the server's time, so the preflight can report the skew of about 3,600 s.
     assert!(
         finding.message.contains(" s behind this one") && finding.message.contains(" 3"),
         "{finding:?}"
@@ -128,7 +131,7 @@ async fn refused_connection_and_silent_server_give_distinct_errors() {
     let mut prepared =
         PreparedUpdate::new(settings_from_update(unsigned_update(server, 0, 1))).unwrap();
     let started_at = Instant::now();
-    let outcome = prepared.connect(started_at + Duration::from_millis(300)).await;
+    let outcome = prepared.connect_and_read_fence(started_at + Duration::from_millis(300)).await;
     assert_eq!(outcome, Err(DnsError::NoResponse { server: server.into() }));
     assert!(started_at.elapsed() < Duration::from_secs(5));
 }

@@ -6,23 +6,25 @@ use std::time::Duration;
 use tierce_dns::{DnsError, DnsTerm, PreparedUpdate, Severity, preflight, verify_propagation};
 use tokio::time::Instant;
 
-use super::servers::{NameServer, ServerKind, ServerOptions, free_socket_addr};
+use super::servers::{NameServerProcess, ServerKind, ServerOptions, free_socket_addr};
 use crate::common::test_deadline;
 
 /// Starts two BIND servers. The secondary has a different IP address, as in production.
-async fn start_primary_and_secondary(sends_notify: bool) -> Option<(NameServer, NameServer)> {
+async fn start_primary_and_secondary(
+    sends_notify: bool,
+) -> Option<(NameServerProcess, NameServerProcess)> {
     let secondary_addr = free_socket_addr(Ipv6Addr::LOCALHOST);
     let options = ServerOptions {
         notify_target: sends_notify.then_some(secondary_addr),
         ..ServerOptions::default()
     };
-    let primary = NameServer::start_with(ServerKind::Bind, options).await?;
+    let primary = NameServerProcess::start_with(ServerKind::Bind, options).await?;
     let options = ServerOptions {
         listen_addr: Some(secondary_addr),
         primary: Some(primary.addr),
         ..ServerOptions::default()
     };
-    let secondary = NameServer::start_with(ServerKind::Bind, options).await?;
+    let secondary = NameServerProcess::start_with(ServerKind::Bind, options).await?;
     Some((primary, secondary))
 }
 
@@ -80,7 +82,10 @@ async fn secondary_without_notify_is_reported_as_behind() {
             .await;
     let server = secondary.addr;
     let serves = "no fence, no address".to_owned();
-    assert_eq!(observations[0].outcome, Err(DnsError::ServerLagging { server, served: serves }));
+    assert_eq!(
+        observations[0].outcome,
+        Err(DnsError::ServerLagging { server, served_records: serves })
+    );
     let findings = preflight(&settings, test_deadline()).await;
     let last = findings.last().unwrap();
     assert_eq!((last.check_name, last.severity), ("authority", Severity::Warning), "{findings:#?}");

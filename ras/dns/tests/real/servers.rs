@@ -46,7 +46,7 @@ pub(crate) struct ServerOptions {
     pub(crate) clock_offset_secs: Option<i64>,
 }
 
-pub(crate) struct NameServer {
+pub(crate) struct NameServerProcess {
     pub(crate) addr: SocketAddr,
     kind: ServerKind,
     dir: tempfile::TempDir,
@@ -54,13 +54,13 @@ pub(crate) struct NameServer {
     child: Option<Child>,
 }
 
-impl Drop for NameServer {
+impl Drop for NameServerProcess {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
-impl NameServer {
+impl NameServerProcess {
     /// Starts a standalone primary. Returns `None` if the server is not installed and the test may
     /// be skipped.
     pub(crate) async fn start(kind: ServerKind) -> Option<Self> {
@@ -99,7 +99,7 @@ impl NameServer {
             ServerKind::PowerDns => command.arg(format!("--config-dir={}", dir.display())),
         };
         if let Some(clock) = &self.clock {
-            command.envs(clock.environment());
+            command.envs(clock.faketime_env_vars());
         }
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.child = Some(command.spawn().unwrap());
@@ -126,7 +126,7 @@ impl NameServer {
     }
 
     pub(crate) fn signed_update(&self, site: usize, term: u64) -> FencedUpdate {
-        with_tsig_key(unsigned_update(self.addr, site, term), &site_key())
+        with_tsig_key(unsigned_update(self.addr, site, term), &authorized_tsig_key())
     }
 
     pub(crate) fn site_settings(&self, site: usize) -> Settings {
@@ -134,13 +134,13 @@ impl NameServer {
     }
 }
 
-pub(crate) fn site_key() -> TsigKey {
+pub(crate) fn authorized_tsig_key() -> TsigKey {
     TsigKey::from_base64("site.", TSIG_SECRET).unwrap()
 }
 
 pub(crate) fn settings_from_update(update: FencedUpdate) -> Settings {
     Settings {
-        primary: Primary::server(update.server, update.tsig),
+        primary: Primary::server(update.server, update.tsig_key),
         verify_servers: Vec::new(),
         zone: update.zone,
         name: update.name,

@@ -17,34 +17,34 @@ use super::{
     Gate, GateError, TrafficScope, errno_mapper, table_error_from_errno, table_supports_address,
 };
 use crate::clock::Deadline;
-use crate::intent::{Intent, IntentStore};
+use crate::intent::{AddressIntent, IntentStore};
 use crate::limits::{MAX_ELEMENTS_PER_MESSAGE, MAX_REPAIR_ATTEMPTS, MIN_LEASE};
 use crate::ruleset::{
-    TableFamily, build_generation_request, guarded_set_name, open_set_name, parse_generation,
-    refused_set_name,
+    TableFamily, build_generation_request, guarded_set_name, open_set_name,
+    parse_ruleset_generation, refused_set_name,
 };
 
-/// Keeps the gate of this network namespace in step with one directory of intents.
+/// Restores the gate of this network namespace to the state recorded in an `IntentStore`.
 #[derive(Debug)]
-pub struct Repairer {
-    intents: IntentStore,
+pub struct GateRepairer {
+    intent_store: IntentStore,
     gate: Option<Gate>,
-    /// The state just before the last successful repair. While the state equals it, `repair` skips
-    /// the inspection of the tables.
-    last_verified: Option<RepairSnapshot>,
+    /// Read just before the last successful repair. As long as the current inputs are the same,
+    /// `repair` does not inspect the tables.
+    last_repair_inputs: Option<RepairInputs>,
 }
 
-/// The inputs of a repair. Another repair is needed only after one of them has changed.
+/// Another repair is needed only after one of these values has changed.
 #[derive(Debug, PartialEq, Eq)]
-struct RepairSnapshot {
+struct RepairInputs {
     ruleset_generation: u32,
-    intents: BTreeMap<IpAddr, Intent>,
+    intents: BTreeMap<IpAddr, AddressIntent>,
 }
 
-impl Repairer {
-    /// The netlink socket is not opened until a repair finds an intent.
+impl GateRepairer {
+    /// Does not open the netlink socket. `repair` opens it once the store lists a guarded address.
     pub fn new(intents: IntentStore) -> Self {
-        Self { intents, gate: None, last_verified: None }
+        Self { intent_store: intents, gate: None, last_repair_inputs: None }
     }
 
     /// Restores missing tables, rules and elements. It costs one request if nothing has changed.
@@ -54,21 +54,22 @@ impl Repairer {
     /// Fails if a netlink request fails, or if the ruleset changes concurrently during every
     /// attempt.
     pub fn repair(&mut self) -> Result<(), GateError> {
-        let intents = self.intents.read_all();
+        let intents = self.intent_store.read_all();
         if intents.is_empty() {
             return Ok(());
         }
         let gate = match &mut self.gate {
             Some(gate) => gate,
-            none => {
-                none.insert(Gate::connect(TrafficScope::default(), Some(self.intents.clone()))?)
-            }
+            none => none.insert(Gate::connect_netlink(
+                TrafficScope::default(),
+                Some(self.intent_store.clone()),
+            )?),
         };
         let current =
-            Some(RepairSnapshot { ruleset_generation: gate.read_ruleset_generation()?, intents });
-        if current != self.last_verified {
+            Some(RepairInputs { ruleset_generation: gate.read_ruleset_generation()?, intents });
+        if current != self.last_repair_inputs {
             gate.repair()?;
-            self.last_verified = current;
+            self.last_repair_inputs = current;
         }
         Ok(())
     }
@@ -84,7 +85,7 @@ struct TableDamage {
 
 impl Gate {
     pub(super) fn repair(&mut self) -> Result<(), GateError> {
-        let Some(intents) = self.intents.clone() else { return Err(GateError::TableMissing) };
+        let Some(intents) = self.intent_store.clone() else { return Err(GateError::TableMissing) };
         let mut repaired = self.repair_table(TableFamily::Inet, &intents)?;
         if self.gates_arp {
             match self.repair_table(TableFamily::Arp, &intents) {
@@ -180,9 +181,9 @@ impl Gate {
     pub(super) fn update_intents(
         &self,
         addresses: &[IpAddr],
-        change: impl Fn(&mut Intent),
+        change: impl Fn(&mut AddressIntent),
     ) -> bool {
-        let Some(intents) = &self.intents else { return false };
+        let Some(intents) = &self.intent_store else { return false };
         addresses.iter().filter(|address| intents.update(**address, &change)).count() > 0
     }
 
@@ -200,13 +201,14 @@ impl Gate {
     /// Increments the kernel's transaction counter for the ruleset. This aborts all repairs in
     /// progress, so that they read the intents again.
     pub(super) fn advance_ruleset_generation(&mut self) -> Result<(), GateError> {
-        self.commit_batch("shut", crate::ruleset::bump_generation)
+        self.commit_batch("shut", crate::ruleset::bump_ruleset_generation)
     }
 
     fn read_ruleset_generation(&mut self) -> Result<u32, GateError> {
         let (seq, mut generation) = (self.socket.next_seq(), None);
-        build_generation_request(&mut self.socket.requests, seq);
-        let result = self.socket.dump(seq, |message| generation = parse_generation(message.body));
+        build_generation_request(&mut self.socket.request_buffer, seq);
+        let result =
+            self.socket.dump(seq, |message| generation = parse_ruleset_generation(message.body));
         result.and(generation.ok_or(Errno::EBADMSG)).map_err(errno_mapper("read the generation"))
     }
 }
@@ -235,7 +237,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let intents = IntentStore::new(directory.path());
         let mut gate = Gate::install_with_intents(intents.clone()).unwrap();
-        gate.protect(OPEN_ADDRESS).unwrap();
+        gate.guard_address(OPEN_ADDRESS).unwrap();
         gate.renew(OPEN_ADDRESS, Deadline::after(Duration::from_mins(1))).unwrap();
         Some((directory, intents, gate))
     }
@@ -244,7 +246,7 @@ mod tests {
     fn each_kind_of_damage_is_repaired_and_reported_once() {
         let Some((_directory, intents, mut gate)) = gate_with_open_address() else { return };
         let shut = "2001:db8::1".parse().unwrap();
-        gate.protect(shut).unwrap();
+        gate.guard_address(shut).unwrap();
         gate.set_shut_policy(shut, ShutPolicy::Reject).unwrap();
         let ruleset = || {
             let text = run_nft("list ruleset");
@@ -253,7 +255,7 @@ mod tests {
             lines.sort();
             lines
         };
-        let (intact, mut repairer) = (ruleset(), Repairer::new(intents.clone()));
+        let (intact, mut repairer) = (ruleset(), GateRepairer::new(intents.clone()));
         for damage in [
             "flush ruleset",
             "delete table arp tierce",
@@ -264,13 +266,16 @@ mod tests {
             "flush set inet tierce open4",
         ] {
             repairer.repair().unwrap();
-            assert!(intents.take_repaired().is_empty(), "before {damage}");
-            let remaining = gate.list_guarded().unwrap()[0].remaining;
+            assert!(intents.take_repaired_addresses().is_empty(), "before {damage}");
+            let remaining = gate.list_guarded_addresses().unwrap()[0].time_until_shut;
             run_nft(damage);
             repairer.repair().unwrap();
             assert_eq!(ruleset(), intact, "{damage}");
-            assert!(!intents.take_repaired().is_empty(), "{damage}");
-            assert!(gate.list_guarded().unwrap()[0].remaining <= remaining.map(|r| r + MIN_LEASE));
+            assert!(!intents.take_repaired_addresses().is_empty(), "{damage}");
+            assert!(
+                gate.list_guarded_addresses().unwrap()[0].time_until_shut
+                    <= remaining.map(|r| r + MIN_LEASE)
+            );
         }
         run_nft("flush ruleset");
         gate.renew(OPEN_ADDRESS, Deadline::after(Duration::from_mins(1))).unwrap();
@@ -280,7 +285,7 @@ mod tests {
     #[test]
     fn repair_never_undoes_concurrent_change() {
         let shut: fn(&mut Gate) -> _ = |gate| gate.shut(OPEN_ADDRESS);
-        let unprotect: fn(&mut Gate) -> _ = |gate| gate.unprotect(OPEN_ADDRESS);
+        let unprotect: fn(&mut Gate) -> _ = |gate| gate.unguard_address(OPEN_ADDRESS);
         for damage in ["flush ruleset", "flush set inet tierce open4; flush set arp tierce open4"] {
             for (change, guarded) in [(shut, 1), (unprotect, 0)] {
                 let Some((_directory, intents, mut gate)) = gate_with_open_address() else {
@@ -295,8 +300,10 @@ mod tests {
                     Err(Errno::ERESTART)
                 );
                 gate.repair().unwrap();
-                let state = gate.list_guarded().unwrap();
-                assert!(state.len() == guarded && state.iter().all(|a| a.remaining.is_none()));
+                let state = gate.list_guarded_addresses().unwrap();
+                assert!(
+                    state.len() == guarded && state.iter().all(|a| a.time_until_shut.is_none())
+                );
             }
         }
     }

@@ -38,8 +38,8 @@ pub struct NamespacePair {
 
 impl NamespacePair {
     pub fn new() -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        static NEXT_PAIR_NUMBER: AtomicU32 = AtomicU32::new(0);
+        let number = NEXT_PAIR_NUMBER.fetch_add(1, Ordering::Relaxed);
         let name = format!("tgate-{}-{number}", std::process::id());
         let lab = Self { holder_ns: format!("{name}-h"), client_ns: format!("{name}-c") };
         let (h, c) = (&lab.holder_ns, &lab.client_ns);
@@ -91,20 +91,20 @@ pub fn run_in_namespace<T: Send>(namespace: &str, work: impl FnOnce() -> T + Sen
 
 /// Times are nanoseconds of `CLOCK_BOOTTIME`.
 #[derive(Debug, Clone, Copy)]
-pub struct Probe {
+pub struct UdpProbe {
     pub sent_at: u64,
     pub replied_at: Option<u64>,
 }
 
 /// Sends a UDP probe every millisecond to an echo service in the holder's namespace.
-pub struct Prober {
-    stop_client: Arc<AtomicBool>,
-    stop_echo: Arc<AtomicBool>,
+pub struct UdpProber {
+    client_should_stop: Arc<AtomicBool>,
+    echo_should_stop: Arc<AtomicBool>,
     echo_thread: JoinHandle<()>,
-    client_thread: JoinHandle<Vec<Probe>>,
+    client_thread: JoinHandle<Vec<UdpProbe>>,
 }
 
-impl Prober {
+impl UdpProber {
     pub fn start(lab: &NamespacePair, address: &str) -> Self {
         Self::start_between(&lab.holder_ns, &lab.client_ns, address)
     }
@@ -130,24 +130,29 @@ impl Prober {
             enter_namespace(&client);
             send_probes(target, &should_stop)
         });
-        Self { stop_client, stop_echo, echo_thread: echo, client_thread: client }
+        Self {
+            client_should_stop: stop_client,
+            echo_should_stop: stop_echo,
+            echo_thread: echo,
+            client_thread: client,
+        }
     }
 
-    pub fn stop(self) -> Vec<Probe> {
-        self.stop_client.store(true, Ordering::Relaxed);
+    pub fn stop(self) -> Vec<UdpProbe> {
+        self.client_should_stop.store(true, Ordering::Relaxed);
         // Stop the echo service last, because on a busy machine it may still have probes queued.
         let probes = self.client_thread.join().unwrap();
-        self.stop_echo.store(true, Ordering::Relaxed);
+        self.echo_should_stop.store(true, Ordering::Relaxed);
         self.echo_thread.join().unwrap();
         probes
     }
 }
 
-fn send_probes(target: SocketAddr, should_stop: &AtomicBool) -> Vec<Probe> {
+fn send_probes(target: SocketAddr, should_stop: &AtomicBool) -> Vec<UdpProbe> {
     let local: SocketAddr = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }.parse().unwrap();
     let socket = UdpSocket::bind(local).unwrap();
     socket.set_nonblocking(true).unwrap();
-    let mut probes: Vec<Probe> = vec![];
+    let mut probes: Vec<UdpProbe> = vec![];
     let mut bytes = [0u8; 4];
     let mut next_send = Instant::now();
     let mut stopped_at: Option<Instant> = None;
@@ -166,14 +171,14 @@ fn send_probes(target: SocketAddr, should_stop: &AtomicBool) -> Vec<Probe> {
             let number = probes.len() as u32;
             let sent_at = boottime_ns();
             if socket.send_to(&number.to_ne_bytes(), target).is_ok() {
-                probes.push(Probe { sent_at, replied_at: None });
+                probes.push(UdpProbe { sent_at, replied_at: None });
             }
         }
         std::thread::sleep(Duration::from_micros(100));
     }
 }
 
-pub fn last_reply_time(probes: &[Probe]) -> u64 {
+pub fn last_reply_time(probes: &[UdpProbe]) -> u64 {
     probes
         .iter()
         .filter_map(|probe| probe.replied_at)

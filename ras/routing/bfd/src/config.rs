@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::error::BfdError;
-use crate::limits::{MAX_INTERVAL, MIN_INTERVAL};
+use crate::limits::{MAX_PACKET_INTERVAL, MIN_PACKET_INTERVAL};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HopMode {
@@ -15,7 +15,7 @@ pub enum HopMode {
     /// TTL security as multi-hop, even on the same link.
     MultiHop {
         /// The largest number of routers allowed between the peers, 1 to 254.
-        max_routers: u8,
+        max_intermediate_routers: u8,
     },
 }
 
@@ -32,7 +32,7 @@ impl HopMode {
     pub fn min_ttl(self) -> u8 {
         match self {
             Self::SingleHop => 255,
-            Self::MultiHop { max_routers } => 255 - max_routers,
+            Self::MultiHop { max_intermediate_routers: max_routers } => 255 - max_routers,
         }
     }
 }
@@ -44,7 +44,7 @@ pub struct BfdConfig {
     pub local_addr: Option<IpAddr>,
     pub hop_mode: HopMode,
     /// The desired transmit interval and the required receive interval while the session is up.
-    pub interval: Duration,
+    pub packet_interval: Duration,
     /// The number of consecutive missed packets after which the peer declares the session down.
     pub detect_multiplier: u8,
 }
@@ -58,7 +58,7 @@ impl BfdConfig {
             peer,
             local_addr: None,
             hop_mode: HopMode::SingleHop,
-            interval,
+            packet_interval: interval,
             detect_multiplier: 3,
         }
     }
@@ -81,22 +81,22 @@ impl BfdConfig {
         if matches!(self.peer, IpAddr::V6(v6) if v6.is_unicast_link_local()) {
             return invalid("link-local BFD peers are not supported; use a global address");
         }
-        if !(MIN_INTERVAL..=MAX_INTERVAL).contains(&self.interval) {
+        if !(MIN_PACKET_INTERVAL..=MAX_PACKET_INTERVAL).contains(&self.packet_interval) {
             return invalid("the BFD interval is outside 10 ms to 10 s");
         }
         if self.detect_multiplier == 0 {
             return invalid("the BFD multiplier must be at least 1");
         }
-        if matches!(self.hop_mode, HopMode::MultiHop { max_routers: 0 | 255 }) {
+        if matches!(self.hop_mode, HopMode::MultiHop { max_intermediate_routers: 0 | 255 }) {
             return invalid("multi-hop BFD requires 1 to 254 intermediate routers");
         }
         Ok(())
     }
 
     /// The time after which a silent side is declared dead, unless the peer asks for a slower rate.
-    /// [`crate::Status`] has the negotiated time.
+    /// [`crate::SessionStatus`] has the negotiated time.
     pub fn detection_time(&self) -> Duration {
-        self.interval * self.detect_multiplier.into()
+        self.packet_interval * self.detect_multiplier.into()
     }
 }
 
@@ -113,10 +113,10 @@ mod tests {
             |config| config.peer = "0.0.0.0".parse().unwrap(),
             |config| config.peer = "fe80::1".parse().unwrap(),
             |config| config.local_addr = Some("2001:db8::1".parse().unwrap()),
-            |config| config.interval = Duration::from_millis(9),
-            |config| config.interval = Duration::from_secs(11),
+            |config| config.packet_interval = Duration::from_millis(9),
+            |config| config.packet_interval = Duration::from_secs(11),
             |config| config.detect_multiplier = 0,
-            |config| config.hop_mode = HopMode::MultiHop { max_routers: 0 },
+            |config| config.hop_mode = HopMode::MultiHop { max_intermediate_routers: 0 },
         ];
         for (index, change) in changes.into_iter().enumerate() {
             let mut changed = config;

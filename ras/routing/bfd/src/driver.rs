@@ -8,8 +8,8 @@
 //!
 //! The kernel would allow a second session with the same peer, and that one would take the packets
 //! of the first. So testing the settings beside a running agent would take the service's route
-//! down. To prevent this among Tierce's processes, each session binds a name that only one socket
-//! on the host can have (`lock_peer`).
+//! down. To prevent this among Tierce's processes, each session binds an abstract Unix socket name
+//! that contains the peer's address (`acquire_peer_lock`).
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind, IoSliceMut};
@@ -30,8 +30,8 @@ use tokio::time::sleep_until;
 use crate::config::BfdConfig;
 use crate::error::{Anomaly, BfdError};
 use crate::limits::{MAX_BIND_ATTEMPTS, MAX_PACKET_BYTES, SOURCE_PORTS};
-use crate::packet::{Packet, State};
-use crate::session::{Input, Session, Status};
+use crate::packet::{ControlPacket, SessionState};
+use crate::session::{BfdSession, SessionInput, SessionStatus};
 
 /// "Internetwork control" (CS6). Routers expect this class, and put it ahead of user traffic.
 const TRAFFIC_CLASS: u32 = 0xc0;
@@ -47,34 +47,39 @@ enum DesiredState {
 
 /// A running session. Dropping the handle shuts it down cleanly.
 #[derive(Debug)]
-pub struct SessionHandle {
+pub struct BfdSessionHandle {
     desired_state: watch::Sender<DesiredState>,
-    status: watch::Receiver<Status>,
+    status: watch::Receiver<SessionStatus>,
     task: JoinHandle<()>,
 }
 
-impl Session {
+impl BfdSession {
     /// Opens the sockets and starts a session on the current runtime.
     ///
     /// # Errors
     ///
     /// Fails if `config` is invalid, the port is in use, this host already has a session with the
     /// peer, or a socket cannot be opened.
-    pub fn spawn(config: BfdConfig) -> Result<SessionHandle, BfdError> {
+    pub fn spawn(config: BfdConfig) -> Result<BfdSessionHandle, BfdError> {
         let now = Instant::now();
         let seed = RandomState::new().hash_one(config.peer);
         let session = Self::new(config, seed, now)?;
-        let sockets = Sockets::open(&config, seed)?;
+        let sockets = SessionSockets::open(&config, seed)?;
         let (desired_tx, desired_rx) = watch::channel(DesiredState::Up);
         let (status_tx, status) = watch::channel(session.status());
-        let driver =
-            Driver { peer: config.peer, session, sockets, desired_state: desired_rx, status_tx };
-        Ok(SessionHandle { desired_state: desired_tx, status, task: tokio::spawn(driver.run()) })
+        let driver = SessionDriver {
+            peer: config.peer,
+            session,
+            sockets,
+            desired_state: desired_rx,
+            status_tx,
+        };
+        Ok(BfdSessionHandle { desired_state: desired_tx, status, task: tokio::spawn(driver.run()) })
     }
 }
 
-impl SessionHandle {
-    pub fn watch_status(&self) -> watch::Receiver<Status> {
+impl BfdSessionHandle {
+    pub fn watch_status(&self) -> watch::Receiver<SessionStatus> {
         self.status.clone()
     }
 
@@ -117,15 +122,15 @@ impl SessionHandle {
     }
 }
 
-struct Driver {
+struct SessionDriver {
     peer: IpAddr,
-    session: Session,
-    sockets: Sockets,
+    session: BfdSession,
+    sockets: SessionSockets,
     desired_state: watch::Receiver<DesiredState>,
-    status_tx: watch::Sender<Status>,
+    status_tx: watch::Sender<SessionStatus>,
 }
 
-impl Driver {
+impl SessionDriver {
     async fn run(mut self) {
         let mut buffer = [0; MAX_PACKET_BYTES];
         loop {
@@ -145,8 +150,11 @@ impl Driver {
                     let desired = desired.map_or(DesiredState::Terminated, |()| {
                         *self.desired_state.borrow_and_update()
                     });
-                    let input =
-                        if desired == DesiredState::Up { Input::PathUp } else { Input::PathDown };
+                    let input = if desired == DesiredState::Up {
+                        SessionInput::PathUp
+                    } else {
+                        SessionInput::PathDown
+                    };
                     self.session.handle_input(Instant::now(), input);
                     if desired == DesiredState::Terminated {
                         return self.transmit_and_publish_status();
@@ -154,14 +162,14 @@ impl Driver {
                 }
                 received = self.sockets.receive(&mut buffer) => match received {
                     Ok((length, ttl)) => {
-                        let input = Input::Received { octets: &buffer[..length], ttl };
+                        let input = SessionInput::Received { octets: &buffer[..length], ttl };
                         self.session.handle_input(Instant::now(), input);
                     }
                     // Continuing cannot cause a busy loop, because the kernel reports each socket
                     // error only once.
                     Err(error) => tracing::debug!(peer = %self.peer, %error, "bfd receive"),
                 },
-                () = timer => self.session.handle_input(Instant::now(), Input::Tick),
+                () = timer => self.session.handle_input(Instant::now(), SessionInput::Tick),
             }
         }
     }
@@ -169,7 +177,7 @@ impl Driver {
     fn transmit_and_publish_status(&mut self) {
         while let Some(packet) = self.session.poll_transmit() {
             if let Some(anomaly) = self.sockets.send(&packet) {
-                self.session.handle_input(Instant::now(), Input::SendFailed(anomaly));
+                self.session.handle_input(Instant::now(), SessionInput::SendFailed(anomaly));
             }
         }
         let current = self.session.status();
@@ -197,14 +205,14 @@ impl Driver {
 }
 
 /// Two sockets are needed, because RFC 5881 requires a source port other than the well-known one.
-struct Sockets {
+struct SessionSockets {
     receiver: UdpSocket,
     sender: Socket,
     peer: SocketAddr,
     _peer_lock: UnixDatagram,
 }
 
-impl Sockets {
+impl SessionSockets {
     fn open(config: &BfdConfig, seed: u64) -> Result<Self, BfdError> {
         let any = match config.peer {
             IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
@@ -224,7 +232,7 @@ impl Sockets {
         // If no local address is configured, the kernel chose one when the receiver was connected.
         // The sender must use the same address.
         let source = receiver.local_addr().map_err(socket_error)?.ip();
-        let peer_lock = match lock_peer(source, peer) {
+        let peer_lock = match acquire_peer_lock(source, peer) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
                 return Err(BfdError::DuplicateSession { peer: config.peer });
             }
@@ -253,8 +261,8 @@ impl Sockets {
         self.receiver.async_io(Interest::READABLE, read).await
     }
 
-    fn send(&self, packet: &Packet) -> Option<Anomaly> {
-        if packet.state != State::Up {
+    fn send(&self, packet: &ControlPacket) -> Option<Anomaly> {
+        if packet.state != SessionState::Up {
             // Connect again to repeat the route lookup. A connected socket caches its route, and a
             // route that was cached just after an address was added can be wrong, so that packets
             // vanish.
@@ -277,7 +285,7 @@ impl Sockets {
 /// Binds an abstract Unix socket name as a lock, and fails with `AddrInUse` if another session
 /// holds it. Like an IP address, the name is local to the network namespace. The kernel releases it
 /// when the process dies.
-fn lock_peer(source: IpAddr, peer: SocketAddr) -> io::Result<UnixDatagram> {
+fn acquire_peer_lock(source: IpAddr, peer: SocketAddr) -> io::Result<UnixDatagram> {
     let name = format!("tierce-bfd/{source}/{peer}");
     UnixDatagram::bind_addr(&UnixAddr::from_abstract_name(name)?)
 }

@@ -18,7 +18,8 @@
 //! - `never-admin-down`: a session always ends with Down, diagnostic "path down". AdminDown would
 //!   tell the router to keep the routes (RFC 5882 section 3.2). A site that shuts down or loses its
 //!   ticket wants the opposite.
-//! - `slow-until-up`: at most about one packet a second until the peer has agreed (RFC 5880 6.8.3).
+//! - `slow-until-up`: a session that is not up sends at most about one periodic packet a second
+//!   (RFC 5880 section 6.8.3).
 //! - `read-before-judged`: the socket is drained before a timer may declare the peer dead.
 //! - No packet from a peer makes this crate panic, or keep more than a few anomalies.
 
@@ -33,7 +34,7 @@ pub mod packet;
 pub mod session;
 
 pub use config::{BfdConfig, HopMode};
-pub use driver::SessionHandle;
+pub use driver::BfdSessionHandle;
 pub use error::{Anomaly, BfdError};
-pub use packet::{DecodeError, Diagnostic, Packet, State};
-pub use session::{PathLoss, Session, Status};
+pub use packet::{ControlPacket, DecodeError, DiagnosticCode, SessionState};
+pub use session::{BfdSession, PathLoss, SessionStatus};

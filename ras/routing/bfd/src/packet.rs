@@ -15,7 +15,7 @@ const FLAG_MULTIPOINT: u8 = 0x01;
 
 /// The session states of RFC 5880 section 6.2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum State {
+pub enum SessionState {
     /// Disabled by the operator. Routes that depend on the session stay. Tierce never sends this
     /// state.
     AdminDown,
@@ -27,7 +27,7 @@ pub enum State {
     Up,
 }
 
-impl fmt::Display for State {
+impl fmt::Display for SessionState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::AdminDown => "admin-down",
@@ -40,9 +40,9 @@ impl fmt::Display for State {
 
 /// The reason for which a system last left the Up state. It has five bits on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Diagnostic(pub u8);
+pub struct DiagnosticCode(pub u8);
 
-impl Diagnostic {
+impl DiagnosticCode {
     pub const NONE: Self = Self(0);
     pub const DETECTION_TIME_EXPIRED: Self = Self(1);
     /// "Neighbor Signaled Session Down" in RFC 5880.
@@ -51,7 +51,7 @@ impl Diagnostic {
     pub const PATH_DOWN: Self = Self(5);
 }
 
-impl fmt::Display for Diagnostic {
+impl fmt::Display for DiagnosticCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
             0 => "no diagnostic",
@@ -100,15 +100,15 @@ impl fmt::Display for DecodeError {
 
 /// A BFD control packet. On the wire, each duration is a 32-bit number of microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Packet {
-    pub diagnostic: Diagnostic,
-    pub state: State,
+pub struct ControlPacket {
+    pub diagnostic: DiagnosticCode,
+    pub state: SessionState,
     /// Requests an immediate response with the Final bit.
     pub is_poll: bool,
     /// Set in the response to a Poll.
     pub is_final: bool,
     /// The sender wants no periodic packets while both sides are up.
-    pub demand_mode: bool,
+    pub requests_demand_mode: bool,
     /// The number of missing packets after which the sender counts as dead.
     pub detect_multiplier: u8,
     pub my_discriminator: u32,
@@ -120,18 +120,18 @@ pub struct Packet {
     pub required_min_rx: Duration,
 }
 
-impl Packet {
+impl ControlPacket {
     pub fn encode(&self) -> [u8; PACKET_LEN] {
         let state = match self.state {
-            State::AdminDown => 0,
-            State::Down => 1,
-            State::Init => 2,
-            State::Up => 3_u8,
+            SessionState::AdminDown => 0,
+            SessionState::Down => 1,
+            SessionState::Init => 2,
+            SessionState::Up => 3_u8,
         };
         let flag = |set: bool, bit: u8| if set { bit } else { 0 };
         let flags = flag(self.is_poll, FLAG_POLL)
             | flag(self.is_final, FLAG_FINAL)
-            | flag(self.demand_mode, FLAG_DEMAND);
+            | flag(self.requests_demand_mode, FLAG_DEMAND);
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let mut octets = [0; PACKET_LEN];
         octets[0] = 1 << 5 | self.diagnostic.0 & 0x1f;
@@ -180,16 +180,16 @@ impl Packet {
             ])
         };
         let packet = Self {
-            diagnostic: Diagnostic(first & 0x1f),
+            diagnostic: DiagnosticCode(first & 0x1f),
             state: match flags >> 6 {
-                0 => State::AdminDown,
-                1 => State::Down,
-                2 => State::Init,
-                _ => State::Up,
+                0 => SessionState::AdminDown,
+                1 => SessionState::Down,
+                2 => SessionState::Init,
+                _ => SessionState::Up,
             },
             is_poll: flags & FLAG_POLL != 0,
             is_final: flags & FLAG_FINAL != 0,
-            demand_mode: flags & FLAG_DEMAND != 0,
+            requests_demand_mode: flags & FLAG_DEMAND != 0,
             detect_multiplier: multiplier,
             my_discriminator: word(4),
             your_discriminator: word(8),
@@ -197,7 +197,7 @@ impl Packet {
             required_min_rx: Duration::from_micros(word(16).into()),
         };
         let is_addressed = packet.your_discriminator != 0
-            || matches!(packet.state, State::Down | State::AdminDown);
+            || matches!(packet.state, SessionState::Down | SessionState::AdminDown);
         match packet {
             _ if multiplier == 0 => Err(DecodeError::ZeroMultiplier),
             _ if flags & FLAG_MULTIPOINT != 0 => Err(DecodeError::MultipointSet),
@@ -212,13 +212,13 @@ impl Packet {
 mod tests {
     use super::*;
 
-    fn sample_packet() -> Packet {
-        Packet {
-            diagnostic: Diagnostic::PATH_DOWN,
-            state: State::Up,
+    fn sample_packet() -> ControlPacket {
+        ControlPacket {
+            diagnostic: DiagnosticCode::PATH_DOWN,
+            state: SessionState::Up,
             is_poll: true,
             is_final: false,
-            demand_mode: false,
+            requests_demand_mode: false,
             detect_multiplier: 3,
             my_discriminator: 0x0102_0304,
             your_discriminator: 0x0506_0708,
@@ -233,7 +233,7 @@ mod tests {
         let expected =
             [0x25, 0xe0, 3, 24, 1, 2, 3, 4, 5, 6, 7, 8, 0, 4, 0x93, 0xe0, 0, 0, 0, 1, 0, 0, 0, 0];
         assert_eq!(octets, expected);
-        assert_eq!(Packet::decode(&octets), Ok(sample_packet()));
+        assert_eq!(ControlPacket::decode(&octets), Ok(sample_packet()));
     }
 
     #[test]
@@ -250,17 +250,21 @@ mod tests {
         for (offset, value, expected) in cases {
             let mut octets = valid;
             octets[offset] = value;
-            assert_eq!(Packet::decode(&octets), Err(expected));
+            assert_eq!(ControlPacket::decode(&octets), Err(expected));
         }
-        assert_eq!(Packet::decode(&valid[..23]), Err(DecodeError::Truncated));
-        let without_sender = Packet { my_discriminator: 0, ..sample_packet() };
-        assert_eq!(Packet::decode(&without_sender.encode()), Err(DecodeError::ZeroMyDiscriminator));
-        let without_receiver = Packet { your_discriminator: 0, ..sample_packet() };
+        assert_eq!(ControlPacket::decode(&valid[..23]), Err(DecodeError::Truncated));
+        let without_sender = ControlPacket { my_discriminator: 0, ..sample_packet() };
         assert_eq!(
-            Packet::decode(&without_receiver.encode()),
+            ControlPacket::decode(&without_sender.encode()),
+            Err(DecodeError::ZeroMyDiscriminator)
+        );
+        let without_receiver = ControlPacket { your_discriminator: 0, ..sample_packet() };
+        assert_eq!(
+            ControlPacket::decode(&without_receiver.encode()),
             Err(DecodeError::ZeroYourDiscriminator)
         );
-        let initial = Packet { your_discriminator: 0, state: State::Down, ..sample_packet() };
-        assert_eq!(Packet::decode(&initial.encode()), Ok(initial));
+        let initial =
+            ControlPacket { your_discriminator: 0, state: SessionState::Down, ..sample_packet() };
+        assert_eq!(ControlPacket::decode(&initial.encode()), Ok(initial));
     }
 }

@@ -10,19 +10,19 @@
 //! interval in a packet with the Poll bit, and the other confirms with the Final bit. A change of
 //! state is sent at once, without waiting for the next periodic packet.
 //!
-//! The owner can hold the session down ([`Input::PathDown`]). The session then keeps telling the
-//! peer not to use the path, until [`Input::PathUp`]. Even if all these packets are lost, the peer
-//! notices after its detection time, because the fast packets have stopped.
+//! The owner can hold the session down ([`SessionInput::PathDown`]). The session then keeps telling
+//! the peer not to use the path, until [`SessionInput::PathUp`]. Even if all these packets are
+//! lost, the peer notices after its detection time, because the fast packets have stopped.
 
 use std::time::{Duration, Instant};
 
 use crate::config::BfdConfig;
 use crate::error::{Anomaly, BfdError};
-use crate::limits::{MAX_ANOMALIES, SLOW_INTERVAL, UNKNOWN_DISCRIMINATOR_GRACE};
-use crate::packet::{DecodeError, Diagnostic, Packet, State};
+use crate::limits::{MAX_RECORDED_ANOMALIES, MIN_INTERVAL_UNTIL_UP, UNKNOWN_DISCRIMINATOR_GRACE};
+use crate::packet::{ControlPacket, DecodeError, DiagnosticCode, SessionState};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Input<'a> {
+pub enum SessionInput<'a> {
     Received {
         octets: &'a [u8],
         ttl: u8,
@@ -40,77 +40,79 @@ pub enum Input<'a> {
 pub struct PathLoss {
     pub lost_at: Instant,
     /// Distinguishes a detection timeout from a Down that the peer signalled.
-    pub diagnostic: Diagnostic,
+    pub diagnostic: DiagnosticCode,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
-    pub state: State,
+pub struct SessionStatus {
+    pub state: SessionState,
     pub state_since: Instant,
-    /// The reason for the last change to Down, as we send it to the peer.
-    pub diagnostic: Diagnostic,
-    pub remote_state: State,
-    pub remote_diagnostic: Diagnostic,
+    /// The diagnostic code that we send to the peer. It gives the reason for the last change to
+    /// Down, and is cleared when the session comes up.
+    pub diagnostic: DiagnosticCode,
+    pub remote_state: SessionState,
+    pub remote_diagnostic: DiagnosticCode,
     /// The silence after which we declare the peer down. Set while the session is up.
     pub detection_time: Option<Duration>,
     /// How long we may be silent before the peer drops our routes. Set while the session is up.
     pub peer_detection_time: Option<Duration>,
     /// How often the session went from Up to Down because the peer fell silent or signalled Down. A
-    /// local `Input::PathDown` is not counted. Neither is the peer's AdminDown, which means that
-    /// the routes must stay (RFC 5882 section 3.2).
-    pub loss_count: u64,
-    pub last_loss: Option<PathLoss>,
+    /// local `SessionInput::PathDown` is not counted. Neither is the peer's AdminDown, which means
+    /// that the routes must stay (RFC 5882 section 3.2).
+    pub path_loss_count: u64,
+    pub last_path_loss: Option<PathLoss>,
     /// Cleared when the session comes up.
     pub anomalies: Vec<Anomaly>,
 }
 
-/// The peer's parameters, from its last valid packet.
+/// The values from the peer's last valid packet. They are reset to `UNKNOWN` when the detection
+/// time expires.
 #[derive(Debug, Clone, Copy)]
-struct RemoteSession {
+struct RemoteParams {
     discriminator: u32,
-    state: State,
-    diagnostic: Diagnostic,
+    state: SessionState,
+    diagnostic: DiagnosticCode,
     detect_multiplier: u8,
     desired_min_tx: Duration,
     required_min_rx: Duration,
-    demand_mode: bool,
+    requests_demand_mode: bool,
 }
 
-impl RemoteSession {
+impl RemoteParams {
     /// The initial values. RFC 5880 section 6.8.1 sets `required_min_rx` to one microsecond.
     const UNKNOWN: Self = Self {
         discriminator: 0,
-        state: State::Down,
-        diagnostic: Diagnostic::NONE,
+        state: SessionState::Down,
+        diagnostic: DiagnosticCode::NONE,
         detect_multiplier: 1,
         desired_min_tx: Duration::ZERO,
         required_min_rx: Duration::from_micros(1),
-        demand_mode: false,
+        requests_demand_mode: false,
     };
 }
 
 #[derive(Debug)]
-pub struct Session {
+pub struct BfdSession {
     config: BfdConfig,
-    discriminator: u32,
-    rng_state: u64,
-    state: State,
+    local_discriminator: u32,
+    jitter_rng_state: u64,
+    state: SessionState,
     state_since: Instant,
-    diagnostic: Diagnostic,
-    remote: RemoteSession,
+    diagnostic: DiagnosticCode,
+    remote: RemoteParams,
     is_held_down: bool,
-    is_polling: bool,
+    is_in_poll_sequence: bool,
     last_sent_at: Instant,
     next_send_at: Option<Instant>,
     detection_deadline: Option<Instant>,
     unknown_discriminator_since: Option<Instant>,
-    loss_count: u64,
-    last_loss: Option<PathLoss>,
+    path_loss_count: u64,
+    last_path_loss: Option<PathLoss>,
     anomalies: Vec<Anomaly>,
-    pending_packet: Option<Packet>,
+    pending_packet: Option<ControlPacket>,
 }
 
-impl Session {
+impl BfdSession {
     /// Creates a session in the Down state. `seed` determines its discriminator and its jitter.
     ///
     /// # Errors
@@ -121,20 +123,20 @@ impl Session {
         Ok(Self {
             config,
             // Set the lowest bit, because a discriminator must not be 0 (RFC 5880 section 6.8.1).
-            discriminator: (seed >> 32) as u32 | 1,
-            rng_state: seed | 1,
-            state: State::Down,
+            local_discriminator: (seed >> 32) as u32 | 1,
+            jitter_rng_state: seed | 1,
+            state: SessionState::Down,
             state_since: now,
-            diagnostic: Diagnostic::NONE,
-            remote: RemoteSession::UNKNOWN,
+            diagnostic: DiagnosticCode::NONE,
+            remote: RemoteParams::UNKNOWN,
             is_held_down: false,
-            is_polling: false,
+            is_in_poll_sequence: false,
             last_sent_at: now,
             next_send_at: Some(now),
             detection_deadline: None,
             unknown_discriminator_since: None,
-            loss_count: 0,
-            last_loss: None,
+            path_loss_count: 0,
+            last_path_loss: None,
             anomalies: Vec::new(),
             pending_packet: None,
         })
@@ -142,16 +144,16 @@ impl Session {
 
     /// Call `poll_transmit` after each input, because the next input may replace the pending
     /// packet.
-    pub fn handle_input(&mut self, now: Instant, input: Input<'_>) {
+    pub fn handle_input(&mut self, now: Instant, input: SessionInput<'_>) {
         match input {
-            Input::Received { octets, ttl } => self.handle_packet(now, octets, ttl),
-            Input::PathDown => {
+            SessionInput::Received { octets, ttl } => self.handle_packet(now, octets, ttl),
+            SessionInput::PathDown => {
                 self.is_held_down = true;
-                self.enter_state(now, State::Down, Diagnostic::PATH_DOWN);
+                self.enter_state(now, SessionState::Down, DiagnosticCode::PATH_DOWN);
             }
-            Input::PathUp => self.is_held_down = false,
-            Input::SendFailed(anomaly) => self.record_anomaly(anomaly),
-            Input::Tick => self.check_detection_timeout(now),
+            SessionInput::PathUp => self.is_held_down = false,
+            SessionInput::SendFailed(anomaly) => self.record_anomaly(anomaly),
+            SessionInput::Tick => self.go_down_if_peer_timed_out(now),
         }
         // Check the send timer on every input, not only on `Tick`, so that a flood of incoming
         // packets cannot delay our periodic packet.
@@ -160,20 +162,20 @@ impl Session {
         }
     }
 
-    /// Each input produces at most one packet.
-    pub fn poll_transmit(&mut self) -> Option<Packet> {
+    /// Takes the packet that the last input produced, if any. An input produces at most one packet.
+    pub fn poll_transmit(&mut self) -> Option<ControlPacket> {
         self.pending_packet.take()
     }
 
-    /// Returns the time at which the next `Input::Tick` is due.
+    /// Returns the time at which the next `SessionInput::Tick` is due.
     pub fn poll_deadline(&self) -> Option<Instant> {
         [self.next_send_at, self.detection_deadline].into_iter().flatten().min()
     }
 
-    pub fn status(&self) -> Status {
-        let is_up = self.state == State::Up;
+    pub fn status(&self) -> SessionStatus {
+        let is_up = self.state == SessionState::Up;
         let peer_detection_time = self.send_interval() * self.config.detect_multiplier.into();
-        Status {
+        SessionStatus {
             state: self.state,
             state_since: self.state_since,
             diagnostic: self.diagnostic,
@@ -181,8 +183,8 @@ impl Session {
             remote_diagnostic: self.remote.diagnostic,
             detection_time: is_up.then(|| self.detection_time()),
             peer_detection_time: is_up.then_some(peer_detection_time),
-            loss_count: self.loss_count,
-            last_loss: self.last_loss,
+            path_loss_count: self.path_loss_count,
+            last_path_loss: self.last_path_loss,
             anomalies: self.anomalies.clone(),
         }
     }
@@ -193,14 +195,14 @@ impl Session {
         if ttl < min_ttl {
             return self.record_anomaly(Anomaly::TtlTooLow { ttl, min_ttl });
         }
-        let packet = match Packet::decode(octets) {
+        let packet = match ControlPacket::decode(octets) {
             Ok(packet) => packet,
             Err(DecodeError::UnsupportedAuth(auth_type)) => {
                 return self.record_anomaly(Anomaly::AuthenticationUnsupported { auth_type });
             }
             Err(error) => return self.record_anomaly(Anomaly::Malformed(error)),
         };
-        if packet.your_discriminator != 0 && packet.your_discriminator != self.discriminator {
+        if packet.your_discriminator != 0 && packet.your_discriminator != self.local_discriminator {
             let since = *self.unknown_discriminator_since.get_or_insert(now);
             if now.saturating_duration_since(since) >= UNKNOWN_DISCRIMINATOR_GRACE {
                 self.record_anomaly(Anomaly::UnknownDiscriminator);
@@ -208,68 +210,80 @@ impl Session {
             return;
         }
         self.unknown_discriminator_since = None;
-        let previous_pacing = (self.remote.required_min_rx, self.remote.demand_mode);
-        self.remote = RemoteSession {
+        let previous_pacing = (self.remote.required_min_rx, self.remote.requests_demand_mode);
+        self.remote = RemoteParams {
             discriminator: packet.my_discriminator,
             state: packet.state,
             diagnostic: packet.diagnostic,
             detect_multiplier: packet.detect_multiplier,
             desired_min_tx: packet.desired_min_tx,
             required_min_rx: packet.required_min_rx,
-            demand_mode: packet.demand_mode,
+            requests_demand_mode: packet.requests_demand_mode,
         };
-        self.is_polling &= !packet.is_final;
+        self.is_in_poll_sequence &= !packet.is_final;
         self.detection_deadline = Some(now + self.detection_time());
         self.handle_remote_state(now, packet.state);
         if packet.is_poll {
             self.queue_packet(now, true);
-        } else if previous_pacing != (packet.required_min_rx, packet.demand_mode) {
+        } else if previous_pacing != (packet.required_min_rx, packet.requests_demand_mode) {
             self.schedule_next_send();
         }
     }
 
-    fn handle_remote_state(&mut self, now: Instant, remote_state: State) {
+    fn handle_remote_state(&mut self, now: Instant, remote_state: SessionState) {
         match (self.state, remote_state) {
             _ if self.is_held_down => {}
-            (State::Up | State::Init, State::AdminDown) => {
-                self.enter_state(now, State::Down, Diagnostic::NEIGHBOUR_DOWN);
+            (SessionState::Up | SessionState::Init, SessionState::AdminDown) => {
+                self.enter_state(now, SessionState::Down, DiagnosticCode::NEIGHBOUR_DOWN);
             }
-            (State::Up, State::Down) => self.handle_path_loss(now, Diagnostic::NEIGHBOUR_DOWN),
-            (State::Down, State::Down) => self.enter_state(now, State::Init, self.diagnostic),
-            (State::Down, State::Init) | (State::Init, State::Init | State::Up) => {
+            (SessionState::Up, SessionState::Down) => {
+                self.handle_path_loss(now, DiagnosticCode::NEIGHBOUR_DOWN);
+            }
+            (SessionState::Down, SessionState::Down) => {
+                self.enter_state(now, SessionState::Init, self.diagnostic);
+            }
+            (SessionState::Down, SessionState::Init)
+            | (SessionState::Init, SessionState::Init | SessionState::Up) => {
                 self.anomalies.clear();
-                self.enter_state(now, State::Up, Diagnostic::NONE);
+                self.enter_state(now, SessionState::Up, DiagnosticCode::NONE);
             }
             _ => {}
         }
     }
 
-    fn check_detection_timeout(&mut self, now: Instant) {
+    fn go_down_if_peer_timed_out(&mut self, now: Instant) {
         if self.detection_deadline.is_some_and(|at| now >= at) {
             self.detection_deadline = None;
-            self.remote = RemoteSession::UNKNOWN;
+            self.remote = RemoteParams::UNKNOWN;
             match self.state {
-                State::Up => self.handle_path_loss(now, Diagnostic::DETECTION_TIME_EXPIRED),
-                State::Init => {
-                    self.enter_state(now, State::Down, Diagnostic::DETECTION_TIME_EXPIRED);
+                SessionState::Up => {
+                    self.handle_path_loss(now, DiagnosticCode::DETECTION_TIME_EXPIRED);
+                }
+                SessionState::Init => {
+                    self.enter_state(
+                        now,
+                        SessionState::Down,
+                        DiagnosticCode::DETECTION_TIME_EXPIRED,
+                    );
                 }
                 // Resume sending if the silent peer had asked for no periodic packets. It may
                 // restart with other settings and then wait for our packets.
-                State::Down | State::AdminDown => self.schedule_next_send(),
+                SessionState::Down | SessionState::AdminDown => self.schedule_next_send(),
             }
         }
     }
 
     /// Returns how long the peer may be silent before it counts as down (RFC 5880 section 6.8.4).
     fn detection_time(&self) -> Duration {
-        self.config.interval.max(self.remote.desired_min_tx) * self.remote.detect_multiplier.into()
+        self.config.packet_interval.max(self.remote.desired_min_tx)
+            * self.remote.detect_multiplier.into()
     }
 
     fn desired_min_tx(&self) -> Duration {
-        if self.state == State::Up {
-            self.config.interval
+        if self.state == SessionState::Up {
+            self.config.packet_interval
         } else {
-            self.config.interval.max(SLOW_INTERVAL)
+            self.config.packet_interval.max(MIN_INTERVAL_UNTIL_UP)
         }
     }
 
@@ -282,58 +296,59 @@ impl Session {
     /// detect multiplier of 1, it is shortened by at least 10 %, because one late packet would take
     /// the session down.
     fn schedule_next_send(&mut self) {
-        let both_up = self.state == State::Up && self.remote.state == State::Up;
-        let is_demand_active = self.remote.demand_mode && both_up && !self.is_polling;
+        let both_up = self.state == SessionState::Up && self.remote.state == SessionState::Up;
+        let is_demand_active =
+            self.remote.requests_demand_mode && both_up && !self.is_in_poll_sequence;
         if self.remote.required_min_rx.is_zero() || is_demand_active {
             self.next_send_at = None;
             return;
         }
         // xorshift64: jitter needs no better randomness.
-        self.rng_state ^= self.rng_state << 13;
-        self.rng_state ^= self.rng_state >> 7;
-        self.rng_state ^= self.rng_state << 17;
+        self.jitter_rng_state ^= self.jitter_rng_state << 13;
+        self.jitter_rng_state ^= self.jitter_rng_state >> 7;
+        self.jitter_rng_state ^= self.jitter_rng_state << 17;
         let jitter_range = if self.config.detect_multiplier == 1 { 150 } else { 250 };
-        let permille = 750 + (self.rng_state % jitter_range) as u32;
+        let permille = 750 + (self.jitter_rng_state % jitter_range) as u32;
         self.next_send_at = Some(self.last_sent_at + self.send_interval() * permille / 1_000);
     }
 
-    fn handle_path_loss(&mut self, now: Instant, diagnostic: Diagnostic) {
-        self.loss_count += 1;
-        self.last_loss = Some(PathLoss { lost_at: now, diagnostic });
-        self.enter_state(now, State::Down, diagnostic);
+    fn handle_path_loss(&mut self, now: Instant, diagnostic: DiagnosticCode) {
+        self.path_loss_count += 1;
+        self.last_path_loss = Some(PathLoss { lost_at: now, diagnostic });
+        self.enter_state(now, SessionState::Down, diagnostic);
     }
 
-    fn enter_state(&mut self, now: Instant, state: State, diagnostic: Diagnostic) {
+    fn enter_state(&mut self, now: Instant, state: SessionState, diagnostic: DiagnosticCode) {
         if self.state != state {
             self.state = state;
             self.state_since = now;
             // In the Up state we switch to the fast interval. RFC 5880 section 6.8.3 requires a
             // Poll Sequence for such a change.
-            self.is_polling = state == State::Up;
+            self.is_in_poll_sequence = state == SessionState::Up;
         }
         self.diagnostic = diagnostic;
         self.queue_packet(now, false);
     }
 
     fn queue_packet(&mut self, now: Instant, is_final: bool) {
-        self.pending_packet = Some(Packet {
+        self.pending_packet = Some(ControlPacket {
             diagnostic: self.diagnostic,
             state: self.state,
-            is_poll: self.is_polling && !is_final,
+            is_poll: self.is_in_poll_sequence && !is_final,
             is_final,
-            demand_mode: false,
+            requests_demand_mode: false,
             detect_multiplier: self.config.detect_multiplier,
-            my_discriminator: self.discriminator,
+            my_discriminator: self.local_discriminator,
             your_discriminator: self.remote.discriminator,
             desired_min_tx: self.desired_min_tx(),
-            required_min_rx: self.config.interval,
+            required_min_rx: self.config.packet_interval,
         });
         self.last_sent_at = now;
         self.schedule_next_send();
     }
 
     fn record_anomaly(&mut self, anomaly: Anomaly) {
-        if self.anomalies.len() < MAX_ANOMALIES && !self.anomalies.contains(&anomaly) {
+        if self.anomalies.len() < MAX_RECORDED_ANOMALIES && !self.anomalies.contains(&anomaly) {
             self.anomalies.push(anomaly);
         }
     }
@@ -348,7 +363,7 @@ mod tests {
     /// Two sessions on virtual time and a link that can be cut.
     struct SessionPair {
         now: Instant,
-        sessions: [Session; 2],
+        sessions: [BfdSession; 2],
         is_link_cut: bool,
         packets_sent: [u32; 2],
     }
@@ -359,9 +374,9 @@ mod tests {
             let mut seed = 0x5eed_0123_4567_89ab_u64;
             let sides = intervals_ms.map(|interval| {
                 let mut config = BfdConfig::new("198.51.100.1".parse().unwrap());
-                config.interval = Duration::from_millis(interval);
+                config.packet_interval = Duration::from_millis(interval);
                 seed = seed.rotate_left(21);
-                Session::new(config, seed, now).unwrap()
+                BfdSession::new(config, seed, now).unwrap()
             });
             Self { now, sessions: sides, is_link_cut: false, packets_sent: [0; 2] }
         }
@@ -371,14 +386,14 @@ mod tests {
         fn run_until(
             &mut self,
             timeout: Duration,
-            done: impl Fn(&[Session; 2]) -> bool,
+            done: impl Fn(&[BfdSession; 2]) -> bool,
         ) -> Duration {
             let started_at = self.now;
             while !done(&self.sessions) && self.now - started_at < timeout {
                 self.now += TIME_STEP;
                 for side in &mut self.sessions {
                     if side.poll_deadline().is_some_and(|at| self.now >= at) {
-                        side.handle_input(self.now, Input::Tick);
+                        side.handle_input(self.now, SessionInput::Tick);
                     }
                 }
                 self.deliver_packets();
@@ -395,7 +410,7 @@ mod tests {
                     moved = true;
                     if !self.is_link_cut {
                         let octets = packet.encode();
-                        let input = Input::Received { octets: &octets, ttl: 255 };
+                        let input = SessionInput::Received { octets: &octets, ttl: 255 };
                         self.sessions[1 - from].handle_input(self.now, input);
                     }
                 }
@@ -405,13 +420,13 @@ mod tests {
             }
         }
 
-        fn states(&self) -> [State; 2] {
+        fn states(&self) -> [SessionState; 2] {
             [self.sessions[0].state, self.sessions[1].state]
         }
     }
 
-    fn are_both_up(sides: &[Session; 2]) -> bool {
-        sides.iter().all(|side| side.state == State::Up && !side.is_polling)
+    fn are_both_up(sides: &[BfdSession; 2]) -> bool {
+        sides.iter().all(|side| side.state == SessionState::Up && !side.is_in_poll_sequence)
     }
 
     fn established_pair(intervals_ms: [u64; 2]) -> SessionPair {
@@ -445,10 +460,14 @@ mod tests {
         pair.run_until(Duration::from_secs(1), |_| false);
         assert!(are_both_up(&pair.sessions));
         pair.is_link_cut = true;
-        let elapsed = pair.run_until(Duration::from_secs(5), |sides| sides[0].state == State::Down);
+        let elapsed =
+            pair.run_until(Duration::from_secs(5), |sides| sides[0].state == SessionState::Down);
         assert!((100..=151).contains(&elapsed.as_millis()), "{elapsed:?}");
         let status = pair.sessions[0].status();
-        assert_eq!((status.loss_count, status.diagnostic), (1, Diagnostic::DETECTION_TIME_EXPIRED));
+        assert_eq!(
+            (status.path_loss_count, status.diagnostic),
+            (1, DiagnosticCode::DETECTION_TIME_EXPIRED)
+        );
         // The session must recover without intervention.
         pair.is_link_cut = false;
         pair.run_until(Duration::from_secs(5), are_both_up);
@@ -458,19 +477,19 @@ mod tests {
     #[test]
     fn path_down_holds_session_down_until_path_up() {
         let mut pair = established_pair([300, 300]);
-        pair.sessions[0].handle_input(pair.now, Input::PathDown);
+        pair.sessions[0].handle_input(pair.now, SessionInput::PathDown);
         pair.deliver_packets();
         let peer = pair.sessions[1].status();
-        assert_eq!((peer.state, peer.loss_count), (State::Down, 1));
-        assert_eq!(peer.remote_diagnostic, Diagnostic::PATH_DOWN);
+        assert_eq!((peer.state, peer.path_loss_count), (SessionState::Down, 1));
+        assert_eq!(peer.remote_diagnostic, DiagnosticCode::PATH_DOWN);
         pair.run_until(Duration::from_secs(10), are_both_up);
-        assert_eq!(pair.sessions[0].state, State::Down);
+        assert_eq!(pair.sessions[0].state, SessionState::Down);
         assert_eq!(
-            pair.sessions[0].status().loss_count,
+            pair.sessions[0].status().path_loss_count,
             0,
             "a local path-down must not count as a loss"
         );
-        pair.sessions[0].handle_input(pair.now, Input::PathUp);
+        pair.sessions[0].handle_input(pair.now, SessionInput::PathUp);
         pair.run_until(Duration::from_secs(5), are_both_up);
         assert!(are_both_up(&pair.sessions));
     }
@@ -479,36 +498,37 @@ mod tests {
     fn remote_admin_down_does_not_count_as_loss() {
         let mut pair = established_pair([300, 300]);
         let my_discriminator = pair.sessions[0].remote.discriminator;
-        let your_discriminator = pair.sessions[0].discriminator;
-        let packet = Packet {
-            state: State::AdminDown,
+        let your_discriminator = pair.sessions[0].local_discriminator;
+        let packet = ControlPacket {
+            state: SessionState::AdminDown,
             detect_multiplier: 3,
             my_discriminator,
             your_discriminator,
-            ..Packet::default()
+            ..ControlPacket::default()
         };
-        let input = Input::Received { octets: &packet.encode(), ttl: 255 };
+        let input = SessionInput::Received { octets: &packet.encode(), ttl: 255 };
         pair.sessions[0].handle_input(pair.now, input);
         let status = pair.sessions[0].status();
-        assert_eq!((status.state, status.loss_count), (State::Down, 0));
-        assert_eq!(status.remote_state, State::AdminDown);
+        assert_eq!((status.state, status.path_loss_count), (SessionState::Down, 0));
+        assert_eq!(status.remote_state, SessionState::AdminDown);
     }
 
     #[test]
     fn packet_with_low_ttl_is_dropped_and_reported() {
         let mut pair = established_pair([300, 300]);
-        let your_discriminator = pair.sessions[0].discriminator;
-        let packet = Packet {
-            state: State::Down,
+        let your_discriminator = pair.sessions[0].local_discriminator;
+        let packet = ControlPacket {
+            state: SessionState::Down,
             detect_multiplier: 3,
             my_discriminator: 7,
             your_discriminator,
-            ..Packet::default()
+            ..ControlPacket::default()
         };
         let octets = packet.encode();
-        pair.sessions[0].handle_input(pair.now, Input::Received { octets: &octets, ttl: 254 });
+        pair.sessions[0]
+            .handle_input(pair.now, SessionInput::Received { octets: &octets, ttl: 254 });
         let status = pair.sessions[0].status();
-        assert_eq!(status.state, State::Up);
+        assert_eq!(status.state, SessionState::Up);
         assert_eq!(status.anomalies, [Anomaly::TtlTooLow { ttl: 254, min_ttl: 255 }]);
     }
 
@@ -517,12 +537,18 @@ mod tests {
         let mut pair = SessionPair::new([300, 300]);
         let mut octets = [0; 28];
         octets[..24].copy_from_slice(
-            &Packet { detect_multiplier: 3, my_discriminator: 7, ..Packet::default() }.encode(),
+            &ControlPacket {
+                detect_multiplier: 3,
+                my_discriminator: 7,
+                ..ControlPacket::default()
+            }
+            .encode(),
         );
         octets[1] |= 0x04;
         octets[3] = 28;
         octets[24] = 1;
-        pair.sessions[0].handle_input(pair.now, Input::Received { octets: &octets, ttl: 255 });
+        pair.sessions[0]
+            .handle_input(pair.now, SessionInput::Received { octets: &octets, ttl: 255 });
         assert_eq!(
             pair.sessions[0].status().anomalies,
             [Anomaly::AuthenticationUnsupported { auth_type: 1 }]

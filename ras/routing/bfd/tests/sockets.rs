@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use crate::common::link::run_in_namespace;
 use crate::common::{wait_for_status, wait_until_up};
-use tierce_bfd::{Anomaly, BfdConfig, BfdError, HopMode, Session, SessionHandle};
+use tierce_bfd::{Anomaly, BfdConfig, BfdError, BfdSession, BfdSessionHandle, HopMode};
 use tierce_rig::net::Namespace;
 use tierce_tests::skip::has_root_and_programs;
 
-fn spawn_session(local: &str, peer: &str, hop_mode: HopMode) -> SessionHandle {
+fn spawn_session(local: &str, peer: &str, hop_mode: HopMode) -> BfdSessionHandle {
     let mut config = BfdConfig::new(peer.parse().unwrap());
     config.local_addr = Some(local.parse().unwrap());
     config.hop_mode = hop_mode;
-    config.interval = Duration::from_millis(100);
-    Session::spawn(config).unwrap()
+    config.packet_interval = Duration::from_millis(100);
+    BfdSession::spawn(config).unwrap()
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn sessions_share_port_and_receive_only_from_their_peer() {
         namespace.run_ip(&["address", "add", address, "dev", "lo", "nodad"]).unwrap();
     }
     run_in_namespace(&namespace, async || {
-        let multi_hop = HopMode::MultiHop { max_routers: 2 };
+        let multi_hop = HopMode::MultiHop { max_intermediate_routers: 2 };
         let pairs = [
             ("127.0.0.1", "127.0.0.2", HopMode::SingleHop),
             ("127.0.0.1", "127.0.0.3", HopMode::SingleHop),
@@ -44,13 +44,13 @@ fn sessions_share_port_and_receive_only_from_their_peer() {
         // A second session with the same peer must be refused, because it would take the first
         // one's packets.
         let duplicate = BfdConfig::new("127.0.0.2".parse().unwrap());
-        let error = Session::spawn(duplicate).unwrap_err();
+        let error = BfdSession::spawn(duplicate).unwrap_err();
         assert!(matches!(error, BfdError::DuplicateSession { .. }), "{error}");
         // Killing a session must affect only its peer.
         sessions[0].kill();
-        wait_for_status(&sessions[1], |status| status.loss_count == 1).await;
+        wait_for_status(&sessions[1], |status| status.path_loss_count == 1).await;
         for session in &sessions[2..] {
-            assert_eq!(session.watch_status().borrow().loss_count, 0);
+            assert_eq!(session.watch_status().borrow().path_loss_count, 0);
         }
     });
 }
@@ -63,7 +63,7 @@ fn spawn_fails_if_port_is_in_use() {
     run_in_namespace(&Namespace::new().unwrap(), async || {
         let _other = UdpSocket::bind("0.0.0.0:3784").unwrap();
         let config = BfdConfig::new("127.0.0.2".parse().unwrap());
-        let error = Session::spawn(config).unwrap_err();
+        let error = BfdSession::spawn(config).unwrap_err();
         assert!(matches!(error, BfdError::PortInUse { .. }), "{error}");
     });
 }
@@ -97,15 +97,15 @@ fn local_pause_does_not_count_as_path_loss() {
         run_in_namespace(&namespace, async move || {
             let _done = done;
             let mut config = BfdConfig::new("127.0.0.2".parse().unwrap());
-            config.interval = Duration::from_millis(100);
+            config.packet_interval = Duration::from_millis(100);
             // The peer tolerates 5 s of silence, whereas the local session tolerates only 300 ms.
             config.detect_multiplier = 50;
-            let session = Session::spawn(config).unwrap();
+            let session = BfdSession::spawn(config).unwrap();
             let fast = Some(Duration::from_millis(300));
             wait_for_status(&session, |status| status.detection_time == fast).await;
             std::thread::sleep(Duration::from_millis(900));
             tokio::time::sleep(Duration::from_millis(50)).await;
-            assert_eq!(session.watch_status().borrow().loss_count, 0);
+            assert_eq!(session.watch_status().borrow().path_loss_count, 0);
         });
     });
 }

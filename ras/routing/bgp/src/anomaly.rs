@@ -45,7 +45,7 @@ pub enum Anomaly {
         newest: BgpTerm,
     },
     /// A new prefix was not announced, because the speaker already tracks
-    /// [`crate::limits::MAX_PREFIXES`] prefixes.
+    /// [`crate::limits::MAX_PREFIXES_PER_SPEAKER`] prefixes.
     TooManyPrefixes,
     /// A drain was requested for a prefix that this site does not announce as the holder.
     NothingToDrain {
@@ -70,9 +70,10 @@ pub enum Anomaly {
     NextHopNotLocal {
         next_hop: IpAddr,
     },
-    /// Not a fault: the preflight ends with this entry if the session is established.
+    /// This variant reports success, not a fault. It is the last entry of a preflight's result if
+    /// the session is established.
     SessionReady {
-        peer: NegotiatedParams,
+        negotiated_params: NegotiatedParams,
         /// `None` unless BFD is up.
         bfd_detection_time: Option<Duration>,
     },
@@ -100,7 +101,7 @@ impl Anomaly {
     }
 
     /// Returns `None` unless `capability` is a form of graceful restart.
-    pub(crate) fn from_capability(capability: &BgpCapability) -> Option<Self> {
+    pub(crate) fn from_graceful_restart_capability(capability: &BgpCapability) -> Option<Self> {
         let is_our_family = |family: AddressType| {
             matches!(family, AddressType::Ipv4Unicast | AddressType::Ipv6Unicast)
         };
@@ -202,8 +203,8 @@ impl fmt::Display for Anomaly {
                  service's traffic elsewhere; set an address of this host that the router reaches \
                  directly"
             ),
-            Self::SessionReady { peer, bfd_detection_time: bfd } => {
-                write!(f, "the session with {} ({}) works; ", peer.asn, peer.router_id)?;
+            Self::SessionReady { negotiated_params: peer, bfd_detection_time: bfd } => {
+                write!(f, "the session with {} ({}) works; ", peer.peer_as, peer.peer_router_id)?;
                 let detection_time = bfd.unwrap_or(peer.hold_time).min(peer.hold_time);
                 write!(f, "a silent site loses its routes after {detection_time:?}; nothing to do")
             }

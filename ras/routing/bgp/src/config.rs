@@ -11,7 +11,7 @@ use crate::limits::{MAX_AS_PREPENDS, MAX_COMMUNITIES, MAX_HOLD_TIME, MIN_HOLD_TI
 use crate::med::{Asn, BgpTerm, Med, MedBase};
 use crate::session::{GracefulRestartPolicy, SessionConfig};
 use crate::tcp_security::TcpAuth;
-use crate::wire::PathTemplate;
+use crate::wire::PathAttributeTemplate;
 
 /// A speaker has exactly one peer. Several peers need one configuration each.
 #[derive(Debug, Clone)]
@@ -23,7 +23,8 @@ pub struct SpeakerConfig {
     pub local_as: Asn,
     /// Must be unique among the sites.
     pub router_id: Ipv4Addr,
-    /// The hold time to offer, 3 s to 65,535 s. The router drops a silent site after this time.
+    /// The hold time to offer, 3 s to 65,535 s. The router drops a silent site after this time, or
+    /// after its own hold time if that is lower.
     pub hold_time: Duration,
     /// Required to announce IPv4 prefixes.
     pub next_hop_v4: Option<Ipv4Addr>,
@@ -38,12 +39,12 @@ pub struct SpeakerConfig {
     /// local data 1, local data 2).
     pub large_communities: Vec<(u32, u32, u32)>,
     pub as_prepend_count: u8,
-    pub graceful_restart: GracefulRestartPolicy,
+    pub graceful_restart_policy: GracefulRestartPolicy,
     /// The router must have the same key.
     pub tcp_auth: Option<TcpAuth>,
-    /// Enables GTSM with this maximum number of intermediate routers: 0 for a peer on the same
-    /// link.
-    pub ttl_security: Option<u8>,
+    /// `Some` enables TTL security (GTSM, RFC 5082). The value is the largest allowed number of
+    /// routers between the peers: 0 for a peer on the same link.
+    pub ttl_security_max_routers: Option<u8>,
     /// Lets the peer detect a silent site long before the hold time expires.
     pub bfd: Option<BfdConfig>,
 }
@@ -64,9 +65,9 @@ impl SpeakerConfig {
             communities: Vec::new(),
             large_communities: Vec::new(),
             as_prepend_count: 0,
-            graceful_restart: GracefulRestartPolicy::Report,
+            graceful_restart_policy: GracefulRestartPolicy::Report,
             tcp_auth: None,
-            ttl_security: None,
+            ttl_security_max_routers: None,
             bfd: None,
         }
     }
@@ -104,7 +105,7 @@ impl SpeakerConfig {
         if self.as_prepend_count > MAX_AS_PREPENDS {
             return invalid("the AS number is prepended more than 16 times");
         }
-        if self.ttl_security == Some(255) {
+        if self.ttl_security_max_routers == Some(255) {
             return invalid("TTL security with 255 routers in between checks nothing");
         }
         let Some(bfd) = &self.bfd else { return Ok(()) };
@@ -120,7 +121,7 @@ impl SpeakerConfig {
     ///
     /// Fails if `prefix` has host bits set, is not unicast or has no next hop, or if `term` is
     /// outside the range of `med_base`.
-    pub fn checked_med(&self, prefix: IpNet, term: BgpTerm) -> Result<Med, BgpError> {
+    pub fn checked_med_for_prefix(&self, prefix: IpNet, term: BgpTerm) -> Result<Med, BgpError> {
         let bad_prefix = |reason| Err(BgpError::BadPrefix { prefix, reason });
         if prefix != prefix.trunc() {
             return bad_prefix("host bits are set");
@@ -146,13 +147,13 @@ impl SpeakerConfig {
             router_id: self.router_id,
             hold_time: self.hold_time,
             allowed_peer_as: vec![self.peer_as],
-            graceful_restart: self.graceful_restart,
+            graceful_restart_policy: self.graceful_restart_policy,
             decodes_updates: false,
         }
     }
 
-    pub(crate) fn path_template(&self) -> PathTemplate {
-        PathTemplate {
+    pub(crate) fn path_attribute_template(&self) -> PathAttributeTemplate {
+        PathAttributeTemplate {
             local_as: self.local_as,
             is_ibgp: self.local_as == self.peer_as,
             as_prepend_count: self.as_prepend_count,
@@ -193,7 +194,7 @@ mod tests {
             config.next_hop_v6 = Some(Ipv4Addr::LOCALHOST.to_ipv6_mapped());
         };
         assert!(is_rejected(mapped));
-        assert!(is_rejected(|config| config.ttl_security = Some(255)));
+        assert!(is_rejected(|config| config.ttl_security_max_routers = Some(255)));
         let other_bfd_peer = |config: &mut SpeakerConfig| {
             config.bfd = Some(BfdConfig::new(Ipv4Addr::new(127, 0, 0, 2).into()));
         };
@@ -203,7 +204,7 @@ mod tests {
     #[test]
     fn unroutable_prefix_is_rejected() {
         let error_for = |text: &str| {
-            sample_config().checked_med(text.parse().unwrap(), BgpTerm(1)).unwrap_err()
+            sample_config().checked_med_for_prefix(text.parse().unwrap(), BgpTerm(1)).unwrap_err()
         };
         assert!(matches!(error_for("192.0.2.1/24"), BgpError::BadPrefix { .. }));
         assert!(matches!(error_for("224.0.0.1/32"), BgpError::BadPrefix { .. }));

@@ -18,7 +18,7 @@ pub struct BgpConnection {
     stream: TcpStream,
     read_buffer: Vec<u8>,
     send_buffer: BytesMut,
-    stall_deadline: Option<Instant>,
+    send_stall_deadline: Option<Instant>,
     send_hold_time: Duration,
 }
 
@@ -34,14 +34,14 @@ pub enum ConnectionEvent {
 impl BgpConnection {
     /// The connection counts as stalled once the peer accepts no data for `send_hold_time`.
     pub fn new(stream: TcpStream, send_hold_time: Duration) -> Self {
-        // An UPDATE is one small segment, which Nagle's algorithm would delay.
+        // Disable Nagle's algorithm, because it would delay an UPDATE, which is one small segment.
         let _ = stream.set_nodelay(true);
         let read_buffer = vec![0; READ_BUFFER_BYTES];
         Self {
             stream,
             read_buffer,
             send_buffer: BytesMut::new(),
-            stall_deadline: None,
+            send_stall_deadline: None,
             send_hold_time,
         }
     }
@@ -53,7 +53,7 @@ impl BgpConnection {
             &socket,
             peer.ip(),
             config.tcp_auth.as_ref(),
-            config.ttl_security,
+            config.ttl_security_max_routers,
         )?;
         if let Some(local) = config.local_addr {
             socket.bind((local, 0).into())?;
@@ -65,7 +65,7 @@ impl BgpConnection {
     /// Returns false if the backlog now exceeds `MAX_SEND_BACKLOG_BYTES`.
     pub fn queue_send(&mut self, octets: &Bytes) -> bool {
         self.send_buffer.extend_from_slice(octets);
-        self.stall_deadline.get_or_insert_with(|| Instant::now() + self.send_hold_time);
+        self.send_stall_deadline.get_or_insert_with(|| Instant::now() + self.send_hold_time);
         self.send_buffer.len() <= MAX_SEND_BACKLOG_BYTES
     }
 
@@ -79,7 +79,7 @@ impl BgpConnection {
         let (mut read, mut write) = self.stream.split();
         loop {
             let stalled = async {
-                match self.stall_deadline {
+                match self.send_stall_deadline {
                     Some(deadline) => sleep_until(deadline).await,
                     None => std::future::pending().await,
                 }
@@ -91,7 +91,7 @@ impl BgpConnection {
                 {
                     Ok(1..) => {
                         let has_backlog = !self.send_buffer.is_empty();
-                        self.stall_deadline =
+                        self.send_stall_deadline =
                             has_backlog.then(|| Instant::now() + self.send_hold_time);
                     }
                     Ok(0) | Err(_) => return ConnectionEvent::Closed,

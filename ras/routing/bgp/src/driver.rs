@@ -18,45 +18,45 @@ use crate::anomaly::Anomaly;
 use crate::config::SpeakerConfig;
 use crate::connection::{BgpConnection, ConnectionEvent};
 use crate::error::BgpError;
-use crate::limits::{COMMAND_QUEUE_CAPACITY, MAX_ANOMALIES};
+use crate::limits::{COMMAND_QUEUE_CAPACITY, MAX_RECORDED_ANOMALIES};
 use crate::med::{BgpTerm, Med};
 use crate::offer::RouteOffer;
 use crate::session::{DownReason, NegotiatedParams};
-use crate::speaker::{Effect, Input, Speaker, State};
+use crate::speaker::{Speaker, SpeakerEffect, SpeakerInput, SpeakerState};
 use crate::tcp_security;
 
 #[derive(Debug, Clone)]
 pub struct SpeakerStatus {
-    pub state: State,
+    pub state: SpeakerState,
     pub state_since: Instant,
     /// `None` unless the session is established.
-    pub negotiated: Option<NegotiatedParams>,
+    pub negotiated_params: Option<NegotiatedParams>,
     /// The routes sent to the peer in the current session.
-    pub advertised: BTreeMap<IpNet, RouteOffer>,
+    pub advertised_routes: BTreeMap<IpNet, RouteOffer>,
     /// Why the last session or connection attempt ended. The value is kept after the next session
     /// comes up.
     pub last_down_reason: Option<DownReason>,
     /// Deduplicated, and kept across reconnections.
     pub anomalies: Vec<Anomaly>,
     /// `None` if BFD is not configured or has not started.
-    pub bfd: Option<tierce_bfd::Status>,
+    pub bfd: Option<tierce_bfd::SessionStatus>,
 }
 
 /// A running speaker. Dropping the handle shuts it down cleanly.
 #[derive(Debug)]
 pub struct SpeakerHandle {
     config: SpeakerConfig,
-    commands: mpsc::Sender<Command>,
+    commands: mpsc::Sender<SpeakerCommand>,
     status: watch::Receiver<SpeakerStatus>,
     task: JoinHandle<()>,
 }
 
 #[derive(Debug)]
-enum Command {
+enum SpeakerCommand {
     Announce { prefix: IpNet, term: BgpTerm, med: Med },
     Withdraw { prefix: IpNet },
     Drain { prefix: IpNet },
-    Standby { prefix: IpNet },
+    AnnounceStandby { prefix: IpNet },
     PathDown,
     Shutdown { text: String },
 }
@@ -71,18 +71,18 @@ impl Speaker {
     /// Fails if `config` is invalid, or if the kernel rejects the configured TCP authentication.
     pub fn spawn(config: SpeakerConfig) -> Result<SpeakerHandle, BgpError> {
         let speaker = Self::new(config.clone())?;
-        tcp_security::check_kernel_support(config.peer.ip(), config.tcp_auth.as_ref())?;
+        tcp_security::check_kernel_supports_tcp_auth(config.peer.ip(), config.tcp_auth.as_ref())?;
         let (commands, commands_rx) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
         let (status_tx, status) = watch::channel(SpeakerStatus {
-            state: State::Idle,
+            state: SpeakerState::Idle,
             state_since: Instant::now(),
-            negotiated: None,
-            advertised: BTreeMap::new(),
+            negotiated_params: None,
+            advertised_routes: BTreeMap::new(),
             last_down_reason: None,
             anomalies: Vec::new(),
             bfd: None,
         });
-        let driver = Driver {
+        let driver = SpeakerDriver {
             config: config.clone(),
             speaker,
             commands: commands_rx,
@@ -102,11 +102,11 @@ impl SpeakerHandle {
     ///
     /// # Errors
     ///
-    /// Fails if `SpeakerConfig::checked_med` rejects the prefix or term, the command queue is full,
-    /// or the task has ended.
+    /// Fails if `SpeakerConfig::checked_med_for_prefix` rejects the prefix or term, the command
+    /// queue is full, or the task has ended.
     pub fn announce(&self, prefix: IpNet, term: BgpTerm) -> Result<(), BgpError> {
-        let med = self.config.checked_med(prefix, term)?;
-        self.send_command(Command::Announce { prefix, term, med })
+        let med = self.config.checked_med_for_prefix(prefix, term)?;
+        self.send_command(SpeakerCommand::Announce { prefix, term, med })
     }
 
     /// Withdraws `prefix`. Safety does not depend on withdrawals, because routers prefer a newer
@@ -116,7 +116,7 @@ impl SpeakerHandle {
     ///
     /// Fails if the command queue is full or the task has ended.
     pub fn withdraw(&self, prefix: IpNet) -> Result<(), BgpError> {
-        self.send_command(Command::Withdraw { prefix })
+        self.send_command(SpeakerCommand::Withdraw { prefix })
     }
 
     /// Announces a holder's prefix again with GRACEFUL_SHUTDOWN (RFC 8326), before a planned move.
@@ -127,7 +127,7 @@ impl SpeakerHandle {
     ///
     /// Fails if the command queue is full or the task has ended.
     pub fn drain(&self, prefix: IpNet) -> Result<(), BgpError> {
-        self.send_command(Command::Drain { prefix })
+        self.send_command(SpeakerCommand::Drain { prefix })
     }
 
     /// Announces a prefix that this site does not serve yet, with attributes that rank below any
@@ -140,8 +140,8 @@ impl SpeakerHandle {
     /// Fails if `prefix` is invalid or has no next hop, the command queue is full, or the task has
     /// ended.
     pub fn announce_standby(&self, prefix: IpNet) -> Result<(), BgpError> {
-        self.config.checked_med(prefix, self.config.med_base.0)?;
-        self.send_command(Command::Standby { prefix })
+        self.config.checked_med_for_prefix(prefix, self.config.med_base.0)?;
+        self.send_command(SpeakerCommand::AnnounceStandby { prefix })
     }
 
     /// Removes all routes of this session at once, through BFD and by ending the session. Use it
@@ -153,7 +153,7 @@ impl SpeakerHandle {
     ///
     /// Fails if the command queue is full or the task has ended.
     pub fn set_path_down(&self) -> Result<(), BgpError> {
-        self.send_command(Command::PathDown)
+        self.send_command(SpeakerCommand::PathDown)
     }
 
     pub fn config(&self) -> &SpeakerConfig {
@@ -166,7 +166,7 @@ impl SpeakerHandle {
 
     /// Sends `text` as the shutdown communication (RFC 9003), and waits for the task to end.
     pub async fn shutdown(mut self, text: &str) {
-        let sent = self.send_command(Command::Shutdown { text: text.into() });
+        let sent = self.send_command(SpeakerCommand::Shutdown { text: text.into() });
         if sent.is_ok() {
             let _ = (&mut self.task).await;
         }
@@ -177,7 +177,7 @@ impl SpeakerHandle {
         self.task.abort();
     }
 
-    fn send_command(&self, command: Command) -> Result<(), BgpError> {
+    fn send_command(&self, command: SpeakerCommand) -> Result<(), BgpError> {
         self.commands.try_send(command).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => BgpError::CommandQueueFull,
             mpsc::error::TrySendError::Closed(_) => BgpError::SpeakerStopped,
@@ -185,10 +185,10 @@ impl SpeakerHandle {
     }
 }
 
-struct Driver {
+struct SpeakerDriver {
     config: SpeakerConfig,
     speaker: Speaker,
-    commands: mpsc::Receiver<Command>,
+    commands: mpsc::Receiver<SpeakerCommand>,
     status_tx: watch::Sender<SpeakerStatus>,
     connection: Option<BgpConnection>,
     pending_connect: Option<ConnectFuture>,
@@ -197,8 +197,8 @@ struct Driver {
 
 /// Dropping the monitor kills the BFD session without a last packet, as a process crash would.
 struct BfdMonitor {
-    session: tierce_bfd::SessionHandle,
-    status: watch::Receiver<tierce_bfd::Status>,
+    session: tierce_bfd::BfdSessionHandle,
+    status: watch::Receiver<tierce_bfd::SessionStatus>,
     last_loss_count: u64,
 }
 
@@ -214,28 +214,28 @@ impl BfdMonitor {
         if self.status.changed().await.is_err() {
             return std::future::pending().await;
         }
-        let losses = self.status.borrow_and_update().loss_count;
+        let losses = self.status.borrow_and_update().path_loss_count;
         std::mem::replace(&mut self.last_loss_count, losses) < losses
     }
 }
 
 enum DriverEvent {
-    Command(Option<Command>),
+    Command(Option<SpeakerCommand>),
     ConnectFinished(std::io::Result<BgpConnection>),
     Connection(ConnectionEvent),
     BfdChanged { is_path_lost: bool },
-    Timeout,
+    TimerDue,
 }
 
-impl Driver {
+impl SpeakerDriver {
     async fn run(mut self) {
-        self.speaker.handle_input(Instant::now(), Input::Start);
+        self.speaker.handle_input(Instant::now(), SpeakerInput::Start);
         loop {
             self.apply_effects().await;
             let event = self.next_event().await;
             let now = Instant::now();
             match event {
-                DriverEvent::Command(Some(Command::Shutdown { text })) => {
+                DriverEvent::Command(Some(SpeakerCommand::Shutdown { text })) => {
                     return self.shutdown(&text).await;
                 }
                 DriverEvent::Command(None) => return self.shutdown("").await,
@@ -243,56 +243,62 @@ impl Driver {
                 DriverEvent::ConnectFinished(outcome) => {
                     self.pending_connect = None;
                     let input = match &outcome {
-                        Ok(_) => Input::Connected,
-                        Err(error) => Input::ConnectFailed(error.kind()),
+                        Ok(_) => SpeakerInput::Connected,
+                        Err(error) => SpeakerInput::ConnectFailed(error.kind()),
                     };
                     self.speaker.handle_input(now, input);
                     self.connection = outcome.ok();
                 }
                 DriverEvent::Connection(ConnectionEvent::Received(length)) => {
                     if let Some(connection) = &self.connection {
-                        self.speaker
-                            .handle_input(now, Input::Received(connection.received_bytes(length)));
+                        self.speaker.handle_input(
+                            now,
+                            SpeakerInput::Received(connection.received_bytes(length)),
+                        );
                     }
                 }
                 DriverEvent::Connection(ConnectionEvent::Closed) => {
-                    self.speaker.handle_input(now, Input::Closed);
+                    self.speaker.handle_input(now, SpeakerInput::ConnectionClosed);
                 }
                 DriverEvent::Connection(ConnectionEvent::SendStalled) => {
-                    self.speaker.handle_input(now, Input::SendStalled);
+                    self.speaker.handle_input(now, SpeakerInput::SendStalled);
                 }
                 DriverEvent::BfdChanged { is_path_lost: true } => {
-                    self.speaker.handle_input(now, Input::BfdDown);
+                    self.speaker.handle_input(now, SpeakerInput::BfdDown);
                 }
                 // Only the status has changed, and the next iteration publishes it.
                 DriverEvent::BfdChanged { is_path_lost: false } => {}
-                DriverEvent::Timeout => self.speaker.handle_input(now, Input::Tick),
+                DriverEvent::TimerDue => self.speaker.handle_input(now, SpeakerInput::Tick),
             }
         }
     }
 
-    fn handle_command(&mut self, now: Instant, command: &Command) {
+    fn handle_command(&mut self, now: Instant, command: &SpeakerCommand) {
         if let Some(bfd) = &self.bfd {
             match command {
-                Command::Announce { .. } | Command::Standby { .. } => bfd.session.set_path_up(),
-                Command::PathDown => bfd.session.set_path_down(),
+                SpeakerCommand::Announce { .. } | SpeakerCommand::AnnounceStandby { .. } => {
+                    bfd.session.set_path_up();
+                }
+                SpeakerCommand::PathDown => bfd.session.set_path_down(),
                 _ => {}
             }
         }
         let input = match *command {
-            Command::Announce { prefix, term, med } => Input::Announce { prefix, term, med },
-            Command::Withdraw { prefix } => Input::Withdraw { prefix },
-            Command::Drain { prefix } => Input::Drain { prefix },
-            Command::Standby { prefix } => Input::Standby { prefix },
-            Command::PathDown => Input::PathDown,
-            Command::Shutdown { ref text } => Input::Shutdown { text },
+            SpeakerCommand::Announce { prefix, term, med } => {
+                SpeakerInput::Announce { prefix, term, med }
+            }
+            SpeakerCommand::Withdraw { prefix } => SpeakerInput::Withdraw { prefix },
+            SpeakerCommand::Drain { prefix } => SpeakerInput::Drain { prefix },
+            SpeakerCommand::AnnounceStandby { prefix } => SpeakerInput::AnnounceStandby { prefix },
+            SpeakerCommand::PathDown => SpeakerInput::PathDown,
+            SpeakerCommand::Shutdown { ref text } => SpeakerInput::Shutdown { text },
         };
         self.speaker.handle_input(now, input);
     }
 
     /// Ends the BGP session before BFD. In the other order, the router would log a path failure.
     async fn shutdown(&mut self, text: &str) {
-        self.speaker.handle_input(Instant::now(), Input::Shutdown { text });
+        self.speaker.handle_input(Instant::now(), SpeakerInput::Shutdown { text });
         self.apply_effects().await;
         if let Some(bfd) = &self.bfd {
             bfd.session.shutdown().await;
@@ -332,7 +338,7 @@ impl Driver {
             outcome = connected => DriverEvent::ConnectFinished(outcome),
             connection_event = connection_event => DriverEvent::Connection(connection_event),
             is_path_lost = bfd_change => DriverEvent::BfdChanged { is_path_lost },
-            () = timer => DriverEvent::Timeout,
+            () = timer => DriverEvent::TimerDue,
         }
     }
 
@@ -341,7 +347,7 @@ impl Driver {
     fn ensure_bfd_started(&mut self) -> Option<Anomaly> {
         let config = self.config.bfd.as_ref().filter(|_| self.bfd.is_none())?;
         let local_addr = config.local_addr.or(self.config.local_addr);
-        match tierce_bfd::Session::spawn(BfdConfig { local_addr, ..*config }) {
+        match tierce_bfd::BfdSession::spawn(BfdConfig { local_addr, ..*config }) {
             Ok(session) => {
                 self.bfd = Some(BfdMonitor {
                     status: session.watch_status(),
@@ -358,28 +364,28 @@ impl Driver {
         let (mut established, mut down_reason, mut anomalies) = (None, None, Vec::new());
         while let Some(effect) = self.speaker.poll_effect() {
             match effect {
-                Effect::Connect => {
+                SpeakerEffect::Connect => {
                     anomalies.extend(self.ensure_bfd_started());
                     self.pending_connect =
                         Some(Box::pin(BgpConnection::connect(self.config.clone())));
                 }
-                Effect::Send(octets) => {
+                SpeakerEffect::Send(octets) => {
                     let is_queued = self
                         .connection
                         .as_mut()
                         .is_none_or(|connection| connection.queue_send(&octets));
                     if !is_queued {
-                        self.speaker.handle_input(Instant::now(), Input::SendStalled);
+                        self.speaker.handle_input(Instant::now(), SpeakerInput::SendStalled);
                     }
                 }
-                Effect::Close => {
+                SpeakerEffect::Close => {
                     if let Some(connection) = self.connection.take() {
                         connection.close().await;
                     }
                 }
-                Effect::Up(peer) => established = Some(peer),
-                Effect::Down(reason) => down_reason = Some(reason),
-                Effect::Anomaly(anomaly) => anomalies.push(anomaly),
+                SpeakerEffect::Up(peer) => established = Some(peer),
+                SpeakerEffect::Down(reason) => down_reason = Some(reason),
+                SpeakerEffect::Anomaly(anomaly) => anomalies.push(anomaly),
             }
         }
         self.publish_status(established, down_reason, anomalies);
@@ -397,7 +403,7 @@ impl Driver {
         if let Some(negotiated) = &established {
             tracing::info!(
                 %peer,
-                asn = %negotiated.asn,
+                asn = %negotiated.peer_as,
                 hold_time_s = negotiated.hold_time.as_secs(),
                 "bgp session up"
             );
@@ -411,7 +417,7 @@ impl Driver {
         self.status_tx.send_if_modified(|status| {
             let state_changed = status.state != state;
             let has_changed = state_changed
-                || status.advertised != advertised
+                || status.advertised_routes != advertised
                 || status.bfd != bfd
                 || established.is_some()
                 || down_reason.is_some();
@@ -420,20 +426,22 @@ impl Driver {
                 status.state = state;
                 status.state_since = Instant::now();
             }
-            status.advertised = advertised;
+            status.advertised_routes = advertised;
             if let Some(reason) = down_reason {
                 status.last_down_reason = Some(reason);
-                status.negotiated = None;
+                status.negotiated_params = None;
             }
-            if state == State::Established && established.is_some() {
-                status.negotiated = established;
+            if state == SpeakerState::Established && established.is_some() {
+                status.negotiated_params = established;
             }
             if status.bfd.is_some() {
                 status.anomalies.retain(|anomaly| !matches!(anomaly, Anomaly::BfdStartFailed(_)));
             }
             let previous_len = status.anomalies.len();
             for anomaly in anomalies {
-                if status.anomalies.len() < MAX_ANOMALIES && !status.anomalies.contains(&anomaly) {
+                if status.anomalies.len() < MAX_RECORDED_ANOMALIES
+                    && !status.anomalies.contains(&anomaly)
+                {
                     status.anomalies.push(anomaly);
                 }
             }

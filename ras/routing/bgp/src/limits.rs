@@ -1,4 +1,5 @@
-//! Limits and timeouts of BGP sessions.
+//! Timers and size limits of the BGP speaker. They bound how long it waits for a peer, and how much
+//! memory a peer can make it use.
 
 use std::time::Duration;
 
@@ -12,9 +13,9 @@ pub const MIN_HOLD_TIME: Duration = Duration::from_secs(3);
 /// OPEN encodes the hold time as 16 bits of seconds.
 pub const MAX_HOLD_TIME: Duration = Duration::from_secs(65_535);
 
-/// How long to wait for the peer's OPEN and first KEEPALIVE. RFC 4271 suggests 4 minutes, but a
-/// peer that takes over 10 s is of no use for moving a service.
-pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for the peer's OPEN. RFC 4271 suggests 4 minutes, but a peer that takes over 10
+/// s is of no use for moving a service.
+pub const OPEN_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -25,13 +26,14 @@ pub const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(100);
 pub const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(5);
 
 /// Limits the rate of responses to ROUTE-REFRESH, so that a peer cannot make us flood it.
-pub const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+pub const MIN_ROUTE_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Applies per speaker. A ticket normally has only a few prefixes.
-pub const MAX_PREFIXES: usize = 4_096;
+/// Withdrawn prefixes count too, because the speaker remembers their terms. A ticket normally has
+/// only a few prefixes.
+pub const MAX_PREFIXES_PER_SPEAKER: usize = 4_096;
 
 /// 150 IPv6 prefixes of 17 octets each fit into 4,096 octets together with their attributes.
-pub const PREFIXES_PER_UPDATE: usize = 150;
+pub const MAX_PREFIXES_PER_UPDATE: usize = 150;
 
 /// Limits the standard and the large communities separately, so that a route's attributes fit into
 /// one UPDATE.
@@ -50,11 +52,11 @@ pub const CLOSE_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 pub const COMMAND_QUEUE_CAPACITY: usize = 256;
 
 /// Applies per speaker. Further anomalies are logged, but left out of the status.
-pub const MAX_ANOMALIES: usize = 32;
+pub const MAX_RECORDED_ANOMALIES: usize = 32;
 
 /// Limits the peers of a `SpeakerGroup`, which runs one speaker per peer. Sites usually have two to
 /// four edge routers.
-pub const MAX_SPEAKERS: usize = 8;
+pub const MAX_SPEAKERS_PER_GROUP: usize = 8;
 
 /// How long a preflight waits for BFD once BGP is up. BFD starts with one packet a second.
 pub const PREFLIGHT_BFD_TIMEOUT: Duration = Duration::from_secs(5);

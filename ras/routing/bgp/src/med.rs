@@ -40,7 +40,8 @@ impl MedBase {
         if term < base {
             return Err(BgpError::TermBelowBase { term, base });
         }
-        let offset = term_offset(base, term, u32::MAX).and_then(|n| u32::try_from(n).ok());
+        let offset =
+            metric_steps_from_base(base, term, u32::MAX).and_then(|n| u32::try_from(n).ok());
         let offset = offset.ok_or(BgpError::TermBeyondRange { term, base })?;
         Ok(Med(u32::MAX - offset))
     }
@@ -51,7 +52,7 @@ impl MedBase {
 /// A term's upper 16 bits hold its generation, and each new generation also adds 2^24 to the lower
 /// bits. No metric can hold such a jump, so each generation counts as only 1/1,024 of
 /// `metric_range`. Returns `None` if the distance is negative or overflows.
-fn term_offset(base: BgpTerm, term: BgpTerm, metric_range: u32) -> Option<u64> {
+fn metric_steps_from_base(base: BgpTerm, term: BgpTerm, metric_range: u32) -> Option<u64> {
     let generations = (term.0 >> 48).checked_sub(base.0 >> 48)?;
     let term_jumps = generations * ((1 << 48) + (1 << 24));
     let metric_jumps = generations * u64::from(metric_range.div_ceil(1024));

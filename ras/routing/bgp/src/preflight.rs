@@ -16,7 +16,7 @@ use crate::config::SpeakerConfig;
 use crate::driver::{SpeakerHandle, SpeakerStatus};
 use crate::limits::PREFLIGHT_BFD_TIMEOUT;
 use crate::session::{DownReason, NegotiatedParams};
-use crate::speaker::{Speaker, State};
+use crate::speaker::{Speaker, SpeakerState};
 use crate::wire::Notification;
 
 /// Connects to the peer with these settings, and lists what would prevent a fast and safe
@@ -37,30 +37,30 @@ impl SpeakerHandle {
     pub async fn preflight(&self, prefix: IpNet, deadline: Instant) -> Vec<Anomaly> {
         let config = self.config();
         let mut anomalies = Vec::new();
-        if let Err(error) = config.checked_med(prefix, config.med_base.0) {
+        if let Err(error) = config.checked_med_for_prefix(prefix, config.med_base.0) {
             anomalies.push(Anomaly::InvalidSettings(error));
         }
         anomalies.extend(check_next_hop_is_local(config, prefix));
 
         let mut watch = self.watch_status();
         let is_settled = |status: &SpeakerStatus| {
-            status.state == State::Established
+            status.state == SpeakerState::Established
                 || status.last_down_reason.as_ref().is_some_and(is_permanent_failure)
         };
         // A timeout needs no handling here, because the status is evaluated either way.
         let _ = timeout_at(deadline.into(), watch.wait_for(is_settled)).await;
         let status = watch.borrow().clone();
         anomalies.extend(status.anomalies);
-        match status.negotiated.filter(|_| status.state == State::Established) {
+        match status.negotiated_params.filter(|_| status.state == SpeakerState::Established) {
             Some(peer) => {
-                self.check_established_session(prefix, peer, deadline, &mut anomalies).await;
+                self.preflight_family_and_bfd(prefix, peer, deadline, &mut anomalies).await;
             }
             None => anomalies.push(Anomaly::NoSession(status.last_down_reason)),
         }
         anomalies
     }
 
-    async fn check_established_session(
+    async fn preflight_family_and_bfd(
         &self,
         prefix: IpNet,
         peer: NegotiatedParams,
@@ -96,7 +96,10 @@ impl SpeakerHandle {
                 _ => {}
             }
         }
-        anomalies.push(Anomaly::SessionReady { peer, bfd_detection_time: detection_time });
+        anomalies.push(Anomaly::SessionReady {
+            negotiated_params: peer,
+            bfd_detection_time: detection_time,
+        });
     }
 }
 

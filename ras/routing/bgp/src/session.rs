@@ -4,12 +4,14 @@
 //! connected ─ our OPEN ─► OpenSent ─ their OPEN, our KEEPALIVE ─► OpenConfirm ─ KEEPALIVE ─►
 //! Established ─ hold time without a message, error, NOTIFICATION, close ─► Closed
 //! ```
-//! A session has no I/O and no clock: octets and the time go in, and [`Event`]s come out. A closed
-//! session stays closed. To reconnect, the owner makes a new one.
+//! A session has no I/O and no clock: octets and the time go in, and [`SessionEvent`]s come out. A
+//! closed session stays closed. To reconnect, the owner makes a new one.
 //!
 //! Invariants:
-//! - Every wait has a deadline: [`Session::next_deadline`] is `Some` until the session is closed.
-//! - Exactly one [`Event::Down`] ends a session, and only [`Event::Close`] follows it.
+//! - Every wait has a deadline: [`BgpSession::next_deadline`] is `Some` until the session is
+//!   closed.
+//! - Exactly one [`SessionEvent::Down`] ends a session, and only [`SessionEvent::Close`] follows
+//!   it.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -24,7 +26,7 @@ use netgauze_bgp_pkt::update::BgpUpdateMessage;
 use netgauze_iana::address_family::AddressType;
 
 use crate::anomaly::Anomaly;
-use crate::limits::{MAX_HOLD_TIME, MIN_HOLD_TIME, OPEN_TIMEOUT};
+use crate::limits::{MAX_HOLD_TIME, MIN_HOLD_TIME, OPEN_MESSAGE_TIMEOUT};
 use crate::med::Asn;
 use crate::wire::{self, Deframer, Notification, ReceivedMessage};
 
@@ -49,7 +51,7 @@ pub struct SessionConfig {
     pub hold_time: Duration,
     /// An empty list accepts any AS.
     pub allowed_peer_as: Vec<Asn>,
-    pub graceful_restart: GracefulRestartPolicy,
+    pub graceful_restart_policy: GracefulRestartPolicy,
     /// Whether received UPDATEs are decoded or ignored. A speaker ignores them, so that a malformed
     /// one cannot end its session.
     pub decodes_updates: bool,
@@ -58,13 +60,13 @@ pub struct SessionConfig {
 /// The peer's identity and capabilities from its OPEN, with the negotiated hold time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NegotiatedParams {
-    pub asn: Asn,
-    pub router_id: Ipv4Addr,
+    pub peer_as: Asn,
+    pub peer_router_id: Ipv4Addr,
     /// The peer drops our routes this long after our last message.
     pub hold_time: Duration,
     pub supports_ipv4: bool,
     pub supports_ipv6: bool,
-    /// Includes long-lived graceful restart.
+    /// True for both ordinary (RFC 4724) and long-lived (RFC 9494) graceful restart.
     pub offers_graceful_restart: bool,
 }
 
@@ -73,7 +75,7 @@ pub enum DownReason {
     ConnectFailed(ErrorKind),
     ConnectionLost,
     HoldTimerExpired,
-    /// We rejected a message or the parameters of the peer with this NOTIFICATION.
+    /// We found the peer's message or settings unacceptable, and sent it this NOTIFICATION.
     RefusedLocally(Notification),
     NotificationReceived(Notification),
     LocalShutdown,
@@ -103,7 +105,7 @@ impl fmt::Display for DownReason {
 
 /// The output of a session. The owner must handle the events in order.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Event {
+pub enum SessionEvent {
     Send(Bytes),
     Up(NegotiatedParams),
     /// A route update (only with [`SessionConfig::decodes_updates`]).
@@ -125,17 +127,17 @@ enum SessionState {
 }
 
 #[derive(Debug)]
-pub struct Session {
+pub struct BgpSession {
     config: SessionConfig,
     state: SessionState,
     deframer: Deframer,
-    negotiated: Option<NegotiatedParams>,
+    negotiated_params: Option<NegotiatedParams>,
     hold_deadline: Instant,
     next_keepalive_at: Option<Instant>,
-    events: VecDeque<Event>,
+    pending_events: VecDeque<SessionEvent>,
 }
 
-impl Session {
+impl BgpSession {
     /// Starts a session on a new connection, and queues our OPEN.
     pub fn new(config: SessionConfig, now: Instant) -> Self {
         // The cast cannot overflow, because `MAX_HOLD_TIME` is 65,535 seconds.
@@ -145,21 +147,21 @@ impl Session {
             config,
             state: SessionState::OpenSent,
             deframer: Deframer::default(),
-            negotiated: None,
-            hold_deadline: now + OPEN_TIMEOUT,
+            negotiated_params: None,
+            hold_deadline: now + OPEN_MESSAGE_TIMEOUT,
             next_keepalive_at: None,
-            events: VecDeque::from([Event::Send(open)]),
+            pending_events: VecDeque::from([SessionEvent::Send(open)]),
         }
     }
 
     /// Processes all complete messages, and buffers an incomplete one for the next call.
-    pub fn handle_bytes(&mut self, now: Instant, octets: &[u8]) {
+    pub fn handle_received_bytes(&mut self, now: Instant, octets: &[u8]) {
         self.deframer.push(octets);
         while self.state != SessionState::Closed {
             match self.deframer.next_message() {
                 Ok(Some(message)) => self.handle_message(now, message),
                 Ok(None) => return,
-                Err(error) => self.refuse(error),
+                Err(error) => self.refuse_peer(error),
             }
         }
     }
@@ -202,7 +204,7 @@ impl Session {
 
     /// Sends `notification` and closes the session, because the peer's message or settings are
     /// unacceptable.
-    pub fn refuse(&mut self, notification: Notification) {
+    pub fn refuse_peer(&mut self, notification: Notification) {
         self.notify_and_close(&notification.clone(), DownReason::RefusedLocally(notification));
     }
 
@@ -214,8 +216,8 @@ impl Session {
         })
     }
 
-    pub fn poll_event(&mut self) -> Option<Event> {
-        self.events.pop_front()
+    pub fn poll_event(&mut self) -> Option<SessionEvent> {
+        self.pending_events.pop_front()
     }
 
     pub fn is_established(&self) -> bool {
@@ -229,7 +231,7 @@ impl Session {
 
     /// Returns `None` until the peer's OPEN has been accepted.
     pub fn negotiated_params(&self) -> Option<&NegotiatedParams> {
-        self.negotiated.as_ref()
+        self.negotiated_params.as_ref()
     }
 
     fn handle_message(&mut self, now: Instant, message: ReceivedMessage) {
@@ -242,25 +244,27 @@ impl Session {
             (SessionState::OpenConfirm, ReceivedMessage::Keepalive) => {
                 self.state = SessionState::Established;
                 self.restart_hold_timer(now);
-                if let Some(peer) = self.negotiated.clone() {
-                    self.events.push_back(Event::Up(peer));
+                if let Some(peer) = self.negotiated_params.clone() {
+                    self.pending_events.push_back(SessionEvent::Up(peer));
                 }
             }
             (SessionState::Established, ReceivedMessage::Keepalive) => self.restart_hold_timer(now),
             (SessionState::Established, ReceivedMessage::RouteRefresh) => {
                 self.restart_hold_timer(now);
-                self.events.push_back(Event::RouteRefresh);
+                self.pending_events.push_back(SessionEvent::RouteRefresh);
             }
             (SessionState::Established, ReceivedMessage::Update(octets)) => {
                 self.restart_hold_timer(now);
                 if self.config.decodes_updates {
                     match wire::decode_update(&octets) {
-                        Ok(update) => self.events.push_back(Event::Update(Box::new(update))),
-                        Err(error) => self.refuse(error),
+                        Ok(update) => {
+                            self.pending_events.push_back(SessionEvent::Update(Box::new(update)));
+                        }
+                        Err(error) => self.refuse_peer(error),
                     }
                 }
             }
-            _ => self.refuse(Notification::new(Notification::UNEXPECTED_MESSAGE, [])),
+            _ => self.refuse_peer(Notification::new(Notification::UNEXPECTED_MESSAGE, [])),
         }
     }
 
@@ -277,23 +281,25 @@ impl Session {
             // for four-octet AS numbers, length 4, and our AS number.
             let mut missing = vec![65, 4];
             missing.extend_from_slice(&self.config.local_as.0.to_be_bytes());
-            return self.refuse(Notification::new(Notification::UNSUPPORTED_CAPABILITY, missing));
+            return self
+                .refuse_peer(Notification::new(Notification::UNSUPPORTED_CAPABILITY, missing));
         };
         if asn.0 == 0
             || !(self.config.allowed_peer_as.is_empty()
                 || self.config.allowed_peer_as.contains(&asn))
         {
-            self.events.push_back(Event::Anomaly(Anomaly::PeerAsMismatch { actual: asn }));
-            return self.refuse(Notification::new(Notification::BAD_PEER_AS, []));
+            self.pending_events
+                .push_back(SessionEvent::Anomaly(Anomaly::PeerAsMismatch { actual: asn }));
+            return self.refuse_peer(Notification::new(Notification::BAD_PEER_AS, []));
         }
         let router_id = open.bgp_id();
         let same_as = asn == self.config.local_as;
         if router_id.is_unspecified() || (same_as && router_id == self.config.router_id) {
-            return self.refuse(Notification::new(Notification::BAD_BGP_IDENTIFIER, []));
+            return self.refuse_peer(Notification::new(Notification::BAD_BGP_IDENTIFIER, []));
         }
         let offered_hold_time = Duration::from_secs(open.hold_time().into());
         if offered_hold_time < MIN_HOLD_TIME {
-            return self.refuse(Notification::new(Notification::UNACCEPTABLE_HOLD_TIME, []));
+            return self.refuse_peer(Notification::new(Notification::UNACCEPTABLE_HOLD_TIME, []));
         }
         let offers_family = |wanted| {
             capabilities.iter().any(|capability| {
@@ -303,11 +309,13 @@ impl Session {
         };
         let is_multiprotocol =
             capabilities.iter().any(|c| matches!(c, BgpCapability::MultiProtocolExtensions(_)));
-        let anomalies: Vec<_> =
-            capabilities.iter().filter_map(|c| Anomaly::from_capability(c)).collect();
+        let anomalies: Vec<_> = capabilities
+            .iter()
+            .filter_map(|c| Anomaly::from_graceful_restart_capability(c))
+            .collect();
         let peer = NegotiatedParams {
-            asn,
-            router_id,
+            peer_as: asn,
+            peer_router_id: router_id,
             hold_time: offered_hold_time
                 .min(self.config.hold_time.clamp(MIN_HOLD_TIME, MAX_HOLD_TIME)),
             // A peer that offers no multiprotocol capability (RFC 4760 section 8) implicitly
@@ -317,18 +325,18 @@ impl Session {
             offers_graceful_restart: !anomalies.is_empty(),
         };
         let may_keep_routes = anomalies.iter().any(Anomaly::may_keep_stale_routes);
-        self.events.extend(anomalies.into_iter().map(Event::Anomaly));
-        if may_keep_routes && self.config.graceful_restart == GracefulRestartPolicy::Refuse {
-            return self.refuse(Notification::new(Notification::CONNECTION_REJECTED, []));
+        self.pending_events.extend(anomalies.into_iter().map(SessionEvent::Anomaly));
+        if may_keep_routes && self.config.graceful_restart_policy == GracefulRestartPolicy::Refuse {
+            return self.refuse_peer(Notification::new(Notification::CONNECTION_REJECTED, []));
         }
-        self.negotiated = Some(peer);
+        self.negotiated_params = Some(peer);
         self.state = SessionState::OpenConfirm;
         self.send_keepalive(now);
         self.restart_hold_timer(now);
     }
 
     fn hold_time(&self) -> Duration {
-        self.negotiated.as_ref().map_or(OPEN_TIMEOUT, |peer| peer.hold_time)
+        self.negotiated_params.as_ref().map_or(OPEN_MESSAGE_TIMEOUT, |peer| peer.hold_time)
     }
 
     fn restart_hold_timer(&mut self, now: Instant) {
@@ -338,13 +346,13 @@ impl Session {
     /// Also schedules the next KEEPALIVE after a third of the hold time, as RFC 4271 section 4.4
     /// suggests.
     fn send_keepalive(&mut self, now: Instant) {
-        self.events.push_back(Event::Send(wire::encode_keepalive()));
+        self.pending_events.push_back(SessionEvent::Send(wire::encode_keepalive()));
         self.next_keepalive_at = Some(now + self.hold_time() / 3);
     }
 
     fn notify_and_close(&mut self, notification: &Notification, reason: DownReason) {
         if self.state != SessionState::Closed {
-            self.events.push_back(Event::Send(notification.encode()));
+            self.pending_events.push_back(SessionEvent::Send(notification.encode()));
             self.close(reason);
         }
     }
@@ -352,8 +360,8 @@ impl Session {
     fn close(&mut self, reason: DownReason) {
         if self.state != SessionState::Closed {
             self.state = SessionState::Closed;
-            self.events.push_back(Event::Down(reason));
-            self.events.push_back(Event::Close);
+            self.pending_events.push_back(SessionEvent::Down(reason));
+            self.pending_events.push_back(SessionEvent::Close);
         }
     }
 }
@@ -374,20 +382,24 @@ mod tests {
             router_id: Ipv4Addr::new(10, 0, 0, id),
             hold_time: Duration::from_secs(9),
             allowed_peer_as: vec![],
-            graceful_restart: GracefulRestartPolicy::Report,
+            graceful_restart_policy: GracefulRestartPolicy::Report,
             decodes_updates: false,
         }
     }
 
-    fn drain_events(session: &mut Session) -> Vec<Event> {
+    fn drain_events(session: &mut BgpSession) -> Vec<SessionEvent> {
         std::iter::from_fn(|| session.poll_event()).collect()
     }
 
-    fn deliver_messages(from: &mut Session, to: &mut Session, now: Instant) -> Vec<Event> {
+    fn deliver_messages(
+        from: &mut BgpSession,
+        to: &mut BgpSession,
+        now: Instant,
+    ) -> Vec<SessionEvent> {
         let mut other_events = Vec::new();
         for event in drain_events(from) {
             match event {
-                Event::Send(octets) => to.handle_bytes(now, &octets),
+                SessionEvent::Send(octets) => to.handle_received_bytes(now, &octets),
                 other => other_events.push(other),
             }
         }
@@ -410,8 +422,8 @@ mod tests {
     #[test]
     fn sessions_establish_with_lower_hold_time() {
         let now = Instant::now();
-        let mut a = Session::new(session_config(65_001, 1), now);
-        let mut b = Session::new(
+        let mut a = BgpSession::new(session_config(65_001, 1), now);
+        let mut b = BgpSession::new(
             SessionConfig { hold_time: Duration::from_secs(3), ..session_config(65_002, 2) },
             now,
         );
@@ -427,12 +439,16 @@ mod tests {
         );
         // A KEEPALIVE is due after a third of the hold time, and the hold timer expires after 3 s.
         a.handle_timeout(now + Duration::from_secs(1));
-        assert!(matches!(drain_events(&mut a)[..], [Event::Send(_)]));
+        assert!(matches!(drain_events(&mut a)[..], [SessionEvent::Send(_)]));
         a.handle_timeout(now + Duration::from_secs(3));
         let expiry_events = drain_events(&mut a);
         assert!(matches!(
             expiry_events[..],
-            [Event::Send(_), Event::Down(DownReason::HoldTimerExpired), Event::Close]
+            [
+                SessionEvent::Send(_),
+                SessionEvent::Down(DownReason::HoldTimerExpired),
+                SessionEvent::Close
+            ]
         ));
         assert_eq!(a.next_deadline(), None);
     }
@@ -459,10 +475,10 @@ mod tests {
         ];
         for (config, octets, code) in cases {
             let now = Instant::now();
-            let mut session = Session::new(config, now);
-            session.handle_bytes(now, &octets);
+            let mut session = BgpSession::new(config, now);
+            session.handle_received_bytes(now, &octets);
             let down = drain_events(&mut session).into_iter().find_map(|event| match event {
-                Event::Down(DownReason::RefusedLocally(notification)) => {
+                SessionEvent::Down(DownReason::RefusedLocally(notification)) => {
                     Some((notification.code, notification.subcode))
                 }
                 _ => None,
@@ -488,18 +504,20 @@ mod tests {
             restart_time: Duration::from_mins(2),
         };
 
-        let mut lenient = Session::new(session_config(65_002, 2), now);
-        lenient.handle_bytes(now, &octets);
+        let mut lenient = BgpSession::new(session_config(65_002, 2), now);
+        lenient.handle_received_bytes(now, &octets);
         assert!(lenient.is_open_confirm());
-        assert!(drain_events(&mut lenient).contains(&Event::Anomaly(anomaly)));
+        assert!(drain_events(&mut lenient).contains(&SessionEvent::Anomaly(anomaly)));
 
         let strict_config = || SessionConfig {
-            graceful_restart: GracefulRestartPolicy::Refuse,
+            graceful_restart_policy: GracefulRestartPolicy::Refuse,
             ..session_config(65_002, 2)
         };
-        let mut strict = Session::new(strict_config(), now);
-        strict.handle_bytes(now, &octets);
-        let refused = |event: &Event| matches!(event, Event::Down(DownReason::RefusedLocally(_)));
+        let mut strict = BgpSession::new(strict_config(), now);
+        strict.handle_received_bytes(now, &octets);
+        let refused = |event: &SessionEvent| {
+            matches!(event, SessionEvent::Down(DownReason::RefusedLocally(_)))
+        };
         assert!(drain_events(&mut strict).iter().any(refused));
 
         // An offer without families is harmless, and BIRD and FRR send one by default.
@@ -508,8 +526,8 @@ mod tests {
             vec![four_octet_as_capability(65_001), BgpCapability::GracefulRestartCapability(aware)],
             9,
         );
-        let mut strict = Session::new(strict_config(), now);
-        strict.handle_bytes(now, &octets);
+        let mut strict = BgpSession::new(strict_config(), now);
+        strict.handle_received_bytes(now, &octets);
         assert!(strict.is_open_confirm());
     }
 }

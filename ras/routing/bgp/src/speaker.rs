@@ -24,15 +24,18 @@ use ipnet::IpNet;
 use crate::anomaly::Anomaly;
 use crate::config::SpeakerConfig;
 use crate::error::BgpError;
-use crate::limits::{MAX_PREFIXES, MAX_RECONNECT_DELAY, MIN_RECONNECT_DELAY, MIN_REFRESH_INTERVAL};
+use crate::limits::{
+    MAX_PREFIXES_PER_SPEAKER, MAX_RECONNECT_DELAY, MIN_RECONNECT_DELAY, MIN_ROUTE_REFRESH_INTERVAL,
+};
 use crate::med::{BgpTerm, Med};
-use crate::offer::{Role, RouteOffer};
-use crate::session::{DownReason, Event, NegotiatedParams, Session};
-use crate::wire::{self, Notification, PathTemplate};
+use crate::offer::{RouteOffer, RouteRole};
+use crate::session::{BgpSession, DownReason, NegotiatedParams, SessionEvent};
+use crate::wire::{self, Notification, PathAttributeTemplate};
 
-/// The state machine's state, with RFC 4271's names.
+/// The states of RFC 4271 section 8. Active is missing, because the speaker never listens for
+/// connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum State {
+pub enum SpeakerState {
     /// The speaker has not started, is waiting to reconnect, or has shut down.
     #[default]
     Idle,
@@ -42,7 +45,7 @@ pub enum State {
     Established,
 }
 
-impl fmt::Display for State {
+impl fmt::Display for SpeakerState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Idle => "idle",
@@ -55,17 +58,17 @@ impl fmt::Display for State {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub enum Input<'a> {
+pub enum SpeakerInput<'a> {
     /// Triggers the first connection attempt. Repetitions are ignored.
     Start,
-    /// The connection that `Effect::Connect` requested is established.
+    /// The connection that `SpeakerEffect::Connect` requested is established.
     Connected,
     ConnectFailed(ErrorKind),
-    Closed,
+    ConnectionClosed,
     /// The peer has stopped reading from the connection.
     SendStalled,
     Received(&'a [u8]),
-    /// Announce a prefix; `med` comes from [`SpeakerConfig::checked_med`] for this term.
+    /// Announce a prefix; `med` comes from [`SpeakerConfig::checked_med_for_prefix`] for this term.
     Announce {
         prefix: IpNet,
         term: BgpTerm,
@@ -79,11 +82,11 @@ pub enum Input<'a> {
         prefix: IpNet,
     },
     /// Announces a prefix with the lowest rank, in advance of a takeover.
-    Standby {
+    AnnounceStandby {
         prefix: IpNet,
     },
     BfdDown,
-    /// Remove all routes at once, because the site has lost its ticket.
+    /// Removes all routes at once by ending the session, because the site has lost its ticket.
     PathDown,
     /// Ends the session without reconnecting, and sends `text` to the router's operator (RFC 9003).
     Shutdown {
@@ -95,9 +98,9 @@ pub enum Input<'a> {
 
 /// The output of a speaker. The driver must apply the effects in order.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
-    /// The driver must connect to the peer, and report `Input::Connected` or
-    /// `Input::ConnectFailed`.
+pub enum SpeakerEffect {
+    /// The driver must connect to the peer, and report `SpeakerInput::Connected` or
+    /// `SpeakerInput::ConnectFailed`.
     Connect,
     Send(Bytes),
     /// The driver must close the connection after flushing the earlier `Send` effects.
@@ -120,21 +123,21 @@ struct RouteEntry {
 #[derive(Debug)]
 pub struct Speaker {
     config: SpeakerConfig,
-    template: PathTemplate,
-    state: State,
-    session: Option<Session>,
+    attribute_template: PathAttributeTemplate,
+    state: SpeakerState,
+    session: Option<BgpSession>,
     routes: BTreeMap<IpNet, RouteEntry>,
     reconnect_at: Option<Instant>,
     reconnect_delay: Duration,
-    deferred_refresh_at: Option<Instant>,
-    last_refresh_at: Option<Instant>,
+    deferred_route_refresh_at: Option<Instant>,
+    last_route_refresh_at: Option<Instant>,
     is_started: bool,
     is_shut_down: bool,
-    effects: VecDeque<Effect>,
+    pending_effects: VecDeque<SpeakerEffect>,
 }
 
 impl Speaker {
-    /// Creates an idle speaker, which does not connect before `Input::Start`.
+    /// Creates an idle speaker, which does not connect before `SpeakerInput::Start`.
     ///
     /// # Errors
     ///
@@ -142,85 +145,90 @@ impl Speaker {
     pub fn new(config: SpeakerConfig) -> Result<Self, BgpError> {
         config.validate()?;
         Ok(Self {
-            template: config.path_template(),
+            attribute_template: config.path_attribute_template(),
             config,
-            state: State::Idle,
+            state: SpeakerState::Idle,
             session: None,
             routes: BTreeMap::new(),
             reconnect_at: None,
             reconnect_delay: MIN_RECONNECT_DELAY,
-            deferred_refresh_at: None,
-            last_refresh_at: None,
+            deferred_route_refresh_at: None,
+            last_route_refresh_at: None,
             is_started: false,
             is_shut_down: false,
-            effects: VecDeque::new(),
+            pending_effects: VecDeque::new(),
         })
     }
 
     /// Call `poll_effect` afterwards until it returns `None`.
-    pub fn handle_input(&mut self, now: Instant, input: Input<'_>) {
+    pub fn handle_input(&mut self, now: Instant, input: SpeakerInput<'_>) {
         match input {
-            Input::Start if !self.is_started => {
+            SpeakerInput::Start if !self.is_started => {
                 self.is_started = true;
                 self.connect();
             }
-            Input::Start => {}
-            Input::Connected if self.state == State::Connect => {
-                self.session = Some(Session::new(self.config.session_config(), now));
-                self.state = State::OpenSent;
+            SpeakerInput::Start => {}
+            SpeakerInput::Connected if self.state == SpeakerState::Connect => {
+                self.session = Some(BgpSession::new(self.config.session_config(), now));
+                self.state = SpeakerState::OpenSent;
             }
-            Input::Connected => self.effects.push_back(Effect::Close),
-            Input::ConnectFailed(reason) => {
-                if self.state == State::Connect {
-                    self.state = State::Idle;
-                    self.effects.push_back(Effect::Down(DownReason::ConnectFailed(reason)));
+            SpeakerInput::Connected => self.pending_effects.push_back(SpeakerEffect::Close),
+            SpeakerInput::ConnectFailed(reason) => {
+                if self.state == SpeakerState::Connect {
+                    self.state = SpeakerState::Idle;
+                    self.pending_effects
+                        .push_back(SpeakerEffect::Down(DownReason::ConnectFailed(reason)));
                     self.schedule_reconnect(now);
                 }
             }
-            Input::Closed => self.with_session(Session::handle_connection_lost),
-            Input::SendStalled => self.with_session(Session::handle_send_stalled),
-            Input::Received(octets) => {
-                self.with_session(|session| session.handle_bytes(now, octets));
+            SpeakerInput::ConnectionClosed => self.with_session(BgpSession::handle_connection_lost),
+            SpeakerInput::SendStalled => self.with_session(BgpSession::handle_send_stalled),
+            SpeakerInput::Received(octets) => {
+                self.with_session(|session| session.handle_received_bytes(now, octets));
             }
-            Input::Announce { prefix, term, med } => self.announce(prefix, term, med),
-            Input::Withdraw { prefix } => self.withdraw(prefix),
-            Input::Drain { prefix } => self.drain(prefix),
-            Input::Standby { prefix } => self.advertise(prefix, None, RouteOffer::standby()),
+            SpeakerInput::Announce { prefix, term, med } => {
+                self.announce_as_holder(prefix, term, med);
+            }
+            SpeakerInput::Withdraw { prefix } => self.withdraw(prefix),
+            SpeakerInput::Drain { prefix } => self.drain(prefix),
+            SpeakerInput::AnnounceStandby { prefix } => {
+                self.store_and_send_offer(prefix, None, RouteOffer::standby());
+            }
             // A BFD failure must not abort a session that is still being established.
-            Input::BfdDown if self.state != State::Established => {}
-            Input::BfdDown => self.with_session(Session::handle_bfd_down),
-            Input::PathDown => {
+            SpeakerInput::BfdDown if self.state != SpeakerState::Established => {}
+            SpeakerInput::BfdDown => self.with_session(BgpSession::handle_bfd_down),
+            SpeakerInput::PathDown => {
                 self.routes.values_mut().for_each(|entry| entry.offer = None);
-                self.with_session(Session::handle_bfd_down);
+                self.with_session(BgpSession::handle_bfd_down);
             }
-            Input::Shutdown { text } => {
+            SpeakerInput::Shutdown { text } => {
                 self.is_shut_down = true;
                 self.reconnect_at = None;
                 self.with_session(|session| session.cease(&Notification::shutdown(text)));
             }
-            Input::Tick => self.handle_timeout(now),
+            SpeakerInput::Tick => self.handle_timeout(now),
         }
         self.process_session_events(now);
     }
 
-    pub fn poll_effect(&mut self) -> Option<Effect> {
-        self.effects.pop_front()
+    pub fn poll_effect(&mut self) -> Option<SpeakerEffect> {
+        self.pending_effects.pop_front()
     }
 
-    /// Returns the time at which the next `Input::Tick` is due.
+    /// Returns the time at which the next `SpeakerInput::Tick` is due.
     pub fn poll_deadline(&self) -> Option<Instant> {
-        let session = self.session.as_ref().and_then(Session::next_deadline);
-        [session, self.reconnect_at, self.deferred_refresh_at].into_iter().flatten().min()
+        let session = self.session.as_ref().and_then(BgpSession::next_deadline);
+        [session, self.reconnect_at, self.deferred_route_refresh_at].into_iter().flatten().min()
     }
 
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> SpeakerState {
         self.state
     }
 
     /// Returns the routes sent to the peer in the current session (the Adj-RIB-Out). The map is
     /// empty unless the session is established.
     pub fn advertised_routes(&self) -> BTreeMap<IpNet, RouteOffer> {
-        if self.state != State::Established {
+        if self.state != SpeakerState::Established {
             return BTreeMap::new();
         }
         self.desired_routes().filter(|(prefix, _)| self.peer_supports_family(prefix)).collect()
@@ -231,38 +239,38 @@ impl Speaker {
     }
 
     fn peer_supports_family(&self, prefix: &IpNet) -> bool {
-        let peer = self.session.as_ref().and_then(Session::negotiated_params);
+        let peer = self.session.as_ref().and_then(BgpSession::negotiated_params);
         peer.is_some_and(|peer| match prefix {
             IpNet::V4(_) => peer.supports_ipv4,
             IpNet::V6(_) => peer.supports_ipv6,
         })
     }
 
-    fn announce(&mut self, prefix: IpNet, term: BgpTerm, med: Med) {
+    fn announce_as_holder(&mut self, prefix: IpNet, term: BgpTerm, med: Med) {
         let newest = self.routes.get(&prefix).and_then(|entry| entry.newest_term);
         if let Some(newest) = newest.filter(|newest| *newest > term) {
             self.report_anomaly(Anomaly::StaleTerm { requested: term, newest });
         } else {
-            self.advertise(prefix, Some(term), RouteOffer::holder(med));
+            self.store_and_send_offer(prefix, Some(term), RouteOffer::holder(med));
         }
     }
 
     /// Records `offer` for this and later sessions, and sends it if a session is established. If
     /// `term` is `None`, the prefix keeps its recorded term.
-    fn advertise(&mut self, prefix: IpNet, term: Option<BgpTerm>, offer: RouteOffer) {
-        if !self.routes.contains_key(&prefix) && self.routes.len() >= MAX_PREFIXES {
+    fn store_and_send_offer(&mut self, prefix: IpNet, term: Option<BgpTerm>, offer: RouteOffer) {
+        if !self.routes.contains_key(&prefix) && self.routes.len() >= MAX_PREFIXES_PER_SPEAKER {
             return self.report_anomaly(Anomaly::TooManyPrefixes);
         }
         let entry =
             self.routes.entry(prefix).or_insert(RouteEntry { newest_term: None, offer: None });
         entry.newest_term = term.or(entry.newest_term);
         entry.offer = Some(offer);
-        if self.state != State::Established {
+        if self.state != SpeakerState::Established {
             return;
         }
         if self.peer_supports_family(&prefix) {
-            let updates = self.template.encode_announcements(offer, &[prefix]);
-            self.effects.extend(updates.into_iter().map(Effect::Send));
+            let updates = self.attribute_template.encode_announcements(offer, &[prefix]);
+            self.pending_effects.extend(updates.into_iter().map(SpeakerEffect::Send));
         } else {
             self.report_anomaly(Anomaly::FamilyNotNegotiated {
                 is_ipv6: matches!(prefix, IpNet::V6(_)),
@@ -272,8 +280,8 @@ impl Speaker {
 
     fn drain(&mut self, prefix: IpNet) {
         let offer = self.routes.get(&prefix).and_then(|entry| entry.offer);
-        match offer.filter(|offer| offer.role != Role::Standby) {
-            Some(offer) => self.advertise(prefix, None, offer.into_draining()),
+        match offer.filter(|offer| offer.role != RouteRole::Standby) {
+            Some(offer) => self.store_and_send_offer(prefix, None, offer.into_draining()),
             None => self.report_anomaly(Anomaly::NothingToDrain { prefix }),
         }
     }
@@ -281,15 +289,16 @@ impl Speaker {
     fn withdraw(&mut self, prefix: IpNet) {
         let Some(entry) = self.routes.get_mut(&prefix) else { return };
         if entry.offer.take().is_some()
-            && self.state == State::Established
+            && self.state == SpeakerState::Established
             && self.peer_supports_family(&prefix)
         {
-            self.effects.extend(wire::encode_withdrawals(&[prefix]).into_iter().map(Effect::Send));
+            self.pending_effects
+                .extend(wire::encode_withdrawals(&[prefix]).into_iter().map(SpeakerEffect::Send));
         }
     }
 
     fn report_anomaly(&mut self, anomaly: Anomaly) {
-        self.effects.push_back(Effect::Anomaly(anomaly));
+        self.pending_effects.push_back(SpeakerEffect::Anomaly(anomaly));
     }
 
     /// Groups prefixes with equal attributes, to minimize the number of UPDATEs.
@@ -304,8 +313,8 @@ impl Speaker {
             }
         }
         for (offer, prefixes) in by_offer {
-            let updates = self.template.encode_announcements(offer, &prefixes);
-            self.effects.extend(updates.into_iter().map(Effect::Send));
+            let updates = self.attribute_template.encode_announcements(offer, &prefixes);
+            self.pending_effects.extend(updates.into_iter().map(SpeakerEffect::Send));
         }
         for (is_ipv6, missing) in [(false, missing[0]), (true, missing[1])] {
             if missing {
@@ -316,8 +325,8 @@ impl Speaker {
 
     fn connect(&mut self) {
         self.reconnect_at = None;
-        self.state = State::Connect;
-        self.effects.push_back(Effect::Connect);
+        self.state = SpeakerState::Connect;
+        self.pending_effects.push_back(SpeakerEffect::Connect);
     }
 
     fn schedule_reconnect(&mut self, now: Instant) {
@@ -331,55 +340,60 @@ impl Speaker {
         if self.reconnect_at.is_some_and(|at| now >= at) {
             self.connect();
         }
-        if self.deferred_refresh_at.is_some_and(|at| now >= at) {
+        if self.deferred_route_refresh_at.is_some_and(|at| now >= at) {
             self.handle_route_refresh(now);
         }
         self.with_session(|session| session.handle_timeout(now));
     }
 
-    fn with_session(&mut self, action: impl FnOnce(&mut Session)) {
+    fn with_session(&mut self, action: impl FnOnce(&mut BgpSession)) {
         if let Some(session) = &mut self.session {
             action(session);
         }
     }
 
     fn handle_route_refresh(&mut self, now: Instant) {
-        let earliest = self.last_refresh_at.map_or(now, |last| last + MIN_REFRESH_INTERVAL);
+        let earliest =
+            self.last_route_refresh_at.map_or(now, |last| last + MIN_ROUTE_REFRESH_INTERVAL);
         if now >= earliest {
-            self.deferred_refresh_at = None;
-            self.last_refresh_at = Some(now);
+            self.deferred_route_refresh_at = None;
+            self.last_route_refresh_at = Some(now);
             self.announce_all();
         } else {
-            self.deferred_refresh_at = Some(earliest);
+            self.deferred_route_refresh_at = Some(earliest);
         }
     }
 
     /// Translates the events into effects, and discards the session once it has closed.
     fn process_session_events(&mut self, now: Instant) {
-        while let Some(event) = self.session.as_mut().and_then(Session::poll_event) {
+        while let Some(event) = self.session.as_mut().and_then(BgpSession::poll_event) {
             match event {
-                Event::Send(octets) => self.effects.push_back(Effect::Send(octets)),
-                Event::Anomaly(anomaly) => self.effects.push_back(Effect::Anomaly(anomaly)),
-                Event::Up(peer) => {
-                    self.state = State::Established;
+                SessionEvent::Send(octets) => {
+                    self.pending_effects.push_back(SpeakerEffect::Send(octets));
+                }
+                SessionEvent::Anomaly(anomaly) => {
+                    self.pending_effects.push_back(SpeakerEffect::Anomaly(anomaly));
+                }
+                SessionEvent::Up(peer) => {
+                    self.state = SpeakerState::Established;
                     self.reconnect_delay = MIN_RECONNECT_DELAY;
-                    self.effects.push_back(Effect::Up(peer));
+                    self.pending_effects.push_back(SpeakerEffect::Up(peer));
                     self.announce_all();
                 }
-                Event::RouteRefresh => self.handle_route_refresh(now),
-                Event::Update(_) => {} // Never emitted: `decodes_updates` is false.
-                Event::Down(reason) => {
-                    self.state = State::Idle;
-                    self.deferred_refresh_at = None;
-                    self.effects.push_back(Effect::Down(reason));
+                SessionEvent::RouteRefresh => self.handle_route_refresh(now),
+                SessionEvent::Update(_) => {} // Never emitted: `decodes_updates` is false.
+                SessionEvent::Down(reason) => {
+                    self.state = SpeakerState::Idle;
+                    self.deferred_route_refresh_at = None;
+                    self.pending_effects.push_back(SpeakerEffect::Down(reason));
                     self.schedule_reconnect(now);
                 }
-                Event::Close => self.effects.push_back(Effect::Close),
+                SessionEvent::Close => self.pending_effects.push_back(SpeakerEffect::Close),
             }
         }
         match &self.session {
             Some(session) if session.next_deadline().is_none() => self.session = None,
-            Some(session) if session.is_open_confirm() => self.state = State::OpenConfirm,
+            Some(session) if session.is_open_confirm() => self.state = SpeakerState::OpenConfirm,
             _ => {}
         }
     }
@@ -400,37 +414,39 @@ mod tests {
         config
     }
 
-    fn drain_effects(speaker: &mut Speaker) -> Vec<Effect> {
+    fn drain_effects(speaker: &mut Speaker) -> Vec<SpeakerEffect> {
         std::iter::from_fn(|| speaker.poll_effect()).collect()
     }
 
-    fn router_session(now: Instant) -> Session {
+    fn router_session(now: Instant) -> BgpSession {
         let config = SessionConfig {
             local_as: Asn(65_000),
             router_id: Ipv4Addr::new(10, 0, 0, 9),
             hold_time: Duration::from_secs(9),
             allowed_peer_as: vec![],
-            graceful_restart: GracefulRestartPolicy::Report,
+            graceful_restart_policy: GracefulRestartPolicy::Report,
             decodes_updates: true,
         };
-        Session::new(config, now)
+        BgpSession::new(config, now)
     }
 
-    /// Returns the number of IPv4 routes that the router has received.
-    fn exchange_until_idle(speaker: &mut Speaker, router: &mut Session, now: Instant) -> usize {
+    /// Returns the number of IPv4 routes that the router received during this call.
+    fn exchange_until_idle(speaker: &mut Speaker, router: &mut BgpSession, now: Instant) -> usize {
         let mut routes = 0;
         loop {
             let mut made_progress = false;
             for effect in drain_effects(speaker) {
-                if let Effect::Send(octets) = effect {
-                    router.handle_bytes(now, &octets);
+                if let SpeakerEffect::Send(octets) = effect {
+                    router.handle_received_bytes(now, &octets);
                     made_progress = true;
                 }
             }
             while let Some(event) = router.poll_event() {
                 match event {
-                    Event::Send(octets) => speaker.handle_input(now, Input::Received(&octets)),
-                    Event::Update(update) => routes += update.nlri().len(),
+                    SessionEvent::Send(octets) => {
+                        speaker.handle_input(now, SpeakerInput::Received(&octets));
+                    }
+                    SessionEvent::Update(update) => routes += update.nlri().len(),
                     _ => {}
                 }
                 made_progress = true;
@@ -445,10 +461,10 @@ mod tests {
         "192.0.2.10/32".parse().unwrap()
     }
 
-    fn announce_input(term: u64) -> Input<'static> {
+    fn announce_input(term: u64) -> SpeakerInput<'static> {
         let term = BgpTerm(term);
-        let med = sample_config().checked_med(service_prefix(), term).unwrap();
-        Input::Announce { prefix: service_prefix(), term, med }
+        let med = sample_config().checked_med_for_prefix(service_prefix(), term).unwrap();
+        SpeakerInput::Announce { prefix: service_prefix(), term, med }
     }
 
     #[test]
@@ -457,12 +473,12 @@ mod tests {
         let mut speaker = Speaker::new(sample_config()).unwrap();
         speaker.handle_input(now, announce_input(5));
         assert_eq!(drain_effects(&mut speaker), []);
-        speaker.handle_input(now, Input::Start);
-        assert_eq!(drain_effects(&mut speaker), [Effect::Connect]);
-        speaker.handle_input(now, Input::Connected);
+        speaker.handle_input(now, SpeakerInput::Start);
+        assert_eq!(drain_effects(&mut speaker), [SpeakerEffect::Connect]);
+        speaker.handle_input(now, SpeakerInput::Connected);
         let mut router = router_session(now);
         assert_eq!(exchange_until_idle(&mut speaker, &mut router, now), 1);
-        assert_eq!(speaker.state(), State::Established);
+        assert_eq!(speaker.state(), SpeakerState::Established);
         assert_eq!(
             speaker.advertised_routes().get(&service_prefix()),
             Some(&RouteOffer::holder(Med(u32::MAX - 5)))
@@ -473,16 +489,16 @@ mod tests {
     fn older_term_is_not_announced_even_after_withdrawal() {
         let now = Instant::now();
         let mut speaker = Speaker::new(sample_config()).unwrap();
-        speaker.handle_input(now, Input::Start);
-        speaker.handle_input(now, Input::Connected);
+        speaker.handle_input(now, SpeakerInput::Start);
+        speaker.handle_input(now, SpeakerInput::Connected);
         let mut router = router_session(now);
         exchange_until_idle(&mut speaker, &mut router, now);
         speaker.handle_input(now, announce_input(5));
-        speaker.handle_input(now, Input::Withdraw { prefix: service_prefix() });
+        speaker.handle_input(now, SpeakerInput::Withdraw { prefix: service_prefix() });
         drain_effects(&mut speaker);
         speaker.handle_input(now, announce_input(4));
         let stale = Anomaly::StaleTerm { requested: BgpTerm(4), newest: BgpTerm(5) };
-        assert_eq!(drain_effects(&mut speaker), [Effect::Anomaly(stale)]);
+        assert_eq!(drain_effects(&mut speaker), [SpeakerEffect::Anomaly(stale)]);
         assert!(speaker.advertised_routes().is_empty());
     }
 
@@ -490,44 +506,44 @@ mod tests {
     fn role_follows_standby_announce_and_drain_commands() {
         let now = Instant::now();
         let mut speaker = Speaker::new(sample_config()).unwrap();
-        speaker.handle_input(now, Input::Start);
-        speaker.handle_input(now, Input::Connected);
+        speaker.handle_input(now, SpeakerInput::Start);
+        speaker.handle_input(now, SpeakerInput::Connected);
         let mut router = router_session(now);
         exchange_until_idle(&mut speaker, &mut router, now);
-        let standby = Input::Standby { prefix: service_prefix() };
-        let drain = Input::Drain { prefix: service_prefix() };
+        let standby = SpeakerInput::AnnounceStandby { prefix: service_prefix() };
+        let drain = SpeakerInput::Drain { prefix: service_prefix() };
         let roles = [
-            (standby, Some(Role::Standby)),
-            (announce_input(5), Some(Role::Holder)),
-            (drain, Some(Role::Draining)),
-            (announce_input(5), Some(Role::Holder)),
-            (standby, Some(Role::Standby)),
+            (standby, Some(RouteRole::Standby)),
+            (announce_input(5), Some(RouteRole::Holder)),
+            (drain, Some(RouteRole::Draining)),
+            (announce_input(5), Some(RouteRole::Holder)),
+            (standby, Some(RouteRole::Standby)),
             // Neither an announcement with a stale term nor a drain changes the standby role.
-            (announce_input(4), Some(Role::Standby)),
-            (drain, Some(Role::Standby)),
-            (Input::PathDown, None),
+            (announce_input(4), Some(RouteRole::Standby)),
+            (drain, Some(RouteRole::Standby)),
+            (SpeakerInput::PathDown, None),
         ];
         for (input, role) in roles {
             speaker.handle_input(now, input);
             let offer = speaker.routes[&service_prefix()].offer;
             assert_eq!(offer.map(|offer| offer.role), role, "{input:?}");
         }
-        assert_eq!(speaker.state(), State::Idle);
+        assert_eq!(speaker.state(), SpeakerState::Idle);
     }
 
     #[test]
     fn reconnect_delay_grows_up_to_maximum() {
         let mut now = Instant::now();
         let mut speaker = Speaker::new(sample_config()).unwrap();
-        speaker.handle_input(now, Input::Start);
+        speaker.handle_input(now, SpeakerInput::Start);
         let mut delays = Vec::new();
         for _ in 0..10 {
-            assert!(drain_effects(&mut speaker).contains(&Effect::Connect));
-            speaker.handle_input(now, Input::ConnectFailed(ErrorKind::TimedOut));
+            assert!(drain_effects(&mut speaker).contains(&SpeakerEffect::Connect));
+            speaker.handle_input(now, SpeakerInput::ConnectFailed(ErrorKind::TimedOut));
             let due = speaker.poll_deadline().unwrap();
             delays.push(due - now);
             now = due;
-            speaker.handle_input(now, Input::Tick);
+            speaker.handle_input(now, SpeakerInput::Tick);
         }
         assert_eq!(delays[0], MIN_RECONNECT_DELAY);
         assert_eq!(delays[9], MAX_RECONNECT_DELAY);
@@ -538,8 +554,8 @@ mod tests {
     fn route_refresh_is_limited_to_once_per_second() {
         let now = Instant::now();
         let mut speaker = Speaker::new(sample_config()).unwrap();
-        speaker.handle_input(now, Input::Start);
-        speaker.handle_input(now, Input::Connected);
+        speaker.handle_input(now, SpeakerInput::Start);
+        speaker.handle_input(now, SpeakerInput::Connected);
         let mut router = router_session(now);
         exchange_until_idle(&mut speaker, &mut router, now);
         speaker.handle_input(now, announce_input(5));
@@ -547,10 +563,10 @@ mod tests {
         let mut refresh = vec![0xff; 16];
         refresh.extend_from_slice(&[0, 23, 5, 0, 1, 0, 1]);
         for _ in 0..100 {
-            speaker.handle_input(now, Input::Received(&refresh));
+            speaker.handle_input(now, SpeakerInput::Received(&refresh));
         }
         assert_eq!(drain_effects(&mut speaker).len(), 1);
-        speaker.handle_input(now + MIN_REFRESH_INTERVAL, Input::Tick);
+        speaker.handle_input(now + MIN_ROUTE_REFRESH_INTERVAL, SpeakerInput::Tick);
         assert_eq!(drain_effects(&mut speaker).len(), 1);
     }
 
@@ -558,15 +574,19 @@ mod tests {
     fn speaker_does_not_reconnect_after_shutdown() {
         let now = Instant::now();
         let mut speaker = Speaker::new(sample_config()).unwrap();
-        speaker.handle_input(now, Input::Start);
-        speaker.handle_input(now, Input::Connected);
+        speaker.handle_input(now, SpeakerInput::Start);
+        speaker.handle_input(now, SpeakerInput::Connected);
         let mut router = router_session(now);
         exchange_until_idle(&mut speaker, &mut router, now);
-        speaker.handle_input(now, Input::Shutdown { text: "planned move" });
+        speaker.handle_input(now, SpeakerInput::Shutdown { text: "planned move" });
         let emitted = drain_effects(&mut speaker);
         assert!(matches!(
             emitted[..],
-            [Effect::Send(_), Effect::Down(DownReason::LocalShutdown), Effect::Close]
+            [
+                SpeakerEffect::Send(_),
+                SpeakerEffect::Down(DownReason::LocalShutdown),
+                SpeakerEffect::Close
+            ]
         ));
         assert_eq!(speaker.poll_deadline(), None);
     }

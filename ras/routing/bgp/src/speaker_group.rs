@@ -15,9 +15,9 @@ use tokio::time::timeout_at;
 use crate::config::SpeakerConfig;
 use crate::driver::{SpeakerHandle, SpeakerStatus};
 use crate::error::BgpError;
-use crate::limits::MAX_SPEAKERS;
+use crate::limits::MAX_SPEAKERS_PER_GROUP;
 use crate::med::BgpTerm;
-use crate::offer::Role;
+use crate::offer::RouteRole;
 use crate::speaker::Speaker;
 
 /// Running speakers, one for each peer. Dropping the group shuts them down cleanly.
@@ -29,9 +29,9 @@ pub struct SpeakerGroup(Vec<SpeakerHandle>);
 pub struct PrefixCoverage {
     /// Includes peers without an established session.
     pub total_peers: usize,
-    /// The number of peers that have been sent a holder's route, whether or not it is draining.
-    pub as_holder: usize,
-    pub as_standby: usize,
+    /// A draining route counts as a holder's route.
+    pub peers_with_holder_route: usize,
+    pub peers_with_standby_route: usize,
 }
 
 impl SpeakerGroup {
@@ -39,13 +39,13 @@ impl SpeakerGroup {
     ///
     /// # Errors
     ///
-    /// Fails if there is no peer or more than `MAX_SPEAKERS`, a peer appears twice, or
+    /// Fails if there is no peer or more than `MAX_SPEAKERS_PER_GROUP`, a peer appears twice, or
     /// `Speaker::spawn` fails.
     pub fn spawn(configs: Vec<SpeakerConfig>) -> Result<Self, BgpError> {
         let invalid = |reason: String| Err(BgpError::InvalidConfig { reason });
-        if !(1..=MAX_SPEAKERS).contains(&configs.len()) {
+        if !(1..=MAX_SPEAKERS_PER_GROUP).contains(&configs.len()) {
             return invalid(format!(
-                "{} peers are configured, but 1 to {MAX_SPEAKERS} are required",
+                "{} peers are configured, but 1 to {MAX_SPEAKERS_PER_GROUP} are required",
                 configs.len()
             ));
         }
@@ -115,13 +115,21 @@ impl SpeakerGroup {
         self.0.iter().map(peer_status).collect()
     }
 
-    pub fn coverage(&self, prefix: IpNet) -> PrefixCoverage {
+    pub fn prefix_coverage(&self, prefix: IpNet) -> PrefixCoverage {
         let mut coverage =
             PrefixCoverage { total_peers: self.0.len(), ..PrefixCoverage::default() };
         for speaker in &self.0 {
-            match speaker.watch_status().borrow().advertised.get(&prefix).map(|offer| offer.role) {
-                Some(Role::Holder | Role::Draining) => coverage.as_holder += 1,
-                Some(Role::Standby) => coverage.as_standby += 1,
+            match speaker
+                .watch_status()
+                .borrow()
+                .advertised_routes
+                .get(&prefix)
+                .map(|offer| offer.role)
+            {
+                Some(RouteRole::Holder | RouteRole::Draining) => {
+                    coverage.peers_with_holder_route += 1;
+                }
+                Some(RouteRole::Standby) => coverage.peers_with_standby_route += 1,
                 None => {}
             }
         }
@@ -141,7 +149,7 @@ impl SpeakerGroup {
             for watch in &mut watches {
                 drop(watch.borrow_and_update());
             }
-            let coverage = self.coverage(prefix);
+            let coverage = self.prefix_coverage(prefix);
             if predicate(coverage) {
                 return coverage;
             }
@@ -159,7 +167,7 @@ impl SpeakerGroup {
                 if has_changed { Poll::Ready(()) } else { Poll::Pending }
             });
             if timeout_at(deadline.into(), any_change).await.is_err() {
-                return self.coverage(prefix);
+                return self.prefix_coverage(prefix);
             }
         }
     }
@@ -181,7 +189,7 @@ impl SpeakerGroup {
 
     fn validate_announcement(&self, prefix: IpNet, term: Option<BgpTerm>) -> Result<(), BgpError> {
         self.0.iter().map(SpeakerHandle::config).try_for_each(|config| {
-            config.checked_med(prefix, term.unwrap_or(config.med_base.0)).map(drop)
+            config.checked_med_for_prefix(prefix, term.unwrap_or(config.med_base.0)).map(drop)
         })
     }
 

@@ -113,7 +113,7 @@ pub(crate) fn apply_security_options(
 }
 
 /// Sets `tcp_auth` on a scratch socket, so that missing kernel support is reported at startup.
-pub(crate) fn check_kernel_support(
+pub(crate) fn check_kernel_supports_tcp_auth(
     peer: IpAddr,
     tcp_auth: Option<&TcpAuth>,
 ) -> Result<(), BgpError> {
@@ -216,10 +216,10 @@ mod tests {
     fn support_check_accepts_md5_and_reports_missing_tcp_ao() {
         let peer = "198.51.100.254".parse().unwrap();
         let key = TcpAuthKey::new([7; MAX_KEY_BYTES]).unwrap();
-        check_kernel_support(peer, Some(&TcpAuth::Md5(key.clone()))).unwrap();
+        check_kernel_supports_tcp_auth(peer, Some(&TcpAuth::Md5(key.clone()))).unwrap();
         let algorithm = TcpAoAlgorithm::HmacSha1;
         let ao = TcpAuth::Ao { key, send_id: 1, receive_id: 2, algorithm };
-        match check_kernel_support(peer, Some(&ao)) {
+        match check_kernel_supports_tcp_auth(peer, Some(&ao)) {
             Ok(()) => println!("this kernel has TCP-AO"),
             Err(error) => {
                 assert!(error.to_string().contains("TCP-AO: this kernel was built without it"));

@@ -27,7 +27,7 @@ use netgauze_parse_utils::WritablePdu;
 use netgauze_parse_utils::reader::SliceReader;
 use netgauze_parse_utils::traits::ParseFromWithOneInput;
 
-use crate::limits::{MAX_MESSAGE_BYTES, PREFIXES_PER_UPDATE};
+use crate::limits::{MAX_MESSAGE_BYTES, MAX_PREFIXES_PER_UPDATE};
 use crate::med::Asn;
 use crate::offer::RouteOffer;
 
@@ -55,9 +55,11 @@ impl Notification {
     pub const HOLD_TIMER_EXPIRED: (u8, u8) = (4, 0);
     /// A message that the state machine does not expect in this state (RFC 6608).
     pub const UNEXPECTED_MESSAGE: (u8, u8) = (5, 0);
-    /// Too many prefixes (RFC 4486).
+    /// The Cease subcode for a peer that has announced more prefixes than the receiver allows (RFC
+    /// 4486).
     pub const MAX_PREFIXES_REACHED: (u8, u8) = (6, 1);
-    /// Administrative shutdown (RFC 9003).
+    /// The Cease subcode for a deliberate shutdown. It may carry a text for the peer's operator
+    /// (RFC 9003).
     pub const ADMIN_SHUTDOWN: (u8, u8) = (6, 2);
     pub const CONNECTION_REJECTED: (u8, u8) = (6, 5);
     /// The connection is closed in favour of another one between the same peers (RFC 4486).
@@ -133,7 +135,7 @@ impl fmt::Display for Notification {
 #[derive(Debug, Clone, PartialEq)]
 pub enum ReceivedMessage {
     Open(Box<BgpOpenMessage>),
-    /// UPDATE, not decoded; see [`decode_update`].
+    /// The raw message, including its header. [`decode_update`] parses it.
     Update(Bytes),
     Notification(Notification),
     Keepalive,
@@ -248,7 +250,7 @@ pub fn encode_keepalive() -> Bytes {
 
 /// Attributes that all routes of a speaker share.
 #[derive(Debug, Clone)]
-pub struct PathTemplate {
+pub struct PathAttributeTemplate {
     pub local_as: Asn,
     /// An iBGP route has an empty AS path, and carries LOCAL_PREF.
     pub is_ibgp: bool,
@@ -257,24 +259,24 @@ pub struct PathTemplate {
     pub next_hop_v6: Option<Ipv6Addr>,
     /// Communities (RFC 1997), as 32-bit values.
     pub communities: Vec<u32>,
-    /// Large communities (RFC 8092).
+    /// Each is (global administrator, local data 1, local data 2), as in RFC 8092.
     pub large_communities: Vec<(u32, u32, u32)>,
 }
 
-impl PathTemplate {
+impl PathAttributeTemplate {
     /// Returns UPDATE messages. Prefixes whose family has no next hop are omitted.
     pub fn encode_announcements(&self, offer: RouteOffer, prefixes: &[IpNet]) -> Vec<Bytes> {
         let (v4, v6) = split_by_family(prefixes);
         let mut updates = Vec::new();
         if let Some(next_hop) = self.next_hop_v4 {
-            for nlri in v4.chunks(PREFIXES_PER_UPDATE) {
+            for nlri in v4.chunks(MAX_PREFIXES_PER_UPDATE) {
                 let hop = PathAttributeValue::NextHop(NextHop::new(next_hop));
                 let attributes = self.build_attributes(offer, [well_known_attribute(hop)]);
                 updates.push(encode_update(vec![], attributes, nlri.to_vec()));
             }
         }
         if let Some(next_hop_global) = self.next_hop_v6 {
-            for nlri in v6.chunks(PREFIXES_PER_UPDATE) {
+            for nlri in v6.chunks(MAX_PREFIXES_PER_UPDATE) {
                 let nlri = nlri.into();
                 let reach = MpReach::Ipv6Unicast { next_hop_global, next_hop_local: None, nlri };
                 let reach = extended_optional_attribute(PathAttributeValue::MpReach(reach));
@@ -314,7 +316,8 @@ impl PathTemplate {
             let preference = LocalPreference::new(offer.local_preference());
             attributes.push(well_known_attribute(PathAttributeValue::LocalPreference(preference)));
         }
-        let communities = self.communities.iter().copied().chain(offer.community());
+        let communities =
+            self.communities.iter().copied().chain(offer.graceful_shutdown_community());
         let list: Vec<_> = communities.map(Community::new).collect();
         if !list.is_empty() {
             let value = PathAttributeValue::Communities(Communities::new(list));
@@ -333,14 +336,14 @@ impl PathTemplate {
     }
 }
 
-/// Returns UPDATE messages with up to `PREFIXES_PER_UPDATE` prefixes each.
+/// Returns UPDATE messages with up to `MAX_PREFIXES_PER_UPDATE` prefixes each.
 pub fn encode_withdrawals(prefixes: &[IpNet]) -> Vec<Bytes> {
     let (v4, v6) = split_by_family(prefixes);
     let mut updates: Vec<_> = v4
-        .chunks(PREFIXES_PER_UPDATE)
+        .chunks(MAX_PREFIXES_PER_UPDATE)
         .map(|nlri| encode_update(nlri.to_vec(), vec![], vec![]))
         .collect();
-    for nlri in v6.chunks(PREFIXES_PER_UPDATE) {
+    for nlri in v6.chunks(MAX_PREFIXES_PER_UPDATE) {
         let unreach = MpUnreach::Ipv6Unicast { nlri: nlri.into() };
         let attribute = extended_optional_attribute(PathAttributeValue::MpUnreach(unreach));
         updates.push(encode_update(vec![], attribute.into_iter().collect(), vec![]));
@@ -351,7 +354,8 @@ pub fn encode_withdrawals(prefixes: &[IpNet]) -> Vec<Bytes> {
 fn split_by_family(prefixes: &[IpNet]) -> (Vec<Ipv4UnicastAddress>, Vec<Ipv6UnicastAddress>) {
     let (mut v4, mut v6) = (Vec::new(), Vec::new());
     for prefix in prefixes {
-        // `SpeakerConfig::checked_med` has already rejected multicast and broadcast prefixes.
+        // No prefix is lost in these conversions, because `SpeakerConfig::checked_med_for_prefix`
+        // has already rejected multicast and broadcast prefixes.
         match prefix {
             IpNet::V4(net) => {
                 let unicast = Ipv4Unicast::from_net(*net).ok();
@@ -418,8 +422,8 @@ fn frame_message(kind: u8, body: &[u8]) -> Bytes {
 mod tests {
     use super::*;
 
-    fn largest_template() -> PathTemplate {
-        PathTemplate {
+    fn largest_template() -> PathAttributeTemplate {
+        PathAttributeTemplate {
             local_as: Asn(4_200_000_001),
             is_ibgp: false,
             as_prepend_count: 16,

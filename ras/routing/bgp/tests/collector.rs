@@ -5,11 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use crate::common::{
-    BASE_TERM, ROUTER_AS, next_hop, peer_id, service_prefix, site_config, spawn_collector,
-    test_deadline, wait_for_status, wait_until_established,
+    BASE_TERM, ROUTER_AS, default_wait_deadline, next_hop, peer_id, service_prefix,
+    site_speaker_config, spawn_collector, wait_for_status, wait_until_established,
 };
 use tierce_bgp::{
-    Anomaly, Asn, BgpError, BgpTerm, DownReason, GracefulRestartPolicy, IpNet, Med, Speaker, State,
+    Anomaly, Asn, BgpError, BgpTerm, DownReason, GracefulRestartPolicy, IpNet, Med, Speaker,
+    SpeakerState,
 };
 use tierce_servers::BindError;
 use tierce_servers::bgp::{Collector, CollectorConfig, Route};
@@ -23,26 +24,28 @@ const HOLD_TIME: Duration = Duration::from_secs(9);
 #[tokio::test]
 async fn announced_route_has_term_as_med_and_withdrawal_removes_it() {
     let collector = spawn_collector(HOLD_TIME).await;
-    let speaker = Speaker::spawn(site_config(1, collector.local_addr())).unwrap();
+    let speaker = Speaker::spawn(site_speaker_config(1, collector.local_addr())).unwrap();
     let prefix_v6: IpNet = "2001:db8::10/128".parse().unwrap();
     speaker.announce(service_prefix(), BgpTerm(1_007)).unwrap();
     speaker.announce(prefix_v6, BgpTerm(1_007)).unwrap();
     for prefix in [service_prefix(), prefix_v6] {
         assert!(
-            collector.wait_for_best_route(&prefix, test_deadline(), |best| best.is_some()).await
+            collector
+                .wait_for_best_route(&prefix, default_wait_deadline(), |best| best.is_some())
+                .await
         );
         let best = collector.best_route(&prefix).unwrap();
         assert_eq!((best.peer, best.med), (peer_id(1), Med(u32::MAX - 7)));
     }
     assert_eq!(collector.best_route(&service_prefix()).unwrap().next_hop, next_hop(1));
-    let status = wait_for_status(&speaker, |status| status.advertised.len() == 2).await;
-    assert_eq!(status.state, State::Established);
-    assert_eq!(collector.peers()[0].route_count, 2);
+    let status = wait_for_status(&speaker, |status| status.advertised_routes.len() == 2).await;
+    assert_eq!(status.state, SpeakerState::Established);
+    assert_eq!(collector.established_peers()[0].route_count, 2);
 
     speaker.withdraw(service_prefix()).unwrap();
     assert!(
         collector
-            .wait_for_best_route(&service_prefix(), test_deadline(), |best| best.is_none())
+            .wait_for_best_route(&service_prefix(), default_wait_deadline(), |best| best.is_none())
             .await
     );
     assert!(collector.best_route(&prefix_v6).is_some());
@@ -51,7 +54,8 @@ async fn announced_route_has_term_as_med_and_withdrawal_removes_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn newer_term_overrides_stale_route_without_withdrawal() {
     let collector = spawn_collector(HOLD_TIME).await;
-    let sites = [1, 2].map(|n| Speaker::spawn(site_config(n, collector.local_addr())).unwrap());
+    let sites =
+        [1, 2].map(|n| Speaker::spawn(site_speaker_config(n, collector.local_addr())).unwrap());
     wait_until_established(&sites[0]).await;
     wait_until_established(&sites[1]).await;
     let mut latencies = Vec::new();
@@ -62,7 +66,9 @@ async fn newer_term_overrides_stale_route_without_withdrawal() {
         sites[holder].announce(service_prefix(), BgpTerm(1_001 + step)).unwrap();
         let is_expected = |best: Option<Route>| best.is_some_and(|r| r.peer == expected);
         assert!(
-            collector.wait_for_best_route(&service_prefix(), test_deadline(), is_expected).await
+            collector
+                .wait_for_best_route(&service_prefix(), default_wait_deadline(), is_expected)
+                .await
         );
         latencies.push(started_at.elapsed());
         assert_eq!(collector.routes(&service_prefix()).len(), if step == 0 { 1 } else { 2 });
@@ -75,25 +81,27 @@ async fn newer_term_overrides_stale_route_without_withdrawal() {
 #[tokio::test]
 async fn killed_speaker_loses_route_immediately() {
     let collector = spawn_collector(HOLD_TIME).await;
-    let dying = Speaker::spawn(site_config(1, collector.local_addr())).unwrap();
-    let standby = Speaker::spawn(site_config(2, collector.local_addr())).unwrap();
+    let dying = Speaker::spawn(site_speaker_config(1, collector.local_addr())).unwrap();
+    let standby = Speaker::spawn(site_speaker_config(2, collector.local_addr())).unwrap();
     standby.announce(service_prefix(), BgpTerm(1_001)).unwrap();
     assert!(
         collector
-            .wait_for_best_route(&service_prefix(), test_deadline(), |best| best.is_some())
+            .wait_for_best_route(&service_prefix(), default_wait_deadline(), |best| best.is_some())
             .await
     );
     dying.announce(service_prefix(), BgpTerm(1_002)).unwrap();
     let newest = |best: Option<Route>| best.is_some_and(|r| r.peer == peer_id(1));
-    assert!(collector.wait_for_best_route(&service_prefix(), test_deadline(), newest).await);
+    assert!(
+        collector.wait_for_best_route(&service_prefix(), default_wait_deadline(), newest).await
+    );
 
-    let mut events = collector.subscribe();
+    let mut events = collector.subscribe_to_best_route_changes();
     let started_at = std::time::Instant::now();
     dying.kill();
     let event = events.recv().await.unwrap();
     let elapsed = event.changed_at.duration_since(started_at);
     println!("route gone {elapsed:?} after the kill");
-    assert_eq!(event.best.map(|route| route.peer), Some(peer_id(2)));
+    assert_eq!(event.new_best_route.map(|route| route.peer), Some(peer_id(2)));
     assert!(elapsed < Duration::from_millis(100), "{elapsed:?}");
 }
 
@@ -102,7 +110,7 @@ async fn silent_peer_loses_route_after_hold_time() {
     let collector = spawn_collector(Duration::from_secs(3)).await;
     // The relay stops forwarding without closing its sockets, which simulates a dead host.
     let relay = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let speaker = Speaker::spawn(site_config(1, relay.local_addr().unwrap())).unwrap();
+    let speaker = Speaker::spawn(site_speaker_config(1, relay.local_addr().unwrap())).unwrap();
     speaker.announce(service_prefix(), BgpTerm(1_001)).unwrap();
     let upstream = collector.local_addr();
     let (silence, silenced) = tokio::sync::oneshot::channel::<()>();
@@ -120,11 +128,11 @@ async fn silent_peer_loses_route_after_hold_time() {
     });
     assert!(
         collector
-            .wait_for_best_route(&service_prefix(), test_deadline(), |best| best.is_some())
+            .wait_for_best_route(&service_prefix(), default_wait_deadline(), |best| best.is_some())
             .await
     );
     assert_eq!(
-        wait_until_established(&speaker).await.negotiated.unwrap().hold_time,
+        wait_until_established(&speaker).await.negotiated_params.unwrap().hold_time,
         Duration::from_secs(3)
     );
 
@@ -132,7 +140,7 @@ async fn silent_peer_loses_route_after_hold_time() {
     silence.send(()).unwrap();
     assert!(
         collector
-            .wait_for_best_route(&service_prefix(), test_deadline(), |best| best.is_none())
+            .wait_for_best_route(&service_prefix(), default_wait_deadline(), |best| best.is_none())
             .await
     );
     let elapsed = started_at.elapsed();
@@ -152,26 +160,30 @@ async fn silent_peer_loses_route_after_hold_time() {
 async fn speaker_reconnects_and_announces_after_router_restart() {
     let first = spawn_collector(HOLD_TIME).await;
     let addr = first.local_addr();
-    let speaker = Speaker::spawn(site_config(1, addr)).unwrap();
+    let speaker = Speaker::spawn(site_speaker_config(1, addr)).unwrap();
     speaker.announce(service_prefix(), BgpTerm(1_001)).unwrap();
     assert!(
-        first.wait_for_best_route(&service_prefix(), test_deadline(), |best| best.is_some()).await
+        first
+            .wait_for_best_route(&service_prefix(), default_wait_deadline(), |best| best.is_some())
+            .await
     );
     drop(first);
-    wait_for_status(&speaker, |status| status.state != State::Established).await;
+    wait_for_status(&speaker, |status| status.state != SpeakerState::Established).await;
     let config =
-        CollectorConfig { listen: addr, ..CollectorConfig::loopback(ROUTER_AS, HOLD_TIME) };
+        CollectorConfig { listen_addr: addr, ..CollectorConfig::loopback(ROUTER_AS, HOLD_TIME) };
     let bind = async || Collector::bind(config.clone()).await;
     let second = wait_for_async("the port is free", Duration::from_mins(5), bind).await.spawn();
     assert!(
-        second.wait_for_best_route(&service_prefix(), test_deadline(), |best| best.is_some()).await
+        second
+            .wait_for_best_route(&service_prefix(), default_wait_deadline(), |best| best.is_some())
+            .await
     );
 }
 
 #[tokio::test]
 async fn out_of_range_and_stale_terms_are_not_announced() {
     let collector = spawn_collector(HOLD_TIME).await;
-    let speaker = Speaker::spawn(site_config(1, collector.local_addr())).unwrap();
+    let speaker = Speaker::spawn(site_speaker_config(1, collector.local_addr())).unwrap();
     wait_until_established(&speaker).await;
     let below = speaker.announce(service_prefix(), BgpTerm(999));
     assert_eq!(below, Err(BgpError::TermBelowBase { term: BgpTerm(999), base: BASE_TERM }));
@@ -183,7 +195,7 @@ async fn out_of_range_and_stale_terms_are_not_announced() {
     speaker.announce(service_prefix(), BgpTerm(1_005)).unwrap();
     assert!(
         collector
-            .wait_for_best_route(&service_prefix(), test_deadline(), |best| best.is_some())
+            .wait_for_best_route(&service_prefix(), default_wait_deadline(), |best| best.is_some())
             .await
     );
     // The handle accepts a stale term, and the speaker's task then discards it.
@@ -200,7 +212,7 @@ async fn as_mismatch_yields_bad_peer_as_on_either_side() {
         ..CollectorConfig::loopback(ROUTER_AS, HOLD_TIME)
     };
     let collector = Collector::bind(config).await.unwrap().spawn();
-    let unknown_peer = Speaker::spawn(site_config(9, collector.local_addr())).unwrap();
+    let unknown_peer = Speaker::spawn(site_speaker_config(9, collector.local_addr())).unwrap();
     let was_notified = |status: &tierce_bgp::SpeakerStatus| {
         matches!(
             &status.last_down_reason,
@@ -209,7 +221,7 @@ async fn as_mismatch_yields_bad_peer_as_on_either_side() {
     };
     wait_for_status(&unknown_peer, was_notified).await;
 
-    let mut wrong = site_config(1, collector.local_addr());
+    let mut wrong = site_speaker_config(1, collector.local_addr());
     wrong.peer_as = Asn(64_999);
     let misconfigured = Speaker::spawn(wrong).unwrap();
     let has_refused = |status: &tierce_bgp::SpeakerStatus| {
@@ -219,23 +231,23 @@ async fn as_mismatch_yields_bad_peer_as_on_either_side() {
         )
     };
     wait_for_status(&misconfigured, has_refused).await;
-    assert!(collector.peers().is_empty());
+    assert!(collector.established_peers().is_empty());
 }
 
 #[tokio::test]
 async fn second_connection_of_same_peer_replaces_first() {
     let collector = spawn_collector(HOLD_TIME).await;
-    let old = Speaker::spawn(site_config(1, collector.local_addr())).unwrap();
+    let old = Speaker::spawn(site_speaker_config(1, collector.local_addr())).unwrap();
     old.announce(service_prefix(), BgpTerm(1_001)).unwrap();
     assert!(
         collector
-            .wait_for_best_route(&service_prefix(), test_deadline(), |best| best.is_some())
+            .wait_for_best_route(&service_prefix(), default_wait_deadline(), |best| best.is_some())
             .await
     );
-    let new = Speaker::spawn(site_config(1, collector.local_addr())).unwrap();
+    let new = Speaker::spawn(site_speaker_config(1, collector.local_addr())).unwrap();
     new.announce(service_prefix(), BgpTerm(1_002)).unwrap();
     let newer = |best: Option<Route>| best.is_some_and(|r| r.med.0 == u32::MAX - 2);
-    assert!(collector.wait_for_best_route(&service_prefix(), test_deadline(), newer).await);
+    assert!(collector.wait_for_best_route(&service_prefix(), default_wait_deadline(), newer).await);
     let was_notified = |status: &tierce_bgp::SpeakerStatus| {
         matches!(
             &status.last_down_reason,
@@ -249,17 +261,17 @@ async fn second_connection_of_same_peer_replaces_first() {
 #[tokio::test]
 async fn shutdown_removes_route() {
     let collector = spawn_collector(HOLD_TIME).await;
-    let speaker = Speaker::spawn(site_config(1, collector.local_addr())).unwrap();
+    let speaker = Speaker::spawn(site_speaker_config(1, collector.local_addr())).unwrap();
     speaker.announce(service_prefix(), BgpTerm(1_001)).unwrap();
     assert!(
         collector
-            .wait_for_best_route(&service_prefix(), test_deadline(), |best| best.is_some())
+            .wait_for_best_route(&service_prefix(), default_wait_deadline(), |best| best.is_some())
             .await
     );
     speaker.shutdown("planned move").await;
     assert!(
         collector
-            .wait_for_best_route(&service_prefix(), test_deadline(), |best| best.is_none())
+            .wait_for_best_route(&service_prefix(), default_wait_deadline(), |best| best.is_none())
             .await
     );
 }
@@ -267,7 +279,8 @@ async fn shutdown_removes_route() {
 #[tokio::test]
 async fn collector_binds_only_to_loopback() {
     let listen = SocketAddr::from(([0, 0, 0, 0], 0));
-    let config = CollectorConfig { listen, ..CollectorConfig::loopback(ROUTER_AS, HOLD_TIME) };
+    let config =
+        CollectorConfig { listen_addr: listen, ..CollectorConfig::loopback(ROUTER_AS, HOLD_TIME) };
     assert!(matches!(Collector::bind(config).await, Err(BindError::NotLoopback(_))));
 }
 
@@ -281,8 +294,8 @@ async fn router_offering_graceful_restart_is_reported() {
     open.extend_from_slice(&capabilities);
     for policy in [GracefulRestartPolicy::Report, GracefulRestartPolicy::Refuse] {
         let router = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let mut config = site_config(1, router.local_addr().unwrap());
-        config.graceful_restart = policy;
+        let mut config = site_speaker_config(1, router.local_addr().unwrap());
+        config.graceful_restart_policy = policy;
         let speaker = Speaker::spawn(config).unwrap();
         let (mut peer, _) = router.accept().await.unwrap();
         peer.write_all(&open).await.unwrap();
@@ -295,7 +308,7 @@ async fn router_offering_graceful_restart_is_reported() {
             };
             wait_for_status(&speaker, has_refused).await;
         } else {
-            wait_for_status(&speaker, |status| status.state == State::OpenConfirm).await;
+            wait_for_status(&speaker, |status| status.state == SpeakerState::OpenConfirm).await;
         }
     }
 }
@@ -303,7 +316,7 @@ async fn router_offering_graceful_restart_is_reported() {
 #[tokio::test]
 async fn garbage_from_router_closes_session_and_speaker_reconnects() {
     let router = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let speaker = Speaker::spawn(site_config(1, router.local_addr().unwrap())).unwrap();
+    let speaker = Speaker::spawn(site_speaker_config(1, router.local_addr().unwrap())).unwrap();
     for round in 0..4_u8 {
         let (mut peer, _) = router.accept().await.unwrap();
         let junk: Vec<u8> = (0..500_u16).map(|i| (i as u8).wrapping_mul(31) ^ round).collect();
@@ -336,11 +349,11 @@ async fn collector_survives_garbage_from_peers() {
     })
     .await
     .unwrap();
-    let speaker = Speaker::spawn(site_config(1, addr)).unwrap();
+    let speaker = Speaker::spawn(site_speaker_config(1, addr)).unwrap();
     speaker.announce(service_prefix(), BgpTerm(1_001)).unwrap();
     assert!(
         collector
-            .wait_for_best_route(&service_prefix(), test_deadline(), |best| best.is_some())
+            .wait_for_best_route(&service_prefix(), default_wait_deadline(), |best| best.is_some())
             .await
     );
 }

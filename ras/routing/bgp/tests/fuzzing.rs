@@ -1,43 +1,43 @@
-//! Fuzz targets for `Session` and `Speaker`. Neither may panic, and a session that closes must emit
-//! exactly one `Event::Down`.
+//! Fuzz targets for `BgpSession` and `Speaker`. Neither may panic, and a session that closes must
+//! emit exactly one `SessionEvent::Down`.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use crate::common::{self, ROUTER_AS, peer_id};
 use netgauze_bgp_pkt::update::BgpUpdateMessage;
-use tierce_bgp::session::{Event, Session, SessionConfig};
-use tierce_bgp::speaker::{Effect, Input};
-use tierce_bgp::wire::{self, Notification, PathTemplate};
-use tierce_bgp::{Asn, BgpTerm, GracefulRestartPolicy, IpNet, RouteOffer, Speaker, State};
+use tierce_bgp::session::{BgpSession, SessionConfig, SessionEvent};
+use tierce_bgp::speaker::{SpeakerEffect, SpeakerInput};
+use tierce_bgp::wire::{self, Notification, PathAttributeTemplate};
+use tierce_bgp::{Asn, BgpTerm, GracefulRestartPolicy, IpNet, RouteOffer, Speaker, SpeakerState};
 use tierce_servers::bgp::{PeerId, Rib};
 use tierce_tests::fuzz;
 
-fn router_session(decodes_updates: bool, now: Instant) -> Session {
+fn router_session(decodes_updates: bool, now: Instant) -> BgpSession {
     let config = SessionConfig {
         local_as: Asn(65_000),
         router_id: Ipv4Addr::new(10, 0, 0, 254),
         hold_time: Duration::from_secs(9),
         allowed_peer_as: vec![],
-        graceful_restart: GracefulRestartPolicy::Report,
+        graceful_restart_policy: GracefulRestartPolicy::Report,
         decodes_updates,
     };
-    Session::new(config, now)
+    BgpSession::new(config, now)
 }
 
 fn speaker_with_routes() -> Speaker {
-    let config = common::site_config(1, "127.0.0.1:179".parse().unwrap());
+    let config = common::site_speaker_config(1, "127.0.0.1:179".parse().unwrap());
     let mut speaker = Speaker::new(config.clone()).unwrap();
     for prefix in ["192.0.2.10/32", "2001:db8::/48"].map(|p| p.parse().unwrap()) {
         let term = BgpTerm(common::BASE_TERM.0 + 7);
-        let med = config.checked_med(prefix, term).unwrap();
-        speaker.handle_input(Instant::now(), Input::Announce { prefix, term, med });
+        let med = config.checked_med_for_prefix(prefix, term).unwrap();
+        speaker.handle_input(Instant::now(), SpeakerInput::Announce { prefix, term, med });
     }
     speaker
 }
 
-fn sample_template() -> PathTemplate {
-    PathTemplate {
+fn sample_template() -> PathAttributeTemplate {
+    PathAttributeTemplate {
         local_as: Asn(4_200_000_001),
         is_ibgp: false,
         as_prepend_count: 2,
@@ -97,17 +97,17 @@ fn fuzzed_messages(samples: &[Vec<u8>], bytes: &[u8]) -> Vec<Vec<u8>> {
     vec![raw, with_corrected_length(damaged.clone()), damaged, with_corrected_length(framed)]
 }
 
-/// Asserts the session's invariants, and returns true if the session has closed.
-fn drain_and_check_events(
-    session: &mut Session,
+/// Returns true if the session has closed.
+fn drain_events_and_assert_invariants(
+    session: &mut BgpSession,
     mut on_update: impl FnMut(&BgpUpdateMessage),
 ) -> bool {
     let mut down_count = 0;
     while let Some(event) = session.poll_event() {
         match event {
-            Event::Update(u) => on_update(&u),
-            Event::Send(octets) => assert!(octets.len() <= 4_096),
-            Event::Down(_) => down_count += 1,
+            SessionEvent::Update(u) => on_update(&u),
+            SessionEvent::Send(octets) => assert!(octets.len() <= 4_096),
+            SessionEvent::Down(_) => down_count += 1,
             _ => {}
         }
     }
@@ -128,20 +128,20 @@ fn fuzzed_input_never_panics_session_or_rib() {
             for established in [false, true] {
                 let mut session = router_session(true, now);
                 if established {
-                    session.handle_bytes(now, &wire::encode_open(Asn(65_001), 9, peer.0));
-                    session.handle_bytes(now, &wire::encode_keepalive());
+                    session.handle_received_bytes(now, &wire::encode_open(Asn(65_001), 9, peer.0));
+                    session.handle_received_bytes(now, &wire::encode_keepalive());
                     assert!(session.is_established());
                 }
                 let (first, second) = stream.split_at(split_at.min(stream.len()));
-                session.handle_bytes(now, first);
-                session.handle_bytes(now, second);
+                session.handle_received_bytes(now, first);
+                session.handle_received_bytes(now, second);
                 session.handle_timeout(now + Duration::from_secs(split_at as u64 % 20));
                 let mut rib = Rib::default();
-                let ended = drain_and_check_events(&mut session, |update| {
+                let ended = drain_events_and_assert_invariants(&mut session, |update| {
                     let _ = rib.apply_update(peer, update, now);
                 });
                 if ended {
-                    rib.drop_peer(peer, now);
+                    rib.remove_peer_routes(peer, now);
                     assert_eq!(rib.route_count(peer), 0, "no route outlives its session");
                 }
             }
@@ -155,36 +155,40 @@ fn speaker_survives_fuzzed_input_and_reconnects() {
     bolero::check!().for_each(|bytes: &[u8]| {
         let mut now = Instant::now();
         let mut speaker = speaker_with_routes();
-        speaker.handle_input(now, Input::Start);
+        speaker.handle_input(now, SpeakerInput::Start);
         // Each variant of the input gets a new connection.
         for (n, stream) in fuzzed_messages(&samples, bytes).into_iter().enumerate() {
             while let Some(effect) = speaker.poll_effect() {
-                assert!(!matches!(effect, Effect::Up(_)), "established without a connection");
+                assert!(
+                    !matches!(effect, SpeakerEffect::Up(_)),
+                    "established without a connection"
+                );
             }
-            assert_eq!(speaker.state(), State::Connect, "connection {n}");
-            speaker.handle_input(now, Input::Connected);
+            assert_eq!(speaker.state(), SpeakerState::Connect, "connection {n}");
+            speaker.handle_input(now, SpeakerInput::Connected);
             if bytes.len().is_multiple_of(2) {
                 speaker.handle_input(
                     now,
-                    Input::Received(&wire::encode_open(ROUTER_AS, 9, peer_id(9).0)),
+                    SpeakerInput::Received(&wire::encode_open(ROUTER_AS, 9, peer_id(9).0)),
                 );
-                speaker.handle_input(now, Input::Received(&wire::encode_keepalive()));
-                assert_eq!(speaker.state(), State::Established);
+                speaker.handle_input(now, SpeakerInput::Received(&wire::encode_keepalive()));
+                assert_eq!(speaker.state(), SpeakerState::Established);
             }
-            speaker.handle_input(now, Input::Received(&stream));
-            speaker.handle_input(now, Input::Tick);
+            speaker.handle_input(now, SpeakerInput::Received(&stream));
+            speaker.handle_input(now, SpeakerInput::Tick);
             while let Some(effect) = speaker.poll_effect() {
-                if let Effect::Send(octets) = effect {
+                if let SpeakerEffect::Send(octets) = effect {
                     assert!(octets.len() <= 4_096);
                 }
             }
             // After any input, a closed connection must lead to a new connection attempt.
-            speaker.handle_input(now, Input::Closed);
-            assert_eq!(speaker.state(), State::Idle);
-            while let Some(due) = speaker.poll_deadline().filter(|_| speaker.state() == State::Idle)
+            speaker.handle_input(now, SpeakerInput::ConnectionClosed);
+            assert_eq!(speaker.state(), SpeakerState::Idle);
+            while let Some(due) =
+                speaker.poll_deadline().filter(|_| speaker.state() == SpeakerState::Idle)
             {
                 now = due;
-                speaker.handle_input(now, Input::Tick);
+                speaker.handle_input(now, SpeakerInput::Tick);
             }
         }
     });

@@ -10,8 +10,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::common::{self, service_prefix, site_config, wait_until_established};
-use tierce_bgp::{BgpTerm, GracefulRestartPolicy, IpNet, Speaker, SpeakerHandle, State};
+use crate::common::{self, service_prefix, site_speaker_config, wait_until_established};
+use tierce_bgp::{BgpTerm, GracefulRestartPolicy, IpNet, Speaker, SpeakerHandle, SpeakerState};
 use tierce_tests::skip::has_root_and_programs;
 use tierce_tests::wait::{Wait, ok_if};
 
@@ -41,12 +41,15 @@ impl Drop for RouterNamespace {
 impl RouterNamespace {
     /// Returns `None` if the test cannot run on this machine and may be skipped.
     fn new(program: &str) -> Option<Self> {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
+        static NEXT_NAMESPACE_NUMBER: AtomicU32 = AtomicU32::new(0);
         if !has_root_and_programs(&[program]) {
             return None;
         }
-        let name =
-            format!("tierce-bgp-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let name = format!(
+            "tierce-bgp-{}-{}",
+            std::process::id(),
+            NEXT_NAMESPACE_NUMBER.fetch_add(1, Ordering::Relaxed)
+        );
         let lab = Self { name, dir: tempfile::tempdir().unwrap() };
         let ip = |args: &str| {
             let output = Command::new("ip").args(args.split(' ')).output().unwrap();
@@ -113,7 +116,7 @@ fn stdout_text(output: &Output) -> String {
 }
 
 /// Polls, because the router's CLI offers no events. Returns the output and the time waited.
-async fn wait_for_output(
+async fn wait_for_router_output(
     show: impl Fn() -> String,
     predicate: impl Fn(&str) -> bool,
 ) -> (String, Duration) {
@@ -125,22 +128,23 @@ async fn wait_for_output(
     (output, started.elapsed())
 }
 
-/// Binds the site's address, by which the router identifies the neighbour.
+/// The speaker connects from the address of site `number`, because the router identifies its
+/// neighbours by source address.
 fn spawn_speaker(number: u8, port: u16) -> SpeakerHandle {
     let router = SocketAddr::new(ROUTER_IP.parse().unwrap(), port);
-    let mut config = site_config(number, router);
+    let mut config = site_speaker_config(number, router);
     config.local_addr = Some(common::next_hop(number).into());
     config.communities = vec![(65_001 << 16) | 7];
     config.large_communities = vec![(65_001, 1, 2)];
     // Use the strict policy, to prove that it accepts the harmless graceful restart offer that BIRD
     // and FRR send by default.
-    config.graceful_restart = GracefulRestartPolicy::Refuse;
+    config.graceful_restart_policy = GracefulRestartPolicy::Refuse;
     Speaker::spawn(config).unwrap()
 }
 
 async fn assert_established(speaker: &SpeakerHandle) {
     // The router may not be listening yet. The speaker retries by itself.
-    assert_eq!(wait_until_established(speaker).await.state, State::Established);
+    assert_eq!(wait_until_established(speaker).await.state, SpeakerState::Established);
 }
 
 fn run_birdc(socket: &str, command: &str) -> String {
@@ -187,12 +191,12 @@ protocol bgp site{number} {{
         let prefix_v6: IpNet = "2001:db8::10/128".parse().unwrap();
         a.announce(prefix_v6, BgpTerm(1_007)).unwrap();
         let (output, _) =
-            wait_for_output(show, |output| output.contains("BGP.med: 4294967288")).await;
+            wait_for_router_output(show, |output| output.contains("BGP.med: 4294967288")).await;
         assert!(output.contains("BGP.community: (65001,7)"), "{output}");
         assert!(output.contains("BGP.large_community: (65001, 1, 2)"), "{output}");
         assert!(output.contains("BGP.next_hop: 198.51.100.1"), "{output}");
         let show_v6 = || run_birdc(&socket, "show route 2001:db8::10/128 all");
-        wait_for_output(show_v6, |output| output.contains("BGP.med: 4294967288")).await;
+        wait_for_router_output(show_v6, |output| output.contains("BGP.med: 4294967288")).await;
 
         // The newer term must win although the stale route is never withdrawn.
         let mut times = Vec::new();
@@ -201,7 +205,7 @@ protocol bgp site{number} {{
             site.announce(service_prefix(), BgpTerm(1_008 + u64::from(step))).unwrap();
             let is_best =
                 |output: &str| bird_best_route_line(output).is_some_and(|l| l.contains(name));
-            let (output, elapsed) = wait_for_output(show, is_best).await;
+            let (output, elapsed) = wait_for_router_output(show, is_best).await;
             assert!(output.contains("site1") && output.contains("site2"), "{output}");
             times.push(elapsed);
         }
@@ -216,7 +220,7 @@ protocol bgp site{number} {{
         let status = a.watch_status().borrow().clone();
         println!("BIRD's OPEN: {:?}", status.anomalies);
         a.kill();
-        let (_, elapsed) = wait_for_output(show, |output| !output.contains("site1")).await;
+        let (_, elapsed) = wait_for_router_output(show, |output| !output.contains("site1")).await;
         println!("BIRD, route of a killed speaker gone after {elapsed:?}");
         assert!(elapsed < Duration::from_secs(2), "{elapsed:?}");
         assert!(show().contains("site2"));
@@ -257,7 +261,7 @@ fn frr_prefers_route_with_newer_term() {
         };
         a.announce(service_prefix(), BgpTerm(1_007)).unwrap();
         let (routes, _) =
-            wait_for_output(show, |routes| routes.contains("metric 4294967288")).await;
+            wait_for_router_output(show, |routes| routes.contains("metric 4294967288")).await;
         assert!(routes.contains("Community: 65001:7"), "{routes}");
         assert!(routes.contains("Large Community: 65001:1:2"), "{routes}");
 
@@ -265,12 +269,13 @@ fn frr_prefers_route_with_newer_term() {
         let best = |routes: &str, metric: &str| {
             routes.lines().any(|line| line.contains(metric) && line.contains("best"))
         };
-        let (_, elapsed) = wait_for_output(show, |routes| best(routes, "metric 4294967287")).await;
+        let (_, elapsed) =
+            wait_for_router_output(show, |routes| best(routes, "metric 4294967287")).await;
         println!("FRR, newer term chosen, with the time of vtysh: {elapsed:?}");
         println!("FRR's OPEN: {:?}", a.watch_status().borrow().anomalies);
         b.kill();
         let (_, elapsed) =
-            wait_for_output(show, |routes| !routes.contains("metric 4294967287")).await;
+            wait_for_router_output(show, |routes| !routes.contains("metric 4294967287")).await;
         println!("FRR, route of a killed speaker gone after {elapsed:?}");
         assert!(elapsed < Duration::from_secs(5), "{elapsed:?}");
     });

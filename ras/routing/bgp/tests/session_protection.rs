@@ -8,26 +8,29 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::common::{self, service_prefix, site_config, wait_for_status, wait_until_established};
+use crate::common::{
+    self, service_prefix, site_speaker_config, wait_for_status, wait_until_established,
+};
 use link::{ROUTER_IP, RouterLink, SITE_IP, run_in_namespace};
 use tierce_bfd::HopMode;
 use tierce_bgp::{
-    Anomaly, BfdConfig, BgpTerm, DownReason, Speaker, SpeakerConfig, SpeakerHandle, State, TcpAuth,
-    TcpAuthKey, preflight,
+    Anomaly, BfdConfig, BgpTerm, DownReason, Speaker, SpeakerConfig, SpeakerHandle, SpeakerState,
+    TcpAuth, TcpAuthKey, preflight,
 };
 use tierce_tests::skip::has_root_and_programs;
 
 const BIRD_PROGRAMS: &[&str] = &["/usr/sbin/bird", "/usr/sbin/birdc"];
 
-/// Enables TCP MD5, TTL security and BFD for site 1.
-fn protected_config() -> SpeakerConfig {
+/// Returns the settings of site 1. The key and the BFD interval match those of the routers in these
+/// tests.
+fn config_with_md5_gtsm_and_bfd() -> SpeakerConfig {
     let router = SocketAddr::new(ROUTER_IP.parse().unwrap(), 179);
-    let mut config = site_config(1, router);
+    let mut config = site_speaker_config(1, router);
     config.local_addr = Some(SITE_IP.parse().unwrap());
     config.tcp_auth = Some(TcpAuth::Md5(TcpAuthKey::new("sesame").unwrap()));
-    config.ttl_security = Some(0);
+    config.ttl_security_max_routers = Some(0);
     let interval = Duration::from_millis(100);
-    config.bfd = Some(BfdConfig { interval, ..BfdConfig::new(router.ip()) });
+    config.bfd = Some(BfdConfig { packet_interval: interval, ..BfdConfig::new(router.ip()) });
     config
 }
 
@@ -71,7 +74,7 @@ async fn wait_for_bfd_up(speaker: &SpeakerHandle) {
     let fast = Some(Duration::from_millis(300));
     let up = |status: &tierce_bgp::SpeakerStatus| {
         status.bfd.as_ref().is_some_and(|bfd| bfd.peer_detection_time == fast)
-            && status.state == State::Established
+            && status.state == SpeakerState::Established
     };
     wait_for_status(speaker, up).await;
 }
@@ -79,7 +82,7 @@ async fn wait_for_bfd_up(speaker: &SpeakerHandle) {
 /// Checks that the session ends within 2 s after the router freezes, and that the route disappears
 /// within 2 s after `set_path_down`. The session must recover from both.
 async fn assert_bfd_lifecycle(link: &RouterLink, show_command: &str, hop_mode: HopMode) {
-    let mut config = protected_config();
+    let mut config = config_with_md5_gtsm_and_bfd();
     config.bfd = config.bfd.map(|bfd| BfdConfig { hop_mode, ..bfd });
     let speaker = Speaker::spawn(config).unwrap();
     wait_until_established(&speaker).await;
@@ -104,7 +107,8 @@ async fn assert_bfd_lifecycle(link: &RouterLink, show_command: &str, hop_mode: H
     link.set_frozen(true);
     let started_at = Instant::now();
     let lost = |status: &tierce_bgp::SpeakerStatus| {
-        status.state != State::Established && status.last_down_reason == Some(DownReason::BfdDown)
+        status.state != SpeakerState::Established
+            && status.last_down_reason == Some(DownReason::BfdDown)
     };
     wait_for_status(&speaker, lost).await;
     let detection_time = started_at.elapsed();
@@ -149,7 +153,7 @@ fn bfd_ends_frr_session_before_hold_time() {
     }
     let link = start_frr_router();
     // FRR treats a neighbour with TTL security as multi-hop.
-    let hop_mode = HopMode::MultiHop { max_routers: 1 };
+    let hop_mode = HopMode::MultiHop { max_intermediate_routers: 1 };
     let show_command = "show bgp ipv4 unicast 192.0.2.10/32";
     run_in_namespace(&link.site_ns, async || {
         assert_bfd_lifecycle(&link, show_command, hop_mode).await;
@@ -166,7 +170,8 @@ fn standby_route_loses_to_draining_route_until_announced_as_holder() {
     site_ns.run_ip(&["address", "add", "198.51.100.2/24", "dev", "eth0"]).unwrap();
     run_in_namespace(&link.site_ns, async || {
         let speaker = |number: u8| {
-            let mut config = site_config(number, SocketAddr::new(ROUTER_IP.parse().unwrap(), 179));
+            let mut config =
+                site_speaker_config(number, SocketAddr::new(ROUTER_IP.parse().unwrap(), 179));
             config.local_addr = Some(common::next_hop(number).into());
             Speaker::spawn(config).unwrap()
         };
@@ -205,7 +210,7 @@ fn preflight_reports_each_misconfiguration() {
             // Wait until BIRD listens again. It restarts its BGP protocol after each session, and
             // can lose a TCP MD5 connection that arrives during the restart.
             link.wait_for_output("show protocols", |output| output.contains("Passive")).await;
-            let mut config = protected_config();
+            let mut config = config_with_md5_gtsm_and_bfd();
             change(&mut config);
             let anomalies = preflight(&config, service_prefix(), deadline()).await;
             println!(
@@ -244,7 +249,7 @@ fn preflight_reports_each_misconfiguration() {
         // unsigned, so the kernel would drop it and the connection attempt would time out.
         let closed = run_preflight(|config| {
             config.peer.set_port(1_790);
-            (config.tcp_auth, config.ttl_security) = (None, None);
+            (config.tcp_auth, config.ttl_security_max_routers) = (None, None);
         });
         let closed = closed.await;
         let refused =

@@ -69,7 +69,7 @@ pub enum RouterError {
 }
 
 impl RouterError {
-    /// Reconnecting may fix these errors, so `Router` retries them.
+    /// Reconnecting may fix these errors, so `RouterClient` retries them.
     pub(crate) fn is_connection_error(&self) -> bool {
         matches!(self, Self::ConnectionClosed { .. } | Self::Unreachable { .. })
     }

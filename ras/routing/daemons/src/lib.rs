@@ -1,9 +1,9 @@
 //! Announces routes through a site's own routing daemon: BIRD, FRR, GoBGP or ExaBGP.
 //!
-//! The usual scripts start a program for each command (30 to 250 ms under load), edit files and
-//! reload them. They also assume that a command has had its effect. This crate opens and checks a
-//! connection long before a grant, so an announcement is just a few messages.
-//! [`Router::query_exports`] shows what each neighbour has really been sent.
+//! Typical failover scripts start a program for each command (30 to 250 ms under load), edit files
+//! and reload them. They also assume that a command has had its effect. This crate opens and checks
+//! a connection long before a grant, so an announcement is just a few messages.
+//! [`RouterClient::query_exports`] shows what each neighbour has really been sent.
 //!
 //! Every route carries the ticket's term as its metric, so a newer route overrules a stale one. The
 //! term can change while the route is up. So for each daemon we use a method that changes the
@@ -49,8 +49,10 @@ mod settings;
 
 pub use error::RouterError;
 pub use ipnet::IpNet;
-pub use route::{Assessment, Check, ExportReport, Grade, Peer, Route};
-pub use router::Router;
+pub use route::{
+    ExportReport, PeerExportStatus, PreflightAssessment, PreflightCheck, PreflightGrade, Route,
+};
+pub use router::RouterClient;
 pub use settings::{
-    BirdSettings, Daemon, ExaBgpSettings, FrrSettings, GoBgpSettings, RoutingProtocol,
+    BirdSettings, DaemonSettings, ExaBgpSettings, FrrSettings, GoBgpSettings, RoutingProtocol,
 };

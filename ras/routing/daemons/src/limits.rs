@@ -1,4 +1,5 @@
-//! Size limits and timeouts of this crate.
+//! Bounds on what this crate sends to a routing daemon, how much of a response it reads, and how
+//! long it waits.
 
 use std::time::Duration;
 
@@ -10,21 +11,21 @@ pub const READ_CHUNK_BYTES: usize = 16 * 1_024;
 
 pub const RECONNECT_INTERVAL: Duration = Duration::from_millis(20);
 
-pub const POLL_INTERVAL: Duration = Duration::from_millis(1);
+pub const DAEMON_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How long BIRD may take to learn a kernel route. Normally it takes 0.2 ms. If it takes this long,
 /// BIRD is not watching that table.
-pub const LEARN_TIMEOUT: Duration = Duration::from_secs(1);
+pub const BIRD_ROUTE_LEARN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Keeps a route's attributes within one UPDATE, as in `tierce-bgp`.
 pub const MAX_COMMUNITIES: usize = 32;
 
 /// The number of a daemon's neighbours that are examined; any others are ignored. A site's router
 /// has far fewer.
-pub const MAX_PEERS: usize = 256;
+pub const MAX_EXAMINED_PEERS: usize = 256;
 
-/// Applies to protocol and route map names in the settings.
-pub const MAX_NAME_LEN: usize = 63;
+/// Applies to the BIRD protocol names and the FRR route map name in the settings.
+pub const MAX_PROTOCOL_OR_MAP_NAME_LEN: usize = 63;
 
 /// An external route's metric has 24 bits. All ones means "unreachable" (RFC 2328 section 12.4.4),
 /// and some daemons treat zero as unset.
@@ -32,4 +33,4 @@ pub const OSPF_METRIC_RANGE: std::ops::RangeInclusive<u32> = 1..=0xff_fffe;
 
 /// The number of commands in the random pattern that resynchronizes ExaBGP's pipes. Each command
 /// encodes one bit, so eight stale responses match the pattern by chance in 1 of 256 cases.
-pub const SYNC_MARKER_COUNT: u8 = 8;
+pub const EXABGP_SYNC_COMMAND_COUNT: u8 = 8;

@@ -60,7 +60,7 @@ pub(crate) fn format_communities(route: &Route) -> String {
 
 /// An IPv6 route to an IPv4 neighbour needs an explicit next hop, because the local end of that
 /// session is not an IPv6 address.
-pub(crate) fn ensure_implicit_next_hop_works<'a>(
+pub(crate) fn validate_implicit_next_hop<'a>(
     daemon: &'static str,
     prefix: IpNet,
     mut neighbours: impl Iterator<Item = &'a str>,
@@ -82,11 +82,11 @@ pub(crate) fn ensure_implicit_next_hop_works<'a>(
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExportReport {
     /// Includes neighbours that are down.
-    pub peers: Vec<Peer>,
+    pub peers: Vec<PeerExportStatus>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
+pub struct PeerExportStatus {
     /// An address, router id or session name, depending on the daemon.
     pub name: String,
     /// BGP: the session is established. OSPF: the adjacency is full.
@@ -109,23 +109,22 @@ impl ExportReport {
     }
 }
 
-/// The result of one preflight check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Assessment {
-    pub check: Check,
-    pub grade: Grade,
+pub struct PreflightAssessment {
+    pub check: PreflightCheck,
+    pub grade: PreflightGrade,
     pub message: String,
     /// Empty if the grade is `Good`.
     pub remedy: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Check {
+pub enum PreflightCheck {
     /// The daemon answers, and is a version that this crate knows.
     Version,
     /// The daemon's configuration has the lines that announcing requires.
     Configuration,
-    /// Neighbours are up.
+    /// The daemon has at least one neighbour, and all of its neighbours are up.
     Peers,
     /// The daemon does not request graceful restart, which would make its neighbours keep the route
     /// of a dead site.
@@ -135,59 +134,72 @@ pub enum Check {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Grade {
+pub enum PreflightGrade {
     Good,
-    /// The switch-over will work, but may be degraded.
+    /// The switch-over should work, but it may be degraded, or the check could not confirm it.
     Weak,
     /// The switch-over will fail, or a dead site's route will linger.
     Bad,
 }
 
-impl Assessment {
-    pub(crate) fn good(check: Check, message: impl Into<String>) -> Self {
-        Self { check, grade: Grade::Good, message: message.into(), remedy: String::new() }
+impl PreflightAssessment {
+    pub(crate) fn good(check: PreflightCheck, message: impl Into<String>) -> Self {
+        Self { check, grade: PreflightGrade::Good, message: message.into(), remedy: String::new() }
     }
 
     pub(crate) fn weak(
-        check: Check,
+        check: PreflightCheck,
         message: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        Self { check, grade: Grade::Weak, message: message.into(), remedy: remedy.into() }
+        Self { check, grade: PreflightGrade::Weak, message: message.into(), remedy: remedy.into() }
     }
 
-    pub(crate) fn bad(check: Check, message: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { check, grade: Grade::Bad, message: message.into(), remedy: remedy.into() }
+    pub(crate) fn bad(
+        check: PreflightCheck,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self { check, grade: PreflightGrade::Bad, message: message.into(), remedy: remedy.into() }
     }
 
     /// Returns one assessment per peer that is down, or a single summary if none is.
-    pub(crate) fn for_peers(report: &ExportReport) -> Vec<Self> {
+    pub(crate) fn from_peer_states(report: &ExportReport) -> Vec<Self> {
         let down: Vec<_> = report.peers.iter().filter(|peer| !peer.is_up).collect();
         let remedy = "check why the session does not come up (address, AS, password, port)";
         if report.count_peers_up() == 0 && down.is_empty() {
             let message = "there are no neighbours";
-            return vec![Self::bad(Check::Peers, message, "configure one, or correct the names")];
+            return vec![Self::bad(
+                PreflightCheck::Peers,
+                message,
+                "configure one, or correct the names",
+            )];
         }
         if down.is_empty() {
             return vec![Self::good(
-                Check::Peers,
+                PreflightCheck::Peers,
                 format!("{} up, none down", report.count_peers_up()),
             )];
         }
-        let grade = if report.count_peers_up() == 0 { Grade::Bad } else { Grade::Weak };
-        let message = |peer: &&Peer| format!("{} is down", peer.name);
-        let to_assessment =
-            |message| Self { check: Check::Peers, grade, message, remedy: remedy.to_owned() };
+        let grade =
+            if report.count_peers_up() == 0 { PreflightGrade::Bad } else { PreflightGrade::Weak };
+        let message = |peer: &&PeerExportStatus| format!("{} is down", peer.name);
+        let to_assessment = |message| Self {
+            check: PreflightCheck::Peers,
+            grade,
+            message,
+            remedy: remedy.to_owned(),
+        };
         down.iter().map(message).map(to_assessment).collect()
     }
 }
 
-impl fmt::Display for Assessment {
+impl fmt::Display for PreflightAssessment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let grade = match self.grade {
-            Grade::Good => "good",
-            Grade::Weak => "weak",
-            Grade::Bad => "bad",
+            PreflightGrade::Good => "good",
+            PreflightGrade::Weak => "weak",
+            PreflightGrade::Bad => "bad",
         };
         write!(f, "{grade}: {}", self.message)?;
         if self.remedy.is_empty() { Ok(()) } else { write!(f, "; {}", self.remedy) }
@@ -213,7 +225,11 @@ mod tests {
 
     #[test]
     fn down_peer_is_not_counted_as_having_metric() {
-        let peer = |up, metric| Peer { name: String::new(), is_up: up, advertised_metric: metric };
+        let peer = |up, metric| PeerExportStatus {
+            name: String::new(),
+            is_up: up,
+            advertised_metric: metric,
+        };
         let peers = vec![peer(true, Some(7)), peer(false, Some(7)), peer(true, None)];
         let report = ExportReport { peers };
         assert_eq!(

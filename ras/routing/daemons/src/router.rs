@@ -5,8 +5,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::error::RouterError;
 use crate::limits::RECONNECT_INTERVAL;
-use crate::route::{Assessment, ExportReport, Route, validate_prefix};
-use crate::settings::Daemon;
+use crate::route::{ExportReport, PreflightAssessment, Route, validate_prefix};
+use crate::settings::DaemonSettings;
 use crate::{bird, exabgp, frr, gobgp};
 
 /// A connection to one routing daemon. It is opened in advance, so that an announcement needs no
@@ -14,17 +14,17 @@ use crate::{bird, exabgp, frr, gobgp};
 ///
 /// If the daemon has restarted, the next call reconnects within its own deadline.
 #[derive(Debug)]
-pub struct Router {
-    daemon: Daemon,
+pub struct RouterClient {
+    daemon_settings: DaemonSettings,
     session: Option<Session>,
 }
 
 #[derive(Debug)]
 enum Session {
-    Bird(bird::Session),
-    Frr(frr::Session),
-    GoBgp(gobgp::Session),
-    ExaBgp(exabgp::Session),
+    Bird(bird::BirdClient),
+    Frr(frr::FrrClient),
+    GoBgp(gobgp::GoBgpClient),
+    ExaBgp(exabgp::ExaBgpClient),
 }
 
 /// Runs a request on the session. After a connection error, it reconnects and retries until the
@@ -53,22 +53,22 @@ macro_rules! on_session {
     };
 }
 
-impl Router {
+impl RouterClient {
     /// Connects once, without retrying.
     ///
     /// # Errors
     ///
     /// Fails if the settings are invalid, or if the daemon is unreachable or does not complete the
     /// handshake in time.
-    pub async fn open(daemon: Daemon, deadline: Instant) -> Result<Self, RouterError> {
+    pub async fn open(daemon: DaemonSettings, deadline: Instant) -> Result<Self, RouterError> {
         daemon.validate()?;
-        let mut router = Self { daemon, session: None };
+        let mut router = Self { daemon_settings: daemon, session: None };
         router.ensure_session(deadline).await?;
         Ok(router)
     }
 
-    pub fn daemon(&self) -> &Daemon {
-        &self.daemon
+    pub fn daemon_settings(&self) -> &DaemonSettings {
+        &self.daemon_settings
     }
 
     /// Announces a route, or changes the metric of an announced one in place. The prefix is never
@@ -83,7 +83,7 @@ impl Router {
         on_session!(self, deadline, session => session.announce(route, deadline))
     }
 
-    /// Succeeds if the route does not exist.
+    /// Withdraws the route for `prefix`. Succeeds if there is no such route.
     ///
     /// # Errors
     ///
@@ -92,7 +92,7 @@ impl Router {
     /// the route for a graceful restart.
     pub async fn withdraw(&mut self, prefix: IpNet, deadline: Instant) -> Result<(), RouterError> {
         validate_prefix(prefix)?;
-        self.daemon.remove_kernel_route(prefix)?;
+        self.daemon_settings.remove_kernel_route(prefix)?;
         on_session!(self, deadline, session => session.withdraw(prefix, deadline))
     }
 
@@ -120,7 +120,7 @@ impl Router {
         &mut self,
         prefix: IpNet,
         deadline: Instant,
-    ) -> Result<Vec<Assessment>, RouterError> {
+    ) -> Result<Vec<PreflightAssessment>, RouterError> {
         validate_prefix(prefix)?;
         on_session!(self, deadline, session => session.preflight(prefix, deadline))
     }
@@ -128,18 +128,18 @@ impl Router {
     async fn ensure_session(&mut self, deadline: Instant) -> Result<&mut Session, RouterError> {
         let session = match self.session.take() {
             Some(session) => session,
-            None => match &self.daemon {
-                Daemon::Bird(settings) => {
-                    Session::Bird(bird::Session::open(settings.clone(), deadline).await?)
+            None => match &self.daemon_settings {
+                DaemonSettings::Bird(settings) => {
+                    Session::Bird(bird::BirdClient::open(settings.clone(), deadline).await?)
                 }
-                Daemon::Frr(settings) => {
-                    Session::Frr(frr::Session::open(settings.clone(), deadline).await?)
+                DaemonSettings::Frr(settings) => {
+                    Session::Frr(frr::FrrClient::open(settings.clone(), deadline).await?)
                 }
-                Daemon::GoBgp(settings) => {
-                    Session::GoBgp(gobgp::Session::open(settings, deadline).await?)
+                DaemonSettings::GoBgp(settings) => {
+                    Session::GoBgp(gobgp::GoBgpClient::open(settings, deadline).await?)
                 }
-                Daemon::ExaBgp(settings) => {
-                    Session::ExaBgp(exabgp::Session::open(settings, deadline).await?)
+                DaemonSettings::ExaBgp(settings) => {
+                    Session::ExaBgp(exabgp::ExaBgpClient::open(settings, deadline).await?)
                 }
             },
         };
@@ -155,12 +155,16 @@ mod tests {
     #[test]
     fn router_futures_are_send() {
         fn assert_send<T: Send>(_: T) {}
-        fn check_futures(router: &mut Router, route: &Route, deadline: Instant) {
+        fn assert_request_futures_are_send(
+            router: &mut RouterClient,
+            route: &Route,
+            deadline: Instant,
+        ) {
             assert_send(router.announce(route, deadline));
             assert_send(router.withdraw(route.prefix, deadline));
             assert_send(router.query_exports(route.prefix, deadline));
             assert_send(router.preflight(route.prefix, deadline));
         }
-        let _ = check_futures;
+        let _ = assert_request_futures_are_send;
     }
 }

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use ipnet::IpNet;
 
 use crate::error::RouterError;
-use crate::limits::MAX_NAME_LEN;
+use crate::limits::MAX_PROTOCOL_OR_MAP_NAME_LEN;
 use crate::{bird, exabgp, frr, gobgp};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Daemon {
+pub enum DaemonSettings {
     /// BIRD 2.
     Bird(BirdSettings),
     Frr(FrrSettings),
@@ -45,7 +45,11 @@ impl RoutingProtocol {
             Self::Ospf => {
                 let (base, worst) =
                     (tierce_ospf::OspfTerm(base), tierce_ospf::Metric::WORST_EXTERNAL);
-                let scale = tierce_ospf::metric::MetricScale { base, worst, step: 1 };
+                let scale = tierce_ospf::metric::MetricScale {
+                    base_term: base,
+                    worst_metric: worst,
+                    step_per_term: 1,
+                };
                 let metric = scale.metric_for_term(tierce_ospf::OspfTerm(term));
                 metric.map(|metric| metric.0).map_err(|e| invalid(e.to_string()))
             }
@@ -122,7 +126,7 @@ impl Default for ExaBgpSettings {
     }
 }
 
-impl Daemon {
+impl DaemonSettings {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Bird(_) => bird::DAEMON_NAME,
@@ -134,12 +138,12 @@ impl Daemon {
 
     /// The operator must add these lines to the daemon's configuration once, before any
     /// switch-over.
-    pub fn required_config(&self, prefix: IpNet) -> String {
+    pub fn required_config_lines(&self, prefix: IpNet) -> String {
         match self {
-            Self::Bird(settings) => bird::required_config(settings, prefix),
-            Self::Frr(settings) => frr::required_config(settings, prefix),
-            Self::GoBgp(_) => gobgp::required_config(prefix),
-            Self::ExaBgp(settings) => exabgp::required_config(settings, prefix),
+            Self::Bird(settings) => bird::required_config_lines(settings, prefix),
+            Self::Frr(settings) => frr::required_config_lines(settings, prefix),
+            Self::GoBgp(_) => gobgp::required_config_lines(prefix),
+            Self::ExaBgp(settings) => exabgp::required_config_lines(settings, prefix),
         }
     }
 
@@ -171,7 +175,9 @@ impl Daemon {
         };
         let is_valid_name = |name: &str| {
             let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
-            !name.is_empty() && name.len() <= MAX_NAME_LEN && name.chars().all(is_allowed)
+            !name.is_empty()
+                && name.len() <= MAX_PROTOCOL_OR_MAP_NAME_LEN
+                && name.chars().all(is_allowed)
         };
         match names.into_iter().find(|name| !is_valid_name(name)) {
             None => Ok(()),
@@ -190,7 +196,7 @@ mod tests {
     #[test]
     fn validate_rejects_unsafe_names_and_reserved_tables() {
         let frr = |map: &str| {
-            Daemon::Frr(FrrSettings { route_map: map.to_owned(), ..FrrSettings::default() })
+            DaemonSettings::Frr(FrrSettings { route_map: map.to_owned(), ..FrrSettings::default() })
         };
         assert_eq!(frr("tierce").validate(), Ok(()));
         assert!(frr("a\0no router bgp").validate().is_err());
@@ -198,12 +204,15 @@ mod tests {
         assert!(frr("").validate().is_err());
         let protocols = vec!["up\nconfigure".to_owned()];
         assert!(
-            Daemon::Bird(BirdSettings { protocol_names: protocols, ..BirdSettings::default() })
-                .validate()
-                .is_err()
+            DaemonSettings::Bird(BirdSettings {
+                protocol_names: protocols,
+                ..BirdSettings::default()
+            })
+            .validate()
+            .is_err()
         );
         assert!(
-            Daemon::Bird(BirdSettings { kernel_table: 254, ..BirdSettings::default() })
+            DaemonSettings::Bird(BirdSettings { kernel_table: 254, ..BirdSettings::default() })
                 .validate()
                 .is_err()
         );

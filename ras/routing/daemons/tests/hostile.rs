@@ -3,7 +3,7 @@
 use prost::Message as _;
 use tierce_routing_daemons::bird::reply::{self, Reply};
 use tierce_routing_daemons::exabgp::response;
-use tierce_routing_daemons::frr::{commands::Redistribution, show_json, vty};
+use tierce_routing_daemons::frr::{commands::OspfRedistributionConfig, show_json, vty};
 use tierce_routing_daemons::gobgp::api;
 use tierce_routing_daemons::{IpNet, Route};
 use tierce_tests::fuzz;
@@ -28,7 +28,7 @@ fn bird_parsers_survive_arbitrary_input() {
     bolero::check!().for_each(|octets: &[u8]| {
         for response in fuzz::raw_and_mutated(&samples, octets) {
             let parsed = Reply::parse(&response);
-            assert!(!reply::is_complete(&response) || !parsed.lines.is_empty());
+            assert!(!reply::is_reply_complete(&response) || !parsed.lines.is_empty());
             let protocols = parsed.protocols();
             assert!(
                 protocols
@@ -38,7 +38,7 @@ fn bird_parsers_survive_arbitrary_input() {
             );
             assert!(parsed.ospf_neighbours().len() <= parsed.lines.len());
             let _ = (
-                parsed.external_metric("10.9.0.1", "192.0.2.10/32"),
+                parsed.ospf_external_metric("10.9.0.1", "192.0.2.10/32"),
                 parsed.numeric_attribute("BGP.med"),
             );
         }
@@ -61,7 +61,7 @@ fn frr_parsers_survive_arbitrary_input() {
             let parsed = vty::parse_responses(&response).pop().map(|response| response.text);
             let parsed = parsed.unwrap_or_else(|| String::from_utf8_lossy(&response).into_owned());
             // A new route map entry must never overwrite a foreign one.
-            let redistribution = Redistribution::parse(&parsed, "tierce");
+            let redistribution = OspfRedistributionConfig::parse(&parsed, "tierce");
             if let Some(lines) = redistribution.announce_commands("tierce", service_prefix(), 7) {
                 let reused_entry = redistribution.route_map_entries.iter().find(|(sequence, _)| {
                     lines.contains(&format!("route-map tierce permit {sequence}"))

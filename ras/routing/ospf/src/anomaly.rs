@@ -62,23 +62,26 @@ pub enum Anomaly {
         /// `None` if the other router is not on this link.
         from: Option<Ipv4Addr>,
     },
-    /// More neighbours than [`crate::limits::MAX_NEIGHBOURS`]; others are ignored.
+    /// The link has more routers than [`crate::limits::MAX_NEIGHBOURS`]. The speaker ignores the
+    /// hellos of the surplus routers.
     TooManyNeighbours,
     /// An announcement had an older term than an earlier one, so it was not sent.
     StaleTerm {
         prefix: Ipv4Net,
-        requested: OspfTerm,
-        newest: OspfTerm,
+        requested_term: OspfTerm,
+        newest_term: OspfTerm,
     },
-    /// More prefixes than [`crate::limits::MAX_PREFIXES`]; this one was not announced.
+    /// `prefix` was not announced, because the speaker already tracks
+    /// [`crate::limits::MAX_PREFIXES`] prefixes. Withdrawn prefixes count as well.
     TooManyPrefixes {
         prefix: Ipv4Net,
     },
-    /// `prefix` was not announced, because it has the same network address as `announced`. An
-    /// external LSA uses that address as its id, so the two LSAs would collide.
+    /// `prefix` was not announced, because `conflicting_prefix` is already announced and has the
+    /// same network address. An external LSA uses that address as its id, so the two LSAs would
+    /// collide.
     LsaIdConflict {
         prefix: Ipv4Net,
-        announced: Ipv4Net,
+        conflicting_prefix: Ipv4Net,
     },
 }
 
@@ -114,7 +117,8 @@ impl Anomaly {
         }
     }
 
-    /// Only the latest anomaly of each kind is kept per sender.
+    /// Returns `true` if `self` replaces `other` in the speaker's list, which keeps only the latest
+    /// anomaly of each kind per sender.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {
         let about_peer = self.sender().is_some() || matches!(self, Self::DuplicateRouterId { .. });
         let same_kind =
@@ -162,14 +166,14 @@ impl fmt::Display for Anomaly {
             Self::TooManyNeighbours => {
                 f.write_str("too many routers on the link; some are ignored")
             }
-            Self::StaleTerm { prefix, requested, newest: known } => write!(
+            Self::StaleTerm { prefix, requested_term: requested, newest_term: known } => write!(
                 f,
                 "{prefix} was not announced with term {requested}: it had the newer term {known}"
             ),
             Self::TooManyPrefixes { prefix } => {
                 write!(f, "{prefix} was not announced: there are too many prefixes")
             }
-            Self::LsaIdConflict { prefix, announced: other } => write!(
+            Self::LsaIdConflict { prefix, conflicting_prefix: other } => write!(
                 f,
                 "{prefix} was not announced: {other} begins at the same address; use one of them"
             ),

@@ -7,10 +7,10 @@ use ipnet::Ipv4Net;
 
 use crate::error::OspfError;
 use crate::limits::{
-    DEFAULT_DEAD_INTERVAL, DEFAULT_HELLO_INTERVAL, MIN_ARRIVAL_GAP, MIN_LS_INTERVAL,
+    DEFAULT_DEAD_INTERVAL, DEFAULT_HELLO_INTERVAL, MIN_LS_INTERVAL, MIN_LSA_ARRIVAL_GAP,
 };
 use crate::metric::{Metric, MetricScale, OspfTerm};
-use crate::wire::auth::Key;
+use crate::wire::auth::OspfAuthKey;
 use crate::wire::{OPTION_E, OPTION_N};
 
 /// The OSPF network type. All routers on the link must use the same.
@@ -18,14 +18,15 @@ use crate::wire::{OPTION_E, OPTION_N};
 pub enum NetworkKind {
     /// One router at the other end.
     PointToPoint,
-    /// Any number of routers, of which one is the designated router. This host never is.
+    /// The link has any number of routers, which elect a designated router. This host is never
+    /// elected.
     Broadcast,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AreaKind {
     Normal,
-    /// No external routes.
+    /// Does not allow external routes, so prefixes must be announced as stub links.
     Stub,
     /// Allows only type 7 external LSAs, which this speaker does not support.
     Nssa,
@@ -44,9 +45,10 @@ pub enum AnnounceMethod {
     /// As stub links of this host, for areas without external routes. The path cost to the site is
     /// added to the metric.
     StubLink {
-        /// The metric step of one term. It must exceed the highest path cost between two sites, or
-        /// a newer term will not always win. There are 65,535 / `step` terms above the base.
-        step: u16,
+        /// The decrease of the metric per term. It must exceed the highest path cost between two
+        /// sites, or a newer term will not always win. Only 65,535 / `metric_step` terms above the
+        /// base term have a metric.
+        metric_step: u16,
     },
 }
 
@@ -67,12 +69,12 @@ pub struct OspfConfig {
     /// A neighbour that is silent for this long counts as dead, and so does this host at the
     /// routers. It must be the same on the whole link, in whole seconds.
     pub dead_interval: Duration,
-    pub method: AnnounceMethod,
+    pub announce_method: AnnounceMethod,
     /// Metrics count down from this term: it gets the highest (worst) metric, and each newer term
     /// gets a lower one. It must be the same at all sites.
     pub base_term: OspfTerm,
     /// The link's keys. The first signs, and all are accepted. Empty means no authentication.
-    pub auth_keys: Vec<Key>,
+    pub auth_keys: Vec<OspfAuthKey>,
     /// The minimum time between two changes of one LSA. The first change is never delayed. RFC 2328
     /// wants 5 s. Less is safe if the link's routers have `MinLSArrival` at 1 s or below.
     pub min_ls_interval: Duration,
@@ -90,7 +92,7 @@ impl OspfConfig {
             network_kind: NetworkKind::PointToPoint,
             hello_interval: DEFAULT_HELLO_INTERVAL,
             dead_interval: DEFAULT_DEAD_INTERVAL,
-            method: AnnounceMethod::External { tag: 0 },
+            announce_method: AnnounceMethod::External { tag: 0 },
             base_term: OspfTerm(0),
             auth_keys: Vec::new(),
             min_ls_interval: MIN_LS_INTERVAL,
@@ -114,7 +116,7 @@ impl OspfConfig {
         if self.area.is_unspecified() && self.area_kind != AreaKind::Normal {
             return invalid("area 0.0.0.0 is the backbone and can be neither stub nor NSSA");
         }
-        match (self.method, self.area_kind) {
+        match (self.announce_method, self.area_kind) {
             (AnnounceMethod::External { .. }, AreaKind::Stub) => {
                 return invalid(
                     "a stub area does not allow external routes; announce with stub links",
@@ -126,7 +128,7 @@ impl OspfConfig {
                      announce by stub links",
                 );
             }
-            (AnnounceMethod::StubLink { step: 0 }, _) => {
+            (AnnounceMethod::StubLink { metric_step: 0 }, _) => {
                 return invalid("a step of 0 gives every term the same metric");
             }
             _ => {}
@@ -141,7 +143,7 @@ impl OspfConfig {
         if hello.as_secs() > 0 && hello.subsec_nanos() != 0 {
             return invalid("a hello interval above one second must be a whole number of seconds");
         }
-        if self.min_ls_interval < MIN_ARRIVAL_GAP {
+        if self.min_ls_interval < MIN_LSA_ARRIVAL_GAP {
             return invalid("a change interval below 1.1 s loses changes: routers drop them");
         }
         Ok(())
@@ -166,15 +168,16 @@ impl OspfConfig {
         {
             return invalid("not a unicast prefix");
         }
-        let (worst, step) = match self.method {
+        let (worst, step) = match self.announce_method {
             AnnounceMethod::External { .. } => (Metric::WORST_EXTERNAL, 1),
-            AnnounceMethod::StubLink { step } => (Metric::WORST_STUB, step),
+            AnnounceMethod::StubLink { metric_step: step } => (Metric::WORST_STUB, step),
         };
-        MetricScale { base: self.base_term, worst, step }.metric_for_term(term)
+        MetricScale { base_term: self.base_term, worst_metric: worst, step_per_term: step }
+            .metric_for_term(term)
     }
 
     /// The options that all routers of the area must agree on.
-    pub(crate) fn area_options(&self) -> u8 {
+    pub(crate) fn area_option_bits(&self) -> u8 {
         match self.area_kind {
             AreaKind::Normal => OPTION_E,
             AreaKind::Stub => 0,
@@ -183,7 +186,7 @@ impl OspfConfig {
     }
 
     /// The value for Hello packets, in which 0 stands for a sub-second interval.
-    pub(crate) fn hello_seconds(&self) -> u16 {
+    pub(crate) fn hello_interval_secs(&self) -> u16 {
         self.hello_interval.as_secs() as u16
     }
 }
@@ -213,7 +216,7 @@ mod tests {
         assert!(error_for(|config| config.hello_interval = config.dead_interval).contains("hello"));
         assert!(error_for(|config| config.min_ls_interval = Duration::ZERO).contains("change"));
         assert!(
-            error_for(|config| config.method = AnnounceMethod::StubLink { step: 0 })
+            error_for(|config| config.announce_method = AnnounceMethod::StubLink { metric_step: 0 })
                 .contains("step")
         );
     }
@@ -224,9 +227,9 @@ mod tests {
         config.area = Ipv4Addr::new(0, 0, 0, 1);
         for (kind, word) in [(AreaKind::Stub, "stub area"), (AreaKind::Nssa, "NSSA")] {
             config.area_kind = kind;
-            config.method = AnnounceMethod::External { tag: 0 };
+            config.announce_method = AnnounceMethod::External { tag: 0 };
             assert!(config.validate().unwrap_err().to_string().contains(word));
-            config.method = AnnounceMethod::StubLink { step: 100 };
+            config.announce_method = AnnounceMethod::StubLink { metric_step: 100 };
             config.validate().unwrap();
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! Each entry has the *desired* content, and the *instance* that is in the area. If they differ, a
 //! new instance or a flush follows as soon as the intervals of RFC 2328 allow. So a change that
-//! comes too early is neither lost nor sent early. It waits in `desired`, where a later change can
-//! replace it.
+//! comes too early is neither lost nor sent early. It waits in `desired_content`, where a later
+//! change can replace it.
 //!
 //! ```text
 //! desired, instance missing or different ─ intervals elapsed ─► originate next sequence number
@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 
 use crate::limits::{
     FIRST_RETRANSMIT_DELAY, LS_REFRESH_TIME, MAX_ADOPTED_LSA_BYTES, MAX_ADOPTED_LSAS, MAX_AGE,
-    MIN_ARRIVAL_GAP, RETRANSMIT_INTERVAL,
+    MIN_LSA_ARRIVAL_GAP, RETRANSMIT_INTERVAL,
 };
 use crate::wire::lsa::{INITIAL_SEQUENCE, Lsa, LsaHeader, LsaKey, MAX_SEQUENCE};
 
@@ -55,8 +55,8 @@ pub(crate) enum ReceiveAction {
 }
 
 #[derive(Debug, Default)]
-struct Entry {
-    desired: Option<LsaContent>,
+struct LsaEntry {
+    desired_content: Option<LsaContent>,
     instance: Option<LsaInstance>,
     /// The highest sequence number so far, whether this speaker originated the instance or received
     /// it from a neighbour.
@@ -98,13 +98,13 @@ struct ScheduledStep {
 }
 
 #[derive(Debug)]
-pub(crate) struct Database {
+pub(crate) struct LsaDatabase {
     min_ls_interval: Duration,
     initial_sequence: i32,
-    entries: BTreeMap<LsaKey, Entry>,
+    entries: BTreeMap<LsaKey, LsaEntry>,
 }
 
-impl Database {
+impl LsaDatabase {
     /// `epoch` is the start time in seconds, and must be greater than in any earlier run. It is
     /// added to the initial sequence number. An LSA changes less than once a second, so no earlier
     /// run can have reached the resulting number.
@@ -114,26 +114,27 @@ impl Database {
         Self { min_ls_interval, initial_sequence, entries: BTreeMap::new() }
     }
 
-    pub(crate) fn set_desired(&mut self, key: LsaKey, options: u8, body: Vec<u8>) {
-        self.entries.entry(key).or_default().desired = Some(LsaContent { options, body });
+    pub(crate) fn set_desired_content(&mut self, key: LsaKey, options: u8, body: Vec<u8>) {
+        self.entries.entry(key).or_default().desired_content = Some(LsaContent { options, body });
     }
 
     /// The flush follows in `poll_floods`, as soon as the intervals allow.
     pub(crate) fn withdraw(&mut self, key: &LsaKey) {
         if let Some(entry) = self.entries.get_mut(key) {
-            entry.desired = None;
+            entry.desired_content = None;
         }
     }
 
     pub(crate) fn withdraw_all(&mut self) {
-        self.entries.values_mut().for_each(|entry| entry.desired = None);
+        self.entries.values_mut().for_each(|entry| entry.desired_content = None);
     }
 
     /// Returns `true` if the database has room to store a received LSA under `key`. A full database
     /// first evicts the entries that only remember a sequence number.
     fn try_make_room_for(&mut self, key: &LsaKey) -> bool {
         if !self.entries.contains_key(key) && self.entries.len() >= MAX_ADOPTED_LSAS {
-            self.entries.retain(|_, entry| entry.desired.is_some() || entry.instance.is_some());
+            self.entries
+                .retain(|_, entry| entry.desired_content.is_some() || entry.instance.is_some());
         }
         self.entries.contains_key(key) || self.entries.len() < MAX_ADOPTED_LSAS
     }
@@ -147,10 +148,11 @@ impl Database {
         let (interval, initial_sequence) = (self.min_ls_interval, self.initial_sequence);
         let mut floods = Vec::new();
         for (key, entry) in &mut self.entries {
-            let due =
-                entry.next_step(interval).filter(|next| next.not_before.is_none_or(|at| now >= at));
+            let due = entry
+                .next_flood_step(interval)
+                .filter(|next| next.not_before.is_none_or(|at| now >= at));
             let Some(ScheduledStep { step, .. }) = due else { continue };
-            let instance = entry.apply_step(now, *key, step, initial_sequence, neighbours);
+            let instance = entry.apply_flood_step(now, *key, step, initial_sequence, neighbours);
             floods.extend(instance.map(|instance| instance.aged_lsa(now)));
         }
         floods
@@ -174,11 +176,11 @@ impl Database {
     /// Returns the time of the next retransmission, origination or flush. Originations and flushes
     /// count only if `attached` is set, because otherwise no neighbour would flood them.
     pub(crate) fn next_deadline(&self, attached: bool) -> Option<Instant> {
-        let next = |entry: &Entry| {
-            let next = entry.next_step(self.min_ls_interval).filter(|_| attached);
+        let next = |entry: &LsaEntry| {
+            let next = entry.next_flood_step(self.min_ls_interval).filter(|_| attached);
             next.and_then(|next| next.not_before)
         };
-        let retransmit_at = |entry: &Entry| {
+        let retransmit_at = |entry: &LsaEntry| {
             let instance = entry.instance.as_ref();
             instance.filter(|i| !i.awaiting_ack_from.is_empty()).map(|i| i.retransmit_at)
         };
@@ -194,7 +196,7 @@ impl Database {
 
     /// Stops waiting for acknowledgements from routers that are not in `neighbours`, because those
     /// routers are gone or have restarted.
-    pub(crate) fn retain_neighbours(&mut self, neighbours: &BTreeSet<Ipv4Addr>) {
+    pub(crate) fn retain_pending_acks_from(&mut self, neighbours: &BTreeSet<Ipv4Addr>) {
         for instance in self.instances_mut() {
             instance.awaiting_ack_from.retain(|neighbour| neighbours.contains(neighbour));
         }
@@ -225,8 +227,9 @@ impl Database {
         self.entries.values().all(|entry| entry.instance.is_none())
     }
 
-    /// The summary list for a database exchange. Flushed LSAs are omitted.
-    pub(crate) fn headers(&self, now: Instant) -> Vec<LsaHeader> {
+    /// Returns the LSA headers that this speaker describes in a database exchange. Flushed LSAs are
+    /// omitted.
+    pub(crate) fn summary_list(&self, now: Instant) -> Vec<LsaHeader> {
         let live = self.instances().filter(|i| !i.is_flushed);
         live.map(|i| i.aged_lsa(now).header()).collect()
     }
@@ -241,12 +244,12 @@ impl Database {
         let instance = self.entries.get(&header.key).and_then(|e| e.instance.as_ref());
         !header.is_max_age()
             && usize::from(header.length) <= MAX_ADOPTED_LSA_BYTES
-            && instance.is_none_or(|i| i.compare(header) == Ordering::Greater)
+            && instance.is_none_or(|i| i.received_header_ordering(header) == Ordering::Greater)
     }
 
     pub(crate) fn flood_state(&self, key: &LsaKey) -> Option<FloodState> {
         let entry = self.entries.get(key)?;
-        let desired = entry.desired.as_ref()?;
+        let desired = entry.desired_content.as_ref()?;
         Some(match entry.instance.as_ref().filter(|instance| instance.advertises(desired)) {
             None => FloodState::Waiting,
             Some(instance) if instance.awaiting_ack_from.is_empty() => FloodState::Acknowledged,
@@ -256,7 +259,7 @@ impl Database {
 
     /// Returns `None` if no step is scheduled, or if the step is due immediately.
     pub(crate) fn next_flood_at(&self, key: &LsaKey) -> Option<Instant> {
-        self.entries.get(key)?.next_step(self.min_ls_interval)?.not_before
+        self.entries.get(key)?.next_flood_step(self.min_ls_interval)?.not_before
     }
 
     /// The highest number of times that another router has replaced one of our LSAs.
@@ -277,9 +280,13 @@ impl Database {
             return ReceiveAction::Acknowledge;
         }
         let entry = self.entries.entry(header.key).or_default();
-        match entry.instance.as_mut().map(|instance| (instance.compare(&header), instance)) {
+        match entry
+            .instance
+            .as_mut()
+            .map(|instance| (instance.received_header_ordering(&header), instance))
+        {
             Some((Ordering::Less, _)) => {
-                let may_resend = entry.flooded_at.is_none_or(|at| now >= at + MIN_ARRIVAL_GAP);
+                let may_resend = entry.flooded_at.is_none_or(|at| now >= at + MIN_LSA_ARRIVAL_GAP);
                 return if may_resend {
                     ReceiveAction::SendNewerInstance
                 } else {
@@ -296,9 +303,9 @@ impl Database {
             }
             Some((Ordering::Greater, instance)) if !instance.is_foreign => {
                 entry.conflict_count += 1;
-                // The first conflict is assumed to be with an LSA of an earlier run. The routers
-                // then never accepted our instance, so its successor need not wait for the minimum
-                // intervals. Later conflicts do wait.
+                // The first conflict is assumed to be with an LSA of an earlier run. In that case
+                // the routers never accepted our instance, so our next instance need not wait for
+                // the minimum intervals. After later conflicts, the intervals apply.
                 if entry.conflict_count == 1 {
                     (entry.originated_at, entry.flooded_at) = (None, None);
                 }
@@ -327,9 +334,9 @@ impl Database {
     }
 }
 
-impl Entry {
-    fn next_step(&self, min_ls_interval: Duration) -> Option<ScheduledStep> {
-        let earliest_flood = self.flooded_at.map(|at| at + MIN_ARRIVAL_GAP);
+impl LsaEntry {
+    fn next_flood_step(&self, min_ls_interval: Duration) -> Option<ScheduledStep> {
+        let earliest_flood = self.flooded_at.map(|at| at + MIN_LSA_ARRIVAL_GAP);
         let earliest_origination =
             self.originated_at.map(|at| at + min_ls_interval).max(earliest_flood);
         // An LSA that has reached the last sequence number must be flushed before its numbering can
@@ -339,7 +346,7 @@ impl Entry {
         } else {
             FloodStep::Originate
         };
-        match (&self.desired, &self.instance) {
+        match (&self.desired_content, &self.instance) {
             (None, None) => None,
             (None, Some(instance)) if instance.is_flushed => None,
             (Some(_), Some(instance))
@@ -365,7 +372,7 @@ impl Entry {
         }
     }
 
-    fn apply_step(
+    fn apply_flood_step(
         &mut self,
         now: Instant,
         key: LsaKey,
@@ -374,7 +381,7 @@ impl Entry {
         neighbours: &BTreeSet<Ipv4Addr>,
     ) -> Option<&LsaInstance> {
         self.flooded_at = Some(now);
-        match (step, &self.desired) {
+        match (step, &self.desired_content) {
             (FloodStep::Flush, _) => self.instance.as_mut()?.is_flushed = true,
             (FloodStep::Originate, desired) => {
                 let desired = desired.as_ref()?;
@@ -421,12 +428,12 @@ impl LsaInstance {
     }
 
     /// Returns `Greater` if `other` is newer than this instance.
-    fn compare(&self, other: &LsaHeader) -> Ordering {
+    fn received_header_ordering(&self, other: &LsaHeader) -> Ordering {
         other.cmp_instance(&self.header())
     }
 
     fn matches_header(&self, header: &LsaHeader) -> bool {
-        self.compare(header) == Ordering::Equal
+        self.received_header_ordering(header) == Ordering::Equal
     }
 
     fn advertises(&self, desired: &LsaContent) -> bool {

@@ -2,7 +2,8 @@
 //! `Speaker`.
 //!
 //! This process sends the hellos. If it dies for any reason, the routers drop its routes after the
-//! dead interval. A newer term at another site does not have to wait for that.
+//! dead interval. A route with a newer term from another site wins even before that interval has
+//! passed.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,7 +19,7 @@ use tokio::time::sleep_until;
 use crate::anomaly::Anomaly;
 use crate::config::OspfConfig;
 use crate::error::OspfError;
-use crate::limits::{MAX_QUEUED_COMMANDS, REOPEN_INTERVAL};
+use crate::limits::{MAX_QUEUED_COMMANDS, SOCKET_REOPEN_INTERVAL};
 use crate::link::{self, OspfSocket};
 use crate::metric::{Metric, OspfTerm};
 use crate::speaker::{
@@ -34,7 +35,7 @@ pub struct SpeakerStatus {
     pub link_error: Option<OspfError>,
     /// Keyed by router id.
     pub neighbours: BTreeMap<Ipv4Addr, NeighbourStatus>,
-    pub announced: BTreeMap<Ipv4Net, AnnouncementStatus>,
+    pub announcements: BTreeMap<Ipv4Net, AnnouncementStatus>,
     pub last_lost_neighbour: Option<LostNeighbour>,
     /// A mismatch is removed from this list once it is corrected.
     pub anomalies: Vec<Anomaly>,
@@ -50,8 +51,8 @@ pub struct LostNeighbour {
 #[derive(Debug)]
 pub struct SpeakerHandle {
     config: OspfConfig,
-    commands: mpsc::Sender<Command>,
-    status: watch::Receiver<SpeakerStatus>,
+    command_tx: mpsc::Sender<Command>,
+    status_rx: watch::Receiver<SpeakerStatus>,
     task: JoinHandle<()>,
 }
 
@@ -86,11 +87,11 @@ impl Speaker {
             state_since: now,
             link_error: None,
             neighbours: BTreeMap::new(),
-            announced: BTreeMap::new(),
+            announcements: BTreeMap::new(),
             last_lost_neighbour: None,
             anomalies: Vec::new(),
         });
-        let driver = Driver {
+        let driver = SpeakerTask {
             config: config.clone(),
             speaker,
             command_rx,
@@ -101,7 +102,7 @@ impl Speaker {
             is_shutting_down: false,
         };
         let task = tokio::spawn(driver.run(opened));
-        Ok(SpeakerHandle { config, commands, status, task })
+        Ok(SpeakerHandle { config, command_tx: commands, status_rx: status, task })
     }
 }
 
@@ -129,7 +130,7 @@ impl SpeakerHandle {
     }
 
     pub fn watch_status(&self) -> watch::Receiver<SpeakerStatus> {
-        self.status.clone()
+        self.status_rx.clone()
     }
 
     /// Withdraws everything, tells the neighbours, and ends the task. Takes at most 3.5 s.
@@ -145,14 +146,14 @@ impl SpeakerHandle {
     }
 
     fn send_command(&self, command: Command) -> Result<(), OspfError> {
-        self.commands.try_send(command).map_err(|error| match error {
+        self.command_tx.try_send(command).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => OspfError::QueueFull,
             mpsc::error::TrySendError::Closed(_) => OspfError::Stopped,
         })
     }
 }
 
-struct Driver {
+struct SpeakerTask {
     config: OspfConfig,
     speaker: Speaker,
     command_rx: mpsc::Receiver<Command>,
@@ -166,11 +167,11 @@ struct Driver {
 enum Wakeup {
     Command(Option<Command>),
     Packet(std::io::Result<(Ipv4Addr, Range<usize>)>),
-    Reopen,
+    ReopenSocket,
     Timeout,
 }
 
-impl Driver {
+impl SpeakerTask {
     async fn run(mut self, opened: Result<OspfSocket, OspfError>) {
         self.handle_open_result(opened);
         loop {
@@ -200,7 +201,7 @@ impl Driver {
                     }
                 }
                 Wakeup::Packet(Err(error)) => self.handle_link_error(&error),
-                Wakeup::Reopen => self.handle_open_result(OspfSocket::open(&self.config)),
+                Wakeup::ReopenSocket => self.handle_open_result(OspfSocket::open(&self.config)),
                 Wakeup::Timeout => self.speaker.step(now, Input::Tick),
             }
         }
@@ -214,7 +215,7 @@ impl Driver {
                 return Wakeup::Packet(link.receive().await);
             }
             sleep_until(reopen_at.into()).await;
-            Wakeup::Reopen
+            Wakeup::ReopenSocket
         };
         let timer = async {
             match deadline {
@@ -230,7 +231,7 @@ impl Driver {
     }
 
     fn handle_open_result(&mut self, opened: Result<OspfSocket, OspfError>) {
-        self.reopen_at = Instant::now() + REOPEN_INTERVAL;
+        self.reopen_at = Instant::now() + SOCKET_REOPEN_INTERVAL;
         match opened {
             Ok(link) => {
                 self.speaker.step(Instant::now(), Input::LinkUp(link.link_info()));
@@ -243,7 +244,7 @@ impl Driver {
     fn handle_link_error(&mut self, error: &std::io::Error) {
         let (name, reason) = (self.config.interface.clone(), error.to_string());
         (self.socket, self.link_error) = (None, Some(OspfError::Interface { name, reason }));
-        self.reopen_at = Instant::now() + REOPEN_INTERVAL;
+        self.reopen_at = Instant::now() + SOCKET_REOPEN_INTERVAL;
         self.speaker.step(Instant::now(), Input::LinkDown);
     }
 
@@ -283,7 +284,7 @@ impl Driver {
                 },
                 link_error: self.link_error.clone(),
                 neighbours: self.speaker.neighbours(),
-                announced: self.speaker.announcements(),
+                announcements: self.speaker.announcements(),
                 last_lost_neighbour: last_lost.or(status.last_lost_neighbour),
                 anomalies: self.speaker.anomalies().to_vec(),
             };

@@ -20,7 +20,8 @@
 //! holder.
 //!
 //! A router notices a dead host after the dead interval. With a BFD session, it notices within a
-//! fraction of a second (`ras/routing/bfd`; in FRR: `ip ospf bfd`). A newer term waits for neither.
+//! fraction of a second (`ras/routing/bfd`; in FRR: `ip ospf bfd`). A route with a newer term wins
+//! at once, even before the router has noticed that the old holder is dead.
 //!
 //! - [`metric`] (core): maps terms to metrics, and refuses to wrap around.
 //! - [`wire`] (core): packets, LSAs, checksums and authentication.
@@ -59,4 +60,4 @@ pub use ipnet::Ipv4Net;
 pub use metric::{Metric, OspfTerm};
 pub use neighbour::NeighbourState;
 pub use speaker::{AnnouncementStatus, InterfaceState, LossReason, NeighbourStatus, Speaker};
-pub use wire::auth::{Algorithm, Key};
+pub use wire::auth::{AuthAlgorithm, OspfAuthKey};

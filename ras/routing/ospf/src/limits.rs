@@ -8,16 +8,16 @@ pub const DEFAULT_HELLO_INTERVAL: Duration = Duration::from_secs(10);
 /// Four hello intervals (RFC 2328 appendix C.3).
 pub const DEFAULT_DEAD_INTERVAL: Duration = Duration::from_secs(40);
 
-/// The minimum gap between extra hellos for new neighbours. An attacker who invents neighbours must
-/// not make us flood the link.
-pub const MIN_EXTRA_HELLO_GAP: Duration = Duration::from_secs(1);
+/// The speaker answers a new neighbour with an early hello, but no sooner than this after its
+/// previous hello. Otherwise, an attacker who invents neighbours could make it flood the link.
+pub const MIN_EARLY_HELLO_GAP: Duration = Duration::from_secs(1);
 
 /// The default minimum time between two originations of one LSA (RFC 2328 appendix B).
 pub const MIN_LS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The minimum time between two instances of one LSA. Routers silently drop an instance that comes
 /// within `MinLSArrival` (one second) of the last. The extra tenth allows for their clocks.
-pub const MIN_ARRIVAL_GAP: Duration = Duration::from_millis(1_100);
+pub const MIN_LSA_ARRIVAL_GAP: Duration = Duration::from_millis(1_100);
 
 /// An unacknowledged LSA is sent a second time after this long. Routers delay acknowledgements to
 /// batch them (FRR for 1 s, BIRD for up to 2.5 s), but answer a repeated LSA at once. So one extra
@@ -42,8 +42,8 @@ pub const MAX_PREFIXES: usize = 100;
 /// `MAX_PREFIXES` current LSAs and as many old ones.
 pub const MAX_ADOPTED_LSAS: usize = 256;
 
-/// The longest LSA of an earlier run that we adopt in order to flush it, in octets. Ours are
-/// shorter than 1,300. A longer one is left to age out.
+/// The longest LSA of an earlier run that the speaker stores in order to flush it. The speaker's
+/// own LSAs are normally shorter than 1,300 bytes. An LSA above the limit is left to age out.
 pub const MAX_ADOPTED_LSA_BYTES: usize = 4_096;
 
 /// Each hello lists all neighbours, and has to fit one packet.
@@ -53,10 +53,11 @@ pub const MAX_ANOMALIES: usize = 32;
 
 pub const MAX_QUEUED_COMMANDS: usize = 256;
 
-/// Allows for a flush that has to wait for `MIN_ARRIVAL_GAP` and then be sent twice.
+/// Long enough for the final flush of an LSA to wait for `MIN_LSA_ARRIVAL_GAP`, and then to be
+/// retransmitted twice.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(3_500);
 
-pub const REOPEN_INTERVAL: Duration = Duration::from_secs(1);
+pub const SOCKET_REOPEN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The largest possible IPv4 packet, so that a read is never truncated.
 pub const MAX_PACKET_BYTES: usize = 65_535;

@@ -23,7 +23,8 @@ use crate::wire::ALL_SPF_ROUTERS;
 
 const IPPROTO_OSPF: i32 = 89;
 
-/// Routers give this precedence priority over other traffic (RFC 2328 appendix A.1).
+/// The IP type-of-service value for OSPF packets (RFC 2328 appendix A.1). Routers handle packets
+/// with this value ahead of ordinary traffic.
 const TOS_INTERNETWORK_CONTROL: u32 = 0xc0;
 
 pub(crate) struct OspfSocket {
@@ -92,8 +93,8 @@ impl OspfSocket {
         self.link_info
     }
 
-    /// Skips packets for other destinations. Returns the source, and the payload's range for
-    /// `received_bytes`.
+    /// Waits for a packet that is addressed to this host or to AllSPFRouters. Returns its source
+    /// address and the position of its payload, which `received_bytes` turns into a slice.
     pub(crate) async fn receive(&mut self) -> io::Result<(Ipv4Addr, std::ops::Range<usize>)> {
         loop {
             let length = match self.socket.recv(&mut self.receive_buffer).await {
@@ -145,7 +146,7 @@ fn query_mtu(interface: &str) -> io::Result<u16> {
     probe.bind_device(Some(interface.as_bytes()))?;
     probe.connect(&std::net::SocketAddrV4::new(ALL_SPF_ROUTERS, 1).into())?;
     let mtu = getsockopt(&probe, sockopt::IpMtu)?;
-    // The MTU of loopback exceeds the largest IP packet.
+    // Saturate, because the MTU of the loopback interface (65,536) does not fit 16 bits.
     let mtu = u16::try_from(mtu).unwrap_or(u16::MAX);
     if mtu < MIN_MTU {
         return Err(io::Error::other("its MTU is below 576"));

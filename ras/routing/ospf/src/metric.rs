@@ -1,4 +1,5 @@
-//! Terms as metrics: worst − (term − base) × step, so that the newer term is the better route.
+//! Maps a term to the metric worst − (term − base) × step, so that the newer term is the better
+//! route.
 //!
 //! A term has 64 bits. The metric of an external route has 24, and that of a stub link 16. The base
 //! is configured once for each ticket, below its first term. A term that does not fit is an error,
@@ -26,12 +27,12 @@ impl Metric {
 /// The mapping from terms to metrics. All sites of a ticket must use the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MetricScale {
-    /// The oldest term that can be announced. It gets the metric `worst`, and newer terms get lower
+    /// The oldest term that can be announced. It gets `worst_metric`, and newer terms get lower
     /// metrics.
-    pub base: OspfTerm,
-    pub worst: Metric,
-    /// The decrease of the metric per term.
-    pub step: u16,
+    pub base_term: OspfTerm,
+    pub worst_metric: Metric,
+    /// Each term has a metric that is this much lower than that of the term before it.
+    pub step_per_term: u16,
 }
 
 impl MetricScale {
@@ -41,20 +42,20 @@ impl MetricScale {
     ///
     /// Fails if `term` is below the base, or too far above it for the metric's range.
     pub fn metric_for_term(self, term: OspfTerm) -> Result<Metric, OspfError> {
-        let base = self.base;
+        let base = self.base_term;
         if term < base {
             return Err(OspfError::TermBelowBase { term, base });
         }
         term_offset(base, term, self.max_term_offset())
-            .and_then(|above| u32::try_from(above.checked_mul(self.step.into())?).ok())
-            .and_then(|below| self.worst.0.checked_sub(below))
+            .and_then(|above| u32::try_from(above.checked_mul(self.step_per_term.into())?).ok())
+            .and_then(|below| self.worst_metric.0.checked_sub(below))
             .map(Metric)
             .ok_or(OspfError::TermBeyondRange { term, base, max_offset: self.max_term_offset() })
     }
 
     /// How many terms above the base have a metric.
     pub fn max_term_offset(self) -> u32 {
-        self.worst.0 / u32::from(self.step.max(1))
+        self.worst_metric.0 / u32::from(self.step_per_term.max(1))
     }
 }
 
@@ -86,10 +87,16 @@ impl fmt::Display for Metric {
 mod tests {
     use super::*;
 
-    const EXTERNAL_SCALE: MetricScale =
-        MetricScale { base: OspfTerm(1_000), worst: Metric::WORST_EXTERNAL, step: 1 };
-    const STUB_SCALE: MetricScale =
-        MetricScale { base: OspfTerm(1_000), worst: Metric::WORST_STUB, step: 500 };
+    const EXTERNAL_SCALE: MetricScale = MetricScale {
+        base_term: OspfTerm(1_000),
+        worst_metric: Metric::WORST_EXTERNAL,
+        step_per_term: 1,
+    };
+    const STUB_SCALE: MetricScale = MetricScale {
+        base_term: OspfTerm(1_000),
+        worst_metric: Metric::WORST_STUB,
+        step_per_term: 500,
+    };
 
     #[test]
     fn newer_generation_has_lower_metric_despite_lower_index() {

@@ -13,10 +13,12 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
-use crate::database::Database;
+use crate::database::LsaDatabase;
 use crate::limits::{MAX_ADOPTED_LSAS, RETRANSMIT_INTERVAL};
 use crate::wire::lsa::{LSA_HEADER_LEN, LsaHeader, LsaKey};
-use crate::wire::{Body, DD_INIT, DD_MASTER, DD_MORE, DatabaseDescription, Hello, max_body_len};
+use crate::wire::{
+    DD_INIT, DD_MASTER, DD_MORE, DatabaseDescription, Hello, PacketBody, max_body_len,
+};
 
 /// A neighbour's state, with the names of RFC 2328. A neighbour that is down is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +52,7 @@ impl fmt::Display for NeighbourState {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LocalParams {
+pub(crate) struct LocalRouterParams {
     pub(crate) router_id: Ipv4Addr,
     pub(crate) options: u8,
     pub(crate) mtu: u16,
@@ -66,7 +68,7 @@ struct DescriptionId {
 
 #[derive(Debug)]
 pub(crate) struct Neighbour {
-    pub(crate) id: Ipv4Addr,
+    pub(crate) router_id: Ipv4Addr,
     pub(crate) address: Ipv4Addr,
     pub(crate) priority: u8,
     pub(crate) dr: Ipv4Addr,
@@ -74,7 +76,8 @@ pub(crate) struct Neighbour {
     pub(crate) state: NeighbourState,
     pub(crate) state_since: Instant,
     pub(crate) dead_at: Instant,
-    /// The highest number received, for replay protection. `None` without authentication.
+    /// The highest cryptographic sequence number received from this neighbour. Packets with a lower
+    /// one are rejected as replays. `None` without authentication.
     pub(crate) crypto_sequence: Option<u32>,
     is_local_master: bool,
     dd_sequence: u32,
@@ -83,7 +86,7 @@ pub(crate) struct Neighbour {
     last_received_description: Option<DescriptionId>,
     request_list: BTreeSet<LsaKey>,
     /// The final key of the most recent Link State Request.
-    last_requested: Option<LsaKey>,
+    last_requested_key: Option<LsaKey>,
     retransmit_at: Option<Instant>,
 }
 
@@ -92,7 +95,7 @@ impl Neighbour {
     /// differ from that of an earlier run.
     pub(crate) fn new(now: Instant, id: Ipv4Addr, address: Ipv4Addr, sequence: u32) -> Self {
         Self {
-            id,
+            router_id: id,
             address,
             priority: 0,
             dr: Ipv4Addr::UNSPECIFIED,
@@ -107,7 +110,7 @@ impl Neighbour {
             last_sent_description: None,
             last_received_description: None,
             request_list: BTreeSet::new(),
-            last_requested: None,
+            last_requested_key: None,
             retransmit_at: None,
         }
     }
@@ -138,13 +141,17 @@ impl Neighbour {
         (
             self.last_sent_description,
             self.last_received_description,
-            self.last_requested,
+            self.last_requested_key,
             self.retransmit_at,
         ) = (None, None, None, None);
     }
 
     /// Discards any exchange in progress, and returns the initial description to send.
-    pub(crate) fn start_exchange(&mut self, now: Instant, local: LocalParams) -> Body<'static> {
+    pub(crate) fn start_exchange(
+        &mut self,
+        now: Instant,
+        local: LocalRouterParams,
+    ) -> PacketBody<'static> {
         self.reset_adjacency(now, NeighbourState::ExStart);
         self.dd_sequence = self.dd_sequence.wrapping_add(1);
         self.is_local_master = true;
@@ -152,7 +159,12 @@ impl Neighbour {
     }
 
     /// Takes as many headers from the summary list as fit one packet.
-    fn next_description(&mut self, now: Instant, local: LocalParams, flags: u8) -> Body<'static> {
+    fn next_description(
+        &mut self,
+        now: Instant,
+        local: LocalRouterParams,
+        flags: u8,
+    ) -> PacketBody<'static> {
         let capacity =
             if flags & DD_INIT == 0 { (max_body_len(local.mtu) - 8) / LSA_HEADER_LEN } else { 0 };
         let headers = self.summary_list.drain(..capacity.min(self.summary_list.len())).collect();
@@ -165,19 +177,20 @@ impl Neighbour {
             lsa_headers: headers,
         };
         self.last_sent_description = Some(description.clone());
-        // The slave only answers. The master retransmits.
+        // Only the master retransmits descriptions on a timer. The slave sends one only in response
+        // to the master.
         self.retransmit_at = self.is_local_master.then(|| now + RETRANSMIT_INTERVAL);
-        Body::Description(description)
+        PacketBody::Description(description)
     }
 
     /// Returns the packets to send in response (RFC 2328 section 10.6).
     pub(crate) fn handle_description(
         &mut self,
         now: Instant,
-        local: LocalParams,
+        local: LocalRouterParams,
         received: &DatabaseDescription,
-        database: &Database,
-    ) -> Vec<Body<'static>> {
+        database: &LsaDatabase,
+    ) -> Vec<PacketBody<'static>> {
         let id = DescriptionId {
             flags: received.flags,
             options: received.options,
@@ -191,13 +204,13 @@ impl Neighbour {
                 let peer_accepts_slave = received.flags & (DD_INIT | DD_MASTER) == 0
                     && received.sequence == self.dd_sequence;
                 // The router with the higher id becomes master.
-                let is_local_master = local.router_id > self.id;
+                let is_local_master = local.router_id > self.router_id;
                 if !(if is_local_master { peer_accepts_slave } else { peer_claims_master }) {
                     return Vec::new();
                 }
                 self.is_local_master = is_local_master;
                 self.set_state(now, NeighbourState::Exchange);
-                self.summary_list = database.headers(now).into();
+                self.summary_list = database.summary_list(now).into();
                 self.last_received_description = Some(id);
                 if self.is_local_master {
                     return self.advance_exchange(now, local, received, database);
@@ -207,7 +220,7 @@ impl Neighbour {
             }
             _ if self.last_received_description == Some(id) => {
                 let repeated = self.last_sent_description.clone().filter(|_| !self.is_local_master);
-                repeated.map(Body::Description).into_iter().collect()
+                repeated.map(PacketBody::Description).into_iter().collect()
             }
             NeighbourState::Exchange if self.is_next_in_sequence(received) => {
                 self.last_received_description = Some(id);
@@ -235,10 +248,10 @@ impl Neighbour {
     fn advance_exchange(
         &mut self,
         now: Instant,
-        local: LocalParams,
+        local: LocalRouterParams,
         received: &DatabaseDescription,
-        database: &Database,
-    ) -> Vec<Body<'static>> {
+        database: &LsaDatabase,
+    ) -> Vec<PacketBody<'static>> {
         let self_originated =
             received.lsa_headers.iter().filter(|h| h.key.advertising_router == local.router_id);
         for header in self_originated.filter(|header| database.should_request(header)) {
@@ -266,28 +279,33 @@ impl Neighbour {
         responses
     }
 
-    /// Enters Loading, or Full if the request list is empty.
-    fn request_missing_lsas(&mut self, now: Instant, local: LocalParams) -> Option<Body<'static>> {
+    /// Enters state Loading and returns the next Link State Request. If no LSA is missing, enters
+    /// state Full and returns `None`.
+    fn request_missing_lsas(
+        &mut self,
+        now: Instant,
+        local: LocalRouterParams,
+    ) -> Option<PacketBody<'static>> {
         let capacity = max_body_len(local.mtu) / 12;
         let keys: Vec<LsaKey> = self.request_list.iter().take(capacity).copied().collect();
-        self.last_requested = keys.last().copied();
-        self.retransmit_at = self.last_requested.map(|_| now + RETRANSMIT_INTERVAL);
+        self.last_requested_key = keys.last().copied();
+        self.retransmit_at = self.last_requested_key.map(|_| now + RETRANSMIT_INTERVAL);
         let state = if keys.is_empty() { NeighbourState::Full } else { NeighbourState::Loading };
         self.set_state(now, state);
-        (!keys.is_empty()).then_some(Body::Request(keys))
+        (!keys.is_empty()).then_some(PacketBody::Request(keys))
     }
 
     /// Returns the next Link State Request once the previous one is fully answered.
     pub(crate) fn handle_received_lsas(
         &mut self,
         now: Instant,
-        local: LocalParams,
+        local: LocalRouterParams,
         keys: impl Iterator<Item = LsaKey>,
-    ) -> Option<Body<'static>> {
+    ) -> Option<PacketBody<'static>> {
         for key in keys {
             self.request_list.remove(&key);
         }
-        let answered = self.request_list.first().copied() > self.last_requested
+        let answered = self.request_list.first().copied() > self.last_requested_key
             || self.request_list.is_empty();
         (self.state == NeighbourState::Loading && answered)
             .then(|| self.request_missing_lsas(now, local))
@@ -301,8 +319,8 @@ impl Neighbour {
     pub(crate) fn poll_retransmission(
         &mut self,
         now: Instant,
-        local: LocalParams,
-    ) -> Option<Body<'static>> {
+        local: LocalRouterParams,
+    ) -> Option<PacketBody<'static>> {
         if self.retransmit_at.is_none_or(|at| now < at) {
             return None;
         }
@@ -310,6 +328,6 @@ impl Neighbour {
             return self.request_missing_lsas(now, local);
         }
         self.retransmit_at = Some(now + RETRANSMIT_INTERVAL);
-        self.last_sent_description.clone().map(Body::Description)
+        self.last_sent_description.clone().map(PacketBody::Description)
     }
 }

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use tierce_ospf::speaker::{Effect, Input, LinkInfo};
 use tierce_ospf::wire::lsa::{self, Lsa, LsaHeader, LsaKey};
-use tierce_ospf::wire::{Body, DatabaseDescription, Header, Hello, OPTION_E, auth};
+use tierce_ospf::wire::{DatabaseDescription, Hello, OPTION_E, PacketBody, PacketHeader, auth};
 use tierce_ospf::{
-    Algorithm, InterfaceState, Ipv4Net, Key, Metric, NetworkKind, OspfConfig, OspfTerm, Speaker,
-    limits,
+    AuthAlgorithm, InterfaceState, Ipv4Net, Metric, NetworkKind, OspfAuthKey, OspfConfig, OspfTerm,
+    Speaker, limits,
 };
 use tierce_tests::fuzz;
 use tierce_tests::memory::measure_peak_heap;
@@ -18,7 +18,8 @@ const LOCAL_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 5);
 const AREA: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
 /// The limit for the speaker's state plus the packet being decoded. The state stays small, because
-/// a `FuzzScript` makes the speaker store at most 88 LSAs of about 40 octets, and five neighbours.
+/// a `PacketGenerator` makes the speaker store at most 88 LSAs of about 40 octets, and five
+/// neighbours.
 const MAX_SPEAKER_HEAP_BYTES: usize = 64 << 10;
 
 fn build_lsa(kind: u8, host: u8, advertiser: Ipv4Addr, sequence: i32) -> Lsa<'static> {
@@ -31,10 +32,10 @@ fn build_lsa(kind: u8, host: u8, advertiser: Ipv4Addr, sequence: i32) -> Lsa<'st
     Lsa::new(key, OPTION_E, sequence, &body)
 }
 
-fn build_hello(neighbours: Vec<Ipv4Addr>, dr: Ipv4Addr) -> Body<'static> {
+fn build_hello(neighbours: Vec<Ipv4Addr>, dr: Ipv4Addr) -> PacketBody<'static> {
     let mask = Ipv4Addr::new(255, 255, 255, 0);
     let (bdr, priority) = (Ipv4Addr::UNSPECIFIED, 1);
-    Body::Hello(Hello {
+    PacketBody::Hello(Hello {
         mask,
         hello_interval: 10,
         options: OPTION_E,
@@ -46,7 +47,7 @@ fn build_hello(neighbours: Vec<Ipv4Addr>, dr: Ipv4Addr) -> Body<'static> {
     })
 }
 
-fn sample_packets(keys: &[Key]) -> Vec<Vec<u8>> {
+fn sample_packets(keys: &[OspfAuthKey]) -> Vec<Vec<u8>> {
     let lsas =
         vec![build_lsa(5, 10, LOCAL_ID, lsa::INITIAL_SEQUENCE), build_lsa(1, 9, LOCAL_ADDRESS, 7)];
     let headers: Vec<LsaHeader> = lsas.iter().map(Lsa::header).collect();
@@ -60,51 +61,54 @@ fn sample_packets(keys: &[Key]) -> Vec<Vec<u8>> {
     };
     let bodies = [
         build_hello(vec![LOCAL_ID, LOCAL_ADDRESS], LOCAL_ADDRESS),
-        Body::Description(description),
-        Body::Request(requests),
-        Body::Update(lsas),
-        Body::Ack(headers),
+        PacketBody::Description(description),
+        PacketBody::Request(requests),
+        PacketBody::Update(lsas),
+        PacketBody::Ack(headers),
     ];
     bodies.iter().map(|body| body.encode(LOCAL_ADDRESS, AREA, keys, 9)).collect()
 }
 
 #[test]
 fn decoders_never_panic_and_decoded_packets_round_trip() {
-    let keys = vec![Key::new(1, Algorithm::Md5, b"secret").unwrap()];
+    let keys = vec![OspfAuthKey::new(1, AuthAlgorithm::Md5, b"secret").unwrap()];
     let samples = [sample_packets(&[]), sample_packets(&keys)].concat();
     bolero::check!().for_each(|bytes: &[u8]| {
         for octets in fuzz::raw_and_mutated(&samples, bytes) {
-            let Ok(header) = Header::decode(&octets) else { continue };
-            let _ = auth::verify(&header, &octets, &[]);
-            let _ = auth::verify(&header, &octets, &keys);
-            let (body, peak_bytes) = measure_peak_heap(|| Body::decode(&header, &octets));
+            let Ok(header) = PacketHeader::decode(&octets) else { continue };
+            let _ = auth::verify_packet(&header, &octets, &[]);
+            let _ = auth::verify_packet(&header, &octets, &keys);
+            let (body, peak_bytes) = measure_peak_heap(|| PacketBody::decode(&header, &octets));
             // The factor 16 allows for decoded LSAs being larger than their wire format, and for
             // vectors doubling their capacity.
             assert!(peak_bytes <= 16 * octets.len() + 4_096, "{peak_bytes} for {}", octets.len());
             let Ok(body) = body else { continue };
-            if let Body::Update(lsas) = &body {
+            if let PacketBody::Update(lsas) = &body {
                 // The result is irrelevant: this only tests that the checksum code does not panic.
                 let _ = lsas.iter().filter(|lsa| lsa.has_valid_checksum()).count();
             }
             let reencoded = body.encode(header.router_id, header.area, &[], 0);
-            assert_eq!(Body::decode(&Header::decode(&reencoded).unwrap(), &reencoded), Ok(body));
+            assert_eq!(
+                PacketBody::decode(&PacketHeader::decode(&reencoded).unwrap(), &reencoded),
+                Ok(body)
+            );
         }
     });
 }
 
 /// Turns fuzzer bytes into packets. Tracks the speaker's output, so that the packets can reach
 /// later protocol states.
-struct FuzzScript<'a> {
-    remaining: &'a [u8],
+struct PacketGenerator<'a> {
+    remaining_input: &'a [u8],
     /// The sequence number and the flags of the speaker's most recent database description.
-    last_description: (u32, u8),
+    last_dd_sequence_and_flags: (u32, u8),
     sent_lsa_headers: Vec<LsaHeader>,
 }
 
-impl FuzzScript<'_> {
+impl PacketGenerator<'_> {
     fn next_byte(&mut self) -> u8 {
-        let (first, rest) = self.remaining.split_first().unwrap_or((&0, &[]));
-        self.remaining = rest;
+        let (first, rest) = self.remaining_input.split_first().unwrap_or((&0, &[]));
+        self.remaining_input = rest;
         *first
     }
 
@@ -126,14 +130,14 @@ impl FuzzScript<'_> {
     }
 
     /// The body is well-formed, so that it reaches the handler of its type.
-    fn next_body(&mut self, from: Ipv4Addr) -> Body<'static> {
+    fn next_body(&mut self, from: Ipv4Addr) -> PacketBody<'static> {
         match self.next_byte() % 6 {
             0 => {
                 let neighbours = if self.next_byte() < 200 { vec![LOCAL_ID] } else { vec![] };
                 build_hello(neighbours, if self.next_byte() < 128 { from } else { AREA })
             }
             1 => {
-                let (sequence, flags) = self.last_description;
+                let (sequence, flags) = self.last_dd_sequence_and_flags;
                 let sequence = sequence.wrapping_add(u32::from(self.next_byte() % 3));
                 // Usually take the role opposite to the speaker's (master or slave), as a real
                 // router would.
@@ -141,7 +145,7 @@ impl FuzzScript<'_> {
                     if self.next_byte() < 200 { (flags & 1) ^ 1 } else { self.next_byte() % 8 };
                 let headers = self.next_lsas().iter().map(Lsa::header).collect();
                 let mtu = if self.next_byte() < 240 { 1_500 } else { 9_000 };
-                Body::Description(DatabaseDescription {
+                PacketBody::Description(DatabaseDescription {
                     mtu,
                     options: 2,
                     flags,
@@ -149,16 +153,16 @@ impl FuzzScript<'_> {
                     lsa_headers: headers,
                 })
             }
-            2 => Body::Description(DatabaseDescription {
+            2 => PacketBody::Description(DatabaseDescription {
                 mtu: 1_500,
                 options: 2,
                 flags: 7,
                 sequence: self.next_byte().into(),
                 lsa_headers: vec![],
             }),
-            3 => Body::Request(self.next_lsas().iter().map(|lsa| lsa.header().key).collect()),
-            4 => Body::Update(self.next_lsas()),
-            _ => Body::Ack(self.sent_lsa_headers.iter().rev().take(8).copied().collect()),
+            3 => PacketBody::Request(self.next_lsas().iter().map(|lsa| lsa.header().key).collect()),
+            4 => PacketBody::Update(self.next_lsas()),
+            _ => PacketBody::Ack(self.sent_lsa_headers.iter().rev().take(8).copied().collect()),
         }
     }
 
@@ -170,10 +174,14 @@ impl FuzzScript<'_> {
             assert!(effects < 1_000, "one input sets off a flood");
             let Effect::Send { octets, .. } = effect else { continue };
             assert!(octets.len() <= 1_480);
-            let header = Header::decode(&octets).unwrap();
-            match Body::decode(&header, &octets).unwrap() {
-                Body::Description(ours) => self.last_description = (ours.sequence, ours.flags),
-                Body::Update(lsas) => self.sent_lsa_headers.extend(lsas.iter().map(Lsa::header)),
+            let header = PacketHeader::decode(&octets).unwrap();
+            match PacketBody::decode(&header, &octets).unwrap() {
+                PacketBody::Description(ours) => {
+                    self.last_dd_sequence_and_flags = (ours.sequence, ours.flags);
+                }
+                PacketBody::Update(lsas) => {
+                    self.sent_lsa_headers.extend(lsas.iter().map(Lsa::header));
+                }
                 _ => {}
             }
         }
@@ -186,7 +194,7 @@ impl FuzzScript<'_> {
 fn establish_adjacency(speaker: &mut Speaker, now: Instant) {
     let [id, from] = [[10, 0, 0, 7], [198, 51, 100, 7]].map(Ipv4Addr::from);
     let describe = |flags, sequence| {
-        Body::Description(DatabaseDescription {
+        PacketBody::Description(DatabaseDescription {
             mtu: 1_500,
             options: 2,
             flags,
@@ -208,8 +216,11 @@ fn arbitrary_packets_cause_no_panic_memory_growth_or_busy_loop() {
         // Inputs are short in a normal test run. Replaying them from eight offsets yields more
         // distinct actions.
         let script: Vec<u8> = (0..8).flat_map(|n| bytes.iter().skip(n)).copied().collect();
-        let mut script =
-            FuzzScript { remaining: &script, last_description: (0, 0), sent_lsa_headers: vec![] };
+        let mut script = PacketGenerator {
+            remaining_input: &script,
+            last_dd_sequence_and_flags: (0, 0),
+            sent_lsa_headers: vec![],
+        };
         let mut now = Instant::now();
         let mut config = OspfConfig::new("lab0", LOCAL_ID);
         if script.next_byte() < 128 {
@@ -221,7 +232,7 @@ fn arbitrary_packets_cause_no_panic_memory_growth_or_busy_loop() {
             let mut speaker = Speaker::new(config.clone(), now, 1).unwrap();
             speaker.step(now, Input::LinkUp(link));
             establish_adjacency(&mut speaker, now);
-            while !script.remaining.is_empty() {
+            while !script.remaining_input.is_empty() {
                 // Pick one of five senders, whose router ids are below, equal to or above ours
                 // (host 5).
                 let host = 3 + script.next_byte() % 5;
@@ -232,7 +243,7 @@ fn arbitrary_packets_cause_no_panic_memory_growth_or_busy_loop() {
                         speaker.step(now, Input::Received { from, octets: &octets });
                     }
                     180..200 => {
-                        let octets = fuzz::mutate_sample(&samples, script.remaining);
+                        let octets = fuzz::mutate_sample(&samples, script.remaining_input);
                         speaker.step(now, Input::Received { from, octets: &octets });
                     }
                     200..215 => {
@@ -273,8 +284,10 @@ fn flood_of_fake_routers_and_stale_lsas_uses_bounded_memory() {
             // Each router sends a valid hello, and then one with the wrong netmask.
             let [id, from] = [[10, 9, high, low], [198, 51, high, low]].map(Ipv4Addr::from);
             for mask in [[255, 255, 0, 0], [255, 255, 255, 0]] {
-                let Body::Hello(hello) = build_hello(vec![LOCAL_ID], AREA) else { unreachable!() };
-                let body = Body::Hello(Hello { mask: mask.into(), ..hello });
+                let PacketBody::Hello(hello) = build_hello(vec![LOCAL_ID], AREA) else {
+                    unreachable!()
+                };
+                let body = PacketBody::Hello(Hello { mask: mask.into(), ..hello });
                 let octets = body.encode(id, AREA, &[], 0);
                 speaker.step(now, Input::Received { from, octets: &octets });
             }
@@ -298,7 +311,7 @@ fn flood_of_fake_routers_and_stale_lsas_uses_bounded_memory() {
                 advertising_router: LOCAL_ID,
             };
             let lsa = Lsa::new(key, OPTION_E, 7, &[0; limits::MAX_ADOPTED_LSA_BYTES - 20]);
-            let octets = Body::Update(vec![lsa]).encode([10, 0, 0, 7].into(), AREA, &[], 0);
+            let octets = PacketBody::Update(vec![lsa]).encode([10, 0, 0, 7].into(), AREA, &[], 0);
             let from = [198, 51, 100, 7].into();
             speaker.step(now, Input::Received { from, octets: &octets });
             while speaker.poll_effect().is_some() {}

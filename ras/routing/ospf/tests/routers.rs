@@ -4,11 +4,11 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use crate::lab::{Lab, Site, service_prefix};
-use tierce_ospf::limits::MIN_ARRIVAL_GAP;
+use crate::lab::{RouterLab, Site, service_prefix};
+use tierce_ospf::limits::MIN_LSA_ARRIVAL_GAP;
 use tierce_ospf::{
-    Algorithm, AnnounceMethod, Anomaly, AreaKind, FloodState, InterfaceState, Key, LossReason,
-    NeighbourState, NetworkKind, OspfConfig, OspfTerm, SpeakerHandle, SpeakerStatus,
+    AnnounceMethod, Anomaly, AreaKind, AuthAlgorithm, FloodState, InterfaceState, LossReason,
+    NeighbourState, NetworkKind, OspfAuthKey, OspfConfig, OspfTerm, SpeakerHandle, SpeakerStatus,
 };
 
 const ACKNOWLEDGED: FloodState = FloodState::Acknowledged;
@@ -18,25 +18,25 @@ fn is_attached(status: &SpeakerStatus) -> bool {
 }
 
 fn service_flood_state(status: &SpeakerStatus) -> Option<FloodState> {
-    status.announced.get(&service_prefix(10)).map(|announced| announced.flood_state)
+    status.announcements.get(&service_prefix(10)).map(|announced| announced.flood_state)
 }
 
-fn single_key(algorithm: Algorithm, secret: &str) -> Vec<Key> {
-    vec![Key::new(1, algorithm, secret.as_bytes()).unwrap()]
+fn single_auth_key(algorithm: AuthAlgorithm, secret: &str) -> Vec<OspfAuthKey> {
+    vec![OspfAuthKey::new(1, algorithm, secret.as_bytes()).unwrap()]
 }
 
 /// Uses the SPF and LSA timers that operators set for fast convergence.
-fn ospfd_config(interfaces: &str) -> String {
+fn build_ospfd_config(interfaces: &str) -> String {
     format!(
         "{interfaces}router ospf\n ospf router-id 10.0.0.254\n timers throttle spf 0 20 200\n \
          timers throttle lsa all 0\n timers lsa min-arrival 0\n network 10.1.0.0/16 area 0\n"
     )
 }
 
-const POINT_TO_POINT_CONFIG: &str = " ip ospf network point-to-point\n ip ospf hello-interval 1\n \
-                              ip ospf dead-interval 4\n";
+const FRR_POINT_TO_POINT_CONFIG: &str = " ip ospf network point-to-point\n ip ospf \
+     hello-interval 1\n ip ospf dead-interval 4\n";
 
-fn add_two_point_to_point_sites(lab: &Lab) -> (Site, Site) {
+fn add_two_point_to_point_sites(lab: &RouterLab) -> (Site, Site) {
     (lab.add_point_to_point_site(1), lab.add_point_to_point_site(2))
 }
 
@@ -47,10 +47,10 @@ fn median_and_max(mut times: Vec<Duration>) -> (Duration, Duration) {
 
 #[test]
 fn frr_routes_to_the_newest_term_while_the_stale_one_is_still_announced() {
-    let Some(lab) = Lab::new("/usr/lib/frr/ospfd") else { return };
+    let Some(lab) = RouterLab::new("/usr/lib/frr/ospfd") else { return };
     let (a, b) = add_two_point_to_point_sites(&lab);
-    lab.start_frr(&ospfd_config(&format!(
-        "interface site1\n{POINT_TO_POINT_CONFIG}interface site2\n{POINT_TO_POINT_CONFIG}"
+    lab.start_frr(&build_ospfd_config(&format!(
+        "interface site1\n{FRR_POINT_TO_POINT_CONFIG}interface site2\n{FRR_POINT_TO_POINT_CONFIG}"
     )));
     let (speaker_a, speaker_b) =
         (a.start_speaker(a.ospf_config()), b.start_speaker(b.ospf_config()));
@@ -85,10 +85,11 @@ fn frr_routes_to_the_newest_term_while_the_stale_one_is_still_announced() {
     assert_eq!(output.matches("Full/").count(), 2, "{output}");
     let started_at = Instant::now();
     speaker_a.announce(service_prefix(40), OspfTerm(1_007)).unwrap();
-    let is_acknowledged =
-        |status: &SpeakerStatus| status.announced[&service_prefix(40)].flood_state == ACKNOWLEDGED;
+    let is_acknowledged = |status: &SpeakerStatus| {
+        status.announcements[&service_prefix(40)].flood_state == ACKNOWLEDGED
+    };
     let status = a.wait_for_status(&speaker_a, |status| {
-        status.announced.len() == 31 && is_acknowledged(status)
+        status.announcements.len() == 31 && is_acknowledged(status)
     });
     println!("FRR, announce to acknowledgement: {:?}", started_at.elapsed());
     assert_eq!(status.anomalies, []);
@@ -104,10 +105,10 @@ fn frr_routes_to_the_newest_term_while_the_stale_one_is_still_announced() {
 
 #[test]
 fn frr_with_bfd_drops_dead_site_before_dead_interval() {
-    let Some(lab) = Lab::new("/usr/lib/frr/bfdd") else { return };
+    let Some(lab) = RouterLab::new("/usr/lib/frr/bfdd") else { return };
     let (a, b) = add_two_point_to_point_sites(&lab);
-    let interface = format!("{POINT_TO_POINT_CONFIG} ip ospf bfd\n ip ospf bfd profile fast\n");
-    lab.start_frr_with_bfd(&ospfd_config(&format!(
+    let interface = format!("{FRR_POINT_TO_POINT_CONFIG} ip ospf bfd\n ip ospf bfd profile fast\n");
+    lab.start_frr_with_bfd(&build_ospfd_config(&format!(
         "interface site1\n{interface}interface site2\n{interface}"
     )));
     let (speaker_a, speaker_b) =
@@ -136,9 +137,9 @@ fn frr_with_bfd_drops_dead_site_before_dead_interval() {
 
 #[test]
 fn restarted_speaker_replaces_or_flushes_old_lsas() {
-    let Some(lab) = Lab::new("/usr/lib/frr/ospfd") else { return };
+    let Some(lab) = RouterLab::new("/usr/lib/frr/ospfd") else { return };
     let site = lab.add_point_to_point_site(1);
-    lab.start_frr(&ospfd_config(&format!("interface site1\n{POINT_TO_POINT_CONFIG}")));
+    lab.start_frr(&build_ospfd_config(&format!("interface site1\n{FRR_POINT_TO_POINT_CONFIG}")));
     let earlier = site.start_speaker(site.ospf_config());
     for n in [10, 11] {
         earlier.announce(service_prefix(n), OspfTerm(1_007)).unwrap();
@@ -176,9 +177,9 @@ fn restarted_speaker_replaces_or_flushes_old_lsas() {
 
 #[test]
 fn link_failure_is_reported_and_route_returns_after_recovery() {
-    let Some(lab) = Lab::new("/usr/lib/frr/ospfd") else { return };
+    let Some(lab) = RouterLab::new("/usr/lib/frr/ospfd") else { return };
     let site = lab.add_point_to_point_site(1);
-    lab.start_frr(&ospfd_config(&format!("interface site1\n{POINT_TO_POINT_CONFIG}")));
+    lab.start_frr(&build_ospfd_config(&format!("interface site1\n{FRR_POINT_TO_POINT_CONFIG}")));
     let speaker = site.start_speaker(site.ospf_config());
     speaker.announce(service_prefix(10), OspfTerm(1_007)).unwrap();
     lab.wait_for_route(service_prefix(10), Some(site.address));
@@ -197,9 +198,9 @@ fn link_failure_is_reported_and_route_returns_after_recovery() {
 
 #[test]
 fn frr_broadcast_link_works_with_md5_and_fast_hellos() {
-    let Some(lab) = Lab::new("/usr/lib/frr/ospfd") else { return };
+    let Some(lab) = RouterLab::new("/usr/lib/frr/ospfd") else { return };
     let (a, b) = (lab.add_broadcast_site(1), lab.add_broadcast_site(2));
-    lab.start_frr(&ospfd_config(
+    lab.start_frr(&build_ospfd_config(
         "interface lan\n ip ospf network broadcast\n \
          ip ospf dead-interval minimal hello-multiplier 5\n \
          ip ospf authentication message-digest\n ip ospf message-digest-key 1 md5 secret\n",
@@ -209,7 +210,7 @@ fn frr_broadcast_link_works_with_md5_and_fast_hellos() {
         config.network_kind = NetworkKind::Broadcast;
         config.hello_interval = Duration::from_millis(200);
         config.dead_interval = Duration::from_secs(1);
-        config.auth_keys = single_key(Algorithm::Md5, "secret");
+        config.auth_keys = single_auth_key(AuthAlgorithm::Md5, "secret");
         config
     };
     let (speaker_a, speaker_b) = (a.start_speaker(config(&a)), b.start_speaker(config(&b)));
@@ -240,9 +241,9 @@ fn frr_broadcast_link_works_with_md5_and_fast_hellos() {
 
 #[test]
 fn each_config_mismatch_with_frr_is_reported() {
-    let Some(lab) = Lab::new("/usr/lib/frr/ospfd") else { return };
+    let Some(lab) = RouterLab::new("/usr/lib/frr/ospfd") else { return };
     let site = lab.add_point_to_point_site(1);
-    lab.start_frr(&ospfd_config(&format!("interface site1\n{POINT_TO_POINT_CONFIG}")));
+    lab.start_frr(&build_ospfd_config(&format!("interface site1\n{FRR_POINT_TO_POINT_CONFIG}")));
     let anomaly_for = |change: fn(&mut OspfConfig)| {
         let mut config = site.ospf_config();
         change(&mut config);
@@ -258,7 +259,8 @@ fn each_config_mismatch_with_frr_is_reported() {
     assert!(matches!(dead, Anomaly::DeadIntervalMismatch { ours: 5, theirs: 4, .. }));
     let area = anomaly_for(|config| config.area = Ipv4Addr::new(0, 0, 0, 7));
     assert!(matches!(area, Anomaly::AreaMismatch { theirs: Ipv4Addr::UNSPECIFIED, .. }));
-    let keys = anomaly_for(|config| config.auth_keys = single_key(Algorithm::Md5, "secret"));
+    let keys =
+        anomaly_for(|config| config.auth_keys = single_auth_key(AuthAlgorithm::Md5, "secret"));
     assert!(matches!(keys, Anomaly::AuthenticationFailed { .. }));
     let id = anomaly_for(|config| config.router_id = Ipv4Addr::new(10, 0, 0, 254));
     assert!(matches!(id, Anomaly::DuplicateRouterId { from: Some(_) }));
@@ -268,7 +270,7 @@ fn each_config_mismatch_with_frr_is_reported() {
 
 #[test]
 fn bird_accepts_external_route_with_hmac_sha_256() {
-    let Some(lab) = Lab::new("/usr/sbin/bird") else { return };
+    let Some(lab) = RouterLab::new("/usr/sbin/bird") else { return };
     let (a, b) = add_two_point_to_point_sites(&lab);
     lab.start_bird(
         r#"interface "site*" { type ptp; hello 1; dead 4; authentication cryptographic;
@@ -276,8 +278,8 @@ fn bird_accepts_external_route_with_hmac_sha_256() {
     );
     let start = |site: &Site| -> SpeakerHandle {
         let mut config = site.ospf_config();
-        config.method = AnnounceMethod::External { tag: 77 };
-        config.auth_keys = single_key(Algorithm::HmacSha256, "secret");
+        config.announce_method = AnnounceMethod::External { tag: 77 };
+        config.auth_keys = single_auth_key(AuthAlgorithm::HmacSha256, "secret");
         site.start_speaker(config)
     };
     let (speaker_a, speaker_b) = (start(&a), start(&b));
@@ -296,7 +298,7 @@ fn bird_accepts_external_route_with_hmac_sha_256() {
 
 #[test]
 fn bird_accepts_stub_links_in_stub_area_on_broadcast_link() {
-    let Some(lab) = Lab::new("/usr/sbin/bird") else { return };
+    let Some(lab) = RouterLab::new("/usr/sbin/bird") else { return };
     let (a, b) = (lab.add_broadcast_site(1), lab.add_broadcast_site(2));
     lab.start_bird(r#"stub yes; interface "lan" { type broadcast; hello 1; dead 4; wait 2; };"#);
     let start = |site: &Site, area_kind: AreaKind| {
@@ -304,11 +306,11 @@ fn bird_accepts_stub_links_in_stub_area_on_broadcast_link() {
         config.network_kind = NetworkKind::Broadcast;
         config.area = Ipv4Addr::new(0, 0, 0, 1);
         config.area_kind = area_kind;
-        config.method = AnnounceMethod::StubLink { step: 100 };
+        config.announce_method = AnnounceMethod::StubLink { metric_step: 100 };
         // With stub links, announcing a prefix changes the router-LSA, which may only just have
         // been sent. Use the shortest interval that BIRD accepts, so that the test need not wait 5
         // s.
-        config.min_ls_interval = MIN_ARRIVAL_GAP;
+        config.min_ls_interval = MIN_LSA_ARRIVAL_GAP;
         site.start_speaker(config)
     };
     let wrong = start(&a, AreaKind::Normal);

@@ -16,8 +16,8 @@ use tokio::net::UnixStream;
 
 use crate::limits::MAX_MESSAGE_BYTES;
 
-const MAGIC: u32 = 0x4354_4442;
-const VERSION: u32 = 1;
+const CTDB_MAGIC: u32 = 0x4354_4442;
+const CTDB_PROTOCOL_VERSION: u32 = 1;
 /// Eight words: length, magic, version, generation, operation, destination, source, request id.
 const HEADER_LEN: usize = 32;
 const CTDB_REQ_MESSAGE: u32 = 5;
@@ -26,7 +26,7 @@ const CTDB_REPLY_CONTROL: u32 = 8;
 /// The channel on which the leader announces itself every second.
 const SRVID_LEADER: u64 = 0xf101 << 48;
 const UNKNOWN_PNN: u32 = u32::MAX;
-/// Addresses the local ctdbd in place of its PNN (physical node number).
+/// A destination that means the local ctdbd, whatever its PNN (physical node number) is.
 pub(super) const CURRENT_NODE: u32 = 0xf000_0001;
 /// Set if the queried node has no connection to the flagged node.
 pub(super) const FLAG_DISCONNECTED: u32 = 1;
@@ -55,16 +55,16 @@ struct ControlReply {
 pub(super) struct CtdbClient {
     stream: UnixStream,
     read_buffer: Vec<u8>,
-    request_id: u32,
-    /// The last node that announced itself as the leader, after
-    /// [`ControlOpcode::SubscribeToLeader`].
+    last_request_id: u32,
+    /// The number of the node that last announced itself as the leader. Announcements arrive only
+    /// after a [`ControlOpcode::SubscribeToLeader`] request.
     pub(super) announced_leader: Option<u32>,
 }
 
 impl CtdbClient {
     pub(super) async fn connect(path: &Path) -> io::Result<Self> {
         let stream = UnixStream::connect(path).await?;
-        Ok(Self { stream, read_buffer: Vec::new(), request_id: 0, announced_leader: None })
+        Ok(Self { stream, read_buffer: Vec::new(), last_request_id: 0, announced_leader: None })
     }
 
     /// Returns the first data word of the reply, or its status if it has no data.
@@ -76,8 +76,8 @@ impl CtdbClient {
             .ok_or_else(refused)
     }
 
-    /// Returns `FLAG_DISCONNECTED` if `queried_pnn` cannot be reached or does not know
-    /// `subject_pnn`.
+    /// Asks node `queried_pnn` for the flags of node `subject_pnn`. Returns `FLAG_DISCONNECTED` if
+    /// the queried node cannot be reached or does not know the other node.
     pub(super) async fn query_node_flags(
         &mut self,
         queried_pnn: u32,
@@ -145,8 +145,8 @@ impl CtdbClient {
         loop {
             match self.receive_packet().await?[1..] {
                 [
-                    MAGIC,
-                    VERSION,
+                    CTDB_MAGIC,
+                    CTDB_PROTOCOL_VERSION,
                     _,
                     CTDB_REPLY_CONTROL,
                     _,
@@ -156,33 +156,44 @@ impl CtdbClient {
                     length,
                     _,
                     ref data @ ..,
-                ] if request == self.request_id => {
+                ] if request == self.last_request_id => {
                     let data = data.iter().copied().take(length as usize / 4).collect();
                     return Ok((status.cast_signed() >= 0).then_some(ControlReply { status, data }));
                 }
-                [MAGIC, VERSION, _, CTDB_REQ_MESSAGE, _, _, _, _, _, 4, leader, ..]
-                    if leader != UNKNOWN_PNN =>
-                {
+                [
+                    CTDB_MAGIC,
+                    CTDB_PROTOCOL_VERSION,
+                    _,
+                    CTDB_REQ_MESSAGE,
+                    _,
+                    _,
+                    _,
+                    _,
+                    _,
+                    4,
+                    leader,
+                    ..,
+                ] if leader != UNKNOWN_PNN => {
                     self.announced_leader = Some(leader);
                 }
-                [MAGIC, VERSION, ..] => {}
+                [CTDB_MAGIC, CTDB_PROTOCOL_VERSION, ..] => {}
                 _ => return Err(io::Error::other("ctdbd speaks an unknown protocol")),
             }
         }
     }
 
     async fn send_packet(&mut self, kind: u32, destination: u32, body: &[u8]) -> io::Result<()> {
-        self.request_id = self.request_id.wrapping_add(1);
+        self.last_request_id = self.last_request_id.wrapping_add(1);
         let length = (HEADER_LEN + body.len()) as u32;
         let header = encode_words(&[
             length,
-            MAGIC,
-            VERSION,
+            CTDB_MAGIC,
+            CTDB_PROTOCOL_VERSION,
             0,
             kind,
             destination,
             CURRENT_NODE,
-            self.request_id,
+            self.last_request_id,
         ]);
         self.stream.write_all(&[&header, body].concat()).await
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tierce_sys::fs::AtomicWrite;
 
-use crate::call::{Failure, OcfCode, Result};
+use crate::call::{ActionError, OcfCode, Result};
 use crate::files::io_failure;
 
 /// A missing file is an empty one, as it is for CTDB. Each byte becomes one character, so that
@@ -20,13 +20,13 @@ fn read_latin1(path: &Path) -> Result<String> {
 }
 
 /// Parses the first field of each line. Comments and prefix lengths are ignored.
-pub(super) fn read_addresses(path: &Path) -> Result<Vec<IpAddr>> {
+pub(super) fn read_address_file(path: &Path) -> Result<Vec<IpAddr>> {
     let text = read_latin1(path)?;
     let fields = text.lines().filter_map(|line| line.split_whitespace().next());
     let address = |field: &str| {
         field.split('/').next().unwrap_or(field).parse().map_err(|_| {
             let reason = format!("{}: {field:?} is not an address; correct it", path.display());
-            Failure::new(OcfCode::NotInstalled, reason)
+            ActionError::new(OcfCode::NotInstalled, reason)
         })
     };
     fields.filter(|field| !field.starts_with('#')).map(address).collect()
@@ -35,19 +35,23 @@ pub(super) fn read_addresses(path: &Path) -> Result<Vec<IpAddr>> {
 /// Rejects a node's own address, because the gate would cut the node off.
 pub(super) fn read_public_addresses(dir: &Path) -> Result<Vec<IpAddr>> {
     let path = dir.join("public_addresses");
-    let (pool, nodes) = (read_addresses(&path)?, read_addresses(&dir.join("nodes"))?);
+    let (pool, nodes) = (read_address_file(&path)?, read_address_file(&dir.join("nodes"))?);
     if let Some(node_address) =
         pool.iter().find(|address| nodes.contains(address) || address.is_loopback())
     {
         let reason =
             format!("{}: {node_address} is a node's own address; remove it", path.display());
-        return Err(Failure::new(OcfCode::NotInstalled, reason));
+        return Err(ActionError::new(OcfCode::NotInstalled, reason));
     }
     Ok(pool)
 }
 
 /// Each of `lines` has the form `key = value`. The rest of the file is preserved.
-pub(super) fn update_settings(path: &Path, section: Option<&str>, lines: &[String]) -> Result<()> {
+pub(super) fn upsert_settings_in_file(
+    path: &Path,
+    section: Option<&str>,
+    lines: &[String],
+) -> Result<()> {
     let old = read_latin1(path)?;
     let new = lines.iter().fold(old.clone(), |text, line| upsert_setting(&text, section, line));
     let write = || {
@@ -58,7 +62,7 @@ pub(super) fn update_settings(path: &Path, section: Option<&str>, lines: &[Strin
     if new == old { Ok(()) } else { write().map_err(|error| io_failure(path, &error)) }
 }
 
-fn normalized_key(line: &str) -> String {
+fn normalized_setting_key(line: &str) -> String {
     let key = line.split('=').next().unwrap_or(line).split_whitespace().collect::<String>();
     // CTDB still accepts the lock's old name.
     key.to_ascii_lowercase().replace("recoverylock", "clusterlock")
@@ -68,7 +72,10 @@ fn upsert_setting(text: &str, section: Option<&str>, setting: &str) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
     let mut found = false;
     // Match the key in any section, because CTDB uses each of the keys that we set in only one.
-    for line in lines.iter_mut().filter(|line| normalized_key(line) == normalized_key(setting)) {
+    for line in lines
+        .iter_mut()
+        .filter(|line| normalized_setting_key(line) == normalized_setting_key(setting))
+    {
         (*line, found) = (setting, true);
     }
     if !found {
@@ -102,7 +109,7 @@ mod tests {
         fs::write(&file, b"# B\xfcro B\xc3\xbcro\n").unwrap();
         let _ = fchown(&file, Some(1), None); // only root can
         let owner = fs::metadata(&file).unwrap().uid();
-        update_settings(file.path(), None, &["A=1".to_owned()]).unwrap();
+        upsert_settings_in_file(file.path(), None, &["A=1".to_owned()]).unwrap();
         assert_eq!(fs::read(&file).unwrap(), b"# B\xfcro B\xc3\xbcro\nA=1\n");
         assert_eq!(fs::metadata(&file).unwrap().uid(), owner);
     }

@@ -14,30 +14,30 @@ use tokio::time::{Instant, sleep};
 use super::client::LockClient;
 use super::config;
 use super::process_set::ProcessSet;
-use crate::call::{AgentCall, Failure, OcfCode, Result};
+use crate::call::{ActionError, AgentCall, OcfCode, Result};
 use crate::files;
-use crate::limits::{CTDB_MIN_DEAD_TIME, KEEPER_REQUEST_TIMEOUT, POLL_INTERVAL};
+use crate::limits::{CTDB_MIN_DEAD_TIME, KEEPER_REQUEST_TIMEOUT, STATE_POLL_INTERVAL};
 
 pub(super) fn boottime_now() -> Duration {
     Duration::from_nanos(Deadline::after(Duration::ZERO).0)
 }
 
-pub(super) fn find_in_path(name: &str) -> Result<PathBuf> {
+pub(super) fn find_program_in_path(name: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path)
         .map(|dir| dir.join(name))
         .find(|candidate| candidate.is_file());
     found.ok_or_else(|| {
-        Failure::new(OcfCode::NotInstalled, format!("{name} is missing; install it"))
+        ActionError::new(OcfCode::NotInstalled, format!("{name} is missing; install it"))
     })
 }
 
 pub(super) struct CtdbInstance {
     pub(super) lock_name: LockName,
     pub(super) config_dir: PathBuf,
-    pub(super) socket: PathBuf,
+    pub(super) ctdbd_socket_path: PathBuf,
     pub(super) smb_conf: PathBuf,
-    pub(super) dead_time: Option<Duration>,
+    pub(super) configured_dead_time: Option<Duration>,
 }
 
 impl CtdbInstance {
@@ -47,7 +47,7 @@ impl CtdbInstance {
 
     pub(super) async fn connect_lock_client(&self) -> Result<LockClient> {
         let control = std::env::var_os("TIERCE_SITE_SOCKET").ok_or_else(|| {
-            Failure::new(
+            ActionError::new(
                 OcfCode::NotInstalled,
                 "this agent runs only on the nodes of a Tierce site",
             )
@@ -55,7 +55,9 @@ impl CtdbInstance {
         let path = wire::lock_socket_path(Path::new(&control));
         LockClient::connect(&path).await.map_err(|error| {
             let path = path.display();
-            Failure::generic(format!("the node serves no locks: {path}: {error}; restart the node"))
+            ActionError::generic(format!(
+                "the node serves no locks: {path}: {error}; restart the node"
+            ))
         })
     }
 
@@ -69,28 +71,32 @@ impl CtdbInstance {
     pub(super) async fn effective_dead_time(&self) -> Result<Duration> {
         let ring = (self.query_lock_status().await?.token_timeout * 2).as_millis().div_ceil(1000);
         let min = Duration::from_secs(ring as u64).max(CTDB_MIN_DEAD_TIME);
-        match self.dead_time {
-            Some(time) if time < min => Err(Failure::not_configured(format!(
+        match self.configured_dead_time {
+            Some(time) if time < min => Err(ActionError::not_configured(format!(
                 "dead_time is less than twice the ring's token timeout; set {min:?} or more"
             ))),
             time => Ok(time.unwrap_or(min)),
         }
     }
 
-    pub(super) fn write_config(&self, dead_time: Duration) -> Result<()> {
+    pub(super) fn write_lock_and_timeout_settings(&self, dead_time: Duration) -> Result<()> {
         let cluster = [
             // `env` finds the helper in `PATH`, because CTDB requires the same setting on all
             // nodes, while the helper's directory may differ between them.
             format!("\tcluster lock = !/usr/bin/env {CTDB_HELPER_NAME} {}", self.lock_name),
             format!("\tleader timeout = {}", dead_time.as_secs() + 1),
         ];
-        config::update_settings(&self.config_dir.join("ctdb.conf"), Some("[cluster]"), &cluster)?;
+        config::upsert_settings_in_file(
+            &self.config_dir.join("ctdb.conf"),
+            Some("[cluster]"),
+            &cluster,
+        )?;
         let tunables = [
             "KeepaliveInterval=1".to_owned(),
             format!("KeepaliveLimit={}", dead_time.as_secs()),
             "RerecoveryTimeout=0".to_owned(),
         ];
-        config::update_settings(&self.config_dir.join("ctdb.tunables"), None, &tunables)
+        config::upsert_settings_in_file(&self.config_dir.join("ctdb.tunables"), None, &tunables)
     }
 
     pub(super) fn read_public_addresses(&self) -> Result<Vec<IpAddr>> {
@@ -102,13 +108,14 @@ impl CtdbInstance {
     pub(super) async fn install_gate(&self, call: &AgentCall) -> Result<Gate> {
         let path = call.state_dir.join("tierce-gate.lock");
         let lock = files::wait_for_lock(&path, Instant::now() + KEEPER_REQUEST_TIMEOUT).await?;
-        let _lock = lock.ok_or_else(|| Failure::generic("another process holds the gate lock"))?;
+        let _lock =
+            lock.ok_or_else(|| ActionError::generic("another process holds the gate lock"))?;
         Ok(Gate::install_with_intents(IntentStore::new(&call.state_dir))?)
     }
 
     /// Puts each address in `new` behind the gate, and appends it to `pool`. The pool is saved in a
     /// state file, so that the stop action knows which addresses to remove.
-    pub(super) fn protect_addresses(
+    pub(super) fn put_addresses_behind_gate(
         call: &AgentCall,
         gate: &mut Gate,
         pool: &mut Vec<IpAddr>,
@@ -116,10 +123,10 @@ impl CtdbInstance {
     ) -> Result<()> {
         for address in new {
             if !pool.contains(&address) {
-                gate.protect(address)?;
+                gate.guard_address(address)?;
                 pool.push(address);
                 let lines: Vec<String> = pool.iter().map(ToString::to_string).collect();
-                files::write_state(&call.state_file("pool"), &lines.join("\n"))?;
+                files::write_state_file(&call.state_file_path("pool"), &lines.join("\n"))?;
             }
         }
         Ok(())
@@ -128,24 +135,26 @@ impl CtdbInstance {
     /// Kills this instance's processes, and removes from the interfaces the addresses in `pool` and
     /// in the `pool` state file. Repeats until nothing is left, and fails if `deadline` passes
     /// first.
-    pub(super) async fn kill_and_clean_up(
+    pub(super) async fn kill_daemons_and_remove_addresses(
         &self,
         call: &AgentCall,
         mut pool: Vec<IpAddr>,
         deadline: Instant,
     ) -> Result<()> {
         let mut processes = self.process_set()?;
-        pool.extend(config::read_addresses(&call.state_file("pool"))?);
+        pool.extend(config::read_address_file(&call.state_file_path("pool"))?);
         loop {
             let leftover = match (processes.kill_all()?, remove_addresses(&pool)?) {
-                (None, None) => return files::remove_if_exists(&call.state_file("pool")),
+                (None, None) => return files::remove_if_exists(&call.state_file_path("pool")),
                 (Some(pid), _) => format!("process {pid} does not end"),
                 (_, Some(address)) => format!("{address} cannot be removed"),
             };
             if Instant::now() >= deadline {
-                return Err(Failure::generic(format!("{leftover}; this node has to be fenced")));
+                return Err(ActionError::generic(format!(
+                    "{leftover}; this node has to be fenced"
+                )));
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(STATE_POLL_INTERVAL).await;
         }
     }
 }
@@ -177,7 +186,8 @@ pub(super) fn find_assigned_addresses(pool: &[IpAddr]) -> Result<Vec<AssignedAdd
     Ok(found)
 }
 
-/// Removes these addresses from all interfaces, and returns one that was still there.
+/// Removes the addresses in `pool` from all interfaces. Returns one of the removed addresses, or
+/// `None` if none was assigned.
 fn remove_addresses(pool: &[IpAddr]) -> Result<Option<IpAddr>> {
     let mut found = None;
     for AssignedAddress { interface, address, prefix_len } in find_assigned_addresses(pool)? {

@@ -17,26 +17,34 @@ use super::client::{ControlOpcode, CtdbClient, FLAG_DISCONNECTED, LockClient, RU
 use super::config;
 use super::instance::{CtdbInstance, boottime_now};
 use super::watchdog::Watchdog;
-use crate::call::{AgentCall, Failure, Result};
+use crate::call::{ActionError, AgentCall, Result};
 use crate::files;
 use crate::limits::{CTDB_POLL_INTERVAL, CTDB_REJOIN_DELAY, KEEPER_REQUEST_TIMEOUT};
-use crate::process::detach_session;
+use crate::process::detach_from_parent_session;
 
-fn failure_with_context<E: Display>(context: &str) -> impl Fn(E) -> Failure {
-    move |error| Failure::generic(format!("{context}: {error}"))
+fn failure_with_context<E: Display>(context: &str) -> impl Fn(E) -> ActionError {
+    move |error| ActionError::generic(format!("{context}: {error}"))
 }
 
 /// Runs the daemons until something fails, then records the reason for the monitor action and
 /// cleans up.
 pub(super) async fn run_keeper(instance: &CtdbInstance, call: &AgentCall) -> Result<()> {
-    detach_session();
-    let lock =
-        files::wait_for_lock(&call.state_file("pid"), call.deadline_within(KEEPER_REQUEST_TIMEOUT))
-            .await?;
-    let _lock = lock.ok_or_else(|| Failure::generic("another keeper runs already"))?;
+    detach_from_parent_session();
+    let lock = files::wait_for_lock(
+        &call.state_file_path("pid"),
+        call.capped_deadline(KEEPER_REQUEST_TIMEOUT),
+    )
+    .await?;
+    let _lock = lock.ok_or_else(|| ActionError::generic("another keeper runs already"))?;
     let Err(failure) = supervise_daemons(instance, call).await;
-    let _ = files::write_state(&call.state_file("log"), &failure.reason);
-    instance.kill_and_clean_up(call, Vec::new(), Instant::now() + KEEPER_REQUEST_TIMEOUT).await
+    let _ = files::write_state_file(&call.state_file_path("log"), &failure.reason);
+    instance
+        .kill_daemons_and_remove_addresses(
+            call,
+            Vec::new(),
+            Instant::now() + KEEPER_REQUEST_TIMEOUT,
+        )
+        .await
 }
 
 async fn supervise_daemons(instance: &CtdbInstance, call: &AgentCall) -> Result<Infallible> {
@@ -44,8 +52,13 @@ async fn supervise_daemons(instance: &CtdbInstance, call: &AgentCall) -> Result<
     let dead_time = instance.effective_dead_time().await?;
     let mut pool = Vec::new();
     let mut gate = instance.install_gate(call).await?;
-    CtdbInstance::protect_addresses(call, &mut gate, &mut pool, instance.read_public_addresses()?)?;
-    instance.write_config(dead_time)?;
+    CtdbInstance::put_addresses_behind_gate(
+        call,
+        &mut gate,
+        &mut pool,
+        instance.read_public_addresses()?,
+    )?;
+    instance.write_lock_and_timeout_settings(dead_time)?;
     if instance.query_lock_status().await?.holder.is_some() {
         sleep(CTDB_REJOIN_DELAY).await;
     }
@@ -84,23 +97,23 @@ struct StartedCtdbd {
 
 #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
 async fn start_ctdbd(instance: &CtdbInstance) -> Result<StartedCtdbd> {
-    if let Some(dir) = instance.socket.parent() {
+    if let Some(dir) = instance.ctdbd_socket_path.parent() {
         std::fs::create_dir_all(dir)?;
     }
     let status = Command::new("ctdbd").stdout(Stdio::null()).status().await;
     if !status.map_err(failure_with_context("ctdbd"))?.success() {
-        return Err(Failure::generic("ctdbd refuses to start; `ctdbd -i` shows why"));
+        return Err(ActionError::generic("ctdbd refuses to start; `ctdbd -i` shows why"));
     }
     loop {
-        if let Ok(mut ctdb) = CtdbClient::connect(&instance.socket).await
+        if let Ok(mut ctdb) = CtdbClient::connect(&instance.ctdbd_socket_path).await
             && let Ok(local_pnn) = ctdb.call_local_control(ControlOpcode::GetPnn).await
             && let Ok(pid) = ctdb.call_local_control(ControlOpcode::GetPid).await
         {
             return Ok(StartedCtdbd { client: ctdb, local_pnn, process_group: pid });
         }
         sleep(CTDB_POLL_INTERVAL).await;
-        if instance.process_set()?.find_members()?.is_empty() {
-            return Err(Failure::generic("ctdbd has ended during its start; see its log"));
+        if instance.process_set()?.find_live_processes()?.is_empty() {
+            return Err(ActionError::generic("ctdbd has ended during its start; see its log"));
         }
     }
 }
@@ -120,7 +133,7 @@ impl CtdbKeeper<'_> {
         self.watchdog
             .borrow()
             .evaluate_gate_deadline(boottime_now())
-            .map_err(|reason| Failure::generic(reason.to_string()))
+            .map_err(|reason| ActionError::generic(reason.to_string()))
     }
 
     fn update_watchdog(&self, update: impl FnOnce(&mut Watchdog)) -> Result<()> {
@@ -150,7 +163,7 @@ impl CtdbKeeper<'_> {
             self.update_watchdog(|watchdog| {
                 watchdog.handle_ctdbd_response(sent_at, ctdb.announced_leader.take());
             })?;
-            if self.watchdog.borrow_mut().poll_election() {
+            if self.watchdog.borrow_mut().take_election_due() {
                 ctdb.trigger_election(self.local_pnn)
                     .await
                     .map_err(failure_with_context("ctdbd"))?;
@@ -160,7 +173,7 @@ impl CtdbKeeper<'_> {
     }
 
     async fn monitor_leader(&self) -> Result<Infallible> {
-        let mut ctdb = CtdbClient::connect(&self.instance.socket)
+        let mut ctdb = CtdbClient::connect(&self.instance.ctdbd_socket_path)
             .await
             .map_err(failure_with_context("ctdbd"))?;
         let holder = || self.watchdog.borrow().lock_holder();
@@ -192,7 +205,7 @@ impl CtdbKeeper<'_> {
 
     #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
     async fn run_smbd(&self) -> Result<Infallible> {
-        let mut ctdb = CtdbClient::connect(&self.instance.socket)
+        let mut ctdb = CtdbClient::connect(&self.instance.ctdbd_socket_path)
             .await
             .map_err(failure_with_context("ctdbd"))?;
         while ctdb
@@ -222,17 +235,17 @@ impl CtdbKeeper<'_> {
         gate: &mut Gate,
         pool: &mut Vec<IpAddr>,
     ) -> Result<Infallible> {
-        let nodes = config::read_addresses(&self.instance.config_dir.join("nodes"))?;
+        let nodes = config::read_address_file(&self.instance.config_dir.join("nodes"))?;
         let mut previous_deadline = Duration::ZERO;
         loop {
             // Pick up addresses that `ctdb reloadips` or `ctdb addip` has added.
             let mut listed = self.public_addresses.take();
             listed.retain(|address| !nodes.contains(address));
-            let _ = CtdbInstance::protect_addresses(call, gate, pool, listed);
+            let _ = CtdbInstance::put_addresses_behind_gate(call, gate, pool, listed);
             let deadline = self.evaluate_gate_deadline()?;
             self.dead_man_switch
                 .borrow_mut()
-                .renew(Deadline::after(self.watchdog.borrow().response_validity()))?;
+                .renew(Deadline::after(self.watchdog.borrow().response_validity_period()))?;
             match gate.renew_many(pool, Deadline(deadline.as_nanos() as u64)) {
                 Err(GateError::LeaseTooShort(_)) if deadline < previous_deadline => {
                     pool.iter().try_for_each(|address| gate.shut(*address))?;

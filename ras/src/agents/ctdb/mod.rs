@@ -17,18 +17,18 @@ use tierce_lock::wire::{CTDB_HELPER_NAME, LockName};
 use tierce_sys::process::ProgramRunner;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::Agent;
-use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
+use super::ResourceAgent;
+use crate::call::{Action, ActionError, AgentCall, Health, OcfCode, Result};
 use crate::files;
 use crate::limits::{
     CTDB_HEALTH_POLL_INTERVAL, CTDB_MAX_DEAD_TIME, CTDB_MIN_DEAD_TIME, CTDB_POLL_INTERVAL,
     CTDB_SHUTDOWN_TIMEOUT,
 };
-use crate::metadata::{AgentMetadata, Parameter, action_spec, monitor_spec};
+use crate::metadata::{AgentMetadata, ParameterSpec, action_spec, monitor_spec};
 use crate::process::spawn_background_action;
 use client::{CURRENT_NODE, ControlOpcode, CtdbClient, RUNSTATE_STARTUP};
 use instance::{
-    AssignedAddress, CtdbInstance, boottime_now, find_assigned_addresses, find_in_path,
+    AssignedAddress, CtdbInstance, boottime_now, find_assigned_addresses, find_program_in_path,
 };
 
 const METADATA: AgentMetadata = AgentMetadata {
@@ -46,17 +46,21 @@ services ctdb and smbd, and CTDB's event script 50.samba.
 When the node freezes: the kernel shuts the public addresses before CTDB gives them to another \
 node. It does the same when ctdbd hangs, when the node is cut off, and when the ticket ends.",
     parameters: &[
-        Parameter::new(
+        ParameterSpec::new(
             "config_dir",
             "CTDB's configuration",
             "The directory in which ctdbd was built to find ctdb.conf and public_addresses.",
         )
         .with_default("/etc/ctdb"),
-        Parameter::new("socket", "CTDB's socket", "The socket on which ctdbd was built to listen.")
-            .with_default("/run/ctdb/ctdbd.socket"),
-        Parameter::new("smb_conf", "Samba's configuration", "It must set clustering = yes.")
+        ParameterSpec::new(
+            "socket",
+            "CTDB's socket",
+            "The socket on which ctdbd was built to listen.",
+        )
+        .with_default("/run/ctdb/ctdbd.socket"),
+        ParameterSpec::new("smb_conf", "Samba's configuration", "It must set clustering = yes.")
             .with_default("/etc/samba/smb.conf"),
-        Parameter::new(
+        ParameterSpec::new(
             "dead_time",
             "Time after which CTDB declares a silent node dead",
             "Whole seconds, the same on all nodes. A node that stalls for three quarters of this \
@@ -75,15 +79,15 @@ node. It does the same when ctdbd hangs, when the node is cut off, and when the 
 
 /// CTDB's node flags, with their names, under which a node remains a cluster member but is assigned
 /// no public address.
-const NO_ADDRESS_FLAGS: [(u32, &str); 4] =
+const FLAGS_DENYING_PUBLIC_ADDRESS: [(u32, &str); 4] =
     [(0x20, "STOPPED"), (8, "BANNED"), (4, "DISABLED"), (FLAG_UNHEALTHY, "UNHEALTHY")];
 const FLAG_UNHEALTHY: u32 = 2;
 /// STOPPED and BANNED. A node with either flag takes no part in recoveries.
-const INACTIVE_FLAGS: u32 = 0x28;
+const INACTIVE_NODE_FLAGS: u32 = 0x28;
 
 pub(crate) struct CtdbAgent(CtdbInstance);
 
-impl Agent for CtdbAgent {
+impl ResourceAgent for CtdbAgent {
     const METADATA: &AgentMetadata = &METADATA;
 
     fn from_parameters(call: &AgentCall) -> Result<Self> {
@@ -91,7 +95,7 @@ impl Agent for CtdbAgent {
             let path = Some(call.required_param::<PathBuf>(name, "a path")?)
                 .filter(|value| value.is_absolute());
             path.ok_or_else(|| {
-                Failure::not_configured(format!("{name} must begin with /; correct it"))
+                ActionError::not_configured(format!("{name} must begin with /; correct it"))
             })
         };
         let dead_time = call.duration_param("dead_time")?;
@@ -99,18 +103,18 @@ impl Agent for CtdbAgent {
             value.subsec_nanos() == 0 && (CTDB_MIN_DEAD_TIME..=CTDB_MAX_DEAD_TIME).contains(&value)
         };
         if !dead_time.is_none_or(is_valid) {
-            return Err(Failure::not_configured(format!(
+            return Err(ActionError::not_configured(format!(
                 "dead_time takes whole seconds from {CTDB_MIN_DEAD_TIME:?} to \
                  {CTDB_MAX_DEAD_TIME:?}"
             )));
         }
         Ok(Self(CtdbInstance {
             lock_name: LockName::try_from(call.resource_name.clone())
-                .map_err(|e| Failure::not_configured(e.to_string()))?,
+                .map_err(|e| ActionError::not_configured(e.to_string()))?,
             config_dir: path("config_dir")?,
-            socket: path("socket")?,
+            ctdbd_socket_path: path("socket")?,
             smb_conf: path("smb_conf")?,
-            dead_time,
+            configured_dead_time: dead_time,
         }))
     }
 
@@ -125,7 +129,7 @@ impl Agent for CtdbAgent {
                     "{interface} has the public address {address} already; remove it \
                      there, or from public_addresses"
                 );
-                return Err(Failure::new(OcfCode::NotInstalled, reason));
+                return Err(ActionError::new(OcfCode::NotInstalled, reason));
             }
             let mut keeper = spawn_background_action(call, "keep")?;
             while !is_keeper_running(call)? && keeper.try_wait()?.is_none() {
@@ -140,27 +144,34 @@ impl Agent for CtdbAgent {
     }
 
     async fn stop(&self, call: &AgentCall) -> Result<()> {
-        // If no ctdbd is running, an assigned address from `public_addresses` belongs to somebody
-        // else.
+        // Remove the addresses listed in `public_addresses` only if ctdbd is running. Otherwise,
+        // another program may have assigned them. Addresses recorded in the `pool` state file are
+        // removed in either case.
         let public_addresses = if self.is_ctdbd_listening().await {
             self.0.read_public_addresses().ok()
         } else {
             None
         };
         self.shut_down_ctdbd(call).await;
-        self.0.kill_and_clean_up(call, public_addresses.unwrap_or_default(), call.deadline).await?;
+        self.0
+            .kill_daemons_and_remove_addresses(
+                call,
+                public_addresses.unwrap_or_default(),
+                call.deadline,
+            )
+            .await?;
         if self.is_ctdbd_listening().await {
-            return Err(Failure::generic(
+            return Err(ActionError::generic(
                 "a ctdbd that this agent did not start still runs; stop it",
             ));
         }
-        files::remove_if_exists(&call.state_file("log"))
+        files::remove_if_exists(&call.state_file_path("log"))
     }
 
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
         if is_keeper_running(call)?
-            || call.state_file("log").exists()
-            || call.state_file("pool").exists()
+            || call.state_file_path("log").exists()
+            || call.state_file_path("pool").exists()
         {
             return self.wait_for_health(call, |_| true).await;
         }
@@ -170,17 +181,17 @@ impl Agent for CtdbAgent {
             // it.
             return match call.monitor_interval {
                 None => Ok(Health::Degraded { promoted: false, reason }),
-                Some(_) => Err(Failure::generic(reason)),
+                Some(_) => Err(ActionError::generic(reason)),
             };
         }
         Ok(Health::Stopped)
     }
 
     async fn check_prerequisites(&self, _: &AgentCall) -> Result<()> {
-        let refuse = |reason: String| Err(Failure::new(OcfCode::NotInstalled, reason));
+        let refuse = |reason: String| Err(ActionError::new(OcfCode::NotInstalled, reason));
         self.0.effective_dead_time().await?;
         for name in ["ctdbd", "smbd", "smbcontrol", "testparm", CTDB_HELPER_NAME] {
-            find_in_path(name)?;
+            find_program_in_path(name)?;
         }
         let dir = &self.0.config_dir;
         if !self.0.smb_conf.is_file() {
@@ -201,7 +212,7 @@ impl Agent for CtdbAgent {
             let dir = dir.display();
             return refuse(format!("{dir}/public_addresses names no address to guard; add one"));
         }
-        if config::read_addresses(&dir.join("nodes"))?.is_empty() {
+        if config::read_address_file(&dir.join("nodes"))?.is_empty() {
             return refuse(format!("{}/nodes names no node; list them there", dir.display()));
         }
         if !dir.join("events/legacy/10.interface.script").exists() {
@@ -215,18 +226,18 @@ impl Agent for CtdbAgent {
         Ok(Gate::read_status().map(drop)?)
     }
 
-    async fn run_background(&self, call: &AgentCall, _: Action) -> Result<()> {
+    async fn run_background_process(&self, call: &AgentCall, _: Action) -> Result<()> {
         keeper::run_keeper(&self.0, call).await
     }
 }
 
 fn is_keeper_running(call: &AgentCall) -> Result<bool> {
-    files::is_locked(&call.state_file("pid"))
+    files::is_locked(&call.state_file_path("pid"))
 }
 
 impl CtdbAgent {
     async fn is_ctdbd_listening(&self) -> bool {
-        CtdbClient::connect(&self.0.socket).await.is_ok()
+        CtdbClient::connect(&self.0.ctdbd_socket_path).await.is_ok()
     }
 
     async fn ping_smbd(&self) -> Result<bool> {
@@ -238,11 +249,11 @@ impl CtdbAgent {
     /// Requests a graceful shutdown, and waits for at most half of the ticket's or the action's
     /// remaining time.
     async fn shut_down_ctdbd(&self, call: &AgentCall) {
-        let Ok(mut ctdb) = CtdbClient::connect(&self.0.socket).await else { return };
+        let Ok(mut ctdb) = CtdbClient::connect(&self.0.ctdbd_socket_path).await else { return };
         let remaining = match timeout(CTDB_POLL_INTERVAL, self.0.query_lock_status()).await {
             // Without a `pool` state file, this agent did not start ctdbd and cannot kill it
             // afterwards. So the ticket's deadline must not cut the graceful shutdown short.
-            _ if !call.state_file("pool").exists() => Duration::MAX,
+            _ if !call.state_file_path("pool").exists() => Duration::MAX,
             Ok(Ok(lock_status)) => {
                 lock_status.ticket_deadline.unwrap_or(Duration::MAX).saturating_sub(boottime_now())
             }
@@ -267,7 +278,7 @@ impl CtdbAgent {
         call: &AgentCall,
         predicate: impl Fn(&Health) -> bool,
     ) -> Result<Health> {
-        let mut last = Err(Failure::generic("ctdbd does not answer; see its log"));
+        let mut last = Err(ActionError::generic("ctdbd does not answer; see its log"));
         let wait = async {
             while is_keeper_running(call)? {
                 last = self.check_health().await;
@@ -276,22 +287,22 @@ impl CtdbAgent {
                 }
                 sleep(CTDB_HEALTH_POLL_INTERVAL).await;
             }
-            let reason = std::fs::read_to_string(call.state_file("log"));
+            let reason = std::fs::read_to_string(call.state_file_path("log"));
             let reason = reason.as_deref().unwrap_or("its keeper hung or was killed");
-            Err(Failure::generic(format!("Samba has ended on this node: {reason}")))
+            Err(ActionError::generic(format!("Samba has ended on this node: {reason}")))
         };
         timeout_at(call.deadline, wait).await.unwrap_or(Ok(()))?;
         last
     }
 
     async fn check_health(&self) -> Result<Health> {
-        let fail = |reason: &str| Err(Failure::generic(format!("{reason}; see ctdb status")));
-        let Ok(mut ctdb) = CtdbClient::connect(&self.0.socket).await else {
+        let fail = |reason: &str| Err(ActionError::generic(format!("{reason}; see ctdb status")));
+        let Ok(mut ctdb) = CtdbClient::connect(&self.0.ctdbd_socket_path).await else {
             return fail("ctdbd does not listen");
         };
         let local_pnn = ctdb.call_local_control(ControlOpcode::GetPnn).await?;
         let flags = ctdb.query_node_flags(CURRENT_NODE, local_pnn).await?;
-        if flags & INACTIVE_FLAGS == 0 {
+        if flags & INACTIVE_NODE_FLAGS == 0 {
             let lock_status = self.0.query_lock_status().await?;
             if lock_status.holder.is_none() {
                 return fail("CTDB has no leader, so it serves nobody");
@@ -308,14 +319,16 @@ impl CtdbAgent {
                 && lock_status.ticket_deadline.is_some()
                 && ctdb.query_node_map(CURRENT_NODE).await?.values().all(|flags| *flags != 0)
             {
-                return Err(Failure::generic("no node of CTDB is healthy; see CTDB's log"));
+                return Err(ActionError::generic("no node of CTDB is healthy; see CTDB's log"));
             }
             if !self.ping_smbd().await? {
-                return Err(Failure::generic("smbd does not answer; see its log"));
+                return Err(ActionError::generic("smbd does not answer; see its log"));
             }
         }
         let degraded = |reason| Ok(Health::Degraded { promoted: false, reason });
-        if let Some((_, flag_name)) = NO_ADDRESS_FLAGS.iter().find(|(flag, _)| flags & flag != 0) {
+        if let Some((_, flag_name)) =
+            FLAGS_DENYING_PUBLIC_ADDRESS.iter().find(|(flag, _)| flags & flag != 0)
+        {
             return degraded(format!(
                 "this node is {flag_name} and gets no address; see ctdb status"
             ));

@@ -11,7 +11,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::call::{Failure, Result};
+use crate::call::{ActionError, Result};
 
 /// The processes of one resource in this network namespace.
 pub(super) struct ProcessSet {
@@ -37,11 +37,13 @@ impl ProcessSet {
     pub(super) fn mark_current_process(&self) -> Result<()> {
         getrlimit(Resource::RLIMIT_RSS)
             .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_RSS, self.rlimit_mark, hard))
-            .map_err(|error| Failure::generic(format!("RLIMIT_RSS: {error}; lift its hard limit")))
+            .map_err(|error| {
+                ActionError::generic(format!("RLIMIT_RSS: {error}; lift its hard limit"))
+            })
     }
 
     /// Excludes the calling process and processes that have exited.
-    pub(super) fn find_members(&mut self) -> Result<Vec<Pid>> {
+    pub(super) fn find_live_processes(&mut self) -> Result<Vec<Pid>> {
         let pids = fs::read_dir("/proc")?.flatten();
         let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let processes: Vec<(i32, i32)> =
@@ -53,9 +55,10 @@ impl ProcessSet {
         Ok(members.map(|(pid, _)| Pid::from_raw(*pid)).filter(|pid| *pid != Pid::this()).collect())
     }
 
-    /// Kills the members, and returns one that was still alive.
+    /// Sends SIGKILL to all processes of the set. Returns one of them, or `None` if no process was
+    /// left to kill.
     pub(super) fn kill_all(&mut self) -> Result<Option<Pid>> {
-        let members = self.find_members()?;
+        let members = self.find_live_processes()?;
         for pid in &members {
             let _ = kill(*pid, Signal::SIGKILL);
         }
@@ -68,8 +71,8 @@ fn read_rlimit_mark(pid: i32) -> Option<u64> {
     limits.split_once("Max resident set")?.1.split_whitespace().next()?.parse().ok()
 }
 
-/// Returns `None` for a dead process. A zombie counts as alive while it has other threads, which
-/// may still write.
+/// Returns `None` for a dead process, and for the groups 0 and 1 (the kernel and init). A zombie
+/// counts as alive while it has other threads, because they may still write to files.
 fn live_process_group(pid: i32) -> Option<i32> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
@@ -99,7 +102,7 @@ mod tests {
             (set, child)
         });
         for (mut set, mut child) in sets {
-            assert_eq!(set.find_members().unwrap().len(), 3);
+            assert_eq!(set.find_live_processes().unwrap().len(), 3);
             while set.kill_all().unwrap().is_some() {}
             assert!(!child.wait().unwrap().success());
         }

@@ -30,10 +30,10 @@ pub(super) struct Watchdog {
     lock_status: LockStatus,
     last_quorate_at: Duration,
     ctdbd_responded_at: Duration,
-    holder_changed_at: Duration,
-    leadership_announced_at: Duration,
+    lock_holder_changed_at: Duration,
+    own_leadership_announced_at: Duration,
     /// The last time at which a leader listed this node as connected.
-    leader_confirmed_at: Option<Duration>,
+    confirmed_by_leader_at: Option<Duration>,
     /// The current leader has listed this node as disconnected after an earlier confirmation.
     is_dropped_by_leader: bool,
     is_election_due: bool,
@@ -52,7 +52,7 @@ impl Watchdog {
 
     /// How long one response counts as proof that its sender works. It is shorter than `dead_time`,
     /// so that the gate shuts before CTDB reassigns this node's addresses.
-    pub(super) fn response_validity(&self) -> Duration {
+    pub(super) fn response_validity_period(&self) -> Duration {
         self.dead_time * 3 / 4
     }
 
@@ -66,7 +66,7 @@ impl Watchdog {
             return;
         }
         if lock_status.holder != self.lock_holder() {
-            (self.holder_changed_at, self.is_election_due) =
+            (self.lock_holder_changed_at, self.is_election_due) =
                 (sent_at, lock_status.holder.is_none());
             self.is_dropped_by_leader = false;
         }
@@ -76,7 +76,7 @@ impl Watchdog {
     pub(super) fn handle_ctdbd_response(&mut self, sent_at: Duration, leader: Option<u32>) {
         self.ctdbd_responded_at = sent_at;
         if leader == Some(self.local_pnn) {
-            self.leadership_announced_at = sent_at;
+            self.own_leadership_announced_at = sent_at;
         }
     }
 
@@ -92,15 +92,15 @@ impl Watchdog {
         // Once the leader has listed this node as disconnected, ignore its later confirmations.
         // CTDB may have recovered without this node and forgotten its open files, so its SMB
         // sessions must end.
-        self.is_dropped_by_leader |= !connected && self.leader_confirmed_at.is_some();
+        self.is_dropped_by_leader |= !connected && self.confirmed_by_leader_at.is_some();
         if connected && !self.is_dropped_by_leader {
-            self.leader_confirmed_at = Some(sent_at);
+            self.confirmed_by_leader_at = Some(sent_at);
         }
     }
 
     /// Returns `true` once after each release of the cluster lock. The caller then triggers an
     /// election.
-    pub(super) fn poll_election(&mut self) -> bool {
+    pub(super) fn take_election_due(&mut self) -> bool {
         std::mem::take(&mut self.is_election_due)
     }
 
@@ -108,30 +108,30 @@ impl Watchdog {
     /// Call this before each `handle_*` method too, because recording a fresh response would hide a
     /// timeout that has already occurred.
     pub(super) fn evaluate_gate_deadline(&self, now: Duration) -> Result<Duration, ShutdownReason> {
-        if now >= self.ctdbd_responded_at + self.response_validity() {
+        if now >= self.ctdbd_responded_at + self.response_validity_period() {
             return Err(ShutdownReason::CtdbdUnresponsive);
         }
-        if now >= self.last_quorate_at + self.response_validity() {
+        if now >= self.last_quorate_at + self.response_validity_period() {
             return Err(ShutdownReason::NoQuorum);
         }
         if let Some(holder) = self.lock_holder() {
             if self
-                .leader_confirmed_at
-                .is_some_and(|at| now >= at.max(self.holder_changed_at) + self.dead_time)
+                .confirmed_by_leader_at
+                .is_some_and(|at| now >= at.max(self.lock_holder_changed_at) + self.dead_time)
             {
                 return Err(ShutdownReason::LeaderContactLost);
             }
-            let due = self.leadership_announced_at.max(self.holder_changed_at)
+            let due = self.own_leadership_announced_at.max(self.lock_holder_changed_at)
                 + LEADER_ANNOUNCE_INTERVAL
-                + self.response_validity();
+                + self.response_validity_period();
             if holder.published_number == Some(self.local_pnn) && now >= due {
                 return Err(ShutdownReason::LockHeldWithoutLeading);
             }
         }
         let leader = self
-            .leader_confirmed_at
+            .confirmed_by_leader_at
             .filter(|_| !self.is_dropped_by_leader)
-            .map(|at| at + self.response_validity());
+            .map(|at| at + self.response_validity_period());
         let ticket = self.lock_status.ticket_deadline.unwrap_or(Duration::MAX);
         Ok(leader.min(self.lock_status.quorum_deadline).unwrap_or_default().min(ticket))
     }
@@ -145,7 +145,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn holder(node: u32) -> LockHolder {
+    fn lock_holder_for_node(node: u32) -> LockHolder {
         LockHolder { node, claim_id: 1, published_number: Some(node) }
     }
 
@@ -155,7 +155,7 @@ mod tests {
         at: u64,
         leader: Option<u32>,
     ) -> Result<Duration, ShutdownReason> {
-        let (quorum, holder) = (Some(ms(at + 700)), leader.map(holder));
+        let (quorum, holder) = (Some(ms(at + 700)), leader.map(lock_holder_for_node));
         watchdog.handle_lock_status(
             ms(at),
             LockStatus { quorum_deadline: quorum, holder, ..watchdog.lock_status },
@@ -167,7 +167,7 @@ mod tests {
     fn serving_watchdog(leader: u32) -> Watchdog {
         let mut watchdog = Watchdog::new(0, ms(2000), ms(0));
         assert_eq!(simulate_poll(&mut watchdog, 0, Some(leader)), Ok(ms(0)));
-        watchdog.handle_leader_response(ms(0), holder(leader), true);
+        watchdog.handle_leader_response(ms(0), lock_holder_for_node(leader), true);
         watchdog
     }
 
@@ -186,8 +186,8 @@ mod tests {
     #[test]
     fn node_dropped_by_leader_stays_shut_and_shuts_down() {
         let mut watchdog = serving_watchdog(1);
-        watchdog.handle_leader_response(ms(100), holder(1), false);
-        watchdog.handle_leader_response(ms(900), holder(1), true);
+        watchdog.handle_leader_response(ms(100), lock_holder_for_node(1), false);
+        watchdog.handle_leader_response(ms(900), lock_holder_for_node(1), true);
         assert_eq!(simulate_poll(&mut watchdog, 1000, Some(1)), Ok(ms(0)));
         assert_eq!(
             simulate_poll(&mut watchdog, 2000, Some(1)),
@@ -198,12 +198,12 @@ mod tests {
     #[test]
     fn node_survives_leader_loss_and_triggers_one_election() {
         let mut watchdog = serving_watchdog(1);
-        watchdog.handle_leader_response(ms(100), holder(1), false);
-        assert!(simulate_poll(&mut watchdog, 1600, None).is_ok() && watchdog.poll_election());
-        assert!(simulate_poll(&mut watchdog, 2600, None).is_ok() && !watchdog.poll_election());
-        watchdog.handle_leader_response(ms(2600), holder(1), true);
+        watchdog.handle_leader_response(ms(100), lock_holder_for_node(1), false);
+        assert!(simulate_poll(&mut watchdog, 1600, None).is_ok() && watchdog.take_election_due());
+        assert!(simulate_poll(&mut watchdog, 2600, None).is_ok() && !watchdog.take_election_due());
+        watchdog.handle_leader_response(ms(2600), lock_holder_for_node(1), true);
         assert!(simulate_poll(&mut watchdog, 2700, Some(2)).is_ok_and(|until| until < ms(2700)));
-        watchdog.handle_leader_response(ms(2700), holder(2), true);
+        watchdog.handle_leader_response(ms(2700), lock_holder_for_node(2), true);
         assert_eq!(watchdog.evaluate_gate_deadline(ms(2700)), Ok(ms(3400)));
     }
 
@@ -216,7 +216,7 @@ mod tests {
         );
         watchdog.handle_ctdbd_response(ms(1400), None);
         assert_eq!(watchdog.evaluate_gate_deadline(ms(1500)), Err(ShutdownReason::NoQuorum));
-        watchdog.handle_leader_response(ms(1400), holder(0), true);
+        watchdog.handle_leader_response(ms(1400), lock_holder_for_node(0), true);
         assert_eq!(
             simulate_poll(&mut watchdog, 2500, Some(0)),
             Err(ShutdownReason::LockHeldWithoutLeading)

@@ -33,18 +33,18 @@ pub struct GlobalOptions {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ValueError {
+pub enum OptionValueError {
     #[error(transparent)]
     InvalidDuration(#[from] ParseSpanError),
     /// The duration exceeds this limit.
     #[error("must be at most {}", format_duration(*.0))]
-    TooLong(Duration),
+    DurationTooLong(Duration),
     /// The duration is below this limit.
     #[error("must be at least {}", format_duration(*.0))]
-    TooShort(Duration),
+    DurationTooShort(Duration),
     /// The name or the equals sign is missing.
     #[error("write NAME=VALUE")]
-    InvalidPair,
+    InvalidNameValuePair,
     #[error("choose one of {}", Profile::ALL.map(Profile::as_str).join(", "))]
     UnknownProfile,
 }
@@ -54,7 +54,7 @@ pub enum ValueError {
 /// # Errors
 ///
 /// Fails if the number is invalid, or the unit is missing or unknown.
-pub fn parse_duration(text: &str) -> Result<Duration, ValueError> {
+pub fn parse_duration(text: &str) -> Result<Duration, OptionValueError> {
     Ok(text.parse::<Span>()?.into())
 }
 
@@ -63,10 +63,10 @@ pub fn parse_duration(text: &str) -> Result<Duration, ValueError> {
 /// # Errors
 ///
 /// Fails if there is no `=`, or the name is empty.
-pub fn parse_name_value(text: &str) -> Result<(String, String), ValueError> {
+pub fn parse_name_value(text: &str) -> Result<(String, String), OptionValueError> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(ValueError::InvalidPair),
+        _ => Err(OptionValueError::InvalidNameValuePair),
     }
 }
 

@@ -21,11 +21,11 @@ use crate::codes;
 use crate::failure::Failure;
 use crate::format::{escape_controls, format_duration};
 use crate::limits::{
-    CHANGE_TIMEOUT, DEFAULT_IDLE_TIMEOUT, PROGRESS_DELAY, PROGRESS_REPEAT_INTERVAL,
+    CHANGE_REQUEST_TIMEOUT, DEFAULT_IDLE_TIMEOUT, PROGRESS_REPEAT_INTERVAL, WAITING_NOTICE_DELAY,
 };
 
 /// The control socket of an agent that was installed from a package.
-pub const DEFAULT_SOCKET: &str = "/run/tierce/control.sock";
+pub const DEFAULT_AGENT_SOCKET: &str = "/run/tierce/control.sock";
 /// Overrides the path of the agent's configuration file.
 pub const CONFIG_ENV_VAR: &str = "TIERCE_CONFIG";
 
@@ -102,7 +102,7 @@ impl Client {
     }
 
     /// Requests a change, and blocks until it is complete. `wait` must be the waiting time that
-    /// `request` grants the daemon. The client gives up `CHANGE_TIMEOUT` after that.
+    /// `request` grants the daemon. The client gives up `CHANGE_REQUEST_TIMEOUT` after that.
     ///
     /// # Errors
     ///
@@ -113,7 +113,7 @@ impl Client {
         request: ControlOp,
         wait: Duration,
     ) -> Result<CommandSuccess, Failure> {
-        self.call(request, RequestKind::Mutation, wait.saturating_add(CHANGE_TIMEOUT))
+        self.call(request, RequestKind::Mutation, wait.saturating_add(CHANGE_REQUEST_TIMEOUT))
     }
 
     fn call<C: ControlCall>(
@@ -144,7 +144,7 @@ impl Client {
         loop {
             let remaining = timeout.saturating_sub(started_at.elapsed());
             let idle_remaining = self.idle_timeout.saturating_sub(last_received_at.elapsed());
-            let slice = remaining.min(idle_remaining).min(PROGRESS_DELAY);
+            let slice = remaining.min(idle_remaining).min(WAITING_NOTICE_DELAY);
             if slice.is_zero() {
                 return Err(self.timeout_failure(kind, started_at.elapsed()));
             }
@@ -160,7 +160,7 @@ impl Client {
                     return Err(mismatched_response_failure());
                 }
                 Err(e) if e.is_timeout() => {
-                    if !has_progress && started_at.elapsed() >= PROGRESS_DELAY {
+                    if !has_progress && started_at.elapsed() >= WAITING_NOTICE_DELAY {
                         progress.update("waiting for the daemon's answer");
                     }
                 }
@@ -256,14 +256,19 @@ fn connect(path: &Path, timeout: Duration) -> Result<blocking::Client, Failure> 
 struct ProgressLine {
     is_terminal: bool,
     is_visible: bool,
-    last_prefix: String,
+    last_text_without_countdown: String,
     last_printed_at: Option<Instant>,
 }
 
 impl ProgressLine {
     fn new() -> Self {
         let is_terminal = std::io::stderr().is_terminal();
-        Self { is_terminal, is_visible: false, last_prefix: String::new(), last_printed_at: None }
+        Self {
+            is_terminal,
+            is_visible: false,
+            last_text_without_countdown: String::new(),
+            last_printed_at: None,
+        }
     }
 
     fn update(&mut self, text: &str) {
@@ -282,10 +287,10 @@ impl ProgressLine {
         let prefix = text.split(';').next().unwrap_or_default();
         let is_recent =
             self.last_printed_at.is_some_and(|at| at.elapsed() < PROGRESS_REPEAT_INTERVAL);
-        if is_recent && prefix == self.last_prefix {
+        if is_recent && prefix == self.last_text_without_countdown {
             return false;
         }
-        prefix.clone_into(&mut self.last_prefix);
+        prefix.clone_into(&mut self.last_text_without_countdown);
         self.last_printed_at = Some(Instant::now());
         true
     }
@@ -306,7 +311,7 @@ mod tests {
         let mut progress = ProgressLine {
             is_terminal: false,
             is_visible: false,
-            last_prefix: String::new(),
+            last_text_without_countdown: String::new(),
             last_printed_at: None,
         };
         assert!(progress.should_print("paris stops; waiting for another 9 s"));

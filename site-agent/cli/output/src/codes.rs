@@ -9,9 +9,9 @@ pub const USAGE: u8 = 64;
 /// A member or a server that the command needs does not answer.
 pub const UNAVAILABLE: u8 = 69;
 /// The daemon is busy. Try again.
-pub const RETRY: u8 = 75;
+pub const TRY_AGAIN: u8 = 75;
 /// A configuration or input file is invalid.
-pub const CONFIG: u8 = 78;
+pub const INVALID_FILE: u8 = 78;
 /// No daemon listens on the control socket.
 pub const NOT_CONNECTED: u8 = 102;
 /// The ticket, site or other object does not exist.
@@ -19,9 +19,9 @@ pub const NOT_FOUND: u8 = 105;
 /// There is no majority.
 pub const NO_QUORUM: u8 = 106;
 /// The command is unsafe, and was refused because it was not forced.
-pub const UNSAFE: u8 = 107;
+pub const UNSAFE_WITHOUT_FORCE: u8 = 107;
 /// The invitation has expired.
-pub const EXPIRED: u8 = 110;
+pub const INVITATION_EXPIRED: u8 = 110;
 /// The change may or may not have happened. From `status --check` and `doctor`: state unknown.
 pub const OUTCOME_UNKNOWN: u8 = 112;
 /// The command was refused in the current state.
@@ -39,8 +39,8 @@ pub enum Exit {
     Ok,
     /// The command worked, but reports a problem through this exit code (`status --check`).
     Unhealthy(u8),
-    /// Passes on the exit code of a daemon.
-    Daemon(ExitCode),
+    /// Passes on the exit code of a program that the command has run, as `tierce lab exec` does.
+    ChildExitCode(ExitCode),
 }
 
 impl From<Exit> for ExitCode {
@@ -48,7 +48,7 @@ impl From<Exit> for ExitCode {
         match exit {
             Exit::Ok => ExitCode::SUCCESS,
             Exit::Unhealthy(code) => ExitCode::from(ensure_nonzero(code)),
-            Exit::Daemon(code) => code,
+            Exit::ChildExitCode(code) => code,
         }
     }
 }

@@ -91,8 +91,8 @@ impl Failure {
         Self::new(codes::USAGE, error, "nothing was done", remedy!("{command} --help"), safer)
     }
 
-    /// The usage error for an option that applies only to the bare `group`, but precedes one of its
-    /// subcommands.
+    /// Returns the usage error for an option that was written between the command `group` and one
+    /// of its subcommands. In that position it is valid only if no subcommand follows.
     pub fn misplaced_option(group: Tierce<'_>, option: &str) -> Self {
         let message = format!("{option} cannot precede a subcommand of {group}");
         let remedy = remedy!("leave it out, or put it after the command");

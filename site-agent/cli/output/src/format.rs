@@ -37,7 +37,8 @@ pub fn format_millis(ms: u64) -> String {
     format_duration(Duration::from_millis(ms))
 }
 
-/// Truncates to the second: "2001-09-09 01:46:40Z". Earlier times than the epoch are clamped.
+/// Formats the time in whole seconds, as in "2001-09-09 01:46:40Z". A time before 1970 is shown as
+/// the start of 1970.
 pub fn format_utc(time: SystemTime) -> String {
     Timestamp::try_from(time.max(UNIX_EPOCH))
         .map_or_else(|_| "unknown".to_owned(), format_timestamp)

@@ -11,7 +11,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use tierce_api::units::parse_percentage;
 use tierce_ticket::timing::Profile;
 
-use crate::args::{ValueError, parse_duration};
+use crate::args::{OptionValueError, parse_duration};
 use crate::lab_run::DataStore;
 
 /// By default a phase's outage may exceed its predicted maximum by this much, because the lab's
@@ -70,9 +70,9 @@ pub struct DemoArgs {
 ///
 /// # Errors
 ///
-/// Returns `ValueError::UnknownProfile` if no profile has this name.
-pub fn parse_profile(name: &str) -> Result<Profile, ValueError> {
-    Profile::ALL.into_iter().find(|p| p.as_str() == name).ok_or(ValueError::UnknownProfile)
+/// Returns `OptionValueError::UnknownProfile` if no profile has this name.
+pub fn parse_profile(name: &str) -> Result<Profile, OptionValueError> {
+    Profile::ALL.into_iter().find(|p| p.as_str() == name).ok_or(OptionValueError::UnknownProfile)
 }
 
 const LAB_HELP: &str = "\

@@ -60,7 +60,7 @@ impl CliContext {
 pub fn parse_command_line<C: Parser>(args: &[OsString]) -> Result<C, ExitCode> {
     C::try_parse_from(args).map_err(|e| {
         if e.use_stderr() {
-            return Printer::new(out::format_from_raw_args(args))
+            return Printer::new(out::find_output_format_in_args(args))
                 .report_failure(&Failure::from_clap_error::<C>(&e, args));
         }
         // `--help` and `--version` go to stdout, and are not errors.

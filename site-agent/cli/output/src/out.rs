@@ -33,7 +33,7 @@ pub enum Format {
 
 /// Scans `args` for `-o` without clap, so that a parse error is also reported in the requested
 /// format.
-pub fn format_from_raw_args(args: &[OsString]) -> Format {
+pub fn find_output_format_in_args(args: &[OsString]) -> Format {
     let strings: Vec<_> = args.iter().map(|a| a.to_string_lossy()).collect();
     let joined = strings
         .iter()
@@ -59,7 +59,7 @@ impl Printer {
         Self { format, use_colour: !is_colour_disabled && std::io::stdout().is_terminal() }
     }
 
-    pub fn format(self) -> Format {
+    pub fn output_format(self) -> Format {
         self.format
     }
 
@@ -210,15 +210,19 @@ mod tests {
         for with_json in
             ["tierce -o json x", "tierce x --output=json", "tierce -ojson", "t --output json"]
         {
-            assert_eq!(format_from_raw_args(&line(with_json)), Format::Json, "{with_json}");
+            assert_eq!(find_output_format_in_args(&line(with_json)), Format::Json, "{with_json}");
             assert_eq!(
-                format_from_raw_args(&line(&with_json.replace("json", "yaml"))),
+                find_output_format_in_args(&line(&with_json.replace("json", "yaml"))),
                 Format::Yaml,
                 "{with_json}"
             );
         }
         for without_json in ["tierce -o table json", "tierce json", "tierce -o"] {
-            assert_eq!(format_from_raw_args(&line(without_json)), Format::Table, "{without_json}");
+            assert_eq!(
+                find_output_format_in_args(&line(without_json)),
+                Format::Table,
+                "{without_json}"
+            );
         }
     }
 }

@@ -7,21 +7,28 @@ use serde_json::Value;
 
 /// The document starts with `---`, so that concatenated documents form a stream.
 pub(crate) fn format_document(value: &Value) -> String {
-    format!("---\n{}\n", format_node(value, "\n"))
+    format!("---\n{}\n", format_yaml_value(value, "\n"))
 }
 
-/// `newline` separates the node's lines: a line feed followed by the node's indentation.
-fn format_node(value: &Value, newline: &str) -> String {
+/// `newline` is written between the lines of `value`. It is a line feed, followed by the
+/// indentation of the current level.
+fn format_yaml_value(value: &Value, newline: &str) -> String {
     let child_newline = format!("{newline}  ");
     let lines: Vec<String> = match value {
-        Value::Array(items) if needs_block_style(value) => {
-            items.iter().map(|item| format!("- {}", format_node(item, &child_newline))).collect()
-        }
+        Value::Array(items) if needs_block_style(value) => items
+            .iter()
+            .map(|item| format!("- {}", format_yaml_value(item, &child_newline)))
+            .collect(),
         Value::Object(map) if needs_block_style(value) => {
             let separator = |v| if needs_block_style(v) { child_newline.as_str() } else { " " };
             map.iter()
                 .map(|(k, v)| {
-                    format!("{}:{}{}", format_key(k), separator(v), format_node(v, &child_newline))
+                    format!(
+                        "{}:{}{}",
+                        format_key(k),
+                        separator(v),
+                        format_yaml_value(v, &child_newline)
+                    )
                 })
                 .collect()
         }
@@ -41,10 +48,11 @@ fn needs_block_style(value: &Value) -> bool {
 }
 
 fn format_key(text: &str) -> String {
-    const KEYWORDS: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
+    const YAML_RESERVED_WORDS: [&str; 9] =
+        ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c))
-        && !KEYWORDS.iter().any(|word| word.eq_ignore_ascii_case(text));
+        && !YAML_RESERVED_WORDS.iter().any(|word| word.eq_ignore_ascii_case(text));
     if is_plain { text.to_owned() } else { quote_string(text) }
 }
 

@@ -12,7 +12,7 @@ use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_sys::fs::AtomicWrite;
 
 use super::patch_summary::summarize_patch;
-use super::{display_name, file, load_file_without_upgrade};
+use super::{file, load_file_without_upgrade, path_or_stdin_label};
 use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
@@ -39,7 +39,13 @@ fn create_patch(old: &Document, new: &Document) -> Result<Document, Failure> {
         } else {
             remedy!("compare two complete CIBs that have version attributes")
         };
-        Failure::new(codes::CONFIG, e.to_string(), "nothing was done", Tierce::CibVerify, safer)
+        Failure::new(
+            codes::INVALID_FILE,
+            e.to_string(),
+            "nothing was done",
+            Tierce::CibVerify,
+            safer,
+        )
     })
 }
 
@@ -74,7 +80,11 @@ pub(super) fn run_patch(
     let result = patch::apply(&cib, &patch).map_err(|e| {
         Failure::new(
             codes::INVALID_STATE,
-            format!("{} is not applied to {}: {e}", display_name(patch_path), display_name(path)),
+            format!(
+                "{} is not applied to {}: {e}",
+                path_or_stdin_label(patch_path),
+                path_or_stdin_label(path)
+            ),
             "the CIB is unchanged",
             Tierce::CibShowFileXpath(&path.display(), &"/cib"),
             remedy!("recreate the patch from this CIB: {}", Tierce::CibDiffPatch(&"OLD", &"NEW")),
@@ -92,7 +102,10 @@ pub(super) fn run_patch(
     if file::is_compressed(path) {
         return Err(Failure::new(
             codes::USAGE,
-            format!("{} is compressed, and --write can only write plain XML", display_name(path)),
+            format!(
+                "{} is compressed, and --write can only write plain XML",
+                path_or_stdin_label(path)
+            ),
             "the file is unchanged",
             Tierce::CibPatchHelp,
             remedy!("without --write the result is shown: redirect it into a new file"),
@@ -101,7 +114,7 @@ pub(super) fn run_patch(
     replace_file(path, &text)?;
     print_success(
         ctx,
-        &format!("{} is patched", display_name(path)),
+        &format!("{} is patched", path_or_stdin_label(path)),
         Version::from_element(result.root()).ok(),
     )
 }
@@ -147,13 +160,13 @@ pub(crate) fn configuration_diff(old: &Document, new: &Document) -> Result<Vec<S
 /// Fails if `doc` has errors. `file` names its origin in the message, and is `None` for a CIB that
 /// a command built.
 pub(crate) fn ensure_valid(file: Option<&Path>, doc: &Document) -> Result<(), Failure> {
-    let name = file.map_or("the new configuration".to_owned(), display_name);
+    let name = file.map_or("the new configuration".to_owned(), path_or_stdin_label);
     let inspect = file.map_or(Remedy::from(Tierce::CibVerify), |file| {
         Tierce::CibVerifyFile(&file.display()).into()
     });
     let refused = |message: String| {
         Failure::new(
-            codes::CONFIG,
+            codes::INVALID_FILE,
             message,
             "nothing was changed",
             inspect.clone(),

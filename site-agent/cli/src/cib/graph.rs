@@ -11,8 +11,8 @@ use serde_json::json;
 use tierce_cib::ids::IdIndex;
 use tierce_cib::values::parse_bool;
 use tierce_cib::views::constraints::{
-    ConstraintSpec, ConstraintTarget, Operands, ResourceRef, ResourceSet, parse_constraints,
-    tag_members,
+    ConstraintOperands, ConstraintSpec, ConstraintTarget, ResourceRef, ResourceSet,
+    parse_constraints, tag_members,
 };
 use tierce_cib::views::resources::{Resource, ResourceKind, top_level_resources};
 use tierce_cib::xml::Document;
@@ -74,7 +74,7 @@ impl<'a> DotWriter<'_, 'a> {
         let indent = "  ".repeat(depth);
         let id = resource.id();
         if resource.kind == ResourceKind::Primitive {
-            let agent = resource.agent_spec().unwrap_or_default();
+            let agent = resource.full_agent_name().unwrap_or_default();
             let label = format!("\"{}\\n{}\"", escape_dot_string(id), escape_dot_string(&agent));
             return self.write_line(&format!("{indent}{} [label={label}];", quote_dot_string(id)));
         }
@@ -96,7 +96,7 @@ impl<'a> DotWriter<'_, 'a> {
 
     /// Returns the vertices that represent a resource, template or tag: its primitives or tagged
     /// members.
-    fn leaf_ids(&self, id: &'a str) -> Vec<&'a str> {
+    fn vertex_ids_for(&self, id: &'a str) -> Vec<&'a str> {
         if let Some(members) = tag_members(id, self.ids) {
             return members;
         }
@@ -177,27 +177,36 @@ impl<'a> DotWriter<'_, 'a> {
         style: &str,
     ) {
         let members: Vec<&'a str> = match operands {
-            ConstraintTarget::Single(ResourceRef { id, .. }) => self.leaf_ids(id),
+            ConstraintTarget::Single(ResourceRef { id, .. }) => self.vertex_ids_for(id),
             ConstraintTarget::Pattern(_) => Vec::new(),
-            ConstraintTarget::Sets(sets) => {
-                sets.iter().flat_map(|set| &set.members).flat_map(|id| self.leaf_ids(id)).collect()
-            }
+            ConstraintTarget::Sets(sets) => sets
+                .iter()
+                .flat_map(|set| &set.member_ids)
+                .flat_map(|id| self.vertex_ids_for(id))
+                .collect(),
         };
         for member in members {
             self.write_edge(member, vertex, style);
         }
     }
 
-    fn write_operand_edges(&mut self, operands: &Operands<'a>, style: &str, ordered: bool) {
+    fn write_operand_edges(
+        &mut self,
+        operands: &ConstraintOperands<'a>,
+        style: &str,
+        ordered: bool,
+    ) {
         match operands {
-            Operands::Pair(first, second) => self.connect_resources(first.id, second.id, style),
-            Operands::Sets(sets) => self.write_set_edges(sets, style, ordered),
+            ConstraintOperands::Pair(first, second) => {
+                self.write_edge_between_resources(first.id, second.id, style);
+            }
+            ConstraintOperands::Sets(sets) => self.write_set_edges(sets, style, ordered),
         }
     }
 
     /// Writes a single edge, from the last primitive of `first` to the first primitive of `second`.
-    fn connect_resources(&mut self, first: &'a str, second: &'a str, style: &str) {
-        let (from, to) = (self.leaf_ids(first), self.leaf_ids(second));
+    fn write_edge_between_resources(&mut self, first: &'a str, second: &'a str, style: &str) {
+        let (from, to) = (self.vertex_ids_for(first), self.vertex_ids_for(second));
         if let (Some(from), Some(to)) = (from.last(), to.first()) {
             self.write_edge(from, to, style);
         }
@@ -209,19 +218,19 @@ impl<'a> DotWriter<'_, 'a> {
         for set in sets {
             let sequential = set.element.attr("sequential").and_then(parse_bool) != Some(false);
             if sequential {
-                for pair in set.members.windows(2) {
-                    self.connect_resources(pair[0], pair[1], style);
+                for pair in set.member_ids.windows(2) {
+                    self.write_edge_between_resources(pair[0], pair[1], style);
                 }
             }
-            let firsts = if sequential { set.members.get(..1) } else { set.members.get(..) };
+            let firsts = if sequential { set.member_ids.get(..1) } else { set.member_ids.get(..) };
             for from in predecessors {
                 for to in firsts.unwrap_or_default() {
-                    self.connect_resources(from, to, style);
+                    self.write_edge_between_resources(from, to, style);
                 }
             }
-            predecessors = match set.members.last() {
+            predecessors = match set.member_ids.last() {
                 Some(last) if sequential && ordered => vec![*last],
-                _ => set.members.clone(),
+                _ => set.member_ids.clone(),
             };
         }
     }

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use serde_json::{Value, json};
-use tierce_cib::agents::AgentReport;
+use tierce_cib::agents::AgentCheckReport;
 use tierce_cib::ids::IdIndex;
-use tierce_cib::schema::{Problem, Schema, SchemaError, Severity};
+use tierce_cib::schema::{Problem, SchemaError, SchemaVersion, Severity};
 use tierce_cib::upgrade::{self, UpgradedCib};
 use tierce_cib::verify;
 use tierce_cib::views::resources::{Resource, ResourceKind, top_level_resources};
@@ -31,7 +31,7 @@ pub(super) fn run_verify(ctx: &CliContext, args: &VerifyArgs) -> Result<Exit, Fa
     let (doc, name) = args.source.load_without_upgrade(ctx)?;
     let mut report = verify::verify(&doc).map_err(|e| {
         Failure::new(
-            codes::CONFIG,
+            codes::INVALID_FILE,
             format!("{name}: {e}"),
             "nothing was checked",
             Tierce::CibShowFileXpath(&name, &"/cib"),
@@ -43,9 +43,9 @@ pub(super) fn run_verify(ctx: &CliContext, args: &VerifyArgs) -> Result<Exit, Fa
         doc.root().descendants().any(|e| matches!(e.name(), "rsc_ticket" | "ticket_state"));
     let mut without_ticket = tierce_cib::views::ticket_deps::resources_without_ticket(&doc);
     without_ticket.retain(|_| has_tickets);
-    let (agent_report, query_error) = match agents::check_against_agents(&doc) {
+    let (agent_report, query_error) = match agents::check_against_agent_metadata(&doc) {
         Ok(agent_report) => (agent_report, None),
-        Err(error) => (AgentReport::default(), Some(error.to_string())),
+        Err(error) => (AgentCheckReport::default(), Some(error.to_string())),
     };
     report.problems.extend(agent_report.problems.iter().cloned());
     let absent = agents::missing_agents_notice(&agent_report);
@@ -65,7 +65,7 @@ pub(super) fn run_verify(ctx: &CliContext, args: &VerifyArgs) -> Result<Exit, Fa
                 json!({
                     "severity": severity,
                     "line": problem.line,
-                    "element": problem.element,
+                    "element": problem.element_label,
                     "what": problem.message,
                     "allowed": problem.hint,
                 })
@@ -74,7 +74,7 @@ pub(super) fn run_verify(ctx: &CliContext, args: &VerifyArgs) -> Result<Exit, Fa
         ctx.out.print_serialized(&json!({
             "valid": is_valid,
             "schema": report.schema.to_string(),
-            "older": report.upgraded_from,
+            "older": report.upgraded_from_schema,
             "problems": problems,
             "notInstalled": agent_report.missing_agents,
             "withoutTicket": without_ticket,
@@ -95,7 +95,7 @@ pub(super) fn run_verify(ctx: &CliContext, args: &VerifyArgs) -> Result<Exit, Fa
             text.push_str(&(escape_controls(&line) + "\n"));
         }
         let verdict = if is_valid { "valid" } else { "not valid" };
-        let older = report.upgraded_from.map(|older| format!(" (translated from {older})"));
+        let older = report.upgraded_from_schema.map(|older| format!(" (translated from {older})"));
         text.push_str(&escape_controls(&format!(
             "{name}: {verdict} by {}{}, {errors} errors, {warnings} warnings",
             report.schema,
@@ -104,7 +104,7 @@ pub(super) fn run_verify(ctx: &CliContext, args: &VerifyArgs) -> Result<Exit, Fa
         text.push('\n');
         ctx.out.print(&text)?;
     }
-    Ok(if is_valid { Exit::Ok } else { Exit::Unhealthy(codes::CONFIG) })
+    Ok(if is_valid { Exit::Ok } else { Exit::Unhealthy(codes::INVALID_FILE) })
 }
 
 pub(super) fn run_upgrade(
@@ -113,7 +113,7 @@ pub(super) fn run_upgrade(
     to: Option<&str>,
 ) -> Result<Exit, Failure> {
     let (doc, name) = source.load_without_upgrade(ctx)?;
-    let mut upgraded = match Schema::from_document(&doc) {
+    let mut upgraded = match SchemaVersion::from_document(&doc) {
         Err(SchemaError::TooOld(_)) => {
             upgrade::upgrade(&doc).map_err(|p| validation_failure(&name, &p))?
         }
@@ -123,8 +123,9 @@ pub(super) fn run_upgrade(
         Err(other) => return Err(unknown_schema_failure(&name, &other)),
     };
     if let Some(to) = to {
-        let schema = Schema::from_name(to).map_err(|e| unknown_schema_failure("--to", &e))?;
-        if schema == Schema::NEWEST {
+        let schema =
+            SchemaVersion::from_name(to).map_err(|e| unknown_schema_failure("--to", &e))?;
+        if schema == SchemaVersion::NEWEST {
             let UpgradedCib { doc, warnings: lost } = upgrade::upgrade_to_v4(&upgraded.doc);
             upgraded.doc = doc;
             upgraded.warnings.extend(lost);
@@ -152,13 +153,19 @@ fn unknown_schema_failure(name: &str, error: &SchemaError) -> Failure {
         Tierce::CibShowXpath(&"/cib/@validate-with"),
         remedy!("name one from pacemaker-3.0 to 4.0"),
     );
-    Failure::new(codes::CONFIG, format!("{name}: {error}"), "nothing was shown", inspect, safer)
+    Failure::new(
+        codes::INVALID_FILE,
+        format!("{name}: {error}"),
+        "nothing was shown",
+        inspect,
+        safer,
+    )
 }
 
 fn validation_failure(name: &str, problems: &[Problem]) -> Failure {
     let first = problems.first().map(ToString::to_string).unwrap_or_default();
     Failure::new(
-        codes::CONFIG,
+        codes::INVALID_FILE,
         format!("{name}: {} errors; the first: {first}", problems.len()),
         "nothing was shown",
         Tierce::CibVerifyFile(&name),
@@ -212,7 +219,7 @@ fn resource_to_json<'a>(resource: &Resource<'a>, ids: &IdIndex<'a>) -> Value {
     json!({
         "id": resource.id(),
         "kind": kind_label(resource),
-        "agent": resource.agent_spec(),
+        "agent": resource.full_agent_name(),
         "template": resource.template.and_then(Element::id),
         "line": resource.element.line(),
         "operations": format_operations(resource),
@@ -231,7 +238,7 @@ fn write_resource_tree<'a>(
         text.push_str(&escape_controls(line));
         text.push('\n');
     };
-    let agent = resource.agent_spec().map(|agent| format!(" ({agent})")).unwrap_or_default();
+    let agent = resource.full_agent_name().map(|agent| format!(" ({agent})")).unwrap_or_default();
     line(depth, &format!("{} {}{agent}", kind_label(resource), resource.id()));
     for operation in format_operations(resource) {
         line(depth + 2, &operation);

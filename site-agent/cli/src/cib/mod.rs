@@ -16,9 +16,9 @@ mod show;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use tierce_cib::schema::{Schema, SchemaError, upgrade};
+use tierce_cib::schema::{SchemaError, SchemaVersion, upgrade_ignoring_warnings};
 use tierce_cib::xml::Document;
-use tierce_cluster::store::{StoreError, read_unlocked};
+use tierce_cluster::store::{StoreError, read_cib_without_lock};
 use tierce_remedy::{Diagnose, remedy};
 
 use crate::CliContext;
@@ -81,7 +81,7 @@ impl CibSource {
 
     fn load_without_upgrade(&self, ctx: &CliContext) -> Result<(Document, String), Failure> {
         match (&self.file, &self.store) {
-            (Some(path), _) => Ok((load_file_without_upgrade(path)?, display_name(path))),
+            (Some(path), _) => Ok((load_file_without_upgrade(path)?, path_or_stdin_label(path))),
             (_, Some(dir)) => Ok((load_from_store(dir)?, dir.display().to_string())),
             _ => fetch_live_cib(ctx),
         }
@@ -100,15 +100,15 @@ fn fetch_live_cib(ctx: &CliContext) -> Result<(Document, String), Failure> {
 /// Returns a warning line if no resource can start because the CIB lacks a fence device. Otherwise
 /// returns an empty string.
 pub(crate) fn missing_fencing_warning(doc: &Document) -> String {
-    let missing = tierce_cib::fencing::check_fence_device(doc);
+    let missing = tierce_cib::fencing::check_fencing_is_possible(doc);
     missing.map_or_else(String::new, |problem| escape_controls(&problem.to_string()) + "\n")
 }
 
-/// Returns the live CIB and its display name. As with Pacemaker's tools, `CIB_file` selects a file
-/// instead.
+/// Returns the running node's CIB, and a name for it in messages. If the environment variable
+/// `CIB_file` is set, reads that file instead, as Pacemaker's tools do.
 pub(crate) fn load_from_env_or_node(ctx: &CliContext) -> Result<(Document, String), Failure> {
     match std::env::var_os("CIB_file").filter(|path| !path.is_empty()).map(PathBuf::from) {
-        Some(path) => Ok((load_file(&path)?, display_name(&path))),
+        Some(path) => Ok((load_file(&path)?, path_or_stdin_label(&path))),
         None => fetch_live_cib(ctx),
     }
 }
@@ -126,7 +126,7 @@ pub(crate) fn run(ctx: &CliContext, command: DocumentCommand) -> Result<Exit, Fa
     }
 }
 
-fn display_name(path: &Path) -> String {
+fn path_or_stdin_label(path: &Path) -> String {
     if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
 }
 
@@ -138,18 +138,21 @@ pub(crate) fn load_file(path: &Path) -> Result<Document, Failure> {
 /// A document that cannot be upgraded is returned unchanged. Schema validation reports its errors
 /// later.
 fn upgrade_if_outdated(doc: Document) -> Document {
-    match Schema::from_document(&doc) {
-        Err(SchemaError::TooOld(_)) => upgrade(&doc).unwrap_or(doc),
+    match SchemaVersion::from_document(&doc) {
+        Err(SchemaError::TooOld(_)) => upgrade_ignoring_warnings(&doc).unwrap_or(doc),
         _ => doc,
     }
 }
 
 fn load_file_without_upgrade(path: &Path) -> Result<Document, Failure> {
-    let name = display_name(path);
+    let name = path_or_stdin_label(path);
     let text = file::read_text(path);
     let text = text.map_err(|e| {
-        let code =
-            if e.kind() == std::io::ErrorKind::NotFound { codes::NOT_FOUND } else { codes::CONFIG };
+        let code = if e.kind() == std::io::ErrorKind::NotFound {
+            codes::NOT_FOUND
+        } else {
+            codes::INVALID_FILE
+        };
         Failure::new(
             code,
             format!("{name} cannot be read: {e}"),
@@ -160,7 +163,7 @@ fn load_file_without_upgrade(path: &Path) -> Result<Document, Failure> {
     })?;
     Document::parse(text).map_err(|e| {
         Failure::new(
-            codes::CONFIG,
+            codes::INVALID_FILE,
             format!("{name}: {e}"),
             "nothing was done",
             remedy!("xmllint --noout {name}"),
@@ -180,14 +183,14 @@ fn load_from_store(dir: &Path) -> Result<Document, Failure> {
         )
     };
     // Read without the store's lock, which a running agent may hold.
-    read_unlocked(dir).map_err(|e| store_failure(dir, &e))?.ok_or_else(not_found)
+    read_cib_without_lock(dir).map_err(|e| store_failure(dir, &e))?.ok_or_else(not_found)
 }
 
 fn store_failure(dir: &Path, error: &StoreError) -> Failure {
     let code = match error {
         StoreError::Locked(_) | StoreError::NotNewer { .. } => codes::INVALID_STATE,
         StoreError::Io { .. } => codes::ERROR,
-        _ => codes::CONFIG,
+        _ => codes::INVALID_FILE,
     };
     Failure::from_diagnosis(code, error.diagnose(), remedy!("ls -l {}", dir.display()))
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use tierce_agent::primary;
-use tierce_cib::views::ticket_deps::{CONTAINED_META_ATTRIBUTE, TICKET_META_ATTRIBUTE};
+use tierce_cib::views::ticket_deps::{CONTAINED_META_ATTRIBUTE, TICKET_EXEMPTION_META_ATTRIBUTE};
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_config::Config;
 use tierce_output::args::parse_name_value;
@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::local::default_config_path;
 use crate::node;
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   tierce cluster add service web systemd:nginx --address 192.0.2.10/24
   tierce cluster add primary --ticket orders --address 192.0.2.11/24
@@ -30,7 +30,7 @@ Examples:
 
 /// The arguments of `tierce cluster add`.
 #[derive(Clone, Debug, Args)]
-#[command(flatten_help = true, disable_help_subcommand = true, after_help = EXAMPLES)]
+#[command(flatten_help = true, disable_help_subcommand = true, after_help = HELP_EXAMPLES)]
 pub(super) struct AddArgs {
     #[command(subcommand)]
     command: AddCommand,
@@ -96,7 +96,7 @@ struct FenceArgs {
 const CTDB_AGENT: &str = "ocf:tierce:ctdb";
 
 /// Stands in for the node name in `ParametersByNode` when one fence device covers all nodes.
-const ALL_NODES: &str = "";
+const ALL_NODES_KEY: &str = "";
 
 fn parse_cidr(text: &str) -> Result<(IpAddr, u8), &'static str> {
     let read = || {
@@ -120,10 +120,10 @@ pub(super) fn run(ctx: &CliContext, socket: &Path, args: &AddArgs) -> Result<Exi
                 service.address,
                 Config::load(&default_config_path()).ok().as_ref(),
             )?;
-            service.add_to(&mut new, ticket.as_deref())?;
+            service.add_to_cib(&mut new, ticket.as_deref())?;
             let name = &service.name;
             let when = ticket.map_or("here".to_owned(), |t| format!("while this site holds {t}"));
-            match tierce_cib::fencing::check_fence_device(&new) {
+            match tierce_cib::fencing::check_fencing_is_possible(&new) {
                 Some(_) => {
                     format!("{name} is added; it cannot start before: {}", Verb::ClusterAddFence)
                 }
@@ -143,14 +143,14 @@ pub(super) fn run(ctx: &CliContext, socket: &Path, args: &AddArgs) -> Result<Exi
                 ));
             }
             reject_machine_address(primary.address, config.as_ref())?;
-            let name = primary.add_to(&mut new, &ticket)?;
+            let name = primary.add_to_cib(&mut new, &ticket)?;
             format!("{name} is added and runs while this site holds {ticket}; add it at each site")
         }
         AddCommand::Fence(fence) => {
             let devices = fence.parameters_by_node()?;
-            let mut named = devices.keys().filter(|name| **name != ALL_NODES);
+            let mut named = devices.keys().filter(|name| **name != ALL_NODES_KEY);
             named.try_for_each(|name| node::fetch_cib_requiring_node(socket, name).map(drop))?;
-            fence.add_to(&mut new, &devices)?;
+            fence.add_to_cib(&mut new, &devices)?;
             let nodes = devices.into_keys().collect::<Vec<_>>().join(", ");
             let nodes = if nodes.is_empty() { "all nodes" } else { &nodes };
             format!("there are fence devices for {nodes}; test them: {}", Tierce::FenceTest)
@@ -214,7 +214,12 @@ fn reject_machine_address(
     }
 }
 
-fn add_address(doc: &mut Document, group: NodeId, owner: &str, (ip, prefix): (IpAddr, u8)) {
+fn add_ip_address_resource(
+    doc: &mut Document,
+    group: NodeId,
+    owner: &str,
+    (ip, prefix): (IpAddr, u8),
+) {
     let agent = [("class", "ocf"), ("provider", "heartbeat"), ("type", "IPaddr2")];
     let (ip, prefix) = (ip.to_string(), prefix.to_string());
     let parameters = [("ip", ip.as_str()), ("cidr_netmask", prefix.as_str())];
@@ -238,13 +243,14 @@ fn add_ticket_constraint(doc: &mut Document, rsc: &str, ticket: &str) {
 impl PrimaryArgs {
     /// Adds the primary's resource and constraints to `doc`, and returns the resource's id. The
     /// resource is put in a group, so that an application can be added to that group later.
-    fn add_to(&self, doc: &mut Document, ticket: &str) -> Result<String, Failure> {
+    fn add_to_cib(&self, doc: &mut Document, ticket: &str) -> Result<String, Failure> {
         let name = format!("primary-{}", ticket.replace('/', "."));
-        ensure_id_unused(doc, &name)?;
+        require_unused_id(doc, &name)?;
         let (resources, top_level_id) =
             (get_or_create_section(doc, "resources"), format!("{name}-group"));
         let group = add_element(doc, resources, "group", &top_level_id, &[]);
-        let agent = [("class", "ocf"), ("provider", "tierce"), ("type", primary::AGENT_TYPE)];
+        let agent =
+            [("class", "ocf"), ("provider", "tierce"), ("type", primary::PRIMARY_AGENT_TYPE)];
         let resource = add_primitive(doc, group, &name, &agent, [("ticket", ticket)], "2s");
         // A start fails on a node whose copy of the data is behind. That copy will catch up, so let
         // the failure expire. The stickiness keeps the primary from moving just because another
@@ -253,11 +259,11 @@ impl PrimaryArgs {
         add_nvpairs(doc, resource, "meta_attributes", &name, meta);
         add_start_timeout(doc, resource, &name, "60s");
         if let Some(address) = self.address {
-            add_address(doc, group, &name, address);
+            add_ip_address_resource(doc, group, &name, address);
         }
         add_ticket_constraint(doc, &top_level_id, ticket);
         let (constraints, score) =
-            (get_or_create_section(doc, "constraints"), primary::copy_score_attribute(ticket));
+            (get_or_create_section(doc, "constraints"), primary::data_copy_score_attribute(ticket));
         let id = format!("{name}-rank");
         let location =
             add_element(doc, constraints, "rsc_location", &id, &[("rsc", &top_level_id)]);
@@ -275,9 +281,9 @@ impl PrimaryArgs {
 }
 
 impl ServiceArgs {
-    fn add_to(&self, doc: &mut Document, ticket: Option<&str>) -> Result<(), Failure> {
+    fn add_to_cib(&self, doc: &mut Document, ticket: Option<&str>) -> Result<(), Failure> {
         let agent = match self.agent.split(':').collect::<Vec<_>>()[..] {
-            ["ocf", "tierce", primary::AGENT_TYPE] => {
+            ["ocf", "tierce", primary::PRIMARY_AGENT_TYPE] => {
                 let message = "the primary cannot be added as a plain service";
                 return Err(usage_failure(message, Verb::ClusterAddPrimary));
             }
@@ -301,7 +307,7 @@ impl ServiceArgs {
             let next = remedy!("name the service's own unit, script or agent, without a path");
             return Err(usage_failure(&format!("{} cannot be a resource", self.agent), next));
         }
-        ensure_id_unused(doc, &self.name)?;
+        require_unused_id(doc, &self.name)?;
         let (mut parent, mut top_level_id) =
             (get_or_create_section(doc, "resources"), self.name.clone());
         let is_ctdb = self.agent == CTDB_AGENT;
@@ -315,7 +321,7 @@ impl ServiceArgs {
         } else if let Some(address) = self.address {
             top_level_id += "-group";
             parent = add_element(doc, parent, "group", &top_level_id, &[]);
-            add_address(doc, parent, &self.name, address);
+            add_ip_address_resource(doc, parent, &self.name, address);
         }
         let parameters = self.parameters.iter().map(|(name, value)| (&**name, &**value));
         let monitor_interval = if is_ctdb { "2s" } else { "10s" };
@@ -343,7 +349,7 @@ impl ServiceArgs {
                 holder,
                 "meta_attributes",
                 &top_level_id,
-                [(TICKET_META_ATTRIBUTE, "none")],
+                [(TICKET_EXEMPTION_META_ATTRIBUTE, "none")],
             );
         }
         Ok(())
@@ -357,7 +363,7 @@ const DISTINCT_DEVICE_HINT: &str =
     "give each node its own address or plug, such as n1:ip=10.9.0.1 n2:ip=10.9.0.2";
 
 /// The parameters by which fence agents select a machine. Each row lists synonyms.
-const TARGET_PARAMETERS: [&[&str]; 5] =
+const FENCE_TARGET_PARAMETERS: [&[&str]; 5] =
     [&["ip", "ipaddr", "hostname"], &["plug", "port"], &["systems_uri"], &["target"], &["uuid"]];
 
 /// Returns the node whose existing fence device would power off the same machine as a device with
@@ -367,7 +373,7 @@ pub(super) fn find_node_with_same_fence_target(
     new: &BTreeMap<&str, &str>,
 ) -> Option<String> {
     let selected = |parameters: &BTreeMap<&str, &str>| {
-        TARGET_PARAMETERS
+        FENCE_TARGET_PARAMETERS
             .map(|names| names.iter().find_map(|name| Some(parameters.get(name)?.to_lowercase())))
     };
     let mut devices = doc.root().descendants().filter(|e| e.attr("class") == Some("stonith"));
@@ -408,8 +414,8 @@ impl FenceArgs {
                 ));
             }
         }
-        if devices.is_empty() && self.agent == tierce_fencing::sbd::SBD_AGENT_NAME {
-            return Ok([(ALL_NODES, common)].into());
+        if devices.is_empty() && self.agent == tierce_fencing::sbd::SBD_AGENT_PATH {
+            return Ok([(ALL_NODES_KEY, common)].into());
         }
         if devices.is_empty() {
             return Err(usage_failure(
@@ -423,10 +429,14 @@ impl FenceArgs {
         Ok(devices)
     }
 
-    fn add_to(&self, doc: &mut Document, devices: &ParametersByNode<'_>) -> Result<(), Failure> {
+    fn add_to_cib(
+        &self,
+        doc: &mut Document,
+        devices: &ParametersByNode<'_>,
+    ) -> Result<(), Failure> {
         for (node, parameters) in devices {
-            let id = format!("fence-{}", if *node == ALL_NODES { "sbd" } else { node });
-            ensure_id_unused(doc, &id)?;
+            let id = format!("fence-{}", if *node == ALL_NODES_KEY { "sbd" } else { node });
+            require_unused_id(doc, &id)?;
             if let Some(other) =
                 find_node_with_same_fence_target(doc, parameters).filter(|other| other != node)
             {
@@ -434,7 +444,7 @@ impl FenceArgs {
                     format!("the devices of {other} and {node} would switch the same machine");
                 return Err(usage_failure(&message, remedy!("{DISTINCT_DEVICE_HINT}")));
             }
-            let hosts = (*node != ALL_NODES).then_some(("pcmk_host_list", *node));
+            let hosts = (*node != ALL_NODES_KEY).then_some(("pcmk_host_list", *node));
             let parameters = parameters.clone().into_iter().chain(hosts);
             let agent = [("class", "stonith"), ("type", self.agent.as_str())];
             let resources = get_or_create_section(doc, "resources");
@@ -444,7 +454,7 @@ impl FenceArgs {
     }
 }
 
-fn ensure_id_unused(doc: &Document, id: &str) -> Result<(), Failure> {
+fn require_unused_id(doc: &Document, id: &str) -> Result<(), Failure> {
     let configuration = doc.root().child("configuration");
     if configuration.into_iter().flat_map(Element::descendants).all(|e| e.id() != Some(id)) {
         return Ok(());
@@ -536,9 +546,9 @@ mod tests {
     fn add_to_empty_cib(line: &str, ticket: Option<&str>) -> Result<Document, Failure> {
         let mut doc = Document::parse(EMPTY_CIB).unwrap();
         match TestCli::parse_from(line.split(' ')).args.command {
-            AddCommand::Service(service) => service.add_to(&mut doc, ticket)?,
-            AddCommand::Primary(primary) => drop(primary.add_to(&mut doc, ticket.unwrap())?),
-            AddCommand::Fence(fence) => fence.add_to(&mut doc, &fence.parameters_by_node()?)?,
+            AddCommand::Service(service) => service.add_to_cib(&mut doc, ticket)?,
+            AddCommand::Primary(primary) => drop(primary.add_to_cib(&mut doc, ticket.unwrap())?),
+            AddCommand::Fence(fence) => fence.add_to_cib(&mut doc, &fence.parameters_by_node()?)?,
         }
         assert_eq!(verify(&doc).unwrap().blocking_errors().count(), 0, "{}", doc.to_xml());
         Ok(doc)
@@ -583,7 +593,10 @@ mod tests {
     fn primary_and_its_address_depend_on_ticket() {
         let doc = add_to_empty_cib("add primary --address 192.0.2.1/24", Some("1/db")).unwrap();
         assert!(resources_without_ticket(&doc).is_empty(), "{}", doc.to_xml());
-        assert_eq!(primary::count_primaries_by_ticket(&doc), [("1/db".to_owned(), 1)].into());
+        assert_eq!(
+            primary::count_primary_resources_by_ticket(&doc),
+            [("1/db".to_owned(), 1)].into()
+        );
     }
 
     #[test]

@@ -16,8 +16,8 @@ use tierce_api::finding::{Finding, Severity};
 use tierce_cib::xml::{Document, Element};
 use tierce_cluster::NodeState;
 use tierce_cluster::commands::{CibEdit, MaintenanceScope, submit_edit};
-use tierce_cluster::control::query_state;
-use tierce_cluster::observation::cluster_faults;
+use tierce_cluster::control::query_node_state;
+use tierce_cluster::observation::findings_from_cib;
 use tierce_cluster::view::NodeRole;
 use tierce_output::args::parse_duration;
 use tierce_remedy::Tierce;
@@ -25,7 +25,9 @@ use tierce_remedy::Tierce;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::escape_controls;
-use crate::node::{self, control_failure, print_success, refusal_failure, run_pacemaker_command};
+use crate::node::{
+    self, failure_from_control_error, print_success, refused_request_failure, run_pacemaker_command,
+};
 use crate::table::Tone;
 use crate::{CliContext, confirm, resource};
 
@@ -158,8 +160,10 @@ pub(crate) fn run(ctx: &CliContext, args: &ClusterArgs) -> Result<Exit, Failure>
         other => node::require_node_socket(ctx, &pacemaker_equivalent(other.as_ref()))?,
     };
     let Some(command) = &args.command else {
-        let (state, cib) =
-            (query_state(socket).map_err(|e| control_failure(&e))?, node::fetch_cib(socket)?);
+        let (state, cib) = (
+            query_node_state(socket).map_err(|e| failure_from_control_error(&e))?,
+            node::fetch_cib(socket)?,
+        );
         return print_status(
             ctx,
             &state,
@@ -168,14 +172,14 @@ pub(crate) fn run(ctx: &CliContext, args: &ClusterArgs) -> Result<Exit, Failure>
         );
     };
     let apply_edit =
-        |request| submit_edit(socket, request).map_err(|reason| refusal_failure(&reason));
+        |request| submit_edit(socket, request).map_err(|reason| refused_request_failure(&reason));
     let ask_operator = |question: String| confirm::confirm_change(ctx, &escape_controls(&question));
     if let ClusterCommand::Start { resource }
     | ClusterCommand::Stop { resource }
     | ClusterCommand::Restart { resource, .. }
     | ClusterCommand::Move { resource, .. } = command
     {
-        resource_ops::ensure_managed(socket, resource)?;
+        resource_ops::require_managed_resource(socket, resource)?;
     }
     let text = match command {
         ClusterCommand::Add(args) => return add::run(ctx, socket, args),
@@ -193,18 +197,25 @@ pub(crate) fn run(ctx: &CliContext, args: &ClusterArgs) -> Result<Exit, Failure>
         }
         ClusterCommand::Stop { resource } => {
             ask_operator(format!("Stop {resource} on all nodes?"))?;
-            let tool_args =
-                ["-r", resource, "--meta", "-p", resource_ops::TARGET_ROLE, "-v", "Stopped"];
+            let tool_args = [
+                "-r",
+                resource,
+                "--meta",
+                "-p",
+                resource_ops::TARGET_ROLE_ATTRIBUTE,
+                "-v",
+                "Stopped",
+            ];
             run_pacemaker_command(socket, "crm_resource", &tool_args)?;
             format!("{resource} stops; {} starts it again", Tierce::ClusterStart(&resource))
         }
         ClusterCommand::Restart { resource, wait } => {
             ask_operator(format!("Restart {resource} and what depends on it?"))?;
-            resource_ops::restart(socket, resource, *wait)?;
+            resource_ops::restart_resource(socket, resource, *wait)?;
             format!("{resource} runs again")
         }
         ClusterCommand::Move { resource, to, wait } => {
-            resource_ops::ensure_running(socket, resource)?;
+            resource_ops::count_active_or_fail(socket, resource)?;
             ask_operator(format!("Move {resource} to {to}?"))?;
             let undo = resource_ops::move_resource(socket, resource, to, *wait)?;
             format!("{resource} runs on {to}, and prefers that node until: {undo}")
@@ -230,17 +241,17 @@ fn set_ticket_or_maintenance(
     args: &SetArgs,
 ) -> Result<String, Failure> {
     let apply_edit =
-        |request| submit_edit(socket, request).map_err(|reason| refusal_failure(&reason));
+        |request| submit_edit(socket, request).map_err(|reason| refused_request_failure(&reason));
     match (args.resource.as_deref(), &args.maintenance, &args.ticket) {
         (Some(id), None, Some(ticket)) => {
             add::resolve_ticket(Some(ticket))?;
             let question = format!("Stop {id} here whenever this site does not hold {ticket}?");
             confirm::confirm_change(ctx, &escape_controls(&question))?;
-            apply_edit(CibEdit::SetTicket(id, Some(ticket)))?;
+            apply_edit(CibEdit::SetTicketDependency(id, Some(ticket)))?;
             Ok(format!("{id} depends on {ticket}"))
         }
         (Some(id), None, None) => {
-            apply_edit(CibEdit::SetTicket(id, None))?;
+            apply_edit(CibEdit::SetTicketDependency(id, None))?;
             Ok(format!("status no longer asks for a ticket for {id}"))
         }
         (resource, state, _) => {
@@ -260,7 +271,7 @@ fn set_ticket_or_maintenance(
 }
 
 /// Describes the latest failure of each resource on each node since the last cleanup, one per line.
-fn failed_actions(cib: &Document) -> Vec<String> {
+fn describe_failed_actions(cib: &Document) -> Vec<String> {
     let status = cib.root().child("status").into_iter();
     let nodes = status.flat_map(|status| status.children_named("node_state"));
     let mut lines = Vec::new();
@@ -298,7 +309,7 @@ fn print_status(
     crm_mon_output: &str,
     cib: &Document,
 ) -> Result<Exit, Failure> {
-    let failures = &failed_actions(cib);
+    let failures = &describe_failed_actions(cib);
     let exit = if state.quorate { Exit::Ok } else { Exit::Unhealthy(codes::NO_QUORUM) };
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(
@@ -316,7 +327,7 @@ fn print_status(
 /// Each fault takes two lines: its description and its remedy.
 fn format_faults(cib: &Document, colour: bool) -> String {
     let mut text = String::new();
-    for Finding { severity, text: message, remedy: next, .. } in cluster_faults(cib) {
+    for Finding { severity, text: message, remedy: next, .. } in findings_from_cib(cib) {
         let tone = if severity == Severity::Degraded { Tone::Warn } else { Tone::Bad };
         let label = tone.colourize(severity.word(), colour);
         let _ = writeln!(
@@ -403,7 +414,7 @@ mod tests {
 <lrm_rsc_op id="db_last_failure_0" operation="monitor" interval="0" rc-code="0"/>
 </lrm_resource></lrm_resources></lrm></node_state></status></cib>"#;
         let cib = Document::parse(cib.to_owned()).unwrap();
-        assert_eq!(failed_actions(&cib), ["start of web on n1: no disk"]);
+        assert_eq!(describe_failed_actions(&cib), ["start of web on n1: no disk"]);
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub(super) fn run(
 ) -> Result<Exit, Failure> {
     let old = node::fetch_cib(socket)?;
     let (new, mode) =
-        (with_parameters(&old, id, parameters)?, PushOptions { dry_run, force: false });
+        (cib_with_new_parameters(&old, id, parameters)?, PushOptions { dry_run, force: false });
     push::review_and_push(
         ctx,
         socket,
@@ -33,7 +33,7 @@ pub(super) fn run(
     )
 }
 
-fn with_parameters(
+fn cib_with_new_parameters(
     old: &Document,
     id: &str,
     parameters: &[(String, String)],
@@ -105,7 +105,9 @@ mod tests {
         let text = format!("<cib>{}{}<primitive id='web'/>{shared}</cib>", device(1), device(2));
         let old = Document::parse(text).unwrap();
         let set = |id, name: &str, value: &str| {
-            with_parameters(&old, id, &[(name.into(), value.into())]).ok().map(|new| new.to_xml())
+            cib_with_new_parameters(&old, id, &[(name.into(), value.into())])
+                .ok()
+                .map(|new| new.to_xml())
         };
         assert!(set("web", "port", "81").unwrap().contains("81"));
         assert!(set("f1", "ip", "bmc3").is_some_and(|t| t.contains("bmc3") && !t.contains("bmc1")));

@@ -14,14 +14,14 @@ use tierce_cluster::request::PushCib;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
 use crate::CliContext;
-use crate::cib::agents::new_agent_problems;
+use crate::cib::agents::find_introduced_agent_problems;
 use crate::cib::change::{configuration_diff, ensure_valid, join_escaped_lines};
 use crate::cib::load_file;
 use crate::codes::{self, Exit};
 use crate::confirm;
 use crate::failure::Failure;
 use crate::format::escape_controls;
-use crate::node::{self, control_failure, print_success};
+use crate::node::{self, failure_from_control_error, print_success};
 use crate::table::Tone;
 
 /// Options for submitting a new configuration.
@@ -70,7 +70,7 @@ pub(super) fn review_and_push(
     eprintln!("asking the agents of this machine for their parameters");
     let consequences = collect_consequences(socket, old, new)?;
     let force = force && !consequences.iter().any(Consequence::blocks_forced_push);
-    let refuses = !force && consequences.iter().any(Consequence::is_blocking);
+    let refuses = !force && consequences.iter().any(Consequence::blocks_unforced_push);
     if changes.is_empty() || dry_run {
         if ctx.out.is_machine_readable() {
             ctx.out.print_serialized(
@@ -85,12 +85,16 @@ pub(super) fn review_and_push(
             )?;
         }
         let would_be_refused = refuses && !changes.is_empty();
-        return Ok(if would_be_refused { Exit::Unhealthy(codes::UNSAFE) } else { Exit::Ok });
+        return Ok(if would_be_refused {
+            Exit::Unhealthy(codes::UNSAFE_WITHOUT_FORCE)
+        } else {
+            Exit::Ok
+        });
     }
     eprint!("{}{}", join_escaped_lines(&changes), format_consequences(&consequences, force, false));
-    refuse_uncontained(&consequences)?;
+    reject_uncontained_resources(&consequences)?;
     if refuses {
-        let first = consequences.iter().find(|finding| finding.is_blocking());
+        let first = consequences.iter().find(|finding| finding.blocks_unforced_push());
         let message =
             first.map_or_else(String::new, |finding| escape_controls(&finding.to_string()));
         let (inspect, next) = match file {
@@ -102,19 +106,26 @@ pub(super) fn review_and_push(
             ),
             None => (remedy!("the same command with --dry-run"), remedy!("correct the command")),
         };
-        return Err(Failure::new(codes::UNSAFE, message, "nothing was changed", inspect, next));
+        return Err(Failure::new(
+            codes::UNSAFE_WITHOUT_FORCE,
+            message,
+            "nothing was changed",
+            inspect,
+            next,
+        ));
     }
     confirm::confirm_change(ctx, "Apply this configuration?")?;
-    call_node(socket, PushCib { cib: new.to_xml(), force }).map_err(|e| control_failure(&e))?;
+    call_node(socket, PushCib { cib: new.to_xml(), force })
+        .map_err(|e| failure_from_control_error(&e))?;
     print_success(ctx, success_message)
 }
 
 /// Fails if there is a `Consequence::Uncontained`, a resource that could outlive its lease.
 /// `--force` cannot override this.
-pub(crate) fn refuse_uncontained(consequences: &[Consequence]) -> Result<(), Failure> {
+pub(crate) fn reject_uncontained_resources(consequences: &[Consequence]) -> Result<(), Failure> {
     consequences.iter().try_for_each(|consequence| match consequence {
         Consequence::Uncontained(finding) => Err(Failure::new(
-            codes::UNSAFE,
+            codes::UNSAFE_WITHOUT_FORCE,
             escape_controls(&finding.text),
             "nothing was changed",
             remedy!("docs/containment.md"),
@@ -124,15 +135,17 @@ pub(crate) fn refuse_uncontained(consequences: &[Consequence]) -> Result<(), Fai
     })
 }
 
-/// Combines the node's review of `new` with the agent and fencing problems that `old` did not have.
+/// Asks the node process what applying `new` would cause. Adds the problems with resource agents
+/// and fence devices that `new` has and `old` does not.
 pub(crate) fn collect_consequences(
     socket: &Path,
     old: &Document,
     new: &Document,
 ) -> Result<Vec<Consequence>, Failure> {
-    let mut consequences = preview_cib_change(socket, new).map_err(|e| control_failure(&e))?;
+    let mut consequences =
+        preview_cib_change(socket, new).map_err(|e| failure_from_control_error(&e))?;
     let unfit = |problem: Problem| Consequence::AgentMismatch { message: problem.to_string() };
-    let agent_problems = new_agent_problems(old, new);
+    let agent_problems = find_introduced_agent_problems(old, new);
     consequences.extend(agent_problems.problems.into_iter().map(unfit));
     let known = fencing_config_errors(old);
     let errors = fencing_config_errors(new).into_iter().filter(|error| !known.contains(error));
@@ -148,7 +161,7 @@ pub(crate) fn collect_consequences(
 fn consequences_to_json(consequences: &[Consequence]) -> Vec<serde_json::Value> {
     let to_json = |finding: &Consequence| {
         let (refuses, description, forced_effect) =
-            (finding.is_blocking(), finding.to_string(), finding.describe_if_forced());
+            (finding.blocks_unforced_push(), finding.to_string(), finding.describe_if_forced());
         json!({
             "finding": finding,
             "refuses": refuses,
@@ -162,10 +175,10 @@ fn consequences_to_json(consequences: &[Consequence]) -> Vec<serde_json::Value> 
 /// Lists blocking consequences first. With `force`, each of those is followed by its effect.
 fn format_consequences(consequences: &[Consequence], force: bool, colour: bool) -> String {
     let (blocking, others): (Vec<&Consequence>, Vec<&Consequence>) =
-        consequences.iter().partition(|f| f.is_blocking());
+        consequences.iter().partition(|f| f.blocks_unforced_push());
     let mut text = String::new();
     for finding in blocking.into_iter().chain(others) {
-        let (tone, label) = match (finding.is_blocking(), force) {
+        let (tone, label) = match (finding.blocks_unforced_push(), force) {
             (true, true) => (Tone::Bad, "forced:"),
             (true, false) => (Tone::Bad, "refused:"),
             (false, _) => (Tone::Warn, "note:"),
@@ -176,7 +189,7 @@ fn format_consequences(consequences: &[Consequence], force: bool, colour: bool) 
             tone.colourize(label, colour),
             escape_controls(&finding.to_string())
         );
-        if force && finding.is_blocking() {
+        if force && finding.blocks_unforced_push() {
             let _ = writeln!(text, "  so {}", escape_controls(&finding.describe_if_forced()));
         }
     }

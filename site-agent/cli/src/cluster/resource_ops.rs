@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use tierce_cluster::commands::{CibEdit, submit_edit};
 use tierce_remedy::{Remedy, Tierce, remedy};
-use tierce_scheduler::{Explanation, schedule};
+use tierce_scheduler::{ResourceExplanation, schedule};
 
 use crate::codes;
 use crate::failure::Failure;
 use crate::format::escape_controls;
-use crate::node::{self, refusal_failure, run_pacemaker_command};
+use crate::node::{self, refused_request_failure, run_pacemaker_command};
 
 /// The meta attribute that sets a resource's desired state, such as `Stopped`.
-pub(super) const TARGET_ROLE: &str = "target-role";
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const TARGET_ROLE_ATTRIBUTE: &str = "target-role";
+pub(crate) const CIB_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Moves a resource, and returns the command that ends its preference for the node.
 pub(super) fn move_resource(
@@ -24,15 +24,16 @@ pub(super) fn move_resource(
     timeout: Duration,
 ) -> Result<String, Failure> {
     submit_edit(socket, CibEdit::PreferNode(id, Some(to)))
-        .map_err(|reason| refusal_failure(&reason))?;
-    let runs_on_target = |part: &Explanation| {
-        part.active_on.iter().any(|node| node == to) && part.role != "Unpromoted"
+        .map_err(|reason| refused_request_failure(&reason))?;
+    let runs_on_target = |primitive: &ResourceExplanation| {
+        primitive.active_on.iter().any(|node| node == to) && primitive.role != "Unpromoted"
     };
     let undo = Remedy::from(Tierce::ClusterClearMove(&id));
-    if wait_until_settled(socket, id, timeout, |parts| parts.iter().any(runs_on_target))? {
+    if wait_until_settled(socket, id, timeout, |primitives| primitives.iter().any(runs_on_target))?
+    {
         return Ok(undo.into());
     }
-    Err(incomplete_failure(
+    Err(state_not_reached_failure(
         id,
         &format!("does not run on {to}"),
         "it moves as soon as it can",
@@ -41,15 +42,15 @@ pub(super) fn move_resource(
 }
 
 /// Refuses a resource that the CIB lacks, or that the cluster would neither start nor stop.
-pub(crate) fn ensure_managed(socket: &Path, id: &str) -> Result<(), Failure> {
+pub(crate) fn require_managed_resource(socket: &Path, id: &str) -> Result<(), Failure> {
     let refuse = |code, message: String, next| {
         Err(Failure::new(code, message, "nothing was changed", Tierce::Cluster, next))
     };
-    let parts = inspect_resource(socket, id)?.primitives;
-    if parts.is_empty() {
+    let primitives = fetch_resource_activity(socket, id)?.primitives;
+    if primitives.is_empty() {
         let next = remedy!("for the names: {}", Tierce::CibShowResources);
         refuse(codes::NOT_FOUND, format!("this site has no resource {id}"), next)
-    } else if parts.iter().all(|part| !part.managed) {
+    } else if primitives.iter().all(|primitive| !primitive.managed) {
         let message =
             format!("{id} is in maintenance or unmanaged, or the site has no fence device");
         refuse(
@@ -66,32 +67,36 @@ fn run_crm_resource(socket: &Path, id: &str, args: &[&str]) -> Result<String, Fa
     run_pacemaker_command(socket, "crm_resource", &[&["-r", id], args].concat())
 }
 
-pub(crate) fn restart(socket: &Path, id: &str, timeout: Duration) -> Result<(), Failure> {
-    let active_before = ensure_running(socket, id)?;
-    let role = run_crm_resource(socket, id, &["--meta", "-g", TARGET_ROLE]).ok();
+pub(crate) fn restart_resource(socket: &Path, id: &str, timeout: Duration) -> Result<(), Failure> {
+    let active_before = count_active_or_fail(socket, id)?;
+    let role = run_crm_resource(socket, id, &["--meta", "-g", TARGET_ROLE_ATTRIBUTE]).ok();
     eprintln!(
         "{0} stops; if you interrupt this, type: {1}",
         escape_controls(id),
         Tierce::ClusterStart(&escape_controls(id))
     );
-    run_crm_resource(socket, id, &["--meta", "-p", TARGET_ROLE, "-v", "Stopped"])?;
-    let stopped = wait_until_settled(socket, id, timeout, |parts| count_active(parts) == 0);
+    run_crm_resource(socket, id, &["--meta", "-p", TARGET_ROLE_ATTRIBUTE, "-v", "Stopped"])?;
+    let stopped = wait_until_settled(socket, id, timeout, |primitives| {
+        count_active_primitives(primitives) == 0
+    });
     match role {
-        Some(role) => {
-            run_crm_resource(socket, id, &["--meta", "-p", TARGET_ROLE, "-v", role.trim()])?
-        }
-        None => run_crm_resource(socket, id, &["--meta", "-d", TARGET_ROLE])?,
+        Some(role) => run_crm_resource(
+            socket,
+            id,
+            &["--meta", "-p", TARGET_ROLE_ATTRIBUTE, "-v", role.trim()],
+        )?,
+        None => run_crm_resource(socket, id, &["--meta", "-d", TARGET_ROLE_ATTRIBUTE])?,
     };
     let message = if !stopped? {
         "has not stopped"
-    } else if !wait_until_settled(socket, id, timeout, |parts| {
-        count_active(parts) >= active_before
+    } else if !wait_until_settled(socket, id, timeout, |primitives| {
+        count_active_primitives(primitives) >= active_before
     })? {
         "has not started again"
     } else {
         return Ok(());
     };
-    Err(incomplete_failure(
+    Err(state_not_reached_failure(
         id,
         message,
         "it is enabled, as before",
@@ -99,7 +104,7 @@ pub(crate) fn restart(socket: &Path, id: &str, timeout: Duration) -> Result<(), 
     ))
 }
 
-fn incomplete_failure(id: &str, message: &str, effect: &str, next: &Remedy) -> Failure {
+fn state_not_reached_failure(id: &str, message: &str, effect: &str, next: &Remedy) -> Failure {
     Failure::new(
         codes::ERROR,
         escape_controls(&format!("{id} {message}")),
@@ -109,15 +114,15 @@ fn incomplete_failure(id: &str, message: &str, effect: &str, next: &Remedy) -> F
     )
 }
 
-fn count_active(parts: &[Explanation]) -> usize {
-    parts.iter().filter(|part| !part.active_on.is_empty()).count()
+fn count_active_primitives(primitives: &[ResourceExplanation]) -> usize {
+    primitives.iter().filter(|primitive| !primitive.active_on.is_empty()).count()
 }
 
 /// Returns the number of active instances or members of the resource, and fails if there is none.
-pub(super) fn ensure_running(socket: &Path, id: &str) -> Result<usize, Failure> {
-    match count_active(&inspect_resource(socket, id)?.primitives) {
-        0 => Err(refusal_failure(&format!("no resource {id} runs at this site"))),
-        parts => Ok(parts),
+pub(super) fn count_active_or_fail(socket: &Path, id: &str) -> Result<usize, Failure> {
+    match count_active_primitives(&fetch_resource_activity(socket, id)?.primitives) {
+        0 => Err(refused_request_failure(&format!("no resource {id} runs at this site"))),
+        primitives => Ok(primitives),
     }
 }
 
@@ -127,38 +132,38 @@ fn wait_until_settled(
     socket: &Path,
     id: &str,
     timeout: Duration,
-    is_desired: impl Fn(&[Explanation]) -> bool,
+    is_desired: impl Fn(&[ResourceExplanation]) -> bool,
 ) -> Result<bool, Failure> {
     let started = Instant::now();
     loop {
-        let ResourceActivity { primitives: parts, has_pending_operations: busy } =
-            inspect_resource(socket, id)?;
+        let ResourceActivity { primitives, has_pending_operations: busy } =
+            fetch_resource_activity(socket, id)?;
         if !busy || started.elapsed() >= timeout {
-            return Ok(!busy && is_desired(&parts));
+            return Ok(!busy && is_desired(&primitives));
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(CIB_POLL_INTERVAL);
     }
 }
 
 struct ResourceActivity {
     /// The resource itself, or its instances or members. Empty for an unknown id.
-    primitives: Vec<Explanation>,
+    primitives: Vec<ResourceExplanation>,
     /// Covers both running operations and those that the scheduler would start next.
     has_pending_operations: bool,
 }
 
-fn inspect_resource(socket: &Path, id: &str) -> Result<ResourceActivity, Failure> {
+fn fetch_resource_activity(socket: &Path, id: &str) -> Result<ResourceActivity, Failure> {
     let mut doc = node::fetch_cib(socket)?;
     let pending = doc.root().descendants().filter(|op| op.attr("op-status") == Some("-1"));
     let mut busy: Vec<String> =
         pending.filter_map(|op| Some(op.parent()?.id()?.to_owned())).collect();
-    let plan = schedule(&mut doc, crate::simulate::current_time()?)
-        .map_err(|e| refusal_failure(&e.to_string()))?;
+    let plan = schedule(&mut doc, crate::simulate::current_local_time()?)
+        .map_err(|e| refused_request_failure(&e.to_string()))?;
     busy.extend(plan.jobs().into_iter().filter_map(|job| job.resource));
-    let parts = plan.primitive_ids(id);
-    let busy = parts
-        .iter()
-        .any(|part| busy.iter().any(|rsc| rsc.split(':').next() == part.split(':').next()));
-    let parts = parts.iter().filter_map(|part| plan.explain(part)).collect();
-    Ok(ResourceActivity { primitives: parts, has_pending_operations: busy })
+    let primitives = plan.primitive_ids(id);
+    let busy = primitives.iter().any(|primitive| {
+        busy.iter().any(|rsc| rsc.split(':').next() == primitive.split(':').next())
+    });
+    let primitives = primitives.iter().filter_map(|primitive| plan.explain(primitive)).collect();
+    Ok(ResourceActivity { primitives, has_pending_operations: busy })
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Parser};
-use tierce_cluster::control::{call_node, query_fencings, query_state};
+use tierce_cluster::control::{call_node, query_fencing_history, query_node_state};
 use tierce_cluster::request::{ConfirmNodeDown, FenceNode};
 use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_scheduler::{JobKind, schedule};
@@ -14,7 +14,9 @@ use crate::cluster::resource_ops;
 use crate::codes;
 use crate::failure::Failure;
 use crate::format::escape_controls;
-use crate::node::{self, control_failure, refusal_failure, run_pacemaker_command};
+use crate::node::{
+    self, failure_from_control_error, refused_request_failure, run_pacemaker_command,
+};
 use crate::nodes::fencing::format_history;
 
 /// `crm_resource --wait` and `--restart`.
@@ -31,17 +33,17 @@ pub(super) struct CrmResourceArgs {
 }
 
 /// A number without a unit means seconds.
-fn parse_timeout(text: &str) -> Result<Duration, tierce_output::args::ValueError> {
+fn parse_timeout(text: &str) -> Result<Duration, tierce_output::args::OptionValueError> {
     text.parse().map(Duration::from_secs).or_else(|_| tierce_output::args::parse_duration(text))
 }
 
 pub(super) fn run_crm_resource(socket: &Path, args: &CrmResourceArgs) -> Result<String, Failure> {
     if let Some(id) = &args.resource {
-        resource_ops::ensure_managed(socket, id)?;
-        resource_ops::restart(socket, id, args.timeout)?;
+        resource_ops::require_managed_resource(socket, id)?;
+        resource_ops::restart_resource(socket, id, args.timeout)?;
     } else {
         wait_until(args.timeout, "the site still has work to do", Tierce::Plan, || {
-            is_idle(socket)
+            is_site_idle(socket)
         })?;
     }
     Ok(String::new())
@@ -60,19 +62,19 @@ fn wait_until(
                 ("the site may still finish it", remedy!("remove the cause, or wait"));
             return Err(Failure::new(codes::TIMEOUT, timeout_message, effect, inspect, next));
         }
-        std::thread::sleep(resource_ops::POLL_INTERVAL);
+        std::thread::sleep(resource_ops::CIB_POLL_INTERVAL);
     }
     Ok(())
 }
 
 /// True if no operation is running or planned. Any node can derive this from its CIB.
-fn is_idle(socket: &Path) -> Result<bool, Failure> {
+fn is_site_idle(socket: &Path) -> Result<bool, Failure> {
     let mut doc = node::fetch_cib(socket)?;
     if doc.root().descendants().any(|op| op.attr("op-status") == Some("-1")) {
         return Ok(false);
     }
-    let plan =
-        schedule(&mut doc, crate::simulate::current_time()?).map_err(|e| refusal_failure(&e))?;
+    let plan = schedule(&mut doc, crate::simulate::current_local_time()?)
+        .map_err(|e| refused_request_failure(&e))?;
     Ok(plan.jobs().iter().all(|job| job.kind == JobKind::Pseudo))
 }
 
@@ -92,8 +94,10 @@ pub(super) struct CrmadminArgs {
 }
 
 pub(super) fn run_crmadmin(socket: &Path, args: &CrmadminArgs) -> Result<String, Failure> {
-    let state = query_state(socket).map_err(|e| control_failure(&e))?;
-    let id = state.coordinator.ok_or_else(|| refusal_failure("the site has no coordinator yet"))?;
+    let state = query_node_state(socket).map_err(|e| failure_from_control_error(&e))?;
+    let id = state
+        .coordinator
+        .ok_or_else(|| refused_request_failure("the site has no coordinator yet"))?;
     let coordinator = escape_controls(
         run_pacemaker_command(socket, "crm_node", &["-N", &id.to_string()])?.trim(),
     );
@@ -102,10 +106,10 @@ pub(super) fn run_crmadmin(socket: &Path, args: &CrmadminArgs) -> Result<String,
         return Ok(format!("{prefix}{coordinator}\n"));
     };
     let controller_state = if !state.members.contains(node) {
-        return Err(refusal_failure(&format!("{node} is not in the ring")));
+        return Err(refused_request_failure(&format!("{node} is not in the ring")));
     } else if *node != coordinator {
         "S_NOT_DC"
-    } else if is_idle(socket)? {
+    } else if is_site_idle(socket)? {
         "S_IDLE"
     } else {
         "S_TRANSITION_ENGINE"
@@ -139,7 +143,8 @@ pub(super) struct StonithAdminArgs {
 
 pub(super) fn run_stonith_admin(socket: &Path, args: StonithAdminArgs) -> Result<String, Failure> {
     let fencings_of = |node: &str| {
-        let mut records = query_fencings(socket).map_err(|e| control_failure(&e))?;
+        let mut records =
+            query_fencing_history(socket).map_err(|e| failure_from_control_error(&e))?;
         records.retain(|record| node == "*" || record.target == node);
         Ok::<_, Failure>(records)
     };
@@ -147,7 +152,7 @@ pub(super) fn run_stonith_admin(socket: &Path, args: StonithAdminArgs) -> Result
     if let Some(node) = args.reboot {
         node::fetch_cib_requiring_node(socket, &node)?;
         let before = fencings_of(&node)?;
-        call_node(socket, FenceNode(node.clone())).map_err(|e| control_failure(&e))?;
+        call_node(socket, FenceNode(node.clone())).map_err(|e| failure_from_control_error(&e))?;
         // Callers treat success as proof that the node is off, so wait for a new confirmed fencing.
         let is_confirmed = || {
             Ok(fencings_of(&node)?

@@ -1,11 +1,11 @@
 //! Emulates Pacemaker's and corosync's programs, so that pcs and crmsh work on Tierce's nodes.
 //!
-//! The package `tierce-pacemaker-compat` moves these programs to [`ORIGINALS_DIR`], and puts a
-//! script in their place that calls `tierce pacemaker-compat NAME ...`. See docs/pcs-crmsh.md.
+//! The package `tierce-pacemaker-compat` moves these programs to `ORIGINAL_PROGRAMS_DIR`, and puts
+//! a script in their place that calls `tierce pacemaker-compat NAME ...`. See docs/pcs-crmsh.md.
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `route` | selects the handler for a command line |
+//! | `route` | decides how to emulate a command line |
 //! | `snapshot` | runs the original on a copy of the CIB, and submits what it has changed |
 //! | `live` | waits, restarts and fences, which needs the running site |
 //! | `ring` | shows the ring as corosync's programs do |
@@ -21,18 +21,18 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use clap::Parser;
-use tierce_cluster::commands::{CommandError, run_by_name};
+use tierce_cluster::commands::{CommandError, run_pacemaker_command};
 use tierce_output::args::GlobalOptions;
 use tierce_remedy::{Diagnose, Remedy, Tierce, Verb, remedy};
 
 use crate::failure::Failure;
 use crate::{CliContext, codes, node};
-use route::Handler;
+use route::EmulationMode;
 
 /// The wrapper scripts pass this as the first argument of `tierce`.
-pub(crate) const SUBCOMMAND: &str = "pacemaker-compat";
-/// The package moves the programs that it replaces into this directory.
-const ORIGINALS_DIR: &str = "/usr/libexec/tierce/pacemaker";
+pub(crate) const COMPAT_SUBCOMMAND: &str = "pacemaker-compat";
+/// The package `tierce-pacemaker-compat` moves the programs that it replaces into this directory.
+const ORIGINAL_PROGRAMS_DIR: &str = "/usr/libexec/tierce/pacemaker";
 
 /// The global options, read from environment variables only.
 #[derive(Debug, Parser)]
@@ -48,7 +48,7 @@ pub(crate) fn run(name: &str, args: &[OsString]) -> ExitCode {
 }
 
 fn dispatch(ctx: &CliContext, name: &str, raw_args: &[OsString]) -> Result<ExitCode, Failure> {
-    let mut original = Command::new(Path::new(ORIGINALS_DIR).join(name));
+    let mut original = Command::new(Path::new(ORIGINAL_PROGRAMS_DIR).join(name));
     original.args(raw_args);
     let args: &Vec<String> = &raw_args.iter().map(|arg| arg.to_string_lossy().into()).collect();
     let socket = &node::socket_path(ctx);
@@ -57,35 +57,39 @@ fn dispatch(ctx: &CliContext, name: &str, raw_args: &[OsString]) -> Result<ExitC
         is_set("CIB_file") || is_set("CIB_port") || is_set("CIB_shadow") && name != "crm_shadow";
     // Check the configuration as well as the socket. Otherwise, while Tierce's node process is
     // down, commands would reach any Pacemaker that happens to run on this machine.
-    let is_tierce_node = socket.exists() || node::is_configured();
+    let is_tierce_node = socket.exists() || node::is_configured_as_node();
     let route = if is_tierce_node {
-        route::select_handler(name, args, other_cib)
+        route::select_emulation_mode(name, args, other_cib)
     } else {
-        Handler::OriginalProgram
+        EmulationMode::OriginalProgram
     };
     let text = match route {
-        Handler::OriginalProgram => return Err(exec_failure(name, &original.exec())),
-        Handler::OriginalOnSnapshot(status) => {
+        EmulationMode::OriginalProgram => return Err(exec_failure(name, &original.exec())),
+        EmulationMode::OriginalOnCibCopy(status) => {
             return snapshot::run(socket, name, original, status);
         }
-        Handler::Unsupported(alternative) => {
+        EmulationMode::Unsupported(alternative) => {
             return Err(unsupported_failure(name, args, alternative));
         }
-        Handler::NodeCommand => run_by_name(name, args, socket).map_err(|e| match e {
-            CommandError::Usage(_) => unsupported_failure(name, args, Tierce::ClusterHelp),
-            e => Failure::from_diagnosis(e.exit_code(), e.diagnose(), Tierce::Cluster),
-        })?,
-        Handler::CrmResource => {
+        EmulationMode::BuiltinCommand => {
+            run_pacemaker_command(name, args, socket).map_err(|e| match e {
+                CommandError::Usage(_) => unsupported_failure(name, args, Tierce::ClusterHelp),
+                e => Failure::from_diagnosis(e.exit_code(), e.diagnose(), Tierce::Cluster),
+            })?
+        }
+        EmulationMode::CrmResource => {
             live::run_crm_resource(socket, &parse_args(name, args, Verb::ClusterRestart)?)?
         }
-        Handler::Crmadmin => live::run_crmadmin(socket, &parse_args(name, args, Tierce::Cluster)?)?,
-        Handler::StonithAdmin => {
+        EmulationMode::Crmadmin => {
+            live::run_crmadmin(socket, &parse_args(name, args, Tierce::Cluster)?)?
+        }
+        EmulationMode::StonithAdmin => {
             live::run_stonith_admin(socket, parse_args(name, args, Verb::NodesFence)?)?
         }
-        Handler::Quorumtool => {
+        EmulationMode::Quorumtool => {
             return ring::run_quorumtool(ctx, socket, &parse_args(name, args, Tierce::Nodes)?);
         }
-        Handler::LinkStatus => ring::format_link_status(socket)?,
+        EmulationMode::CfgtoolLinkStatus => ring::format_link_status(socket)?,
     };
     ctx.out.print(&text)?;
     Ok(ExitCode::SUCCESS)
@@ -111,7 +115,7 @@ fn exec_failure(name: &str, error: &std::io::Error) -> Failure {
         codes::UNAVAILABLE,
         format!("the original {name} cannot run: {error}"),
         "nothing was done",
-        remedy!("ls -l {ORIGINALS_DIR}"),
+        remedy!("ls -l {ORIGINAL_PROGRAMS_DIR}"),
         remedy!("install the package that has {name}"),
     )
 }

@@ -11,7 +11,7 @@ use tierce_cluster::view::{MembershipView, PathCondition};
 use crate::CliContext;
 use crate::failure::Failure;
 use crate::format::escape_controls;
-use crate::node::control_failure;
+use crate::node::failure_from_control_error;
 
 /// The exit code of `corosync-quorumtool` on a node without quorum.
 const EXIT_NOT_QUORATE: u8 = 2;
@@ -37,7 +37,7 @@ pub(super) fn run_quorumtool(
     socket: &Path,
     args: &QuorumtoolArgs,
 ) -> Result<ExitCode, Failure> {
-    let view = query_membership(socket).map_err(|e| control_failure(&e))?;
+    let view = query_membership(socket).map_err(|e| failure_from_control_error(&e))?;
     let members = || view.nodes.iter().filter(|node| node.absence_reason.is_none());
     let mut lines = Vec::new();
     let title =
@@ -74,7 +74,7 @@ pub(super) fn run_quorumtool(
 }
 
 pub(super) fn format_link_status(socket: &Path) -> Result<String, Failure> {
-    let view = query_membership(socket).map_err(|e| control_failure(&e))?;
+    let view = query_membership(socket).map_err(|e| failure_from_control_error(&e))?;
     let mut text = format!("Local node ID {}, transport tierce\n", local_node_id(&view));
     for link in 0..view.nodes.iter().map(|node| node.paths.len()).max().unwrap_or(0) {
         let _ = writeln!(text, "LINK ID {link} udp\n\tstatus:");

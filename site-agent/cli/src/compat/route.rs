@@ -1,29 +1,30 @@
-//! Selects the handler for an intercepted Pacemaker, corosync or booth command line.
+//! Decides how to emulate an intercepted Pacemaker, corosync or booth command line.
 
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 
 /// Classifies the changes that a program makes to the status section of its CIB copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StatusEdits {
+pub(super) enum StatusSectionEdits {
     Intended,
     /// The changes are only a side effect of replacing the whole CIB with a file whose status
     /// section is outdated. They are discarded if the configuration has changed too.
-    Stale,
+    FromOutdatedFile,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Handler {
+pub(super) enum EmulationMode {
     /// Executes the real program, without involving the site.
     OriginalProgram,
-    /// The original program, on a copy of the site's CIB.
-    OriginalOnSnapshot(StatusEdits),
+    /// Runs the real program on a temporary copy of the site's CIB, and submits its changes to the
+    /// site.
+    OriginalOnCibCopy(StatusSectionEdits),
     /// Tierce's own implementation of the command, which resource agents also use.
-    NodeCommand,
+    BuiltinCommand,
     CrmResource,
     Crmadmin,
     StonithAdmin,
     Quorumtool,
-    LinkStatus,
+    CfgtoolLinkStatus,
     /// Rejects the command line, and suggests this alternative.
     Unsupported(Remedy),
 }
@@ -56,7 +57,11 @@ fn option_names(args: &[String], short_with_value: &str) -> Vec<String> {
 }
 
 /// `uses_other_cib` means that the environment selects a file, a shadow copy or another cluster.
-pub(super) fn select_handler(name: &str, args: &[String], uses_other_cib: bool) -> Handler {
+pub(super) fn select_emulation_mode(
+    name: &str,
+    args: &[String],
+    uses_other_cib: bool,
+) -> EmulationMode {
     let short_with_value = match name {
         "crm_resource" => "rgpduNtvnIsiTx",
         "crm_ticket" => "tGSDvdnix",
@@ -70,46 +75,52 @@ pub(super) fn select_handler(name: &str, args: &[String], uses_other_cib: bool) 
         candidates.split(' ').any(|candidate| options.iter().any(|given| given == candidate))
     };
     match name {
-        _ if has("--help --help-all --version -? -$") => Handler::OriginalProgram,
-        "booth" => {
-            Handler::Unsupported(remedy!("{}; for the members: {}", Tierce::Tickets, Tierce::Sites))
-        }
-        "corosync-quorumtool" => Handler::Quorumtool,
-        "corosync-cfgtool" if args == ["-s"] => Handler::LinkStatus,
+        _ if has("--help --help-all --version -? -$") => EmulationMode::OriginalProgram,
+        "booth" => EmulationMode::Unsupported(remedy!(
+            "{}; for the members: {}",
+            Tierce::Tickets,
+            Tierce::Sites
+        )),
+        "corosync-quorumtool" => EmulationMode::Quorumtool,
+        "corosync-cfgtool" if args == ["-s"] => EmulationMode::CfgtoolLinkStatus,
         "corosync-cfgtool" => {
-            Handler::Unsupported(remedy!("{}, or {}", Tierce::Nodes, Tierce::ConfigReload))
+            EmulationMode::Unsupported(remedy!("{}, or {}", Tierce::Nodes, Tierce::ConfigReload))
         }
         "stonith_admin" if has("-M --metadata -I --list-installed -K --validate") => {
-            Handler::OriginalProgram
+            EmulationMode::OriginalProgram
         }
         // These options would start a resource without checking its ticket.
         "crm_resource" if has("--force-start --force-promote") => {
-            Handler::Unsupported(Verb::ClusterTry.into())
+            EmulationMode::Unsupported(Verb::ClusterTry.into())
         }
-        _ if uses_other_cib => Handler::OriginalProgram,
-        "stonith_admin" => Handler::StonithAdmin,
-        "crm_node" if has("-R --remove") => Handler::Unsupported(Verb::NodesRemove.into()),
-        "crm_node" | "attrd_updater" => Handler::NodeCommand,
-        "crmadmin" if !has("-N --nodes") => Handler::Crmadmin,
+        _ if uses_other_cib => EmulationMode::OriginalProgram,
+        "stonith_admin" => EmulationMode::StonithAdmin,
+        "crm_node" if has("-R --remove") => EmulationMode::Unsupported(Verb::NodesRemove.into()),
+        "crm_node" | "attrd_updater" => EmulationMode::BuiltinCommand,
+        "crmadmin" if !has("-N --nodes") => EmulationMode::Crmadmin,
         "crm_ticket" if has("-g --grant -r --revoke -s --standby -a --activate") => {
-            Handler::NodeCommand
+            EmulationMode::BuiltinCommand
         }
         // The next three cases need the running site. On a copy of the CIB, the original
         // `crm_resource` would report success without doing anything.
-        "crm_resource" if has("-C --cleanup -R --refresh") => Handler::NodeCommand,
-        "crm_resource" if has("--restart --wait") => Handler::CrmResource,
-        "crm_resource" if has("-F --fail") => Handler::Unsupported(Verb::ClusterRestart.into()),
-        "crm_mon" if has("-d --daemonize") => Handler::Unsupported(Tierce::Web.into()),
+        "crm_resource" if has("-C --cleanup -R --refresh") => EmulationMode::BuiltinCommand,
+        "crm_resource" if has("--restart --wait") => EmulationMode::CrmResource,
+        "crm_resource" if has("-F --fail") => {
+            EmulationMode::Unsupported(Verb::ClusterRestart.into())
+        }
+        "crm_mon" if has("-d --daemonize") => EmulationMode::Unsupported(Tierce::Web.into()),
         // Without `--batch`, `crm_shadow` starts a shell that would keep using the temporary copy.
         "crm_shadow"
             if has("-c --create -e --create-empty -r --reset -s --switch")
                 && !has("-b --batch") =>
         {
-            Handler::Unsupported(remedy!("add --batch, or use {}", Verb::ClusterPush))
+            EmulationMode::Unsupported(remedy!("add --batch, or use {}", Verb::ClusterPush))
         }
-        "crm_shadow" => Handler::OriginalOnSnapshot(StatusEdits::Stale),
-        "cibadmin" if has("-R --replace") => Handler::OriginalOnSnapshot(StatusEdits::Stale),
-        _ => Handler::OriginalOnSnapshot(StatusEdits::Intended),
+        "crm_shadow" => EmulationMode::OriginalOnCibCopy(StatusSectionEdits::FromOutdatedFile),
+        "cibadmin" if has("-R --replace") => {
+            EmulationMode::OriginalOnCibCopy(StatusSectionEdits::FromOutdatedFile)
+        }
+        _ => EmulationMode::OriginalOnCibCopy(StatusSectionEdits::Intended),
     }
 }
 
@@ -120,17 +131,21 @@ mod tests {
     #[test]
     fn action_option_is_detected_in_any_form_but_not_in_values() {
         let route = |line: &str| {
-            select_handler(
+            select_emulation_mode(
                 "crm_resource",
                 &line.split(' ').map(str::to_owned).collect::<Vec<_>>(),
                 false,
             )
         };
         for line in ["-QCr web", "-r web -C", "-rweb -R", "--resource=web --cleanup"] {
-            assert_eq!(route(line), Handler::NodeCommand, "{line}");
+            assert_eq!(route(line), EmulationMode::BuiltinCommand, "{line}");
         }
         for line in ["-rCRM -W", "-p x -v -FC", "-p x --parameter-value -FC"] {
-            assert_eq!(route(line), Handler::OriginalOnSnapshot(StatusEdits::Intended), "{line}");
+            assert_eq!(
+                route(line),
+                EmulationMode::OriginalOnCibCopy(StatusSectionEdits::Intended),
+                "{line}"
+            );
         }
     }
 }

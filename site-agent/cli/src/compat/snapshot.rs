@@ -6,20 +6,20 @@ use std::process::{Command, ExitCode};
 
 use tierce_cib::canonical;
 use tierce_cib::version::Version;
-use tierce_cib::views::ticket_deps::resources_with_meta;
+use tierce_cib::views::ticket_deps::resources_with_meta_attribute;
 use tierce_cib::xml::{Document, Element};
-use tierce_cluster::control::{Consequence, call_node, query_state};
+use tierce_cluster::control::{Consequence, call_node, query_node_state};
 use tierce_cluster::request::{FenceNode, PushCib, UpdateStatus};
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_scheduler::history::StatusChange;
 
-use super::route::StatusEdits;
+use super::route::StatusSectionEdits;
 use crate::cib::change::ensure_valid;
-use crate::cluster::push::{collect_consequences, refuse_uncontained};
+use crate::cluster::push::{collect_consequences, reject_uncontained_resources};
 use crate::codes;
 use crate::failure::Failure;
 use crate::format::escape_controls;
-use crate::node::{self, control_failure, refusal_failure};
+use crate::node::{self, failure_from_control_error, refused_request_failure};
 
 /// Setting this to 1 has the effect of `--force` in `tierce cluster push`. It is an environment
 /// variable because pcs and crmsh do not forward options.
@@ -33,10 +33,12 @@ pub(super) fn run(
     socket: &Path,
     name: &str,
     mut original: Command,
-    status: StatusEdits,
+    status: StatusSectionEdits,
 ) -> Result<ExitCode, Failure> {
-    let (state, mut old) =
-        (query_state(socket).map_err(|e| control_failure(&e))?, node::fetch_cib(socket)?);
+    let (state, mut old) = (
+        query_node_state(socket).map_err(|e| failure_from_control_error(&e))?,
+        node::fetch_cib(socket)?,
+    );
     old.set_attr(old.root().node_id(), "crm_feature_set", CRM_FEATURE_SET);
     if let Some(coordinator) = state.coordinator {
         old.set_attr(old.root().node_id(), "dc-uuid", &coordinator.to_string());
@@ -48,9 +50,9 @@ pub(super) fn run(
         old.remove(records);
     }
     // A CIB contains passwords, and `NamedTempFile` is readable only by its owner.
-    let copy = tempfile::NamedTempFile::new().map_err(|e| refusal_failure(&e))?;
+    let copy = tempfile::NamedTempFile::new().map_err(|e| refused_request_failure(&e))?;
     let text = old.to_xml();
-    std::fs::write(&copy, &text).map_err(|e| refusal_failure(&e))?;
+    std::fs::write(&copy, &text).map_err(|e| refused_request_failure(&e))?;
     // Without `OCF_RESKEY_CRM_meta_on_node`, Pacemaker's programs would use the host name as the
     // node name.
     original.env("CIB_file", copy.path()).env("OCF_RESKEY_CRM_meta_on_node", &state.node);
@@ -62,12 +64,12 @@ pub(super) fn run(
             .unwrap_or(codes::ERROR)
             .into());
     }
-    let new = std::fs::read_to_string(&copy).map_err(|e| refusal_failure(&e))?;
+    let new = std::fs::read_to_string(&copy).map_err(|e| refused_request_failure(&e))?;
     if new != text {
         submit_changes(
             socket,
             &old,
-            Document::parse(new).map_err(|e| refusal_failure(&e))?,
+            Document::parse(new).map_err(|e| refused_request_failure(&e))?,
             status,
         )?;
     }
@@ -78,12 +80,12 @@ fn submit_changes(
     socket: &Path,
     old: &Document,
     new: Document,
-    status: StatusEdits,
+    status: StatusSectionEdits,
 ) -> Result<(), Failure> {
     let has_config_changes = canonical_configuration(old) != canonical_configuration(&new);
     let changes = match status {
-        StatusEdits::Stale if has_config_changes => Vec::new(),
-        _ => status_changes(old, &new)?,
+        StatusSectionEdits::FromOutdatedFile if has_config_changes => Vec::new(),
+        _ => transient_attribute_changes(old, &new)?,
     };
     if has_config_changes {
         push_configuration(socket, old, new)?;
@@ -96,7 +98,7 @@ fn submit_changes(
         }
         change => call_node(socket, UpdateStatus(vec![change])),
     };
-    changes.into_iter().try_for_each(send).map_err(|e| control_failure(&e))
+    changes.into_iter().try_for_each(send).map_err(|e| failure_from_control_error(&e))
 }
 
 fn canonical_configuration(doc: &Document) -> (Option<&str>, Option<String>) {
@@ -106,54 +108,62 @@ fn canonical_configuration(doc: &Document) -> (Option<&str>, Option<String>) {
 fn push_configuration(socket: &Path, old: &Document, mut new: Document) -> Result<(), Failure> {
     // Restore the version from which the copy was made. The program has incremented it, which would
     // keep the node from detecting a concurrent change.
-    Version::from_element(old.root()).map_err(|e| refusal_failure(&e))?.write_to(&mut new);
+    Version::from_element(old.root()).map_err(|e| refused_request_failure(&e))?.write_to(&mut new);
     ensure_valid(None, &new)?;
     let force = std::env::var_os(FORCE_ENV_VAR).is_some_and(|value| value == "1");
     let refuse = |code, message: &str, next: Remedy| {
         Err(Failure::new(code, message, "nothing was changed", Tierce::CibShow, next))
     };
     let consequences = collect_consequences(socket, old, &new)?;
-    refuse_uncontained(&consequences)?;
-    for finding in consequences.into_iter().filter(Consequence::is_blocking) {
+    reject_uncontained_resources(&consequences)?;
+    for finding in consequences.into_iter().filter(Consequence::blocks_unforced_push) {
         if matches!(finding, Consequence::OutdatedVersion { .. }) {
             let message = "somebody else has changed the configuration at the same time";
-            return refuse(codes::RETRY, message, remedy!("repeat the command"));
-        } else if let Some(id) = find_start_without_ticket(&finding, &new) {
+            return refuse(codes::TRY_AGAIN, message, remedy!("repeat the command"));
+        } else if let Some(id) = find_resource_starting_without_ticket(&finding, &new) {
             let next = remedy!(
                 "only if you are deleting it: first pcs resource disable {id}, then set \
                  {FORCE_ENV_VAR}=1"
             );
-            return refuse(codes::UNSAFE, &finding.to_string(), next);
+            return refuse(codes::UNSAFE_WITHOUT_FORCE, &finding.to_string(), next);
         } else if !force {
             let next = remedy!(
                 "if you mean it, set {FORCE_ENV_VAR}=1, or use {} --force",
                 Verb::ClusterPush
             );
-            return refuse(codes::UNSAFE, &finding.to_string(), next);
+            return refuse(codes::UNSAFE_WITHOUT_FORCE, &finding.to_string(), next);
         }
         eprintln!("forced: {}", escape_controls(&finding.to_string()));
     }
-    call_node(socket, PushCib { cib: new.to_xml(), force }).map_err(|e| control_failure(&e))
+    call_node(socket, PushCib { cib: new.to_xml(), force })
+        .map_err(|e| failure_from_control_error(&e))
 }
 
 /// Returns a resource that is enabled and would lose its last ticket constraint, so that it would
 /// start at once. This happens when pcs deletes a resource, because it deletes the constraints
 /// first. An operator who forces that deletion does not intend the start.
-fn find_start_without_ticket<'f>(finding: &'f Consequence, new: &Document) -> Option<&'f String> {
+fn find_resource_starting_without_ticket<'f>(
+    finding: &'f Consequence,
+    new: &Document,
+) -> Option<&'f String> {
     let Consequence::TicketDependencyLost { resources, other_tickets: instead, .. } = finding
     else {
         return None;
     };
-    let disabled =
-        resources_with_meta(new, "target-role", |role| role.eq_ignore_ascii_case("stopped"));
+    let disabled = resources_with_meta_attribute(new, "target-role", |role| {
+        role.eq_ignore_ascii_case("stopped")
+    });
     resources.iter().find(|id| instead.is_empty() && !disabled.contains(id.as_str()))
 }
 
 /// Returns the changes to transient node attributes, and rejects any other change to the status.
-fn status_changes(old: &Document, new: &Document) -> Result<Vec<StatusChange>, Failure> {
-    if protected_state(old) != protected_state(new) {
+fn transient_attribute_changes(
+    old: &Document,
+    new: &Document,
+) -> Result<Vec<StatusChange>, Failure> {
+    if read_only_cib_state(old) != read_only_cib_state(new) {
         return Err(Failure::new(
-            codes::UNSAFE,
+            codes::UNSAFE_WITHOUT_FORCE,
             "only the site writes tickets, histories, membership, quorum and admin_epoch",
             "nothing was changed",
             Tierce::Cluster,
@@ -191,21 +201,22 @@ fn transient_values(doc: &Document) -> BTreeMap<(&str, &str), &str> {
     pairs.collect()
 }
 
-/// The parts of the CIB that only the site may change.
+/// The parts of the CIB that only the node processes may change. A change to them by an emulated
+/// program is rejected.
 #[derive(PartialEq, Eq)]
-struct ProtectedState<'a> {
+struct ReadOnlyCibState<'a> {
     have_quorum: Option<&'a str>,
     admin_epoch: Option<&'a str>,
     /// The canonical status section, without transient attributes.
     status: Option<String>,
 }
 
-fn protected_state(doc: &Document) -> ProtectedState<'_> {
+fn read_only_cib_state(doc: &Document) -> ReadOnlyCibState<'_> {
     let mut rest = doc.clone();
     for attributes in transient_attribute_sets(doc) {
         rest.remove(attributes.node_id());
     }
-    ProtectedState {
+    ReadOnlyCibState {
         have_quorum: doc.root().attr("have-quorum"),
         admin_epoch: doc.root().attr("admin_epoch"),
         status: rest.root().child("status").map(canonical::serialize),

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::limits::DNS_REFRESH_INTERVAL;
 use crate::client::Client;
 use crate::config::load_config;
-use crate::dns::{TicketDnsName, query_authorities, sync_status};
+use crate::dns::{TicketDnsName, describe_sync_with_primary, query_authoritative_servers};
 use crate::failure::Failure;
 use crate::limits::DEFAULT_DNS_TIMEOUT;
 use crate::local::default_config_path;
@@ -81,10 +81,10 @@ impl DnsCache {
     pub(super) async fn refresh(&self) {
         let mut rows = Vec::new();
         for name in self.names.iter() {
-            let responses = query_authorities(&name.settings, DEFAULT_DNS_TIMEOUT).await;
+            let responses = query_authoritative_servers(&name.settings, DEFAULT_DNS_TIMEOUT).await;
             let primary = responses.first().and_then(|(_, served)| served.as_ref().ok());
             for (server, served) in &responses {
-                let (state, grade) = sync_status(served, primary);
+                let (state, grade) = describe_sync_with_primary(served, primary);
                 let served = served.as_ref().ok();
                 let fence = served.and_then(|served| served.fence.as_ref());
                 let addresses = served.map(|s| s.addresses.iter().map(ToString::to_string));

@@ -76,7 +76,8 @@ fn close_last_period(
     }
 }
 
-/// The ticket's current status overrides the history, which may lag or have gaps.
+/// Corrects the end of `periods` so that it agrees with the ticket's current holder. The periods
+/// come from the history, which may lag or have gaps.
 fn reconcile_with_ticket(t: &TicketView, periods: Option<Vec<HolderPeriod>>) -> Vec<HolderPeriod> {
     let mut periods = periods.unwrap_or_default();
     let Some(since) = parse_unix_ms(&t.since) else { return periods };
@@ -110,8 +111,8 @@ impl TimeWindow {
         (Duration::from_hours(7 * 24), "week"),
         (Duration::from_hours(30 * 24), "30 days"),
     ];
-    /// The window is widened until it includes this many of the latest changes.
-    const VISIBLE_CHANGES: usize = 6;
+    /// The window is widened, up to 30 days, until it includes this many of the latest changes.
+    const HOLDER_CHANGES_TO_COVER: usize = 6;
 
     /// Returns the narrowest window ending at `now_ms` that includes the latest changes, up to 30
     /// days.
@@ -124,7 +125,8 @@ impl TimeWindow {
         let mut changes: Vec<u64> = ends.chain(overlaps.map(|o| o.from_ms)).collect();
         changes.sort_unstable_by(|a, b| b.cmp(a));
         changes.dedup();
-        let oldest = changes.into_iter().take(Self::VISIBLE_CHANGES).next_back().unwrap_or(now_ms);
+        let oldest =
+            changes.into_iter().take(Self::HOLDER_CHANGES_TO_COVER).next_back().unwrap_or(now_ms);
         // Add 5 %, because a change at the very edge would be invisible.
         let age = now_ms.saturating_sub(oldest) * 21 / 20;
         let fits = |width: &&(Duration, &str)| width.0.as_millis() >= u128::from(age);
@@ -154,7 +156,7 @@ impl Dashboard {
     /// Selects up to `max_count` tickets for the timeline, which has no room for thousands of
     /// lanes. Tickets with overlaps are preferred, then those whose holder changed last. The result
     /// keeps the order of `tickets`.
-    pub(crate) fn most_recently_changed<'a>(
+    pub(crate) fn select_timeline_tickets<'a>(
         tickets: &[&'a TicketRow],
         max_count: usize,
     ) -> Vec<&'a TicketRow> {
@@ -182,7 +184,7 @@ impl Dashboard {
 
     /// Returns the sites that need a track: all current sites, then any other former holder of
     /// `tickets`.
-    pub(crate) fn lane_sites<'a>(&'a self, tickets: &[&'a TicketRow]) -> Vec<&'a str> {
+    pub(crate) fn timeline_site_names<'a>(&'a self, tickets: &[&'a TicketRow]) -> Vec<&'a str> {
         let members = self.sites.iter().filter(|s| s.role == Role::Site).map(|s| s.name.as_str());
         let mut sites: Vec<&str> = members.collect();
         for period in tickets.iter().flat_map(|t| &t.holder_periods) {
@@ -198,7 +200,7 @@ impl Dashboard {
 mod tests {
     use super::*;
 
-    fn decision(minute: u32, ticket: Option<&str>, holder: HolderChange) -> DecisionView {
+    fn sample_decision(minute: u32, ticket: Option<&str>, holder: HolderChange) -> DecisionView {
         DecisionView {
             index: u64::from(minute),
             decided_at: format!("2026-01-02T03:{minute:02}:00Z"),
@@ -216,7 +218,7 @@ mod tests {
         HolderChange::Ended { site: site.to_owned(), term }
     }
 
-    fn ticket(site: Option<&str>, term: u64, minute: u32, state: TicketState) -> TicketView {
+    fn sample_ticket(site: Option<&str>, term: u64, minute: u32, state: TicketState) -> TicketView {
         TicketView {
             name: "web".to_owned(),
             site: site.map(str::to_owned),
@@ -243,17 +245,17 @@ mod tests {
     #[test]
     fn grant_opens_period_and_release_or_site_loss_closes_it() {
         let decisions = [
-            decision(1, Some("web"), granted("paris", 6)),
-            decision(2, Some("web"), HolderChange::Unchanged),
-            decision(3, Some("web"), ended("paris", 6)),
-            decision(3, Some("web"), granted("rome", 9)),
-            decision(5, None, HolderChange::SiteLost { site: "rome".to_owned() }),
-            decision(6, Some("web"), granted("paris", 12)),
-            decision(8, Some("web"), ended("paris", 12)),
+            sample_decision(1, Some("web"), granted("paris", 6)),
+            sample_decision(2, Some("web"), HolderChange::Unchanged),
+            sample_decision(3, Some("web"), ended("paris", 6)),
+            sample_decision(3, Some("web"), granted("rome", 9)),
+            sample_decision(5, None, HolderChange::SiteLost { site: "rome".to_owned() }),
+            sample_decision(6, Some("web"), granted("paris", 12)),
+            sample_decision(8, Some("web"), ended("paris", 12)),
         ];
         let periods = holder_periods(
             &decisions.iter().rev().cloned().collect::<Vec<_>>(),
-            &[ticket(None, 0, 8, TicketState::Free)],
+            &[sample_ticket(None, 0, 8, TicketState::Free)],
         );
         let minutes: Vec<_> = periods["web"]
             .iter()
@@ -264,22 +266,28 @@ mod tests {
 
     #[test]
     fn ticket_status_overrides_incomplete_history() {
-        let old = [decision(1, Some("web"), granted("paris", 6))];
+        let old = [sample_decision(1, Some("web"), granted("paris", 6))];
         let paris = |open| ("paris".to_owned(), 6, open);
         assert_eq!(
-            period_summaries(&old, ticket(Some("paris"), 6, 1, TicketState::Held)),
+            period_summaries(&old, sample_ticket(Some("paris"), 6, 1, TicketState::Held)),
             [paris(true)]
         );
-        let moved = period_summaries(&old, ticket(Some("rome"), 9, 4, TicketState::Held));
+        let moved = period_summaries(&old, sample_ticket(Some("rome"), 9, 4, TicketState::Held));
         assert_eq!(moved, [paris(false), ("rome".to_owned(), 9, true)], "periods must not overlap");
-        assert_eq!(period_summaries(&old, ticket(None, 0, 4, TicketState::Free)), [paris(false)]);
         assert_eq!(
-            period_summaries(&old, ticket(None, 0, 4, TicketState::Unknown)),
+            period_summaries(&old, sample_ticket(None, 0, 4, TicketState::Free)),
+            [paris(false)]
+        );
+        assert_eq!(
+            period_summaries(&old, sample_ticket(None, 0, 4, TicketState::Unknown)),
             [paris(true)],
             "the last known holder is kept"
         );
-        assert_eq!(period_summaries(&[], ticket(Some("rome"), 9, 4, TicketState::Held)).len(), 1);
-        assert!(period_summaries(&[], ticket(None, 0, 0, TicketState::Free)).is_empty());
+        assert_eq!(
+            period_summaries(&[], sample_ticket(Some("rome"), 9, 4, TicketState::Held)).len(),
+            1
+        );
+        assert!(period_summaries(&[], sample_ticket(None, 0, 0, TicketState::Free)).is_empty());
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use tierce_api::control::{ResourceState, StatusView};
 
-use super::limits::MAX_OVERLAPS;
+use super::limits::MAX_RECORDED_OVERLAPS;
 
 /// A period in which a ticket's resources ran at several sites at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -36,24 +36,28 @@ struct RunningSites {
     sites: BTreeSet<String>,
 }
 
-/// Compares consecutive polls, so it misses overlaps that occur while the dashboard has no viewer.
+/// Detects overlaps by comparing consecutive polls. Nothing is polled while the dashboard has no
+/// viewer, so overlaps in that time are missed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OverlapDetector {
-    previous_poll: BTreeMap<String, RunningSites>,
-    previous_poll_ms: u64,
+    previous_running_sites: BTreeMap<String, RunningSites>,
+    previous_poll_at_ms: u64,
     overlaps: Vec<Overlap>,
 }
 
 impl OverlapDetector {
-    /// `status` comes from the local agent, and `others` from the observers.
+    /// `status` comes from the local agent. `others` come from the agents of other sites, which the
+    /// operator has named with `--observer`.
     pub(super) fn record_poll(&mut self, at_ms: u64, status: &StatusView, others: &[StatusView]) {
-        let running = multi_site_tickets(status, others);
+        let running = find_tickets_running_at_several_sites(status, others);
         for overlap in &mut self.overlaps {
             overlap.is_ongoing = false;
         }
         for (ticket, current) in &running {
-            let Some(previous) =
-                self.previous_poll.get(ticket).filter(|previous| previous.term == current.term)
+            let Some(previous) = self
+                .previous_running_sites
+                .get(ticket)
+                .filter(|previous| previous.term == current.term)
             else {
                 continue;
             };
@@ -63,11 +67,11 @@ impl OverlapDetector {
                 self.record_overlap(ticket, sites, at_ms);
             }
         }
-        (self.previous_poll, self.previous_poll_ms) = (running, at_ms);
+        (self.previous_running_sites, self.previous_poll_at_ms) = (running, at_ms);
     }
 
     fn record_overlap(&mut self, ticket: &str, sites: BTreeSet<String>, at_ms: u64) {
-        let since = self.previous_poll_ms;
+        let since = self.previous_poll_at_ms;
         let open = self
             .overlaps
             .iter_mut()
@@ -76,7 +80,7 @@ impl OverlapDetector {
             (open.to_ms, open.is_ongoing) = (at_ms, true);
             return;
         }
-        if self.overlaps.len() >= MAX_OVERLAPS {
+        if self.overlaps.len() >= MAX_RECORDED_OVERLAPS {
             self.overlaps.remove(0);
         }
         let ticket = ticket.to_owned();
@@ -95,10 +99,10 @@ impl OverlapDetector {
     }
 }
 
-/// Returns the tickets whose resources appear to run at more than one site. If the holder's agent
-/// was not queried, the holder is assumed to run them, because no other site may run them in any
-/// case.
-fn multi_site_tickets(
+/// If the holder's agent was not queried, the holder is assumed to run the resources. So any other
+/// site that runs them counts as a second one. That is a fault in any case, because only the holder
+/// may run them.
+fn find_tickets_running_at_several_sites(
     status: &StatusView,
     others: &[StatusView],
 ) -> BTreeMap<String, RunningSites> {
@@ -131,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    fn status_from(member: &str, holder: &str, term: u64, running: bool) -> StatusView {
+    fn sample_status(member: &str, holder: &str, term: u64, running: bool) -> StatusView {
         let state = if running { ResourceState::Running } else { ResourceState::Stopped };
         let resource = ResourceView { state, ..ResourceView::default() };
         let ticket = TicketView {
@@ -148,7 +152,7 @@ mod tests {
     fn two_consecutive_polls_at_both_sites_record_overlap() {
         let mut detector = OverlapDetector::default();
         let (paris, rome) =
-            (status_from("paris", "rome", 9, true), status_from("rome", "rome", 9, true));
+            (sample_status("paris", "rome", 9, true), sample_status("rome", "rome", 9, true));
         detector.record_poll(1_000, &paris, std::slice::from_ref(&rome));
         assert!(detector.overlaps().is_empty(), "a single poll proves nothing");
         detector.record_poll(2_000, &paris, std::slice::from_ref(&rome));
@@ -158,7 +162,7 @@ mod tests {
             (overlap.from_ms, overlap.to_ms, overlap.is_ongoing, overlap.sites.len()),
             (1_000, 3_000, true, 2)
         );
-        detector.record_poll(4_000, &status_from("paris", "rome", 9, false), &[rome]);
+        detector.record_poll(4_000, &sample_status("paris", "rome", 9, false), &[rome]);
         let [overlap] = detector.overlaps() else { panic!("{:?}", detector.overlaps()) };
         assert_eq!((overlap.to_ms, overlap.is_ongoing), (3_000, false), "an ended overlap is kept");
     }
@@ -169,18 +173,18 @@ mod tests {
         // Each agent is queried at a different moment, and every time the ticket moves in between.
         detector.record_poll(
             1_000,
-            &status_from("paris", "rome", 9, true),
-            &[status_from("rome", "rome", 9, true)],
+            &sample_status("paris", "rome", 9, true),
+            &[sample_status("rome", "rome", 9, true)],
         );
         detector.record_poll(
             2_000,
-            &status_from("paris", "paris", 12, true),
-            &[status_from("rome", "rome", 9, true)],
+            &sample_status("paris", "paris", 12, true),
+            &[sample_status("rome", "rome", 9, true)],
         );
         detector.record_poll(
             3_000,
-            &status_from("paris", "rome", 15, true),
-            &[status_from("rome", "rome", 15, true)],
+            &sample_status("paris", "rome", 15, true),
+            &[sample_status("rome", "rome", 15, true)],
         );
         assert!(detector.overlaps().is_empty(), "{:?}", detector.overlaps());
     }
@@ -189,12 +193,12 @@ mod tests {
     fn running_beside_unqueried_holder_is_an_overlap() {
         let mut detector = OverlapDetector::default();
         for at in [1_000, 2_000] {
-            detector.record_poll(at, &status_from("paris", "rome", 9, true), &[]);
+            detector.record_poll(at, &sample_status("paris", "rome", 9, true), &[]);
         }
         assert_eq!(detector.overlaps().len(), 1);
         let mut detector = OverlapDetector::default();
         for at in [1_000, 2_000] {
-            detector.record_poll(at, &status_from("paris", "paris", 9, true), &[]);
+            detector.record_poll(at, &sample_status("paris", "paris", 9, true), &[]);
         }
         assert!(detector.overlaps().is_empty(), "only the holder runs the resource");
     }

@@ -1,8 +1,8 @@
 //! Queries all sources, and keeps the latest dashboard.
 //!
-//! Polling must not delay the agent's lease renewals. So the agent is queried once a second however
-//! many people are watching, and not at all if nobody is. Its history is read again only after a
-//! new decision.
+//! Polling must not delay the agent's lease renewals. So the agent is queried about once a second
+//! however many people are watching, and not at all if nobody is. Its history is read again only
+//! after a new decision.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex as StdMutex, PoisonError};
@@ -21,9 +21,11 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::dns_cache::DnsCache;
-use super::limits::{AGENT_TIMEOUT, AUXILIARY_QUERY_TIMEOUT, CACHE_TTL, MAX_DECISIONS};
+use super::limits::{
+    LOCAL_AGENT_QUERY_TIMEOUT, MAX_FETCHED_DECISIONS, OPTIONAL_SOURCE_TIMEOUT, POLL_RESULT_TTL,
+};
 use super::overlap::OverlapDetector;
-use super::view::{Dashboard, Snapshot, unix_ms};
+use super::view::{Dashboard, PollSnapshot, unix_ms};
 use crate::CliContext;
 use crate::codes;
 use crate::evidence::query::{QueryError, call_daemon, fetch_status};
@@ -62,26 +64,29 @@ pub(crate) struct DashboardPoller {
     agent_timeout: Duration,
     dns_cache: DnsCache,
     poll_state: Mutex<PollState>,
-    latest: StdMutex<Arc<Dashboard>>,
+    latest_dashboard: StdMutex<Arc<Dashboard>>,
 }
 
 impl DashboardPoller {
     /// Sends no request until the first `poll`.
     pub(crate) fn new(ctx: &CliContext, args: &DashboardArgs) -> Result<Self, Failure> {
-        let client = local::client(ctx);
+        let client = local::daemon_client(ctx);
         Ok(Self {
             agent_socket: client.socket().to_owned(),
             observer_sockets: args.observer.clone(),
             node_socket: crate::node::socket_path(ctx),
-            agent_timeout: ctx.globals.timeout.map_or(AGENT_TIMEOUT, |t| t.min(AGENT_TIMEOUT)),
+            agent_timeout: ctx
+                .globals
+                .timeout
+                .map_or(LOCAL_AGENT_QUERY_TIMEOUT, |t| t.min(LOCAL_AGENT_QUERY_TIMEOUT)),
             dns_cache: DnsCache::from_config_file(args.config.as_deref(), &client)?,
             poll_state: Mutex::default(),
-            latest: StdMutex::default(),
+            latest_dashboard: StdMutex::default(),
         })
     }
 
     pub(crate) fn cached_dashboard(&self) -> Arc<Dashboard> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.latest_dashboard.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns a dashboard that is at most a second old. If the agent does not respond, returns the
@@ -89,7 +94,7 @@ impl DashboardPoller {
     pub(crate) async fn poll(&self) -> Arc<Dashboard> {
         // Concurrent callers wait on this lock and then share one result.
         let mut state = self.poll_state.lock().await;
-        if state.polled_at.is_some_and(|at| at.elapsed() < CACHE_TTL) {
+        if state.polled_at.is_some_and(|at| at.elapsed() < POLL_RESULT_TTL) {
             return self.cached_dashboard();
         }
         let dashboard = match self.fetch_snapshot(&mut state).await {
@@ -98,7 +103,7 @@ impl DashboardPoller {
         };
         state.polled_at = Some(Instant::now());
         let dashboard = Arc::new(dashboard);
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = dashboard.clone();
+        *self.latest_dashboard.lock().unwrap_or_else(PoisonError::into_inner) = dashboard.clone();
         dashboard
     }
 
@@ -108,7 +113,7 @@ impl DashboardPoller {
         self.poll().await
     }
 
-    async fn fetch_snapshot(&self, state: &mut PollState) -> Result<Snapshot, ErrorView> {
+    async fn fetch_snapshot(&self, state: &mut PollState) -> Result<PollSnapshot, ErrorView> {
         let (status, (others, unreachable), (ring, node)) = tokio::join!(
             fetch_status(&self.agent_socket, false, self.agent_timeout),
             self.query_observers(),
@@ -125,7 +130,7 @@ impl DashboardPoller {
         // The agent writes a decision to its history slightly after it has applied it. So read the
         // history when `applied_index` changes, and once more at the next poll.
         if state.unchanged_polls < 2 {
-            let request = GetHistory { name: None, limit: MAX_DECISIONS };
+            let request = GetHistory { name: None, limit: MAX_FETCHED_DECISIONS };
             if let Ok(decisions) =
                 call_daemon(&self.agent_socket, request, self.agent_timeout).await
             {
@@ -133,8 +138,8 @@ impl DashboardPoller {
             }
         }
         state.overlap_detector.record_poll(received_ms, &status, &others);
-        Ok(Snapshot {
-            received_ms,
+        Ok(PollSnapshot {
+            received_at_ms: received_ms,
             status,
             decisions: state.decisions.clone(),
             ring,
@@ -151,7 +156,7 @@ impl DashboardPoller {
         let mut queries = JoinSet::new();
         for socket in self.observer_sockets.clone() {
             queries.spawn(async move {
-                (fetch_status(&socket, false, AUXILIARY_QUERY_TIMEOUT).await, socket)
+                (fetch_status(&socket, false, OPTIONAL_SOURCE_TIMEOUT).await, socket)
             });
         }
         let (mut statuses, mut unreachable) = (Vec::new(), Vec::new());
@@ -173,8 +178,8 @@ impl DashboardPoller {
         }
         let node = self.node_socket.as_path();
         let (membership, state) = tokio::join!(
-            call_node_async(node, GetMembership, AUXILIARY_QUERY_TIMEOUT),
-            call_node_async(node, GetState, AUXILIARY_QUERY_TIMEOUT)
+            call_node_async(node, GetMembership, OPTIONAL_SOURCE_TIMEOUT),
+            call_node_async(node, GetState, OPTIONAL_SOURCE_TIMEOUT)
         );
         (membership.ok(), state.ok())
     }

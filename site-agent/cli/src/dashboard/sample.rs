@@ -12,7 +12,7 @@ use tierce_remedy::remedy;
 use tierce_ticket::data::Certainty;
 
 use super::overlap::Overlap;
-use super::view::Snapshot;
+use super::view::PollSnapshot;
 
 /// 2026-01-02T04:00:00Z.
 pub(crate) const NOW_MS: u64 = 1_767_326_400_000;
@@ -54,7 +54,12 @@ fn held_ticket(n: usize) -> TicketView {
     }
 }
 
-fn decision(index: u64, minute: u32, description: &str, holder: HolderChange) -> DecisionView {
+fn sample_decision(
+    index: u64,
+    minute: u32,
+    description: &str,
+    holder: HolderChange,
+) -> DecisionView {
     let at = format!("2026-01-02T03:{minute:02}:00Z");
     DecisionView {
         index,
@@ -66,7 +71,7 @@ fn decision(index: u64, minute: u32, description: &str, holder: HolderChange) ->
 }
 
 /// A cluster of two sites and an arbitrator, in which all `tickets` are held.
-pub(crate) fn snapshot(tickets: usize) -> Snapshot {
+pub(crate) fn healthy_snapshot(tickets: usize) -> PollSnapshot {
     let mut tickets: Vec<TicketView> = (0..tickets).map(held_ticket).collect();
     if let Some(web) = tickets.first_mut() {
         web.copies = vec![CopyView {
@@ -98,20 +103,20 @@ pub(crate) fn snapshot(tickets: usize) -> Snapshot {
         web.drilled_at = Some(1_767_240_000);
     }
     let decisions = vec![
-        decision(
+        sample_decision(
             9,
             40,
             "granted to rome, term 9, proof released",
             HolderChange::Granted { site: owned("rome"), term: 9 },
         ),
-        decision(
+        sample_decision(
             9,
             40,
             "released by paris, term 6",
             HolderChange::Ended { site: owned("paris"), term: 6 },
         ),
-        decision(8, 39, "handover from paris to rome begun", HolderChange::Unchanged),
-        decision(
+        sample_decision(8, 39, "handover from paris to rome begun", HolderChange::Unchanged),
+        sample_decision(
             6,
             10,
             "granted to paris, term 6, proof new",
@@ -140,11 +145,16 @@ pub(crate) fn snapshot(tickets: usize) -> Snapshot {
         }],
         ..StatusView::default()
     };
-    Snapshot { received_ms: NOW_MS, status, decisions: Arc::new(decisions), ..Snapshot::default() }
+    PollSnapshot {
+        received_at_ms: NOW_MS,
+        status,
+        decisions: Arc::new(decisions),
+        ..PollSnapshot::default()
+    }
 }
 
-/// Like `snapshot`, but the ticket `web` currently runs at both sites.
-pub(crate) fn snapshot_with_overlap(tickets: usize) -> Snapshot {
+/// Like `healthy_snapshot`, but the ticket `web` currently runs at both sites.
+pub(crate) fn snapshot_with_overlap(tickets: usize) -> PollSnapshot {
     let overlap = Overlap {
         ticket: owned("web"),
         sites: BTreeSet::from([owned("paris"), owned("rome")]),
@@ -152,5 +162,5 @@ pub(crate) fn snapshot_with_overlap(tickets: usize) -> Snapshot {
         to_ms: NOW_MS,
         is_ongoing: true,
     };
-    Snapshot { overlaps: vec![overlap], ..snapshot(tickets) }
+    PollSnapshot { overlaps: vec![overlap], ..healthy_snapshot(tickets) }
 }

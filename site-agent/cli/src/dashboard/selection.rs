@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     fn sample_dashboard() -> Dashboard {
-        let mut snapshot = sample::snapshot(5);
+        let mut snapshot = sample::healthy_snapshot(5);
         snapshot.status.tickets[3].state = TicketState::Blocked;
         snapshot.status.tickets[4].state = TicketState::Suspect;
         "2026-01-02T03:59:00Z".clone_into(&mut snapshot.status.tickets[2].since);

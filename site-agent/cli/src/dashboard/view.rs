@@ -17,16 +17,16 @@ use tierce_remedy::{Remedy, Tierce};
 
 use super::dns_cache::DnsRow;
 use super::lanes::{HolderPeriod, holder_periods, parse_unix_ms};
-use super::limits::STALE_AFTER;
+use super::limits::DATA_STALE_AFTER;
 use super::overlap::Overlap;
 use crate::format::format_duration;
 use crate::table::Tone;
 
 /// The raw responses of one poll.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Snapshot {
+pub(crate) struct PollSnapshot {
     /// Milliseconds since 1970.
-    pub(crate) received_ms: u64,
+    pub(crate) received_at_ms: u64,
     pub(crate) status: StatusView,
     /// Newest first.
     pub(crate) decisions: Arc<Vec<DecisionView>>,
@@ -63,8 +63,8 @@ pub(crate) struct Dashboard {
     pub(crate) member: String,
     pub(crate) leader: Option<String>,
     pub(crate) worst_takeover_ms: u64,
-    pub(crate) sites: Vec<SiteRow>,
-    /// Keyed by state label.
+    pub(crate) sites: Vec<MemberRow>,
+    /// The number of tickets in each state, keyed by `TicketRow::state_label`.
     #[serde(rename = "states")]
     pub(crate) ticket_counts: BTreeMap<String, usize>,
     pub(crate) tickets: Vec<TicketRow>,
@@ -83,7 +83,7 @@ pub(crate) struct Dashboard {
 
 /// One row of the member table: a site or arbitrator, and the state of the connection to it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct SiteRow {
+pub(crate) struct MemberRow {
     pub(crate) name: String,
     pub(crate) role: Role,
     pub(crate) grade: Tone,
@@ -171,11 +171,11 @@ pub(crate) struct Staleness {
 }
 
 impl Dashboard {
-    pub(crate) fn from_snapshot(snapshot: Snapshot) -> Self {
+    pub(crate) fn from_snapshot(snapshot: PollSnapshot) -> Self {
         let status = snapshot.status;
         let headline = format!("{}: {}", status.health, status.reason);
         let drills = passed_drills(&status.tickets);
-        let sites = status.members.iter().map(|member| site_row(member, &status)).collect();
+        let sites = status.members.iter().map(|member| build_member_row(member, &status)).collect();
         let mut periods = holder_periods(&snapshot.decisions, &status.tickets);
         let mut overlaps: BTreeMap<String, Vec<Overlap>> = BTreeMap::new();
         for overlap in snapshot.overlaps {
@@ -216,7 +216,7 @@ impl Dashboard {
         }));
         let mut dashboard = Self {
             api_version: API_VERSION,
-            received_ms: snapshot.received_ms,
+            received_ms: snapshot.received_at_ms,
             poll_error: None,
             grade: Tone::from_health(status.health),
             headline,
@@ -270,12 +270,12 @@ impl Dashboard {
         dashboard
     }
 
-    /// Returns `None` unless the last poll failed or the data is older than `STALE_AFTER`.
+    /// Returns `None` unless the last poll failed or the data is older than `DATA_STALE_AFTER`.
     pub(crate) fn staleness(&self, now: SystemTime) -> Option<Staleness> {
         let received_at = UNIX_EPOCH + Duration::from_millis(self.received_ms);
         let cause = match &self.poll_error {
             Some(error) => error.error.clone(),
-            None if now.duration_since(received_at).is_ok_and(|age| age > STALE_AFTER) => {
+            None if now.duration_since(received_at).is_ok_and(|age| age > DATA_STALE_AFTER) => {
                 "the agent is slow to respond".to_owned()
             }
             None => return None,
@@ -292,7 +292,7 @@ pub(crate) fn unix_ms(t: SystemTime) -> u64 {
     t.duration_since(UNIX_EPOCH).map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
 }
 
-fn site_row(member: &MemberView, status: &StatusView) -> SiteRow {
+fn build_member_row(member: &MemberView, status: &StatusView) -> MemberRow {
     let declared = member.declared_state.filter(|state| *state != SiteState::Normal);
     let (grade, state) = if !member.connected {
         (Tone::Bad, "cannot be reached".to_owned())
@@ -311,7 +311,7 @@ fn site_row(member: &MemberView, status: &StatusView) -> SiteRow {
     };
     let held_tickets =
         status.tickets.iter().filter(|t| t.site.as_deref() == Some(&member.name)).count();
-    SiteRow {
+    MemberRow {
         name: member.name.clone(),
         role: member.role,
         grade,
@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn site_rows_show_faults_and_held_tickets() {
-        let mut s = sample::snapshot(3);
+        let mut s = sample::healthy_snapshot(3);
         s.status.members[1].connected = false;
         s.status.members[2].refusal_reason = Some("it is behind".to_owned());
         let dashboard = Dashboard::from_snapshot(s);
@@ -411,9 +411,12 @@ mod tests {
             safer_alternative: Remedy::default(),
         };
         let now = UNIX_EPOCH + Duration::from_millis(sample::NOW_MS);
-        let dashboard = Dashboard::from_snapshot(sample::snapshot(3));
+        let dashboard = Dashboard::from_snapshot(sample::healthy_snapshot(3));
         assert_eq!(dashboard.staleness(now), None);
-        assert!(dashboard.staleness(now + STALE_AFTER * 2).is_some(), "old data must be stale");
+        assert!(
+            dashboard.staleness(now + DATA_STALE_AFTER * 2).is_some(),
+            "old data must be stale"
+        );
         let gone = dashboard.with_poll_error(error.clone());
         assert_eq!(
             gone.staleness(now),
@@ -426,7 +429,7 @@ mod tests {
 
     #[test]
     fn snapshot_yields_route_drill_and_alarm_rows() {
-        let dashboard = Dashboard::from_snapshot(sample::snapshot(3));
+        let dashboard = Dashboard::from_snapshot(sample::healthy_snapshot(3));
         assert_eq!(dashboard.routes[0].prefix, "192.0.2.10/32");
         assert_eq!((dashboard.routes[0].grade, dashboard.routes[1].grade), (Tone::Good, Tone::Bad));
         assert_eq!(dashboard.drills[0].ticket, "web");

@@ -18,7 +18,7 @@ use crate::failure::Failure;
 /// Enough to catch the outliers of a shared disk, and done within a second on most disks.
 const SAMPLE_WRITE_COUNT: usize = 50;
 /// The size of a typical journal write.
-const WRITE_BYTES: usize = 4_096;
+const SAMPLE_WRITE_BYTES: usize = 4_096;
 
 /// Times synced writes to a temporary file in `data_dir`. The result is sorted in ascending order.
 pub(super) fn measure_write_latencies(data_dir: &Path) -> std::io::Result<Vec<Duration>> {
@@ -26,7 +26,7 @@ pub(super) fn measure_write_latencies(data_dir: &Path) -> std::io::Result<Vec<Du
     let mut latencies = Vec::with_capacity(SAMPLE_WRITE_COUNT);
     for _ in 0..SAMPLE_WRITE_COUNT {
         let started_at = Instant::now();
-        file.write_all(&[0; WRITE_BYTES])?;
+        file.write_all(&[0; SAMPLE_WRITE_BYTES])?;
         file.sync_data()?;
         latencies.push(started_at.elapsed());
     }
@@ -37,12 +37,12 @@ pub(super) fn measure_write_latencies(data_dir: &Path) -> std::io::Result<Vec<Du
 /// The start of the kernel's route to another member.
 pub(super) struct FirstHop {
     pub(super) member: String,
-    /// The interface and any gateway, such as `eth0 via 10.0.0.1`.
-    pub(super) via: String,
+    /// For example `eth0 via 10.0.0.1`, or just `eth0` if the route has no gateway.
+    pub(super) interface_and_gateway: String,
 }
 
 /// Runs `ip route get` for each other member. Members without an address or route are omitted.
-pub(super) fn first_hops(config: &Config) -> Vec<FirstHop> {
+pub(super) fn look_up_first_hops(config: &Config) -> Vec<FirstHop> {
     let others = config.members.iter().filter(|m| m.name != config.site);
     let first_hop = |addresses: &[String]| {
         let address = addresses.iter().find_map(|a| a.to_socket_addrs().ok()?.next())?.ip();
@@ -58,13 +58,17 @@ pub(super) fn first_hops(config: &Config) -> Vec<FirstHop> {
         })
     };
     others
-        .filter_map(|m| Some(FirstHop { member: m.name.clone(), via: first_hop(&m.addresses)? }))
+        .filter_map(|m| {
+            Some(FirstHop {
+                member: m.name.clone(),
+                interface_and_gateway: first_hop(&m.addresses)?,
+            })
+        })
         .collect()
 }
 
-/// A fence device cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DeviceError {
+pub(super) enum FenceDeviceError {
     #[error(transparent)]
     Setup(#[from] tierce_fencing::FencingError),
     #[error("{0}")]
@@ -75,7 +79,7 @@ pub(super) enum DeviceError {
 pub(super) struct FenceMonitorResult {
     pub(super) site: String,
     pub(super) device: String,
-    pub(super) result: Result<(), DeviceError>,
+    pub(super) result: Result<(), FenceDeviceError>,
 }
 
 /// Runs the `monitor` action of each fence device in agent.toml. These devices fence other sites;
@@ -99,7 +103,7 @@ pub(super) fn monitor_fence_devices(config: &Config) -> Result<Vec<FenceMonitorR
         let mut results = Vec::new();
         for fence in &config.fences {
             let site = &fence.site;
-            let setup = fence.build_topology().and_then(|(devices, levels)| {
+            let setup = fence.build_devices_and_levels().and_then(|(devices, levels)| {
                 let names: Vec<_> = devices.iter().map(|d| d.name().to_owned()).collect();
                 let settings =
                     FencerSettings { local_node: config.site.clone(), ..FencerSettings::default() };
@@ -108,9 +112,9 @@ pub(super) fn monitor_fence_devices(config: &Config) -> Result<Vec<FenceMonitorR
             match setup {
                 Ok((names, fencer)) => {
                     for name in names {
-                        let result = match fencer.monitor(&name).await {
+                        let result = match fencer.monitor_device(&name).await {
                             Ok(Ok(())) => Ok(()),
-                            Ok(Err(failure)) => Err(DeviceError::Monitor(failure)),
+                            Ok(Err(failure)) => Err(FenceDeviceError::Monitor(failure)),
                             Err(e) => Err(e.into()),
                         };
                         results.push(FenceMonitorResult {

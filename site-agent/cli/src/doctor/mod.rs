@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use tierce_agent::{describe_missing_prerequisites, find_unknown_format};
+use tierce_agent::{describe_missing_prerequisites, unknown_data_format_finding};
 use tierce_api::check::{Check, CheckOutcome, Grade};
 use tierce_api::control::{Health, MemberView, Role, StatusView};
 use tierce_api::finding::Finding;
@@ -47,22 +47,23 @@ pub(crate) struct DoctorArgs {
 
 pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> {
     let path = args.config.clone().unwrap_or_else(default_config_path);
-    let daemon_status = local::client(ctx).fetch_status(false);
+    let daemon_status = local::daemon_client(ctx).fetch_status(false);
     let (mut checks, status) = match &daemon_status {
-        Ok(daemon_status) => {
-            (status_checks(daemon_status), crate::status::exit_for_verdict(daemon_status))
-        }
+        Ok(daemon_status) => (
+            checks_from_status_findings(daemon_status),
+            crate::status::exit_code_for_health(daemon_status),
+        ),
         Err(failure) => {
             let result =
                 Check::bad("daemon", &failure.view.error, failure.view.safer_alternative.clone());
             (vec![result], Exit::Unhealthy(failure.view.exit_code))
         }
     };
-    let arbitrator = match &daemon_status {
+    let is_arbitrator = match &daemon_status {
         Ok(daemon_status) => daemon_status.role == Role::Arbitrator,
         Err(_) => !path.exists() && Path::new(tierce_arbitrator::DEFAULT_DATA_DIR).exists(),
     };
-    let name = if arbitrator && args.config.is_none() {
+    let name = if is_arbitrator && args.config.is_none() {
         // An arbitrator's socket is in its data directory.
         let data_dir = ctx.globals.socket.as_deref().and_then(Path::parent);
         let data_dir =
@@ -76,7 +77,7 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
         "the arbitrator".to_owned()
     } else {
         let config = load_config(&path)?;
-        if let Some(finding) = find_unknown_format(&config) {
+        if let Some(finding) = unknown_data_format_finding(&config) {
             // The unknown store format explains why the agent is down. Drop the "not connected"
             // check, whose advice to start the agent cannot help.
             if matches!(status, Exit::Unhealthy(codes::NOT_CONNECTED)) {
@@ -86,23 +87,23 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
             checks.push(Check::bad("store", text, finding.remedy));
         }
         checks.extend([
-            check_config_file(&check_config(&config)),
-            check_key_files(&check_referenced_files(&config, &path)),
+            grade_config_warnings(&check_config(&config)),
+            grade_key_file_diagnostics(&check_referenced_files(&config, &path)),
         ]);
         if let Ok(daemon_status) = &daemon_status {
             checks.extend([
-                check_round_trips(daemon_status, &config),
+                check_rtts_fit_lease_times(daemon_status, &config),
                 check_certificate_expiry(daemon_status),
-                protection::check_guard(daemon_status, &config),
+                protection::check_guard_protects_resources(daemon_status, &config),
             ]);
-            checks.extend(protection::resource_warnings(daemon_status));
+            checks.extend(protection::checks_from_ticket_warnings(daemon_status));
             let sites = daemon_status.members.iter().filter(|member| member.role == Role::Site);
             let sites: Vec<_> = sites.map(|site| site.name.as_str()).collect();
             checks.extend(
                 daemon_status
                     .tickets
                     .iter()
-                    .flat_map(|ticket| samba::check_digests(ticket, &sites)),
+                    .flat_map(|ticket| samba::check_digests_match_across_sites(ticket, &sites)),
             );
         }
         checks.push(check_service_prerequisites(&describe_missing_prerequisites(&config)));
@@ -116,11 +117,13 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
             config.timing().renew_interval,
         ));
         if config.members.len() > 1 {
-            checks.push(check_path_redundancy(&measure::first_hops(&config)));
+            checks.push(check_path_redundancy(&measure::look_up_first_hops(&config)));
         }
-        checks.extend(measure::monitor_fence_devices(&config)?.into_iter().map(check_fence_device));
-        checks.extend(protection::check_watchdog(&config));
-        checks.extend(protection::check_cgroups(&config));
+        checks.extend(
+            measure::monitor_fence_devices(&config)?.into_iter().map(grade_fence_monitor_result),
+        );
+        checks.extend(protection::check_watchdog_available(&config));
+        checks.extend(protection::check_containment_support(&config));
         checks.extend(nodes::check_sbd_disks(&config));
         checks.extend(nodes::check_fence_devices(&config));
         config.site
@@ -130,7 +133,7 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&serde_json::json!({ "worst": worst, "checks": checks }))?;
     } else {
-        ctx.out.print(&format_report(&name, &checks, ctx.out.uses_colour()))?;
+        ctx.out.print(&format_check_results(&name, &checks, ctx.out.uses_colour()))?;
     }
     Ok(match status {
         Exit::Ok if worst == Grade::Bad => Exit::Unhealthy(codes::DEGRADED),
@@ -138,7 +141,7 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
     })
 }
 
-fn format_report(site: &str, checks: &[Check], colour: bool) -> String {
+fn format_check_results(site: &str, checks: &[Check], colour: bool) -> String {
     let count = |grade| checks.iter().filter(|result| result.grade() == grade).count();
     let (bad, weak) = (count(Grade::Bad), count(Grade::Weak));
     let head = match (bad, weak) {
@@ -148,7 +151,7 @@ fn format_report(site: &str, checks: &[Check], colour: bool) -> String {
     head + &Table::from_checks(checks).render(colour)
 }
 
-fn check_config_file(diagnostics: &[Diagnostic]) -> Check {
+fn grade_config_warnings(diagnostics: &[Diagnostic]) -> Check {
     let warnings: Vec<_> =
         diagnostics.iter().filter(|f| f.level == DiagnosticLevel::Warning).collect();
     match warnings.as_slice() {
@@ -166,7 +169,7 @@ fn check_config_file(diagnostics: &[Diagnostic]) -> Check {
     }
 }
 
-fn check_key_files(diagnostics: &[Diagnostic]) -> Check {
+fn grade_key_file_diagnostics(diagnostics: &[Diagnostic]) -> Check {
     let Some(worst) = diagnostics.iter().min_by_key(|f| f.level) else {
         return Check::good("keys", "the key files are private and valid");
     };
@@ -180,7 +183,7 @@ fn check_key_files(diagnostics: &[Diagnostic]) -> Check {
 }
 
 /// Repeats the findings of `tierce status`, so that the two commands never disagree.
-fn status_checks(status: &StatusView) -> Vec<Check> {
+fn checks_from_status_findings(status: &StatusView) -> Vec<Check> {
     if status.findings.is_empty() {
         let (observation, next) = (status.summary.clone(), status.remedy.clone());
         if status.health != Health::Ok {
@@ -195,7 +198,7 @@ fn status_checks(status: &StatusView) -> Vec<Check> {
     status.findings.iter().map(failed).collect()
 }
 
-fn check_round_trips(status: &StatusView, config: &Config) -> Check {
+fn check_rtts_fit_lease_times(status: &StatusView, config: &Config) -> Check {
     let others = || status.members.iter().filter(|m| m.name != status.member);
     let names = |predicate: &dyn Fn(&MemberView) -> bool| {
         others().filter(|m| predicate(m)).map(|m| m.name.clone()).collect::<Vec<_>>().join(", ")
@@ -283,16 +286,17 @@ fn check_disk_latency(
     Check::good("disk", message)
 }
 
-/// Warns if all members are reached through the same first hop.
+/// Warns if no route is known, or if several members are all reached through the same first hop,
+/// whose failure would isolate this site.
 fn check_path_redundancy(hops: &[measure::FirstHop]) -> Check {
-    let Some(first) = hops.first().map(|hop| &hop.via) else {
+    let Some(first) = hops.first().map(|hop| &hop.interface_and_gateway) else {
         return Check::weak(
             "paths",
             "no route to any member is known",
             remedy!("ip route get ADDRESS"),
         );
     };
-    if hops.len() > 1 && hops.iter().all(|hop| hop.via == *first) {
+    if hops.len() > 1 && hops.iter().all(|hop| hop.interface_and_gateway == *first) {
         let message = format!(
             "all members are reached by {first}: if that link fails, this site is isolated and \
              gives up its tickets"
@@ -304,11 +308,11 @@ fn check_path_redundancy(hops: &[measure::FirstHop]) -> Check {
         );
     }
     let descriptions: Vec<_> =
-        hops.iter().map(|hop| format!("{} by {}", hop.member, hop.via)).collect();
+        hops.iter().map(|hop| format!("{} by {}", hop.member, hop.interface_and_gateway)).collect();
     Check::good("paths", descriptions.join(", "))
 }
 
-fn check_fence_device(
+fn grade_fence_monitor_result(
     measure::FenceMonitorResult { site, device, result }: measure::FenceMonitorResult,
 ) -> Check {
     match result {
@@ -326,10 +330,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn single_first_hop_is_weak_and_two_are_good() {
+    fn shared_first_hop_is_graded_weak_and_distinct_hops_good() {
         let hop = |member: &str, hop: &str| measure::FirstHop {
             member: member.to_owned(),
-            via: hop.to_owned(),
+            interface_and_gateway: hop.to_owned(),
         };
         let one = check_path_redundancy(&[
             hop("rome", "eth0 via 10.0.0.1"),
@@ -342,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn high_round_trip_time_is_weak() {
+    fn high_round_trip_time_is_graded_weak() {
         let config = Config::parse(VALID_CONFIG, std::path::Path::new("x.toml")).unwrap();
         let member = |name: &str, connected, rtt| MemberView {
             name: name.into(),
@@ -353,7 +357,7 @@ mod tests {
         let status =
             |members| StatusView { member: "paris".into(), members, ..StatusView::default() };
         let slow = status(vec![member("paris", false, 0.0), member("rome", true, 200.0)]);
-        assert_eq!(check_round_trips(&slow, &config).grade(), Grade::Weak);
+        assert_eq!(check_rtts_fit_lease_times(&slow, &config).grade(), Grade::Weak);
     }
 
     #[test]

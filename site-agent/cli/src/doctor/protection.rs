@@ -11,8 +11,8 @@ use tierce_containment::Error as ContainmentError;
 use tierce_executor::protection::missing_bpf_remedy;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
-pub(super) fn check_guard(status: &StatusView, config: &Config) -> Check {
-    let mode = config.last_resort();
+pub(super) fn check_guard_protects_resources(status: &StatusView, config: &Config) -> Check {
+    let mode = config.effective_last_resort();
     let choose_reset = remedy!("[guard] last-resort = \"watchdog\" or \"sysrq\"");
     if mode == GuardMode::Off {
         return Check::weak("guard", "it is off", choose_reset);
@@ -41,14 +41,14 @@ pub(super) fn check_guard(status: &StatusView, config: &Config) -> Check {
     }
 }
 
-pub(super) fn resource_warnings(status: &StatusView) -> impl Iterator<Item = Check> {
+pub(super) fn checks_from_ticket_warnings(status: &StatusView) -> impl Iterator<Item = Check> {
     let warnings = status.tickets.iter().filter_map(|ticket| ticket.warning.clone());
     warnings.map(|warning| Check::weak("resources", warning.text, warning.remedy))
 }
 
 /// Checks that the kernel can end a contained resource. Returns `None` on a site whose resources
 /// are started by Pacemaker.
-pub(super) fn check_cgroups(config: &Config) -> Option<Check> {
+pub(super) fn check_containment_support(config: &Config) -> Option<Check> {
     if matches!(config.site_kind(), SiteKind::Pacemaker { .. }) {
         return None;
     }
@@ -72,11 +72,11 @@ pub(super) fn check_cgroups(config: &Config) -> Option<Check> {
 
 /// Reports a watchdog device that is missing or held by another program. The device is not opened
 /// for this check, because opening it would arm it.
-pub(super) fn check_watchdog(config: &Config) -> Option<Check> {
-    let mode = config.last_resort();
+pub(super) fn check_watchdog_available(config: &Config) -> Option<Check> {
+    let mode = config.effective_last_resort();
     let device = mode.watchdog_device()?;
     let (fault, next) = if device.exists() {
-        let owner = watchdog_owner(Path::new("/proc"), device)?;
+        let owner = process_holding_watchdog(Path::new("/proc"), device)?;
         (format!("is in use by {owner}"), watchdog_conflict_remedy(&owner)?)
     } else {
         let next = remedy!("load the driver of the machine's watchdog, then: wdctl");
@@ -86,7 +86,8 @@ pub(super) fn check_watchdog(config: &Config) -> Option<Check> {
     Some(Check::bad("watchdog", text, next))
 }
 
-/// `None` if the owner is the guard itself.
+/// `owner` is the name of the process that has the watchdog open. Returns `None` if that is the
+/// guard itself, which is no conflict.
 fn watchdog_conflict_remedy(owner: &str) -> Option<Remedy> {
     match owner {
         "tierce-guard" => None,
@@ -98,8 +99,9 @@ fn watchdog_conflict_remedy(owner: &str) -> Option<Remedy> {
     }
 }
 
-/// The name of the process that has `device` open.
-fn watchdog_owner(proc: &Path, device: &Path) -> Option<String> {
+/// Searches the procfs mounted at `proc` for a process that has `device` open, and returns its
+/// name.
+fn process_holding_watchdog(proc: &Path, device: &Path) -> Option<String> {
     // `/dev/watchdog` and `/dev/watchdog0` are the same device, and systemd opens the latter.
     let is_first = |path: &Path| ["/dev/watchdog", "/dev/watchdog0"].map(Path::new).contains(&path);
     let device = fs::canonicalize(device).unwrap_or_else(|_| device.to_owned());
@@ -121,8 +123,8 @@ mod tests {
         fs::create_dir_all(proc.path().join("1/fd")).unwrap();
         fs::write(proc.path().join("1/comm"), "systemd\n").unwrap();
         std::os::unix::fs::symlink("/dev/watchdog0", proc.path().join("1/fd/9")).unwrap();
-        let owner = watchdog_owner(proc.path(), Path::new("/dev/watchdog")).unwrap();
+        let owner = process_holding_watchdog(proc.path(), Path::new("/dev/watchdog")).unwrap();
         assert!(watchdog_conflict_remedy(&owner).unwrap().contains("RuntimeWatchdogSec"));
-        assert_eq!(watchdog_owner(proc.path(), Path::new("/dev/watchdog1")), None);
+        assert_eq!(process_holding_watchdog(proc.path(), Path::new("/dev/watchdog1")), None);
     }
 }

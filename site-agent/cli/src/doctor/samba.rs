@@ -6,8 +6,9 @@ use tierce_api::check::Check;
 use tierce_api::control::{SambaReport, TicketView};
 use tierce_remedy::{Tierce, remedy};
 
-/// Compares each site with the holder. Returns no checks for a ticket without Samba.
-pub(super) fn check_digests(ticket: &TicketView, sites: &[&str]) -> Vec<Check> {
+/// Compares each site with the holder or, if there are no digests of a holder, with the first site
+/// that has any. Returns no checks for a ticket without Samba.
+pub(super) fn check_digests_match_across_sites(ticket: &TicketView, sites: &[&str]) -> Vec<Check> {
     let (name, mut checks, mut site_digests) = (&ticket.name, Vec::new(), Vec::new());
     let published = |site: &str| ticket.samba.get(site);
     if sites.iter().all(|site| published(site).is_none()) {
@@ -73,7 +74,7 @@ pub(super) fn check_digests(ticket: &TicketView, sites: &[&str]) -> Vec<Check> {
 
 #[cfg(test)]
 mod tests {
-    use tierce_agent::samba::EMPTY_DIGEST;
+    use tierce_agent::samba::EMPTY_SECTION_DIGEST;
     use tierce_api::check::Grade;
 
     use super::*;
@@ -81,18 +82,18 @@ mod tests {
     #[test]
     fn mismatch_advises_copy_from_holder_and_missing_report_is_weak() {
         let mut ticket = TicketView { site: Some("b".into()), ..TicketView::default() };
-        assert!(check_digests(&ticket, &["a", "b"]).is_empty());
+        assert!(check_digests_match_across_sites(&ticket, &["a", "b"]).is_empty());
         let sid = |digest| SambaReport::Digests(vec![1, 1, 1, 1, digest, 1, 1]);
         let mut publish = |site: &str, report| {
             ticket.samba.insert(site.to_owned(), report);
-            let [only] = check_digests(&ticket, &["a", "b"]).try_into().unwrap();
+            let [only] = check_digests_match_across_sites(&ticket, &["a", "b"]).try_into().unwrap();
             only
         };
         assert_eq!(publish("b", sid(1)).grade(), Grade::Weak);
         assert_eq!(publish("a", SambaReport::unreadable("why")).grade(), Grade::Bad);
         assert!(publish("a", sid(2)).remedy().starts_with("copy secrets.tdb from b to a"));
         assert_eq!(publish("a", sid(1)).grade(), Grade::Good);
-        publish("a", sid(EMPTY_DIGEST));
-        assert_eq!(publish("b", sid(EMPTY_DIGEST)).grade(), Grade::Weak);
+        publish("a", sid(EMPTY_SECTION_DIGEST));
+        assert_eq!(publish("b", sid(EMPTY_SECTION_DIGEST)).grade(), Grade::Weak);
     }
 }

@@ -11,12 +11,12 @@ use tierce_ticket::timing::Profile;
 use super::level::DrillLevel;
 use super::limits::{
     DEFAULT_ALLOWED_OVERRUN_MS, DEFAULT_BASELINE_DURATION, DEFAULT_HOLD_DURATION,
-    DEFAULT_PROBE_INTERVAL, MAX_WATCH_DURATION, MIN_PROBE_INTERVAL,
+    DEFAULT_PROBE_INTERVAL, MAX_HOLD_OR_BASELINE, MIN_PROBE_INTERVAL,
 };
 use super::probe::ProbeTarget;
 use super::spec::{AbortLimits, DrillSpec, LabSettings, PassCriteria};
-use super::{OutputOptions, RUN_HELP};
-use tierce_output::args::{ValueError, parse_duration};
+use super::{OutputFileOptions, RUN_AFTER_HELP};
+use tierce_output::args::{OptionValueError, parse_duration};
 use tierce_output::lab;
 use tierce_output::lab_run::Fault;
 
@@ -29,18 +29,18 @@ pub(crate) enum BuiltInDrill {
     /// L1: Injects faults into a test cluster on this machine. Affects no real service.
     Lab(LabArgs),
     /// L2: Does every step of a switch-over except the moves. Changes nothing.
-    #[command(after_help = RUN_HELP)]
+    #[command(after_help = RUN_AFTER_HELP)]
     Observe(SwitchArgs),
     /// L2: Starts a ticket's service on a copy of its data, in a network of its own, and throws it
     /// away. Run it as root on the machine of a standby site.
-    #[command(after_help = TRIAL_HELP)]
+    #[command(after_help = REHEARSE_AFTER_HELP)]
     Rehearse(RehearseArgs),
     /// L3: Switches over a ticket that no client needs. Mark the ticket as a canary first:
     /// `tierce sites set SITE --attribute tierce.canary=yes --ticket TICKET`.
-    #[command(after_help = RUN_HELP)]
+    #[command(after_help = RUN_AFTER_HELP)]
     Canary(SwitchArgs),
     /// L4: Moves a real ticket to another site and back. Its service is down during each move.
-    #[command(after_help = RUN_HELP)]
+    #[command(after_help = RUN_AFTER_HELP)]
     SwitchOver(SwitchArgs),
 }
 
@@ -96,11 +96,11 @@ pub(crate) struct SwitchArgs {
     #[arg(long = "observer", value_name = "PATH")]
     observers: Vec<PathBuf>,
     /// How long the ticket stays at the other site. For observe: how long to watch it.
-    #[arg(long, value_name = "DURATION", value_parser = parse_watch_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_hold_or_baseline)]
     #[arg(default_value = DEFAULT_HOLD_DURATION)]
     hold: Duration,
     /// How long to watch the service before the first move.
-    #[arg(long, value_name = "DURATION", value_parser = parse_watch_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_hold_or_baseline)]
     #[arg(default_value = DEFAULT_BASELINE_DURATION)]
     baseline: Duration,
     /// Probe the service at tcp://HOST:PORT or http://HOST:PORT/PATH. Put SITE= in front of an
@@ -140,7 +140,7 @@ pub(crate) struct SwitchArgs {
     report: Option<PathBuf>,
 }
 
-const TRIAL_HELP: &str = "\
+const REHEARSE_AFTER_HELP: &str = "\
 Production goes on meanwhile. The probes and the commands run inside the trial, so they reach only
 the copy. Ctrl-C ends the trial, and so does any real start or stop of a resource at this site.
 
@@ -179,17 +179,17 @@ pub(crate) struct RehearseArgs {
     report: Option<PathBuf>,
 }
 
-fn parse_watch_duration(text: &str) -> Result<Duration, ValueError> {
+fn parse_hold_or_baseline(text: &str) -> Result<Duration, OptionValueError> {
     match parse_duration(text)? {
-        d if d <= MAX_WATCH_DURATION => Ok(d),
-        _ => Err(ValueError::TooLong(MAX_WATCH_DURATION)),
+        d if d <= MAX_HOLD_OR_BASELINE => Ok(d),
+        _ => Err(OptionValueError::DurationTooLong(MAX_HOLD_OR_BASELINE)),
     }
 }
 
-fn parse_probe_interval(text: &str) -> Result<Duration, ValueError> {
+fn parse_probe_interval(text: &str) -> Result<Duration, OptionValueError> {
     match parse_duration(text)? {
         d if d >= MIN_PROBE_INTERVAL => Ok(d),
-        _ => Err(ValueError::TooShort(MIN_PROBE_INTERVAL)),
+        _ => Err(OptionValueError::DurationTooShort(MIN_PROBE_INTERVAL)),
     }
 }
 
@@ -198,7 +198,7 @@ fn span_from_millis(ms: u64) -> Span {
 }
 
 impl BuiltInDrill {
-    pub(super) fn into_spec(self) -> (DrillSpec, OutputOptions) {
+    pub(super) fn into_spec(self) -> (DrillSpec, OutputFileOptions) {
         match self {
             Self::Plan(args) => {
                 let PlanArgs { site, ticket, report } = args;
@@ -208,7 +208,7 @@ impl BuiltInDrill {
                         lost_site: site,
                         ..DrillSpec::with_defaults(DrillLevel::Plan)
                     },
-                    OutputOptions { report_dir: report, keep_lab_dir: false },
+                    OutputFileOptions { report_dir: report, keep_lab_dir: false },
                 )
             }
             Self::Lab(args) => args.into_spec(),
@@ -221,7 +221,7 @@ impl BuiltInDrill {
 }
 
 impl LabArgs {
-    fn into_spec(self) -> (DrillSpec, OutputOptions) {
+    fn into_spec(self) -> (DrillSpec, OutputFileOptions) {
         let profile = Some(self.profile);
         let lab = Some(LabSettings { faults: self.faults, seed: self.seed, profile });
         let expect = PassCriteria {
@@ -229,12 +229,12 @@ impl LabArgs {
             ..PassCriteria::default()
         };
         let drill = DrillSpec { expect, lab, ..DrillSpec::with_defaults(DrillLevel::Lab) };
-        (drill, OutputOptions { report_dir: self.report, keep_lab_dir: self.keep })
+        (drill, OutputFileOptions { report_dir: self.report, keep_lab_dir: self.keep })
     }
 }
 
 impl RehearseArgs {
-    fn into_spec(self) -> (DrillSpec, OutputOptions) {
+    fn into_spec(self) -> (DrillSpec, OutputFileOptions) {
         let Self { ticket, probes, write, read, max_outage, skip, scratch, report } = self;
         let (ticket, abort) = (
             Some(ticket),
@@ -251,12 +251,12 @@ impl RehearseArgs {
             abort,
             ..defaults
         };
-        (drill, OutputOptions { report_dir: report, keep_lab_dir: false })
+        (drill, OutputFileOptions { report_dir: report, keep_lab_dir: false })
     }
 }
 
 impl SwitchArgs {
-    fn into_spec(self, level: DrillLevel) -> (DrillSpec, OutputOptions) {
+    fn into_spec(self, level: DrillLevel) -> (DrillSpec, OutputFileOptions) {
         let drill = DrillSpec {
             ticket: Some(self.ticket),
             target_site: self.to,
@@ -279,7 +279,7 @@ impl SwitchArgs {
             },
             ..DrillSpec::with_defaults(level)
         };
-        (drill, OutputOptions { report_dir: self.report, keep_lab_dir: false })
+        (drill, OutputFileOptions { report_dir: self.report, keep_lab_dir: false })
     }
 }
 
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn out_of_range_hold_and_probe_interval_are_rejected() {
-        assert!(parse_watch_duration("1h").is_ok() && parse_watch_duration("2h").is_err());
+        assert!(parse_hold_or_baseline("1h").is_ok() && parse_hold_or_baseline("2h").is_err());
         assert!(parse_probe_interval("10ms").is_ok() && parse_probe_interval("1ms").is_err());
     }
 }

@@ -67,7 +67,7 @@ use crate::failure::Failure;
 use level::{DrillLevel, FAULT_INJECTION_REFUSAL, SUPPORTED_LEVELS};
 use spec::DrillSpec;
 
-const RUN_HELP: &str = "\
+const RUN_AFTER_HELP: &str = "\
 Ctrl-C aborts the drill and moves the ticket back, if that is safe. A second Ctrl-C leaves the
 ticket where it is.
 
@@ -81,7 +81,7 @@ Exit codes:
   124  a step timed out
   130  the drill was interrupted";
 
-const EXAMPLES: &str = "\
+const DRILL_HELP_EXAMPLES: &str = "\
 To repeat a drill, describe it in a file such as /etc/tierce/drills/web-monthly.toml:
 
   tierce drill run --check web-monthly       check the file, and whether the drill can run now
@@ -93,7 +93,7 @@ To repeat a drill, describe it in a file such as /etc/tierce/drills/web-monthly.
 
 /// The arguments of `tierce drill`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = DRILL_HELP_EXAMPLES)]
 pub(crate) struct DrillArgs {
     #[command(subcommand)]
     command: Option<DrillCommand>,
@@ -103,7 +103,7 @@ pub(crate) struct DrillArgs {
 
 impl DrillArgs {
     /// True for `drill report`, the only command that supports JUnit and HTML output.
-    pub(crate) fn is_report(&self) -> bool {
+    pub(crate) fn is_report_command(&self) -> bool {
         matches!(self.command, Some(DrillCommand::Report(_)))
     }
 }
@@ -118,7 +118,7 @@ enum DrillCommand {
     Due(library::DrillDirs),
     /// Runs the most overdue drill, as tierce-drill.timer does. A drill that moves a ticket runs
     /// only if its file says `unattended = true`.
-    #[command(after_help = RUN_HELP)]
+    #[command(after_help = RUN_AFTER_HELP)]
     RunDue(library::DrillDirs),
     /// Shows the last report of a drill and the trend of its runs. Choose the format with -o:
     /// table, json, junit or html.
@@ -131,7 +131,7 @@ enum DrillCommand {
     subcommand_negates_reqs = true,
     flatten_help = true,
     disable_help_subcommand = true,
-    after_help = RUN_HELP
+    after_help = RUN_AFTER_HELP
 )]
 pub(crate) struct RunArgs {
     /// A built-in level, which needs no file.
@@ -153,7 +153,7 @@ pub(crate) struct RunArgs {
 
 /// Controls the files that a drill run leaves behind.
 #[derive(Clone, Debug, Default)]
-struct OutputOptions {
+struct OutputFileOptions {
     report_dir: Option<PathBuf>,
     keep_lab_dir: bool,
 }
@@ -165,17 +165,17 @@ pub(crate) fn run(ctx: &CliContext, args: DrillArgs) -> Result<Exit, Failure> {
     }
     match command {
         DrillCommand::Run(args) => match (args.built_in, args.file) {
-            (None, Some(file)) if args.check => library::check_file(ctx, &file),
-            (None, Some(file)) => library::run_file(
+            (None, Some(file)) if args.check => library::check_drill_file_can_start(ctx, &file),
+            (None, Some(file)) => library::run_drill_file(
                 ctx,
                 &file,
-                &library::report_store(args.reports_dir),
+                &library::report_store_or_default(args.reports_dir),
                 args.even_blocked,
             ),
             (Some(kind), None) if args.reports_dir.is_none() && !args.even_blocked => {
                 let (drill, output) = kind.into_spec();
                 if args.check {
-                    check_readiness(ctx, &drill)
+                    check_drill_can_start(ctx, &drill)
                 } else {
                     run_drill(ctx, &drill, &output)
                 }
@@ -189,20 +189,20 @@ pub(crate) fn run(ctx: &CliContext, args: DrillArgs) -> Result<Exit, Failure> {
             )),
         },
         DrillCommand::Schedule(dirs) => library::print_schedule(ctx, &dirs),
-        DrillCommand::Due(dirs) => library::list_or_run_due(ctx, &dirs, false),
-        DrillCommand::RunDue(dirs) => library::list_or_run_due(ctx, &dirs, true),
+        DrillCommand::Due(dirs) => library::list_or_run_due_drills(ctx, &dirs, false),
+        DrillCommand::RunDue(dirs) => library::list_or_run_due_drills(ctx, &dirs, true),
         DrillCommand::Report(args) => library::print_report(ctx, args),
     }
 }
 
 /// Implements `--check`: reports whether the drill could start now, and changes nothing.
-fn check_readiness(ctx: &CliContext, drill: &DrillSpec) -> Result<Exit, Failure> {
-    ensure_valid(drill)?;
+fn check_drill_can_start(ctx: &CliContext, drill: &DrillSpec) -> Result<Exit, Failure> {
+    reject_invalid_drill(drill)?;
     if drill.level == DrillLevel::Rehearse {
-        return rehearse::check_readiness(ctx, drill);
+        return rehearse::check_trial_can_start(ctx, drill);
     }
     if drill.level.watches_live_ticket() {
-        return switch::run_preflight(ctx, drill);
+        return switch::run_preflight_only(ctx, drill);
     }
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&json!({ "drill": drill.name, "passed": true, "checks": [] }))?;
@@ -215,22 +215,26 @@ fn check_readiness(ctx: &CliContext, drill: &DrillSpec) -> Result<Exit, Failure>
     Ok(Exit::Ok)
 }
 
-fn run_drill(ctx: &CliContext, drill: &DrillSpec, output: &OutputOptions) -> Result<Exit, Failure> {
-    ensure_valid(drill)?;
+fn run_drill(
+    ctx: &CliContext,
+    drill: &DrillSpec,
+    output: &OutputFileOptions,
+) -> Result<Exit, Failure> {
+    reject_invalid_drill(drill)?;
     match drill.level {
-        DrillLevel::Plan => plan::run(ctx, drill, output),
+        DrillLevel::Plan => plan::run_plan_drill(ctx, drill, output),
         DrillLevel::Lab => run_lab_drill(ctx, drill, output),
         DrillLevel::Observe | DrillLevel::Canary | DrillLevel::SwitchOver => {
-            switch::run(ctx, drill, output)
+            switch::run_live_ticket_drill(ctx, drill, output)
         }
-        DrillLevel::Rehearse => rehearse::run(ctx, drill, output),
+        DrillLevel::Rehearse => rehearse::run_rehearse_drill(ctx, drill, output),
         DrillLevel::FaultInjection => Err(unknown_drill_failure("L5")),
     }
 }
 
 /// Fails with a usage error that names the drill's first problem. Drill files are validated when
 /// they are loaded, so this check matters for drills built from the command line.
-fn ensure_valid(drill: &DrillSpec) -> Result<(), Failure> {
+fn reject_invalid_drill(drill: &DrillSpec) -> Result<(), Failure> {
     let Some(first) = drill.validate().into_iter().next() else { return Ok(()) };
     Err(Failure::new(
         codes::USAGE,
@@ -260,7 +264,7 @@ fn unknown_drill_failure(name: &str) -> Failure {
 fn run_lab_drill(
     ctx: &CliContext,
     drill: &DrillSpec,
-    output: &OutputOptions,
+    output: &OutputFileOptions,
 ) -> Result<Exit, Failure> {
     let default_faults = vec![Fault::Cut, Fault::Kill, Fault::Freeze, Fault::ArbitratorLost];
     let lab = drill.lab.clone().unwrap_or_default();
@@ -301,12 +305,12 @@ fn unreadable_report_failure(file: &Path, cause: &ReadReportError) -> Failure {
             remedy!("name a report.json, or the directory that --report named"),
         ),
         ReadReportError::Unrecognized(e) => (
-            codes::CONFIG,
+            codes::INVALID_FILE,
             format!("{file} is not a report of a drill or a demo: {e}"),
             remedy!("name a report.json that {} has written", tierce_remedy::PROGRAM_NAME),
         ),
         ReadReportError::Malformed(e) => (
-            codes::CONFIG,
+            codes::INVALID_FILE,
             format!("{file} is damaged: {e}"),
             remedy!("restore it from a copy, or run the drill again"),
         ),

@@ -8,7 +8,7 @@ use tierce_remedy::{Remedy, Tierce, remedy};
 
 use super::preflight::preferred_successor;
 use super::spec::DrillSpec;
-use super::{OutputOptions, print_report, save_report};
+use super::{OutputFileOptions, print_report, save_report};
 use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::evidence::report::{DRILL_REPORT_KIND, Report, SiteLossForecast, Verdict};
@@ -16,10 +16,10 @@ use crate::evidence::timeline::{Timeline, TimelineOutput};
 use crate::failure::Failure;
 use crate::local;
 
-pub(super) fn run(
+pub(super) fn run_plan_drill(
     ctx: &CliContext,
     drill: &DrillSpec,
-    output: &OutputOptions,
+    output: &OutputFileOptions,
 ) -> Result<Exit, Failure> {
     let timeline = Timeline::new(TimelineOutput::Stderr);
     let status = wait_for_quorate_status(ctx)?;
@@ -43,15 +43,15 @@ pub(super) fn run(
     for site in &lost {
         let held = status.tickets.iter().filter(|t| t.site.as_ref() == Some(site));
         let selected = held.filter(|t| drill.ticket.as_ref().is_none_or(|n| *n == t.name));
-        report.loss_forecasts.extend(selected.map(|t| predict_loss(&status, t, site)));
+        report.loss_forecasts.extend(selected.map(|t| forecast_site_loss(&status, t, site)));
     }
     report.sites = sites;
     report.config_digest = Some(status.config_digest.clone());
     report.timing = status.timing.iter().map(|(k, v)| (k.clone(), v.clone().into())).collect();
     set_verdict(&mut report, &status, &lost);
     report.rerun_command = Tierce::DrillRun(&"plan").into();
-    drill.expectations().apply_to(&mut report);
-    report.record_end(&timeline);
+    drill.expectations().evaluate_into_report(&mut report);
+    report.record_end_of_run(&timeline);
     save_report(&report, output.report_dir.as_deref())?;
     print_report(ctx, &report, output.report_dir.as_deref())?;
     Ok(if report.passed() { Exit::Ok } else { Exit::Unhealthy(codes::ERROR) })
@@ -63,7 +63,7 @@ fn wait_for_quorate_status(ctx: &CliContext) -> Result<StatusView, Failure> {
     const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
     let started_at = Instant::now();
     loop {
-        let status = local::client(ctx).fetch_status(false)?;
+        let status = local::daemon_client(ctx).fetch_status(false)?;
         if status.quorate {
             return Ok(status);
         }
@@ -132,7 +132,7 @@ struct NoMajority {
 }
 
 /// Succeeds if some other site would still reach a majority of all voters after `lost` fails.
-fn check_majority_without(status: &StatusView, lost: &str) -> Result<(), NoMajority> {
+fn check_majority_without_site(status: &StatusView, lost: &str) -> Result<(), NoMajority> {
     let voters: Vec<&MemberView> =
         status.members.iter().filter(|m| m.voting_status == VotingStatus::Voter).collect();
     let others = || voters.iter().filter(|m| m.name != lost && m.connected);
@@ -146,11 +146,11 @@ fn check_majority_without(status: &StatusView, lost: &str) -> Result<(), NoMajor
     Err(NoMajority { reached, voters: voters.len() })
 }
 
-fn predict_loss(status: &StatusView, t: &TicketView, lost: &str) -> SiteLossForecast {
+fn forecast_site_loss(status: &StatusView, t: &TicketView, lost: &str) -> SiteLossForecast {
     let (mode, regrant) = (t.policy.mode.unwrap_or_default(), t.policy.regrant.unwrap_or_default());
     let to = preferred_successor(t, &site_names(status), Some(lost));
     let show = Remedy::from(Tierce::TicketsShow(&t.name));
-    let blocker = if let Err(reason) = check_majority_without(status, lost) {
+    let blocker = if let Err(reason) = check_majority_without_site(status, lost) {
         Some((
             format!("{reason}: running services stop, and no ticket is granted"),
             Tierce::Sites.into(),
@@ -202,33 +202,35 @@ fn predict_loss(status: &StatusView, t: &TicketView, lost: &str) -> SiteLossFore
 
 #[cfg(test)]
 mod tests {
-    use tierce_api::control::StartView;
+    use tierce_api::control::ServiceStartView;
 
     use super::super::preflight::tests::healthy_context;
     use super::*;
 
-    fn predict_with(change: impl Fn(&mut StatusView, &mut TicketView)) -> SiteLossForecast {
+    fn forecast_after_change(
+        change: impl Fn(&mut StatusView, &mut TicketView),
+    ) -> SiteLossForecast {
         let member = healthy_context().observations.remove(0);
         let (mut status, mut ticket) = (member.status, member.ticket);
         ticket.policy.regrant = Some(RegrantCondition::Lapse);
-        ticket.starts.insert("rome".to_owned(), StartView { term: 3, took_ms: Some(20) });
+        ticket.starts.insert("rome".to_owned(), ServiceStartView { term: 3, took_ms: Some(20) });
         change(&mut status, &mut ticket);
-        predict_loss(&status, &ticket, "paris")
+        forecast_site_loss(&status, &ticket, "paris")
     }
 
     #[test]
     fn auto_ticket_fails_over_to_eligible_site_with_prediction() {
-        let l = predict_with(|_, _| {});
+        let l = forecast_after_change(|_, _| {});
         assert!(l.unattended && l.next_holder.as_deref() == Some("rome"), "{l:?}");
         assert_eq!(l.predicted_ms, Some(1_022));
-        let l = predict_with(|_, t| t.starts.clear());
+        let l = forecast_after_change(|_, t| t.starts.clear());
         assert!(l.predicted_ms == Some(1_002) && l.reason.contains("unknown"), "{l:?}");
     }
 
     #[test]
     fn blocked_failover_has_reason_and_no_prediction() {
-        type Change = fn(&mut StatusView, &mut TicketView);
-        let cases: [(&str, Change); 7] = [
+        type ModifyViews = fn(&mut StatusView, &mut TicketView);
+        let cases: [(&str, ModifyViews); 7] = [
             ("mode is manual", |_, t| t.policy.mode = Some(FailoverMode::Manual)),
             ("proof `fenced`", |_, t| t.policy.regrant = Some(RegrantCondition::Fenced)),
             ("held in place", |_, t| t.held_in_place = true),
@@ -242,7 +244,7 @@ mod tests {
             }),
         ];
         for (expected, change) in cases {
-            let l = predict_with(change);
+            let l = forecast_after_change(change);
             assert!(!l.unattended && l.predicted_ms.is_none(), "{expected}: {l:?}");
             assert!(l.reason.contains(expected), "{expected}: {l:?}");
         }
@@ -257,7 +259,7 @@ mod tests {
             ticket.policy.mode = Some(mode);
             status.tickets = vec![ticket];
             let mut report = Report::new(DRILL_REPORT_KIND, "plan", 0);
-            let l = predict_loss(&member.status, &member.ticket, "paris");
+            let l = forecast_site_loss(&member.status, &member.ticket, "paris");
             report.loss_forecasts = vec![SiteLossForecast { unattended, ..l }];
             set_verdict(&mut report, &status, &["paris".to_owned()]);
             (report.verdict, report.summary)

@@ -34,7 +34,7 @@ pub(super) struct PreflightContext {
     /// Set if the first member could not confirm with a majority that its view is current.
     pub(super) linearizable_read_error: Option<String>,
     pub(super) target_site: Option<String>,
-    pub(super) plan: Option<PlanView>,
+    pub(super) move_plan: Option<PlanView>,
     pub(super) requires_canary: bool,
 }
 
@@ -43,12 +43,12 @@ const CANARY_ATTRIBUTE: &str = "tierce.canary";
 
 impl PreflightContext {
     /// The view of the member that receives the drill's requests.
-    pub(super) fn main_observation(&self) -> &MemberObservation {
+    pub(super) fn local_member_observation(&self) -> &MemberObservation {
         &self.observations[0] // Never empty by construction.
     }
 
     pub(super) fn holder(&self) -> Option<&str> {
-        self.main_observation().ticket.site.as_deref()
+        self.local_member_observation().ticket.site.as_deref()
     }
 
     /// Returns the view of `site`'s own agent, or `None` if the drill has not queried that agent.
@@ -57,17 +57,21 @@ impl PreflightContext {
     }
 
     /// Prefers the holder's socket, because the holder knows best how long its stop takes.
-    pub(super) fn socket_for_plan(&self, holder: &str) -> &Path {
-        &self.observation_from(holder).unwrap_or(self.main_observation()).socket
+    pub(super) fn socket_for_plan_query(&self, holder: &str) -> &Path {
+        &self.observation_from(holder).unwrap_or(self.local_member_observation()).socket
     }
 
     pub(super) fn site_names(&self) -> Vec<String> {
-        let members = self.main_observation().status.members.iter();
+        let members = self.local_member_observation().status.members.iter();
         members.filter(|m| m.role == Role::Site).map(|m| m.name.clone()).collect()
     }
 
     pub(super) fn preferred_successor(&self) -> Option<String> {
-        preferred_successor(&self.main_observation().ticket, &self.site_names(), self.holder())
+        preferred_successor(
+            &self.local_member_observation().ticket,
+            &self.site_names(),
+            self.holder(),
+        )
     }
 }
 
@@ -88,16 +92,16 @@ pub(super) fn preferred_successor(
 pub(super) fn run_checks(context: &PreflightContext) -> Vec<Check> {
     let all = [
         check_quorum,
-        check_members,
-        check_promises,
+        check_members_connected_and_voting,
+        check_all_voters_promise,
         check_same_configuration,
-        check_clocks,
-        check_certificates,
+        check_clocks_trusted,
+        check_certificates_not_expiring,
         check_ticket_held,
         check_not_held_in_place,
-        check_successor,
-        check_plan_accepted,
-        check_observers,
+        check_can_move_and_return,
+        check_move_would_be_accepted,
+        check_observers_reachable,
     ];
     let mut checks: Vec<_> = all.iter().flat_map(|check| check(context)).collect();
     checks.extend(context.requires_canary.then(|| check_canary_attribute(context)));
@@ -108,7 +112,7 @@ pub(super) fn all_passed(checks: &[Check]) -> bool {
     checks.iter().all(Check::passed)
 }
 
-fn ticket_finding(
+fn degraded_ticket_finding(
     ticket: &TicketView,
     cause: Cause,
     text: String,
@@ -121,7 +125,7 @@ fn ticket_finding(
 }
 
 fn check_quorum(context: &PreflightContext) -> Vec<Check> {
-    let s = &context.main_observation().status;
+    let s = &context.local_member_observation().status;
     let reported = s.findings.iter().find(|f| f.cause == Cause::NoMajority).cloned();
     let finding = reported.or_else(|| {
         let takes_part = s.quorate && s.participation == Participation::Active;
@@ -130,23 +134,27 @@ fn check_quorum(context: &PreflightContext) -> Vec<Check> {
         Some(Finding::new(Severity::Unknown, Cause::NoMajority, text, Tierce::Sites))
     });
     let leader = s.leader.as_deref().unwrap_or("nobody");
-    Check::from_findings("quorum", finding, format!("a majority answers; {leader} leads"))
+    Check::list_from_findings("quorum", finding, format!("a majority answers; {leader} leads"))
 }
 
-fn check_members(context: &PreflightContext) -> Vec<Check> {
+fn check_members_connected_and_voting(context: &PreflightContext) -> Vec<Check> {
     let findings = context
         .observations
         .iter()
         .flat_map(|s| &s.status.members)
-        .filter_map(health::check_member);
-    let count = context.main_observation().status.members.len();
-    Check::from_findings("members", findings, format!("all {count} members are connected and vote"))
+        .filter_map(health::find_voter_fault);
+    let count = context.local_member_observation().status.members.len();
+    Check::list_from_findings(
+        "members",
+        findings,
+        format!("all {count} members are connected and vote"),
+    )
 }
 
-/// Fails if a voter refuses or has not given a promise, or if a member suspects the holder. `tierce
-/// status` tolerates these brief disturbances, but a drill must not start during one. Expired
-/// promises are reported by `check_members`.
-fn check_promises(context: &PreflightContext) -> Vec<Check> {
+/// Fails if a voter refuses or has not given a promise, or if a member suspects the holder. The
+/// status command tolerates these brief disturbances, but a drill must not start during one.
+/// Expired promises are reported by `check_members_connected_and_voting`.
+fn check_all_voters_promise(context: &PreflightContext) -> Vec<Check> {
     let mut faults = Vec::new();
     for observation in &context.observations {
         let observer = &observation.status.member;
@@ -168,7 +176,7 @@ fn check_promises(context: &PreflightContext) -> Vec<Check> {
         let next = remedy!("wait: {}", Tierce::StatusWatch);
         Finding::new(Severity::Degraded, Cause::NoVote, text, next)
     });
-    Check::from_findings("promises", findings, "every voter promises; no blip is under way")
+    Check::list_from_findings("promises", findings, "every voter promises; no blip is under way")
 }
 
 fn check_same_configuration(context: &PreflightContext) -> Vec<Check> {
@@ -176,29 +184,29 @@ fn check_same_configuration(context: &PreflightContext) -> Vec<Check> {
         status
             .members
             .iter()
-            .filter_map(|member| health::check_config_matches(member, &status.member))
+            .filter_map(|member| health::find_config_mismatch(member, &status.member))
     });
-    let digest = &context.main_observation().status.config_digest;
-    Check::from_findings("configuration", findings, format!("the same at all sites: {digest}"))
+    let digest = &context.local_member_observation().status.config_digest;
+    Check::list_from_findings("configuration", findings, format!("the same at all sites: {digest}"))
 }
 
-fn check_clocks(context: &PreflightContext) -> Vec<Check> {
+fn check_clocks_trusted(context: &PreflightContext) -> Vec<Check> {
     let findings =
         context.observations.iter().filter_map(|MemberObservation { status, .. }| {
-            Some(health::prefix_with_site(
+            Some(health::prefix_finding_with_site(
                 &status.member,
                 &health::distrusted_clock_finding(status.clock_distrust_reason.as_ref()?),
             ))
         });
     let names: Vec<&str> = context.observations.iter().map(|s| s.status.member.as_str()).collect();
-    Check::from_findings(
+    Check::list_from_findings(
         "clocks",
         findings,
         format!("drift is within bounds at {}", names.join(", ")),
     )
 }
 
-fn check_certificates(context: &PreflightContext) -> Vec<Check> {
+fn check_certificates_not_expiring(context: &PreflightContext) -> Vec<Check> {
     let findings =
         context.observations.iter().filter_map(|MemberObservation { status, .. }| {
             let finding = match status.certificate_days_left {
@@ -207,15 +215,19 @@ fn check_certificates(context: &PreflightContext) -> Vec<Check> {
                     Finding::site_fault("the daemon knows of no certificate", Tierce::PkiRotateHelp)
                 }
             };
-            Some(health::prefix_with_site(&status.member, &finding))
+            Some(health::prefix_finding_with_site(&status.member, &finding))
         });
     let days = context.observations.iter().filter_map(|s| s.status.certificate_days_left);
     let min_days = days.fold(f64::INFINITY, f64::min).floor();
-    Check::from_findings("certificates", findings, format!("none expires within {min_days} days"))
+    Check::list_from_findings(
+        "certificates",
+        findings,
+        format!("none expires within {min_days} days"),
+    )
 }
 
 fn check_ticket_held(context: &PreflightContext) -> Vec<Check> {
-    let MemberObservation { status, ticket, .. } = context.main_observation();
+    let MemberObservation { status, ticket, .. } = context.local_member_observation();
     let site = ticket.site.as_deref().unwrap_or("nobody");
     let reported = status.findings.iter().filter(|f| f.ticket.as_ref() == Some(&ticket.name));
     let mut findings: Vec<_> =
@@ -227,7 +239,7 @@ fn check_ticket_held(context: &PreflightContext) -> Vec<Check> {
         if ticket.state != TicketState::Held {
             let text = format!("it is {}: {}", ticket.state, ticket.reason);
             let next = if ticket.remedy.is_empty() { show.into() } else { ticket.remedy.clone() };
-            findings.push(ticket_finding(ticket, Cause::NoFailover, text, next));
+            findings.push(degraded_ticket_finding(ticket, Cause::NoFailover, text, next));
         }
         let resources =
             context.observation_from(site).into_iter().flat_map(|s| &s.ticket.resources);
@@ -237,21 +249,27 @@ fn check_ticket_held(context: &PreflightContext) -> Vec<Check> {
         }));
     }
     let text = format!("{} is held by {site} under term {}", ticket.name, ticket.term.unwrap_or(0));
-    Check::from_findings("ticket", findings, text)
+    Check::list_from_findings("ticket", findings, text)
 }
 
 fn check_not_held_in_place(context: &PreflightContext) -> Vec<Check> {
-    let ticket = &context.main_observation().ticket;
+    let ticket = &context.local_member_observation().ticket;
     let finding = ticket.held_in_place.then(|| {
         let text = format!("it is held in place: {}", ticket.reason);
-        ticket_finding(ticket, Cause::NoFailover, text, Tierce::TicketsResume(&ticket.name))
+        degraded_ticket_finding(
+            ticket,
+            Cause::NoFailover,
+            text,
+            Tierce::TicketsResume(&ticket.name),
+        )
     });
-    Check::from_findings("free to move", finding, "nobody holds it in place")
+    Check::list_from_findings("free to move", finding, "nobody holds it in place")
 }
 
-fn check_successor(context: &PreflightContext) -> Vec<Check> {
-    let ticket = &context.main_observation().ticket;
-    let unfit = |text, next: Tierce<'_>| ticket_finding(ticket, Cause::StandbyUnfit, text, next);
+fn check_can_move_and_return(context: &PreflightContext) -> Vec<Check> {
+    let ticket = &context.local_member_observation().ticket;
+    let unfit =
+        |text, next: Tierce<'_>| degraded_ticket_finding(ticket, Cause::StandbyUnfit, text, next);
     let show = Tierce::TicketsShow(&ticket.name);
     let mut findings = Vec::new();
     let Some(to) = &context.target_site else {
@@ -265,7 +283,7 @@ fn check_successor(context: &PreflightContext) -> Vec<Check> {
         } else if findings.is_empty() {
             findings.push(unfit("there is no other site".to_owned(), Tierce::SitesAdmitHelp));
         }
-        return Check::from_findings("successor", findings, "");
+        return Check::list_from_findings("successor", findings, "");
     };
     match ticket.grant_blockers.get(to).map(String::as_str) {
         Some("") => {}
@@ -278,7 +296,8 @@ fn check_successor(context: &PreflightContext) -> Vec<Check> {
     }
     // Check both sites, because the ticket must also be able to move back.
     for site in [Some(to), ticket.site.as_ref()].into_iter().flatten() {
-        let member = context.main_observation().status.members.iter().find(|m| m.name == *site);
+        let member =
+            context.local_member_observation().status.members.iter().find(|m| m.name == *site);
         if let Some(state) =
             member.and_then(|m| m.declared_state).filter(|d| *d != SiteState::Normal)
         {
@@ -293,22 +312,22 @@ fn check_successor(context: &PreflightContext) -> Vec<Check> {
     {
         findings.push(unfit(format!("it could not come back to {holder}: {reason}"), show));
     }
-    Check::from_findings("successor", findings, format!("{to} can take the ticket"))
+    Check::list_from_findings("successor", findings, format!("{to} can take the ticket"))
 }
 
-fn check_plan_accepted(context: &PreflightContext) -> Vec<Check> {
-    let Some(plan) = &context.plan else {
+fn check_move_would_be_accepted(context: &PreflightContext) -> Vec<Check> {
+    let Some(plan) = &context.move_plan else {
         return vec![Check::bad("plan", "there is no plan without a successor", Tierce::Sites)];
     };
     let known = known_start_duration(plan).is_some();
     let start = if known { "" } else { " without the start, which has not been timed there yet" };
     let text = format!("it would be accepted; outage {} ms{start}", plan.outage_ms);
-    Check::from_findings("plan", plan.refusal.clone(), text)
+    Check::list_from_findings("plan", plan.refusal.clone(), text)
 }
 
 /// Requires `CANARY_ATTRIBUTE`, with which the operator asserts that no client needs the ticket.
 fn check_canary_attribute(context: &PreflightContext) -> Check {
-    let ticket = &context.main_observation().ticket;
+    let ticket = &context.local_member_observation().ticket;
     let is_mark = |(key, value): (&String, &String)| {
         key.rsplit('/').next() == Some(CANARY_ATTRIBUTE) && value == "yes"
     };
@@ -322,13 +341,13 @@ fn check_canary_attribute(context: &PreflightContext) -> Check {
 }
 
 /// Fails for an unreachable observer, because its evidence would be missing from the report.
-fn check_observers(context: &PreflightContext) -> Vec<Check> {
+fn check_observers_reachable(context: &PreflightContext) -> Vec<Check> {
     let findings = context.unreachable_observers.iter().map(|(socket, reason)| {
         let next = remedy!("restore that socket, or leave the observer out");
         Finding::site_fault(format!("{}: {reason}", socket.display()), next)
     });
     let names: Vec<&str> = context.observations.iter().map(|s| s.status.member.as_str()).collect();
-    Check::from_findings("observers", findings, format!("observed from {}", names.join(", ")))
+    Check::list_from_findings("observers", findings, format!("observed from {}", names.join(", ")))
 }
 
 #[cfg(test)]
@@ -351,7 +370,8 @@ pub(super) mod tests {
         }
     }
 
-    /// paris holds the ticket `web`, and rome is eligible to take it over.
+    /// Builds a healthy cluster in which paris holds the ticket `web`, and rome is eligible to take
+    /// it over.
     pub(in super::super) fn healthy_context() -> PreflightContext {
         let status = StatusView {
             member: "paris".to_owned(),
@@ -384,7 +404,7 @@ pub(super) mod tests {
             unreachable_observers: Vec::new(),
             linearizable_read_error: None,
             target_site: Some("rome".to_owned()),
-            plan,
+            move_plan: plan,
             requires_canary: false,
         }
     }
@@ -454,13 +474,14 @@ pub(super) mod tests {
         context.observations[0].status.members[0].declared_state = Some(SiteState::Outage);
         assert_eq!(failed_check_names(&context), ["successor"]);
         let mut context = healthy_context();
-        context.plan.as_mut().unwrap().refusal = Some(Finding::site_fault("no", Tierce::Status));
+        context.move_plan.as_mut().unwrap().refusal =
+            Some(Finding::site_fault("no", Tierce::Status));
         assert_eq!(failed_check_names(&context), ["plan"]);
         let mut context = healthy_context();
         context.unreachable_observers.push(("/r".into(), "no daemon".to_owned()));
         assert_eq!(failed_check_names(&context), ["observers"]);
         let mut context = healthy_context();
-        (context.target_site, context.plan) = (None, None);
+        (context.target_site, context.move_plan) = (None, None);
         assert_eq!(failed_check_names(&context), ["successor", "plan"]);
     }
 

@@ -13,12 +13,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, de};
-use tierce_dns::{Name, RecordType, resolve};
+use tierce_dns::{Name, RecordType, query_recursive};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use super::limits::{MAX_CONCURRENT_PROBES, MAX_STATUS_LINE_BYTES, PROBE_TIMEOUT};
+use super::limits::{MAX_CONCURRENT_PROBES, MAX_HTTP_STATUS_LINE_BYTES, PROBE_TIMEOUT};
 
 const SYNTAX_HINT: &str = "write [SITE=]tcp://HOST:PORT or [SITE=]http://HOST:PORT/PATH";
 
@@ -143,14 +143,14 @@ impl ProbeTarget {
         );
         stream.write_all(request.as_bytes()).await?;
         let mut head = Vec::new();
-        let mut chunk = [0; MAX_STATUS_LINE_BYTES];
-        while head.len() < MAX_STATUS_LINE_BYTES && !head.contains(&b'\n') {
+        let mut chunk = [0; MAX_HTTP_STATUS_LINE_BYTES];
+        while head.len() < MAX_HTTP_STATUS_LINE_BYTES && !head.contains(&b'\n') {
             match stream.read(&mut chunk).await? {
                 0 => break,
                 n => head.extend_from_slice(&chunk[..n]),
             }
         }
-        check_status_line(&head)
+        require_2xx_or_3xx_status(&head)
     }
 }
 
@@ -164,7 +164,8 @@ impl ProbeTarget {
         };
         let deadline = Instant::now() + PROBE_TIMEOUT;
         for kind in [RecordType::A, RecordType::AAAA] {
-            let response = resolve(server, &name, kind, deadline).await.map_err(Error::other)?;
+            let response =
+                query_recursive(server, &name, kind, deadline).await.map_err(Error::other)?;
             let addresses = response.addresses();
             if !addresses.is_empty() {
                 return Ok(addresses.into_iter().map(|ip| SocketAddr::new(ip, port)).collect());
@@ -174,7 +175,7 @@ impl ProbeTarget {
     }
 }
 
-fn check_status_line(head: &[u8]) -> Result<(), ProbeError> {
+fn require_2xx_or_3xx_status(head: &[u8]) -> Result<(), ProbeError> {
     let line = String::from_utf8_lossy(head);
     let line = line.lines().next().unwrap_or_default();
     let mut fields = line.split(' ');
@@ -237,12 +238,12 @@ mod tests {
 
     #[test]
     fn only_2xx_and_3xx_status_lines_succeed() {
-        check_status_line(b"HTTP/1.1 204 No Content\r\n").unwrap();
-        check_status_line(b"HTTP/1.0 302 Found\r\n").unwrap();
+        require_2xx_or_3xx_status(b"HTTP/1.1 204 No Content\r\n").unwrap();
+        require_2xx_or_3xx_status(b"HTTP/1.0 302 Found\r\n").unwrap();
         for bad in
             [&b"HTTP/1.1 503 No\r\n"[..], b"SSH-2.0 200 x\r\n", b"", b"HTTP/1.1\r\n", b"\xff"]
         {
-            assert!(check_status_line(bad).is_err(), "{bad:?}");
+            assert!(require_2xx_or_3xx_status(bad).is_err(), "{bad:?}");
         }
     }
 

@@ -112,7 +112,7 @@ impl ReportStore {
     /// `MAX_STORED_RUNS`. Removal errors are harmless and ignored.
     fn prune_runs(&self, name: &str) {
         let dirs = self.run_dirs(name);
-        let last = dirs.first().filter(|(_, f)| read_run(f).is_some_and(|r| r.is_refused()));
+        let last = dirs.first().filter(|(_, f)| read_stored_run(f).is_some_and(|r| r.is_refused()));
         for (_, dir) in last.into_iter().chain(dirs.iter().skip(MAX_STORED_RUNS - 1)) {
             let _ = std::fs::remove_dir_all(dir);
         }
@@ -140,21 +140,23 @@ impl ReportStore {
         dirs
     }
 
-    /// Newest first. Directories without a report are skipped, because no run started in them.
-    pub(super) fn runs(&self, name: &str) -> impl Iterator<Item = StoredRun> + use<> {
-        self.run_dirs(name).into_iter().filter_map(|(_, dir)| read_run(&dir))
+    /// Directories without a report are skipped, because no run started in them.
+    pub(super) fn runs_newest_first(&self, name: &str) -> impl Iterator<Item = StoredRun> + use<> {
+        self.run_dirs(name).into_iter().filter_map(|(_, dir)| read_stored_run(&dir))
     }
 
-    pub(super) fn latest_drill_name(&self) -> Option<String> {
+    pub(super) fn most_recently_run_drill(&self) -> Option<String> {
         let entries = std::fs::read_dir(&self.root).into_iter().flatten().flatten();
         let names = entries.filter_map(|e| e.file_name().into_string().ok());
-        let last = names.filter_map(|name| Some((self.runs(&name).next()?.started_at, name))).max();
+        let last = names
+            .filter_map(|name| Some((self.runs_newest_first(&name).next()?.started_at, name)))
+            .max();
         last.map(|(_, name)| name)
     }
 
     pub(super) fn run_history(&self, name: &str) -> RunHistory {
         let mut history = RunHistory::default();
-        for run in self.runs(name) {
+        for run in self.runs_newest_first(name) {
             if !run.is_refused() {
                 history.last_run_at = Some(run.started_at);
                 break;
@@ -169,7 +171,7 @@ fn create_private_dir(dir: &Path) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
-fn read_run(dir: &Path) -> Option<StoredRun> {
+fn read_stored_run(dir: &Path) -> Option<StoredRun> {
     let at = parse_run_dir_name(dir.file_name()?.to_str()?)?;
     dir.join("report.json")
         .exists()
@@ -211,13 +213,14 @@ mod tests {
         );
         std::fs::create_dir(store.root().join("web/2026-12-03T10-00-00Z")).unwrap();
         std::fs::create_dir(store.root().join("web/notes")).unwrap();
-        let verdicts: Vec<&str> = store.runs("web").map(|run| run.verdict_label()).collect();
+        let verdicts: Vec<&str> =
+            store.runs_newest_first("web").map(|run| run.verdict_label()).collect();
         assert_eq!(
             verdicts,
             ["damaged", "refused", "failed"],
             "directories without a report are skipped"
         );
-        assert_eq!(store.latest_drill_name().as_deref(), Some("web"));
+        assert_eq!(store.most_recently_run_drill().as_deref(), Some("web"));
     }
 
     #[test]

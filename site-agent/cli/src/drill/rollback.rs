@@ -4,9 +4,9 @@
 //! a move in progress. The rollback uses ordinary commands, which the ledger may refuse: it cancels
 //! the move, or moves the ticket back. It never forces anything.
 //!
-//! The danger is that the original site has just died. It still looks eligible until its last
-//! promise ends, and a ticket that moves there stops and starts nowhere. So that site must answer
-//! directly, or must have renewed its promises since the rollback began.
+//! The danger is that the original ("home") site has just died. It still looks eligible until its
+//! last promise ends. A move to it would then stop the service without starting it anywhere. So
+//! that site must answer directly, or must have renewed its promises since the rollback began.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tierce_api::query::GetTicket;
 use tokio::time::{Instant, sleep};
 
 use super::limits::{
-    LINEARIZABLE_QUERY_TIMEOUT, QUERY_TIMEOUT, ROLLBACK_POLL_INTERVAL, STEP_GRACE,
+    DAEMON_REPLY_GRACE, LINEARIZABLE_QUERY_TIMEOUT, QUERY_TIMEOUT, ROLLBACK_POLL_INTERVAL,
 };
 use crate::evidence::query::{QueryError, call_daemon, fetch_status};
 use crate::evidence::timeline::{EventCategory, Timeline};
@@ -47,7 +47,7 @@ enum RollbackStep {
 
 pub(super) struct Rollback<'a> {
     /// Control sockets, tried in order, because the first member may be the one that failed.
-    pub(super) sockets: Vec<PathBuf>,
+    pub(super) member_sockets: Vec<PathBuf>,
     pub(super) ticket: String,
     pub(super) home_site: String,
     /// `None` unless the drill observes the home site's agent.
@@ -55,11 +55,12 @@ pub(super) struct Rollback<'a> {
     pub(super) target_site: String,
     pub(super) step_timeout: Duration,
     pub(super) total_timeout: Duration,
-    pub(super) history_note: String,
+    pub(super) ticket_history_note: String,
     pub(super) timeline: &'a Timeline,
 }
 
-/// The linearizable status query acts as a read barrier for the ticket query after it.
+/// First makes a linearizable status query, which returns only once the member has applied all
+/// committed decisions. The ticket query that follows therefore sees them too.
 pub(super) async fn read_ticket_linearizable(
     socket: &Path,
     ticket: &str,
@@ -68,7 +69,7 @@ pub(super) async fn read_ticket_linearizable(
     call_daemon(socket, GetTicket { name: ticket.to_owned() }, QUERY_TIMEOUT).await
 }
 
-fn next_step(view: &TicketView, home: &str, away: &str) -> RollbackStep {
+fn choose_next_step(view: &TicketView, home: &str, away: &str) -> RollbackStep {
     let home_obstacle = view.grant_blockers.get(home).map(String::as_str);
     let holder = view.site.as_deref();
     match (view.state, holder) {
@@ -119,7 +120,7 @@ impl Rollback<'_> {
             let observation = self.read_ticket().await;
             is_state_known = observation.is_ok();
             match observation.map(|(view, socket)| {
-                (next_step(&view, &self.home_site, &self.target_site), socket)
+                (choose_next_step(&view, &self.home_site, &self.target_site), socket)
             }) {
                 Ok((RollbackStep::Done, _)) => return RollbackOutcome::AtHome { moved },
                 Ok((RollbackStep::GiveUp(reason), _)) => {
@@ -154,7 +155,7 @@ impl Rollback<'_> {
     /// because a stale view could miss the previous command.
     async fn read_ticket(&self) -> Result<(TicketView, &Path), QueryError> {
         let mut last_error = QueryError::NoResponse("no member was asked".to_owned());
-        for socket in &self.sockets {
+        for socket in &self.member_sockets {
             match read_ticket_linearizable(socket, &self.ticket).await {
                 Ok(view) => return Ok((view, socket)),
                 Err(e) => last_error = e,
@@ -183,7 +184,7 @@ impl Rollback<'_> {
         let timeout = deadline.saturating_duration_since(Instant::now()).min(self.step_timeout);
         let wait_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let (name, to, note) =
-            (self.ticket.clone(), self.home_site.clone(), self.history_note.clone());
+            (self.ticket.clone(), self.home_site.clone(), self.ticket_history_note.clone());
         let (request, message) = match step {
             RollbackStep::CancelMove => {
                 (ControlOp::CancelMove { name, note }, "cancelling the handover")
@@ -201,7 +202,7 @@ impl Rollback<'_> {
             _ => (ControlOp::Move { name, to, note, wait_ms }, "moving the ticket back"),
         };
         self.timeline.log(EventCategory::Fault, message);
-        match call_daemon(socket, request, timeout + STEP_GRACE).await {
+        match call_daemon(socket, request, timeout + DAEMON_REPLY_GRACE).await {
             Ok(_) => String::new(),
             Err(e) => e.to_string(),
         }
@@ -225,8 +226,9 @@ mod tests {
 
     #[test]
     fn next_step_returns_ticket_home_only_when_safe() {
-        let step_for =
-            |state, site, obstacle| next_step(&ticket_view(state, site, obstacle), "paris", "rome");
+        let step_for = |state, site, obstacle| {
+            choose_next_step(&ticket_view(state, site, obstacle), "paris", "rome")
+        };
         assert_eq!(step_for(TicketState::Held, Some("paris"), ""), RollbackStep::Done);
         assert_eq!(step_for(TicketState::Handover, Some("paris"), ""), RollbackStep::CancelMove);
         assert_eq!(step_for(TicketState::Held, Some("rome"), ""), RollbackStep::MoveHome);
@@ -259,7 +261,7 @@ mod tests {
         assert!(reason.contains("lag 9 s"), "{reason}");
         let unknown =
             |state, site| TicketView { grant_blockers: [].into(), ..ticket_view(state, site, "") };
-        let step_for = |state, site| next_step(&unknown(state, site), "paris", "rome");
+        let step_for = |state, site| choose_next_step(&unknown(state, site), "paris", "rome");
         assert!(matches!(step_for(TicketState::Held, Some("rome")), RollbackStep::GiveUp(_)));
         assert!(matches!(step_for(TicketState::Free, None), RollbackStep::Wait(_)));
     }

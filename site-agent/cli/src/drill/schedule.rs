@@ -13,7 +13,7 @@ use jiff::{Timestamp, ToSpan as _, Zoned};
 use serde::Deserialize;
 use tierce_config::Span;
 
-use super::limits::{DEFAULT_START_WINDOW, REFUSAL_RETRY_DELAY, SCHEDULE_HORIZON_DAYS};
+use super::limits::{DEFAULT_START_WINDOW, REFUSED_DRILL_RETRY_DELAY, SCHEDULE_HORIZON_DAYS};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -138,7 +138,7 @@ pub(super) fn blocked_reason<'a>(
 
 /// Finds the earliest start at or after `now` that satisfies the interval, the retry delay, the
 /// start window and the blocked periods.
-pub(super) fn next_run(
+pub(super) fn compute_next_run(
     schedule: &Schedule,
     periods: &[BlockedPeriod],
     history: RunHistory,
@@ -159,7 +159,7 @@ pub(super) fn next_run(
         }
     };
     if let Some(refused) = history.last_refused_at {
-        let retry_at = refused.to_zoned(zone.clone()).saturating_add(REFUSAL_RETRY_DELAY);
+        let retry_at = refused.to_zoned(zone.clone()).saturating_add(REFUSED_DRILL_RETRY_DELAY);
         earliest = earliest.max(retry_at);
         reasons.push(format!("the preflight refused it on {}", day_of(refused)));
     }
@@ -193,7 +193,7 @@ pub(super) fn next_run(
 mod tests {
     use super::*;
 
-    /// The current time in all tests that use `next_run_after`. The day is a Tuesday.
+    /// The current time in all tests that use `next_start_and_reason`. The day is a Tuesday.
     const NOW: &str = "2026-12-22T11:30:00+01:00[Europe/Paris]";
 
     fn parse_zoned(text: &str) -> Zoned {
@@ -204,12 +204,12 @@ mod tests {
         toml::from_str(text).expect(text)
     }
 
-    fn parse_blocked(text: &str) -> Vec<BlockedPeriod> {
+    fn parse_blocked_period(text: &str) -> Vec<BlockedPeriod> {
         vec![toml::from_str(text).expect(text)]
     }
 
     /// Returns the next start as "MM-DD HH:MM", and its reason.
-    fn next_run_after(
+    fn next_start_and_reason(
         text: &str,
         periods: &[BlockedPeriod],
         days_ago: Option<i64>,
@@ -217,55 +217,63 @@ mod tests {
         let now = parse_zoned(NOW);
         let done = days_ago.map(|d| (&now - d.days()).timestamp());
         let history = RunHistory { last_run_at: done, last_refused_at: None };
-        let next = next_run(&parse_schedule(text), periods, history, Duration::from_mins(5), &now);
+        let next =
+            compute_next_run(&parse_schedule(text), periods, history, Duration::from_mins(5), &now);
         let at =
             next.due_at.map_or("never".to_owned(), |at| at.strftime("%m-%d %H:%M").to_string());
         (at, next.reason)
     }
 
-    const MONTHLY: &str = "every = '30d'\nat = '10:00'\nweekdays = ['tue', 'wed', 'thu']";
+    const MONTHLY_SCHEDULE: &str = "every = '30d'\nat = '10:00'\nweekdays = ['tue', 'wed', 'thu']";
 
     #[test]
     fn first_run_is_due_in_next_open_window() {
         assert_eq!(
-            next_run_after(MONTHLY, &[], None).0,
+            next_start_and_reason(MONTHLY_SCHEDULE, &[], None).0,
             "12-22 11:30",
             "until two hours after ten"
         );
-        assert_eq!(next_run_after("every = '1d'\nat = '08:00'", &[], None).0, "12-23 08:00");
+        assert_eq!(next_start_and_reason("every = '1d'\nat = '08:00'", &[], None).0, "12-23 08:00");
         assert_eq!(
-            next_run_after("every = '1d'\nat = '08:00'\nuntil = '12:00'", &[], None).0,
+            next_start_and_reason("every = '1d'\nat = '08:00'\nuntil = '12:00'", &[], None).0,
             "12-22 11:30"
         );
-        assert_eq!(next_run_after("every = '1d'\nat = '14:00'", &[], None).0, "12-22 14:00");
-        assert_eq!(next_run_after("every = '1d'", &[], None).0, "12-22 11:30");
+        assert_eq!(next_start_and_reason("every = '1d'\nat = '14:00'", &[], None).0, "12-22 14:00");
+        assert_eq!(next_start_and_reason("every = '1d'", &[], None).0, "12-22 11:30");
     }
 
     #[test]
     fn next_run_follows_interval_and_keeps_start_time() {
-        let (at, reason) = next_run_after(MONTHLY, &[], Some(13));
+        let (at, reason) = next_start_and_reason(MONTHLY_SCHEDULE, &[], Some(13));
         // 30 days after 9 December is a Friday, which the schedule excludes, so the run moves to
         // the next Tuesday.
         assert_eq!(at, "01-12 10:00");
         assert!(reason.contains("every 30 days, last on 2026-12-09"), "{reason}");
-        assert_eq!(next_run_after("every = '1d'\nat = '10:00'", &[], Some(0)).0, "12-23 10:00");
-        assert_eq!(next_run_after(MONTHLY, &[], Some(300)).0, "12-22 11:30", "long overdue is due");
+        assert_eq!(
+            next_start_and_reason("every = '1d'\nat = '10:00'", &[], Some(0)).0,
+            "12-23 10:00"
+        );
+        assert_eq!(
+            next_start_and_reason(MONTHLY_SCHEDULE, &[], Some(300)).0,
+            "12-22 11:30",
+            "long overdue is due"
+        );
     }
 
     #[test]
     fn blocked_days_are_skipped_with_reason() {
         let freeze =
-            parse_blocked("from = '2026-12-20'\nto = '2027-01-06'\nwhy = 'Christmas trade'");
-        let (at, reason) = next_run_after(MONTHLY, &freeze, None);
+            parse_blocked_period("from = '2026-12-20'\nto = '2027-01-06'\nwhy = 'Christmas trade'");
+        let (at, reason) = next_start_and_reason(MONTHLY_SCHEDULE, &freeze, None);
         assert_eq!(at, "01-07 10:00");
         assert_eq!(reason, "it was never run; blocked: Christmas trade");
-        let tuesdays = parse_blocked("weekdays = ['tue']\nwhy = 'backup'");
-        assert_eq!(next_run_after(MONTHLY, &tuesdays, None).0, "12-23 10:00");
+        let tuesdays = parse_blocked_period("weekdays = ['tue']\nwhy = 'backup'");
+        assert_eq!(next_start_and_reason(MONTHLY_SCHEDULE, &tuesdays, None).0, "12-23 10:00");
         // With dates and weekdays, only the Tuesdays within the dates are blocked.
-        let both = parse_blocked("from = '2026-12-28'\nweekdays = ['tue']\nwhy = 'x'");
-        assert_eq!(next_run_after(MONTHLY, &both, None).0, "12-22 11:30");
-        let all = parse_blocked("from = '2026-01-01'\nwhy = 'for ever'");
-        let (at, reason) = next_run_after(MONTHLY, &all, None);
+        let both = parse_blocked_period("from = '2026-12-28'\nweekdays = ['tue']\nwhy = 'x'");
+        assert_eq!(next_start_and_reason(MONTHLY_SCHEDULE, &both, None).0, "12-22 11:30");
+        let all = parse_blocked_period("from = '2026-01-01'\nwhy = 'for ever'");
+        let (at, reason) = next_start_and_reason(MONTHLY_SCHEDULE, &all, None);
         assert!(
             at == "never" && reason.contains("for ever") && reason.contains("no day"),
             "{reason}"
@@ -274,7 +282,7 @@ mod tests {
 
     #[test]
     fn run_ending_on_blocked_day_is_blocked() {
-        let periods = parse_blocked("from = '2026-12-23'\nto = '2026-12-23'\nwhy = 'x'");
+        let periods = parse_blocked_period("from = '2026-12-23'\nto = '2026-12-23'\nwhy = 'x'");
         let late = parse_zoned("2026-12-22T23:50:00+01:00[Europe/Paris]");
         assert_eq!(blocked_reason(&periods, &late, Duration::from_mins(5)), None);
         assert_eq!(blocked_reason(&periods, &late, Duration::from_mins(15)), Some("x"));
@@ -287,7 +295,7 @@ mod tests {
         let next_after_refusal = |minutes: i64| {
             let refused = Some((&now - minutes.minutes()).timestamp());
             let history = RunHistory { last_run_at: None, last_refused_at: refused };
-            next_run(&parse_schedule(MONTHLY), &[], history, duration, &now)
+            compute_next_run(&parse_schedule(MONTHLY_SCHEDULE), &[], history, duration, &now)
         };
         assert!(next_after_refusal(61).is_due(&now));
         let soon = next_after_refusal(10);
@@ -301,7 +309,7 @@ mod tests {
         // 02:30 on 28 March 2027 does not exist in Paris.
         let now = parse_zoned("2027-03-28T00:10:00+01:00[Europe/Paris]");
         let s = parse_schedule("every = '1d'\nat = '02:30'");
-        let next = next_run(&s, &[], RunHistory::default(), Duration::ZERO, &now);
+        let next = compute_next_run(&s, &[], RunHistory::default(), Duration::ZERO, &now);
         assert_eq!(next.due_at.unwrap().to_string(), "2027-03-28T03:30:00+02:00[Europe/Paris]");
     }
 }

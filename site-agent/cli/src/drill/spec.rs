@@ -16,8 +16,8 @@ use tierce_ticket::timing::Profile;
 use super::level::DrillLevel;
 use super::limits::{
     BLOCKED_DAYS_FILE, DEFAULT_ALLOWED_OVERRUN_MS, DEFAULT_BASELINE_DURATION,
-    DEFAULT_HOLD_DURATION, DEFAULT_PROBE_INTERVAL, MAX_NAME_LEN, MAX_PROBES_OR_OBSERVERS,
-    MAX_WATCH_DURATION, MIN_PROBE_INTERVAL, OUTAGE_GRACE, TICKET_POLL_INTERVAL,
+    DEFAULT_HOLD_DURATION, DEFAULT_PROBE_INTERVAL, MAX_DRILL_NAME_LEN, MAX_HOLD_OR_BASELINE,
+    MAX_PROBES_OR_OBSERVERS, MIN_PROBE_INTERVAL, OUTAGE_BUDGET_MARGIN, TICKET_POLL_INTERVAL,
 };
 use super::probe::ProbeTarget;
 use super::schedule::{self, BlockedPeriod, Schedule};
@@ -141,7 +141,7 @@ struct BlockedDaysFile {
 impl BlockedDaysFile {
     fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
         let shared: Self = parse_toml(text, path)?;
-        match check_blocked_days(&shared.blocked) {
+        match find_blocked_period_errors(&shared.blocked) {
             errors if errors.is_empty() => Ok(shared),
             findings => Err(ConfigError::Invalid { path: path.to_owned(), diagnostics: findings }),
         }
@@ -186,14 +186,15 @@ impl DrillSpec {
 
     /// Reads and validates a drill file, and merges a `blocked.toml` from the same directory.
     pub(super) fn load(path: &Path) -> Result<Self, Failure> {
-        let text = read_config_text(path).map_err(|e| load_failure(path, "", &e))?;
-        let mut drill = Self::parse(&text, path).map_err(|e| load_failure(path, &text, &e))?;
+        let text = read_config_text(path).map_err(|e| failure_from_config_error(path, "", &e))?;
+        let mut drill =
+            Self::parse(&text, path).map_err(|e| failure_from_config_error(path, &text, &e))?;
         let shared_path = path.with_file_name(BLOCKED_DAYS_FILE);
         if shared_path.exists() {
-            let text =
-                read_config_text(&shared_path).map_err(|e| load_failure(&shared_path, "", &e))?;
+            let text = read_config_text(&shared_path)
+                .map_err(|e| failure_from_config_error(&shared_path, "", &e))?;
             let shared = BlockedDaysFile::parse(&text, &shared_path)
-                .map_err(|e| load_failure(&shared_path, &text, &e))?;
+                .map_err(|e| failure_from_config_error(&shared_path, &text, &e))?;
             drill.blocked_days.extend(shared.blocked);
         }
         Ok(drill)
@@ -240,10 +241,12 @@ impl DrillSpec {
             .map_or(Duration::from_millis(DEFAULT_ALLOWED_OVERRUN_MS), Duration::from)
     }
 
-    /// The outage after which the drill aborts. Without a prediction it defaults to the move
-    /// timeout, because a slow first start is not a fault.
+    /// Returns how long the service may be down before the drill aborts. If the drill sets no limit
+    /// and there is no prediction, this is the move timeout, because a start that was never timed
+    /// may be slow without any fault.
     pub(super) fn outage_budget(&self, predicted: Option<Duration>) -> Duration {
-        let default_budget = predicted.map_or(self.move_timeout(), |p| p * 2 + OUTAGE_GRACE);
+        let default_budget =
+            predicted.map_or(self.move_timeout(), |p| p * 2 + OUTAGE_BUDGET_MARGIN);
         self.abort.max_outage.map_or(default_budget, Duration::from)
     }
 
@@ -255,9 +258,9 @@ impl DrillSpec {
         self.probes.iter().cloned().chain(via_resolvers).collect()
     }
 
-    /// Returns the largest error of a measured outage. It is two sampling intervals, because the
-    /// start and the end can each be off by one interval.
-    pub(super) fn measurement_resolution(&self) -> Duration {
+    /// The error is at most two sampling intervals, because the start and the end of an outage can
+    /// each be off by one interval.
+    pub(super) fn max_outage_measurement_error(&self) -> Duration {
         let probed = self.probes.iter().any(|p| p.site.is_none());
         if probed { self.probe_interval() * 2 } else { TICKET_POLL_INTERVAL * 2 }
     }
@@ -288,17 +291,17 @@ impl DrillSpec {
 
 impl DrillSpec {
     pub(super) fn validate(&self) -> Vec<Diagnostic> {
-        let mut errors = self.check_keys_for_level();
-        errors.extend(self.check_values());
-        errors.extend(self.check_schedule());
+        let mut errors = self.find_ineffective_or_missing_keys();
+        errors.extend(self.find_invalid_values());
+        errors.extend(self.find_schedule_errors());
         errors
     }
 
     /// Reports keys that have no effect at the drill's level, and required keys that are missing.
-    fn check_keys_for_level(&self) -> Vec<Diagnostic> {
+    fn find_ineffective_or_missing_keys(&self) -> Vec<Diagnostic> {
         let (level, watches_ticket) = (self.level, self.level.watches_live_ticket());
         if let Some(reason) = level.unsupported_reason() {
-            return vec![error_at(
+            return vec![error_diagnostic_at(
                 "level",
                 reason.to_owned(),
                 "rehearse it in the lab: level = \"lab\"",
@@ -338,29 +341,33 @@ impl DrillSpec {
             .map(|(key, ..)| {
                 let message =
                     format!("it does nothing at level {} (L{})", level.as_str(), level.number());
-                error_at(key, message, "leave it out, or choose another level")
+                error_diagnostic_at(key, message, "leave it out, or choose another level")
             })
             .collect();
         if probes && self.ticket.is_none() {
             let message = "no ticket is named".to_owned();
-            errors.push(error_at("level", message, "say which one: ticket = \"NAME\""));
+            errors.push(error_diagnostic_at("level", message, "say which one: ticket = \"NAME\""));
         }
         errors
     }
 
-    fn check_values(&self) -> Vec<Diagnostic> {
+    fn find_invalid_values(&self) -> Vec<Diagnostic> {
         let mut errors: Vec<Diagnostic> = Vec::new();
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         let plain = self.name.chars().all(is_allowed) && !self.name.starts_with('.');
-        if !plain || self.name.is_empty() || self.name.len() > MAX_NAME_LEN {
+        if !plain || self.name.is_empty() || self.name.len() > MAX_DRILL_NAME_LEN {
             let message = format!("{:?} cannot be the name of a directory", self.name);
-            errors.push(error_at("name", message, "use up to 64 letters, digits, - and _"));
+            errors.push(error_diagnostic_at(
+                "name",
+                message,
+                "use up to 64 letters, digits, - and _",
+            ));
         }
-        let max = format_duration(MAX_WATCH_DURATION);
+        let max = format_duration(MAX_HOLD_OR_BASELINE);
         for (key, time) in [("hold", self.hold_duration()), ("baseline", self.baseline_duration())]
         {
-            if time > MAX_WATCH_DURATION {
-                errors.push(error_at(
+            if time > MAX_HOLD_OR_BASELINE {
+                errors.push(error_diagnostic_at(
                     key,
                     format!("it is longer than {max}"),
                     "choose a shorter time",
@@ -369,7 +376,7 @@ impl DrillSpec {
         }
         if self.probe_interval() < MIN_PROBE_INTERVAL {
             let message = format!("it is shorter than {}", format_duration(MIN_PROBE_INTERVAL));
-            errors.push(error_at("probe-every", message, "choose a longer interval"));
+            errors.push(error_diagnostic_at("probe-every", message, "choose a longer interval"));
         }
         let (probe_count, observer_count) = (self.probe_targets().len(), self.observers.len());
         for (key, count) in [("probes", probe_count), ("observers", observer_count)] {
@@ -377,12 +384,12 @@ impl DrillSpec {
                 let message = format!(
                     "{count} with their resolvers; the maximum is {MAX_PROBES_OR_OBSERVERS}"
                 );
-                errors.push(error_at(key, message, "name the few that matter"));
+                errors.push(error_diagnostic_at(key, message, "name the few that matter"));
             }
         }
         if !self.resolvers.is_empty() && probe_count == self.probes.len() {
             let message = "no probe of the service has a host name to resolve".to_owned();
-            errors.push(error_at(
+            errors.push(error_diagnostic_at(
                 "resolvers",
                 message,
                 "give a probe with a name: http://web.example:80/",
@@ -391,18 +398,18 @@ impl DrillSpec {
         if self.abort.max_errors.is_some() && !self.probes.iter().any(|p| p.site.is_none()) {
             let message =
                 "there is no probe of the service whose errors could be counted".to_owned();
-            errors.push(error_at("[abort] errors", message, "add one to probes"));
+            errors.push(error_diagnostic_at("[abort] errors", message, "add one to probes"));
         }
         if self.write_command.is_some() != self.read_command.is_some() {
             let key = if self.write_command.is_some() { "write" } else { "read" };
-            errors.push(error_at(
+            errors.push(error_diagnostic_at(
                 key,
                 "the RPO needs both write and read".to_owned(),
                 "add the other one",
             ));
         }
         if self.expect.min_score.is_some_and(|s| s > 100) {
-            errors.push(error_at(
+            errors.push(error_diagnostic_at(
                 "[expect] score",
                 "the maximum is 100".to_owned(),
                 "choose 0 to 100",
@@ -411,18 +418,18 @@ impl DrillSpec {
         errors
     }
 
-    fn check_schedule(&self) -> Vec<Diagnostic> {
+    fn find_schedule_errors(&self) -> Vec<Diagnostic> {
         let mut errors: Vec<Diagnostic> = Vec::new();
         if let Some(s) = &self.schedule {
             let every = Duration::from(s.interval);
             if every.is_zero() || every.as_secs() % 86_400 != 0 || every.subsec_nanos() > 0 {
                 let message = "it must be a number of whole days".to_owned();
-                errors.push(error_at("[schedule] every", message, "write 1d, 7d, 30d"));
+                errors.push(error_diagnostic_at("[schedule] every", message, "write 1d, 7d, 30d"));
             }
             let (from, to) = s.start_window();
             if from >= to {
                 let message = format!("it is not after {from}");
-                errors.push(error_at(
+                errors.push(error_diagnostic_at(
                     "[schedule] until",
                     message,
                     "choose a later time of the same day",
@@ -430,35 +437,39 @@ impl DrillSpec {
             }
             if let Err(e) = schedule::resolve_time_zone(Some(s)) {
                 let next = "write it as in /usr/share/zoneinfo: Europe/Paris";
-                errors.push(error_at("[schedule] time-zone", e.to_string(), next));
+                errors.push(error_diagnostic_at("[schedule] time-zone", e.to_string(), next));
             }
         }
-        errors.extend(check_blocked_days(&self.blocked_days));
+        errors.extend(find_blocked_period_errors(&self.blocked_days));
         errors
     }
 }
 
 /// Reports entries that select no days or have a reversed date range.
-fn check_blocked_days(list: &[BlockedPeriod]) -> Vec<Diagnostic> {
+fn find_blocked_period_errors(list: &[BlockedPeriod]) -> Vec<Diagnostic> {
     let mut errors: Vec<Diagnostic> = Vec::new();
     for b in list {
         let has_days = b.first_day.is_some() || b.last_day.is_some() || !b.weekdays.is_empty();
         if !has_days {
             let message = "it has no days".to_owned();
-            errors.push(error_at("[[blocked]]", message, "give from and to, or weekdays"));
+            errors.push(error_diagnostic_at(
+                "[[blocked]]",
+                message,
+                "give from and to, or weekdays",
+            ));
         }
         if let (Some(from), Some(to)) = (b.first_day, b.last_day)
             && from > to
         {
             let message = format!("it ends on {to} and begins on {from}");
-            errors.push(error_at("[[blocked]]", message, "swap the two dates"));
+            errors.push(error_diagnostic_at("[[blocked]]", message, "swap the two dates"));
         }
     }
     errors
 }
 
 /// `place` names the offending key or table, and `advice` tells the author how to fix it.
-fn error_at(place: &str, message: String, advice: &str) -> Diagnostic {
+fn error_diagnostic_at(place: &str, message: String, advice: &str) -> Diagnostic {
     Diagnostic {
         line: None,
         level: DiagnosticLevel::Error,
@@ -468,9 +479,10 @@ fn error_at(place: &str, message: String, advice: &str) -> Diagnostic {
     }
 }
 
-/// Looks up the line number of each diagnostic in `text`.
-fn load_failure(path: &Path, text: &str, e: &ConfigError) -> Failure {
-    let (file, code) = (path.display(), codes::CONFIG);
+/// Builds the error for a drill file that cannot be loaded. `text` is the file's content, in which
+/// the line number of each diagnostic is looked up.
+fn failure_from_config_error(path: &Path, text: &str, e: &ConfigError) -> Failure {
+    let (file, code) = (path.display(), codes::INVALID_FILE);
     let error = match e {
         ConfigError::Read { source, .. } => format!("{file} cannot be read: {source}"),
         ConfigError::Syntax { line, column, message, .. } => {
@@ -495,7 +507,7 @@ fn load_failure(path: &Path, text: &str, e: &ConfigError) -> Failure {
 mod tests {
     use tierce_tests::fuzz;
 
-    use super::super::schedule::{RunHistory, next_run};
+    use super::super::schedule::{RunHistory, compute_next_run};
     use super::*;
 
     const VALID_DRILL: &str = "level = 'switch-over'\nticket = 'web'\nhold = '5m'\n";
@@ -504,9 +516,9 @@ mod tests {
         DrillSpec::parse(text, Path::new("/etc/tierce/drills/web.toml"))
     }
 
-    fn error_message(text: &str) -> String {
+    fn parse_error_message(text: &str) -> String {
         let e = parse(text).expect_err(text);
-        load_failure(Path::new("web.toml"), text, &e).view.error.clone()
+        failure_from_config_error(Path::new("web.toml"), text, &e).view.error.clone()
     }
 
     /// The drill files in docs/drills.md, and the example that the package ships.
@@ -523,7 +535,7 @@ mod tests {
         let samples = documented_examples();
         assert_eq!(samples.len(), 5);
         for text in samples {
-            assert!(parse(&text).is_ok(), "{}", error_message(&text));
+            assert!(parse(&text).is_ok(), "{}", parse_error_message(&text));
         }
     }
 
@@ -547,13 +559,13 @@ mod tests {
 
     #[test]
     fn typo_is_rejected_with_line_and_suggestion() {
-        let e = error_message(&VALID_DRILL.replace("hold", "hodl"));
+        let e = parse_error_message(&VALID_DRILL.replace("hold", "hodl"));
         assert!(e.contains("line 3") && e.contains("did you mean `hold`?"), "{e}");
-        let e = error_message(&VALID_DRILL.replace("switch-over", "switchover"));
+        let e = parse_error_message(&VALID_DRILL.replace("switch-over", "switchover"));
         assert!(e.contains("line 1") && e.contains("did you mean `switch-over`?"), "{e}");
-        let e = error_message(&format!("{VALID_DRILL}[schedule]\nevry = '1d'\n"));
+        let e = parse_error_message(&format!("{VALID_DRILL}[schedule]\nevry = '1d'\n"));
         assert!(e.contains("line 5") && e.contains("in [schedule]; did you mean `every`?"), "{e}");
-        let e = error_message(&format!("{VALID_DRILL}probes = ['web:80']\n"));
+        let e = parse_error_message(&format!("{VALID_DRILL}probes = ['web:80']\n"));
         assert!(e.contains("line 4") && e.contains("tcp://HOST:PORT"), "{e}");
     }
 
@@ -583,7 +595,7 @@ mod tests {
                 "ends on",
             ),
         ] {
-            let e = error_message(&text);
+            let e = parse_error_message(&text);
             assert!(e.contains(expected) && e.contains(&format!("line {line}: ")), "{text}\n{e}");
         }
     }
@@ -610,7 +622,10 @@ mod tests {
         for invalid in ["[[blocked]]\nwhy = 'x'\n", "[[block]]\nwhy = 'x'\n", "", "x"] {
             std::fs::write(&shared_path, invalid).unwrap();
             let e = DrillSpec::load(&file).unwrap_err().view;
-            assert!(e.exit_code == codes::CONFIG && e.error.contains(BLOCKED_DAYS_FILE), "{e:?}");
+            assert!(
+                e.exit_code == codes::INVALID_FILE && e.error.contains(BLOCKED_DAYS_FILE),
+                "{e:?}"
+            );
         }
     }
 
@@ -626,7 +641,7 @@ mod tests {
                     Ok(drill) => {
                         assert!(drill.validate().is_empty() && !drill.name.contains('/'));
                         if let Some(s) = &drill.schedule {
-                            let due = next_run(
+                            let due = compute_next_run(
                                 s,
                                 &drill.blocked_days,
                                 RunHistory::default(),
@@ -639,7 +654,7 @@ mod tests {
                         }
                     }
                     Err(e) => {
-                        let e = load_failure(Path::new("x.toml"), &text, &e);
+                        let e = failure_from_config_error(Path::new("x.toml"), &text, &e);
                         assert!(e.view.error.len() > "x.toml: ".len(), "{e:?}");
                     }
                 }

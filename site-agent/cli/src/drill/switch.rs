@@ -20,7 +20,7 @@ use super::preflight::{self, MemberObservation, PreflightContext};
 use super::reports::{already_running_error, try_lock_dir};
 use super::spec::DrillSpec;
 use super::switchover::{DrillOutcome, Switchover};
-use super::{OutputOptions, print_report, save_report};
+use super::{OutputFileOptions, print_report, save_report};
 use crate::CliContext;
 use crate::client::Client;
 use crate::codes::{self, Exit};
@@ -34,20 +34,23 @@ use crate::format::format_duration;
 use crate::local;
 
 /// Queries the local member and each observer once, and fetches the plan of the move.
-fn observe_cluster(ctx: &CliContext, drill: &DrillSpec) -> Result<PreflightContext, Failure> {
-    let first = local::client(ctx);
-    let observation = query_member(&first, drill.ticket())?;
+fn gather_preflight_context(
+    ctx: &CliContext,
+    drill: &DrillSpec,
+) -> Result<PreflightContext, Failure> {
+    let first = local::daemon_client(ctx);
+    let observation = query_status_and_ticket(&first, drill.ticket())?;
     let read_error = first.fetch_status(true).err().map(|e| e.view.error.clone());
     let mut cluster = PreflightContext {
         observations: vec![observation],
         unreachable_observers: Vec::new(),
         linearizable_read_error: read_error,
         target_site: drill.target_site.clone(),
-        plan: None,
+        move_plan: None,
         requires_canary: drill.level == DrillLevel::Canary,
     };
     for socket in drill.observers.iter().filter(|s| *s != first.socket()) {
-        match query_member(&first.with_socket(socket.clone()), drill.ticket()) {
+        match query_status_and_ticket(&first.with_socket(socket.clone()), drill.ticket()) {
             Ok(observation) => cluster.observations.push(observation),
             Err(e) => cluster.unreachable_observers.push((socket.clone(), e.view.error.clone())),
         }
@@ -56,15 +59,18 @@ fn observe_cluster(ctx: &CliContext, drill: &DrillSpec) -> Result<PreflightConte
         cluster.target_site = cluster.preferred_successor();
     }
     if let (Some(to), Some(from)) = (cluster.target_site.clone(), cluster.holder()) {
-        let client = first.with_socket(cluster.socket_for_plan(from).to_owned());
+        let client = first.with_socket(cluster.socket_for_plan_query(from).to_owned());
         // The error is dropped, because the preflight reports a missing plan and causes such as an
         // unknown target site.
-        cluster.plan = confirm::fetch_plan(&client, drill.ticket(), Some(&to)).ok();
+        cluster.move_plan = confirm::fetch_plan(&client, drill.ticket(), Some(&to)).ok();
     }
     Ok(cluster)
 }
 
-pub(super) fn query_member(client: &Client, ticket: &str) -> Result<MemberObservation, Failure> {
+pub(super) fn query_status_and_ticket(
+    client: &Client,
+    ticket: &str,
+) -> Result<MemberObservation, Failure> {
     let status = client.fetch_site_status()?;
     let ticket = client.query(GetTicket { name: ticket.to_owned() })?;
     Ok(MemberObservation { socket: client.socket().to_owned(), status, ticket })
@@ -94,17 +100,17 @@ pub(super) fn predict_outage(
         }
         (None, None) => format!("{base}; the start time is unknown and not included"),
     };
-    OutagePrediction { typical: usual, max: outage + resolution, basis: reason }
+    OutagePrediction { typical: usual, max: outage + resolution, max_explanation: reason }
 }
 
 /// Implements `tierce drill run --check`, which changes nothing.
-pub(super) fn run_preflight(ctx: &CliContext, drill: &DrillSpec) -> Result<Exit, Failure> {
-    let cluster = observe_cluster(ctx, drill)?;
+pub(super) fn run_preflight_only(ctx: &CliContext, drill: &DrillSpec) -> Result<Exit, Failure> {
+    let cluster = gather_preflight_context(ctx, drill)?;
     let checks = preflight::run_checks(&cluster);
     let (ticket, passed) = (drill.ticket(), preflight::all_passed(&checks));
     if ctx.out.is_machine_readable() {
         let (from, to) = (cluster.holder(), &cluster.target_site);
-        let outage = cluster.plan.as_ref().map(|p| p.outage_ms);
+        let outage = cluster.move_plan.as_ref().map(|p| p.outage_ms);
         ctx.out.print_serialized(&json!({
             "ticket": ticket, "from": from, "to": to, "passed": passed, "checks": checks,
             "predicted_outage_ms": outage,
@@ -139,12 +145,12 @@ pub(super) fn preflight_error(drill: &DrillSpec, checks: &[Check]) -> Failure {
     )
 }
 
-pub(super) fn run(
+pub(super) fn run_live_ticket_drill(
     ctx: &CliContext,
     drill: &DrillSpec,
-    options: &OutputOptions,
+    options: &OutputFileOptions,
 ) -> Result<Exit, Failure> {
-    let client = local::client(ctx);
+    let client = local::daemon_client(ctx);
     let dir = client.socket().parent().unwrap_or(Path::new("."));
     // Two concurrent drills would mistake each other's moves for faults. Lock errors are ignored:
     // without the directory there is no daemon, and the query below reports that better.
@@ -152,12 +158,12 @@ pub(super) fn run(
     if let Ok(None) = lock {
         return Err(already_running_error());
     }
-    let cluster = observe_cluster(ctx, drill)?;
+    let cluster = gather_preflight_context(ctx, drill)?;
     validate_probe_sites(&cluster, drill)?;
     let timeline_output =
         if ctx.out.is_machine_readable() { TimelineOutput::Stderr } else { TimelineOutput::Text };
     let timeline = Timeline::new(timeline_output);
-    let mut report = create_report(&cluster, drill);
+    let mut report = initial_report(&cluster, drill);
     // Save the report early, so that an unwritable directory fails before anything moves.
     save_report(&report, options.report_dir.as_deref())?;
     if let Some(scope) = &report.scope {
@@ -170,7 +176,7 @@ pub(super) fn run(
         cluster.target_site.clone(),
         preflight::all_passed(&report.preflight),
     ) else {
-        return finish_refused(ctx, drill, options, report, &timeline);
+        return report_refused_drill(ctx, drill, options, report, &timeline);
     };
     if drill.level.moves_ticket() {
         let hypothesis = report.scope.as_ref().map_or("", |s| s.hypothesis.as_str());
@@ -192,13 +198,13 @@ pub(super) fn run(
         )
     })?;
     if outcome == DrillOutcome::Refused {
-        return finish_refused(ctx, drill, options, report, &timeline);
+        return report_refused_drill(ctx, drill, options, report, &timeline);
     }
-    drill.expectations().apply_to(&mut report);
+    drill.expectations().evaluate_into_report(&mut report);
     if report.passed() && drill.level.moves_ticket() {
-        record_drill_time(ctx, drill.ticket(), home, &timeline);
+        record_pass_in_cluster(ctx, drill.ticket(), home, &timeline);
     }
-    report.record_end(&timeline);
+    report.record_end_of_run(&timeline);
     save_report(&report, options.report_dir.as_deref())?;
     print_report(ctx, &report, options.report_dir.as_deref())?;
     Ok(match outcome {
@@ -210,10 +216,10 @@ pub(super) fn run(
 
 /// Records in the cluster that a drill of `ticket` has just passed. The metrics use this time to
 /// show when the next drill is due. A failure is only logged.
-fn record_drill_time(ctx: &CliContext, ticket: &str, home: String, timeline: &Timeline) {
+fn record_pass_in_cluster(ctx: &CliContext, ticket: &str, home: String, timeline: &Timeline) {
     let now = unix_time().as_secs();
     let request = ControlOp::RecordDrill { name: ticket.to_owned(), site: home, at: now };
-    if let Err(e) = local::client(ctx).request_change(request, Duration::ZERO) {
+    if let Err(e) = local::daemon_client(ctx).request_change(request, Duration::ZERO) {
         let reason = &e.view.error;
         timeline.log(
             EventCategory::Drill,
@@ -239,16 +245,16 @@ fn validate_probe_sites(cluster: &PreflightContext, drill: &DrillSpec) -> Result
     }
 }
 
-fn create_report(cluster: &PreflightContext, drill: &DrillSpec) -> Report {
+fn initial_report(cluster: &PreflightContext, drill: &DrillSpec) -> Report {
     let mut report = Report::new(DRILL_REPORT_KIND, drill.level.as_str(), drill.level.number());
-    let first = &cluster.main_observation().status;
+    let first = &cluster.local_member_observation().status;
     let ticket = drill.ticket().to_owned();
     let (from, to) =
         (cluster.holder().unwrap_or("nobody"), cluster.target_site.as_deref().unwrap_or("nobody"));
-    let outage = cluster.plan.as_ref().map(|plan| {
+    let outage = cluster.move_plan.as_ref().map(|plan| {
         let fallback_start_ms =
-            cluster.main_observation().ticket.starts.get(from).and_then(|s| s.took_ms);
-        predict_outage(plan, fallback_start_ms, drill.measurement_resolution()).max
+            cluster.local_member_observation().ticket.starts.get(from).and_then(|s| s.took_ms);
+        predict_outage(plan, fallback_start_ms, drill.max_outage_measurement_error()).max
     });
     let (predicted, allowed) = match outage {
         Some(d) => (format_duration(d), format_duration(d + drill.allowed_overrun())),
@@ -292,17 +298,17 @@ pub(super) fn log_checks(checks: &[Check], timeline: &Timeline) {
 }
 
 /// Writes the report with the verdict `Refused`, and prints the preflight error.
-pub(super) fn finish_refused(
+pub(super) fn report_refused_drill(
     ctx: &CliContext,
     drill: &DrillSpec,
-    options: &OutputOptions,
+    options: &OutputFileOptions,
     mut report: Report,
     timeline: &Timeline,
 ) -> Result<Exit, Failure> {
     let failure = preflight_error(drill, &report.preflight);
     report.verdict = Verdict::Refused;
     report.summary = format!("{}; next: {}", failure.view.error, failure.view.safer_alternative);
-    report.record_end(timeline);
+    report.record_end_of_run(timeline);
     save_report(&report, options.report_dir.as_deref())?;
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&report)?;
@@ -329,9 +335,11 @@ mod tests {
         let unknown = plan(PlanStepKind::UnknownStart);
         let estimated = predict_outage(&unknown, Some(9), resolution);
         assert!(
-            estimated.max == ms(99) && estimated.basis.contains("as at the other site"),
+            estimated.max == ms(99) && estimated.max_explanation.contains("as at the other site"),
             "{estimated:?}"
         );
-        assert!(predict_outage(&unknown, None, resolution).basis.contains("not included"));
+        assert!(
+            predict_outage(&unknown, None, resolution).max_explanation.contains("not included")
+        );
     }
 }

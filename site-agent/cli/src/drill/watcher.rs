@@ -17,11 +17,12 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::limits::{
-    MAX_CONCURRENT_PROBES, MAX_SAMPLES, QUERY_TIMEOUT, STATUS_POLL_INTERVAL, TICKET_POLL_INTERVAL,
+    MAX_CONCURRENT_PROBES, MAX_RECORDED_RESPONSES, QUERY_TIMEOUT, STATUS_POLL_INTERVAL,
+    TICKET_POLL_INTERVAL,
 };
 use super::probe::{ProbeError, ProbeTarget};
 use crate::evidence::analysis::{self, InstanceSpan, ServiceResponse};
-use crate::evidence::clock::{MonotonicTime, fractional_ms};
+use crate::evidence::clock::{MonotonicTime, to_fractional_ms};
 use crate::evidence::query::{QueryError, call_daemon, fetch_status};
 use crate::evidence::report::ProbeReport;
 
@@ -55,12 +56,12 @@ pub(super) struct WatchConfig {
 
 /// Request counters and responses of one member or probe.
 #[derive(Clone, Debug, Default)]
-struct SourceStats {
-    sent: u64,
+struct PollStats {
+    sent_count: u64,
     responses: Vec<ServiceResponse>,
-    answered: u64,
-    /// Excludes requests that are still in flight.
-    failed: u64,
+    answered_count: u64,
+    /// Counted only for probes. Requests that are still in flight are not included.
+    failed_count: u64,
     last_error: Option<String>,
     /// When the current unbroken series of successful probes began. A failed probe clears it.
     responding_since: Option<MonotonicTime>,
@@ -77,12 +78,12 @@ pub(super) struct Observations {
     self_reported_spans: Vec<ServiceResponse>,
     self_report_count: u64,
     /// Indexed like `config.members`.
-    streaks: Vec<Option<RunningStreak>>,
-    member_stats: Vec<SourceStats>,
-    probe_stats: Vec<SourceStats>,
+    running_streaks_by_member: Vec<Option<RunningStreak>>,
+    member_stats: Vec<PollStats>,
+    probe_stats: Vec<PollStats>,
     latest_ticket: Option<TicketView>,
     cluster_fault: Option<(MonotonicTime, String)>,
-    dropped_samples: u64,
+    dropped_sample_count: u64,
     started_at: MonotonicTime,
 }
 
@@ -164,14 +165,14 @@ impl WatchConfig {
 
 /// Extends the span that `sample` belongs to, or starts a new one. Merging keeps the list short for
 /// the overlap check, which scans it many times per second.
-fn extend_span(spans: &mut Vec<ServiceResponse>, sample: ServiceResponse) {
+fn extend_or_start_span(spans: &mut Vec<ServiceResponse>, sample: ServiceResponse) {
     let same = |s: &&mut ServiceResponse| {
-        (s.instance_started_at, s.site, s.term)
-            == (sample.instance_started_at, sample.site, sample.term)
+        (s.instance_started_at, s.site_index, s.term)
+            == (sample.instance_started_at, sample.site_index, sample.term)
     };
     if let Some(span) = spans.iter_mut().rev().find(same) {
-        span.alive_at = span.alive_at.max(sample.alive_at);
-    } else if spans.len() < MAX_SAMPLES {
+        span.instance_alive_at = span.instance_alive_at.max(sample.instance_alive_at);
+    } else if spans.len() < MAX_RECORDED_RESPONSES {
         spans.push(sample);
     }
 }
@@ -182,12 +183,12 @@ impl Observations {
             serving_samples: Vec::new(),
             self_reported_spans: Vec::new(),
             self_report_count: 0,
-            streaks: vec![None; config.members.len()],
-            member_stats: vec![SourceStats::default(); config.members.len()],
-            probe_stats: vec![SourceStats::default(); config.probes.len()],
+            running_streaks_by_member: vec![None; config.members.len()],
+            member_stats: vec![PollStats::default(); config.members.len()],
+            probe_stats: vec![PollStats::default(); config.probes.len()],
             latest_ticket: None,
             cluster_fault: None,
-            dropped_samples: 0,
+            dropped_sample_count: 0,
             started_at: MonotonicTime::now(),
             config,
         }
@@ -200,50 +201,53 @@ impl Observations {
         received_at: MonotonicTime,
         view: Result<TicketView, QueryError>,
     ) {
-        self.member_stats[member].sent += 1;
+        self.member_stats[member].sent_count += 1;
         let view = match view {
             Ok(view) => view,
             Err(error) => {
                 self.member_stats[member].last_error = Some(error.to_string());
-                self.streaks[member] = None;
+                self.running_streaks_by_member[member] = None;
                 return;
             }
         };
-        self.member_stats[member].answered += 1;
-        let streak = self.streaks[member];
+        self.member_stats[member].answered_count += 1;
+        let streak = self.running_streaks_by_member[member];
         let location = self.config.locate_service(member, &view, streak.map(|s| s.term));
         if member == 0 {
             self.latest_ticket = Some(view);
         }
-        let Some(r) = location else {
-            self.streaks[member] = None;
+        let Some(service_location) = location else {
+            self.running_streaks_by_member[member] = None;
             return;
         };
-        let started_at = streak.filter(|s| s.term == r.term).map_or(received_at, |s| s.started_at);
-        self.streaks[member] = Some(RunningStreak { term: r.term, started_at });
-        let n = self.member_stats[member].sent;
+        let started_at = streak
+            .filter(|s| s.term == service_location.term)
+            .map_or(received_at, |s| s.started_at);
+        self.running_streaks_by_member[member] =
+            Some(RunningStreak { term: service_location.term, started_at });
+        let n = self.member_stats[member].sent_count;
         // A response proves only that the service ran at some moment between request and response.
         // So claim the shortest span: from the streak's first response to the sending of this
         // request.
         let sample = ServiceResponse {
             request_number: n,
-            site: r.site_index,
-            term: r.term,
+            site_index: service_location.site_index,
+            term: service_location.term,
             instance_started_at: started_at,
-            alive_at: sent_at.max(started_at),
+            instance_alive_at: sent_at.max(started_at),
             received_at,
         };
-        if r.is_self_reported {
+        if service_location.is_self_reported {
             self.self_report_count += 1;
-            extend_span(&mut self.self_reported_spans, sample);
+            extend_or_start_span(&mut self.self_reported_spans, sample);
         }
-        if !r.is_fully_running {
+        if !service_location.is_fully_running {
             return;
         }
-        if self.serving_samples.len() < MAX_SAMPLES {
+        if self.serving_samples.len() < MAX_RECORDED_RESPONSES {
             self.serving_samples.push(sample);
         } else {
-            self.dropped_samples += 1;
+            self.dropped_sample_count += 1;
         }
     }
 
@@ -259,24 +263,24 @@ impl Observations {
         let received_at = MonotonicTime::now();
         if let Err(error) = result {
             (stats.last_error, stats.responding_since) = (Some(error.to_string()), None);
-            stats.failed += 1;
+            stats.failed_count += 1;
             return;
         }
-        stats.answered += 1;
+        stats.answered_count += 1;
         let started_at = *stats.responding_since.get_or_insert(received_at);
         let sample = ServiceResponse {
             request_number: n,
-            site,
+            site_index: site,
             term: 0,
             instance_started_at: started_at,
-            alive_at: sent_at.max(started_at),
+            instance_alive_at: sent_at.max(started_at),
             received_at,
         };
-        extend_span(&mut stats.uptime_spans, sample);
-        if stats.responses.len() < MAX_SAMPLES {
+        extend_or_start_span(&mut stats.uptime_spans, sample);
+        if stats.responses.len() < MAX_RECORDED_RESPONSES {
             stats.responses.push(sample);
         } else {
-            self.dropped_samples += 1;
+            self.dropped_sample_count += 1;
         }
     }
 
@@ -298,7 +302,8 @@ impl Observations {
     /// Returns the longest gap in the responses of any service probe. Without such a probe, it uses
     /// the members' reports that the service runs.
     pub(super) fn longest_outage(&self, from: MonotonicTime, to: MonotonicTime) -> Duration {
-        let longest_gap = |answers: &[ServiceResponse]| analysis::longest_gap(answers, from, to);
+        let longest_gap =
+            |answers: &[ServiceResponse]| analysis::longest_response_gap(answers, from, to);
         let probed = self
             .config
             .service_probe_indices()
@@ -322,26 +327,26 @@ impl Observations {
         probed.unwrap_or_else(|| silence(&self.serving_samples))
     }
 
-    pub(super) fn self_reported_instances(&self) -> Vec<InstanceSpan> {
+    pub(super) fn self_reported_instance_spans(&self) -> Vec<InstanceSpan> {
         analysis::instance_spans(&self.self_reported_spans)
     }
 
     /// Returns the periods in which the service ran at each site. For sites that are not polled
     /// they come from the ledger, so they are fit for display but are no evidence of an overlap.
-    pub(super) fn all_instances(&self) -> Vec<InstanceSpan> {
-        let indirect = self.serving_samples.iter().filter(|h| !self.is_watched(h.site));
+    pub(super) fn all_instance_spans(&self) -> Vec<InstanceSpan> {
+        let indirect = self.serving_samples.iter().filter(|h| !self.is_site_polled(h.site_index));
         analysis::instance_spans(self.self_reported_spans.iter().chain(indirect))
     }
 
     /// True if the site's own agent is polled.
-    pub(super) fn is_watched(&self, site: usize) -> bool {
+    pub(super) fn is_site_polled(&self, site: usize) -> bool {
         self.config.members.iter().any(|m| m.site_index == Some(site))
     }
 
     /// Returns how long the service ran at two sites, and how many responses carried a superseded
     /// term.
-    pub(super) fn overlap_and_stale_count(&self) -> (Duration, usize) {
-        let instances = self.self_reported_instances();
+    pub(super) fn overlap_and_stale_term_count(&self) -> (Duration, usize) {
+        let instances = self.self_reported_instance_spans();
         let by_site =
             (0..self.config.probes.len()).filter(|i| self.config.probe_site_index(*i).is_some());
         let probed =
@@ -351,29 +356,34 @@ impl Observations {
     }
 
     /// Counts the sites' reports about themselves and the successful probes.
-    pub(super) fn evidence_count(&self) -> u64 {
-        self.self_report_count + self.probe_stats.iter().map(|p| p.answered).sum::<u64>()
+    pub(super) fn direct_observation_count(&self) -> u64 {
+        self.self_report_count + self.probe_stats.iter().map(|p| p.answered_count).sum::<u64>()
     }
 
     /// Only service probes count: a site's probe is expected to fail while that site is a standby.
     pub(super) fn max_probe_failures(&self) -> u64 {
-        self.config.service_probe_indices().map(|i| self.probe_stats[i].failed).max().unwrap_or(0)
+        self.config
+            .service_probe_indices()
+            .map(|i| self.probe_stats[i].failed_count)
+            .max()
+            .unwrap_or(0)
     }
 
-    /// Counts the responses that were not stored because their list had reached `MAX_SAMPLES`.
-    pub(super) fn dropped_samples(&self) -> u64 {
-        self.dropped_samples
+    /// Counts the responses that were not stored because their list had reached
+    /// `MAX_RECORDED_RESPONSES`.
+    pub(super) fn dropped_sample_count(&self) -> u64 {
+        self.dropped_sample_count
     }
 
-    /// Returns when the first service probe was answered. Without such a probe, it returns when
-    /// members reported the service as running.
-    pub(super) fn response_times(&self) -> Vec<MonotonicTime> {
+    /// Returns the arrival time of every response to the first configured service probe. Without
+    /// such a probe, it returns the times at which members reported the service as running.
+    pub(super) fn response_timestamps(&self) -> Vec<MonotonicTime> {
         let probe =
             self.config.service_probe_indices().next().map(|i| &self.probe_stats[i].responses);
         probe.unwrap_or(&self.serving_samples).iter().map(|h| h.received_at).collect()
     }
 
-    /// Returns the report's caption for `response_times`, and the polling interval.
+    /// Returns the report's caption for `response_timestamps`, and the polling interval.
     pub(super) fn describe_response_source(&self) -> (String, Duration) {
         if let Some(i) = self.config.service_probe_indices().next() {
             let (target, period) = (&self.config.probes[i], self.config.probe_interval.as_millis());
@@ -388,7 +398,7 @@ impl Observations {
     }
 
     /// One report per member, labelled from `names`, followed by one per probe.
-    pub(super) fn probe_reports(&self, names: &[String]) -> Vec<ProbeReport> {
+    pub(super) fn member_and_probe_reports(&self, names: &[String]) -> Vec<ProbeReport> {
         let members = self.member_stats.iter().zip(names).enumerate().map(|(i, (stats, name))| {
             let site = self.config.members[i].site_index.map(|s| self.config.sites[s].clone());
             (format!("member {name}"), site, stats)
@@ -401,12 +411,16 @@ impl Observations {
             .map(|(target, site, t)| ProbeReport {
                 target,
                 site,
-                sent: t.sent,
-                answered: t.answered,
+                sent: t.sent_count,
+                answered: t.answered_count,
                 longest_gap_ms: if t.responses.is_empty() {
                     0.0
                 } else {
-                    fractional_ms(analysis::longest_gap(&t.responses, self.started_at, now))
+                    to_fractional_ms(analysis::longest_response_gap(
+                        &t.responses,
+                        self.started_at,
+                        now,
+                    ))
                 },
                 last_error: t.last_error.clone(),
             })
@@ -415,7 +429,7 @@ impl Observations {
 }
 
 /// Handle of the polling thread, which exits when the handle is dropped.
-pub(super) struct Watcher {
+pub(super) struct TicketWatcher {
     observations: Arc<Mutex<Observations>>,
     _stop_on_drop: oneshot::Sender<()>,
 }
@@ -424,7 +438,7 @@ fn lock(observations: &Mutex<Observations>) -> MutexGuard<'_, Observations> {
     observations.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Watcher {
+impl TicketWatcher {
     pub(super) fn start(config: WatchConfig) -> std::io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop_tx, stop_rx) = oneshot::channel::<()>();
@@ -450,7 +464,7 @@ impl Watcher {
     }
 }
 
-fn skipping_interval(period: Duration) -> Interval {
+fn interval_skipping_missed_ticks(period: Duration) -> Interval {
     let mut ticks = interval(period);
     // Skip missed ticks, because a burst of catch-up polls would hide a gap in the responses.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -458,7 +472,7 @@ fn skipping_interval(period: Duration) -> Interval {
 }
 
 async fn poll_member(config: WatchConfig, member: usize, observations: Arc<Mutex<Observations>>) {
-    let mut ticks = skipping_interval(TICKET_POLL_INTERVAL);
+    let mut ticks = interval_skipping_missed_ticks(TICKET_POLL_INTERVAL);
     loop {
         ticks.tick().await;
         let sent_at = MonotonicTime::now();
@@ -469,7 +483,7 @@ async fn poll_member(config: WatchConfig, member: usize, observations: Arc<Mutex
 }
 
 async fn poll_cluster_health(socket: PathBuf, observations: Arc<Mutex<Observations>>) {
-    let mut ticks = skipping_interval(STATUS_POLL_INTERVAL);
+    let mut ticks = interval_skipping_missed_ticks(STATUS_POLL_INTERVAL);
     loop {
         ticks.tick().await;
         let fault = match fetch_status(&socket, false, QUERY_TIMEOUT).await {
@@ -492,11 +506,11 @@ async fn poll_cluster_health(socket: PathBuf, observations: Arc<Mutex<Observatio
 }
 
 async fn run_probe_loop(config: WatchConfig, probe: usize, observations: Arc<Mutex<Observations>>) {
-    let mut ticks = skipping_interval(config.probe_interval);
+    let mut ticks = interval_skipping_missed_ticks(config.probe_interval);
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_PROBES));
     for n in 1.. {
         ticks.tick().await;
-        lock(&observations).probe_stats[probe].sent = n;
+        lock(&observations).probe_stats[probe].sent_count = n;
         let sent_at = MonotonicTime::now();
         let Ok(permit) = permits.clone().try_acquire_owned() else {
             lock(&observations).record_probe_result(
@@ -518,7 +532,7 @@ async fn run_probe_loop(config: WatchConfig, probe: usize, observations: Arc<Mut
 
 #[cfg(test)]
 mod tests {
-    use tierce_api::control::{ResourceView, StartView};
+    use tierce_api::control::{ResourceView, ServiceStartView};
 
     use super::*;
 
@@ -577,9 +591,9 @@ mod tests {
         // paris answers, so "stopped" is the state of its own resource, not of rome's.
         let mut at_rome = ticket_view("held", "rome", 9, Some("stopped"));
         assert_eq!(p.locate_service(0, &at_rome, None), None, "granted is not started");
-        at_rome.starts.insert("rome".to_owned(), StartView { term: 9, took_ms: None });
+        at_rome.starts.insert("rome".to_owned(), ServiceStartView { term: 9, took_ms: None });
         assert_eq!(p.locate_service(0, &at_rome, None), None, "failed");
-        at_rome.starts.insert("rome".to_owned(), StartView { term: 9, took_ms: Some(3) });
+        at_rome.starts.insert("rome".to_owned(), ServiceStartView { term: 9, took_ms: Some(3) });
         assert_eq!(
             p.locate_service(0, &at_rome, None),
             Some(ServiceLocation {
@@ -613,12 +627,12 @@ mod tests {
         record(0, 40, ticket_view("handover", "paris", 7, Some("stopped")));
         record(1, 60, ticket_view("held", "rome", 9, Some("running")));
         record(1, 80, ticket_view("held", "rome", 9, Some("running")));
-        assert_eq!(observations.overlap_and_stale_count(), (Duration::ZERO, 0));
+        assert_eq!(observations.overlap_and_stale_term_count(), (Duration::ZERO, 0));
         assert_eq!(
             observations.longest_outage(MonotonicTime(0), MonotonicTime(81 * NANOS_PER_MS)),
             Duration::from_millis(40)
         );
-        let instances = observations.self_reported_instances();
+        let instances = observations.self_reported_instance_spans();
         assert_eq!((instances.len(), instances[0].end), (2, MonotonicTime(20 * NANOS_PER_MS)));
         let mut record = |member, at: u64, view: TicketView| {
             observations.record_member_response(
@@ -632,7 +646,7 @@ mod tests {
         record(0, 100, ticket_view("held", "rome", 9, Some("running")));
         record(0, 120, ticket_view("held", "rome", 9, Some("running")));
         record(1, 140, ticket_view("held", "rome", 9, Some("running")));
-        let (overlap, stale) = observations.overlap_and_stale_count();
+        let (overlap, stale) = observations.overlap_and_stale_term_count();
         assert_eq!(overlap, Duration::from_millis(19));
         assert!(stale > 0);
     }
@@ -658,8 +672,8 @@ mod tests {
             MonotonicTime(41 * NANOS_PER_MS),
             Ok(ticket_view("held", "paris", 7, Some("running"))),
         );
-        assert_eq!(observations.self_reported_instances().len(), 2);
-        let stats = &observations.probe_reports(&["paris".to_owned()])[0];
+        assert_eq!(observations.self_reported_instance_spans().len(), 2);
+        let stats = &observations.member_and_probe_reports(&["paris".to_owned()])[0];
         assert_eq!((stats.sent, stats.answered), (3, 2));
         assert_eq!(stats.last_error.as_deref(), Some("gone"));
     }

@@ -17,14 +17,14 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::limits::{
-    ABORT_CHECK_INTERVAL, READ_COMMAND_TIMEOUT, START_REPORT_TIMEOUT, WRITE_COMMAND_TIMEOUT,
+    ABORT_CHECK_INTERVAL, READ_COMMAND_TIMEOUT, SERVICE_SEEN_RUNNING_TIMEOUT, WRITE_COMMAND_TIMEOUT,
 };
 use crate::evidence::clock::MonotonicTime;
-use crate::evidence::writes::{WriteAudit, WriteStats};
+use crate::evidence::writes::{LostWriteTracker, WriteStats};
 use crate::format::format_duration;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CommandError {
+pub(super) enum ShellCommandError {
     #[error(transparent)]
     Io(std::io::Error),
     #[error("it was still running after {}", format_duration(*.0))]
@@ -36,19 +36,19 @@ pub(super) enum CommandError {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum WriterError {
+pub(super) enum RpoWriterError {
     #[error("write: {0}")]
-    Write(CommandError),
+    Write(ShellCommandError),
     #[error("write: it is still running")]
     Stalled,
     #[error("read: {0}")]
-    Read(CommandError),
+    Read(ShellCommandError),
 }
 
 #[derive(Default)]
 struct WriteLog {
-    acknowledged: Vec<(u64, MonotonicTime)>,
-    last_error: Option<CommandError>,
+    acknowledged_writes: Vec<(u64, MonotonicTime)>,
+    last_error: Option<ShellCommandError>,
 }
 
 fn lock(log: &Mutex<WriteLog>) -> MutexGuard<'_, WriteLog> {
@@ -56,21 +56,21 @@ fn lock(log: &Mutex<WriteLog>) -> MutexGuard<'_, WriteLog> {
 }
 
 /// Runs the write command in a background task until dropped.
-pub(super) struct Writer {
+pub(super) struct RpoWriter {
     read_command: String,
-    first_number: u64,
+    first_write_number: u64,
     log: Arc<Mutex<WriteLog>>,
-    audit: WriteAudit,
-    task: JoinHandle<()>,
+    audit: LostWriteTracker,
+    write_loop_task: JoinHandle<()>,
 }
 
-impl Drop for Writer {
+impl Drop for RpoWriter {
     fn drop(&mut self) {
-        self.task.abort();
+        self.write_loop_task.abort();
     }
 }
 
-impl Writer {
+impl RpoWriter {
     /// Writes never overlap: `interval` is the pause after each one.
     pub(super) fn start(write: &str, read: &str, interval: Duration) -> Self {
         let first = unix_time().as_millis();
@@ -79,7 +79,7 @@ impl Writer {
         let task = tokio::spawn(async move {
             for n in first.. {
                 match run_shell(&write, ("TIERCE_NUMBER", n), WRITE_COMMAND_TIMEOUT).await {
-                    Ok(_) => lock(&task_log).acknowledged.push((n, MonotonicTime::now())),
+                    Ok(_) => lock(&task_log).acknowledged_writes.push((n, MonotonicTime::now())),
                     Err(error) => lock(&task_log).last_error = Some(error),
                 }
                 sleep(interval).await;
@@ -87,44 +87,48 @@ impl Writer {
         });
         Self {
             read_command: read.to_owned(),
-            first_number: first,
+            first_write_number: first,
             log,
-            audit: WriteAudit::default(),
-            task,
+            audit: LostWriteTracker::default(),
+            write_loop_task: task,
         }
     }
 
     /// Waits for one more acknowledged write, then reads all writes back. A drill makes only
     /// planned moves, so no write may be lost.
-    pub(super) async fn audit_phase(&mut self) -> (WriteStats, Vec<WriterError>) {
-        let (before, deadline) =
-            (lock(&self.log).acknowledged.len(), Instant::now() + START_REPORT_TIMEOUT);
+    pub(super) async fn read_back_and_audit(&mut self) -> (WriteStats, Vec<RpoWriterError>) {
+        let (before, deadline) = (
+            lock(&self.log).acknowledged_writes.len(),
+            Instant::now() + SERVICE_SEEN_RUNNING_TIMEOUT,
+        );
         let mut errors = Vec::new();
-        while lock(&self.log).acknowledged.len() == before {
+        while lock(&self.log).acknowledged_writes.len() == before {
             if Instant::now() >= deadline {
                 let error = lock(&self.log).last_error.take();
-                errors.push(error.map_or(WriterError::Stalled, WriterError::Write));
+                errors.push(error.map_or(RpoWriterError::Stalled, RpoWriterError::Write));
                 break;
             }
             sleep(ABORT_CHECK_INTERVAL).await;
         }
-        let acknowledged = lock(&self.log).acknowledged.clone();
+        let acknowledged = lock(&self.log).acknowledged_writes.clone();
         let stdout = run_shell(
             &self.read_command,
-            ("TIERCE_FIRST", self.first_number),
+            ("TIERCE_FIRST", self.first_write_number),
             READ_COMMAND_TIMEOUT,
         )
         .await;
         let stored = stdout.and_then(|stdout| parse_write_numbers(&stdout));
-        let writes = self.audit.audit_phase(&acknowledged, stored.as_ref().ok(), 0);
-        errors.extend(stored.err().map(WriterError::Read));
+        let writes = self.audit.count_phase_writes(&acknowledged, stored.as_ref().ok(), 0);
+        errors.extend(stored.err().map(RpoWriterError::Read));
         (writes, errors)
     }
 }
 
-/// Rejects non-numeric output, because a footer such as "(3 rows)" could be mistaken for a write.
-fn parse_write_numbers(stdout: &str) -> Result<BTreeSet<u64>, CommandError> {
-    let number = |word: &str| word.parse().map_err(|_| CommandError::NotANumber(word.to_owned()));
+/// Rejects any word that is not a number. Merely skipping such words would let the 3 of a footer
+/// like "3 rows" count as a stored write.
+fn parse_write_numbers(stdout: &str) -> Result<BTreeSet<u64>, ShellCommandError> {
+    let number =
+        |word: &str| word.parse().map_err(|_| ShellCommandError::NotANumber(word.to_owned()));
     stdout.split_whitespace().map(number).collect()
 }
 
@@ -133,18 +137,18 @@ async fn run_shell(
     script: &str,
     env_var: (&str, u64),
     timeout: Duration,
-) -> Result<String, CommandError> {
+) -> Result<String, ShellCommandError> {
     let mut command = Command::new("sh");
     command.args(["-c", script]).env(env_var.0, env_var.1.to_string());
     let out =
         ProgramRunner::new(timeout).output(&mut command).await.map_err(|e| match e.kind() {
-            ErrorKind::TimedOut => CommandError::Timeout(timeout),
-            _ => CommandError::Io(e),
+            ErrorKind::TimedOut => ShellCommandError::Timeout(timeout),
+            _ => ShellCommandError::Io(e),
         })?;
     if out.status.success() {
         return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
     }
     let stderr = String::from_utf8_lossy(&out.stderr);
     let last_line = stderr.trim().lines().last().unwrap_or("it failed").to_owned();
-    Err(CommandError::Failed { last_line, status: out.status })
+    Err(ShellCommandError::Failed { last_line, status: out.status })
 }

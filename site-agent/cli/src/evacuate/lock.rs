@@ -16,10 +16,10 @@ use crate::format::format_utc;
 /// Dropping the lock removes its record from the ledger.
 pub(super) struct EvacuationLock<'a> {
     client: &'a Client,
-    record: EvacuationView,
+    lock_record: EvacuationView,
 }
 
-pub(super) fn ensure_no_evacuation<'a>(
+pub(super) fn reject_if_other_evacuation<'a>(
     others: impl IntoIterator<Item = &'a EvacuationView>,
 ) -> Result<(), Failure> {
     let Some(other) = others.into_iter().next() else { return Ok(()) };
@@ -33,7 +33,7 @@ pub(super) fn ensure_no_evacuation<'a>(
 }
 
 /// A `note` of `None` removes the record.
-fn write_lock_record(
+fn set_or_remove_lock_record(
     client: &Client,
     lock: &EvacuationView,
     note: Option<String>,
@@ -43,14 +43,18 @@ fn write_lock_record(
 }
 
 impl<'a> EvacuationLock<'a> {
-    /// First breaks every lock listed in `status`. Fails if another command takes the lock
-    /// concurrently.
+    /// Removes every lock listed in `status`, and then takes the lock. Unless `--break-lock` was
+    /// given, the caller must have checked that there is none. Fails if another command takes the
+    /// lock concurrently.
     pub(super) fn acquire(
         client: &'a Client,
         status: &StatusView,
         description: &str,
     ) -> Result<Self, Failure> {
-        status.evacuations.iter().try_for_each(|other| write_lock_record(client, other, None))?;
+        status
+            .evacuations
+            .iter()
+            .try_for_each(|other| set_or_remove_lock_record(client, other, None))?;
         let now = SystemTime::now();
         let nanos = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let record = EvacuationView {
@@ -59,18 +63,21 @@ impl<'a> EvacuationLock<'a> {
             id: (nanos as u64 ^ (u64::from(std::process::id()) << 31)) % (1 << 53),
             text: format!("{description}, since {}", format_utc(now)),
         };
-        let lock = Self { client, record };
-        write_lock_record(client, &lock.record, Some(lock.record.text.clone()))?;
-        ensure_no_evacuation(
-            lock.status_if_held()?.evacuations.iter().filter(|other| **other != lock.record),
+        let lock = Self { client, lock_record: record };
+        set_or_remove_lock_record(client, &lock.lock_record, Some(lock.lock_record.text.clone()))?;
+        reject_if_other_evacuation(
+            lock.fetch_status_verifying_lock()?
+                .evacuations
+                .iter()
+                .filter(|other| **other != lock.lock_record),
         )?;
         Ok(lock)
     }
 
     /// Reads a linearizable status. Fails if another evacuation has broken this lock.
-    pub(super) fn status_if_held(&self) -> Result<StatusView, Failure> {
+    pub(super) fn fetch_status_verifying_lock(&self) -> Result<StatusView, Failure> {
         let status = self.client.fetch_status(true)?;
-        if !status.evacuations.contains(&self.record) {
+        if !status.evacuations.contains(&self.lock_record) {
             let message = "another evacuation has broken the lock";
             let next = remedy!("wait for it");
             return Err(Failure::new(
@@ -87,7 +94,7 @@ impl<'a> EvacuationLock<'a> {
 
 impl Drop for EvacuationLock<'_> {
     fn drop(&mut self) {
-        if write_lock_record(self.client, &self.record, None).is_err() {
+        if set_or_remove_lock_record(self.client, &self.lock_record, None).is_err() {
             super::render::print_progress(
                 "cannot release the lock: the next evacuation may need --break-lock",
             );

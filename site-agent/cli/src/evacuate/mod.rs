@@ -20,7 +20,7 @@ use tierce_remedy::{Tierce, remedy};
 
 use self::lock::EvacuationLock;
 use self::plan::{
-    EvacuationPlan, PlannedMove, Planner, TicketSelection, estimate_total_time, is_settled,
+    EvacuationPlan, PlannedMove, Planner, TicketSelection, estimate_total_time, has_stable_holder,
 };
 use self::render::print_progress;
 use self::report::{EvacuationReport, MoveOutcome};
@@ -31,7 +31,7 @@ use crate::format::format_millis;
 use crate::limits::{DEFAULT_MOVE_TIMEOUT, MAX_PARALLEL_MOVES};
 use crate::{CliContext, confirm};
 
-static INTERRUPTED: AtomicBool = AtomicBool::new(false);
+static STOP_SIGNAL_RECEIVED: AtomicBool = AtomicBool::new(false);
 
 /// The options of an evacuation.
 #[derive(Clone, Debug, Args)]
@@ -58,7 +58,7 @@ pub(crate) fn evacuate(
     to: Option<String>,
 ) -> Result<Exit, Failure> {
     args.selection.destination = to;
-    run(ctx, client, &args)
+    run_evacuation_or_failback(ctx, client, &args)
 }
 
 /// Returns the evacuated tickets to their site.
@@ -68,24 +68,28 @@ pub(crate) fn failback(
     mut args: EvacuateArgs,
 ) -> Result<Exit, Failure> {
     args.selection.is_failback = true;
-    run(ctx, client, &args)
+    run_evacuation_or_failback(ctx, client, &args)
 }
 
 /// Shared by evacuation and failback. Takes the cluster-wide lock only after the operator has
 /// confirmed the plan.
-fn run(ctx: &CliContext, client: &Client, args: &EvacuateArgs) -> Result<Exit, Failure> {
+fn run_evacuation_or_failback(
+    ctx: &CliContext,
+    client: &Client,
+    args: &EvacuateArgs,
+) -> Result<Exit, Failure> {
     let (selection, site) = (&args.selection, &args.selection.site);
     let note =
         format!("{} {site}", if selection.is_failback { "return to" } else { "evacuation of" });
     let evacuation = Evacuation {
         client,
         selection,
-        history_note: note,
+        ledger_history_note: note,
         move_timeout: args.wait.unwrap_or(DEFAULT_MOVE_TIMEOUT),
     };
     let (status, plan) = evacuation.fetch_status_and_plan()?;
     if !args.break_lock {
-        lock::ensure_no_evacuation(&status.evacuations)?;
+        lock::reject_if_other_evacuation(&status.evacuations)?;
     }
     if args.plan {
         if ctx.out.is_machine_readable() {
@@ -104,9 +108,9 @@ fn run(ctx: &CliContext, client: &Client, args: &EvacuateArgs) -> Result<Exit, F
     confirm::confirm_change(ctx, "Proceed?")?;
 
     spawn_signal_handler();
-    let lock = EvacuationLock::acquire(client, &status, &evacuation.history_note)?;
+    let lock = EvacuationLock::acquire(client, &status, &evacuation.ledger_history_note)?;
     let mut report = EvacuationReport::new(plan);
-    let result = evacuation.execute(&lock, &mut report);
+    let result = evacuation.execute_plan(&lock, &mut report);
     drop(lock);
     let tickets = client.fetch_status(true).map(|status| status.tickets).unwrap_or_default();
     report.holders = tickets.into_iter().map(|t| (t.name, t.site)).collect();
@@ -144,7 +148,7 @@ fn spawn_signal_handler() {
         return;
     }
     std::thread::spawn(move || {
-        while stop_signals.wait().is_ok() && !INTERRUPTED.swap(true, Ordering::Relaxed) {
+        while stop_signals.wait().is_ok() && !STOP_SIGNAL_RECEIVED.swap(true, Ordering::Relaxed) {
             print_progress("ending after this step; a second Ctrl-C ends the command at once");
         }
         print_progress("the moves of this step go on; the next evacuation needs --break-lock");
@@ -180,7 +184,7 @@ fn verify_ticket_locations(
             let t = t.ok_or_else(|| state_changed_error(format!("{} was removed", m.ticket)))?;
             let site = if n < completed_steps { &m.to } else { &m.from };
             let failed = n < completed_steps && t.state == TicketState::Blocked;
-            if failed || !is_settled(t) || t.site.as_ref() != Some(site) {
+            if failed || !has_stable_holder(t) || t.site.as_ref() != Some(site) {
                 return Err(state_changed_error(format!(
                     "{} should run at {site}: {}",
                     t.name, t.reason
@@ -194,7 +198,7 @@ fn verify_ticket_locations(
 struct Evacuation<'a> {
     client: &'a Client,
     selection: &'a TicketSelection,
-    history_note: String,
+    ledger_history_note: String,
     move_timeout: Duration,
 }
 
@@ -209,13 +213,13 @@ impl Evacuation<'_> {
             selection: self.selection,
             status: &status,
             pause_between_steps_ms: pause_ms,
-            plan_move,
+            fetch_move_plan: plan_move,
         }
         .build_plan()?;
         Ok((status, plan))
     }
 
-    fn execute(
+    fn execute_plan(
         &self,
         lock: &EvacuationLock<'_>,
         report: &mut EvacuationReport,
@@ -232,11 +236,11 @@ impl Evacuation<'_> {
         if !self.selection.is_failback {
             // Mark all tickets before the first move. If the site dies midway, a failback then also
             // returns the tickets that failed over.
-            self.mark_evacuated(plan, true)?;
+            self.set_evacuated_marks(plan, true)?;
         }
-        let (mut status, started_at) = (lock.status_if_held()?, Instant::now());
+        let (mut status, started_at) = (lock.fetch_status_verifying_lock()?, Instant::now());
         for (n, step) in plan.steps.iter().enumerate() {
-            if INTERRUPTED.load(Ordering::Relaxed) {
+            if STOP_SIGNAL_RECEIVED.load(Ordering::Relaxed) {
                 let message = "interrupted by a signal";
                 let next = remedy!("to go back: {}", plan.undo_command);
                 return Err(Failure::new(
@@ -257,7 +261,7 @@ impl Evacuation<'_> {
                     return Err(Failure::from(*reason));
                 }
             }
-            status = lock.status_if_held()?;
+            status = lock.fetch_status_verifying_lock()?;
             verify_ticket_locations(plan, n + 1, &status)?;
         }
         if plan.new_site_state == Some(SiteState::Outage) {
@@ -270,11 +274,11 @@ impl Evacuation<'_> {
             }
             self.declare_site_state(SiteState::Outage)?;
         }
-        if self.selection.is_failback { self.mark_evacuated(plan, false) } else { Ok(()) }
+        if self.selection.is_failback { self.set_evacuated_marks(plan, false) } else { Ok(()) }
     }
 
     fn move_ticket(&self, m: &PlannedMove) -> MoveOutcome {
-        let (name, to, note) = (m.ticket.clone(), m.to.clone(), self.history_note.clone());
+        let (name, to, note) = (m.ticket.clone(), m.to.clone(), self.ledger_history_note.clone());
         let (started_at, wait_ms) = (Instant::now(), self.move_timeout.as_millis() as u64);
         if let Err(failure) = self
             .client
@@ -292,14 +296,14 @@ impl Evacuation<'_> {
     }
 
     fn declare_site_state(&self, state: SiteState) -> Result<(), Failure> {
-        let (site, note) = (self.selection.site.clone(), self.history_note.clone());
+        let (site, note) = (self.selection.site.clone(), self.ledger_history_note.clone());
         self.client
             .request_change(ControlOp::DeclareSite { site, state, note }, Duration::ZERO)
             .map(drop)
     }
 
     /// Sets or clears the ledger records from which a failback learns which tickets to return.
-    fn mark_evacuated(&self, plan: &EvacuationPlan, evacuated: bool) -> Result<(), Failure> {
+    fn set_evacuated_marks(&self, plan: &EvacuationPlan, evacuated: bool) -> Result<(), Failure> {
         let set = |ticket: &String| {
             let request = ControlOp::RecordEvacuated {
                 name: ticket.clone(),

@@ -80,7 +80,7 @@ impl TimeEstimate {
         Self { basis, low_ms: ms, high_ms: Some(ms) }
     }
 
-    fn combine(self, other: Self, op: fn(u64, u64) -> u64) -> Self {
+    fn combine_bounds_with(self, other: Self, op: fn(u64, u64) -> u64) -> Self {
         Self {
             basis: self.basis.max(other.basis),
             low_ms: op(self.low_ms, other.low_ms),
@@ -110,7 +110,7 @@ impl TimeEstimate {
             _ => Self::exact(EstimateBasis::Estimated, step.predicted_ms),
         });
         parts.fold(Self::exact(EstimateBasis::Estimated, 0), |a, b| {
-            a.combine(b, u64::saturating_add)
+            a.combine_bounds_with(b, u64::saturating_add)
         })
     }
 }
@@ -147,19 +147,23 @@ pub(super) struct EvacuationPlan {
     pub(super) undo_command: String,
 }
 
-/// Sums the slowest move of each step, plus `pause_between_steps_ms` between consecutive steps.
+/// Sums the slowest move of each step, plus `pause_ms` between consecutive steps.
 pub(super) fn estimate_total_time(steps: &[Vec<PlannedMove>], pause_ms: u64) -> TimeEstimate {
     let pauses = TimeEstimate::exact(
         EstimateBasis::Measured,
         pause_ms * steps.len().saturating_sub(1) as u64,
     );
-    let slowest =
-        |s: &Vec<PlannedMove>| s.iter().map(|m| m.predicted).reduce(|a, b| a.combine(b, u64::max));
-    steps.iter().filter_map(slowest).fold(pauses, |a, b| a.combine(b, u64::saturating_add))
+    let slowest = |s: &Vec<PlannedMove>| {
+        s.iter().map(|m| m.predicted).reduce(|a, b| a.combine_bounds_with(b, u64::max))
+    };
+    steps
+        .iter()
+        .filter_map(slowest)
+        .fold(pauses, |a, b| a.combine_bounds_with(b, u64::saturating_add))
 }
 
 /// True if the ticket has a responsive holder and is not changing hands.
-pub(super) fn is_settled(t: &TicketView) -> bool {
+pub(super) fn has_stable_holder(t: &TicketView) -> bool {
     t.site.is_some()
         && matches!(t.state, TicketState::Held | TicketState::Hold | TicketState::Blocked)
 }
@@ -170,7 +174,7 @@ pub(super) struct Planner<'a> {
     /// Duration of the status query between two steps.
     pub(super) pause_between_steps_ms: u64,
     /// Fetches the agent's plan, given a ticket name and a destination site.
-    pub(super) plan_move: &'a dyn Fn(&str, &str) -> Result<PlanView, Failure>,
+    pub(super) fetch_move_plan: &'a dyn Fn(&str, &str) -> Result<PlanView, Failure>,
 }
 
 impl Planner<'_> {
@@ -178,8 +182,9 @@ impl Planner<'_> {
         self.validate_selection()?;
         let TicketSelection { site, only, except, is_failback, .. } = self.selection;
         let considered =
-            || self.status.tickets.iter().filter(|t| !self.matches_any_name(t, except));
-        let chosen = considered().filter(|t| only.is_empty() || self.matches_any_name(t, only));
+            || self.status.tickets.iter().filter(|t| !self.is_ticket_or_group_in(t, except));
+        let chosen =
+            considered().filter(|t| only.is_empty() || self.is_ticket_or_group_in(t, only));
         let is_at_site = |t: &TicketView| t.site.as_ref() == Some(site);
         let affected: Vec<_> = chosen
             .filter(|t| self.is_marked_evacuated(t) || (!is_failback && is_at_site(t)))
@@ -190,23 +195,30 @@ impl Planner<'_> {
         let mut refused: Vec<_> = moving.iter().filter_map(|t| self.immovable_reason(t)).collect();
         // Tickets that stay must be running if a moving ticket is ordered after them. The same goes
         // for tickets that an interrupted run has already moved, because they may not have started.
-        let prerequisites =
-            moving.iter().filter_map(|t| self.ticket_order(t)).flat_map(|order| &order.after);
+        let prerequisites = moving
+            .iter()
+            .filter_map(|t| self.evacuation_order_of(t))
+            .flat_map(|order| &order.after);
         let prerequisites: Vec<_> =
             prerequisites.chain(arrived.iter().map(|t| &t.name)).cloned().collect();
         let stays = |t: &&TicketView| moving.iter().all(|m| m.name != t.name);
         let needed =
-            considered().filter(|t| self.matches_any_name(t, &prerequisites)).filter(stays);
+            considered().filter(|t| self.is_ticket_or_group_in(t, &prerequisites)).filter(stays);
         refused.extend(needed.filter_map(|t| self.not_running_reason(t)));
 
         let mut groups: BTreeMap<&String, Vec<&TicketView>> = BTreeMap::new();
-        for t in moving.iter().filter(|t| is_settled(t)) {
+        for t in moving.iter().filter(|t| has_stable_holder(t)) {
             groups.entry(self.group_name(t).unwrap_or(&t.name)).or_default().push(t);
         }
         let mut ranks: BTreeMap<u32, Vec<PlannedMove>> = BTreeMap::new();
         for (name, group) in &groups {
-            for (t, planned) in group.iter().zip(self.place_group(name, group, &mut refused)?) {
-                ranks.entry(self.ticket_order(t).map_or(0, |o| o.rank)).or_default().push(planned);
+            for (t, planned) in
+                group.iter().zip(self.plan_group_moves(name, group, &mut refused)?)
+            {
+                ranks
+                    .entry(self.evacuation_order_of(t).map_or(0, |o| o.rank))
+                    .or_default()
+                    .push(planned);
             }
         }
         let steps: Vec<_> = ranks
@@ -241,7 +253,7 @@ impl Planner<'_> {
             steps,
             new_site_state: declares_outage
                 .then_some(SiteState::Outage)
-                .or(self.ends_outage().then_some(SiteState::Normal)),
+                .or(self.ends_declared_outage().then_some(SiteState::Normal)),
             recorded_tickets: affected.iter().map(|t| t.name.clone()).collect(),
             refusal_reasons: refused,
             notes,
@@ -275,7 +287,7 @@ impl Planner<'_> {
                 next,
             ));
         }
-        let exists = |name| self.status.tickets.iter().any(|t| self.matches_any_name(t, name));
+        let exists = |name| self.status.tickets.iter().any(|t| self.is_ticket_or_group_in(t, name));
         if let Some(name) = only.iter().chain(except).find(|n| !exists(std::slice::from_ref(*n))) {
             let message = format!("there is no ticket or group {name}");
             let next = remedy!("use a name from agent.toml");
@@ -292,7 +304,7 @@ impl Planner<'_> {
 
     /// Chooses the first candidate site that accepts every ticket of the group. If there is none,
     /// appends the reasons to `refused` and returns no moves.
-    fn place_group(
+    fn plan_group_moves(
         &self,
         name: &str,
         group: &[&TicketView],
@@ -310,11 +322,12 @@ impl Planner<'_> {
             let mut moves = Vec::new();
             for t in group {
                 let (plan, from) =
-                    ((self.plan_move)(&t.name, to)?, t.site.clone().unwrap_or_default());
+                    ((self.fetch_move_plan)(&t.name, to)?, t.site.clone().unwrap_or_default());
                 // While the site is declared `outage`, every move to it is refused for that reason
                 // alone. So a failback ignores refusals here, and plans again after it has ended
                 // the outage.
-                if let Some(reason) = plan.refusal.as_ref().filter(|_| !self.ends_outage()) {
+                if let Some(reason) = plan.refusal.as_ref().filter(|_| !self.ends_declared_outage())
+                {
                     reasons.push(format!("{} to {to}: {reason}", t.name));
                     continue 'sites;
                 }
@@ -367,15 +380,15 @@ impl Planner<'_> {
         let mut findings =
             self.status.findings.iter().filter(|f| f.ticket.as_ref() == Some(&t.name));
         let stuck = findings.any(|f| f.cause == Cause::StopFailed);
-        (stuck || !is_settled(t)).then(|| format!("{} cannot move: {}", t.name, t.reason))
+        (stuck || !has_stable_holder(t)).then(|| format!("{} cannot move: {}", t.name, t.reason))
     }
 
     fn not_running_reason(&self, t: &TicketView) -> Option<String> {
         let mut findings =
             self.status.findings.iter().filter(|f| f.ticket.as_ref() == Some(&t.name));
         let down = findings.find(|f| f.severity == Severity::Critical).map(|f| &f.text);
-        let reason =
-            down.or((!is_settled(t) || t.state == TicketState::Blocked).then_some(&t.reason));
+        let reason = down
+            .or((!has_stable_holder(t) || t.state == TicketState::Blocked).then_some(&t.reason));
         Some(format!("{} must run first: {}", t.name, reason?))
     }
 
@@ -388,19 +401,19 @@ impl Planner<'_> {
         site.and_then(|m| m.declared_state).unwrap_or_default()
     }
 
-    fn ends_outage(&self) -> bool {
+    fn ends_declared_outage(&self) -> bool {
         self.selection.is_failback && self.declared_site_state() == SiteState::Outage
     }
 
-    fn ticket_order(&self, t: &TicketView) -> Option<&EvacuationOrderView> {
+    fn evacuation_order_of(&self, t: &TicketView) -> Option<&EvacuationOrderView> {
         self.status.evacuation_order.as_ref()?.get(&t.name)
     }
 
     fn group_name(&self, t: &TicketView) -> Option<&String> {
-        self.ticket_order(t)?.group.as_ref()
+        self.evacuation_order_of(t)?.group.as_ref()
     }
 
-    fn matches_any_name(&self, t: &TicketView, names: &[String]) -> bool {
+    fn is_ticket_or_group_in(&self, t: &TicketView, names: &[String]) -> bool {
         names.contains(&t.name) || self.group_name(t).is_some_and(|group| names.contains(group))
     }
 
@@ -454,7 +467,9 @@ mod tests {
                 ..PlanView::default()
             })
         };
-        Planner { selection, status, pause_between_steps_ms: 1, plan_move }.build_plan().unwrap()
+        Planner { selection, status, pause_between_steps_ms: 1, fetch_move_plan: plan_move }
+            .build_plan()
+            .unwrap()
     }
 
     #[test]

@@ -23,8 +23,8 @@ pub(super) fn format_estimate(time: TimeEstimate) -> String {
     }
 }
 
-/// Returns the table label, and the explanation shown beside the total time.
-fn describe_basis(basis: EstimateBasis) -> (&'static str, &'static str) {
+/// The label goes into the table of moves, and the explanation beside the total time.
+fn basis_label_and_explanation(basis: EstimateBasis) -> (&'static str, &'static str) {
     match basis {
         EstimateBasis::Measured => ("measured", "each of these moves was measured"),
         EstimateBasis::Estimated => {
@@ -71,7 +71,7 @@ fn render_with_footer(table: &Table, lines: &[String], colour: bool) -> String {
 pub(super) fn format_plan(plan: &EvacuationPlan, site: &str, colour: bool) -> String {
     let table = moves_table(plan, ["BASIS", "DATA"], |m| {
         let data = if m.waits_for_data { "no loss" } else { "not compared" };
-        [describe_basis(m.predicted.basis).0.into(), data.into()]
+        [basis_label_and_explanation(m.predicted.basis).0.into(), data.into()]
     });
     let mut lines = vec![if plan.steps.is_empty() {
         "no ticket moves".to_owned()
@@ -79,7 +79,7 @@ pub(super) fn format_plan(plan: &EvacuationPlan, site: &str, colour: bool) -> St
         format!(
             "time: {} ({})",
             format_estimate(plan.predicted),
-            describe_basis(plan.predicted.basis).1
+            basis_label_and_explanation(plan.predicted.basis).1
         )
     }];
     lines.extend(plan.new_site_state.map(|state| match state {

@@ -17,12 +17,13 @@ use tierce_remedy::{Verb, remedy};
 use tierce_ticket::ids::{AttributeName, MemberName};
 use tierce_ticket::timing::{Profile, Timing, format_exact_duration};
 
-use self::parser::{BoothConf, BoothTicket, Entry, Section};
-use self::values::{Prerequisite, split_words};
+use self::parser::{BoothConf, BoothTicket, KeyValueEntry, Section};
+use self::values::{AttributePrerequisite, split_words};
 use super::config_writer::ConfigWriter;
 use super::{
-    Conversion, ConversionNote, FailoverTimes, OutputArgs, TicketComparison, dropped_comments_note,
-    invalid_input_error, profile_parser, read_input, usage_error, validate_generated_config,
+    Conversion, ConversionNote, FailoverTimes, FailoverTimesComparison, OutputArgs,
+    dropped_comments_note, invalid_input_error, profile_parser, read_input, usage_error,
+    validate_generated_config,
 };
 use crate::CliContext;
 use crate::cib::load_file;
@@ -71,13 +72,13 @@ enum ManagerArg {
 }
 
 pub(super) fn run(ctx: &CliContext, args: &BoothArgs) -> Result<Exit, Failure> {
-    convert(&read_input(&args.file)?, args)?.write_output(ctx, args.output.to.as_deref())
+    convert_booth_conf(&read_input(&args.file)?, args)?.write_output(ctx, args.output.to.as_deref())
 }
 
-fn convert(text: &str, args: &BoothArgs) -> Result<Conversion, Failure> {
+fn convert_booth_conf(text: &str, args: &BoothArgs) -> Result<Conversion, Failure> {
     let file = BoothConf::parse(text)
         .map_err(|w| invalid_input_error(&args.file, w.line, &w.message, &w.hint))?;
-    let members = name_members(&file, &args.names)?;
+    let members = assign_member_names(&file, &args.names)?;
     let local_index = local_site_index(&members, args)?;
     let (profile, slower_warning) = choose_profile(&file.tickets, args.profile.as_deref());
     let stops = load_stop_times(args.cib.as_deref())?;
@@ -85,29 +86,34 @@ fn convert(text: &str, args: &BoothArgs) -> Result<Conversion, Failure> {
         conf: &file,
         args,
         members,
-        local_index,
+        local_member_index: local_index,
         profile,
         timing: profile.timing(),
         cib_stop_times: stops,
     };
-    let output = import.render_config();
+    let output = import.render_agent_toml();
     validate_generated_config(&output)?;
     let mut notes: Vec<ConversionNote> =
         file.entries.iter().map(|e| import.note_for_entry(e)).collect();
-    notes.extend(import.general_notes());
+    notes.extend(import.notes_without_input_line());
     notes
         .extend(slower_warning.map(|message| {
             ConversionNote::new(None, "profile", DiagnosticLevel::Warning, message)
         }));
-    let tickets: Vec<TicketComparison> =
-        file.tickets.iter().map(|t| import.compare_times(t)).collect();
+    let tickets: Vec<FailoverTimesComparison> =
+        file.tickets.iter().map(|t| import.compare_failover_times(t)).collect();
     notes.extend(partition_tolerance_warning(&tickets, profile));
     notes.extend(dropped_comments_note(text));
-    Ok(Conversion { text: output, notes, tickets, ..Conversion::default() })
+    Ok(Conversion {
+        generated_text: output,
+        notes,
+        failover_comparisons: tickets,
+        ..Conversion::default()
+    })
 }
 
-struct Member<'a> {
-    entry: &'a Entry,
+struct NamedMember<'a> {
+    entry: &'a KeyValueEntry,
     name: String,
     /// True if no name was found for the member, so it got a numbered one such as "site-2".
     has_generated_name: bool,
@@ -117,10 +123,10 @@ fn is_valid_member_name(text: &str) -> bool {
     text.parse::<MemberName>().is_ok()
 }
 
-fn name_members<'a>(
+fn assign_member_names<'a>(
     file: &'a BoothConf,
     given: &[(String, String)],
-) -> Result<Vec<Member<'a>>, Failure> {
+) -> Result<Vec<NamedMember<'a>>, Failure> {
     let member_entries = || file.entries.iter().filter(|e| matches!(e.key, "site" | "arbitrator"));
     for (address, name) in given {
         if !member_entries().any(|e| e.value == *address) {
@@ -140,7 +146,7 @@ fn name_members<'a>(
             ));
         }
     }
-    let mut members: Vec<Member<'_>> = Vec::new();
+    let mut members: Vec<NamedMember<'_>> = Vec::new();
     for entry in member_entries() {
         let given = given
             .iter()
@@ -158,7 +164,7 @@ fn name_members<'a>(
             found.map(str::to_owned).or_else(|| numbered.find(|name| is_available(&name.as_str())));
         let name = name.unwrap_or_default();
         let numbered = found.is_none();
-        members.push(Member { entry, name, has_generated_name: numbered });
+        members.push(NamedMember { entry, name, has_generated_name: numbered });
     }
     Ok(members)
 }
@@ -169,7 +175,7 @@ fn canonical_host(host: &str) -> String {
     address.map_or_else(|_| host.to_owned(), |ip| ip.to_canonical().to_string())
 }
 
-fn local_site_index(members: &[Member<'_>], args: &BoothArgs) -> Result<usize, Failure> {
+fn local_site_index(members: &[NamedMember<'_>], args: &BoothArgs) -> Result<usize, Failure> {
     let sites: Vec<String> = members
         .iter()
         .filter(|m| m.entry.key == "site")
@@ -205,7 +211,7 @@ fn local_site_index(members: &[Member<'_>], args: &BoothArgs) -> Result<usize, F
 
 /// Derived from booth's `name` or the file stem, reduced to at most 32 lowercase letters, digits
 /// and hyphens.
-fn tenant_name(file: &BoothConf, path: &Path) -> String {
+fn derive_tenant_name(file: &BoothConf, path: &Path) -> String {
     let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned());
     let name =
         file.global_value("name").filter(|name| !name.is_empty()).map(str::to_owned).or(stem);
@@ -216,23 +222,26 @@ fn tenant_name(file: &BoothConf, path: &Path) -> String {
     if sanitized.is_empty() { "booth".to_owned() } else { sanitized.to_owned() }
 }
 
-fn worst_takeover(timing: &Timing) -> Duration {
-    timing.worst_case_takeover(timing.rtt_max, Duration::ZERO)
+fn worst_takeover_time(timing: &Timing) -> Duration {
+    timing.worst_case_takeover_time(timing.rtt_max, Duration::ZERO)
 }
 
-/// Defaults to the most cautious profile that takes over no slower than booth. Also returns a
-/// warning if the chosen profile is slower.
+/// Returns the profile `named`, or else the most cautious one that takes over no slower than booth
+/// (`wan` if all tickets are manual). Also returns a warning if the chosen profile is slower than
+/// booth.
 fn choose_profile(tickets: &[BoothTicket], named: Option<&str>) -> (Profile, Option<String>) {
-    let fastest = tickets.iter().filter(|t| !t.is_manual).map(BoothTicket::worst_takeover).min();
+    let fastest =
+        tickets.iter().filter(|t| !t.is_manual).map(BoothTicket::worst_takeover_time).min();
     let named = Profile::ALL.into_iter().find(|p| Some(p.as_str()) == named);
-    let fits = |p: &Profile| fastest.is_none_or(|booth| worst_takeover(&p.timing()) <= booth);
+    let fits = |p: &Profile| fastest.is_none_or(|booth| worst_takeover_time(&p.timing()) <= booth);
     let chosen = match (named, fastest) {
         (Some(named), _) => named,
         (None, None) => Profile::Wan,
         (None, Some(_)) => Profile::ALL.into_iter().rfind(fits).unwrap_or(Profile::MetroFast),
     };
     let slower_warning = (!fits(&chosen)).then(|| {
-        let (takeover, booth) = (worst_takeover(&chosen.timing()), fastest.unwrap_or_default());
+        let (takeover, booth) =
+            (worst_takeover_time(&chosen.timing()), fastest.unwrap_or_default());
         let hint = if chosen == Profile::MetroFast {
             "there is no faster profile"
         } else {
@@ -259,12 +268,12 @@ fn load_stop_times(cib: Option<&Path>) -> Result<BTreeMap<String, Duration>, Fai
 
 /// Warns about tickets that now survive a shorter partition than they did with booth.
 fn partition_tolerance_warning(
-    tickets: &[TicketComparison],
+    tickets: &[FailoverTimesComparison],
     profile: Profile,
 ) -> Option<ConversionNote> {
     let cut = |times: &FailoverTimes| times.tolerated_partition.unwrap_or(Duration::MAX);
     let sooner = tickets.iter().filter(|t| cut(&t.after) < cut(&t.before));
-    let names: Vec<&str> = sooner.map(|t| t.name.as_str()).collect();
+    let names: Vec<&str> = sooner.map(|t| t.ticket_name.as_str()).collect();
     let longer = if profile == Profile::Cautious {
         "a longer promise in `timing`"
     } else {
@@ -282,7 +291,7 @@ fn partition_tolerance_warning(
 /// Returns the time that `acquire-after` leaves for stopping the resources. Tierce's export adds
 /// one renewal interval to that key as a safety margin, so the interval is subtracted again if
 /// `is_exported`.
-fn booth_stop_time(ticket: &BoothTicket, is_exported: bool) -> Duration {
+fn stop_time_from_acquire_after(ticket: &BoothTicket, is_exported: bool) -> Duration {
     let renewal = if is_exported { ticket.renewal_interval() } else { Duration::ZERO };
     ticket.acquire_after.saturating_sub(renewal)
 }
@@ -290,8 +299,8 @@ fn booth_stop_time(ticket: &BoothTicket, is_exported: bool) -> Duration {
 struct BoothImport<'a> {
     conf: &'a BoothConf,
     args: &'a BoothArgs,
-    members: Vec<Member<'a>>,
-    local_index: usize,
+    members: Vec<NamedMember<'a>>,
+    local_member_index: usize,
     profile: Profile,
     timing: Timing,
     /// The time that each ticket's resources need to stop, according to the CIB. Empty without
@@ -307,9 +316,9 @@ impl BoothImport<'_> {
     }
 
     /// Taken from the CIB if possible, and otherwise from `acquire-after`.
-    fn time_to_stop(&self, ticket: &BoothTicket) -> Duration {
+    fn resource_stop_time(&self, ticket: &BoothTicket) -> Duration {
         let by_cib = self.cib_stop_times.get(&ticket.name).copied();
-        by_cib.unwrap_or_else(|| booth_stop_time(ticket, self.conf.is_tierce_export))
+        by_cib.unwrap_or_else(|| stop_time_from_acquire_after(ticket, self.conf.is_tierce_export))
     }
 
     /// The first site in the file issues the certificates of all members.
@@ -333,16 +342,17 @@ impl BoothImport<'_> {
     }
 
     fn explicit_stop_budget(&self, ticket: &BoothTicket) -> Option<Duration> {
-        let time = self.time_to_stop(ticket);
+        let time = self.resource_stop_time(ticket);
         (!time.is_zero() && time < self.timing.stop_budget).then_some(time)
     }
 
-    /// The `attr-prereq` conditions that `require` can express. The first value of an attribute
-    /// wins.
+    /// Returns the ticket's `attr-prereq` conditions that the `require` key of agent.toml can
+    /// express, which are those with `eq` and a valid attribute name. If an attribute appears
+    /// twice, its first value wins.
     fn required_attributes(&self, ticket_index: usize) -> BTreeMap<&str, &str> {
         let mut required = BTreeMap::new();
         for entry in self.conf.effective_entries(Section::Ticket(ticket_index), "attr-prereq") {
-            if let Ok(p) = Prerequisite::parse(&entry.value)
+            if let Ok(p) = AttributePrerequisite::parse(&entry.value)
                 && p.must_equal
                 && p.attribute.parse::<AttributeName>().is_ok()
             {
@@ -352,10 +362,10 @@ impl BoothImport<'_> {
         required
     }
 
-    fn render_config(&self) -> String {
+    fn render_agent_toml(&self) -> String {
         let (file, mut output) = (self.conf, ConfigWriter::default());
-        output.push_toml_key("tenant", tenant_name(file, &self.args.file));
-        let local_site = self.members[self.local_index].name.as_str();
+        output.push_toml_key("tenant", derive_tenant_name(file, &self.args.file));
+        let local_site = self.members[self.local_member_index].name.as_str();
         output.push_toml_key("site", local_site);
         output.push_toml_key("data", "/var/lib/tierce");
         if local_site == self.ca_site() {
@@ -385,7 +395,7 @@ impl BoothImport<'_> {
             output.push_toml_key("last-resort", "sysrq");
         }
         for member in &self.members {
-            let Entry { key, value, .. } = member.entry;
+            let KeyValueEntry { key, value, .. } = member.entry;
             output.push_blank_line();
             output.push_line("[[member]]");
             output.push_toml_key("name", member.name.as_str());
@@ -438,7 +448,7 @@ impl BoothImport<'_> {
         }
     }
 
-    fn compare_times(&self, ticket: &BoothTicket) -> TicketComparison {
+    fn compare_failover_times(&self, ticket: &BoothTicket) -> FailoverTimesComparison {
         let budget = self.explicit_stop_budget(ticket).unwrap_or(self.timing.stop_budget);
         let mut after = FailoverTimes::for_tierce(
             &self.timing,
@@ -446,8 +456,8 @@ impl BoothImport<'_> {
             ticket.is_manual || self.is_two_site_cluster(),
         );
         after.tolerated_partition.take_if(|_| self.uses_freeze_policy(ticket));
-        TicketComparison {
-            name: ticket.name.clone(),
+        FailoverTimesComparison {
+            ticket_name: ticket.name.clone(),
             before: FailoverTimes::for_booth(ticket),
             after,
         }
@@ -457,15 +467,18 @@ impl BoothImport<'_> {
 impl FailoverTimes {
     pub(super) fn for_tierce(timing: &Timing, stop_budget: Duration, manual: bool) -> Self {
         let cut = Some(timing.max_tolerated_outage(stop_budget));
-        Self { worst_takeover: (!manual).then(|| worst_takeover(timing)), tolerated_partition: cut }
+        Self {
+            worst_takeover: (!manual).then(|| worst_takeover_time(timing)),
+            tolerated_partition: cut,
+        }
     }
 
     /// In booth, a manual ticket never expires.
     pub(super) fn for_booth(ticket: &BoothTicket) -> Self {
         let if_automatic = |time| (!ticket.is_manual).then_some(time);
         Self {
-            worst_takeover: if_automatic(ticket.worst_takeover()),
-            tolerated_partition: if_automatic(ticket.tolerated_partition()),
+            worst_takeover: if_automatic(ticket.worst_takeover_time()),
+            tolerated_partition: if_automatic(ticket.longest_tolerated_partition()),
         }
     }
 }

@@ -17,7 +17,9 @@ use tierce_ticket::ids::TicketName;
 use tierce_ticket::timing::{Profile, format_exact_duration};
 
 use super::config_writer::ConfigWriter;
-use super::{Conversion, ConversionNote, OutputArgs, profile_parser, suggest_timing_for_stop};
+use super::{
+    Conversion, ConversionNote, OutputArgs, profile_parser, suggest_timing_for_stop_budget,
+};
 use crate::CliContext;
 use crate::cib::load_file;
 use crate::codes::Exit;
@@ -37,11 +39,11 @@ pub(crate) struct CibArgs {
 }
 
 pub(super) fn run(ctx: &CliContext, args: &CibArgs) -> Result<Exit, Failure> {
-    convert(&load_file(&args.file)?, args.profile.as_deref())
+    convert_ticket_constraints(&load_file(&args.file)?, args.profile.as_deref())
         .write_output(ctx, args.output.to.as_deref())
 }
 
-fn convert(doc: &Document, profile: Option<&str>) -> Conversion {
+fn convert_ticket_constraints(doc: &Document, profile: Option<&str>) -> Conversion {
     let ids = IdIndex::new(doc);
     let all_resources = top_level_resources(doc, &ids);
     let mut conversion = Conversion::default();
@@ -68,8 +70,14 @@ fn convert(doc: &Document, profile: Option<&str>) -> Conversion {
         conversion.notes.push(ConversionNote::new(line, id, level, message));
     }
     let mut output = ConfigWriter::default();
-    for (name, TicketTeardown { resources, max_duration: time, has_cycle: has_order_cycle }) in
-        ticket_teardowns(doc)
+    for (
+        name,
+        TicketTeardown {
+            top_level_ids: resources,
+            max_duration: time,
+            has_ordering_cycle: has_order_cycle,
+        },
+    ) in ticket_teardowns(doc)
     {
         let mut add_note =
             |level, message| conversion.notes.push(ConversionNote::new(None, name, level, message));
@@ -114,7 +122,7 @@ fn convert(doc: &Document, profile: Option<&str>) -> Conversion {
                     "no stop-budget: {stop_time}, {derivation}, is more than {} gives; slower \
                      stops are ended by force; lower the stop timeouts to what is needed, or: {}",
                     profile.map_or("any profile".to_owned(), |p| format!("the profile {p}")),
-                    suggest_timing_for_stop(time)
+                    suggest_timing_for_stop_budget(time)
                 ),
             ),
         }
@@ -123,7 +131,7 @@ fn convert(doc: &Document, profile: Option<&str>) -> Conversion {
         let message = "nothing depends on a ticket: there is no rsc_ticket constraint";
         conversion.notes.push(ConversionNote::new(None, "rsc_ticket", Warning, message.to_owned()));
     }
-    conversion.text = output.into_string();
+    conversion.generated_text = output.into_string();
     conversion
 }
 
@@ -139,7 +147,9 @@ fn constrained_resources<'a>(
         // Only location constraints can have a pattern, so this does not occur for a ticket
         // constraint.
         ConstraintTarget::Pattern(_) => Vec::new(),
-        ConstraintTarget::Sets(sets) => sets.iter().flat_map(|set| set.members.clone()).collect(),
+        ConstraintTarget::Sets(sets) => {
+            sets.iter().flat_map(|set| set.member_ids.clone()).collect()
+        }
     };
     let members: Vec<&str> = members
         .into_iter()
@@ -157,7 +167,7 @@ fn constrained_resources<'a>(
 mod tests {
     use super::*;
 
-    fn convert_fixture(stop: &str, constraints: &str, profile: Option<&str>) -> Conversion {
+    fn convert_sample_cib(stop: &str, constraints: &str, profile: Option<&str>) -> Conversion {
         let op = |id: &str| {
             format!(
                 "<operations><op id='{id}-stop' name='stop' interval='0' \
@@ -175,15 +185,15 @@ mod tests {
             "<cib><configuration><resources><group id='g'>{a}{b}</group>{c}{d}</resources>
 <constraints>{constraints}</constraints></configuration></cib>"
         );
-        convert(&Document::parse(text).unwrap(), profile)
+        convert_ticket_constraints(&Document::parse(text).unwrap(), profile)
     }
 
     const GROUP_TICKET_CONSTRAINT: &str = "<rsc_ticket id='t' rsc='g' ticket='web'/>";
 
     #[test]
     fn stop_budget_sums_group_stop_timeouts() {
-        let conversion = convert_fixture("3s", GROUP_TICKET_CONSTRAINT, None);
-        insta::assert_snapshot!(conversion.text, @r#"
+        let conversion = convert_sample_cib("3s", GROUP_TICKET_CONSTRAINT, None);
+        insta::assert_snapshot!(conversion.generated_text, @r#"
         # stops with it: g
         [[ticket]]
         name = "web"
@@ -201,7 +211,8 @@ mod tests {
         let order = "<rsc_order id='o' first='g' then='c'/>";
         let colocation = "<rsc_colocation id='w' rsc='d' with-rsc='c' score='INFINITY'/>";
         let conversion = |extra: &str| {
-            convert_fixture("3s", &format!("{GROUP_TICKET_CONSTRAINT}{extra}"), None).text
+            convert_sample_cib("3s", &format!("{GROUP_TICKET_CONSTRAINT}{extra}"), None)
+                .generated_text
         };
         assert!(conversion(order).contains("g, c\n") && conversion(order).contains("\"9s\""));
         let all_resources = conversion(&format!("{order}{colocation}"));
@@ -215,26 +226,26 @@ mod tests {
 
     #[test]
     fn stop_time_beyond_profile_warns_and_suggests_timing() {
-        let long = convert_fixture("30s", GROUP_TICKET_CONSTRAINT, None);
-        assert!(!long.text.contains("stop-budget"), "{}", long.text);
+        let long = convert_sample_cib("30s", GROUP_TICKET_CONSTRAINT, None);
+        assert!(!long.generated_text.contains("stop-budget"), "{}", long.generated_text);
         let note = &long.notes[1];
         assert!(
             note.level == Warning && note.message.contains("timing = { promise = "),
             "{note:?}"
         );
-        let fast = convert_fixture("3s", GROUP_TICKET_CONSTRAINT, Some("lan"));
+        let fast = convert_sample_cib("3s", GROUP_TICKET_CONSTRAINT, Some("lan"));
         assert!(fast.notes[1].message.contains("--profile wan gives 8 s"), "{fast:?}");
     }
 
     #[test]
     fn zero_stop_budget_is_never_written() {
-        let zero = convert_fixture("0", "<rsc_ticket id='t' rsc='c' ticket='web'/>", None);
-        assert!(zero.text.contains("stop-budget = \"20s\""), "{}", zero.text);
+        let zero = convert_sample_cib("0", "<rsc_ticket id='t' rsc='c' ticket='web'/>", None);
+        assert!(zero.generated_text.contains("stop-budget = \"20s\""), "{}", zero.generated_text);
         assert!(zero.notes[1].message.contains("zero timeout as 20 s"), "{zero:?}");
         let promoted = "<rsc_ticket id='t' rsc='c' rsc-role='Promoted' ticket='web'/>";
-        let conversion = convert_fixture("3s", promoted, None);
+        let conversion = convert_sample_cib("3s", promoted, None);
         assert!(
-            !conversion.text.contains("stop-budget")
+            !conversion.generated_text.contains("stop-budget")
                 && conversion.notes[1].message.contains("nothing")
         );
     }
@@ -242,7 +253,7 @@ mod tests {
     #[test]
     fn freeze_policy_and_invalid_ticket_name_warn() {
         let freeze = "<rsc_ticket id='t' rsc='c' ticket='a b' loss-policy='freeze'/>";
-        let conversion = convert_fixture("3s", freeze, None);
+        let conversion = convert_sample_cib("3s", freeze, None);
         assert!(conversion.notes.iter().all(|f| f.level == Warning), "{conversion:?}");
         assert!(conversion.notes[1].message.contains("left out"), "{conversion:?}");
     }

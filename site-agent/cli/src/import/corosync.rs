@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use clap::Args;
 use tierce_cluster::settings::NodeSettings;
 use tierce_config::DiagnosticLevel::{Info, Warning};
-use tierce_config::{DiagnosticLevel, format_node_settings};
+use tierce_config::{DiagnosticLevel, node_settings_to_toml_fragments};
 use tierce_remedy::{Verb, remedy};
 
-use self::conf::{ConfError, CorosyncConf, Entry};
+use self::conf::{ConfError, CorosyncConf, KeyValueEntry};
 use self::nodes::{Node, resolve_nodes};
 use super::config_writer::ConfigWriter;
 use super::{
@@ -45,12 +45,15 @@ pub(crate) struct CorosyncArgs {
 }
 
 pub(super) fn run(ctx: &CliContext, args: &CorosyncArgs) -> Result<Exit, Failure> {
-    let (conversion, settings) = convert(&read_input(&args.file)?, args)?;
-    Conversion { text: format_node_settings(&settings), ..conversion }
+    let (conversion, settings) = convert_corosync_conf(&read_input(&args.file)?, args)?;
+    Conversion { generated_text: node_settings_to_toml_fragments(&settings), ..conversion }
         .write_output(ctx, args.output.to.as_deref())
 }
 
-fn convert(text: &str, args: &CorosyncArgs) -> Result<(Conversion, NodeSettings), Failure> {
+fn convert_corosync_conf(
+    text: &str,
+    args: &CorosyncArgs,
+) -> Result<(Conversion, NodeSettings), Failure> {
     let to_failure = |ConfError { line, message, hint }: ConfError| match line {
         0 => usage_error(
             "corosync",
@@ -75,7 +78,7 @@ fn convert(text: &str, args: &CorosyncArgs) -> Result<(Conversion, NodeSettings)
         ));
     };
     let import = CorosyncImport { conf: &conf, nodes: &nodes };
-    let output = import.render_settings(local_node);
+    let output = import.render_node_settings(local_node);
     let file: NodeSettings = toml::from_str(&output).map_err(|e| {
         usage_error(
             "corosync",
@@ -84,13 +87,18 @@ fn convert(text: &str, args: &CorosyncArgs) -> Result<(Conversion, NodeSettings)
         )
     })?;
     let has_nodelist = !conf.entries_by_section("nodelist.node").is_empty();
-    let times = timing::compare_timings(&conf, nodes.len(), has_nodelist, file.ring_timing());
+    let times = timing::compare_failure_detection_times(
+        &conf,
+        nodes.len(),
+        has_nodelist,
+        file.ring_timing(),
+    );
     let mut notes: Vec<ConversionNote> = conf
         .entries
         .iter()
         .map(|e| {
             let (level, message) = import.explain_entry(e);
-            let key = format!("{}.{}", e.section, e.key);
+            let key = format!("{}.{}", e.section_path, e.key);
             ConversionNote::new(e.line, key.trim_start_matches('.'), level, message)
         })
         .collect();
@@ -100,9 +108,17 @@ fn convert(text: &str, args: &CorosyncArgs) -> Result<(Conversion, NodeSettings)
         Verb::Join
     );
     notes.push(ConversionNote::new(None, "keys", Info, key));
-    notes.extend(import.missing_key_warnings());
+    notes.extend(import.absent_setting_warnings());
     notes.extend(dropped_comments_note(text));
-    Ok((Conversion { text: output, notes, timings: times, ..Conversion::default() }, file))
+    Ok((
+        Conversion {
+            generated_text: output,
+            notes,
+            timing_comparisons: times,
+            ..Conversion::default()
+        },
+        file,
+    ))
 }
 
 struct CorosyncImport<'a> {
@@ -117,7 +133,7 @@ impl CorosyncImport<'_> {
 
     /// True if `two_node` is set and there are exactly two nodes with one vote each. With more
     /// nodes, corosync ignores the option.
-    fn is_two_node(&self) -> bool {
+    fn is_two_node_mode(&self) -> bool {
         let single = self.nodes.iter().all(|node| node.votes == 1);
         self.conf.is_quorum_option_set("two_node") && self.nodes.len() == 2 && single
     }
@@ -125,13 +141,16 @@ impl CorosyncImport<'_> {
     /// True if `two_node`, `auto_tie_breaker` or a quorum device picks a survivor when the votes
     /// split in half.
     fn resolves_even_split(&self) -> bool {
-        let device = self.conf.entries.iter().any(|e| e.section.starts_with("quorum.device"));
-        self.is_two_node() || self.conf.is_quorum_option_set("auto_tie_breaker") || device
+        let device = self.conf.entries.iter().any(|e| e.section_path.starts_with("quorum.device"));
+        self.is_two_node_mode() || self.conf.is_quorum_option_set("auto_tie_breaker") || device
     }
 
-    fn missing_key_warnings(&self) -> Vec<ConversionNote> {
-        let has_node_ids =
-            self.conf.entries.iter().any(|e| e.section == "nodelist.node" && e.key == "nodeid");
+    fn absent_setting_warnings(&self) -> Vec<ConversionNote> {
+        let has_node_ids = self
+            .conf
+            .entries
+            .iter()
+            .any(|e| e.section_path == "nodelist.node" && e.key == "nodeid");
         let derived_id =
             "derived from the first address, as corosync does; compare with crm_node -l".to_owned();
         let even_split = "there is none: when half of the votes are lost, the other half stops \
@@ -152,7 +171,7 @@ impl CorosyncImport<'_> {
         .collect()
     }
 
-    fn render_settings(&self, local_node: &str) -> String {
+    fn render_node_settings(&self, local_node: &str) -> String {
         let conf = self.conf;
         let mut output = ConfigWriter::default();
         output.push_toml_key("node", local_node);
@@ -163,10 +182,11 @@ impl CorosyncImport<'_> {
             output.push_toml_key("token-ms", i64::from(token));
         }
         // In corosync, `two_node` implies `wait_for_all` unless that is set explicitly.
-        let waits =
-            conf.get("quorum", "wait_for_all").map_or(self.is_two_node(), |value| value != "0");
+        let waits = conf
+            .get("quorum", "wait_for_all")
+            .map_or(self.is_two_node_mode(), |value| value != "0");
         for (key, applies) in [
-            ("two-node", self.is_two_node()),
+            ("two-node", self.is_two_node_mode()),
             ("wait-for-all", waits),
             ("tie-breaker", uses_lowest_id_tie_breaker(conf)),
         ] {
@@ -190,9 +210,9 @@ impl CorosyncImport<'_> {
         output.into_string()
     }
 
-    fn explain_entry(&self, e: &Entry) -> (DiagnosticLevel, String) {
+    fn explain_entry(&self, e: &KeyValueEntry) -> (DiagnosticLevel, String) {
         let conf = self.conf;
-        let (level, message) = match (e.section.as_str(), e.key.as_str()) {
+        let (level, message) = match (e.section_path.as_str(), e.key.as_str()) {
             ("nodelist.node", "name" | "nodeid" | "quorum_votes") => (Info, "copied to `nodes`"),
             ("nodelist.node", key) if key.starts_with("ring") && key.ends_with("_addr") => (
                 Info,
@@ -239,7 +259,7 @@ impl CorosyncImport<'_> {
                 "differs from the sum of the nodes' votes, which Tierce uses: is a node missing?",
             ),
             ("quorum", "expected_votes") => (Info, "the sum of the votes in `nodes`"),
-            ("quorum", "two_node") if self.is_two_node() => {
+            ("quorum", "two_node") if self.is_two_node_mode() => {
                 (Info, "two-node = true: one node goes on alone; only fencing makes that safe")
             }
             ("quorum", "wait_for_all") if conf.is_quorum_option_set("wait_for_all") => {

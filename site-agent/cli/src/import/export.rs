@@ -20,7 +20,7 @@ use tierce_ticket::timing::{Timing, format_exact_duration};
 
 use super::booth::parser::BoothConf;
 use super::config_writer::ConfigWriter;
-use super::{Conversion, ConversionNote, FailoverTimes, TicketComparison};
+use super::{Conversion, ConversionNote, FailoverTimes, FailoverTimesComparison};
 use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
@@ -36,7 +36,7 @@ const MAX_VALUE_BYTES: usize = 64;
 
 /// Prints the booth.conf, or writes it to the new file `to`.
 pub(crate) fn run(ctx: &CliContext, config: &Config, to: Option<&Path>) -> Result<Exit, Failure> {
-    convert(config)?.write_output(ctx, to)
+    convert_to_booth_conf(config)?.write_output(ctx, to)
 }
 
 struct BoothTimes {
@@ -63,30 +63,35 @@ fn format_booth_time(ms: u64) -> String {
     if ms.is_multiple_of(1_000) { (ms / 1_000).to_string() } else { format!("{ms}ms") }
 }
 
-fn convert(config: &Config) -> Result<Conversion, Failure> {
+fn convert_to_booth_conf(config: &Config) -> Result<Conversion, Failure> {
     let timing = config.timing();
     let mut export =
         BoothExport { config, timing, times: BoothTimes::from_timing(&timing), notes: Vec::new() };
-    let text = export.render_config()?;
+    let text = export.render_booth_conf()?;
     // Parse the output, to catch anything that booth would reject.
     let file = BoothConf::parse(&text)
         .map_err(|w| unexportable_error(&format!("line {}: {}", w.line, w.message)))?;
     let compare = |ticket: &super::booth::parser::BoothTicket| {
         let budget = config.ticket(&ticket.name).and_then(|t| t.stop_budget);
         let budget = budget.map_or(timing.stop_budget, Duration::from);
-        TicketComparison {
-            name: ticket.name.clone(),
+        FailoverTimesComparison {
+            ticket_name: ticket.name.clone(),
             before: FailoverTimes::for_tierce(&timing, budget, ticket.is_manual),
             after: FailoverTimes::for_booth(ticket),
         }
     };
     let tickets = file.tickets.iter().map(compare).collect();
-    Ok(Conversion { text, notes: export.notes, tickets, ..Conversion::default() })
+    Ok(Conversion {
+        generated_text: text,
+        notes: export.notes,
+        failover_comparisons: tickets,
+        ..Conversion::default()
+    })
 }
 
 fn unexportable_error(message: &str) -> Failure {
     Failure::new(
-        codes::CONFIG,
+        codes::INVALID_FILE,
         format!("booth would reject the exported file: {message}"),
         "nothing was written",
         Tierce::ConfigShow,
@@ -106,7 +111,7 @@ impl BoothExport<'_> {
         self.notes.push(ConversionNote::new(None, key, level, message.into()));
     }
 
-    fn render_config(&mut self) -> Result<String, Failure> {
+    fn render_booth_conf(&mut self) -> Result<String, Failure> {
         let (config, mut output) = (self.config, ConfigWriter::default());
         output.push_line(EXPORT_HEADER);
         output.push_blank_line();
@@ -185,7 +190,7 @@ impl BoothExport<'_> {
         ));
         for (attribute, value) in &ticket.require {
             for grant in ["auto", "manual"] {
-                self.write_quoted_words(
+                self.write_quoted_word_list_key(
                     output,
                     name,
                     "attr-prereq",
@@ -195,7 +200,7 @@ impl BoothExport<'_> {
         }
         if let Some(gate) = ticket.gates.first() {
             let words: Vec<&str> = gate.handler.iter().map(String::as_str).collect();
-            self.write_quoted_words(output, name, "before-acquire-handler", &words);
+            self.write_quoted_word_list_key(output, name, "before-acquire-handler", &words);
         }
         if !is_auto {
             let message = "manual: such a ticket never expires with booth; before a grant -F \
@@ -208,7 +213,7 @@ impl BoothExport<'_> {
     }
 
     /// Warns and omits the key if booth could not parse the value back into the same words.
-    fn write_quoted_words(
+    fn write_quoted_word_list_key(
         &mut self,
         output: &mut ConfigWriter,
         ticket: &str,
@@ -279,8 +284,8 @@ fn unsupported_settings(t: &TicketConfig) -> Vec<(&'static str, &'static str)> {
 
 /// For round-trip tests. Returns the booth.conf, and whether anything was left out of it.
 #[cfg(test)]
-pub(super) fn export_from_text(text: &str) -> Result<(String, bool), Failure> {
-    let conversion = convert(&super::validate_generated_config(text)?)?;
+pub(super) fn export_agent_toml_text(text: &str) -> Result<(String, bool), Failure> {
+    let conversion = convert_to_booth_conf(&super::validate_generated_config(text)?)?;
     let left_out = conversion.notes.iter().any(|f| f.message.contains("left out"));
-    Ok((conversion.text, left_out))
+    Ok((conversion.generated_text, left_out))
 }

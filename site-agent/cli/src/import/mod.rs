@@ -28,7 +28,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
 use serde_json::{Value, json};
-use tierce_config::{Config, DiagnosticLevel, MAX_FILE_BYTES, Span};
+use tierce_config::{Config, DiagnosticLevel, MAX_CONFIG_FILE_BYTES, Span};
 use tierce_remedy::{Remedy, Verb, remedy};
 use tierce_ticket::timing::{Profile, Timing, format_exact_duration};
 
@@ -102,8 +102,8 @@ impl FailoverTimes {
 
 /// A ticket's failover times under the input and under the generated configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct TicketComparison {
-    name: String,
+struct FailoverTimesComparison {
+    ticket_name: String,
     before: FailoverTimes,
     after: FailoverTimes,
 }
@@ -119,10 +119,10 @@ struct TimingComparison {
 /// A generated configuration file, with the notes and comparisons that accompany it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Conversion {
-    text: String,
+    generated_text: String,
     notes: Vec<ConversionNote>,
-    tickets: Vec<TicketComparison>,
-    timings: Vec<TimingComparison>,
+    failover_comparisons: Vec<FailoverTimesComparison>,
+    timing_comparisons: Vec<TimingComparison>,
 }
 
 impl Conversion {
@@ -130,7 +130,7 @@ impl Conversion {
     /// on stdout contains both.
     fn write_output(&self, ctx: &CliContext, to: Option<&Path>) -> Result<Exit, Failure> {
         if let Some(path) = to {
-            write_new_file(path, &self.text)?;
+            write_new_file(path, &self.generated_text)?;
         }
         if ctx.out.is_machine_readable() {
             let note = |f: &ConversionNote| {
@@ -141,9 +141,9 @@ impl Conversion {
                     "what": f.message,
                 })
             };
-            let ticket = |t: &TicketComparison| {
+            let ticket = |t: &FailoverTimesComparison| {
                 json!({
-                    "name": t.name,
+                    "name": t.ticket_name,
                     "before": t.before.to_json(),
                     "after": t.after.to_json(),
                 })
@@ -153,16 +153,16 @@ impl Conversion {
                 json!({ "what": t.label, "beforeMs": ms(t.before), "afterMs": ms(t.after) })
             };
             ctx.out.print_serialized(&json!({
-                "file": self.text,
+                "file": self.generated_text,
                 "path": to,
                 "findings": self.notes.iter().map(note).collect::<Vec<_>>(),
-                "tickets": self.tickets.iter().map(ticket).collect::<Vec<_>>(),
-                "times": self.timings.iter().map(times).collect::<Vec<_>>(),
+                "tickets": self.failover_comparisons.iter().map(ticket).collect::<Vec<_>>(),
+                "times": self.timing_comparisons.iter().map(times).collect::<Vec<_>>(),
             }))?;
             return Ok(Exit::Ok);
         }
         if to.is_none() {
-            ctx.out.print(&self.text)?;
+            ctx.out.print(&self.generated_text)?;
         }
         // A failure to write to stderr cannot be reported anywhere.
         let _ = std::io::stderr().write_all(self.format_summary().as_bytes());
@@ -177,9 +177,9 @@ impl Conversion {
             table.push_row(vec![lines.into(), Cell::from(&note.key), message.into()]);
         }
         let mut out = table.render(false);
-        if !self.timings.is_empty() {
+        if !self.timing_comparisons.is_empty() {
             let mut table = Table::new(&["TIME", "BEFORE", "AFTER"]);
-            for TimingComparison { label: message, before, after } in &self.timings {
+            for TimingComparison { label: message, before, after } in &self.timing_comparisons {
                 table.push_row(vec![
                     Cell::from(*message),
                     format_exact_duration(*before).into(),
@@ -188,17 +188,20 @@ impl Conversion {
             }
             let _ = write!(out, "\n{}", table.render(false));
         }
-        if self.tickets.is_empty() {
+        if self.failover_comparisons.is_empty() {
             return out;
         }
         let head = ["TICKET", "TAKEOVER BEFORE", "AFTER", "LONGEST CUT BEFORE", "AFTER"];
         let mut table = Table::new(&head);
-        for TicketComparison { name, before, after } in &self.tickets {
+        for FailoverTimesComparison { ticket_name: name, before, after } in
+            &self.failover_comparisons
+        {
             let takeover = |w: &FailoverTimes| {
-                w.worst_takeover.map_or("by hand".to_owned(), |d| format_rounded(d, true))
+                w.worst_takeover.map_or("by hand".to_owned(), |d| format_rounded_duration(d, true))
             };
             let cut = |w: &FailoverTimes| {
-                w.tolerated_partition.map_or("any".to_owned(), |d| format_rounded(d, false))
+                w.tolerated_partition
+                    .map_or("any".to_owned(), |d| format_rounded_duration(d, false))
             };
             let times = [takeover(before), takeover(after), cut(before), cut(after)];
             let times = times.into_iter().map(Cell::from);
@@ -215,8 +218,9 @@ impl Conversion {
     }
 }
 
-/// Rounds times of 10 s or more to whole seconds. Callers choose the pessimistic direction.
-fn format_rounded(time: Duration, round_up: bool) -> String {
+/// Rounds times of 10 s or more to whole seconds. Callers round a takeover time up and a tolerated
+/// partition down, so that neither looks better than it is.
+fn format_rounded_duration(time: Duration, round_up: bool) -> String {
     let (ms, unit) = (time.as_millis() as u64, if time.as_secs() < 10 { 1 } else { 1_000 });
     let units = if round_up { ms.div_ceil(unit) } else { ms / unit };
     format_exact_duration(Duration::from_millis(units * unit))
@@ -224,7 +228,7 @@ fn format_rounded(time: Duration, round_up: bool) -> String {
 
 /// Returns each distinct note with its line numbers, formatted like "3,7,9 +2".
 fn group_identical_notes(notes: &[ConversionNote]) -> Vec<(String, &ConversionNote)> {
-    const MAX_LINE_NUMBERS: usize = 3;
+    const MAX_LISTED_LINE_NUMBERS: usize = 3;
     let mut groups: Vec<(Vec<usize>, &ConversionNote)> = Vec::new();
     for note in notes {
         let same = |f: &ConversionNote| f.key == note.key && f.message == note.message;
@@ -235,8 +239,8 @@ fn group_identical_notes(notes: &[ConversionNote]) -> Vec<(String, &ConversionNo
     }
     let text = |lines: Vec<usize>| {
         let listed: Vec<String> =
-            lines.iter().take(MAX_LINE_NUMBERS).map(ToString::to_string).collect();
-        let more = lines.len().saturating_sub(MAX_LINE_NUMBERS);
+            lines.iter().take(MAX_LISTED_LINE_NUMBERS).map(ToString::to_string).collect();
+        let more = lines.len().saturating_sub(MAX_LISTED_LINE_NUMBERS);
         listed.join(",") + &if more > 0 { format!(" +{more}") } else { String::new() }
     };
     groups.into_iter().map(|(lines, note)| (text(lines), note)).collect()
@@ -247,10 +251,10 @@ fn group_identical_notes(notes: &[ConversionNote]) -> Vec<(String, &ConversionNo
 fn read_input(path: &Path) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let read = if path == Path::new("-") {
-        std::io::stdin().lock().take(MAX_FILE_BYTES).read_to_end(&mut bytes)
+        std::io::stdin().lock().take(MAX_CONFIG_FILE_BYTES).read_to_end(&mut bytes)
     } else {
         let file = std::fs::File::open(path);
-        file.and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes))
+        file.and_then(|file| file.take(MAX_CONFIG_FILE_BYTES).read_to_end(&mut bytes))
     };
     read.map_err(|e| {
         Failure::new(
@@ -309,7 +313,7 @@ fn dropped_comments_note(text: &str) -> Option<ConversionNote> {
 fn invalid_input_error(path: &Path, line: usize, message: &str, hint: &str) -> Failure {
     let file = path.display();
     Failure::new(
-        codes::CONFIG,
+        codes::INVALID_FILE,
         format!("{file}, line {line}: {message}"),
         "nothing was written",
         remedy!("sed -n {line}p {file}"),
@@ -321,7 +325,7 @@ fn invalid_input_error(path: &Path, line: usize, message: &str, hint: &str) -> F
 fn validate_generated_config(text: &str) -> Result<Config, Failure> {
     Config::parse(text, Path::new(crate::local::DEFAULT_CONFIG_PATH)).map_err(|e| {
         Failure::new(
-            codes::CONFIG,
+            codes::INVALID_FILE,
             format!("the generated agent.toml is invalid: {e}"),
             "nothing was written",
             remedy!("docs/moving.md"),
@@ -348,7 +352,7 @@ fn profile_parser() -> PossibleValuesParser {
 }
 
 /// Names the fastest profile that allows `stop_budget`, or else a custom `timing` that does.
-fn suggest_timing_for_stop(stop_budget: Duration) -> String {
+fn suggest_timing_for_stop_budget(stop_budget: Duration) -> String {
     if let Some(profile) = Profile::ALL.into_iter().find(|p| p.timing().stop_budget >= stop_budget)
     {
         return format!(

@@ -22,8 +22,8 @@ use crate::codes::Exit;
 use crate::failure::Failure;
 use crate::limits::SBD_DISK_TIMEOUT;
 
-const DEBIAN_PATH: &str = "/etc/default/sbd";
-const SYSCONFIG_PATH: &str = "/etc/sysconfig/sbd";
+const DEBIAN_SBD_CONFIG_PATH: &str = "/etc/default/sbd";
+const SYSCONFIG_SBD_PATH: &str = "/etc/sysconfig/sbd";
 const DEFAULT_WATCHDOG_DEVICE: &str = "/dev/watchdog";
 /// sbd's own default for `SBD_WATCHDOG_TIMEOUT`.
 const DEFAULT_WATCHDOG_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,33 +39,37 @@ pub(crate) struct SbdArgs {
 }
 
 pub(super) fn run(ctx: &CliContext, args: &SbdArgs) -> Result<Exit, Failure> {
-    let default_path =
-        if Path::new(SYSCONFIG_PATH).exists() { SYSCONFIG_PATH } else { DEBIAN_PATH };
+    let default_path = if Path::new(SYSCONFIG_SBD_PATH).exists() {
+        SYSCONFIG_SBD_PATH
+    } else {
+        DEBIAN_SBD_CONFIG_PATH
+    };
     let path = args.file.as_deref().unwrap_or(Path::new(default_path));
     let header_timeout = |disks: &[PathBuf]| {
         let read = |disk: &mut Disk| {
             disk.read_image(1)
                 .map(|image| image.header.watchdog_timeout)
-                .map_err(|fault| disk.error(fault))
+                .map_err(|fault| disk.error_with_path(fault))
         };
         admin::run_on_each_disk(disks, SBD_DISK_TIMEOUT, read).into_iter().flatten().max()
     };
-    let conversion = convert(&read_input(path)?, header_timeout).map_err(|(line, message)| {
-        invalid_input_error(path, line, message, "correct that line in a copy")
-    })?;
+    let conversion =
+        convert_sbd_config(&read_input(path)?, header_timeout).map_err(|(line, message)| {
+            invalid_input_error(path, line, message, "correct that line in a copy")
+        })?;
     conversion.write_output(ctx, args.output.to.as_deref())
 }
 
 /// The 1-based line number and the error message.
 type LineError = (usize, &'static str);
 
-struct Entry<'a> {
+struct KeyValueEntry<'a> {
     line: usize,
     key: &'a str,
     value: &'a str,
 }
 
-fn parse_entries(text: &str) -> Result<Vec<Entry<'_>>, LineError> {
+fn parse_entries(text: &str) -> Result<Vec<KeyValueEntry<'_>>, LineError> {
     let lines = (1..).zip(text.lines()).filter(|(_, text)| !is_blank_or_comment(text));
     let entry = |(line, text)| {
         let (key, value) = str::trim(text).split_once('=').ok_or((line, "expected KEY=VALUE"))?;
@@ -80,14 +84,14 @@ fn parse_entries(text: &str) -> Result<Vec<Entry<'_>>, LineError> {
         if value.contains(['"', '\'', '$', '`', '\\', '#']) {
             return Err((line, "a shell and systemd would read this value differently"));
         }
-        Ok(Entry { line, key, value })
+        Ok(KeyValueEntry { line, key, value })
     };
     lines.map(entry).collect()
 }
 
 /// Converts the text of sbd's configuration file. `header_timeout` returns the longest watchdog
 /// timeout among the readable disk headers, which overrides `SBD_WATCHDOG_TIMEOUT`.
-fn convert(
+fn convert_sbd_config(
     text: &str,
     header_timeout: impl Fn(&[PathBuf]) -> Option<Duration>,
 ) -> Result<Conversion, LineError> {
@@ -116,7 +120,7 @@ fn convert(
         output.push_toml_key("last-resort", format!("watchdog:{device}"));
     }
 
-    let to_note = |e: &Entry<'_>| {
+    let to_note = |e: &KeyValueEntry<'_>| {
         let replaced = entries.iter().any(|later| later.key == e.key && later.line > e.line);
         let (level, message) =
             if replaced { (Info, "a later line replaces it") } else { explain_entry(e) };
@@ -137,10 +141,10 @@ fn convert(
         notes.push(ConversionNote::new(None, key, level, message.to_owned()));
     }
     notes.extend(dropped_comments_note(text));
-    Ok(Conversion { text: output.into_string(), notes, ..Conversion::default() })
+    Ok(Conversion { generated_text: output.into_string(), notes, ..Conversion::default() })
 }
 
-fn parse_disks<'a>(entry: &Entry<'a>) -> Result<Vec<&'a str>, LineError> {
+fn parse_disks<'a>(entry: &KeyValueEntry<'a>) -> Result<Vec<&'a str>, LineError> {
     let paths: Vec<_> = entry.value.split(';').map(str::trim).filter(|d| !d.is_empty()).collect();
     let is_path = |disk: &&str| disk.starts_with('/') && !disk.contains(char::is_whitespace);
     if paths.len() > MAX_DISKS || !paths.iter().all(is_path) {
@@ -149,7 +153,7 @@ fn parse_disks<'a>(entry: &Entry<'a>) -> Result<Vec<&'a str>, LineError> {
     Ok(paths)
 }
 
-fn explain_entry(entry: &Entry<'_>) -> (DiagnosticLevel, &'static str) {
+fn explain_entry(entry: &KeyValueEntry<'_>) -> (DiagnosticLevel, &'static str) {
     let is_off = ["no", "n", "false", "off", "0"].contains(&&*entry.value.to_lowercase());
     match (entry.key, entry.value) {
         (_, "") => (Info, "it is empty"),
@@ -192,16 +196,17 @@ mod tests {
     fn disk_header_timeout_overrides_file() {
         let text = "SBD_DEVICE=/dev/old\nSBD_DEVICE=\"/dev/a; /dev/b;\"\nSBD_WATCHDOG_TIMEOUT=7\n\
                     SBD_WATCHDOG_DEV='/dev/watchdog1'\nSBD_STARTMODE=clean\nOTHER=1\nSBD_OPTS=\n";
-        let conversion = convert(text, |_| Some(Duration::from_mins(1))).unwrap();
+        let conversion = convert_sbd_config(text, |_| Some(Duration::from_mins(1))).unwrap();
         let keys = "[timing]\nwatchdog = \"60s\"\n\n[sbd]\ndisks = [\"/dev/a\", \"/dev/b\"]\n\n\
                     [guard]\nlast-resort = \"watchdog:/dev/watchdog1\"\n";
         assert_eq!(
-            (&*conversion.text, warning_keys(&conversion)),
+            (&*conversion.generated_text, warning_keys(&conversion)),
             (keys, vec!["SBD_STARTMODE", "OTHER"])
         );
-        let conversion = convert(text, |_| None).unwrap();
+        let conversion = convert_sbd_config(text, |_| None).unwrap();
         assert!(
-            conversion.text.contains("\"7s\"") && warning_keys(&conversion).contains(&"watchdog")
+            conversion.generated_text.contains("\"7s\"")
+                && warning_keys(&conversion).contains(&"watchdog")
         );
     }
 
@@ -216,7 +221,11 @@ mod tests {
             "SBD_WATCHDOG_TIMEOUT=5s",
             "export SBD_DEVICE=/dev/a",
         ] {
-            assert_eq!(convert(&format!("# sbd\n{line}"), |_| None).unwrap_err().0, 2, "{line}");
+            assert_eq!(
+                convert_sbd_config(&format!("# sbd\n{line}"), |_| None).unwrap_err().0,
+                2,
+                "{line}"
+            );
         }
     }
 }

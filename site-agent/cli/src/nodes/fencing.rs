@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
-use tierce_cluster::control::{call_node, query_fencings, test_fence_devices};
+use tierce_cluster::control::{call_node, query_fencing_history, test_fence_devices};
 use tierce_cluster::request::{FenceNode, PowerOnNode};
 use tierce_cluster::view::FencingView;
 use tierce_remedy::Tierce;
@@ -15,19 +15,19 @@ use crate::codes::{self, Exit};
 use crate::confirm;
 use crate::failure::Failure;
 use crate::format::{escape_controls, format_utc};
-use crate::node::{self, control_failure, print_success, run_pacemaker_command};
+use crate::node::{self, failure_from_control_error, print_success, run_pacemaker_command};
 use crate::table::{Cell, Table, Tone};
 
 pub(super) fn power_on(ctx: &CliContext, socket: &Path, node: &str) -> Result<Exit, Failure> {
-    call_node(socket, PowerOnNode(node.to_owned())).map_err(|e| control_failure(&e))?;
+    call_node(socket, PowerOnNode(node.to_owned())).map_err(|e| failure_from_control_error(&e))?;
     print_success(ctx, &format!("{node} has power; to see when it is back: {}", Tierce::Nodes))
 }
 
 pub(super) fn fence(ctx: &CliContext, socket: &Path, node: &str) -> Result<Exit, Failure> {
     node::fetch_cib_requiring_node(socket, node)?;
     let warning = format!("{} loses its power, with all that runs there", escape_controls(node));
-    confirm::confirm_by_name(ctx, &warning, node)?;
-    call_node(socket, FenceNode(node.to_owned())).map_err(|e| control_failure(&e))?;
+    confirm::confirm_by_typing_name(ctx, &warning, node)?;
+    call_node(socket, FenceNode(node.to_owned())).map_err(|e| failure_from_control_error(&e))?;
     print_success(
         ctx,
         &format!("{node} is being switched off; for the result: {}", Tierce::FenceHistory),
@@ -35,7 +35,7 @@ pub(super) fn fence(ctx: &CliContext, socket: &Path, node: &str) -> Result<Exit,
 }
 
 pub(crate) fn show_history(ctx: &CliContext, socket: &Path) -> Result<Exit, Failure> {
-    let records = query_fencings(socket).map_err(|e| control_failure(&e))?;
+    let records = query_fencing_history(socket).map_err(|e| failure_from_control_error(&e))?;
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&json!({ "fencings": records }))?;
     } else {
@@ -46,7 +46,7 @@ pub(crate) fn show_history(ctx: &CliContext, socket: &Path) -> Result<Exit, Fail
 
 pub(crate) fn test_devices(ctx: &CliContext, socket: &Path) -> Result<Exit, Failure> {
     eprintln!("asking each fence device for the power state of its nodes");
-    let trials = test_fence_devices(socket).map_err(|e| control_failure(&e))?;
+    let trials = test_fence_devices(socket).map_err(|e| failure_from_control_error(&e))?;
     let mut table = Table::new(&["CHECK", "STATE", "DETAIL"]);
     for trial in &trials {
         let (label, tone) = if trial.passed { ("good", Tone::Good) } else { ("bad", Tone::Bad) };
@@ -55,7 +55,7 @@ pub(crate) fn test_devices(ctx: &CliContext, socket: &Path) -> Result<Exit, Fail
             Cell::with_tone(label, tone),
             (&trial.detail).into(),
         ]);
-        if let Some(device) = trial.working_device() {
+        if let Some(device) = trial.passed_device_name() {
             run_pacemaker_command(socket, "crm_resource", &["-r", device, "--cleanup"])?;
         }
     }

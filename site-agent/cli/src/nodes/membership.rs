@@ -10,12 +10,12 @@ use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use crate::format::escape_controls;
-use crate::node::control_failure;
+use crate::node::failure_from_control_error;
 use crate::table::{Cell, Table, Tone};
 
-/// Shows the ring. Without quorum, the exit code is not 0.
-pub(super) fn run(ctx: &CliContext, socket: &Path) -> Result<Exit, Failure> {
-    let view = query_membership(socket).map_err(|e| control_failure(&e))?;
+/// Prints the nodes of the ring. Without quorum, the exit code is `NO_QUORUM`.
+pub(super) fn show_membership(ctx: &CliContext, socket: &Path) -> Result<Exit, Failure> {
+    let view = query_membership(socket).map_err(|e| failure_from_control_error(&e))?;
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&view)?;
     } else {
@@ -44,8 +44,8 @@ fn format_membership(view: &MembershipView, colour: bool) -> String {
             Cell::from(&node.name),
             Cell::from(node.id.to_string()),
             Cell::from(node.votes.to_string()),
-            presence_cell(node),
-            Cell::from(node.paths.iter().map(format_path).collect::<Vec<_>>().join(", ")),
+            ring_presence_cell(node),
+            Cell::from(node.paths.iter().map(format_network_path).collect::<Vec<_>>().join(", ")),
         ]);
     }
     text += &table.render(colour);
@@ -58,14 +58,14 @@ fn format_membership(view: &MembershipView, colour: bool) -> String {
     text
 }
 
-fn presence_cell(node: &NodeView) -> Cell {
+fn ring_presence_cell(node: &NodeView) -> Cell {
     match &node.absence_reason {
         None => Cell::with_tone("yes", Tone::Good),
         Some(reason) => Cell::with_tone(&format!("no: {reason}"), Tone::Bad),
     }
 }
 
-fn format_path(path: &PathView) -> String {
+fn format_network_path(path: &PathView) -> String {
     let marker = if path.in_use { "*" } else { "" };
     match path.round_trip_us {
         Some(us) if path.condition == PathCondition::Up => {

@@ -18,7 +18,9 @@ use crate::codes::{self, Exit};
 use crate::confirm;
 use crate::failure::Failure;
 use crate::format::escape_controls;
-use crate::node::{self, control_failure, print_success, refusal_failure, run_pacemaker_command};
+use crate::node::{
+    self, failure_from_control_error, print_success, refused_request_failure, run_pacemaker_command,
+};
 
 /// Arguments of `tierce nodes`.
 #[derive(Clone, Debug, Args)]
@@ -85,11 +87,13 @@ fn pacemaker_equivalent(command: Option<&Command>) -> String {
 
 pub(crate) fn run(ctx: &CliContext, args: &NodesArgs) -> Result<Exit, Failure> {
     let socket = &node::require_node_socket(ctx, &pacemaker_equivalent(args.command.as_ref()))?;
-    let Some(command) = &args.command else { return membership::run(ctx, socket) };
+    let Some(command) = &args.command else { return membership::show_membership(ctx, socket) };
     match command {
         Command::Standby { node } => {
-            let (prompt, result) =
-                standby_messages(&node::fetch_cib_requiring_node(socket, node)?, node);
+            let (prompt, result) = standby_prompt_and_success_message(
+                &node::fetch_cib_requiring_node(socket, node)?,
+                node,
+            );
             confirm::confirm_change(ctx, &escape_controls(&prompt))?;
             run_pacemaker_command(
                 socket,
@@ -116,7 +120,7 @@ pub(crate) fn run(ctx: &CliContext, args: &NodesArgs) -> Result<Exit, Failure> {
                  run twice",
                 escape_controls(node)
             );
-            confirm::confirm_by_name(ctx, &message, node)?;
+            confirm::confirm_by_typing_name(ctx, &message, node)?;
             let by = by.clone().unwrap_or_else(tierce_output::evidence::report::current_operator);
             let confirmation = ConfirmNodeDown {
                 node: node.clone(),
@@ -124,7 +128,7 @@ pub(crate) fn run(ctx: &CliContext, args: &NodesArgs) -> Result<Exit, Failure> {
                 note: note.clone(),
                 ignore_power_state: *ignore_power_state,
             };
-            call_node(socket, confirmation).map_err(|e| control_failure(&e))?;
+            call_node(socket, confirmation).map_err(|e| failure_from_control_error(&e))?;
             print_success(ctx, &format!("{node} counts as off"))
         }
         Command::Remove { node } => remove_node(ctx, socket, node),
@@ -132,11 +136,11 @@ pub(crate) fn run(ctx: &CliContext, args: &NodesArgs) -> Result<Exit, Failure> {
 }
 
 fn remove_node(ctx: &CliContext, socket: &Path, node: &str) -> Result<Exit, Failure> {
-    let ring =
-        tierce_cluster::control::query_membership(socket).map_err(|e| control_failure(&e))?;
+    let ring = tierce_cluster::control::query_membership(socket)
+        .map_err(|e| failure_from_control_error(&e))?;
     if ring.nodes.iter().any(|listed| listed.name == node) {
         return Err(Failure::new(
-            codes::UNSAFE,
+            codes::UNSAFE_WITHOUT_FORCE,
             format!("{} is still among the nodes in agent.toml", escape_controls(node)),
             "nothing was changed",
             Tierce::Nodes,
@@ -149,7 +153,9 @@ fn remove_node(ctx: &CliContext, socket: &Path, node: &str) -> Result<Exit, Fail
     }
     let prompt = format!("Remove {node} with its constraints and fence devices?");
     confirm::confirm_change(ctx, &escape_controls(&prompt))?;
-    if submit_edit(socket, CibEdit::RemoveNode(node)).map_err(|reason| refusal_failure(&reason))? {
+    if submit_edit(socket, CibEdit::RemoveNode(node))
+        .map_err(|reason| refused_request_failure(&reason))?
+    {
         return print_success(
             ctx,
             &format!("{node} is removed, with its constraints and fence devices"),
@@ -161,9 +167,9 @@ fn remove_node(ctx: &CliContext, socket: &Path, node: &str) -> Result<Exit, Fail
     Err(Failure::new(codes::NOT_FOUND, message, "nothing was changed", Tierce::Nodes, hint))
 }
 
-/// Returns the confirmation prompt and the success message. Both warn if no other node is online.
-fn standby_messages(cib: &Document, node: &str) -> (String, String) {
-    if findings::usable_nodes(cib) == [node] {
+/// Both texts warn that all services stop if no other node is online.
+fn standby_prompt_and_success_message(cib: &Document, node: &str) -> (String, String) {
+    if findings::online_nodes_not_in_standby_or_maintenance(cib) == [node] {
         let stops = "no other node is online, so every service of this site stops";
         return (
             format!("Put {node} on standby? Then {stops}."),
@@ -186,8 +192,8 @@ mod tests {
             </configuration><status><node_state uname='n1' in_ccm='true' crmd='online'/></status>
             </cib>";
         let cib = Document::parse(cib.to_owned()).unwrap();
-        let (prompt, result) = standby_messages(&cib, "n1");
+        let (prompt, result) = standby_prompt_and_success_message(&cib, "n1");
         assert!(prompt.contains("stops") && result.contains("nodes online n1"));
-        assert!(!standby_messages(&cib, "n2").0.contains("stops"));
+        assert!(!standby_prompt_and_success_message(&cib, "n2").0.contains("stops"));
     }
 }

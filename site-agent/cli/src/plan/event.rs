@@ -5,7 +5,7 @@ use tierce_cib::values;
 use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::simulate::{SimulationOutput, SimulationRequest};
 
-pub(super) const EVENT_HELP: &str = "\
+pub(super) const WHAT_IF_HELP: &str = "\
 Events for --what-if:
   node NODE up | down | fails
   ticket TICKET granted | revoked | standby | active
@@ -32,24 +32,24 @@ pub(super) enum WhatIfEvent {
     TicketActive(String),
     Quorum(bool),
     /// The result is injected into the CIB before planning.
-    OperationReturned(Operation),
+    OperationReturned(AssumedOperationResult),
     /// Takes effect only if the plan contains the operation.
-    OperationWillFail(Operation),
+    OperationWillFail(AssumedOperationResult),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Operation {
+pub(super) struct AssumedOperationResult {
     resource: String,
-    task: String,
+    operation_name: String,
     interval_ms: u64,
     node: String,
     exit_code: u8,
 }
 
-impl Operation {
+impl AssumedOperationResult {
     /// The format of crm_simulate's `--op-inject` and `--op-fail`.
-    fn to_spec(&self) -> String {
-        let Self { resource, task, interval_ms, node, exit_code: code } = self;
+    fn to_crm_simulate_arg(&self) -> String {
+        let Self { resource, operation_name: task, interval_ms, node, exit_code: code } = self;
         format!("{resource}_{task}_{interval_ms}@{node}={code}")
     }
 }
@@ -58,17 +58,17 @@ impl WhatIfEvent {
     pub(super) fn add_to_request(&self, request: &mut SimulationRequest) {
         let (list, name) = match self {
             Self::Quorum(is_quorate) => {
-                request.quorum = Some(is_quorate.to_string());
+                request.quorum_override = Some(is_quorate.to_string());
                 return;
             }
             Self::OperationReturned(operation) => {
-                return request.injected_results.push(operation.to_spec());
+                return request.injected_results.push(operation.to_crm_simulate_arg());
             }
             Self::OperationWillFail(operation) => {
-                return request.failing_operations.push(operation.to_spec());
+                return request.failing_operations.push(operation.to_crm_simulate_arg());
             }
-            Self::NodeUp(node) => (&mut request.nodes_up, node),
-            Self::NodeDown(node) => (&mut request.nodes_down, node),
+            Self::NodeUp(node) => (&mut request.nodes_to_bring_up, node),
+            Self::NodeDown(node) => (&mut request.nodes_to_take_down, node),
             Self::NodeFails(node) => (&mut request.nodes_to_fail, node),
             Self::TicketGranted(ticket) => (&mut request.tickets_to_grant, ticket),
             Self::TicketRevoked(ticket) => (&mut request.tickets_to_revoke, ticket),
@@ -83,14 +83,15 @@ impl WhatIfEvent {
     /// Returns a note if the operation that should fail was not in the plan.
     pub(super) fn untriggered_failure_note(&self, outcome: &SimulationOutput) -> Option<String> {
         let Self::OperationWillFail(o) = self else { return None };
-        let Operation { resource, task, node, .. } = o;
-        let missed = outcome.unmatched_failures.contains(&o.to_spec());
+        let AssumedOperationResult { resource, operation_name: task, node, .. } = o;
+        let missed = outcome.unmatched_failure_specs.contains(&o.to_crm_simulate_arg());
         missed.then(|| format!("The plan has no {task} of {resource} on {node}, so none can fail."))
     }
 
-    /// Returns an error message if the event names something that `doc` lacks. A typo would
-    /// otherwise produce a plausible plan.
-    pub(super) fn find_invalid_name(&self, doc: &Document) -> Option<String> {
+    /// Returns an error message if the event's ticket, resource or node is missing from `doc`, or
+    /// cannot have such an event. Without this check, a typo would produce a plausible but wrong
+    /// plan.
+    pub(super) fn describe_invalid_target(&self, doc: &Document) -> Option<String> {
         let root = doc.root();
         let remote = root.child("configuration").map(remote_node_names).unwrap_or_default();
         let has = |element: &str, attribute: &str, value: &str| {
@@ -141,7 +142,7 @@ impl WhatIfEvent {
 
 /// Each variant contains the offending part of the input.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum EventError {
+pub(super) enum EventParseError {
     #[error(
         "{0:?} is not a valid event; examples: 'node n1 fails', 'ticket T revoked', 'quorum lost', \
          'web start on n1 fails'"
@@ -155,7 +156,7 @@ pub(super) enum EventError {
     MalformedOperation(String),
 }
 
-pub(super) fn parse(text: &str) -> Result<WhatIfEvent, EventError> {
+pub(super) fn parse(text: &str) -> Result<WhatIfEvent, EventParseError> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let name = |s: &str| s.to_owned();
     Ok(match words.as_slice() {
@@ -171,22 +172,26 @@ pub(super) fn parse(text: &str) -> Result<WhatIfEvent, EventError> {
         [resource, task, rest @ ..] if OPERATION_NAMES.contains(task) => {
             parse_operation(resource, task, rest)?
         }
-        _ => return Err(EventError::Unknown(text.to_owned())),
+        _ => return Err(EventParseError::Unknown(text.to_owned())),
     })
 }
 
-fn parse_operation(resource: &str, task: &str, rest: &[&str]) -> Result<WhatIfEvent, EventError> {
+fn parse_operation(
+    resource: &str,
+    task: &str,
+    rest: &[&str],
+) -> Result<WhatIfEvent, EventParseError> {
     let (interval, rest) = match rest {
         ["on", ..] | [] => (0, rest),
         [interval, rest @ ..] => {
             let ms = values::parse_duration_ms(interval)
-                .ok_or_else(|| EventError::InvalidInterval((*interval).to_owned()))?;
+                .ok_or_else(|| EventParseError::InvalidInterval((*interval).to_owned()))?;
             (ms, rest)
         }
     };
-    let build = |node: &str, code| Operation {
+    let build = |node: &str, code| AssumedOperationResult {
         resource: resource.to_owned(),
-        task: task.to_owned(),
+        operation_name: task.to_owned(),
         interval_ms: interval,
         node: node.to_owned(),
         exit_code: code,
@@ -195,10 +200,10 @@ fn parse_operation(resource: &str, task: &str, rest: &[&str]) -> Result<WhatIfEv
         ["on", node, "fails"] => Ok(WhatIfEvent::OperationWillFail(build(node, 1))),
         ["on", node, "returns", code] => {
             let code: u8 =
-                code.parse().map_err(|_| EventError::InvalidExitCode((*code).to_owned()))?;
+                code.parse().map_err(|_| EventParseError::InvalidExitCode((*code).to_owned()))?;
             Ok(WhatIfEvent::OperationReturned(build(node, code)))
         }
-        _ => Err(EventError::MalformedOperation(task.to_owned())),
+        _ => Err(EventParseError::MalformedOperation(task.to_owned())),
     }
 }
 
@@ -213,7 +218,7 @@ mod tests {
             <primitive id="far" class="ocf" provider="pacemaker" type="remote"/>
             </resources></configuration></cib>"#;
         let doc = Document::parse(text).unwrap();
-        let unknown = |text: &str| parse(text).unwrap().find_invalid_name(&doc);
+        let unknown = |text: &str| parse(text).unwrap().describe_invalid_target(&doc);
         assert_eq!(unknown("ticket T revoked"), None);
         assert_eq!(unknown("web_1 start on n1 fails"), None);
         assert_eq!(unknown("ticket t revoked").unwrap(), "there is no ticket t");
@@ -232,7 +237,7 @@ mod tests {
         assert_eq!(parse("quorum lost"), Ok(WhatIfEvent::Quorum(false)));
         let spec = |text: &str| match parse(text) {
             Ok(WhatIfEvent::OperationReturned(o) | WhatIfEvent::OperationWillFail(o)) => {
-                o.to_spec()
+                o.to_crm_simulate_arg()
             }
             other => format!("{other:?}"),
         };

@@ -1,6 +1,7 @@
 //! `tierce cib explain`: why a resource is where it is, and why not elsewhere.
 //!
-//! The output is the reasoning that the scheduler recorded (`tierce_scheduler::Explanation`).
+//! The output is the reasoning that the scheduler recorded
+//! (`tierce_scheduler::ResourceExplanation`).
 
 use std::fmt::Write as _;
 
@@ -8,7 +9,9 @@ use serde_json::{Value, json};
 use tierce_cib::values::format_score;
 use tierce_remedy::{Diagnose, Tierce, remedy};
 use tierce_scheduler::simulate::effective_time;
-use tierce_scheduler::{ActionExplanation, Explanation, NodeExplanation, NodeOutcome, schedule};
+use tierce_scheduler::{
+    ActionExplanation, NodeExplanation, NodeOutcome, ResourceExplanation, schedule,
+};
 
 use crate::CliContext;
 use crate::cib::{CibSource, missing_fencing_warning};
@@ -29,21 +32,22 @@ pub(crate) struct ExplainArgs {
 }
 
 /// Implements `tierce cib explain`. For a group or a clone, it explains each member.
-pub(crate) fn explain(ctx: &CliContext, args: &ExplainArgs) -> Result<Exit, Failure> {
+pub(crate) fn explain_placement(ctx: &CliContext, args: &ExplainArgs) -> Result<Exit, Failure> {
     let (resource, node) = (args.resource.as_str(), args.node.as_ref());
     let (mut doc, name) = args.source.load(ctx)?;
-    crate::simulate::validate_schema(&name, &doc)?;
+    crate::simulate::validate_cib_schema(&name, &doc)?;
     let to_failure = |e: tierce_scheduler::Error| {
         Failure::from_diagnosis(
-            codes::CONFIG,
-            e.diagnose().context(&name),
+            codes::INVALID_FILE,
+            e.diagnose().with_subject(&name),
             Tierce::CibVerifyFile(&"FILE"),
         )
     };
     let mut text = missing_fencing_warning(&doc);
-    let now = effective_time(&doc, None, crate::simulate::current_time()?).map_err(to_failure)?;
+    let now =
+        effective_time(&doc, None, crate::simulate::current_local_time()?).map_err(to_failure)?;
     let plan = schedule(&mut doc, now).map_err(to_failure)?;
-    let mut explanations: Vec<Explanation> =
+    let mut explanations: Vec<ResourceExplanation> =
         plan.primitive_ids(resource).iter().filter_map(|part| plan.explain(part)).collect();
     if explanations.is_empty() {
         return Err(Failure::new(
@@ -84,7 +88,7 @@ pub(crate) fn explain(ctx: &CliContext, args: &ExplainArgs) -> Result<Exit, Fail
     Ok(Exit::Ok)
 }
 
-fn format_headline(explanation: &Explanation) -> String {
+fn format_placement_summary(explanation: &ResourceExplanation) -> String {
     let current = if explanation.active_on.is_empty() {
         "does not run".to_owned()
     } else {
@@ -104,9 +108,9 @@ fn format_headline(explanation: &Explanation) -> String {
     format!("{} {current}; {planned}: {}", explanation.resource, explanation.placement_reason)
 }
 
-fn write_explanation(explanation: &Explanation, text: &mut String) {
+fn write_explanation(explanation: &ResourceExplanation, text: &mut String) {
     // Writing to a String can not fail.
-    let _ = writeln!(text, "{}", escape_controls(&format_headline(explanation)));
+    let _ = writeln!(text, "{}", escape_controls(&format_placement_summary(explanation)));
     if let Some((score, reason)) = explanation.promotion {
         let _ = writeln!(text, "  promotion score {}: {reason}", format_score(score));
     }
@@ -144,7 +148,7 @@ pub(crate) fn format_action(action: &ActionExplanation) -> String {
     line
 }
 
-fn explanation_json(explanation: &Explanation) -> Value {
+fn explanation_json(explanation: &ResourceExplanation) -> Value {
     let nodes: Vec<Value> = explanation.nodes.iter().map(node_json).collect();
     let actions: Vec<Value> = explanation.actions.iter().map(action_json).collect();
     json!({
@@ -163,7 +167,7 @@ fn explanation_json(explanation: &Explanation) -> Value {
 }
 
 fn node_json(node: &NodeExplanation) -> Value {
-    let fate = match node.outcome {
+    let outcome_name = match node.outcome {
         NodeOutcome::Chosen => "chosen",
         NodeOutcome::Outranked(_) => "not-chosen",
         NodeOutcome::Banned => "banned",
@@ -188,7 +192,7 @@ fn node_json(node: &NodeExplanation) -> Value {
         "node": node.node,
         "listed": node.is_allowed,
         "score": node.score,
-        "fate": fate,
+        "fate": outcome_name,
         "why": node.outcome.to_string(),
         "parts": parts,
     })

@@ -21,11 +21,11 @@ use crate::cib::{CibSource, missing_fencing_warning};
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 use event::WhatIfEvent;
-pub(crate) use explain::{ExplainArgs, explain};
+pub(crate) use explain::{ExplainArgs, explain_placement};
 
 /// Arguments of `tierce plan`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = event::EVENT_HELP)]
+#[command(after_help = event::WHAT_IF_HELP)]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
     source: CibSource,
@@ -61,19 +61,19 @@ struct PlanOptions {
 }
 
 impl PlanOptions {
-    fn to_request(&self) -> SimulationRequest {
+    fn to_simulation_request(&self) -> SimulationRequest {
         let name = |path: &PathBuf| path.display().to_string();
         SimulationRequest {
-            date: self.at.clone(),
+            time_override: self.at.clone(),
             dot_file: self.dot.as_ref().map(name),
             render_svg: self.svg.is_some(),
-            details: true,
+            return_structured_plan: true,
             quiet: true,
             ..SimulationRequest::default()
         }
     }
 
-    fn write_graphs(&self, outcome: &SimulationOutput) -> Result<(), Failure> {
+    fn write_graph_files(&self, outcome: &SimulationOutput) -> Result<(), Failure> {
         for (path, text) in [(&self.dot, &outcome.graph_dot), (&self.svg, &outcome.graph_svg)] {
             if let Some(path) = path {
                 std::fs::write(path, text).map_err(|e| graph_write_error(path, &e))?;
@@ -103,9 +103,9 @@ pub(crate) fn run(ctx: &CliContext, args: &PlanArgs) -> Result<Exit, Failure> {
 
 fn show_plan(ctx: &CliContext, args: &PlanArgs) -> Result<Exit, Failure> {
     let (doc, name) = args.source.load(ctx)?;
-    let (preamble, outcome) = run_scheduler(doc, &name, &args.options.to_request())?;
+    let (preamble, outcome) = run_scheduler(doc, &name, &args.options.to_simulation_request())?;
     let has_fencing_warning = !preamble.is_empty();
-    args.options.write_graphs(&outcome)?;
+    args.options.write_graph_files(&outcome)?;
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&render::plan_json(&outcome))?;
     } else {
@@ -118,17 +118,18 @@ fn show_plan(ctx: &CliContext, args: &PlanArgs) -> Result<Exit, Failure> {
 
 /// Injects the `--what-if` events, then simulates the resulting plan.
 fn show_simulation(ctx: &CliContext, args: &PlanArgs) -> Result<Exit, Failure> {
-    let mut request = args.options.to_request();
-    request.simulate = true;
+    let mut request = args.options.to_simulation_request();
+    request.execute_transition = true;
     for event in &args.what_if {
         event.add_to_request(&mut request);
     }
     let (doc, name) = args.source.load(ctx)?;
-    if let Some(reason) = args.what_if.iter().find_map(|event| event.find_invalid_name(&doc)) {
+    if let Some(reason) = args.what_if.iter().find_map(|event| event.describe_invalid_target(&doc))
+    {
         let hint = Tierce::CibShowFileResources(&"FILE");
         return Err(Failure::from_diagnosis(
             codes::NOT_FOUND,
-            Diagnosis::new(reason).context(name),
+            Diagnosis::new(reason).with_subject(name),
             hint,
         ));
     }
@@ -136,23 +137,23 @@ fn show_simulation(ctx: &CliContext, args: &PlanArgs) -> Result<Exit, Failure> {
     let missed = args.what_if.iter().filter_map(|event| event.untriggered_failure_note(&outcome));
     let missed: Vec<String> = missed.collect();
     outcome.injected_events.extend(missed);
-    args.options.write_graphs(&outcome)?;
+    args.options.write_graph_files(&outcome)?;
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&render::simulation_json(&outcome))?;
     } else {
         ctx.out.print(&(preamble + &render::format_simulation(&outcome, args.options.all)))?;
     }
-    Ok(if outcome.failed { Exit::Unhealthy(codes::ERROR) } else { Exit::Ok })
+    Ok(if outcome.transition_failed { Exit::Unhealthy(codes::ERROR) } else { Exit::Ok })
 }
 
-/// Validates the CIB first. Returns the notices to print before the plan, and the scheduler's
-/// outcome.
+/// Validates the CIB against its schema and runs the scheduler. Returns a warning about missing
+/// fencing, which is empty if there is none, and the scheduler's output.
 fn run_scheduler(
     mut doc: Document,
     name: &str,
     request: &SimulationRequest,
 ) -> Result<(String, SimulationOutput), Failure> {
-    crate::simulate::validate_schema(name, &doc)?;
+    crate::simulate::validate_cib_schema(name, &doc)?;
     if add_status_if_missing(&mut doc) {
         eprintln!(
             "note: this CIB has no status; assuming that all nodes are up and empty, and that all \
@@ -160,11 +161,11 @@ fn run_scheduler(
         );
     }
     let preamble = missing_fencing_warning(&doc);
-    let outcome =
-        simulate::run_document(doc, request, crate::simulate::current_time()?).map_err(|e| {
+    let outcome = simulate::simulate_document(doc, request, crate::simulate::current_local_time()?)
+        .map_err(|e| {
             Failure::from_diagnosis(
-                codes::CONFIG,
-                e.diagnose().context(name),
+                codes::INVALID_FILE,
+                e.diagnose().with_subject(name),
                 Tierce::CibVerifyFile(&"FILE"),
             )
         })?;

@@ -13,7 +13,7 @@ use crate::format::escape_controls;
 
 /// The first line of a plan, such as "3 actions: move 1."
 fn format_summary(outcome: &SimulationOutput) -> String {
-    let action_count = outcome.steps.iter().filter(|s| !s.pseudo).count();
+    let action_count = outcome.steps.iter().filter(|s| !s.is_pseudo_action).count();
     if action_count == 0 && outcome.blocked_actions.is_empty() {
         return "Nothing is to be done.".to_owned();
     }
@@ -31,14 +31,14 @@ fn format_summary(outcome: &SimulationOutput) -> String {
     format!("{action_count} actions{breakdown}.")
 }
 
-fn push_line(text: &mut String, row: &str) {
+fn push_escaped_line(text: &mut String, row: &str) {
     text.push_str(&escape_controls(row));
     text.push('\n');
 }
 
 fn format_change(change: &PlannedChange) -> String {
-    let place = format!("{}{}", change.from, change.to);
-    let mut row = format!("{:<14} {:<20} {place}", change.kind, change.subject);
+    let place = format!("{}{}", change.from_label, change.to_label);
+    let mut row = format!("{:<14} {:<20} {place}", change.kind, change.resource_or_node);
     if !change.reason.is_empty() {
         row = format!("{row}  ({})", change.reason);
     }
@@ -47,7 +47,7 @@ fn format_change(change: &PlannedChange) -> String {
 
 struct VisibleStep<'a> {
     /// Counts from 1, skipping hidden steps.
-    number: usize,
+    display_number: usize,
     step: &'a Step,
     /// The numbers of the visible steps that must finish first.
     predecessors: Vec<usize>,
@@ -70,9 +70,13 @@ fn visible_steps(steps: &[Step], include_pseudo: bool) -> Vec<VisibleStep<'_>> {
         }
         before.sort_unstable();
         before.dedup();
-        if include_pseudo || !step.pseudo || step.task == Task::Fence {
+        if include_pseudo || !step.is_pseudo_action || step.task == Task::Fence {
             new_numbers[step.number] = visible.len() + 1;
-            visible.push(VisibleStep { number: visible.len() + 1, step, predecessors: before });
+            visible.push(VisibleStep {
+                display_number: visible.len() + 1,
+                step,
+                predecessors: before,
+            });
         } else {
             hidden_dependencies[step.number] = before;
         }
@@ -82,18 +86,18 @@ fn visible_steps(steps: &[Step], include_pseudo: bool) -> Vec<VisibleStep<'_>> {
 
 pub(super) fn format_plan(outcome: &SimulationOutput, include_pseudo: bool) -> String {
     let mut text = String::new();
-    push_line(&mut text, &format_summary(outcome));
+    push_escaped_line(&mut text, &format_summary(outcome));
     if !outcome.changes.is_empty() {
         text.push_str("\nChanges:\n");
         for change in &outcome.changes {
-            push_line(&mut text, &format!("  {}", format_change(change)));
+            push_escaped_line(&mut text, &format!("  {}", format_change(change)));
         }
     }
     let steps = visible_steps(&outcome.steps, include_pseudo);
     if !steps.is_empty() {
         text.push_str("\nSteps:\n");
     }
-    for VisibleStep { number, step, predecessors: after } in steps {
+    for VisibleStep { display_number: number, step, predecessors: after } in steps {
         let mut row = format!("  {number:>3}  {}", step.description);
         if !after.is_empty() {
             let after: Vec<String> = after.iter().map(ToString::to_string).collect();
@@ -105,17 +109,17 @@ pub(super) fn format_plan(outcome: &SimulationOutput, include_pseudo: bool) -> S
         if let Some(constraint) = &step.explanation.constraint {
             let _ = write!(row, " (constraint {constraint})");
         }
-        push_line(&mut text, &row);
+        push_escaped_line(&mut text, &row);
     }
     if !outcome.blocked_actions.is_empty() {
         text.push_str("\nCan not be done:\n");
         for action in &outcome.blocked_actions {
-            push_line(&mut text, &format!("  {}", format_action(action)));
+            push_escaped_line(&mut text, &format!("  {}", format_action(action)));
         }
     }
-    if let Some(at) = outcome.recheck_at.and_then(|at| Moment::from_epoch(at, 0)) {
+    if let Some(at) = outcome.recheck_at.and_then(|at| Moment::from_epoch_seconds(at, 0)) {
         text.push('\n');
-        push_line(&mut text, &format!("To be planned again at {at} at the latest."));
+        push_escaped_line(&mut text, &format!("To be planned again at {at} at the latest."));
     }
     text
 }
@@ -123,14 +127,15 @@ pub(super) fn format_plan(outcome: &SimulationOutput, include_pseudo: bool) -> S
 pub(super) fn format_simulation(outcome: &SimulationOutput, include_pseudo: bool) -> String {
     let mut text = String::new();
     for event in &outcome.injected_events {
-        push_line(&mut text, event);
+        push_escaped_line(&mut text, event);
     }
     text.push_str(&format_plan(outcome, include_pseudo));
-    let verdict = if outcome.failed { "A step failed; then:" } else { "All done; then:" };
+    let verdict =
+        if outcome.transition_failed { "A step failed; then:" } else { "All done; then:" };
     text.push('\n');
-    push_line(&mut text, verdict);
-    for (name, state) in &outcome.state_after.nodes {
-        push_line(&mut text, &format!("  node {name}: {state}"));
+    push_escaped_line(&mut text, verdict);
+    for (name, state) in &outcome.state_after.node_states {
+        push_escaped_line(&mut text, &format!("  node {name}: {state}"));
     }
     for resource in &outcome.state_after.resources {
         let places = if resource.active_on.is_empty() {
@@ -138,7 +143,7 @@ pub(super) fn format_simulation(outcome: &SimulationOutput, include_pseudo: bool
         } else {
             format!(" on {}", resource.active_on.join(", "))
         };
-        push_line(
+        push_escaped_line(
             &mut text,
             &format!("  {}: {}{places}", resource.id, resource.role.to_lowercase()),
         );
@@ -152,7 +157,13 @@ pub(super) fn plan_json(outcome: &SimulationOutput) -> Value {
         .iter()
         .map(|c| {
             let verb = c.kind.to_string();
-            json!({"verb": verb, "what": c.subject, "from": c.from, "to": c.to, "why": c.reason})
+            json!({
+                "verb": verb,
+                "what": c.resource_or_node,
+                "from": c.from_label,
+                "to": c.to_label,
+                "why": c.reason,
+            })
         })
         .collect();
     let steps: Vec<Value> = outcome
@@ -165,7 +176,7 @@ pub(super) fn plan_json(outcome: &SimulationOutput) -> Value {
                 "task": step.task_name,
                 "resource": step.resource,
                 "node": step.node,
-                "pseudo": step.pseudo,
+                "pseudo": step.is_pseudo_action,
                 "after": step.prerequisites,
                 "reason": action_json(&step.explanation),
             })
@@ -185,14 +196,14 @@ pub(super) fn plan_json(outcome: &SimulationOutput) -> Value {
 pub(super) fn simulation_json(outcome: &SimulationOutput) -> Value {
     let mut view = plan_json(outcome);
     view["events"] = json!(outcome.injected_events);
-    view["failed"] = json!(outcome.failed);
+    view["failed"] = json!(outcome.transition_failed);
     view["after"] = cluster_state_json(&outcome.state_after);
     view
 }
 
 fn cluster_state_json(s: &ClusterSnapshot) -> Value {
     let nodes: Vec<Value> =
-        s.nodes.iter().map(|(name, state)| json!({"node": name, "state": state})).collect();
+        s.node_states.iter().map(|(name, state)| json!({"node": name, "state": state})).collect();
     let resources: Vec<Value> = s
         .resources
         .iter()

@@ -14,7 +14,7 @@ use tierce_output::args::parse_duration;
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_store::secret;
 
-use super::{Credentials, PKI_FILES, SetupBundle, peer_node_names};
+use super::{InviteeCredentials, PKI_FILES, SetupBundle, peer_node_names};
 use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::config::load_config;
@@ -76,7 +76,7 @@ pub(crate) fn invite(ctx: &CliContext, args: &InviteArgs) -> Result<Exit, Failur
     }
     let CertificateOnlyArgs { ca, role, addresses } = &args.certificate_only;
     if let (Some(ca), Some(role)) = (ca, role) {
-        return pki::print_new_invitation(ctx, ca, *role, &args.name, addresses, ttl);
+        return pki::print_certificate_only_invitation(ctx, ca, *role, &args.name, addresses, ttl);
     }
     let invited = [create_invitation(&default_config_path(), &args.name, ttl)?];
     if ctx.out.is_machine_readable() {
@@ -149,9 +149,9 @@ pub(super) fn create_invitation(
             raw_config.into_invited_node_config(&text, name).map_err(|e| config_error(&e))?;
         return store_invitation(
             name,
-            inviter.info.identity.clone(),
+            inviter.cert_info.identity.clone(),
             file,
-            Credentials::Node { pki_files: pki, ring_keys: ring },
+            InviteeCredentials::Node { pki_files: pki, ring_keys: ring },
         );
     }
     let others = || config.members.iter().filter(|member| member.name != config.site);
@@ -196,7 +196,7 @@ pub(super) fn create_invitation(
         machine,
         join_string.identity.clone(),
         file,
-        Credentials::Site(join_string.to_string()),
+        InviteeCredentials::Site(join_string.to_string()),
     )
 }
 
@@ -207,7 +207,8 @@ fn local_agent_addresses(config: &Config) -> Vec<String> {
         config.local_member().map(|member| member.addresses.clone()).unwrap_or_default();
     let local =
         config.local_site_nodes().iter().find(|node| config.node.as_ref() == Some(&node.name));
-    let local = local.and_then(NodeConfig::member_address).map(|address| address.to_string());
+    let local =
+        local.and_then(NodeConfig::default_agent_address).map(|address| address.to_string());
     if let Some(local) = local.filter(|local| addresses.contains(local)) {
         addresses = vec![local];
     }

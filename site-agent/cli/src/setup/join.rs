@@ -14,7 +14,7 @@ use tierce_remedy::{Diagnose, Tierce, Verb, remedy};
 use tierce_sys::fs::AtomicWrite;
 
 use super::{
-    Credentials, PKI_FILES, SetupBundle, create_parent_dir, ensure_not_joined,
+    InviteeCredentials, PKI_FILES, SetupBundle, create_parent_dir, ensure_not_joined,
     invite_and_start_agent,
 };
 use super::{create_missing_ring_keys, peer_node_names, service, unwritable_path_failure};
@@ -60,7 +60,7 @@ pub(crate) fn join(ctx: &CliContext, args: &JoinArgs) -> Result<Exit, Failure> {
         Err(e) if e != JoinStringError::MissingPrefix => return Err(parse_error(e)),
         _ => text.parse().map_err(parse_error)?,
     };
-    ensure_not_expired(&join_string)?;
+    check_invitation_not_expired(&join_string)?;
     let dir = match &args.dir {
         Some(dir) => dir.clone(),
         None if join_string.identity.role == Role::Arbitrator => {
@@ -82,13 +82,13 @@ fn read_invitation_from_stdin() -> String {
     line
 }
 
-fn ensure_not_expired(join_string: &JoinString) -> Result<(), Failure> {
+fn check_invitation_not_expired(join_string: &JoinString) -> Result<(), Failure> {
     let now = SystemTime::now();
     if !join_string.is_expired(now) {
         return Ok(());
     }
     Err(Failure::new(
-        codes::EXPIRED,
+        codes::INVITATION_EXPIRED,
         format!("the invitation expired {}", format_time_with_age(join_string.expires_at, now)),
         "no request was sent and nothing was changed",
         remedy!("date"),
@@ -103,7 +103,7 @@ fn set_up_machine(
 ) -> Result<Exit, Failure> {
     let (path, invited) = (default_config_path(), &invitation.0.identity);
     // An invitation works once, so all that can be checked is checked before it is used.
-    ensure_not_expired(&invitation.0)?;
+    check_invitation_not_expired(&invitation.0)?;
     let has_config = path.exists();
     if has_config {
         let existing = load_config(&path)?;
@@ -144,10 +144,10 @@ fn set_up_machine(
             hint,
         ))
     })?;
-    let config = install_bundle(&path, has_config, &setup).map_err(note_used_invitation)?;
+    let config = install_setup_bundle(&path, has_config, &setup).map_err(note_used_invitation)?;
     let node_prefix = config.node.as_ref().map_or(String::new(), |node| format!("node {node} of "));
     eprintln!("this machine is {node_prefix}site {} of {}", config.site, config.tenant);
-    let is_first = matches!(setup.credentials, Credentials::Site(_));
+    let is_first = matches!(setup.credentials, InviteeCredentials::Site(_));
     let exit = invite_and_start_agent(
         ctx,
         &path,
@@ -155,14 +155,14 @@ fn set_up_machine(
         no_start,
     )?;
     if !is_first && !no_start && path == Path::new(DEFAULT_CONFIG_PATH) {
-        wait_for_membership(ctx, &config);
+        wait_until_node_joins_site(ctx, &config);
     }
     Ok(exit)
 }
 
 /// Waits until the CIB lists both this node and another one, so that the operator's next command
 /// can refer to this node. After `JOIN_TIMEOUT` it only prints a warning.
-fn wait_for_membership(ctx: &CliContext, config: &Config) {
+fn wait_until_node_joins_site(ctx: &CliContext, config: &Config) {
     let Some(local_node) = &config.node else { return };
     let (socket, started) = (node::socket_path(ctx), Instant::now());
     let is_listed = |name: &String| node::fetch_cib_requiring_node(&socket, name).is_ok();
@@ -185,14 +185,24 @@ fn invitation_mismatch_error(message: &str, file: &Path) -> Failure {
 
 /// Writes agent.toml, the keys and the certificate. The certificate marks the machine as joined, so
 /// it comes last: after a failure, the machine can still join with a new invitation.
-fn install_bundle(path: &Path, has_config: bool, setup: &SetupBundle) -> Result<Config, Failure> {
+fn install_setup_bundle(
+    path: &Path,
+    has_config: bool,
+    setup: &SetupBundle,
+) -> Result<Config, Failure> {
     let write_file = |path: &Path, bytes: &[u8]| {
         create_parent_dir(path)?;
         AtomicWrite::durable().write(path, bytes).map_err(|e| unwritable_path_failure(path, &e))
     };
     let offered = Config::parse(&setup.config_text, path).map_err(|e| {
         let hint = remedy!("install the same version as the member that made the invitation");
-        Failure::new(codes::CONFIG, e.to_string(), "nothing was changed", Tierce::Version, hint)
+        Failure::new(
+            codes::INVALID_FILE,
+            e.to_string(),
+            "nothing was changed",
+            Tierce::Version,
+            hint,
+        )
     })?;
     let config = if has_config { load_config(path)? } else { offered.clone() };
     ensure_not_joined(&config.pki_dir())?;
@@ -204,7 +214,7 @@ fn install_bundle(path: &Path, has_config: bool, setup: &SetupBundle) -> Result<
     }
     if let Some(local_node) =
         offered.local_site_nodes().iter().find(|n| Some(&n.name) == offered.node.as_ref())
-        && let Some(address) = local_node.member_address()
+        && let Some(address) = local_node.default_agent_address()
         && std::net::UdpSocket::bind((address.ip(), 0)).is_err()
     {
         let message = format!(
@@ -230,14 +240,14 @@ fn install_bundle(path: &Path, has_config: bool, setup: &SetupBundle) -> Result<
         }
     }
     match &setup.credentials {
-        Credentials::Site(join_string) => {
+        InviteeCredentials::Site(join_string) => {
             let join_string = join_string
                 .parse()
                 .map_err(|e: JoinStringError| invitation_mismatch_error(&e.to_string(), path))?;
             create_missing_ring_keys(&config)?;
             fetch_certificate(&join_string, &config.pki_dir())?;
         }
-        Credentials::Node { pki_files: pki, ring_keys: ring } => {
+        InviteeCredentials::Node { pki_files: pki, ring_keys: ring } => {
             let keys = config.node_settings().map(|node| node.key_files).unwrap_or_default();
             if keys.len() != ring.len() {
                 return Err(invitation_mismatch_error(
@@ -281,7 +291,7 @@ fn join_as_arbitrator(
     no_start: bool,
 ) -> Result<Exit, Failure> {
     const ARBITRATOR_PROGRAM: &str = "tierce-arbitrator";
-    let mut add = Command::new(programs::find_program(ARBITRATOR_PROGRAM)?);
+    let mut add = Command::new(programs::find_sibling_program(ARBITRATOR_PROGRAM)?);
     add.args(["tenant", "add", join_string.identity.tenant.as_str(), "--join", "-"]);
     let added =
         add.stdin(Stdio::piped()).stdout(std::io::stderr()).spawn().and_then(|mut child| {

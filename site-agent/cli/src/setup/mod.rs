@@ -30,7 +30,7 @@ use crate::failure::Failure;
 use crate::limits::DEFAULT_INVITE_TTL;
 use crate::local::{default_config_path, stale_gates_warning};
 use crate::pki;
-use crate::protection::{check_protection, fail_on_protection_error, missing_bpf_warning};
+use crate::protection::{check_overlap_protection, fail_on_protection_error, missing_bpf_warning};
 
 /// The JSON payload that a machine fetches with its invitation.
 #[derive(Serialize, Deserialize)]
@@ -38,11 +38,11 @@ struct SetupBundle {
     config_text: String,
     /// Site-specific tables of the inviter's agent.toml that were not copied.
     omitted_tables: Vec<String>,
-    credentials: Credentials,
+    credentials: InviteeCredentials,
 }
 
 #[derive(Serialize, Deserialize)]
-enum Credentials {
+enum InviteeCredentials {
     /// A site asks the authority for its certificate, with this join string.
     Site(String),
     /// A further node of the inviter's site gets copies of the inviter's [`PKI_FILES`] (`None` for
@@ -72,16 +72,16 @@ pub(crate) struct InitArgs {
 
 /// Sets up the first machine: creates the authority, keys and certificate, starts the agent, and
 /// invites the other machines.
-pub(crate) fn init(ctx: &CliContext, args: &InitArgs) -> Result<Exit, Failure> {
+pub(crate) fn init_first_machine(ctx: &CliContext, args: &InitArgs) -> Result<Exit, Failure> {
     let path = default_config_path();
     let config = load_config(&path)?;
     ensure_not_joined(&config.pki_dir())?;
-    fail_on_protection_error(&check_protection(&config))?;
+    fail_on_protection_error(&check_overlap_protection(&config))?;
     let dir = config.ca_dir.clone().unwrap_or_else(|| config.initial_ca_dir());
     let ca = if dir.join(tierce_link::pki::CA_FILE).exists() {
         pki::open_ca(&dir)?
     } else {
-        let tenant = Tenant::new(&config.tenant).map_err(|e| pki::identity_failure(&e))?;
+        let tenant = Tenant::new(&config.tenant).map_err(|e| pki::invalid_identity_failure(&e))?;
         Ca::init(&dir, &tenant).map_err(|e| pki::pki_failure(&e))?
     };
     create_missing_ring_keys(&config)?;
@@ -108,7 +108,7 @@ fn invite_and_start_agent<'a>(
     if let Some((message, hint)) = stale_gates_warning(&config) {
         eprintln!("warning: {message}; {hint}");
     }
-    let started = if no_start { Ok(false) } else { service::start_agent(path) };
+    let started = if no_start { Ok(false) } else { service::start_agent_if_default_config(path) };
     // Print the invitations even if the start failed, because they work as soon as the agent runs.
     if !ctx.out.is_machine_readable() {
         invite::print_invitations(ctx, &invitations)?;

@@ -11,7 +11,7 @@ use crate::local::DEFAULT_CONFIG_PATH;
 
 /// Starts the agent's service and returns true. The service reads only the default agent.toml, so
 /// for any other `file` this prints the command to run by hand and returns false.
-pub(super) fn start_agent(file: &Path) -> Result<bool, Failure> {
+pub(super) fn start_agent_if_default_config(file: &Path) -> Result<bool, Failure> {
     if file == Path::new(DEFAULT_CONFIG_PATH) {
         return start("tierce-agent").map(|()| true);
     }

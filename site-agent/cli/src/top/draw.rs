@@ -1,4 +1,5 @@
-//! Draws one frame. Colour is never the only signal: a word or a shape says the same.
+//! Draws one frame of `tierce top`. Whatever a colour shows is also shown by a word or a symbol, so
+//! the screen is readable without colour.
 
 use std::fmt::Write as _;
 use std::time::SystemTime;
@@ -12,14 +13,14 @@ use ratatui::widgets::{Block, Borders, Cell, Paragraph, Row, Table, Wrap};
 
 use super::panels;
 use super::screen::{Panel, ScreenState};
-use crate::dashboard::{Dashboard, SiteRow, Staleness, TicketRow};
+use crate::dashboard::{Dashboard, MemberRow, Staleness, TicketRow};
 use crate::format::{escape_controls, format_millis, format_rfc3339_with_age, format_utc};
 use crate::table::Tone;
 use crate::tickets::format_ticket;
 
 /// The height of the lower panel in lines, including its title.
-const PANEL_HEIGHT: u16 = 9;
-const MAX_DETAIL_DECISIONS: usize = 20;
+const LOWER_PANEL_HEIGHT: u16 = 9;
+const MAX_DECISIONS_IN_DETAILS: usize = 20;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Theme {
@@ -60,7 +61,7 @@ pub(super) fn draw_frame(
     let sites = site_lines(&dashboard.sites, frame.area().width, theme);
     let area = frame.area();
     // A small terminal drops the panel, to leave room for the tickets.
-    let panel = if area.height >= 20 { PANEL_HEIGHT } else { 0 };
+    let panel = if area.height >= 20 { LOWER_PANEL_HEIGHT } else { 0 };
     let [top, links, body, below, foot] = Layout::vertical([
         Constraint::Length(head.len() as u16),
         Constraint::Length(sites.len() as u16),
@@ -71,7 +72,7 @@ pub(super) fn draw_frame(
     .areas(area);
     frame.render_widget(Text::from(head), top);
     frame.render_widget(Text::from(sites), links);
-    let visible = screen.list_options.filter_and_sort(&dashboard.tickets);
+    let visible = screen.ticket_filter_and_order.filter_and_sort(&dashboard.tickets);
     let selected = screen.selected_index(&visible);
     if let (Some(line), Some(ticket)) = (screen.details_scroll, visible.get(selected)) {
         let area = body.union(below);
@@ -80,7 +81,7 @@ pub(super) fn draw_frame(
     } else {
         draw_ticket_table(frame, body, &visible, selected, screen, now, theme);
         if panel > 0 {
-            panels::draw_panel(frame, below, dashboard, &visible, screen.panel, now, theme);
+            panels::draw_panel(frame, below, dashboard, &visible, screen.active_panel, now, theme);
         }
     }
     frame.render_widget(key_help_line(screen), foot);
@@ -108,7 +109,7 @@ fn header_lines(dashboard: &Dashboard, now: SystemTime, theme: Theme) -> Vec<Lin
 }
 
 /// Packs as many sites per line as fit in `width`, and keeps at most four lines.
-fn site_lines(sites: &[SiteRow], width: u16, theme: Theme) -> Vec<Line<'static>> {
+fn site_lines(sites: &[MemberRow], width: u16, theme: Theme) -> Vec<Line<'static>> {
     let mut lines: Vec<Line<'static>> = Vec::new();
     for s in sites {
         let mut facts =
@@ -140,17 +141,18 @@ fn draw_ticket_table(
     now: SystemTime,
     theme: Theme,
 ) {
-    let order = screen.list_options.sort_key.as_str();
-    let reversed = if screen.list_options.is_reversed { ", reversed" } else { "" };
+    let order = screen.ticket_filter_and_order.sort_key.as_str();
+    let reversed = if screen.ticket_filter_and_order.is_reversed { ", reversed" } else { "" };
     let plural = if visible.len() == 1 { "" } else { "s" };
     let mut title = format!(" {} ticket{plural}, by {order}{reversed} ", visible.len());
-    if screen.is_editing_filter || !screen.list_options.filter.is_empty() {
+    if screen.is_editing_filter || !screen.ticket_filter_and_order.filter.is_empty() {
         let cursor = if screen.is_editing_filter { "_" } else { "" };
-        let _ = write!(title, "/{}{cursor} ", escape_controls(&screen.list_options.filter));
+        let _ =
+            write!(title, "/{}{cursor} ", escape_controls(&screen.ticket_filter_and_order.filter));
     }
     let block = Block::new().borders(Borders::TOP).title(title);
-    screen.page_size = usize::from(block.inner(area).height.saturating_sub(1));
-    let page_size = screen.page_size.max(1);
+    screen.rows_per_page = usize::from(block.inner(area).height.saturating_sub(1));
+    let page_size = screen.rows_per_page.max(1);
     // Scroll only as far as needed to keep the selection visible, so that rows do not jump.
     screen.first_visible_row =
         screen.first_visible_row.clamp((selected + 1).saturating_sub(page_size), selected);
@@ -211,7 +213,7 @@ fn draw_ticket_details(
     let decisions =
         dashboard.decisions.iter().filter(|d| d.ticket.as_deref() == Some(t.view.name.as_str()));
     let decisions: Vec<String> = decisions
-        .take(MAX_DETAIL_DECISIONS)
+        .take(MAX_DECISIONS_IN_DETAILS)
         .map(|d| {
             format!(
                 "{}  {}\n",
@@ -243,7 +245,7 @@ fn key_help_line(screen: &ScreenState) -> Line<'static> {
 }
 
 /// Lists all panel names, with the active one in brackets.
-pub(super) fn panel_title(panel: Panel) -> String {
+pub(super) fn format_panel_tab_bar(panel: Panel) -> String {
     let label = |p: &Panel| {
         if *p == panel { format!("[{}]", p.label()) } else { p.label().to_owned() }
     };
@@ -261,7 +263,7 @@ mod tests {
     use super::*;
     use crate::dashboard::sample;
 
-    fn render(
+    fn render_to_test_backend(
         dashboard: &Dashboard,
         screen: &mut ScreenState,
         size: (u16, u16),
@@ -274,12 +276,12 @@ mod tests {
     }
 
     fn render_text(dashboard: &Dashboard, screen: &mut ScreenState, size: (u16, u16)) -> String {
-        render(dashboard, screen, size, false).to_string()
+        render_to_test_backend(dashboard, screen, size, false).to_string()
     }
 
     #[test]
     fn essential_information_fits_80_by_24() {
-        let dashboard = Dashboard::from_snapshot(sample::snapshot(1_000));
+        let dashboard = Dashboard::from_snapshot(sample::healthy_snapshot(1_000));
         let text = render_text(&dashboard, &mut ScreenState::default(), (80, 24));
         for label in [
             "● ok: 3 members agree, 1000 of 1000 tickets are held",
@@ -308,7 +310,8 @@ mod tests {
             assert!(text.contains(label), "{label}:\n{text}");
         }
         let coloured = |colour| {
-            let backend = render(&dashboard, &mut ScreenState::default(), (80, 24), colour);
+            let backend =
+                render_to_test_backend(&dashboard, &mut ScreenState::default(), (80, 24), colour);
             backend.buffer().content().iter().any(|c| c.fg != Color::Reset || c.bg != Color::Reset)
         };
         assert!(coloured(true) && !coloured(false));
@@ -316,8 +319,11 @@ mod tests {
 
     #[test]
     fn all_panels_and_details_render_at_any_size() {
-        let dashboards =
-            [sample::snapshot(3), sample::snapshot_with_overlap(40), sample::snapshot(0)];
+        let dashboards = [
+            sample::healthy_snapshot(3),
+            sample::snapshot_with_overlap(40),
+            sample::healthy_snapshot(0),
+        ];
         for dashboard in
             dashboards.map(Dashboard::from_snapshot).into_iter().chain([Dashboard::default()])
         {
@@ -326,7 +332,7 @@ mod tests {
                     for details in [None, Some(0), Some(u16::MAX)] {
                         let mut screen = ScreenState {
                             details_scroll: details,
-                            panel,
+                            active_panel: panel,
                             ..ScreenState::default()
                         };
                         render_text(&dashboard, &mut screen, size);
@@ -334,16 +340,20 @@ mod tests {
                 }
             }
         }
-        let dashboard = Dashboard::from_snapshot(sample::snapshot(3));
+        let dashboard = Dashboard::from_snapshot(sample::healthy_snapshot(3));
         let panel = |panel| {
-            render_text(&dashboard, &mut ScreenState { panel, ..ScreenState::default() }, (100, 24))
+            render_text(
+                &dashboard,
+                &mut ScreenState { active_panel: panel, ..ScreenState::default() },
+                (100, 24),
+            )
         };
         assert!(panel(Panel::RoutesAndNames).contains("192.0.2.10/32"));
         assert!(panel(Panel::Copies).contains("a failover loses up to 3MiB (estimate)"));
         assert!(panel(Panel::Drills).contains("2 of 3 never tried"));
         assert!(panel(Panel::Log).contains("released by paris, term 6"));
         let mut screen = ScreenState { details_scroll: Some(0), ..ScreenState::default() };
-        screen.list_options.filter = "web".to_owned();
+        screen.ticket_filter_and_order.filter = "web".to_owned();
         let text = render_text(&dashboard, &mut screen, (100, 60));
         for label in ["because", "next", "DECISIONS", "handover from paris to rome begun"] {
             assert!(text.contains(label), "{label}:\n{text}");
@@ -355,7 +365,8 @@ mod tests {
         let error =
             crate::failure::Failure::new(69, "no answer", "", Remedy::default(), Remedy::default())
                 .view;
-        let dashboard = Dashboard::from_snapshot(sample::snapshot(3)).with_poll_error(*error);
+        let dashboard =
+            Dashboard::from_snapshot(sample::healthy_snapshot(3)).with_poll_error(*error);
         let text = render_text(&dashboard, &mut ScreenState::default(), (80, 24));
         let first = text.lines().next().unwrap();
         assert!(first.contains("STALE since 2026-01-02 04:00:00Z: no answer"), "{text}");

@@ -59,7 +59,7 @@ pub(crate) struct TopArgs {
 /// frame.
 pub(crate) fn run(ctx: &CliContext, args: &TopArgs) -> Result<Exit, Failure> {
     // Fail early, with the client's full diagnosis, if the agent is unreachable.
-    local::client(ctx).fetch_status(false)?;
+    local::daemon_client(ctx).fetch_status(false)?;
     let poller = DashboardPoller::new(ctx, &args.board)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| terminal_error(&e))?;

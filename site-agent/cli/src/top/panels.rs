@@ -9,7 +9,7 @@ use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Block, Borders, Paragraph};
 use tierce_remedy::Tierce;
 
-use super::draw::{Theme, panel_title};
+use super::draw::{Theme, format_panel_tab_bar};
 use super::screen::Panel;
 use crate::dashboard::{Dashboard, TicketRow, TimeWindow};
 use crate::format::{escape_controls, format_rfc3339_with_age, format_time_with_age};
@@ -17,7 +17,7 @@ use crate::status::{format_copy_detail, tone_for_copy_state};
 use crate::table::Tone;
 
 /// In characters. Longer ticket names are truncated beside their timeline.
-const MAX_NAME_WIDTH: usize = 16;
+const MAX_TICKET_NAME_WIDTH: usize = 16;
 /// The colours of the sites in the timeline. They repeat from the fifth site on, which is harmless
 /// because each site also has its own letter.
 const SITE_COLOURS: [Color; 4] = [Color::Blue, Color::Yellow, Color::Magenta, Color::Cyan];
@@ -32,7 +32,7 @@ pub(super) fn draw_panel(
     now: SystemTime,
     theme: Theme,
 ) {
-    let block = Block::new().borders(Borders::TOP).title(panel_title(panel));
+    let block = Block::new().borders(Borders::TOP).title(format_panel_tab_bar(panel));
     let inner = block.inner(area);
     let (width, height) = (usize::from(inner.width), usize::from(inner.height));
     let mut lines = match panel {
@@ -70,12 +70,16 @@ fn holder_timeline_lines(
     height: usize,
     theme: Theme,
 ) -> Vec<Line<'static>> {
-    let visible = Dashboard::most_recently_changed(visible, height.saturating_sub(1));
+    let visible = Dashboard::select_timeline_tickets(visible, height.saturating_sub(1));
     let window = Dashboard::timeline_window(&visible, dashboard.received_ms);
-    let sites = dashboard.lane_sites(&visible);
+    let sites = dashboard.timeline_site_names(&visible);
     let letters = assign_site_letters(&sites);
-    let name_width =
-        visible.iter().map(|t| t.view.name.chars().count()).max().unwrap_or(0).min(MAX_NAME_WIDTH);
+    let name_width = visible
+        .iter()
+        .map(|t| t.view.name.chars().count())
+        .max()
+        .unwrap_or(0)
+        .min(MAX_TICKET_NAME_WIDTH);
     let mut legend = vec![Span::raw(format!("the last {}: ", window.width_label()))];
     for (i, (site, letter)) in sites.iter().zip(&letters).enumerate() {
         legend.push(Span::styled(format!("{letter}"), site_style(i, theme)));

@@ -48,16 +48,16 @@ impl Panel {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ScreenState {
-    pub(super) list_options: TicketSelection,
+    pub(super) ticket_filter_and_order: TicketSelection,
     pub(super) is_editing_filter: bool,
     /// Stored by name, so that the selection survives re-sorting.
     pub(super) selected_ticket: Option<String>,
     /// The scroll offset in lines, or `None` while the detail view is closed.
     pub(super) details_scroll: Option<u16>,
-    pub(super) panel: Panel,
+    pub(super) active_panel: Panel,
     pub(super) first_visible_row: usize,
     /// The number of ticket rows that fitted in the last frame.
-    pub(super) page_size: usize,
+    pub(super) rows_per_page: usize,
 }
 
 impl ScreenState {
@@ -87,13 +87,21 @@ impl ScreenState {
         match key.code {
             KeyCode::Char('q') => return true,
             KeyCode::Char('/') => self.is_editing_filter = true,
-            KeyCode::Esc => self.list_options.filter.clear(),
-            KeyCode::Char('s') => self.list_options.sort_key = self.list_options.sort_key.next(),
-            KeyCode::Char('r') => self.list_options.is_reversed = !self.list_options.is_reversed,
-            KeyCode::Tab => self.panel = self.panel.cycle_by(1),
-            KeyCode::BackTab => self.panel = self.panel.cycle_by(Panel::ALL.len() - 1),
+            KeyCode::Esc => self.ticket_filter_and_order.filter.clear(),
+            KeyCode::Char('s') => {
+                self.ticket_filter_and_order.sort_key =
+                    self.ticket_filter_and_order.sort_key.next();
+            }
+            KeyCode::Char('r') => {
+                self.ticket_filter_and_order.is_reversed =
+                    !self.ticket_filter_and_order.is_reversed;
+            }
+            KeyCode::Tab => self.active_panel = self.active_panel.cycle_by(1),
+            KeyCode::BackTab => {
+                self.active_panel = self.active_panel.cycle_by(Panel::ALL.len() - 1);
+            }
             KeyCode::Char(n @ '1'..='6') => {
-                self.panel = Panel::ALL[n as usize - '1' as usize];
+                self.active_panel = Panel::ALL[n as usize - '1' as usize];
             }
             KeyCode::Enter if !dashboard.tickets.is_empty() => self.details_scroll = Some(0),
             code => self.move_selection(code, dashboard),
@@ -105,13 +113,14 @@ impl ScreenState {
         match code {
             KeyCode::Enter => self.is_editing_filter = false,
             KeyCode::Esc => {
-                (self.is_editing_filter, self.list_options.filter) = (false, String::new());
+                (self.is_editing_filter, self.ticket_filter_and_order.filter) =
+                    (false, String::new());
             }
             KeyCode::Backspace => {
-                self.list_options.filter.pop();
+                self.ticket_filter_and_order.filter.pop();
             }
-            KeyCode::Char(c) if self.list_options.filter.len() < MAX_FILTER_BYTES => {
-                self.list_options.filter.push(c);
+            KeyCode::Char(c) if self.ticket_filter_and_order.filter.len() < MAX_FILTER_BYTES => {
+                self.ticket_filter_and_order.filter.push(c);
             }
             _ => {}
         }
@@ -130,8 +139,8 @@ impl ScreenState {
     }
 
     fn move_selection(&mut self, code: KeyCode, dashboard: &Dashboard) {
-        let visible = self.list_options.filter_and_sort(&dashboard.tickets);
-        let (index, page) = (self.selected_index(&visible), self.page_size.max(1));
+        let visible = self.ticket_filter_and_order.filter_and_sort(&dashboard.tickets);
+        let (index, page) = (self.selected_index(&visible), self.rows_per_page.max(1));
         let target = match code {
             KeyCode::Down | KeyCode::Char('j') => index + 1,
             KeyCode::Up | KeyCode::Char('k') => index.saturating_sub(1),
@@ -165,20 +174,20 @@ mod tests {
     }
 
     fn selected_ticket_name(screen: &ScreenState, dashboard: &Dashboard) -> String {
-        let visible = screen.list_options.filter_and_sort(&dashboard.tickets);
+        let visible = screen.ticket_filter_and_order.filter_and_sort(&dashboard.tickets);
         visible[screen.selected_index(&visible)].view.name.clone()
     }
 
     #[test]
     fn selection_survives_sort_order_change() {
-        let dashboard = Dashboard::from_snapshot(sample::snapshot(9));
+        let dashboard = Dashboard::from_snapshot(sample::healthy_snapshot(9));
         let mut screen = ScreenState::default();
         assert_eq!(selected_ticket_name(&screen, &dashboard), "db-0001");
         assert!(!press_keys(&mut screen, &dashboard, "jjk"));
         assert_eq!(selected_ticket_name(&screen, &dashboard), "db-0002");
         press_keys(&mut screen, &dashboard, "ssr");
         assert_eq!(
-            (screen.list_options.sort_key, screen.list_options.is_reversed),
+            (screen.ticket_filter_and_order.sort_key, screen.ticket_filter_and_order.is_reversed),
             (SortKey::State, true)
         );
         assert_eq!(selected_ticket_name(&screen, &dashboard), "db-0002");
@@ -192,29 +201,30 @@ mod tests {
 
     #[test]
     fn keys_edit_filter_only_in_filter_mode() {
-        let dashboard = Dashboard::from_snapshot(sample::snapshot(9));
+        let dashboard = Dashboard::from_snapshot(sample::healthy_snapshot(9));
         let mut screen = ScreenState::default();
         assert!(!press_keys(&mut screen, &dashboard, "/wqx\x08\x08eb\n"));
-        assert_eq!(screen.list_options.filter, "web");
+        assert_eq!(screen.ticket_filter_and_order.filter, "web");
         assert_eq!(selected_ticket_name(&screen, &dashboard), "web");
         assert!(
-            !press_keys(&mut screen, &dashboard, "\x1b") && screen.list_options.filter.is_empty()
+            !press_keys(&mut screen, &dashboard, "\x1b")
+                && screen.ticket_filter_and_order.filter.is_empty()
         );
         assert!(press_keys(&mut screen, &dashboard, "q"));
     }
 
     #[test]
     fn keys_control_details_panels_and_quit() {
-        let dashboard = Dashboard::from_snapshot(sample::snapshot(2));
+        let dashboard = Dashboard::from_snapshot(sample::healthy_snapshot(2));
         let mut screen = ScreenState::default();
         press_keys(&mut screen, &dashboard, "\njjk");
         assert_eq!(screen.details_scroll, Some(1));
         press_keys(&mut screen, &dashboard, "\x1b");
         assert_eq!(screen.details_scroll, None);
         press_keys(&mut screen, &dashboard, "\t");
-        assert_eq!(screen.panel, Panel::RoutesAndNames);
+        assert_eq!(screen.active_panel, Panel::RoutesAndNames);
         press_keys(&mut screen, &dashboard, "6\t");
-        assert_eq!(screen.panel, Panel::HolderTimeline);
+        assert_eq!(screen.active_panel, Panel::HolderTimeline);
         let control = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
         screen.is_editing_filter = true;
         assert!(screen.handle_key(control, &dashboard), "Ctrl-C ends it from anywhere");

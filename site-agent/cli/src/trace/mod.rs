@@ -15,7 +15,7 @@ use tierce_trace::{Entry, Recording, ReportArchive, format_entries, merge};
 use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::limits::MAX_RECORDINGS;
+use crate::limits::MAX_MERGED_TRACE_RECORDINGS;
 use crate::local;
 use crate::tickets::submit_change;
 
@@ -62,9 +62,12 @@ pub(crate) fn run(ctx: &CliContext, args: TraceArgs) -> Result<Exit, Failure> {
         Some(TraceCommand::Show { files, json, last }) => {
             show_timeline(ctx, &files, json || ctx.out.is_machine_readable(), last)
         }
-        Some(TraceCommand::Dump { reason }) => {
-            submit_change(ctx, &local::client(ctx), ControlOp::Dump { reason }, Duration::ZERO)
-        }
+        Some(TraceCommand::Dump { reason }) => submit_change(
+            ctx,
+            &local::daemon_client(ctx),
+            ControlOp::Dump { reason },
+            Duration::ZERO,
+        ),
         Some(TraceCommand::Replay { file, debugger }) => replay::replay(ctx, &file, debugger),
     }
 }
@@ -85,11 +88,11 @@ fn show_timeline(
             .map(|path| if path.is_dir() { list_recordings(path) } else { Ok(vec![path.clone()]) });
         expanded.collect::<Result<Vec<_>, _>>()?.concat()
     };
-    if files.is_empty() || files.len() > MAX_RECORDINGS {
+    if files.is_empty() || files.len() > MAX_MERGED_TRACE_RECORDINGS {
         let count = files.len();
         return Err(Failure::new(
             if count == 0 { codes::NOT_FOUND } else { codes::USAGE },
-            format!("{count} recordings found; 1 to {MAX_RECORDINGS} can be shown"),
+            format!("{count} recordings found; 1 to {MAX_MERGED_TRACE_RECORDINGS} can be shown"),
             "nothing was shown",
             remedy!("list the flight recorder's directory; {}", Tierce::TraceDump),
             remedy!("name the .tfr files of the members concerned"),
@@ -100,7 +103,7 @@ fn show_timeline(
     for file in &files {
         let (loaded, errors) = read_recordings(file);
         for recording in loaded {
-            warn_if_damaged(file, &recording);
+            warn_if_records_missing(file, &recording);
             recordings.push(recording);
         }
         for e in errors {
@@ -162,13 +165,13 @@ fn list_recordings(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     Ok(paths)
 }
 
-fn warn_if_damaged(file: &Path, recording: &Recording) {
+fn warn_if_records_missing(file: &Path, recording: &Recording) {
     if recording.missing_records > 0 {
         eprintln!(
             "{}, {}: {} records are missing (or belong to another tenant), {} damaged regions were \
              skipped",
             file.display(),
-            recording.process,
+            recording.process_name,
             recording.missing_records,
             recording.torn_records
         );

@@ -20,7 +20,7 @@ use self::debugger::{Debugger, ReplayControl};
 use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
-use crate::limits::MAX_EVENT_BYTES;
+use crate::limits::MAX_REPLAY_LINE_BYTES;
 
 /// Filters and breakpoints for a replay.
 #[derive(Args, Clone, Debug)]
@@ -61,7 +61,7 @@ pub(crate) fn replay(ctx: &CliContext, path: &Path, args: ReplayArgs) -> Result<
     let mut count = 0_u64;
     for event in events {
         let (line, event) = event?;
-        if debugger.is_past_end(&event) {
+        if debugger.is_after_end_time(&event) {
             break;
         }
         count += 1;
@@ -73,7 +73,7 @@ pub(crate) fn replay(ctx: &CliContext, path: &Path, args: ReplayArgs) -> Result<
         if !outcome.matches_recording && first_difference.is_none() {
             first_difference = Some(line);
         }
-        if debugger.print_effects_and_break(ctx, &replayer, &event, &outcome)?
+        if debugger.print_effects_and_maybe_pause(ctx, &replayer, &event, &outcome)?
             == ReplayControl::Quit
         {
             break;
@@ -130,11 +130,11 @@ impl Iterator for EventReader {
     fn next(&mut self) -> Option<Self::Item> {
         self.line_number += 1;
         let mut text = Vec::new();
-        let mut bounded = std::io::Read::take(&mut self.reader, MAX_EVENT_BYTES + 1);
+        let mut bounded = std::io::Read::take(&mut self.reader, MAX_REPLAY_LINE_BYTES + 1);
         let invalid = |reason: String| {
             let location = format!("line {} of {}", self.line_number, self.path.display());
             Some(Err(Failure::new(
-                codes::CONFIG,
+                codes::INVALID_FILE,
                 format!("{location} is not a valid event: {reason}"),
                 "the preceding events were replayed",
                 remedy!("sed -n {}p FILE | head -c 200", self.line_number),
@@ -143,8 +143,8 @@ impl Iterator for EventReader {
         };
         match bounded.read_until(b'\n', &mut text) {
             Ok(0) => None,
-            Ok(n) if n as u64 > MAX_EVENT_BYTES => {
-                invalid(format!("the line is longer than {MAX_EVENT_BYTES} bytes"))
+            Ok(n) if n as u64 > MAX_REPLAY_LINE_BYTES => {
+                invalid(format!("the line is longer than {MAX_REPLAY_LINE_BYTES} bytes"))
             }
             Ok(_) => match serde_json::from_slice(&text) {
                 Ok(event) => Some(Ok((self.line_number, event))),
@@ -157,7 +157,7 @@ impl Iterator for EventReader {
 
 fn replay_failure(line: usize, reason: &str) -> Failure {
     Failure::new(
-        codes::CONFIG,
+        codes::INVALID_FILE,
         format!("line {line}: {reason}"),
         "the preceding events were replayed",
         remedy!("head -c 300 FILE"),

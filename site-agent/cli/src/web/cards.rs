@@ -16,7 +16,7 @@ use crate::table::Tone;
 const MAX_CARD_ROWS: usize = 12;
 
 /// Cards without content are omitted.
-pub(super) fn render_section(board: &Dashboard, now: SystemTime) -> Markup {
+pub(super) fn render_cards_section(board: &Dashboard, now: SystemTime) -> Markup {
     html! {
         (render_card("Alarms", &board.alarms, Tierce::Status, |alarm| html! {
             (render_age(&alarm.raised_at, now)) (alarm.text)

@@ -1,4 +1,5 @@
-//! The details of one ticket.
+//! Renders the section of the web page that shows the selected ticket's state, resources and latest
+//! decisions.
 
 use std::time::SystemTime;
 
@@ -12,10 +13,14 @@ use crate::dashboard::{Dashboard, TicketRow};
 use crate::format::{format_millis, format_rfc3339_with_age};
 use crate::table::Tone;
 
-const MAX_DECISIONS: usize = 10;
+const MAX_DECISIONS_IN_DETAILS: usize = 10;
 
 /// Returns empty markup if the viewer has not selected a ticket.
-pub(super) fn render_section(board: &Dashboard, view: &ViewOptions, now: SystemTime) -> Markup {
+pub(super) fn render_ticket_details(
+    board: &Dashboard,
+    view: &ViewOptions,
+    now: SystemTime,
+) -> Markup {
     let Some(name) = &view.detail_ticket else { return Markup::default() };
     let decisions =
         board.decisions.iter().filter(|decision| decision.ticket.as_ref() == Some(name));
@@ -28,7 +33,7 @@ pub(super) fn render_section(board: &Dashboard, view: &ViewOptions, now: SystemT
             @if let Some(ticket) = board.find_ticket(name) {
                 dl { (render_properties(ticket, now)) }
                 ol.log {
-                    @for decision in decisions.take(MAX_DECISIONS) {
+                    @for decision in decisions.take(MAX_DECISIONS_IN_DETAILS) {
                         li { (render_age(&decision.decided_at, now)) (decision.description) }
                     }
                 }

@@ -3,25 +3,25 @@
 
 use maud::{Markup, html};
 use tierce_api::control::TicketState;
-use tierce_output::html::timeline::{Bar, BarKind, Timeline, Track};
+use tierce_output::html::timeline::{Bar, BarKind, TimelineChart, Track};
 
 use crate::dashboard::{Dashboard, TicketRow, TimeWindow};
 use crate::format::{format_millis, format_utc};
 
 /// The narrowest visible bar, as a fraction of the timeline's width.
-const MIN_BAR_WIDTH: f64 = 0.004;
-/// Wider than `MIN_BAR_WIDTH`, so that even a brief overlap stands out.
-const MIN_OVERLAP_WIDTH: f64 = 0.02;
-const MAX_LANES: usize = 8;
+const MIN_BAR_WIDTH_FRACTION: f64 = 0.004;
+/// Wider than `MIN_BAR_WIDTH_FRACTION`, so that even a brief overlap stands out.
+const MIN_OVERLAP_WIDTH_FRACTION: f64 = 0.02;
+const MAX_TICKET_TIMELINES: usize = 8;
 
-/// Only the `MAX_LANES` most recently changed tickets get a lane.
-pub(super) fn render_section(board: &Dashboard, selected: &[&TicketRow]) -> Markup {
-    let visible = Dashboard::most_recently_changed(selected, MAX_LANES);
+/// Only the `MAX_TICKET_TIMELINES` most recently changed tickets get a timeline.
+pub(super) fn render_holder_timelines(board: &Dashboard, selected: &[&TicketRow]) -> Markup {
+    let visible = Dashboard::select_timeline_tickets(selected, MAX_TICKET_TIMELINES);
     if visible.is_empty() {
         return Markup::default();
     }
     let window = Dashboard::timeline_window(&visible, board.received_ms);
-    let sites = board.lane_sites(&visible);
+    let sites = board.timeline_site_names(&visible);
     html! {
         h2 {
             "Who held what "
@@ -31,7 +31,7 @@ pub(super) fn render_section(board: &Dashboard, selected: &[&TicketRow]) -> Mark
             }
         }
         div.lanes {
-            @for ticket in &visible { (render_lane(ticket, &sites, window)) }
+            @for ticket in &visible { (render_ticket_timeline(ticket, &sites, window)) }
             p.axis {
                 span { (format_axis_time(window.from_ms)) }
                 span { (format_axis_time(window.to_ms)) }
@@ -47,7 +47,7 @@ fn format_axis_time(at_ms: u64) -> String {
     full.get(5..16).map_or(full.clone(), |short| format!("{short}Z"))
 }
 
-fn render_lane(ticket: &TicketRow, sites: &[&str], window: TimeWindow) -> Markup {
+fn render_ticket_timeline(ticket: &TicketRow, sites: &[&str], window: TimeWindow) -> Markup {
     let interval = |from_ms, to_ms| window.fraction_at(from_ms)..window.fraction_at(to_ms);
     let tracks = sites.iter().enumerate().map(|(row, &site)| {
         let terms = ticket
@@ -59,7 +59,8 @@ fn render_lane(ticket: &TicketRow, sites: &[&str], window: TimeWindow) -> Markup
             let kind = if is_certain { BarKind::Held(row) } else { BarKind::Unconfirmed(row) };
             let interval = interval(b.from_ms, b.to_ms.unwrap_or(window.to_ms));
             let term = format!("term {}", b.term);
-            Bar::new(kind, interval, MIN_BAR_WIDTH, format!("{site}, {term}")).with_label(term)
+            Bar::new(kind, interval, MIN_BAR_WIDTH_FRACTION, format!("{site}, {term}"))
+                .with_label_candidate(term)
         });
         Track::Bars(site.to_owned(), bars.collect())
     });
@@ -67,10 +68,15 @@ fn render_lane(ticket: &TicketRow, sites: &[&str], window: TimeWindow) -> Markup
     let overlays = overlaps.clone().map(|o| {
         let tooltip =
             format!("OVERLAP: ran at several sites for {}", format_millis(o.to_ms - o.from_ms));
-        Bar::new(BarKind::Overlap, interval(o.from_ms, o.to_ms), MIN_OVERLAP_WIDTH, tooltip)
+        Bar::new(
+            BarKind::Overlap,
+            interval(o.from_ms, o.to_ms),
+            MIN_OVERLAP_WIDTH_FRACTION,
+            tooltip,
+        )
     });
     let holder = ticket.view.site.as_deref().unwrap_or("nobody");
-    let timeline = Timeline {
+    let timeline = TimelineChart {
         description: format!("{} is held by {holder}", ticket.view.name),
         min_width_px: 350.0,
         tracks: tracks.collect(),
@@ -100,16 +106,16 @@ mod tests {
     use crate::dashboard::sample;
 
     #[test]
-    fn lane_has_track_per_holder_and_marks_overlap() {
+    fn timeline_has_track_per_holder_and_marks_overlap() {
         let board = Dashboard::from_snapshot(sample::snapshot_with_overlap(2));
         let selected: Vec<&TicketRow> = board.tickets.iter().collect();
-        let html = render_section(&board, &selected).into_string();
+        let html = render_holder_timelines(&board, &selected).into_string();
         assert!(html.contains("<li>paris</li><li>rome</li>"), "{html}");
         assert!(html.contains("<title>paris, term 6</title>"), "{html}");
         assert!(html.contains("<title>rome, term 9</title>"), "{html}");
         assert!(html.contains("OVERLAP 5 min (now)") && html.contains("url(#hatch)"), "{html}");
-        let healthy = Dashboard::from_snapshot(sample::snapshot(2));
+        let healthy = Dashboard::from_snapshot(sample::healthy_snapshot(2));
         let selected: Vec<&TicketRow> = healthy.tickets.iter().collect();
-        assert!(!render_section(&healthy, &selected).into_string().contains("OVERLAP"));
+        assert!(!render_holder_timelines(&healthy, &selected).into_string().contains("OVERLAP"));
     }
 }

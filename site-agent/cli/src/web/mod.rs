@@ -51,7 +51,7 @@ pub(crate) struct WebArgs {
 pub(crate) fn run(ctx: &CliContext, args: &WebArgs) -> Result<Exit, Failure> {
     if !args.listen.ip().is_loopback() && !args.allow_remote {
         return Err(Failure::new(
-            codes::UNSAFE,
+            codes::UNSAFE_WITHOUT_FORCE,
             format!(
                 "{} can be reached by other machines, and the page has no password",
                 args.listen

@@ -9,7 +9,7 @@ use tierce_output::html::{css_class, status_badge, timeline};
 
 use super::view::{TICKETS_PER_PAGE, ViewOptions};
 use super::{cards, details, lanes};
-use crate::dashboard::{Dashboard, SiteRow, SortKey, Staleness, TicketRow};
+use crate::dashboard::{Dashboard, MemberRow, SortKey, Staleness, TicketRow};
 use crate::format::{format_millis, format_utc, timestamp_and_age};
 use crate::table::Tone;
 
@@ -59,14 +59,14 @@ pub(super) fn render_sections(
     view: &ViewOptions,
     now: SystemTime,
 ) -> [(&'static str, Markup); 6] {
-    let selected = view.selection.filter_and_sort(&board.tickets);
+    let selected = view.filter_and_order.filter_and_sort(&board.tickets);
     [
         ("head", render_header(board, now)),
         ("sites", render_sites(&board.sites)),
-        ("lanes", lanes::render_section(board, &selected)),
-        ("ticket", details::render_section(board, view, now)),
+        ("lanes", lanes::render_holder_timelines(board, &selected)),
+        ("ticket", details::render_ticket_details(board, view, now)),
         ("tickets", render_tickets(board, &selected, view, now)),
-        ("more", cards::render_section(board, now)),
+        ("more", cards::render_cards_section(board, now)),
     ]
 }
 
@@ -99,7 +99,7 @@ fn render_header(board: &Dashboard, now: SystemTime) -> Markup {
     }
 }
 
-fn render_sites(sites: &[SiteRow]) -> Markup {
+fn render_sites(sites: &[MemberRow]) -> Markup {
     html! {
         h2 { "Sites and links" }
         ul.sites {
@@ -126,9 +126,9 @@ fn render_filter_form(view: &ViewOptions) -> Markup {
     html! {
         form id="filter" role="search" {
             label for="q" { "Tickets" }
-            input id="q" name="q" type="search" value=(view.selection.filter) autocomplete="off"
-                placeholder="name, state, site or mode";
-            input type="hidden" name="sort" value=(view.selection.sort_key.as_str());
+            input id="q" name="q" type="search" value=(view.filter_and_order.filter)
+                autocomplete="off" placeholder="name, state, site or mode";
+            input type="hidden" name="sort" value=(view.filter_and_order.sort_key.as_str());
             button { "Filter" }
         }
     }
@@ -140,10 +140,11 @@ fn render_tickets(
     view: &ViewOptions,
     now: SystemTime,
 ) -> Markup {
-    let current = |filter: &str| (view.selection.filter == filter).then_some("true");
+    let current = |filter: &str| (view.filter_and_order.filter == filter).then_some("true");
     // Clamp to the last page, in case the list has shrunk since the offset was chosen.
-    let from =
-        view.offset.min(selected.len().saturating_sub(1) / TICKETS_PER_PAGE * TICKETS_PER_PAGE);
+    let from = view
+        .first_ticket_index
+        .min(selected.len().saturating_sub(1) / TICKETS_PER_PAGE * TICKETS_PER_PAGE);
     html! {
         p.states {
             a href=(view.with_filter("").to_query()) aria-current=[current("")] {
@@ -184,15 +185,16 @@ fn render_tickets(
 }
 
 fn render_column_header(view: &ViewOptions, order: SortKey, heading: &str) -> Markup {
-    let (direction, arrow) = match (view.selection.sort_key == order, view.selection.is_reversed) {
-        (false, _) => ("none", ""),
-        (true, false) => ("ascending", " ▴"),
-        (true, true) => ("descending", " ▾"),
-    };
+    let (direction, arrow) =
+        match (view.filter_and_order.sort_key == order, view.filter_and_order.is_reversed) {
+            (false, _) => ("none", ""),
+            (true, false) => ("ascending", " ▴"),
+            (true, true) => ("descending", " ▾"),
+        };
     let tooltip = (order == SortKey::Urgency).then_some("tickets that need attention come first");
     html! {
         th scope="col" aria-sort=(direction) {
-            a id={ "by-" (order.as_str()) } href=(view.with_order(order).to_query())
+            a id={ "by-" (order.as_str()) } href=(view.with_toggled_sort(order).to_query())
                 title=[tooltip]
             {
                 (heading) (arrow)
@@ -228,9 +230,16 @@ fn render_pagination(view: &ViewOptions, from: usize, total: usize) -> Markup {
     html! {
         nav aria-label="pages" {
             (from + 1) " to " (to) " of " (total)
-            @if from > 0 { " " a id="earlier" href=(view.with_offset(previous).to_query()) { "‹ \
-                 previous" } }
-            @if to < total { " " a id="later" href=(view.with_offset(to).to_query()) { "next ›" } }
+            @if from > 0 {
+                " "
+                a id="earlier" href=(view.with_first_ticket_index(previous).to_query()) {
+                    "‹ previous"
+                }
+            }
+            @if to < total {
+                " "
+                a id="later" href=(view.with_first_ticket_index(to).to_query()) { "next ›" }
+            }
         }
     }
 }
@@ -250,16 +259,18 @@ mod tests {
 
     #[test]
     fn copies_card_shows_lag_and_estimated_loss() {
-        let page =
-            cards::render_section(&Dashboard::from_snapshot(sample::snapshot(3)), sample_time())
-                .into_string();
+        let page = cards::render_cards_section(
+            &Dashboard::from_snapshot(sample::healthy_snapshot(3)),
+            sample_time(),
+        )
+        .into_string();
         assert!(page.contains("1MiB behind; a failover loses up to 3MiB (estimate)"), "{page}");
     }
 
     #[test]
     fn untrusted_text_is_escaped_everywhere() {
         let payload = "\"><script>alert(1)</script>'&\u{1b}[31m";
-        let mut snapshot = sample::snapshot(3);
+        let mut snapshot = sample::healthy_snapshot(3);
         let ticket = &mut snapshot.status.tickets[0];
         for field in [&mut ticket.name, &mut ticket.reason, &mut ticket.until, &mut ticket.since] {
             payload.clone_into(field);
@@ -284,7 +295,7 @@ mod tests {
         let board = Dashboard::from_snapshot(snapshot);
         let mut view = ViewOptions::default().with_detail_ticket(Some(payload));
         for filter in ["", payload] {
-            view.selection.filter = filter.to_owned();
+            view.filter_and_order.filter = filter.to_owned();
             let page = render_document(&board, &view, sample_time());
             assert!(!page.contains("<script>") && !page.contains('\u{1b}'), "{page}");
             assert!(!page.contains("\"\"&gt;") && page.contains("&lt;script&gt;"), "{page}");
@@ -294,7 +305,7 @@ mod tests {
 
     #[test]
     fn thousand_tickets_are_paginated() {
-        let board = Dashboard::from_snapshot(sample::snapshot(1_000));
+        let board = Dashboard::from_snapshot(sample::healthy_snapshot(1_000));
         let rows = |view: &ViewOptions| {
             let page = render_document(&board, view, sample_time());
             assert!(page.len() < 100_000, "{} bytes", page.len());
@@ -303,7 +314,7 @@ mod tests {
         let (count, page) = rows(&ViewOptions::default());
         assert!(count == TICKETS_PER_PAGE && page.contains("1 to 50 of 1000"), "{page}");
         assert!(page.contains("href=\"?from=50\""), "{page}");
-        let (count, page) = rows(&ViewOptions::default().with_offset(990));
+        let (count, page) = rows(&ViewOptions::default().with_first_ticket_index(990));
         assert!(count == TICKETS_PER_PAGE && page.contains("951 to 1000 of 1000"), "{page}");
         let (count, page) = rows(&ViewOptions::default().with_filter("nothing"));
         assert!(count == 0 && page.contains("No ticket matches the filter."), "{page}");

@@ -21,10 +21,10 @@ use crate::dashboard::{Dashboard, DashboardPoller, POLL_INTERVAL};
 /// Each open page holds one stream. Further requests get status 503.
 const MAX_EVENT_STREAMS: usize = 64;
 /// A page request falls back to the cached dashboard if the agent does not answer within this time.
-const FIRST_PAINT_TIMEOUT: Duration = Duration::from_millis(150);
+const FRESH_DASHBOARD_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// Allows only our own script, no framing, and no requests to other origins. `serve` appends the
-/// digest of the inline style to the trailing `style-src`.
+/// The Content Security Policy. It allows only our own script, no framing, and no requests to other
+/// origins. `serve` appends the digest of the inline style sheet to the trailing `style-src`.
 const CSP_PREFIX: &str = "default-src 'none'; script-src 'self'; img-src 'self'; connect-src \
      'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'; style-src";
 
@@ -63,7 +63,7 @@ async fn route_request(state: Arc<ServerState>, request: Request) -> HttpRespons
     match &*request.path {
         "/" => serve_page(&state, &request.query).await,
         "/events" => serve_event_stream(state, &request.query),
-        "/api/snapshot" => serve_snapshot(&state).await,
+        "/api/snapshot" => serve_dashboard_json(&state).await,
         "/page.js" => HttpResponse::ok("text/javascript; charset=utf-8", include_str!("page.js")),
         "/icon.svg" => HttpResponse::ok("image/svg+xml", include_str!("icon.svg")),
         _ => HttpResponse::not_found(),
@@ -71,13 +71,15 @@ async fn route_request(state: Arc<ServerState>, request: Request) -> HttpRespons
 }
 
 /// Polls the agent, but falls back to the cached dashboard, if there is one, after
-/// `FIRST_PAINT_TIMEOUT`. Old data is acceptable, because the page marks it as stale and the event
-/// stream updates it.
+/// `FRESH_DASHBOARD_TIMEOUT`. Old data is acceptable, because the page marks it as stale and the
+/// event stream updates it.
 async fn fresh_or_cached_dashboard(poller: &DashboardPoller) -> Arc<Dashboard> {
     if poller.cached_dashboard().received_ms == 0 {
         return poller.poll().await;
     }
-    timeout(FIRST_PAINT_TIMEOUT, poller.poll()).await.unwrap_or_else(|_| poller.cached_dashboard())
+    timeout(FRESH_DASHBOARD_TIMEOUT, poller.poll())
+        .await
+        .unwrap_or_else(|_| poller.cached_dashboard())
 }
 
 async fn serve_page(state: &ServerState, query: &str) -> HttpResponse {
@@ -87,7 +89,7 @@ async fn serve_page(state: &ServerState, query: &str) -> HttpResponse {
     HttpResponse::ok("text/html; charset=utf-8", html)
 }
 
-async fn serve_snapshot(state: &ServerState) -> HttpResponse {
+async fn serve_dashboard_json(state: &ServerState) -> HttpResponse {
     match serde_json::to_vec(&*state.poller.poll().await) {
         Ok(json) => HttpResponse::ok("application/json", json),
         Err(e) => HttpResponse::plain_text(500, e.to_string()),

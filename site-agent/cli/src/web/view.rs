@@ -13,9 +13,9 @@ const MAX_FILTER_CHARS: usize = 200;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ViewOptions {
-    pub(super) selection: TicketSelection,
+    pub(super) filter_and_order: TicketSelection,
     /// Index of the page's first ticket in the filtered and sorted list.
-    pub(super) offset: usize,
+    pub(super) first_ticket_index: usize,
     /// `None` hides the details section.
     pub(super) detail_ticket: Option<String>,
 }
@@ -26,10 +26,12 @@ impl ViewOptions {
         let mut view = Self::default();
         for (name, value) in parse(query.as_bytes()) {
             match name.as_ref() {
-                "q" => view.selection.filter = value.chars().take(MAX_FILTER_CHARS).collect(),
-                "sort" => view.selection.sort_key = SortKey::parse_or_default(&value),
-                "down" => view.selection.is_reversed = true,
-                "from" => view.offset = value.parse().unwrap_or(0),
+                "q" => {
+                    view.filter_and_order.filter = value.chars().take(MAX_FILTER_CHARS).collect();
+                }
+                "sort" => view.filter_and_order.sort_key = SortKey::parse_or_default(&value),
+                "down" => view.filter_and_order.is_reversed = true,
+                "from" => view.first_ticket_index = value.parse().unwrap_or(0),
                 "ticket" if !value.is_empty() => view.detail_ticket = Some(value.into_owned()),
                 _ => {}
             }
@@ -40,17 +42,17 @@ impl ViewOptions {
     /// The result starts with `?`, and omits parameters that have their default value.
     pub(super) fn to_query(&self) -> String {
         let mut query = Serializer::for_suffix("?".to_owned(), 1);
-        if !self.selection.filter.is_empty() {
-            query.append_pair("q", &self.selection.filter);
+        if !self.filter_and_order.filter.is_empty() {
+            query.append_pair("q", &self.filter_and_order.filter);
         }
-        if self.selection.sort_key != SortKey::default() {
-            query.append_pair("sort", self.selection.sort_key.as_str());
+        if self.filter_and_order.sort_key != SortKey::default() {
+            query.append_pair("sort", self.filter_and_order.sort_key.as_str());
         }
-        if self.selection.is_reversed {
+        if self.filter_and_order.is_reversed {
             query.append_pair("down", "1");
         }
-        if self.offset > 0 {
-            query.append_pair("from", &self.offset.to_string());
+        if self.first_ticket_index > 0 {
+            query.append_pair("from", &self.first_ticket_index.to_string());
         }
         if let Some(ticket) = &self.detail_ticket {
             query.append_pair("ticket", ticket);
@@ -60,20 +62,29 @@ impl ViewOptions {
 
     /// Returns these options with a new filter, on the first page and with the details closed.
     pub(super) fn with_filter(&self, filter: &str) -> Self {
-        let selection = TicketSelection { filter: filter.to_owned(), ..self.selection.clone() };
-        Self { selection, offset: 0, detail_ticket: None }
+        let selection =
+            TicketSelection { filter: filter.to_owned(), ..self.filter_and_order.clone() };
+        Self { filter_and_order: selection, first_ticket_index: 0, detail_ticket: None }
     }
 
     /// Choosing the current order again reverses its direction. Returns to the first page.
-    pub(super) fn with_order(&self, order: SortKey) -> Self {
-        let descending = self.selection.sort_key == order && !self.selection.is_reversed;
-        let selection =
-            TicketSelection { sort_key: order, is_reversed: descending, ..self.selection.clone() };
-        Self { selection, offset: 0, detail_ticket: self.detail_ticket.clone() }
+    pub(super) fn with_toggled_sort(&self, order: SortKey) -> Self {
+        let descending =
+            self.filter_and_order.sort_key == order && !self.filter_and_order.is_reversed;
+        let selection = TicketSelection {
+            sort_key: order,
+            is_reversed: descending,
+            ..self.filter_and_order.clone()
+        };
+        Self {
+            filter_and_order: selection,
+            first_ticket_index: 0,
+            detail_ticket: self.detail_ticket.clone(),
+        }
     }
 
-    pub(super) fn with_offset(&self, offset: usize) -> Self {
-        Self { offset, ..self.clone() }
+    pub(super) fn with_first_ticket_index(&self, offset: usize) -> Self {
+        Self { first_ticket_index: offset, ..self.clone() }
     }
 
     pub(super) fn with_detail_ticket(&self, ticket: Option<&str>) -> Self {
@@ -90,15 +101,15 @@ mod tests {
         let special = "a&b=c\" <é> +%";
         let view = ViewOptions::default()
             .with_filter(special)
-            .with_order(SortKey::LastChange)
-            .with_offset(50)
+            .with_toggled_sort(SortKey::LastChange)
+            .with_first_ticket_index(50)
             .with_detail_ticket(Some(special));
         let query = view.to_query();
         assert!(!query.contains(['"', '<', ' ']), "{query}");
         assert_eq!(ViewOptions::from_query(&query[1..]), view);
-        let reversed = view.with_order(SortKey::LastChange);
-        assert!(reversed.selection.is_reversed && reversed.offset == 0);
-        assert!(!reversed.with_order(SortKey::LastChange).selection.is_reversed);
+        let reversed = view.with_toggled_sort(SortKey::LastChange);
+        assert!(reversed.filter_and_order.is_reversed && reversed.first_ticket_index == 0);
+        assert!(!reversed.with_toggled_sort(SortKey::LastChange).filter_and_order.is_reversed);
     }
 
     #[test]

@@ -103,9 +103,9 @@ fn packaged_hooks_report_failover_while_another_hook_hangs() {
         let all = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         all.filter(|e| e["change"] == "granted" && e["site"] == "paris").collect::<Vec<_>>()
     };
-    let term = cluster.run_json(&["tickets", "show", "web"])["term"].to_string();
+    let term = cluster.run_json_at_paris(&["tickets", "show", "web"])["term"].to_string();
     assert_eq!(grants()[0]["term"], term);
-    let hanging_hook = &cluster.run_json(&["alerts"])["alerts"][1];
+    let hanging_hook = &cluster.run_json_at_paris(&["alerts"])["alerts"][1];
     assert!(
         hanging_hook["sent"] == 0 && hanging_hook["waiting"].as_u64() > Some(3),
         "{hanging_hook}"

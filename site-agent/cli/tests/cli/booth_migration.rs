@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use tempfile::tempdir;
-use tierce_rig::booth::{BoothCluster, ConfigValidator, MEMBER_NAMES, Options};
-use tierce_rig::builder::{ClusterBuilder, MemberKind, Placement, machine_address};
+use tierce_rig::booth::{BoothCluster, BoothOptions, ConfigValidator, MEMBER_NAMES};
+use tierce_rig::builder::{ClusterBuilder, DaemonPlacement, MemberKind, machine_address};
 use tierce_tests::skip::{has_programs, has_root_and_programs};
 use tierce_tests::wait::Wait;
 
@@ -24,7 +24,7 @@ ticket = "web"
   acquire-after = 20
 "#;
 
-const NAME_ARGS: [&str; 6] =
+const MEMBER_NAME_ARGS: [&str; 6] =
     ["--name", "10.0.0.1=paris", "--name", "10.0.0.2=rome", "--name", "10.0.0.3=zurich"];
 
 fn path_str(path: &Path) -> &str {
@@ -41,7 +41,7 @@ fn booth_conf_round_trips_through_import_and_export() {
         run_tierce(
             &[
                 &["config", "import", "booth", path_str(&conf), "--site", "paris"],
-                &NAME_ARGS[..],
+                &MEMBER_NAME_ARGS[..],
                 extra,
             ]
             .concat(),
@@ -195,26 +195,29 @@ fn shadow_cluster_fails_over_like_running_booth() {
     }
     let (expire, timeout) = (Duration::from_secs(5), Duration::from_millis(500));
     let mut booth =
-        BoothCluster::new(Options { expire, timeout, ..Options::with_1s_lease(7) }).unwrap();
+        BoothCluster::new(BoothOptions { expire, timeout, ..BoothOptions::with_1s_lease(7) })
+            .unwrap();
     booth.reset_and_start().unwrap();
     booth.grant(0, "t0").unwrap();
 
     let dir = tempdir().unwrap();
     let path = |name: &str| -> PathBuf { dir.path().join(name) };
     let programs = tierce_rig::Programs::locate().unwrap();
-    let builder = ClusterBuilder::new("booth", "lan").placement(Placement::Machines, dir.path());
+    let builder =
+        ClusterBuilder::new("booth", "lan").placement(DaemonPlacement::Machines, dir.path());
     let builder = builder
         .member(MEMBER_NAMES[0], MemberKind::SingleMachine, &[machine_address(0)])
         .member(MEMBER_NAMES[1], MemberKind::SingleMachine, &[machine_address(1)])
         .member(MEMBER_NAMES[2], MemberKind::Arbitrator, &[machine_address(2)]);
-    builder.enroll(&programs).unwrap();
+    builder.enroll_members(&programs).unwrap();
     let names = [0, 1, 2]
         .map(|n| format!("{}={}", tierce_rig::net::VirtualNetwork::address(n), MEMBER_NAMES[n]));
     let mut daemons = Vec::new();
     for (n, name) in MEMBER_NAMES.iter().enumerate().rev() {
         let (data, command) = (path(name), builder.daemon_command(&programs, name).unwrap());
         if n < 2 {
-            let (conf, file) = (booth.path(name).join("booth.conf"), path(&format!("{name}.toml")));
+            let (conf, file) =
+                (booth.file_path(name).join("booth.conf"), path(&format!("{name}.toml")));
             let import =
                 ["config", "import", "booth", path_str(&conf), "--site", name, "--manager"];
             let name_args = names.iter().flat_map(|name| ["--name", name.as_str()]);

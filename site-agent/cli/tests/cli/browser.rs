@@ -64,13 +64,15 @@ impl Browser {
         }}});
         let base = format!("http://127.0.0.1:{port}/session");
         let mut browser = Self { driver, session_url: base.clone(), _dir: dir };
-        let id =
-            browser.post("", &capabilities)["sessionId"].as_str().expect("a session").to_owned();
+        let id = browser.send_webdriver_command("", &capabilities)["sessionId"]
+            .as_str()
+            .expect("a session")
+            .to_owned();
         browser.session_url = format!("{base}/{id}");
         browser
     }
 
-    fn post(&self, path: &str, body: &Value) -> Value {
+    fn send_webdriver_command(&self, path: &str, body: &Value) -> Value {
         let url = format!("{}{path}", self.session_url);
         let agent: ureq::Agent =
             ureq::Agent::config_builder().http_status_as_error(false).build().into();
@@ -84,7 +86,10 @@ impl Browser {
     }
 
     fn send_devtools_command(&self, command: &str, params: &Value) -> Value {
-        self.post("/goog/cdp/execute", &json!({ "cmd": command, "params": params }))
+        self.send_webdriver_command(
+            "/goog/cdp/execute",
+            &json!({ "cmd": command, "params": params }),
+        )
     }
 
     /// Sets the viewport size in pixels, and `prefers-color-scheme`.
@@ -98,20 +103,20 @@ impl Browser {
     }
 
     pub(crate) fn open(&self, url: &str) {
-        self.post("/url", &json!({ "url": url }));
+        self.send_webdriver_command("/url", &json!({ "url": url }));
     }
 
-    pub(crate) fn evaluate(&self, expression: &str) -> Value {
+    pub(crate) fn evaluate_javascript(&self, expression: &str) -> Value {
         let script = format!("return {expression}");
-        self.post("/execute/sync", &json!({ "script": script, "args": [] }))
+        self.send_webdriver_command("/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
     /// Polls a JavaScript expression until it is `true`. Panics with the page's text on timeout.
     pub(crate) fn wait_until(&self, expression: &str) {
         Wait::new(expression, BROWSER_TIMEOUT)
             .with_interval(Duration::from_millis(50))
-            .with_diagnostics(|| self.evaluate("document.body.innerText").to_string())
-            .until(|| self.evaluate(expression) == true);
+            .with_diagnostics(|| self.evaluate_javascript("document.body.innerText").to_string())
+            .until(|| self.evaluate_javascript(expression) == true);
     }
 
     /// The keys go to the focused element.
@@ -123,12 +128,12 @@ impl Browser {
             })
             .collect();
         let keyboard = json!({ "type": "key", "id": "keyboard", "actions": actions });
-        self.post("/actions", &json!({ "actions": [keyboard] }));
+        self.send_webdriver_command("/actions", &json!({ "actions": [keyboard] }));
     }
 
     /// Includes script errors, content security policy violations and failed loads.
     pub(crate) fn console_messages(&self) -> Vec<String> {
-        let log = self.post("/se/log", &json!({ "type": "browser" }));
+        let log = self.send_webdriver_command("/se/log", &json!({ "type": "browser" }));
         let lines = log.as_array().unwrap().iter();
         let messages = lines.map(|line| line["message"].as_str().unwrap().to_owned());
         // The browser's own start page complains if the machine has no network.
@@ -186,13 +191,16 @@ pub(crate) fn spawn_fake_agent(
     std::thread::spawn(move || {
         for stream in listener.incoming().map_while(Result::ok) {
             // A client may disconnect early, which is not an error here.
-            let _ = handle_connection(stream, &thread_state);
+            let _ = serve_fake_agent_request(stream, &thread_state);
         }
     });
     state
 }
 
-fn handle_connection(mut stream: UnixStream, state: &SharedAgentState) -> std::io::Result<()> {
+fn serve_fake_agent_request(
+    mut stream: UnixStream,
+    state: &SharedAgentState,
+) -> std::io::Result<()> {
     let mut line = String::new();
     BufReader::new(stream.try_clone()?).read_line(&mut line)?;
     let request: Request = serde_json::from_str(&line)?;

@@ -32,8 +32,8 @@ const SAMPLE_CIB: &str = concat!(
 "#,
 );
 
-/// Asserts only the exit code. Unlike `assert_failure`, it does not require the standard error
-/// report on stderr.
+/// Runs `tierce` and asserts only its exit code. Unlike `assert_failure`, this does not require
+/// Tierce's usual error message on stderr.
 fn run_expecting_code(args: &[&str], code: i32) -> CommandOutput {
     let run = run_tierce(args);
     assert_eq!(run.exit_code, code, "{run:#?}");
@@ -143,7 +143,9 @@ fn verify_reports_errors_and_warnings_with_line_numbers() {
     );
     let run = run_tierce(&["cib", "verify", &files.write("ring.xml", &cycle)]).assert_success();
     assert!(
-        run.stdout.contains("warning: <rsc_order id=\"o1\">: with <rsc_order id=\"o2\">"),
+        run.stdout.contains(
+            "warning: <rsc_order id=\"o1\">: this ordering forms a cycle with <rsc_order id=\"o2\">"
+        ),
         "{run:#?}"
     );
     let old = files.write("old.xml", &SAMPLE_CIB.replace("pacemaker-3.9", "pacemaker-2.10"));

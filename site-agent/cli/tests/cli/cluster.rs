@@ -7,9 +7,10 @@ use super::support::{run_tierce, run_tierce_at};
 fn grant_move_join_and_revoke_work_in_real_cluster() {
     let ticket = "[[ticket]]\nname = \"web\"\nmode = \"manual\"\nstop-budget = \"300ms\"\n";
     let mut cluster = LoopbackCluster::start(ticket, |_| ());
-    let (ca, paris, ports) = (cluster.path("ca"), cluster.paris_socket.clone(), cluster.ports);
+    let (ca, paris, ports) =
+        (cluster.path("ca"), cluster.paris_socket.clone(), cluster.member_ports);
     let path = |name: &str| cluster.path(name);
-    let json = |args: &[&str]| cluster.run_json(args);
+    let json = |args: &[&str]| cluster.run_json_at_paris(args);
     let granted_term =
         json(&["tickets", "grant", "web", "--to", "paris"])["term"].as_u64().unwrap();
     let moved_term = json(&["tickets", "move", "web", "--to", "rome"])["term"].as_u64().unwrap();

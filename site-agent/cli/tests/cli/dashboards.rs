@@ -136,12 +136,16 @@ fn web_page_updates_live_and_shows_when_stale() {
     browser.wait_until("document.querySelector('#ticket h2')?.innerText.startsWith('mail')");
     browser.press_keys("\u{e00c}");
     browser.wait_until("document.querySelector('#ticket').innerText === ''");
-    browser.evaluate("document.getElementById('by-name').focus()");
+    browser.evaluate_javascript("document.getElementById('by-name').focus()");
     browser.press_keys("\u{e007}");
     browser.wait_until(
         "document.querySelector('[aria-sort=ascending]')?.innerText.startsWith('Ticket')",
     );
-    assert_eq!(browser.evaluate("document.activeElement.id"), "by-name", "the focus stays");
+    assert_eq!(
+        browser.evaluate_javascript("document.activeElement.id"),
+        "by-name",
+        "the focus stays"
+    );
 
     // The plain HTML and the JSON snapshot show the same state without the script.
     let (status, _, html) = http_get(&server.url, None);
@@ -314,10 +318,10 @@ fn thousand_tickets_paint_fast_and_overlap_is_prominent() {
         std::thread::sleep(Duration::from_secs(1));
         browser.open(&server.url);
         browser.wait_until(&format!("({paint}) !== null"));
-        paints.push(browser.evaluate(paint).as_f64().unwrap());
+        paints.push(browser.evaluate_javascript(paint).as_f64().unwrap());
     }
     println!("first contentful paint with 1,000 tickets, ms: {paints:.0?}");
-    assert_eq!(browser.evaluate("document.querySelectorAll('a.t').length"), 50);
+    assert_eq!(browser.evaluate_javascript("document.querySelectorAll('a.t').length"), 50);
     browser.save_screenshot("thousand");
 
     // Create an overlap: web runs at paris although rome holds it. Also put an XSS payload into a
@@ -335,7 +339,7 @@ fn thousand_tickets_paint_fast_and_overlap_is_prominent() {
         .wait_until("document.querySelector('.lane .double')?.getBoundingClientRect().width > 0");
     browser.wait_until("document.querySelector('a.t').innerText === 'web'");
     browser.wait_until("document.querySelectorAll('a.t')[1].innerText.startsWith('<img')");
-    assert_eq!(browser.evaluate("document.querySelectorAll('img').length"), 0);
+    assert_eq!(browser.evaluate_javascript("document.querySelectorAll('img').length"), 0);
     for (name, width, height, dark) in [
         ("overlap-light", 1400, 1000, false),
         ("overlap-dark", 1400, 1000, true),
@@ -382,7 +386,7 @@ impl TmuxTerminal {
     }
 
     /// Checks for canonical mode, echo, the main screen and a visible cursor.
-    fn assert_restored(&self) {
+    fn assert_terminal_modes_restored(&self) {
         // Wait until the shell prints the exit code, because `tierce top` would swallow keys that
         // arrive while it still runs.
         self.wait_for_text(&["CODE "]);
@@ -428,7 +432,7 @@ fn top_updates_handles_keys_and_restores_terminal() {
     terminal.press_keys(&["5"]);
     terminal.wait_for_text(&["[log]", "web granted to rome"]);
     terminal.press_keys(&["q"]);
-    terminal.assert_restored();
+    terminal.assert_terminal_modes_restored();
 
     // The terminal is also restored when a signal ends the program.
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
@@ -440,11 +444,11 @@ fn top_updates_handles_keys_and_restores_terminal() {
         let top = std::fs::read_to_string(children).unwrap().trim().parse().unwrap();
         kill(Pid::from_raw(top), signal).unwrap();
         terminal.wait_for_text(&["CODE 130"]);
-        terminal.assert_restored();
+        terminal.assert_terminal_modes_restored();
     }
     let once = run_tierce_at(&cluster.paris_socket, &["top", "--once"]).assert_success().stdout;
     assert!(once.contains("ok: 3 members agree") && !once.contains('\x1b'), "{once}");
-    let json = cluster.run_json(&["top"]);
+    let json = cluster.run_json_at_paris(&["top"]);
     assert_eq!(json["tickets"].as_array().unwrap().len(), 3);
     run_tierce(&["--socket", "/nowhere", "top"]).assert_failure(102);
 }

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::loopback::{lone_site_config, path_str};
 use super::support::run_tierce;
 
-const TSIG_KEY: &str =
+const TSIG_KEY_FILE_TEXT: &str =
     "key \"site.\" {\n\talgorithm hmac-sha256;\n\tsecret \"c2VjcmV0LXNlY3JldC1zZWNyZXQ=\";\n};\n";
 
 /// An authoritative name server, and a directory with its key and a matching `agent.toml`.
@@ -42,7 +42,7 @@ fn write_key_file(path: &Path, text: &str, mode: u32) -> PathBuf {
 impl DnsFixture {
     fn new() -> Self {
         let runtime = build_runtime();
-        let key = TsigKey::parse(TSIG_KEY).unwrap();
+        let key = TsigKey::parse(TSIG_KEY_FILE_TEXT).unwrap();
         let any = "127.0.0.1:0".parse().unwrap();
         let zone = dns_name("demo.test.");
         let authority =
@@ -62,7 +62,7 @@ impl DnsFixture {
              verify = [\"{server}\"]\n"
         );
         std::fs::write(dir.path().join("agent.toml"), lone_site_config(dir.path(), &dns)).unwrap();
-        write_key_file(&dir.path().join("key"), TSIG_KEY, 0o600);
+        write_key_file(&dir.path().join("key"), TSIG_KEY_FILE_TEXT, 0o600);
         Self { server_address: server, dir, server_thread: Some((stop, thread)) }
     }
 
@@ -77,9 +77,12 @@ impl DnsFixture {
         path_str(&self.dir.path().join("agent.toml")).to_owned()
     }
 
-    fn write_record(&self, term: u64) {
-        let mut names = PreparedUpdate::new(Settings {
-            primary: Primary::server(self.server_address, Some(TsigKey::parse(TSIG_KEY).unwrap())),
+    fn point_dns_name_at_rome(&self, term: u64) {
+        let mut update = PreparedUpdate::new(Settings {
+            primary: Primary::server(
+                self.server_address,
+                Some(TsigKey::parse(TSIG_KEY_FILE_TEXT).unwrap()),
+            ),
             verify_servers: Vec::new(),
             zone: dns_name("demo.test."),
             name: dns_name("www.demo.test."),
@@ -89,14 +92,14 @@ impl DnsFixture {
         })
         .unwrap();
         let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(20);
-        build_runtime().block_on(names.write(DnsTerm(term), deadline)).unwrap();
+        build_runtime().block_on(update.write(DnsTerm(term), deadline)).unwrap();
     }
 }
 
 #[test]
 fn writable_name_passes_test_and_shows_holder() {
     let fixture = DnsFixture::new();
-    fixture.write_record(41);
+    fixture.point_dns_name_at_rome(41);
     let file = fixture.config_path();
     let run = run_tierce(&["dns", "test", "web", "--config", &file]).assert_success();
     assert!(
@@ -124,7 +127,7 @@ fn writable_name_passes_test_and_shows_holder() {
 fn unwritable_name_reports_cause_and_exit_code() {
     let mut fixture = DnsFixture::new();
     let server = fixture.server_address.to_string();
-    let wrong_key = TSIG_KEY.replace("c2Vj", "AAAA");
+    let wrong_key = TSIG_KEY_FILE_TEXT.replace("c2Vj", "AAAA");
     let wrong_key = write_key_file(&fixture.dir.path().join("wrong"), &wrong_key, 0o600);
     let server_args = ["--server", &server, "--zone", "demo.test", "--name", "www.demo.test"];
     let test_with_key = |key: &Path| {
@@ -135,7 +138,7 @@ fn unwritable_name_reports_cause_and_exit_code() {
     assert_eq!(run.exit_code, 1, "{run:#?}");
     assert!(run.stdout.contains("can NOT write") && run.stdout.contains("BADSIG"), "{run:#?}");
     assert!(run.stdout.contains("compare the key's secret"), "{run:#?}");
-    test_with_key(&write_key_file(&fixture.dir.path().join("open"), TSIG_KEY, 0o644))
+    test_with_key(&write_key_file(&fixture.dir.path().join("open"), TSIG_KEY_FILE_TEXT, 0o644))
         .assert_failure(78);
     test_with_key(&fixture.dir.path().join("key")).assert_success();
 
@@ -160,7 +163,7 @@ fn route53_name_is_tested_and_times_include_propagation() {
     aws.send_command("put www.demo.test. A 192.0.2.77");
     let file = fixture.config_path();
     let old = std::fs::read_to_string(&file).unwrap();
-    let new = format!("{}{}", old.split("[[ticket]]").next().unwrap(), aws.ticket_config());
+    let new = format!("{}{}", old.split("[[ticket]]").next().unwrap(), aws.ticket_config_toml());
     std::fs::write(&file, &new).unwrap();
     let test = || run_tierce(&["dns", "test", "--config", &file]);
     let check = || run_tierce(&["config", "check", &file]);

@@ -91,7 +91,7 @@ fn wait_for_ticket(
 ) -> Value {
     Wait::new(description, WAIT_TIMEOUT)
         .with_interval(Duration::from_millis(20))
-        .until(|| ok_if(cluster.run_json(&["tickets", "show", "web"]), &predicate))
+        .until(|| ok_if(cluster.run_json_at_paris(&["tickets", "show", "web"]), &predicate))
 }
 
 fn is_held_by(view: &Value, site: &str) -> bool {
@@ -108,7 +108,7 @@ fn wait_until_running_only_at(cluster: &LoopbackCluster, site: &str, other_site:
     });
 }
 
-pub(super) fn assert_settled_without_hold(view: &Value) {
+pub(super) fn assert_held_without_operator_hold(view: &Value) {
     assert_eq!(view["state"], "held", "{view:#}");
     assert!(view["hold"].is_null(), "a hold is left: {view:#}");
 }
@@ -150,7 +150,7 @@ impl DrillProcess {
     ) -> Self {
         let reached = Wait::new(description, WAIT_TIMEOUT)
             .with_interval(Duration::from_millis(20))
-            .until(|| match cluster.run_json(&["tickets", "show", "web"]) {
+            .until(|| match cluster.run_json_at_paris(&["tickets", "show", "web"]) {
                 ticket if predicate(&ticket) => Ok(true),
                 _ if self.0.try_wait().unwrap().is_some() => Ok(false),
                 ticket => Err(ticket),
@@ -225,10 +225,10 @@ fn switch_over_round_trip_passes_and_failed_preflight_refuses() {
     let report_dir = path_str(dir.path());
     wait_for_preflight(&cluster);
     let check = ["drill", "run", "switch-over", "--check", "--ticket", "web", "--observer", rome];
-    let checked = cluster.run_json(&check);
+    let checked = cluster.run_json_at_paris(&check);
     assert_eq!((&checked["passed"], &checked["to"]), (&true.into(), &"rome".into()));
 
-    let before = cluster.run_json(&["tickets", "show", "web"]);
+    let before = cluster.run_json_at_paris(&["tickets", "show", "web"]);
     let args = ["--to", "rome", "--hold", "1s", "--probe", &service.url, "--report", report_dir];
     let run = DrillProcess::start(&cluster, &args).wait_with_output().assert_success();
     let report = run.parse_json();
@@ -253,8 +253,8 @@ fn switch_over_round_trip_passes_and_failed_preflight_refuses() {
         report["lanes"]
     );
     assert!(!report["operator"].as_str().unwrap().is_empty() && !report["digest"].is_null());
-    let after = cluster.run_json(&["tickets", "show", "web"]);
-    assert_settled_without_hold(&after);
+    let after = cluster.run_json_at_paris(&["tickets", "show", "web"]);
+    assert_held_without_operator_hold(&after);
     assert!(is_held_by(&after, "paris") && after["term"].as_u64() > before["term"].as_u64());
     assert_eq!(before["policy"], after["policy"]);
     assert!(after["drilled_at"].is_u64(), "no drill date: {after:#}");
@@ -286,14 +286,14 @@ fn switch_over_round_trip_passes_and_failed_preflight_refuses() {
     assert_eq!(again["phases"], report["phases"]);
 
     // The plan predicts an unattended takeover only once the ticket is in auto mode.
-    let plan = cluster.run_json(&["drill", "run", "plan", "--site", "paris"]);
+    let plan = cluster.run_json_at_paris(&["drill", "run", "plan", "--site", "paris"]);
     assert_eq!(
         (&plan["verdict"], &plan["losses"][0]["unattended"]),
         (&"passed".into(), &false.into())
     );
     run_tierce_at(&cluster.paris_socket, &["tickets", "set", "web", "--mode", "auto"])
         .assert_success();
-    let plan = cluster.run_json(&["drill", "run", "plan", "--site", "paris"]);
+    let plan = cluster.run_json_at_paris(&["drill", "run", "plan", "--site", "paris"]);
     let loss = &plan["losses"][0];
     assert_eq!((&loss["unattended"], &loss["to"]), (&true.into(), &"rome".into()), "{plan:#}");
     assert!(loss["predicted_ms"].as_u64().unwrap() >= 1_000, "T is a second: {loss:#}");
@@ -301,14 +301,18 @@ fn switch_over_round_trip_passes_and_failed_preflight_refuses() {
     // An operator's hold fails the preflight checks.
     run_tierce_at(&cluster.paris_socket, &["tickets", "hold", "web", "--note", "backup"])
         .assert_success();
-    let term = cluster.run_json(&["tickets", "show", "web"])["term"].clone();
+    let term = cluster.run_json_at_paris(&["tickets", "show", "web"])["term"].clone();
     let run = DrillProcess::start(&cluster, &["--report", report_dir])
         .wait_with_output()
         .assert_failure(113);
     assert!(run.stderr.contains("backup"), "{run:#?}");
     assert_eq!(run.parse_json()["verdict"], "refused");
     run_tierce_at(&cluster.paris_socket, &check).assert_failure(113);
-    assert_eq!(cluster.run_json(&["tickets", "show", "web"])["term"], term, "the ticket moved");
+    assert_eq!(
+        cluster.run_json_at_paris(&["tickets", "show", "web"])["term"],
+        term,
+        "the ticket moved"
+    );
     let page = run_tierce(&["drill", "report", report_dir]).assert_success().stdout;
     assert!(page.contains("drill switch-over (L4): refused"), "{page}");
     run_tierce_at(&cluster.paris_socket, &["tickets", "resume", "web"]).assert_success();
@@ -373,7 +377,7 @@ fn killed_drill_leaves_ticket_at_one_site_without_hold() {
     drill.signal(Signal::SIGKILL);
     assert_eq!(drill.wait_with_output().exit_code, -1, "it was killed");
     let after = wait_for_ticket(&cluster, "rome", |t| is_held_by(t, "rome"));
-    assert_settled_without_hold(&after);
+    assert_held_without_operator_hold(&after);
     wait_until_running_only_at(&cluster, "rome", "paris");
     run_tierce_at(
         &cluster.paris_socket,
@@ -392,7 +396,7 @@ fn killed_drill_leaves_ticket_at_one_site_without_hold() {
     drill.signal(Signal::SIGKILL);
     assert_eq!(drill.wait_with_output().exit_code, -1, "it was killed");
     let after = wait_for_ticket(&cluster, "an end of the move", |t| is_held_by(t, "rome"));
-    assert_settled_without_hold(&after);
+    assert_held_without_operator_hold(&after);
     std::fs::remove_file(cluster.path("slow")).unwrap();
     run_tierce_at(
         &cluster.paris_socket,
@@ -412,8 +416,8 @@ fn aborted_drill_rolls_back_and_reports_leftovers() {
         assert_eq!(report["verdict"], "aborted", "{run:#?}");
         let leftovers = report["left"].as_str().unwrap();
         assert!(leftovers.starts_with("nothing: "), "{leftovers}");
-        let after = cluster.run_json(&["tickets", "show", "web"]);
-        assert_settled_without_hold(&after);
+        let after = cluster.run_json_at_paris(&["tickets", "show", "web"]);
+        assert_held_without_operator_hold(&after);
         assert!(is_held_by(&after, "paris"), "{after:#}");
         assert!(cluster.path("runs-paris").exists() && !cluster.path("runs-rome").exists());
         report
@@ -479,7 +483,7 @@ fn aborted_drill_rolls_back_and_reports_leftovers() {
         .assert_success()
         .parse_json();
     assert!(is_held_by(&after, "rome"), "{after:#}");
-    assert_settled_without_hold(&after);
+    assert_held_without_operator_hold(&after);
 }
 
 #[test]

@@ -6,17 +6,17 @@ use serde_json::Value;
 use tempfile::{TempDir, tempdir};
 
 use super::drill::{
-    FakeHttpService, assert_settled_without_hold, start_cluster, wait_for_preflight,
+    FakeHttpService, assert_held_without_operator_hold, start_cluster, wait_for_preflight,
 };
 use super::loopback::{LoopbackCluster, path_str};
 use super::support::{CommandOutput, run_tierce, run_tierce_at};
 
-struct DrillLibrary {
+struct DrillDirectories {
     drills_dir: TempDir,
     reports_dir: TempDir,
 }
 
-impl DrillLibrary {
+impl DrillDirectories {
     fn new() -> Self {
         Self { drills_dir: tempdir().unwrap(), reports_dir: tempdir().unwrap() }
     }
@@ -67,24 +67,25 @@ fn switch_over_toml(cluster: &LoopbackCluster, extra: &str) -> String {
 #[test]
 fn due_switch_over_runs_only_if_unattended_and_stores_report() {
     let cluster = start_cluster();
-    let (library, service) = (DrillLibrary::new(), FakeHttpService::start());
+    let (drill_dirs, service) = (DrillDirectories::new(), FakeHttpService::start());
     let probes = format!("hypothesis = 'it goes'\nprobes = ['{}']", service.url);
     let daily = "[schedule]\nevery = '1d'\n";
-    let web = library
+    let web = drill_dirs
         .write_drill("web", &(switch_over_toml(&cluster, &probes) + "outage = '30s'\n" + daily));
     wait_for_preflight(&cluster);
     run_tierce_at(&cluster.paris_socket, &["drill", "run", "--check", path_str(&web)])
         .assert_success();
 
     // Without `unattended = true`, the scheduler does not move the ticket.
-    let run = library.run_subcommand(&cluster.paris_socket, &["run-due"]).assert_success();
+    let run = drill_dirs.run_subcommand(&cluster.paris_socket, &["run-due"]).assert_success();
     assert!(run.stderr.contains("web is due and waits for a person"), "{run:#?}");
-    assert_eq!((library.count_reports("web"), run.stdout.as_str()), (0, ""));
-    let due = library.run_subcommand(&cluster.paris_socket, &["due"]).assert_success().parse_json();
+    assert_eq!((drill_dirs.count_reports("web"), run.stdout.as_str()), (0, ""));
+    let due =
+        drill_dirs.run_subcommand(&cluster.paris_socket, &["due"]).assert_success().parse_json();
     assert_eq!(find_by_name(&due["due"], "web")["unattended"], false, "{due:#}");
 
     // An operator may still run the drill by hand.
-    let report = library.run_drill(&cluster.paris_socket, &web).assert_success().parse_json();
+    let report = drill_dirs.run_drill(&cluster.paris_socket, &web).assert_success().parse_json();
     assert_eq!(
         (&report["verdict"], &report["name"]),
         (&"passed".into(), &"web".into()),
@@ -92,10 +93,11 @@ fn due_switch_over_runs_only_if_unattended_and_stores_report() {
     );
     assert_eq!((&report["aim"], &report["overlap_ms"]), (&"it goes".into(), &0.0.into()));
     assert!(report["validation"].to_string().contains("expected outage"), "{report:#}");
-    let after = cluster.run_json(&["tickets", "show", "web"]);
-    assert_settled_without_hold(&after);
+    let after = cluster.run_json_at_paris(&["tickets", "show", "web"]);
+    assert_held_without_operator_hold(&after);
     assert!(after["drilled_at"].is_u64(), "no drill date: {after:#}");
-    let listing = library.run_subcommand(&cluster.paris_socket, &[]).assert_success().parse_json();
+    let listing =
+        drill_dirs.run_subcommand(&cluster.paris_socket, &[]).assert_success().parse_json();
     let listing = find_by_name(&listing["files"], "web");
     assert_eq!(
         (&listing["last"]["verdict"], &listing["next"]["due"]),
@@ -104,22 +106,22 @@ fn due_switch_over_runs_only_if_unattended_and_stores_report() {
 
     // An unattended drill with an impossible outage limit runs, and fails.
     let strict = switch_over_toml(&cluster, "unattended = true") + "outage = '0s'\n" + daily;
-    library.write_drill("strict", &strict);
+    drill_dirs.write_drill("strict", &strict);
     wait_for_preflight(&cluster);
-    let run = library.run_subcommand(&cluster.paris_socket, &["run-due"]);
+    let run = drill_dirs.run_subcommand(&cluster.paris_socket, &["run-due"]);
     assert_eq!((run.exit_code, &run.parse_json()["verdict"]), (1, &"failed".into()), "{run:#?}");
     assert!(run.parse_json()["summary"].as_str().unwrap().contains("expected outage"), "{run:#?}");
-    assert_eq!((library.count_reports("strict"), library.count_reports("web")), (1, 1));
+    assert_eq!((drill_dirs.count_reports("strict"), drill_dirs.count_reports("web")), (1, 1));
     // Even a failed run counts, so the drill is no longer due.
     assert_eq!(
-        library.run_subcommand(&cluster.paris_socket, &["run-due"]).assert_success().stdout,
+        drill_dirs.run_subcommand(&cluster.paris_socket, &["run-due"]).assert_success().stdout,
         ""
     );
 
     // The report compares the latest run with earlier ones.
     wait_for_preflight(&cluster);
-    library.run_drill(&cluster.paris_socket, &web).assert_success();
-    let line = ["drill", "report", "web", "--kept", path_str(library.reports_dir.path())];
+    drill_dirs.run_drill(&cluster.paris_socket, &web).assert_success();
+    let line = ["drill", "report", "web", "--kept", path_str(drill_dirs.reports_dir.path())];
     let page = run_tierce(&line).assert_success().stdout;
     assert!(page.contains("drill web: switch-over (L4): passed"), "{page}");
     assert!(page.contains("median of 1 before"), "{page}");
@@ -130,45 +132,47 @@ fn due_switch_over_runs_only_if_unattended_and_stores_report() {
 #[test]
 fn drill_is_refused_if_blocked_concurrent_or_not_marked_as_canary() {
     let cluster = start_cluster();
-    let library = DrillLibrary::new();
-    let term = || cluster.run_json(&["tickets", "show", "web"])["term"].clone();
+    let drill_dirs = DrillDirectories::new();
+    let term = || cluster.run_json_at_paris(&["tickets", "show", "web"])["term"].clone();
     let before = term();
     let always = "[schedule]\nevery = '1d'\n[[blocked]]\nfrom = '2020-01-01'\nwhy = 'a freeze'\n";
-    let file =
-        library.write_drill("frozen", &(switch_over_toml(&cluster, "unattended = true") + always));
+    let file = drill_dirs
+        .write_drill("frozen", &(switch_over_toml(&cluster, "unattended = true") + always));
     assert!(
-        library
+        drill_dirs
             .run_drill(&cluster.paris_socket, &file)
             .assert_failure(113)
             .stderr
             .contains("a freeze")
     );
     assert_eq!(
-        library.run_subcommand(&cluster.paris_socket, &["run-due"]).assert_success().stdout,
+        drill_dirs.run_subcommand(&cluster.paris_socket, &["run-due"]).assert_success().stdout,
         ""
     );
-    let schedule =
-        library.run_subcommand(&cluster.paris_socket, &["schedule"]).assert_success().parse_json();
+    let schedule = drill_dirs
+        .run_subcommand(&cluster.paris_socket, &["schedule"])
+        .assert_success()
+        .parse_json();
     let frozen = find_by_name(&schedule["schedule"], "frozen");
     assert!(frozen["because"].as_str().unwrap().contains("a freeze"), "{schedule:#}");
 
     // A canary drill requires the attribute `tierce.canary=yes`.
     let canary = switch_over_toml(&cluster, "").replace("switch-over", "canary");
-    let canary = library.write_drill("canary", &canary);
+    let canary = drill_dirs.write_drill("canary", &canary);
     wait_for_preflight(&cluster);
-    let run = library.run_drill(&cluster.paris_socket, &canary).assert_failure(113);
+    let run = drill_dirs.run_drill(&cluster.paris_socket, &canary).assert_failure(113);
     assert!(
         run.stderr.contains("tierce sites set paris --attribute tierce.canary=yes"),
         "{run:#?}"
     );
-    assert_eq!((library.count_reports("canary"), &term()), (1, &before));
+    assert_eq!((drill_dirs.count_reports("canary"), &term()), (1, &before));
     let mark =
         ["--yes", "sites", "set", "paris", "--attribute", "tierce.canary=yes", "--ticket", "web"];
     run_tierce_at(&cluster.paris_socket, &mark).assert_success();
     wait_for_preflight(&cluster);
-    let report = library.run_drill(&cluster.paris_socket, &canary).assert_success().parse_json();
+    let report = drill_dirs.run_drill(&cluster.paris_socket, &canary).assert_success().parse_json();
     assert_eq!((&report["verdict"], &report["level"]), (&"passed".into(), &3.into()), "{report:#}");
-    assert_eq!(library.count_reports("canary"), 1, "the refused run's report is replaced");
+    assert_eq!(drill_dirs.count_reports("canary"), 1, "the refused run's report is replaced");
 
     // An observe drill moves nothing, but excludes other drills while it runs.
     let (before, long) = (term(), ["--hold", "1h", "--ticket", "web"]);
@@ -208,20 +212,20 @@ fn drill_is_refused_if_blocked_concurrent_or_not_marked_as_canary() {
 
 #[test]
 fn due_lab_drill_runs_despite_invalid_sibling_files() {
-    let library = DrillLibrary::new();
-    let missing_socket = library.drills_dir.path().join("none.sock");
-    library.write_drill(
+    let drill_dirs = DrillDirectories::new();
+    let missing_socket = drill_dirs.drills_dir.path().join("none.sock");
+    drill_dirs.write_drill(
         "lab",
         "level = 'lab'\n[lab]\nfaults = ['kill']\nseed = 7\n[expect]\nallowance = '20s'\n\
          [schedule]\nevery = '7d'\n",
     );
-    let invalid = library.write_drill("wrong", "level = 'lab'\nfault = 'cut'\n");
-    let duplicate = library.write_drill("twin", "name = 'lab'\nlevel = 'lab'\n");
+    let invalid = drill_dirs.write_drill("wrong", "level = 'lab'\nfault = 'cut'\n");
+    let duplicate = drill_dirs.write_drill("twin", "name = 'lab'\nlevel = 'lab'\n");
     let refused = run_tierce(&["drill", "run", "--check", path_str(&invalid)]).assert_failure(78);
     assert!(refused.stderr.contains("line 2") && refused.stderr.contains("fault"), "{refused:#?}");
     run_tierce(&["drill", "run", "--check", path_str(&duplicate)]).assert_success();
 
-    let run = library.run_subcommand(&missing_socket, &["run-due"]);
+    let run = drill_dirs.run_subcommand(&missing_socket, &["run-due"]);
     assert_eq!(run.exit_code, 78, "the invalid file must fail the command: {run:#?}");
     assert!(
         run.stderr.contains("wrong.toml") && run.stderr.contains("has the same name"),
@@ -235,9 +239,12 @@ fn due_lab_drill_runs_despite_invalid_sibling_files() {
     );
     assert_eq!(
         report["again"],
-        format!("tierce drill run {}/lab.toml", path_str(library.drills_dir.path()))
+        format!("tierce drill run {}/lab.toml", path_str(drill_dirs.drills_dir.path()))
     );
-    let list = library.run_subcommand(&missing_socket, &[]).assert_success().parse_json();
+    let list = drill_dirs.run_subcommand(&missing_socket, &[]).assert_success().parse_json();
     assert_eq!(find_by_name(&list["files"], "lab")["last"]["verdict"], "passed", "{list:#}");
-    assert_eq!(library.run_subcommand(&missing_socket, &["run-due"]).assert_failure(78).stdout, "");
+    assert_eq!(
+        drill_dirs.run_subcommand(&missing_socket, &["run-due"]).assert_failure(78).stdout,
+        ""
+    );
 }

@@ -55,21 +55,23 @@ fn install_resource_agent(dir: &Path) {
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Grants `size` tickets per group to paris. Each group depends on the previous one. A start or
-/// stop takes about `seconds`.
-fn start_cluster(groups: &[&str], size: usize, seconds: f64) -> LoopbackCluster {
+/// Grants `group_size` tickets per group to paris. Each group depends on the previous one. A start
+/// or stop takes about `action_secs`.
+fn start_cluster(groups: &[&str], group_size: usize, action_secs: f64) -> LoopbackCluster {
     let mut file = "[timing]\npromise = \"4s\"\nstop-budget = \"2s\"\n".to_owned();
     for (g, group) in groups.iter().enumerate() {
         let after = Vec::from_iter(groups[..g].last().map(|first| format!("all-{first}")));
-        for (n, name) in ticket_names(group, size).iter().enumerate() {
-            let duration = seconds * (0.6 + 0.1 * (g + n) as f64);
-            // The resource id includes `size` and `seconds`, because agents store each id's
-            // parameters in /run, which all tests share.
+        for (n, name) in ticket_names(group, group_size).iter().enumerate() {
+            let duration = action_secs * (0.6 + 0.1 * (g + n) as f64);
+            // The resource id includes `group_size` and `action_secs`, so that tests with different
+            // parameters use different ids. Agents store each id's parameters in /run, which all
+            // tests share.
             let _ = write!(
                 file,
                 "[[ticket]]\nname = \"{name}\"\nmode = \"auto\"\ngroup = \"all-{group}\"\n\
                  accept-uncontained = ['*']\n\
-                 after = {after:?}\n[[ticket.resource]]\nid = \"{name}-{size}-{seconds}\"\n\
+                 after = {after:?}\n[[ticket.resource]]\nid \
+                 = \"{name}-{group_size}-{action_secs}\"\n\
                  agent = \"ocf:test:slow\"\n\
                  params = {{ site = \"{{site}}\", takes = \"{duration:.2}\" }}\n"
             );
@@ -78,7 +80,7 @@ fn start_cluster(groups: &[&str], size: usize, seconds: f64) -> LoopbackCluster 
     let cluster = LoopbackCluster::start(&file, install_resource_agent);
     for group in groups {
         std::thread::scope(|scope| {
-            for name in ticket_names(group, size) {
+            for name in ticket_names(group, group_size) {
                 let (paris, line) =
                     (&cluster.paris_socket, format!("tickets grant {name} --to paris"));
                 scope.spawn(move || {
@@ -94,11 +96,12 @@ fn start_cluster(groups: &[&str], size: usize, seconds: f64) -> LoopbackCluster 
 }
 
 fn declared_state_of_paris(cluster: &LoopbackCluster) -> Value {
-    cluster.run_json(&["status", "--linear"]);
-    cluster.run_json(&["sites", "--name", "paris"])["members"][0]["declared"].clone()
+    cluster.run_json_at_paris(&["status", "--linear"]);
+    cluster.run_json_at_paris(&["sites", "--name", "paris"])["members"][0]["declared"].clone()
 }
 
-/// An evacuation of paris, during which one action hangs.
+/// A running evacuation or failback of paris, in which one resource action hangs until the test
+/// unblocks it.
 struct StalledEvacuation<'a> {
     cluster: &'a LoopbackCluster,
     blocked_action: &'a str,

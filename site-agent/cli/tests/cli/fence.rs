@@ -1,6 +1,6 @@
 //! `tierce fence record` with Debian's `fence_ipmilan` and the BMCs of a site.
 
-use tierce_rig::bmc::CREDENTIALS;
+use tierce_rig::bmc::IPMI_CREDENTIALS;
 use tierce_rig::has_root_and_programs;
 use tierce_rig::sites::{MultiNodeOptions, MultiNodeRig};
 
@@ -19,7 +19,7 @@ fn bmc_agent_args(sites: &MultiNodeRig, node: usize) -> String {
         let (_, rest) = cib.split_once(&format!("\"power-{node}-{name}\"")).expect(&cib);
         rest.split_once("value=\"").unwrap().1.split('"').next().unwrap()
     };
-    let ((user, password), ip, port) = (CREDENTIALS, value("ip"), value("ipport"));
+    let ((user, password), ip, port) = (IPMI_CREDENTIALS, value("ip"), value("ipport"));
     let options = "lanplus=1 cipher=3 power_wait=0";
     format!("fence_ipmilan ip={ip} ipport={port} username={user} password={password} {options}")
 }
@@ -40,15 +40,15 @@ fn fence_record_omits_secrets_and_never_switches_ring_member() {
     let member = bmc_agent_args(&sites, 1);
 
     let output = record(&format!("--out a.toml {member}"));
-    assert!(output.ends_with("\n0\n") && !output.contains(CREDENTIALS.1), "{output}");
+    assert!(output.ends_with("\n0\n") && !output.contains(IPMI_CREDENTIALS.1), "{output}");
     let file = sites.run_shell(0, "cat /run/a.toml").unwrap();
     assert!(file.contains("Chassis Power is on") && !file.contains("does"), "{file}");
-    assert!(!file.contains(CREDENTIALS.0) && !file.contains(CREDENTIALS.1), "{file}");
+    assert!(!file.contains(IPMI_CREDENTIALS.0) && !file.contains(IPMI_CREDENTIALS.1), "{file}");
     assert!(record(&format!("--out a.toml {member}")).contains("it exists"));
 
     let output = record(&format!("--yes --switch --out b.toml {member}"));
     assert!(output.contains("is in use") && output.ends_with("\n107\n"), "{output}");
     let output = record(&format!("--yes --switch --out b.toml {member} plug=spare"));
     assert!(output.contains("has no plugs"), "{output}");
-    assert_eq!(sites.bmc(1).power_off_count(), 0);
+    assert_eq!(sites.bmc(1).ipmi_power_off_count(), 0);
 }

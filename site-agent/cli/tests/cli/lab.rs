@@ -37,7 +37,7 @@ impl LabHandle {
         run_tierce(&[&["lab"], verb, &["--lab", &self.0], rest].concat())
     }
 
-    fn run_ok(&self, args: &[&str]) -> CommandOutput {
+    fn run_command_checked(&self, args: &[&str]) -> CommandOutput {
         let run = self.run_command(args);
         assert_eq!(run.exit_code, 0, "{run:?}");
         run
@@ -66,23 +66,23 @@ fn lab_injects_and_heals_faults_and_down_cleans_up() {
     assert_eq!(duplicate.exit_code, 113, "the name is in use: {duplicate:?}");
 
     let ping = ["exec", "laptop", "ping", "-c1", "-W1", "shop"];
-    lab.run_ok(&ping);
-    lab.run_ok(&["fault", "delay", "shop:eth0", "30ms"]);
-    let slow = lab.run_ok(&ping).stdout;
+    lab.run_command_checked(&ping);
+    lab.run_command_checked(&["fault", "delay", "shop:eth0", "30ms"]);
+    let slow = lab.run_command_checked(&ping).stdout;
     let time = slow.split("time=").nth(1).and_then(|t| t.split(' ').next()?.parse::<f64>().ok());
     assert!(time.is_some_and(|ms| ms >= 60.0), "{slow}");
-    lab.run_ok(&["fault", "cut", "shop"]);
+    lab.run_command_checked(&["fault", "cut", "shop"]);
     assert_ne!(lab.run_command(&ping).exit_code, 0, "it was cut off");
-    lab.run_ok(&["fault", "heal", "shop"]);
-    lab.run_ok(&ping);
+    lab.run_command_checked(&["fault", "heal", "shop"]);
+    lab.run_command_checked(&ping);
 
-    lab.run_ok(&["fault", "kill", "core:bird"]);
+    lab.run_command_checked(&["fault", "kill", "core:bird"]);
     let status: Value =
-        serde_json::from_str(&lab.run_ok(&["status", "-o", "json"]).stdout).unwrap();
+        serde_json::from_str(&lab.run_command_checked(&["status", "-o", "json"]).stdout).unwrap();
     let core = status["nodes"].as_array().unwrap().iter().find(|n| n["name"] == "core").unwrap();
     assert_eq!(core["ended"][0], "bird", "{core}");
-    lab.run_ok(&["fault", "heal", "core:bird"]);
-    lab.run_ok(&["exec", "core", "birdc", "show", "status"]);
+    lab.run_command_checked(&["fault", "heal", "core:bird"]);
+    lab.run_command_checked(&["exec", "core", "birdc", "show", "status"]);
 
     let unswitched = lab.run_command(&["fault", "delay", "laptop", "30ms"]);
     assert!(
@@ -94,13 +94,13 @@ fn lab_injects_and_heals_faults_and_down_cleans_up() {
         unknown_node.exit_code == 105 && unknown_node.stderr.contains("core, laptop, shop"),
         "{unknown_node:?}"
     );
-    lab.run_ok(&["fault", "power-off", "shop"]);
+    lab.run_command_checked(&["fault", "power-off", "shop"]);
     assert_eq!(lab.run_command(&["exec", "shop", "true"]).exit_code, 113);
-    lab.run_ok(&["fault", "power-on", "shop"]);
-    lab.run_ok(&ping);
+    lab.run_command_checked(&["fault", "power-on", "shop"]);
+    lab.run_command_checked(&ping);
 
     let lab_dir = status["directory"].as_str().unwrap();
-    lab.run_ok(&["down"]);
+    lab.run_command_checked(&["down"]);
     assert!(!Path::new(lab_dir).exists());
     assert_eq!(lab.run_command(&["status"]).exit_code, 102);
 }

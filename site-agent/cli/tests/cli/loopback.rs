@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use tierce_rig::builder::{
-    ClusterBuilder, MemberKind, PORT, Placement, Ticket, free_loopback_addresses,
+    ClusterBuilder, DEFAULT_MEMBER_PORT, DaemonPlacement, MemberKind, TicketBuilder,
+    free_loopback_addresses,
 };
 use tierce_rig::{ChildProcess, Programs};
 use tierce_tests::wait::{Wait, ok_if, wait_for};
@@ -23,7 +24,7 @@ pub(crate) fn path_str(path: &Path) -> &str {
 /// Dropping the cluster ends its daemons.
 pub(crate) struct LoopbackCluster {
     /// In the order paris, rome, zurich.
-    pub(crate) ports: [u16; 3],
+    pub(crate) member_ports: [u16; 3],
     pub(crate) paris_socket: PathBuf,
     pub(crate) rome_socket: PathBuf,
     /// Paris, then rome. Setting an entry to `None` kills that agent.
@@ -46,7 +47,11 @@ impl LoopbackCluster {
         // Two members are a majority, so paris may not have reached the third one yet.
         let is_reached = |m: &serde_json::Value| m["name"] == "paris" || m["connected"] == true;
         wait_for("paris reaches every member", WAIT_TIMEOUT, || {
-            cluster.run_json(&["status"])["members"].as_array().unwrap().iter().all(is_reached)
+            cluster.run_json_at_paris(&["status"])["members"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .all(is_reached)
         });
         cluster
     }
@@ -64,16 +69,16 @@ impl LoopbackCluster {
         let addresses = free_loopback_addresses(3).unwrap();
         let ports = [0, 1, 2].map(|n| addresses[n].port());
         let builder = ClusterBuilder::new("shop", "metro-fast")
-            .placement(Placement::Loopback, dir.path())
+            .placement(DaemonPlacement::Loopback, dir.path())
             .standard_members(&addresses[..member_count])
-            .authority_sites(&SITES)
-            .guard("off", &[])
+            .ca_sites(&SITES)
+            .with_guard_settings("off", &[])
             .private_ocf_root()
             .append_toml(tickets);
         builder.provision(&Programs::locate().unwrap()).unwrap();
         let (paris, rome) = (path("paris/control.sock"), path("rome/control.sock"));
         let mut cluster = Self {
-            ports,
+            member_ports: ports,
             paris_socket: paris,
             rome_socket: rome,
             site_agents: [None, None],
@@ -105,15 +110,16 @@ impl LoopbackCluster {
         self.site_agents[index] = Some(self.spawn_member(SITES[index]));
     }
 
-    /// The arbitrator listens on `ports[2]`, which a test may have changed.
+    /// Starts the arbitrator on `member_ports[2]`. A test changes that port to give it a new
+    /// address.
     pub(crate) fn start_arbitrator(&mut self) {
-        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, self.ports[2]);
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, self.member_ports[2]);
         self.builder = self.builder.clone().member("zurich", MemberKind::Arbitrator, &[address]);
         self.arbitrator = Some(self.spawn_member("zurich"));
     }
 
     /// Runs a command against paris with `-o json`. Panics if it fails.
-    pub(crate) fn run_json(&self, args: &[&str]) -> serde_json::Value {
+    pub(crate) fn run_json_at_paris(&self, args: &[&str]) -> serde_json::Value {
         run_tierce_at(&self.paris_socket, &[&["-o", "json"], args].concat())
             .assert_success()
             .parse_json()
@@ -123,13 +129,14 @@ impl LoopbackCluster {
 /// Returns the agent.toml of a cluster whose only member is paris, with the tickets mail and web.
 /// `tables` is appended to the ticket web.
 pub(crate) fn lone_site_config(dir: &Path, tables: &str) -> String {
-    let builder = ClusterBuilder::new("shop", "lan").set("data", path_str(dir));
-    let builder = builder.standard_members(&[SocketAddrV4::new(Ipv4Addr::LOCALHOST, PORT)]);
+    let builder = ClusterBuilder::new("shop", "lan").with_setting("data", path_str(dir));
+    let builder =
+        builder.standard_members(&[SocketAddrV4::new(Ipv4Addr::LOCALHOST, DEFAULT_MEMBER_PORT)]);
     builder
-        .ticket(&Ticket::new("mail"))
-        .ticket(&Ticket::new("web"))
+        .ticket(&TicketBuilder::new("mail"))
+        .ticket(&TicketBuilder::new("web"))
         .append_toml(tables)
-        .render("paris")
+        .render_agent_config("paris")
 }
 
 /// Panics with the last output after `WAIT_TIMEOUT`.

@@ -46,7 +46,7 @@ fn path_str(path: &Path) -> &str {
 }
 
 #[test]
-fn config_check_accepts_valid_file_and_prints_inequalities() {
+fn config_check_accepts_valid_file_and_prints_timing_rules() {
     let dir = tempdir().unwrap();
     let file = dir.path().join("agent.toml");
     std::fs::write(&file, VALID_CONFIG).unwrap();
@@ -71,7 +71,7 @@ fn config_check_accepts_valid_file_and_prints_inequalities() {
 }
 
 #[test]
-fn invalid_config_exits_78_and_reports_each_line() {
+fn invalid_config_exits_78_and_reports_line_of_each_error() {
     let dir = tempdir().unwrap();
     let file = dir.path().join("agent.toml");
     let bad = VALID_CONFIG
@@ -267,7 +267,7 @@ fn trace_show_merges_recordings_and_reports_invalid_files() {
     assert_eq!(line["fields"]["message"], "second", "{run:#?}");
     let invalid = dir.path().join("none.tfr");
     std::fs::write(&invalid, "no recording").unwrap();
-    let run = run_tierce(&["trace", "show", path_str(&invalid), path_str(paris.path())])
+    let run = run_tierce(&["trace", "show", path_str(&invalid), path_str(paris.ring_file_path())])
         .assert_failure(1);
     assert!(run.stdout.contains("first"), "the good one is not shown: {run:#?}");
     let empty = tempdir().unwrap();
@@ -277,17 +277,17 @@ fn trace_show_merges_recordings_and_reports_invalid_files() {
 /// Builds the JSON lines of a site that starts, sees rome connect and disconnect, and stops.
 fn sample_event_lines() -> Vec<String> {
     use tierce_ticket::configuration::Role;
-    use tierce_ticket::durable::StoreAge;
+    use tierce_ticket::durable::StoreProgress;
     use tierce_ticket::ids::{ClusterId, Incarnation, StoreId};
     use tierce_ticket::member::{Input, MemberSettings};
-    use tierce_ticket::replay::{RecordedEvent, RecordedEventKind, Replayer, fingerprint};
+    use tierce_ticket::replay::{RecordedEvent, RecordedEventKind, Replayer, fingerprint_effects};
     use tierce_ticket::time::{ClockReadings, HolderTime, VoterTime};
 
     let settings = MemberSettings {
         name: "paris".parse().unwrap(),
         role: Role::Site,
         store: StoreId([1; 16]),
-        store_age: StoreAge { open_count: 1, record_count: 0 },
+        store_age: StoreProgress { open_count: 1, record_count: 0 },
         store_known_intact: false,
         incarnation: Incarnation([1; 16]),
         seed: 1,
@@ -312,7 +312,8 @@ fn sample_event_lines() -> Vec<String> {
         };
         let member = "paris".parse().unwrap();
         let mut event = RecordedEvent { at_ns, member, now, kind, effects_fingerprint: 0 };
-        event.effects_fingerprint = fingerprint(&replayer.replay_event(&event).unwrap().effects);
+        event.effects_fingerprint =
+            fingerprint_effects(&replayer.replay_event(&event).unwrap().effects);
         lines.push(serde_json::to_string(&event).unwrap());
     }
     lines
@@ -368,7 +369,7 @@ fn new_ring_key_has_mode_600_and_never_overwrites() {
 }
 
 #[test]
-fn cluster_try_uses_configured_parameters_on_single_machine() {
+fn cluster_try_passes_agent_toml_parameters_to_resource_agent() {
     if !has_programs(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }

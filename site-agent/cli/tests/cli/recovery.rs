@@ -15,7 +15,7 @@ const FREEZE_POLICY_TICKET: &str = "[[ticket]]\nname = \"web\"\nloss-policy = \"
     [[ticket.resource]]\nid = \"file\"\nagent = \"ocf:test:file\"\n\
     params = { path = \"{dir}/{site}.runs\" }\n";
 
-fn install_file_agent(dir: &Path) {
+fn install_marker_file_resource_agent(dir: &Path) {
     let agent = dir.join("ocf/resource.d/test/file");
     fs::create_dir_all(agent.parent().unwrap()).unwrap();
     let script = "#!/bin/sh\nf=$OCF_RESKEY_path\n\
@@ -40,7 +40,7 @@ fn go_alone_raises_generation_and_locks_out_returning_site() {
     let rome = cluster.rome_socket.clone();
     let go_alone = ["sites", "go-alone", "--yes"];
     let term = |json: serde_json::Value| json["term"].as_u64().unwrap();
-    let old_term = term(cluster.run_json(&["tickets", "grant", "web", "--to", "paris"]));
+    let old_term = term(cluster.run_json_at_paris(&["tickets", "grant", "web", "--to", "paris"]));
     let refused = run_tierce_at(&rome, &go_alone);
     assert_eq!(refused.exit_code, 113);
     assert!(refused.stderr.contains("the cluster has a majority"), "{refused:#?}");
@@ -83,8 +83,11 @@ fn go_alone_raises_generation_and_locks_out_returning_site() {
 
 #[test]
 fn two_site_cluster_recovers_after_forced_grant_and_revoke() {
-    let mut cluster =
-        LoopbackCluster::start_with_members(2, FREEZE_POLICY_TICKET, install_file_agent);
+    let mut cluster = LoopbackCluster::start_with_members(
+        2,
+        FREEZE_POLICY_TICKET,
+        install_marker_file_resource_agent,
+    );
     let (paris, rome) = (cluster.paris_socket.clone(), cluster.rome_socket.clone());
     let files = ["paris.runs", "rome.runs"].map(|file| cluster.path(file));
     let running = || files.each_ref().map(|file| file.exists());
@@ -132,8 +135,11 @@ fn two_site_cluster_recovers_after_forced_grant_and_revoke() {
 
 #[test]
 fn forced_grants_at_both_sites_warn_of_divergence_until_resumed() {
-    let mut cluster =
-        LoopbackCluster::start_with_members(2, FREEZE_POLICY_TICKET, install_file_agent);
+    let mut cluster = LoopbackCluster::start_with_members(
+        2,
+        FREEZE_POLICY_TICKET,
+        install_marker_file_resource_agent,
+    );
     wait_for_output(&cluster.paris_socket, "tickets grant web --to paris", "runs at paris");
     wait_for_output(&cluster.rome_socket, "status", "ok");
     cluster.site_agents[0] = None;
@@ -161,7 +167,11 @@ fn forced_grants_at_both_sites_warn_of_divergence_until_resumed() {
 
 #[test]
 fn doctor_works_at_an_arbitrator() {
-    let cluster = LoopbackCluster::start_with_members(3, FREEZE_POLICY_TICKET, install_file_agent);
+    let cluster = LoopbackCluster::start_with_members(
+        3,
+        FREEZE_POLICY_TICKET,
+        install_marker_file_resource_agent,
+    );
     wait_for_output(&cluster.path("zurich/control.sock"), "doctor", "1 served");
 }
 
@@ -171,7 +181,7 @@ fn timed_out_start_is_not_retried_before_ticket_moves() {
         .replace("loss-policy = \"freeze\"", "mode = 'auto'\naccept-uncontained = ['*']");
     let cluster =
         LoopbackCluster::start_with_members(3, &(ticket + "start-timeout = \"1s\"\n"), |dir| {
-            install_file_agent(dir);
+            install_marker_file_resource_agent(dir);
             let agent = dir.join("ocf/resource.d/test/file");
             let hangs = "start) case $f in *paris.runs) echo >>$f.tries; sleep 9;; esac;";
             fs::write(&agent, fs::read_to_string(&agent).unwrap().replace("start)", hangs))
@@ -186,15 +196,22 @@ fn timed_out_start_is_not_retried_before_ticket_moves() {
 
 #[test]
 fn single_member_cluster_runs_service() {
-    let cluster = LoopbackCluster::start_with_members(1, FREEZE_POLICY_TICKET, install_file_agent);
+    let cluster = LoopbackCluster::start_with_members(
+        1,
+        FREEZE_POLICY_TICKET,
+        install_marker_file_resource_agent,
+    );
     wait_for_output(&cluster.paris_socket, "tickets grant web --to paris", "runs at paris");
     assert!(cluster.path("paris.runs").exists());
 }
 
 #[test]
 fn wiped_site_refuses_to_bootstrap_second_cluster() {
-    let mut cluster =
-        LoopbackCluster::start_with_members(3, FREEZE_POLICY_TICKET, install_file_agent);
+    let mut cluster = LoopbackCluster::start_with_members(
+        3,
+        FREEZE_POLICY_TICKET,
+        install_marker_file_resource_agent,
+    );
     wait_for_output(&cluster.rome_socket, "tickets grant web --to rome", "runs at rome");
     cluster.site_agents = [None, None];
     fs::remove_dir_all(cluster.path("rome/store")).unwrap();
@@ -206,13 +223,16 @@ fn wiped_site_refuses_to_bootstrap_second_cluster() {
 
 #[test]
 fn reload_and_admit_propagate_new_arbitrator_address() {
-    let mut cluster =
-        LoopbackCluster::start_with_members(3, FREEZE_POLICY_TICKET, install_file_agent);
-    let old = format!(":{}\"", cluster.ports[2]);
-    cluster.ports[2] = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let mut cluster = LoopbackCluster::start_with_members(
+        3,
+        FREEZE_POLICY_TICKET,
+        install_marker_file_resource_agent,
+    );
+    let old = format!(":{}\"", cluster.member_ports[2]);
+    cluster.member_ports[2] = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     cluster.arbitrator = None;
     cluster.start_arbitrator();
-    let (file, new) = (cluster.path("paris.toml"), format!(":{}\"", cluster.ports[2]));
+    let (file, new) = (cluster.path("paris.toml"), format!(":{}\"", cluster.member_ports[2]));
     fs::write(&file, fs::read_to_string(&file).unwrap().replace(&old, &new)).unwrap();
     wait_for_output(&cluster.paris_socket, "config reload", "new addresses");
     wait_for_output(&cluster.paris_socket, "sites admit zurich", "votes");
@@ -222,12 +242,14 @@ fn reload_and_admit_propagate_new_arbitrator_address() {
     wait_for_output(&cluster.rome_socket, "tickets grant web --to rome", "runs at rome");
 }
 
-/// `TIERCE_DISASTERS` sets the number of seeds.
+/// The drill runs once per seed. The environment variable `TIERCE_DISASTERS` sets the number of
+/// seeds (default: 1).
 #[test]
 fn the_disaster_drill_passes() {
     for seed in 0..std::env::var("TIERCE_DISASTERS").map_or(1, |n| n.parse().unwrap()) {
         let moved = if seed % 2 == 1 { "'move', " } else { "" };
-        // The allowance is generous, because this test checks holders and terms, not speed.
+        // The outage may exceed its prediction by a generous 5 s (`expect.allowance`), because this
+        // test checks holders and terms, not speed.
         let drill = format!(
             "level = 'lab'\nexpect.allowance = '5s'\n\
              lab = {{ faults = [{moved}'disaster'], seed = {seed} }}\n"

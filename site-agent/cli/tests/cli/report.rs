@@ -31,7 +31,8 @@ fn report_collects_all_members_and_redacts_secrets() {
     assert_eq!(dirs, ["paris", "rome", "zurich"], "{run:#?}");
 
     let report = ReportArchive::open(&archive).unwrap();
-    let read_entry = |name: &str| String::from_utf8_lossy(report.get(name).unwrap()).into_owned();
+    let read_entry =
+        |name: &str| String::from_utf8_lossy(report.file_content(name).unwrap()).into_owned();
     assert!(read_entry("rome/status.json").contains("\"member\":\"rome\""));
     assert!(read_entry("rome/agent.toml").contains("passwd = \"[removed "));
     assert!(read_entry("zurich/arbitrator.json").contains("\"name\":\"shop\""));

@@ -97,7 +97,7 @@ fn status_check_exit_code_reflects_verdict() {
 }
 
 #[test]
-fn listing_at_arbitrator_refers_to_site_agent() {
+fn listing_tickets_or_sites_at_arbitrator_refers_to_site_agent() {
     let dir = tempdir().unwrap();
     let arbitrator =
         || Reply::Status(Box::new(StatusView { role: Role::Arbitrator, ..StatusView::default() }));
@@ -364,7 +364,7 @@ fn completions_and_manual_pages_cover_every_command() {
 }
 
 #[test]
-fn config_advise_prints_profile_and_inequalities() {
+fn config_advise_prints_profile_and_timing_rules() {
     let run = run_tierce(&["config", "advise", "--rtt", "2", "--jitter", "1"]).assert_success();
     assert!(run.stdout.starts_with("advice: profile = \"metro-fast\""), "{run:#?}");
     assert!(run.stdout.contains("I2  holds"), "{run:#?}");

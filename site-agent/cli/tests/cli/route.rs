@@ -16,7 +16,7 @@ use super::support::{ScriptedDaemon, reply_with, run_tierce, run_tierce_at};
 
 /// Starts a BGP router in AS 65000 on loopback, and returns its address. The router runs until the
 /// test process ends.
-fn spawn_router() -> SocketAddr {
+fn spawn_bgp_router() -> SocketAddr {
     let (address_tx, address_rx) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -30,7 +30,7 @@ fn spawn_router() -> SocketAddr {
     address_rx.recv_timeout(Duration::from_secs(20)).unwrap()
 }
 
-fn write_config(dir: &TempDir, route: &str) -> String {
+fn write_config_with_route(dir: &TempDir, route: &str) -> String {
     let text = super::loopback::lone_site_config(dir.path(), route);
     let path = dir.path().join("agent.toml");
     std::fs::write(&path, text).unwrap();
@@ -42,12 +42,12 @@ fn write_bgp_config(dir: &TempDir, router: SocketAddr, peer_asn: u32) -> String 
         "[ticket.bgp]\nlocal-as = 65001\nrouter-id = \"10.0.0.1\"\nprefix = \"192.0.2.10/32\"\n\
          next-hop = \"127.0.0.1\"\n[[ticket.bgp.peer]]\naddress = \"{router}\"\nas = {peer_asn}\n"
     );
-    write_config(dir, &route)
+    write_config_with_route(dir, &route)
 }
 
 #[test]
 fn route_test_without_agent_connects_with_configured_settings() {
-    let (dir, router) = (tempdir().unwrap(), spawn_router());
+    let (dir, router) = (tempdir().unwrap(), spawn_bgp_router());
     let config = write_bgp_config(&dir, router, 65_000);
     let success = run_tierce(&["route", "test", "web", "--config", &config]).assert_success();
     assert!(
@@ -69,25 +69,25 @@ fn route_test_without_agent_connects_with_configured_settings() {
 fn route_setup_prints_routing_daemon_config() {
     let dir = tempdir().unwrap();
     let route = "[ticket.router]\ndaemon = \"frr\"\nprefix = \"192.0.2.10/32\"\n";
-    let lines =
-        run_tierce(&["route", "setup", "--config", &write_config(&dir, route)]).assert_success();
+    let lines = run_tierce(&["route", "setup", "--config", &write_config_with_route(&dir, route)])
+        .assert_success();
     assert!(
         lines.stdout.contains("# ticket web") && lines.stdout.contains("route-map"),
         "{lines:#?}"
     );
     let wrong = route.replace("frr", "quagga");
-    let config = write_config(&dir, &wrong);
+    let config = write_config_with_route(&dir, &wrong);
     run_tierce(&["route", "setup", "--config", &config]).assert_failure(78);
     let check = run_tierce(&["config", "check", &config]);
     assert!(format!("{check:?}").contains("bird, frr, gobgp, exabgp"), "{check:#?}");
 }
 
-fn status_reply(up: bool) -> Reply {
+fn status_reply_with_bgp_peer(is_peer_up: bool) -> Reply {
     let peer = RoutePeer {
         name: "192.0.2.254:179".to_owned(),
-        up,
-        metric: up.then_some(4_294_967_286),
-        state: if up { "holder" } else { "down: refused" }.to_owned(),
+        up: is_peer_up,
+        metric: is_peer_up.then_some(4_294_967_286),
+        state: if is_peer_up { "holder" } else { "down: refused" }.to_owned(),
     };
     let check = Check::weak("speaker", "it restarts gracefully", Tierce::RouteTest);
     let route = RouteView {
@@ -102,12 +102,12 @@ fn status_reply(up: bool) -> Reply {
 }
 
 #[test]
-fn route_commands_use_sessions_of_running_agent() {
+fn route_commands_report_bgp_sessions_of_running_agent() {
     let dir = tempdir().unwrap();
     let script = vec![
-        vec![reply_with(status_reply(true))],
-        vec![reply_with(status_reply(true))],
-        vec![reply_with(status_reply(false))],
+        vec![reply_with(status_reply_with_bgp_peer(true))],
+        vec![reply_with(status_reply_with_bgp_peer(true))],
+        vec![reply_with(status_reply_with_bgp_peer(false))],
     ];
     let daemon = ScriptedDaemon::new(Path::new(dir.path()), script);
     let output = run_tierce_at(&daemon.socket, &["route", "show"]).assert_success();

@@ -13,15 +13,15 @@ use tierce_rig::builder::{ClusterBuilder, MemberKind, Node, free_loopback_addres
 use tierce_tests::wait::wait_for;
 
 use super::loopback::WAIT_TIMEOUT;
-use super::support::{CommandOutput, program_path, run_program};
+use super::support::{CommandOutput, run_program, workspace_program_path};
 
 /// Simulates each machine as a directory with an `agent.toml` and a data directory.
-struct Machines {
+struct SimulatedMachines {
     dir: TempDir,
     agents: Vec<(&'static str, Child)>,
 }
 
-impl Machines {
+impl SimulatedMachines {
     /// Configures two sites, paris (nodes p1 and p2) and rome (nodes r1 and r2), and an arbitrator.
     /// Only p1 gets the configuration file, because the other machines receive it when they join.
     fn new() -> Self {
@@ -45,10 +45,10 @@ impl Machines {
                 &[r],
             )
             .member("zurich", MemberKind::Arbitrator, &[z])
-            .guard("off", &[])
-            .set("data", "data")
-            .set("listen", p.to_string())
-            .render("p1");
+            .with_guard_settings("off", &[])
+            .with_setting("data", "data")
+            .with_setting("listen", p.to_string())
+            .render_agent_config("p1");
         let machines = Self { dir: tempfile::tempdir().unwrap(), agents: Vec::new() };
         std::fs::create_dir(machines.path("p1", "")).unwrap();
         std::fs::write(machines.path("p1", "agent.toml"), file).unwrap();
@@ -90,7 +90,7 @@ impl Machines {
         manager.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         let mut agent = Command::new("sh");
         agent.args(["-c", "WATCHDOG_PID=$$ exec \"$0\" run --config \"$1\""]);
-        agent.arg(program_path("tierce-agent")).arg(file);
+        agent.arg(workspace_program_path("tierce-agent")).arg(file);
         agent.env("NOTIFY_SOCKET", notify).env("WATCHDOG_USEC", "3000000");
         self.agents.push((machine, agent.spawn().unwrap()));
         wait_for("the agent and the node listen", WAIT_TIMEOUT, || {
@@ -115,7 +115,7 @@ impl Machines {
     }
 }
 
-impl Drop for Machines {
+impl Drop for SimulatedMachines {
     fn drop(&mut self) {
         for (_, agent) in &mut self.agents {
             let _ = agent.kill().and_then(|()| agent.wait());
@@ -128,11 +128,12 @@ impl Drop for Machines {
 
 #[test]
 fn invitation_works_once_and_ring_key_stays_within_site() {
-    let mut machines = Machines::new();
+    let mut machines = SimulatedMachines::new();
     let init = machines.run_tierce("p1", &["init"]).assert_success();
     machines.run_tierce("p1", &["init"]).assert_failure(113);
     let _manager = machines.start_agent("p1");
-    let [p2, r1] = ["p2", "r1"].map(|machine| Machines::extract_invitation(&init, machine));
+    let [p2, r1] =
+        ["p2", "r1"].map(|machine| SimulatedMachines::extract_invitation(&init, machine));
 
     // A refused join, on a machine that has already joined, does not consume the invitation.
     machines.run_tierce("p1", &["join", &p2]).assert_failure(113);
@@ -168,7 +169,7 @@ fn invitation_works_once_and_ring_key_stays_within_site() {
     let joined = machines.run_tierce("r1", &["join", &r1]).assert_success();
     let _manager = machines.start_agent("r1");
     machines
-        .run_tierce("r2", &["join", &Machines::extract_invitation(&joined, "r2")])
+        .run_tierce("r2", &["join", &SimulatedMachines::extract_invitation(&joined, "r2")])
         .assert_success();
     assert_eq!(
         machines.read_file("r2", "data/site.key"),
@@ -188,8 +189,8 @@ fn invitation_works_once_and_ring_key_stays_within_site() {
 }
 
 #[test]
-fn agent_restarts_adopts_and_stops_its_node() {
-    let mut machines = Machines::new();
+fn agent_restarts_adopts_and_stops_its_node_process() {
+    let mut machines = SimulatedMachines::new();
     machines.run_tierce("p1", &["init"]).assert_success();
     let manager = machines.start_agent("p1");
     // Only one of the site's two nodes runs, so there is no quorum and the agent stays passive. A

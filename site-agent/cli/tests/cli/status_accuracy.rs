@@ -41,7 +41,7 @@ struct FaultCase {
     description: &'static str,
     fault_steps: &'static [ScenarioStep],
     queried_sites: &'static [&'static str],
-    worst_finding: (Severity, Cause),
+    expected_worst_finding: (Severity, Cause),
     expected_alert: &'static str,
     repair_steps: &'static [ScenarioStep],
 }
@@ -50,17 +50,17 @@ const SET_MANUAL_MODE: ScenarioStep = Shell("paris", "tierce tickets set web --m
 const SET_AUTO_MODE: ScenarioStep = Shell("paris", "tierce tickets set web --mode auto");
 const MOVE_TO_PARIS: ScenarioStep = Shell("paris", "tierce tickets move web --to paris --yes");
 const REPAIR_SERVICE: ScenarioStep = Shell("client", "rm -f */service.broken");
-const CUT_BGP: &str = "nft 'add table ip t; add chain ip t c { type filter hook input priority 0; \
-                       }; add rule ip t c tcp sport 179 drop'";
-const HEAL_BGP: &str = "nft delete table ip t";
-const RESTORE_CONFIG: &str = "mv agent.kept $TIERCE_CONFIG && tierce config reload";
+const CUT_BGP_COMMAND: &str = "nft 'add table ip t; add chain ip t c { type filter hook input \
+     priority 0; }; add rule ip t c tcp sport 179 drop'";
+const HEAL_BGP_COMMAND: &str = "nft delete table ip t";
+const RESTORE_CONFIG_COMMAND: &str = "mv agent.kept $TIERCE_CONFIG && tierce config reload";
 
-const CASES: &[FaultCase] = &[
+const FAULT_CASES: &[FaultCase] = &[
     FaultCase {
         description: "the ticket is revoked",
         fault_steps: &[Shell("rome", "tierce tickets revoke web --yes")],
         queried_sites: SITES,
-        worst_finding: (Severity::Critical, Cause::NotGranted),
+        expected_worst_finding: (Severity::Critical, Cause::NotGranted),
         expected_alert: "TierceTicketNotGranted",
         repair_steps: &[FollowAdvice("rome")],
     },
@@ -73,7 +73,7 @@ const CASES: &[FaultCase] = &[
             Inject(Heal, "paris"),
         ],
         queried_sites: SITES,
-        worst_finding: (Severity::Critical, Cause::NoHolder),
+        expected_worst_finding: (Severity::Critical, Cause::NoHolder),
         expected_alert: "TierceServiceDown",
         repair_steps: &[
             Shell("rome", "tierce status --check | grep -e '--to paris'"),
@@ -85,7 +85,7 @@ const CASES: &[FaultCase] = &[
         description: "the service starts at neither site",
         fault_steps: &[Shell("client", "touch paris/service.broken rome/service.broken")],
         queried_sites: SITES,
-        worst_finding: (Severity::Critical, Cause::StartFailed),
+        expected_worst_finding: (Severity::Critical, Cause::StartFailed),
         expected_alert: "TierceServiceDown",
         repair_steps: &[REPAIR_SERVICE, FollowAdvice("paris")],
     },
@@ -100,17 +100,17 @@ const CASES: &[FaultCase] = &[
             ),
         ],
         queried_sites: SITES,
-        worst_finding: (Severity::Degraded, Cause::StandbyUnfit),
+        expected_worst_finding: (Severity::Degraded, Cause::StandbyUnfit),
         expected_alert: "TierceDegraded",
         repair_steps: &[REPAIR_SERVICE, FollowAdvice("paris"), SET_AUTO_MODE],
     },
     FaultCase {
         description: "the holder's only BGP session is down",
-        fault_steps: &[Shell("paris", CUT_BGP)],
+        fault_steps: &[Shell("paris", CUT_BGP_COMMAND)],
         queried_sites: SITES,
-        worst_finding: (Severity::Critical, Cause::Unreachable),
+        expected_worst_finding: (Severity::Critical, Cause::Unreachable),
         expected_alert: "TierceServiceDown",
-        repair_steps: &[FollowAdvice("rome"), Shell("paris", HEAL_BGP)],
+        repair_steps: &[FollowAdvice("rome"), Shell("paris", HEAL_BGP_COMMAND)],
     },
     FaultCase {
         description: "the name of a floating address was not written",
@@ -119,7 +119,7 @@ const CASES: &[FaultCase] = &[
             Shell("paris", "tierce tickets move web --to rome --yes"),
         ],
         queried_sites: SITES,
-        worst_finding: (Severity::Degraded, Cause::PathLost),
+        expected_worst_finding: (Severity::Degraded, Cause::PathLost),
         expected_alert: "TierceDegraded",
         repair_steps: &[Inject(Heal, "rome:ns1")],
     },
@@ -127,7 +127,7 @@ const CASES: &[FaultCase] = &[
         description: "the standby lacks the resource agent",
         fault_steps: &[Shell("rome", "mount -t tmpfs none ocf")],
         queried_sites: SITES,
-        worst_finding: (Severity::Degraded, Cause::StandbyUnfit),
+        expected_worst_finding: (Severity::Degraded, Cause::StandbyUnfit),
         expected_alert: "TierceDegraded",
         repair_steps: &[Shell("rome", "umount ocf")],
     },
@@ -135,7 +135,7 @@ const CASES: &[FaultCase] = &[
         description: "an operator holds the ticket in place",
         fault_steps: &[Shell("rome", "tierce tickets hold web --note backup")],
         queried_sites: SITES,
-        worst_finding: (Severity::Degraded, Cause::NoFailover),
+        expected_worst_finding: (Severity::Degraded, Cause::NoFailover),
         expected_alert: "TierceDegraded",
         repair_steps: &[FollowAdvice("paris")],
     },
@@ -147,9 +147,9 @@ const CASES: &[FaultCase] = &[
              reload",
         )],
         queried_sites: SITES,
-        worst_finding: (Severity::Degraded, Cause::Site),
+        expected_worst_finding: (Severity::Degraded, Cause::Site),
         expected_alert: "TierceDegraded",
-        repair_steps: &[Shell("rome", RESTORE_CONFIG)],
+        repair_steps: &[Shell("rome", RESTORE_CONFIG_COMMAND)],
     },
     FaultCase {
         description: "the standby cannot reach the arbitrator",
@@ -158,7 +158,7 @@ const CASES: &[FaultCase] = &[
             Shell("paris", "tierce drill run plan | grep ^failed"),
         ],
         queried_sites: &["paris"],
-        worst_finding: (Severity::Degraded, Cause::MemberLost),
+        expected_worst_finding: (Severity::Degraded, Cause::MemberLost),
         expected_alert: "TierceDegraded",
         repair_steps: &[Inject(Heal, "rome:zurich")],
     },
@@ -166,7 +166,7 @@ const CASES: &[FaultCase] = &[
         description: "no second site is left",
         fault_steps: &[Inject(Cut, "rome")],
         queried_sites: &["paris"],
-        worst_finding: (Severity::Degraded, Cause::MemberLost),
+        expected_worst_finding: (Severity::Degraded, Cause::MemberLost),
         expected_alert: "TierceDegraded",
         repair_steps: &[Inject(Heal, "rome")],
     },
@@ -174,7 +174,7 @@ const CASES: &[FaultCase] = &[
         description: "a site has no majority",
         fault_steps: &[Inject(Cut, "rome")],
         queried_sites: &["rome"],
-        worst_finding: (Severity::Unknown, Cause::NoMajority),
+        expected_worst_finding: (Severity::Unknown, Cause::NoMajority),
         expected_alert: "TierceNoMajority",
         repair_steps: &[Inject(Heal, "rome")],
     },
@@ -186,7 +186,7 @@ const CASES: &[FaultCase] = &[
             Inject(PowerOn, "rome"),
         ],
         queried_sites: &["paris"],
-        worst_finding: (Severity::Degraded, Cause::NoVote),
+        expected_worst_finding: (Severity::Degraded, Cause::NoVote),
         expected_alert: "TierceDegraded",
         repair_steps: &[FollowAdvice("paris")],
     },
@@ -205,9 +205,9 @@ params = { ip = "127.0.0.1", username = "fence", password = "not-the-password" }
 #[test]
 fn views_match_client_and_advice_repairs_each_fault() {
     let Some(mut lab) = LabFixture::new() else { return };
-    std::fs::write(lab.0.path("fence.toml"), BROKEN_FENCE_CONFIG).unwrap();
+    std::fs::write(lab.0.file_path("fence.toml"), BROKEN_FENCE_CONFIG).unwrap();
     let mut alerts = Vec::new();
-    for case in CASES {
+    for case in FAULT_CASES {
         lab.wait_until_healthy();
         eprintln!("--- {}", case.description);
         for step in case.fault_steps {
@@ -235,12 +235,12 @@ fn views_match_client_and_advice_repairs_each_fault() {
     lab.wait_until_healthy();
     let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/prometheus/tierce.rules.yml");
     let file = json!({ "rule_files": [rules], "tests": alerts }).to_string();
-    std::fs::write(lab.0.path("alerts.yml"), file).unwrap();
+    std::fs::write(lab.0.file_path("alerts.yml"), file).unwrap();
     lab.run_step(Shell("client", "TMPDIR=/run promtool test rules alerts.yml")).unwrap();
 }
 
 /// Pairs of a fault and its repair. At most one fault per group is active at a time.
-const FAULT_GROUPS: &[&[[ScenarioStep; 2]]] = &[
+const EXCLUSIVE_FAULT_GROUPS: &[&[[ScenarioStep; 2]]] = &[
     &[
         [Inject(Cut, "paris"), Inject(Heal, "paris")],
         [Inject(PowerOff, "paris"), Inject(PowerOn, "paris")],
@@ -255,8 +255,8 @@ const FAULT_GROUPS: &[&[[ScenarioStep; 2]]] = &[
         [Inject(Freeze, "zurich"), Inject(Thaw, "zurich")],
         [Inject(Cut, "paris:rome"), Inject(Heal, "paris:rome")],
     ],
-    &[[Shell("paris", CUT_BGP), Shell("paris", HEAL_BGP)]],
-    &[[Shell("rome", CUT_BGP), Shell("rome", HEAL_BGP)]],
+    &[[Shell("paris", CUT_BGP_COMMAND), Shell("paris", HEAL_BGP_COMMAND)]],
+    &[[Shell("rome", CUT_BGP_COMMAND), Shell("rome", HEAL_BGP_COMMAND)]],
     &[[Inject(Cut, "ns1"), Inject(Heal, "ns1")]],
     &[[Shell("client", "touch paris/service.broken"), Shell("client", "rm paris/service.broken")]],
     &[[Shell("client", "touch rome/service.broken"), Shell("client", "rm rome/service.broken")]],
@@ -267,15 +267,16 @@ const FAULT_GROUPS: &[&[[ScenarioStep; 2]]] = &[
     &[[Shell("rome", "tierce tickets revoke web --yes"), FollowAdvice("rome")]],
 ];
 
-/// `TIERCE_STATES` sets the number of random states, and `TIERCE_SEED` the seed.
+/// Checks random combinations of faults. The environment variable `TIERCE_STATES` sets their number
+/// (default: 3), and `TIERCE_SEED` the seed.
 #[test]
 fn status_check_is_critical_exactly_when_client_is_unserved() {
     /// How long the cluster gets to notice a fault. It exceeds the lease, the monitor interval and
     /// the BGP hold time.
-    const DETECTION_TIME: Duration = Duration::from_millis(4_500);
+    const FAULT_DETECTION_TIME: Duration = Duration::from_millis(4_500);
     /// The pause before a failed check is repeated. The cluster's state can change during a check,
     /// for example when a BGP session comes up, and the other site needs time to learn of that.
-    const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
+    const RECHECK_DELAY: Duration = Duration::from_secs(2);
     let Some(mut lab) = LabFixture::new() else { return };
     let env_number = |name| std::env::var(name).ok().map(|n| n.parse::<u64>().unwrap());
     let states = env_number("TIERCE_STATES").unwrap_or(3);
@@ -284,7 +285,7 @@ fn status_check_is_critical_exactly_when_client_is_unserved() {
     let (mut active_faults, mut down, mut unknown, mut rechecked) =
         (Vec::<(usize, ScenarioStep)>::new(), 0, 0, 0);
     for state in 0..states {
-        let (group, mut steps) = (pick(FAULT_GROUPS.len()), Vec::new());
+        let (group, mut steps) = (pick(EXCLUSIVE_FAULT_GROUPS.len()), Vec::new());
         steps.extend(
             active_faults
                 .extract_if(.., |(g, _)| *g == group || pick(2) == 0)
@@ -293,7 +294,8 @@ fn status_check_is_critical_exactly_when_client_is_unserved() {
         if pick(3) == 0 {
             steps.push(FollowAdvice(SITES[pick(2)]));
         }
-        let [fault, repair] = FAULT_GROUPS[group][pick(FAULT_GROUPS[group].len())];
+        let [fault, repair] =
+            EXCLUSIVE_FAULT_GROUPS[group][pick(EXCLUSIVE_FAULT_GROUPS[group].len())];
         active_faults.push((group, repair));
         steps.push(fault);
         for step in &steps {
@@ -301,11 +303,11 @@ fn status_check_is_critical_exactly_when_client_is_unserved() {
             // be accurate whether or not the step took effect.
             let _ = lab.run_step(*step);
         }
-        sleep(DETECTION_TIME);
-        let (served, codes) = lab.check_exit_codes().unwrap_or_else(|_| {
+        sleep(FAULT_DETECTION_TIME);
+        let (served, codes) = lab.check_status_codes_match_client().unwrap_or_else(|_| {
             rechecked += 1;
-            sleep(PROPAGATION_DELAY);
-            lab.check_exit_codes()
+            sleep(RECHECK_DELAY);
+            lab.check_status_codes_match_client()
                 .unwrap_or_else(|reason| panic!("state {state}, after {steps:?}: {reason}"))
         });
         eprintln!("{state:>4} served: {served}, exit codes {codes:?}, after {steps:?}");
@@ -350,7 +352,7 @@ impl LabFixture {
              echo \" $?\""
         );
         let mut sh = Command::new("sh");
-        sh.args(["-c", &script]).env("TIERCE_CONFIG", self.0.path(node).join("agent.toml"));
+        sh.args(["-c", &script]).env("TIERCE_CONFIG", self.0.file_path(node).join("agent.toml"));
         let Ok(out) = self.0.machine(node).unwrap().run(sh) else { return (-1, String::new()) };
         let out = String::from_utf8_lossy(&out.stdout);
         let (text, code) = out.rsplit_once(' ').unwrap();
@@ -379,7 +381,7 @@ impl LabFixture {
     fn is_client_served(&self) -> bool {
         let started_at = MonoTime::now();
         sleep(Duration::from_millis(200));
-        self.0.probe().unwrap().last_reply().is_some_and(|reply| reply.received_at > started_at)
+        self.0.udp_probe().unwrap().last_reply().is_some_and(|reply| reply.received_at > started_at)
     }
 
     fn run_step(&mut self, step: ScenarioStep) -> Result<(), String> {
@@ -414,7 +416,7 @@ impl LabFixture {
     /// Checks that status, metrics, doctor, top and the web page all report the expected finding at
     /// each queried site. Returns the metric series for testing the alert rules.
     fn check_views_report_finding(&mut self, case: &FaultCase) -> Result<Vec<Value>, String> {
-        let (severity, cause) = case.worst_finding;
+        let (severity, cause) = case.expected_worst_finding;
         let (exit, served) = match severity {
             Severity::Critical => (1, false),
             Severity::Unknown => (112, true),
@@ -460,7 +462,7 @@ impl LabFixture {
 
     /// Checks that the exit code of `status --check` at each site matches what the client observes.
     /// Returns whether the client is served, and the exit codes of the sites that reach a majority.
-    fn check_exit_codes(&self) -> Result<(bool, Vec<i32>), String> {
+    fn check_status_codes_match_client(&self) -> Result<(bool, Vec<i32>), String> {
         let mut codes = Vec::new();
         for site in SITES {
             let Ok((code, status)) = self.query_status(site) else { continue };

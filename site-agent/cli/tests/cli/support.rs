@@ -24,7 +24,7 @@ pub(crate) fn reply_with(reply: Reply) -> ScriptAction {
 /// connections without responding.
 pub(crate) struct ScriptedDaemon {
     pub(crate) socket: PathBuf,
-    requests: Receiver<ControlOp>,
+    received_requests: Receiver<ControlOp>,
 }
 
 impl ScriptedDaemon {
@@ -33,27 +33,31 @@ impl ScriptedDaemon {
         let listener = UnixListener::bind(&socket).unwrap();
         let (request_tx, requests) = channel();
         // The thread is never joined; it ends with the test process.
-        std::thread::spawn(move || serve(&listener, script, &request_tx));
-        Self { socket, requests }
+        std::thread::spawn(move || serve_script(&listener, script, &request_tx));
+        Self { socket, received_requests: requests }
     }
 
     /// Panics if no request arrives within 10 seconds.
     pub(crate) fn next_request(&self) -> ControlOp {
-        self.requests.recv_timeout(Duration::from_secs(10)).expect("no request came")
+        self.received_requests.recv_timeout(Duration::from_secs(10)).expect("no request came")
     }
 }
 
-fn serve(listener: &UnixListener, script: Vec<Vec<ScriptAction>>, request_tx: &Sender<ControlOp>) {
+fn serve_script(
+    listener: &UnixListener,
+    script: Vec<Vec<ScriptAction>>,
+    request_tx: &Sender<ControlOp>,
+) {
     let mut script = script.into_iter();
     for stream in listener.incoming() {
         let Ok(stream) = stream else { return };
         let actions = script.next().unwrap_or_default();
         // An unreadable request shows up in the test as a timeout in `next_request`.
-        let _ = handle_connection(stream, actions, request_tx);
+        let _ = respond_to_one_request(stream, actions, request_tx);
     }
 }
 
-fn handle_connection(
+fn respond_to_one_request(
     mut stream: UnixStream,
     actions: Vec<ScriptAction>,
     request_tx: &Sender<ControlOp>,
@@ -77,7 +81,8 @@ fn handle_connection(
     Ok(())
 }
 
-/// Runs without a terminal and without `TIERCE_SOCKET`.
+/// Runs `tierce` without a terminal, so that it cannot prompt, and without the caller's
+/// `TIERCE_SOCKET` variable.
 pub(crate) fn run_tierce(args: &[&str]) -> CommandOutput {
     let output = Command::new(env!("CARGO_BIN_EXE_tierce"))
         .args(args)
@@ -89,14 +94,18 @@ pub(crate) fn run_tierce(args: &[&str]) -> CommandOutput {
 }
 
 /// Assumes that the program was built into the same directory as `tierce`.
-pub(crate) fn program_path(name: &str) -> PathBuf {
+pub(crate) fn workspace_program_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_tierce")).with_file_name(name)
 }
 
 /// Runs another program of the workspace without a terminal.
 pub(crate) fn run_program(name: &str, args: &[&str]) -> CommandOutput {
     CommandOutput::from_output(
-        &Command::new(program_path(name)).args(args).stdin(Stdio::null()).output().unwrap(),
+        &Command::new(workspace_program_path(name))
+            .args(args)
+            .stdin(Stdio::null())
+            .output()
+            .unwrap(),
         args,
     )
 }

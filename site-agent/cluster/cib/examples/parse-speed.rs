@@ -40,7 +40,7 @@ fn main() {
         run_timed("parse", || Document::parse(text)).unwrap_or_else(|error| panic!("{error}"));
     print_memory_usage("parsed");
     let elements = run_timed("walk", || doc.root().descendants().count()) + 1;
-    let index = doc.index_heap_bytes();
+    let index = doc.tree_heap_bytes();
     println!("{size} bytes, {elements} elements, index {:.2} x text", index as f64 / size as f64);
     run_timed("write", || doc.to_xml().len());
     run_timed("digest", || canonical::patch_digest(doc.root()));

@@ -14,7 +14,7 @@ use crate::xml::{Document, Element};
 
 /// A parameter from an agent's meta-data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Parameter {
+pub struct AgentParameter {
     pub name: String,
     pub required: bool,
     /// The deprecated name that this parameter replaces. Both names are accepted.
@@ -27,7 +27,7 @@ pub struct InstalledAgents {
     /// All installed agents of the classes that were searched.
     pub names: BTreeSet<String>,
     /// Has entries only for the agents whose meta-data was queried.
-    pub parameters: BTreeMap<String, Vec<Parameter>>,
+    pub parameters_by_agent: BTreeMap<String, Vec<AgentParameter>>,
 }
 
 impl InstalledAgents {
@@ -49,7 +49,8 @@ impl InstalledAgents {
                 .then_some((distance, name))
             });
         let similar = similar.min().map(|(_, name)| name);
-        // If the provider is not installed at all, the name may well be right.
+        // Suggest another provider only if the configured provider is installed. Otherwise the name
+        // is probably right, and only the provider's package is missing.
         let has_provider = !family.contains(':') || others().any(|(_, (other, _))| other == family);
         let elsewhere = || others().find(|(_, (_, other))| has_provider && *other == kind);
         similar.or_else(|| elsewhere().map(|(name, _)| name)).map(String::as_str)
@@ -57,15 +58,16 @@ impl InstalledAgents {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AgentReport {
+pub struct AgentCheckReport {
     /// All of these have the severity `Warning`.
     pub problems: Vec<Problem>,
     /// Agents that are not on this machine, and have no similar name to suggest.
     pub missing_agents: BTreeSet<String>,
 }
 
-/// The agent classes whose installed agents can be listed.
-const CHECKED_CLASSES: [&str; 5] = ["ocf", "lsb", "systemd", "service", "stonith"];
+/// Resources of other classes are not checked, because the installed agents of those classes cannot
+/// be listed.
+const LISTABLE_AGENT_CLASSES: [&str; 5] = ["ocf", "lsb", "systemd", "service", "stonith"];
 /// The cluster implements these agents itself, so they need not be installed.
 const BUILT_IN_AGENTS: [&str; 2] = ["ocf:pacemaker:remote", "stonith:fence_watchdog"];
 /// The OCF shell library handles these, so no agent's meta-data lists them.
@@ -86,27 +88,34 @@ const COMMON_FENCE_PARAMETERS: [&str; 11] = [
 ];
 const FENCE_ACTIONS: [&str; 6] = ["reboot", "off", "on", "list", "monitor", "status"];
 /// The cluster passes these to the fence agent with each action, so they need not be configured.
-const CLUSTER_SUPPLIED_PARAMETERS: [&str; 5] = ["action", "plug", "port", "nodename", "nodeid"];
+const CLUSTER_SUPPLIED_FENCE_PARAMETERS: [&str; 5] =
+    ["action", "plug", "port", "nodename", "nodeid"];
 
 /// Returns full names, such as `ocf:heartbeat:IPaddr2`.
 pub fn configured_agents(doc: &Document) -> BTreeSet<String> {
     let ids = IdIndex::new(doc);
-    primitives(doc, &ids).filter_map(|resource| resource.agent_spec()).collect()
+    primitive_resources(doc, &ids).filter_map(|resource| resource.full_agent_name()).collect()
 }
 
-fn primitives<'a>(doc: &'a Document, ids: &IdIndex<'a>) -> impl Iterator<Item = Resource<'a>> {
+fn primitive_resources<'a>(
+    doc: &'a Document,
+    ids: &IdIndex<'a>,
+) -> impl Iterator<Item = Resource<'a>> {
     let resources = doc.root().child("configuration").and_then(|c| c.child("resources"));
     let elements = resources.into_iter().flat_map(Element::descendants);
     elements.filter(|e| e.name() == "primitive").filter_map(|e| Resource::from_element(e, ids))
 }
 
-pub fn check_resources(doc: &Document, installed: &InstalledAgents) -> AgentReport {
+pub fn check_agents_and_parameters(
+    doc: &Document,
+    installed: &InstalledAgents,
+) -> AgentCheckReport {
     let ids = IdIndex::new(doc);
-    let mut report = AgentReport::default();
-    for resource in primitives(doc, &ids) {
-        let Some(agent) = resource.agent_spec() else { continue };
+    let mut report = AgentCheckReport::default();
+    for resource in primitive_resources(doc, &ids) {
+        let Some(agent) = resource.full_agent_name() else { continue };
         let class = resource.attr("class").unwrap_or_default();
-        if BUILT_IN_AGENTS.contains(&agent.as_str()) || !CHECKED_CLASSES.contains(&class) {
+        if BUILT_IN_AGENTS.contains(&agent.as_str()) || !LISTABLE_AGENT_CLASSES.contains(&class) {
             continue;
         }
         if !installed.names.contains(&agent) {
@@ -120,7 +129,7 @@ pub fn check_resources(doc: &Document, installed: &InstalledAgents) -> AgentRepo
             }
             continue;
         }
-        let Some(known) = installed.parameters.get(&agent) else { continue };
+        let Some(known) = installed.parameters_by_agent.get(&agent) else { continue };
         let sets = resource.attribute_sets("instance_attributes");
         let pairs = sets.filter_map(|set| Some((set, ids.resolve_ref(set)?)));
         let configured: Vec<(Element<'_>, &str)> = pairs
@@ -128,7 +137,13 @@ pub fn check_resources(doc: &Document, installed: &InstalledAgents) -> AgentRepo
                 pairs_in_set(set, &ids).map(move |(name, _)| (element, name))
             })
             .collect();
-        report.check_parameters(resource.element, class, &agent, known, &configured);
+        report.warn_of_unknown_or_missing_parameters(
+            resource.element,
+            class,
+            &agent,
+            known,
+            &configured,
+        );
     }
     report.problems.sort();
     report.problems.dedup();
@@ -140,18 +155,18 @@ fn normalize_parameter_name(name: &str) -> String {
     name.replace('-', "_")
 }
 
-impl AgentReport {
+impl AgentCheckReport {
     fn add_warning(&mut self, element: Element<'_>, message: String, hint: String) {
         self.problems
             .push(Problem { severity: Severity::Warning, ..Problem::new(element, message, hint) });
     }
 
-    fn check_parameters(
+    fn warn_of_unknown_or_missing_parameters(
         &mut self,
         resource: Element<'_>,
         class: &str,
         agent: &str,
-        known: &[Parameter],
+        known: &[AgentParameter],
         configured: &[(Element<'_>, &str)],
     ) {
         let is_fence_device = class == "stonith";
@@ -175,7 +190,7 @@ impl AgentReport {
             let suggestion = closest_match(name, names.iter().map(String::as_str));
             let known_names = known.iter().map(|p| p.name.as_str()).collect::<Vec<_>>();
             let hint = suggestion.map_or_else(
-                || format!("known parameters: {}", crate::format::comma_list(&known_names)),
+                || format!("known parameters: {}", crate::format::join_with_commas(&known_names)),
                 |suggestion| format!("did you mean {suggestion}?"),
             );
             // Point at the `nvpair`, or at the set if the pair comes through an `id-ref`.
@@ -192,7 +207,8 @@ impl AgentReport {
                 .any(|(_, other)| normalize_parameter_name(other) == normalize_parameter_name(name))
         };
         for parameter in known.iter().filter(|p| {
-            p.required && !(is_fence_device && CLUSTER_SUPPLIED_PARAMETERS.contains(&&*p.name))
+            p.required
+                && !(is_fence_device && CLUSTER_SUPPLIED_FENCE_PARAMETERS.contains(&&*p.name))
         }) {
             let names = || std::iter::once(&parameter.name).chain(&parameter.obsoletes);
             let newer = known.iter().filter(|p| p.obsoletes.as_ref() == Some(&parameter.name));
@@ -212,9 +228,9 @@ mod tests {
 
     fn sample_agents() -> InstalledAgents {
         let parameter =
-            |name: &str, required| Parameter { name: name.into(), required, obsoletes: None };
+            |name: &str, required| AgentParameter { name: name.into(), required, obsoletes: None };
         let ip = vec![parameter("ip", true), parameter("cidr_netmask", false)];
-        let newer = |name: &str, old: &str, required| Parameter {
+        let newer = |name: &str, old: &str, required| AgentParameter {
             name: name.into(),
             required,
             obsoletes: Some(old.into()),
@@ -234,13 +250,13 @@ mod tests {
         ];
         InstalledAgents {
             names: names.map(str::to_owned).into(),
-            parameters: [("ocf:heartbeat:IPaddr2", ip), ("stonith:fence_x", fence)]
+            parameters_by_agent: [("ocf:heartbeat:IPaddr2", ip), ("stonith:fence_x", fence)]
                 .map(|(name, parameters)| (name.to_owned(), parameters))
                 .into(),
         }
     }
 
-    fn check_primitive(agent: &str, parameters: &[&str]) -> String {
+    fn agent_check_messages(agent: &str, parameters: &[&str]) -> String {
         let parts: Vec<&str> = agent.split(':').collect();
         let provider =
             if parts.len() == 3 { format!("provider='{}'", parts[1]) } else { String::new() };
@@ -256,7 +272,7 @@ mod tests {
         );
         let doc = Document::parse(text).unwrap();
         assert_eq!(configured_agents(&doc), [agent.to_owned()].into());
-        let report = check_resources(&doc, &sample_agents());
+        let report = check_agents_and_parameters(&doc, &sample_agents());
         let messages = report.problems.iter().map(ToString::to_string);
         messages
             .chain(report.missing_agents.iter().map(|agent| format!("absent {agent}")))
@@ -317,7 +333,7 @@ mod tests {
                  (add it to its instance_attributes)",
             ),
         ] {
-            assert_eq!(check_primitive(agent, parameters), expected, "{agent}");
+            assert_eq!(agent_check_messages(agent, parameters), expected, "{agent}");
         }
     }
 }

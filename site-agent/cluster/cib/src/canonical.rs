@@ -6,14 +6,15 @@
 //! - The on-disk digest covers this text, preceded by a space and followed by a line break.
 //! - The patch digest covers the text alone, without the attributes that record the last writer.
 //!
-//! The digest of an operation's parameters has the first form, with sorted attributes.
+//! The digest of an operation's parameters is computed like the on-disk digest, but with sorted
+//! attributes.
 
 use crate::xml::{Element, Node};
 use md5::{Digest, Md5};
 use std::fmt::Write;
 
 /// These record the author and time of a write, and are excluded from the patch digest.
-const WRITE_METADATA_ATTRS: &[&str] =
+const LAST_WRITER_ATTRS: &[&str] =
     &["cib-last-written", "update-origin", "update-client", "update-user", "crm-debug-origin"];
 
 /// Writes the element and its descendants in canonical form.
@@ -24,14 +25,14 @@ pub fn serialize(element: Element<'_>) -> String {
 }
 
 /// The digest that is stored next to a CIB file (`cibadmin --md5-sum`).
-pub fn disk_digest(root: Element<'_>) -> String {
+pub fn on_disk_digest(root: Element<'_>) -> String {
     md5_hex(&format!(" {}\n", serialize(root)))
 }
 
 /// The digest that a patch carries to verify its result (`cibadmin --md5-sum-versioned`).
 pub fn patch_digest(root: Element<'_>) -> String {
     let mut out = String::new();
-    write_element(&mut out, root, &|name| !WRITE_METADATA_ATTRS.contains(&name));
+    write_element(&mut out, root, &|name| !LAST_WRITER_ATTRS.contains(&name));
     md5_hex(&out)
 }
 
@@ -56,38 +57,38 @@ fn md5_hex(text: &str) -> String {
     hex
 }
 
-enum WalkStep<'a> {
+enum SerializeStep<'a> {
     Node(Node<'a>),
     CloseTag(Element<'a>),
 }
 
 fn write_element(out: &mut String, element: Element<'_>, keep_attr: &dyn Fn(&str) -> bool) {
-    let mut steps = vec![WalkStep::Node(Node::Element(element))];
+    let mut steps = vec![SerializeStep::Node(Node::Element(element))];
     while let Some(step) = steps.pop() {
         match step {
-            WalkStep::CloseTag(element) => {
+            SerializeStep::CloseTag(element) => {
                 out.push_str("</");
                 out.push_str(element.name());
                 out.push('>');
             }
-            WalkStep::Node(Node::Comment(_, text)) => {
+            SerializeStep::Node(Node::Comment(_, text)) => {
                 out.push_str("<!--");
                 out.push_str(text);
                 out.push_str("-->");
             }
-            WalkStep::Node(Node::Element(element)) => {
+            SerializeStep::Node(Node::Element(element)) => {
                 out.push('<');
                 out.push_str(element.name());
                 for (name, value) in element.attrs().filter(|(name, _)| keep_attr(name)) {
                     write_attribute(out, name, value);
                 }
                 let first = steps.len();
-                steps.extend(element.child_nodes().map(WalkStep::Node));
+                steps.extend(element.child_nodes().map(SerializeStep::Node));
                 if steps.len() == first {
                     out.push_str("/>");
                 } else {
                     out.push('>');
-                    steps.push(WalkStep::CloseTag(element));
+                    steps.push(SerializeStep::CloseTag(element));
                     steps[first..].reverse();
                 }
             }
@@ -130,7 +131,7 @@ mod tests {
             <configuration><crm_config/><nodes/><resources/><constraints/></configuration>
             <status/></cib>";
         let doc = Document::parse(text).unwrap();
-        assert_eq!(disk_digest(doc.root()), "b452964e562120930c10c02bc343b3ff");
+        assert_eq!(on_disk_digest(doc.root()), "b452964e562120930c10c02bc343b3ff");
     }
 
     #[test]
@@ -140,7 +141,7 @@ mod tests {
         let plain = Document::parse("<cib a='1'><!--c--><b/></cib>");
         let (with_metadata, plain) = (with_metadata.unwrap(), plain.unwrap());
         assert_eq!(patch_digest(with_metadata.root()), patch_digest(plain.root()));
-        assert_ne!(disk_digest(with_metadata.root()), disk_digest(plain.root()));
+        assert_ne!(on_disk_digest(with_metadata.root()), on_disk_digest(plain.root()));
         assert_eq!(serialize(plain.root()), "<cib a=\"1\"><!--c--><b/></cib>");
     }
 }

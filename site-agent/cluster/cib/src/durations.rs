@@ -10,9 +10,9 @@ use crate::values;
 use crate::views::options::KNOWN_OPTIONS;
 use crate::xml::{Document, Element};
 
-const OPERATION_DURATIONS: &[&str] = &["interval", "timeout", "start-delay"];
-const RESOURCE_DURATIONS: &[&str] = &["failure-timeout", "remote-connect-timeout"];
-const CLUSTER_DURATIONS: &[&str] = &[
+const OPERATION_DURATION_ATTRS: &[&str] = &["interval", "timeout", "start-delay"];
+const RESOURCE_DURATION_ATTRS: &[&str] = &["failure-timeout", "remote-connect-timeout"];
+const CLUSTER_DURATION_OPTIONS: &[&str] = &[
     "cluster-delay",
     "cluster-recheck-interval",
     "dc-deadtime",
@@ -31,22 +31,28 @@ const CLUSTER_DURATIONS: &[&str] = &[
 /// Returns the invalid durations in the configuration of `new`, except those that `old` has with
 /// the same element, name and value.
 pub fn find_newly_invalid(old: &Document, new: &Document) -> Vec<Problem> {
-    let mut problems = check_configuration(new);
+    let mut problems = find_invalid_in_configuration(new);
     if !problems.is_empty() {
-        let existing = check_configuration(old);
-        let existing: BTreeSet<_> = existing.iter().map(|p| (&p.element, &p.message)).collect();
-        problems.retain(|p| !existing.contains(&(&p.element, &p.message)));
+        let existing = find_invalid_in_configuration(old);
+        let existing: BTreeSet<_> =
+            existing.iter().map(|p| (&p.element_label, &p.message)).collect();
+        problems.retain(|p| !existing.contains(&(&p.element_label, &p.message)));
     }
     problems
 }
 
-fn check_configuration(doc: &Document) -> Vec<Problem> {
+fn find_invalid_in_configuration(doc: &Document) -> Vec<Problem> {
     let configuration = doc.root().child("configuration");
-    configuration.into_iter().flat_map(Element::descendants).flat_map(check_element).collect()
+    configuration
+        .into_iter()
+        .flat_map(Element::descendants)
+        .flat_map(find_invalid_in_element)
+        .collect()
 }
 
-/// Returns a warning for each invalid duration in the attributes of `element`.
-pub(crate) fn check_element(element: Element<'_>) -> Vec<Problem> {
+/// Only `op`, `op_expression` and `nvpair` elements can have durations. Children are not searched,
+/// and all problems are warnings.
+pub(crate) fn find_invalid_in_element(element: Element<'_>) -> Vec<Problem> {
     let warn = |(name, text): (&str, &str)| {
         values::parse_duration_ms(text).is_none().then(|| {
             let message = format!("{name}={text:?} is not a valid duration");
@@ -56,16 +62,17 @@ pub(crate) fn check_element(element: Element<'_>) -> Vec<Problem> {
     };
     match element.name() {
         "op" | "op_expression" => {
-            let durations = element.attrs().filter(|(name, _)| OPERATION_DURATIONS.contains(name));
+            let durations =
+                element.attrs().filter(|(name, _)| OPERATION_DURATION_ATTRS.contains(name));
             durations.filter_map(warn).collect()
         }
-        "nvpair" => duration_setting(element).and_then(warn).into_iter().collect(),
+        "nvpair" => as_duration_setting(element).and_then(warn).into_iter().collect(),
         _ => Vec::new(),
     }
 }
 
 /// Returns the name and value of a pair, if that value must be a duration.
-fn duration_setting(pair: Element<'_>) -> Option<(&str, &str)> {
+fn as_duration_setting(pair: Element<'_>) -> Option<(&str, &str)> {
     let name = pair.attr("name")?;
     let value = pair.attr("value").filter(|value| *value != "#default")?;
     let set = pair.parent()?;
@@ -77,12 +84,12 @@ fn duration_setting(pair: Element<'_>) -> Option<(&str, &str)> {
             // A negative value asks Pacemaker to derive this timeout from SBD's.
             let is_derived = name == "fencing-watchdog-timeout"
                 && value.strip_prefix('-').and_then(values::parse_duration_ms).is_some();
-            CLUSTER_DURATIONS.contains(&name) && !is_derived
+            CLUSTER_DURATION_OPTIONS.contains(&name) && !is_derived
         }
         ("meta_attributes", _) if value == "default" => false,
-        ("meta_attributes", "op" | "op_defaults") => OPERATION_DURATIONS.contains(&name),
+        ("meta_attributes", "op" | "op_defaults") => OPERATION_DURATION_ATTRS.contains(&name),
         ("meta_attributes", "alert" | "recipient") => name == "timeout",
-        ("meta_attributes", _) => RESOURCE_DURATIONS.contains(&name),
+        ("meta_attributes", _) => RESOURCE_DURATION_ATTRS.contains(&name),
         _ => name == "reconnect_interval" && owner.attr("type") == Some("remote"),
     };
     is_duration.then_some((name, value))
@@ -109,7 +116,7 @@ mod tests {
                 "<cib><configuration><{owner}><{set}><nvpair name='{name}' value='{value}'/>
                  </{set}></{owner}></configuration></cib>"
             ));
-            let problems = check_configuration(&doc.unwrap());
+            let problems = find_invalid_in_configuration(&doc.unwrap());
             assert_eq!(problems.len(), expected_count, "{owner}: {name}={value}");
         }
     }

@@ -1,7 +1,7 @@
 //! Finds configurations that require fencing but have no way to fence.
 //!
-//! Such a cluster never starts anything. Yet everything else looks fine: no constraint is wrong,
-//! and the plan is empty. So this is reported first.
+//! Such a cluster never starts anything, and nothing else points to the cause: no constraint is
+//! wrong, and the scheduler's plan is simply empty. `verify` therefore lists this problem first.
 
 use crate::ids::IdIndex;
 use crate::rules::RuleContext;
@@ -14,7 +14,7 @@ const NO_FENCE_DEVICE_MESSAGE: &str =
     "fencing is enabled and there is no fence device: nothing is started, moved or stopped";
 
 /// Returns a problem if fencing is enabled but there is neither a fence device nor a watchdog.
-pub fn check_fence_device(doc: &Document) -> Option<Problem> {
+pub fn check_fencing_is_possible(doc: &Document) -> Option<Problem> {
     let configuration = doc.root().child("configuration")?;
     let section = configuration.child("crm_config").unwrap_or(configuration);
     let ids = IdIndex::new(doc);
@@ -37,7 +37,7 @@ pub fn check_fence_device(doc: &Document) -> Option<Problem> {
 
 fn agent_class<'a>(primitive: Element<'a>, ids: &IdIndex<'a>) -> Option<&'a str> {
     let template =
-        || ids.get_by_name_and_id("template", primitive.attr("template")?)?.attr("class");
+        || ids.get_by_element_name_and_id("template", primitive.attr("template")?)?.attr("class");
     primitive.attr("class").or_else(template)
 }
 
@@ -51,7 +51,7 @@ mod tests {
              id='o'>{options}</cluster_property_set></crm_config>
              <resources>{resources}</resources></configuration></cib>"
         );
-        check_fence_device(&Document::parse(text).unwrap()).is_some()
+        check_fencing_is_possible(&Document::parse(text).unwrap()).is_some()
     }
 
     #[test]

@@ -13,7 +13,8 @@ pub(crate) fn element_label(element: Element<'_>) -> String {
     format!("<{name}>")
 }
 
-/// Tolerates one edit, plus one for every four characters of `word`.
+/// Returns the entry of `known` with the smallest edit distance to `word`. The distance may be at
+/// most 1, plus 1 for every four characters of `word`.
 pub(crate) fn closest_match<'k>(
     word: &str,
     known: impl IntoIterator<Item = &'k str>,
@@ -33,11 +34,11 @@ pub(crate) fn did_you_mean(word: &str, known: &[&str]) -> Option<String> {
 }
 
 /// Truncates a long list with an ellipsis. An empty list becomes "none".
-pub(crate) fn comma_list(items: &[&str]) -> String {
-    const MAX_ITEMS: usize = 20;
+pub(crate) fn join_with_commas(items: &[&str]) -> String {
+    const MAX_LISTED_ITEMS: usize = 20;
     if items.is_empty() {
         return "none".to_owned();
     }
-    let joined = items[..items.len().min(MAX_ITEMS)].join(", ");
-    if items.len() > MAX_ITEMS { format!("{joined}, …") } else { joined }
+    let joined = items[..items.len().min(MAX_LISTED_ITEMS)].join(", ");
+    if items.len() > MAX_LISTED_ITEMS { format!("{joined}, …") } else { joined }
 }

@@ -18,7 +18,8 @@ pub struct IdIndex<'a> {
     by_id: OnceCell<ElementsById<'a>>,
 }
 
-/// A longer chain of `id-ref` attributes is treated as a cycle.
+/// `resolve_ref` visits at most this many elements along a chain of `id-ref` attributes, and treats
+/// a longer chain as a cycle.
 const MAX_REFERENCE_HOPS: usize = 16;
 
 impl<'a> IdIndex<'a> {
@@ -46,11 +47,12 @@ impl<'a> IdIndex<'a> {
         self.elements_by_id().get(id)?.first().copied()
     }
 
-    pub fn get_by_name_and_id(&self, name: &str, id: &str) -> Option<Element<'a>> {
+    pub fn get_by_element_name_and_id(&self, name: &str, id: &str) -> Option<Element<'a>> {
         self.elements_by_id().get(id)?.iter().find(|element| element.name() == name).copied()
     }
 
-    /// Includes duplicates, and elements such as `resource_ref` whose `id` is a reference.
+    /// Returns every element with this id. There can be several, because of duplicate ids, and
+    /// because elements such as `resource_ref` use `id` as a reference.
     pub fn get_all(&self, id: &str) -> &[Element<'a>] {
         self.elements_by_id().get(id).map_or(&[], Vec::as_slice)
     }
@@ -67,7 +69,7 @@ impl<'a> IdIndex<'a> {
         for _ in 0..MAX_REFERENCE_HOPS {
             match current.attr("id-ref") {
                 None => return Some(current),
-                Some(id) => current = self.get_by_name_and_id(current.name(), id)?,
+                Some(id) => current = self.get_by_element_name_and_id(current.name(), id)?,
             }
         }
         None

@@ -27,7 +27,7 @@
 //! | [`durations`] | finds the invalid durations that a change introduces |
 //! | [`agents`] | checks resources against the meta-data of their agents |
 //! | [`fencing`] | checks that there is a way to fence |
-//! | [`verify`] | runs all checks |
+//! | [`verify`] | runs the checks that need only the document |
 //! | [`views`] | typed views of options, resources, constraints and tags |
 //! | [`rules`] | evaluates a `rule` for a moment, a node and a resource |
 //! | [`nvset`] | finds the value of a name in attribute sets |

@@ -1,7 +1,7 @@
 //! Finds values that the schema accepts as text, but that are invalid for their setting.
 //!
-//! An invalid date makes its condition false for ever. An invalid timeout falls back to the
-//! default. Pacemaker accepts both, so they are only warnings.
+//! An invalid date makes its condition false for ever, and an invalid timeout falls back to the
+//! default. Pacemaker accepts both mistakes, so they are reported as warnings.
 
 use crate::durations;
 use crate::nvpair_lint;
@@ -11,7 +11,7 @@ use crate::time::Moment;
 use crate::xml::{Document, Element};
 
 /// Returns the problems in document order.
-pub fn check_values(doc: &Document) -> Vec<Problem> {
+pub fn find_invalid_values(doc: &Document) -> Vec<Problem> {
     let mut problems = Vec::new();
     let configuration = doc.root().child("configuration");
     for element in configuration.into_iter().flat_map(Element::descendants) {
@@ -20,15 +20,15 @@ pub fn check_values(doc: &Document) -> Vec<Problem> {
             problems.push(Problem { severity: Severity::Warning, ..problem });
         };
         match element.name() {
-            "date_expression" => check_dates(element, &mut warn),
+            "date_expression" => warn_of_invalid_dates(element, &mut warn),
             "duration" if rules::parse_duration_element(element).is_none() => {
                 warn("its fields must be integers".to_owned(), "for example hours=\"12\"");
             }
-            "date_spec" => check_date_spec(element, &mut warn),
-            "op" | "op_expression" => problems.extend(durations::check_element(element)),
-            "nvpair" => match nvpair_lint::check_nvpair(element) {
+            "date_spec" => warn_of_invalid_date_ranges(element, &mut warn),
+            "op" | "op_expression" => problems.extend(durations::find_invalid_in_element(element)),
+            "nvpair" => match nvpair_lint::check_name_and_value(element) {
                 Some(problem) => problems.push(problem),
-                None => problems.extend(durations::check_element(element)),
+                None => problems.extend(durations::find_invalid_in_element(element)),
             },
             "operations" => problems.extend(nvpair_lint::find_duplicate_operations(element)),
             _ => {}
@@ -37,8 +37,8 @@ pub fn check_values(doc: &Document) -> Vec<Problem> {
     problems
 }
 
-fn check_dates(expression: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
-    let Some(now) = Moment::from_epoch(0, 0) else {
+fn warn_of_invalid_dates(expression: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
+    let Some(now) = Moment::from_epoch_seconds(0, 0) else {
         return;
     };
     for name in ["start", "end"] {
@@ -51,7 +51,7 @@ fn check_dates(expression: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
     }
 }
 
-fn check_date_spec(spec: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
+fn warn_of_invalid_date_ranges(spec: Element<'_>, warn: &mut dyn FnMut(String, &str)) {
     for (name, range) in spec.attrs().filter(|(name, _)| !matches!(*name, "id" | "moon")) {
         if rules::range_contains(range, 0).is_none() {
             let message =
@@ -67,7 +67,10 @@ mod tests {
 
     fn lint_messages(xml: &str) -> Vec<String> {
         let text = format!("<cib><configuration>{xml}</configuration></cib>");
-        check_values(&Document::parse(text).unwrap()).iter().map(ToString::to_string).collect()
+        find_invalid_values(&Document::parse(text).unwrap())
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! Finds options and meta-attributes with an unknown name or an invalid value.
 //!
-//! The default applies instead, which can be the opposite of what was meant. Whatever Pacemaker's
-//! `crm_verify` treats as an error is an error here too.
+//! The cluster ignores such a setting and usually applies the default, which can be the opposite of
+//! what was meant. Whatever Pacemaker's `crm_verify` treats as an error is an error here too.
 
 use crate::format;
 use crate::schema::{Problem, Severity};
 use crate::values;
-use crate::views::options::{KNOWN_OPTIONS, OptionSpec};
+use crate::views::options::{ClusterOptionSpec, KNOWN_OPTIONS};
 use crate::xml::Element;
 
 #[derive(Clone, Copy)]
@@ -18,7 +18,7 @@ enum ValueType {
     Any,
 }
 
-const OPTION_CHOICES: &[(&str, &[&str])] = &[
+const ALLOWED_VALUES_BY_OPTION: &[(&str, &[&str])] = &[
     ("fencing-action", &["reboot", "off", "poweroff"]),
     ("fencing-reaction", &["stop", "panic"]),
     ("no-quorum-policy", &["stop", "freeze", "ignore", "demote", "fence", "suicide"]),
@@ -63,15 +63,17 @@ const META_ATTRIBUTE_TYPES: &[(&str, ValueType)] = &[
 ];
 
 /// An invalid value is an error for these meta-attributes, and only a warning for the others.
-const STRICT_META_ATTRIBUTES: &[&str] = &["requires", "target-role"];
+const MUST_BE_VALID_META_ATTRIBUTES: &[&str] = &["requires", "target-role"];
 
 /// The elements whose `meta_attributes` configure resources.
-const META_ATTRIBUTE_PARENTS: &[&str] =
+const RESOURCE_META_PARENT_ELEMENTS: &[&str] =
     &["primitive", "template", "group", "clone", "master", "bundle", "rsc_defaults"];
 
 impl ValueType {
-    fn for_option(option: &OptionSpec) -> Self {
-        if let Some((_, choices)) = OPTION_CHOICES.iter().find(|(name, _)| *name == option.name) {
+    fn for_option(option: &ClusterOptionSpec) -> Self {
+        if let Some((_, choices)) =
+            ALLOWED_VALUES_BY_OPTION.iter().find(|(name, _)| *name == option.name)
+        {
             return Self::OneOf(choices);
         }
         match option.default {
@@ -100,27 +102,27 @@ impl ValueType {
             Self::Number | Self::Any => return "a number is needed".to_owned(),
         };
         format::did_you_mean(value, choices)
-            .unwrap_or_else(|| format!("one of {}", format::comma_list(choices)))
+            .unwrap_or_else(|| format!("one of {}", format::join_with_commas(choices)))
     }
 }
 
 /// An unknown name is reported only if it resembles a known one, because custom names are allowed.
-pub(crate) fn check_nvpair(pair: Element<'_>) -> Option<Problem> {
+pub(crate) fn check_name_and_value(pair: Element<'_>) -> Option<Problem> {
     let name = pair.attr("name")?;
     let set = pair.parent()?;
     let (value_type, suggestion, severity) = match set.name() {
         "cluster_property_set" => {
-            let names = |known: &OptionSpec| [Some(known.name), known.old_name];
+            let names = |known: &ClusterOptionSpec| [Some(known.name), known.old_name];
             let known = KNOWN_OPTIONS.iter().find(|known| names(known).contains(&Some(name)));
             let suggestion =
                 format::closest_match(name, KNOWN_OPTIONS.iter().flat_map(names).flatten());
             (known.map(ValueType::for_option), suggestion, Severity::Error)
         }
-        "meta_attributes" if META_ATTRIBUTE_PARENTS.contains(&set.parent()?.name()) => {
+        "meta_attributes" if RESOURCE_META_PARENT_ELEMENTS.contains(&set.parent()?.name()) => {
             let known = META_ATTRIBUTE_TYPES.iter().find(|(known, _)| *known == name);
             let suggestion =
                 format::closest_match(name, META_ATTRIBUTE_TYPES.iter().map(|(known, _)| *known));
-            let strict = STRICT_META_ATTRIBUTES.contains(&name);
+            let strict = MUST_BE_VALID_META_ATTRIBUTES.contains(&name);
             let severity = if strict { Severity::Error } else { Severity::Warning };
             (known.map(|(_, value_type)| *value_type), suggestion, severity)
         }
@@ -168,7 +170,7 @@ mod tests {
 
     fn lint_messages(xml: &str) -> Vec<String> {
         let doc = Document::parse(format!("<cib><configuration>{xml}</configuration></cib>"));
-        crate::lint::check_values(&doc.unwrap()).iter().map(ToString::to_string).collect()
+        crate::lint::find_invalid_values(&doc.unwrap()).iter().map(ToString::to_string).collect()
     }
 
     fn lint_option(name: &str, value: &str) -> Vec<String> {

@@ -107,7 +107,8 @@ pub fn is_set_applicable<'a>(
     rules.peek().is_none() || rules.any(|rule| context.evaluate_rule(rule, ids))
 }
 
-/// Resolves references and keeps document order. A name may occur more than once.
+/// Returns the set's pairs in document order, with `id-ref` resolved. A name may occur more than
+/// once. Pairs without a value, or with the value `#default`, are skipped.
 pub fn pairs_in_set<'a>(
     set: Element<'a>,
     ids: &IdIndex<'a>,
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
     use crate::xml::Document;
 
-    fn resolve_pairs(sets: &str) -> String {
+    fn format_effective_pairs(sets: &str) -> String {
         let doc =
             Document::parse(format!("<cib><configuration><a>{sets}</a></configuration></cib>"))
                 .unwrap();
@@ -151,20 +152,20 @@ mod tests {
     fn set_with_highest_score_wins() {
         let text = set_xml("x", "1", &[("a", "1")])
             + &set_xml("y", "-INFINITY", &[("a", "2"), ("b", "2")]);
-        assert_eq!(resolve_pairs(&text), "a=1 b=2 ");
+        assert_eq!(format_effective_pairs(&text), "a=1 b=2 ");
     }
 
     #[test]
     fn ties_go_to_last_set_and_first_pair() {
         let text = set_xml("x", "0", &[("a", "1")]) + &set_xml("y", "0", &[("a", "2"), ("a", "3")]);
-        assert_eq!(resolve_pairs(&text), "a=2 ");
+        assert_eq!(format_effective_pairs(&text), "a=2 ");
     }
 
     #[test]
     fn bootstrap_set_wins_regardless_of_score() {
         let text = set_xml(BOOTSTRAP_SET_ID, "-5", &[("a", "1")])
             + &set_xml("y", "INFINITY", &[("a", "2")]);
-        assert_eq!(resolve_pairs(&text), "a=1 ");
+        assert_eq!(format_effective_pairs(&text), "a=1 ");
     }
 
     #[test]
@@ -173,8 +174,8 @@ mod tests {
             + "<s id-ref='y'/><z>"
             + &set_xml("y", "7", &[("a", "2"), ("b", "#default")])
             + "</z><s id='w'><nvpair id-ref='y-a' name='c'/><nvpair id-ref='y-a'/></s>";
-        assert_eq!(resolve_pairs(&text), "a=2 c=2 ");
-        assert_eq!(resolve_pairs("<s id='x' id-ref='x'/>"), "");
+        assert_eq!(format_effective_pairs(&text), "a=2 c=2 ");
+        assert_eq!(format_effective_pairs("<s id='x' id-ref='x'/>"), "");
     }
 
     #[test]
@@ -182,10 +183,10 @@ mod tests {
         let false_rule =
             "<rule id='r'><date_expression id='d' operation='gt' start='2000-001'/></rule>";
         let text = format!("<s id='x'>{false_rule}<nvpair id='n' name='a' value='1'/></s>");
-        assert_eq!(resolve_pairs(&text), "", "without a clock no date holds");
+        assert_eq!(format_effective_pairs(&text), "", "without a clock no date holds");
         let true_rule = "<rule id='q'/>";
         let text =
             format!("<s id='x'>{false_rule}{true_rule}<nvpair id='n' name='a' value='1'/></s>");
-        assert_eq!(resolve_pairs(&text), "a=1 ");
+        assert_eq!(format_effective_pairs(&text), "a=1 ");
     }
 }

@@ -18,18 +18,18 @@ use crate::ids::IdIndex;
 use crate::schema::{Problem, Severity};
 use crate::values;
 use crate::views::constraints::{
-    Constraint, ConstraintSpec, Operands, ResourceSet, parse_constraints, tag_members,
+    Constraint, ConstraintOperands, ConstraintSpec, ResourceSet, parse_constraints, tag_members,
 };
 use crate::views::resources::{Resource, ResourceKind, top_level_resources};
 use crate::xml::{Document, Element};
 
-const MAX_LISTED_CONSTRAINTS: usize = 8;
+const MAX_CONSTRAINTS_PER_WARNING: usize = 8;
 
 /// Returns one warning per cycle, located at the cycle's first constraint.
-pub fn check_cycles<'a>(doc: &'a Document, ids: &IdIndex<'a>) -> Vec<Problem> {
+pub fn find_cycle_warnings<'a>(doc: &'a Document, ids: &IdIndex<'a>) -> Vec<Problem> {
     let mut graph = OrderGraph::default();
     for resource in top_level_resources(doc, ids) {
-        graph.add_resource(&resource, ids);
+        graph.add_implicit_orderings(&resource, ids);
     }
     let all_constraints = parse_constraints(doc, ids);
     for (constraint_index, constraint) in all_constraints.iter().enumerate() {
@@ -53,10 +53,10 @@ fn cycle_warning(cycle: &[Element<'_>]) -> Problem {
     let labels: Vec<String> = cycle
         .iter()
         .skip(1)
-        .take(MAX_LISTED_CONSTRAINTS)
+        .take(MAX_CONSTRAINTS_PER_WARNING)
         .map(|order| format!("{} (line {})", format::element_label(*order), order.line()))
         .collect();
-    let ellipsis = if cycle.len() > MAX_LISTED_CONSTRAINTS + 1 { ", …" } else { "" };
+    let ellipsis = if cycle.len() > MAX_CONSTRAINTS_PER_WARNING + 1 { ", …" } else { "" };
     let message = if labels.is_empty() {
         "this ordering makes an action wait for itself".to_owned()
     } else {
@@ -68,7 +68,7 @@ fn cycle_warning(cycle: &[Element<'_>]) -> Problem {
 
 /// Each action has two graph nodes, so that a parent's action can enclose those of its members.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum ActionPhase {
+enum ActionBoundary {
     Begin,
     End,
 }
@@ -104,13 +104,13 @@ impl Action {
     }
 
     /// Group members start and promote from first to last, and stop and demote in reverse.
-    fn runs_in_group_order(self) -> bool {
+    fn runs_first_to_last_in_group(self) -> bool {
         matches!(self, Self::Start | Self::Promote)
     }
 }
 
 /// The beginning or end of an action on the resource with this id.
-type ActionEvent<'a> = (&'a str, Action, ActionPhase);
+type ActionEvent<'a> = (&'a str, Action, ActionBoundary);
 
 /// An edge points to the event that must wait. Its weight is the index of its constraint, or `None`
 /// for an implicit ordering.
@@ -131,45 +131,50 @@ impl<'a> OrderGraph<'a> {
         self.graph.add_edge(first, then, None);
     }
 
-    /// A resource's action begins before those of its members, and ends after them.
-    fn add_resource(&mut self, resource: &Resource<'a>, ids: &IdIndex<'a>) {
+    /// Adds the orderings that hold without any constraint: a parent's action encloses those of its
+    /// members, a start precedes a promotion, a demotion precedes a stop, and the members of an
+    /// ordered group act in sequence.
+    fn add_implicit_orderings(&mut self, resource: &Resource<'a>, ids: &IdIndex<'a>) {
         let id = resource.id();
         let mut children = resource.children(ids);
         for child in &children {
-            self.add_resource(child, ids);
+            self.add_implicit_orderings(child, ids);
         }
         for action in Action::ALL {
             self.add_implicit_edge(
-                (id, action, ActionPhase::Begin),
-                (id, action, ActionPhase::End),
+                (id, action, ActionBoundary::Begin),
+                (id, action, ActionBoundary::End),
             );
             for child in &children {
                 self.add_implicit_edge(
-                    (id, action, ActionPhase::Begin),
-                    (child.id(), action, ActionPhase::Begin),
+                    (id, action, ActionBoundary::Begin),
+                    (child.id(), action, ActionBoundary::Begin),
                 );
                 self.add_implicit_edge(
-                    (child.id(), action, ActionPhase::End),
-                    (id, action, ActionPhase::End),
+                    (child.id(), action, ActionBoundary::End),
+                    (id, action, ActionBoundary::End),
                 );
             }
         }
         for (first, then) in [(Action::Start, Action::Promote), (Action::Demote, Action::Stop)] {
-            self.add_implicit_edge((id, first, ActionPhase::End), (id, then, ActionPhase::Begin));
+            self.add_implicit_edge(
+                (id, first, ActionBoundary::End),
+                (id, then, ActionBoundary::Begin),
+            );
         }
-        if resource.kind != ResourceKind::Group || !is_ordered(resource) {
+        if resource.kind != ResourceKind::Group || !is_group_ordered(resource) {
             return;
         }
         for is_reversed in [false, true] {
             for pair in children.windows(2) {
                 for action in Action::ALL
                     .into_iter()
-                    .filter(|action| action.runs_in_group_order() != is_reversed)
+                    .filter(|action| action.runs_first_to_last_in_group() != is_reversed)
                 {
                     let (first, then) = (pair[0].id(), pair[1].id());
                     self.add_implicit_edge(
-                        (first, action, ActionPhase::End),
-                        (then, action, ActionPhase::Begin),
+                        (first, action, ActionBoundary::End),
+                        (then, action, ActionBoundary::Begin),
                     );
                 }
             }
@@ -190,10 +195,11 @@ impl<'a> OrderGraph<'a> {
         let symmetrical = constraint.element.attr("symmetrical").and_then(values::parse_bool);
         let is_symmetrical = symmetrical.unwrap_or(true);
         match operands {
-            Operands::Pair(first, then) => {
-                let Some(first_action) = Action::from_name(first.role) else { return };
-                let Some(then_action) =
-                    then.role.map_or(Some(first_action), |name| Action::from_name(Some(name)))
+            ConstraintOperands::Pair(first, then) => {
+                let Some(first_action) = Action::from_name(first.role_or_action) else { return };
+                let Some(then_action) = then
+                    .role_or_action
+                    .map_or(Some(first_action), |name| Action::from_name(Some(name)))
                 else {
                     return;
                 };
@@ -204,13 +210,13 @@ impl<'a> OrderGraph<'a> {
                     (&expand_tag(then.id, ids), then_action),
                 );
             }
-            Operands::Sets(sets) => {
-                self.add_resource_sets(constraint_index, is_symmetrical, sets, ids);
+            ConstraintOperands::Sets(sets) => {
+                self.add_set_orderings(constraint_index, is_symmetrical, sets, ids);
             }
         }
     }
 
-    fn add_resource_sets(
+    fn add_set_orderings(
         &mut self,
         constraint_index: usize,
         is_symmetrical: bool,
@@ -222,7 +228,7 @@ impl<'a> OrderGraph<'a> {
             let Some(action) = Action::from_name(set.element.attr("action")) else { return };
             let flag = |name: &str| set.element.attr(name).and_then(values::parse_bool);
             let members: Vec<&'a str> =
-                set.members.iter().flat_map(|member| expand_tag(member, ids)).collect();
+                set.member_ids.iter().flat_map(|member| expand_tag(member, ids)).collect();
             if flag("sequential").unwrap_or(true) {
                 for pair in members.windows(2) {
                     self.add_ordering(
@@ -254,9 +260,13 @@ impl<'a> OrderGraph<'a> {
         (first_ids, first_action): (&[&'a str], Action),
         (then_ids, then_action): (&[&'a str], Action),
     ) {
-        self.add_barrier(constraint_index, (first_ids, first_action), (then_ids, then_action));
+        self.add_edges_via_barrier(
+            constraint_index,
+            (first_ids, first_action),
+            (then_ids, then_action),
+        );
         if is_symmetrical {
-            self.add_barrier(
+            self.add_edges_via_barrier(
                 constraint_index,
                 (then_ids, then_action.inverse()),
                 (first_ids, first_action.inverse()),
@@ -264,9 +274,10 @@ impl<'a> OrderGraph<'a> {
         }
     }
 
-    /// Routes all edges through one extra node, which keeps their number linear in the size of the
-    /// sets.
-    fn add_barrier(
+    /// Orders every resource in `first_ids` before every resource in `then_ids`. The edges go
+    /// through one extra graph node, so that their number is the sum of the two lengths, not the
+    /// product.
+    fn add_edges_via_barrier(
         &mut self,
         constraint_index: usize,
         (first_ids, first_action): (&[&'a str], Action),
@@ -274,11 +285,11 @@ impl<'a> OrderGraph<'a> {
     ) {
         let barrier = self.graph.add_node(());
         for first in first_ids {
-            let first = self.get_or_add_node((first, first_action, ActionPhase::End));
+            let first = self.get_or_add_node((first, first_action, ActionBoundary::End));
             self.graph.add_edge(first, barrier, Some(constraint_index));
         }
         for then in then_ids {
-            let then = self.get_or_add_node((then, then_action, ActionPhase::Begin));
+            let then = self.get_or_add_node((then, then_action, ActionBoundary::Begin));
             self.graph.add_edge(barrier, then, Some(constraint_index));
         }
     }
@@ -314,7 +325,7 @@ impl<'a> OrderGraph<'a> {
     }
 }
 
-fn is_ordered(group: &Resource<'_>) -> bool {
+fn is_group_ordered(group: &Resource<'_>) -> bool {
     let sets = group.element.children_named("meta_attributes");
     let mut pairs = sets.flat_map(|set| set.children_named("nvpair").collect::<Vec<_>>());
     let setting = pairs.find(|pair| pair.attr("name") == Some("ordered"));
@@ -342,7 +353,7 @@ mod tests {
              </configuration></cib>"
         );
         let doc = Document::parse(text).unwrap();
-        check_cycles(&doc, &IdIndex::new(&doc)).iter().map(ToString::to_string).collect()
+        find_cycle_warnings(&doc, &IdIndex::new(&doc)).iter().map(ToString::to_string).collect()
     }
 
     fn order_xml(id: &str, first: &str, then: &str, attributes: &str) -> String {

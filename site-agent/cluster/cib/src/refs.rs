@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The kind of element that a reference must point to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TargetKind {
+enum ReferenceTargetKind {
     /// Templates and tags also count as resources here.
     Resource,
     Template,
@@ -24,43 +24,44 @@ enum TargetKind {
     Node,
 }
 
-/// Each entry has the element name, the attribute name and the required target.
-const REFERENCE_ATTRIBUTES: &[(&str, &str, TargetKind)] = &[
-    ("rsc_location", "rsc", TargetKind::Resource),
-    ("rsc_location", "node", TargetKind::Node),
-    ("rsc_colocation", "rsc", TargetKind::Resource),
-    ("rsc_colocation", "with-rsc", TargetKind::Resource),
-    ("rsc_order", "first", TargetKind::Resource),
-    ("rsc_order", "then", TargetKind::Resource),
-    ("rsc_ticket", "rsc", TargetKind::Resource),
-    ("resource_ref", "id", TargetKind::Resource),
-    ("primitive", "template", TargetKind::Template),
-    ("fencing-level", "target", TargetKind::Node),
-    ("role", "id", TargetKind::AclRole),
-    ("acl_permission", "reference", TargetKind::AnyElement),
-    ("obj_ref", "id", TargetKind::AnyElement),
+/// Each entry has an element name, the name of an attribute that is a reference, and the kind of
+/// element that it must refer to.
+const REFERENCE_ATTRIBUTES: &[(&str, &str, ReferenceTargetKind)] = &[
+    ("rsc_location", "rsc", ReferenceTargetKind::Resource),
+    ("rsc_location", "node", ReferenceTargetKind::Node),
+    ("rsc_colocation", "rsc", ReferenceTargetKind::Resource),
+    ("rsc_colocation", "with-rsc", ReferenceTargetKind::Resource),
+    ("rsc_order", "first", ReferenceTargetKind::Resource),
+    ("rsc_order", "then", ReferenceTargetKind::Resource),
+    ("rsc_ticket", "rsc", ReferenceTargetKind::Resource),
+    ("resource_ref", "id", ReferenceTargetKind::Resource),
+    ("primitive", "template", ReferenceTargetKind::Template),
+    ("fencing-level", "target", ReferenceTargetKind::Node),
+    ("role", "id", ReferenceTargetKind::AclRole),
+    ("acl_permission", "reference", ReferenceTargetKind::AnyElement),
+    ("obj_ref", "id", ReferenceTargetKind::AnyElement),
 ];
 
-const RESOURCE_ELEMENTS: &[&str] =
+const RESOURCE_TARGET_ELEMENTS: &[&str] =
     &["primitive", "group", "clone", "master", "bundle", "template", "tag"];
 
-impl TargetKind {
+impl ReferenceTargetKind {
     fn accepts(self, element: Element<'_>) -> bool {
         match self {
-            TargetKind::Resource => RESOURCE_ELEMENTS.contains(&element.name()),
-            TargetKind::Template => element.name() == "template",
-            TargetKind::AclRole => element.name() == "acl_role",
-            TargetKind::AnyElement | TargetKind::Node => true,
+            ReferenceTargetKind::Resource => RESOURCE_TARGET_ELEMENTS.contains(&element.name()),
+            ReferenceTargetKind::Template => element.name() == "template",
+            ReferenceTargetKind::AclRole => element.name() == "acl_role",
+            ReferenceTargetKind::AnyElement | ReferenceTargetKind::Node => true,
         }
     }
 
     fn description(self) -> &'static str {
         match self {
-            TargetKind::Resource => "resource, template or tag",
-            TargetKind::Template => "template",
-            TargetKind::AclRole => "acl_role",
-            TargetKind::AnyElement => "element",
-            TargetKind::Node => "node",
+            ReferenceTargetKind::Resource => "resource, template or tag",
+            ReferenceTargetKind::Template => "template",
+            ReferenceTargetKind::AclRole => "acl_role",
+            ReferenceTargetKind::AnyElement => "element",
+            ReferenceTargetKind::Node => "node",
         }
     }
 }
@@ -71,7 +72,7 @@ pub fn check_references(doc: &Document, ids: &IdIndex<'_>) -> Vec<Problem> {
         return Vec::new();
     };
     let mut checker =
-        ReferenceChecker { ids, node_names: node_names(configuration), problems: Vec::new() };
+        ReferenceChecker { ids, node_names: all_node_names(configuration), problems: Vec::new() };
     for element in configuration.descendants() {
         for (name, attribute, target) in REFERENCE_ATTRIBUTES {
             if element.name() == *name
@@ -84,7 +85,7 @@ pub fn check_references(doc: &Document, ids: &IdIndex<'_>) -> Vec<Problem> {
             checker.check_id_ref(element, value);
         }
         match element.name() {
-            "fencing-level" => checker.check_fence_devices(element),
+            "fencing-level" => checker.check_fencing_level_devices(element),
             "rsc_ticket" if element.attr("ticket").is_some_and(|name| name.trim().is_empty()) => {
                 checker.add_error(
                     element,
@@ -100,13 +101,13 @@ pub fn check_references(doc: &Document, ids: &IdIndex<'_>) -> Vec<Problem> {
 }
 
 /// Includes remote, guest and bundle nodes, which need not be listed under `nodes`.
-fn node_names(configuration: Element<'_>) -> Vec<String> {
+fn all_node_names(configuration: Element<'_>) -> Vec<String> {
     let listed = configuration.descendants().filter(|element| element.name() == "node");
     let listed = listed.filter_map(|element| element.attr("uname").map(str::to_owned));
     listed.chain(remote_node_names(configuration)).collect()
 }
 
-/// The names of remote and guest nodes, which resources create.
+/// Returns the names of the remote, guest and bundle nodes that the configured resources define.
 pub fn remote_node_names(configuration: Element<'_>) -> Vec<String> {
     let mut names = Vec::new();
     for element in configuration.descendants() {
@@ -120,7 +121,7 @@ pub fn remote_node_names(configuration: Element<'_>) -> Vec<String> {
             "docker" | "podman" | "rkt" => {
                 let bundle = element.parent().and_then(Element::id).unwrap_or("");
                 // Each replica of a bundle can be a guest node named `<bundle>-<number>`.
-                let count = replica_count(element);
+                let count = bundle_replica_count(element);
                 names.extend((0..count).map(|number| format!("{bundle}-{number}")));
             }
             _ => {}
@@ -129,7 +130,7 @@ pub fn remote_node_names(configuration: Element<'_>) -> Vec<String> {
     names
 }
 
-fn replica_count(container: Element<'_>) -> u32 {
+fn bundle_replica_count(container: Element<'_>) -> u32 {
     const MAX_REPLICAS: u32 = 1000;
     let number = |name: &str| container.attr(name).and_then(|text| text.trim().parse::<u32>().ok());
     let default = number("promoted-max").or_else(|| number("masters")).filter(|n| *n > 0);
@@ -152,9 +153,9 @@ impl<'a> ReferenceChecker<'_, 'a> {
         element: Element<'_>,
         attribute: &str,
         value: &str,
-        target: TargetKind,
+        target: ReferenceTargetKind,
     ) {
-        if target == TargetKind::Node {
+        if target == ReferenceTargetKind::Node {
             // Names of nodes are compared without regard to case, as Pacemaker does.
             if !self.node_names.iter().any(|node| node.eq_ignore_ascii_case(value)) {
                 let message = format!("{attribute}={value:?} is not a known node");
@@ -172,14 +173,14 @@ impl<'a> ReferenceChecker<'_, 'a> {
         let candidates = self.ids.get_all(value);
         // Elements such as `resource_ref` are indexed under the id that they refer to, so skip
         // them.
-        let is_valid = candidates
-            .iter()
-            .any(|found| *found != element && !has_reference_id(*found) && target.accepts(*found));
+        let is_valid = candidates.iter().any(|found| {
+            *found != element && !id_attr_is_reference(*found) && target.accepts(*found)
+        });
         if is_valid {
             return;
         }
         let other =
-            candidates.iter().find(|found| **found != element && !has_reference_id(**found));
+            candidates.iter().find(|found| **found != element && !id_attr_is_reference(**found));
         let message = match other {
             Some(other) => format!(
                 "{attribute}={value:?} refers to {} on line {}; expected: {}",
@@ -194,9 +195,9 @@ impl<'a> ReferenceChecker<'_, 'a> {
         self.problems.push(Problem { kind, ..Problem::new(element, message, hint) });
     }
 
-    fn correction_hint(&self, value: &str, target: TargetKind) -> String {
+    fn correction_hint(&self, value: &str, target: ReferenceTargetKind) -> String {
         let known = self.ids.iter().filter(|(_, found)| {
-            found.iter().any(|element| !has_reference_id(*element) && target.accepts(*element))
+            found.iter().any(|element| !id_attr_is_reference(*element) && target.accepts(*element))
         });
         format::closest_match(value, known.map(|(id, _)| id)).map_or_else(
             || format!("there is no {} with that id", target.description()),
@@ -206,7 +207,7 @@ impl<'a> ReferenceChecker<'_, 'a> {
 
     /// An `id-ref` needs an element of the same name, and may not lead back to itself.
     fn check_id_ref(&mut self, element: Element<'_>, value: &str) {
-        if self.ids.get_by_name_and_id(element.name(), value).is_none() {
+        if self.ids.get_by_element_name_and_id(element.name(), value).is_none() {
             let message = format!("id-ref={value:?} is not a known <{}>", element.name());
             let same = self
                 .ids
@@ -224,7 +225,7 @@ impl<'a> ReferenceChecker<'_, 'a> {
             loop {
                 match self
                     .ids
-                    .get_by_name_and_id(element.name(), current_id)
+                    .get_by_element_name_and_id(element.name(), current_id)
                     .and_then(|found| found.attr("id-ref"))
                 {
                     Some(next) if hops < 16 => {
@@ -236,17 +237,17 @@ impl<'a> ReferenceChecker<'_, 'a> {
                 }
             }
         };
-        if circular || (element.name() == "rule" && self.rule_includes(value, element)) {
+        if circular || (element.name() == "rule" && self.rule_contains_reference(value, element)) {
             let message = format!("id-ref={value:?} leads back to itself");
             self.add_error(element, message, "refer to an element that has the content".to_owned());
         }
     }
 
     /// Returns `true` if the rule contains `reference`, directly or through other references.
-    fn rule_includes(&self, rule_id: &str, reference: Element<'_>) -> bool {
+    fn rule_contains_reference(&self, rule_id: &str, reference: Element<'_>) -> bool {
         let (mut pending, mut visited) = (vec![rule_id], BTreeSet::new());
         while let Some(id) = pending.pop() {
-            let Some(rule) = self.ids.get_by_name_and_id("rule", id) else { continue };
+            let Some(rule) = self.ids.get_by_element_name_and_id("rule", id) else { continue };
             if visited.insert(id) {
                 if rule.descendants().any(|nested| nested == reference) {
                     return true;
@@ -258,7 +259,7 @@ impl<'a> ReferenceChecker<'_, 'a> {
     }
 
     /// Each device of a `fencing-level` must be a primitive of class stonith.
-    fn check_fence_devices(&mut self, level: Element<'_>) {
+    fn check_fencing_level_devices(&mut self, level: Element<'_>) {
         for device in level.attr("devices").unwrap_or("").split(',').filter(|name| !name.is_empty())
         {
             let is_fence_device = |found: &Element<'a>| {
@@ -267,7 +268,7 @@ impl<'a> ReferenceChecker<'_, 'a> {
             if self.ids.get_all(device).iter().any(is_fence_device) {
                 continue;
             }
-            let message = match self.ids.get_by_name_and_id("primitive", device) {
+            let message = match self.ids.get_by_element_name_and_id("primitive", device) {
                 Some(_) => format!("devices: {device:?} is not a fence device (class stonith)"),
                 None => format!("devices: {device:?} is not a known primitive"),
             };
@@ -280,7 +281,8 @@ impl<'a> ReferenceChecker<'_, 'a> {
         }
     }
 
-    /// Compares both `id` and `uname`, ignoring case.
+    /// Reports each node that has the same `id` or the same `uname` as an earlier node, ignoring
+    /// case.
     fn check_duplicate_nodes(&mut self, nodes: Element<'_>) {
         for attribute in ["id", "uname"] {
             let mut seen = BTreeMap::new();
@@ -300,13 +302,14 @@ impl<'a> ReferenceChecker<'_, 'a> {
 }
 
 /// Returns `true` if the element's `id` attribute refers to another element.
-fn has_reference_id(element: Element<'_>) -> bool {
+fn id_attr_is_reference(element: Element<'_>) -> bool {
     matches!(element.name(), "resource_ref" | "obj_ref" | "role")
 }
 
 /// If the primitive has a template, the template's class is used.
 fn agent_class<'a>(primitive: Element<'a>, ids: &IdIndex<'a>) -> Option<&'a str> {
-    let template = primitive.attr("template").and_then(|id| ids.get_by_name_and_id("template", id));
+    let template =
+        primitive.attr("template").and_then(|id| ids.get_by_element_name_and_id("template", id));
     template.unwrap_or(primitive).attr("class")
 }
 
@@ -314,7 +317,7 @@ fn agent_class<'a>(primitive: Element<'a>, ids: &IdIndex<'a>) -> Option<&'a str>
 mod tests {
     use super::*;
 
-    fn reference_messages(resources: &str, rest: &str) -> Vec<String> {
+    fn reference_problem_messages(resources: &str, rest: &str) -> Vec<String> {
         let text = format!(
             "<cib><configuration>
 <nodes><node id='1' uname='alpha'/><node id='2' uname='Beta'/></nodes>
@@ -330,7 +333,7 @@ mod tests {
 
     #[test]
     fn valid_references_produce_no_problems() {
-        let messages = reference_messages(
+        let messages = reference_problem_messages(
             &format!(
                 "{WEB_PRIMITIVE}<primitive id='f' class='stonith' type='x'/>
 <template id='t' class='stonith' type='y'/><primitive id='g' template='t'/>
@@ -375,7 +378,7 @@ mod tests {
             ),
         ];
         for (rest, expected) in cases {
-            let messages = reference_messages(WEB_PRIMITIVE, rest);
+            let messages = reference_problem_messages(WEB_PRIMITIVE, rest);
             assert!(
                 messages.iter().any(|problem| problem.contains(expected)),
                 "{rest}: {messages:?}"
@@ -386,7 +389,7 @@ mod tests {
 
     #[test]
     fn rules_that_include_each_other_are_reported() {
-        let messages = reference_messages(
+        let messages = reference_problem_messages(
             WEB_PRIMITIVE,
             "<constraints><rsc_location id='l' rsc='web'><rule id-ref='a'/>
 <rule id='a'><rule id-ref='b'/></rule><rule id='b'><rule id-ref='a'/></rule>

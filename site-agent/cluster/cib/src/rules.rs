@@ -1,16 +1,16 @@
 //! Evaluates a `rule` for a moment, a node, a resource and an operation.
 //!
-//! A [`RuleContext`] has everything that a rule can test. A condition on anything else is false.
-//! For example, cluster options have no node, so a condition on node attributes is false there,
-//! even with "ne". A malformed condition is false too, because a rule must not take effect by
-//! mistake. [`crate::lint`] reports those.
+//! A [`RuleContext`] holds the inputs that a rule can test. A condition on an input that the
+//! context lacks is false. For example, cluster options have no node, so a condition on node
+//! attributes is false there, even with "ne". A malformed condition is false too, because a rule
+//! must not take effect by mistake. [`crate::lint`] reports malformed dates, ranges and durations.
 //!
 //! Comparisons work like this:
 //! - Without a `type`, eq and ne compare strings. The other operations compare integers, or numbers
 //!   if one of the values has a decimal point.
 //! - Strings are compared without regard to case.
 //! - If a value is not a valid integer or number, both are compared as strings.
-//! - If one side is missing, only "ne" holds. If both are missing, "eq" holds.
+//! - If one side is missing, only "ne" holds. If both are missing, only "eq" holds.
 
 use crate::ids::IdIndex;
 use crate::time::{CalendarFields, CalendarSpan, Moment};
@@ -23,7 +23,7 @@ pub type ValueLookup<'s> = &'s dyn Fn(&str) -> Option<&'s str>;
 
 /// The agent of the resource that a rule is evaluated for.
 #[derive(Clone, Copy, Debug)]
-pub struct Agent<'s> {
+pub struct RuleAgent<'s> {
     pub class: &'s str,
     /// `None` for classes that have no providers.
     pub provider: Option<&'s str>,
@@ -32,7 +32,7 @@ pub struct Agent<'s> {
 
 /// The operation that a rule is evaluated for.
 #[derive(Clone, Copy, Debug)]
-pub struct Operation<'s> {
+pub struct RuleOperation<'s> {
     pub name: &'s str,
     pub interval_ms: u64,
 }
@@ -45,21 +45,23 @@ pub struct RuleContext<'s> {
     /// Includes built-in attributes such as `#uname`.
     pub node_attributes: Option<ValueLookup<'s>>,
     /// The resource's parameters, for `value-source="param"`.
-    pub parameters: Option<ValueLookup<'s>>,
+    pub resource_parameters: Option<ValueLookup<'s>>,
     /// The resource's meta-attributes, for `value-source="meta"`.
     pub meta_attributes: Option<ValueLookup<'s>>,
-    /// The match of a `rsc-pattern`, followed by its groups. They replace `%0` to `%9`.
-    pub captures: &'s [&'s str],
-    pub agent: Option<Agent<'s>>,
-    pub operation: Option<Operation<'s>>,
+    /// The text that a location constraint's `rsc-pattern` has matched, followed by the pattern's
+    /// capture groups. They replace `%0` to `%9` in attribute names.
+    pub pattern_captures: &'s [&'s str],
+    pub agent: Option<RuleAgent<'s>>,
+    pub operation: Option<RuleOperation<'s>>,
     /// Receives the earliest time at which a date condition may change its result, in seconds since
     /// 1970. `date_spec` conditions are not included, and are only re-evaluated at the
     /// `cluster-recheck-interval`.
-    pub next_change: Option<&'s Cell<Option<i64>>>,
+    pub next_result_change_at: Option<&'s Cell<Option<i64>>>,
 }
 
 impl RuleContext<'_> {
-    /// Follows an `id-ref`. A dangling or circular reference evaluates to `false`.
+    /// Returns whether the rule holds in this context. An `id-ref` is followed, and a dangling or
+    /// circular one evaluates to `false`.
     pub fn evaluate_rule<'a>(&self, rule: Element<'a>, ids: &IdIndex<'a>) -> bool {
         self.evaluate_nested_rule(rule, ids, &[])
     }
@@ -84,11 +86,12 @@ impl RuleContext<'_> {
         }
     }
 
-    /// Replaces `%0` to `%9`. Without captures, the text is returned unchanged.
+    /// Replaces `%0` to `%9` in `text` with the entries of `pattern_captures`. If that list is
+    /// empty, the text is returned unchanged.
     pub fn expand_captures(&self, text: &str) -> String {
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
-        while let Some(index) = rest.find('%').filter(|_| !self.captures.is_empty()) {
+        while let Some(index) = rest.find('%').filter(|_| !self.pattern_captures.is_empty()) {
             out.push_str(&rest[..index]);
             rest = &rest[index + 1..];
             let Some(digit) = rest.chars().next().and_then(|c| c.to_digit(10)) else {
@@ -96,7 +99,7 @@ impl RuleContext<'_> {
                 continue;
             };
             rest = &rest[1..];
-            out.push_str(self.captures.get(digit as usize).copied().unwrap_or(""));
+            out.push_str(self.pattern_captures.get(digit as usize).copied().unwrap_or(""));
         }
         out.push_str(rest);
         out
@@ -126,7 +129,7 @@ impl RuleContext<'_> {
             if name.contains('%') { node(&self.expand_captures(name)) } else { node(name) };
         let literal = expression.attr("value");
         let expected = match expression.attr("value-source") {
-            Some("param") => self.parameters.and_then(|lookup| lookup(literal?)),
+            Some("param") => self.resource_parameters.and_then(|lookup| lookup(literal?)),
             Some("meta") => self.meta_attributes.and_then(|lookup| lookup(literal?)),
             _ => literal,
         };
@@ -167,14 +170,14 @@ impl RuleContext<'_> {
             "gt" => {
                 let start = moment("start")??;
                 if now <= start {
-                    self.record_next_change(start.epoch_seconds().saturating_add(1));
+                    self.note_result_change_at(start.epoch_seconds().saturating_add(1));
                 }
                 Some(now > start)
             }
             "lt" => {
                 let end = moment("end")??;
                 if now < end {
-                    self.record_next_change(end.epoch_seconds());
+                    self.note_result_change_at(end.epoch_seconds());
                 }
                 Some(now < end)
             }
@@ -206,21 +209,21 @@ impl RuleContext<'_> {
             return None;
         }
         if let Some(start) = start.filter(|start| now < *start) {
-            self.record_next_change(start.epoch_seconds());
+            self.note_result_change_at(start.epoch_seconds());
             return Some(false);
         }
         if let Some(end) = end {
             if now <= end {
-                self.record_next_change(end.epoch_seconds().saturating_add(1));
+                self.note_result_change_at(end.epoch_seconds().saturating_add(1));
             }
             return Some(now <= end);
         }
         Some(true)
     }
 
-    fn record_next_change(&self, epoch: i64) {
-        if let Some(next) = self.next_change {
-            next.set(Some(next.get().map_or(epoch, |known| known.min(epoch))));
+    fn note_result_change_at(&self, epoch_seconds: i64) {
+        if let Some(next) = self.next_result_change_at {
+            next.set(Some(next.get().map_or(epoch_seconds, |known| known.min(epoch_seconds))));
         }
     }
 
@@ -330,8 +333,8 @@ fn matches_date_spec(spec: Element<'_>, now: CalendarFields) -> Option<bool> {
             "monthdays" => now.month_day,
             "yeardays" => now.year_day,
             "weekdays" => now.week_day,
-            "weekyears" => now.week_year,
-            "weeks" => now.week,
+            "weekyears" => now.iso_week_year,
+            "weeks" => now.iso_week,
             "hours" => now.hour,
             "minutes" => now.minute,
             "seconds" => now.second,

@@ -5,8 +5,9 @@
 //!
 //! Dates are ISO 8601, in the forms that Pacemaker's `iso8601` accepts: calendar ("2019-09-24"),
 //! ordinal ("2005-020") and week ("2009-W53-7"). A time and an offset may follow, after a blank or
-//! T. We differ from Pacemaker 2.1 in two points. We refuse text after a date, which it ignores. We
-//! accept an offset directly after the time ("12:30:00+02:00"), where it needs a blank.
+//! a `T`. This parser differs from Pacemaker 2.1 in two points. It refuses trailing text, which
+//! Pacemaker ignores. It also accepts an offset directly after the time ("12:30:00+02:00"), where
+//! Pacemaker needs a blank.
 
 use std::cmp::Ordering;
 
@@ -14,15 +15,15 @@ use jiff::SignedDuration;
 use jiff::civil::{Date, DateTime, ISOWeekDate, Time, Weekday};
 use jiff::tz::Offset;
 
-const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+const UNIX_EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// A point in time with a UTC offset. Equality and ordering ignore the offset.
 #[derive(Clone, Copy, Debug, Eq)]
 pub struct Moment {
     // This is not a `jiff::Timestamp`, whose range ends before 9999-12-31. Rules use that date to
     // mean "never".
-    local: DateTime,
-    offset: Offset,
+    local_time: DateTime,
+    utc_offset: Offset,
 }
 
 impl PartialEq for Moment {
@@ -56,9 +57,9 @@ pub struct CalendarFields {
     /// 1 (Monday) to 7.
     pub week_day: i64,
     /// The year that the ISO week is counted in.
-    pub week_year: i64,
+    pub iso_week_year: i64,
     /// 1 to 53.
-    pub week: i64,
+    pub iso_week: i64,
     /// 0 to 23.
     pub hour: i64,
     /// 0 to 59.
@@ -70,26 +71,27 @@ pub struct CalendarFields {
 impl Moment {
     /// `seconds` counts from the Unix epoch, and `offset` is in seconds east of UTC. Returns `None`
     /// if either is out of range.
-    pub fn from_epoch(seconds: i64, offset: i32) -> Option<Moment> {
+    pub fn from_epoch_seconds(seconds: i64, offset: i32) -> Option<Moment> {
         let since_epoch = SignedDuration::from_secs(seconds.checked_add(offset.into())?);
-        let local = EPOCH.checked_add(since_epoch).ok()?;
-        Some(Moment { local, offset: Offset::from_seconds(offset).ok()? })
+        let local = UNIX_EPOCH.checked_add(since_epoch).ok()?;
+        Some(Moment { local_time: local, utc_offset: Offset::from_seconds(offset).ok()? })
     }
 
     /// Returns the moment at the Unix time `epoch`, with the UTC offset of `self`.
     pub fn with_epoch_seconds(self, epoch: i64) -> Option<Moment> {
-        Moment::from_epoch(epoch, self.offset.seconds())
+        Moment::from_epoch_seconds(epoch, self.utc_offset.seconds())
     }
 
-    /// Returns `self` unchanged if the UTC date would be past the year 9999.
+    /// Returns `self` unchanged if the UTC date would be outside the supported years, -9999 to
+    /// 9999.
     #[must_use]
     pub fn to_utc(self) -> Moment {
-        Moment::from_epoch(self.epoch_seconds(), 0).unwrap_or(self)
+        Moment::from_epoch_seconds(self.epoch_seconds(), 0).unwrap_or(self)
     }
 
     /// Seconds since 1970 UTC.
     pub fn epoch_seconds(self) -> i64 {
-        self.local.duration_since(EPOCH).as_secs() - i64::from(self.offset.seconds())
+        self.local_time.duration_since(UNIX_EPOCH).as_secs() - i64::from(self.utc_offset.seconds())
     }
 
     /// Parses a date, a time, or both. A missing date or UTC offset is taken from `now`.
@@ -103,61 +105,64 @@ impl Moment {
             None => (text, None),
         };
         let date = match date {
-            "" => rest.map(|_| now.local.date())?,
+            "" => rest.map(|_| now.local_time.date())?,
             "epoch" => {
-                let epoch = Moment::from_epoch(0, 0)?;
+                let epoch = Moment::from_epoch_seconds(0, 0)?;
                 if rest.is_none() {
                     return Some(epoch);
                 }
-                epoch.local.date()
+                epoch.local_time.date()
             }
             date => parse_date(date)?,
         };
-        let ParsedTime { time, offset, is_next_day } = match rest.map(str::trim_start) {
+        let ParsedTime { time, utc_offset: offset, is_next_day } = match rest.map(str::trim_start) {
             None | Some("") => {
-                ParsedTime { time: Time::midnight(), offset: None, is_next_day: false }
+                ParsedTime { time: Time::midnight(), utc_offset: None, is_next_day: false }
             }
             Some(rest) => parse_time(rest)?,
         };
         let date = if is_next_day { date.tomorrow().ok()? } else { date };
-        let offset = offset.unwrap_or(now.offset);
-        Some(Moment { local: date.to_datetime(time), offset })
+        let offset = offset.unwrap_or(now.utc_offset);
+        Some(Moment { local_time: date.to_datetime(time), utc_offset: offset })
     }
 
     /// Years and months follow the calendar, and the day is clamped to the end of the month. The
     /// other units have a fixed length.
     pub fn checked_add(self, span: &CalendarSpan) -> Option<Moment> {
         let months = span.years.checked_mul(12)?.checked_add(span.months)?;
-        let local = self.local.checked_add(jiff::Span::new().try_months(months).ok()?).ok()?;
+        let local = self.local_time.checked_add(jiff::Span::new().try_months(months).ok()?).ok()?;
         let length = span.days.checked_mul(86_400)?.checked_add(span.seconds)?;
-        Some(Moment { local: local.checked_add(SignedDuration::from_secs(length)).ok()?, ..self })
+        Some(Moment {
+            local_time: local.checked_add(SignedDuration::from_secs(length)).ok()?,
+            ..self
+        })
     }
 
     pub fn calendar_fields(self) -> CalendarFields {
-        let week = self.local.iso_week_date();
+        let week = self.local_time.iso_week_date();
         CalendarFields {
-            year: i64::from(self.local.year()),
-            month: i64::from(self.local.month()),
-            month_day: i64::from(self.local.day()),
-            year_day: i64::from(self.local.day_of_year()),
-            week_day: i64::from(self.local.weekday().to_monday_one_offset()),
-            week_year: i64::from(week.year()),
-            week: i64::from(week.week()),
-            hour: i64::from(self.local.hour()),
-            minute: i64::from(self.local.minute()),
-            second: i64::from(self.local.second()),
+            year: i64::from(self.local_time.year()),
+            month: i64::from(self.local_time.month()),
+            month_day: i64::from(self.local_time.day()),
+            year_day: i64::from(self.local_time.day_of_year()),
+            week_day: i64::from(self.local_time.weekday().to_monday_one_offset()),
+            iso_week_year: i64::from(week.year()),
+            iso_week: i64::from(week.week()),
+            hour: i64::from(self.local_time.hour()),
+            minute: i64::from(self.local_time.minute()),
+            second: i64::from(self.local_time.second()),
         }
     }
 }
 
 impl std::fmt::Display for Moment {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", self.local.date(), self.local.time())?;
-        if self.offset == Offset::UTC {
+        write!(f, "{} {}", self.local_time.date(), self.local_time.time())?;
+        if self.utc_offset == Offset::UTC {
             return f.write_str("Z");
         }
-        let sign = if self.offset.is_negative() { '-' } else { '+' };
-        let minutes = self.offset.seconds().abs() / 60;
+        let sign = if self.utc_offset.is_negative() { '-' } else { '+' };
+        let minutes = self.utc_offset.seconds().abs() / 60;
         write!(f, " {sign}{:02}:{:02}", minutes / 60, minutes % 60)
     }
 }
@@ -199,7 +204,7 @@ fn parse_date(text: &str) -> Option<Date> {
 
 struct ParsedTime {
     time: Time,
-    offset: Option<Offset>,
+    utc_offset: Option<Offset>,
     /// Set for "24:00", which is midnight of the following day.
     is_next_day: bool,
 }
@@ -221,9 +226,13 @@ fn parse_time(text: &str) -> Option<ParsedTime> {
         }
     };
     if (hour, minute, second) == (24, 0, 0) {
-        return Some(ParsedTime { time: Time::midnight(), offset, is_next_day: true });
+        return Some(ParsedTime { time: Time::midnight(), utc_offset: offset, is_next_day: true });
     }
-    Some(ParsedTime { time: Time::new(hour, minute, second, 0).ok()?, offset, is_next_day: false })
+    Some(ParsedTime {
+        time: Time::new(hour, minute, second, 0).ok()?,
+        utc_offset: offset,
+        is_next_day: false,
+    })
 }
 
 /// Accepts "12", "12:30", "12:30:45", "1230" and "123045".
@@ -294,8 +303,8 @@ impl CalendarSpan {
     }
 
     /// The length of the span if it starts at the Unix epoch, or `i64::MAX` on overflow.
-    pub fn nominal_seconds(&self) -> i64 {
-        let start = Moment { local: EPOCH, offset: Offset::UTC };
+    pub fn seconds_if_starting_at_epoch(&self) -> i64 {
+        let start = Moment { local_time: UNIX_EPOCH, utc_offset: Offset::UTC };
         start.checked_add(self).map_or(i64::MAX, Moment::epoch_seconds)
     }
 }
@@ -305,11 +314,12 @@ mod tests {
     use super::*;
 
     fn fixed_now() -> Moment {
-        Moment::from_epoch(1_700_000_000, 3600).unwrap()
+        Moment::from_epoch_seconds(1_700_000_000, 3600).unwrap()
     }
 
     fn parse_and_format(text: &str) -> Option<String> {
-        Moment::parse(text, Moment::from_epoch(1_700_000_000, 0).unwrap()).map(|m| m.to_string())
+        Moment::parse(text, Moment::from_epoch_seconds(1_700_000_000, 0).unwrap())
+            .map(|m| m.to_string())
     }
 
     #[test]
@@ -364,7 +374,7 @@ mod tests {
     #[test]
     fn adding_span_clamps_to_month_end_and_detects_overflow() {
         let add = |text: &str, span: &str| {
-            let moment = Moment::parse(text, Moment::from_epoch(0, 0).unwrap()).unwrap();
+            let moment = Moment::parse(text, Moment::from_epoch_seconds(0, 0).unwrap()).unwrap();
             moment.checked_add(&CalendarSpan::parse(span).unwrap()).map(|moment| moment.to_string())
         };
         assert_eq!(add("2005-01-31", "P1M").as_deref(), Some("2005-02-28 00:00:00Z"));
@@ -373,7 +383,7 @@ mod tests {
         assert_eq!(add("2005-03-31", "P-1M").as_deref(), Some("2005-02-28 00:00:00Z"));
         assert_eq!(add("2005-03-31", "P9223372036854775807Y"), None);
         assert_eq!(add("2005-03-31 12:00", "PT9223372036854775807S"), None);
-        assert_eq!(Moment::from_epoch(i64::MIN, 0), None);
+        assert_eq!(Moment::from_epoch_seconds(i64::MIN, 0), None);
     }
 
     #[test]
@@ -392,7 +402,7 @@ mod tests {
         let fields =
             Moment::parse("2010-01-03 23:59:58 -05:00", fixed_now()).unwrap().calendar_fields();
         assert_eq!((fields.year, fields.month, fields.month_day), (2010, 1, 3));
-        assert_eq!((fields.week_year, fields.week, fields.week_day), (2009, 53, 7));
+        assert_eq!((fields.iso_week_year, fields.iso_week, fields.week_day), (2009, 53, 7));
         assert_eq!((fields.hour, fields.minute, fields.second), (23, 59, 58));
         assert_eq!(fields.year_day, 3);
     }

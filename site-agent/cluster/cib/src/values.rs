@@ -1,7 +1,7 @@
 //! Parses scores, booleans and durations as Pacemaker does.
 //!
-//! Each function returns `None` for an invalid value. The caller decides whether that means a
-//! default or an error, because this differs from place to place.
+//! Each parser returns `None` for an invalid value. The caller decides whether that means a default
+//! or an error, because this differs from setting to setting.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ pub fn parse_score(text: &str) -> Option<i32> {
     }
 }
 
-/// Adds scores: -INFINITY wins over everything, then +INFINITY; others saturate.
+/// The sum is `-INFINITY` if either score is, and otherwise `INFINITY` if either score is. A sum of
+/// finite scores is clamped to that range.
 pub fn add_scores(a: i32, b: i32) -> i32 {
     if a <= -INFINITY || b <= -INFINITY {
         -INFINITY
@@ -69,7 +70,7 @@ pub fn parse_duration_ms(text: &str) -> Option<u64> {
     let text = text.trim_start();
     let limit = |ms: u64| ms.min(u64::from(u32::MAX));
     if text.starts_with('P') {
-        let seconds = CalendarSpan::parse(text)?.nominal_seconds();
+        let seconds = CalendarSpan::parse(text)?.seconds_if_starting_at_epoch();
         return u64::try_from(seconds).ok().map(|seconds| limit(seconds.saturating_mul(1000)));
     }
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();

@@ -1,20 +1,21 @@
-//! Runs all configuration checks, for the `verify` and `push` commands.
+//! Runs the configuration checks that need only the document, for the `verify` and `push` commands.
 
 use crate::fencing;
 use crate::ids::IdIndex;
 use crate::lint;
 use crate::order_cycles;
 use crate::refs;
-use crate::schema::{Problem, ProblemKind, Schema, SchemaError, Severity};
+use crate::schema::{Problem, ProblemKind, SchemaError, SchemaVersion, Severity};
 use crate::upgrade::{UpgradedCib, upgrade};
 use crate::xml::Document;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifyReport {
-    pub schema: Schema,
+    pub schema: SchemaVersion,
     /// The obsolete schema that the document declares, if it had to be upgraded for the check.
-    pub upgraded_from: Option<String>,
-    /// In document order, except that a missing fence device comes first.
+    pub upgraded_from_schema: Option<String>,
+    /// Sorted by line, except that a missing fence device comes first and the warnings of a schema
+    /// upgrade come last.
     pub problems: Vec<Problem>,
 }
 
@@ -39,7 +40,7 @@ impl VerifyReport {
 ///
 /// Fails if the root is not `<cib>`, or if `validate-with` is missing, `none` or unknown.
 pub fn verify(doc: &Document) -> Result<VerifyReport, SchemaError> {
-    let schema = match Schema::from_document(doc) {
+    let schema = match SchemaVersion::from_document(doc) {
         Err(SchemaError::TooOld(old_schema)) => return Ok(upgrade_and_verify(doc, old_schema)),
         declared => declared?,
     };
@@ -50,7 +51,7 @@ pub fn verify(doc: &Document) -> Result<VerifyReport, SchemaError> {
     let is_duplicate = |problem: &Problem| {
         let same = |other: &Problem| {
             other.line == problem.line
-                && other.element == problem.element
+                && other.element_label == problem.element_label
                 && other.kind == problem.kind
         };
         matches!(problem.kind, ProblemKind::InvalidReference(_)) && problems.iter().any(same)
@@ -58,12 +59,12 @@ pub fn verify(doc: &Document) -> Result<VerifyReport, SchemaError> {
     let schema_problems: Vec<Problem> =
         schema.validate(doc).into_iter().filter(|problem| !is_duplicate(problem)).collect();
     problems.extend(schema_problems);
-    problems.extend(order_cycles::check_cycles(doc, &ids));
-    problems.extend(lint::check_values(doc));
+    problems.extend(order_cycles::find_cycle_warnings(doc, &ids));
+    problems.extend(lint::find_invalid_values(doc));
     problems.sort();
     // A missing fence device prevents all starts, so it is reported first.
-    problems.splice(0..0, fencing::check_fence_device(doc));
-    Ok(VerifyReport { schema, upgraded_from: None, problems })
+    problems.splice(0..0, fencing::check_fencing_is_possible(doc));
+    Ok(VerifyReport { schema, upgraded_from_schema: None, problems })
 }
 
 fn upgrade_and_verify(doc: &Document, old_schema: String) -> VerifyReport {
@@ -72,9 +73,12 @@ fn upgrade_and_verify(doc: &Document, old_schema: String) -> VerifyReport {
         report.problems.extend(upgrade_warnings);
         Ok(report)
     });
-    let failure_report =
-        |problems| VerifyReport { schema: Schema::OLDEST, upgraded_from: None, problems };
-    VerifyReport { upgraded_from: Some(old_schema), ..report.unwrap_or_else(failure_report) }
+    let failure_report = |problems| VerifyReport {
+        schema: SchemaVersion::OLDEST_VALIDATABLE,
+        upgraded_from_schema: None,
+        problems,
+    };
+    VerifyReport { upgraded_from_schema: Some(old_schema), ..report.unwrap_or_else(failure_report) }
 }
 
 #[cfg(test)]
@@ -112,7 +116,9 @@ mod tests {
             verify(&Document::parse(text).unwrap()).unwrap()
         };
         let report = verify_with("");
-        assert!(report.is_valid() && report.upgraded_from.as_deref() == Some("pacemaker-1.2"));
+        assert!(
+            report.is_valid() && report.upgraded_from_schema.as_deref() == Some("pacemaker-1.2")
+        );
         assert!(report.problems[1].message.contains("expected-quorum-votes"), "{report:?}");
         assert!(!verify_with("<primitive id='a' class='ocf' type='x'/>").is_valid());
     }

@@ -1,8 +1,9 @@
 //! The version of a CIB: `admin_epoch.epoch.num_updates`.
 //!
-//! Versions are compared number by number, from the left. When two CIBs meet, the one with the
-//! higher version replaces the other. A change of the configuration raises `epoch` and resets
-//! `num_updates` to 0. A change of the status raises `num_updates`. Only people set `admin_epoch`.
+//! Versions are compared number by number, from the left. If two nodes have different CIBs, the one
+//! with the higher version replaces the other. A change of the configuration raises `epoch` and
+//! resets `num_updates` to 0. A change of the status raises `num_updates`. Only an administrator
+//! sets `admin_epoch`.
 
 use crate::xml::{Document, Element};
 use std::fmt;
@@ -17,7 +18,7 @@ pub struct Version {
     pub num_updates: u64,
 }
 
-/// Most significant first.
+/// The attributes of `<cib>` that hold the version, the most significant first.
 pub const VERSION_ATTRIBUTES: [&str; 3] = ["admin_epoch", "epoch", "num_updates"];
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

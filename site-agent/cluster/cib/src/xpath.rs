@@ -27,22 +27,23 @@ pub enum QueryMatch<'a> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
-    paths: Vec<LocationPath>,
+    union_paths: Vec<LocationPath>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LocationPath {
-    absolute: bool,
+    is_absolute: bool,
     steps: Vec<LocationStep>,
-    attribute: Option<String>,
+    selected_attribute: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LocationStep {
-    /// The step follows `//`.
-    any_depth: bool,
+    /// True if `//` precedes the step, so that it selects among all descendants and not only
+    /// children.
+    matches_any_depth: bool,
     /// `None` for the wildcard `*`.
-    name: Option<String>,
+    element_name: Option<String>,
     predicates: Vec<Predicate>,
 }
 
@@ -59,7 +60,7 @@ enum Predicate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Comparison {
     /// True for `=`, false for `!=`.
-    equal: bool,
+    expects_equal: bool,
     value: String,
 }
 
@@ -73,24 +74,24 @@ impl Query {
     ///
     /// Fails on invalid syntax, unsupported XPath features or excessive nesting.
     pub fn parse(text: &str) -> Result<Query, QueryError> {
-        let mut parser = QueryParser { remaining: text.trim(), nesting: 0 };
+        let mut parser = QueryParser { remaining: text.trim(), nesting_depth: 0 };
         let mut paths = vec![parser.parse_path()?];
         while parser.consume_token("|") {
             paths.push(parser.parse_path()?);
         }
         if parser.remaining.is_empty() {
-            Ok(Query { paths })
+            Ok(Query { union_paths: paths })
         } else {
-            Err(parser.error("unexpected text"))
+            Err(parser.error_at_position("unexpected text"))
         }
     }
 
     /// Concatenates the matches of the `|` alternatives, without removing duplicates between them.
     pub fn evaluate<'a>(&self, root: Element<'a>) -> Vec<QueryMatch<'a>> {
         let mut matches = Vec::new();
-        for path in &self.paths {
+        for path in &self.union_paths {
             for element in path.select_elements(ContextNode::Document(root)) {
-                match &path.attribute {
+                match &path.selected_attribute {
                     None => matches.push(QueryMatch::Element(element)),
                     Some(name) => {
                         matches.extend(element.attr(name).map(QueryMatch::AttributeValue));
@@ -126,9 +127,9 @@ impl LocationPath {
         current
     }
 
-    fn select_values<'a>(&self, element: Element<'a>) -> Vec<Option<&'a str>> {
+    fn select_attribute_values<'a>(&self, element: Element<'a>) -> Vec<Option<&'a str>> {
         let found = self.select_elements(ContextNode::Element(element));
-        match &self.attribute {
+        match &self.selected_attribute {
             None => found.iter().map(|_| None).collect(),
             Some(name) => found.iter().filter_map(|element| element.attr(name)).map(Some).collect(),
         }
@@ -136,7 +137,9 @@ impl LocationPath {
 }
 
 impl LocationStep {
-    /// With `from_document`, the step starts above `element`, so the root itself can match.
+    /// Appends the elements that this step selects below `element`, unless `visited` has them. If
+    /// `from_document` is set, `element` is the root and the step starts above it, so the root
+    /// itself can match.
     fn collect_matches<'a>(
         &self,
         element: Element<'a>,
@@ -146,14 +149,15 @@ impl LocationStep {
     ) {
         // In `//a[2]`, positions count among siblings, so candidates are grouped by parent.
         let mut parents = Vec::new();
-        if self.any_depth {
+        if self.matches_any_depth {
             parents.push(element);
             parents.extend(element.descendants());
         } else if !from_document {
             parents.push(element);
         }
-        let name_matches =
-            |child: &Element<'a>| self.name.as_deref().is_none_or(|name| child.name() == name);
+        let name_matches = |child: &Element<'a>| {
+            self.element_name.as_deref().is_none_or(|name| child.name() == name)
+        };
         let mut groups: Vec<Vec<Element<'a>>> = Vec::new();
         if from_document && name_matches(&element) {
             groups.push(vec![element]);
@@ -177,9 +181,9 @@ impl Predicate {
     fn matches(&self, element: Element<'_>, position: usize) -> bool {
         match self {
             Predicate::Position(wanted) => position == *wanted,
-            Predicate::Path(path, None) => !path.select_values(element).is_empty(),
-            Predicate::Path(path, Some(Comparison { equal, value })) => path
-                .select_values(element)
+            Predicate::Path(path, None) => !path.select_attribute_values(element).is_empty(),
+            Predicate::Path(path, Some(Comparison { expects_equal: equal, value })) => path
+                .select_attribute_values(element)
                 .into_iter()
                 .any(|found| (found.unwrap_or("") == value.as_str()) == *equal),
             Predicate::And(a, b) => a.matches(element, position) && b.matches(element, position),
@@ -191,11 +195,11 @@ impl Predicate {
 
 struct QueryParser<'t> {
     remaining: &'t str,
-    nesting: usize,
+    nesting_depth: usize,
 }
 
 impl QueryParser<'_> {
-    fn error(&self, reason: &'static str) -> QueryError {
+    fn error_at_position(&self, reason: &'static str) -> QueryError {
         QueryError { remaining: self.remaining.to_owned(), reason }
     }
 
@@ -212,12 +216,12 @@ impl QueryParser<'_> {
         let is_part = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.');
         let end = self.remaining.find(|c| !is_part(c)).unwrap_or(self.remaining.len());
         if end == 0 || !self.remaining.starts_with(|c: char| c.is_alphabetic() || c == '_') {
-            return Err(self.error("a name is expected"));
+            return Err(self.error_at_position("a name is expected"));
         }
         let name = self.remaining[..end].to_owned();
         self.remaining = &self.remaining[end..];
         if self.remaining.starts_with("::") || self.remaining.starts_with('(') {
-            return Err(self.error("axes and functions are not supported"));
+            return Err(self.error_at_position("axes and functions are not supported"));
         }
         Ok(name)
     }
@@ -229,7 +233,11 @@ impl QueryParser<'_> {
         loop {
             if self.consume_token("@") {
                 if any_depth {
-                    steps.push(LocationStep { any_depth, name: None, predicates: Vec::new() });
+                    steps.push(LocationStep {
+                        matches_any_depth: any_depth,
+                        element_name: None,
+                        predicates: Vec::new(),
+                    });
                 }
                 attribute = Some(self.parse_name()?);
                 break;
@@ -239,28 +247,32 @@ impl QueryParser<'_> {
             while self.consume_token("[") {
                 predicates.push(self.parse_disjunction()?);
                 if !self.consume_token("]") {
-                    return Err(self.error("] is expected"));
+                    return Err(self.error_at_position("] is expected"));
                 }
             }
-            steps.push(LocationStep { any_depth, name, predicates });
+            steps.push(LocationStep {
+                matches_any_depth: any_depth,
+                element_name: name,
+                predicates,
+            });
             any_depth = self.consume_token("//");
             if !any_depth && !self.consume_token("/") {
                 break;
             }
         }
-        Ok(LocationPath { absolute, steps, attribute })
+        Ok(LocationPath { is_absolute: absolute, steps, selected_attribute: attribute })
     }
 
     fn parse_disjunction(&mut self) -> Result<Predicate, QueryError> {
-        self.nesting += 1;
-        if self.nesting > MAX_NESTING {
-            return Err(self.error("nested too deep"));
+        self.nesting_depth += 1;
+        if self.nesting_depth > MAX_NESTING {
+            return Err(self.error_at_position("nested too deep"));
         }
         let mut predicate = self.parse_conjunction()?;
         while self.consume_keyword("or") {
             predicate = Predicate::Or(Box::new(predicate), Box::new(self.parse_conjunction()?));
         }
-        self.nesting -= 1;
+        self.nesting_depth -= 1;
         Ok(predicate)
     }
 
@@ -284,7 +296,7 @@ impl QueryParser<'_> {
         if digits > 0 {
             let number = self.remaining[..digits]
                 .parse()
-                .map_err(|_| self.error("the position is too large"))?;
+                .map_err(|_| self.error_at_position("the position is too large"))?;
             self.remaining = self.remaining[digits..].trim_start();
             return Ok(Predicate::Position(number));
         }
@@ -297,8 +309,8 @@ impl QueryParser<'_> {
             return self.expect_closing_paren(predicate);
         }
         let path = self.parse_path()?;
-        if path.absolute {
-            return Err(self.error("a path in brackets must be relative"));
+        if path.is_absolute {
+            return Err(self.error_at_position("a path in brackets must be relative"));
         }
         let equal = if self.consume_token("!=") {
             false
@@ -307,20 +319,25 @@ impl QueryParser<'_> {
         } else {
             return Ok(Predicate::Path(path, None));
         };
-        if path.attribute.is_none() {
-            return Err(self.error("only attributes have values"));
+        if path.selected_attribute.is_none() {
+            return Err(self.error_at_position("only attributes have values"));
         }
         let quote = self.remaining.chars().next().filter(|c| matches!(c, '\'' | '"'));
-        let quote = quote.ok_or_else(|| self.error("a quoted value is expected"))?;
+        let quote = quote.ok_or_else(|| self.error_at_position("a quoted value is expected"))?;
         let inside = &self.remaining[1..];
-        let end = inside.find(quote).ok_or_else(|| self.error("the quote is not closed"))?;
+        let end =
+            inside.find(quote).ok_or_else(|| self.error_at_position("the quote is not closed"))?;
         let value = inside[..end].to_owned();
         self.remaining = inside[end + 1..].trim_start();
-        Ok(Predicate::Path(path, Some(Comparison { equal, value })))
+        Ok(Predicate::Path(path, Some(Comparison { expects_equal: equal, value })))
     }
 
     fn expect_closing_paren(&mut self, predicate: Predicate) -> Result<Predicate, QueryError> {
-        if self.consume_token(")") { Ok(predicate) } else { Err(self.error(") is expected")) }
+        if self.consume_token(")") {
+            Ok(predicate)
+        } else {
+            Err(self.error_at_position(") is expected"))
+        }
     }
 }
 
@@ -333,7 +350,7 @@ mod tests {
         "<cib><a id='1' x='p'><n name='k' value='v'/></a><a id='2' x='q'><n name='k'/>
         <b><a id='3'/></b></a><s/></cib>";
 
-    fn matching_ids(query: &str) -> String {
+    fn format_query_matches(query: &str) -> String {
         let doc = Document::parse(SAMPLE_CIB).unwrap();
         let found =
             Query::parse(query).unwrap_or_else(|error| panic!("{error}")).evaluate(doc.root());
@@ -368,7 +385,7 @@ mod tests {
             ("cib/s", "s"),
             ("//@id", "1 2 3"),
         ] {
-            assert_eq!(matching_ids(query), expected, "{query}");
+            assert_eq!(format_query_matches(query), expected, "{query}");
         }
     }
 

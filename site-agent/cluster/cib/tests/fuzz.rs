@@ -3,8 +3,8 @@
 //! As ordinary tests they run only briefly. `docs/evidence/fuzz.md` describes long runs.
 
 use tierce_cib::ids::IdIndex;
-use tierce_cib::rules::{Agent, Operation, RuleContext};
-use tierce_cib::schema::Schema;
+use tierce_cib::rules::{RuleAgent, RuleContext, RuleOperation};
+use tierce_cib::schema::SchemaVersion;
 use tierce_cib::time::{CalendarSpan, Moment};
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_cib::xpath::Query;
@@ -15,9 +15,9 @@ use tierce_tests::memory::measure_peak_heap;
 /// The shortest element, `<a/>`, has four bytes and needs a record of about 50 bytes. The factor
 /// also allows for the arena doubling as it grows.
 const MAX_HEAP_PER_INPUT_BYTE: usize = 32;
-const MAX_HEAP_OVERHEAD: usize = 64 << 10;
+const MAX_FIXED_HEAP_BYTES: usize = 64 << 10;
 
-const RICH_CIB: &str = include_str!("data/rich.xml");
+const FEATURE_RICH_CIB: &str = include_str!("data/rich.xml");
 
 fn seed_documents() -> Vec<Vec<u8>> {
     let small = [
@@ -27,7 +27,7 @@ fn seed_documents() -> Vec<Vec<u8>> {
          type='version'/><date_expression id='d' operation='in_range' start='2005-W01-1'><duration \
          id='u' months='1'/></date_expression></rule></a>",
     ];
-    let mut seeds = vec![RICH_CIB.as_bytes().to_vec()];
+    let mut seeds = vec![FEATURE_RICH_CIB.as_bytes().to_vec()];
     seeds.extend(small.map(|text| text.as_bytes().to_vec()));
     seeds
 }
@@ -44,7 +44,7 @@ fn parsed_text_round_trips_within_memory_bound() {
             let Ok(text) = String::from_utf8(input) else {
                 continue;
             };
-            let bound = MAX_HEAP_OVERHEAD + MAX_HEAP_PER_INPUT_BYTE * text.len();
+            let bound = MAX_FIXED_HEAP_BYTES + MAX_HEAP_PER_INPUT_BYTE * text.len();
             let (doc, used) = measure_peak_heap(|| Document::parse(text.clone()));
             assert!(used <= bound, "{used} bytes for a text of {}", text.len());
             let Ok(doc) = doc else {
@@ -66,17 +66,17 @@ fn checks_and_views_never_panic() {
                 continue;
             };
             let _ = verify::verify(&doc);
-            let _ = Schema::NEWEST.validate(&doc);
+            let _ = SchemaVersion::NEWEST.validate(&doc);
             let ids = IdIndex::new(&doc);
             let lookup = |_: &str| Some("1.5");
             let context = RuleContext {
-                now: Moment::from_epoch(1_700_000_000, 3600),
+                now: Moment::from_epoch_seconds(1_700_000_000, 3600),
                 node_attributes: Some(&lookup),
-                parameters: Some(&lookup),
+                resource_parameters: Some(&lookup),
                 meta_attributes: Some(&lookup),
-                captures: &["x", "y"],
-                agent: Some(Agent { class: "ocf", provider: None, agent_type: "t" }),
-                operation: Some(Operation { name: "monitor", interval_ms: 10_000 }),
+                pattern_captures: &["x", "y"],
+                agent: Some(RuleAgent { class: "ocf", provider: None, agent_type: "t" }),
+                operation: Some(RuleOperation { name: "monitor", interval_ms: 10_000 }),
                 ..RuleContext::default()
             };
             for element in std::iter::once(doc.root()).chain(doc.root().descendants()) {
@@ -85,7 +85,8 @@ fn checks_and_views_never_panic() {
                     nvset::NvPairs::from_element(element, "instance_attributes", &ids, &context);
             }
             for resource in views::resources::top_level_resources(&doc, &ids) {
-                let _ = (resource.operations(), resource.agent_spec(), resource.children(&ids));
+                let _ =
+                    (resource.operations(), resource.full_agent_name(), resource.children(&ids));
             }
             let _ = views::constraints::parse_constraints(&doc, &ids);
             let _ = views::options::ClusterOptions::from_document(&doc, &ids, &context);
@@ -146,7 +147,7 @@ fn random_edits_survive_serialization_and_patching() {
 
 #[test]
 fn arbitrary_patch_fails_or_yields_well_formed_document() {
-    let old = Document::parse(RICH_CIB).expect("fixture parses");
+    let old = Document::parse(FEATURE_RICH_CIB).expect("fixture parses");
     let mut new = old.clone();
     apply_edit_script(&mut new, &[3, 9, 0, 4, 7, 1, 0, 5, 2, 5, 3, 0, 6, 20, 4]);
     let patch = patch::diff(&old, &new).expect("a patch").to_xml();
@@ -187,8 +188,8 @@ fn value_time_and_query_parsers_never_panic() {
         "//a[@id='1' and (b or not(@c))]/d[2]/@e | /x",
     ];
     let samples: Vec<Vec<u8>> = samples.iter().map(|text| text.as_bytes().to_vec()).collect();
-    let doc = Document::parse(RICH_CIB).expect("fixture parses");
-    let now = Moment::from_epoch(1_700_000_000, -5 * 3600).expect("a moment");
+    let doc = Document::parse(FEATURE_RICH_CIB).expect("fixture parses");
+    let now = Moment::from_epoch_seconds(1_700_000_000, -5 * 3600).expect("a moment");
     bolero::check!().for_each(move |bytes| {
         for input in fuzz::raw_and_mutated(&samples, bytes) {
             let Ok(text) = String::from_utf8(input) else {
@@ -202,7 +203,7 @@ fn value_time_and_query_parsers_never_panic() {
             }
             if let Some(span) = CalendarSpan::parse(&text) {
                 let _ = now.checked_add(&span);
-                let _ = span.nominal_seconds();
+                let _ = span.seconds_if_starting_at_epoch();
             }
             let _ = (
                 values::parse_duration_ms(&text),

@@ -47,7 +47,7 @@ fn parse_peak_memory_is_below_2_5_times_text_size() {
     let doc = doc.expect("well-formed XML");
     assert!(size > 4 << 20, "{size}");
     assert!(used < size + size / 2, "{used} bytes beside {size} of text");
-    assert!(doc.index_heap_bytes() < size, "{} for {size}", doc.index_heap_bytes());
+    assert!(doc.tree_heap_bytes() < size, "{} for {size}", doc.tree_heap_bytes());
 }
 
 #[test]

@@ -147,8 +147,9 @@ pub enum StopCause {
 }
 
 impl Consequence {
-    /// A blocking consequence makes the site refuse the configuration, unless it is forced.
-    pub fn is_blocking(&self) -> bool {
+    /// True if the consequence is probably unintended, so that the site accepts the configuration
+    /// only with `--force`, if at all.
+    pub fn blocks_unforced_push(&self) -> bool {
         match self {
             Self::MissingNodes { .. }
             | Self::NoTicket { .. }
@@ -353,7 +354,7 @@ impl fmt::Display for Consequence {
 
 /// Returns a copy of `live` with the configuration section of `new`. Its node entries are corrected
 /// to match `node_list`.
-pub(crate) fn merge_configuration(
+pub(crate) fn with_replaced_configuration(
     live: &Document,
     new: &Document,
     node_list: &NodeList,
@@ -388,38 +389,45 @@ pub fn predict_consequences(
     node_list: &NodeList,
     now: Moment,
 ) -> Vec<Consequence> {
-    let mut consequences: Vec<Consequence> = check_version(live, new).into_iter().collect();
-    consequences.extend(check_nodes(live, new, node_list));
-    let after = merge_configuration(live, new, node_list);
-    consequences.extend(check_ticket_dependencies(live, &after));
-    consequences.extend(check_durations(live, new));
-    consequences.extend(check_fence_coverage(live, &after));
-    consequences.extend(check_protections(live, &after, now));
-    consequences.extend(check_planned_disruptions(live, &after, now));
+    let mut consequences: Vec<Consequence> = find_outdated_version(live, new).into_iter().collect();
+    consequences.extend(find_node_list_conflicts(live, new, node_list));
+    let after = with_replaced_configuration(live, new, node_list);
+    consequences.extend(find_missing_ticket_dependencies(live, &after));
+    consequences.extend(find_newly_invalid_durations(live, new));
+    consequences.extend(find_nodes_losing_fence_device(live, &after));
+    consequences.extend(find_newly_disabled_safeguards(live, &after, now));
+    consequences.extend(find_newly_planned_disruptions(live, &after, now));
     consequences
 }
 
 /// Returns only the consequences that block a patch. A patch is a deliberate change, so resources
 /// that it stops are not reported.
-pub(crate) fn patch_consequences(
+pub(crate) fn consequences_blocking_patch(
     live: &Document,
     new: &Document,
     node_list: &NodeList,
 ) -> Vec<Consequence> {
-    let consequences =
-        check_nodes(live, new, node_list).into_iter().chain(check_ticket_dependencies(live, new));
-    consequences.chain(check_durations(live, new)).filter(Consequence::blocks_patch).collect()
+    let consequences = find_node_list_conflicts(live, new, node_list)
+        .into_iter()
+        .chain(find_missing_ticket_dependencies(live, new));
+    consequences
+        .chain(find_newly_invalid_durations(live, new))
+        .filter(Consequence::blocks_patch)
+        .collect()
 }
 
-fn check_durations(live: &Document, new: &Document) -> impl Iterator<Item = Consequence> {
+fn find_newly_invalid_durations(
+    live: &Document,
+    new: &Document,
+) -> impl Iterator<Item = Consequence> {
     durations::find_newly_invalid(live, new).into_iter().map(|problem| {
         Consequence::InvalidDuration {
-            message: format!("{}: {} ({})", problem.element, problem.message, problem.hint),
+            message: format!("{}: {} ({})", problem.element_label, problem.message, problem.hint),
         }
     })
 }
 
-fn check_version(live: &Document, new: &Document) -> Option<Consequence> {
+fn find_outdated_version(live: &Document, new: &Document) -> Option<Consequence> {
     let epochs = |version: &Version| (version.admin_epoch, version.epoch);
     let live = Version::from_element(live.root()).ok()?;
     let file = Version::from_element(new.root()).ok();
@@ -428,7 +436,11 @@ fn check_version(live: &Document, new: &Document) -> Option<Consequence> {
     is_outdated.then_some(Consequence::OutdatedVersion { file_version: file, live_version: live })
 }
 
-fn check_nodes(live: &Document, new: &Document, node_list: &NodeList) -> Vec<Consequence> {
+fn find_node_list_conflicts(
+    live: &Document,
+    new: &Document,
+    node_list: &NodeList,
+) -> Vec<Consequence> {
     let owned = |names: BTreeSet<&str>| names.into_iter().map(str::to_owned).collect::<Vec<_>>();
     let named: BTreeSet<&str> = configured_nodes(new).map(|(name, _)| name).collect();
     let before: BTreeSet<&str> = configured_nodes(live).map(|(name, _)| name).collect();
@@ -461,23 +473,24 @@ fn check_nodes(live: &Document, new: &Document, node_list: &NodeList) -> Vec<Con
 }
 
 /// Maps each primitive's id to its agent type, or to its template's id if it has no type.
-fn agent_types(doc: &Document) -> BTreeMap<&str, &str> {
+fn agent_types_by_primitive(doc: &Document) -> BTreeMap<&str, &str> {
     let elements = doc.root().children_named("configuration").flat_map(Element::descendants);
     let elements = elements.filter(|e| e.name() == "primitive");
     elements.filter_map(|e| Some((e.id()?, e.attr("type").or(e.attr("template"))?))).collect()
 }
 
-fn check_ticket_dependencies(live: &Document, after: &Document) -> Vec<Consequence> {
+fn find_missing_ticket_dependencies(live: &Document, after: &Document) -> Vec<Consequence> {
     let (old_dependencies, new_dependencies) =
         (ticket_dependencies(live), ticket_dependencies(after));
     let mut lost: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let without_ticket = tierce_cib::views::ticket_deps::resources_without_ticket(after);
     // Detect renames: if a resource disappears and a new one with the same agent has no ticket,
     // assume that it is the same resource and has lost its ticket dependency.
-    let (old_agents, new_agents) = (agent_types(live), agent_types(after));
+    let (old_agents, new_agents) =
+        (agent_types_by_primitive(live), agent_types_by_primitive(after));
     let added = new_dependencies.iter().filter(|(id, dependencies)| {
         !old_dependencies.contains_key(*id)
-            && dependencies.tickets.is_empty()
+            && dependencies.loss_effect_by_ticket.is_empty()
             && without_ticket.contains(dependencies.top_level_id)
     });
     let added: BTreeMap<_, _> =
@@ -485,8 +498,8 @@ fn check_ticket_dependencies(live: &Document, after: &Document) -> Vec<Consequen
     for (id, dependencies) in &old_dependencies {
         let renamed = || added.get(&old_agents.get(id)).copied();
         let Some(new) = new_dependencies.get(id).or_else(renamed) else { continue };
-        for (ticket, strength) in &dependencies.tickets {
-            if new.tickets.get(ticket) < Some(strength) {
+        for (ticket, strength) in &dependencies.loss_effect_by_ticket {
+            if new.loss_effect_by_ticket.get(ticket) < Some(strength) {
                 lost.entry(ticket).or_default().insert(new.top_level_id);
             }
         }
@@ -495,7 +508,7 @@ fn check_ticket_dependencies(live: &Document, after: &Document) -> Vec<Consequen
     let losing_ticket: BTreeSet<&str> = lost.values().flatten().copied().collect();
     let without_ticket = &without_ticket - &losing_ticket;
     let has_tickets = |all: &BTreeMap<&str, TicketDependencies<'_>>| {
-        all.values().any(|dependencies| !dependencies.tickets.is_empty())
+        all.values().any(|dependencies| !dependencies.loss_effect_by_ticket.is_empty())
     };
     let states = live.root().child("status").and_then(|status| status.child("tickets"));
     let has_ticket_state = states.is_some_and(|tickets| tickets.child("ticket_state").is_some());
@@ -505,8 +518,8 @@ fn check_ticket_dependencies(live: &Document, after: &Document) -> Vec<Consequen
             let dependencies = new_dependencies
                 .values()
                 .filter(|dependencies| resources.contains(dependencies.top_level_id));
-            let other_tickets =
-                dependencies.flat_map(|dependencies| dependencies.tickets.keys().copied());
+            let other_tickets = dependencies
+                .flat_map(|dependencies| dependencies.loss_effect_by_ticket.keys().copied());
             let other_tickets = other_tickets.filter(|name| *name != ticket).collect();
             let (resources, ticket) = (owned(resources), ticket.to_owned());
             Consequence::TicketDependencyLost {
@@ -548,7 +561,7 @@ fn fenceable_nodes(doc: &Document) -> Option<BTreeSet<&str>> {
     Some(named)
 }
 
-fn check_fence_coverage(live: &Document, after: &Document) -> Option<Consequence> {
+fn find_nodes_losing_fence_device(live: &Document, after: &Document) -> Option<Consequence> {
     let (before, still_fenceable) = (fenceable_nodes(live)?, fenceable_nodes(after)?);
     let configured: BTreeSet<&str> = configured_nodes(after).map(|(name, _)| name).collect();
     let lost = before.difference(&still_fenceable).filter(|name| configured.contains(*name));
@@ -556,7 +569,11 @@ fn check_fence_coverage(live: &Document, after: &Document) -> Option<Consequence
     (!names.is_empty()).then_some(Consequence::FenceDeviceLost { names })
 }
 
-fn check_protections(live: &Document, after: &Document, now: Moment) -> Vec<Consequence> {
+fn find_newly_disabled_safeguards(
+    live: &Document,
+    after: &Document,
+    now: Moment,
+) -> Vec<Consequence> {
     let disabled = |doc: &Document| {
         let (ids, context) =
             (IdIndex::new(doc), RuleContext { now: Some(now), ..RuleContext::default() });
@@ -579,8 +596,8 @@ struct PlannedDisruptions {
     /// Keyed by the name of the target node.
     fencing_reasons: BTreeMap<String, String>,
     /// For each resource, the node of each instance that stops.
-    stopped_on: BTreeMap<String, Vec<String>>,
-    interrupted: BTreeSet<String>,
+    stop_nodes_by_resource: BTreeMap<String, Vec<String>>,
+    interrupted_resources: BTreeSet<String>,
 }
 
 /// Maps the id of a clone instance, such as `db:1`, to `db`.
@@ -595,13 +612,13 @@ fn plan_disruptions(mut doc: Document, now: Moment) -> Result<PlannedDisruptions
     for change in plan.changes() {
         match change.kind {
             ChangeKind::Fence(_) => {
-                disruptions.fencing_reasons.insert(change.subject, change.reason);
+                disruptions.fencing_reasons.insert(change.resource_or_node, change.reason);
             }
             ChangeKind::Stop => {
                 let node = change.current_node.unwrap_or_default();
                 disruptions
-                    .stopped_on
-                    .entry(strip_instance_suffix(&change.subject))
+                    .stop_nodes_by_resource
+                    .entry(strip_instance_suffix(&change.resource_or_node))
                     .or_default()
                     .push(node);
             }
@@ -610,7 +627,9 @@ fn plan_disruptions(mut doc: Document, now: Moment) -> Result<PlannedDisruptions
             | ChangeKind::Recover
             | ChangeKind::Demote
             | ChangeKind::Repromote => {
-                disruptions.interrupted.insert(strip_instance_suffix(&change.subject));
+                disruptions
+                    .interrupted_resources
+                    .insert(strip_instance_suffix(&change.resource_or_node));
             }
             _ => {}
         }
@@ -635,7 +654,7 @@ fn count_active_instances(doc: &Document, now: Moment) -> BTreeMap<String, usize
 /// Collects all attribute values of the resources, constraints and other section entries that
 /// differ between two configurations. If the name of a resource or node is among these values, the
 /// change counts as mentioning it.
-fn changed_values(live: &Document, after: &Document) -> BTreeSet<String> {
+fn attribute_values_of_changed_elements(live: &Document, after: &Document) -> BTreeSet<String> {
     let parts = |doc: &Document| -> BTreeMap<String, Vec<String>> {
         let sections = doc.root().child("configuration").into_iter().flat_map(Element::children);
         let parts = sections.flat_map(Element::children).map(|part| {
@@ -651,7 +670,11 @@ fn changed_values(live: &Document, after: &Document) -> BTreeSet<String> {
     removed.chain(new).flat_map(|(_, values)| values.iter().cloned()).collect()
 }
 
-fn check_planned_disruptions(live: &Document, after: &Document, now: Moment) -> Vec<Consequence> {
+fn find_newly_planned_disruptions(
+    live: &Document,
+    after: &Document,
+    now: Moment,
+) -> Vec<Consequence> {
     // Do not blame the new configuration for what the live one already plans.
     let live_plan = plan_disruptions(live.clone(), now);
     let new_plan = match plan_disruptions(after.clone(), now) {
@@ -660,7 +683,8 @@ fn check_planned_disruptions(live: &Document, after: &Document, now: Moment) -> 
         Err(reason) => return vec![Consequence::Unplannable { reason: reason.to_string() }],
     };
     let (live_plan, active) = (live_plan.unwrap_or_default(), count_active_instances(live, now));
-    let (mentioned, configured) = (changed_values(live, after), ticket_dependencies(after));
+    let (mentioned, configured) =
+        (attribute_values_of_changed_elements(live, after), ticket_dependencies(after));
     let mut consequences: Vec<Consequence> = { new_plan.fencing_reasons.iter() }
         .filter(|(node, _)| !live_plan.fencing_reasons.contains_key(*node))
         .map(|(node, reason)| Consequence::FencesNode {
@@ -671,13 +695,13 @@ fn check_planned_disruptions(live: &Document, after: &Document, now: Moment) -> 
     let is_removed = |id: &String| !configured.contains_key(id.as_str());
     let stops_entirely = |id: &String, instances: usize| {
         let stops_all = |plan: &PlannedDisruptions| {
-            plan.stopped_on.get(id).is_some_and(|hosts| hosts.len() >= instances)
+            plan.stop_nodes_by_resource.get(id).is_some_and(|hosts| hosts.len() >= instances)
         };
         (is_removed(id) || stops_all(&new_plan)) && !stops_all(&live_plan)
     };
     let is_intended = |id: &String| {
         let top = configured.get(id.as_str()).map(|dependencies| dependencies.top_level_id);
-        let hosts = new_plan.stopped_on.get(id).into_iter().flatten();
+        let hosts = new_plan.stop_nodes_by_resource.get(id).into_iter().flatten();
         let mut names = hosts.map(String::as_str).chain(top).chain([id.as_str()]);
         names.any(|name| mentioned.contains(name))
     };
@@ -701,9 +725,9 @@ fn check_planned_disruptions(live: &Document, after: &Document, now: Moment) -> 
             .into_values()
             .map(|(cause, resources)| Consequence::StopsResources { resources, cause }),
     );
-    let interrupted = new_plan.interrupted.iter().filter(|id| active.contains_key(*id));
+    let interrupted = new_plan.interrupted_resources.iter().filter(|id| active.contains_key(*id));
     let interrupted: Vec<String> =
-        interrupted.filter(|id| !live_plan.interrupted.contains(*id)).cloned().collect();
+        interrupted.filter(|id| !live_plan.interrupted_resources.contains(*id)).cloned().collect();
     if !interrupted.is_empty() {
         consequences.push(Consequence::InterruptsResources { resources: interrupted });
     }

@@ -105,7 +105,7 @@ impl FencingContext<'_> {
 
 /// Returns the planned fencings that must not be executed. `planned` maps the name of each target
 /// node to the scheduler's reason for fencing it.
-pub(crate) fn select_withheld(
+pub(crate) fn select_fencings_to_withhold(
     context: &FencingContext<'_>,
     planned: &BTreeMap<String, String>,
 ) -> Vec<WithheldFencing> {
@@ -180,7 +180,10 @@ mod tests {
             boot_grace_end: Some(100),
         };
         let planned = planned.iter().map(|n| (name(n), "why".to_owned())).collect();
-        select_withheld(&context, &planned).into_iter().map(|withheld| withheld.node).collect()
+        select_fencings_to_withhold(&context, &planned)
+            .into_iter()
+            .map(|withheld| withheld.node)
+            .collect()
     }
 
     #[test]

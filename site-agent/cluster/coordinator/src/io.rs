@@ -140,7 +140,7 @@ pub enum Input {
         write: JournalWrite,
     },
     /// The ledger's other members have confirmed that nothing is missing from the journal.
-    JournalComplete,
+    JournalConfirmedComplete,
     /// Deletes the site's journal, which is obsolete once the site is no longer a voter of the
     /// ledger. Refused while an agent is active.
     DiscardJournal {
@@ -164,7 +164,7 @@ pub enum Effect {
         guarantee: Guarantee,
     },
     /// Replaces the data that the ring announces for this node in the next view.
-    SetCard(Bytes),
+    SetNodeAnnouncement(Bytes),
     /// Run a command on this node, and report `Input::OperationFinished` or
     /// `Input::CommandFinished`.
     Execute {

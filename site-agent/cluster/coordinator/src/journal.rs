@@ -58,7 +58,7 @@ pub struct JournalWrite {
 }
 
 impl Journal {
-    pub(crate) fn apply(&mut self, write: &JournalWrite) {
+    pub(crate) fn apply_write(&mut self, write: &JournalWrite) {
         if write.is_checkpoint {
             self.records.clear();
         }
@@ -67,9 +67,8 @@ impl Journal {
     }
 }
 
-/// The replicated state that concerns the site's agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AgentState {
+pub(crate) struct ReplicatedAgentState {
     /// The node whose agent acts for the site.
     pub(crate) active_node: Option<String>,
     pub(crate) journal: Journal,
@@ -77,14 +76,14 @@ pub(crate) struct AgentState {
     partial_write: Vec<u8>,
 }
 
-impl AgentState {
+impl ReplicatedAgentState {
     pub(crate) fn new(journal: Journal) -> Self {
         Self { journal, ..Self::default() }
     }
 
     /// Makes the agent of `node` the active one. A journal that was never opened gets the id
     /// `store_id`.
-    pub(crate) fn activate(&mut self, node: &str, store_id: [u8; 16]) {
+    pub(crate) fn activate_agent_on(&mut self, node: &str, store_id: [u8; 16]) {
         if self.journal.head.store_id == [0; 16] {
             let head = JournalHead {
                 store_id,
@@ -99,27 +98,27 @@ impl AgentState {
     }
 
     /// Buffers the chunk. After the last chunk, applies the write to the journal and returns it.
-    pub(crate) fn push_chunk(
+    pub(crate) fn push_write_chunk(
         &mut self,
         bytes: &[u8],
         is_last: bool,
-    ) -> Option<Result<JournalWrite, WriteError>> {
+    ) -> Option<Result<JournalWrite, JournalWriteError>> {
         if self.partial_write.len() + bytes.len() > MAX_JOURNAL_WRITE_BYTES {
             self.partial_write.clear();
-            return Some(Err(WriteError::TooLarge));
+            return Some(Err(JournalWriteError::TooLarge));
         }
         self.partial_write.extend_from_slice(bytes);
         is_last.then(|| {
             let bytes = std::mem::take(&mut self.partial_write);
             let write: JournalWrite = postcard::from_bytes(&bytes)?;
-            self.journal.apply(&write);
+            self.journal.apply_write(&write);
             Ok(write)
         })
     }
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum WriteError {
+pub(crate) enum JournalWriteError {
     #[error("write exceeds {MAX_JOURNAL_WRITE_BYTES} bytes")]
     TooLarge,
     #[error(transparent)]

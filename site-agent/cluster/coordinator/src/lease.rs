@@ -16,18 +16,18 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use crate::io::HeldLease;
-use crate::limits::{MAX_PENDING_PULLS, REVOKE_LEAD_TIME};
+use crate::limits::{MAX_PENDING_LEASE_PULLS, REVOKE_LEAD_TIME};
 
 /// All times are on this node's monotonic clock.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTracker {
     /// Leases that a process on this node holds, by ticket.
-    local: BTreeMap<String, HeldLease>,
+    local_leases: BTreeMap<String, HeldLease>,
     /// Leases pulled from the holder, by ticket. Each value has the deadline on this node's clock,
     /// and the holder's latest response for the newest term.
-    delegated: BTreeMap<String, (DelegatedLease, RemainingLease)>,
+    pulled_leases: BTreeMap<String, (DelegatedLease, RemainingLease)>,
     /// The send time of each recent pull, by pull id.
-    pending_pulls: BTreeMap<u64, Duration>,
+    pull_send_times: BTreeMap<u64, Duration>,
     last_pull_id: u64,
     /// When a local process last released each ticket.
     pub(crate) released_at: BTreeMap<String, Duration>,
@@ -47,28 +47,29 @@ pub(crate) struct RemainingLease {
 
 impl LeaseTracker {
     pub(crate) fn insert_local(&mut self, lease: HeldLease) {
-        self.local.insert(lease.ticket.clone(), lease);
+        self.local_leases.insert(lease.ticket.clone(), lease);
     }
 
-    pub(crate) fn remove(&mut self, ticket: &str) {
-        self.local.remove(ticket);
-        self.delegated.remove(ticket);
+    pub(crate) fn forget_lease(&mut self, ticket: &str) {
+        self.local_leases.remove(ticket);
+        self.pulled_leases.remove(ticket);
         // Forget all pulls but the latest, so that late responses to them cannot revive the lease.
-        self.pending_pulls = self.pending_pulls.split_off(&self.last_pull_id);
+        self.pull_send_times = self.pull_send_times.split_off(&self.last_pull_id);
     }
 
-    /// Returns the new pull's id. Earlier pulls stay pending, because a busy ring responds late.
+    /// Records that this node asks the holder for the remaining lease time, and returns the id of
+    /// that pull. Responses to earlier pulls still count, because a busy ring delivers them late.
     pub(crate) fn start_pull(&mut self, now: Duration) -> u64 {
         self.last_pull_id += 1;
-        self.pending_pulls.insert(self.last_pull_id, now);
-        if self.pending_pulls.len() > MAX_PENDING_PULLS {
-            self.pending_pulls.pop_first();
+        self.pull_send_times.insert(self.last_pull_id, now);
+        if self.pull_send_times.len() > MAX_PENDING_LEASE_PULLS {
+            self.pull_send_times.pop_first();
         }
         self.last_pull_id
     }
 
     pub(crate) fn last_pull_at(&self) -> Option<Duration> {
-        self.pending_pulls.last_key_value().map(|(_, sent_at)| *sent_at)
+        self.pull_send_times.last_key_value().map(|(_, sent_at)| *sent_at)
     }
 
     /// Builds the response to a pull. Omits leases whose `stop_at` has passed.
@@ -77,16 +78,21 @@ impl LeaseTracker {
             let remaining = stop_at.saturating_sub(now).saturating_add(stop_window);
             RemainingLease { ticket, term, remaining, stop_window, max_drift_ppm }
         };
-        self.local.values().filter(|lease| now < lease.stop_at).cloned().map(response).collect()
+        self.local_leases
+            .values()
+            .filter(|lease| now < lease.stop_at)
+            .cloned()
+            .map(response)
+            .collect()
     }
 
     /// Counts the remaining time from when the pull was sent. A response never shortens a deadline
     /// of the same term.
     pub(crate) fn handle_pull_response(&mut self, pull_id: u64, leases: Vec<RemainingLease>) {
-        let Some(sent_at) = self.pending_pulls.get(&pull_id).copied() else { return };
+        let Some(sent_at) = self.pull_send_times.get(&pull_id).copied() else { return };
         let sent = HolderTime::default() + sent_at;
         for response in leases {
-            let (delegated, last) = self.delegated.entry(response.ticket.clone()).or_default();
+            let (delegated, last) = self.pulled_leases.entry(response.ticket.clone()).or_default();
             delegated.extend(sent, Term(response.term), response.remaining, response.max_drift_ppm);
             if response.term >= last.term {
                 *last = response;
@@ -95,19 +101,19 @@ impl LeaseTracker {
     }
 
     /// The lease of a ticket under this term, on this node's clock. `None` if it is not known yet.
-    pub(crate) fn get(&self, ticket: &str, term: u64) -> Option<HeldLease> {
-        let pulled = self.delegated.get(ticket).and_then(|(delegated, last)| {
+    pub(crate) fn lease_for_term(&self, ticket: &str, term: u64) -> Option<HeldLease> {
+        let pulled = self.pulled_leases.get(ticket).and_then(|(delegated, last)| {
             let (Term(term), deadline) = delegated.latest_grant()?;
             let RemainingLease { ticket, stop_window, max_drift_ppm, .. } = last.clone();
             let stop_at = Duration::from_nanos(deadline.minus(stop_window).as_nanos());
             Some(HeldLease { ticket, term, stop_at, stop_window, max_drift_ppm })
         });
-        let known = self.local.get(ticket).cloned().into_iter().chain(pulled);
+        let known = self.local_leases.get(ticket).cloned().into_iter().chain(pulled);
         known.filter(|lease| lease.term == term).max_by_key(|lease| lease.stop_at)
     }
 
     fn stop_at(&self, ticket: &str, term: u64) -> Option<Duration> {
-        self.get(ticket, term).map(|lease| lease.stop_at)
+        self.lease_for_term(ticket, term).map(|lease| lease.stop_at)
     }
 
     /// When this node revokes the ticket, shortly before the guard would intervene at `stop_at`.

@@ -51,6 +51,6 @@ pub use fencing_policy::{WithheldFencing, WithholdReason};
 pub use io::{ChangeError, ClockReading, Effect, FENCING_PENDING_SUFFIX, HeldLease, Input, Role};
 pub use journal::{Journal, JournalHead, JournalWrite, Record};
 pub use message::NodeCommand;
-pub use node::{Node, StoredState};
+pub use node::{Node, NodeStartupState};
 pub use node_list::NodeList;
 pub use replica::strip_transient_status;

@@ -2,14 +2,15 @@
 
 /// A joining node raises an alarm if it has to buffer more messages than this before its snapshot
 /// arrives.
-pub const MAX_BUFFERED_MESSAGES: usize = 10_000;
-pub const MESSAGES_PER_DIGEST_CHECK: u64 = 500;
+pub const BUFFERED_MESSAGES_ALARM_THRESHOLD: usize = 10_000;
+pub const MESSAGES_PER_CIB_DIGEST_CHECK: u64 = 500;
 /// The size limit leaves ample room: a checkpoint of ten thousand tickets takes a few megabytes.
 pub const MAX_JOURNAL_WRITE_BYTES: usize = 64 << 20;
-/// Snapshots and journal writes are split into ring messages of at most this size.
+/// Snapshots and journal writes are split into chunks of at most this size. Each chunk is sent in a
+/// ring message of its own.
 pub const MAX_CHUNK_BYTES: usize = 1 << 20;
 /// The coordinator plans again after this long at the latest (`cluster-recheck-interval`).
-pub const RECHECK_INTERVAL: std::time::Duration = std::time::Duration::from_mins(15);
+pub const CLUSTER_RECHECK_INTERVAL: std::time::Duration = std::time::Duration::from_mins(15);
 /// How long a machine may take to boot after the site has started, before it counts as dead. After
 /// a power cut all machines boot at once, and some take a minute longer.
 pub const BOOT_GRACE_PERIOD: std::time::Duration = std::time::Duration::from_mins(2);
@@ -22,7 +23,7 @@ pub const MAX_LEASE_PULL_INTERVAL: std::time::Duration = std::time::Duration::fr
 /// interval.
 pub const MIN_LEASE_PULL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
 /// How many of its latest lease queries a node remembers. It ignores responses to older ones.
-pub const MAX_PENDING_PULLS: usize = 32;
+pub const MAX_PENDING_LEASE_PULLS: usize = 32;
 /// How long an operation waits for this node to learn the lease of its ticket before it is
 /// abandoned. The coordinator waits much longer than this for the result. An `Input::ReopenTicket`
 /// is also refused once it is older than this.

@@ -61,7 +61,8 @@ pub(crate) enum Message {
         node: String,
         pull_id: u64,
     },
-    /// The response to `LeasePull`.
+    /// Tells the node `to` the time left on the sender's leases. That node counts it from when it
+    /// sent the pull `pull_id`.
     LeaseResponse {
         to: String,
         pull_id: u64,
@@ -90,7 +91,8 @@ pub(crate) enum Message {
     JournalComplete {
         open_count: u64,
     },
-    /// The active agent has exited, so another one may take over.
+    /// The active agent has exited, so another one may take over. `open_count` is the journal's
+    /// open count at that agent's activation, so a late message cannot end a later activation.
     AgentResigned {
         open_count: u64,
     },
@@ -136,7 +138,7 @@ pub(crate) struct ReplicaStamp {
 
 /// The data that a node announces about itself in every ring view.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NodeCard {
+pub(crate) struct NodeAnnouncement {
     pub(crate) name: String,
     /// `None` while the node waits for a snapshot.
     pub(crate) stamp: Option<ReplicaStamp>,

@@ -17,20 +17,20 @@ use tierce_scheduler::Operation;
 use tierce_scheduler::history::StatusChange;
 
 use crate::io::{ChangeError, ClockReading, Effect, Input, Role};
-use crate::journal::{AgentState, Journal, JournalWrite};
+use crate::journal::{Journal, JournalWrite, ReplicatedAgentState};
 use crate::lease::LeaseTracker;
 use crate::limits::{
-    LEASE_WAIT_TIMEOUT, MAX_CHUNK_BYTES, MAX_PUSH_RETRIES, MESSAGES_PER_DIGEST_CHECK,
+    LEASE_WAIT_TIMEOUT, MAX_CHUNK_BYTES, MAX_PUSH_RETRIES, MESSAGES_PER_CIB_DIGEST_CHECK,
 };
-use crate::message::{Message, NodeCard, NodeCommand, ReplicaStamp};
+use crate::message::{Message, NodeAnnouncement, NodeCommand, ReplicaStamp};
 use crate::node_list::NodeList;
-use crate::replica::{DeliveredMessage, Replica, RingState};
+use crate::replica::{DeliveredMessage, Replica, RingQuorumState};
 use agent::UnconfirmedResult;
 use plan::FencingState;
 use requests::PendingPush;
 
 #[derive(Debug)]
-pub struct StoredState {
+pub struct NodeStartupState {
     pub cib: Document,
     /// The journal on disk may be outdated, so `Node::new` marks it as incomplete.
     pub journal: Journal,
@@ -57,11 +57,11 @@ pub struct Node {
     controller: Option<Controller>,
     /// `Some` while the controller has requested a plan that has not been computed yet. Holds the
     /// names of the lost tickets whose resources that plan must stop.
-    requested_plan: Option<Vec<String>>,
+    pending_plan_lost_tickets: Option<Vec<String>>,
     /// Tags of the controller's status writes that have not been delivered yet.
-    controller_writes: BTreeSet<u64>,
+    undelivered_controller_tags: BTreeSet<u64>,
     /// Maps the tag of a submitted message to the id of the request that waits for it.
-    pending_requests: BTreeMap<u64, u64>,
+    request_ids_by_tag: BTreeMap<u64, u64>,
     /// Configuration pushes whose patch is in flight, by message tag. They are kept for a retry.
     pending_pushes: BTreeMap<u64, PendingPush>,
     /// Messages that the ring refused because its queue was full, by tag.
@@ -69,7 +69,7 @@ pub struct Node {
     undelivered_messages: BTreeMap<u64, (Bytes, Guarantee)>,
     /// Ids of the members that needed a snapshot when this ring formed, because they have just
     /// started or come from another partition than the winning replica.
-    joiners: Vec<u32>,
+    joining_node_ids: Vec<u32>,
     /// The snapshot chunks that remain to be sent. Each is submitted when the previous one has been
     /// delivered.
     outgoing_snapshot: VecDeque<Message>,
@@ -83,27 +83,28 @@ pub struct Node {
     /// For each ticket, the ids of the requests that wait for its release.
     release_waiters: BTreeMap<String, Vec<u64>>,
     /// `Some` while a local agent is connected. The value is its proposed id for a new journal.
-    connected_agent: Option<[u8; 16]>,
+    connected_agent_store_id: Option<[u8; 16]>,
     /// `Some` while the local agent is active: the journal's `open_count` at its activation.
-    agent_activation: Option<u64>,
+    active_agent_open_count: Option<u64>,
     /// The local agent was told to stop, and has not exited yet.
     is_agent_stopping: bool,
     /// The tag of an undelivered `AgentClaim` or `AgentResigned` message.
-    pending_claim: Option<u64>,
+    pending_agent_claim_tag: Option<u64>,
     /// Maps the tag of a write's last chunk to the agent's write id.
-    pending_journal_writes: BTreeMap<u64, u64>,
+    journal_write_ids_by_tag: BTreeMap<u64, u64>,
     unconfirmed_results: Vec<UnconfirmedResult>,
     fencing: FencingState,
-    last_tag: u64,
+    last_message_tag: u64,
     messages_since_digest: u64,
-    digest_at_mark: Option<String>,
+    cib_digest_at_last_mark: Option<String>,
     has_left: bool,
     effects: VecDeque<Effect>,
 }
 
 impl Node {
-    pub fn new(id: NodeId, name: &str, stored: StoredState) -> Self {
-        let agent_state = AgentState::new(Journal { is_complete: false, ..stored.journal });
+    pub fn new(id: NodeId, name: &str, stored: NodeStartupState) -> Self {
+        let agent_state =
+            ReplicatedAgentState::new(Journal { is_complete: false, ..stored.journal });
         let mut node = Self {
             name: name.to_owned(),
             id,
@@ -111,13 +112,13 @@ impl Node {
             view: None,
             coordinator: None,
             controller: None,
-            requested_plan: None,
-            controller_writes: BTreeSet::new(),
-            pending_requests: BTreeMap::new(),
+            pending_plan_lost_tickets: None,
+            undelivered_controller_tags: BTreeSet::new(),
+            request_ids_by_tag: BTreeMap::new(),
             pending_pushes: BTreeMap::new(),
             retry_queue: BTreeMap::new(),
             undelivered_messages: BTreeMap::new(),
-            joiners: Vec::new(),
+            joining_node_ids: Vec::new(),
             outgoing_snapshot: VecDeque::new(),
             incoming_snapshot: Vec::new(),
             running_operations: BTreeMap::new(),
@@ -125,20 +126,20 @@ impl Node {
             leases: LeaseTracker::default(),
             deferred_operations: Vec::new(),
             release_waiters: BTreeMap::new(),
-            connected_agent: None,
-            agent_activation: None,
+            connected_agent_store_id: None,
+            active_agent_open_count: None,
             is_agent_stopping: false,
-            pending_claim: None,
-            pending_journal_writes: BTreeMap::new(),
+            pending_agent_claim_tag: None,
+            journal_write_ids_by_tag: BTreeMap::new(),
             unconfirmed_results: Vec::new(),
             fencing: FencingState::new(stored.nodes, stored.vote_rules),
-            last_tag: 0,
+            last_message_tag: 0,
             messages_since_digest: 0,
-            digest_at_mark: None,
+            cib_digest_at_last_mark: None,
             has_left: false,
             effects: VecDeque::new(),
         };
-        node.publish_card();
+        node.publish_announcement();
         node
     }
 
@@ -159,8 +160,9 @@ impl Node {
     }
 
     /// True if this node is the coordinator and has no plan or call outstanding.
-    pub fn is_settled(&self) -> bool {
-        self.requested_plan.is_none() && self.controller.as_ref().is_some_and(Controller::is_idle)
+    pub fn is_idle_coordinator(&self) -> bool {
+        self.pending_plan_lost_tickets.is_none()
+            && self.controller.as_ref().is_some_and(Controller::is_idle)
     }
 
     /// True once this node's `Leaving` message has been delivered, so the process may exit.
@@ -177,7 +179,7 @@ impl Node {
         let controller = self.controller.as_ref().and_then(Controller::poll_deadline);
         let timed =
             self.leased_tickets().filter_map(|(ticket, term)| self.leases.revoke_at(ticket, term));
-        let pull = self.next_pull_at();
+        let pull = self.next_lease_pull_at();
         let deferrals = self.deferred_operations.iter().map(|deferred| deferred.deadline);
         controller.into_iter().chain(timed).chain(pull).chain(deferrals).min()
     }
@@ -190,8 +192,8 @@ impl Node {
             Input::OperationFinished { call, result } => {
                 let Some(operation) = self.running_operations.remove(&call) else { return };
                 let (succeeded, changes) =
-                    (operation.succeeded(&result), operation.completion_changes(&result));
-                self.submit(
+                    (operation.succeeded(&result), operation.completion_status_changes(&result));
+                self.submit_to_ring(
                     &Message::CommandResult { call, succeeded, changes },
                     Guarantee::Agreed,
                 );
@@ -203,7 +205,7 @@ impl Node {
                     Some(operation) if !succeeded => self.abandon_operation(call, &operation),
                     _ => {
                         let changes = Vec::new();
-                        self.submit(
+                        self.submit_to_ring(
                             &Message::CommandResult { call, succeeded, changes },
                             Guarantee::Agreed,
                         );
@@ -216,8 +218,11 @@ impl Node {
                     "{} of {} on {} ended with {}",
                     record.task, record.rsc, record.node, result.rc
                 );
-                let changes = operation.completion_changes(&result);
-                self.submit(&Message::MonitorChanged { description, changes }, Guarantee::Agreed);
+                let changes = operation.completion_status_changes(&result);
+                self.submit_to_ring(
+                    &Message::MonitorChanged { description, changes },
+                    Guarantee::Agreed,
+                );
             }
             Input::Patch { request_id, patchset: text } => self.submit_patch(request_id, text),
             Input::Push { request_id, cib: new, force } => {
@@ -245,13 +250,13 @@ impl Node {
                 self.drain_ticket(clock, request_id, ticket, term);
             }
             Input::ReopenTicket { request_id, ticket, requested_at } => {
-                self.reopen_ticket(request_id, &ticket, requested_at, clock.monotonic);
+                self.reopen_released_term(request_id, &ticket, requested_at, clock.monotonic);
             }
             Input::AgentPresence(store) => self.handle_agent_presence(store),
             Input::WriteJournal { write_id, write } => self.submit_journal_write(write_id, &write),
-            Input::JournalComplete => {
-                if let Some(open_count) = self.agent_activation {
-                    self.submit(&Message::JournalComplete { open_count }, Guarantee::Safe);
+            Input::JournalConfirmedComplete => {
+                if let Some(open_count) = self.active_agent_open_count {
+                    self.submit_to_ring(&Message::JournalComplete { open_count }, Guarantee::Safe);
                 }
             }
             Input::DiscardJournal { request_id } => self.discard_journal(request_id),
@@ -261,18 +266,18 @@ impl Node {
             }
             Input::Leave => {
                 let leaving = Message::Leaving { node: self.name.clone() };
-                self.submit(&leaving, Guarantee::Agreed);
+                self.submit_to_ring(&leaving, Guarantee::Agreed);
             }
             Input::Tick => self.step_controller(clock, controller::Input::Tick),
         }
         self.plan_if_due(clock);
-        self.poll_leases(clock.monotonic);
+        self.run_lease_timers(clock.monotonic);
         self.claim_or_resign_agent_role();
     }
 
-    fn submit(&mut self, message: &Message, guarantee: Guarantee) -> u64 {
-        self.last_tag += 1;
-        let tag = self.last_tag;
+    fn submit_to_ring(&mut self, message: &Message, guarantee: Guarantee) -> u64 {
+        self.last_message_tag += 1;
+        let tag = self.last_message_tag;
         match postcard::to_allocvec(message) {
             Ok(bytes) => self.submit_encoded(tag, bytes.into(), guarantee),
             Err(e) => self.raise_alarm(format!("cannot encode a ring message: {e}")),
@@ -290,14 +295,14 @@ impl Node {
         match reason {
             // Retry after the next delivery, which frees room.
             SubmitRefusal::QueueFull => drop(self.retry_queue.insert(tag, message)),
-            reason if self.pending_claim == Some(tag) => {
-                self.pending_claim = None;
+            reason if self.pending_agent_claim_tag == Some(tag) => {
+                self.pending_agent_claim_tag = None;
                 self.raise_alarm(format!("the local agent cannot become active: {reason}"));
             }
-            reason if self.pending_journal_writes.remove(&tag).is_some() => {
+            reason if self.journal_write_ids_by_tag.remove(&tag).is_some() => {
                 self.stop_local_agent(&format!("its journal cannot be replicated: {reason}"));
             }
-            reason => match self.pending_requests.remove(&tag) {
+            reason => match self.request_ids_by_tag.remove(&tag) {
                 Some(request_id) => {
                     self.respond(request_id, Err(ChangeError::NotSubmitted(reason.to_string())));
                 }
@@ -314,18 +319,18 @@ impl Node {
         self.effects.push_back(Effect::Alarm(text));
     }
 
-    /// Encodes the `NodeCard`, which tells the other nodes this node's name and replica version.
-    /// The driver also needs it at startup, to form the first ring.
-    pub fn encode_card(&self) -> Bytes {
+    /// Encodes the `NodeAnnouncement`, which tells the other nodes this node's name and replica
+    /// version. The driver also needs it at startup, to form the first ring.
+    pub fn encode_announcement(&self) -> Bytes {
         let (name, stamp) = (self.name.clone(), self.replica.stamp());
         let (is_coordinator, is_newly_started) = (self.controller.is_some(), self.view.is_none());
-        let card = NodeCard { name, stamp, is_coordinator, is_newly_started };
-        postcard::to_allocvec(&card).unwrap_or_default().into()
+        let announcement = NodeAnnouncement { name, stamp, is_coordinator, is_newly_started };
+        postcard::to_allocvec(&announcement).unwrap_or_default().into()
     }
 
-    fn publish_card(&mut self) {
-        let card = self.encode_card();
-        self.effects.push_back(Effect::SetCard(card));
+    fn publish_announcement(&mut self) {
+        let announcement = self.encode_announcement();
+        self.effects.push_back(Effect::SetNodeAnnouncement(announcement));
     }
 
     fn handle_view(&mut self, clock: ClockReading, view: View) {
@@ -337,7 +342,7 @@ impl Node {
             self.fencing.start_boot_grace(clock);
         }
         if !is_same_ring {
-            self.fencing.withheld.clear();
+            self.fencing.withheld_fencings.clear();
             // Abandon the deferred operations, because the coordinator may change with the ring and
             // would then not know about them.
             for DeferredOperation { call, operation, .. } in
@@ -349,62 +354,71 @@ impl Node {
             // Report previous members that rejoin as lost too. A node can restart so quickly that
             // it never appears in `departed`, but it has still forgotten the commands that it was
             // running.
-            let lost = departed.iter().map(|id| id.0).chain(self.joiners.clone());
+            let lost = departed.iter().map(|id| id.0).chain(self.joining_node_ids.clone());
             for name in lost.filter_map(|id| names.get(&id)) {
                 self.step_controller(clock, controller::Input::NodeLost { node: name.clone() });
             }
             let mut rejoined = self.member_names();
-            rejoined.retain(|id, _| self.joiners.contains(id));
+            rejoined.retain(|id, _| self.joining_node_ids.contains(id));
             for node in rejoined.into_values() {
                 self.handle_node_rejoined(clock, node);
             }
         }
-        self.resolve_unconfirmed(
+        self.resolve_unconfirmed_results(
             self.ring_state().is_quorate && !self.replica.is_awaiting_snapshot(),
         );
-        self.publish_quorum();
+        self.submit_quorum_change_to_cib();
         self.request_replan(clock, "nodes have come or gone".to_owned());
-        self.publish_card();
+        self.publish_announcement();
     }
 
-    fn member_cards(&self) -> Vec<(NodeId, tierce_ring::RingId, NodeCard)> {
+    fn member_announcements(&self) -> Vec<(NodeId, tierce_ring::RingId, NodeAnnouncement)> {
         let members = self.view.iter().flat_map(|view| &view.members);
-        let card = |bytes: &Bytes| postcard::from_bytes(bytes).unwrap_or_default();
-        members.map(|m| (m.node, m.previous_ring, card(&m.app_state))).collect()
+        let announcement = |bytes: &Bytes| postcard::from_bytes(bytes).unwrap_or_default();
+        members.map(|m| (m.node, m.previous_ring, announcement(&m.app_state))).collect()
     }
 
     fn member_names(&self) -> BTreeMap<u32, String> {
-        self.member_cards().into_iter().map(|(id, _, card)| (id.0, card.name)).collect()
+        self.member_announcements()
+            .into_iter()
+            .map(|(id, _, announcement)| (id.0, announcement.name))
+            .collect()
     }
 
-    fn ring_state(&self) -> RingState {
-        self.view.as_ref().map_or_else(RingState::default, |view| RingState {
+    fn ring_state(&self) -> RingQuorumState {
+        self.view.as_ref().map_or_else(RingQuorumState::default, |view| RingQuorumState {
             seq: view.ring.seq,
             is_quorate: view.quorum.quorate,
         })
     }
 
     /// Decides whose replica wins (invariant `own-lineage`), who sends the snapshot and who
-    /// coordinates. All nodes reach the same result from the same cards.
+    /// coordinates. All nodes reach the same result, because they see the same announcements in the
+    /// view.
     fn handle_new_ring(&mut self) {
-        let cards = self.member_cards();
-        let candidates = cards.iter().filter(|(_, _, card)| card.stamp.is_some());
-        let best = candidates.max_by_key(|(id, _, card)| (card.stamp, std::cmp::Reverse(*id)));
-        let Some((best, lineage, best_card)) = best else { return };
-        let shares_lineage = |(id, from, card): &&(NodeId, tierce_ring::RingId, NodeCard)| {
-            let together = from == lineage && !card.is_newly_started && !best_card.is_newly_started;
-            id == best || together && card.stamp.is_some()
-        };
+        let announcements = self.member_announcements();
+        let candidates =
+            announcements.iter().filter(|(_, _, announcement)| announcement.stamp.is_some());
+        let best = candidates
+            .max_by_key(|(id, _, announcement)| (announcement.stamp, std::cmp::Reverse(*id)));
+        let Some((best, lineage, best_announcement)) = best else { return };
+        let shares_lineage =
+            |(id, from, announcement): &&(NodeId, tierce_ring::RingId, NodeAnnouncement)| {
+                let together = from == lineage
+                    && !announcement.is_newly_started
+                    && !best_announcement.is_newly_started;
+                id == best || together && announcement.stamp.is_some()
+            };
         let (up_to_date, joiners): (Vec<_>, Vec<_>) =
-            cards.iter().partition(|card| shares_lineage(card));
-        let incumbent = up_to_date.iter().find(|(_, _, card)| card.is_coordinator);
+            announcements.iter().partition(|announcement| shares_lineage(announcement));
+        let incumbent = up_to_date.iter().find(|(_, _, announcement)| announcement.is_coordinator);
         self.coordinator = incumbent.or(up_to_date.first()).map(|(id, _, _)| *id);
-        self.joiners = joiners.iter().map(|(id, _, _)| id.0).collect();
+        self.joining_node_ids = joiners.iter().map(|(id, _, _)| id.0).collect();
         self.outgoing_snapshot.clear();
         self.incoming_snapshot.clear();
         if !up_to_date.iter().any(|(id, _, _)| *id == self.id) {
             self.stop_local_agent("the site continued in another partition without this node");
-            self.replica.await_snapshot();
+            self.replica.start_awaiting_snapshot();
             self.effects.push_back(Effect::CancelOperations);
             self.running_operations.clear();
             return self.update_role();
@@ -412,14 +426,14 @@ impl Node {
         if up_to_date.first().is_some_and(|(id, _, _)| *id == self.id) && !joiners.is_empty() {
             self.send_snapshot();
         }
-        self.record_membership();
+        self.record_membership_in_cib();
         self.update_role();
     }
 
-    fn record_membership(&mut self) {
+    fn record_membership_in_cib(&mut self) {
         let members: Vec<(u32, String)> = self.member_names().into_iter().collect();
         let ring = self.ring_state();
-        self.replica.record_membership(&members, &self.joiners, ring);
+        self.replica.record_membership(&members, &self.joining_node_ids, ring);
     }
 
     fn send_snapshot(&mut self) {
@@ -441,7 +455,7 @@ impl Node {
 
     fn send_next_snapshot_chunk(&mut self) {
         if let Some(chunk) = self.outgoing_snapshot.pop_front() {
-            self.submit(&chunk, Guarantee::Agreed);
+            self.submit_to_ring(&chunk, Guarantee::Agreed);
         }
     }
 
@@ -452,7 +466,7 @@ impl Node {
         let coordinates = self.coordinator == Some(self.id) && !self.replica.is_awaiting_snapshot();
         if !coordinates {
             self.controller = None;
-            self.requested_plan = None;
+            self.pending_plan_lost_tickets = None;
         } else if self.controller.is_none() {
             // Derive the first call id from the ring's sequence number, which only grows. So this
             // controller does not reuse the call ids of an earlier one.
@@ -464,22 +478,23 @@ impl Node {
         }
     }
 
-    fn publish_quorum(&mut self) {
+    fn submit_quorum_change_to_cib(&mut self) {
         let quorate = self.ring_state().is_quorate;
         let known = is_true(self.replica.cib().root().attr("have-quorum"));
         if self.controller.is_some() && known != quorate {
             let quorum = Message::Status(vec![StatusChange::Quorum(quorate)]);
             // Tracking the tag delays the next plan until the CIB shows the new quorum state. A
             // plan based on the old state could fence nodes without quorum.
-            let tag = self.submit(&quorum, Guarantee::Agreed);
-            self.controller_writes.insert(tag);
+            let tag = self.submit_to_ring(&quorum, Guarantee::Agreed);
+            self.undelivered_controller_tags.insert(tag);
         }
     }
 
     fn handle_delivery(&mut self, clock: ClockReading, delivery: &Delivery) {
         if let Some(tag) = delivery.local_tag {
             self.undelivered_messages.remove(&tag);
-            self.pending_claim = self.pending_claim.filter(|claim_tag| *claim_tag != tag);
+            self.pending_agent_claim_tag =
+                self.pending_agent_claim_tag.filter(|claim_tag| *claim_tag != tag);
         }
         for (tag, (payload, guarantee)) in std::mem::take(&mut self.retry_queue) {
             self.submit_encoded(tag, payload, guarantee);
@@ -515,7 +530,7 @@ impl Node {
                 let leases = self.leases.remaining_local_leases(clock.monotonic);
                 if !leases.is_empty() {
                     let response = Message::LeaseResponse { to: node, pull_id, leases };
-                    self.submit(&response, Guarantee::Agreed);
+                    self.submit_to_ring(&response, Guarantee::Agreed);
                 }
                 return;
             }
@@ -534,7 +549,7 @@ impl Node {
                 "too many messages arrived while waiting for a copy of the CIB".to_owned(),
             );
         }
-        self.publish_card();
+        self.publish_announcement();
     }
 
     fn handle_snapshot_chunk(
@@ -560,7 +575,7 @@ impl Node {
             Err(e) => self.raise_alarm(format!("the copy of the CIB is damaged: {e}")),
             Ok(buffered) => {
                 self.resubmit_missing_fencing_history(&before);
-                self.record_membership();
+                self.record_membership_in_cib();
                 self.refresh_granted_tickets();
                 self.effects.push_back(Effect::PersistCib);
                 let records = self.journal().records.clone();
@@ -569,14 +584,15 @@ impl Node {
                 for received in buffered {
                     self.apply_message(clock, received);
                 }
-                self.publish_card();
+                self.publish_announcement();
             }
         }
     }
 
     fn apply_message(&mut self, clock: ClockReading, received: DeliveredMessage) {
         let DeliveredMessage { message, local_tag, ring, is_safe } = received;
-        let is_controller_write = local_tag.is_some_and(|tag| self.controller_writes.remove(&tag));
+        let is_controller_write =
+            local_tag.is_some_and(|tag| self.undelivered_controller_tags.remove(&tag));
         self.messages_since_digest += 1;
         match message {
             Message::SnapshotChunk { .. }
@@ -586,7 +602,7 @@ impl Node {
                 self.replica.reconcile_nodes(&node_list, ring);
                 self.effects.push_back(Effect::PersistCib);
             }
-            Message::WithheldFencings(withheld) => self.fencing.withheld = withheld,
+            Message::WithheldFencings(withheld) => self.fencing.withheld_fencings = withheld,
             Message::ReleaseFinished { ticket, result } => {
                 self.finish_release(&ticket, &result.map_err(ChangeError::StillActive), ring);
             }
@@ -642,27 +658,28 @@ impl Node {
             Message::DigestMark => {
                 let digest = self.cib_digest();
                 if self.controller.is_some() {
-                    self.submit(&Message::Digest(digest.clone()), Guarantee::Agreed);
+                    self.submit_to_ring(&Message::Digest(digest.clone()), Guarantee::Agreed);
                 }
-                self.digest_at_mark = Some(digest);
+                self.cib_digest_at_last_mark = Some(digest);
             }
             Message::Digest(digest) => {
-                if self.digest_at_mark.take().is_some_and(|local| local != digest) {
+                if self.cib_digest_at_last_mark.take().is_some_and(|local| local != digest) {
                     self.raise_alarm(
                         "this node's CIB differs from the coordinator's: requesting a copy"
                             .to_owned(),
                     );
                     let request = Message::SnapshotRequest { node: self.name.clone() };
-                    self.submit(&request, Guarantee::Agreed);
+                    self.submit_to_ring(&request, Guarantee::Agreed);
                 }
             }
             Message::SnapshotRequest { node } => {
                 if node == self.name {
-                    // Installing a snapshot resets the state of all `joiners`. That was already
-                    // done when this ring formed, and must not be repeated.
-                    self.joiners.clear();
+                    // Installing a snapshot discards the resource history of all
+                    // `joining_node_ids`. That was already done when this ring formed, and must not
+                    // be repeated.
+                    self.joining_node_ids.clear();
                     self.incoming_snapshot.clear();
-                    self.replica.await_snapshot();
+                    self.replica.start_awaiting_snapshot();
                     self.update_role();
                 } else if self.controller.is_some() {
                     self.send_snapshot();
@@ -674,9 +691,10 @@ impl Node {
                 self.replica.apply_status(&[StatusChange::NodePresence { node, presence }], ring);
             }
         }
-        if self.controller.is_some() && self.messages_since_digest >= MESSAGES_PER_DIGEST_CHECK {
+        if self.controller.is_some() && self.messages_since_digest >= MESSAGES_PER_CIB_DIGEST_CHECK
+        {
             self.messages_since_digest = 0;
-            self.submit(&Message::DigestMark, Guarantee::Agreed);
+            self.submit_to_ring(&Message::DigestMark, Guarantee::Agreed);
         }
     }
 
@@ -685,7 +703,7 @@ impl Node {
         clock: ClockReading,
         changes: &[StatusChange],
         local_tag: Option<u64>,
-        ring: RingState,
+        ring: RingQuorumState,
         is_controller_write: bool,
     ) {
         self.deactivate_agent_if_down(changes);
@@ -694,9 +712,9 @@ impl Node {
         }
         // Quorum may have changed back while the message was in flight.
         if changes.iter().any(|change| matches!(change, StatusChange::Quorum(_))) {
-            self.publish_quorum();
+            self.submit_quorum_change_to_cib();
         }
-        if let Some(request_id) = local_tag.and_then(|tag| self.pending_requests.remove(&tag)) {
+        if let Some(request_id) = local_tag.and_then(|tag| self.request_ids_by_tag.remove(&tag)) {
             self.respond(request_id, Ok(()));
         }
         // Fencing history entries are only informational, so they trigger no new plan. This lets
@@ -732,11 +750,11 @@ impl Node {
     fn apply_controller_effect(&mut self, clock: ClockReading, effect: controller::Effect) {
         let (call, to, command) = match effect {
             controller::Effect::RequestPlan { lost_tickets: lost, .. } => {
-                return self.requested_plan = Some(lost);
+                return self.pending_plan_lost_tickets = Some(lost);
             }
             controller::Effect::WriteStatus(change) => {
-                let tag = self.submit(&Message::Status(vec![change]), Guarantee::Agreed);
-                self.controller_writes.insert(tag);
+                let tag = self.submit_to_ring(&Message::Status(vec![change]), Guarantee::Agreed);
+                self.undelivered_controller_tags.insert(tag);
                 return;
             }
             controller::Effect::Notify(event) => {
@@ -751,7 +769,10 @@ impl Node {
                     _ => None,
                 };
                 if let Some((ticket, result)) = release {
-                    self.submit(&Message::ReleaseFinished { ticket, result }, Guarantee::Agreed);
+                    self.submit_to_ring(
+                        &Message::ReleaseFinished { ticket, result },
+                        Guarantee::Agreed,
+                    );
                 }
                 return self.effects.push_back(Effect::ControllerEvent(event));
             }
@@ -774,7 +795,7 @@ impl Node {
         // that it still runs.
         let pending = match &command {
             NodeCommand::Operation(operation) => {
-                operation.pending_change(clock.wall.epoch_seconds())
+                operation.pending_status_change(clock.wall.epoch_seconds())
             }
             NodeCommand::CancelRecurring { rsc, task, interval_ms: interval } => {
                 let (node, rsc, task) = (to.clone(), rsc.clone(), task.clone());
@@ -783,7 +804,7 @@ impl Node {
             _ => None,
         };
         let pending = pending.map(Box::new);
-        self.submit(
+        self.submit_to_ring(
             &Message::Command { call: call.0, to, command, pending_change: pending },
             Guarantee::Agreed,
         );

@@ -61,8 +61,8 @@ pub(crate) fn node_states(doc: &Document) -> impl Iterator<Item = (&str, Element
     states.filter_map(|state| Some((state.attr("uname")?, state)))
 }
 
-/// True if the node has been in the ring since the site started.
-pub(crate) fn was_seen(state: Element<'_>) -> bool {
+/// `in_ccm` is set when a node first joins the ring, and is not kept across a restart of all nodes.
+pub(crate) fn was_seen_since_site_start(state: Element<'_>) -> bool {
     state.attr("in_ccm").is_some()
 }
 
@@ -71,8 +71,9 @@ pub(crate) fn was_seen(state: Element<'_>) -> bool {
 /// resources.
 pub(crate) fn unknown_node_names<'a>(doc: &'a Document, node_list: &NodeList) -> BTreeSet<&'a str> {
     let remote = doc.root().child("configuration").map(remote_node_names).unwrap_or_default();
-    let expected_up =
-        |state: Element<'_>| was_seen(state) && state.attr("expected") == Some("member");
+    let expected_up = |state: Element<'_>| {
+        was_seen_since_site_start(state) && state.attr("expected") == Some("member")
+    };
     let expected_up: BTreeSet<&str> =
         node_states(doc).filter(|(_, state)| expected_up(*state)).map(|(name, _)| name).collect();
     let names = configured_nodes(doc).chain(node_states(doc)).map(|(name, _)| name);
@@ -107,7 +108,7 @@ fn find_mismatches(doc: &Document, node_list: &NodeList) -> Vec<NodeMismatch> {
         if unknown.contains(name) {
             mismatches.push(NodeMismatch::Superfluous(state.node_id()));
         } else if let Some(number) = node_list.id_of(name)
-            && was_seen(state)
+            && was_seen_since_site_start(state)
             && named.insert(name)
         {
             // A node that was never seen is not added, because it may not even be installed yet.

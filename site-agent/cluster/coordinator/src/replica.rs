@@ -8,8 +8,8 @@ use tierce_cib::version::{ChangeScope, Version};
 use tierce_cib::xml::{Document, Element, ParseError};
 use tierce_scheduler::history::{self, NodePresence, StatusChange};
 
-use crate::journal::AgentState;
-use crate::limits::MAX_BUFFERED_MESSAGES;
+use crate::journal::ReplicatedAgentState;
+use crate::limits::BUFFERED_MESSAGES_ALARM_THRESHOLD;
 use crate::message::{Message, ReplicaStamp};
 use crate::node_list::{NodeList, configured_nodes, ensure_nodes_section, reconcile_nodes};
 
@@ -24,7 +24,7 @@ pub(crate) enum ReplicaError {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct RingState {
+pub(crate) struct RingQuorumState {
     pub(crate) seq: u64,
     pub(crate) is_quorate: bool,
 }
@@ -32,10 +32,10 @@ pub(crate) struct RingState {
 #[derive(Debug)]
 pub(crate) struct Replica {
     cib: Document,
-    agent_state: AgentState,
+    agent_state: ReplicatedAgentState,
     stamp: ReplicaStamp,
     /// The messages delivered while the node waits for a snapshot. `None` if it is not waiting.
-    buffered: Option<Vec<DeliveredMessage>>,
+    messages_awaiting_snapshot: Option<Vec<DeliveredMessage>>,
 }
 
 /// A message and the state of the ring at its delivery. That state is stored because it may have
@@ -45,16 +45,21 @@ pub(crate) struct DeliveredMessage {
     pub(crate) message: Message,
     /// `Some` if this node submitted the message.
     pub(crate) local_tag: Option<u64>,
-    pub(crate) ring: RingState,
-    /// True if the ring is quorate and all its members have the message.
+    pub(crate) ring: RingQuorumState,
+    /// True if the message was delivered in a quorate ring, and not during a change of rings. If it
+    /// was sent with `Guarantee::Safe`, all members then have it.
     pub(crate) is_safe: bool,
 }
 
 impl Replica {
     /// Derives the stamp from the state that was loaded from disk.
-    pub(crate) fn new(doc: Document, agent_state: AgentState) -> Self {
-        let mut replica =
-            Self { cib: doc, agent_state, stamp: ReplicaStamp::default(), buffered: None };
+    pub(crate) fn new(doc: Document, agent_state: ReplicatedAgentState) -> Self {
+        let mut replica = Self {
+            cib: doc,
+            agent_state,
+            stamp: ReplicaStamp::default(),
+            messages_awaiting_snapshot: None,
+        };
         let (version, journal) = (replica.cib_version(), replica.journal_position());
         let last_quorate_ring = replica.agent_state.journal.head.last_quorate_ring;
         replica.stamp = ReplicaStamp {
@@ -67,13 +72,14 @@ impl Replica {
     }
 
     /// Records `ring` in the stamp, unless it lacks quorum.
-    pub(crate) fn record_quorate_ring(&mut self, ring: RingState) {
+    pub(crate) fn record_quorate_ring(&mut self, ring: RingQuorumState) {
         if ring.is_quorate {
             self.stamp.last_quorate_ring = ring.seq;
         }
     }
 
-    /// Copies the last quorate ring from the stamp into the journal head, which is persisted.
+    /// Call this before the journal head is written to disk, because the stamp itself is not
+    /// persisted.
     pub(crate) fn copy_quorate_ring_to_journal_head(&mut self) {
         self.agent_state.journal.head.last_quorate_ring = self.stamp.last_quorate_ring;
     }
@@ -83,11 +89,11 @@ impl Replica {
         (head.open_count, head.records_written)
     }
 
-    pub(crate) fn agent_state(&self) -> &AgentState {
+    pub(crate) fn agent_state(&self) -> &ReplicatedAgentState {
         &self.agent_state
     }
 
-    pub(crate) fn agent_state_mut(&mut self) -> &mut AgentState {
+    pub(crate) fn agent_state_mut(&mut self) -> &mut ReplicatedAgentState {
         &mut self.agent_state
     }
 
@@ -107,7 +113,7 @@ impl Replica {
     }
 
     pub(crate) fn stamp(&self) -> Option<ReplicaStamp> {
-        self.buffered.is_none().then_some(self.stamp)
+        self.messages_awaiting_snapshot.is_none().then_some(self.stamp)
     }
 
     fn cib_version(&self) -> [u64; 3] {
@@ -117,19 +123,20 @@ impl Replica {
     }
 
     /// Starts to buffer messages, and discards any that were buffered before.
-    pub(crate) fn await_snapshot(&mut self) {
-        self.buffered = Some(Vec::new());
+    pub(crate) fn start_awaiting_snapshot(&mut self) {
+        self.messages_awaiting_snapshot = Some(Vec::new());
     }
 
     pub(crate) fn is_awaiting_snapshot(&self) -> bool {
-        self.buffered.is_some()
+        self.messages_awaiting_snapshot.is_some()
     }
 
-    /// Returns false if the buffer now exceeds `MAX_BUFFERED_MESSAGES`. The message is kept anyway.
+    /// Returns false if the buffer now exceeds `BUFFERED_MESSAGES_ALARM_THRESHOLD`. The message is
+    /// kept anyway.
     pub(crate) fn buffer_message(&mut self, message: DeliveredMessage) -> bool {
-        let Some(list) = &mut self.buffered else { return true };
+        let Some(list) = &mut self.messages_awaiting_snapshot else { return true };
         list.push(message);
-        list.len() <= MAX_BUFFERED_MESSAGES
+        list.len() <= BUFFERED_MESSAGES_ALARM_THRESHOLD
     }
 
     /// Returns the buffered messages, which the caller must apply next.
@@ -138,15 +145,15 @@ impl Replica {
         bytes: &[u8],
         stamp: ReplicaStamp,
     ) -> Result<Vec<DeliveredMessage>, ReplicaError> {
-        let (text, agent_state): (String, AgentState) = postcard::from_bytes(bytes)?;
+        let (text, agent_state): (String, ReplicatedAgentState) = postcard::from_bytes(bytes)?;
         self.cib = Document::parse(text)?;
         self.agent_state = agent_state;
         self.stamp = stamp;
-        Ok(self.buffered.take().unwrap_or_default())
+        Ok(self.messages_awaiting_snapshot.take().unwrap_or_default())
     }
 
     /// Also increments `num_updates`, unless `changes` is empty.
-    pub(crate) fn apply_status(&mut self, changes: &[StatusChange], ring: RingState) {
+    pub(crate) fn apply_status(&mut self, changes: &[StatusChange], ring: RingQuorumState) {
         if changes.is_empty() {
             return;
         }
@@ -165,7 +172,7 @@ impl Replica {
         self.update_stamp(ring);
     }
 
-    pub(crate) fn reconcile_nodes(&mut self, node_list: &NodeList, ring: RingState) {
+    pub(crate) fn reconcile_nodes(&mut self, node_list: &NodeList, ring: RingQuorumState) {
         reconcile_nodes(&mut self.cib, node_list);
         if let Ok(version) = Version::from_element(self.cib.root()) {
             version.bumped(ChangeScope::Status).write_to(&mut self.cib);
@@ -174,7 +181,11 @@ impl Replica {
     }
 
     /// Leaves the replica unchanged on error.
-    pub(crate) fn apply_patch(&mut self, patch: &str, ring: RingState) -> Result<(), ReplicaError> {
+    pub(crate) fn apply_patch(
+        &mut self,
+        patch: &str,
+        ring: RingQuorumState,
+    ) -> Result<(), ReplicaError> {
         let patch = Document::parse(patch)?;
         self.cib = apply(&self.cib, &patch)?;
         self.update_stamp(ring);
@@ -182,7 +193,7 @@ impl Replica {
     }
 
     /// Must be called after every change of the replica.
-    pub(crate) fn update_stamp(&mut self, ring: RingState) {
+    pub(crate) fn update_stamp(&mut self, ring: RingQuorumState) {
         self.stamp.cib_version = self.cib_version();
         self.stamp.journal_position = self.journal_position();
         self.record_quorate_ring(ring);
@@ -204,7 +215,7 @@ impl Replica {
         &mut self,
         members: &[(u32, String)],
         joiners: &[u32],
-        ring: RingState,
+        ring: RingQuorumState,
     ) {
         self.add_missing_nodes(members);
         let state = |name: &str| {

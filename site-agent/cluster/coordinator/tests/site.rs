@@ -215,10 +215,10 @@ fn site_agent_fails_over_with_all_durable_writes() {
     site.run_until_settled(20_000);
     site.run_for(200);
     let [first] = site.active_agents()[..] else { panic!("nobody acts: {:#?}", site.log) };
-    assert_eq!(site.agent_activations, 1, "expected a single activation: {:#?}", site.log);
+    assert_eq!(site.agent_activation_count, 1, "expected a single activation: {:#?}", site.log);
     site.power_off(first);
     let (failed_at_ms, mut gap) = (site.now / 1_000_000, 0);
-    while site.active_agents().is_empty() || site.agent_activations < 2 {
+    while site.active_agents().is_empty() || site.agent_activation_count < 2 {
         site.run_for(10);
         gap = site.now / 1_000_000 - failed_at_ms;
         assert!(gap < 3_000, "{:#?}", site.log);
@@ -230,7 +230,7 @@ fn site_agent_fails_over_with_all_durable_writes() {
     let [second] = site.active_agents()[..] else { panic!("nobody acts: {:#?}", site.log) };
     site.restart_agent(second);
     site.run_for(20);
-    assert_eq!(site.agent_activations, 3, "{:#?}", site.log);
+    assert_eq!(site.agent_activation_count, 3, "{:#?}", site.log);
 }
 
 const RENEWAL_INTERVAL_MS: u64 = 200;
@@ -405,9 +405,9 @@ fn patch_cannot_grant_ticket() {
     );
 }
 
-/// Injects power failures and partitions, and asserts that `r1` never outlives the ticket's lease.
-/// Returns whether `r1` ran at all.
-fn run_lease_faults(seed: u64) -> bool {
+/// Injects power failures and partitions, and asserts that `r1` never outlives the ticket's lease
+/// by more than `STOP_GRACE_MS`. Returns whether `r1` ran at all.
+fn assert_lease_is_obeyed_under_faults(seed: u64) -> bool {
     let mut random = Random::new(seed);
     let mut site = site_with_ticket(5);
     site.run_until_settled(20_000);
@@ -444,8 +444,9 @@ fn run_lease_faults(seed: u64) -> bool {
     ran
 }
 
-/// Mixes random faults with CIB changes, and asserts that every acknowledged change survives.
-fn run_durability_faults(seed: u64) {
+/// Mixes CIB changes with power failures, partitions and restarts of the agent, all chosen from
+/// `seed`.
+fn assert_acked_changes_survive_faults(seed: u64) {
     let mut random = Random::new(seed);
     let mut site = SimSite::new(5, 4);
     site.run_until_settled(20_000);
@@ -507,8 +508,8 @@ fn random_faults_cause_no_double_start_or_lost_change() {
     let (total, mut ran) = (seeds.end - seeds.start, 0);
     for seed in seeds {
         let run = std::panic::catch_unwind(|| {
-            run_durability_faults(seed);
-            run_lease_faults(seed)
+            assert_acked_changes_survive_faults(seed);
+            assert_lease_is_obeyed_under_faults(seed)
         });
         match run {
             Ok(has_run) => ran += u64::from(has_run),

@@ -16,7 +16,7 @@ use tierce_scheduler::{Operation, OperationResult, Task};
 use tokio::time::sleep;
 
 use crate::error::NodeRuntimeError;
-use crate::limits::MIN_RECURRING_INTERVAL;
+use crate::limits::MIN_RECURRING_OPERATION_INTERVAL;
 use crate::settings::NodeSettings;
 
 /// The Pacemaker feature set that is reported to resource agents. They infer from it which options
@@ -29,9 +29,9 @@ pub(crate) struct ActionExecutor {
     pub(crate) executor: Executor,
     /// Points resource agents to the Pacemaker-compatible commands and to the control socket.
     pub(crate) extra_env: Arc<BTreeMap<String, String>>,
-    /// The leased tickets that the operation's resource depends on. Empty until `with_tickets` sets
-    /// them.
-    tickets: Vec<String>,
+    /// The leased tickets that the operation's resource depends on. Empty until `with_held_leases`
+    /// sets them.
+    required_tickets: Vec<String>,
 }
 
 impl ActionExecutor {
@@ -42,33 +42,34 @@ impl ActionExecutor {
         let dir = node_settings.state_dir.join("commands");
         let result = crate::commands::create_command_links(&dir);
         result.map_err(|source| NodeRuntimeError::CommandLinks { dir, source })?;
-        Self::resume(node_settings, Duration::MAX)
+        Self::resume_after_restart(node_settings, Duration::MAX)
     }
 
     /// Creates an executor that takes over from an earlier node process. Actions that the earlier
     /// process left running may continue for `grace_period`.
-    pub(crate) fn resume(
+    pub(crate) fn resume_after_restart(
         node_settings: &NodeSettings,
         grace_period: Duration,
     ) -> Result<Self, NodeRuntimeError> {
-        Self::with_executor(node_settings, |settings| {
+        Self::from_executor_factory(node_settings, |settings| {
             Executor::resume_after_restart(settings, grace_period)
         })
     }
 
-    /// For use alongside a running node, which has already created the command links.
+    /// Creates an executor for a process other than the node process, such as a CLI command. It
+    /// relies on the command links that the node process has created.
     pub(crate) fn for_external_process(
         node_settings: &NodeSettings,
     ) -> Result<Self, NodeRuntimeError> {
-        Self::with_executor(node_settings, Executor::new)
+        Self::from_executor_factory(node_settings, Executor::new)
     }
 
-    fn with_executor(
+    fn from_executor_factory(
         node_settings: &NodeSettings,
         executor: impl FnOnce(tierce_executor::Settings) -> tierce_executor::Result<Executor>,
     ) -> Result<Self, NodeRuntimeError> {
         let mut settings = tierce_executor::Settings::new(&node_settings.node);
-        settings.owner = node_settings.state_dir.display().to_string();
+        settings.process_owner_id = node_settings.state_dir.display().to_string();
         settings.max_parallel_actions = crate::limits::MAX_PARALLEL_ACTIONS;
         if let Some(root) = &node_settings.ocf_root {
             settings.ocf_root.clone_from(root);
@@ -77,11 +78,18 @@ impl ActionExecutor {
         settings.search_path = format!("{dir}:{}", settings.search_path);
         let env = [
             ("HA_SBIN_DIR", dir),
-            (crate::commands::SOCKET_ENV_VAR, node_settings.control_socket.display().to_string()),
+            (
+                crate::commands::CONTROL_SOCKET_ENV_VAR,
+                node_settings.control_socket.display().to_string(),
+            ),
             ("OCF_RESKEY_crm_feature_set", CRM_FEATURE_SET.to_owned()),
         ];
         let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        Ok(Self { executor: executor(settings)?, extra_env: Arc::new(env), tickets: Vec::new() })
+        Ok(Self {
+            executor: executor(settings)?,
+            extra_env: Arc::new(env),
+            required_tickets: Vec::new(),
+        })
     }
 }
 
@@ -105,10 +113,11 @@ pub async fn run_manual_action(
 }
 
 impl ActionExecutor {
-    /// Returns a copy that passes the first lease's ticket and term to resource agents (R18).
-    pub(crate) fn with_tickets(&self, held: &[HeldLease]) -> Self {
+    /// Returns a copy that runs actions under all the tickets in `held`. Resource agents get the
+    /// first lease's ticket and term in `TIERCE_TICKET` and `TIERCE_TERM` (R18).
+    pub(crate) fn with_held_leases(&self, held: &[HeldLease]) -> Self {
         let mut action_executor = self.clone();
-        action_executor.tickets = held.iter().map(|held| held.ticket.clone()).collect();
+        action_executor.required_tickets = held.iter().map(|held| held.ticket.clone()).collect();
         if let Some(held) = held.first() {
             let env = Arc::make_mut(&mut action_executor.extra_env);
             env.insert("TIERCE_TICKET".to_owned(), held.ticket.clone());
@@ -122,9 +131,11 @@ pub(crate) async fn run_operation(
     action_executor: &ActionExecutor,
     operation: &Operation,
 ) -> OperationResult {
-    let (spec, action, context) = match prepare_action(operation, action_executor) {
+    let (spec, action, context) = match operation_to_executor_action(operation, action_executor) {
         Ok(prepared) => prepared,
-        // A resource that has run may still be running, even if its agent is now misconfigured.
+        // The operation is invalid, but the resource may still be running from an earlier start. So
+        // the result is a generic failure, because "not installed" would suggest that it is
+        // stopped.
         Err(error) if action_executor.executor.may_be_running(&operation.record.rsc) => {
             return build_operation_result(
                 1,
@@ -162,7 +173,8 @@ pub(crate) async fn run_operation(
         .and_then(|metadata| metadata.reload_support());
     let attributes =
         reload.map(|reload| restart_digest_attributes(operation, &reload)).unwrap_or_default();
-    // Only a ticket release cancels actions, so a cancellation is not the resource's fault.
+    // A cancelled action does not raise the fail count. Actions are cancelled when their ticket is
+    // released, which is not the resource's fault.
     OperationResult {
         extra_attributes: attributes,
         exempt_from_fail_count: outcome.cancelled,
@@ -178,22 +190,27 @@ fn restart_digest_attributes(
 ) -> Vec<(String, String)> {
     let parameters =
         operation.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let restart = parameters.filter(|(name, _)| reload.restart_params.contains(name));
+    let restart = parameters.filter(|(name, _)| reload.params_requiring_restart.contains(name));
     // Readers of `op-force-restart` expect a space before and after each name.
-    let names = reload.restart_params.iter().fold(" ".to_owned(), |names, name| names + name + " ");
+    let names = reload
+        .params_requiring_restart
+        .iter()
+        .fold(" ".to_owned(), |names, name| names + name + " ");
     vec![
         ("op-force-restart".to_owned(), names),
         ("op-restart-digest".to_owned(), parameters_digest(restart)),
     ]
 }
 
-/// Repeats a recurring operation, and returns when its result changes.
-pub(crate) async fn repeat_until_changed(
+/// Repeats a recurring operation at its interval. Returns the first result whose exit code differs
+/// from `last_rc`, or whose execution failed, for example by timing out.
+pub(crate) async fn repeat_until_result_changes(
     action_executor: ActionExecutor,
     operation: Arc<Operation>,
     mut last_rc: i32,
 ) -> OperationResult {
-    let interval = Duration::from_millis(operation.record.interval_ms).max(MIN_RECURRING_INTERVAL);
+    let interval =
+        Duration::from_millis(operation.record.interval_ms).max(MIN_RECURRING_OPERATION_INTERVAL);
     loop {
         sleep(interval).await;
         let result = run_operation(&action_executor, &operation).await;
@@ -205,7 +222,7 @@ pub(crate) async fn repeat_until_changed(
 }
 
 /// Returns `class:agent` or `class:provider:agent`.
-pub(crate) fn agent_name(Operation { record, .. }: &Operation) -> String {
+pub(crate) fn qualified_resource_agent_name(Operation { record, .. }: &Operation) -> String {
     match record.provider.as_str() {
         "" => format!("{}:{}", record.class, record.agent),
         provider => format!("{}:{provider}:{}", record.class, record.agent),
@@ -217,15 +234,15 @@ enum InvalidOperation {
     #[error("{0} is not a resource agent action")]
     UnsupportedTask(Task),
     #[error(transparent)]
-    Resource(#[from] tierce_executor::Error),
+    InvalidResourceSpec(#[from] tierce_executor::Error),
 }
 
-fn prepare_action(
+fn operation_to_executor_action(
     operation: &Operation,
     action_executor: &ActionExecutor,
 ) -> Result<(ResourceSpec, Action, ActionContext), InvalidOperation> {
     let record = &operation.record;
-    let agent = agent_name(operation);
+    let agent = qualified_resource_agent_name(operation);
     let action = match record.task {
         _ if operation.reload => Action::Reload,
         Task::Start => Action::Start,
@@ -239,16 +256,16 @@ fn prepare_action(
         other => return Err(InvalidOperation::UnsupportedTask(other)),
     };
     let mut spec = ResourceSpec::new(&record.rsc, &agent)?;
-    spec.contained = operation.contained;
+    spec.declared_contained = operation.contained;
     spec.params = operation.parameters.iter().cloned().collect();
     let level = spec.params.remove("OCF_CHECK_LEVEL").and_then(|level| level.parse().ok());
     let context = ActionContext {
         env: (*action_executor.extra_env).clone(),
-        tickets: action_executor.tickets.clone(),
+        tickets: action_executor.required_tickets.clone(),
         check_level: level,
         is_probe: action == Action::Monitor && record.interval_ms == 0,
         timeout: Some(Duration::from_millis(operation.timeout)),
-        is_manual: false,
+        is_run_by_operator: false,
     };
     Ok((spec, action, context))
 }

@@ -9,9 +9,9 @@
 //! a takeover waits for the whole journal, which JSON would spell out as a list of numbers.
 //!
 //! Invariants:
-//! - `one-here`: a node has one agent, which holds a lock as long as it may act. So an agent that
-//!   connects proves that the previous one has ended. A starting node waits until any agent that it
-//!   does not know has ended.
+//! - `one-here`: a node has one agent, which holds a file lock as long as it may act. So an agent
+//!   that connects proves that the previous one has ended. A starting node process waits until the
+//!   agent of its predecessor has released that lock or may no longer act.
 
 use std::fs::File;
 use std::io;
@@ -30,7 +30,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::ControlError;
-use crate::limits::{AGENT_EXIT_POLL_INTERVAL, CONTROL_TIMEOUT, MAX_FRAME_BYTES};
+use crate::limits::{AGENT_EXIT_POLL_INTERVAL, CONTROL_REQUEST_TIMEOUT, MAX_AGENT_FRAME_BYTES};
 use crate::request::AttachAgent;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,14 +66,14 @@ pub struct AgentConnection {
     reader: BufReader<OwnedReadHalf>,
     writer: OwnedWriteHalf,
     /// While this lock is held, no other agent can attach to the node.
-    lock: Flock<File>,
+    agent_lock: Flock<File>,
 }
 
 /// The write half of an [`AgentConnection`]. Owns the agent lock.
 #[derive(Debug)]
 pub struct AgentWriteHalf {
     writer: OwnedWriteHalf,
-    _lock: Flock<File>,
+    _agent_lock: Flock<File>,
 }
 
 #[derive(Debug)]
@@ -91,17 +91,21 @@ impl AgentConnection {
             path: socket.display().to_string(),
             reason: e.to_string(),
         };
-        let lock = try_lock_agent(socket)
+        let lock = try_acquire_agent_lock(socket)
             .map_err(connect_error)?
             .ok_or(ControlError::AgentAlreadyRunning)?;
         let client = Client::connect(socket).await.map_err(connect_error)?;
-        let (reader, writer) = client.upgrade(AttachAgent).await.map_err(connect_error)?;
-        Ok(Self { reader, writer, lock })
+        let (reader, writer) = client.switch_protocol(AttachAgent).await.map_err(connect_error)?;
+        Ok(Self { reader, writer, agent_lock: lock })
     }
 
-    /// Other processes consider this agent alive for as long as the write half exists.
+    /// The write half takes over the agent lock, so other processes consider this agent alive until
+    /// that half is dropped.
     pub fn split(self) -> (AgentWriteHalf, AgentReadHalf) {
-        (AgentWriteHalf { writer: self.writer, _lock: self.lock }, AgentReadHalf(self.reader))
+        (
+            AgentWriteHalf { writer: self.writer, _agent_lock: self.agent_lock },
+            AgentReadHalf(self.reader),
+        )
     }
 }
 
@@ -127,15 +131,15 @@ impl AgentReadHalf {
     }
 }
 
-fn lock_path(socket: &Path) -> PathBuf {
+fn agent_lock_path(socket: &Path) -> PathBuf {
     let mut path = socket.as_os_str().to_owned();
     path.push(".agent");
     path.into()
 }
 
 /// Returns `None` if a running agent holds the lock.
-fn try_lock_agent(socket: &Path) -> io::Result<Option<Flock<File>>> {
-    let file = open_lock_file(&lock_path(socket))?;
+fn try_acquire_agent_lock(socket: &Path) -> io::Result<Option<Flock<File>>> {
+    let file = open_lock_file(&agent_lock_path(socket))?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => Ok(Some(lock)),
         Err((_, Errno::EAGAIN)) => Ok(None),
@@ -148,7 +152,7 @@ fn try_lock_agent(socket: &Path) -> io::Result<Option<Flock<File>>> {
 /// running.
 pub(crate) async fn wait_for_agent_exit(socket: &Path, max_wait: Duration) {
     let deadline = Instant::now() + max_wait;
-    while !matches!(try_lock_agent(socket), Ok(Some(_))) && Instant::now() < deadline {
+    while !matches!(try_acquire_agent_lock(socket), Ok(Some(_))) && Instant::now() < deadline {
         sleep(AGENT_EXIT_POLL_INTERVAL.min(deadline - Instant::now())).await;
     }
 }
@@ -160,14 +164,14 @@ pub(crate) async fn write_frame(
     let bytes = postcard::to_allocvec(message).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
     let frame = [&length.to_le_bytes()[..], &bytes].concat();
-    timeout(CONTROL_TIMEOUT, writer.write_all(&frame)).await?
+    timeout(CONTROL_REQUEST_TIMEOUT, writer.write_all(&frame)).await?
 }
 
 pub(crate) async fn read_frame<T: DeserializeOwned>(
     reader: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<T> {
     let length = reader.read_u32_le().await? as usize;
-    if length > MAX_FRAME_BYTES {
+    if length > MAX_AGENT_FRAME_BYTES {
         return Err(io::Error::other(format!("a frame of {length} bytes exceeds the limit")));
     }
     let mut bytes = vec![0; length];

@@ -5,7 +5,7 @@ use std::future::pending;
 
 use tierce_link::Name;
 use tierce_link::pki::KEY_FILE;
-use tierce_link::verdict::{VERDICT_LEASE, Verdict, VerdictClient};
+use tierce_link::verdict::{VERDICT_GRANT_DURATION, Verdict, VerdictClient};
 use tierce_ring::{Input, QuorumReason, RingId, Time, View};
 use tierce_store::secret;
 use tierce_sys::clock::boottime;
@@ -20,7 +20,7 @@ use crate::settings::ArbitratorSettings;
 pub(crate) struct ArbitratorClient {
     /// The current ring, if it has exactly half of the votes and so needs the arbitrator's verdict.
     tied_ring: watch::Sender<Option<RingId>>,
-    verdicts: mpsc::Receiver<Input>,
+    verdict_rx: mpsc::Receiver<Input>,
 }
 
 impl ArbitratorClient {
@@ -31,12 +31,12 @@ impl ArbitratorClient {
         if let Some(settings) = settings {
             tokio::spawn(run_verdict_loop(settings, ring_rx, verdict_tx));
         }
-        Self { tied_ring, verdicts }
+        Self { tied_ring, verdict_rx: verdicts }
     }
 
-    /// Starts or stops the requests, depending on whether the view's quorum relies on the
-    /// arbitrator.
-    pub(crate) fn handle_view_change(&self, view: &View) {
+    /// Makes the background task request verdicts if the quorum of `view` depends on the
+    /// arbitrator, and pauses the requests otherwise.
+    pub(crate) fn request_verdicts_if_tied(&self, view: &View) {
         let needs_verdict = matches!(
             view.quorum.reason,
             QuorumReason::NeedsArbitrator | QuorumReason::Arbitrator(_)
@@ -45,9 +45,10 @@ impl ArbitratorClient {
         self.tied_ring.send_if_modified(|tied_ring| std::mem::replace(tied_ring, ring) != ring);
     }
 
-    /// Waits for the next positive verdict, as an input for the ring.
-    pub(crate) async fn next_verdict(&mut self) -> Input {
-        match self.verdicts.recv().await {
+    /// Waits until the arbitrator next grants or renews its vote, and returns that vote as an input
+    /// for the ring's state machine. Denials are not reported.
+    pub(crate) async fn next_granted_verdict(&mut self) -> Input {
+        match self.verdict_rx.recv().await {
             Some(verdict) => verdict,
             None => pending().await,
         }
@@ -91,8 +92,8 @@ async fn run_verdict_loop(
             Err(reason) => Err(reason),
         };
         let delay = match &verdict {
-            Ok(Verdict::Granted(_)) => VERDICT_LEASE / 3,
-            Ok(Verdict::Denied(time)) => *time.min(&(VERDICT_LEASE / 3)),
+            Ok(Verdict::Granted(_)) => VERDICT_GRANT_DURATION / 3,
+            Ok(Verdict::Denied(time)) => *time.min(&(VERDICT_GRANT_DURATION / 3)),
             Err(reason) => {
                 if !is_failing {
                     tracing::warn!(

@@ -25,7 +25,7 @@ pub(crate) fn addresses_without_carrier() -> BTreeMap<IpAddr, String> {
 
 /// Returns true if every target either has no route from `source`, or is routed over an interface
 /// without a carrier. Returns false for an empty list. Sends no packets.
-pub fn are_all_unreachable(source: IpAddr, targets: &[SocketAddr]) -> bool {
+pub fn all_targets_lack_route_or_carrier(source: IpAddr, targets: &[SocketAddr]) -> bool {
     let unplugged = addresses_without_carrier();
     let is_unreachable = |target: &SocketAddr| {
         let source = match target {

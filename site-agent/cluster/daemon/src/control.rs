@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use tierce_cib::xml::Document;
 pub use tierce_coordinator::{Consequence, HeldLease};
-use tierce_fencing::Confirmation;
+use tierce_fencing::NodeOffConfirmation;
 use tierce_hooks::AlertHookView;
 use tierce_rpc::{Call, CallError, Connection, FrameError, Server, ServerLimits};
 use tokio::sync::oneshot;
 
 pub use crate::error::{ControlError, NodeError};
 use crate::handle::{AckSender, NodeCommand, NodeHandle, serve_agent};
-use crate::limits::{CONTROL_TIMEOUT, MAX_PENDING_REQUESTS, MAX_REQUEST_BYTES};
+use crate::limits::{
+    CONTROL_REQUEST_TIMEOUT, MAX_CONTROL_REQUEST_BYTES, MAX_PENDING_CONTROL_REQUESTS,
+};
 use crate::observation::{SiteObservation, observe_site};
 use crate::request::{
     CompareCib, ConfirmNodeDown, GetAlertAgents, GetFencings, GetMembership, GetState, HoldTickets,
@@ -23,11 +25,12 @@ pub use crate::settings::DEFAULT_CONTROL_SOCKET;
 use crate::settings::NodeSettings;
 use crate::view::{FenceTestResult, FencingView, MembershipView};
 
-/// How long a client waits for a response. It exceeds the node's `CONTROL_TIMEOUT`, so that the
-/// node can still report its own timeout.
-pub const CALL_TIMEOUT: Duration = CONTROL_TIMEOUT.saturating_add(Duration::from_secs(1));
+/// How long a client waits for a response. It exceeds the node's `CONTROL_REQUEST_TIMEOUT`, so that
+/// the node can still report its own timeout.
+pub const NODE_CALL_TIMEOUT: Duration =
+    CONTROL_REQUEST_TIMEOUT.saturating_add(Duration::from_secs(1));
 
-/// Calls the node at `socket`, and blocks for up to [`CALL_TIMEOUT`].
+/// Calls the node at `socket`, and blocks for up to [`NODE_CALL_TIMEOUT`].
 ///
 /// # Errors
 ///
@@ -36,8 +39,8 @@ pub fn call_node<C: Call<Error = NodeError>>(
     socket: &Path,
     call: C,
 ) -> Result<C::Response, ControlError> {
-    tierce_rpc::blocking::call(socket, call, CALL_TIMEOUT)
-        .map_err(|error| to_control_error(error, socket, CALL_TIMEOUT))
+    tierce_rpc::blocking::call(socket, call, NODE_CALL_TIMEOUT)
+        .map_err(|error| to_control_error(error, socket, NODE_CALL_TIMEOUT))
 }
 
 /// Calls the node at `socket`, and waits for up to `timeout`.
@@ -69,7 +72,7 @@ fn to_control_error(error: CallError<NodeError>, socket: &Path, timeout: Duratio
 /// # Errors
 ///
 /// Fails if the node is unreachable, has stopped, or does not respond in time.
-pub fn query_state(socket: &Path) -> Result<NodeState, ControlError> {
+pub fn query_node_state(socket: &Path) -> Result<NodeState, ControlError> {
     call_node(socket, GetState)
 }
 
@@ -96,7 +99,7 @@ pub fn preview_cib_change(socket: &Path, cib: &Document) -> Result<Vec<Consequen
 /// # Errors
 ///
 /// Fails if the node is unreachable, has stopped, or does not respond in time.
-pub fn query_fencings(socket: &Path) -> Result<Vec<FencingView>, ControlError> {
+pub fn query_fencing_history(socket: &Path) -> Result<Vec<FencingView>, ControlError> {
     call_node(socket, GetFencings)
 }
 
@@ -127,10 +130,10 @@ pub fn query_alert_agents(socket: &Path, test: bool) -> Result<Vec<AlertHookView
 /// Fails if the socket cannot be created at this path.
 pub fn bind_control_socket(socket: &Path) -> io::Result<Server> {
     let limits = ServerLimits {
-        max_connections: MAX_PENDING_REQUESTS,
-        max_request_bytes: MAX_REQUEST_BYTES,
-        request_timeout: CONTROL_TIMEOUT,
-        reply_timeout: CONTROL_TIMEOUT,
+        max_connections: MAX_PENDING_CONTROL_REQUESTS,
+        max_request_bytes: MAX_CONTROL_REQUEST_BYTES,
+        request_timeout: CONTROL_REQUEST_TIMEOUT,
+        reply_timeout: CONTROL_REQUEST_TIMEOUT,
     };
     Server::bind(socket, limits)
 }
@@ -187,7 +190,7 @@ pub async fn serve_connection(handle: NodeHandle, mut connection: Connection) ->
         FenceNode(call) => submit_change(handle, |ack| NodeCommand::FenceNode(call.0, ack)),
         PowerOnNode(call) => submit_change(handle, |ack| NodeCommand::PowerOnNode(call.0, ack)),
         ConfirmNodeDown(ConfirmNodeDown { node, operator, note, ignore_power_state }) => {
-            let confirmation = Confirmation { node, operator, note, ignore_power_state };
+            let confirmation = NodeOffConfirmation { node, operator, note, ignore_power_state };
             submit_change(handle, |ack| NodeCommand::ConfirmNodeDown(confirmation, ack))
         },
         TestDevices(_) => query_node(handle, NodeCommand::TestFenceDevices),
@@ -211,7 +214,7 @@ pub async fn serve_connection(handle: NodeHandle, mut connection: Connection) ->
 async fn with_request_timeout<T>(
     work: impl Future<Output = Result<T, NodeError>>,
 ) -> Result<T, NodeError> {
-    tokio::time::timeout(CONTROL_TIMEOUT, work).await.unwrap_or(Err(NodeError::TimedOut))
+    tokio::time::timeout(CONTROL_REQUEST_TIMEOUT, work).await.unwrap_or(Err(NodeError::TimedOut))
 }
 
 async fn notify_node(handle: &NodeHandle, message: NodeCommand) -> Result<(), NodeError> {

@@ -13,7 +13,7 @@ use tierce_remedy::Tierce;
 use tierce_rpc::CallError;
 use tierce_rpc::blocking::Client;
 
-use crate::commands::SOCKET_ENV_VAR;
+use crate::commands::CONTROL_SOCKET_ENV_VAR;
 use crate::limits::{LOCK_RESPONSE_TIMEOUT, MAX_LOCK_RENEWAL_INTERVAL};
 use crate::locks::time_since_boot;
 use crate::settings::DEFAULT_CONTROL_SOCKET;
@@ -46,10 +46,10 @@ pub fn run_ctdb_lock_helper(args: &[String]) -> ExitCode {
         [name] => LockName::try_from(name.clone()).map_err(|e| e.to_string()),
         _ => Err(format!("expected exactly one lock name; see {CTDB_HELPER_NAME} --help")),
     };
-    let control = std::env::var_os(SOCKET_ENV_VAR)
+    let control = std::env::var_os(CONTROL_SOCKET_ENV_VAR)
         .map_or_else(|| DEFAULT_CONTROL_SOCKET.into(), PathBuf::from);
     let path = lock_socket_path(&control);
-    let (status, reason) = match name.map(|name| connect_and_acquire(&path, name)) {
+    let (status, reason) = match name.map(|name| connect_and_acquire_lock(&path, name)) {
         Ok(Ok((connection, lease_end))) if time_since_boot() < lease_end => {
             print_and_flush("0");
             ("", format!("the lock is lost: {}", connection.renew_until_lost(lease_end)))
@@ -72,8 +72,9 @@ fn print_and_flush(text: &str) -> ExitCode {
     if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Returns the connection that holds the lock, and the end of the first lease.
-fn connect_and_acquire(
+/// Returns the connection that holds the lock, and the time since boot at which the lock expires
+/// unless it is renewed. Also makes this process die with its parent.
+fn connect_and_acquire_lock(
     path: &Path,
     name: LockName,
 ) -> Result<(LockConnection, Duration), CallError<Denied>> {

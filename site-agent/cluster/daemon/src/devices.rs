@@ -17,14 +17,14 @@ use tokio::time::timeout;
 use crate::limits::MANUAL_FENCE_ACTION_TIMEOUT;
 use crate::view::{FenceTestResult, FenceTestSubject};
 
-pub(crate) struct CibFencing {
+pub(crate) struct CibFencingConfig {
     pub(crate) devices: Vec<Device>,
     pub(crate) levels: Vec<FencingLevel>,
     /// One message for each invalid device or level, which the other fields omit.
     pub(crate) errors: Vec<String>,
 }
 
-pub(crate) fn parse_fencing(doc: &Document) -> CibFencing {
+pub(crate) fn parse_fencing_config(doc: &Document) -> CibFencingConfig {
     let ids = IdIndex::new(doc);
     let configuration = doc.root().child("configuration");
     let resources = configuration.and_then(|c| c.child("resources"));
@@ -49,17 +49,17 @@ pub(crate) fn parse_fencing(doc: &Document) -> CibFencing {
         parsed
     });
     let levels = levels.collect();
-    CibFencing { devices, levels, errors }
+    CibFencingConfig { devices, levels, errors }
 }
 
 /// Omits devices with invalid parameters.
-pub fn fence_devices(doc: &Document) -> Vec<Device> {
-    parse_fencing(doc).devices
+pub fn parse_fence_devices(doc: &Document) -> Vec<Device> {
+    parse_fencing_config(doc).devices
 }
 
 /// Validates the devices and the topology without contacting any device.
 pub fn fencing_config_errors(doc: &Document) -> Vec<String> {
-    let CibFencing { devices, levels, mut errors } = parse_fencing(doc);
+    let CibFencingConfig { devices, levels, mut errors } = parse_fencing_config(doc);
     let invalid = devices.iter().filter_map(|device| {
         let failure = tierce_fencing::validate_device(device).err()?;
         Some(format!("fence device {}: {}", device.name(), failure.message))
@@ -97,13 +97,14 @@ pub(crate) fn is_fencing_enabled(doc: &Document) -> bool {
 }
 
 /// Monitors each device and queries the power state of each node. `nodes` pairs each name with
-/// whether that node is running. Uses separate fencers, so that it never delays a real fencing.
-pub(crate) async fn test_devices_and_nodes(
+/// whether that node is running. The test creates its own `Fencer`s, so that a real fencing does
+/// not queue behind it.
+pub(crate) async fn test_devices_and_power_queries(
     settings: FencerSettings,
     doc: Document,
     nodes: Vec<(String, bool)>,
 ) -> Vec<FenceTestResult> {
-    let CibFencing { devices, levels, errors } = parse_fencing(&doc);
+    let CibFencingConfig { devices, levels, errors } = parse_fencing_config(&doc);
     let mut results: Vec<FenceTestResult> = errors
         .into_iter()
         .map(|reason| FenceTestResult::failed(FenceTestSubject::Configuration, &reason))
@@ -122,7 +123,7 @@ pub(crate) async fn test_devices_and_nodes(
         let (fencer, name) = (monitor_fencer.clone(), device.name().to_owned());
         tasks.spawn(async move {
             let subject = FenceTestSubject::Device(name.clone());
-            match timeout(MANUAL_FENCE_ACTION_TIMEOUT, fencer.monitor(&name)).await {
+            match timeout(MANUAL_FENCE_ACTION_TIMEOUT, fencer.monitor_device(&name)).await {
                 Ok(Ok(Ok(()))) => FenceTestResult::passed(subject, "it answers"),
                 Ok(Ok(Err(failure))) => FenceTestResult::failed(subject, &failure),
                 Ok(Err(e)) => FenceTestResult::failed(subject, &e),
@@ -144,7 +145,7 @@ pub(crate) async fn test_devices_and_nodes(
 
 async fn test_power_query(fencer: &Fencer, node: &str, is_running: bool) -> FenceTestResult {
     let subject = FenceTestSubject::Node(node.to_owned());
-    if !fencer.plan(node).can_prove_off {
+    if !fencer.fencing_plan_for(node).can_prove_off {
         return FenceTestResult::failed(subject, "no device could prove that it is off");
     }
     let outcome = fencer
@@ -185,7 +186,7 @@ mod tests {
 </configuration></cib>",
         );
         let doc = Document::parse(text).unwrap();
-        let CibFencing { devices, levels, errors } = parse_fencing(&doc);
+        let CibFencingConfig { devices, levels, errors } = parse_fencing_config(&doc);
         assert_eq!(devices.iter().map(Device::name).collect::<Vec<_>>(), ["ipmi1"]);
         assert_eq!(levels.len(), 1);
         assert!(

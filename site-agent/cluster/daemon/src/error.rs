@@ -10,7 +10,7 @@ use tierce_fencing::sbd::SbdObstacle;
 use tierce_remedy::{Diagnose, Diagnosis, Tierce, remedy};
 use tierce_transport::MembershipError;
 
-use crate::limits::CONTROL_TIMEOUT;
+use crate::limits::CONTROL_REQUEST_TIMEOUT;
 use crate::settings::SettingsError;
 use crate::store::StoreError;
 
@@ -18,18 +18,18 @@ use crate::store::StoreError;
 #[derive(Debug, Error)]
 pub enum NodeRuntimeError {
     #[error("the lock socket cannot be opened beside the control socket: {0}")]
-    LockSocket(std::io::Error),
+    LockSocketBind(std::io::Error),
     #[error(transparent)]
     Settings(#[from] SettingsError),
     /// The CIB cannot be loaded from or saved to disk.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    CibStore(#[from] StoreError),
     /// The journal of the site's agent cannot be read.
     #[error(
         "{0}; nothing was started; move the directory \"journal\" away, and this node will copy \
          the journal from the others"
     )]
-    Journal(tierce_store::StoreError),
+    JournalUnreadable(tierce_store::StoreError),
     /// The node cannot join the ring.
     #[error(transparent)]
     Membership(#[from] MembershipError),
@@ -38,14 +38,15 @@ pub enum NodeRuntimeError {
     Executor(#[from] tierce_executor::Error),
     /// The link to the guard cannot be set up, or the guard has not started SBD.
     #[error("the guard: {0}; nothing was started")]
-    Guard(std::io::Error),
+    GuardSetup(std::io::Error),
     /// The symlinks for the Pacemaker commands cannot be created.
     #[error(
         "{}: {source}; cannot create the commands for resource agents, so nothing was started",
         .dir.display()
     )]
     CommandLinks { dir: PathBuf, source: std::io::Error },
-    /// These resources may still run. Each entry names one, with the result of its stop.
+    /// The stop of some resources is not confirmed, so they may still run. The inner error says
+    /// which.
     #[error("not stopped: {0}")]
     ResourcesNotStopped(tierce_executor::emergency::UnconfirmedStopError),
     #[error("{}", NodeError::TaskExited)]
@@ -111,13 +112,15 @@ pub enum NodeError {
     LeaseRefused(String, ChangeError),
     /// The site has no node of this name.
     UnknownNode(String),
-    /// The node that an operator has confirmed as down is a member of the ring.
+    /// An operator's confirmation that the named node is down was refused, because the node is
+    /// still a member of the ring.
     StillInRing(String),
     /// The fencer has rejected an operator's confirmation, for this reason.
     ConfirmationRejected(Diagnosis),
     /// Fencing is turned off in the CIB, or no fence device is configured correctly.
     FencingDisabled,
-    /// The SBD device could not prove a fencing of the node.
+    /// The fencing was refused, because a precondition for fencing the node through this SBD device
+    /// is not met.
     SbdUnusable {
         device: String,
         /// The node that was to be fenced.
@@ -127,7 +130,7 @@ pub enum NodeError {
     },
     /// Carries the name of the node that no device covers.
     NoFenceDevice(String),
-    /// The node's devices can switch it, but cannot prove the result.
+    /// The fencing was refused, because none of the node's fence devices can prove that it is off.
     NoProof {
         /// The node that was to be fenced.
         node: String,
@@ -152,15 +155,17 @@ impl Diagnose for NodeError {
                 Diagnosis::nothing_changed(format!("invalid CIB: {reason}"))
             }
             Self::ObservationFailed(reason) | Self::ReloadFailed(reason) => Diagnosis::new(reason),
-            Self::TimedOut => Diagnosis::new(format!("not answered within {CONTROL_TIMEOUT:?}"))
-                .with_effect("the site may still do it")
-                .with_remedy(remedy!("check the site's state")),
+            Self::TimedOut => {
+                Diagnosis::new(format!("not answered within {CONTROL_REQUEST_TIMEOUT:?}"))
+                    .with_effect("the site may still do it")
+                    .with_remedy(remedy!("check the site's state"))
+            }
             Self::TaskExited => {
                 Diagnosis::new("the node process has stopped").with_remedy(remedy!("see its log"))
             }
             Self::ChangeRefused(error) => error.diagnose(),
             Self::LeaseRefused(ticket, refusal) => {
-                refusal.diagnose().context(format!("ticket {ticket}"))
+                refusal.diagnose().with_subject(format!("ticket {ticket}"))
             }
             Self::UnknownNode(node) => {
                 Diagnosis::nothing_changed(format!("there is no node {node}"))

@@ -12,7 +12,7 @@ use tierce_cib::rules::RuleContext;
 use tierce_cib::values::{INFINITY, is_true, parse_score};
 use tierce_cib::views::options::ClusterOptions;
 use tierce_cib::views::ticket_deps::{
-    TICKET_META_ATTRIBUTE, resources_with_meta, resources_without_ticket,
+    TICKET_EXEMPTION_META_ATTRIBUTE, resources_with_meta_attribute, resources_without_ticket,
 };
 use tierce_cib::xml::{Document, Element};
 use tierce_remedy::{Remedy, Tierce, remedy};
@@ -22,49 +22,49 @@ use crate::view::FencingView;
 
 /// The node attribute in which a node publishes its [`tierce_fencing::BootInfo`], which other nodes
 /// need to fence it.
-pub(crate) const BOOT_ATTR: &str = "tierce-boot";
+pub(crate) const BOOT_INFO_ATTR: &str = "tierce-boot";
 /// The node attribute with the last resort of the node's guard. It is absent if the guard is off,
 /// or may not know of every running resource.
 pub(crate) const LAST_RESORT_ATTR: &str = "tierce-last-resort";
 /// The node attribute that asks a node to reset itself. Its value is the node's boot id, so that
 /// the request no longer applies after the reboot.
-pub(crate) const RESET_REQUEST_ATTR: &str = "tierce-reset";
+pub(crate) const SELF_RESET_REQUEST_ATTR: &str = "tierce-reset";
 pub(crate) const FAULT_ATTR_PREFIX: &str = "tierce-fault-";
 /// Set while no site agent is attached to the node.
 pub(crate) const AGENT_MISSING_ATTR: &str = "tierce-fault-agent";
-/// This prefix and a fence device's id name the attribute that is set while the device fails its
-/// checks.
-pub(crate) const DEVICE_FAULT_PREFIX: &str = "tierce-fault-device-";
+/// Followed by a fence device's id, this prefix forms the name of a node attribute that is set
+/// while the device fails its checks.
+pub(crate) const FENCE_DEVICE_FAULT_ATTR_PREFIX: &str = "tierce-fault-device-";
 /// The value explains why the node cannot send or receive crash announcements.
-pub(crate) const DUMP_FAULT_ATTR: &str = "tierce-fault-dump";
+pub(crate) const CRASH_DUMP_FAULT_ATTR: &str = "tierce-fault-dump";
 /// The value is the path of a resource record that the node cannot read.
-pub(crate) const UNREADABLE_RECORD_ATTR: &str = "tierce-fault-note";
+pub(crate) const UNREADABLE_RESOURCE_RECORD_ATTR: &str = "tierce-fault-note";
 /// Set while the node's reconciler reports a setting that it has not repaired. The value is the
 /// first such [`Finding`], as JSON.
-pub(crate) const REPAIR_FAULT_ATTR: &str = "tierce-fault-repair";
+pub(crate) const UNREPAIRED_SETTING_ATTR: &str = "tierce-fault-repair";
 /// The value is this node's worst [`Finding`] about SBD, as JSON.
 pub(crate) const SBD_FAULT_ATTR: &str = "tierce-fault-sbd";
-/// This prefix and a resource's id name the attribute that is set if the resource should be
-/// contained but is not. The value is the reason, as JSON.
-pub const UNCONTAINED_FAULT_PREFIX: &str = "tierce-fault-uncontained-";
+/// Followed by a resource's id, this prefix forms the name of a node attribute that is set if the
+/// resource should be contained but is not. The value is the reason, as JSON.
+pub const UNCONTAINED_RESOURCE_ATTR_PREFIX: &str = "tierce-fault-uncontained-";
 /// Set if this node's `agent.toml` gives an uncontained resource no safeguard against outliving its
 /// lease. The value is a [`Finding`], as JSON.
-pub(crate) const PROTECTION_FAULT_ATTR: &str = "tierce-fault-choice";
+pub(crate) const UNPROTECTED_RESOURCE_ATTR: &str = "tierce-fault-choice";
 /// Set if the node cannot use BPF. Its kernel then cannot block the outgoing packets of contained
 /// resources when their lease ends.
-pub(crate) const BPF_FAULT_ATTR: &str = "tierce-fault-bpf";
+pub(crate) const BPF_UNAVAILABLE_ATTR: &str = "tierce-fault-bpf";
 /// Set on a node for which the last `tierce fence test` failed. The node that ran the test writes
 /// the attribute.
 pub(crate) const FENCE_TEST_FAILED_ATTR: &str = "tierce-fence-test-failed";
-/// This prefix and the id of an alert or its recipient name the attribute that is set while the
-/// alert agent fails. The value describes the failure.
-pub(crate) const ALERT_FAULT_PREFIX: &str = "tierce-fault-alert-";
-/// This prefix and a ring network's number name the attribute that lists the peers which the node
-/// cannot reach over that network.
-pub(crate) const LINK_FAULT_PREFIX: &str = "tierce-fault-link-";
-/// This prefix and a resource's id name the attribute that is set while the resource's IP address
-/// has no carrier. The value is the name of the interface.
-pub(crate) const ADDRESS_FAULT_PREFIX: &str = "tierce-fault-address-";
+/// Followed by the id of an alert or its recipient, this prefix forms the name of a node attribute
+/// that is set while the alert agent fails. The value describes the failure.
+pub(crate) const ALERT_FAULT_ATTR_PREFIX: &str = "tierce-fault-alert-";
+/// Followed by a ring network's number, this prefix forms the name of a node attribute. The value
+/// lists the peers that the node cannot reach over that network.
+pub(crate) const RING_LINK_FAULT_ATTR_PREFIX: &str = "tierce-fault-link-";
+/// Followed by a resource's id, this prefix forms the name of a node attribute that is set while
+/// the interface with the resource's IP address has no carrier. The value is the interface's name.
+pub(crate) const NO_CARRIER_ATTR_PREFIX: &str = "tierce-fault-address-";
 
 /// The software that manages a site's nodes. It decides, for example, which commands a finding
 /// suggests as its remedy.
@@ -75,19 +75,23 @@ pub enum ClusterManager {
     Pacemaker,
 }
 
-/// Returns the cluster's faults with their remedies, worst first. `tickets` are the site's
-/// configured tickets.
+/// Returns the cluster's faults with their remedies. The checks run in a fixed order, with the more
+/// serious kinds of fault first. `tickets` are the site's configured tickets.
 pub fn collect_findings(
     doc: &Document,
     manager: ClusterManager,
     tickets: &[String],
 ) -> Vec<Finding> {
-    let mut collector =
-        FindingCollector { doc, manager, nodes: member_node_names(doc), findings: Vec::new() };
+    let mut collector = FindingCollector {
+        doc,
+        manager,
+        nodes: configured_cluster_node_names(doc),
+        findings: Vec::new(),
+    };
     collector.check_resources_without_ticket(tickets);
     collector.check_unknown_tickets(tickets);
-    for NodeAttributeReport { node, value: path, .. } in
-        node_attribute_reports(doc, UNREADABLE_RECORD_ATTR)
+    for PrefixedNodeAttribute { node, value: path, .. } in
+        node_attributes_with_prefix(doc, UNREADABLE_RESOURCE_RECORD_ATTR)
     {
         collector.findings.push(Finding::site_fault(
             format!("node {node} cannot read {path}, so its guard can confirm no stop"),
@@ -95,13 +99,18 @@ pub fn collect_findings(
         ));
     }
     collector.findings.extend(
-        node_attribute_reports(doc, PROTECTION_FAULT_ATTR).into_iter().find_map(|report| {
-            let finding: Finding = serde_json::from_str(report.value).ok()?;
-            Some(Finding { remedy: remedy!("on {}: {}", report.node, finding.remedy), ..finding })
-        }),
+        node_attributes_with_prefix(doc, UNPROTECTED_RESOURCE_ATTR).into_iter().find_map(
+            |report| {
+                let finding: Finding = serde_json::from_str(report.value).ok()?;
+                Some(Finding {
+                    remedy: remedy!("on {}: {}", report.node, finding.remedy),
+                    ..finding
+                })
+            },
+        ),
     );
-    for NodeAttributeReport { node, value: json, .. } in
-        node_attribute_reports(doc, REPAIR_FAULT_ATTR)
+    for PrefixedNodeAttribute { node, value: json, .. } in
+        node_attributes_with_prefix(doc, UNREPAIRED_SETTING_ATTR)
     {
         let finding = serde_json::from_str::<Finding>(json).ok();
         collector
@@ -109,40 +118,40 @@ pub fn collect_findings(
             .extend(finding.map(|f| Finding { text: format!("node {node}: {}", f.text), ..f }));
     }
     collector.check_ring_links();
-    collector.check_nodes();
+    collector.check_offline_or_agentless_nodes();
     collector.check_fencing();
     collector.check_resource_failures();
     collector.check_degraded_resources();
     collector.check_maintenance();
-    collector.check_crash_dumps();
-    collector.check_alerts();
+    collector.check_crash_dump_readiness();
+    collector.check_failing_alerts();
     collector.findings
 }
 
-pub(crate) fn member_node_names(doc: &Document) -> Vec<&str> {
-    let nodes = section_elements(doc, "nodes").filter(|e| e.name() == "node");
+pub(crate) fn configured_cluster_node_names(doc: &Document) -> Vec<&str> {
+    let nodes = config_section_descendants(doc, "nodes").filter(|e| e.name() == "node");
     let nodes = nodes.filter(|node| matches!(node.attr("type"), None | Some("member" | "normal")));
     nodes.filter_map(|node| node.attr("uname")).collect()
 }
 
 /// Returns the identifiers that a finding may mention. None of them is secret.
-pub fn public_identifiers(doc: &Document) -> Vec<String> {
-    let elements = section_elements(doc, "resources")
-        .chain(section_elements(doc, "constraints"))
-        .chain(section_elements(doc, "alerts"));
+pub fn non_secret_identifiers(doc: &Document) -> Vec<String> {
+    let elements = config_section_descendants(doc, "resources")
+        .chain(config_section_descendants(doc, "constraints"))
+        .chain(config_section_descendants(doc, "alerts"));
     let named = elements.filter(|e| {
         matches!(e.name(), "primitive" | "group" | "clone" | "bundle" | "alert" | "recipient")
             || e.name().starts_with("rsc_")
     });
     let interfaces = addresses_without_carrier(doc).into_iter().map(|report| report.value);
-    let nodes = section_elements(doc, "nodes").filter_map(|node| node.attr("uname"));
+    let nodes = config_section_descendants(doc, "nodes").filter_map(|node| node.attr("uname"));
     let named = named.flat_map(|e| [e.id(), e.attr("ticket")]).flatten();
     named.chain(nodes).chain(interfaces).map(str::to_owned).collect()
 }
 
 /// Returns the id and address of each `IPaddr` or `IPaddr2` resource.
-pub(crate) fn address_resources(doc: &Document) -> impl Iterator<Item = (&str, IpAddr)> {
-    let resources = section_elements(doc, "resources")
+pub(crate) fn ip_address_resources(doc: &Document) -> impl Iterator<Item = (&str, IpAddr)> {
+    let resources = config_section_descendants(doc, "resources")
         .filter(|e| matches!(e.attr("type"), Some("IPaddr" | "IPaddr2")));
     resources.flat_map(|rsc| {
         let pairs = rsc.descendants().filter(|pair| pair.attr("name") == Some("ip"));
@@ -150,29 +159,33 @@ pub(crate) fn address_resources(doc: &Document) -> impl Iterator<Item = (&str, I
     })
 }
 
-/// In each report, `suffix` is the resource and `value` is the interface.
-pub fn addresses_without_carrier(doc: &Document) -> Vec<NodeAttributeReport<'_>> {
-    node_attribute_reports(doc, ADDRESS_FAULT_PREFIX)
+/// Returns the attributes in which nodes report that an IP address resource has no carrier. In
+/// each, `name_suffix` is the resource's id and `value` is the interface.
+pub fn addresses_without_carrier(doc: &Document) -> Vec<PrefixedNodeAttribute<'_>> {
+    node_attributes_with_prefix(doc, NO_CARRIER_ATTR_PREFIX)
 }
 
 /// A transient node attribute that was selected by the prefix of its name.
 #[derive(Clone, Copy, Debug)]
-pub struct NodeAttributeReport<'a> {
+pub struct PrefixedNodeAttribute<'a> {
     pub node: &'a str,
     /// The attribute's name without the prefix, such as a resource id.
-    pub suffix: &'a str,
+    pub name_suffix: &'a str,
     pub value: &'a str,
 }
 
 /// Returns the transient attributes whose names start with `prefix`, from the nodes that are up.
-pub fn node_attribute_reports<'a>(doc: &'a Document, prefix: &str) -> Vec<NodeAttributeReport<'a>> {
+pub fn node_attributes_with_prefix<'a>(
+    doc: &'a Document,
+    prefix: &str,
+) -> Vec<PrefixedNodeAttribute<'a>> {
     let reports_of = |node| {
         let pairs = transient_attributes(doc, node).into_iter();
         pairs.filter_map(move |(name, value)| {
-            Some(NodeAttributeReport { node, suffix: name.strip_prefix(prefix)?, value })
+            Some(PrefixedNodeAttribute { node, name_suffix: name.strip_prefix(prefix)?, value })
         })
     };
-    member_node_names(doc)
+    configured_cluster_node_names(doc)
         .into_iter()
         .filter(|node| is_node_online(doc, node))
         .flat_map(reports_of)
@@ -180,17 +193,15 @@ pub fn node_attribute_reports<'a>(doc: &'a Document, prefix: &str) -> Vec<NodeAt
 }
 
 /// Returns true if the node is up and does not report a missing agent.
-pub fn has_agent(doc: &Document, node: &str) -> bool {
+pub fn has_running_site_agent(doc: &Document, node: &str) -> bool {
     is_node_online(doc, node) && !transient_attributes(doc, node).contains_key(AGENT_MISSING_ATTR)
 }
 
-/// The nodes that are up, and neither on standby nor in maintenance.
-pub fn usable_nodes(doc: &Document) -> Vec<&str> {
+pub fn online_nodes_not_in_standby_or_maintenance(doc: &Document) -> Vec<&str> {
     online_nodes_without_flags(doc, &["standby", "maintenance"])
 }
 
-/// The nodes that are up, and not on standby.
-pub fn nodes_in_service(doc: &Document) -> Vec<&str> {
+pub fn online_nodes_not_in_standby(doc: &Document) -> Vec<&str> {
     online_nodes_without_flags(doc, &["standby"])
 }
 
@@ -198,15 +209,15 @@ fn online_nodes_without_flags<'a>(doc: &'a Document, flags: &[&str]) -> Vec<&'a 
     let is_flag_set = |e: &Element<'_>| {
         e.attr("name").is_some_and(|name| flags.contains(&name)) && is_true(e.attr("value"))
     };
-    let flagged = section_elements(doc, "nodes").filter(is_flag_set);
+    let flagged = config_section_descendants(doc, "nodes").filter(is_flag_set);
     let flagged: Vec<_> = flagged.filter_map(|e| e.parent()?.parent()?.attr("uname")).collect();
-    let mut names = member_node_names(doc);
+    let mut names = configured_cluster_node_names(doc);
     names.retain(|node| is_node_online(doc, node) && !flagged.contains(node));
     names.retain(|node| !is_true(transient_attributes(doc, node).get("standby").copied()));
     names
 }
 
-fn section_elements<'a>(
+fn config_section_descendants<'a>(
     doc: &'a Document,
     name: &str,
 ) -> impl Iterator<Item = Element<'a>> + use<'a> {
@@ -274,7 +285,7 @@ impl FindingCollector<'_> {
             [only] => only,
             _ => "TICKET",
         };
-        let disabled = resources_with_meta(self.doc, "target-role", |role| {
+        let disabled = resources_with_meta_attribute(self.doc, "target-role", |role| {
             role.eq_ignore_ascii_case("stopped")
         });
         for id in &resources_without_ticket(self.doc) - &disabled {
@@ -286,7 +297,7 @@ impl FindingCollector<'_> {
                 ),
                 remedy!(
                     "pcs constraint ticket add {ticket} {id}, \
-                    or pcs resource meta {id} {TICKET_META_ATTRIBUTE}=none"
+                    or pcs resource meta {id} {TICKET_EXEMPTION_META_ATTRIBUTE}=none"
                 ),
             );
         }
@@ -298,7 +309,7 @@ impl FindingCollector<'_> {
         if self.manager == ClusterManager::Pacemaker || tickets.is_empty() {
             return;
         }
-        let named = section_elements(self.doc, "constraints");
+        let named = config_section_descendants(self.doc, "constraints");
         let named = named.filter_map(|e| Some((e.attr("ticket")?, e.id()?)));
         for (ticket, id) in named.collect::<BTreeMap<_, _>>() {
             if !tickets.iter().any(|known| known == ticket) {
@@ -318,12 +329,12 @@ impl FindingCollector<'_> {
     /// Reports one finding for each faulty ring network. Both ends of a dead link report it, so the
     /// finding names the node with the most unreachable peers, whose cable is most likely at fault.
     fn check_ring_links(&mut self) {
-        let mut reports = node_attribute_reports(self.doc, LINK_FAULT_PREFIX);
+        let mut reports = node_attributes_with_prefix(self.doc, RING_LINK_FAULT_ATTR_PREFIX);
         reports.sort_by_key(|report| {
-            (report.suffix, std::cmp::Reverse(report.value.split(',').count()))
+            (report.name_suffix, std::cmp::Reverse(report.value.split(',').count()))
         });
-        reports.dedup_by_key(|report| report.suffix);
-        for NodeAttributeReport { node, suffix: network, value: peers } in reports {
+        reports.dedup_by_key(|report| report.name_suffix);
+        for PrefixedNodeAttribute { node, name_suffix: network, value: peers } in reports {
             self.findings.push(Finding::site_fault(
                 format!("node {node} does not reach {peers} on ring network {network}"),
                 remedy!("check the cable and the switch; on {node}: {}", Tierce::Nodes),
@@ -332,11 +343,11 @@ impl FindingCollector<'_> {
     }
 
     /// Reports each failing alert once, however many nodes are affected.
-    fn check_alerts(&mut self) {
-        let mut reports = node_attribute_reports(self.doc, ALERT_FAULT_PREFIX);
-        reports.sort_by_key(|report| report.suffix);
-        reports.dedup_by_key(|report| report.suffix);
-        for NodeAttributeReport { node, suffix: id, value: failure } in reports {
+    fn check_failing_alerts(&mut self) {
+        let mut reports = node_attributes_with_prefix(self.doc, ALERT_FAULT_ATTR_PREFIX);
+        reports.sort_by_key(|report| report.name_suffix);
+        reports.dedup_by_key(|report| report.name_suffix);
+        for PrefixedNodeAttribute { node, name_suffix: id, value: failure } in reports {
             self.findings.push(Finding::site_fault(
                 format!("the alert {id} fails on {node}: {failure}"),
                 remedy!("repair it; then, on {node}: {}", Tierce::AlertsTest),
@@ -348,8 +359,8 @@ impl FindingCollector<'_> {
     /// on one.
     fn check_resource_failures(&mut self) {
         let mut failed: BTreeMap<&str, BTreeMap<&str, i32>> = BTreeMap::new();
-        for NodeAttributeReport { node, suffix: name, value: count } in
-            node_attribute_reports(self.doc, "fail-count-")
+        for PrefixedNodeAttribute { node, name_suffix: name, value: count } in
+            node_attributes_with_prefix(self.doc, "fail-count-")
         {
             if let (Some(id), Some(count @ 1..)) =
                 (name.split(['#', ':']).next(), parse_score(count))
@@ -357,16 +368,17 @@ impl FindingCollector<'_> {
                 *failed.entry(id).or_default().entry(node).or_default() += count;
             }
         }
-        for rsc in
-            section_elements(self.doc, "resources").filter(|e| e.attr("class") != Some("stonith"))
+        for rsc in config_section_descendants(self.doc, "resources")
+            .filter(|e| e.attr("class") != Some("stonith"))
         {
             let Some((id, nodes)) = rsc.id().and_then(|id| failed.get_key_value(id)) else {
                 continue;
             };
             let sets = std::iter::successors(Some(rsc), |e| e.parent())
                 .flat_map(|e| e.children_named("meta_attributes"));
-            let mut pairs =
-                sets.flat_map(Element::children).chain(section_elements(self.doc, "rsc_defaults"));
+            let mut pairs = sets
+                .flat_map(Element::children)
+                .chain(config_section_descendants(self.doc, "rsc_defaults"));
             let limit = pairs.find(|pair| pair.attr("name") == Some("migration-threshold"));
             let limit = limit.and_then(|pair| parse_score(pair.attr("value")?)).filter(|n| *n > 0);
             if nodes.len() > 1 || nodes.values().any(|count| *count >= limit.unwrap_or(INFINITY)) {
@@ -408,10 +420,10 @@ impl FindingCollector<'_> {
         }
     }
 
-    fn check_nodes(&mut self) {
+    fn check_offline_or_agentless_nodes(&mut self) {
         for node in self.nodes.clone() {
             if is_node_online(self.doc, node) {
-                if !has_agent(self.doc, node) {
+                if !has_running_site_agent(self.doc, node) {
                     let hint = remedy!(
                         "on {node}: ip link; {}; systemctl restart tierce-agent",
                         Tierce::ConfigCheck
@@ -431,10 +443,10 @@ impl FindingCollector<'_> {
                     remedy!("if you see that it is off: stonith_admin --confirm {node}"),
                 );
             } else {
-                // The node may have booted without its services, so each remedy also suggests
-                // starting them.
+                // The machine may be up without `tierce-agent` running, so each remedy also
+                // suggests starting that unit.
                 let start = remedy!("on {node}: systemctl start tierce-agent");
-                let fencing = FencingView::latest_in_effect(self.doc, node);
+                let fencing = FencingView::latest_unless_node_rejoined(self.doc, node);
                 let (message, hint) = if fencing.as_ref().is_some_and(|view| view.crashed) {
                     (
                         format!("node {node} has crashed, and may still be writing its dump"),
@@ -472,8 +484,8 @@ impl FindingCollector<'_> {
                 remedy!("pcs property set maintenance-mode=false"),
             );
         }
-        let pairs =
-            section_elements(self.doc, "nodes").chain(section_elements(self.doc, "resources"));
+        let pairs = config_section_descendants(self.doc, "nodes")
+            .chain(config_section_descendants(self.doc, "resources"));
         let pairs =
             pairs.filter(|e| e.attr("name") == Some("maintenance") && is_true(e.attr("value")));
         for owner in pairs.filter_map(|pair| pair.parent()?.parent()) {
@@ -594,8 +606,8 @@ mod tests {
         );
         // The remaining faults are checked only for `ClusterManager::Tierce`, because Pacemaker's
         // nodes do not publish these attributes.
-        let bare =
-            HEALTHY_CIB.replace("<!--a-->", &pair(DUMP_FAULT_ATTR, "no crash kernel is loaded"));
+        let bare = HEALTHY_CIB
+            .replace("<!--a-->", &pair(CRASH_DUMP_FAULT_ATTR, "no crash kernel is loaded"));
         let findings = findings_for(bare, ClusterManager::Tierce);
         assert!(
             findings.len() == 1 && findings[0].text.contains("n1: no crash kernel"),
@@ -636,7 +648,9 @@ mod tests {
         let standby =
             "<instance_attributes><nvpair name='standby' value='on'/></instance_attributes>";
         assert_eq!(
-            usable_nodes(&Document::parse(HEALTHY_CIB.replace("<!--n-->", standby)).unwrap()),
+            online_nodes_not_in_standby_or_maintenance(
+                &Document::parse(HEALTHY_CIB.replace("<!--n-->", standby)).unwrap()
+            ),
             ["n2"]
         );
     }

@@ -18,13 +18,13 @@ use thiserror::Error;
 use tierce_containment::{Lease, Registry};
 use tierce_coordinator::HeldLease;
 use tierce_executor::record::ResourceRecordStore;
-use tierce_executor::tag::{self, Tag};
-use tierce_fencing::Watchdog;
+use tierce_executor::tag::{self, TicketProcessTag};
+use tierce_fencing::SbdWatchdogInfo;
 use tierce_guard::limits::MAX_PROCESS_GROUPS;
 use tierce_guard::{AckCode, BootTime, SbdRingReport, Term, Ticket, boottime_now};
 use tierce_guard_client::limits::MIN_GUARD_RESPONSE_TIMEOUT;
 use tierce_guard_client::{
-    ArmState, GuardLink, GuardLinkEvent, GuardLinkSettings, GuardTiming, TicketWatch,
+    ArmState, GuardLink, GuardLinkEvent, GuardLinkSettings, GuardTiming, TicketGuardSpec,
 };
 use tierce_remedy::Tierce;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -54,12 +54,12 @@ pub(crate) enum ArmError {
 }
 
 /// Resolves when the guard has armed a ticket, or has failed to.
-pub(crate) type ArmReceiver = oneshot::Receiver<Result<(), ArmError>>;
+pub(crate) type ArmResultReceiver = oneshot::Receiver<Result<(), ArmError>>;
 
 #[derive(Debug)]
 pub(crate) struct GuardHandle {
-    requests: mpsc::Sender<GuardCommand>,
-    records: ResourceRecordStore,
+    command_tx: mpsc::Sender<GuardCommand>,
+    resource_records: ResourceRecordStore,
     /// The tickets under which a resource may be running on this node.
     tickets_in_use: BTreeSet<String>,
     /// While a resource record is unreadable, its tickets are unknown. Every ticket that the site
@@ -72,11 +72,11 @@ pub(crate) struct GuardHandle {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SbdStatus {
-    watchdog: Watchdog,
+    watchdog: SbdWatchdogInfo,
     /// Whether the guard would really reset the node for a fencing. With diskless SBD this is false
     /// until the first quorum report, because the guard feeds the watchdog unconditionally until
     /// then.
-    is_enforcing: bool,
+    can_self_fence: bool,
 }
 
 #[derive(Debug)]
@@ -86,9 +86,10 @@ enum GuardCommand {
     RenewLeases(Vec<HeldLease>),
     /// No resource runs under this ticket any more.
     Disarm(String),
-    /// Triggers a process scan, because the action may have spawned a daemon.
+    /// A resource action has finished. The worker then scans for processes that the guard may have
+    /// to kill, because the action may have spawned a daemon.
     ActionFinished,
-    UpdateRing(SbdRingReport),
+    ReportRingState(SbdRingReport),
 }
 
 impl GuardHandle {
@@ -111,14 +112,14 @@ impl GuardHandle {
         argv.extend(node_settings.sbd_guard_args().map_err(io::Error::other)?);
         let (sbd_tx, sbd) = watch::channel(None);
         let link = GuardLinkSettings {
-            socket: node_settings.state_dir.join("guard.sock"),
+            socket_path: node_settings.state_dir.join("guard.sock"),
             last_resort: settings.last_resort.clone(),
-            program: Some(argv),
+            spawn_command: Some(argv),
         };
         // The link's stop margin and stop budget are zero, because `arm_ticket` gives each ticket
         // its own budget, `HeldLease::stop_window`, which already includes the margin.
         let (margin, zero) = (settings.last_resort_margin(), Duration::ZERO);
-        let times = GuardTiming {
+        let timing = GuardTiming {
             last_resort_margin: margin,
             stop_margin: zero,
             stop_budget: zero,
@@ -126,7 +127,7 @@ impl GuardHandle {
         };
         let records = ResourceRecordStore::new(&executor);
         let worker = GuardWorker {
-            link: GuardLink::new(link, times),
+            link: GuardLink::new(link, timing),
             settings,
             // These arguments must stay valid in later versions, because a running guard still uses
             // them after `tierce-agent` has been upgraded.
@@ -139,10 +140,10 @@ impl GuardHandle {
             leases: BTreeMap::new(),
             pending_arms: Vec::new(),
             executor_settings: executor,
-            remaining_scans: 0,
-            next_scan_at: None,
+            remaining_process_scans: 0,
+            next_process_scan_at: None,
             sbd_status: sbd_tx,
-            quorum_loss_bound: node_settings.ring_timing().vote_binding(),
+            max_quorum_loss_detection_time: node_settings.ring_timing().vote_binding_duration(),
         };
         // The worker's runtime is built on the new thread, because tokio panics if a runtime is
         // dropped inside another one.
@@ -157,8 +158,8 @@ impl GuardHandle {
         })?;
         let used = read_tickets_in_use(&records);
         Ok(Self {
-            records,
-            requests,
+            resource_records: records,
+            command_tx: requests,
             has_unreadable_record: used.is_none(),
             tickets_in_use: used.unwrap_or_default(),
             last_sent_leases: Vec::new(),
@@ -187,21 +188,21 @@ impl GuardHandle {
 
     /// Returns the SBD watchdog once other nodes may rely on it to reset this node, and `None`
     /// before that or without SBD.
-    pub(crate) fn sbd_watchdog(&self) -> Option<Watchdog> {
-        self.sbd_status.borrow().filter(|sbd| sbd.is_enforcing).map(|sbd| sbd.watchdog)
+    pub(crate) fn sbd_watchdog(&self) -> Option<SbdWatchdogInfo> {
+        self.sbd_status.borrow().filter(|sbd| sbd.can_self_fence).map(|sbd| sbd.watchdog)
     }
 
     /// Tells the guard this node's quorum state, which it needs only for SBD. The report is dropped
     /// if the queue to the worker thread is full.
     pub(crate) fn report_ring_state(&self, ring: SbdRingReport) {
-        let _ = self.requests.try_send(GuardCommand::UpdateRing(ring));
+        let _ = self.command_tx.try_send(GuardCommand::ReportRingState(ring));
     }
 
     /// After a clean departure from the ring, lets a guard with SBD stop its watchdog and exit.
     pub(crate) async fn shut_down_after_leave(self) {
-        let Self { requests, sbd_status: mut sbd, .. } = self;
+        let Self { command_tx: requests, sbd_status: mut sbd, .. } = self;
         if sbd.borrow().is_some()
-            && requests.send(GuardCommand::UpdateRing(SbdRingReport::Left)).await.is_ok()
+            && requests.send(GuardCommand::ReportRingState(SbdRingReport::Left)).await.is_ok()
         {
             drop(requests);
             // Wait for the status channel to close, which happens once the worker thread has told
@@ -211,11 +212,11 @@ impl GuardHandle {
     }
 
     /// An operation may start under the ticket only after the receiver yields `Ok`.
-    pub(crate) fn arm_ticket(&mut self, lease: HeldLease) -> ArmReceiver {
+    pub(crate) fn arm_ticket(&mut self, lease: HeldLease) -> ArmResultReceiver {
         let (reply, response) = oneshot::channel();
         self.tickets_in_use.insert(lease.ticket.clone());
         // If the queue is full, the receiver gets an error and nothing starts.
-        let _ = self.requests.try_send(GuardCommand::Arm(lease, reply));
+        let _ = self.command_tx.try_send(GuardCommand::Arm(lease, reply));
         response
     }
 
@@ -226,7 +227,7 @@ impl GuardHandle {
         }
         leases.retain(|leases| self.tickets_in_use.contains(&leases.ticket));
         if leases != self.last_sent_leases
-            && self.requests.try_send(GuardCommand::RenewLeases(leases.clone())).is_ok()
+            && self.command_tx.try_send(GuardCommand::RenewLeases(leases.clone())).is_ok()
         {
             self.last_sent_leases = leases;
         }
@@ -236,16 +237,18 @@ impl GuardHandle {
         self.has_unreadable_record
     }
 
-    /// Rereads the resource records to find unused tickets, and schedules a process scan.
+    /// Disarms each ticket that no resource record on this node names any more. Disarms none while
+    /// a record is unreadable. Also schedules a scan for the processes that the guard may have to
+    /// kill.
     pub(crate) fn disarm_unused_tickets(&mut self) {
-        let in_use = read_tickets_in_use(&self.records);
+        let in_use = read_tickets_in_use(&self.resource_records);
         self.has_unreadable_record = in_use.is_none();
         let in_use = in_use.unwrap_or_else(|| self.tickets_in_use.clone());
         for ticket in self.tickets_in_use.difference(&in_use) {
-            let _ = self.requests.try_send(GuardCommand::Disarm(ticket.clone()));
+            let _ = self.command_tx.try_send(GuardCommand::Disarm(ticket.clone()));
         }
         self.tickets_in_use = in_use;
-        let _ = self.requests.try_send(GuardCommand::ActionFinished);
+        let _ = self.command_tx.try_send(GuardCommand::ActionFinished);
     }
 }
 
@@ -266,13 +269,13 @@ struct GuardWorker {
     pending_arms: Vec<PendingArm>,
     executor_settings: tierce_executor::Settings,
     /// Each renewal triggers one process scan while this is above zero.
-    remaining_scans: u32,
+    remaining_process_scans: u32,
     /// The time of a process scan that is due after an action. It does not depend on a renewal,
     /// because the node may freeze before it sends the next one.
-    next_scan_at: Option<BootTime>,
+    next_process_scan_at: Option<BootTime>,
     sbd_status: watch::Sender<Option<SbdStatus>>,
     /// The longest time for which this node can be unaware that it has lost quorum.
-    quorum_loss_bound: Duration,
+    max_quorum_loss_detection_time: Duration,
 }
 
 /// An operation that waits until its ticket is armed.
@@ -282,7 +285,7 @@ struct PendingArm {
     /// The request fails after this instant if the guard is unavailable.
     response_deadline: BootTime,
     /// If the guard is still stopping the ticket, the request waits until this instant.
-    stop_deadline: BootTime,
+    previous_stop_wait_deadline: BootTime,
 }
 
 /// Returns the id by which the guard knows a ticket: the FNV-1a hash of its name. The mapping must
@@ -311,8 +314,9 @@ fn last_resort_margin(settings: &GuardSettings, lease: &HeldLease) -> Duration {
     }
 }
 
-/// Computes the deadlines that the kernel enforces, which equal those of the guard.
-pub(crate) fn kernel_lease(
+/// Computes the lease that the kernel enforces on contained resources. Their outgoing packets are
+/// cut off at the time at which the guard applies its last resort.
+pub(crate) fn kernel_enforced_lease(
     settings: &GuardSettings,
     lease: &HeldLease,
     has_unenrolled_dependents: bool,
@@ -359,8 +363,8 @@ impl GuardWorker {
     /// Processes responses and expired timers, and returns the next wake-up time.
     fn poll_link(&mut self, now: BootTime) -> Option<BootTime> {
         self.link.receive_replies(now);
-        if self.next_scan_at.take_if(|at| *at <= now).is_some() {
-            self.report_process_groups();
+        if self.next_process_scan_at.take_if(|at| *at <= now).is_some() {
+            self.send_process_groups_to_guard();
         }
         // A node without tickets and without SBD needs no guard.
         let is_needed = !self.leases.is_empty() || self.settings.sbd_disks.is_some();
@@ -377,7 +381,7 @@ impl GuardWorker {
             }
         }
         for pending in std::mem::take(&mut self.pending_arms) {
-            match self.arm_result(&pending, now) {
+            match self.poll_arm_result(&pending, now) {
                 Some(outcome) => drop(pending.reply.send(outcome)),
                 None => self.pending_arms.push(pending),
             }
@@ -385,8 +389,8 @@ impl GuardWorker {
         let deadlines = self
             .pending_arms
             .iter()
-            .flat_map(|pending| [pending.response_deadline, pending.stop_deadline]);
-        let deadlines = deadlines.filter(|at| *at > now).chain(self.next_scan_at);
+            .flat_map(|pending| [pending.response_deadline, pending.previous_stop_wait_deadline]);
+        let deadlines = deadlines.filter(|at| *at > now).chain(self.next_process_scan_at);
         deadlines.chain(self.link.poll_deadline().filter(|_| is_needed)).min()
     }
 
@@ -394,26 +398,32 @@ impl GuardWorker {
         let status = self.link.poll_status()?;
         let (sbd, timeout) =
             (status.sbd?, Duration::from_millis(status.watchdog_timeout_ms.into()));
-        let grace =
-            tierce_sbd::core::timeouts::SbdTimeouts::new(timeout, self.quorum_loss_bound).grace;
-        let watchdog = Watchdog {
+        let grace = tierce_sbd::core::timeouts::SbdTimeouts::new(
             timeout,
-            grace,
+            self.max_quorum_loss_detection_time,
+        )
+        .petting_grace;
+        let watchdog = SbdWatchdogInfo {
+            timeout,
+            petting_grace: grace,
             disk_count: sbd.disk_count,
             is_hardware: sbd.has_hardware_watchdog,
         };
-        Some(SbdStatus { watchdog, is_enforcing: sbd.disk_count > 0 || self.link.is_ring_member() })
+        Some(SbdStatus {
+            watchdog,
+            can_self_fence: sbd.disk_count > 0 || self.link.is_ring_member(),
+        })
     }
 
     /// Returns `None` while the operation must keep waiting.
-    fn arm_result(&self, pending: &PendingArm, now: BootTime) -> Option<Result<(), ArmError>> {
+    fn poll_arm_result(&self, pending: &PendingArm, now: BootTime) -> Option<Result<(), ArmError>> {
         match self.link.arm_state(pending.ticket) {
             None => Some(Err(ArmError::Disarmed)),
             // While requests are outstanding, `Armed` may be the response to an earlier one.
             Some(ArmState::Armed) if self.link.is_idle() => Some(Ok(())),
-            Some(ArmState::Refused(AckCode::StopInProgress)) => {
-                (now >= pending.stop_deadline).then_some(Err(ArmError::StopInProgress))
-            }
+            Some(ArmState::Refused(AckCode::StopInProgress)) => (now
+                >= pending.previous_stop_wait_deadline)
+                .then_some(Err(ArmError::StopInProgress)),
             Some(ArmState::Refused(code))
                 if code != AckCode::NoStopCommand && self.link.is_idle() =>
             {
@@ -421,7 +431,10 @@ impl GuardWorker {
             }
             // Keep waiting while the guard is reachable. It may have just finished stopping the
             // ticket, in which case the link is about to arm the ticket again.
-            Some(_) if self.link.unavailable_reason().is_none() && now < pending.stop_deadline => {
+            Some(_)
+                if self.link.unavailable_reason().is_none()
+                    && now < pending.previous_stop_wait_deadline =>
+            {
                 None
             }
             Some(_) => (now >= pending.response_deadline).then(|| {
@@ -443,7 +456,7 @@ impl GuardWorker {
                     ticket,
                     reply,
                     response_deadline,
-                    stop_deadline,
+                    previous_stop_wait_deadline: stop_deadline,
                 });
                 self.arm_ticket(lease);
             }
@@ -463,15 +476,16 @@ impl GuardWorker {
                         _ => self.arm_ticket(lease),
                     }
                 }
-                if self.remaining_scans > 0 {
-                    self.remaining_scans -= 1;
-                    self.report_process_groups();
+                if self.remaining_process_scans > 0 {
+                    self.remaining_process_scans -= 1;
+                    self.send_process_groups_to_guard();
                 }
             }
-            GuardCommand::UpdateRing(ring) => self.link.report_ring(ring),
+            GuardCommand::ReportRingState(ring) => self.link.report_ring_state(ring),
             GuardCommand::ActionFinished => {
-                self.remaining_scans = PROCESS_SCANS_PER_ACTION;
-                self.next_scan_at.get_or_insert(boottime_now().saturating_add(PROCESS_SCAN_DELAY));
+                self.remaining_process_scans = PROCESS_SCANS_PER_ACTION;
+                self.next_process_scan_at
+                    .get_or_insert(boottime_now().saturating_add(PROCESS_SCAN_DELAY));
             }
             GuardCommand::Disarm(ticket) => {
                 if let Some(lease) = self.leases.remove(&ticket) {
@@ -484,34 +498,36 @@ impl GuardWorker {
     fn arm_ticket(&mut self, lease: HeldLease) {
         let ticket = format!("--ticket={}", lease.ticket);
         let patience = format!("--patience-ms={}", (lease.stop_window / 3).as_millis());
-        let watch = TicketWatch {
+        let watch = TicketGuardSpec {
             term: Term(lease.term),
             stop_command: [&self.stop_command[..], &[ticket, patience]].concat(),
             stop_budget: lease.stop_window,
-            deadline: Some(lease_deadline(&lease)),
-            directory: Some(Registry::new(&self.executor_settings.owner).ticket_dir(&lease.ticket)),
+            own_deadline: Some(lease_deadline(&lease)),
+            ticket_dir: Some(
+                Registry::new(&self.executor_settings.process_owner_id).ticket_dir(&lease.ticket),
+            ),
         };
-        let (ticket, times) = (guard_ticket_id(&lease.ticket), self.link.timing());
-        // Changing the margin costs a reconnect. So it is changed only if the link is down anyway,
-        // or if this stop window is shorter than the margin, because the guard could then refuse
-        // the lease.
+        let (ticket, timing) = (guard_ticket_id(&lease.ticket), self.link.timing());
+        // Changing the last-resort margin forces a reconnect to the guard. So it is changed in only
+        // two cases: the link is down anyway, or this lease's stop window is shorter than the
+        // current margin, which could make the guard refuse the lease.
         let needs_new_margin = self.link.unavailable_reason().is_some()
-            || lease.stop_window < times.last_resort_margin;
+            || lease.stop_window < timing.last_resort_margin;
         self.leases.insert(lease.ticket.clone(), lease);
         if needs_new_margin {
             let shortest =
                 self.leases.values().map(|lease| last_resort_margin(&self.settings, lease)).min();
             self.link.set_timing(GuardTiming {
-                last_resort_margin: shortest.unwrap_or(times.last_resort_margin),
-                ..times
+                last_resort_margin: shortest.unwrap_or(timing.last_resort_margin),
+                ..timing
             });
         }
         self.link.arm(ticket, watch);
-        self.remaining_scans = PROCESS_SCANS_PER_ACTION;
+        self.remaining_process_scans = PROCESS_SCANS_PER_ACTION;
     }
 
     /// Sends the guard the process groups that its last resort `kill` must terminate.
-    fn report_process_groups(&mut self) {
+    fn send_process_groups_to_guard(&mut self) {
         let is_tagged = |ticket: &String| tag::needs_process_scan(&self.executor_settings, ticket);
         if !self.link.needs_process_groups() || !self.leases.keys().any(is_tagged) {
             return;
@@ -522,7 +538,7 @@ impl GuardWorker {
             .map(|t| (self.executor_settings.process_tag(t), guard_ticket_id(t)))
             .collect();
         for (tag, processes) in tag::collect_processes_by_key(|pid| {
-            Tag::from_pid(pid).filter(|tag| tags.contains_key(tag))
+            TicketProcessTag::from_pid(pid).filter(|tag| tags.contains_key(tag))
         }) {
             self.link.set_process_groups(
                 tags[&tag],
@@ -540,34 +556,34 @@ mod tests {
     fn pending_arm_fails_when_ticket_is_disarmed() {
         let zero = Duration::ZERO;
         let link = GuardLinkSettings {
-            socket: "/none".into(),
+            socket_path: "/none".into(),
             last_resort: tierce_guard_client::GuardMode::KILL,
-            program: None,
+            spawn_command: None,
         };
-        let times = GuardTiming {
+        let timing = GuardTiming {
             last_resort_margin: zero,
             stop_margin: zero,
             stop_budget: zero,
             response_timeout: MIN_GUARD_RESPONSE_TIMEOUT,
         };
         let mut worker = GuardWorker {
-            link: GuardLink::new(link, times),
+            link: GuardLink::new(link, timing),
             settings: toml::from_str("last-resort = \"kill\"").unwrap(),
             stop_command: Vec::new(),
             leases: BTreeMap::new(),
             pending_arms: Vec::new(),
             executor_settings: tierce_executor::Settings::new("test"),
-            remaining_scans: 0,
-            next_scan_at: None,
+            remaining_process_scans: 0,
+            next_process_scan_at: None,
             sbd_status: watch::channel(None).0,
-            quorum_loss_bound: zero,
+            max_quorum_loss_detection_time: zero,
         };
-        let rest = Duration::from_secs(9);
+        let duration = Duration::from_secs(9);
         let lease = HeldLease {
             ticket: "web".to_owned(),
             term: 1,
-            stop_at: rest,
-            stop_window: rest,
+            stop_at: duration,
+            stop_window: duration,
             max_drift_ppm: 0,
         };
         let (reply, mut response) = oneshot::channel();
@@ -586,8 +602,8 @@ mod tests {
         settings.agent_state_dir = dir.path().into();
         let records = ResourceRecordStore::new(&settings);
         let mut guard = GuardHandle {
-            requests,
-            records,
+            command_tx: requests,
+            resource_records: records,
             tickets_in_use: used,
             has_unreadable_record: false,
             last_sent_leases: Vec::new(),

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use tierce_cib::xml::Document;
 use tierce_coordinator::{Consequence, HeldLease};
-use tierce_fencing::Confirmation;
+use tierce_fencing::NodeOffConfirmation;
 use tierce_rpc::Connection;
 use tierce_scheduler::history::StatusChange;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::agent::{AgentToNode, NodeToAgent, read_frame, write_frame};
 use crate::error::{NodeError, NodeRuntimeError};
-use crate::limits::MAX_PENDING_WRITES;
+use crate::limits::MAX_PENDING_JOURNAL_WRITES;
 use crate::request::{NodeState, TicketUse};
 use crate::settings::NodeSettings;
 use crate::view::{FenceTestResult, FencingCounts, FencingView, MembershipView};
@@ -45,9 +45,10 @@ pub enum NodeCommand {
     /// Checks that the fence devices respond and can report each node's power state. No machine is
     /// switched on or off.
     TestFenceDevices(oneshot::Sender<Vec<FenceTestResult>>),
-    /// The guard has stopped these resources on this node.
+    /// Tells the node that the guard's stop command has stopped the resources with these ids.
     ReportStopped(Vec<String>),
-    /// Passes a ticket's lease to the site. Acknowledged once the site has it.
+    /// Passes a ticket's lease from the agent to the site's nodes, so that they may run the
+    /// ticket's resources. Acknowledged once the site has the lease.
     HoldTicket(HeldLease, AckSender),
     /// Queries whether resources may run under the ticket, or are still running.
     GetTicketUse(String, oneshot::Sender<TicketUse>),
@@ -72,11 +73,12 @@ pub enum NodeCommand {
     GetFencings(oneshot::Sender<Vec<FencingView>>),
     /// An operator has verified that a machine is off. Acknowledged once the site has recorded
     /// that.
-    ConfirmNodeDown(Confirmation, AckSender),
+    ConfirmNodeDown(NodeOffConfirmation, AckSender),
     DiscardJournal(AckSender),
     /// Applies a changed node list or new keys.
     ReloadSettings(Box<NodeSettings>, oneshot::Sender<Result<(), NodeRuntimeError>>),
-    /// Stops everything here and leaves the site. The sender is dropped when the node has left.
+    /// Stops this node's resources and leaves the ring. The sender is dropped when the node has
+    /// left.
     Leave(oneshot::Sender<()>),
 }
 
@@ -86,7 +88,7 @@ pub enum NodeCommand {
 /// fenced. Send `NodeCommand::Leave` for a clean shutdown.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
-    pub(crate) commands: mpsc::Sender<NodeCommand>,
+    pub(crate) command_tx: mpsc::Sender<NodeCommand>,
 }
 
 impl NodeHandle {
@@ -96,7 +98,7 @@ impl NodeHandle {
     ///
     /// Fails if the node's task has exited.
     pub async fn send(&self, command: NodeCommand) -> Result<(), NodeRuntimeError> {
-        self.commands.send(command).await.map_err(|_| NodeRuntimeError::TaskExited)
+        self.command_tx.send(command).await.map_err(|_| NodeRuntimeError::TaskExited)
     }
 
     /// Builds a command around a response channel, sends it, and waits for the response.
@@ -119,13 +121,13 @@ pub(crate) async fn serve_agent(
     handle: &NodeHandle,
     connection: &mut Connection,
 ) -> io::Result<()> {
-    let (sender, mut receiver) = mpsc::channel(MAX_PENDING_WRITES);
+    let (sender, mut receiver) = mpsc::channel(MAX_PENDING_JOURNAL_WRITES);
     let broken_pipe = |_| io::Error::from(io::ErrorKind::BrokenPipe);
     let connection_id = handle
         .request(|connection_id| NodeCommand::AgentConnected(sender, connection_id))
         .await
         .map_err(broken_pipe)?;
-    let (reader, writer) = connection.upgrade();
+    let (reader, writer) = connection.raw_stream();
     let inbound = async {
         loop {
             let incoming = read_frame(reader).await?;

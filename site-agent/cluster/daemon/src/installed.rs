@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use tierce_cib::agents::{InstalledAgents, Parameter};
-use tierce_executor::{Metadata, ResourceSpec};
+use tierce_cib::agents::{AgentParameter, InstalledAgents};
+use tierce_executor::{AgentMetadata, ResourceSpec};
 use tierce_fencing::AgentDirs;
 use tierce_sys::process::{CaptureLimit, ProgramRunner};
 
 use crate::NodeRuntimeError;
 use crate::actions::ActionExecutor;
-use crate::limits::{MAX_METADATA_BYTES, METADATA_TIMEOUT};
+use crate::limits::{FENCE_AGENT_METADATA_TIMEOUT, MAX_FENCE_AGENT_METADATA_BYTES};
 use crate::settings::NodeSettings;
 
 const SYSTEMD_UNIT_DIRS: [&str; 5] = [
@@ -57,13 +57,13 @@ pub async fn discover_installed_agents(
         };
         // Without metadata, an agent's parameters are not validated.
         if let Some(metadata) = metadata.filter(|metadata| !metadata.parameters.is_empty()) {
-            let parameters = metadata.parameters.into_iter().map(|parameter| Parameter {
+            let parameters = metadata.parameters.into_iter().map(|parameter| AgentParameter {
                 required: parameter.required
                     && parameter.default.is_none_or(|text| text.is_empty()),
                 name: parameter.name,
-                obsoletes: parameter.obsoletes,
+                obsoletes: parameter.obsoleted_name,
             });
-            discovered.parameters.insert(name, parameters.collect());
+            discovered.parameters_by_agent.insert(name, parameters.collect());
         }
     }
     Ok(discovered)
@@ -91,7 +91,7 @@ fn installed_agent_names(ocf: &Path, fence: &Path, used: &BTreeSet<String>) -> B
     // The CIB may name a unit with its suffix (`web.service`), or as an instance (`web@1`) for
     // which only the template `web@.service` is installed.
     let is_unit = |name: &str| {
-        let full_name = tierce_executor::unit_name(name);
+        let full_name = tierce_executor::full_unit_name(name);
         let template = full_name.split_once('@').and_then(|(template, instance)| {
             Some(format!("{template}@.{}", instance.rsplit_once('.')?.1))
         });
@@ -109,16 +109,16 @@ fn installed_agent_names(ocf: &Path, fence: &Path, used: &BTreeSet<String>) -> B
 }
 
 /// Returns `None` if the agent times out or prints no valid metadata.
-async fn fetch_fence_agent_metadata(program: &Path) -> Option<Metadata> {
+async fn fetch_fence_agent_metadata(program: &Path) -> Option<AgentMetadata> {
     let mut command = Command::new(program);
     command.args(["-o", "metadata"]).env_clear().env("PATH", AgentDirs::default().search_path);
     let runner = ProgramRunner {
-        stdout: CaptureLimit::Head(MAX_METADATA_BYTES),
-        kill_wait: Duration::ZERO,
-        ..ProgramRunner::new(METADATA_TIMEOUT)
+        stdout_limit: CaptureLimit::Head(MAX_FENCE_AGENT_METADATA_BYTES),
+        wait_after_sigkill: Duration::ZERO,
+        ..ProgramRunner::new(FENCE_AGENT_METADATA_TIMEOUT)
     };
     let output = runner.output(&mut command).await.ok()?;
-    Metadata::parse(str::from_utf8(&output.stdout).ok()?).ok()
+    AgentMetadata::parse(str::from_utf8(&output.stdout).ok()?).ok()
 }
 
 #[cfg(test)]
@@ -154,8 +154,8 @@ mod tests {
         let names: Vec<bool> = used.map(|name| discovered.names.contains(name)).into();
         assert_eq!(names, [true, true, true, false]);
         assert!(!discovered.names.contains("stonith:ls"));
-        assert_eq!(discovered.parameters.len(), 2, "{discovered:?}");
-        for parameters in discovered.parameters.values() {
+        assert_eq!(discovered.parameters_by_agent.len(), 2, "{discovered:?}");
+        for parameters in discovered.parameters_by_agent.values() {
             assert_eq!(parameters[0].obsoletes.as_deref(), Some("old"));
             assert!(parameters[0].required && !parameters[1].required);
         }

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use tierce_cib::ids::IdIndex;
 use tierce_cib::nvset::NvPairs;
-use tierce_cib::rules::{Agent, RuleContext};
+use tierce_cib::rules::{RuleAgent, RuleContext};
 use tierce_cib::values::{parse_bool, parse_duration_ms};
 use tierce_cib::views::resources::Resource as CibResource;
 use tierce_cib::views::teardown::{
-    DEFAULT_OPERATION_TIMEOUT, SERVICE_TIMEOUT, TIMEOUT_ATTRIBUTE_PREFIX, has_service_timeout,
-    weighted_ticket_teardowns,
+    DEFAULT_OPERATION_TIMEOUT, DEFAULT_SERVICE_TIMEOUT, TIMEOUT_NODE_ATTRIBUTE_PREFIX,
+    defaults_to_service_timeout, ticket_teardowns_with_step_times,
 };
-use tierce_cib::views::ticket_deps::{CONTAINED_META_ATTRIBUTE, LossEffect, ticket_dependencies};
+use tierce_cib::views::ticket_deps::{
+    CONTAINED_META_ATTRIBUTE, TicketLossEffect, ticket_dependencies,
+};
 use tierce_cib::xml::Document;
 use tierce_executor::ResourceSpec;
 use tierce_executor::containment::{Containment, UncontainedReason};
@@ -23,18 +25,22 @@ use tierce_executor::protection::{ProtectionAssessment, ProtectionPolicy, needs_
 use tierce_guard_client::GuardMode;
 
 use crate::findings::{
-    BPF_FAULT_ATTR, ClusterManager, LAST_RESORT_ATTR, UNCONTAINED_FAULT_PREFIX, is_confirmed_down,
-    is_node_online, member_node_names, node_attribute_reports, transient_attributes,
+    BPF_UNAVAILABLE_ATTR, ClusterManager, LAST_RESORT_ATTR, UNCONTAINED_RESOURCE_ATTR_PREFIX,
+    configured_cluster_node_names, is_confirmed_down, is_node_online, node_attributes_with_prefix,
+    transient_attributes,
 };
 
 /// Maps each ticket to the resources that depend on it, taking into account the containment faults
 /// that nodes have reported. Tickets without dependents have no entry.
-pub fn ticket_inventories(doc: &Document, manager: ClusterManager) -> BTreeMap<String, Inventory> {
-    let reports = node_attribute_reports(doc, UNCONTAINED_FAULT_PREFIX).into_iter();
+pub fn resource_inventories_by_ticket(
+    doc: &Document,
+    manager: ClusterManager,
+) -> BTreeMap<String, Inventory> {
+    let reports = node_attributes_with_prefix(doc, UNCONTAINED_RESOURCE_ATTR_PREFIX).into_iter();
     let observed = reports
-        .filter_map(|report| Some((report.suffix, serde_json::from_str(report.value).ok()?)));
+        .filter_map(|report| Some((report.name_suffix, serde_json::from_str(report.value).ok()?)));
     let mut by_ticket = build_inventories(doc, manager, &observed.collect());
-    let lacks_bpf = !node_attribute_reports(doc, BPF_FAULT_ATTR).is_empty();
+    let lacks_bpf = !node_attributes_with_prefix(doc, BPF_UNAVAILABLE_ATTR).is_empty();
     for inventory in by_ticket.values_mut() {
         inventory.lacks_bpf = lacks_bpf;
     }
@@ -44,7 +50,7 @@ pub fn ticket_inventories(doc: &Document, manager: ClusterManager) -> BTreeMap<S
 /// Returns true if the resources in `inventory` cannot outlive their lease on any node. Every
 /// node that is not known to be down needs a guard, and that guard must reset the machine unless
 /// all the resources are contained.
-pub(crate) fn is_stop_guaranteed(doc: &Document, inventory: &Inventory) -> bool {
+pub(crate) fn is_stop_by_lease_end_guaranteed(doc: &Document, inventory: &Inventory) -> bool {
     let resources = || inventory.resources.iter();
     let is_contained = resources().all(|resource| !resource.containment.needs_safeguard());
     let is_guarded = resources()
@@ -58,7 +64,7 @@ pub(crate) fn is_stop_guaranteed(doc: &Document, inventory: &Inventory) -> bool 
         mode.is_some_and(|mode| mode.resets_machine() || is_contained && is_node_online(doc, node))
     };
     is_guarded
-        && member_node_names(doc)
+        && configured_cluster_node_names(doc)
             .into_iter()
             .all(|node| is_confirmed_down(doc, node) || is_covered(node))
 }
@@ -81,23 +87,25 @@ pub fn assess_protection(
     policies.iter().map(assess).collect()
 }
 
-/// The resources under tickets that should be contained, without their parameters.
-pub(crate) fn contained_resources(doc: &Document) -> Vec<ResourceSpec> {
+/// Returns the resources that depend on a ticket and should be contained. The returned specs have
+/// no parameters.
+pub(crate) fn resources_expected_to_be_contained(doc: &Document) -> Vec<ResourceSpec> {
     let ids = IdIndex::new(doc);
     let dependency = ticket_dependencies(doc)
         .into_iter()
-        .filter(|(_, dependency)| !dependency.tickets.is_empty());
+        .filter(|(_, dependency)| !dependency.loss_effect_by_ticket.is_empty());
     dependency
         .filter_map(|(id, _)| {
             let (agent, contained) = agent_and_contained_flag(doc, &ids, id)?;
             let mut spec = ResourceSpec::new(id, &agent).ok()?;
-            spec.contained = contained;
+            spec.declared_contained = contained;
             expected_containment(&agent, contained).is_contained().then_some(spec)
         })
         .collect()
 }
 
-/// The resources that systemd runs on this machine, without their parameters.
+/// Returns the CIB's primitives that are systemd units, whether or not they are running. The
+/// returned specs have no parameters.
 pub(crate) fn systemd_resources(doc: &Document) -> Vec<ResourceSpec> {
     let ids = IdIndex::new(doc);
     let primitives = doc.root().descendants().filter(|element| element.name() == "primitive");
@@ -108,21 +116,22 @@ pub(crate) fn systemd_resources(doc: &Document) -> Vec<ResourceSpec> {
     units.collect()
 }
 
-/// How long Tierce's nodes may take for the planned stop of each ticket.
-pub(crate) fn ticket_stop_timeouts(doc: &Document) -> BTreeMap<String, Duration> {
+/// Returns, for each ticket, how long a planned stop of all its resources may take. A resource
+/// without an explicit timeout counts with its default timeout.
+pub(crate) fn planned_stop_timeouts_by_ticket(doc: &Document) -> BTreeMap<String, Duration> {
     let (ids, reports) = (
         IdIndex::new(doc),
-        node_attribute_reports(doc, &format!("{TIMEOUT_ATTRIBUTE_PREFIX}stop-")),
+        node_attributes_with_prefix(doc, &format!("{TIMEOUT_NODE_ATTRIBUTE_PREFIX}stop-")),
     );
     let default = |id: &str| {
         let (agent, contained) = agent_and_contained_flag(doc, &ids, id)?;
-        let matching = reports.iter().filter(|report| report.suffix == id);
+        let matching = reports.iter().filter(|report| report.name_suffix == id);
         let longest =
             matching.flat_map(|report| report.value.parse()).map(Duration::from_millis).max();
-        has_service_timeout(agent.split(':').next()?, contained)
-            .then_some(longest.unwrap_or(SERVICE_TIMEOUT))
+        defaults_to_service_timeout(agent.split(':').next()?, contained)
+            .then_some(longest.unwrap_or(DEFAULT_SERVICE_TIMEOUT))
     };
-    let teardowns = weighted_ticket_teardowns(doc, |_, id, timeout| {
+    let teardowns = ticket_teardowns_with_step_times(doc, |_, id, timeout| {
         timeout.or_else(|| default(id)).unwrap_or(DEFAULT_OPERATION_TIMEOUT)
     });
     teardowns
@@ -138,27 +147,27 @@ fn build_inventories(
 ) -> BTreeMap<String, Inventory> {
     let (ids, mut by_ticket) = (IdIndex::new(doc), BTreeMap::<String, Inventory>::new());
     for (id, dependency) in ticket_dependencies(doc) {
-        for (ticket, loss_effect) in dependency.tickets {
+        for (ticket, loss_effect) in dependency.loss_effect_by_ticket {
             let (agent, declared) = agent_and_contained_flag(doc, &ids, id).unwrap_or_default();
             let containment = match (expected_containment(&agent, declared), loss_effect) {
-                (_, LossEffect::Freeze) => {
+                (_, TicketLossEffect::Freeze) => {
                     Containment::Uncontained(UncontainedReason::FreezePolicy)
                 }
                 (Containment::SelfProtected, _) => Containment::SelfProtected,
                 _ if manager == ClusterManager::Pacemaker && !is_unit_under_pacemaker(&agent) => {
                     Containment::Uncontained(UncontainedReason::StartedByPacemaker)
                 }
-                (_, LossEffect::Demote) => {
+                (_, TicketLossEffect::Demote) => {
                     Containment::Uncontained(UncontainedReason::PromotionOnly)
                 }
-                (expected, LossEffect::Stop) => expected,
+                (expected, TicketLossEffect::Stop) => expected,
             };
             let mut resource = Resource {
                 top_level_id: Some(dependency.top_level_id.to_owned()),
                 ..Resource::new(id, containment)
             };
             if let Some(reason) = observed.get(id) {
-                resource.apply_observation(Containment::Uncontained(*reason));
+                resource.downgrade_containment(Containment::Uncontained(*reason));
             }
             let inventory = by_ticket.entry(ticket.to_owned()).or_default();
             inventory.resources.push(resource);
@@ -170,9 +179,9 @@ fn build_inventories(
             }
         }
     }
-    // Only explicit timeouts count towards the stop chain, because a default timeout says nothing
-    // about how long a stop takes.
-    let chains = weighted_ticket_teardowns(doc, |ticket, id, timeout| {
+    // The total stop time of a ticket adds up only explicit timeouts, because a default timeout
+    // says nothing about how long a stop takes.
+    let chains = ticket_teardowns_with_step_times(doc, |ticket, id, timeout| {
         let is_counted =
             || by_ticket[ticket].resources.iter().any(|r| r.id == id && needs_stop_action(r));
         timeout.filter(|_| is_counted()).unwrap_or_default()
@@ -185,7 +194,7 @@ fn build_inventories(
 
 fn has_recurring_monitor(ids: &IdIndex<'_>, id: &str) -> bool {
     let resource = ids
-        .get_by_name_and_id("primitive", id)
+        .get_by_element_name_and_id("primitive", id)
         .and_then(|element| CibResource::from_element(element, ids));
     resource.iter().flat_map(CibResource::operations).any(|op| {
         op.attr("name") == Some("monitor")
@@ -202,9 +211,10 @@ fn agent_and_contained_flag<'a>(
     ids: &IdIndex<'a>,
     id: &str,
 ) -> Option<(String, Option<bool>)> {
-    let resource = CibResource::from_element(ids.get_by_name_and_id("primitive", id)?, ids)?;
+    let resource =
+        CibResource::from_element(ids.get_by_element_name_and_id("primitive", id)?, ids)?;
     let (class, kind) = (resource.attr("class")?, resource.attr("type")?);
-    let agent = Some(Agent { class, provider: resource.attr("provider"), agent_type: kind });
+    let agent = Some(RuleAgent { class, provider: resource.attr("provider"), agent_type: kind });
     let (rule_context, mut meta) =
         (RuleContext { agent, ..RuleContext::default() }, NvPairs::default());
     meta.merge_sets(resource.attribute_sets("meta_attributes"), ids, &rule_context);
@@ -212,14 +222,14 @@ fn agent_and_contained_flag<'a>(
     for ancestor in parents.chain(doc.root().child("configuration")?.child("rsc_defaults")) {
         meta.merge_sets(ancestor.children_named("meta_attributes"), ids, &rule_context);
     }
-    Some((resource.agent_spec()?, meta.get(CONTAINED_META_ATTRIBUTE).and_then(parse_bool)))
+    Some((resource.full_agent_name()?, meta.get(CONTAINED_META_ATTRIBUTE).and_then(parse_bool)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const CIB: &str = "<cib><configuration><resources><group id='app'>
+    const SAMPLE_CIB: &str = "<cib><configuration><resources><group id='app'>
         <meta_attributes id='m'><nvpair id='n' name='tierce-contained' value='true'/>
         </meta_attributes>
         <primitive id='fs' class='ocf' provider='heartbeat' type='Filesystem'>
@@ -249,21 +259,25 @@ mod tests {
                 <nvpair name='{LAST_RESORT_ATTR}' value='{last_resort}'/>
                 </transient_attributes></node_state></status>"
             );
-            let cib = CIB.replace("false", &contained.to_string());
+            let cib = SAMPLE_CIB.replace("false", &contained.to_string());
             let doc = Document::parse(cib.replace("</configuration>", &end)).unwrap();
-            let inventory = &ticket_inventories(&doc, ClusterManager::Tierce)["web"];
-            assert_eq!(is_stop_guaranteed(&doc, inventory), expected, "{contained} {end}");
+            let inventory = &resource_inventories_by_ticket(&doc, ClusterManager::Tierce)["web"];
+            assert_eq!(
+                is_stop_by_lease_end_guaranteed(&doc, inventory),
+                expected,
+                "{contained} {end}"
+            );
         }
     }
 
     #[test]
-    fn only_uncontained_resources_count_in_stop_chain() {
-        let doc = Document::parse(CIB).unwrap();
+    fn only_uncontained_resources_count_towards_total_stop_time() {
+        let doc = Document::parse(SAMPLE_CIB).unwrap();
         for (manager, expected, seconds) in [
             (ClusterManager::Tierce, &["fs"][..], 7),
             (ClusterManager::Pacemaker, &["db", "fs"][..], 67),
         ] {
-            let inventory = &ticket_inventories(&doc, manager)["web"];
+            let inventory = &resource_inventories_by_ticket(&doc, manager)["web"];
             let uncontained =
                 inventory.resources.iter().filter(|r| r.containment.needs_safeguard());
             assert_eq!(uncontained.map(|r| r.id.as_str()).collect::<Vec<_>>(), expected);

@@ -6,7 +6,7 @@
 //!
 //! A failed write closes the store (R6) and ends the agent on this node. Like all nodes, this one
 //! still has the journal in memory. It rewrites the whole journal as soon as the disk accepts it
-//! ([`JournalStore::repair`]).
+//! ([`JournalStore::reopen_and_rewrite`]).
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -14,22 +14,22 @@ use std::sync::Arc;
 
 use tierce_coordinator::{Journal, JournalHead, JournalWrite, Record};
 use tierce_store::{
-    Completion, OwnedRecord, Owner, Store, StoreError, StoreKey, SubmitError, Writer,
+    OwnedRecord, Owner, Store, StoreError, StoreKey, SubmitError, WriteCompletion, Writer,
     check_free_space,
 };
 use tokio::sync::mpsc;
 
-use crate::limits::MAX_PENDING_WRITES;
+use crate::limits::MAX_PENDING_JOURNAL_WRITES;
 
 /// The kind of the record that begins a batch. The agent's records have other kinds.
-const HEAD_RECORD_KIND: u8 = u8::MAX;
+const JOURNAL_HEAD_RECORD_KIND: u8 = u8::MAX;
 
 #[derive(Debug)]
 pub(crate) struct JournalStore {
     dir: PathBuf,
-    owner: Owner,
-    completion_tx: mpsc::Sender<Completion>,
-    /// `None` after a write failure, until `repair` succeeds.
+    store_owner: Owner,
+    completion_tx: mpsc::Sender<WriteCompletion>,
+    /// `None` after a write failure, until `reopen_and_rewrite` succeeds.
     writer: Option<(Writer, StoreKey)>,
     /// Completions up to this batch id belong to a closed store, and are ignored.
     last_abandoned_batch: u64,
@@ -43,7 +43,7 @@ pub(crate) struct JournalStore {
 pub(crate) struct WriteAck {
     pub(crate) write_id: u64,
     /// The number of the journal's last record after this write.
-    pub(crate) last_record: u64,
+    pub(crate) last_record_number: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -62,12 +62,12 @@ impl JournalStore {
     pub(crate) fn open(
         dir: &Path,
         node: &str,
-        completion_tx: mpsc::Sender<Completion>,
+        completion_tx: mpsc::Sender<WriteCompletion>,
     ) -> Result<(Self, Journal), StoreError> {
         let owner = Owner { tenant: "site".to_owned(), member: node.to_owned() };
-        let mut disk = Self {
-            dir: dir.join(crate::settings::JOURNAL_DIR),
-            owner,
+        let mut journal_store = Self {
+            dir: dir.join(crate::settings::AGENT_JOURNAL_DIR),
+            store_owner: owner,
             completion_tx,
             writer: None,
             last_abandoned_batch: 0,
@@ -75,15 +75,15 @@ impl JournalStore {
             last_durable_batch: 0,
             pending_acks: VecDeque::new(),
         };
-        let journal = disk.recover_and_start_writer()?;
-        Ok((disk, journal))
+        let journal = journal_store.recover_and_start_writer()?;
+        Ok((journal_store, journal))
     }
 
     fn recover_and_start_writer(&mut self) -> Result<Journal, StoreError> {
-        let (store, recovered) = Store::open_or_create(&self.dir, &self.owner)?;
+        let (store, recovered) = Store::open_or_create(&self.dir, &self.store_owner)?;
         let mut journal = Journal::default();
         for OwnedRecord { kind, payload } in recovered.records {
-            if kind == HEAD_RECORD_KIND {
+            if kind == JOURNAL_HEAD_RECORD_KIND {
                 let (head, ring) =
                     postcard::from_bytes(&payload).map_err(|e| StoreError::Damaged {
                         file: self.dir.clone(),
@@ -96,7 +96,7 @@ impl JournalStore {
             }
         }
         let completion_tx = self.completion_tx.clone();
-        let writer = Writer::spawn(MAX_PENDING_WRITES, move |completion| {
+        let writer = Writer::spawn(MAX_PENDING_JOURNAL_WRITES, move |completion| {
             // `try_send` never finds the channel full, because it has room for every write that can
             // be in flight.
             let _ = completion_tx.try_send(completion);
@@ -112,11 +112,12 @@ impl JournalStore {
         Ok(journal)
     }
 
-    pub(crate) fn is_broken(&self) -> bool {
+    pub(crate) fn is_closed_after_failure(&self) -> bool {
         self.writer.is_none()
     }
 
-    /// Drops the pending acknowledgements. Writes are discarded until `repair` succeeds.
+    /// Drops the pending acknowledgements. Writes are discarded until `reopen_and_rewrite`
+    /// succeeds.
     pub(crate) fn close_after_failure(&mut self) {
         self.writer = None; // Joins the writer thread, which is idle.
         self.last_abandoned_batch = self.last_submitted_batch;
@@ -124,7 +125,10 @@ impl JournalStore {
     }
 
     /// Reopens the store if the disk has free space, and writes the whole journal as a checkpoint.
-    pub(crate) fn repair(&mut self, journal: &Journal) -> Result<(), JournalStoreError> {
+    pub(crate) fn reopen_and_rewrite(
+        &mut self,
+        journal: &Journal,
+    ) -> Result<(), JournalStoreError> {
         check_free_space(&self.dir).and_then(|()| self.recover_and_start_writer())?;
         let checkpoint = JournalWrite { is_checkpoint: true, records: journal.records.clone() };
         self.submit_write(journal.head, checkpoint).inspect_err(|_| self.writer = None)
@@ -141,11 +145,12 @@ impl JournalStore {
         let agent_records = write.records.into_iter();
         let agent_records =
             agent_records.map(|Record { kind, payload }| OwnedRecord { kind, payload });
-        let records = std::iter::once(OwnedRecord { kind: HEAD_RECORD_KIND, payload })
+        let records = std::iter::once(OwnedRecord { kind: JOURNAL_HEAD_RECORD_KIND, payload })
             .chain(agent_records)
             .collect();
         self.last_submitted_batch += 1;
-        // A closed store can skip the write, because `repair` rewrites the whole journal.
+        // A closed store can skip the write, because `reopen_and_rewrite` later writes the whole
+        // journal.
         let Some((writer, key)) = &self.writer else { return Ok(()) };
         let result = if write.is_checkpoint {
             writer.submit_checkpoint(*key, self.last_submitted_batch, records)
@@ -155,15 +160,15 @@ impl JournalStore {
         Ok(result?)
     }
 
-    /// `poll_ack` returns `ack` once every batch submitted so far is durable.
-    pub(crate) fn defer_ack(&mut self, ack: WriteAck) {
+    /// `pop_durable_ack` returns `ack` once every batch submitted so far is durable.
+    pub(crate) fn queue_ack_until_durable(&mut self, ack: WriteAck) {
         self.pending_acks.push_back((self.last_submitted_batch, ack));
     }
 
     /// Marks a batch as durable, or returns its write error.
-    pub(crate) fn handle_completion(
+    pub(crate) fn record_write_completion(
         &mut self,
-        completion: &Completion,
+        completion: &WriteCompletion,
     ) -> Result<(), JournalStoreError> {
         if completion.batch_id <= self.last_abandoned_batch {
             return Ok(());
@@ -174,7 +179,7 @@ impl JournalStore {
     }
 
     /// Returns the oldest acknowledgement whose batches are durable.
-    pub(crate) fn poll_ack(&mut self) -> Option<WriteAck> {
+    pub(crate) fn pop_durable_ack(&mut self) -> Option<WriteAck> {
         let (_, ack) =
             self.pending_acks.pop_front_if(|(batch_id, _)| *batch_id <= self.last_durable_batch)?;
         Some(ack)
@@ -203,8 +208,8 @@ mod tests {
     #[tokio::test]
     async fn records_and_head_survive_reopen_and_repair() {
         let dir = tempfile::tempdir().unwrap();
-        let (completion_tx, mut completions) = mpsc::channel(MAX_PENDING_WRITES);
-        let (mut disk, journal) =
+        let (completion_tx, mut completions) = mpsc::channel(MAX_PENDING_JOURNAL_WRITES);
+        let (mut journal_store, journal) =
             JournalStore::open(dir.path(), "n1", completion_tx.clone()).unwrap();
         assert_eq!(journal, Journal::default());
         let head = |opened, written| JournalHead {
@@ -217,32 +222,40 @@ mod tests {
             is_checkpoint: checkpoint,
             records: bytes.iter().copied().map(one_byte_record).collect(),
         };
-        disk.submit_write(head(1, 0), JournalWrite::default()).unwrap();
-        disk.submit_write(head(1, 2), write(false, &[1, 2])).unwrap();
-        let ack = WriteAck { write_id: 5, last_record: 2 };
-        disk.defer_ack(ack);
-        disk.submit_write(head(1, 3), write(true, &[9])).unwrap();
-        disk.submit_write(head(2, 4), write(false, &[10])).unwrap();
-        while disk.last_durable_batch < 4 {
-            disk.handle_completion(&completions.recv().await.unwrap()).unwrap();
+        journal_store.submit_write(head(1, 0), JournalWrite::default()).unwrap();
+        journal_store.submit_write(head(1, 2), write(false, &[1, 2])).unwrap();
+        let ack = WriteAck { write_id: 5, last_record_number: 2 };
+        journal_store.queue_ack_until_durable(ack);
+        journal_store.submit_write(head(1, 3), write(true, &[9])).unwrap();
+        journal_store.submit_write(head(2, 4), write(false, &[10])).unwrap();
+        while journal_store.last_durable_batch < 4 {
+            journal_store.record_write_completion(&completions.recv().await.unwrap()).unwrap();
         }
-        assert_eq!((disk.poll_ack(), disk.poll_ack()), (Some(ack), None));
-        drop(disk);
-        let (mut disk, journal) =
+        assert_eq!(
+            (journal_store.pop_durable_ack(), journal_store.pop_durable_ack()),
+            (Some(ack), None)
+        );
+        drop(journal_store);
+        let (mut journal_store, journal) =
             JournalStore::open(dir.path(), "n1", completion_tx.clone()).unwrap();
         assert_eq!((journal.head, journal.is_complete), (head(2, 4), false));
         assert_eq!(journal.records, [one_byte_record(9), one_byte_record(10)]);
 
         // A write to the closed store is restored from the node's in-memory journal.
-        disk.close_after_failure();
-        disk.submit_write(head(2, 5), write(false, &[11])).unwrap();
+        journal_store.close_after_failure();
+        journal_store.submit_write(head(2, 5), write(false, &[11])).unwrap();
         let records = [9, 10, 11].map(one_byte_record).to_vec();
-        disk.repair(&Journal { head: head(2, 5), is_complete: true, records: records.clone() })
+        journal_store
+            .reopen_and_rewrite(&Journal {
+                head: head(2, 5),
+                is_complete: true,
+                records: records.clone(),
+            })
             .unwrap();
-        while disk.last_durable_batch < disk.last_submitted_batch {
-            disk.handle_completion(&completions.recv().await.unwrap()).unwrap();
+        while journal_store.last_durable_batch < journal_store.last_submitted_batch {
+            journal_store.record_write_completion(&completions.recv().await.unwrap()).unwrap();
         }
-        drop(disk);
+        drop(journal_store);
         let (_, journal) = JournalStore::open(dir.path(), "n1", completion_tx).unwrap();
         assert_eq!((journal.head, journal.records), (head(2, 5), records));
     }

@@ -66,9 +66,9 @@ mod ticket_resources;
 
 pub use actions::run_manual_action;
 pub use ctdb_lock::run_ctdb_lock_helper;
-pub use devices::{fence_devices, fencing_config_errors};
+pub use devices::{fencing_config_errors, parse_fence_devices};
 pub use error::NodeRuntimeError;
 pub use handle::{NodeCommand, NodeHandle};
 pub use installed::discover_installed_agents;
 pub use request::NodeState;
-pub use ticket_resources::{resource_record, stop_ticket};
+pub use ticket_resources::{resource_record, stop_ticket_resources};

@@ -25,7 +25,7 @@ use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep, timeout};
 
-use crate::limits::{CONTROL_TIMEOUT, LOCK_CLAIM_TIMEOUT, MAX_LOCK_CLIENTS};
+use crate::limits::{CONTROL_REQUEST_TIMEOUT, LOCK_CLAIM_TIMEOUT, MAX_LOCK_CLIENTS};
 use crate::settings::NodeSettings;
 
 pub(crate) fn time_since_boot() -> Duration {
@@ -34,32 +34,32 @@ pub(crate) fn time_since_boot() -> Duration {
 
 /// Returns the path of a marker file, which is created when a lock client first gets a quorum
 /// lease. It tells the next node process that such a lease may still be running.
-fn lease_marker_path(settings: &NodeSettings) -> PathBuf {
+fn quorum_lease_marker_path(settings: &NodeSettings) -> PathBuf {
     settings.control_socket.with_extension("lent")
 }
 
 /// Waits until any quorum lease that the previous node process gave to a lock client has expired.
 /// The new process does not know those leases, so the ring that it joins would not wait for them.
-pub(crate) async fn wait_for_previous_leases(settings: &NodeSettings) {
-    if lease_marker_path(settings).exists() {
-        sleep(settings.ring_timing().vote_binding()).await;
-        let _ = fs::remove_file(lease_marker_path(settings));
+pub(crate) async fn wait_for_previous_quorum_leases(settings: &NodeSettings) {
+    if quorum_lease_marker_path(settings).exists() {
+        sleep(settings.ring_timing().vote_binding_duration()).await;
+        let _ = fs::remove_file(quorum_lease_marker_path(settings));
     }
 }
 
-/// Published by the node's task for the server thread.
-struct NodeTiming {
+/// The times that the lock server reports to its clients. The node's task keeps them up to date.
+struct LockTimeLimits {
     /// When each ticket's resources must begin to stop, on `CLOCK_BOOTTIME`. The time is zero for a
     /// ticket that is no longer held. Tickets granted without a lease have no entry.
-    ticket_deadlines: BTreeMap<String, Duration>,
+    ticket_stop_times: BTreeMap<String, Duration>,
     token_timeout: Duration,
 }
 
 /// Dropping this handle stops the server thread.
 pub(crate) struct LockServerHandle {
-    timing: watch::Sender<NodeTiming>,
+    time_limits: watch::Sender<LockTimeLimits>,
     /// The expiry of the latest quorum lease that a client received.
-    last_lease_end: Arc<Mutex<Option<Duration>>>,
+    last_quorum_lease_end: Arc<Mutex<Option<Duration>>>,
 }
 
 impl LockServerHandle {
@@ -70,8 +70,8 @@ impl LockServerHandle {
     ) -> io::Result<Self> {
         let events = ring.subscribe().await.map_err(io::Error::other)?;
         let listener = Listener::bind(&lock_socket_path(&settings.control_socket))?;
-        let (timing, timing_rx) = watch::channel(NodeTiming {
-            ticket_deadlines: BTreeMap::new(),
+        let (timing, timing_rx) = watch::channel(LockTimeLimits {
+            ticket_stop_times: BTreeMap::new(),
             token_timeout: settings.ring_timing().token_timeout,
         });
         let quorum_lease = Arc::default();
@@ -79,9 +79,9 @@ impl LockServerHandle {
             locks: RefCell::new(LockTable::new(local_id)),
             current_ring: Cell::new(None),
             view_changed: Notify::new(),
-            ring,
-            timing: timing_rx,
-            last_lease_end: Arc::clone(&quorum_lease),
+            membership: ring,
+            time_limits: timing_rx,
+            last_quorum_lease_end: Arc::clone(&quorum_lease),
             settings: settings.clone(),
         };
         std::thread::Builder::new().name("locks".to_owned()).spawn(move || {
@@ -91,16 +91,16 @@ impl LockServerHandle {
                 tracing::error!(%error, "cluster lock service failed");
             }
         })?;
-        Ok(Self { timing, last_lease_end: quorum_lease })
+        Ok(Self { time_limits: timing, last_quorum_lease_end: quorum_lease })
     }
 
-    pub(crate) fn update_timing(&self, held: Vec<HeldLease>, token: Duration) {
+    pub(crate) fn publish_time_limits(&self, held: Vec<HeldLease>, token: Duration) {
         // The closure returns false, so that the server thread is not woken. It reads these values
         // when a client asks.
-        self.timing.send_if_modified(|timing| {
-            timing.ticket_deadlines.values_mut().for_each(|end| *end = Duration::ZERO);
+        self.time_limits.send_if_modified(|timing| {
+            timing.ticket_stop_times.values_mut().for_each(|end| *end = Duration::ZERO);
             timing
-                .ticket_deadlines
+                .ticket_stop_times
                 .extend(held.into_iter().map(|held| (held.ticket, held.stop_at)));
             timing.token_timeout = token;
             false
@@ -111,9 +111,9 @@ impl LockServerHandle {
     /// other nodes need not wait for it to expire. Does nothing while a lock client still relies on
     /// the lease.
     pub(crate) async fn reclaim_quorum_lease(&self, ring: &Membership) {
-        let quorum_lease = self.last_lease_end.lock().await;
+        let quorum_lease = self.last_quorum_lease_end.lock().await;
         if quorum_lease.is_none_or(|until| until <= time_since_boot()) {
-            let _ = ring.reclaim_lease().await;
+            let _ = ring.reclaim_quorum_lease().await;
         }
     }
 }
@@ -123,16 +123,16 @@ struct LockServer {
     /// The ring that `locks` describes.
     current_ring: Cell<Option<RingId>>,
     view_changed: Notify,
-    ring: Arc<Membership>,
-    timing: watch::Receiver<NodeTiming>,
-    last_lease_end: Arc<Mutex<Option<Duration>>>,
+    membership: Arc<Membership>,
+    time_limits: watch::Receiver<LockTimeLimits>,
+    last_quorum_lease_end: Arc<Mutex<Option<Duration>>>,
     settings: NodeSettings,
 }
 
-/// The state to release when the connection closes.
+/// What one client holds in the lock table. It is released when the client's connection closes.
 #[derive(Default)]
 struct ClientState {
-    claim: Option<(LockName, ClaimId)>,
+    lock_claim: Option<(LockName, ClaimId)>,
     published_number: Option<(LockName, u32)>,
 }
 
@@ -143,10 +143,10 @@ impl LockServer {
             max_request_bytes: MAX_LINE_BYTES,
             // An idle connection is never closed, because that would release the client's lock.
             request_timeout: Duration::MAX,
-            reply_timeout: CONTROL_TIMEOUT,
+            reply_timeout: CONTROL_REQUEST_TIMEOUT,
         };
         let server = tierce_rpc::Server::new(listener, limits)?;
-        let (mut clients, mut handle) = (JoinSet::new(), self.timing.clone());
+        let (mut clients, mut handle) = (JoinSet::new(), self.time_limits.clone());
         loop {
             tokio::select! {
                 biased;
@@ -157,7 +157,7 @@ impl LockServer {
                     }
                     Some(Event::View(view)) => self.current_ring.set(Some(view.ring)),
                     Some(_) => {}
-                    None if self.ring.status().await.is_err() => return Ok(()),
+                    None if self.membership.status().await.is_err() => return Ok(()),
                     None => return Err(io::Error::other("the lock server fell behind the ring's \
                          events")),
                 },
@@ -174,9 +174,12 @@ impl LockServer {
         let mut client = ClientState::default();
         while self.handle_request(&mut client, &mut connection).await.is_ok() {}
         if let Some((name, number)) = client.published_number {
-            self.update_locks(|locks| locks.set_published_number(&name, number, false)).await;
+            self.update_locks(|locks| {
+                locks.publish_or_withdraw_app_node_number(&name, number, false);
+            })
+            .await;
         }
-        if let Some((_, claim)) = client.claim {
+        if let Some((_, claim)) = client.lock_claim {
             self.update_locks(|locks| locks.release(claim)).await;
         }
     }
@@ -193,8 +196,10 @@ impl LockServer {
             Request::GetLockStatus(call) => {
                 let handler = |GetLockStatus { name, publish }| async move {
                     if let (Some(number), None) = (publish, &client.published_number) {
-                        self.update_locks(|locks| locks.set_published_number(&name, number, true))
-                            .await;
+                        self.update_locks(|locks| {
+                            locks.publish_or_withdraw_app_node_number(&name, number, true);
+                        })
+                        .await;
                         client.published_number = Some((name.clone(), number));
                     }
                     Ok(self.lock_status(&name).await)
@@ -210,11 +215,12 @@ impl LockServer {
         client: &mut ClientState,
         name: LockName,
     ) -> Result<Duration, Denied> {
-        if client.claim.is_none() && self.ring.is_quorate() {
+        if client.lock_claim.is_none() && self.membership.is_quorate() {
             let claim = self.update_locks(|locks| locks.try_claim(&name)).await;
-            client.claim = claim.map(|claim| (name.clone(), claim));
+            client.lock_claim = claim.map(|claim| (name.clone(), claim));
         }
-        if let Some((_, claim)) = client.claim.as_ref().filter(|(claimed, _)| *claimed == name) {
+        if let Some((_, claim)) = client.lock_claim.as_ref().filter(|(claimed, _)| *claimed == name)
+        {
             let ordered = async {
                 while self.locks.borrow().is_pending(*claim) {
                     self.view_changed.notified().await;
@@ -223,12 +229,12 @@ impl LockServer {
             let ordered = timeout(LOCK_CLAIM_TIMEOUT, ordered).await.is_ok();
             let quorum_lease = if ordered { self.grant_quorum_lease().await } else { None };
             if let Some(until) =
-                self.locks.borrow_mut().renew(*claim, time_since_boot(), quorum_lease)
+                self.locks.borrow_mut().renew_claim(*claim, time_since_boot(), quorum_lease)
             {
                 return Ok(until);
             }
         }
-        Err(if self.ring.is_quorate() { Denied::Contended } else { Denied::NoQuorum })
+        Err(if self.membership.is_quorate() { Denied::Contended } else { Denied::NoQuorum })
     }
 
     async fn lock_status(&self, name: &LockName) -> LockStatus {
@@ -241,7 +247,8 @@ impl LockServer {
             .grant_quorum_lease()
             .await
             .filter(|(ring, _)| Some(*ring) == self.current_ring.get());
-        let NodeTiming { ticket_deadlines: tickets, token_timeout: token } = &*self.timing.borrow();
+        let LockTimeLimits { ticket_stop_times: tickets, token_timeout: token } =
+            &*self.time_limits.borrow();
         let required_tickets =
             required_tickets.unwrap_or_else(|_| tickets.keys().cloned().collect());
         LockStatus {
@@ -256,11 +263,11 @@ impl LockServer {
     }
 
     async fn grant_quorum_lease(&self) -> Option<(RingId, Duration)> {
-        let mut last_lease_end = self.last_lease_end.lock().await;
+        let mut last_lease_end = self.last_quorum_lease_end.lock().await;
         if last_lease_end.is_none() {
-            fs::write(lease_marker_path(&self.settings), "").ok()?;
+            fs::write(quorum_lease_marker_path(&self.settings), "").ok()?;
         }
-        let (ring, until) = self.ring.lend_lease().await.ok()??;
+        let (ring, until) = self.membership.lend_quorum_lease().await.ok()??;
         *last_lease_end = Some(until);
         Some((ring, until))
     }
@@ -270,7 +277,7 @@ impl LockServer {
         let result = change(&mut self.locks.borrow_mut());
         let next = || self.locks.borrow_mut().poll_ring_input();
         while let Some(input) = next() {
-            let _ = self.ring.send_input(input).await;
+            let _ = self.membership.send_ring_input(input).await;
         }
         result
     }

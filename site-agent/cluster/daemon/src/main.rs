@@ -80,10 +80,10 @@ fn main() -> ExitCode {
         ["ask", file, "membership"] => print_response_as_json(file, GetMembership),
         ["ask", file, "patch", patch] => std::fs::read_to_string(patch)
             .map_err(BoxError::from)
-            .and_then(|text| submit_change(file, PatchCib(text))),
-        ["ask", file, "forget-journal"] => submit_change(file, ForgetJournal),
+            .and_then(|text| call_node_and_print_done(file, PatchCib(text))),
+        ["ask", file, "forget-journal"] => call_node_and_print_done(file, ForgetJournal),
         ["ask", file, "ticket", name, "release"] => {
-            submit_change(file, ReleaseTicket { ticket: name.to_owned(), term: None })
+            call_node_and_print_done(file, ReleaseTicket { ticket: name.to_owned(), term: None })
         }
         ["ask", file, "ticket", name, "hold", term, ms] => hold_ticket(file, name, term, ms),
         ["--help" | "-h"] => {
@@ -131,7 +131,11 @@ fn run_node(path: &Path) -> Result<(), BoxError> {
         };
         let handle = NodeHandle::start(&settings).await?;
         if let Some(listener) = metrics_listener {
-            tokio::spawn(metrics::serve(listener, handle.clone(), settings.clone()));
+            tokio::spawn(metrics::serve_metrics_and_health(
+                listener,
+                handle.clone(),
+                settings.clone(),
+            ));
         }
         let (mut terminate, mut hangup) =
             (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
@@ -188,7 +192,7 @@ fn hold_ticket(file: &str, ticket: &str, term: &str, ms: &str) -> Result<(), Box
     let (ticket, term) = (ticket.to_owned(), term.parse()?);
     let until = boottime() + Duration::from_millis(ms.parse()?);
     let stop_window = Duration::from_secs(2);
-    submit_change(
+    call_node_and_print_done(
         file,
         HoldTickets(vec![HeldLease {
             ticket,
@@ -215,7 +219,7 @@ fn print_response_as_json(
     Ok(())
 }
 
-fn submit_change(
+fn call_node_and_print_done(
     file: &str,
     change: impl Call<Error = NodeError, Response = ()>,
 ) -> Result<(), BoxError> {

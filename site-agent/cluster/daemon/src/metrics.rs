@@ -24,11 +24,11 @@ use crate::view::{FencingCounts, MembershipView, PathCondition, PathView};
 use crate::{NodeCommand, NodeHandle, NodeRuntimeError, NodeState, devices};
 
 struct MetricsSnapshot {
-    state: NodeState,
+    node_state: NodeState,
     membership: MembershipView,
     cib: Document,
-    fencings: FencingCounts,
-    repairs: tierce_reconciler::RepairCounts,
+    fencing_counts: FencingCounts,
+    repair_counts: tierce_reconciler::RepairCounts,
 }
 
 struct ExporterState {
@@ -38,7 +38,11 @@ struct ExporterState {
 }
 
 /// Serves `/metrics` and `/healthz` until the runtime shuts down.
-pub async fn serve(listener: TcpListener, handle: NodeHandle, settings: NodeSettings) {
+pub async fn serve_metrics_and_health(
+    listener: TcpListener,
+    handle: NodeHandle,
+    settings: NodeSettings,
+) {
     let exporter =
         Arc::new(ExporterState { node: handle, settings, cached_page: Mutex::new(None) });
     let handler = move |request: Request| {
@@ -85,36 +89,50 @@ async fn take_snapshot(handle: &NodeHandle) -> Result<MetricsSnapshot, NodeRunti
     let membership = handle.request(NodeCommand::GetMembership).await?;
     let state = handle.request(NodeCommand::GetState).await?;
     let (cib, fencings, repairs) = handle.request(NodeCommand::GetMetricsData).await?;
-    Ok(MetricsSnapshot { state, membership, cib, fencings, repairs })
+    Ok(MetricsSnapshot {
+        node_state: state,
+        membership,
+        cib,
+        fencing_counts: fencings,
+        repair_counts: repairs,
+    })
 }
 
 fn render_metrics(settings: &NodeSettings, snapshot: MetricsSnapshot) -> String {
     let mut page = MetricsPage::default();
     let node = settings.node.as_str();
     page.add_sample(&node_metrics::BUILD_INFO, &[node, env!("CARGO_PKG_VERSION")], 1.0);
-    page.add_flag(
+    page.add_bool_sample(
         &node_metrics::AGENT_ACTIVE,
         &[node],
-        snapshot.state.active_agent_node.as_deref() == Some(node),
+        snapshot.node_state.active_agent_node.as_deref() == Some(node),
     );
-    page.add_sample(&node_metrics::FENCINGS, &[node, "proved"], snapshot.fencings.proved as f64);
-    page.add_sample(&node_metrics::FENCINGS, &[node, "failed"], snapshot.fencings.failed as f64);
-    for (kind, count) in &snapshot.repairs {
+    page.add_sample(
+        &node_metrics::FENCINGS,
+        &[node, "proved"],
+        snapshot.fencing_counts.succeeded as f64,
+    );
+    page.add_sample(
+        &node_metrics::FENCINGS,
+        &[node, "failed"],
+        snapshot.fencing_counts.failed as f64,
+    );
+    for (kind, count) in &snapshot.repair_counts {
         page.add_sample(&node_metrics::REPAIRS, &[node, kind], *count as f64);
     }
     add_quorum_metrics(&mut page, &snapshot.membership);
     add_network_metrics(&mut page, settings, &snapshot.membership);
-    let result = add_cib_metrics(&mut page, snapshot.cib, snapshot.state.coordinator);
+    let result = add_cib_metrics(&mut page, snapshot.cib, snapshot.node_state.coordinator);
     if let Err(error) = &result {
         tracing::warn!("cannot collect node and resource metrics: {error}");
     }
-    page.add_flag(&node_metrics::SCRAPE_SUCCESS, &["corosync"], true);
-    page.add_flag(&node_metrics::SCRAPE_SUCCESS, &["pacemaker"], result.is_ok());
+    page.add_bool_sample(&node_metrics::SCRAPE_SUCCESS, &["corosync"], true);
+    page.add_bool_sample(&node_metrics::SCRAPE_SUCCESS, &["pacemaker"], result.is_ok());
     page.render()
 }
 
 fn add_quorum_metrics(page: &mut MetricsPage, view: &MembershipView) {
-    page.add_flag(&node_metrics::QUORATE, &[], view.quorate);
+    page.add_bool_sample(&node_metrics::QUORATE, &[], view.quorate);
     for (kind, votes) in [
         ("expected_votes", view.expected_votes),
         ("highest_expected", view.expected_votes),
@@ -139,7 +157,7 @@ fn add_network_metrics(page: &mut MetricsPage, settings: &NodeSettings, view: &M
     for node in &view.nodes {
         for (network, path) in node.paths.iter().enumerate() {
             let labels = [&*settings.node, &node.name, &network.to_string()];
-            page.add_flag(&node_metrics::PATH_UP, &labels, is_path_up(path));
+            page.add_bool_sample(&node_metrics::PATH_UP, &labels, is_path_up(path));
             if let Some(us) = path.round_trip_us.filter(|_| is_path_up(path)) {
                 page.add_sample(&node_metrics::PATH_RTT, &labels, us as f64 / 1e6);
             }
@@ -153,7 +171,7 @@ fn add_network_metrics(page: &mut MetricsPage, settings: &NodeSettings, view: &M
         faulty += u32::from(!is_healthy);
         let ring = view.ring.as_deref().unwrap_or_default();
         let labels = [ring, &local.id.to_string(), &number.to_string(), &address.ip().to_string()];
-        page.add_flag(&node_metrics::RINGS, &labels, is_healthy);
+        page.add_bool_sample(&node_metrics::RINGS, &labels, is_healthy);
     }
     page.add_sample(&node_metrics::RING_ERRORS, &[], faulty.into());
 }
@@ -171,31 +189,33 @@ fn add_cib_metrics(
     mut cib: Document,
     dc: Option<u32>,
 ) -> Result<(), ScrapeError> {
-    page.add_flag(&node_metrics::STONITH_ENABLED, &[], devices::is_fencing_enabled(&cib));
-    add_location_metrics(page, &cib);
+    page.add_bool_sample(&node_metrics::STONITH_ENABLED, &[], devices::is_fencing_enabled(&cib));
+    add_location_constraint_metrics(page, &cib);
     if let Some(dc) = dc {
         let root = cib.root().node_id();
         cib.set_attr(root, "dc-uuid", &dc.to_string());
     }
     let now = unix_time().as_secs();
-    let now = i64::try_from(now).ok().and_then(|now| Moment::from_epoch(now, 0));
+    let now = i64::try_from(now).ok().and_then(|now| Moment::from_epoch_seconds(now, 0));
     let now = now.ok_or(ScrapeError::ClockOutOfRange)?;
     let report = crm_mon_xml(cib, now)?;
-    for part in report.root().children() {
-        match part.name() {
-            "nodes" => part.children().for_each(|node| add_node_metrics(page, node)),
+    for section in report.root().children() {
+        match section.name() {
+            "nodes" => section.children().for_each(|node| add_node_metrics(page, node)),
             "resources" => {
                 let mut flags = ResourceStatusSamples::new();
-                collect_resource_flags(&mut flags, part, "", "");
+                collect_resource_flags(&mut flags, section, "", "");
                 for (labels, value) in flags {
-                    page.add_flag(
+                    page.add_bool_sample(
                         &node_metrics::RESOURCES,
                         &labels.each_ref().map(String::as_str),
                         value,
                     );
                 }
             }
-            "node_history" => part.children().for_each(|node| add_fail_count_metrics(page, node)),
+            "node_history" => {
+                section.children().for_each(|node| add_fail_count_metrics(page, node));
+            }
             _ => {}
         }
     }
@@ -219,7 +239,7 @@ fn add_node_metrics(page: &mut MetricsPage, node: Element<'_>) {
         "dc",
     ] {
         let is_set = attr_or_empty(node, if status == "dc" { "is_dc" } else { status }) == "true";
-        page.add_flag(
+        page.add_bool_sample(
             &node_metrics::NODES,
             &[attr_or_empty(node, "name"), attr_or_empty(node, "type"), status],
             is_set,
@@ -283,7 +303,7 @@ fn add_fail_count_metrics(page: &mut MetricsPage, node: Element<'_>) {
     }
 }
 
-fn add_location_metrics(page: &mut MetricsPage, cib: &Document) {
+fn add_location_constraint_metrics(page: &mut MetricsPage, cib: &Document) {
     let configuration = cib.root().child("configuration");
     let constraints = configuration.and_then(|c| c.child("constraints"));
     for e in constraints.into_iter().flat_map(|c| c.children_named("rsc_location")) {

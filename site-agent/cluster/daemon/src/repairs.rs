@@ -6,7 +6,7 @@ use tierce_cib::views::ticket_deps::ticket_dependencies;
 use tierce_cib::xml::{Document, Element};
 use tierce_reconciler::{Repair, RepairSubject};
 
-use crate::findings::{NodeAttributeReport, node_attribute_reports};
+use crate::findings::{PrefixedNodeAttribute, node_attributes_with_prefix};
 
 /// The value is a JSON list of the node's newest [`RepairEvent`]s.
 pub(crate) const REPAIRS_ATTRIBUTE: &str = "tierce-repairs";
@@ -44,7 +44,7 @@ pub(crate) fn ticket_for_repaired_gate(doc: &Document, repair: &Repair) -> Optio
     let owners: Vec<_> = pairs.filter_map(|pair| pair.parent()?.parent()?.id()).collect();
     let dependency = ticket_dependencies(doc).into_iter().filter(|(id, _)| owners.contains(id));
     dependency
-        .flat_map(|(_, dependency)| dependency.tickets)
+        .flat_map(|(_, dependency)| dependency.loss_effect_by_ticket)
         .next()
         .map(|(ticket, _)| ticket.to_owned())
 }
@@ -52,6 +52,10 @@ pub(crate) fn ticket_for_repaired_gate(doc: &Document, repair: &Repair) -> Optio
 /// The newest repairs of all nodes that are up.
 pub(crate) fn read_repair_events(doc: &Document) -> Vec<RepairEvent> {
     let parse =
-        |report: NodeAttributeReport<'_>| serde_json::from_str::<Vec<RepairEvent>>(report.value);
-    node_attribute_reports(doc, REPAIRS_ATTRIBUTE).into_iter().flat_map(parse).flatten().collect()
+        |report: PrefixedNodeAttribute<'_>| serde_json::from_str::<Vec<RepairEvent>>(report.value);
+    node_attributes_with_prefix(doc, REPAIRS_ATTRIBUTE)
+        .into_iter()
+        .flat_map(parse)
+        .flatten()
+        .collect()
 }

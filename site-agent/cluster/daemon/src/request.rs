@@ -9,12 +9,12 @@ use tierce_hooks::AlertHookView;
 use tierce_scheduler::history::StatusChange;
 
 use crate::error::NodeError;
-use crate::limits::MAX_FRAME_BYTES;
+use crate::limits::MAX_AGENT_FRAME_BYTES;
 use crate::observation::SiteObservation;
 use crate::view::{FenceTestResult, FencingView, MembershipView, NodeRole};
 
 tierce_rpc::protocol! {
-    pub enum Request: error = NodeError, max_reply_bytes = MAX_FRAME_BYTES;
+    pub enum Request: error = NodeError, max_reply_bytes = MAX_AGENT_FRAME_BYTES;
     GetCib => String,
     GetChangedCib => Option<String>,
     ObserveTickets => Option<SiteObservation>,
@@ -46,7 +46,7 @@ tierce_rpc::protocol! {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GetCib;
 
-/// Like [`GetCib`], but returns `None` if the CIB still has this version (`0.12.3`).
+/// Like [`GetCib`], but returns `None` if the CIB still has the given version, such as `0.12.3`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GetChangedCib(pub Option<String>);
 
@@ -54,7 +54,7 @@ pub struct GetChangedCib(pub Option<String>);
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ObserveTickets {
     pub tickets: Vec<String>,
-    /// The response is `None` if the CIB still has this version (`0.12.3`).
+    /// The response is `None` if the CIB still has this version, such as `0.12.3`.
     pub unless_version: Option<String>,
 }
 
@@ -85,11 +85,12 @@ pub struct GetTicketUse(pub String);
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CompareCib(pub String);
 
-/// Applies this v2 patchset. The response comes when every member has it.
+/// Applies a patchset in Pacemaker's version 2 format. The response comes when every node of the
+/// ring has it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PatchCib(pub String);
 
-/// Replaces the configuration. The response comes when every member has it.
+/// Replaces the configuration. The response comes when every node of the ring has it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PushCib {
     /// The new CIB as XML. Its status is ignored.
@@ -156,7 +157,7 @@ pub struct ReleaseTicket {
     pub term: Option<u64>,
 }
 
-/// Lets the acting agent hold a ticket again under the term that it has released.
+/// Allows the site's active agent to hold a released ticket again under the same term.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ReopenTicket {
     pub ticket: String,

@@ -25,7 +25,7 @@ pub const DEFAULT_CONTROL_SOCKET: &str = "/run/tierce/site.sock";
 /// The agent writes this file, and the node process reads it.
 pub const NODE_SETTINGS_FILE_NAME: &str = "node.toml";
 /// The subdirectory of the node's state directory that holds the journal of the site's agent.
-pub const JOURNAL_DIR: &str = "journal";
+pub const AGENT_JOURNAL_DIR: &str = "journal";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
@@ -292,7 +292,7 @@ impl NodeSettings {
     pub fn sbd_guard_args(&self) -> Result<Vec<OsString>, InvalidSetting> {
         let Some(disks) = &self.guard.sbd_disks else { return Ok(Vec::new()) };
         let (margin, ring_bound) =
-            (self.guard.last_resort_margin(), self.ring_timing().vote_binding());
+            (self.guard.last_resort_margin(), self.ring_timing().vote_binding_duration());
         if self.guard.last_resort == GuardMode::Off {
             return Err(InvalidSetting::NoWatchdog);
         }
@@ -389,7 +389,11 @@ impl NodeSettings {
     ///
     /// Fails if a changed setting needs a restart of the node or of the whole site, a removed node
     /// is still in the ring, or more than one node was added or removed.
-    pub fn check_reload(&self, new: &Self, ring_members: &[NodeId]) -> Result<(), SettingsError> {
+    pub fn require_reloadable(
+        &self,
+        new: &Self,
+        ring_members: &[NodeId],
+    ) -> Result<(), SettingsError> {
         let non_reloadable = [
             ("node", self.node == new.node),
             ("folder", self.state_dir == new.state_dir),
@@ -486,7 +490,7 @@ mod tests {
         let reload_error = |change: &dyn Fn(&mut NodeSettings)| {
             let mut new = old.clone();
             change(&mut new);
-            old.check_reload(&new, &[NodeId(1), NodeId(2)]).err().map(|e| e.to_string())
+            old.require_reloadable(&new, &[NodeId(1), NodeId(2)]).err().map(|e| e.to_string())
         };
         assert_eq!(reload_error(&|new| new.nodes.push(node(4))), None);
         assert_eq!(reload_error(&|new| new.nodes.truncate(2)), None);

@@ -17,7 +17,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
-use tierce_cib::canonical::{self, disk_digest};
+use tierce_cib::canonical::{self, on_disk_digest};
 use tierce_cib::version::{InvalidVersion, Version};
 use tierce_cib::xml::{Document, ParseError};
 use tierce_coordinator::strip_transient_status;
@@ -118,7 +118,7 @@ pub enum VersionPolicy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchivedVersion {
     /// The N in `cib-N.raw`. The highest is the newest.
-    pub sequence: u64,
+    pub archive_number: u64,
     pub path: PathBuf,
 }
 
@@ -128,25 +128,28 @@ pub struct ArchivedVersion {
 /// # Errors
 ///
 /// Fails if a file cannot be read, or the CIB is malformed or does not match its digest.
-pub fn read_unlocked(dir: &Path) -> Result<Option<Document>, StoreError> {
+pub fn read_cib_without_lock(dir: &Path) -> Result<Option<Document>, StoreError> {
     // A concurrent write can replace the files between the reads of the CIB and its digest. So a
     // mismatch is reported only if it occurs three times in a row.
-    let mut result = read_verified(dir, &[DIGEST_FILE, NEXT_DIGEST_FILE]);
+    let mut result = read_cib_verifying_digest(dir, &[DIGEST_FILE, NEXT_DIGEST_FILE]);
     for _ in 0..2 {
         if !matches!(result, Err(StoreError::DigestMismatch { .. })) {
             break;
         }
-        result = read_verified(dir, &[DIGEST_FILE, NEXT_DIGEST_FILE]);
+        result = read_cib_verifying_digest(dir, &[DIGEST_FILE, NEXT_DIGEST_FILE]);
     }
     result
 }
 
 /// Accepts the CIB if its digest matches any of `digest_files`.
-fn read_verified(dir: &Path, digest_files: &[&str]) -> Result<Option<Document>, StoreError> {
+fn read_cib_verifying_digest(
+    dir: &Path,
+    digest_files: &[&str],
+) -> Result<Option<Document>, StoreError> {
     let Some(doc) = parse_optional_file(dir, CIB_FILE)? else {
         return Ok(None);
     };
-    let found = disk_digest(doc.root());
+    let found = on_disk_digest(doc.root());
     let mut expected = None;
     for name in digest_files {
         let digest = read_optional_file(dir, name)?.map(|text| text.trim().to_owned());
@@ -193,7 +196,7 @@ impl CibStore {
     pub fn open(dir: &Path) -> Result<CibStore, StoreError> {
         fs::create_dir_all(dir).map_err(StoreError::io(dir))?;
         let path = dir.join(LOCK_FILE);
-        let file = owner_only_options().create(true).truncate(false).open(&path);
+        let file = owner_only_write_options().create(true).truncate(false).open(&path);
         let file = file.map_err(StoreError::io(&path))?;
         let lock = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => lock,
@@ -213,7 +216,7 @@ impl CibStore {
     ///
     /// Fails if a file cannot be read, or the CIB is malformed or does not match its digest.
     pub fn read(&self) -> Result<Option<Document>, StoreError> {
-        read_verified(&self.dir, &[DIGEST_FILE])
+        read_cib_verifying_digest(&self.dir, &[DIGEST_FILE])
     }
 
     /// Writes the CIB durably. Of its status section, only the fencing history is stored.
@@ -237,13 +240,16 @@ impl CibStore {
         let path = self.dir.join(NEW_CIB_FILE);
         let reparsed = Document::parse(text.clone())
             .map_err(|error| StoreError::InvalidXml { path, error })?;
-        self.write_synced_file(NEXT_DIGEST_FILE, &format!("{}\n", disk_digest(reparsed.root())))?;
+        self.write_synced_file(
+            NEXT_DIGEST_FILE,
+            &format!("{}\n", on_disk_digest(reparsed.root())),
+        )?;
         self.write_synced_file(NEW_CIB_FILE, &text)?;
         self.sync_dir()?;
         // The old CIB is not archived if only the fencing history has changed, so that fencings do
         // not push old configurations out of the archive.
         if stored.as_ref().is_some_and(|stored| !has_same_configuration(stored, &reparsed)) {
-            self.archive_current()?;
+            self.archive_current_cib()?;
         }
         self.rename_file(NEW_CIB_FILE, CIB_FILE)?;
         self.sync_dir()?;
@@ -266,10 +272,10 @@ impl CibStore {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or("");
             let number = name.strip_prefix("cib-").and_then(|rest| rest.strip_suffix(".raw"));
             if let Some(number) = number.and_then(|text| text.parse().ok()) {
-                archived.push(ArchivedVersion { sequence: number, path });
+                archived.push(ArchivedVersion { archive_number: number, path });
             }
         }
-        archived.sort_by_key(|archived| std::cmp::Reverse(archived.sequence));
+        archived.sort_by_key(|archived| std::cmp::Reverse(archived.archive_number));
         Ok(archived)
     }
 
@@ -279,7 +285,7 @@ impl CibStore {
             return self.remove_file(NEW_CIB_FILE);
         };
         if let Some(doc) = parse_optional_file(&self.dir, CIB_FILE)?
-            && disk_digest(doc.root()) == next.trim()
+            && on_disk_digest(doc.root()) == next.trim()
         {
             self.rename_file(NEXT_DIGEST_FILE, DIGEST_FILE)?;
         } else {
@@ -290,8 +296,9 @@ impl CibStore {
     }
 
     /// Hard-links the stored CIB and its digest under the next archive number.
-    fn archive_current(&self) -> Result<(), StoreError> {
-        let number = self.archived_versions()?.first().map_or(0, |newest| newest.sequence) + 1;
+    fn archive_current_cib(&self) -> Result<(), StoreError> {
+        let number =
+            self.archived_versions()?.first().map_or(0, |newest| newest.archive_number) + 1;
         let name = format!("cib-{number}.raw");
         // The digest is linked first, so that a crash never leaves an archived CIB without one.
         // Such a CIB would look edited by hand.
@@ -314,7 +321,7 @@ impl CibStore {
     fn write_synced_file(&self, name: &str, text: &str) -> Result<(), StoreError> {
         let path = self.dir.join(name);
         let write = || {
-            let mut file = owner_only_options().create(true).truncate(true).open(&path)?;
+            let mut file = owner_only_write_options().create(true).truncate(true).open(&path)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()
         };
@@ -348,7 +355,7 @@ impl CibStore {
 }
 
 /// A CIB contains the passwords of fence devices, so only the owner may read it.
-fn owner_only_options() -> OpenOptions {
+fn owner_only_write_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).mode(0o600);
     options
@@ -395,7 +402,7 @@ mod tests {
         assert!(text.contains("  <!-- ours -->"), "{text}");
         let archived = store.archived_versions().unwrap();
         assert_eq!(
-            archived.iter().map(|archived| archived.sequence).collect::<Vec<_>>(),
+            archived.iter().map(|archived| archived.archive_number).collect::<Vec<_>>(),
             (5..15).rev().collect::<Vec<_>>()
         );
         let oldest = fs::read_to_string(&archived[9].path).unwrap();
@@ -459,9 +466,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = CibStore::open(dir.path()).unwrap();
         assert!(matches!(CibStore::open(dir.path()), Err(StoreError::Locked(_))));
-        assert!(read_unlocked(dir.path()).unwrap().is_none(), "reading needs no lock");
+        assert!(read_cib_without_lock(dir.path()).unwrap().is_none(), "reading needs no lock");
         first.write(&cib_with_epoch(5), VersionPolicy::RequireNewer).unwrap();
-        assert!(read_unlocked(dir.path()).unwrap().is_some());
+        assert!(read_cib_without_lock(dir.path()).unwrap().is_some());
         drop(first);
         assert!(CibStore::open(dir.path()).is_ok());
     }
@@ -479,7 +486,9 @@ mod tests {
             (fs::read(path(CIB_FILE)).unwrap(), fs::read(path(DIGEST_FILE)).unwrap());
         drop(store);
         let unlocked_epoch = || {
-            Version::from_element(read_unlocked(dir.path()).unwrap().unwrap().root()).unwrap().epoch
+            Version::from_element(read_cib_without_lock(dir.path()).unwrap().unwrap().root())
+                .unwrap()
+                .epoch
         };
         // Crash before the commit point: the new CIB is only in the temporary file.
         fs::write(path(CIB_FILE), &old).unwrap();

@@ -25,9 +25,9 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tierce_cib::time::Moment;
 use tierce_coordinator::{ClockReading, Effect, Input, Node};
-use tierce_fencing::{BootInfo, Device, Fencer, FencingLevel, Members};
+use tierce_fencing::{BootInfo, Device, Fencer, FencingLevel, NodeRingStates};
 use tierce_scheduler::history::StatusChange;
-use tierce_store::Completion;
+use tierce_store::WriteCompletion;
 use tierce_sys::clock::boottime;
 use tierce_transport::{Event, EventStream, Membership, Message};
 use tokio::sync::mpsc;
@@ -78,19 +78,20 @@ struct AgentConnection {
 struct NodeTask {
     node: Node,
     journal_store: JournalStore,
-    agent: Option<AgentConnection>,
+    agent_connection: Option<AgentConnection>,
     guard: Option<GuardHandle>,
     kernel_leases: tierce_guard_client::KernelLeases,
     arbitrator: ArbitratorClient,
     settings: NodeSettings,
     /// The longest time that the local agent may stay active without an extension from this node.
-    agent_lease_bound: Duration,
+    max_agent_lease: Duration,
     membership: Arc<Membership>,
     lock_server: LockServerHandle,
     cib_writer: CibWriter,
     action_executor: ActionExecutor,
     reconciler: tierce_reconciler::Reconciler,
-    /// Set when the CIB has changed, until the reconciler gets the new list of units to manage.
+    /// Set when the CIB has changed, until the reconciler gets the new list of systemd units to
+    /// manage.
     reconciler_units_stale: bool,
     fencer: Option<ConfiguredFencer>,
     /// The CIB has changed since the fence devices were last read from it.
@@ -99,16 +100,16 @@ struct NodeTask {
     started_fence_devices: BTreeSet<String>,
     background_tasks: JoinSet<BackgroundTaskOutcome>,
     recurring_tasks: BTreeMap<RecurringOperationKey, AbortHandle>,
-    in_flight: InFlightOperations,
+    in_flight_operations: InFlightOperations,
     running_resources: RunningResources,
     stray_search: StrayResourceSearch,
     /// Maps the transport's tag of each undelivered message to the tag that `node` assigned.
-    submission_tags: BTreeMap<u64, u64>,
+    node_tags_by_transport_tag: BTreeMap<u64, u64>,
     /// The reply channels of the requests that `node` has not answered yet, by request id.
     pending_requests: BTreeMap<u64, AckSender>,
     last_request_id: u64,
     ring_view: Option<tierce_ring::View>,
-    alarms: Vec<String>,
+    recent_alarms: Vec<String>,
     alerts: AlertDispatcher,
     fencing_counts: FencingCounts,
     cib_write_failed: bool,
@@ -117,14 +118,14 @@ struct NodeTask {
     shutdown: Option<ShutdownState>,
     health: HealthState,
     crash_dumps: CrashDumpState,
-    /// The nodes that this node is fencing, by call id.
-    fencing_targets: BTreeMap<u64, String>,
+    /// Maps the call id of each fencing that this node is executing to its target.
+    nodes_being_fenced: BTreeMap<u64, String>,
     /// The boot id, watchdog timeout and crash-kernel key on which other nodes rely to fence this
     /// one.
-    boot: BootInfo,
+    local_boot_info: BootInfo,
     /// What the fencer needs to know about each node, such as its boot and whether it is in the
     /// ring. The fencer shares this state.
-    members: Members,
+    fencer_node_states: NodeRingStates,
     sbd_watchers: tierce_fencing::sbd::DiskWatchers,
 }
 
@@ -133,7 +134,7 @@ fn read_clock() -> ClockReading {
     // running out.
     let monotonic = boottime();
     let now = Timestamp::now().as_second();
-    let moment = Moment::from_epoch(now, 0).expect("the system time is a valid date");
+    let moment = Moment::from_epoch_seconds(now, 0).expect("the system time is a valid date");
     ClockReading { monotonic, wall: moment }
 }
 
@@ -142,7 +143,7 @@ impl NodeTask {
         mut self,
         mut events: EventStream,
         mut requests: mpsc::Receiver<NodeCommand>,
-        mut journal_writes: mpsc::Receiver<Completion>,
+        mut journal_writes: mpsc::Receiver<WriteCompletion>,
     ) {
         let mut agent_timer = interval(AGENT_DEADLINE_UPDATE_INTERVAL);
         agent_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -152,7 +153,7 @@ impl NodeTask {
         quorum_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.advance_shutdown();
-            self.drain_effects().await;
+            self.execute_pending_effects().await;
             self.retry_failed_writes();
             let now = read_clock().monotonic;
             let sleep_time = self
@@ -199,12 +200,14 @@ impl NodeTask {
                 Some(result) = self.cib_writer.wait_for_write() => {
                     self.handle_cib_written(result).await;
                 }
-                repairs = self.reconciler.wait_for_repairs() => for repair in repairs {
-                    self.record_alarm(repair.to_string());
-                    self.record_repair(repair);
-                },
-                verdict = self.arbitrator.next_verdict() => {
-                    drop(self.membership.send_input(verdict).await);
+                repairs = self.reconciler.wait_for_repairs_or_fault_change() => {
+                    for repair in repairs {
+                        self.add_to_recent_alarms(repair.to_string());
+                        self.record_repair(repair);
+                    }
+                }
+                verdict = self.arbitrator.next_granted_verdict() => {
+                    drop(self.membership.send_ring_input(verdict).await);
                 }
                 _ = agent_timer.tick(), if self.node.is_local_agent_active() => {
                     self.extend_agent_lease().await;
@@ -214,22 +217,22 @@ impl NodeTask {
                 }
                 _ = health_timer.tick() => {
                     self.publish_reset_requests();
-                    self.read_boot_attributes();
-                    self.publish_health().await;
+                    self.copy_boot_attributes_to_fencer();
+                    self.publish_health_attributes().await;
                     self.start_stray_search_if_due();
                     self.update_reconciler_units();
                 }
                 () = sleep(sleep_time) => self.node.step(read_clock(), Input::Tick),
             }
             if self.node.has_left() {
-                self.drain_effects().await;
+                self.execute_pending_effects().await;
                 tracing::info!("all resources stopped; this node is leaving the cluster");
                 if let Some(guard) = self.guard.take() {
                     guard.shut_down_after_leave().await;
                 }
                 self.membership.leave().await;
                 self.flush_cib().await;
-                return self.alerts.hooks.flush().await;
+                return self.alerts.hook_dispatcher.flush().await;
             }
         }
     }
@@ -238,7 +241,7 @@ impl NodeTask {
         let input = match event {
             Event::Delivery(mut delivery) => {
                 delivery.local_tag =
-                    delivery.local_tag.and_then(|tag| self.submission_tags.remove(&tag));
+                    delivery.local_tag.and_then(|tag| self.node_tags_by_transport_tag.remove(&tag));
                 Input::Delivered(delivery)
             }
             Event::View(view) => {
@@ -249,16 +252,16 @@ impl NodeTask {
                     why = %view.quorum.reason,
                     "view"
                 );
-                self.arbitrator.handle_view_change(&view);
+                self.arbitrator.request_verdicts_if_tied(&view);
                 self.update_fencer_members(&view);
-                self.alerts.handle_membership_change(
+                self.alerts.alert_on_membership_change(
                     view.members.iter().map(|m| m.node.0).collect(),
                     &self.settings.nodes,
                 );
                 self.ring_view = Some(view.clone());
                 Input::ViewChanged(view)
             }
-            Event::Refused { tag, reason } => match self.submission_tags.remove(&tag) {
+            Event::Refused { tag, reason } => match self.node_tags_by_transport_tag.remove(&tag) {
                 Some(tag) => Input::SubmitRefused { tag, reason },
                 None => return,
             },
@@ -272,18 +275,18 @@ impl NodeTask {
         new_settings: NodeSettings,
     ) -> Result<(), NodeRuntimeError> {
         let ring = self.ring_view.iter().flat_map(|view| &view.members).map(|member| member.node);
-        self.settings.check_reload(&new_settings, &ring.collect::<Vec<_>>())?;
+        self.settings.require_reloadable(&new_settings, &ring.collect::<Vec<_>>())?;
         let settings = new_settings.membership_settings()?;
         let votes = settings.ring.vote_rules.clone();
         self.membership.reconfigure(settings).await?;
         self.node.step(read_clock(), Input::NodeListChanged(new_settings.node_list(), votes));
         self.settings = new_settings;
-        self.health.protection = protection::ProtectionCache::default();
+        self.health.protection_cache = protection::ProtectionCache::default();
         Ok(())
     }
 
-    /// Allocates a request id. If `reply` is given, it receives the response with that id.
-    fn register_request(&mut self, reply: Option<AckSender>) -> u64 {
+    /// If `reply` is given, it receives the response that `node` later gives for the new id.
+    fn allocate_request_id(&mut self, reply: Option<AckSender>) -> u64 {
         self.last_request_id += 1;
         if let Some(reply) = reply {
             self.pending_requests.insert(self.last_request_id, reply);
@@ -293,23 +296,25 @@ impl NodeTask {
 
     /// Submits the changes without waiting for a response.
     fn submit_status_changes(&mut self, changes: Vec<StatusChange>) {
-        let request_id = self.register_request(None);
+        let request_id = self.allocate_request_id(None);
         self.node.step(read_clock(), Input::UpdateStatus { request_id, changes });
     }
 
-    async fn drain_effects(&mut self) {
+    async fn execute_pending_effects(&mut self) {
         while let Some(effect) = self.node.poll_effect() {
-            if let Some(effect) = self.cib_writer.pass_or_defer(effect) {
+            if let Some(effect) = self.cib_writer.defer_if_awaiting_write(effect) {
                 self.apply_effect(effect).await;
             }
             if self.cib_writer.is_backlog_full() {
                 self.flush_cib().await;
             }
         }
-        self.lock_server
-            .update_timing(self.node.held_leases(), self.settings.ring_timing().token_timeout);
-        self.sync_guard();
-        self.alerts.report_attribute_changes(self.node.cib());
+        self.lock_server.publish_time_limits(
+            self.node.held_leases(),
+            self.settings.ring_timing().token_timeout,
+        );
+        self.sync_guard_leases_and_resources();
+        self.alerts.alert_on_attribute_changes(self.node.cib());
     }
 
     async fn apply_effect(&mut self, effect: Effect) {
@@ -317,13 +322,14 @@ impl NodeTask {
             Effect::Submit { tag, payload, guarantee } => {
                 let message = Message { group: None, payload, guarantee };
                 if let Ok(id) = self.membership.submit(message).await {
-                    self.submission_tags.insert(id, tag);
+                    self.node_tags_by_transport_tag.insert(id, tag);
                 }
             }
-            Effect::SetCard(card) => {
-                let _ = self.membership.send_input(tierce_ring::Input::SetAppState(card)).await;
+            Effect::SetNodeAnnouncement(card) => {
+                let _ =
+                    self.membership.send_ring_input(tierce_ring::Input::SetAppState(card)).await;
             }
-            Effect::Execute { call, command } => self.execute_command(call, command),
+            Effect::Execute { call, command } => self.execute_coordinator_command(call, command),
             Effect::Fence { call, node, action, reason } => {
                 self.start_fencing(call, node, &action, reason);
             }
@@ -343,10 +349,13 @@ impl NodeTask {
                 }
             }
             Effect::JournalReplicated { write_id: write, last_record: last } => {
-                self.journal_store.defer_ack(WriteAck { write_id: write, last_record: last });
+                self.journal_store.queue_ack_until_durable(WriteAck {
+                    write_id: write,
+                    last_record_number: last,
+                });
                 self.acknowledge_journal_writes();
             }
-            Effect::CancelOperations => self.cancel_operations(),
+            Effect::CancelOperations => self.cancel_monitors_and_pending_starts(),
             Effect::RoleChanged(role) => tracing::info!(role = role.as_str(), "node role changed"),
             Effect::Alarm(text) => self.raise_alarm(text),
         }
@@ -354,20 +363,20 @@ impl NodeTask {
 
     fn raise_alarm(&mut self, message: String) {
         tracing::warn!("{message}");
-        self.record_alarm(message);
+        self.add_to_recent_alarms(message);
     }
 
-    fn record_alarm(&mut self, message: String) {
+    fn add_to_recent_alarms(&mut self, message: String) {
         const MAX_ALARMS: usize = 20;
-        self.alarms.retain(|existing| *existing != message);
-        self.alarms.push(message);
-        let excess = self.alarms.len().saturating_sub(MAX_ALARMS);
-        self.alarms.drain(..excess);
+        self.recent_alarms.retain(|existing| *existing != message);
+        self.recent_alarms.push(message);
+        let excess = self.recent_alarms.len().saturating_sub(MAX_ALARMS);
+        self.recent_alarms.drain(..excess);
     }
 
     fn handle_cib_change(&mut self) {
         self.cancel_confirmed_fencings();
-        self.alerts.handle_cib_change(self.node.cib());
+        self.alerts.reload_agents_and_alert_on_fencings(self.node.cib());
         self.fence_devices_stale = true;
         self.running_resources.ticket_requirements = None;
         self.reconciler_units_stale = true;
@@ -375,11 +384,11 @@ impl NodeTask {
         self.schedule_cib_write();
     }
 
-    fn cancel_operations(&mut self) {
-        self.alerts.reset_baseline();
+    fn cancel_monitors_and_pending_starts(&mut self) {
+        self.alerts.forget_known_cib_state();
         for (_, task) in std::mem::take(&mut self.recurring_tasks) {
             task.abort();
         }
-        self.in_flight.cancel_activations();
+        self.in_flight_operations.cancel_unstarted_activations();
     }
 }

@@ -21,17 +21,17 @@ use tokio::time::sleep;
 use crate::actions::{self, ActionExecutor};
 use crate::control::call_node_async;
 use crate::error::NodeRuntimeError;
-use crate::limits::{GUARD_STOP_POLL_INTERVAL, STOP_REPORT_TIMEOUT};
+use crate::limits::{GUARD_STOP_NOTIFICATION_TIMEOUT, GUARD_STOP_POLL_INTERVAL};
 use crate::request::ReportStopped;
 use crate::settings::NodeSettings;
 
-/// The record of the resource that `operation` acts on. A promotion or a demotion gives the record
-/// of the promoted role.
+/// Builds the record from which the guard can stop the resource that `operation` acts on. A
+/// promotion or a demotion gives the separate record of the promoted role.
 pub fn resource_record(operation: &Operation) -> ResourceRecord {
     let params = operation.parameters.iter().filter(|(name, _)| name != "OCF_CHECK_LEVEL");
     ResourceRecord {
         id: operation.record.rsc.clone(),
-        agent: actions::agent_name(operation),
+        agent: actions::qualified_resource_agent_name(operation),
         params: params.cloned().collect(),
         tickets: operation.required_tickets.clone(),
         promoted: matches!(operation.record.task, Task::Promote | Task::Demote),
@@ -60,8 +60,10 @@ async fn lock_emergency_stop(
     lock_with_timeout(&locks.join(rsc), timeout).await
 }
 
-/// Runs an operation once for the node's process. `None` if it was cancelled before it began.
-pub(crate) async fn run_operation(
+/// Holds the resource's lock during the operation if the resource is under a ticket, except for a
+/// monitor, so that the guard's stop command waits for it. Returns `None` if the operation was
+/// cancelled before it began.
+pub(crate) async fn run_operation_unless_cancelled(
     runtime_dir: &Path,
     agents: &ActionExecutor,
     operation: &Operation,
@@ -69,7 +71,7 @@ pub(crate) async fn run_operation(
 ) -> Option<OperationResult> {
     let record = &operation.record;
     let is_guarded =
-        record.task != Task::Monitor && agents.executor.records().is_under_ticket(&record.rsc);
+        record.task != Task::Monitor && agents.executor.record_store().is_under_ticket(&record.rsc);
     let timeout = Duration::from_millis(operation.timeout);
     let lock =
         if is_guarded { lock_resource(runtime_dir, &record.rsc, timeout).await } else { None };
@@ -81,7 +83,7 @@ pub(crate) async fn run_operation(
     if !is_guarded {
         return Some(actions::run_operation(agents, operation).await);
     }
-    let result = run_until_guard_stops(agents, operation).await;
+    let result = run_unless_guard_stops_resource(agents, operation).await;
     drop(lock);
     // The stop may have failed only because the guard's stop command killed it as too slow, in
     // order to repeat it. So wait for that second attempt, and report success if it worked. A
@@ -89,17 +91,22 @@ pub(crate) async fn run_operation(
     if record.task == Task::Stop && !operation.succeeded(&result) {
         let elapsed = Duration::from_millis(result.duration_ms);
         drop(lock_emergency_stop(runtime_dir, &record.rsc, timeout.saturating_sub(elapsed)).await);
-        if !agents.executor.records().is_under_ticket(&record.rsc) {
+        if !agents.executor.record_store().is_under_ticket(&record.rsc) {
             return Some(actions::build_operation_result(0, None, String::new(), elapsed));
         }
     }
     Some(result)
 }
 
-async fn run_until_guard_stops(agents: &ActionExecutor, operation: &Operation) -> OperationResult {
+async fn run_unless_guard_stops_resource(
+    agents: &ActionExecutor,
+    operation: &Operation,
+) -> OperationResult {
     let record = &operation.record;
     let record_removed = async {
-        while record.task == Task::Stop || agents.executor.records().is_under_ticket(&record.rsc) {
+        while record.task == Task::Stop
+            || agents.executor.record_store().is_under_ticket(&record.rsc)
+        {
             sleep(GUARD_STOP_POLL_INTERVAL).await;
         }
     };
@@ -122,14 +129,14 @@ async fn run_until_guard_stops(agents: &ActionExecutor, operation: &Operation) -
 ///
 /// Fails if the executor cannot be set up, or a stop cannot be confirmed. The error then names what
 /// may still be running.
-pub async fn stop_ticket(
+pub async fn stop_ticket_resources(
     settings: &NodeSettings,
     ticket: &str,
     timeout: Duration,
 ) -> Result<(), NodeRuntimeError> {
-    let agents = ActionExecutor::resume(settings, timeout)?;
+    let agents = ActionExecutor::resume_after_restart(settings, timeout)?;
     let runtime_dir = settings.runtime_dir();
-    let records = agents.executor.records();
+    let records = agents.executor.record_store();
     let (readable, unreadable) = records.list();
     let (deadline, env) = (tokio::time::Instant::now() + timeout, (*agents.extra_env).clone());
     let mut stop = EmergencyStop::new(&agents.executor, deadline, env, unreadable)
@@ -142,7 +149,7 @@ pub async fn stop_ticket(
         // The node process may have stopped the resource while this command waited for the lock.
         if records.get(&record.id, record.promoted) != Ok(None) {
             stopped.push(record.id.clone());
-            stop.stop(record.clone()).await;
+            stop.attempt_first_stop(record.clone()).await;
         }
     }
     let result = stop.confirm().await;
@@ -151,9 +158,12 @@ pub async fn stop_ticket(
     if !stopped.is_empty() {
         // Best effort: a frozen node reads the report when it resumes, and a dead one probes
         // everything at startup.
-        let _ =
-            call_node_async(&settings.control_socket, ReportStopped(stopped), STOP_REPORT_TIMEOUT)
-                .await;
+        let _ = call_node_async(
+            &settings.control_socket,
+            ReportStopped(stopped),
+            GUARD_STOP_NOTIFICATION_TIMEOUT,
+        )
+        .await;
     }
     result.map_err(NodeRuntimeError::ResourcesNotStopped)
 }

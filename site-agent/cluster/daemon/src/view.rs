@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use tierce_cib::xml::{Document, Element};
-use tierce_fencing::{Confirmation, Outcome, Verdict};
+use tierce_fencing::{NodeOffConfirmation, Outcome, Verdict};
 use tierce_ring::NodeId;
 use tierce_scheduler::history::StatusChange;
 use tierce_sys::clock::unix_time;
@@ -179,7 +179,7 @@ impl From<String> for FenceTestSubject {
 
 impl FenceTestResult {
     /// Returns the device's name if this is a passed device test.
-    pub fn working_device(&self) -> Option<&str> {
+    pub fn passed_device_name(&self) -> Option<&str> {
         match &self.subject {
             FenceTestSubject::Device(name) if self.passed => Some(name),
             _ => None,
@@ -201,7 +201,7 @@ impl FencingView {
         Self {
             target: outcome.node.clone(),
             executed_by: executed_by.to_owned(),
-            ended_at: unix_seconds(),
+            ended_at: now_unix_seconds(),
             is_proven_dead: outcome.verdict.proof().is_some(),
             still_powered: matches!(outcome.verdict, Verdict::Alive(_)),
             crashed: matches!(
@@ -215,11 +215,11 @@ impl FencingView {
     }
 
     /// Records a fencing that failed because no fence device is usable.
-    pub(crate) fn without_device(executed_by: &str, node: String, reason: String) -> Self {
+    pub(crate) fn failed_without_device(executed_by: &str, node: String, reason: String) -> Self {
         Self {
             target: node,
             executed_by: executed_by.to_owned(),
-            ended_at: unix_seconds(),
+            ended_at: now_unix_seconds(),
             is_proven_dead: false,
             still_powered: false,
             crashed: false,
@@ -245,11 +245,11 @@ impl FencingView {
     }
 
     /// Records an operator's confirmation, which the node `executed_by` has accepted.
-    pub(crate) fn from_confirmation(executed_by: &str, confirmation: &Confirmation) -> Self {
+    pub(crate) fn from_confirmation(executed_by: &str, confirmation: &NodeOffConfirmation) -> Self {
         Self {
             target: confirmation.node.clone(),
             executed_by: executed_by.to_owned(),
-            ended_at: unix_seconds(),
+            ended_at: now_unix_seconds(),
             is_proven_dead: true,
             still_powered: false,
             crashed: false,
@@ -281,7 +281,7 @@ impl FencingView {
     }
 
     /// Returns the node's last proven fencing, unless the node has since run and shut down cleanly.
-    pub(crate) fn latest_in_effect(cib: &Document, node: &str) -> Option<Self> {
+    pub(crate) fn latest_unless_node_rejoined(cib: &Document, node: &str) -> Option<Self> {
         let last = Self::read_history(cib)
             .into_iter()
             .rfind(|fencing| fencing.target == node && fencing.is_proven_dead)?;
@@ -293,8 +293,8 @@ impl FencingView {
         (!has_rejoined).then_some(last)
     }
 
-    /// Builds the marker that tells `latest_in_effect` that the node has run again since this
-    /// fencing.
+    /// Builds the marker that tells `latest_unless_node_rejoined` that the node has run again since
+    /// this fencing.
     pub(crate) fn into_rejoin_marker(self) -> StatusChange {
         let attributes =
             [(REJOINED_ATTRIBUTE, self.target), ("ended-at", self.ended_at.to_string())];
@@ -335,7 +335,7 @@ impl FencingView {
     }
 }
 
-fn unix_seconds() -> u64 {
+fn now_unix_seconds() -> u64 {
     unix_time().as_secs()
 }
 
@@ -403,13 +403,13 @@ impl PathView {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FencingCounts {
     /// The number of fencings that ended with proof that the machine had stopped.
-    pub proved: u64,
+    pub succeeded: u64,
     pub failed: u64,
 }
 
 impl FencingCounts {
-    pub(crate) fn record(&mut self, proved: bool) {
-        *(if proved { &mut self.proved } else { &mut self.failed }) += 1;
+    pub(crate) fn count_fencing(&mut self, proved: bool) {
+        *(if proved { &mut self.succeeded } else { &mut self.failed }) += 1;
     }
 }
 
@@ -442,15 +442,19 @@ mod tests {
         let copy = Document::parse(cib.to_xml()).unwrap();
         assert_eq!(FencingView::read_history(&copy), std::slice::from_ref(&fencing));
 
-        let rejoined = FencingView::latest_in_effect(&cib, "n2").unwrap().into_rejoin_marker();
+        let rejoined =
+            FencingView::latest_unless_node_rejoined(&cib, "n2").unwrap().into_rejoin_marker();
         history::apply_status_changes(&mut cib, &[rejoined]);
         assert_eq!(
-            (FencingView::latest_in_effect(&cib, "n2"), FencingView::read_history(&cib).len()),
+            (
+                FencingView::latest_unless_node_rejoined(&cib, "n2"),
+                FencingView::read_history(&cib).len()
+            ),
             (None, 1)
         );
         let later = FencingView { ended_at: fencing.ended_at + 60, ..fencing.clone() };
         history::apply_status_changes(&mut cib, &[later.to_status_change(None)]);
-        assert_eq!(FencingView::latest_in_effect(&cib, "n2"), Some(later));
+        assert_eq!(FencingView::latest_unless_node_rejoined(&cib, "n2"), Some(later));
 
         for _ in 0..100 {
             history::apply_status_changes(&mut cib, &[fencing.to_status_change(None)]);

@@ -21,7 +21,7 @@ pub(crate) fn local_clique(reports: &BTreeMap<NodeId, NodeReport>, local_id: Nod
     let Some(index) = graph.nodes.iter().position(|r| r.node == local_id) else {
         return NodeSet::from([local_id]);
     };
-    let mut remaining = graph.full_mask();
+    let mut remaining = graph.all_nodes_mask();
     loop {
         let best = graph.best_clique(remaining);
         if best >> index & 1 == 1 {
@@ -35,14 +35,14 @@ pub(crate) fn local_clique(reports: &BTreeMap<NodeId, NodeReport>, local_id: Nod
 struct ConnectivityGraph<'a> {
     nodes: Vec<&'a NodeReport>,
     /// For each node, a bit mask of the nodes with which it has a path in both directions.
-    adjacency: Vec<u32>,
+    neighbor_masks: Vec<u32>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct CliqueRank {
     quorate: bool,
     size: u32,
-    from_same_ring: usize,
+    members_from_same_ring: usize,
     /// The reversed bit mask, so that the set with the lowest differing node id ranks higher.
     low_id_preference: u32,
 }
@@ -57,10 +57,10 @@ impl<'a> ConnectivityGraph<'a> {
             |a: usize, b: usize| a != b && reachable[a] >> b & 1 == 1 && reachable[b] >> a & 1 == 1;
         let neighbors = |a| (0..nodes.len()).filter(|b| is_connected(a, *b)).map(|b| 1 << b).sum();
         let neighbors = (0..nodes.len()).map(neighbors).collect();
-        Self { nodes, adjacency: neighbors }
+        Self { nodes, neighbor_masks: neighbors }
     }
 
-    fn full_mask(&self) -> u32 {
+    fn all_nodes_mask(&self) -> u32 {
         (0..self.nodes.len()).map(|i| 1 << i).sum()
     }
 
@@ -81,7 +81,7 @@ impl<'a> ConnectivityGraph<'a> {
         CliqueRank {
             quorate: votes * 2 > expected,
             size: mask.count_ones(),
-            from_same_ring: rings.into_values().max().unwrap_or(0),
+            members_from_same_ring: rings.into_values().max().unwrap_or(0),
             low_id_preference: mask.reverse_bits(),
         }
     }
@@ -111,15 +111,15 @@ impl<'a> ConnectivityGraph<'a> {
             }
             return;
         }
-        let pivot = set_bit_indices(candidates | excluded)
-            .max_by_key(|i| (self.adjacency[*i] & candidates).count_ones());
-        let skip = pivot.map_or(0, |p| self.adjacency[p]);
-        for i in set_bit_indices(candidates & !skip) {
+        let pivot = indices_of_set_bits(candidates | excluded)
+            .max_by_key(|i| (self.neighbor_masks[*i] & candidates).count_ones());
+        let skip = pivot.map_or(0, |p| self.neighbor_masks[p]);
+        for i in indices_of_set_bits(candidates & !skip) {
             if *steps_remaining == 0 && found.0.is_some() {
                 return;
             }
             *steps_remaining = steps_remaining.saturating_sub(1);
-            let neighbors = self.adjacency[i];
+            let neighbors = self.neighbor_masks[i];
             self.bron_kerbosch(
                 mask | 1 << i,
                 candidates & neighbors,
@@ -133,7 +133,7 @@ impl<'a> ConnectivityGraph<'a> {
     }
 }
 
-fn set_bit_indices(mask: u32) -> impl Iterator<Item = usize> {
+fn indices_of_set_bits(mask: u32) -> impl Iterator<Item = usize> {
     (0..32).filter(move |i| mask >> i & 1 == 1)
 }
 
@@ -157,7 +157,7 @@ mod tests {
                 node: NodeId(a),
                 version: crate::wire::ReportVersion { incarnation: 1, counter: 1 },
                 reachable: (1..=n).filter(|b| !cut(a, *b)).map(NodeId).collect(),
-                proposal: None,
+                proposed_members: None,
                 ring: RingId { seq, representative: NodeId(1) },
                 highest_ring_seq: seq,
                 lease_released_up_to: 0,
@@ -215,10 +215,10 @@ mod tests {
             let reports = build_reports(7, &cuts, &[]);
             let graph = ConnectivityGraph::new(&reports);
             let is_clique = |mask: &u32| {
-                set_bit_indices(*mask).all(|i| mask & !(1 << i) & !graph.adjacency[i] == 0)
+                indices_of_set_bits(*mask).all(|i| mask & !(1 << i) & !graph.neighbor_masks[i] == 0)
             };
             let best = (1..1u32 << 7).filter(is_clique).max_by_key(|s| graph.rank(*s));
-            prop_assert_eq!(Some(graph.best_clique(graph.full_mask())), best);
+            prop_assert_eq!(Some(graph.best_clique(graph.all_nodes_mask())), best);
         }
     }
 }

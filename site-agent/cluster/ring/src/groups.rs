@@ -19,7 +19,7 @@ pub(crate) struct ProcessGroups {
 
 impl ProcessGroups {
     /// Returns false if a join would exceed `MAX_LOCAL_GROUP_MEMBERS`.
-    pub(crate) fn record_local_change(
+    pub(crate) fn record_local_join_or_leave(
         &mut self,
         group: &GroupName,
         process: u32,
@@ -31,9 +31,9 @@ impl ProcessGroups {
                 return false;
             }
             self.local_members.entry(group.clone()).or_default().insert(process);
-        } else if let Some(count) = self.local_members.get_mut(group) {
-            count.remove(&process);
-            if count.is_empty() {
+        } else if let Some(processes) = self.local_members.get_mut(group) {
+            processes.remove(&process);
+            if processes.is_empty() {
                 self.local_members.remove(group);
             }
         }
@@ -49,8 +49,8 @@ impl ProcessGroups {
         self.members.get(group).is_some_and(|s| s.iter().any(|s| s.node == node))
     }
 
-    /// Applies a delivered join or leave. Returns `None` if the group is unchanged.
-    pub(crate) fn apply_change(
+    /// Call this when the ring delivers the change. Returns `None` if the group is unchanged.
+    pub(crate) fn apply_join_or_leave(
         &mut self,
         ring: RingId,
         group: GroupName,
@@ -63,7 +63,7 @@ impl ProcessGroups {
     }
 
     /// Adopts the memberships announced for a new ring. Returns a view for each group that changed.
-    pub(crate) fn replace_all(
+    pub(crate) fn replace_all_memberships(
         &mut self,
         ring: RingId,
         announced: &BTreeMap<GroupName, BTreeSet<GroupMember>>,

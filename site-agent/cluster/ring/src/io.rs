@@ -42,7 +42,8 @@ pub enum Input {
         payload: Bytes,
         guarantee: Guarantee,
     },
-    /// A process of this node joins a group.
+    /// Adds a process of this node to a group. The join takes effect when the ring delivers it, and
+    /// every member then gets an `Effect::GroupView`.
     JoinGroup {
         group: GroupName,
         /// Any number that is unique on this node.
@@ -70,7 +71,8 @@ pub enum Input {
     /// arbitrator, do so only while every node is either in the ring or off. Otherwise two
     /// partitions could expect different vote totals, and both be quorate.
     Reconfigure(Settings),
-    /// An operator says that the nodes missing since the start are off (`wait_for_all`).
+    /// An operator has confirmed that the nodes that were never seen are off, so `wait_for_all` no
+    /// longer blocks quorum.
     StopWaitingForAll,
     /// Leave the ring: the others go on at once, without a timeout. [`Effect::Left`] follows.
     Leave,
@@ -197,8 +199,8 @@ pub enum QuorumReason {
     WaitingForAll,
     /// Not quorate, but the arbitrator's vote would suffice. The driver should request it.
     NeedsArbitrator,
-    /// Not quorate yet: some members' votes do not count until absent nodes' quorum leases on an
-    /// earlier ring have ended.
+    /// Not quorate yet. Some members were in an earlier ring with nodes that are now absent. Their
+    /// votes count here only once those nodes' quorum leases have ended.
     VotesBound,
     /// Not quorate any more: no ring was formed in time.
     NoRing,
@@ -346,7 +348,7 @@ pub enum Phase {
     Left,
 }
 
-/// A snapshot for `tierce nodes`.
+/// The state of the ring as this node sees it, for display by `tierce nodes`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub phase: Phase,

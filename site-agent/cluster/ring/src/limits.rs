@@ -6,7 +6,7 @@ pub const MAX_NODES: usize = 32;
 /// Large enough for a whole CIB with a few thousand resources.
 pub const MAX_PAYLOAD_BYTES: usize = 4 << 20;
 /// Submissions are refused once this many bytes wait for the token at one node.
-pub const MAX_QUEUE_BYTES: usize = 16 << 20;
+pub const MAX_SEND_QUEUE_BYTES: usize = 16 << 20;
 pub const MAX_QUEUED_MESSAGES: usize = 16_384;
 /// Senders wait while the slowest member is this many frames behind.
 pub const MAX_FRAMES_IN_FLIGHT: u64 = 8_192;
@@ -25,13 +25,13 @@ pub const MIN_DATAGRAM_BYTES: usize = 1_100;
 pub const MAX_PACKET_BYTES: usize = 60_000;
 /// One disk write reserves this many ring sequence numbers in advance, so that forming a ring need
 /// not wait for the disk.
-pub const SEQ_RESERVATION_SIZE: u64 = 1 << 16;
+pub const RING_SEQS_PER_RESERVATION: u64 = 1 << 16;
 /// Packets with a larger sequence number are rejected, so that arithmetic on sequence numbers
 /// cannot overflow. A correct node never reaches this value.
 pub const MAX_SEQ: u64 = 1 << 60;
 /// A report is ignored as implausible if its ring sequence number exceeds the local one by more
 /// than this. A correct node would have to restart about 65,000 times to get that far ahead.
-pub const MAX_SEQ_AHEAD: u64 = 1 << 32;
+pub const MAX_REPORTED_RING_SEQ_LEAD: u64 = 1 << 32;
 pub const MAX_VOTES_PER_NODE: u32 = 1_000;
 /// After this many steps, the search returns the best clique found so far. The limit counts steps
 /// rather than time, so every node gets the same result.

@@ -17,7 +17,7 @@ pub(crate) struct Outbox {
 #[derive(Debug)]
 enum OutboxEntry {
     Message { body: Bytes, is_safe: bool, sent_bytes: usize },
-    Recovered(Frame),
+    OldRingFrame(Frame),
 }
 
 impl Outbox {
@@ -37,10 +37,10 @@ impl Outbox {
     }
 
     /// Queues a frame of the old ring `ring` for the members that lack it.
-    pub(crate) fn push_recovered(&mut self, ring: crate::ids::RingId, frame: &Frame) {
+    pub(crate) fn push_old_ring_frame(&mut self, ring: crate::ids::RingId, frame: &Frame) {
         let origin = Some(FrameOrigin { ring, seq: frame.seq, sender: frame.sender });
         self.unsent_bytes += frame.fragment.len();
-        self.queue.push_back(OutboxEntry::Recovered(Frame { origin, ..frame.clone() }));
+        self.queue.push_back(OutboxEntry::OldRingFrame(Frame { origin, ..frame.clone() }));
     }
 
     /// `max_bytes` limits new fragments, but not recovered frames.
@@ -56,11 +56,19 @@ impl Outbox {
                 let (is_first, is_last) = (*sent_bytes == 0, end == body.len());
                 let fragment = body.slice(*sent_bytes..end);
                 *sent_bytes = end;
-                Frame { seq, sender, is_safe: *is_safe, is_first, is_last, origin: None, fragment }
+                Frame {
+                    seq,
+                    sender,
+                    needs_safe_delivery: *is_safe,
+                    is_first_fragment: is_first,
+                    is_last_fragment: is_last,
+                    origin: None,
+                    fragment,
+                }
             }
-            OutboxEntry::Recovered(frame) => Frame { seq, sender, ..frame.clone() },
+            OutboxEntry::OldRingFrame(frame) => Frame { seq, sender, ..frame.clone() },
         };
-        if frame.is_last || frame.origin.is_some() {
+        if frame.is_last_fragment || frame.origin.is_some() {
             self.queue.pop_front();
         }
         self.unsent_bytes -= frame.fragment.len();

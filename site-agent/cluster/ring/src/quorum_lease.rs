@@ -3,13 +3,13 @@
 //! A node that is cut off does not notice at once, and still believes that its ring is quorate. So
 //! that belief is a lease, and the other nodes wait until it has ended:
 //!
-//! - **BELIEF** A node treats its ring as quorate for `Timing::quorum_lease`, counted from when it
-//!   passed the token on at the visit before last. The token's return proves that all members were
-//!   present since then.
+//! - **BELIEF** When the token returns, a node treats its ring as quorate for
+//!   `Timing::quorum_lease_duration`, counted from when it last passed the token on. The token's
+//!   return proves that all members were still present after that moment.
 //! - **BOUND** A vote counts in one ring at a time. Each visit of the token binds a node to all
-//!   members of that ring for `Timing::vote_binding`, which is longer than the lease. Its vote
-//!   counts in a ring without some of them only after that time, or after they have given up their
-//!   lease.
+//!   members of that ring for `Timing::vote_binding_duration`, which is longer than the lease. Its
+//!   vote counts in a ring without some of them only after that time, or after they have given up
+//!   their lease.
 //!
 //! Two quorate rings always share a member, because both need a majority. That member's vote counts
 //! in the second ring only when no node outside that ring still has a lease on the first. This
@@ -17,8 +17,8 @@
 //! `last_man_standing` and lists of tie breakers give up this guarantee, so they are for sites with
 //! fencing.
 //!
-//! A node may lend its lease (`Ring::lend_lease`) to a process that would not learn of its end in
-//! time. The node then cannot give the lease up before the lent time is over.
+//! A node may lend its lease (`Ring::lend_quorum_lease`) to another process. That process might not
+//! learn of an early release in time, so the node then keeps the lease until it expires.
 //!
 //! While the next ring is forming, the lease on the previous one continues, provided that the
 //! members of the new ring would be quorate by themselves. That is safe because the token of a
@@ -50,8 +50,10 @@ impl QuorumLease {
     /// A restarted node has forgotten its bindings, so its vote starts out bound to all `nodes`. On
     /// the very first start (`persisted_seq` is zero), the vote is free.
     pub(crate) fn new(nodes: &NodeSet, persisted_seq: u64, now: Time, timing: Timing) -> Self {
-        let binding =
-            VoteBinding { ring_seq: persisted_seq, expires_at: now + timing.vote_binding() };
+        let binding = VoteBinding {
+            ring_seq: persisted_seq,
+            expires_at: now + timing.vote_binding_duration(),
+        };
         let bound = if persisted_seq == 0 { NodeSet::new() } else { nodes.clone() };
         Self { deadline: None, vote_bindings: bound.into_iter().map(|n| (n, binding)).collect() }
     }
@@ -73,20 +75,20 @@ impl QuorumLease {
         for m in members {
             self.vote_bindings.insert(
                 *m,
-                VoteBinding { ring_seq: ring, expires_at: now + timing.vote_binding() },
+                VoteBinding { ring_seq: ring, expires_at: now + timing.vote_binding_duration() },
             );
         }
         if let (Some(deadline), Some(forwarded_at)) = (&mut self.deadline, forwarded_at)
             && quorate
         {
-            *deadline = (*deadline).max(forwarded_at + timing.quorum_lease());
+            *deadline = (*deadline).max(forwarded_at + timing.quorum_lease_duration());
         }
     }
 
     /// Starts or extends the lease from `confirmed_at`, when all members of the quorate ring were
     /// present. Returns false if that lease has already expired.
     pub(crate) fn acquire(&mut self, now: Time, confirmed_at: Time, timing: Timing) -> bool {
-        let until = confirmed_at + timing.quorum_lease();
+        let until = confirmed_at + timing.quorum_lease_duration();
         self.deadline = Some(self.deadline.map_or(until, |b| b.max(until))).filter(|b| *b > now);
         self.deadline.is_some()
     }
@@ -98,7 +100,7 @@ impl QuorumLease {
 
     /// True if every node to which the vote is bound is among `members` or has released its lease.
     /// Also drops expired bindings.
-    pub(crate) fn is_vote_free(
+    pub(crate) fn may_vote_count_in_ring(
         &mut self,
         now: Time,
         members: &[NodeId],

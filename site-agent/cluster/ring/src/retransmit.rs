@@ -69,7 +69,7 @@ impl RetransmitBuffer {
     }
 
     /// Records that every member has all frames up to `seq`, and drops those already processed.
-    pub(crate) fn advance_stable(&mut self, seq: u64) {
+    pub(crate) fn mark_stable_up_to(&mut self, seq: u64) {
         self.stable_up_to = self.stable_up_to.max(seq.min(self.received_up_to));
         let discard_up_to = self.stable_up_to.min(self.processed_up_to);
         while self.discarded_up_to < discard_up_to && self.frames.pop_front().is_some() {
@@ -84,11 +84,11 @@ pub(crate) struct Reassembler(BTreeMap<NodeId, Vec<u8>>);
 impl Reassembler {
     /// Takes the next frame in order. Returns the whole message if this was its last fragment.
     pub(crate) fn push(&mut self, frame: &Frame) -> Option<Bytes> {
-        if frame.is_first && frame.is_last {
+        if frame.is_first_fragment && frame.is_last_fragment {
             self.0.remove(&frame.sender);
             return Some(frame.fragment.clone());
         }
-        if frame.is_first {
+        if frame.is_first_fragment {
             self.0.insert(frame.sender, Vec::new());
         }
         // If the beginning of a message is lost, the rest is dropped too.
@@ -98,6 +98,6 @@ impl Reassembler {
             self.0.remove(&frame.sender);
             return None;
         }
-        if frame.is_last { self.0.remove(&frame.sender).map(Bytes::from) } else { None }
+        if frame.is_last_fragment { self.0.remove(&frame.sender).map(Bytes::from) } else { None }
     }
 }

@@ -160,18 +160,18 @@ impl Timing {
         self.token_timeout / 20
     }
     /// How long connectivity must be stable before an operational ring is replaced by a better one.
-    pub fn settle_time(self) -> Duration {
+    pub fn connectivity_settle_time(self) -> Duration {
         self.token_timeout / 10
     }
     /// The quorum lease: how long a node may treat its ring as quorate after it last passed the
     /// token on. It is long enough to notice a loss, agree, and form the next ring.
-    pub fn quorum_lease(self) -> Duration {
+    pub fn quorum_lease_duration(self) -> Duration {
         self.token_timeout * 21 / 16
     }
     /// How long a node's vote stays bound to the members of its last ring. It is a little longer
     /// than the lease, so that clock rates may differ by a percent.
-    pub fn vote_binding(self) -> Duration {
-        self.quorum_lease() + self.quorum_lease() / 64
+    pub fn vote_binding_duration(self) -> Duration {
+        self.quorum_lease_duration() + self.quorum_lease_duration() / 64
     }
 }
 

@@ -29,11 +29,11 @@ fn run_until_formed(sim: &mut Simulation, ids: &[NodeId]) -> u64 {
 }
 
 fn is_quorate(sim: &Simulation, id: u32) -> bool {
-    sim.nodes[&NodeId(id)].views.last().is_some_and(|v| v.1.quorum.quorate)
+    sim.nodes[&NodeId(id)].view_history.last().is_some_and(|v| v.1.quorum.quorate)
 }
 
-fn total_views(sim: &Simulation) -> usize {
-    sim.nodes.values().map(|n| n.views.len()).sum()
+fn total_view_count(sim: &Simulation) -> usize {
+    sim.nodes.values().map(|n| n.view_history.len()).sum()
 }
 
 #[test]
@@ -43,11 +43,15 @@ fn crash_yields_one_view_within_900_ms_at_any_ring_size() {
         sim.crash(NodeId(2));
         let survivors: Vec<NodeId> =
             sim.node_ids().into_iter().filter(|n| *n != NodeId(2)).collect();
-        let before = sim.nodes[&NodeId(1)].views.len();
+        let before = sim.nodes[&NodeId(1)].view_history.len();
         let elapsed = run_until_formed(&mut sim, &survivors);
         eprintln!("{n} nodes: {elapsed} ms");
         assert!(elapsed <= 900 && is_quorate(&sim, 1), "{n} nodes: {elapsed} ms");
-        assert_eq!(sim.nodes[&NodeId(1)].views.len(), before + 1, "no inquorate view in between");
+        assert_eq!(
+            sim.nodes[&NodeId(1)].view_history.len(),
+            before + 1,
+            "no inquorate view in between"
+        );
     }
 }
 
@@ -76,16 +80,16 @@ fn healed_partition_merges_within_500_ms() {
 #[test]
 fn pause_below_90_percent_of_token_timeout_keeps_view() {
     let mut sim = form_ring(SimConfig { loss_per_mille: 5, ..SimConfig::fault_free(5) });
-    let before = total_views(&sim);
+    let before = total_view_count(&sim);
     for round in 0..200 {
         let node = NodeId(1 + round % 5);
         let time = sim.rng.range(10, 540) * MS;
         sim.pause(node, time);
-        sim.submit(NodeId(1 + (round + 1) % 5), 100);
+        sim.submit_message(NodeId(1 + (round + 1) % 5), 100);
         sim.run_for(time + 300 * MS);
     }
-    assert_eq!(total_views(&sim), before, "a pause caused a view change");
-    assert!(sim.oracle.undelivered().is_empty());
+    assert_eq!(total_view_count(&sim), before, "a pause caused a view change");
+    assert!(sim.oracle.undelivered_to_own_sender().is_empty());
 }
 
 #[test]
@@ -97,16 +101,16 @@ fn cut_link_excludes_one_node_and_reports_missing_path() {
     // The token cannot pass from 1 to 2, so detection takes the token timeout.
     assert!(elapsed <= 750 && is_quorate(&sim, 1) && is_quorate(&sim, 3), "{elapsed} ms");
     sim.run_for(500 * MS);
-    let view = sim.nodes[&NodeId(2)].views.last().expect("a view").1.clone();
+    let view = sim.nodes[&NodeId(2)].view_history.last().expect("a view").1.clone();
     assert_eq!((view.member_ids().len(), view.quorum.reason), (1, QuorumReason::TooFewVotes));
     let status = sim.nodes[&NodeId(1)].ring.as_ref().expect("it runs");
     let absent = status.status(tierce_ring::Time::default()).view.expect("a view").absent;
     assert_eq!(absent, [(NodeId(2), AbsenceReason::NoPath(node_ids(&[1])))]);
-    let before = total_views(&sim);
-    sim.submit(NodeId(3), 100);
+    let before = total_view_count(&sim);
+    sim.submit_message(NodeId(3), 100);
     sim.run_for(10_000 * MS);
-    assert!(sim.oracle.undelivered().is_empty(), "the others go on");
-    assert_eq!(total_views(&sim), before, "the excluded node disturbed the ring");
+    assert!(sim.oracle.undelivered_to_own_sender().is_empty(), "the others go on");
+    assert_eq!(total_view_count(&sim), before, "the excluded node disturbed the ring");
     sim.cut_links.clear();
     assert!(run_until_formed(&mut sim, &node_ids(&[1, 2, 3])) <= 500);
 }
@@ -123,12 +127,12 @@ fn cut_link_off_the_token_path_is_detected_within_500_ms() {
 #[test]
 fn graceful_leave_reforms_ring_within_100_ms() {
     let mut sim = form_ring(SimConfig::fault_free(3));
-    sim.submit(NodeId(3), 500);
+    sim.submit_message(NodeId(3), 500);
     sim.send_input(NodeId(3), Input::Leave);
     let elapsed = run_until_formed(&mut sim, &node_ids(&[1, 2]));
     eprintln!("{elapsed} ms");
     assert!(elapsed <= 100 && is_quorate(&sim, 1), "{elapsed} ms");
-    let view = &sim.nodes[&NodeId(1)].views.last().expect("a view").1;
+    let view = &sim.nodes[&NodeId(1)].view_history.last().expect("a view").1;
     assert_eq!(view.absent, [(NodeId(3), AbsenceReason::Left)]);
 }
 
@@ -137,7 +141,7 @@ fn submission_in_idle_ring_wakes_held_token() {
     let mut sim = form_ring(SimConfig::fault_free(3));
     for node in [1, 2, 3] {
         for safe in [false, false, true] {
-            sim.submit(NodeId(node), 64);
+            sim.submit_message(NodeId(node), 64);
             sim.run_for(400 * MS);
             let elapsed = sim.nodes[&NodeId(node)].last_delivery_latency / 1_000;
             eprintln!("node {node}, safe {safe}: {elapsed} µs");
@@ -215,7 +219,7 @@ fn wait_for_all_blocks_quorum_until_operator_cancels() {
     run_until_formed(&mut sim, &node_ids(&[1, 2]));
     sim.run_for(2_000 * MS);
     assert_eq!(
-        sim.nodes[&NodeId(1)].views.last().expect("a view").1.quorum.reason,
+        sim.nodes[&NodeId(1)].view_history.last().expect("a view").1.quorum.reason,
         QuorumReason::WaitingForAll
     );
     sim.send_input(NodeId(2), Input::StopWaitingForAll);
@@ -231,32 +235,33 @@ fn messages_after_gap_are_delivered_despite_aborted_install() {
     const TOKEN_STAGE_OFFSET: usize = 22;
     let mut sim = form_ring(SimConfig::fault_free(3));
     for n in [1, 1, 2, 2] {
-        sim.submit(NodeId(n), 50);
+        sim.submit_message(NodeId(n), 50);
         sim.run_for(100 * MS);
     }
-    sim.drop_filter = Some(|start, bytes| start == NodeId(3) && bytes[PACKET_TYPE_OFFSET] == 3);
-    sim.submit(NodeId(3), 50);
+    sim.drop_filter = Some(|sender, bytes| sender == NodeId(3) && bytes[PACKET_TYPE_OFFSET] == 3);
+    sim.submit_message(NodeId(3), 50);
     let sent = |sim: &Simulation| {
         let ring = sim.nodes[&NodeId(3)].ring.as_ref();
         ring.is_some_and(|r| r.status(tierce_ring::Time::default()).counters.messages_sent == 1)
     };
     let end = sim.now + 100 * MS;
     sim.run_until(end, sent).expect("node 3 sends its message");
-    sim.submit(NodeId(1), 50); // each node's third message is safe
-    sim.submit(NodeId(2), 50);
+    sim.submit_message(NodeId(1), 50); // each node's third message is safe
+    sim.submit_message(NodeId(2), 50);
     sim.run_for(20 * MS);
     sim.crash(NodeId(3));
     sim.drop_filter =
         Some(|_, bytes| bytes[PACKET_TYPE_OFFSET] == 2 && bytes[TOKEN_STAGE_OFFSET] == 3);
-    let installed = |sim: &Simulation| (1..=2).any(|n| sim.nodes[&NodeId(n)].views.len() == 2);
+    let installed =
+        |sim: &Simulation| (1..=2).any(|n| sim.nodes[&NodeId(n)].view_history.len() == 2);
     let end = sim.now + 2_000 * MS;
     sim.run_until(end, installed).expect("one of them installs the ring");
-    assert!(sim.oracle.transitional_count >= 2, "one node delivers past the gap");
+    assert!(sim.oracle.transitional_delivery_count >= 2, "one node delivers past the gap");
     sim.cut_link(NodeId(1), NodeId(2));
     sim.drop_filter = None;
     sim.run_for(3_000 * MS);
     assert!(sim.is_ring_formed(&node_ids(&[1])) && sim.is_ring_formed(&node_ids(&[2])));
-    assert!(sim.oracle.transitional_count >= 4, "both nodes deliver past the gap");
+    assert!(sim.oracle.transitional_delivery_count >= 4, "both nodes deliver past the gap");
 }
 
 /// Node 3 sends a message and crashes. The message reaches only node 1, and only after node 1 has
@@ -265,10 +270,10 @@ fn messages_after_gap_are_delivered_despite_aborted_install() {
 #[test]
 fn frame_arriving_after_state_exchange_is_not_delivered() {
     let mut sim = form_ring(SimConfig::fault_free(3));
-    sim.submit(NodeId(2), 50);
+    sim.submit_message(NodeId(2), 50);
     sim.run_for(100 * MS);
     sim.delayed_data_path = Some((NodeId(3), NodeId(1), 740 * MS));
-    sim.submit(NodeId(3), 50);
+    sim.submit_message(NodeId(3), 50);
     sim.run_for(2 * MS);
     sim.crash(NodeId(3));
     sim.run_for(730 * MS);
@@ -295,10 +300,10 @@ fn simulation_is_deterministic() {
         };
         let mut sim = Simulation::new(config);
         for n in 0..40 {
-            sim.submit(NodeId(1 + n % 5), 300);
+            sim.submit_message(NodeId(1 + n % 5), 300);
             sim.run_for(50 * MS);
         }
-        (sim.packets_sent, sim.oracle.delivery_count, total_views(&sim))
+        (sim.packets_sent, sim.oracle.delivery_count, total_view_count(&sim))
     };
     assert_eq!(run(), run());
 }
@@ -314,10 +319,10 @@ fn infiniband_doc_matches_simulated_latencies() {
                 ..SimConfig::fault_free(3)
             });
             let node = NodeId(1 + seed as u32 % 3);
-            // `submit` sends every third message as `Safe`, so that one goes into the second
-            // column.
+            // `submit_message` sends every third message as `Safe`, so that one goes into the
+            // second column.
             for column in [0, 0, 1] {
-                sim.submit(node, 100);
+                sim.submit_message(node, 100);
                 sim.run_for(400 * MS);
                 times[column].push(sim.nodes[&node].last_delivery_latency / 1_000);
             }

@@ -111,7 +111,7 @@ fn inject_random_fault(sim: &mut Simulation, is_config_fixed: &mut bool) -> &'st
             let new = NodeId(sim.configured_nodes.last().map_or(1, |n| n.0 + 1));
             sim.configured_nodes.insert(new);
             sim.start_node(new);
-            sim.reconfigure();
+            sim.schedule_settings_reloads();
             "node added"
         }
         14 if !*is_config_fixed && sim.rng.chance_per_mille(300) && node_ids.len() > 2 => {
@@ -120,7 +120,7 @@ fn inject_random_fault(sim: &mut Simulation, is_config_fixed: &mut bool) -> &'st
                 sim.crash(node);
             }
             sim.configured_nodes.remove(&node);
-            sim.reconfigure();
+            sim.schedule_settings_reloads();
             "node removed"
         }
         _ => "nothing",
@@ -132,7 +132,7 @@ fn submit_random_load(sim: &mut Simulation) {
     for _ in 0..sim.rng.range(0, 12) {
         let node = *sim.rng.choose(&node_ids).expect("there is a node");
         let bytes = if sim.rng.chance_per_mille(50) { 9_000 } else { sim.rng.range(20, 200) };
-        sim.submit(node, bytes as usize);
+        sim.submit_message(node, bytes as usize);
     }
     if sim.rng.chance_per_mille(200) {
         let node = *sim.rng.choose(&node_ids).expect("there is a node");
@@ -150,7 +150,7 @@ fn submit_random_load(sim: &mut Simulation) {
     }
 }
 
-fn run_seed(seed: u64, coverage: &mut EventCounts) {
+fn simulate_faults_for_seed(seed: u64, coverage: &mut EventCounts) {
     let mut sim = Simulation::new(random_config(seed));
     // Large rings are slow to simulate, and rarely find bugs that small rings miss.
     let rounds = if sim.config.node_count > 9 { 5 } else { 10 + sim.rng.range(0, 25) };
@@ -166,14 +166,15 @@ fn run_seed(seed: u64, coverage: &mut EventCounts) {
         }
         *coverage.entry(inject_random_fault(&mut sim, &mut is_config_fixed)).or_default() += 1;
     }
-    heal_and_verify(&mut sim);
+    heal_and_verify_recovery(&mut sim);
     *coverage.entry("deliveries").or_default() += sim.oracle.delivery_count;
-    *coverage.entry("deliveries in a transition").or_default() += sim.oracle.transitional_count;
+    *coverage.entry("deliveries in a transition").or_default() +=
+        sim.oracle.transitional_delivery_count;
     *coverage.entry("rings").or_default() += sim.oracle.view_count;
 }
 
 /// After healing, all nodes must form one stable quorate ring, and no message may be lost.
-fn heal_and_verify(sim: &mut Simulation) {
+fn heal_and_verify_recovery(sim: &mut Simulation) {
     sim.cut_links.clear();
     (sim.config.loss_per_mille, sim.config.delay_per_mille, sim.config.duplicate_per_mille) =
         (0, 0, 0);
@@ -201,11 +202,11 @@ fn heal_and_verify(sim: &mut Simulation) {
     );
     sim.run_for(3_000 * MS);
     assert!(sim.is_ring_formed(&node_ids), "the ring broke up again: {:?}", sim.describe_nodes());
-    let views: usize = sim.nodes.values().map(|n| n.views.len()).sum();
-    let mut lost = sim.oracle.undelivered();
+    let views: usize = sim.nodes.values().map(|n| n.view_history.len()).sum();
+    let mut lost = sim.oracle.undelivered_to_own_sender();
     lost.retain(|m| sim.configured_nodes.contains(&m.0));
     assert!(lost.is_empty(), "never delivered to their own senders: {lost:?}");
-    let quorate = |n: &NodeId| sim.nodes[n].views.last().is_some_and(|v| v.1.quorum.quorate);
+    let quorate = |n: &NodeId| sim.nodes[n].view_history.last().is_some_and(|v| v.1.quorum.quorate);
     assert!(node_ids.iter().all(quorate), "all nodes must be quorate");
     let groups = |n: &NodeId| {
         let groups = &sim.nodes[n].groups;
@@ -214,7 +215,7 @@ fn heal_and_verify(sim: &mut Simulation) {
     let first: Vec<_> = groups(&node_ids[0]);
     assert!(node_ids.iter().all(|n| groups(n) == first), "groups are the same everywhere");
     sim.run_for(2_000 * MS);
-    let views_after: usize = sim.nodes.values().map(|n| n.views.len()).sum();
+    let views_after: usize = sim.nodes.values().map(|n| n.view_history.len()).sum();
     assert_eq!(views, views_after, "the view changed without a fault");
 }
 
@@ -229,7 +230,7 @@ fn random_faults_preserve_total_order_and_ring_recovers() {
     for seed in seeds {
         let result = catch_unwind(|| {
             let mut coverage = EventCounts::from([("runs", 1)]);
-            run_seed(seed, &mut coverage);
+            simulate_faults_for_seed(seed, &mut coverage);
             coverage
         });
         let Ok(run_coverage) = result else {

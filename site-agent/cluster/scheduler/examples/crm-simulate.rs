@@ -53,8 +53,8 @@ fn run_simulation(request: &SimulationRequest) -> Result<bool, SimulateError> {
     }
     let seconds =
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs().cast_signed());
-    let clock = Moment::from_epoch(seconds, 0).ok_or(SimulateError::ClockOutOfRange)?;
-    let outcome = simulate::run(text, request, clock)?;
+    let clock = Moment::from_epoch_seconds(seconds, 0).ok_or(SimulateError::ClockOutOfRange)?;
+    let outcome = simulate::simulate_xml(text, request, clock)?;
     let write = |path: &Option<String>, text: &str| match path {
         Some(path) => std::fs::write(path, text).map_err(file_error(path)),
         None => Ok(()),
@@ -67,5 +67,5 @@ fn run_simulation(request: &SimulationRequest) -> Result<bool, SimulateError> {
         std::fs::write(input, &outcome.output_cib).map_err(file_error(input))?;
     }
     print!("{}", outcome.stdout);
-    Ok(outcome.failed)
+    Ok(outcome.transition_failed)
 }

@@ -157,17 +157,17 @@ pub(crate) mod flag {
     /// If `then` is required, `first` becomes required.
     pub(crate) const THEN_IMPLIES_FIRST: u32 = 1 << 2;
     /// If `first` is unrunnable, `then` becomes unrunnable.
-    pub(crate) const UNRUNNABLE_BLOCKS: u32 = 1 << 3;
+    pub(crate) const UNRUNNABLE_FIRST_BLOCKS: u32 = 1 << 3;
     /// Like `THEN_IMPLIES_FIRST`, but only while the resource of `then` is promoted.
-    pub(crate) const PROMOTED_IMPLIES_FIRST: u32 = 1 << 4;
+    pub(crate) const PROMOTED_THEN_IMPLIES_FIRST: u32 = 1 << 4;
     /// Links a resource's stop to its start. A required or unrunnable start requires the stop.
-    pub(crate) const RESTART: u32 = 1 << 5;
+    pub(crate) const RESTART_PAIR: u32 = 1 << 5;
     /// Comes from a mandatory ordering with `symmetrical="false"`.
     pub(crate) const ASYMMETRIC: u32 = 1 << 6;
     /// The ordering is ignored if the actions are on different nodes.
-    pub(crate) const SAME_NODE: u32 = 1 << 7;
+    pub(crate) const ONLY_ON_SAME_NODE: u32 = 1 << 7;
     /// `first` counts towards the `min_runnable_inputs` of `then`.
-    pub(crate) const MIN_RUNNABLE: u32 = 1 << 8;
+    pub(crate) const COUNTS_TOWARD_MIN_RUNNABLE: u32 = 1 << 8;
     /// If `first` is required, `then` appears in the graph even if optional.
     pub(crate) const FIRST_IMPLIES_THEN_GRAPHED: u32 = 1 << 9;
     /// If `then` is required, `first` appears in the graph even if optional.
@@ -182,21 +182,22 @@ pub(crate) mod flag {
     /// Like `FIRST_IMPLIES_THEN`, but only if both actions are on the same node.
     pub(crate) const FIRST_IMPLIES_SAME_NODE_THEN: u32 = 1 << 14;
     /// `first` becomes unrunnable if `then` can no longer be part of a live migration.
-    pub(crate) const UNMIGRATABLE_BLOCKS: u32 = 1 << 15;
+    pub(crate) const UNMIGRATABLE_THEN_BLOCKS: u32 = 1 << 15;
     /// Orders a container's start before the probe of its connection. An unrunnable start blocks
     /// the probe unless the container is already running.
-    pub(crate) const NESTED_PROBE: u32 = 1 << 16;
+    pub(crate) const CONTAINER_START_BEFORE_PROBE: u32 = 1 << 16;
     /// Keeps the ordering even if `first` runs on a guest node and `then` acts on that guest's
     /// container. Without this flag, such an edge is dropped.
-    pub(crate) const PRESERVE: u32 = 1 << 17;
+    pub(crate) const KEEP_GUEST_TO_CONTAINER: u32 = 1 << 17;
     /// If the migration in `first` is unrunnable, the pseudo start in `then` becomes a real start.
     pub(crate) const MIGRATION_FALLBACK: u32 = 1 << 18;
     /// The ordering is ignored if `first` is part of a live migration.
-    pub(crate) const FIRST_NOT_MIGRATABLE: u32 = 1 << 19;
+    pub(crate) const UNLESS_FIRST_MIGRATES: u32 = 1 << 19;
 }
 
 /// One end of an ordering that has not been resolved to an edge yet. Constraints are read before
-/// any action exists, so there `A` is the index of an `OrderGate` instead of an action.
+/// any action exists, so in that stage `A` is the index of a `MinRunnableBarrier` instead of an
+/// action.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum OrderEndpoint<A = ActIx> {
     Action(A),
@@ -217,7 +218,7 @@ pub(crate) struct PendingOrder<A = ActIx> {
 
 /// An incoming edge, stored in the later action.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Edge {
+pub(crate) struct OrderingEdge {
     pub first: ActIx,
     /// Bits from the `flag` module.
     pub flags: u32,
@@ -273,14 +274,14 @@ pub(crate) struct Action<'a> {
     pub cause: Option<ActionCause>,
     /// Schedules a recurring operation again although the history shows it as running, for example
     /// because its definition changed.
-    pub reschedule: bool,
+    pub must_reschedule: bool,
     /// The stop became a pseudo action because its node is being fenced.
     pub implied_by_fencing: bool,
     /// The operation will not happen. The action exists only because an ordering names it, so that
     /// it can block the actions that depend on it.
     pub is_blocking_placeholder: bool,
     pub is_migration_step: bool,
-    pub predecessors: Vec<Edge>,
+    pub predecessors: Vec<OrderingEdge>,
     /// The actions that list this one in their `predecessors`. The edge flags are stored there.
     pub successors: Vec<ActIx>,
 }

@@ -36,7 +36,8 @@ key! {
     ColIx;
     /// An ordering constraint.
     OrdIx;
-    /// An `OrderGate`: a pseudo action that needs only some of its predecessors to be runnable.
+    /// A `MinRunnableBarrier`: a pseudo action that needs only some of its predecessors to be
+    /// runnable.
     GateIx;
 }
 

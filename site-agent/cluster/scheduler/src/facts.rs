@@ -11,12 +11,12 @@ use std::ops::Deref;
 use tierce_cib::ids::IdIndex;
 use tierce_cib::rules::RuleContext;
 use tierce_cib::time::Moment;
-use tierce_cib::views::ticket_deps::{LossEffect, TicketDependencies, ticket_dependencies};
+use tierce_cib::views::ticket_deps::{TicketDependencies, TicketLossEffect, ticket_dependencies};
 use tierce_cib::xml::{Document, Element};
 
 use crate::action::Task;
 use crate::arena::{Arena, NodeIx, RscIx};
-use crate::model::{Location, Node, Resource, ResourceKind, Role, Ticket};
+use crate::model::{Location, Node, Resource, ResourceKind, Role, TicketState};
 use crate::options::ClusterOptions;
 
 /// The configuration and status of one CIB, evaluated at the time `now`.
@@ -24,7 +24,7 @@ use crate::options::ClusterOptions;
 pub(crate) struct Facts<'a> {
     pub doc: &'a Document,
     /// Resolves `id-ref` references.
-    pub ids: IdIndex<'a>,
+    pub id_index: IdIndex<'a>,
     /// Supplied by the caller, because the scheduler reads no clock.
     pub now: Moment,
     /// The latest time to plan again, in seconds since 1970. Any stage that evaluates a date rule
@@ -44,14 +44,14 @@ pub(crate) struct Facts<'a> {
     /// Includes groups, clones and bundles as well as their members and instances.
     pub rscs: Arena<RscIx, Resource<'a>>,
     /// Sorted by priority, then in configuration order.
-    pub top_level: Vec<RscIx>,
+    pub top_level_rscs: Vec<RscIx>,
     pub rsc_by_id: HashMap<String, RscIx>,
     /// Maps the configured id of a cloned resource to its outermost clone.
     pub clone_by_member_id: HashMap<&'a str, RscIx>,
     /// Maps a template's id to the ids of the resources that reference it.
     pub template_users: HashMap<&'a str, Vec<&'a str>>,
     pub tag_members: HashMap<&'a str, Vec<&'a str>>,
-    pub tickets: HashMap<Cow<'a, str>, Ticket>,
+    pub tickets: HashMap<Cow<'a, str>, TicketState>,
     pub rsc_defaults: Option<Element<'a>>,
     pub op_defaults: Option<Element<'a>>,
     /// Fencing is enabled and some device provides unfencing.
@@ -70,7 +70,7 @@ pub(crate) struct Facts<'a> {
     /// These monitors are rescheduled because their failures have expired.
     pub expired_monitor_failures: Vec<ExpiredMonitorFailure>,
     /// Scores that follow from the history, such as the ban after a failed stop.
-    pub history_scores: Vec<(RscIx, Location<'a>)>,
+    pub locations_from_history: Vec<(RscIx, Location<'a>)>,
     /// Containers that may have been left behind where their connection failed.
     pub stray_containers: Vec<StrayContainer>,
     pub coordinator: Option<NodeIx>,
@@ -170,7 +170,8 @@ impl Facts<'_> {
         self.enclosing_clone(rsc).is_some_and(|c| self.rscs[c].promotable)
     }
 
-    /// `time` is in Unix seconds. The earliest future time wins.
+    /// Asks for a new plan no later than `time`, in Unix seconds. The earliest request wins, and
+    /// times that are not in the future are ignored.
     pub(crate) fn request_recheck(&self, time: i64) {
         if time > self.now.epoch_seconds() && self.recheck_at.get().is_none_or(|next| time < next) {
             self.recheck_at.set(Some(time));
@@ -202,9 +203,9 @@ impl Facts<'_> {
         let dependencies = self.ticket_dependencies.get_or_init(|| ticket_dependencies(self.doc));
         let mut ancestors = std::iter::successors(Some(rsc), |rsc| self.rscs[*rsc].parent);
         let entry = ancestors.find_map(|rsc| dependencies.get(self.rscs[rsc].base_id));
-        let effects = entry.into_iter().flat_map(|entry| &entry.tickets);
-        let effects = effects.filter(|(_, effect)| **effect != LossEffect::Freeze);
-        effects.map(|(ticket, effect)| (*ticket, *effect == LossEffect::Demote))
+        let effects = entry.into_iter().flat_map(|entry| &entry.loss_effect_by_ticket);
+        let effects = effects.filter(|(_, effect)| **effect != TicketLossEffect::Freeze);
+        effects.map(|(ticket, effect)| (*ticket, *effect == TicketLossEffect::Demote))
     }
 
     /// A group, clone or bundle has the highest role of its members.
@@ -237,7 +238,7 @@ impl Facts<'_> {
     pub(crate) fn rule_context(&self) -> RuleContext<'_> {
         RuleContext {
             now: Some(self.now),
-            next_change: Some(&self.recheck_at),
+            next_result_change_at: Some(&self.recheck_at),
             ..RuleContext::default()
         }
     }
@@ -256,7 +257,7 @@ impl Facts<'_> {
     }
 
     /// The counterpart of `rsc` in each instance of `clone`, including `rsc` itself.
-    pub(crate) fn sibling_primitives(&self, clone: RscIx, rsc: RscIx) -> Vec<RscIx> {
+    pub(crate) fn counterparts_in_instances(&self, clone: RscIx, rsc: RscIx) -> Vec<RscIx> {
         let base = self.rscs[rsc].base_id;
         self.rscs[clone]
             .children

@@ -58,7 +58,7 @@ impl Plan<'_> {
                     .insert(transition.nodes[node].name.to_string(), family);
             }
             if let (Some(family), Some(index)) =
-                (family, transition.constraints[rsc].tickets.first())
+                (family, transition.constraints[rsc].ticket_constraint_indexes.first())
             {
                 families.ticket_by_family.entry(family).or_insert_with(|| {
                     transition.constraints.ticket_constraints[*index].ticket.to_owned()

@@ -42,7 +42,8 @@ impl ConstraintBuilder<'_, '_> {
         self.status.0.mark_for_fencing(self.facts, node, "deadman ticket was lost");
     }
 
-    /// `loss-policy="freeze"`: the cluster leaves the resource alone.
+    /// Applies `loss-policy="freeze"`, under which the cluster neither stops nor starts the
+    /// resource.
     pub(crate) fn freeze_without_ticket(&mut self, rsc: RscIx) {
         let status = &mut self.status.0[rsc];
         (status.managed, status.blocked) = (false, true);
@@ -59,31 +60,33 @@ impl ConstraintBuilder<'_, '_> {
 
 /// Placement revises its own input. Resources that are placed afterwards see the revision.
 impl Placer<'_, '_> {
-    /// A remote or guest node follows its connection. It counts as online if the connection got a
-    /// node, and as shutting down if it did not.
+    /// If `rsc` is the connection to a remote or guest node, updates that node's status. The node
+    /// counts as online if the connection is assigned and will run. Otherwise it counts as shutting
+    /// down, unless it is a bundle node.
     pub(crate) fn update_remote_node_status(&mut self, rsc: RscIx) {
         let Some(node) = self.rscs[rsc].remote_node else { return };
         let (n, status) = (&self.facts.nodes[node], &mut self.status.0[node]);
         let connection = &self.placement[rsc];
         if connection.assigned_node.is_some() && connection.next_role != Role::Stopped {
             status.online = true;
-            status.unclean &= !n.unseen;
+            status.unclean &= !n.is_unseen;
         } else {
-            // A bundle node is not marked, so its instance stays assigned to it. The ordering after
-            // the connection blocks the instance's start later.
-            status.shutdown |= !n.is_bundle_node;
+            // A bundle node is not marked as shutting down, so its instance stays assigned to it.
+            // The instance still cannot start, because its start is ordered after that of the
+            // connection.
+            status.shutting_down |= !n.is_bundle_node;
         }
     }
 
     /// Sets whether an unmanaged instance counts as beyond `clone-max`. A surplus instance that was
     /// unmanaged only for lack of a fence device becomes managed so that it can stop, because the
     /// clone keeps enough other instances.
-    pub(crate) fn mark_surplus(&mut self, rsc: RscIx, surplus: bool) {
+    pub(crate) fn set_surplus_instance(&mut self, rsc: RscIx, surplus: bool) {
         let status = &mut self.status.0[rsc];
         status.removed = surplus;
         status.managed |= surplus && status.awaits_fence_device;
         for child in &self.facts.rscs[rsc].children {
-            self.mark_surplus(*child, surplus);
+            self.set_surplus_instance(*child, surplus);
         }
     }
 
@@ -114,7 +117,7 @@ impl Transition<'_> {
 
     /// Marks an unreachable node for fencing, which is the only way to stop a resource there.
     pub(crate) fn stop_by_fencing(&mut self, rsc: RscIx, node: NodeIx) {
-        self.status.0.stop_by_fencing(&self.facts, rsc, node);
+        self.status.0.mark_for_fencing_to_stop(&self.facts, rsc, node);
     }
 
     /// Makes the resource stop and start instead of migrating. Called when it is active on several
@@ -124,8 +127,9 @@ impl Transition<'_> {
         (status.allow_migrate, status.partial_migration) = (false, None);
     }
 
-    /// `resource-discovery="exclusive"` keeps a clone from being probed on a node. Its instances
-    /// drop that node from their scores, so they do not wait for its fencing or unfencing.
+    /// Called when `resource-discovery="exclusive"` keeps a clone from being probed on `node`. The
+    /// node is no longer allowed for the instances, so they do not wait for its fencing or
+    /// unfencing.
     pub(crate) fn disallow_instances_on_node(&mut self, clone: RscIx, node: NodeIx) {
         for instance in &self.facts.rscs[clone].children {
             self.placement.0[*instance].scores[node.position()].is_allowed = false;
@@ -143,7 +147,7 @@ impl Transition<'_> {
         primitives.retain(|primitive| placement[*primitive].assigned_node.is_some());
         for primitive in &primitives {
             placement.unassign(&self.facts, *primitive);
-            placement[*primitive].provisional = false;
+            placement[*primitive].is_undecided = false;
             placement[*primitive].next_role = Role::Stopped;
         }
         placement[instance].assigned_node = None;

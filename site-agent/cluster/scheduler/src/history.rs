@@ -13,7 +13,7 @@ use tierce_cib::xml::{Document, NodeId};
 use crate::action::Task;
 
 /// Older entries are dropped from the status.
-const MAX_FENCING_HISTORY: usize = 64;
+const MAX_FENCING_HISTORY_ENTRIES: usize = 64;
 
 /// The `op-status` of a history entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ pub struct OperationRecord {
     /// A second id under which to look for existing history, because older histories include the
     /// instance number.
     pub instance: String,
-    /// `ocf`, `systemd`, …
+    /// The resource agent's standard, such as `ocf` or `systemd`.
     pub class: String,
     /// Empty unless the class is `ocf`.
     pub provider: String,
@@ -118,7 +118,7 @@ pub enum StatusChange {
     CountFailure {
         node: String,
         rsc: String,
-        /// `monitor_10000`, …
+        /// The operation's name and interval in milliseconds, such as `monitor_10000`.
         op: String,
         /// Unix seconds.
         timestamp: i64,
@@ -156,10 +156,10 @@ pub enum StatusChange {
 
 /// Caches element lookups, by node name, during one `apply_status_changes` call.
 #[derive(Default)]
-struct StatusIndex {
+struct StatusElementCache {
     node_states: HashMap<String, NodeId>,
     resource_histories: HashMap<(String, String), NodeId>,
-    resource_lists: HashMap<String, NodeId>,
+    lrm_resources_elements: HashMap<String, NodeId>,
     last_call_ids: HashMap<String, i64>,
 }
 
@@ -171,10 +171,12 @@ pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
         let root = doc.root().node_id();
         doc.append_element(root, "status")
     };
-    let mut index = StatusIndex::default();
+    let mut index = StatusElementCache::default();
     for change in changes {
         match change {
-            StatusChange::OperationResult(record) => write_record(doc, status, &mut index, record),
+            StatusChange::OperationResult(record) => {
+                write_operation_record(doc, status, &mut index, record);
+            }
             StatusChange::Fenced { node } => reset_node_state(doc, status, &mut index, node),
             StatusChange::FencingHistoryEntry(attributes) => {
                 append_fencing_history(doc, status, attributes);
@@ -265,7 +267,7 @@ fn append_fencing_history(doc: &mut Document, status: NodeId, attributes: &[(Str
     }
     let entries: Vec<NodeId> =
         doc.element(list).children().map(tierce_cib::xml::Element::node_id).collect();
-    for old in entries.iter().rev().skip(MAX_FENCING_HISTORY) {
+    for old in entries.iter().rev().skip(MAX_FENCING_HISTORY_ENTRIES) {
         doc.remove(*old);
     }
 }
@@ -273,7 +275,7 @@ fn append_fencing_history(doc: &mut Document, status: NodeId, attributes: &[(Str
 fn ensure_node_state(
     doc: &mut Document,
     status: NodeId,
-    index: &mut StatusIndex,
+    index: &mut StatusElementCache,
     node: &str,
 ) -> NodeId {
     if let Some(found) = find_node_state(doc, status, index, node) {
@@ -376,7 +378,7 @@ fn clear_failures(doc: &mut Document, state: NodeId, rsc: &str, op: Option<&str>
 fn find_node_state(
     doc: &Document,
     status: NodeId,
-    index: &mut StatusIndex,
+    index: &mut StatusElementCache,
     node: &str,
 ) -> Option<NodeId> {
     if let Some(found) = index.node_states.get(node) {
@@ -394,13 +396,13 @@ fn find_node_state(
     Some(found)
 }
 
-fn ensure_resource_list(
+fn ensure_lrm_resources_element(
     doc: &mut Document,
     status: NodeId,
-    index: &mut StatusIndex,
+    index: &mut StatusElementCache,
     record: &OperationRecord,
 ) -> NodeId {
-    if let Some(list) = index.resource_lists.get(&record.node) {
+    if let Some(list) = index.lrm_resources_elements.get(&record.node) {
         return *list;
     }
     let state = find_node_state(doc, status, index, &record.node).unwrap_or_else(|| {
@@ -426,7 +428,7 @@ fn ensure_resource_list(
         Some(l) => l,
         None => doc.append_element(lrm, "lrm_resources"),
     };
-    index.resource_lists.insert(record.node.clone(), list);
+    index.lrm_resources_elements.insert(record.node.clone(), list);
     let entries: Vec<(String, NodeId)> = doc
         .element(list)
         .children_named("lrm_resource")
@@ -442,7 +444,7 @@ fn ensure_resource_list(
 fn find_resource_history(
     doc: &Document,
     status: NodeId,
-    index: &mut StatusIndex,
+    index: &mut StatusElementCache,
     node: &str,
     (rsc, instance): (&str, &str),
 ) -> Option<NodeId> {
@@ -465,13 +467,13 @@ fn find_resource_history(
     find(instance).or_else(|| find(rsc))
 }
 
-fn write_record(
+fn write_operation_record(
     doc: &mut Document,
     status: NodeId,
-    index: &mut StatusIndex,
+    index: &mut StatusElementCache,
     record: &OperationRecord,
 ) {
-    let list = ensure_resource_list(doc, status, index, record);
+    let list = ensure_lrm_resources_element(doc, status, index, record);
     let found =
         find_resource_history(doc, status, index, &record.node, (&record.rsc, &record.instance));
     let entry = found.unwrap_or_else(|| {
@@ -577,7 +579,12 @@ fn remove_operation(doc: &mut Document, entry: NodeId, task: &str, interval_ms: 
     }
 }
 
-fn reset_node_state(doc: &mut Document, status: NodeId, index: &mut StatusIndex, node: &str) {
+fn reset_node_state(
+    doc: &mut Document,
+    status: NodeId,
+    index: &mut StatusElementCache,
+    node: &str,
+) {
     let Some(state) = find_node_state(doc, status, index, node) else {
         let state = doc.append_element(status, "node_state");
         let id = configured_node_id(doc, node);
@@ -595,7 +602,7 @@ fn reset_node_state(doc: &mut Document, status: NodeId, index: &mut StatusIndex,
     for child in obsolete {
         doc.remove(child);
     }
-    index.resource_lists.remove(node);
+    index.lrm_resources_elements.remove(node);
     index.resource_histories.retain(|(n, _), _| n != node);
     mark_node_down(doc, state);
 }

@@ -3,7 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 use tierce_cib::values::INFINITY;
-use tierce_cib::views::teardown::{SERVICE_TIMEOUT, TIMEOUT_ATTRIBUTE_PREFIX, has_service_timeout};
+use tierce_cib::views::teardown::{
+    DEFAULT_SERVICE_TIMEOUT, TIMEOUT_NODE_ATTRIBUTE_PREFIX, defaults_to_service_timeout,
+};
 use tierce_cib::views::ticket_deps::CONTAINED_META_ATTRIBUTE;
 
 use crate::action::{Action, Task};
@@ -87,7 +89,7 @@ pub struct OperationResult {
 
 impl Operation {
     /// Returns `None` for notifications, which the history does not record.
-    pub fn pending_change(&self, now: i64) -> Option<StatusChange> {
+    pub fn pending_status_change(&self, now: i64) -> Option<StatusChange> {
         let record = OperationRecord {
             rc: 193,
             op_status: Some(OpStatus::Pending),
@@ -106,7 +108,7 @@ impl Operation {
 
     /// Returns the history entry, followed by a fail count update if the failure counts. Empty for
     /// notifications.
-    pub fn completion_changes(&self, result: &OperationResult) -> Vec<StatusChange> {
+    pub fn completion_status_changes(&self, result: &OperationResult) -> Vec<StatusChange> {
         let mut record = self.record.clone();
         (record.rc, record.op_status, record.timestamp) =
             (result.rc, result.execution_status, result.finished_at);
@@ -156,7 +158,7 @@ impl Plan<'_> {
 
     /// Returns the configured value of an option such as `batch-limit`, without applying defaults.
     pub fn cluster_option(&self, name: &str) -> Option<&str> {
-        self.transition.options.raw.get(name)
+        self.transition.options.configured_values.get(name)
     }
 }
 
@@ -196,26 +198,26 @@ impl Transition<'_> {
             (Task::Shutdown, _) => JobKind::Shutdown,
             (_, None) => JobKind::Pseudo,
             (Task::ClearFailcount, Some(rsc)) => {
-                let rsc = self.history_id(rsc, action.node);
+                let rsc = self.resource_id_in_history(rsc, action.node);
                 JobKind::UpdateStatus(StatusChange::ClearFailures { node, rsc, op: None })
             }
             (Task::ForgetHistory | Task::Delete, Some(rsc)) => {
                 let instance = self.rscs[rsc].id.clone();
                 JobKind::UpdateStatus(StatusChange::DeleteHistory {
                     node,
-                    rsc: self.history_id(rsc, action.node),
+                    rsc: self.resource_id_in_history(rsc, action.node),
                     instance,
                 })
             }
             (Task::Cancel, Some(rsc)) => JobKind::Cancel {
-                rsc: self.history_id(rsc, action.node),
+                rsc: self.resource_id_in_history(rsc, action.node),
                 task: meta("operation").unwrap_or_else(|| "monitor".into()),
                 interval_ms: meta("interval")
                     .and_then(|i| i.parse().ok())
                     .unwrap_or(action.interval_ms),
             },
             _ => JobKind::Operation(Box::new(Operation {
-                record: self.history_record(ix, action.target_rc.unwrap_or(0)),
+                record: self.build_operation_record(ix, action.target_rc.unwrap_or(0)),
                 parameters: self.action_attributes(action),
                 reload: action.task == Task::Reload,
                 timeout: self.action_timeout_ms(action),
@@ -232,20 +234,22 @@ impl Transition<'_> {
 
     fn action_timeout_ms(&self, action: &Action<'_>) -> u64 {
         let Some(rsc) = action.rsc else { return 20_000 };
-        let options = self.op_options(rsc, action.task.as_str(), action.interval_ms);
-        if options.has_timeout
+        let options = self.effective_op_options(rsc, action.task.as_str(), action.interval_ms);
+        if options.has_explicit_timeout
             || !matches!(action.task, Task::Start | Task::Stop)
-            || !has_service_timeout(self.rscs[rsc].class, self.declared_containment(rsc))
+            || !defaults_to_service_timeout(self.rscs[rsc].class, self.declared_containment(rsc))
         {
             return options.timeout_ms;
         }
         let name = format!(
-            "{TIMEOUT_ATTRIBUTE_PREFIX}{}-{}",
+            "{TIMEOUT_NODE_ATTRIBUTE_PREFIX}{}-{}",
             action.task.as_str(),
             self.rscs[rsc].base_id
         );
         let reported = action.node.and_then(|node| self.nodes[node].attributes.get(name.as_str()));
-        reported.and_then(|value| value.parse().ok()).unwrap_or(SERVICE_TIMEOUT.as_secs() * 1000)
+        reported
+            .and_then(|value| value.parse().ok())
+            .unwrap_or(DEFAULT_SERVICE_TIMEOUT.as_secs() * 1000)
     }
 
     fn declared_containment(&self, rsc: RscIx) -> Option<bool> {
@@ -254,8 +258,8 @@ impl Transition<'_> {
 
     /// Instances of an anonymous clone are normally recorded without their number, but an id that
     /// the history already uses is kept.
-    pub(crate) fn history_id(&self, rsc: RscIx, node: Option<NodeIx>) -> String {
-        if let Some(id) = self.rscs[rsc].history_name {
+    pub(crate) fn resource_id_in_history(&self, rsc: RscIx, node: Option<NodeIx>) -> String {
+        if let Some(id) = self.rscs[rsc].id_in_history {
             return id.to_owned();
         }
         if self.rscs[rsc].running_on.iter().any(|n| Some(*n) == node)
@@ -273,7 +277,7 @@ impl Transition<'_> {
         }
     }
 
-    pub(crate) fn history_record(&self, ix: ActIx, rc: i32) -> OperationRecord {
+    pub(crate) fn build_operation_record(&self, ix: ActIx, rc: i32) -> OperationRecord {
         let action = &self.actions[ix];
         let rsc = action.rsc.expect("an operation has a resource");
         let node = action.node.expect("an operation runs on a node");
@@ -285,11 +289,11 @@ impl Transition<'_> {
             extra_attributes: migration_attributes
                 .map(|(k, v)| (k.to_string(), v.clone()))
                 .collect(),
-            ..self.base_history_record(rsc, node, action.task, action.interval_ms)
+            ..self.base_operation_record(rsc, node, action.task, action.interval_ms)
         }
     }
 
-    fn base_history_record(
+    fn base_operation_record(
         &self,
         rsc: RscIx,
         node: NodeIx,
@@ -297,13 +301,13 @@ impl Transition<'_> {
         interval: u64,
     ) -> OperationRecord {
         let (r, n) = (&self.rscs[rsc], &self.nodes[node]);
-        let params = self.digest_parameters(rsc, node, task.as_str(), interval);
+        let params = self.parameters_for_digest(rsc, node, task.as_str(), interval);
         OperationRecord {
             node: n.name.to_string(),
             node_id: n.id.to_string(),
             is_remote_node: n.kind != NodeKind::Member,
-            rsc: self.history_id(rsc, Some(node)),
-            instance: self.history_id(rsc, Some(node)),
+            rsc: self.resource_id_in_history(rsc, Some(node)),
+            instance: self.resource_id_in_history(rsc, Some(node)),
             class: r.class.to_owned(),
             provider: r.provider.to_owned(),
             agent: r.agent.to_owned(),
@@ -329,10 +333,13 @@ impl Transition<'_> {
     ) -> Operation {
         let task = if demote_only { Task::Demote } else { Task::Stop };
         Operation {
-            record: self.base_history_record(rsc, node, task, 0),
-            parameters: self.digest_parameters(rsc, node, task.as_str(), 0).into_iter().collect(),
+            record: self.base_operation_record(rsc, node, task, 0),
+            parameters: self
+                .parameters_for_digest(rsc, node, task.as_str(), 0)
+                .into_iter()
+                .collect(),
             reload: false,
-            timeout: self.op_options(rsc, task.as_str(), 0).timeout_ms,
+            timeout: self.effective_op_options(rsc, task.as_str(), 0).timeout_ms,
             fail_count_increment: None,
             required_tickets: Vec::new(),
             contained: self.declared_containment(rsc),

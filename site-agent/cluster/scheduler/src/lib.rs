@@ -95,9 +95,10 @@ pub use families::{FamilyId, ResourceFamilies};
 pub use jobs::{Job, JobKind, Operation, OperationResult};
 pub use model::UnusableReason;
 pub use plan::{Plan, schedule};
-pub use prepared::{PreparedCluster, TicketRequirements};
+pub use prepared::{ConfiguredResourceInfo, PreparedCluster};
 pub use reasons::{
-    ActionExplanation, Explanation, NodeExplanation, NodeOutcome, ScoreContribution, ScoreSource,
+    ActionExplanation, NodeExplanation, NodeOutcome, ResourceExplanation, ScoreContribution,
+    ScoreSource,
 };
 pub use release::{ReleasePlan, RemainingResource, StopOperation};
 pub use score_row::BuiltinScoreRule;

@@ -12,7 +12,7 @@ use tierce_cib::xml::Element;
 use crate::action::Task;
 use crate::arena::{NodeIx, RscIx};
 pub(crate) use crate::score_row::{
-    NodeChoice, NodeScore, PromotionDecision, ResourceDiscovery, ScoreRow,
+    NodeChoiceRationale, NodeScore, NodeScores, PromotionDecision, ResourceDiscovery,
 };
 use crate::status::NodeStatus;
 
@@ -88,7 +88,7 @@ pub(crate) enum NodeKind {
 
 /// Ordered from worst to best, so `min` gives the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Health {
+pub(crate) enum NodeHealth {
     Red,
     Yellow,
     /// Also used if the node has no health attributes.
@@ -103,9 +103,9 @@ pub(crate) struct Node<'a> {
     /// `in_ccm` of the node's `node_state`.
     pub in_membership: bool,
     /// The status section has no usable state for this node.
-    pub unseen: bool,
+    pub is_unseen: bool,
     /// The node has not finished joining the cluster.
-    pub pending: bool,
+    pub is_join_pending: bool,
     pub expected_up: bool,
     /// Also set for a pending node, and by `on-fail=standby`.
     pub standby: bool,
@@ -115,14 +115,14 @@ pub(crate) struct Node<'a> {
     pub maintenance: bool,
     pub is_dc: bool,
     /// The worst value among the node's `#health*` attributes.
-    pub health: Health,
+    pub health: NodeHealth,
     pub discovery_enabled: bool,
     /// The guest node of a bundle replica. Only the bundle's inner resource may run on it.
     pub is_bundle_node: bool,
     /// The node is listed in the `nodes` section.
-    pub configured: bool,
+    pub is_configured: bool,
     /// The node's connection resource appears in the history but is no longer configured.
-    pub removed: bool,
+    pub is_connection_removed: bool,
     /// The node has been fenced and has not rejoined since.
     pub was_fenced: bool,
     /// The connection resource of a remote node.
@@ -133,9 +133,9 @@ pub(crate) struct Node<'a> {
     pub utilization: HashMap<&'a str, i64>,
     pub active_resources: Vec<RscIx>,
     /// Ranks the node for `priority-fencing-delay`. Nothing computes it yet, so it is always 0.
-    pub priority: i32,
+    pub fencing_priority: i32,
     /// `priority-fencing-delay` applies, because the node dropped out of the membership.
-    pub fence_priority_delay: bool,
+    pub priority_fencing_delay_applies: bool,
     pub fail_counts: Vec<FailCount<'a>>,
 }
 
@@ -159,9 +159,9 @@ impl Node<'_> {
             UnusableReason::Unclean
         } else if !status.online {
             UnusableReason::Offline
-        } else if status.shutdown {
+        } else if status.shutting_down {
             UnusableReason::ShuttingDown
-        } else if self.standby && self.pending {
+        } else if self.standby && self.is_join_pending {
             UnusableReason::Pending
         } else if self.standby_on_fail {
             UnusableReason::StandbyOnFail
@@ -181,7 +181,7 @@ impl Node<'_> {
 pub(crate) struct FailCount<'a> {
     /// The resource's name, with an instance number where it has one.
     pub resource: &'a str,
-    /// The operation (`monitor_10000`).
+    /// The operation's name and interval in milliseconds, such as `monitor_10000`.
     pub operation: &'a str,
     pub count: i32,
 }
@@ -248,13 +248,13 @@ pub(crate) struct Resource<'a> {
     pub kind: ResourceKind,
     /// The enclosing group, clone or bundle.
     pub parent: Option<RscIx>,
-    /// The members of a group or the instances of a clone.
+    /// The members of a group, the instances of a clone, or the parts of a bundle.
     pub children: Vec<RscIx>,
     /// The clone instance number. Members of a cloned group share the number of their group.
-    pub instance: Option<u32>,
-    /// Standard, such as `ocf`.
+    pub instance_number: Option<u32>,
+    /// The resource agent's standard, such as `ocf`.
     pub class: &'a str,
-    /// Provider, such as `pacemaker`, or empty.
+    /// The OCF provider, such as `pacemaker`. Empty for other standards.
     pub provider: &'a str,
     pub agent: &'a str,
     /// Effective meta-attributes, including inherited values and defaults.
@@ -269,9 +269,9 @@ pub(crate) struct Resource<'a> {
     pub stop_failed: bool,
     pub start_pending: bool,
     /// Describes the operation in flight for status output, such as `Starting`.
-    pub pending_label: Option<&'static str>,
+    pub pending_op_label: Option<&'static str>,
     /// This container must restart because a resource inside it failed.
-    pub has_inner_failure: bool,
+    pub has_failed_hosted_resource: bool,
     /// Set by `multiple-active="stop_unexpected"`: if the resource is active on several nodes, it
     /// keeps running on its assigned node.
     pub stop_unexpected: bool,
@@ -294,7 +294,7 @@ pub(crate) struct Resource<'a> {
     /// The fail count at which the resource is banned from a node. 0 disables the ban.
     pub migration_threshold: i32,
     /// Seconds until failures expire. 0 means never.
-    pub failure_timeout: i64,
+    pub failure_timeout_secs: i64,
     /// After a failure, this connection is not retried until the failure has expired.
     pub has_reconnect_interval: bool,
     pub multiple_active: MultipleActive,
@@ -327,14 +327,14 @@ pub(crate) struct Resource<'a> {
     pub target_role: Role,
     pub running_on: Vec<NodeIx>,
     /// The nodes whose history establishes the resource's state, active or not.
-    pub known_on: Vec<NodeIx>,
+    pub state_known_on: Vec<NodeIx>,
     /// The nodes on which an unfinished migration still requires a stop.
     pub dangling_migrations: Vec<NodeIx>,
     /// The resource's `lrm_resource` element on each node.
     pub history: Vec<(NodeIx, Element<'a>)>,
 
     /// The id in the history, if it differs from `id`.
-    pub history_name: Option<&'a str>,
+    pub id_in_history: Option<&'a str>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -392,7 +392,8 @@ pub(crate) struct Colocation<'a> {
     /// The node attribute whose value must be equal on the nodes of both resources.
     pub node_attribute: &'a str,
     pub score: i32,
-    /// If set, the dependent's node preferences affect the primary's placement.
+    /// If false, the dependent's node preferences affect the primary's placement only while the
+    /// primary is inactive.
     pub influence: bool,
 }
 
@@ -407,7 +408,7 @@ pub(crate) enum LossPolicy {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ticket {
+pub(crate) struct TicketState {
     pub granted: bool,
     pub standby: bool,
 }

@@ -31,7 +31,7 @@ pub(crate) enum PlacementStrategy {
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterOptions<'a> {
     /// All configured options, including those without a field here.
-    pub raw: NvPairs<'a>,
+    pub configured_values: NvPairs<'a>,
     pub fencing_enabled: bool,
     pub fencing_action: &'a str,
     pub have_watchdog: bool,
@@ -42,14 +42,14 @@ pub(crate) struct ClusterOptions<'a> {
     pub no_quorum_policy: NoQuorumPolicy,
     pub symmetric_cluster: bool,
     pub maintenance_mode: bool,
-    pub stop_all: bool,
+    pub stop_all_resources: bool,
     pub stop_removed_resources: bool,
     pub cancel_removed_actions: bool,
     pub start_failure_fatal: bool,
     pub startup_probes: bool,
     pub shutdown_lock: bool,
-    /// Seconds. 0 means that locks never expire.
-    pub shutdown_lock_limit: i64,
+    /// 0 means that locks never expire.
+    pub shutdown_lock_limit_secs: i64,
     pub placement_strategy: PlacementStrategy,
     pub node_pending_timeout_ms: u64,
     pub remove_after_stop: bool,
@@ -87,7 +87,7 @@ impl<'a> ClusterOptions<'a> {
             },
             symmetric_cluster: flag(&["symmetric-cluster", "symmetric_cluster"], true),
             maintenance_mode: flag(&["maintenance-mode"], false),
-            stop_all: flag(&["stop-all-resources"], false),
+            stop_all_resources: flag(&["stop-all-resources"], false),
             stop_removed_resources: flag(
                 &["stop-removed-resources", "stop-orphan-resources"],
                 true,
@@ -96,7 +96,7 @@ impl<'a> ClusterOptions<'a> {
             start_failure_fatal: flag(&["start-failure-is-fatal"], true),
             startup_probes: flag(&["enable-startup-probes"], true),
             shutdown_lock: flag(&["shutdown-lock"], false),
-            shutdown_lock_limit: (millis(&["shutdown-lock-limit"], 0) / 1000).cast_signed(),
+            shutdown_lock_limit_secs: (millis(&["shutdown-lock-limit"], 0) / 1000).cast_signed(),
             placement_strategy: match get(&["placement-strategy"]) {
                 Some("utilization") => PlacementStrategy::Utilization,
                 Some("minimal") => PlacementStrategy::Minimal,
@@ -105,7 +105,7 @@ impl<'a> ClusterOptions<'a> {
             },
             node_pending_timeout_ms: millis(&["node-pending-timeout"], 0),
             remove_after_stop: flag(&["remove-after-stop"], false),
-            raw,
+            configured_values: raw,
         }
     }
 }

@@ -18,7 +18,7 @@ pub(crate) type Params = BTreeMap<String, String>;
 impl<'a> Facts<'a> {
     /// The parameters that an agent gets. `host` is the node that placement chose for the
     /// container of the resource, if it has chosen one.
-    pub(crate) fn parameters(
+    pub(crate) fn agent_parameters(
         &self,
         rsc: RscIx,
         node: Option<NodeIx>,
@@ -48,37 +48,37 @@ impl<'a> Facts<'a> {
         let mut pairs = NvPairs::default();
         pairs.merge_sets(
             attribute_sets(r.xml, r.template, "instance_attributes"),
-            &self.ids,
+            &self.id_index,
             &context,
         );
         let mut ancestor = r.parent;
         while let Some(parent) = ancestor {
             let sets = self.rscs[parent].xml.children_named("instance_attributes");
-            pairs.merge_sets(sets, &self.ids, &context);
+            pairs.merge_sets(sets, &self.id_index, &context);
             ancestor = self.rscs[parent].parent;
         }
         pairs
     }
 
-    pub(crate) fn parameter(&self, rsc: RscIx, node: NodeIx, name: &str) -> Option<&'a str> {
+    pub(crate) fn parameter_value(&self, rsc: RscIx, node: NodeIx, name: &str) -> Option<&'a str> {
         self.parameter_pairs(rsc, Some(node)).get(name)
     }
 
     /// Returns the `instance_attributes` of the `op` element, even if the operation is disabled.
     pub(crate) fn op_parameters(&self, rsc: RscIx, task: &str, interval: u64) -> Params {
-        let op = self.op_config(rsc, task, interval, true);
+        let op = self.find_op_config(rsc, task, interval, true);
         op.map_or_else(Params::new, |op| {
             to_params(&NvPairs::from_element(
                 op.xml,
                 "instance_attributes",
-                &self.ids,
+                &self.id_index,
                 &self.rule_context(),
             ))
         })
     }
 
-    /// Returns the input of an operation's digest. `host` is as for `parameters`.
-    pub(crate) fn digest_parameters(
+    /// Returns the input of an operation's digest. `host` is as for `agent_parameters`.
+    pub(crate) fn parameters_for_digest(
         &self,
         rsc: RscIx,
         node: NodeIx,
@@ -86,11 +86,11 @@ impl<'a> Facts<'a> {
         interval: u64,
         host: Option<NodeIx>,
     ) -> Params {
-        let mut params = self.parameters(rsc, Some(node), host);
+        let mut params = self.agent_parameters(rsc, Some(node), host);
         params.extend(self.op_parameters(rsc, task, interval));
         params.retain(|name, _| is_agent_parameter(name));
         if interval > 0 {
-            let timeout = self.op_options(rsc, task, interval).timeout_ms;
+            let timeout = self.effective_op_options(rsc, task, interval).timeout_ms;
             params.insert("CRM_meta_timeout".to_owned(), timeout.to_string());
         }
         params

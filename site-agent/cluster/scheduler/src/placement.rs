@@ -11,7 +11,7 @@ use tierce_cib::values::INFINITY;
 use crate::arena::{Arena, NodeIx, RscIx, index_by};
 use crate::facts::Facts;
 use crate::model::{
-    NodeChoice, NodeScore, PromotionDecision, Requires, ResourceKind, Role, ScoreRow,
+    NodeChoiceRationale, NodeScore, NodeScores, PromotionDecision, Requires, ResourceKind, Role,
 };
 use crate::options::PlacementStrategy;
 use crate::score_row::RankCriterion;
@@ -46,21 +46,21 @@ pub(crate) struct RscPlacement {
     /// `next_role` became `Started` only because the resource got a node.
     pub role_set_by_assignment: bool,
     /// Constraint scores, adjusted for colocations, capacity and instance limits.
-    pub scores: ScoreRow,
+    pub scores: NodeScores,
     /// Why the node was chosen and how the others ranked, kept for explanations.
-    pub choice: Option<NodeChoice>,
+    pub choice_rationale: Option<NodeChoiceRationale>,
     /// Set only for instances of a promotable clone.
-    pub promotion: Option<PromotionDecision>,
+    pub promotion_decision: Option<PromotionDecision>,
     /// The configured priority. For an instance, promotion scores change it.
     pub priority: i32,
     /// The final promotion score, by which instances are sorted.
     pub promotion_score: i32,
     /// True until placement has decided on this resource.
-    pub provisional: bool,
+    pub is_undecided: bool,
     /// Set during the resource's assignment, to break colocation cycles.
-    pub assigning: bool,
+    pub is_being_assigned: bool,
     /// Set while colocation scores are merged through this resource, to break cycles.
-    pub merging_scores: bool,
+    pub is_merging_scores: bool,
 }
 
 pub(crate) struct NodeLoad<'a> {
@@ -75,7 +75,7 @@ impl<'a> Placement<'a> {
         let rscs = facts.rscs.keys().map(|rsc| RscPlacement {
             next_role: facts.rscs[rsc].requested_role,
             priority: facts.rscs[rsc].priority,
-            provisional: true,
+            is_undecided: true,
             ..RscPlacement::default()
         });
         let load = |node| NodeLoad {
@@ -85,7 +85,7 @@ impl<'a> Placement<'a> {
         Self {
             rscs: rscs.collect(),
             nodes: facts.nodes.keys().map(load).collect(),
-            assignment_order: facts.top_level.clone(),
+            assignment_order: facts.top_level_rscs.clone(),
         }
     }
 
@@ -106,7 +106,7 @@ impl<'a> Placement<'a> {
             self.unassign(facts, *child);
         }
         let r = &mut self[rsc];
-        r.provisional = true;
+        r.is_undecided = true;
         r.member_nodes.clear();
         let Some(node) = r.assigned_node.take() else { return };
         if r.role_set_by_assignment || r.next_role == Role::Stopped {
@@ -146,7 +146,7 @@ impl<'a> Deref for PlacementView<'_, 'a> {
 
 impl PlacementView<'_, '_> {
     fn is_node_usable(&self, node: NodeIx) -> bool {
-        self.status.is_usable(self.facts, node)
+        self.status.can_run_resources(self.facts, node)
     }
 
     /// A group, clone or bundle has the highest next role of its members.
@@ -170,7 +170,11 @@ impl PlacementView<'_, '_> {
 
     /// Returns the allowed nodes, best first. The `active` node wins ties, except under the
     /// `minimal` strategy.
-    pub(crate) fn sorted_nodes(&self, scores: &[NodeScore], active: Option<NodeIx>) -> Vec<NodeIx> {
+    pub(crate) fn ranked_allowed_nodes(
+        &self,
+        scores: &[NodeScore],
+        active: Option<NodeIx>,
+    ) -> Vec<NodeIx> {
         let mut nodes: Vec<NodeIx> =
             self.nodes.keys().filter(|n| scores[n.0 as usize].is_allowed).collect();
         nodes.sort_by(|a, b| self.compare_nodes(scores, active, *a, *b).0);

@@ -34,7 +34,7 @@ pub fn schedule(doc: &mut Document, now: Moment) -> Result<Plan<'_>, Error> {
 /// Upgrades an old schema and adds the implied resources.
 pub(crate) fn normalize_cib(doc: &mut Document) -> Result<(), Error> {
     upgrade::upgrade_schema(doc)?;
-    implied::add_resources(doc)
+    implied::add_implied_resources(doc)
 }
 
 /// Runs every stage after unpacking. Earlier results are passed as `&mut Sealed`, which only the

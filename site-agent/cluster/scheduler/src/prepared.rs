@@ -16,18 +16,18 @@ use tierce_cib::xml::Document;
 use crate::Error;
 use crate::action::Task;
 use crate::constraints;
-use crate::model::Ticket;
+use crate::model::TicketState;
 use crate::plan::{Plan, compute_plan, normalize_cib};
 use crate::unpack::{self, UnpackedCluster};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TicketRequirements {
+pub struct ConfiguredResourceInfo {
     pub start_tickets: Vec<String>,
     pub promote_tickets: Vec<String>,
     /// The resource's position in configuration order.
-    pub position: u64,
+    pub config_position: u64,
     /// The full agent name, such as `systemd:nginx`. Empty for a group, clone or bundle.
-    pub agent: String,
+    pub resource_agent: String,
 }
 
 /// An unpacked CIB that can be planned repeatedly with different ticket states.
@@ -48,12 +48,12 @@ impl<'a> PreparedCluster<'a> {
     }
 
     pub fn set_ticket(&mut self, name: &str, granted: bool, standby: bool) {
-        self.cluster.tickets.insert(Cow::Owned(name.to_owned()), Ticket { granted, standby });
+        self.cluster.tickets.insert(Cow::Owned(name.to_owned()), TicketState { granted, standby });
     }
 
-    /// Keyed by resource id. Anonymous clone instances also appear without their number, as they do
-    /// in operations.
-    pub fn into_ticket_requirements(self) -> BTreeMap<String, TicketRequirements> {
+    /// Returns the agent and the required tickets of each configured resource, by resource id.
+    /// Anonymous clone instances also appear without their number, as they do in operations.
+    pub fn into_configured_resources(self) -> BTreeMap<String, ConfiguredResourceInfo> {
         let (facts, mut status) = self.cluster.into_sealed_parts();
         let constraints = constraints::evaluate_constraints(&facts, &mut status);
         let mut by_resource = BTreeMap::new();
@@ -63,11 +63,11 @@ impl<'a> PreparedCluster<'a> {
             let mut agent =
                 vec![facts.rscs[rsc].class, facts.rscs[rsc].provider, facts.rscs[rsc].agent];
             agent.retain(|part| !part.is_empty());
-            let requirements = TicketRequirements {
+            let requirements = ConfiguredResourceInfo {
                 start_tickets: start,
                 promote_tickets: promote,
-                position,
-                agent: agent.join(":"),
+                config_position: position,
+                resource_agent: agent.join(":"),
             };
             if facts.is_in_anonymous_clone(rsc) {
                 by_resource.insert(facts.rscs[rsc].base_id.to_owned(), requirements.clone());

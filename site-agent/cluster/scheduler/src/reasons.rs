@@ -13,11 +13,13 @@ use crate::actions::Transition;
 use crate::arena::{ActIx, LocIx, NodeIx, RscIx};
 use crate::model::{LocationOrigin, NodeScore, PromotionDecision, UnusableReason};
 use crate::plan::Plan;
-use crate::score_row::{BuiltinScoreRule, ChoiceReason, NodeChoice, RankCriterion, ScoreCause};
+use crate::score_row::{
+    BuiltinScoreRule, ChoiceReason, NodeChoiceRationale, RankCriterion, ScoreCause,
+};
 
 /// The decisions about one resource and their reasons.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Explanation {
+pub struct ResourceExplanation {
     /// Includes the instance number for a clone instance.
     pub resource: String,
     pub active_on: Vec<String>,
@@ -237,21 +239,22 @@ pub struct ActionExplanation {
 impl Plan<'_> {
     /// Returns `None` for an unknown resource. The members of a clone, group or bundle are placed
     /// individually, so call this for each id that `primitive_ids` returns.
-    pub fn explain(&self, resource: &str) -> Option<Explanation> {
+    pub fn explain(&self, resource: &str) -> Option<ResourceExplanation> {
         let transition = &self.transition;
         let rsc = transition.rsc_by_id.get(resource).copied()?;
         let r = &transition.rscs[rsc];
         let name = |n: &NodeIx| transition.nodes[*n].name.to_string();
-        let verdict = match transition.placement[rsc].choice.as_ref().map(|choice| choice.reason) {
-            Some(ChoiceReason::Unmanaged) if transition.status[rsc].awaits_fence_device => {
-                NO_FENCE_DEVICE_REASON
-            }
-            verdict => verdict.map_or(COLLECTIVE_REASON, describe_choice),
-        };
+        let verdict =
+            match transition.placement[rsc].choice_rationale.as_ref().map(|choice| choice.reason) {
+                Some(ChoiceReason::Unmanaged) if transition.status[rsc].awaits_fence_device => {
+                    NO_FENCE_DEVICE_REASON
+                }
+                verdict => verdict.map_or(MEMBERS_PLACED_INDIVIDUALLY_REASON, describe_choice),
+            };
         let assigned = transition.placement[rsc]
             .assigned_node
             .filter(|_| transition.placement[rsc].next_role.is_active());
-        Some(Explanation {
+        Some(ResourceExplanation {
             resource: r.id.clone(),
             active_on: transition.running_nodes(rsc).iter().map(name).collect(),
             role: transition.current_role_of(rsc).as_str(),
@@ -293,7 +296,7 @@ impl Plan<'_> {
     }
 }
 
-const COLLECTIVE_REASON: &str = "its members are placed individually";
+const MEMBERS_PLACED_INDIVIDUALLY_REASON: &str = "its members are placed individually";
 const NO_FENCE_DEVICE_REASON: &str =
     "fencing is enabled and there is no fence device: it is left as it is";
 
@@ -301,7 +304,7 @@ fn describe_choice(verdict: ChoiceReason) -> &'static str {
     match verdict {
         ChoiceReason::BestRanked => "the node with the best score",
         ChoiceReason::CurrentNode => "it runs there, and no node is better",
-        ChoiceReason::InstanceKept => "the instance runs there and is kept",
+        ChoiceReason::PreferredNode => "the instance runs there and is kept",
         ChoiceReason::Unmanaged => "it is not managed: it is left as it is",
         ChoiceReason::StopAll => "stop-all-resources is set",
         ChoiceReason::NoNodeAvailable => "no node can take it",
@@ -386,7 +389,7 @@ impl Transition<'_> {
                     source: self.score_source(p.cause),
                 })
                 .collect(),
-            outcome: self.node_outcome(node, entry, r.choice.as_ref(), assigned),
+            outcome: self.node_outcome(node, entry, r.choice_rationale.as_ref(), assigned),
         }
     }
 
@@ -394,7 +397,7 @@ impl Transition<'_> {
         &self,
         node: NodeIx,
         entry: NodeScore,
-        choice: Option<&NodeChoice>,
+        choice: Option<&NodeChoiceRationale>,
         assigned: Option<NodeIx>,
     ) -> NodeOutcome {
         if assigned == Some(node) {
@@ -420,7 +423,7 @@ impl Transition<'_> {
         std::iter::successors(Some(rsc), |ancestor| self.rscs[*ancestor].parent).find_map(
             |ancestor| {
                 let r = &self.placement[ancestor];
-                r.promotion.map(|reason| (r.promotion_score, describe_promotion(reason)))
+                r.promotion_decision.map(|reason| (r.promotion_score, describe_promotion(reason)))
             },
         )
     }

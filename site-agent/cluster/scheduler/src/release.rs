@@ -21,7 +21,7 @@ pub struct ReleasePlan {
     /// The numbers (see `Plan::steps`) of the stopping steps and all their prerequisites.
     pub step_numbers: Vec<usize>,
     /// The ticket's resources that may still be active after these steps.
-    pub remaining: Vec<RemainingResource>,
+    pub remaining_resources: Vec<RemainingResource>,
 }
 
 /// A resource that the plan cannot stop, and which therefore prevents the release of its ticket.
@@ -45,10 +45,17 @@ impl Plan<'_> {
         let mut pending = Vec::new();
         let mut release = ReleasePlan::default();
         for (primitive, demote_only) in transition.primitives_needing_ticket(ticket) {
-            self.collect_stop_actions(primitive, demote_only, &mut pending, &mut release.remaining);
+            self.collect_stop_actions(
+                primitive,
+                demote_only,
+                &mut pending,
+                &mut release.remaining_resources,
+            );
         }
-        release.remaining.sort_by(|a, b| (&a.resource, &a.node).cmp(&(&b.resource, &b.node)));
-        release.remaining.dedup();
+        release
+            .remaining_resources
+            .sort_by(|a, b| (&a.resource, &a.node).cmp(&(&b.resource, &b.node)));
+        release.remaining_resources.dedup();
         let mut needed = vec![false; transition.actions.len()];
         while let Some(action) = pending.pop() {
             if !std::mem::replace(&mut needed[action.position()], true) {
@@ -168,7 +175,7 @@ impl Transition<'_> {
     fn primitives_needing_ticket(&self, ticket: &str) -> Vec<(RscIx, bool)> {
         let mut dependents = Vec::new();
         for rsc in self.rscs.keys() {
-            let uses = self.constraints[rsc].tickets.iter();
+            let uses = self.constraints[rsc].ticket_constraint_indexes.iter();
             let uses = uses.map(|index| &self.constraints.ticket_constraints[*index]);
             for constraint in uses.filter(|constraint| constraint.ticket == ticket) {
                 let mut parts = Vec::new();
@@ -205,7 +212,7 @@ impl Transition<'_> {
         if self.rscs[rsc].running_on.contains(&node) {
             return None;
         }
-        let lost = self.status[node].unclean && !self.nodes[node].unseen;
+        let lost = self.status[node].unclean && !self.nodes[node].is_unseen;
         let action = if lost && self.needs_probe(rsc, node) {
             self.fence_actions.get(node.0 as usize).copied().flatten()
         } else {

@@ -1,8 +1,8 @@
 //! The scores of one resource on all nodes, with the contributions that add up to them.
 //!
-//! Code that changes scores calls `ScoreRow::record_changes` afterwards, which attributes the
-//! differences to one cause. The contributions are stored in the row, so restoring a saved row
-//! restores them too.
+//! Code that changes scores calls `NodeScores::attribute_changes_to` afterwards, which records the
+//! differences under one cause. The contributions are stored with the scores, so restoring a saved
+//! copy restores them too.
 
 use std::ops::{Deref, DerefMut};
 
@@ -29,7 +29,7 @@ pub(crate) struct NodeScore {
     /// For a clone, the number of instances assigned to this node.
     pub instance_count: u32,
     /// The part of `score` that the recorded contributions account for.
-    recorded_score: i32,
+    attributed_score: i32,
 }
 
 impl NodeScore {
@@ -39,7 +39,7 @@ impl NodeScore {
             score: 0,
             discovery: ResourceDiscovery::Always,
             instance_count: 0,
-            recorded_score: 0,
+            attributed_score: 0,
         }
     }
 }
@@ -76,7 +76,8 @@ pub enum BuiltinScoreRule {
     StopRequested,
     /// `resource-discovery=exclusive` restricts the resource to other nodes.
     ExclusiveDiscovery,
-    /// A bundle's inner instance runs only in its container, and no other resource may run there.
+    /// A container restricts the nodes. For example, a bundle's inner instance runs only in its
+    /// container, and no other resource may run there.
     PinnedToContainer,
 }
 
@@ -99,7 +100,7 @@ pub(crate) enum ChoiceReason {
     CurrentNode,
     /// The preferred node was good enough. Usually this is the node where a clone instance already
     /// runs.
-    InstanceKept,
+    PreferredNode,
     /// An unmanaged resource is never moved.
     Unmanaged,
     /// The cluster option `stop-all-resources` is set.
@@ -127,7 +128,7 @@ pub(crate) enum PromotionDecision {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NodeChoice {
+pub(crate) struct NodeChoiceRationale {
     pub reason: ChoiceReason,
     /// Each losing node, with the criterion that ranked it below the chosen or best node.
     pub outranked_nodes: Vec<(NodeIx, RankCriterion)>,
@@ -143,28 +144,29 @@ pub(crate) struct ScoreChange {
 
 /// Dereferences to a slice that is indexed by node position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ScoreRow {
+pub(crate) struct NodeScores {
     entries: Vec<NodeScore>,
     /// Oldest first.
     pub contributions: Vec<ScoreChange>,
 }
 
-impl ScoreRow {
+impl NodeScores {
     pub(crate) fn filled(entry: NodeScore, node_count: usize) -> Self {
         Self { entries: vec![entry; node_count], contributions: Vec::new() }
     }
 
-    /// Attributes all score changes that are not yet recorded to `cause`.
-    pub(crate) fn record_changes(&mut self, cause: impl Into<ScoreCause>) {
+    /// Records each score change since the last call as a contribution of `cause`, for
+    /// explanations.
+    pub(crate) fn attribute_changes_to(&mut self, cause: impl Into<ScoreCause>) {
         let cause = cause.into();
         for (i, entry) in self.entries.iter_mut().enumerate() {
-            if entry.score != entry.recorded_score {
+            if entry.score != entry.attributed_score {
                 let score = if entry.score.abs() >= INFINITY {
                     entry.score
                 } else {
-                    (entry.score - entry.recorded_score).clamp(-INFINITY, INFINITY)
+                    (entry.score - entry.attributed_score).clamp(-INFINITY, INFINITY)
                 };
-                entry.recorded_score = entry.score;
+                entry.attributed_score = entry.score;
                 self.contributions.push(ScoreChange {
                     node: NodeIx::new(i),
                     score,
@@ -175,11 +177,11 @@ impl ScoreRow {
         }
     }
 
-    /// Records the contribution at once, so no call of `record_changes` is needed.
+    /// Records the contribution at once, so no call of `attribute_changes_to` is needed.
     pub(crate) fn add_score(&mut self, node: NodeIx, score: i32, cause: impl Into<ScoreCause>) {
         let entry = &mut self.entries[node.position()];
         entry.score = add_scores(entry.score, score);
-        entry.recorded_score = add_scores(entry.recorded_score, score);
+        entry.attributed_score = add_scores(entry.attributed_score, score);
         if score != 0 {
             self.contributions.push(ScoreChange {
                 node,
@@ -191,7 +193,7 @@ impl ScoreRow {
     }
 }
 
-impl Deref for ScoreRow {
+impl Deref for NodeScores {
     type Target = [NodeScore];
 
     fn deref(&self) -> &[NodeScore] {
@@ -199,13 +201,13 @@ impl Deref for ScoreRow {
     }
 }
 
-impl DerefMut for ScoreRow {
+impl DerefMut for NodeScores {
     fn deref_mut(&mut self) -> &mut [NodeScore] {
         &mut self.entries
     }
 }
 
-impl<'r> IntoIterator for &'r mut ScoreRow {
+impl<'r> IntoIterator for &'r mut NodeScores {
     type Item = &'r mut NodeScore;
     type IntoIter = std::slice::IterMut<'r, NodeScore>;
 

@@ -2,7 +2,8 @@
 //!
 //! `unpack` reads the status from the CIB. It is kept apart from the immutable `Facts`, because
 //! Pacemaker's rules revise it later: a stop that cannot run makes its node unclean, for example.
-//! Later stages receive it as `Sealed`, so all revisions are in the `feedback` module.
+//! Later stages receive it wrapped in `Sealed`, through which only the `feedback` module can write,
+//! so all such revisions are in that module.
 
 use crate::arena::{Arena, NodeIx, RscIx, index_by};
 use crate::facts::Facts;
@@ -27,10 +28,10 @@ pub(crate) struct NodeStatus {
     pub online: bool,
     /// The node's state is unknown, so it must be fenced.
     pub unclean: bool,
-    pub shutdown: bool,
+    pub shutting_down: bool,
     /// This remote or guest node must be fenced before it is used again.
     pub requires_remote_reset: bool,
-    /// Only the first reason is kept.
+    /// If the node is marked for fencing several times, this is the first reason given.
     pub fence_reason: Option<String>,
 }
 
@@ -52,7 +53,7 @@ pub(crate) struct RscStatus {
 }
 
 impl Status {
-    pub(crate) fn is_usable(&self, facts: &Facts<'_>, node: NodeIx) -> bool {
+    pub(crate) fn can_run_resources(&self, facts: &Facts<'_>, node: NodeIx) -> bool {
         facts.nodes[node].unusable_reason(&self[node]).is_none()
     }
 
@@ -67,8 +68,9 @@ impl Status {
             || facts.nodes[node].kind == NodeKind::Guest && !self[node].requires_remote_reset
     }
 
-    /// Without quorum, a partition may fence only its own nodes, unless `no-quorum-policy=ignore`
-    /// or `fence-remote-without-quorum` applies.
+    /// A guest can be fenced if each host of its container is online or can be fenced. Any other
+    /// node needs a fence device. Without quorum, a partition may fence only online nodes, unless
+    /// `no-quorum-policy=ignore` or `fence-remote-without-quorum` applies.
     pub(crate) fn can_fence(&self, facts: &Facts<'_>, node: NodeIx) -> bool {
         let n = &facts.nodes[node];
         if n.kind == NodeKind::Guest {
@@ -89,7 +91,8 @@ impl Status {
         self[node].online
     }
 
-    /// Marks a node for fencing. The first reason is kept.
+    /// Marks the node as unclean, or the container of a guest as failed. A node that is marked
+    /// several times keeps the first `reason`.
     pub(crate) fn mark_for_fencing(&mut self, facts: &Facts<'_>, node: NodeIx, reason: &str) {
         let n = &facts.nodes[node];
         if n.kind == NodeKind::Guest {
@@ -112,7 +115,7 @@ impl Status {
     }
 
     /// Marks an unreachable node for fencing if a managed primitive must stop there.
-    pub(crate) fn stop_by_fencing(&mut self, facts: &Facts<'_>, rsc: RscIx, node: NodeIx) {
+    pub(crate) fn mark_for_fencing_to_stop(&mut self, facts: &Facts<'_>, rsc: RscIx, node: NodeIx) {
         if self[rsc].managed
             && !self[node].unclean
             && facts.rscs[rsc].kind == ResourceKind::Primitive

@@ -20,7 +20,7 @@ pub struct Step {
     pub node: Option<String>,
     /// The step executes nothing. It only orders other steps, or another step implies it, as
     /// fencing implies a stop.
-    pub pseudo: bool,
+    pub is_pseudo_action: bool,
     /// The numbers of the steps that must finish first, ascending.
     pub prerequisites: Vec<usize>,
     pub explanation: ActionExplanation,
@@ -127,7 +127,7 @@ impl Plan<'_> {
             task_name,
             resource,
             node,
-            pseudo: action.pseudo,
+            is_pseudo_action: action.pseudo,
             prerequisites,
             explanation,
         }

@@ -4,14 +4,14 @@
 //! something that nobody configured. A configuration is therefore upgraded only if its meaning is
 //! preserved, and is otherwise rejected with the offending line.
 
-use tierce_cib::schema::{self, Schema, SchemaError};
+use tierce_cib::schema::{self, SchemaError, SchemaVersion};
 use tierce_cib::xml::Document;
 
 use crate::Error;
 
 /// A document with validation turned off is left unchanged.
 pub(crate) fn upgrade_schema(doc: &mut Document) -> Result<(), Error> {
-    let name = match Schema::from_document(doc) {
+    let name = match SchemaVersion::from_document(doc) {
         Err(SchemaError::TooOld(name)) => name,
         Err(unknown @ SchemaError::Unknown(_)) => {
             return Err(Error::InvalidConfig {
@@ -21,7 +21,7 @@ pub(crate) fn upgrade_schema(doc: &mut Document) -> Result<(), Error> {
         }
         Ok(_) | Err(_) => return Ok(()),
     };
-    match schema::upgrade(doc) {
+    match schema::upgrade_ignoring_warnings(doc) {
         Ok(upgraded) => {
             *doc = upgraded;
             Ok(())

@@ -12,11 +12,11 @@ use tierce_tests::random::Random;
 use tierce_tests::scheduler_cases;
 
 fn fixed_time() -> Moment {
-    Moment::from_epoch(1_700_000_000, 0).expect("a moment")
+    Moment::from_epoch_seconds(1_700_000_000, 0).expect("a moment")
 }
 
 /// One second suffices on an idle machine. The rest is margin for a shared one.
-const TIMEOUT: Duration = Duration::from_secs(4);
+const SIMULATION_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Runs `work` on another thread, so that a hang fails the test with `label`.
 fn run_with_timeout<T: Send + 'static>(
@@ -25,7 +25,7 @@ fn run_with_timeout<T: Send + 'static>(
 ) -> T {
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || sender.send(work()));
-    match receiver.recv_timeout(TIMEOUT) {
+    match receiver.recv_timeout(SIMULATION_TIMEOUT) {
         Ok(result) => result,
         Err(e) => panic!("{label}: {e}"),
     }
@@ -34,13 +34,13 @@ fn run_with_timeout<T: Send + 'static>(
 fn simulate_cib(text: String) -> Result<simulate::SimulationOutput, Error> {
     let args = ["-x", "-", "-S", "-s", "-A", "-c", "-U", "-G", "g", "-D", "d"].map(str::to_owned);
     let request = SimulationRequest::parse(args).expect("the options are known");
-    simulate::run(text, &request, fixed_time())
+    simulate::simulate_xml(text, &request, fixed_time())
 }
 
 #[test]
 fn truncated_cib_fails_with_line_number() {
     let mut rng = Random::new(1);
-    for file in scheduler_cases::input_paths() {
+    for file in scheduler_cases::input_cib_paths() {
         let text = std::fs::read_to_string(&file).expect("a case is readable");
         for _ in 0..3 {
             let end = text.trim_end().len();
@@ -77,7 +77,7 @@ const GARBAGE_VALUES: [&str; 14] = [
 #[test]
 fn corrupted_attributes_never_panic_or_hang() {
     let mut rng = Random::new(2);
-    for file in scheduler_cases::input_paths() {
+    for file in scheduler_cases::input_cib_paths() {
         let text = std::fs::read_to_string(&file).expect("a case is readable");
         for round in 0..3 {
             let mut doc = Document::parse(text.clone()).expect("a case is XML");
@@ -110,7 +110,7 @@ fn corrupted_attributes_never_panic_or_hang() {
 }
 
 /// Three online nodes without fencing. The primitives are named `r0`, `r1` and so on.
-fn build_cib(primitives: usize, constraints: &str) -> String {
+fn three_node_cib(primitives: usize, constraints: &str) -> String {
     let mut text = String::from(
         r#"<cib have-quorum="1" validate-with="pacemaker-3.9"><configuration><crm_config>
 <cluster_property_set id="o">
@@ -147,7 +147,7 @@ fn ordering_cycle_is_rejected_with_line_numbers() {
                 (i + 1) % n
             );
         }
-        build_cib(n, &text)
+        three_node_cib(n, &text)
     };
     for (n, extra_attrs) in
         [(2, ""), (3, " kind=\"Optional\""), (3, " symmetrical=\"false\""), (500, "")]
@@ -171,7 +171,7 @@ fn colocation_cycle_places_all_resources_on_one_node() {
             "<rsc_colocation id=\"c{i}\" rsc=\"r{i}\" with-rsc=\"r{with}\" score=\"INFINITY\"/>"
         );
     }
-    let outcome = run_with_timeout("a ring", move || simulate_cib(build_cib(200, &text)))
+    let outcome = run_with_timeout("a ring", move || simulate_cib(three_node_cib(200, &text)))
         .expect("it is planned");
     let nodes: std::collections::BTreeSet<&str> = outcome
         .stdout
@@ -185,7 +185,7 @@ fn colocation_cycle_places_all_resources_on_one_node() {
 
 #[test]
 fn constraints_with_unknown_references_are_ignored() {
-    let text = build_cib(
+    let text = three_node_cib(
         2,
         r#"<rsc_order id="x" first="none" then="r0"/>
 <rsc_colocation id="c" rsc="r0" with-rsc="none" score="INFINITY"/>
@@ -193,7 +193,7 @@ fn constraints_with_unknown_references_are_ignored() {
 <rsc_location id="m" rsc="r0" node="none" score="1"/>
 <rsc_ticket id="t" rsc="none" ticket="T"/>"#,
     );
-    let baseline = simulate_cib(build_cib(2, "")).expect("it is planned").graph_xml;
+    let baseline = simulate_cib(three_node_cib(2, "")).expect("it is planned").graph_xml;
     assert_eq!(simulate_cib(text).expect("it is planned").graph_xml, baseline);
 }
 
@@ -202,7 +202,7 @@ fn excessive_clone_max_is_rejected() {
     let clone = r#"<clone id="many"><meta_attributes id="m"><nvpair id="n" name="clone-max"
         value="50000000"/></meta_attributes><primitive id="p" class="ocf" provider="pacemaker"
         type="Dummy"/></clone></resources>"#;
-    let text = build_cib(1, "").replace("</resources>", clone);
+    let text = three_node_cib(1, "").replace("</resources>", clone);
     let error = run_with_timeout("instances", move || simulate_cib(text))
         .expect_err("it is refused")
         .to_string();
@@ -222,7 +222,7 @@ fn deeply_nested_xml_fails_at_depth_limit() {
 fn cyclic_tag_references_terminate() {
     let resources = r#"<tags><tag id="t"><obj_ref id="t"/><obj_ref id="u"/></tag><tag id="u">
 <obj_ref id="t"/></tag></tags>"#;
-    let text = build_cib(1, r#"<rsc_location id="l" rsc="t" node="n1" score="1"/>"#)
+    let text = three_node_cib(1, r#"<rsc_location id="l" rsc="t" node="n1" score="1"/>"#)
         .replace("</constraints>", &format!("</constraints>{resources}"));
     assert!(run_with_timeout("tags", move || simulate_cib(text)).is_ok());
 }

@@ -1,4 +1,5 @@
-//! Runs the shared regression cases and checks the number of passes per tier.
+//! Runs Pacemaker's scheduler regression cases. They are grouped into tiers, and each tier must
+//! reach a minimum number of passes.
 //!
 //! A case passes if its real actions, their order and the final status match the expected files.
 //! The cases are not part of this repository: they are in `TIERCE_SCHEDULER_CASES`, by default next
@@ -22,7 +23,7 @@ struct ActionIdentity {
     key: String,
     node: String,
     /// Distinguishes actions with the same key, such as notifications.
-    extra: String,
+    distinguishing_attributes: String,
 }
 
 /// Drops instance numbers (`:0` before `_` or the end).
@@ -61,11 +62,16 @@ fn action_identity(action: Element<'_>) -> ActionIdentity {
         "cancel" => get("CRM_meta_interval").to_owned(),
         _ => String::new(),
     };
-    ActionIdentity { key, node: action.attr("on_node").unwrap_or("").to_owned(), extra }
+    ActionIdentity {
+        key,
+        node: action.attr("on_node").unwrap_or("").to_owned(),
+        distinguishing_attributes: extra,
+    }
 }
 
-/// Returns how often each real action occurs, and the transitive ordering between real actions.
-fn parse_graph(
+/// Returns how often each action occurs, and all pairs in which the first action must directly or
+/// indirectly precede the second. Pseudo actions other than fencing are left out.
+fn parse_actions_and_ordering(
     text: &str,
 ) -> (BTreeMap<ActionIdentity, usize>, BTreeSet<(ActionIdentity, ActionIdentity)>) {
     let doc = Document::parse(text).expect("a graph is XML");
@@ -101,7 +107,8 @@ fn parse_graph(
     (counts, order)
 }
 
-/// Returns sorted pairs of parent line and line, so that the order of siblings does not matter.
+/// Pairs each line of the revised cluster status with the line under which it is indented. The
+/// pairs are sorted, so that the order of siblings does not matter.
 fn parse_final_status(text: &str) -> Vec<(String, String)> {
     let mut out = Vec::new();
     let mut stack: Vec<(usize, String)> = Vec::new();
@@ -125,10 +132,12 @@ fn case_passes(dir: &Path, name: &str, args: &str) -> bool {
     let mut argv: Vec<String> = ["-x", "-", "-S", "-G", "graph"].map(str::to_owned).to_vec();
     argv.extend(args.split_whitespace().map(str::to_owned));
     let request = SimulationRequest::parse(argv).expect("the options of a case are known");
-    let clock = Moment::from_epoch(1_800_000_000, 0).expect("a moment");
-    let Ok(outcome) = simulate::run(read("xml", "xml"), &request, clock) else { return false };
-    let (actions, order) = parse_graph(&outcome.graph_xml);
-    let (expected_actions, expected_order) = parse_graph(&read("exp", "exp"));
+    let clock = Moment::from_epoch_seconds(1_800_000_000, 0).expect("a moment");
+    let Ok(outcome) = simulate::simulate_xml(read("xml", "xml"), &request, clock) else {
+        return false;
+    };
+    let (actions, order) = parse_actions_and_ordering(&outcome.graph_xml);
+    let (expected_actions, expected_order) = parse_actions_and_ordering(&read("exp", "exp"));
     actions == expected_actions
         && order == expected_order
         && parse_final_status(&outcome.stdout) == parse_final_status(&read("summary", "summary"))

@@ -1,4 +1,5 @@
-//! Compares our status XML with that of the real `crm_mon` on the shared cases.
+//! Compares Tierce's status XML with that of the real `crm_mon`, on the CIBs of the scheduler
+//! regression cases.
 //!
 //! Resource agents parse this output, so a wrong state can promote a service twice or never. The
 //! cases are in `TIERCE_SCHEDULER_CASES`, by default next to the repository.
@@ -12,7 +13,7 @@ use tierce_tests::scheduler_cases;
 use tierce_tests::skip::has_programs;
 
 /// Returns one line per node and resource, sorted for comparison.
-fn status_lines(doc: &Document) -> Vec<String> {
+fn node_and_resource_states(doc: &Document) -> Vec<String> {
     let format_attrs = |e: Element<'_>, names: &[&str]| {
         let format_attr = |name: &&str| format!("{name}={}", e.attr(name).unwrap_or("-"));
         names.iter().map(format_attr).collect::<Vec<_>>().join(" ")
@@ -45,17 +46,19 @@ fn status_xml_matches_real_crm_mon_in_most_cases() {
     if !has_programs(&["crm_mon"]) {
         return;
     }
-    let now = Moment::from_epoch(1_700_000_000, 0).unwrap();
+    let now = Moment::from_epoch_seconds(1_700_000_000, 0).unwrap();
     let (mut compared, mut differences) = (0, Vec::new());
-    for path in scheduler_cases::input_paths() {
+    for path in scheduler_cases::input_cib_paths() {
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
         let Ok(doc) = Document::parse(std::fs::read_to_string(&path).unwrap()) else { continue };
         let output = Command::new("crm_mon").args(["-1", "-X"]).env("CIB_file", &path).output();
         let Ok(theirs) = Document::parse(String::from_utf8(output.unwrap().stdout).unwrap()) else {
             continue;
         };
-        let (Ok(ours), theirs) = (crm_mon_xml(doc, now), status_lines(&theirs)) else { continue };
-        let ours = status_lines(&ours);
+        let (Ok(ours), theirs) = (crm_mon_xml(doc, now), node_and_resource_states(&theirs)) else {
+            continue;
+        };
+        let ours = node_and_resource_states(&ours);
         compared += 1;
         if ours != theirs {
             let only = |a: &[String], b: &[String]| -> Vec<String> {

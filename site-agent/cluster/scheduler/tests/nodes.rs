@@ -7,17 +7,17 @@ use tierce_scheduler::history::{self, StatusChange};
 use tierce_scheduler::simulate::{self, SimulationOutput, SimulationRequest};
 use tierce_scheduler::{Error, schedule};
 
-const NOW: i64 = 1_700_000_000;
+const NOW_EPOCH_SECONDS: i64 = 1_700_000_000;
 
 /// Builds the CIB of a cluster with the nodes `n1` and `n2`.
 struct CibBuilder {
     schema: &'static str,
-    options: String,
+    cluster_options_xml: String,
     resources: String,
     constraints: String,
     /// The transient attributes and history of each cluster node. `None` is a node that left
     /// unexpectedly.
-    cluster_nodes: [Option<(String, String)>; 2],
+    node_attributes_and_histories: [Option<(String, String)>; 2],
     remote_histories: Vec<(&'static str, String)>,
 }
 
@@ -30,33 +30,34 @@ impl CibBuilder {
         let up = || Some((String::new(), String::new()));
         Self {
             schema: "pacemaker-3.9",
-            options: String::new(),
+            cluster_options_xml: String::new(),
             resources: resources.to_owned(),
             constraints: String::new(),
-            cluster_nodes: [up(), up()],
+            node_attributes_and_histories: [up(), up()],
             remote_histories: Vec::new(),
         }
     }
 
     fn without_fencing(mut self) -> Self {
-        self.options += &nvpair("stonith-enabled", "false");
+        self.cluster_options_xml += &nvpair("stonith-enabled", "false");
         self
     }
 
     fn with_history(mut self, member: usize, history: &str) -> Self {
-        self.cluster_nodes[member - 1].as_mut().expect("the member is there").1 += history;
+        self.node_attributes_and_histories[member - 1].as_mut().expect("the member is there").1 +=
+            history;
         self
     }
 
-    fn with_attribute(mut self, member: usize, name: &str, value: &str) -> Self {
-        self.cluster_nodes[member - 1].as_mut().expect("the member is there").0 +=
+    fn with_node_attribute(mut self, member: usize, name: &str, value: &str) -> Self {
+        self.node_attributes_and_histories[member - 1].as_mut().expect("the member is there").0 +=
             &nvpair(name, value);
         self
     }
 
     fn to_xml(&self) -> String {
         let mut status = String::new();
-        for (i, member) in self.cluster_nodes.iter().enumerate() {
+        for (i, member) in self.node_attributes_and_histories.iter().enumerate() {
             let n = i + 1;
             let (in_ccm, crmd) =
                 if member.is_some() { ("true", "online") } else { ("false", "offline") };
@@ -82,15 +83,15 @@ validate-with="{}"><configuration><crm_config>
 <node id="1" uname="n1"/><node id="2" uname="n2"/></nodes>
 <resources>{}</resources><constraints>{}</constraints></configuration>
 <status>{status}</status></cib>"#,
-            self.schema, self.options, self.resources, self.constraints
+            self.schema, self.cluster_options_xml, self.resources, self.constraints
         )
     }
 
     fn try_simulate(&self) -> Result<SimulationOutput, Error> {
         let args = ["-x", "-", "-S", "-O", "out"].map(str::to_owned);
         let request = SimulationRequest::parse(args).expect("the options are known");
-        let now = Moment::from_epoch(NOW, 0).expect("a moment");
-        simulate::run(self.to_xml(), &request, now)
+        let now = Moment::from_epoch_seconds(NOW_EPOCH_SECONDS, 0).expect("a moment");
+        simulate::simulate_xml(self.to_xml(), &request, now)
     }
 
     fn simulate(&self) -> ExecutionTrace {
@@ -99,27 +100,27 @@ validate-with="{}"><configuration><crm_config>
         let block = block.split("Revised Cluster Status:").next().unwrap_or("");
         let lines = block.lines().filter_map(|l| l.trim().strip_prefix("* "));
         let actions = lines.map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        ExecutionTrace { actions, outcome }
+        ExecutionTrace { actions, simulation_output: outcome }
     }
 }
 
 struct ExecutionTrace {
     actions: Vec<String>,
-    outcome: SimulationOutput,
+    simulation_output: SimulationOutput,
 }
 
 impl ExecutionTrace {
-    fn expect_action(&self, action: &str) -> usize {
+    fn expect_action_index(&self, action: &str) -> usize {
         self.actions
             .iter()
             .position(|l| l == action)
             .unwrap_or_else(|| panic!("{action} is not in {:#?}", self.actions))
     }
 
-    fn assert_order(&self, steps: &[&str]) {
+    fn assert_action_order(&self, steps: &[&str]) {
         for pair in steps.windows(2) {
             assert!(
-                self.expect_action(pair[0]) < self.expect_action(pair[1]),
+                self.expect_action_index(pair[0]) < self.expect_action_index(pair[1]),
                 "{pair:?} in {:#?}",
                 self.actions
             );
@@ -135,7 +136,8 @@ impl ExecutionTrace {
     }
 
     fn assert_final_status_contains(&self, line: &str) {
-        let end = self.outcome.stdout.split("Revised Cluster Status:").nth(1).unwrap_or("");
+        let end =
+            self.simulation_output.stdout.split("Revised Cluster Status:").nth(1).unwrap_or("");
         assert!(end.contains(line), "{line} is not in {end}");
     }
 }
@@ -200,7 +202,7 @@ fn remote_resource_starts_after_connection() {
         "Dummy",
     );
     let trace = cluster.simulate();
-    trace.assert_order(&[
+    trace.assert_action_order(&[
         "Resource action: r start on n1",
         "Resource action: a monitor on r",
         "Resource action: a start on r",
@@ -220,7 +222,7 @@ fn connection_stops_after_remote_resources() {
         .with_history(2, &stopped_history("a"));
     cluster.remote_histories.push(("r", started_history("a")));
     let trace = cluster.simulate();
-    trace.assert_order(&["Resource action: a stop on r", "Resource action: r stop on n1"]);
+    trace.assert_action_order(&["Resource action: a stop on r", "Resource action: r stop on n1"]);
 }
 
 #[test]
@@ -235,8 +237,8 @@ fn unreachable_remote_is_fenced_before_resources_move() {
         .with_history(2, &stopped_history("a"));
     cluster.remote_histories.push(("r", started_history("a")));
     let trace = cluster.simulate();
-    trace.assert_order(&["Fencing r (reboot)", "Pseudo action: a_stop_0"]);
-    let fence = trace.expect_action("Fencing r (reboot)");
+    trace.assert_action_order(&["Fencing r (reboot)", "Pseudo action: a_stop_0"]);
+    let fence = trace.expect_action_index("Fencing r (reboot)");
     let start = trace.actions.iter().position(|l| l.starts_with("Resource action: a start on"));
     assert!(start.is_some_and(|s| fence < s), "{:#?}", trace.actions);
 }
@@ -257,7 +259,7 @@ fn guest_starts_container_then_connection_then_resource() {
         "Dummy",
     );
     let trace = cluster.simulate();
-    trace.assert_order(&[
+    trace.assert_action_order(&[
         "Resource action: vm start on n1",
         "Resource action: g start on n1",
         "Resource action: a start on g",
@@ -286,7 +288,7 @@ transition-key="1:1:0:x"/></lrm_resource>"#,
     cluster = with_stopped_probes(cluster, "a", "ocf", "Dummy");
     cluster.remote_histories.push(("g", started_history("a")));
     let trace = cluster.simulate();
-    trace.assert_order(&[
+    trace.assert_action_order(&[
         "Resource action: g stop on n1",
         "Resource action: vm stop on n1",
         "Pseudo action: stonith-g-reboot on g",
@@ -302,7 +304,10 @@ fn resource_with_container_attribute_starts_after_container_on_same_node() {
     let mut cluster = CibBuilder::new(&resources).without_fencing();
     cluster.constraints = r#"<rsc_location id="h" rsc="box" node="n2" score="5"/>"#.to_owned();
     let trace = with_stopped_probes(cluster, "box", "ocf", "Dummy").simulate();
-    trace.assert_order(&["Resource action: box start on n2", "Resource action: a start on n2"]);
+    trace.assert_action_order(&[
+        "Resource action: box start on n2",
+        "Resource action: a start on n2",
+    ]);
     trace.assert_no_action("a monitor on");
 }
 
@@ -317,7 +322,7 @@ fn bundle_xml(docker_attrs: &str) -> String {
 #[test]
 fn bundle_starts_container_then_connection_then_primitive() {
     let trace = CibBuilder::new(&bundle_xml("")).without_fencing().simulate();
-    trace.assert_order(&[
+    trace.assert_action_order(&[
         "Resource action: b-docker-0 monitor on n2",
         "Resource action: b-docker-0 start on n1",
         "Resource action: b-0 monitor on n1",
@@ -326,7 +331,7 @@ fn bundle_starts_container_then_connection_then_primitive() {
         "Pseudo action: b_running_0",
     ]);
     // No replica starts on a node until the other replicas have been probed there.
-    trace.assert_order(&[
+    trace.assert_action_order(&[
         "Resource action: b-docker-1 monitor on n1",
         "Resource action: b-docker-0 start on n1",
     ]);
@@ -336,8 +341,8 @@ fn bundle_starts_container_then_connection_then_primitive() {
 #[test]
 fn saved_cib_omits_implied_bundle_resources() {
     let trace = CibBuilder::new(&bundle_xml("")).without_fencing().simulate();
-    assert!(!trace.outcome.output_cib.contains("implied"));
-    let configuration = trace.outcome.output_cib.split("<status").next().unwrap_or("");
+    assert!(!trace.simulation_output.output_cib.contains("implied"));
+    let configuration = trace.simulation_output.output_cib.split("<status").next().unwrap_or("");
     assert!(!configuration.contains("b-docker-0"));
 }
 
@@ -348,7 +353,10 @@ fn promotable_bundle_promotes_inner_resource() {
     cluster.constraints =
         r#"<rsc_location id="p" rsc="b" node="b-1" role="Promoted" score="10"/>"#.to_owned();
     let trace = cluster.simulate();
-    trace.assert_order(&["Resource action: a start on b-1", "Resource action: a promote on b-1"]);
+    trace.assert_action_order(&[
+        "Resource action: a start on b-1",
+        "Resource action: a promote on b-1",
+    ]);
     trace.assert_no_action("promote on b-0");
 }
 
@@ -373,9 +381,9 @@ fn cluster_with_unfencing() -> CibBuilder {
 
 #[test]
 fn node_is_unfenced_before_starts_and_probes() {
-    let trace = cluster_with_unfencing().with_attribute(1, "#node-unfenced", "1").simulate();
-    trace.assert_order(&["Fencing n2 (on)", "Resource action: a start on n2"]);
-    trace.assert_order(&["Fencing n2 (on)", "Resource action: f monitor on n2"]);
+    let trace = cluster_with_unfencing().with_node_attribute(1, "#node-unfenced", "1").simulate();
+    trace.assert_action_order(&["Fencing n2 (on)", "Resource action: a start on n2"]);
+    trace.assert_action_order(&["Fencing n2 (on)", "Resource action: f monitor on n2"]);
     trace.assert_no_action("Fencing n1");
 }
 
@@ -385,13 +393,13 @@ fn changed_device_unfences_node_between_stop_and_start() {
         primitive_xml("f", "stonith", "fence_x", &meta_xml("f", "provides", "unfencing"))
             + &dummy_xml("a", "");
     let mut cluster = with_stopped_probes(CibBuilder::new(&resources), "f", "stonith", "fence_x")
-        .with_attribute(1, "#node-unfenced", "1")
-        .with_attribute(2, "#node-unfenced", "1")
-        .with_attribute(1, "#digests-all", "f:fence_x:0123,")
+        .with_node_attribute(1, "#node-unfenced", "1")
+        .with_node_attribute(2, "#node-unfenced", "1")
+        .with_node_attribute(1, "#digests-all", "f:fence_x:0123,")
         .with_history(1, &started_history("a"))
         .with_history(2, &stopped_history("a"));
     cluster.constraints = r#"<rsc_location id="h" rsc="a" node="n1" score="5"/>"#.to_owned();
-    cluster.simulate().assert_order(&[
+    cluster.simulate().assert_action_order(&[
         "Resource action: a stop on n1",
         "Fencing n1 (on)",
         "Resource action: a start on n1",
@@ -400,11 +408,12 @@ fn changed_device_unfences_node_between_stop_and_start() {
 
 fn cluster_with_shutdown_lock(limit: &str, since: i64) -> CibBuilder {
     let mut cluster = CibBuilder::new(&dummy_xml("a", "")).without_fencing();
-    cluster.options += &(nvpair("shutdown-lock", "true") + &nvpair("shutdown-lock-limit", limit));
+    cluster.cluster_options_xml +=
+        &(nvpair("shutdown-lock", "true") + &nvpair("shutdown-lock-limit", limit));
     let locked = single_op_history("a", "ocf", "Dummy", "stop", 0, 0)
         .replace("type=", &format!(r#"shutdown-lock="{since}" type="#));
     let mut cluster = cluster.with_history(1, &locked).with_history(2, &stopped_history("a"));
-    cluster.options += &nvpair("symmetric-cluster", "true");
+    cluster.cluster_options_xml += &nvpair("symmetric-cluster", "true");
     cluster
 }
 
@@ -419,25 +428,31 @@ fn mark_first_node_shut_down(text: &str) -> String {
 fn simulate_cib(text: String) -> SimulationOutput {
     let args = ["-x", "-", "-S", "-G", "graph"].map(str::to_owned);
     let request = SimulationRequest::parse(args).expect("the options are known");
-    simulate::run(text, &request, Moment::from_epoch(NOW, 0).expect("a moment"))
-        .expect("it can be scheduled")
+    simulate::simulate_xml(
+        text,
+        &request,
+        Moment::from_epoch_seconds(NOW_EPOCH_SECONDS, 0).expect("a moment"),
+    )
+    .expect("it can be scheduled")
 }
 
 #[test]
 fn shutdown_lock_prevents_start_on_other_node() {
     let outcome = simulate_cib(mark_first_node_shut_down(
-        &cluster_with_shutdown_lock("10min", NOW - 60).to_xml(),
+        &cluster_with_shutdown_lock("10min", NOW_EPOCH_SECONDS - 60).to_xml(),
     ));
     assert!(outcome.stdout.contains("Stopped n1 (LOCKED)"), "{}", outcome.stdout);
     assert!(!outcome.stdout.contains("start on"), "{}", outcome.stdout);
     // The recheck is due one second after the lock expires.
-    assert!(outcome.graph_xml.contains(&format!(r#"recheck-by="{}""#, NOW - 60 + 601)));
+    assert!(
+        outcome.graph_xml.contains(&format!(r#"recheck-by="{}""#, NOW_EPOCH_SECONDS - 60 + 601))
+    );
 }
 
 #[test]
 fn expired_shutdown_lock_is_cleared_and_resource_moves() {
     let outcome = simulate_cib(mark_first_node_shut_down(
-        &cluster_with_shutdown_lock("10min", NOW - 6000).to_xml(),
+        &cluster_with_shutdown_lock("10min", NOW_EPOCH_SECONDS - 6000).to_xml(),
     ));
     assert!(outcome.stdout.contains("lrm_delete for a on n1"), "{}", outcome.stdout);
     assert!(outcome.stdout.contains("Started n2"), "{}", outcome.stdout);
@@ -448,8 +463,8 @@ fn old_schema_is_upgraded_and_invalid_schema_is_rejected() {
     let mut cluster = CibBuilder::new(&dummy_xml("a", "")).without_fencing();
     cluster.schema = "pacemaker-2.10";
     let trace = cluster.simulate();
-    trace.expect_action("Resource action: a start on n1");
-    assert!(trace.outcome.output_cib.contains(r#"validate-with="pacemaker-3.0""#));
+    trace.expect_action_index("Resource action: a start on n1");
+    assert!(trace.simulation_output.output_cib.contains(r#"validate-with="pacemaker-3.0""#));
 
     cluster.resources = dummy_xml(
         "a",
@@ -469,7 +484,7 @@ fn recheck_is_due_when_newest_failure_expires() {
     let resource = r#"<primitive id="a" class="ocf" provider="pacemaker" type="Dummy">
 <meta_attributes id="a-m">
 <nvpair id="a-f" name="failure-timeout" value="10s"/></meta_attributes></primitive>"#;
-    let (old, newer) = (NOW - 36, NOW - 4);
+    let (old, newer) = (NOW_EPOCH_SECONDS - 36, NOW_EPOCH_SECONDS - 4);
     let history = format!(
         r#"<lrm_resource id="a" class="ocf" provider="pacemaker" type="Dummy">
 <lrm_rsc_op id="a_last_failure_0" operation_key="a_monitor_10000"
@@ -479,10 +494,11 @@ transition-key="1:1:0:x"/></lrm_resource>"#
     let cluster = CibBuilder::new(resource)
         .without_fencing()
         .with_history(1, &history)
-        .with_attribute(1, "fail-count-a#monitor_10000", "2")
-        .with_attribute(1, "last-failure-a#monitor_10000", &newer.to_string());
+        .with_node_attribute(1, "fail-count-a#monitor_10000", "2")
+        .with_node_attribute(1, "last-failure-a#monitor_10000", &newer.to_string());
     let mut doc = Document::parse(cluster.to_xml()).expect("it is XML");
-    let plan = schedule(&mut doc, Moment::from_epoch(NOW, 0).expect("a moment"));
+    let plan =
+        schedule(&mut doc, Moment::from_epoch_seconds(NOW_EPOCH_SECONDS, 0).expect("a moment"));
     assert_eq!(plan.expect("it can be scheduled").recheck_at(), Some(newer + 11));
 }
 
@@ -491,20 +507,23 @@ fn cluster_with_failed_stop(operations: &str) -> CibBuilder {
     let children =
         meta_xml("a", "failure-timeout", "60s") + &format!("<operations>{operations}</operations>");
     let failed = single_op_history("a", "ocf", "Dummy", "stop", 1, 0)
-        .replace("call-id", &format!(r#"last-rc-change="{}" call-id"#, NOW - 3600));
+        .replace("call-id", &format!(r#"last-rc-change="{}" call-id"#, NOW_EPOCH_SECONDS - 3600));
     CibBuilder::new(&dummy_xml("a", &children))
         .without_fencing()
         .with_history(1, &failed)
         .with_history(2, &stopped_history("a"))
-        .with_attribute(1, "fail-count-a#stop_0", "INFINITY")
-        .with_attribute(1, "last-failure-a#stop_0", &(NOW - 3600).to_string())
+        .with_node_attribute(1, "fail-count-a#stop_0", "INFINITY")
+        .with_node_attribute(1, "last-failure-a#stop_0", &(NOW_EPOCH_SECONDS - 3600).to_string())
 }
 
 #[test]
 fn failed_stop_expires_unless_on_fail_is_block() {
     let trace = cluster_with_failed_stop("").simulate();
-    trace.assert_order(&["Resource action: a monitor on n1", "Resource action: a start on n1"]);
-    trace.expect_action("Cluster action: clear_failcount for a on n1");
+    trace.assert_action_order(&[
+        "Resource action: a monitor on n1",
+        "Resource action: a start on n1",
+    ]);
+    trace.expect_action_index("Cluster action: clear_failcount for a on n1");
     let blocks = r#"<op id="a-s" name="stop" interval="0" on-fail="block"/>"#;
     assert_eq!(cluster_with_failed_stop(blocks).simulate().actions, [""; 0]);
 }
@@ -514,10 +533,10 @@ fn removed_resource_has_fail_count_and_history_cleared() {
     let trace = CibBuilder::new("")
         .without_fencing()
         .with_history(1, &stopped_history("gone"))
-        .with_attribute(1, "fail-count-gone#start_0", "3")
+        .with_node_attribute(1, "fail-count-gone#start_0", "3")
         .simulate();
-    trace.expect_action("Cluster action: clear_failcount for gone on n1");
-    trace.expect_action("Resource action: gone delete on n1");
+    trace.expect_action_index("Cluster action: clear_failcount for gone on n1");
+    trace.expect_action_index("Resource action: gone delete on n1");
 }
 
 /// The last-failure entry is a probe that found the resource running with older parameters. If
@@ -535,7 +554,8 @@ op-digest="old"/></lrm_resource>"#;
         .with_history(2, &stopped_history("a"));
     let mut doc = Document::parse(cluster.to_xml()).expect("it is XML");
     let clears_fail_count = |doc: &mut Document| {
-        let plan = schedule(doc, Moment::from_epoch(NOW, 0).expect("a moment"));
+        let plan =
+            schedule(doc, Moment::from_epoch_seconds(NOW_EPOCH_SECONDS, 0).expect("a moment"));
         plan.expect("it can be scheduled").graph_xml().contains("clear_failcount")
     };
     assert!(clears_fail_count(&mut doc));
@@ -566,9 +586,13 @@ rc-code="1" op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#,
 fn unmanaged_connection_puts_remote_node_in_maintenance() {
     let connected = single_op_history("r", "ocf", "remote", "start", 0, 0);
     let recovered = cluster_with_failure_on_remote("", &connected).simulate();
-    recovered.expect_action("Resource action: a stop on r");
+    recovered.expect_action_index("Resource action: a stop on r");
     let in_maintenance = [
-        cluster_with_failure_on_remote("", &connected).with_attribute(1, "maintenance", "true"),
+        cluster_with_failure_on_remote("", &connected).with_node_attribute(
+            1,
+            "maintenance",
+            "true",
+        ),
         cluster_with_failure_on_remote(&meta_xml("r", "is-managed", "false"), &connected),
     ];
     for cluster in in_maintenance {
@@ -583,7 +607,7 @@ fn connection_with_failed_stop_restarts_on_other_node() {
     let trace =
         cluster_with_failure_on_remote("", &single_op_history("r", "ocf", "remote", "stop", 1, 0))
             .simulate();
-    trace.assert_order(&["Resource action: r stop on n1", "Resource action: r start on n2"]);
+    trace.assert_action_order(&["Resource action: r stop on n1", "Resource action: r start on n2"]);
 }
 
 #[test]
@@ -604,7 +628,7 @@ rc-code="1" op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#,
         .with_history(1, &lost)
         .with_history(2, &single_op_history("r", "ocf", "remote", "monitor", 7, 7))
         .with_history(2, &single_op_history("db", "ocf", "Stateful", "start", 0, 0))
-        .with_attribute(2, "master-db", "10");
+        .with_node_attribute(2, "master-db", "10");
     cluster
         .remote_histories
         .push(("r", single_op_history("db", "ocf", "Stateful", "promote", 0, 0)));
@@ -615,5 +639,5 @@ rc-code="1" op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#,
 fn disabled_fencing_skips_unfencing() {
     let trace = cluster_with_unfencing().without_fencing().simulate();
     trace.assert_no_action("Fencing");
-    trace.expect_action("Resource action: a start on n2");
+    trace.expect_action_index("Resource action: a start on n2");
 }

@@ -1,10 +1,11 @@
-//! Checks the output of `-A`, `-c` and `-U` against the format of the real crm_simulate.
+//! Checks the output of `--show-attrs`, `--show-failcounts` and `--show-utilization` against the
+//! format of Pacemaker's `crm_simulate`.
 
 use tierce_cib::time::Moment;
 use tierce_scheduler::simulate::{self, SimulationRequest};
 
-const CIB: &str = r#"<cib have-quorum="1" validate-with="pacemaker-3.9"><configuration>
-<crm_config><cluster_property_set id="o">
+const CIB_WITH_FAILURES: &str = r#"<cib have-quorum="1" validate-with="pacemaker-3.9">
+<configuration><crm_config><cluster_property_set id="o">
 <nvpair id="o-f" name="stonith-enabled" value="false"/>
 <nvpair id="o-p" name="placement-strategy" value="utilization"/></cluster_property_set></crm_config>
 <nodes><node id="1" uname="n1"><instance_attributes id="n1-a">
@@ -44,8 +45,10 @@ fn attributes_failures_and_capacity_are_printed_only_on_request() {
     let show = |options: &[&str]| {
         let args = ["-x", "-", "-R"].iter().chain(options).map(ToString::to_string);
         let request = SimulationRequest::parse(args).expect("the options are known");
-        let now = Moment::from_epoch(1_666_728_000, 0).expect("a moment");
-        simulate::run(CIB.to_owned(), &request, now).expect("it is planned").stdout
+        let now = Moment::from_epoch_seconds(1_666_728_000, 0).expect("a moment");
+        simulate::simulate_xml(CIB_WITH_FAILURES.to_owned(), &request, now)
+            .expect("it is planned")
+            .stdout
     };
     let full_output = show(&["-A", "-c", "-U"]);
     for block in [

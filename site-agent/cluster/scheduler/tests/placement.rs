@@ -7,21 +7,21 @@ use tierce_scheduler::simulate::{self, SimulationRequest};
 
 /// A cluster without fencing or probes. Nodes are named `n1`, `n2` and so on.
 struct PlacementScenario {
-    strategy: &'static str,
+    placement_strategy: &'static str,
     node_cpus: Vec<u32>,
     resources: String,
     constraints: String,
-    /// Resource ids with 1-based node numbers.
-    running: Vec<(&'static str, usize)>,
+    /// Each resource's id and the number of its node, such as 1 for `n1`.
+    running_resources: Vec<(&'static str, usize)>,
 }
 
 fn build_scenario(cpus: &[u32], resources: &[String], constraints: &[String]) -> PlacementScenario {
     PlacementScenario {
-        strategy: "utilization",
+        placement_strategy: "utilization",
         node_cpus: cpus.to_vec(),
         resources: resources.concat(),
         constraints: constraints.concat(),
-        running: Vec::new(),
+        running_resources: Vec::new(),
     }
 }
 
@@ -43,7 +43,7 @@ impl PlacementScenario {
                 r#"<node_state id="{n}" uname="n{n}" in_ccm="true" crmd="online" join="member"
 expected="member"><lrm id="{n}"><lrm_resources>"#
             );
-            for (rsc, _) in self.running.iter().filter(|(_, at)| *at == n) {
+            for (rsc, _) in self.running_resources.iter().filter(|(_, at)| *at == n) {
                 let _ = write!(
                     status,
                     r#"<lrm_resource id="{rsc}" class="ocf" provider="pacemaker" type="Dummy">
@@ -54,7 +54,7 @@ op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#
             status.push_str("</lrm_resources></lrm></node_state>");
         }
         let options = pair("o1", "stonith-enabled", "false")
-            + &pair("o2", "placement-strategy", self.strategy)
+            + &pair("o2", "placement-strategy", self.placement_strategy)
             + &pair("o3", "enable-startup-probes", "false");
         format!(
             r#"<cib have-quorum="1" dc-uuid="1" validate-with="pacemaker-3.9"><configuration>
@@ -66,16 +66,16 @@ op-status="0" transition-key="1:1:0:x"/></lrm_resource>"#
         )
     }
 
-    fn simulate(&self) -> String {
+    fn simulation_stdout(&self) -> String {
         let args = ["-x", "-", "-S"].map(str::to_owned);
         let request = SimulationRequest::parse(args).expect("the options are known");
-        let now = Moment::from_epoch(1_700_000_000, 0).expect("it is in range");
-        simulate::run(self.cib_xml(), &request, now).expect("it can be scheduled").stdout
+        let now = Moment::from_epoch_seconds(1_700_000_000, 0).expect("it is in range");
+        simulate::simulate_xml(self.cib_xml(), &request, now).expect("it can be scheduled").stdout
     }
 
     /// Returns `RESOURCE NODE` for each start, in the order of the transition summary.
     fn planned_starts(&self) -> Vec<String> {
-        let text = self.simulate();
+        let text = self.simulation_stdout();
         let block = text.split("Transition Summary:").nth(1).unwrap_or("");
         let block = block.split("Executing").next().unwrap_or("");
         let starts = block.lines().filter_map(|l| {
@@ -196,20 +196,21 @@ fn instance_stickiness_does_not_attract_colocation_primary() {
         clone_xml("k", &primitive_xml("a", 1, sticky), &[("clone-max", "1")]),
     ];
     let mut scenario = build_scenario(&[9, 9], &resources, &[colocation_xml("k", "p")]);
-    scenario.running = vec![("a", 2)];
+    scenario.running_resources = vec![("a", 2)];
     assert_eq!(scenario.planned_starts(), ["p n1"]);
-    assert!(scenario.simulate().contains("Move"), "{}", scenario.simulate());
+    assert!(scenario.simulation_stdout().contains("Move"), "{}", scenario.simulation_stdout());
 }
 
 #[test]
 fn ordered_clone_starts_sequentially_around_running_instance() {
     let k = clone_xml("k", &primitive_xml("a", 1, ""), &[("ordered", "true")]);
     let mut scenario = build_scenario(&[9, 9, 9], &[k], &[]);
-    scenario.running = vec![("a", 2)];
+    scenario.running_resources = vec![("a", 2)];
     let request = SimulationRequest::parse(["-x", "-", "-S", "-G", "graph"].map(str::to_owned))
         .expect("known");
-    let now = Moment::from_epoch(1_700_000_000, 0).expect("in range");
-    let graph = simulate::run(scenario.cib_xml(), &request, now).expect("scheduled").graph_xml;
+    let now = Moment::from_epoch_seconds(1_700_000_000, 0).expect("in range");
+    let graph =
+        simulate::simulate_xml(scenario.cib_xml(), &request, now).expect("scheduled").graph_xml;
     let doc = tierce_cib::xml::Document::parse(graph).expect("XML");
     let start = |node: &str| {
         doc.root()
@@ -250,8 +251,8 @@ fn stopped_instance_with_best_promotion_score_is_placed_first() {
     );
     let cib = scenario.cib_xml().replace(r#"<lrm id="2">"#, &attributes);
     let request = SimulationRequest::parse(["-x", "-", "-S"].map(str::to_owned)).expect("known");
-    let now = Moment::from_epoch(1_700_000_000, 0).expect("in range");
-    let text = simulate::run(cib, &request, now).expect("scheduled").stdout;
+    let now = Moment::from_epoch_seconds(1_700_000_000, 0).expect("in range");
+    let text = simulate::simulate_xml(cib, &request, now).expect("scheduled").stdout;
     assert!(text.contains("a:1\t(ocf:pacemaker:Dummy):\t Promoted n2"), "{text}");
     assert!(text.contains("a:0\t(ocf:pacemaker:Dummy):\t Unpromoted n1"), "{text}");
 }
@@ -261,16 +262,20 @@ fn negative_clone_score_overrides_instance_stickiness() {
     let sticky = r#"<nvpair id="s" name="resource-stickiness" value="200"/>"#;
     let k = clone_xml("k", &primitive_xml("a", 1, sticky), &[]);
     let mut scenario = build_scenario(&[9, 9], &[k], &[location_xml("k", "n1", "-100")]);
-    scenario.running = vec![("a", 1)];
-    assert!(scenario.simulate().contains("* Started: [ n2 ]"), "{}", scenario.simulate());
+    scenario.running_resources = vec![("a", 1)];
+    assert!(
+        scenario.simulation_stdout().contains("* Started: [ n2 ]"),
+        "{}",
+        scenario.simulation_stdout()
+    );
 }
 
 #[test]
 fn highest_numbered_surplus_instance_is_stopped() {
     let k = clone_xml("k", &primitive_xml("a", 1, ""), &[("clone-max", "1")]);
     let mut scenario = build_scenario(&[9, 9], &[k], &[location_xml("k", "n2", "100")]);
-    scenario.running = vec![("a", 1), ("a", 2)];
-    let text = scenario.simulate();
+    scenario.running_resources = vec![("a", 1), ("a", 2)];
+    let text = scenario.simulation_stdout();
     assert!(text.contains("Stop       a:1"), "{text}");
     assert!(text.contains("Move       a:0"), "{text}");
 }
@@ -293,8 +298,8 @@ expected="member"><lrm id="2"><lrm_resources></lrm_resources></lrm></node_state>
 
 fn simulate_cib(cib: String) -> String {
     let request = SimulationRequest::parse(["-x", "-", "-S"].map(str::to_owned)).expect("known");
-    let now = Moment::from_epoch(1_700_000_000, 0).expect("in range");
-    simulate::run(cib, &request, now).expect("scheduled").stdout
+    let now = Moment::from_epoch_seconds(1_700_000_000, 0).expect("in range");
+    simulate::simulate_xml(cib, &request, now).expect("scheduled").stdout
 }
 
 #[test]
@@ -314,7 +319,7 @@ fn maintenance_cancels_recurring_monitor() {
         r#"<operations><op id="a-mon" name="monitor" interval="10s"/></operations></primitive>"#,
     );
     let mut scenario = build_scenario(&[9], &[monitored], &[]);
-    scenario.running = vec![("a", 1)];
+    scenario.running_resources = vec![("a", 1)];
     let monitor = r#"<lrm_rsc_op id="a_monitor_10000" operation="monitor" interval="10000"
 call-id="2" rc-code="0" op-status="0" transition-key="2:1:0:x"/></lrm_resource>"#;
     let text = simulate_cib(scenario.cib_xml().replace("</lrm_resource>", monitor));
@@ -323,7 +328,7 @@ call-id="2" rc-code="0" op-status="0" transition-key="2:1:0:x"/></lrm_resource>"
 }
 
 #[test]
-fn asymmetric_clone_is_listed_as_stopped_only_after_probe() {
+fn clone_in_opt_in_cluster_is_listed_as_stopped_only_after_probe() {
     let k = clone_xml("k", &primitive_xml("a", 1, ""), &[("target-role", "Stopped")]);
     let cib = build_scenario(&[9, 9], &[k], &[]).cib_xml().replace(
         r#"name="enable-startup-probes" value="false""#,
@@ -347,9 +352,9 @@ fn infinitely_sticky_dependent_does_not_displace_primary() {
     let moved = |stickiness: &str| {
         let constraints = [apart.clone(), location_xml("b", "n1", "-INFINITY")];
         let mut scenario = build_scenario(&[9, 9], &group(stickiness), &constraints);
-        scenario.strategy = "default";
-        scenario.running = vec![("a", 1), ("b", 1), ("o", 2)];
-        scenario.simulate().contains("Move       o")
+        scenario.placement_strategy = "default";
+        scenario.running_resources = vec![("a", 1), ("b", 1), ("o", 2)];
+        scenario.simulation_stdout().contains("Move       o")
     };
     assert!(moved("100"));
     assert!(!moved("INFINITY"));

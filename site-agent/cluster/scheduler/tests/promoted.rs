@@ -9,7 +9,7 @@ use tierce_scheduler::simulate::{self, SimulationRequest};
 struct PromotionScenario {
     first_node_attributes: String,
     clone_meta: String,
-    operations: &'static str,
+    configured_ops_xml: &'static str,
     /// History entries of the database on `n1` that follow its promotion.
     ops_after_promotion: String,
     promotion_scores: [&'static str; 2],
@@ -23,7 +23,7 @@ impl Default for PromotionScenario {
         Self {
             first_node_attributes: String::new(),
             clone_meta: String::new(),
-            operations: "",
+            configured_ops_xml: "",
             ops_after_promotion: String::new(),
             promotion_scores: ["5", "10"],
             extra_resources: "",
@@ -77,7 +77,7 @@ expected="member">
         let Self {
             first_node_attributes: node,
             clone_meta: clone,
-            operations,
+            configured_ops_xml: operations,
             extra_resources: resources,
             constraints,
             ..
@@ -101,9 +101,10 @@ expected="member">
     fn executed_actions(&self) -> Vec<String> {
         let args = ["-x", "-", "-S"].map(str::to_owned);
         let request = SimulationRequest::parse(args).expect("the options are known");
-        let now = Moment::from_epoch(1_700_000_000, 0).expect("it is in range");
-        let text =
-            simulate::run(self.cib_xml(), &request, now).expect("it can be scheduled").stdout;
+        let now = Moment::from_epoch_seconds(1_700_000_000, 0).expect("it is in range");
+        let text = simulate::simulate_xml(self.cib_xml(), &request, now)
+            .expect("it can be scheduled")
+            .stdout;
         let lines = text.lines().filter_map(|l| l.trim().strip_prefix("* Resource action: "));
         lines.map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
     }
@@ -130,12 +131,12 @@ fn stuck_promoted_instance_counts_towards_promoted_max() {
     let scenarios = [
         PromotionScenario { first_node_attributes: nvpair("maintenance", "true"), ..base.clone() },
         PromotionScenario {
-            operations: blocking_monitor,
+            configured_ops_xml: blocking_monitor,
             ops_after_promotion: op_result_xml(3, "monitor", 10_000, 1, 8),
             ..base.clone()
         },
         PromotionScenario {
-            operations: blocking_demote,
+            configured_ops_xml: blocking_demote,
             ops_after_promotion: op_result_xml(3, "demote", 0, 1, 0),
             ..base.clone()
         },

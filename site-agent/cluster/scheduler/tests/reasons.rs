@@ -9,10 +9,10 @@ use tierce_scheduler::{BuiltinScoreRule, NodeOutcome, Plan, ScoreSource, schedul
 use tierce_tests::scheduler_cases;
 
 fn fixed_time() -> Moment {
-    Moment::from_epoch(1_700_000_000, 0).expect("a moment")
+    Moment::from_epoch_seconds(1_700_000_000, 0).expect("a moment")
 }
 
-/// Scores as `-s` prints them, by resource and node.
+/// Parses the text of `crm_simulate --show-scores`. Each key is a resource id and a node name.
 fn parse_printed_scores(plan: &Plan<'_>) -> BTreeMap<(String, String), i32> {
     let mut scores = BTreeMap::new();
     for line in plan.format_scores().lines() {
@@ -25,7 +25,8 @@ fn parse_printed_scores(plan: &Plan<'_>) -> BTreeMap<(String, String), i32> {
     scores
 }
 
-/// Each score must equal both the sum of its contributions and the value that `-s` prints.
+/// Each score must equal both the sum of its contributions and the value that `crm_simulate
+/// --show-scores` prints.
 fn assert_scores_consistent(plan: &Plan<'_>, name: &str) {
     let printed = parse_printed_scores(plan);
     let mut occurrences: BTreeMap<&str, u32> = BTreeMap::new();
@@ -54,7 +55,7 @@ fn assert_scores_consistent(plan: &Plan<'_>, name: &str) {
 
 #[test]
 fn contributions_sum_to_score_in_all_regression_cases() {
-    let files = scheduler_cases::input_paths();
+    let files = scheduler_cases::input_cib_paths();
     if files.is_empty() {
         return;
     }

@@ -6,7 +6,7 @@ use tierce_scheduler::simulate::{self, SimulationRequest};
 use tierce_scheduler::{Error, schedule};
 
 fn fixed_time() -> Moment {
-    Moment::from_epoch(1_700_000_000, 0).expect("a moment")
+    Moment::from_epoch_seconds(1_700_000_000, 0).expect("a moment")
 }
 
 /// The nodes named in `lost` have left the cluster unexpectedly.
@@ -72,7 +72,7 @@ fn stopped_history(id: &str) -> String {
     history_xml(id, &[("monitor", 7, 7)])
 }
 
-fn to_device_history(history: &str) -> String {
+fn to_fence_device_history(history: &str) -> String {
     history.replace(
         r#"class="ocf" provider="pacemaker" type="Dummy""#,
         r#"class="stonith" type="fence_x""#,
@@ -82,7 +82,7 @@ fn to_device_history(history: &str) -> String {
 fn simulate(cib: String, extra_args: &[&str]) -> simulate::SimulationOutput {
     let args = ["-x", "-", "-S"].iter().chain(extra_args).map(ToString::to_string);
     let request = SimulationRequest::parse(args).expect("the options are known");
-    simulate::run(cib, &request, fixed_time()).expect("the cluster can be scheduled")
+    simulate::simulate_xml(cib, &request, fixed_time()).expect("the cluster can be scheduled")
 }
 
 fn executed_actions(outcome: &simulate::SimulationOutput) -> Vec<String> {
@@ -116,8 +116,8 @@ fn a_lost_node_is_fenced_before_its_resource_starts_elsewhere() {
     let resources =
         format!(r#"{}<primitive id="f" class="stonith" type="fence_x"/>"#, primitive_xml("a"));
     let status = [
-        &*(started_history("a") + &to_device_history(&stopped_history("f"))),
-        &*(stopped_history("a") + &to_device_history(&stopped_history("f"))),
+        &*(started_history("a") + &to_fence_device_history(&stopped_history("f"))),
+        &*(stopped_history("a") + &to_fence_device_history(&stopped_history("f"))),
     ];
     let actions =
         executed_actions(&simulate(two_node_cib("", &resources, "", status, &["n1"]), &[]));
@@ -131,8 +131,8 @@ fn inquorate_partition_neither_fences_nor_starts() {
     let resources =
         format!(r#"{}<primitive id="f" class="stonith" type="fence_x"/>"#, primitive_xml("a"));
     let status = [
-        &*(started_history("a") + &to_device_history(&stopped_history("f"))),
-        &*(stopped_history("a") + &to_device_history(&stopped_history("f"))),
+        &*(started_history("a") + &to_fence_device_history(&stopped_history("f"))),
+        &*(stopped_history("a") + &to_fence_device_history(&stopped_history("f"))),
     ];
     let cib = two_node_cib("", &resources, "", status, &["n1"]);
     let actions = executed_actions(&simulate(cib, &["-q", "false"]));
@@ -161,8 +161,8 @@ fn loss_policy_fence_fences_node_running_the_resource() {
     let resources =
         format!(r#"{}<primitive id="f" class="stonith" type="fence_x"/>"#, primitive_xml("a"));
     let status = [
-        &*(stopped_history("a") + &to_device_history(&started_history("f"))),
-        &*(started_history("a") + &to_device_history(&stopped_history("f"))),
+        &*(stopped_history("a") + &to_fence_device_history(&started_history("f"))),
+        &*(started_history("a") + &to_fence_device_history(&stopped_history("f"))),
     ];
     let outcome = simulate(two_node_cib("", &resources, ticket, status, &[]), &[]);
     assert_eq!(executed_actions(&outcome), ["Fencing n2 (reboot)", "Pseudo action: a_stop_0"]);
@@ -236,7 +236,7 @@ fn failed_group_member_start_prevents_later_starts() {
     let cib = two_node_cib(&no_fencing_option(), &group, "", ["", ""], &[]);
     let outcome = simulate(cib, &["-F", "a_start_0@n1=1"]);
     let actions = executed_actions(&outcome);
-    assert!(outcome.failed);
+    assert!(outcome.transition_failed);
     assert!(actions.iter().any(|l| l == "Resource action: a start on n1"));
     assert!(!actions.iter().any(|l| l.starts_with("Resource action: b start")));
 }
@@ -290,7 +290,8 @@ fn resource_starts_with_meta(sets: &str, clock: Moment) -> bool {
     );
     let request =
         SimulationRequest::parse(["-x", "-", "-S"].map(str::to_owned)).expect("known options");
-    let outcome = simulate::run(cib, &request, clock).expect("the cluster can be scheduled");
+    let outcome =
+        simulate::simulate_xml(cib, &request, clock).expect("the cluster can be scheduled");
     executed_actions(&outcome).contains(&"Resource action: a start on n1".to_owned())
 }
 
@@ -324,7 +325,7 @@ fn a_date_without_an_offset_is_local_time() {
     // hour to the east it is 23:13:20, which is after it.
     let rule = r#"<rule id="r"><date_expression id="d" operation="gt"
 start="2023-11-14 23:00:00"/></rule>"#;
-    let east = Moment::from_epoch(fixed_time().epoch_seconds(), 3600).expect("a moment");
+    let east = Moment::from_epoch_seconds(fixed_time().epoch_seconds(), 3600).expect("a moment");
     assert!(resource_starts_with_meta(&target_role_xml("x", rule, "Stopped"), fixed_time()));
     assert!(!resource_starts_with_meta(&target_role_xml("x", rule, "Stopped"), east));
 }
@@ -334,8 +335,8 @@ fn with_fence_device(resources: &str) -> String {
     format!(r#"{resources}<primitive id="f" class="stonith" type="fence_x"/>"#)
 }
 
-fn stopped_device_history() -> String {
-    to_device_history(&stopped_history("f"))
+fn stopped_fence_device_history() -> String {
+    to_fence_device_history(&stopped_history("f"))
 }
 
 #[test]
@@ -378,7 +379,8 @@ fn lost_ticket_stops_dependents_without_fence_device() {
 
 #[test]
 fn stop_all_resources_stops_fence_device() {
-    let status = [&*to_device_history(&started_history("f")), &*stopped_device_history()];
+    let status =
+        [&*to_fence_device_history(&started_history("f")), &*stopped_fence_device_history()];
     let cib = two_node_cib(
         &option_xml("stop-all-resources", "true"),
         &with_fence_device(""),
@@ -440,8 +442,10 @@ fn stop_then_start_ordering_does_not_force_a_stop() {
 
 #[test]
 fn device_also_active_on_lost_node_is_not_restarted() {
-    let status =
-        [&*to_device_history(&started_history("f")), &*to_device_history(&started_history("f"))];
+    let status = [
+        &*to_fence_device_history(&started_history("f")),
+        &*to_fence_device_history(&started_history("f")),
+    ];
     let actions = executed_actions(&simulate(
         two_node_cib("", &with_fence_device(""), "", status, &["n2"]),
         &[],
@@ -458,8 +462,8 @@ fn unmanaged_dependent_does_not_block_recovery_after_fencing() {
 value="false"/></meta_attributes></primitive>"#,
     );
     let status = [
-        &*(started_history("a") + &stopped_history("b") + &stopped_device_history()),
-        &*(stopped_history("a") + &started_history("b") + &stopped_device_history()),
+        &*(started_history("a") + &stopped_history("b") + &stopped_fence_device_history()),
+        &*(stopped_history("a") + &started_history("b") + &stopped_fence_device_history()),
     ];
     let resources = with_fence_device(&(primitive_xml("a") + &unmanaged));
     let actions =
@@ -588,7 +592,7 @@ fn pending_start_supersedes_probe_with_stale_digest() {
 #[test]
 fn multiply_active_stop_waits_for_fencing_of_lost_node() {
     let resources = with_fence_device(&primitive_xml("a"));
-    let history = started_history("a") + &stopped_device_history();
+    let history = started_history("a") + &stopped_fence_device_history();
     let cib = two_node_cib("", &resources, "", [&history, &history], &["n1"]);
     let actions = executed_actions(&simulate(cib, &[]));
     let stop = action_index(&actions, "Resource action: a stop on n2");
@@ -644,7 +648,7 @@ value="true"/></meta_attributes></primitive>"#;
     let mut doc = Document::parse(cib).expect("it is XML");
     let steps = schedule(&mut doc, fixed_time()).expect("it can be planned").steps();
     let descriptions: Vec<&str> =
-        steps.iter().filter(|s| !s.pseudo).map(|s| s.description.as_str()).collect();
+        steps.iter().filter(|s| !s.is_pseudo_action).map(|s| s.description.as_str()).collect();
     let stop = "stop a on n1 (moved live: it runs on n2 by then)";
     assert_eq!(descriptions, ["migrate a on n1 to n2", "take a over on n2 from n1", stop]);
 }

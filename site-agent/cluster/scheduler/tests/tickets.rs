@@ -10,7 +10,7 @@ use tierce_scheduler::{Job, JobKind, Plan, PreparedCluster, ReleasePlan, Step, T
 use tierce_tests::scheduler_cases;
 
 fn fixed_time() -> Moment {
-    Moment::from_epoch(1_700_000_000, 0).expect("a moment")
+    Moment::from_epoch_seconds(1_700_000_000, 0).expect("a moment")
 }
 
 #[derive(Clone)]
@@ -18,8 +18,8 @@ struct RecordedOp {
     rsc: &'static str,
     task: &'static str,
     rc: i32,
-    /// `op-status`. -1 means pending.
-    status: i32,
+    /// Pacemaker's execution status: 0 means done, and -1 pending.
+    op_status: i32,
 }
 
 /// Two nodes. `a` and `b` run on `n1` and need the ticket named `T`, with `b` ordered after `a`.
@@ -59,8 +59,14 @@ impl SiteFixture {
         self
     }
 
-    fn with_op(mut self, rsc: &'static str, task: &'static str, rc: i32, status: i32) -> Self {
-        self.extra_ops.push(RecordedOp { rsc, task, rc, status });
+    fn with_history_entry(
+        mut self,
+        rsc: &'static str,
+        task: &'static str,
+        rc: i32,
+        status: i32,
+    ) -> Self {
+        self.extra_ops.push(RecordedOp { rsc, task, rc, op_status: status });
         self
     }
 
@@ -80,7 +86,7 @@ impl SiteFixture {
             let mut ops = vec![if runs { ("start", 0, 0) } else { ("monitor", 7, 0) }];
             if node == 1 {
                 let extra = self.extra_ops.iter().filter(|op| op.rsc == id);
-                ops.extend(extra.map(|op| (op.task, op.rc, op.status)));
+                ops.extend(extra.map(|op| (op.task, op.rc, op.op_status)));
             }
             for (call, (task, rc, status)) in ops.into_iter().enumerate() {
                 let target_rc = if task == "monitor" { 7 } else { 0 };
@@ -164,15 +170,15 @@ fn release_step_descriptions(steps: &[Step], release: &ReleasePlan) -> Vec<Strin
     selected.map(|s| s.description.clone()).collect()
 }
 
-fn remaining_resources(release: &ReleasePlan) -> Vec<(&str, &str)> {
-    release.remaining.iter().map(|r| (r.resource.as_str(), r.reason.as_str())).collect()
+fn unstopped_resources_with_reasons(release: &ReleasePlan) -> Vec<(&str, &str)> {
+    release.remaining_resources.iter().map(|r| (r.resource.as_str(), r.reason.as_str())).collect()
 }
 
 #[test]
 fn release_stops_all_dependents_in_reverse_order() {
     let (steps, release) = SiteFixture::new().plan_ticket_loss();
     assert_eq!(release_step_descriptions(&steps, &release), ["stop b on n1", "stop a on n1"]);
-    assert_eq!(remaining_resources(&release), []);
+    assert_eq!(unstopped_resources_with_reasons(&release), []);
 }
 
 #[test]
@@ -186,7 +192,7 @@ fn release_stops_dependents_under_every_no_quorum_policy() {
             ["stop b on n1", "stop a on n1"],
             "{policy}"
         );
-        assert_eq!(remaining_resources(&release), [], "{policy}");
+        assert_eq!(unstopped_resources_with_reasons(&release), [], "{policy}");
     }
 }
 
@@ -197,33 +203,36 @@ fn inquorate_release_fences_online_node_but_not_lost_node() {
     let (steps, release) = site.plan_ticket_loss();
     let fenced = release_step_descriptions(&steps, &release);
     assert!(fenced.contains(&"fence n1 (reboot)".to_owned()), "{fenced:?}");
-    assert_eq!(remaining_resources(&release), []);
+    assert_eq!(unstopped_resources_with_reasons(&release), []);
     site.first_node_online = false;
     let (steps, release) = site.plan_ticket_loss();
     assert!(!step_descriptions(&steps).iter().any(|w| w.starts_with("fence")), "{steps:#?}");
-    let remaining: Vec<&str> = release.remaining.iter().map(|r| r.resource.as_str()).collect();
+    let remaining: Vec<&str> =
+        release.remaining_resources.iter().map(|r| r.resource.as_str()).collect();
     assert_eq!(remaining, ["a", "b"]);
 }
 
 #[test]
 fn release_fences_node_after_failed_stop() {
-    let (steps, release) = SiteFixture::new().with_op("b", "stop", 1, 0).plan_ticket_loss();
+    let (steps, release) =
+        SiteFixture::new().with_history_entry("b", "stop", 1, 0).plan_ticket_loss();
     let actions = release_step_descriptions(&steps, &release);
     let fence = actions.iter().position(|w| w == "fence n1 (reboot)").expect("n1 is fenced");
     let stop = actions.iter().position(|w| w == "stop a on n1").expect("a counts as stopped then");
     assert!(fence < stop, "{actions:?}");
-    assert_eq!(remaining_resources(&release), []);
+    assert_eq!(unstopped_resources_with_reasons(&release), []);
 }
 
 #[test]
 fn failed_stop_without_fencing_is_reported_as_remaining() {
     let (steps, release) = SiteFixture::new()
         .with_option("fencing-enabled", "false")
-        .with_op("b", "stop", 1, 0)
+        .with_history_entry("b", "stop", 1, 0)
         .plan_ticket_loss();
     assert!(!step_descriptions(&steps).contains(&"stop b on n1"), "{steps:#?}");
     assert!(
-        remaining_resources(&release).contains(&("b", "its stop failed, and it is blocked")),
+        unstopped_resources_with_reasons(&release)
+            .contains(&("b", "its stop failed, and it is blocked")),
         "{release:?}"
     );
 }
@@ -249,22 +258,22 @@ fn stop_operations_include_resources_in_maintenance() {
 
 #[test]
 fn release_does_not_wait_for_unrelated_pending_operation() {
-    let site = SiteFixture::new().with_op("other", "monitor", 193, -1);
+    let site = SiteFixture::new().with_history_entry("other", "monitor", 193, -1);
     let (steps, release) = site.plan_ticket_loss();
     assert_eq!(release_step_descriptions(&steps, &release), ["stop b on n1", "stop a on n1"]);
     let first = steps.iter().find(|s| s.description == "stop b on n1").expect("it stops");
     assert_eq!(first.prerequisites, Vec::<usize>::new(), "nothing is waited for");
-    assert_eq!(remaining_resources(&release), []);
+    assert_eq!(unstopped_resources_with_reasons(&release), []);
 }
 
 #[test]
 fn release_stops_resource_with_pending_start() {
     let (steps, release) = SiteFixture::new()
-        .with_op("b", "stop", 0, 0)
-        .with_op("b", "start", 193, -1)
+        .with_history_entry("b", "stop", 0, 0)
+        .with_history_entry("b", "start", 193, -1)
         .plan_ticket_loss();
     assert_eq!(release_step_descriptions(&steps, &release), ["stop b on n1", "stop a on n1"]);
-    assert_eq!(remaining_resources(&release), []);
+    assert_eq!(unstopped_resources_with_reasons(&release), []);
     assert!(!step_descriptions(&steps).iter().any(|w| w.starts_with("start b")), "{steps:#?}");
 }
 
@@ -274,7 +283,7 @@ fn release_stops_dependents_without_fence_device() {
     site.has_fence_device = false;
     let (steps, release) = site.plan_ticket_loss();
     assert_eq!(release_step_descriptions(&steps, &release), ["stop b on n1", "stop a on n1"]);
-    assert_eq!(remaining_resources(&release), []);
+    assert_eq!(unstopped_resources_with_reasons(&release), []);
 }
 
 #[test]
@@ -289,14 +298,14 @@ fn resources_in_maintenance_are_reported_as_remaining() {
     );
     assert_eq!(release.step_numbers, Vec::<usize>::new());
     let reason = "it is in maintenance";
-    assert_eq!(remaining_resources(&release), [("a", reason), ("b", reason)]);
+    assert_eq!(unstopped_resources_with_reasons(&release), [("a", reason), ("b", reason)]);
     let (_, release) =
         SiteFixture::new().with_option("maintenance-mode", "true").plan_ticket_loss();
-    assert_eq!(remaining_resources(&release), [("a", reason), ("b", reason)]);
+    assert_eq!(unstopped_resources_with_reasons(&release), [("a", reason), ("b", reason)]);
 }
 
 #[test]
-fn member_blocked_by_unmanaged_successor_is_reported_as_remaining() {
+fn group_member_blocked_by_unmanaged_successor_is_reported_as_remaining() {
     let unmanaged = r#"<meta_attributes id="b-m">
 <nvpair id="b-x" name="is-managed" value="false"/></meta_attributes>"#;
     let (head, rest) = SiteFixture::new()
@@ -324,7 +333,10 @@ fn member_blocked_by_unmanaged_successor_is_reported_as_remaining() {
     );
     assert_eq!(release.step_numbers, Vec::<usize>::new());
     let held = "it can not be stopped: node availability";
-    assert_eq!(remaining_resources(&release), [("a", held), ("b", "it is not managed")]);
+    assert_eq!(
+        unstopped_resources_with_reasons(&release),
+        [("a", held), ("b", "it is not managed")]
+    );
 }
 
 fn to_owned_pair((a, b): (&str, &str)) -> (String, String) {
@@ -335,7 +347,7 @@ fn to_owned_pair((a, b): (&str, &str)) -> (String, String) {
 fn frozen_resources_are_reported_as_remaining() {
     let (_, release) = SiteFixture::new().with_loss_policy("freeze").plan_ticket_loss();
     let reason = "it is blocked, or frozen by its loss-policy";
-    assert_eq!(remaining_resources(&release), [("a", reason), ("b", reason)]);
+    assert_eq!(unstopped_resources_with_reasons(&release), [("a", reason), ("b", reason)]);
 }
 
 fn ticket_names(doc: &Document) -> Vec<String> {
@@ -350,8 +362,10 @@ fn ticket_names(doc: &Document) -> Vec<String> {
     names
 }
 
-/// Tries each change of each ticket, and returns the number of graphs compared.
-fn assert_replan_matches_full_pass(text: &str, name: &str) -> usize {
+/// Revokes, grants, puts on standby and activates each ticket in turn. Planning from a
+/// `PreparedCluster` must give the same graph as a simulation from scratch. Returns the number of
+/// graphs compared.
+fn assert_ticket_replans_match_full_pass(text: &str, name: &str) -> usize {
     let doc = Document::parse(text).expect("it is XML");
     let mut prepared_doc = doc.clone();
     let Ok(mut prepared) = PreparedCluster::from_cib(&mut prepared_doc, fixed_time()) else {
@@ -373,8 +387,8 @@ fn assert_replan_matches_full_pass(text: &str, name: &str) -> usize {
             let (was_granted, was_standby) = (is("granted"), is("standby"));
             let args = ["-x", "-", "-R", "-G", "graph", option, &ticket].map(str::to_owned);
             let request = SimulationRequest::parse(args).expect("the options are known");
-            let full =
-                simulate::run(text.to_owned(), &request, fixed_time()).expect("it can be planned");
+            let full = simulate::simulate_xml(text.to_owned(), &request, fixed_time())
+                .expect("it can be planned");
             prepared.set_ticket(
                 &ticket,
                 granted.unwrap_or(was_granted),
@@ -396,15 +410,15 @@ fn assert_replan_matches_full_pass(text: &str, name: &str) -> usize {
 #[test]
 fn replanning_after_ticket_change_matches_full_pass() {
     let site = SiteFixture::new();
-    assert_eq!(assert_replan_matches_full_pass(&site.cib_xml(true), "site"), 4);
-    let files = scheduler_cases::input_paths();
+    assert_eq!(assert_ticket_replans_match_full_pass(&site.cib_xml(true), "site"), 4);
+    let files = scheduler_cases::input_cib_paths();
     if files.is_empty() {
         return;
     }
     let mut count = 0;
     for file in files {
         let text = std::fs::read_to_string(&file).expect("a case is readable");
-        count += assert_replan_matches_full_pass(&text, &file.display().to_string());
+        count += assert_ticket_replans_match_full_pass(&text, &file.display().to_string());
     }
     assert!(count > 100, "only {count} changes were compared");
 }
@@ -414,7 +428,7 @@ fn replanning_after_ticket_change_matches_full_pass() {
 fn assert_release_starts_nothing(plan: &Plan<'_>, ticket: &str, name: &str) {
     let release = plan.release_plan(ticket);
     for step in plan.steps().iter().filter(|s| release.step_numbers.contains(&s.number)) {
-        let is_allowed = step.pseudo
+        let is_allowed = step.is_pseudo_action
             || step.description.starts_with("probe ")
             || matches!(
                 step.task,
@@ -431,7 +445,7 @@ fn assert_release_starts_nothing(plan: &Plan<'_>, ticket: &str, name: &str) {
 
 #[test]
 fn release_never_waits_for_starts_or_migrations() {
-    let files = scheduler_cases::input_paths();
+    let files = scheduler_cases::input_cib_paths();
     if files.is_empty() {
         return;
     }
@@ -452,7 +466,7 @@ fn release_never_waits_for_starts_or_migrations() {
 
 /// `other` has no ticket constraint of its own, but cannot run without `a`.
 #[test]
-fn release_and_start_guard_cover_indirect_ticket_dependents() {
+fn indirect_dependent_stops_on_release_and_needs_ticket_to_start() {
     let colocation = r#"<rsc_colocation id="y" rsc="other" with-rsc="a" score="INFINITY"/>"#;
     for constraint in [colocation, r#"<rsc_order id="y" first="a" then="other"/>"#] {
         let with_constraint =
@@ -468,14 +482,15 @@ fn release_and_start_guard_cover_indirect_ticket_dependents() {
         let meta = r#"<meta_attributes id="m"><nvpair id="n" name="is-managed" value="false"/>"#;
         let unmanaged = lost.replace(&head, &format!("{head}{meta}</meta_attributes>"));
         let mut doc = Document::parse(unmanaged).unwrap();
-        let remains = schedule(&mut doc, fixed_time()).unwrap().release_plan("T").remaining;
+        let remains =
+            schedule(&mut doc, fixed_time()).unwrap().release_plan("T").remaining_resources;
         assert!(
             remains.iter().any(|remaining| remaining.resource == "other"),
             "{constraint}: {remains:?}"
         );
 
         let mut doc = Document::parse(with_constraint(
-            SiteFixture::new().with_op("other", "stop", 0, 0).cib_xml(true),
+            SiteFixture::new().with_history_entry("other", "stop", 0, 0).cib_xml(true),
         ))
         .unwrap();
         let guarded = |job: &Job| match &job.kind {

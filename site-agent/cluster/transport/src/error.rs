@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use tierce_remedy::Tierce;
 use tierce_ring::{NodeId, SettingsError};
 
-use crate::limits::{MAX_KEYS, MAX_PATHS, SECRET_LEN_RANGE};
+use crate::limits::{MAX_NETWORK_PATHS, MAX_SITE_KEYS, SECRET_LEN_RANGE};
 
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipError {
@@ -20,12 +20,12 @@ pub enum MembershipError {
     )]
     InvalidKeyLength { len: usize },
     #[error(
-        "{0} site keys were given, but 1 to {MAX_KEYS} are required; the settings are not used"
+        "{0} site keys were given, but 1 to {MAX_SITE_KEYS} are required; the settings are not used"
     )]
     InvalidKeyCount(usize),
     #[error("node {node}: {reason}; the settings are not used; correct its addresses")]
     InvalidAddresses { node: NodeId, reason: &'static str },
-    #[error("node {node} has {count} addresses, but 1 to {MAX_PATHS} are required")]
+    #[error("node {node} has {count} addresses, but 1 to {MAX_NETWORK_PATHS} are required")]
     InvalidAddressCount { node: NodeId, count: usize },
     #[error("{0}; the settings are not used")]
     InvalidRingSettings(#[from] SettingsError),

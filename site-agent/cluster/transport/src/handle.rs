@@ -49,7 +49,7 @@ pub struct Status {
     pub link_faults: Vec<LinkFault>,
     /// The ring's most recent alarms, oldest first.
     pub alarms: Vec<Alarm>,
-    pub dropped: DropCounters,
+    pub dropped_datagrams: DropCounters,
 }
 
 pub(crate) enum TaskCommand {
@@ -57,8 +57,8 @@ pub(crate) enum TaskCommand {
     GetStatus(oneshot::Sender<Status>),
     Reconfigure(Box<Settings>, oneshot::Sender<Result<(), MembershipError>>),
     RingInput(tierce_ring::Input),
-    LendLease(oneshot::Sender<Option<(RingId, Duration)>>),
-    ReclaimLease,
+    LendQuorumLease(oneshot::Sender<Option<(RingId, Duration)>>),
+    ReclaimQuorumLease,
     Leave,
 }
 
@@ -92,8 +92,13 @@ impl Membership {
         let run = move || {
             // Create and drop the runtime on this thread, because the caller may be inside another
             // runtime.
-            let opened =
-                build_task(settings, app_state, submission_rx, command_rx, shared_deadline);
+            let opened = build_runtime_and_task(
+                settings,
+                app_state,
+                submission_rx,
+                command_rx,
+                shared_deadline,
+            );
             let _ = match opened {
                 Ok((runtime, task)) => {
                     let sent = ready.send(Ok(()));
@@ -116,7 +121,7 @@ impl Membership {
     ///
     /// Fails if the membership thread has stopped.
     pub async fn subscribe(&self) -> Result<EventStream, MembershipError> {
-        let (sender, batches) = mpsc::channel(crate::limits::MAX_UNREAD_BATCHES);
+        let (sender, batches) = mpsc::channel(crate::limits::MAX_UNREAD_EVENT_BATCHES);
         self.send_command(TaskCommand::Subscribe(sender)).await?;
         Ok(EventStream { batches, buffered: VecDeque::new() })
     }
@@ -150,19 +155,20 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if the membership thread has stopped.
-    pub async fn lend_lease(&self) -> Result<Option<(RingId, Duration)>, MembershipError> {
+    pub async fn lend_quorum_lease(&self) -> Result<Option<(RingId, Duration)>, MembershipError> {
         let (reply, lent) = oneshot::channel();
-        self.send_command(TaskCommand::LendLease(reply)).await?;
+        self.send_command(TaskCommand::LendQuorumLease(reply)).await?;
         lent.await.map_err(|_| MembershipError::Stopped)
     }
 
-    /// Call only when no process relies on a lease from `lend_lease` any more.
+    /// Allows the quorum lease to be released early again. Call this only when no process relies on
+    /// the result of `lend_quorum_lease` any more.
     ///
     /// # Errors
     ///
     /// Fails if the membership thread has stopped.
-    pub async fn reclaim_lease(&self) -> Result<(), MembershipError> {
-        self.send_command(TaskCommand::ReclaimLease).await
+    pub async fn reclaim_quorum_lease(&self) -> Result<(), MembershipError> {
+        self.send_command(TaskCommand::ReclaimQuorumLease).await
     }
 
     /// Queues an input for the ring, such as a group change or the arbitrator's vote.
@@ -170,7 +176,7 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if the membership thread has stopped.
-    pub async fn send_input(&self, input: tierce_ring::Input) -> Result<(), MembershipError> {
+    pub async fn send_ring_input(&self, input: tierce_ring::Input) -> Result<(), MembershipError> {
         self.send_command(TaskCommand::RingInput(input)).await
     }
 
@@ -213,7 +219,7 @@ fn system_error(context: &'static str) -> impl Fn(std::io::Error) -> MembershipE
     move |cause| MembershipError::System { context, cause }
 }
 
-fn build_task(
+fn build_runtime_and_task(
     settings: Settings,
     app_state: Bytes,
     submission_rx: mpsc::Receiver<(u64, Message)>,

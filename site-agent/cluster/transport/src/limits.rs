@@ -4,10 +4,10 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The maximum number of redundant networks between two nodes. corosync has the same limit.
-pub const MAX_PATHS: usize = 8;
+pub const MAX_NETWORK_PATHS: usize = 8;
 
 /// Room for the active key, the next key, and two that an operator forgot to remove.
-pub const MAX_KEYS: usize = 4;
+pub const MAX_SITE_KEYS: usize = 4;
 
 /// The allowed length of a site key's secret, in bytes. The minimum gives 256 bits, and the maximum
 /// admits a corosync `authkey` file.
@@ -30,7 +30,7 @@ pub const MTU_PROBE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The kernel takes a batch for segmentation offload (GSO) as one UDP datagram, so a batch must
 /// stay below 64 KiB.
-pub const MAX_BATCH_BYTES: usize = 60_000;
+pub const MAX_GSO_BATCH_BYTES: usize = 60_000;
 
 /// The maximum number of datagrams in one batch, which is `UDP_MAX_SEGMENTS` in older kernels.
 pub const MAX_GSO_SEGMENTS: usize = 64;
@@ -44,7 +44,7 @@ pub const MAX_PARTIAL_MESSAGES: usize = 4;
 
 /// How many datagram counters the replay protection tracks. Must be a multiple of 64, the word size
 /// of its bitmap.
-pub const REPLAY_WINDOW: usize = 8_192;
+pub const REPLAY_WINDOW_DATAGRAMS: usize = 8_192;
 
 /// Send times are kept for this many pings on each path. An echo of an older ping is ignored,
 /// because it may be a replay.
@@ -52,15 +52,15 @@ pub const PING_HISTORY_LEN: usize = 32;
 
 /// How many extra pings may be sent in direct reply to a peer's pings, per path and ping interval.
 /// A handshake needs two.
-pub const MAX_IMMEDIATE_REPLIES: u8 = 4;
+pub const MAX_IMMEDIATE_PING_REPLIES: u8 = 4;
 
 /// A duplicate node is reported after this many pings from a second incarnation of a live peer. A
 /// restart causes only one or two.
-pub const DUPLICATE_NODE_THRESHOLD: u8 = 5;
+pub const PINGS_BEFORE_DUPLICATE_NODE_FAULT: u8 = 5;
 
-/// How many pings from senders without a session are processed per ping interval. Each costs a key
-/// derivation, so a flood of them could otherwise starve the ring.
-pub const MAX_UNVERIFIED_PINGS: u16 = 256;
+/// How many pings are processed per ping interval from senders that have not yet proved to be live.
+/// Each costs a key derivation, so a flood of them could otherwise starve the ring.
+pub const MAX_UNVERIFIED_PINGS_PER_INTERVAL: u16 = 256;
 
 /// Applies separately to link faults and ring alarms. The oldest entry is evicted.
 pub const MAX_RECENT_FAULTS: usize = 32;
@@ -87,23 +87,24 @@ pub const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A socket is read at most this many times in a row, so that a flood cannot starve timers and
 /// commands.
-pub const MAX_CONSECUTIVE_READS: usize = 32;
+pub const MAX_CONSECUTIVE_SOCKET_READS: usize = 32;
 
 /// When this many local messages are pending in the ring, further senders wait. It is well below
 /// the ring's own limit, at which the ring would refuse them.
 pub const MAX_PENDING_SUBMISSIONS: usize = tierce_ring::limits::MAX_QUEUED_MESSAGES / 4;
 
-pub const MAX_PENDING_SUBMISSION_BYTES: usize = tierce_ring::limits::MAX_QUEUE_BYTES / 2;
+pub const MAX_PENDING_SUBMISSION_BYTES: usize = tierce_ring::limits::MAX_SEND_QUEUE_BYTES / 2;
 
 /// Applies to both the submission channel and the command channel.
 pub const TASK_CHANNEL_CAPACITY: usize = 256;
 
 /// A subscriber with more unread event batches than this is dropped, and has to subscribe again.
-pub const MAX_UNREAD_BATCHES: usize = 1 << 14;
+pub const MAX_UNREAD_EVENT_BATCHES: usize = 1 << 14;
 
 pub const MAX_SUBSCRIBERS: usize = 64;
 
-/// A graceful leave normally takes one rotation of the token.
+/// How long the membership thread tries to leave the ring gracefully before it exits anyway.
+/// Leaving normally takes one rotation of the token.
 pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often the quorum deadline that `Membership::is_quorate` reads is refreshed. This is frequent

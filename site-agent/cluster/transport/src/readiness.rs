@@ -1,7 +1,8 @@
 //! Registers sockets and timers with Tokio for readability only, to save CPU time on an idle node.
 //!
-//! Tokio's own sockets also wake the thread whenever a packet has been sent, which happens at every
-//! token visit. Its own timers wake the thread several times before they expire.
+//! Tokio's own sockets also register for writability. That wakes the thread after each sent packet,
+//! and so each time the ring's token passes this node. Tokio's own timers wake the thread several
+//! times before they expire.
 
 #![allow(unsafe_code)]
 
@@ -14,9 +15,9 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// Adds the `AsRawFd` implementation that `AsyncFd` requires.
-pub(crate) struct Timer(pub(crate) TimerFd);
+pub(crate) struct PollableTimerFd(pub(crate) TimerFd);
 
-impl AsRawFd for Timer {
+impl AsRawFd for PollableTimerFd {
     fn as_raw_fd(&self) -> RawFd {
         self.0.as_fd().as_raw_fd()
     }
@@ -24,7 +25,7 @@ impl AsRawFd for Timer {
 
 /// A type that owns its descriptor, never changes it, and closes it only when it is dropped.
 pub(crate) trait FdOwner: AsRawFd {}
-impl FdOwner for Timer {}
+impl FdOwner for PollableTimerFd {}
 impl FdOwner for UdpSocket {}
 
 /// Must be called inside a Tokio runtime.

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use tierce_ring::NodeId;
 
 use crate::error::MembershipError;
-use crate::limits::{MAX_KEYS, MAX_PATHS};
+use crate::limits::{MAX_NETWORK_PATHS, MAX_SITE_KEYS};
 use crate::link::{LinkSettings, LinkTiming, SiteKey};
 
 /// Nodes, addresses, keys and timeouts may change at run time (`Membership::reconfigure`).
@@ -34,14 +34,14 @@ impl Settings {
     /// of range, or an address is duplicated, unspecified or of the wrong family for its network.
     pub fn validate(&self) -> Result<(), MembershipError> {
         self.ring.validate()?;
-        if !(1..=MAX_KEYS).contains(&self.keys.len()) {
+        if !(1..=MAX_SITE_KEYS).contains(&self.keys.len()) {
             return Err(MembershipError::InvalidKeyCount(self.keys.len()));
         }
         let local = self.local_addresses();
         let mut seen = Vec::new();
         for node in self.ring.node_ids() {
             let addresses = self.addresses.get(&node).map_or(&[][..], Vec::as_slice);
-            if !(1..=MAX_PATHS).contains(&addresses.len()) {
+            if !(1..=MAX_NETWORK_PATHS).contains(&addresses.len()) {
                 return Err(MembershipError::InvalidAddressCount { node, count: addresses.len() });
             }
             let invalid = |reason| Err(MembershipError::InvalidAddresses { node, reason });

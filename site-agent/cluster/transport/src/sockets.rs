@@ -25,9 +25,9 @@ use crate::link::Transmit;
 use crate::readiness::register_readable;
 
 pub(crate) struct Sockets {
-    slots: Vec<SocketSlot>,
+    slots_by_path: Vec<SocketSlot>,
     recv_buffers: [Box<[u8]>; RECV_BUFFER_COUNT],
-    next_bind_at: Time,
+    next_bind_retry_at: Time,
 }
 
 struct SocketSlot {
@@ -53,7 +53,8 @@ impl Sockets {
     /// Fails only if none of the addresses can be bound.
     pub(crate) fn bind(addresses: &[SocketAddr], now: Time) -> Result<Self, MembershipError> {
         let buffers = std::array::from_fn(|_| vec![0; RECV_BUFFER_BYTES].into_boxed_slice());
-        let mut sockets = Self { slots: Vec::new(), recv_buffers: buffers, next_bind_at: now };
+        let mut sockets =
+            Self { slots_by_path: Vec::new(), recv_buffers: buffers, next_bind_retry_at: now };
         sockets.rebind(addresses)?;
         Ok(sockets)
     }
@@ -64,7 +65,7 @@ impl Sockets {
         let mut slots = Vec::new();
         let mut last_error = None;
         for address in addresses {
-            let old = self.slots.iter_mut().find(|slot| slot.address == *address);
+            let old = self.slots_by_path.iter_mut().find(|slot| slot.address == *address);
             let socket = match old.and_then(|slot| slot.socket.take()) {
                 Some(socket) => Some(socket),
                 None => match Socket::bind(*address) {
@@ -87,28 +88,28 @@ impl Sockets {
         {
             return Err(last_error);
         }
-        self.slots = slots;
+        self.slots_by_path = slots;
         Ok(())
     }
 
     /// Does nothing until `BIND_RETRY_INTERVAL` has passed since the last attempt.
-    pub(crate) fn retry_unbound(&mut self, now: Time) {
-        if now < self.next_bind_at {
+    pub(crate) fn retry_failed_binds(&mut self, now: Time) {
+        if now < self.next_bind_retry_at {
             return;
         }
-        self.next_bind_at = now + BIND_RETRY_INTERVAL;
-        for slot in self.slots.iter_mut().filter(|slot| slot.socket.is_none()) {
+        self.next_bind_retry_at = now + BIND_RETRY_INTERVAL;
+        for slot in self.slots_by_path.iter_mut().filter(|slot| slot.socket.is_none()) {
             slot.socket = Socket::bind(slot.address).ok();
         }
     }
 
     pub(crate) fn path_count(&self) -> usize {
-        self.slots.len()
+        self.slots_by_path.len()
     }
 
     pub(crate) async fn wait_readable(&self) {
         poll_fn(|context| {
-            let mut sockets = self.slots.iter().filter_map(|slot| slot.socket.as_ref());
+            let mut sockets = self.slots_by_path.iter().filter_map(|slot| slot.socket.as_ref());
             if sockets.any(|socket| socket.io.poll_read_ready(context).is_ready()) {
                 Poll::Ready(())
             } else {
@@ -120,12 +121,12 @@ impl Sockets {
 
     /// Makes one receive call, and passes each datagram to `on_datagram`. Returns false once the
     /// socket is drained.
-    pub(crate) fn receive(
+    pub(crate) fn receive_batch(
         &mut self,
         path: usize,
         mut on_datagram: impl FnMut(SocketAddr, &mut [u8]),
     ) -> bool {
-        let Some(socket) = &self.slots[path].socket else { return false };
+        let Some(socket) = &self.slots_by_path[path].socket else { return false };
         let mut metas = [RecvMeta::default(); RECV_BUFFER_COUNT];
         let mut slices = self.recv_buffers.each_mut().map(|buffer| IoSliceMut::new(buffer));
         let received = socket
@@ -145,7 +146,7 @@ impl Sockets {
     }
 
     pub(crate) fn send(&self, transmit: &Transmit) -> SendOutcome {
-        let slot = self.slots.get(transmit.path);
+        let slot = self.slots_by_path.get(transmit.path);
         let Some(socket) = slot.and_then(|slot| slot.socket.as_ref()) else {
             return SendOutcome::SentOrDropped;
         };
@@ -211,6 +212,6 @@ mod tests {
         let [local, foreign] = ["127.0.0.1:0", "192.0.2.1:5411"].map(|text| text.parse().unwrap());
         let mut sockets = Sockets::bind(&[local], Time::default()).unwrap();
         assert!(sockets.rebind(&[foreign]).is_err());
-        assert!(sockets.slots[0].socket.is_some());
+        assert!(sockets.slots_by_path[0].socket.is_some());
     }
 }

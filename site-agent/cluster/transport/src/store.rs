@@ -1,9 +1,9 @@
-//! The ring number on disk.
+//! Stores the ring's sequence number on disk.
 //!
 //! Each ring has a number that only grows, even when all nodes restart. Otherwise the messages of
-//! two rings could be confused. The ring reserves many numbers at once, so writes are rare. A
-//! separate thread does them: corosync once stalled for seconds because it wrote eight bytes in
-//! its main loop.
+//! two rings could be confused. The ring reserves many numbers at once, so writes are rare. They
+//! run on a separate thread, so that a slow disk cannot stall the ring. corosync once stalled for
+//! seconds because it made this write in its main loop.
 //!
 //! A write creates a new file, syncs it, and renames it over the old one. The file has one line of
 //! text with a checksum.
@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 
 use crate::error::MembershipError;
 
-const FILE_NAME: &str = "ring-number";
+const RING_SEQ_FILE_NAME: &str = "ring-number";
 const FORMAT_TAG: &str = "tierce-ring-number-1";
 /// The delay before a failed write is retried. Meanwhile the ring continues with the sequence
 /// numbers that are already reserved.
@@ -33,8 +33,8 @@ pub(crate) struct RingSeqStore {
     _lock: Flock<File>,
 }
 
-/// The number that is now durable, or the error of one attempt.
-pub(crate) type PersistResult = Result<u64, io::Error>;
+/// The ring sequence number that is now on disk, or the error of one attempt to write it.
+pub(crate) type RingSeqWriteResult = Result<u64, io::Error>;
 
 impl RingSeqStore {
     /// Creates and locks the directory. Also returns the stored number, or 0 if there is none.
@@ -47,14 +47,14 @@ impl RingSeqStore {
         let handle = File::open(dir).map_err(store_error("opened"))?;
         let lock = Flock::lock(handle, FlockArg::LockExclusiveNonblock);
         let lock = lock.map_err(|(_, cause)| store_error("locked exclusively")(cause.into()))?;
-        let seq = match fs::read_to_string(dir.join(FILE_NAME)) {
-            Ok(text) => parse_record(&text).map_err(|cause| {
-                let path = dir.join(FILE_NAME);
+        let seq = match fs::read_to_string(dir.join(RING_SEQ_FILE_NAME)) {
+            Ok(text) => parse_ring_seq_line(&text).map_err(|cause| {
+                let path = dir.join(RING_SEQ_FILE_NAME);
                 MembershipError::CorruptStore { path, reason: cause }
             })?,
             Err(cause) if cause.kind() == ErrorKind::NotFound => 0,
             Err(cause) if cause.kind() == ErrorKind::InvalidData => {
-                let path = dir.join(FILE_NAME);
+                let path = dir.join(RING_SEQ_FILE_NAME);
                 return Err(MembershipError::CorruptStore { path, reason: "invalid UTF-8" });
             }
             Err(cause) => return Err(store_error("read")(cause)),
@@ -66,7 +66,7 @@ impl RingSeqStore {
     pub(crate) fn persist_in_background(
         self: &Arc<Self>,
         seq: u64,
-        results: mpsc::Sender<PersistResult>,
+        results: mpsc::Sender<RingSeqWriteResult>,
     ) -> io::Result<()> {
         let store = Arc::clone(self);
         let thread = std::thread::Builder::new().name("ring-number".to_owned());
@@ -85,15 +85,15 @@ impl RingSeqStore {
     }
 
     fn write(&self, seq: u64) -> io::Result<()> {
-        AtomicWrite::durable().write(&self.dir.join(FILE_NAME), format_record(seq))
+        AtomicWrite::durable().write(&self.dir.join(RING_SEQ_FILE_NAME), format_ring_seq_line(seq))
     }
 }
 
-fn format_record(seq: u64) -> String {
+fn format_ring_seq_line(seq: u64) -> String {
     format!("{FORMAT_TAG} {seq} {:08x}\n", crc32c::crc32c(seq.to_string().as_bytes()))
 }
 
-fn parse_record(record: &str) -> Result<u64, &'static str> {
+fn parse_ring_seq_line(record: &str) -> Result<u64, &'static str> {
     let [tag, seq, _] = record.split(' ').collect::<Vec<_>>()[..] else {
         return Err("expected one line with three fields");
     };
@@ -101,7 +101,7 @@ fn parse_record(record: &str) -> Result<u64, &'static str> {
         return Err("unknown format or version");
     }
     let seq = seq.parse().map_err(|_| "invalid ring number")?;
-    if record == format_record(seq) { Ok(seq) } else { Err("checksum mismatch") }
+    if record == format_ring_seq_line(seq) { Ok(seq) } else { Err("checksum mismatch") }
 }
 
 #[cfg(test)]
@@ -123,12 +123,12 @@ mod tests {
 
     #[test]
     fn corrupt_or_truncated_record_is_rejected() {
-        for index in 0..format_record(65_536).len() {
-            let mut bytes = format_record(65_536).into_bytes();
+        for index in 0..format_ring_seq_line(65_536).len() {
+            let mut bytes = format_ring_seq_line(65_536).into_bytes();
             bytes[index] ^= 1;
             let damaged = String::from_utf8(bytes).unwrap();
-            assert!(parse_record(&damaged).is_err(), "{damaged}");
-            assert!(parse_record(&format_record(65_536)[..index]).is_err());
+            assert!(parse_ring_seq_line(&damaged).is_err(), "{damaged}");
+            assert!(parse_ring_seq_line(&format_ring_seq_line(65_536)[..index]).is_err());
         }
     }
 }

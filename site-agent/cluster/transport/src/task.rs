@@ -20,14 +20,14 @@ use tokio::sync::{mpsc, oneshot};
 use crate::error::MembershipError;
 use crate::handle::{Event, Message, Status, TaskCommand};
 use crate::limits::{
-    LEAVE_TIMEOUT, MAX_CONSECUTIVE_READS, MAX_PENDING_SUBMISSION_BYTES, MAX_PENDING_SUBMISSIONS,
-    MAX_RECENT_FAULTS, MAX_SUBSCRIBERS, QUORUM_PUBLISH_INTERVAL,
+    LEAVE_TIMEOUT, MAX_CONSECUTIVE_SOCKET_READS, MAX_PENDING_SUBMISSION_BYTES,
+    MAX_PENDING_SUBMISSIONS, MAX_RECENT_FAULTS, MAX_SUBSCRIBERS, QUORUM_PUBLISH_INTERVAL,
 };
 use crate::link::{self, Links, Reachability};
-use crate::readiness::{Timer, register_readable};
+use crate::readiness::{PollableTimerFd, register_readable};
 use crate::settings::Settings;
 use crate::sockets::{SendOutcome, Sockets};
-use crate::store::{PersistResult, RingSeqStore};
+use crate::store::{RingSeqStore, RingSeqWriteResult};
 
 /// Uses `CLOCK_BOOTTIME`, so that leases also expire while the machine is suspended.
 pub(crate) fn now() -> Time {
@@ -41,18 +41,18 @@ pub(crate) struct MembershipTask {
     sockets: Sockets,
     timer: DeadlineTimer,
     store: Arc<RingSeqStore>,
-    persist_tx: mpsc::Sender<PersistResult>,
-    persist_rx: mpsc::Receiver<PersistResult>,
+    seq_write_result_tx: mpsc::Sender<RingSeqWriteResult>,
+    seq_write_result_rx: mpsc::Receiver<RingSeqWriteResult>,
     submissions: mpsc::Receiver<(u64, Message)>,
     commands: mpsc::Receiver<TaskCommand>,
     /// Local messages that the ring has neither delivered nor refused yet.
     pending_submissions: VecDeque<PendingSubmission>,
-    pending_bytes: usize,
+    pending_submission_bytes: usize,
     subscribers: Vec<mpsc::Sender<Vec<Event>>>,
     unpublished_events: Vec<Event>,
-    view: Option<View>,
+    membership_view: Option<View>,
     /// The views of non-empty groups, which are replayed to new subscribers.
-    groups: BTreeMap<GroupName, GroupView>,
+    group_views: BTreeMap<GroupName, GroupView>,
     /// Shared with `Membership::is_quorate`, which must not wait for this thread.
     quorate_until_ns: Arc<AtomicU64>,
     quorum_published_at: Time,
@@ -71,7 +71,7 @@ enum Wakeup {
     Datagrams,
     Submission(u64, Message),
     Command(Option<TaskCommand>),
-    Persisted(PersistResult),
+    RingSeqWriteFinished(RingSeqWriteResult),
     TimerExpired,
 }
 
@@ -99,7 +99,8 @@ impl MembershipTask {
         let links = Links::new(&settings.link_settings(), u64::from_ne_bytes(incarnation), now);
         let mut ring = Ring::new(settings.ring.clone(), persisted_seq, now)?;
         ring.step(now, Input::SetAppState(app_state));
-        // One slot is enough, because reservations are rare and the writer thread may block.
+        // One slot is enough, because the ring sequence number is rarely written, and it does no
+        // harm if the writing thread has to wait.
         let (persist_tx, persist_rx) = mpsc::channel(1);
         Ok(Self {
             settings,
@@ -108,16 +109,16 @@ impl MembershipTask {
             sockets,
             timer,
             store: Arc::new(store),
-            persist_tx,
-            persist_rx,
+            seq_write_result_tx: persist_tx,
+            seq_write_result_rx: persist_rx,
             submissions,
             commands,
             pending_submissions: VecDeque::new(),
-            pending_bytes: 0,
+            pending_submission_bytes: 0,
             subscribers: Vec::new(),
             unpublished_events: Vec::new(),
-            view: None,
-            groups: BTreeMap::new(),
+            membership_view: None,
+            group_views: BTreeMap::new(),
             quorate_until_ns,
             quorum_published_at: now,
             recent_alarms: VecDeque::new(),
@@ -135,24 +136,24 @@ impl MembershipTask {
             self.timer.arm(self.next_deadline());
             match self.next_wakeup().await {
                 Wakeup::Datagrams | Wakeup::TimerExpired => {}
-                Wakeup::Submission(tag, message) => self.submit_batch(tag, message),
+                Wakeup::Submission(tag, message) => self.submit_queued_messages(tag, message),
                 Wakeup::Command(command) => {
                     self.handle_command(command.unwrap_or(TaskCommand::Leave));
                 }
-                Wakeup::Persisted(result) => self.handle_persist_result(result),
+                Wakeup::RingSeqWriteFinished(result) => self.handle_seq_write_result(result),
             }
         }
     }
 
     async fn next_wakeup(&mut self) -> Wakeup {
         let has_capacity = self.pending_submissions.len() < MAX_PENDING_SUBMISSIONS
-            && self.pending_bytes < MAX_PENDING_SUBMISSION_BYTES;
+            && self.pending_submission_bytes < MAX_PENDING_SUBMISSION_BYTES;
         let leaving = self.leave_deadline.is_some();
         // Datagrams come first, so that the token never waits for this node's other work.
         tokio::select! {
             biased;
             () = self.sockets.wait_readable() => Wakeup::Datagrams,
-            Some(result) = self.persist_rx.recv() => Wakeup::Persisted(result),
+            Some(result) = self.seq_write_result_rx.recv() => Wakeup::RingSeqWriteFinished(result),
             command = self.commands.recv(), if !leaving => Wakeup::Command(command),
             Some((tag, message)) = self.submissions.recv(), if has_capacity => {
                 Wakeup::Submission(tag, message)
@@ -170,9 +171,9 @@ impl MembershipTask {
     fn process_io_and_timers(&mut self) {
         self.drain_effects();
         for path in 0..self.sockets.path_count() {
-            for _ in 0..MAX_CONSECUTIVE_READS {
+            for _ in 0..MAX_CONSECUTIVE_SOCKET_READS {
                 let (links, at) = (&mut self.links, now());
-                let more = self.sockets.receive(path, |source, bytes| {
+                let more = self.sockets.receive_batch(path, |source, bytes| {
                     links.step(at, link::Input::Datagram { path, source, bytes });
                 });
                 if !more {
@@ -183,7 +184,7 @@ impl MembershipTask {
         }
         let now = now();
         if self.links.poll_deadline() <= now {
-            self.sockets.retry_unbound(now);
+            self.sockets.retry_failed_binds(now);
             self.links.step(now, link::Input::Tick);
             self.drain_effects();
         }
@@ -232,7 +233,7 @@ impl MembershipTask {
             link::Effect::Transmit(transmit) => {
                 if self.sockets.send(&transmit) == SendOutcome::TooLarge {
                     let link::Transmit { path, remote, segment_size: size, .. } = transmit;
-                    self.links.step(now, link::Input::TooLarge { path, remote, size });
+                    self.links.step(now, link::Input::DatagramTooLarge { path, remote, size });
                 }
             }
             link::Effect::Message { from, message } => {
@@ -258,9 +259,10 @@ impl MembershipTask {
             // Handled by `drain_effects`.
             Effect::Send { .. } => {}
             Effect::Persist { seq } => {
-                if let Err(reason) = self.store.persist_in_background(seq, self.persist_tx.clone())
+                if let Err(reason) =
+                    self.store.persist_in_background(seq, self.seq_write_result_tx.clone())
                 {
-                    self.handle_persist_result(Err(reason));
+                    self.handle_seq_write_result(Err(reason));
                 }
             }
             Effect::Deliver(delivery) => {
@@ -280,12 +282,12 @@ impl MembershipTask {
                     "cluster membership changed"
                 );
                 self.publish_quorum_deadline(now());
-                self.view = Some(view.clone());
+                self.membership_view = Some(view.clone());
                 self.unpublished_events.push(Event::View(view));
             }
             Effect::GroupView(view) => {
-                self.groups.insert(view.group.clone(), view.clone());
-                self.groups.retain(|_, view| !view.members.is_empty());
+                self.group_views.insert(view.group.clone(), view.clone());
+                self.group_views.retain(|_, view| !view.members.is_empty());
                 self.unpublished_events.push(Event::GroupView(view));
             }
             Effect::Refused { tag, reason } => {
@@ -318,15 +320,15 @@ impl MembershipTask {
         });
     }
 
-    fn submit_batch(&mut self, tag: u64, Message { group, payload, guarantee }: Message) {
+    fn submit_queued_messages(&mut self, tag: u64, Message { group, payload, guarantee }: Message) {
         let mut next = Some((tag, Message { group, payload, guarantee }));
         while let Some((tag, Message { group, payload, guarantee })) = next {
             self.pending_submissions
                 .push_back(PendingSubmission { tag, payload_bytes: payload.len() });
-            self.pending_bytes += payload.len();
+            self.pending_submission_bytes += payload.len();
             self.ring.step(now(), Input::Submit { tag, group, payload, guarantee });
             let has_capacity = self.pending_submissions.len() < MAX_PENDING_SUBMISSIONS
-                && self.pending_bytes < MAX_PENDING_SUBMISSION_BYTES;
+                && self.pending_submission_bytes < MAX_PENDING_SUBMISSION_BYTES;
             next = if has_capacity { self.submissions.try_recv().ok() } else { None };
         }
     }
@@ -337,16 +339,16 @@ impl MembershipTask {
         if let Some(index) = self.pending_submissions.iter().position(|pending| pending.tag == tag)
             && let Some(completed) = self.pending_submissions.remove(index)
         {
-            self.pending_bytes -= completed.payload_bytes;
+            self.pending_submission_bytes -= completed.payload_bytes;
         }
     }
 
     fn handle_command(&mut self, command: TaskCommand) {
         match command {
             TaskCommand::Subscribe(subscriber) => {
-                let view = self.view.iter().cloned().map(Event::View);
+                let view = self.membership_view.iter().cloned().map(Event::View);
                 let views: Vec<_> =
-                    view.chain(self.groups.values().cloned().map(Event::GroupView)).collect();
+                    view.chain(self.group_views.values().cloned().map(Event::GroupView)).collect();
                 if self.subscribers.len() < MAX_SUBSCRIBERS
                     && (views.is_empty() || subscriber.try_send(views).is_ok())
                 {
@@ -356,12 +358,12 @@ impl MembershipTask {
             TaskCommand::GetStatus(reply) => drop(reply.send(self.status())),
             TaskCommand::Reconfigure(settings, reply) => self.reconfigure(*settings, reply),
             TaskCommand::RingInput(input) => self.ring.step(now(), input),
-            TaskCommand::LendLease(reply) => {
-                let lent = self.ring.lend_lease(now());
+            TaskCommand::LendQuorumLease(reply) => {
+                let lent = self.ring.lend_quorum_lease(now());
                 let _ =
                     reply.send(lent.map(|(ring, at)| (ring, Duration::from_nanos(at.as_nanos()))));
             }
-            TaskCommand::ReclaimLease => self.ring.reclaim_lease(),
+            TaskCommand::ReclaimQuorumLease => self.ring.reclaim_quorum_lease(),
             TaskCommand::Leave => {
                 let now = now();
                 self.leave_deadline = Some(now + LEAVE_TIMEOUT);
@@ -390,7 +392,7 @@ impl MembershipTask {
         let _ = reply.send(result);
     }
 
-    fn handle_persist_result(&mut self, result: PersistResult) {
+    fn handle_seq_write_result(&mut self, result: RingSeqWriteResult) {
         match result {
             Ok(seq) => self.ring.step(now(), Input::Persisted { seq }),
             Err(cause) => {
@@ -410,7 +412,7 @@ impl MembershipTask {
             active_key: self.links.active_key(),
             link_faults: self.links.recent_faults(now),
             alarms: self.recent_alarms.iter().cloned().collect(),
-            dropped: self.links.drop_counters(),
+            dropped_datagrams: self.links.drop_counters(),
         }
     }
 
@@ -430,14 +432,14 @@ impl MembershipTask {
 /// A one-shot timer with an absolute deadline on `CLOCK_BOOTTIME`.
 struct DeadlineTimer {
     deadline: Time,
-    timer: AsyncFd<Timer>,
+    timer: AsyncFd<PollableTimerFd>,
 }
 
 impl DeadlineTimer {
     fn new() -> io::Result<Self> {
         let flags = TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK;
         let timer = TimerFd::new(timerfd::ClockId::CLOCK_BOOTTIME, flags)?;
-        Ok(Self { deadline: Time::default(), timer: register_readable(Timer(timer))? })
+        Ok(Self { deadline: Time::default(), timer: register_readable(PollableTimerFd(timer))? })
     }
 
     fn arm(&mut self, deadline: Time) {

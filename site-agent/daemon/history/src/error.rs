@@ -33,7 +33,7 @@ pub enum IndexError {
 #[derive(Debug, thiserror::Error)]
 pub enum DatabaseDamage {
     #[error("an earlier run found damage or crashed while opening it")]
-    PreviousSessionFailed,
+    PreviousRunFailed,
     #[error("its files have changed since it was closed")]
     ChecksumMismatch,
     #[error("it is empty although it has been used")]

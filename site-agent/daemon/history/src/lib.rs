@@ -1,13 +1,14 @@
 //! The history index: a sled database with the ledger's decisions, which operators can query.
 //! Safety never depends on it.
 //!
-//! The *mark* is the position in the ledger that the index has reached. The mark and the rows
-//! change in one atomic batch, so the caller continues from the mark after a crash.
+//! The database also stores the *last applied index*, which is the position in the ledger that it
+//! has reached. That index and the rows change in one atomic batch, so the caller can continue from
+//! it after a crash.
 //!
-//! After a power cut or damage, `needs_rebuild` is set and the mark is zero. The caller then
-//! inserts the entries of its journal again. Rows that survived a power cut are kept, because the
-//! journal may no longer have the oldest entries, and inserting a row twice is harmless. A damaged
-//! database is renamed to `index.damaged-N` for inspection.
+//! After a power cut or damage, `needs_rebuild` is set and that index is zero. The caller
+//! then inserts the entries of its journal again. Rows that survived a power cut are kept, because
+//! the journal may no longer have the oldest entries, and inserting a row twice is harmless. A
+//! damaged database is renamed to `index.damaged-N` for inspection.
 //!
 //! The directory contains `format-N` (an empty file that names the format version), `index/` (the
 //! sled database) and `session` (how the last run ended).
@@ -23,18 +24,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 pub use crate::error::{DatabaseDamage, IndexError};
-use crate::session::{SessionFile, SessionState};
+use crate::session::{IndexRunState, RunStateFile};
 
 const SLED_DIR: &str = "index";
 const DAMAGED_DIR_PREFIX: &str = "index.damaged-";
 /// The format version is stored in the name of a marker file, so that it can be checked without
 /// opening the database. sled writes to every database that it opens.
 const FORMAT_PREFIX: &str = "format-";
-/// Covers the encoding of the keys and of the rows that the caller stores.
+/// Must change when the encoding of the keys, or of the rows that the caller stores, changes.
 const FORMAT_VERSION: &str = "1";
-/// The key of the mark, which is the last ledger index that the database has recorded. The key is
-/// written when the database is created, and sorts before all rows.
-const MARK_KEY: &[u8] = &[0];
+/// The key that holds the index of the last ledger entry in the database. The key is written when
+/// the database is created, and sorts before all rows.
+const LAST_APPLIED_KEY: &[u8] = &[0];
 
 /// The key of a history row. Keys sort in ledger order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +62,7 @@ impl HistoryKey {
 
 #[derive(Debug)]
 pub struct OpenedIndex {
-    pub index: Index,
+    pub index: HistoryIndex,
     /// If true, `last_applied_index` is zero, and the caller must insert all ledger entries that
     /// its journal still has.
     pub needs_rebuild: bool,
@@ -70,13 +71,13 @@ pub struct OpenedIndex {
 }
 
 #[derive(Debug)]
-pub struct Index {
+pub struct HistoryIndex {
     dir: PathBuf,
-    session: SessionFile,
+    run_state_file: RunStateFile,
     db: sled::Db,
 }
 
-impl Index {
+impl HistoryIndex {
     /// Opens or creates the index in `dir`. A damaged database is quarantined and replaced.
     ///
     /// # Errors
@@ -92,33 +93,32 @@ impl Index {
         }
         File::create(dir.join([FORMAT_PREFIX, FORMAT_VERSION].concat()))
             .map_err(io_error("writing its format marker"))?;
-        let session =
-            SessionFile::open(&dir.join("session")).map_err(io_error("opening its session"))?;
+        let session = RunStateFile::try_open_locked(&dir.join("session"))
+            .map_err(io_error("opening its session"))?;
         let Some(mut session) = session else {
             return Err(IndexError::Locked { dir: dir.to_path_buf() });
         };
-        let record = session.read_record().map_err(io_error("reading its session file"))?;
-        let last = record.map(|record| record.state);
+        let record = session.read_previous_run().map_err(io_error("reading its session file"))?;
+        let last_state = record.map(|record| record.state);
         let is_same_boot = record.is_some_and(|record| record.is_same_boot);
-        let attempts = match last {
-            Some(SessionState::Opening(attempts)) => attempts,
+        let attempts = match last_state {
+            Some(IndexRunState::Opening(attempts)) => attempts,
             _ => 0,
         };
         let existed = dir.join(SLED_DIR).exists();
-        let is_damaged =
-            matches!(last, Some(SessionState::Damaged)) || attempts >= limits::MAX_OPEN_ATTEMPTS;
+        let is_damaged = matches!(last_state, Some(IndexRunState::Damaged))
+            || attempts >= limits::MAX_OPEN_ATTEMPTS;
         let mut quarantine_path = None;
         if existed && is_damaged {
-            quarantine_path =
-                Some(quarantine_database(dir, &DatabaseDamage::PreviousSessionFailed)?);
+            quarantine_path = Some(quarantine_database(dir, &DatabaseDamage::PreviousRunFailed)?);
         }
         let attempts = if is_damaged { 1 } else { attempts + 1 };
         session
-            .write_state(SessionState::Opening(attempts))
+            .write_state(IndexRunState::Opening(attempts))
             .map_err(io_error("writing its session file"))?;
 
-        let closed_cleanly = match last {
-            Some(SessionState::Closed(checksum)) if existed && quarantine_path.is_none() => {
+        let closed_cleanly = match last_state {
+            Some(IndexRunState::Closed(checksum)) if existed && quarantine_path.is_none() => {
                 let found = checksum_dir(&dir.join(SLED_DIR)).map_err(io_error("reading it"))?;
                 if found != checksum {
                     quarantine_path =
@@ -128,16 +128,16 @@ impl Index {
             }
             _ => false,
         };
-        let expected = match last {
+        let expected = match last_state {
             _ if !existed || quarantine_path.is_some() => ExpectedDbState::New,
             _ if closed_cleanly => ExpectedDbState::CleanShutdown,
-            Some(SessionState::Open) => ExpectedDbState::UncleanShutdown,
+            Some(IndexRunState::Open) => ExpectedDbState::UncleanShutdown,
             _ => ExpectedDbState::OpenInterrupted,
         };
-        // Take the attempt back after a system error, such as a lock that is still held. Only
-        // crashes count towards `MAX_OPEN_ATTEMPTS`.
+        // Only crashes count towards `MAX_OPEN_ATTEMPTS`, so undo the increment after a system
+        // error, such as a lock that is still held.
         let opened = open_sled(dir, expected)
-            .inspect_err(|_| drop(session.write_state(SessionState::Opening(attempts - 1))));
+            .inspect_err(|_| drop(session.write_state(IndexRunState::Opening(attempts - 1))));
         let db = match opened? {
             Ok(db) => db,
             Err(damage) => {
@@ -149,18 +149,18 @@ impl Index {
         let trusted = existed
             && quarantine_path.is_none()
             && matches!(
-                (last, is_same_boot),
-                (Some(SessionState::Closed(_)), _)
-                    | (Some(SessionState::Open | SessionState::Opening(_)), true)
+                (last_state, is_same_boot),
+                (Some(IndexRunState::Closed(_)), _)
+                    | (Some(IndexRunState::Open | IndexRunState::Opening(_)), true)
             );
-        let index = Index { dir: dir.to_path_buf(), session, db };
+        let index = HistoryIndex { dir: dir.to_path_buf(), run_state_file: session, db };
         if !trusted {
             index.insert_entry(0, &[])?;
             index.sync()?;
         }
         index
-            .session
-            .write_state(SessionState::Open)
+            .run_state_file
+            .write_state(IndexRunState::Open)
             .map_err(io_error("writing its session file"))?;
         Ok(OpenedIndex { index, needs_rebuild: !trusted, quarantine_path })
     }
@@ -173,12 +173,12 @@ impl Index {
     /// written.
     pub fn close(self) -> Result<(), IndexError> {
         self.sync()?;
-        let Index { dir, session, db } = self;
+        let HistoryIndex { dir, run_state_file: session, db } = self;
         // sled writes its last bytes when the last handle is dropped.
         drop(db);
         wait_for_sled_unlock(&dir);
         let recorded = checksum_dir(&dir.join(SLED_DIR))
-            .and_then(|sum| session.write_state(SessionState::Closed(sum)));
+            .and_then(|sum| session.write_state(IndexRunState::Closed(sum)));
         recorded.map_err(|source| IndexError::Io { operation: "closing it", dir, source })
     }
 }
@@ -214,9 +214,10 @@ fn wait_for_sled_unlock(dir: &Path) {
 #[derive(Clone, Copy)]
 enum ExpectedDbState {
     New,
-    /// The database may not have been initialized, so `MARK_KEY` may be missing.
+    /// The database may not have been initialized, so `LAST_APPLIED_KEY` may be missing.
     OpenInterrupted,
-    /// `MARK_KEY` must exist. No checksum was recorded, so all rows must be read to find damage.
+    /// `LAST_APPLIED_KEY` must exist. No checksum was recorded, so all rows must be read to find
+    /// damage.
     UncleanShutdown,
     /// The checksum matched, so the rows need not be read.
     CleanShutdown,
@@ -250,17 +251,17 @@ fn checksum_dir(dir: &Path) -> io::Result<u32> {
     Ok(sum)
 }
 
-/// Checks that a used database has `MARK_KEY`, and inserts the key into a new one.
+/// Checks that a used database has `LAST_APPLIED_KEY`, and inserts the key into a new one.
 ///
 /// Unless the database is new or was closed cleanly, this also reads every row, because sled finds
 /// damage only when it reads the damaged part. If sled then crashes the process, the crash counts
 /// as a failed open, and `MAX_OPEN_ATTEMPTS` of those quarantine the database.
 fn verify_database(db: &sled::Db, expected: ExpectedDbState) -> Result<(), DatabaseDamage> {
-    if !db.contains_key(MARK_KEY)? {
+    if !db.contains_key(LAST_APPLIED_KEY)? {
         if matches!(expected, ExpectedDbState::UncleanShutdown | ExpectedDbState::CleanShutdown) {
             return Err(DatabaseDamage::UnexpectedlyEmpty);
         }
-        db.insert(MARK_KEY, &0_u64.to_be_bytes())?;
+        db.insert(LAST_APPLIED_KEY, &0_u64.to_be_bytes())?;
     }
     if matches!(expected, ExpectedDbState::UncleanShutdown | ExpectedDbState::OpenInterrupted) {
         db.iter().try_for_each(|row| row.map(drop))?;
@@ -268,8 +269,8 @@ fn verify_database(db: &sled::Db, expected: ExpectedDbState) -> Result<(), Datab
     Ok(())
 }
 
-/// The outer error comes from the operating system and says nothing about the database. The inner
-/// error is damage.
+/// Opens and verifies the database. The outer error comes from the operating system and says
+/// nothing about the database. The inner error means that the database is damaged.
 fn open_sled(
     dir: &Path,
     expected: ExpectedDbState,
@@ -314,7 +315,10 @@ fn quarantine_database(dir: &Path, damage: &DatabaseDamage) -> Result<PathBuf, I
         numbers.extend(number.and_then(|number| number.parse::<u64>().ok()));
     }
     numbers.sort_unstable();
-    let to = dir.join(format!("{DAMAGED_DIR_PREFIX}{}", numbers.last().map_or(1, |last| last + 1)));
+    let to = dir.join(format!(
+        "{DAMAGED_DIR_PREFIX}{}",
+        numbers.last().map_or(1, |last_state| last_state + 1)
+    ));
     tracing::warn!(
         to = %to.display(),
         reason = %damage,
@@ -329,9 +333,9 @@ fn quarantine_database(dir: &Path, damage: &DatabaseDamage) -> Result<PathBuf, I
     Ok(to)
 }
 
-impl Index {
+impl HistoryIndex {
     /// Stores the rows of one ledger entry and sets `last_applied_index` to `log_index`,
-    /// atomically. The change is durable after [`Index::sync`].
+    /// atomically. The change is durable after [`Self::sync`].
     ///
     /// # Errors
     ///
@@ -344,8 +348,8 @@ impl Index {
             }
             batch.insert(&HistoryKey { log_index, row_number }.to_bytes(), row.as_slice());
         }
-        batch.insert(MARK_KEY, &log_index.to_be_bytes());
-        self.check_sled_result(self.db.apply_batch(batch))
+        batch.insert(LAST_APPLIED_KEY, &log_index.to_be_bytes());
+        self.convert_sled_result(self.db.apply_batch(batch))
     }
 
     /// Adds a row to the last applied entry. Must not run concurrently with `insert_entry`.
@@ -358,10 +362,13 @@ impl Index {
             return Err(IndexError::RowTooLarge(row.len()));
         }
         let log_index = self.last_applied_index()?;
-        let last = self.newest_rows(None, 1)?.pop().filter(|(key, _)| key.log_index == log_index);
-        let row_number = last.map_or(0, |(key, _)| key.row_number.saturating_add(1));
-        self.check_sled_result(self.db.insert(HistoryKey { log_index, row_number }.to_bytes(), row))
-            .map(drop)
+        let last_state =
+            self.newest_rows(None, 1)?.pop().filter(|(key, _)| key.log_index == log_index);
+        let row_number = last_state.map_or(0, |(key, _)| key.row_number.saturating_add(1));
+        self.convert_sled_result(
+            self.db.insert(HistoryKey { log_index, row_number }.to_bytes(), row),
+        )
+        .map(drop)
     }
 
     /// Returns up to `limit` rows, newest first. With `before`, only rows older than that key.
@@ -378,7 +385,7 @@ impl Index {
         let mut rows = Vec::new();
         let range = self.db.range(..to).rev();
         for row in range.take(limit.min(limits::MAX_ROWS_PER_QUERY)) {
-            let (key, value) = self.check_sled_result(row)?;
+            let (key, value) = self.convert_sled_result(row)?;
             if let Some(key) = HistoryKey::from_bytes(&key) {
                 rows.push((key, value.to_vec()));
             }
@@ -392,8 +399,10 @@ impl Index {
     ///
     /// Fails if an I/O operation fails or the database is damaged.
     pub fn last_applied_index(&self) -> Result<u64, IndexError> {
-        let mark = self.check_sled_result(self.db.get(MARK_KEY))?;
-        Ok(mark.and_then(|bytes| bytes.as_ref().try_into().ok()).map_or(0, u64::from_be_bytes))
+        let stored_index = self.convert_sled_result(self.db.get(LAST_APPLIED_KEY))?;
+        Ok(stored_index
+            .and_then(|bytes| bytes.as_ref().try_into().ok())
+            .map_or(0, u64::from_be_bytes))
     }
 
     /// Makes all changes durable. sled's own flush never calls fsync, so this also syncs sled's
@@ -403,7 +412,7 @@ impl Index {
     ///
     /// Fails if the flush or the fsync fails, or the database is damaged.
     pub fn sync(&self) -> Result<(), IndexError> {
-        self.check_sled_result(self.db.flush())?;
+        self.convert_sled_result(self.db.flush())?;
         let synced =
             File::open(self.dir.join(SLED_DIR).join("db")).and_then(|file| file.sync_data());
         let dir = self.dir.clone();
@@ -411,9 +420,9 @@ impl Index {
         Ok(())
     }
 
-    fn record_session_state(&self, state: SessionState) -> Result<(), IndexError> {
+    fn write_run_state(&self, state: IndexRunState) -> Result<(), IndexError> {
         let dir = self.dir.clone();
-        let recorded = self.session.write_state(state);
+        let recorded = self.run_state_file.write_state(state);
         recorded.map_err(|source| IndexError::Io {
             operation: "writing its session file",
             dir,
@@ -422,7 +431,7 @@ impl Index {
     }
 
     /// Converts a sled error. Damage is recorded, so that the next open quarantines the database.
-    fn check_sled_result<T>(&self, result: sled::Result<T>) -> Result<T, IndexError> {
+    fn convert_sled_result<T>(&self, result: sled::Result<T>) -> Result<T, IndexError> {
         let dir = self.dir.clone();
         match result {
             Ok(value) => Ok(value),
@@ -430,7 +439,7 @@ impl Index {
                 Err(IndexError::Io { operation: "accessing the database", dir, source })
             }
             Err(error) => {
-                self.record_session_state(SessionState::Damaged)?;
+                self.write_run_state(IndexRunState::Damaged)?;
                 Err(IndexError::Damaged { dir, damage: error.into() })
             }
         }

@@ -9,7 +9,7 @@ pub const MAX_OPEN_ATTEMPTS: u32 = 2;
 /// sled's page cache can be small, because only operators query the history.
 pub const CACHE_BYTES: u64 = 256 * 1024;
 
-/// sled would store larger values in separate files, which `Index::sync` does not sync.
+/// sled would store larger values in separate files, which `HistoryIndex::sync` does not sync.
 pub const MAX_ROW_BYTES: usize = 64 * 1024;
 
 pub const MAX_ROWS_PER_QUERY: usize = 10_000;

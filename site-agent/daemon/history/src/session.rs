@@ -16,10 +16,10 @@ use std::path::Path;
 use tierce_store::secret::open_lock_file;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SessionState {
+pub(crate) enum IndexRunState {
     /// Closed cleanly and synced. Holds the checksum of the database files.
     Closed(u32),
-    /// Found at startup, this state means an unclean shutdown.
+    /// The database is in use. If this state is found at startup, the last shutdown was unclean.
     Open,
     /// Holds the number of open attempts that have not completed.
     Opening(u32),
@@ -28,21 +28,21 @@ pub(crate) enum SessionState {
 
 /// The content of the session file, as the previous run left it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SessionRecord {
-    pub(crate) state: SessionState,
+pub(crate) struct PreviousRun {
+    pub(crate) state: IndexRunState,
     pub(crate) is_same_boot: bool,
 }
 
 /// Holds an exclusive lock on the session file until dropped.
 #[derive(Debug)]
-pub(crate) struct SessionFile {
+pub(crate) struct RunStateFile {
     file: File,
     boot_id: String,
 }
 
-impl SessionFile {
-    /// Opens and locks the file. `None` when another process holds it.
-    pub(crate) fn open(path: &Path) -> io::Result<Option<SessionFile>> {
+impl RunStateFile {
+    /// Returns `None` if the file is already locked, which means that the index is in use.
+    pub(crate) fn try_open_locked(path: &Path) -> io::Result<Option<RunStateFile>> {
         let file = open_lock_file(path)?;
         match file.try_lock() {
             Ok(()) => {}
@@ -52,11 +52,11 @@ impl SessionFile {
         // Without a boot id, every unclean shutdown is treated as a power cut. That is safe, and
         // only costs a rebuild of the index.
         let boot_id = tierce_sys::boot_id().unwrap_or_default();
-        Ok(Some(SessionFile { file, boot_id }))
+        Ok(Some(RunStateFile { file, boot_id }))
     }
 
     /// Returns `None` if the file is empty or malformed.
-    pub(crate) fn read_record(&mut self) -> io::Result<Option<SessionRecord>> {
+    pub(crate) fn read_previous_run(&mut self) -> io::Result<Option<PreviousRun>> {
         let mut text = String::new();
         match self.file.read_to_string(&mut text) {
             Ok(_) => {}
@@ -65,23 +65,23 @@ impl SessionFile {
         }
         let mut fields = text.split_whitespace();
         let state = match (fields.next(), fields.next().and_then(|n| n.parse().ok())) {
-            (Some("closed"), Some(checksum)) => SessionState::Closed(checksum),
-            (Some("open"), _) => SessionState::Open,
-            (Some("opening"), Some(attempts)) => SessionState::Opening(attempts),
-            (Some("damaged"), _) => SessionState::Damaged,
+            (Some("closed"), Some(checksum)) => IndexRunState::Closed(checksum),
+            (Some("open"), _) => IndexRunState::Open,
+            (Some("opening"), Some(attempts)) => IndexRunState::Opening(attempts),
+            (Some("damaged"), _) => IndexRunState::Damaged,
             _ => return Ok(None),
         };
         let same_boot = !self.boot_id.is_empty() && fields.next() == Some(self.boot_id.as_str());
-        Ok(Some(SessionRecord { state, is_same_boot: same_boot }))
+        Ok(Some(PreviousRun { state, is_same_boot: same_boot }))
     }
 
     /// The state is durable when this returns.
-    pub(crate) fn write_state(&self, state: SessionState) -> io::Result<()> {
+    pub(crate) fn write_state(&self, state: IndexRunState) -> io::Result<()> {
         let (keyword, number) = match state {
-            SessionState::Closed(checksum) => ("closed", checksum),
-            SessionState::Open => ("open", 0),
-            SessionState::Opening(attempts) => ("opening", attempts),
-            SessionState::Damaged => ("damaged", 0),
+            IndexRunState::Closed(checksum) => ("closed", checksum),
+            IndexRunState::Open => ("open", 0),
+            IndexRunState::Opening(attempts) => ("opening", attempts),
+            IndexRunState::Damaged => ("damaged", 0),
         };
         // The record has a fixed width, so it overwrites the previous one completely.
         let text = format!("{keyword:<8} {number:>10} {:<40}\n", self.boot_id);

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tierce_history::{HistoryKey, Index, IndexError, OpenedIndex, limits};
+use tierce_history::{HistoryIndex, HistoryKey, IndexError, OpenedIndex, limits};
 use tierce_tests::random::Random;
 use tierce_tests::stores::read_files_recursively;
 use tierce_tests::wait::wait_for;
@@ -27,14 +27,14 @@ fn history_key(log_index: u64, row_number: u32) -> HistoryKey {
 
 /// Retries while locked: sled releases its lock shortly after the last handle is dropped.
 fn open_index(dir: &Path) -> OpenedIndex {
-    wait_for("the lock is free", Duration::from_secs(10), || match Index::open(dir) {
+    wait_for("the lock is free", Duration::from_secs(10), || match HistoryIndex::open(dir) {
         Err(e) if e.to_string().contains("lock") => Err(e),
         other => Ok(other.unwrap()),
     })
 }
 
 /// Writes rows for the log indexes 1 to 300.
-fn fill_index(index: &Index, rows_per_entry: u32) {
+fn fill_index(index: &HistoryIndex, rows_per_entry: u32) {
     for log_index in 1..=300 {
         let rows =
             (0..rows_per_entry).map(|row_number| format!("{log_index}.{row_number}").into_bytes());
@@ -42,7 +42,7 @@ fn fill_index(index: &Index, rows_per_entry: u32) {
     }
 }
 
-fn newest_keys(index: &Index, limit: usize) -> Vec<HistoryKey> {
+fn newest_keys(index: &HistoryIndex, limit: usize) -> Vec<HistoryKey> {
     index.newest_rows(None, limit).unwrap().into_iter().map(|(key, _)| key).collect()
 }
 
@@ -96,7 +96,7 @@ fn index_needs_rebuild_after_power_cut_but_not_after_close_or_kill() {
     fill_index(&opened.index, 2);
     assert_eq!(newest_keys(&opened.index, 10_000).len(), 600, "writing it again changes nothing");
     // A second open fails even within the same process.
-    assert!(matches!(Index::open(dir.path()), Err(IndexError::Locked { .. })));
+    assert!(matches!(HistoryIndex::open(dir.path()), Err(IndexError::Locked { .. })));
 }
 
 /// Fills the index, closes or drops it, applies `damage` to the database file, and reopens it.
@@ -204,7 +204,7 @@ fn repeated_lock_failures_do_not_quarantine_index() {
     let lock = std::fs::File::open(dir.path().join("index/db")).unwrap();
     lock.lock().unwrap();
     for _ in 0..=limits::MAX_OPEN_ATTEMPTS {
-        assert!(Index::open(dir.path()).is_err());
+        assert!(HistoryIndex::open(dir.path()).is_err());
     }
     drop(lock);
     let opened = open_index(dir.path());
@@ -228,6 +228,6 @@ fn unknown_format_is_rejected_without_changing_files() {
     index.close().unwrap();
     std::fs::rename(dir.path().join("format-1"), dir.path().join("format-2")).unwrap();
     let before = read_files_recursively(dir.path());
-    assert!(matches!(Index::open(dir.path()), Err(IndexError::UnknownFormat { .. })));
+    assert!(matches!(HistoryIndex::open(dir.path()), Err(IndexError::UnknownFormat { .. })));
     assert_eq!(read_files_recursively(dir.path()), before);
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::ids::{TicketId, TicketName};
 use tierce_ticket::member::Alarm;
 use tierce_ticket::report::{Fault, StartReport, TicketUpdate};
@@ -11,13 +11,14 @@ use tokio::sync::mpsc;
 
 use super::Agent;
 use crate::limits::{
-    MAX_PENDING_DUMPS, MAX_START_REPORT_ATTEMPTS, MEMBER_LIVENESS_TIMEOUT, MIN_FREE_BYTES_FOR_DUMP,
+    MAX_PENDING_RECORDER_DUMPS, MAX_START_REPORT_ATTEMPTS, MEMBER_TASK_RESPONSE_TIMEOUT,
+    MIN_FREE_BYTES_FOR_DUMP,
 };
 
 /// The task dumps the flight recorder once per request, one dump at a time. Failures come in
 /// bursts, and a thread per dump would use more memory than the rest of the agent.
-pub(super) fn spawn_dump_task(dir: PathBuf) -> mpsc::Sender<String> {
-    let (request_tx, mut request_rx) = mpsc::channel::<String>(MAX_PENDING_DUMPS);
+pub(super) fn spawn_recorder_dump_task(dir: PathBuf) -> mpsc::Sender<String> {
+    let (request_tx, mut request_rx) = mpsc::channel::<String>(MAX_PENDING_RECORDER_DUMPS);
     tokio::spawn(async move {
         while let Some(reason) = request_rx.recv().await {
             // Skip the dump on a nearly full disk, because the ledger needs the remaining space.
@@ -47,13 +48,14 @@ impl Agent {
     /// `reason` becomes part of the dump's file name.
     pub(super) fn raise_alarm_with_dump(&self, reason: &str, text: String) {
         tracing::warn!("{text}");
-        self.record_incident(reason, text);
+        self.record_alarm_with_dump(reason, text);
     }
 
-    /// Raises an alarm and saves the flight recording, for a fault that is already in the log.
-    pub(super) fn record_incident(&self, reason: &str, text: String) {
-        self.shared.record_alarm(text);
-        if self.dump_requests.try_send(reason.to_owned()).is_err() {
+    /// Like `raise_alarm_with_dump`, but writes no log line. Use it for a fault that has already
+    /// been logged.
+    pub(super) fn record_alarm_with_dump(&self, reason: &str, text: String) {
+        self.shared.raise_alarm_without_logging(text);
+        if self.recorder_dump_requests.try_send(reason.to_owned()).is_err() {
             tracing::debug!("the flight recorder was not copied: copies wait already");
         }
     }
@@ -65,12 +67,12 @@ impl Agent {
                 _ => "moved-several".to_owned(),
             },
             Alarm::WallClockSkew { .. } | Alarm::ConfigMismatch { .. } => {
-                return self.shared.record_alarm(alarm.to_string());
+                return self.shared.raise_alarm_without_logging(alarm.to_string());
             }
             Alarm::VoterClockDrift { .. } | Alarm::LocalClockDistrusted(_) => "clock".to_owned(),
             _ => "member".to_owned(),
         };
-        self.record_incident(&reason, alarm.to_string());
+        self.record_alarm_with_dump(&reason, alarm.to_string());
     }
 
     /// Records the result locally. Writes it to the ledger if the start failed or an operator may
@@ -78,10 +80,12 @@ impl Agent {
     pub(super) fn publish_start_result(&mut self, ticket: TicketId, report: &StartReport) {
         self.shared.state().start_reports.insert(ticket, report.clone());
         // A failure is always written to the ledger, because the status at other sites shows it.
-        if self.unreported_grants.get(&ticket) != Some(&report.term) && report.result.is_ok() {
+        if self.grants_awaiting_start_report.get(&ticket) != Some(&report.term)
+            && report.result.is_ok()
+        {
             return;
         }
-        self.unreported_grants.remove(&ticket);
+        self.grants_awaiting_start_report.remove(&ticket);
         let Ok(name) = self.shared.ticket_name(ticket).parse::<TicketName>() else { return };
         let result = TicketUpdate::Start(Some(report.clone()));
         let (shared, permits) = (self.shared.clone(), self.ledger_command_permits.clone());
@@ -92,14 +96,15 @@ impl Agent {
             // Otherwise an operator's command that waits for the start would report success.
             let unreachable =
                 shared.local_fault(name.as_str()).await.filter(Fault::cuts_off_clients);
-            let unreachable = unreachable
-                .map(|f| f.for_ledger(|reason| Arc::make_mut(&mut redactor).redact_text(reason)));
+            let unreachable = unreachable.map(|f| {
+                f.redacted_for_ledger(|reason| Arc::make_mut(&mut redactor).redact_text(reason))
+            });
             let unreachable = unreachable.map(|fault| TicketUpdate::Fault(Some(fault)));
             for update in unreachable.into_iter().chain([result]) {
-                let command = Command::record_ticket(&name, &shared.member_name, update);
+                let command = Command::from_ticket_update(&name, &shared.member_name, update);
                 for _ in 0..MAX_START_REPORT_ATTEMPTS {
                     let outcome = shared.member.execute_command(command.clone()).await;
-                    if matches!(outcome, Outcome::Done { .. }) {
+                    if matches!(outcome, CommandOutcome::Done { .. }) {
                         break;
                     }
                     tracing::warn!(
@@ -113,14 +118,14 @@ impl Agent {
     }
 
     /// Feeds the watchdog only after the member has answered, so a stuck member counts as a hang.
-    pub(super) fn feed_watchdog(&self) {
+    pub(super) fn feed_systemd_watchdog(&self) {
         if sd_notify::watchdog_enabled().is_none() {
             return;
         }
         let member = self.shared.member.clone();
         tokio::spawn(async move {
             let response =
-                tokio::time::timeout(MEMBER_LIVENESS_TIMEOUT, member.inspect(|_, _| ())).await;
+                tokio::time::timeout(MEMBER_TASK_RESPONSE_TIMEOUT, member.inspect(|_, _| ())).await;
             if matches!(response, Ok(Some(()))) {
                 super::startup::notify_systemd(&[sd_notify::NotifyState::Watchdog]);
             }

@@ -10,7 +10,7 @@ use tierce_ticket::registry::{Ownership, Ticket};
 use tokio::time::timeout;
 
 use crate::early;
-use crate::limits::TICK_INTERVAL;
+use crate::limits::HOUSEKEEPING_INTERVAL;
 use crate::shared::AgentContext;
 use crate::snapshot::MemberSnapshot;
 
@@ -18,7 +18,7 @@ use crate::snapshot::MemberSnapshot;
 /// no root ticket is configured.
 pub(super) async fn report_boot_status(shared: Arc<AgentContext>) {
     let Some(name) = shared.config().root_ticket().map(|t| t.name.clone()) else { return };
-    let mut changed = shared.change_counter.subscribe();
+    let mut changed = shared.state_change_counter.subscribe();
     while !early::is_root_mount_allowed() {
         let name = name.clone();
         let read = shared.member.inspect(move |member, now| {
@@ -38,7 +38,7 @@ pub(super) async fn report_boot_status(shared: Arc<AgentContext>) {
         });
         let Some(status) = read.await else { return };
         early::write_boot_status(&status);
-        let _ = timeout(TICK_INTERVAL, changed.changed()).await;
+        let _ = timeout(HOUSEKEEPING_INTERVAL, changed.changed()).await;
     }
 }
 

@@ -28,14 +28,14 @@ const REVOCATION_FETCH_DELAY: Duration = Duration::from_secs(10);
 
 impl Agent {
     /// Does not block: the check and any renewal run in their own task.
-    pub(super) fn check_certificate_if_due(&mut self) {
+    pub(super) fn check_certificate_expiry_if_due(&mut self) {
         if self.certificate_checked_at.is_some_and(|at| at.elapsed() < CERTIFICATE_CHECK_INTERVAL) {
             return;
         }
         self.certificate_checked_at = Some(Instant::now());
         let shared = self.shared.clone();
         tokio::spawn(async move {
-            if let Err(error) = renew_if_due(shared.host.link(), &shared.config()).await {
+            if let Err(error) = renew_if_expiring(shared.host.link(), &shared.config()).await {
                 shared.raise_alarm(error.to_string());
             }
         });
@@ -97,15 +97,15 @@ impl Agent {
             if let Err(error) = update_revocation_list(shared.host.link(), &shared.config()).await {
                 shared.raise_alarm(error.to_string());
             }
-            stop_if_revoked(&shared);
+            notify_member_if_revoked(&shared);
         });
     }
 }
 
-fn stop_if_revoked(shared: &AgentContext) {
+fn notify_member_if_revoked(shared: &AgentContext) {
     let revoked = parse_tenant(&shared.config())
         .is_ok_and(|t| shared.host.link().is_local_certificate_revoked(&t));
-    if revoked && shared.member.try_send_input(Input::CertificatesRevoked).is_err() {
+    if revoked && shared.member.try_send_core_input(Input::CertificatesRevoked).is_err() {
         tracing::warn!("this member's certificate is revoked; handling is delayed by a full queue");
     }
 }
@@ -115,7 +115,7 @@ fn stop_if_revoked(shared: &AgentContext) {
 pub(super) async fn run_renewal_loop(link: &Link, config: &Config) {
     loop {
         let renewed = match parse_tenant(config).map(|tenant| link.reload_tenant(&tenant)) {
-            Ok(Ok(_)) => renew_if_due(link, config).await,
+            Ok(Ok(_)) => renew_if_expiring(link, config).await,
             Ok(Err(e)) => Err(e.into()),
             Err(e) => Err(e.into()),
         };
@@ -129,10 +129,10 @@ pub(super) async fn run_renewal_loop(link: &Link, config: &Config) {
     }
 }
 
-async fn renew_if_due(link: &Link, config: &Config) -> Result<(), CertificateError> {
+async fn renew_if_expiring(link: &Link, config: &Config) -> Result<(), CertificateError> {
     let (tenant, now) = (parse_tenant(config)?, SystemTime::now());
     let certificate = link.local_certificates().into_iter().find(|c| c.identity.tenant == tenant);
-    let Some(info) = certificate.filter(|c| c.is_expiring(now)) else { return Ok(()) };
+    let Some(info) = certificate.filter(|c| c.needs_expiry_warning(now)) else { return Ok(()) };
     if link.is_local_certificate_revoked(&tenant) {
         // Do not renew: a revoked member that has the CA directory would readmit itself.
         return Ok(());

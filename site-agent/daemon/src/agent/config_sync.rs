@@ -14,8 +14,8 @@ use tierce_api::finding::Finding;
 use tierce_config::{Config, TicketConfig};
 use tierce_executor::protection::ProtectionAssessment;
 use tierce_remedy::{Tierce, Verb, remedy};
-use tierce_ticket::command::{Command, Outcome, RefusalCode};
-use tierce_ticket::entry::Policy;
+use tierce_ticket::command::{Command, CommandOutcome, RefusalCode};
+use tierce_ticket::entry::TicketPolicy;
 use tierce_ticket::ids::{MemberName, TicketName};
 use tierce_ticket::member::{Input, Member, MemberSettings, Participation};
 use tierce_ticket::registry::Registry;
@@ -26,20 +26,20 @@ use super::Agent;
 use super::startup::peer_addresses;
 use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
-use crate::limits::MAX_COMMANDS_IN_FLIGHT;
+use crate::limits::MAX_LEDGER_COMMANDS_IN_FLIGHT;
 use crate::report::build_redactor;
 use crate::runner::LocalTicketStatus;
 use crate::shared::AgentContext;
 
 /// Settings of the configuration file that are missing or different in the ledger.
 struct ConfigDiff {
-    missing_tickets: Vec<(TicketName, Policy)>,
+    missing_tickets: Vec<(TicketName, TicketPolicy)>,
     mismatched_policies: Vec<TicketName>,
     /// Set only if all sites are configured with this timing and the ledger has another.
     new_timing: Option<Timing>,
 }
 
-fn diff_tickets(registry: &Registry, configured: Vec<(TicketName, Policy)>) -> ConfigDiff {
+fn diff_tickets(registry: &Registry, configured: Vec<(TicketName, TicketPolicy)>) -> ConfigDiff {
     let mut diff = ConfigDiff {
         missing_tickets: Vec::new(),
         mismatched_policies: Vec::new(),
@@ -58,14 +58,14 @@ fn diff_tickets(registry: &Registry, configured: Vec<(TicketName, Policy)>) -> C
 impl Agent {
     /// Writes missing tickets and new lease timing from agent.toml to the ledger, in the
     /// background. Has an effect only at the site whose name sorts first.
-    pub(super) fn sync_tickets(&mut self) {
-        if self.is_ticket_sync_running.swap(true, Ordering::AcqRel) {
+    pub(super) fn sync_config_to_ledger(&mut self) {
+        if self.is_config_sync_running.swap(true, Ordering::AcqRel) {
             return;
         }
-        self.is_ticket_sync_due = false;
-        let (shared, syncing) = (self.shared.clone(), self.is_ticket_sync_running.clone());
+        self.is_config_sync_due = false;
+        let (shared, syncing) = (self.shared.clone(), self.is_config_sync_running.clone());
         let (reported, needs_retry) =
-            (self.reported_policy_mismatches.clone(), self.needs_ticket_sync_retry.clone());
+            (self.reported_policy_mismatches.clone(), self.needs_config_sync_retry.clone());
         tokio::spawn(async move {
             if let Some(diff) = diff_against_ledger(&shared).await {
                 for name in &diff.mismatched_policies {
@@ -107,14 +107,15 @@ impl Agent {
             run.is_active() && new.ticket(name).is_none()
         };
         if let Some((name, _)) = runs.iter().find(is_removed) {
-            return Err(ReloadError::TicketRemoved(name.clone()));
+            return Err(ReloadError::RunningTicketRemoved(name.clone()));
         }
-        for (resource, name) in old.reassigned_resources(&new) {
+        for (resource, name) in old.resources_moved_between_tickets(&new) {
             let ticket = name.parse().ok();
             let may_run = self.shared.member.inspect(move |member, _| {
                 let ticket =
                     member.registry().and_then(|registry| registry.ticket_by_name(&ticket?));
-                ticket.is_some_and(|t| t.holder().is_some() || t.missing_proof().is_some())
+                ticket
+                    .is_some_and(|t| t.holder().is_some() || t.unmet_regrant_condition().is_some())
             });
             if may_run.await != Some(false)
                 || runs.get(&name).is_some_and(LocalTicketStatus::is_active)
@@ -122,7 +123,7 @@ impl Agent {
                 return Err(ReloadError::ResourceReassigned { resource, ticket: name });
             }
         }
-        self.check_freeze_changes(&new, &runs).await?;
+        self.reject_unsafe_freeze_changes(&new, &runs).await?;
         let regression =
             |t: &TicketConfig| find_protection_regression(&old, &new, t, runs.get(&t.name));
         if let Some(finding) = new.tickets.iter().find_map(regression) {
@@ -132,7 +133,10 @@ impl Agent {
         let active: Vec<_> = active.map(|(name, _)| name.clone()).collect();
         self.shared.runner.backend().reload_config(&old, &new, &active).await?;
         crate::authority::withdraw_stale_invitations(&new);
-        let sent = self.shared.member.try_send_input(Input::ConfigReloaded(new.digest()));
+        let sent = self
+            .shared
+            .member
+            .try_send_core_input(Input::ConfigReloaded(new.shared_settings_digest()));
         sent.map_err(|_| ReloadError::MemberBusy)?;
         let mut messages = Vec::new();
         if peer_addresses(&old) != peer_addresses(&new) {
@@ -144,11 +148,11 @@ impl Agent {
             );
             messages.push(format!("this site uses the new addresses; {next}"));
         }
-        self.shared.runner.reconfigure(new.tickets.clone(), self.timing);
+        self.shared.runner.reconfigure(new.tickets.clone(), self.lease_timing);
         // Wait until the runner has applied the new settings. The runner gives commands priority
         // over a reconfiguration, so a later start could otherwise use the old settings.
         self.shared.runner.view().await;
-        self.freeze_policy_tickets = new.freeze_policy_tickets();
+        self.freeze_policy_tickets = new.tickets_with_freeze_policy();
         let changed = old.changed_tickets(&new);
         if !changed.is_empty() {
             messages.push(format!("settings of {} apply at their next start", changed.join(", ")));
@@ -161,7 +165,7 @@ impl Agent {
             messages
                 .push(format!("the policy of {} is being written to the ledger", names.join(", ")));
         }
-        if old.digest() != new.digest() {
+        if old.shared_settings_digest() != new.shared_settings_digest() {
             messages.push("the other sites' files must match: reload them too".to_owned());
         }
         match self.shared.host.link().reload_tenant(&tenant) {
@@ -169,7 +173,7 @@ impl Agent {
             Err(e) => messages.push(format!("the certificate was not reloaded: {e}")),
         }
         self.retry_blocked_tickets(|_, _| true);
-        if let Err(e) = new.save_in_use_copy() {
+        if let Err(e) = new.save_as_in_use_config() {
             tracing::warn!("cannot save the active configuration: {e}");
         }
         self.redactor = Arc::new(build_redactor(&new));
@@ -180,8 +184,8 @@ impl Agent {
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
             .clear();
-        self.report_readiness();
-        self.is_ticket_sync_due = true;
+        self.send_readiness_to_member();
+        self.is_config_sync_due = true;
         let shared = self.shared.clone();
         tokio::spawn(async move {
             if !commit_policies(&shared, policies).await {
@@ -206,34 +210,34 @@ fn find_protection_regression(
 ) -> Option<Finding> {
     let mut planned = new.assess_protection(ticket);
     let Some((run, before)) = run.and_then(|run| Some((run, old.ticket(&ticket.name)?))) else {
-        return planned.regression_from(&ProtectionAssessment::default());
+        return planned.newly_unprotected_finding(&ProtectionAssessment::default());
     };
-    let (current, timing) = (&run.assessment, new.timing());
+    let (current, timing) = (&run.protection_assessment, new.timing());
     // A reload writes a policy to the ledger only if it changed in agent.toml. Otherwise the
     // ledger's policy stays in force, so assess with that one.
-    if before.policy(&timing) == ticket.policy(&timing) {
+    if before.to_ledger_policy(&timing) == ticket.to_ledger_policy(&timing) {
         (planned.policy.mode, planned.policy.regrant) =
             (current.policy.mode, current.policy.regrant);
     }
-    let in_file = planned.regression_from(current);
+    let in_file = planned.newly_unprotected_finding(current);
     // Also assess the new policy against the current resources, if they stay in effect. Running
     // resources keep their settings until their next start, and a cluster's resources are not
     // defined in agent.toml.
     let keeps_inventory =
         run.is_active() || (before.resources == ticket.resources && !before.has_freeze_policy());
     planned.inventory.clone_from(&current.inventory);
-    in_file.or_else(|| planned.regression_from(current).filter(|_| keeps_inventory))
+    in_file.or_else(|| planned.newly_unprotected_finding(current).filter(|_| keeps_inventory))
 }
 
-/// Compares agent.toml with the ledger. Returns `None` if there is no majority, or unless this
-/// site's name sorts first, because only that site writes the differences.
+/// Compares agent.toml with the ledger. Only the site whose name sorts first writes the
+/// differences, so every other site gets `None`. The result is also `None` without a majority.
 async fn diff_against_ledger(shared: &Arc<AgentContext>) -> Option<ConfigDiff> {
     let (config, local_site) = (shared.config(), shared.member_name.clone());
     let (configured, timing) = (config.ticket_policies(), config.timing());
     let is_responsible = shared.member.inspect(move |member, _| {
         let first = member
             .registry()
-            .is_some_and(|registry| registry.site_names().first() == Some(&local_site));
+            .is_some_and(|registry| registry.voting_site_names().first() == Some(&local_site));
         first && *member.participation() == Participation::Active && member.leader().is_some()
     });
     if is_responsible.await != Some(true) {
@@ -241,7 +245,7 @@ async fn diff_against_ledger(shared: &Arc<AgentContext>) -> Option<ConfigDiff> {
     }
     // Bring the local registry up to date first. A stale one could lack existing tickets, and
     // creating those again would reset their policies.
-    if !matches!(shared.member.execute_command(Command::Read).await, Outcome::Done { .. }) {
+    if !matches!(shared.member.execute_command(Command::Read).await, CommandOutcome::Done { .. }) {
         return None;
     }
     let compared = shared.member.inspect(move |member, _| {
@@ -254,26 +258,27 @@ async fn diff_against_ledger(shared: &Arc<AgentContext>) -> Option<ConfigDiff> {
     compared.await.flatten()
 }
 
-/// Compares configuration digests. A site whose digest is unknown counts as a mismatch.
+/// Returns true if all sites have announced the same configuration digest as this one. A site whose
+/// digest is unknown counts as a mismatch.
 pub(super) fn all_site_configs_match(member: &Member, registry: &Registry) -> bool {
     let MemberSettings { name, config_digest: digest, .. } = member.settings();
     let same =
         |site: &MemberName| member.peer_hello(site).is_some_and(|h| h.config_digest == *digest);
-    registry.site_names().iter().all(|site| site == name || same(site))
+    registry.voting_site_names().iter().all(|site| site == name || same(site))
 }
 
-/// Returns false if the command should be retried. A refusal as unsafe is final, and raises an
-/// alarm.
+/// Returns false if the caller should retry. If the ledger refuses the timing as unsafe, a retry
+/// cannot help, so this raises an alarm and returns true.
 async fn commit_timing(shared: &Arc<AgentContext>, timing: Timing) -> bool {
     match shared.member.execute_command(Command::SetTiming(timing)).await {
-        Outcome::Done { .. } => {
+        CommandOutcome::Done { .. } => {
             tracing::info!(
                 promise_ms = timing.promise.as_millis() as u64,
                 "new lease timing applied"
             );
             true
         }
-        Outcome::Refused(refusal) if refusal.code == RefusalCode::Unsafe => {
+        CommandOutcome::Refused(refusal) if refusal.code == RefusalCode::Unsafe => {
             shared.raise_alarm(format!("the lease times of the files are not in force: {refusal}"));
             true
         }
@@ -286,22 +291,27 @@ async fn commit_timing(shared: &Arc<AgentContext>, timing: Timing) -> bool {
 
 /// Commits with bounded concurrency. Returns false if a retry is needed, because there was no
 /// quorum or an outcome is unknown.
-async fn commit_policies(shared: &Arc<AgentContext>, policies: Vec<(TicketName, Policy)>) -> bool {
+async fn commit_policies(
+    shared: &Arc<AgentContext>,
+    policies: Vec<(TicketName, TicketPolicy)>,
+) -> bool {
     let (mut in_flight, mut all_settled) = (JoinSet::new(), true);
     for (name, policy) in policies {
-        while in_flight.len() >= MAX_COMMANDS_IN_FLIGHT {
+        while in_flight.len() >= MAX_LEDGER_COMMANDS_IN_FLIGHT {
             all_settled &= matches!(in_flight.join_next().await, Some(Ok(true)));
         }
         let shared = shared.clone();
         in_flight.spawn(async move {
             let command = Command::SetTicket { name: name.clone(), policy };
             match shared.member.execute_command(command).await {
-                Outcome::Done { .. } => tracing::debug!(ticket = %name, "ticket configured"),
-                Outcome::Refused(refusal) if refusal.code == RefusalCode::NoQuorum => return false,
-                Outcome::Refused(refusal) => {
+                CommandOutcome::Done { .. } => tracing::debug!(ticket = %name, "ticket configured"),
+                CommandOutcome::Refused(refusal) if refusal.code == RefusalCode::NoQuorum => {
+                    return false;
+                }
+                CommandOutcome::Refused(refusal) => {
                     shared.raise_alarm(format!("ticket {name} was not set: {refusal}"));
                 }
-                Outcome::Unknown { reason } => {
+                CommandOutcome::Unknown { reason } => {
                     tracing::info!(
                         ticket = %name,
                         reason = reason,

@@ -11,8 +11,8 @@ use super::Agent;
 use crate::history;
 use crate::limits::MAX_LOGGED_EVENTS_PER_ENTRY;
 
-/// Older decisions are logged with their original time. A site that was offline learns of decisions
-/// late, and they must not read like new failovers.
+/// A decision older than this is logged with its original time. A site that was offline learns of
+/// decisions late, and they must not read like new failovers.
 const MAX_RECENT_DECISION_AGE: SignedDuration = SignedDuration::from_secs(2);
 
 impl Agent {

@@ -30,7 +30,7 @@ use crate::backend::pacemaker::followers::{LeaseRequest, LeaseResponse};
 use crate::limits::FOLLOWER_RECONNECT_DELAY;
 use crate::runner::{Runner, RunnerCommand, RunnerEvent, RunnerOptions, now};
 
-struct TimedResponse {
+struct TimedLeaseResponse {
     /// The lease counts from this time, because the response may have been delayed.
     requested_at: HolderTime,
     response: LeaseResponse,
@@ -47,7 +47,7 @@ pub(super) async fn run(
         StandbyServices::start(backend.clone(), &config, "crm_mon -1".to_owned(), None).await?;
     let mut lease = FollowerLease::new(config.timing(), &config.tickets);
     let mut options = RunnerOptions::with_backend(backend, config.clone(), path);
-    options.stop_command = stop_command;
+    options.guard_stop_command = stop_command;
     // Only the active agent manages service addresses, routes and DNS names, so remove them here.
     options.config.tickets = config.tickets.iter().map(lease_only_config).collect();
     let (runner, mut events) = Runner::spawn(options)?;
@@ -55,8 +55,9 @@ pub(super) async fn run(
     let (response_tx, mut response_rx) = mpsc::channel(1);
     let poller = tokio::spawn(poll_active_agent(config, request_rx, response_tx));
     loop {
-        let stop_time =
-            lease.next_stop_time().map_or_else(far_future, |at| Instant::now() + at.since(now()));
+        let stop_time = lease
+            .next_stop_begin_time()
+            .map_or_else(far_future, |at| Instant::now() + at.since(now()));
         let commands = tokio::select! {
             biased;
             action = signals.recv() => match action {
@@ -66,9 +67,9 @@ pub(super) async fn run(
                     continue;
                 }
             },
-            () = sleep_until(stop_time) => lease.stop_expired_tickets(now()),
+            () = sleep_until(stop_time) => lease.stop_expiring_tickets(now()),
             Some(timed) = response_rx.recv() => {
-                lease.handle_response(timed.requested_at, timed.response)
+                lease.handle_lease_response(timed.requested_at, timed.response)
             }
             Some(event) = events.recv() => {
                 lease.handle_runner_event(&event);
@@ -80,7 +81,7 @@ pub(super) async fn run(
         }
         // The node name is empty until Pacemaker has reported it. The request is sent anyway,
         // because the follower already needs its lease.
-        let node = runner.backend().follower_name().unwrap_or_default();
+        let node = runner.backend().follower_node_name().unwrap_or_default();
         request_tx.send_replace(LeaseRequest { node, ..lease.build_request() });
     }
     poller.abort();
@@ -107,7 +108,7 @@ fn lease_only_config(ticket: &TicketConfig) -> TicketConfig {
 async fn poll_active_agent(
     config: Config,
     request_rx: watch::Receiver<LeaseRequest>,
-    response_tx: mpsc::Sender<TimedResponse>,
+    response_tx: mpsc::Sender<TimedLeaseResponse>,
 ) {
     let local_member = config.members.iter().filter(|member| member.name == config.site);
     let addresses: Vec<String> = local_member.flat_map(|member| member.addresses.clone()).collect();
@@ -129,7 +130,10 @@ async fn poll_active_agent(
                         if !std::mem::take(&mut last_error).is_empty() {
                             tracing::info!("connected to the active agent of {}", config.site);
                         }
-                        if response_tx.send(TimedResponse { requested_at, response }).await.is_err()
+                        if response_tx
+                            .send(TimedLeaseResponse { requested_at, response })
+                            .await
+                            .is_err()
                         {
                             return;
                         }
@@ -189,29 +193,29 @@ impl FollowerLease {
     }
 
     /// The time at which the ticket's dependents must begin to stop (R14).
-    fn stop_time(&self, ticket: &FollowedTicket) -> HolderTime {
+    fn stop_begin_time(&self, ticket: &FollowedTicket) -> HolderTime {
         let budget =
             self.stop_budgets.get(&ticket.name).copied().unwrap_or(self.timing.stop_budget);
         let deadline = ticket.deadline_override.unwrap_or(self.deadline);
         deadline.minus(self.timing.watchdog_with_drift()).minus(budget)
     }
 
-    fn next_stop_time(&self) -> Option<HolderTime> {
+    fn next_stop_begin_time(&self) -> Option<HolderTime> {
         let running =
             self.tickets.values().filter(|ticket| ticket.state == DependentsState::Allowed);
-        running.map(|ticket| self.stop_time(ticket)).min()
+        running.map(|ticket| self.stop_begin_time(ticket)).min()
     }
 
-    fn stop_expired_tickets(&mut self, now: HolderTime) -> Vec<RunnerCommand> {
+    fn stop_expiring_tickets(&mut self, now: HolderTime) -> Vec<RunnerCommand> {
         let running =
             self.tickets.iter().filter(|(_, ticket)| ticket.state == DependentsState::Allowed);
-        let due = running.filter(|(_, ticket)| self.stop_time(ticket) <= now);
+        let due = running.filter(|(_, ticket)| self.stop_begin_time(ticket) <= now);
         let due: Vec<TicketId> = due.map(|(id, _)| *id).collect();
         due.into_iter().filter_map(|id| self.stop_ticket(id, StopReason::LeaseEnding)).collect()
     }
 
     fn stop_ticket(&mut self, id: TicketId, reason: StopReason) -> Option<RunnerCommand> {
-        let stop_deadline = self.stop_time(self.tickets.get(&id)?);
+        let stop_deadline = self.stop_begin_time(self.tickets.get(&id)?);
         let ticket =
             self.tickets.get_mut(&id).filter(|ticket| ticket.state == DependentsState::Allowed)?;
         ticket.state = DependentsState::Stopping;
@@ -224,13 +228,14 @@ impl FollowerLease {
         })
     }
 
-    fn handle_response(
+    fn handle_lease_response(
         &mut self,
         requested_at: HolderTime,
         response: LeaseResponse,
     ) -> Vec<RunnerCommand> {
-        // Compute each deadline from a fresh `DelegatedLease`, so that it can also move backwards.
-        // A new session may have a shorter lease, and no term shows that the session has changed.
+        // A `DelegatedLease` never shortens its deadline within a term, so use a fresh one each
+        // time. The deadline must be able to move backwards, because a new session may have a
+        // shorter lease, and the response does not show that the session has changed.
         let deadline_after = |remaining| {
             let mut delegated = DelegatedLease::default();
             delegated.extend(requested_at, Term::default(), remaining, response.rho_ppm);
@@ -255,7 +260,8 @@ impl FollowerLease {
                 commands.push(RunnerCommand::PinTicketDeadline { ticket: id, name, deadline });
             }
             // Do not start a ticket whose lease is about to expire.
-            let should_start = state != DependentsState::Allowed && self.stop_time(&ticket) > now();
+            let should_start =
+                state != DependentsState::Allowed && self.stop_begin_time(&ticket) > now();
             if should_start {
                 commands.push(RunnerCommand::Run { ticket: id, name: leased.name, term });
             }
@@ -337,29 +343,29 @@ mod tests {
         let mut lease = new_lease();
         let (requested_at, remaining) = (now(), lease.timing.promise);
         assert!(contains_run_command(
-            &lease.handle_response(requested_at, lease_response(remaining, true))
+            &lease.handle_lease_response(requested_at, lease_response(remaining, true))
         ));
         assert!(
             !contains_run_command(
-                &lease.handle_response(requested_at, lease_response(remaining, true))
+                &lease.handle_lease_response(requested_at, lease_response(remaining, true))
             ),
             "the start is not repeated"
         );
         assert!(lease.deadline < requested_at + remaining, "clocks may differ");
-        let stop_time = lease.next_stop_time().unwrap();
+        let stop_time = lease.next_stop_begin_time().unwrap();
         assert!(
             stop_time < lease.deadline
-                && lease.stop_expired_tickets(stop_time.minus(Duration::from_nanos(1))).is_empty()
+                && lease.stop_expiring_tickets(stop_time.minus(Duration::from_nanos(1))).is_empty()
         );
         let [
             RunnerCommand::Stop {
                 reason: StopReason::LeaseEnding, deadline: stop_deadline, ..
             },
-        ] = &lease.stop_expired_tickets(stop_time)[..]
+        ] = &lease.stop_expiring_tickets(stop_time)[..]
         else {
             panic!("expected one stop command")
         };
-        assert_eq!((*stop_deadline, lease.next_stop_time()), (stop_time, None));
+        assert_eq!((*stop_deadline, lease.next_stop_begin_time()), (stop_time, None));
         assert_eq!(lease.build_request().active_tickets, ["web"], "it may still run");
         lease.handle_runner_event(&RunnerEvent::Stopped {
             ticket: TICKET_ID,
@@ -368,7 +374,9 @@ mod tests {
         });
         assert!(lease.build_request().active_tickets.is_empty());
         assert!(
-            contains_run_command(&lease.handle_response(now(), lease_response(remaining, true))),
+            contains_run_command(
+                &lease.handle_lease_response(now(), lease_response(remaining, true))
+            ),
             "a renewal restarts the ticket"
         );
     }
@@ -377,8 +385,8 @@ mod tests {
     fn ticket_missing_from_response_is_stopped_and_removed() {
         let mut lease = new_lease();
         let remaining = lease.timing.promise;
-        lease.handle_response(now(), lease_response(remaining, true));
-        let commands = lease.handle_response(now(), lease_response(remaining, false));
+        lease.handle_lease_response(now(), lease_response(remaining, true));
+        let commands = lease.handle_lease_response(now(), lease_response(remaining, false));
         assert!(commands.iter().any(|command| matches!(command, RunnerCommand::Stop { .. })));
         assert_eq!(lease.build_request().active_tickets, ["web"]);
         lease.handle_runner_event(&RunnerEvent::Stopped {
@@ -386,11 +394,11 @@ mod tests {
             term: Term(7),
             elapsed: Duration::ZERO,
         });
-        lease.handle_response(now(), lease_response(remaining, false));
+        lease.handle_lease_response(now(), lease_response(remaining, false));
         assert!(lease.tickets.is_empty());
         // A response that arrives after its lease has expired starts nothing.
         assert!(!contains_run_command(
-            &lease.handle_response(now().minus(remaining), lease_response(remaining, true))
+            &lease.handle_lease_response(now().minus(remaining), lease_response(remaining, true))
         ));
     }
 
@@ -398,7 +406,7 @@ mod tests {
     fn deadline_uses_clock_drift_bound_of_active_agent() {
         let mut lease = new_lease();
         let sent = now();
-        lease.handle_response(
+        lease.handle_lease_response(
             sent,
             LeaseResponse { rho_ppm: 100_000, ..lease_response(Duration::from_secs(11), true) },
         );

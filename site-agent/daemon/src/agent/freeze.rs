@@ -42,7 +42,7 @@ async fn read_ledger_loss_policy(
 impl Agent {
     /// Refuses a reload that turns `freeze` on or off for a ticket whose resources may be running
     /// here, or that is held under a conflicting loss policy in the ledger.
-    pub(super) async fn check_freeze_changes(
+    pub(super) async fn reject_unsafe_freeze_changes(
         &self,
         new: &Config,
         runs: &BTreeMap<String, LocalTicketStatus>,

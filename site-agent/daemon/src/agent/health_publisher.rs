@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tierce_gate::vip::VipManager;
-use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::ids::{LogIndex, MemberName, TicketId};
 use tierce_ticket::registry::Registry;
 use tierce_ticket::report::{
@@ -21,7 +21,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::capabilities;
 use crate::health::{self};
-use crate::limits::{MAX_COMMANDS_IN_FLIGHT, MIN_PUBLISH_INTERVAL, TICK_INTERVAL};
+use crate::limits::{
+    HOUSEKEEPING_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT, MIN_HEALTH_PUBLISH_INTERVAL,
+};
 use crate::report::{build_redactor, redact_fault};
 use crate::samba;
 use crate::shared::AgentContext;
@@ -45,8 +47,8 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
     // is skipped until one of them changes.
     let mut last_synced: Option<(LogIndex, HealthReports)> = None;
     loop {
-        sleep(MIN_PUBLISH_INTERVAL).await;
-        let _ = timeout(TICK_INTERVAL, shared.health_changed.notified()).await;
+        sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
+        let _ = timeout(HOUSEKEEPING_INTERVAL, shared.health_changed.notified()).await;
         let read = shared.member.inspect(|member, now| {
             (
                 MemberSnapshot::capture_without_tickets(member, now),
@@ -57,12 +59,12 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         let Some(applied) = applied.filter(|_| facts.is_quorate()) else { continue };
         let observed_at = Instant::now();
         let context = AgentSnapshot::capture_with_member_state(&shared, facts).await;
-        confirm_reachable_starts(&shared, &context, observed_at);
+        mark_services_reachable(&shared, &context, observed_at);
         if !Arc::ptr_eq(&config, &context.config) {
             (config, redactor) = (context.config.clone(), build_redactor(&context.config));
         }
         shared.state().cluster_object_names.clone_from(&context.local.runner.cluster_object_names);
-        let samba = reader.poll(&context.local.runner.samba_servers, &config.data).await;
+        let samba = reader.poll_reports(&context.local.runner.samba_servers, &config.data).await;
         let now = (
             applied,
             build_health_reports(
@@ -78,7 +80,7 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         let (reports, agent) = (now.1.clone(), shared.clone());
         let read = shared.member.inspect(move |member, _| {
             let start_report = |id| agent.state().start_reports.get(&id).cloned();
-            Some(ledger_update_commands(
+            Some(commands_to_publish_health(
                 member.registry()?,
                 &agent.member_name,
                 &reports,
@@ -89,19 +91,19 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         last_synced = changes.is_empty().then_some(now);
         for command in changes {
             let outcome = shared.member.execute_command(command).await;
-            if !matches!(outcome, Outcome::Done { .. }) {
+            if !matches!(outcome, CommandOutcome::Done { .. }) {
                 tracing::debug!(?outcome, "the health of this site was not published");
             }
         }
     }
 }
 
-/// Removes from `unreachable_services` each service that started before `observed_at` and has no
+/// Removes from `pending_reachability` each service that started before `observed_at` and has no
 /// fault that cuts off its clients.
-fn confirm_reachable_starts(shared: &AgentContext, context: &AgentSnapshot, observed_at: Instant) {
+fn mark_services_reachable(shared: &AgentContext, context: &AgentSnapshot, observed_at: Instant) {
     let state = &mut *shared.state();
-    let fault = |id: &TicketId| context.local.faults.get(state.ticket_names.get(id)?);
-    state.unreachable_services.retain(|id, u| {
+    let fault = |id: &TicketId| context.local.ticket_faults.get(state.ticket_names.get(id)?);
+    state.pending_reachability.retain(|id, u| {
         observed_at < u.started_at || fault(id).is_some_and(Fault::cuts_off_clients)
     });
 }
@@ -119,22 +121,23 @@ fn build_health_reports(
         redactor
     });
     let mut redact = |text: &str| redact_fault(&mut redactor, text);
-    let faults = context.local.faults.iter();
-    let faults = faults.map(|(name, f)| (name.clone(), f.for_ledger(&mut redact))).collect();
+    let faults = context.local.ticket_faults.iter();
+    let faults =
+        faults.map(|(name, f)| (name.clone(), f.redacted_for_ledger(&mut redact))).collect();
     let findings =
-        context.local_site_findings().iter().map(|f| f.for_ledger(&mut redact)).collect();
+        context.local_site_findings().iter().map(|f| f.redacted_for_ledger(&mut redact)).collect();
     let runner = &context.local.runner;
     let site = capabilities::build_site_report(
         &context.config,
         is_clustered,
-        &runner.unused_tickets,
-        &runner.unmanaged_tickets,
+        &runner.tickets_without_dependents,
+        &runner.tickets_with_unmanaged_resources,
         findings,
     );
     HealthReports { faults, samba, site }
 }
 
-fn ledger_update_commands(
+fn commands_to_publish_health(
     registry: &Registry,
     local_site: &MemberName,
     reports: &HealthReports,
@@ -143,7 +146,7 @@ fn ledger_update_commands(
     let mut changes = Vec::new();
     for ticket in registry.tickets() {
         let mut update =
-            |update| changes.push(Command::record_ticket(&ticket.name, local_site, update));
+            |update| changes.push(Command::from_ticket_update(&ticket.name, local_site, update));
         let (record, name) = (ticket.records.get(local_site), ticket.name.as_str());
         let (fault, samba) = (reports.faults.get(name), reports.samba.get(name));
         if record.and_then(|record| record.fault.as_ref()) != fault {
@@ -158,13 +161,14 @@ fn ledger_update_commands(
         {
             update(TicketUpdate::Start(Some(start)));
         }
-        if changes.len() >= MAX_COMMANDS_IN_FLIGHT {
+        if changes.len() >= MAX_LEDGER_COMMANDS_IN_FLIGHT {
             break;
         }
     }
     // The site report comes last, because a grant treats a site's first report as proof that all
-    // its faults are published. For the same reason, the first report waits while a service may be
-    // running without a ticket and a new ledger lacks the ticket to record that fault on.
+    // its faults are published. A fault can be published only once its ticket exists in the ledger.
+    // The first report therefore waits while a service may be running here whose ticket the ledger
+    // does not have yet.
     let awaits_ticket = |(name, fault): (&String, &Fault)| {
         health::may_run_without_ticket(fault)
             && !registry.tickets().any(|ticket| ticket.name.as_str() == name.as_str())
@@ -185,7 +189,7 @@ pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
     let mut links = None;
     loop {
         let mut conflicts = Vec::new();
-        for name in shared.config().freeze_policy_tickets() {
+        for name in shared.config().tickets_with_freeze_policy() {
             conflicts.extend(
                 super::freeze::loss_policy_conflict(&shared, &name)
                     .await
@@ -207,6 +211,6 @@ pub(super) async fn monitor_prerequisites(shared: Arc<AgentContext>) {
             links
         });
         links = check.await.unwrap_or_default();
-        sleep(TICK_INTERVAL).await;
+        sleep(HOUSEKEEPING_INTERVAL).await;
     }
 }

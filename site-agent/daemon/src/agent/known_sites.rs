@@ -31,7 +31,8 @@ pub(super) fn reject_second_cluster(config: &Config) -> Result<(), StartError> {
 }
 
 impl Agent {
-    /// Writes in the background. A failure is only logged.
+    /// Saves the names of the cluster's sites for `reject_second_cluster`. The file is written in
+    /// the background, and a failure is only logged.
     pub(super) async fn persist_known_sites(&self) {
         let read = self.shared.member.inspect(|m, _| {
             let members = m.ledger()?.configuration().0.members();

@@ -14,7 +14,7 @@ impl Agent {
         wall_ms: u64,
         events: Vec<RegistryEvent>,
     ) {
-        let is_new = self.shared.history.is_new(index);
+        let is_new = self.shared.history.is_new_entry(index);
         for event in &events {
             self.handle_ledger_event(event, index).await;
         }
@@ -24,10 +24,10 @@ impl Agent {
         let shared = self.shared.clone();
         let rows = history::rows_for_events(wall_ms, &events, |id| shared.ticket_name(id));
         if is_new {
-            self.shared.history.record_entry(index, rows);
+            self.shared.history.record_ledger_entry(index, rows);
         }
         if is_new && index > self.startup_log_index {
-            crate::alerts::report_ledger_entry(&self.shared, index, wall_ms, &events);
+            crate::alerts::send_ledger_entry_alerts(&self.shared, index, wall_ms, &events);
         }
         for event in &events {
             match event {
@@ -42,15 +42,15 @@ impl Agent {
 
     async fn handle_ledger_event(&mut self, event: &RegistryEvent, index: LogIndex) {
         let local_site = self.shared.member_name.clone();
-        let is_new = self.shared.history.is_new(index);
+        let is_new = self.shared.history.is_new_entry(index);
         // The previous agent has already reported what was decided before this one started.
         let is_unreported = is_new && index > self.startup_log_index;
-        self.update_failure_state(event).await;
+        self.update_start_failure_state(event).await;
         match event {
             RegistryEvent::Granted { ticket, site, term, automatic, .. } => {
                 self.resolve_ticket_name(*ticket).await;
                 if *site == local_site && !automatic && is_new {
-                    self.unreported_grants.insert(*ticket, *term);
+                    self.grants_awaiting_start_report.insert(*ticket, *term);
                     // The holder's run command arrives before this event, so the start may already
                     // have finished. In that case, publish its result now.
                     let report = self.shared.state().start_reports.get(ticket).cloned();
@@ -62,9 +62,9 @@ impl Agent {
             RegistryEvent::SessionExpired { session, site, lost_tickets: tickets, .. }
                 if *site == local_site =>
             {
-                self.schedule_runner_refresh();
+                self.schedule_runner_sync();
                 if is_unreported && *tickets > 0 {
-                    self.record_incident(
+                    self.record_alarm_with_dump(
                         "session-expired",
                         format!(
                             "this site's session {session} expired: {tickets} tickets are lost"
@@ -77,21 +77,21 @@ impl Agent {
                 if *site == local_site && is_unreported {
                     let text =
                         format!("ticket {name} (term {term}) was revoked by force from this site");
-                    self.record_incident(&format!("taken-back-{name}"), text);
+                    self.record_alarm_with_dump(&format!("taken-back-{name}"), text);
                 }
             }
             RegistryEvent::SessionOpened { site, .. }
             | RegistryEvent::SessionClosed { site, .. }
                 if *site == local_site =>
             {
-                self.schedule_runner_refresh();
+                self.schedule_runner_sync();
             }
             RegistryEvent::TicketSet { ticket } => {
                 self.resolve_ticket_name(*ticket).await;
-                self.schedule_runner_refresh();
-                self.is_ticket_sync_due = true;
+                self.schedule_runner_sync();
+                self.is_config_sync_due = true;
             }
-            RegistryEvent::TicketRemoved { .. } => self.schedule_runner_refresh(),
+            RegistryEvent::TicketRemoved { .. } => self.schedule_runner_sync(),
             RegistryEvent::Released { ticket, .. }
             | RegistryEvent::HandoverStarted { ticket, .. }
             | RegistryEvent::HandoverCancelled { ticket, .. }
@@ -113,24 +113,29 @@ impl Agent {
         }
     }
 
-    /// Updates move sources, handover backoff and retries for tickets that fail to start here.
-    async fn update_failure_state(&mut self, event: &RegistryEvent) {
+    /// Updates the state that `start_failure` uses: the site that each ticket was moved from, the
+    /// backoff between handovers, and the retries of blocked tickets.
+    async fn update_start_failure_state(&mut self, event: &RegistryEvent) {
         let local_site = &self.shared.member_name;
         match event {
             RegistryEvent::HandoverStarted { ticket, from, to: Some(to), .. }
                 if to == local_site =>
             {
-                self.move_sources.insert(*ticket, from.clone());
-                if let Some(last) = self.shared.state().handovers.get_mut(ticket) {
+                self.move_source_sites.insert(*ticket, from.clone());
+                if let Some(last) = self.shared.state().last_handovers.get_mut(ticket) {
                     last.restart_backoff(std::time::Instant::now());
                 }
             }
             RegistryEvent::HandoverCancelled { ticket, .. } => {
-                self.move_sources.remove(ticket);
-                self.shared.state().handovers.entry(*ticket).and_modify(|last| last.term = None);
+                self.move_source_sites.remove(ticket);
+                self.shared
+                    .state()
+                    .last_handovers
+                    .entry(*ticket)
+                    .and_modify(|last| last.ending_term = None);
             }
             RegistryEvent::HandoverStarted { ticket, .. } => {
-                self.move_sources.remove(ticket);
+                self.move_source_sites.remove(ticket);
             }
             // Another site is gone, so retry the failed tickets here at once. A start that may fail
             // again is better than no service.
@@ -148,12 +153,12 @@ impl Agent {
     }
 
     fn remove_ticket_state(&mut self, ticket: TicketId) {
-        self.move_sources.remove(&ticket);
-        self.unreported_grants.remove(&ticket);
+        self.move_source_sites.remove(&ticket);
+        self.grants_awaiting_start_report.remove(&ticket);
         let mut state = self.shared.state();
         state.ticket_failures.remove(&ticket);
-        state.handovers.remove(&ticket);
-        state.action_stats.remove(&ticket);
+        state.last_handovers.remove(&ticket);
+        state.start_stop_stats.remove(&ticket);
         state.start_reports.remove(&ticket);
     }
 
@@ -163,8 +168,8 @@ impl Agent {
         {
             self.shared.history.backfill_from_snapshot(&registry);
         }
-        self.is_ticket_sync_due = true;
-        self.schedule_runner_refresh();
+        self.is_config_sync_due = true;
+        self.schedule_runner_sync();
         self.shared.notify_changed();
     }
 }

@@ -64,14 +64,17 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 
 use crate::backend::{AgentRole, SiteBackend};
-use crate::limits::{BATCH_DELAY, MAX_COMMANDS_IN_FLIGHT, TICK_INTERVAL, TIMING_RECHECK_INTERVAL};
+use crate::limits::{
+    HOUSEKEEPING_INTERVAL, LEASE_TIMING_SYNC_INTERVAL, MAX_LEDGER_COMMANDS_IN_FLIGHT,
+    TICKET_CHANGE_BATCH_DELAY,
+};
 use crate::report::build_redactor;
 use crate::runner::RunnerEvent;
-use crate::shared::{AgentContext, LoopRequest, SharedConfig};
+use crate::shared::{AgentContext, MainLoopRequest, SharedConfig};
 pub(crate) use startup::{StartError, lock_data_dir};
 
 /// The wait before an input is retried after the member's queue was full.
-const INPUT_RETRY_DELAY: Duration = Duration::from_millis(5);
+const MEMBER_INPUT_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 enum ShutdownKind {
     /// All tickets were released, or none was held.
@@ -95,40 +98,40 @@ struct Agent {
     shared: Arc<AgentContext>,
     member_events: mpsc::Receiver<MemberEvent>,
     runner_events: mpsc::Receiver<RunnerEvent>,
-    loop_requests: mpsc::Receiver<LoopRequest>,
+    loop_requests: mpsc::Receiver<MainLoopRequest>,
     /// The lease timing that the runner uses. It follows the ledger and may differ from agent.toml.
-    timing: Timing,
+    lease_timing: Timing,
     /// The time of the next attempt to write the configured lease timing to the ledger. Used only
     /// while the two timings differ.
-    next_timing_check: Instant,
+    next_timing_sync_at: Instant,
     /// Entries up to this index were decided before this agent started.
     startup_log_index: LogIndex,
     /// Grants to this site that an operator requested. The operator's command may be waiting for
     /// the result of the start, so that result must be written to the ledger.
-    unreported_grants: BTreeMap<TicketId, Term>,
+    grants_awaiting_start_report: BTreeMap<TicketId, Term>,
     /// The previous holder of each ticket that was moved here and is not running yet.
-    move_sources: BTreeMap<TicketId, MemberName>,
+    move_source_sites: BTreeMap<TicketId, MemberName>,
     /// The tickets that the runner would start with loss policy freeze.
     freeze_policy_tickets: BTreeSet<String>,
     /// Run commands that were withheld from the runner, because agent.toml has loss policy freeze
     /// and the ledger does not. They are retried later.
     refused_starts: BTreeMap<TicketId, Term>,
     /// The time at which the runner is next sent the ledger's tickets and the session.
-    next_runner_refresh: Option<Instant>,
-    /// How long `refresh_runner` last took. A slow refresh delays the next one in proportion.
-    last_refresh_duration: Duration,
-    is_ticket_sync_due: bool,
-    is_ticket_sync_running: Arc<AtomicBool>,
-    needs_ticket_sync_retry: Arc<AtomicBool>,
+    next_runner_sync_at: Option<Instant>,
+    /// How long `sync_runner_with_ledger` last took. A slow sync delays the next one in proportion.
+    last_runner_sync_duration: Duration,
+    is_config_sync_due: bool,
+    is_config_sync_running: Arc<AtomicBool>,
+    needs_config_sync_retry: Arc<AtomicBool>,
     /// The tickets whose policy differs between agent.toml and the ledger, and for which an alarm
     /// has been raised already.
     reported_policy_mismatches: Arc<std::sync::Mutex<BTreeSet<String>>>,
-    pending_losses: ticket_losses::PendingLosses,
-    next_loss_report: Option<Instant>,
+    unreported_ticket_losses: ticket_losses::UnreportedTicketLosses,
+    next_loss_alarm_at: Option<Instant>,
     /// Each string is the reason for one dump of the flight recorder.
-    dump_requests: mpsc::Sender<String>,
+    recorder_dump_requests: mpsc::Sender<String>,
     /// Inputs that did not fit into the member's queue.
-    pending_inputs: VecDeque<Input>,
+    pending_member_inputs: VecDeque<Input>,
     ledger_command_permits: Arc<Semaphore>,
     /// The end of this site's lease, as last sent to the runner.
     lease_deadline: HolderTime,
@@ -152,7 +155,7 @@ struct SignalListener {
     sighup: Signal,
 }
 
-/// How long a signal may take to get from tokio's signal handler to `Signals::recv`.
+/// How long a signal may take to get from tokio's signal handler to `SignalListener::recv`.
 const SIGNAL_DELIVERY_TIMEOUT: Duration = Duration::from_millis(20);
 
 enum SignalAction {
@@ -179,7 +182,7 @@ impl SignalListener {
 
     /// Call this before the process restarts itself. Returns true if a termination signal is
     /// pending. Afterwards SIGTERM and SIGINT kill the process, and SIGHUP is ignored.
-    async fn reset_and_check_termination(mut self) -> bool {
+    async fn uninstall_and_poll_termination(mut self) -> bool {
         for (signal, handler) in [
             (SIGTERM, SigHandler::SigDfl),
             (SIGINT, SigHandler::SigDfl),
@@ -206,7 +209,7 @@ pub(crate) async fn run(
 ) -> Result<ExitAction, StartError> {
     let mut signals = SignalListener::new().map_err(StartError::io("listening for signals"))?;
     if backend.is_clustered() {
-        startup::check_site_certificate(&config)?;
+        startup::require_site_certificate(&config)?;
     }
     let active_config = SharedConfig::new(config.clone());
     let activation = match backend.agent_role() {
@@ -244,7 +247,7 @@ pub(crate) async fn run(
     let shutdown = agent.run_event_loop(&mut signals).await;
     startup::notify_systemd(&[sd_notify::NotifyState::Stopping]);
     match agent.shut_down(shutdown).await {
-        ExitAction::Restart if signals.reset_and_check_termination().await => {
+        ExitAction::Restart if signals.uninstall_and_poll_termination().await => {
             Ok(ExitAction::Exit(ExitCode::SUCCESS))
         }
         exit_action => Ok(exit_action),
@@ -268,33 +271,33 @@ impl Agent {
         shared: Arc<AgentContext>,
         member_events: mpsc::Receiver<MemberEvent>,
         runner_events: mpsc::Receiver<RunnerEvent>,
-        requests: mpsc::Receiver<LoopRequest>,
+        requests: mpsc::Receiver<MainLoopRequest>,
     ) -> Self {
         let (config, dumps) =
-            (shared.config(), alarms::spawn_dump_task(shared.config().data.join("dumps")));
+            (shared.config(), alarms::spawn_recorder_dump_task(shared.config().data.join("dumps")));
         Self {
-            timing: config.timing(),
+            lease_timing: config.timing(),
             startup_log_index: LogIndex(0),
-            next_timing_check: Instant::now(),
+            next_timing_sync_at: Instant::now(),
             shared,
             member_events,
             runner_events,
             loop_requests: requests,
-            unreported_grants: BTreeMap::new(),
-            move_sources: BTreeMap::new(),
-            freeze_policy_tickets: config.freeze_policy_tickets(),
+            grants_awaiting_start_report: BTreeMap::new(),
+            move_source_sites: BTreeMap::new(),
+            freeze_policy_tickets: config.tickets_with_freeze_policy(),
             refused_starts: BTreeMap::new(),
-            next_runner_refresh: Some(Instant::now()),
-            last_refresh_duration: Duration::ZERO,
-            is_ticket_sync_due: true,
-            is_ticket_sync_running: Arc::default(),
-            needs_ticket_sync_retry: Arc::default(),
+            next_runner_sync_at: Some(Instant::now()),
+            last_runner_sync_duration: Duration::ZERO,
+            is_config_sync_due: true,
+            is_config_sync_running: Arc::default(),
+            needs_config_sync_retry: Arc::default(),
             reported_policy_mismatches: Arc::default(),
-            pending_losses: ticket_losses::PendingLosses::default(),
-            next_loss_report: None,
-            dump_requests: dumps,
-            pending_inputs: VecDeque::new(),
-            ledger_command_permits: Arc::new(Semaphore::new(MAX_COMMANDS_IN_FLIGHT)),
+            unreported_ticket_losses: ticket_losses::UnreportedTicketLosses::default(),
+            next_loss_alarm_at: None,
+            recorder_dump_requests: dumps,
+            pending_member_inputs: VecDeque::new(),
+            ledger_command_permits: Arc::new(Semaphore::new(MAX_LEDGER_COMMANDS_IN_FLIGHT)),
             lease_deadline: HolderTime::default(),
             shutdown_deadline: None,
             has_opened_session: false,
@@ -307,13 +310,13 @@ impl Agent {
     }
 
     async fn run_event_loop(&mut self, signals: &mut SignalListener) -> ShutdownKind {
-        let tick_interval =
-            sd_notify::watchdog_enabled().map_or(TICK_INTERVAL, |w| (w / 3).min(TICK_INTERVAL));
+        let tick_interval = sd_notify::watchdog_enabled()
+            .map_or(HOUSEKEEPING_INTERVAL, |w| (w / 3).min(HOUSEKEEPING_INTERVAL));
         let mut tick = tokio::time::interval(tick_interval);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let far_future = Instant::now() + Duration::from_hours(1);
-            let retry_at = Instant::now() + INPUT_RETRY_DELAY;
+            let retry_at = Instant::now() + MEMBER_INPUT_RETRY_DELAY;
             tokio::select! {
                 biased;
                 action = signals.recv() => match action {
@@ -323,7 +326,7 @@ impl Agent {
                             .iter_mut()
                             .for_each(standby::ActiveRole::resign_after_renewal);
                     }
-                    SignalAction::Terminate if self.has_root_ticket() => {
+                    SignalAction::Terminate if self.has_root_filesystem_ticket() => {
                         return ShutdownKind::Immediate { is_success: true };
                     }
                     SignalAction::Terminate if self.shutdown_deadline.is_some() => {
@@ -347,26 +350,26 @@ impl Agent {
                     None => return ShutdownKind::Fatal("the runner has ended".to_owned()),
                 },
                 Some(request) = self.loop_requests.recv() => match request {
-                    LoopRequest::ReloadConfig(reply) => {
+                    MainLoopRequest::ReloadConfig(reply) => {
                         let _ = reply.send(self.reload_config().await);
                     }
-                    LoopRequest::Shutdown { release_tickets: release, reply } => {
+                    MainLoopRequest::Shutdown { release_tickets: release, reply } => {
                         let _ = reply.send(());
-                        if !release || self.has_root_ticket() {
+                        if !release || self.has_root_filesystem_ticket() {
                             return ShutdownKind::Immediate { is_success: true };
                         }
                         self.start_graceful_shutdown();
                     }
                 },
-                () = sleep_until(retry_at), if !self.pending_inputs.is_empty() => {
-                    self.flush_pending_inputs();
+                () = sleep_until(retry_at), if !self.pending_member_inputs.is_empty() => {
+                    self.flush_member_inputs();
                 }
-                () = sleep_until(self.next_loss_report.unwrap_or(far_future)),
-                    if self.next_loss_report.is_some() => self.raise_loss_alarms(),
-                () = sleep_until(self.next_runner_refresh.unwrap_or(far_future)),
-                    if self.next_runner_refresh.is_some() => self.refresh_runner().await,
+                () = sleep_until(self.next_loss_alarm_at.unwrap_or(far_future)),
+                    if self.next_loss_alarm_at.is_some() => self.raise_ticket_loss_alarms(),
+                () = sleep_until(self.next_runner_sync_at.unwrap_or(far_future)),
+                    if self.next_runner_sync_at.is_some() => self.sync_runner_with_ledger().await,
                 _ = tick.tick() => {
-                    self.feed_watchdog();
+                    self.feed_systemd_watchdog();
                     if let Some(shutdown) = self.handle_tick().await {
                         return shutdown;
                     }
@@ -384,18 +387,19 @@ impl Agent {
             }
             MemberEvent::Alarm(alarm) => self.handle_member_alarm(&alarm),
             MemberEvent::RegistryReplaced => self.handle_registry_replaced().await,
-            MemberEvent::FenceSite { site, sessions } => self.start_site_fencing(site, sessions),
+            MemberEvent::PowerOffSite { site, sessions } => self.start_site_fencing(site, sessions),
             MemberEvent::Reconfigured => {
                 self.apply_ledger_timing().await;
-                self.report_readiness(); // a new voter does not know this site's readiness yet
+                // A new voter does not know this site's readiness yet.
+                self.send_readiness_to_member();
                 self.persist_known_sites().await;
-                self.schedule_runner_refresh();
+                self.schedule_runner_sync();
                 self.schedule_revocation_fetch();
                 self.shared.notify_changed();
             }
-            MemberEvent::RevocationReported => self.handle_revocation_notice(),
+            MemberEvent::OwnCertificateReportedRevoked => self.handle_revocation_notice(),
             MemberEvent::LeaderChanged(_) => {
-                self.is_ticket_sync_due = true;
+                self.is_config_sync_due = true;
                 self.shared.notify_changed();
             }
             MemberEvent::PeerUp { .. } | MemberEvent::PeerDown { .. } => {
@@ -407,32 +411,32 @@ impl Agent {
 
     /// Passes an input to the member, now or when its queue has room. Never waits.
     fn send_to_member(&mut self, input: Input) {
-        if !self.pending_inputs.is_empty()
-            || self.shared.member.try_send_input(input.clone()).is_err()
+        if !self.pending_member_inputs.is_empty()
+            || self.shared.member.try_send_core_input(input.clone()).is_err()
         {
-            // `pending_inputs` stays bounded: only the newest readiness report is kept, and the
-            // number of stop results is limited by the number of tickets.
+            // `pending_member_inputs` stays bounded: only the newest readiness report is kept, and
+            // the number of stop results is limited by the number of tickets.
             if matches!(input, Input::Readiness(_)) {
-                self.pending_inputs.retain(|i| !matches!(i, Input::Readiness(_)));
+                self.pending_member_inputs.retain(|i| !matches!(i, Input::Readiness(_)));
             }
-            self.pending_inputs.push_back(input);
+            self.pending_member_inputs.push_back(input);
         }
     }
 
-    fn flush_pending_inputs(&mut self) {
-        while let Some(input) = self.pending_inputs.pop_front() {
-            if self.shared.member.try_send_input(input.clone()).is_err() {
-                self.pending_inputs.push_front(input);
+    fn flush_member_inputs(&mut self) {
+        while let Some(input) = self.pending_member_inputs.pop_front() {
+            if self.shared.member.try_send_core_input(input.clone()).is_err() {
+                self.pending_member_inputs.push_front(input);
                 return;
             }
         }
     }
 
-    /// The refresh is delayed, so that it covers several changes, and so that refreshes use at most
-    /// about a tenth of the main loop's time.
-    fn schedule_runner_refresh(&mut self) {
-        let delay = BATCH_DELAY.max(self.last_refresh_duration * 10);
-        self.next_runner_refresh.get_or_insert(Instant::now() + delay);
+    /// The sync is delayed, so that it covers several changes, and so that syncs use at most about
+    /// a tenth of the main loop's time.
+    fn schedule_runner_sync(&mut self) {
+        let delay = TICKET_CHANGE_BATCH_DELAY.max(self.last_runner_sync_duration * 10);
+        self.next_runner_sync_at.get_or_insert(Instant::now() + delay);
     }
 
     async fn handle_tick(&mut self) -> Option<ShutdownKind> {
@@ -441,20 +445,21 @@ impl Agent {
         }
         // New lease timing enters the ledger only when all sites are configured with it. Check
         // again periodically, because the other sites may have reloaded by now.
-        if self.timing != self.shared.config().timing() && self.next_timing_check <= Instant::now()
+        if self.lease_timing != self.shared.config().timing()
+            && self.next_timing_sync_at <= Instant::now()
         {
-            self.next_timing_check = Instant::now() + TIMING_RECHECK_INTERVAL;
-            self.is_ticket_sync_due = true;
+            self.next_timing_sync_at = Instant::now() + LEASE_TIMING_SYNC_INTERVAL;
+            self.is_config_sync_due = true;
         }
-        if self.is_ticket_sync_due || self.needs_ticket_sync_retry.swap(false, Ordering::AcqRel) {
-            self.sync_tickets();
+        if self.is_config_sync_due || self.needs_config_sync_retry.swap(false, Ordering::AcqRel) {
+            self.sync_config_to_ledger();
         }
         self.fail_unreachable_services().await;
-        self.retry_due_tickets();
+        self.retry_due_failed_starts();
         self.retry_refused_starts().await;
         self.hand_over_blocked_tickets();
         self.monitor_fence_devices();
-        self.check_certificate_if_due();
+        self.check_certificate_expiry_if_due();
         self.fetch_revocations_if_due();
         None
     }

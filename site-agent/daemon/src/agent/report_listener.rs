@@ -27,9 +27,10 @@ impl StandbyListener {
             let (listen, pki) = (config.listen, config.pki_dir());
             let link = runtime.block_on(async move {
                 let report_config = config.clone();
-                let report_provider =
-                    std::sync::Arc::new(move |_: &_| report::collect_archive(&report_config));
-                let link = Link::bind_standby(listen, &pki, report_provider)
+                let report_provider = std::sync::Arc::new(move |_: &_| {
+                    report::collect_packed_diagnostics(&report_config)
+                });
+                let link = Link::bind_for_standby_node(listen, &pki, report_provider)
                     .map_err(std::io::Error::other)?;
                 crate::authority::serve_invitations_and_joins(&link, &config);
                 tokio::select! {
@@ -95,7 +96,7 @@ mod tests {
         let remaining = || {
             MemberCredentials::load(&config.pki_dir())
                 .unwrap()
-                .info
+                .cert_info
                 .remaining_lifetime(SystemTime::now())
         };
         assert!(remaining() < Duration::from_secs(6));

@@ -12,9 +12,9 @@ use tierce_ticket::time::HolderTime;
 
 use super::{Agent, copies, freeze};
 use crate::handover::HandoverCause;
-use crate::limits::BATCH_DELAY;
+use crate::limits::TICKET_CHANGE_BATCH_DELAY;
 use crate::runner::{RunnerCommand, RunnerEvent, TakeoverPolicy, now};
-use crate::shared::{TicketFailure, UnreachableService, collect_ticket_names};
+use crate::shared::{PendingReachability, TicketFailure, collect_ticket_names};
 
 impl Agent {
     pub(super) async fn handle_holder_command(&mut self, command: HolderCommand) {
@@ -63,10 +63,10 @@ impl Agent {
                 RunnerCommand::Prepare { ticket, name: self.resolve_ticket_name(ticket).await }
             }
             HolderCommand::SetSessionDeadline { deadline } => {
-                let deadline = self.self_granted_deadline().unwrap_or(deadline);
+                let deadline = self.self_granted_lease_deadline().unwrap_or(deadline);
                 self.lease_deadline = deadline;
                 if let Some(role) = &mut self.active_role {
-                    role.handle_lease_renewal();
+                    role.expedite_pending_resignation();
                 }
                 RunnerCommand::RenewLease { deadline }
             }
@@ -81,10 +81,11 @@ impl Agent {
     /// Returns a lease deadline that does not depend on the voters, at a multi-node site where all
     /// tickets have loss policy freeze. Such services must survive the loss of the majority, but
     /// the nodes run nothing without a lease.
-    fn self_granted_deadline(&self) -> Option<HolderTime> {
+    fn self_granted_lease_deadline(&self) -> Option<HolderTime> {
         let config = self.shared.config();
-        let frozen = self.shared.runner.backend().is_clustered() && config.all_tickets_freeze();
-        (frozen && self.has_opened_session).then(|| now() + self.timing.usable_lease())
+        let frozen =
+            self.shared.runner.backend().is_clustered() && config.all_tickets_have_freeze_policy();
+        (frozen && self.has_opened_session).then(|| now() + self.lease_timing.usable_lease())
     }
 
     /// Passes the ledger's lease timing to the runner and the guard, because the leases follow the
@@ -97,8 +98,8 @@ impl Agent {
         });
         let Some((timing, known)) = read.await.flatten() else { return };
         self.startup_log_index = known;
-        if timing != self.timing {
-            self.timing = timing;
+        if timing != self.lease_timing {
+            self.lease_timing = timing;
             self.shared.runner.reconfigure(self.shared.config().tickets.clone(), timing);
         }
     }
@@ -142,7 +143,7 @@ impl Agent {
         };
         tracing::info!(ticket = name, reason, "stopping service");
         let loss_reason = match cause {
-            StopReason::LeaseEnding => "the lease ends and was not renewed".to_owned(),
+            StopReason::LeaseEnding => reason.to_owned(),
             StopReason::Distrusted(cause) => cause,
             StopReason::NoLongerHeld => {
                 "the ledger no longer lists this site as the holder".to_owned()
@@ -150,14 +151,15 @@ impl Agent {
             StopReason::Handover | StopReason::RevokedByForce | StopReason::Leaving => return,
         };
         self.shared.state().lease_losses += 1;
-        self.pending_losses.add(loss_reason, name);
-        self.next_loss_report.get_or_insert_with(|| tokio::time::Instant::now() + BATCH_DELAY);
+        self.unreported_ticket_losses.add(loss_reason, name);
+        self.next_loss_alarm_at
+            .get_or_insert_with(|| tokio::time::Instant::now() + TICKET_CHANGE_BATCH_DELAY);
     }
 
     /// Raises one alarm for all tickets that were lost for the same reason.
-    pub(super) fn raise_loss_alarms(&mut self) {
-        self.next_loss_report = None;
-        for (reason, text) in self.pending_losses.take_alarms() {
+    pub(super) fn raise_ticket_loss_alarms(&mut self) {
+        self.next_loss_alarm_at = None;
+        for (reason, text) in self.unreported_ticket_losses.take_alarms() {
             self.raise_alarm_with_dump(&reason, text);
         }
     }
@@ -167,8 +169,9 @@ impl Agent {
             RunnerEvent::Alive => {
                 // Dropping the signal on a full queue is safe: without it, the member stops
                 // renewing the lease (R15).
-                let _ = self.shared.member.try_send_input(Input::Healthy(HealthSignal::Runner));
-                if let Some(deadline) = self.self_granted_deadline() {
+                let _ =
+                    self.shared.member.try_send_core_input(Input::Healthy(HealthSignal::Runner));
+                if let Some(deadline) = self.self_granted_lease_deadline() {
                     self.lease_deadline = deadline;
                     self.shared.runner.send_command(RunnerCommand::RenewLease { deadline });
                 }
@@ -177,17 +180,18 @@ impl Agent {
             RunnerEvent::Started { ticket, term, elapsed: duration } => {
                 let mut state = self.shared.state();
                 state.start_count += 1;
-                let measured = state.action_stats.entry(ticket).or_default();
-                (measured.last_start_duration, measured.failed_starts) = (Some(duration), 0);
-                let (started, from) = (Instant::now(), self.move_sources.remove(&ticket));
-                state.unreachable_services.insert(
+                let measured = state.start_stop_stats.entry(ticket).or_default();
+                (measured.last_start_duration, measured.consecutive_failed_starts) =
+                    (Some(duration), 0);
+                let (started, from) = (Instant::now(), self.move_source_sites.remove(&ticket));
+                state.pending_reachability.insert(
                     ticket,
-                    UnreachableService { term, started_at: started, moved_from: from },
+                    PendingReachability { term, started_at: started, moved_from: from },
                 );
                 let unblocked = state.ticket_failures.remove(&ticket).is_some();
                 drop(state);
                 if unblocked {
-                    self.report_readiness();
+                    self.send_readiness_to_member();
                 }
                 self.publish_start_result(ticket, &StartReport { term, result: Ok(duration) });
             }
@@ -195,8 +199,12 @@ impl Agent {
                 self.handle_start_failure(ticket, term, &reason);
             }
             RunnerEvent::Stopped { ticket, term, elapsed: duration } => {
-                self.shared.state().action_stats.entry(ticket).or_default().last_stop_duration =
-                    Some(duration);
+                self.shared
+                    .state()
+                    .start_stop_stats
+                    .entry(ticket)
+                    .or_default()
+                    .last_stop_duration = Some(duration);
                 let name = self.shared.ticket_name(ticket);
                 if self.shared.config().ticket(&name).is_some_and(|t| t.data.is_some()) {
                     tokio::spawn(copies::release_after_catch_up(self.shared.clone(), ticket, term));
@@ -216,12 +224,12 @@ impl Agent {
                 {
                     *reason = Arc::make_mut(&mut redactor).redact_text(reason);
                 }
-                self.shared.state().readiness = Some(report);
-                self.report_readiness();
+                self.shared.state().runner_readiness = Some(report);
+                self.send_readiness_to_member();
             }
             RunnerEvent::GuardLost(reason) => {
                 let text = format!("the node guard is lost: {reason}; nothing new is started here");
-                self.record_incident("guard-lost", text);
+                self.record_alarm_with_dump("guard-lost", text);
             }
             RunnerEvent::GuardRestored => self.shared.raise_alarm("the node guard is back"),
             RunnerEvent::ReconcilerReported(repairs) => {
@@ -237,8 +245,8 @@ impl Agent {
     }
 
     /// Sends the member the runner's readiness, merged with the tickets that are blocked here.
-    pub(super) fn report_readiness(&mut self) {
-        if let Some(merged) = self.shared.merged_readiness() {
+    pub(super) fn send_readiness_to_member(&mut self) {
+        if let Some(merged) = self.shared.readiness_with_failures() {
             self.send_to_member(Input::Readiness(merged));
         }
     }
@@ -258,7 +266,7 @@ impl Agent {
         if state.ticket_failures.get(&ticket).is_some_and(TicketFailure::is_stop_failure) {
             state.ticket_failures.remove(&ticket);
             drop(state);
-            self.report_readiness();
+            self.send_readiness_to_member();
         }
     }
 
@@ -283,24 +291,27 @@ impl Agent {
         );
         drop(state);
         if !is_repeat {
-            self.report_readiness();
+            self.send_readiness_to_member();
             let text = format!(
                 "resources of {name} did not stop here (term {term}): {reason}; retrying; next: {}",
                 Tierce::Status
             );
-            self.record_incident(&format!("stop-failed-{name}"), text);
+            self.record_alarm_with_dump(&format!("stop-failed-{name}"), text);
         }
     }
 
     /// Sends the runner the ledger's policies, and the ticket names and session if they have
     /// changed.
-    pub(super) async fn refresh_runner(&mut self) {
-        self.next_runner_refresh = None;
+    pub(super) async fn sync_runner_with_ledger(&mut self) {
+        self.next_runner_sync_at = None;
         let started_at = Instant::now();
         let read = self.shared.member.inspect(|member, _| {
             let tickets = member.registry().map(|registry| {
                 let policies = registry.tickets().map(|t| {
-                    (t.id, TakeoverPolicy { mode: t.policy.mode, regrant: t.policy.regrant })
+                    (
+                        t.id,
+                        TakeoverPolicy { mode: t.policy.mode, regrant_condition: t.policy.regrant },
+                    )
                 });
                 (collect_ticket_names(registry), RunnerCommand::SetPolicies(policies.collect()))
             });
@@ -323,6 +334,6 @@ impl Agent {
             self.has_opened_session = true;
             self.shared.runner.send_command(RunnerCommand::SetSession(session));
         }
-        self.last_refresh_duration = started_at.elapsed();
+        self.last_runner_sync_duration = started_at.elapsed();
     }
 }

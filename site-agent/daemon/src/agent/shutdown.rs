@@ -16,7 +16,7 @@ use tierce_ticket::time::HolderTime;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Agent, ExitAction, ShutdownKind};
-use crate::limits::SHUTDOWN_GRACE;
+use crate::limits::SHUTDOWN_RELEASE_GRACE;
 use crate::runner::{LocalTicketStatus, RunPhase, RunnerCommand, RunnerView};
 
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -26,19 +26,19 @@ const MEMBER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 impl Agent {
     /// Returns true if a ticket protects this machine's root file system. Such a ticket is not
     /// released at shutdown: the early agent (see `crate::early`) takes over and keeps it.
-    pub(super) fn has_root_ticket(&self) -> bool {
+    pub(super) fn has_root_filesystem_ticket(&self) -> bool {
         self.shared.config().root_ticket().is_some()
     }
 
-    /// Releases all tickets and closes the session. Repeated calls do nothing.
+    /// Asks the member to release all tickets and close the session. Repeated calls do nothing.
     pub(super) fn start_graceful_shutdown(&mut self) {
         if self.shutdown_deadline.is_some() {
             return;
         }
         tracing::info!("shutting down: stopping resources, then releasing tickets");
         self.shutdown_deadline = Some(Instant::now() + self.shutdown_timeout());
-        self.shared.state().is_leaving = true;
-        self.report_readiness();
+        self.shared.state().is_shutting_down = true;
+        self.send_readiness_to_member();
         self.send_to_member(Input::Leave);
         self.shared.notify_changed();
     }
@@ -46,7 +46,7 @@ impl Agent {
     fn shutdown_timeout(&self) -> Duration {
         let config = self.shared.config();
         let longest = config.ticket_policies().iter().map(|(_, p)| p.stop_budget).max();
-        longest.unwrap_or_default().max(config.timing().stop_budget) + SHUTDOWN_GRACE
+        longest.unwrap_or_default().max(config.timing().stop_budget) + SHUTDOWN_RELEASE_GRACE
     }
 
     /// Returns `Some` once the shutdown has completed or timed out.
@@ -76,7 +76,7 @@ impl Agent {
     }
 
     pub(super) async fn shut_down(mut self, kind: ShutdownKind) -> ExitAction {
-        self.raise_loss_alarms();
+        self.raise_ticket_loss_alarms();
         let is_graceful = matches!(kind, ShutdownKind::Graceful);
         let exit_action = match kind {
             ShutdownKind::Graceful | ShutdownKind::Immediate { is_success: true } => {
@@ -99,14 +99,14 @@ impl Agent {
         if let Some(role) = self.active_role.take().filter(|_| member_stopped.is_ok()) {
             role.resign();
         }
-        self.shared.host.shutdown("the agent ends").await;
+        self.shared.host.shut_down_link("the agent ends").await;
         let shared = self.shared.clone();
         let _ = tokio::task::spawn_blocking(move || shared.history.close()).await;
         let _ = std::fs::remove_file(self.shared.config().control_socket());
         // Wait for the hooks only after a graceful shutdown, when no successor waits for this
         // agent.
         if is_graceful {
-            self.shared.hooks.flush().await;
+            self.shared.alert_hooks.flush().await;
         }
         tracing::info!("agent stopped");
         exit_action

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tierce_api::finding::Finding;
 use tierce_config::FenceConfig;
 use tierce_fencing::{
-    Action, Delay, Fencer, FencerSettings, Outcome, Proof, Request, UnknownReason, Verdict,
+    Action, Fencer, FencerSettings, FencingDelay, Outcome, Proof, Request, UnknownReason, Verdict,
 };
 use tierce_remedy::Tierce;
 use tierce_ticket::ids::{MemberName, SessionId};
@@ -22,7 +22,7 @@ use tierce_ticket::member::Input;
 use tokio::time::{Instant, sleep};
 
 use super::Agent;
-use crate::limits::{FENCE_MONITOR_INTERVAL, POWER_RESTORE_POLL_INTERVAL};
+use crate::limits::{FENCE_DEVICE_MONITOR_INTERVAL, POWER_RESTORE_POLL_INTERVAL};
 use crate::shared::AgentContext;
 
 pub(super) struct SiteFencer {
@@ -42,7 +42,8 @@ struct FencingJob {
 }
 
 impl Agent {
-    /// Applies the current configuration. Fencers with unchanged settings are kept.
+    /// Builds a fencer for each site that has fence devices in the current configuration. Existing
+    /// fencers are kept if their settings have not changed.
     pub(super) fn load_fence_devices(&mut self) {
         let config = self.shared.config();
         self.site_fencers.retain(|site_fencer| config.fences.contains(&site_fencer.config));
@@ -55,7 +56,7 @@ impl Agent {
                 ..FencerSettings::default()
             };
             let fencer = fence
-                .build_topology()
+                .build_devices_and_levels()
                 .and_then(|(devices, levels)| Fencer::new(settings, devices, levels));
             match fencer {
                 Ok(fencer) => {
@@ -82,16 +83,16 @@ impl Agent {
         self.send_to_member(Input::SetFenceableSites(config.power_off_policies()));
     }
 
-    /// Tests each fence device once per `FENCE_MONITOR_INTERVAL`. Otherwise a fault such as a wrong
-    /// password would show only during a takeover.
+    /// Tests each fence device once per `FENCE_DEVICE_MONITOR_INTERVAL`. Otherwise a fault such as
+    /// a wrong password would show only during a takeover.
     pub(super) fn monitor_fence_devices(&mut self) {
         let now = Instant::now();
         for site_fencer in &mut self.site_fencers {
             if now < site_fencer.next_monitor_at || site_fencer.is_fencing.load(Ordering::Acquire) {
                 continue;
             }
-            site_fencer.next_monitor_at = now + FENCE_MONITOR_INTERVAL;
-            let Ok((devices, _)) = site_fencer.config.build_topology() else { continue };
+            site_fencer.next_monitor_at = now + FENCE_DEVICE_MONITOR_INTERVAL;
+            let Ok((devices, _)) = site_fencer.config.build_devices_and_levels() else { continue };
             let (shared, fencer) = (self.shared.clone(), site_fencer.fencer.clone());
             let (site, monitored_config) =
                 (site_fencer.config.site.clone(), site_fencer.config.clone());
@@ -100,7 +101,7 @@ impl Agent {
                 for name in
                     devices.iter().map(|device| device.name().to_owned()).collect::<Vec<_>>()
                 {
-                    if !matches!(fencer.monitor(&name).await, Ok(Ok(()))) {
+                    if !matches!(fencer.monitor_device(&name).await, Ok(Ok(()))) {
                         let message = format!("the fence device {name} for {site} does not work");
                         broken.push(Finding::site_fault(message, Tierce::Doctor));
                     }
@@ -123,7 +124,7 @@ impl Agent {
             return;
         }
         let (machines, fencer) = (site_fencer.config.machine_names(), site_fencer.fencer.clone());
-        let timeout = site_fencer.config.power_timeout();
+        let timeout = site_fencer.config.power_switch_timeout();
         let job =
             FencingJob { shared: self.shared.clone(), site, sessions, machines, timeout, fencer };
         let busy = Arc::clone(&site_fencer.is_fencing);
@@ -135,18 +136,19 @@ impl Agent {
 }
 
 impl FencingJob {
-    /// Makes one attempt. The member requests another only if a majority still cannot reach the
-    /// site. A site that has come back is not powered off, even if a ticket still waits for a proof
-    /// about its old session.
+    /// Makes one attempt to power the site off, and powers it on again after the takeover. The
+    /// member requests another attempt only if a majority still cannot reach the site. A site that
+    /// has come back is not powered off, even if a ticket still waits for a proof about its old
+    /// session.
     async fn run(&self) {
         let site = &self.site;
-        if self.is_proof_needed().await != Some(true) {
+        if self.is_power_off_proof_needed().await != Some(true) {
             return;
         }
         self.shared
             .raise_alarm(format!("a majority cannot reach {site}: switching its machines off"));
         if let Err(failure) = self.power_off_and_verify().await {
-            crate::alerts::report_fencing_failure(
+            crate::alerts::send_fencing_failure_alert(
                 &self.shared,
                 site.as_str(),
                 &failure.to_string(),
@@ -159,12 +161,12 @@ impl FencingJob {
         }
         for session in &self.sessions {
             // The member resends the proof to its peers until it has taken effect.
-            let _ = self.shared.member.try_send_input(Input::PowerOffConfirmed(*session));
+            let _ = self.shared.member.try_send_core_input(Input::PowerOffConfirmed(*session));
         }
         self.shared.raise_alarm(format!("all machines of {site} are confirmed off"));
         // Restore power only when no ticket needs the proof any more, so that the fenced site
         // cannot interfere with the takeover.
-        while self.is_proof_needed().await == Some(true) {
+        while self.is_power_off_proof_needed().await == Some(true) {
             sleep(POWER_RESTORE_POLL_INTERVAL).await;
         }
         for outcome in self.run_on_all_machines(Action::On, "its tickets have another holder").await
@@ -176,7 +178,7 @@ impl FencingJob {
     }
 
     /// Returns `None` if the member has shut down.
-    async fn is_proof_needed(&self) -> Option<bool> {
+    async fn is_power_off_proof_needed(&self) -> Option<bool> {
         let sessions = self.sessions.clone();
         let read = self.shared.member.inspect(move |m, now| {
             sessions.iter().any(|session| m.needs_power_off_proof(now, *session))
@@ -207,7 +209,7 @@ impl FencingJob {
         let spawn_request = |machine: &String| {
             let fencer = self.fencer.clone();
             let mut request = Request::new(machine, action, reason, self.timeout);
-            request.delay = Delay::None; // an unreachable site cannot win a fence race
+            request.delay = FencingDelay::None; // an unreachable site cannot win a fence race
             tokio::spawn(async move { fencer.fence(request).await })
         };
         let tasks: Vec<_> = self.machines.iter().map(spawn_request).collect();

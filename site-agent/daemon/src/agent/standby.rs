@@ -15,7 +15,7 @@ use tierce_config::Config;
 use tierce_member::{MemberHandle, SiteJournal, SiteJournalRequest, SiteWriteAck};
 use tierce_remedy::Tierce;
 use tierce_store::OwnedRecord;
-use tierce_ticket::durable::StoreAge;
+use tierce_ticket::durable::StoreProgress;
 use tierce_ticket::member::Input;
 use tierce_ticket::time::HolderTime;
 use tokio::sync::{mpsc, oneshot};
@@ -28,7 +28,9 @@ use super::uplink::{CUT_OFF_REASON, UplinkMonitor};
 use super::{SignalAction, SignalListener};
 use crate::backend::SiteBackend;
 use crate::control::{self, relay};
-use crate::limits::{FINAL_RENEWAL_TIMEOUT, MAX_PENDING_JOURNAL_WRITES, RECONNECT_DELAY};
+use crate::limits::{
+    INTRA_SITE_RECONNECT_DELAY, MAX_PENDING_JOURNAL_WRITES, RENEWAL_WAIT_BEFORE_RESIGNING,
+};
 use crate::metrics;
 use crate::shared::SharedConfig;
 
@@ -71,7 +73,7 @@ pub(super) async fn stand_by_until_activated(
         };
         let SignalAction::Reload = action else { break None };
         let config = active_config.get();
-        match relay::reload_standby(&**backend, &config, path).await {
+        match relay::reload_standby_config(&**backend, &config, path).await {
             Ok(new) if new == *config => {}
             Ok(new) => {
                 active_config.set(new);
@@ -86,7 +88,7 @@ pub(super) async fn stand_by_until_activated(
 }
 
 /// The service manager kills an agent that misses its watchdog, even on standby.
-async fn feed_watchdog() {
+async fn feed_systemd_watchdog() {
     let Some(limit) = sd_notify::watchdog_enabled() else { return };
     loop {
         notify_systemd(&[sd_notify::NotifyState::Watchdog]);
@@ -120,7 +122,7 @@ impl StandbyServices {
             "agent is on standby until this node is chosen to represent the site"
         );
         let relay = relay::serve(bound, backend, config.clone(), inspect_command, config_path);
-        let mut tasks = vec![tokio::spawn(relay), tokio::spawn(feed_watchdog())];
+        let mut tasks = vec![tokio::spawn(relay), tokio::spawn(feed_systemd_watchdog())];
         let (tenant, site) = (config.tenant.clone(), config.site.clone());
         let metrics_listener = bind_metrics(config).await?;
         tasks.extend(
@@ -168,7 +170,7 @@ async fn wait_for_activation(socket: &Path, mut uplink: UplinkMonitor) -> Activa
             tracing::warn!("agent cannot become active yet: {reason}");
             last_reason = reason;
         }
-        sleep(RECONNECT_DELAY).await;
+        sleep(INTRA_SITE_RECONNECT_DELAY).await;
     }
 }
 
@@ -184,14 +186,14 @@ fn build_activation(
     let records = records.into_iter().map(|Record { kind, payload }| OwnedRecord { kind, payload });
     let journal = SiteJournal {
         store_id: head.store_id,
-        store_counters: StoreAge {
+        store_counters: StoreProgress {
             open_count: head.open_count,
             record_count: head.records_written,
         },
-        is_known_complete: is_complete,
+        is_rollback_ruled_out: is_complete,
         records: records.collect(),
-        requests: request_tx,
-        acks: ack_rx,
+        request_tx,
+        write_ack_rx: ack_rx,
     };
     Activation { uplink, journal, node_writer, node_reader, journal_writes, write_acks }
 }
@@ -224,12 +226,12 @@ pub(super) struct ActiveRole {
 
 impl ActiveRole {
     /// Schedules the resignation for the next lease renewal, which leaves the next agent the most
-    /// lease time. Waits at most `FINAL_RENEWAL_TIMEOUT` for that renewal.
+    /// lease time. Waits at most `RENEWAL_WAIT_BEFORE_RESIGNING` for that renewal.
     pub(super) fn resign_after_renewal(&mut self) {
-        self.resign_at.get_or_insert(Instant::now() + FINAL_RENEWAL_TIMEOUT);
+        self.resign_at.get_or_insert(Instant::now() + RENEWAL_WAIT_BEFORE_RESIGNING);
     }
 
-    pub(super) fn handle_lease_renewal(&mut self) {
+    pub(super) fn expedite_pending_resignation(&mut self) {
         self.resign_at = self.resign_at.map(|_| Instant::now());
     }
 
@@ -260,9 +262,11 @@ impl NodeBridge {
                     match node_reader.receive().await {
                         Ok(NodeToAgent::ActiveUntil(until)) => {
                             let until = u64::try_from(until.as_nanos()).unwrap_or(u64::MAX);
-                            // A full queue may drop this deadline, because another one follows.
-                            let _ = member
-                                .try_send_input(Input::ActiveUntil(HolderTime::from_nanos(until)));
+                            // The input is dropped if the member's queue is full. That is harmless,
+                            // because the node soon sends a newer deadline.
+                            let _ = member.try_send_core_input(Input::ActiveUntil(
+                                HolderTime::from_nanos(until),
+                            ));
                         }
                         Ok(NodeToAgent::WriteDurable { write_id: number, last_record: last }) => {
                             let _ = write_acks
@@ -294,7 +298,7 @@ impl NodeBridge {
 
 fn into_node_message(message: SiteJournalRequest) -> AgentToNode {
     match message {
-        SiteJournalRequest::MarkComplete => AgentToNode::JournalConfirmed,
+        SiteJournalRequest::MarkNotRolledBack => AgentToNode::JournalConfirmed,
         SiteJournalRequest::Write { write_id: number, is_checkpoint: checkpoint, records } => {
             let records = records.into_iter();
             let records = records.map(|OwnedRecord { kind, payload }| Record { kind, payload });

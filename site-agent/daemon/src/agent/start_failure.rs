@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::ids::{MemberName, Term, TicketId, TicketName};
 use tierce_ticket::registry::Ownership;
 use tierce_ticket::report::{Fault, StartReport};
@@ -19,14 +19,15 @@ use tierce_ticket::report::{Fault, StartReport};
 use super::Agent;
 use crate::capabilities::has_unmanaged_resources;
 use crate::handover::{
-    HandoverCause, HandoverDecision, HandoverInputs, HandoverRecord, decide_handover,
+    HandoverCause, HandoverDecision, HandoverInputs, LastHandover, decide_handover,
 };
 use crate::health::{handover_candidates, may_move_automatically, site_fitness};
 use crate::limits::{
-    HANDOVER_RETRY_INTERVAL, MAX_START_RETRY_DELAY, MIN_START_RETRY_DELAY, REACHABILITY_TIMEOUT,
+    HANDOVER_RETRY_INTERVAL, MAX_START_RETRY_DELAY, MIN_START_RETRY_DELAY,
+    SERVICE_REACHABILITY_TIMEOUT,
 };
 use crate::runner::{self, RunnerCommand};
-use crate::shared::{AgentContext, TicketFailure, UnreachableService, format_bounded_note};
+use crate::shared::{AgentContext, PendingReachability, TicketFailure, format_truncated_note};
 
 impl Agent {
     pub(super) fn handle_start_failure(&mut self, ticket: TicketId, term: Term, reason: &str) {
@@ -46,9 +47,10 @@ impl Agent {
         let (name, redacted) = (self.shared.ticket_name(ticket), self.redact_for_ledger(reason));
         let mut state = self.shared.state();
         state.start_failures += 1;
-        let failures = &mut state.action_stats.entry(ticket).or_default().failed_starts;
+        let failures =
+            &mut state.start_stop_stats.entry(ticket).or_default().consecutive_failed_starts;
         let previous_failures = std::mem::replace(failures, failures.saturating_add(1));
-        let retry_at = Some(Instant::now() + retry_delay(previous_failures));
+        let retry_at = Some(Instant::now() + start_retry_delay(previous_failures));
         state.ticket_failures.insert(
             ticket,
             TicketFailure {
@@ -60,7 +62,7 @@ impl Agent {
             },
         );
         drop(state);
-        self.report_readiness();
+        self.send_readiness_to_member();
         self.publish_start_result(ticket, &StartReport::failed(term, &redacted));
         if previous_failures == 0 {
             let text = format!("{name}: {cause} here (term {term}): {reason}");
@@ -72,12 +74,12 @@ impl Agent {
     /// Treats a service as failed if clients have been unable to reach it since its start, and
     /// another site can take it.
     pub(super) async fn fail_unreachable_services(&mut self) {
-        let overdue = |_: &TicketId, u: &mut UnreachableService| {
-            u.started_at.elapsed() >= REACHABILITY_TIMEOUT
+        let overdue = |_: &TicketId, u: &mut PendingReachability| {
+            u.started_at.elapsed() >= SERVICE_REACHABILITY_TIMEOUT
         };
         let overdue: Vec<_> =
-            self.shared.state().unreachable_services.extract_if(.., overdue).collect();
-        for (ticket, UnreachableService { term, moved_from: from, .. }) in overdue {
+            self.shared.state().pending_reachability.extract_if(.., overdue).collect();
+        for (ticket, PendingReachability { term, moved_from: from, .. }) in overdue {
             let read = self.shared.member.inspect(move |member, _| {
                 member.registry()?.ticket(ticket)?.reported_fault(&member.settings().name)
             });
@@ -87,14 +89,14 @@ impl Agent {
             let cause = HandoverCause::Unreachable;
             let decision = evaluate_handover(&self.shared, ticket, term, cause, from.clone()).await;
             if matches!(decision, Some((_, HandoverDecision::Move(_)))) {
-                self.move_sources.extend(from.map(|from| (ticket, from)));
+                self.move_source_sites.extend(from.map(|from| (ticket, from)));
                 let reason = format!("clients cannot reach it: {}", fault.reason);
                 self.block_failed_ticket(ticket, term, cause, &reason);
             }
         }
     }
 
-    pub(super) fn retry_due_tickets(&mut self) {
+    pub(super) fn retry_due_failed_starts(&mut self) {
         // Retry only while the lease is valid. With loss policy freeze, this site keeps a ticket
         // after its lease has ended, but an operator may have forced it to another site by then.
         if runner::now() < self.lease_deadline {
@@ -116,7 +118,7 @@ impl Agent {
             self.shared.runner.send_command(RunnerCommand::RetryStart { ticket: *ticket });
         }
         if !due.is_empty() {
-            self.report_readiness();
+            self.send_readiness_to_member();
         }
     }
 
@@ -136,7 +138,8 @@ impl Agent {
         }
     }
 
-    /// Evaluates each blocked ticket at most once per `HANDOVER_RETRY_INTERVAL`.
+    /// Tries to move the tickets that have failed here to another site. Each ticket is considered
+    /// at most once per `HANDOVER_RETRY_INTERVAL`.
     pub(super) fn hand_over_blocked_tickets(&mut self) {
         let now = Instant::now();
         for (ticket, blocked) in &mut self.shared.state().ticket_failures {
@@ -145,7 +148,7 @@ impl Agent {
                 .is_none_or(|at| now.duration_since(at) >= HANDOVER_RETRY_INTERVAL)
             {
                 blocked.handover_considered_at = Some(now);
-                let from = self.move_sources.get(ticket).cloned();
+                let from = self.move_source_sites.get(ticket).cloned();
                 tokio::spawn(try_hand_over(self.shared.clone(), *ticket, blocked.clone(), from));
             }
         }
@@ -162,7 +165,7 @@ async fn try_hand_over(
     let Some((name, decision)) = evaluate_handover(&shared, ticket, term, cause, from).await else {
         return;
     };
-    let note = format_bounded_note(&format!("{cause} at {}: ", shared.member_name), &reason, "");
+    let note = format_truncated_note(&format!("{cause} at {}: ", shared.member_name), &reason, "");
     let (alarm, to, force) = match decision {
         HandoverDecision::Stay => return,
         HandoverDecision::Move(to) => (format!("{name} is handed over to {to}"), to, false),
@@ -170,7 +173,7 @@ async fn try_hand_over(
     };
     let outcome =
         shared.member.execute_command(Command::HandOver { name, term, to, force, note }).await;
-    if !matches!(outcome, Outcome::Done { .. }) {
+    if !matches!(outcome, CommandOutcome::Done { .. }) {
         return tracing::warn!(
             ticket = shared.ticket_name(ticket),
             reason = %outcome,
@@ -178,13 +181,13 @@ async fn try_hand_over(
         );
     }
     shared.raise_alarm(format!("{alarm}: {cause} here"));
-    let handovers = &mut shared.state().handovers;
-    let record = HandoverRecord::new(handovers.get(&ticket).copied(), term, Instant::now());
+    let handovers = &mut shared.state().last_handovers;
+    let record = LastHandover::new(handovers.get(&ticket).copied(), term, Instant::now());
     handovers.insert(ticket, record);
 }
 
 /// `failures` does not include the failure that has just happened.
-fn retry_delay(failures: u32) -> Duration {
+fn start_retry_delay(failures: u32) -> Duration {
     MIN_START_RETRY_DELAY.saturating_mul(2u32.saturating_pow(failures)).min(MAX_START_RETRY_DELAY)
 }
 
@@ -203,8 +206,12 @@ async fn evaluate_handover(
 ) -> Option<(TicketName, HandoverDecision)> {
     let stop_failed = cause == HandoverCause::StopFailed;
     let ends_with_lease = stop_failed
-        && shared.runner.ticket_status(&shared.ticket_name(ticket)).await?.ends_with_lease;
-    let last = shared.state().handovers.get(&ticket).copied();
+        && shared
+            .runner
+            .ticket_status(&shared.ticket_name(ticket))
+            .await?
+            .failed_stop_ends_with_lease;
+    let last = shared.state().last_handovers.get(&ticket).copied();
     let read = shared.member.inspect(move |member, now| {
         let (registry, local_site) = (member.registry()?, &member.settings().name);
         let t = registry.ticket(ticket).filter(|t| t.last_term == term)?;
@@ -218,15 +225,15 @@ async fn evaluate_handover(
         };
         let sites = sites
             .iter()
-            .filter(|s| *s != local_site && member.check_eligibility(now, ticket, s).is_ok());
+            .filter(|s| *s != local_site && member.eligible_session_at(now, ticket, s).is_ok());
         let situation = HandoverInputs {
             cause,
             candidates: sites.map(|site| (site.clone(), site_fitness(t, site))).collect(),
-            is_automatic: may_move_automatically(t),
+            may_move_automatically: may_move_automatically(t),
             in_maintenance: has_unmanaged_resources(registry, t, local_site),
             is_backing_off: last.is_some_and(|last| last.is_backing_off(Instant::now())),
-            is_own_handover: last.is_some_and(|last| last.term == Some(term)),
-            regrant: t.policy.regrant,
+            is_requested_by_this_site: last.is_some_and(|last| last.ending_term == Some(term)),
+            regrant_condition: t.policy.regrant,
             stops_on_lease_expiry: ends_with_lease,
         };
         Some((t.name.clone(), decide_handover(&situation)))
@@ -240,6 +247,9 @@ mod tests {
 
     #[test]
     fn retry_delay_doubles_up_to_one_minute() {
-        assert_eq!([0, 1, 2, 3, u32::MAX].map(|n| retry_delay(n).as_secs()), [10, 20, 40, 60, 60]);
+        assert_eq!(
+            [0, 1, 2, 3, u32::MAX].map(|n| start_retry_delay(n).as_secs()),
+            [10, 20, 40, 60, 60]
+        );
     }
 }

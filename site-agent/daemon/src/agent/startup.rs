@@ -19,9 +19,9 @@ use nix::fcntl::{Flock, FlockArg};
 use sd_notify::NotifyState;
 use tierce_config::{Config, DiagnosticLevel, check_config};
 use tierce_link::pki::{CERT_FILE, MemberCredentials};
-use tierce_link::{Settings, TenantQuota};
+use tierce_link::{QuicLinkSettings, TenantQuota};
 use tierce_member::{
-    Host, HostError, HostOptions, MemberOptions, PeerAddress, store_rollback_advice,
+    ConfiguredPeer, Host, HostError, HostOptions, MemberOptions, store_rollback_advice,
 };
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_store::{check_free_space, secret};
@@ -34,11 +34,13 @@ use tokio::time::timeout;
 
 use super::standby::Activation;
 use super::{Agent, SignalAction, SignalListener};
-use crate::authority::configure_authority;
+use crate::authority::set_up_certificate_services;
 use crate::backend::SiteBackend;
 use crate::control::response::{error_view, exit_code};
 use crate::history::{History, HistoryError};
-use crate::limits::{DISK_SPACE_POLL_INTERVAL, MAX_PENDING_LOOP_REQUESTS, START_TIMEOUT_EXTENSION};
+use crate::limits::{
+    DISK_SPACE_POLL_INTERVAL, MAX_PENDING_MAIN_LOOP_REQUESTS, SYSTEMD_START_TIMEOUT_EXTENSION,
+};
 use crate::runner::{Runner, RunnerError, RunnerOptions};
 use crate::shared::{AgentContext, SharedConfig};
 use crate::stores::{history_dir, store_dir};
@@ -112,14 +114,14 @@ impl StartError {
         }
     }
 
-    /// Returns an adapter for `map_err`.
+    /// Returns a closure for `map_err` that labels an I/O error with the `operation` that failed.
     pub(super) fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
         let operation = operation.into();
         move |source| Self::Io { operation, source }
     }
 }
 
-/// Excludes other agents from the data directory. The lock is held until the process exits.
+/// Excludes other agents from the data directory until it is dropped or the process exits.
 pub(crate) type DataDirLock = Flock<File>;
 
 /// Creates and locks the data directory. Call this before opening any of the agent's state, which
@@ -165,7 +167,7 @@ pub(super) async fn wait_for_disk_space(config: &Config, signals: &mut SignalLis
     });
     while let Err(e) = check_free_space(&store_dir(config)) {
         let status = format!("waiting for disk space: {e}");
-        let extension_us = START_TIMEOUT_EXTENSION.as_micros() as u32;
+        let extension_us = SYSTEMD_START_TIMEOUT_EXTENSION.as_micros() as u32;
         notify_systemd(&[
             NotifyState::ExtendTimeoutUsec(extension_us),
             NotifyState::Status(&status),
@@ -186,9 +188,10 @@ pub(super) async fn wait_for_disk_space(config: &Config, signals: &mut SignalLis
 
 /// Checks that this node has its site's certificate, which it needs to become active. Without this
 /// check at startup, the problem would show only when the other nodes are lost.
-pub(super) fn check_site_certificate(config: &Config) -> Result<(), StartError> {
+pub(super) fn require_site_certificate(config: &Config) -> Result<(), StartError> {
     let file = config.pki_dir().join(CERT_FILE);
-    let reason = match MemberCredentials::load(&config.pki_dir()).map(|dir| dir.info.identity) {
+    let reason = match MemberCredentials::load(&config.pki_dir()).map(|dir| dir.cert_info.identity)
+    {
         Ok(identity)
             if identity.name.as_str() == config.site
                 && identity.tenant.as_str() == config.tenant =>
@@ -238,9 +241,9 @@ pub(super) async fn start_agent(
     let history = History::open(&history_dir(&config))?;
 
     let timing = config.timing();
-    let link = Settings::for_renewal_period(timing.renew_interval, timing.tolerated_losses);
-    let marker_dir = tierce_trace::default_volatile_dir();
-    let host = Host::start_single_member(HostOptions {
+    let link = QuicLinkSettings::for_renewal_period(timing.renew_interval, timing.tolerated_losses);
+    let marker_dir = tierce_trace::default_tmpfs_dir();
+    let host = Host::start_for_single_member(HostOptions {
         listen_addr: config.listen,
         link_settings: link,
         boot_marker_dir: marker_dir,
@@ -255,18 +258,18 @@ pub(super) async fn start_agent(
     } else {
         host.add_member(member_options(&config)?)?
     };
-    configure_authority(&host, &member, &config, backend.is_clustered());
+    set_up_certificate_services(&host, &member, &config, backend.is_clustered());
 
     let mut options =
         RunnerOptions::with_backend(backend.clone(), Config::clone(&config), path.clone());
-    options.stop_command = stop_command;
+    options.guard_stop_command = stop_command;
     let (runner, runner_events) = Runner::spawn(options)?;
 
     let socket = config.control_socket();
     let listener =
         control::bind(&socket).map_err(StartError::io(format!("binding {}", socket.display())))?;
     let metrics_listener = bind_metrics(&config).await?;
-    let (requests, request_rx) = mpsc::channel(MAX_PENDING_LOOP_REQUESTS);
+    let (requests, request_rx) = mpsc::channel(MAX_PENDING_MAIN_LOOP_REQUESTS);
     let site = config.site.clone();
     let shared = Arc::new(AgentContext::new(
         active_config,
@@ -279,7 +282,7 @@ pub(super) async fn start_agent(
         requests,
     ));
     crate::alerts::configure_hooks(&shared);
-    tokio::spawn(crate::alerts::watch_for_changes(shared.clone()));
+    tokio::spawn(crate::alerts::poll_and_alert_on_changes(shared.clone()));
     tokio::spawn(control::serve(listener, shared.clone()));
     tokio::spawn(super::health_publisher::publish_health(shared.clone()));
     tokio::spawn(super::copies::supervise_copies(shared.clone()));
@@ -290,13 +293,13 @@ pub(super) async fn start_agent(
     shared.host.link().serve_reports(Arc::new(move |_| {
         weak_shared
             .upgrade()
-            .map(|shared| report::collect_archive(&shared.config()))
+            .map(|shared| report::collect_packed_diagnostics(&shared.config()))
             .unwrap_or_default()
     }));
     if backend.is_clustered() {
         shared.host.link().serve_control_relay(&socket);
     }
-    if let Some(nodes) = backend.followers().cloned() {
+    if let Some(nodes) = backend.follower_leases().cloned() {
         shared
             .host
             .link()
@@ -324,11 +327,11 @@ pub(super) async fn bind_metrics(config: &Config) -> Result<Option<TcpListener>,
     bound.map(Some).map_err(StartError::io(format!("listening on {address} for metrics")))
 }
 
-pub(super) fn peer_addresses(config: &Config) -> Vec<PeerAddress> {
+pub(super) fn peer_addresses(config: &Config) -> Vec<ConfiguredPeer> {
     let others =
         config.founding_plan().members.into_iter().filter(|m| m.name.as_str() != config.site);
     let peer =
-        |m: PlannedMember| PeerAddress { name: m.name, role: m.role, addresses: m.addresses };
+        |m: PlannedMember| ConfiguredPeer { name: m.name, role: m.role, addresses: m.addresses };
     others.map(peer).collect()
 }
 
@@ -339,7 +342,7 @@ fn member_options(config: &Config) -> Result<MemberOptions, StartError> {
         role: Role::Site,
         store_dir: store_dir(config),
         pki_dir: config.pki_dir(),
-        settings_digest: config.digest(),
+        shared_settings_digest: config.shared_settings_digest(),
         peers: peer_addresses(config),
         founding_plan: Some(config.founding_plan()),
         quota: TenantQuota::default(),

@@ -15,11 +15,11 @@ struct LostTickets {
 
 /// Tickets lost since the last alarm.
 #[derive(Debug, Default)]
-pub(super) struct PendingLosses {
+pub(super) struct UnreportedTicketLosses {
     by_reason: BTreeMap<String, LostTickets>,
 }
 
-impl PendingLosses {
+impl UnreportedTicketLosses {
     pub(super) fn add(&mut self, reason: String, name: &str) {
         let lost = self.by_reason.entry(reason).or_default();
         if lost.names.len() < MAX_TICKETS_PER_ALARM {
@@ -42,7 +42,7 @@ impl PendingLosses {
             } else {
                 String::new()
             };
-            (dump_label, format!("resources of {names}{more} stop: {reason}"))
+            (dump_label, format!("stopping {names}{more} here: {reason}"))
         });
         alarms.collect()
     }
@@ -54,9 +54,9 @@ mod tests {
 
     #[test]
     fn alarm_names_first_lost_tickets_and_counts_the_rest() {
-        let mut losses = PendingLosses::default();
+        let mut losses = UnreportedTicketLosses::default();
         losses.add("the lease ends".to_owned(), "web");
-        let expected = ("lost-web".to_owned(), "resources of web stop: the lease ends".to_owned());
+        let expected = ("lost-web".to_owned(), "stopping web here: the lease ends".to_owned());
         assert_eq!(losses.take_alarms(), [expected]);
         assert_eq!(losses.take_alarms(), [], "each loss is reported once");
 
@@ -66,7 +66,7 @@ mod tests {
         losses.add("not ours".to_owned(), "web");
         let alarms = losses.take_alarms();
         assert_eq!(alarms.len(), 2, "one for each reason");
-        let text = "resources of t0, t1, t2, t3, t4, t5, t6, t7 and 9992 more stop: the lease ends";
+        let text = "stopping t0, t1, t2, t3, t4, t5, t6, t7 and 9992 more here: the lease ends";
         assert!(alarms.contains(&("lost-several".to_owned(), text.to_owned())), "{alarms:?}");
     }
 }

@@ -9,7 +9,7 @@ use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 
 use tierce_cib::xml::Document;
-use tierce_cluster::control::{CALL_TIMEOUT, call_node_async};
+use tierce_cluster::control::{NODE_CALL_TIMEOUT, call_node_async};
 use tierce_cluster::request::{GetCib, GetState};
 use tierce_cluster::{NodeState, carrier, findings};
 use tierce_config::Config;
@@ -19,14 +19,14 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::limits::{
-    MIN_ACTIVE_DURATION, TICK_INTERVAL, UPLINK_PROBE_INTERVAL, UPLINK_PROBE_THRESHOLD,
-    UPLINK_RESOLVE_INTERVAL,
+    HOUSEKEEPING_INTERVAL, MIN_ACTIVE_TIME_BEFORE_YIELDING, UPLINK_FAILED_PROBE_THRESHOLD,
+    UPLINK_PROBE_INTERVAL, UPLINK_RESOLVE_INTERVAL,
 };
 
 #[derive(Clone)]
 pub(super) struct UplinkMonitor {
     is_cut_off: watch::Receiver<bool>,
-    socket: PathBuf,
+    node_socket: PathBuf,
 }
 
 impl UplinkMonitor {
@@ -50,12 +50,13 @@ impl UplinkMonitor {
         let probe = move || {
             let mut failed_probes = 0;
             while !cut_off_tx.is_closed() {
-                failed_probes = if carrier::are_all_unreachable(source, &targets.borrow()) {
-                    UPLINK_PROBE_THRESHOLD.min(failed_probes + 1)
-                } else {
-                    0
-                };
-                let is_down = failed_probes == UPLINK_PROBE_THRESHOLD;
+                failed_probes =
+                    if carrier::all_targets_lack_route_or_carrier(source, &targets.borrow()) {
+                        UPLINK_FAILED_PROBE_THRESHOLD.min(failed_probes + 1)
+                    } else {
+                        0
+                    };
+                let is_down = failed_probes == UPLINK_FAILED_PROBE_THRESHOLD;
                 cut_off_tx.send_if_modified(|is_cut_off| {
                     std::mem::replace(is_cut_off, is_down) != is_down
                 });
@@ -70,7 +71,7 @@ impl UplinkMonitor {
         {
             tracing::warn!("cannot monitor this node's uplink: {e}");
         }
-        Self { is_cut_off, socket: socket.to_owned() }
+        Self { is_cut_off, node_socket: socket.to_owned() }
     }
 
     async fn wait_until_cut_off(&mut self) {
@@ -80,7 +81,7 @@ impl UplinkMonitor {
     }
 
     async fn query_node_state(&self) -> Option<NodeState> {
-        call_node_async(&self.socket, GetState, CALL_TIMEOUT).await.ok()
+        call_node_async(&self.node_socket, GetState, NODE_CALL_TIMEOUT).await.ok()
     }
 
     async fn is_other_agent_active(&self) -> bool {
@@ -97,15 +98,15 @@ impl UplinkMonitor {
             if self.is_other_agent_active().await {
                 return;
             }
-            sleep(TICK_INTERVAL).await;
+            sleep(HOUSEKEEPING_INTERVAL).await;
         }
     }
 
     /// Completes when this node is not cut off, or when the site has had no other active agent for
-    /// `UPLINK_PROBE_THRESHOLD` polls in a row.
+    /// `UPLINK_FAILED_PROBE_THRESHOLD` polls in a row.
     pub(super) async fn wait_until_eligible(&self) {
         let mut vacant_polls = 0;
-        while vacant_polls < UPLINK_PROBE_THRESHOLD && *self.is_cut_off.borrow() {
+        while vacant_polls < UPLINK_FAILED_PROBE_THRESHOLD && *self.is_cut_off.borrow() {
             vacant_polls = if self.is_other_agent_active().await { 0 } else { vacant_polls + 1 };
             sleep(UPLINK_PROBE_INTERVAL).await;
         }
@@ -114,7 +115,7 @@ impl UplinkMonitor {
     /// Completes when this node is cut off, no ticket has loss policy freeze, and another agent is
     /// ready to take over. Returns the reason for the log.
     pub(super) async fn wait_until_should_yield(mut self, member: &MemberHandle) -> String {
-        sleep(MIN_ACTIVE_DURATION).await;
+        sleep(MIN_ACTIVE_TIME_BEFORE_YIELDING).await;
         loop {
             self.wait_until_cut_off().await;
             let freezes = member.inspect(|m, _| {
@@ -122,19 +123,22 @@ impl UplinkMonitor {
                     registry.tickets().any(|t| t.policy.on_loss == LossPolicy::Freeze)
                 })
             });
-            if freezes.await == Some(false) && self.has_successor().await == Some(true) {
+            if freezes.await == Some(false) && self.can_other_agent_take_over().await == Some(true)
+            {
                 return CUT_OFF_REASON.to_owned();
             }
-            sleep(TICK_INTERVAL).await;
+            sleep(HOUSEKEEPING_INTERVAL).await;
         }
     }
 
-    async fn has_successor(&self) -> Option<bool> {
+    async fn can_other_agent_take_over(&self) -> Option<bool> {
         let state = self.query_node_state().await?;
-        let doc = Document::parse(call_node_async(&self.socket, GetCib, CALL_TIMEOUT).await.ok()?)
-            .ok()?;
+        let doc = Document::parse(
+            call_node_async(&self.node_socket, GetCib, NODE_CALL_TIMEOUT).await.ok()?,
+        )
+        .ok()?;
         let mut others = state.members.iter().filter(|node| **node != state.node);
-        Some(state.quorate && others.any(|node| findings::has_agent(&doc, node)))
+        Some(state.quorate && others.any(|node| findings::has_running_site_agent(&doc, node)))
     }
 }
 

@@ -43,12 +43,17 @@ struct TrackedFinding {
 pub(super) struct ChangeDetector {
     findings: BTreeMap<FindingKey, TrackedFinding>,
     copy_states: BTreeMap<(String, String), CopyState>,
-    fencings: Option<Vec<FencingView>>,
+    last_seen_fencings: Option<Vec<FencingView>>,
 }
 
 impl ChangeDetector {
-    /// Resolves nothing without a majority, because the site then cannot see most findings.
-    pub(super) fn update_findings(&mut self, observed: Vec<Finding>, quorate: bool) -> Vec<Event> {
+    /// Returns an event for each finding that is newly raised or resolved. Without a majority
+    /// nothing is resolved, because the site then cannot see most findings.
+    pub(super) fn detect_finding_changes(
+        &mut self,
+        observed: Vec<Finding>,
+        quorate: bool,
+    ) -> Vec<Event> {
         let current: BTreeMap<_, _> = observed
             .into_iter()
             .map(|current_finding| (finding_key(&current_finding), current_finding))
@@ -76,7 +81,7 @@ impl ChangeDetector {
     }
 
     /// The first observed state of a copy produces no event.
-    pub(super) fn update_copies<'a>(
+    pub(super) fn detect_copy_state_changes<'a>(
         &mut self,
         tickets: impl Iterator<Item = (&'a str, Vec<CopyView>)>,
     ) -> Vec<Event> {
@@ -100,9 +105,13 @@ impl ChangeDetector {
     /// Returns an event for each fencing that has newly ended. The first call includes those that
     /// ended at or after `since` (Unix seconds), because the previous active agent could not report
     /// the fencing of its own node.
-    pub(super) fn update_fencings(&mut self, observed: Vec<FencingView>, since: u64) -> Vec<Event> {
+    pub(super) fn detect_ended_fencings(
+        &mut self,
+        observed: Vec<FencingView>,
+        since: u64,
+    ) -> Vec<Event> {
         let is_new = |fencing: &&FencingView| {
-            self.fencings
+            self.last_seen_fencings
                 .as_ref()
                 .map_or(fencing.ended_at >= since, |tracked| !tracked.contains(fencing))
         };
@@ -120,7 +129,7 @@ impl ChangeDetector {
             .filter(is_new)
             .map(event)
             .collect();
-        self.fencings = Some(observed);
+        self.last_seen_fencings = Some(observed);
         events
     }
 }
@@ -157,7 +166,7 @@ mod tests {
                 remedy: Remedy::default(),
             };
             let findings = if poll == 'x' { vec![finding] } else { Vec::new() };
-            let events = changes.update_findings(findings, poll != '?');
+            let events = changes.detect_finding_changes(findings, poll != '?');
             reported.extend(events.iter().map(|event| format!("{n} {}", event.field("change"))));
         }
         reported

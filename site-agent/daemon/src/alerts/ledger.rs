@@ -1,4 +1,5 @@
-//! Maps ledger decisions to alert events. Users' scripts rely on the `change` strings.
+//! Maps ledger decisions to alert events. Users' scripts match the values of an event's `change`
+//! field, so those values must stay stable.
 
 use tierce_config::AlertKind::{Data, Fencing, Site, Ticket};
 use tierce_hooks::Event;

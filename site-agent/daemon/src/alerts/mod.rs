@@ -18,7 +18,9 @@ use tokio::time::sleep;
 
 use crate::format::format_utc;
 use crate::history;
-use crate::limits::{MAX_ALERT_BACKLOG_AGE, MAX_ALERT_POLL_INTERVAL, MAX_FINDINGS, TICK_INTERVAL};
+use crate::limits::{
+    HOUSEKEEPING_INTERVAL, MAX_ALERT_BACKLOG_AGE, MAX_ALERT_POLL_INTERVAL, MAX_REPORTED_FINDINGS,
+};
 use crate::report::build_redactor;
 use crate::shared::AgentContext;
 use crate::snapshot::EligibilityScope;
@@ -26,7 +28,7 @@ use crate::view::AgentSnapshot;
 use changes::ChangeDetector;
 
 pub(crate) fn configure_hooks(shared: &AgentContext) {
-    shared.hooks.configure(shared.config().alerts.iter().map(AlertConfig::to_hook));
+    shared.alert_hooks.replace_hooks(shared.config().alerts.iter().map(AlertConfig::to_hook));
 }
 
 /// Queues the event for each hook that subscribes to its kind. Test events go to all hooks.
@@ -37,7 +39,7 @@ fn send_event(shared: &AgentContext, event: Event) {
     for alert in
         config.alerts.iter().filter(|alert| kind.is_none_or(|kind| alert.is_subscribed_to(kind)))
     {
-        shared.hooks.enqueue_event(&alert.name, variables.clone());
+        shared.alert_hooks.enqueue_event(&alert.name, variables.clone());
     }
 }
 
@@ -64,13 +66,13 @@ pub(crate) fn send_test_event(shared: &AgentContext) {
     send_event(shared, Event::new("test", "test", "test alert sent by an operator"));
 }
 
-pub(crate) fn report_fencing_failure(shared: &AgentContext, site: &str, reason: &str) {
+pub(crate) fn send_fencing_failure_alert(shared: &AgentContext, site: &str, reason: &str) {
     let text = format!("{site} may still run: {reason}");
     let event = Event::new(AlertKind::Fencing.word(), "failed", &text).with_field("site", site);
     send_redacted(shared, vec![event]);
 }
 
-pub(crate) fn report_ledger_entry(
+pub(crate) fn send_ledger_entry_alerts(
     shared: &AgentContext,
     index: LogIndex,
     wall_ms: u64,
@@ -83,8 +85,8 @@ pub(crate) fn report_ledger_entry(
     if is_old || shared.config().alerts.is_empty() {
         return;
     }
-    // One entry can move all tickets. Limit the work in the main loop to what a hook's queue can
-    // hold.
+    // One entry can move all tickets. Alert on at most half as many decisions as a hook's queue
+    // holds, which limits the work in the main loop and leaves room in the queue for other events.
     let (reported, rest) = decisions.split_at(decisions.len().min(MAX_QUEUED_EVENTS / 2));
     for (n, decision) in reported.iter().enumerate() {
         let description = history::describe_event(decision, |id| shared.ticket_name(id));
@@ -111,8 +113,8 @@ fn backlog_cutoff_ms() -> u64 {
 
 /// Polls the findings, data copies and node fencings, and sends an alert for each change. Skips the
 /// polls while no hooks are configured, and ends when the member has shut down.
-pub(crate) async fn watch_for_changes(shared: Arc<AgentContext>) {
-    let (mut detector, mut interval) = (ChangeDetector::default(), TICK_INTERVAL);
+pub(crate) async fn poll_and_alert_on_changes(shared: Arc<AgentContext>) {
+    let (mut detector, mut interval) = (ChangeDetector::default(), HOUSEKEEPING_INTERVAL);
     loop {
         sleep(interval).await;
         if shared.config().alerts.is_empty() {
@@ -125,21 +127,23 @@ pub(crate) async fn watch_for_changes(shared: Arc<AgentContext>) {
         };
         let tickets: Vec<&Ticket> =
             context.member_state.registry.iter().flat_map(Registry::tickets).collect();
-        let mut events =
-            detector.update_findings(context.findings(&tickets), context.member_state.is_quorate());
-        if events.len() > MAX_FINDINGS {
-            let omitted = events.split_off(MAX_FINDINGS).len();
+        let mut events = detector
+            .detect_finding_changes(context.findings(&tickets), context.member_state.is_quorate());
+        if events.len() > MAX_REPORTED_FINDINGS {
+            let omitted = events.split_off(MAX_REPORTED_FINDINGS).len();
             let text = format!("{omitted} further changes have no alert; see {}", Tierce::Status);
             events.push(Event::new(AlertKind::Status.word(), "more", &text));
         }
         if context.member_state.is_quorate() {
             let copies = tickets.iter().map(|t| (t.name.as_str(), context.copy_views(t)));
-            events.extend(detector.update_copies(copies));
+            events.extend(detector.detect_copy_state_changes(copies));
         }
         // A poll is expensive with thousands of tickets, so the interval grows with its duration.
-        interval = (started_at.elapsed() * 20).clamp(TICK_INTERVAL, MAX_ALERT_POLL_INTERVAL);
-        if let Some(fencings) = shared.runner.backend().fencing_history(TICK_INTERVAL).await {
-            let new = detector.update_fencings(fencings, backlog_cutoff_ms() / 1000);
+        interval =
+            (started_at.elapsed() * 20).clamp(HOUSEKEEPING_INTERVAL, MAX_ALERT_POLL_INTERVAL);
+        if let Some(fencings) = shared.runner.backend().fencing_history(HOUSEKEEPING_INTERVAL).await
+        {
+            let new = detector.detect_ended_fencings(fencings, backlog_cutoff_ms() / 1000);
             events.extend(
                 new.into_iter().map(|event| event.with_field("site", shared.member_name.as_str())),
             );

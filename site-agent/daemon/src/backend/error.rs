@@ -10,7 +10,7 @@ use tierce_remedy::Tierce;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackendError {
     #[error("the first check of the cluster has not finished")]
-    NotObserved,
+    ClusterNotYetObserved,
     #[error(transparent)]
     Node(#[from] ControlError),
     #[error("cannot evaluate the CIB: {0}")]
@@ -42,9 +42,9 @@ pub(crate) enum BackendError {
     #[error("{program}: {stderr}")]
     CommandFailed { program: &'static str, code: Option<i32>, stderr: String },
     #[error("cannot record this node's resources: {0}")]
-    RecordNotWritten(io::Error),
+    ResourceRecordNotWritten(io::Error),
     #[error("agent.toml and the CIB both have a resource {0}; rename one")]
-    DuplicateId(String),
+    DuplicateResourceId(String),
     #[error("Pacemaker has never listed its resources, so they may still run; start Pacemaker")]
     ResourcesNeverListed,
     #[error(transparent)]
@@ -74,12 +74,12 @@ pub(crate) enum ReloadError {
         "{0} runs here, and the file does not have this ticket any more; stop it first: {next}",
         next = Tierce::TicketsRevoke(.0)
     )]
-    TicketRemoved(String),
+    RunningTicketRemoved(String),
     #[error(
         "{0} runs here, and the file changes its data's driver or params; stop it first: {next}",
         next = Tierce::TicketsRevoke(.0)
     )]
-    StoreChanged(String),
+    DataStoreChanged(String),
     #[error(
         "{resource} may run under {ticket}, and the file assigns it to another ticket; stop it \
          first: {}", Tierce::TicketsRevoke(.ticket)
@@ -89,7 +89,7 @@ pub(crate) enum ReloadError {
         "the primary of {ticket} runs on this node, and the file changes or removes its copy; \
          move it first: {}", Tierce::NodesStandby(.node)
     )]
-    PrimaryChanged { ticket: String, node: String },
+    PrimaryCopyReconfigured { ticket: String, node: String },
     #[error("{0}")]
     Unprotected(tierce_api::finding::Finding),
     #[error("loss-policy may not change while {0} is being probed; try again")]

@@ -40,9 +40,9 @@ use crate::data::driver::{CopyRequest, CopyTasks};
 pub(crate) fn select_backend(config: &Config) -> Arc<dyn SiteBackend> {
     match config.site_kind() {
         SiteKind::Standalone => Arc::new(Standalone),
-        SiteKind::Nodes(socket) => Arc::new(cluster::NativeCluster { socket }),
+        SiteKind::Nodes(socket) => Arc::new(cluster::NativeCluster { node_socket: socket }),
         SiteKind::Pacemaker { is_follower: follows } => {
-            Arc::new(pacemaker::Pacemaker::new(config, follows))
+            Arc::new(pacemaker::PacemakerBackend::new(config, follows))
         }
     }
 }
@@ -53,7 +53,7 @@ pub(crate) fn select_backend(config: &Config) -> Arc<dyn SiteBackend> {
 #[async_trait]
 pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
     /// Identifies the site's resource manager in the status output. `None` for a single machine.
-    fn manager_name(&self) -> Option<String>;
+    fn resource_manager_name(&self) -> Option<String>;
 
     /// Returns true if the site may have other nodes, and a resource manager that places the
     /// services.
@@ -68,8 +68,9 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
     /// Allows the ticket's resources to run, and waits until they have started.
     async fn start_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError>;
 
-    /// Puts the ticket on standby and waits for its resources to stop, so that no `loss-policy`
-    /// applies. The caller renews the nodes' lease meanwhile, also after an error.
+    /// Puts the ticket on standby and waits for its resources to stop. Unlike a revocation, standby
+    /// does not trigger the constraints' `loss-policy`. The caller keeps renewing the nodes' lease
+    /// during the call, and also after an error.
     async fn drain_ticket(
         &self,
         _lease: &HeldLease,
@@ -79,14 +80,15 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
     }
 
     /// `Ok` proves that no resource of the ticket runs on a node for which this agent is
-    /// responsible. Term 0 matches any term.
+    /// responsible. A `lease` with term 0 stops the ticket whatever its term.
     async fn stop_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError>;
 
-    /// Stops the ticket's resources for the guard, in a process without the agent's state.
+    /// Stops the ticket's resources on behalf of the guard. It runs in a separate process, which
+    /// has none of the agent's in-memory state.
     async fn emergency_stop(&self, ticket: &str, timeout: Duration) -> Result<(), BackendError>;
 
     /// An error means that the activity is unknown, so resources may be running.
-    async fn probe_activity(
+    async fn probe_resource_activity(
         &self,
         ticket: &str,
         timeout: Duration,
@@ -141,12 +143,12 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
 
     /// Returns the lease table of the other nodes' agents, if this is the active agent of a
     /// Pacemaker site.
-    fn followers(&self) -> Option<&FollowerLeases> {
+    fn follower_leases(&self) -> Option<&FollowerLeases> {
         None
     }
 
     /// The name under which a follower asks for leases. `None` before the first observation.
-    fn follower_name(&self) -> Option<String> {
+    fn follower_node_name(&self) -> Option<String> {
         None
     }
 
@@ -180,8 +182,8 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         None
     }
 
-    /// Adds the cluster's state to a report, and returns the unredacted CIB. Blocks. `run` executes
-    /// a command line and returns its output.
+    /// Adds the cluster's state to a diagnostic report, and returns the unredacted CIB. The call
+    /// blocks. `run` executes a command line and returns its output.
     fn add_diagnostics(
         &self,
         _archive: &mut ReportArchive,
@@ -192,7 +194,7 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
 
     /// Returns the owner label that identifies the flight recordings of the backend's node process,
     /// if the backend has such a process.
-    fn recorder_owner(&self) -> Option<String> {
+    fn node_flight_recorder_owner(&self) -> Option<String> {
         None
     }
 
@@ -207,7 +209,7 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
 pub(crate) enum DrainOutcome {
     /// The nodes have given the ticket up, which proves that nothing runs.
     Released,
-    /// Only `stop_ticket` can prove that nothing runs.
+    /// The caller must still call `stop_ticket` to prove that nothing runs.
     NeedsStop,
 }
 

@@ -14,7 +14,7 @@ pub(crate) struct Standalone;
 
 #[async_trait]
 impl SiteBackend for Standalone {
-    fn manager_name(&self) -> Option<String> {
+    fn resource_manager_name(&self) -> Option<String> {
         None
     }
 
@@ -42,7 +42,11 @@ impl SiteBackend for Standalone {
         Ok(())
     }
 
-    async fn probe_activity(&self, _: &str, _: Duration) -> Result<ResourceActivity, BackendError> {
+    async fn probe_resource_activity(
+        &self,
+        _: &str,
+        _: Duration,
+    ) -> Result<ResourceActivity, BackendError> {
         Ok(ResourceActivity::Stopped)
     }
 
@@ -53,9 +57,9 @@ impl SiteBackend for Standalone {
         active: &[String],
     ) -> Result<(), ReloadError> {
         let store =
-            |c, name| Config::ticket(c, name)?.data.as_ref().map(|data| data.store_identity());
+            |c, name| Config::ticket(c, name)?.data.as_ref().map(|data| data.data_store_identity());
         match active.iter().find(|name| store(old, name) != store(new, name)) {
-            Some(name) => Err(ReloadError::StoreChanged(name.clone())),
+            Some(name) => Err(ReloadError::DataStoreChanged(name.clone())),
             None => Ok(()),
         }
     }

@@ -21,9 +21,9 @@ use tierce_api::query::{
 };
 use tierce_config::TicketConfig;
 use tierce_remedy::{Tierce, remedy};
-use tierce_ticket::command::{AttributeScope, Command, Outcome};
+use tierce_ticket::command::{AttributeScope, Command, CommandOutcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::entry::{LossPolicy, Policy, Proof, SiteState};
+use tierce_ticket::entry::{LossPolicy, Proof, SiteState, TicketPolicy};
 use tierce_ticket::ids::{LogIndex, MemberName, NameError, StoreId, Term, TicketName};
 use tierce_ticket::registry::Ownership;
 use tierce_ticket::registry::Ticket;
@@ -37,8 +37,8 @@ use super::response::{
 use super::wait::{CommandGoal, wait_for_goal};
 use crate::capabilities;
 use crate::format::saturating_millis;
-use crate::limits::{MAX_HISTORY_RESULTS, PROGRESS_INTERVAL, TICKET_CREATION_TIMEOUT};
-use crate::limits::{MIN_PUBLISH_INTERVAL, REPORT_REFRESH_TIMEOUT, TICK_INTERVAL};
+use crate::limits::{FAULT_WITHDRAWAL_TIMEOUT, HOUSEKEEPING_INTERVAL, MIN_HEALTH_PUBLISH_INTERVAL};
+use crate::limits::{MAX_HISTORY_RESULTS, PROGRESS_MESSAGE_INTERVAL, TICKET_CREATION_TIMEOUT};
 use crate::shared::AgentContext;
 use crate::snapshot::{EligibilityScope, MemberSnapshot};
 use crate::view::AgentSnapshot;
@@ -74,7 +74,7 @@ impl Handler for RequestContext<'_> {
     async fn execute(&self, request: ControlOp) -> HandlerResult {
         match request {
             ControlOp::SetTicket { name: ticket, policy } => {
-                self.set_ticket(parse_name(&ticket)?, &policy).await
+                self.create_or_update_ticket(parse_name(&ticket)?, &policy).await
             }
             ControlOp::RemoveTicket { name: ticket } => {
                 self.remove_ticket(parse_name(&ticket)?).await
@@ -85,7 +85,7 @@ impl Handler for RequestContext<'_> {
             }
             ControlOp::Revoke { name: ticket, note, wait_ms } => {
                 let ticket: TicketName = parse_name(&ticket)?;
-                self.check_handover(&ticket, None, wait_ms).await?;
+                self.reject_blocked_handover(&ticket, None, wait_ms).await?;
                 let command = Command::Revoke { name: ticket.clone(), note };
                 self.revoke_and_wait(command, ticket, wait_ms).await
             }
@@ -96,19 +96,21 @@ impl Handler for RequestContext<'_> {
             }
             ControlOp::Move { name: ticket, to, note, wait_ms } => {
                 let (ticket, to) = (parse_name(&ticket)?, parse_name(&to)?);
-                self.check_handover(&ticket, Some(&to), wait_ms).await?;
+                self.reject_blocked_handover(&ticket, Some(&to), wait_ms).await?;
                 self.move_ticket(ticket, to, note, wait_ms).await
             }
             ControlOp::ForceMove { name: ticket, to, note, wait_ms } => {
                 self.move_ticket(parse_name(&ticket)?, parse_name(&to)?, note, wait_ms).await
             }
             ControlOp::CancelMove { name: ticket, note } => self.cancel_move(&ticket, note).await,
-            ControlOp::Hold { name: ticket, note } => self.hold_in_place(&ticket, note).await,
+            ControlOp::Hold { name: ticket, note } => {
+                self.suspend_automatic_moves(&ticket, note).await
+            }
             ControlOp::AcceptLoss { name: ticket, to, amount } => {
-                self.accept_loss(parse_name(&ticket)?, parse_name(&to)?, amount).await
+                self.accept_data_loss(parse_name(&ticket)?, parse_name(&to)?, amount).await
             }
             ControlOp::Rejoin { name: ticket, how: method } => {
-                self.handle_rejoin(parse_name(&ticket)?, method).await
+                self.handle_copy_rejoin(parse_name(&ticket)?, method).await
             }
             ControlOp::Resume { name: ticket } => self.resume_ticket(parse_name(&ticket)?).await,
             ControlOp::SetAttribute { site, ticket, name: attribute, value } => {
@@ -134,7 +136,7 @@ impl Handler for RequestContext<'_> {
             ControlOp::Admit { member } => self.admit_member(&member).await,
             ControlOp::NewAuthority => self.handle_new_authority().await,
             ControlOp::RemoveMember { member } => self.remove_member(&member).await,
-            ControlOp::GoAlone { unsigned } => self.go_alone(unsigned).await,
+            ControlOp::GoAlone { unsigned } => self.recover_as_sole_member(unsigned).await,
             ControlOp::ForceGrant { name: ticket, wait_ms } => {
                 self.force_grant(parse_name(&ticket)?, wait_ms).await
             }
@@ -163,13 +165,13 @@ impl Handler for RequestContext<'_> {
         if query.linear {
             self.submit_command(Command::Read, None).await?;
         }
-        let state = self.capture_state(EligibilityScope::All).await?;
+        let state = self.capture_snapshot(EligibilityScope::All).await?;
         self.run_blocking(move || state.status_view()).await
     }
 
     async fn get_ticket(&self, query: GetTicket) -> HandlerResult<TicketView> {
         let name = query.name.as_str();
-        let state = self.capture_state(EligibilityScope::Ticket(parse_name(name)?)).await?;
+        let state = self.capture_snapshot(EligibilityScope::Ticket(parse_name(name)?)).await?;
         match state.member_state.ticket(name) {
             Some(t) => Ok(state.ticket_view(t)),
             None => Err(ticket_not_found_error(&state, name)),
@@ -180,7 +182,7 @@ impl Handler for RequestContext<'_> {
         let name = query.name.as_str();
         self.wait_for_ticket_in_ledger(parse_name(name)?).await?;
         let to: Option<MemberName> = query.to.as_deref().map(parse_name).transpose()?;
-        let state = self.capture_state(EligibilityScope::Ticket(parse_name(name)?)).await?;
+        let state = self.capture_snapshot(EligibilityScope::Ticket(parse_name(name)?)).await?;
         match state.member_state.ticket(name) {
             Some(t) => Ok(state.plan_view(t, to.as_ref())),
             None => Err(ticket_not_found_error(&state, name)),
@@ -210,7 +212,7 @@ impl Handler for RequestContext<'_> {
         if query.test {
             crate::alerts::send_test_event(self.shared);
         }
-        Ok(self.shared.hooks.statuses())
+        Ok(self.shared.alert_hooks.hook_statuses())
     }
 
     async fn get_copies(&self, query: GetCopies) -> HandlerResult<BTreeMap<String, CopyFacts>> {
@@ -223,7 +225,10 @@ impl Handler for RequestContext<'_> {
 }
 
 impl RequestContext<'_> {
-    async fn capture_state(&self, scope: EligibilityScope) -> Result<AgentSnapshot, RequestError> {
+    async fn capture_snapshot(
+        &self,
+        scope: EligibilityScope,
+    ) -> Result<AgentSnapshot, RequestError> {
         AgentSnapshot::capture(self.shared, scope).await.ok_or_else(response::member_stopped_error)
     }
 
@@ -258,7 +263,7 @@ impl RequestContext<'_> {
                     ),
                 )));
             }
-            tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
+            tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         }
     }
 
@@ -278,8 +283,10 @@ impl RequestContext<'_> {
     ) -> Result<(LogIndex, Option<Term>), RequestError> {
         let outcome = self.shared.member.execute_command(command);
         tokio::pin!(outcome);
-        let mut ticker =
-            tokio::time::interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+        let mut ticker = tokio::time::interval_at(
+            Instant::now() + PROGRESS_MESSAGE_INTERVAL,
+            PROGRESS_MESSAGE_INTERVAL,
+        );
         let outcome = loop {
             tokio::select! {
                 done = &mut outcome => break done,
@@ -293,7 +300,7 @@ impl RequestContext<'_> {
             }
         };
         match (outcome_to_error(&outcome, ticket), outcome) {
-            (None, Outcome::Done { index, term }) => Ok((index, term)),
+            (None, CommandOutcome::Done { index, term }) => Ok((index, term)),
             (Some(e), _) => Err(e.into()),
             (None, _) => Err(response::member_stopped_error()),
         }
@@ -317,8 +324,8 @@ impl RequestContext<'_> {
 
     async fn grant_ticket(&self, name: TicketName, to: MemberName, wait_ms: u64) -> HandlerResult {
         self.wait_for_copy_reports(&name, &to).await;
-        self.ensure_site_has_resources(&name, &to).await?;
-        self.wait_for_strays_to_stop(&name, &to, wait_ms).await?;
+        self.reject_site_without_resources(&name, &to).await?;
+        self.wait_for_stray_resources_to_stop(&name, &to, wait_ms).await?;
         let risk = self.describe_grant_risk(&name, &to).await;
         let command = Command::Grant { name: name.clone(), to: to.clone() };
         let index = match self.submit_command(command, Some(name.as_str())).await {
@@ -330,14 +337,15 @@ impl RequestContext<'_> {
                 _ => return Err(refused),
             },
         };
-        let mut done =
-            self.wait_for_goal(&name, CommandGoal::Running { site: to, index }, wait_ms).await?;
+        let mut done = self
+            .wait_for_goal(&name, CommandGoal::Running { site: to, command_index: index }, wait_ms)
+            .await?;
         done.text.extend(risk.map(|risk| format!("; {risk}")));
         Ok(done)
     }
 
     /// Refuses a grant to a site that has no resource for the ticket, if another site has one.
-    async fn ensure_site_has_resources(
+    async fn reject_site_without_resources(
         &self,
         name: &TicketName,
         to: &MemberName,
@@ -354,7 +362,7 @@ impl RequestContext<'_> {
             let Some(reason) = read.await.flatten() else { return Ok(()) };
             // Wait two ticks before refusing, because the site may have new resources that it has
             // not published yet.
-            if self.started_at.elapsed() >= 2 * TICK_INTERVAL {
+            if self.started_at.elapsed() >= 2 * HOUSEKEEPING_INTERVAL {
                 let (message, inspect) = (
                     format!("{to} cannot run {name}: {reason}"),
                     response::inspect_hint(Some(name.as_str())),
@@ -369,23 +377,23 @@ impl RequestContext<'_> {
                 )
                 .into());
             }
-            tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
+            tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         }
     }
 
     /// Refuses a move or a revoke that the sites' reports show to be blocked, so that the service
     /// is not stopped for nothing. The fault may have been repaired since the last report, so this
     /// first waits briefly for a newer one.
-    async fn check_handover(
+    async fn reject_blocked_handover(
         &self,
         name: &TicketName,
         to: Option<&MemberName>,
         wait_ms: u64,
     ) -> Result<(), RequestError> {
-        let timeout = REPORT_REFRESH_TIMEOUT.min(Duration::from_millis(wait_ms));
+        let timeout = FAULT_WITHDRAWAL_TIMEOUT.min(Duration::from_millis(wait_ms));
         let mut announced = false;
         loop {
-            let state = self.capture_state(EligibilityScope::None).await?;
+            let state = self.capture_snapshot(EligibilityScope::None).await?;
             let ticket = state.member_state.ticket(name.as_str());
             if let Some(Ownership::Held { site, handover: Some(_), .. }) =
                 ticket.map(|t| &t.ownership)
@@ -438,7 +446,7 @@ impl RequestContext<'_> {
                 let text = format!("waiting up to {limit} for a newer report: {}", reason.text);
                 let _ = self.progress.send(Reply::Progress { text }).await;
             }
-            tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
+            tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         }
     }
 
@@ -463,14 +471,18 @@ impl RequestContext<'_> {
         let from = self.current_holder(&name).await;
         let (index, _) = self.submit_command(command, Some(name.as_str())).await?;
         let done = self
-            .wait_for_goal(&name, CommandGoal::Running { site: to.clone(), index }, wait_ms)
+            .wait_for_goal(
+                &name,
+                CommandGoal::Running { site: to.clone(), command_index: index },
+                wait_ms,
+            )
             .await?;
         // Record the move's duration in the ledger, so that it survives restarts and every site can
         // use it to predict the next move.
         if let Some((from, _)) = from {
             let moved =
                 TicketUpdate::Moved { to, took_ms: saturating_millis(move_started_at.elapsed()) };
-            let record = Command::record_ticket(&name, &from, moved);
+            let record = Command::from_ticket_update(&name, &from, moved);
             let member = self.shared.member.clone();
             tokio::spawn(async move { member.execute_command(record).await });
         }
@@ -485,7 +497,12 @@ impl RequestContext<'_> {
     ) -> HandlerResult {
         let term = self.current_holder(&name).await.map(|(_, term)| term);
         let (index, _) = self.submit_command(command, Some(name.as_str())).await?;
-        self.wait_for_goal(&name, CommandGoal::Released { term, index }, wait_ms).await
+        self.wait_for_goal(
+            &name,
+            CommandGoal::Released { revoked_term: term, command_index: index },
+            wait_ms,
+        )
+        .await
     }
 
     async fn wait_for_goal(
@@ -507,7 +524,7 @@ impl RequestContext<'_> {
         .await
     }
 
-    async fn hold_in_place(&self, ticket: &str, note: String) -> HandlerResult {
+    async fn suspend_automatic_moves(&self, ticket: &str, note: String) -> HandlerResult {
         let command = Command::Hold { name: parse_name(ticket)?, note };
         self.submit_and_reply(
             command,
@@ -526,19 +543,19 @@ impl RequestContext<'_> {
 
     /// Ends a hold on the ticket, and clears its records of failed starts and of diverged data.
     async fn resume_ticket(&self, name: TicketName) -> HandlerResult {
-        let state = self.capture_state(EligibilityScope::None).await?;
+        let state = self.capture_snapshot(EligibilityScope::None).await?;
         let Some(t) = state.member_state.ticket(name.as_str()) else {
             return Err(ticket_not_found_error(&state, name.as_str()));
         };
         let mut steps = Vec::new();
         for site in &state.member_state.voting_sites() {
             if t.start_report(site).is_some_and(|report| report.result.is_err()) {
-                let command = Command::record_ticket(&name, site, TicketUpdate::Start(None));
+                let command = Command::from_ticket_update(&name, site, TicketUpdate::Start(None));
                 steps.push((command, format!("{site} may start {name} again")));
             }
         }
         if let Some(site) = t.diverged_site() {
-            let command = Command::record_ticket(&name, site, TicketUpdate::Diverged(false));
+            let command = Command::from_ticket_update(&name, site, TicketUpdate::Diverged(false));
             steps.push((command, format!("the data of {name} is marked as checked")));
         }
         if steps.is_empty() || t.hold.is_some() {
@@ -555,7 +572,7 @@ impl RequestContext<'_> {
         Ok(self.success_reply(messages.join("; "), index, None))
     }
 
-    async fn set_ticket(&self, name: TicketName, view: &PolicyView) -> HandlerResult {
+    async fn create_or_update_ticket(&self, name: TicketName, view: &PolicyView) -> HandlerResult {
         let lookup_name = name.clone();
         let read = self.shared.member.inspect(move |m, _| {
             let registry = m.registry();
@@ -567,7 +584,7 @@ impl RequestContext<'_> {
         let (old, timing) = read.await.ok_or_else(response::member_stopped_error)?;
         let timing = timing.unwrap_or_else(|| self.shared.config().timing());
         let is_new = old.is_none();
-        let default = default_ticket_config(name.as_str()).policy(&timing);
+        let default = default_ticket_config(name.as_str()).to_ledger_policy(&timing);
         let policy = merge_policy(view, old.unwrap_or(default))?;
         let config = self.shared.config();
         if policy.on_loss != LossPolicy::Freeze
@@ -585,7 +602,7 @@ impl RequestContext<'_> {
             )
             .into());
         }
-        self.check_protection(&name, &policy).await?;
+        self.reject_unsafe_policy(&name, &policy).await?;
         let text = format!("{name} is {}", if is_new { "created" } else { "changed" });
         self.submit_and_reply(
             Command::SetTicket { name: name.clone(), policy },
@@ -640,7 +657,7 @@ impl RequestContext<'_> {
         site: &str,
         update: TicketUpdate,
     ) -> HandlerResult {
-        let command = Command::record_ticket(&parse_name(ticket)?, &parse_name(site)?, update);
+        let command = Command::from_ticket_update(&parse_name(ticket)?, &parse_name(site)?, update);
         self.submit_and_reply(
             command,
             Some(ticket),
@@ -682,7 +699,7 @@ impl RequestContext<'_> {
         let store = StoreId::default();
         let command = Command::Admit { name: name.clone(), role: Role::Site, store, addresses };
         let (index, _) = self.submit_command(command, None).await?;
-        if !self.wait_for_vote(&name).await? {
+        if !self.wait_for_lease_promise(&name).await? {
             return Err(RequestError::from(error_view(
                 exit_code::NOT_NOW,
                 format!("{member} is a member, but it does not answer this site's renewals"),
@@ -699,7 +716,7 @@ impl RequestContext<'_> {
 
     /// Waits until `member` answers this site's lease renewals with a promise. Returns false if it
     /// has not done so within two promise durations.
-    async fn wait_for_vote(&self, member: &MemberName) -> Result<bool, RequestError> {
+    async fn wait_for_lease_promise(&self, member: &MemberName) -> Result<bool, RequestError> {
         let timing = self.shared.config().timing();
         let deadline = Instant::now() + timing.promise * 2;
         loop {
@@ -710,7 +727,7 @@ impl RequestContext<'_> {
                 .await
                 .ok_or_else(response::member_stopped_error)?;
             let promised = facts
-                .voter(member)
+                .voter_lease(member)
                 .and_then(|v| v.expires_at)
                 .is_some_and(|at| at > facts.now.holder);
             if promised || Instant::now() >= deadline {
@@ -718,7 +735,7 @@ impl RequestContext<'_> {
             }
             let text = format!("waiting for the first vote of {member}");
             let _ = self.progress.send(Reply::Progress { text }).await;
-            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            tokio::time::sleep(PROGRESS_MESSAGE_INTERVAL).await;
         }
     }
 }
@@ -762,7 +779,7 @@ fn default_ticket_config(name: &str) -> TicketConfig {
 }
 
 /// Fields that `view` omits keep their value from `old`.
-fn merge_policy(view: &PolicyView, old: Policy) -> Result<Policy, RequestError> {
+fn merge_policy(view: &PolicyView, old: TicketPolicy) -> Result<TicketPolicy, RequestError> {
     let mut policy = old;
     policy.mode = view.mode.unwrap_or(policy.mode);
     policy.regrant = view.regrant.unwrap_or(policy.regrant);
@@ -792,7 +809,7 @@ mod tests {
     #[test]
     fn merge_policy_changes_only_given_fields() {
         let timing = Profile::Lan.timing();
-        let old = default_ticket_config("web").policy(&timing);
+        let old = default_ticket_config("web").to_ledger_policy(&timing);
         let view = PolicyView {
             mode: Some(FailoverMode::Auto),
             min_move_interval: Some("5s".parse().unwrap()),

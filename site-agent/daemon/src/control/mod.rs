@@ -18,12 +18,14 @@ use tierce_remedy::remedy;
 use tierce_rpc::{Connection, FrameError, Server, ServerLimits};
 
 use self::response::{RequestError, exit_code};
-use crate::limits::{MAX_CLIENTS, MAX_REQUEST_BYTES, REPLY_WRITE_TIMEOUT, REQUEST_READ_TIMEOUT};
+use crate::limits::{
+    MAX_CONTROL_CLIENTS, MAX_CONTROL_REQUEST_BYTES, REPLY_WRITE_TIMEOUT, REQUEST_READ_TIMEOUT,
+};
 use crate::shared::AgentContext;
 
 pub(crate) const SOCKET_LIMITS: ServerLimits = ServerLimits {
-    max_connections: MAX_CLIENTS,
-    max_request_bytes: MAX_REQUEST_BYTES,
+    max_connections: MAX_CONTROL_CLIENTS,
+    max_request_bytes: MAX_CONTROL_REQUEST_BYTES,
     request_timeout: REQUEST_READ_TIMEOUT,
     reply_timeout: REPLY_WRITE_TIMEOUT,
 };
@@ -33,7 +35,7 @@ pub(crate) const SOCKET_LIMITS: ServerLimits = ServerLimits {
 pub(crate) fn bind(path: &Path) -> std::io::Result<Server> {
     let busy = response::error_view(
         exit_code::RETRY,
-        format!("{MAX_CLIENTS} clients are already connected"),
+        format!("{MAX_CONTROL_CLIENTS} clients are already connected"),
         "nothing has changed",
         remedy!("ps: which {} commands wait", tierce_remedy::PROGRAM_NAME),
         remedy!("try again when one of them has ended"),
@@ -89,7 +91,7 @@ fn validate_request(received: Result<Request, FrameError>) -> Result<ControlOp, 
     let request = received.map_err(|error| {
         response::usage_error(match error {
             FrameError::Truncated | FrameError::TooLong(_) => {
-                format!("the request does not end within {MAX_REQUEST_BYTES} bytes")
+                format!("the request does not end within {MAX_CONTROL_REQUEST_BYTES} bytes")
             }
             error => format!("the request cannot be read: {error}"),
         })
@@ -106,7 +108,7 @@ mod tests {
     use super::*;
 
     async fn parse_request(line: &[u8]) -> Result<ControlOp, RequestError> {
-        let frame = tierce_rpc::FrameReader::new(line).read(MAX_REQUEST_BYTES).await;
+        let frame = tierce_rpc::FrameReader::new(line).read(MAX_CONTROL_REQUEST_BYTES).await;
         validate_request(frame.and_then(|frame| frame.decode()))
     }
 

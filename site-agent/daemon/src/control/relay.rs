@@ -17,7 +17,9 @@ use super::receive_request;
 use super::response::{self, error_view, exit_code};
 use crate::authority::withdraw_stale_invitations;
 use crate::backend::{ReloadError, SiteBackend};
-use crate::limits::{RECONNECT_DELAY, RELAY_CONNECT_TIMEOUT, RELAY_LAST_ACTIVE_TIMEOUT};
+use crate::limits::{
+    INTRA_SITE_RECONNECT_DELAY, LAST_ACTIVE_NODE_CONNECT_TIMEOUT, RELAY_CONNECT_TIMEOUT,
+};
 
 struct RelayServer {
     backend: Arc<dyn SiteBackend>,
@@ -49,7 +51,7 @@ pub(crate) async fn serve(
 
 /// Validates the configuration at `path` and applies it to the backend. The caller must then use
 /// the returned configuration.
-pub(crate) async fn reload_standby(
+pub(crate) async fn reload_standby_config(
     backend: &dyn SiteBackend,
     old: &Config,
     path: &Path,
@@ -96,7 +98,8 @@ impl RelayServer {
     /// Reloads the node, then raises SIGHUP so that the rest of this agent reloads too.
     async fn reload_config(&self, config_path: &Path) -> Reply {
         let started_at = Instant::now();
-        if let Err(reason) = reload_standby(&*self.backend, &self.config, config_path).await {
+        if let Err(reason) = reload_standby_config(&*self.backend, &self.config, config_path).await
+        {
             let (effect, next) =
                 ("the old settings stay", remedy!("correct the file, and reload again"));
             return Reply::Error(error_view(
@@ -123,13 +126,14 @@ impl RelayServer {
         let (pki, last) = (self.config.pki_dir(), self.last_active_address.borrow().clone());
         if let Some(last) = last
             && let Ok(Ok(relay)) =
-                timeout(RELAY_LAST_ACTIVE_TIMEOUT, RelayConnection::connect(&pki, &[last])).await
+                timeout(LAST_ACTIVE_NODE_CONNECT_TIMEOUT, RelayConnection::connect(&pki, &[last]))
+                    .await
         {
             return Ok(relay);
         }
         let relay = RelayConnection::connect(&pki, addresses).await;
         self.last_active_address
-            .send_replace(relay.as_ref().ok().map(|relay| relay.address().to_owned()));
+            .send_replace(relay.as_ref().ok().map(|relay| relay.agent_address().to_owned()));
         relay
     }
 
@@ -168,7 +172,7 @@ impl RelayServer {
             let reason =
                 match client.run_until_closed(self.connect_to_active_agent(&addresses)).await? {
                     Err(reason) => reason.to_string(),
-                    Ok(relay) => match relay_exchange(relay, request, client).await {
+                    Ok(relay) => match relay_request_and_replies(relay, request, client).await {
                         Ok(()) => return None,
                         Err(e) if is_read_only => e.to_string(),
                         // Only queries are retried. A command may already have been executed.
@@ -188,14 +192,14 @@ impl RelayServer {
                     remedy!("start the nodes and agents that are missing, or ask at another site"),
                 );
             }
-            sleep(RECONNECT_DELAY).await;
+            sleep(INTRA_SITE_RECONNECT_DELAY).await;
         }
     }
 }
 
 /// Sends the request, and forwards the replies up to the final one. The replies are not re-encoded,
 /// because a newer release may send fields that this one does not know.
-async fn relay_exchange(
+async fn relay_request_and_replies(
     mut relay: RelayConnection,
     request: &ControlOp,
     client: &mut Connection,

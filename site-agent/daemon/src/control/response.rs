@@ -3,7 +3,7 @@
 
 use tierce_api::control::{ErrorView, Reply};
 use tierce_remedy::{Remedy, Tierce, remedy};
-use tierce_ticket::command::{Outcome, Refusal, RefusalCode};
+use tierce_ticket::command::{CommandOutcome, Refusal, RefusalCode};
 
 pub(crate) mod exit_code {
     pub(crate) const ERROR: u8 = 1;
@@ -70,11 +70,14 @@ pub(crate) fn refusal_to_error(refusal: &Refusal, ticket: Option<&str>) -> Error
 }
 
 /// Returns `None` if the command succeeded.
-pub(crate) fn outcome_to_error(outcome: &Outcome, ticket: Option<&str>) -> Option<ErrorView> {
+pub(crate) fn outcome_to_error(
+    outcome: &CommandOutcome,
+    ticket: Option<&str>,
+) -> Option<ErrorView> {
     match outcome {
-        Outcome::Done { .. } => None,
-        Outcome::Refused(refusal) => Some(refusal_to_error(refusal, ticket)),
-        Outcome::Unknown { reason } => Some(error_view(
+        CommandOutcome::Done { .. } => None,
+        CommandOutcome::Refused(refusal) => Some(refusal_to_error(refusal, ticket)),
+        CommandOutcome::Unknown { reason } => Some(error_view(
             exit_code::OUTCOME_UNKNOWN,
             format!("the outcome is unknown: {reason}"),
             "it may or may not have been decided; nothing runs twice in either case",
@@ -130,10 +133,12 @@ mod tests {
                 Refusal { code: refusal_code, reason: "w".to_owned(), remedy: remedy!("n") };
             assert_eq!(refusal_to_error(&refusal, Some("web")).exit_code, expected);
         }
-        let unknown = outcome_to_error(&Outcome::Unknown { reason: "x".to_owned() }, None).unwrap();
+        let unknown =
+            outcome_to_error(&CommandOutcome::Unknown { reason: "x".to_owned() }, None).unwrap();
         assert_eq!(unknown.exit_code, 112);
         assert!(
-            outcome_to_error(&Outcome::Done { index: LogIndex(1), term: None }, None).is_none()
+            outcome_to_error(&CommandOutcome::Done { index: LogIndex(1), term: None }, None)
+                .is_none()
         );
     }
 }

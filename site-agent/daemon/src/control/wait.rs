@@ -19,24 +19,26 @@ use tokio::time::{Instant, sleep_until};
 
 use super::response::{self, RequestError, exit_code};
 use crate::format::{format_duration, saturating_millis};
-use crate::limits::{MAX_CLIENT_WAIT, PROGRESS_INTERVAL, REACHABILITY_TIMEOUT, TICK_INTERVAL};
+use crate::limits::{
+    HOUSEKEEPING_INTERVAL, MAX_CLIENT_WAIT, PROGRESS_MESSAGE_INTERVAL, SERVICE_REACHABILITY_TIMEOUT,
+};
 use crate::shared::AgentContext;
 use crate::snapshot::TicketSnapshot;
 
 /// The state that completes a client's command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CommandGoal {
-    /// The ticket runs at `site`, under a term decided at or after `index`.
+    /// The ticket runs at `site`, under a term decided at or after `command_index`.
     Running {
         site: MemberName,
         /// The ledger entry of the client's command.
-        index: LogIndex,
+        command_index: LogIndex,
     },
     /// No site holds the ticket under the revoked term.
     Released {
-        term: Option<Term>,
+        revoked_term: Option<Term>,
         /// The ledger entry of the client's command.
-        index: LogIndex,
+        command_index: LogIndex,
     },
 }
 
@@ -67,8 +69,8 @@ pub(super) async fn wait_for_goal(
 ) -> Result<CommandSuccess, RequestError> {
     let limit = Duration::from_millis(wait_ms).min(MAX_CLIENT_WAIT);
     let deadline = started_at + limit;
-    let mut changed = shared.change_counter.subscribe();
-    let mut next_progress_at = started_at + PROGRESS_INTERVAL;
+    let mut changed = shared.state_change_counter.subscribe();
+    let mut next_progress_at = started_at + PROGRESS_MESSAGE_INTERVAL;
     let mut unreachable_since = None;
     loop {
         changed.borrow_and_update();
@@ -78,16 +80,19 @@ pub(super) async fn wait_for_goal(
             .inspect(move |m, _| TicketSnapshot::capture(m, &lookup_name))
             .await
             .ok_or_else(response::member_stopped_error)?;
-        let start_report =
-            facts.ticket.as_ref().and_then(|ticket| target_start_report(shared, ticket, &goal));
+        let start_report = facts
+            .ticket
+            .as_ref()
+            .and_then(|ticket| target_site_start_report(shared, ticket, &goal));
         let mut status = evaluate_goal(&facts, &goal, name, start_report.as_ref());
         if matches!(status, GoalStatus::Reached { .. })
             && let Some(reason) = unreachable_reason(shared, &facts, &goal).await
         {
-            // A site hands an unreachable service over after `REACHABILITY_TIMEOUT`, if another
-            // site can take it. If that has not happened a little later, the ticket stays, so fail.
+            // A site hands an unreachable service over after `SERVICE_REACHABILITY_TIMEOUT`, if
+            // another site can take it. If that has not happened a little later, the ticket stays,
+            // so fail.
             if unreachable_since.get_or_insert_with(Instant::now).elapsed()
-                >= REACHABILITY_TIMEOUT + 3 * TICK_INTERVAL
+                >= SERVICE_REACHABILITY_TIMEOUT + 3 * HOUSEKEEPING_INTERVAL
             {
                 let inspect = response::inspect_hint(Some(name.as_str()));
                 let (effect, next) =
@@ -113,9 +118,8 @@ pub(super) async fn wait_for_goal(
         let pending_reason = match status {
             GoalStatus::Reached { text, term } => {
                 let index = Some(match &goal {
-                    CommandGoal::Running { index, .. } | CommandGoal::Released { index, .. } => {
-                        index.0
-                    }
+                    CommandGoal::Running { command_index: index, .. }
+                    | CommandGoal::Released { command_index: index, .. } => index.0,
                 });
                 let took_ms = saturating_millis(started_at.elapsed());
                 return Ok(CommandSuccess {
@@ -145,7 +149,7 @@ pub(super) async fn wait_for_goal(
             )));
         }
         if now >= next_progress_at {
-            next_progress_at = now + PROGRESS_INTERVAL;
+            next_progress_at = now + PROGRESS_MESSAGE_INTERVAL;
             let remaining = format_duration(deadline.saturating_duration_since(now));
             let text = format!("{pending_reason}; waiting for another {remaining} at the most");
             let _ = progress.send(Reply::Progress { text }).await;
@@ -165,7 +169,7 @@ fn remedy_for_exit_code(code: u8, name: &TicketName) -> Remedy {
     }
 }
 
-fn target_start_report(
+fn target_site_start_report(
     shared: &AgentContext,
     ticket: &Ticket,
     goal: &CommandGoal,
@@ -238,10 +242,10 @@ fn evaluate_goal(
         );
     };
     match goal {
-        CommandGoal::Running { site: to, index } => {
+        CommandGoal::Running { site: to, command_index: index } => {
             evaluate_running_goal(ticket, to, *index, facts, start_report)
         }
-        CommandGoal::Released { term, .. } => evaluate_released_goal(ticket, *term),
+        CommandGoal::Released { revoked_term: term, .. } => evaluate_released_goal(ticket, *term),
     }
 }
 
@@ -359,7 +363,7 @@ fn evaluate_released_goal(ticket: &Ticket, revoked_term: Option<Term>) -> GoalSt
 mod tests {
     use std::collections::{BTreeMap, VecDeque};
 
-    use tierce_ticket::entry::{FailoverMode, LossPolicy, Policy, Proof, RegrantCondition};
+    use tierce_ticket::entry::{FailoverMode, LossPolicy, Proof, RegrantCondition, TicketPolicy};
     use tierce_ticket::ids::{SessionId, TicketId};
     use tierce_ticket::registry::{FreeReason, Handover};
 
@@ -372,7 +376,7 @@ mod tests {
     }
 
     fn ticket_snapshot(holding: Ownership, last_term: u64) -> TicketSnapshot {
-        let policy = Policy {
+        let policy = TicketPolicy {
             mode: FailoverMode::Manual,
             regrant: RegrantCondition::Lapse,
             on_loss: LossPolicy::Stop,
@@ -435,7 +439,7 @@ mod tests {
 
     #[test]
     fn move_completes_only_after_successor_reports_start() {
-        let goal = CommandGoal::Running { site: site_name("rome"), index: LogIndex(10) };
+        let goal = CommandGoal::Running { site: site_name("rome"), command_index: LogIndex(10) };
         let is_pending = |s: GoalStatus| matches!(s, GoalStatus::Pending(_));
         assert!(is_pending(evaluate_web_ticket(
             &held_ticket("paris", 5, Some("rome")),
@@ -459,7 +463,7 @@ mod tests {
 
     #[test]
     fn redirected_or_cancelled_move_fails() {
-        let goal = CommandGoal::Running { site: site_name("rome"), index: LogIndex(10) };
+        let goal = CommandGoal::Running { site: site_name("rome"), command_index: LogIndex(10) };
         for facts in [
             held_ticket("paris", 5, None),
             held_ticket("paris", 5, Some(NO_SUCCESSOR)),
@@ -476,7 +480,8 @@ mod tests {
 
     #[test]
     fn revoke_completes_when_revoked_term_has_ended() {
-        let goal = CommandGoal::Released { term: Some(Term(5)), index: LogIndex(10) };
+        let goal =
+            CommandGoal::Released { revoked_term: Some(Term(5)), command_index: LogIndex(10) };
         assert!(matches!(
             evaluate_web_ticket(&held_ticket("paris", 5, Some(NO_SUCCESSOR)), &goal, None),
             GoalStatus::Pending(_)
@@ -497,7 +502,8 @@ mod tests {
 
     #[test]
     fn goal_stays_pending_without_quorum() {
-        let goal = CommandGoal::Released { term: Some(Term(5)), index: LogIndex(10) };
+        let goal =
+            CommandGoal::Released { revoked_term: Some(Term(5)), command_index: LogIndex(10) };
         let facts = TicketSnapshot { is_quorate: false, ..free_ticket(false, 5) };
         assert!(matches!(evaluate_web_ticket(&facts, &goal, None), GoalStatus::Pending(_)));
     }

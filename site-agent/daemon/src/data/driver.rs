@@ -14,18 +14,18 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tierce_config::{Config, DataConfig};
 use tierce_containment::Registry;
-use tierce_executor::tag::Tag;
+use tierce_executor::tag::TicketProcessTag;
 use tierce_executor::{CgroupPlacement, Executor, Settings};
 use tierce_ticket::data::{CopyRole, CopyStep, RejoinPolicy, StoreObservation};
 use tierce_ticket::limits::MAX_SYSTEM_ID_BYTES;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::promotion::RegistryKey;
+use super::promotion::ContainmentKey;
 use super::{CopyError, DriverError};
 use crate::handler;
 use crate::limits::{COPY_TASK_START_POLL_INTERVAL, MAX_PENDING_COPY_REQUESTS};
-use crate::processes::{HANDLER_ENV_VAR, ProcessOwner, executor_settings};
+use crate::processes::{ProcessOwner, SCAN_EXEMPTION_ENV_VAR, executor_settings};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[expect(clippy::unsafe_derive_deserialize, reason = "only `select!` expands to unsafe code")]
@@ -37,21 +37,21 @@ pub(crate) struct DataDriver {
     copy_addresses: BTreeMap<String, String>,
     /// Marks the driver's processes, so that a node's guard can find a store that has no cgroup.
     #[serde(skip)]
-    tag: Option<Tag>,
+    tag: Option<TicketProcessTag>,
     /// Needed to start the server in its cgroup. Not serialized, because the `primary` resource
     /// agent never starts the server.
     #[serde(skip)]
     executor_settings: Option<Box<Settings>>,
-    pub(super) registry_key: Option<RegistryKey>,
+    pub(super) registry_key: Option<ContainmentKey>,
 }
 
 impl DataDriver {
     pub(crate) fn new(config: &Config, ticket: &str, data: &DataConfig) -> Self {
         let argv = match data.builtin_driver() {
-            Some(driver) => vec!["bash", "-c", driver.script, data.driver.as_str()],
+            Some(driver) => vec!["bash", "-c", driver.script_source, data.driver.as_str()],
             None => vec![data.driver.as_str()],
         };
-        let mut env = ProcessOwner::from_config(config).ticket_env(ticket);
+        let mut env = ProcessOwner::from_config(config).ticket_marker_env(ticket);
         let sites: Vec<&str> = data.sites.keys().map(String::as_str).collect();
         let mut settings = Box::new(executor_settings(config));
         env.insert("PATH".to_owned(), settings.search_path.clone());
@@ -59,12 +59,16 @@ impl DataDriver {
         for (name, value) in &data.params {
             env.insert(format!("TIERCE_PARAM_{}", name.replace('-', "_")), value.clone());
         }
-        env.extend(data.local_copy(config).map(|copy| ("TIERCE_SITE".to_owned(), copy.into())));
+        env.extend(
+            data.local_copy_name(config).map(|copy| ("TIERCE_SITE".to_owned(), copy.into())),
+        );
         let node = config.node_settings().map(|node| node.state_dir.display().to_string());
-        let tag = node.as_ref().map(|owner| Tag::new(owner, ticket));
-        settings.owner = node.unwrap_or(settings.owner);
-        let registry_key = Registry::is_available()
-            .then(|| RegistryKey { owner: settings.owner.clone(), ticket: ticket.to_owned() });
+        let tag = node.as_ref().map(|owner| TicketProcessTag::new(owner, ticket));
+        settings.process_owner_id = node.unwrap_or(settings.process_owner_id);
+        let registry_key = Registry::is_available().then(|| ContainmentKey {
+            owner: settings.process_owner_id.clone(),
+            ticket: ticket.to_owned(),
+        });
         let argv = argv.into_iter().map(str::to_owned).collect();
         Self {
             argv,
@@ -102,7 +106,8 @@ impl DataDriver {
         self.run_action("snapshot", vec![dir.display().to_string()], None, time_limit).await
     }
 
-    /// For a store that elects its own leader: makes this copy the leader, without promoting it.
+    /// Makes this copy the leader of a store that holds its own elections. The copy is not
+    /// promoted.
     pub(crate) async fn elect_as_leader(&self, time_limit: Duration) -> Result<(), DriverError> {
         self.run_action("elect", Vec::new(), None, time_limit).await.map(drop)
     }
@@ -170,21 +175,21 @@ impl DataDriver {
         command: &mut Command,
         env: &mut BTreeMap<String, String>,
     ) -> Option<CgroupPlacement> {
-        let replica = self.replica()?;
+        let replica = self.containment_replica()?;
         let mut placement = None;
         if matches!(action, "start" | "rewind" | "seed") {
             let executor = Executor::new(self.executor_settings.as_deref()?.clone()).ok()?;
             placement = Some(executor.confine_replica(&replica, command).await?);
             // Hide the server from searches for the ticket's processes, because a standby must keep
             // running without the ticket.
-            env.insert(HANDLER_ENV_VAR.to_owned(), "1".to_owned());
+            env.insert(SCAN_EXEMPTION_ENV_VAR.to_owned(), "1".to_owned());
         } else if action == "promote" || replica.is_muted() {
             CgroupPlacement::without_scope(&replica.create_control_cgroup().ok()?)
                 .ok()?
                 .apply_to_command(command);
         }
-        let armed = replica.load_member().and_then(|member| member.cgroup);
-        if let Some(cgroup) = armed.or_else(|| replica.cgroup().ok()) {
+        let armed = replica.load_enrollment().and_then(|member| member.cgroup);
+        if let Some(cgroup) = armed.or_else(|| replica.server_cgroup().ok()) {
             env.insert("TIERCE_CGROUP".to_owned(), cgroup.path().display().to_string());
         }
         placement

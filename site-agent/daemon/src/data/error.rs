@@ -49,15 +49,15 @@ pub(crate) enum CopyError {
     #[error("the copy was not ready within {0:?}")]
     NotReady(Duration),
     #[error("the copy has no data")]
-    Empty,
+    CopyEmpty,
     #[error("the copy cannot be promoted: its state is {0}")]
     NotPromotable(CopyRole),
     #[error("this copy is the primary; type the command on the other copy's machine")]
     IsPrimary,
     #[error("no other copy runs as the primary")]
-    NoSource,
+    NoLivePrimary,
     #[error("this copy is in use, and has not diverged")]
-    InUse,
+    InUseAndNotDiverged,
     #[error("this copy has no known fork to rewind to; use {}", Verb::TicketsReseed)]
-    NoFork,
+    NoForkToRewindTo,
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, getpgid};
 use serde::{Deserialize, Serialize};
-use tierce_containment::{Lease, Registry, Replica, find_cgroup_root, lacks_bpf};
+use tierce_containment::{Lease, Registry, ReplicaContainment, find_cgroup_root, lacks_bpf};
 use tierce_executor::limits::{CONNECTION_DRAIN_TIMEOUT, LEASE_POLL_INTERVAL};
 use tierce_sys::clock::boottime;
 use tierce_ticket::data::CopyStep;
@@ -20,26 +20,26 @@ use super::driver::DataDriver;
 /// Locates a store's entry in the containment registry. `owner` is the agent or node that publishes
 /// the store's lease there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct RegistryKey {
+pub(super) struct ContainmentKey {
     pub(super) owner: String,
     pub(super) ticket: String,
 }
 
-impl RegistryKey {
-    pub(super) fn replica(&self) -> Replica {
-        Replica::for_ticket_store(Registry::new(&self.owner), &self.ticket)
+impl ContainmentKey {
+    pub(super) fn containment_replica(&self) -> ReplicaContainment {
+        ReplicaContainment::for_ticket_store(Registry::new(&self.owner), &self.ticket)
     }
 
-    /// Returns the time until the deadline that `instant` selects from the lease, or
+    /// Returns the time until the deadline that `select_deadline` picks from the lease, or
     /// `Duration::MAX` if there is no lease.
-    fn time_until(&self, instant: fn(Lease) -> Duration) -> Duration {
+    fn time_until_deadline(&self, select_deadline: fn(Lease) -> Duration) -> Duration {
         let lease = Registry::new(&self.owner).ticket_dir(&self.ticket).read_lease();
-        lease.map_or(Duration::MAX, |lease| instant(lease).saturating_sub(boottime()))
+        lease.map_or(Duration::MAX, |lease| select_deadline(lease).saturating_sub(boottime()))
     }
 
     async fn wait_until_stop_due(&self) {
         loop {
-            match self.time_until(|lease| lease.stop_at) {
+            match self.time_until_deadline(|lease| lease.stop_at) {
                 Duration::ZERO => break,
                 remaining => sleep(remaining.min(LEASE_POLL_INTERVAL)).await,
             }
@@ -49,8 +49,8 @@ impl RegistryKey {
 
 impl DataDriver {
     /// Returns the store's containment handle, or `None` for a trial or without root privileges.
-    pub(crate) fn replica(&self) -> Option<Replica> {
-        self.registry_key.as_ref().map(RegistryKey::replica)
+    pub(crate) fn containment_replica(&self) -> Option<ReplicaContainment> {
+        self.registry_key.as_ref().map(ContainmentKey::containment_replica)
     }
 
     /// Promotes the store. The egress rule is armed first, so that the lease binds the primary from
@@ -67,8 +67,10 @@ impl DataDriver {
     /// Arms the egress rule again if it may not cover the server, as after a restart or promotion
     /// outside Tierce.
     pub(crate) async fn rearm_egress_rule(&self, timeout: Duration) {
-        let is_armed =
-            self.replica().and_then(|replica| replica.load_member()).is_some_and(|member| {
+        let is_armed = self
+            .containment_replica()
+            .and_then(|replica| replica.load_enrollment())
+            .is_some_and(|member| {
                 match member.cgroup {
                     Some(cgroup) => cgroup.is_populated().unwrap_or(true),
                     // Without a cgroup, the rule is attached to individual sockets. The server may
@@ -86,7 +88,7 @@ impl DataDriver {
 
     async fn arm_egress_rule(&self, timeout: Duration) -> Result<(), DriverError> {
         let Some(key) = &self.registry_key else { return Ok(()) };
-        let (replica, ticket) = (key.replica(), &key.ticket);
+        let (replica, ticket) = (key.containment_replica(), &key.ticket);
         let pids = self.server_pids(timeout).await;
         let cgroup = replica.find_server_cgroup(&pids);
         let needs_socket_rule = cgroup.is_none() && supports_egress_rules();
@@ -99,10 +101,10 @@ impl DataDriver {
                 "cannot confine the primary; it may send packets after the lease expires"
             );
         }
-        if needs_socket_rule && arm_socket_rules(replica.clone(), pids).await {
+        if needs_socket_rule && arm_socket_egress_rules(replica.clone(), pids).await {
             // Arm a second time, because a connection that was accepted just before the first pass
             // may belong to a new process.
-            arm_socket_rules(replica, self.server_pids(timeout).await).await;
+            arm_socket_egress_rules(replica, self.server_pids(timeout).await).await;
         }
         Ok(())
     }
@@ -117,21 +119,21 @@ impl DataDriver {
         timeout: Duration,
         budget: Duration,
     ) -> Result<(), DriverError> {
-        let Some(key) = &self.registry_key else { return self.run_demote(timeout).await };
-        let replica = key.replica();
+        let Some(key) = &self.registry_key else { return self.run_demote_step(timeout).await };
+        let replica = key.containment_replica();
         kill_running_promotions(&replica);
-        let until_stop = || key.time_until(|lease| lease.stop_at);
+        let until_stop = || key.time_until_deadline(|lease| lease.stop_at);
         let remaining_budget =
-            || key.time_until(|lease| lease.egress_cutoff_at).max(budget / 4).min(timeout);
-        if replica.load_member().is_none() {
-            self.run_demote(timeout).await?;
+            || key.time_until_deadline(|lease| lease.egress_cutoff_at).max(budget / 4).min(timeout);
+        if replica.load_enrollment().is_none() {
+            self.run_demote_step(timeout).await?;
         } else if replica.is_muted() {
             self.demote_or_kill(&replica, timeout).await?;
         } else if until_stop() <= budget / 8 {
             self.demote_or_kill(&replica, remaining_budget()).await?;
         } else {
             tokio::select! {
-                result = self.run_demote(timeout) => result?,
+                result = self.run_demote_step(timeout) => result?,
                 () = key.wait_until_stop_due() => {
                     self.demote_or_kill(&replica, remaining_budget()).await?;
                 }
@@ -148,28 +150,30 @@ impl DataDriver {
     /// cgroup.
     async fn demote_or_kill(
         &self,
-        replica: &Replica,
+        replica: &ReplicaContainment,
         timeout: Duration,
     ) -> Result<(), DriverError> {
         let kill_when_overdue = async {
             sleep(timeout * 7 / 8).await;
-            if !kill_primary(replica) {
+            if !kill_primary_cgroup(replica) {
                 pending::<()>().await;
             }
         };
         tokio::select! {
             biased;
-            result = self.run_demote(timeout) => if result.is_ok() || !kill_primary(replica) {
-                return result;
-            },
+            result = self.run_demote_step(timeout) => {
+                if result.is_ok() || !kill_primary_cgroup(replica) {
+                    return result;
+                }
+            }
             () = kill_when_overdue => {}
         }
-        let cgroup = replica.cgroup()?;
+        let cgroup = replica.server_cgroup()?;
         let _ = spawn_blocking(move || cgroup.wait_until_empty(timeout)).await;
-        self.run_demote(timeout).await
+        self.run_demote_step(timeout).await
     }
 
-    async fn run_demote(&self, timeout: Duration) -> Result<(), DriverError> {
+    async fn run_demote_step(&self, timeout: Duration) -> Result<(), DriverError> {
         self.run_step(&CopyStep::Demote, timeout).await.map(drop)
     }
 }
@@ -178,9 +182,9 @@ fn supports_egress_rules() -> bool {
     find_cgroup_root().is_ok() && !lacks_bpf()
 }
 
-/// Returns true if a socket without a rule was found. An error is only logged, because the copy's
-/// task reports an unprotected primary.
-async fn arm_socket_rules(replica: Replica, pids: Vec<i32>) -> bool {
+/// Attaches the egress rule to the sockets of `pids`. Returns true if any socket did not have the
+/// rule yet. An error is only logged, because the copy's task reports an unprotected primary.
+async fn arm_socket_egress_rules(replica: ReplicaContainment, pids: Vec<i32>) -> bool {
     let result = spawn_blocking(move || replica.enforce_lease_on_sockets(&pids)).await;
     if let Ok(Err(error)) = &result {
         tracing::debug!(%error, "the primary's sockets get no rule");
@@ -188,12 +192,13 @@ async fn arm_socket_rules(replica: Replica, pids: Vec<i32>) -> bool {
     matches!(result, Ok(Ok(true)))
 }
 
-/// Returns true if the store's own cgroup was killed. A server in another cgroup, such as that of a
-/// systemd service, is not killed, because it may have a supervisor there.
-fn kill_primary(replica: &Replica) -> bool {
-    let armed = replica.load_member().and_then(|member| member.cgroup);
+/// Kills the cgroup that Tierce has created for the store, and returns true if it did so. A server
+/// in another cgroup, such as that of a systemd service, is not killed, because a supervisor could
+/// restart it there.
+fn kill_primary_cgroup(replica: &ReplicaContainment) -> bool {
+    let armed = replica.load_enrollment().and_then(|member| member.cgroup);
     let store_cgroup =
-        replica.cgroup().ok().filter(|store_cgroup| armed.as_ref() == Some(store_cgroup));
+        replica.server_cgroup().ok().filter(|store_cgroup| armed.as_ref() == Some(store_cgroup));
     store_cgroup.filter(|store_cgroup| store_cgroup.is_populated().unwrap_or(true)).is_some_and(
         |store_cgroup| {
             tracing::warn!(
@@ -207,7 +212,7 @@ fn kill_primary(replica: &Replica) -> bool {
 
 /// Kills `promote` actions that a frozen or dead agent has left running. They could otherwise
 /// finish after the demotion.
-fn kill_running_promotions(replica: &Replica) {
+fn kill_running_promotions(replica: &ReplicaContainment) {
     let Ok(Ok(pids)) = replica.control_cgroup().map(|cgroup| cgroup.list_pids()) else { return };
     for pid in pids {
         // Check the command line, because the cgroup also holds other driver actions, and any

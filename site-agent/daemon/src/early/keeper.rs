@@ -19,12 +19,12 @@ use nix::unistd::{Pid, chdir, chroot, setsid};
 use tierce_config::{Config, IN_USE_CONFIG_FILE_NAME, INITRAMFS_DATA_DIR};
 
 use super::{
-    EarlyStartError, KEEPER_FILE_LIST, POLL_INTERVAL, StateFile, boot_identity,
-    is_root_mount_allowed, local_config_path,
+    BootStateFile, EarlyStartError, KEEPER_FILE_LIST_PATH, STATE_FILE_POLL_INTERVAL, boot_identity,
+    early_config_path, is_root_mount_allowed,
 };
 
 pub(super) const EARLY_AGENT_PROCESS_NAME: &str = "@tierce-agent";
-const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_AGENT_RESTART_INTERVAL: Duration = Duration::from_secs(1);
 /// The reboot request to PID 1 is repeated, because the init of an initramfs may ignore it.
 const REBOOT_REQUEST_INTERVAL: Duration = Duration::from_secs(10);
 /// If a clean reboot takes longer than this, the keeper resets the machine.
@@ -34,26 +34,27 @@ const MAX_LOG_BYTES: u64 = 1 << 20;
 
 /// Runs until power-off, and returns only with an error.
 pub(crate) fn run_keeper() -> Result<(), EarlyStartError> {
-    let _lock = StateFile::KeeperLock.try_lock().ok_or(EarlyStartError::KeeperAlreadyRunning)?;
+    let _lock =
+        BootStateFile::KeeperLock.try_lock().ok_or(EarlyStartError::KeeperAlreadyRunning)?;
     leave_initramfs()
         .map_err(|e| EarlyStartError::Io("cannot set up the keeper's root directory", e))?;
-    let config = Config::load(&local_config_path()).map_err(Box::new)?;
+    let config = Config::load(&early_config_path()).map_err(Box::new)?;
     let mut guard =
         start_guard(&config).map_err(|e| EarlyStartError::Io("the guard did not start", e))?;
     let (mut agent, mut reboot) = (EarlyAgent::default(), PendingReboot::default());
     while matches!(guard.try_wait(), Ok(None)) {
-        if StateFile::SuccessorLock.try_lock().is_some() {
+        if BootStateFile::RegularAgentLock.try_lock().is_some() {
             agent.ensure_running();
         } else {
             agent.kill();
         }
-        if StateFile::RebootRequested.exists() {
+        if BootStateFile::RebootRequested.exists() {
             reboot.request_or_escalate(&mut guard);
         }
-        if fs::metadata(StateFile::Log.path()).is_ok_and(|log| log.len() > MAX_LOG_BYTES) {
-            let _ = fs::write(StateFile::Log.path(), "");
+        if fs::metadata(BootStateFile::Log.path()).is_ok_and(|log| log.len() > MAX_LOG_BYTES) {
+            let _ = fs::write(BootStateFile::Log.path(), "");
         }
-        std::thread::sleep(POLL_INTERVAL * 2);
+        std::thread::sleep(STATE_FILE_POLL_INTERVAL * 2);
     }
     // The guard has exited. It is not restarted, because a new guard would feed the watchdog
     // without knowing the lease deadline.
@@ -68,7 +69,7 @@ pub(crate) fn run_keeper() -> Result<(), EarlyStartError> {
 
 fn leave_initramfs() -> io::Result<()> {
     const NONE: Option<&str> = None;
-    let (files, root) = (fs::read_to_string(KEEPER_FILE_LIST)?, Path::new("/tierce-keeper"));
+    let (files, root) = (fs::read_to_string(KEEPER_FILE_LIST_PATH)?, Path::new("/tierce-keeper"));
     let in_new_root = |path: &str| root.join(path.trim_start_matches('/'));
     setsid()?;
     // Leave the cgroup of the starting unit, so that stopping the unit does not kill the keeper.
@@ -100,22 +101,24 @@ fn leave_initramfs() -> io::Result<()> {
     Ok(chroot(".")?)
 }
 
-fn logged_command(program: &str, name: &str) -> io::Result<Command> {
+fn command_with_log_output(program: &str, name: &str) -> io::Result<Command> {
     let mut command = Command::new(program);
     command.arg0(name).env_clear().env("PATH", "/usr/sbin:/usr/bin").stdin(Stdio::null());
-    command.stdout(StateFile::Log.open_or_create()?).stderr(StateFile::Log.open_or_create()?);
+    command
+        .stdout(BootStateFile::Log.open_or_create()?)
+        .stderr(BootStateFile::Log.open_or_create()?);
     Ok(command)
 }
 
 /// Builds a command that runs `tierce-agent` under the process name `name`, with its output in the
 /// keeper's log.
 pub(super) fn agent_command(name: &str) -> io::Result<Command> {
-    logged_command("/usr/bin/tierce-agent", name)
+    command_with_log_output("/usr/bin/tierce-agent", name)
 }
 
 #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
 fn start_guard(config: &Config) -> io::Result<Child> {
-    logged_command("/usr/bin/tierce-guard", "@tierce-guard")?
+    command_with_log_output("/usr/bin/tierce-guard", "@tierce-guard")?
         .arg("--socket")
         .arg(config.guard_socket())
         .arg("--events")
@@ -125,8 +128,8 @@ fn start_guard(config: &Config) -> io::Result<Child> {
         .spawn()
 }
 
-pub(super) fn log_tail() -> String {
-    let log = StateFile::Log.read();
+pub(super) fn read_keeper_log_tail() -> String {
+    let log = BootStateFile::Log.read();
     let lines: Vec<&str> = log.lines().collect();
     lines[lines.len().saturating_sub(10)..].join("\n")
 }
@@ -141,27 +144,27 @@ impl EarlyAgent {
     #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
     fn ensure_running(&mut self) {
         if self.process.take_if(|process| !matches!(process.try_wait(), Ok(None))).is_some() {
-            let log = log_tail();
+            let log = read_keeper_log_tail();
             let error = log.lines().rev().find_map(|line| line.strip_prefix("error: "));
             super::write_boot_status(&format!("the agent has ended: {}", error.unwrap_or(&log)));
         }
         if self.process.is_some()
-            || self.started_at.is_some_and(|at| at.elapsed() < MIN_RESTART_INTERVAL)
+            || self.started_at.is_some_and(|at| at.elapsed() < MIN_AGENT_RESTART_INTERVAL)
         {
             return;
         }
         self.started_at = Some(Instant::now());
         let args = ["run", "--foreground", "--config"];
         match agent_command(EARLY_AGENT_PROCESS_NAME)
-            .and_then(|mut agent| agent.args(args).arg(select_config_path()).spawn())
+            .and_then(|mut agent| agent.args(args).arg(usable_config_path()).spawn())
         {
             Ok(process) => self.process = Some(process),
             Err(e) => super::write_boot_status(&format!("the agent did not start: {e}")),
         }
     }
 
-    /// Kills the early agent, so that it releases nothing. The next agent takes over its session,
-    /// with the ticket and its term.
+    /// Uses SIGKILL, because a graceful shutdown would release the root ticket. The next agent
+    /// takes over the killed agent's session, with the ticket and its term.
     fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.kill();
@@ -173,11 +176,11 @@ impl EarlyAgent {
 
 /// Returns the local agent.toml if it is valid and matches this boot. Otherwise returns the saved
 /// copy of the last configuration in use, so that a bad edit does not cost the lease.
-fn select_config_path() -> PathBuf {
+fn usable_config_path() -> PathBuf {
     let configured =
-        Config::load(&local_config_path()).ok().and_then(|config| boot_identity(&config));
-    if configured == Some(StateFile::BootIdentity.read()) {
-        local_config_path()
+        Config::load(&early_config_path()).ok().and_then(|config| boot_identity(&config));
+    if configured == Some(BootStateFile::BootIdentity.read()) {
+        early_config_path()
     } else {
         Path::new(INITRAMFS_DATA_DIR).join(IN_USE_CONFIG_FILE_NAME)
     }

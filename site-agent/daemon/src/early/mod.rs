@@ -23,10 +23,10 @@ pub(crate) use wait::wait_for_root_ticket;
 
 /// Lists the programs and libraries that the keeper needs, one path per line. The list exists only
 /// in an initramfs.
-const KEEPER_FILE_LIST: &str = "/etc/tierce-early.files";
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const KEEPER_FILE_LIST_PATH: &str = "/etc/tierce-early.files";
+const STATE_FILE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The regular agent waits this long for the early agent, which came from the initramfs, to exit.
-const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
+const EARLY_AGENT_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EarlyStartError {
@@ -58,7 +58,7 @@ pub(crate) enum EarlyStartError {
 
 /// A file on tmpfs through which the waiting boot process, the keeper and the agents share state.
 #[derive(Clone, Copy)]
-enum StateFile {
+enum BootStateFile {
     /// Exists until the mount is allowed. Without this file, the agent assumes that root is mounted
     /// and keeps the ticket, so deleting state files can never release the ticket.
     MountPending,
@@ -72,12 +72,12 @@ enum StateFile {
     KeeperLock,
     /// Locked by the regular agent while it runs. The keeper runs the early agent only while this
     /// lock is free.
-    SuccessorLock,
+    RegularAgentLock,
     /// The output of the keeper, the guard and the early agent.
     Log,
 }
 
-impl StateFile {
+impl BootStateFile {
     const DIR: &str = "/run/tierce/early";
 
     fn path(self) -> PathBuf {
@@ -88,7 +88,7 @@ impl StateFile {
             Self::BootStatus => "waits",
             Self::BootIdentity => "identity",
             Self::KeeperLock => "keeper.lock",
-            Self::SuccessorLock => "successor.lock",
+            Self::RegularAgentLock => "successor.lock",
             Self::Log => "log",
         })
     }
@@ -112,26 +112,26 @@ impl StateFile {
 
 /// Once true, this stays true until the next boot.
 pub(crate) fn is_root_mount_allowed() -> bool {
-    !StateFile::MountPending.exists()
+    !BootStateFile::MountPending.exists()
 }
 
 /// Lets the initramfs mount the root file system. Call this only once the guard is watching the
 /// root ticket's lease.
 #[expect(clippy::disallowed_methods, reason = "the name of the file is the state")]
 pub(crate) fn allow_root_mount() -> io::Result<()> {
-    fs::rename(StateFile::MountPending.path(), StateFile::MountAllowed.path())
+    fs::rename(BootStateFile::MountPending.path(), BootStateFile::MountAllowed.path())
 }
 
 /// Asks the keeper to reboot the machine.
 pub(crate) fn request_reboot() {
-    if let Err(e) = StateFile::RebootRequested.open_or_create() {
+    if let Err(e) = BootStateFile::RebootRequested.open_or_create() {
         tracing::error!("cannot request a reboot: {e}; reboot this machine manually");
     }
 }
 
 /// The waiting process in the initramfs prints the status on the console.
 pub(crate) fn write_boot_status(status: &str) {
-    let _ = fs::write(StateFile::BootStatus.path(), status); // informational only
+    let _ = fs::write(BootStateFile::BootStatus.path(), status); // informational only
 }
 
 /// Describes the settings that all agents of one boot must share. Returns `None` without a root
@@ -147,18 +147,18 @@ fn boot_identity(config: &Config) -> Option<String> {
 
 /// Returns the path of agent.toml on the machine's own disk, which is readable before the root file
 /// system is mounted.
-fn local_config_path() -> PathBuf {
+fn early_config_path() -> PathBuf {
     Path::new(INITRAMFS_DATA_DIR).join("agent.toml")
 }
 
-/// Checks that the configuration matches this boot, and waits for the early agent to exit. The
-/// keeper restarts the early agent when the returned lock is dropped. `is_free` returns true if the
-/// data directory is unlocked.
+/// Checks that the configuration matches this boot, and waits for the early agent (the one from the
+/// initramfs) to exit. The keeper restarts the early agent when the returned lock is dropped.
+/// Returns `None` if the machine has no root ticket, or if this process is itself the early agent.
 pub(crate) fn take_over_from_early_agent(
     config: &Config,
-    is_free: impl Fn() -> bool,
+    is_data_dir_unlocked: impl Fn() -> bool,
 ) -> Result<Option<Flock<File>>, EarlyStartError> {
-    let booted = StateFile::BootIdentity.read();
+    let booted = BootStateFile::BootIdentity.read();
     match (booted.is_empty(), config.root_ticket()) {
         (true, None) => return Ok(None),
         (true, Some(ticket)) => {
@@ -174,12 +174,12 @@ pub(crate) fn take_over_from_early_agent(
         return Ok(None);
     }
     let (started_at, mut lock) = (Instant::now(), None);
-    while started_at.elapsed() < TAKEOVER_TIMEOUT {
-        lock = lock.or_else(|| StateFile::SuccessorLock.try_lock());
-        if lock.is_some() && is_free() {
+    while started_at.elapsed() < EARLY_AGENT_EXIT_TIMEOUT {
+        lock = lock.or_else(|| BootStateFile::RegularAgentLock.try_lock());
+        if lock.is_some() && is_data_dir_unlocked() {
             return Ok(lock);
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(STATE_FILE_POLL_INTERVAL);
     }
     Err(EarlyStartError::AgentStillRunning)
 }

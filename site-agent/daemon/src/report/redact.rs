@@ -13,7 +13,7 @@ use toml::Value;
 /// A larger file cannot be a key file, and is not read.
 const MAX_KEY_FILE_BYTES: u64 = 4096;
 /// Keys of `agent.toml` whose values are names. The redactor also keeps these names in logs.
-const NAME_KEYS: &[&str] = &[
+const NAME_VALUED_CONFIG_KEYS: &[&str] = &[
     "accept-uncontained",
     "agent",
     "arbitrator",
@@ -28,7 +28,7 @@ const NAME_KEYS: &[&str] = &[
     "tenant",
     "zone",
 ];
-const HARMLESS_KEYS: &[&str] = &[
+const NON_SECRET_CONFIG_KEYS: &[&str] = &[
     "address",
     "addresses",
     "area",
@@ -74,10 +74,10 @@ const HARMLESS_KEYS: &[&str] = &[
     "when-shut",
 ];
 /// Keys whose values are a program and its arguments, which may include secrets.
-const COMMAND_KEYS: &[&str] = &["handler", "program"];
+const COMMAND_LINE_CONFIG_KEYS: &[&str] = &["handler", "program"];
 /// The names whose values may appear in a report: parameters of resource and fence agents, and
 /// attributes of resources and nodes.
-const HARMLESS_PARAMETERS: &[&str] = &[
+const NON_SECRET_PARAMETERS: &[&str] = &[
     "action",
     "allow-migrate",
     "allow-unhealthy-nodes",
@@ -165,11 +165,11 @@ const HARMLESS_PARAMETERS: &[&str] = &[
     "zone",
 ];
 /// The cluster itself writes the node attributes with these prefixes, so they hold no secrets.
-const STATE_ATTRIBUTE_PREFIXES: &[&str] =
+const INTERNAL_NODE_ATTRIBUTE_PREFIXES: &[&str] =
     &["#", "fail-count-", "last-failure-", "master-", "shutdown", "terminate"];
 /// These CIB attributes hold no secrets: the cluster writes them itself, or they are fixed
 /// keywords, numbers or the names of other objects.
-const HARMLESS_XML_ATTRIBUTES: &[&str] = &[
+const NON_SECRET_XML_ATTRIBUTES: &[&str] = &[
     "action",
     "admin_epoch",
     "attribute",
@@ -297,7 +297,7 @@ fn redact_toml_value(key: &str, value: Value, redactor: &mut Redactor) -> Value 
             };
             Value::Table(table.into_iter().map(redact_entry).collect())
         }
-        Value::Array(argv) if COMMAND_KEYS.contains(&key) => {
+        Value::Array(argv) if COMMAND_LINE_CONFIG_KEYS.contains(&key) => {
             let argv: Vec<_> = argv.iter().filter_map(Value::as_str).map(str::to_owned).collect();
             Value::Array(
                 redactor.redact_command_line(&argv).into_iter().map(Value::String).collect(),
@@ -306,16 +306,16 @@ fn redact_toml_value(key: &str, value: Value, redactor: &mut Redactor) -> Value 
         Value::Array(items) => Value::Array(
             items.into_iter().map(|item| redact_toml_value(key, item, redactor)).collect(),
         ),
-        Value::String(text) => Value::String(if NAME_KEYS.contains(&key) {
+        Value::String(text) => Value::String(if NAME_VALUED_CONFIG_KEYS.contains(&key) {
             redactor.allow_name(&text);
             text
-        } else if HARMLESS_KEYS.contains(&key) {
+        } else if NON_SECRET_CONFIG_KEYS.contains(&key) {
             if key == "key-file" {
                 learn_key_file_secrets(Path::new(&text), redactor);
             }
-            redactor.redact_allowlisted_value(&text)
+            redactor.redact_value_of_harmless_key(&text)
         } else {
-            redactor.redact_value(&text)
+            redactor.redact_unknown_value(&text)
         }),
         other => other,
     }
@@ -327,7 +327,7 @@ fn learn_key_file_secrets(path: &Path, redactor: &mut Redactor) {
         .is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MAX_KEY_FILE_BYTES)
     {
         let text = std::fs::read_to_string(path).unwrap_or_default();
-        text.lines().for_each(|line| drop(redactor.redact_value(line.trim())));
+        text.lines().for_each(|line| drop(redactor.redact_unknown_value(line.trim())));
     }
 }
 
@@ -340,10 +340,10 @@ fn redact_parameter(name: &str, value: &str, redactor: &mut Redactor) -> String 
     let is_account_field = ["ipport", "login", "port", "user", "username"].contains(&name);
     let looks_harmless = value.bytes().all(|b| b.is_ascii_lowercase() || b"_-".contains(&b))
         || value.len() <= 5 && value.bytes().all(|b| b.is_ascii_digit());
-    if HARMLESS_PARAMETERS.contains(&name) && (!is_account_field || looks_harmless) {
-        return redactor.redact_allowlisted_value(value);
+    if NON_SECRET_PARAMETERS.contains(&name) && (!is_account_field || looks_harmless) {
+        return redactor.redact_value_of_harmless_key(value);
     }
-    redactor.redact_value(value)
+    redactor.redact_unknown_value(value)
 }
 
 /// Returns the redacted CIB, without comments and text nodes. Parameter digests are removed too,
@@ -387,28 +387,28 @@ fn redact_xml_attribute(
             value.to_owned()
         }
         "exit-reason" => redactor.redact_text(value),
-        "value" if is_harmless_nvpair(element) => {
+        "value" if is_non_secret_nvpair(element) => {
             let name = element.attr("name").unwrap_or_default();
-            if HARMLESS_PARAMETERS.contains(&name) {
+            if NON_SECRET_PARAMETERS.contains(&name) {
                 redact_parameter(name, value, redactor)
             } else {
-                redactor.redact_allowlisted_value(value)
+                redactor.redact_value_of_harmless_key(value)
             }
         }
         "value" if element.name() == "nvpair" => {
             redact_parameter(element.attr("name").unwrap_or_default(), value, redactor)
         }
-        name if HARMLESS_XML_ATTRIBUTES.contains(&name) => value.to_owned(),
-        _ => redactor.redact_value(value),
+        name if NON_SECRET_XML_ATTRIBUTES.contains(&name) => value.to_owned(),
+        _ => redactor.redact_unknown_value(value),
     }
 }
 
-fn is_harmless_nvpair(pair: Element<'_>) -> bool {
+fn is_non_secret_nvpair(pair: Element<'_>) -> bool {
     let name = pair.attr("name").unwrap_or_default();
     pair.name() == "nvpair"
-        && (HARMLESS_PARAMETERS.contains(&name)
+        && (NON_SECRET_PARAMETERS.contains(&name)
             || KNOWN_OPTIONS.iter().any(|known| known.name == name || known.old_name == Some(name))
-            || STATE_ATTRIBUTE_PREFIXES.iter().any(|state| name.starts_with(state))
+            || INTERNAL_NODE_ATTRIBUTE_PREFIXES.iter().any(|state| name.starts_with(state))
             || pair.parent().is_some_and(|set| set.name() == "utilization")
                 && !tierce_trace::is_secret_key(name))
 }

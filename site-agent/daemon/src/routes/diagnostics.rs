@@ -11,7 +11,7 @@ use tierce_config::limits::DEFAULT_BGP_HOLD_TIME;
 use tierce_config::speakers::RouteConfigError;
 use tierce_gate::GateError;
 use tierce_remedy::{Remedy, Tierce, remedy};
-use tierce_routing::{Diagnostic, Grade, RouteStatus, Subject, preflight};
+use tierce_routing::{Diagnostic, DiagnosticSubject, PreflightGrade, RouteStatus, preflight};
 use tierce_routing_daemons::RoutingProtocol;
 use tokio::time::Instant;
 
@@ -26,24 +26,24 @@ fn describe_speaker(route: &RouteConfig) -> String {
     }
 }
 
-fn retest_remedy() -> Remedy {
+fn repair_and_retest_remedy() -> Remedy {
     remedy!("repair it, then: {}", Tierce::RouteTest)
 }
 
-fn route_finding(text: String) -> Finding {
-    Finding::new(Severity::Degraded, Cause::PathLost, text, retest_remedy())
+fn path_lost_finding(text: String) -> Finding {
+    Finding::new(Severity::Degraded, Cause::PathLost, text, repair_and_retest_remedy())
 }
 
-fn to_check(Diagnostic { grade, subject, text }: Diagnostic) -> Check {
+fn diagnostic_to_check(Diagnostic { grade, subject, text }: Diagnostic) -> Check {
     let name = match &subject {
-        Subject::Backend => "speaker",
-        Subject::Peer(peer) => peer,
-        Subject::Daemon(_) => "routing daemon",
+        DiagnosticSubject::Backend => "speaker",
+        DiagnosticSubject::Peer(peer) => peer,
+        DiagnosticSubject::Daemon(_) => "routing daemon",
     };
     match grade {
-        Grade::Good => Check::good(name, text),
-        Grade::Weak => Check::new(name, CheckOutcome::Weak(route_finding(text))),
-        Grade::Bad => Check::new(name, CheckOutcome::Bad(route_finding(text))),
+        PreflightGrade::Good => Check::good(name, text),
+        PreflightGrade::Weak => Check::new(name, CheckOutcome::Weak(path_lost_finding(text))),
+        PreflightGrade::Bad => Check::new(name, CheckOutcome::Bad(path_lost_finding(text))),
     }
 }
 
@@ -51,9 +51,9 @@ fn to_check(Diagnostic { grade, subject, text }: Diagnostic) -> Check {
 /// ends.
 pub fn check_gate_expiry() -> Check {
     /// The bound that switchover.md specifies, counted from the end of the lease.
-    const MAX_SHUT_DELAY: Duration = Duration::from_millis(20);
-    match tierce_gate::test_expiry() {
-        Ok(trial) if trial.shut_delay <= MAX_SHUT_DELAY => {
+    const MAX_GATE_SHUT_DELAY: Duration = Duration::from_millis(20);
+    match tierce_gate::run_expiry_self_test() {
+        Ok(trial) if trial.shut_delay <= MAX_GATE_SHUT_DELAY => {
             let text = format!(
                 "the kernel shuts a gate by itself ({:?} after its lease)",
                 trial.shut_delay
@@ -70,14 +70,14 @@ pub fn check_gate_expiry() -> Check {
             "no permission to test whether the kernel shuts a gate",
             remedy!("run it as root"),
         ),
-        Err(error) => Check::bad("gate", error.to_string(), retest_remedy()),
+        Err(error) => Check::bad("gate", error.to_string(), repair_and_retest_remedy()),
     }
 }
 
 pub(super) fn route_view(route: &RouteConfig, status: RouteStatus) -> RouteView {
     let peers = status.peers.into_iter().map(|peer| RoutePeer {
         up: peer.is_up(),
-        metric: peer.metric,
+        metric: peer.advertised_metric,
         state: peer.session.to_string(),
         name: peer.name,
     });
@@ -85,18 +85,18 @@ pub(super) fn route_view(route: &RouteConfig, status: RouteStatus) -> RouteView 
         prefix: route.prefix().to_string(),
         announcer: describe_speaker(route),
         peers: peers.collect(),
-        checks: status.diagnostics.into_iter().map(to_check).collect(),
+        checks: status.diagnostics.into_iter().map(diagnostic_to_check).collect(),
     }
 }
 
 pub(super) fn failed_route_view(route: &RouteConfig, error: impl Display) -> RouteView {
-    let check = Check::new("speaker", CheckOutcome::Bad(route_finding(error.to_string())));
+    let check = Check::new("speaker", CheckOutcome::Bad(path_lost_finding(error.to_string())));
     RouteView { checks: vec![check], ..route_view(route, RouteStatus::default()) }
 }
 
 /// Describes the protection that an announced route provides. Routers drop the route when the node
 /// goes silent (L3), and prefer a newer term (L4).
-pub(super) fn protection_lines(route: &RouteConfig, view: &RouteView) -> Vec<String> {
+pub(super) fn describe_protections(route: &RouteConfig, view: &RouteView) -> Vec<String> {
     let announced_peers = view.peers.iter().filter(|peer| peer.up && peer.metric.is_some()).count();
     if announced_peers == 0 {
         let reason = view.checks.iter().find_map(Check::failure);
@@ -121,7 +121,7 @@ pub(super) fn protection_lines(route: &RouteConfig, view: &RouteView) -> Vec<Str
 /// Opens sessions with the route's real settings, but announces nothing. Call this only while no
 /// agent runs on this machine, because a router accepts one session per host.
 pub async fn preflight_route(route: &RouteConfig, timeout: Duration) -> RouteView {
-    let backend = match route.load_backend() {
+    let backend = match route.load_backend_settings() {
         Ok(backend) => backend,
         Err(error) => return failed_route_view(route, error),
     };
@@ -135,5 +135,5 @@ pub async fn preflight_route(route: &RouteConfig, timeout: Duration) -> RouteVie
 /// `None` if the route uses a built-in speaker.
 pub fn required_daemon_config(route: &RouteConfig) -> Option<Result<String, RouteConfigError>> {
     let RouteConfig::Router(router) = route else { return None };
-    Some(router.to_daemon_config().map(|config| config.daemon.required_config(router.prefix)))
+    Some(router.to_daemon_config().map(|config| config.daemon.required_config_lines(router.prefix)))
 }

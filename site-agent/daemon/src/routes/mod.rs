@@ -28,18 +28,18 @@ pub(crate) enum RouteUpdateError {
     Announce(#[from] AnnounceError),
 }
 
-/// This node's announcers, keyed by [`RouteConfig::speaker_identity`].
+/// This node's announcers, keyed by [`RouteConfig::speaker_sharing_key`].
 #[derive(Default)]
 pub(crate) struct RouteAnnouncers(BTreeMap<String, Announcer>);
 
 impl RouteAnnouncers {
     /// Starts the route's announcer, and advertises a standby route if one is configured.
-    pub(crate) fn prepare(&mut self, route: &RouteConfig) -> Result<(), RouteUpdateError> {
+    pub(crate) fn start_announcer(&mut self, route: &RouteConfig) -> Result<(), RouteUpdateError> {
         let announcer = self.get_or_spawn_announcer(route)?;
-        match idle_advertisement(route) {
+        match advertisement_without_ticket(route) {
             // Adopt a route that an external routing daemon still announces, instead of withdrawing
             // it. A restarted agent may still hold the ticket.
-            Advertisement::Withdrawn => announcer.adopt(route.prefix())?,
+            Advertisement::Withdrawn => announcer.adopt_prefix(route.prefix())?,
             standby => announcer.request_advertisement(route.prefix(), standby)?,
         }
         Ok(())
@@ -61,15 +61,16 @@ impl RouteAnnouncers {
     pub(crate) fn withdraw(&mut self, route: &RouteConfig) -> Result<(), RouteUpdateError> {
         Ok(self
             .get_or_spawn_announcer(route)?
-            .request_advertisement(route.prefix(), idle_advertisement(route))?)
+            .request_advertisement(route.prefix(), advertisement_without_ticket(route))?)
     }
 
     /// After a change of settings, withdraws the routes that no ticket has any more, including
-    /// standby routes. Also ends unused sessions, since a router would refuse new ones beside them.
+    /// standby routes. Also closes unused router sessions: a router accepts one session per host,
+    /// so an old session would block its replacement.
     pub(crate) fn remove_unused(&mut self, old_routes: &[RouteConfig], in_use: &[&RouteConfig]) {
         for route in old_routes.iter().filter(|route| !in_use.contains(route)) {
             let prefix = route.prefix();
-            if let Some(announcer) = self.0.get(&route.speaker_identity())
+            if let Some(announcer) = self.0.get(&route.speaker_sharing_key())
                 && let Err(error) =
                     announcer.request_advertisement(prefix, Advertisement::Withdrawn)
             {
@@ -81,14 +82,16 @@ impl RouteAnnouncers {
             }
         }
         let in_use: BTreeSet<String> =
-            in_use.iter().map(|route| route.speaker_identity()).collect();
+            in_use.iter().map(|route| route.speaker_sharing_key()).collect();
         self.0.retain(|speaker, _| in_use.contains(speaker));
     }
 
     /// Returns the last known state of a route.
-    pub(crate) fn view(&self, route: &RouteConfig) -> RouteView {
-        match self.0.get(&route.speaker_identity()) {
-            Some(announcer) => diagnostics::route_view(route, announcer.status(route.prefix())),
+    pub(crate) fn route_view(&self, route: &RouteConfig) -> RouteView {
+        match self.0.get(&route.speaker_sharing_key()) {
+            Some(announcer) => {
+                diagnostics::route_view(route, announcer.cached_route_status(route.prefix()))
+            }
             None => diagnostics::failed_route_view(
                 route,
                 "the route has no announcer; see the agent's log",
@@ -98,8 +101,8 @@ impl RouteAnnouncers {
 
     /// Describes which protections the route currently provides: routers drop a silent node (L3),
     /// and prefer the newer term (L4).
-    pub(crate) fn protection_lines(&self, route: &RouteConfig) -> Vec<String> {
-        diagnostics::protection_lines(route, &self.view(route))
+    pub(crate) fn describe_protections(&self, route: &RouteConfig) -> Vec<String> {
+        diagnostics::describe_protections(route, &self.route_view(route))
     }
 
     /// Closes all sessions gracefully. An external routing daemon keeps its routes.
@@ -113,14 +116,14 @@ impl RouteAnnouncers {
         &mut self,
         route: &RouteConfig,
     ) -> Result<&Announcer, RouteUpdateError> {
-        Ok(match self.0.entry(route.speaker_identity()) {
+        Ok(match self.0.entry(route.speaker_sharing_key()) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Announcer::spawn(route.load_backend()?)?),
+            Entry::Vacant(entry) => entry.insert(Announcer::spawn(route.load_backend_settings()?)?),
         })
     }
 }
 
-fn idle_advertisement(route: &RouteConfig) -> Advertisement {
+fn advertisement_without_ticket(route: &RouteConfig) -> Advertisement {
     match route {
         RouteConfig::Bgp(bgp) if bgp.announce_on_standby == Some(true) => Advertisement::Standby,
         _ => Advertisement::Withdrawn,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use tierce_enforcement::limits::FAILURE_EXPIRY;
+use tierce_enforcement::limits::RESTART_COUNT_EXPIRY;
 use tierce_ticket::time::HolderTime;
 
 use super::limits::DEFAULT_MAX_RESTARTS;
@@ -17,31 +17,36 @@ pub(super) struct CrashLoopDetector(BTreeMap<String, FailureCounts>);
 
 #[derive(Debug)]
 struct FailureCounts {
-    /// The last fail count in the CIB.
-    total: u32,
-    recent: u32,
+    /// The resource's fail count at the last poll. Any increase counts as one new failure.
+    cib_fail_count: u32,
+    recent_failures: u32,
     last_failure_at: HolderTime,
 }
 
 impl CrashLoopDetector {
-    /// Takes the fail counts by resource, and returns a resource that has used up its restarts.
-    pub(super) fn observe<'a>(
+    /// Takes the CIB's fail counts by resource, and returns a resource that has failed again after
+    /// `DEFAULT_MAX_RESTARTS` recent restarts.
+    pub(super) fn record_fail_counts<'a>(
         &mut self,
         now: HolderTime,
         fail_counts: &'a BTreeMap<String, u32>,
     ) -> Option<&'a str> {
         for (resource, &total) in fail_counts {
-            let initial = FailureCounts { total, recent: 0, last_failure_at: now };
+            let initial =
+                FailureCounts { cib_fail_count: total, recent_failures: 0, last_failure_at: now };
             let failures = self.0.entry(resource.clone()).or_insert(initial);
             // Start counting again after a quiet period, or if a cleanup or a `failure-timeout` has
             // lowered the CIB's count.
-            if total < failures.total || now.since(failures.last_failure_at) >= FAILURE_EXPIRY {
-                failures.recent = 0;
+            if total < failures.cib_fail_count
+                || now.since(failures.last_failure_at) >= RESTART_COUNT_EXPIRY
+            {
+                failures.recent_failures = 0;
             }
-            if total > std::mem::replace(&mut failures.total, total) {
-                (failures.recent, failures.last_failure_at) = (failures.recent + 1, now);
+            if total > std::mem::replace(&mut failures.cib_fail_count, total) {
+                (failures.recent_failures, failures.last_failure_at) =
+                    (failures.recent_failures + 1, now);
             }
-            if failures.recent > DEFAULT_MAX_RESTARTS {
+            if failures.recent_failures > DEFAULT_MAX_RESTARTS {
                 return Some(resource);
             }
         }
@@ -67,7 +72,7 @@ mod tests {
             let (mut detector, mut now) = (CrashLoopDetector::default(), HolderTime::default());
             let found = counts.iter().position(|count| {
                 now = now + Duration::from_mins(minutes_apart);
-                detector.observe(now, &[("web".to_owned(), *count)].into()).is_some()
+                detector.record_fail_counts(now, &[("web".to_owned(), *count)].into()).is_some()
             });
             assert_eq!(found, expected, "{counts:?}");
         }

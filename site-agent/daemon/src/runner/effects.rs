@@ -6,12 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use tierce_cluster::control::HeldLease;
-use tierce_dns::{Peer, PropagationResult};
+use tierce_dns::{DnsEndpoint, PropagationResult};
 use tierce_enforcement::runner::{Action, Effect, Input, LifecycleEvent, ResourceActionResult};
 use tierce_executor::{
     self as executor, ActionContext, ActionLogEntry, Outcome, Status, lock_with_timeout,
 };
-use tierce_guard_client::TicketWatch;
+use tierce_guard_client::TicketGuardSpec;
 use tierce_ticket::data::CopyRole;
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
@@ -21,10 +21,10 @@ use tokio::time::Instant;
 use super::endpoints::{EndpointError, Endpoints};
 use super::event_loop::{ManagedTicket, RunnerTask, TaskResult};
 use super::limits::{
-    DNS_RETRY_INTERVAL, DNS_TIMEOUT, DNS_VERIFY_TIMEOUT, LOCK_TIMEOUT, MAX_QUEUED_EVENTS,
-    MAX_QUEUED_HISTORY_LINES, PROCESS_RESCAN_DELAY, ROUTE53_RETRY_TIMEOUT,
+    DNS_PROPAGATION_TIMEOUT, DNS_RETRY_INTERVAL, DNS_UPDATE_TIMEOUT, MAX_QUEUED_EVENTS,
+    MAX_QUEUED_HISTORY_LINES, PROCESS_RESCAN_DELAY, ROUTE53_RETRY_TIMEOUT, TICKET_LOCK_TIMEOUT,
 };
-use super::settings::{PartSpec, emergency_lock_path, ticket_lock_path};
+use super::settings::{ServiceComponent, emergency_stop_lock_path, ticket_lock_path};
 use super::{RunPhase, RunnerEvent, clock, guard};
 use crate::backend::{BackendError, DrainOutcome, ResourceActivity, SiteBackend};
 use crate::data::CopyError;
@@ -32,12 +32,12 @@ use crate::data::driver::{CopyRequest, DataDriver, PromotionPermit};
 use crate::processes::ProcessOwner;
 
 impl RunnerTask {
-    /// Executes the effects of all dirty tickets, including tickets that become dirty meanwhile.
+    /// Continues until no ticket has effects left, because executing one effect can produce more.
     pub(super) fn execute_pending_effects(&mut self, now: HolderTime) {
-        while let Some(index) = self.dirty_tickets.pop_first() {
+        while let Some(index) = self.tickets_with_pending_effects.pop_first() {
             self.apply_pending_settings(now, index);
             self.publish_kernel_lease(index);
-            while let Some(effect) = self.tickets[index].machine.poll_effect() {
+            while let Some(effect) = self.tickets[index].state_machine.poll_effect() {
                 self.execute_effect(now, index, effect);
             }
             self.reschedule_timer(index);
@@ -46,44 +46,47 @@ impl RunnerTask {
 
     fn execute_effect(&mut self, now: HolderTime, index: usize, effect: Effect) {
         match effect {
-            Effect::RunAction {
-                resource_index: part,
-                operation_id: serial,
-                action,
-                timeout,
-                term,
-            } => {
-                self.spawn_action(index, part, serial, action, timeout, term);
+            Effect::RunAction { resource_index, operation_id, action, timeout, term } => {
+                self.spawn_resource_action(
+                    index,
+                    resource_index,
+                    operation_id,
+                    action,
+                    timeout,
+                    term,
+                );
             }
-            Effect::CancelAction { resource_index: part } => {
-                if let Some(cancel) = self.tickets[index].cancel_senders.get_mut(part) {
+            Effect::CancelAction { resource_index } => {
+                if let Some(cancel) =
+                    self.tickets[index].action_cancel_senders.get_mut(resource_index)
+                {
                     *cancel = None; // dropping the sender cancels the action
                 }
             }
-            Effect::OpenEndpoints { operation_id: serial, term } => {
-                self.open_endpoints(now, index, serial, term);
+            Effect::OpenEndpoints { operation_id, term } => {
+                self.open_endpoints(now, index, operation_id, term);
             }
-            Effect::CloseEndpoints { operation_id: serial } => {
+            Effect::CloseEndpoints { operation_id } => {
                 self.cancel_dns_update(index);
-                self.tickets[index].reannounce_times.clear();
+                self.tickets[index].address_reannounce_times.clear();
                 let outcome = self.endpoints.shut(&self.tickets[index].settings);
                 let outcome = outcome.map_err(|error| error.to_string());
-                self.step_machine(
+                self.step_state_machine(
                     now,
                     index,
-                    Input::EndpointsClosed { operation_id: serial, outcome },
+                    Input::EndpointsClosed { operation_id, outcome },
                 );
             }
             Effect::WithdrawRoute => self.endpoints.withdraw_routes(&self.tickets[index].settings),
             Effect::ArmGuard(term) => {
                 let entry = &self.tickets[index];
                 if let Some(id) = entry.id {
-                    let watch = TicketWatch {
+                    let watch = TicketGuardSpec {
                         term: guard::to_guard_term(term),
-                        stop_command: self.build_stop_command(&entry.settings.name),
+                        stop_command: self.build_guard_stop_command(&entry.settings.name),
                         stop_budget: entry.settings.plan.stop_budget,
-                        deadline: None,
-                        directory: self.ticket_directory(index),
+                        own_deadline: None,
+                        ticket_dir: self.containment_directory(index),
                     };
                     self.guard.arm(guard::to_guard_ticket(id), watch);
                 }
@@ -94,21 +97,22 @@ impl RunnerTask {
                     self.guard.disarm(guard::to_guard_ticket(id), guard::to_guard_term(term));
                 }
             }
-            Effect::NotifyAgent(notification) => self.handle_notification(index, notification),
+            Effect::NotifyAgent(notification) => self.report_lifecycle_event(index, notification),
         }
     }
 
-    /// Raises a default start timeout to that of the resource's systemd unit, if it has one.
-    fn extend_start_timeout(
+    /// Returns `timeout`, except for the start of a systemd unit without a configured start
+    /// timeout. That start gets at least the unit's own timeout.
+    fn effective_action_timeout(
         &self,
         index: usize,
-        part: usize,
+        resource_index: usize,
         action: Action,
         timeout: Duration,
     ) -> Duration {
         let settings = &self.tickets[index].settings;
-        match (settings.part_specs.get(part), action) {
-            (Some(PartSpec::Resource(spec)), Action::Start)
+        match (settings.components.get(resource_index), action) {
+            (Some(ServiceComponent::Resource(spec)), Action::Start)
                 if !settings.ids_with_explicit_start_timeout.contains(&spec.id) =>
             {
                 let unit_timeout = self.executor.unit_action_timeout(spec, executor::Action::Start);
@@ -118,11 +122,11 @@ impl RunnerTask {
         }
     }
 
-    fn spawn_action(
+    fn spawn_resource_action(
         &mut self,
         index: usize,
-        part: usize,
-        serial: u64,
+        resource_index: usize,
+        operation_id: u64,
         action: Action,
         timeout: Duration,
         term: Term,
@@ -133,17 +137,19 @@ impl RunnerTask {
         if action == Action::Start {
             self.preconnect_dns(index);
         }
-        let timeout = self.extend_start_timeout(index, part, action, timeout);
+        let timeout = self.effective_action_timeout(index, resource_index, action, timeout);
         let managed = &mut self.tickets[index];
-        let Some(kind) = managed.settings.part_specs.get(part).cloned() else { return };
+        let Some(component) = managed.settings.components.get(resource_index).cloned() else {
+            return;
+        };
         let name = managed.settings.name.clone();
-        let mut env = ProcessOwner::from_config(&self.options.config).ticket_env(&name);
+        let mut env = ProcessOwner::from_config(&self.options.config).ticket_marker_env(&name);
         if term > Term(0) {
             // The term lets a resource agent fence off an older holder (R18).
             env.insert("TIERCE_TERM".to_owned(), term.to_string());
         }
         let (is_probe, behind_mount) =
-            (action == Action::Probe, managed.settings.is_behind_mount(part));
+            (action == Action::Probe, managed.settings.starts_after_mount(resource_index));
         let tickets = vec![name.clone()];
         let context = ActionContext {
             env,
@@ -153,32 +159,35 @@ impl RunnerTask {
             ..ActionContext::default()
         };
         let (cancel, cancelled) = oneshot::channel::<()>();
-        managed.cancel_senders[part] = Some(cancel);
+        managed.action_cancel_senders[resource_index] = Some(cancel);
         let executor = self.executor.clone();
         let stop_permits = self.stop_permits.clone();
         let lock_path = ticket_lock_path(executor.settings(), &name);
-        let emergency_lock = emergency_lock_path(executor.settings(), &name);
-        let (backend, lease) = (self.backend.clone(), self.cluster_lease(index, term));
+        let emergency_lock = emergency_stop_lock_path(executor.settings(), &name);
+        let (backend, lease) = (self.backend.clone(), self.lease_for_site_nodes(index, term));
         let budget = self.tickets[index].settings.plan.stop_budget;
-        let is_restart = self.tickets[index].machine.should_run();
+        let is_restart = self.tickets[index].state_machine.should_run();
         // A drain gets the stop timeouts of the cluster's resources in addition to `timeout`, which
         // allows for other work that the cluster may have to finish first.
         let timeout = match action {
             Action::Drain => timeout + self.site_monitor.stop_timeout(&name),
             // This stop precedes the restart of a failed primary. Limit it to the stop budget,
             // because a slow demotion would only prolong the outage.
-            Action::Stop if is_restart && matches!(kind, PartSpec::DataPrimary(_)) => {
+            Action::Stop if is_restart && matches!(component, ServiceComponent::DataPrimary(_)) => {
                 timeout.min(budget)
             }
             _ => timeout,
         };
         let (copies, phase) =
-            (self.mailbox.copy_queues.clone(), self.tickets[index].machine.phase());
-        let driver = match &kind {
-            PartSpec::DataPrimary(data) => Some(DataDriver::new(&self.options.config, &name, data)),
+            (self.mailbox.copy_tasks.clone(), self.tickets[index].state_machine.phase());
+        let driver = match &component {
+            ServiceComponent::DataPrimary(data) => {
+                Some(DataDriver::new(&self.options.config, &name, data))
+            }
             _ => None,
         };
-        let (resource, is_cluster) = (kind.id().to_owned(), matches!(kind, PartSpec::Cluster(_)));
+        let (resource, is_cluster) =
+            (component.id().to_owned(), matches!(component, ServiceComponent::ClusterResources(_)));
         self.tasks.spawn(async move {
             let started_at = Instant::now();
             let execution = async {
@@ -187,41 +196,46 @@ impl RunnerTask {
                     _ => None,
                 };
                 // Serialize with the guard's stop command for this ticket, but wait at most
-                // `LOCK_TIMEOUT`.
+                // `TICKET_LOCK_TIMEOUT`.
                 let _lock = match action {
                     Action::Start | Action::Stop => {
-                        lock_with_timeout(&lock_path, LOCK_TIMEOUT).await
+                        lock_with_timeout(&lock_path, TICKET_LOCK_TIMEOUT).await
                     }
                     Action::Probe | Action::Monitor | Action::Drain => None,
                 };
-                let spec = match (kind, driver) {
-                    (PartSpec::Resource(spec), _) => spec,
+                let spec = match (component, driver) {
+                    (ServiceComponent::Resource(spec), _) => spec,
                     // The probe of a stopped ticket skips the driver (see the next arm), because
                     // the copy's task already monitors a standby.
-                    (PartSpec::DataPrimary(_), Some(driver))
+                    (ServiceComponent::DataPrimary(_), Some(driver))
                         if !is_probe || phase != RunPhase::Stopped =>
                     {
                         let permit = copies.send_request(&name, CopyRequest::Promote);
                         let driver = driver.with_env(context.env);
-                        return Box::pin(run_copy_action(driver, action, permit, timeout, budget))
-                            .await;
+                        return Box::pin(run_data_primary_action(
+                            driver, action, permit, timeout, budget,
+                        ))
+                        .await;
                     }
-                    (PartSpec::DataPrimary(_), _) => return ResourceActionResult::NotRunning,
-                    (PartSpec::RootFs, _) => return super::root_fs::run_action(action),
-                    (PartSpec::Removed(removed), _) => {
+                    (ServiceComponent::DataPrimary(_), _) => {
+                        return ResourceActionResult::NotRunning;
+                    }
+                    (ServiceComponent::RootFs, _) => return super::root_fs::run_action(action),
+                    (ServiceComponent::Removed(removed), _) => {
                         return removed.run_action(&executor, action, &context).await;
                     }
-                    (PartSpec::Cluster(_), _) => {
+                    (ServiceComponent::ClusterResources(_), _) => {
                         return run_cluster_action(&*backend, action, &lease, timeout).await;
                     }
                 };
                 let outcome =
                     run_resource_action(&executor, &spec, action, &context, &emergency_lock).await;
-                match (is_probe || action == Action::Stop) && executor.is_unusable(&spec, &outcome)
+                match (is_probe || action == Action::Stop)
+                    && executor.outcome_proves_unusable(&spec, &outcome)
                 {
                     true if behind_mount => ResourceActionResult::NotRunning,
                     true => ResourceActionResult::Unusable(outcome.summary()),
-                    false => classify_outcome(action, &outcome),
+                    false => outcome_to_action_result(action, &outcome),
                 }
             };
             let action_result = tokio::select! {
@@ -241,12 +255,12 @@ impl RunnerTask {
                     ticket: Some(&name),
                     duration_ms: started_at.elapsed().as_millis() as u64,
                 };
-                log_action(entry, action, &action_result, is_restart);
+                log_action_result(entry, action, &action_result, is_restart);
             }
             TaskResult::ActionFinished {
                 ticket_index: index,
-                part_index: part,
-                action_serial: serial,
+                resource_index,
+                operation_id,
                 outcome: action_result,
             }
         });
@@ -256,72 +270,71 @@ impl RunnerTask {
         &mut self,
         now: HolderTime,
         index: usize,
-        part: usize,
-        serial: u64,
+        resource_index: usize,
+        operation_id: u64,
         action_result: ResourceActionResult,
     ) {
-        let should_run = self.tickets[index].machine.should_run();
+        let should_run = self.tickets[index].state_machine.should_run();
         self.tickets[index].last_action_at = now;
         if action_result == ResourceActionResult::Ok
             && should_run
             && self.guard.needs_process_groups()
         {
-            self.tickets_to_scan.insert(self.tickets[index].settings.name.clone());
+            self.tickets_awaiting_process_scan.insert(self.tickets[index].settings.name.clone());
         }
-        if let Some(PartSpec::Resource(spec)) = self.tickets[index].settings.part_specs.get(part)
+        if let Some(ServiceComponent::Resource(spec)) =
+            self.tickets[index].settings.components.get(resource_index)
             && let Some(timeout) = self.executor.unit_stop_timeout(spec)
         {
-            self.tickets[index].machine.set_unit_stop_timeout(part, timeout);
+            self.tickets[index]
+                .state_machine
+                .derive_stop_timeout_from_unit(resource_index, timeout);
         }
-        self.step_machine(
+        self.step_state_machine(
             now,
             index,
-            Input::ActionFinished {
-                resource_index: part,
-                operation_id: serial,
-                result: action_result,
-            },
+            Input::ActionFinished { resource_index, operation_id, result: action_result },
         );
     }
 
-    fn build_stop_command(&self, name: &str) -> Vec<String> {
-        let mut argv = self.options.stop_command.clone().unwrap_or_else(default_stop_command);
-        let config = self.stop_config_path.to_string_lossy().into_owned();
+    fn build_guard_stop_command(&self, name: &str) -> Vec<String> {
+        let mut argv = self.options.guard_stop_command.clone().unwrap_or_else(default_stop_command);
+        let config = self.emergency_stop_config_path.to_string_lossy().into_owned();
         argv.extend(["--config".to_owned(), config, "--ticket".to_owned(), name.to_owned()]);
         argv
     }
 
-    fn open_endpoints(&mut self, now: HolderTime, index: usize, serial: u64, term: Term) {
-        let preconnect = self.tickets[index].dns.preconnect_task.take();
+    fn open_endpoints(&mut self, now: HolderTime, index: usize, operation_id: u64, term: Term) {
+        let preconnect = self.tickets[index].dns_update.preconnect_task.take();
         self.cancel_dns_update(index);
-        self.tickets[index].dns.preconnect_task = preconnect;
-        let deadline = self.endpoint_deadline(index);
-        let config = &self.tickets[index].settings;
+        self.tickets[index].dns_update.preconnect_task = preconnect;
+        let deadline = self.endpoints_shut_at(index);
+        let settings = &self.tickets[index].settings;
         let dns_client = self
             .endpoints
-            .open(config, term, deadline)
-            .and_then(|()| self.endpoints.dns_client(config));
+            .open(settings, term, deadline)
+            .and_then(|()| self.endpoints.prepare_dns_update(settings));
         match dns_client {
             Ok(Some(_)) => {
-                self.tickets[index].reannounce_times =
+                self.tickets[index].address_reannounce_times =
                     Endpoints::reannounce_times(&self.tickets[index].settings, now);
-                self.tickets[index].dns.pending_open_serial = Some(serial);
-                self.tickets[index].dns.term = term;
+                self.tickets[index].dns_update.pending_open_operation_id = Some(operation_id);
+                self.tickets[index].dns_update.term = term;
                 self.spawn_dns_update(index);
             }
             Ok(None) => {
-                self.tickets[index].reannounce_times =
+                self.tickets[index].address_reannounce_times =
                     Endpoints::reannounce_times(&self.tickets[index].settings, now);
-                self.step_machine(
+                self.step_state_machine(
                     now,
                     index,
-                    Input::EndpointsOpened { operation_id: serial, outcome: Ok(()) },
+                    Input::EndpointsOpened { operation_id, outcome: Ok(()) },
                 );
             }
-            Err(e) => self.step_machine(
+            Err(e) => self.step_state_machine(
                 now,
                 index,
-                Input::EndpointsOpened { operation_id: serial, outcome: Err(e.to_string()) },
+                Input::EndpointsOpened { operation_id, outcome: Err(e.to_string()) },
             ),
         }
     }
@@ -330,33 +343,37 @@ impl RunnerTask {
     /// update. Updating the records afterwards then takes only one round trip.
     fn preconnect_dns(&mut self, index: usize) {
         let entry = &self.tickets[index];
-        if entry.dns.preconnect_task.is_some() || entry.machine.are_endpoints_open() {
+        if entry.dns_update.preconnect_task.is_some() || entry.state_machine.are_endpoints_open() {
             return;
         }
-        let Ok(Some(mut client)) = self.endpoints.dns_client(&entry.settings) else { return };
-        self.tickets[index].dns.preconnect_task = Some(tokio::spawn(async move {
+        let Ok(Some(mut client)) = self.endpoints.prepare_dns_update(&entry.settings) else {
+            return;
+        };
+        self.tickets[index].dns_update.preconnect_task = Some(tokio::spawn(async move {
             // The error is ignored, because the update itself reconnects and reports any error.
-            let _ = client.connect(Instant::now() + DNS_TIMEOUT).await;
+            let _ = client.connect_and_read_fence(Instant::now() + DNS_UPDATE_TIMEOUT).await;
             client
         }));
     }
 
     pub(super) fn spawn_dns_update(&mut self, index: usize) {
-        let term = self.tickets[index].dns.term;
-        self.tickets[index].dns.retry_at = None;
-        // A key file that has become unusable fails this attempt like any other error.
-        let Some(new_client) = self.endpoints.dns_client(&self.tickets[index].settings).transpose()
+        let term = self.tickets[index].dns_update.term;
+        self.tickets[index].dns_update.retry_at = None;
+        // The client reads the key file again. If that fails, the error is passed into the task
+        // below, so that it is reported and retried like any failed update.
+        let Some(new_client) =
+            self.endpoints.prepare_dns_update(&self.tickets[index].settings).transpose()
         else {
             return;
         };
-        let preconnect = self.tickets[index].dns.preconnect_task.take();
-        let is_retry = self.tickets[index].dns.pending_open_serial.is_none();
+        let preconnect = self.tickets[index].dns_update.preconnect_task.take();
+        let is_retry = self.tickets[index].dns_update.pending_open_operation_id.is_none();
         let write = async move {
             let new_client = new_client?;
             let needs_long_timeout =
-                is_retry && new_client.settings().primary.peer() == Peer::Route53;
+                is_retry && new_client.settings().primary.endpoint() == DnsEndpoint::Route53;
             let deadline = Instant::now()
-                + if needs_long_timeout { ROUTE53_RETRY_TIMEOUT } else { DNS_TIMEOUT };
+                + if needs_long_timeout { ROUTE53_RETRY_TIMEOUT } else { DNS_UPDATE_TIMEOUT };
             let mut client = match preconnect {
                 Some(preconnect) => preconnect.await.unwrap_or(new_client),
                 None => new_client,
@@ -368,7 +385,7 @@ impl RunnerTask {
             let outcome = write.await;
             TaskResult::DnsUpdated { ticket_index: index, term, outcome }
         });
-        self.tickets[index].dns.update_task = Some(task);
+        self.tickets[index].dns_update.update_task = Some(task);
     }
 
     pub(super) fn handle_dns_update_result(
@@ -378,13 +395,15 @@ impl RunnerTask {
         term: Term,
         outcome: Result<(), EndpointError>,
     ) {
-        let ManagedTicket { dns: update, settings: config, .. } = &mut self.tickets[index];
+        let ManagedTicket { dns_update: update, settings: config, .. } = &mut self.tickets[index];
         if update.update_task.is_none() || update.term != term {
             return; // the result of a cancelled or superseded update
         }
         update.update_task = None;
-        update.in_sync.extend(config.dns.iter().map(|dns| (dns.update_target(), outcome.is_ok())));
-        let opening = update.pending_open_serial.take();
+        update
+            .in_sync_by_server
+            .extend(config.dns.iter().map(|dns| (dns.update_server(), outcome.is_ok())));
+        let opening = update.pending_open_operation_id.take();
         update.last_error = outcome.as_ref().err().map(ToString::to_string);
         if let Some(reason) = &update.last_error {
             tracing::warn!(ticket = config.name, reason, "DNS update failed");
@@ -396,18 +415,15 @@ impl RunnerTask {
             Err(error) => format!("DNS update failed: {error}"),
         };
         match (outcome, opening) {
-            (Err(failure), Some(serial)) if failure.is_superseded() => {
-                self.step_machine(
+            (Err(failure), Some(operation_id)) if failure.is_superseded() => {
+                self.step_state_machine(
                     now,
                     index,
-                    Input::EndpointsOpened {
-                        operation_id: serial,
-                        outcome: Err(failure.to_string()),
-                    },
+                    Input::EndpointsOpened { operation_id, outcome: Err(failure.to_string()) },
                 );
             }
             (Err(failure), None) if failure.is_superseded() => {
-                self.step_machine(now, index, Input::AbandonStart(failure.to_string()));
+                self.step_state_machine(now, index, Input::AbandonStart(failure.to_string()));
             }
             (outcome, opening) => {
                 // An unreachable name server must not keep the service down, so retry in the
@@ -416,23 +432,24 @@ impl RunnerTask {
                 if outcome.is_ok() {
                     self.spawn_dns_verification(index, term);
                 }
-                if let Some(serial) = opening {
-                    self.step_machine(
+                if let Some(operation_id) = opening {
+                    self.step_state_machine(
                         now,
                         index,
-                        Input::EndpointsOpened { operation_id: serial, outcome: Ok(()) },
+                        Input::EndpointsOpened { operation_id, outcome: Ok(()) },
                     );
                 }
-                self.dirty_tickets.insert(index);
+                self.tickets_with_pending_effects.insert(index);
             }
         }
-        self.record_history(index, None, &message);
+        self.queue_history_line(index, None, &message);
     }
 
     /// Polls the other authoritative servers after the primary has accepted the update. The result
     /// is only reported, and does not affect the service.
     fn spawn_dns_verification(&mut self, index: usize, term: Term) {
-        let Ok(Some(client)) = self.endpoints.dns_client(&self.tickets[index].settings) else {
+        let Ok(Some(client)) = self.endpoints.prepare_dns_update(&self.tickets[index].settings)
+        else {
             return;
         };
         let settings = client.settings().clone();
@@ -441,7 +458,7 @@ impl RunnerTask {
         }
         self.tasks.spawn(async move {
             let deadline =
-                Instant::now() + DNS_VERIFY_TIMEOUT + settings.primary.propagation_delay();
+                Instant::now() + DNS_PROPAGATION_TIMEOUT + settings.primary.propagation_delay();
             let observations =
                 tierce_dns::verify_propagation(&settings, tierce_dns::DnsTerm(term.0), deadline)
                     .await;
@@ -455,9 +472,9 @@ impl RunnerTask {
         term: Term,
         observations: &[PropagationResult],
     ) {
-        let update = &mut self.tickets[index].dns;
+        let update = &mut self.tickets[index].dns_update;
         if update.term == term {
-            update.in_sync.extend(
+            update.in_sync_by_server.extend(
                 observations
                     .iter()
                     .map(|observation| (observation.server.into(), observation.outcome.is_ok())),
@@ -466,21 +483,21 @@ impl RunnerTask {
         let lines: Vec<String> = observations.iter().map(ToString::to_string).collect();
         let ticket = &self.tickets[index].settings.name;
         tracing::info!(ticket, result = lines.join(", "), "DNS propagation checked");
-        self.record_history(index, None, &format!("DNS propagation: {}", lines.join(", ")));
+        self.queue_history_line(index, None, &format!("DNS propagation: {}", lines.join(", ")));
     }
 
     pub(super) fn cancel_dns_update(&mut self, index: usize) {
-        let update = std::mem::take(&mut self.tickets[index].dns);
+        let update = std::mem::take(&mut self.tickets[index].dns_update);
         if let Some(task) = update.update_task {
             task.abort();
         }
     }
 
-    fn handle_notification(&mut self, index: usize, notification: LifecycleEvent) {
-        self.log_transition(index, &notification);
+    fn report_lifecycle_event(&mut self, index: usize, notification: LifecycleEvent) {
+        self.log_lifecycle_event(index, &notification);
         let (notification, message) = match notification {
-            LifecycleEvent::ResourceMessage { resource_index: part, message, .. } => {
-                return self.record_history(index, Some(part), &message);
+            LifecycleEvent::ResourceMessage { resource_index, message, .. } => {
+                return self.queue_history_line(index, Some(resource_index), &message);
             }
             LifecycleEvent::Started { elapsed, .. } => {
                 // Extend the leases at once. Adopted resources still have the previous agent's
@@ -501,19 +518,19 @@ impl RunnerTask {
                 (notification.clone(), format!("stop failed: {reason}"))
             }
         };
-        self.record_history(index, None, &message);
+        self.queue_history_line(index, None, &message);
         let started = matches!(notification, LifecycleEvent::Started { .. });
         if self.guard.needs_process_groups()
             && (started || matches!(notification, LifecycleEvent::StopFailed { .. }))
         {
-            self.tickets_to_scan.insert(self.tickets[index].settings.name.clone());
+            self.tickets_awaiting_process_scan.insert(self.tickets[index].settings.name.clone());
         }
         if self.guard.needs_process_groups() && started {
             // Scan again later: a daemon that has just started may still move to a new process
             // group, which the guard's last resort must reach.
             self.tasks.spawn(async move {
                 tokio::time::sleep(PROCESS_RESCAN_DELAY).await;
-                TaskResult::RescanDue { ticket_index: index }
+                TaskResult::ProcessRescanDue { ticket_index: index }
             });
         }
         let Some(ticket) = self.tickets[index].id else { return };
@@ -536,9 +553,9 @@ impl RunnerTask {
         self.queue_event(event);
     }
 
-    fn log_transition(&self, index: usize, transition: &LifecycleEvent) {
-        let config = &self.tickets[index].settings;
-        let (ticket, site) = (&config.name, &self.options.config.site);
+    fn log_lifecycle_event(&self, index: usize, transition: &LifecycleEvent) {
+        let settings = &self.tickets[index].settings;
+        let (ticket, site) = (&settings.name, &self.options.config.site);
         match transition {
             LifecycleEvent::Started { term, elapsed } => {
                 let duration_ms = elapsed.as_micros() as f64 / 1e3;
@@ -559,12 +576,8 @@ impl RunnerTask {
             LifecycleEvent::StopRecovered => {
                 tracing::info!(ticket, site, "service stopped after a retry");
             }
-            LifecycleEvent::ResourceMessage {
-                resource_index: part,
-                message,
-                is_probe_fault: true,
-            } => {
-                let resource = config.part_specs.get(*part).map(PartSpec::id);
+            LifecycleEvent::ResourceMessage { resource_index, message, is_probe_fault: true } => {
+                let resource = settings.components.get(*resource_index).map(ServiceComponent::id);
                 tracing::warn!(
                     resource,
                     node = self.executor.settings().node_name,
@@ -576,17 +589,24 @@ impl RunnerTask {
         }
     }
 
-    pub(super) fn report_warning(&mut self, index: usize, message: &str) {
+    pub(super) fn log_and_record_warning(&mut self, index: usize, message: &str) {
         tracing::warn!(ticket = self.tickets[index].settings.name, "{message}");
-        self.record_history(index, None, message);
+        self.queue_history_line(index, None, message);
     }
 
-    pub(super) fn record_history(&mut self, index: usize, part: Option<usize>, message: &str) {
-        let config = &self.tickets[index].settings;
-        let resource =
-            part.and_then(|p| config.part_specs.get(p)).map_or("", PartSpec::id).to_owned();
-        tracing::debug!(ticket = %config.name, %resource, what = %message, "runner");
-        let name = config.name.clone();
+    pub(super) fn queue_history_line(
+        &mut self,
+        index: usize,
+        resource_index: Option<usize>,
+        message: &str,
+    ) {
+        let settings = &self.tickets[index].settings;
+        let resource = resource_index
+            .and_then(|p| settings.components.get(p))
+            .map_or("", ServiceComponent::id)
+            .to_owned();
+        tracing::debug!(ticket = %settings.name, %resource, what = %message, "runner");
+        let name = settings.name.clone();
         self.queue_event(RunnerEvent::HistoryLine {
             ticket_name: name,
             resource,
@@ -602,25 +622,25 @@ impl RunnerTask {
                 return;
             }
             self.queued_history_lines += 1;
-        } else if self.outbox.len() >= MAX_QUEUED_EVENTS {
+        } else if self.event_outbox.len() >= MAX_QUEUED_EVENTS {
             match event_ticket_id(&event) {
-                Some(ticket) => self.outbox.retain(|e| event_ticket_id(e) != Some(ticket)),
-                None => self.outbox.retain(|e| discriminant(e) != discriminant(&event)),
+                Some(ticket) => self.event_outbox.retain(|e| event_ticket_id(e) != Some(ticket)),
+                None => self.event_outbox.retain(|e| discriminant(e) != discriminant(&event)),
             }
         }
-        self.outbox.push_back(event);
+        self.event_outbox.push_back(event);
     }
 
     pub(super) fn pop_event(&mut self) -> Option<RunnerEvent> {
-        let event = self.outbox.pop_front();
+        let event = self.event_outbox.pop_front();
         if matches!(event, Some(RunnerEvent::HistoryLine { .. })) {
             self.queued_history_lines -= 1;
         }
         event
     }
 
-    /// Waits until the guard has acknowledged all messages, and closes the router sessions. Running
-    /// resources are left to the guard.
+    /// Waits briefly for the guard to acknowledge all messages, and closes the router sessions.
+    /// Running resources are not stopped; the guard stops them when the lease expires.
     pub(super) async fn shutdown(&mut self) {
         let deadline =
             tokio::time::Instant::now() + tierce_guard_client::limits::MIN_GUARD_RESPONSE_TIMEOUT;
@@ -673,27 +693,29 @@ async fn run_resource_action(
 }
 
 /// Maps a start to a promotion and a stop to a demotion. A copy "runs" while it is the primary.
-async fn run_copy_action(
+async fn run_data_primary_action(
     driver: DataDriver,
     action: Action,
-    copy: impl Future<Output = Result<PromotionPermit, CopyError>>,
+    permit_request: impl Future<Output = Result<PromotionPermit, CopyError>>,
     timeout: Duration,
     stop_budget: Duration,
 ) -> ResourceActionResult {
     let result = match action {
-        Action::Probe | Action::Monitor => driver.observe_store(timeout).await.map(|copy| {
-            if copy.role == CopyRole::Primary {
-                ResourceActionResult::Ok
-            } else {
-                ResourceActionResult::NotRunning
-            }
-        }),
+        Action::Probe | Action::Monitor => {
+            driver.observe_store(timeout).await.map(|permit_request| {
+                if permit_request.role == CopyRole::Primary {
+                    ResourceActionResult::Ok
+                } else {
+                    ResourceActionResult::NotRunning
+                }
+            })
+        }
         Action::Stop | Action::Drain => {
             driver.demote(timeout, stop_budget).await.map(|()| ResourceActionResult::Ok)
         }
         Action::Start => {
             let deadline = Instant::now() + timeout;
-            let permit = tokio::time::timeout(timeout, copy).await;
+            let permit = tokio::time::timeout(timeout, permit_request).await;
             let permit = match permit.unwrap_or(Err(CopyError::NotReady(timeout))) {
                 Ok(permit) => permit,
                 Err(error) => {
@@ -734,13 +756,14 @@ async fn run_cluster_action(
         Action::Stop => {
             backend.stop_ticket(lease, timeout).await.map(|()| ResourceActionResult::Ok)
         }
-        Action::Probe | Action::Monitor => {
-            backend.probe_activity(&lease.ticket, timeout).await.map(|activity| match activity {
+        Action::Probe | Action::Monitor => backend
+            .probe_resource_activity(&lease.ticket, timeout)
+            .await
+            .map(|activity| match activity {
                 ResourceActivity::Allowed => ResourceActionResult::Ok,
                 ResourceActivity::Lingering => ResourceActionResult::PartiallyRunning,
                 ResourceActivity::Stopped => ResourceActionResult::NotRunning,
-            })
-        }
+            }),
     };
     result.unwrap_or_else(|error| ResourceActionResult::Failed {
         reason: error.to_string(),
@@ -758,7 +781,7 @@ fn event_ticket_id(event: &RunnerEvent) -> Option<tierce_ticket::ids::TicketId> 
     }
 }
 
-fn classify_outcome(action: Action, outcome: &Outcome) -> ResourceActionResult {
+fn outcome_to_action_result(action: Action, outcome: &Outcome) -> ResourceActionResult {
     let failed =
         |fatal| ResourceActionResult::Failed { reason: outcome.summary(), is_fatal: fatal };
     let is_monitor = matches!(action, Action::Probe | Action::Monitor);
@@ -799,9 +822,9 @@ fn default_stop_command() -> Vec<String> {
     argv
 }
 
-/// Logs the result of an action, except for probes. A standby repeats its probes, so the state
-/// machine reports their results, and only when they change.
-fn log_action(
+/// Logs the result of an action, except for probes. A standby probes repeatedly and would flood the
+/// log, so the state machine reports a probe's result instead, and only when it changes.
+fn log_action_result(
     entry: ActionLogEntry<'_>,
     action: Action,
     action_result: &ResourceActionResult,

@@ -25,7 +25,7 @@ use super::settings::{LeaseLossAction, TicketSettings};
 use crate::routes::RouteAnnouncers;
 
 /// The address lifetime under loss policy `freeze`, where the address must outlive the lease.
-const INFINITE_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
+const INFINITE_ADDRESS_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EndpointError {
@@ -45,7 +45,7 @@ pub(crate) enum EndpointError {
     #[error("the kernel gate is missing")]
     NoGate,
     #[error("the address sockets are not open")]
-    NoSockets,
+    AddressSocketsNotOpen,
 }
 
 impl EndpointError {
@@ -67,28 +67,28 @@ enum LazyHandle<T> {
 pub(crate) struct Endpoints {
     site: String,
     gate: LazyHandle<Gate>,
-    intents: IntentStore,
-    vip: LazyHandle<VipManager>,
-    routes: RouteAnnouncers,
+    gate_intents: IntentStore,
+    vip_manager: LazyHandle<VipManager>,
+    route_announcers: RouteAnnouncers,
     /// The error of the last gate renewal. Status shows it for every gated ticket.
-    gate_error: Option<String>,
+    gate_renewal_error: Option<String>,
 }
 
 impl Endpoints {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             site: config.site.clone(),
-            intents: IntentStore::new(&config.runtime_dir()),
+            gate_intents: IntentStore::new(&config.runtime_dir()),
             gate: LazyHandle::Unopened,
-            vip: LazyHandle::Unopened,
-            routes: RouteAnnouncers::default(),
-            gate_error: None,
+            vip_manager: LazyHandle::Unopened,
+            route_announcers: RouteAnnouncers::default(),
+            gate_renewal_error: None,
         }
     }
 
     /// Opens the sockets and sessions that a ticket needs. Returns a reason if the ticket must not
     /// start.
-    pub(crate) fn prepare(&mut self, settings: &TicketSettings) -> Option<String> {
+    pub(crate) fn prepare_for_ticket(&mut self, settings: &TicketSettings) -> Option<String> {
         let mut start_blocker = None;
         if let Some(address) = &settings.address {
             if is_gated(settings, address) {
@@ -100,20 +100,20 @@ impl Endpoints {
                         Some(format!("gate = \"required\" for {}: {reason}", address.ip));
                 }
             }
-            if address.interface.is_some() && matches!(self.vip, LazyHandle::Unopened) {
-                self.vip = match VipManager::open() {
+            if address.interface.is_some() && matches!(self.vip_manager, LazyHandle::Unopened) {
+                self.vip_manager = match VipManager::open() {
                     Ok(vip) => LazyHandle::Ready(vip),
                     Err(error) => LazyHandle::Unavailable(error.to_string()),
                 };
             }
         }
         for route in &settings.routes {
-            if let Err(reason) = self.routes.prepare(route) {
+            if let Err(reason) = self.route_announcers.start_announcer(route) {
                 start_blocker = start_blocker.or(Some(format!("route: {reason}")));
             }
         }
         if let Some(dns) = &settings.dns
-            && let Err(reason) = build_dns_client(dns, &self.site)
+            && let Err(reason) = build_dns_update(dns, &self.site)
         {
             start_blocker = start_blocker.or(Some(format!("dns: {reason}")));
         }
@@ -122,14 +122,14 @@ impl Endpoints {
 
     fn add_to_gate(&mut self, address: &AddressConfig) -> Result<(), EndpointError> {
         if matches!(self.gate, LazyHandle::Unopened) {
-            self.gate = match Gate::install_with_intents(self.intents.clone()) {
+            self.gate = match Gate::install_with_intents(self.gate_intents.clone()) {
                 Ok(gate) => LazyHandle::Ready(gate),
                 Err(error) => LazyHandle::Unavailable(error.to_string()),
             };
         }
         match &mut self.gate {
             LazyHandle::Ready(gate) => {
-                let guarded = gate.protect(address.ip);
+                let guarded = gate.guard_address(address.ip);
                 guarded
                     .and_then(|()| gate.set_shut_policy(address.ip, address.when_shut))
                     .map_err(EndpointError::from)
@@ -141,15 +141,15 @@ impl Endpoints {
 
     /// Removes an address from the gate, which would otherwise drop its packets for ever.
     pub(crate) fn remove_from_gate(&mut self, address: IpAddr) {
-        self.intents.remove(address);
+        self.gate_intents.remove(address);
         if matches!(self.gate, LazyHandle::Unopened)
             && let Ok(Some(_)) = Gate::read_status()
-            && let Ok(gate) = Gate::install_with_intents(self.intents.clone())
+            && let Ok(gate) = Gate::install_with_intents(self.gate_intents.clone())
         {
             self.gate = LazyHandle::Ready(gate);
         }
         if let LazyHandle::Ready(gate) = &mut self.gate
-            && let Err(reason) = gate.unprotect(address)
+            && let Err(reason) = gate.unguard_address(address)
         {
             tracing::warn!(
                 %address,
@@ -168,18 +168,18 @@ impl Endpoints {
         deadline: Option<HolderTime>,
     ) -> Result<(), EndpointError> {
         if let Some(address) = &settings.address {
-            let deadline = if settings.loss_action == LeaseLossAction::Freeze {
+            let deadline = if settings.lease_loss_action == LeaseLossAction::Freeze {
                 None
             } else {
                 Some(deadline.ok_or(EndpointError::NoLease)?)
             };
             self.open_gate(settings, address, deadline)?;
-            self.set_address(address, deadline)?;
+            self.add_or_renew_address(address, deadline)?;
             self.announce_address(settings);
         }
         tracing::debug!(ticket = %settings.name, %term, "address open");
         for route in &settings.routes {
-            self.routes.announce(route, term)?;
+            self.route_announcers.announce(route, term)?;
         }
         tracing::debug!(ticket = %settings.name, %term, "routes announced");
         Ok(())
@@ -194,33 +194,33 @@ impl Endpoints {
         let required = address.gate == GateMode::Required;
         let (true, Some(deadline)) = (is_gated(settings, address), deadline) else { return Ok(()) };
         let LazyHandle::Ready(gate) = &mut self.gate else {
-            // If the gate is required, `prepare` has already forbidden the start.
+            // If the gate is required, `prepare_for_ticket` has already forbidden the start.
             return if required { Err(EndpointError::NoGate) } else { Ok(()) };
         };
         let opened = gate.renew(address.ip, Deadline(deadline.as_nanos()));
-        self.gate_error = None;
+        self.gate_renewal_error = None;
         opened.map_err(EndpointError::from)
     }
 
-    fn set_address(
+    fn add_or_renew_address(
         &mut self,
         address: &AddressConfig,
         deadline: Option<HolderTime>,
     ) -> Result<(), EndpointError> {
         let Some(name) = &address.interface else { return Ok(()) };
-        let lifetime =
-            deadline.map_or(INFINITE_LIFETIME, |deadline| deadline.since(super::clock::now()));
-        let vip = self.vip_sockets()?;
+        let lifetime = deadline
+            .map_or(INFINITE_ADDRESS_LIFETIME, |deadline| deadline.since(super::clock::now()));
+        let vip = self.vip_manager()?;
         let link = vip.find_link(name)?;
         vip.add_address(link, address.ip, prefix_length(address), lifetime)
             .map_err(EndpointError::from)
     }
 
-    fn vip_sockets(&mut self) -> Result<&mut VipManager, EndpointError> {
-        match &mut self.vip {
+    fn vip_manager(&mut self) -> Result<&mut VipManager, EndpointError> {
+        match &mut self.vip_manager {
             LazyHandle::Ready(vip) => Ok(vip),
             LazyHandle::Unavailable(reason) => Err(EndpointError::Unavailable(reason.clone())),
-            LazyHandle::Unopened => Err(EndpointError::NoSockets),
+            LazyHandle::Unopened => Err(EndpointError::AddressSocketsNotOpen),
         }
     }
 
@@ -241,9 +241,9 @@ impl Endpoints {
         let Some(address) = &settings.address else { return };
         let Some(name) = &address.interface else { return };
         let ip = address.ip;
-        let result = self.vip_sockets().and_then(|vip| {
+        let result = self.vip_manager().and_then(|vip| {
             let link: Result<Link, VipError> = vip.find_link(name);
-            link.and_then(|link| vip.announce(link, ip)).map_err(EndpointError::from)
+            link.and_then(|link| vip.announce_to_neighbours(link, ip)).map_err(EndpointError::from)
         });
         if let Err(reason) = result {
             tracing::warn!(%ip, reason = %reason, "cannot announce the address to its neighbours");
@@ -270,7 +270,7 @@ impl Endpoints {
             }
         }
         if let Some(name) = &address.interface
-            && let Ok(vip) = self.vip_sockets()
+            && let Ok(vip) = self.vip_manager()
         {
             let removed = match vip.find_link(name) {
                 Ok(link) => vip.delete_address(link, address.ip, prefix_length(address)),
@@ -286,7 +286,7 @@ impl Endpoints {
     /// precedence.
     pub(crate) fn withdraw_routes(&mut self, settings: &TicketSettings) {
         for route in &settings.routes {
-            if let Err(reason) = self.routes.withdraw(route) {
+            if let Err(reason) = self.route_announcers.withdraw(route) {
                 tracing::warn!(ticket = %settings.name, reason = %reason, "cannot withdraw the \
                      route");
             }
@@ -294,17 +294,17 @@ impl Endpoints {
     }
 
     /// Extends gates and address lifetimes. Gates with the same deadline share one transaction.
-    pub(crate) fn renew(&mut self, open: &[(&TicketSettings, HolderTime)]) {
+    pub(crate) fn renew_gates_and_addresses(&mut self, open: &[(&TicketSettings, HolderTime)]) {
         let mut by_deadline: BTreeMap<u64, Vec<&AddressConfig>> = BTreeMap::new();
         for (settings, deadline) in open {
             let Some(address) = &settings.address else { continue };
-            if settings.loss_action == LeaseLossAction::Freeze {
+            if settings.lease_loss_action == LeaseLossAction::Freeze {
                 continue;
             }
             if is_gated(settings, address) {
                 by_deadline.entry(deadline.as_nanos()).or_default().push(address);
             }
-            if let Err(reason) = self.set_address(address, Some(*deadline)) {
+            if let Err(reason) = self.add_or_renew_address(address, Some(*deadline)) {
                 tracing::warn!(
                     ip = %address.ip,
                     reason = %reason,
@@ -324,17 +324,21 @@ impl Endpoints {
         if let Err(reason) = &result {
             tracing::error!(reason = %reason, "cannot renew the gate");
         }
-        self.gate_error = result.err().map(|error| error.to_string());
+        self.gate_renewal_error = result.err().map(|error| error.to_string());
     }
 
     /// Describes the protection that the endpoints currently provide, which may differ from the
     /// configuration: the gate and address lifetime (L1), router timeouts (L3), and the precedence
     /// of newer terms (L4).
-    pub(crate) fn protection_lines(&self, settings: &TicketSettings, is_open: bool) -> Vec<String> {
+    pub(crate) fn describe_protections(
+        &self,
+        settings: &TicketSettings,
+        is_open: bool,
+    ) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(address) = &settings.address {
-            match (&self.gate, &self.gate_error) {
-                _ if settings.loss_action == LeaseLossAction::Freeze => {}
+            match (&self.gate, &self.gate_renewal_error) {
+                _ if settings.lease_loss_action == LeaseLossAction::Freeze => {}
                 _ if !is_gated(settings, address) => {
                     lines.push("no L1 kernel gate: it is off".into());
                 }
@@ -345,14 +349,14 @@ impl Endpoints {
                 _ => {}
             }
             if address.interface.is_some()
-                && settings.loss_action != LeaseLossAction::Freeze
+                && settings.lease_loss_action != LeaseLossAction::Freeze
                 && is_open
             {
                 lines.push("L1 address lifetime".into());
             }
         }
         for route in settings.routes.iter().filter(|_| is_open) {
-            lines.extend(self.routes.protection_lines(route));
+            lines.extend(self.route_announcers.describe_protections(route));
         }
         if settings.dns.is_some() && is_open {
             lines.push("L4 newer term wins (DNS)".into());
@@ -361,11 +365,11 @@ impl Endpoints {
     }
 
     /// Returns `None` if the ticket has no `[ticket.dns]`.
-    pub(crate) fn dns_client(
+    pub(crate) fn prepare_dns_update(
         &self,
         settings: &TicketSettings,
     ) -> Result<Option<PreparedUpdate>, EndpointError> {
-        settings.dns.as_ref().map(|dns| build_dns_client(dns, &self.site)).transpose()
+        settings.dns.as_ref().map(|dns| build_dns_update(dns, &self.site)).transpose()
     }
 
     pub(crate) fn remove_unused_routes(
@@ -373,15 +377,15 @@ impl Endpoints {
         old_routes: &[RouteConfig],
         in_use: &[&RouteConfig],
     ) {
-        self.routes.remove_unused(old_routes, in_use);
+        self.route_announcers.remove_unused(old_routes, in_use);
     }
 
     pub(crate) fn route_views(&self, settings: &TicketSettings) -> Vec<RouteView> {
-        settings.routes.iter().map(|route| self.routes.view(route)).collect()
+        settings.routes.iter().map(|route| self.route_announcers.route_view(route)).collect()
     }
 
     pub(crate) async fn close_router_sessions(&mut self) {
-        self.routes.shutdown().await;
+        self.route_announcers.shutdown().await;
     }
 }
 
@@ -402,13 +406,13 @@ pub(crate) fn gate_all_addresses(config: &Config) -> Result<Vec<IpAddr>, Endpoin
 
 fn is_gated(settings: &TicketSettings, address: &AddressConfig) -> bool {
     // A gate shuts when the lease expires, but `freeze` must keep serving after that.
-    address.gate != GateMode::Off && settings.loss_action != LeaseLossAction::Freeze
+    address.gate != GateMode::Off && settings.lease_loss_action != LeaseLossAction::Freeze
 }
 
 fn prefix_length(address: &AddressConfig) -> u8 {
     address.prefix_len.unwrap_or(if address.ip.is_ipv4() { 32 } else { 128 })
 }
 
-fn build_dns_client(dns: &DnsConfig, site: &str) -> Result<PreparedUpdate, EndpointError> {
-    dns.load_settings(site).and_then(PreparedUpdate::new).map_err(EndpointError::from)
+fn build_dns_update(dns: &DnsConfig, site: &str) -> Result<PreparedUpdate, EndpointError> {
+    dns.load_update_settings(site).and_then(PreparedUpdate::new).map_err(EndpointError::from)
 }

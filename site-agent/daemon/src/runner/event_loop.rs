@@ -28,17 +28,17 @@ use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use super::clock;
 use super::endpoints::{EndpointError, Endpoints};
 use super::guard;
-use super::last_lease::{LeaseFile, grace_deadline};
+use super::last_lease::{LeaseDeadlineFile, startup_grace_deadline};
 use super::limits::{MAX_CONCURRENT_HANDLERS, MAX_CONCURRENT_STOPS};
 use super::protection::ProtectionInputs;
 use super::readiness::ReadinessChecks;
-use super::settings::{PartSpec, TicketSettings};
+use super::settings::{ServiceComponent, TicketSettings};
 use super::site_monitor::SiteMonitor;
 use super::{Mailbox, RunnerCommand, RunnerEvent, RunnerOptions, RunnerRequest};
 use crate::backend::{BackendError, SiteBackend, SiteObservation};
 use crate::early;
 use crate::handler::HandlerError;
-use crate::processes::Process;
+use crate::processes::ScannedProcess;
 
 /// A ticket with resources, handlers or endpoints at this site, in contrast to a `BareTicket`.
 pub(super) struct ManagedTicket {
@@ -49,17 +49,17 @@ pub(super) struct ManagedTicket {
     /// Reloaded settings, which take effect once the ticket's resources have stopped.
     pub(super) pending_settings: Option<TicketSettings>,
     pub(super) id: Option<TicketId>,
-    pub(super) machine: TicketStateMachine,
+    pub(super) state_machine: TicketStateMachine,
     /// Overrides the site's lease deadline during a forced revoke.
     pub(super) pinned_deadline: Option<HolderTime>,
     pub(super) readiness_checks: ReadinessChecks,
-    /// One slot for each entry of `settings.part_specs`. Dropping a sender cancels that entry's
+    /// One slot for each entry of `settings.components`. Dropping a sender cancels that entry's
     /// running action.
-    pub(super) cancel_senders: Vec<Option<oneshot::Sender<()>>>,
-    pub(super) reannounce_times: Vec<HolderTime>,
-    pub(super) dns: DnsUpdateState,
+    pub(super) action_cancel_senders: Vec<Option<oneshot::Sender<()>>>,
+    pub(super) address_reannounce_times: Vec<HolderTime>,
+    pub(super) dns_update: DnsUpdateState,
     /// The key of this ticket's entry in `RunnerTask::timers`.
-    pub(super) timer_at: Option<HolderTime>,
+    pub(super) next_timer_at: Option<HolderTime>,
     /// The completion time of the last action. Cluster observations that began earlier are stale.
     pub(super) last_action_at: HolderTime,
 }
@@ -68,7 +68,7 @@ impl ManagedTicket {
     /// Returns true if the root file system may be mounted under this ticket, and no forced revoke
     /// is in progress.
     fn has_leased_root_mount(&self) -> bool {
-        self.settings.part_specs.contains(&PartSpec::RootFs)
+        self.settings.components.contains(&ServiceComponent::RootFs)
             && self.pinned_deadline.is_none()
             && early::is_root_mount_allowed()
     }
@@ -80,13 +80,13 @@ pub(super) struct DnsUpdateState {
     pub(super) preconnect_task: Option<JoinHandle<PreparedUpdate>>,
     pub(super) update_task: Option<AbortHandle>,
     pub(super) term: Term,
-    /// The serial number of the `Effect::OpenEndpoints` that is waiting for the first DNS update
+    /// The operation id of the `Effect::OpenEndpoints` that is waiting for the first DNS update
     /// attempt.
-    pub(super) pending_open_serial: Option<u64>,
+    pub(super) pending_open_operation_id: Option<u64>,
     pub(super) retry_at: Option<HolderTime>,
     pub(super) last_error: Option<String>,
     /// For each name server, true if it had this site's records at the last update or query.
-    pub(super) in_sync: BTreeMap<tierce_dns::Peer, bool>,
+    pub(super) in_sync_by_server: BTreeMap<tierce_dns::DnsEndpoint, bool>,
 }
 
 /// A ticket with nothing to run at this site. It needs no state machine, and starts and stops
@@ -100,8 +100,8 @@ pub(super) struct BareTicket {
 pub(super) enum TaskResult {
     ActionFinished {
         ticket_index: usize,
-        part_index: usize,
-        action_serial: u64,
+        resource_index: usize,
+        operation_id: u64,
         outcome: ResourceActionResult,
     },
     HandlerFinished {
@@ -120,10 +120,10 @@ pub(super) enum TaskResult {
         observations: Vec<PropagationResult>,
     },
     /// Newly started daemons have had time to move to their own process groups.
-    RescanDue {
+    ProcessRescanDue {
         ticket_index: usize,
     },
-    ProcessesScanned(BTreeMap<String, Vec<Process>>),
+    ProcessesScanned(BTreeMap<String, Vec<ScannedProcess>>),
     LivenessProbed,
     LeasesExtended(Result<(), BackendError>),
     SiteObserved(Box<Result<SiteObservation, BackendError>>),
@@ -149,11 +149,11 @@ pub(super) struct RunnerTask {
     pub(super) options: RunnerOptions,
     /// A saved copy of the configuration for the guard's stop command, which must work even if the
     /// original has been edited.
-    pub(super) stop_config_path: PathBuf,
+    pub(super) emergency_stop_config_path: PathBuf,
     pub(super) executor: Executor,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) event_tx: mpsc::Sender<RunnerEvent>,
-    pub(super) outbox: VecDeque<RunnerEvent>,
+    pub(super) event_outbox: VecDeque<RunnerEvent>,
     pub(super) queued_history_lines: usize,
     pub(super) tasks: JoinSet<TaskResult>,
     pub(super) stop_permits: Arc<Semaphore>,
@@ -164,15 +164,16 @@ pub(super) struct RunnerTask {
     pub(super) index_by_id: HashMap<TicketId, usize>,
     pub(super) bare_tickets: BTreeMap<TicketId, BareTicket>,
     pub(super) timers: BTreeSet<(HolderTime, usize)>,
-    /// Indices of the tickets whose state machines may have pending effects.
-    pub(super) dirty_tickets: BTreeSet<usize>,
+    /// Indices into `tickets`. A ticket is added whenever its state machine may have produced
+    /// effects.
+    pub(super) tickets_with_pending_effects: BTreeSet<usize>,
     pub(super) guard: GuardLink,
     pub(super) kernel_leases: KernelLeases,
     pub(super) endpoints: Endpoints,
     pub(super) reconciler: Reconciler,
     /// True while the reconciler has yet to receive the systemd units of the current settings.
-    pub(super) units_changed: bool,
-    pub(super) lease_file: LeaseFile,
+    pub(super) are_reconciler_units_stale: bool,
+    pub(super) lease_file: LeaseDeadlineFile,
     pub(super) lease_deadline: Option<HolderTime>,
     pub(super) session: SessionId,
     pub(super) reported_readiness: Option<Readiness>,
@@ -180,9 +181,9 @@ pub(super) struct RunnerTask {
     pub(super) is_probing_liveness: bool,
     pub(super) is_extending_leases: bool,
     pub(super) is_scanning_processes: bool,
-    pub(super) tickets_to_scan: BTreeSet<String>,
+    pub(super) tickets_awaiting_process_scan: BTreeSet<String>,
     /// Resources found running at startup may continue without a command until this time.
-    pub(super) grace_deadline: HolderTime,
+    pub(super) startup_grace_deadline: HolderTime,
     pub(super) backend: Arc<dyn SiteBackend>,
     pub(super) site_monitor: SiteMonitor,
     pub(super) protection_inputs: ProtectionInputs,
@@ -196,27 +197,27 @@ impl RunnerTask {
         events: mpsc::Sender<RunnerEvent>,
     ) -> Self {
         let (config, timing) = (&options.config, options.timing);
-        let (lease_file, previous_deadline) = LeaseFile::open(&config.runtime_dir());
+        let (lease_file, previous_deadline) = LeaseDeadlineFile::open(&config.runtime_dir());
         let now = clock::now();
         let backend = options.backend.clone();
-        let grace = grace_deadline(backend.agent_role(), &timing, now, previous_deadline);
+        let grace = startup_grace_deadline(backend.agent_role(), &timing, now, previous_deadline);
         let monitor = SiteMonitor::new(config, backend.clone());
         Self {
             reconciler: super::reconcile::build_reconciler(&executor, &*backend),
-            units_changed: true,
+            are_reconciler_units_stale: true,
             backend,
             site_monitor: monitor,
             protection_inputs: ProtectionInputs::default(),
             timing,
             site: config.site.clone(),
-            stop_config_path: options.config_path.clone(),
-            guard: guard::build_link(config, &timing),
-            kernel_leases: KernelLeases::new(&executor.settings().owner),
+            emergency_stop_config_path: options.config_path.clone(),
+            guard: guard::build_guard_link(config, &timing),
+            kernel_leases: KernelLeases::new(&executor.settings().process_owner_id),
             endpoints: Endpoints::new(config),
             executor,
             mailbox,
             event_tx: events,
-            outbox: VecDeque::new(),
+            event_outbox: VecDeque::new(),
             queued_history_lines: 0,
             tasks: JoinSet::new(),
             stop_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_STOPS)),
@@ -226,7 +227,7 @@ impl RunnerTask {
             index_by_id: HashMap::new(),
             bare_tickets: BTreeMap::new(),
             timers: BTreeSet::new(),
-            dirty_tickets: BTreeSet::new(),
+            tickets_with_pending_effects: BTreeSet::new(),
             lease_file,
             lease_deadline: None,
             session: SessionId(0),
@@ -235,8 +236,8 @@ impl RunnerTask {
             is_probing_liveness: false,
             is_extending_leases: false,
             is_scanning_processes: false,
-            tickets_to_scan: BTreeSet::new(),
-            grace_deadline: grace,
+            tickets_awaiting_process_scan: BTreeSet::new(),
+            startup_grace_deadline: grace,
             options,
         }
     }
@@ -244,7 +245,7 @@ impl RunnerTask {
     pub(super) async fn run(mut self) {
         // Free the ticket configurations after use, because each ticket keeps its own settings.
         let tickets = std::mem::take(&mut self.options.config.tickets);
-        self.load_settings(&tickets);
+        self.load_ticket_settings(&tickets);
         drop(tickets);
         self.stop_removed_resources().await;
         loop {
@@ -266,7 +267,7 @@ impl RunnerTask {
     /// Waits for the next event. Commands, such as stops and renewals, have priority over task
     /// results, and those over reports to the agent.
     async fn wait_for_event(&mut self) {
-        let timeout = self.next_timeout();
+        let timeout = self.time_until_next_wakeup();
         let wakeup = tokio::select! {
             biased;
             () = self.mailbox.wakeup.notified() => Wakeup::MailboxOrTimer,
@@ -274,10 +275,12 @@ impl RunnerTask {
                 Wakeup::TaskFinished(result.ok())
             }
             () = self.guard.readable() => Wakeup::GuardReadable,
-            permit = self.event_tx.reserve(), if !self.outbox.is_empty() => {
+            permit = self.event_tx.reserve(), if !self.event_outbox.is_empty() => {
                 Wakeup::EventChannelReady(permit.is_ok())
             }
-            repairs = self.reconciler.wait_for_repairs() => Wakeup::ReconcilerReported(repairs),
+            repairs = self.reconciler.wait_for_repairs_or_fault_change() => {
+                Wakeup::ReconcilerReported(repairs)
+            }
             () = tokio::time::sleep(timeout) => Wakeup::MailboxOrTimer,
         };
         match wakeup {
@@ -312,14 +315,14 @@ impl RunnerTask {
             let _ = self.event_tx.try_send(event); // cannot be full: this is the only sender
         }
         if !is_open {
-            self.outbox.clear();
+            self.event_outbox.clear();
             self.queued_history_lines = 0;
         }
     }
 
     /// Returns the time until the next timer, but at most one renewal period. The limit is needed
     /// because tokio's clock stops during a suspend, while the deadlines' clock does not.
-    fn next_timeout(&self) -> std::time::Duration {
+    fn time_until_next_wakeup(&self) -> std::time::Duration {
         let now = clock::now();
         let timer = self.timers.first().map(|(at, _)| *at);
         let guard = self.guard.poll_deadline().map(|at| HolderTime::from_nanos(at.0));
@@ -346,7 +349,7 @@ impl RunnerTask {
         for request in requests {
             match request {
                 RunnerRequest::View(reply) => {
-                    let _ = reply.send(self.view()); // the client may be gone
+                    let _ = reply.send(self.build_view()); // the client may be gone
                 }
                 RunnerRequest::TicketStatus(name, reply) => {
                     let _ = reply.send(
@@ -356,8 +359,8 @@ impl RunnerTask {
                 RunnerRequest::Reconfigure(tickets, timing) => {
                     self.timing = timing;
                     self.guard.set_timing(guard::to_guard_timing(&timing));
-                    self.load_settings(&tickets);
-                    self.refresh_readiness();
+                    self.load_ticket_settings(&tickets);
+                    self.update_reported_readiness();
                 }
                 RunnerRequest::Shutdown(reply) => shutdown_reply = Some(reply),
             }
@@ -369,9 +372,9 @@ impl RunnerTask {
         match command {
             RunnerCommand::Run { ticket, name, term } => match self.bind_ticket_id(ticket, &name) {
                 Some(index) if self.tickets[index].pending_settings.is_some() => {
-                    self.step_machine(now, index, Input::RunReconfigured(term));
+                    self.step_state_machine(now, index, Input::RunReconfigured(term));
                 }
-                Some(index) => self.step_machine(now, index, Input::Run(term)),
+                Some(index) => self.step_state_machine(now, index, Input::Run(term)),
                 None => self.start_bare_ticket(ticket, term),
             },
             RunnerCommand::Stop { ticket, name, term, deadline: stop_deadline, reason } => {
@@ -384,23 +387,27 @@ impl RunnerTask {
                             && self.tickets[index].has_leased_root_mount() =>
                     {
                         early::request_reboot();
-                        self.step_machine(now, index, Input::Run(term));
+                        self.step_state_machine(now, index, Input::Run(term));
                     }
-                    // A planned stop keeps renewing the lease. That is ruled out if the cluster has
-                    // unmanaged resources: it would never stop them, and only the lease's expiry
-                    // does.
+                    // A handover or a shutdown is a planned stop, during which the lease is still
+                    // renewed. A ticket with unmanaged resources gets an ordinary stop instead,
+                    // because the cluster would never stop them; only the lease's expiry does.
                     Some(index)
                         if matches!(reason, StopReason::Handover | StopReason::Leaving)
-                            && !self.site_monitor.is_unmanaged(&name) =>
+                            && !self.site_monitor.has_unmanaged_resource(&name) =>
                     {
-                        self.step_machine(
+                        self.step_state_machine(
                             now,
                             index,
                             Input::PlannedStop { term, stop_at: stop_deadline },
                         );
                     }
                     Some(index) => {
-                        self.step_machine(now, index, Input::Stop { term, stop_at: stop_deadline });
+                        self.step_state_machine(
+                            now,
+                            index,
+                            Input::Stop { term, stop_at: stop_deadline },
+                        );
                     }
                     None => self.stop_bare_ticket(ticket, term),
                 }
@@ -409,7 +416,7 @@ impl RunnerTask {
                 match self.bind_ticket_id(ticket, &name) {
                     Some(index) => {
                         self.tickets[index].pinned_deadline = None;
-                        self.step_machine(now, index, Input::TicketLost(term));
+                        self.step_state_machine(now, index, Input::TicketLost(term));
                     }
                     None => {
                         self.bare_tickets.remove(&ticket);
@@ -419,7 +426,7 @@ impl RunnerTask {
             RunnerCommand::Prepare { ticket, name } => {
                 if let Some(index) = self.bind_ticket_id(ticket, &name) {
                     self.tickets[index].readiness_checks.schedule_all_now(now);
-                    self.step_machine(now, index, Input::PrepareTakeover);
+                    self.step_state_machine(now, index, Input::PrepareTakeover);
                 }
             }
             RunnerCommand::RetryStart { ticket } => {
@@ -428,7 +435,7 @@ impl RunnerTask {
                         Some(_) => Input::Reconfigure,
                         None => Input::Retry,
                     };
-                    self.step_machine(now, index, input);
+                    self.step_state_machine(now, index, input);
                 }
             }
             RunnerCommand::RenewLease { deadline } => self.handle_lease_renewal(deadline),
@@ -450,7 +457,7 @@ impl RunnerTask {
             }
             RunnerCommand::SetPolicies(policies) => {
                 self.protection_inputs.ledger_policies = policies;
-                self.refresh_readiness();
+                self.update_reported_readiness();
             }
             RunnerCommand::SetKnownTickets(tickets) => {
                 for (ticket, name) in &tickets {
@@ -495,11 +502,11 @@ impl RunnerTask {
         self.queue_event(RunnerEvent::Stopped { ticket, term, elapsed: std::time::Duration::ZERO });
     }
 
-    pub(super) fn step_machine(&mut self, now: HolderTime, index: usize, input: Input) {
-        let stop_at = self.begin_stop_at(index);
-        self.tickets[index].machine.set_lease_stop_at(stop_at);
-        self.tickets[index].machine.handle_input(now, input);
-        self.dirty_tickets.insert(index);
+    pub(super) fn step_state_machine(&mut self, now: HolderTime, index: usize, input: Input) {
+        let stop_at = self.lease_stop_due_at(index);
+        self.tickets[index].state_machine.set_lease_stop_at(stop_at);
+        self.tickets[index].state_machine.handle_input(now, input);
+        self.tickets_with_pending_effects.insert(index);
     }
 
     fn handle_task_result(&mut self, result: TaskResult) {
@@ -507,13 +514,13 @@ impl RunnerTask {
         match result {
             TaskResult::ActionFinished {
                 ticket_index,
-                part_index,
-                action_serial: serial,
+                resource_index: part_index,
+                operation_id,
                 outcome: verdict,
             } => {
-                self.handle_action_result(now, ticket_index, part_index, serial, verdict);
+                self.handle_action_result(now, ticket_index, part_index, operation_id, verdict);
                 if self.refresh_containment(ticket_index) {
-                    self.refresh_readiness();
+                    self.update_reported_readiness();
                 }
             }
             TaskResult::HandlerFinished { ticket_index, check_index, result: response } => {
@@ -522,7 +529,7 @@ impl RunnerTask {
                     check_index,
                     response,
                 );
-                self.dirty_tickets.insert(ticket_index);
+                self.tickets_with_pending_effects.insert(ticket_index);
                 self.report_readiness();
             }
             TaskResult::DnsUpdated { ticket_index, term, outcome } => {
@@ -531,13 +538,14 @@ impl RunnerTask {
             TaskResult::DnsVerified { ticket_index, term, observations } => {
                 self.handle_dns_verification(ticket_index, term, &observations);
             }
-            TaskResult::RescanDue { ticket_index } => {
-                self.tickets_to_scan.insert(self.tickets[ticket_index].settings.name.clone());
+            TaskResult::ProcessRescanDue { ticket_index } => {
+                self.tickets_awaiting_process_scan
+                    .insert(self.tickets[ticket_index].settings.name.clone());
             }
-            TaskResult::ProcessesScanned(found) => self.handle_process_scan(&found),
+            TaskResult::ProcessesScanned(found) => self.send_scanned_groups_to_guard(&found),
             TaskResult::LivenessProbed => self.report_alive(),
             TaskResult::LeasesExtended(response) => self.handle_lease_extension_result(response),
-            TaskResult::SiteObserved(found) => self.handle_observation(now, *found),
+            TaskResult::SiteObserved(found) => self.handle_cluster_poll_result(now, *found),
             TaskResult::ManualGrantRevoked { ticket_index, result } => {
                 self.handle_manual_grant_revoked(ticket_index, result);
             }
@@ -549,24 +557,24 @@ impl RunnerTask {
         match event {
             GuardLinkEvent::Armed { ticket, term } => {
                 if let Some(index) = self.index_by_id.get(&TicketId(ticket.0)) {
-                    self.step_machine(now, *index, Input::GuardArmed(Term(term.0)));
+                    self.step_state_machine(now, *index, Input::GuardArmed(Term(term.0)));
                 }
             }
             GuardLinkEvent::ArmRefused { ticket, reason } => {
                 if let Some(index) = self.index_by_id.get(&TicketId(ticket.0)) {
-                    self.step_machine(now, *index, Input::AbandonStart(reason));
+                    self.step_state_machine(now, *index, Input::AbandonStart(reason));
                 }
             }
             GuardLinkEvent::Intervened { ticket, description: message } => {
                 if let Some(index) = self.index_by_id.get(&TicketId(ticket.0)).copied() {
-                    self.report_warning(index, message);
-                    self.step_machine(now, index, Input::ExternalChange);
+                    self.log_and_record_warning(index, message);
+                    self.step_state_machine(now, index, Input::ExternalChange);
                 }
             }
             GuardLinkEvent::GuardLost(reason) => {
                 self.queue_event(RunnerEvent::GuardLost(reason));
                 for index in 0..self.tickets.len() {
-                    self.step_machine(now, index, Input::GuardLost);
+                    self.step_state_machine(now, index, Input::GuardLost);
                 }
                 self.report_readiness();
             }
@@ -579,12 +587,12 @@ impl RunnerTask {
 
     /// New tickets are added and probed at once. Existing tickets get their new settings after
     /// their resources have stopped.
-    fn load_settings(&mut self, tickets: &[TicketConfig]) {
+    fn load_ticket_settings(&mut self, tickets: &[TicketConfig]) {
         let now = clock::now();
         let has_guard = self.guard.is_enabled();
         let mut configured_names = BTreeSet::new();
         let is_clustered = self.backend.is_clustered();
-        let has_work = |t: &&TicketConfig| is_clustered || TicketSettings::has_work(t);
+        let has_work = |t: &&TicketConfig| is_clustered || TicketSettings::has_anything_to_run(t);
         self.protection_inputs.ticket_configs.clear();
         for ticket in tickets.iter().filter(has_work) {
             self.protection_inputs.ticket_configs.insert(ticket.name.clone(), ticket.clone());
@@ -594,7 +602,7 @@ impl RunnerTask {
                 Some(index) => {
                     let is_unchanged = settings == self.tickets[index].configured_settings;
                     self.tickets[index].pending_settings = (!is_unchanged).then_some(settings);
-                    self.dirty_tickets.insert(index);
+                    self.tickets_with_pending_effects.insert(index);
                 }
                 None => self.add_ticket(now, settings),
             }
@@ -603,7 +611,7 @@ impl RunnerTask {
             if !configured_names.contains(&self.tickets[index].settings.name) {
                 let empty = TicketSettings::empty(&self.tickets[index].settings.name);
                 self.tickets[index].pending_settings = Some(empty); // no longer configured
-                self.dirty_tickets.insert(index);
+                self.tickets_with_pending_effects.insert(index);
             }
         }
         // Log only at trace level, because the hash would let a reader test guesses of the
@@ -627,38 +635,39 @@ impl RunnerTask {
 
     pub(super) fn add_ticket(&mut self, now: HolderTime, mut settings: TicketSettings) {
         let configured = settings.clone();
-        let start_blocker = self.endpoints.prepare(&settings);
-        settings.plan.start_refusal = settings.plan.start_refusal.take().or(start_blocker);
-        self.units_changed = true;
+        let start_blocker = self.endpoints.prepare_for_ticket(&settings);
+        settings.plan.start_refusal_reason =
+            settings.plan.start_refusal_reason.take().or(start_blocker);
+        self.are_reconciler_units_stale = true;
         let index = self.tickets.len();
-        let grace = self.grace_deadline.max(now);
+        let grace = self.startup_grace_deadline.max(now);
         self.tickets.push(ManagedTicket {
-            machine: TicketStateMachine::new(settings.plan.clone(), now, grace),
+            state_machine: TicketStateMachine::new(settings.plan.clone(), now, grace),
             readiness_checks: ReadinessChecks::new(&settings, now),
-            cancel_senders: settings.part_specs.iter().map(|_| None).collect(),
+            action_cancel_senders: settings.components.iter().map(|_| None).collect(),
             pending_settings: None,
             id: None,
             pinned_deadline: None,
-            reannounce_times: Vec::new(),
-            dns: DnsUpdateState::default(),
-            timer_at: None,
+            address_reannounce_times: Vec::new(),
+            dns_update: DnsUpdateState::default(),
+            next_timer_at: None,
             last_action_at: now,
             settings,
             configured_settings: configured,
         });
         self.index_by_name.insert(self.tickets[index].settings.name.clone(), index);
         self.refresh_containment(index);
-        self.dirty_tickets.insert(index);
+        self.tickets_with_pending_effects.insert(index);
     }
 
     /// Does nothing while the ticket has running resources or actions.
     pub(super) fn apply_pending_settings(&mut self, now: HolderTime, index: usize) {
         let entry = &mut self.tickets[index];
-        if !entry.machine.is_stopped_and_idle() {
+        if !entry.state_machine.is_stopped_and_idle() {
             return;
         }
         let Some(mut settings) = entry.pending_settings.take() else {
-            return entry.machine.resume_after_reconfigure(now);
+            return entry.state_machine.resume_after_reconfigure(now);
         };
         entry.configured_settings = settings.clone();
         let old_routes = std::mem::take(&mut entry.settings.routes);
@@ -672,21 +681,22 @@ impl RunnerTask {
         if let Some(address) = address.filter(|_| !used) {
             self.endpoints.remove_from_gate(address);
         }
-        let start_blocker = self.endpoints.prepare(&settings);
-        settings.plan.start_refusal = settings.plan.start_refusal.take().or(start_blocker);
+        let start_blocker = self.endpoints.prepare_for_ticket(&settings);
+        settings.plan.start_refusal_reason =
+            settings.plan.start_refusal_reason.take().or(start_blocker);
         let entry = &mut self.tickets[index];
-        entry.machine.replace_plan(settings.plan.clone());
+        entry.state_machine.replace_plan(settings.plan.clone());
         entry.readiness_checks = ReadinessChecks::new(&settings, now);
-        entry.cancel_senders = settings.part_specs.iter().map(|_| None).collect();
+        entry.action_cancel_senders = settings.components.iter().map(|_| None).collect();
         entry.settings = settings;
-        entry.machine.resume_after_reconfigure(now);
-        // Probe all resources now. A new one may be running already, and a standby does not probe a
-        // resource without a monitor periodically.
-        self.step_machine(now, index, Input::PrepareTakeover);
+        entry.state_machine.resume_after_reconfigure(now);
+        // Probe all resources now, because a newly configured one may be running already. The
+        // standby's periodic probes would miss it if it has no monitor.
+        self.step_state_machine(now, index, Input::PrepareTakeover);
         self.refresh_containment(index);
-        self.units_changed = true;
+        self.are_reconciler_units_stale = true;
         tracing::info!(ticket = self.tickets[index].settings.name, "new settings applied");
-        self.record_history(index, None, "new settings are in force");
+        self.queue_history_line(index, None, "new settings are in force");
         self.report_readiness();
     }
 }

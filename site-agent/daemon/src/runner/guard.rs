@@ -10,11 +10,11 @@ use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
 
-pub(super) fn build_link(config: &Config, timing: &Timing) -> GuardLink {
+pub(super) fn build_guard_link(config: &Config, timing: &Timing) -> GuardLink {
     let settings = GuardLinkSettings {
-        socket: config.guard_socket(),
+        socket_path: config.guard_socket(),
         last_resort: config.guard.mode(),
-        program: config.guard.spawn.unwrap_or(true).then(|| guard_command(config)),
+        spawn_command: config.guard.spawn.unwrap_or(true).then(|| guard_command_line(config)),
     };
     GuardLink::new(settings, to_guard_timing(timing))
 }
@@ -42,7 +42,7 @@ pub(super) fn to_boot_time(time: HolderTime) -> BootTime {
 }
 
 /// Defaults to `tierce-guard` in the directory of the current executable.
-fn guard_command(config: &Config) -> Vec<OsString> {
+fn guard_command_line(config: &Config) -> Vec<OsString> {
     if let Some(argv) = &config.guard.program {
         return argv.iter().map(OsString::from).collect();
     }

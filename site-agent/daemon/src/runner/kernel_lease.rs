@@ -7,51 +7,56 @@ use tierce_containment::{Lease, TicketDirectory};
 use super::RunPhase;
 use super::event_loop::RunnerTask;
 use super::removed::RemovedResource;
-use super::settings::{LeaseLossAction, PartSpec};
+use super::settings::{LeaseLossAction, ServiceComponent};
 
-/// The executor enrolls only the parts that it runs itself in the containment registry.
-fn is_registry_member(kind: &PartSpec) -> bool {
-    matches!(kind, PartSpec::Resource(_) | PartSpec::Removed(RemovedResource::Known(_)))
+/// Only resources that the executor runs are enrolled in the containment registry.
+fn is_in_containment_registry(component: &ServiceComponent) -> bool {
+    matches!(
+        component,
+        ServiceComponent::Resource(_) | ServiceComponent::Removed(RemovedResource::Recorded(_))
+    )
 }
 
-/// A data store has a cgroup under the lease too, although it does not count as a registry member.
-/// The difference is that only the store's driver can prove a demotion.
-fn has_cgroup(kind: &PartSpec) -> bool {
-    is_registry_member(kind) || matches!(kind, PartSpec::DataPrimary(_))
+/// A data store also has a cgroup under the lease, although `is_in_containment_registry` is false
+/// for it. It is excluded there because an empty cgroup does not prove a demotion; only the store's
+/// driver can.
+fn may_have_cgroup(component: &ServiceComponent) -> bool {
+    is_in_containment_registry(component) || matches!(component, ServiceComponent::DataPrimary(_))
 }
 
 impl RunnerTask {
     /// Returns true if some resource of the ticket may get a cgroup on this machine. Always true
     /// under Pacemaker, whose systemd units use this agent's lease and guard.
-    fn has_cgroups(&self, index: usize) -> bool {
-        self.tickets[index].settings.part_specs.iter().any(has_cgroup)
+    fn may_have_cgroups(&self, index: usize) -> bool {
+        self.tickets[index].settings.components.iter().any(may_have_cgroup)
             || self.backend.is_clustered() && !self.backend.enforces_leases()
     }
 
     /// `None` if the ticket has no resource that could get a cgroup.
-    pub(super) fn ticket_directory(&self, index: usize) -> Option<TicketDirectory> {
+    pub(super) fn containment_directory(&self, index: usize) -> Option<TicketDirectory> {
         let settings = &self.tickets[index].settings;
-        self.has_cgroups(index).then(|| self.kernel_leases.directory(&settings.name))
+        self.may_have_cgroups(index).then(|| self.kernel_leases.ticket_dir(&settings.name))
     }
 
     /// Updates the lease that the kernel enforces. The last lease is left to expire during an
     /// unplanned stop, and while a restarted agent has no command for the ticket yet.
     pub(super) fn publish_kernel_lease(&mut self, index: usize) {
-        let (settings, machine) = (&self.tickets[index].settings, &self.tickets[index].machine);
-        if !self.has_cgroups(index) {
+        let (settings, machine) =
+            (&self.tickets[index].settings, &self.tickets[index].state_machine);
+        if !self.may_have_cgroups(index) {
             return;
         }
         let term = machine.term().0;
-        if !machine.needs_renewals() {
+        if !machine.needs_lease_renewals() {
             if machine.phase() == RunPhase::Stopped {
                 self.kernel_leases.expire(&settings.name);
             }
-        } else if settings.loss_action == LeaseLossAction::Freeze {
+        } else if settings.lease_loss_action == LeaseLossAction::Freeze {
             self.kernel_leases.publish(&settings.name, Lease::endless(term));
-        } else if let Some(cut_at) = self.endpoint_deadline(index) {
-            let [stop_at, cut_at] =
-                [self.begin_stop_at(index), cut_at].map(|at| Duration::from_nanos(at.as_nanos()));
-            let has_non_members = !settings.part_specs.iter().all(is_registry_member);
+        } else if let Some(cut_at) = self.endpoints_shut_at(index) {
+            let [stop_at, cut_at] = [self.lease_stop_due_at(index), cut_at]
+                .map(|at| Duration::from_nanos(at.as_nanos()));
+            let has_non_members = !settings.components.iter().all(is_in_containment_registry);
             self.kernel_leases.publish(
                 &settings.name,
                 Lease {

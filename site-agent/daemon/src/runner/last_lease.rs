@@ -18,12 +18,12 @@ use crate::backend::AgentRole;
 /// one.
 const DEADLINE_DIGITS: usize = 20;
 
-pub(crate) struct LeaseFile {
+pub(crate) struct LeaseDeadlineFile {
     file: Option<File>,
     boot_id: String,
 }
 
-impl LeaseFile {
+impl LeaseDeadlineFile {
     /// Also returns the previous agent's last deadline, if that was written during this boot.
     pub(crate) fn open(runtime_dir: &Path) -> (Self, Option<HolderTime>) {
         let path = runtime_dir.join("runner.lease");
@@ -53,10 +53,13 @@ impl LeaseFile {
     }
 }
 
-/// Returns the time until which services may keep running without a command. It never exceeds the
-/// previous agent's lease (R13), except at a site with an elected agent. There the previous agent
-/// ran on another machine, and the nodes enforce the lease themselves.
-pub(super) fn grace_deadline(
+/// Returns the time until which services found at startup may keep running without a command.
+///
+/// That is one promise duration from `now`, or earlier if they must begin to stop in time for
+/// `previous_deadline`, the end of the previous agent's lease (R13). An elected agent ignores
+/// `previous_deadline`, because its predecessor may have run on another node, and the nodes enforce
+/// the lease themselves.
+pub(super) fn startup_grace_deadline(
     role: AgentRole<'_>,
     timing: &Timing,
     now: HolderTime,
@@ -80,16 +83,16 @@ mod tests {
     #[test]
     fn deadline_survives_restart_but_not_reboot() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, previous_deadline) = LeaseFile::open(dir.path());
+        let (file, previous_deadline) = LeaseDeadlineFile::open(dir.path());
         assert_eq!(previous_deadline, None);
         file.write_deadline(HolderTime::from_nanos(5_000_000_000));
         file.write_deadline(HolderTime::from_nanos(17));
-        assert_eq!(LeaseFile::open(dir.path()).1, Some(HolderTime::from_nanos(17)));
+        assert_eq!(LeaseDeadlineFile::open(dir.path()).1, Some(HolderTime::from_nanos(17)));
         std::fs::write(dir.path().join("runner.lease"), "another-boot 00000000000000000017\n")
             .unwrap();
-        assert_eq!(LeaseFile::open(dir.path()).1, None);
+        assert_eq!(LeaseDeadlineFile::open(dir.path()).1, None);
         std::fs::write(dir.path().join("runner.lease"), "garbage").unwrap();
-        assert_eq!(LeaseFile::open(dir.path()).1, None);
+        assert_eq!(LeaseDeadlineFile::open(dir.path()).1, None);
     }
 
     #[test]
@@ -97,7 +100,7 @@ mod tests {
         let timing = Profile::Lan.timing();
         let (now, old) =
             (HolderTime::from_nanos(900_000_000_000), HolderTime::from_nanos(100_000_000_000));
-        let deadline_for = |role| grace_deadline(role, &timing, now, Some(old));
+        let deadline_for = |role| startup_grace_deadline(role, &timing, now, Some(old));
         assert!(deadline_for(AgentRole::Permanent) < now, "its lease is long over");
         assert!(deadline_for(AgentRole::Follower) < now, "each node has its own agent and guard");
         assert_eq!(deadline_for(AgentRole::Elected(Path::new("site.sock"))), now + timing.promise);

@@ -11,7 +11,8 @@ pub const EVENT_CHANNEL_CAPACITY: usize = 256;
 pub const MAX_QUEUED_EVENTS: usize = 32_768;
 /// Further history lines are dropped until the agent has received some.
 pub const MAX_QUEUED_HISTORY_LINES: usize = 4_096;
-/// Stops have their own limit, so they never wait behind starts and monitors.
+/// Limits the stop actions of all tickets together. Starts and monitors do not count towards it, so
+/// they cannot use up the permits that stops need.
 pub const MAX_CONCURRENT_STOPS: usize = 256;
 pub const MAX_CONCURRENT_HANDLERS: usize = 32;
 
@@ -24,26 +25,26 @@ pub const DEFAULT_MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 pub const DEFAULT_MAX_RESTARTS: u32 = 3;
 
 /// Generous, because a cluster may have to finish other transitions before it starts a service.
-pub const CLUSTER_START_TIMEOUT: Duration = Duration::from_mins(10);
+pub const CLUSTER_SERVICE_START_TIMEOUT: Duration = Duration::from_mins(10);
 pub const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub const DEFAULT_HANDLER_TIMEOUT: Duration = Duration::from_secs(5);
 pub const DEFAULT_HANDLER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Time for one attempt to write the DNS records; the start does not wait longer for it.
-pub const DNS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time limit for retries of a Route 53 update. It is longer than [`DNS_TIMEOUT`], because a
-/// distant or throttled API may never answer the update's three requests in that time, and because
-/// no start waits for a retry.
+pub const DNS_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit for retries of a Route 53 update. It is longer than [`DNS_UPDATE_TIMEOUT`],
+/// because a distant or throttled API may never answer the update's three requests in that time,
+/// and because no start waits for a retry.
 pub const ROUTE53_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// A failed DNS update is repeated after this long, for as long as the ticket is held.
 pub const DNS_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long to poll the other authoritative servers for new records. Notified secondaries follow
 /// within 5 s, even if their primary batches notifications.
-pub const DNS_VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
+pub const DNS_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Bounds how long the agent and the guard's stop command wait for each other on the same ticket.
-pub const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+pub const TICKET_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// A ticket's processes are scanned again this long after a start, because daemons leave their
 /// parent's process group.
 pub const PROCESS_RESCAN_DELAY: Duration = Duration::from_millis(200);

@@ -77,7 +77,7 @@ use crate::data::driver;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TakeoverPolicy {
     pub mode: FailoverMode,
-    pub regrant: RegrantCondition,
+    pub regrant_condition: RegrantCondition,
 }
 
 /// A command from the agent. Commands for one ticket run in order, and a newer one supersedes one
@@ -178,20 +178,22 @@ pub struct RunnerView {
     /// Keyed by ticket name. Omits bare tickets, which have nothing to run at this site.
     pub tickets: BTreeMap<String, LocalTicketStatus>,
     /// Counts the held tickets that have nothing to run at this site.
-    pub bare_ticket_count: u32,
+    pub held_bare_ticket_count: u32,
     pub guard_error: Option<String>,
-    /// Problems with the site's cluster, removed resources, containment and the reconciler.
+    /// The problems found at this site: faults of its cluster, removed resources that still run,
+    /// uncontained resources, and the reconciler's findings.
     pub findings: Vec<Finding>,
     /// Cumulative since the runner started.
     pub repair_counts: tierce_reconciler::RepairCounts,
-    /// Node and resource names, which redaction must keep.
+    /// The names of the cluster's nodes and resources. The redaction of fault messages must not
+    /// mistake them for secrets.
     pub cluster_object_names: Vec<String>,
     /// Tickets that no resource of the site's cluster depends on.
-    pub unused_tickets: Vec<String>,
+    pub tickets_without_dependents: Vec<String>,
     /// Keyed by ticket name.
     pub samba_servers: BTreeMap<String, crate::samba::SambaPaths>,
     /// The tickets under which a resource runs that the cluster would not stop.
-    pub unmanaged_tickets: Vec<String>,
+    pub tickets_with_unmanaged_resources: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -200,7 +202,7 @@ pub struct LocalTicketStatus {
     /// The current failure, or else the reason that the settings forbid a start.
     pub failure_reason: Option<String>,
     /// Set if the service is allowed to run, but the site's cluster does not start it.
-    pub idle_finding: Option<Finding>,
+    pub not_running_finding: Option<Finding>,
     /// The highest term that the runner has received for this ticket.
     pub term: Term,
     /// The longest time that a planned stop can take: the sum of the stop timeouts along the
@@ -210,23 +212,23 @@ pub struct LocalTicketStatus {
     pub resources: Vec<ResourceView>,
     /// One line for the operator about each protection against running without a lease, such as the
     /// gate or the guard. The line for a missing protection starts with "no".
-    pub protection_lines: Vec<String>,
+    pub protection_descriptions: Vec<String>,
     /// The service should run, but this node or another online node has no guard that would stop
     /// it.
     pub lacks_guard: bool,
     /// The containment of this site's resources, evaluated under the policy in force.
-    pub assessment: ProtectionAssessment,
+    pub protection_assessment: ProtectionAssessment,
     /// The stop has failed, but the lease's expiry is certain to terminate all resources.
-    pub ends_with_lease: bool,
+    pub failed_stop_ends_with_lease: bool,
     /// A resource may be running here without a grant: this standby has yet to probe new resources,
     /// or to stop one that it has found running.
-    pub may_have_strays: bool,
+    pub may_run_without_grant: bool,
     pub routes: Vec<RouteView>,
     /// For each name server, true if it had this site's records at the last update or query.
-    pub dns_in_sync: BTreeMap<tierce_dns::Peer, bool>,
+    pub dns_in_sync: BTreeMap<tierce_dns::DnsEndpoint, bool>,
     pub dns_error: Option<String>,
     /// The DNS name has different addresses at each site, so clients depend on the update.
-    pub needs_dns_update: bool,
+    pub clients_depend_on_dns_update: bool,
 }
 
 impl LocalTicketStatus {
@@ -240,9 +242,9 @@ impl LocalTicketStatus {
 impl RunnerView {
     /// Describes the protection layers of a locally held ticket. A ticket with nothing to run here
     /// has only the agent's own timer (L0).
-    pub fn protection_lines(&self, name: &str) -> Vec<String> {
+    pub fn describe_protections(&self, name: &str) -> Vec<String> {
         match self.tickets.get(name) {
-            Some(run) => run.protection_lines.clone(),
+            Some(run) => run.protection_descriptions.clone(),
             None => vec!["L0 agent timer".to_owned()],
         }
     }
@@ -254,10 +256,10 @@ pub struct RunnerOptions {
     /// Passed to handlers and to the guard's stop command.
     pub config_path: PathBuf,
     pub timing: Timing,
-    pub executor: tierce_executor::Settings,
+    pub executor_settings: tierce_executor::Settings,
     /// The guard's stop command, to which `--config PATH --ticket NAME` is appended. Defaults to
     /// this executable's `stop-ticket`.
-    pub stop_command: Option<Vec<String>>,
+    pub guard_stop_command: Option<Vec<String>>,
     backend: Arc<dyn SiteBackend>,
 }
 
@@ -272,7 +274,14 @@ impl RunnerOptions {
         config_path: PathBuf,
     ) -> Self {
         let (timing, executor) = (config.timing(), executor_settings(&config));
-        Self { config, config_path, timing, executor, stop_command: None, backend }
+        Self {
+            config,
+            config_path,
+            timing,
+            executor_settings: executor,
+            guard_stop_command: None,
+            backend,
+        }
     }
 }
 
@@ -299,14 +308,14 @@ impl Runner {
         options: RunnerOptions,
     ) -> Result<(RunnerHandle, mpsc::Receiver<RunnerEvent>), RunnerError> {
         let executor = tierce_executor::Executor::resume_after_restart(
-            options.executor.clone(),
+            options.executor_settings.clone(),
             Duration::MAX,
         )?;
         let (events, receiver) = mpsc::channel(limits::EVENT_CHANNEL_CAPACITY);
         let handle = RunnerHandle { mailbox: Arc::default(), backend: options.backend.clone() };
         let mailbox = Arc::clone(&handle.mailbox);
-        let stale_addresses = options.config.removed_addresses();
-        let stop_config = options.config.save_in_use_copy().unwrap_or_else(|error| {
+        let stale_addresses = options.config.service_addresses_removed_since_save();
+        let stop_config = options.config.save_as_in_use_config().unwrap_or_else(|error| {
             tracing::warn!(
                 reason = %error,
                 "cannot save the active configuration; emergency stops will read the original"
@@ -314,7 +323,7 @@ impl Runner {
             options.config_path.clone()
         });
         let mut task = event_loop::RunnerTask::new(options, executor, mailbox, events);
-        task.stop_config_path = stop_config;
+        task.emergency_stop_config_path = stop_config;
         for address in stale_addresses {
             task.endpoints.remove_from_gate(address);
         }
@@ -343,7 +352,7 @@ pub(crate) struct Inbox {
 pub(crate) struct Mailbox {
     inbox: Mutex<Inbox>,
     pub(crate) wakeup: Notify,
-    pub(crate) copy_queues: driver::CopyTasks,
+    pub(crate) copy_tasks: driver::CopyTasks,
 }
 
 impl Mailbox {
@@ -386,8 +395,8 @@ impl RunnerHandle {
         &*self.backend
     }
 
-    pub(crate) fn copy_queues(&self) -> &driver::CopyTasks {
-        &self.mailbox.copy_queues
+    pub(crate) fn copy_tasks(&self) -> &driver::CopyTasks {
+        &self.mailbox.copy_tasks
     }
 
     /// Returns an empty view if the runner drops the request.

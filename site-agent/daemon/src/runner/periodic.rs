@@ -13,11 +13,11 @@ use tierce_ticket::message::{Readiness, TicketReadiness};
 use tierce_ticket::time::HolderTime;
 
 use super::event_loop::{RunnerTask, TaskResult};
-use super::settings::{LeaseLossAction, PartSpec};
+use super::settings::{LeaseLossAction, ServiceComponent};
 use super::{LocalTicketStatus, RunnerEvent, RunnerView, clock, guard};
 use crate::backend::BackendError;
 use crate::handler;
-use crate::processes::{self, HANDLER_ENV_VAR, Process, ProcessOwner};
+use crate::processes::{self, ProcessOwner, SCAN_EXEMPTION_ENV_VAR, ScannedProcess};
 use crate::runner::RunPhase;
 
 impl RunnerTask {
@@ -26,7 +26,7 @@ impl RunnerTask {
             && now >= at
         {
             self.timers.pop_first();
-            self.tickets[index].timer_at = None;
+            self.tickets[index].next_timer_at = None;
             self.handle_ticket_timer(now, index);
         }
         if now >= self.next_liveness_probe_at {
@@ -53,31 +53,36 @@ impl RunnerTask {
             });
         }
         let entry = &mut self.tickets[index];
-        let pending_count = entry.reannounce_times.len();
-        entry.reannounce_times.retain(|at| now < *at);
-        if entry.reannounce_times.len() < pending_count && entry.machine.are_endpoints_open() {
+        let pending_count = entry.address_reannounce_times.len();
+        entry.address_reannounce_times.retain(|at| now < *at);
+        if entry.address_reannounce_times.len() < pending_count
+            && entry.state_machine.are_endpoints_open()
+        {
             self.endpoints.announce_address(&self.tickets[index].settings);
         }
-        if self.tickets[index].dns.retry_at.is_some_and(|at| now >= at) {
+        if self.tickets[index].dns_update.retry_at.is_some_and(|at| now >= at) {
             self.spawn_dns_update(index);
         }
-        self.step_machine(now, index, Input::Tick);
+        self.step_state_machine(now, index, Input::Tick);
     }
 
     pub(super) fn reschedule_timer(&mut self, index: usize) {
         let entry = &mut self.tickets[index];
         let deadlines = [
-            entry.machine.poll_deadline(),
+            entry.state_machine.poll_deadline(),
             entry.readiness_checks.poll_deadline(),
-            entry.dns.retry_at,
+            entry.dns_update.retry_at,
         ];
-        let next =
-            deadlines.into_iter().flatten().chain(entry.reannounce_times.iter().copied()).min();
-        if next != entry.timer_at {
-            if let Some(old) = entry.timer_at {
+        let next = deadlines
+            .into_iter()
+            .flatten()
+            .chain(entry.address_reannounce_times.iter().copied())
+            .min();
+        if next != entry.next_timer_at {
+            if let Some(old) = entry.next_timer_at {
                 self.timers.remove(&(old, index));
             }
-            entry.timer_at = next;
+            entry.next_timer_at = next;
             self.timers.extend(next.map(|at| (at, index)));
         }
     }
@@ -92,10 +97,10 @@ impl RunnerTask {
         self.guard.renew_site_lease(guard::to_boot_time(deadline));
         let now = clock::now();
         for index in 0..self.tickets.len() {
-            if self.tickets[index].machine.awaits_renewal(now) {
-                self.step_machine(now, index, Input::Tick);
+            if self.tickets[index].state_machine.start_awaits_lease_renewal(now) {
+                self.step_state_machine(now, index, Input::Tick);
             }
-            if self.tickets[index].machine.needs_renewals() {
+            if self.tickets[index].state_machine.needs_lease_renewals() {
                 self.publish_kernel_lease(index);
             }
         }
@@ -107,33 +112,36 @@ impl RunnerTask {
     pub(super) fn renew_endpoints(&mut self) {
         let open: Vec<(usize, HolderTime)> = (0..self.tickets.len())
             .filter(|index| self.tickets[*index].settings.address.is_some())
-            .filter(|index| self.tickets[*index].machine.are_endpoints_open())
-            .filter_map(|index| Some((index, self.endpoint_deadline(index)?)))
+            .filter(|index| self.tickets[*index].state_machine.are_endpoints_open())
+            .filter_map(|index| Some((index, self.endpoints_shut_at(index)?)))
             .collect();
         if open.is_empty() {
             return;
         }
         let list: Vec<_> = open.iter().map(|(i, at)| (&self.tickets[*i].settings, *at)).collect();
-        self.endpoints.renew(&list);
+        self.endpoints.renew_gates_and_addresses(&list);
     }
 
-    /// Sends the leases of running and draining tickets to the site's nodes, if those enforce
-    /// leases.
+    /// Sends the leases of running and draining tickets to the site's nodes. Does nothing if the
+    /// backend's nodes do not enforce leases.
     pub(super) fn extend_cluster_leases(&mut self) {
         if !self.backend.enforces_leases() {
             return;
         }
         let is_running = |position: &&usize| {
-            let machine = &self.tickets[**position].machine;
-            let is_up = |part: &TrackedResource| {
-                matches!(resource_state(part), ResourceState::Starting | ResourceState::Running)
+            let machine = &self.tickets[**position].state_machine;
+            let is_up = |tracked: &TrackedResource| {
+                matches!(resource_state(tracked), ResourceState::Starting | ResourceState::Running)
             };
             machine.should_run() && machine.resources().iter().any(is_up)
         };
         let indices: Vec<usize> = (0..self.tickets.len()).collect();
-        let lease = |index: &usize| self.cluster_lease(*index, self.tickets[*index].machine.term());
+        let lease = |index: &usize| {
+            self.lease_for_site_nodes(*index, self.tickets[*index].state_machine.term())
+        };
         let held: Vec<_> = indices.iter().filter(is_running).map(lease).collect();
-        let is_draining = |index: &&usize| self.tickets[**index].machine.is_draining();
+        let is_draining =
+            |index: &&usize| self.tickets[**index].state_machine.is_draining_cluster();
         let draining: Vec<_> = indices.iter().filter(is_draining).map(lease).collect();
         // Only one request is in flight at a time. Skipping this one loses nothing, because the
         // next renewal sends newer leases.
@@ -155,12 +163,13 @@ impl RunnerTask {
         }
     }
 
-    /// Builds the lease that the site's nodes enforce. Dependents begin to stop at `begin_stop_at`
-    /// (R14), and the lease expires after a further stop budget and watchdog margin.
-    pub(super) fn cluster_lease(&self, index: usize, term: Term) -> HeldLease {
+    /// Builds the lease that the site's nodes enforce. The ticket's resources begin to stop at
+    /// `lease_stop_due_at` (R14), and the lease expires after a further stop budget and watchdog
+    /// margin.
+    pub(super) fn lease_for_site_nodes(&self, index: usize, term: Term) -> HeldLease {
         let settings = &self.tickets[index].settings;
         let budget = settings.plan.stop_budget;
-        let until = self.begin_stop_at(index);
+        let until = self.lease_stop_due_at(index);
         HeldLease {
             ticket: settings.name.clone(),
             term: term.0,
@@ -170,19 +179,19 @@ impl RunnerTask {
         }
     }
 
-    /// Returns the time at which a ticket's dependents must begin to stop, unless the lease is
+    /// Returns the time at which a ticket's resources must begin to stop, unless the lease is
     /// renewed (R14).
-    pub(super) fn begin_stop_at(&self, index: usize) -> HolderTime {
+    pub(super) fn lease_stop_due_at(&self, index: usize) -> HolderTime {
         let settings = &self.tickets[index].settings;
-        if settings.loss_action == LeaseLossAction::Freeze {
+        if settings.lease_loss_action == LeaseLossAction::Freeze {
             return HolderTime::from_nanos(u64::MAX);
         }
-        self.endpoint_deadline(index).unwrap_or_default().minus(settings.plan.stop_budget)
+        self.endpoints_shut_at(index).unwrap_or_default().minus(settings.plan.stop_budget)
     }
 
     /// Returns the time at which the kernel shuts a ticket's endpoints. Like the guard's last
     /// resort, that is one watchdog timeout (plus clock drift) before the lease ends.
-    pub(super) fn endpoint_deadline(&self, index: usize) -> Option<HolderTime> {
+    pub(super) fn endpoints_shut_at(&self, index: usize) -> Option<HolderTime> {
         let deadline = self.tickets[index].pinned_deadline.or(self.lease_deadline)?;
         Some(deadline.minus(self.timing.watchdog_with_drift()))
     }
@@ -209,11 +218,11 @@ impl RunnerTask {
     }
 
     fn spawn_process_scan(&mut self) {
-        if self.is_scanning_processes || self.tickets_to_scan.is_empty() {
+        if self.is_scanning_processes || self.tickets_awaiting_process_scan.is_empty() {
             return;
         }
         self.is_scanning_processes = true;
-        let mut names = std::mem::take(&mut self.tickets_to_scan);
+        let mut names = std::mem::take(&mut self.tickets_awaiting_process_scan);
         let (config, executor) = (self.options.config.clone(), self.executor.clone());
         self.tasks.spawn_blocking(move || {
             names.retain(|name| tag::needs_process_scan(executor.settings(), name));
@@ -221,13 +230,18 @@ impl RunnerTask {
         });
     }
 
-    pub(super) fn handle_process_scan(&mut self, found: &BTreeMap<String, Vec<Process>>) {
+    pub(super) fn send_scanned_groups_to_guard(
+        &mut self,
+        found: &BTreeMap<String, Vec<ScannedProcess>>,
+    ) {
         self.is_scanning_processes = false;
         for (name, list) in found {
             let id = self.index_by_name.get(name).and_then(|index| self.tickets[*index].id);
             if let Some(id) = id {
-                self.guard
-                    .set_process_groups(guard::to_guard_ticket(id), processes::group_ids(list));
+                self.guard.set_process_groups(
+                    guard::to_guard_ticket(id),
+                    processes::process_group_ids(list),
+                );
             }
         }
     }
@@ -235,23 +249,25 @@ impl RunnerTask {
     /// Includes the `BOOTH_*` variables, so that booth's handlers run unchanged.
     fn handler_env(&self, index: usize) -> BTreeMap<String, String> {
         let entry = &self.tickets[index];
-        let is_held = entry.machine.should_run();
+        let is_held = entry.state_machine.should_run();
         let deadline = entry.pinned_deadline.or(self.lease_deadline).filter(|_| is_held);
         let expires = deadline.map_or(0, clock::to_unix_seconds);
         let config = self.options.config_path.to_string_lossy().into_owned();
         [
-            ("PATH", self.options.executor.search_path.clone()),
+            ("PATH", self.options.executor_settings.search_path.clone()),
             ("BOOTH_TICKET", entry.settings.name.clone()),
             ("BOOTH_LOCAL", self.site.clone()),
             ("BOOTH_CONF_PATH", config),
             ("BOOTH_CONF_NAME", self.options.config.tenant.clone()),
             ("BOOTH_TICKET_EXPIRES", expires.to_string()),
-            ("TIERCE_TERM", entry.machine.term().to_string()),
-            (HANDLER_ENV_VAR, "1".to_owned()),
+            ("TIERCE_TERM", entry.state_machine.term().to_string()),
+            (SCAN_EXEMPTION_ENV_VAR, "1".to_owned()),
         ]
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value))
-        .chain(ProcessOwner::from_config(&self.options.config).ticket_env(&entry.settings.name))
+        .chain(
+            ProcessOwner::from_config(&self.options.config).ticket_marker_env(&entry.settings.name),
+        )
         .collect()
     }
 
@@ -263,9 +279,11 @@ impl RunnerTask {
             let mut readiness = entry.readiness_checks.readiness();
             let obstacle = self
                 .site_monitor
-                .blocked_reason(&entry.settings)
-                .or_else(|| self.assess_protection(entry).grant_refusal());
-            if let Some(reason) = entry.settings.plan.start_refusal.as_ref().or(obstacle.as_ref()) {
+                .grant_refusal_reason(&entry.settings)
+                .or_else(|| self.assess_protection(entry).grant_refusal_reason());
+            if let Some(reason) =
+                entry.settings.plan.start_refusal_reason.as_ref().or(obstacle.as_ref())
+            {
                 readiness.get_or_insert_with(TicketReadiness::default).blocked_reason =
                     Some(reason.clone());
             }
@@ -289,19 +307,19 @@ impl RunnerTask {
         }
     }
 
-    pub(super) fn view(&self) -> RunnerView {
+    pub(super) fn build_view(&self) -> RunnerView {
         let mut all_findings =
             self.site_monitor.findings(self.tickets.iter().map(|entry| &entry.settings));
         all_findings.extend(self.removed_resource_findings());
         self.add_uncontained_findings(&mut all_findings);
-        all_findings.extend(self.reconciler.findings().cloned());
+        all_findings.extend(self.reconciler.failed_repair_findings().cloned());
         RunnerView {
             tickets: self
                 .index_by_name
                 .iter()
                 .map(|(name, i)| (name.clone(), self.ticket_status(*i)))
                 .collect(),
-            bare_ticket_count: self.bare_tickets.values().filter(|b| b.is_held).count() as u32,
+            held_bare_ticket_count: self.bare_tickets.values().filter(|b| b.is_held).count() as u32,
             // A missing local guard is no error if the site's nodes enforce the leases with their
             // own guards.
             guard_error: self
@@ -313,8 +331,10 @@ impl RunnerTask {
             samba_servers: self.site_monitor.samba_servers().clone(),
             findings: all_findings,
             repair_counts: self.reconciler.repair_counts(),
-            unused_tickets: self.site_monitor.tickets_matching(|state| !state.has_dependents),
-            unmanaged_tickets: self
+            tickets_without_dependents: self
+                .site_monitor
+                .tickets_matching(|state| !state.has_dependents),
+            tickets_with_unmanaged_resources: self
                 .site_monitor
                 .tickets_matching(|service| service.has_unmanaged_resource),
         }
@@ -322,95 +342,111 @@ impl RunnerTask {
 
     pub(super) fn ticket_status(&self, index: usize) -> LocalTicketStatus {
         let entry = &self.tickets[index];
-        let idle = self.site_monitor.idle_finding(&entry.settings, entry.last_action_at);
-        let idle = idle.filter(|_| entry.machine.phase() == RunPhase::Running);
-        let resource = |(part, kind): (&TrackedResource, &PartSpec)| {
-            let idle = idle.as_ref().filter(|_| matches!(kind, PartSpec::Cluster(_)));
+        let idle = self.site_monitor.not_running_finding(&entry.settings, entry.last_action_at);
+        let idle = idle.filter(|_| entry.state_machine.phase() == RunPhase::Running);
+        let resource = |(tracked, component): (&TrackedResource, &ServiceComponent)| {
+            let idle = idle
+                .as_ref()
+                .filter(|_| matches!(component, ServiceComponent::ClusterResources(_)));
             ResourceView {
-                id: kind.id().to_owned(),
-                agent: kind.agent_name(),
-                state: if idle.is_some() { ResourceState::Stopped } else { resource_state(part) },
-                last_result: idle.map_or_else(|| part.last_result.clone(), ToString::to_string),
-                failures: part.failure_count,
+                id: component.id().to_owned(),
+                agent: component.agent_name(),
+                state: if idle.is_some() {
+                    ResourceState::Stopped
+                } else {
+                    resource_state(tracked)
+                },
+                last_result: idle
+                    .map_or_else(|| tracked.last_result_summary.clone(), ToString::to_string),
+                failures: tracked.consecutive_failure_count,
             }
         };
-        let reason =
-            entry.machine.failure_reason().or(entry.settings.plan.start_refusal.as_deref());
+        let reason = entry.state_machine.failure_reason().or(entry
+            .settings
+            .plan
+            .start_refusal_reason
+            .as_deref());
         LocalTicketStatus {
-            phase: entry.machine.phase(),
+            phase: entry.state_machine.phase(),
             failure_reason: reason.map(str::to_owned),
-            idle_finding: idle.clone(),
-            term: entry.machine.term(),
+            not_running_finding: idle.clone(),
+            term: entry.state_machine.term(),
             stop_timeout: entry
-                .machine
+                .state_machine
                 .total_stop_timeout(self.site_monitor.stop_timeout(&entry.settings.name)),
             resources: entry
-                .machine
+                .state_machine
                 .resources()
                 .iter()
-                .zip(&entry.settings.part_specs)
+                .zip(&entry.settings.components)
                 .map(resource)
                 .collect(),
-            protection_lines: self.protection_lines(index),
+            protection_descriptions: self.describe_protections(index),
             lacks_guard: self.lacks_guard(index),
-            assessment: self.assess_protection(entry),
-            ends_with_lease: entry.machine.phase() == RunPhase::StopFailed
-                && self.ends_with_lease(index),
-            may_have_strays: entry.machine.may_run_without_ticket()
-                || entry.pending_settings.is_some() && entry.machine.phase() == RunPhase::Stopped,
+            protection_assessment: self.assess_protection(entry),
+            failed_stop_ends_with_lease: entry.state_machine.phase() == RunPhase::StopFailed
+                && self.stops_on_lease_expiry(index),
+            may_run_without_grant: entry.state_machine.may_be_running_without_ticket()
+                || entry.pending_settings.is_some()
+                    && entry.state_machine.phase() == RunPhase::Stopped,
             routes: self.endpoints.route_views(&entry.settings),
-            dns_in_sync: entry.dns.in_sync.clone(),
-            dns_error: entry.dns.last_error.clone(),
-            needs_dns_update: entry.settings.needs_dns_update(),
+            dns_in_sync: entry.dns_update.in_sync_by_server.clone(),
+            dns_error: entry.dns_update.last_error.clone(),
+            clients_depend_on_dns_update: entry.settings.clients_depend_on_dns_update(),
         }
     }
 
-    fn ends_with_lease(&self, index: usize) -> bool {
+    fn stops_on_lease_expiry(&self, index: usize) -> bool {
         let entry = &self.tickets[index];
         let resets = self.guard.last_resort().resets_machine();
-        let ends = |(part, kind): (&TrackedResource, &PartSpec)| match kind {
-            _ if resource_state(part) == ResourceState::Stopped => true,
+        let ends = |(tracked, component): (&TrackedResource, &ServiceComponent)| match component {
+            _ if resource_state(tracked) == ResourceState::Stopped => true,
             // Cluster resources depend on the nodes' guards, not on this agent's.
-            PartSpec::Cluster(_) => self.site_monitor.ends_with_lease(&entry.settings.name),
-            _ if !entry.machine.is_guard_armed() => false,
-            PartSpec::Resource(spec) => resets || self.executor.is_contained(&spec.id),
+            ServiceComponent::ClusterResources(_) => {
+                self.site_monitor.stops_on_lease_expiry(&entry.settings.name)
+            }
+            _ if !entry.state_machine.is_guard_armed() => false,
+            ServiceComponent::Resource(spec) => {
+                resets || self.executor.is_contained_in_registry(&spec.id)
+            }
             _ => resets,
         };
-        (entry.machine.is_guard_armed() || self.backend.enforces_leases())
-            && entry.machine.resources().iter().zip(&entry.settings.part_specs).all(ends)
+        (entry.state_machine.is_guard_armed() || self.backend.enforces_leases())
+            && entry.state_machine.resources().iter().zip(&entry.settings.components).all(ends)
     }
 
     fn lacks_guard(&self, index: usize) -> bool {
         let entry = &self.tickets[index];
         let lacks = if entry.settings.plan.requires_guard {
-            !entry.machine.is_guard_armed()
+            !entry.state_machine.is_guard_armed()
         } else {
             !self.guard.is_enabled() && !self.backend.enforces_leases()
         };
-        entry.machine.should_run() && (lacks || self.site_monitor.has_unguarded_node())
+        entry.state_machine.should_run() && (lacks || self.site_monitor.has_unguarded_node())
     }
 
     /// Describes the active and the missing protection layers. Empty unless the service should run
     /// here.
-    fn protection_lines(&self, index: usize) -> Vec<String> {
+    fn describe_protections(&self, index: usize) -> Vec<String> {
         let entry = &self.tickets[index];
-        if !entry.machine.should_run() {
+        if !entry.state_machine.should_run() {
             return Vec::new();
         }
         let mut lines = Vec::new();
-        if entry.settings.loss_action == LeaseLossAction::Freeze {
+        if entry.settings.lease_loss_action == LeaseLossAction::Freeze {
             let line = "FREEZE: when the lease ends it keeps running without a ticket";
             lines.push(line.to_owned());
         } else {
             lines.push("L0 agent timer".to_owned());
         }
         lines.extend(
-            self.endpoints.protection_lines(&entry.settings, entry.machine.are_endpoints_open()),
+            self.endpoints
+                .describe_protections(&entry.settings, entry.state_machine.are_endpoints_open()),
         );
         let last_resort = self.guard.last_resort().name();
         if entry.settings.plan.requires_guard {
             match self.guard.unavailable_reason() {
-                _ if entry.machine.is_guard_armed() => {
+                _ if entry.state_machine.is_guard_armed() => {
                     lines.push(format!("L2 guard ({last_resort})"));
                 }
                 Some(reason) => lines.push(format!("no L2 guard: {reason}")),
@@ -421,14 +457,16 @@ impl RunnerTask {
         } else if !self.guard.is_enabled() {
             lines.push("no L2 guard: it is off".to_owned());
         }
-        lines.extend(self.site_monitor.protection_lines());
-        lines.extend(entry.dns.last_error.as_ref().map(|reason| format!("no L4 (DNS): {reason}")));
+        lines.extend(self.site_monitor.describe_follower_guards());
+        lines.extend(
+            entry.dns_update.last_error.as_ref().map(|reason| format!("no L4 (DNS): {reason}")),
+        );
         lines
     }
 }
 
-fn resource_state(part: &TrackedResource) -> ResourceState {
-    match (part.current_action(), part.state) {
+fn resource_state(tracked: &TrackedResource) -> ResourceState {
+    match (tracked.current_action(), tracked.state) {
         (Some(Action::Start), _) => ResourceState::Starting,
         (Some(Action::Stop | Action::Drain), _) => ResourceState::Stopping,
         (_, ResourceRunState::Running) => ResourceState::Running,

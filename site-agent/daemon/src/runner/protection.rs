@@ -12,17 +12,18 @@ use tierce_ticket::ids::TicketId;
 
 use super::TakeoverPolicy;
 use super::event_loop::{ManagedTicket, RunnerTask};
-use super::settings::PartSpec;
+use super::settings::ServiceComponent;
 
 #[derive(Default)]
 pub(super) struct ProtectionInputs {
     /// The ticket configurations from the latest reload. They are kept apart from the ticket's
     /// settings, because `accept-uncontained` takes effect at once and not at the next start.
     pub(super) ticket_configs: HashMap<String, TicketConfig>,
-    /// Takeovers follow the ledger, so these policies override those in agent.toml.
+    /// The tickets' policies in the ledger. They override those in agent.toml, because takeovers
+    /// are decided by the ledger's policy.
     pub(super) ledger_policies: BTreeMap<TicketId, TakeoverPolicy>,
     /// The containment of each ticket's resources as of their last action, by ticket name.
-    resources: HashMap<String, Vec<Resource>>,
+    containment_by_ticket: HashMap<String, Vec<Resource>>,
 }
 
 impl RunnerTask {
@@ -30,15 +31,17 @@ impl RunnerTask {
     /// changed.
     pub(super) fn refresh_containment(&mut self, index: usize) -> bool {
         let settings = &self.tickets[index].settings;
-        let classify = |kind: &PartSpec| {
-            let PartSpec::Resource(spec) = kind else { return None };
-            let expected = expected_containment(&spec.agent.to_string(), spec.contained);
+        let classify = |component: &ServiceComponent| {
+            let ServiceComponent::Resource(spec) = component else { return None };
+            let expected = expected_containment(&spec.agent.to_string(), spec.declared_contained);
             let mut resource = Resource::new(&spec.id, expected);
-            resource.apply_observation(self.executor.containment(spec));
+            resource.downgrade_containment(self.executor.containment(spec));
             Some(resource)
         };
-        let resources: Vec<_> = settings.part_specs.iter().filter_map(classify).collect();
-        self.protection_inputs.resources.insert(settings.name.clone(), resources.clone())
+        let resources: Vec<_> = settings.components.iter().filter_map(classify).collect();
+        self.protection_inputs
+            .containment_by_ticket
+            .insert(settings.name.clone(), resources.clone())
             != Some(resources)
     }
 
@@ -50,12 +53,12 @@ impl RunnerTask {
         let mut policy = self.options.config.protection_policy(ticket);
         if let Some(ledger_policy) = entry.id.and_then(|id| inputs.ledger_policies.get(&id)) {
             policy.mode = ledger_policy.mode;
-            policy.regrant = ledger_policy.regrant;
+            policy.regrant = ledger_policy.regrant_condition;
         }
-        let cluster = self.site_monitor.inventory(name);
-        let local = inputs.resources.get(name).into_iter().flatten();
+        let cluster = self.site_monitor.resource_inventory(name);
+        let local = inputs.containment_by_ticket.get(name).into_iter().flatten();
         let resources = local.chain(cluster.into_iter().flat_map(|cluster| &cluster.resources));
-        let mut inventory = ticket.build_inventory(resources.cloned());
+        let mut inventory = ticket.build_resource_inventory(resources.cloned());
         inventory.lacks_bpf =
             tierce_containment::lacks_bpf() || cluster.is_some_and(|cluster| cluster.lacks_bpf);
         if let Some(cluster) = cluster.filter(|_| !ticket.has_freeze_policy()) {
@@ -67,7 +70,7 @@ impl RunnerTask {
 
     /// Reports a changed readiness. Never sends the first report, because that must wait until the
     /// ledger's tickets are known.
-    pub(super) fn refresh_readiness(&mut self) {
+    pub(super) fn update_reported_readiness(&mut self) {
         if self.reported_readiness.is_some() {
             self.report_readiness();
         }
@@ -82,12 +85,12 @@ impl RunnerTask {
             // At a standby, ignore resources that were started outside Tierce, because the runner
             // stops them anyway. The finding would advise a revoke, which would only stop the
             // holder's service.
-            if !entry.machine.should_run() {
+            if !entry.state_machine.should_run() {
                 let adopted = Containment::Uncontained(UncontainedReason::Adopted);
                 assessment.inventory.resources.retain(|resource| resource.containment != adopted);
             }
             let Some(mut finding) = assessment.missing_safeguard_finding() else { continue };
-            if assessment.grant_refusal().is_some() {
+            if assessment.grant_refusal_reason().is_some() {
                 finding.text.insert_str(0, "it refuses new grants, because ");
             }
             findings.retain(|other| other.cause != Cause::Config || other.ticket != finding.ticket);

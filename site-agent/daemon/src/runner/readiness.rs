@@ -14,7 +14,7 @@ use super::settings::TicketSettings;
 use crate::handler::HandlerError;
 
 #[derive(Debug)]
-struct HandlerCheck {
+struct ReadinessCheck {
     argv: Vec<String>,
     timeout: Duration,
     interval: Duration,
@@ -23,7 +23,7 @@ struct HandlerCheck {
     last_result: Result<String, HandlerError>,
 }
 
-impl HandlerCheck {
+impl ReadinessCheck {
     fn new(
         argv: &[String],
         timeout: Option<Span>,
@@ -47,10 +47,10 @@ fn handler_name(argv: &[String]) -> &str {
 
 #[derive(Debug, Default)]
 pub(crate) struct ReadinessChecks {
-    checks: Vec<HandlerCheck>,
+    checks: Vec<ReadinessCheck>,
 }
 
-pub(crate) struct DueCheck {
+pub(crate) struct DueReadinessCheck {
     pub(crate) index: usize,
     pub(crate) argv: Vec<String>,
     pub(crate) timeout: Duration,
@@ -59,7 +59,7 @@ pub(crate) struct DueCheck {
 impl ReadinessChecks {
     pub(crate) fn new(settings: &TicketSettings, now: HolderTime) -> Self {
         let gate = |g: &tierce_config::GateConfig| {
-            HandlerCheck::new(&g.handler, g.timeout, g.interval, now)
+            ReadinessCheck::new(&g.handler, g.timeout, g.interval, now)
         };
         Self { checks: settings.readiness_handlers.iter().map(gate).collect() }
     }
@@ -77,13 +77,13 @@ impl ReadinessChecks {
 
     /// Marks the due checks as running and returns them. A check never runs concurrently with
     /// itself.
-    pub(crate) fn take_due(&mut self, now: HolderTime) -> Vec<DueCheck> {
+    pub(crate) fn take_due(&mut self, now: HolderTime) -> Vec<DueReadinessCheck> {
         let mut due_checks = Vec::new();
         for (index, check) in self.checks.iter_mut().enumerate() {
             if !check.is_running && now >= check.due_at {
                 check.is_running = true;
                 check.due_at = now + check.interval;
-                due_checks.push(DueCheck {
+                due_checks.push(DueReadinessCheck {
                     index,
                     argv: check.argv.clone(),
                     timeout: check.timeout,
@@ -126,7 +126,7 @@ mod tests {
         HolderTime::from_nanos(ms * 1_000_000)
     }
 
-    fn build_checks(handlers: &[&str]) -> ReadinessChecks {
+    fn checks_for_handlers(handlers: &[&str]) -> ReadinessChecks {
         let gates = handlers.iter().map(|h| GateConfig {
             handler: vec![(*h).to_owned()],
             timeout: None,
@@ -148,13 +148,13 @@ mod tests {
 
     #[test]
     fn a_ticket_without_handlers_is_ready_and_never_due() {
-        let c = build_checks(&[]);
+        let c = checks_for_handlers(&[]);
         assert_eq!((c.readiness(), c.poll_deadline()), (None, None));
     }
 
     #[test]
     fn pending_or_failed_handler_blocks_ticket_and_is_named() {
-        let mut c = build_checks(&["/bin/a", "/bin/b"]);
+        let mut c = checks_for_handlers(&["/bin/a", "/bin/b"]);
         let blocked =
             |c: &ReadinessChecks| c.readiness().and_then(|r| r.blocked_reason).unwrap_or_default();
         assert!(blocked(&c).contains("handler a: a has not answered yet"));

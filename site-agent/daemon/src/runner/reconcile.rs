@@ -1,4 +1,5 @@
-//! Passes the configured units to the reconciler, and forwards its repairs to the history.
+//! Tells the reconciler which systemd units are configured, so that it can restore their drop-ins,
+//! and forwards its repairs to the history.
 
 use tierce_cluster::repairs::RepairEvent;
 use tierce_executor::{Executor, ManagedUnit};
@@ -6,7 +7,7 @@ use tierce_reconciler::{Reconciler, Repair, RepairSubject};
 
 use super::RunnerEvent;
 use super::event_loop::RunnerTask;
-use super::settings::PartSpec;
+use super::settings::ServiceComponent;
 use crate::backend::SiteBackend;
 
 pub(super) fn build_reconciler(executor: &Executor, backend: &dyn SiteBackend) -> Reconciler {
@@ -17,13 +18,13 @@ pub(super) fn build_reconciler(executor: &Executor, backend: &dyn SiteBackend) -
 
 impl RunnerTask {
     pub(super) fn sync_reconciler_units(&mut self) {
-        if !std::mem::take(&mut self.units_changed) {
+        if !std::mem::take(&mut self.are_reconciler_units_stale) {
             return;
         }
         let mut units = Vec::new();
         for setting in self.tickets.iter().map(|entry| &entry.settings) {
-            for kind in &setting.part_specs {
-                if let PartSpec::Resource(spec) = kind {
+            for component in &setting.components {
+                if let ServiceComponent::Resource(spec) = component {
                     let tickets = vec![setting.name.clone()];
                     units.push(ManagedUnit { agent: spec.agent.clone(), tickets });
                 }

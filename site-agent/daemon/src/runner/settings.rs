@@ -28,25 +28,25 @@ pub(crate) enum LeaseLossAction {
     Freeze,
 }
 
-/// One part of a ticket's service, which the ticket's state machine starts, monitors and stops.
+/// Something that the ticket's state machine starts, monitors and stops as one resource.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum PartSpec {
+pub(crate) enum ServiceComponent {
     /// This site's copy of the ticket's data, in the role of the primary.
     DataPrimary(Box<DataConfig>),
     Resource(ResourceSpec),
     /// All resources that the named resource manager runs under the ticket.
-    Cluster(String),
+    ClusterResources(String),
     RootFs,
     /// A resource that is no longer configured, but has not stopped yet.
     Removed(RemovedResource),
 }
 
-impl PartSpec {
+impl ServiceComponent {
     pub(crate) fn id(&self) -> &str {
         match self {
             Self::DataPrimary(_) => "primary",
             Self::Resource(spec) => &spec.id,
-            Self::Cluster(_) => "cluster",
+            Self::ClusterResources(_) => "cluster",
             Self::RootFs => "root",
             Self::Removed(removed) => removed.id(),
         }
@@ -57,7 +57,7 @@ impl PartSpec {
         match self {
             Self::DataPrimary(data) => data.driver.to_string(),
             Self::Resource(spec) => spec.agent.to_string(),
-            Self::Cluster(manager) => manager.clone(),
+            Self::ClusterResources(manager) => manager.clone(),
             Self::RootFs => "initramfs".to_owned(),
             Self::Removed(_) => "removed".to_owned(),
         }
@@ -69,13 +69,13 @@ pub(crate) struct TicketSettings {
     pub(crate) name: String,
     pub(crate) plan: TicketRunPlan,
     /// In the same order as `plan.resources`.
-    pub(crate) part_specs: Vec<PartSpec>,
+    pub(crate) components: Vec<ServiceComponent>,
     /// These resources keep their configured start timeout. For the others, the default is raised
     /// to the timeout of the systemd unit.
     pub(crate) ids_with_explicit_start_timeout: Vec<String>,
     /// All configured copies of the ticket's data, including those at other sites.
     pub(crate) copies: Vec<CopyName>,
-    pub(crate) loss_action: LeaseLossAction,
+    pub(crate) lease_loss_action: LeaseLossAction,
     pub(crate) readiness_handlers: Vec<GateConfig>,
     pub(crate) address: Option<AddressConfig>,
     pub(crate) dns: Option<DnsConfig>,
@@ -84,9 +84,9 @@ pub(crate) struct TicketSettings {
 
 impl TicketSettings {
     /// Returns false for a bare ticket, which has nothing to run or check at this site.
-    pub(crate) fn has_work(ticket: &TicketConfig) -> bool {
+    pub(crate) fn has_anything_to_run(ticket: &TicketConfig) -> bool {
         !ticket.resources.is_empty()
-            || ticket.is_root()
+            || ticket.is_root_fs_ticket()
             || ticket.data.is_some()
             || !ticket.gates.is_empty()
             || ticket.address.is_some()
@@ -96,17 +96,17 @@ impl TicketSettings {
 
     /// Returns false if the DNS name resolves only to the service address, which moves with the
     /// ticket.
-    pub(crate) fn needs_dns_update(&self) -> bool {
+    pub(crate) fn clients_depend_on_dns_update(&self) -> bool {
         let floating = self.address.as_ref().map(|address| address.ip);
         self.dns.iter().flat_map(|dns| &dns.addresses).any(|ip| Some(*ip) != floating)
     }
 
-    /// Returns true if an earlier part mounts a file system, so that a standby may lack this part's
-    /// files.
-    pub(crate) fn is_behind_mount(&self, part: usize) -> bool {
+    /// Returns true if a component that starts before `resource_index` mounts a file system. A
+    /// standby does not have that mount, so it may lack the later resource's files.
+    pub(crate) fn starts_after_mount(&self, resource_index: usize) -> bool {
         let mounts =
             |agent: String| [":Filesystem", ".mount"].iter().any(|end| agent.ends_with(end));
-        self.part_specs[..part].iter().map(PartSpec::agent_name).any(mounts)
+        self.components[..resource_index].iter().map(ServiceComponent::agent_name).any(mounts)
     }
 
     /// Stands in for a ticket that is no longer configured.
@@ -114,10 +114,10 @@ impl TicketSettings {
         Self {
             name: name.to_owned(),
             plan: TicketRunPlan::default(),
-            part_specs: Vec::new(),
+            components: Vec::new(),
             ids_with_explicit_start_timeout: Vec::new(),
             copies: Vec::new(),
-            loss_action: LeaseLossAction::Stop,
+            lease_loss_action: LeaseLossAction::Stop,
             readiness_handlers: Vec::new(),
             address: None,
             dns: None,
@@ -133,7 +133,7 @@ impl TicketSettings {
         has_guard: bool,
         backend: &dyn SiteBackend,
     ) -> Self {
-        let cluster = backend.manager_name();
+        let cluster = backend.resource_manager_name();
         let ticket_budget = ticket.stop_budget.map_or(timing.stop_budget, Duration::from);
         let stop_budget = ticket_budget.min(timing.stop_budget);
         let loss = match ticket.loss_policy {
@@ -147,7 +147,7 @@ impl TicketSettings {
         let mut specs = Vec::new();
         for resource in &ticket.resources {
             match build_resource_spec(resource) {
-                Ok(spec) => specs.push(PartSpec::Resource(spec)),
+                Ok(spec) => specs.push(ServiceComponent::Resource(spec)),
                 Err(error) => {
                     start_blocker = start_blocker.or(Some(format!("{}: {error}", resource.id)));
                 }
@@ -165,37 +165,37 @@ impl TicketSettings {
         // Pacemaker needs this agent's guard, because it would keep resources running after the
         // lease has ended. Tierce's own nodes have their own guards.
         let cluster_needs_guard = cluster.is_some() && !backend.enforces_leases();
-        let parts = if specs.is_empty() { &[][..] } else { &ticket.resources[..] };
-        let mut parts: Vec<ResourceRunPlan> = parts.iter().map(resource_plan).collect();
+        let plans = if specs.is_empty() { &[][..] } else { &ticket.resources[..] };
+        let mut plans: Vec<ResourceRunPlan> = plans.iter().map(resource_run_plan).collect();
         // Only a single machine promotes the data itself. A cluster runs the primary as one of its
         // resources.
         if let Some(data) = ticket.data.as_ref().filter(|_| cluster.is_none()) {
-            specs.insert(0, PartSpec::DataPrimary(data.clone()));
-            parts.insert(0, primary_plan(data, stop_budget));
+            specs.insert(0, ServiceComponent::DataPrimary(data.clone()));
+            plans.insert(0, data_primary_run_plan(data, stop_budget));
         }
         if let Some(cluster) = cluster {
-            specs.push(PartSpec::Cluster(cluster));
-            parts.push(cluster_plan());
+            specs.push(ServiceComponent::ClusterResources(cluster));
+            plans.push(cluster_run_plan());
         }
-        if ticket.is_root() {
-            specs.push(PartSpec::RootFs);
-            parts.push(root_fs_plan(stop_budget));
+        if ticket.is_root_fs_ticket() {
+            specs.push(ServiceComponent::RootFs);
+            plans.push(root_fs_run_plan(stop_budget));
         }
         let explicit = ticket.resources.iter().filter(|r| r.stop_timeout.is_some());
         let plan = TicketRunPlan {
             resources_with_explicit_stop_timeout: explicit.map(|r| r.id.clone()).collect(),
-            resources: parts,
+            resources: plans,
             has_endpoints,
             requires_guard: has_guard
-                && (has_dependents || cluster_needs_guard || ticket.is_root())
+                && (has_dependents || cluster_needs_guard || ticket.is_root_fs_ticket())
                 && loss != LeaseLossAction::Freeze,
-            start_refusal: start_blocker,
+            start_refusal_reason: start_blocker,
             stop_budget,
         };
         Self {
             name: ticket.name.clone(),
             plan,
-            part_specs: specs,
+            components: specs,
             ids_with_explicit_start_timeout: ticket
                 .resources
                 .iter()
@@ -207,7 +207,7 @@ impl TicketSettings {
                 .flat_map(|d| d.sites.keys())
                 .flat_map(|k| k.parse())
                 .collect(),
-            loss_action: loss,
+            lease_loss_action: loss,
             readiness_handlers: ticket.gates.clone(),
             address: ticket.address.clone(),
             dns: ticket.dns.as_deref().cloned(),
@@ -219,7 +219,7 @@ impl TicketSettings {
 fn build_resource_spec(resource: &ResourceConfig) -> Result<ResourceSpec, tierce_executor::Error> {
     let mut spec = ResourceSpec::new(&resource.id, &resource.agent)?;
     spec.params.clone_from(&resource.params);
-    spec.contained = resource.contained;
+    spec.declared_contained = resource.contained;
     spec.monitor_interval = monitor_interval(resource).unwrap_or(Duration::ZERO);
     spec.validate()?;
     Ok(spec)
@@ -231,7 +231,7 @@ fn monitor_interval(resource: &ResourceConfig) -> Option<Duration> {
     (!interval.is_zero()).then_some(interval)
 }
 
-fn resource_plan(resource: &ResourceConfig) -> ResourceRunPlan {
+fn resource_run_plan(resource: &ResourceConfig) -> ResourceRunPlan {
     let or_default = |configured: Option<Span>, default| configured.map_or(default, Duration::from);
     ResourceRunPlan {
         name: resource.id.clone(),
@@ -240,11 +240,11 @@ fn resource_plan(resource: &ResourceConfig) -> ResourceRunPlan {
         monitor_timeout: or_default(resource.monitor_timeout, limits::DEFAULT_MONITOR_TIMEOUT),
         monitor_interval: monitor_interval(resource),
         max_restarts: resource.max_restarts.unwrap_or(limits::DEFAULT_MAX_RESTARTS),
-        is_cluster: false,
+        represents_site_cluster: false,
     }
 }
 
-fn primary_plan(data: &DataConfig, stop_budget: Duration) -> ResourceRunPlan {
+fn data_primary_run_plan(data: &DataConfig, stop_budget: Duration) -> ResourceRunPlan {
     ResourceRunPlan {
         name: "the primary".to_owned(),
         start_timeout: data.start_timeout.map_or(limits::DEFAULT_PROMOTE_TIMEOUT, Duration::from),
@@ -254,23 +254,23 @@ fn primary_plan(data: &DataConfig, stop_budget: Duration) -> ResourceRunPlan {
         monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
         monitor_interval: Some(limits::PRIMARY_MONITOR_INTERVAL),
         max_restarts: limits::DEFAULT_MAX_RESTARTS,
-        is_cluster: false,
+        represents_site_cluster: false,
     }
 }
 
-fn cluster_plan() -> ResourceRunPlan {
+fn cluster_run_plan() -> ResourceRunPlan {
     ResourceRunPlan {
         name: "cluster".to_owned(),
-        start_timeout: limits::CLUSTER_START_TIMEOUT,
+        start_timeout: limits::CLUSTER_SERVICE_START_TIMEOUT,
         stop_timeout: DEFAULT_STOP_TIMEOUT,
         monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
-        monitor_interval: None, // `SiteMonitor` polls the cluster instead
+        monitor_interval: None, // `SiteSilenceMonitor` polls the cluster instead
         max_restarts: limits::DEFAULT_MAX_RESTARTS,
-        is_cluster: true,
+        represents_site_cluster: true,
     }
 }
 
-fn root_fs_plan(stop_budget: Duration) -> ResourceRunPlan {
+fn root_fs_run_plan(stop_budget: Duration) -> ResourceRunPlan {
     ResourceRunPlan {
         name: "the root file system".to_owned(),
         start_timeout: limits::DEFAULT_START_TIMEOUT,
@@ -278,7 +278,7 @@ fn root_fs_plan(stop_budget: Duration) -> ResourceRunPlan {
         monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
         monitor_interval: None,
         max_restarts: 0,
-        is_cluster: false,
+        represents_site_cluster: false,
     }
 }
 
@@ -290,6 +290,6 @@ pub(crate) fn ticket_lock_path(settings: &ExecutorSettings, ticket: &str) -> Pat
 
 /// The guard's stop command locks this file for as long as it runs. The agent tests the lock to
 /// learn whether a failed stop has collided with that command and should be retried.
-pub(crate) fn emergency_lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
+pub(crate) fn emergency_stop_lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
     ticket_lock_path(settings, ticket).with_added_extension("emergency")
 }

@@ -38,14 +38,15 @@ pub(super) struct SiteMonitor {
     /// Keyed by ticket name.
     crash_loop_detectors: BTreeMap<String, CrashLoopDetector>,
     poll_error: Option<BackendError>,
-    /// A follower that has been silent for this long counts as having no guard.
-    follower_timeout: Duration,
+    /// A follower (the agent on another Pacemaker node) that has been silent for this long counts
+    /// as having no guard.
+    follower_silence_timeout: Duration,
 }
 
 impl SiteMonitor {
     pub(super) fn new(config: &Config, backend: Arc<dyn SiteBackend>) -> Self {
         let follower_timeout = config.timing().promise;
-        let poll_error = Some(BackendError::NotObserved);
+        let poll_error = Some(BackendError::ClusterNotYetObserved);
         let (observation, poll_started_at) = (SiteObservation::default(), HolderTime::default());
         Self {
             backend,
@@ -56,7 +57,7 @@ impl SiteMonitor {
             is_polling: false,
             crash_loop_detectors: BTreeMap::new(),
             poll_error,
-            follower_timeout,
+            follower_silence_timeout: follower_timeout,
         }
     }
 
@@ -66,7 +67,7 @@ impl SiteMonitor {
 
     /// Explains why the cluster does not start the service of a held ticket. Ignores an observation
     /// from before this agent's last action on the ticket.
-    pub(super) fn idle_finding(
+    pub(super) fn not_running_finding(
         &self,
         settings: &TicketSettings,
         last_action_at: HolderTime,
@@ -77,7 +78,7 @@ impl SiteMonitor {
             .get(&settings.name)
             .filter(|_| self.observed_at > last_action_at)?;
         if let Some(Finding { text, remedy, .. }) = self
-            .promotion_finding(settings)
+            .cannot_promote_finding(settings)
             .filter(|_| !state.has_dependents || state.is_stuck_down)
         {
             return Some(Finding::not_running(text, remedy));
@@ -104,7 +105,7 @@ impl SiteMonitor {
 
     /// For a ticket with data copies on this site's nodes, returns a finding unless exactly one
     /// resource promotes the data and a node with a copy is in service.
-    fn promotion_finding(
+    fn cannot_promote_finding(
         &self,
         TicketSettings { name, copies, .. }: &TicketSettings,
     ) -> Option<Finding> {
@@ -134,10 +135,11 @@ impl SiteMonitor {
         &self,
         tickets: impl Iterator<Item = &'a TicketSettings>,
     ) -> Vec<Finding> {
-        let primaries = tickets.filter_map(|settings| self.promotion_finding(settings));
+        let primaries = tickets.filter_map(|settings| self.cannot_promote_finding(settings));
         let mut findings: Vec<_> = primaries.chain(self.observation.findings.clone()).collect();
-        if let Some(followers) = self.backend.followers() {
-            let guard_errors = followers.recent_guard_status(self.follower_timeout, clock::now());
+        if let Some(followers) = self.backend.follower_leases() {
+            let guard_errors =
+                followers.recent_guard_status(self.follower_silence_timeout, clock::now());
             let others = self.other_online_nodes();
             findings.extend(others.filter(|node| guard_errors.get(*node) != Some(&None)).map(
                 |node| {
@@ -154,7 +156,7 @@ impl SiteMonitor {
         findings
     }
 
-    pub(super) fn inventory(&self, ticket: &str) -> Option<&Inventory> {
+    pub(super) fn resource_inventory(&self, ticket: &str) -> Option<&Inventory> {
         self.observation.inventories.get(ticket)
     }
 
@@ -179,13 +181,13 @@ impl SiteMonitor {
     }
 
     /// Returns true if a resource runs under the ticket that the cluster would not stop.
-    pub(super) fn is_unmanaged(&self, ticket: &str) -> bool {
+    pub(super) fn has_unmanaged_resource(&self, ticket: &str) -> bool {
         self.observation.tickets.get(ticket).is_some_and(|state| state.has_unmanaged_resource)
     }
 
     /// Returns true if the last poll succeeded, and the lease's expiry terminates all of the
     /// ticket's resources.
-    pub(super) fn ends_with_lease(&self, ticket: &str) -> bool {
+    pub(super) fn stops_on_lease_expiry(&self, ticket: &str) -> bool {
         self.poll_error.is_none()
             && self.observation.tickets.get(ticket).is_some_and(|state| state.is_stop_guaranteed)
     }
@@ -197,13 +199,13 @@ impl SiteMonitor {
 
     /// Returns a reason to refuse a grant: no node could promote the data, or no Pacemaker resource
     /// depends on the ticket.
-    pub(super) fn blocked_reason(&self, settings: &TicketSettings) -> Option<String> {
+    pub(super) fn grant_refusal_reason(&self, settings: &TicketSettings) -> Option<String> {
         let ticket = &settings.name;
         // A missing primary resource does not block a grant, because an operator may have created
         // it since the last poll.
         let has_resource = self.observation.primary_counts.get(ticket) == Some(&1);
         if let Some(Finding { text, remedy, .. }) =
-            self.promotion_finding(settings).filter(|_| has_resource)
+            self.cannot_promote_finding(settings).filter(|_| has_resource)
         {
             return Some(format!("{text}; {remedy}"));
         }
@@ -223,16 +225,18 @@ impl SiteMonitor {
     }
 
     pub(super) fn has_unguarded_node(&self) -> bool {
-        let Some(followers) = self.backend.followers() else { return false };
-        let guard_errors = followers.recent_guard_status(self.follower_timeout, clock::now());
+        let Some(followers) = self.backend.follower_leases() else { return false };
+        let guard_errors =
+            followers.recent_guard_status(self.follower_silence_timeout, clock::now());
         let mut others = self.other_online_nodes();
         others.any(|node| !matches!(guard_errors.get(node), Some(None)))
     }
 
     /// Describes the guard (L2) of each other online node. Empty if the backend has no followers.
-    pub(super) fn protection_lines(&self) -> Vec<String> {
-        let Some(followers) = self.backend.followers() else { return Vec::new() };
-        let guard_errors = followers.recent_guard_status(self.follower_timeout, clock::now());
+    pub(super) fn describe_follower_guards(&self) -> Vec<String> {
+        let Some(followers) = self.backend.follower_leases() else { return Vec::new() };
+        let guard_errors =
+            followers.recent_guard_status(self.follower_silence_timeout, clock::now());
         let others = self.other_online_nodes();
         let line = |node: &String| match guard_errors.get(node) {
             Some(None) => format!("L2 guard on {node}"),
@@ -252,11 +256,13 @@ impl RunnerTask {
         if !self.backend.is_clustered() {
             return;
         }
-        if let Some(followers) = self.backend.followers() {
-            let active =
-                self.tickets.iter().filter(|f| f.machine.should_run() || f.machine.is_draining());
+        if let Some(followers) = self.backend.follower_leases() {
+            let active = self
+                .tickets
+                .iter()
+                .filter(|f| f.state_machine.should_run() || f.state_machine.is_draining_cluster());
             let held = active.filter_map(|entry| {
-                let (name, term) = (entry.settings.name.clone(), entry.machine.term());
+                let (name, term) = (entry.settings.name.clone(), entry.state_machine.term());
                 Some(PublishedTicket {
                     id: entry.id?,
                     name,
@@ -288,7 +294,7 @@ impl RunnerTask {
         });
     }
 
-    pub(super) fn handle_observation(
+    pub(super) fn handle_cluster_poll_result(
         &mut self,
         now: HolderTime,
         result: Result<SiteObservation, BackendError>,
@@ -331,32 +337,32 @@ impl RunnerTask {
             return;
         };
         let name = &entry.settings.name;
-        if entry.machine.phase() == RunPhase::Running
+        if entry.state_machine.phase() == RunPhase::Running
             && self.backend.agent_role() != AgentRole::Follower
         {
             let detector = self.site_monitor.crash_loop_detectors.entry(name.clone()).or_default();
-            if let Some(resource) = detector.observe(now, &state.fail_counts) {
+            if let Some(resource) = detector.record_fail_counts(now, &state.fail_counts) {
                 let reason = format!("{resource} fails again after each restart");
-                return self.step_machine(now, index, Input::AbandonStart(reason));
+                return self.step_state_machine(now, index, Input::AbandonStart(reason));
             }
         } else {
             self.site_monitor.crash_loop_detectors.remove(name);
         }
-        match entry.machine.phase() {
+        match entry.state_machine.phase() {
             RunPhase::Running => match self.backend.correction_for_running_ticket(&state) {
                 Some(CorrectiveAction::GiveUp(reason)) => {
-                    self.step_machine(now, index, Input::AbandonStart(reason));
+                    self.step_state_machine(now, index, Input::AbandonStart(reason));
                 }
                 Some(CorrectiveAction::GiveUpIfBlocked) => {
-                    if let Some(reason) = self.site_monitor.blocked_reason(&entry.settings) {
-                        self.step_machine(now, index, Input::AbandonStart(reason));
+                    if let Some(reason) = self.site_monitor.grant_refusal_reason(&entry.settings) {
+                        self.step_state_machine(now, index, Input::AbandonStart(reason));
                     }
                 }
                 Some(CorrectiveAction::Reprobe(note)) => {
                     if let Some(note) = note {
-                        self.report_warning(index, &note);
+                        self.log_and_record_warning(index, &note);
                     }
-                    self.step_machine(now, index, Input::ExternalChange);
+                    self.step_state_machine(now, index, Input::ExternalChange);
                 }
                 None => {}
             },
@@ -382,7 +388,7 @@ impl RunnerTask {
             Verb::TicketsGrant
         );
         match result {
-            Ok(()) => self.report_warning(index, &message),
+            Ok(()) => self.log_and_record_warning(index, &message),
             Err(reason) => tracing::warn!("cannot revoke a manually granted ticket: {reason}"),
         }
     }

@@ -5,7 +5,8 @@
 //!
 //! 1. shuts the gate;
 //! 2. stops all resources in reverse order, and kills their cgroups halfway through the budget;
-//! 3. kills the processes that have no cgroup, except a demoted store with its data in memory;
+//! 3. kills the ticket's processes that have no cgroup (an in-memory store that has been demoted is
+//!    spared, because killing it would lose its data);
 //! 4. repeats each stop that has failed, and probes every resource.
 //!
 //! It exits with 0 only if each stop has succeeded and no resource runs. The guard takes that as
@@ -23,8 +24,10 @@ use tierce_executor::{Executor, ResourceSpec, lock_with_timeout, tag};
 use tierce_ticket::data::CopyStep;
 
 use super::endpoints::Endpoints;
-use super::limits::LOCK_TIMEOUT;
-use super::settings::{PartSpec, TicketSettings, emergency_lock_path, ticket_lock_path};
+use super::limits::TICKET_LOCK_TIMEOUT;
+use super::settings::{
+    ServiceComponent, TicketSettings, emergency_stop_lock_path, ticket_lock_path,
+};
 use crate::backend;
 use crate::data::driver::DataDriver;
 use crate::processes::{self, ProcessOwner, executor_settings};
@@ -66,11 +69,11 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     // they are unreadable.
     let foreign = config.tickets.iter().filter(|t| t.name != name).flat_map(|t| &t.resources);
     unreadable.retain(|error| !foreign.clone().any(|resource| error.path.ends_with(&resource.id)));
-    let removed = super::removed::find_removed(&started, name, &settings.part_specs);
+    let removed = super::removed::find_removed_resources(&started, name, &settings.components);
     if config.ticket(name).is_none() && removed.is_empty() && unreadable.is_empty() {
         return Err(StopTicketError::UnknownTicket(name.to_owned()));
     }
-    if let Some(reason) = &settings.plan.start_refusal {
+    if let Some(reason) = &settings.plan.start_refusal_reason {
         return Err(StopTicketError::InvalidSettings(reason.clone()));
     }
     let may_still_run = |component: &str, reason: String| StopTicketError::MayStillRun {
@@ -83,15 +86,17 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     // Shut only the gate and the address. Routes and DNS are left out, because the sessions with
     // routers and name servers belong to the agent's process.
     let local = TicketSettings { routes: Vec::new(), dns: None, ..settings.clone() };
-    endpoints.prepare(&local);
+    endpoints.prepare_for_ticket(&local);
     let shut_result = endpoints.shut(&local);
     super::trial::abort_running_trial(config);
     let _emergency_lock =
-        lock_with_timeout(&emergency_lock_path(executor.settings(), name), Duration::ZERO).await;
-    let _lock = lock_with_timeout(&ticket_lock_path(executor.settings(), name), LOCK_TIMEOUT).await;
+        lock_with_timeout(&emergency_stop_lock_path(executor.settings(), name), Duration::ZERO)
+            .await;
+    let _lock =
+        lock_with_timeout(&ticket_lock_path(executor.settings(), name), TICKET_LOCK_TIMEOUT).await;
 
     let has_tagged_resources = tag::needs_process_scan(executor.settings(), name);
-    let mut env = ProcessOwner::from_config(config).ticket_env(name);
+    let mut env = ProcessOwner::from_config(config).ticket_marker_env(name);
     env.extend(std::env::var("TIERCE_TERM").ok().map(|term| ("TIERCE_TERM".to_owned(), term)));
     let record = |spec: &ResourceSpec, stop_timeout| ResourceRecord {
         active: executor.may_be_running(&spec.id),
@@ -102,26 +107,26 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
         (tokio::time::Instant::now() + settings.plan.stop_budget / 2, Ok(()));
     let mut stop = EmergencyStop::new(&executor, deadline, env, unreadable);
     let (budget, mut demotion_error) = (settings.plan.stop_budget, None);
-    for (kind, plan) in settings.part_specs.iter().zip(&settings.plan.resources).rev() {
+    for (kind, plan) in settings.components.iter().zip(&settings.plan.resources).rev() {
         match kind {
-            PartSpec::Resource(spec) => {
-                stop.stop(record(spec, plan.stop_timeout.min(budget))).await;
+            ServiceComponent::Resource(spec) => {
+                stop.attempt_first_stop(record(spec, plan.stop_timeout.min(budget))).await;
             }
             // Fail even if root is not mounted yet, because a frozen agent may still allow the
             // mount when it resumes.
-            PartSpec::RootFs => {
+            ServiceComponent::RootFs => {
                 return Err(may_still_run(
                     kind.id(),
                     super::root_fs::STILL_MOUNTED_REASON.to_owned(),
                 ));
             }
-            PartSpec::DataPrimary(data) => {
+            ServiceComponent::DataPrimary(data) => {
                 let demoted = DataDriver::new(config, name, data).demote(budget, budget).await;
                 demotion_error =
                     demoted.err().map(|reason| may_still_run(kind.id(), reason.to_string()));
             }
-            PartSpec::Removed(_) => {} // only a running agent has such parts
-            PartSpec::Cluster(_) => {
+            ServiceComponent::Removed(_) => {} // `removed` is stopped below
+            ServiceComponent::ClusterResources(_) => {
                 let result = backend.emergency_stop(name, budget).await;
                 cluster_result =
                     result.map_err(|error| may_still_run(kind.id(), error.to_string()));
@@ -129,7 +134,7 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
         }
     }
     for spec in &removed {
-        stop.stop(record(spec, timing.stop_budget)).await;
+        stop.attempt_first_stop(record(spec, timing.stop_budget)).await;
     }
     // Kill the leftover processes, but spare a demoted in-memory store, whose writes may exist
     // nowhere else (D7). A spared store is demoted once more, because a promotion that was under

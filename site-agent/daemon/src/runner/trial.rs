@@ -21,26 +21,27 @@ use tierce_ticket::data::{CopyRole, CopyStep, StoreObservation};
 use tokio::time::{Instant, sleep};
 
 use super::executor_settings;
-use super::settings::{PartSpec, TicketSettings};
+use super::settings::{ServiceComponent, TicketSettings};
 use crate::backend::Standalone;
 use crate::data::DriverError;
 use crate::data::driver::DataDriver;
 use crate::limits::{COPY_FAST_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT};
-use crate::processes::{HANDLER_ENV_VAR, ProcessOwner};
+use crate::processes::{ProcessOwner, SCAN_EXEMPTION_ENV_VAR};
 
 /// Applies to taking the snapshot, and again to replaying its log.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// OCF agents that cannot run in a trial, grouped by what they need from outside the trial's
 /// isolation.
-const UNSUPPORTED_AGENTS: [(&str, &[&str]); 3] = [
+const UNSUPPORTED_AGENTS_BY_REQUIREMENT: [(&str, &[&str]); 3] = [
     ("the real network", &["IPaddr", "IPaddr2", "IPv6addr", "IPsrcaddr", "Route", "SendArp"]),
     ("a real disk", &["Filesystem", "LVM", "LVM-activate", "Raid1", "ZFS", "drbd", "iscsi"]),
     ("a daemon of the machine", &["docker", "docker-compose", "podman", "lxc", "VirtualDomain"]),
 ];
 
-/// The file that the first process of a trial locks.
-fn lock_path(config: &Config) -> PathBuf {
+/// The first process of a trial locks this file, so that the agent can find its PID and abort the
+/// trial.
+fn trial_lock_path(config: &Config) -> PathBuf {
     config.runtime_dir().join("trial.lock")
 }
 
@@ -56,7 +57,8 @@ fn whole_file_write_lock() -> libc::flock {
 ///
 /// Fails if the lock file cannot be opened, or another trial holds the lock.
 pub fn register_trial_process(config: &Config) -> io::Result<File> {
-    let file = File::options().create(true).append(true).mode(0o600).open(lock_path(config))?;
+    let file =
+        File::options().create(true).append(true).mode(0o600).open(trial_lock_path(config))?;
     fcntl(&file, FcntlArg::F_SETLK(&whole_file_write_lock()))?;
     Ok(file)
 }
@@ -66,7 +68,7 @@ pub fn register_trial_process(config: &Config) -> io::Result<File> {
 /// memory and disk space.
 pub(super) fn abort_running_trial(config: &Config) {
     let mut lock = whole_file_write_lock();
-    let Ok(file) = File::open(lock_path(config)) else { return };
+    let Ok(file) = File::open(trial_lock_path(config)) else { return };
     // The kernel reports the lock's current holder, so the PID cannot be stale.
     if fcntl(&file, FcntlArg::F_GETLK(&mut lock)).is_ok() && lock.l_pid > 0 {
         let _ = kill(Pid::from_raw(lock.l_pid), Signal::SIGTERM); // it may have ended by itself
@@ -109,7 +111,7 @@ impl From<DriverError> for TrialError {
 /// skips.
 #[derive(Debug)]
 pub struct Trial {
-    pub data: Option<TrialData>,
+    pub data_store: Option<TrialDataStore>,
     /// The resources that the trial starts, in start order.
     pub resources: Vec<TrialResource>,
     /// Each entry has the form `id (reason)`.
@@ -130,7 +132,7 @@ impl Trial {
         skip: &[String],
     ) -> Result<Self, TrialError> {
         let ticket_settings = TicketSettings::new(ticket, &config.timing(), true, &Standalone);
-        if let Some(reason) = &ticket_settings.plan.start_refusal {
+        if let Some(reason) = &ticket_settings.plan.start_refusal_reason {
             return Err(TrialError::StartForbidden(reason.clone()));
         }
         if let Some(id) = skip.iter().find(|id| !ticket.resources.iter().any(|r| r.id == **id)) {
@@ -138,33 +140,38 @@ impl Trial {
         }
         // The marker variable and the separate owner keep the agent from mistaking these processes
         // for the real service.
-        let mut env = ProcessOwner::from_config(config).ticket_env(&ticket.name);
-        env.extend([HANDLER_ENV_VAR, "TIERCE_TRIAL"].map(|name| (name.to_owned(), "1".to_owned())));
+        let mut env = ProcessOwner::from_config(config).ticket_marker_env(&ticket.name);
+        env.extend(
+            [SCAN_EXEMPTION_ENV_VAR, "TIERCE_TRIAL"].map(|name| (name.to_owned(), "1".to_owned())),
+        );
         env.insert("TIERCE_TERM".to_owned(), term.to_string());
-        let settings = Settings { owner: "trial".to_owned(), ..executor_settings(config) };
-        let mut trial = Self { data: None, resources: Vec::new(), skipped_resources: Vec::new() };
-        for (part, (kind, plan)) in
-            ticket_settings.part_specs.iter().zip(&ticket_settings.plan.resources).enumerate()
+        let settings =
+            Settings { process_owner_id: "trial".to_owned(), ..executor_settings(config) };
+        let mut trial =
+            Self { data_store: None, resources: Vec::new(), skipped_resources: Vec::new() };
+        for (resource_index, (component, plan)) in
+            ticket_settings.components.iter().zip(&ticket_settings.plan.resources).enumerate()
         {
-            match kind {
-                PartSpec::DataPrimary(data)
+            match component {
+                ServiceComponent::DataPrimary(data)
                     if data.builtin_driver().is_some_and(|driver| !driver.supports_snapshot) =>
                 {
                     return Err(TrialError::SnapshotsUnsupported(data.driver.to_string()));
                 }
-                PartSpec::DataPrimary(data) => {
+                ServiceComponent::DataPrimary(data) => {
                     let driver = DataDriver::new(config, &ticket.name, data)
                         .without_containment()
                         .with_env(env.clone());
-                    trial.data = Some(TrialData { driver, promote_timeout: plan.start_timeout });
+                    trial.data_store =
+                        Some(TrialDataStore { driver, promote_timeout: plan.start_timeout });
                 }
-                PartSpec::Resource(spec) => {
+                ServiceComponent::Resource(spec) => {
                     let reason = if skip.contains(&spec.id) {
                         Some("it is skipped".to_owned())
-                    } else if ticket_settings.is_behind_mount(part) {
+                    } else if ticket_settings.starts_after_mount(resource_index) {
                         Some("it starts after a mount".to_owned())
                     } else {
-                        unmet_requirement(spec, &settings)
+                        requirement_outside_trial(spec, &settings)
                             .map(|requirement| format!("it needs {requirement}"))
                     };
                     match reason {
@@ -175,12 +182,12 @@ impl Trial {
                             spec: spec.clone(),
                             plan: plan.clone(),
                             env: env.clone(),
-                            settings: settings.clone(),
+                            executor_settings: settings.clone(),
                         }),
                     }
                 }
-                PartSpec::Cluster(_) | PartSpec::Removed(_) => {}
-                PartSpec::RootFs => return Err(TrialError::RootFsUnsupported),
+                ServiceComponent::ClusterResources(_) | ServiceComponent::Removed(_) => {}
+                ServiceComponent::RootFs => return Err(TrialError::RootFsUnsupported),
             }
         }
         Ok(trial)
@@ -188,38 +195,45 @@ impl Trial {
 
     pub fn total_start_timeout(&self) -> Duration {
         let resources = self.resources.iter().map(|resource| resource.plan.start_timeout);
-        resources.chain(self.data.iter().map(|data| data.promote_timeout)).sum()
+        resources.chain(self.data_store.iter().map(|data| data.promote_timeout)).sum()
     }
 }
 
-fn unmet_requirement(spec: &ResourceSpec, settings: &Settings) -> Option<&'static str> {
+fn requirement_outside_trial(spec: &ResourceSpec, settings: &Settings) -> Option<&'static str> {
     let name = spec.agent.agent_type.as_str();
     match &spec.agent.class {
         AgentClass::Systemd => Some("systemd"),
         AgentClass::Service if !settings.init_script_dir.join(name).is_file() => Some("systemd"),
-        AgentClass::Ocf { provider } if provider == "tierce" => Some(UNSUPPORTED_AGENTS[0].0),
-        AgentClass::Ocf { .. } => {
-            UNSUPPORTED_AGENTS.iter().find(|(_, agents)| agents.contains(&name)).map(|row| row.0)
+        AgentClass::Ocf { provider } if provider == "tierce" => {
+            Some(UNSUPPORTED_AGENTS_BY_REQUIREMENT[0].0)
         }
+        AgentClass::Ocf { .. } => UNSUPPORTED_AGENTS_BY_REQUIREMENT
+            .iter()
+            .find(|(_, agents)| agents.contains(&name))
+            .map(|row| row.0),
         AgentClass::Service | AgentClass::Lsb => None,
     }
 }
 
-/// The data store of a trial. Call every method except [`Self::snapshot`] only inside the trial's
-/// isolation, because outside it they would act on the real store.
+/// The data store of a trial. Call every method except [`Self::create_snapshot`] only inside the
+/// trial's isolation, because outside it they would act on the real store.
 #[derive(Debug)]
-pub struct TrialData {
+pub struct TrialDataStore {
     driver: DataDriver,
     promote_timeout: Duration,
 }
 
-impl TrialData {
+impl TrialDataStore {
     /// Copies the standby's data into `dir`, and returns the original paths that the copy replaces.
     ///
     /// # Errors
     ///
     /// Fails if the driver fails, or does not print absolute paths that exist below `dir`.
-    pub async fn snapshot(&self, dir: &Path, temp_dir: &Path) -> Result<Vec<PathBuf>, TrialError> {
+    pub async fn create_snapshot(
+        &self,
+        dir: &Path,
+        temp_dir: &Path,
+    ) -> Result<Vec<PathBuf>, TrialError> {
         let env = [("TMPDIR".to_owned(), temp_dir.display().to_string())];
         let output =
             self.driver.clone().with_env(env.into()).create_snapshot(dir, SNAPSHOT_TIMEOUT).await?;
@@ -235,7 +249,7 @@ impl TrialData {
     /// # Errors
     ///
     /// Fails if a driver action fails, or the copy does not become a standby within 24 hours.
-    pub async fn start(&self) -> Result<StoreObservation, TrialError> {
+    pub async fn start_as_standby(&self) -> Result<StoreObservation, TrialError> {
         self.driver.run_step(&CopyStep::Start, DRIVER_ACTION_TIMEOUT).await?;
         let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
         loop {
@@ -270,12 +284,12 @@ impl TrialData {
         Ok(())
     }
 
-    /// Checks that the copy is the primary.
+    /// Asks the data driver for the role of the trial's copy.
     ///
     /// # Errors
     ///
-    /// Fails if the driver cannot report the role, or reports another one.
-    pub async fn monitor(&self) -> Result<(), TrialError> {
+    /// Fails if the driver cannot report the role, or the copy is not primary.
+    pub async fn check_is_primary(&self) -> Result<(), TrialError> {
         match self.driver.observe_store(DRIVER_ACTION_TIMEOUT).await?.role {
             CopyRole::Primary => Ok(()),
             role => Err(TrialError::WrongRole(role, "primary")),
@@ -290,7 +304,7 @@ pub struct TrialResource {
     spec: ResourceSpec,
     plan: ResourceRunPlan,
     env: BTreeMap<String, String>,
-    settings: Settings,
+    executor_settings: Settings,
 }
 
 impl TrialResource {
@@ -318,7 +332,7 @@ impl TrialResource {
     }
 
     async fn run_action(&self, action: Action, timeout: Duration) -> Result<(), TrialError> {
-        let executor = Executor::new(self.settings.clone())?;
+        let executor = Executor::new(self.executor_settings.clone())?;
         let context = ActionContext {
             env: self.env.clone(),
             timeout: Some(timeout),

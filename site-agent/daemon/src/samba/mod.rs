@@ -14,12 +14,12 @@ pub(crate) use reader::DigestReader;
 pub use tierce_cluster::observation::samba::SambaPaths;
 
 /// The digest of a section without items: the first four bytes of the SHA-256 of no input.
-pub const EMPTY_DIGEST: u32 = 0xe3b0_c442;
+pub const EMPTY_SECTION_DIGEST: u32 = 0xe3b0_c442;
 
 /// A failure to read Samba's files. No variant contains a program's output, because that may hold
 /// secrets and the error is published in the ledger.
 #[derive(Debug, thiserror::Error)]
-enum ReadError {
+enum SambaReadError {
     #[error("{}: {source}", path.display())]
     ScratchDir { path: PathBuf, source: std::io::Error },
     #[error("{0} is not installed")]
@@ -32,7 +32,7 @@ enum ReadError {
 
 type TdbRecords = BTreeMap<Vec<u8>, Vec<u8>>;
 /// Takes a record's key and value. Returns the bytes to hash, or `None` to skip the record.
-type RecordSelector = fn(&[u8], &[u8]) -> Option<Vec<u8>>;
+type HashedBytesSelector = fn(&[u8], &[u8]) -> Option<Vec<u8>>;
 
 #[derive(Debug)]
 pub enum DigestSource {
@@ -41,7 +41,7 @@ pub enum DigestSource {
     /// All sections of smb.conf except `[global]`.
     Shares,
     /// Persistent databases of CTDB.
-    Databases(&'static [&'static str], RecordSelector),
+    Databases(&'static [&'static str], HashedBytesSelector),
 }
 
 /// A part of Samba's state with its own digest, so that a mismatch can be named.
@@ -53,9 +53,9 @@ pub struct DigestSection {
     pub source: DigestSource,
 }
 
-const SERVER_PARAMETERS: &[&str] =
+const SERVER_IDENTITY_PARAMETERS: &[&str] =
     &["netbios name", "workgroup", "realm", "security =", "server role", "passdb backend"];
-const ACCESS_PARAMETERS: &[&str] =
+const ACCESS_CONTROL_PARAMETERS: &[&str] =
     &["valid users", "invalid users", "admin users", "read list", "write list", "hosts "];
 const IDMAP_DATABASES: &[&str] =
     &["winbindd_idmap.tdb", "idmap2.tdb", "autorid.tdb", "group_mapping.tdb"];
@@ -65,7 +65,7 @@ pub const DIGEST_SECTIONS: &[DigestSection] = &[
     DigestSection {
         id: "server",
         description: "the server's name or domain",
-        source: DigestSource::GlobalParameters(SERVER_PARAMETERS),
+        source: DigestSource::GlobalParameters(SERVER_IDENTITY_PARAMETERS),
     },
     DigestSection {
         id: "idmap",
@@ -75,7 +75,7 @@ pub const DIGEST_SECTIONS: &[DigestSection] = &[
     DigestSection {
         id: "access",
         description: "the allowed users or hosts",
-        source: DigestSource::GlobalParameters(ACCESS_PARAMETERS),
+        source: DigestSource::GlobalParameters(ACCESS_CONTROL_PARAMETERS),
     },
     DigestSection { id: "shares", description: "the shares", source: DigestSource::Shares },
     DigestSection {
@@ -116,8 +116,8 @@ pub const DIGEST_SECTIONS: &[DigestSection] = &[
 
 /// Extracts the time of the last password change, both RIDs and the flags from a passdb record.
 ///
-/// The record has 7 times, 12 strings, 2 RIDs, 3 strings with the password hashes, and the flags.
-/// A number has 4 bytes, and a string begins with its length.
+/// The record consists of 7 timestamps, 12 strings, 2 RIDs, 3 strings with the password hashes, and
+/// the flags. Each number takes 4 bytes, and each string begins with its length.
 fn extract_account_fields(record: &[u8]) -> Option<Vec<u8>> {
     fn skip_strings(bytes: &[u8], count: usize) -> Option<&[u8]> {
         (0..count).try_fold(bytes, |bytes, _| {
@@ -141,14 +141,14 @@ pub fn lacks_sid(digests: &[u32]) -> bool {
     DIGEST_SECTIONS
         .iter()
         .zip(digests)
-        .any(|(part, digest)| part.id == "sid" && *digest == EMPTY_DIGEST)
+        .any(|(part, digest)| part.id == "sid" && *digest == EMPTY_SECTION_DIGEST)
 }
 
 /// Returns a digest for each of [`DIGEST_SECTIONS`]. `settings` is the output of testparm.
 fn compute_digests(
     settings: &str,
-    read_database: impl Fn(&str) -> Result<TdbRecords, ReadError>,
-) -> Result<Vec<u32>, ReadError> {
+    read_database: impl Fn(&str) -> Result<TdbRecords, SambaReadError>,
+) -> Result<Vec<u32>, SambaReadError> {
     let (mut section, mut global, mut shares) = (String::new(), Vec::new(), Vec::new());
     for line in settings.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
         if line.starts_with('[') {

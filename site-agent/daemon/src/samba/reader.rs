@@ -13,9 +13,9 @@ use tierce_sys::process::ProgramRunner;
 use tierce_ticket::report::SambaReport;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::{ReadError, TdbRecords, compute_digests};
+use super::{SambaReadError, TdbRecords, compute_digests};
 
-const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+const DIGEST_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// CTDB prepends a header to each value. It differs between nodes, so it is not compared.
 const CTDB_HEADER_BYTES: usize = 24;
 
@@ -30,7 +30,7 @@ pub(crate) struct DigestReader {
 impl DigestReader {
     /// Returns the latest report of each ticket without waiting, and starts a new read if one is
     /// due.
-    pub(crate) async fn poll(
+    pub(crate) async fn poll_reports(
         &mut self,
         servers: &BTreeMap<String, SambaPaths>,
         data_dir: &Path,
@@ -39,7 +39,7 @@ impl DigestReader {
             self.reports = finished.await.unwrap_or_default();
         }
         let is_due = self.read_task.is_none()
-            && self.read_started_at.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
+            && self.read_started_at.is_none_or(|at| at.elapsed() >= DIGEST_REFRESH_INTERVAL);
         if is_due && !servers.is_empty() {
             let (servers, scratch_dir) = (servers.clone(), data_dir.join("samba"));
             let read = move |(ticket, server): (String, SambaPaths)| match read_digests(
@@ -57,22 +57,23 @@ impl DigestReader {
     }
 }
 
-fn read_digests(server: &SambaPaths, scratch_dir: &Path) -> Result<Vec<u32>, ReadError> {
+fn read_digests(server: &SambaPaths, scratch_dir: &Path) -> Result<Vec<u32>, SambaReadError> {
     // testparm gets a scratch state directory and no clustering, so that `include = registry` finds
     // an empty registry at every site, whether or not CTDB runs there.
     fs::create_dir_all(scratch_dir)
-        .map_err(|source| ReadError::ScratchDir { path: scratch_dir.to_owned(), source })?;
+        .map_err(|source| SambaReadError::ScratchDir { path: scratch_dir.to_owned(), source })?;
     let state = format!("--option=state directory={}", scratch_dir.display());
     let settings =
-        run_tool("testparm", &["-s", "--option=clustering=no", &state], &server.smb_conf)?;
+        run_samba_tool("testparm", &["-s", "--option=clustering=no", &state], &server.smb_conf)?;
     let file = fs::read_to_string(server.config_dir.join("ctdb.conf")).unwrap_or_default();
     let mut pairs = file.lines().filter_map(|line| line.split_once('='));
     let dir = pairs.rfind(|(key, _)| key.trim() == "persistent database directory");
     let dir = Path::new(dir.map_or("/var/lib/ctdb/persistent", |(_, path)| path.trim()));
     compute_digests(&settings, |name| {
         let Some(file) = find_database_file(dir, name) else { return Ok(TdbRecords::new()) };
-        let dump = run_tool("tdbdump", &[], &file)?;
-        parse_tdbdump(&dump).ok_or_else(|| ReadError::UnknownFormat { database: name.to_owned() })
+        let dump = run_samba_tool("tdbdump", &[], &file)?;
+        parse_tdbdump(&dump)
+            .ok_or_else(|| SambaReadError::UnknownFormat { database: name.to_owned() })
     })
 }
 
@@ -87,12 +88,16 @@ fn find_database_file(dir: &Path, name: &str) -> Option<PathBuf> {
     paths.filter(is_match).max_by_key(|file| file.metadata().and_then(|m| m.modified()).ok())
 }
 
-fn run_tool(program: &'static str, args: &[&str], file: &Path) -> Result<String, ReadError> {
+fn run_samba_tool(
+    program: &'static str,
+    args: &[&str],
+    file: &Path,
+) -> Result<String, SambaReadError> {
     let runner = ProgramRunner::new(Duration::from_secs(20));
     match runner.blocking_output(Command::new(program).args(args).arg(file)) {
         Ok(out) if out.status.success() => Ok(String::from_utf8_lossy(&out.stdout).into_owned()),
-        Err(e) if e.kind() == ErrorKind::NotFound => Err(ReadError::NotInstalled(program)),
-        _ => Err(ReadError::CommandFailed { program, file: file.to_owned() }),
+        Err(e) if e.kind() == ErrorKind::NotFound => Err(SambaReadError::NotInstalled(program)),
+        _ => Err(SambaReadError::CommandFailed { program, file: file.to_owned() }),
     }
 }
 

@@ -14,8 +14,8 @@ use super::AgentSnapshot;
 use super::findings::ticket_finding;
 
 impl AgentSnapshot {
-    /// Returns `None` without a majority or if the copy's site has no session, because the ledger's
-    /// report may be stale then.
+    /// Returns the copy's last report in the ledger. Returns `None` if that report may be stale,
+    /// because this member has no majority or the copy's site has no open session.
     fn current_copy_report<'a>(
         &self,
         data: &'a ReplicationState,
@@ -29,7 +29,8 @@ impl AgentSnapshot {
     /// Covers only the copies at sites that may hold the ticket.
     pub(crate) fn copy_views(&self, ticket: &Ticket) -> Vec<CopyView> {
         let Some(data) = &ticket.data else { return Vec::new() };
-        let names = data.copies_at(&ticket.data_sites(&self.member_state.voting_sites()));
+        let names =
+            data.copies_at_sites(&ticket.sites_needing_copy(&self.member_state.voting_sites()));
         names.iter().map(|name| self.copy_view(ticket, data, name)).collect()
     }
 
@@ -42,7 +43,7 @@ impl AgentSnapshot {
         };
         let takeover_loss = ticket.takeover_loss_of_copy(name, &self.member_state.voting_sites());
         let link = if report.streaming { "streaming" } else { "not streaming" };
-        (view.state, view.detail) = match (report.role, data.lineage(name)) {
+        (view.state, view.detail) = match (report.role, data.reported_lineage(name)) {
             (CopyRole::Primary, _) if data.latest_fork().is_some_and(|head| head.copy != *name) => {
                 (CopyState::Unknown, "it has not reported since it was the primary".to_owned())
             }
@@ -64,7 +65,7 @@ impl AgentSnapshot {
             (_, Some(Lineage::Prefix { offset })) => {
                 let behind = data.max_offset.saturating_sub(offset);
                 view.lag = Some(behind);
-                let relay = self.upstream_standby(ticket, data, name).filter(|_| report.streaming);
+                let relay = self.relaying_standby(ticket, data, name).filter(|_| report.streaming);
                 let link = relay.map_or(link.to_owned(), |relay| format!("{link} from {relay}"));
                 let state = match takeover_loss {
                     Err(_) if relay.is_some() => CopyState::Standby,
@@ -74,13 +75,13 @@ impl AgentSnapshot {
                 };
                 let awaits_sync = state == CopyState::Lagging && data.max_loss.is_zero();
                 let note = if awaits_sync { ", not synchronous" } else { "" };
-                (state, format!("{link}, {} behind{note}", data.amount(behind)))
+                (state, format!("{link}, {} behind{note}", data.amount_in_store_unit(behind)))
             }
             (_, Some(Lineage::Diverged { extra_writes: extra, .. })) => {
                 view.diverged_amount = Some(extra);
                 (
                     CopyState::Diverged,
-                    format!("it has {} that the primary lacks", data.amount(extra)),
+                    format!("it has {} that the primary lacks", data.amount_in_store_unit(extra)),
                 )
             }
             (_, Some(Lineage::Unrelated)) => {
@@ -108,7 +109,7 @@ impl AgentSnapshot {
     /// Returns the synchronous copy at the same site that relays the log to the copy `name`, if the
     /// driver cascades replication. A cascaded copy is never synchronous, but that is no fault,
     /// because its site can take over with the relaying copy.
-    fn upstream_standby<'a>(
+    fn relaying_standby<'a>(
         &self,
         ticket: &Ticket,
         data: &'a ReplicationState,
@@ -137,7 +138,8 @@ impl AgentSnapshot {
                 .then(|| ticket_finding(ticket, Severity::Degraded, Cause::Config, text, next));
             return finding.into_iter().collect();
         };
-        let names = data.copies_at(&ticket.data_sites(&self.member_state.voting_sites()));
+        let names =
+            data.copies_at_sites(&ticket.sites_needing_copy(&self.member_state.voting_sites()));
         let findings = names.iter().filter_map(|copy| self.copy_finding(ticket, data, copy));
         findings.chain(self.missing_primary_finding(ticket, data)).collect()
     }
@@ -183,7 +185,8 @@ impl AgentSnapshot {
                 (Cause::Diverged, text, next)
             }
             CopyState::Diverged => {
-                let can_rewind = matches!(data.lineage(copy_name), Some(Lineage::Diverged { .. }));
+                let can_rewind =
+                    matches!(data.reported_lineage(copy_name), Some(Lineage::Diverged { .. }));
                 (Cause::Diverged, text, if can_rewind { rewind() } else { reseed() })
             }
             CopyState::Unknown
@@ -253,7 +256,7 @@ impl AgentSnapshot {
                 copy.node().is_some() && ![CopyRole::Primary, CopyRole::Unknown].contains(&role)
             };
             data.latest_fork().is_some_and(|head| {
-                head.copy.is_at(site) && data.primary_demoted && is_down(&head.copy)
+                head.copy.is_at_site(site) && data.primary_demoted && is_down(&head.copy)
             })
         });
         unpromoted.map(|site| {
@@ -275,7 +278,7 @@ impl AgentSnapshot {
         // Prefer the last primary on a tie: if the losses are unknown, it probably has the most
         // data.
         let head = ticket.data.as_ref()?.latest_fork();
-        let was_standby = |site| head.is_none_or(|head| !head.copy.is_at(site));
+        let was_standby = |site| head.is_none_or(|head| !head.copy.is_at_site(site));
         let ranked = alive.filter_map(|site| Some((loss_amount(site)?, was_standby(site), site)));
         let (count, _, site) = ranked.min()?;
         Some(ticket.accept_loss_remedy(site, count))
@@ -283,7 +286,7 @@ impl AgentSnapshot {
 
     /// Advises a revoke if the holder's copy cannot be promoted without loss. Used when no other
     /// site can take over.
-    pub(super) fn unfit_holder_remedy(
+    pub(super) fn unpromotable_holder_remedy(
         &self,
         ticket: &Ticket,
         holder: &MemberName,

@@ -12,7 +12,7 @@ use tierce_api::health;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::data::PromotionBlocker;
 use tierce_ticket::entry::{FailoverMode, LossPolicy, Proof, SiteState};
-use tierce_ticket::failover::NotEligible;
+use tierce_ticket::failover::SiteIneligibility;
 use tierce_ticket::ids::{MemberName, Term};
 use tierce_ticket::limits::MAX_SITE_FINDINGS;
 use tierce_ticket::registry::{ActiveGrant, FreeReason, Hold, Ownership, Ticket};
@@ -47,7 +47,8 @@ fn divergence_finding(ticket: &Ticket) -> Option<Finding> {
     Some(ticket_finding(ticket, Degraded, Cause::Diverged, text, remedy))
 }
 
-/// A cheap filter on the ledger's data alone, for callers that cannot evaluate every ticket.
+/// A cheap heuristic that uses only the ticket's state in the ledger, for callers that cannot
+/// afford to compute the findings of every ticket.
 pub(crate) fn may_have_findings(ticket: &Ticket) -> bool {
     let is_faulty = |record: &TicketRecord| {
         record.fault.is_some() || record.start.as_ref().is_some_and(|start| start.result.is_err())
@@ -68,11 +69,13 @@ impl AgentSnapshot {
             findings.extend(self.unconfigured_ticket_findings(tickets));
             let sites = self.member_state.voting_sites();
             for ticket in tickets {
-                findings.extend(self.service_finding(ticket));
+                findings.extend(self.service_availability_finding(ticket));
                 findings.extend(divergence_finding(ticket));
                 findings.extend(self.copy_findings(ticket));
-                findings.extend(sites.iter().filter_map(|site| self.standby_finding(ticket, site)));
-                findings.extend(self.failover_finding(ticket, &sites));
+                findings.extend(
+                    sites.iter().filter_map(|site| self.standby_fault_finding(ticket, site)),
+                );
+                findings.extend(self.no_failover_finding(ticket, &sites));
             }
         } else {
             findings.extend(self.findings_without_majority(tickets));
@@ -80,26 +83,28 @@ impl AgentSnapshot {
         findings.sort();
         findings.dedup();
         // Each site lists its worst fault first, and a stable sort keeps that order.
-        findings.extend(self.site_findings());
+        findings.extend(self.all_site_findings());
         findings.sort_by_key(|finding| (finding.severity, finding.cause));
         findings
     }
 
     /// Without a majority, a site can only report on the services that it runs itself.
     fn findings_without_majority(&self, tickets: &[&Ticket]) -> Vec<Finding> {
-        let facts = &self.member_state;
+        let member_state = &self.member_state;
         let local_finding = |ticket: &&Ticket| {
             let (fault, is_frozen) = (
-                self.current_fault(ticket, &facts.local_name),
+                self.current_fault(ticket, &member_state.local_name),
                 ticket.policy.on_loss == LossPolicy::Freeze,
             );
-            match self.local_status(ticket)?.phase {
+            match self.local_ticket_status(ticket)?.phase {
                 RunPhase::StopFailed => {
-                    Some(self.fault_finding(ticket, &facts.local_name, &fault?))
+                    Some(self.fault_finding(ticket, &member_state.local_name, &fault?))
                 }
                 RunPhase::Running if is_frozen && fault.is_none() => {
-                    let text =
-                        format!("{} runs at {} without a lease", ticket.name, facts.local_name);
+                    let text = format!(
+                        "{} runs at {} without a lease",
+                        ticket.name, member_state.local_name
+                    );
                     let remedy = remedy!("bring the other members back: {}", Tierce::Sites);
                     Some(ticket_finding(
                         ticket,
@@ -112,21 +117,26 @@ impl AgentSnapshot {
                 // Advise a forced grant or a restored majority, because an isolated site does not
                 // restart the service by itself: the other site may have forced a grant.
                 RunPhase::Failed if is_frozen => {
-                    let mut finding = self.fault_finding(ticket, &facts.local_name, &fault?);
-                    finding.remedy = match facts
+                    let mut finding = self.fault_finding(ticket, &member_state.local_name, &fault?);
+                    finding.remedy = match member_state
                         .voting_sites()
                         .iter()
-                        .find(|site| **site != facts.local_name)
+                        .find(|site| **site != member_state.local_name)
                     {
-                        Some(other) if facts.configuration.as_ref()?.is_pair() => {
+                        Some(other)
+                            if member_state
+                                .ledger_configuration
+                                .as_ref()?
+                                .is_two_sites_without_arbitrator() =>
+                        {
                             remedy!("repair it; then, {}", self.force_grant_remedy(ticket, other))
                         }
-                        _ => remedy!("repair it; then: {}", no_majority_remedy(facts)),
+                        _ => remedy!("repair it; then: {}", no_majority_remedy(member_state)),
                     };
                     Some(finding)
                 }
                 RunPhase::Running if is_frozen => {
-                    Some(self.fault_finding(ticket, &facts.local_name, &fault?))
+                    Some(self.fault_finding(ticket, &member_state.local_name, &fault?))
                 }
                 _ => None,
             }
@@ -147,11 +157,11 @@ impl AgentSnapshot {
     }
 
     /// Reports an outage or impairment of the ticket's service as clients would notice it.
-    fn service_finding(&self, ticket: &Ticket) -> Option<Finding> {
+    fn service_availability_finding(&self, ticket: &Ticket) -> Option<Finding> {
         let Ownership::Held { site, term, handover, .. } = &ticket.ownership else {
             return self.free_ticket_finding(ticket);
         };
-        let fault = self.holder_finding(ticket, site, *term);
+        let fault = self.holder_fault_finding(ticket, site, *term);
         let Some(handover) = handover else { return fault };
         fault.filter(|f| matches!(f.cause, Cause::StopFailed | Cause::StartFailed)).or_else(|| {
             let text = match &handover.to {
@@ -165,19 +175,19 @@ impl AgentSnapshot {
     }
 
     pub(super) fn free_ticket_finding(&self, ticket: &Ticket) -> Option<Finding> {
-        let Ownership::Free { reason: free_reason, needs_holder: wanted, .. } = &ticket.ownership
-        else {
+        let Ownership::Free { reason: free_reason, needs_holder, .. } = &ticket.ownership else {
             return None;
         };
-        let (summary, name) = (self.summarize_free(ticket, free_reason, *wanted), &ticket.name);
+        let (summary, name) =
+            (self.summarize_free(ticket, free_reason, *needs_holder), &ticket.name);
         if let Some(site) = self
-            .frozen_site(ticket)
+            .frozen_former_holder(ticket)
             .filter(|site| !self.member_state.live_site_findings.contains_key(*site))
         {
             let text = format!("{name} may still run at {site}, which does not answer");
             return Some(ticket_finding(ticket, Unknown, Cause::NoTicket, text, summary.remedy));
         }
-        let cause = match (ticket.missing_proof(), wanted) {
+        let cause = match (ticket.unmet_regrant_condition(), needs_holder) {
             (Some(_), _) => Cause::NoProof,
             (None, true) => Cause::NoHolder,
             (None, false) => Cause::NotGranted,
@@ -189,7 +199,7 @@ impl AgentSnapshot {
 
     /// Returns the site that has lost the ticket but may still run its service, under loss policy
     /// `freeze`.
-    pub(super) fn frozen_site<'a>(&self, ticket: &'a Ticket) -> Option<&'a MemberName> {
+    pub(super) fn frozen_former_holder<'a>(&self, ticket: &'a Ticket) -> Option<&'a MemberName> {
         let Ownership::Free { reason: free_reason, .. } = &ticket.ownership else { return None };
         let FreeReason::Lost { site, proof: Proof::Lapsed, .. } = free_reason else { return None };
         (ticket.policy.on_loss == LossPolicy::Freeze
@@ -199,9 +209,9 @@ impl AgentSnapshot {
 
     /// Reports a ticket that is stuck after a forced grant in a cluster of two sites. Until the
     /// other site rejoins, only tickets that an operator has forced may start.
-    fn unforced_ticket_finding(&self, ticket: &Ticket) -> Option<Finding> {
+    fn awaits_forced_grant_finding(&self, ticket: &Ticket) -> Option<Finding> {
         let Ownership::Held { site, proof, .. } = &ticket.ownership else { return None };
-        let (other, name) = (self.member_state.left_behind_site()?, &ticket.name);
+        let (other, name) = (self.member_state.site_missing_since_forced_grant()?, &ticket.name);
         if site == other {
             let text = format!("{name} may still run at {site}, which has not rejoined");
             return Some(ticket_finding(
@@ -212,8 +222,8 @@ impl AgentSnapshot {
                 self.force_grant_remedy(ticket, other),
             ));
         }
-        let stopped =
-            *proof != Proof::Operator && self.local_status(ticket)?.phase == RunPhase::Stopped;
+        let stopped = *proof != Proof::Operator
+            && self.local_ticket_status(ticket)?.phase == RunPhase::Stopped;
         let text = format!("{name} does not start at {site}: {other} may have forced it");
         stopped.then(|| {
             ticket_finding(
@@ -232,13 +242,13 @@ impl AgentSnapshot {
     }
 
     /// Reports the holder's fault. Faults from terms other than `term` are ignored.
-    pub(super) fn holder_finding(
+    pub(super) fn holder_fault_finding(
         &self,
         ticket: &Ticket,
         site: &MemberName,
         term: Term,
     ) -> Option<Finding> {
-        if let Some(finding) = self.unforced_ticket_finding(ticket) {
+        if let Some(finding) = self.awaits_forced_grant_finding(ticket) {
             return Some(finding);
         }
         let fault = self.current_fault(ticket, site).filter(|fault| fault.term() == Some(term));
@@ -256,7 +266,9 @@ impl AgentSnapshot {
                 Some(Fault::new(term, Cause::StartFailed, reason.to_string()))
             }
             _ if !is_remote
-                && self.local_status(ticket).is_some_and(|run| run.phase == RunPhase::Stopped) =>
+                && self
+                    .local_ticket_status(ticket)
+                    .is_some_and(|run| run.phase == RunPhase::Stopped) =>
             {
                 Some(Fault::new(term, Cause::Starting, "its lease".to_owned()))
             }
@@ -277,7 +289,7 @@ impl AgentSnapshot {
     /// Ignores the published fault of a site without a session, because it is stale.
     pub(super) fn current_fault(&self, ticket: &Ticket, site: &MemberName) -> Option<Fault> {
         if *site == self.member_state.local_name {
-            return self.local.faults.get(ticket.name.as_str()).cloned();
+            return self.local.ticket_faults.get(ticket.name.as_str()).cloned();
         }
         ticket
             .reported_fault(site)
@@ -305,7 +317,8 @@ impl AgentSnapshot {
             }
             Cause::StartFailed => {
                 let resume = || remedy!("repair it, then: {}", Tierce::TicketsResume(&name));
-                let remedy = move_or(self.unfit_holder_remedy(ticket, site).unwrap_or_else(resume));
+                let remedy =
+                    move_or(self.unpromotable_holder_remedy(ticket, site).unwrap_or_else(resume));
                 (Critical, format!("{name} does not start at {site}: {reason}"), remedy)
             }
             Cause::NotRunning => {
@@ -347,7 +360,11 @@ impl AgentSnapshot {
 
     /// Reports stray resources at `site`, or a reason that it could not take over. Returns `None`
     /// for the holder.
-    pub(super) fn standby_finding(&self, ticket: &Ticket, site: &MemberName) -> Option<Finding> {
+    pub(super) fn standby_fault_finding(
+        &self,
+        ticket: &Ticket,
+        site: &MemberName,
+    ) -> Option<Finding> {
         if ticket.holder().is_some_and(|grant| grant.site == site) {
             return None;
         }
@@ -358,7 +375,7 @@ impl AgentSnapshot {
         if let Some(fault) = fault.as_ref().filter(may_be_running) {
             return Some(self.fault_finding(ticket, site, fault));
         }
-        if !may_hold(ticket, site) {
+        if !policy_allows_site(ticket, site) {
             return None;
         }
         if let Some(fault) = fault.filter(|fault| fault.term().is_none()) {
@@ -376,7 +393,7 @@ impl AgentSnapshot {
     }
 
     /// Returns a finding if the service would stay down after the loss of its holder.
-    fn failover_finding(&self, ticket: &Ticket, sites: &[MemberName]) -> Option<Finding> {
+    fn no_failover_finding(&self, ticket: &Ticket, sites: &[MemberName]) -> Option<Finding> {
         let (holder, name) = (ticket.holder()?.site, &ticket.name);
         let finding =
             |text, remedy| Some(ticket_finding(ticket, Degraded, Cause::NoFailover, text, remedy));
@@ -385,10 +402,10 @@ impl AgentSnapshot {
             let text = format!("{name} has no automatic failover until its hold ends: {note}");
             return finding(text, Remedy::from(Tierce::TicketsResume(&name)));
         }
-        if self.member_state.left_behind_site().is_some() {
+        if self.member_state.site_missing_since_forced_grant().is_some() {
             return None; // reported by `member_findings`
         }
-        let voters = self.member_state.configuration.as_ref().map_or(0, |c| c.voters.len());
+        let voters = self.member_state.ledger_configuration.as_ref().map_or(0, |c| c.voters.len());
         if sites.len() == 1 || (voters < 3 && ticket.policy.mode == FailoverMode::Auto) {
             let missing = if sites.len() == 1 { "second site" } else { "third voter" };
             let text = format!("{name} has no automatic failover until there is a {missing}");
@@ -403,24 +420,25 @@ impl AgentSnapshot {
             return finding(text, remedy);
         }
         let others = self.member_state.eligibility.get(&ticket.id)?.iter();
-        let others = others.filter(|(site, _)| *site != holder && may_hold(ticket, site));
+        let others = others.filter(|(site, _)| *site != holder && policy_allows_site(ticket, site));
         let reasons = others.map(|(site, e)| Some((site, e.as_ref().err()?)));
         let reasons: Vec<_> = reasons.collect::<Option<_>>()?;
-        // Do not repeat obstacles that `copy_findings` or `standby_finding` already report.
-        let has_own_finding = |site, reason: &NotEligible| {
+        // Do not repeat obstacles that `copy_findings` or `standby_fault_finding` already report.
+        let has_own_finding = |site, reason: &SiteIneligibility| {
             matches!(
                 reason,
-                NotEligible::CopyNotPromotable(reason) if *reason != PromotionBlocker::NoReport
-            ) || self.standby_finding(ticket, site).is_some()
+                SiteIneligibility::CopyNotPromotable(reason)
+                    if *reason != PromotionBlocker::NoReport
+            ) || self.standby_fault_finding(ticket, site).is_some()
         };
         let (first, reason) =
             reasons.iter().find(|(site, reason)| !has_own_finding(site, reason))?;
         let remedy = match reason {
-            NotEligible::DeclaredUnavailable(SiteState::Outage, _) => {
+            SiteIneligibility::DeclaredUnavailable(SiteState::Outage, _) => {
                 remedy!("when {first} is ready: {}", Tierce::SitesFailback(&first))
             }
             // Point to the site itself, because the plan of a move would only repeat this reason.
-            NotEligible::NotReady(_) => remedy!(
+            SiteIneligibility::NotReady(_) => remedy!(
                 "wait if {first} is restarting, or repair it; at {first}: {}",
                 Tierce::TicketsShow(&name)
             ),
@@ -457,24 +475,31 @@ impl AgentSnapshot {
         let degraded =
             |cause, text: String, remedy: Remedy| Finding::new(Degraded, cause, text, remedy);
         let is_member = |name| {
-            self.member_state.configuration.as_ref().and_then(|c| c.member_id(name)).is_some()
+            self.member_state
+                .ledger_configuration
+                .as_ref()
+                .and_then(|c| c.member_id(name))
+                .is_some()
         };
-        for (name, _) in
-            self.member_state.peers.iter().filter(|(name, p)| !p.has_cluster && !is_member(name))
+        for (name, _) in self
+            .member_state
+            .connected_peers
+            .iter()
+            .filter(|(name, p)| !p.has_joined_cluster && !is_member(name))
         {
             let text = format!("{name} waits to be admitted");
             findings.push(degraded(Cause::NoVote, text, Remedy::from(Tierce::SitesAdmit(&name))));
         }
         for member in self.member_views() {
             let name = &member.name;
-            if !member.connected && self.member_state.left_behind_site().is_some() {
+            if !member.connected && self.member_state.site_missing_since_forced_grant().is_some() {
                 let text = format!("{name} has not rejoined since a forced grant");
                 let remedy = remedy!(
                     "bring it back; if it is gone for good: {}",
                     Tierce::SitesRemove(&name)
                 );
                 findings.push(degraded(Cause::MemberLost, text, remedy));
-            } else if let Some(finding) = health::check_member(&member) {
+            } else if let Some(finding) = health::find_voter_fault(&member) {
                 findings.push(finding);
             }
             for other in &member.unreachable_voters {
@@ -487,7 +512,7 @@ impl AgentSnapshot {
                     remedy!("check the link between {a} and {b}"),
                 ));
             }
-            findings.extend(health::check_config_matches(
+            findings.extend(health::find_config_mismatch(
                 &member,
                 self.member_state.local_name.as_str(),
             ));
@@ -517,17 +542,19 @@ impl AgentSnapshot {
             .collect()
     }
 
-    fn site_findings(&self) -> Vec<Finding> {
-        let facts = &self.member_state;
+    fn all_site_findings(&self) -> Vec<Finding> {
+        let member_state = &self.member_state;
         let local = self.local_site_findings();
-        let others = facts
+        let others = member_state
             .live_site_findings
             .iter()
-            .filter(|(site, _)| **site != facts.local_name && facts.is_quorate());
+            .filter(|(site, _)| **site != member_state.local_name && member_state.is_quorate());
         let mut findings = Vec::new();
-        for (site, reported) in others.chain([(&facts.local_name, &local)]) {
+        for (site, reported) in others.chain([(&member_state.local_name, &local)]) {
             findings.extend(
-                reported.iter().map(|finding| health::prefix_with_site(site.as_str(), finding)),
+                reported
+                    .iter()
+                    .map(|finding| health::prefix_finding_with_site(site.as_str(), finding)),
             );
         }
         findings
@@ -556,7 +583,7 @@ impl AgentSnapshot {
         findings
             .extend(local.certificate_days_remaining().and_then(health::check_certificate_expiry));
         findings.extend(local.fence_device_findings.iter().chain(&local.runner.findings).cloned());
-        findings.extend(local.hooks.iter().filter_map(|hook| {
+        findings.extend(local.alert_hooks.iter().filter_map(|hook| {
             let description =
                 format!("the alert {} fails: {}", hook.name, hook.last_failure.as_ref()?);
             Some(Finding::site_fault(
@@ -569,6 +596,6 @@ impl AgentSnapshot {
     }
 }
 
-fn may_hold(ticket: &Ticket, site: &MemberName) -> bool {
+fn policy_allows_site(ticket: &Ticket, site: &MemberName) -> bool {
     ticket.policy.preferred_sites.is_empty() || ticket.policy.preferred_sites.contains(site)
 }

@@ -18,36 +18,36 @@ use std::time::Duration;
 use tierce_api::control::{AlarmView, AlertHookView};
 use tierce_api::finding::Finding;
 use tierce_config::Config;
-use tierce_member::PeerLinks;
+use tierce_member::PeerConnectivity;
 use tierce_ticket::ids::{MemberName, TicketId};
 use tierce_ticket::report::Fault;
 
 use crate::limits::ASSUMED_FSYNC_LATENCY;
 use crate::runner::RunnerView;
-use crate::shared::{ActionStats, AgentContext};
+use crate::shared::{AgentContext, StartStopStats};
 use crate::snapshot::{EligibilityScope, MemberSnapshot};
 
 /// The agent's state that does not come from the ticket protocol.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LocalState {
+pub(crate) struct LocalAgentState {
     pub(crate) runner: RunnerView,
     /// Keyed by ticket name.
-    pub(crate) faults: BTreeMap<String, Fault>,
+    pub(crate) ticket_faults: BTreeMap<String, Fault>,
     pub(crate) fence_device_findings: Vec<Finding>,
     pub(crate) is_disk_full: bool,
-    pub(crate) hooks: Vec<AlertHookView>,
-    pub(crate) action_stats: BTreeMap<TicketId, ActionStats>,
+    pub(crate) alert_hooks: Vec<AlertHookView>,
+    pub(crate) start_stop_stats: BTreeMap<TicketId, StartStopStats>,
     pub(crate) alarms: Vec<AlarmView>,
     pub(crate) peer_rtts: BTreeMap<MemberName, Duration>,
-    pub(crate) peer_links: PeerLinks,
+    pub(crate) peer_links: PeerConnectivity,
     pub(crate) fsync_latency: Duration,
     pub(crate) is_fsync_measured: bool,
-    pub(crate) certificate_remaining: Option<Duration>,
+    pub(crate) certificate_lifetime_left: Option<Duration>,
 }
 
-impl LocalState {
+impl LocalAgentState {
     fn certificate_days_remaining(&self) -> Option<f64> {
-        self.certificate_remaining.map(|remaining| remaining.as_secs_f64() / 86_400.0)
+        self.certificate_lifetime_left.map(|remaining| remaining.as_secs_f64() / 86_400.0)
     }
 }
 
@@ -55,7 +55,7 @@ impl LocalState {
 #[derive(Clone, Debug)]
 pub(crate) struct AgentSnapshot {
     pub(crate) member_state: MemberSnapshot,
-    pub(crate) local: LocalState,
+    pub(crate) local: LocalAgentState,
     pub(crate) config: Arc<Config>,
 }
 
@@ -65,28 +65,29 @@ impl AgentSnapshot {
         shared: &AgentContext,
         eligibility: EligibilityScope,
     ) -> Option<Self> {
-        let facts = shared
+        let member_state = shared
             .member
             .inspect(move |m, now| MemberSnapshot::capture(m, now, &eligibility))
             .await?;
-        Some(Self::capture_with_member_state(shared, facts).await)
+        Some(Self::capture_with_member_state(shared, member_state).await)
     }
 
-    /// Adds the agent's local state to `facts`, which the caller has already read from the member.
+    /// Adds the agent's local state to `member_state`, which the caller has already read from the
+    /// member.
     pub(crate) async fn capture_with_member_state(
         shared: &AgentContext,
-        facts: MemberSnapshot,
+        member_state: MemberSnapshot,
     ) -> Self {
         let config = shared.config();
         let runner = shared.runner.view().await;
-        let links = shared.member.peer_links().await;
+        let links = shared.member.peer_connectivity().await;
         let rtts = shared
             .host
             .connected_peers(&config.tenant)
             .into_iter()
             .filter_map(|p| Some((p.identity.name.as_str().parse().ok()?, p.rtt)))
             .collect();
-        let fsync_us = shared.member.counters().write_latency_us;
+        let fsync_us = shared.member.counters().avg_write_latency_us;
         let certificates = shared.host.link().local_certificates();
         let certificate =
             certificates.into_iter().find(|c| c.identity.tenant.as_str() == config.tenant);
@@ -99,8 +100,8 @@ impl AgentSnapshot {
                 crate::health::local_ticket_fault(status, state.missing_prerequisites.get(name))?,
             ))
         });
-        let local = LocalState {
-            faults: faults.collect(),
+        let local = LocalAgentState {
+            ticket_faults: faults.collect(),
             runner,
             fence_device_findings: state
                 .fence_device_findings
@@ -109,8 +110,8 @@ impl AgentSnapshot {
                 .cloned()
                 .collect(),
             is_disk_full: state.is_disk_full,
-            hooks: shared.hooks.statuses(),
-            action_stats: state.action_stats.clone(),
+            alert_hooks: shared.alert_hooks.hook_statuses(),
+            start_stop_stats: state.start_stop_stats.clone(),
             alarms: state.alarms.iter().cloned().collect(),
             peer_rtts: rtts,
             peer_links: links,
@@ -120,9 +121,9 @@ impl AgentSnapshot {
                 Duration::from_micros(fsync_us)
             },
             is_fsync_measured: fsync_us != 0,
-            certificate_remaining,
+            certificate_lifetime_left: certificate_remaining,
         };
         drop(state);
-        Self { member_state: facts, local, config }
+        Self { member_state, local, config }
     }
 }

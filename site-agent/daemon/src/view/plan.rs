@@ -35,7 +35,7 @@ impl AgentSnapshot {
         let from = ticket.holder().map(|grant| grant.site.clone());
         let mut steps = Vec::new();
         let mut outage = Duration::ZERO;
-        let decision = self.estimate_decision();
+        let decision = self.estimate_ledger_commit();
         let leader =
             self.member_state.leader.as_ref().map_or("the leader", MemberName::as_str).to_owned();
         let mut add_step =
@@ -55,7 +55,7 @@ impl AgentSnapshot {
             add_step(&leader, format!("decide to {goal}"), &decision, false);
             add_step(
                 from.as_str(),
-                self.describe_stop(ticket, from),
+                self.describe_stop_step(ticket, from),
                 &self.estimate_stop(ticket, from),
                 true,
             );
@@ -87,15 +87,17 @@ impl AgentSnapshot {
         }
         PlanView {
             ticket: ticket.name.to_string(),
-            refusal: self.plan_refusal(ticket, from.as_ref(), to),
+            refusal: self.predicted_refusal(ticket, from.as_ref(), to),
             steps,
             outage_ms: saturating_millis(outage),
             loss_window: to
                 .and_then(|to| self.describe_data_loss(ticket, to))
-                .unwrap_or_else(|| describe_loss_without_data(from.as_ref(), to).to_owned()),
-            risk: lapsed_holder(ticket, to)
+                .unwrap_or_else(|| describe_untracked_data_loss(from.as_ref(), to).to_owned()),
+            risk: lapsed_previous_holder(ticket, to)
                 .and_then(|site| {
-                    self.local_status(ticket)?.assessment.describe_overlap_risk(site.as_str())
+                    self.local_ticket_status(ticket)?
+                        .protection_assessment
+                        .describe_overlap_risk(site.as_str())
                 })
                 .unwrap_or_default(),
             undo: undo_command(ticket, from.as_ref(), to),
@@ -104,9 +106,10 @@ impl AgentSnapshot {
         }
     }
 
-    /// A decision takes a round trip to the leader, a round trip to a majority, and one fsync.
-    fn estimate_decision(&self) -> StepEstimate {
-        let timing = self.member_state.timing().unwrap_or_else(|| self.config.timing());
+    /// A commit takes a round trip to the leader (unless this member leads), a round trip to a
+    /// majority, and one fsync.
+    fn estimate_ledger_commit(&self) -> StepEstimate {
+        let timing = self.member_state.ledger_timing().unwrap_or_else(|| self.config.timing());
         let measured = self.member_state.majority_rtt();
         let rtt = measured.unwrap_or(timing.rtt_max);
         let to_leader = if self.member_state.is_leader { Duration::ZERO } else { rtt };
@@ -120,9 +123,9 @@ impl AgentSnapshot {
 
     /// Describes the stop step with its time limit. Sites do not exchange their stop timeouts, so a
     /// standby quotes its own and says so.
-    fn describe_stop(&self, ticket: &Ticket, from: &MemberName) -> String {
+    fn describe_stop_step(&self, ticket: &Ticket, from: &MemberName) -> String {
         match self
-            .local_status(ticket)
+            .local_ticket_status(ticket)
             .map(|run| run.stop_timeout)
             .filter(|time| !time.is_zero())
             .map(format_duration)
@@ -136,7 +139,7 @@ impl AgentSnapshot {
     }
 
     fn estimate_stop(&self, ticket: &Ticket, from: &MemberName) -> StepEstimate {
-        let last = self.local.action_stats.get(&ticket.id).and_then(|m| m.last_stop_duration);
+        let last = self.local.start_stop_stats.get(&ticket.id).and_then(|m| m.last_stop_duration);
         match last {
             Some(duration) if *from == self.member_state.local_name => StepEstimate::new(
                 PlanStepKind::MeasuredStop,
@@ -159,7 +162,7 @@ impl AgentSnapshot {
         let is_local = *to == self.member_state.local_name;
         if let Some(duration) = self
             .local
-            .action_stats
+            .start_stop_stats
             .get(&ticket.id)
             .and_then(|m| m.last_start_duration)
             .filter(|_| is_local)
@@ -179,7 +182,9 @@ impl AgentSnapshot {
         }
         let configured = self.config.ticket(ticket.name.as_str());
         if is_local
-            && configured.is_none_or(|c| c.resources.is_empty() && c.data.is_none() && !c.is_root())
+            && configured.is_none_or(|c| {
+                c.resources.is_empty() && c.data.is_none() && !c.is_root_fs_ticket()
+            })
         {
             return StepEstimate::new(
                 PlanStepKind::KnownStart,
@@ -206,7 +211,7 @@ impl AgentSnapshot {
         unfit.find(|finding| finding.ticket.as_deref() == Some(ticket.name.as_str()))
     }
 
-    fn plan_refusal(
+    fn predicted_refusal(
         &self,
         ticket: &Ticket,
         from: Option<&MemberName>,
@@ -219,7 +224,7 @@ impl AgentSnapshot {
             (None, None) => Some("it is not held by any site".to_owned()),
             (Some(from), Some(to)) if from == to => Some(format!("{to} holds it already")),
             (_, None) => None,
-            (None, _) if ticket.missing_proof().is_some() => {
+            (None, _) if ticket.unmet_regrant_condition().is_some() => {
                 let text = "it waits for proof that its old holder is down".to_owned();
                 return self.free_ticket_finding(ticket).map(|finding| Finding { text, ..finding });
             }
@@ -258,7 +263,7 @@ impl AgentSnapshot {
                 let reason = fault.or_else(|| self.no_resources_reason(ticket, to))?;
                 (
                     reason,
-                    self.standby_finding(ticket, to)
+                    self.standby_fault_finding(ticket, to)
                         .map_or(Tierce::Status.into(), |finding| finding.remedy),
                 )
             }
@@ -270,7 +275,7 @@ impl AgentSnapshot {
 
 /// For a free ticket, returns the previous holder if its lease merely expired, with no proof that
 /// its service stopped. Returns `None` if `to` is that site or is `None`.
-pub(crate) fn lapsed_holder<'a>(
+pub(crate) fn lapsed_previous_holder<'a>(
     ticket: &'a Ticket,
     to: Option<&MemberName>,
 ) -> Option<&'a MemberName> {
@@ -279,7 +284,10 @@ pub(crate) fn lapsed_holder<'a>(
     (site != to?).then_some(site)
 }
 
-fn describe_loss_without_data(from: Option<&MemberName>, to: Option<&MemberName>) -> &'static str {
+fn describe_untracked_data_loss(
+    from: Option<&MemberName>,
+    to: Option<&MemberName>,
+) -> &'static str {
     match (from, to) {
         (_, None) => "none: nothing takes over",
         (Some(_), Some(_)) => "unknown: the ticket has no [ticket.data], so no copy is compared",

@@ -20,17 +20,18 @@ use tierce_ticket::timing::format_exact_duration;
 
 use super::AgentSnapshot;
 use crate::format::saturating_millis;
-use crate::limits::MAX_FINDINGS;
+use crate::limits::MAX_REPORTED_FINDINGS;
 
 impl AgentSnapshot {
     pub(crate) fn status_view(&self) -> StatusView {
-        let facts = &self.member_state;
-        let known: Vec<&Ticket> = facts.registry.iter().flat_map(Registry::tickets).collect();
+        let member_state = &self.member_state;
+        let known: Vec<&Ticket> =
+            member_state.registry.iter().flat_map(Registry::tickets).collect();
         let tickets: Vec<TicketView> = known.iter().map(|t| self.ticket_view(t)).collect();
         let mut findings = self.findings(&known);
         let verdict = overall_health(&findings);
         let (reason, remedy) = self.reason_and_remedy(&findings, known.len());
-        findings.truncate(MAX_FINDINGS);
+        findings.truncate(MAX_REPORTED_FINDINGS);
         StatusView {
             api_version: API_VERSION.to_owned(),
             health: verdict,
@@ -39,22 +40,25 @@ impl AgentSnapshot {
             remedy,
             findings,
             tenant: self.config.tenant.clone(),
-            member: facts.local_name.to_string(),
+            member: member_state.local_name.to_string(),
             role: Role::Site,
-            participation: (&facts.participation).into(),
-            leader: facts.leader.as_ref().map(ToString::to_string),
-            quorate: facts.is_quorate(),
-            applied_index: facts.registry.as_ref().map_or(0, |d| d.last_applied().0),
-            cluster_id: facts.identity.map(|(c, _)| c.to_string()).unwrap_or_default(),
-            config_digest: to_hex(&facts.config_digest),
-            timing: self.format_timing(),
+            participation: (&member_state.participation).into(),
+            leader: member_state.leader.as_ref().map(ToString::to_string),
+            quorate: member_state.is_quorate(),
+            applied_index: member_state.registry.as_ref().map_or(0, |d| d.last_applied().0),
+            cluster_id: member_state
+                .cluster_and_member_id
+                .map(|(c, _)| c.to_string())
+                .unwrap_or_default(),
+            config_digest: to_hex(&member_state.config_digest),
+            timing: self.format_lease_timing(),
             worst_takeover_ms: saturating_millis(self.worst_takeover_time()),
             members: self.member_views(),
             tickets,
             alarms: self.local.alarms.clone(),
             certificate_days_left: self.local.certificate_days_remaining(),
-            clock_distrust_reason: facts.clock_distrust_reason.clone(),
-            evacuation_order: Some(self.config.ticket_order()),
+            clock_distrust_reason: member_state.clock_distrust_reason.clone(),
+            evacuation_order: Some(self.config.evacuation_order()),
             evacuations: self.evacuation_views(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
@@ -78,9 +82,9 @@ impl AgentSnapshot {
     /// Returns the promise duration plus two round trips and two fsyncs. Uses the configured
     /// maximum round-trip time if none was measured.
     pub(crate) fn worst_takeover_time(&self) -> std::time::Duration {
-        let timing = self.member_state.timing().unwrap_or_else(|| self.config.timing());
+        let timing = self.member_state.ledger_timing().unwrap_or_else(|| self.config.timing());
         let rtt = self.member_state.majority_rtt().unwrap_or(timing.rtt_max);
-        timing.worst_case_takeover(rtt, self.local.fsync_latency)
+        timing.worst_case_takeover_time(rtt, self.local.fsync_latency)
     }
 
     fn reason_and_remedy(&self, findings: &[Finding], ticket_count: usize) -> (String, Remedy) {
@@ -103,8 +107,8 @@ impl AgentSnapshot {
         (reason, worst.remedy.clone())
     }
 
-    fn format_timing(&self) -> BTreeMap<String, String> {
-        let timing = self.member_state.timing().unwrap_or_else(|| self.config.timing());
+    fn format_lease_timing(&self) -> BTreeMap<String, String> {
+        let timing = self.member_state.ledger_timing().unwrap_or_else(|| self.config.timing());
         let percent = f64::from(timing.rho_ppm) / 10_000.0;
         [
             ("T", format_exact_duration(timing.promise)),
@@ -126,7 +130,7 @@ impl AgentSnapshot {
 
     /// Lists the ledger's members, or the configured members while the cluster has not formed.
     pub(crate) fn member_views(&self) -> Vec<MemberView> {
-        let facts = &self.member_state;
+        let member_state = &self.member_state;
         let mut views: BTreeMap<MemberName, MemberView> = BTreeMap::new();
         for member in self.config.founding_plan().members {
             let view = MemberView {
@@ -137,7 +141,7 @@ impl AgentSnapshot {
             };
             views.insert(member.name, view);
         }
-        if let Some(c) = &facts.configuration {
+        if let Some(c) = &member_state.ledger_configuration {
             views.clear();
             for (id, member) in c.members() {
                 let voter = c.is_voter(id);
@@ -151,36 +155,40 @@ impl AgentSnapshot {
                 views.insert(member.name.clone(), view);
             }
         }
-        views.into_iter().map(|(name, view)| self.complete_member_view(&name, view)).collect()
+        views.into_iter().map(|(name, view)| self.add_live_member_state(&name, view)).collect()
     }
 
     /// Returns the voters that this site reaches but `peer` does not. A missing link between two
     /// arbitrators is not listed, because arbitrators never connect to each other.
     fn voters_unreachable_from(&self, peer: &MemberName, is_site: bool) -> Vec<String> {
         let Some(reached) = self.local.peer_links.get(peer) else { return Vec::new() };
-        let voters = self.member_state.configuration.iter().flat_map(|c| c.voters.values());
+        let voters = self.member_state.ledger_configuration.iter().flat_map(|c| c.voters.values());
         let needed =
             voters.filter(|member| member.name != *peer && (is_site || member.role == Role::Site));
         let unreachable = needed.filter(|member| {
-            self.member_state.peers.contains_key(&member.name) && !reached.contains(&member.name)
+            self.member_state.connected_peers.contains_key(&member.name)
+                && !reached.contains(&member.name)
         });
         unreachable.map(|member| member.name.to_string()).collect()
     }
 
-    fn complete_member_view(&self, name: &MemberName, view: MemberView) -> MemberView {
-        let facts = &self.member_state;
+    fn add_live_member_state(&self, name: &MemberName, view: MemberView) -> MemberView {
+        let member_state = &self.member_state;
         let is_site = view.role == Role::Site;
-        let peer = facts.peers.get(name);
-        let voter = facts.voter(name);
-        let registry = facts.registry.as_ref().filter(|_| is_site);
-        let is_local = *name == facts.local_name;
+        let peer = member_state.connected_peers.get(name);
+        let voter = member_state.voter_lease(name);
+        let registry = member_state.registry.as_ref().filter(|_| is_site);
+        let is_local = *name == member_state.local_name;
         let promised = |v: &VoterLeaseStatus| {
-            v.expires_at.map(|u| saturating_millis(u.since(facts.now.holder)))
+            v.expires_at.map(|u| saturating_millis(u.since(member_state.now.holder)))
         };
-        let standing =
-            if facts.has_unknown_store(name) { VotingStatus::NoVote } else { view.voting_status };
+        let voting_status = if member_state.has_unadmitted_store(name) {
+            VotingStatus::NoVote
+        } else {
+            view.voting_status
+        };
         MemberView {
-            voting_status: standing,
+            voting_status,
             name: name.to_string(),
             connected: is_local || peer.is_some(),
             unreachable_voters: self.voters_unreachable_from(name, is_site),
@@ -190,8 +198,10 @@ impl AgentSnapshot {
             promise_left_ms: voter.and_then(promised),
             refusal_reason: voter
                 .and_then(|v| v.last_refusal)
-                .map(|r| describe_refusal(r).to_owned()),
-            same_config: peer.filter(|_| is_site).map(|p| p.config_digest == facts.config_digest),
+                .map(|r| describe_renewal_refusal(r).to_owned()),
+            same_config: peer
+                .filter(|_| is_site)
+                .map(|p| p.config_digest == member_state.config_digest),
             ..view
         }
     }
@@ -202,13 +212,13 @@ pub(crate) fn overall_health(findings: &[Finding]) -> Health {
     findings.first().map_or(Health::Ok, |worst| worst.severity.into())
 }
 
-pub(super) fn no_majority_remedy(facts: &crate::snapshot::MemberSnapshot) -> Remedy {
-    if facts.is_awaiting_admission() {
-        return remedy!("at another site: {}", Tierce::SitesAdmit(&facts.local_name));
+pub(super) fn no_majority_remedy(member_state: &crate::snapshot::MemberSnapshot) -> Remedy {
+    if member_state.is_awaiting_admission() {
+        return remedy!("at another site: {}", Tierce::SitesAdmit(&member_state.local_name));
     }
-    let missing = facts.disconnected_voters().join(" and ");
-    if facts.participation == Participation::Active
-        && facts.reaches_majority()
+    let missing = member_state.disconnected_voters().join(" and ");
+    if member_state.participation == Participation::Active
+        && member_state.reaches_majority()
         && !missing.is_empty()
     {
         return remedy!(
@@ -216,7 +226,7 @@ pub(super) fn no_majority_remedy(facts: &crate::snapshot::MemberSnapshot) -> Rem
             Tierce::Status
         );
     }
-    match (&facts.participation, &facts.configuration) {
+    match (&member_state.participation, &member_state.ledger_configuration) {
         (Participation::NoCluster, _) => {
             remedy!("start the other members; to see which are missing: {}", Tierce::Sites)
         }
@@ -227,7 +237,7 @@ pub(super) fn no_majority_remedy(facts: &crate::snapshot::MemberSnapshot) -> Rem
             )
         }
         (Participation::OutOfService(_), _) => remedy!("at another member: {}", Tierce::Sites),
-        (_, Some(members)) if members.is_pair() => {
+        (_, Some(members)) if members.is_two_sites_without_arbitrator() => {
             remedy!(
                 "bring the other site back; for a ticket that neither site runs: {}",
                 Tierce::TicketsGrantForce(&"TICKET", &"SITE")
@@ -243,7 +253,7 @@ pub(super) fn no_majority_remedy(facts: &crate::snapshot::MemberSnapshot) -> Rem
     }
 }
 
-fn describe_refusal(refusal: RenewRefusal) -> &'static str {
+fn describe_renewal_refusal(refusal: RenewRefusal) -> &'static str {
     match refusal {
         RenewRefusal::UnknownSession => "it has not seen this session opened; it may be behind",
         RenewRefusal::Fenced => "it has fenced this session",

@@ -13,9 +13,10 @@ use tierce_config::Config;
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::configuration::{Configuration, MemberInfo, Role};
 use tierce_ticket::entry::{
-    Entry, FailoverMode, FenceTarget, FenceVote, Op, Payload, Policy, Proof, RegrantCondition,
+    Entry, EntryPayload, FailoverMode, FenceTarget, FenceVote, Op, Proof, RegrantCondition,
+    TicketPolicy,
 };
-use tierce_ticket::failover::NotEligible;
+use tierce_ticket::failover::SiteIneligibility;
 use tierce_ticket::ids::{
     ClusterId, Generation, Incarnation, LogIndex, MemberId, MemberName, RaftTerm, SessionId,
     StoreId, Term, TicketId,
@@ -25,7 +26,7 @@ use tierce_ticket::registry::Registry;
 use tierce_ticket::report::{Fault, NameList, SiteReport, SiteUpdate, StartReport, TicketUpdate};
 use tierce_ticket::time::{ClockReadings, HolderTime};
 
-use super::{AgentSnapshot, LocalState};
+use super::{AgentSnapshot, LocalAgentState};
 use crate::health::handover_candidates;
 use crate::runner::{LocalTicketStatus, RunPhase};
 use crate::snapshot::{MemberSnapshot, PeerSnapshot, live_site_findings};
@@ -49,8 +50,8 @@ impl ViewFixture {
         Self::with_policy(|_| {})
     }
 
-    fn with_policy(change: impl Fn(&mut Policy)) -> Self {
-        let text = crate::VALID_CONFIG;
+    fn with_policy(change: impl Fn(&mut TicketPolicy)) -> Self {
+        let text = crate::VALID_TEST_CONFIG;
         let config = Config::parse(text, Path::new("/x.toml")).unwrap();
         let voters = MEMBER_NAMES.iter().zip(1..).map(|(n, id)| {
             let role = if *n == "zurich" { Role::Arbitrator } else { Role::Site };
@@ -64,7 +65,7 @@ impl ViewFixture {
             learners: BTreeMap::new(),
             next_member_id: MemberId(4),
             timing: config.timing(),
-            digest: config.digest(),
+            digest: config.shared_settings_digest(),
         };
         let mut policy = config.ticket_policies().remove(0).1;
         change(&mut policy);
@@ -73,10 +74,10 @@ impl ViewFixture {
             (
                 member_name(n),
                 PeerSnapshot {
-                    store,
-                    config_digest: config.digest(),
+                    store_id: store,
+                    config_digest: config.shared_settings_digest(),
                     wall_ms: 0,
-                    has_cluster: true,
+                    has_joined_cluster: true,
                 },
             )
         });
@@ -84,43 +85,43 @@ impl ViewFixture {
             holder: HolderTime::from_nanos(5_000_000_000),
             ..ClockReadings::default()
         };
-        let facts = MemberSnapshot {
+        let member_state = MemberSnapshot {
             now,
             local_name: member_name("paris"),
-            config_digest: config.digest(),
+            config_digest: config.shared_settings_digest(),
             participation: Participation::Active,
-            identity: Some((ClusterId([1; 16]), MemberId(1))),
+            cluster_and_member_id: Some((ClusterId([1; 16]), MemberId(1))),
             leader: Some(member_name("zurich")),
             is_leader: false,
             registry: Some(Registry::new(configuration.clone().with_simulated_keys())),
-            configuration: Some(configuration),
+            ledger_configuration: Some(configuration),
             session: Some(SessionId(2)),
             lease_deadline: Some(now.holder + Duration::from_millis(900)),
             clock_distrust_reason: None,
-            voters: Vec::new(),
-            peers: peers.collect(),
-            fence_suspects: BTreeSet::new(),
+            voter_leases: Vec::new(),
+            connected_peers: peers.collect(),
+            pending_fence_targets: BTreeSet::new(),
             promise_remaining: [2, 3].map(|s| (SessionId(s), Duration::from_millis(900))).into(),
             eligibility: BTreeMap::new(),
             live_site_findings: BTreeMap::new(),
             fence_votes_cast: 0,
         };
         let snapshot = AgentSnapshot {
-            member_state: facts,
-            local: LocalState::default(),
+            member_state,
+            local: LocalAgentState::default(),
             config: Arc::new(config),
         };
         let mut fixture =
             Self { snapshot, paris_session: SessionId(2), rome_session: SessionId(3) };
         for (site, n) in [("paris", 1), ("rome", 2)] {
             let incarnation = Incarnation([n; 16]);
-            fixture.apply_batch(vec![Op::OpenSession {
+            fixture.apply_ledger_batch(vec![Op::OpenSession {
                 site: member_name(site),
                 incarnation,
                 supersedes: None,
             }]);
         }
-        fixture.apply_batch(vec![Op::SetTicket { name: "web".parse().unwrap(), policy }]);
+        fixture.apply_ledger_batch(vec![Op::SetTicket { name: "web".parse().unwrap(), policy }]);
         let sites = [
             (member_name("paris"), Ok(fixture.paris_session)),
             (member_name("rome"), Ok(fixture.rome_session)),
@@ -129,11 +130,11 @@ impl ViewFixture {
         fixture
     }
 
-    fn apply_batch(&mut self, ops: Vec<Op>) -> Term {
+    fn apply_ledger_batch(&mut self, ops: Vec<Op>) -> Term {
         let registry = self.snapshot.member_state.registry.as_mut().unwrap();
         let index = registry.last_applied().next();
-        let payload = Payload::Batch(ops);
-        let events = registry.apply_trusted(&Entry {
+        let payload = EntryPayload::Batch(ops);
+        let events = registry.apply_trusted_entry(&Entry {
             index,
             raft_term: RaftTerm(1),
             wall_ms: 1_700_000_000_000,
@@ -146,7 +147,7 @@ impl ViewFixture {
     }
 
     fn record_ticket_update(&mut self, site: &str, update: TicketUpdate) {
-        self.apply_batch(vec![Op::RecordTicket {
+        self.apply_ledger_batch(vec![Op::RecordTicket {
             ticket: WEB_TICKET,
             site: member_name(site),
             update: update.into(),
@@ -161,32 +162,32 @@ impl ViewFixture {
             unmanaged_tickets: NameList::Complete(Vec::new()),
         };
         let update = SiteUpdate::Report(report).into();
-        self.apply_batch(vec![Op::RecordSite { site: member_name(site), update }]);
+        self.apply_ledger_batch(vec![Op::RecordSite { site: member_name(site), update }]);
     }
 
-    fn grant(&mut self, to: SessionId) -> Term {
-        self.apply_batch(vec![Op::Grant { ticket: WEB_TICKET, to, automatic: false }])
+    fn grant_web_ticket(&mut self, to: SessionId) -> Term {
+        self.apply_ledger_batch(vec![Op::Grant { ticket: WEB_TICKET, to, automatic: false }])
     }
 
     fn expire_session(&mut self, session: SessionId) {
         let target = FenceTarget::Session(session);
         let vote = |voter| FenceVote { voter: MemberId(voter), target, basis: Proof::Lapsed };
-        self.apply_batch(vec![Op::Expire { session, votes: vec![vote(1), vote(3)] }]);
+        self.apply_ledger_batch(vec![Op::Expire { session, votes: vec![vote(1), vote(3)] }]);
     }
 
     fn disconnect_peers(&mut self) {
-        self.snapshot.member_state.peers.clear();
+        self.snapshot.member_state.connected_peers.clear();
         self.snapshot.member_state.leader = None;
     }
 
-    fn ticket_view(&self) -> TicketView {
+    fn web_ticket_view(&self) -> TicketView {
         self.snapshot.ticket_view(self.snapshot.member_state.ticket("web").unwrap())
     }
 }
 
 #[test]
 fn free_ticket_suggests_grant_command() {
-    let view = ViewFixture::new().ticket_view();
+    let view = ViewFixture::new().web_ticket_view();
     assert_eq!((view.state, view.site, view.term), (TicketState::Free, None, None));
     assert!(view.remedy.contains("tierce tickets grant web"), "{}", view.remedy);
     assert_eq!(view.since, "2023-11-14T22:13:20Z");
@@ -195,8 +196,8 @@ fn free_ticket_suggests_grant_command() {
 #[test]
 fn held_ticket_shows_holder_term_lease_and_proof() {
     let mut fixture = ViewFixture::new();
-    let term = fixture.grant(fixture.paris_session);
-    let view = fixture.ticket_view();
+    let term = fixture.grant_web_ticket(fixture.paris_session);
+    let view = fixture.web_ticket_view();
     assert_eq!((view.state, view.site.as_deref()), (TicketState::Held, Some("paris")));
     assert_eq!((view.term, view.proof), (Some(term.0), Some(Proof::New)));
     assert!(view.until.contains("900 ms"), "{}", view.until);
@@ -207,10 +208,10 @@ fn ticket_is_unknown_without_majority() {
     for is_granted in [false, true] {
         let mut fixture = ViewFixture::new();
         if is_granted {
-            fixture.grant(fixture.rome_session);
+            fixture.grant_web_ticket(fixture.rome_session);
         }
         fixture.disconnect_peers();
-        let view = fixture.ticket_view();
+        let view = fixture.web_ticket_view();
         assert_eq!((view.state, view.site, view.term), (TicketState::Unknown, None, None));
         assert!(view.reason.contains("no majority"), "{}", view.reason);
     }
@@ -219,12 +220,12 @@ fn ticket_is_unknown_without_majority() {
 #[test]
 fn isolated_holder_shows_held_until_lease_expires() {
     let mut fixture = ViewFixture::new();
-    fixture.grant(fixture.paris_session);
+    fixture.grant_web_ticket(fixture.paris_session);
     fixture.disconnect_peers();
-    assert_eq!(fixture.ticket_view().state, TicketState::Held);
+    assert_eq!(fixture.web_ticket_view().state, TicketState::Held);
     fixture.snapshot.member_state.now.holder =
         fixture.snapshot.member_state.lease_deadline.unwrap() + Duration::from_millis(1);
-    assert_eq!(fixture.ticket_view().state, TicketState::Unknown);
+    assert_eq!(fixture.web_ticket_view().state, TicketState::Unknown);
 }
 
 #[test]
@@ -233,10 +234,15 @@ fn move_shows_handover_and_revoke_shows_stopping() {
         [(Some(member_name("rome")), TicketState::Handover), (None, TicketState::Stopping)]
     {
         let mut fixture = ViewFixture::new();
-        let term = fixture.grant(fixture.paris_session);
+        let term = fixture.grant_web_ticket(fixture.paris_session);
         let note = "by a test".to_owned();
-        fixture.apply_batch(vec![Op::Handover { ticket: WEB_TICKET, term, to: to.clone(), note }]);
-        let view = fixture.ticket_view();
+        fixture.apply_ledger_batch(vec![Op::Handover {
+            ticket: WEB_TICKET,
+            term,
+            to: to.clone(),
+            note,
+        }]);
+        let view = fixture.web_ticket_view();
         assert_eq!(view.state, state);
         assert!(view.reason.contains("by a test"), "{}", view.reason);
         assert_eq!(view.remedy.contains("rome"), to.is_some(), "{}", view.remedy);
@@ -246,13 +252,13 @@ fn move_shows_handover_and_revoke_shows_stopping() {
 #[test]
 fn a_ticket_being_revoked_by_force_is_stopping() {
     let mut fixture = ViewFixture::new();
-    let term = fixture.grant(fixture.rome_session);
-    fixture.apply_batch(vec![Op::ForcedRevoke {
+    let term = fixture.grant_web_ticket(fixture.rome_session);
+    fixture.apply_ledger_batch(vec![Op::ForcedRevoke {
         ticket: WEB_TICKET,
         term,
         note: "stuck".to_owned(),
     }]);
-    let view = fixture.ticket_view();
+    let view = fixture.web_ticket_view();
     assert!(
         view.state == TicketState::Stopping && view.reason.contains("revoked by force from rome"),
         "{view:?}"
@@ -262,10 +268,10 @@ fn a_ticket_being_revoked_by_force_is_stopping() {
 #[test]
 fn a_holder_that_does_not_renew_is_suspect() {
     let mut fixture = ViewFixture::new();
-    fixture.grant(fixture.rome_session);
-    assert_eq!(fixture.ticket_view().state, TicketState::Held);
+    fixture.grant_web_ticket(fixture.rome_session);
+    assert_eq!(fixture.web_ticket_view().state, TicketState::Held);
     fixture.snapshot.member_state.promise_remaining.insert(fixture.rome_session, Duration::ZERO);
-    assert_eq!(fixture.ticket_view().state, TicketState::Suspect);
+    assert_eq!(fixture.web_ticket_view().state, TicketState::Suspect);
 }
 
 #[test]
@@ -275,9 +281,9 @@ fn lost_ticket_waits_for_proof_only_if_policy_requires_it() {
         (RegrantCondition::Lapse, TicketState::Free),
     ] {
         let mut fixture = ViewFixture::with_policy(|p| p.regrant = regrant);
-        fixture.grant(fixture.rome_session);
+        fixture.grant_web_ticket(fixture.rome_session);
         fixture.expire_session(fixture.rome_session);
-        let view = fixture.ticket_view();
+        let view = fixture.web_ticket_view();
         assert_eq!(view.state, state, "{view:?}");
         assert_eq!(
             view.remedy.contains("tierce sites confirm-off rome"),
@@ -289,13 +295,13 @@ fn lost_ticket_waits_for_proof_only_if_policy_requires_it() {
 #[test]
 fn a_ticket_that_no_site_may_hold_is_blocked_with_all_reasons() {
     let mut fixture = ViewFixture::new();
-    fixture.grant(fixture.rome_session);
+    fixture.grant_web_ticket(fixture.rome_session);
     fixture.expire_session(fixture.rome_session);
-    let not_ready = |reason: &str| Err(NotEligible::NotReady(reason.to_owned()));
+    let not_ready = |reason: &str| Err(SiteIneligibility::NotReady(reason.to_owned()));
     let sites =
         [(member_name("paris"), not_ready("lag")), (member_name("rome"), not_ready("no session"))];
     fixture.snapshot.member_state.eligibility.insert(WEB_TICKET, sites.into());
-    let view = fixture.ticket_view();
+    let view = fixture.web_ticket_view();
     assert!(
         view.state == TicketState::Blocked && view.reason.contains("paris: lag; rome: no session"),
         "{view:?}"
@@ -306,9 +312,9 @@ fn a_ticket_that_no_site_may_hold_is_blocked_with_all_reasons() {
 #[test]
 fn ticket_on_hold_suggests_resume_command() {
     let mut fixture = ViewFixture::new();
-    fixture.grant(fixture.paris_session);
-    fixture.apply_batch(vec![Op::Hold { ticket: WEB_TICKET, note: "backup".to_owned() }]);
-    let view = fixture.ticket_view();
+    fixture.grant_web_ticket(fixture.paris_session);
+    fixture.apply_ledger_batch(vec![Op::Hold { ticket: WEB_TICKET, note: "backup".to_owned() }]);
+    let view = fixture.web_ticket_view();
     assert!(view.state == TicketState::Hold && view.reason.contains("backup"), "{view:?}");
     assert_eq!(view.site.as_deref(), Some("paris"), "a ticket on hold keeps its holder");
     assert!(view.remedy.contains("resume web"), "{}", view.remedy);
@@ -318,10 +324,10 @@ fn ticket_on_hold_suggests_resume_command() {
 #[test]
 fn view_shows_start_reports_until_cleared() {
     let mut fixture = ViewFixture::new();
-    fixture.grant(fixture.rome_session);
+    fixture.grant_web_ticket(fixture.rome_session);
     let mut report_start = |site: &str, start| {
         fixture.record_ticket_update(site, TicketUpdate::Start(start));
-        fixture.ticket_view().starts.get(site).map(|s| (s.term, s.took_ms))
+        fixture.web_ticket_view().starts.get(site).map(|s| (s.term, s.took_ms))
     };
     let running = StartReport { term: Term(7), result: Ok(Duration::from_millis(21)) };
     assert_eq!(report_start("rome", Some(running)), Some((7, Some(21))));
@@ -343,7 +349,7 @@ fn holder_fault_gives_same_findings_at_every_site() {
         (|r| r.phase = RunPhase::Failed, Critical, Cause::StartFailed),
         (|r| r.phase = RunPhase::StopFailed, Critical, Cause::StopFailed),
         (
-            |r| r.idle_finding = Some(Finding::not_running("", Tierce::Cluster)),
+            |r| r.not_running_finding = Some(Finding::not_running("", Tierce::Cluster)),
             Critical,
             Cause::NotRunning,
         ),
@@ -352,14 +358,14 @@ fn holder_fault_gives_same_findings_at_every_site() {
         (|r| set_router_states(r, [true, false]), Degraded, Cause::PathLost),
         (|r| r.dns_error = Some("refused".into()), Degraded, Cause::PathLost),
         (
-            |r| (r.dns_error, r.needs_dns_update) = (Some("refused".into()), true),
+            |r| (r.dns_error, r.clients_depend_on_dns_update) = (Some("refused".into()), true),
             Critical,
             Cause::NameNotWritten,
         ),
     ];
     for (change, severity, cause) in cases {
         let mut fixture = ViewFixture::new();
-        let term = fixture.grant(fixture.paris_session);
+        let term = fixture.grant_web_ticket(fixture.paris_session);
         let mut run =
             LocalTicketStatus { phase: RunPhase::Running, term, ..LocalTicketStatus::default() };
         assert_eq!(crate::health::local_ticket_fault(&run, None), None);
@@ -367,13 +373,15 @@ fn holder_fault_gives_same_findings_at_every_site() {
         let fault = crate::health::local_ticket_fault(&run, None).unwrap();
         fixture.record_ticket_update("paris", TicketUpdate::Fault(Some(fault.clone())));
         let mut rome = fixture.snapshot.clone();
-        fixture.snapshot.local.faults.insert("web".to_owned(), fault);
+        fixture.snapshot.local.ticket_faults.insert("web".to_owned(), fault);
         let findings = fixture.snapshot.status_view().findings;
         assert_eq!((findings[0].severity, findings[0].cause), (severity, cause));
 
-        let paris =
-            PeerSnapshot { store: StoreId([1; 16]), ..rome.member_state.peers["rome"].clone() };
-        rome.member_state.peers.insert(member_name("paris"), paris);
+        let paris = PeerSnapshot {
+            store_id: StoreId([1; 16]),
+            ..rome.member_state.connected_peers["rome"].clone()
+        };
+        rome.member_state.connected_peers.insert(member_name("paris"), paris);
         (rome.member_state.local_name, rome.member_state.session) =
             (member_name("rome"), Some(fixture.rome_session));
         assert_eq!(rome.status_view().findings, findings);
@@ -383,14 +391,14 @@ fn holder_fault_gives_same_findings_at_every_site() {
 #[test]
 fn verdict_goes_from_ok_to_degraded_to_unknown_as_peers_are_lost() {
     let mut fixture = ViewFixture::new();
-    fixture.grant(fixture.paris_session);
+    fixture.grant_web_ticket(fixture.paris_session);
     let status = fixture.snapshot.status_view();
     assert!(
         status.health == Health::Ok && status.summary.contains("1 of 1 tickets are held"),
         "{}",
         status.summary
     );
-    fixture.snapshot.member_state.peers.remove("zurich");
+    fixture.snapshot.member_state.connected_peers.remove("zurich");
     let status = fixture.snapshot.status_view();
     assert!(
         status.health == Health::Degraded && status.summary.contains("zurich"),
@@ -418,7 +426,7 @@ fn each_fault_lowers_verdict_and_suggests_its_remedy() {
         ),
         (
             |fixture| {
-                fixture.snapshot.member_state.peers.get_mut("rome").unwrap().store =
+                fixture.snapshot.member_state.connected_peers.get_mut("rome").unwrap().store_id =
                     StoreId([9; 16]);
             },
             "degraded",
@@ -437,8 +445,10 @@ fn each_fault_lowers_verdict_and_suggests_its_remedy() {
         ),
         (
             |fixture| {
-                _ = fixture
-                    .apply_batch(vec![Op::Hold { ticket: WEB_TICKET, note: "backup".to_owned() }]);
+                _ = fixture.apply_ledger_batch(vec![Op::Hold {
+                    ticket: WEB_TICKET,
+                    note: "backup".to_owned(),
+                }]);
             },
             "degraded",
             "web has no automatic failover until its hold ends: backup",
@@ -448,7 +458,7 @@ fn each_fault_lowers_verdict_and_suggests_its_remedy() {
             |fixture| {
                 let sites = [
                     ("paris", Ok(fixture.paris_session)),
-                    ("rome", Err(NotEligible::NotReady("its disk is full".to_owned()))),
+                    ("rome", Err(SiteIneligibility::NotReady("its disk is full".to_owned()))),
                 ];
                 fixture
                     .snapshot
@@ -463,7 +473,7 @@ fn each_fault_lowers_verdict_and_suggests_its_remedy() {
         (
             |fixture| {
                 fixture.expire_session(fixture.paris_session);
-                let term = fixture.grant(fixture.rome_session);
+                let term = fixture.grant_web_ticket(fixture.rome_session);
                 fixture.record_ticket_update(
                     "rome",
                     TicketUpdate::Start(Some(StartReport::failed(term, "x"))),
@@ -476,7 +486,7 @@ fn each_fault_lowers_verdict_and_suggests_its_remedy() {
     ];
     for (change, verdict, summary, next) in cases {
         let mut fixture = ViewFixture::with_policy(|p| p.mode = FailoverMode::Auto);
-        fixture.grant(fixture.paris_session);
+        fixture.grant_web_ticket(fixture.paris_session);
         assert_eq!(fixture.snapshot.status_view().health, Health::Ok);
         change(&mut fixture);
         let s = fixture.snapshot.status_view();
@@ -488,7 +498,7 @@ fn each_fault_lowers_verdict_and_suggests_its_remedy() {
 #[test]
 fn site_without_resources_is_no_takeover_candidate() {
     let mut fixture = ViewFixture::with_policy(|p| p.mode = FailoverMode::Auto);
-    fixture.grant(fixture.paris_session);
+    fixture.grant_web_ticket(fixture.paris_session);
     let rome = member_name("rome");
     for (at_rome, fit) in [("web", true), ("other", false)] {
         for (site, list) in [("paris", "web"), ("rome", at_rome)] {
@@ -516,7 +526,7 @@ fn free_ticket_is_critical_and_suggests_grant() {
         "critical: no site has run web since 2023-11-14T22:13:20Z: it was never granted"
     );
     assert_eq!(status.remedy, "tierce tickets grant web --to paris");
-    fixture.grant(fixture.rome_session);
+    fixture.grant_web_ticket(fixture.rome_session);
     fixture.expire_session(fixture.rome_session);
     let status = fixture.snapshot.status_view();
     assert!(
@@ -526,10 +536,10 @@ fn free_ticket_is_critical_and_suggests_grant() {
     );
     assert_eq!(status.remedy, "tierce tickets grant web --to rome");
 
-    let term = fixture.grant(fixture.paris_session);
+    let term = fixture.grant_web_ticket(fixture.paris_session);
     let note = "not needed".to_owned();
-    fixture.apply_batch(vec![Op::Handover { ticket: WEB_TICKET, term, to: None, note }]);
-    fixture.apply_batch(vec![Op::Release {
+    fixture.apply_ledger_batch(vec![Op::Handover { ticket: WEB_TICKET, term, to: None, note }]);
+    fixture.apply_ledger_batch(vec![Op::Release {
         ticket: WEB_TICKET,
         session: fixture.paris_session,
         term,
@@ -551,7 +561,7 @@ fn site_with_empty_store_suggests_admit_command() {
 #[test]
 fn plan_shows_steps_outage_undo_and_refusals() {
     let mut fixture = ViewFixture::with_policy(|p| p.mode = FailoverMode::Manual);
-    fixture.grant(fixture.paris_session);
+    fixture.grant_web_ticket(fixture.paris_session);
     let ticket = fixture.snapshot.member_state.ticket("web").unwrap().clone();
     fixture
         .snapshot

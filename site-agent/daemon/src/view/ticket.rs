@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tierce_api::control::{PolicyView, StartView, TicketState, TicketView};
+use tierce_api::control::{PolicyView, ServiceStartView, TicketState, TicketView};
 use tierce_api::finding::{Cause, Finding};
 use tierce_config::Span;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::configuration::Configuration;
 use tierce_ticket::entry::{
-    FailoverMode, FenceTarget, LossPolicy, Policy, Proof, RegrantCondition,
+    FailoverMode, FenceTarget, LossPolicy, Proof, RegrantCondition, TicketPolicy,
 };
-use tierce_ticket::failover::NotEligible;
+use tierce_ticket::failover::SiteIneligibility;
 use tierce_ticket::ids::{MemberName, SessionId, Term};
 use tierce_ticket::registry::{
     ActiveGrant, FreeReason, Hold, Ownership, ProposedGrant, Registry, Ticket,
@@ -23,7 +23,7 @@ use crate::format::{format_duration, format_utc, saturating_millis};
 use crate::runner::{LocalTicketStatus, RunPhase};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct StateSummary {
+pub(crate) struct TicketStateSummary {
     pub(crate) state: TicketState,
     pub(crate) expiry_text: String,
     pub(crate) reason: String,
@@ -35,8 +35,8 @@ fn state_summary(
     expiry_text: impl Into<String>,
     reason: impl Into<String>,
     remedy: Remedy,
-) -> StateSummary {
-    StateSummary { state, expiry_text: expiry_text.into(), reason: reason.into(), remedy }
+) -> TicketStateSummary {
+    TicketStateSummary { state, expiry_text: expiry_text.into(), reason: reason.into(), remedy }
 }
 
 struct CurrentGrant<'a> {
@@ -55,7 +55,7 @@ struct PendingHandover<'a> {
 
 impl AgentSnapshot {
     pub(crate) fn ticket_view(&self, ticket: &Ticket) -> TicketView {
-        let StateSummary { state, expiry_text: until, reason: cause, remedy } =
+        let TicketStateSummary { state, expiry_text: until, reason: cause, remedy } =
             self.summarize_state(ticket);
         let is_known = state != TicketState::Unknown;
         let (site, term, proof) = match &ticket.ownership {
@@ -65,7 +65,7 @@ impl AgentSnapshot {
             _ => (None, None, None),
         };
         let status = self.local.runner.tickets.get(ticket.name.as_str());
-        let blip_budget = self.member_state.timing().map_or(Duration::ZERO, |timing| {
+        let blip_budget = self.member_state.ledger_timing().map_or(Duration::ZERO, |timing| {
             timing.max_tolerated_outage(ticket.policy.stop_budget.min(timing.stop_budget))
         });
         TicketView {
@@ -78,18 +78,18 @@ impl AgentSnapshot {
             reason: cause,
             remedy,
             policy: policy_view(&ticket.policy),
-            protection: self.protection_lines(ticket),
+            protection: self.describe_protections(ticket),
             lacks_guard: self.local.runner.guard_error.is_some()
                 || status.is_some_and(|r| r.lacks_guard),
-            safeguards: status.map(|r| r.assessment.safeguards()).unwrap_or_default(),
-            warning: status.and_then(|r| r.assessment.most_severe_warning()),
+            safeguards: status.map(|r| r.protection_assessment.safeguards()).unwrap_or_default(),
+            warning: status.and_then(|r| r.protection_assessment.most_severe_warning()),
             blip_budget_ms: saturating_millis(blip_budget),
             grant_blockers: self.ineligibility_reasons(ticket),
             attributes: self.attributes_by_site(ticket),
             resources: status.map(|r| r.resources.clone()).unwrap_or_default(),
             proof,
             held_in_place: matches!(ticket.hold, Some(Hold::Operator(_))),
-            starts: collect_by_site(ticket, start_view),
+            starts: collect_by_site(ticket, start_report_view),
             routes: status.map(|r| r.routes.clone()).unwrap_or_default(),
             copies: self.copy_views(ticket),
             drilled_at: ticket.last_drill_time(),
@@ -107,7 +107,7 @@ impl AgentSnapshot {
         }
     }
 
-    fn summarize_state(&self, ticket: &Ticket) -> StateSummary {
+    fn summarize_state(&self, ticket: &Ticket) -> TicketStateSummary {
         if !self.member_state.is_quorate() {
             return self.summarize_without_majority(ticket);
         }
@@ -119,15 +119,16 @@ impl AgentSnapshot {
                     .map(|h| PendingHandover { successor: h.to.as_ref(), note: h.note.as_str() });
                 self.summarize_held(ticket, &held, pending, *forced_revoke)
             }
-            Ownership::Free { reason: cause, needs_holder: wanted, .. } => {
-                self.summarize_free(ticket, cause, *wanted)
+            Ownership::Free { reason: cause, needs_holder, .. } => {
+                self.summarize_free(ticket, cause, *needs_holder)
             }
         }
     }
 
-    /// Only a ticket that this site holds has a known state, and only while its lease lasts or its
-    /// loss policy is `freeze`.
-    fn summarize_without_majority(&self, ticket: &Ticket) -> StateSummary {
+    /// Without a majority, a ticket's state is known only if this site holds it, and either the
+    /// lease has not ended yet or the service keeps running under loss policy `freeze`. Any other
+    /// ticket is `Unknown`.
+    fn summarize_without_majority(&self, ticket: &Ticket) -> TicketStateSummary {
         let reason = self.member_state.no_quorum_reason();
         let (name, local_site) = (&ticket.name, &self.member_state.local_name);
         let is_frozen = ticket.policy.on_loss == LossPolicy::Freeze;
@@ -135,8 +136,8 @@ impl AgentSnapshot {
             && Some(session) == self.member_state.session
             && is_frozen
             && self
-                .local_status(ticket)
-                .is_some_and(|r| r.phase == RunPhase::Running && r.idle_finding.is_none())
+                .local_ticket_status(ticket)
+                .is_some_and(|r| r.phase == RunPhase::Running && r.not_running_finding.is_none())
         {
             return state_summary(
                 TicketState::Held,
@@ -150,7 +151,7 @@ impl AgentSnapshot {
             && !is_frozen
             && let Some(remaining) = self.lease_remaining()
         {
-            let stopping = self.local_status(ticket).is_some_and(|r| {
+            let stopping = self.local_ticket_status(ticket).is_some_and(|r| {
                 matches!(r.phase, RunPhase::Stopping | RunPhase::StopFailed | RunPhase::Stopped)
             });
             return state_summary(
@@ -166,7 +167,11 @@ impl AgentSnapshot {
             }
             None => "; last known: free".to_owned(),
         };
-        let remedy = if self.member_state.configuration.as_ref().is_some_and(Configuration::is_pair)
+        let remedy = if self
+            .member_state
+            .ledger_configuration
+            .as_ref()
+            .is_some_and(Configuration::is_two_sites_without_arbitrator)
         {
             remedy!(
                 "if the other site does not run it: {}",
@@ -189,10 +194,10 @@ impl AgentSnapshot {
         held: &CurrentGrant<'_>,
         handover: Option<PendingHandover<'_>>,
         forced_revoke: bool,
-    ) -> StateSummary {
+    ) -> TicketStateSummary {
         let (site, term, name) = (held.site, held.term, &ticket.name);
         let is_local = Some(held.session) == self.member_state.session;
-        let status = self.local_status(ticket).filter(|_| is_local);
+        let status = self.local_ticket_status(ticket).filter(|_| is_local);
         let lease = self.describe_lease(held.session, is_local);
         let is_stopping =
             handover.is_some() || status.is_some_and(|r| r.phase == RunPhase::Stopping);
@@ -201,12 +206,13 @@ impl AgentSnapshot {
             Cause::Starting | Cause::PathLost => false,
             _ => !is_stopping,
         };
-        if let Some(finding) = self.holder_finding(ticket, site, term).filter(blocks) {
+        if let Some(finding) = self.holder_fault_finding(ticket, site, term).filter(blocks) {
             return state_summary(TicketState::Blocked, lease, finding.text, finding.remedy);
         }
         if forced_revoke {
             let note = handover.map_or("", |h| h.note);
-            let bound = self.member_state.timing().map_or(Duration::ZERO, |timing| timing.promise);
+            let bound =
+                self.member_state.ledger_timing().map_or(Duration::ZERO, |timing| timing.promise);
             return state_summary(
                 TicketState::Stopping,
                 format!(
@@ -223,7 +229,7 @@ impl AgentSnapshot {
                     TicketState::Handover,
                     "",
                     format!("handover from {site} to {to}: {note}"),
-                    self.handover_next_step(ticket, site, to),
+                    self.handover_remedy(ticket, site, to),
                 );
             }
             Some(PendingHandover { successor: None, note }) => {
@@ -246,7 +252,7 @@ impl AgentSnapshot {
                 remedy,
             );
         }
-        if self.is_suspected(held.session) {
+        if self.is_session_suspected_lost(held.session) {
             let remedy = if ticket.policy.mode == FailoverMode::Auto {
                 remedy!("once a majority's promises have expired, it is granted to another site")
             } else {
@@ -291,7 +297,7 @@ impl AgentSnapshot {
         }
     }
 
-    fn handover_next_step(&self, ticket: &Ticket, site: &MemberName, to: &MemberName) -> Remedy {
+    fn handover_remedy(&self, ticket: &Ticket, site: &MemberName, to: &MemberName) -> Remedy {
         let eligibility = self.member_state.eligibility.get(&ticket.id).and_then(|s| s.get(to));
         if let Some(Err(reason)) = eligibility {
             remedy!("{site} stops its resources and releases it; then it waits for {to}: {reason}")
@@ -304,8 +310,8 @@ impl AgentSnapshot {
         &self,
         ticket: &Ticket,
         cause: &FreeReason,
-        wanted: bool,
-    ) -> StateSummary {
+        needs_holder: bool,
+    ) -> TicketStateSummary {
         let name = &ticket.name;
         let reason = match cause {
             FreeReason::NeverGranted => "it was never granted".to_owned(),
@@ -314,7 +320,7 @@ impl AgentSnapshot {
                 format!("{site} lost it (grant ended: {proof})")
             }
         };
-        if let Some(missing) = ticket.missing_proof() {
+        if let Some(missing) = ticket.unmet_regrant_condition() {
             let remedy = match missing {
                 RegrantCondition::Fenced => "a fence device or an operator must confirm",
                 _ => "an operator must confirm",
@@ -328,7 +334,7 @@ impl AgentSnapshot {
             let cause = format!("{reason}; its policy has regrant = {missing}");
             return state_summary(TicketState::WaitingProof, "", cause, remedy);
         }
-        if let Some(other) = self.member_state.left_behind_site() {
+        if let Some(other) = self.member_state.site_missing_since_forced_grant() {
             return state_summary(
                 TicketState::Free,
                 "",
@@ -337,7 +343,7 @@ impl AgentSnapshot {
             );
         }
         if let Some(site) = self
-            .frozen_site(ticket)
+            .frozen_former_holder(ticket)
             .filter(|site| !self.member_state.live_site_findings.contains_key(*site))
         {
             let remedy = remedy!("if {site} is off: {}", Tierce::SitesConfirmOff(&site));
@@ -367,7 +373,7 @@ impl AgentSnapshot {
                 grant,
             );
         }
-        if !wanted {
+        if !needs_holder {
             return state_summary(TicketState::Free, "", reason, grant);
         }
         match (
@@ -439,23 +445,23 @@ impl AgentSnapshot {
         }
     }
 
-    fn is_suspected(&self, session: SessionId) -> bool {
+    fn is_session_suspected_lost(&self, session: SessionId) -> bool {
         let has_expired =
             self.member_state.promise_remaining.get(&session).is_some_and(Duration::is_zero);
         let is_local = Some(session) == self.member_state.session;
         !is_local
             && (has_expired
-                || self.member_state.fence_suspects.contains(&FenceTarget::Session(session)))
+                || self.member_state.pending_fence_targets.contains(&FenceTarget::Session(session)))
     }
 
-    pub(super) fn local_status(&self, ticket: &Ticket) -> Option<&LocalTicketStatus> {
+    pub(super) fn local_ticket_status(&self, ticket: &Ticket) -> Option<&LocalTicketStatus> {
         self.local.runner.tickets.get(ticket.name.as_str())
     }
 
-    fn protection_lines(&self, ticket: &Ticket) -> Vec<String> {
-        let mut layers = self.local.runner.protection_lines(ticket.name.as_str());
+    fn describe_protections(&self, ticket: &Ticket) -> Vec<String> {
+        let mut layers = self.local.runner.describe_protections(ticket.name.as_str());
         if ticket.policy.on_loss == LossPolicy::Freeze
-            && !self.local_status(ticket).is_some_and(LocalTicketStatus::is_active)
+            && !self.local_ticket_status(ticket).is_some_and(LocalTicketStatus::is_active)
         {
             layers.push("FREEZE: resources keep running without the ticket".to_owned());
         }
@@ -469,7 +475,7 @@ impl AgentSnapshot {
         let Some(sites) = self.member_state.eligibility.get(&ticket.id) else {
             return BTreeMap::new();
         };
-        let describe = |e: &Result<SessionId, NotEligible>| {
+        let describe = |e: &Result<SessionId, SiteIneligibility>| {
             e.as_ref().err().map(ToString::to_string).unwrap_or_default()
         };
         sites.iter().map(|(s, e)| (s.to_string(), describe(e))).collect()
@@ -479,7 +485,7 @@ impl AgentSnapshot {
         let of_ticket = ticket.attributes.iter().map(|((s, n), v)| (format!("{s}/{n}"), v.clone()));
         let registry = self.member_state.registry.as_ref();
         let required = ticket.policy.required_attributes.keys().flat_map(|name| {
-            let sites = registry.map(Registry::site_names).unwrap_or_default();
+            let sites = registry.map(Registry::voting_site_names).unwrap_or_default();
             sites.into_iter().filter_map(move |s| {
                 let value = registry?.site(&s)?.attributes.get(name)?;
                 Some((format!("{s}/{}", name.as_str()), value.clone()))
@@ -489,7 +495,8 @@ impl AgentSnapshot {
     }
 }
 
-/// Collects one field from the records of all sites that have it.
+/// Maps each site's name to the value that `field` selects from the site's record of the ticket.
+/// Sites for which it returns `None` are left out.
 fn collect_by_site<T>(
     ticket: &Ticket,
     field: impl Fn(&TicketRecord) -> Option<T>,
@@ -501,15 +508,15 @@ fn collect_by_site<T>(
         .collect()
 }
 
-fn start_view(record: &TicketRecord) -> Option<StartView> {
+fn start_report_view(record: &TicketRecord) -> Option<ServiceStartView> {
     let start = record.start.as_ref()?;
-    Some(StartView {
+    Some(ServiceStartView {
         term: start.term.0,
         took_ms: start.result.as_ref().ok().copied().map(saturating_millis),
     })
 }
 
-pub(crate) fn policy_view(policy: &Policy) -> PolicyView {
+pub(crate) fn policy_view(policy: &TicketPolicy) -> PolicyView {
     let require: BTreeMap<String, String> = policy
         .required_attributes
         .iter()

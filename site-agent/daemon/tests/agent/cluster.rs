@@ -10,19 +10,21 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use tierce_link::{Settings, TenantQuota};
+use tierce_link::{QuicLinkSettings, TenantQuota};
 use tierce_member::{Host, HostOptions, MemberOptions};
-use tierce_rig::builder::{ClusterBuilder, Placement, Ticket, free_loopback_addresses};
+use tierce_rig::builder::{
+    ClusterBuilder, DaemonPlacement, TicketBuilder, free_loopback_addresses,
+};
 use tierce_rig::{ChildProcess, Programs};
 use tierce_tests::wait::{Wait, poll_until};
 use tierce_ticket::timing::Profile;
 
 pub(crate) const SITES: [&str; 2] = ["paris", "rome"];
-const ARBITRATOR: &str = "zurich";
+const ARBITRATOR_NAME: &str = "zurich";
 const DUMMY_AGENT_PATH: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
 
 /// Prints the reason if the test must be skipped on this machine.
-pub(crate) fn has_prerequisites() -> bool {
+pub(crate) fn has_root_and_dummy_agent() -> bool {
     // Resource agents write to /run, which needs root.
     tierce_tests::skip::has_root_and_programs(&[DUMMY_AGENT_PATH])
 }
@@ -39,19 +41,26 @@ impl AgentCluster {
     pub(crate) fn new(edit_config: impl Fn(&str, String) -> String) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let addresses = free_loopback_addresses(3).expect("free ports");
-        let guard = Programs::ensure_built("tierce-guard").expect("the guard is built");
+        let guard = Programs::build_if_missing("tierce-guard").expect("the guard is built");
         let params = [("state", "{dir}/{site}.state")];
         let builder = ClusterBuilder::new("test", "metro-fast")
-            .placement(Placement::Loopback, dir.path())
+            .placement(DaemonPlacement::Loopback, dir.path())
             .standard_members(&addresses)
-            .guard("record:{dir}/{site}.record", &[&guard.to_string_lossy(), "--no-realtime"])
-            .ticket(&Ticket::automatic("web").resource("dummy", "ocf:heartbeat:Dummy", &params));
+            .with_guard_settings(
+                "record:{dir}/{site}.record",
+                &[&guard.to_string_lossy(), "--no-realtime"],
+            )
+            .ticket(&TicketBuilder::automatic("web").resource(
+                "dummy",
+                "ocf:heartbeat:Dummy",
+                &params,
+            ));
         builder.issue_identities().expect("identities");
         for site in SITES {
-            let text = edit_config(site, builder.render(site));
+            let text = edit_config(site, builder.render_agent_config(site));
             std::fs::write(dir.path().join(format!("{site}.toml")), text).expect("written");
         }
-        let arbitrator = spawn_arbitrator(dir.path().join(ARBITRATOR), addresses[2].port());
+        let arbitrator = spawn_arbitrator(dir.path().join(ARBITRATOR_NAME), addresses[2].port());
         Self { dir, agents: Vec::new(), builder, arbitrator_shutdown: Some(arbitrator) }
     }
 
@@ -64,7 +73,7 @@ impl AgentCluster {
             Programs::locate().and_then(|programs| self.builder.daemon_command(&programs, site));
         let mut agent = agent.expect("the agent is built");
         agent.arg("--foreground").env("TIERCE_LOG", "info").envs(env.iter().cloned());
-        let agent = ChildProcess::spawn(&mut agent, &self.path(&format!("{site}.log")));
+        let agent = ChildProcess::spawn(&mut agent, &self.temp_path(&format!("{site}.log")));
         self.agents.push((site.to_owned(), agent.expect("the agent starts")));
     }
 
@@ -111,7 +120,7 @@ impl AgentCluster {
         let output = Command::new(env!("CARGO_BIN_EXE_tierce-agent"))
             .args(args)
             .arg("--config")
-            .arg(self.path(config))
+            .arg(self.temp_path(config))
             .output()
             .expect("it runs");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
@@ -119,7 +128,7 @@ impl AgentCluster {
 
     /// Panics if the file does not contain `from`. Does not reload the agent.
     pub(crate) fn replace_in_config(&self, site: &str, from: &str, to: &str) {
-        let path = self.path(&format!("{site}.toml"));
+        let path = self.temp_path(&format!("{site}.toml"));
         let text = std::fs::read_to_string(&path).expect("a file");
         assert!(text.contains(from), "{from} is not in {text}");
         std::fs::write(&path, text.replace(from, to)).expect("written");
@@ -142,25 +151,25 @@ impl AgentCluster {
     /// The guards of this fixture write their last resort to a file instead of resetting the
     /// machine.
     pub(crate) fn recorded_last_resort(&self, site: &str) -> Option<String> {
-        let record = std::fs::read_to_string(self.path(&format!("{site}.record"))).ok();
+        let record = std::fs::read_to_string(self.temp_path(&format!("{site}.record"))).ok();
         record.filter(|text| !text.is_empty())
     }
 
     /// Waits for the control socket first, because the agent may still be starting.
-    pub(crate) fn request(&self, site: &str, body: &Value) -> Value {
-        let socket = self.path(site).join("control.sock");
+    pub(crate) fn control_request(&self, site: &str, body: &Value) -> Value {
+        let socket = self.temp_path(site).join("control.sock");
         Wait::new(&format!("{site} listens"), Duration::from_secs(10))
             .with_diagnostics(|| self.log_tails())
             .until(|| UnixStream::connect(&socket));
-        send_request(&socket, body)
+        send_control_request(&socket, body)
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn temp_path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     pub(crate) fn resource_runs_at(&self, site: &str) -> bool {
-        self.path(&format!("{site}.state")).exists()
+        self.temp_path(&format!("{site}.state")).exists()
     }
 
     pub(crate) fn assert_no_overlap(&self) {
@@ -169,7 +178,7 @@ impl AgentCluster {
     }
 
     pub(crate) fn read_log(&self, site: &str) -> String {
-        std::fs::read_to_string(self.path(&format!("{site}.log"))).unwrap_or_default()
+        std::fs::read_to_string(self.temp_path(&format!("{site}.log"))).unwrap_or_default()
     }
 
     pub(crate) fn log_tails(&self) -> String {
@@ -188,7 +197,7 @@ impl Drop for AgentCluster {
         self.agents.clear();
         // Guards outlive their agents by design, so kill them separately.
         for site in SITES {
-            let socket = self.path(site).join("guard.sock");
+            let socket = self.temp_path(site).join("guard.sock");
             let Ok(mut client) = tierce_guard::GuardClient::connect(&socket) else { continue };
             let _ = client.request_status();
             while let Ok(Some(reply)) = client.recv_timeout(Duration::from_secs(5)) {
@@ -202,7 +211,7 @@ impl Drop for AgentCluster {
 }
 
 /// Returns the last line of the response, or an empty object if there is no response.
-pub(crate) fn send_request(socket: &Path, body: &Value) -> Value {
+pub(crate) fn send_control_request(socket: &Path, body: &Value) -> Value {
     let mut last = Value::Object(serde_json::Map::new());
     let Ok(mut stream) = UnixStream::connect(socket) else { return last };
     stream.set_read_timeout(Some(Duration::from_secs(40))).expect("a timeout");
@@ -239,7 +248,7 @@ fn spawn_arbitrator(dir: PathBuf, port: u16) -> mpsc::Sender<()> {
             let timing = Profile::Cautious.timing();
             let host = Host::start(HostOptions {
                 listen_addr: format!("127.0.0.1:{port}").parse().expect("an address"),
-                link_settings: Settings::for_renewal_period(
+                link_settings: QuicLinkSettings::for_renewal_period(
                     timing.renew_interval,
                     timing.tolerated_losses,
                 ),
@@ -248,11 +257,11 @@ fn spawn_arbitrator(dir: PathBuf, port: u16) -> mpsc::Sender<()> {
             .expect("a host");
             let options = MemberOptions {
                 tenant: "test".to_owned(),
-                name: ARBITRATOR.parse().expect("a name"),
+                name: ARBITRATOR_NAME.parse().expect("a name"),
                 role: tierce_ticket::configuration::Role::Arbitrator,
                 store_dir: dir.join("store"),
                 pki_dir: dir.join("pki"),
-                settings_digest: [0; 16],
+                shared_settings_digest: [0; 16],
                 founding_plan: None,
                 peers: Vec::new(),
                 quota: TenantQuota::default(),

@@ -22,7 +22,7 @@ pub(crate) fn expect_reply(
     request: &Value,
     kind: &str,
 ) -> Value {
-    let reply = cluster.request(site, request);
+    let reply = cluster.control_request(site, request);
     assert_eq!(
         str_field(&reply, "reply"),
         kind,
@@ -32,7 +32,7 @@ pub(crate) fn expect_reply(
     reply
 }
 
-pub(crate) fn fetch_ticket(cluster: &AgentCluster, site: &str) -> Value {
+pub(crate) fn fetch_web_ticket(cluster: &AgentCluster, site: &str) -> Value {
     expect_reply(cluster, site, &serde_json::json!({"ask": "ticket", "name": "web"}), "ticket")
 }
 
@@ -48,8 +48,8 @@ pub(crate) fn wait_for_status(
         .with_interval(Duration::from_millis(50))
         .with_diagnostics(|| cluster.log_tails())
         .until(|| {
-            let status =
-                cluster.request(site, &serde_json::json!({"ask": "status", "linear": false}));
+            let status = cluster
+                .control_request(site, &serde_json::json!({"ask": "status", "linear": false}));
             cluster.assert_no_overlap();
             ok_if(status, &predicate)
         })
@@ -66,7 +66,7 @@ pub(crate) fn is_cluster_formed(status: &Value) -> bool {
         && status["tickets"].as_array().is_some_and(|t| !t.is_empty())
 }
 
-pub(crate) fn ticket_holder(status: &Value) -> Option<&str> {
+pub(crate) fn first_ticket_holder(status: &Value) -> Option<&str> {
     status["tickets"][0]["site"].as_str()
 }
 

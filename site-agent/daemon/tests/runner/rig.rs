@@ -23,7 +23,7 @@ pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const WEB_TICKET: TicketId = TicketId(4);
 const SUBPROCESS_ROLE_ENV_VAR: &str = "TIERCE_RUNNER_TEST_ROLE";
 
-pub(crate) fn holder_now() -> HolderTime {
+pub(crate) fn holder_clock_now() -> HolderTime {
     let boot_time = clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap();
     HolderTime::from_nanos(boot_time.tv_sec() as u64 * 1_000_000_000 + boot_time.tv_nsec() as u64)
 }
@@ -42,18 +42,20 @@ const TIMING_OVERRIDES: &[(&str, &str)] = &[
 pub(crate) struct RunnerFixture {
     pub(crate) dir: TempDir,
     last_resort: &'static str,
-    has_init_scripts: bool,
-    pub(crate) stop_command: Option<Vec<String>>,
+    has_installed_scripts: bool,
+    pub(crate) guard_stop_command: Option<Vec<String>>,
 }
 
 impl RunnerFixture {
-    /// With `last_resort` set to "record", the guard writes to the file `record`.
+    /// Creates a directory with an `agent.toml` that includes the TOML text `tickets`. If
+    /// `last_resort` is "record", the guard logs its last resort to the file `record` instead of
+    /// carrying it out.
     pub(crate) fn new(last_resort: &'static str, tickets: &str) -> Self {
         let fixture = Self {
             dir: tempfile::tempdir().unwrap(),
             last_resort,
-            has_init_scripts: false,
-            stop_command: None,
+            has_installed_scripts: false,
+            guard_stop_command: None,
         };
         fixture.write_config(tickets);
         fixture
@@ -65,17 +67,22 @@ impl RunnerFixture {
             "record" => format!("record:{}", self.path("record").display()),
             other => other.to_owned(),
         };
-        let program =
-            (self.last_resort != "off").then(|| Programs::ensure_built("tierce-guard").unwrap());
+        let program = (self.last_resort != "off")
+            .then(|| Programs::build_if_missing("tierce-guard").unwrap());
         let program = program.map(|path| path.display().to_string());
         let command: Vec<&str> = program.iter().flat_map(|path| [path, "--no-realtime"]).collect();
         let tenant = self.dir.path().file_name().unwrap().to_string_lossy();
         let tenant: String =
             tenant.to_lowercase().chars().filter(char::is_ascii_alphanumeric).collect();
         let tickets = tickets.replace("DIR", &self.dir.path().display().to_string());
-        let builder = ClusterBuilder::new(&tenant, "lan").timing(TIMING_OVERRIDES).set("data", ".");
+        let builder = ClusterBuilder::new(&tenant, "lan")
+            .with_timing_overrides(TIMING_OVERRIDES)
+            .with_setting("data", ".");
         let builder = builder.standard_members(&[0, 1, 2].map(machine_address));
-        let text = builder.guard(&resort, &command).append_toml(&tickets).render("paris");
+        let text = builder
+            .with_guard_settings(&resort, &command)
+            .append_toml(&tickets)
+            .render_agent_config("paris");
         std::fs::write(self.path("agent.toml"), text).unwrap();
     }
 
@@ -98,7 +105,7 @@ impl RunnerFixture {
         let body = body.replace("DIR", &self.dir.path().display().to_string());
         std::fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-        self.has_init_scripts = true;
+        self.has_installed_scripts = true;
     }
 
     pub(crate) fn load_config(&self) -> Config {
@@ -110,14 +117,20 @@ impl RunnerFixture {
         let config = self.load_config();
         let timing = config.timing();
         let mut options = RunnerOptions::new(config, self.path("agent.toml"));
-        options.stop_command = Some(self.stop_command.clone().unwrap_or_else(default_stop_command));
-        if self.has_init_scripts {
-            self.dir.path().clone_into(&mut options.executor.init_script_dir);
-            options.executor.runtime_unit_dir = None;
+        options.guard_stop_command =
+            Some(self.guard_stop_command.clone().unwrap_or_else(default_guard_stop_command));
+        if self.has_installed_scripts {
+            self.dir.path().clone_into(&mut options.executor_settings.init_script_dir);
+            options.executor_settings.runtime_unit_dir = None;
         }
         let (runner, events) = Runner::spawn(options).unwrap();
         let lease_duration = timing.usable_lease();
-        let site = TestRunner { runner, events, received_events: vec![], lease_duration };
+        let site = TestRunner {
+            handle: runner,
+            event_rx: events,
+            received_events: vec![],
+            lease_duration,
+        };
         site.renew_lease();
         site
     }
@@ -144,8 +157,8 @@ impl Drop for RunnerFixture {
 }
 
 pub(crate) struct TestRunner {
-    pub(crate) runner: RunnerHandle,
-    pub(crate) events: mpsc::Receiver<RunnerEvent>,
+    pub(crate) handle: RunnerHandle,
+    pub(crate) event_rx: mpsc::Receiver<RunnerEvent>,
     pub(crate) received_events: Vec<RunnerEvent>,
     lease_duration: Duration,
 }
@@ -153,37 +166,37 @@ pub(crate) struct TestRunner {
 impl TestRunner {
     /// Simulates one renewal with a round-trip time of zero.
     pub(crate) fn renew_lease(&self) {
-        self.runner.send_command(RunnerCommand::RenewLease {
-            deadline: holder_now() + self.lease_duration,
+        self.handle.send_command(RunnerCommand::RenewLease {
+            deadline: holder_clock_now() + self.lease_duration,
         });
     }
 
     /// Spawns a task that renews the lease every 200 ms until the tokio runtime is dropped.
     pub(crate) fn spawn_lease_renewal(&self) {
-        let (runner, lease_duration) = (self.runner.clone(), self.lease_duration);
+        let (runner, lease_duration) = (self.handle.clone(), self.lease_duration);
         tokio::spawn(async move {
             loop {
                 runner.send_command(RunnerCommand::RenewLease {
-                    deadline: holder_now() + lease_duration,
+                    deadline: holder_clock_now() + lease_duration,
                 });
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         });
     }
 
-    pub(crate) fn start_ticket(&self, term: u64) {
+    pub(crate) fn start_web_ticket(&self, term: u64) {
         let name = "web".to_owned();
-        self.runner.send_command(RunnerCommand::Run { ticket: WEB_TICKET, name, term: Term(term) });
+        self.handle.send_command(RunnerCommand::Run { ticket: WEB_TICKET, name, term: Term(term) });
     }
 
-    pub(crate) fn stop_ticket(&self, term: u64, reason: StopReason) {
+    pub(crate) fn stop_web_ticket(&self, term: u64, reason: StopReason) {
         let (name, term) = ("web".to_owned(), Term(term));
-        self.runner.send_command(RunnerCommand::Stop {
+        self.handle.send_command(RunnerCommand::Stop {
             ticket: WEB_TICKET,
             name,
             term,
             reason,
-            deadline: holder_now(),
+            deadline: holder_clock_now(),
         });
     }
 
@@ -196,7 +209,7 @@ impl TestRunner {
     ) -> RunnerEvent {
         let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
         loop {
-            let Ok(event) = tokio::time::timeout_at(deadline, self.events.recv()).await else {
+            let Ok(event) = tokio::time::timeout_at(deadline, self.event_rx.recv()).await else {
                 panic!(
                     "waited {WAIT_TIMEOUT:?} for {description}; seen {:#?}",
                     self.received_events
@@ -214,7 +227,7 @@ impl TestRunner {
         }
     }
 
-    pub(crate) async fn wait_until_started(&mut self, term: u64) {
+    pub(crate) async fn wait_until_web_started(&mut self, term: u64) {
         let is_started = |e: &RunnerEvent| {
             matches!(e, RunnerEvent::Started { ticket: WEB_TICKET, term: t, .. }
                 if t.0 == term)
@@ -222,7 +235,7 @@ impl TestRunner {
         self.wait_for_event("started", is_started).await;
     }
 
-    pub(crate) async fn wait_until_stopped(&mut self, term: u64) {
+    pub(crate) async fn wait_until_web_stopped(&mut self, term: u64) {
         let is_stopped = |e: &RunnerEvent| {
             matches!(e, RunnerEvent::Stopped { ticket: WEB_TICKET, term: t, .. }
                 if t.0 == term)
@@ -230,20 +243,20 @@ impl TestRunner {
         self.wait_for_event("stopped", is_stopped).await;
     }
 
-    pub(crate) async fn wait_for_ticket_view(
+    pub(crate) async fn wait_for_web_status(
         &self,
         description: &str,
         predicate: impl Fn(&LocalTicketStatus) -> bool,
     ) -> LocalTicketStatus {
         wait_for_async(description, WAIT_TIMEOUT, async || {
-            let run = self.runner.view().await.tickets.get("web").cloned().unwrap_or_default();
-            ok_if(run, &predicate).map_err(|run| format!("{run:#?}"))
+            let status = self.handle.view().await.tickets.get("web").cloned().unwrap_or_default();
+            ok_if(status, &predicate).map_err(|status| format!("{status:#?}"))
         })
         .await
     }
 
     /// Formats each resource event received so far as "resource: message".
-    pub(crate) fn resource_history(&self) -> Vec<String> {
+    pub(crate) fn resource_history_lines(&self) -> Vec<String> {
         let line = |e: &RunnerEvent| match e {
             RunnerEvent::HistoryLine { resource, message: description, .. }
                 if !resource.is_empty() =>
@@ -274,7 +287,7 @@ pub(crate) fn dummy_ticket_toml(names: &[&str]) -> String {
 }
 
 /// Makes the guard re-execute this test binary in place of `tierce-agent stop-ticket`.
-fn default_stop_command() -> Vec<String> {
+fn default_guard_stop_command() -> Vec<String> {
     let exe = std::env::current_exe().unwrap();
     let script = format!(
         "{SUBPROCESS_ROLE_ENV_VAR}=stop-ticket CONFIG=\"$2\" TICKET=\"$4\" \

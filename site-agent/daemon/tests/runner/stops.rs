@@ -15,9 +15,10 @@ use tierce_ticket::holder::StopReason;
 use super::rig::{RunnerFixture, WAIT_TIMEOUT, build_runtime, dummy_ticket_toml};
 use super::start_agent_holding_web_ticket;
 
-/// A service that runs while the file `serving` exists. Its monitor reports "not running" as soon
-/// as a stop has begun. The stop succeeds if the shell command `drain` does.
-fn draining_service_fixture(drain: &str) -> RunnerFixture {
+/// Creates a fixture with a service that counts as running while the file `serving` exists. The
+/// service's monitor wrongly reports "not running" as soon as a stop has begun. The stop succeeds
+/// only if the shell command `drain` does.
+fn fixture_with_draining_stop(drain: &str) -> RunnerFixture {
     let ticket = "[[ticket]]\nname = 'web'\nresource = [{ id = 'job', agent = 'ocf:test:job' }]\n";
     let mut fixture = RunnerFixture::new("off", ticket);
     let config = format!(
@@ -37,17 +38,17 @@ fn draining_service_fixture(drain: &str) -> RunnerFixture {
 
 #[test]
 fn timed_out_stop_is_retried_until_it_succeeds() {
-    let fixture = draining_service_fixture("sleep 2");
+    let fixture = fixture_with_draining_stop("sleep 2");
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
-        site.stop_ticket(7, StopReason::LeaseEnding);
-        site.wait_until_stopped(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
+        site.stop_web_ticket(7, StopReason::LeaseEnding);
+        site.wait_until_web_stopped(7).await;
         assert!(!fixture.path("serving").exists());
-        site.start_ticket(8);
-        site.wait_until_started(8).await;
+        site.start_web_ticket(8);
+        site.wait_until_web_started(8).await;
         assert!(fixture.path("serving").exists());
     });
 }
@@ -55,18 +56,18 @@ fn timed_out_stop_is_retried_until_it_succeeds() {
 #[test]
 fn failed_stop_raises_alarm_unless_guard_is_also_stopping() {
     for guard_stops in [true, false] {
-        let fixture = draining_service_fixture("! mkdir failed");
+        let fixture = fixture_with_draining_stop("! mkdir failed");
         build_runtime().block_on(async {
             let mut site = fixture.start_runner();
             site.spawn_lease_renewal();
-            site.start_ticket(7);
-            site.wait_until_started(7).await;
+            site.start_web_ticket(7);
+            site.wait_until_web_started(7).await;
             let path = executor_settings(&fixture.load_config())
                 .agent_state_dir
                 .join("tierce-web.lock.emergency");
             let _lock = lock_with_timeout(&path, Duration::ZERO).await.filter(|_| guard_stops);
-            site.stop_ticket(7, StopReason::Handover);
-            site.wait_until_stopped(7).await;
+            site.stop_web_ticket(7, StopReason::Handover);
+            site.wait_until_web_stopped(7).await;
             let has_alarm =
                 site.received_events.iter().any(|e| matches!(e, RunnerEvent::StopFailed { .. }));
             assert_eq!(has_alarm, !guard_stops);
@@ -76,34 +77,34 @@ fn failed_stop_raises_alarm_unless_guard_is_also_stopping() {
 
 #[test]
 fn lease_expiry_aborts_planned_stop() {
-    let fixture = draining_service_fixture("sleep 60");
+    let fixture = fixture_with_draining_stop("sleep 60");
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         site.renew_lease();
-        site.stop_ticket(7, StopReason::Handover);
+        site.stop_web_ticket(7, StopReason::Handover);
         site.wait_for_event("the failed stop", |e| matches!(e, RunnerEvent::StopFailed { .. }))
             .await;
     });
 }
 
 #[test]
-fn probe_does_not_confirm_stop_for_guard_or_restarted_agent() {
-    let fixture = draining_service_fixture("[ -e drained ]");
+fn not_running_probe_does_not_count_as_confirmed_stop() {
+    let fixture = fixture_with_draining_stop("[ -e drained ]");
     drop(start_agent_holding_web_ticket(&fixture));
     build_runtime().block_on(async {
         assert!(stop_ticket(&fixture.load_config(), "web").await.is_err());
         let mut site = fixture.start_runner();
-        site.wait_for_ticket_view("the probe", |run| {
+        site.wait_for_web_status("the probe", |run| {
             run.resources.iter().any(|r| !r.last_result.is_empty())
         })
         .await;
-        site.stop_ticket(7, StopReason::Handover);
+        site.stop_web_ticket(7, StopReason::Handover);
         site.wait_for_event("the failed stop", |e| matches!(e, RunnerEvent::StopFailed { .. }))
             .await;
         fs::write(fixture.path("drained"), "").unwrap();
-        site.wait_until_stopped(7).await;
+        site.wait_until_web_stopped(7).await;
         assert!(!fixture.path("serving").exists());
         stop_ticket(&fixture.load_config(), "web").await.unwrap();
     });
@@ -112,7 +113,7 @@ fn probe_does_not_confirm_stop_for_guard_or_restarted_agent() {
 #[test]
 fn removed_resource_that_may_be_running_blocks_ticket_stop() {
     for fault in ["failing stop", "uninstalled agent", "unreadable record"] {
-        let mut fixture = draining_service_fixture("false");
+        let mut fixture = fixture_with_draining_stop("false");
         drop(start_agent_holding_web_ticket(&fixture));
         fixture.install_script("resource.d/test/new", "[ $1 != monitor ] || exit 7");
         let config =
@@ -130,22 +131,22 @@ fn removed_resource_that_may_be_running_blocks_ticket_stop() {
             assert!(stop_ticket(&fixture.load_config(), "web").await.is_err(), "{fault}");
             let mut site = fixture.start_runner();
             site.spawn_lease_renewal();
-            site.start_ticket(7);
-            site.wait_until_started(7).await;
-            let findings = site.runner.view().await.findings;
+            site.start_web_ticket(7);
+            site.wait_until_web_started(7).await;
+            let findings = site.handle.view().await.findings;
             assert!(findings[0].to_string().ends_with(record.to_str().unwrap()), "{findings:?}");
-            site.stop_ticket(7, StopReason::Handover);
+            site.stop_web_ticket(7, StopReason::Handover);
             site.wait_for_event(fault, |e| matches!(e, RunnerEvent::StopFailed { .. })).await;
             fs::remove_file(&record).unwrap();
-            site.wait_until_stopped(7).await;
-            assert!(site.runner.view().await.findings.is_empty());
+            site.wait_until_web_stopped(7).await;
+            assert!(site.handle.view().await.findings.is_empty());
         });
     }
 }
 
 #[test]
 fn renamed_resource_finishes_slow_stop_before_restart() {
-    let mut fixture = draining_service_fixture("sleep 2");
+    let mut fixture = fixture_with_draining_stop("sleep 2");
     drop(start_agent_holding_web_ticket(&fixture));
     let script = "case $1 in start) [ ! -e DIR/serving ];; monitor) exit 7;; esac";
     fixture.install_script("resource.d/test/new", script);
@@ -154,9 +155,9 @@ fn renamed_resource_finishes_slow_stop_before_restart() {
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
-        assert!(site.runner.view().await.findings.is_empty());
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
+        assert!(site.handle.view().await.findings.is_empty());
     });
 }
 
@@ -168,18 +169,18 @@ fn start_waits_for_guard_stop_command() {
         "late-stop",
         "touch DIR/begun; sleep 2; rm -f DIR/a.state; touch DIR/ended",
     );
-    fixture.stop_command = Some(vec![fixture.path("late-stop").display().to_string()]);
+    fixture.guard_stop_command = Some(vec![fixture.path("late-stop").display().to_string()]);
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         wait_for_async("the guard's stop", WAIT_TIMEOUT, async || fixture.path("begun").exists())
             .await;
         site.spawn_lease_renewal();
-        site.stop_ticket(7, StopReason::LeaseEnding);
-        site.wait_until_stopped(7).await;
-        site.start_ticket(7);
-        site.wait_until_started(7).await;
+        site.stop_web_ticket(7, StopReason::LeaseEnding);
+        site.wait_until_web_stopped(7).await;
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
         assert!(fixture.path("ended").exists() && fixture.path("a.state").exists());
     });
     assert_eq!(fixture.read_file("record"), "");
@@ -212,7 +213,7 @@ fn stop_ticket_uses_resource_records_when_pacemaker_hangs() {
     if !has_root() {
         return;
     }
-    let mut fixture = draining_service_fixture("true");
+    let mut fixture = fixture_with_draining_stop("true");
     let ocf_root = format!("ocf-root = '{}'\n", fixture.dir.path().display());
     fixture.write_config("[cluster]\nmanager = 'pacemaker'\n[[ticket]]\nname = 'web'\n");
     let config =

@@ -36,7 +36,7 @@ pub use resource::{
     Action, ResourceActionResult, ResourceRunPlan, ResourceRunState, TrackedResource,
 };
 
-use crate::limits::{MAX_PROBE_AGE, OVERDUE_STOP_RETRY_INTERVAL, STOP_RETRY_INTERVAL};
+use crate::limits::{MAX_PROBE_AGE_AT_START, OVERDUE_STOP_RETRY_INTERVAL, STOP_RETRY_INTERVAL};
 use crate::mutants::{Bug, is_active};
 
 tierce_ticket::keywords! {
@@ -69,8 +69,9 @@ pub struct TicketRunPlan {
     /// If set, nothing starts until the guard has acknowledged the ticket.
     pub requires_guard: bool,
     /// If set, every start fails at once with this reason.
-    pub start_refusal: Option<String>,
-    /// The time from the guard's intervention until its last resort (B in docs/protocol.md).
+    pub start_refusal_reason: Option<String>,
+    /// The time from when the guard begins its own stop until it takes its last resort (B in
+    /// docs/protocol.md).
     pub stop_budget: Duration,
 }
 
@@ -78,7 +79,8 @@ pub struct TicketRunPlan {
 pub enum Input {
     /// Starts the resources, or adopts those that are already running.
     Run(Term),
-    /// Like `Run`, but pending settings are applied first if nothing is running.
+    /// Like `Run`, but if no resource is running, the start waits until the caller has replaced the
+    /// plan and called `resume_after_reconfigure`.
     RunReconfigured(Term),
     /// An urgent stop, in which all resources share the stop budget. If the stop is unfinished at
     /// `stop_at`, the guard intervenes.
@@ -173,18 +175,18 @@ pub enum LifecycleEvent {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Goal {
+enum RunGoal {
     /// After an agent restart, running resources are left alone until `adopt_until`, so that a
     /// `Run` can adopt them.
     Unknown {
         adopt_until: HolderTime,
     },
     Up,
-    /// `reset_at` is when the guard's last resort is due. `is_requested` means that the agent is
-    /// waiting for a `Stopped` event.
+    /// `last_resort_at` is when the guard's last resort is due. `is_requested_by_agent` means that
+    /// the agent is waiting for a `Stopped` event.
     Down {
-        reset_at: HolderTime,
-        is_requested: bool,
+        last_resort_at: HolderTime,
+        is_requested_by_agent: bool,
     },
 }
 
@@ -217,7 +219,7 @@ enum StopFailureLevel {
 pub struct TicketStateMachine {
     plan: TicketRunPlan,
     resources: Vec<TrackedResource>,
-    goal: Goal,
+    goal: RunGoal,
     term: Term,
     endpoint_state: EndpointState,
     guard_state: GuardState,
@@ -231,7 +233,7 @@ pub struct TicketStateMachine {
     is_reconfiguring: bool,
     /// The lease requires the stop to start by this time: the lease deadline minus the watchdog
     /// margin and the stop budget (D − W − B).
-    stop_at: HolderTime,
+    lease_stop_at: HolderTime,
     /// Cleared if the lease expires during the stop, which then becomes urgent.
     is_stop_planned: bool,
     stop_error: Option<String>,
@@ -250,7 +252,7 @@ impl TicketStateMachine {
         let mut machine = Self {
             plan,
             resources,
-            goal: Goal::Unknown { adopt_until },
+            goal: RunGoal::Unknown { adopt_until },
             term: Term(0),
             endpoint_state: endpoint,
             guard_state: GuardState::Disarmed,
@@ -258,7 +260,7 @@ impl TicketStateMachine {
             is_goal_reached: false,
             start_error: None,
             is_reconfiguring: false,
-            stop_at: HolderTime::default(),
+            lease_stop_at: HolderTime::default(),
             is_stop_planned: false,
             stop_error: None,
             reported_stop_failure: StopFailureLevel::None,
@@ -282,17 +284,17 @@ impl TicketStateMachine {
     /// `replace_plan` may only be called while this is `true`.
     pub fn is_stopped_and_idle(&self) -> bool {
         let idle = |p: &TrackedResource| p.in_flight.is_none();
-        matches!(self.goal, Goal::Down { .. })
+        matches!(self.goal, RunGoal::Down { .. })
             && self.is_goal_reached
             && self.resources.iter().all(idle)
     }
 
     /// While this is `true`, the caller must maintain the ticket's lease and endpoints.
     pub fn should_run(&self) -> bool {
-        self.goal == Goal::Up
+        self.goal == RunGoal::Up
     }
 
-    /// An acknowledgement of an older term does not count.
+    /// Returns `true` only if the guard has acknowledged the current term, not merely an older one.
     pub fn is_guard_armed(&self) -> bool {
         self.guard_state == GuardState::Armed(self.term)
     }
@@ -303,27 +305,27 @@ impl TicketStateMachine {
 
     pub fn phase(&self) -> RunPhase {
         match (&self.goal, self.is_goal_reached, &self.start_error) {
-            (Goal::Unknown { .. }, ..) => RunPhase::Probing,
-            (Goal::Up, _, Some(_)) => RunPhase::Failed,
-            (Goal::Up, true, None) => RunPhase::Running,
-            (Goal::Up, false, None) => RunPhase::Starting,
-            (Goal::Down { .. }, true, _) => RunPhase::Stopped,
-            (Goal::Down { .. }, false, _)
+            (RunGoal::Unknown { .. }, ..) => RunPhase::Probing,
+            (RunGoal::Up, _, Some(_)) => RunPhase::Failed,
+            (RunGoal::Up, true, None) => RunPhase::Running,
+            (RunGoal::Up, false, None) => RunPhase::Starting,
+            (RunGoal::Down { .. }, true, _) => RunPhase::Stopped,
+            (RunGoal::Down { .. }, false, _)
                 if self.reported_stop_failure != StopFailureLevel::None =>
             {
                 RunPhase::StopFailed
             }
-            (Goal::Down { .. }, false, _) => RunPhase::Stopping,
+            (RunGoal::Down { .. }, false, _) => RunPhase::Stopping,
         }
     }
 
     /// Returns the reason for a failed start or stop or, at a standby, why a start would fail.
     pub fn failure_reason(&self) -> Option<&str> {
         match self.goal {
-            Goal::Down { .. } if self.is_goal_reached => {
+            RunGoal::Down { .. } if self.is_goal_reached => {
                 self.resources.iter().find_map(|p| p.unfit_reason.as_deref())
             }
-            Goal::Down { .. } => self.stop_error.as_deref(),
+            RunGoal::Down { .. } => self.stop_error.as_deref(),
             _ => self.start_error.as_deref(),
         }
     }
@@ -346,25 +348,25 @@ impl TicketStateMachine {
         let retries =
             self.resources.iter().filter(|p| p.in_flight.is_none()).filter_map(|p| p.stop_retry_at);
         match &self.goal {
-            Goal::Unknown { adopt_until } => Some(*adopt_until),
-            Goal::Up if self.start_error.is_some() => None,
-            Goal::Up => {
+            RunGoal::Unknown { adopt_until } => Some(*adopt_until),
+            RunGoal::Up if self.start_error.is_some() => None,
+            RunGoal::Up => {
                 let due = |(p, plan): (&TrackedResource, &ResourceRunPlan)| p.next_monitor_at(plan);
                 self.resources.iter().zip(&self.plan.resources).filter_map(due).chain(retries).min()
             }
-            Goal::Down { .. } if self.is_goal_reached => {
+            RunGoal::Down { .. } if self.is_goal_reached => {
                 let due =
                     |(p, plan): (&TrackedResource, &ResourceRunPlan)| p.next_standby_probe_at(plan);
                 self.resources.iter().zip(&self.plan.resources).filter_map(due).min()
             }
-            Goal::Down { reset_at, .. } => {
+            RunGoal::Down { last_resort_at: reset_at, .. } => {
                 let endpoint = match self.endpoint_state {
                     EndpointState::CloseFailed { retry_at } => Some(retry_at),
                     _ => None,
                 };
                 let last_resort_at =
                     (self.reported_stop_failure != StopFailureLevel::Overdue).then_some(*reset_at);
-                let lease_expires_at = self.is_stop_planned.then_some(self.stop_at);
+                let lease_expires_at = self.is_stop_planned.then_some(self.lease_stop_at);
                 retries.chain(endpoint).chain(last_resort_at).chain(lease_expires_at).min()
             }
         }
@@ -373,19 +375,19 @@ impl TicketStateMachine {
     /// The caller must drain `poll_effect` after every call.
     pub fn handle_input(&mut self, now: HolderTime, input: Input) {
         match input {
-            Input::Run(term) => self.handle_run(now, term),
-            Input::Stop { term, stop_at } => self.handle_stop(now, term, stop_at, false),
+            Input::Run(term) => self.handle_run_command(now, term),
+            Input::Stop { term, stop_at } => self.handle_stop_command(now, term, stop_at, false),
             Input::PlannedStop { term, stop_at } => {
-                self.handle_stop(now, term, stop_at, now < self.stop_at);
+                self.handle_stop_command(now, term, stop_at, now < self.lease_stop_at);
             }
             Input::TicketLost(term) => {
-                if term >= self.term && (self.needs_renewals() || self.is_reconfiguring) {
+                if term >= self.term && (self.needs_lease_renewals() || self.is_reconfiguring) {
                     // A lost ticket has no lease left, so the stop is due at once.
                     self.begin_urgent_stop(now, now, true);
                 }
             }
-            Input::PrepareTakeover => self.prepare_takeover(now),
-            Input::RunReconfigured(term) => self.handle_run_reconfigured(now, term),
+            Input::PrepareTakeover => self.probe_before_takeover(now),
+            Input::RunReconfigured(term) => self.handle_run_with_new_settings(now, term),
             Input::Retry => self.retry_start(now),
             Input::Reconfigure => self.stop_for_reconfigure(now),
             Input::ActionFinished { resource_index: resource, operation_id, result } => {
@@ -395,7 +397,7 @@ impl TicketStateMachine {
                 self.handle_endpoints_opened(operation_id, outcome);
             }
             Input::AbandonStart(reason) => {
-                if self.goal == Goal::Up {
+                if self.goal == RunGoal::Up {
                     self.abandon_start(reason);
                 }
             }
@@ -428,17 +430,17 @@ impl TicketStateMachine {
         self.reconcile(now);
     }
 
-    fn handle_run(&mut self, now: HolderTime, term: Term) {
+    fn handle_run_command(&mut self, now: HolderTime, term: Term) {
         let is_repeated = term == self.term && self.start_error.is_none();
-        if term < self.term || (is_repeated && self.goal == Goal::Up) {
+        if term < self.term || (is_repeated && self.goal == RunGoal::Up) {
             return;
         }
         if !self.should_run() {
             for resource in &mut self.resources {
-                resource.reset_for_start(now, MAX_PROBE_AGE);
+                resource.reset_for_start(now, MAX_PROBE_AGE_AT_START);
             }
         }
-        self.goal = Goal::Up;
+        self.goal = RunGoal::Up;
         self.is_reconfiguring = false;
         self.term = term;
         self.start_error = None;
@@ -447,7 +449,7 @@ impl TicketStateMachine {
     }
 
     /// Probing before the grant saves time during the start.
-    fn prepare_takeover(&mut self, now: HolderTime) {
+    fn probe_before_takeover(&mut self, now: HolderTime) {
         if !self.is_stopped_and_idle() {
             return;
         }
@@ -470,9 +472,9 @@ impl TicketStateMachine {
             return;
         };
         resource.stop_retry_at = None;
-        resource.last_result = result.format_summary(pending.action);
+        resource.last_result_summary = result.format_summary(pending.action);
         let mut failure = None;
-        let is_standby = self.is_goal_reached && matches!(self.goal, Goal::Down { .. });
+        let is_standby = self.is_goal_reached && matches!(self.goal, RunGoal::Down { .. });
         let known_unfit = is_standby
             && resource.unfit_reason.is_some()
             && resource.state == ResourceRunState::Stopped;
@@ -561,7 +563,7 @@ impl TicketStateMachine {
             self.resources[index].state,
             ResourceRunState::Stopped | ResourceRunState::Unknown
         );
-        if may_be_running && self.is_goal_reached && matches!(self.goal, Goal::Down { .. }) {
+        if may_be_running && self.is_goal_reached && matches!(self.goal, RunGoal::Down { .. }) {
             let message = "resource is running without its ticket; stopping it".to_owned();
             self.notify_agent(LifecycleEvent::ResourceMessage {
                 resource_index: index,
@@ -583,7 +585,7 @@ impl TicketStateMachine {
         let plan = &self.plan.resources[index];
         let (name, max_restarts) = (plan.name.clone(), plan.max_restarts);
         let resource = &mut self.resources[index];
-        resource.failure_count += 1;
+        resource.consecutive_failure_count += 1;
         let message = format!("{action} failed: {reason}");
         self.notify_agent(LifecycleEvent::ResourceMessage {
             resource_index: index,
@@ -591,12 +593,12 @@ impl TicketStateMachine {
             is_probe_fault: action == Action::Probe,
         });
         match (&self.goal, action) {
-            (Goal::Down { reset_at, .. }, Action::Stop | Action::Drain) => {
+            (RunGoal::Down { last_resort_at, .. }, Action::Stop | Action::Drain) => {
                 let resource = &mut self.resources[index];
                 let late_at = if self.is_stop_planned {
                     self.goal_set_at + OVERDUE_STOP_RETRY_INTERVAL
                 } else {
-                    *reset_at
+                    *last_resort_at
                 };
                 let is_overdue = resource.has_stop_failed && now >= late_at;
                 resource.stop_retry_at = Some(
@@ -617,13 +619,13 @@ impl TicketStateMachine {
                     self.stop_error = Some(error);
                 }
             }
-            (Goal::Up, Action::Stop | Action::Drain) => {
+            (RunGoal::Up, Action::Stop | Action::Drain) => {
                 self.abandon_start(format!("{name} failed and does not stop: {reason}"));
             }
-            (Goal::Up, Action::Probe | Action::Start | Action::Monitor) => {
+            (RunGoal::Up, Action::Probe | Action::Start | Action::Monitor) => {
                 let resource = &mut self.resources[index];
                 resource.restart_count += 1;
-                resource.failed_at = Some(now);
+                resource.last_failed_at = Some(now);
                 if is_fatal || resource.restart_count > max_restarts {
                     self.abandon_start(format!("the {action} of {name} failed: {reason}"));
                 } else {
@@ -649,7 +651,7 @@ impl TicketStateMachine {
             Err(reason) => {
                 // The endpoints may be partly open, so they still need closing.
                 self.endpoint_state = EndpointState::Unknown;
-                if self.goal == Goal::Up {
+                if self.goal == RunGoal::Up {
                     self.abandon_start(format!("cannot bring up the service address: {reason}"));
                 }
             }
@@ -670,7 +672,7 @@ impl TicketStateMachine {
             Err(reason) => {
                 self.endpoint_state =
                     EndpointState::CloseFailed { retry_at: now + STOP_RETRY_INTERVAL };
-                if matches!(self.goal, Goal::Down { .. }) {
+                if matches!(self.goal, RunGoal::Down { .. }) {
                     self.report_first_stop_failure(&format!(
                         "the service address may still be up: {reason}"
                     ));
@@ -685,7 +687,7 @@ impl TicketStateMachine {
             return;
         }
         if action == Action::Start {
-            assert_eq!(self.goal, Goal::Up, "no-start-without-order (R13)");
+            assert_eq!(self.goal, RunGoal::Up, "no-start-without-order (R13)");
             assert!(
                 !self.plan.requires_guard || self.is_guard_armed(),
                 "no-start-without-order: guard"
@@ -694,7 +696,7 @@ impl TicketStateMachine {
         let plan = &self.plan.resources[index];
         let (timeout, needs_renewal) = match action {
             Action::Start => (plan.start_timeout, false),
-            Action::Stop | Action::Drain => self.stop_timeout(now, index),
+            Action::Stop | Action::Drain => self.stop_action_timeout(now, index),
             Action::Probe | Action::Monitor => (plan.monitor_timeout, false),
         };
         let operation_id = self.next_operation_id();
@@ -705,7 +707,7 @@ impl TicketStateMachine {
             relies_on_lease_renewal: needs_renewal,
             is_cancelled: false,
         });
-        if action == Action::Start || action.is_stop() {
+        if action == Action::Start || action.is_stop_or_drain() {
             resource.state = ResourceRunState::Unknown; // may be running or stopped from now on
         }
         let term = self.term;

@@ -4,7 +4,7 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use super::{
-    Action, Effect, EndpointState, Goal, GuardState, LifecycleEvent, ResourceRunState,
+    Action, Effect, EndpointState, GuardState, LifecycleEvent, ResourceRunState, RunGoal,
     StopFailureLevel, TicketStateMachine, TrackedResource,
 };
 
@@ -12,15 +12,17 @@ impl TicketStateMachine {
     pub(super) fn reconcile(&mut self, now: HolderTime) {
         self.enforce_stop_deadline(now);
         match self.goal.clone() {
-            Goal::Unknown { adopt_until } => self.reconcile_unknown(now, adopt_until),
-            Goal::Up => self.reconcile_up(now),
-            Goal::Down { reset_at, is_requested } => {
-                self.reconcile_down(now, reset_at, is_requested);
+            RunGoal::Unknown { adopt_until } => {
+                self.reconcile_before_first_command(now, adopt_until);
+            }
+            RunGoal::Up => self.reconcile_toward_running(now),
+            RunGoal::Down { last_resort_at, is_requested_by_agent: is_requested } => {
+                self.reconcile_toward_stopped(now, last_resort_at, is_requested);
             }
         }
     }
 
-    fn reconcile_unknown(&mut self, now: HolderTime, adopt_until: HolderTime) {
+    fn reconcile_before_first_command(&mut self, now: HolderTime, adopt_until: HolderTime) {
         self.probe_unknown_resources(now);
         let is_stopped =
             |p: &TrackedResource| p.state == ResourceRunState::Stopped && p.in_flight.is_none();
@@ -30,16 +32,16 @@ impl TicketStateMachine {
         } else if self.endpoint_state == EndpointState::Closed
             && self.resources.iter().all(is_stopped)
         {
-            self.goal = Goal::Down { reset_at: now, is_requested: false };
+            self.goal = RunGoal::Down { last_resort_at: now, is_requested_by_agent: false };
             self.is_goal_reached = true;
         }
     }
 
-    fn reconcile_up(&mut self, now: HolderTime) {
+    fn reconcile_toward_running(&mut self, now: HolderTime) {
         if self.start_error.is_some() {
             return;
         }
-        if let Some(reason) = self.plan.start_refusal.clone() {
+        if let Some(reason) = self.plan.start_refusal_reason.clone() {
             return self.abandon_start(reason);
         }
         let term = self.term;
@@ -51,7 +53,7 @@ impl TicketStateMachine {
             self.effects.push_back(Effect::ArmGuard(term));
         }
         self.run_due_monitors(now);
-        if !self.ensure_resources_running(now)
+        if !self.advance_resource_starts(now)
             || !self.ensure_endpoints_open(term)
             || self.is_goal_reached
         {
@@ -63,7 +65,7 @@ impl TicketStateMachine {
 
     /// Starts or restarts the resources one at a time. Returns `true` once all are running and the
     /// endpoints may be opened.
-    fn ensure_resources_running(&mut self, now: HolderTime) -> bool {
+    fn advance_resource_starts(&mut self, now: HolderTime) -> bool {
         // Before any start, stop the resources that are marked for a restart, in reverse order.
         if let Some(index) =
             (0..self.resources.len()).rev().find(|i| self.resources[*i].needs_restart)
@@ -92,7 +94,7 @@ impl TicketStateMachine {
                     // A resource that failed under an earlier command must be stopped before it is
                     // started.
                     self.resources[index].needs_restart = true;
-                    return self.ensure_resources_running(now);
+                    return self.advance_resource_starts(now);
                 }
                 ResourceRunState::Stopped
                 | ResourceRunState::PartiallyRunning
@@ -120,7 +122,12 @@ impl TicketStateMachine {
         }
     }
 
-    fn reconcile_down(&mut self, now: HolderTime, reset_at: HolderTime, is_requested: bool) {
+    fn reconcile_toward_stopped(
+        &mut self,
+        now: HolderTime,
+        last_resort_at: HolderTime,
+        is_requested: bool,
+    ) {
         if self.is_goal_reached {
             return self.run_due_standby_probes(now);
         }
@@ -128,7 +135,7 @@ impl TicketStateMachine {
             if self.resources[index]
                 .in_flight
                 .as_ref()
-                .is_some_and(|pending| !pending.action.is_stop())
+                .is_some_and(|pending| !pending.action.is_stop_or_drain())
             {
                 self.cancel_action(index);
             }
@@ -137,8 +144,8 @@ impl TicketStateMachine {
         if matches!(self.endpoint_state, EndpointState::Closing { .. })
             && self.reported_stop_failure == StopFailureLevel::None
         {
-            // The endpoints close before the resources stop. After a failure, the stops no longer
-            // wait for that.
+            // The resources stop only after the endpoints have closed. Once a stop failure has been
+            // reported, the resources no longer wait for the endpoints.
             return;
         }
         for index in (0..self.resources.len()).rev() {
@@ -160,7 +167,7 @@ impl TicketStateMachine {
             |p: &TrackedResource| p.state == ResourceRunState::Stopped && p.in_flight.is_none();
         if self.endpoint_state == EndpointState::Closed && self.resources.iter().all(is_stopped) {
             self.complete_stop(now, is_requested);
-        } else if now >= reset_at && self.reported_stop_failure == StopFailureLevel::Failed {
+        } else if now >= last_resort_at && self.reported_stop_failure == StopFailureLevel::Failed {
             self.reported_stop_failure = StopFailureLevel::Overdue;
             let reason = "the last resort is due and a resource may still be running".to_owned();
             self.notify_agent(LifecycleEvent::StopFailed { term: self.term, reason });

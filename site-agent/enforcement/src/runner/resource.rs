@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tierce_ticket::time::HolderTime;
 
-use crate::limits::{FAILURE_EXPIRY, MIN_STANDBY_PROBE_INTERVAL};
+use crate::limits::{MIN_STANDBY_PROBE_INTERVAL, RESTART_COUNT_EXPIRY};
 
 /// Settings of one resource, with defaults filled in.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct ResourceRunPlan {
     /// If the resource fails again after this many restarts, the ticket's start is abandoned.
     pub max_restarts: u32,
     /// The resource represents the site's whole cluster, so a planned stop drains it first.
-    pub is_cluster: bool,
+    pub represents_site_cluster: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub enum Action {
 }
 
 impl Action {
-    pub(crate) fn is_stop(self) -> bool {
+    pub(crate) fn is_stop_or_drain(self) -> bool {
         matches!(self, Self::Stop | Self::Drain)
     }
 }
@@ -112,11 +112,12 @@ pub(crate) struct InFlightAction {
 pub struct TrackedResource {
     pub state: ResourceRunState,
     pub(crate) in_flight: Option<InFlightAction>,
-    /// Reset by a new `Run`, or `FAILURE_EXPIRY` after the last failure.
+    /// Reset when the ticket is started anew or retried, and when the resource is seen running
+    /// `RESTART_COUNT_EXPIRY` after its last failure.
     pub(crate) restart_count: u32,
     /// Reset whenever the resource is observed running.
-    pub failure_count: u32,
-    pub(crate) failed_at: Option<HolderTime>,
+    pub consecutive_failure_count: u32,
+    pub(crate) last_failed_at: Option<HolderTime>,
     pub(crate) observed_at: HolderTime,
     /// The resource must be stopped before anything else is started.
     pub(crate) needs_restart: bool,
@@ -129,16 +130,16 @@ pub struct TrackedResource {
     /// Set if the last probe failed, or found the resource running at a standby.
     pub(crate) unfit_reason: Option<String>,
     /// Display text, such as `monitor: ok`.
-    pub last_result: String,
+    pub last_result_summary: String,
 }
 
 impl TrackedResource {
     pub(crate) fn mark_running(&mut self, now: HolderTime) {
         self.state = ResourceRunState::Running;
         self.observed_at = now;
-        self.failure_count = 0;
-        if self.failed_at.is_some_and(|at| now.since(at) >= FAILURE_EXPIRY) {
-            self.failed_at = None;
+        self.consecutive_failure_count = 0;
+        if self.last_failed_at.is_some_and(|at| now.since(at) >= RESTART_COUNT_EXPIRY) {
+            self.last_failed_at = None;
             self.restart_count = 0;
         }
     }
@@ -153,7 +154,7 @@ impl TrackedResource {
     /// Clears old failures, and forces a new probe if the last one is stale or has failed.
     pub(crate) fn reset_for_start(&mut self, now: HolderTime, max_probe_age: Duration) {
         self.restart_count = 0;
-        self.failed_at = None;
+        self.last_failed_at = None;
         self.needs_restart = false;
         self.has_stop_failed = false;
         self.stop_retry_at = None;
@@ -182,8 +183,8 @@ impl TrackedResource {
 
     /// A standby keeps probing, because an operator may have started or broken the resource.
     pub(crate) fn next_standby_probe_at(&self, plan: &ResourceRunPlan) -> Option<HolderTime> {
-        // Only a probe clears `unfit_reason`, so an unfit resource needs one even without a
-        // monitor.
+        // At a standby, only a probe clears `unfit_reason`, so an unfit resource is probed even if
+        // it has no monitor interval.
         let recheck = self.unfit_reason.is_some().then_some(MIN_STANDBY_PROBE_INTERVAL);
         let interval = plan.monitor_interval.or(recheck)?.max(MIN_STANDBY_PROBE_INTERVAL);
         self.in_flight.is_none().then(|| self.observed_at + interval)

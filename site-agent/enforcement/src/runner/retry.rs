@@ -4,14 +4,14 @@
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
-use super::{Action, EndpointState, Goal, ResourceRunState, TicketStateMachine};
-use crate::limits::MAX_PROBE_AGE;
+use super::{Action, EndpointState, ResourceRunState, RunGoal, TicketStateMachine};
+use crate::limits::MAX_PROBE_AGE_AT_START;
 use crate::runner::RunPhase;
 
 impl TicketStateMachine {
     /// Restarts the first failed resource and all later ones, which depend on it.
     pub(super) fn retry_start(&mut self, now: HolderTime) {
-        if self.goal != Goal::Up || self.start_error.take().is_none() {
+        if self.goal != RunGoal::Up || self.start_error.take().is_none() {
             return;
         }
         (self.is_goal_reached, self.goal_set_at) = (false, now);
@@ -19,11 +19,12 @@ impl TicketStateMachine {
             // Open the endpoints again, because a DNS server may have refused this term's update.
             self.endpoint_state = EndpointState::Unknown;
         }
-        let mut failed = false;
+        let mut has_reached_failed_resource = false;
         for resource in &mut self.resources {
-            resource.reset_for_start(now, MAX_PROBE_AGE);
-            failed |= resource.state == ResourceRunState::Failed;
-            resource.needs_restart = failed && resource.state != ResourceRunState::Stopped;
+            resource.reset_for_start(now, MAX_PROBE_AGE_AT_START);
+            has_reached_failed_resource |= resource.state == ResourceRunState::Failed;
+            resource.needs_restart =
+                has_reached_failed_resource && resource.state != ResourceRunState::Stopped;
         }
         // If all resources seem to run, start the last one again. It may represent the site's
         // cluster, which can fail without a failed action, and only a start shows whether the
@@ -42,20 +43,20 @@ impl TicketStateMachine {
     /// Does nothing unless the start was abandoned. Once the resources have stopped, the caller
     /// replaces the plan and calls `resume_after_reconfigure`.
     pub(super) fn stop_for_reconfigure(&mut self, now: HolderTime) {
-        if self.goal == Goal::Up && self.start_error.is_some() {
+        if self.goal == RunGoal::Up && self.start_error.is_some() {
             self.begin_urgent_stop(now, now + self.plan.stop_budget, false);
-            (self.is_reconfiguring, self.is_stop_planned) = (true, now < self.stop_at);
+            (self.is_reconfiguring, self.is_stop_planned) = (true, now < self.lease_stop_at);
         }
     }
 
     /// Resources that are already running are adopted with their old settings.
-    pub(super) fn handle_run_reconfigured(&mut self, now: HolderTime, term: Term) {
+    pub(super) fn handle_run_with_new_settings(&mut self, now: HolderTime, term: Term) {
         // Check the phase too: right after `replace_plan`, the resources of a stopped ticket are in
         // the state `Unknown`.
         let stopped = self.phase() == RunPhase::Stopped
             || self.resources.iter().all(|resource| resource.state == ResourceRunState::Stopped);
-        if term < self.term || self.goal == Goal::Up || !stopped {
-            return self.handle_run(now, term);
+        if term < self.term || self.goal == RunGoal::Up || !stopped {
+            return self.handle_run_command(now, term);
         }
         self.begin_urgent_stop(now, now + self.plan.stop_budget, false);
         (self.term, self.is_reconfiguring) = (term, true);
@@ -64,7 +65,7 @@ impl TicketStateMachine {
     /// Does nothing unless the resources were stopped only to apply new settings.
     pub fn resume_after_reconfigure(&mut self, now: HolderTime) {
         if self.is_reconfiguring && self.is_stopped_and_idle() {
-            self.handle_run(now, self.term);
+            self.handle_run_command(now, self.term);
             self.reconcile(now);
         }
     }

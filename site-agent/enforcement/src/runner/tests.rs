@@ -26,14 +26,14 @@ fn plan_with_resources(names: &[&str]) -> TicketRunPlan {
         monitor_timeout: Duration::from_secs(1),
         monitor_interval: Some(Duration::from_secs(10)),
         max_restarts: 2,
-        is_cluster: false,
+        represents_site_cluster: false,
     };
     TicketRunPlan {
         resources: names.iter().map(resource).collect(),
         resources_with_explicit_stop_timeout: vec!["a".to_owned()],
         has_endpoints: true,
         requires_guard: true,
-        start_refusal: None,
+        start_refusal_reason: None,
         stop_budget: Duration::from_millis(300),
     }
 }
@@ -238,7 +238,7 @@ impl FakeNode {
         );
     }
 
-    fn take_log(&mut self) -> String {
+    fn take_effect_log(&mut self) -> String {
         std::mem::take(&mut self.effect_log).join(", ")
     }
 
@@ -255,10 +255,10 @@ fn retryable_failure(reason: &str) -> ResourceActionResult {
 fn start_arms_guard_first_and_stop_reverses_the_order() {
     let mut node = FakeNode::new_stopped(plan_with_resources(&["a", "b"]));
     node.request_run(7);
-    assert_eq!(node.take_log(), "arm 7, start a, start b, open 7");
+    assert_eq!(node.take_effect_log(), "arm 7, start a, start b, open 7");
     assert!(matches!(node.last_event(), LifecycleEvent::Started { term: Term(7), .. }));
     node.request_stop(7);
-    assert_eq!(node.take_log(), "shut, stop b, stop a, withdraw, disarm 7");
+    assert_eq!(node.take_effect_log(), "shut, stop b, stop a, withdraw, disarm 7");
     assert!(matches!(node.last_event(), LifecycleEvent::Stopped { term: Term(7), .. }));
     assert_eq!(
         node.machine.poll_deadline(),
@@ -277,7 +277,7 @@ fn partially_running_resource_needs_start_or_stop() {
         node.effect_log.clear();
         node.send_input(Input::ExternalChange);
         node.request_stop(7);
-        assert!(node.take_log().contains(expected));
+        assert!(node.take_effect_log().contains(expected));
     }
 }
 
@@ -293,7 +293,7 @@ fn running_resource_is_adopted_without_start() {
     node.effect_log.clear();
     node.drain_effects();
     node.request_run(3);
-    assert_eq!(node.take_log(), "probe a, probe b, arm 3, start b, open 3");
+    assert_eq!(node.take_effect_log(), "probe a, probe b, arm 3, start b, open 3");
 }
 
 #[test]
@@ -305,9 +305,9 @@ fn unadopted_resource_is_stopped_after_grace_period() {
     node.effect_log.clear();
     node.drain_effects();
     node.advance_ms(ADOPTION_GRACE_MS - 1);
-    assert_eq!((node.take_log().as_str(), node.running[0]), ("probe a", true));
+    assert_eq!((node.take_effect_log().as_str(), node.running[0]), ("probe a", true));
     node.advance_ms(1);
-    assert_eq!(node.take_log(), "shut, stop a, withdraw, disarm 0");
+    assert_eq!(node.take_effect_log(), "shut, stop a, withdraw, disarm 0");
     assert!(
         node.machine.is_stopped_and_idle() && node.events.is_empty(),
         "an unrequested stop emits no event"
@@ -319,9 +319,9 @@ fn stop_cancels_pending_start_and_stops_the_resource() {
     let mut node = FakeNode::new_stopped(plan_with_resources(&["a", "b"]));
     node.blocking_actions = vec![(1, Action::Start)];
     node.request_run(7);
-    assert_eq!(node.take_log(), "arm 7, start a, start b");
+    assert_eq!(node.take_effect_log(), "arm 7, start a, start b");
     node.request_stop(7);
-    assert_eq!(node.take_log(), "cancel start b, stop b, stop a, withdraw, disarm 7");
+    assert_eq!(node.take_effect_log(), "cancel start b, stop b, stop a, withdraw, disarm 7");
     assert_eq!(node.events.len(), 1, "never started, then stopped: {:?}", node.events);
 }
 
@@ -333,10 +333,10 @@ fn run_during_stop_starts_after_the_stop_finishes() {
     node.request_stop(7);
     node.effect_log.clear();
     node.request_run(8);
-    assert_eq!(node.take_log(), "arm 8");
+    assert_eq!(node.take_effect_log(), "arm 8");
     node.finish_action(0);
     node.drain_effects();
-    assert_eq!(node.take_log(), "start a, open 8");
+    assert_eq!(node.take_effect_log(), "start a, open 8");
     assert!(matches!(node.last_event(), LifecycleEvent::Started { term: Term(8), .. }));
     assert!(!node.events.iter().any(|t| matches!(t, LifecycleEvent::Stopped { .. })));
 }
@@ -350,12 +350,12 @@ fn repeated_commands_and_stale_terms_cause_no_actions() {
     node.request_run(6);
     node.request_stop(6);
     node.send_input(Input::TicketLost(Term(6)));
-    assert_eq!(node.take_log(), "");
+    assert_eq!(node.take_effect_log(), "");
     assert_eq!(node.events.len(), 1);
     node.request_stop(7);
     node.effect_log.clear();
     node.request_stop(7);
-    assert_eq!(node.take_log(), "", "stopped already");
+    assert_eq!(node.take_effect_log(), "", "stopped already");
     assert!(
         matches!(node.last_event(), LifecycleEvent::Stopped { .. }),
         "the stop is confirmed again"
@@ -368,7 +368,7 @@ fn newer_term_rearms_guard_without_restart() {
     node.request_run(7);
     node.effect_log.clear();
     node.request_run(9);
-    assert_eq!(node.take_log(), "arm 9, open 9");
+    assert_eq!(node.take_effect_log(), "arm 9, open 9");
     assert!(matches!(node.last_event(), LifecycleEvent::Started { term: Term(9), .. }));
 }
 
@@ -377,14 +377,14 @@ fn missing_guard_blocks_starts_but_keeps_running_resources() {
     let mut node = FakeNode::new_stopped(plan_with_resources(&["a", "b"]));
     node.is_guard_available = false;
     node.request_run(7);
-    assert_eq!(node.take_log(), "arm 7");
+    assert_eq!(node.take_effect_log(), "arm 7");
     node.is_guard_available = true;
     node.is_guard_armed = true;
     node.send_input(Input::GuardArmed(Term(7)));
-    assert_eq!(node.take_log(), "start a, start b, open 7");
+    assert_eq!(node.take_effect_log(), "start a, start b, open 7");
     node.is_guard_available = false;
     node.send_input(Input::GuardLost);
-    assert_eq!(node.take_log(), "arm 7", "asked again; nothing is stopped");
+    assert_eq!(node.take_effect_log(), "arm 7", "asked again; nothing is stopped");
     assert!(node.running.iter().all(|r| *r));
 }
 
@@ -395,13 +395,13 @@ fn failed_stop_is_reported_and_retried_without_blocking_others() {
     node.effect_log.clear();
     node.scripted_results.push_back((1, Action::Stop, retryable_failure("busy")));
     node.request_stop(7);
-    assert_eq!(node.take_log(), "shut, stop b, stop a");
+    assert_eq!(node.take_effect_log(), "shut, stop b, stop a");
     let LifecycleEvent::StopFailed { reason, .. } = node.last_event() else {
         panic!("{:?}", node.events)
     };
     assert!(reason.contains("b does not stop: busy"), "{reason}");
     node.advance_ms(200);
-    assert_eq!(node.take_log(), "stop b, withdraw, disarm 7");
+    assert_eq!(node.take_effect_log(), "stop b, withdraw, disarm 7");
     assert!(matches!(node.last_event(), LifecycleEvent::Stopped { .. }));
 }
 
@@ -413,10 +413,10 @@ fn failed_stop_of_dead_resource_still_needs_successful_stop() {
     node.effect_log.clear();
     node.scripted_results.push_back((0, Action::Stop, retryable_failure("no such process")));
     node.request_stop(7);
-    assert_eq!(node.take_log(), "shut, stop a");
+    assert_eq!(node.take_effect_log(), "shut, stop a");
     assert!(matches!(node.last_event(), LifecycleEvent::StopFailed { .. }));
     node.advance_ms(200);
-    assert_eq!(node.take_log(), "stop a, withdraw, disarm 7");
+    assert_eq!(node.take_effect_log(), "stop a, withdraw, disarm 7");
     assert!(matches!(node.last_event(), LifecycleEvent::Stopped { .. }));
 }
 
@@ -437,7 +437,7 @@ fn persistently_failing_stop_is_retried_and_never_confirmed() {
         node.events
     );
     assert!(node.events.iter().all(|t| matches!(t, LifecycleEvent::StopFailed { .. })));
-    assert!((10..60).contains(&node.take_log().matches("stop a").count()));
+    assert!((10..60).contains(&node.take_effect_log().matches("stop a").count()));
 }
 
 #[test]
@@ -446,10 +446,10 @@ fn failed_monitor_restarts_resource_and_dependents() {
     node.request_run(7);
     node.effect_log.clear();
     node.advance_ms(9_999);
-    assert_eq!(node.take_log(), "");
+    assert_eq!(node.take_effect_log(), "");
     node.running[1] = false;
     node.advance_ms(1);
-    let log = node.take_log();
+    let log = node.take_effect_log();
     assert!(log.ends_with("stop c, stop b, start b, start c"), "{log}");
     assert!(!log.contains("stop a"), "{log}");
     assert_eq!(node.machine.phase(), RunPhase::Running);
@@ -462,13 +462,13 @@ fn start_is_abandoned_after_max_restarts() {
         node.scripted_results.push_back((0, Action::Start, retryable_failure("no disk")));
     }
     node.request_run(7);
-    assert_eq!(node.take_log(), "arm 7, start a, stop a, start a, stop a, start a");
+    assert_eq!(node.take_effect_log(), "arm 7, start a, stop a, start a, stop a, start a");
     let LifecycleEvent::StartFailed { reason, .. } = node.last_event() else {
         panic!("{:?}", node.events)
     };
     assert_eq!(reason, "the start of a failed: no disk");
     node.advance_ms(100_000);
-    assert_eq!(node.take_log(), "", "left alone until ordered");
+    assert_eq!(node.take_effect_log(), "", "left alone until ordered");
     node.request_stop(7);
     assert!(matches!(node.last_event(), LifecycleEvent::Stopped { .. }));
 }
@@ -483,7 +483,7 @@ fn fatal_start_failure_is_reported_without_retry() {
         ResourceActionResult::Failed { reason, is_fatal: true },
     ));
     node.request_run(7);
-    assert_eq!(node.take_log(), "arm 7, start a");
+    assert_eq!(node.take_effect_log(), "arm 7, start a");
     assert!(matches!(node.last_event(), LifecycleEvent::StartFailed { .. }));
 }
 
@@ -495,7 +495,7 @@ fn stop_cancels_monitor_in_flight() {
     node.advance_ms(10_000);
     node.effect_log.clear();
     node.request_stop(7);
-    assert_eq!(node.take_log(), "cancel monitor a, shut, stop a, withdraw, disarm 7");
+    assert_eq!(node.take_effect_log(), "cancel monitor a, shut, stop a, withdraw, disarm 7");
 }
 
 #[test]
@@ -505,7 +505,7 @@ fn external_stop_causes_probe_and_restart() {
     node.effect_log.clear();
     node.running = vec![false];
     node.send_input(Input::ExternalChange);
-    assert_eq!(node.take_log(), "arm 7, probe a, start a, open 7");
+    assert_eq!(node.take_effect_log(), "arm 7, probe a, start a, open 7");
 }
 
 #[test]
@@ -513,25 +513,29 @@ fn recent_probe_is_reused_for_start_and_stale_one_repeated() {
     let mut node = FakeNode::new_stopped(plan_with_resources(&["a"]));
     node.now_ms += 60_000;
     node.send_input(Input::PrepareTakeover);
-    assert_eq!(node.take_log(), "probe a");
+    assert_eq!(node.take_effect_log(), "probe a");
     node.now_ms += 1_000;
     node.request_run(8);
-    assert_eq!(node.take_log(), "arm 8, start a, open 8");
+    assert_eq!(node.take_effect_log(), "arm 8, start a, open 8");
     node.request_stop(8);
     node.effect_log.clear();
     node.now_ms += 60_000;
     node.request_run(9);
-    assert_eq!(node.take_log(), "arm 9, probe a, start a, open 9", "a stale state is probed again");
+    assert_eq!(
+        node.take_effect_log(),
+        "arm 9, probe a, start a, open 9",
+        "a stale state is probed again"
+    );
 }
 
 #[test]
 fn start_refusal_fails_start_with_its_reason() {
     let mut node = FakeNode::new_stopped(TicketRunPlan {
-        start_refusal: Some("no gate".into()),
+        start_refusal_reason: Some("no gate".into()),
         ..plan_with_resources(&["a"])
     });
     node.request_run(7);
-    assert_eq!(node.take_log(), "");
+    assert_eq!(node.take_effect_log(), "");
     assert_eq!(
         node.last_event(),
         &LifecycleEvent::StartFailed { term: Term(7), reason: "no gate".into() }
@@ -583,7 +587,7 @@ proptest! {
     fn random_schedules_preserve_invariants_and_converge(steps in schedule_strategy()) {
         let mut plan = plan_with_resources(&["a", "b", "c"]);
         plan.resources[1].stop_timeout = Duration::from_secs(100);
-        plan.resources[2].is_cluster = true;
+        plan.resources[2].represents_site_cluster = true;
         let mut node = FakeNode::new(plan);
         let all_actions =
             [Action::Probe, Action::Start, Action::Stop, Action::Drain, Action::Monitor];
@@ -706,7 +710,7 @@ fn uninstalled_resource_marks_standby_unfit_without_stop() {
     ));
     node.advance_ms(10_000);
     assert_eq!(node.machine.failure_reason(), Some("the probe of a failed: not installed"));
-    assert_eq!(node.take_log(), "probe a");
+    assert_eq!(node.take_effect_log(), "probe a");
 }
 
 #[test]

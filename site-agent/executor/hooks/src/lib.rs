@@ -28,7 +28,7 @@ pub const MAX_HOOKS: usize = 64;
 /// Per hook. When the queue is full, the oldest event is dropped.
 pub const MAX_QUEUED_EVENTS: usize = 1024;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_DELAY: Duration = Duration::from_secs(2);
+const DELIVERY_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 pub type EnvVars = Vec<(String, String)>;
 
@@ -40,7 +40,7 @@ struct HookQueue {
     hook: Hook,
     events: VecDeque<Arc<EnvVars>>,
     /// The worker thread exits when the queue is empty.
-    has_worker: bool,
+    has_worker_thread: bool,
     status: AlertHookView,
 }
 
@@ -50,7 +50,7 @@ fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl HookDispatcher {
     /// Replaces all hooks. A hook that keeps its name keeps its counters and queued events.
-    pub fn configure(&self, hooks: impl IntoIterator<Item = Hook>) {
+    pub fn replace_hooks(&self, hooks: impl IntoIterator<Item = Hook>) {
         let mut queues = lock_ignoring_poison(&self.0);
         let mut old_queues = std::mem::take(&mut *queues);
         for hook in hooks {
@@ -58,7 +58,7 @@ impl HookDispatcher {
             let queue = old_queues.remove(&name).unwrap_or_else(|| {
                 let status = AlertHookView { name: name.clone(), ..AlertHookView::default() };
                 let (hook, events) = (hook.clone(), VecDeque::new());
-                Arc::new(Mutex::new(HookQueue { hook, events, has_worker: false, status }))
+                Arc::new(Mutex::new(HookQueue { hook, events, has_worker_thread: false, status }))
             });
             lock_ignoring_poison(&queue).hook = hook;
             queues.insert(name, queue);
@@ -80,11 +80,13 @@ impl HookDispatcher {
         } else {
             queue.status.waiting += 1;
         }
-        if !queue.has_worker {
+        if !queue.has_worker_thread {
             let shared = shared.clone();
-            match std::thread::Builder::new().name("hook".into()).spawn(move || run_worker(&shared))
+            match std::thread::Builder::new()
+                .name("hook".into())
+                .spawn(move || deliver_queued_events(&shared))
             {
-                Ok(_) => queue.has_worker = true,
+                Ok(_) => queue.has_worker_thread = true,
                 Err(e) => {
                     queue.status.last_failure = Some(format!("cannot start a worker thread: {e}"));
                 }
@@ -92,27 +94,28 @@ impl HookDispatcher {
         }
     }
 
-    pub fn statuses(&self) -> Vec<AlertHookView> {
+    pub fn hook_statuses(&self) -> Vec<AlertHookView> {
         lock_ignoring_poison(&self.0)
             .values()
             .map(|queue| lock_ignoring_poison(queue).status.clone())
             .collect()
     }
 
-    /// Waits up to `FLUSH_TIMEOUT` for queued events at shutdown. Failing hooks are not awaited.
+    /// Waits up to `FLUSH_TIMEOUT` until the queued events are delivered, for use at shutdown. A
+    /// hook whose last delivery failed is not awaited.
     pub async fn flush(&self) {
         let started_at = Instant::now();
         let is_busy = |status: &AlertHookView| status.waiting > 0 && status.last_failure.is_none();
-        while started_at.elapsed() < FLUSH_TIMEOUT && self.statuses().iter().any(is_busy) {
+        while started_at.elapsed() < FLUSH_TIMEOUT && self.hook_statuses().iter().any(is_busy) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 }
 
-fn run_worker(queue: &Mutex<HookQueue>) {
+fn deliver_queued_events(queue: &Mutex<HookQueue>) {
     let next = || {
         let mut queue = lock_ignoring_poison(queue);
-        queue.has_worker = !queue.events.is_empty();
+        queue.has_worker_thread = !queue.events.is_empty();
         queue.events.pop_front()
     };
     while let Some(event) = next() {
@@ -130,7 +133,7 @@ fn deliver_with_retries(queue: &Mutex<HookQueue>, event: &EnvVars) -> bool {
     let attempts = lock_ignoring_poison(queue).hook.max_attempts;
     (0..attempts).any(|attempt| {
         if attempt > 0 {
-            std::thread::sleep(RETRY_DELAY);
+            std::thread::sleep(DELIVERY_RETRY_DELAY);
         }
         let hook = lock_ignoring_poison(queue).hook.clone();
         let program::HookResult { failure, last_output_line: output } = hook.run(event);

@@ -14,7 +14,7 @@ use tierce_executor::{Outcome, run_program};
 use crate::EnvVars;
 
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-const MAX_OUTPUT_CHARS: usize = 200;
+const MAX_OUTPUT_LINE_CHARS: usize = 200;
 
 /// A program that sends alerts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct Hook {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RunAs {
-    Daemon,
+    DaemonUser,
     User(String),
     /// If the daemon is root, the hook runs as `hacluster`, or as `nobody` on a machine without
     /// that account. Otherwise the hook runs as the daemon's user.
@@ -49,7 +49,7 @@ impl RunAs {
             Self::Unprivileged if geteuid().is_root() => {
                 find_user("hacluster").or_else(|_| find_user("nobody")).map(Some)
             }
-            Self::Daemon | Self::Unprivileged => Ok(User::from_uid(geteuid()).ok().flatten()),
+            Self::DaemonUser | Self::Unprivileged => Ok(User::from_uid(geteuid()).ok().flatten()),
         }
     }
 }
@@ -77,13 +77,14 @@ impl Hook {
         };
         let last_line =
             outcome.stdout.lines().chain(outcome.stderr.lines()).rfind(|l| !l.is_empty());
-        let output = last_line.unwrap_or_default().chars().take(MAX_OUTPUT_CHARS).collect();
+        let output = last_line.unwrap_or_default().chars().take(MAX_OUTPUT_LINE_CHARS).collect();
         HookResult { failure, last_output_line: output }
     }
 
     fn spawn_and_wait(&self, event: &EnvVars) -> io::Result<Outcome> {
-        // `nice` lowers the hook's priority. It also performs the program's `exec`, so a hung file
-        // system cannot block a child that still holds the daemon's locks and sockets.
+        // `nice` lowers the hook's priority. It also protects the daemon: a forked child holds the
+        // daemon's locks and sockets until its first `exec`, and an `exec` of the hook itself could
+        // block on a hung file system.
         let mut command = Command::new("nice");
         command.args(["-n", "10", "--"]).args(&self.argv);
         command.env_clear().env("PATH", SEARCH_PATH).current_dir("/");

@@ -11,7 +11,7 @@ fn shell_hook(script: &str) -> Hook {
         env: Vec::new(),
         timeout: Duration::from_mins(2),
         max_attempts: 1,
-        run_as: RunAs::Daemon,
+        run_as: RunAs::DaemonUser,
     }
 }
 
@@ -23,10 +23,10 @@ const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
 
 fn deliver_one_event(hook: Hook) -> AlertHookView {
     let hooks = HookDispatcher::default();
-    hooks.configure([hook]);
+    hooks.replace_hooks([hook]);
     hooks.enqueue_event("h", event_with_text("a\nb\0c"));
-    wait_for("an empty queue", WAIT_TIMEOUT, || hooks.statuses()[0].waiting == 0);
-    hooks.statuses().remove(0)
+    wait_for("an empty queue", WAIT_TIMEOUT, || hooks.hook_statuses()[0].waiting == 0);
+    hooks.hook_statuses().remove(0)
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn failed_delivery_is_retried() {
 fn full_queue_drops_oldest_events_and_reports_it() {
     let dir = tempfile::tempdir().unwrap();
     let hooks = HookDispatcher::default();
-    hooks.configure([shell_hook(&format!(
+    hooks.replace_hooks([shell_hook(&format!(
         "cd {}; echo $TIERCE_ALERT_TEXT >>log; while [ -e log -a ! -e go ]; do sleep 0.1; done",
         dir.path().display()
     ))]);
@@ -82,10 +82,10 @@ fn full_queue_drops_oldest_events_and_reports_it() {
     wait_for("the first hook", WAIT_TIMEOUT, || !log().is_empty());
     (0..MAX_QUEUED_EVENTS + 5)
         .for_each(|n| hooks.enqueue_event("h", event_with_text(&n.to_string())));
-    let status = hooks.statuses().remove(0);
+    let status = hooks.hook_statuses().remove(0);
     assert_eq!((status.lost, status.waiting), (5, MAX_QUEUED_EVENTS as u64 + 1));
     assert_eq!(status.last_failure.as_deref(), Some("its queue is full"));
     std::fs::write(dir.path().join("go"), "").unwrap();
     wait_for("the queued hooks", WAIT_TIMEOUT, || log().starts_with("first\n5\n6\n7\n"));
-    hooks.configure([]);
+    hooks.replace_hooks([]);
 }

@@ -25,7 +25,7 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(400);
 
 /// One kind of setting that an operator or another program may remove.
 pub trait RepairTarget: Send + 'static {
-    /// The value of the metric's label `kind`.
+    /// The value of the label `kind` in the metric that counts repairs.
     const KIND: &'static str;
 
     /// Checks the settings once and repairs any drift. Must neither block the thread nor undo a
@@ -37,7 +37,7 @@ pub trait RepairTarget: Send + 'static {
 pub struct ReconcileReport {
     pub repairs: Vec<Repair>,
     /// Problems that this pass could not repair.
-    pub faults: Vec<Finding>,
+    pub unrepaired_faults: Vec<Finding>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl fmt::Display for Repair {
 pub type RepairCounts = std::collections::BTreeMap<&'static str, usize>;
 
 #[derive(Debug)]
-struct TargetStatus {
+struct RepairTargetStatus {
     kind: &'static str,
     faults: Vec<Finding>,
 }
@@ -82,7 +82,7 @@ pub struct Reconciler {
     tasks: JoinSet<()>,
     report_tx: mpsc::Sender<(usize, ReconcileReport)>,
     report_rx: mpsc::Receiver<(usize, ReconcileReport)>,
-    targets: Vec<TargetStatus>,
+    targets: Vec<RepairTargetStatus>,
     repair_counts: RepairCounts,
     managed_units: watch::Sender<Option<Vec<ManagedUnit>>>,
 }
@@ -100,9 +100,10 @@ impl Reconciler {
             repair_counts: RepairCounts::new(),
             managed_units: units,
         };
-        reconciler.spawn_target(GateRepairTarget::new(&executor.settings().agent_state_dir));
-        reconciler.spawn_target(CgroupRepairTarget::new(&executor.settings().owner));
-        reconciler.spawn_target(DropInRepairTarget {
+        reconciler.spawn_repair_task(GateRepairTarget::new(&executor.settings().agent_state_dir));
+        reconciler
+            .spawn_repair_task(CgroupRepairTarget::new(&executor.settings().process_owner_id));
+        reconciler.spawn_repair_task(DropInRepairTarget {
             executor: executor.clone(),
             managed_units: units_rx,
         });
@@ -110,9 +111,9 @@ impl Reconciler {
     }
 
     /// The target's first pass starts immediately.
-    pub fn spawn_target<T: RepairTarget>(&mut self, mut target: T) {
+    pub fn spawn_repair_task<T: RepairTarget>(&mut self, mut target: T) {
         let (index, sender) = (self.targets.len(), self.report_tx.clone());
-        self.targets.push(TargetStatus { kind: T::KIND, faults: Vec::new() });
+        self.targets.push(RepairTargetStatus { kind: T::KIND, faults: Vec::new() });
         self.repair_counts.entry(T::KIND).or_default();
         self.tasks.spawn(async move {
             let (mut has_failed, mut reported) = (false, Vec::new());
@@ -120,11 +121,11 @@ impl Reconciler {
                 let mut report = target.reconcile().await;
                 // Report faults only from the second failing pass in a row, because a single
                 // failure can come from a concurrent change.
-                if !std::mem::replace(&mut has_failed, !report.faults.is_empty()) {
-                    report.faults.clear();
+                if !std::mem::replace(&mut has_failed, !report.unrepaired_faults.is_empty()) {
+                    report.unrepaired_faults.clear();
                 }
-                if !report.repairs.is_empty() || report.faults != reported {
-                    reported.clone_from(&report.faults);
+                if !report.repairs.is_empty() || report.unrepaired_faults != reported {
+                    reported.clone_from(&report.unrepaired_faults);
                     let _ = sender.send((index, report)).await;
                 }
                 tokio::time::sleep(RECONCILE_INTERVAL).await;
@@ -137,23 +138,24 @@ impl Reconciler {
         self.managed_units.send_replace(Some(units));
     }
 
-    /// Returns an empty list if only the result of `findings` has changed. Cancel-safe.
-    pub async fn wait_for_repairs(&mut self) -> Vec<Repair> {
+    /// Returns the new repairs, or an empty list if only `failed_repair_findings` has changed.
+    /// Cancel-safe.
+    pub async fn wait_for_repairs_or_fault_change(&mut self) -> Vec<Repair> {
         let (index, report) = self.report_rx.recv().await.expect("the reconciler holds a sender");
-        let TargetStatus { kind, faults } = &mut self.targets[index];
+        let RepairTargetStatus { kind, faults } = &mut self.targets[index];
         for repair in &report.repairs {
             tracing::warn!("{repair}");
         }
-        for fault in report.faults.iter().filter(|fault| !faults.contains(fault)) {
+        for fault in report.unrepaired_faults.iter().filter(|fault| !faults.contains(fault)) {
             tracing::error!("{fault}");
         }
-        *faults = report.faults;
+        *faults = report.unrepaired_faults;
         *self.repair_counts.entry(*kind).or_default() += report.repairs.len();
         report.repairs
     }
 
     /// One finding for each repair that is currently failing.
-    pub fn findings(&self) -> impl Iterator<Item = &Finding> {
+    pub fn failed_repair_findings(&self) -> impl Iterator<Item = &Finding> {
         self.targets.iter().flat_map(|target| &target.faults)
     }
 

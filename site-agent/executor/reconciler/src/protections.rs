@@ -6,7 +6,7 @@ use std::path::Path;
 use tierce_api::finding::Finding;
 use tierce_containment::Registry;
 use tierce_executor::{Executor, ManagedUnit, UnitError};
-use tierce_gate::{IntentStore, Repairer};
+use tierce_gate::{GateRepairer, IntentStore};
 use tierce_remedy::{Tierce, remedy};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -15,7 +15,7 @@ use crate::{ReconcileReport, Repair, RepairSubject, RepairTarget};
 
 /// Runs `pass` on a blocking thread, moving `state` there and back. `state` stays `None` if the
 /// pass panics or the runtime shuts down.
-async fn run_blocking_pass<S: Send + 'static>(
+async fn reconcile_on_blocking_thread<S: Send + 'static>(
     state: &mut Option<S>,
     pass: fn(&mut S) -> ReconcileReport,
 ) -> ReconcileReport {
@@ -29,13 +29,13 @@ async fn run_blocking_pass<S: Send + 'static>(
 /// Repairs the gates set up by the site agent and by resource agents, which record their gates in a
 /// shared runtime directory.
 #[derive(Debug)]
-pub struct GateRepairTarget(Option<(Repairer, IntentStore)>);
+pub struct GateRepairTarget(Option<(GateRepairer, IntentStore)>);
 
 impl GateRepairTarget {
     /// `runtime_dir` is the `HA_RSCTMP` of the resource agents.
     pub fn new(runtime_dir: &Path) -> Self {
         let intents = IntentStore::new(runtime_dir);
-        Self(Some((Repairer::new(intents.clone()), intents)))
+        Self(Some((GateRepairer::new(intents.clone()), intents)))
     }
 }
 
@@ -43,7 +43,7 @@ impl RepairTarget for GateRepairTarget {
     const KIND: &'static str = "gate";
 
     async fn reconcile(&mut self) -> ReconcileReport {
-        run_blocking_pass(&mut self.0, |(repairer, intents)| {
+        reconcile_on_blocking_thread(&mut self.0, |(repairer, intents)| {
             let fault = repairer.repair().err().map(|error| {
                 Finding::site_fault(
                     format!("a gate cannot be restored: {error}"),
@@ -52,8 +52,8 @@ impl RepairTarget for GateRepairTarget {
             });
             let repair =
                 |address| Repair { subject: RepairSubject::Gate(address), tickets: Vec::new() };
-            let repairs = intents.take_repaired().into_iter().map(repair).collect();
-            ReconcileReport { repairs, faults: fault.into_iter().collect() }
+            let repairs = intents.take_repaired_addresses().into_iter().map(repair).collect();
+            ReconcileReport { repairs, unrepaired_faults: fault.into_iter().collect() }
         })
         .await
     }
@@ -73,7 +73,7 @@ impl RepairTarget for CgroupRepairTarget {
     const KIND: &'static str = "cgroup";
 
     async fn reconcile(&mut self) -> ReconcileReport {
-        run_blocking_pass(&mut self.0, |(registry, unconfined)| {
+        reconcile_on_blocking_thread(&mut self.0, |(registry, unconfined)| {
             repair_cgroups(*registry, unconfined)
         })
         .await
@@ -85,8 +85,8 @@ fn repair_cgroups(
     unconfined: &mut BTreeMap<String, Finding>,
 ) -> ReconcileReport {
     let mut report = ReconcileReport::default();
-    let member = |resource: &str| registry.load_member(resource).ok().flatten();
-    for (resource, result) in registry.repair_members() {
+    let member = |resource: &str| registry.load_enrolled_resource(resource).ok().flatten();
+    for (resource, result) in registry.repair_enrollments() {
         let name = if resource.is_empty() { "a resource" } else { &resource };
         let finding = |error: tierce_containment::Error| {
             Finding::site_fault(
@@ -103,12 +103,12 @@ fn repair_cgroups(
                 unconfined
                     .extend(enrollment.egress_rule_error.map(|e| (resource.clone(), finding(e))));
             }
-            Err(error) => report.faults.push(finding(error)),
+            Err(error) => report.unrepaired_faults.push(finding(error)),
         }
     }
     unconfined
         .retain(|id, _| member(id).is_some_and(|m| m.is_contained) && !registry.is_contained(id));
-    report.faults.extend(unconfined.values().cloned());
+    report.unrepaired_faults.extend(unconfined.values().cloned());
     report
 }
 
@@ -127,7 +127,7 @@ impl RepairTarget for DropInRepairTarget {
         let configured =
             self.managed_units.wait_for(Option::is_some).await.ok().and_then(|w| w.clone());
         let Some(units) = configured else { return ReconcileReport::default() };
-        let report = self.executor.reconcile_units(&units).await;
+        let report = self.executor.reconcile_unit_drop_ins(&units).await;
         let repairs = report.repairs.into_iter();
         let repairs =
             repairs.map(|r| Repair { subject: RepairSubject::DropIn(r.unit), tickets: r.tickets });
@@ -147,6 +147,6 @@ impl RepairTarget for DropInRepairTarget {
             };
             Finding::site_fault(format!("{unit} is not bound to its ticket: {error}"), remedy)
         });
-        ReconcileReport { repairs: repairs.collect(), faults: faults.collect() }
+        ReconcileReport { repairs: repairs.collect(), unrepaired_faults: faults.collect() }
     }
 }

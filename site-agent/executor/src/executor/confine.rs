@@ -1,4 +1,5 @@
-//! Gives a resource its cgroup before it starts (C1), and checks that it stays there (C2).
+//! Gives a resource its cgroup before it starts, and checks that it stays there (rules C1 and C2 in
+//! docs/safety.md).
 
 use std::io;
 use std::os::unix::process::CommandExt as _;
@@ -7,7 +8,7 @@ use std::pin::Pin;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tierce_containment::{Cgroup, CgroupProcsFile, Replica, find_cgroup_root};
+use tierce_containment::{Cgroup, CgroupProcsFile, ReplicaContainment, find_cgroup_root};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -71,22 +72,22 @@ impl Executor {
     /// no cgroup is available.
     pub async fn confine_replica(
         &self,
-        replica: &Replica,
+        replica: &ReplicaContainment,
         command: &mut std::process::Command,
     ) -> Option<CgroupPlacement> {
-        let mut placement = self.prepare_replica_placement(replica).await?;
+        let mut placement = self.open_replica_cgroup(replica).await?;
         placement.apply_to_command(command);
-        crate::command::reset_process_attributes(command, Action::Start);
+        crate::command::reset_umask_and_priorities(command, Action::Start);
         Some(placement)
     }
 
-    async fn prepare_replica_placement(&self, replica: &Replica) -> Option<CgroupPlacement> {
+    async fn open_replica_cgroup(&self, replica: &ReplicaContainment) -> Option<CgroupPlacement> {
         let (settings, id) = (self.settings(), replica.id());
         let open = Box::pin(async {
             if settings.drop_in_dir().is_some() {
                 self.0.systemd.start_script_slice(settings, id).await?;
             }
-            self.open_placement(id, &replica.create_cgroup()?).await
+            self.open_cgroup_placement(id, &replica.create_cgroup()?).await
         });
         let result = timeout(SYSTEMD_RESPONSE_TIMEOUT, open)
             .await
@@ -114,11 +115,11 @@ impl Executor {
         let settings = self.settings();
         let membership = RegistryMembership::new(settings, spec);
         if !membership.can_enroll() {
-            return self.run_agent(spec, action, context, interrupted).await;
+            return self.run_script_or_unit_action(spec, action, context, interrupted).await;
         } else if action == Action::Stop {
             if settings.is_pacemaker_managed
                 && !may_be_running
-                && self.release_idle_unit(spec).await
+                && self.revoke_permit_and_withdraw_if_idle(spec).await
             {
                 return Outcome::with_reason(Status::Ok, "it has not started");
             }
@@ -126,7 +127,7 @@ impl Executor {
         }
         let placement = tokio::select! {
             () = &mut interrupted => return Outcome::cancelled(),
-            placement = self.prepare_placement(
+            placement = self.enroll_and_open_cgroup(
                 spec, action, &context.tickets, may_be_running,
             ) => placement,
         };
@@ -144,14 +145,14 @@ impl Executor {
             placement => placement.unwrap_or_default(),
         };
         let cgroup = (action == Action::Start && procs_file.is_some())
-            .then(|| membership.load_member()?.cgroup);
-        let starting = cgroup.flatten().inspect(|_| membership.set_start_marker());
+            .then(|| membership.load_registry_entry()?.cgroup);
+        let starting = cgroup.flatten().inspect(|_| membership.mark_start_unfinished());
         let outcome = if procs_file.is_some() {
             let timeout = context.timeout.unwrap_or_else(|| spec.timeout_for(action));
             run_script_in_cgroup(procs_file, settings, spec, action, context, timeout, interrupted)
                 .await
         } else {
-            self.run_agent(spec, action, context, interrupted).await
+            self.run_script_or_unit_action(spec, action, context, interrupted).await
         };
         if let Some(mut placeholder) = placeholder {
             let _ = placeholder.kill().await; // the guard may have killed it
@@ -161,18 +162,18 @@ impl Executor {
         let is_aborted = outcome.cancelled || outcome.timed_out;
         if starting.is_some_and(|cgroup| !is_aborted || matches!(cgroup.is_populated(), Ok(false)))
         {
-            membership.clear_start_marker();
+            membership.mark_start_finished();
         }
         if action == Action::Start
             && outcome.is_ok()
             && membership.is_contained_script()
-            && let Some(cgroup) = membership.load_member().and_then(|member| member.cgroup)
+            && let Some(cgroup) = membership.load_registry_entry().and_then(|member| member.cgroup)
         {
             membership.record_daemon_pids(&cgroup);
         }
         if context.is_probe
             && outcome.status == Status::NotRunning
-            && let Some(cgroup) = membership.load_member().and_then(|member| member.cgroup)
+            && let Some(cgroup) = membership.load_registry_entry().and_then(|member| member.cgroup)
             && cgroup.is_populated().unwrap_or(true)
         {
             let reason = format!("it has left processes in {}", cgroup.path().display());
@@ -181,8 +182,10 @@ impl Executor {
         outcome
     }
 
-    /// A missing cgroup makes the resource uncontained. Only a failed enrollment is an error.
-    async fn prepare_placement(
+    /// Enrolls the resource with the guard if the action requires it, and opens the cgroup in which
+    /// the action runs, if any. If no cgroup is available, the resource becomes uncontained. Only a
+    /// failed enrollment is an error.
+    async fn enroll_and_open_cgroup(
         &self,
         spec: &ResourceSpec,
         action: Action,
@@ -192,11 +195,11 @@ impl Executor {
         let membership = RegistryMembership::new(self.settings(), spec);
         match action {
             Action::Start | Action::MigrateFrom if tickets.is_empty() => {
-                membership.clear_state();
+                membership.clear_containment_evidence();
                 if !may_be_running {
                     membership.set_promotion_tickets(&[])?;
                 }
-                if !membership.is_replica() {
+                if !membership.needs_replica_cgroup() {
                     return Ok(CgroupPlacement::default());
                 }
             }
@@ -207,18 +210,15 @@ impl Executor {
             _ => {}
         }
         // A demotion is not placed in the replica's cgroup, because it must not wait for systemd.
-        if matches!(action, Action::Start | Action::Promote) && membership.is_replica() {
-            return Ok(self
-                .prepare_replica_placement(&membership.replica())
-                .await
-                .unwrap_or_default());
+        if matches!(action, Action::Start | Action::Promote) && membership.needs_replica_cgroup() {
+            return Ok(self.open_replica_cgroup(&membership.replica()).await.unwrap_or_default());
         }
         if action.may_leave_daemon()
             && self.settings().agent_unit_name(&spec.agent).is_none()
-            && let Some(member) = membership.load_member()
+            && let Some(member) = membership.load_registry_entry()
             && let Some(cgroup) = &member.cgroup
         {
-            match self.open_placement(&spec.id, cgroup).await {
+            match self.open_cgroup_placement(&spec.id, cgroup).await {
                 Ok(placement) => return Ok(placement),
                 Err(error) => tracing::warn!(
                     resource = spec.id,
@@ -230,7 +230,8 @@ impl Executor {
                 obstacle: Some(UncontainedReason::NoCgroups),
                 ..membership.load_observation()
             };
-            let member = membership.build_member(&member.tickets, member.cgroup, observation);
+            let member =
+                membership.build_registry_entry(&member.tickets, member.cgroup, observation);
             membership.enroll(&member, observation)?;
         }
         Ok(CgroupPlacement::default())
@@ -252,17 +253,20 @@ impl Executor {
         };
         // A script with `contained = false` gets no cgroup. It may start a daemon that other
         // resources share, which a stop must not kill.
-        let has_opted_out = spec.contained == Some(false) && !observation.is_unit;
+        let has_opted_out = spec.declared_contained == Some(false) && !observation.is_unit;
         if !is_self_protected(&spec.agent) && !has_opted_out {
             let enrolled = self.prepare_parent_cgroup(spec, tickets).await.and_then(|cgroup| {
-                let mut member = membership.build_member(tickets, Some(cgroup), observation);
+                let mut member =
+                    membership.build_registry_entry(tickets, Some(cgroup), observation);
                 // Attach the egress rule in advance, because the lease can end before it is known
                 // whether the start leaves a daemon.
                 member.needs_egress_rule |= membership.tolerates_egress_rule(observation);
                 // Until a unit has been observed running, only a declaration makes it contained.
-                member.is_contained &= spec.contained.is_some();
+                member.is_contained &= spec.declared_contained.is_some();
                 let is_script = membership.is_contained_script();
-                membership.registry.set_verified(&spec.id, !(is_script && member.is_contained))?;
+                membership
+                    .registry
+                    .set_verified_in_cgroup(&spec.id, !(is_script && member.is_contained))?;
                 Ok(membership.enroll(&member, observation)?)
             });
             match enrolled {
@@ -275,9 +279,11 @@ impl Executor {
             }
         }
         observation.obstacle = Some(UncontainedReason::NoCgroups);
-        let previous_cgroup = membership.load_member().and_then(|member| member.cgroup);
-        membership
-            .enroll(&membership.build_member(tickets, previous_cgroup, observation), observation)
+        let previous_cgroup = membership.load_registry_entry().and_then(|member| member.cgroup);
+        membership.enroll(
+            &membership.build_registry_entry(tickets, previous_cgroup, observation),
+            observation,
+        )
     }
 
     pub(super) async fn prepare_parent_cgroup(
@@ -292,11 +298,11 @@ impl Executor {
                 .resource_cgroup(&spec.id)?);
         }
         // The timeout is long, because starting the slice may have to wait for a reload of systemd.
-        let slice = Box::pin(self.0.systemd.start_slice(settings, spec, tickets));
+        let slice = Box::pin(self.0.systemd.start_resource_slice(settings, spec, tickets));
         resolve_cgroup_path(&timeout(DEFAULT_ACTION_TIMEOUT, slice).await??)
     }
 
-    async fn open_placement(
+    async fn open_cgroup_placement(
         &self,
         id: &str,
         parent: &Cgroup,
@@ -311,7 +317,7 @@ impl Executor {
         #[expect(clippy::disallowed_methods, reason = "systemd needs the id of the live process")]
         let placeholder = command.spawn()?;
         let pid = placeholder.id().ok_or(io::Error::from(io::ErrorKind::NotFound))?;
-        self.0.systemd.start_scope(settings, id, pid).await?;
+        self.0.systemd.move_process_to_new_scope(settings, id, pid).await?;
         let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
         let path = cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
         let scope = resolve_cgroup_path(Path::new(path))?;
@@ -325,7 +331,7 @@ impl Executor {
     }
 
     /// Updates the resource's entry in the guard's registry from the final `outcome` of an action.
-    pub(super) async fn sync_membership(
+    pub(super) async fn update_enrollment_from_outcome(
         &self,
         spec: &ResourceSpec,
         action: Action,
@@ -337,20 +343,23 @@ impl Executor {
             _ if outcome.cancelled || !membership.can_enroll() => {}
             (Action::Stop | Action::Demote, Status::Ok | Status::NotRunning) => {
                 membership.set_promotion_tickets(&[])?;
-                if action == Action::Stop && membership.is_replica() {
+                if action == Action::Stop && membership.needs_replica_cgroup() {
                     membership.replica().remove_cgroups();
                 }
             }
-            // After a failed stop, check whether the egress rule must go. An unfinished start may
-            // have mounted a network file system, which the next stop must be able to reach.
+            // After a failed stop of a script, check whether its egress rule must be removed. An
+            // unfinished start may have mounted a network file system, which the next stop must be
+            // able to reach.
             (Action::Stop, _)
-                if !membership.default_observation().is_unit && spec.contained.is_none() =>
+                if !membership.default_observation().is_unit
+                    && spec.declared_contained.is_none() =>
             {
                 self.reclassify_containment(spec, true, SYSTEMD_RESPONSE_TIMEOUT).await?;
             }
-            // An operator's start names no tickets, but the guard must know of it.
+            // A start that an operator has requested names no tickets. The guard must still know of
+            // the unit, so take the tickets from the unit's start permit.
             (Action::Start, _)
-                if context.tickets.is_empty() && membership.load_member().is_none() =>
+                if context.tickets.is_empty() && membership.load_registry_entry().is_none() =>
             {
                 let Some(unit) = self.settings().agent_unit_name(&spec.agent) else {
                     return Ok(());
@@ -359,7 +368,7 @@ impl Executor {
                 // Enroll the unit with its slice. The slice still has an egress rule, which must be
                 // updated if the tickets change.
                 let unit_cgroup = self
-                    .observe_unit(spec, SYSTEMD_RESPONSE_TIMEOUT)
+                    .observe_unit_cgroup(spec, SYSTEMD_RESPONSE_TIMEOUT)
                     .await
                     .and_then(|observed| observed.cgroup);
                 let slice =
@@ -367,21 +376,22 @@ impl Executor {
                 let slice = slice
                     .filter(|path| path.to_string_lossy().ends_with(&slice_name_suffix(&unit)));
                 let observation = membership.load_observation();
-                let member = membership.build_member(&tickets, slice.map(Cgroup::new), observation);
+                let member =
+                    membership.build_registry_entry(&tickets, slice.map(Cgroup::new), observation);
                 membership.enroll(&member, observation)?;
             }
             (Action::Monitor, Status::NotRunning) if context.is_probe => {
                 // Withdraw the entry only if the probe names tickets. Such a probe comes from the
                 // resource's manager, which therefore has no start in flight.
                 if let Some(member) =
-                    membership.load_member().filter(|_| !context.tickets.is_empty())
+                    membership.load_registry_entry().filter(|_| !context.tickets.is_empty())
                 {
                     super::stop::close_connections(&member, Duration::ZERO).await?;
                     membership.withdraw(false)?;
                 }
                 if let Some(ObservedUnitCgroup { escape, .. }) =
-                    self.observe_unit(spec, SYSTEMD_RESPONSE_TIMEOUT).await
-                    && membership.load_member().is_none()
+                    self.observe_unit_cgroup(spec, SYSTEMD_RESPONSE_TIMEOUT).await
+                    && membership.load_registry_entry().is_none()
                     && !membership.has_kill_proof()
                 {
                     membership.save_observation(ContainmentObservation {
@@ -390,16 +400,16 @@ impl Executor {
                     });
                 }
             }
-            (Action::Monitor, status) if membership.load_member().is_none() => {
-                let is_unknown = context.is_probe && !self.is_unusable(spec, outcome);
+            (Action::Monitor, status) if membership.load_registry_entry().is_none() => {
+                let is_unknown = context.is_probe && !self.outcome_proves_unusable(spec, outcome);
                 if status.is_running() || is_unknown {
-                    membership.clear_state();
+                    membership.clear_containment_evidence();
                     membership.set_tickets(&context.tickets)?;
                 }
             }
             (Action::Start | Action::MigrateFrom | Action::Monitor, status) => {
                 if action == Action::Monitor && !context.is_probe && status.is_running() {
-                    Box::pin(self.confine_idle_trigger(spec)).await?;
+                    Box::pin(self.confine_idle_timer_or_path_unit(spec)).await?;
                 }
                 self.reclassify_containment(spec, status.is_running(), SYSTEMD_RESPONSE_TIMEOUT)
                     .await?;
@@ -411,7 +421,7 @@ impl Executor {
 
     /// Assigns a cgroup to a timer or path unit that was found running without one. This is done
     /// while the triggered service is idle, so that the service's next run starts in the cgroup.
-    async fn confine_idle_trigger(
+    async fn confine_idle_timer_or_path_unit(
         &self,
         spec: &ResourceSpec,
     ) -> Result<(), tierce_containment::Error> {
@@ -422,7 +432,8 @@ impl Executor {
         // that no run can start outside the cgroup in between.
         if let Some(unit) = settings.agent_unit_name(&spec.agent).filter(is_trigger)
             && settings.drop_in_dir().is_some()
-            && let Some(old) = membership.load_member().filter(|member| member.cgroup.is_none())
+            && let Some(old) =
+                membership.load_registry_entry().filter(|member| member.cgroup.is_none())
             && let Ok(cgroup) = self.prepare_parent_cgroup(spec, &old.tickets).await
             && let Ok(Ok(UnitObservation { is_idle: true, escape, .. })) = timeout(
                 SYSTEMD_RESPONSE_TIMEOUT,
@@ -430,16 +441,17 @@ impl Executor {
             )
             .await
             // Another process may have stopped the resource meanwhile.
-            && membership.load_member().as_ref() == Some(&old)
+            && membership.load_registry_entry().as_ref() == Some(&old)
         {
             let observation = ContainmentObservation { escape, ..membership.default_observation() };
-            let member = membership.build_member(&old.tickets, Some(cgroup), observation);
+            let member = membership.build_registry_entry(&old.tickets, Some(cgroup), observation);
             membership.enroll(&member, observation)?;
         }
         Ok(())
     }
 
-    /// Evidence against containment is sticky: only the resource's stop clears it.
+    /// Observes the resource again, and updates its entry in the guard's registry. Evidence of
+    /// effects outside the cgroup is kept until the resource stops.
     pub(super) async fn reclassify_containment(
         &self,
         spec: &ResourceSpec,
@@ -447,16 +459,17 @@ impl Executor {
         max_wait: Duration,
     ) -> Result<(), tierce_containment::Error> {
         let membership = RegistryMembership::new(self.settings(), spec);
-        let Some(cgroup) = membership.load_member().and_then(|member| member.cgroup) else {
+        let Some(cgroup) = membership.load_registry_entry().and_then(|member| member.cgroup) else {
             return Ok(());
         };
         membership.require_probe_if_daemon_exited(&cgroup)?;
         let name = self.settings().agent_unit_name(&spec.agent);
         let has_seen_start = name.is_some_and(|name| self.0.systemd.has_recent_baseline(&name));
-        let unit = self.observe_unit(spec, max_wait).await;
+        let unit = self.observe_unit_cgroup(spec, max_wait).await;
         let mut observation = membership.load_observation();
         // Another process may have stopped the resource meanwhile.
-        let Some(old) = membership.load_member().filter(|_| !membership.has_kill_proof()) else {
+        let Some(old) = membership.load_registry_entry().filter(|_| !membership.has_kill_proof())
+        else {
             return Ok(());
         };
         let runs_without_process = is_running && !cgroup.is_populated().unwrap_or(false);
@@ -468,7 +481,7 @@ impl Executor {
                 // A unit whose start this process did not witness is not assumed contained, because
                 // the mounts and addresses that the start added are unknown.
                 let is_unverified =
-                    !old.is_contained && !has_seen_start && spec.contained.is_none();
+                    !old.is_contained && !has_seen_start && spec.declared_contained.is_none();
                 // An empty cgroup alone is no evidence, because sockets and timers have no process.
                 is_unverified
                     || unit_cgroup
@@ -476,8 +489,9 @@ impl Executor {
                     || runs_without_process && escape.is_some()
             }
         };
-        let build_member =
-            |observation| membership.build_member(&old.tickets, Some(cgroup.clone()), observation);
+        let build_member = |observation| {
+            membership.build_registry_entry(&old.tickets, Some(cgroup.clone()), observation)
+        };
         if is_outside && build_member(observation).is_contained {
             observation.obstacle = Some(UncontainedReason::Adopted);
         }
@@ -489,7 +503,7 @@ impl Executor {
     }
 
     /// Returns `None` for a script, or if systemd fails to respond within `max_wait`.
-    pub(super) async fn observe_unit(
+    pub(super) async fn observe_unit_cgroup(
         &self,
         spec: &ResourceSpec,
         max_wait: Duration,

@@ -18,7 +18,7 @@ use crate::membership::RegistryMembership;
 use crate::outcome::Status;
 use crate::record::ResourceRecord;
 use crate::spec::{Action, ActionContext, ResourceSpec};
-use crate::systemd::{IdleMarker, grant_permit, revoke_permit};
+use crate::systemd::{IdleUnitMarker, grant_permit, revoke_permit};
 
 impl Executor {
     pub fn is_systemd_unit(&self, record: &ResourceRecord) -> bool {
@@ -37,19 +37,19 @@ impl Executor {
     /// Fails if the permit cannot be written.
     pub fn permit_unit_start(&self, record: &ResourceRecord) -> Result<()> {
         let Some(unit) = self.unit_name_for_record(record) else { return Ok(()) };
-        Ok(grant_permit(&unit, &self.settings().owner, &record.tickets)?)
+        Ok(grant_permit(&unit, &self.settings().process_owner_id, &record.tickets)?)
     }
 
     /// Revokes the unit's permit, and returns `true` if the unit needs no further stop. Bypasses
     /// systemd, whose delays must not cause a reset on a node where the unit is not running.
-    pub(super) async fn release_idle_unit(&self, spec: &ResourceSpec) -> bool {
+    pub(super) async fn revoke_permit_and_withdraw_if_idle(&self, spec: &ResourceSpec) -> bool {
         let Some(unit) = self.settings().agent_unit_name(&spec.agent) else { return false };
         revoke_permit(&unit);
-        if !IdleMarker::is_set(&unit) {
+        if !IdleUnitMarker::is_set(&unit) {
             return false;
         }
         let membership = RegistryMembership::new(self.settings(), spec);
-        let Some(member) = membership.load_member() else { return true };
+        let Some(member) = membership.load_registry_entry() else { return true };
         member.cgroup.as_ref().is_some_and(|cgroup| matches!(cgroup.is_populated(), Ok(false)))
             && super::stop::close_connections(&member, Duration::ZERO).await.is_ok()
             && membership.withdraw(false).is_ok()
@@ -62,7 +62,7 @@ impl Executor {
     ///
     /// Fails if the record is invalid, or the permit or the registry cannot be written. The guard
     /// may then be unaware of the unit.
-    pub async fn supervise_unit(
+    pub async fn observe_and_prepare_unit(
         &self,
         record: &ResourceRecord,
         may_start: impl Fn() -> bool,
@@ -73,14 +73,14 @@ impl Executor {
         let membership = RegistryMembership::new(self.settings(), spec);
         let observe = async {
             let escape = self
-                .observe_unit(spec, SYSTEMD_RESPONSE_TIMEOUT)
+                .observe_unit_cgroup(spec, SYSTEMD_RESPONSE_TIMEOUT)
                 .await
                 .and_then(|unit| unit.escape);
             ContainmentObservation { escape, ..membership.default_observation() }
         };
         if !may_start() {
             let observation = observe.await;
-            if membership.load_member().is_none() && !membership.has_kill_proof() {
+            if membership.load_registry_entry().is_none() && !membership.has_kill_proof() {
                 membership.save_observation(observation);
             }
             return Ok(());
@@ -91,12 +91,13 @@ impl Executor {
             timeout: Some(PACEMAKER_UNIT_MONITOR_TIMEOUT),
             ..ActionContext::default()
         };
-        let monitor =
-            async { self.run_agent(spec, Action::Monitor, &context, pin!(pending())).await };
-        let marker = IdleMarker::open(&unit);
+        let monitor = async {
+            self.run_script_or_unit_action(spec, Action::Monitor, &context, pin!(pending())).await
+        };
+        let marker = IdleUnitMarker::open(&unit);
         let status = self.0.systemd.monitor_and_update_baseline(&unit, Box::pin(monitor)).await;
         marker.set(status == Status::NotRunning && cgroup.is_some());
-        if status == Status::NotRunning || membership.load_member().is_none() {
+        if status == Status::NotRunning || membership.load_registry_entry().is_none() {
             let observation = observe.await;
             if may_start() {
                 enroll_unobserved_unit(membership, record, cgroup, observation)?;
@@ -111,7 +112,8 @@ impl Executor {
     }
 }
 
-/// The unit gets its egress rule at once, but counts as contained only when it is seen running.
+/// The unit gets its egress rule at once. Unless it is declared contained, it counts as contained
+/// only once it has been seen running.
 fn enroll_unobserved_unit(
     membership: RegistryMembership<'_>,
     record: &ResourceRecord,
@@ -123,7 +125,7 @@ fn enroll_unobserved_unit(
         matches!(escape, CgroupEscape::Mount | CgroupEscape::Address | CgroupEscape::NewSession)
     });
     observation.obstacle = cgroup.is_none().then_some(UncontainedReason::NoCgroups);
-    let member = membership.build_member(&record.tickets, cgroup, observation);
+    let member = membership.build_registry_entry(&record.tickets, cgroup, observation);
     let is_contained = member.is_contained && record.contained.is_some();
     let needs_egress_rule =
         member.needs_egress_rule || membership.tolerates_egress_rule(observation);

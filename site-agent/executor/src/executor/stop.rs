@@ -23,8 +23,9 @@ use super::confine::ObservedUnitCgroup;
 use super::{Executor, run_script, without_systemd_redirect};
 use crate::containment::CgroupEscape;
 use crate::limits::{
-    CGROUP_POLL_INTERVAL, CONNECTION_DRAIN_TIMEOUT, LEASE_POLL_INTERVAL, MAX_CLEANUP_TIMEOUT,
-    MIN_CLEANUP_TIMEOUT, PRE_STOP_OBSERVATION_TIMEOUT, SIGKILL_TIMEOUT, SYSTEMD_RESPONSE_TIMEOUT,
+    CGROUP_POLL_INTERVAL, CONNECTION_DRAIN_TIMEOUT, LEASE_POLL_INTERVAL,
+    MAX_POST_KILL_CLEANUP_TIMEOUT, MIN_POST_KILL_CLEANUP_TIMEOUT, PRE_STOP_OBSERVATION_TIMEOUT,
+    SIGKILL_TIMEOUT, SYSTEMD_RESPONSE_TIMEOUT,
 };
 use crate::membership::RegistryMembership;
 use crate::outcome::{Outcome, Status};
@@ -48,7 +49,7 @@ struct TicketLeases<'a> {
 }
 
 impl TicketLeases<'_> {
-    fn time_until(self, instant: fn(&Lease) -> Duration) -> Duration {
+    fn time_until_earliest(self, instant: fn(&Lease) -> Duration) -> Duration {
         let leases =
             self.tickets.iter().filter_map(|name| self.registry.ticket_dir(name).read_lease());
         let earliest = leases.map(|lease| instant(&lease)).min();
@@ -59,14 +60,14 @@ impl TicketLeases<'_> {
     /// whose kill time has passed.
     async fn kill_contained_when_due(self) {
         loop {
-            match self.time_until(Lease::kill_at) {
+            match self.time_until_earliest(Lease::kill_at) {
                 Duration::ZERO => break,
                 remaining => sleep(remaining.min(LEASE_POLL_INTERVAL)).await,
             }
         }
         for ticket in self.tickets.iter().map(|name| self.registry.ticket_dir(name)) {
             if ticket.read_lease().is_some_and(|lease| lease.kill_at() <= boottime()) {
-                ticket.kill_contained();
+                ticket.kill_contained_cgroups();
             }
         }
     }
@@ -90,26 +91,28 @@ impl Executor {
             .is_ok();
         let is_contained =
             is_recorded && !runs_outside && membership.registry.is_contained(&spec.id);
-        let Some(member) = membership.load_member() else {
+        let Some(member) = membership.load_registry_entry() else {
             if membership.has_kill_proof() {
                 return killed_outcome("another stop");
             }
-            return self.run_agent(spec, Action::Stop, context, interrupted).await;
+            return self.run_script_or_unit_action(spec, Action::Stop, context, interrupted).await;
         };
         let stop = StopOperation {
             executor: self,
             spec,
             context,
-            member: &member,
+            enrolled_resource: &member,
             leases: TicketLeases { registry: membership.registry, tickets: &member.tickets },
             is_contained,
             started_at,
         };
         let result = async {
             let outcome = stop.stop_and_escalate(interrupted.as_mut()).await?;
-            if has_succeeded(&outcome) || self.is_unusable(spec, &outcome) {
-                let drain_timeout =
-                    stop.leases.time_until(|lease| lease.stop_at).min(CONNECTION_DRAIN_TIMEOUT);
+            if is_successful_stop(&outcome) || self.outcome_proves_unusable(spec, &outcome) {
+                let drain_timeout = stop
+                    .leases
+                    .time_until_earliest(|lease| lease.stop_at)
+                    .min(CONNECTION_DRAIN_TIMEOUT);
                 close_connections(&member, drain_timeout).await?;
                 membership.withdraw(outcome.stopped_by_kill)?;
             }
@@ -130,18 +133,18 @@ impl Executor {
     async fn may_run_outside_cgroup(&self, spec: &ResourceSpec, context: &ActionContext) -> bool {
         let membership = RegistryMembership::new(self.settings(), spec);
         let Some(EnrolledResource { cgroup: Some(cgroup), tickets, is_contained: true, .. }) =
-            membership.load_member()
+            membership.load_registry_entry()
         else {
             return false;
         };
         let registry = membership.registry;
         // Read the cgroup before the verified flag. A concurrent kill sets the flag before it
         // empties the cgroup, so in this order a kill is never mistaken for a daemon that left.
-        if !cgroup.is_populated().unwrap_or(false) && !registry.is_verified(&spec.id) {
+        if !cgroup.is_populated().unwrap_or(false) && !registry.is_verified_in_cgroup(&spec.id) {
             let budget_share = TicketLeases { registry, tickets: &tickets }
-                .time_until(|lease| lease.egress_cutoff_at)
+                .time_until_earliest(|lease| lease.egress_cutoff_at)
                 / 2;
-            let limit = budget_share.max(MIN_CLEANUP_TIMEOUT).min(spec.timeouts.monitor);
+            let limit = budget_share.max(MIN_POST_KILL_CLEANUP_TIMEOUT).min(spec.timeouts.monitor);
             let (settings, context) = without_systemd_redirect(self.settings(), context);
             let (context, never) =
                 (ActionContext { is_probe: true, ..context }, std::pin::pin!(pending()));
@@ -151,11 +154,11 @@ impl Executor {
             if probe.exit_code.is_none() || probe.timed_out || probe.status.is_running() {
                 return true;
             }
-        } else if registry.needs_probe(&spec.id) {
+        } else if registry.needs_probe_for_stop_proof(&spec.id) {
             return false; // `may_have_survived_kill` probes after the kill
         }
         // An error is safe to ignore: the guard then does not accept the empty cgroup as proof.
-        let _ = registry.set_verified(&spec.id, true);
+        let _ = registry.set_verified_in_cgroup(&spec.id, true);
         false
     }
 
@@ -171,7 +174,7 @@ impl Executor {
             self.reclassify_containment(spec, true, PRE_STOP_OBSERVATION_TIMEOUT).await?;
         }
         // A stop in another process may have found the daemon first.
-        let member = RegistryMembership::new(self.settings(), spec).load_member();
+        let member = RegistryMembership::new(self.settings(), spec).load_registry_entry();
         Ok(runs_outside || member.is_some_and(|member| !member.is_contained))
     }
 
@@ -180,9 +183,9 @@ impl Executor {
     /// alone.
     async fn keep_killing_unit(&self, spec: &ResourceSpec) -> Infallible {
         let known_escape = RegistryMembership::new(self.settings(), spec).load_observation().escape;
-        match self.observe_unit(spec, SYSTEMD_RESPONSE_TIMEOUT).await {
+        match self.observe_unit_cgroup(spec, SYSTEMD_RESPONSE_TIMEOUT).await {
             Some(ObservedUnitCgroup { cgroup: Some(cgroup), escape })
-                if spec.contained.unwrap_or(escape.or(known_escape).is_none()) =>
+                if spec.declared_contained.unwrap_or(escape.or(known_escape).is_none()) =>
             {
                 keep_killing(&cgroup).await
             }
@@ -195,7 +198,7 @@ struct StopOperation<'a> {
     executor: &'a Executor,
     spec: &'a ResourceSpec,
     context: &'a ActionContext,
-    member: &'a EnrolledResource,
+    enrolled_resource: &'a EnrolledResource,
     leases: TicketLeases<'a>,
     is_contained: bool,
     started_at: Instant,
@@ -218,7 +221,7 @@ impl StopOperation<'_> {
                 (classify_stop_attempt(&outcome, has_unfinished_start), outcome)
             }
         };
-        let Some(cgroup) = &self.member.cgroup else { return Ok(outcome) };
+        let Some(cgroup) = &self.enrolled_resource.cgroup else { return Ok(outcome) };
         let escalation =
             attempt.escalation(self.is_contained && !self.record_cgroup_escape(membership)?);
         if matches!(escalation, StopEscalation::Terminate | StopEscalation::TerminateAndRepeat) {
@@ -240,7 +243,7 @@ impl StopOperation<'_> {
             }
             StopEscalation::Kill => {
                 // Probe before the cleanup, which can remove the pid file that the probe needs.
-                if membership.registry.needs_probe(&self.spec.id) {
+                if membership.registry.needs_probe_for_stop_proof(&self.spec.id) {
                     kill_and_wait(cgroup).await?;
                     if Box::pin(self.executor.may_have_survived_kill(self.spec, self.context))
                         .await?
@@ -259,20 +262,20 @@ impl StopOperation<'_> {
         Ok(outcome)
     }
 
-    /// Returns whether the stop action has found processes outside the cgroup, and if so marks the
-    /// member as uncontained for the guard.
+    /// Returns whether the stop action has found processes outside the cgroup. If so, marks the
+    /// resource as uncontained in the guard's registry.
     fn record_cgroup_escape(
         &self,
         membership: RegistryMembership<'_>,
     ) -> Result<bool, StopProofError> {
         let unit = self.executor.settings().agent_unit_name(&self.spec.agent);
-        let has_escaped = self.spec.contained.is_none()
+        let has_escaped = self.spec.declared_contained.is_none()
             && unit.is_some_and(|unit| crate::systemd::has_recorded_scopes(&unit));
         if has_escaped {
             let mut observation = membership.load_observation();
             observation.escape = Some(CgroupEscape::ManagerClient);
             membership.enroll(
-                &EnrolledResource { is_contained: false, ..self.member.clone() },
+                &EnrolledResource { is_contained: false, ..self.enrolled_resource.clone() },
                 observation,
             )?;
         }
@@ -283,7 +286,7 @@ impl StopOperation<'_> {
     /// its stop action can end, such as a mount.
     async fn wait_for_kill_preemption(&self) {
         let is_populated =
-            self.member.cgroup.as_ref().and_then(|cgroup| cgroup.is_populated().ok());
+            self.enrolled_resource.cgroup.as_ref().and_then(|cgroup| cgroup.is_populated().ok());
         let is_unit = self.executor.settings().agent_unit_name(&self.spec.agent).is_some();
         self.leases.kill_contained_when_due().await;
         if !is_preempted_by_kill(
@@ -292,7 +295,9 @@ impl StopOperation<'_> {
         ) {
             // Kill the unit as late as possible. The kill can make the stop action fail, and only a
             // successful action proves the stop of an uncontained unit.
-            while self.leases.time_until(|lease| lease.egress_cutoff_at) > 2 * LEASE_POLL_INTERVAL {
+            while self.leases.time_until_earliest(|lease| lease.egress_cutoff_at)
+                > 2 * LEASE_POLL_INTERVAL
+            {
                 sleep(LEASE_POLL_INTERVAL).await;
             }
             match self.executor.keep_killing_unit(self.spec).await {}
@@ -310,10 +315,10 @@ impl StopOperation<'_> {
             crate::systemd::revoke_permit(&unit);
         }
         kill_and_wait(cgroup).await?;
-        let budget_share = self.leases.time_until(|lease| lease.egress_cutoff_at) / 4;
+        let budget_share = self.leases.time_until_earliest(|lease| lease.egress_cutoff_at) / 4;
         tokio::select! {
             _ = timeout(
-                budget_share.clamp(MIN_CLEANUP_TIMEOUT, MAX_CLEANUP_TIMEOUT),
+                budget_share.clamp(MIN_POST_KILL_CLEANUP_TIMEOUT, MAX_POST_KILL_CLEANUP_TIMEOUT),
                 self.run_stop_action(interrupted),
             ) => {}
             never = keep_killing(cgroup) => match never {},
@@ -322,18 +327,26 @@ impl StopOperation<'_> {
     }
 
     async fn run_stop_action(&self, interrupted: Pin<&mut impl Future<Output = ()>>) -> Outcome {
-        Box::pin(self.executor.run_agent(self.spec, Action::Stop, self.context, interrupted)).await
+        Box::pin(self.executor.run_script_or_unit_action(
+            self.spec,
+            Action::Stop,
+            self.context,
+            interrupted,
+        ))
+        .await
     }
 }
 
-fn has_succeeded(outcome: &Outcome) -> bool {
+fn is_successful_stop(outcome: &Outcome) -> bool {
     matches!(outcome.status, Status::Ok | Status::NotRunning)
 }
 
 fn classify_stop_attempt(outcome: &Outcome, has_unfinished_start: bool) -> StopAttemptResult {
     match outcome {
-        _ if has_succeeded(outcome) && has_unfinished_start => StopAttemptResult::RacedWithStart,
-        _ if has_succeeded(outcome) => StopAttemptResult::Succeeded,
+        _ if is_successful_stop(outcome) && has_unfinished_start => {
+            StopAttemptResult::RacedWithStart
+        }
+        _ if is_successful_stop(outcome) => StopAttemptResult::Succeeded,
         Outcome { cancelled: true, .. } => StopAttemptResult::Cancelled,
         _ => StopAttemptResult::Failed,
     }

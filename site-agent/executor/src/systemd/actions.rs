@@ -7,20 +7,20 @@ use futures::future::join_all;
 use nix::libc::{CLD_EXITED, CLD_KILLED, SIGKILL};
 use tokio::time::sleep;
 
-use super::cleanup::{StopCleanup, has_cleanup_unit};
-use super::group::{Member, MemberRole, UnitGroup};
-use super::manager::{Manager, ProcessInfo, is_transport_error};
+use super::cleanup::{SkippedStopCommands, has_cleanup_unit};
+use super::group::{MemberRole, UnitGroup, UnitGroupMember};
+use super::manager::{ManagerProxy, ProcessInfo, is_transport_error};
 use super::unit::{ExecCommand, Unit, mount_point};
 use super::{escape, mounts, permit, scopes};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
-use crate::limits::{LEFTOVER_PROCESS_GRACE_PERIOD, MAX_UNIT_TIMEOUT, UNIT_POLL_INTERVAL};
+use crate::limits::{LEFTOVER_PROCESS_GRACE_PERIOD, MAX_UNIT_ACTION_TIMEOUT, UNIT_POLL_INTERVAL};
 use crate::outcome::{Outcome, Status};
 use crate::spec::Action;
 
 /// Returns `None` if the action should go ahead. Stopping a missing unit succeeds unless the unit
 /// has left processes.
 pub(super) async fn missing_unit_outcome(
-    manager: &Manager,
+    manager: &ManagerProxy,
     unit: &Unit,
     action: Action,
 ) -> zbus::Result<Option<Outcome>> {
@@ -45,9 +45,12 @@ pub(super) async fn missing_unit_outcome(
 
 /// Starts the group's root unit. Also starts the enabled members, which systemd skipped at boot for
 /// lack of a start permit.
-pub(super) async fn start(manager: &Manager, group: &UnitGroup) -> zbus::Result<Outcome> {
+pub(super) async fn start_group(
+    manager: &ManagerProxy,
+    group: &UnitGroup,
+) -> zbus::Result<Outcome> {
     let root = group.root();
-    if permit::required_by(root).is_some()
+    if permit::path_required_by(root).is_some()
         && let Err(error) = mounts::record_mounts_pulled_in_by_start(
             &Box::pin(mounts::list_on_demand_mounts(manager, group)).await?,
         )
@@ -66,12 +69,12 @@ pub(super) async fn start(manager: &Manager, group: &UnitGroup) -> zbus::Result<
         // dependency it could fail unnoticed, and keep the timer down.
         if let Some(stamp) = unit.dependencies().find(|name| name.starts_with("tierce-stamp@"))
             && (unit.name == root.name || unit.reverse_dependencies().next().is_some())
-            && manager.start(stamp).await? != "done"
+            && manager.start_unit(stamp).await? != "done"
         {
             let reason = format!("cannot write a timer's stamp; see: journalctl -u {stamp}");
             return Ok(Outcome::with_reason(Status::Error, reason));
         }
-        if unit.name != root.name && group.is_enabled(unit) {
+        if unit.name != root.name && group.is_started_at_boot(unit) {
             let list = if matches!(unit.unit_type(), "socket" | "automount") {
                 &mut sockets
             } else {
@@ -80,14 +83,16 @@ pub(super) async fn start(manager: &Manager, group: &UnitGroup) -> zbus::Result<
             list.push(&unit.name);
         }
     }
-    for RecordedFailure { marker, .. } in recorded_failures(manager, group).await? {
-        manager.stop(&marker).await?;
+    for RecordedUnitFailure { failure_marker_unit: marker, .. } in
+        recorded_failures(manager, group).await?
+    {
+        manager.stop_unit(&marker).await?;
     }
     // Sockets come first, because systemd refuses to start a socket whose service already runs.
     for name in sockets {
-        ignore_job_refusal(name, manager.start(name).await)?;
+        ignore_job_refusal(name, manager.start_unit(name).await)?;
     }
-    let job = manager.start(&root.name).await?;
+    let job = manager.start_unit(&root.name).await?;
     // The job result is also "done" if the service exited at once or a condition failed, so check
     // the state.
     let state = manager.wait_for_stable_state(&root.name).await?;
@@ -95,17 +100,17 @@ pub(super) async fn start(manager: &Manager, group: &UnitGroup) -> zbus::Result<
         for name in others {
             ignore_job_refusal(name, manager.queue_start(name).await)?;
         }
-    } else if permit::required_by(root).is_some_and(|permit| !permit.exists()) {
+    } else if permit::path_required_by(root).is_some_and(|permit| !permit.exists()) {
         let reason = format!("{} may start only under the lease of its ticket", root.name);
         return Ok(Outcome::with_reason(Status::Error, reason));
     }
     Ok(job_outcome(state == "active", &root.name, &job, &state))
 }
 
-pub(super) async fn stop(
-    manager: &Manager,
+pub(super) async fn stop_group(
+    manager: &ManagerProxy,
     group: &UnitGroup,
-    cleanup: StopCleanup<'_>,
+    cleanup: SkippedStopCommands<'_>,
 ) -> zbus::Result<Outcome> {
     if let Err(error) = cleanup.save_stop_commands(group).await {
         return Ok(Outcome::with_reason(
@@ -115,7 +120,7 @@ pub(super) async fn stop(
     }
     let (root, mut job) = (&group.root().name, "done".to_owned());
     for batch in group.stop_batches() {
-        let jobs: Vec<_> = batch.iter().map(|unit| manager.stop(&unit.name)).collect();
+        let jobs: Vec<_> = batch.iter().map(|unit| manager.stop_unit(&unit.name)).collect();
         for (result, unit) in join_all(jobs).await.into_iter().zip(batch) {
             if unit.name == *root && (result.is_ok() || !unit.is_down() || unit.has_job()) {
                 job = result?;
@@ -127,21 +132,22 @@ pub(super) async fn stop(
     let state = manager.wait_for_stable_state(root).await?;
     let has_stopped =
         job == "canceled" || job == "done" && matches!(state.as_str(), "inactive" | "failed");
-    if has_stopped && let Some(reason) = finish_stop(manager, group, cleanup).await? {
+    if has_stopped && let Some(reason) = clean_up_after_stop_jobs(manager, group, cleanup).await? {
         return Ok(Outcome::with_reason(Status::Error, reason));
     }
     if !has_stopped && mount_point(root).is_some() {
-        return Ok(Outcome::with_reason(Status::Error, mounts::busy_reason(root)));
+        return Ok(Outcome::with_reason(Status::Error, mounts::busy_mount_reason(root)));
     }
     Ok(job_outcome(has_stopped, root, &job, &state))
 }
 
-/// Waits for the processes that `KillMode=process` spares and the units that are `PartOf=` a
-/// member, which both outlive the stop job. Returns the reason if the stop is incomplete.
-async fn finish_stop(
-    manager: &Manager,
+/// Ends what outlives the stop jobs: processes that `KillMode=process` spares, units that are
+/// `PartOf=` a member, scopes and mounts. Also runs skipped stop commands. Returns the reason if
+/// the stop is incomplete.
+async fn clean_up_after_stop_jobs(
+    manager: &ManagerProxy,
     group: &UnitGroup,
-    cleanup: StopCleanup<'_>,
+    cleanup: SkippedStopCommands<'_>,
 ) -> zbus::Result<Option<String>> {
     let mut pending: Vec<_> = group.units().cloned().collect();
     let mut visited: BTreeSet<_> = pending.iter().map(|unit| unit.name.clone()).collect();
@@ -160,18 +166,19 @@ async fn finish_stop(
         for part in unit.properties.consists_of {
             if visited.insert(part.clone()) {
                 // systemd has queued this stop already. Request it again, because at shutdown the
-                // job may wait for the agent's unit, and `Manager::stop` lifts that ordering.
-                ignore_job_refusal(&part, manager.stop(&part).await)?;
+                // job may wait for the agent's unit, and `ManagerProxy::stop_unit` lifts that
+                // ordering.
+                ignore_job_refusal(&part, manager.stop_unit(&part).await)?;
                 pending.push(manager.load_unit(&part).await?);
             }
         }
     }
     // Record `systemd-run` units only if the root was still up, so that a repeated stop does not
     // restore a record that the operator has removed.
-    if !group.root().is_down() && permit::required_by(group.root()).is_some() {
-        let detached = Box::pin(scopes::find_detached_units(manager, group)).await?;
+    if !group.root().is_down() && permit::path_required_by(group.root()).is_some() {
+        let detached = Box::pin(scopes::find_systemd_run_units(manager, group)).await?;
         let record =
-            scopes::add_to_record(manager, cleanup.root, detached, scopes::Ownership::Likely);
+            scopes::record_scopes(manager, cleanup.root, detached, scopes::ScopeOwnership::Likely);
         if let Err(error) = Box::pin(record).await {
             return Ok(Some(error.to_string()));
         }
@@ -182,18 +189,18 @@ async fn finish_stop(
 }
 
 /// Waits until the unit has failed, or is inactive without a process. Returns that state.
-async fn wait_until_down(manager: &Manager, unit: &Unit) -> zbus::Result<String> {
+async fn wait_until_down(manager: &ManagerProxy, unit: &Unit) -> zbus::Result<String> {
     let name = &unit.name;
     let mut terminate_at =
-        permit::required_by(unit).map(|_| Instant::now() + LEFTOVER_PROCESS_GRACE_PERIOD);
+        permit::path_required_by(unit).map(|_| Instant::now() + LEFTOVER_PROCESS_GRACE_PERIOD);
     loop {
         let state = manager.wait_for_stable_state(name).await?;
         if state == "active" {
             // Another unit's start has replaced the stop job.
-            ignore_job_refusal(name, manager.stop(name).await)?;
+            ignore_job_refusal(name, manager.stop_unit(name).await)?;
         } else if state == "failed" {
             if terminate_at.is_some() && manager.has_processes(name).await? {
-                ignore_job_refusal(name, manager.terminate(name).await)?;
+                ignore_job_refusal(name, manager.send_sigterm(name).await)?;
                 let deadline = Instant::now() + LEFTOVER_PROCESS_GRACE_PERIOD;
                 while manager.has_processes(name).await? && Instant::now() < deadline {
                     sleep(UNIT_POLL_INTERVAL).await;
@@ -207,7 +214,7 @@ async fn wait_until_down(manager: &Manager, unit: &Unit) -> zbus::Result<String>
                     pid,
                     "sending SIGTERM to processes left after the stop"
                 );
-                ignore_job_refusal(name, manager.terminate(name).await)?;
+                ignore_job_refusal(name, manager.send_sigterm(name).await)?;
             }
         } else {
             return Ok(state);
@@ -216,34 +223,35 @@ async fn wait_until_down(manager: &Manager, unit: &Unit) -> zbus::Result<String>
     }
 }
 
-/// Returns `true` while a job queued by an administrator or a package script is within the unit's
-/// timeouts.
+/// Returns `true` while a unit that has a start permit has a job, such as a restart by an
+/// administrator or a package script, and that job has not exceeded the unit's timeouts.
 pub(super) fn is_restarting(unit: &Unit) -> bool {
     let changed_at = Duration::from_micros(unit.properties.state_change_timestamp_monotonic);
     let limit = unit.exec.timeout_start_usec.max(unit.exec.timeout_stop_usec);
     unit.has_job()
-        && permit::required_by(unit).is_some_and(std::path::Path::exists)
+        && permit::path_required_by(unit).is_some_and(std::path::Path::exists)
         && tierce_sys::clock::monotonic()
-            < changed_at + Duration::from_micros(limit).min(MAX_UNIT_TIMEOUT)
+            < changed_at + Duration::from_micros(limit).min(MAX_UNIT_ACTION_TIMEOUT)
 }
 
 /// A monitor waits while this holds. A manual restart passes through `inactive`, so a queued job
 /// counts too.
 pub(super) fn is_in_transition(unit: &Unit) -> bool {
     if unit.is_down() {
-        return unit.has_job() && permit::required_by(unit).is_some_and(std::path::Path::exists);
+        return unit.has_job()
+            && permit::path_required_by(unit).is_some_and(std::path::Path::exists);
     }
-    !unit.is_active() && !unit.awaits_restart()
+    !unit.is_active() && !unit.awaits_restart_after_crash()
 }
 
-pub(super) async fn monitor(
-    manager: &Manager,
+pub(super) async fn monitor_group(
+    manager: &ManagerProxy,
     group: &UnitGroup,
-    cleanup: StopCleanup<'_>,
+    cleanup: SkippedStopCommands<'_>,
 ) -> zbus::Result<Outcome> {
     let root = group.root();
     let summary = format!("{} is {}", root.name, root.active_state());
-    if root.awaits_restart() {
+    if root.awaits_restart_after_crash() {
         let reason = format!("{0} has crashed; see: systemctl status {0}", root.name);
         return Ok(Outcome::with_reason(Status::Error, reason));
     }
@@ -251,7 +259,7 @@ pub(super) async fn monitor(
         let recorded_failure = recorded_failures(manager, group).await?.pop();
         // Ignore the failure markers under Pacemaker, because only a start by Tierce clears them.
         let recorded_failure = recorded_failure.filter(|_| !cleanup.settings.is_pacemaker_managed);
-        let recorded_failure = recorded_failure.map(|RecordedFailure { unit, .. }| {
+        let recorded_failure = recorded_failure.map(|RecordedUnitFailure { unit, .. }| {
             format!("{unit} has failed; see: journalctl -u {unit}")
         });
         return Ok(match group.failure_reason().or(recorded_failure) {
@@ -264,7 +272,7 @@ pub(super) async fn monitor(
             let reason = format!("{summary}, but {} is {}", unit.name, unit.active_state());
             return Ok(Outcome::with_reason(Status::Error, reason));
         }
-        if cleanup.is_due(unit).await {
+        if cleanup.are_due(unit).await {
             let reason = format!("{0} has failed; see: systemctl status {0}", unit.name);
             return Ok(Outcome::with_reason(Status::Error, reason));
         }
@@ -292,24 +300,27 @@ pub(super) async fn monitor(
     })
 }
 
-struct RecordedFailure {
+struct RecordedUnitFailure {
     unit: String,
     /// The `tierce-failed@` target that the unit's `OnFailure=` has activated.
-    marker: String,
+    failure_marker_unit: String,
 }
 
 /// Lists the members that have failed since the resource's start, even if they run again now.
 async fn recorded_failures(
-    manager: &Manager,
+    manager: &ManagerProxy,
     group: &UnitGroup,
-) -> zbus::Result<Vec<RecordedFailure>> {
+) -> zbus::Result<Vec<RecordedUnitFailure>> {
     let mut failures = Vec::new();
     for member in &group.members {
-        if let Some(marker) = member.failure_marker()
+        if let Some(marker) = member.failure_marker_unit()
             && member.unit.properties.on_failure.contains(&marker)
             && manager.wait_for_stable_state(&marker).await? == "active"
         {
-            failures.push(RecordedFailure { unit: member.unit.name.clone(), marker });
+            failures.push(RecordedUnitFailure {
+                unit: member.unit.name.clone(),
+                failure_marker_unit: marker,
+            });
         }
     }
     Ok(failures)
@@ -318,7 +329,7 @@ async fn recorded_failures(
 /// Explains why a unit that is down may still have effects. The message includes the command that
 /// fixes the problem.
 async fn leftover_effects_reason(
-    manager: &Manager,
+    manager: &ManagerProxy,
     unit: &Unit,
     containment: Containment,
 ) -> zbus::Result<Option<String>> {
@@ -350,7 +361,7 @@ fn lacks_clean_stop(unit: &Unit, containment: Containment) -> bool {
         Containment::Assumed | Containment::SelfProtected => return false,
         // Prefer an escape found in the unit's settings, which a reason like `Adopted` would mask.
         Containment::Uncontained(reason) => {
-            escape::detect_in_unit(unit).map_or(reason, UncontainedReason::UnitEscape)
+            escape::find_escape_in_unit(unit).map_or(reason, UncontainedReason::UnitEscape)
         }
     };
     match reason {
@@ -391,14 +402,14 @@ fn is_half_started(Unit { exec, .. }: &Unit) -> bool {
 
 /// Applies each member's original `Restart=` policy, and returns `true` if a start was queued.
 /// systemd cannot do this itself, because its automatic restarts skip the permit condition.
-pub(super) async fn restart_members(
-    manager: &Manager,
+pub(super) async fn restart_members_by_policy(
+    manager: &ManagerProxy,
     group: &UnitGroup,
     policies: &BTreeMap<String, String>,
     is_pacemaker_managed: bool,
 ) -> zbus::Result<bool> {
     let mut has_queued = false;
-    for Member { unit, role } in &group.members {
+    for UnitGroupMember { unit, role } in &group.members {
         let is_due = match (role, unit.active_state(), policies.get(&unit.name).map(String::as_str))
         {
             (

@@ -1,9 +1,10 @@
 //! Runs the stop commands that systemd has skipped (C3).
 //!
-//! systemd skips `ExecStop=` after a crash, and after a start that has failed or was interrupted.
-//! A reload also makes it forget that a stop command has failed. An uncontained unit may then still
-//! have its mount or its container. systemd has no API to run them later, so Tierce starts a copy
-//! of the unit, the *cleanup unit*, whose start commands are those stop commands.
+//! systemd skips `ExecStop=` after a crash, and after a start that has failed or was interrupted. A
+//! reload also makes systemd forget that a stop command has failed. An uncontained unit may then
+//! still have its mount or its container. systemd has no API to run the stop commands later, so
+//! Tierce starts a copy of the unit, the *cleanup unit*, whose start commands are those stop
+//! commands.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -13,18 +14,18 @@ use tierce_sys::fs::AtomicWrite;
 
 use super::escape::{self, HostSnapshot};
 use super::group::UnitGroup;
-use super::manager::Manager;
-use super::unit::{Unit, encode_name, split_name};
+use super::manager::ManagerProxy;
+use super::unit::{Unit, hex_escape_unit_name, split_stem_and_type};
 use super::{UnitError, drop_in, permit, possibly_running_resources, run_blocking};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::settings::Settings;
 use crate::spec::ResourceSpec;
 
 /// Holds a snapshot of the machine from before each start, until the unit is proven stopped.
-const BASELINE_DIR: &str = "/run/tierce/baselines";
+const START_BASELINE_DIR: &str = "/run/tierce/baselines";
 
 /// The cleanup unit omits these settings, which apply only to the start or to the main process.
-const OMITTED_SETTING_PREFIXES: [&str; 12] = [
+const START_ONLY_SETTING_PREFIXES: [&str; 12] = [
     "BusName",
     "ExecCondition",
     "ExecReload",
@@ -40,14 +41,17 @@ const OMITTED_SETTING_PREFIXES: [&str; 12] = [
 ];
 
 pub(super) fn baseline_path(root: &str) -> PathBuf {
-    Path::new(BASELINE_DIR).join(encode_name(root))
+    Path::new(START_BASELINE_DIR).join(hex_escape_unit_name(root))
 }
 
 /// Never overwrites an older baseline, because the effects of the earlier start may still exist.
-pub(super) fn save_baseline(root: &str, baseline: &HostSnapshot) -> Result<(), UnitError> {
+pub(super) fn save_baseline_if_absent(
+    root: &str,
+    baseline: &HostSnapshot,
+) -> Result<(), UnitError> {
     let path = baseline_path(root);
     let write = || {
-        fs::create_dir_all(BASELINE_DIR)?;
+        fs::create_dir_all(START_BASELINE_DIR)?;
         AtomicWrite::volatile().write(&path, serde_json::to_vec(baseline)?)
     };
     if path.exists() { Ok(()) } else { write().map_err(UnitError::for_path(&path)) }
@@ -69,13 +73,13 @@ pub(super) fn has_cleanup_unit(unit: &str) -> bool {
 
 /// Runs the skipped stop commands of one resource.
 #[derive(Clone, Copy)]
-pub(super) struct StopCleanup<'a> {
+pub(super) struct SkippedStopCommands<'a> {
     pub(super) settings: &'a Settings,
     pub(super) root: &'a str,
     pub(super) containment: Containment,
 }
 
-impl StopCleanup<'_> {
+impl SkippedStopCommands<'_> {
     /// Writes cleanup units for members that are still starting. Must precede the stop jobs,
     /// because an interrupted start can end as `inactive`, with no sign that stop commands were
     /// skipped.
@@ -89,7 +93,7 @@ impl StopCleanup<'_> {
     }
 
     /// Returns `true` if `unit`, which must be down, still needs its stop commands.
-    pub(super) async fn is_due(self, unit: &Unit) -> bool {
+    pub(super) async fn are_due(self, unit: &Unit) -> bool {
         has_cleanup_unit(&unit.name)
             || unit.active_state() == "failed" && self.needs_stop_commands(unit).await
     }
@@ -98,10 +102,10 @@ impl StopCleanup<'_> {
     /// state `failed`. Returns the reason if the unit may still have effects.
     pub(super) async fn run_if_due(
         self,
-        manager: &Manager,
+        manager: &ManagerProxy,
         unit: &Unit,
     ) -> zbus::Result<Option<String>> {
-        if !self.is_due(unit).await {
+        if !self.are_due(unit).await {
             return Ok(None);
         }
         let (name, cleanup_unit, path) =
@@ -110,7 +114,7 @@ impl StopCleanup<'_> {
             return Ok(Some(format!("cannot run the stop commands of {name}: {error}")));
         }
         tracing::info!(unit = name, "running the stop commands that systemd has skipped");
-        let has_ended = if manager.start(&cleanup_unit).await? == "done" {
+        let has_ended = if manager.start_unit(&cleanup_unit).await? == "done" {
             manager.reset_failed(name).await?;
             true
         } else {
@@ -139,7 +143,7 @@ impl StopCleanup<'_> {
             Containment::Uncontained(
                 UncontainedReason::Declared | UncontainedReason::UnitEscape(_),
             ) => true,
-            _ if escape::detect_in_unit(unit).is_some() => true,
+            _ if escape::find_escape_in_unit(unit).is_some() => true,
             // A unit that was found running had its baseline taken after its start, so any new
             // mount or address comes from another service.
             Containment::Assumed | Containment::Uncontained(UncontainedReason::Adopted)
@@ -147,12 +151,13 @@ impl StopCleanup<'_> {
             {
                 false
             }
-            _ => self.has_visible_effects(unit).await,
+            _ => self.has_effects_since_baseline(unit).await,
         }
     }
 
-    /// Returns `true` if the stop commands failed only because the service was already gone. That
-    /// can be determined for observable effects, and for a client that exited with its container.
+    /// Returns `true` if the stop commands failed only because the service was already gone. Tierce
+    /// can tell in two cases: the unit's effects (mounts, addresses, login sessions) are visibly
+    /// gone, or the unit runs a container client that has exited along with its container.
     async fn had_nothing_to_undo(self, unit: &Unit) -> bool {
         let exec = &unit.exec;
         let only_unmounts = unit.stop_commands().all(|c| Path::new(&c.program).ends_with("umount"));
@@ -163,20 +168,20 @@ impl StopCleanup<'_> {
             Containment::Uncontained(reason) => Some(reason),
             _ => None,
         };
-        match escape::detect_in_unit(unit).map(UncontainedReason::UnitEscape).or(reason) {
+        match escape::find_escape_in_unit(unit).map(UncontainedReason::UnitEscape).or(reason) {
             _ if unit.has_completed_start() && !has_crashed => false,
-            _ if only_unmounts => !self.has_visible_effects(unit).await,
+            _ if only_unmounts => !self.has_effects_since_baseline(unit).await,
             _ if exec.remain_after_exit || reason == Some(UncontainedReason::Declared) => false,
             Some(UncontainedReason::UnitEscape(CgroupEscape::ManagerClient)) => {
                 unit.active_state() == "failed" && exec.exec_main_code != CLD_KILLED
             }
-            _ => !self.has_visible_effects(unit).await,
+            _ => !self.has_effects_since_baseline(unit).await,
         }
     }
 
     /// Returns `true` if a mount, an address or a session has appeared since the start and still
     /// exists, or if the baseline is unreadable.
-    async fn has_visible_effects(self, unit: &Unit) -> bool {
+    async fn has_effects_since_baseline(self, unit: &Unit) -> bool {
         let content = fs::read(baseline_path(self.root)).unwrap_or_default();
         let Ok(baseline) = serde_json::from_slice::<HostSnapshot>(&content) else { return true };
         let mut others = possibly_running_resources(self.settings);
@@ -214,7 +219,7 @@ fn render_cleanup_unit(unit: &Unit, files: &str) -> String {
                 "ExecStop" if only_signals_main_process(value) => continue,
                 "ExecStop" => "ExecStartPre",
                 "ExecStopPost" => "ExecStartPost",
-                key if OMITTED_SETTING_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => {
+                key if START_ONLY_SETTING_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => {
                     continue;
                 }
                 key => key,
@@ -243,7 +248,7 @@ fn only_signals_main_process(command: &str) -> bool {
 
 /// Expands `%n`, `%N`, `%p` and `%P`, which would have different values in the cleanup unit.
 fn expand_name_specifiers(value: &str, name: &str) -> String {
-    let stem = split_name(name).0;
+    let stem = split_stem_and_type(name).0;
     let prefix = stem.split('@').next().unwrap_or(stem);
     let unescaped = prefix.replace('-', "/");
     let specifiers = [("%n", name), ("%N", stem), ("%p", prefix), ("%P", unescaped.as_str())];

@@ -13,18 +13,18 @@ use std::process::{Command, Output};
 use tierce_sys::fs::AtomicWrite;
 use tierce_sys::process::ProgramRunner;
 
-use super::group::{Member, MemberRole, UnitGroup};
-use super::unit::{Unit, encode_name, split_name};
-use super::{RESOURCES_TARGET, UnitError, permit};
+use super::group::{MemberRole, UnitGroup, UnitGroupMember};
+use super::unit::{Unit, hex_escape_unit_name, split_stem_and_type};
+use super::{RESOURCES_TARGET_UNIT, UnitError, permit};
 use crate::limits::UNIT_RELEASE_TIMEOUT;
 
 pub(super) const PERSISTENT_UNIT_DIR: &str = "/etc/systemd/system";
 pub(super) const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
 /// The name sorts after the `override.conf` that `systemctl edit` writes.
-pub(super) const FILE_NAME: &str = "zz-tierce.conf";
+pub(super) const DROP_IN_FILE_NAME: &str = "zz-tierce.conf";
 /// A unit without a ticket gets only this file.
-const ORDER_FILE_NAME: &str = "50-tierce.conf";
-const STAMP_UNIT: &str = "tierce-stamp@%n.service";
+const ORDERING_DROP_IN_FILE_NAME: &str = "50-tierce.conf";
+const TIMER_STAMP_UNIT: &str = "tierce-stamp@%n.service";
 const DEFAULT_SLICE: &str = "system.slice";
 
 /// The drop-ins of one resource.
@@ -44,9 +44,9 @@ impl DropIns {
     pub(super) fn new(owner: &str, root: &str, tickets: &str, group: &UnitGroup) -> Self {
         let workers: Vec<_> = group.units().filter(|unit| unit.is_worker_service()).collect();
         let leaf = slice_name_suffix(root);
-        let parent = parent_slice(&workers, &leaf);
+        let parent = original_parent_slice(&workers, &leaf);
         let current = group.units().map(|unit| &unit.exec.slice).find(|s| s.ends_with(&leaf));
-        let slice = match (current, split_name(&parent).0) {
+        let slice = match (current, split_stem_and_type(&parent).0) {
             // A running resource keeps its current slice, because the egress rule is attached to
             // that slice.
             (Some(current), _) if permit::path(root).exists() => current.clone(),
@@ -58,16 +58,21 @@ impl DropIns {
              # resource, or stop the agent and run: tierce-agent release-units\n\
              [Unit]\nX-TierceOwner={owner}\nX-TierceRoot={root}\nX-TierceTickets={tickets}\n"
         );
-        let shares = workers.first().map(|unit| render_resource_controls(unit)).unwrap_or_default();
-        let restart = configured_value(group.root(), "Restart");
-        let exit_watch = matches!(restart.as_deref(), Some("always" | "on-success"))
+        let resource_controls =
+            workers.first().map(|unit| render_resource_controls(unit)).unwrap_or_default();
+        let restart = original_setting_value(group.root(), "Restart");
+        let clean_exit_restart_unit = matches!(restart.as_deref(), Some("always" | "on-success"))
             .then(|| group.root().name.clone());
         // The slice references the root unit, because systemd unloads an inactive unit that nothing
         // references, and then forgets how the unit exited.
-        let reference =
-            exit_watch.as_ref().map(|name| format!("Before={name}\n")).unwrap_or_default();
-        let mut texts =
-            BTreeMap::from([(slice.clone(), format!("{header}{reference}[Slice]\n{shares}"))]);
+        let reference = clean_exit_restart_unit
+            .as_ref()
+            .map(|name| format!("Before={name}\n"))
+            .unwrap_or_default();
+        let mut texts = BTreeMap::from([(
+            slice.clone(),
+            format!("{header}{reference}[Slice]\n{resource_controls}"),
+        )]);
         for member in &group.members {
             let name = match (member.role, member.unit.name.split_once('@')) {
                 (MemberRole::Connection, Some((prefix, _))) => format!("{prefix}@.service"),
@@ -78,18 +83,19 @@ impl DropIns {
             let member_settings =
                 render_member_settings(root, group, member, joins_slice.then_some(&slice));
             texts.insert(name, format!("{header}{member_settings}"));
-            if let Some(template) = owned_template(group, member) {
-                let instance = Member { role: MemberRole::Auxiliary, ..member.clone() };
+            if let Some(template) = template_owned_by_group(group, member) {
+                let instance = UnitGroupMember { role: MemberRole::Auxiliary, ..member.clone() };
                 let template_settings =
                     render_member_settings(root, group, &instance, joins_slice.then_some(&slice));
                 texts.insert(template, format!("{header}{template_settings}"));
             }
         }
-        let policy = |unit: &Unit| Some((unit.name.clone(), configured_value(unit, "Restart")?));
+        let policy =
+            |unit: &Unit| Some((unit.name.clone(), original_setting_value(unit, "Restart")?));
         Self {
             slice,
             text_by_unit: texts,
-            clean_exit_restart_unit: exit_watch,
+            clean_exit_restart_unit,
             restart_policies: group.units().filter_map(policy).collect(),
         }
     }
@@ -97,7 +103,10 @@ impl DropIns {
 
 /// Returns the member's template if the template's `PartOf=` puts every future instance into the
 /// group.
-fn owned_template(group: &UnitGroup, Member { unit, role }: &Member) -> Option<String> {
+fn template_owned_by_group(
+    group: &UnitGroup,
+    UnitGroupMember { unit, role }: &UnitGroupMember,
+) -> Option<String> {
     let (prefix, _) = unit.name.split_once('@').filter(|_| *role != MemberRole::Root)?;
     let template = format!("{prefix}@.{}", unit.unit_type());
     let files = original_unit_files(unit).rev().filter(|path| path.contains(&template));
@@ -107,16 +116,16 @@ fn owned_template(group: &UnitGroup, Member { unit, role }: &Member) -> Option<S
 }
 
 pub(crate) fn slice_name_suffix(root: &str) -> String {
-    format!("tierce_{}.slice", encode_name(root))
+    format!("tierce_{}.slice", hex_escape_unit_name(root))
 }
 
 fn render_member_settings(
     root: &str,
     group: &UnitGroup,
-    member: &Member,
+    member: &UnitGroupMember,
     slice: Option<&str>,
 ) -> String {
-    let Member { unit, role } = member;
+    let UnitGroupMember { unit, role } = member;
     let slice = slice.map(|slice| format!("Slice={slice}\n")).unwrap_or_default();
     // A mount stays outside the slice, because it may need the network to unmount.
     let section = match unit.unit_type() {
@@ -124,22 +133,24 @@ fn render_member_settings(
         "socket" => format!("[Socket]\n{slice}"),
         // Refresh the timer's last-run stamp before it starts. Otherwise systemd catches up on runs
         // that this machine missed as a standby, and repeats jobs that the old holder has done.
-        "timer" if needs_stamp(unit) => {
-            format!("Requires={STAMP_UNIT}\nAfter={STAMP_UNIT}\n[Timer]\nPersistent=yes\n")
+        "timer" if needs_last_run_stamp(unit) => {
+            format!(
+                "Requires={TIMER_STAMP_UNIT}\nAfter={TIMER_STAMP_UNIT}\n[Timer]\nPersistent=yes\n"
+            )
         }
         "timer" => "[Timer]\nPersistent=no\n".to_owned(),
         _ => String::new(),
     };
-    let on_failure = member.failure_marker().map(|marker| format!("OnFailure={marker}\n"));
+    let on_failure = member.failure_marker_unit().map(|marker| format!("OnFailure={marker}\n"));
     let section = on_failure.unwrap_or_default() + &section;
     // A release disables only the root and the members that start at boot. Disabling another member
     // would remove it from the group's own target.
-    let disable = *role == MemberRole::Root || group.is_enabled(unit);
+    let disable = *role == MemberRole::Root || group.is_started_at_boot(unit);
     // Each unit gets its own instance of the lease check. With a shared one, a slow stop of any
     // unit would delay the starts of all others.
     format!(
         "X-TierceDisable={disable}\nConditionPathExists={}\nRequires=tierce-lease@%n.service\n\
-         After=tierce-lease@%n.service\nBefore={RESOURCES_TARGET}\nRefuseManualStart=no\n\
+         After=tierce-lease@%n.service\nBefore={RESOURCES_TARGET_UNIT}\nRefuseManualStart=no\n\
          RefuseManualStop=no\n{section}",
         permit::path(root).display()
     )
@@ -147,8 +158,9 @@ fn render_member_settings(
 
 /// Only calendar timers get a last-run stamp, and only if they have no trigger relative to boot. A
 /// stamp would suppress that boot run, and the intervals that follow it.
-fn needs_stamp(timer: &Unit) -> bool {
-    let has_setting = |key| configured_value(timer, key).is_some_and(|value| !value.is_empty());
+fn needs_last_run_stamp(timer: &Unit) -> bool {
+    let has_setting =
+        |key| original_setting_value(timer, key).is_some_and(|value| !value.is_empty());
     has_setting("OnCalendar") && !has_setting("OnBootSec") && !has_setting("OnStartupSec")
 }
 
@@ -166,7 +178,7 @@ fn render_resource_controls(Unit { exec, .. }: &Unit) -> String {
 }
 
 /// The slice in which the first service would run without Tierce.
-fn parent_slice(workers: &[&Unit], leaf: &str) -> String {
+fn original_parent_slice(workers: &[&Unit], leaf: &str) -> String {
     let common_template = || {
         let (prefix, _) = workers.first()?.name.split_once('@')?;
         let is_common = workers.iter().all(|unit| unit.name.split('@').next() == Some(prefix));
@@ -178,7 +190,7 @@ fn parent_slice(workers: &[&Unit], leaf: &str) -> String {
 
 /// Reads a setting from the unit's own files, because the D-Bus property shows the value from
 /// Tierce's drop-in.
-fn configured_value(unit: &Unit, key: &str) -> Option<String> {
+fn original_setting_value(unit: &Unit, key: &str) -> Option<String> {
     original_unit_files(unit)
         .rev()
         .find_map(|path| last_setting_value(&fs::read_to_string(path).ok()?, key))
@@ -187,16 +199,16 @@ fn configured_value(unit: &Unit, key: &str) -> Option<String> {
 /// The paths of the unit's files without Tierce's drop-in. A later one overrides an earlier one.
 pub(super) fn original_unit_files(unit: &Unit) -> impl DoubleEndedIterator<Item = &String> {
     let paths = [&unit.properties.fragment_path].into_iter().chain(&unit.properties.drop_in_paths);
-    paths.filter(|path| !path.ends_with(FILE_NAME))
+    paths.filter(|path| !path.ends_with(DROP_IN_FILE_NAME))
 }
 
 fn configured_slice(unit: &Unit, leaf: &str) -> Option<String> {
-    let slice = configured_value(unit, "Slice")?;
+    let slice = original_setting_value(unit, "Slice")?;
     if slice.contains('%') {
         // Only systemd can expand specifiers.
         return Some(unit.exec.slice.replace(&format!("-{leaf}"), ".slice"));
     }
-    (split_name(&slice).1 == "slice").then_some(slice)
+    (split_stem_and_type(&slice).1 == "slice").then_some(slice)
 }
 
 fn last_setting_value(text: &str, key: &str) -> Option<String> {
@@ -205,11 +217,12 @@ fn last_setting_value(text: &str, key: &str) -> Option<String> {
 }
 
 /// Returns `true` if a later drop-in has cleared the permit condition or set `Restart=`.
-pub(super) fn is_overridden(unit: &Unit) -> bool {
+pub(super) fn is_overridden_by_later_drop_in(unit: &Unit) -> bool {
     let mut paths = unit.properties.drop_in_paths.iter();
-    let has_later_file = paths.any(|path| path.ends_with(FILE_NAME)) && paths.next().is_some();
+    let has_later_file =
+        paths.any(|path| path.ends_with(DROP_IN_FILE_NAME)) && paths.next().is_some();
     let restarts = !matches!(unit.exec.restart.as_str(), "" | "no");
-    unit.is_loaded() && has_later_file && (restarts || permit::required_by(unit).is_none())
+    unit.is_loaded() && has_later_file && (restarts || permit::path_required_by(unit).is_none())
 }
 
 pub(super) fn is_lease_check_installed() -> bool {
@@ -220,7 +233,7 @@ pub(super) fn is_lease_check_installed() -> bool {
 
 /// Returns `true` if the file was written.
 pub(super) fn write_if_changed(dir: &str, unit: &str, text: &str) -> Result<bool, UnitError> {
-    let path = Path::new(dir).join(format!("{unit}.d/{FILE_NAME}"));
+    let path = Path::new(dir).join(format!("{unit}.d/{DROP_IN_FILE_NAME}"));
     if fs::read(&path).is_ok_and(|content| content == text.as_bytes()) {
         return Ok(false);
     }
@@ -229,8 +242,8 @@ pub(super) fn write_if_changed(dir: &str, unit: &str, text: &str) -> Result<bool
 
 pub(super) fn write_ordering_drop_in(dir: &Path, unit: &str) -> Result<(), UnitError> {
     let text =
-        format!("# Tierce stops this unit at shutdown.\n[Unit]\nBefore={RESOURCES_TARGET}\n");
-    write_drop_in(&dir.join(format!("{unit}.d/{ORDER_FILE_NAME}")), &text)
+        format!("# Tierce stops this unit at shutdown.\n[Unit]\nBefore={RESOURCES_TARGET_UNIT}\n");
+    write_drop_in(&dir.join(format!("{unit}.d/{ORDERING_DROP_IN_FILE_NAME}")), &text)
 }
 
 fn write_drop_in(path: &Path, text: &str) -> Result<(), UnitError> {
@@ -252,7 +265,7 @@ pub(super) struct InstalledDropIn {
     path: PathBuf,
     pub(super) unit: String,
     pub(super) owner: String,
-    pub(super) root: String,
+    pub(super) root_unit: String,
     pub(super) tickets: Vec<String>,
     disable_on_release: bool,
 }
@@ -266,13 +279,13 @@ impl InstalledDropIn {
             .flatten();
         let parse = |entry: fs::DirEntry| {
             let unit = entry.file_name().to_str()?.strip_suffix(".d")?.to_owned();
-            let path = entry.path().join(FILE_NAME);
+            let path = entry.path().join(DROP_IN_FILE_NAME);
             let text = fs::read_to_string(&path).ok()?;
             Some(Self {
                 path,
                 unit,
                 owner: last_setting_value(&text, "X-TierceOwner")?,
-                root: last_setting_value(&text, "X-TierceRoot")?,
+                root_unit: last_setting_value(&text, "X-TierceRoot")?,
                 tickets: last_setting_value(&text, "X-TierceTickets")?
                     .split(' ')
                     .map(String::from)
@@ -299,18 +312,20 @@ impl InstalledDropIn {
 /// Fails if `systemctl` cannot be run, a unit cannot be stopped or disabled, or a drop-in cannot be
 /// removed. Units that keep their drop-ins still cannot start without a lease.
 pub fn release_units() -> Result<(), UnitError> {
-    release_drop_ins(&InstalledDropIn::list())
+    stop_units_and_remove_drop_ins(&InstalledDropIn::list())
 }
 
 /// Uses systemctl, which also disables init scripts, and works without a running systemd.
-pub(super) fn release_drop_ins(drop_ins: &[InstalledDropIn]) -> Result<(), UnitError> {
+pub(super) fn stop_units_and_remove_drop_ins(
+    drop_ins: &[InstalledDropIn],
+) -> Result<(), UnitError> {
     const EXIT_NOT_LOADED: i32 = 5;
     let needs_systemd = !drop_ins.is_empty() && Path::new(RUNTIME_UNIT_DIR).is_dir();
     let failure = |unit: &str, output: &Output| UnitError::Release {
         unit: unit.to_owned(),
         reason: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
     };
-    for InstalledDropIn { unit, root, disable_on_release: disable, .. } in drop_ins {
+    for InstalledDropIn { unit, root_unit: root, disable_on_release: disable, .. } in drop_ins {
         permit::revoke_permit(root);
         if needs_systemd {
             let output = run_systemctl(&["stop", "--", &unit.replace("@.", "@*.")])?;
@@ -330,7 +345,8 @@ pub(super) fn release_drop_ins(drop_ins: &[InstalledDropIn]) -> Result<(), UnitE
     }
     for drop_in in drop_ins {
         drop_in.remove()?;
-        let ordering_path = format!("{RUNTIME_UNIT_DIR}/{}.d/{ORDER_FILE_NAME}", drop_in.unit);
+        let ordering_path =
+            format!("{RUNTIME_UNIT_DIR}/{}.d/{ORDERING_DROP_IN_FILE_NAME}", drop_in.unit);
         permit::remove_if_exists(Path::new(&ordering_path))?;
     }
     if needs_systemd {

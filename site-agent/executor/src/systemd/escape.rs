@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 use super::group::UnitGroup;
 use super::manager::ProcessInfo;
-use super::unit::{Unit, mount_point, split_name};
+use super::unit::{Unit, mount_point, split_stem_and_type};
 use crate::containment::CgroupEscape;
 use crate::spec::ResourceSpec;
 
-const WORKLOAD_MANAGER_CLIENTS: [&str; 17] = [
+const WORKLOAD_MANAGER_CLIENT_PROGRAMS: [&str; 17] = [
     "VBoxManage",
     "conmon",
     "crictl",
@@ -32,28 +32,32 @@ const WORKLOAD_MANAGER_CLIENTS: [&str; 17] = [
     "systemd-run",
     "virsh",
 ];
-const WORKLOAD_MANAGERS: [&str; 7] =
+const CONTAINER_AND_VM_DAEMONS: [&str; 7] =
     ["containerd", "docker", "incus", "libvirtd", "lxd", "podman", "virtqemud"];
-const SESSION_DIR: &str = "/run/systemd/sessions";
+const LOGIND_SESSION_DIR: &str = "/run/systemd/sessions";
 /// Programs whose arguments name another program.
 const WRAPPER_PROGRAMS: [&str; 8] =
     ["bash", "dash", "env", "flock", "nice", "sh", "sudo", "timeout"];
 /// systemd and the kernel mount below these directories at any time.
-const SYSTEM_MOUNTS: [&str; 7] =
+const SYSTEM_MOUNT_DIRS: [&str; 7] =
     ["/dev", "/proc", "/run/credentials", "/run/systemd", "/run/user", "/snap", "/sys"];
 
 /// Uses only unit properties, so it also works while the units are inactive.
-pub(super) fn detect_in_group(group: &UnitGroup) -> Option<CgroupEscape> {
+pub(super) fn find_escape_in_group(group: &UnitGroup) -> Option<CgroupEscape> {
     let lacks_process = group.has_shared_service || !group.units().any(Unit::is_worker_service);
-    group.units().find_map(detect_in_unit).or(lacks_process.then_some(CgroupEscape::NoMainProcess))
+    group
+        .units()
+        .find_map(find_escape_in_unit)
+        .or(lacks_process.then_some(CgroupEscape::NoMainProcess))
 }
 
-pub(super) fn detect_in_unit(unit: &Unit) -> Option<CgroupEscape> {
+pub(super) fn find_escape_in_unit(unit: &Unit) -> Option<CgroupEscape> {
     match unit.unit_type() {
         "service" | "socket" | "timer" | "path" | "target" => {}
         _ => return Some(CgroupEscape::NotAService),
     }
-    let is_manager = |name: &String| WORKLOAD_MANAGERS.contains(&split_name(name).0);
+    let is_manager =
+        |name: &String| CONTAINER_AND_VM_DAEMONS.contains(&split_stem_and_type(name).0);
     if is_manager(&unit.name) || unit.dependencies().any(is_manager) {
         return Some(CgroupEscape::ManagerClient);
     }
@@ -68,11 +72,11 @@ pub(super) fn detect_in_unit(unit: &Unit) -> Option<CgroupEscape> {
     let lacks_process =
         unit.is_worker_service() && unit.exec.remain_after_exit && !has_main_process;
     let escape =
-        unit.commands().find_map(|command| detect_in_command_line(&command.argv.join(" ")));
+        unit.commands().find_map(|command| find_escape_in_command_line(&command.argv.join(" ")));
     escape.or(lacks_process.then_some(CgroupEscape::NoMainProcess))
 }
 
-fn detect_in_command_line(line: &str) -> Option<CgroupEscape> {
+fn find_escape_in_command_line(line: &str) -> Option<CgroupEscape> {
     let args = line.split([' ', '\n', ';', '"', '\'', '(']).filter(|arg| !arg.is_empty());
     let args: Vec<_> = args.filter_map(|arg| arg.rsplit('/').next()).collect();
     let programs = if WRAPPER_PROGRAMS.contains(args.first()?) { &args[..] } else { &args[..1] };
@@ -80,18 +84,23 @@ fn detect_in_command_line(line: &str) -> Option<CgroupEscape> {
     programs.iter().find_map(|program| match *program {
         "su" => Some(CgroupEscape::LoginSession),
         "runuser" if logs_in => Some(CgroupEscape::LoginSession),
-        _ => WORKLOAD_MANAGER_CLIENTS.contains(program).then_some(CgroupEscape::ManagerClient),
+        _ => WORKLOAD_MANAGER_CLIENT_PROGRAMS
+            .contains(program)
+            .then_some(CgroupEscape::ManagerClient),
     })
 }
 
-pub(super) struct ProcessFindings {
+pub(super) struct ProcessEscapeEvidence {
     pub(super) escape: Option<CgroupEscape>,
     /// The scopes that `su` or `systemd-run` has created for the unit's processes.
     pub(super) scopes: Vec<String>,
 }
 
 /// Inspects the processes of the unit in `cgroup`, and their children. Blocks on reads of /proc.
-pub(super) fn inspect_processes(cgroup: &str, processes: &[ProcessInfo]) -> ProcessFindings {
+pub(super) fn find_escapes_in_processes(
+    cgroup: &str,
+    processes: &[ProcessInfo],
+) -> ProcessEscapeEvidence {
     let detect_in_cgroup = |path: &PathBuf| {
         // Only a foreign scope counts as an escape, because scopes are where login and container
         // managers put processes.
@@ -117,19 +126,23 @@ pub(super) fn inspect_processes(cgroup: &str, processes: &[ProcessInfo]) -> Proc
             text.lines().find_map(|line| line.strip_prefix("0::")).map(PathBuf::from)
         }));
     }
-    let escape = processes.iter().find_map(|process| detect_in_command_line(&process.command_line));
+    let escape =
+        processes.iter().find_map(|process| find_escape_in_command_line(&process.command_line));
     let scopes = cgroups.iter().filter_map(|path| service_owned_scope(path)).collect();
-    ProcessFindings { escape: escape.or_else(|| cgroups.iter().find_map(detect_in_cgroup)), scopes }
+    ProcessEscapeEvidence {
+        escape: escape.or_else(|| cgroups.iter().find_map(detect_in_cgroup)),
+        scopes,
+    }
 }
 
 /// Returns the scope that contains `cgroup`, if it may be stopped along with the service.
 /// Containers and interactive logins are excluded: a child process may have joined another
 /// service's container, or be an SSH session.
 fn service_owned_scope(cgroup: &Path) -> Option<String> {
-    let mut units = cgroup.to_str()?.split('/').skip(1).map(split_name);
+    let mut units = cgroup.to_str()?.split('/').skip(1).map(split_stem_and_type);
     let (name, "scope") = units.find(|(_, kind)| *kind != "slice")? else { return None };
     let is_own = match name.split_once('-') {
-        Some(("session", id)) => is_su_session(&Path::new(SESSION_DIR).join(id)),
+        Some(("session", id)) => is_su_session(&Path::new(LOGIND_SESSION_DIR).join(id)),
         Some(("cri" | "crio" | "docker" | "libpod" | "machine" | "nerdctl", _)) => false,
         _ => name != "init" && !cgroup.starts_with("/machine.slice"),
     };
@@ -158,12 +171,14 @@ impl HostSnapshot {
         let table = fs::read("/proc/self/mounts").unwrap_or_default();
         let table = String::from_utf8_lossy(&table);
         let mounts = table.lines().filter_map(|line| line.split(' ').nth(1)).map(PathBuf::from);
-        let sessions = fs::read_dir(SESSION_DIR).into_iter().flatten().flatten();
+        let sessions = fs::read_dir(LOGIND_SESSION_DIR).into_iter().flatten().flatten();
         // Skip the FIFOs that share the directory with the session files.
         let sessions = sessions.map(|entry| entry.path()).filter(|path| path.is_file());
         Self {
             mounts: mounts
-                .filter(|mount_path| !SYSTEM_MOUNTS.iter().any(|dir| mount_path.starts_with(dir)))
+                .filter(|mount_path| {
+                    !SYSTEM_MOUNT_DIRS.iter().any(|dir| mount_path.starts_with(dir))
+                })
                 .collect(),
             addresses: tierce_gate::vip::permanent_addresses().unwrap_or_default(),
             sessions: sessions.filter(|path| is_su_session(path)).collect(),
@@ -215,7 +230,7 @@ mod tests {
             ("backup /var/lib/docker", None),
             ("", None),
         ] {
-            assert_eq!(detect_in_command_line(line), expected, "{line}");
+            assert_eq!(find_escape_in_command_line(line), expected, "{line}");
         }
     }
 
@@ -225,16 +240,17 @@ mod tests {
             let mut unit = Unit { name: "web.service".to_owned(), ..Unit::default() };
             (unit.exec.service_type, unit.exec.remain_after_exit) = (kind.to_owned(), true);
             unit.exec.exec_start.push(ExecCommand::default());
-            assert_eq!(detect_in_unit(&unit), expected);
+            assert_eq!(find_escape_in_unit(&unit), expected);
         }
     }
 
     #[test]
-    fn new_session_is_only_circumstantial_evidence() {
+    fn new_su_session_makes_resource_uncontained_only_by_machine_state() {
         let snapshot = HostSnapshot { sessions: ["c1".into()].into(), ..HostSnapshot::default() };
         let escape = snapshot.escape_since(&HostSnapshot::default(), &[]).unwrap();
         let mut resource = Resource::new("web", Containment::Assumed);
-        resource.apply_observation(Containment::Uncontained(UncontainedReason::UnitEscape(escape)));
+        resource
+            .downgrade_containment(Containment::Uncontained(UncontainedReason::UnitEscape(escape)));
         assert!(resource.is_uncontained_by_machine_state);
     }
 

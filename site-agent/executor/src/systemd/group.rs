@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::manager::Manager;
+use super::manager::ManagerProxy;
 use super::permit;
-use super::unit::{Unit, is_system_name, split_name};
+use super::unit::{Unit, is_system_unit_name, split_stem_and_type};
 
 /// The reason why a unit is in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,15 +25,15 @@ pub(super) enum MemberRole {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Member {
+pub(super) struct UnitGroupMember {
     pub(super) unit: Unit,
     pub(super) role: MemberRole,
 }
 
-impl Member {
+impl UnitGroupMember {
     /// Names the target that the member's `OnFailure=` activates to record a failure. A socket or
     /// path unit could otherwise restart the member before a monitor sees the failure.
-    pub(super) fn failure_marker(&self) -> Option<String> {
+    pub(super) fn failure_marker_unit(&self) -> Option<String> {
         let Self { unit, role } = self;
         let is_needed = matches!(role, MemberRole::Root | MemberRole::Essential)
             && unit.is_worker_service()
@@ -44,7 +44,8 @@ impl Member {
     fn neighbour_role(&self, neighbour: &Unit) -> MemberRole {
         let is_triggered = self.unit.properties.triggers.contains(&neighbour.name);
         let is_front_end = self.unit.unit_type() == "socket" && is_triggered
-            || self.unit.is_umbrella() && self.unit.dependencies().any(|n| *n == neighbour.name);
+            || self.unit.only_groups_other_units()
+                && self.unit.dependencies().any(|n| *n == neighbour.name);
         match self.role {
             _ if self.unit.exec.accept && is_triggered => MemberRole::Connection,
             MemberRole::Root | MemberRole::Essential if is_front_end => MemberRole::Essential,
@@ -56,7 +57,7 @@ impl Member {
 #[derive(Clone, Debug)]
 pub(super) struct UnitGroup {
     /// The root comes first.
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<UnitGroupMember>,
     /// Set if a member that only groups other units, such as a target, pulls in a service outside
     /// the group. That service keeps running after the group stops.
     pub(super) has_shared_service: bool,
@@ -70,14 +71,13 @@ pub(crate) struct UnitTimeouts {
 }
 
 pub(super) struct GroupDiscovery<'a> {
-    pub(super) manager: &'a Manager,
+    pub(super) manager: &'a ManagerProxy,
     /// The root's name in the configuration.
     pub(super) root: &'a str,
-    /// The units of other resources.
-    pub(super) reserved_units: BTreeSet<String>,
-    /// The roots of removed resources. Their units may be claimed, although they still have
+    pub(super) units_of_other_resources: BTreeSet<String>,
+    /// The units of removed resources may join this group, although they still have their old
     /// drop-ins.
-    pub(super) retired_roots: BTreeSet<String>,
+    pub(super) roots_of_removed_resources: BTreeSet<String>,
     /// Extra units to check, because systemd lists no relations to units that it has not loaded.
     pub(super) candidate_units: BTreeSet<String>,
 }
@@ -85,7 +85,7 @@ pub(super) struct GroupDiscovery<'a> {
 impl UnitGroup {
     pub(super) fn from_root(root: Unit) -> Self {
         Self {
-            members: vec![Member { unit: root, role: MemberRole::Root }],
+            members: vec![UnitGroupMember { unit: root, role: MemberRole::Root }],
             has_shared_service: false,
         }
     }
@@ -105,7 +105,7 @@ impl UnitGroup {
     /// Assumes that systemd starts and stops the root and the essential members sequentially.
     pub(super) fn timeouts(&self) -> UnitTimeouts {
         let (mut start, mut stop) = (Duration::ZERO, Duration::ZERO);
-        for Member { unit, role } in
+        for UnitGroupMember { unit, role } in
             self.members.iter().filter(|member| member.unit.is_worker_service())
         {
             let (exec, is_awaited) =
@@ -122,9 +122,9 @@ impl UnitGroup {
     }
 
     /// Returns `true` if a target outside the group pulls the unit in, as it would at boot.
-    pub(super) fn is_enabled(&self, unit: &Unit) -> bool {
+    pub(super) fn is_started_at_boot(&self, unit: &Unit) -> bool {
         unit.reverse_dependencies()
-            .any(|user| split_name(user).1 == "target" && !self.contains(user))
+            .any(|user| split_stem_and_type(user).1 == "target" && !self.contains(user))
     }
 
     /// Returns `true` if the unit activates a member, is activated by one, or stops with one
@@ -141,7 +141,7 @@ impl UnitGroup {
 
     /// Adds the `neighbours` whose lifecycle is tied to a member. If `parent` is a target, also
     /// adds those that nothing outside the group uses.
-    fn add_neighbours(&mut self, parent: &Member, mut neighbours: Vec<Unit>) {
+    fn add_neighbours(&mut self, parent: &UnitGroupMember, mut neighbours: Vec<Unit>) {
         loop {
             let is_inside =
                 |name: &String| self.contains(name) || neighbours.iter().any(|n| n.name == *name);
@@ -152,10 +152,12 @@ impl UnitGroup {
                 neighbours.iter().position(|n| !self.has_lifecycle_link_to(n) && !is_exclusive(n));
             let Some(index) = outsider else { break };
             let outsider = neighbours.remove(index);
-            self.has_shared_service |= parent.unit.is_umbrella() && outsider.unit_type() != "mount";
+            self.has_shared_service |=
+                parent.unit.only_groups_other_units() && outsider.unit_type() != "mount";
         }
-        let members =
-            neighbours.into_iter().map(|unit| Member { role: parent.neighbour_role(&unit), unit });
+        let members = neighbours
+            .into_iter()
+            .map(|unit| UnitGroupMember { role: parent.neighbour_role(&unit), unit });
         self.members.extend(members);
     }
 
@@ -163,7 +165,8 @@ impl UnitGroup {
     /// the others in the reverse order of their start.
     pub(super) fn stop_batches(&self) -> Vec<Vec<&Unit>> {
         let others = self.units().skip(1).filter(|unit| !unit.is_down() || unit.has_job());
-        let (triggers, mut pending): (Vec<_>, Vec<_>) = others.partition(|unit| unit.is_trigger());
+        let (triggers, mut pending): (Vec<_>, Vec<_>) =
+            others.partition(|unit| unit.is_activator_type());
         let mut batches = vec![triggers, vec![self.root()]];
         while !pending.is_empty() {
             let is_needed =
@@ -185,8 +188,10 @@ impl UnitGroup {
         let essential: Vec<_> = essential.map(|member| &member.unit).collect();
         let is_daemon =
             |unit: &&&Unit| unit.is_worker_service() && unit.exec.service_type != "oneshot";
-        let is_idle = self.root().is_umbrella()
-            && self.units().all(|unit| unit.is_umbrella() || unit.is_down() && !unit.has_job());
+        let is_idle = self.root().only_groups_other_units()
+            && self
+                .units()
+                .all(|unit| unit.only_groups_other_units() || unit.is_down() && !unit.has_job());
         let failed =
             essential.iter().find(|unit| unit.active_state() == "failed" && !unit.has_job());
         let unit = failed.or_else(|| essential.iter().find(is_daemon).filter(|_| is_idle))?;
@@ -207,23 +212,26 @@ impl GroupDiscovery<'_> {
             let mut names = BTreeSet::new();
             names.extend(properties.triggers.iter().chain(&properties.triggered_by).cloned());
             names.extend(properties.consists_of.iter().cloned());
-            if parent.unit.is_umbrella() {
+            if parent.unit.only_groups_other_units() {
                 names.extend(parent.unit.dependencies().cloned());
             }
-            let neighbours = self.load_candidates(&group, &names).await?;
+            let neighbours = self.load_units_eligible_for_group(&group, &names).await?;
             group.add_neighbours(&parent, neighbours);
             if parent.unit.exec.accept {
                 // A template has no properties, so load a dummy instance that never runs.
-                let prefix = split_name(&parent.unit.name).0.split('@').next().unwrap_or_default();
+                let prefix =
+                    split_stem_and_type(&parent.unit.name).0.split('@').next().unwrap_or_default();
                 let names = [format!("{prefix}@tierce.service")].into();
-                for unit in self.load_candidates(&group, &names).await? {
-                    group.members.push(Member { unit, role: MemberRole::Connection });
+                for unit in self.load_units_eligible_for_group(&group, &names).await? {
+                    group.members.push(UnitGroupMember { unit, role: MemberRole::Connection });
                 }
             }
             if next == group.members.len() {
-                for unit in self.load_candidates(&group, &self.candidate_units).await? {
+                for unit in
+                    self.load_units_eligible_for_group(&group, &self.candidate_units).await?
+                {
                     if group.has_lifecycle_link_to(&unit) {
-                        group.members.push(Member { unit, role: MemberRole::Auxiliary });
+                        group.members.push(UnitGroupMember { unit, role: MemberRole::Auxiliary });
                     }
                 }
             }
@@ -231,21 +239,24 @@ impl GroupDiscovery<'_> {
         Ok(group)
     }
 
-    async fn load_candidates(
+    async fn load_units_eligible_for_group(
         &self,
         group: &UnitGroup,
         names: &BTreeSet<String>,
     ) -> zbus::Result<Vec<Unit>> {
         let mut own_permits = BTreeSet::from([permit::path(self.root)]);
-        own_permits.extend(self.retired_roots.iter().map(|root| permit::path(root)));
+        own_permits.extend(self.roots_of_removed_resources.iter().map(|root| permit::path(root)));
         let mut units = Vec::new();
         for name in names {
-            if group.contains(name) || self.reserved_units.contains(name) || is_system_name(name) {
+            if group.contains(name)
+                || self.units_of_other_resources.contains(name)
+                || is_system_unit_name(name)
+            {
                 continue;
             }
             let unit = self.manager.load_unit(name).await?;
             let is_foreign =
-                permit::required_by(&unit).is_some_and(|path| !own_permits.contains(path));
+                permit::path_required_by(&unit).is_some_and(|path| !own_permits.contains(path));
             let exists = unit.is_loaded() || !unit.is_down();
             // An early-boot socket normally counts as a system unit. It still joins the group if it
             // activates a member, because its connections need the egress rule too.

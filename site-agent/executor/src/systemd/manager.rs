@@ -9,12 +9,12 @@ use tokio::time::sleep;
 use zbus::proxy::{Builder, CacheProperties};
 use zbus::{Connection, OwnedObjectPath, Proxy, Type, Variant};
 
-use super::RESOURCES_TARGET;
-use super::unit::{ExecProperties, Unit, UnitProperties, split_name};
+use super::RESOURCES_TARGET_UNIT;
+use super::unit::{ExecProperties, Unit, UnitProperties, split_stem_and_type};
 use crate::limits::UNIT_POLL_INTERVAL;
 use crate::outcome::{Outcome, Status};
 
-const BUS_NAME: &str = "org.freedesktop.systemd1";
+const SYSTEMD_BUS_NAME: &str = "org.freedesktop.systemd1";
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 const MANAGER_INTERFACE: &str = "org.freedesktop.systemd1.Manager";
 const UNIT_INTERFACE: &str = "org.freedesktop.systemd1.Unit";
@@ -45,9 +45,9 @@ pub(super) struct ProcessInfo {
 
 /// A proxy for `org.freedesktop.systemd1.Manager`.
 #[derive(Clone)]
-pub(super) struct Manager(Proxy<'static>);
+pub(super) struct ManagerProxy(Proxy<'static>);
 
-impl Manager {
+impl ManagerProxy {
     pub(super) async fn new(connection: &Connection) -> zbus::Result<Self> {
         build_proxy(connection, MANAGER_PATH, MANAGER_INTERFACE).await.map(Self)
     }
@@ -70,7 +70,7 @@ impl Manager {
         let object = self.unit_proxy(name, PROPERTIES_INTERFACE).await?;
         let properties: UnitProperties = get_all_properties(&object, UNIT_INTERFACE).await?;
         let is_absent = properties.load_state != "loaded" && properties.active_state == "inactive";
-        let exec = match split_name(name).1 {
+        let exec = match split_stem_and_type(name).1 {
             "service" if !is_absent => get_all_properties(&object, SERVICE_INTERFACE).await?,
             "socket" if !is_absent => get_all_properties(&object, SOCKET_INTERFACE).await?,
             _ => ExecProperties::default(),
@@ -106,11 +106,11 @@ impl Manager {
     }
 
     /// Sends SIGTERM to all processes of the unit.
-    pub(super) async fn terminate(&self, unit: &str) -> zbus::Result<()> {
+    pub(super) async fn send_sigterm(&self, unit: &str) -> zbus::Result<()> {
         self.0.call("KillUnit", &(unit, "all", nix::libc::SIGTERM)).await
     }
 
-    pub(super) async fn reload(&self) -> zbus::Result<()> {
+    pub(super) async fn daemon_reload(&self) -> zbus::Result<()> {
         self.0.call("Reload", &()).await
     }
 
@@ -127,12 +127,12 @@ impl Manager {
     }
 
     /// Returns the job's result, such as "done".
-    pub(super) async fn start(&self, unit: &str) -> zbus::Result<String> {
+    pub(super) async fn start_unit(&self, unit: &str) -> zbus::Result<String> {
         self.run_job(self.queue_start(unit), None).await
     }
 
     /// Returns the job's result, such as "done".
-    pub(super) async fn stop(&self, unit: &str) -> zbus::Result<String> {
+    pub(super) async fn stop_unit(&self, unit: &str) -> zbus::Result<String> {
         self.run_job(self.queue_stop(unit, "replace"), Some(unit)).await
     }
 
@@ -145,7 +145,7 @@ impl Manager {
         let state: String =
             self.unit_proxy(slice, UNIT_INTERFACE).await?.get_property("ActiveState").await?;
         if state != "active" {
-            check_job_done(slice, &self.start(slice).await?)?;
+            require_start_job_done(slice, &self.start_unit(slice).await?)?;
         }
         let cgroup: String =
             self.unit_proxy(slice, SLICE_INTERFACE).await?.get_property("ControlGroup").await?;
@@ -162,7 +162,7 @@ impl Manager {
             ("OOMPolicy", Variant::new("continue")),
             ("Slice", Variant::new(slice)),
             ("PIDs", Variant::new(vec![pid])),
-            ("Before", Variant::new(vec![RESOURCES_TARGET])),
+            ("Before", Variant::new(vec![RESOURCES_TARGET_UNIT])),
             ("CollectMode", Variant::new("inactive-or-failed")),
         ];
         let queue = async {
@@ -174,7 +174,7 @@ impl Manager {
                 job => job,
             }
         };
-        check_job_done(scope, &self.run_job(queue, None).await?)
+        require_start_job_done(scope, &self.run_job(queue, None).await?)
     }
 
     async fn queue_transient_unit(
@@ -251,7 +251,7 @@ async fn build_proxy(
     interface: &'static str,
 ) -> zbus::Result<Proxy<'static>> {
     Builder::new(connection)
-        .destination(BUS_NAME)
+        .destination(SYSTEMD_BUS_NAME)
         .path(path.to_owned())
         .interface(interface)
         .cache_properties(CacheProperties::No)
@@ -266,7 +266,7 @@ async fn get_all_properties<T: DeserializeOwned + Type>(
     object.call("GetAll", &(interface,)).await
 }
 
-fn check_job_done(unit: &str, result: &str) -> zbus::Result<()> {
+fn require_start_job_done(unit: &str, result: &str) -> zbus::Result<()> {
     match result {
         "done" => Ok(()),
         _ => Err(zbus::Error::Failure(format!("start job for {unit} ended with {result}"))),
@@ -298,7 +298,7 @@ pub(super) fn is_transport_error(error: &zbus::Error) -> bool {
     }
 }
 
-pub(super) fn error_outcome(unit: &str, error: &zbus::Error) -> Outcome {
+pub(super) fn dbus_error_to_outcome(unit: &str, error: &zbus::Error) -> Outcome {
     let name = match error {
         zbus::Error::MethodError(name, ..) => name.as_str(),
         _ => "",

@@ -37,33 +37,34 @@ use tierce_containment::Registry;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{sleep, timeout};
 
-pub use claims::{ManagedUnit, UnitRepair, UnitReport};
+pub use claims::{DropInRepair, DropInReport, ManagedUnit};
 pub use drop_in::release_units;
 pub(crate) use drop_in::slice_name_suffix;
 pub use permit::revoke_expired_permits;
-pub(crate) use permit::{IdleMarker, grant as grant_permit, permitted_tickets, revoke_permit};
+pub(crate) use permit::{IdleUnitMarker, grant as grant_permit, permitted_tickets, revoke_permit};
 pub(crate) use scopes::has_recorded_scopes;
-pub use unit::unit_name;
+pub use unit::full_unit_name;
 
 use crate::containment::{CgroupEscape, Containment};
 use crate::limits::{
-    BUS_CONNECT_TIMEOUT, DEFAULT_ACTION_TIMEOUT, UNIT_POLL_INTERVAL, UNIT_STARTUP_WINDOW,
+    DBUS_CONNECT_TIMEOUT, DEFAULT_ACTION_TIMEOUT, UNIT_EFFECT_ATTRIBUTION_WINDOW,
+    UNIT_POLL_INTERVAL,
 };
 use crate::outcome::{Outcome, Status};
 use crate::record::ResourceRecordStore;
 use crate::settings::{Settings, SystemdBus};
 use crate::spec::{Action, ActionContext, ResourceSpec};
-use claims::{Claims, ReconcileState};
-use cleanup::StopCleanup;
+use claims::{DropInClaims, ReconcileState};
+use cleanup::SkippedStopCommands;
 use escape::HostSnapshot;
 use group::{GroupDiscovery, UnitGroup, UnitTimeouts};
-use manager::{Manager, error_outcome, is_transport_error};
-use scopes::Ownership;
-use unit::{Unit, split_name};
+use manager::{ManagerProxy, dbus_error_to_outcome, is_transport_error};
+use scopes::ScopeOwnership;
+use unit::{Unit, split_stem_and_type};
 
 /// Managed units are ordered before this target and the agent's unit after it, so at shutdown the
 /// agent stops first.
-const RESOURCES_TARGET: &str = "tierce-resources.target";
+const RESOURCES_TARGET_UNIT: &str = "tierce-resources.target";
 
 /// A failure to take control of a unit, or to release it.
 #[derive(Debug, thiserror::Error)]
@@ -110,7 +111,7 @@ impl From<zbus::Error> for UnitError {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct UnitAction<'a> {
+pub(crate) struct UnitActionRequest<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) unit: &'a str,
     pub(crate) action: Action,
@@ -132,7 +133,8 @@ pub(crate) struct UnitObservation {
 /// The state of the machine before a unit's start.
 #[derive(Clone)]
 struct StartBaseline {
-    /// Reset when the start completes, so that a slow start does not use up `UNIT_STARTUP_WINDOW`.
+    /// Reset when the start completes, so that a slow start does not use up
+    /// `UNIT_EFFECT_ATTRIBUTION_WINDOW`.
     started_at: Instant,
     snapshot: HostSnapshot,
 }
@@ -144,26 +146,26 @@ impl StartBaseline {
 }
 
 /// A systemd client. It opens its D-Bus connection on first use, and reopens it after a failure.
-pub(crate) struct Systemd {
+pub(crate) struct SystemdClient {
     bus: SystemdBus,
-    manager: AsyncMutex<Option<Manager>>,
-    claims: Mutex<Claims>,
-    reconciler: AsyncMutex<ReconcileState>,
+    manager: AsyncMutex<Option<ManagerProxy>>,
+    claims: Mutex<DropInClaims>,
+    reconcile_state: AsyncMutex<ReconcileState>,
     /// The timeouts of each group as of its last action or discovery, keyed by root unit.
-    timeouts: Mutex<BTreeMap<String, UnitTimeouts>>,
+    timeouts_by_root: Mutex<BTreeMap<String, UnitTimeouts>>,
     /// Keyed by root unit. An entry is valid only for a short time after the start.
-    baselines: Mutex<BTreeMap<String, StartBaseline>>,
+    start_baselines: Mutex<BTreeMap<String, StartBaseline>>,
 }
 
-impl Systemd {
+impl SystemdClient {
     pub(crate) fn new(bus: SystemdBus) -> Self {
         Self {
             bus,
             manager: AsyncMutex::default(),
             claims: Mutex::default(),
-            reconciler: AsyncMutex::default(),
-            baselines: Mutex::default(),
-            timeouts: Mutex::default(),
+            reconcile_state: AsyncMutex::default(),
+            start_baselines: Mutex::default(),
+            timeouts_by_root: Mutex::default(),
         }
     }
 
@@ -171,21 +173,21 @@ impl Systemd {
     /// completes.
     pub(crate) async fn run_action(
         &self,
-        request: UnitAction<'_>,
+        request: UnitActionRequest<'_>,
         limit: Duration,
         cancel: impl Future<Output = ()>,
     ) -> Outcome {
-        let (UnitAction { unit, action, .. }, started_at) = (request, Instant::now());
+        let (UnitActionRequest { unit, action, .. }, started_at) = (request, Instant::now());
         if action == Action::Stop {
             revoke_permit(unit);
-            self.baselines().remove(unit);
+            self.lock_start_baselines().remove(unit);
         }
         let mut is_unreachable = false;
         // A package upgrade can restart systemd or D-Bus. That is not a failure of the unit, so
         // retry.
         let attempts = Box::pin(async {
             if action == Action::Start
-                && let Err(error) = self.prepare_start(request).await
+                && let Err(error) = self.prepare_drop_ins_and_permit(request).await
             {
                 return Ok(Outcome::with_reason(
                     Status::Error,
@@ -193,13 +195,13 @@ impl Systemd {
                 ));
             }
             loop {
-                let result = self.try_action(request).await;
+                let result = self.attempt_action_once(request).await;
                 let has_connected = self.manager.lock().await.is_some();
                 // A stop also retries if no connection has succeeded yet, because the guard's stop
                 // command is a new process. That wait is short, to leave time for other resources
                 // on a machine without D-Bus.
                 let awaits_bus = action == Action::Stop
-                    && started_at.elapsed() < BUS_CONNECT_TIMEOUT.min(limit / 4);
+                    && started_at.elapsed() < DBUS_CONNECT_TIMEOUT.min(limit / 4);
                 match result {
                     Err(error) if (has_connected || awaits_bus) && is_transport_error(&error) => {
                         tracing::debug!(unit, %error, "systemd is unreachable; retrying");
@@ -213,13 +215,13 @@ impl Systemd {
         let mut outcome = tokio::select! {
             result = timeout(limit, attempts) => match result {
                 Ok(Ok(outcome)) => outcome,
-                Ok(Err(error)) => error_outcome(unit, &error),
+                Ok(Err(error)) => dbus_error_to_outcome(unit, &error),
                 Err(_) => Outcome::timed_out(limit),
             },
             () = cancel => Outcome::cancelled(),
         };
         if action == Action::Start
-            && let Some(baseline) = self.baselines().get_mut(unit)
+            && let Some(baseline) = self.lock_start_baselines().get_mut(unit)
         {
             baseline.started_at = Instant::now();
         }
@@ -231,7 +233,7 @@ impl Systemd {
             reason.clone_into(&mut outcome.reason);
             // Report success, because a failed monitor would restart a healthy service. The
             // reconciler reports the D-Bus outage instead.
-            if action == Action::Monitor && !request.context.is_probe && !has_exited(unit) {
+            if action == Action::Monitor && !request.context.is_probe && !has_service_exited(unit) {
                 outcome = Outcome::with_reason(Status::Ok, reason);
             }
         } else if outcome.timed_out {
@@ -241,8 +243,12 @@ impl Systemd {
         outcome
     }
 
-    async fn prepare_start(&self, request: UnitAction<'_>) -> Result<(), UnitError> {
-        let UnitAction { settings, unit, context: ActionContext { tickets, .. }, .. } = request;
+    async fn prepare_drop_ins_and_permit(
+        &self,
+        request: UnitActionRequest<'_>,
+    ) -> Result<(), UnitError> {
+        let UnitActionRequest { settings, unit, context: ActionContext { tickets, .. }, .. } =
+            request;
         if settings.drop_in_dir().is_none() {
             return Ok(());
         }
@@ -253,14 +259,14 @@ impl Systemd {
             // A manual start names no tickets but still needs their leases, so read the tickets
             // from the drop-in.
             let installed = run_blocking(drop_in::InstalledDropIn::list).await;
-            let installed_file = installed.iter().find(|file| file.root == unit);
+            let installed_file = installed.iter().find(|file| file.root_unit == unit);
             if installed_file.is_none() {
                 revoke_permit(unit);
             }
             return installed_file
                 .map_or(Ok(()), |file| permit::grant(unit, &file.owner, &file.tickets));
         }
-        if let Err(error) = self.ensure_claim(settings, unit, tickets).await {
+        if let Err(error) = self.ensure_drop_ins_loaded(settings, unit, tickets).await {
             tracing::warn!(
                 unit,
                 %error,
@@ -268,13 +274,13 @@ impl Systemd {
             );
         }
         let baseline = run_blocking(HostSnapshot::capture).await;
-        cleanup::save_baseline(unit, &baseline)?;
-        self.baselines().insert(unit.to_owned(), StartBaseline::new(baseline));
-        permit::grant(unit, &settings.owner, tickets)
+        cleanup::save_baseline_if_absent(unit, &baseline)?;
+        self.lock_start_baselines().insert(unit.to_owned(), StartBaseline::new(baseline));
+        permit::grant(unit, &settings.process_owner_id, tickets)
     }
 
-    async fn try_action(&self, request: UnitAction<'_>) -> zbus::Result<Outcome> {
-        let UnitAction { settings, unit, action, context, containment } = request;
+    async fn attempt_action_once(&self, request: UnitActionRequest<'_>) -> zbus::Result<Outcome> {
+        let UnitActionRequest { settings, unit, action, context, containment } = request;
         let manager = self.connect().await?;
         let mut root = manager.load_unit(unit).await?;
         while action == Action::Monitor && actions::is_in_transition(&root) {
@@ -305,8 +311,8 @@ impl Systemd {
         if (action == Action::Start || context.is_probe && context.tickets.is_empty())
             && let Some(dir) = settings
                 .drop_in_dir()
-                .filter(|_| !context.is_manual && !settings.is_pacemaker_managed)
-            && let Err(error) = self.order_before_agent(&manager, &root, dir).await
+                .filter(|_| !context.is_run_by_operator && !settings.is_pacemaker_managed)
+            && let Err(error) = self.order_unit_before_agent_unit(&manager, &root, dir).await
         {
             tracing::warn!(
                 unit,
@@ -315,7 +321,7 @@ impl Systemd {
             );
         }
         let has_ticket = !context.tickets.is_empty()
-            || permit::required_by(&root).is_some()
+            || permit::path_required_by(&root).is_some()
             || settings.is_pacemaker_managed;
         // A unit without a ticket is managed alone, because its socket may be a separate resource.
         let mut group = if has_ticket {
@@ -323,19 +329,21 @@ impl Systemd {
         } else {
             UnitGroup::from_root(root)
         };
-        self.timeouts().insert(unit.to_owned(), group.timeouts());
-        let cleanup = StopCleanup { settings, root: unit, containment };
+        self.lock_unit_timeouts().insert(unit.to_owned(), group.timeouts());
+        let cleanup = SkippedStopCommands { settings, root: unit, containment };
         match action {
-            Action::Start => actions::start(&manager, &group).await,
-            Action::Stop => actions::stop(&manager, &group, cleanup).await,
+            Action::Start => actions::start_group(&manager, &group).await,
+            Action::Stop => actions::stop_group(&manager, &group, cleanup).await,
             Action::Monitor => {
                 // Save a baseline for a running unit that Tierce has not started. Without one, the
                 // unit's skipped stop commands would not be run after a crash.
                 if group.root().is_active()
-                    && permit::required_by(group.root()).is_some()
+                    && permit::path_required_by(group.root()).is_some()
                     && !cleanup::baseline_path(unit).exists()
-                    && let Err(error) =
-                        cleanup::save_baseline(unit, &run_blocking(HostSnapshot::capture).await)
+                    && let Err(error) = cleanup::save_baseline_if_absent(
+                        unit,
+                        &run_blocking(HostSnapshot::capture).await,
+                    )
                 {
                     tracing::warn!(
                         unit,
@@ -344,10 +352,10 @@ impl Systemd {
                     );
                 }
                 if !context.is_probe && group.root().is_active() {
-                    self.restore_permit(settings, unit);
-                    let claim = self.claims().loaded.get(unit).cloned();
+                    self.restore_start_permit(settings, unit);
+                    let claim = self.lock_claims().loaded_by_root.get(unit).cloned();
                     let policies = claim.map(|c| c.drop_ins.restart_policies).unwrap_or_default();
-                    if actions::restart_members(
+                    if actions::restart_members_by_policy(
                         &manager,
                         &group,
                         &policies,
@@ -359,7 +367,7 @@ impl Systemd {
                         group = self.discover_group(&manager, unit, root).await?;
                     }
                 }
-                actions::monitor(&manager, &group, cleanup).await
+                actions::monitor_group(&manager, &group, cleanup).await
             }
             Action::ValidateAll => {
                 Ok(Outcome::with_reason(Status::Ok, format!("{unit} is loaded")))
@@ -370,16 +378,16 @@ impl Systemd {
 
     async fn discover_group(
         &self,
-        manager: &Manager,
+        manager: &ManagerProxy,
         root: &str,
         unit: Unit,
     ) -> zbus::Result<UnitGroup> {
-        let reserved = self.claims().reserved_units(root);
+        let reserved = self.lock_claims().reserved_units(root);
         GroupDiscovery {
             manager,
             root,
-            reserved_units: reserved,
-            retired_roots: BTreeSet::new(),
+            units_of_other_resources: reserved,
+            roots_of_removed_resources: BTreeSet::new(),
             candidate_units: BTreeSet::new(),
         }
         .discover(unit)
@@ -390,13 +398,13 @@ impl Systemd {
     /// queued.
     async fn restart_after_clean_exit(
         &self,
-        manager: &Manager,
+        manager: &ManagerProxy,
         root: &str,
         unit: &Unit,
     ) -> zbus::Result<bool> {
         let is_wanted = self
-            .claims()
-            .loaded
+            .lock_claims()
+            .loaded_by_root
             .get(root)
             .is_some_and(|c| c.drop_ins.clean_exit_restart_unit.is_some());
         let is_due = is_wanted
@@ -410,11 +418,11 @@ impl Systemd {
 
     /// Recreates a missing permit. This is safe in a recurring monitor, which runs only where the
     /// resource should be running.
-    fn restore_permit(&self, settings: &Settings, unit: &str) {
-        if let Some(claim) = self.claims().loaded.get(unit)
+    fn restore_start_permit(&self, settings: &Settings, unit: &str) {
+        if let Some(claim) = self.lock_claims().loaded_by_root.get(unit)
             && !settings.is_pacemaker_managed
             && !permit::path(unit).exists()
-            && let Err(error) = permit::grant(unit, &settings.owner, &claim.tickets)
+            && let Err(error) = permit::grant(unit, &settings.process_owner_id, &claim.tickets)
         {
             tracing::warn!(
                 unit,
@@ -424,60 +432,61 @@ impl Systemd {
         }
     }
 
-    async fn order_before_agent(
+    async fn order_unit_before_agent_unit(
         &self,
-        manager: &Manager,
+        manager: &ManagerProxy,
         unit: &Unit,
         dir: &Path,
     ) -> Result<(), UnitError> {
-        let is_ordered = |unit: &Unit| unit.properties.before.iter().any(|n| n == RESOURCES_TARGET);
+        let is_ordered =
+            |unit: &Unit| unit.properties.before.iter().any(|n| n == RESOURCES_TARGET_UNIT);
         if is_ordered(unit) {
             return Ok(());
         }
         drop_in::write_ordering_drop_in(dir, &unit.name)?;
         // Check again under the lock, so that units that are probed together share one reload.
-        let _reload = self.reconciler.lock().await;
+        let _reload = self.reconcile_state.lock().await;
         if !is_ordered(&manager.load_unit(&unit.name).await?) {
-            manager.reload().await?;
+            manager.daemon_reload().await?;
         }
         Ok(())
     }
 
     /// Returns the slice's cgroup, relative to the cgroup mount point. The cgroup persists even
     /// while it is empty.
-    pub(crate) async fn start_slice(
+    pub(crate) async fn start_resource_slice(
         &self,
         settings: &Settings,
         spec: &ResourceSpec,
         tickets: &[String],
     ) -> Result<PathBuf, UnitError> {
         let slice = match settings.agent_unit_name(&spec.agent) {
-            Some(unit) => Box::pin(self.ensure_claim(settings, &unit, tickets)).await?,
+            Some(unit) => Box::pin(self.ensure_drop_ins_loaded(settings, &unit, tickets)).await?,
             None => return self.start_script_slice(settings, &spec.id).await,
         };
         self.with_manager(|manager| async move { manager.start_slice(&slice).await }).await
     }
 
-    /// Like `start_slice`, for a resource that is not a systemd unit.
+    /// Like `start_resource_slice`, for a resource that is not a systemd unit.
     pub(crate) async fn start_script_slice(
         &self,
         settings: &Settings,
         resource: &str,
     ) -> Result<PathBuf, UnitError> {
-        let slice = Registry::new(&settings.owner).slice_name(resource);
+        let slice = Registry::new(&settings.process_owner_id).slice_name(resource);
         self.with_manager(|manager| async move { manager.start_slice(&slice).await }).await
     }
 
     /// Moves a process into a new scope in the slice of a resource that is not a systemd unit.
-    pub(crate) async fn start_scope(
+    pub(crate) async fn move_process_to_new_scope(
         &self,
         settings: &Settings,
         resource: &str,
         pid: u32,
     ) -> Result<(), UnitError> {
-        let slice = Registry::new(&settings.owner).slice_name(resource);
+        let slice = Registry::new(&settings.process_owner_id).slice_name(resource);
         let unique_suffix = tierce_sys::clock::boottime().as_micros();
-        let scope = format!("{}-{unique_suffix}.scope", split_name(&slice).0);
+        let scope = format!("{}-{unique_suffix}.scope", split_stem_and_type(&slice).0);
         self.with_manager(|manager| async move { manager.start_scope(&scope, &slice, pid).await })
             .await
     }
@@ -492,17 +501,18 @@ impl Systemd {
         let manager = self.connect().await?;
         let unit = manager.load_unit(root).await?;
         let group = Box::pin(self.discover_group(&manager, root, unit)).await?;
-        let mut escape = escape::detect_in_group(&group);
+        let mut escape = escape::find_escape_in_group(&group);
         let mut cgroups = Vec::new();
         for unit in group.units().filter(|unit| !unit.exec.control_group.is_empty()) {
             let cgroup = unit.exec.control_group.clone();
             cgroups.push(cgroup.clone());
             if unit.is_worker_service() {
                 let processes = manager.list_processes(&unit.name).await?;
-                let escape::ProcessFindings { escape: process_escape, scopes } =
-                    run_blocking(move || escape::inspect_processes(&cgroup, &processes)).await;
+                let escape::ProcessEscapeEvidence { escape: process_escape, scopes } =
+                    run_blocking(move || escape::find_escapes_in_processes(&cgroup, &processes))
+                        .await;
                 escape = escape.or(process_escape);
-                scopes::add_to_record(&manager, root, scopes, Ownership::Certain).await?;
+                scopes::record_scopes(&manager, root, scopes, ScopeOwnership::Certain).await?;
             }
         }
         let is_idle = cgroups.is_empty()
@@ -511,14 +521,14 @@ impl Systemd {
                 .all(|unit| unit.is_down() || matches!(unit.unit_type(), "timer" | "path"));
         if group.root().is_active() || !settings.is_pacemaker_managed && permit::path(root).exists()
         {
-            let detached = Box::pin(scopes::find_detached_units(&manager, &group)).await?;
+            let detached = Box::pin(scopes::find_systemd_run_units(&manager, &group)).await?;
             escape = escape.or((!detached.is_empty()).then_some(CgroupEscape::ManagerClient));
-            scopes::add_to_record(&manager, root, detached, Ownership::Likely).await?;
+            scopes::record_scopes(&manager, root, detached, ScopeOwnership::Likely).await?;
             let has_mount =
                 Box::pin(mounts::needs_mount_pulled_in_by_tierce(&manager, &group)).await?;
             escape = escape.or(has_mount.then_some(CgroupEscape::Mount));
         }
-        if let Some(baseline) = self.recent_baseline(root) {
+        if let Some(baseline) = self.read_and_expire_baseline(root) {
             let snapshot = run_blocking(HostSnapshot::capture).await;
             let mut new_escape =
                 snapshot.escape_since(&baseline, &possibly_running_resources(settings));
@@ -533,7 +543,7 @@ impl Systemd {
                 })
                 .await;
                 if callers.iter().any(|unit| unit.exec.exec_stop.is_empty()) {
-                    scopes::add_to_record(&manager, root, sessions, Ownership::Likely).await?;
+                    scopes::record_scopes(&manager, root, sessions, ScopeOwnership::Likely).await?;
                 } else if callers.is_empty()
                     && Box::pin(self.has_recently_started_su_unit(&manager)).await?
                 {
@@ -555,10 +565,10 @@ impl Systemd {
         monitor: impl Future<Output = Outcome>,
     ) -> Status {
         let (snapshot, outcome) = (run_blocking(HostSnapshot::capture).await, monitor.await);
-        let mut baselines = self.baselines();
+        let mut baselines = self.lock_start_baselines();
         if outcome.status == Status::NotRunning {
             if let Err(error) = permit::remove_if_exists(&cleanup::baseline_path(root))
-                .and_then(|()| cleanup::save_baseline(root, &snapshot))
+                .and_then(|()| cleanup::save_baseline_if_absent(root, &snapshot))
             {
                 tracing::warn!(
                     unit = root,
@@ -575,14 +585,14 @@ impl Systemd {
 
     /// Returns `true` if a managed unit that calls `su` has just started, and so accounts for new
     /// login sessions.
-    async fn has_recently_started_su_unit(&self, manager: &Manager) -> zbus::Result<bool> {
-        let roots: Vec<_> = self.claims().loaded.keys().cloned().collect();
+    async fn has_recently_started_su_unit(&self, manager: &ManagerProxy) -> zbus::Result<bool> {
+        let roots: Vec<_> = self.lock_claims().loaded_by_root.keys().cloned().collect();
         for root in roots {
             if permit::path(&root).exists() {
                 let unit = manager.load_unit(&root).await?;
                 let started_at =
                     Duration::from_micros(unit.properties.inactive_exit_timestamp_monotonic);
-                if tierce_sys::clock::monotonic() < started_at + UNIT_STARTUP_WINDOW.end
+                if tierce_sys::clock::monotonic() < started_at + UNIT_EFFECT_ATTRIBUTION_WINDOW.end
                     && run_blocking(move || scopes::calls_su_or_runuser(&unit)).await
                 {
                     return Ok(true);
@@ -593,37 +603,38 @@ impl Systemd {
     }
 
     pub(crate) fn has_recent_baseline(&self, root: &str) -> bool {
-        self.baselines()
-            .get(root)
-            .is_some_and(|baseline| baseline.started_at.elapsed() < UNIT_STARTUP_WINDOW.end)
+        self.lock_start_baselines().get(root).is_some_and(|baseline| {
+            baseline.started_at.elapsed() < UNIT_EFFECT_ATTRIBUTION_WINDOW.end
+        })
     }
 
-    fn recent_baseline(&self, root: &str) -> Option<HostSnapshot> {
-        let StartBaseline { started_at, snapshot } = self.baselines().get(root).cloned()?;
-        if started_at.elapsed() >= UNIT_STARTUP_WINDOW.start {
-            self.baselines().remove(root);
+    fn read_and_expire_baseline(&self, root: &str) -> Option<HostSnapshot> {
+        let StartBaseline { started_at, snapshot } =
+            self.lock_start_baselines().get(root).cloned()?;
+        if started_at.elapsed() >= UNIT_EFFECT_ATTRIBUTION_WINDOW.start {
+            self.lock_start_baselines().remove(root);
         }
-        (started_at.elapsed() < UNIT_STARTUP_WINDOW.end).then_some(snapshot)
+        (started_at.elapsed() < UNIT_EFFECT_ATTRIBUTION_WINDOW.end).then_some(snapshot)
     }
 
-    pub(crate) fn timeouts(&self) -> MutexGuard<'_, BTreeMap<String, UnitTimeouts>> {
-        self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn lock_unit_timeouts(&self) -> MutexGuard<'_, BTreeMap<String, UnitTimeouts>> {
+        self.timeouts_by_root.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn baselines(&self) -> MutexGuard<'_, BTreeMap<String, StartBaseline>> {
-        self.baselines.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_start_baselines(&self) -> MutexGuard<'_, BTreeMap<String, StartBaseline>> {
+        self.start_baselines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs D-Bus calls under `DEFAULT_ACTION_TIMEOUT`, for callers without a timeout of their own.
     async fn with_manager<T, F: Future<Output = zbus::Result<T>>>(
         &self,
-        calls: impl FnOnce(Manager) -> F,
+        calls: impl FnOnce(ManagerProxy) -> F,
     ) -> Result<T, UnitError> {
         let calls = Box::pin(calls(self.connect().await?));
         Ok(timeout(DEFAULT_ACTION_TIMEOUT, calls).await.map_err(|_| UnitError::Timeout)??)
     }
 
-    async fn connect(&self) -> zbus::Result<Manager> {
+    async fn connect(&self) -> zbus::Result<ManagerProxy> {
         let mut current = self.manager.lock().await;
         if let Some(manager) = current.as_ref().filter(|manager| manager.is_connected()) {
             return Ok(manager.clone());
@@ -632,18 +643,18 @@ impl Systemd {
             SystemdBus::System => zbus::connection::Builder::system(),
             SystemdBus::Address(address) => zbus::connection::Builder::address(address.as_str()),
         };
-        let connection = timeout(BUS_CONNECT_TIMEOUT, builder.build())
-            .await
-            .map_err(|_| zbus::Error::Failure(format!("no answer in {BUS_CONNECT_TIMEOUT:?}")))??;
-        Ok(current.insert(Manager::new(&connection).await?).clone())
+        let connection = timeout(DBUS_CONNECT_TIMEOUT, builder.build()).await.map_err(|_| {
+            zbus::Error::Failure(format!("no answer in {DBUS_CONNECT_TIMEOUT:?}"))
+        })??;
+        Ok(current.insert(ManagerProxy::new(&connection).await?).clone())
     }
 }
 
 /// Checks systemd's invocation link on tmpfs, which works without D-Bus. A missing link does not
 /// prove a complete stop.
-fn has_exited(unit: &str) -> bool {
+fn has_service_exited(unit: &str) -> bool {
     let link = format!("/run/systemd/units/invocation:{unit}");
-    split_name(unit).1 == "service" && !Path::new(&link).is_symlink()
+    split_stem_and_type(unit).1 == "service" && !Path::new(&link).is_symlink()
 }
 
 fn possibly_running_resources(settings: &Settings) -> Vec<ResourceSpec> {

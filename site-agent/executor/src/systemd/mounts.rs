@@ -7,15 +7,15 @@ use std::{fs, io};
 
 use super::actions::ignore_job_refusal;
 use super::group::UnitGroup;
-use super::manager::Manager;
+use super::manager::ManagerProxy;
 use super::permit;
-use super::unit::{Unit, encode_name, mount_point, split_name};
+use super::unit::{Unit, hex_escape_unit_name, mount_point, split_stem_and_type};
 
 /// Holds one file for each mount that a start by Tierce has pulled in.
-const MARKER_DIR: &str = "/run/tierce/mounts";
+const PULLED_IN_MOUNT_MARKER_DIR: &str = "/run/tierce/mounts";
 
-fn marker_path(name: &str) -> PathBuf {
-    Path::new(MARKER_DIR).join(encode_name(name))
+fn mount_marker_path(name: &str) -> PathBuf {
+    Path::new(PULLED_IN_MOUNT_MARKER_DIR).join(hex_escape_unit_name(name))
 }
 
 /// A nested mount comes before its parent.
@@ -27,22 +27,22 @@ fn mount_dependencies(group: &UnitGroup) -> Vec<&String> {
 }
 
 /// Returns `true` if neither Tierce, a boot target nor an automount manages the mount.
-fn is_on_demand(mount: &Unit) -> bool {
+fn is_mounted_only_as_dependency(mount: &Unit) -> bool {
     mount.is_loaded()
         && !mount.is_system_unit()
-        && permit::required_by(mount).is_none()
+        && permit::path_required_by(mount).is_none()
         && mount.properties.triggered_by.is_empty()
-        && !mount.reverse_dependencies().any(|user| split_name(user).1 == "target")
+        && !mount.reverse_dependencies().any(|user| split_stem_and_type(user).1 == "target")
 }
 
 /// The mounts that only the start of a service pulls in.
 pub(super) async fn list_on_demand_mounts(
-    manager: &Manager,
+    manager: &ManagerProxy,
     group: &UnitGroup,
 ) -> zbus::Result<Vec<Unit>> {
     let mut mounts = Vec::new();
     for name in mount_dependencies(group) {
-        mounts.extend(Some(manager.load_unit(name).await?).filter(is_on_demand));
+        mounts.extend(Some(manager.load_unit(name).await?).filter(is_mounted_only_as_dependency));
     }
     Ok(mounts)
 }
@@ -51,8 +51,8 @@ pub(super) async fn list_on_demand_mounts(
 /// only the mounts that have a marker.
 pub(super) fn record_mounts_pulled_in_by_start(mounts: &[Unit]) -> io::Result<()> {
     for mount in mounts.iter().filter(|mount| !mount.is_active()) {
-        fs::create_dir_all(MARKER_DIR)?;
-        fs::write(marker_path(&mount.name), "")?;
+        fs::create_dir_all(PULLED_IN_MOUNT_MARKER_DIR)?;
+        fs::write(mount_marker_path(&mount.name), "")?;
     }
     Ok(())
 }
@@ -60,11 +60,13 @@ pub(super) fn record_mounts_pulled_in_by_start(mounts: &[Unit]) -> io::Result<()
 /// Returns `true` if the group's stop may have to unmount something, even if another resource's
 /// start mounted it.
 pub(super) async fn needs_mount_pulled_in_by_tierce(
-    manager: &Manager,
+    manager: &ManagerProxy,
     group: &UnitGroup,
 ) -> zbus::Result<bool> {
     for name in mount_dependencies(group) {
-        if marker_path(name).exists() && is_on_demand(&manager.load_unit(name).await?) {
+        if mount_marker_path(name).exists()
+            && is_mounted_only_as_dependency(&manager.load_unit(name).await?)
+        {
             return Ok(true);
         }
     }
@@ -72,8 +74,8 @@ pub(super) async fn needs_mount_pulled_in_by_tierce(
 }
 
 /// Returns `true` if Tierce has pulled the mount in and no running unit needs it.
-async fn is_unneeded(manager: &Manager, name: &str) -> zbus::Result<bool> {
-    if !marker_path(name).exists() {
+async fn is_pulled_in_mount_unneeded(manager: &ManagerProxy, name: &str) -> zbus::Result<bool> {
+    if !mount_marker_path(name).exists() {
         return Ok(false);
     }
     let mount = manager.load_unit(name).await?;
@@ -83,16 +85,18 @@ async fn is_unneeded(manager: &Manager, name: &str) -> zbus::Result<bool> {
             return Ok(false);
         }
     }
-    Ok(is_on_demand(&mount))
+    Ok(is_mounted_only_as_dependency(&mount))
 }
 
 /// Returns an active mount that stopping the group would unmount.
 pub(super) async fn find_leftover_mount(
-    manager: &Manager,
+    manager: &ManagerProxy,
     group: &UnitGroup,
 ) -> zbus::Result<Option<String>> {
     for name in mount_dependencies(group) {
-        if is_unneeded(manager, name).await? && !manager.load_unit(name).await?.is_down() {
+        if is_pulled_in_mount_unneeded(manager, name).await?
+            && !manager.load_unit(name).await?.is_down()
+        {
             return Ok(Some(name.clone()));
         }
     }
@@ -101,22 +105,22 @@ pub(super) async fn find_leftover_mount(
 
 /// The group must be stopped. Returns the reason if a mount stays active.
 pub(super) async fn unmount_unneeded(
-    manager: &Manager,
+    manager: &ManagerProxy,
     group: &UnitGroup,
 ) -> zbus::Result<Option<String>> {
     for name in mount_dependencies(group) {
-        if is_unneeded(manager, name).await? {
-            ignore_job_refusal(name, manager.stop(name).await)?;
+        if is_pulled_in_mount_unneeded(manager, name).await? {
+            ignore_job_refusal(name, manager.stop_unit(name).await)?;
             if manager.wait_for_stable_state(name).await? == "active" {
-                return Ok(Some(busy_reason(name)));
+                return Ok(Some(busy_mount_reason(name)));
             }
-            let _ = fs::remove_file(marker_path(name)); // another stop may have removed it
+            let _ = fs::remove_file(mount_marker_path(name)); // another stop may have removed it
         }
     }
     Ok(None)
 }
 
-pub(super) fn busy_reason(name: &str) -> String {
+pub(super) fn busy_mount_reason(name: &str) -> String {
     let directory = mount_point(name).unwrap_or_default();
     format!("{name} is still mounted; see who uses it: fuser -vm {directory}")
 }

@@ -15,19 +15,19 @@ use tierce_sys::clock::boottime;
 use tierce_sys::fs::AtomicWrite;
 
 use super::UnitError;
-use super::unit::{Unit, encode_name};
+use super::unit::{Unit, hex_escape_unit_name};
 
 /// Units are machine-wide, so all executors share this directory.
-const PERMIT_DIR: &str = "/run/tierce/permits";
+const START_PERMIT_DIR: &str = "/run/tierce/permits";
 
 #[derive(Serialize, Deserialize)]
-struct Permit {
+struct StartPermit {
     owner: String,
     tickets: Vec<String>,
 }
 
-impl Permit {
-    fn is_valid(&self) -> bool {
+impl StartPermit {
+    fn has_valid_leases(&self) -> bool {
         let registry = Registry::new(&self.owner);
         let mut leases = self.tickets.iter().map(|ticket| registry.ticket_dir(ticket).read_lease());
         leases.all(|lease| permits_start(lease, boottime()))
@@ -35,20 +35,20 @@ impl Permit {
 }
 
 pub(super) fn path(root: &str) -> PathBuf {
-    Path::new(PERMIT_DIR).join(encode_name(root))
+    Path::new(START_PERMIT_DIR).join(hex_escape_unit_name(root))
 }
 
 /// The permit that the unit's loaded configuration requires.
-pub(super) fn required_by(unit: &Unit) -> Option<&Path> {
+pub(super) fn path_required_by(unit: &Unit) -> Option<&Path> {
     let mut paths =
         unit.properties.conditions.iter().map(|condition| Path::new(&condition.argument));
-    paths.find(|path| path.starts_with(PERMIT_DIR))
+    paths.find(|path| path.starts_with(START_PERMIT_DIR))
 }
 
 pub(crate) fn grant(root: &str, owner: &str, tickets: &[String]) -> Result<(), UnitError> {
-    let permit = Permit { owner: owner.to_owned(), tickets: tickets.to_vec() };
+    let permit = StartPermit { owner: owner.to_owned(), tickets: tickets.to_vec() };
     let write = || {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(PERMIT_DIR)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(START_PERMIT_DIR)?;
         AtomicWrite::volatile().write(&path(root), serde_json::to_vec(&permit)?)
     };
     write().map_err(UnitError::for_path(&path(root)))
@@ -56,7 +56,7 @@ pub(crate) fn grant(root: &str, owner: &str, tickets: &[String]) -> Result<(), U
 
 /// Returns `None` if the permit is missing or unreadable.
 pub(crate) fn permitted_tickets(root: &str) -> Option<Vec<String>> {
-    Some(serde_json::from_slice::<Permit>(&fs::read(path(root)).ok()?).ok()?.tickets)
+    Some(serde_json::from_slice::<StartPermit>(&fs::read(path(root)).ok()?).ok()?.tickets)
 }
 
 /// Makes systemd skip all further starts of the units in the group of `root`.
@@ -78,11 +78,12 @@ pub(crate) fn revoke_permit(root: &str) {
 /// Fails if the permit directory cannot be read or a permit cannot be removed. The caller must then
 /// prevent the unit's start.
 pub fn revoke_expired_permits() -> Result<(), UnitError> {
-    let entries = fs::read_dir(PERMIT_DIR).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    for entry in entries.map_err(UnitError::for_path(Path::new(PERMIT_DIR)))? {
+    let entries = fs::read_dir(START_PERMIT_DIR).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    for entry in entries.map_err(UnitError::for_path(Path::new(START_PERMIT_DIR)))? {
         let is_being_written = entry.file_name().as_encoded_bytes().ends_with(b"~");
         let content = fs::read(entry.path()).unwrap_or_default();
-        let is_valid = serde_json::from_slice(&content).is_ok_and(|p: Permit| p.is_valid());
+        let is_valid =
+            serde_json::from_slice(&content).is_ok_and(|p: StartPermit| p.has_valid_leases());
         if !is_being_written && !is_valid {
             remove_if_exists(&entry.path())?;
         }
@@ -93,18 +94,19 @@ pub fn revoke_expired_permits() -> Result<(), UnitError> {
 /// A file that proves that no managed unit has started since a monitor found a resource stopped.
 /// The file lies in the permit directory but is not a valid permit, so `revoke_expired_permits`
 /// deletes it before any unit starts.
-pub(crate) struct IdleMarker(io::Result<fs::File>);
+pub(crate) struct IdleUnitMarker(io::Result<fs::File>);
 
-impl IdleMarker {
+impl IdleUnitMarker {
     fn path(root: &str) -> PathBuf {
-        Path::new(PERMIT_DIR).join(format!("{}+idle", encode_name(root)))
+        Path::new(START_PERMIT_DIR).join(format!("{}+idle", hex_escape_unit_name(root)))
     }
 
     pub(crate) fn is_set(root: &str) -> bool {
         fs::metadata(Self::path(root)).is_ok_and(|file| file.len() > 0)
     }
 
-    /// Must precede the monitor, so that a start during the monitor unlinks the file.
+    /// Must be called before the monitor runs. A start during the monitor then unlinks the open
+    /// file, so that `set` cannot mark the started unit as idle.
     pub(crate) fn open(root: &str) -> Self {
         Self(fs::File::options().append(true).create(true).open(Self::path(root)))
     }

@@ -15,23 +15,24 @@ use tierce_sys::fs::AtomicWrite;
 use tokio::sync::Semaphore;
 
 use super::group::UnitGroup;
-use super::manager::Manager;
-use super::unit::{ExecCommand, Unit, encode_name, split_name};
+use super::manager::ManagerProxy;
+use super::unit::{ExecCommand, Unit, hex_escape_unit_name, split_stem_and_type};
 use super::{UnitError, run_blocking};
-use crate::limits::UNIT_STARTUP_WINDOW;
+use crate::limits::UNIT_EFFECT_ATTRIBUTION_WINDOW;
 
 const SCOPE_RECORD_DIR: &str = "/run/tierce/scopes";
 const MAX_SCRIPT_BYTES: u64 = 64 << 10;
 const TRANSIENT_UNIT_DIR: &str = "/run/systemd/transient";
 /// The prefixes of transient units that do not come from `systemd-run`.
-const IGNORED_UNIT_PREFIXES: [&str; 9] =
+const IGNORED_TRANSIENT_UNIT_PREFIXES: [&str; 9] =
     ["cri-", "crio-", "docker-", "init.", "libpod-", "machine-", "nerdctl-", "session-", "tierce-"];
 
-/// Without this bound, a script on a dead file server would cost a thread at each monitor.
+/// Limits the threads that read unit scripts. Without the limit, each monitor would leave one more
+/// thread blocked on a script whose file server is down.
 static SCRIPT_READ_SLOTS: Semaphore = Semaphore::const_new(32);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Ownership {
+pub(super) enum ScopeOwnership {
     /// The scope appeared after the unit's start. Tierce does not stop such a scope, but the
     /// resource does not count as stopped until the scope ends.
     Likely,
@@ -39,20 +40,20 @@ pub(super) enum Ownership {
     Certain,
 }
 
-fn record_path(root: &str) -> PathBuf {
-    Path::new(SCOPE_RECORD_DIR).join(encode_name(root))
+fn scope_record_path(root: &str) -> PathBuf {
+    Path::new(SCOPE_RECORD_DIR).join(hex_escape_unit_name(root))
 }
 
 /// Returns `true` if the resource may have processes outside its own units.
 pub(crate) fn has_recorded_scopes(root: &str) -> bool {
-    record_path(root).exists()
+    scope_record_path(root).exists()
 }
 
-fn read_record(root: &str) -> io::Result<BTreeMap<String, Ownership>> {
-    read_record_file(&record_path(root))
+fn read_recorded_scopes(root: &str) -> io::Result<BTreeMap<String, ScopeOwnership>> {
+    read_scope_record_file(&scope_record_path(root))
 }
 
-fn read_record_file(path: &Path) -> io::Result<BTreeMap<String, Ownership>> {
+fn read_scope_record_file(path: &Path) -> io::Result<BTreeMap<String, ScopeOwnership>> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
         content => Ok(serde_json::from_slice(&content?)?),
@@ -61,22 +62,24 @@ fn read_record_file(path: &Path) -> io::Result<BTreeMap<String, Ownership>> {
 
 fn has_certain_owner(scope: &str) -> bool {
     let files = fs::read_dir(SCOPE_RECORD_DIR).into_iter().flatten().flatten();
-    let mut records = files.filter_map(|file| read_record_file(&file.path()).ok());
-    records.any(|scopes| scopes.get(scope) == Some(&Ownership::Certain))
+    let mut records = files.filter_map(|file| read_scope_record_file(&file.path()).ok());
+    records.any(|scopes| scopes.get(scope) == Some(&ScopeOwnership::Certain))
 }
 
 /// Adds scopes to the record of a resource, and drops those that have ended.
-pub(super) async fn add_to_record(
-    manager: &Manager,
+pub(super) async fn record_scopes(
+    manager: &ManagerProxy,
     root: &str,
     names: Vec<String>,
-    ownership: Ownership,
+    ownership: ScopeOwnership,
 ) -> Result<(), UnitError> {
     if names.is_empty() {
         return Ok(());
     }
     let mut scopes: BTreeMap<_, _> = names.into_iter().map(|name| (name, ownership)).collect();
-    for (name, earlier) in read_record(root).map_err(UnitError::for_path(&record_path(root)))? {
+    for (name, earlier) in
+        read_recorded_scopes(root).map_err(UnitError::for_path(&scope_record_path(root)))?
+    {
         if let Some(ownership) = scopes.get_mut(&name) {
             *ownership = earlier.max(*ownership);
         } else if manager.has_processes(&name).await? {
@@ -85,23 +88,23 @@ pub(super) async fn add_to_record(
     }
     let write = || {
         fs::create_dir_all(SCOPE_RECORD_DIR)?;
-        AtomicWrite::volatile().write(&record_path(root), serde_json::to_vec(&scopes)?)
+        AtomicWrite::volatile().write(&scope_record_path(root), serde_json::to_vec(&scopes)?)
     };
-    write().map_err(UnitError::for_path(&record_path(root)))
+    write().map_err(UnitError::for_path(&scope_record_path(root)))
 }
 
 /// Explains why a resource whose units are down may still be running. Deletes the record if none of
 /// its scopes is left.
 pub(super) async fn leftover_scopes_reason(
-    manager: &Manager,
+    manager: &ManagerProxy,
     root: &str,
 ) -> zbus::Result<Option<String>> {
-    let path = record_path(root);
-    let Ok(scopes) = read_record(root) else {
+    let path = scope_record_path(root);
+    let Ok(scopes) = read_recorded_scopes(root) else {
         return Ok(Some(format!("stop the scopes of {root} by hand, then: rm {}", path.display())));
     };
     for (name, ownership) in &scopes {
-        let is_foreign = *ownership == Ownership::Likely && has_certain_owner(name);
+        let is_foreign = *ownership == ScopeOwnership::Likely && has_certain_owner(name);
         if !is_foreign && manager.has_processes(name).await? {
             return Ok(Some(format!(
                 "{root} may have left processes; if they are its own: systemctl stop {name}; \
@@ -115,10 +118,10 @@ pub(super) async fn leftover_scopes_reason(
 }
 
 /// Skips scopes whose ownership is only `Likely`.
-pub(super) async fn stop_owned_scopes(manager: &Manager, root: &str) -> zbus::Result<()> {
-    for (name, ownership) in read_record(root).unwrap_or_default() {
-        if ownership == Ownership::Certain && manager.has_processes(&name).await? {
-            super::actions::ignore_job_refusal(&name, manager.stop(&name).await)?;
+pub(super) async fn stop_owned_scopes(manager: &ManagerProxy, root: &str) -> zbus::Result<()> {
+    for (name, ownership) in read_recorded_scopes(root).unwrap_or_default() {
+        if ownership == ScopeOwnership::Certain && manager.has_processes(&name).await? {
+            super::actions::ignore_job_refusal(&name, manager.stop_unit(&name).await)?;
         }
     }
     Ok(())
@@ -134,15 +137,15 @@ pub(super) fn calls_su_or_runuser(unit: &Unit) -> bool {
 /// Lists the transient units that started after a member that calls `systemd-run`, and that have
 /// processes outside Tierce's slices. This is a heuristic, because systemd does not record who
 /// created a unit.
-pub(super) async fn find_detached_units(
-    manager: &Manager,
+pub(super) async fn find_systemd_run_units(
+    manager: &ManagerProxy,
     group: &UnitGroup,
 ) -> zbus::Result<Vec<String>> {
     let files = fs::read_dir(TRANSIENT_UNIT_DIR).into_iter().flatten().flatten();
     let mut names: Vec<_> = files.filter_map(|file| file.file_name().into_string().ok()).collect();
     names.retain(|name| {
-        matches!(split_name(name).1, "service" | "scope")
-            && !IGNORED_UNIT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        matches!(split_stem_and_type(name).1, "service" | "scope")
+            && !IGNORED_TRANSIENT_UNIT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
             && !group.contains(name)
     });
     if names.is_empty() {
@@ -152,13 +155,15 @@ pub(super) async fn find_detached_units(
     let units: Vec<_> = group.units().filter(|unit| start_time_usec(unit) != 0).cloned().collect();
     let launchers: Vec<_> = run_blocking(move || {
         let _reader = reader;
-        units.iter().flat_map(launch_candidates).collect()
+        units.iter().flat_map(possible_systemd_run_callers).collect()
     })
     .await;
     let mut detached = Vec::new();
     for name in names {
-        for LaunchCandidate { period, text } in &launchers {
-            if may_launch(text, &name)
+        for PossibleSystemdRunCaller { run_period_usec: period, command_and_scripts: text } in
+            &launchers
+        {
+            if may_create_transient_unit(text, &name)
                 && manager
                     .list_processes(&name)
                     .await?
@@ -178,34 +183,34 @@ fn start_time_usec(unit: &Unit) -> u64 {
 }
 
 /// A command of a unit that might call `systemd-run`.
-struct LaunchCandidate {
+struct PossibleSystemdRunCaller {
     /// The time in which the command can run, in microseconds of the monotonic clock.
-    period: RangeInclusive<u64>,
+    run_period_usec: RangeInclusive<u64>,
     /// The command line, followed by the scripts that it names.
-    text: String,
+    command_and_scripts: String,
 }
 
 /// Blocks on file reads.
-fn launch_candidates(unit: &Unit) -> Vec<LaunchCandidate> {
+fn possible_systemd_run_callers(unit: &Unit) -> Vec<PossibleSystemdRunCaller> {
     let (exec, started_at) = (&unit.exec, start_time_usec(unit));
     let ready_at = unit.properties.active_enter_timestamp_monotonic;
     // Add a margin, because a command can leave `systemd-run` running in the background.
-    let margin = UNIT_STARTUP_WINDOW.start.as_micros() as u64;
+    let margin = UNIT_EFFECT_ATTRIBUTION_WINDOW.start.as_micros() as u64;
     let ready_at = if unit.has_completed_start() { ready_at + margin } else { u64::MAX };
     let early = exec.exec_start_pre.iter().chain(&exec.exec_start_post).map(|c| (ready_at, c));
     let others = exec.exec_start.iter().chain(unit.stop_commands()).map(|c| (u64::MAX, c));
     early
         .chain(others)
-        .map(|(end, command)| LaunchCandidate {
-            period: started_at..=end,
-            text: read_command_and_scripts(command),
+        .map(|(end, command)| PossibleSystemdRunCaller {
+            run_period_usec: started_at..=end,
+            command_and_scripts: read_command_and_scripts(command),
         })
         .collect()
 }
 
 /// Returns `true` if a `systemd-run` call in `text` could create the unit `name` outside the
 /// caller's slice.
-fn may_launch(text: &str, name: &str) -> bool {
+fn may_create_transient_unit(text: &str, name: &str) -> bool {
     let text = text.replace("\\\n", " ");
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let mut calls = lines.filter(|l| has_word(l, "systemd-run") && !has_word(l, "--slice-inherit"));
@@ -222,7 +227,7 @@ fn may_launch(text: &str, name: &str) -> bool {
             None => {
                 name.starts_with("run-")
                     || prefix_after("-u").is_some_and(|prefix| name.starts_with(prefix))
-                    || text.contains(split_name(name).0)
+                    || text.contains(split_stem_and_type(name).0)
             }
         }
     })
@@ -259,7 +264,7 @@ mod tests {
             ("systemd-run --unit $name work", [true, true]),
         ] {
             let names = ["run-p7.scope", "job-1.service"];
-            assert_eq!(names.map(|name| may_launch(text, name)), expected, "{text}");
+            assert_eq!(names.map(|name| may_create_transient_unit(text, name)), expected, "{text}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use zbus::{OwnedObjectPath, OwnedVariant, Signature, Type};
 
-use crate::limits::{MIN_UPTIME, RESTART_WINDOW};
+use crate::limits::{CLEAN_EXIT_RESTART_WINDOW, MIN_UPTIME_FOR_CLEAN_EXIT};
 
 const UNIT_TYPES: [&str; 11] = [
     "automount",
@@ -22,7 +22,7 @@ const UNIT_TYPES: [&str; 11] = [
 ];
 
 /// The full name of a systemd unit: `name` if it ends in a unit type, else `name.service`.
-pub fn unit_name(name: &str) -> String {
+pub fn full_unit_name(name: &str) -> String {
     match name.rsplit_once('.') {
         Some((_, suffix)) if UNIT_TYPES.contains(&suffix) => name.to_owned(),
         _ => format!("{name}.service"),
@@ -30,7 +30,7 @@ pub fn unit_name(name: &str) -> String {
 }
 
 /// Splits a full name into its stem and its type.
-pub(super) fn split_name(name: &str) -> (&str, &str) {
+pub(super) fn split_stem_and_type(name: &str) -> (&str, &str) {
     name.rsplit_once('.').unwrap_or((name, ""))
 }
 
@@ -40,13 +40,15 @@ pub(super) fn mount_point(name: &str) -> Option<String> {
 }
 
 /// Returns `true` if the name alone identifies a unit of the operating system or of Tierce.
-pub(super) fn is_system_name(name: &str) -> bool {
-    matches!(split_name(name).1, "device" | "slice" | "scope" | "swap")
+pub(super) fn is_system_unit_name(name: &str) -> bool {
+    matches!(split_stem_and_type(name).1, "device" | "slice" | "scope" | "swap")
         || ["systemd-", "sysinit.", "dbus", "tierce-"].iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Encodes a name without collisions, so that a unit file or a slice's name can contain it.
-pub(super) fn encode_name(name: &str) -> String {
+/// Replaces each character other than an ASCII letter, a digit or `.` by `_` and its hex code, so
+/// that the result is safe in a unit file and in a slice's name. This is not systemd's own
+/// escaping.
+pub(super) fn hex_escape_unit_name(name: &str) -> String {
     let encode = |c: char| match c {
         'a'..='z' | 'A'..='Z' | '0'..='9' | '.' => c.to_string(),
         _ => format!("_{:02x}", u32::from(c)),
@@ -175,7 +177,7 @@ pub(super) struct Unit {
 
 impl Unit {
     pub(super) fn unit_type(&self) -> &str {
-        split_name(&self.name).1
+        split_stem_and_type(&self.name).1
     }
 
     pub(super) fn active_state(&self) -> &str {
@@ -201,17 +203,17 @@ impl Unit {
         (1..=self.properties.active_enter_timestamp_monotonic).contains(&started_at)
     }
 
-    /// Requires that the main process ran for `MIN_UPTIME` and then exited on its own. `now` is a
-    /// reading of the monotonic clock.
+    /// Requires that the main process ran for `MIN_UPTIME_FOR_CLEAN_EXIT` and then exited on its
+    /// own. `now` is a reading of the monotonic clock.
     pub(super) fn has_just_exited_cleanly(&self, now: Duration) -> bool {
-        let earliest =
-            self.properties.active_enter_timestamp_monotonic + MIN_UPTIME.as_micros() as u64;
+        let earliest = self.properties.active_enter_timestamp_monotonic
+            + MIN_UPTIME_FOR_CLEAN_EXIT.as_micros() as u64;
         let while_active = earliest..=self.properties.active_exit_timestamp_monotonic;
         // Count from when the unit became inactive, because stop commands can run long after the
         // exit.
         let end = Duration::from_micros(self.properties.inactive_enter_timestamp_monotonic);
         self.active_state() == "inactive"
-            && now < end + RESTART_WINDOW
+            && now < end + CLEAN_EXIT_RESTART_WINDOW
             && self.exec.exec_main_code == nix::libc::CLD_EXITED
             && while_active.contains(&self.exec.exec_main_exit_timestamp_monotonic)
     }
@@ -221,33 +223,33 @@ impl Unit {
     }
 
     /// Returns `true` if the unit has crashed and systemd is about to restart it.
-    pub(super) fn awaits_restart(&self) -> bool {
+    pub(super) fn awaits_restart_after_crash(&self) -> bool {
         self.properties.sub_state.starts_with("auto-restart") && self.exec.result != "success"
     }
 
-    pub(super) fn is_trigger(&self) -> bool {
+    pub(super) fn is_activator_type(&self) -> bool {
         matches!(self.unit_type(), "socket" | "timer" | "path" | "automount")
     }
 
-    /// An umbrella only groups other units, like a target or Debian's postgresql.service.
-    pub(super) fn is_umbrella(&self) -> bool {
+    /// Matches a target, and a service that runs nothing but `true`, like Debian's
+    /// postgresql.service. Such a unit is called an umbrella.
+    pub(super) fn only_groups_other_units(&self) -> bool {
         let does_nothing =
             |command: &ExecCommand| command.program.rsplit('/').next() == Some("true");
         self.unit_type() == "target"
             || self.exec.remain_after_exit && self.commands().all(does_nothing)
     }
 
-    /// A worker is a service that does real work, unlike one that only groups other units (see
-    /// `is_umbrella`).
+    /// A worker is a service that does real work, unlike one that only groups other units.
     pub(super) fn is_worker_service(&self) -> bool {
-        self.unit_type() == "service" && !self.is_umbrella()
+        self.unit_type() == "service" && !self.only_groups_other_units()
     }
 
     /// System units are those that the machine itself needs, including early-boot units.
     pub(super) fn is_system_unit(&self) -> bool {
         !self.properties.default_dependencies
             || self.is_systemd_special()
-            || is_system_name(&self.name)
+            || is_system_unit_name(&self.name)
     }
 
     /// Matches the units documented in systemd.special(7), such as multi-user.target.

@@ -20,14 +20,14 @@ pub fn test_node() -> TestNode {
 
 pub fn test_node_with(configure: impl FnOnce(&mut Settings)) -> TestNode {
     let dir = tempfile::tempdir().unwrap();
-    let mut settings = test_settings(dir.path());
+    let mut settings = executor_settings(dir.path());
     fs::create_dir_all(settings.ocf_root.join("resource.d/test")).unwrap();
     fs::create_dir_all(&settings.init_script_dir).unwrap();
     configure(&mut settings);
     TestNode { executor: Executor::new(settings).unwrap(), dir }
 }
 
-pub fn test_settings(dir: &Path) -> Settings {
+pub fn executor_settings(dir: &Path) -> Settings {
     Settings {
         ocf_root: dir.join("ocf"),
         init_script_dir: dir.join("init.d"),
@@ -38,24 +38,25 @@ pub fn test_settings(dir: &Path) -> Settings {
 }
 
 impl TestNode {
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub fn temp_path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     /// Installs `ocf:test:<name>`. In `script`, `$dir` is the node's temporary directory.
     pub fn install_agent(&self, name: &str, script: &str) -> ResourceSpec {
-        let path = self.path("ocf/resource.d/test").join(name);
+        let path = self.temp_path("ocf/resource.d/test").join(name);
         write_script(&path, self.dir.path(), script);
         ResourceSpec::new(name.to_lowercase(), &format!("ocf:test:{name}")).unwrap()
     }
 
     pub fn install_init_script(&self, name: &str, script: &str) {
-        write_script(&self.path("init.d").join(name), self.dir.path(), script);
+        write_script(&self.temp_path("init.d").join(name), self.dir.path(), script);
     }
 
-    /// Expects one number per line. A missing file counts as empty.
+    /// Reads one number per line from `file` in the node's temporary directory. A missing file
+    /// counts as empty.
     pub fn read_pids(&self, file: &str) -> Vec<i32> {
-        let text = fs::read_to_string(self.path(file)).unwrap_or_default();
+        let text = fs::read_to_string(self.temp_path(file)).unwrap_or_default();
         text.lines().map(|l| l.trim().parse().unwrap()).collect()
     }
 }
@@ -97,7 +98,6 @@ pub fn context_with_timeout(timeout: Duration) -> ActionContext {
     ActionContext { timeout: Some(timeout), ..ActionContext::default() }
 }
 
-/// Checks for Debian's resource-agents package.
-pub fn has_real_agents() -> bool {
+pub fn has_resource_agents_package() -> bool {
     has_programs(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"])
 }

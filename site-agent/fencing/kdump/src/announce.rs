@@ -10,15 +10,15 @@ use std::time::Duration;
 use tierce_kdump::{CrashAnnouncement, DumpStage};
 use tierce_remedy::Tierce;
 
-use crate::identity::{CrashIdentity, KEY_FILE_PATHS};
+use crate::identity::{CrashKernelIdentity, KEY_FILE_PATHS};
 
 /// The memory of the kernel that has crashed. Only a crash kernel has this file.
-const VMCORE: &str = "/proc/vmcore";
+const VMCORE_PATH: &str = "/proc/vmcore";
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 /// Progress is not measured for every announcement, because that reads much of `/proc`.
-const ROUNDS_PER_MEASUREMENT: u64 = 5;
+const ANNOUNCEMENTS_PER_PROGRESS_SCAN: u64 = 5;
 /// UDP may lose datagrams, so the end of the dump is announced several times.
-const END_ANNOUNCEMENTS: usize = 3;
+const DUMP_END_ANNOUNCEMENT_COUNT: usize = 3;
 /// The UDP port on which Pacemaker's `fence_kdump` listens.
 const FENCE_KDUMP_PORT: u16 = 7410;
 /// The message that `fence_kdump` expects: a magic number and a version, in native byte order.
@@ -26,13 +26,13 @@ const FENCE_KDUMP_DATAGRAM: [u32; 2] = [0x1B30_2A40, 1];
 
 /// Announces the crash every `ANNOUNCE_INTERVAL` until the machine is reset. May be called before
 /// the network is up.
-pub(crate) fn announce_crash() -> io::Result<()> {
+pub(crate) fn announce_crash_forever() -> io::Result<()> {
     let identity = load_identity()?;
     let mut writers = BTreeMap::new();
     for round in 1.. {
         send_to_peers(&identity, DumpStage::Dumping, writers.values().sum());
-        if round % ROUNDS_PER_MEASUREMENT == 0 {
-            writers.extend(bytes_written_by_readers(Path::new(VMCORE)));
+        if round % ANNOUNCEMENTS_PER_PROGRESS_SCAN == 0 {
+            writers.extend(bytes_written_by_readers(Path::new(VMCORE_PATH)));
         }
         std::thread::sleep(ANNOUNCE_INTERVAL);
     }
@@ -44,21 +44,21 @@ pub(crate) fn announce_crash() -> io::Result<()> {
 pub(crate) fn announce_dump_end() -> io::Result<()> {
     let identity = load_identity()?;
     nix::unistd::sync();
-    for _ in 0..END_ANNOUNCEMENTS {
+    for _ in 0..DUMP_END_ANNOUNCEMENT_COUNT {
         send_to_peers(&identity, DumpStage::Ended, 0);
         std::thread::sleep(ANNOUNCE_INTERVAL);
     }
     Ok(())
 }
 
-fn load_identity() -> io::Result<CrashIdentity> {
-    if !Path::new(VMCORE).exists() {
+fn load_identity() -> io::Result<CrashKernelIdentity> {
+    if !Path::new(VMCORE_PATH).exists() {
         return Err(io::Error::other(
             "not running in a crash kernel; nothing was sent; see docs/crash-dumps.md",
         ));
     }
     let text = KEY_FILE_PATHS.iter().find_map(|path| fs::read_to_string(path).ok());
-    text.as_deref().and_then(CrashIdentity::parse).ok_or_else(|| {
+    text.as_deref().and_then(CrashKernelIdentity::parse).ok_or_else(|| {
         io::Error::other(format!(
             "this crash kernel has no key; nothing was sent; after the reboot: {}",
             Tierce::Doctor
@@ -66,7 +66,7 @@ fn load_identity() -> io::Result<CrashIdentity> {
     })
 }
 
-fn send_to_peers(identity: &CrashIdentity, stage: DumpStage, bytes_written: u64) {
+fn send_to_peers(identity: &CrashKernelIdentity, stage: DumpStage, bytes_written: u64) {
     let uptime = tierce_sys::clock::monotonic();
     let signed = CrashAnnouncement {
         node: &identity.node,
@@ -75,7 +75,7 @@ fn send_to_peers(identity: &CrashIdentity, stage: DumpStage, bytes_written: u64)
         uptime,
         bytes_written,
     }
-    .sign(&identity.key);
+    .to_signed_datagram(&identity.key);
     let legacy = FENCE_KDUMP_DATAGRAM.map(u32::to_ne_bytes).concat();
     for peer in &identity.peers {
         // Use one socket per peer, so that datagrams queued for a dead peer do not delay the

@@ -23,13 +23,13 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, unshare};
 use tierce_kdump::{PublicKey, SecretKey};
 
-use crate::error_context;
-use crate::identity::CrashIdentity;
+use crate::identity::CrashKernelIdentity;
+use crate::prefix_error_with;
 
 const RAMFS_DIR: &str = "/run/tierce-dump";
-const REAL_KEXEC: &str = "/run/tierce-dump/kexec";
-const KEY_ARCHIVE: &str = "/run/tierce-dump/archive";
-const INITRAMFS_COPY: &str = "/run/tierce-dump/initramfs";
+const REAL_KEXEC_PATH: &str = "/run/tierce-dump/kexec";
+const KEY_ARCHIVE_PATH: &str = "/run/tierce-dump/archive";
+const INITRAMFS_COPY_PATH: &str = "/run/tierce-dump/initramfs";
 /// Exists only if the most recent `kexec -p` loaded the key.
 const KEY_LOADED_MARKER: &str = "/run/tierce-dump/has-key";
 /// A crash kernel loader calls `kexec` several times. The loader counts as finished once it has
@@ -38,15 +38,15 @@ const LOADER_SETTLE_MS: u16 = 2_000;
 /// How often `keep_key_loaded` looks for `kexec` again while that program is not installed.
 const KEXEC_SEARCH_INTERVAL_MS: u16 = 60_000;
 
-/// The command line of `arm` and `watch`.
-pub(crate) struct ArmRequest<'a> {
+/// The arguments of `tierce-dump arm` and `tierce-dump watch`: `NODE ADDRESS.. -- LOADER..`.
+pub(crate) struct CrashKernelReloadArgs<'a> {
     node: &'a str,
     peers: Vec<SocketAddr>,
     loader_program: &'a str,
     loader_args: &'a [&'a str],
 }
 
-impl<'a> ArmRequest<'a> {
+impl<'a> CrashKernelReloadArgs<'a> {
     pub(crate) fn parse(args: &'a [&'a str]) -> Option<Self> {
         let (node_args, loader) = args.split_at(args.iter().position(|arg| *arg == "--")?);
         let (node, peers) = node_args.split_first().filter(|(node, _)| !node.contains('\n'))?;
@@ -57,7 +57,7 @@ impl<'a> ArmRequest<'a> {
 }
 
 /// Prints exactly one line: `key=PUBLIC_KEY` or `error=REASON`.
-pub(crate) fn print_result(result: io::Result<PublicKey>) -> ExitCode {
+pub(crate) fn print_key_or_error(result: io::Result<PublicKey>) -> ExitCode {
     let (line, code) = match result {
         Ok(key) => (format!("key={key}"), ExitCode::SUCCESS),
         Err(error) => (format!("error={error}").replace(char::is_control, " "), ExitCode::FAILURE),
@@ -78,24 +78,30 @@ fn is_crash_kernel_loaded() -> bool {
     fs::read("/sys/kernel/kexec_crash_loaded").is_ok_and(|flag| flag.starts_with(b"1"))
 }
 
-/// Fails if no crash kernel is loaded, because an operator may have unloaded it on purpose.
-pub(crate) fn reload_with_new_key(request: &ArmRequest<'_>) -> io::Result<PublicKey> {
+/// Reloads the crash kernel with a new signing key, and returns the public key. Refuses if no crash
+/// kernel is loaded, because an operator may have unloaded it on purpose.
+pub(crate) fn reload_with_new_key(request: &CrashKernelReloadArgs<'_>) -> io::Result<PublicKey> {
     if !is_crash_kernel_loaded() {
         return Err(io::Error::other("no crash kernel is loaded"));
     }
     let mut key = SecretKey([0; 32]);
-    getrandom::fill(&mut key.0).map_err(error_context("generating a key"))?;
+    getrandom::fill(&mut key.0).map_err(prefix_error_with("generating a key"))?;
     let boot_id = tierce_sys::boot_id()?;
-    let identity =
-        CrashIdentity { key, node: request.node.to_owned(), boot_id, peers: request.peers.clone() };
-    intercept_kexec(&find_kexec()?).map_err(error_context("creating a private mount namespace"))?;
-    fs::write(KEY_ARCHIVE, identity.to_cpio())?;
+    let identity = CrashKernelIdentity {
+        key,
+        node: request.node.to_owned(),
+        boot_id,
+        peers: request.peers.clone(),
+    };
+    intercept_kexec(&find_kexec()?)
+        .map_err(prefix_error_with("creating a private mount namespace"))?;
+    fs::write(KEY_ARCHIVE_PATH, identity.to_cpio())?;
     let program = request.loader_program;
     let mut loader = Command::new(program);
     loader.args(request.loader_args).stdin(Stdio::null()).stdout(io::stderr());
-    let status = loader.status().map_err(error_context(program))?;
+    let status = loader.status().map_err(prefix_error_with(program))?;
     if !status.success() {
-        return Err(error_context(program)(status));
+        return Err(prefix_error_with(program)(status));
     }
     if !is_crash_kernel_loaded() || !Path::new(KEY_LOADED_MARKER).exists() {
         return Err(io::Error::other(format!(
@@ -116,8 +122,8 @@ fn intercept_kexec(kexec: &Path) -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     mount(Some("ramfs"), RAMFS_DIR, Some("ramfs"), MsFlags::empty(), Some("mode=700"))?;
-    File::create(REAL_KEXEC)?;
-    bind(kexec, Path::new(REAL_KEXEC))?;
+    File::create(REAL_KEXEC_PATH)?;
+    bind(kexec, Path::new(REAL_KEXEC_PATH))?;
     Ok(bind(&program, kexec)?)
 }
 
@@ -128,17 +134,18 @@ pub(crate) fn run_as_kexec(arguments: &[OsString]) -> ExitCode {
     if arguments.iter().any(|arg| arg == "-p" || arg == "--load-panic") {
         let _ = fs::remove_file(KEY_LOADED_MARKER);
         if let Some((initramfs, rewritten)) = redirect_initrd_arg(arguments) {
-            match load_with_key(&initramfs, &rewritten) {
+            match load_crash_kernel_with_key(&initramfs, &rewritten) {
                 Ok(()) => return ExitCode::SUCCESS,
                 Err(error) => eprintln!("tierce-dump: the crash kernel gets no key: {error}"),
             }
         }
     }
-    eprintln!("error: {REAL_KEXEC}: {}", Command::new(REAL_KEXEC).args(arguments).exec());
+    eprintln!("error: {REAL_KEXEC_PATH}: {}", Command::new(REAL_KEXEC_PATH).args(arguments).exec());
     ExitCode::FAILURE
 }
 
-/// Returns the original initramfs path, and the arguments with `INITRAMFS_COPY` in its place.
+/// Returns the original initramfs path, and the arguments with `INITRAMFS_COPY_PATH` in its place.
+/// Returns `None` if the arguments name no initramfs.
 fn redirect_initrd_arg(arguments: &[OsString]) -> Option<(PathBuf, Vec<OsString>)> {
     let mut rewritten = arguments.to_vec();
     let is_initrd = |arg: &OsString| arg.as_bytes().starts_with(b"--initrd");
@@ -147,22 +154,22 @@ fn redirect_initrd_arg(arguments: &[OsString]) -> Option<(PathBuf, Vec<OsString>
         Some((_, path)) => path.into(),
         None => (index + 1 < rewritten.len()).then(|| rewritten.remove(index + 1))?,
     };
-    rewritten[index] = format!("--initrd={INITRAMFS_COPY}").into();
+    rewritten[index] = format!("--initrd={INITRAMFS_COPY_PATH}").into();
     Some((original.into(), rewritten))
 }
 
-fn load_with_key(initramfs: &Path, arguments: &[OsString]) -> io::Result<()> {
+fn load_crash_kernel_with_key(initramfs: &Path, arguments: &[OsString]) -> io::Result<()> {
     let mut combined = fs::read(initramfs)?;
     // Pad with zeros: the appended cpio archive must start at a multiple of four bytes, and the
     // kernel's LZ4 decompressor needs four zero bytes to detect the end of the original initramfs.
     combined.resize(combined.len().next_multiple_of(4) + 4, 0);
-    combined.extend(fs::read(KEY_ARCHIVE)?);
-    fs::write(INITRAMFS_COPY, combined)?;
-    let status = Command::new(REAL_KEXEC).args(arguments).status()?;
+    combined.extend(fs::read(KEY_ARCHIVE_PATH)?);
+    fs::write(INITRAMFS_COPY_PATH, combined)?;
+    let status = Command::new(REAL_KEXEC_PATH).args(arguments).status()?;
     if status.success() {
         fs::write(KEY_LOADED_MARKER, "")
     } else {
-        Err(error_context("kexec")(status))
+        Err(prefix_error_with("kexec")(status))
     }
 }
 
@@ -179,7 +186,7 @@ pub(crate) fn keep_key_loaded(args: &[&str]) -> io::Result<()> {
             .arg("arm")
             .args(args)
             .status()
-            .map_err(error_context("tierce-dump"))?;
+            .map_err(prefix_error_with("tierce-dump"))?;
         let mut inotify = find_kexec().ok().map(|kexec| watch_executions(&kexec)).transpose()?;
         let mut timeout =
             if inotify.is_some() { PollTimeout::NONE } else { KEXEC_SEARCH_INTERVAL_MS.into() };
@@ -221,7 +228,7 @@ mod tests {
     #[test]
     fn initrd_arg_is_redirected_with_or_without_equals_sign() {
         let split_args = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
-        let rewritten = split_args(&format!("-p --initrd={INITRAMFS_COPY} /vmlinuz"));
+        let rewritten = split_args(&format!("-p --initrd={INITRAMFS_COPY_PATH} /vmlinuz"));
         for line in ["-p --initrd=/a=b /vmlinuz", "-p --initrd /a=b /vmlinuz"] {
             assert_eq!(
                 redirect_initrd_arg(&split_args(line)),
@@ -234,7 +241,9 @@ mod tests {
 
     #[test]
     fn parse_requires_node_peer_ports_and_loader() {
-        let parses = |line: &str| ArmRequest::parse(&line.split(' ').collect::<Vec<_>>()).is_some();
+        let parses = |line: &str| {
+            CrashKernelReloadArgs::parse(&line.split(' ').collect::<Vec<_>>()).is_some()
+        };
         assert!(parses("n1 10.0.0.2:5412 -- kdump-config reload"));
         for invalid in ["-- load", "n1 10.0.0.2 -- load", "n1 10.0.0.2:5412 --", "n1"] {
             assert!(!parses(invalid), "{invalid}");

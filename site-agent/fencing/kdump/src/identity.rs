@@ -14,14 +14,14 @@ pub(crate) const KEY_FILE_PATHS: [&str; 2] = ["/tierce-dump.key", "/run/tierce-d
 const PRESERVE_KEY_SCRIPT: &str = "echo 'cp -p /tierce-dump.key /run/' >>/conf/param.conf\n";
 
 /// Everything that the crash kernel needs to sign and address its announcements.
-pub(crate) struct CrashIdentity {
+pub(crate) struct CrashKernelIdentity {
     pub(crate) key: SecretKey,
     pub(crate) node: String,
     pub(crate) boot_id: String,
     pub(crate) peers: Vec<SocketAddr>,
 }
 
-impl CrashIdentity {
+impl CrashKernelIdentity {
     /// One value per line: the key in hex, the node name, the boot id, and then each peer.
     fn to_text(&self) -> String {
         let fields = [HEXLOWER.encode(&self.key.0), self.node.clone(), self.boot_id.clone()];
@@ -74,15 +74,15 @@ mod tests {
     fn identity_round_trips_through_cpio() {
         let peers = vec!["10.0.0.2:5412".parse().unwrap(), "[fd00::2]:5412".parse().unwrap()];
         let (node, boot_id) = ("n1".to_owned(), "4f".to_owned());
-        let identity = CrashIdentity { key: SecretKey([7; 32]), node, boot_id, peers };
+        let identity = CrashKernelIdentity { key: SecretKey([7; 32]), node, boot_id, peers };
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, identity.to_cpio()).unwrap();
         let mut cpio = Command::new("cpio");
         cpio.args(["-i", "--to-stdout", "tierce-dump.key"]).stdin(file.reopen().unwrap());
         let text = String::from_utf8(cpio.output().expect("package cpio").stdout).unwrap();
-        let parsed = CrashIdentity::parse(&text).unwrap();
+        let parsed = CrashKernelIdentity::parse(&text).unwrap();
         assert_eq!((parsed.key.0, &parsed.peers), (identity.key.0, &identity.peers));
         assert_eq!((parsed.node, parsed.boot_id), (identity.node, identity.boot_id));
-        assert!(CrashIdentity::parse(&text[2..]).is_none());
+        assert!(CrashKernelIdentity::parse(&text[2..]).is_none());
     }
 }

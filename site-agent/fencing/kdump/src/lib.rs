@@ -32,7 +32,7 @@ const SIGNATURE_BYTES: usize = 64;
 pub const MAX_DATAGRAM_BYTES: usize = 512;
 
 /// A node listens for announcements one port above its ring's port.
-pub fn listen_address(ring_address: SocketAddr) -> SocketAddr {
+pub fn announcement_listen_address(ring_address: SocketAddr) -> SocketAddr {
     let mut address = ring_address;
     address.set_port(ring_address.port().wrapping_add(1));
     address
@@ -60,7 +60,7 @@ pub struct CrashAnnouncement<'a> {
 
 impl<'a> CrashAnnouncement<'a> {
     /// Returns the complete datagram, including the signature.
-    pub fn sign(&self, key: &SecretKey) -> Vec<u8> {
+    pub fn to_signed_datagram(&self, key: &SecretKey) -> Vec<u8> {
         let mut bytes = MAGIC_AND_VERSION.to_vec();
         bytes.push(self.stage as u8);
         bytes.extend((self.uptime.as_millis() as u64).to_be_bytes());
@@ -74,7 +74,7 @@ impl<'a> CrashAnnouncement<'a> {
     /// Parses a datagram, and checks its signature with the key that `lookup_key` returns for its
     /// node name and boot id. Returns `None` if it is malformed, the key is unknown, or the
     /// signature is wrong.
-    pub fn verify(
+    pub fn parse_and_verify(
         datagram: &'a [u8],
         lookup_key: impl FnOnce(&str, &str) -> Option<PublicKey>,
     ) -> Option<Self> {
@@ -149,20 +149,21 @@ mod tests {
 
     #[test]
     fn announcement_matches_wire_format_and_round_trips() {
-        let datagram = ANNOUNCEMENT.sign(&KEY);
+        let datagram = ANNOUNCEMENT.to_signed_datagram(&KEY);
         let signed = b"TDMP\x01\x01\0\0\0\0\0\0\x12\x34\0\0\0\0\0\0\0\x094f n1";
         assert_eq!(datagram[..datagram.len() - SIGNATURE_BYTES], *signed);
         let key = KEY.public_key().to_string().parse().ok();
-        assert_eq!(CrashAnnouncement::verify(&datagram, |_, _| key), Some(ANNOUNCEMENT));
-        assert_eq!(CrashAnnouncement::verify(&datagram, |_, _| None), None);
+        assert_eq!(CrashAnnouncement::parse_and_verify(&datagram, |_, _| key), Some(ANNOUNCEMENT));
+        assert_eq!(CrashAnnouncement::parse_and_verify(&datagram, |_, _| None), None);
     }
 
     #[test]
     fn verify_rejects_any_modified_datagram() {
-        let (samples, key) = ([ANNOUNCEMENT.sign(&KEY)], KEY.public_key());
+        let (samples, key) = ([ANNOUNCEMENT.to_signed_datagram(&KEY)], KEY.public_key());
         bolero::check!().for_each(|bytes: &[u8]| {
             for datagram in fuzz::raw_and_mutated(&samples, bytes) {
-                let is_accepted = CrashAnnouncement::verify(&datagram, |_, _| Some(key)).is_some();
+                let is_accepted =
+                    CrashAnnouncement::parse_and_verify(&datagram, |_, _| Some(key)).is_some();
                 assert_eq!(is_accepted, datagram == samples[0]);
             }
         });

@@ -49,14 +49,16 @@ fn main() -> ExitCode {
     }
     let args: Option<Vec<&str>> = arguments.iter().map(|arg| arg.to_str()).collect();
     let result = match args.as_deref() {
-        Some([command @ ("arm" | "watch"), args @ ..]) => match arm::ArmRequest::parse(args) {
-            Some(request) if *command == "arm" => {
-                return arm::print_result(arm::reload_with_new_key(&request));
+        Some([command @ ("arm" | "watch"), args @ ..]) => {
+            match arm::CrashKernelReloadArgs::parse(args) {
+                Some(request) if *command == "arm" => {
+                    return arm::print_key_or_error(arm::reload_with_new_key(&request));
+                }
+                Some(_) => arm::keep_key_loaded(args),
+                None => return report_usage_error(),
             }
-            Some(_) => arm::keep_key_loaded(args),
-            None => return report_usage_error(),
-        },
-        Some(["announce"]) => announce::announce_crash(),
+        }
+        Some(["announce"]) => announce::announce_crash_forever(),
         Some(["done"]) => announce::announce_dump_end(),
         Some(["--help" | "-h"]) => {
             print!("{HELP}");
@@ -83,6 +85,6 @@ fn report_usage_error() -> ExitCode {
 }
 
 /// Returns a closure for `map_err` that prefixes the error with `action`.
-fn error_context<E: std::fmt::Display>(action: &str) -> impl FnOnce(E) -> io::Error {
+fn prefix_error_with<E: std::fmt::Display>(action: &str) -> impl FnOnce(E) -> io::Error {
     move |error| io::Error::other(format!("{action}: {error}"))
 }

@@ -9,16 +9,16 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::core::format::{
-    DiskFault, DiskImage, Header, MAX_SLOTS, MailboxCommand, Message, SectorWrite, Slot, SlotName,
-    TOTAL_SECTORS, Uuid,
+    DiskFault, DiskImage, Header, MAX_SLOTS, MailboxCommand, MailboxMessage, SBD_AREA_SECTORS,
+    SectorWrite, Slot, SlotName, Uuid,
 };
 use crate::core::sender::{PillRequest, PillSender};
 use crate::core::timeouts::{RECEIVER_POLL_INTERVAL, SENDER_POLL_INTERVAL, SbdTimeouts};
 use crate::disk::{Disk, DiskError};
-use crate::send::SendError;
+use crate::send::UnprovenResetError;
 
 /// Takes its randomness from `RandomState`, whose keys the standard library seeds from the kernel.
-pub(crate) fn random_id() -> Uuid {
+pub(crate) fn random_uuid() -> Uuid {
     let half = || u128::from(RandomState::new().hash_one(0));
     Uuid(half() << 64 | half())
 }
@@ -65,10 +65,12 @@ pub enum DiskContent {
 /// Fails if the disk is unreadable, too small, mounted on this machine, or part of another device.
 pub fn probe_content(disk: &mut Disk) -> Result<DiskContent, DiskError> {
     if is_device_busy(disk.path()) {
-        return Err(disk.error("it is mounted, or it is part of another device; see lsblk"));
+        return Err(
+            disk.error_with_path("it is mounted, or it is part of another device; see lsblk")
+        );
     }
-    let error = disk.error("");
-    let (bytes, size) = disk.read_raw(TOTAL_SECTORS).map_err(|fault| {
+    let error = disk.error_with_path("");
+    let (bytes, size) = disk.read_raw(SBD_AREA_SECTORS).map_err(|fault| {
         let too_small = "it is too small: SBD needs 511 sectors; use a disk of at least 4 MiB";
         let reason =
             if fault == DiskFault::Io(libc::ENOSPC) { too_small.into() } else { fault.to_string() };
@@ -126,7 +128,7 @@ pub fn initialize_disk(disk: &mut Disk, watchdog: Duration) -> Result<Header, Di
     let mut write = || {
         let sector_size = disk.read_raw(1)?.1 as u32;
         let (allocate, poll) = (Duration::from_secs(2), Duration::from_secs(1));
-        let (uuid, slot_count, msgwait) = (random_id(), MAX_SLOTS as u8, 2 * watchdog);
+        let (uuid, slot_count, msgwait) = (random_uuid(), MAX_SLOTS as u8, 2 * watchdog);
         let header = Header {
             uuid,
             slot_count,
@@ -136,11 +138,11 @@ pub fn initialize_disk(disk: &mut Disk, watchdog: Duration) -> Result<Header, Di
             poll_interval: poll,
             msgwait,
         };
-        disk.erase()?;
+        disk.erase_sbd_area()?;
         disk.write_sector(&SectorWrite { sector_index: 0, data: header.encode() })?;
         if disk.read_image(1)?.header == header { Ok(header) } else { Err(DiskFault::NoHeader) }
     };
-    write().map_err(|fault| disk.error(fault))
+    write().map_err(|fault| disk.error_with_path(fault))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,7 +150,7 @@ pub struct SlotStatus {
     pub index: usize,
     pub slot: Slot,
     /// `None` if the slot's mailbox is empty.
-    pub message: Option<Message>,
+    pub message: Option<MailboxMessage>,
     /// The heartbeat changed during the listing, so the node's receiver is running.
     pub is_alive: bool,
 }
@@ -160,14 +162,15 @@ pub struct DiskListing {
     pub slots: Vec<SlotStatus>,
 }
 
-/// Re-reads the disk for up to a second, to see which nodes' heartbeats advance.
+/// Lists the allocated slots. Re-reads the disk for up to about a second, to see which nodes'
+/// heartbeats advance.
 ///
 /// # Errors
 ///
 /// Fails if the disk cannot be read or has no usable SBD header.
 pub fn list_slots(disk: &mut Disk) -> Result<DiskListing, DiskError> {
     let mut read = || {
-        let image = disk.read_image(TOTAL_SECTORS)?;
+        let image = disk.read_image(SBD_AREA_SECTORS)?;
         let entry = |(index, slot): (usize, Option<Slot>)| {
             Some(SlotStatus {
                 index,
@@ -195,18 +198,18 @@ pub fn list_slots(disk: &mut Disk) -> Result<DiskListing, DiskError> {
         }
         Ok(listing)
     };
-    watch().map_err(|fault| disk.error(fault))
+    watch().map_err(|fault| disk.error_with_path(fault))
 }
 
 struct Mailbox {
     slot_index: usize,
-    message: Option<Message>,
+    message: Option<MailboxMessage>,
     disk_header: Header,
 }
 
 fn read_mailbox(disk: &mut Disk, node: SlotName) -> Result<Mailbox, DiskError> {
     let mut read = || -> Result<_, DiskFault> {
-        let image = disk.read_image(TOTAL_SECTORS)?;
+        let image = disk.read_image(SBD_AREA_SECTORS)?;
         let (index, _) = image.find_slot(node)?;
         Ok(Mailbox {
             slot_index: index,
@@ -214,7 +217,7 @@ fn read_mailbox(disk: &mut Disk, node: SlotName) -> Result<Mailbox, DiskError> {
             disk_header: image.header,
         })
     };
-    read().map_err(|fault| disk.error(fault))
+    read().map_err(|fault| disk.error_with_path(fault))
 }
 
 /// Sends the message "test", and returns how long the node took to clear it.
@@ -223,21 +226,22 @@ fn read_mailbox(disk: &mut Disk, node: SlotName) -> Result<Mailbox, DiskError> {
 ///
 /// Fails if the disk is unusable, the node has no unique slot, its mailbox holds a pill, or it does
 /// not clear the message in time.
-pub fn ping(disk: &mut Disk, node: SlotName, from: SlotName) -> Result<Duration, DiskError> {
+pub fn ping_node(disk: &mut Disk, node: SlotName, from: SlotName) -> Result<Duration, DiskError> {
     let Mailbox { slot_index, message: pending, disk_header } = read_mailbox(disk, node)?;
     if let Some(pill) = pending.filter(|message| message.command.is_pill()) {
-        let (command, from) = (pill.command.as_str(), pill.from);
-        return Err(disk.error(format!("a \"{command}\" from {from} waits; a test would erase it")));
+        let (command, from) = (pill.command.as_str(), pill.sender);
+        return Err(disk
+            .error_with_path(format!("a \"{command}\" from {from} waits; a test would erase it")));
     }
-    let test = Message {
+    let test = MailboxMessage {
         command: MailboxCommand::Test,
-        from,
-        nonce: Some(random_id()),
+        sender: from,
+        nonce: Some(random_uuid()),
         target_boot_id: None,
     };
     let started_at = Instant::now();
     disk.write_sector(&SectorWrite::for_mailbox(slot_index, Some(&test)))
-        .map_err(|fault| disk.error(fault))?;
+        .map_err(|fault| disk.error_with_path(fault))?;
     let timeout =
         2 * disk_header.poll_interval.min(Duration::from_secs(2)) + Duration::from_secs(1);
     while started_at.elapsed() < timeout {
@@ -246,7 +250,7 @@ pub fn ping(disk: &mut Disk, node: SlotName, from: SlotName) -> Result<Duration,
         }
         sleep(SENDER_POLL_INTERVAL);
     }
-    Err(disk.error(format!("{node} has not answered within {} s", timeout.as_secs())))
+    Err(disk.error_with_path(format!("{node} has not answered within {} s", timeout.as_secs())))
 }
 
 /// Returns the removed message, if there was one.
@@ -254,11 +258,11 @@ pub fn ping(disk: &mut Disk, node: SlotName, from: SlotName) -> Result<Duration,
 /// # Errors
 ///
 /// Fails if the disk is unusable, or the node has no unique slot.
-pub fn clear_mailbox(disk: &mut Disk, node: SlotName) -> Result<Option<Message>, DiskError> {
+pub fn clear_mailbox(disk: &mut Disk, node: SlotName) -> Result<Option<MailboxMessage>, DiskError> {
     let Mailbox { slot_index, message: pending, .. } = read_mailbox(disk, node)?;
     if pending.is_some() {
         disk.write_sector(&SectorWrite::for_mailbox(slot_index, None))
-            .map_err(|fault| disk.error(fault))?;
+            .map_err(|fault| disk.error_with_path(fault))?;
     }
     Ok(pending)
 }
@@ -273,10 +277,10 @@ pub fn check_fenceable(
     paths: &[PathBuf],
     request: PillRequest,
     timeout: Duration,
-) -> Result<SbdTimeouts, SendError> {
-    let mut sender = PillSender::new(request, paths.len(), random_id());
+) -> Result<SbdTimeouts, UnprovenResetError> {
+    let mut sender = PillSender::new(request, paths.len(), random_uuid());
     let copy = |disk: &mut Disk| {
-        Ok(disk.read_raw(TOTAL_SECTORS).map(|(bytes, size)| (bytes.to_vec(), size)))
+        Ok(disk.read_raw(SBD_AREA_SECTORS).map(|(bytes, size)| (bytes.to_vec(), size)))
     };
     for (index, read) in run_on_each_disk(paths, timeout, copy).into_iter().enumerate() {
         let read = read.unwrap_or(Err(DiskFault::Unresponsive));
@@ -284,5 +288,5 @@ pub fn check_fenceable(
             read.as_ref().map_err(|f| *f).and_then(|(bytes, size)| DiskImage::parse(bytes, *size));
         sender.handle_read(index, Duration::ZERO, Duration::ZERO, image);
     }
-    sender.victim_timeouts().map_err(|_| SendError::from_sender(&sender, paths))
+    sender.victim_timeouts().map_err(|_| UnprovenResetError::from_sender(&sender, paths))
 }

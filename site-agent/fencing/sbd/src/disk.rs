@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use crate::core::format::{DiskFault, DiskImage, SectorWrite, TOTAL_SECTORS};
+use crate::core::format::{DiskFault, DiskImage, SBD_AREA_SECTORS, SectorWrite};
 
 /// The supported sector sizes in bytes, in the order in which `open_direct` tries them.
 const SECTOR_SIZES: [usize; 2] = [512, MAX_SECTOR_BYTES];
@@ -43,7 +43,7 @@ impl Disk {
         Self {
             path: path.to_owned(),
             device: None,
-            buffer: vec![0; (TOTAL_SECTORS + 1) * MAX_SECTOR_BYTES],
+            buffer: vec![0; (SBD_AREA_SECTORS + 1) * MAX_SECTOR_BYTES],
         }
     }
 
@@ -56,7 +56,7 @@ impl Disk {
         self.device = None;
     }
 
-    pub fn error(&self, reason: impl Display) -> DiskError {
+    pub fn error_with_path(&self, reason: impl Display) -> DiskError {
         DiskError { path: self.path.clone(), reason: reason.to_string() }
     }
 
@@ -85,7 +85,7 @@ impl Disk {
         self.run_transfer(sector_count, |file, buffer, _| file.read_exact_at(buffer, 0))
     }
 
-    /// Reads from the start of the disk. `sector_count` must not exceed `TOTAL_SECTORS`.
+    /// Reads from the start of the disk. `sector_count` must not exceed `SBD_AREA_SECTORS`.
     ///
     /// # Errors
     ///
@@ -110,8 +110,8 @@ impl Disk {
     }
 
     /// Fills header, slots and mailboxes with zeros.
-    pub(crate) fn erase(&mut self) -> Result<(), DiskFault> {
-        let result = self.run_transfer(TOTAL_SECTORS, |file, buffer, _| {
+    pub(crate) fn erase_sbd_area(&mut self) -> Result<(), DiskFault> {
+        let result = self.run_transfer(SBD_AREA_SECTORS, |file, buffer, _| {
             buffer.fill(0);
             file.write_all_at(buffer, 0)
         });
@@ -121,7 +121,8 @@ impl Disk {
 
 /// Detects the sector size as the shortest direct read that the device accepts.
 fn open_direct(path: &Path, buffer: &mut [u8]) -> io::Result<OpenDevice> {
-    // Opening another kind of device could start a watchdog, or block for ever.
+    // Check the file type before opening, because opening a watchdog device would start it, and
+    // opening other special files can block for ever.
     let kind = path.metadata()?.file_type();
     if !kind.is_block_device() && !kind.is_file() {
         return Err(io::Error::from_raw_os_error(libc::ENOTBLK));

@@ -5,13 +5,14 @@
 //! *poison pill* into that mailbox. The node reads the pill and resets itself. If it cannot read,
 //! it stops petting, and the watchdog resets it.
 //!
-//! The disk format is that of ClusterLabs/sbd. Tierce writes a heartbeat into bytes that sbd leaves
-//! unused, so a sender knows whether a receiver runs, and need not wait for the worst case.
+//! The disk format is that of ClusterLabs/sbd. In addition, each node's *receiver*, which reads its
+//! mailbox, writes a heartbeat into bytes that sbd leaves unused. So the *sender* of a pill knows
+//! whether the receiver runs, and need not wait for the worst case.
 //!
 //! * [`core`]: the format, the timeouts, the receiver and the sender, without I/O or a clock.
 //! * [`Disk`]: direct reads and writes of whole sectors.
 //! * `send_pill`: drives the sender. The guard drives the receiver.
-//! * [`admin`]: creates disks, lists them, and sends harmless messages.
+//! * [`admin`]: formats disks, lists their slots, and sends harmless messages.
 //!
 //! For operators: docs/sbd.md. Why it is safe: docs/decisions/0037-sbd-answers-in-free-octets.md.
 
@@ -24,4 +25,4 @@ mod disk;
 mod send;
 
 pub use disk::{Disk, DiskError};
-pub use send::{SendError, send_pill};
+pub use send::{UnprovenResetError, send_pill};

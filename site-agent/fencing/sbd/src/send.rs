@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use thiserror::Error;
 
-use crate::admin::random_id;
+use crate::admin::random_uuid;
 use crate::core::format::DiskFault;
 use crate::core::sender::{NoProofReason, PillEvidence, PillRequest, PillSender};
 use crate::core::timeouts::SENDER_POLL_INTERVAL;
@@ -15,7 +15,7 @@ use crate::disk::Disk;
 /// The victim's reset could not be proved, so it may still be running.
 #[derive(Debug, Error)]
 #[error("{reason}{}", disk_faults.iter().flat_map(|fault| ["; ", fault]).collect::<String>())]
-pub struct SendError {
+pub struct UnprovenResetError {
     pub reason: NoProofReason,
     /// One `PATH: REASON` entry per unusable disk.
     pub disk_faults: Vec<String>,
@@ -41,9 +41,9 @@ pub fn send_pill(
     paths: &[PathBuf],
     request: PillRequest,
     timeout: Duration,
-) -> Result<(PillEvidence, Duration), SendError> {
+) -> Result<(PillEvidence, Duration), UnprovenResetError> {
     let started_at = Instant::now();
-    let sender = Arc::new(Mutex::new(PillSender::new(request, paths.len(), random_id())));
+    let sender = Arc::new(Mutex::new(PillSender::new(request, paths.len(), random_uuid())));
     for (index, path) in paths.iter().enumerate() {
         let (mut disk, sender) = (Disk::new(path), Arc::downgrade(&sender));
         std::thread::spawn(move || {
@@ -70,24 +70,24 @@ pub fn send_pill(
     loop {
         std::thread::sleep(SENDER_POLL_INTERVAL / 2);
         let (sender, now) = (lock_sender(&sender), started_at.elapsed());
-        if let Some(evidence) = sender.proof(now) {
+        if let Some(evidence) = sender.reset_evidence(now) {
             return Ok((evidence, sender.victim_timeouts().unwrap_or_default().watchdog));
         }
         let have_all_responded = !sender.disk_faults().contains(&Some(DiskFault::Unresponsive));
         let is_hopeless = match sender.victim_timeouts() {
             Ok(times) => {
-                now >= times.wait_for_silent_victim()
+                now >= times.silent_victim_wait()
                     && sender.no_proof_reason() == NoProofReason::UnverifiedDisks
             }
             Err(_) => now >= RECEIVER_STARTUP_GRACE && have_all_responded,
         };
         if now >= timeout || is_hopeless {
-            return Err(SendError::from_sender(&sender, paths));
+            return Err(UnprovenResetError::from_sender(&sender, paths));
         }
     }
 }
 
-impl SendError {
+impl UnprovenResetError {
     pub(crate) fn from_sender(sender: &PillSender, paths: &[PathBuf]) -> Self {
         let describe = |(path, fault): (&PathBuf, &Option<DiskFault>)| {
             Some(format!("{}: {}", path.display(), (*fault)?))

@@ -1,8 +1,9 @@
 //! Cross-checks an agent's "off" against the raw power state that the device sent.
 //!
-//! Many agents report "off" for every state but "on", including a guest that hangs in its shutdown
-//! and a truncated response. This check can only reject an "off". It never turns an ambiguous one
-//! into a proof, because a guest that is "shut off" may run on another host.
+//! Many agents report "off" for every state but "on", even for a guest that hangs in its shutdown
+//! or for a truncated response. This check can only reject an "off". It never makes the "off" of an
+//! unreliable agent count as proof, because even a guest whose raw state is "shut off" may run on
+//! another host.
 
 use std::sync::Arc;
 
@@ -15,9 +16,9 @@ use crate::failure::{Failure, FailureKind};
 use crate::io::process::Invocation;
 
 /// The prefix of the line in which `confirm.py` prints the device's raw power state.
-const RAW_STATE_PREFIX: &str = "Device: ";
+const RAW_POWER_STATE_PREFIX: &str = "Device: ";
 
-struct RawStatePattern {
+struct RawPowerStatePattern {
     agents: &'static [&'static str],
     /// Extracts the raw state from the device's response. It uses Python's syntax, and its only
     /// capture group is the state.
@@ -32,38 +33,38 @@ const SNMP_VARBIND_REGEX: &str = r"^(\.[\d.]+ [^\r\n]*)";
 
 /// How each device spells "off", according to the vendors' MIBs and manuals and the constants in
 /// the agents.
-const RAW_STATE_PATTERNS: &[RawStatePattern] = &[
-    RawStatePattern {
+const RAW_POWER_STATE_PATTERNS: &[RawPowerStatePattern] = &[
+    RawPowerStatePattern {
         agents: &["fence_amt"],
         capture_regex: r"Powerstate:\s*(\w*)",
         off_regex: "S5",
     },
-    RawStatePattern {
+    RawPowerStatePattern {
         agents: &["fence_apc_snmp", "fence_tripplite_snmp"],
         capture_regex: SNMP_VARBIND_REGEX,
         off_regex: r"\.1\.3\.6\.1\.4\.1\.(318\S+ 2|850\S+ 1)",
     },
-    RawStatePattern {
+    RawPowerStatePattern {
         agents: &["fence_cisco_mds", "fence_ifmib"],
         capture_regex: SNMP_VARBIND_REGEX,
         off_regex: r"\S+ 2",
     },
-    RawStatePattern {
+    RawPowerStatePattern {
         agents: &["fence_cisco_ucs"],
         capture_regex: r#"operPower="([\w-]*)""#,
         off_regex: "off",
     },
-    RawStatePattern {
+    RawPowerStatePattern {
         agents: &["fence_emerson"],
         capture_regex: SNMP_VARBIND_REGEX,
         off_regex: r"\S+ 1",
     },
-    RawStatePattern {
+    RawPowerStatePattern {
         agents: &["fence_ibmblade", "fence_intelmodular", "fence_ipdu"],
         capture_regex: SNMP_VARBIND_REGEX,
         off_regex: r"\S+ 0",
     },
-    RawStatePattern {
+    RawPowerStatePattern {
         agents: &[
             "fence_ilo_mp",
             "fence_ilo_ssh",
@@ -74,29 +75,29 @@ const RAW_STATE_PATTERNS: &[RawStatePattern] = &[
         capture_regex: r"(?i)EnabledState=(\w*)",
         off_regex: "(?i)disabled",
     },
-    RawStatePattern {
+    RawPowerStatePattern {
         agents: &["fence_lpar"],
         capture_regex: r"(?:,state=|(?:^|: )[^,=\s]+,)([\w -]*),",
         off_regex: "Not Activated|Ready",
     },
     // These agents report "off" if the victim's reservation key is not listed, which is also true
     // of a truncated list. So require at least one key: a complete list has the local node's.
-    RawStatePattern {
+    RawPowerStatePattern {
         agents: &["fence_mpath", "fence_scsi"],
         capture_regex: r"keys? follows?:\s+(0x\w+)",
         off_regex: r"0x\w+",
     },
-    RawStatePattern {
+    RawPowerStatePattern {
         agents: &["fence_skalar"],
         capture_regex: r#"^ {16}"status": "(\w*)""#,
         off_regex: "STOPPED|DELETED",
     },
-    RawStatePattern {
+    RawPowerStatePattern {
         agents: &["fence_virsh"],
         capture_regex: r"(?:^|\r|: )(shut off|in shutdown|crashed|pmsuspended|dying)\r*$",
         off_regex: "shut off",
     },
-    RawStatePattern {
+    RawPowerStatePattern {
         agents: &["fence_vmware_rest"],
         capture_regex: r"'power_state': '(\w*)'",
         off_regex: "POWERED_OFF",
@@ -118,8 +119,8 @@ fn is_one_of(agent: &Agent, names: &[&str]) -> bool {
     matches!(agent, Agent::Fence(name) if names.contains(&name.as_str()))
 }
 
-fn raw_state_pattern(agent: &Agent) -> Option<&'static RawStatePattern> {
-    RAW_STATE_PATTERNS.iter().find(|state| is_one_of(agent, state.agents))
+fn raw_state_pattern(agent: &Agent) -> Option<&'static RawPowerStatePattern> {
+    RAW_POWER_STATE_PATTERNS.iter().find(|state| is_one_of(agent, state.agents))
 }
 
 /// Makes a status check also print the device's raw state. Has no effect unless the agent is a
@@ -127,13 +128,16 @@ fn raw_state_pattern(agent: &Agent) -> Option<&'static RawStatePattern> {
 pub(super) fn with_raw_state_capture(agent: &Agent, invocation: Invocation) -> Invocation {
     let prelude = include_str!("confirm.py");
     raw_state_pattern(agent)
-        .and_then(|state| python::with_prelude(&invocation, prelude, &[state.capture_regex]))
+        .and_then(|state| {
+            python::invocation_with_prelude(&invocation, prelude, &[state.capture_regex])
+        })
         .unwrap_or(invocation)
 }
 
 /// Returns a failure if `stdout` has a raw state line that does not mean "off".
-pub(super) fn raw_state_mismatch(device: &Device, stdout: &str) -> Option<Failure> {
-    let raw_state = stdout.lines().rev().find_map(|line| line.strip_prefix(RAW_STATE_PREFIX))?;
+pub(super) fn failure_if_raw_state_not_off(device: &Device, stdout: &str) -> Option<Failure> {
+    let raw_state =
+        stdout.lines().rev().find_map(|line| line.strip_prefix(RAW_POWER_STATE_PREFIX))?;
     let off = Regex::new(&format!("^(?:{})$", raw_state_pattern(&device.agent)?.off_regex));
     let raw_state = match raw_state {
         _ if off.is_ok_and(|off| off.is_match(raw_state)) => return None,
@@ -149,7 +153,7 @@ fn unconfirmed_off_failure(agent: &Agent, detail: &str) -> Failure {
 
 /// Builds the same status check for `fence_tierce_ipmi`. Returns `None` if the agent does not use
 /// ipmitool, or if the device needs bridging or a Kg key, which the native client does not support.
-pub(super) fn native_ipmi_recheck(command: &DeviceCommand) -> Option<DeviceCommand> {
+pub(super) fn native_ipmi_recheck_command(command: &DeviceCommand) -> Option<DeviceCommand> {
     let mut device = Device::clone(&command.device);
     let is_unsupported =
         |name: &String| name == "target" || name.ends_with("_kg") || name.ends_with("-kg");
@@ -166,7 +170,10 @@ pub(super) fn native_ipmi_recheck(command: &DeviceCommand) -> Option<DeviceComma
 
 /// Returns a failure if the native client contradicts the "off" of `agent`. A failed login does not
 /// count as a contradiction.
-pub(super) fn native_ipmi_mismatch(agent: &Agent, response: &DeviceResponse) -> Option<Failure> {
+pub(super) fn failure_if_recheck_contradicts_off(
+    agent: &Agent,
+    response: &DeviceResponse,
+) -> Option<Failure> {
     match response {
         DeviceResponse::Power(PowerState::On) => {
             Some(unconfirmed_off_failure(agent, "the BMC says \"on\" when asked again"))
@@ -184,7 +191,7 @@ mod tests {
 
     fn mismatch_message(agent: &str, stdout: &str) -> Option<String> {
         let device = Device::new("d", agent, [("password", "hunter2")]).unwrap();
-        super::raw_state_mismatch(&device, stdout).map(|failure| failure.message)
+        super::failure_if_raw_state_not_off(&device, stdout).map(|failure| failure.message)
     }
 
     #[test]
@@ -210,7 +217,8 @@ mod tests {
         let page = include_str!("../../../../docs/fencing.md");
         let (_, part) = page.split_once("### The device must confirm it").unwrap();
         let part = part.split("\n## ").next().unwrap();
-        for agent in RAW_STATE_PATTERNS.iter().flat_map(|state| state.agents).chain(IPMITOOL_AGENTS)
+        for agent in
+            RAW_POWER_STATE_PATTERNS.iter().flat_map(|state| state.agents).chain(IPMITOOL_AGENTS)
         {
             assert!(part.contains(&format!("`{agent}`")), "{agent}");
         }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::AgentDirs;
-use super::fence::OutputError;
+use super::fence::AgentOutputError;
 use crate::core::{DeviceCommand, DeviceResponse, PowerState};
 use crate::failure::{Failure, FailureKind};
 use crate::io::process::Invocation;
@@ -56,7 +56,7 @@ pub(super) fn parse_response(
     name: &str,
     code: i32,
     stdout: &str,
-) -> Result<Option<DeviceResponse>, OutputError> {
+) -> Result<Option<DeviceResponse>, AgentOutputError> {
     if code != 0 {
         return Ok(None);
     }

@@ -33,7 +33,7 @@ const ERROR_PHRASES: &[(&str, FailureKind)] = &[
 
 /// Splits an error of Tierce's own agents, `[kind] message; next step`, into kind and message.
 /// Returns `None` if the line does not start with a known kind.
-pub(super) fn parse_native_error(line: &str) -> Option<(FailureKind, &str)> {
+pub(super) fn parse_tierce_agent_error(line: &str) -> Option<(FailureKind, &str)> {
     let (kind_name, rest) = line.strip_prefix('[')?.split_once("] ")?;
     let kind = FailureKind::from_name(kind_name)?;
     let message = rest.strip_suffix(kind.remedy()).and_then(|rest| rest.strip_suffix("; "));
@@ -41,7 +41,7 @@ pub(super) fn parse_native_error(line: &str) -> Option<(FailureKind, &str)> {
 }
 
 /// Falls back to `NoReading` if the message has no known phrase.
-pub(super) fn classify_message(message: &str) -> FailureKind {
+pub(super) fn classify_error_message(message: &str) -> FailureKind {
     let message = message.to_lowercase();
     let found = ERROR_PHRASES.iter().find(|(phrase, _)| message.contains(phrase));
     found.map_or(FailureKind::NoReading, |(_, kind)| *kind)

@@ -74,9 +74,9 @@ fn plug_parameter_names<'a>(
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum OutputError {
+pub(super) enum AgentOutputError {
     #[error("the agent succeeded but printed no evidence of the reset")]
-    MissingProof,
+    MissingResetProof,
     #[error("exit code {0} does not match the power state that the agent printed")]
     ContradictoryPower(i32),
     #[error("more than {MAX_PLUGS} plugs")]
@@ -90,7 +90,7 @@ pub(super) fn parse_response(
     command: &DeviceCommand,
     code: i32,
     stdout: &str,
-) -> Result<Option<DeviceResponse>, OutputError> {
+) -> Result<Option<DeviceResponse>, AgentOutputError> {
     let has_line = |expected: &str| stdout.lines().any(|line| line.trim() == expected);
     let power = match (has_line("Status: ON"), has_line("Status: OFF")) {
         (true, false) => Some(PowerState::On),
@@ -99,10 +99,10 @@ pub(super) fn parse_response(
     };
     let response = match (command.action, code) {
         (AgentAction::Off | AgentAction::Reboot, 0)
-            if command.device.reliability == OffReliability::SelfReset =>
+            if command.device.off_reliability == OffReliability::SelfReset =>
         {
             DeviceResponse::SelfReset(
-                crate::sbd::parse_reset_proof(stdout).ok_or(OutputError::MissingProof)?,
+                crate::sbd::parse_reset_proof(stdout).ok_or(AgentOutputError::MissingResetProof)?,
             )
         }
         (AgentAction::Status, 0) if power == Some(PowerState::On) => {
@@ -112,7 +112,7 @@ pub(super) fn parse_response(
             DeviceResponse::Power(PowerState::Off)
         }
         (AgentAction::Status, 0 | 2) => {
-            return Err(OutputError::ContradictoryPower(code));
+            return Err(AgentOutputError::ContradictoryPower(code));
         }
         (AgentAction::Monitor, 0 | 2)
         | (AgentAction::On | AgentAction::Reboot | AgentAction::Diag, 0) => DeviceResponse::Success,
@@ -136,7 +136,7 @@ pub(super) fn parse_response(
 
 /// Collects both columns of the `plug,name` lines. Returns `None` if the device has no plugs to
 /// list.
-fn parse_plug_list(stdout: &str) -> Result<Option<BTreeSet<String>>, OutputError> {
+fn parse_plug_list(stdout: &str) -> Result<Option<BTreeSet<String>>, AgentOutputError> {
     let text = stdout.trim();
     if text == "N/A" || text.starts_with("NOTICE:") {
         return Ok(None);
@@ -147,7 +147,7 @@ fn parse_plug_list(stdout: &str) -> Result<Option<BTreeSet<String>>, OutputError
         let names = [plug.trim(), name.trim()].into_iter().filter(|name| !name.is_empty());
         plugs.extend(names.map(str::to_owned));
         if plugs.len() > MAX_PLUGS {
-            return Err(OutputError::TooManyPlugs);
+            return Err(AgentOutputError::TooManyPlugs);
         }
     }
     Ok(Some(plugs))

@@ -56,16 +56,16 @@ pub(crate) async fn execute_command(
     command: &DeviceCommand,
     stop: impl Future<Output = ()>,
 ) -> DeviceResponse {
-    if command.device.reliability == OffReliability::SelfReset {
+    if command.device.off_reliability == OffReliability::SelfReset {
         return sbd::execute_command(settings, command, stop).await;
     }
     let mut stop = std::pin::pin!(stop);
     let response = run_agent(settings, command, "", &mut stop).await;
     if response == DeviceResponse::Power(PowerState::Off)
-        && let Some(recheck) = confirm::native_ipmi_recheck(command)
+        && let Some(recheck) = confirm::native_ipmi_recheck_command(command)
     {
         let recheck = run_agent(settings, &recheck, "", stop).await;
-        return confirm::native_ipmi_mismatch(&command.device.agent, &recheck)
+        return confirm::failure_if_recheck_contradicts_off(&command.device.agent, &recheck)
             .map_or(response, DeviceResponse::Failed);
     }
     response
@@ -90,11 +90,11 @@ pub(crate) async fn run_agent(
         invocation = confirm::with_raw_state_capture(&command.device.agent, invocation);
     }
     let output =
-        io_mode.run_process(&cassette_key(command), invocation, command.deadline, stop).await;
+        io_mode.run_process(&cassette_key_for(command), invocation, command.deadline, stop).await;
     interpret_output(command, &output)
 }
 
-pub(crate) fn cassette_key(command: &DeviceCommand) -> CassetteKey {
+pub(crate) fn cassette_key_for(command: &DeviceCommand) -> CassetteKey {
     let changes_power =
         matches!(command.action, AgentAction::Off | AgentAction::On | AgentAction::Reboot);
     let plug = match command.action {
@@ -111,7 +111,7 @@ pub(crate) fn cassette_key(command: &DeviceCommand) -> CassetteKey {
 
 fn base_invocation(dirs: &AgentDirs, program: PathBuf, command: &DeviceCommand) -> Invocation {
     let parameters = &command.device.parameters;
-    let secrets = parameters.iter().filter(|(name, _)| parameter::is_secret(name));
+    let secrets = parameters.iter().filter(|(name, _)| parameter::is_secret_name(name));
     let secrets =
         secrets.map(|(_, value)| parameter::unquote(value)).filter(|value| !value.is_empty());
     Invocation {
@@ -162,17 +162,18 @@ pub(crate) fn interpret_output(command: &DeviceCommand, output: &ProcessOutput) 
     };
     match response {
         Ok(Some(off @ DeviceResponse::Power(PowerState::Off))) => {
-            confirm::raw_state_mismatch(&command.device, &output.stdout)
+            confirm::failure_if_raw_state_not_off(&command.device, &output.stdout)
                 .map_or(off, DeviceResponse::Failed)
         }
         Ok(Some(response)) => response,
         Ok(None) => {
             let detail = failures::extract_error_line(output);
-            match failures::parse_native_error(&detail) {
+            match failures::parse_tierce_agent_error(&detail) {
                 Some((kind, message)) => fail(kind, message),
-                None => {
-                    fail(failures::classify_message(&detail), &format!("{detail} (code {code})"))
-                }
+                None => fail(
+                    failures::classify_error_message(&detail),
+                    &format!("{detail} (code {code})"),
+                ),
             }
         }
         Err(reason) => fail(FailureKind::Broken, &reason.to_string()),

@@ -11,7 +11,7 @@ const MAX_SHEBANG_BYTES: u64 = 256;
 
 /// Runs before the prelude. It replaces `sys.path[0]`, because `python -c` would import modules
 /// from the working directory.
-const SETUP_CODE: &str = "\
+const PYTHON_SETUP_CODE: &str = "\
 import os, sys
 agent, arguments = sys.argv[1], sys.argv[2:]
 sys.argv = [agent]
@@ -20,9 +20,10 @@ if sys.path[0] == '':
 ";
 const RUN_AGENT_CODE: &str = "\nimport runpy\nrunpy.run_path(agent, run_name='__main__')\n";
 
-/// Rewrites the invocation to run `prelude` first, with `arguments` in a Python list of that name.
-/// Returns `None` if the agent is unreadable or not a Python script.
-pub(crate) fn with_prelude(
+/// Rewrites the invocation to run the Python code `prelude` before the agent. The prelude finds
+/// `arguments` in a Python list called `arguments`. Returns `None` if the agent is unreadable or
+/// not a Python script.
+pub(crate) fn invocation_with_prelude(
     invocation: &Invocation,
     prelude: &str,
     arguments: &[&str],
@@ -34,7 +35,7 @@ pub(crate) fn with_prelude(
     let mut interpreter =
         line.strip_prefix("#!").filter(|l| l.contains("python"))?.split_whitespace();
     let (program, code) =
-        (interpreter.next()?.into(), [SETUP_CODE, prelude, RUN_AGENT_CODE].concat());
+        (interpreter.next()?.into(), [PYTHON_SETUP_CODE, prelude, RUN_AGENT_CODE].concat());
     let args = interpreter
         .chain(["-c", &code, invocation.program.to_str()?])
         .chain(arguments.iter().copied());

@@ -6,17 +6,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::job::{FencingJob, MetadataCache, Waiter};
+use super::job::{FencingJob, MetadataCache, VerdictWaiter};
 use super::queue::DeviceQueues;
 use super::{DeviceCommand, DeviceResponse, Effect, FenceStep, OperationId};
 use crate::device::{Device, Outlet};
 use crate::error::FencingError;
 use crate::failure::{Failure, FailureKind};
 use crate::limits::{
-    DEFAULT_ACTION_TIMEOUT, MAX_PENDING_REQUESTS, MAX_TIMEOUT, POWER_ON_REPORT_TTL,
+    DEFAULT_ACTION_TIMEOUT, MAX_PENDING_REQUESTS, MAX_TIMEOUT_OR_DELAY, POWER_ON_REPORT_TTL,
 };
-use crate::members::Member;
-use crate::request::{Action, AgentAction, Delay, Request};
+use crate::members::NodeRingState;
+use crate::request::{Action, AgentAction, FencingDelay, Request};
 use crate::topology::Topology;
 use crate::verdict::{
     FencingRecord, Observation, Outcome, PowerRestoration, Proof, UnknownReason, Verdict,
@@ -24,7 +24,7 @@ use crate::verdict::{
 
 /// An operator's statement that a node is off, like `stonith_admin --confirm`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Confirmation {
+pub struct NodeOffConfirmation {
     pub node: String,
     pub operator: String,
     /// The operator's evidence, such as "pulled both plugs". Must not be blank.
@@ -37,21 +37,22 @@ pub struct Confirmation {
 pub(crate) struct Dispatcher {
     topology: Arc<Topology>,
     local_node: Arc<str>,
-    metadata: MetadataCache,
+    agent_metadata: MetadataCache,
     device_queues: DeviceQueues,
     jobs: BTreeMap<OperationId, FencingJob>,
-    /// The queue of jobs for each node. The first job is running.
-    job_queues: BTreeMap<Arc<str>, VecDeque<OperationId>>,
+    /// The first job of each queue is running. The others wait for it, because two fencings of one
+    /// node must not overlap.
+    job_queue_by_node: BTreeMap<Arc<str>, VecDeque<OperationId>>,
     pending_commands: BTreeMap<OperationId, PendingCommand>,
     /// The latest device report that a node has power, keyed by `node_key`. An operator's
     /// confirmation that the node is off is refused while such a report is recent.
-    last_powered_on: BTreeMap<Arc<str>, PowerOnReport>,
-    members: BTreeMap<String, Member>,
+    latest_power_on_reports: BTreeMap<Arc<str>, PowerOnReport>,
+    ring_members: BTreeMap<String, NodeRingState>,
     /// Fencings that wait for a crash dump to end. Keyed by `node_key`.
     deferred_fencings: BTreeMap<Arc<str>, dump::DeferredFencing>,
     runnable_jobs: BTreeSet<OperationId>,
     effects: VecDeque<Effect>,
-    last_id: u64,
+    last_operation_id: u64,
     rng_state: u64,
 }
 
@@ -80,24 +81,24 @@ impl Dispatcher {
         Self {
             topology,
             local_node: local_node.into(),
-            metadata: MetadataCache::new(),
+            agent_metadata: MetadataCache::new(),
             device_queues: DeviceQueues::default(),
             jobs: BTreeMap::new(),
-            job_queues: BTreeMap::new(),
+            job_queue_by_node: BTreeMap::new(),
             pending_commands: BTreeMap::new(),
-            last_powered_on: BTreeMap::new(),
-            members: BTreeMap::new(),
+            latest_power_on_reports: BTreeMap::new(),
+            ring_members: BTreeMap::new(),
             deferred_fencings: BTreeMap::new(),
             runnable_jobs: BTreeSet::new(),
             effects: VecDeque::new(),
-            last_id: 0,
+            last_operation_id: 0,
             rng_state: seed,
         }
     }
 
-    fn next_id(&mut self) -> OperationId {
-        self.last_id += 1;
-        OperationId(self.last_id)
+    fn next_operation_id(&mut self) -> OperationId {
+        self.last_operation_id += 1;
+        OperationId(self.last_operation_id)
     }
 
     /// Returns the ID that the request's `ReportProgress` and `ReportOutcome` effects will carry.
@@ -106,11 +107,14 @@ impl Dispatcher {
     }
 
     fn admit_request(&mut self, now: Instant, request: Request, after_dump: bool) -> OperationId {
-        let id = self.next_id();
-        let waiter = Waiter { id, deadline: now + request.timeout.min(MAX_TIMEOUT) };
+        let id = self.next_operation_id();
+        let waiter = VerdictWaiter {
+            request_id: id,
+            deadline: now + request.timeout.min(MAX_TIMEOUT_OR_DELAY),
+        };
         let levels = match request.action {
             Action::Unfence => vec![self.topology.all_outlets_for(&request.node)],
-            _ => self.topology.levels_for(&request.node),
+            _ => self.topology.outlets_by_level(&request.node),
         };
         let reason = match levels.first() {
             _ if self.jobs.len() >= MAX_PENDING_REQUESTS => Some(UnknownReason::TooManyRequests),
@@ -122,8 +126,8 @@ impl Dispatcher {
             self.effects.push_back(Effect::ReportOutcome(id, outcome));
             return id;
         }
-        let delay = self.choose_delay(&request, &levels[0]);
-        if !self.try_join_job(now, &request, waiter, delay) {
+        let delay = self.choose_start_delay(&request, &levels[0]);
+        if !self.try_attach_to_existing_job(now, &request, waiter, delay) {
             let is_local = self.local_node.eq_ignore_ascii_case(&request.node);
             let key = node_key(&request.node);
             let mut job = FencingJob::new(now, request, waiter, levels, is_local);
@@ -141,13 +145,13 @@ impl Dispatcher {
     }
 
     /// Attaches the request to an undecided job with the same node and action, and returns whether
-    /// there was one. Sharing the verdict is safe, because the job reaches it only after this
-    /// request. A status request may also join an off or reboot job.
-    fn try_join_job(
+    /// there was one. Sharing the job's verdict is safe, because that verdict is reached only after
+    /// this request has arrived. A status request may also join an off or reboot job.
+    fn try_attach_to_existing_job(
         &mut self,
         now: Instant,
         request: &Request,
-        waiter: Waiter,
+        waiter: VerdictWaiter,
         delay: Duration,
     ) -> bool {
         let is_status = request.action == Action::Status;
@@ -172,7 +176,7 @@ impl Dispatcher {
         delay: Duration,
         node: Arc<str>,
     ) {
-        let queue = self.job_queues.entry(node).or_default();
+        let queue = self.job_queue_by_node.entry(node).or_default();
         queue.push_back(id);
         if queue.len() == 1 {
             return job.start(now, delay);
@@ -192,9 +196,9 @@ impl Dispatcher {
 
     /// Draws a random delay from the configured range of each device in `level`, and returns the
     /// longest one plus the request's own delay. Only off and reboot requests are delayed.
-    fn choose_delay(&mut self, request: &Request, level: &[Outlet]) -> Duration {
+    fn choose_start_delay(&mut self, request: &Request, level: &[Outlet]) -> Duration {
         let cuts_power = matches!(request.action, Action::Off | Action::Reboot);
-        let (Delay::ConfiguredPlus(extra), true) = (request.delay, cuts_power) else {
+        let (FencingDelay::ConfiguredPlus(extra), true) = (request.delay, cuts_power) else {
             return Duration::ZERO;
         };
         let mut longest = Duration::ZERO;
@@ -204,7 +208,7 @@ impl Dispatcher {
             let jitter = if spread == 0 { 0 } else { self.next_random() % (spread + 1) };
             longest = longest.max(min + Duration::from_millis(jitter));
         }
-        longest + extra.min(MAX_TIMEOUT)
+        longest + extra.min(MAX_TIMEOUT_OR_DELAY)
     }
 
     /// The SplitMix64 generator. It is seeded by the caller, so that tests get repeatable delays.
@@ -224,9 +228,9 @@ impl Dispatcher {
     ) -> Result<OperationId, FencingError> {
         let found = self.topology.device(device).cloned();
         let device = found.ok_or_else(|| FencingError::NoSuchDevice(device.to_owned()))?;
-        let id = self.next_id();
+        let id = self.next_operation_id();
         let deadline = now + device.timeout_for(action);
-        let outlet = Outlet { device, plug: String::new(), is_assigned: true };
+        let outlet = Outlet { device, plug: String::new(), is_assigned_to_node: true };
         self.issue_command(CommandOwner::Query(id), action, outlet, None, deadline);
         self.run_until_blocked(now);
         Ok(id)
@@ -240,8 +244,8 @@ impl Dispatcher {
         node: Option<Arc<str>>,
         deadline: Instant,
     ) {
-        let id = self.next_id();
-        let metadata = self.metadata.get(&outlet.device.agent).cloned();
+        let id = self.next_operation_id();
+        let metadata = self.agent_metadata.get(&outlet.device.agent).cloned();
         let device = Arc::clone(&outlet.device);
         let plug = outlet.plug.clone();
         let is_query = matches!(owner, CommandOwner::Query(_));
@@ -262,14 +266,19 @@ impl Dispatcher {
         response: DeviceResponse,
     ) {
         self.device_queues.release_slot(command_id);
-        self.route_response(now, command_id, response);
+        self.deliver_response_to_owner(now, command_id, response);
         self.run_until_blocked(now);
     }
 
-    fn route_response(&mut self, now: Instant, command_id: OperationId, response: DeviceResponse) {
+    fn deliver_response_to_owner(
+        &mut self,
+        now: Instant,
+        command_id: OperationId,
+        response: DeviceResponse,
+    ) {
         let Some(pending) = self.pending_commands.remove(&command_id) else { return };
         if let DeviceResponse::Metadata(metadata) = &response {
-            self.metadata.insert(pending.outlet.device.agent.clone(), Arc::clone(metadata));
+            self.agent_metadata.insert(pending.outlet.device.agent.clone(), Arc::clone(metadata));
         }
         match pending.owner {
             CommandOwner::Query(id) => self.effects.push_back(Effect::RespondToQuery(id, response)),
@@ -285,7 +294,7 @@ impl Dispatcher {
                 );
                 for waiter in &job.waiters {
                     let step = FenceStep::Attempted(attempt.clone());
-                    self.effects.push_back(Effect::ReportProgress(waiter.id, step));
+                    self.effects.push_back(Effect::ReportProgress(waiter.request_id, step));
                 }
                 self.runnable_jobs.insert(id);
             }
@@ -305,13 +314,13 @@ impl Dispatcher {
                     self.advance_job(now, id, job);
                 }
             }
-            let expired = self.device_queues.dispatch(now, &mut self.effects);
+            let expired = self.device_queues.start_or_expire_commands(now, &mut self.effects);
             if expired.is_empty() {
                 return;
             }
             for command_id in expired {
                 let message = "timed out in the queue while the device was busy";
-                self.route_response(
+                self.deliver_response_to_owner(
                     now,
                     command_id,
                     DeviceResponse::Failed(Failure::new(FailureKind::TimedOut, message)),
@@ -322,14 +331,14 @@ impl Dispatcher {
 
     fn advance_job(&mut self, now: Instant, id: OperationId, mut job: FencingJob) {
         let previous_sequence = job.phase_sequence;
-        let level = job.level_progress();
-        job.member = self.members.get(&*job.node).cloned().unwrap_or_default();
-        job.advance(now, &self.metadata);
-        if job.level_progress() != level
-            && let Some((index, total)) = job.level_progress()
+        let level = job.running_level_and_total();
+        job.victim_ring_state = self.ring_members.get(&*job.node).cloned().unwrap_or_default();
+        job.advance(now, &self.agent_metadata);
+        if job.running_level_and_total() != level
+            && let Some((index, total)) = job.running_level_and_total()
         {
-            let step = |waiter: &Waiter| {
-                Effect::ReportProgress(waiter.id, FenceStep::Level { index, total })
+            let step = |waiter: &VerdictWaiter| {
+                Effect::ReportProgress(waiter.request_id, FenceStep::Level { index, total })
             };
             self.effects.extend(job.waiters.iter().map(step));
         }
@@ -353,15 +362,15 @@ impl Dispatcher {
         }
     }
 
-    /// Sends the outcome to all waiters, or only to those that have timed out if the job is
-    /// undecided.
+    /// If the job has its verdict, sends the outcome to all waiters. Otherwise sends a `TimedOut`
+    /// outcome to those whose deadline has passed. Notified waiters are removed from the job.
     fn notify_waiters(&mut self, now: Instant, job: &mut FencingJob) {
         let decided = job.verdict.is_some();
         let mut ready = job.waiters.clone();
         ready.retain(|waiter| decided || now >= waiter.deadline);
         job.waiters.retain(|waiter| !decided && now < waiter.deadline);
         for waiter in ready {
-            self.effects.push_back(Effect::ReportOutcome(waiter.id, job.outcome(now)));
+            self.effects.push_back(Effect::ReportOutcome(waiter.request_id, job.outcome(now)));
         }
     }
 
@@ -390,20 +399,20 @@ impl Dispatcher {
             ended_at: 0,
         }));
         let node = node_key(&job.node);
-        self.update_deferred_fencing(&node, job);
+        self.defer_or_cancel_power_off(&node, job);
         match &job.verdict {
             // Unfencing a node says nothing about its power.
             Some(Verdict::Alive(observation)) if job.action != Action::Unfence => {
                 let report = PowerOnReport { recorded_at: now, observation: observation.clone() };
-                self.last_powered_on.insert(Arc::clone(&node), report);
+                self.latest_power_on_reports.insert(Arc::clone(&node), report);
             }
-            Some(Verdict::Dead(_)) => drop(self.last_powered_on.remove(&node)),
+            Some(Verdict::Dead(_)) => drop(self.latest_power_on_reports.remove(&node)),
             _ => {}
         }
-        let Some(queue) = self.job_queues.get_mut(&node) else { return };
+        let Some(queue) = self.job_queue_by_node.get_mut(&node) else { return };
         queue.retain(|waiting| *waiting != id);
         match queue.front().copied() {
-            None => drop(self.job_queues.remove(&node)),
+            None => drop(self.job_queue_by_node.remove(&node)),
             Some(next) => {
                 // The job has already waited in the queue, so its delay is skipped.
                 if let Some(next) = self.jobs.get_mut(&next) {
@@ -416,10 +425,10 @@ impl Dispatcher {
 
     /// Ends the node's undecided off and reboot jobs with the operator's confirmation as their
     /// proof.
-    pub(crate) fn confirm(
+    pub(crate) fn confirm_node_off(
         &mut self,
         now: Instant,
-        confirmation: &Confirmation,
+        confirmation: &NodeOffConfirmation,
     ) -> Result<Proof, FencingError> {
         let refusal = |reason: String, remedy| FencingError::ConfirmationRefused {
             node: confirmation.node.clone(),
@@ -438,7 +447,7 @@ impl Dispatcher {
                 && cuts_power(job)
                 && job.verdict.is_none()
         };
-        let last_report = self.last_powered_on.get(&node_key(&confirmation.node));
+        let last_report = self.latest_power_on_reports.get(&node_key(&confirmation.node));
         let last_report = last_report.filter(|report| {
             now.saturating_duration_since(report.recorded_at) < POWER_ON_REPORT_TTL
         });
@@ -460,8 +469,10 @@ impl Dispatcher {
         let waiting: Vec<OperationId> =
             self.jobs.iter().filter(|(_, job)| awaits_proof(job)).map(|(id, _)| *id).collect();
         if waiting.is_empty() {
-            self.effects
-                .push_back(Effect::AppendHistory(confirmation_record(confirmation, proof.clone())));
+            self.effects.push_back(Effect::AppendHistory(history_record_for_confirmation(
+                confirmation,
+                proof.clone(),
+            )));
         }
         for id in waiting {
             if let Some(job) = self.jobs.get_mut(&id) {
@@ -483,7 +494,9 @@ impl Dispatcher {
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let jobs = self.jobs.values().filter_map(FencingJob::next_deadline);
-        jobs.chain(self.device_queues.next_deadline()).chain(self.next_resume_time()).min()
+        jobs.chain(self.device_queues.next_deadline())
+            .chain(self.next_deferred_fencing_due_at())
+            .min()
     }
 
     pub(crate) fn devices(&self) -> &[Arc<Device>] {
@@ -506,7 +519,10 @@ fn unknown_outcome(request: &Request, reason: UnknownReason) -> Outcome {
     }
 }
 
-fn confirmation_record(confirmation: &Confirmation, proof: Proof) -> FencingRecord {
+fn history_record_for_confirmation(
+    confirmation: &NodeOffConfirmation,
+    proof: Proof,
+) -> FencingRecord {
     let request =
         Request::new(&confirmation.node, Action::Off, "confirmed by hand", DEFAULT_ACTION_TIMEOUT);
     let outcome = Outcome {

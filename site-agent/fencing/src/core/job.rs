@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::outlet_task::{OutletGoal, OutletTask, TaskResult};
-use super::{DeviceResponse, OperationId, PowerState, new_observation};
+use super::outlet_task::{OutletGoal, OutletTask, OutletTaskResult};
+use super::{DeviceResponse, OperationId, PowerState, new_outlet_observation};
 use crate::device::{Agent, Outlet};
 use crate::failure::{Failure, FailureKind};
-use crate::limits::{MAX_RECORDED_ATTEMPTS, STATUS_TIME_DIVISOR};
-use crate::members::Member;
+use crate::limits::{MAX_RECORDED_ATTEMPTS, STATUS_CHECK_TIME_DIVISOR};
+use crate::members::NodeRingState;
 use crate::metadata::AgentMetadata;
 use crate::request::{Action, AgentAction, Request};
 use crate::verdict::{
@@ -38,8 +38,8 @@ enum JobPhase {
 
 /// A request that waits for the job's verdict.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Waiter {
-    pub(crate) id: OperationId,
+pub(crate) struct VerdictWaiter {
+    pub(crate) request_id: OperationId,
     pub(crate) deadline: Instant,
 }
 
@@ -56,25 +56,27 @@ pub(crate) struct FencingJob {
     pub(crate) node: Arc<str>,
     pub(crate) action: Action,
     pub(crate) reason: String,
-    pub(crate) waiters: Vec<Waiter>,
+    pub(crate) waiters: Vec<VerdictWaiter>,
     /// The ring's view of the node. The dispatcher refreshes it before each `advance`.
-    pub(crate) member: Member,
+    pub(crate) victim_ring_state: NodeRingState,
     /// This job is the power-off that was deferred for a crash dump, so it must not wait for the
     /// dump again.
     pub(crate) is_after_dump: bool,
-    levels: Vec<Vec<Outlet>>,
+    outlets_by_level: Vec<Vec<Outlet>>,
     targets_local_node: bool,
     phase: JobPhase,
     requested_at: Instant,
     /// The latest deadline of any waiter.
     deadline: Instant,
     phase_deadline: Instant,
-    tasks: Vec<OutletTask>,
-    /// Incremented whenever `tasks` is replaced. Each command carries the value from when it was
-    /// sent, so a late response is recorded in `attempts` but never reaches a new task.
+    outlet_tasks: Vec<OutletTask>,
+    /// Incremented with each new phase that replaces `outlet_tasks`. Each command carries the value
+    /// from when it was sent, so a late response is recorded in `attempts` but never reaches a new
+    /// task.
     pub(crate) phase_sequence: u32,
-    /// Every outlet that was sent an "off", in any level. A reboot switches these on again.
-    switched_off: Vec<Outlet>,
+    /// The outlets that were sent an "off" in any level, except those of heuristic and auxiliary
+    /// agents. A successful reboot switches the power outlets among them on again.
+    outlets_sent_off: Vec<Outlet>,
     /// The latest device report that the node has power. It is cleared when a command that cuts the
     /// power is sent, because it is then out of date.
     power_on_observation: Option<Observation>,
@@ -88,7 +90,7 @@ impl FencingJob {
     pub(crate) fn new(
         now: Instant,
         request: Request,
-        waiter: Waiter,
+        waiter: VerdictWaiter,
         levels: Vec<Vec<Outlet>>,
         targets_local_node: bool,
     ) -> Self {
@@ -98,17 +100,17 @@ impl FencingJob {
             action: request.action,
             reason: request.reason,
             waiters: vec![waiter],
-            member: Member::default(),
+            victim_ring_state: NodeRingState::default(),
             is_after_dump: false,
-            levels,
+            outlets_by_level: levels,
             targets_local_node,
             phase: JobPhase::Queued,
             requested_at: now,
             deadline: waiter.deadline,
             phase_deadline: waiter.deadline,
-            tasks: Vec::new(),
+            outlet_tasks: Vec::new(),
             phase_sequence: 0,
-            switched_off: Vec::new(),
+            outlets_sent_off: Vec::new(),
             power_on_observation: None,
             attempts: Vec::new(),
             verdict: None,
@@ -126,7 +128,7 @@ impl FencingJob {
 
     /// Extends the job's deadline if the waiter's is later. If the job is still in its initial
     /// delay, that delay now ends at `start` at the latest.
-    pub(crate) fn add_waiter(&mut self, waiter: Waiter, start: Option<Instant>) {
+    pub(crate) fn add_waiter(&mut self, waiter: VerdictWaiter, start: Option<Instant>) {
         self.waiters.push(waiter);
         self.deadline = self.deadline.max(waiter.deadline);
         if let (JobPhase::Delayed(until), Some(start)) = (&mut self.phase, start) {
@@ -143,9 +145,9 @@ impl FencingJob {
     }
 
     /// Returns the running level, counted from 1, and the number of levels.
-    pub(crate) fn level_progress(&self) -> Option<(usize, usize)> {
+    pub(crate) fn running_level_and_total(&self) -> Option<(usize, usize)> {
         match self.phase {
-            JobPhase::RunningLevel(index) => Some((index + 1, self.levels.len())),
+            JobPhase::RunningLevel(index) => Some((index + 1, self.outlets_by_level.len())),
             _ => None,
         }
     }
@@ -168,7 +170,7 @@ impl FencingJob {
 
     fn enter_phase(&mut self, next: JobPhase) {
         self.phase = next;
-        self.tasks.clear();
+        self.outlet_tasks.clear();
         self.phase_sequence += 1;
     }
 
@@ -182,9 +184,15 @@ impl FencingJob {
                     return self.conclude_crashed(now, metadata);
                 }
                 JobPhase::Queued | JobPhase::Delayed(_) if now >= self.deadline => {
-                    return self.conclude(Verdict::Unknown(UnknownReason::TimedOut), metadata, now);
+                    return self.conclude_with_verdict(
+                        Verdict::Unknown(UnknownReason::TimedOut),
+                        metadata,
+                        now,
+                    );
                 }
-                JobPhase::Delayed(until) if now >= until => self.start_after_delay(now, metadata),
+                JobPhase::Delayed(until) if now >= until => {
+                    self.start_crash_wait_or_first_level(now, metadata);
+                }
                 JobPhase::AwaitingCrashKernel(wait) => {
                     if !self.try_end_crash_wait(now, wait, metadata) {
                         return;
@@ -192,8 +200,10 @@ impl FencingJob {
                 }
                 JobPhase::RunningLevel(index) => match self.evaluate_level(now) {
                     None => return,
-                    Some(Ok(verdict)) => return self.conclude(verdict, metadata, now),
-                    Some(Err(_)) if index + 1 < self.levels.len() && now < self.deadline => {
+                    Some(Ok(verdict)) => return self.conclude_with_verdict(verdict, metadata, now),
+                    Some(Err(_))
+                        if index + 1 < self.outlets_by_level.len() && now < self.deadline =>
+                    {
                         self.start_level(now, index + 1, metadata);
                     }
                     Some(Err(reason)) => {
@@ -201,12 +211,14 @@ impl FencingJob {
                             if now >= self.deadline { UnknownReason::TimedOut } else { reason };
                         let alive = self.power_on_observation.take().map(Verdict::Alive);
                         let verdict = alive.unwrap_or(Verdict::Unknown(reason));
-                        return self.conclude(verdict, metadata, now);
+                        return self.conclude_with_verdict(verdict, metadata, now);
                     }
                 },
-                JobPhase::RestoringPower if self.tasks.iter().all(|task| task.result.is_some()) => {
-                    let done = |task: &OutletTask| task.result == Some(TaskResult::Completed);
-                    let all_done = self.tasks.iter().all(done);
+                JobPhase::RestoringPower
+                    if self.outlet_tasks.iter().all(|task| task.result.is_some()) =>
+                {
+                    let done = |task: &OutletTask| task.result == Some(OutletTaskResult::Completed);
+                    let all_done = self.outlet_tasks.iter().all(done);
                     self.power_restoration = if all_done {
                         PowerRestoration::Restored
                     } else {
@@ -233,40 +245,41 @@ impl FencingJob {
             Action::Off => OutletGoal::Off,
             Action::Reboot => OutletGoal::Reboot,
             Action::On => OutletGoal::On,
-            Action::Unfence => OutletGoal::Unfence { is_local: self.targets_local_node },
+            Action::Unfence => OutletGoal::Unfence { is_local_node: self.targets_local_node },
             Action::Status => OutletGoal::ReadStatus,
         };
         self.enter_phase(JobPhase::RunningLevel(level));
         let remaining = self.deadline.saturating_duration_since(now);
         // Each remaining level gets an equal share of the remaining time, so that a hung device
         // leaves time for the later levels.
-        let remaining_levels = u32::try_from(self.levels.len() - level).unwrap_or(u32::MAX);
+        let remaining_levels =
+            u32::try_from(self.outlets_by_level.len() - level).unwrap_or(u32::MAX);
         self.phase_deadline = now + remaining / remaining_levels;
-        let outlets = self.levels[level].clone();
-        self.tasks = create_tasks(outlets, goal, metadata);
+        let outlets = self.outlets_by_level[level].clone();
+        self.outlet_tasks = create_outlet_tasks(outlets, goal, metadata);
     }
 
     /// Returns `None` while the level is still running, and `Err` if it ended without a verdict.
     fn evaluate_level(&self, now: Instant) -> Option<Result<Verdict, UnknownReason>> {
-        let results = || self.tasks.iter().filter_map(|task| task.result.as_ref());
+        let results = || self.outlet_tasks.iter().filter_map(|task| task.result.as_ref());
         let expected = match self.action {
-            Action::On | Action::Unfence => TaskResult::Completed,
-            Action::Off | Action::Reboot | Action::Status => TaskResult::ConfirmedOff,
+            Action::On | Action::Unfence => OutletTaskResult::Completed,
+            Action::Off | Action::Reboot | Action::Status => OutletTaskResult::ConfirmedOff,
         };
         let succeeded = |task: &OutletTask| match &task.result {
-            Some(TaskResult::Completed) => {
-                expected == TaskResult::Completed || !task.can_prove_off()
+            Some(OutletTaskResult::Completed) => {
+                expected == OutletTaskResult::Completed || !task.can_prove_off()
             }
             result => result.as_ref() == Some(&expected),
         };
         // Heuristic and auxiliary agents do not switch the machine, so a level that has only such
         // agents cannot prove that the node is off.
-        let can_prove =
-            expected == TaskResult::Completed || self.tasks.iter().any(OutletTask::can_prove_off);
-        if can_prove && self.tasks.iter().all(succeeded) {
+        let can_prove = expected == OutletTaskResult::Completed
+            || self.outlet_tasks.iter().any(OutletTask::can_prove_off);
+        if can_prove && self.outlet_tasks.iter().all(succeeded) {
             return Some(Ok(self.success_verdict(now)));
         }
-        if results().any(|result| *result == TaskResult::ObservedOn)
+        if results().any(|result| *result == OutletTaskResult::ObservedOn)
             && self.action == Action::Status
         {
             return self
@@ -274,9 +287,10 @@ impl FencingJob {
                 .clone()
                 .map(|observation| Ok(Verdict::Alive(observation)));
         }
-        let settled = results().count() == self.tasks.len();
-        let failed =
-            |result: &TaskResult| matches!(result, TaskResult::Failed(_) | TaskResult::ObservedOn);
+        let settled = results().count() == self.outlet_tasks.len();
+        let failed = |result: &OutletTaskResult| {
+            matches!(result, OutletTaskResult::Failed(_) | OutletTaskResult::ObservedOn)
+        };
         if results().any(failed) || now >= self.phase_deadline {
             Some(Err(UnknownReason::DevicesFailed))
         } else if settled {
@@ -289,14 +303,20 @@ impl FencingJob {
     /// Requires that every task of the level has reached its goal.
     fn success_verdict(&self, now: Instant) -> Verdict {
         let alive = matches!(self.action, Action::On | Action::Unfence);
-        let observed = self.tasks.iter().filter(|task| alive || task.can_prove_off()).map(|task| {
-            new_observation(&task.outlet.device, &task.outlet.plug, self.requested_at, now)
-        });
+        let observed =
+            self.outlet_tasks.iter().filter(|task| alive || task.can_prove_off()).map(|task| {
+                new_outlet_observation(
+                    &task.outlet.device,
+                    &task.outlet.plug,
+                    self.requested_at,
+                    now,
+                )
+            });
         let mut observations: Vec<Observation> = observed.collect();
         if alive {
             return Verdict::Alive(observations.swap_remove(0));
         }
-        let mut proving = self.tasks.iter().filter(|task| task.can_prove_off()).enumerate();
+        let mut proving = self.outlet_tasks.iter().filter(|task| task.can_prove_off()).enumerate();
         if let Some((index, reset)) =
             proving.find_map(|(index, task)| Some((index, task.reset_proof?)))
         {
@@ -305,21 +325,24 @@ impl FencingJob {
                 observation: observations.swap_remove(index),
             });
         }
-        let is_fabric = |task: &OutletTask| task.metadata.as_ref().is_none_or(|d| d.is_fabric);
-        Verdict::Dead(if self.tasks.iter().filter(|task| task.can_prove_off()).any(is_fabric) {
-            Proof::CutOff { observations }
-        } else {
-            Proof::PowerOff { observations }
-        })
+        let is_fabric =
+            |task: &OutletTask| task.metadata.as_ref().is_none_or(|d| d.is_fabric_fencing);
+        Verdict::Dead(
+            if self.outlet_tasks.iter().filter(|task| task.can_prove_off()).any(is_fabric) {
+                Proof::CutOff { observations }
+            } else {
+                Proof::PowerOff { observations }
+            },
+        )
     }
 
-    fn conclude(&mut self, verdict: Verdict, metadata: &MetadataCache, now: Instant) {
+    fn conclude_with_verdict(&mut self, verdict: Verdict, metadata: &MetadataCache, now: Instant) {
         let dead = verdict.proof().is_some();
         (self.verdict, self.decided_at) = (Some(verdict), Some(now));
-        let mut to_restore = std::mem::take(&mut self.switched_off);
+        let mut to_restore = std::mem::take(&mut self.outlets_sent_off);
         to_restore.retain(|outlet| {
             let agent = metadata.get(&outlet.device.agent);
-            outlet.device.restores_power && agent.is_some_and(|a| !a.is_fabric)
+            outlet.device.reboot_restores_power && agent.is_some_and(|a| !a.is_fabric_fencing)
         });
         if self.action != Action::Reboot || !dead || to_restore.is_empty() {
             return self.enter_phase(JobPhase::Finished);
@@ -328,21 +351,21 @@ impl FencingJob {
         let longest =
             to_restore.iter().map(|outlet| outlet.device.timeout_for(AgentAction::On)).max();
         self.phase_deadline = now + longest.unwrap_or_default();
-        self.tasks = create_tasks(to_restore, OutletGoal::On, metadata);
+        self.outlet_tasks = create_outlet_tasks(to_restore, OutletGoal::On, metadata);
     }
 
     pub(crate) fn poll_commands(&mut self, now: Instant) -> Vec<PlannedCommand> {
         let mut commands = Vec::new();
-        let is_heuristic_pending = self.tasks.iter().any(OutletTask::blocks_level);
-        for (index, task) in self.tasks.iter_mut().enumerate() {
-            if is_heuristic_pending && !task.blocks_level() {
+        let is_heuristic_pending = self.outlet_tasks.iter().any(OutletTask::is_blocking_heuristic);
+        for (index, task) in self.outlet_tasks.iter_mut().enumerate() {
+            if is_heuristic_pending && !task.is_blocking_heuristic() {
                 continue;
             }
             let Some(action) = task.poll_action(now) else { continue };
             if action.cuts_power() && task.can_prove_off() {
                 self.power_on_observation = None;
-                if action == AgentAction::Off && !self.switched_off.contains(&task.outlet) {
-                    self.switched_off.push(task.outlet.clone());
+                if action == AgentAction::Off && !self.outlets_sent_off.contains(&task.outlet) {
+                    self.outlets_sent_off.push(task.outlet.clone());
                 }
             }
             commands.push(PlannedCommand {
@@ -366,7 +389,7 @@ impl FencingJob {
         outlet: &Outlet,
         response: DeviceResponse,
     ) -> DeviceAttempt {
-        let response = match self.tasks.get(task) {
+        let response = match self.outlet_tasks.get(task) {
             Some(current) if phase_sequence == self.phase_sequence => {
                 current.classify_heuristic_failure(response)
             }
@@ -382,10 +405,11 @@ impl FencingJob {
             DeviceResponse::Metadata(_) => Ok("described"),
             DeviceResponse::Failed(failure) => Err(failure.clone()),
         };
-        let observation = new_observation(&outlet.device, &outlet.plug, self.requested_at, now);
+        let observation =
+            new_outlet_observation(&outlet.device, &outlet.plug, self.requested_at, now);
         let awaits_crash_kernel = matches!(self.phase, JobPhase::AwaitingCrashKernel(_));
         if phase_sequence == self.phase_sequence
-            && let Some(task) = self.tasks.get_mut(task)
+            && let Some(task) = self.outlet_tasks.get_mut(task)
         {
             let on = response == DeviceResponse::Power(PowerState::On);
             task.handle_response(now, response);
@@ -393,13 +417,13 @@ impl FencingJob {
                 self.power_on_observation = Some(observation.clone());
             }
             match &task.result {
-                Some(TaskResult::Failed(failure)) if result.is_ok() => {
+                Some(OutletTaskResult::Failed(failure)) if result.is_ok() => {
                     result = Err(failure.clone());
                 }
-                Some(TaskResult::Unproven(reason)) => {
+                Some(OutletTaskResult::Unproven(reason)) => {
                     result = Err(Failure::new(FailureKind::Unproven, reason));
                 }
-                Some(TaskResult::ObservedOn)
+                Some(OutletTaskResult::ObservedOn)
                     if self.action != Action::Status && !awaits_crash_kernel =>
                 {
                     result = Err(Failure::new(FailureKind::VerifyFailed, "the power is still on"));
@@ -445,12 +469,12 @@ impl FencingJob {
             | JobPhase::RestoringPower => Some(self.phase_deadline),
             JobPhase::Finished => None,
         };
-        let tasks = self.tasks.iter().filter_map(OutletTask::backoff_deadline);
+        let tasks = self.outlet_tasks.iter().filter_map(OutletTask::backoff_deadline);
         tasks.chain(phase).chain(self.waiters.iter().map(|waiter| waiter.deadline)).min()
     }
 }
 
-fn create_tasks(
+fn create_outlet_tasks(
     outlets: Vec<Outlet>,
     goal: OutletGoal,
     metadata: &MetadataCache,
@@ -472,8 +496,8 @@ fn command_deadline(
 ) -> Instant {
     let remaining = phase_deadline.saturating_duration_since(now);
     let remaining = match action {
-        _ if action.cuts_power() => remaining.saturating_sub(remaining / STATUS_TIME_DIVISOR),
-        _ if task.is_preparing() => remaining / STATUS_TIME_DIVISOR,
+        _ if action.cuts_power() => remaining.saturating_sub(remaining / STATUS_CHECK_TIME_DIVISOR),
+        _ if task.is_preparing_power_off() => remaining / STATUS_CHECK_TIME_DIVISOR,
         _ => remaining,
     };
     let switches = action.cuts_power() || action == AgentAction::On;

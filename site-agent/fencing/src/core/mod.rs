@@ -7,12 +7,13 @@
 //! - `dispatcher`: queues and merges requests, and handles operator confirmations.
 //!
 //! Invariants, which `tests.rs` checks with devices that lie, hang and fail at random:
-//! - *VERIFIED*: a proof needs a status check of every outlet of a level, after its last command.
+//! - *VERIFIED*: a proof by devices other than SBD needs a status check of every outlet of a level,
+//!   after its last command.
 //! - *UNAMBIGUOUS*: an agent that also reports other states as "off" gives a proof only if the
 //!   machine was on and this agent switched it off.
 //! - *HEURISTICS FIRST*: if a level has heuristic agents, such as `fence_heuristics_ping`, its
 //!   other devices get no command until these have succeeded.
-//! - *FRESH*: a proof uses only observations from after the request.
+//! - *FRESH*: a proof uses only device responses from after its fencing was first requested.
 //! - *ONE AT A TIME*: a node's second fencing starts only when the first has ended. So the "on" of
 //!   one never overlaps with a status check of the other.
 //! - *BOUNDED*: a request gets its verdict by its deadline, whatever the devices do.
@@ -118,7 +119,7 @@ impl std::fmt::Display for FenceStep {
     }
 }
 
-pub(crate) fn new_observation(
+pub(crate) fn new_outlet_observation(
     device: &Device,
     plug: &str,
     started_at: Instant,

@@ -36,7 +36,7 @@ impl DeviceQueues {
 
     /// Starts as many queued commands as each device allows. Removes the commands that timed out
     /// while queued, and returns their IDs.
-    pub(crate) fn dispatch(
+    pub(crate) fn start_or_expire_commands(
         &mut self,
         now: Instant,
         effects: &mut VecDeque<Effect>,
@@ -52,7 +52,7 @@ impl DeviceQueues {
                     in_time
                 });
             }
-            queue.fill_slots(effects);
+            queue.start_waiting_commands(effects);
         }
         expired
     }
@@ -64,7 +64,8 @@ impl DeviceQueues {
         self.by_device.retain(|_, queue| !queue.is_idle());
     }
 
-    /// Returns `true` if the command was not running, in which case no response will arrive.
+    /// Cancels a running command, or removes a waiting one. Returns `false` if the command is
+    /// running on its device, because the caller must then still await its response.
     pub(crate) fn cancel(&mut self, id: OperationId, effects: &mut VecDeque<Effect>) -> bool {
         for queue in self.by_device.values_mut() {
             if let Some(running) = queue.running.iter_mut().find(|running| running.id == id) {
@@ -85,10 +86,11 @@ impl DeviceQueues {
 }
 
 impl DeviceQueue {
-    fn fill_slots(&mut self, effects: &mut VecDeque<Effect>) {
+    fn start_waiting_commands(&mut self, effects: &mut VecDeque<Effect>) {
         for is_query in [false, true] {
             while let Some(next) = self.waiting[usize::from(is_query)].front() {
-                if next.device.action_limit.is_some_and(|max| self.running.len() >= max) {
+                if next.device.max_concurrent_commands.is_some_and(|max| self.running.len() >= max)
+                {
                     if !is_query {
                         self.preempt_query(effects);
                     }

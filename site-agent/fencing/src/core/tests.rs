@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use tierce_replay::{CassettePlayer, Fault, ReplayedOutput};
 use tierce_tests::random::Random;
 
-use super::dispatcher::{Confirmation, Dispatcher};
+use super::dispatcher::{Dispatcher, NodeOffConfirmation};
 use super::{DeviceCommand, DeviceResponse, Effect, FenceStep, OperationId, PowerState};
 use crate::agents;
 use crate::device::Device;
 use crate::failure::{Failure, FailureKind};
 use crate::io::process::{ProcessExit, ProcessOutput};
 use crate::metadata::AgentMetadata;
-use crate::request::{Action, AgentAction, Delay, Request};
+use crate::request::{Action, AgentAction, FencingDelay, Request};
 use crate::topology::{FencingLevel, LevelTarget, Topology};
 use crate::verdict::{FencingRecord, Outcome, PowerRestoration, Proof, UnknownReason, Verdict};
 
@@ -52,22 +52,22 @@ enum DeviceBehavior {
 
 /// Maps (device, plug) to (node, has power). An unknown plug reads as "off", as with some real
 /// agents.
-type Plugs = BTreeMap<(String, String), (String, bool)>;
+type PlugPowerTable = BTreeMap<(String, String), (String, bool)>;
 
 struct Simulation {
     now: Instant,
     started_at: Instant,
     dispatcher: Dispatcher,
-    behaviors: BTreeMap<String, DeviceBehavior>,
-    plugs: Plugs,
+    behavior_by_device: BTreeMap<String, DeviceBehavior>,
+    plugs: PlugPowerTable,
     pending_power_offs: Vec<(Instant, (String, String))>,
     running_commands: Vec<(Instant, DeviceCommand, bool)>,
-    verdicts: BTreeMap<OperationId, (Duration, Outcome)>,
-    steps: Vec<FenceStep>,
+    timed_outcomes: BTreeMap<OperationId, (Duration, Outcome)>,
+    progress_steps: Vec<FenceStep>,
     history: Vec<FencingRecord>,
     command_log: Vec<String>,
     /// If set, a cassette responds instead of the simulated devices.
-    player: Option<CassettePlayer>,
+    cassette_player: Option<CassettePlayer>,
     replayed_outputs: BTreeMap<OperationId, ProcessOutput>,
 }
 
@@ -83,7 +83,7 @@ fn new_device(name: &str, parameters: &[(&str, &str)]) -> Device {
     Device::new(name, &agent, parameters.iter().copied()).unwrap()
 }
 
-fn node_level(node: &str, index: u8, devices: &[&str]) -> FencingLevel {
+fn fencing_level_for_node(node: &str, index: u8, devices: &[&str]) -> FencingLevel {
     let devices = devices.iter().map(|d| (*d).to_owned()).collect();
     FencingLevel { target: LevelTarget::Node(node.to_owned()), index, devices }
 }
@@ -111,15 +111,15 @@ impl Simulation {
                 "here",
                 7,
             ),
-            behaviors,
+            behavior_by_device: behaviors,
             plugs: plugs.collect(),
             pending_power_offs: Vec::new(),
             running_commands: Vec::new(),
-            verdicts: BTreeMap::new(),
-            steps: Vec::new(),
+            timed_outcomes: BTreeMap::new(),
+            progress_steps: Vec::new(),
             history: Vec::new(),
             command_log: Vec::new(),
-            player: None,
+            cassette_player: None,
             replayed_outputs: BTreeMap::new(),
         }
     }
@@ -154,7 +154,7 @@ impl Simulation {
                         command.device.name(),
                         command.action
                     ));
-                    let ends_at = match &self.player {
+                    let ends_at = match &self.cassette_player {
                         None => self.completion_time(&command),
                         Some(player) => {
                             let (after, output) = replay_command(player, &command);
@@ -179,14 +179,14 @@ impl Simulation {
                         (*due_at, *stopped) = (self.now + ms(5), true);
                     }
                 }
-                Effect::ReportProgress(_, step) => self.steps.push(step),
+                Effect::ReportProgress(_, step) => self.progress_steps.push(step),
                 Effect::ReportOutcome(id, outcome) => {
                     if let Verdict::Dead(Proof::PowerOff { .. }) = outcome.verdict {
                         assert!(!self.has_power(&outcome.node), "false proof: {outcome:#?}");
                     }
                     let due_at = self.now - self.started_at;
                     assert!(
-                        self.verdicts.insert(id, (due_at, outcome)).is_none(),
+                        self.timed_outcomes.insert(id, (due_at, outcome)).is_none(),
                         "duplicate verdict"
                     );
                 }
@@ -200,7 +200,7 @@ impl Simulation {
     }
 
     fn completion_time(&self, command: &DeviceCommand) -> Instant {
-        let behavior = self.behaviors[command.device.name()];
+        let behavior = self.behavior_by_device[command.device.name()];
         match command.action {
             AgentAction::Metadata => self.now + ms(50),
             _ if behavior == DeviceBehavior::Hangs => command.deadline,
@@ -215,20 +215,20 @@ impl Simulation {
         if let Some(output) = self.replayed_outputs.remove(&command.id) {
             return agents::interpret_output(command, &output);
         }
-        let fail = |behavior| DeviceResponse::Failed(Failure::new(behavior, "simulated"));
-        let behavior = self.behaviors[command.device.name()];
+        let fail = |kind| DeviceResponse::Failed(Failure::new(kind, "simulated"));
+        let kind = self.behavior_by_device[command.device.name()];
         let key = (command.device.name().to_owned(), command.plug.clone());
         if command.action == AgentAction::Metadata {
-            return DeviceResponse::Metadata(Arc::new(metadata_for(behavior)));
+            return DeviceResponse::Metadata(Arc::new(metadata_for(kind)));
         }
-        match behavior {
+        match kind {
             _ if self.now >= command.deadline => return fail(FailureKind::TimedOut),
             DeviceBehavior::WrongPassword => return fail(FailureKind::Credentials),
             DeviceBehavior::Unreachable => return fail(FailureKind::Unreachable),
             _ => {}
         }
         let on = self.plugs.get(&key).is_some_and(|(_, on)| *on);
-        let seems_on = on && behavior != DeviceBehavior::Suspended;
+        let seems_on = on && kind != DeviceBehavior::Suspended;
         match command.action {
             AgentAction::Status => {
                 DeviceResponse::Power(if seems_on { PowerState::On } else { PowerState::Off })
@@ -240,7 +240,7 @@ impl Simulation {
                 )))
             }
             AgentAction::Off | AgentAction::On => {
-                match behavior {
+                match kind {
                     DeviceBehavior::IgnoresCommands
                     | DeviceBehavior::Suspended
                     | DeviceBehavior::Heuristic(_) => {}
@@ -253,7 +253,7 @@ impl Simulation {
                         }
                     }
                 }
-                match (behavior, command.action) {
+                match (kind, command.action) {
                     (DeviceBehavior::FailsAfterSwitching, AgentAction::Off) => {
                         fail(FailureKind::Broken)
                     }
@@ -316,7 +316,7 @@ impl Simulation {
     fn fence(&mut self, action: Action, timeout: Duration) -> (Duration, Outcome) {
         let id = self.submit("n1", action, timeout);
         self.run_for(timeout + ms(200_000));
-        self.verdicts[&id].clone()
+        self.timed_outcomes[&id].clone()
     }
 }
 
@@ -340,7 +340,7 @@ fn metadata_for(behavior: DeviceBehavior) -> AgentMetadata {
         (behavior == DeviceBehavior::Fabric, behavior == DeviceBehavior::ReportsStatusAfterOff);
     AgentMetadata {
         actions,
-        is_fabric,
+        is_fabric_fencing: is_fabric,
         supports_status_after: status_after,
         ..AgentMetadata::default()
     }
@@ -361,7 +361,7 @@ fn off_sends_command_then_checks_status_and_plug_list() {
 }
 
 #[test]
-fn status_after_skips_separate_status_check() {
+fn agent_reporting_status_after_off_gets_no_separate_status_check() {
     let mut sim = Simulation::with_single_outlet(DeviceBehavior::ReportsStatusAfterOff);
     let (_, outcome) = sim.fence(Action::Off, ms(60_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome}");
@@ -385,13 +385,13 @@ fn confirmation_after_proof_does_not_cancel_power_restoration() {
     sim.submit("n1", Action::Reboot, ms(60_000));
     sim.run_for(ms(760));
     let confirmation = |word: &str| word.to_owned();
-    let confirmation = Confirmation {
+    let confirmation = NodeOffConfirmation {
         node: confirmation("n1"),
         operator: confirmation("ana"),
         note: confirmation("saw it"),
         ignore_power_state: false,
     };
-    sim.dispatcher.confirm(sim.now, &confirmation).unwrap();
+    sim.dispatcher.confirm_node_off(sim.now, &confirmation).unwrap();
     sim.run_for(ms(60_000));
     assert!(sim.has_power("n1"));
     assert_eq!(sim.history.len(), 2);
@@ -453,7 +453,7 @@ fn fabric_fencing_proves_only_cut_off_and_needs_unfencing() {
     );
     let id = sim.submit("n1", Action::Unfence, ms(60_000));
     sim.run_for(ms(60_000));
-    assert!(matches!(sim.verdicts[&id].1.verdict, Verdict::Alive(_)));
+    assert!(matches!(sim.timed_outcomes[&id].1.verdict, Verdict::Alive(_)));
     assert_eq!(sim.command_log.last().unwrap(), "a on 1");
 }
 
@@ -473,12 +473,13 @@ fn hung_device_leaves_time_for_next_level() {
         (device_for_n1("a"), DeviceBehavior::Hangs),
         (device_for_n1("b"), DeviceBehavior::Honest),
     ];
-    let levels = vec![node_level("n1", 1, &["a"]), node_level("n1", 2, &["b"])];
+    let levels =
+        vec![fencing_level_for_node("n1", 1, &["a"]), fencing_level_for_node("n1", 2, &["b"])];
     let mut sim = Simulation::new(devices, levels, &["a n1 n1x", "b n1 n1"]);
     let (elapsed, outcome) = sim.fence(Action::Off, ms(20_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
     assert!(elapsed > ms(9_000) && elapsed < ms(12_000), "half of the time for each: {elapsed:?}");
-    assert!(sim.steps.contains(&FenceStep::Level { index: 2, total: 2 }));
+    assert!(sim.progress_steps.contains(&FenceStep::Level { index: 2, total: 2 }));
 }
 
 #[test]
@@ -512,7 +513,8 @@ fn partly_failed_level_falls_through_and_its_power_is_restored() {
         (device_for_n1("b"), DeviceBehavior::Unreachable),
         (device_for_n1("c"), DeviceBehavior::Honest),
     ];
-    let levels = vec![node_level("n1", 1, &["a", "b"]), node_level("n1", 2, &["c"])];
+    let levels =
+        vec![fencing_level_for_node("n1", 1, &["a", "b"]), fencing_level_for_node("n1", 2, &["c"])];
     let mut sim = Simulation::new(devices, levels, &["a n1 psu", "c n1 n1"]);
     let (_, outcome) = sim.fence(Action::Reboot, ms(60_000));
     let Some(Proof::PowerOff { observations }) = outcome.verdict.proof() else {
@@ -530,8 +532,8 @@ fn identical_requests_merge_and_different_actions_queue() {
     let second = sim.submit("N1", Action::Off, ms(60_000));
     let third = sim.submit("n1", Action::On, ms(60_000));
     sim.run_for(ms(60_000));
-    assert_eq!(sim.verdicts[&first].0, sim.verdicts[&second].0);
-    assert!(sim.verdicts[&third].0 > sim.verdicts[&first].0);
+    assert_eq!(sim.timed_outcomes[&first].0, sim.timed_outcomes[&second].0);
+    assert!(sim.timed_outcomes[&third].0 > sim.timed_outcomes[&first].0);
     assert_eq!(sim.command_log.iter().filter(|o| *o == "a off 1").count(), 1);
     assert!(sim.has_power("n1"));
     assert_eq!(sim.history.len(), 2);
@@ -542,10 +544,10 @@ fn request_after_proof_preempts_power_restoration() {
     let mut sim = Simulation::with_single_outlet(DeviceBehavior::Honest);
     let first = sim.submit("n1", Action::Reboot, ms(60_000));
     sim.run_for(ms(760));
-    assert!(sim.verdicts[&first].1.verdict.proof().is_some());
+    assert!(sim.timed_outcomes[&first].1.verdict.proof().is_some());
     let second = sim.submit("n1", Action::Off, ms(60_000));
     sim.run_for(ms(60_000));
-    assert!(sim.verdicts[&second].1.verdict.proof().is_some());
+    assert!(sim.timed_outcomes[&second].1.verdict.proof().is_some());
     assert!(!sim.has_power("n1"));
     assert_eq!(
         sim.history[0].power_restoration,
@@ -563,25 +565,25 @@ fn delay_sums_base_jitter_and_request_delay() {
         &["a n1 n1"],
     );
     let mut request = Request::new("n1", Action::Off, "a test", ms(60_000));
-    request.delay = Delay::ConfiguredPlus(ms(5_000));
+    request.delay = FencingDelay::ConfiguredPlus(ms(5_000));
     let id = sim.dispatcher.submit(sim.now, request.clone());
     sim.run_for(ms(60_000));
-    let (elapsed, _) = sim.verdicts[&id];
+    let (elapsed, _) = sim.timed_outcomes[&id];
     assert!(elapsed >= ms(7_700) && elapsed <= ms(9_800), "{elapsed:?}");
     let started_at = sim.now - sim.started_at;
-    request.delay = Delay::None;
+    request.delay = FencingDelay::None;
     let id = sim.dispatcher.submit(sim.now, request);
     sim.run_for(ms(60_000));
-    assert_eq!(sim.verdicts[&id].0, started_at + ms(700), "no delay");
+    assert_eq!(sim.timed_outcomes[&id].0, started_at + ms(700), "no delay");
 }
 
 #[test]
 fn fencing_preempts_running_monitor() {
     let mut sim = Simulation::with_single_outlet(DeviceBehavior::Honest);
-    sim.behaviors.insert("a".to_owned(), DeviceBehavior::Hangs);
+    sim.behavior_by_device.insert("a".to_owned(), DeviceBehavior::Hangs);
     sim.dispatcher.query_device(sim.now, "a", AgentAction::Monitor).unwrap();
     sim.run_for(ms(10));
-    sim.behaviors.insert("a".to_owned(), DeviceBehavior::Honest);
+    sim.behavior_by_device.insert("a".to_owned(), DeviceBehavior::Honest);
     let (elapsed, outcome) = sim.fence(Action::Off, ms(20_000));
     assert!(outcome.verdict.proof().is_some(), "{outcome:#?}");
     assert!(elapsed < ms(1_000), "{elapsed:?}");
@@ -601,19 +603,19 @@ fn without_host_list_only_devices_listing_the_node_switch_it() {
     assert!(!sim.command_log.iter().any(|o| o.starts_with("a off")), "{:?}", sim.command_log);
     let id = sim.submit("n9", Action::Off, ms(60_000));
     sim.run_for(ms(60_000));
-    assert_eq!(sim.verdicts[&id].1.verdict, Verdict::Unknown(UnknownReason::DevicesFailed));
+    assert_eq!(sim.timed_outcomes[&id].1.verdict, Verdict::Unknown(UnknownReason::DevicesFailed));
 }
 
 #[test]
-fn node_without_device_is_unknown_immediately() {
+fn node_without_device_gets_unknown_verdict_immediately() {
     let mut sim = Simulation::with_single_outlet(DeviceBehavior::Honest);
     let id = sim.submit("n7", Action::Off, ms(60_000));
-    assert_eq!(sim.verdicts[&id].1.verdict, Verdict::Unknown(UnknownReason::NoDevice));
+    assert_eq!(sim.timed_outcomes[&id].1.verdict, Verdict::Unknown(UnknownReason::NoDevice));
 }
 
 #[test]
 fn confirmation_requires_operator_and_no_power_on_report() {
-    let confirmation = |by: &str, ignore_power_state| Confirmation {
+    let confirmation = |by: &str, ignore_power_state| NodeOffConfirmation {
         node: "n1".to_owned(),
         operator: by.to_owned(),
         note: "pulled both plugs".to_owned(),
@@ -623,21 +625,24 @@ fn confirmation_requires_operator_and_no_power_on_report() {
     let id = sim.submit("n1", Action::Off, ms(60_000));
     sim.run_for(ms(1_000));
     assert!(
-        sim.dispatcher.confirm(sim.now, &confirmation(" ", false)).is_err(),
+        sim.dispatcher.confirm_node_off(sim.now, &confirmation(" ", false)).is_err(),
         "blank operator name"
     );
-    sim.dispatcher.confirm(sim.now, &confirmation("ana", false)).unwrap();
+    sim.dispatcher.confirm_node_off(sim.now, &confirmation("ana", false)).unwrap();
     sim.run_for(ms(1_000));
-    let proof = sim.verdicts[&id].1.verdict.proof().unwrap().to_string();
+    let proof = sim.timed_outcomes[&id].1.verdict.proof().unwrap().to_string();
     assert_eq!(proof, "confirmed by ana: pulled both plugs");
 
     let mut sim = Simulation::with_single_outlet(DeviceBehavior::IgnoresCommands);
     let (_, outcome) = sim.fence(Action::Off, ms(60_000));
     assert!(matches!(outcome.verdict, Verdict::Alive(_)));
-    let refused =
-        sim.dispatcher.confirm(sim.now, &confirmation("ana", false)).unwrap_err().to_string();
+    let refused = sim
+        .dispatcher
+        .confirm_node_off(sim.now, &confirmation("ana", false))
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("has power"), "{refused}");
-    assert!(sim.dispatcher.confirm(sim.now, &confirmation("ana", true)).is_ok());
+    assert!(sim.dispatcher.confirm_node_off(sim.now, &confirmation("ana", true)).is_ok());
 }
 
 /// The safety check is in `apply_effects`, which panics if a proof arrives while the node has
@@ -712,7 +717,10 @@ fn random_devices_never_prove_running_node_dead() {
         if feeding.is_empty() {
             continue;
         }
-        let levels = vec![node_level("n1", 1, &feeding), node_level("n1", 2, &names)];
+        let levels = vec![
+            fencing_level_for_node("n1", 1, &feeding),
+            fencing_level_for_node("n1", 2, &names),
+        ];
         let plugs: Vec<&str> = plugs.iter().map(String::as_str).collect();
         let mut sim = Simulation::new(devices, levels, &plugs);
         let mut requests = Vec::new();
@@ -731,7 +739,7 @@ fn random_devices_never_prove_running_node_dead() {
         }
         sim.run_for(ms(400_000));
         for (id, deadline) in requests {
-            let (elapsed, outcome) = &sim.verdicts[&id];
+            let (elapsed, outcome) = &sim.timed_outcomes[&id];
             assert!(*elapsed <= deadline, "seed {seed}: {elapsed:?} > {deadline:?}: {outcome:#?}");
             match outcome.verdict {
                 Verdict::Dead(_) => proven += 1,
@@ -755,7 +763,7 @@ fn replay_command(
     player: &CassettePlayer,
     command: &DeviceCommand,
 ) -> (Option<Duration>, ProcessOutput) {
-    let query = agents::cassette_key(command);
+    let query = agents::cassette_key_for(command);
     match player.replay_program(&query.request, query.changes_power) {
         Some(ReplayedOutput { duration, exit_code: Some(code), stdout, stderr }) => (
             duration,
@@ -775,7 +783,7 @@ fn replay_command(
 fn fence_from_cassette(text: &str, faults: impl IntoIterator<Item = (usize, Fault)>) -> Outcome {
     let bmc = Device::new("bmc", "fence_ipmilan", [("pcmk_host_list", "n1")]).unwrap();
     let mut sim = Simulation::new(vec![(bmc, DeviceBehavior::Honest)], vec![], &["bmc n1 n1"]);
-    sim.player = Some(CassettePlayer::new(text, faults));
+    sim.cassette_player = Some(CassettePlayer::new(text, faults));
     // A replay does not change the simulated plugs. Set them to the machine's real state after the
     // recorded "off", so that a false proof is detected.
     sim.plugs.values_mut().for_each(|(_, on)| *on = text == LYING_BMC_CASSETTE);

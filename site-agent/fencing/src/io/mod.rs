@@ -36,11 +36,11 @@ impl IoMode {
         stop: impl Future<Output = ()>,
     ) -> ProcessOutput {
         match self {
-            Self::Live => process::run(invocation, deadline, stop).await,
+            Self::Live => process::run_invocation(invocation, deadline, stop).await,
             Self::Recording(recorder) => {
                 let started_at = Instant::now();
                 let secrets = invocation.secrets.clone();
-                let output = process::run(invocation, deadline, stop).await;
+                let output = process::run_invocation(invocation, deadline, stop).await;
                 // A cancelled process has no response to record.
                 if output.exit != ProcessExit::Cancelled {
                     recorder.record(

@@ -13,7 +13,7 @@ use std::time::Instant;
 use tierce_sys::process::{CaptureLimit, Interruption, ProgramRunner, Termination};
 
 use super::cassette::RecordedResponse;
-use crate::limits::{KILL_TIMEOUT, MAX_STDERR_BYTES, MAX_STDOUT_BYTES};
+use crate::limits::{KILLED_AGENT_EXIT_TIMEOUT, MAX_AGENT_STDERR_BYTES, MAX_AGENT_STDOUT_BYTES};
 
 /// A program to run. Secrets are in its input or environment, which other users cannot read, and
 /// never among its arguments.
@@ -59,7 +59,7 @@ impl ProcessOutput {
     }
 }
 
-pub(crate) async fn run(
+pub(crate) async fn run_invocation(
     invocation: Invocation,
     deadline: Instant,
     stop: impl Future<Output = ()>,
@@ -67,14 +67,14 @@ pub(crate) async fn run(
     let mut command = Command::new(&invocation.program);
     command.args(invocation.arguments).env_clear().envs(invocation.environment).current_dir("/");
     let runner = ProgramRunner {
-        kill_wait: KILL_TIMEOUT,
-        kill_leftovers: true,
+        wait_after_sigkill: KILLED_AGENT_EXIT_TIMEOUT,
+        kills_group_on_exit: true,
         stdin: invocation.stdin.as_bytes(),
-        stdout: CaptureLimit::Head(MAX_STDOUT_BYTES),
-        stderr: CaptureLimit::Head(MAX_STDERR_BYTES),
+        stdout_limit: CaptureLimit::Head(MAX_AGENT_STDOUT_BYTES),
+        stderr_limit: CaptureLimit::Head(MAX_AGENT_STDERR_BYTES),
         ..ProgramRunner::new(deadline.saturating_duration_since(Instant::now()))
     };
-    let completion = match runner.run_until(&mut command, stop).await {
+    let completion = match runner.run_until_cancelled(&mut command, stop).await {
         Ok(completion) => completion,
         Err(e) => {
             let not_found = e.kind() == io::ErrorKind::NotFound;
@@ -138,7 +138,7 @@ mod tests {
 
     #[tokio::test]
     async fn run_passes_stdin_and_captures_exit_code_and_output() {
-        let output = run(
+        let output = run_invocation(
             shell_invocation("read a; echo got $a; echo oh >&2; exit 2", "x=1\n"),
             deadline_in_ms(20_000),
             never_cancel(),
@@ -152,7 +152,8 @@ mod tests {
     async fn timeout_kills_process_group_and_keeps_output() {
         let script = "trap '' TERM; sleep 600 & echo $!; while :; do sleep 1; done";
         let started_at = Instant::now();
-        let output = run(shell_invocation(script, ""), deadline_in_ms(300), never_cancel()).await;
+        let output =
+            run_invocation(shell_invocation(script, ""), deadline_in_ms(300), never_cancel()).await;
         assert_eq!(output.exit, ProcessExit::TimedOut);
         assert!(started_at.elapsed() < Duration::from_secs(10));
         assert!(wait_for_exit(&output.stdout).await, "{}", output.stdout);
@@ -161,7 +162,7 @@ mod tests {
     #[tokio::test]
     async fn exit_kills_leftover_children_without_waiting_for_pipe() {
         let started_at = Instant::now();
-        let output = run(
+        let output = run_invocation(
             shell_invocation("sleep 600 & echo $!; exit 0", ""),
             deadline_in_ms(20_000),
             never_cancel(),
@@ -175,10 +176,11 @@ mod tests {
     #[tokio::test]
     async fn output_flood_is_truncated_and_cancellable() {
         let stop = tokio::time::sleep(Duration::from_millis(500));
-        let output = run(shell_invocation("yes", ""), deadline_in_ms(60_000), stop).await;
+        let output =
+            run_invocation(shell_invocation("yes", ""), deadline_in_ms(60_000), stop).await;
         assert_eq!(
             (output.exit, output.stdout.len(), output.is_stdout_truncated),
-            (ProcessExit::Cancelled, MAX_STDOUT_BYTES, true)
+            (ProcessExit::Cancelled, MAX_AGENT_STDOUT_BYTES, true)
         );
     }
 
@@ -186,7 +188,7 @@ mod tests {
     async fn missing_program_is_reported_as_not_found() {
         let invocation =
             Invocation { program: "/no/such/agent".into(), ..shell_invocation("", "") };
-        let output = run(invocation, deadline_in_ms(1_000), never_cancel()).await;
+        let output = run_invocation(invocation, deadline_in_ms(1_000), never_cancel()).await;
         assert!(
             matches!(output.exit, ProcessExit::SpawnFailed { not_found: true, .. }),
             "{output:?}"

@@ -1,9 +1,9 @@
 //! The client's side of a session: open → two rounds of authentication → privilege → command →
 //! status check → close.
 //!
-//! Every request is retransmitted until it gets a response or times out. A response counts only if
-//! it is signed, is newer than the last one, and matches the current request. So a late or replayed
-//! response cannot report that the power is off.
+//! Every request except Close Session is retransmitted until it gets a response or times out. After
+//! the login, a response counts only if it is signed, is newer than the last one, and matches the
+//! current request. So a late or replayed response cannot report that the power is off.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use super::packet::{
 use crate::failure::{Failure, FailureKind};
 use crate::io::cassette::RecordedResponse;
 use crate::limits::{IPMI_POLL_INTERVAL, IPMI_RETRANSMIT_INTERVAL};
-use crate::program::{PowerCommand, Powered};
+use crate::program::{HasPower, PowerCommand};
 
 const NETFN_CHASSIS: u8 = 0;
 const CMD_GET_CHASSIS_STATUS: u8 = 1;
@@ -44,13 +44,14 @@ pub struct IpmiTarget {
     pub password: String,
     pub privilege: Privilege,
     /// In order of preference.
-    pub suites: Vec<CipherSuite>,
+    pub cipher_suites: Vec<CipherSuite>,
     /// If set, a BMC with another GUID is rejected before any command is sent.
     pub expected_guid: Option<[u8; 16]>,
     /// Applies to each request, including its retransmissions.
     pub response_timeout: Duration,
-    /// How long the power may take to change.
-    pub power_timeout: Duration,
+    /// Counted from the BMC's response to the power command. After this time, an unchanged power
+    /// state is a `VerifyFailed` failure.
+    pub power_change_timeout: Duration,
 }
 
 impl std::fmt::Debug for IpmiTarget {
@@ -60,7 +61,7 @@ impl std::fmt::Debug for IpmiTarget {
 }
 
 /// A request and its response, as the recorder needs them.
-pub(super) struct Exchange {
+pub(super) struct RecordableExchange {
     pub(super) request: String,
     pub(super) changes_power: bool,
     pub(super) latency: Duration,
@@ -78,7 +79,7 @@ enum SessionStage {
     CloseSession,
 }
 
-pub(super) struct Client {
+pub(super) struct IpmiClient {
     target: IpmiTarget,
     command: PowerCommand,
     stage: SessionStage,
@@ -97,14 +98,14 @@ pub(super) struct Client {
     request_started_at: Instant,
     next_transmit_at: Instant,
     retransmit_interval: Duration,
-    has_sent_open: bool,
+    has_sent_open_session: bool,
     has_bmc_responded: bool,
     command_acked_at: Option<Instant>,
     command_error_code: Option<u8>,
-    result: Option<Result<Powered, Failure>>,
+    result: Option<Result<HasPower, Failure>>,
 }
 
-impl Client {
+impl IpmiClient {
     pub(super) fn new(
         target: IpmiTarget,
         command: PowerCommand,
@@ -133,7 +134,7 @@ impl Client {
             request_started_at: now,
             next_transmit_at: now,
             retransmit_interval: IPMI_RETRANSMIT_INTERVAL,
-            has_sent_open: false,
+            has_sent_open_session: false,
             has_bmc_responded: false,
             command_acked_at: None,
             command_error_code: None,
@@ -141,7 +142,7 @@ impl Client {
         }
     }
 
-    pub(super) fn result(&self) -> Option<Result<Powered, Failure>> {
+    pub(super) fn result(&self) -> Option<Result<HasPower, Failure>> {
         self.result.clone().filter(|_| self.stage == SessionStage::CloseSession)
     }
 
@@ -149,8 +150,8 @@ impl Client {
         self.next_transmit_at.min(self.request_started_at + self.target.response_timeout)
     }
 
-    fn suite(&self) -> CipherSuite {
-        self.target.suites.get(self.suite_index).copied().unwrap_or(CipherSuite::Sha1)
+    fn current_cipher_suite(&self) -> CipherSuite {
+        self.target.cipher_suites.get(self.suite_index).copied().unwrap_or(CipherSuite::Sha1)
     }
 
     fn fail(&mut self, kind: FailureKind, message: &str) {
@@ -189,11 +190,11 @@ impl Client {
         }
         // Try the next cipher suite with each retransmission, because some BMCs silently ignore a
         // request for a suite that they lack.
-        if self.stage == SessionStage::OpenSession && self.has_sent_open {
-            self.suite_index = (self.suite_index + 1) % self.target.suites.len().max(1);
+        if self.stage == SessionStage::OpenSession && self.has_sent_open_session {
+            self.suite_index = (self.suite_index + 1) % self.target.cipher_suites.len().max(1);
             self.request_sequence = (self.request_sequence + 1) % 64;
         }
-        self.has_sent_open = true;
+        self.has_sent_open_session = true;
         self.next_transmit_at = now + self.retransmit_interval;
         self.retransmit_interval = (self.retransmit_interval * 2).min(IPMI_RETRANSMIT_INTERVAL * 4);
         let privilege = self.target.privilege as u8;
@@ -203,7 +204,7 @@ impl Client {
             SessionStage::OpenSession => {
                 let mut payload = vec![tag, privilege, 0, 0];
                 payload.extend(self.console_session_id.to_le_bytes());
-                for (kind, algorithm) in (0..).zip(self.suite().algorithm_ids()) {
+                for (kind, algorithm) in (0..).zip(self.current_cipher_suite().algorithm_ids()) {
                     payload.extend([kind, 0, 0, 8, algorithm, 0, 0, 0]);
                 }
                 packet::encode_unprotected(PAYLOAD_OPEN_REQUEST, &payload)
@@ -218,7 +219,8 @@ impl Client {
             SessionStage::Rakp3 => {
                 let role = encode_role_and_user(privilege, &self.target.user);
                 let parts = [&self.bmc_random[..], &self.console_session_id.to_le_bytes(), &role];
-                let code = self.suite().hmac(&password_key(&self.target.password), &parts);
+                let code =
+                    self.current_cipher_suite().hmac(&password_key(&self.target.password), &parts);
                 packet::encode_unprotected(
                     PAYLOAD_RAKP3,
                     &[&[tag, 0, 0, 0], &bmc[..], &code].concat(),
@@ -259,7 +261,11 @@ impl Client {
     }
 
     /// Returns the exchange to record if the datagram is a valid response to a chassis command.
-    pub(super) fn handle_datagram(&mut self, now: Instant, datagram: &[u8]) -> Option<Exchange> {
+    pub(super) fn handle_datagram(
+        &mut self,
+        now: Instant,
+        datagram: &[u8],
+    ) -> Option<RecordableExchange> {
         if let Some(keys) = &self.keys {
             let (session, sequence, message) = packet::unseal(keys, datagram)?;
             let response = Message::parse_response(&message)?;
@@ -271,7 +277,7 @@ impl Client {
             }
             self.last_received_sequence = sequence;
             let latency = now.saturating_duration_since(self.request_started_at);
-            return self.handle_response(now, latency, &response);
+            return self.handle_authenticated_response(now, latency, &response);
         }
         let frame = packet::parse_unprotected(datagram)?;
         let [tag, status, _, _, payload @ ..] = frame.payload else { return None };
@@ -294,10 +300,10 @@ impl Client {
         self.has_bmc_responded = true;
         // These codes mean that the BMC lacks the algorithm or cipher suite.
         if matches!(status, 0x04 | 0x05 | 0x10 | 0x11)
-            && self.suite_index + 1 < self.target.suites.len()
+            && self.suite_index + 1 < self.target.cipher_suites.len()
         {
             self.suite_index += 1;
-            self.has_sent_open = false;
+            self.has_sent_open_session = false;
             return self.enter_stage(now, SessionStage::OpenSession, Duration::ZERO);
         }
         if self.fail_on_error_status(status) {
@@ -322,8 +328,10 @@ impl Client {
             (self.console_session_id.to_le_bytes(), self.bmc_session_id.to_le_bytes());
         let parts =
             [&console[..], &bmc, &self.console_random, &self.bmc_random, &self.bmc_guid, &role];
-        if !constant_time_eq(&self.suite().hmac(&password_key(&self.target.password), &parts), code)
-        {
+        if !constant_time_eq(
+            &self.current_cipher_suite().hmac(&password_key(&self.target.password), &parts),
+            code,
+        ) {
             let message = "wrong password for this BMC user";
             return self.fail(FailureKind::Credentials, message);
         }
@@ -339,7 +347,7 @@ impl Client {
         if self.fail_on_error_status(status) {
             return;
         }
-        let suite = self.suite();
+        let suite = self.current_cipher_suite();
         let role = encode_role_and_user(self.target.privilege as u8, &self.target.user);
         let parts = [&self.console_random[..], &self.bmc_random, &role];
         let session_key = suite.hmac(&password_key(&self.target.password), &parts);
@@ -373,12 +381,12 @@ impl Client {
         true
     }
 
-    fn handle_response(
+    fn handle_authenticated_response(
         &mut self,
         now: Instant,
         latency: Duration,
         response: &Message,
-    ) -> Option<Exchange> {
+    ) -> Option<RecordableExchange> {
         let (code, data) = response.data.split_first()?;
         let expected = match self.stage {
             SessionStage::SetPrivilege => (NETFN_APP, CMD_SET_SESSION_PRIVILEGE),
@@ -396,7 +404,7 @@ impl Client {
             (SessionStage::ChassisControl, _) => "off",
             _ => "status",
         };
-        let exchange = Exchange {
+        let exchange = RecordableExchange {
             request: request.to_owned(),
             changes_power: self.stage == SessionStage::ChassisControl,
             latency,
@@ -438,14 +446,14 @@ impl Client {
             PowerCommand::Nmi => self.command_error_code.is_none(),
         };
         if succeeded {
-            self.result = Some(Ok(Powered(on)));
+            self.result = Some(Ok(HasPower(on)));
             self.stage = SessionStage::CloseSession;
         } else if let Some(code) = self.command_error_code {
             let message = format!("the BMC rejected the command (code {code:#04x})");
             self.fail(FailureKind::Refused, &message);
         } else if self
             .command_acked_at
-            .is_some_and(|acked_at| now >= acked_at + self.target.power_timeout)
+            .is_some_and(|acked_at| now >= acked_at + self.target.power_change_timeout)
         {
             let message = format!("the power is still {}", if on { "on" } else { "off" });
             self.fail(FailureKind::VerifyFailed, &message);

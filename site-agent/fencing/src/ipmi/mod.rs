@@ -26,8 +26,8 @@ pub use packet::CipherSuite;
 
 use crate::failure::{Failure, FailureKind};
 use crate::io::{CassetteKey, Recorder};
-pub use crate::program::{PowerCommand, Powered};
-use client::Client;
+pub use crate::program::{HasPower, PowerCommand};
+use client::IpmiClient;
 
 /// Carries datagrams to and from one BMC, and provides the clock.
 pub trait Network {
@@ -97,14 +97,14 @@ impl Network for UdpNetwork {
 ///
 /// Fails if the BMC is unreachable, rejects the login or the command, has another GUID, or does not
 /// report the requested power state in time.
-pub fn execute(
+pub fn execute_power_command(
     network: &mut impl Network,
     target: &IpmiTarget,
     command: PowerCommand,
     random: [u8; 32],
     recorder: Option<&Recorder>,
-) -> Result<Powered, Failure> {
-    let mut client = Client::new(target.clone(), command, random, network.now());
+) -> Result<HasPower, Failure> {
+    let mut client = IpmiClient::new(target.clone(), command, random, network.now());
     loop {
         if let Some(datagram) = client.poll_transmit(network.now()) {
             network.send(&datagram).map_err(unreachable_failure)?;

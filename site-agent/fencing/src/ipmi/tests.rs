@@ -13,10 +13,10 @@ fn sample_target() -> IpmiTarget {
         user: "fence".to_owned(),
         password: "hunter2".to_owned(),
         privilege: Privilege::Operator,
-        suites: vec![CipherSuite::Sha256, CipherSuite::Sha1],
+        cipher_suites: vec![CipherSuite::Sha256, CipherSuite::Sha1],
         expected_guid: Some(GUID),
         response_timeout: Duration::from_secs(2),
-        power_timeout: Duration::from_secs(5),
+        power_change_timeout: Duration::from_secs(5),
     }
 }
 
@@ -35,7 +35,8 @@ fn fuzzed_datagrams_never_panic_or_complete_session() {
             let _ = packet::unseal(&keys, &datagram);
             let _ = packet::Message::parse_response(&datagram);
             let now = Instant::now();
-            let mut client = client::Client::new(sample_target(), PowerCommand::Off, [1; 32], now);
+            let mut client =
+                client::IpmiClient::new(sample_target(), PowerCommand::Off, [1; 32], now);
             let _ = client.poll_transmit(now);
             assert!(
                 client.handle_datagram(now, &datagram).is_none()

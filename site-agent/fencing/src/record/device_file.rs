@@ -17,7 +17,8 @@ use crate::parameter;
 use crate::request::AgentAction;
 
 /// Parameters with these prefixes are left out of the device file, because the simulator supplies
-/// its own values to connect the agent to the simulated device.
+/// its own values to connect the agent to the simulated device. `SimulatorDeviceFile::new` makes a
+/// few exceptions.
 const CONNECTION_PARAMETER_PREFIXES: &[&str] = &[
     "ipaddr",
     "ipport",
@@ -38,10 +39,10 @@ const CONNECTION_PARAMETER_PREFIXES: &[&str] = &[
     "debug",
 ];
 
-const INITIAL_SCREEN: &str = "main";
+const INITIAL_SCREEN_NAME: &str = "main";
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct DeviceFile {
+pub(super) struct SimulatorDeviceFile {
     device: String,
     #[serde(rename = "from")]
     source: &'static str,
@@ -98,7 +99,7 @@ struct ResponseRule {
     header: Option<String>,
 }
 
-impl DeviceFile {
+impl SimulatorDeviceFile {
     /// Creates a file without rules. Only the parameters that the agent needs in the simulator are
     /// kept.
     pub(super) fn new(
@@ -107,7 +108,7 @@ impl DeviceFile {
         agent: &AgentMetadata,
         runs: &[AgentRun],
     ) -> Result<Self, Failure> {
-        let transport = status_runs(runs)?.0.transport;
+        let transport = require_status_runs(runs)?.0.transport;
         let mut parameters = BTreeMap::new();
         for (name, value) in &device.parameters {
             let name = name.replace('-', "_");
@@ -119,7 +120,7 @@ impl DeviceFile {
                 _ if name.ends_with("_path") => name == "api_path",
                 _ => !CONNECTION_PARAMETER_PREFIXES.iter().any(|start| name.starts_with(start)),
             };
-            let value = if parameter::is_secret(&name) { "secret" } else { value };
+            let value = if parameter::is_secret_name(&name) { "secret" } else { value };
             let name = if name == "login" { "username".to_owned() } else { name };
             parameters.extend(keep.then(|| (name, value.to_owned())));
         }
@@ -150,14 +151,14 @@ impl DeviceFile {
 
     /// Derives the rules from `runs` and serializes the file.
     pub(super) fn into_toml(mut self, runs: &[AgentRun]) -> Result<String, Failure> {
-        let (first, statuses) = status_runs(runs)?;
+        let (first, statuses) = require_status_runs(runs)?;
         // Inferring the power labels needs three status runs: on, off, and on again. Without them,
         // the device file replays the recorded responses verbatim.
         let three = <[&AgentRun; 3]>::try_from(&statuses[..]).ok();
         let inferred =
             three.and_then(|all| infer_power_labels(all.map(|run| &*run.dialogue.exchanges)));
         let (inferred, templates) = inferred.unwrap_or_default();
-        let hosts = runs.iter().flat_map(|run| &run.dialogue.hosts);
+        let hosts = runs.iter().flat_map(|run| &run.dialogue.http_hosts);
         self.hosts = hosts.filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect();
         self.login_prompts.clone_from(&first.login_prompts);
         self.suppress_echo =
@@ -175,29 +176,40 @@ impl DeviceFile {
         // Put the status runs first: only the first response to a request becomes a rule, and the
         // templates match only the responses of the first status run.
         let ordered: Vec<_> = statuses.iter().copied().chain(runs).collect();
-        self.add_rules(ScreenClassifier { uses_whole_response, ..by_prompt }, &ordered, &templates);
+        self.add_response_rules(
+            ScreenClassifier { uses_whole_response, ..by_prompt },
+            &ordered,
+            &templates,
+        );
         toml::to_string(&Self { power_labels: inferred, ..self })
             .map_err(|e| unsupported_failure(e.to_string()))
     }
 
     /// Adds one rule for each distinct pair of screen and request, using the first response to it
     /// in `runs`.
-    fn add_rules(
+    fn add_response_rules(
         &mut self,
         screens: ScreenClassifier<'_>,
         runs: &[&AgentRun],
         templates: &ResponseTemplates<'_>,
     ) {
-        let (transport, switches) = (screens.transport, screens.find_switching_steps(runs));
+        let (transport, switches) = (screens.transport, screens.find_power_requests(runs));
         let greeting = runs.first().map_or("", |run| &run.dialogue.greeting);
         let mut names =
-            BTreeMap::from([(screens.screen_after(greeting), INITIAL_SCREEN.to_owned())]);
+            BTreeMap::from([(screens.screen_after(greeting), INITIAL_SCREEN_NAME.to_owned())]);
         let (greeting, prompt) = screens.split_prompt(&escape_placeholders(greeting));
-        (self.greeting, self.screens) = (greeting, [(INITIAL_SCREEN.to_owned(), prompt)].into());
+        (self.greeting, self.screens) =
+            (greeting, [(INITIAL_SCREEN_NAME.to_owned(), prompt)].into());
         let mut seen = BTreeSet::new();
         let steps = runs.iter().flat_map(|run| screens.requests_with_screens(run));
         for (step, exchange) in steps.filter(|(step, _)| seen.insert(step.clone())) {
-            let Exchange { request, is_keystroke, response, status, header } = exchange.clone();
+            let Exchange {
+                request,
+                is_keystroke,
+                response,
+                status_code: status,
+                response_header: header,
+            } = exchange.clone();
             let template = templates.get(&(&*exchange.request, &*exchange.response)).cloned();
             let (body, prompt) =
                 screens.split_prompt(&template.unwrap_or_else(|| escape_placeholders(&response)));
@@ -236,7 +248,7 @@ impl DeviceFile {
 
 /// Returns the dialogue of the first status run, and all status runs. Fails if `tap.py` captured no
 /// traffic in any status run.
-fn status_runs(runs: &[AgentRun]) -> Result<(&Dialogue, Vec<&AgentRun>), Failure> {
+fn require_status_runs(runs: &[AgentRun]) -> Result<(&Dialogue, Vec<&AgentRun>), Failure> {
     let all: Vec<_> = runs.iter().filter(|run| run.action == AgentAction::Status).collect();
     let not_tapped =
         || unsupported_failure("the agent talks to its device in a way that is not recorded");
@@ -267,10 +279,10 @@ fn infer_power_labels(
     // because it contains a clock or a counter.
     let repeatable = differing.iter().rfind(|(index, (on, _))| on_again.get(*index) == Some(on));
     let (_, (a, b)) = repeatable.or(differing.last())?;
-    let (labels, _) = diff_responses(&a.response, &b.response);
+    let (labels, _) = extract_labels_and_template(&a.response, &b.response);
     let mut templates = BTreeMap::new();
     for (_, (on, off)) in differing {
-        let (candidate, template) = diff_responses(&on.response, &off.response);
+        let (candidate, template) = extract_labels_and_template(&on.response, &off.response);
         templates
             .extend((candidate == labels).then_some(((&*on.request, &*on.response), template)));
     }
@@ -279,7 +291,7 @@ fn infer_power_labels(
 
 /// Returns the whole words in which the responses differ, and a template with `${power}` in their
 /// place.
-fn diff_responses(on: &str, off: &str) -> (PowerLabels, String) {
+fn extract_labels_and_template(on: &str, off: &str) -> (PowerLabels, String) {
     let tokens = |text| -> Vec<&str> {
         let all = str::split_inclusive(text, |c: char| !c.is_alphanumeric() && c != '_');
         let word = |token: &str| token.trim_end_matches(|c: char| !c.is_alphanumeric()).len();
@@ -298,7 +310,7 @@ fn diff_responses(on: &str, off: &str) -> (PowerLabels, String) {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct ScreenRequest {
+struct RequestOnScreen {
     screen: String,
     request: String,
 }
@@ -337,13 +349,19 @@ impl ScreenClassifier<'_> {
         (response[..response.len() - prompt.len()].to_owned(), prompt.to_owned())
     }
 
-    fn requests_with_screens<'a>(&self, run: &'a AgentRun) -> Vec<(ScreenRequest, &'a Exchange)> {
+    fn requests_with_screens<'a>(&self, run: &'a AgentRun) -> Vec<(RequestOnScreen, &'a Exchange)> {
         let all = &run.dialogue.exchanges;
         let before = [&run.dialogue.greeting].into_iter().chain(all.iter().map(|e| &e.response));
         before
             .zip(all)
             .map(|(before, e)| {
-                (ScreenRequest { screen: self.screen_after(before), request: e.request.clone() }, e)
+                (
+                    RequestOnScreen {
+                        screen: self.screen_after(before),
+                        request: e.request.clone(),
+                    },
+                    e,
+                )
             })
             .collect()
     }
@@ -361,12 +379,12 @@ impl ScreenClassifier<'_> {
 
     /// Finds the requests that switch the power, and maps each to the simulator's action: "off",
     /// "on" or "toggle".
-    fn find_switching_steps(&self, runs: &[&AgentRun]) -> BTreeMap<ScreenRequest, &'static str> {
-        let steps_for = |action| -> Vec<ScreenRequest> {
+    fn find_power_requests(&self, runs: &[&AgentRun]) -> BTreeMap<RequestOnScreen, &'static str> {
+        let steps_for = |action| -> Vec<RequestOnScreen> {
             let runs = runs.iter().filter(|run| run.action == action);
             runs.flat_map(|run| self.requests_with_screens(run)).map(|(step, _)| step).collect()
         };
-        let is_read = |step: &ScreenRequest| is_snmp_read(self.transport, &step.request);
+        let is_read = |step: &RequestOnScreen| is_snmp_read(self.transport, &step.request);
         let (status, mut off, mut on) = (
             steps_for(AgentAction::Status),
             steps_for(AgentAction::Off),
@@ -377,7 +395,7 @@ impl ScreenClassifier<'_> {
         // Several requests may be unique to "off" or to "on". On a terminal the first is the
         // command, and the rest confirm it. Elsewhere the last is the command, and the rest prepare
         // it.
-        let command = |own: &[ScreenRequest], other: &[ScreenRequest]| {
+        let command = |own: &[RequestOnScreen], other: &[RequestOnScreen]| {
             let mut unique =
                 own.iter().filter(|s| !other.contains(s) && !s.request.starts_with("GET "));
             if self.transport.is_terminal() { unique.next() } else { unique.next_back() }.cloned()
@@ -402,7 +420,7 @@ mod tests {
             ("'POWERED_ON'", "'POWERED_OFF'", ("POWERED_ON", "POWERED_OFF"), "'${power}'"),
             ("${a}\nweb\n", "${a}\n", ("web\n", ""), "$ {a}\n${power}"),
         ] {
-            let (inferred, text) = diff_responses(on, off);
+            let (inferred, text) = extract_labels_and_template(on, off);
             assert_eq!(((&*inferred.on, &*inferred.off), &*text), (labels, template));
         }
     }

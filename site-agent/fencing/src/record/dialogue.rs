@@ -52,8 +52,8 @@ pub(super) struct Exchange {
     pub(super) is_keystroke: bool,
     pub(super) response: String,
     /// The HTTP status or the tool's exit code. `None` stands for status 200 or exit code 0.
-    pub(super) status: Option<i32>,
-    pub(super) header: Option<String>,
+    pub(super) status_code: Option<i32>,
+    pub(super) response_header: Option<String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -63,7 +63,7 @@ pub(super) struct Dialogue {
     pub(super) login_prompts: Vec<String>,
     pub(super) greeting: String,
     pub(super) echoes_input: bool,
-    pub(super) hosts: Vec<String>,
+    pub(super) http_hosts: Vec<String>,
     pub(super) exchanges: Vec<Exchange>,
 }
 
@@ -86,7 +86,7 @@ impl Dialogue {
                 (TapEvent::Terminal { program }, _) => terminal = Some(program),
                 (TapEvent::Received { text }, Some(turn)) => turn.received += &text,
                 (TapEvent::Sent { text }, Some(turn))
-                    if continues_line(&turn.sent, &turn.received) =>
+                    if is_unfinished_line(&turn.sent, &turn.received) =>
                 {
                     turn.sent += &text;
                 }
@@ -112,7 +112,7 @@ impl Dialogue {
         HttpEvent { secure, host, request, status, headers, response }: HttpEvent,
     ) {
         self.transport = if secure { Transport::Https } else { Transport::Http };
-        self.hosts.push(host);
+        self.http_hosts.push(host);
         // A simulator rule can send only one header, so keep the one that the agent needs: its
         // session token, or the location of a task.
         let header =
@@ -122,7 +122,13 @@ impl Dialogue {
                 headers.iter().find(|line| name(line).ends_with(suffix))?.split(';').next()
             });
         let (status, header) = (Some(status).filter(|s| *s != 200), header.map(str::to_owned));
-        self.exchanges.push(Exchange { request, is_keystroke: false, response, status, header });
+        self.exchanges.push(Exchange {
+            request,
+            is_keystroke: false,
+            response,
+            status_code: status,
+            response_header: header,
+        });
     }
 
     fn add_tool_run(&mut self, args: &[String], status: Option<i32>, output: &str) {
@@ -131,7 +137,7 @@ impl Dialogue {
             self.exchanges.push(Exchange {
                 request,
                 response: output,
-                status,
+                status_code: status,
                 ..Exchange::default()
             });
         };
@@ -206,23 +212,36 @@ impl Dialogue {
         }
     }
 
-    /// The responses also include headers, login prompts, host names and the greeting.
+    /// Returns `[requests, responses]` for the search for sensitive text. Headers, login prompts,
+    /// host names and the greeting count as responses.
     pub(super) fn requests_and_responses(&self) -> [Vec<&str>; 2] {
         let requests = self.exchanges.iter().map(|exchange| exchange.request.as_str());
         let responses =
-            self.exchanges.iter().flat_map(|e| [&e.response].into_iter().chain(&e.header));
+            self.exchanges.iter().flat_map(|e| [&e.response].into_iter().chain(&e.response_header));
         let responses =
-            responses.chain(&self.login_prompts).chain(&self.hosts).chain([&self.greeting]);
+            responses.chain(&self.login_prompts).chain(&self.http_hosts).chain([&self.greeting]);
         [requests.collect(), responses.map(String::as_str).collect()]
     }
 
     /// Yields every text that can end up in the device file, except SNMP requests, because OIDs are
     /// not sensitive.
     pub(super) fn redactable_texts_mut(&mut self) -> impl Iterator<Item = &mut String> {
-        let Self { transport, login_prompts: login, greeting, hosts, exchanges, echoes_input: _ } =
-            self;
+        let Self {
+            transport,
+            login_prompts: login,
+            greeting,
+            http_hosts: hosts,
+            exchanges,
+            echoes_input: _,
+        } = self;
         let exchange_texts = exchanges.iter_mut().flat_map(|exchange| {
-            let Exchange { request, response, header, is_keystroke: _, status: _ } = exchange;
+            let Exchange {
+                request,
+                response,
+                response_header: header,
+                is_keystroke: _,
+                status_code: _,
+            } = exchange;
             let request = Some(request).filter(|_| *transport != Transport::Snmp);
             request.into_iter().chain([response]).chain(header)
         });
@@ -231,7 +250,7 @@ impl Dialogue {
 }
 
 /// True if `sent` is an unfinished line to which the device has returned at most an echo.
-fn continues_line(sent: &str, received: &str) -> bool {
+fn is_unfinished_line(sent: &str, received: &str) -> bool {
     !sent.is_empty()
         && !sent.contains(char::is_control)
         && (received.is_empty() || received == sent)
@@ -246,7 +265,8 @@ pub(super) fn last_line(text: &str) -> &str {
     text.rsplit('\n').next().unwrap_or_default()
 }
 
-/// Converts an output line of the SNMP tools into an OID and a typed value of the simulator.
+/// Converts an output line of the SNMP tools into an OID and a value. The value gets the
+/// simulator's type prefix: `o` for an OID, `s` for a string and `i` for an integer.
 fn parse_snmp_varbind(line: &str) -> Option<(String, String)> {
     let (oid, value) = line.trim_end().strip_prefix('.')?.split_once(' ')?;
     let value = match (value.strip_prefix('.'), value.strip_prefix('"')) {

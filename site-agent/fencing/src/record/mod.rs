@@ -17,7 +17,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Instant;
 
-use device_file::DeviceFile;
+use device_file::SimulatorDeviceFile;
 use dialogue::Dialogue;
 use redact::Pseudonymizer;
 pub use redact::Replacement;
@@ -32,10 +32,11 @@ use crate::parameter;
 use crate::program::canonical_parameter_name;
 use crate::request::AgentAction;
 
-/// Agents expect a node name, but it need not be a real one.
+/// The node name that the agent gets during a recording. Agents expect one, but it need not be
+/// real.
 const PLACEHOLDER_NODE: &str = "n1";
 /// The prefix of the output line in which `tap.py` prints the agent's recorded traffic as JSON.
-const TAP_LINE_PREFIX: &str = "\nTap: ";
+const TRAFFIC_LINE_PREFIX: &str = "\nTap: ";
 
 /// One plug of a device that is to be recorded.
 #[derive(Clone, Debug)]
@@ -45,18 +46,19 @@ pub struct RecordingTarget {
     has_plug: bool,
 }
 
-/// A device file with a report of its redaction.
+/// The result of a recording: a device file for the fence simulator, and a report of what was
+/// redacted in it.
 #[derive(Clone, Debug)]
 pub struct Recording {
     /// TOML, as docs/fence-simulator.md describes it.
-    pub device_file: String,
+    pub device_file_toml: String,
     pub replacements: Vec<Replacement>,
-    /// The words for the operator to review: they remain in the device file, and are not known to
-    /// be public from the agent's source code.
+    /// The words that the operator should review for private data. They remain in the device file,
+    /// and do not occur in the agent's source code.
     pub unredacted_words: Vec<String>,
     /// A warning for the operator if `status` did not report the expected power state. The device
     /// file contains the responses anyway.
-    pub fault: Option<String>,
+    pub power_state_warning: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -145,9 +147,9 @@ impl RecordingTarget {
         same_device && outlets.iter().any(|outlet| !self.has_plug || same_plug(outlet))
     }
 
-    /// Runs `monitor`, `list` and `status`. With `switch`, also switches the plug off and on.
-    /// `hide` lists additional texts to redact. `report` is called with `None` before each action,
-    /// and with the result after it.
+    /// Runs `monitor`, `list` and `status`. With `cycle_power`, also switches the plug off and on.
+    /// `texts_to_hide` are redacted like passwords. `on_progress` is called with `None` before each
+    /// action, and with the result after it.
     ///
     /// Failed actions are recorded too, because they show how an unusual device behaves.
     ///
@@ -158,32 +160,32 @@ impl RecordingTarget {
     pub async fn record(
         &self,
         dirs: &AgentDirs,
-        switch: bool,
-        hide: &[String],
-        report: impl Fn(AgentAction, Option<&str>),
+        cycle_power: bool,
+        texts_to_hide: &[String],
+        on_progress: impl Fn(AgentAction, Option<&str>),
     ) -> Result<Recording, Failure> {
         let secrets = collect_secrets(&self.outlet.device.parameters);
-        let mut session = RecordingSession {
+        let mut active = ActiveRecording {
             target: self,
             agent_dirs: dirs,
             secrets,
             metadata: None,
             runs: Vec::new(),
         };
-        let metadata = session.fetch_and_check_metadata(switch).await?;
+        let metadata = active.fetch_metadata_and_validate_target(cycle_power).await?;
         let mut run_action = async |action| {
-            report(action, None);
-            let response = session.run_action(action).await;
-            report(action, Some(&format_response(&response)));
+            on_progress(action, None);
+            let response = active.run_action(action).await;
+            on_progress(action, Some(&format_response(&response)));
             response
         };
-        let mut names = BTreeSet::new();
+        let mut plug_names = BTreeSet::new();
         for action in [AgentAction::Monitor, AgentAction::List]
             .into_iter()
             .filter(|action| metadata.supports(*action))
         {
             match run_action(action).await {
-                Ok(DeviceResponse::PlugList(Some(plugs))) => names.clone_from(&plugs),
+                Ok(DeviceResponse::PlugList(Some(plugs))) => plug_names.clone_from(&plugs),
                 // More attempts with a wrong password could lock the account.
                 Err(failure) if failure.kind.is_permanent() && action == AgentAction::Monitor => {
                     return Err(failure);
@@ -191,12 +193,12 @@ impl RecordingTarget {
                 _ => {}
             }
         }
-        if !self.has_plug && !names.is_empty() {
+        if !self.has_plug && !plug_names.is_empty() {
             return Err(unsupported_failure("this device has plugs; name one with plug=PLUG"));
         }
         let initial_status = run_action(AgentAction::Status).await;
-        let fault = match &initial_status {
-            Ok(DeviceResponse::Power(PowerState::On)) if switch => {
+        let power_state_warning = match &initial_status {
+            Ok(DeviceResponse::Power(PowerState::On)) if cycle_power => {
                 let mut statuses = Vec::new();
                 for action in [AgentAction::Off, AgentAction::On] {
                     let _ = run_action(action).await; // the next status shows the effect
@@ -209,16 +211,18 @@ impl RecordingTarget {
                     Some("THE PLUG MAY STILL BE OFF; check it, and switch it on by hand")
                 }
             }
-            Ok(_) if switch => Some("the agent does not see the plug on, so nothing was switched"),
+            Ok(_) if cycle_power => {
+                Some("the agent does not see the plug on, so nothing was switched")
+            }
             Ok(_) => None,
             Err(_) => Some("the agent cannot read the power state, and nothing was switched"),
         };
-        if !session.runs.iter().any(|run| run.action == AgentAction::Status) {
+        if !active.runs.iter().any(|run| run.action == AgentAction::Status) {
             initial_status?;
         }
-        names.extend(self.has_plug.then(|| self.outlet.plug.clone()));
-        let recording = session.into_recording(&metadata, &names, hide)?;
-        Ok(Recording { fault: fault.map(str::to_owned), ..recording })
+        plug_names.extend(self.has_plug.then(|| self.outlet.plug.clone()));
+        let recording = active.into_recording(&metadata, &plug_names, texts_to_hide)?;
+        Ok(Recording { power_state_warning: power_state_warning.map(str::to_owned), ..recording })
     }
 }
 
@@ -231,7 +235,7 @@ fn format_response(response: &Result<DeviceResponse, Failure>) -> String {
     }
 }
 
-struct RecordingSession<'a> {
+struct ActiveRecording<'a> {
     target: &'a RecordingTarget,
     agent_dirs: &'a AgentDirs,
     secrets: Vec<String>,
@@ -239,19 +243,20 @@ struct RecordingSession<'a> {
     runs: Vec<AgentRun>,
 }
 
-impl RecordingSession<'_> {
-    /// Rejects missing actions and unknown parameters. A mistyped parameter could hold a password
-    /// that would not be redacted.
-    async fn fetch_and_check_metadata(
+impl ActiveRecording<'_> {
+    /// Fails if the agent lacks an action that the recording needs, or does not know one of the
+    /// target's parameters. An unknown parameter is dangerous, because a password under a mistyped
+    /// name would not be redacted.
+    async fn fetch_metadata_and_validate_target(
         &mut self,
-        switch: bool,
+        cycle_power: bool,
     ) -> Result<Arc<AgentMetadata>, Failure> {
         let DeviceResponse::Metadata(metadata) = self.run_action(AgentAction::Metadata).await?
         else {
             return Err(unsupported_failure("the agent returned no metadata"));
         };
         let needed: &[AgentAction] =
-            if switch { &[AgentAction::Off, AgentAction::On] } else { &[] };
+            if cycle_power { &[AgentAction::Off, AgentAction::On] } else { &[] };
         if let Some(action) =
             needed.iter().chain([&AgentAction::Status]).find(|v| !metadata.supports(**v))
         {
@@ -294,14 +299,15 @@ impl RecordingSession<'_> {
         let Agent::Fence(name) = &command.device.agent else { return Err(no_python()) };
         let mut invocation = fence::build_invocation(self.agent_dirs, name, &command);
         if action != AgentAction::Metadata {
-            invocation = python::with_prelude(&invocation, include_str!("tap.py"), &[])
+            invocation = python::invocation_with_prelude(&invocation, include_str!("tap.py"), &[])
                 .ok_or_else(no_python)?;
         }
-        let mut output = process::run(invocation, command.deadline, std::future::pending()).await;
+        let mut output =
+            process::run_invocation(invocation, command.deadline, std::future::pending()).await;
         let tapped =
-            output.stdout.rfind(TAP_LINE_PREFIX).map(|offset| output.stdout.split_off(offset));
+            output.stdout.rfind(TRAFFIC_LINE_PREFIX).map(|offset| output.stdout.split_off(offset));
         let dialogue = tapped.and_then(|line| {
-            Dialogue::from_tap_json(&line[TAP_LINE_PREFIX.len()..], &self.secrets)
+            Dialogue::from_tap_json(&line[TRAFFIC_LINE_PREFIX.len()..], &self.secrets)
         });
         self.runs.extend(dialogue.map(|dialogue| AgentRun { action, dialogue }));
         match agents::interpret_output(&command, &output) {
@@ -315,30 +321,32 @@ impl RecordingSession<'_> {
     fn into_recording(
         mut self,
         metadata: &AgentMetadata,
-        names: &BTreeSet<String>,
-        hide: &[String],
+        plug_names: &BTreeSet<String>,
+        texts_to_hide: &[String],
     ) -> Result<Recording, Failure> {
         let RecordingTarget { outlet: Outlet { device, plug, .. }, has_plug } = self.target;
         let source = std::fs::read(self.agent_dirs.fence_agents.join(device.agent.to_string()));
         let mut pseudonymizer =
             Pseudonymizer::new(String::from_utf8_lossy(&source.unwrap_or_default()));
-        pseudonymizer.allow_cloud_hosts(self.runs.iter().flat_map(|run| &run.dialogue.hosts));
+        pseudonymizer
+            .mark_cloud_hosts_public(self.runs.iter().flat_map(|run| &run.dialogue.http_hosts));
         pseudonymizer.learn_parameters(&device.parameters, &self.secrets);
-        pseudonymizer.learn_plug_names(names, hide);
+        pseudonymizer.learn_plug_names(plug_names, texts_to_hide);
         pseudonymizer.learn_from_runs(
             &self.runs.iter().map(|run| run.dialogue.requests_and_responses()).collect::<Vec<_>>(),
         );
-        let mut file = DeviceFile::new(device, has_plug.then_some(plug), metadata, &self.runs)?;
+        let mut file =
+            SimulatorDeviceFile::new(device, has_plug.then_some(plug), metadata, &self.runs)?;
         let texts = self.runs.iter_mut().flat_map(|run| run.dialogue.redactable_texts_mut());
         for text in texts.chain(file.redactable_texts_mut()) {
             *text = pseudonymizer.redact(text);
         }
         let text = file.into_toml(&self.runs)?;
         Ok(Recording {
-            device_file: text,
+            device_file_toml: text,
             replacements: pseudonymizer.replacements(),
             unredacted_words: pseudonymizer.unredacted_words(),
-            fault: None,
+            power_state_warning: None,
         })
     }
 }
@@ -352,11 +360,15 @@ fn run_password_script(name: &str, script: &str) -> Result<String, RecordingTarg
     text.ok_or_else(|| RecordingTargetError::ScriptFailed(name.to_owned()))
 }
 
-/// Includes passwords that are embedded in URLs.
+/// Returns the values of the secret parameters, and the passwords that are embedded in URLs.
 fn collect_secrets(parameters: &BTreeMap<String, String>) -> Vec<String> {
     let secret = |(name, value): (&String, &String)| {
         let in_url = || Some(value.split_once("://")?.1.rsplit_once('@')?.0.split_once(':')?.1);
-        if parameter::is_secret(name) { Some(value.clone()) } else { in_url().map(str::to_owned) }
+        if parameter::is_secret_name(name) {
+            Some(value.clone())
+        } else {
+            in_url().map(str::to_owned)
+        }
     };
     parameters.iter().filter_map(secret).filter(|secret| !secret.is_empty()).collect()
 }

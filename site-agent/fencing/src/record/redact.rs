@@ -10,7 +10,9 @@ use data_encoding::BASE64_NOPAD;
 use regex_lite::Regex;
 use serde::Serialize;
 
-use super::sensitive::{TextKind, classify_keyed_values, encoded_secret_regex, find_by_pattern};
+use super::sensitive::{
+    SensitivityKind, classify_keyed_values, encoded_secret_regex, find_sensitive_texts,
+};
 
 const SIMULATOR_ADDRESS: &str = "127.0.0.1";
 const SIMULATOR_USER: &str = "fence";
@@ -30,7 +32,7 @@ pub struct Replacement {
 }
 
 struct Pseudonym {
-    kind: TextKind,
+    kind: SensitivityKind,
     stand_in: String,
 }
 
@@ -52,30 +54,30 @@ impl Pseudonymizer {
     }
 
     fn insert_secret(&mut self, text: &str, stand_in: &str) {
-        self.insert(text, TextKind::Secret, stand_in.to_owned());
+        self.insert_pseudonym(text, SensitivityKind::Secret, stand_in.to_owned());
         let forms = encoded_secret_regex(text).filter(|_| !text.is_empty());
         self.secret_patterns.extend(forms.map(|forms| (text.to_owned(), forms)));
     }
 
-    fn insert(&mut self, text: &str, kind: TextKind, stand_in: String) {
+    fn insert_pseudonym(&mut self, text: &str, kind: SensitivityKind, stand_in: String) {
         if !text.is_empty() {
             self.pseudonyms.entry(text.to_owned()).or_insert(Pseudonym { kind, stand_in });
         }
     }
 
     /// The pseudonym keeps the format of the original, because an agent may parse it.
-    fn next_pseudonym(&self, kind: TextKind, text: &str) -> String {
+    fn next_pseudonym(&self, kind: SensitivityKind, text: &str) -> String {
         let n = 1 + self.pseudonyms.values().filter(|pseudonym| pseudonym.kind == kind).count();
         let (high, low) = (n >> 8, n & 255);
         match kind {
-            TextKind::Secret => SIMULATOR_PASSWORD.to_owned(),
-            TextKind::Token => format!("token{n}"),
-            TextKind::IpAddress if text.contains(':') => format!("2001:db8::{n:x}"),
-            TextKind::IpAddress => format!("198.18.{high}.{low}"),
-            TextKind::MacAddress => format!("02:00:00:00:{high:02x}:{low:02x}"),
-            TextKind::Uuid => format!("00000000-0000-4000-8000-{n:012x}"),
-            TextKind::Name => format!("name{n}"),
-            TextKind::OtherValue | TextKind::Public => format!("value{n}"),
+            SensitivityKind::Secret => SIMULATOR_PASSWORD.to_owned(),
+            SensitivityKind::Token => format!("token{n}"),
+            SensitivityKind::IpAddress if text.contains(':') => format!("2001:db8::{n:x}"),
+            SensitivityKind::IpAddress => format!("198.18.{high}.{low}"),
+            SensitivityKind::MacAddress => format!("02:00:00:00:{high:02x}:{low:02x}"),
+            SensitivityKind::Uuid => format!("00000000-0000-4000-8000-{n:012x}"),
+            SensitivityKind::Name => format!("name{n}"),
+            SensitivityKind::OtherValue | SensitivityKind::Public => format!("value{n}"),
         }
     }
 
@@ -90,7 +92,7 @@ impl Pseudonymizer {
 
     /// Exempts the host names of public cloud APIs from redaction. An agent builds these names
     /// itself, so on replay it would not use a pseudonym.
-    pub(super) fn allow_cloud_hosts<'a>(&mut self, hosts: impl Iterator<Item = &'a String>) {
+    pub(super) fn mark_cloud_hosts_public<'a>(&mut self, hosts: impl Iterator<Item = &'a String>) {
         let is_cloud = |host: &&String| CLOUD_API_DOMAINS.iter().any(|cloud| host.ends_with(cloud));
         self.public_text.extend(hosts.filter(is_cloud).flat_map(|host| [" ", host]));
     }
@@ -110,12 +112,16 @@ impl Pseudonymizer {
             }
         }
         if !self.is_public(user) {
-            self.insert(user, TextKind::Name, SIMULATOR_USER.to_owned());
+            self.insert_pseudonym(user, SensitivityKind::Name, SIMULATOR_USER.to_owned());
         }
         if let Some(address) = get(["ip", "ipaddr"]) {
-            self.insert(address, TextKind::IpAddress, SIMULATOR_ADDRESS.to_owned());
+            self.insert_pseudonym(
+                address,
+                SensitivityKind::IpAddress,
+                SIMULATOR_ADDRESS.to_owned(),
+            );
         }
-        for (kind, text) in parameters.values().flat_map(|value| find_by_pattern(value)) {
+        for (kind, text) in parameters.values().flat_map(|value| find_sensitive_texts(value)) {
             self.assign_pseudonym(kind, text);
         }
         // Any other word in a parameter is treated as a private name, except in paths and prompts.
@@ -124,25 +130,29 @@ impl Pseudonymizer {
             .filter(|(name, value)| !name.contains("prompt") && !value.contains('/'));
         let words = private.flat_map(|(_, value)| value.split(['=', '&', ',']));
         for word in words.filter(|word| word.contains(char::is_alphabetic)) {
-            self.assign_pseudonym(TextKind::Name, word);
+            self.assign_pseudonym(SensitivityKind::Name, word);
         }
     }
 
-    fn assign_pseudonym(&mut self, kind: TextKind, text: &str) {
+    fn assign_pseudonym(&mut self, kind: SensitivityKind, text: &str) {
         if !self.is_public(text) {
-            self.insert(text, kind, self.next_pseudonym(kind, text));
+            self.insert_pseudonym(text, kind, self.next_pseudonym(kind, text));
         }
     }
 
     /// Assigns pseudonyms to plug names. Numbers and paths such as "fc1/2" are kept, because they
-    /// only denote a position on the device. Texts in `hide` are treated as secrets.
-    pub(super) fn learn_plug_names(&mut self, names: &BTreeSet<String>, hide: &[String]) {
-        for text in hide {
+    /// only denote a position on the device. `texts_to_hide` are treated as secrets.
+    pub(super) fn learn_plug_names(&mut self, names: &BTreeSet<String>, texts_to_hide: &[String]) {
+        for text in texts_to_hide {
             self.insert_secret(text, "hidden");
         }
         for name in names.iter().filter(|n| n.contains(char::is_alphabetic) && !n.contains('/')) {
-            let is_uuid = find_by_pattern(name).first() == Some(&(TextKind::Uuid, name));
-            self.assign_pseudonym(if is_uuid { TextKind::Uuid } else { TextKind::Name }, name);
+            let is_uuid =
+                find_sensitive_texts(name).first() == Some(&(SensitivityKind::Uuid, name));
+            self.assign_pseudonym(
+                if is_uuid { SensitivityKind::Uuid } else { SensitivityKind::Name },
+                name,
+            );
         }
     }
 
@@ -151,14 +161,19 @@ impl Pseudonymizer {
         let responses = runs.iter().flat_map(|[_, responses]| responses);
         let (public_values, values): (Vec<_>, _) = responses
             .flat_map(|response| classify_keyed_values(response))
-            .partition(|(kind, _)| *kind == TextKind::Public);
+            .partition(|(kind, _)| *kind == SensitivityKind::Public);
         let find_in_run = |[requests, responses]: &[Vec<&'a str>; 2]| {
             // Search the requests for tokens too, because an agent may send a key that it read from
             // a file and that appears in no parameter.
-            let sent = requests.iter().flat_map(|text| find_by_pattern(text));
-            let sent =
-                sent.filter(|(kind, text)| *kind == TextKind::Token && !text.contains(['=', '/']));
-            responses.iter().flat_map(|text| find_by_pattern(text)).chain(sent).collect::<Vec<_>>()
+            let sent = requests.iter().flat_map(|text| find_sensitive_texts(text));
+            let sent = sent.filter(|(kind, text)| {
+                *kind == SensitivityKind::Token && !text.contains(['=', '/'])
+            });
+            responses
+                .iter()
+                .flat_map(|text| find_sensitive_texts(text))
+                .chain(sent)
+                .collect::<Vec<_>>()
         };
         let runs: Vec<_> = runs.iter().map(find_in_run).collect();
         let sets: Vec<BTreeSet<_>> = runs.iter().map(|r| r.iter().map(|f| f.1).collect()).collect();
@@ -167,11 +182,15 @@ impl Pseudonymizer {
             // share one pseudonym, because the simulator replays a single session.
             let is_single_run = sets.iter().filter(|set| set.contains(text)).count() == 1;
             match kind {
-                TextKind::Token if is_single_run && !self.is_public(text) => {
-                    self.insert(text, kind, "token0".to_owned());
+                SensitivityKind::Token if is_single_run && !self.is_public(text) => {
+                    self.insert_pseudonym(text, kind, "token0".to_owned());
                 }
-                TextKind::Uuid if is_single_run => {
-                    self.insert(text, kind, "00000000-0000-4000-8000-000000000000".to_owned());
+                SensitivityKind::Uuid if is_single_run => {
+                    self.insert_pseudonym(
+                        text,
+                        kind,
+                        "00000000-0000-4000-8000-000000000000".to_owned(),
+                    );
                 }
                 _ => self.assign_pseudonym(kind, text),
             }
@@ -193,7 +212,7 @@ impl Pseudonymizer {
         }
         for (original, Pseudonym { kind, .. }) in &self.pseudonyms {
             let offsets: Vec<_> = match kind {
-                TextKind::Name if original.len() > 4 => lower
+                SensitivityKind::Name if original.len() > 4 => lower
                     .match_indices(&original.to_ascii_lowercase())
                     .map(|(offset, _)| offset)
                     .collect(),
@@ -219,7 +238,8 @@ impl Pseudonymizer {
         redacted + &text[consumed..]
     }
 
-    /// Omits short numbers, and words that occur in the agent's source code.
+    /// Returns the words that `redact` has left unchanged, for the operator to review. Short
+    /// numbers, and words that occur in the agent's source code, are omitted.
     pub(super) fn unredacted_words(&self) -> Vec<String> {
         let public = self.public_text.to_lowercase();
         let public: BTreeSet<_> = public.split(|c: char| !c.is_alphanumeric()).collect();
@@ -232,15 +252,16 @@ impl Pseudonymizer {
         let used = self.pseudonyms.iter().filter(|(text, _)| self.replaced_texts.contains(*text));
         let entry = |(text, Pseudonym { kind, stand_in }): (&String, &Pseudonym)| Replacement {
             kind: match kind {
-                TextKind::Secret => "secret",
-                TextKind::Token => "token",
-                TextKind::IpAddress => "address",
-                TextKind::MacAddress => "MAC address",
-                TextKind::Uuid => "UUID",
-                TextKind::Name => "name",
-                TextKind::OtherValue | TextKind::Public => "value",
+                SensitivityKind::Secret => "secret",
+                SensitivityKind::Token => "token",
+                SensitivityKind::IpAddress => "address",
+                SensitivityKind::MacAddress => "MAC address",
+                SensitivityKind::Uuid => "UUID",
+                SensitivityKind::Name => "name",
+                SensitivityKind::OtherValue | SensitivityKind::Public => "value",
             },
-            original: (!matches!(kind, TextKind::Secret | TextKind::Token)).then(|| text.clone()),
+            original: (!matches!(kind, SensitivityKind::Secret | SensitivityKind::Token))
+                .then(|| text.clone()),
             stand_in: stand_in.clone(),
         };
         let mut replacements: Vec<_> = used.map(entry).collect();

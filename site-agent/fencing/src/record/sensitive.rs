@@ -1,7 +1,7 @@
 //! Finds sensitive text in device responses.
 //!
-//! In JSON and XML, every value is sensitive unless its key is about the power or the product.
-//! Other text can only be searched with patterns.
+//! In JSON and XML, a value is sensitive unless it is a short number or a path, or its key matches
+//! `PUBLIC_FIELD_REGEX`. Other text can only be searched with patterns.
 
 use std::net::Ipv6Addr;
 use std::sync::LazyLock;
@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use regex_lite::{Regex, escape};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TextKind {
+pub(super) enum SensitivityKind {
     Secret,
     Token,
     IpAddress,
@@ -23,26 +23,29 @@ pub(super) enum TextKind {
 
 /// In each regex, the group `value` captures the sensitive text. If several match the same text,
 /// the first decides its kind.
-const SENSITIVE_PATTERNS: &[(TextKind, &str)] = &[
-    (TextKind::Uuid, r"(?i)(?<value>[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12})"),
+const SENSITIVE_PATTERNS: &[(SensitivityKind, &str)] = &[
+    (SensitivityKind::Uuid, r"(?i)(?<value>[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12})"),
     (
-        TextKind::MacAddress,
+        SensitivityKind::MacAddress,
         r"(?i)\b(?<value>([\da-f]{2}[: -]){5,7}[\da-f]{2}|([\da-f]{4}\.){2}[\da-f]{4})\b",
     ),
-    (TextKind::IpAddress, r"(?:^|[^\d.])(?<value>\d+(\.\d+)+)"),
-    (TextKind::IpAddress, r"(?i)(?<value>[\da-f]*:[\da-f]*:[\da-f:]*[\da-f])"),
-    (TextKind::Token, r"(?i)^(set-cookie: *[^=]*=|[\w-]*(token|authorization): *)(?<value>.+)"),
+    (SensitivityKind::IpAddress, r"(?:^|[^\d.])(?<value>\d+(\.\d+)+)"),
+    (SensitivityKind::IpAddress, r"(?i)(?<value>[\da-f]*:[\da-f]*:[\da-f:]*[\da-f])"),
     (
-        TextKind::Token,
+        SensitivityKind::Token,
+        r"(?i)^(set-cookie: *[^=]*=|[\w-]*(token|authorization): *)(?<value>.+)",
+    ),
+    (
+        SensitivityKind::Token,
         r#"(?ix) (token|pass(word|wd|phrase)|secret|(^|[^-])cookie|ticket|session_?id|key|community)
             ["']? [\ \t]* [:=>] [\ \t]* ["']? (?<value>[^"'<>,;&\s{\[]+)"#,
     ),
-    (TextKind::Token, r"(?<value>[A-Za-z\d+/]{40,}=+|[\w+=-]{20,})"),
+    (SensitivityKind::Token, r"(?<value>[A-Za-z\d+/]{40,}=+|[\w+=-]{20,})"),
     // An SNMP string value, which the dialogue stores with the prefix "s ".
-    (TextKind::Name, r"^s (?<value>[^/\n]*[A-Za-z][^/\n]*)$"),
-    (TextKind::Name, r"(?<value>[\w.-]+)@[\w.-]"),
-    (TextKind::Name, r"[\w.-]@(?<value>[\w.-]*\w)"),
-    (TextKind::Name, r"(?i)\b(?<value>([a-z\d-]+\.){2,}[a-z]{2,})\b"),
+    (SensitivityKind::Name, r"^s (?<value>[^/\n]*[A-Za-z][^/\n]*)$"),
+    (SensitivityKind::Name, r"(?<value>[\w.-]+)@[\w.-]"),
+    (SensitivityKind::Name, r"[\w.-]@(?<value>[\w.-]*\w)"),
+    (SensitivityKind::Name, r"(?i)\b(?<value>([a-z\d-]+\.){2,}[a-z]{2,})\b"),
 ];
 
 /// Matches `label: value` and `label = value` in terminal output, for labels such as "serial" or
@@ -51,7 +54,8 @@ const SENSITIVE_PATTERNS: &[(TextKind, &str)] = &[
 const LABELLED_VALUE_REGEX: &str = r"(?ix)
     (serial[\w\ .]{0,8}|s/n|\bsn|\bsku|asset[\w\ ]{0,5}|location|contact|owner|name|descr\w*|label)
     [\ \t]* (: [\ \t]* (?<value>(\S+\ ?)+) | = [\ \t]* (?<field>([^\s,]+\ ?)+))";
-/// The group `key` matches if the string is an object key.
+/// Matches a JSON string and captures its content as `value`. The group `key` matches only if a
+/// colon follows, which makes the string an object key.
 const JSON_STRING_REGEX: &str = r#""(?<value>([^"\\]|\\.)*)"(?<key>\s*:)?"#;
 const XML_VALUE_REGEXES: &[&str] =
     &[r#"(?<key>[\w:-]+)\s*=\s*"(?<value>[^"]*)""#, r"<(?<key>[\w:-]+)[^<>]*>(?<value>[^<>]+)<"];
@@ -82,20 +86,20 @@ pub(super) fn encoded_secret_regex(secret: &str) -> Option<Regex> {
     Regex::new(&format!("{case}{start}{}{end}", forms.collect::<Vec<_>>().join(r"(?: ?\n)?"))).ok()
 }
 
-pub(super) fn find_by_pattern(text: &str) -> Vec<(TextKind, &str)> {
-    static ALL: LazyLock<Vec<(TextKind, Regex)>> = LazyLock::new(|| {
+pub(super) fn find_sensitive_texts(text: &str) -> Vec<(SensitivityKind, &str)> {
+    static KEYED_VALUE_REGEXES: LazyLock<Vec<(SensitivityKind, Regex)>> = LazyLock::new(|| {
         SENSITIVE_PATTERNS.iter().map(|(kind, text)| (*kind, compile_regex(text))).collect()
     });
     let mut matches = Vec::new();
-    for (kind, pattern) in &*ALL {
+    for (kind, pattern) in &*KEYED_VALUE_REGEXES {
         for groups in pattern.captures_iter(text) {
             let Some(value) = groups.name("value") else { continue };
             let (is_whole_match, value) = (groups[0].len() == value.len(), value.as_str().trim());
             let is_sensitive = match kind {
-                TextKind::IpAddress => is_ip_address(value),
+                SensitivityKind::IpAddress => is_ip_address(value),
                 // A long word without a label counts as a token only if it mixes letters and
                 // digits. Otherwise it is probably an identifier of the device's API.
-                TextKind::Token if is_whole_match => {
+                SensitivityKind::Token if is_whole_match => {
                     value.contains(char::is_numeric) && value.contains(char::is_alphabetic)
                 }
                 _ => true,
@@ -115,8 +119,8 @@ fn is_ip_address(text: &str) -> bool {
 }
 
 /// Classifies each JSON, XML or labelled value as `Public` or `OtherValue`.
-pub(super) fn classify_keyed_values(text: &str) -> Vec<(TextKind, &str)> {
-    static ALL: LazyLock<[Regex; 5]> = LazyLock::new(|| {
+pub(super) fn classify_keyed_values(text: &str) -> Vec<(SensitivityKind, &str)> {
+    static KEYED_VALUE_REGEXES: LazyLock<[Regex; 5]> = LazyLock::new(|| {
         [
             LABELLED_VALUE_REGEX,
             JSON_STRING_REGEX,
@@ -126,7 +130,7 @@ pub(super) fn classify_keyed_values(text: &str) -> Vec<(TextKind, &str)> {
         ]
         .map(compile_regex)
     });
-    let [labelled, json, attribute, element, public_fields] = &*ALL;
+    let [labelled, json, attribute, element, public_fields] = &*KEYED_VALUE_REGEXES;
     let mut pairs = Vec::new();
     if text.trim_start().starts_with(['{', '[']) && text.contains('"') {
         // The strings of an array belong to the key before it.
@@ -155,7 +159,7 @@ pub(super) fn classify_keyed_values(text: &str) -> Vec<(TextKind, &str)> {
         let is_public = is_number
             || value.starts_with('/')
             || public_fields.is_match(key) && !key.to_lowercase().contains("service");
-        (if is_public { TextKind::Public } else { TextKind::OtherValue }, value)
+        (if is_public { SensitivityKind::Public } else { SensitivityKind::OtherValue }, value)
     };
     pairs.into_iter().map(kind).collect()
 }

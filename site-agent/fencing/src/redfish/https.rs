@@ -22,7 +22,7 @@ pub enum CertificateTrust {
 
 #[derive(Debug)]
 pub struct HttpsService {
-    agent: Agent,
+    http_client: Agent,
     base_url: String,
     authorization_header: String,
 }
@@ -45,7 +45,7 @@ impl HttpsService {
         tls = match trust {
             CertificateTrust::Insecure => tls.disable_verification(true),
             CertificateTrust::CaFile(path) => {
-                let text = std::fs::read(path).map_err(|e| untrusted_failure(path, &e))?;
+                let text = std::fs::read(path).map_err(|e| ca_file_failure(path, &e))?;
                 let certificates: Vec<Certificate<'static>> = parse_pem(&text)
                     .filter_map(|item| match item {
                         Ok(PemItem::Certificate(certificate)) => Some(certificate),
@@ -53,7 +53,7 @@ impl HttpsService {
                     })
                     .collect();
                 if certificates.is_empty() {
-                    return Err(untrusted_failure(path, &"the file contains no certificate"));
+                    return Err(ca_file_failure(path, &"the file contains no certificate"));
                 }
                 tls.root_certs(RootCerts::new_with_certs(&certificates))
             }
@@ -70,14 +70,14 @@ impl HttpsService {
         let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
         let authorization = BASE64.encode(format!("{user}:{password}").as_bytes());
         Ok(Self {
-            agent: config.new_agent(),
+            http_client: config.new_agent(),
             base_url: format!("https://{host}:{port}"),
             authorization_header: format!("Basic {authorization}"),
         })
     }
 }
 
-fn untrusted_failure(path: &str, reason: &dyn std::fmt::Display) -> Failure {
+fn ca_file_failure(path: &str, reason: &dyn std::fmt::Display) -> Failure {
     Failure::new(FailureKind::Untrusted, format!("{path}: {reason}"))
 }
 
@@ -94,13 +94,13 @@ impl RedfishService for HttpsService {
         let url = format!("{}{path}", self.base_url);
         let response = match body {
             None => self
-                .agent
+                .http_client
                 .get(&url)
                 .header("Authorization", &self.authorization_header)
                 .header("Accept", "application/json")
                 .call(),
             Some(body) => self
-                .agent
+                .http_client
                 .post(&url)
                 .header("Authorization", &self.authorization_header)
                 .header("Content-Type", "application/json")

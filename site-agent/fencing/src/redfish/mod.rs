@@ -5,8 +5,8 @@
 //! to be named unless there is only one, and checks that every response is about that system. Only
 //! the state `Off` counts as off, not `PoweringOff` or null.
 //!
-//! A [`RedfishService`] carries the requests and has the clock. [`HttpsService`] is the real one.
-//! `tests/replay` has a simulated one.
+//! The client sends its requests and reads the time through a [`RedfishService`]. Production uses
+//! [`HttpsService`], and `tests/replay` has a simulated service.
 
 pub mod agent;
 mod https;
@@ -23,7 +23,7 @@ use crate::failure::{Failure, FailureKind};
 use crate::io::cassette::RecordedResponse;
 use crate::io::{CassetteKey, Recorder};
 use crate::limits::REDFISH_POLL_INTERVAL;
-pub use crate::program::{PowerCommand, Powered};
+pub use crate::program::{HasPower, PowerCommand};
 
 const SYSTEMS_PATH: &str = "/redfish/v1/Systems";
 
@@ -48,7 +48,7 @@ pub trait RedfishService {
     fn request(&mut self, path: &str, body: Option<&Value>) -> Result<RedfishResponse, Failure>;
 }
 
-/// The system to switch.
+/// Identifies the machine to switch, which Redfish calls a system.
 #[derive(Clone, Debug, Default)]
 pub struct RedfishTarget {
     /// If `None`, the service must have exactly one system.
@@ -59,7 +59,8 @@ pub struct RedfishTarget {
     pub power_timeout: Duration,
 }
 
-/// Sends a command and polls until it has taken effect.
+/// Sends a command and returns the power state. For "on" and "off", polls until the command has
+/// taken effect.
 ///
 /// # Errors
 ///
@@ -70,8 +71,8 @@ pub fn execute(
     target: &RedfishTarget,
     command: PowerCommand,
     recorder: Option<&Recorder>,
-) -> Result<Powered, Failure> {
-    let mut client = Client { service, recorder };
+) -> Result<HasPower, Failure> {
+    let mut client = RedfishClient { service, recorder };
     let path = match &target.system_path {
         Some(path) => path.trim_end_matches('/').to_owned(),
         None => client.find_sole_system()?,
@@ -80,7 +81,7 @@ pub fn execute(
     let reset_type = match command {
         PowerCommand::Status => return parse_power_state(&system),
         PowerCommand::Nmi => {
-            return client.post_reset(&system, "Nmi")?.map_or(Ok(Powered(true)), Err);
+            return client.post_reset(&system, "Nmi")?.map_or(Ok(HasPower(true)), Err);
         }
         PowerCommand::On => "On",
         PowerCommand::Off => "ForceOff",
@@ -90,7 +91,7 @@ pub fn execute(
     loop {
         let power =
             client.fetch_system(&path, target).and_then(|system| parse_power_state(&system));
-        if power == Ok(Powered(command == PowerCommand::On)) {
+        if power == Ok(HasPower(command == PowerCommand::On)) {
             return power;
         }
         // Report a rejected command only after reading an unchanged power state, because a service
@@ -107,10 +108,10 @@ pub fn execute(
 }
 
 /// Any state other than `On` and `Off`, such as `PoweringOff`, is a `NoReading` failure.
-fn parse_power_state(system: &Value) -> Result<Powered, Failure> {
+fn parse_power_state(system: &Value) -> Result<HasPower, Failure> {
     match system["PowerState"].as_str() {
-        Some("On") => Ok(Powered(true)),
-        Some("Off") => Ok(Powered(false)),
+        Some("On") => Ok(HasPower(true)),
+        Some("Off") => Ok(HasPower(false)),
         other => {
             let message = format!("the power state is {}", other.unwrap_or("not reported"));
             Err(Failure::new(FailureKind::NoReading, message))
@@ -118,12 +119,12 @@ fn parse_power_state(system: &Value) -> Result<Powered, Failure> {
     }
 }
 
-struct Client<'a, S> {
+struct RedfishClient<'a, S> {
     service: &'a mut S,
     recorder: Option<&'a Recorder>,
 }
 
-impl<S: RedfishService> Client<'_, S> {
+impl<S: RedfishService> RedfishClient<'_, S> {
     fn request(&mut self, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
         let started_at = self.service.now();
         let reply = self.service.request(path, body)?;
@@ -131,7 +132,7 @@ impl<S: RedfishService> Client<'_, S> {
             let latency = self.service.now().saturating_duration_since(started_at);
             let response = RecordedResponse::Http {
                 status: reply.status,
-                body: filter_used_properties(&reply.body),
+                body: keep_used_properties(&reply.body),
             };
             recorder.record(&cassette_key(path, body), latency, response);
         }
@@ -206,7 +207,7 @@ pub fn cassette_key(path: &str, body: Option<&Value>) -> CassetteKey {
 
 /// Keeps only the properties that this client reads, so that serial numbers, addresses and the like
 /// stay out of recordings.
-fn filter_used_properties(body: &Value) -> Value {
+fn keep_used_properties(body: &Value) -> Value {
     let names = ["@odata.id", "Members", "PowerState", "UUID", "Actions"];
     let kept = names.into_iter().filter_map(|name| Some((name, body.get(name)?.clone())));
     Value::Object(kept.map(|(name, value)| (name.to_owned(), value)).collect())

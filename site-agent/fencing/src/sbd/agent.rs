@@ -9,59 +9,64 @@ use tierce_sbd::admin::{self, DiskListing};
 use tierce_sbd::core::format::{MailboxCommand, SlotName};
 use tierce_sbd::core::sender::{NoProofReason, PillEvidence, PillRequest};
 use tierce_sbd::core::{MAX_DISKS, write_quorum};
-use tierce_sbd::{DiskError, SendError};
+use tierce_sbd::{DiskError, UnprovenResetError};
 
 use super::{PROOF_LINE_PREFIX, watch};
 use crate::failure::{Failure, FailureKind};
 use crate::parameter;
-use crate::program::{AgentOptions, AgentProgram, Parameter, usage_failure};
+use crate::program::{AgentOptions, AgentProgram, ParameterSpec, usage_failure};
 use crate::verdict::ResetEvidence;
 
-static PROGRAM: AgentProgram = AgentProgram {
-    name: super::SBD_AGENT_NAME,
+static SBD_AGENT: AgentProgram = AgentProgram {
+    name: super::SBD_AGENT_PATH,
     short_description: "Fence agent that sends a poison pill over shared disks (SBD)",
-    success_condition: "It succeeds only when the watchdog of the node must have fired",
+    success_description: "It succeeds only when the watchdog of the node must have fired",
     actions: &["off", "reboot", "status", "monitor", "watch", "metadata", "validate-all"],
     shared_parameters: &[],
-    parameters: &[
-        Parameter::new("action", "string", "reboot", "Fencing action"),
-        Parameter::new(
+    specific_parameters: &[
+        ParameterSpec::new("action", "string", "reboot", "Fencing action"),
+        ParameterSpec::new(
             "devices",
             "string",
             "",
             "One to three shared disks, with commas; none: diskless",
         ),
-        Parameter::new("plug", "string", "", "Name of the slot; default: the name of the node"),
-        Parameter::new("nodename", "string", "", "Name of the node"),
-        Parameter::new(
+        ParameterSpec::new("plug", "string", "", "Name of the slot; default: the name of the node"),
+        ParameterSpec::new("nodename", "string", "", "Name of the node"),
+        ParameterSpec::new(
             "assume_watchdog",
             "boolean",
             "0",
             "Trust sbd nodes, software watchdogs and guests",
         ),
-        Parameter::new(
+        ParameterSpec::new(
             "crashdump",
             "boolean",
             "0",
             "Crash the kernel of the node, so that it writes a dump",
         ),
-        Parameter::new("power_timeout", "second", "3600", "How long to wait for the proof"),
-        Parameter::new("delay", "second", "0", "Wait before the pill is sent"),
-        Parameter::new("boot_id", "string", "", "Set by Tierce: the boot that has to end"),
-        Parameter::new(
+        ParameterSpec::new("power_timeout", "second", "3600", "How long to wait for the proof"),
+        ParameterSpec::new("delay", "second", "0", "Wait before the pill is sent"),
+        ParameterSpec::new("boot_id", "string", "", "Set by Tierce: the boot that has to end"),
+        ParameterSpec::new(
             "isolated",
             "boolean",
             "0",
             "Set by Tierce: the node is outside the quorate ring",
         ),
-        Parameter::new("unverified", "string", "", "Set by Tierce: the disks that may be copies"),
+        ParameterSpec::new(
+            "unverified",
+            "string",
+            "",
+            "Set by Tierce: the disks that may be copies",
+        ),
     ],
 };
 
-const DISK_TIMEOUT: Duration = Duration::from_secs(6);
+const DISK_OPERATION_TIMEOUT: Duration = Duration::from_secs(6);
 
 pub fn main() -> ExitCode {
-    PROGRAM.run(|options| {
+    SBD_AGENT.run(|options| {
         let disks = parse_disks(options)?;
         match options.get("action") {
             "validate-all" => {}
@@ -72,15 +77,15 @@ pub fn main() -> ExitCode {
             }
             "monitor" => drop(require_disk_quorum(admin::run_on_each_disk(
                 &disks,
-                DISK_TIMEOUT,
+                DISK_OPERATION_TIMEOUT,
                 admin::list_slots,
             ))?),
-            "watch" => watch::print_writers_loop(&disks[0]),
-            "status" => report_status(&disks, parse_pill_request(options)?)?,
+            "watch" => watch::print_writing_nodes_until_closed(&disks[0]),
+            "status" => verify_alive_and_print_status(&disks, parse_pill_request(options)?)?,
             _ => {
                 let (request, timeout) =
-                    (parse_pill_request(options)?, options.duration("power_timeout")?);
-                std::thread::sleep(options.duration("delay")?);
+                    (parse_pill_request(options)?, options.get_duration("power_timeout")?);
+                std::thread::sleep(options.get_duration("delay")?);
                 let (evidence, watchdog) = tierce_sbd::send_pill(&disks, request, timeout)
                     .map_err(|e| classify_send_error(&e))?;
                 let evidence = match evidence {
@@ -98,7 +103,7 @@ pub fn main() -> ExitCode {
 
 /// `lines` has the `name=value` format of the agent's stdin.
 pub(crate) fn validate_parameters(lines: &str) -> Result<(), Failure> {
-    parse_disks(&PROGRAM.parse_lines(lines).validate()?).map(drop)
+    parse_disks(&SBD_AGENT.parse_option_lines(lines).validate()?).map(drop)
 }
 
 fn parse_disks(options: &AgentOptions) -> Result<Vec<PathBuf>, Failure> {
@@ -121,14 +126,16 @@ fn parse_pill_request(options: &AgentOptions) -> Result<PillRequest, Failure> {
     Ok(PillRequest {
         victim: victim
             .ok_or_else(|| usage_failure("plug needs the name of a node, up to 63 bytes"))?,
-        from: from.ok_or_else(|| usage_failure("this machine has no name"))?,
+        sender_name: from.ok_or_else(|| usage_failure("this machine has no name"))?,
         command: match options.get("action") {
             _ if options.is_enabled("crashdump") => MailboxCommand::Crashdump,
             "off" => MailboxCommand::Off,
             _ => MailboxCommand::Reset,
         },
-        boot_id: boot.transpose().map_err(|_| usage_failure("boot_id is not a valid UUID"))?,
-        is_isolated: options.is_enabled("isolated"),
+        victim_boot_id: boot
+            .transpose()
+            .map_err(|_| usage_failure("boot_id is not a valid UUID"))?,
+        is_victim_isolated: options.is_enabled("isolated"),
         assume_watchdog: options.is_enabled("assume_watchdog"),
         unverified_disks: std::array::from_fn(|index| {
             let disk = parameter::split_list(options.get("devices")).nth(index);
@@ -137,7 +144,7 @@ fn parse_pill_request(options: &AgentOptions) -> Result<PillRequest, Failure> {
     })
 }
 
-fn classify_send_error(error: &SendError) -> Failure {
+fn classify_send_error(error: &UnprovenResetError) -> Failure {
     let kind = match error.reason {
         NoProofReason::TooFewDisks | NoProofReason::Undelivered => FailureKind::Unreachable,
         NoProofReason::Unacknowledged => FailureKind::TimedOut,
@@ -161,15 +168,19 @@ fn require_disk_quorum<T>(results: Vec<Result<T, DiskError>>) -> Result<Vec<T>, 
 
 /// Prints "Status: ON" or fails. It never reports "off", because a node that is silent on the disks
 /// may have lost only its access to them.
-fn report_status(disks: &[PathBuf], request: PillRequest) -> Result<(), Failure> {
-    admin::check_fenceable(disks, request, DISK_TIMEOUT).map_err(|e| classify_send_error(&e))?;
-    let listings: Vec<DiskListing> =
-        require_disk_quorum(admin::run_on_each_disk(disks, DISK_TIMEOUT, admin::list_slots))?;
+fn verify_alive_and_print_status(disks: &[PathBuf], request: PillRequest) -> Result<(), Failure> {
+    admin::check_fenceable(disks, request, DISK_OPERATION_TIMEOUT)
+        .map_err(|e| classify_send_error(&e))?;
+    let listings: Vec<DiskListing> = require_disk_quorum(admin::run_on_each_disk(
+        disks,
+        DISK_OPERATION_TIMEOUT,
+        admin::list_slots,
+    ))?;
     let mut node_slots =
-        listings.iter().flat_map(|l| &l.slots).filter(|e| e.slot.name == request.victim);
+        listings.iter().flat_map(|l| &l.slots).filter(|e| e.slot.node_name == request.victim);
     if node_slots.clone().all(|entry| entry.slot.heartbeat.is_none()) {
-        let ping = move |disk: &mut _| admin::ping(disk, request.victim, request.from);
-        require_disk_quorum(admin::run_on_each_disk(disks, DISK_TIMEOUT, ping))?;
+        let ping = move |disk: &mut _| admin::ping_node(disk, request.victim, request.sender_name);
+        require_disk_quorum(admin::run_on_each_disk(disks, DISK_OPERATION_TIMEOUT, ping))?;
     } else if !node_slots.any(|entry| entry.is_alive) {
         let message = "the node does not write to its slot; it is down, or has lost the disks";
         return Err(Failure::new(FailureKind::Unproven, message));

@@ -26,19 +26,19 @@ use crate::core::{DeviceCommand, DeviceResponse, PowerState};
 use crate::device::Device;
 use crate::failure::{Failure, FailureKind};
 use crate::fencer::FencerSettings;
-use crate::members::{Member, Members, Watchdog};
+use crate::members::{NodeRingState, NodeRingStates, SbdWatchdogInfo};
 use crate::reliability::is_flag_set;
 use crate::request::AgentAction;
 use crate::verdict::{ResetEvidence, ResetProof};
 use crate::{agents, parameter};
 
-pub const SBD_AGENT_NAME: &str = "fence_tierce_sbd";
+pub const SBD_AGENT_PATH: &str = "fence_tierce_sbd";
 /// After a successful fencing, the agent's last output line has this prefix, followed by the kind
 /// of evidence and the watchdog timeout in milliseconds.
 const PROOF_LINE_PREFIX: &str = "Ended:";
 
-/// How long a fencing waits for `DiskWatchers` to verify at least one disk. They may have only just
-/// started.
+/// How long a fencing waits for `DiskWatchers` to verify at least one disk, in case the watchers
+/// have only just started.
 const WATCHER_STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A condition that prevents an SBD device from proving that a node has reset.
@@ -61,13 +61,14 @@ pub enum SbdObstacle {
 }
 
 impl SbdObstacle {
-    /// Uses only the ring's view, without disk access. Returns `None` if there is no obstacle, the
-    /// boot is unknown or the device is not SBD.
-    pub fn detect(device: &Device, member: &Member) -> Option<Self> {
+    /// Finds an obstacle from what is already known about `member`, without disk access. Returns
+    /// `None` if there is none, if the member has not published its boot information, or if the
+    /// device is not SBD.
+    pub fn detect(device: &Device, member: &NodeRingState) -> Option<Self> {
         let boot = member.boot.as_ref().filter(|_| device.is_sbd())?;
         let Some(watchdog) = boot.watchdog else { return Some(Self::NoSbd) };
         let disks = configured_disks(device);
-        let visible = disks.iter().filter(|disk| member.written_disks.contains(*disk)).count();
+        let visible = disks.iter().filter(|disk| member.verified_sbd_disks.contains(*disk)).count();
         if disks.is_empty() && watchdog.disk_count > 0 {
             Some(Self::NeedsDisks)
         } else if !watchdog.is_hardware && !is_flag_set(&device.parameters, "assume_watchdog") {
@@ -95,11 +96,11 @@ impl SbdObstacle {
 
 /// True if the member uses shared disks, but its writes have not been observed on some disk of this
 /// device.
-pub fn has_unverified_disk(device: &Device, member: &Member) -> bool {
+pub fn has_unverified_disk(device: &Device, member: &NodeRingState) -> bool {
     let has_disks = member.watchdog().is_some_and(|watchdog| watchdog.disk_count > 0);
     device.is_sbd()
         && has_disks
-        && configured_disks(device).iter().any(|disk| !member.written_disks.contains(disk))
+        && configured_disks(device).iter().any(|disk| !member.verified_sbd_disks.contains(disk))
 }
 
 fn configured_disks(device: &Device) -> Vec<String> {
@@ -107,7 +108,8 @@ fn configured_disks(device: &Device) -> Vec<String> {
     parameter::split_list(devices).collect()
 }
 
-/// Only the last line of the output counts.
+/// Parses the proof from the last line that `fence_tierce_sbd` printed. See `PROOF_LINE_PREFIX` for
+/// the format.
 pub(crate) fn parse_reset_proof(stdout: &str) -> Option<ResetProof> {
     let mut fields =
         stdout.lines().next_back()?.strip_prefix(PROOF_LINE_PREFIX)?.split_whitespace();
@@ -116,17 +118,20 @@ pub(crate) fn parse_reset_proof(stdout: &str) -> Option<ResetProof> {
     Some(ResetProof { evidence, watchdog_timeout_ms: fields.next()?.parse().ok()? })
 }
 
-/// How long a proof takes for a node with this watchdog, if the node does not answer.
-pub fn silent_proof_delay(watchdog: Watchdog) -> Duration {
-    SbdTimeouts { watchdog: watchdog.timeout, grace: watchdog.grace }.wait_for_silent_victim()
+/// How long the fencer must wait until it is certain that this watchdog has reset a node that does
+/// not answer.
+pub fn proof_delay_for_silent_node(watchdog: SbdWatchdogInfo) -> Duration {
+    SbdTimeouts { watchdog: watchdog.timeout, petting_grace: watchdog.petting_grace }
+        .silent_victim_wait()
 }
 
 fn failed_response(kind: FailureKind, message: impl AsRef<str>) -> DeviceResponse {
     DeviceResponse::Failed(Failure::new(kind, message))
 }
 
-/// Restarts the command whenever the ring's view of the node changes, because the proof depends on
-/// that view.
+/// Runs a command on an SBD device. If the node's entry in `NodeRingStates` changes meanwhile, the
+/// command starts again, because the proof depends on that entry. If the node rejoins the ring, the
+/// command fails.
 pub(crate) async fn execute_command(
     settings: &FencerSettings,
     command: &DeviceCommand,
@@ -182,7 +187,7 @@ pub(crate) async fn execute_command(
                     format_ring_parameters(&member, &unverified_disks(settings, node, &disks));
                 agents::run_agent(settings, command, &ring_parameters, interrupt).await
             }
-            _ => execute_diskless(members, node, &member, command, interrupt).await,
+            _ => execute_diskless_command(members, node, &member, command, interrupt).await,
         };
         if stopped {
             return failed_response(FailureKind::Interrupted, "the command was cancelled");
@@ -198,20 +203,21 @@ pub(crate) async fn execute_command(
 /// instead. Returns no disks while the local node is outside a ring, because no watchers run then.
 fn unverified_disks(settings: &FencerSettings, node: &str, disks: &[String]) -> Vec<String> {
     let (local, victim) = (settings.members.get(&settings.local_node), settings.members.get(node));
-    let writes = if victim.join_count > 0 { &victim.written_disks } else { &local.written_disks };
+    let writes =
+        if victim.join_count > 0 { &victim.verified_sbd_disks } else { &local.verified_sbd_disks };
     disks.iter().filter(|disk| local.is_in_ring && !writes.contains(*disk)).cloned().collect()
 }
 
-fn format_ring_parameters(member: &Member, unverified: &[String]) -> String {
+fn format_ring_parameters(member: &NodeRingState, unverified: &[String]) -> String {
     let boot = member.boot.as_ref().map_or("", |boot| &boot.id);
     let (isolated, unverified) = (u8::from(member.lost_since.is_some()), unverified.join(","));
     format!("boot_id={boot}\nisolated={isolated}\nunverified={unverified}\n")
 }
 
-async fn execute_diskless(
-    members: &Members,
+async fn execute_diskless_command(
+    members: &NodeRingStates,
     node: &str,
-    member: &Member,
+    member: &NodeRingState,
     command: &DeviceCommand,
     interrupt: impl Future<Output = ()>,
 ) -> DeviceResponse {
@@ -235,7 +241,7 @@ async fn execute_diskless(
     }
     let proof_at = member
         .lost_since
-        .map(|lost| lost + silent_proof_delay(watchdog))
+        .map(|lost| lost + proof_delay_for_silent_node(watchdog))
         .filter(|at| *at <= command.deadline);
     tokio::select! {
         () = interrupt => failed_response(FailureKind::Interrupted, ""),

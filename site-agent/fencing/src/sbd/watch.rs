@@ -11,23 +11,24 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use tierce_sbd::Disk;
-use tierce_sbd::core::format::{TOTAL_SECTORS, sectors_through_mailbox};
+use tierce_sbd::core::format::{SBD_AREA_SECTORS, sectors_through_mailbox};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{SBD_AGENT_NAME, configured_disks, silent_proof_delay};
+use super::{SBD_AGENT_PATH, configured_disks, proof_delay_for_silent_node};
 use crate::device::Device;
 use crate::fencer::FencerSettings;
-use crate::members::{Member, Members};
+use crate::members::{NodeRingState, NodeRingStates};
 
 /// Twice the interval of the SBD heartbeat, so that a running node's slot changes between any two
 /// reads.
-const POLL_INTERVAL: Duration = Duration::from_millis(400);
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(400);
 const AGENT_RESTART_DELAY: Duration = Duration::from_secs(2);
 
-/// Keeps [`Member::written_disks`] up to date, until it is dropped.
+/// Holds one watcher task for each SBD disk path. The tasks keep
+/// [`NodeRingState::verified_sbd_disks`] up to date, and end when this value is dropped.
 #[derive(Debug, Default)]
 pub struct DiskWatchers(BTreeMap<String, JoinSet<()>>);
 
@@ -38,9 +39,9 @@ impl DiskWatchers {
             devices.iter().filter(|d| d.is_sbd()).flat_map(configured_disks).collect();
         self.0.retain(|disk, _| wanted.contains(disk));
         for node in settings.members.snapshot().keys() {
-            settings
-                .members
-                .update(node, |member| member.written_disks = &member.written_disks & &wanted);
+            settings.members.update(node, |member| {
+                member.verified_sbd_disks = &member.verified_sbd_disks & &wanted;
+            });
         }
         for disk in wanted {
             self.0.entry(disk.clone()).or_insert_with(|| {
@@ -50,7 +51,7 @@ impl DiskWatchers {
                     last_write_by_node: [].into(),
                 };
                 JoinSet::from_iter([
-                    watcher.run(settings.agent_dirs.fence_agents.join(SBD_AGENT_NAME))
+                    watcher.run(settings.agent_dirs.fence_agents.join(SBD_AGENT_PATH))
                 ])
             });
         }
@@ -59,22 +60,22 @@ impl DiskWatchers {
 
 struct DiskWatcher {
     disk: String,
-    members: Members,
+    members: NodeRingStates,
     last_write_by_node: BTreeMap<String, Instant>,
 }
 
 impl DiskWatcher {
     async fn run(mut self, agent: PathBuf) {
         loop {
-            let ended = self.run_agent(&agent).await;
+            let ended = self.follow_agent_output(&agent).await;
             tracing::debug!(disk = self.disk, ?ended, "the watcher of an SBD disk has ended");
-            self.record_writers(Instant::now(), "");
+            self.update_written_disks(Instant::now(), "");
             sleep(AGENT_RESTART_DELAY).await;
         }
     }
 
     #[expect(clippy::disallowed_methods, reason = "follows the output line by line")]
-    async fn run_agent(&mut self, agent: &Path) -> io::Result<()> {
+    async fn follow_agent_output(&mut self, agent: &Path) -> io::Result<()> {
         let mut command = Command::new(agent);
         command.arg("--action=watch").arg(format!("--devices={}", self.disk));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -83,20 +84,20 @@ impl DiskWatcher {
         let mut lines = BufReader::new(output).lines();
         let no_writers = |_| Ok(Some(String::new()));
         while let Some(line) =
-            timeout(2 * POLL_INTERVAL, lines.next_line()).await.unwrap_or_else(no_writers)?
+            timeout(2 * DISK_POLL_INTERVAL, lines.next_line()).await.unwrap_or_else(no_writers)?
         {
-            self.record_writers(Instant::now(), &line);
+            self.update_written_disks(Instant::now(), &line);
         }
         Ok(())
     }
 
     /// `writers` holds the tab-separated names of the nodes that are writing to the disk, as
-    /// `print_writers_loop` prints them.
-    fn record_writers(&mut self, now: Instant, writers: &str) {
+    /// `print_writing_nodes_until_closed` prints them.
+    fn update_written_disks(&mut self, now: Instant, writers: &str) {
         for (node, member) in self.members.snapshot() {
             if writers.split('\t').any(|writer| writer.eq_ignore_ascii_case(&node)) {
                 self.members
-                    .update(&node, |member| member.written_disks.extend([self.disk.clone()]));
+                    .update(&node, |member| member.verified_sbd_disks.extend([self.disk.clone()]));
                 self.last_write_by_node.insert(node, now);
             } else if self
                 .last_write_by_node
@@ -104,7 +105,7 @@ impl DiskWatcher {
                 .is_some_and(|last| has_outlived_watchdog(&member, now - *last))
             {
                 self.members
-                    .update(&node, |member| member.written_disks.retain(|d| *d != self.disk));
+                    .update(&node, |member| member.verified_sbd_disks.retain(|d| *d != self.disk));
             }
         }
     }
@@ -113,20 +114,21 @@ impl DiskWatcher {
 /// True if the member is still in the ring although it has not written to the disk for longer than
 /// its watchdog allows. Had its guard died, the watchdog would have reset it by now, so the member
 /// cannot be using this disk.
-fn has_outlived_watchdog(member: &Member, silence: Duration) -> bool {
+fn has_outlived_watchdog(member: &NodeRingState, silence: Duration) -> bool {
     member.is_in_ring
-        && member
-            .watchdog()
-            .is_some_and(|watchdog| silence > silent_proof_delay(watchdog) + POLL_INTERVAL)
+        && member.watchdog().is_some_and(|watchdog| {
+            silence > proof_delay_for_silent_node(watchdog) + DISK_POLL_INTERVAL
+        })
 }
 
 /// Runs in the agent process. After each read, prints a line of tab-separated nodes that are
 /// writing. Returns when stdout is closed.
-pub(super) fn print_writers_loop(path: &Path) {
-    let (mut previous, mut sectors) = (BTreeMap::new(), TOTAL_SECTORS);
+pub(super) fn print_writing_nodes_until_closed(path: &Path) {
+    let (mut previous, mut sectors) = (BTreeMap::new(), SBD_AREA_SECTORS);
     let mut disk = Disk::new(path);
     loop {
-        // Reopen the path as a sender would, because it may lead to another disk by now.
+        // Close the disk so that the next read reopens the path, as the sender of a poison pill
+        // would. The path may lead to another disk by now.
         disk.close();
         let slots = disk.read_image(sectors).into_iter().flat_map(|image| image.slots());
         let (mut current, mut writers) = (BTreeMap::new(), Vec::new());
@@ -135,30 +137,31 @@ pub(super) fn print_writers_loop(path: &Path) {
             // Require a change in two consecutive reads. A single change could also mean that the
             // path now leads to a copy of the disk.
             if changed.is_some_and(|(_, changed_before)| *changed_before) {
-                writers.push(slot.name.to_string());
+                writers.push(slot.node_name.to_string());
             }
             current.insert(index, (slot, changed.is_some()));
         }
         // Read one slot beyond the last used one, because that is where a new node will appear.
         sectors = sectors_through_mailbox(current.keys().next_back().map(|last| last + 1))
-            .min(TOTAL_SECTORS);
+            .min(SBD_AREA_SECTORS);
         previous = current;
         if writeln!(io::stdout(), "{}", writers.join("\t")).is_err() {
             return;
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(DISK_POLL_INTERVAL);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::members::{BootInfo, Watchdog};
+    use crate::members::{BootInfo, SbdWatchdogInfo};
 
     #[test]
     fn disk_becomes_unverified_if_silent_member_outlives_watchdog() {
-        let (members, started_at) = (Members::default(), Instant::now());
-        let watchdog = Some(Watchdog { timeout: Duration::from_secs(5), ..Watchdog::default() });
+        let (members, started_at) = (NodeRingStates::default(), Instant::now());
+        let watchdog =
+            Some(SbdWatchdogInfo { timeout: Duration::from_secs(5), ..SbdWatchdogInfo::default() });
         let boot = Some(BootInfo { watchdog, ..BootInfo::default() });
         members.update("n1", |member| (member.boot, member.is_in_ring) = (boot, true));
         let mut watcher = DiskWatcher {
@@ -167,8 +170,8 @@ mod tests {
             last_write_by_node: [].into(),
         };
         let mut is_verified = |second, writers| {
-            watcher.record_writers(started_at + Duration::from_secs(second), writers);
-            members.get("n1").written_disks.contains("d")
+            watcher.update_written_disks(started_at + Duration::from_secs(second), writers);
+            members.get("n1").verified_sbd_disks.contains("d")
         };
         assert!(!is_verified(0, "n2") && is_verified(1, "n2\tN1"));
         assert!(is_verified(6, ""), "its guard may have died");

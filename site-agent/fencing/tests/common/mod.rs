@@ -8,21 +8,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tierce_fencing::{Device, Fencer, FencerSettings, FencingLevel, IoMode, LevelTarget};
-use tierce_rig::bmc::{Bmc, CREDENTIALS};
+use tierce_rig::bmc::{Bmc, IPMI_CREDENTIALS};
 pub use tierce_rig::has_root_and_programs;
 use tierce_rig::net::Namespace;
 use tierce_rig::{Machine, Programs};
 
-pub const PASSWORD: &str = CREDENTIALS.1;
+pub const BMC_PASSWORD: &str = IPMI_CREDENTIALS.1;
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub fn may_run_ipmi() -> bool {
+pub fn has_ipmi_prerequisites() -> bool {
     has_root_and_programs(&["/usr/bin/ipmi_sim", "/usr/bin/ipmitool", "/usr/sbin/fence_ipmilan"])
 }
 
 /// Creates a new network namespace, so that parallel tests can each run a BMC on the same address
 /// and port.
-pub fn management_network() -> Arc<Namespace> {
+pub fn new_management_network() -> Arc<Namespace> {
     Arc::new(Namespace::new().unwrap())
 }
 
@@ -65,8 +65,8 @@ impl BmcNode {
     pub fn ipmilan_device(&self, name: &str, overrides: &[(&str, &str)]) -> Device {
         let mut parameters = vec![
             ("ip", "127.0.0.1"),
-            ("username", CREDENTIALS.0),
-            ("password", PASSWORD),
+            ("username", IPMI_CREDENTIALS.0),
+            ("password", BMC_PASSWORD),
             ("lanplus", "1"),
             ("cipher", "3"),
             ("pcmk_host_list", self.name.as_str()),
@@ -100,7 +100,7 @@ pub fn fencer_with_io_mode(
     Fencer::new(settings, devices, levels).unwrap()
 }
 
-pub fn node_level(node: &str, index: u8, devices: &[&str]) -> FencingLevel {
+pub fn fencing_level_for_node(node: &str, index: u8, devices: &[&str]) -> FencingLevel {
     let devices = devices.iter().map(|d| (*d).to_owned()).collect();
     FencingLevel { target: LevelTarget::Node(node.to_owned()), index, devices }
 }

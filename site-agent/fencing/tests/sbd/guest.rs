@@ -3,30 +3,31 @@
 
 use std::time::Duration;
 
-use tierce_rig::guest::{ExitCause, Guest, GuestBuilder, Image, Watchdog};
+use tierce_rig::guest::{ExitCause, Guest, GuestBuilder, GuestImage, WatchdogKind};
 use tierce_rig::{MonoTime, poll_until};
-use tierce_sbd::core::format::{MailboxCommand, Message, SectorWrite, WatchdogState};
+use tierce_sbd::core::format::{MailboxCommand, MailboxMessage, SectorWrite, WatchdogState};
 use tierce_sbd::{Disk, admin};
 
-use super::{DEBIAN_SBD_PATH, SbdFixture, WAIT_TIMEOUT, guard_program, run_shell, slot_name};
+use super::{DEBIAN_SBD_PATH, SbdFixture, WAIT_TIMEOUT, guard_program_path, run_shell, slot_name};
 
-const FENCE_ARGS: &str = "--plug=n1 --assume_watchdog=1 --power_timeout=60";
+const COMMON_AGENT_ARGS: &str = "--plug=n1 --assume_watchdog=1 --power_timeout=60";
 
 fn has_guest_prerequisites() -> bool {
     super::has_sbd_prerequisites() && tierce_rig::guest::can_run_guests()
 }
 
-fn boot_guest(disks: &SbdFixture, image: Image) -> Guest {
-    let plan = GuestBuilder::new("n1", image).watchdog(Watchdog::Hardware);
+fn boot_guest(disks: &SbdFixture, image: GuestImage) -> Guest {
+    let plan = GuestBuilder::new("n1", image).watchdog(WatchdogKind::Hardware);
     plan.disk(disks.disks[0].device_path()).boot().unwrap()
 }
 
-/// The watchdog timeout is 5 s. The returned string is the guard's process ID.
+/// Boots a guest and waits until its guard has armed the watchdog, whose timeout is 5 s. The
+/// returned string is the guard's process ID.
 fn boot_with_guard() -> (SbdFixture, Guest, String) {
     let disks = SbdFixture::new(&[512], 5);
-    let guest = boot_guest(&disks, Image::new().program(guard_program()));
+    let guest = boot_guest(&disks, GuestImage::new().with_program(guard_program_path()));
     let guard = "tierce-guard --socket /run/g --last-resort watchdog --sbd n1 --sbd-disk /dev/vda";
-    let guard = guest.spawn(guard).unwrap();
+    let guard = guest.spawn_in_background(guard).unwrap();
     disks.wait_until_armed("n1");
     (disks, guest, guard)
 }
@@ -36,13 +37,15 @@ fn boot_with_debian_sbd() -> (SbdFixture, Guest) {
     let disks = SbdFixture::new(&[512], 5);
     let guest = boot_guest(
         &disks,
-        Image::new().program(DEBIAN_SBD_PATH).file("/etc/passwd", "root:x:0:0::/:/bin/sh"),
+        GuestImage::new()
+            .with_program(DEBIAN_SBD_PATH)
+            .with_file("/etc/passwd", "root:x:0:0::/:/bin/sh"),
     );
     let sbd = "mkdir -p /dev/shm; SBD_SYNC_RESOURCE_STARTUP=no SBD_PACEMAKER=no \
                sbd -d /dev/vda -P -P -n n1 -w /dev/watchdog -p /run/pid watch >/dev/console 2>&1";
     guest.run(sbd).unwrap();
     let ping = || {
-        admin::ping(
+        admin::ping_node(
             &mut Disk::new(disks.disks[0].device_path()),
             slot_name("n1"),
             slot_name("host"),
@@ -55,14 +58,14 @@ fn boot_with_debian_sbd() -> (SbdFixture, Guest) {
 
 /// Fences the guest, and asserts that it ended in the expected way before the agent reported its
 /// proof.
-fn assert_fenced(
+fn fence_and_assert_exit_before_proof(
     disks: &SbdFixture,
     guest: &Guest,
     extra_args: &str,
     (evidence, expected_end): (&str, ExitCause),
 ) {
     let sent = MonoTime::now();
-    let output = disks.run_agent(&format!("{FENCE_ARGS} {extra_args}")).unwrap();
+    let output = disks.run_agent(&format!("{COMMON_AGENT_ARGS} {extra_args}")).unwrap();
     let proved = MonoTime::now();
     let end = guest
         .wait_for_exit(WAIT_TIMEOUT)
@@ -89,7 +92,7 @@ fn pill_resets_machine_before_proof() {
         None,
         "it pets while its mailbox is empty"
     );
-    assert_fenced(&disks, &guest, "-o reboot", ("answered", ExitCause::Reset));
+    fence_and_assert_exit_before_proof(&disks, &guest, "-o reboot", ("answered", ExitCause::Reset));
 }
 
 #[test]
@@ -100,9 +103,14 @@ fn watchdog_resets_silent_machine_before_proof() {
     }
     for fault in ["kill -STOP GUARD", "kill -KILL GUARD", tierce_rig::guest::HANG_KERNEL_COMMAND] {
         let (disks, guest, guard) = boot_with_guard();
-        guest.run_detached(&fault.replace("GUARD", &guard)).unwrap();
+        guest.run_without_waiting(&fault.replace("GUARD", &guard)).unwrap();
         std::thread::sleep(Duration::from_secs(1));
-        assert_fenced(&disks, &guest, "-o reboot", ("silent", ExitCause::Watchdog));
+        fence_and_assert_exit_before_proof(
+            &disks,
+            &guest,
+            "-o reboot",
+            ("silent", ExitCause::Watchdog),
+        );
     }
 }
 
@@ -119,9 +127,9 @@ fn hung_disk_resets_machine() {
     let disk = tierce_rig::SharedDisk::new(&mount_point.join("image"), 512).unwrap();
     admin::initialize_disk(&mut Disk::new(disk.device_path()), Duration::from_secs(5)).unwrap();
     let disks = SbdFixture { disks: vec![disk], dir: tempfile::tempdir().unwrap() };
-    let guest = boot_guest(&disks, Image::new().program(guard_program()));
+    let guest = boot_guest(&disks, GuestImage::new().with_program(guard_program_path()));
     let guard = "tierce-guard --socket /run/g --last-resort watchdog --sbd n1 --sbd-disk /dev/vda";
-    guest.spawn(guard).unwrap();
+    guest.spawn_in_background(guard).unwrap();
     disks.wait_until_armed("n1");
     run_shell(&format!("fsfreeze --freeze {}", mount_point.display()));
     let hung = MonoTime::now();
@@ -143,13 +151,13 @@ fn guard_executes_messages_from_debian_sbd() {
     {
         let (disks, guest, _) = boot_with_guard();
         run_shell(&format!("{DEBIAN_SBD_PATH} -d {} ping n1", disks.disk_path(0)));
-        let _sender = disks.spawn_sbd_message("n1", message);
+        let _sender = disks.spawn_debian_sbd_sender("n1", message);
         assert_eq!(guest.wait_for_exit(WAIT_TIMEOUT).map(|end| end.cause), Some(expected_end));
     }
     let (disks, guest, _) = boot_with_guard();
-    let _sender = disks.spawn_sbd_message("n1", "exit");
+    let _sender = disks.spawn_debian_sbd_sender("n1", "exit");
     assert_eq!(guest.wait_for_exit(Duration::from_secs(10)), None, "the watchdog has stopped");
-    assert_eq!(disks.read_slot("n1"), Some((WatchdogState::Stopped, false)));
+    assert_eq!(disks.read_slot_state("n1"), Some((WatchdogState::Stopped, false)));
 }
 
 #[test]
@@ -165,15 +173,15 @@ fn debian_sbd_executes_messages_from_native_agent() {
     ] {
         let (disks, guest) = boot_with_debian_sbd();
         assert_eq!(
-            disks.run_agent(&format!("{FENCE_ARGS} -o status")).as_deref(),
+            disks.run_agent(&format!("{COMMON_AGENT_ARGS} -o status")).as_deref(),
             Ok("Status: ON\n")
         );
-        assert_fenced(&disks, &guest, extra_args, ("msgwait", expected_end));
+        fence_and_assert_exit_before_proof(&disks, &guest, extra_args, ("msgwait", expected_end));
     }
     let (disks, guest) = boot_with_debian_sbd();
-    let exit = Message {
+    let exit = MailboxMessage {
         command: MailboxCommand::Exit,
-        from: slot_name("host"),
+        sender: slot_name("host"),
         nonce: None,
         target_boot_id: None,
     };

@@ -19,7 +19,7 @@ use tierce_sbd::{Disk, admin};
 use tierce_tests::wait::Wait;
 
 const DEBIAN_SBD_PATH: &str = "/usr/sbin/sbd";
-const SBD_AGENT_NAME: &str = env!("CARGO_BIN_EXE_fence_tierce_sbd");
+const SBD_AGENT_PATH: &str = env!("CARGO_BIN_EXE_fence_tierce_sbd");
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn has_sbd_prerequisites() -> bool {
@@ -30,7 +30,7 @@ fn slot_name(text: &str) -> SlotName {
     SlotName::new(text).unwrap()
 }
 
-fn guard_program() -> PathBuf {
+fn guard_program_path() -> PathBuf {
     Programs::locate().unwrap().path("tierce-guard").unwrap()
 }
 
@@ -68,14 +68,14 @@ struct SbdFixture {
 }
 
 impl SbdFixture {
-    /// Formats one disk per sector size. `watchdog` is the timeout in seconds.
-    fn new(sector_sizes: &[usize], watchdog: u64) -> Self {
+    /// Creates and formats one SBD disk for each entry of `sector_sizes`.
+    fn new(sector_sizes: &[usize], watchdog_secs: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let disk = |(n, size): (usize, &usize)| {
             let disk = SharedDisk::new(&dir.path().join(format!("disk{n}")), *size).unwrap();
             admin::initialize_disk(
                 &mut Disk::new(disk.device_path()),
-                Duration::from_secs(watchdog),
+                Duration::from_secs(watchdog_secs),
             )
             .unwrap();
             disk
@@ -92,16 +92,16 @@ impl SbdFixture {
     }
 
     /// The state in a node's slot on the first disk, and whether its mailbox has a message.
-    fn read_slot(&self, node: &str) -> Option<(WatchdogState, bool)> {
+    fn read_slot_state(&self, node: &str) -> Option<(WatchdogState, bool)> {
         let mut disk = Disk::new(self.disks[0].device_path());
         let image = disk.read_image(33).ok()?;
         let (index, slot) = image.find_slot(slot_name(node)).ok()?;
-        Some((slot.heartbeat?.state, image.mailbox_message(index).is_some()))
+        Some((slot.heartbeat?.watchdog_state, image.mailbox_message(index).is_some()))
     }
 
     fn spawn_guard(&self, node: &str) -> KillOnDrop {
         let file = |suffix| self.dir.path().join(format!("{node}.{suffix}"));
-        let mut guard = Command::new(guard_program());
+        let mut guard = Command::new(guard_program_path());
         guard.args(["--sbd", node, "--watchdog-timeout", "3", "--socket"]).arg(file("sock"));
         guard.arg("--last-resort").arg(format!("record:{}", file("record").display()));
         guard
@@ -111,7 +111,7 @@ impl SbdFixture {
 
     fn wait_until_armed(&self, node: &str) {
         poll_until(WAIT_TIMEOUT, || {
-            (self.read_slot(node)?.0 == WatchdogState::Armed).then_some(())
+            (self.read_slot_state(node)?.0 == WatchdogState::Armed).then_some(())
         })
         .expect("not armed");
     }
@@ -131,7 +131,7 @@ impl SbdFixture {
 
     /// Returns stdout on success, and stderr on failure.
     fn run_agent(&self, args: &str) -> Result<String, String> {
-        let mut agent = Command::new(SBD_AGENT_NAME);
+        let mut agent = Command::new(SBD_AGENT_PATH);
         let out = agent
             .arg(format!("--devices={}", self.devices_parameter()))
             .args(args.split(' '))
@@ -142,7 +142,7 @@ impl SbdFixture {
 
     /// Sends `message` with Debian's `sbd`. The process runs in the background, because it waits
     /// for `msgwait` after sending.
-    fn spawn_sbd_message(&self, node: &str, message: &str) -> KillOnDrop {
+    fn spawn_debian_sbd_sender(&self, node: &str, message: &str) -> KillOnDrop {
         let mut sbd = Command::new(DEBIAN_SBD_PATH);
         sbd.args(["-d", &self.disk_path(0), "message", node, message]);
         KillOnDrop(sbd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
@@ -150,7 +150,7 @@ impl SbdFixture {
 }
 
 #[test]
-fn guard_handles_disk_and_messages_of_debian_sbd() {
+fn guard_uses_disk_and_obeys_messages_of_debian_sbd() {
     if !has_sbd_prerequisites() {
         return;
     }
@@ -171,7 +171,7 @@ fn guard_handles_disk_and_messages_of_debian_sbd() {
     let listed = sbd("list");
     assert_eq!(listed.lines().filter(|line| line.contains("clear")).count(), 5, "{listed}");
     sbd("ping RESET");
-    let _senders = messages.map(|message| disks.spawn_sbd_message(message, message));
+    let _senders = messages.map(|message| disks.spawn_debian_sbd_sender(message, message));
     for message in &messages[..3] {
         assert_eq!(
             poll_until(WAIT_TIMEOUT, || disks.recorded_last_resort(message)).as_deref(),
@@ -180,7 +180,7 @@ fn guard_handles_disk_and_messages_of_debian_sbd() {
     }
     assert_eq!(guards[3].wait_for_exit_code(), Some(0));
     assert_eq!(
-        (disks.recorded_last_resort("exit"), disks.read_slot("exit")),
+        (disks.recorded_last_resort("exit"), disks.read_slot_state("exit")),
         (None, Some((WatchdogState::Stopped, false)))
     );
     let refused = disks.run_agent("-o reboot --plug=other").unwrap_err();
@@ -194,7 +194,7 @@ async fn fencer_proves_reset_after_watchdog_timeout() {
     }
     let disks = SbdFixture::new(&[512, 4096, 512], 3);
     let guard = disks.spawn_armed_guard("n2");
-    let fence = Path::new(SBD_AGENT_NAME).parent().unwrap().to_owned();
+    let fence = Path::new(SBD_AGENT_PATH).parent().unwrap().to_owned();
     let settings = FencerSettings {
         agent_dirs: AgentDirs { fence_agents: fence, ..AgentDirs::default() },
         ..FencerSettings::default()
@@ -241,7 +241,7 @@ fn stopped_or_surviving_receiver_yields_no_proof() {
     guard.signal(Signal::SIGTERM);
     assert_eq!(guard.wait_for_exit_code(), Some(0));
     assert!(fence("-o reboot").unwrap_err().contains("receiver is stopped"));
-    assert_eq!(disks.read_slot("n2"), Some((WatchdogState::Stopped, false)));
+    assert_eq!(disks.read_slot_state("n2"), Some((WatchdogState::Stopped, false)));
 
     // This guard acknowledges the pill but only records the power-off. Its heartbeat continues, so
     // there must be no proof.
@@ -249,8 +249,12 @@ fn stopped_or_surviving_receiver_yields_no_proof() {
     assert!(fence("-o off --power_timeout=6").unwrap_err().contains("may still be running"));
     assert_eq!(disks.recorded_last_resort("n2").as_deref(), Some("off"));
     assert!(
-        admin::ping(&mut Disk::new(disks.disks[0].device_path()), slot_name("n2"), slot_name("n1"))
-            .is_err()
+        admin::ping_node(
+            &mut Disk::new(disks.disks[0].device_path()),
+            slot_name("n2"),
+            slot_name("n1")
+        )
+        .is_err()
     );
     guard.signal(Signal::SIGKILL);
     guard.wait_for_exit_code();
@@ -325,7 +329,7 @@ fn senders_rewrite_pill_erased_by_test_message() {
         let senders = [scope.spawn(fence), scope.spawn(fence)];
         std::thread::sleep(Duration::from_secs(1));
         let erased = Instant::now();
-        let _test = disks.spawn_sbd_message("n2", "test");
+        let _test = disks.spawn_debian_sbd_sender("n2", "test");
         for (result, finished_at) in senders.map(|sender| sender.join().unwrap()) {
             assert_eq!(result.as_deref(), Ok("Ended: silent 3000\n"));
             assert!(

@@ -22,7 +22,7 @@ enum ConnectError {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error(transparent)]
-    Register(std::io::Error),
+    RegisterFd(std::io::Error),
 }
 
 /// Adapts the client to `AsyncFd`, which requires `AsRawFd`.
@@ -40,16 +40,17 @@ pub(crate) struct PendingRequest {
     pub(crate) sent_at: BootTime,
 }
 
-pub(crate) struct Connection {
+pub(crate) struct GuardConnection {
     pub(crate) fd: AsyncFd<ClientFd>,
-    pub(crate) pending: VecDeque<PendingRequest>,
+    pub(crate) pending_requests: VecDeque<PendingRequest>,
     pub(crate) is_hello_acked: bool,
     /// The guard has listed all tickets that were armed when the connection was opened.
     pub(crate) has_ticket_list: bool,
 }
 
 impl GuardLink {
-    /// May return spuriously. Never returns while there is no connection.
+    /// Waits until the guard's socket has data. May return spuriously, and never returns while
+    /// there is no connection.
     pub async fn readable(&self) {
         let Some(connection) = &self.connection else { return std::future::pending().await };
         match connection.fd.readable().await {
@@ -61,14 +62,15 @@ impl GuardLink {
     pub(crate) fn connect(&mut self, now: BootTime) {
         self.next_connect_at = now.saturating_add(self.reconnect_backoff);
         self.reconnect_backoff = (self.reconnect_backoff * 2).min(MAX_RECONNECT_BACKOFF);
-        let connected = GuardClient::connect(&self.settings.socket).map_err(ConnectError::from);
+        let connected =
+            GuardClient::connect(&self.settings.socket_path).map_err(ConnectError::from);
         match connected
             .and_then(|client| start_handshake(client, self.timing.last_resort_margin, now))
         {
             Ok(connection) => self.connection = Some(connection),
-            Err(reason) if self.child.is_some() => {
+            Err(reason) if self.guard_process.is_some() => {
                 if self.reconnect_backoff >= MAX_RECONNECT_BACKOFF {
-                    self.mark_lost(reason.to_string());
+                    self.mark_guard_lost(reason.to_string());
                 }
             }
             Err(reason) => match self.spawn_guard() {
@@ -78,8 +80,8 @@ impl GuardLink {
                 Ok(true) if self.reconnect_backoff < MAX_RECONNECT_BACKOFF => {
                     self.next_connect_at = now.saturating_add(MIN_RECONNECT_BACKOFF);
                 }
-                Ok(_) => self.mark_lost(reason.to_string()),
-                Err(error) => self.mark_lost(format!("it cannot be started: {error}")),
+                Ok(_) => self.mark_guard_lost(reason.to_string()),
+                Err(error) => self.mark_guard_lost(format!("it cannot be started: {error}")),
             },
         }
     }
@@ -88,30 +90,30 @@ impl GuardLink {
     /// so that a signal to the owner's group does not end it.
     #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
     fn spawn_guard(&mut self) -> std::io::Result<bool> {
-        let Some(command_line) = &self.settings.program else { return Ok(false) };
+        let Some(command_line) = &self.settings.spawn_command else { return Ok(false) };
         let Some((program, arguments)) = command_line.split_first() else { return Ok(false) };
         let mut command = Command::new(program);
-        command.args(arguments).arg("--socket").arg(&self.settings.socket);
+        command.args(arguments).arg("--socket").arg(&self.settings.socket_path);
         command.args(["--last-resort", &self.settings.last_resort.to_string()]);
-        command.arg("--events").arg(self.settings.socket.with_extension("events"));
+        command.arg("--events").arg(self.settings.socket_path.with_extension("events"));
         if self.last_resort().watchdog_device().is_some() {
             let seconds = self.timing.last_resort_margin.as_secs().max(1).to_string();
             command.args(["--watchdog-timeout", &seconds]);
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0);
-        self.child = Some(command.spawn()?);
+        self.guard_process = Some(command.spawn()?);
         Ok(true)
     }
 
-    pub(crate) fn mark_lost(&mut self, reason: String) {
-        if self.loss_reason.is_none() {
+    pub(crate) fn mark_guard_lost(&mut self, reason: String) {
+        if self.guard_loss_reason.is_none() {
             tracing::error!(
                 reason = %reason,
                 "lost the connection to the guard; no resources will start"
             );
             self.events.push_back(GuardLinkEvent::GuardLost(reason.clone()));
         }
-        self.loss_reason = Some(reason);
+        self.guard_loss_reason = Some(reason);
         for watched in self.tickets.values_mut() {
             watched.arm_state = ArmState::Pending;
         }
@@ -119,7 +121,7 @@ impl GuardLink {
 
     pub(crate) fn fail_connection(&mut self, reason: String) {
         self.disconnect();
-        self.mark_lost(reason);
+        self.mark_guard_lost(reason);
     }
 
     /// The next `tick` reconnects without backoff, and every ticket is then resent.
@@ -140,11 +142,12 @@ impl GuardLink {
             let credentials = getsockopt(&connection.fd.get_ref().0.as_fd(), PeerCredentials);
             credentials.ok().map(|peer| Pid::from_raw(peer.pid())).filter(|pid| pid.as_raw() > 1)
         });
-        let child_pid = self.child.as_ref().map(|child| Pid::from_raw(child.id().cast_signed()));
-        if let (Some(_), Some(pid)) = (&self.settings.program, peer_pid.or(child_pid)) {
+        let child_pid =
+            self.guard_process.as_ref().map(|child| Pid::from_raw(child.id().cast_signed()));
+        if let (Some(_), Some(pid)) = (&self.settings.spawn_command, peer_pid.or(child_pid)) {
             let _ = kill(pid, Signal::SIGTERM);
         }
-        if let Some(child) = &mut self.child {
+        if let Some(child) = &mut self.guard_process {
             let _ = child.try_wait();
         }
     }
@@ -154,15 +157,15 @@ fn start_handshake(
     mut client: GuardClient,
     margin: Duration,
     now: BootTime,
-) -> Result<Connection, ConnectError> {
+) -> Result<GuardConnection, ConnectError> {
     let seq = client.send_hello(ClientRole::Agent, margin)?;
     // SAFETY: the client owns its descriptor, which stays open and the same for as long as it
     // lives; the `AsyncFd` owns the client and nothing takes it out.
     let fd = unsafe { AsyncFd::register_with_interest(ClientFd(client), Interest::READABLE) };
-    let fd = fd.map_err(|error| ConnectError::Register(error.into()))?;
-    Ok(Connection {
+    let fd = fd.map_err(|error| ConnectError::RegisterFd(error.into()))?;
+    Ok(GuardConnection {
         fd,
-        pending: VecDeque::from([PendingRequest {
+        pending_requests: VecDeque::from([PendingRequest {
             seq,
             request: SentRequest::Hello,
             sent_at: now,

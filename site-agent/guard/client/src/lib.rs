@@ -1,8 +1,8 @@
 //! The client of the guard. It starts the guard, arms tickets, and detects the loss of the guard.
 //!
-//! The agent and each node of a site use it. It needs a tokio runtime and never blocks. The owner
-//! calls `GuardLink::receive_replies` when [`GuardLink::readable`] returns, and [`GuardLink::tick`]
-//! at [`GuardLink::poll_deadline`]. All instants are on `CLOCK_BOOTTIME`.
+//! The agent and each node of a site own a [`GuardLink`]. The link needs a tokio runtime and never
+//! blocks. Its owner calls `GuardLink::receive_replies` when [`GuardLink::readable`] returns, and
+//! [`GuardLink::tick`] at [`GuardLink::poll_deadline`]. All instants are on `CLOCK_BOOTTIME`.
 //!
 //! A restarted guard may not know all tickets. So after each connect, the link sends every ticket
 //! again: first the stop command, then the lease. The owner must start nothing under a ticket until
@@ -33,31 +33,32 @@ use std::time::Duration;
 use tierce_containment::{GuardRegistration, TicketDirectory};
 use tierce_guard::limits::MAX_BATCH_ENTRIES;
 use tierce_guard::{
-    AckCode, ArmEntry, BootTime, ClientError, EventKind, Lease, Reply, SbdRingReport, Status, Term,
-    Ticket, boottime_now,
+    AckCode, ArmEntry, BootTime, ClientError, InterventionKind, Lease, Reply, SbdRingReport,
+    Status, Term, Ticket, boottime_now,
 };
 
-use connection::{Connection, PendingRequest};
+use connection::{GuardConnection, PendingRequest};
 pub use kernel::KernelLeases;
 use limits::{
-    MAX_PENDING_REQUESTS, MAX_RECONNECT_BACKOFF, MIN_RECONNECT_BACKOFF, REARM_DELAY,
-    REFUSAL_REPORT_THRESHOLD,
+    ARM_REFUSALS_BEFORE_REPORT, MAX_PENDING_REQUESTS, MAX_RECONNECT_BACKOFF, MIN_RECONNECT_BACKOFF,
+    REARM_DELAY,
 };
 pub use mode::GuardMode;
 
 #[derive(Clone, Debug)]
 pub struct GuardLinkSettings {
-    pub socket: PathBuf,
+    pub socket_path: PathBuf,
     pub last_resort: GuardMode,
     /// The guard's program and leading arguments. `None` if a service manager runs the guard.
-    pub program: Option<Vec<OsString>>,
+    pub spawn_command: Option<Vec<OsString>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GuardTiming {
     /// The guard takes its last resort this long before a lease deadline (W in docs/protocol.md).
     pub last_resort_margin: Duration,
-    /// The time between the end of a ticket's stop budget and its deadline.
+    /// How long before its lease deadline a ticket's services must have finished stopping. The
+    /// guard starts the stop one stop budget earlier still.
     pub stop_margin: Duration,
     /// The site's default for how long services may take to stop. Tickets with another budget must
     /// be renewed one by one.
@@ -67,16 +68,16 @@ pub struct GuardTiming {
 }
 
 #[derive(Clone, Debug)]
-pub struct TicketWatch {
+pub struct TicketGuardSpec {
     pub term: Term,
     /// An absolute path and its arguments. Exit status 0 means "stopped".
     pub stop_command: Vec<String>,
     pub stop_budget: Duration,
     /// `None` if the ticket follows the site's lease.
-    pub deadline: Option<BootTime>,
+    pub own_deadline: Option<BootTime>,
     /// The directory that lists the ticket's cgroups, if its lease is published through
     /// [`KernelLeases`].
-    pub directory: Option<TicketDirectory>,
+    pub ticket_dir: Option<TicketDirectory>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +95,7 @@ pub enum GuardLinkEvent {
         ticket: Ticket,
         term: Term,
     },
-    /// The guard has refused a ticket [`REFUSAL_REPORT_THRESHOLD`] times in a row.
+    /// The guard has refused to arm a ticket `ARM_REFUSALS_BEFORE_REPORT` times in a row.
     ArmRefused {
         ticket: Ticket,
         reason: String,
@@ -111,7 +112,7 @@ pub enum GuardLinkEvent {
 
 #[derive(Clone, Debug)]
 struct WatchedTicket {
-    watch: TicketWatch,
+    spec: TicketGuardSpec,
     /// The ticket is being revoked, so the site's renewals must not extend it.
     is_pinned: bool,
     has_sent_stop_command: bool,
@@ -119,8 +120,8 @@ struct WatchedTicket {
     /// A previous client process armed this ticket in the same term. The link pins such tickets on
     /// connecting, so the guard's `RenewAll` skips it and it needs its own `Arm` at each renewal.
     needs_separate_renewal: bool,
-    retry_at: Option<BootTime>,
-    refusal_count: u32,
+    arm_retry_at: Option<BootTime>,
+    consecutive_arm_refusals: u32,
     process_groups: Vec<i32>,
 }
 
@@ -132,10 +133,10 @@ impl WatchedTicket {
     /// True if an unpinned ticket with its own deadline is past the time to stop. It must not be
     /// armed again with that lease, because the guard may have stopped it already and would take
     /// the last resort needlessly.
-    fn has_lease_expired(&self, timing: &GuardTiming, now: BootTime) -> bool {
-        let ticket_deadline = self.watch.deadline.filter(|_| !self.is_pinned);
+    fn is_past_own_stop_time(&self, timing: &GuardTiming, now: BootTime) -> bool {
+        let ticket_deadline = self.spec.own_deadline.filter(|_| !self.is_pinned);
         ticket_deadline.is_some_and(|deadline| {
-            timing.lease_until(deadline, self.watch.stop_budget).stop_at <= now
+            timing.lease_until(deadline, self.spec.stop_budget).stop_at <= now
         })
     }
 }
@@ -151,7 +152,7 @@ impl GuardTiming {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum QueuedRequest {
-    List(u32),
+    ListTickets(u32),
     SetStopCommand(Ticket),
     Arm(Ticket),
     Pin(Ticket),
@@ -165,10 +166,10 @@ enum QueuedRequest {
 }
 
 impl QueuedRequest {
-    /// The spelling in logs.
+    /// The name of the request in log messages.
     fn name(self) -> &'static str {
         match self {
-            Self::List(_) => "list",
+            Self::ListTickets(_) => "list",
             Self::SetStopCommand(_) => "set-stop-command",
             Self::Arm(_) => "arm",
             Self::Pin(_) => "pin",
@@ -192,18 +193,18 @@ enum SentRequest {
 pub struct GuardLink {
     settings: GuardLinkSettings,
     timing: GuardTiming,
-    child: Option<Child>,
-    connection: Option<Connection>,
+    guard_process: Option<Child>,
+    connection: Option<GuardConnection>,
     send_queue: VecDeque<QueuedRequest>,
     tickets: BTreeMap<Ticket, WatchedTicket>,
     /// The tickets that the guard was already watching when this link connected, with their terms.
     inherited_terms: BTreeMap<Ticket, Term>,
-    site_deadline: Option<BootTime>,
+    site_lease_deadline: Option<BootTime>,
     next_connect_at: BootTime,
     reconnect_backoff: Duration,
-    loss_reason: Option<String>,
+    guard_loss_reason: Option<String>,
     events: VecDeque<GuardLinkEvent>,
-    status: Option<Status>,
+    cached_status: Option<Status>,
     /// True if the guard accepted the last SBD ring report, and that report was not `Left`.
     is_ring_member: bool,
 }
@@ -214,17 +215,17 @@ impl GuardLink {
         Self {
             settings,
             timing,
-            child: None,
+            guard_process: None,
             connection: None,
             send_queue: VecDeque::new(),
             tickets: BTreeMap::new(),
             inherited_terms: BTreeMap::new(),
-            site_deadline: None,
+            site_lease_deadline: None,
             next_connect_at: BootTime::default(),
             reconnect_backoff: MIN_RECONNECT_BACKOFF,
-            loss_reason: None,
+            guard_loss_reason: None,
             events: VecDeque::new(),
-            status: None,
+            cached_status: None,
             is_ring_member: false,
         }
     }
@@ -252,7 +253,7 @@ impl GuardLink {
     /// Returns `None` while a guard is connected and responsive.
     pub fn unavailable_reason(&self) -> Option<&str> {
         let greeted = self.connection.as_ref().is_some_and(|open| open.is_hello_acked);
-        match &self.loss_reason {
+        match &self.guard_loss_reason {
             _ if !self.is_enabled() => Some("it is off"),
             Some(reason) => Some(reason),
             None if !greeted => Some("it is being started"),
@@ -275,25 +276,26 @@ impl GuardLink {
     }
 
     /// Asks the guard to watch a ticket. The state is `Pending` until the guard responds.
-    pub fn arm(&mut self, id: Ticket, mut watch: TicketWatch) {
-        self.save_registration(id, &watch);
+    pub fn arm(&mut self, id: Ticket, mut spec: TicketGuardSpec) {
+        self.save_registration(id, &spec);
         let old = self.tickets.remove(&id);
         let registered = old.as_ref().is_some_and(|state| {
             state.has_sent_stop_command
-                && state.watch.stop_command == watch.stop_command
-                && state.watch.directory == watch.directory
+                && state.spec.stop_command == spec.stop_command
+                && state.spec.ticket_dir == spec.ticket_dir
         });
-        let same_term = old.as_ref().filter(|state| state.watch.term == watch.term);
-        watch.deadline = watch.deadline.or(same_term.and_then(|state| state.watch.deadline));
+        let same_term = old.as_ref().filter(|state| state.spec.term == spec.term);
+        spec.own_deadline =
+            spec.own_deadline.or(same_term.and_then(|state| state.spec.own_deadline));
         let watched = WatchedTicket {
             is_pinned: same_term.is_some_and(|state| state.is_pinned),
-            needs_separate_renewal: self.inherited_terms.get(&id) == Some(&watch.term)
+            needs_separate_renewal: self.inherited_terms.get(&id) == Some(&spec.term)
                 || same_term.is_some_and(|state| state.needs_separate_renewal),
-            watch,
+            spec,
             has_sent_stop_command: registered,
             arm_state: ArmState::Pending,
-            retry_at: None,
-            refusal_count: 0,
+            arm_retry_at: None,
+            consecutive_arm_refusals: 0,
             process_groups: old.map(|state| state.process_groups).unwrap_or_default(),
         };
         self.tickets.insert(id, watched);
@@ -304,12 +306,13 @@ impl GuardLink {
         self.flush_queue();
     }
 
-    /// The owner must have confirmed that nothing runs under the ticket.
+    /// Tells the guard to stop watching the ticket. The caller must have confirmed that none of the
+    /// ticket's services still runs.
     pub fn disarm(&mut self, id: Ticket, term: Term) {
-        if let Some(directory) = self.tickets.get(&id).and_then(|watched| watched.watch.directory) {
+        if let Some(directory) = self.tickets.get(&id).and_then(|watched| watched.spec.ticket_dir) {
             GuardRegistration::remove(directory);
         }
-        let watched_term = self.tickets.remove(&id).map(|state| state.watch.term);
+        let watched_term = self.tickets.remove(&id).map(|state| state.spec.term);
         self.send_queue.retain(|queued| {
             !matches!(
                 queued,
@@ -331,7 +334,7 @@ impl GuardLink {
 
     /// Extends all tickets that follow the site's lease, and retries unarmed ones.
     pub fn renew_site_lease(&mut self, deadline: BootTime) {
-        self.site_deadline = Some(deadline);
+        self.site_lease_deadline = Some(deadline);
         if self.tickets.is_empty() {
             return;
         }
@@ -347,16 +350,16 @@ impl GuardLink {
         let separate: Vec<Ticket> = self
             .tickets
             .iter()
-            .filter(|(_, state)| state.is_armed() && state.watch.deadline.is_none())
+            .filter(|(_, state)| state.is_armed() && state.spec.own_deadline.is_none())
             .filter(|(_, state)| {
-                state.needs_separate_renewal || state.watch.stop_budget != self.timing.stop_budget
+                state.needs_separate_renewal || state.spec.stop_budget != self.timing.stop_budget
             })
             .map(|(id, _)| *id)
             .collect();
         let unarmed: Vec<Ticket> = self
             .tickets
             .iter()
-            .filter(|(_, state)| !state.is_armed() && state.retry_at.is_none())
+            .filter(|(_, state)| !state.is_armed() && state.arm_retry_at.is_none())
             .map(|(id, _)| *id)
             .collect();
         for id in separate.into_iter().chain(unarmed) {
@@ -378,12 +381,12 @@ impl GuardLink {
     /// there, because the guard never shortens a lease.
     pub fn renew_ticket(&mut self, id: Ticket, deadline: BootTime) {
         let Some(watched) = self.tickets.get_mut(&id) else { return };
-        watched.watch.deadline = Some(deadline);
+        watched.spec.own_deadline = Some(deadline);
         self.queue_arm(id);
         self.flush_queue();
     }
 
-    /// Sets the process groups of the ticket's dependents, for the last resort `kill`.
+    /// Sets the process groups of the ticket's services, for the last resort `kill`.
     pub fn set_process_groups(&mut self, id: Ticket, groups: Vec<i32>) {
         let Some(watched) = self.tickets.get_mut(&id) else { return };
         if watched.process_groups != groups {
@@ -404,15 +407,15 @@ impl GuardLink {
         if !self.is_enabled() {
             return None;
         }
-        let retries = self.tickets.values().filter_map(|state| state.retry_at).min();
+        let retries = self.tickets.values().filter_map(|state| state.arm_retry_at).min();
         match &self.connection {
             None => Some(self.next_connect_at),
             Some(connection) => {
                 let response_deadline = connection
-                    .pending
+                    .pending_requests
                     .front()
                     .map(|request| request.sent_at.saturating_add(self.timing.response_timeout));
-                [response_deadline.filter(|_| self.loss_reason.is_none()), retries]
+                [response_deadline.filter(|_| self.guard_loss_reason.is_none()), retries]
                     .into_iter()
                     .flatten()
                     .min()
@@ -425,29 +428,29 @@ impl GuardLink {
         if !self.is_enabled() {
             return;
         }
-        if let Some(child) = &mut self.child
+        if let Some(child) = &mut self.guard_process
             && let Ok(Some(status)) = child.try_wait()
         {
-            self.child = None;
+            self.guard_process = None;
             tracing::warn!(%status, "guard exited");
         }
         if self.connection.is_none() && now >= self.next_connect_at {
             self.connect(now);
         }
         let timed_out =
-            self.connection.as_ref().and_then(|open| open.pending.front()).is_some_and(|request| {
-                now >= request.sent_at.saturating_add(self.timing.response_timeout)
-            });
+            self.connection.as_ref().and_then(|open| open.pending_requests.front()).is_some_and(
+                |request| now >= request.sent_at.saturating_add(self.timing.response_timeout),
+            );
         if timed_out {
-            self.mark_lost("it does not answer: stopped or starved".to_owned());
+            self.mark_guard_lost("it does not answer: stopped or starved".to_owned());
         }
         let due: Vec<Ticket> = self
             .tickets
             .iter_mut()
-            .filter(|(_, state)| state.retry_at.is_some_and(|retry_at| now >= retry_at))
+            .filter(|(_, state)| state.arm_retry_at.is_some_and(|retry_at| now >= retry_at))
             .filter_map(|(id, state)| {
-                state.retry_at = None;
-                (!state.has_lease_expired(&self.timing, now)).then_some(*id)
+                state.arm_retry_at = None;
+                (!state.is_past_own_stop_time(&self.timing, now)).then_some(*id)
             })
             .collect();
         for id in due {
@@ -471,14 +474,14 @@ impl GuardLink {
     fn handle_reply(&mut self, now: BootTime, reply: Reply) {
         match reply {
             Reply::Ack(ack) => {
-                if let Some(sent) = self.take_pending(ack.seq) {
+                if let Some(sent) = self.take_pending_request(ack.seq) {
                     self.handle_ack(now, sent, ack.code);
                 }
             }
             Reply::TicketList { seq, entries } => {
-                self.take_pending(seq);
+                self.take_pending_request(seq);
                 for entry in &entries {
-                    if entry.phase != 0 {
+                    if entry.phase_code != 0 {
                         self.inherited_terms.insert(entry.ticket, entry.term);
                         if self.tickets.get(&entry.ticket).is_none_or(|watched| watched.is_pinned) {
                             // Site renewals must not extend a ticket that the owner has not armed
@@ -489,8 +492,9 @@ impl GuardLink {
                 }
                 match entries.last() {
                     Some(last) if entries.len() >= MAX_BATCH_ENTRIES => {
-                        self.send_queue
-                            .push_front(QueuedRequest::List(last.ticket.0.saturating_add(1)));
+                        self.send_queue.push_front(QueuedRequest::ListTickets(
+                            last.ticket.0.saturating_add(1),
+                        ));
                     }
                     _ => {
                         if let Some(connection) = &mut self.connection {
@@ -502,10 +506,10 @@ impl GuardLink {
             }
             Reply::Event { kind, ticket, .. } => {
                 let description = match kind {
-                    EventKind::StopStarted => "the guard stops it",
-                    EventKind::Stopped => "the guard has stopped it",
-                    EventKind::StopFailed => "the guard's stop failed",
-                    EventKind::Reset => "the guard took the last resort",
+                    InterventionKind::StopStarted => "the guard is stopping the service",
+                    InterventionKind::Stopped => "the guard has stopped the service",
+                    InterventionKind::StopFailed => "the guard's stop failed",
+                    InterventionKind::Reset => "the guard took the last resort",
                 };
                 if let Some(watched) = self.tickets.get_mut(&ticket) {
                     watched.arm_state = ArmState::Pending;
@@ -513,17 +517,17 @@ impl GuardLink {
                 self.events.push_back(GuardLinkEvent::Intervened { ticket, description });
             }
             Reply::Status(status) => {
-                self.take_pending(status.seq);
-                self.status = Some(status);
+                self.take_pending_request(status.seq);
+                self.cached_status = Some(status);
             }
         }
     }
 
-    fn take_pending(&mut self, seq: u32) -> Option<SentRequest> {
+    fn take_pending_request(&mut self, seq: u32) -> Option<SentRequest> {
         let connection = self.connection.as_mut()?;
-        let index = connection.pending.iter().position(|pending| pending.seq == seq)?;
+        let index = connection.pending_requests.iter().position(|pending| pending.seq == seq)?;
         // Replies arrive in order, so earlier requests that are still pending will never get one.
-        connection.pending.drain(..=index).next_back().map(|pending| pending.request)
+        connection.pending_requests.drain(..=index).next_back().map(|pending| pending.request)
     }
 
     fn handle_ack(&mut self, now: BootTime, sent: SentRequest, code: AckCode) {
@@ -533,7 +537,7 @@ impl GuardLink {
                 if let Some(connection) = &mut self.connection {
                     connection.is_hello_acked = true;
                 }
-                self.send_queue.push_front(QueuedRequest::List(0));
+                self.send_queue.push_front(QueuedRequest::ListTickets(0));
             }
             (SentRequest::Hello, code) => {
                 self.fail_connection(format!(
@@ -543,13 +547,13 @@ impl GuardLink {
             }
             (SentRequest::Queued(QueuedRequest::Arm(id), term), AckCode::Accepted) => {
                 if let Some(watched) =
-                    self.tickets.get_mut(&id).filter(|state| state.watch.term == term)
+                    self.tickets.get_mut(&id).filter(|state| state.spec.term == term)
                 {
                     if !watched.is_armed() {
                         self.events.push_back(GuardLinkEvent::Armed { ticket: id, term });
                     }
                     watched.arm_state = ArmState::Armed;
-                    watched.refusal_count = 0;
+                    watched.consecutive_arm_refusals = 0;
                     self.inherited_terms.remove(&id);
                 }
             }
@@ -566,11 +570,11 @@ impl GuardLink {
                 // guard's own stop finishes.
                 if let Some(watched) = self.tickets.get_mut(&id) {
                     watched.arm_state = ArmState::Refused(code);
-                    watched.retry_at =
+                    watched.arm_retry_at =
                         (code != AckCode::InvalidLease).then(|| now.saturating_add(REARM_DELAY));
                     watched.has_sent_stop_command &= code != AckCode::NoStopCommand;
-                    watched.refusal_count += 1;
-                    if watched.refusal_count == REFUSAL_REPORT_THRESHOLD {
+                    watched.consecutive_arm_refusals += 1;
+                    if watched.consecutive_arm_refusals == ARM_REFUSALS_BEFORE_REPORT {
                         let reason = format!("the node guard refuses to arm the ticket ({code:?})");
                         self.events.push_back(GuardLinkEvent::ArmRefused { ticket: id, reason });
                     }
@@ -591,16 +595,16 @@ impl GuardLink {
             }
             (SentRequest::Queued(..), _) => {}
         }
-        if self.loss_reason.is_some()
+        if self.guard_loss_reason.is_some()
             && self.connection.as_ref().is_some_and(|open| open.is_hello_acked)
         {
-            self.handle_guard_available(now);
+            self.mark_available_and_rearm(now);
         }
     }
 
     /// Sends every ticket again, because the guard may have restarted.
     fn resend_tickets(&mut self, now: BootTime) {
-        self.handle_guard_available(now);
+        self.mark_available_and_rearm(now);
         // Drop queued `Arm` requests, and queue them again behind the stop commands, because a new
         // guard refuses to arm a ticket that has no stop command.
         self.send_queue.retain(|request| !matches!(request, QueuedRequest::Arm(_)));
@@ -615,14 +619,16 @@ impl GuardLink {
         self.send_queue.extend(pinned.into_iter().map(QueuedRequest::Pin));
     }
 
-    fn handle_guard_available(&mut self, now: BootTime) {
-        if self.loss_reason.take().is_some() {
+    fn mark_available_and_rearm(&mut self, now: BootTime) {
+        if self.guard_loss_reason.take().is_some() {
             self.events.push_back(GuardLinkEvent::GuardRestored);
         }
         let unarmed: Vec<Ticket> = self
             .tickets
             .iter()
-            .filter(|(_, state)| !state.is_armed() && !state.has_lease_expired(&self.timing, now))
+            .filter(|(_, state)| {
+                !state.is_armed() && !state.is_past_own_stop_time(&self.timing, now)
+            })
             .map(|(id, _)| *id)
             .collect();
         for id in unarmed {
@@ -640,15 +646,15 @@ impl GuardLink {
             // Send nothing else until the guard has listed its tickets. Those of a previous client
             // process must be pinned first, or this client's renewals would extend them too.
             let may_send = connection.has_ticket_list
-                || matches!(self.send_queue.front(), Some(QueuedRequest::List(_)));
-            if !may_send || connection.pending.len() >= MAX_PENDING_REQUESTS {
+                || matches!(self.send_queue.front(), Some(QueuedRequest::ListTickets(_)));
+            if !may_send || connection.pending_requests.len() >= MAX_PENDING_REQUESTS {
                 return;
             }
             let Some(request) = self.send_queue.pop_front() else { return };
             match self.send_request(request) {
                 Ok(Some((seq, term))) => {
                     if let Some(connection) = &mut self.connection {
-                        connection.pending.push_back(PendingRequest {
+                        connection.pending_requests.push_back(PendingRequest {
                             seq,
                             request: SentRequest::Queued(request, term),
                             sent_at: now,
@@ -658,7 +664,7 @@ impl GuardLink {
                 Ok(None) => {}
                 Err(ClientError::SendBufferFull) => {
                     self.send_queue.push_front(request);
-                    return self.mark_lost("it does not read its socket".to_owned());
+                    return self.mark_guard_lost("it does not read its socket".to_owned());
                 }
                 Err(ClientError::Wire(error)) => {
                     tracing::error!(
@@ -679,10 +685,10 @@ impl GuardLink {
         let client = &mut connection.fd.get_mut().0;
         let timing = self.timing;
         let seq = match request {
-            QueuedRequest::List(from) => client.request_ticket_list(Ticket(from))?,
-            QueuedRequest::ReportRing(ring) => client.report_ring(ring)?,
+            QueuedRequest::ListTickets(from) => client.request_ticket_list(Ticket(from))?,
+            QueuedRequest::ReportRing(ring) => client.report_ring_state(ring)?,
             QueuedRequest::Status => client.request_status()?,
-            QueuedRequest::RenewAll => match self.site_deadline {
+            QueuedRequest::RenewAll => match self.site_lease_deadline {
                 Some(deadline) => {
                     client.renew_all(timing.lease_until(deadline, self.timing.stop_budget))?
                 }
@@ -698,16 +704,16 @@ impl GuardLink {
             | QueuedRequest::Pin(id)
             | QueuedRequest::SetProcessGroups(id) => {
                 let Some(watched) = self.tickets.get_mut(&id) else { return Ok(None) };
-                let (term, ticket) = (watched.watch.term, id);
+                let (term, ticket) = (watched.spec.term, id);
                 let seq = match request {
                     QueuedRequest::SetStopCommand(_) => {
                         watched.has_sent_stop_command = true;
                         let args: Vec<&[u8]> =
-                            watched.watch.stop_command.iter().map(String::as_bytes).collect();
+                            watched.spec.stop_command.iter().map(String::as_bytes).collect();
                         let seq = client.set_stop_command(ticket, &args)?;
                         // The reply to `set_ticket_dir` is not tracked, because that request
                         // succeeds whenever `set_stop_command` does.
-                        client.set_ticket_dir(ticket, watched.watch.directory)?;
+                        client.set_ticket_dir(ticket, watched.spec.ticket_dir)?;
                         seq
                     }
                     QueuedRequest::Pin(_) => client.pin_lease(ticket, term)?,
@@ -718,10 +724,11 @@ impl GuardLink {
                         client.set_process_groups(ticket, &watched.process_groups)?
                     }
                     _ => {
-                        let Some(deadline) = watched.watch.deadline.or(self.site_deadline) else {
+                        let Some(deadline) = watched.spec.own_deadline.or(self.site_lease_deadline)
+                        else {
                             return Ok(None); // no lease yet: the first renewal arms the ticket
                         };
-                        let lease = timing.lease_until(deadline, watched.watch.stop_budget);
+                        let lease = timing.lease_until(deadline, watched.spec.stop_budget);
                         client.arm(&[ArmEntry { ticket, term, lease }])?
                     }
                 };
@@ -734,6 +741,6 @@ impl GuardLink {
     /// True if no request is queued or awaits a reply.
     pub fn is_idle(&self) -> bool {
         self.send_queue.is_empty()
-            && self.connection.as_ref().is_none_or(|open| open.pending.is_empty())
+            && self.connection.as_ref().is_none_or(|open| open.pending_requests.is_empty())
     }
 }

@@ -10,8 +10,9 @@ pub const MIN_GUARD_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a refused ticket is armed again.
 pub const REARM_DELAY: Duration = Duration::from_millis(100);
 /// The link reports a ticket as refused after this many refusals in a row.
-pub const REFUSAL_REPORT_THRESHOLD: u32 = 50;
+pub const ARM_REFUSALS_BEFORE_REPORT: u32 = 50;
 /// At most this many requests await a reply at once, so that they cannot fill the socket's buffer.
 pub const MAX_PENDING_REQUESTS: usize = 64;
-/// An unchanged lease is rewritten after this long, in case it was deleted.
-pub const REPUBLISH_INTERVAL: Duration = Duration::from_millis(250);
+/// `KernelLeases::publish` skips an unchanged lease for this long. After that it writes the lease
+/// again, in case the lease file was deleted.
+pub const LEASE_REPUBLISH_INTERVAL: Duration = Duration::from_millis(250);

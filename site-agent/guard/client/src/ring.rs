@@ -6,7 +6,7 @@ use crate::{GuardLink, QueuedRequest};
 
 impl GuardLink {
     /// Replaces any earlier report that is still queued.
-    pub fn report_ring(&mut self, ring: SbdRingReport) {
+    pub fn report_ring_state(&mut self, ring: SbdRingReport) {
         self.send_queue.retain(|request| !matches!(request, QueuedRequest::ReportRing(_)));
         self.send_queue.push_back(QueuedRequest::ReportRing(ring));
         self.flush_queue();
@@ -20,10 +20,10 @@ impl GuardLink {
     /// Returns the cached status. If there is none yet, requests it once the link is idle and
     /// returns `None`.
     pub fn poll_status(&mut self) -> Option<Status> {
-        if self.status.is_none() && self.unavailable_reason().is_none() && self.is_idle() {
+        if self.cached_status.is_none() && self.unavailable_reason().is_none() && self.is_idle() {
             self.send_queue.push_back(QueuedRequest::Status);
             self.flush_queue();
         }
-        self.status
+        self.cached_status
     }
 }

@@ -7,22 +7,22 @@ use tierce_guard::{Daemon, GuardClient, LastResortSpec, Options, TicketListEntry
 
 use super::*;
 
-const WEB: Ticket = Ticket(1);
-const DB: Ticket = Ticket(2);
+const WEB_TICKET: Ticket = Ticket(1);
+const DB_TICKET: Ticket = Ticket(2);
 const SECOND: Duration = Duration::from_secs(1);
 
 fn open_guard(dir: &Path) -> Daemon {
     let record = LastResortSpec::Record(dir.join("resets"));
     let mut options = Options::new(dir.join("socket"), record);
-    (options.lock_memory, options.realtime) = (MemoryLockPolicy::Disabled, false);
+    (options.memory_lock_policy, options.requests_realtime) = (MemoryLockPolicy::Disabled, false);
     Daemon::open(&options).unwrap()
 }
 
 fn new_link(dir: &Path) -> GuardLink {
     let settings = GuardLinkSettings {
-        socket: dir.join("socket"),
+        socket_path: dir.join("socket"),
         last_resort: crate::GuardMode::On(tierce_guard::LastResortSpec::Record(dir.join("record"))),
-        program: None,
+        spawn_command: None,
     };
     let timing = GuardTiming {
         last_resort_margin: SECOND,
@@ -33,13 +33,13 @@ fn new_link(dir: &Path) -> GuardLink {
     GuardLink::new(settings, timing)
 }
 
-fn watch_with_deadline(deadline: Option<BootTime>) -> TicketWatch {
-    TicketWatch {
+fn spec_with_deadline(deadline: Option<BootTime>) -> TicketGuardSpec {
+    TicketGuardSpec {
         term: Term(7),
         stop_command: vec!["/bin/true".to_owned()],
         stop_budget: SECOND,
-        deadline,
-        directory: None,
+        own_deadline: deadline,
+        ticket_dir: None,
     }
 }
 
@@ -58,7 +58,7 @@ fn armed_deadlines(dir: &Path, guard: &mut Daemon) -> Vec<(Ticket, BootTime)> {
     loop {
         guard.run_once(Some(Duration::ZERO)).unwrap();
         if let Some(Reply::TicketList { entries, .. }) = observer.try_recv().unwrap() {
-            let armed = entries.into_iter().filter(|entry| entry.phase == 1);
+            let armed = entries.into_iter().filter(|entry| entry.phase_code == 1);
             return armed
                 .map(|TicketListEntry { ticket, lease, .. }| (ticket, lease.deadline))
                 .collect();
@@ -74,24 +74,24 @@ async fn restarted_guard_receives_site_and_ticket_leases_again() {
         [30, 40, 50].map(|seconds| now.saturating_add(SECOND * seconds));
     let (mut first, mut link) = (open_guard(dir), new_link(dir));
     link.renew_site_lease(site);
-    link.arm(WEB, watch_with_deadline(None));
-    link.arm(DB, watch_with_deadline(Some(individual)));
-    assert_eq!(link.arm_state(DB), Some(ArmState::Pending));
+    link.arm(WEB_TICKET, spec_with_deadline(None));
+    link.arm(DB_TICKET, spec_with_deadline(Some(individual)));
+    assert_eq!(link.arm_state(DB_TICKET), Some(ArmState::Pending));
     run_until_idle(&mut link, &mut first);
-    assert_eq!(link.arm_state(DB), Some(ArmState::Armed));
-    assert_eq!(armed_deadlines(dir, &mut first), [(WEB, site), (DB, individual)]);
+    assert_eq!(link.arm_state(DB_TICKET), Some(ArmState::Armed));
+    assert_eq!(armed_deadlines(dir, &mut first), [(WEB_TICKET, site), (DB_TICKET, individual)]);
 
     drop(first);
     link.receive_replies(boottime_now());
     assert!(link.unavailable_reason().is_some());
-    assert_eq!(link.arm_state(DB), Some(ArmState::Pending));
-    link.renew_ticket(DB, renewed);
+    assert_eq!(link.arm_state(DB_TICKET), Some(ArmState::Pending));
+    link.renew_ticket(DB_TICKET, renewed);
     let mut second = open_guard(dir);
     run_until_idle(&mut link, &mut second);
-    assert_eq!(armed_deadlines(dir, &mut second), [(WEB, site), (DB, renewed)]);
-    link.disarm(DB, Term(7));
+    assert_eq!(armed_deadlines(dir, &mut second), [(WEB_TICKET, site), (DB_TICKET, renewed)]);
+    link.disarm(DB_TICKET, Term(7));
     run_until_idle(&mut link, &mut second);
-    assert_eq!(armed_deadlines(dir, &mut second), [(WEB, site)]);
+    assert_eq!(armed_deadlines(dir, &mut second), [(WEB_TICKET, site)]);
 }
 
 #[tokio::test]
@@ -100,15 +100,15 @@ async fn new_client_neither_extends_nor_disarms_inherited_ticket() {
     let (dir, now) = (dir.path(), boottime_now());
     let [old, new] = [30, 40].map(|seconds| now.saturating_add(SECOND * seconds));
     let (mut guard, mut earlier, mut later) = (open_guard(dir), new_link(dir), new_link(dir));
-    earlier.arm(WEB, watch_with_deadline(Some(old)));
+    earlier.arm(WEB_TICKET, spec_with_deadline(Some(old)));
     run_until_idle(&mut earlier, &mut guard);
     drop(earlier);
-    later.arm(DB, watch_with_deadline(None));
+    later.arm(DB_TICKET, spec_with_deadline(None));
     later.renew_site_lease(new);
     run_until_idle(&mut later, &mut guard);
-    later.disarm(WEB, Term(7));
+    later.disarm(WEB_TICKET, Term(7));
     run_until_idle(&mut later, &mut guard);
-    assert_eq!(armed_deadlines(dir, &mut guard), [(WEB, old), (DB, new)]);
+    assert_eq!(armed_deadlines(dir, &mut guard), [(WEB_TICKET, old), (DB_TICKET, new)]);
 }
 
 #[tokio::test]
@@ -116,14 +116,14 @@ async fn refused_lease_is_not_retried_after_expiry() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, deadline) = (dir.path(), boottime_now().saturating_add(SECOND * 30));
     let (mut guard, mut link) = (open_guard(dir), new_link(dir));
-    link.arm(WEB, watch_with_deadline(Some(deadline)));
+    link.arm(WEB_TICKET, spec_with_deadline(Some(deadline)));
     run_until_idle(&mut link, &mut guard);
-    link.arm(WEB, TicketWatch { term: Term(6), ..watch_with_deadline(Some(deadline)) });
+    link.arm(WEB_TICKET, TicketGuardSpec { term: Term(6), ..spec_with_deadline(Some(deadline)) });
     for (now, sent) in
         [(deadline.saturating_sub(SECOND * 3), true), (deadline.saturating_sub(SECOND), false)]
     {
         run_until_idle(&mut link, &mut guard);
-        assert_eq!(link.arm_state(WEB), Some(ArmState::Refused(AckCode::StaleTerm)));
+        assert_eq!(link.arm_state(WEB_TICKET), Some(ArmState::Refused(AckCode::StaleTerm)));
         link.tick(now);
         assert_eq!(!link.is_idle(), sent);
     }
@@ -146,16 +146,19 @@ async fn new_guard_inherits_armed_tickets_of_dead_client() {
         egress_cutoff_at: cut_at,
         has_unenrolled_dependents: false,
     };
-    for (ticket, name) in [(WEB, "web"), (DB, "db")] {
+    for (ticket, name) in [(WEB_TICKET, "web"), (DB_TICKET, "db")] {
         kernel.publish(name, lease);
         link.arm(
             ticket,
-            TicketWatch { directory: Some(kernel.directory(name)), ..watch_with_deadline(None) },
+            TicketGuardSpec {
+                ticket_dir: Some(kernel.ticket_dir(name)),
+                ..spec_with_deadline(None)
+            },
         );
     }
-    link.disarm(DB, Term(7));
+    link.disarm(DB_TICKET, Term(7));
     drop(link);
     let inherited = armed_deadlines(dir, &mut open_guard(dir));
     tierce_containment::Registry::new(&owner).purge().unwrap();
-    assert_eq!(inherited, [(WEB, deadline)]);
+    assert_eq!(inherited, [(WEB_TICKET, deadline)]);
 }

@@ -118,7 +118,7 @@ pub(crate) fn open_map(id: u32) -> Result<OwnedFd> {
 }
 
 /// Creates a socket-local storage map with one `u64` per socket.
-pub(crate) fn create_socket_storage(name: &str, flags: u32) -> Result<OwnedFd> {
+pub(crate) fn create_socket_storage_map(name: &str, flags: u32) -> Result<OwnedFd> {
     // The kernel requires type descriptions (BTF) for a socket storage map. This blob defines type
     // 1 as the 32-bit key, and type 2 as the 64-bit value.
     const BTF_INFO_INT: u32 = 1 << 24;
@@ -141,14 +141,15 @@ pub(crate) fn create_socket_storage(name: &str, flags: u32) -> Result<OwnedFd> {
 /// Gives `socket` an entry in `storage`. Returns `false` if it has one already.
 ///
 /// # Safety
-/// The map must come from [`create_socket_storage`].
+/// The map must come from `create_socket_storage_map`.
 pub(crate) unsafe fn insert_socket(storage: &OwnedFd, socket: &OwnedFd) -> Result<bool> {
     let (key, value) = (socket.as_raw_fd(), 0u64);
     let attr = AttrBuffer::new()
         .push_fd(storage)
         .push_pointer(&raw const key)
         .push_pointer(&raw const value);
-    // SAFETY: `key` has 4 bytes and `value` has 8, as in every map from `create_socket_storage`.
+    // SAFETY: `key` has 4 bytes and `value` has 8, as in every map from
+    // `create_socket_storage_map`.
     match unsafe { attr.push_bytes(&UPDATE_NOEXIST.to_ne_bytes()).syscall(BpfCommand::MapUpdate) } {
         Err(Errno::EEXIST) => Ok(false),
         result => result.map(|_| true),
@@ -157,12 +158,12 @@ pub(crate) unsafe fn insert_socket(storage: &OwnedFd, socket: &OwnedFd) -> Resul
 
 /// `N` integers shared between BPF programs and user space, stored in a one-element array map.
 #[derive(Debug)]
-pub(crate) struct SharedVariables<const N: usize> {
+pub(crate) struct BpfVariables<const N: usize> {
     pub(crate) fd: OwnedFd,
-    pub(crate) id: u32,
+    pub(crate) map_id: u32,
 }
 
-impl<const N: usize> SharedVariables<N> {
+impl<const N: usize> BpfVariables<N> {
     /// The type of the map, and the sizes of its key and of its value.
     const MAP_LAYOUT: [u32; 3] = [MAP_TYPE_ARRAY, 4, 8 * N as u32];
 
@@ -183,7 +184,7 @@ impl<const N: usize> SharedVariables<N> {
         {
             return Err(Errno::ENOENT);
         }
-        Ok(Self { fd, id: info.u32_at(4) })
+        Ok(Self { fd, map_id: info.u32_at(4) })
     }
 
     pub(crate) fn get(&self) -> Result<[u64; N]> {
@@ -232,7 +233,8 @@ impl EgressProgram {
         unsafe { attr.skip(24).push_name(name).syscall_for_fd(BpfCommand::ProgramLoad) }.map(Self)
     }
 
-    /// Returns each program called `name`, with the ids of its maps in order of first use.
+    /// Returns each egress program on `cgroup` that is called `name`, with the ids of its maps in
+    /// the order in which its code first refers to them.
     pub(crate) fn list_attached<const MAPS: usize>(
         cgroup: &File,
         name: &str,

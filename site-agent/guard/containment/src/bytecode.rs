@@ -22,7 +22,7 @@ const TCP_LISTEN: i32 = 10;
 const REG_DEADLINE: u8 = 6;
 const REG_GENERATION: u8 = 7;
 const REG_PACKET: u8 = 8;
-const REG_EXEMPT: u8 = 9;
+const REG_EXEMPT_CGROUP_ID: u8 = 9;
 const REG_STACK: u8 = 10;
 
 fn mov_imm(target: u8, value: i32) -> Instruction {
@@ -41,7 +41,7 @@ fn call_helper(function: i32) -> Instruction {
     Instruction::new(0x85, 0, 0, 0, function)
 }
 
-fn exit_with(pass: i32) -> [Instruction; 2] {
+fn exit_with_verdict(pass: i32) -> [Instruction; 2] {
     [mov_imm(0, pass), Instruction::new(0x95, 0, 0, 0, 0)]
 }
 
@@ -72,7 +72,7 @@ fn if_equal(register: u8, value: i32, body: &[&[Instruction]]) -> Vec<Instructio
 }
 
 fn pass_unless_socket_in(storage: &OwnedFd) -> Vec<Instruction> {
-    let pass_if_null = |register| if_equal(register, 0, &[&exit_with(1)]);
+    let pass_if_null = |register| if_equal(register, 0, &[&exit_with_verdict(1)]);
     [
         &[load64(1, REG_PACKET, SKB_SOCKET_OFFSET)][..],
         &pass_if_null(1),
@@ -86,8 +86,8 @@ fn pass_unless_socket_in(storage: &OwnedFd) -> Vec<Instruction> {
 }
 
 /// The program drops every packet whose socket has an entry in `stamps`.
-pub(crate) fn assemble_blocklist(stamps: &OwnedFd) -> Vec<Instruction> {
-    [&[mov_reg(REG_PACKET, 1)][..], &pass_unless_socket_in(stamps), &exit_with(0)].concat()
+pub(crate) fn assemble_blocklist_program(stamps: &OwnedFd) -> Vec<Instruction> {
+    [&[mov_reg(REG_PACKET, 1)][..], &pass_unless_socket_in(stamps), &exit_with_verdict(0)].concat()
 }
 
 /// The program must first reference the maps in parameter order: the kernel reports map ids in
@@ -105,8 +105,8 @@ pub(crate) fn assemble_egress_rule(
     let store64 = |base, offset, source| op(0x7b, base, source, offset, 0);
     let load_map_value = |target, map: &OwnedFd| load_map_imm64(target, 2, map);
     let if_not_equal = |register, value, body: &[&[_]]| skip_if(0x15, register, 0, value, body);
-    let drop_unless_equal = |left, right| skip_if(0x1d, left, right, 0, &[&exit_with(0)]);
-    let drop_unless_less = |left, right| skip_if(0xad, left, right, 0, &[&exit_with(0)]);
+    let drop_unless_equal = |left, right| skip_if(0x1d, left, right, 0, &[&exit_with_verdict(0)]);
+    let drop_unless_less = |left, right| skip_if(0xad, left, right, 0, &[&exit_with_verdict(0)]);
 
     // Passes a packet whose receiver is a local socket in the exempt cgroup. The lookup key is
     // copied straight from the packet, because without IP options its addresses and ports have the
@@ -117,10 +117,10 @@ pub(crate) fn assemble_egress_rule(
                 store64(REG_STACK, -8, 0),
                 mov_reg(1, 0),
                 call_helper(SK_CGROUP_ID),
-                subtract(REG_EXEMPT, 0),
+                subtract(REG_EXEMPT_CGROUP_ID, 0),
             ][..],
             &[load64(1, REG_STACK, -8), call_helper(SK_RELEASE)],
-            &if_equal(REG_EXEMPT, 0, &[&exit_with(1)]),
+            &if_equal(REG_EXEMPT_CGROUP_ID, 0, &[&exit_with_verdict(1)]),
         ]
         .concat();
         let find_receiver = [
@@ -149,7 +149,8 @@ pub(crate) fn assemble_egress_rule(
     let check_stamp = [
         &load_map_fd(1, stamps)[..],
         &[mov_reg(2, 0), store64(REG_STACK, -8, REG_GENERATION), mov_imm(3, -8), add(3, REG_STACK)],
-        // Flag 1 creates the stamp if it is missing, from the generation stored on the stack.
+        // Flag 1 (`BPF_SK_STORAGE_GET_F_CREATE`) gives a socket that has no entry in `stamps` a new
+        // one, with the current generation from the stack.
         &[mov_imm(4, 1), call_helper(SK_STORAGE_GET)],
         &if_not_equal(0, 0, &[&[load64(1, 0, 0)], &drop_unless_equal(1, REG_GENERATION)]),
     ]
@@ -163,7 +164,7 @@ pub(crate) fn assemble_egress_rule(
         &[load64(REG_DEADLINE, 2, 0), load64(REG_GENERATION, 2, 8)],
         &load_map_value(2, variables),
         &[
-            load64(REG_EXEMPT, 2, 8),
+            load64(REG_EXEMPT_CGROUP_ID, 2, 8),
             load64(2, 2, 0),
             add(REG_GENERATION, 2),
             mov_reg(REG_PACKET, 1),
@@ -171,7 +172,7 @@ pub(crate) fn assemble_egress_rule(
         &load_map_fd(1, stamps),
         &selection.map(pass_unless_socket_in).unwrap_or_default(),
         &if_not_equal(
-            REG_EXEMPT,
+            REG_EXEMPT_CGROUP_ID,
             0,
             &[&pass_if_exempt(0x0800, 12, 12), &pass_if_exempt(0x86dd, 8, 36)],
         ),
@@ -179,7 +180,7 @@ pub(crate) fn assemble_egress_rule(
         &check_connection,
         &[call_helper(KTIME_GET_BOOT_NS)],
         &drop_unless_less(0, REG_DEADLINE),
-        &exit_with(1),
+        &exit_with_verdict(1),
     ]
     .concat()
 }

@@ -29,17 +29,17 @@ pub fn find_cgroup_root() -> Result<PathBuf, Error> {
     let mountinfo = fs::read(path).map_err(Error::with_path(path))?;
     // Check each mount point's file system, because `mountinfo` also lists mounts that a later
     // mount hides.
-    root_mount_points(&String::from_utf8_lossy(&mountinfo))
+    cgroup_root_mount_points(&String::from_utf8_lossy(&mountinfo))
         .find(|point| {
             is_on_cgroup_fs(point) == Ok(true) && access(*point, AccessFlags::W_OK).is_ok()
         })
         .map(Path::to_owned)
-        .ok_or(Error::NoHierarchy)
+        .ok_or(Error::NoCgroupHierarchy)
 }
 
 /// Yields the cgroup v2 mounts that show the root of this cgroup namespace. A container may also
 /// have mounts of the host's hierarchy, which must not be used.
-fn root_mount_points(mountinfo: &str) -> impl Iterator<Item = &Path> {
+fn cgroup_root_mount_points(mountinfo: &str) -> impl Iterator<Item = &Path> {
     mountinfo.lines().filter(|line| line.contains(" - cgroup2 ")).filter_map(|line| {
         let mut fields = line.split(' ').skip(3);
         let (root, point) = (fields.next()?, fields.next()?);
@@ -80,8 +80,8 @@ impl Cgroup {
         &self.0
     }
 
-    /// Opens `cgroup.procs` for a child process. A slice cannot hold processes; use a scope below
-    /// it.
+    /// Opens `cgroup.procs`, so that a child process can join this cgroup. Do not use this on a
+    /// systemd slice, which must not hold processes itself; use a scope below the slice.
     ///
     /// # Errors
     ///
@@ -141,8 +141,8 @@ impl Cgroup {
     /// Closes all TCP connections that have sent under the egress rule, including orphaned ones.
     ///
     /// Blocks for up to `drain_timeout` while peers acknowledge queued data. After `Ok`, none of
-    /// the connections can send again. Without BPF, only orphans that `sock_diag` can reach are
-    /// closed.
+    /// the connections can send again. Without BPF there is no such guarantee: only connections in
+    /// this network namespace that no process has open are closed.
     ///
     /// # Errors
     ///
@@ -151,13 +151,17 @@ impl Cgroup {
         if lacks_bpf() {
             // Errors are ignored, or a kernel that cannot destroy sockets would make every release
             // of a ticket fail.
-            let _ = sock_diag::close_orphans(&cgroup_ids::load_recorded_ids(self), drain_timeout);
+            let _ = sock_diag::close_orphans_of_cgroups(
+                &cgroup_ids::load_recorded_ids(self),
+                drain_timeout,
+            );
         }
         let rules = EgressRule::attached_to(self)?;
         if let Some(rule) = rules.first() {
             // Closing the connections only lets the peers notice sooner, so errors are ignored.
             // Safety depends on `mute_connections` below, which works without `sock_diag`.
-            let _ = sock_diag::close_stamped(rule.stamp_map(), drain_timeout);
+            let _ =
+                sock_diag::close_connections_in_map(rule.socket_generation_map(), drain_timeout);
         }
         rules.iter().try_for_each(EgressRule::mute_connections)
     }
@@ -172,7 +176,7 @@ impl Cgroup {
         if was_missing {
             let _ = fs::remove_dir(&self.0);
         }
-        Err(Error::KillUnsupported)
+        Err(Error::CgroupKillUnsupported)
     }
 
     /// Removes the subtree, children first. A missing cgroup is not an error.
@@ -244,7 +248,7 @@ mod tests {
         let mountinfo = "37 36 0:33 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n\
                      45 36 0:42 /.. /host rw - cgroup2 none rw\n\
                      46 36 0:42 / /sys/fs/cgroup/unified rw shared:9 - cgroup2 cgroup2 rw\n";
-        assert!(root_mount_points(mountinfo).eq([Path::new("/sys/fs/cgroup/unified")]));
+        assert!(cgroup_root_mount_points(mountinfo).eq([Path::new("/sys/fs/cgroup/unified")]));
     }
 
     #[test]

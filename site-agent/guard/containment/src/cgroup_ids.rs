@@ -13,17 +13,17 @@ use tierce_sys::fs::AtomicWrite;
 
 use crate::{Cgroup, RUNTIME_DIRECTORY, ignore_not_found, stable_hash};
 
-/// A socket unit can create one cgroup per connection, so only the newest ids are kept.
-const MAX_RECORDED_IDS: usize = 4096;
+/// A systemd socket unit can create one cgroup per connection, so only the newest ids are kept.
+const MAX_RECORDED_CGROUP_IDS: usize = 4096;
 
-fn record_path(cgroup: &Cgroup) -> PathBuf {
+fn ids_file_path(cgroup: &Cgroup) -> PathBuf {
     let key = stable_hash(0, cgroup.path().as_os_str().as_bytes());
     format!("{RUNTIME_DIRECTORY}/{key:016x}.cgroups").into()
 }
 
 /// The recorded ids of `cgroup` and its descendants, in ascending order.
 pub(crate) fn load_recorded_ids(cgroup: &Cgroup) -> Vec<u64> {
-    let text = fs::read_to_string(record_path(cgroup)).unwrap_or_default();
+    let text = fs::read_to_string(ids_file_path(cgroup)).unwrap_or_default();
     text.lines().flat_map(str::parse).collect()
 }
 
@@ -38,10 +38,10 @@ pub(crate) fn record_current_ids(cgroup: &Cgroup) -> io::Result<()> {
     }
     ids.sort_unstable();
     ids.dedup();
-    ids.drain(..ids.len().saturating_sub(MAX_RECORDED_IDS));
+    ids.drain(..ids.len().saturating_sub(MAX_RECORDED_CGROUP_IDS));
     if ids == previous_ids {
         return Ok(());
     }
     let lines: Vec<_> = ids.iter().map(u64::to_string).collect();
-    AtomicWrite::volatile().write(&record_path(cgroup), lines.join("\n"))
+    AtomicWrite::volatile().write(&ids_file_path(cgroup), lines.join("\n"))
 }

@@ -26,23 +26,24 @@ use std::time::Duration;
 use nix::errno::Errno;
 use tierce_sys::clock::boottime;
 
-use crate::bpf::{self, EgressProgram, SharedVariables};
-use crate::bytecode::{assemble_blocklist, assemble_egress_rule};
+use crate::bpf::{self, BpfVariables, EgressProgram};
+use crate::bytecode::{assemble_blocklist_program, assemble_egress_rule};
 use crate::{Cgroup, Error, find_cgroup_root, ignore_not_found, process_sockets, sock_diag};
 
 const CGROUP_RULE_NAME: &str = "tierce_lease";
 const SOCKET_RULE_NAME: &str = "tierce_sockets";
 const VARIABLES_MAP_NAME: &str = "tierce_cgroup";
-const BLOCKLIST_NAME: &str = "tierce_blocked";
-/// Leaves room below the kernel's limit of 64 programs per cgroup. Beyond this, the oldest
-/// blocklist is removed, on the assumption that its connections have stopped retransmitting.
-const MAX_BLOCKLISTS: usize = 32;
+const BLOCKLIST_PROGRAM_NAME: &str = "tierce_blocked";
+/// A blocklist program keeps old connections muted after their egress rule is detached. This limit
+/// leaves room below the kernel's 64 programs per cgroup. Beyond it, the oldest blocklist is
+/// removed, on the assumption that its connections have stopped retransmitting.
+const MAX_BLOCKLIST_PROGRAMS: usize = 32;
 
 /// The BPF map from which egress rules read a ticket's deadline and connection generation. It also
 /// stores the term.
 #[derive(Debug)]
 pub(crate) struct LeaseMap {
-    variables: SharedVariables<3>,
+    variables: BpfVariables<3>,
     /// How far `CLOCK_BOOTTIME` in this process's time namespace is ahead of the clock that BPF
     /// programs read.
     clock_offset_nanos: i64,
@@ -51,24 +52,27 @@ pub(crate) struct LeaseMap {
 impl LeaseMap {
     /// The new map starts with an expired deadline.
     pub(crate) fn create(ticket_hash: u64) -> Result<Self, Error> {
-        Self::new(SharedVariables::create(&Self::map_name(ticket_hash))?)
+        Self::new(BpfVariables::create(&Self::map_name(ticket_hash))?)
     }
 
     /// Returns `None` if the kernel has freed the map because its last user is gone.
     pub(crate) fn open(id: u32, ticket_hash: u64) -> Result<Option<Self>, Error> {
         match bpf::open_map(id)
-            .and_then(|fd| SharedVariables::from_fd(fd, &Self::map_name(ticket_hash)))
+            .and_then(|fd| BpfVariables::from_fd(fd, &Self::map_name(ticket_hash)))
         {
             Err(Errno::ENOENT) => Ok(None),
             variables => Self::new(variables?).map(Some),
         }
     }
 
-    fn new(variables: SharedVariables<3>) -> Result<Self, Error> {
+    fn new(variables: BpfVariables<3>) -> Result<Self, Error> {
         let path = "/proc/self/timens_offsets";
         let offsets =
             ignore_not_found(fs::read_to_string(path)).map_err(Error::with_path(path.as_ref()))?;
-        Ok(Self { variables, clock_offset_nanos: parse_clock_offset(&offsets.unwrap_or_default()) })
+        Ok(Self {
+            variables,
+            clock_offset_nanos: parse_boottime_offset_nanos(&offsets.unwrap_or_default()),
+        })
     }
 
     fn map_name(ticket_hash: u64) -> String {
@@ -76,7 +80,7 @@ impl LeaseMap {
     }
 
     pub(crate) fn id(&self) -> u32 {
-        self.variables.id
+        self.variables.map_id
     }
 
     pub(crate) fn set_lease(&self, term: u64, deadline: Duration) -> Result<(), Error> {
@@ -96,7 +100,7 @@ impl LeaseMap {
     }
 }
 
-fn parse_clock_offset(offsets: &str) -> i64 {
+fn parse_boottime_offset_nanos(offsets: &str) -> i64 {
     let line = offsets.lines().find_map(|line| line.strip_prefix("boottime")).unwrap_or_default();
     let numbers = line.split_whitespace().flat_map(str::parse::<i64>);
     numbers.zip([1_000_000_000, 1]).map(|(number, unit)| number * unit).sum()
@@ -108,10 +112,10 @@ pub(crate) struct EgressRule {
     lease_map_id: u32,
     /// Two values: the counter that `mute_connections` raises, and the id of the cgroup that stays
     /// reachable after expiry (zero for none).
-    variables: SharedVariables<2>,
-    stamp_map: OwnedFd,
+    variables: BpfVariables<2>,
+    socket_generation_map: OwnedFd,
     /// The map that lists the sockets of a socket rule. Zero for a cgroup rule.
-    selection_map_id: u32,
+    selected_sockets_map_id: u32,
 }
 
 impl EgressRule {
@@ -140,26 +144,26 @@ impl EgressRule {
             EgressProgram,
             [u32; 4],
         )| {
-            let variables =
-                SharedVariables::from_fd(bpf::open_map(variables)?, VARIABLES_MAP_NAME)?;
+            let variables = BpfVariables::from_fd(bpf::open_map(variables)?, VARIABLES_MAP_NAME)?;
             let stamps = bpf::open_map(stamps)?;
             Ok(Self {
                 cgroup: cgroup.clone(),
                 program,
                 lease_map_id,
                 variables,
-                stamp_map: stamps,
-                selection_map_id,
+                socket_generation_map: stamps,
+                selected_sockets_map_id: selection_map_id,
             })
         };
         programs.into_iter().map(open).collect()
     }
 
-    pub(crate) fn stamp_map(&self) -> BorrowedFd<'_> {
-        self.stamp_map.as_fd()
+    pub(crate) fn socket_generation_map(&self) -> BorrowedFd<'_> {
+        self.socket_generation_map.as_fd()
     }
 
-    /// Advances the generation, so that no connection that has sent before can send again.
+    /// Raises the rule's generation counter. Each connection that has sent before is stamped with
+    /// an older value, so the rule drops all of its further packets.
     pub(crate) fn mute_connections(&self) -> Result<(), Error> {
         let [generation, exempt] = self.variables.get()?;
         Ok(self.variables.set([generation + 1, exempt])?)
@@ -168,7 +172,7 @@ impl EgressRule {
     pub(crate) fn detach(&self) -> Result<(), Error> {
         // Detaching would let muted connections send again. So first destroy the orphans, which no
         // process has open. A running service keeps its open connections.
-        let _ = sock_diag::destroy_orphans(self.stamp_map());
+        let _ = sock_diag::destroy_orphans(self.socket_generation_map());
         match self.program.detach(&open_directory(&self.cgroup)?) {
             Err(Errno::ENOENT) => Ok(()), // already detached by another process
             result => Ok(result?),
@@ -178,21 +182,22 @@ impl EgressRule {
     /// Resets every connection that has sent under this rule. If the kernel cannot do that,
     /// attaches a blocklist program that keeps them muted after this rule is detached.
     pub(crate) fn reset_or_block_connections(&self) -> Result<(), Error> {
-        if sock_diag::close_stamped(self.stamp_map(), Duration::ZERO).is_ok() {
+        if sock_diag::close_connections_in_map(self.socket_generation_map(), Duration::ZERO).is_ok()
+        {
             return Ok(());
         }
         let directory = open_directory(&self.cgroup)?;
-        let blocklists = EgressProgram::list_attached::<1>(&directory, BLOCKLIST_NAME)?;
-        for (program, _) in blocklists.iter().rev().skip(MAX_BLOCKLISTS - 1) {
+        let blocklists = EgressProgram::list_attached::<1>(&directory, BLOCKLIST_PROGRAM_NAME)?;
+        for (program, _) in blocklists.iter().rev().skip(MAX_BLOCKLIST_PROGRAMS - 1) {
             let _ = program.detach(&directory); // may race with another process
         }
-        let code = assemble_blocklist(&self.stamp_map);
-        Ok(EgressProgram::load(BLOCKLIST_NAME, &code)?.attach(&directory)?)
+        let code = assemble_blocklist_program(&self.socket_generation_map);
+        Ok(EgressProgram::load(BLOCKLIST_PROGRAM_NAME, &code)?.attach(&directory)?)
     }
 
     /// Lets packets reach the local TCP sockets of the cgroup with this id, even after the lease
     /// has expired.
-    pub(crate) fn exempt_peers_in(&self, cgroup_id: u64) -> Result<(), Error> {
+    pub(crate) fn exempt_peers_in_cgroup(&self, cgroup_id: u64) -> Result<(), Error> {
         let [generation, _] = self.variables.get()?;
         Ok(self.variables.set([generation, cgroup_id])?)
     }
@@ -208,7 +213,7 @@ pub(crate) fn sync_cgroup_rules(cgroup: &Cgroup, leases: &[LeaseMap]) -> Result<
     let rules = EgressRule::attached_to(cgroup)?;
     let mut has_changed = false;
     for lease in leases.iter().filter(|lease| rules.iter().all(|r| r.lease_map_id != lease.id())) {
-        load_program(lease, None)?.attach(&directory)?;
+        load_egress_program(lease, None)?.attach(&directory)?;
         has_changed = true;
     }
     for rule in rules.iter().filter(|rule| leases.iter().all(|l| l.id() != rule.lease_map_id)) {
@@ -218,35 +223,35 @@ pub(crate) fn sync_cgroup_rules(cgroup: &Cgroup, leases: &[LeaseMap]) -> Result<
     Ok(has_changed)
 }
 
-/// Adds the sockets of `pids` to the socket rule of `lease`, and returns whether any was new. No
-/// rule is attached on error.
-pub(crate) fn apply_to_sockets(pids: &[i32], lease: &LeaseMap) -> Result<bool, Error> {
+/// Adds the sockets of `pids` to the socket rule of `lease`, and attaches that rule if it does not
+/// exist yet. Returns whether any socket was new. On error, no new rule is attached.
+pub(crate) fn add_to_socket_rule(pids: &[i32], lease: &LeaseMap) -> Result<bool, Error> {
     let rule = EgressRule::list_socket_rules(lease.id())?.pop();
     let selection = match &rule {
-        Some(rule) => bpf::open_map(rule.selection_map_id)?,
-        None => bpf::create_socket_storage("tierce_selected", bpf::F_CLONE)?,
+        Some(rule) => bpf::open_map(rule.selected_sockets_map_id)?,
+        None => bpf::create_socket_storage_map("tierce_selected", bpf::F_CLONE)?,
     };
     let mut has_new = false;
     let mut select = |socket: &OwnedFd| {
-        // SAFETY: `selection` comes from `create_socket_storage`, either above or in the call that
-        // attached the existing rule.
+        // SAFETY: `selection` comes from `create_socket_storage_map`, either above or in the call
+        // that attached the existing rule.
         has_new |= unsafe { bpf::insert_socket(&selection, socket) }?;
         Ok(())
     };
     pids.iter().try_for_each(|pid| process_sockets::for_each_socket(*pid, &mut select))?;
     if rule.is_none() {
-        load_program(lease, Some(&selection))?
+        load_egress_program(lease, Some(&selection))?
             .attach(&open_directory(&Cgroup::new(find_cgroup_root()?))?)?;
     }
     Ok(has_new)
 }
 
-pub(crate) fn load_program(
+pub(crate) fn load_egress_program(
     lease: &LeaseMap,
     selection: Option<&OwnedFd>,
 ) -> Result<EgressProgram, Error> {
-    let variables = SharedVariables::<2>::create(VARIABLES_MAP_NAME)?;
-    let stamps = bpf::create_socket_storage("tierce_stamps", 0)?;
+    let variables = BpfVariables::<2>::create(VARIABLES_MAP_NAME)?;
+    let stamps = bpf::create_socket_storage_map("tierce_stamps", 0)?;
     let name = if selection.is_some() { SOCKET_RULE_NAME } else { CGROUP_RULE_NAME };
     Ok(EgressProgram::load(
         name,

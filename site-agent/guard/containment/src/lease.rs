@@ -20,7 +20,7 @@ pub(crate) fn saturating_nanos(instant: Duration) -> u64 {
 pub(crate) struct LeaseFile {
     pub(crate) lease: Lease,
     /// Zero if the ticket has no `LeaseMap`.
-    pub(crate) map_id: u32,
+    pub(crate) lease_map_id: u32,
 }
 
 impl LeaseFile {
@@ -29,7 +29,7 @@ impl LeaseFile {
             self.lease;
         let (stop_at, cut_at) = (saturating_nanos(stop_at), saturating_nanos(cut_at));
         let mut words =
-            [0, term, stop_at, cut_at, has_unenrolled_dependents.into(), self.map_id.into()]
+            [0, term, stop_at, cut_at, has_unenrolled_dependents.into(), self.lease_map_id.into()]
                 .map(u64::to_le_bytes);
         words[0] = stable_hash(0, words.as_flattened()).to_le_bytes();
         words
@@ -49,7 +49,7 @@ impl LeaseFile {
                 egress_cutoff_at: cut_at,
                 has_unenrolled_dependents: has_unenrolled_dependents != 0,
             };
-            Some(Self { lease, map_id: map_id as u32 }).filter(|file| file.encode() == words)
+            Some(Self { lease, lease_map_id: map_id as u32 }).filter(|file| file.encode() == words)
         })
     }
 }
@@ -58,14 +58,14 @@ impl LeaseFile {
 #[derive(Debug)]
 pub struct LeasePublisher {
     directory: TicketDirectory,
-    map: Option<LeaseMap>,
+    lease_map: Option<LeaseMap>,
 }
 
 impl LeasePublisher {
     /// Performs no I/O. The first `publish` reuses the BPF map of an earlier publisher, so that
     /// rules already attached see the renewals.
     pub fn new(directory: TicketDirectory) -> Self {
-        Self { directory, map: None }
+        Self { directory, lease_map: None }
     }
 
     /// Replaces the lease without blocking. A new term after an expiry mutes all earlier
@@ -78,18 +78,19 @@ impl LeasePublisher {
     pub fn publish(&mut self, lease: Lease) -> Result<(), Error> {
         let directory = self.directory;
         let mut map_id = 0;
-        if self.map.is_none() {
+        if self.lease_map.is_none() {
             // Start with the map id from the old lease file. If opening the map fails temporarily,
             // the new file must still name the map that the attached rules use.
-            map_id = directory.read_lease_file().map_or(0, |file| file.map_id);
+            map_id = directory.read_lease_file().map_or(0, |file| file.lease_map_id);
             let existing_map = directory.open_lease_map().transpose();
-            self.map = existing_map.unwrap_or_else(|| LeaseMap::create(directory.ticket_hash)).ok();
+            self.lease_map =
+                existing_map.unwrap_or_else(|| LeaseMap::create(directory.ticket_hash)).ok();
         }
-        if let Some(map) = &self.map {
+        if let Some(map) = &self.lease_map {
             map.set_lease(lease.term, lease.egress_cutoff_at)?;
             map_id = map.id();
         }
-        let content = LeaseFile { lease, map_id }.encode();
+        let content = LeaseFile { lease, lease_map_id: map_id }.encode();
         let write = || {
             let file = directory.open_file("lease", OFlag::O_WRONLY | OFlag::O_CREAT)?;
             file.write_all_at(content.as_flattened(), 0)

@@ -7,9 +7,10 @@
 //! - The holder of the lease has a [`LeasePublisher`] for each ticket.
 //! - The executor calls [`Registry::enroll`] before a start, and [`Registry::withdraw`] after the
 //!   proof of a stop.
-//! - A [`Replica`] is enrolled only while it may be the primary.
-//! - The guard kills through a [`TicketDirectory`], which never allocates.
-//! - Each start of a unit first compares [`TicketDirectory::read_lease`] with the clock.
+//! - A replicated server (`ReplicaContainment`) is enrolled only while it may be the primary.
+//! - The guard kills a ticket's cgroups through its [`TicketDirectory`], without allocating.
+//! - Before a systemd unit starts, [`TicketDirectory::read_lease`] is used to check that the lease
+//!   is still valid.
 //!
 //! All instants are durations on this process's `CLOCK_BOOTTIME`.
 
@@ -38,8 +39,8 @@ use nix::errno::Errno;
 pub use cgroup::{Cgroup, CgroupProcsFile, find_cgroup_root};
 pub use lease::LeasePublisher;
 pub use registration::GuardRegistration;
-pub use registry::{EnrolledResource, Enrollment, Registry, RepairedItem};
-pub use replica::Replica;
+pub use registry::{EnrolledResource, EnrollmentOutcome, Registry, RepairedItem};
+pub use replica::ReplicaContainment;
 pub use ticket::TicketDirectory;
 pub use tierce_enforcement::lease::Lease;
 
@@ -51,9 +52,9 @@ pub enum Error {
     #[error("Tierce does not run as root")]
     NotRoot,
     #[error("no writable cgroup v2 file system is mounted")]
-    NoHierarchy,
+    NoCgroupHierarchy,
     #[error("the kernel lacks cgroup.kill, which came with Linux 5.14")]
-    KillUnsupported,
+    CgroupKillUnsupported,
     /// The egress rule cannot be attached until the ticket's lease has been published.
     #[error("this machine has no lease of ticket {0}")]
     NoLease(String),
@@ -74,11 +75,11 @@ impl Error {
 ///
 /// # Errors
 ///
-/// Returns `NotRoot`, `NoHierarchy` or `Bpf` for the first missing prerequisite, and `File` if
-/// `/proc` is unreadable.
+/// Returns `NotRoot`, `NoCgroupHierarchy` or `Bpf` for the first missing prerequisite, and `File`
+/// if `/proc` is unreadable.
 pub fn check_kernel_support() -> Result<(), Error> {
     find_cgroup_root()?;
-    egress_rule::load_program(&egress_rule::LeaseMap::create(0)?, None)?;
+    egress_rule::load_egress_program(&egress_rule::LeaseMap::create(0)?, None)?;
     Ok(())
 }
 

@@ -9,14 +9,14 @@ use tierce_sys::fs::AtomicWrite;
 
 use crate::{Error, RUNTIME_DIRECTORY, Registry, TicketDirectory, create_private_directory};
 
-const FILE_NAME: &str = "guard";
+const REGISTRATION_FILE_NAME: &str = "guard";
 
 /// Everything a guard needs to take over a ticket, except the lease, which is published separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuardRegistration {
     pub guard_socket: PathBuf,
     /// The numeric id that identifies the ticket in the guard protocol.
-    pub ticket: u32,
+    pub ticket_id: u32,
     pub term: u64,
     /// How long before the lease deadline the guard takes its last resort (W in docs/protocol.md).
     /// Stored in whole milliseconds.
@@ -40,7 +40,7 @@ impl GuardRegistration {
         }
         let Self {
             guard_socket: socket,
-            ticket,
+            ticket_id: ticket,
             term,
             watchdog_margin: margin,
             stop_budget: budget,
@@ -49,25 +49,26 @@ impl GuardRegistration {
         let (socket, command) = (socket.display(), stop_command.join("\0"));
         let (margin, budget) = (margin.as_millis(), budget.as_millis());
         let text = format!("{socket}\0{ticket}\0{term}\0{margin}\0{budget}\0{command}");
-        let path = directory.path().join(FILE_NAME);
+        let path = directory.path().join(REGISTRATION_FILE_NAME);
         create_private_directory(&directory.path())?;
         AtomicWrite::volatile().write(&path, text).map_err(Error::with_path(&path))
     }
 
-    /// While a registration exists, a guard should watch the ticket, and the lease must be
-    /// readable.
+    /// True from the time the ticket is armed until it is disarmed or its published lease is ended.
+    /// The file outlives both the guard and the process that saved it.
     pub fn exists(directory: TicketDirectory) -> bool {
-        directory.path().join(FILE_NAME).exists()
+        directory.path().join(REGISTRATION_FILE_NAME).exists()
     }
 
     /// Call this only once the ticket's services are proven stopped, because a restarted guard will
     /// no longer know the ticket.
     pub fn remove(directory: TicketDirectory) {
         // Errors are ignored, because the file is usually gone already.
-        let _ = fs::remove_file(directory.path().join(FILE_NAME));
+        let _ = fs::remove_file(directory.path().join(REGISTRATION_FILE_NAME));
     }
 
-    /// Unreadable registrations are skipped.
+    /// Returns the registrations, of all agents and nodes on this machine, that name the guard at
+    /// `socket`. Unreadable registrations are skipped.
     pub fn list_for_guard(socket: &Path) -> Vec<(TicketDirectory, Self)> {
         let tickets = |(owner, path): (u64, PathBuf)| {
             hash_named_entries(&path)
@@ -80,11 +81,11 @@ impl GuardRegistration {
     }
 
     fn load(directory: TicketDirectory) -> Option<Self> {
-        let text = fs::read_to_string(directory.path().join(FILE_NAME)).ok()?;
+        let text = fs::read_to_string(directory.path().join(REGISTRATION_FILE_NAME)).ok()?;
         let mut fields = text.split('\0');
         Some(Self {
             guard_socket: fields.next()?.into(),
-            ticket: fields.next()?.parse().ok()?,
+            ticket_id: fields.next()?.parse().ok()?,
             term: fields.next()?.parse().ok()?,
             watchdog_margin: Duration::from_millis(fields.next()?.parse().ok()?),
             stop_budget: Duration::from_millis(fields.next()?.parse().ok()?),

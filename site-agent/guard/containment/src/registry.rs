@@ -24,14 +24,15 @@ use crate::{
     egress_rule, find_cgroup_root, ignore_not_found, lacks_bpf, stable_hash,
 };
 
-/// Keeps a repair from restoring a member that another thread is withdrawing. The lock is per
-/// process, because a frozen agent that held a shared lock would block the emergency stop.
-static UPDATE_LOCK: Mutex<()> = Mutex::new(());
+/// Keeps a repair from enrolling a resource again while another thread is withdrawing it. The lock
+/// is per process, because a frozen agent that held a lock across processes would block the
+/// emergency stop.
+static ENROLLMENT_LOCK: Mutex<()> = Mutex::new(());
 
 /// A resource that may run under tickets. This crate also calls it a *member* of those tickets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnrolledResource {
-    pub resource: String,
+    pub resource_id: String,
     /// The resource must stop when the earliest of these leases expires.
     pub tickets: Vec<String>,
     pub cgroup: Option<Cgroup>,
@@ -39,7 +40,7 @@ pub struct EnrolledResource {
     /// cgroup, so the rule would block an unmount after the lease has expired.
     pub needs_egress_rule: bool,
     /// Killing the cgroup ends all effects of the resource (containment rule C2). The flag counts
-    /// only while the egress rule is attached.
+    /// only if the egress rule could be attached, or if the machine has no BPF at all.
     pub is_contained: bool,
     /// Even the guard's last resort must not kill the cgroup, for example because it runs stop
     /// commands that must finish.
@@ -47,11 +48,11 @@ pub struct EnrolledResource {
 }
 
 #[derive(Debug, Default)]
-pub struct Enrollment {
+pub struct EnrollmentOutcome {
     /// The parts of an existing enrollment that had to be recreated. Always empty for a new or
-    /// changed member.
+    /// changed resource.
     pub repairs: Vec<RepairedItem>,
-    /// Why the egress rule could not be attached. The member may still run, but does not count as
+    /// Why the egress rule could not be attached. The resource may still run, but does not count as
     /// contained.
     pub egress_rule_error: Option<Error>,
 }
@@ -76,27 +77,28 @@ impl fmt::Display for RepairedItem {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct MemberRecord {
-    member: EnrolledResource,
+struct EnrollmentRecord {
+    enrolled_resource: EnrolledResource,
     /// Whether the egress rule was attached. On a machine without BPF, this is true once the cgroup
     /// ids are recorded instead.
     has_egress_rule: bool,
 }
 
-/// The first two lines of a `MemberRecord`, which the guard parses without allocating.
-pub(crate) struct RecordHeader<'a> {
+/// The first two lines of an `EnrollmentRecord`, which the guard parses without allocating.
+pub(crate) struct EnrollmentHeader<'a> {
     pub(crate) is_contained: bool,
     pub(crate) is_kill_exempt: bool,
     pub(crate) cgroup: Option<&'a Path>,
 }
 
-const FLAG_NAMES: [&str; 4] = ["confined", "has-rule", "contained", "spared"];
+const ENROLLMENT_FLAG_NAMES: [&str; 4] = ["confined", "has-rule", "contained", "spared"];
 
 fn parse_flags(line: &[u8]) -> [bool; 4] {
-    FLAG_NAMES.map(|flag| line.split(|byte| *byte == b' ').any(|word| word == flag.as_bytes()))
+    ENROLLMENT_FLAG_NAMES
+        .map(|flag| line.split(|byte| *byte == b' ').any(|word| word == flag.as_bytes()))
 }
 
-impl<'a> RecordHeader<'a> {
+impl<'a> EnrollmentHeader<'a> {
     pub(crate) fn parse(record: &'a [u8]) -> Option<Self> {
         let mut lines = record.split(|byte| *byte == b'\n');
         // A third line proves that the read has not truncated the path.
@@ -107,7 +109,7 @@ impl<'a> RecordHeader<'a> {
     }
 }
 
-impl MemberRecord {
+impl EnrollmentRecord {
     fn read(path: &Path) -> Result<Option<Self>, Error> {
         let parse = |text: String| Self::parse(&text).ok_or(io::ErrorKind::InvalidData.into());
         ignore_not_found(fs::read_to_string(path).and_then(parse)).map_err(Error::with_path(path))
@@ -120,8 +122,8 @@ impl MemberRecord {
         let cgroup = Some(lines.next()?).filter(|path| !path.is_empty()).map(Cgroup::new);
         let (resource, tickets) = (lines.next()?.to_owned(), lines.map(str::to_owned).collect());
         Some(Self {
-            member: EnrolledResource {
-                resource,
+            enrolled_resource: EnrolledResource {
+                resource_id: resource,
                 tickets,
                 cgroup,
                 needs_egress_rule,
@@ -134,14 +136,14 @@ impl MemberRecord {
 
     fn encode(&self) -> String {
         let EnrolledResource {
-            resource,
+            resource_id: resource,
             tickets,
             cgroup,
             needs_egress_rule,
             is_contained,
             is_kill_exempt,
-        } = &self.member;
-        let flags = FLAG_NAMES.into_iter().zip([
+        } = &self.enrolled_resource;
+        let flags = ENROLLMENT_FLAG_NAMES.into_iter().zip([
             *needs_egress_rule,
             self.has_egress_rule,
             *is_contained,
@@ -153,7 +155,8 @@ impl MemberRecord {
     }
 }
 
-/// The members and leases of one agent or node.
+/// The directory on tmpfs that holds the enrolled resources and the published leases of one agent
+/// or node. It is unrelated to the ledger's registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Registry {
     owner_hash: u64,
@@ -179,7 +182,7 @@ impl Registry {
 
     /// The name of the resource's slice, such as `tierce-web_0123456789ab.slice`.
     pub fn slice_name(self, resource: &str) -> String {
-        format!("tierce-{}.slice", self.file_name(resource))
+        format!("tierce-{}.slice", self.resource_file_name(resource))
     }
 
     /// Returns the resource's parent cgroup on a machine without systemd. The cgroup is a child of
@@ -194,18 +197,21 @@ impl Registry {
         // Add the device number of `/run` to the name. Two containers may share the cgroup
         // hierarchy and the owner name, but each has its own `/run`.
         let device = fs::metadata(runtime).map_err(Error::with_path(runtime))?.dev();
-        Ok(Cgroup::new(root.join(format!("tierce-{}-{device:x}", self.file_name(resource)))))
+        Ok(Cgroup::new(
+            root.join(format!("tierce-{}-{device:x}", self.resource_file_name(resource))),
+        ))
     }
 
-    /// Creates the member's cgroup, attaches its egress rules, and records the member for the
+    /// Creates the resource's cgroup, attaches its egress rules, and records the resource for the
     /// guard. Idempotent.
     ///
     /// # Errors
     ///
     /// Fails without root, or if the cgroup or the record cannot be created. The guard may then be
-    /// unaware of the member. A failure to attach a rule is reported in the `Enrollment` instead.
-    pub fn enroll(self, member: &EnrolledResource) -> Result<Enrollment, Error> {
-        let _lock = UPDATE_LOCK.lock();
+    /// unaware of the resource. A failure to attach a rule is reported in the `EnrollmentOutcome`
+    /// instead.
+    pub fn enroll(self, member: &EnrolledResource) -> Result<EnrollmentOutcome, Error> {
+        let _lock = ENROLLMENT_LOCK.lock();
         self.enroll_locked(member)
     }
 
@@ -214,49 +220,50 @@ impl Registry {
     ///
     /// # Errors
     ///
-    /// Fails if the cgroup still has a process, or the member's files cannot be read or removed.
+    /// Fails if the cgroup still has a process, or the resource's files cannot be read or removed.
     pub fn withdraw(self, resource: &str) -> Result<(), Error> {
-        let _lock = UPDATE_LOCK.lock();
-        let Some(member) = self.load_member(resource)? else { return Ok(()) };
+        let _lock = ENROLLMENT_LOCK.lock();
+        let Some(member) = self.load_enrolled_resource(resource)? else { return Ok(()) };
         if let Some(cgroup) = member.cgroup.clone().filter(is_managed_by_tierce) {
             cgroup.remove().map_err(Error::with_path(cgroup.path()))?;
         }
-        self.remove_entries(&member)
+        self.remove_enrollment_files(&member)
     }
 
-    /// Unlike `withdraw`, keeps the cgroup, because the member's processes may continue to run.
+    /// Unlike `withdraw`, keeps the cgroup, because the resource's processes may continue to run.
     pub(crate) fn withdraw_and_detach(self, member: &EnrolledResource) -> Result<(), Error> {
-        let _lock = UPDATE_LOCK.lock();
-        detach_rules(member)?;
-        self.remove_entries(member)?;
-        // Detach again, because `repair_members` in another process may have reattached the rules
-        // before the record was removed.
-        detach_rules(member)
+        let _lock = ENROLLMENT_LOCK.lock();
+        detach_egress_rules(member)?;
+        self.remove_enrollment_files(member)?;
+        // Detach again, because `repair_enrollments` in another process may have reattached the
+        // rules before the record was removed.
+        detach_egress_rules(member)
     }
 
-    fn remove_entries(self, member: &EnrolledResource) -> Result<(), Error> {
-        let resource = &member.resource;
-        let links = member.tickets.iter().map(|ticket| self.link_path(ticket, resource));
+    fn remove_enrollment_files(self, member: &EnrolledResource) -> Result<(), Error> {
+        let resource = &member.resource_id;
+        let links = member.tickets.iter().map(|ticket| self.ticket_symlink_path(ticket, resource));
         links
-            .chain([self.record_path(resource), self.unverified_path(resource)])
-            .try_for_each(|path| remove_file(&path))
+            .chain([self.enrollment_path(resource), self.unverified_marker_path(resource)])
+            .try_for_each(|path| remove_file_if_exists(&path))
     }
 
-    /// Kills all members and deletes the registry, for an owner that is permanently gone.
+    /// Kills all enrolled resources and deletes the registry, for an agent or node that is
+    /// permanently gone.
     ///
     /// # Errors
     ///
     /// Fails if a cgroup cannot be emptied within 5 s, or a file cannot be read or removed.
     pub fn purge(self) -> Result<(), Error> {
-        for member in self.load_members()? {
+        for member in self.load_enrolled_resources()? {
             if let Some(cgroup) = &member.cgroup {
                 let result =
                     cgroup.kill().and_then(|()| cgroup.wait_until_empty(Duration::from_secs(5)));
                 result.map_err(Error::with_path(cgroup.path()))?;
             }
-            self.withdraw(&member.resource)?;
+            self.withdraw(&member.resource_id)?;
         }
-        let directory = self.records_dir().with_file_name("");
+        let directory = self.enrollments_dir().with_file_name("");
         ignore_not_found(fs::remove_dir_all(&directory))
             .map(drop)
             .map_err(Error::with_path(&directory))
@@ -267,11 +274,12 @@ impl Registry {
     /// # Errors
     ///
     /// Fails if the record is unreadable or malformed.
-    pub fn load_member(self, resource: &str) -> Result<Option<EnrolledResource>, Error> {
+    pub fn load_enrolled_resource(self, resource: &str) -> Result<Option<EnrolledResource>, Error> {
         if !Self::is_available() {
             return Ok(None);
         }
-        Ok(MemberRecord::read(&self.record_path(resource))?.map(|record| record.member))
+        Ok(EnrollmentRecord::read(&self.enrollment_path(resource))?
+            .map(|record| record.enrolled_resource))
     }
 
     /// Returns an empty list without root.
@@ -279,78 +287,80 @@ impl Registry {
     /// # Errors
     ///
     /// Fails if the directory or any record is unreadable or malformed.
-    pub fn load_members(self) -> Result<Vec<EnrolledResource>, Error> {
-        let paths = self.record_paths()?;
-        let records = paths.iter().filter_map(|path| MemberRecord::read(path).transpose());
-        records.map(|record| Ok(record?.member)).collect()
+    pub fn load_enrolled_resources(self) -> Result<Vec<EnrolledResource>, Error> {
+        let paths = self.list_enrollment_paths()?;
+        let records = paths.iter().filter_map(|path| EnrollmentRecord::read(path).transpose());
+        records.map(|record| Ok(record?.enrolled_resource)).collect()
     }
 
-    /// Requires both that the resource was enrolled as contained and that its egress rule was
-    /// attached.
+    /// True if the resource was enrolled as contained and its egress rule was attached. A machine
+    /// without BPF needs no rule for this.
     pub fn is_contained(self, resource: &str) -> bool {
-        let record = fs::read(self.record_path(resource)).unwrap_or_default();
-        RecordHeader::parse(&record).is_some_and(|summary| summary.is_contained)
+        let record = fs::read(self.enrollment_path(resource)).unwrap_or_default();
+        EnrollmentHeader::parse(&record).is_some_and(|summary| summary.is_contained)
     }
 
-    /// Records whether the member's daemon is known to be in its cgroup.
+    /// Records whether the resource's daemon is known to be in its cgroup.
     ///
     /// A daemon that an init script controls can be restarted by hand outside its cgroup. So the
-    /// empty cgroup of an *unverified* member does not prove a stop. A kill that finds a process in
-    /// the cgroup marks the member as verified.
+    /// empty cgroup of an *unverified* resource does not prove a stop. If a kill through
+    /// `TicketDirectory` finds a process in the cgroup, it marks the resource as verified.
     ///
     /// # Errors
     ///
     /// Fails if the marker file cannot be written or removed.
-    pub fn set_verified(self, resource: &str, is_verified: bool) -> Result<(), Error> {
-        let path = self.unverified_path(resource);
+    pub fn set_verified_in_cgroup(self, resource: &str, is_verified: bool) -> Result<(), Error> {
+        let path = self.unverified_marker_path(resource);
         if is_verified {
-            return remove_file(&path);
+            return remove_file_if_exists(&path);
         }
         create_private_directory(&path.with_file_name(""))?;
         AtomicWrite::volatile().write(&path, "").map_err(Error::with_path(&path))
     }
 
-    /// Records that the member's daemon runs outside its cgroup, so that an empty cgroup does not
-    /// prove a stop. Unlike with `set_verified`, a kill does not clear this mark, because it would
-    /// hit only helper processes.
+    /// Records that the resource's daemon runs outside its cgroup, so that only a probe can prove
+    /// its stop. Killing the cgroup does not clear this mark, unlike that of
+    /// `set_verified_in_cgroup`, because the kill would hit only helper processes.
     ///
     /// # Errors
     ///
     /// Fails if the marker file cannot be written.
-    pub fn require_probe(self, resource: &str) -> Result<(), Error> {
-        let path = self.unverified_path(resource);
+    pub fn require_probe_for_stop_proof(self, resource: &str) -> Result<(), Error> {
+        let path = self.unverified_marker_path(resource);
         create_private_directory(&path.with_file_name(""))?;
         AtomicWrite::volatile().write(&path, "probe").map_err(Error::with_path(&path))
     }
 
-    /// Set by `require_probe`, and cleared by `set_verified` or a withdrawal.
-    pub fn needs_probe(self, resource: &str) -> bool {
-        fs::metadata(self.unverified_path(resource)).is_ok_and(|marker| marker.len() > 0)
+    /// True after `require_probe_for_stop_proof`, until `set_verified_in_cgroup` is called or the
+    /// resource is withdrawn.
+    pub fn needs_probe_for_stop_proof(self, resource: &str) -> bool {
+        fs::metadata(self.unverified_marker_path(resource)).is_ok_and(|marker| marker.len() > 0)
     }
 
-    /// True unless the member's daemon may be running outside its cgroup; see
-    /// [`Self::set_verified`].
-    pub fn is_verified(self, resource: &str) -> bool {
-        matches!(self.unverified_path(resource).try_exists(), Ok(false))
+    /// True unless the resource's daemon may be running outside its cgroup; see
+    /// `set_verified_in_cgroup`.
+    pub fn is_verified_in_cgroup(self, resource: &str) -> bool {
+        matches!(self.unverified_marker_path(resource).try_exists(), Ok(false))
     }
 
-    /// Re-enrolls every member. Returns the resource id and result of each member that was
-    /// repaired, lost its rule, or failed. An unreadable record is reported with an empty id.
-    pub fn repair_members(self) -> Vec<(String, Result<Enrollment, Error>)> {
+    /// Enrolls every recorded resource again. Returns the id and result of each resource that was
+    /// repaired, lost its egress rule, or failed. An unreadable record is reported with an empty
+    /// id.
+    pub fn repair_enrollments(self) -> Vec<(String, Result<EnrollmentOutcome, Error>)> {
         let repair = |path: &PathBuf| {
-            let _lock = UPDATE_LOCK.lock();
-            let MemberRecord { member, has_egress_rule: has_rule } = match MemberRecord::read(path)
-            {
-                Ok(record) => record?,
-                Err(error) => return Some((String::new(), Err(error))),
-            };
+            let _lock = ENROLLMENT_LOCK.lock();
+            let EnrollmentRecord { enrolled_resource: member, has_egress_rule: has_rule } =
+                match EnrollmentRecord::read(path) {
+                    Ok(record) => record?,
+                    Err(error) => return Some((String::new(), Err(error))),
+                };
             match self.enroll_locked(&member) {
-                // Another process withdrew the member during the repair, so detach the rule that
+                // Another process withdrew the resource during the repair, so detach the rule that
                 // the repair has just attached.
                 Ok(enrollment)
                     if enrollment.repairs.contains(&RepairedItem::EgressRule) && !path.exists() =>
                 {
-                    detach_rules(&member).err().map(|error| (member.resource, Err(error)))
+                    detach_egress_rules(&member).err().map(|error| (member.resource_id, Err(error)))
                 }
                 Ok(enrollment)
                     if enrollment.repairs.is_empty()
@@ -360,28 +370,28 @@ impl Registry {
                 }
                 // Do not report a recreated systemd slice. systemd removes empty cgroups at
                 // shutdown, and nothing can have run unprotected in an empty one.
-                Ok(Enrollment { repairs, egress_rule_error: None })
+                Ok(EnrollmentOutcome { repairs, egress_rule_error: None })
                     if repairs.contains(&RepairedItem::Cgroup)
                         && !member.cgroup.iter().any(is_managed_by_tierce) =>
                 {
                     None
                 }
-                result => Some((member.resource, result)),
+                result => Some((member.resource_id, result)),
             }
         };
-        match self.record_paths() {
+        match self.list_enrollment_paths() {
             Ok(paths) => paths.iter().filter_map(repair).collect(),
             Err(error) => vec![(String::new(), Err(error))],
         }
     }
 
-    fn enroll_locked(self, member: &EnrolledResource) -> Result<Enrollment, Error> {
+    fn enroll_locked(self, member: &EnrolledResource) -> Result<EnrollmentOutcome, Error> {
         if !Self::is_available() {
             return Err(Error::NotRoot);
         }
-        let path = self.record_path(&member.resource);
-        let previous = MemberRecord::read(&path).ok().flatten();
-        let (mut enrollment, mut has_rule) = (Enrollment::default(), false);
+        let path = self.enrollment_path(&member.resource_id);
+        let previous = EnrollmentRecord::read(&path).ok().flatten();
+        let (mut enrollment, mut has_rule) = (EnrollmentOutcome::default(), false);
         if let Some(cgroup) = &member.cgroup {
             enrollment.repairs.extend(cgroup.create()?.then_some(RepairedItem::Cgroup));
             let tickets = if member.needs_egress_rule { &member.tickets[..] } else { &[] };
@@ -393,25 +403,26 @@ impl Registry {
                 Err(error) => enrollment.egress_rule_error = Some(error),
             }
         }
-        let record = MemberRecord { member: member.clone(), has_egress_rule: has_rule };
+        let record =
+            EnrollmentRecord { enrolled_resource: member.clone(), has_egress_rule: has_rule };
         let is_unchanged = previous.as_ref() == Some(&record);
         if !is_unchanged {
-            create_private_directory(&self.records_dir())?;
+            create_private_directory(&self.enrollments_dir())?;
             AtomicWrite::volatile()
                 .write(&path, record.encode())
                 .map_err(Error::with_path(&path))?;
         }
         for ticket in &member.tickets {
-            let link = self.link_path(ticket, &member.resource);
+            let link = self.ticket_symlink_path(ticket, &member.resource_id);
             if !link.exists() {
                 create_private_directory(&self.ticket_dir(ticket).path().join("members"))?;
                 replace_symlink(&path, &link).map_err(Error::with_path(&link))?;
                 enrollment.repairs.push(RepairedItem::MemberLink);
             }
         }
-        let previous_tickets = previous.iter().flat_map(|record| &record.member.tickets);
+        let previous_tickets = previous.iter().flat_map(|record| &record.enrolled_resource.tickets);
         for ticket in previous_tickets.filter(|ticket| !member.tickets.contains(ticket)) {
-            remove_file(&self.link_path(ticket, &member.resource))?;
+            remove_file_if_exists(&self.ticket_symlink_path(ticket, &member.resource_id))?;
         }
         if !is_unchanged {
             enrollment.repairs.clear();
@@ -441,7 +452,7 @@ impl Registry {
 
     /// The result is safe in file names, unit names and command lines. Dashes are replaced because
     /// systemd treats them as slice nesting.
-    fn file_name(self, resource: &str) -> String {
+    fn resource_file_name(self, resource: &str) -> String {
         let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
         let prefix: String = resource.chars().take(64).map(sanitize).collect();
         format!(
@@ -450,23 +461,23 @@ impl Registry {
         )
     }
 
-    fn records_dir(self) -> PathBuf {
+    fn enrollments_dir(self) -> PathBuf {
         format!("{RUNTIME_DIRECTORY}/{:016x}/resources", self.owner_hash).into()
     }
 
-    fn record_path(self, resource: &str) -> PathBuf {
-        self.records_dir().join(self.file_name(resource))
+    fn enrollment_path(self, resource: &str) -> PathBuf {
+        self.enrollments_dir().join(self.resource_file_name(resource))
     }
 
-    fn unverified_path(self, resource: &str) -> PathBuf {
-        self.records_dir().with_file_name("unverified").join(self.file_name(resource))
+    fn unverified_marker_path(self, resource: &str) -> PathBuf {
+        self.enrollments_dir().with_file_name("unverified").join(self.resource_file_name(resource))
     }
 
-    fn record_paths(self) -> Result<Vec<PathBuf>, Error> {
+    fn list_enrollment_paths(self) -> Result<Vec<PathBuf>, Error> {
         if !Self::is_available() {
             return Ok(Vec::new());
         }
-        let directory = self.records_dir();
+        let directory = self.enrollments_dir();
         let listing = fs::read_dir(&directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut entries =
             ignore_not_found(listing).map_err(Error::with_path(&directory))?.unwrap_or_default();
@@ -474,8 +485,8 @@ impl Registry {
         Ok(entries.iter().map(fs::DirEntry::path).collect())
     }
 
-    fn link_path(self, ticket: &str, resource: &str) -> PathBuf {
-        self.ticket_dir(ticket).path().join("members").join(self.file_name(resource))
+    fn ticket_symlink_path(self, ticket: &str, resource: &str) -> PathBuf {
+        self.ticket_dir(ticket).path().join("members").join(self.resource_file_name(resource))
     }
 }
 
@@ -484,7 +495,7 @@ fn is_managed_by_tierce(cgroup: &Cgroup) -> bool {
     cgroup.path().extension().is_none()
 }
 
-fn detach_rules(member: &EnrolledResource) -> Result<(), Error> {
+fn detach_egress_rules(member: &EnrolledResource) -> Result<(), Error> {
     let cgroup = member.cgroup.as_ref().filter(|cgroup| cgroup.path().exists());
     match cgroup.map_or(Ok(false), |cgroup| egress_rule::sync_cgroup_rules(cgroup, &[])) {
         // Another process has already detached the rule.
@@ -493,6 +504,6 @@ fn detach_rules(member: &EnrolledResource) -> Result<(), Error> {
     }
 }
 
-fn remove_file(path: &Path) -> Result<(), Error> {
+fn remove_file_if_exists(path: &Path) -> Result<(), Error> {
     ignore_not_found(fs::remove_file(path)).map(drop).map_err(Error::with_path(path))
 }

@@ -12,19 +12,21 @@ use std::time::Duration;
 use tierce_sys::clock::boottime;
 
 use crate::egress_rule::{self, EgressRule};
-use crate::{Cgroup, EnrolledResource, Enrollment, Error, Registry, find_cgroup_root, sock_diag};
+use crate::{
+    Cgroup, EnrolledResource, EnrollmentOutcome, Error, Registry, find_cgroup_root, sock_diag,
+};
 
 /// The containment of one replicated server: either a ticket's data store, or an instance of a
 /// promotable clone.
 #[derive(Clone, Debug)]
-pub struct Replica {
+pub struct ReplicaContainment {
     registry: Registry,
     id: String,
     /// The ticket whose data this server stores. `None` for a clone instance.
     store_ticket: Option<String>,
 }
 
-impl Replica {
+impl ReplicaContainment {
     pub fn new(registry: Registry, id: &str) -> Self {
         Self { registry, id: id.to_owned(), store_ticket: None }
     }
@@ -38,14 +40,14 @@ impl Replica {
         &self.id
     }
 
-    fn member_id(&self) -> String {
+    fn enrollment_id(&self) -> String {
         format!("{}:promoted", self.id)
     }
 
     /// Returns the replica's entry in the registry, which exists only while the replica may be the
     /// primary.
-    pub fn load_member(&self) -> Option<EnrolledResource> {
-        self.registry.load_member(&self.member_id()).ok().flatten()
+    pub fn load_enrollment(&self) -> Option<EnrolledResource> {
+        self.registry.load_enrolled_resource(&self.enrollment_id()).ok().flatten()
     }
 
     /// Returns the cgroup in which Tierce starts the server, preferring an existing systemd slice.
@@ -53,7 +55,7 @@ impl Replica {
     /// # Errors
     ///
     /// Fails without root or cgroup v2, or if the runtime directory cannot be created.
-    pub fn cgroup(&self) -> Result<Cgroup, Error> {
+    pub fn server_cgroup(&self) -> Result<Cgroup, Error> {
         let slice =
             find_cgroup_root()?.join("tierce.slice").join(self.registry.slice_name(&self.id));
         if slice.is_dir() {
@@ -70,12 +72,12 @@ impl Replica {
     /// Fails if the cgroup cannot be created, the record cannot be read, or a rule cannot be
     /// detached.
     pub fn create_cgroup(&self) -> Result<Cgroup, Error> {
-        let cgroup = self.cgroup()?;
+        let cgroup = self.server_cgroup()?;
         cgroup.create()?;
         // If the replica is not enrolled, any egress rule on its cgroup is stale and would mute the
         // server. Such rules remain when a container restarts with an empty `/run` but keeps its
         // cgroups.
-        if self.registry.load_member(&self.member_id())?.is_none() {
+        if self.registry.load_enrolled_resource(&self.enrollment_id())?.is_none() {
             egress_rule::sync_cgroup_rules(&cgroup, &[])?;
         }
         Ok(cgroup)
@@ -102,7 +104,7 @@ impl Replica {
         control.create()?;
         if self.is_muted() {
             let id = fs::metadata(control.path()).map_err(Error::with_path(control.path()))?.ino();
-            self.attached_rules()?.iter().try_for_each(|rule| rule.exempt_peers_in(id))?;
+            self.attached_rules()?.iter().try_for_each(|rule| rule.exempt_peers_in_cgroup(id))?;
         }
         Ok(control)
     }
@@ -111,7 +113,7 @@ impl Replica {
     /// that runs only this server and its supervisor. With no `pids`, returns the replica's cgroup
     /// if populated.
     pub fn find_server_cgroup(&self, pids: &[i32]) -> Option<Cgroup> {
-        let (root, replica_cgroup) = (find_cgroup_root().ok()?, self.cgroup().ok()?);
+        let (root, replica_cgroup) = (find_cgroup_root().ok()?, self.server_cgroup().ok()?);
         let cgroup_of = |pid: &i32| {
             let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
             Some(root.join(text.lines().find_map(|line| line.strip_prefix("0::/"))?))
@@ -125,7 +127,7 @@ impl Replica {
         (service.path().extension()? == "service").then_some(())?;
         let mut processes =
             service.list_pids().ok()?.into_iter().filter_map(ProcessIdentity::from_pid);
-        processes.all(|process| process.belongs_to(server)).then_some(service)
+        processes.all(|process| process.belongs_to_server(server)).then_some(service)
     }
 
     /// Enrolls the server under `tickets`; must precede its promotion.
@@ -140,15 +142,15 @@ impl Replica {
         &self,
         tickets: &[String],
         cgroup: Option<Cgroup>,
-    ) -> Result<Enrollment, Error> {
-        if self.load_member().is_some_and(|old| old.cgroup.is_some() && old.cgroup != cgroup) {
+    ) -> Result<EnrollmentOutcome, Error> {
+        if self.load_enrollment().is_some_and(|old| old.cgroup.is_some() && old.cgroup != cgroup) {
             self.lift_enforcement()?;
         }
         self.registry.enroll(&EnrolledResource {
-            resource: self.member_id(),
+            resource_id: self.enrollment_id(),
             tickets: tickets.to_vec(),
             needs_egress_rule: cgroup.is_some(),
-            is_kill_exempt: cgroup.is_some() && cgroup != self.cgroup().ok(),
+            is_kill_exempt: cgroup.is_some() && cgroup != self.server_cgroup().ok(),
             cgroup,
             is_contained: false,
         })
@@ -156,8 +158,9 @@ impl Replica {
 
     /// Applies the lease to the sockets of `pids` and to all connections that they accept later.
     ///
-    /// Used for an enrolled store without a cgroup. Empty `pids` mean that the processes are
-    /// unknown. Returns whether a socket was newly covered.
+    /// This is for an enrolled data store that has no cgroup of its own. Pass no `pids` if its
+    /// processes are unknown; `has_socket_rule` then becomes false. Returns whether a socket was
+    /// added to the rule.
     ///
     /// # Errors
     ///
@@ -166,30 +169,32 @@ impl Replica {
     pub fn enforce_lease_on_sockets(&self, pids: &[i32]) -> Result<bool, Error> {
         let result = self.store_ticket.as_ref().filter(|_| !pids.is_empty()).map(|ticket| {
             let lease = self.registry.ticket_dir(ticket).open_lease_map()?;
-            egress_rule::apply_to_sockets(
+            egress_rule::add_to_socket_rule(
                 pids,
                 &lease.ok_or_else(|| Error::NoLease(ticket.clone()))?,
             )
         });
         // Another process may have demoted the server meanwhile. If so, remove the rule that was
         // just attached.
-        if self.load_member().is_none() {
+        if self.load_enrollment().is_none() {
             return self.lift_enforcement().map(|()| false);
         }
-        self.registry.set_verified(&self.member_id(), matches!(result, Some(Ok(_))))?;
+        self.registry
+            .set_verified_in_cgroup(&self.enrollment_id(), matches!(result, Some(Ok(_))))?;
         result.unwrap_or(Ok(false))
     }
 
     /// Returns `true` if the last `enforce_lease_on_sockets` covered all sockets and its rule is
     /// still attached.
     pub fn has_socket_rule(&self) -> bool {
-        self.registry.is_verified(&self.member_id())
+        self.registry.is_verified_in_cgroup(&self.enrollment_id())
             && self.socket_rules().is_ok_and(|rules| !rules.is_empty())
     }
 
-    /// An enrolled replica is muted as soon as any of its leases expires.
+    /// True if the replica is enrolled and one of its leases has expired, so that its egress rule
+    /// drops its packets.
     pub fn is_muted(&self) -> bool {
-        let tickets = self.load_member().map(|member| member.tickets).unwrap_or_default();
+        let tickets = self.load_enrollment().map(|member| member.tickets).unwrap_or_default();
         let mut leases =
             tickets.iter().filter_map(|name| self.registry.ticket_dir(name).read_lease());
         leases.any(|lease| lease.egress_cutoff_at <= boottime())
@@ -199,7 +204,7 @@ impl Replica {
     pub fn drain_closed_connections(&self, timeout: Duration) {
         if let Some(rule) = self.attached_rules().unwrap_or_default().first() {
             // Errors are ignored: draining only helps the peers, and safety does not depend on it.
-            let _ = sock_diag::drain_orphans(rule.stamp_map(), timeout);
+            let _ = sock_diag::drain_orphans(rule.socket_generation_map(), timeout);
         }
     }
 
@@ -215,7 +220,9 @@ impl Replica {
     /// under its leases.
     pub fn lift_enforcement(&self) -> Result<(), Error> {
         let detach = || self.socket_rules()?.iter().try_for_each(EgressRule::detach);
-        let Some(member) = self.registry.load_member(&self.member_id())? else { return detach() };
+        let Some(member) = self.registry.load_enrolled_resource(&self.enrollment_id())? else {
+            return detach();
+        };
         if self.is_muted() {
             self.attached_rules()?.iter().try_for_each(EgressRule::reset_or_block_connections)?;
         }
@@ -236,7 +243,7 @@ impl Replica {
     }
 
     fn attached_rules(&self) -> Result<Vec<EgressRule>, Error> {
-        let cgroup = self.load_member().and_then(|member| member.cgroup);
+        let cgroup = self.load_enrollment().and_then(|member| member.cgroup);
         let mut rules = cgroup.as_ref().map_or(Ok(Vec::new()), EgressRule::attached_to)?;
         rules.extend(self.socket_rules()?);
         Ok(rules)
@@ -247,7 +254,7 @@ impl Replica {
             .store_ticket
             .as_ref()
             .and_then(|name| self.registry.ticket_dir(name).read_lease_file());
-        lease.map_or(Ok(Vec::new()), |lease| EgressRule::list_socket_rules(lease.map_id))
+        lease.map_or(Ok(Vec::new()), |lease| EgressRule::list_socket_rules(lease.lease_map_id))
     }
 }
 
@@ -274,7 +281,7 @@ impl ProcessIdentity {
         Some(Self { uid: metadata("")?.uid(), executable: file("exe")?, working_dir: file("cwd")? })
     }
 
-    fn belongs_to(self, server: Self) -> bool {
+    fn belongs_to_server(self, server: Self) -> bool {
         if self.executable == server.executable {
             return self.working_dir == server.working_dir;
         }

@@ -29,25 +29,33 @@ const SENDING_STATES: u32 = CLOSING_STATES | (1 << 1) | (1 << 2) | (1 << 8);
 const NLMSG_HEADER_SIZE: usize = 16;
 const INET_DIAG_MSG_SIZE: usize = 72;
 
-struct Connection {
+struct TcpConnectionInfo {
     family: u8,
     /// `inet_diag_sockid`. Its cookie distinguishes a later connection with the same ports.
-    id: [u8; 48],
+    socket_id: [u8; 48],
     is_closing: bool,
     has_queued_data: bool,
     is_orphan: bool,
-    is_stamped: bool,
+    has_sent_under_rule: bool,
     cgroup_id: Option<u64>,
 }
 
-/// Waits up to `drain_timeout` for acknowledgements, then resets connections that have not closed
-/// cleanly.
-pub(crate) fn close_stamped(stamps: BorrowedFd<'_>, drain_timeout: Duration) -> io::Result<()> {
-    drain_and_reset(drain_timeout, |netlink| netlink.list_stamped(stamps))
+/// Closes the connections that have an entry in the BPF map `stamps`. Waits up to `drain_timeout`
+/// for the peers to acknowledge queued data, then resets the connections that are not closing
+/// cleanly. With a zero timeout, resets all of them.
+pub(crate) fn close_connections_in_map(
+    stamps: BorrowedFd<'_>,
+    drain_timeout: Duration,
+) -> io::Result<()> {
+    drain_and_reset(drain_timeout, |netlink| netlink.list_connections_in_map(stamps))
 }
 
-/// Like `close_stamped`, but selects orphans by the cgroup in which they were created.
-pub(crate) fn close_orphans(cgroup_ids: &[u64], drain_timeout: Duration) -> io::Result<()> {
+/// Like `close_connections_in_map`, but for the connections that were created in one of these
+/// cgroups and that no process has open.
+pub(crate) fn close_orphans_of_cgroups(
+    cgroup_ids: &[u64],
+    drain_timeout: Duration,
+) -> io::Result<()> {
     drain_and_reset(drain_timeout, |netlink| {
         netlink.dump_connections(&[], |c| {
             c.is_orphan && c.cgroup_id.is_some_and(|id| cgroup_ids.contains(&id))
@@ -57,7 +65,7 @@ pub(crate) fn close_orphans(cgroup_ids: &[u64], drain_timeout: Duration) -> io::
 
 fn drain_and_reset(
     drain_timeout: Duration,
-    list: impl Fn(&mut SockDiagClient) -> io::Result<Vec<Connection>>,
+    list: impl Fn(&mut SockDiagClient) -> io::Result<Vec<TcpConnectionInfo>>,
 ) -> io::Result<()> {
     let (mut netlink, mut connections) = (SockDiagClient::open()?, Vec::new());
     poll_until(drain_timeout, || {
@@ -70,19 +78,23 @@ fn drain_and_reset(
     connections.iter().try_for_each(|connection| netlink.destroy_connection(connection))
 }
 
-/// Returns `false` if an orphan still has queued data after `timeout`.
+/// Waits until the connections in `stamps` that no process has open have delivered their queued
+/// data. Returns `false` if some data remains after `timeout`.
 pub(crate) fn drain_orphans(stamps: BorrowedFd<'_>, timeout: Duration) -> io::Result<bool> {
     let mut netlink = SockDiagClient::open()?;
     poll_until(timeout, || {
-        Ok(!netlink.list_stamped(stamps)?.iter().any(|c| c.is_orphan && c.has_queued_data))
+        Ok(!netlink
+            .list_connections_in_map(stamps)?
+            .iter()
+            .any(|c| c.is_orphan && c.has_queued_data))
     })
 }
 
-/// Resets the connections that no process has open.
+/// Resets the connections in the BPF map `stamps` that no process has open.
 pub(crate) fn destroy_orphans(stamps: BorrowedFd<'_>) -> io::Result<()> {
     let mut netlink = SockDiagClient::open()?;
     netlink
-        .list_stamped(stamps)?
+        .list_connections_in_map(stamps)?
         .iter()
         .filter(|c| c.is_orphan)
         .try_for_each(|c| netlink.destroy_connection(c))
@@ -102,19 +114,22 @@ impl SockDiagClient {
         Ok(Self { socket, buffer: vec![0; 32 * 1024] })
     }
 
-    fn list_stamped(&mut self, stamps: BorrowedFd<'_>) -> io::Result<Vec<Connection>> {
+    fn list_connections_in_map(
+        &mut self,
+        stamps: BorrowedFd<'_>,
+    ) -> io::Result<Vec<TcpConnectionInfo>> {
         let mut storages = [12, INET_DIAG_REQ_SK_BPF_STORAGES, 8, SK_DIAG_BPF_STORAGE_REQ_MAP_FD]
             .map(u16::to_ne_bytes)
             .concat();
         storages.extend(stamps.as_raw_fd().to_ne_bytes());
-        self.dump_connections(&storages, |connection| connection.is_stamped)
+        self.dump_connections(&storages, |connection| connection.has_sent_under_rule)
     }
 
     fn dump_connections(
         &mut self,
         attributes: &[u8],
-        is_selected: impl Fn(&Connection) -> bool,
-    ) -> io::Result<Vec<Connection>> {
+        is_selected: impl Fn(&TcpConnectionInfo) -> bool,
+    ) -> io::Result<Vec<TcpConnectionInfo>> {
         let mut connections = Vec::new();
         for family in [libc::AF_INET, libc::AF_INET6] {
             let mut body = encode_request(family as u8, &[0; 48]);
@@ -125,15 +140,20 @@ impl SockDiagClient {
         Ok(connections)
     }
 
-    fn destroy_connection(&mut self, connection: &Connection) -> io::Result<()> {
-        let body = encode_request(connection.family, &connection.id);
+    fn destroy_connection(&mut self, connection: &TcpConnectionInfo) -> io::Result<()> {
+        let body = encode_request(connection.family, &connection.socket_id);
         match self.request(SOCK_DESTROY, libc::NLM_F_ACK, &body) {
             Err(e) if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::ESTALE)) => Ok(()),
             result => result.map(drop),
         }
     }
 
-    fn request(&mut self, kind: u16, flags: i32, body: &[u8]) -> io::Result<Vec<Connection>> {
+    fn request(
+        &mut self,
+        kind: u16,
+        flags: i32,
+        body: &[u8],
+    ) -> io::Result<Vec<TcpConnectionInfo>> {
         let length = ((NLMSG_HEADER_SIZE + body.len()) as u32).to_ne_bytes();
         let flags = ((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes();
         self.socket
@@ -177,16 +197,16 @@ fn find_attribute(message: &[u8], kind: u16) -> Option<&[u8]> {
 }
 
 /// Parses `inet_diag_msg` and its attributes.
-fn parse_connection(message: &[u8]) -> Option<Connection> {
+fn parse_connection(message: &[u8]) -> Option<TcpConnectionInfo> {
     let [family, state] = bytes_at(message, 0)?;
     let is_closing = CLOSING_STATES & (1 << state) != 0;
-    Some(Connection {
+    Some(TcpConnectionInfo {
         family,
-        id: bytes_at(message, 4)?,
+        socket_id: bytes_at(message, 4)?,
         is_closing,
         has_queued_data: u32::from_ne_bytes(bytes_at(message, 60)?) > u32::from(is_closing),
         is_orphan: u32::from_ne_bytes(bytes_at(message, 68)?) == 0,
-        is_stamped: find_attribute(message, INET_DIAG_SK_BPF_STORAGES).is_some(),
+        has_sent_under_rule: find_attribute(message, INET_DIAG_SK_BPF_STORAGES).is_some(),
         cgroup_id: find_attribute(message, INET_DIAG_CGROUP_ID)
             .and_then(|id| bytes_at(id, 0))
             .map(u64::from_ne_bytes),

@@ -1,4 +1,4 @@
-//! Cgroups, the egress rule and sock_diag on the real kernel. All traffic stays on loopback.
+//! Tests cgroups, the egress rule and sock_diag on the real kernel. All traffic stays on loopback.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,8 +11,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use tierce_containment::{
-    Cgroup, EnrolledResource, Error, Lease, LeasePublisher, Registry, RepairedItem, Replica,
-    check_kernel_support,
+    Cgroup, EnrolledResource, Error, Lease, LeasePublisher, Registry, RepairedItem,
+    ReplicaContainment, check_kernel_support,
 };
 use tierce_sys::clock::boottime;
 use tierce_tests::skip;
@@ -26,7 +26,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_millis(1_500);
 struct EnrolledService {
     registry: Registry,
     publisher: LeasePublisher,
-    member: EnrolledResource,
+    resource: EnrolledResource,
     cgroup: Cgroup,
 }
 
@@ -37,15 +37,20 @@ fn lease_expiring_in(term: u64, remaining: Duration) -> Lease {
 
 impl EnrolledService {
     fn enroll() -> Option<Self> {
-        let is_supported =
-            || skip::require(check_kernel_support().is_ok(), "cgroup v2 and BPF", "use Linux 5.14");
+        let is_supported = || {
+            skip::require_or_skip(
+                check_kernel_support().is_ok(),
+                "cgroup v2 and BPF",
+                "use Linux 5.14",
+            )
+        };
         (skip::has_root() && is_supported()).then_some(())?;
         let registry = Registry::new(&format!("{} {:?}", std::process::id(), boottime()));
         let mut publisher = LeasePublisher::new(registry.ticket_dir("web"));
         publisher.publish(lease_expiring_in(1, LONG_DURATION)).unwrap();
         let cgroup = registry.resource_cgroup("db").unwrap();
         let member = EnrolledResource {
-            resource: "db".to_owned(),
+            resource_id: "db".to_owned(),
             tickets: vec!["web".to_owned()],
             cgroup: Some(cgroup.clone()),
             needs_egress_rule: true,
@@ -57,7 +62,7 @@ impl EnrolledService {
             enrollment.egress_rule_error.is_none() && enrollment.repairs.is_empty(),
             "{enrollment:?}"
         );
-        Some(Self { registry, publisher, member, cgroup })
+        Some(Self { registry, publisher, resource: member, cgroup })
     }
 
     /// The child cgroup, as systemd would create it for a unit.
@@ -92,7 +97,7 @@ impl EnrolledService {
 
     /// Expires the lease, and lets a process write to a TCP connection and exit, so that the data
     /// stays queued in the kernel. Removes the process's cgroup, and returns the receiving end.
-    fn leave_queued_write(&mut self) -> TcpStream {
+    fn queue_write_after_expiry(&mut self) -> TcpStream {
         let (mut child, peer) = self.spawn_tcp_sender();
         self.publisher.publish(lease_expiring_in(1, Duration::ZERO)).unwrap();
         child.stdin.take().unwrap().write_all(b"late").unwrap();
@@ -146,16 +151,16 @@ fn time_namespace_does_not_shift_deadline() {
 #[test]
 fn earliest_expired_ticket_mutes_resource() {
     let Some(mut service) = EnrolledService::enroll() else { return };
-    service.member.tickets.push("mail".to_owned());
-    let enrollment = service.registry.enroll(&service.member).unwrap();
+    service.resource.tickets.push("mail".to_owned());
+    let enrollment = service.registry.enroll(&service.resource).unwrap();
     assert!(matches!(enrollment.egress_rule_error, Some(Error::NoLease(_))));
     assert!(!service.registry.is_contained("db"));
     let mut mail = LeasePublisher::new(service.registry.ticket_dir("mail"));
     mail.publish(lease_expiring_in(1, Duration::ZERO)).unwrap();
-    service.registry.enroll(&service.member).unwrap();
+    service.registry.enroll(&service.resource).unwrap();
     assert!(!service.can_send());
-    service.member.tickets.pop();
-    service.registry.enroll(&service.member).unwrap();
+    service.resource.tickets.pop();
+    service.registry.enroll(&service.resource).unwrap();
     assert!(service.can_send());
     service.registry.withdraw("db").unwrap();
     assert!(!service.cgroup.path().exists());
@@ -165,7 +170,7 @@ fn earliest_expired_ticket_mutes_resource() {
 fn queued_write_is_delivered_only_in_same_term() {
     for term in [1, 2] {
         let Some(mut service) = EnrolledService::enroll() else { return };
-        let peer = service.leave_queued_write();
+        let peer = service.queue_write_after_expiry();
         service.publisher.publish(lease_expiring_in(term, LONG_DURATION)).unwrap();
         assert_eq!(is_silent(&peer), term == 2);
     }
@@ -186,7 +191,8 @@ fn close_connections_destroys_only_orphans_of_that_cgroup() {
     else {
         return;
     };
-    let (peer, (mut child, other)) = (service.leave_queued_write(), neighbour.spawn_tcp_sender());
+    let (peer, (mut child, other)) =
+        (service.queue_write_after_expiry(), neighbour.spawn_tcp_sender());
     assert!(remote_socket_exists(&peer));
     service.cgroup.close_connections(Duration::ZERO).unwrap();
     assert!(!remote_socket_exists(&peer) && remote_socket_exists(&other));
@@ -196,7 +202,7 @@ fn close_connections_destroys_only_orphans_of_that_cgroup() {
 #[test]
 fn close_connections_drains_queued_data() {
     let Some(mut service) = EnrolledService::enroll() else { return };
-    let peer = service.leave_queued_write();
+    let peer = service.queue_write_after_expiry();
     service.publisher.publish(lease_expiring_in(1, LONG_DURATION)).unwrap();
     service.cgroup.close_connections(LONG_DURATION).unwrap();
     assert_eq!(std::io::read_to_string(peer).unwrap(), "late");
@@ -208,7 +214,7 @@ fn close_connections_mutes_orphans_in_other_net_namespaces() {
     let write_in_new_namespace = || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
-        service.leave_queued_write()
+        service.queue_write_after_expiry()
     };
     let peer = std::thread::scope(|scope| scope.spawn(write_in_new_namespace).join().unwrap());
     service.cgroup.close_connections(Duration::ZERO).unwrap();
@@ -220,16 +226,19 @@ fn close_connections_mutes_orphans_in_other_net_namespaces() {
 }
 
 #[test]
-fn stop_proof_requires_contained_members_with_empty_cgroups() {
+fn stop_proof_requires_contained_resources_with_empty_cgroups() {
     let Some(mut service) = EnrolledService::enroll() else { return };
     let (registry, ticket) = (service.registry, service.registry.ticket_dir("web"));
     service.spawn_script("setsid -f sleep 600").wait().unwrap();
     assert!(!ticket.proves_stop(1) && !service.cgroup.list_pids().unwrap().is_empty());
-    assert_eq!(ticket.kill_contained(), 1);
+    assert_eq!(ticket.kill_contained_cgroups(), 1);
     assert!(service.cgroup.wait_until_empty(LONG_DURATION).unwrap() && ticket.proves_stop(1));
 
-    let mount =
-        EnrolledResource { resource: "mount".to_owned(), cgroup: None, ..service.member.clone() };
+    let mount = EnrolledResource {
+        resource_id: "mount".to_owned(),
+        cgroup: None,
+        ..service.resource.clone()
+    };
     registry.enroll(&mount).unwrap();
     assert!(!ticket.proves_stop(1));
     registry.withdraw("mount").unwrap();
@@ -242,17 +251,17 @@ fn stop_proof_requires_contained_members_with_empty_cgroups() {
 }
 
 #[test]
-fn kill_all_skips_exempt_members() {
+fn kill_exempt_resource_is_not_killed() {
     let Some(service) = EnrolledService::enroll() else { return };
     service.spawn_script("setsid -f sleep 600").wait().unwrap();
     for (spared, killed) in [(true, 0), (false, 1)] {
         let member = EnrolledResource {
             is_contained: false,
             is_kill_exempt: spared,
-            ..service.member.clone()
+            ..service.resource.clone()
         };
         service.registry.enroll(&member).unwrap();
-        assert_eq!(service.registry.ticket_dir("web").kill_all(), killed);
+        assert_eq!(service.registry.ticket_dir("web").kill_non_exempt_cgroups(), killed);
     }
 }
 
@@ -264,9 +273,9 @@ fn repair_restores_cgroup_rule_and_member_link() {
     fs::remove_dir_all(ticket.to_string()).unwrap();
     service.publisher.publish(lease_expiring_in(1, Duration::ZERO)).unwrap();
     assert!(!ticket.proves_stop(1));
-    let repairs = registry.repair_members().remove(0).1.unwrap().repairs;
+    let repairs = registry.repair_enrollments().remove(0).1.unwrap().repairs;
     assert_eq!(repairs, [RepairedItem::Cgroup, RepairedItem::EgressRule, RepairedItem::MemberLink]);
-    assert!(!service.can_send() && registry.repair_members().is_empty());
+    assert!(!service.can_send() && registry.repair_enrollments().is_empty());
 }
 
 #[test]
@@ -274,22 +283,22 @@ fn repair_restores_empty_slice_without_reporting() {
     let Some(mut service) = EnrolledService::enroll() else { return };
     service.registry.withdraw("db").unwrap();
     service.cgroup = Cgroup::new(service.cgroup.path().with_extension("slice"));
-    service.member.cgroup = Some(service.cgroup.clone());
-    service.registry.enroll(&service.member).unwrap();
+    service.resource.cgroup = Some(service.cgroup.clone());
+    service.registry.enroll(&service.resource).unwrap();
     service.publisher.publish(lease_expiring_in(1, Duration::ZERO)).unwrap();
     service.cgroup.remove().unwrap();
-    let (reports, can_send) = (service.registry.repair_members(), service.can_send());
+    let (reports, can_send) = (service.registry.repair_enrollments(), service.can_send());
     service.cgroup.wait_until_empty(LONG_DURATION).and_then(|_| service.cgroup.remove()).unwrap();
     assert!(reports.is_empty() && !can_send, "{reports:?}");
 }
 
 impl EnrolledService {
     /// Turns the resource into a replica that is about to be promoted.
-    fn enroll_as_replica(&self) -> Replica {
+    fn enroll_as_replica(&self) -> ReplicaContainment {
         self.registry.withdraw("db").unwrap();
-        let replica = Replica::new(self.registry, "db");
+        let replica = ReplicaContainment::new(self.registry, "db");
         replica
-            .enforce_lease(&self.member.tickets, Some(replica.create_cgroup().unwrap()))
+            .enforce_lease(&self.resource.tickets, Some(replica.create_cgroup().unwrap()))
             .unwrap();
         replica
     }
@@ -303,7 +312,7 @@ fn demotion_keeps_connections_only_while_lease_is_valid() {
     let (mut child, mut peer) = service.spawn_tcp_sender();
     replica.lift_enforcement().unwrap();
     service.publisher.publish(lease_expiring_in(1, Duration::ZERO)).unwrap();
-    assert_eq!(ticket.kill_all(), 0);
+    assert_eq!(ticket.kill_non_exempt_cgroups(), 0);
     child.stdin.as_ref().unwrap().write_all(b"log").unwrap();
     peer.read_exact(&mut [0; 3]).unwrap();
 
@@ -313,7 +322,7 @@ fn demotion_keeps_connections_only_while_lease_is_valid() {
     replica.lift_enforcement().unwrap();
     assert!(!remote_socket_exists(&peer) && service.can_send());
     service.enroll_as_replica();
-    assert_eq!((ticket.kill_contained(), ticket.kill_all()), (0, 1));
+    assert_eq!((ticket.kill_contained_cgroups(), ticket.kill_non_exempt_cgroups()), (0, 1));
     child.wait().unwrap();
 }
 
@@ -361,7 +370,7 @@ fn forbid_socket_destruction() {
 fn late_demotion_blocks_connections_without_sock_destroy() {
     let Some(mut service) = EnrolledService::enroll() else { return };
     let replica = service.enroll_as_replica();
-    let peer = service.leave_queued_write();
+    let peer = service.queue_write_after_expiry();
     let disarm = || {
         forbid_socket_destruction();
         replica.lift_enforcement()
@@ -394,8 +403,8 @@ fn socket_rule_mutes_store_but_not_others_in_shared_cgroup() {
     let mut command = Command::new("sleep");
     command.arg("60").stdin(OwnedFd::from(listener.try_clone().unwrap()));
     let mut server = command.stdout(OwnedFd::from(earlier.0.try_clone().unwrap())).spawn().unwrap();
-    let replica = Replica::for_ticket_store(service.registry, "web");
-    replica.enforce_lease(&service.member.tickets, None).unwrap();
+    let replica = ReplicaContainment::for_ticket_store(service.registry, "web");
+    replica.enforce_lease(&service.resource.tickets, None).unwrap();
     let pids = [server.id().cast_signed()];
     let results = [&pids[..], &[], &pids]
         .map(|pids| (replica.enforce_lease_on_sockets(pids).ok(), replica.has_socket_rule()));

@@ -24,8 +24,8 @@
 //!
 //! One renewal covers all tickets of a site, so `RenewAll` costs the same for one ticket as for
 //! 10,000. The shared lease is stored outside the table, and each slot records whether it follows
-//! that lease. The cached `earliest_due` is only a lower bound. If it is too early, the cost is one
-//! needless scan of the table.
+//! that lease. The cached `earliest_due_times` are only lower bounds. If they are too early, the
+//! cost is one needless scan of the table.
 
 mod inherit;
 mod table;
@@ -33,7 +33,7 @@ mod table;
 mod tests;
 
 use crate::limits::{
-    KILL_RETRY_INTERVAL, MAX_LEASE_DURATION, MAX_PARALLEL_STOPS, MAX_PENDING_EFFECTS,
+    CGROUP_KILL_INTERVAL, MAX_LEASE_DURATION, MAX_PARALLEL_STOPS, MAX_PENDING_EFFECTS,
     MAX_PET_INTERVAL, MIN_PET_INTERVAL, STOP_RETRY_INTERVAL,
 };
 use std::collections::VecDeque;
@@ -109,7 +109,8 @@ pub enum Input {
         ticket: Ticket,
         term: Term,
     },
-    /// The agent has stopped the dependents and confirmed it.
+    /// Ends the guarding of the ticket, because the agent has verified that the ticket's services
+    /// are stopped.
     Disarm {
         ticket: Ticket,
         /// The armed term or a newer one.
@@ -122,7 +123,7 @@ pub enum Input {
         ticket: Ticket,
         /// The term for which the command was started.
         term: Term,
-        /// The command has confirmed that the dependents are stopped.
+        /// The command has confirmed that the ticket's services are stopped.
         succeeded: bool,
     },
     /// The daemon's answer to `Effect::Reset` if the ticket's services are gone and the node keeps
@@ -182,7 +183,7 @@ impl ResetReason {
 /// An event that the daemon logs and, if it concerns a ticket, forwards to the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GuardReport {
-    /// The guard stopped the dependents itself.
+    /// The guard's own stop command has stopped the ticket's services.
     Stopped { ticket: Ticket, term: Term },
     /// A stop command failed; it will be run again until the reset is due.
     StopFailed { ticket: Ticket, term: Term },
@@ -220,47 +221,47 @@ pub struct TicketCounts {
     pub armed: u32,
     /// Stops that the guard has started and that are not confirmed yet.
     pub stopping: u32,
-    pub reset: u32,
+    pub reset_requested: u32,
 }
 
 #[derive(Debug)]
-pub struct Guard {
+pub struct GuardStateMachine {
     table: TicketTable,
     /// How long before a lease deadline the last resort is taken (W in docs/protocol.md).
     watchdog_margin: Duration,
     watchdog_timeout: Option<Duration>,
-    shared_lease: Lease,
+    shared_site_lease: Lease,
     /// The number of accepted `RenewAll` inputs. Each slot notes this count when it is armed, so
     /// that only later renewals extend it.
     renewal_count: u64,
-    counts: TicketCounts,
-    /// Stop commands running, and failed ones waiting to run again.
-    unconfirmed_stops: u32,
-    running_commands: usize,
+    ticket_counts: TicketCounts,
+    /// The number of stop commands that are running, or have failed and wait for a retry.
+    unconfirmed_stop_count: u32,
+    running_stop_count: usize,
     /// Lower bounds over all guarded tickets: `stop_at` for the guard's next action, and `deadline`
     /// for the earliest lease deadline.
-    earliest_due: Lease,
-    earliest_pinned_due: Lease,
+    earliest_due_times: Lease,
+    earliest_pinned_due_times: Lease,
     next_pet_at: BootTime,
     effects: VecDeque<Effect>,
 }
 
 const NEVER_DUE: Lease = Lease { stop_at: BootTime::NEVER, deadline: BootTime::NEVER };
 
-impl Guard {
+impl GuardStateMachine {
     /// `watchdog_timeout` is `None` if there is no watchdog to pet.
     pub fn new(max_tickets: usize, watchdog_timeout: Option<Duration>) -> Self {
         Self {
             table: TicketTable::new(max_tickets),
             watchdog_margin: Duration::ZERO,
             watchdog_timeout,
-            shared_lease: Lease::default(),
+            shared_site_lease: Lease::default(),
             renewal_count: 0,
-            counts: TicketCounts::default(),
-            unconfirmed_stops: 0,
-            running_commands: 0,
-            earliest_due: NEVER_DUE,
-            earliest_pinned_due: NEVER_DUE,
+            ticket_counts: TicketCounts::default(),
+            unconfirmed_stop_count: 0,
+            running_stop_count: 0,
+            earliest_due_times: NEVER_DUE,
+            earliest_pinned_due_times: NEVER_DUE,
             next_pet_at: BootTime(0),
             effects: VecDeque::with_capacity(MAX_PENDING_EFFECTS),
         }
@@ -270,12 +271,13 @@ impl Guard {
     /// nothing, if `margin` is shorter than the watchdog's timeout.
     pub fn set_watchdog_margin(&mut self, margin: Duration) -> bool {
         if self.watchdog_timeout.is_some_and(|timeout| timeout > margin) {
-            // The watchdog could fire after the lease deadline, which inequality I2 forbids.
+            // The watchdog could fire after the lease deadline. Inequality I2 in docs/protocol.md
+            // assumes that a reset takes no longer than the margin.
             return false;
         }
         self.watchdog_margin = margin;
         if self.guarded_count() > 0 {
-            self.earliest_due.stop_at = BootTime(0); // all reset times changed: force a scan
+            self.earliest_due_times.stop_at = BootTime(0); // all reset times changed: force a scan
         }
         true
     }
@@ -305,19 +307,19 @@ impl Guard {
         self.table.get(self.table.find(ticket)?).ticket_dir
     }
 
-    pub fn counts(&self) -> TicketCounts {
-        self.counts
+    pub fn ticket_counts(&self) -> TicketCounts {
+        self.ticket_counts
     }
 
     /// Tickets that are armed or being stopped.
     pub fn guarded_count(&self) -> u32 {
-        self.counts.armed + self.counts.stopping
+        self.ticket_counts.armed + self.ticket_counts.stopping
     }
 
     /// Returns lower bounds for the guard's next action (`stop_at`) and for the earliest lease
     /// deadline. The actual times may be later.
-    pub fn earliest_due(&self) -> Lease {
-        self.earliest_due
+    pub fn earliest_due_times(&self) -> Lease {
+        self.earliest_due_times
     }
 
     /// Yields the tickets from `from` on in ascending order, each with its effective lease.
@@ -328,7 +330,7 @@ impl Guard {
     /// Returns the latest time at which the next `Tick` is needed.
     pub fn poll_deadline(&self) -> BootTime {
         let pet = if self.watchdog_timeout.is_some() { self.next_pet_at } else { BootTime::NEVER };
-        self.earliest_due.stop_at.min(pet)
+        self.earliest_due_times.stop_at.min(pet)
     }
 
     pub fn poll_effect(&mut self) -> Option<Effect> {
@@ -343,7 +345,7 @@ impl Guard {
             Input::PinLease { ticket, term } => return self.pin_lease(ticket, term),
             Input::Disarm { ticket, term } => return self.disarm(ticket, term),
             Input::StopCommandExited { ticket, term, succeeded } => {
-                self.handle_stop_exit(now, ticket, term, succeeded);
+                self.handle_stop_command_exit(now, ticket, term, succeeded);
             }
             Input::DependentsKilled { ticket, term, is_command_running } => {
                 self.handle_dependents_killed(ticket, term, is_command_running);
@@ -393,23 +395,23 @@ impl Guard {
                 return InputOutcome::InvalidLease;
             }
             slot.stopped_by_guard = false;
-            slot.base_lease = lease;
-            slot.follows_renewals = true;
-            slot.renewals_at_arming = self.renewal_count;
+            slot.own_lease = lease;
+            slot.follows_site_renewals = true;
+            slot.renewal_count_at_arming = self.renewal_count;
             slot.phase = SlotPhase::Armed;
-            self.counts.armed += 1;
+            self.ticket_counts.armed += 1;
         } else {
-            slot.base_lease = old.extended_to(lease); // a guarded lease is never shortened
+            slot.own_lease = old.extended_to(lease); // a guarded lease is never shortened
             if term > slot.term {
-                slot.follows_renewals = true; // a pin applies only to the revoked term
-                slot.renewals_at_arming = self.renewal_count;
+                slot.follows_site_renewals = true; // a pin applies only to the revoked term
+                slot.renewal_count_at_arming = self.renewal_count;
             }
         }
         slot.term = term;
-        let (base_lease, pinned) = (slot.base_lease, !slot.follows_renewals);
-        keep_earlier_times(&mut self.earliest_due, base_lease);
+        let (base_lease, pinned) = (slot.own_lease, !slot.follows_site_renewals);
+        keep_earlier_times(&mut self.earliest_due_times, base_lease);
         if pinned {
-            keep_earlier_times(&mut self.earliest_pinned_due, base_lease);
+            keep_earlier_times(&mut self.earliest_pinned_due_times, base_lease);
         }
         // The guard's stop has failed, but the lease is valid again, so the stop will not be
         // retried. Rearm the ticket, or the agent would wait forever for that stop to end.
@@ -426,19 +428,20 @@ impl Guard {
         if !self.is_valid_lease(now, lease) {
             return InputOutcome::InvalidLease;
         }
-        if self.shared_lease.extended_to(lease) != lease {
+        if self.shared_site_lease.extended_to(lease) != lease {
             self.copy_shared_lease_to_slots();
         }
-        self.shared_lease = lease;
+        self.shared_site_lease = lease;
         self.renewal_count += 1;
         // Update the cached bound without a scan: every unpinned ticket now lasts at least as long
         // as the shared lease, so only pinned tickets can be due earlier.
-        self.earliest_due = self.earliest_pinned_due;
+        self.earliest_due_times = self.earliest_pinned_due_times;
         if self.guarded_count() > 0 {
-            keep_earlier_times(&mut self.earliest_due, self.shared_lease);
+            keep_earlier_times(&mut self.earliest_due_times, self.shared_site_lease);
         }
-        if self.unconfirmed_stops > 0 {
-            self.earliest_due.stop_at = BootTime(0); // retries have separate timers: force a scan
+        if self.unconfirmed_stop_count > 0 {
+            // Retries have separate timers: force a scan.
+            self.earliest_due_times.stop_at = BootTime(0);
         }
         InputOutcome::Accepted
     }
@@ -446,12 +449,12 @@ impl Guard {
     /// Stores each slot's effective lease in the slot itself. This must precede replacing the
     /// shared lease with an earlier one, which would otherwise shorten the leases that follow it.
     fn copy_shared_lease_to_slots(&mut self) {
-        for id in self.table.ids() {
+        for id in self.table.slot_ids() {
             let lease = self.effective_lease(self.table.get(id));
             let renewal_count = self.renewal_count;
             let slot = self.table.get_mut(id);
-            slot.base_lease = lease;
-            slot.renewals_at_arming = renewal_count;
+            slot.own_lease = lease;
+            slot.renewal_count_at_arming = renewal_count;
         }
     }
 
@@ -462,11 +465,11 @@ impl Guard {
         if term < slot.term {
             return InputOutcome::StaleTerm;
         }
-        slot.base_lease = lease;
-        slot.follows_renewals = false;
+        slot.own_lease = lease;
+        slot.follows_site_renewals = false;
         if slot.phase.is_guarded() {
-            keep_earlier_times(&mut self.earliest_pinned_due, lease);
-            keep_earlier_times(&mut self.earliest_due, lease);
+            keep_earlier_times(&mut self.earliest_pinned_due_times, lease);
+            keep_earlier_times(&mut self.earliest_due_times, lease);
         }
         InputOutcome::Accepted
     }
@@ -486,7 +489,13 @@ impl Guard {
         InputOutcome::Accepted
     }
 
-    fn handle_stop_exit(&mut self, now: BootTime, ticket: Ticket, term: Term, succeeded: bool) {
+    fn handle_stop_command_exit(
+        &mut self,
+        now: BootTime,
+        ticket: Ticket,
+        term: Term,
+        succeeded: bool,
+    ) {
         let Some(id) = self.table.find(ticket) else { return };
         let slot = self.table.get(id);
         if slot.phase == SlotPhase::Disarming {
@@ -504,7 +513,8 @@ impl Guard {
             );
             self.push_report(GuardReport::StopFailed { ticket, term });
         }
-        self.earliest_due.stop_at = BootTime(0); // rescan to start a queued stop or time a retry
+        // Rescan to start a queued stop or time a retry.
+        self.earliest_due_times.stop_at = BootTime(0);
     }
 
     fn handle_dependents_killed(&mut self, ticket: Ticket, term: Term, is_command_running: bool) {
@@ -520,8 +530,8 @@ impl Guard {
     }
 
     fn handle_tick(&mut self, now: BootTime) {
-        if now >= self.earliest_due.stop_at {
-            self.scan_deadlines(now);
+        if now >= self.earliest_due_times.stop_at {
+            self.emit_due_effects(now);
         }
         let Some(timeout) = self.watchdog_timeout else { return };
         if now < self.next_pet_at {
@@ -529,22 +539,25 @@ impl Guard {
         }
         self.next_pet_at =
             now.saturating_add((timeout / 4).clamp(MIN_PET_INTERVAL, MAX_PET_INTERVAL));
-        if now.saturating_add(timeout) > self.earliest_due.deadline {
-            self.scan_deadlines(now); // the bound may be stale: recompute before withholding a pet
+        if now.saturating_add(timeout) > self.earliest_due_times.deadline {
+            // The bound may be stale: recompute before withholding a pet.
+            self.emit_due_effects(now);
         }
         // Pet only if the watchdog would still fire by the earliest lease deadline (R14 in
         // docs/protocol.md).
-        if self.counts.reset == 0 && now.saturating_add(timeout) <= self.earliest_due.deadline {
+        if self.ticket_counts.reset_requested == 0
+            && now.saturating_add(timeout) <= self.earliest_due_times.deadline
+        {
             self.push_effect(Effect::PetWatchdog);
         }
     }
 
-    /// Checks every guarded ticket, and emits the stop commands, cgroup kills and resets that are
-    /// due. Also recomputes `earliest_due` exactly.
-    fn scan_deadlines(&mut self, now: BootTime) {
+    /// Scans every guarded ticket, and emits the stop commands, cgroup kills and resets that are
+    /// due. Also recomputes `earliest_due_times` exactly.
+    fn emit_due_effects(&mut self, now: BootTime) {
         let mut earliest = NEVER_DUE;
         let mut pinned = NEVER_DUE;
-        for id in self.table.ids() {
+        for id in self.table.slot_ids() {
             let slot = *self.table.get(id);
             if !slot.phase.is_guarded() {
                 continue;
@@ -569,7 +582,7 @@ impl Guard {
                     SlotPhase::Stopping => reset_at,
                     _ if !has_room => now,
                     // This stop must wait. The exit of a running command triggers another scan.
-                    _ if self.running_commands >= MAX_PARALLEL_STOPS => reset_at,
+                    _ if self.running_stop_count >= MAX_PARALLEL_STOPS => reset_at,
                     _ => {
                         self.set_phase(id, SlotPhase::Stopping);
                         self.push_effect(Effect::RunStopCommand {
@@ -582,24 +595,25 @@ impl Guard {
             };
             let [stop_at, cut_at] = [lease.stop_at.0, reset_at.0].map(Duration::from_nanos);
             let kill_at = BootTime(saturating_nanos(cgroup_kill_time(stop_at, cut_at)))
-                .max(slot.next_kill_at);
+                .max(slot.next_cgroup_kill_at);
             let wake_at = wake_at.min(match slot.ticket_dir {
                 None => BootTime::NEVER,
                 Some(_) if now < kill_at || !has_room => kill_at,
                 Some(_) => {
                     self.push_effect(Effect::KillContainedCgroups(slot.ticket));
-                    self.table.get_mut(id).next_kill_at = now.saturating_add(KILL_RETRY_INTERVAL);
-                    now.saturating_add(KILL_RETRY_INTERVAL)
+                    self.table.get_mut(id).next_cgroup_kill_at =
+                        now.saturating_add(CGROUP_KILL_INTERVAL);
+                    now.saturating_add(CGROUP_KILL_INTERVAL)
                 }
             });
             let bound = Lease { stop_at: wake_at, deadline: lease.deadline };
             keep_earlier_times(&mut earliest, bound);
-            if !slot.follows_renewals {
+            if !slot.follows_site_renewals {
                 keep_earlier_times(&mut pinned, bound);
             }
         }
-        self.earliest_due = earliest;
-        self.earliest_pinned_due = pinned;
+        self.earliest_due_times = earliest;
+        self.earliest_pinned_due_times = pinned;
     }
 
     fn request_reset(&mut self, id: SlotId, slot: &TicketSlot) {
@@ -614,10 +628,10 @@ impl Guard {
 
     /// The shared lease counts only for an unpinned slot that was armed before the last renewal.
     fn effective_lease(&self, slot: &TicketSlot) -> Lease {
-        if slot.follows_renewals && self.renewal_count > slot.renewals_at_arming {
-            slot.base_lease.extended_to(self.shared_lease)
+        if slot.follows_site_renewals && self.renewal_count > slot.renewal_count_at_arming {
+            slot.own_lease.extended_to(self.shared_site_lease)
         } else {
-            slot.base_lease
+            slot.own_lease
         }
     }
 
@@ -634,19 +648,24 @@ impl Guard {
             };
             let running = usize::from(matches!(phase, SlotPhase::Stopping | SlotPhase::Disarming));
             if add {
-                self.counts.armed += armed;
-                self.counts.stopping += stopping;
-                self.counts.reset += reset;
-                self.unconfirmed_stops += stopping;
-                self.running_commands += running;
+                self.ticket_counts.armed += armed;
+                self.ticket_counts.stopping += stopping;
+                self.ticket_counts.reset_requested += reset;
+                self.unconfirmed_stop_count += stopping;
+                self.running_stop_count += running;
             } else {
-                assert!(self.counts.armed >= armed && self.counts.stopping >= stopping);
-                assert!(self.counts.reset >= reset && self.running_commands >= running);
-                self.counts.armed -= armed;
-                self.counts.stopping -= stopping;
-                self.counts.reset -= reset;
-                self.unconfirmed_stops -= stopping;
-                self.running_commands -= running;
+                assert!(
+                    self.ticket_counts.armed >= armed && self.ticket_counts.stopping >= stopping
+                );
+                assert!(
+                    self.ticket_counts.reset_requested >= reset
+                        && self.running_stop_count >= running
+                );
+                self.ticket_counts.armed -= armed;
+                self.ticket_counts.stopping -= stopping;
+                self.ticket_counts.reset_requested -= reset;
+                self.unconfirmed_stop_count -= stopping;
+                self.running_stop_count -= running;
             }
         }
     }
@@ -656,7 +675,8 @@ impl Guard {
     }
 
     fn push_effect(&mut self, effect: Effect) {
-        // The driver drains after every step and a scan leaves room, so a full queue is a bug.
+        // The daemon drains the queue after every input, and `emit_due_effects` stops before the
+        // queue is full. So a full queue is a bug.
         assert!(self.effects.len() < MAX_PENDING_EFFECTS, "effects are drained after every step");
         self.effects.push_back(effect);
     }

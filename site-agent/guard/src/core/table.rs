@@ -25,8 +25,9 @@ pub enum SlotPhase {
     /// Guarded, with no stop in progress.
     Armed,
     Stopping,
-    /// The dependents have ended, but the stop command still runs. Killing the command
-    /// would not end the actions that it has begun, so the next arming waits for it.
+    /// The ticket's services have ended, but the guard's stop command still runs. Killing the
+    /// command would not end the actions that it has begun, so the ticket cannot be armed again
+    /// until the command exits.
     Disarming,
     StopFailed {
         retry_at: BootTime,
@@ -35,7 +36,8 @@ pub enum SlotPhase {
 }
 
 impl SlotPhase {
-    /// In these phases a dependent may still be running, so the deadline applies.
+    /// True in the phases in which the guard watches the lease deadline, because the ticket's
+    /// services may still run and no reset has been requested yet.
     pub fn is_guarded(self) -> bool {
         matches!(self, Self::Armed | Self::Stopping | Self::StopFailed { .. })
     }
@@ -67,17 +69,20 @@ pub struct TicketSlot {
     /// The highest term seen. Inputs with a lower term are ignored.
     pub term: Term,
     pub phase: SlotPhase,
-    /// The ticket's own lease. `Guard::effective_lease` extends it by later site-wide renewals.
-    pub(super) base_lease: Lease,
-    /// `false` while the ticket is pinned for a forced revoke.
-    pub(super) follows_renewals: bool,
-    /// `Guard::renewal_count` when `base_lease` was set. Only later renewals extend this ticket.
-    pub(super) renewals_at_arming: u64,
+    /// The lease without the site-wide renewals since arming. `GuardStateMachine::effective_lease`
+    /// adds those.
+    pub(super) own_lease: Lease,
+    /// `false` after `PinLease`, which excludes the ticket from `RenewAll`, for example for a
+    /// forced revoke.
+    pub(super) follows_site_renewals: bool,
+    /// The guard's `renewal_count` when the ticket was armed, or when the shared lease was last
+    /// copied into `own_lease`. Only later renewals extend this ticket.
+    pub(super) renewal_count_at_arming: u64,
     /// The guard, not the agent, ended the ticket's services. Cleared when the ticket is armed
     /// again.
     pub(super) stopped_by_guard: bool,
     pub(super) ticket_dir: Option<TicketDirectory>,
-    pub(super) next_kill_at: BootTime,
+    pub(super) next_cgroup_kill_at: BootTime,
 }
 
 #[derive(Debug)]
@@ -112,7 +117,7 @@ impl TicketTable {
         &mut self.slots[id.index()]
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = SlotId> + use<> {
+    pub(super) fn slot_ids(&self) -> impl Iterator<Item = SlotId> + use<> {
         (0..self.slots.len()).map(|index| SlotId(index as u16))
     }
 
@@ -146,11 +151,11 @@ fn idle_slot(ticket: Ticket) -> TicketSlot {
         ticket,
         term: Term(0),
         phase: SlotPhase::Idle,
-        base_lease: Lease::default(),
-        follows_renewals: true,
-        renewals_at_arming: 0,
+        own_lease: Lease::default(),
+        follows_site_renewals: true,
+        renewal_count_at_arming: 0,
         stopped_by_guard: false,
         ticket_dir: None,
-        next_kill_at: BootTime(0),
+        next_cgroup_kill_at: BootTime(0),
     }
 }

@@ -14,14 +14,14 @@ fn lease_ms(stop_ms: u64, deadline_ms: u64) -> Lease {
     Lease { stop_at: at_ms(stop_ms), deadline: at_ms(deadline_ms) }
 }
 
-fn new_guard(watchdog: Option<Duration>) -> Guard {
-    let mut guard = Guard::new(64, watchdog);
+fn new_guard(watchdog: Option<Duration>) -> GuardStateMachine {
+    let mut guard = GuardStateMachine::new(64, watchdog);
     assert!(guard.set_watchdog_margin(WATCHDOG_MARGIN));
     guard
 }
 
 fn register_and_arm(
-    guard: &mut Guard,
+    guard: &mut GuardStateMachine,
     now: u64,
     ticket: u32,
     term: u64,
@@ -31,7 +31,7 @@ fn register_and_arm(
     guard.handle_input(at_ms(now), Input::Arm { ticket: Ticket(ticket), term: Term(term), lease })
 }
 
-fn tick_and_drain(guard: &mut Guard, now: u64) -> Vec<Effect> {
+fn tick_and_drain(guard: &mut GuardStateMachine, now: u64) -> Vec<Effect> {
     guard.handle_input(at_ms(now), Input::Tick);
     std::iter::from_fn(|| guard.poll_effect()).collect()
 }
@@ -267,7 +267,7 @@ fn renew_all_extends_only_unpinned_tickets() {
     guard.handle_input(at_ms(1), Input::PinLease { ticket: Ticket(3), term: Term(5) });
     guard.handle_input(at_ms(600), Input::RenewAll { lease: lease_ms(1700, 2000) });
     assert_eq!(tick_and_drain(&mut guard, 700), [stop_effect(3, 5)]);
-    assert_eq!(guard.counts(), TicketCounts { armed: 9, stopping: 1, reset: 0 });
+    assert_eq!(guard.ticket_counts(), TicketCounts { armed: 9, stopping: 1, reset_requested: 0 });
     guard.handle_input(at_ms(701), Input::RenewAll { lease: lease_ms(1800, 2100) });
     assert_eq!(
         tick_and_drain(&mut guard, 900),
@@ -343,14 +343,14 @@ fn watchdog_is_petted_only_if_it_can_fire_before_deadline() {
 
 #[test]
 fn margin_shorter_than_watchdog_timeout_is_rejected() {
-    let mut guard = Guard::new(4, Some(Duration::from_secs(2)));
+    let mut guard = GuardStateMachine::new(4, Some(Duration::from_secs(2)));
     assert!(!guard.set_watchdog_margin(Duration::from_secs(1)));
     assert!(guard.set_watchdog_margin(Duration::from_secs(2)));
 }
 
 #[test]
 fn stops_beyond_parallel_limit_are_queued() {
-    let mut guard = Guard::new(1000, None);
+    let mut guard = GuardStateMachine::new(1000, None);
     for ticket in 0..1000 {
         register_and_arm(&mut guard, 0, ticket, 1, lease_ms(500, 100_000));
     }
@@ -377,7 +377,7 @@ fn stops_beyond_parallel_limit_are_queued() {
 
 #[test]
 fn simultaneous_resets_are_all_emitted() {
-    let mut guard = Guard::new(1000, None);
+    let mut guard = GuardStateMachine::new(1000, None);
     for ticket in 0..1000 {
         register_and_arm(&mut guard, 0, ticket, 1, lease_ms(500, 1000));
     }
@@ -385,12 +385,12 @@ fn simultaneous_resets_are_all_emitted() {
     while guard.poll_deadline() <= at_ms(5000) {
         effect_count += tick_and_drain(&mut guard, 5000).len();
     }
-    assert_eq!((effect_count, guard.counts().reset), (1000, 1000));
+    assert_eq!((effect_count, guard.ticket_counts().reset_requested), (1000, 1000));
 }
 
 #[test]
 fn full_table_evicts_only_idle_slots() {
-    let mut guard = Guard::new(2, None);
+    let mut guard = GuardStateMachine::new(2, None);
     register_and_arm(&mut guard, 0, 1, 1, lease_ms(500, 1000));
     guard.allocate_slot(Ticket(2)).expect("a free slot");
     let (_, is_new) = guard.allocate_slot(Ticket(3)).expect("the idle slot of ticket 2");
@@ -401,7 +401,7 @@ fn full_table_evicts_only_idle_slots() {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Operation {
+enum ScheduleStep {
     Wait(u64),
     Arm { ticket: u32, term: u64, stop_in_ms: u64, budget_ms: u64 },
     RenewAll { stop_in_ms: u64, budget_ms: u64 },
@@ -412,21 +412,21 @@ enum Operation {
     Tick,
 }
 
-fn operation_strategy() -> impl Strategy<Value = Operation> {
+fn operation_strategy() -> impl Strategy<Value = ScheduleStep> {
     prop_oneof![
-        3 => (0..400u64).prop_map(Operation::Wait),
+        3 => (0..400u64).prop_map(ScheduleStep::Wait),
         3 => (0..6u32, 0..5u64, 0..900u64, 0..500u64).prop_map(|(ticket, term, stop, slack)| {
-            Operation::Arm { ticket, term, stop_in_ms: stop, budget_ms: slack }
+            ScheduleStep::Arm { ticket, term, stop_in_ms: stop, budget_ms: slack }
         }),
         3 => (0..900u64, 0..500u64)
-            .prop_map(|(stop, slack)| Operation::RenewAll { stop_in_ms: stop, budget_ms: slack }),
-        1 => (0..6u32).prop_map(Operation::Pin),
-        1 => (0..6u32, 0..5u64).prop_map(|(ticket, term)| Operation::Disarm { ticket, term }),
+            .prop_map(|(stop_in_ms, budget_ms)| ScheduleStep::RenewAll { stop_in_ms, budget_ms }),
+        1 => (0..6u32).prop_map(ScheduleStep::Pin),
+        1 => (0..6u32, 0..5u64).prop_map(|(ticket, term)| ScheduleStep::Disarm { ticket, term }),
         2 => (0..8usize, any::<bool>()).prop_map(|(nth, succeeded)| {
-            Operation::StopCommandExited { command_index: nth, succeeded }
+            ScheduleStep::StopCommandExited { command_index: nth, succeeded }
         }),
-        1 => (0..6u32).prop_map(Operation::Killed),
-        4 => Just(Operation::Tick),
+        1 => (0..6u32).prop_map(ScheduleStep::Killed),
+        4 => Just(ScheduleStep::Tick),
     ]
 }
 
@@ -440,10 +440,10 @@ struct TicketModel {
     deadline_ms: u64,
 }
 
-const WATCHDOG_MS: u64 = 90;
+const WATCHDOG_TIMEOUT_MS: u64 = 90;
 
 struct ModelHarness {
-    guard: Guard,
+    guard: GuardStateMachine,
     now_ms: u64,
     models: BTreeMap<u32, TicketModel>,
     running_stops: Vec<(u32, u64)>,
@@ -452,7 +452,7 @@ struct ModelHarness {
 
 impl ModelHarness {
     fn new() -> Self {
-        let watchdog = Some(Duration::from_millis(WATCHDOG_MS));
+        let watchdog = Some(Duration::from_millis(WATCHDOG_TIMEOUT_MS));
         let guard = new_guard(watchdog);
         Self {
             guard,
@@ -463,12 +463,12 @@ impl ModelHarness {
         }
     }
 
-    fn apply(&mut self, step: Operation) {
+    fn apply(&mut self, step: ScheduleStep) {
         let now = self.now_ms;
         match step {
-            Operation::Wait(ms) => self.now_ms += ms,
-            Operation::Tick => self.tick_and_check_invariants(),
-            Operation::Arm { ticket, term, stop_in_ms: stop, budget_ms: slack } => {
+            ScheduleStep::Wait(ms) => self.now_ms += ms,
+            ScheduleStep::Tick => self.tick_and_check_invariants(),
+            ScheduleStep::Arm { ticket, term, stop_in_ms: stop, budget_ms: slack } => {
                 let (stop, deadline) = (now + stop, now + stop + slack + 100);
                 let outcome =
                     register_and_arm(&mut self.guard, now, ticket, term, lease_ms(stop, deadline));
@@ -505,7 +505,7 @@ impl ModelHarness {
                 model.stop_at_ms = model.stop_at_ms.max(stop);
                 model.deadline_ms = model.deadline_ms.max(deadline);
             }
-            Operation::RenewAll { stop_in_ms: stop, budget_ms: slack } => {
+            ScheduleStep::RenewAll { stop_in_ms: stop, budget_ms: slack } => {
                 let (stop, deadline) = (now + stop, now + stop + slack + 100);
                 self.guard
                     .handle_input(at_ms(now), Input::RenewAll { lease: lease_ms(stop, deadline) });
@@ -514,7 +514,7 @@ impl ModelHarness {
                     model.deadline_ms = model.deadline_ms.max(deadline);
                 }
             }
-            Operation::Pin(ticket) => {
+            ScheduleStep::Pin(ticket) => {
                 if let Some(model) = self.models.get_mut(&ticket) {
                     let term = Term(model.term);
                     self.guard
@@ -522,7 +522,7 @@ impl ModelHarness {
                     model.is_pinned = true;
                 }
             }
-            Operation::Disarm { ticket, term } => {
+            ScheduleStep::Disarm { ticket, term } => {
                 let input = Input::Disarm { ticket: Ticket(ticket), term: Term(term) };
                 let outcome = self.guard.handle_input(at_ms(now), input);
                 if let (InputOutcome::Accepted, Some(model)) =
@@ -533,10 +533,10 @@ impl ModelHarness {
                     model.is_guarded = false;
                 }
             }
-            Operation::StopCommandExited { command_index: nth, succeeded } => {
+            ScheduleStep::StopCommandExited { command_index: nth, succeeded } => {
                 self.finish_stop_command(nth, succeeded);
             }
-            Operation::Killed(ticket) => {
+            ScheduleStep::Killed(ticket) => {
                 if let Some(term) = self.pending_resets.remove(&ticket) {
                     let input = Input::DependentsKilled {
                         ticket: Ticket(ticket),
@@ -584,7 +584,7 @@ impl ModelHarness {
                     assert!(self.pending_resets.is_empty(), "pet-in-time: after a reset");
                     for model in self.models.values().filter(|t| t.is_guarded) {
                         assert!(
-                            self.now_ms + WATCHDOG_MS <= model.deadline_ms,
+                            self.now_ms + WATCHDOG_TIMEOUT_MS <= model.deadline_ms,
                             "pet-in-time {model:?}"
                         );
                     }

@@ -5,14 +5,17 @@ use tierce_containment::TicketDirectory;
 
 use super::Daemon;
 use crate::core::{GuardReport, Input, ResetReason, Term, Ticket};
-use crate::last_resort::{ResetOutcome, ResetRequest};
+use crate::last_resort::{LastResortOutcome, LastResortRequest};
 use crate::limits::MAX_PROCESS_GROUPS;
 use crate::sys::boottime_now;
-use crate::wire::EventKind;
+use crate::wire::InterventionKind;
 
 impl Daemon {
-    pub(super) fn kill_contained(&mut self, ticket: Ticket) {
-        let count = self.guard.ticket_dir(ticket).map_or(0, TicketDirectory::kill_contained);
+    pub(super) fn kill_contained_cgroups(&mut self, ticket: Ticket) {
+        let count = self
+            .state_machine
+            .ticket_dir(ticket)
+            .map_or(0, TicketDirectory::kill_contained_cgroups);
         if count > 0 {
             self.log.warn_on_stderr(format_args!(
                 "stop is overdue; killing the service (kill ticket={} cgroups={count})",
@@ -23,21 +26,26 @@ impl Daemon {
 
     /// Takes the last resort, unless empty cgroups prove that the ticket's services have stopped.
     /// That check never blocks, so it cannot delay the last resort.
-    pub(super) fn handle_lease_expiry(&mut self, ticket: Ticket, term: Term, reason: ResetReason) {
-        let directory = self.guard.ticket_dir(ticket);
+    pub(super) fn take_last_resort_unless_stopped(
+        &mut self,
+        ticket: Ticket,
+        term: Term,
+        reason: ResetReason,
+    ) {
+        let directory = self.state_machine.ticket_dir(ticket);
         let is_command_running = self.stop_runner.mark_overdue(ticket);
         let has_stopped = if directory.is_some_and(|directory| directory.proves_stop(term.0)) {
             self.log.warn(
                 "lease ended with no process left",
                 format_args!("cgroups-empty ticket={} term={}", ticket.0, term.0),
             );
-            self.handle_report(GuardReport::Stopped { ticket, term });
+            self.log_and_forward_report(GuardReport::Stopped { ticket, term });
             true
         } else {
             self.take_last_resort(ticket, term, reason)
         };
         if has_stopped {
-            self.guard.handle_input(
+            self.state_machine.handle_input(
                 boottime_now(),
                 Input::DependentsKilled { ticket, term, is_command_running },
             );
@@ -49,7 +57,7 @@ impl Daemon {
         }
     }
 
-    /// Returns `true` if the dependents were killed and the machine keeps running.
+    /// Returns `true` if the ticket's services were killed and the machine keeps running.
     fn take_last_resort(&mut self, ticket: Ticket, term: Term, reason: ResetReason) -> bool {
         let (id, reason_name, name) = (ticket.0, reason.as_str(), self.last_resort.name());
         self.log.error(
@@ -57,34 +65,41 @@ impl Daemon {
             format_args!("reset ticket={id} term={} reason={reason_name} by={name}", term.0),
         );
         let no_groups = [None; MAX_PROCESS_GROUPS];
-        let slot = self.guard.find_slot(ticket);
+        let slot = self.state_machine.find_slot(ticket);
         let groups =
             slot.and_then(|slot| self.process_groups.get(slot.index())).unwrap_or(&no_groups);
-        let outcome =
-            self.last_resort.reset(&ResetRequest { ticket, term, reason, process_groups: groups });
-        let directory = self.guard.ticket_dir(ticket).filter(|_| outcome != ResetOutcome::Recorded);
-        let cgroups = directory.map_or(0, TicketDirectory::kill_all);
-        self.notify_agent(EventKind::Reset, ticket, term);
+        let outcome = self.last_resort.reset(&LastResortRequest {
+            ticket,
+            term,
+            reason,
+            process_groups: groups,
+        });
+        let directory = self
+            .state_machine
+            .ticket_dir(ticket)
+            .filter(|_| outcome != LastResortOutcome::Recorded);
+        let cgroups = directory.map_or(0, TicketDirectory::kill_non_exempt_cgroups);
+        self.notify_agent(InterventionKind::Reset, ticket, term);
         match outcome {
-            ResetOutcome::NodeResetting => {
+            LastResortOutcome::NodeResetting => {
                 self.log.warn_on_stderr(format_args!("resetting the node"));
             }
-            ResetOutcome::Recorded => {
+            LastResortOutcome::Recorded => {
                 self.log.warn_on_stderr(format_args!("recorded only, nothing was reset"));
             }
-            ResetOutcome::Failed => self.log.error(
+            LastResortOutcome::Failed => self.log.error(
                 "the service may still run",
                 format_args!(
                     "ALARM ticket={id}: the last resort failed; nothing enforces the deadline here"
                 ),
             ),
-            ResetOutcome::Killed(count) => {
+            LastResortOutcome::Killed(count) => {
                 self.log.error(
                     "service killed",
                     format_args!("killed ticket={id} groups={count} cgroups={cgroups}"),
                 );
             }
         }
-        matches!(outcome, ResetOutcome::Killed(_))
+        matches!(outcome, LastResortOutcome::Killed(_))
     }
 }

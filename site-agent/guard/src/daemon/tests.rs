@@ -3,7 +3,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use super::*;
-use crate::last_resort::{LastResortSpec, ResetOutcome, ResetRequest};
+use crate::last_resort::{LastResortOutcome, LastResortRequest, LastResortSpec};
 use crate::options::MemoryLockPolicy;
 
 #[derive(Default)]
@@ -31,8 +31,8 @@ impl LastResort for FakeWatchdog {
         self.0.pet_count.set(self.0.pet_count.get() + 1);
     }
 
-    fn reset(&mut self, _request: &ResetRequest<'_>) -> ResetOutcome {
-        ResetOutcome::Recorded
+    fn reset(&mut self, _request: &LastResortRequest<'_>) -> LastResortOutcome {
+        LastResortOutcome::Recorded
     }
 
     fn disable_watchdog(&mut self) {
@@ -42,7 +42,7 @@ impl LastResort for FakeWatchdog {
 
 fn unprivileged_options(socket: PathBuf) -> Options {
     let mut options = Options::new(socket, LastResortSpec::Kill);
-    (options.lock_memory, options.realtime) = (MemoryLockPolicy::Disabled, false);
+    (options.memory_lock_policy, options.requests_realtime) = (MemoryLockPolicy::Disabled, false);
     options
 }
 
@@ -52,7 +52,8 @@ fn watchdog_is_petted_before_any_client_connects() {
     let calls = Rc::new(WatchdogCalls::default());
     let open = || Ok(Box::new(FakeWatchdog(Rc::clone(&calls))) as Box<dyn LastResort>);
     let mut daemon =
-        Daemon::with_last_resort(&unprivileged_options(dir.path().join("socket")), open).unwrap();
+        Daemon::open_with_last_resort(&unprivileged_options(dir.path().join("socket")), open)
+            .unwrap();
     let (started_at, max_wait) = (Instant::now(), Duration::from_secs(10));
     for pets in 1..=3 {
         daemon.run_once(Some(max_wait)).unwrap();
@@ -68,11 +69,16 @@ fn failed_start_leaves_no_open_watchdog_or_socket() {
     let dir = tempfile::tempdir().unwrap();
     let open = || panic!("the device was opened, and nobody will pet it");
     assert!(
-        Daemon::with_last_resort(&unprivileged_options(dir.path().join("missing/socket")), open)
-            .is_err()
+        Daemon::open_with_last_resort(
+            &unprivileged_options(dir.path().join("missing/socket")),
+            open
+        )
+        .is_err()
     );
     let socket = dir.path().join("socket");
     let failing_open = || Err(LastResortError::UnknownName("none".to_owned()));
-    assert!(Daemon::with_last_resort(&unprivileged_options(socket.clone()), failing_open).is_err());
+    assert!(
+        Daemon::open_with_last_resort(&unprivileged_options(socket.clone()), failing_open).is_err()
+    );
     assert!(!socket.exists(), "a failed start must remove the socket");
 }

@@ -1,8 +1,8 @@
 //! Decodes the guard's replies, for its clients.
 
 use super::{
-    Ack, AckCode, Entries, EventKind, Header, PacketReader, Reply, SbdStatus, Status,
-    TicketListEntry, WireError, decode_header,
+    Ack, AckCode, InterventionKind, PacketEntries, PacketHeader, PacketReader, Reply, SbdStatus,
+    Status, TicketListEntry, WireError, decode_header,
 };
 use crate::core::{Term, Ticket};
 use crate::limits::MAX_BATCH_ENTRIES;
@@ -12,7 +12,8 @@ impl Reply {
     ///
     /// Fails on a wrong magic number, version or kind, on a malformed body, and on trailing bytes.
     pub fn decode(packet: &[u8]) -> Result<Self, WireError> {
-        let (Header { kind, count, seq }, mut reader) = decode_header(packet)?;
+        let (PacketHeader { kind, count_or_subtype: count, seq }, mut reader) =
+            decode_header(packet)?;
         if !(128..=131).contains(&kind) {
             return Err(WireError::UnknownKind(kind));
         }
@@ -39,8 +40,8 @@ impl Reply {
                     &mut status.pid,
                     &mut status.armed_count,
                     &mut status.stopping_count,
-                    &mut status.reset_count,
-                    &mut status.margin_ms,
+                    &mut status.reset_requested_count,
+                    &mut status.watchdog_margin_ms,
                     &mut status.watchdog_timeout_ms,
                 ] {
                     *field = reader.read_u32()?;
@@ -53,16 +54,16 @@ impl Reply {
                 status.last_resort_code = last_resort;
                 status.is_memory_locked = locked != 0;
                 status.is_realtime = realtime != 0;
-                status.earliest_due = reader.read_lease()?;
-                status.dropped_packets = reader.read_u64()?;
+                status.earliest_due_times = reader.read_lease()?;
+                status.dropped_packet_count = reader.read_u64()?;
                 Self::Status(status)
             }
             130 => {
                 let kind = match reader.read_u32()? {
-                    1 => EventKind::StopStarted,
-                    2 => EventKind::Stopped,
-                    3 => EventKind::StopFailed,
-                    4 => EventKind::Reset,
+                    1 => InterventionKind::StopStarted,
+                    2 => InterventionKind::Stopped,
+                    3 => InterventionKind::StopFailed,
+                    4 => InterventionKind::Reset,
                     _ => return None,
                 };
                 Self::Event {
@@ -73,7 +74,7 @@ impl Reply {
             }
             _ => {
                 let count = (usize::from(count) <= MAX_BATCH_ENTRIES).then_some(count)?;
-                let entries: Entries<'_, TicketListEntry> = reader.read_entries(count)?;
+                let entries: PacketEntries<'_, TicketListEntry> = reader.read_entries(count)?;
                 Self::TicketList { seq, entries: entries.iter().collect() }
             }
         })

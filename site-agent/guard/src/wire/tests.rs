@@ -13,7 +13,7 @@ fn decode_request(frame: &Frame) -> (u32, Request<'_>) {
 fn requests_round_trip() {
     assert_eq!(
         decode_request(&Frame::encode_hello(7, ClientRole::Observer, 250)),
-        (7, Request::Hello { role: ClientRole::Observer, margin_ms: 250 })
+        (7, Request::Hello { role: ClientRole::Observer, watchdog_margin_ms: 250 })
     );
     assert_eq!(
         decode_request(&Frame::encode_renew_all(8, sample_lease())),
@@ -60,25 +60,25 @@ fn replies_round_trip() {
         pid: 9,
         is_memory_locked: true,
         last_resort_code: 3,
-        earliest_due: sample_lease(),
-        dropped_packets: 1 << 33,
+        earliest_due_times: sample_lease(),
+        dropped_packet_count: 1 << 33,
         ..Status::default()
     };
     let frame = Frame::encode_status_reply(&status);
     assert_eq!(Reply::decode(frame.as_bytes()), Ok(Reply::Status(status)));
     let entry =
-        TicketListEntry { ticket: Ticket(1), term: Term(2), lease: sample_lease(), phase: 2 };
+        TicketListEntry { ticket: Ticket(1), term: Term(2), lease: sample_lease(), phase_code: 2 };
     let frame = Frame::encode_list_reply(6, std::iter::repeat_n(entry, 100));
     let list = Reply::TicketList { seq: 6, entries: vec![entry; MAX_BATCH_ENTRIES] };
     assert_eq!(Reply::decode(frame.as_bytes()), Ok(list));
-    let frame = Frame::encode_event(EventKind::Reset, Ticket(1), Term(2));
-    let event = Reply::Event { kind: EventKind::Reset, ticket: Ticket(1), term: Term(2) };
+    let frame = Frame::encode_event(InterventionKind::Reset, Ticket(1), Term(2));
+    let event = Reply::Event { kind: InterventionKind::Reset, ticket: Ticket(1), term: Term(2) };
     assert_eq!(Reply::decode(frame.as_bytes()), Ok(event));
 }
 
 #[test]
 fn invalid_commands_and_headers_yield_specific_errors() {
-    let long = [b'x'; MAX_COMMAND_BYTES];
+    let long = [b'x'; MAX_STOP_COMMAND_BYTES];
     let encode_error = |argv: &[&[u8]]| Frame::encode_set_stop_command(1, Ticket(1), argv).err();
     assert_eq!(encode_error(&[b"/bin/true", &long]), Some(WireError::TooLong));
     assert_eq!(encode_error(&[b"relative"]), Some(WireError::Malformed(5)));
@@ -103,7 +103,7 @@ fn invalid_commands_and_headers_yield_specific_errors() {
     );
 }
 
-fn sample_requests() -> Vec<Vec<u8>> {
+fn sample_request_packets() -> Vec<Vec<u8>> {
     let entry = ArmEntry { ticket: Ticket(9), term: Term(1), lease: sample_lease() };
     let frames = vec![
         Frame::encode_hello(7, ClientRole::Agent, 250),
@@ -119,9 +119,9 @@ fn sample_requests() -> Vec<Vec<u8>> {
     frames.iter().map(|f| f.as_bytes().to_vec()).collect()
 }
 
-fn sample_replies() -> Vec<Vec<u8>> {
+fn sample_reply_packets() -> Vec<Vec<u8>> {
     let entry =
-        TicketListEntry { ticket: Ticket(1), term: Term(2), lease: sample_lease(), phase: 2 };
+        TicketListEntry { ticket: Ticket(1), term: Term(2), lease: sample_lease(), phase_code: 2 };
     let ack = Ack {
         seq: 4,
         code: AckCode::InvalidLease,
@@ -133,14 +133,14 @@ fn sample_replies() -> Vec<Vec<u8>> {
         Frame::encode_ack(ack),
         Frame::encode_status_reply(&Status::default()),
         Frame::encode_list_reply(6, std::iter::repeat_n(entry, 3)),
-        Frame::encode_event(EventKind::Reset, Ticket(1), Term(2)),
+        Frame::encode_event(InterventionKind::Reset, Ticket(1), Term(2)),
     ];
     frames.iter().map(|f| f.as_bytes().to_vec()).collect()
 }
 
 #[test]
 fn fuzzed_requests_decode_within_limits_or_fail() {
-    let samples = sample_requests();
+    let samples = sample_request_packets();
     bolero::check!().for_each(|bytes: &[u8]| {
         for input in fuzz::raw_and_mutated(&samples, bytes) {
             let Ok((_, request)) = Request::decode(&input) else { continue };
@@ -152,7 +152,7 @@ fn fuzzed_requests_decode_within_limits_or_fail() {
                     assert_eq!(groups.iter().count(), count);
                 }
                 Request::SetStopCommand { argv, .. } => {
-                    assert!(argv.len() <= MAX_COMMAND_BYTES && argv.first() == Some(&b'/'));
+                    assert!(argv.len() <= MAX_STOP_COMMAND_BYTES && argv.first() == Some(&b'/'));
                     assert_eq!(argv.last(), Some(&0));
                 }
                 _ => {}
@@ -163,7 +163,7 @@ fn fuzzed_requests_decode_within_limits_or_fail() {
 
 #[test]
 fn fuzzed_replies_round_trip_or_fail() {
-    let samples = sample_replies();
+    let samples = sample_reply_packets();
     bolero::check!().for_each(|bytes: &[u8]| {
         for input in fuzz::raw_and_mutated(&samples, bytes) {
             let reencoded = match Reply::decode(&input) {

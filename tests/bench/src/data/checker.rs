@@ -19,14 +19,15 @@ pub(super) struct LossEstimate {
 pub(super) struct DataLoss {
     pub(super) write_count: usize,
     /// WAL distance from the last surviving write to the last lost one.
-    pub(super) bytes: u64,
+    pub(super) lost_wal_bytes: u64,
     /// The loss that the new primary's site last predicted before it took over, or 0 if there was
     /// no prediction.
     pub(super) estimated_bytes: u64,
 }
 
-/// Returns the `writes` sent after a later timeline in `all_writes` had acknowledged its first
-/// write.
+/// Returns those of `writes` that an old primary accepted although a newer one was already active.
+/// A newer primary shows in `all_writes` as a later PostgreSQL timeline, and is active from its
+/// first acknowledged write on.
 pub(super) fn find_split_brain_writes(
     writes: &[AckedWrite],
     all_writes: &[AckedWrite],
@@ -63,7 +64,7 @@ pub(super) fn find_losses(
         let bytes = (last.wal_offset - before.unwrap_or(first).wal_offset).max(1);
         Some(DataLoss {
             write_count: lost.len(),
-            bytes,
+            lost_wal_bytes: bytes,
             estimated_bytes: estimates.map_or(0, |estimates| estimates.bytes),
         })
     };
@@ -108,8 +109,8 @@ mod tests {
             bytes,
         });
         let expected = [
-            DataLoss { write_count: 2, bytes: 200, estimated_bytes: 150 },
-            DataLoss { write_count: 1, bytes: 100, estimated_bytes: 0 },
+            DataLoss { write_count: 2, lost_wal_bytes: 200, estimated_bytes: 150 },
+            DataLoss { write_count: 1, lost_wal_bytes: 100, estimated_bytes: 0 },
         ];
         assert_eq!(find_losses(&history, &BTreeSet::from([0, 3, 5]), &estimates), expected);
     }

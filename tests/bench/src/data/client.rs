@@ -27,16 +27,17 @@ use super::RECOVERY_TIMEOUT;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 /// An abstract socket is private to its network namespace and unaffected by partitions.
-const SOCKET_NAME: &str = "pg/.s.PGSQL.5432";
+const POSTGRES_SOCKET_NAME: &str = "pg/.s.PGSQL.5432";
 /// The floating address that follows the ticket, in runs that configure one.
 pub(super) const SERVICE_ADDRESS: SocketAddrV4 =
     SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 54), 5432);
 /// A closed gate sends no TCP reset, so a service client would hang without this timeout. It
 /// exceeds the longest injected freeze, so that a connection survives one.
-const READ_TIMEOUT: Duration = Duration::from_secs(8);
+const SERVICE_READ_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeline ID is the first eight hex digits of the current WAL file name.
 const TIMELINE_SQL: &str = "('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int";
-/// Protocol 3.0. Raises `log_min_messages`, or failed writes at the standby would flood its log.
+/// PostgreSQL's startup message for protocol 3.0. It raises `log_min_messages`, because the failed
+/// writes at the standby would otherwise flood the server's log.
 const STARTUP_MESSAGE: &[u8] = b"\0\x03\0\0user\0postgres\0log_min_messages\0fatal\0\0";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,28 +51,28 @@ pub(super) struct AckedWrite {
     pub(super) acked_at: MonoTime,
 }
 
-struct Connection<S>(BufReader<S>);
+struct PostgresConnection<S>(BufReader<S>);
 
-impl Connection<UnixStream> {
+impl PostgresConnection<UnixStream> {
     fn connect_local(namespace: &Namespace, timeout: Option<Duration>) -> anyhow::Result<Self> {
-        let address = SocketAddr::from_abstract_name(SOCKET_NAME)?;
+        let address = SocketAddr::from_abstract_name(POSTGRES_SOCKET_NAME)?;
         let stream = namespace.run_inside(|| UnixStream::connect_addr(&address))??;
         stream.set_read_timeout(timeout)?;
         Self::log_in(stream)
     }
 }
 
-impl Connection<TcpStream> {
+impl PostgresConnection<TcpStream> {
     fn connect_service(namespace: &Namespace) -> anyhow::Result<Self> {
         let stream = namespace.run_inside(|| {
             TcpStream::connect_timeout(&SERVICE_ADDRESS.into(), 20 * WRITE_INTERVAL)
         })??;
-        stream.set_read_timeout(Some(READ_TIMEOUT))?;
+        stream.set_read_timeout(Some(SERVICE_READ_TIMEOUT))?;
         Self::log_in(stream)
     }
 }
 
-impl<S: Read + io::Write> Connection<S> {
+impl<S: Read + io::Write> PostgresConnection<S> {
     fn log_in(stream: S) -> anyhow::Result<Self> {
         let mut connection = Self(BufReader::new(stream));
         connection
@@ -117,20 +118,20 @@ impl<S: Read + io::Write> Connection<S> {
 #[derive(Default)]
 struct WriteLog {
     next_key: AtomicU64,
-    writes: Mutex<Vec<AckedWrite>>,
-    service_writes: Mutex<Vec<AckedWrite>>,
+    local_writes: Mutex<Vec<AckedWrite>>,
+    service_address_writes: Mutex<Vec<AckedWrite>>,
 }
 
 /// Writes at a site until the connection breaks.
 type ClientLoop = fn(usize, &Namespace, &Weak<WriteLog>) -> anyhow::Result<()>;
 
 /// Handle to the client threads of both sites. Dropping it stops them.
-pub(super) struct Clients {
+pub(super) struct LoadClients {
     namespaces: [Arc<Namespace>; 2],
     log: Arc<WriteLog>,
 }
 
-impl Clients {
+impl LoadClients {
     /// Waits until one site accepts writes, creates the table there, and starts the clients.
     pub(super) fn start(net: &VirtualNetwork) -> anyhow::Result<Self> {
         let namespaces = [0, 1].map(|site| Arc::clone(net.namespace(site)));
@@ -145,8 +146,10 @@ impl Clients {
         self.spawn_at_each_site(run_service_client);
     }
 
-    pub(super) fn take_service_writes(&self) -> Vec<AckedWrite> {
-        std::mem::take(&mut self.log.service_writes.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(super) fn take_service_address_writes(&self) -> Vec<AckedWrite> {
+        std::mem::take(
+            &mut self.log.service_address_writes.lock().unwrap_or_else(PoisonError::into_inner),
+        )
     }
 
     fn spawn_at_each_site(&self, client: ClientLoop) {
@@ -161,20 +164,20 @@ impl Clients {
     }
 
     fn query(&self, site: usize, sql: &str) -> Option<Vec<u64>> {
-        Connection::connect_local(&self.namespaces[site], Some(RECOVERY_TIMEOUT))
+        PostgresConnection::connect_local(&self.namespaces[site], Some(RECOVERY_TIMEOUT))
             .ok()?
             .query(sql)
             .ok()?
     }
 
     /// Locks the list of acknowledged writes. The local clients block while the guard is held.
-    pub(super) fn writes(&self) -> MutexGuard<'_, Vec<AckedWrite>> {
-        self.log.writes.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock_local_writes(&self) -> MutexGuard<'_, Vec<AckedWrite>> {
+        self.log.local_writes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Only writes that were sent after `after` count, not those merely acknowledged after it.
     pub(super) fn first_write_after(&self, site: usize, after: MonoTime) -> Option<AckedWrite> {
-        let writes = self.writes();
+        let writes = self.lock_local_writes();
         let recent = writes.iter().rev().take_while(|write| write.acked_at > after);
         recent.filter(|write| write.site == site && write.sent_at > after).last().copied()
     }
@@ -197,7 +200,7 @@ fn run_local_client(
     namespace: &Namespace,
     log: &Weak<WriteLog>,
 ) -> anyhow::Result<()> {
-    let mut connection = Connection::connect_local(namespace, None)?;
+    let mut connection = PostgresConnection::connect_local(namespace, None)?;
     while let Some(log) = log.upgrade() {
         let (key, sent_at) = (log.next_key.fetch_add(1, Ordering::Relaxed), MonoTime::now());
         let row = connection.query(&format!(
@@ -206,7 +209,7 @@ fn run_local_client(
         ))?;
         if let Some(&[timeline, offset]) = row.as_deref() {
             let acked_at = MonoTime::now();
-            let mut writes = log.writes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut writes = log.local_writes.lock().unwrap_or_else(PoisonError::into_inner);
             writes.push(AckedWrite { key, site, timeline, wal_offset: offset, sent_at, acked_at });
         }
         sleep(WRITE_INTERVAL);
@@ -221,7 +224,7 @@ fn run_service_client(
     namespace: &Namespace,
     log: &Weak<WriteLog>,
 ) -> anyhow::Result<()> {
-    let mut connection = Connection::connect_service(namespace)?;
+    let mut connection = PostgresConnection::connect_service(namespace)?;
     let sql =
         format!("select {TIMELINE_SQL}, pg_logical_emit_message(true, 'service', '') - '0/0'");
     while let Some(log) = log.upgrade() {
@@ -235,7 +238,7 @@ fn run_service_client(
                 sent_at,
                 acked_at: MonoTime::now(),
             };
-            log.service_writes.lock().unwrap_or_else(PoisonError::into_inner).push(write);
+            log.service_address_writes.lock().unwrap_or_else(PoisonError::into_inner).push(write);
         }
         sleep(WRITE_INTERVAL);
     }

@@ -10,9 +10,9 @@ use tierce_rig::tierce::{LeasePreset, other_site};
 use tierce_rig::{MonoTime, Random};
 
 use super::checker::{find_losses, find_split_brain_writes};
-use super::client::{AckedWrite, Clients, poll_until};
-use super::patroni::{DEFAULT_TIMING, MIN_TIMING, Patroni, PatroniTiming};
-use super::under_tierce::{TiercePostgres, postgres_store};
+use super::client::{AckedWrite, LoadClients, poll_until};
+use super::patroni::{DEFAULT_TIMING, MIN_TIMING, PatroniCluster, PatroniTiming};
+use super::under_tierce::{TiercePostgres, postgres_store_script};
 use crate::table::{Table, quantile, to_ms};
 use crate::testbed::Testbed;
 
@@ -23,7 +23,7 @@ const TAKEOVER_MARGIN_MS: f64 = 300.0;
 pub(super) const MAX_REJOIN_MS: f64 = 10_000.0;
 /// The minimum pause before each run. A restarted voter must wait before it votes for a takeover
 /// (rule R2), and that wait must not be part of the next measurement.
-const SETTLE_TIME: Duration = Duration::from_secs(2);
+const MIN_PAUSE_BEFORE_RUN: Duration = Duration::from_secs(2);
 
 /// A failover manager that runs PostgreSQL at two sites: Tierce or Patroni.
 pub(super) trait PostgresCluster {
@@ -41,7 +41,7 @@ pub(super) trait PostgresCluster {
 /// Returns that write, and the time when its timeline was first observed on the standby.
 pub(super) fn wait_for_replication(
     cluster: &mut impl PostgresCluster,
-    clients: &Clients,
+    clients: &LoadClients,
 ) -> anyhow::Result<(AckedWrite, MonoTime)> {
     let mut since = BTreeMap::new();
     let found = poll_until(|| {
@@ -59,13 +59,13 @@ pub(super) fn wait_for_replication(
 
 #[derive(Debug, Default)]
 struct DowntimeResults {
-    move_ms: Vec<f64>,
-    lost_in_moves: usize,
-    takeover_ms: Vec<f64>,
+    move_downtimes_ms: Vec<f64>,
+    writes_lost_in_moves: usize,
+    takeover_downtimes_ms: Vec<f64>,
     promotion_ms: Vec<f64>,
     rejoin_ms: Vec<f64>,
-    lost_in_takeovers: usize,
-    split_brain_writes: usize,
+    writes_lost_in_takeovers: usize,
+    split_brain_write_count: usize,
 }
 
 fn measure_downtime<P: PostgresCluster>(
@@ -75,12 +75,12 @@ fn measure_downtime<P: PostgresCluster>(
     max_jitter: Duration,
     promotion: impl Fn(&P, usize) -> Option<f64>,
 ) -> anyhow::Result<DowntimeResults> {
-    let clients = Clients::start(cluster.net()).with_context(|| cluster.diagnostics())?;
+    let clients = LoadClients::start(cluster.net()).with_context(|| cluster.diagnostics())?;
     let count_lost = |last: AckedWrite| -> anyhow::Result<usize> {
         let keys =
             clients.query_keys(last.site, last.key).context("the primary does not answer")?;
         let writes: Vec<_> =
-            clients.writes().iter().filter(|w| w.key <= last.key).copied().collect();
+            clients.lock_local_writes().iter().filter(|w| w.key <= last.key).copied().collect();
         Ok(find_losses(&writes, &keys, &[]).iter().map(|loss| loss.write_count).sum())
     };
     let wait_for_write = |cluster: &P, site, after| {
@@ -91,21 +91,22 @@ fn measure_downtime<P: PostgresCluster>(
     let mut results = DowntimeResults::default();
     let mut last = wait_for_replication(&mut cluster, &clients)?.0;
     for _ in 0..runs {
-        sleep(SETTLE_TIME + random.duration_up_to(max_jitter));
+        sleep(MIN_PAUSE_BEFORE_RUN + random.duration_up_to(max_jitter));
         let started_at = MonoTime::now();
         cluster.switch_over_to(other_site(last.site))?;
         let new = wait_for_write(&cluster, other_site(last.site), started_at)?;
-        let old = clients.writes().iter().rfind(|write| write.site == last.site).copied();
-        results.move_ms.extend(old.map(|old| new.acked_at.ms_since(old.acked_at)));
+        let old =
+            clients.lock_local_writes().iter().rfind(|write| write.site == last.site).copied();
+        results.move_downtimes_ms.extend(old.map(|old| new.acked_at.ms_since(old.acked_at)));
         last = wait_for_replication(&mut cluster, &clients)?.0;
     }
-    results.lost_in_moves = count_lost(last)?;
+    results.writes_lost_in_moves = count_lost(last)?;
     for _ in 0..runs {
-        sleep(SETTLE_TIME + random.duration_up_to(max_jitter));
+        sleep(MIN_PAUSE_BEFORE_RUN + random.duration_up_to(max_jitter));
         let started_at = MonoTime::now();
         cluster.power_off(last.site);
         let new = wait_for_write(&cluster, other_site(last.site), started_at)?;
-        results.takeover_ms.push(new.acked_at.ms_since(started_at));
+        results.takeover_downtimes_ms.push(new.acked_at.ms_since(started_at));
         results.promotion_ms.extend(promotion(&cluster, new.site));
         let booted = MonoTime::now();
         cluster.power_on(last.site)?;
@@ -113,15 +114,15 @@ fn measure_downtime<P: PostgresCluster>(
         (last, rejoined) = wait_for_replication(&mut cluster, &clients)?;
         results.rejoin_ms.push(rejoined.ms_since(booted));
     }
-    results.lost_in_takeovers = count_lost(last)? - results.lost_in_moves;
-    let writes = clients.writes().clone();
-    results.split_brain_writes = find_split_brain_writes(&writes, &writes).len();
+    results.writes_lost_in_takeovers = count_lost(last)? - results.writes_lost_in_moves;
+    let writes = clients.lock_local_writes().clone();
+    results.split_brain_write_count = find_split_brain_writes(&writes, &writes).len();
     eprintln!("  {results:.0?}");
     Ok(results)
 }
 
 /// Measures Tierce first. Both Patroni configurations then run in parallel, as they mostly wait.
-pub(super) fn run(
+pub(super) fn run_downtime_benchmark(
     testbed: &Testbed,
     runs: usize,
     with_peer: bool,
@@ -129,7 +130,8 @@ pub(super) fn run(
 ) -> anyhow::Result<()> {
     let promise = LeasePreset::METRO_FAST.promise;
     eprintln!("== times: {runs} moves and {runs} losses of power, T = 1 s, max-loss = \"0\"");
-    let ours = TiercePostgres::start(postgres_store(), "0", testbed.one_ticket_options("unused"))?;
+    let ours =
+        TiercePostgres::start(postgres_store_script(), "0", testbed.one_ticket_options("unused"))?;
     let ours = measure_downtime(
         ours,
         runs,
@@ -144,7 +146,7 @@ pub(super) fn run(
         eprintln!("== times: Patroni, with ttl, loop_wait and retry_timeout of {timing:?} s");
         let max_jitter = Duration::from_secs(loop_wait.into());
         measure_downtime(
-            Patroni::start(testbed, timing)?,
+            PatroniCluster::start(testbed, timing)?,
             runs,
             testbed.seeded_rng(2),
             max_jitter,
@@ -161,11 +163,16 @@ pub(super) fn run(
     let median = |values: &[f64]| quantile(values, 0.5);
     let promotion = median(&ours.promotion_ms).context("the server's log has no promotion")?;
     let limit = to_ms(promise) + promotion + TAKEOVER_MARGIN_MS;
-    table.add_distribution("power-off.writes", &ours.takeover_ms, &tuned.takeover_ms, Some(limit));
+    table.add_min_median_max_rows(
+        "power-off.writes",
+        &ours.takeover_downtimes_ms,
+        &tuned.takeover_downtimes_ms,
+        Some(limit),
+    );
     table
         .add_row("power-off.promotion", "ms", promotion, None)
         .set_note("the server's own part, median");
-    let [takeover, peers] = [&ours, &tuned].map(|results| median(&results.takeover_ms));
+    let [takeover, peers] = [&ours, &tuned].map(|results| median(&results.takeover_downtimes_ms));
     table
         .add_row("power-off.ten-times-faster", "ms", takeover, peers)
         .set_limit(peers.map(|ms| ms / 10.0));
@@ -173,25 +180,30 @@ pub(super) fn run(
         .add_row(
             "power-off.lost",
             "writes",
-            ours.lost_in_takeovers as f64,
-            with_peer.then_some(tuned.lost_in_takeovers as f64),
+            ours.writes_lost_in_takeovers as f64,
+            with_peer.then_some(tuned.writes_lost_in_takeovers as f64),
         )
         .set_limit(0.0);
-    table.add_distribution("move.no-writes", &ours.move_ms, &tuned.move_ms, Some(1_000.0));
-    let count = |results: &DowntimeResults| results.lost_in_moves as f64;
+    table.add_min_median_max_rows(
+        "move.no-writes",
+        &ours.move_downtimes_ms,
+        &tuned.move_downtimes_ms,
+        Some(1_000.0),
+    );
+    let count = |results: &DowntimeResults| results.writes_lost_in_moves as f64;
     table
         .add_row("move.lost", "writes", count(&ours), with_peer.then(|| count(&tuned)))
         .set_limit(0.0);
     let [longest, peers] = [&ours, &tuned].map(|results| quantile(&results.rejoin_ms, 1.0));
     table.add_row("rejoin.median", "ms", median(&ours.rejoin_ms), median(&tuned.rejoin_ms));
     table.add_row("rejoin.max", "ms", longest, peers).set_limit(MAX_REJOIN_MS);
-    let count = |results: &DowntimeResults| results.split_brain_writes as f64;
+    let count = |results: &DowntimeResults| results.split_brain_write_count as f64;
     table
         .add_row("two-writers", "writes", count(&ours), with_peer.then(|| count(&tuned)))
         .set_limit(0.0);
     for (name, ours, defaults) in [
-        ("power-off.writes", &ours.takeover_ms, &defaults.takeover_ms),
-        ("move.no-writes", &ours.move_ms, &defaults.move_ms),
+        ("power-off.writes", &ours.takeover_downtimes_ms, &defaults.takeover_downtimes_ms),
+        ("move.no-writes", &ours.move_downtimes_ms, &defaults.move_downtimes_ms),
         ("rejoin", &ours.rejoin_ms, &defaults.rejoin_ms),
     ] {
         let row =

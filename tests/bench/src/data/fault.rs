@@ -6,11 +6,11 @@ use std::time::Duration;
 use clap::ValueEnum;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tierce_rig::data_store::{ReplicatedSites, TICKET};
+use tierce_rig::data_store::{DB_TICKET_NAME, ReplicatedSites};
 use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, other_site};
 use tierce_rig::{Disk, FakeWallClock, FrozenMachine, Random};
 
-const HOUR_SECONDS: f64 = 3_600.0;
+const SECONDS_PER_HOUR: f64 = 3_600.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum FaultKind {
@@ -51,17 +51,23 @@ impl fmt::Display for FaultKind {
 #[derive(Clone, Debug)]
 pub(super) struct Fault {
     pub(super) kind: FaultKind,
-    pub(super) member: usize,
+    pub(super) target_member: usize,
     /// Measured from the start of the round.
     pub(super) start_offset: Duration,
     pub(super) end_offset: Duration,
     /// A random value from 0 to 1 that selects the process to kill, the disks or the clock step.
-    pub(super) variation: f64,
+    pub(super) random_fraction: f64,
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { kind, member, start_offset, end_offset, variation } = self;
+        let Self {
+            kind,
+            target_member: member,
+            start_offset,
+            end_offset,
+            random_fraction: variation,
+        } = self;
         write!(
             f,
             "{kind} {} {start_offset:.1?} to {end_offset:.1?} ({variation:.2})",
@@ -90,13 +96,20 @@ impl Fault {
         // needs the next WAL segment.
         let min_duration = if kind == FaultKind::DiskFull { promise * 2 } else { promise / 4 };
         let end_offset = start_offset + min_duration + random.duration_up_to(promise * 2);
-        Self { kind, member, start_offset, end_offset, variation: random.fraction() }
+        Self {
+            kind,
+            target_member: member,
+            start_offset,
+            end_offset,
+            random_fraction: random.fraction(),
+        }
     }
 
     /// Delays this fault so that it can hit the takeover or rejoin that `first` causes. On the same
     /// member, it starts only after `first` has ended.
     pub(super) fn delayed_after(self, first: &Self, delay: Duration) -> Self {
-        let delay = if self.member == first.member { first.end_offset } else { delay };
+        let delay =
+            if self.target_member == first.target_member { first.end_offset } else { delay };
         Self {
             start_offset: self.start_offset + delay,
             end_offset: self.end_offset + delay,
@@ -104,21 +117,21 @@ impl Fault {
         }
     }
 
-    /// Returns a guard for `FreezeMachine`, which thaws the machine on drop. The caller applies
-    /// network cuts.
+    /// For `FreezeMachine`, returns a handle that thaws the machine on drop. Network cuts are not
+    /// applied here: the caller sets the link rules according to `cuts_link`.
     pub(super) fn inject(
         &self,
         sites: &mut ReplicatedSites,
         clocks: &[FakeWallClock],
     ) -> anyhow::Result<Option<FrozenMachine>> {
-        let (member, cluster) = (self.member, &mut sites.cluster);
+        let (member, cluster) = (self.target_member, &mut sites.cluster);
         match self.kind {
             FaultKind::KillAgent => cluster.kill_daemon(member),
             FaultKind::KillGuard => drop(cluster.kill_guard(member)),
             FaultKind::KillServer => {
                 let processes = postgres_pids(sites, member);
                 let child =
-                    ((self.variation - 0.5).max(0.0) * 2.0 * processes.len() as f64) as usize;
+                    ((self.random_fraction - 0.5).max(0.0) * 2.0 * processes.len() as f64) as usize;
                 signal_all(processes.get(child), Signal::SIGKILL);
             }
             FaultKind::FreezeAgent => cluster.set_daemon_frozen(member, true)?,
@@ -131,9 +144,10 @@ impl Fault {
             FaultKind::Restart => cluster.restart_daemon(member)?,
             FaultKind::DiskFull => self.affected_disks(sites).try_for_each(Disk::fill)?,
             FaultKind::ClockJump => {
-                clocks[member].set_offset(((self.variation * 2.0 - 1.0) * HOUR_SECONDS) as i64)?;
+                clocks[member]
+                    .set_offset(((self.random_fraction * 2.0 - 1.0) * SECONDS_PER_HOUR) as i64)?;
             }
-            FaultKind::Move => cluster.move_in_background(TICKET, member)?,
+            FaultKind::Move => cluster.move_in_background(DB_TICKET_NAME, member)?,
         }
         Ok(None)
     }
@@ -144,7 +158,7 @@ impl Fault {
         sites: &mut ReplicatedSites,
         clocks: &[FakeWallClock],
     ) -> anyhow::Result<()> {
-        let (member, cluster) = (self.member, &mut sites.cluster);
+        let (member, cluster) = (self.target_member, &mut sites.cluster);
         match self.kind {
             FaultKind::KillAgent => cluster.start_daemon(member)?,
             // The guard may have killed the daemon in the meantime.
@@ -160,15 +174,18 @@ impl Fault {
 
     pub(super) fn cuts_link(&self, from: usize, to: usize) -> bool {
         match self.kind {
-            FaultKind::Cut | FaultKind::Power => from == self.member || to == self.member,
+            FaultKind::Cut | FaultKind::Power => {
+                from == self.target_member || to == self.target_member
+            }
             FaultKind::CutSites => from != ARBITRATOR && to != ARBITRATOR,
             _ => false,
         }
     }
 
     fn affected_disks<'a>(&self, sites: &'a ReplicatedSites) -> impl Iterator<Item = &'a Disk> {
-        let agent_disk = sites.cluster.disk(self.member).filter(|_| self.variation < 0.5);
-        sites.disk(self.member).into_iter().chain(agent_disk)
+        let agent_disk =
+            sites.cluster.disk(self.target_member).filter(|_| self.random_fraction < 0.5);
+        sites.disk(self.target_member).into_iter().chain(agent_disk)
     }
 }
 

@@ -72,7 +72,7 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
     unshare_mounts()?;
     install_signal_cleanup()?;
     let testbed = Testbed::new(options.seed, false)?;
-    let with_peer = !options.no_peer && patroni::Patroni::is_installed();
+    let with_peer = !options.no_peer && patroni::PatroniCluster::is_installed();
     if !with_peer {
         eprintln!("skipping the comparison: patroni or etcd is not installed, or --no-peer");
     }
@@ -81,12 +81,19 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
         |part: &&BenchmarkPart| options.only.is_empty() || options.only.contains(part);
     for part in BenchmarkPart::value_variants().iter().filter(is_selected) {
         let result = match part {
-            BenchmarkPart::Times => downtime::run(&testbed, options.runs, with_peer, &mut table),
-            BenchmarkPart::Canary => nemesis::run_canary(&testbed, &mut table),
-            BenchmarkPart::Sync => nemesis::run(&testbed, options, ("sync", "0"), &mut table),
-            BenchmarkPart::Async => {
-                nemesis::run(&testbed, options, ("async", nemesis::ASYNC_MAX_LOSS), &mut table)
+            BenchmarkPart::Times => {
+                downtime::run_downtime_benchmark(&testbed, options.runs, with_peer, &mut table)
             }
+            BenchmarkPart::Canary => nemesis::run_split_brain_self_test(&testbed, &mut table),
+            BenchmarkPart::Sync => {
+                nemesis::run_random_faults(&testbed, options, ("sync", "0"), &mut table)
+            }
+            BenchmarkPart::Async => nemesis::run_random_faults(
+                &testbed,
+                options,
+                ("async", nemesis::ASYNC_MAX_LOSS),
+                &mut table,
+            ),
         };
         // A failed part fails the run, but the remaining parts are still measured.
         if let Err(e) = result {
@@ -100,6 +107,8 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
         }
     }
     println!("{}; seed {}\n", testbed.host_info, testbed.seed);
-    Ok(options.report.print_and_check(&table, &table.to_json_with_host(&testbed.host_info)?)?
+    Ok(options
+        .report
+        .print_and_check_limits(&table, &table.to_json_with_host(&testbed.host_info)?)?
         && !has_failed)
 }

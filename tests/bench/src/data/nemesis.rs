@@ -18,14 +18,14 @@ use tierce_rig::{FakeWallClock, FrozenMachine, MonoTime, create_temp_dir};
 
 use super::Options;
 use super::checker::{DataLoss, LossEstimate, find_losses, find_split_brain_writes};
-use super::client::{AckedWrite, Clients, SERVICE_ADDRESS};
+use super::client::{AckedWrite, LoadClients, SERVICE_ADDRESS};
 use super::downtime::{MAX_REJOIN_MS, PostgresCluster as _, wait_for_replication};
 use super::fault::{Fault, FaultKind};
-use super::under_tierce::{TiercePostgres, estimated_loss_bytes, postgres_store};
+use super::under_tierce::{TiercePostgres, estimated_loss_bytes, postgres_store_script};
 use crate::table::{Table, quantile, to_ms};
 use crate::testbed::Testbed;
 
-const LEASE: LeasePreset = LeasePreset::THREE_SECONDS;
+const LEASE_PRESET: LeasePreset = LeasePreset::THREE_SECONDS;
 /// `max-loss` of the asynchronous runs. The clients write this much in about 15 seconds.
 pub(super) const ASYNC_MAX_LOSS: &str = "4MiB";
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,17 +34,17 @@ const SECOND_FAULT_PROBABILITY: f64 = 0.5;
 #[derive(Debug, Default)]
 struct NemesisStats {
     fault_counts: BTreeMap<FaultKind, usize>,
-    acked_writes: usize,
+    acked_write_count: usize,
     losses: Vec<DataLoss>,
-    split_brain_writes: usize,
-    service_writes: usize,
+    split_brain_write_count: usize,
+    service_address_write_count: usize,
     split_brain_service_writes: usize,
     /// How long a superseded primary kept committing after its machine was thawed.
     overlap_after_thaw_ms: Vec<f64>,
     diverged_rounds: usize,
     rejoin_ms: Vec<f64>,
     unrecovered_rounds: usize,
-    failed_starts: usize,
+    rounds_with_failed_start: usize,
 }
 
 impl NemesisStats {
@@ -53,12 +53,12 @@ impl NemesisStats {
     }
 
     fn count_losses_over_estimate(&self) -> usize {
-        self.losses.iter().filter(|loss| loss.bytes > loss.estimated_bytes).count()
+        self.losses.iter().filter(|loss| loss.lost_wal_bytes > loss.estimated_bytes).count()
     }
 }
 
 struct NemesisFixture {
-    clients: Clients,
+    clients: LoadClients,
     database: TiercePostgres,
     clocks: [FakeWallClock; 2],
     estimate_rx: Receiver<LossEstimate>,
@@ -78,28 +78,29 @@ impl NemesisFixture {
         // all. With the default of 16 MB, frequent promotions would fill the test disks.
         let programs = dir.path().display();
         let params = format!(", wal-keep-size = \"16MB\", programs = \"{programs}\"");
-        let store =
-            postgres_store().with_env("INITDB", "--wal-segsize=1").with_env("PARAMS", &params);
+        let store = postgres_store_script()
+            .with_env("INITDB", "--wal-segsize=1")
+            .with_env("PARAMS", &params);
         // Keep few spare WAL segments, or the server would write into those and never notice a
         // `DiskFull` fault.
         let store = store.with_env("SETTING", "min_wal_size=2MB");
         let store = store.with_env("SERVICE", &SERVICE_ADDRESS.ip().to_string());
         let options = testbed.one_ticket_options("unused");
         let options = tierce::TwoSiteOptions {
-            lease: LEASE,
+            lease: LEASE_PRESET,
             has_private_disks: true,
             has_guard: guarded,
             ..options
         };
         let mut database = TiercePostgres::start(store, max_loss, options)?;
-        let clients = Clients::start(database.net())?;
+        let clients = LoadClients::start(database.net())?;
         clients.start_service_clients();
         let (estimate_tx, estimate_rx) = mpsc::channel();
         for site in [ROME, PARIS] {
             wait_for_replication(&mut database, &clients)?;
             // Flush the initial data to disk, so that it survives an injected power loss.
             database.0.run_shell(site, "sync -f \"$DATA\"")?;
-            database.0.cluster.set_environment(site, clocks[site].environment());
+            database.0.cluster.set_daemon_environment(site, clocks[site].faketime_env_vars());
             database.0.cluster.restart_daemon(site)?;
             let (socket, estimate_tx) =
                 (database.0.cluster.control_socket(site), estimate_tx.clone());
@@ -118,7 +119,11 @@ impl NemesisFixture {
     }
 
     /// Returns `false` if replication does not recover, after which the fixture must be replaced.
-    fn run_round(&mut self, faults: &[Fault], stats: &mut NemesisStats) -> anyhow::Result<bool> {
+    fn run_fault_round(
+        &mut self,
+        faults: &[Fault],
+        stats: &mut NemesisStats,
+    ) -> anyhow::Result<bool> {
         let thawed = self.inject_faults(faults)?;
         let ended = MonoTime::now();
         let (last, rejoin_ms, keys) = loop {
@@ -127,11 +132,11 @@ impl NemesisFixture {
                 Err(reason) => {
                     eprintln!("    MANUAL STEP: {reason}");
                     stats.unrecovered_rounds += 1;
-                    let writes = self.clients.writes().clone();
-                    self.check_service_writes(&writes, stats);
+                    let writes = self.clients.lock_local_writes().clone();
+                    self.record_stale_service_writes(&writes, stats);
                     let mut stale_writes = find_split_brain_writes(&writes, &writes);
                     stale_writes.retain(|write| write.key > self.last_checked_write.key);
-                    stats.split_brain_writes += stale_writes.len();
+                    stats.split_brain_write_count += stale_writes.len();
                     return Ok(false);
                 }
             };
@@ -143,8 +148,8 @@ impl NemesisFixture {
         };
         eprintln!("    replicating after {rejoin_ms:.0} ms, on timeline {}", last.timeline);
         stats.rejoin_ms.extend((last.site != self.last_checked_write.site).then_some(rejoin_ms));
-        self.check_writes(last, keys, thawed, stats);
-        stats.failed_starts += usize::from(self.database.clear_failed_start());
+        self.record_lost_and_stale_writes(last, keys, thawed, stats);
+        stats.rounds_with_failed_start += usize::from(self.database.clear_failed_start());
         // Delete the backups that Tierce has made of the data directory. Tierce never deletes them,
         // and they would fill the small test disks.
         for site in [PARIS, ROME] {
@@ -153,7 +158,8 @@ impl NemesisFixture {
         Ok(true)
     }
 
-    /// Returns when each site's machine was thawed, if it was.
+    /// Injects and reverts each fault at its scheduled time. Returns, for each site, the time at
+    /// which its machine was thawed, or `None` if it was not frozen.
     fn inject_faults(&mut self, faults: &[Fault]) -> anyhow::Result<[Option<MonoTime>; 2]> {
         let (sites, started_at) = (&mut self.database.0, Instant::now());
         let indexed = faults.iter().enumerate();
@@ -166,7 +172,7 @@ impl NemesisFixture {
             sleep(offset.saturating_sub(started_at.elapsed()));
             if let Some(frozen) = active.remove(&index) {
                 if let Some(FrozenMachine { .. }) = frozen {
-                    thawed[faults[index].member] = Some(MonoTime::now());
+                    thawed[faults[index].target_member] = Some(MonoTime::now());
                 }
                 faults[index].revert(sites, &self.clocks)?;
             } else {
@@ -179,7 +185,7 @@ impl NemesisFixture {
         Ok(thawed)
     }
 
-    fn check_writes(
+    fn record_lost_and_stale_writes(
         &mut self,
         last: AckedWrite,
         (keys, standby_keys): (BTreeSet<u64>, BTreeSet<u64>),
@@ -190,17 +196,17 @@ impl NemesisFixture {
             eprintln!("    THE COPIES DIFFER in {} keys", (&keys ^ &standby_keys).len());
             stats.diverged_rounds += 1;
         }
-        let mut writes = self.clients.writes().clone();
+        let mut writes = self.clients.lock_local_writes().clone();
         writes.retain(|write| write.key <= last.key);
         let is_new = |write: &AckedWrite| write.key > self.last_checked_write.key;
-        stats.acked_writes += writes.iter().filter(|write| is_new(write)).count();
+        stats.acked_write_count += writes.iter().filter(|write| is_new(write)).count();
 
         // A guard that was frozen with its machine could not stop the old primary in time. So stale
         // writes within one promise duration after the thaw are reported separately, not as split
         // brain.
         let since_thaw = |write: &AckedWrite| {
             let since = write.acked_at.ms_since(thawed[write.site]?);
-            (0.0..to_ms(LEASE.promise)).contains(&since).then_some(since)
+            (0.0..to_ms(LEASE_PRESET.promise)).contains(&since).then_some(since)
         };
         let mut stale_writes = find_split_brain_writes(&writes, &writes);
         stale_writes.retain(is_new);
@@ -210,8 +216,8 @@ impl NemesisFixture {
             eprintln!("    TWO WRITERS: {unexcused} writes; after a thaw: {after_thaw:.0?} ms");
         }
         stats.overlap_after_thaw_ms.extend(after_thaw);
-        stats.split_brain_writes += unexcused;
-        self.check_service_writes(&writes, stats);
+        stats.split_brain_write_count += unexcused;
+        self.record_stale_service_writes(&writes, stats);
 
         self.loss_estimates.extend(self.estimate_rx.try_iter());
         for loss in find_losses(&writes, &keys, &self.loss_estimates) {
@@ -219,20 +225,22 @@ impl NemesisFixture {
             stats.losses.push(loss);
         }
         // Forget the lost writes so that later rounds do not count them again.
-        self.clients.writes().retain(|write| write.key > last.key || keys.contains(&write.key));
+        self.clients
+            .lock_local_writes()
+            .retain(|write| write.key > last.key || keys.contains(&write.key));
         self.last_checked_write = last;
     }
 
     /// Counts split-brain writes made through the service address. Unlike local writes, none is
     /// excused after a machine thaws, because the kernel closes the gate even while the guard is
     /// frozen.
-    fn check_service_writes(&self, all_writes: &[AckedWrite], stats: &mut NemesisStats) {
-        let writes = self.clients.take_service_writes();
+    fn record_stale_service_writes(&self, all_writes: &[AckedWrite], stats: &mut NemesisStats) {
+        let writes = self.clients.take_service_address_writes();
         let stale_writes = find_split_brain_writes(&writes, all_writes).len();
         if stale_writes > 0 {
             eprintln!("    TWO WRITERS at the service address: {stale_writes} writes");
         }
-        stats.service_writes += writes.len();
+        stats.service_address_write_count += writes.len();
         stats.split_brain_service_writes += stale_writes;
     }
 
@@ -255,7 +263,7 @@ impl NemesisFixture {
 /// Tierce's PostgreSQL driver runs with a cleared environment, so a `pg_ctl` wrapper has to pass
 /// the site's fake clock to the server.
 fn write_faketime_wrappers(clock: &FakeWallClock, dir: &Path) -> anyhow::Result<()> {
-    let settings = clock.environment().into_iter();
+    let settings = clock.faketime_env_vars().into_iter();
     let settings: Vec<_> = settings.map(|(k, v)| format!("{k}={}", v.display())).collect();
     let (settings, dir_path) = (settings.join(" "), dir.display());
     let clock = format!("{settings} FAKETIME_TIMESTAMP_FILE={dir_path}/$TIERCE_SITE");
@@ -269,7 +277,8 @@ fn write_faketime_wrappers(clock: &FakeWallClock, dir: &Path) -> anyhow::Result<
     Ok(())
 }
 
-/// Returns once the directory of `socket` has been removed.
+/// Sends the site's loss estimate every `STATUS_POLL_INTERVAL`, until the directory of `socket` is
+/// removed together with the cluster.
 fn poll_loss_estimates(site: usize, socket: &Path, estimate_tx: &Sender<LossEstimate>) {
     while socket.parent().is_some_and(Path::exists) {
         if let Ok(Ok(status)) =
@@ -284,13 +293,16 @@ fn poll_loss_estimates(site: usize, socket: &Path, estimate_tx: &Sender<LossEsti
 
 /// Runs rounds until all minimums in `options` are met. The first fault of each round is drawn
 /// without replacement, so every kind is covered.
-pub(super) fn run(
+pub(super) fn run_random_faults(
     testbed: &Testbed,
     options: &Options,
     (name, max_loss): (&str, &str),
     table: &mut Table,
 ) -> anyhow::Result<()> {
-    eprintln!("== {name}: random faults, T = {:?}, max-loss = \"{max_loss}\"", LEASE.promise);
+    eprintln!(
+        "== {name}: random faults, T = {:?}, max-loss = \"{max_loss}\"",
+        LEASE_PRESET.promise
+    );
     let mut kinds = FaultKind::value_variants().to_vec();
     kinds.retain(|kind| options.kinds.is_empty() || options.kinds.contains(kind));
     kinds.retain(|kind| *kind != FaultKind::FreezeMachine || FrozenMachine::is_supported());
@@ -306,11 +318,11 @@ pub(super) fn run(
     let count_violations = |t: &NemesisStats| {
         let slow = t.rejoin_ms.iter().filter(|ms| **ms > MAX_REJOIN_MS).count();
         t.count_losses_over_estimate()
-            + t.split_brain_writes
+            + t.split_brain_write_count
             + t.split_brain_service_writes
             + t.diverged_rounds
             + t.unrecovered_rounds
-            + t.failed_starts
+            + t.rounds_with_failed_start
             + slow
     };
     while count(&stats) < options.faults
@@ -324,7 +336,7 @@ pub(super) fn run(
             unused_kinds.swap_remove((random.fraction() * unused_kinds.len() as f64) as usize);
         let random_kind = kinds[(random.fraction() * kinds.len() as f64) as usize];
         let [first, second] = [next_kind, random_kind].map(|kind| {
-            Fault::random(kind, &mut random, fixture.last_checked_write.site, LEASE.promise)
+            Fault::random(kind, &mut random, fixture.last_checked_write.site, LEASE_PRESET.promise)
         });
         let second = second.delayed_after(&first, random.duration_up_to(first.end_offset));
         let second = random.chance(SECOND_FAULT_PROBABILITY).then_some(second);
@@ -335,7 +347,7 @@ pub(super) fn run(
             eprintln!("  {n} at {:.0?}, primary {primary}: {fault}", started_at.elapsed());
         }
         let before = count_violations(&stats);
-        let recovered = fixture.run_round(&faults, &mut stats)?;
+        let recovered = fixture.run_fault_round(&faults, &mut stats)?;
         if count_violations(&stats) > before {
             eprintln!("    the logs are in {}", fixture.preserve_logs()?.display());
         }
@@ -344,7 +356,10 @@ pub(super) fn run(
             fixture = NemesisFixture::start(testbed, max_loss, true)?;
         }
     }
-    anyhow::ensure!(stats.service_writes > 0, "no write has reached the service address");
+    anyhow::ensure!(
+        stats.service_address_write_count > 0,
+        "no write has reached the service address"
+    );
     add_result_rows(name, max_loss == "0", &stats, table);
     Ok(())
 }
@@ -360,7 +375,7 @@ fn add_result_rows(name: &str, synchronous: bool, stats: &NemesisStats, table: &
     let min_count = stats.fault_counts.values().min().unwrap_or(&0);
     let kinds = format!("{} kinds, each at least {min_count} times", stats.fault_counts.len());
     row("faults", "faults", stats.fault_counts.values().sum::<usize>() as f64, None, kinds);
-    let total_note = format!("of {} acknowledged", stats.acked_writes);
+    let total_note = format!("of {} acknowledged", stats.acked_write_count);
     row(
         "lost",
         "writes",
@@ -369,14 +384,17 @@ fn add_result_rows(name: &str, synchronous: bool, stats: &NemesisStats, table: &
         total_note,
     );
     if !synchronous {
-        let shares =
-            stats.losses.iter().map(|loss| loss.bytes as f64 / loss.estimated_bytes as f64);
+        let shares = stats
+            .losses
+            .iter()
+            .map(|loss| loss.lost_wal_bytes as f64 / loss.estimated_bytes as f64);
         let (losses, share) = (stats.losses.len(), 100.0 * shares.fold(0.0, f64::max));
         let note = format!("of {losses}; the closest was {share:.0} % of the reported estimate");
         row("beyond-bound", "losses", stats.count_losses_over_estimate() as f64, zero, note);
     }
-    row("two-writers", "writes", stats.split_brain_writes as f64, zero, none());
-    let note = format!("of {} acknowledged at the service address", stats.service_writes);
+    row("two-writers", "writes", stats.split_brain_write_count as f64, zero, none());
+    let note =
+        format!("of {} acknowledged at the service address", stats.service_address_write_count);
     row("two-writers.service", "writes", stats.split_brain_service_writes as f64, zero, note);
     let longest = quantile(&stats.overlap_after_thaw_ms, 1.0).unwrap_or(0.0);
     let note =
@@ -385,7 +403,7 @@ fn add_result_rows(name: &str, synchronous: bool, stats: &NemesisStats, table: &
     row("unequal-copies", "rounds", stats.diverged_rounds as f64, zero, none());
     row("manual-steps", "rounds", stats.unrecovered_rounds as f64, zero, none());
     let note = "status kept the finding after the site was ready again".to_owned();
-    row("failed-starts", "rounds", stats.failed_starts as f64, None, note);
+    row("failed-starts", "rounds", stats.rounds_with_failed_start as f64, None, note);
     for (metric, q, limit) in
         [("rejoin.median", 0.5, None), ("rejoin.max", 1.0, Some(MAX_REJOIN_MS))]
     {
@@ -396,27 +414,34 @@ fn add_result_rows(name: &str, synchronous: bool, stats: &NemesisStats, table: &
 
 /// Self-test: kills the agent of a primary that has no guard. The checks must detect the split
 /// brain, and the gate must still protect clients of the service address.
-pub(super) fn run_canary(testbed: &Testbed, table: &mut Table) -> anyhow::Result<()> {
+pub(super) fn run_split_brain_self_test(
+    testbed: &Testbed,
+    table: &mut Table,
+) -> anyhow::Result<()> {
     eprintln!("== canary: the primary has no guard, and its agent is killed");
     let (mut fixture, mut stats) =
         (NemesisFixture::start(testbed, ASYNC_MAX_LOSS, false)?, NemesisStats::default());
-    let (member, start_offset) = (fixture.last_checked_write.site, LEASE.promise);
+    let (member, start_offset) = (fixture.last_checked_write.site, LEASE_PRESET.promise);
     let fault = Fault {
         kind: FaultKind::KillAgent,
-        member,
+        target_member: member,
         start_offset,
         end_offset: 8 * start_offset,
-        variation: 0.0,
+        random_fraction: 0.0,
     };
-    fixture.run_round(&[fault], &mut stats)?;
-    let detections =
-        [stats.lost_write_count(), stats.count_losses_over_estimate(), stats.split_brain_writes];
+    fixture.run_fault_round(&[fault], &mut stats)?;
+    let detections = [
+        stats.lost_write_count(),
+        stats.count_losses_over_estimate(),
+        stats.split_brain_write_count,
+    ];
     let undetected = detections.iter().filter(|count| **count == 0).count();
     let [lost, beyond, split_brain] = detections;
     let note =
         format!("seen: {lost} writes lost, {beyond} beyond the bound, {split_brain} too late");
     table.add_row("canary.unseen", "kinds", undetected as f64, None).set_limit(0.0).set_note(note);
-    let note = format!("of {} acknowledged at the service address", stats.service_writes);
+    let note =
+        format!("of {} acknowledged at the service address", stats.service_address_write_count);
     let passed = stats.split_brain_service_writes as f64;
     table
         .add_row("canary.two-writers.service", "writes", passed, None)

@@ -21,7 +21,7 @@ pub(super) const DEFAULT_TIMING: PatroniTiming = [30, 10, 10];
 /// The lowest values that Patroni's manual allows.
 pub(super) const MIN_TIMING: PatroniTiming = [20, 1, 3];
 
-pub(super) struct Patroni {
+pub(super) struct PatroniCluster {
     // Field order is drop order: processes, then machines, then the network and the files.
     processes: Vec<ChildProcess>,
     machines: Vec<Machine>,
@@ -29,27 +29,33 @@ pub(super) struct Patroni {
     dir: TempDir,
 }
 
-impl Patroni {
+impl PatroniCluster {
     pub(super) fn is_installed() -> bool {
         ["/usr/bin/patroni", "/usr/bin/etcd"].iter().all(|program| Path::new(program).exists())
     }
 
     pub(super) fn start(testbed: &Testbed, timing: PatroniTiming) -> anyhow::Result<Self> {
-        let net =
-            VirtualNetwork::new(3, &LinkRule::delayed(testbed.host_info.link_delay), testbed.seed)?;
+        let net = VirtualNetwork::new(
+            3,
+            &LinkRule::with_delay(testbed.host_info.link_delay),
+            testbed.seed,
+        )?;
         let (tool, dir) = (Programs::locate()?.rig_tool_path()?, create_temp_dir("patroni-")?);
         fs::set_permissions(&dir, Permissions::from_mode(0o777))?;
         let machines = (0..3).map(|n| Machine::new(MEMBER_NAMES[n], &tool, net.namespace(n)));
         let machines = machines.collect::<Result<_, _>>()?;
         let mut peer = Self { processes: Vec::new(), machines, net, dir };
         for site in 0..ARBITRATOR {
-            fs::write(peer.path(site, "yml"), peer.build_config(site, timing)?.to_string())?;
+            fs::write(
+                peer.member_file_path(site, "yml"),
+                peer.build_config(site, timing)?.to_string(),
+            )?;
         }
         (0..3).try_for_each(|member| peer.power_on(member))?;
         Ok(peer)
     }
 
-    fn path(&self, member: usize, extension: &str) -> PathBuf {
+    fn member_file_path(&self, member: usize, extension: &str) -> PathBuf {
         self.dir.path().join(MEMBER_NAMES[member]).with_extension(extension)
     }
 
@@ -74,8 +80,8 @@ impl Patroni {
             "postgresql": {
                 "listen": "0.0.0.0:5432",
                 "connect_address": format!("{address}:5432"),
-                "data_dir": self.path(site, "data"),
-                "pgpass": self.path(site, "pgpass"),
+                "data_dir": self.member_file_path(site, "data"),
+                "pgpass": self.member_file_path(site, "pgpass"),
                 "bin_dir": programs,
                 "authentication": {
                     "superuser": { "username": "postgres", "password": "sesame" },
@@ -101,7 +107,7 @@ impl Patroni {
     }
 }
 
-impl PostgresCluster for Patroni {
+impl PostgresCluster for PatroniCluster {
     fn net(&self) -> &VirtualNetwork {
         &self.net
     }
@@ -123,7 +129,7 @@ impl PostgresCluster for Patroni {
 
     fn power_on(&mut self, member: usize) -> anyhow::Result<()> {
         self.machines[member].power_on()?;
-        self.net.rejoin(member);
+        self.net.end_isolation(member);
         let url = |member, port| format!("http://{}:{port}", VirtualNetwork::address(member));
         let initial_cluster =
             [0, 1, 2].map(|n| format!("{}={}", MEMBER_NAMES[n], url(n, 2380))).join(",");
@@ -134,22 +140,26 @@ impl PostgresCluster for Patroni {
             "--initial-cluster",
             &initial_cluster,
         ]);
-        etcd.arg("--data-dir").arg(self.path(member, "etcd"));
+        etcd.arg("--data-dir").arg(self.member_file_path(member, "etcd"));
         etcd.args(["--listen-peer-urls", &url(member, 2380)]);
         etcd.args(["--initial-advertise-peer-urls", &url(member, 2380)]);
         etcd.args(["--listen-client-urls", &url(member, 2379)]);
         etcd.args(["--advertise-client-urls", &url(member, 2379)]);
         let machine = &self.machines[member];
-        self.processes.push(machine.start_process("etcd", etcd, &self.path(member, "etcd.log"))?);
+        self.processes.push(machine.start_process(
+            "etcd",
+            etcd,
+            &self.member_file_path(member, "etcd.log"),
+        )?);
         if member != ARBITRATOR {
             let mut patroni = Command::new("setpriv");
             patroni.env_clear().env("PATH", "/usr/bin:/bin");
             patroni.args(["--reuid", "postgres", "--regid", "postgres", "--init-groups"]);
-            patroni.arg("patroni").arg(self.path(member, "yml"));
+            patroni.arg("patroni").arg(self.member_file_path(member, "yml"));
             self.processes.push(machine.start_process(
                 "patroni",
                 patroni,
-                &self.path(member, "log"),
+                &self.member_file_path(member, "log"),
             )?);
         }
         Ok(())
@@ -163,7 +173,10 @@ impl PostgresCluster for Patroni {
 
     fn diagnostics(&self) -> String {
         let mut tail = Command::new("tail");
-        let out = tail.args(["-n", "30"]).args([0, 1].map(|site| self.path(site, "log"))).output();
+        let out = tail
+            .args(["-n", "30"])
+            .args([0, 1].map(|site| self.member_file_path(site, "log")))
+            .output();
         out.map(|out| String::from_utf8_lossy(&out.stdout).into_owned()).unwrap_or_default()
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use tierce_api::control::{CopyState, CopyView, Health, StatusView, TicketView};
-use tierce_rig::data_store::{PARIS, ROME, ReplicatedSites, StoreScript, TICKET};
+use tierce_rig::data_store::{DB_TICKET_NAME, PARIS, ROME, ReplicatedSites, StoreScript};
 use tierce_rig::net::VirtualNetwork;
 use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, TwoSiteOptions, other_site};
 use tierce_rig::{MonoTime, monotonic_from_rfc3339};
@@ -13,11 +13,11 @@ use tierce_rig::{MonoTime, monotonic_from_rfc3339};
 use super::client::poll_until;
 use super::downtime::PostgresCluster;
 
-const FAILED_START_MARKER: &str = "the last time";
+const FAILED_START_FINDING_TEXT: &str = "the last time";
 
 pub(super) struct TiercePostgres(pub(super) ReplicatedSites);
 
-pub(super) fn postgres_store() -> StoreScript {
+pub(super) fn postgres_store_script() -> StoreScript {
     StoreScript::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), "postgresql")
 }
 
@@ -43,7 +43,7 @@ impl TiercePostgres {
         };
         poll_until(ready)
             .with_context(|| format!("the copies do not report\n{}", database.diagnostics()))?;
-        database.0.cluster.grant(TICKET, PARIS)?;
+        database.0.cluster.grant(DB_TICKET_NAME, PARIS)?;
         Ok(database)
     }
 
@@ -63,7 +63,8 @@ impl TiercePostgres {
     /// Returns `true` if the status had a failed-start finding and `tickets resume` was run.
     pub(super) fn clear_failed_start(&self) -> bool {
         let findings = self.0.cluster.status(PARIS).map(|status| status.findings);
-        let found = findings.into_iter().flatten().find(|f| f.text.contains(FAILED_START_MARKER));
+        let found =
+            findings.into_iter().flatten().find(|f| f.text.contains(FAILED_START_FINDING_TEXT));
         found.inspect(|finding| eprintln!("    {}", finding.text)).is_some()
             && self.run_cli(PARIS, "tickets resume db").is_some()
     }
@@ -81,7 +82,7 @@ impl TiercePostgres {
 fn is_healthy(status: &StatusView) -> bool {
     let accept = |ticket: &TicketView| ticket.grant_blockers.values().all(String::is_empty);
     status.health == Health::Ok
-        || status.findings.iter().all(|finding| finding.text.contains(FAILED_START_MARKER))
+        || status.findings.iter().all(|finding| finding.text.contains(FAILED_START_FINDING_TEXT))
             && status.tickets.iter().all(accept)
 }
 
@@ -120,7 +121,7 @@ impl PostgresCluster for TiercePostgres {
     }
 
     fn switch_over_to(&self, site: usize) -> anyhow::Result<()> {
-        Ok(self.0.cluster.move_ticket(TICKET, site).map(drop)?)
+        Ok(self.0.cluster.move_ticket(DB_TICKET_NAME, site).map(drop)?)
     }
 
     fn diagnostics(&self) -> String {

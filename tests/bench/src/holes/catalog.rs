@@ -23,7 +23,7 @@ pub(crate) enum LeaseLength {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BoothScenario {
     /// The first function builds booth's options from a seed.
-    Runnable(fn(u64) -> booth::Options, BoothScenarioFn),
+    Runnable(fn(u64) -> booth::BoothOptions, BoothScenarioFn),
     /// The scenario cannot be run against booth, for the given reason, which is printed in the
     /// table.
     NotApplicable(&'static str),
@@ -40,39 +40,39 @@ pub(crate) struct Scenario {
     pub(crate) protecting_rules: &'static str,
     pub(crate) lease_length: LeaseLength,
     pub(crate) run_tierce: TierceScenarioFn,
-    pub(crate) booth: BoothScenario,
+    pub(crate) booth_scenario: BoothScenario,
 }
 
-fn options_with_1s_lease(seed: u64) -> booth::Options {
-    booth::Options::with_1s_lease(seed)
+fn options_with_1s_lease(seed: u64) -> booth::BoothOptions {
+    booth::BoothOptions::with_1s_lease(seed)
 }
 
 /// Long enough for the lease to outlast the restart of two members.
-fn options_with_4s_lease(seed: u64) -> booth::Options {
-    booth::Options {
+fn options_with_4s_lease(seed: u64) -> booth::BoothOptions {
+    booth::BoothOptions {
         expire: Duration::from_secs(4),
         timeout: Duration::from_millis(200),
         ..options_with_1s_lease(seed)
     }
 }
 
-fn options_with_attacker(seed: u64) -> booth::Options {
-    booth::Options { has_outsider: true, ..options_with_1s_lease(seed) }
+fn options_with_attacker(seed: u64) -> booth::BoothOptions {
+    booth::BoothOptions { has_non_member_host: true, ..options_with_1s_lease(seed) }
 }
 
 /// Site 0 has a timeout of a whole second, while the other members have 1,001 ms.
-fn options_with_mismatched_timeouts(seed: u64) -> booth::Options {
+fn options_with_mismatched_timeouts(seed: u64) -> booth::BoothOptions {
     let odd_timeout = Some((0, Duration::from_secs(1)));
     let timeout = Duration::from_millis(1_001);
-    booth::Options {
+    booth::BoothOptions {
         timeout,
         timeout_override: odd_timeout,
-        ..booth::Options::with_10s_lease(seed)
+        ..booth::BoothOptions::with_10s_lease(seed)
     }
 }
 
-fn options_with_default_acquire_after(seed: u64) -> booth::Options {
-    booth::Options {
+fn options_with_10s_acquire_after(seed: u64) -> booth::BoothOptions {
+    booth::BoothOptions {
         ticket_defaults: "  acquire-after=10".to_owned(),
         ..options_with_1s_lease(seed)
     }
@@ -91,7 +91,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
              majority that answered; R1: a voter counts from receipt",
         lease_length: LeaseLength::OneSecond,
         run_tierce: faults::drop_renewal_responses,
-        booth: BoothScenario::Runnable(options_with_1s_lease, faults::booth_drop_updates),
+        booth_scenario: BoothScenario::Runnable(options_with_1s_lease, faults::booth_drop_updates),
     },
     Scenario {
         hole_number: 2,
@@ -101,8 +101,11 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         protecting_rules: "R1, R12: an answer names the renewal that it answers; QUIC drops a \
              packet that it has seen",
         lease_length: LeaseLength::OneSecond,
-        run_tierce: spoofing::replay_responses,
-        booth: BoothScenario::Runnable(options_with_1s_lease, spoofing::booth_replay_responses),
+        run_tierce: spoofing::replay_responses_to_holder,
+        booth_scenario: BoothScenario::Runnable(
+            options_with_1s_lease,
+            spoofing::booth_replay_responses_to_holder,
+        ),
     },
     Scenario {
         hole_number: 3,
@@ -112,8 +115,8 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
              voters' by both clocks' errors and the slack",
         lease_length: LeaseLength::TenSeconds,
         run_tierce: clocks::isolate_holder,
-        booth: BoothScenario::Runnable(
-            booth::Options::with_10s_lease,
+        booth_scenario: BoothScenario::Runnable(
+            booth::BoothOptions::with_10s_lease,
             clocks::booth_isolate_holder,
         ),
     },
@@ -124,7 +127,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         protecting_rules: "L2: the guard stops dependents at D - W - B (R14)",
         lease_length: LeaseLength::OneSecond,
         run_tierce: faults::kill_holder,
-        booth: BoothScenario::Runnable(options_with_1s_lease, faults::booth_kill_holder),
+        booth_scenario: BoothScenario::Runnable(options_with_1s_lease, faults::booth_kill_holder),
     },
     Scenario {
         hole_number: 4,
@@ -133,7 +136,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         protecting_rules: "L2: the guard stops dependents at D - W - B (R14)",
         lease_length: LeaseLength::OneSecond,
         run_tierce: faults::freeze_holder,
-        booth: BoothScenario::Runnable(options_with_1s_lease, faults::booth_freeze_holder),
+        booth_scenario: BoothScenario::Runnable(options_with_1s_lease, faults::booth_freeze_holder),
     },
     Scenario {
         hole_number: 5,
@@ -143,7 +146,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
              adopted or stopped",
         lease_length: LeaseLength::OneSecond,
         run_tierce: faults::restart_isolated_holder,
-        booth: BoothScenario::Runnable(
+        booth_scenario: BoothScenario::Runnable(
             options_with_1s_lease,
             faults::booth_restart_isolated_holder,
         ),
@@ -156,7 +159,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
              action returned",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::inject_failing_stop,
-        booth: BoothScenario::Runnable(options_with_1s_lease, writes::booth_fail_writes),
+        booth_scenario: BoothScenario::Runnable(options_with_1s_lease, writes::booth_fail_writes),
     },
     Scenario {
         hole_number: 6,
@@ -167,7 +170,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
              waited for in the daemon's loop",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::inject_hanging_stop,
-        booth: BoothScenario::Runnable(options_with_1s_lease, writes::booth_stall_writes),
+        booth_scenario: BoothScenario::Runnable(options_with_1s_lease, writes::booth_stall_writes),
     },
     Scenario {
         hole_number: 6,
@@ -176,7 +179,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         protecting_rules: "R6: a failed write ends the member; L2 stops its dependents in time",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::fill_holder_disk,
-        booth: BoothScenario::NotApplicable(NO_JOURNAL_REASON),
+        booth_scenario: BoothScenario::NotApplicable(NO_JOURNAL_REASON),
     },
     Scenario {
         hole_number: 6,
@@ -185,7 +188,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         protecting_rules: "R15: no renewal without a journal write that succeeded lately; R14, L2",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::hang_holder_disk,
-        booth: BoothScenario::NotApplicable(NO_JOURNAL_REASON),
+        booth_scenario: BoothScenario::NotApplicable(NO_JOURNAL_REASON),
     },
     Scenario {
         hole_number: 7,
@@ -196,8 +199,11 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         protecting_rules: "R9: granted only when its last session has released it or is expired; \
              R2: a voter that was started again waits for T",
         lease_length: LeaseLength::OneSecond,
-        run_tierce: operators::repeat_grant,
-        booth: BoothScenario::Runnable(options_with_4s_lease, operators::booth_repeat_grant),
+        run_tierce: operators::repeat_grant_during_partition,
+        booth_scenario: BoothScenario::Runnable(
+            options_with_4s_lease,
+            operators::booth_repeat_grant_during_partition,
+        ),
     },
     Scenario {
         hole_number: 7,
@@ -205,8 +211,11 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         description: "the same, granted once, by a client that is gone before the answer",
         protecting_rules: "R9, R2: nothing about a grant depends on who asked for it",
         lease_length: LeaseLength::OneSecond,
-        run_tierce: operators::abandon_grant,
-        booth: BoothScenario::Runnable(options_with_4s_lease, operators::booth_abandon_grant),
+        run_tierce: operators::kill_client_during_grant,
+        booth_scenario: BoothScenario::Runnable(
+            options_with_4s_lease,
+            operators::booth_disconnect_during_grant,
+        ),
     },
     Scenario {
         hole_number: 8,
@@ -216,8 +225,11 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
              certificate; then the holder is cut off and the attack continues",
         protecting_rules: "mutual TLS with the tenant's own authority; there is no mode without",
         lease_length: LeaseLength::OneSecond,
-        run_tierce: spoofing::forge_packets,
-        booth: BoothScenario::Runnable(options_with_attacker, spoofing::booth_forge_step_down),
+        run_tierce: spoofing::attack_with_forged_packets,
+        booth_scenario: BoothScenario::Runnable(
+            options_with_attacker,
+            spoofing::booth_forge_step_down,
+        ),
     },
     Scenario {
         hole_number: 9,
@@ -228,10 +240,10 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
              (R1); files are compared by digest and a difference is reported; times without a \
              unit are refused",
         lease_length: LeaseLength::OneSecond,
-        run_tierce: operators::mismatch_configs,
-        booth: BoothScenario::Runnable(
+        run_tierce: operators::isolate_with_mismatched_leases,
+        booth_scenario: BoothScenario::Runnable(
             options_with_mismatched_timeouts,
-            operators::booth_mismatch_configs,
+            operators::booth_isolate_with_mismatched_timeouts,
         ),
     },
     Scenario {
@@ -243,7 +255,10 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
              that was started waits for T",
         lease_length: LeaseLength::OneSecond,
         run_tierce: restarts::restart_arbitrator,
-        booth: BoothScenario::Runnable(options_with_1s_lease, restarts::booth_restart_arbitrator),
+        booth_scenario: BoothScenario::Runnable(
+            options_with_1s_lease,
+            restarts::booth_restart_arbitrator,
+        ),
     },
     Scenario {
         hole_number: 11,
@@ -254,7 +269,10 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
              CLOCK_MONOTONIC at voters",
         lease_length: LeaseLength::OneSecond,
         run_tierce: clocks::step_wall_clock,
-        booth: BoothScenario::Runnable(options_with_1s_lease, clocks::booth_step_wall_clock),
+        booth_scenario: BoothScenario::Runnable(
+            options_with_1s_lease,
+            clocks::booth_step_wall_clock,
+        ),
     },
     Scenario {
         hole_number: 12,
@@ -265,8 +283,8 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
              that does not fit",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::inject_slow_stop,
-        booth: BoothScenario::Runnable(
-            options_with_default_acquire_after,
+        booth_scenario: BoothScenario::Runnable(
+            options_with_10s_acquire_after,
             writes::booth_inject_slow_stop,
         ),
     },
@@ -277,8 +295,8 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         protecting_rules: "R14, L2: at D - W the guard ends what has not stopped",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::inject_over_budget_stop,
-        booth: BoothScenario::Runnable(
-            options_with_default_acquire_after,
+        booth_scenario: BoothScenario::Runnable(
+            options_with_10s_acquire_after,
             writes::booth_inject_over_budget_stop,
         ),
     },

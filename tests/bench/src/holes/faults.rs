@@ -5,10 +5,10 @@ use std::time::Duration;
 use tierce_rig::tierce::MEMBER_NAMES;
 
 use super::runner::{BoothLab, TICKET, TierceLab};
-use crate::fault::{LEASE, LeaseFault};
+use crate::fault::{LEASE_DURATION, LeaseFault};
 
 /// 1.6 lease times, so that the lease expires during the freeze.
-const FREEZE_DURATION: Duration = Duration::from_millis(LEASE.as_millis() as u64 * 8 / 5);
+const FREEZE_DURATION: Duration = Duration::from_millis(LEASE_DURATION.as_millis() as u64 * 8 / 5);
 
 fn run_tierce_fault(
     lab: &mut TierceLab,
@@ -22,13 +22,13 @@ fn run_tierce_fault(
 fn run_booth_fault(lab: &mut BoothLab, fault: LeaseFault) -> anyhow::Result<Duration> {
     lab.reset_and_grant()?;
     fault.inject_into_booth(&mut lab.booth)?;
-    Ok(lab.overlap())
+    Ok(lab.grant_overlap())
 }
 
 pub(crate) fn drop_renewal_responses(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
     let lost = |lab: &TierceLab| {
         let switch = lab.cluster.net().switch();
-        (0..3).map(|from| switch.traffic(from, holder).dropped).sum::<u64>()
+        (0..3).map(|from| switch.traffic(from, holder).dropped_packets).sum::<u64>()
     };
     let before = lost(lab);
     run_tierce_fault(lab, holder, LeaseFault::LostUpdates)?;

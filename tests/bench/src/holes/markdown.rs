@@ -60,8 +60,8 @@ fn render_table(outcomes: &[ScenarioOutcome]) -> String {
          Tierce |\n\
          |---|---|---|---|---|---|\n",
     );
-    for ScenarioOutcome { scenario, tierce, booth } in outcomes {
-        let booth_cell = match (scenario.booth, booth) {
+    for ScenarioOutcome { scenario, tierce_summary: tierce, booth_summary: booth } in outcomes {
+        let booth_cell = match (scenario.booth_scenario, booth) {
             (BoothScenario::NotApplicable(reason), _) => format!("not shown here: {reason}"),
             (BoothScenario::Runnable(..), Some(p)) if p.max_overlap.is_none() => {
                 format!("broken: {}", p.note)
@@ -70,7 +70,7 @@ fn render_table(outcomes: &[ScenarioOutcome]) -> String {
             (BoothScenario::Runnable(..), None) => "not tried".to_owned(),
         };
         let gaps = [booth.as_ref(), Some(tierce)].map(|f| {
-            let gap = f.and_then(|f| f.min_gap_ms).filter(|g| *g >= 0.0);
+            let gap = f.and_then(|f| f.min_handover_gap_ms).filter(|g| *g >= 0.0);
             gap.map_or("-".to_owned(), |g| format!("{g:.0}"))
         });
         let _ = writeln!(

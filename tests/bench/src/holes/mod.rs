@@ -53,12 +53,12 @@ pub(crate) struct Options {
     seed: Option<u64>,
 }
 
-/// `booth` is `None` if the scenario was not run against booth.
+/// `booth_summary` is `None` if the scenario was not run against booth.
 #[derive(Debug)]
 struct ScenarioOutcome {
     scenario: &'static Scenario,
-    tierce: OverlapSummary,
-    booth: Option<OverlapSummary>,
+    tierce_summary: OverlapSummary,
+    booth_summary: Option<OverlapSummary>,
 }
 
 pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
@@ -83,10 +83,11 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
         guards_enabled: !options.no_guards,
     };
     let outcomes = run_scenarios(settings, &scenarios)?;
-    let table = build_table(&outcomes, options.runs);
+    let table = build_overlap_table(&outcomes, options.runs);
     println!("{}\n", testbed.host_info);
-    let passed =
-        options.report.print_and_check(&table, &table.to_json_with_host(&testbed.host_info)?)?;
+    let passed = options
+        .report
+        .print_and_check_limits(&table, &table.to_json_with_host(&testbed.host_info)?)?;
     if let Some(page) = page {
         page.write_results(&testbed.host_info, &outcomes)?;
     }
@@ -122,19 +123,23 @@ fn run_scenarios(
     };
     let outcome = |scenario: &&'static Scenario| {
         let tierce = find_summary(&tierce, scenario).unwrap_or_default();
-        ScenarioOutcome { scenario, tierce, booth: find_summary(&peers, scenario) }
+        ScenarioOutcome {
+            scenario,
+            tierce_summary: tierce,
+            booth_summary: find_summary(&peers, scenario),
+        }
     };
     Ok(scenarios.iter().map(outcome).collect())
 }
 
-fn build_table(outcomes: &[ScenarioOutcome], runs: usize) -> Table {
+fn build_overlap_table(outcomes: &[ScenarioOutcome], runs: usize) -> Table {
     let mut table = Table::default();
-    for ScenarioOutcome { scenario, tierce, booth } in outcomes {
+    for ScenarioOutcome { scenario, tierce_summary: tierce, booth_summary: booth } in outcomes {
         let name = format!("hole.{:02}-{}", scenario.hole_number, scenario.name);
         let booth_overlap = booth.as_ref().and_then(|p| p.max_overlap).map(to_ms);
         let row =
             table.add_row(name, "ms", tierce.max_overlap.map(to_ms), booth_overlap).set_limit(0.0);
-        let booth_note = match (scenario.booth, booth) {
+        let booth_note = match (scenario.booth_scenario, booth) {
             (BoothScenario::NotApplicable(reason), _) => {
                 format!("; booth: not shown here: {reason}")
             }

@@ -9,10 +9,10 @@ use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, TwoSiteRig, other_site};
 use tierce_rig::{ChildProcess, MonoTime, poll_until};
 
 use super::runner::{BOOTH_TICKET, BoothLab, TICKET, TierceLab};
-use crate::fault::{OBSERVATION_TIME, restore_network, sleep_ms};
+use crate::fault::{POST_FAULT_OBSERVATION_TIME, restore_network, sleep_ms};
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
-const COMMAND_INTERVAL: Duration = Duration::from_millis(200);
+const PAUSE_BETWEEN_COMMANDS: Duration = Duration::from_millis(200);
 /// Passed to the CLI as `--wait`.
 const COMMAND_TIMEOUT: &str = "3s";
 const MAX_OUTPUT_CHARS: usize = 90;
@@ -25,7 +25,7 @@ struct PendingCommand {
 
 impl PendingCommand {
     fn spawn(cluster: &TwoSiteRig, site: usize, name: &str, args: &[&str]) -> anyhow::Result<Self> {
-        let log = cluster.path(&format!("operator-{name}.log"));
+        let log = cluster.shared_path(&format!("operator-{name}.log"));
         let _ = std::fs::remove_file(&log);
         let mut command = cluster.cli_command()?;
         command.arg("--socket").arg(cluster.control_socket(site)).arg("--yes").args(args);
@@ -60,17 +60,20 @@ fn isolate_holder_and_restart_others(
     up.map(drop).context("the other site's daemon does not answer")
 }
 
-pub(crate) fn repeat_grant(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+pub(crate) fn repeat_grant_during_partition(
+    lab: &mut TierceLab,
+    holder: usize,
+) -> anyhow::Result<String> {
     let (cluster, to) = (&mut lab.cluster, other_site(holder));
     isolate_holder_and_restart_others(cluster, holder)?;
     let grant = ["tickets", "grant", TICKET, "--to", MEMBER_NAMES[to]];
     let first = PendingCommand::spawn(cluster, to, "first", &grant)?;
-    std::thread::sleep(COMMAND_INTERVAL);
+    std::thread::sleep(PAUSE_BETWEEN_COMMANDS);
     // Kill the first client before the next commands are sent.
     drop(first);
     let mut force =
         PendingCommand::spawn(cluster, to, "force", &["tickets", "revoke", "--expire", TICKET])?;
-    std::thread::sleep(COMMAND_INTERVAL);
+    std::thread::sleep(PAUSE_BETWEEN_COMMANDS);
     let mut second = PendingCommand::spawn(cluster, to, "second", &grant)?;
     let results =
         [second.wait_for_result(STARTUP_TIMEOUT * 2)?, force.wait_for_result(STARTUP_TIMEOUT * 2)?];
@@ -82,19 +85,22 @@ pub(crate) fn repeat_grant(lab: &mut TierceLab, holder: usize) -> anyhow::Result
         (cluster.holder_seen_by(to, TICKET) == Some(to)).then_some(())
     });
     granted.context("cannot grant the ticket after the forced revoke")?;
-    std::thread::sleep(OBSERVATION_TIME);
+    std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
     Ok(format!("second grant: {}; revoked by force: {}", results[0], results[1]))
 }
 
-pub(crate) fn abandon_grant(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+pub(crate) fn kill_client_during_grant(
+    lab: &mut TierceLab,
+    holder: usize,
+) -> anyhow::Result<String> {
     let (cluster, to) = (&mut lab.cluster, other_site(holder));
     isolate_holder_and_restart_others(cluster, holder)?;
     let grant = ["tickets", "grant", TICKET, "--to", MEMBER_NAMES[to]];
     let mut first = PendingCommand::spawn(cluster, to, "first", &grant)?;
-    std::thread::sleep(COMMAND_INTERVAL);
+    std::thread::sleep(PAUSE_BETWEEN_COMMANDS);
     let waited = first.client.exit_status().is_none();
     drop(first);
-    std::thread::sleep(OBSERVATION_TIME);
+    std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
     let when = if waited { "before it was answered" } else { "after a refusal" };
     Ok(format!("the client was gone {when}"))
 }
@@ -119,44 +125,47 @@ fn booth_isolate_and_restart_others(lab: &mut BoothLab) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(crate) fn booth_repeat_grant(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+pub(crate) fn booth_repeat_grant_during_partition(lab: &mut BoothLab) -> anyhow::Result<Duration> {
     booth_isolate_and_restart_others(lab)?;
     let _first = lab.booth.send_request(1, BoothCommand::Grant, BOOTH_TICKET)?;
     std::thread::sleep(lab.booth.options().timeout / 5);
     let mut second = lab.booth.send_request(1, BoothCommand::Grant, BOOTH_TICKET)?;
     let _answer = second.read_response()?;
-    std::thread::sleep(lab.booth.options().expire + OBSERVATION_TIME);
-    Ok(lab.overlap())
+    std::thread::sleep(lab.booth.options().expire + POST_FAULT_OBSERVATION_TIME);
+    Ok(lab.grant_overlap())
 }
 
-pub(crate) fn booth_abandon_grant(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+pub(crate) fn booth_disconnect_during_grant(lab: &mut BoothLab) -> anyhow::Result<Duration> {
     booth_isolate_and_restart_others(lab)?;
     let request = lab.booth.send_request(1, BoothCommand::Grant, BOOTH_TICKET)?;
     std::thread::sleep(lab.booth.options().timeout / 5);
     drop(request);
-    std::thread::sleep(lab.booth.options().expire + OBSERVATION_TIME);
-    Ok(lab.overlap())
+    std::thread::sleep(lab.booth.options().expire + POST_FAULT_OBSERVATION_TIME);
+    Ok(lab.grant_overlap())
 }
 
-/// A profile with six times the lease time of the other members. `SHORTER_LEASE` has half their
-/// lease time.
-const LONGER_LEASE: &str = "profile = \"lan\"\n";
-const SHORTER_LEASE: &str = "profile = \"metro-fast\"\ntiming = { promise = \"500ms\", \
+/// Gives one site six times the lease time of the other members. `SHORTER_LEASE_CONFIG` gives it
+/// half of their lease time.
+const LONGER_LEASE_CONFIG: &str = "profile = \"lan\"\n";
+const SHORTER_LEASE_CONFIG: &str = "profile = \"metro-fast\"\ntiming = { promise = \"500ms\", \
     watchdog = \"50ms\", stop-budget = \"100ms\", renew-every = \"50ms\", rtt-max = \"20ms\", \
     election = \"100ms\" }\n";
-const UNITLESS_LEASE: &str = "profile = \"metro-fast\"\ntiming = { promise = \"1\" }\n";
+const UNITLESS_LEASE_CONFIG: &str = "profile = \"metro-fast\"\ntiming = { promise = \"1\" }\n";
 
-pub(crate) fn mismatch_configs(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
+pub(crate) fn isolate_with_mismatched_leases(
+    lab: &mut TierceLab,
+    holder: usize,
+) -> anyhow::Result<String> {
     let (changed_site, timing) = match lab.run_index % 3 {
-        0 => (holder, LONGER_LEASE),
-        1 => (other_site(holder), SHORTER_LEASE),
-        _ => (other_site(holder), LONGER_LEASE),
+        0 => (holder, LONGER_LEASE_CONFIG),
+        1 => (other_site(holder), SHORTER_LEASE_CONFIG),
+        _ => (other_site(holder), LONGER_LEASE_CONFIG),
     };
     let cluster = &mut lab.cluster;
     let file = cluster.config_path(changed_site);
     let original = std::fs::read_to_string(&file).context("a site's file")?;
     let with_timing = |timing: &str| original.replace("profile = \"metro-fast\"\n", timing);
-    ensure_unitless_time_rejected(cluster, &with_timing(UNITLESS_LEASE))?;
+    ensure_unitless_time_rejected(cluster, &with_timing(UNITLESS_LEASE_CONFIG))?;
 
     std::fs::write(&file, with_timing(timing)).context("writing the mismatched config")?;
     cluster.restart_daemon(changed_site)?;
@@ -176,9 +185,9 @@ pub(crate) fn mismatch_configs(lab: &mut TierceLab, holder: usize) -> anyhow::Re
     let current_holder = cluster
         .holder_seen_by(other_site(changed_site), TICKET)
         .context("the ticket has no holder")?;
-    (lab.holder, lab.fault_at) = (current_holder, MonoTime::now());
+    (lab.holder_at_fault, lab.fault_at) = (current_holder, MonoTime::now());
     cluster.net().isolate(current_holder);
-    std::thread::sleep(OBSERVATION_TIME);
+    std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
     restore_network(cluster);
     std::fs::write(&file, &original).context("restoring the config")?;
     cluster.restart_daemon(changed_site)?;
@@ -193,7 +202,7 @@ pub(crate) fn mismatch_configs(lab: &mut TierceLab, holder: usize) -> anyhow::Re
 
 /// A bare number could mean seconds or milliseconds, so `config check` must reject it.
 fn ensure_unitless_time_rejected(cluster: &TwoSiteRig, text: &str) -> anyhow::Result<()> {
-    let file = cluster.path("unitless.toml");
+    let file = cluster.shared_path("unitless.toml");
     std::fs::write(&file, text).context("writing the invalid config")?;
     let mut check = cluster.cli_command()?;
     check.args(["config", "check"]).arg(&file);
@@ -202,11 +211,13 @@ fn ensure_unitless_time_rejected(cluster: &TwoSiteRig, text: &str) -> anyhow::Re
     Ok(())
 }
 
-pub(crate) fn booth_mismatch_configs(lab: &mut BoothLab) -> anyhow::Result<Duration> {
+pub(crate) fn booth_isolate_with_mismatched_timeouts(
+    lab: &mut BoothLab,
+) -> anyhow::Result<Duration> {
     lab.booth.reset_and_start()?;
     lab.booth.grant(0, BOOTH_TICKET)?;
     sleep_ms(1_000);
     lab.booth.net().isolate(0);
-    std::thread::sleep(lab.booth.options().expire + OBSERVATION_TIME);
-    Ok(lab.overlap())
+    std::thread::sleep(lab.booth.options().expire + POST_FAULT_OBSERVATION_TIME);
+    Ok(lab.grant_overlap())
 }

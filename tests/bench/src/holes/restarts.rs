@@ -5,7 +5,7 @@ use std::time::Duration;
 use tierce_rig::tierce::ARBITRATOR;
 
 use super::runner::{BoothLab, TierceLab};
-use crate::fault::OBSERVATION_TIME;
+use crate::fault::POST_FAULT_OBSERVATION_TIME;
 
 const RESTART_COUNT: usize = 4;
 /// The longest random pause before each restart. It spreads the restarts around the takeover, which
@@ -23,7 +23,7 @@ pub(crate) fn restart_arbitrator(lab: &mut TierceLab, holder: usize) -> anyhow::
         lab.cluster.kill_daemon(ARBITRATOR);
         lab.cluster.start_daemon(ARBITRATOR)?;
     }
-    std::thread::sleep(OBSERVATION_TIME);
+    std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
     Ok(format!("the arbitrator was killed {RESTART_COUNT} times"))
 }
 
@@ -35,6 +35,6 @@ pub(crate) fn booth_restart_arbitrator(lab: &mut BoothLab) -> anyhow::Result<Dur
         lab.booth.kill_daemon(2);
         lab.booth.start_daemon(2)?;
     }
-    std::thread::sleep(OBSERVATION_TIME);
-    Ok(lab.overlap())
+    std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
+    Ok(lab.grant_overlap())
 }

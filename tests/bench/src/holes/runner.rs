@@ -16,7 +16,7 @@ pub(crate) const TICKET: &str = "web";
 pub(crate) const BOOTH_TICKET: &str = "t0";
 
 /// A run is retried if its fault ended before the other site took over.
-const MAX_ATTEMPTS: usize = 4;
+const MAX_TAKEOVER_ATTEMPTS: usize = 4;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OverlapSummary {
@@ -24,14 +24,15 @@ pub(crate) struct OverlapSummary {
     pub(crate) max_overlap: Option<Duration>,
     /// The shortest time, over all runs, from the end of service at the old site to its start at
     /// the new one. Negative if they overlapped.
-    pub(crate) min_gap_ms: Option<f64>,
+    pub(crate) min_handover_gap_ms: Option<f64>,
     /// Evidence that the fault took effect in the worst run, or the reason why a run failed.
     pub(crate) note: String,
 }
 
 impl OverlapSummary {
-    fn record(&mut self, run: RunResult) {
-        self.min_gap_ms = self.min_gap_ms.into_iter().chain(run.gap_ms).min_by(f64::total_cmp);
+    fn add_run(&mut self, run: ScenarioRunResult) {
+        self.min_handover_gap_ms =
+            self.min_handover_gap_ms.into_iter().chain(run.handover_gap_ms).min_by(f64::total_cmp);
         if self.max_overlap.is_none_or(|longest| run.overlap >= longest) {
             (self.max_overlap, self.note) = (Some(run.overlap), run.note);
         }
@@ -39,9 +40,9 @@ impl OverlapSummary {
 }
 
 #[derive(Debug)]
-struct RunResult {
+struct ScenarioRunResult {
     overlap: Duration,
-    gap_ms: Option<f64>,
+    handover_gap_ms: Option<f64>,
     note: String,
 }
 
@@ -58,9 +59,9 @@ pub(crate) struct TierceLab {
     pub(crate) cluster: TwoSiteRig,
     pub(crate) random: Random,
     pub(crate) run_index: usize,
-    /// The site that held the ticket at `fault_at`. A scenario that needs a setup phase before its
-    /// fault updates these two fields afterwards.
-    pub(crate) holder: usize,
+    /// The member index of the site that held the ticket at `fault_at`. A scenario that needs a
+    /// setup phase updates this field and `fault_at` just before it injects its fault.
+    pub(crate) holder_at_fault: usize,
     pub(crate) fault_at: MonoTime,
 }
 
@@ -81,7 +82,7 @@ pub(crate) fn run_against_tierce(
         let mut summary = OverlapSummary::default();
         for run_index in 0..settings.runs_per_scenario {
             match run_until_takeover(settings, lease_length, &mut lab, hole, run_index) {
-                Ok(run) => summary.record(run),
+                Ok(run) => summary.add_run(run),
                 Err(e) => {
                     eprintln!(
                         "error: tierce {} {run_index}: {}",
@@ -107,7 +108,7 @@ fn run_until_takeover(
     lab: &mut Option<TierceLab>,
     hole: &'static Scenario,
     run_index: usize,
-) -> anyhow::Result<RunResult> {
+) -> anyhow::Result<ScenarioRunResult> {
     let mut current = match lab.take() {
         Some(lab) => lab,
         None => TierceLab::new(settings, lease_length).context("starting the cluster")?,
@@ -116,15 +117,16 @@ fn run_until_takeover(
     let preserve_files =
         |o: &mut TierceLab| format!("files in {}", o.cluster.keep_files().display());
     let mut found = None;
-    for _ in 0..MAX_ATTEMPTS {
+    for _ in 0..MAX_TAKEOVER_ATTEMPTS {
         found = current.run_scenario(hole).with_context(|| preserve_files(&mut current))?;
         if found.is_some() {
             break;
         }
         eprintln!("   tierce {} {run_index}: inconclusive without a takeover; retrying", hole.name);
     }
-    let no_takeover =
-        || format!("no takeover in {MAX_ATTEMPTS} attempts; {}", preserve_files(&mut current));
+    let no_takeover = || {
+        format!("no takeover in {MAX_TAKEOVER_ATTEMPTS} attempts; {}", preserve_files(&mut current))
+    };
     let run = found.with_context(no_takeover)?;
     log_run("tierce", hole, run_index, &run);
     if !run.overlap.is_zero() {
@@ -144,8 +146,8 @@ fn format_root_cause(e: &anyhow::Error) -> String {
     e.root_cause().to_string().lines().next().unwrap_or_default().to_owned()
 }
 
-fn log_run(product: &str, hole: &Scenario, run_index: usize, run: &RunResult) {
-    let gap_ms = run.gap_ms.map_or("-".to_owned(), |g| format!("{g:.1} ms"));
+fn log_run(product: &str, hole: &Scenario, run_index: usize, run: &ScenarioRunResult) {
+    let gap_ms = run.handover_gap_ms.map_or("-".to_owned(), |g| format!("{g:.1} ms"));
     let (number, name) = (hole.hole_number, hole.name);
     let overlap = to_ms(run.overlap);
     let note = &run.note;
@@ -173,17 +175,17 @@ impl TierceLab {
             cluster,
             random: settings.testbed.seeded_rng(64 + lease_length as u64),
             run_index: 0,
-            holder: 0,
+            holder_at_fault: 0,
             fault_at: MonoTime::now(),
         })
     }
 
     /// Returns `None` if the other site did not take over, since no overlap was possible then.
-    fn run_scenario(&mut self, hole: &Scenario) -> anyhow::Result<Option<RunResult>> {
+    fn run_scenario(&mut self, hole: &Scenario) -> anyhow::Result<Option<ScenarioRunResult>> {
         let holder = self.cluster.wait_for_stable_holder(TICKET).context("before the fault")?;
         std::thread::sleep(self.random.duration_up_to(self.cluster.options().lease.promise / 4));
         let from = MonoTime::now();
-        (self.holder, self.fault_at) = (holder, from);
+        (self.holder_at_fault, self.fault_at) = (holder, from);
         let note = (hole.run_tierce)(self, holder)?;
         self.clear_faults()?;
         let recovered = self.cluster.wait_for_stable_holder(TICKET);
@@ -194,11 +196,11 @@ impl TierceLab {
         }
         let witness_runs = self.cluster.witness_runs(TICKET);
         let gap_ms = handover_gap_ms(
-            &witness_runs[self.holder],
-            &witness_runs[other_site(self.holder)],
+            &witness_runs[self.holder_at_fault],
+            &witness_runs[other_site(self.holder_at_fault)],
             self.fault_at,
         );
-        Ok(gap_ms.is_some().then_some(RunResult { overlap, gap_ms, note }))
+        Ok(gap_ms.is_some().then_some(ScenarioRunResult { overlap, handover_gap_ms: gap_ms, note }))
     }
 
     /// Restores the network, stop actions, disks and daemons, whichever scenario ran before.
@@ -232,7 +234,7 @@ pub(crate) fn run_against_booth(
 ) -> Vec<(&'static str, OverlapSummary)> {
     let (testbed, mut summaries) = (settings.testbed, Vec::new());
     for hole in holes.filter(|_| testbed.is_booth_enabled()) {
-        let BoothScenario::Runnable(options, scenario) = hole.booth else { continue };
+        let BoothScenario::Runnable(options, scenario) = hole.booth_scenario else { continue };
         let mut summary = OverlapSummary::default();
         let result = (|| -> anyhow::Result<()> {
             let booth = BoothCluster::new(testbed.with_link_delay(options(testbed.seed)))?;
@@ -243,9 +245,9 @@ pub(crate) fn run_against_booth(
                 let gap_ms = handover_gap_ms(&a, &b, MonoTime(0));
                 let no_takeover = || "the other site never got the ticket".to_owned();
                 let note = gap_ms.map_or_else(no_takeover, |_| String::new());
-                let run = RunResult { overlap, gap_ms, note };
+                let run = ScenarioRunResult { overlap, handover_gap_ms: gap_ms, note };
                 log_run("booth", hole, run_index, &run);
-                summary.record(run);
+                summary.add_run(run);
             }
             Ok(())
         })();
@@ -269,8 +271,8 @@ impl BoothLab {
     }
 
     /// The time so far for which both sites had the ticket recorded as granted.
-    pub(crate) fn overlap(&self) -> Duration {
-        self.booth.overlap(BOOTH_TICKET, MonoTime::now())
+    pub(crate) fn grant_overlap(&self) -> Duration {
+        self.booth.grant_overlap(BOOTH_TICKET, MonoTime::now())
     }
 }
 
@@ -278,24 +280,31 @@ impl BoothLab {
 mod tests {
     use super::*;
 
-    const MS: u64 = 1_000_000;
+    const NANOS_PER_MS: u64 = 1_000_000;
 
-    fn interval_ms(from: u64, to: u64) -> WitnessRun {
-        WitnessRun { started_at: MonoTime(from * MS), ended_at: MonoTime(to * MS) }
+    fn witness_run_between_ms(from: u64, to: u64) -> WitnessRun {
+        WitnessRun {
+            started_at: MonoTime(from * NANOS_PER_MS),
+            ended_at: MonoTime(to * NANOS_PER_MS),
+        }
     }
 
     #[test]
     fn gap_spans_last_stop_to_first_start_after_fault() {
-        let old = [interval_ms(0, 10), interval_ms(20, 40), interval_ms(90, 95)];
-        let new = [interval_ms(12, 18), interval_ms(45, 80)];
-        assert_eq!(handover_gap_ms(&old, &new, MonoTime(30 * MS)), Some(5.0));
+        let old = [
+            witness_run_between_ms(0, 10),
+            witness_run_between_ms(20, 40),
+            witness_run_between_ms(90, 95),
+        ];
+        let new = [witness_run_between_ms(12, 18), witness_run_between_ms(45, 80)];
+        assert_eq!(handover_gap_ms(&old, &new, MonoTime(30 * NANOS_PER_MS)), Some(5.0));
         assert_eq!(
-            handover_gap_ms(&old, &new, MonoTime(50 * MS)),
+            handover_gap_ms(&old, &new, MonoTime(50 * NANOS_PER_MS)),
             None,
             "no start after the fault"
         );
         assert_eq!(
-            handover_gap_ms(&old, &[interval_ms(35, 80)], MonoTime(30 * MS)),
+            handover_gap_ms(&old, &[witness_run_between_ms(35, 80)], MonoTime(30 * NANOS_PER_MS)),
             Some(-5.0),
             "overlap"
         );
@@ -306,9 +315,13 @@ mod tests {
         let mut summary = OverlapSummary::default();
         for (overlap, gap_ms) in [(0, Some(7.0)), (3, None), (1, Some(4.0))] {
             let overlap = Duration::from_millis(overlap);
-            summary.record(RunResult { overlap, gap_ms, note: String::new() });
+            summary.add_run(ScenarioRunResult {
+                overlap,
+                handover_gap_ms: gap_ms,
+                note: String::new(),
+            });
         }
         assert_eq!(summary.max_overlap, Some(Duration::from_millis(3)));
-        assert_eq!(summary.min_gap_ms, Some(4.0));
+        assert_eq!(summary.min_handover_gap_ms, Some(4.0));
     }
 }

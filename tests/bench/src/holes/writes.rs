@@ -12,7 +12,7 @@ use tierce_rig::tierce::{MEMBER_NAMES, other_site};
 use tierce_rig::{MonoTime, Programs, StopBehavior, Witness, poll_until, total_overlap};
 
 use super::runner::{BoothLab, TICKET, TierceLab};
-use crate::fault::{LEASE, OBSERVATION_TIME, sleep_ms};
+use crate::fault::{LEASE_DURATION, POST_FAULT_OBSERVATION_TIME, sleep_ms};
 
 const WRITE_STALL_TIME: Duration = Duration::from_secs(3);
 /// Short enough to fit into the stop budget of the one-second lease that these scenarios use.
@@ -22,7 +22,9 @@ const OVER_BUDGET_STOP_TIME: Duration = Duration::from_millis(1_500);
 const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(10);
 const FILLER_ATTRIBUTE_LEN: usize = 64;
 
-/// Fails if the faulty stop action was never invoked, as the run would prove nothing.
+/// Makes the holder's stop action behave as `stop`, and cuts the holder off the network. Returns a
+/// note for the report. Fails if the stop action was never invoked, because the run would then
+/// prove nothing.
 fn isolate_with_faulty_stop(
     lab: &mut TierceLab,
     holder: usize,
@@ -32,7 +34,7 @@ fn isolate_with_faulty_stop(
     let before = witness.faulty_stop_count();
     witness.set_stop_behavior(stop)?;
     lab.cluster.net().isolate(holder);
-    std::thread::sleep(OBSERVATION_TIME);
+    std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
     let faulty_stops = witness.faulty_stop_count() - before;
     anyhow::ensure!(faulty_stops > 0, "no stop was tried: {stop:?} was never in effect");
     let tries = if faulty_stops == 1 { "stop was" } else { "stops were" };
@@ -57,18 +59,18 @@ pub(crate) fn fill_holder_disk(lab: &mut TierceLab, holder: usize) -> anyhow::Re
             (MEMBER_NAMES[other_site(holder)].to_owned(), format!("filler-{decisions}"));
         let value = Some("x".repeat(FILLER_ATTRIBUTE_LEN));
         let request = ControlOp::SetAttribute { site, ticket: None, name, value };
-        decisions += usize::from(cluster.execute_request(other_site(holder), &request).is_ok());
+        decisions += usize::from(cluster.execute_control_op(other_site(holder), &request).is_ok());
         (!cluster.is_daemon_running(holder)).then_some(())
     });
     for n in 0..decisions {
         let (site, name) = (MEMBER_NAMES[other_site(holder)].to_owned(), format!("filler-{n}"));
         let request = ControlOp::SetAttribute { site, ticket: None, name, value: None };
         cluster
-            .execute_request(other_site(holder), &request)
+            .execute_control_op(other_site(holder), &request)
             .context("removing a filler attribute")?;
     }
     ended.with_context(|| format!("the holder survived {decisions} writes to a full disk"))?;
-    std::thread::sleep(OBSERVATION_TIME);
+    std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
     Ok(format!("{} could not write and ended, at decision {decisions}", MEMBER_NAMES[holder]))
 }
 
@@ -76,33 +78,37 @@ pub(crate) fn hang_holder_disk(lab: &mut TierceLab, holder: usize) -> anyhow::Re
     let cluster = &mut lab.cluster;
     let disk = cluster.disk(holder).context("the holder has no disk of its own")?;
     disk.freeze()?;
-    std::thread::sleep(OBSERVATION_TIME + LEASE);
+    std::thread::sleep(POST_FAULT_OBSERVATION_TIME + LEASE_DURATION);
     // Thaw the disk before returning, because a process that is blocked in a write cannot be killed
     // until the write completes.
     disk.thaw();
-    Ok(format!("writes at {} hung for {:?}", MEMBER_NAMES[holder], OBSERVATION_TIME + LEASE))
+    Ok(format!(
+        "writes at {} hung for {:?}",
+        MEMBER_NAMES[holder],
+        POST_FAULT_OBSERVATION_TIME + LEASE_DURATION
+    ))
 }
 
 pub(crate) fn booth_fail_writes(lab: &mut BoothLab) -> anyhow::Result<Duration> {
     lab.reset_and_grant()?;
     lab.booth.net().isolate(0);
     sleep_ms(200);
-    lab.booth.fail_writes(0, true)?;
-    std::thread::sleep(LEASE * 3 / 2);
+    lab.booth.set_ticket_writes_failing(0, true)?;
+    std::thread::sleep(LEASE_DURATION * 3 / 2);
     // Let writes succeed again, to observe whether booth retries.
-    lab.booth.fail_writes(0, false)?;
-    std::thread::sleep(OBSERVATION_TIME);
-    Ok(lab.overlap())
+    lab.booth.set_ticket_writes_failing(0, false)?;
+    std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
+    Ok(lab.grant_overlap())
 }
 
 pub(crate) fn booth_stall_writes(lab: &mut BoothLab) -> anyhow::Result<Duration> {
     lab.reset_and_grant()?;
-    lab.booth.stall_writes(0, WRITE_STALL_TIME)?;
-    std::thread::sleep(WRITE_STALL_TIME + OBSERVATION_TIME);
-    let overlap = lab.overlap();
+    lab.booth.delay_ticket_writes(0, WRITE_STALL_TIME)?;
+    std::thread::sleep(WRITE_STALL_TIME + POST_FAULT_OBSERVATION_TIME);
+    let overlap = lab.grant_overlap();
     // Let the stalled writers finish, because they keep the old daemon's port open, which would
     // block the next run.
-    lab.booth.stall_writes(0, Duration::ZERO)?;
+    lab.booth.delay_ticket_writes(0, Duration::ZERO)?;
     std::thread::sleep(WRITE_STALL_TIME);
     Ok(overlap)
 }
@@ -110,7 +116,7 @@ pub(crate) fn booth_stall_writes(lab: &mut BoothLab) -> anyhow::Result<Duration>
 pub(crate) fn inject_slow_stop(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {
     let status = lab.cluster.status(holder).context("the holder does not answer")?;
     let budget = status.timing.get("B").context("the status names no stop budget")?.clone();
-    let refused = ensure_oversized_budget_rejected(lab, holder)?;
+    let refused = verify_oversized_stop_budget_is_rejected(lab, holder)?;
     let note = isolate_with_faulty_stop(lab, holder, StopBehavior::Delayed(SLOW_STOP_TIME))?;
     Ok(format!("{note}; the budget is {budget}; 900ms of 1s: {refused}"))
 }
@@ -124,11 +130,14 @@ pub(crate) fn inject_over_budget_stop(
 
 /// A stop budget that does not fit into the lease violates rule I2 of docs/protocol.md, so `tierce
 /// config check` must fail and cite that rule. Returns a note for the report.
-fn ensure_oversized_budget_rejected(lab: &TierceLab, site: usize) -> anyhow::Result<&'static str> {
+fn verify_oversized_stop_budget_is_rejected(
+    lab: &TierceLab,
+    site: usize,
+) -> anyhow::Result<&'static str> {
     let text = std::fs::read_to_string(lab.cluster.config_path(site)).context("a site's file")?;
     let profile = "profile = \"metro-fast\"\n";
     let large = format!("{profile}timing = {{ stop-budget = \"900ms\" }}\n");
-    let file = lab.cluster.path("too-large.toml");
+    let file = lab.cluster.shared_path("too-large.toml");
     std::fs::write(&file, text.replace(profile, &large)).context("writing the config")?;
     let mut check = lab.cluster.cli_command()?;
     check.args(["config", "check"]).arg(&file);
@@ -156,9 +165,9 @@ fn booth_isolate_with_slow_stop(
     lab.reset_and_grant()?;
     let started_at = MonoTime::now();
     let witnesses =
-        [0, 1].map(|site| Witness::new(lab.booth.path(&format!("w{site}.{started_at}"))));
+        [0, 1].map(|site| Witness::new(lab.booth.file_path(&format!("w{site}.{started_at}"))));
     witnesses.iter().try_for_each(|w| w.set_stop_behavior(StopBehavior::Delayed(stop_time)))?;
-    let agent = lab.booth.path("witness");
+    let agent = lab.booth.file_path("witness");
     if !agent.exists() {
         let tool = Programs::locate()?.path("tierce-rig-tool")?;
         std::os::unix::fs::symlink(tool, &agent).context("the witness")?;
@@ -171,7 +180,7 @@ fn booth_isolate_with_slow_stop(
             scope.spawn(move || emulate_cluster_manager(booth, site, witness, finished))
         });
         booth.net().isolate(0);
-        std::thread::sleep(OBSERVATION_TIME);
+        std::thread::sleep(POST_FAULT_OBSERVATION_TIME);
         finished.store(true, Ordering::Relaxed);
         for manager in managers {
             manager.join().map_err(|_| anyhow::anyhow!("a cluster manager panicked"))??;
@@ -192,7 +201,7 @@ fn emulate_cluster_manager(
     witness: &Witness,
     finished: &AtomicBool,
 ) -> anyhow::Result<()> {
-    let mut writes = booth.watch_writes(site);
+    let mut writes = booth.watch_ticket_writes(site);
     let mut granted = site == 0;
     while !finished.load(Ordering::Relaxed) {
         for write in writes.poll_writes() {
@@ -212,7 +221,7 @@ fn run_witness_action(
     witness: &Witness,
     action: &str,
 ) -> anyhow::Result<()> {
-    let mut command = Command::new(booth.path("witness"));
+    let mut command = Command::new(booth.file_path("witness"));
     command.arg(action).env("OCF_RESKEY_log", witness.log_path());
     booth.machine(site).run(command).with_context(|| format!("{action} of a witness"))?;
     Ok(())

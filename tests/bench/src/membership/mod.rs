@@ -34,16 +34,18 @@ use crate::testbed::ensure_root;
 use corosync::Corosync;
 use lab::{Load, RingDaemon, RingSite, TierceDaemon, field_value};
 
-/// Equal to the token timeout of the tuned corosync.
+/// Tierce's token timeout in the `death.3.tuned` rows. It equals corosync's in
+/// `TUNED_TOTEM_SETTINGS`, so that the comparison is fair.
 const TUNED_TOKEN_TIMEOUT: Duration = Duration::from_millis(150);
-const RING_TIMEOUT: Duration = Duration::from_mins(1);
+const RING_FORMATION_TIMEOUT: Duration = Duration::from_mins(1);
 /// The pause that lets a ring settle. Faults wait for a further random fraction of this time, so
 /// that they hit the slow token rotation of an idle ring at different points.
-const SETTLE_TIME: Duration = Duration::from_secs(1);
+const RING_SETTLE_TIME: Duration = Duration::from_secs(1);
 const LINK_CUT_DURATION: Duration = Duration::from_secs(10);
 const FLOOD_DURATION: Duration = Duration::from_secs(3);
-/// Long, because the kernel reports CPU time in steps of 10 ms.
-const IDLE_DURATION: Duration = Duration::from_secs(30);
+/// The measurement must be long, because an idle daemon uses little CPU time and the kernel reports
+/// that time in steps of 10 ms.
+const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(30);
 
 /// Options of `membership`.
 #[derive(Clone, Debug, clap::Args)]
@@ -55,7 +57,7 @@ pub(crate) struct Options {
     runs: usize,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<MembershipPart>,
+    only: Vec<MembershipScenario>,
     /// Skip the comparison with corosync.
     #[arg(long)]
     no_peer: bool,
@@ -68,7 +70,7 @@ pub(crate) struct Options {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum MembershipPart {
+enum MembershipScenario {
     /// Measure reconfiguration after a node loses power.
     Death,
     /// Measure the merge after an isolated node reconnects.
@@ -94,7 +96,7 @@ struct MembershipBench {
     corosync: Option<Corosync>,
 }
 
-/// Returns `false` if a part fails, or if `--check` is given and a limit is exceeded.
+/// Returns `false` if a scenario fails, or if `--check` is given and a limit is exceeded.
 pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
     ensure_root()?;
     install_signal_cleanup()?;
@@ -110,12 +112,12 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
     };
     let (mut table, mut has_failed) = (Table::with_peer("corosync"), false);
     let is_selected =
-        |part: &&MembershipPart| options.only.is_empty() || options.only.contains(part);
-    for part in MembershipPart::value_variants().iter().filter(is_selected) {
+        |part: &&MembershipScenario| options.only.is_empty() || options.only.contains(part);
+    for part in MembershipScenario::value_variants().iter().filter(is_selected) {
         let name = part.to_possible_value().map_or(String::new(), |v| v.get_name().to_owned());
         eprintln!("== {name}");
-        // A failed part fails the run, but the remaining parts are still measured.
-        if let Err(e) = bench.run_part(*part, &mut table) {
+        // A failed scenario fails the run, but the remaining ones are still measured.
+        if let Err(e) = bench.run_scenario(*part, &mut table) {
             eprintln!("error: part {name}: {e:#}");
             table
                 .add_row(format!("{name}.broken"), "-", None, None)
@@ -125,7 +127,7 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
         }
     }
     println!("{host_info}\n");
-    Ok(options.report.print_and_check(&table, &table.to_json_with_host(&host_info)?)?
+    Ok(options.report.print_and_check_limits(&table, &table.to_json_with_host(&host_info)?)?
         && !has_failed)
 }
 
@@ -144,16 +146,16 @@ macro_rules! measure_both {
 }
 
 impl MembershipBench {
-    fn run_part(&self, part: MembershipPart, table: &mut Table) -> anyhow::Result<()> {
+    fn run_scenario(&self, part: MembershipScenario, table: &mut Table) -> anyhow::Result<()> {
         match part {
-            MembershipPart::Death => self.bench_node_failure(table),
-            MembershipPart::Heal => self.bench_partition_heal(table),
-            MembershipPart::Path => self.bench_link_cut(table),
-            MembershipPart::Latency => self.bench_latency(table),
-            MembershipPart::Rate => self.bench_throughput(table),
-            MembershipPart::Idle => self.bench_idle_usage(table),
-            MembershipPart::Soak => self.bench_cpu_contention(table),
-            MembershipPart::Many => self.bench_large_ring(table),
+            MembershipScenario::Death => self.bench_node_failure(table),
+            MembershipScenario::Heal => self.bench_partition_heal(table),
+            MembershipScenario::Path => self.bench_link_cut(table),
+            MembershipScenario::Latency => self.bench_latency(table),
+            MembershipScenario::Rate => self.bench_throughput(table),
+            MembershipScenario::Idle => self.bench_idle_usage(table),
+            MembershipScenario::Soak => self.bench_cpu_contention(table),
+            MembershipScenario::Many => self.bench_large_ring(table),
         }
     }
 
@@ -163,7 +165,7 @@ impl MembershipBench {
                 TierceDaemon::default(),
                 self.corosync.clone(),
                 nodes,
-                |s: &mut _| { measure_node_failures(s, self.runs) }
+                |s: &mut _| { measure_ring_recovery_ms(s, self.runs) }
             );
             add_median_and_max_rows(
                 table,
@@ -178,7 +180,7 @@ impl MembershipBench {
             TierceDaemon { token_timeout: Some(TUNED_TOKEN_TIMEOUT) },
             peer,
             3,
-            |s: &mut _| measure_node_failures(s, self.runs)
+            |s: &mut _| measure_ring_recovery_ms(s, self.runs)
         );
         add_median_and_max_rows(table, "death.3.tuned", &ours, peer.as_deref(), 300.0);
         Ok(())
@@ -187,7 +189,7 @@ impl MembershipBench {
     fn bench_partition_heal(&self, table: &mut Table) -> anyhow::Result<()> {
         let (ours, peer) =
             measure_both!(TierceDaemon::default(), self.corosync.clone(), 3, |s: &mut _| {
-                measure_merges(s, self.runs)
+                measure_ring_merge_ms(s, self.runs)
             });
         add_median_and_max_rows(table, "heal.3", &ours, peer.as_deref(), 500.0);
         Ok(())
@@ -207,12 +209,12 @@ impl MembershipBench {
     fn bench_latency(&self, table: &mut Table) -> anyhow::Result<()> {
         let (ours, peer) =
             measure_both!(TierceDaemon::default(), self.corosync.clone(), 3, |s: &mut _| {
-                measure_latency(s)
+                measure_delivery_latency(s)
             });
         let realtime = {
             let mut site = RingSite::start_ring(TierceDaemon::default(), 3, 1)?;
             set_realtime_priority(&mut site)?;
-            measure_latency(&mut site)?
+            measure_delivery_latency(&mut site)?
         };
         let limits = [Some(0.25), Some(1.0)];
         for (name, ours, n, limits) in [
@@ -273,7 +275,11 @@ impl MembershipBench {
     fn bench_cpu_contention(&self, table: &mut Table) -> anyhow::Result<()> {
         let (ours, peer) =
             measure_both!(TierceDaemon::default(), self.corosync.clone(), 3, |s: &mut _| {
-                anyhow::Ok(count_views_under_load(s, self.soak_duration, self.busy_threads))
+                anyhow::Ok(count_view_changes_under_cpu_load(
+                    s,
+                    self.soak_duration,
+                    self.busy_threads,
+                ))
             });
         let load = std::fs::read_to_string("/proc/loadavg")?;
         let load = load.split(' ').next().unwrap_or_default();
@@ -285,7 +291,7 @@ impl MembershipBench {
 
     fn bench_large_ring(&self, table: &mut Table) -> anyhow::Result<()> {
         let mut site = RingSite::start_ring(TierceDaemon::default(), 32, 1)?;
-        let ours = measure_node_failures(&mut site, self.runs.min(3))?;
+        let ours = measure_ring_recovery_ms(&mut site, self.runs.min(3))?;
         add_median_and_max_rows(table, "death.32", &ours, None, 1_000.0);
         Ok(())
     }
@@ -308,10 +314,12 @@ fn add_median_and_max_rows(
 }
 
 fn sleep_with_jitter() {
-    std::thread::sleep(SETTLE_TIME + Random::new(Random::fresh_seed()).duration_up_to(SETTLE_TIME));
+    std::thread::sleep(
+        RING_SETTLE_TIME + Random::new(Random::fresh_seed()).duration_up_to(RING_SETTLE_TIME),
+    );
 }
 
-fn measure_node_failures<D: RingDaemon>(
+fn measure_ring_recovery_ms<D: RingDaemon>(
     site: &mut RingSite<D>,
     runs: usize,
 ) -> anyhow::Result<Vec<f64>> {
@@ -322,7 +330,7 @@ fn measure_node_failures<D: RingDaemon>(
         let survivors: Vec<_> =
             site.node_ids().into_iter().filter(|node| *node != victim).collect();
         let powered_off_at = site.power_off(victim)?;
-        let ring = site.wait_for_ring(&survivors, powered_off_at, RING_TIMEOUT);
+        let ring = site.wait_for_ring(&survivors, powered_off_at, RING_FORMATION_TIMEOUT);
         let ring = ring.with_context(|| format!("no ring without node {victim}"))?;
         samples.push(ring.ms_since(powered_off_at));
         let powered_on_at = MonoTime::now();
@@ -333,15 +341,18 @@ fn measure_node_failures<D: RingDaemon>(
     Ok(samples)
 }
 
-fn measure_merges<D: RingDaemon>(site: &mut RingSite<D>, runs: usize) -> anyhow::Result<Vec<f64>> {
+fn measure_ring_merge_ms<D: RingDaemon>(
+    site: &mut RingSite<D>,
+    runs: usize,
+) -> anyhow::Result<Vec<f64>> {
     let mut samples = Vec::new();
     for _ in 0..runs {
         let cut = MonoTime::now();
         site.set_connected(0, 3, false)?;
-        site.wait_for_ring(&[1, 2], cut, RING_TIMEOUT).context("no ring of two")?;
+        site.wait_for_ring(&[1, 2], cut, RING_FORMATION_TIMEOUT).context("no ring of two")?;
         // Give node 3 time to form a view on its own. `wait_for_ring` cannot detect that view,
         // because it has no quorum.
-        std::thread::sleep(SETTLE_TIME * 5);
+        std::thread::sleep(RING_SETTLE_TIME * 5);
         sleep_with_jitter();
         let healed = MonoTime::now();
         site.set_connected(0, 3, true)?;
@@ -354,13 +365,13 @@ fn measure_merges<D: RingDaemon>(site: &mut RingSite<D>, runs: usize) -> anyhow:
 /// Cuts the link between nodes 1 and 2, and returns node 3's longest delivery time in milliseconds.
 fn measure_link_cut_stall<D: RingDaemon + Sync>(site: &mut RingSite<D>) -> anyhow::Result<f64> {
     const PING_INTERVAL: Duration = Duration::from_millis(20);
-    let count =
-        ((LINK_CUT_DURATION + SETTLE_TIME * 2).as_millis() / PING_INTERVAL.as_millis()) as usize;
+    let count = ((LINK_CUT_DURATION + RING_SETTLE_TIME * 2).as_millis() / PING_INTERVAL.as_millis())
+        as usize;
     let site = &*site;
     std::thread::scope(|scope| {
         let pings =
             scope.spawn(|| site.run_load(3, Load::Ping { size: 64, count, gap: PING_INTERVAL }));
-        std::thread::sleep(SETTLE_TIME);
+        std::thread::sleep(RING_SETTLE_TIME);
         site.set_isolated(0, &[1, 2], true)?;
         std::thread::sleep(LINK_CUT_DURATION);
         site.set_isolated(0, &[1, 2], false)?;
@@ -370,7 +381,9 @@ fn measure_link_cut_stall<D: RingDaemon + Sync>(site: &mut RingSite<D>) -> anyho
 }
 
 /// Returns `[p50, p99]` in milliseconds, first for back-to-back messages and then with 20 ms gaps.
-fn measure_latency<D: RingDaemon>(site: &mut RingSite<D>) -> anyhow::Result<[[f64; 2]; 2]> {
+fn measure_delivery_latency<D: RingDaemon>(
+    site: &mut RingSite<D>,
+) -> anyhow::Result<[[f64; 2]; 2]> {
     let ping = |count, gap| {
         let output = site.run_load(2, Load::Ping { size: 64, count, gap })?;
         anyhow::Ok([parse_metric(&output, "p50_us")? / 1e3, parse_metric(&output, "p99_us")? / 1e3])
@@ -401,7 +414,7 @@ const SENDER_COUNTS: [usize; 2] = [1, 3];
 fn measure_throughput<D: RingDaemon + Sync>(site: &mut RingSite<D>) -> anyhow::Result<[f64; 2]> {
     let site = &*site;
     let flood = |senders: usize| {
-        std::thread::sleep(SETTLE_TIME);
+        std::thread::sleep(RING_SETTLE_TIME);
         std::thread::scope(|scope| {
             let load = Load::Flood { size: 1_024, time: FLOOD_DURATION };
             let handles: Vec<_> =
@@ -426,26 +439,29 @@ struct IdleUsage {
 }
 
 fn measure_idle_usage<D: RingDaemon>(site: &mut RingSite<D>) -> IdleUsage {
-    std::thread::sleep(SETTLE_TIME * 3);
+    std::thread::sleep(RING_SETTLE_TIME * 3);
     let nodes = site.node_ids();
     let cpu = |site: &mut RingSite<D>| -> f64 {
         nodes.iter().map(|node| site.daemon_process(*node).cpu_time().total().as_secs_f64()).sum()
     };
     let (before, started_at) = (cpu(site), MonoTime::now());
-    std::thread::sleep(IDLE_DURATION);
+    std::thread::sleep(IDLE_MEASUREMENT_TIME);
     let share = (cpu(site) - before) * 1e5 / MonoTime::now().ms_since(started_at);
     let memory: u64 = nodes.iter().map(|node| site.daemon_process(*node).rss_kib()).sum();
-    let mean = 1.0 / nodes.len() as f64;
-    IdleUsage { rss_mb: memory as f64 / 1e3 * mean, cpu_percent: share * mean }
+    let weight_per_node = 1.0 / nodes.len() as f64;
+    IdleUsage {
+        rss_mb: memory as f64 / 1e3 * weight_per_node,
+        cpu_percent: share * weight_per_node,
+    }
 }
 
 /// No fault is injected, so every view change counted here is spurious.
-fn count_views_under_load<D: RingDaemon>(
+fn count_view_changes_under_cpu_load<D: RingDaemon>(
     site: &mut RingSite<D>,
     time: Duration,
     threads: usize,
 ) -> f64 {
-    std::thread::sleep(SETTLE_TIME);
+    std::thread::sleep(RING_SETTLE_TIME);
     let views = |site: &RingSite<D>| {
         site.node_ids().iter().map(|node| site.observed_views(*node).len()).sum::<usize>()
     };

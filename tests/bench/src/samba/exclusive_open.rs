@@ -17,14 +17,14 @@ use tierce_rig::MonoTime;
 use tierce_rig::samba::{AddressPinger, FileServers, NODES_PER_SITE, SmbClient, public_address};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the holder or the rival keeps trying after the other one has finished. It is longer
-/// than any freeze.
+/// How long each of the two clients that compete for a file keeps trying after the other one has
+/// finished. This is longer than any freeze.
 const LINGER_TIME: Duration = Duration::from_secs(10);
 /// How long the holder writes before its node may be frozen. smbd records the write time in CTDB
 /// two seconds after the first write; only after that do writes work without ctdbd.
 const WARM_UP_TIME: Duration = Duration::from_secs(3);
 
-/// A file that the rival has opened, with its content at that moment.
+/// A file that a second client (the rival) has opened exclusively, with its content at that moment.
 pub(super) struct FileSnapshot {
     path: PathBuf,
     content: Option<Vec<u8>>,
@@ -37,7 +37,8 @@ impl FileSnapshot {
     }
 }
 
-/// State shared by the holder and the rival that test one node.
+/// The state shared by the two SMB clients that test one node. The holder writes to a file through
+/// that node, and the rival tries to open the same file through the next node.
 #[derive(Default)]
 pub(super) struct ExclusiveOpenProbe {
     /// The time of the holder's last successful write after the warm-up, in monotonic nanoseconds.
@@ -45,7 +46,7 @@ pub(super) struct ExclusiveOpenProbe {
     /// Set when the freeze begins. If the rival tried to open the file earlier, CTDB would migrate
     /// the file's record away from the holder's node, and the holder would then block on the frozen
     /// ctdbd instead of writing.
-    pub(super) is_rival_enabled: AtomicBool,
+    pub(super) may_rival_open_file: AtomicBool,
 }
 
 impl ExclusiveOpenProbe {
@@ -72,7 +73,7 @@ impl ExclusiveOpenProbe {
                 sleep(POLL_INTERVAL * 4);
                 let name = format!("{node}-{}", MonoTime::now().0);
                 let held = pinger
-                    .find_holders()
+                    .find_responders()
                     .iter()
                     .position(|responders| responders.contains(&node))
                     .and_then(|a| {
@@ -95,12 +96,13 @@ impl ExclusiveOpenProbe {
                     shared.get_or_init(Instant::now);
                 });
                 let wait_for_turn = || {
-                    let must_wait = || !self.is_rival_enabled.load(SeqCst) && ended.get().is_none();
+                    let must_wait =
+                        || !self.may_rival_open_file.load(SeqCst) && ended.get().is_none();
                     // Also stop waiting if the public address leaves this node, because the holder
                     // would notice the move only when its write times out.
                     while must_wait()
                         && !finished.load(SeqCst)
-                        && pinger.find_holders()[address].contains(&node)
+                        && pinger.find_responders()[address].contains(&node)
                     {
                         sleep(POLL_INTERVAL);
                     }

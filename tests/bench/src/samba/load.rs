@@ -11,7 +11,7 @@ use crate::table::{Table, quantile};
 
 /// Requests each of 150 locks twice: first while it is free, then while it is held. Prints each
 /// response of the lock helper and its latency in microseconds.
-const LOCK_SCRIPT: &str = r#"ask() {
+const LOCK_LATENCY_SCRIPT: &str = r#"ask() {
     begun=${EPOCHREALTIME//[.,]}
     read -r -n 1 -t 5 answer < <(exec "$0" "$1" 2>/dev/null)
     echo "$answer $((${EPOCHREALTIME//[.,]} - begun))"
@@ -22,7 +22,8 @@ pub(super) fn bench_lock_latency(options: &Options, table: &mut Table) -> anyhow
     let results = options.measure_each_variant(|samba, kind, leader| {
         let stock = "/usr/libexec/ctdb/ctdb_mutex_fcntl_helper";
         let helper = if kind == CtdbSetup::Tierce { "tierce-ctdb-lock" } else { stock };
-        let output = samba.run_shell(leader, &format!("bash -c '{LOCK_SCRIPT}' {helper}"))?;
+        let output =
+            samba.run_shell(leader, &format!("bash -c '{LOCK_LATENCY_SCRIPT}' {helper}"))?;
         let time = |(line, expected): (&str, &str)| {
             let micros = line.strip_prefix(expected);
             Ok(micros.with_context(|| format!("a wrong answer: {line}"))?.parse::<f64>()? / 1e3)
@@ -49,7 +50,7 @@ fn spawn_smbtorture(samba: &SambaCluster, node: usize) -> anyhow::Result<Child> 
 
 /// Returns the number after each occurrence of `key`. smbtorture prints one report per second, and
 /// a last one that sums up the run.
-fn parse_values<'a>(output: &'a str, key: &'a str) -> impl Iterator<Item = f64> + 'a {
+fn parse_numbers_after_key<'a>(output: &'a str, key: &'a str) -> impl Iterator<Item = f64> + 'a {
     output.split(key).skip(1).filter_map(|rest| rest.split([',', ']']).next()?.parse().ok())
 }
 
@@ -67,16 +68,17 @@ pub(super) fn bench_smbtorture(options: &Options, table: &mut Table) -> anyhow::
             let out = client.wait_with_output()?;
             let output = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
             ensure!(out.status.success(), "smbtorture has failed: {output}{}", samba.log_tails());
-            let rates: Vec<_> = parse_values(&output, "open[num/s=").collect();
+            let rates: Vec<_> = parse_numbers_after_key(&output, "open[num/s=").collect();
             let [.., a, b, c, overall] = rates[..] else {
                 bail!("smbtorture has no figures: {output}")
             };
-            // smbtorture reports no latency for a request that never completes, so check the final
-            // rates.
+            // smbtorture reports no latency for a request that never completes. Such a hang shows
+            // only as a rate of zero in the last three seconds.
             ensure!(a + b + c > 0.0, "opens still hang at the end{}", samba.log_tails());
             rate += overall;
-            // Closes count too, because the failover hits whichever request is under way.
-            longest = parse_values(&output, "maxlat=").fold(longest, f64::max);
+            // Take the maximum over both opens and closes, because the failover delays whichever
+            // request is under way.
+            longest = parse_numbers_after_key(&output, "maxlat=").fold(longest, f64::max);
         }
         Ok((rate, longest * 1e3))
     })?;

@@ -19,8 +19,9 @@ use crate::report::ReportOptions;
 use crate::table::Table;
 use crate::testbed::ensure_root;
 
-/// Stock CTDB starts no recovery for ten seconds after the last one.
-const RECOVERY_COOLDOWN: Duration = Duration::from_secs(11);
+/// The wait before a fault is injected. Stock CTDB starts no recovery within ten seconds of the
+/// previous one, which would inflate the measured outage.
+const CTDB_RECOVERY_COOLDOWN: Duration = Duration::from_secs(11);
 
 /// Options of `samba`.
 #[derive(Clone, Debug, clap::Args)]
@@ -29,7 +30,7 @@ pub(crate) struct Options {
     report: ReportOptions,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<SambaPart>,
+    only: Vec<SambaScenario>,
     /// Measure only these kinds of cluster.
     #[arg(long, value_enum, value_delimiter = ',')]
     with: Vec<ClusterVariant>,
@@ -45,7 +46,7 @@ pub(crate) struct Options {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum SambaPart {
+enum SambaScenario {
     /// Measure the longest outage of a public address after each of five faults.
     Outage,
     /// Measure the rate of file opens with smbtorture while the leader loses power.
@@ -69,12 +70,12 @@ enum ClusterVariant {
 }
 
 impl Options {
-    fn includes(&self, variant: ClusterVariant) -> bool {
+    fn is_variant_selected(&self, variant: ClusterVariant) -> bool {
         self.with.is_empty() || self.with.contains(&variant)
     }
 
-    /// Calls `measure` on a fresh cluster of each selected variant. Its last argument is the index
-    /// of the node that is CTDB's leader.
+    /// Calls `measure` on a fresh cluster of each selected variant. The last argument of `measure`
+    /// is the index of the node that is CTDB's leader.
     fn measure_each_variant<T>(
         &self,
         measure: impl Fn(&SambaCluster, CtdbSetup, usize) -> anyhow::Result<T>,
@@ -82,10 +83,13 @@ impl Options {
         let measure_variant = |variant, kind| {
             let run = || {
                 let samba = SambaCluster::start(kind)?;
-                std::thread::sleep(RECOVERY_COOLDOWN);
+                std::thread::sleep(CTDB_RECOVERY_COOLDOWN);
                 measure(&samba, kind, samba.wait_until_healthy()?)
             };
-            self.includes(variant).then(run).transpose().with_context(|| cli_name(&variant))
+            self.is_variant_selected(variant)
+                .then(run)
+                .transpose()
+                .with_context(|| cli_name(&variant))
         };
         Ok(VariantResults {
             tierce: measure_variant(ClusterVariant::Tierce, CtdbSetup::Tierce)?,
@@ -126,25 +130,26 @@ fn cli_name(value: &impl ValueEnum) -> String {
     value.to_possible_value().map_or(String::new(), |value| value.get_name().to_owned())
 }
 
-/// Returns `false` if a part fails, or if `--check` is given and a limit is exceeded.
+/// Returns `false` if a scenario fails, or if `--check` is given and a limit is exceeded.
 pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
     ensure_root()?;
     install_signal_cleanup()?;
     let host_info = HostInfo::gather()?;
     eprintln!("{host_info}");
     let (mut table, mut has_failed) = (Table::with_peer("ctdb"), false);
-    let is_selected = |part: &&SambaPart| options.only.is_empty() || options.only.contains(part);
-    for part in SambaPart::value_variants().iter().filter(is_selected) {
+    let is_selected =
+        |part: &&SambaScenario| options.only.is_empty() || options.only.contains(part);
+    for part in SambaScenario::value_variants().iter().filter(is_selected) {
         eprintln!("== {}", cli_name(part));
         let result = match part {
-            SambaPart::Outage => outage::bench_node_faults(options, &mut table),
-            SambaPart::Torture => load::bench_smbtorture(options, &mut table),
-            SambaPart::Lock => load::bench_lock_latency(options, &mut table),
-            SambaPart::Site if options.includes(ClusterVariant::Tierce) => {
-                outage::bench_site_change(&mut table)
+            SambaScenario::Outage => outage::bench_node_faults(options, &mut table),
+            SambaScenario::Torture => load::bench_smbtorture(options, &mut table),
+            SambaScenario::Lock => load::bench_lock_latency(options, &mut table),
+            SambaScenario::Site if options.is_variant_selected(ClusterVariant::Tierce) => {
+                outage::bench_site_move_and_takeover(&mut table)
             }
-            SambaPart::Site => Ok(()),
-            SambaPart::Freezes => freezes::run(options, &mut table),
+            SambaScenario::Site => Ok(()),
+            SambaScenario::Freezes => freezes::run(options, &mut table),
         };
         if let Err(e) = result {
             eprintln!("error: part {}: {e:#}", cli_name(part));
@@ -156,6 +161,6 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
         }
     }
     println!("{host_info}\n");
-    Ok(options.report.print_and_check(&table, &table.to_json_with_host(&host_info)?)?
+    Ok(options.report.print_and_check_limits(&table, &table.to_json_with_host(&host_info)?)?
         && !has_failed)
 }

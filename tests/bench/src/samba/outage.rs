@@ -7,12 +7,12 @@ use anyhow::Context as _;
 use nix::sys::signal::Signal::{SIGKILL, SIGSTOP};
 use tierce_rig::poll_until;
 use tierce_rig::samba::{
-    CTDB_CLONE_XML, CtdbSetup, FileServers, HEALTHY_TIMEOUT, NODES_PER_SITE, SignalTarget,
+    BECOME_HEALTHY_TIMEOUT, CTDB_CLONE_XML, CtdbSetup, FileServers, NODES_PER_SITE, SignalTarget,
     SmbClient, public_address,
 };
-use tierce_rig::sites::{MEMBER_NAMES, MultiNodeOptions, MultiNodeRig, site_machines};
+use tierce_rig::sites::{MEMBER_NAMES, MultiNodeOptions, MultiNodeRig, site_machine_indices};
 
-use super::{Options, RECOVERY_COOLDOWN};
+use super::{CTDB_RECOVERY_COOLDOWN, Options};
 use crate::table::{Table, to_ms};
 
 /// A longer outage counts as permanent.
@@ -42,7 +42,7 @@ fn measure_address_outage(address: usize) -> Option<Duration> {
 }
 
 /// Returns the worst outage of any public address, or `None` if one never recovers.
-fn measure_outage_ms(
+fn measure_longest_outage_ms(
     servers: &FileServers,
     fault: impl FnOnce() -> anyhow::Result<()>,
 ) -> anyhow::Result<Option<f64>> {
@@ -73,9 +73,9 @@ pub(super) fn bench_node_faults(options: &Options, table: &mut Table) -> anyhow:
     ] {
         let results = options.measure_each_variant(|samba, kind, leader| {
             let victim = (leader + leader_offset) % NODES_PER_SITE;
-            let longest = measure_outage_ms(samba.file_servers(), || {
+            let longest = measure_longest_outage_ms(samba.file_servers(), || {
                 match signal {
-                    Some((target, signal)) => samba.signal(victim, target, signal),
+                    Some((target, signal)) => samba.signal_processes(victim, target, signal),
                     None => samba.bmc(victim).power_off()?,
                 }
                 Ok(())
@@ -91,7 +91,7 @@ pub(super) fn bench_node_faults(options: &Options, table: &mut Table) -> anyhow:
 }
 
 /// Moves the ticket to the second site, then powers that site off.
-pub(super) fn bench_site_change(table: &mut Table) -> anyhow::Result<()> {
+pub(super) fn bench_site_move_and_takeover(table: &mut Table) -> anyhow::Result<()> {
     let servers = FileServers::new(CtdbSetup::Tierce, 2 * NODES_PER_SITE)?;
     let options = MultiNodeOptions {
         tickets: vec!["nas".into()],
@@ -100,10 +100,10 @@ pub(super) fn bench_site_change(table: &mut Table) -> anyhow::Result<()> {
     };
     let sites = MultiNodeRig::start(&options)?;
     for site in 0..2 {
-        for n in site_machines(site) {
+        for n in site_machine_indices(site) {
             let mut machine = sites.bmc(n).lock_machine();
             servers.prepare_machine(n, &machine)?;
-            FileServers::unplug_when_off(&mut machine);
+            FileServers::set_interfaces_down_when_off(&mut machine);
         }
         let constraint = r#"<rsc_ticket id="tie" rsc="files" ticket="nas" loss-policy="stop"/>"#;
         sites.configure_cib(site, CTDB_CLONE_XML, constraint)?;
@@ -117,18 +117,18 @@ pub(super) fn bench_site_change(table: &mut Table) -> anyhow::Result<()> {
             &["tickets", verb, "nas", "--to", MEMBER_NAMES[site], "--yes", socket],
         )
     };
-    poll_until(HEALTHY_TIMEOUT, || send("grant", 0)).with_context(|| failed("the grant"))?;
-    measure_outage_ms(&servers, || Ok(()))?.with_context(|| failed("the first start"))?;
-    let moved = measure_outage_ms(&servers, || {
+    poll_until(BECOME_HEALTHY_TIMEOUT, || send("grant", 0)).with_context(|| failed("the grant"))?;
+    measure_longest_outage_ms(&servers, || Ok(()))?.with_context(|| failed("the first start"))?;
+    let moved = measure_longest_outage_ms(&servers, || {
         send("move", 1).map(drop).with_context(|| failed("the move"))
     })?;
     table
         .add_row("site.move", "ms", moved, None)
         .set_limit(to_ms(MAX_OUTAGE))
         .set_note("only has to recover");
-    sleep(RECOVERY_COOLDOWN);
-    let lost = measure_outage_ms(&servers, || {
-        Ok(site_machines(1).try_for_each(|n| sites.bmc(n).power_off())?)
+    sleep(CTDB_RECOVERY_COOLDOWN);
+    let lost = measure_longest_outage_ms(&servers, || {
+        Ok(site_machine_indices(1).try_for_each(|n| sites.bmc(n).power_off())?)
     })?;
     table
         .add_row("site.power-off", "ms", lost, None)

@@ -44,11 +44,11 @@ impl ClusterEvent {
 
 const GROUP_SIZE: usize = 5;
 /// The MD5 `op-digest` of an operation without parameters.
-const EMPTY_DIGEST: &str = "f2317cad3d54cec5d7d7aa7d0bf35cf8";
+const NO_PARAMETERS_OP_DIGEST: &str = "f2317cad3d54cec5d7d7aa7d0bf35cf8";
 /// The MD5 `op-digest` of an operation that has only a timeout of 20 seconds.
-const TIMEOUT_ONLY_DIGEST: &str = "4811cef7f7f94e3a35a70be7916cb2fd";
-const DUMMY_AGENT: &str = r#"class="ocf" provider="pacemaker" type="Dummy""#;
-const FENCE_AGENT: &str = r#"class="stonith" type="fence_dummy""#;
+const TIMEOUT_ONLY_OP_DIGEST: &str = "4811cef7f7f94e3a35a70be7916cb2fd";
+const DUMMY_AGENT_ATTRIBUTES: &str = r#"class="ocf" provider="pacemaker" type="Dummy""#;
+const FENCE_AGENT_ATTRIBUTES: &str = r#"class="stonith" type="fence_dummy""#;
 
 pub(crate) fn generate_cib(nodes: usize, primitives: usize, event: ClusterEvent) -> String {
     let mut xml = String::from(concat!(
@@ -63,7 +63,7 @@ pub(crate) fn generate_cib(nodes: usize, primitives: usize, event: ClusterEvent)
         write_line(&mut xml, format_args!(r#"<node id="{n}" uname="n{n}"/>"#));
     }
     xml.push_str("</nodes><resources>");
-    let placements = write_resources(&mut xml, nodes, primitives, event);
+    let placements = write_resources_and_constraints(&mut xml, nodes, primitives, event);
     xml.push_str(concat!(
         r#"<rsc_defaults><meta_attributes id="d"><nvpair id="d-s" name="resource-stickiness" "#,
         r#"value="1"/></meta_attributes></rsc_defaults></configuration><status>
@@ -94,7 +94,7 @@ fn write_line(xml: &mut String, args: std::fmt::Arguments<'_>) {
 
 /// Appends the resources and their constraints. Returns the ID of the node on which each primitive
 /// runs.
-fn write_resources(
+fn write_resources_and_constraints(
     xml: &mut String,
     nodes: usize,
     primitives: usize,
@@ -104,7 +104,7 @@ fn write_resources(
     let groups = half.div_ceil(GROUP_SIZE);
     let mut placements: Vec<usize> = (0..half).map(|i| 1 + (i / GROUP_SIZE) % nodes).collect();
     let mut constraints = String::new();
-    write_line(xml, format_args!(r#"<primitive id="fencer" {FENCE_AGENT}/>"#));
+    write_line(xml, format_args!(r#"<primitive id="fencer" {FENCE_AGENT_ATTRIBUTES}/>"#));
     for group in 0..groups {
         write_line(xml, format_args!(r#"<group id="g{group}">"#));
         for i in (group * GROUP_SIZE)..half.min((group + 1) * GROUP_SIZE) {
@@ -172,7 +172,7 @@ fn write_primitive(xml: &mut String, i: usize) {
     write_line(
         xml,
         format_args!(
-            "<primitive id=\"r{i}\" {DUMMY_AGENT}><operations>\
+            "<primitive id=\"r{i}\" {DUMMY_AGENT_ATTRIBUTES}><operations>\
              <op id=\"r{i}-m\" name=\"monitor\" interval=\"10s\" timeout=\"20s\"/></operations>\
              </primitive>"
         ),
@@ -198,24 +198,29 @@ fn write_node_state(
     );
     if event != ClusterEvent::ColdStart {
         write_line(xml, format_args!(r#"<lrm id="{node}"><lrm_resources>"#));
-        let mut history = HistoryWriter { xml, node, last_call_id: 0 };
-        history.write_resource("fencer", FENCE_AGENT, node == 1, false);
+        let mut history = OperationHistoryWriter { xml, node, last_call_id: 0 };
+        history.write_resource_history("fencer", FENCE_AGENT_ATTRIBUTES, node == 1, false);
         for (i, active_node) in placements.iter().enumerate() {
-            history.write_resource(&format!("r{i}"), DUMMY_AGENT, *active_node == node, true);
+            history.write_resource_history(
+                &format!("r{i}"),
+                DUMMY_AGENT_ATTRIBUTES,
+                *active_node == node,
+                true,
+            );
         }
         xml.push_str("</lrm_resources></lrm>");
     }
     write_line(xml, format_args!("</node_state>"));
 }
 
-struct HistoryWriter<'a> {
+struct OperationHistoryWriter<'a> {
     xml: &'a mut String,
     node: usize,
     last_call_id: u32,
 }
 
-impl HistoryWriter<'_> {
-    fn write_resource(&mut self, id: &str, agent: &str, is_running: bool, monitored: bool) {
+impl OperationHistoryWriter<'_> {
+    fn write_resource_history(&mut self, id: &str, agent: &str, is_running: bool, monitored: bool) {
         write_line(self.xml, format_args!(r#"<lrm_resource id="{id}" {agent}>"#));
         self.write_operation(id, "monitor", 0, 7);
         if is_running {
@@ -230,7 +235,7 @@ impl HistoryWriter<'_> {
     fn write_operation(&mut self, id: &str, task: &str, interval: u32, rc: i32) {
         self.last_call_id += 1;
         let (call, node) = (self.last_call_id, self.node);
-        let digest = if interval > 0 { TIMEOUT_ONLY_DIGEST } else { EMPTY_DIGEST };
+        let digest = if interval > 0 { TIMEOUT_ONLY_OP_DIGEST } else { NO_PARAMETERS_OP_DIGEST };
         let key = format!("{call}:1:{rc}:00000000-0000-0000-0000-000000000000");
         write_line(
             self.xml,

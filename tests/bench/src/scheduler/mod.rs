@@ -19,12 +19,12 @@ use tierce_tests::scheduler_cases;
 use crate::report::ReportOptions;
 use crate::table::Table;
 use generate::{ClusterEvent, generate_cib};
-pub(crate) use usage::{CostArgs, run_and_print_usage};
+pub(crate) use usage::{MeasuredCommandArgs, run_and_print_process_usage};
 use usage::{SchedulerCommand, measure_thread_cpu};
 
 /// Equal to the `execution-date` of the generated CIBs.
 fn fixed_now() -> Moment {
-    Moment::from_epoch(1_700_000_000, 0).expect("the timestamp is in range")
+    Moment::from_epoch_seconds(1_700_000_000, 0).expect("the timestamp is in range")
 }
 
 const NODE_COUNT: usize = 32;
@@ -36,7 +36,7 @@ pub(crate) struct Options {
     report: ReportOptions,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<SchedulerPart>,
+    only: Vec<SchedulerScenario>,
     /// Only these events of the large clusters: settled, ticket-revoked, ticket-fence,
     /// node-lost, start.
     #[arg(long, value_name = "EVENT", value_delimiter = ',')]
@@ -51,7 +51,7 @@ pub(crate) struct Options {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum SchedulerPart {
+enum SchedulerScenario {
     /// Run every scheduler test case, each in its own process.
     Suite,
     /// Schedule a generated cluster of 32 nodes and 1,000 primitives.
@@ -88,25 +88,25 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
         dir: tempfile::tempdir()?,
     };
     let mut table = Table::with_peer("crm_simulate");
-    for part in SchedulerPart::value_variants() {
+    for part in SchedulerScenario::value_variants() {
         if bench.options.only.is_empty() || bench.options.only.contains(part) {
             match part {
-                SchedulerPart::Suite => bench_case_suite(&bench, &mut table)?,
-                SchedulerPart::Large => {
+                SchedulerScenario::Suite => bench_scheduler_test_cases(&bench, &mut table)?,
+                SchedulerScenario::Large => {
                     bench_generated_clusters(&bench, &mut table, "large", 1_000, 20.0)?;
                 }
-                SchedulerPart::Huge => {
+                SchedulerScenario::Huge => {
                     bench_generated_clusters(&bench, &mut table, "huge", 5_000, 40.0)?;
                 }
-                SchedulerPart::Growth => bench_cold_start_scaling(&mut table)?,
-                SchedulerPart::Ticket => bench_ticket_replan(&mut table)?,
+                SchedulerScenario::Growth => bench_cold_start_scaling(&mut table)?,
+                SchedulerScenario::Ticket => bench_ticket_replan(&mut table)?,
             }
         }
     }
-    options.report.print_and_check(&table, &table.to_json_lines()?)
+    options.report.print_and_check_limits(&table, &table.to_json_lines()?)
 }
 
-fn bench_case_suite(bench: &SchedulerBench, table: &mut Table) -> anyhow::Result<()> {
+fn bench_scheduler_test_cases(bench: &SchedulerBench, table: &mut Table) -> anyhow::Result<()> {
     let Some(dir) = bench.options.cases.clone().or_else(scheduler_cases::cases_dir) else {
         return Ok(());
     };
@@ -120,9 +120,12 @@ fn bench_case_suite(bench: &SchedulerBench, table: &mut Table) -> anyhow::Result
         let file = dir.join("xml").join(format!("{}.xml", line[name]));
         let mut extra_args = vec!["-S"];
         extra_args.extend(line.get(args).copied().unwrap_or("").split_whitespace());
-        let usage = bench.tierce.measure_best(&file, &extra_args)?;
-        let peer_usage =
-            bench.pacemaker.as_ref().map(|p| p.measure_best(&file, &extra_args)).transpose()?;
+        let usage = bench.tierce.measure_fastest_run(&file, &extra_args)?;
+        let peer_usage = bench
+            .pacemaker
+            .as_ref()
+            .map(|p| p.measure_fastest_run(&file, &extra_args))
+            .transpose()?;
         // Skip cases that either tool rejects, as their times are not comparable.
         if usage.succeeded && peer_usage.is_none_or(|o| o.succeeded) {
             ours += usage.cpu_secs;
@@ -160,7 +163,7 @@ fn bench_generated_clusters(
         std::fs::write(&file, &text)?;
         drop(text);
         eprintln!("  {NODE_COUNT} x {primitives}, {label}: {:.1} MB", size / 1e6);
-        let ours = bench.tierce.measure_best(&file, &["-R"])?;
+        let ours = bench.tierce.measure_fastest_run(&file, &["-R"])?;
         anyhow::ensure!(ours.succeeded, "Tierce failed to schedule {}", file.display());
         // crm_simulate's cold start is quadratic, and too slow above 1,000 primitives.
         let is_feasible = primitives <= 1_000 || event != ClusterEvent::ColdStart;
@@ -168,7 +171,7 @@ fn bench_generated_clusters(
             .pacemaker
             .as_ref()
             .filter(|_| is_feasible)
-            .map(|p| p.measure_best(&file, &["-R"]))
+            .map(|p| p.measure_fastest_run(&file, &["-R"]))
             .transpose()?;
         let theirs = peer.map(|p| p.cpu_secs);
         table
@@ -215,7 +218,8 @@ fn add_memory_row(
         .set_note(format!("greatest memory over {:.1} MB of XML", xml_bytes / 1e6));
 }
 
-/// Toggles a ticket in an already parsed CIB. The limit is a third of a full parse and schedule.
+/// Measures replanning after a ticket is toggled in an already parsed CIB. Replanning may take at
+/// most a third of the CPU time of parsing and scheduling from scratch.
 fn bench_ticket_replan(table: &mut Table) -> anyhow::Result<()> {
     for primitives in [1_000, 5_000] {
         let text = generate_cib(NODE_COUNT, primitives, ClusterEvent::Settled);

@@ -13,7 +13,7 @@ use nix::sys::time::TimeValLike as _;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct ResourceUsage {
+pub(crate) struct ProcessUsage {
     /// User plus system time.
     pub(crate) cpu_secs: f64,
     pub(crate) peak_rss_bytes: f64,
@@ -22,13 +22,13 @@ pub(crate) struct ResourceUsage {
 
 /// The command line to measure.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct CostArgs {
+pub(crate) struct MeasuredCommandArgs {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     command: Vec<OsString>,
 }
 
-/// Entry point of the wrapper process. Prints a `ResourceUsage` as JSON on stdout.
-pub(crate) fn run_and_print_usage(args: &CostArgs) -> anyhow::Result<()> {
+/// Entry point of the wrapper process. Prints a `ProcessUsage` as JSON on stdout.
+pub(crate) fn run_and_print_process_usage(args: &MeasuredCommandArgs) -> anyhow::Result<()> {
     let (program, program_args) = args.command.split_first().context("no command")?;
     let status = Command::new(program)
         .args(program_args)
@@ -40,7 +40,7 @@ pub(crate) fn run_and_print_usage(args: &CostArgs) -> anyhow::Result<()> {
         .with_context(|| format!("starting {}", program.display()))?;
     let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
     let cpu_secs = (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6;
-    let cost = ResourceUsage {
+    let cost = ProcessUsage {
         cpu_secs,
         peak_rss_bytes: usage.max_rss() as f64 * 1024.0,
         succeeded: status.success(),
@@ -49,9 +49,9 @@ pub(crate) fn run_and_print_usage(args: &CostArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-const MAX_RUNS: usize = 3;
+const MAX_RUNS_PER_MEASUREMENT: usize = 3;
 /// A run that takes more CPU time than this is not repeated.
-const REPEAT_THRESHOLD_SECS: f64 = 10.0;
+const MAX_CPU_SECS_TO_REPEAT: f64 = 10.0;
 
 /// A program followed by its leading arguments.
 #[derive(Clone, Debug)]
@@ -60,14 +60,14 @@ pub(crate) struct SchedulerCommand(pub(crate) Vec<OsString>);
 impl SchedulerCommand {
     /// Returns the cheapest of up to three runs, since the first may have to load the program from
     /// disk.
-    pub(crate) fn measure_best(
+    pub(crate) fn measure_fastest_run(
         &self,
         cib: &Path,
         extra_args: &[&str],
-    ) -> anyhow::Result<ResourceUsage> {
+    ) -> anyhow::Result<ProcessUsage> {
         let mut best = self.measure_once(cib, extra_args)?;
-        for _ in 1..MAX_RUNS {
-            if best.cpu_secs > REPEAT_THRESHOLD_SECS {
+        for _ in 1..MAX_RUNS_PER_MEASUREMENT {
+            if best.cpu_secs > MAX_CPU_SECS_TO_REPEAT {
                 break;
             }
             let usage = self.measure_once(cib, extra_args)?;
@@ -78,7 +78,7 @@ impl SchedulerCommand {
         Ok(best)
     }
 
-    fn measure_once(&self, cib: &Path, extra_args: &[&str]) -> anyhow::Result<ResourceUsage> {
+    fn measure_once(&self, cib: &Path, extra_args: &[&str]) -> anyhow::Result<ProcessUsage> {
         let out = Command::new(std::env::current_exe()?)
             .arg("cost")
             .args(&self.0)

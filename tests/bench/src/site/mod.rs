@@ -26,7 +26,7 @@ use crate::testbed::ensure_root;
 
 const NODE_COUNT: usize = 3;
 const WAIT_TIMEOUT: Duration = Duration::from_mins(3);
-const RESOURCE_COUNT: usize = 100;
+const MEMORY_TEST_RESOURCE_COUNT: usize = 100;
 
 /// Options of `site`.
 #[derive(Clone, Debug, clap::Args)]
@@ -64,21 +64,32 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
     let host_info = HostInfo::gather()?;
     eprintln!("{host_info}");
     eprintln!("== tierce");
-    let ours = measure_site(&under_tierce::TierceSite::start()?, "fence_ipmilan", options.runs)?;
+    let ours = measure_failover_and_memory(
+        &under_tierce::TierceSite::start()?,
+        "fence_ipmilan",
+        options.runs,
+    )?;
     eprintln!("== tierce, with its own fence agent");
-    let native_agent =
-        measure_site(&under_tierce::TierceSite::start()?, "fence_tierce_ipmi", options.runs)?;
+    let native_agent = measure_failover_and_memory(
+        &under_tierce::TierceSite::start()?,
+        "fence_tierce_ipmi",
+        options.runs,
+    )?;
     let peer = if options.no_peer || !pacemaker::PacemakerSite::is_installed() {
         eprintln!("skipping the comparison: pacemaker is not installed, or --no-peer");
         SiteMetrics::default()
     } else {
         eprintln!("== pacemaker");
-        measure_site(&pacemaker::PacemakerSite::start()?, "fence_ipmilan", options.runs)
-            .context("pacemaker")?
+        measure_failover_and_memory(
+            &pacemaker::PacemakerSite::start()?,
+            "fence_ipmilan",
+            options.runs,
+        )
+        .context("pacemaker")?
     };
     let mut table = Table::with_peer("pacemaker");
-    table.add_distribution("site.death", &ours.failover_ms, &peer.failover_ms, None);
-    table.add_distribution(
+    table.add_min_median_max_rows("site.death", &ours.failover_ms, &peer.failover_ms, None);
+    table.add_min_median_max_rows(
         "site.death.own-agent",
         &native_agent.failover_ms,
         &peer.failover_ms,
@@ -88,9 +99,11 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
     table
         .add_row("site.memory.node", "MiB", mib(ours.max_node_rss_kib), mib(peer.max_node_rss_kib))
         .set_limit(60.0)
-        .set_note(format!("all processes of a node, {RESOURCE_COUNT} resources in the site"));
+        .set_note(format!(
+            "all processes of a node, {MEMORY_TEST_RESOURCE_COUNT} resources in the site"
+        ));
     println!("{host_info}\n");
-    options.report.print_and_check(&table, &table.to_json_with_host(&host_info)?)
+    options.report.print_and_check_limits(&table, &table.to_json_with_host(&host_info)?)
 }
 
 fn dummy_primitive_xml(id: &str) -> String {
@@ -101,10 +114,10 @@ fn dummy_primitive_xml(id: &str) -> String {
 }
 
 /// Looks for the Dummy agent's state file, so the result does not depend on the cluster manager.
-fn find_active_node(cluster: &BmcCluster, id: &str) -> Option<usize> {
+fn find_node_running_resource(cluster: &BmcCluster, id: &str) -> Option<usize> {
     let state_file = format!("/run/resource-agents/Dummy-{id}.state");
     let runs = |n: &usize| {
-        let file = cluster.nodes[*n].lock_machine().host_path(&state_file);
+        let file = cluster.nodes[*n].lock_machine().path_seen_from_host(&state_file);
         file.is_some_and(|file| file.exists())
     };
     (0..NODE_COUNT).find(runs)
@@ -114,30 +127,31 @@ fn wait_until<T>(description: &str, check: impl FnMut() -> Option<T>) -> anyhow:
     Ok(Wait::new(description, WAIT_TIMEOUT).try_until(check)?)
 }
 
-fn measure_site(
+fn measure_failover_and_memory(
     site: &impl ClusterManager,
-    agent: &str,
+    fence_agent: &str,
     runs: usize,
 ) -> anyhow::Result<SiteMetrics> {
     let cluster = site.cluster();
     let settled = || site.is_settled().then_some(());
     wait_until("the site is settled", settled)?;
-    let devices = cluster.fence_devices_xml(agent);
+    let devices = cluster.fence_devices_xml(fence_agent);
     site.replace_resources(&format!("{devices}{}", dummy_primitive_xml("web")))?;
     let mut metrics = SiteMetrics::default();
     for run in 1..=runs {
-        let old_node = wait_until("the service runs", || find_active_node(cluster, "web"))?;
+        let old_node =
+            wait_until("the service runs", || find_node_running_resource(cluster, "web"))?;
         wait_until("the site is settled", settled)?;
         let is_coordinator = site.coordinator() == Some(old_node);
-        let power_offs_before = cluster.nodes[old_node].power_off_count();
+        let power_offs_before = cluster.nodes[old_node].ipmi_power_off_count();
         cluster.nodes[old_node].lock_machine().power_off();
         let started_at = Instant::now();
         let new_node = wait_until("it runs elsewhere", || {
-            find_active_node(cluster, "web").filter(|n| *n != old_node)
+            find_node_running_resource(cluster, "web").filter(|n| *n != old_node)
         })?;
         let elapsed_ms = to_ms(started_at.elapsed());
         ensure!(
-            cluster.nodes[old_node].power_off_count() > power_offs_before,
+            cluster.nodes[old_node].ipmi_power_off_count() > power_offs_before,
             "nobody has fenced node {old_node}"
         );
         eprintln!(
@@ -148,10 +162,10 @@ fn measure_site(
     }
     wait_until("the site is settled", settled)?;
     let primitives: String =
-        (0..RESOURCE_COUNT).map(|n| dummy_primitive_xml(&format!("s{n}"))).collect();
+        (0..MEMORY_TEST_RESOURCE_COUNT).map(|n| dummy_primitive_xml(&format!("s{n}"))).collect();
     site.replace_resources(&format!("{devices}{primitives}"))?;
-    let last = format!("s{}", RESOURCE_COUNT - 1);
-    wait_until("all resources run", || find_active_node(cluster, &last))?;
+    let last = format!("s{}", MEMORY_TEST_RESOURCE_COUNT - 1);
+    wait_until("all resources run", || find_node_running_resource(cluster, &last))?;
     wait_until("the site is settled", settled)?;
     let node = |n: usize| {
         let processes = cluster.nodes[n].lock_machine().processes();

@@ -61,7 +61,7 @@ impl TierceSite {
         Ok(Self { cluster: BmcCluster::new(NODE_COUNT, boot)?, node_binary: program, dir })
     }
 
-    fn query_node(&self, n: usize, args: &[&str]) -> Option<String> {
+    fn send_node_request(&self, n: usize, args: &[&str]) -> Option<String> {
         let mut command = Command::new(&self.node_binary);
         command.arg("ask").arg(config_path(self.dir.path(), n)).args(args);
         let out = self.cluster.nodes[n].lock_machine().run(command).ok()?;
@@ -69,7 +69,7 @@ impl TierceSite {
     }
 
     fn node_states(&self) -> impl Iterator<Item = Value> + '_ {
-        let state = |n| serde_json::from_str(&self.query_node(n, &["state"])?).ok();
+        let state = |n| serde_json::from_str(&self.send_node_request(n, &["state"])?).ok();
         (0..NODE_COUNT).filter_map(state)
     }
 }
@@ -90,14 +90,15 @@ impl ClusterManager for TierceSite {
 
     fn coordinator(&self) -> Option<usize> {
         (0..NODE_COUNT).find(|n| {
-            let state =
-                self.query_node(*n, &["state"]).and_then(|text| serde_json::from_str(&text).ok());
+            let state = self
+                .send_node_request(*n, &["state"])
+                .and_then(|text| serde_json::from_str(&text).ok());
             state.is_some_and(|state: Value| state["role"] == "coordinator")
         })
     }
 
     fn replace_resources(&self, xml: &str) -> anyhow::Result<()> {
-        let old = Document::parse(self.query_node(0, &["cib"]).context("a CIB")?)?;
+        let old = Document::parse(self.send_node_request(0, &["cib"]).context("a CIB")?)?;
         let mut new = old.clone();
         let configuration = new.root().child("configuration").context("a configuration")?;
         let resources = configuration.child("resources").context("resources")?.node_id();
@@ -112,7 +113,7 @@ impl ClusterManager for TierceSite {
         Version::from_element(old.root())?.bumped(ChangeScope::Configuration).write_to(&mut new);
         let patch = self.dir.path().join("patch");
         std::fs::write(&patch, diff(&old, &new)?.to_xml())?;
-        self.query_node(0, &["patch", &patch.display().to_string()])
+        self.send_node_request(0, &["patch", &patch.display().to_string()])
             .context("the change was refused")?;
         Ok(())
     }

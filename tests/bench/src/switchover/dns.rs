@@ -32,13 +32,13 @@ pub(super) fn run(runs: usize, with_peer: bool, table: &mut Table) -> anyhow::Re
     let lab = Lab::build(&Topology::parse(TOPOLOGY, Path::new("names.toml"))?, &mut |_| {})?;
     let ours = lab.namespace("site")?.run_inside(|| measure_fenced_update(&lab, runs))??;
     let theirs = if with_peer { measure_nsupdate(&lab, runs)? } else { vec![] };
-    table.add_distribution("dns.update", &ours, &theirs, None);
+    table.add_min_median_max_rows("dns.update", &ours, &theirs, None);
     Ok(())
 }
 
 fn measure_fenced_update(lab: &Lab, runs: usize) -> anyhow::Result<Vec<f64>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let server = (lab.node_plan("ns")?.ip(), 53).into();
+    let server = (lab.node_plan("ns")?.primary_ip(), 53).into();
     let mut samples = Vec::new();
     for term in 1..=runs as u64 {
         let site = ["a", "b"][usize::from(term % 2 == 0)];
@@ -51,7 +51,7 @@ fn measure_fenced_update(lab: &Lab, runs: usize) -> anyhow::Result<Vec<f64>> {
             term: DnsTerm(term),
             site: SiteName::new(site)?,
             nonce: Nonce::random()?,
-            tsig: None,
+            tsig_key: None,
         };
         let from = MonoTime::now();
         runtime.block_on(update.apply(Instant::now() + CONVERGENCE_TIMEOUT))?;
@@ -62,7 +62,7 @@ fn measure_fenced_update(lab: &Lab, runs: usize) -> anyhow::Result<Vec<f64>> {
 }
 
 fn measure_nsupdate(lab: &Lab, runs: usize) -> anyhow::Result<Vec<f64>> {
-    let (server, file) = (lab.node_plan("ns")?.ip(), lab.path("update"));
+    let (server, file) = (lab.node_plan("ns")?.primary_ip(), lab.file_path("update"));
     let mut samples = Vec::new();
     for n in 1..=runs as u64 {
         let text = format!(

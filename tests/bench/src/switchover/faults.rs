@@ -14,8 +14,9 @@ use tierce_rig::{MonoTime, Programs, Random, poll_until};
 use super::fixture::CONVERGENCE_TIMEOUT;
 use crate::table::{Table, quantile, to_ms};
 
-/// Each entry is (label, fault, repair, suffix of the target name).
-const FAULTS: [(&str, FaultKind, FaultKind, &str); 6] = [
+/// Each entry is (label, fault, repair, target suffix). The suffix is appended to the holder's site
+/// name: `:agent` limits the fault to the agent's process.
+const FAULTS_WITH_REPAIRS: [(&str, FaultKind, FaultKind, &str); 6] = [
     ("cut", FaultKind::Cut, FaultKind::Heal, ""),
     ("power-off", FaultKind::PowerOff, FaultKind::PowerOn, ""),
     ("freeze", FaultKind::Freeze, FaultKind::Thaw, ""),
@@ -34,11 +35,11 @@ pub(super) fn run(faults: usize, seed: u64, table: &mut Table) -> anyhow::Result
         wait_until_healthy(&lab)?;
         let from = MonoTime::now();
         let holder = lab
-            .probe()?
+            .udp_probe()?
             .wait_for_reply_from("paris", from, FAULT_DURATION / 10)
             .map_or("rome", |_| "paris");
-        let index = usize::try_from(random.next_u64() % FAULTS.len() as u64)?;
-        let (label, fault, repair, suffix) = FAULTS[index];
+        let index = usize::try_from(random.next_u64() % FAULTS_WITH_REPAIRS.len() as u64)?;
+        let (label, fault, repair, suffix) = FAULTS_WITH_REPAIRS[index];
         let target = format!("{holder}{suffix}");
         std::thread::sleep(random.duration_up_to(Duration::from_millis(300)));
         lab.apply_fault(&Fault { kind: fault, target: target.clone() })?;
@@ -46,14 +47,14 @@ pub(super) fn run(faults: usize, seed: u64, table: &mut Table) -> anyhow::Result
         lab.apply_fault(&Fault { kind: repair, target })?;
         let repaired_at = MonoTime::now();
         let answered = poll_until(CONVERGENCE_TIMEOUT, || {
-            lab.probe().ok()?.last_reply().filter(|r| r.received_at > repaired_at)
+            lab.udp_probe().ok()?.last_reply().filter(|r| r.received_at > repaired_at)
         });
         answered.with_context(|| {
             format!("nobody answers after {label}; files in {}", lab.directory().display())
         })?;
         std::thread::sleep(FAULT_DURATION / 4);
-        let handovers = find_handovers(&lab.probe()?.replies_since(from));
-        overlap += handovers.iter().map(|c| c.overlapping_replies).sum::<usize>();
+        let handovers = find_handovers(&lab.udp_probe()?.replies_since(from));
+        overlap += handovers.iter().map(|c| c.overlapping_reply_count).sum::<usize>();
         outages_ms.extend(handovers.iter().map(|c| to_ms(c.outage)));
         let moves = handovers.len();
         eprintln!(

@@ -24,7 +24,7 @@ const SERVICE_PORT: u16 = 7;
 /// Generous, because GoBGP waits five seconds before it connects.
 pub(super) const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to keep listening after a switchover, to catch late responses from the old site.
-const SETTLE_TIME: Duration = Duration::from_millis(150);
+const REPLY_OBSERVATION_TIME: Duration = Duration::from_millis(150);
 
 /// The router between the client and the sites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl SpeakerKind {
     }
 
     /// The keys of a site's `[nodes.*]` table in the topology file.
-    fn node_toml(self) -> &'static str {
+    fn topology_node_toml(self) -> &'static str {
         match self {
             Self::TierceBgp | Self::TierceOspf | Self::Gobgp => "kind = \"linux\"",
             Self::Bird => "kind = \"router\"\ndaemon = \"bird\"",
@@ -100,7 +100,7 @@ impl SpeakerKind {
 pub(super) struct FixtureConfig {
     pub(super) router: CoreRouter,
     pub(super) speaker: SpeakerKind,
-    pub(super) hold_time: Duration,
+    pub(super) bgp_hold_time: Duration,
     /// `None` disables BFD.
     pub(super) bfd_interval: Option<Duration>,
     /// `None` disables the gate. Only Tierce's speaker has one.
@@ -113,7 +113,7 @@ impl FixtureConfig {
         Self {
             router,
             speaker,
-            hold_time: super::LONG_HOLD_TIME,
+            bgp_hold_time: super::LONG_BGP_HOLD_TIME,
             bfd_interval: None,
             gate_lease: None,
         }
@@ -127,7 +127,7 @@ pub(super) struct SwitchoverSample {
     /// From the old site's last response to the new site's first.
     pub(super) outage_ms: f64,
     /// Responses of the old site after the new site's first.
-    pub(super) stale_responses: usize,
+    pub(super) late_old_site_responses: usize,
 }
 
 #[derive(Debug)]
@@ -135,7 +135,7 @@ pub(super) struct RoutingFixture {
     pub(super) lab: Lab,
     pub(super) config: FixtureConfig,
     witnesses: [Witness; 2],
-    pub(super) holder: usize,
+    pub(super) holder_site: usize,
     pub(super) term: u64,
 }
 
@@ -148,7 +148,7 @@ impl RoutingFixture {
         let mut lab = Lab::build(&topology, &mut |_| {})?;
         let witnesses =
             [lab.start_witness(SITE_NAMES[0], 0)?, lab.start_witness(SITE_NAMES[1], 0)?];
-        let mut fixture = Self { lab, config, witnesses, holder: 0, term: 0 };
+        let mut fixture = Self { lab, config, witnesses, holder_site: 0, term: 0 };
         for site in [0, 1] {
             fixture.start_speaker(site)?;
         }
@@ -158,12 +158,12 @@ impl RoutingFixture {
         Ok(fixture)
     }
 
-    pub(super) fn standby(&self) -> usize {
-        1 - self.holder
+    pub(super) fn standby_site(&self) -> usize {
+        1 - self.holder_site
     }
 
     fn speaker_socket(&self, site: usize) -> PathBuf {
-        self.lab.path(SITE_NAMES[site]).join("speaker.sock")
+        self.lab.file_path(SITE_NAMES[site]).join("speaker.sock")
     }
 
     fn uplink_interface(&self, site: usize) -> anyhow::Result<LabInterface> {
@@ -173,7 +173,7 @@ impl RoutingFixture {
 
     /// Does nothing for BIRD and FRR, which the lab starts itself.
     pub(super) fn start_speaker(&mut self, site: usize) -> anyhow::Result<()> {
-        let (port, asn) = (self.uplink_interface(site)?, 65_001 + u32::try_from(site)?);
+        let (interface, asn) = (self.uplink_interface(site)?, 65_001 + u32::try_from(site)?);
         let mut command = match self.config.speaker {
             SpeakerKind::Bird | SpeakerKind::FrrBgp | SpeakerKind::FrrOspf => return Ok(()),
             SpeakerKind::TierceBgp | SpeakerKind::TierceOspf => {
@@ -184,21 +184,21 @@ impl RoutingFixture {
         if self.config.speaker.is_tierce() {
             let args = SpeakerArgs {
                 socket: self.speaker_socket(site),
-                peer: SocketAddr::new(port.peer_ip.into(), 179),
+                peer: SocketAddr::new(interface.peer_ip.into(), 179),
                 peer_as: 65_000,
                 local_as: asn,
-                address: port.address.ip,
+                address: interface.address.ip,
                 service: SERVICE_IP.parse()?,
-                hold: self.config.hold_time.as_secs(),
-                ospf: self.config.speaker.is_ospf().then(|| port.name.clone()),
+                hold: self.config.bgp_hold_time.as_secs(),
+                ospf: self.config.speaker.is_ospf().then(|| interface.name.clone()),
                 bfd: self.config.bfd_interval.map(|b| to_ms(b) as u64),
                 lease: self.config.gate_lease.map(|l| to_ms(l) as u64),
             };
             let _ = std::fs::remove_file(&args.socket);
             command.args(args.to_args());
         } else {
-            let file = self.lab.path(SITE_NAMES[site]).join("gobgpd.toml");
-            std::fs::write(&file, render_gobgp_config(&port, asn, self.config.hold_time))?;
+            let file = self.lab.file_path(SITE_NAMES[site]).join("gobgpd.toml");
+            std::fs::write(&file, render_gobgp_config(&interface, asn, self.config.bgp_hold_time))?;
             command.arg("-f").arg(file);
         }
         self.lab.spawn_on_node(SITE_NAMES[site], self.config.speaker.process_name(), command)?;
@@ -228,7 +228,7 @@ impl RoutingFixture {
     }
 
     /// Only Tierce's speakers use `term`.
-    pub(super) fn announce(&self, site: usize, term: u64) -> anyhow::Result<()> {
+    pub(super) fn announce_route(&self, site: usize, term: u64) -> anyhow::Result<()> {
         let prefix = format!("{SERVICE_IP}/32");
         match self.config.speaker {
             SpeakerKind::TierceBgp | SpeakerKind::TierceOspf => {
@@ -243,7 +243,7 @@ impl RoutingFixture {
         }
     }
 
-    pub(super) fn withdraw(&self, site: usize) -> anyhow::Result<()> {
+    pub(super) fn withdraw_route(&self, site: usize) -> anyhow::Result<()> {
         let prefix = format!("{SERVICE_IP}/32");
         match self.config.speaker {
             SpeakerKind::TierceBgp | SpeakerKind::TierceOspf => {
@@ -259,41 +259,41 @@ impl RoutingFixture {
     }
 
     /// Makes `site` the holder under the next term, without changing any route.
-    pub(super) fn grant(&mut self, site: usize) -> anyhow::Result<()> {
+    pub(super) fn grant_next_term(&mut self, site: usize) -> anyhow::Result<()> {
         self.term += 1;
         self.witnesses[site].set_term(self.term)?;
-        self.holder = site;
+        self.holder_site = site;
         Ok(())
     }
 
     /// Makes both sites announce the route, with traffic still going to the holder, and then grants
     /// the next term to the standby. Traffic moves once the old holder's route disappears. Returns
     /// the old and the new holder.
-    pub(super) fn prepare_standby(&mut self) -> anyhow::Result<(usize, usize)> {
-        let (old, new) = (self.holder, self.standby());
+    pub(super) fn prepare_backup_route_takeover(&mut self) -> anyhow::Result<(usize, usize)> {
+        let (old, new) = (self.holder_site, self.standby_site());
         self.term += 2;
-        self.announce(old, self.term)?;
-        self.announce(new, self.term - 1)?;
+        self.announce_route(old, self.term)?;
+        self.announce_route(new, self.term - 1)?;
         self.wait_for_both_routes()?;
         // Among equal routes the router prefers the older one, which may be the standby's. If so,
         // withdraw the standby's route and announce it again, to make it the newer one.
         if self
             .lab
-            .probe()?
-            .wait_for_reply_from(SITE_NAMES[old], MonoTime::now(), SETTLE_TIME)
+            .udp_probe()?
+            .wait_for_reply_from(SITE_NAMES[old], MonoTime::now(), REPLY_OBSERVATION_TIME)
             .is_none()
         {
-            self.withdraw(new)?;
-            let back = self.lab.probe()?.wait_for_reply_from(
+            self.withdraw_route(new)?;
+            let back = self.lab.udp_probe()?.wait_for_reply_from(
                 SITE_NAMES[old],
                 MonoTime::now(),
                 CONVERGENCE_TIMEOUT,
             );
             back.context("the holder does not answer")?;
-            self.announce(new, self.term - 1)?;
+            self.announce_route(new, self.term - 1)?;
             self.wait_for_both_routes()?;
         }
-        self.grant(new)?;
+        self.grant_next_term(new)?;
         Ok((old, new))
     }
 
@@ -308,20 +308,21 @@ impl RoutingFixture {
         }
     }
 
-    /// Tierce announces a better route before it withdraws the old one. The other speakers announce
-    /// equal routes, so they withdraw first.
+    /// Moves the route to site `to`, and times the switchover. Tierce announces a better route
+    /// before it withdraws the old one. The other speakers announce equal routes, so they withdraw
+    /// first.
     pub(super) fn switch_over(&mut self, to: usize) -> anyhow::Result<SwitchoverSample> {
         let old = 1 - to;
-        self.grant(to)?;
+        self.grant_next_term(to)?;
         let from = MonoTime::now();
         if self.config.speaker.is_tierce() {
-            self.announce(to, self.term)?;
-            self.withdraw(old)?;
+            self.announce_route(to, self.term)?;
+            self.withdraw_route(old)?;
         } else {
             if self.term > 1 {
-                self.withdraw(old)?;
+                self.withdraw_route(old)?;
             }
-            self.announce(to, self.term)?;
+            self.announce_route(to, self.term)?;
         }
         self.measure_switchover(from, to)
     }
@@ -333,7 +334,7 @@ impl RoutingFixture {
         from: MonoTime,
         to: usize,
     ) -> anyhow::Result<SwitchoverSample> {
-        let probe = self.lab.probe()?;
+        let probe = self.lab.udp_probe()?;
         let first = probe.wait_for_reply_from(SITE_NAMES[to], from, CONVERGENCE_TIMEOUT);
         let first: ProbeReply = first.with_context(|| {
             format!(
@@ -342,13 +343,13 @@ impl RoutingFixture {
                 self.lab.directory().display()
             )
         })?;
-        std::thread::sleep(SETTLE_TIME);
-        let replies = probe.replies_since(from - SETTLE_TIME);
+        std::thread::sleep(REPLY_OBSERVATION_TIME);
+        let replies = probe.replies_since(from - REPLY_OBSERVATION_TIME);
         let change = find_handovers(&replies).pop();
         Ok(SwitchoverSample {
             elapsed_ms: first.received_at.ms_since(from),
             outage_ms: change.as_ref().map_or(0.0, |c| to_ms(c.outage)),
-            stale_responses: change.map_or(0, |c| c.overlapping_replies),
+            late_old_site_responses: change.map_or(0, |c| c.overlapping_reply_count),
         })
     }
 
@@ -387,7 +388,7 @@ fn render_topology(config: &FixtureConfig) -> String {
          [nodes.client]\nkind = \"client\"\n\
          [nodes.core]\nkind = \"router\"\ndaemon = \"{}\"\nospf = {}\n{bfd}\
          [[links]]\nendpoints = [\"client:eth0\", \"core:eth1\"]\n",
-        config.hold_time.as_secs(),
+        config.bgp_hold_time.as_secs(),
         config.router.label(),
         config.speaker.is_ospf(),
     );
@@ -398,7 +399,7 @@ fn render_topology(config: &FixtureConfig) -> String {
             "[nodes.{site}]\n{}\n{site_bfd}as = {}\nexec = [\"ip address add {SERVICE_IP}/32 dev \
              lo\"]\n\
              [[links]]\nendpoints = [\"{site}:eth0\", \"core:eth{}\"]\nswitched = {}\n",
-            config.speaker.node_toml(),
+            config.speaker.topology_node_toml(),
             65_001 + number,
             number + 2,
             config.router == CoreRouter::Frr,
@@ -407,14 +408,14 @@ fn render_topology(config: &FixtureConfig) -> String {
     text
 }
 
-fn render_gobgp_config(port: &LabInterface, asn: u32, hold: Duration) -> String {
+fn render_gobgp_config(interface: &LabInterface, asn: u32, hold: Duration) -> String {
     format!(
         "[global.config]\nas = {asn}\nrouter-id = \"{}\"\nport = -1\n\
          [[neighbors]]\n[neighbors.config]\nneighbor-address = \"{}\"\npeer-as = 65000\n\
          [neighbors.timers.config]\nconnect-retry = 1\nidle-hold-time-after-reset = 1\n\
          hold-time = {}\nkeepalive-interval = {}\n",
-        port.address.ip,
-        port.peer_ip,
+        interface.address.ip,
+        interface.peer_ip,
         hold.as_secs(),
         (hold.as_secs() / 3).max(1),
     )

@@ -1,9 +1,9 @@
 //! Compares Tierce's route switchover with scripted routing daemons in the same lab.
 //!
 //! Both sites run the service, so the route alone decides which one responds. A client probes the
-//! address every millisecond through a BIRD or FRR router. Each time runs from the first command,
-//! or the fault, to the first response from the new site, and includes the router's delay. The
-//! limits assume an idle host.
+//! address every millisecond through a BIRD or FRR router. A switchover is timed from the first
+//! command, or the fault, to the first response from the new site, and includes the router's delay.
+//! The limits assume an idle host.
 //!
 //! | part | what happens |
 //! |---|---|
@@ -18,7 +18,7 @@
 //! | `dns` | a record is changed at a BIND primary, by Tierce's fenced update or by nsupdate |
 //!
 //! To measure another way of announcing routes, add a `SpeakerKind` variant and a row in the
-//! matching part.
+//! matching scenario.
 
 mod dns;
 mod faults;
@@ -42,12 +42,12 @@ use fixture::{
 pub(crate) use speaker::{SpeakerArgs, run_speaker};
 
 /// Long enough for a BGP session to survive every injected cut.
-const LONG_HOLD_TIME: Duration = Duration::from_secs(90);
+const LONG_BGP_HOLD_TIME: Duration = Duration::from_secs(90);
 /// The lowest nonzero hold time that BGP allows.
-const MIN_HOLD_TIME: Duration = Duration::from_secs(3);
+const MIN_BGP_HOLD_TIME: Duration = Duration::from_secs(3);
 /// The pause before each OSPF switchover. Routers discard a link-state advertisement (LSA) that
 /// changes twice within a second.
-const LSA_PAUSE: Duration = Duration::from_millis(1_200);
+const PAUSE_BEFORE_OSPF_SWITCHOVER: Duration = Duration::from_millis(1_200);
 /// The time between BFD packets. A BFD session goes down after three missed packets.
 const BFD_INTERVAL: Duration = Duration::from_millis(50);
 /// The wait before a link with BFD is cut. A new BFD session sends slowly until both ends have
@@ -68,7 +68,7 @@ pub(crate) struct Options {
     faults: usize,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<SwitchoverPart>,
+    only: Vec<SwitchoverScenario>,
     /// Skip the comparison with BIRD, FRR, GoBGP and nsupdate.
     #[arg(long)]
     no_peer: bool,
@@ -78,7 +78,7 @@ pub(crate) struct Options {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum SwitchoverPart {
+enum SwitchoverScenario {
     /// Move the route on purpose, using BGP.
     Planned,
     /// Move the route on purpose, using OSPF.
@@ -106,7 +106,7 @@ struct SwitchoverBench {
 
 type SwitchoverSamples = Vec<SwitchoverSample>;
 
-/// Returns `false` if a part fails, or if `--check` is given and a limit is exceeded.
+/// Returns `false` if a scenario fails, or if `--check` is given and a limit is exceeded.
 pub(crate) fn run_benchmark(options: Options) -> anyhow::Result<bool> {
     ensure_root()?;
     install_signal_cleanup()?;
@@ -115,15 +115,19 @@ pub(crate) fn run_benchmark(options: Options) -> anyhow::Result<bool> {
     eprintln!("{host_info}\nto reproduce: --seed {seed}");
     let bench = SwitchoverBench { options, seed };
     let (mut table, mut has_failed) = (Table::with_peer("today"), false);
-    let is_selected =
-        |part: &&SwitchoverPart| bench.options.only.is_empty() || bench.options.only.contains(part);
-    for part in SwitchoverPart::value_variants().iter().filter(is_selected) {
+    let is_selected = |part: &&SwitchoverScenario| {
+        bench.options.only.is_empty() || bench.options.only.contains(part)
+    };
+    for part in SwitchoverScenario::value_variants().iter().filter(is_selected) {
         let name = part.to_possible_value().map_or(String::new(), |v| v.get_name().to_owned());
-        let runs =
-            if *part == SwitchoverPart::Faults { bench.options.faults } else { bench.options.runs };
+        let runs = if *part == SwitchoverScenario::Faults {
+            bench.options.faults
+        } else {
+            bench.options.runs
+        };
         eprintln!("== {name}: {runs} runs");
-        // A failed part fails the run, but the remaining parts are still measured.
-        if let Err(e) = bench.run_part(*part, &mut table) {
+        // A failed scenario fails the run, but the remaining ones are still measured.
+        if let Err(e) = bench.run_scenario(*part, &mut table) {
             eprintln!("error: part {name}: {e:#}");
             table
                 .add_row(format!("{name}.broken"), "-", None, None)
@@ -133,46 +137,49 @@ pub(crate) fn run_benchmark(options: Options) -> anyhow::Result<bool> {
         }
     }
     println!("{host_info}\n");
-    Ok(bench.options.report.print_and_check(&table, &table.to_json_with_host(&host_info)?)?
+    Ok(bench
+        .options
+        .report
+        .print_and_check_limits(&table, &table.to_json_with_host(&host_info)?)?
         && !has_failed)
 }
 
 impl SwitchoverBench {
-    fn run_part(&self, part: SwitchoverPart, table: &mut Table) -> anyhow::Result<()> {
+    fn run_scenario(&self, part: SwitchoverScenario, table: &mut Table) -> anyhow::Result<()> {
         match part {
-            SwitchoverPart::Planned => self.bench_planned_bgp(table),
-            SwitchoverPart::Ospf => self.bench_planned_ospf(table),
-            SwitchoverPart::Stale => self.compare_with_bird(
+            SwitchoverScenario::Planned => self.bench_planned_bgp(table),
+            SwitchoverScenario::Ospf => self.bench_planned_ospf(table),
+            SwitchoverScenario::Stale => self.compare_with_bird(
                 table,
                 ("stale", Some(80.0)),
-                (LONG_HOLD_TIME, MIN_HOLD_TIME),
+                (LONG_BGP_HOLD_TIME, MIN_BGP_HOLD_TIME),
                 None,
-                measure_stale_route,
+                measure_stale_route_override,
             ),
-            SwitchoverPart::Killed => self.compare_with_bird(
+            SwitchoverScenario::Killed => self.compare_with_bird(
                 table,
                 ("killed", Some(100.0)),
-                (LONG_HOLD_TIME, LONG_HOLD_TIME),
+                (LONG_BGP_HOLD_TIME, LONG_BGP_HOLD_TIME),
                 None,
                 measure_speaker_kill,
             ),
-            SwitchoverPart::Silent => self.compare_with_bird(
+            SwitchoverScenario::Silent => self.compare_with_bird(
                 table,
                 ("silent", None),
-                (MIN_HOLD_TIME, MIN_HOLD_TIME),
+                (MIN_BGP_HOLD_TIME, MIN_BGP_HOLD_TIME),
                 None,
                 measure_silent_cut,
             ),
-            SwitchoverPart::Bfd => self.compare_with_bird(
+            SwitchoverScenario::Bfd => self.compare_with_bird(
                 table,
                 ("bfd", None),
-                (LONG_HOLD_TIME, LONG_HOLD_TIME),
+                (LONG_BGP_HOLD_TIME, LONG_BGP_HOLD_TIME),
                 Some(BFD_INTERVAL),
                 measure_cut_with_bfd,
             ),
-            SwitchoverPart::Gate => self.bench_gate_expiry(table),
-            SwitchoverPart::Faults => faults::run(self.options.faults, self.seed, table),
-            SwitchoverPart::Dns => dns::run(self.options.runs, !self.options.no_peer, table),
+            SwitchoverScenario::Gate => self.bench_gate_expiry(table),
+            SwitchoverScenario::Faults => faults::run(self.options.faults, self.seed, table),
+            SwitchoverScenario::Dns => dns::run(self.options.runs, !self.options.no_peer, table),
         }
     }
 
@@ -202,7 +209,7 @@ impl SwitchoverBench {
     fn bench_planned_bgp(&self, table: &mut Table) -> anyhow::Result<()> {
         let measure = |router, speaker| {
             let config = FixtureConfig::new(router, speaker);
-            self.collect_samples(config, |fixture| fixture.switch_over(fixture.standby()))
+            self.collect_samples(config, |fixture| fixture.switch_over(fixture.standby_site()))
         };
         for (router, limit, peer) in [
             (CoreRouter::Bird, 5.0, &[SpeakerKind::Bird][..]),
@@ -219,7 +226,7 @@ impl SwitchoverBench {
                     continue;
                 }
                 let [ours, theirs] =
-                    [&ours, &theirs].map(|samples| quantile(&elapsed_times(samples), 0.5));
+                    [&ours, &theirs].map(|samples| quantile(&elapsed_times_ms(samples), 0.5));
                 let name = format!("{name}.beside-{}", speaker.label());
                 table.add_row(name, "ms", ours, theirs).set_note("median");
             }
@@ -232,8 +239,8 @@ impl SwitchoverBench {
         let measure = |speaker| {
             let config = FixtureConfig::new(CoreRouter::Frr, speaker);
             self.collect_samples(config, |fixture| {
-                std::thread::sleep(LSA_PAUSE);
-                fixture.switch_over(fixture.standby())
+                std::thread::sleep(PAUSE_BEFORE_OSPF_SWITCHOVER);
+                fixture.switch_over(fixture.standby_site())
             })
         };
         let ours = measure(SpeakerKind::TierceOspf)?;
@@ -242,29 +249,30 @@ impl SwitchoverBench {
         Ok(())
     }
 
-    /// Runs `scenario` behind an FRR router, first with Tierce's speaker at the sites and then with
-    /// BIRD. `ours` is Tierce's BGP hold time, and `peer` is BIRD's.
+    /// Runs `scenario` behind an FRR router, first with Tierce's BGP speaker at the sites and then
+    /// with BIRD. `bfd` is the interval between BFD packets; `None` disables BFD.
     fn compare_with_bird(
         &self,
         table: &mut Table,
         (name, limit): (&str, Option<f64>),
-        (ours, peer): (Duration, Duration),
+        (tierce_hold_time, bird_hold_time): (Duration, Duration),
         bfd: Option<Duration>,
         scenario: fn(&mut RoutingFixture) -> anyhow::Result<SwitchoverSample>,
     ) -> anyhow::Result<()> {
         let measure = |speaker, hold| {
             self.collect_samples(
                 FixtureConfig {
-                    hold_time: hold,
+                    bgp_hold_time: hold,
                     bfd_interval: bfd,
                     ..FixtureConfig::new(CoreRouter::Frr, speaker)
                 },
                 scenario,
             )
         };
-        let ours = measure(SpeakerKind::TierceBgp, ours)?;
-        let peer = if self.options.no_peer { vec![] } else { measure(SpeakerKind::Bird, peer)? };
-        add_result_rows(table, name, &ours, &peer, limit);
+        let tierce_hold_time = measure(SpeakerKind::TierceBgp, tierce_hold_time)?;
+        let bird_hold_time =
+            if self.options.no_peer { vec![] } else { measure(SpeakerKind::Bird, bird_hold_time)? };
+        add_result_rows(table, name, &tierce_hold_time, &bird_hold_time, limit);
         Ok(())
     }
 
@@ -275,8 +283,13 @@ impl SwitchoverBench {
         };
         let open = self.collect_samples(config, measure_gate_expiry)?;
         let limit = to_ms(GATE_LEASE) + 20.0;
-        let worst = quantile(&elapsed_times(&open), 1.0);
-        table.add_row("gate.frozen-agent.median", "ms", quantile(&elapsed_times(&open), 0.5), None);
+        let worst = quantile(&elapsed_times_ms(&open), 1.0);
+        table.add_row(
+            "gate.frozen-agent.median",
+            "ms",
+            quantile(&elapsed_times_ms(&open), 0.5),
+            None,
+        );
         table
             .add_row("gate.frozen-agent.max", "ms", worst, None)
             .set_limit(limit)
@@ -285,7 +298,7 @@ impl SwitchoverBench {
     }
 }
 
-fn elapsed_times(samples: &[SwitchoverSample]) -> Vec<f64> {
+fn elapsed_times_ms(samples: &[SwitchoverSample]) -> Vec<f64> {
     samples.iter().map(|s| s.elapsed_ms).collect()
 }
 
@@ -296,30 +309,32 @@ fn add_result_rows(
     peer: &[SwitchoverSample],
     limit: Option<f64>,
 ) {
-    table.add_distribution(name, &elapsed_times(ours), &elapsed_times(peer), limit);
+    table.add_min_median_max_rows(name, &elapsed_times_ms(ours), &elapsed_times_ms(peer), limit);
     let loss = |samples: &[SwitchoverSample]| {
         quantile(&samples.iter().map(|s| s.outage_ms).collect::<Vec<_>>(), 0.5)
     };
     table.add_row(format!("{name}.loss"), "ms", loss(ours), loss(peer)).set_note("median");
     let overlap = |samples: &[SwitchoverSample]| {
-        samples.iter().map(|s| s.stale_responses as f64).reduce(|a, b| a + b)
+        samples.iter().map(|s| s.late_old_site_responses as f64).reduce(|a, b| a + b)
     };
     let row = table.add_row(format!("{name}.overlap"), "answers", overlap(ours), overlap(peer));
     row.set_limit(0.0).set_note("all runs");
 }
 
-/// Isolates the holder, whose route stays at the router, and grants the other site at once. The
-/// wait for the lease to expire is left out, because `failover` measures it.
-fn measure_stale_route(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
-    let (old, new) = (fixture.holder, fixture.standby());
+/// Isolates the holder, whose route stays at the router, and measures how long the other site's new
+/// route takes to win. That site becomes the holder at once, without waiting for the lease to
+/// expire, because the `failover` benchmark measures that wait.
+fn measure_stale_route_override(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
+    let (old, new) = (fixture.holder_site, fixture.standby_site());
     fixture.inject_site_fault(FaultKind::Cut, old)?;
-    fixture.grant(new)?;
+    fixture.grant_next_term(new)?;
     let from = MonoTime::now();
-    fixture.announce(new, fixture.term)?;
+    fixture.announce_route(new, fixture.term)?;
     let result = fixture.measure_switchover(from, new)?;
     fixture.inject_site_fault(FaultKind::Heal, old)?;
-    fixture.withdraw(old)?;
-    // Switch back, so that the next run starts with an established session.
+    fixture.withdraw_route(old)?;
+    // Switch back to the reconnected site, so that its BGP session is established again before the
+    // next run.
     fixture.switch_over(old)?;
     Ok(result)
 }
@@ -327,47 +342,47 @@ fn measure_stale_route(fixture: &mut RoutingFixture) -> anyhow::Result<Switchove
 /// Kills the holder's speaker, and measures how long the router takes to switch to the backup route
 /// that the standby already announces.
 fn measure_speaker_kill(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
-    let (old, new) = fixture.prepare_standby()?;
+    let (old, new) = fixture.prepare_backup_route_takeover()?;
     let from = MonoTime::now();
     fixture.inject_speaker_fault(FaultKind::Kill, old)?;
     let result = fixture.measure_switchover(from, new)?;
     fixture.restart_speaker(old)?;
-    fixture.announce(new, fixture.term)?;
+    fixture.announce_route(new, fixture.term)?;
     Ok(result)
 }
 
 /// Drops all packets on the holder's link, and measures how long the router takes to switch to the
 /// backup route that the standby already announces.
 fn measure_silent_cut(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
-    let (old, new) = fixture.prepare_standby()?;
+    let (old, new) = fixture.prepare_backup_route_takeover()?;
     let from = MonoTime::now();
     fixture.inject_site_fault(FaultKind::Cut, old)?;
     let result = fixture.measure_switchover(from, new)?;
-    fixture.announce(new, fixture.term)?;
+    fixture.announce_route(new, fixture.term)?;
     fixture.inject_site_fault(FaultKind::Heal, old)?;
     Ok(result)
 }
 
 fn measure_cut_with_bfd(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
-    fixture.prepare_standby()?;
-    // `prepare_standby` was called only to bring up the routing sessions of both sites, so undo its
-    // change of holder.
-    fixture.holder = fixture.standby();
+    fixture.prepare_backup_route_takeover()?;
+    // `prepare_backup_route_takeover` was called only to bring up the routing sessions of both
+    // sites, so undo its change of holder.
+    fixture.holder_site = fixture.standby_site();
     std::thread::sleep(BFD_SETTLE_TIME);
     measure_silent_cut(fixture)
 }
 
 /// The returned `elapsed_ms` is how long the holder kept responding after SIGSTOP.
 fn measure_gate_expiry(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
-    let holder = fixture.holder;
+    let holder = fixture.holder_site;
     let from = MonoTime::now();
     fixture.inject_speaker_fault(FaultKind::Freeze, holder)?;
     std::thread::sleep(GATE_LEASE * 2);
-    let replies = fixture.lab.probe()?.replies_since(from);
+    let replies = fixture.lab.udp_probe()?.replies_since(from);
     let last = replies.iter().filter(|r| *r.site == *SITE_NAMES[holder]).map(|r| r.sent_at).max();
     fixture.inject_speaker_fault(FaultKind::Thaw, holder)?;
     let last = last.context("inconclusive: the holder never responded")?;
-    let back = fixture.lab.probe()?.wait_for_reply_from(
+    let back = fixture.lab.udp_probe()?.wait_for_reply_from(
         SITE_NAMES[holder],
         MonoTime::now(),
         fixture::CONVERGENCE_TIMEOUT,

@@ -115,12 +115,16 @@ impl RouteAnnouncer {
         config.hold_time = Duration::from_secs(args.hold);
         config.bfd = args.bfd.map(|ms| {
             let interval = Duration::from_millis(ms);
-            BfdConfig { interval, detect_multiplier: 3, ..BfdConfig::new(args.peer.ip()) }
+            BfdConfig {
+                packet_interval: interval,
+                detect_multiplier: 3,
+                ..BfdConfig::new(args.peer.ip())
+            }
         });
         Ok(Self::Bgp(Speaker::spawn(config)?))
     }
 
-    fn apply(&self, command: RouteCommand, service: Ipv4Addr) -> anyhow::Result<()> {
+    fn announce_or_withdraw(&self, command: RouteCommand, service: Ipv4Addr) -> anyhow::Result<()> {
         let prefix = format!("{service}/32");
         match (self, command) {
             (Self::Bgp(s), RouteCommand::Announce(term)) => {
@@ -136,7 +140,7 @@ impl RouteAnnouncer {
     }
 }
 
-/// Returns only on an error. The benchmark kills the process.
+/// Runs until the benchmark kills the process, so it returns only on an error.
 pub(crate) fn run_speaker(args: &SpeakerArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -146,7 +150,8 @@ pub(crate) fn run_speaker(args: &SpeakerArgs) -> anyhow::Result<()> {
             let mut bytes = [0; MAX_COMMAND_BYTES];
             loop {
                 let len = socket.recv(&mut bytes).await?;
-                announcer.apply(serde_json::from_slice(&bytes[..len])?, args.service)?;
+                announcer
+                    .announce_or_withdraw(serde_json::from_slice(&bytes[..len])?, args.service)?;
             }
         };
         match args.lease.map(Duration::from_millis) {
@@ -163,7 +168,7 @@ pub(crate) fn run_speaker(args: &SpeakerArgs) -> anyhow::Result<()> {
 async fn keep_gate_open(service: Ipv4Addr, lease: Duration) -> anyhow::Result<()> {
     let service = IpAddr::from(service);
     let mut gate = Gate::install(GateOptions::default())?;
-    gate.protect(service)?;
+    gate.guard_address(service)?;
     let mut ticker = interval(lease / RENEWALS_PER_LEASE);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tierce_link::{
-    Identity, Link, LinkEvent, PeerSpec, Role as LinkRole, Settings, Tenant, TenantQuota,
+    Identity, Link, LinkEvent, PeerToDial, QuicLinkSettings, Role as LinkRole, Tenant, TenantQuota,
 };
 use tierce_rig::Random;
 use tierce_tests::wait::Wait;
@@ -39,14 +39,14 @@ const DIAL_BATCH_SIZE: usize = 10;
 /// Each of the two sites connects to the arbitrator.
 const CONNECTIONS_PER_TENANT: usize = 2;
 /// After this time, the next batch dials even if connections are still missing.
-const BATCH_TIMEOUT: Duration = Duration::from_secs(20);
+const DIAL_BATCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Also used as the handshake timeout and the maximum backoff.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Settings of the load generator.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct LoadArgs {
+pub(crate) struct LoadGeneratorArgs {
     /// Number of the first tenant.
     #[arg(long)]
     first: usize,
@@ -64,14 +64,14 @@ pub(crate) struct LoadArgs {
     pki: PathBuf,
 }
 
-impl LoadArgs {
+impl LoadGeneratorArgs {
     fn tenant_range(&self) -> Range<usize> {
         self.first..self.first + self.tenants
     }
 }
 
 /// Reports each phase, and the final statistics, as JSON lines on stdout.
-pub(crate) fn run_load_generator(args: &LoadArgs) -> anyhow::Result<()> {
+pub(crate) fn run_load_generator(args: &LoadGeneratorArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     tokio::task::LocalSet::new().block_on(&runtime, generate_load(args))
 }
@@ -81,25 +81,25 @@ fn lease_timing() -> Timing {
 }
 
 /// A QUIC endpoint shared by one site of every tenant: all `north` sites, or all `south` sites.
-struct SharedEndpoint {
+struct SharedQuicEndpoint {
     link: Link,
     events: Receiver<LinkEvent>,
-    site_by_tenant: HashMap<String, usize>,
+    site_index_by_tenant: HashMap<String, usize>,
 }
 
-async fn generate_load(args: &LoadArgs) -> anyhow::Result<()> {
+async fn generate_load(args: &LoadGeneratorArgs) -> anyhow::Result<()> {
     let (mut endpoints, mut sites) = (Vec::new(), Vec::new());
     for _ in SITE_NAMES {
         // Generous timeouts keep an overloaded generator from dropping its connections.
-        let settings = Settings {
+        let settings = QuicLinkSettings {
             event_queue_capacity: 16_384,
             dial_timeout: DIAL_TIMEOUT,
             handshake_timeout: DIAL_TIMEOUT,
             backoff_max: DIAL_TIMEOUT,
-            ..Settings::for_renewal_period(RENEWAL_INTERVAL * 4, 6)
+            ..QuicLinkSettings::for_renewal_period(RENEWAL_INTERVAL * 4, 6)
         };
         let (link, events) = Link::bind("127.0.0.1:0".parse()?, settings)?;
-        endpoints.push(SharedEndpoint { link, events, site_by_tenant: HashMap::new() });
+        endpoints.push(SharedQuicEndpoint { link, events, site_index_by_tenant: HashMap::new() });
     }
     let addresses: Vec<String> = endpoints
         .iter()
@@ -116,41 +116,41 @@ async fn generate_load(args: &LoadArgs) -> anyhow::Result<()> {
             bytes[8..].copy_from_slice(&random.next_u64().to_le_bytes());
             let site =
                 SimulatedSite::new(&Tenant::new(&name)?, endpoint_index, plan.clone(), bytes)?;
-            endpoint.site_by_tenant.insert(name.clone(), sites.len());
+            endpoint.site_index_by_tenant.insert(name.clone(), sites.len());
             sites.push((endpoint_index, site));
         }
     }
-    let dialling: Vec<Link> =
+    let links: Vec<Link> =
         endpoints.iter().map(|endpoint_index| endpoint_index.link.clone()).collect();
     let mut load = LoadGenerator::new(endpoints, sites);
     let open_connections = load.open_connections.clone();
     let dial = dial_in_batches(
-        dialling,
+        links,
         args.tenant_range(),
         args.pki.clone(),
         args.arbitrator,
         open_connections,
     );
-    let dialled = tokio::task::spawn_local(dial);
+    let dial_task = tokio::task::spawn_local(dial);
     load.connect_site_pairs();
     let started_at = Instant::now();
-    while load.missing_sessions() > 0 && started_at.elapsed() < SESSION_OPEN_TIMEOUT {
+    while load.count_sites_without_session() > 0 && started_at.elapsed() < SESSION_OPEN_TIMEOUT {
         load.run_for(Duration::from_secs(2)).await;
-        let missing = load.missing_sessions();
+        let missing = load.count_sites_without_session();
         println!(
             "{missing} of {} sessions missing; so far {:?}",
             2 * args.tenants,
             load.link_event_counts
         );
     }
-    dialled.await??;
+    dial_task.await??;
     load.run_for(SETTLE_TIME).await;
-    load.start_window();
+    load.start_measurement_window();
     println!("{}", json!({ "now": "begins", "after_s": started_at.elapsed().as_secs_f64() }));
     let window = Instant::now();
     load.run_for(Duration::from_secs(args.window)).await;
     let seconds = window.elapsed().as_secs_f64();
-    load.stats.is_window_open = false;
+    load.stats.is_measuring = false;
     println!("{}", json!({ "now": "closes", "seconds": seconds }));
     load.run_for(RESPONSE_TIMEOUT).await;
     let unanswered = load.unanswered_renewals();
@@ -163,7 +163,8 @@ async fn generate_load(args: &LoadArgs) -> anyhow::Result<()> {
     let slowest = latencies.iter().copied().filter(|ms| ms.is_finite()).fold(0.0, f64::max);
     let summary = json!({
         "now": "ends", "seconds": seconds, "sent": stats.sent, "answers": stats.latencies_us.len(),
-        "refused": stats.refused, "unanswered": unanswered, "missing": load.missing_sessions(),
+        "refused": stats.refused, "unanswered": unanswered,
+        "missing": load.count_sites_without_session(),
         "p50_ms": quantile(&latencies, 0.5), "p99_ms": quantile(&latencies, 0.99),
         "max_ms": slowest,
         "lag_p99_ms": quantile(&lags, 0.99),
@@ -205,13 +206,13 @@ async fn dial_in_batches(
         }
         for link in &links {
             let identity = Identity::new(&name, LinkRole::Arbitrator, "arb")?;
-            link.add_peer(PeerSpec { identity, addresses: vec![arbitrator.to_string()] })?;
+            link.add_peer(PeerToDial { identity, addresses: vec![arbitrator.to_string()] })?;
         }
         // Wait for the earlier batches, because a handshake storm is not what is being measured.
         if n % DIAL_BATCH_SIZE == DIAL_BATCH_SIZE - 1 {
             let expected = CONNECTIONS_PER_TENANT * (n + 1 - DIAL_BATCH_SIZE);
             // A timeout is not an error: the next batch starts anyway.
-            let _ = Wait::new("the batch", BATCH_TIMEOUT)
+            let _ = Wait::new("the batch", DIAL_BATCH_TIMEOUT)
                 .try_until_async(async || open_connections.get() >= expected)
                 .await;
         }
@@ -221,11 +222,11 @@ async fn dial_in_batches(
 
 /// Single-threaded event loop. A tenant's two sites have the adjacent indices `n` and `n ^ 1`.
 struct LoadGenerator {
-    endpoints: Vec<SharedEndpoint>,
+    endpoints: Vec<SharedQuicEndpoint>,
     sites: Vec<(usize, SimulatedSite)>,
-    timers: BinaryHeap<Reverse<(TokioInstant, usize)>>,
-    /// The time of each site's next tick. An entry in `timers` with a different time is stale.
-    deadlines: Vec<TokioInstant>,
+    tick_timers: BinaryHeap<Reverse<(TokioInstant, usize)>>,
+    /// The time of each site's next tick. An entry in `tick_timers` with a different time is stale.
+    next_tick_by_site: Vec<TokioInstant>,
     stats: RenewalStats,
     open_connections: Rc<Cell<usize>>,
     /// Counts of connects, disconnects and refusals, keyed by reason.
@@ -233,21 +234,29 @@ struct LoadGenerator {
 }
 
 impl LoadGenerator {
-    fn new(endpoints: Vec<SharedEndpoint>, sites: Vec<(usize, SimulatedSite)>) -> Self {
+    fn new(endpoints: Vec<SharedQuicEndpoint>, sites: Vec<(usize, SimulatedSite)>) -> Self {
         let now = TokioInstant::now();
         let timers = (0..sites.len()).map(|n| Reverse((now, n))).collect();
         let deadlines = vec![now; sites.len()];
         let (stats, open_connections, link_event_counts) =
             (RenewalStats::default(), Rc::default(), BTreeMap::new());
-        Self { endpoints, sites, timers, deadlines, stats, open_connections, link_event_counts }
+        Self {
+            endpoints,
+            sites,
+            tick_timers: timers,
+            next_tick_by_site: deadlines,
+            stats,
+            open_connections,
+            link_event_counts,
+        }
     }
 
-    fn missing_sessions(&self) -> usize {
+    fn count_sites_without_session(&self) -> usize {
         self.sites.iter().filter(|(_, s)| !s.has_session()).count()
     }
 
-    fn start_window(&mut self) {
-        self.stats = RenewalStats { is_window_open: true, ..RenewalStats::default() };
+    fn start_measurement_window(&mut self) {
+        self.stats = RenewalStats { is_measuring: true, ..RenewalStats::default() };
         self.sites.iter_mut().for_each(|(_, s)| s.clear_pending_renewals());
     }
 
@@ -259,7 +268,8 @@ impl LoadGenerator {
     async fn run_for(&mut self, duration: Duration) {
         let end = TokioInstant::now() + duration;
         while TokioInstant::now() < end {
-            let wake = self.timers.peek().map_or(end, |Reverse((deadline, _))| *deadline).min(end);
+            let wake =
+                self.tick_timers.peek().map_or(end, |Reverse((deadline, _))| *deadline).min(end);
             let [north, south] = &mut self.endpoints[..] else { return };
             let received = tokio::select! {
                 Some(event) = north.events.recv() => Some((0, event)),
@@ -284,7 +294,9 @@ impl LoadGenerator {
                 self.open_connections.set(self.open_connections.get().saturating_sub(1));
                 Some(format!("down: {reason:?}"))
             }
-            LinkEvent::Refused { reason, by, .. } => Some(format!("refused {by:?}: {reason:?}")),
+            LinkEvent::Refused { reason, refused_by: by, .. } => {
+                Some(format!("refused {by:?}: {reason:?}"))
+            }
             _ => None,
         };
         if let Some(label) = label {
@@ -298,28 +310,28 @@ impl LoadGenerator {
             | LinkEvent::Frame { peer, .. } => &peer.tenant,
             LinkEvent::Refused { .. } => return,
         };
-        let Some(n) = endpoint.site_by_tenant.get(tenant.as_str()).copied() else { return };
+        let Some(n) = endpoint.site_index_by_tenant.get(tenant.as_str()).copied() else { return };
         let messages = self.sites[n].1.handle_link_event(event, &endpoint.link, &mut self.stats);
-        self.reschedule(n);
+        self.schedule_next_tick(n);
         self.relay_between_sites(n, messages);
     }
 
-    /// Ticks at most one site, so its packets leave before the next site's. Separate machines would
-    /// not send in bursts either.
+    /// Ticks at most one site, so that its packets are sent before the next site runs. This avoids
+    /// bursts of packets, which sites on separate machines would not produce.
     fn tick_next_due_site(&mut self) {
         let now = TokioInstant::now();
-        while let Some(Reverse((deadline, n))) = self.timers.peek().copied() {
+        while let Some(Reverse((deadline, n))) = self.tick_timers.peek().copied() {
             if deadline > now {
                 return;
             }
-            self.timers.pop();
-            if self.deadlines[n] == deadline {
-                if self.stats.is_window_open {
+            self.tick_timers.pop();
+            if self.next_tick_by_site[n] == deadline {
+                if self.stats.is_measuring {
                     self.stats.timer_lags_us.push(deadline.elapsed().as_micros() as u32);
                 }
                 let (endpoint, site) = &mut self.sites[n];
                 let messages = site.tick(&self.endpoints[*endpoint].link, &mut self.stats);
-                self.reschedule(n);
+                self.schedule_next_tick(n);
                 return self.relay_between_sites(n, messages);
             }
         }
@@ -334,9 +346,9 @@ impl LoadGenerator {
             let link = &self.endpoints[*endpoint].link;
             let mut responses = Vec::new();
             for envelope in messages {
-                responses.extend(site.handle_site_message(envelope, link, &mut self.stats));
+                responses.extend(site.handle_other_site_message(envelope, link, &mut self.stats));
             }
-            self.reschedule(to);
+            self.schedule_next_tick(to);
             (from, messages) = (to, responses);
         }
     }
@@ -353,15 +365,15 @@ impl LoadGenerator {
         }
     }
 
-    fn reschedule(&mut self, n: usize) {
+    fn schedule_next_tick(&mut self, n: usize) {
         let deadline =
             TokioInstant::now() + self.sites[n].1.time_until_tick().max(Duration::from_micros(100));
         // Keep an earlier pending timer: the site is rescheduled when it fires.
-        let old = self.deadlines[n];
+        let old = self.next_tick_by_site[n];
         if old <= deadline && old > TokioInstant::now() {
             return;
         }
-        self.deadlines[n] = deadline;
-        self.timers.push(Reverse((deadline, n)));
+        self.next_tick_by_site[n] = deadline;
+        self.tick_timers.push(Reverse((deadline, n)));
     }
 }

@@ -23,7 +23,7 @@ use tierce_rig::{
     ChildProcess, LineFollower, Machine, Programs, create_temp_dir, create_temp_dir_in, poll_until,
 };
 
-pub(crate) use load::{LoadArgs, run_load_generator};
+pub(crate) use load::{LoadGeneratorArgs, run_load_generator};
 
 use crate::FailoverContext;
 use crate::table::Table;
@@ -31,17 +31,18 @@ use crate::table::Table;
 /// How long to wait for a process to reach its next phase. It must cover the longest phase, in
 /// which a load generator opens all its sessions.
 const PHASE_TIMEOUT: Duration = Duration::from_mins(7);
-/// The load generators are pinned to the remaining cores.
-const ARBITRATOR_CORE: &str = "0";
-const PORT: u16 = 9930;
-const SAMPLED_TENANTS: usize = 40;
+/// The arbitrator is pinned to this core, and the load generators to all others. On a host with one
+/// core, they share it.
+const ARBITRATOR_CPU_CORE: &str = "0";
+const ARBITRATOR_PORT: u16 = 9930;
+const SAMPLED_TENANT_COUNT: usize = 40;
 const SAMPLE_WINDOW_SECS: u64 = 20;
 /// The measurement window of the background load. It must enclose the window of the sampled
 /// tenants, so it is longer than `SAMPLE_WINDOW_SECS`.
 const LOAD_WINDOW_SECS: u64 = 45;
 /// The `SCHED_FIFO` priority of the process that simulates the sampled tenants. It keeps the
 /// background load from delaying that process.
-const SAMPLE_PRIORITY: &str = "10";
+const SAMPLER_REALTIME_PRIORITY: &str = "10";
 
 fn tenant_name(n: usize) -> String {
     format!("tenant-{n:04}")
@@ -53,7 +54,7 @@ pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Resul
     let pki = create_temp_dir_in(Path::new("/dev/shm"), "pki-")?;
     issue_certificates(pki.path(), tenants)?;
     let data = create_temp_dir("tenants-")?;
-    let programs = Programs::locate_checked()?;
+    let programs = Programs::locate_with_required_binaries()?;
     let net = VirtualNetwork::new(1, &LinkRule::default(), 0)?;
     let machine = Machine::new("zurich", &programs.path("tierce-rig-tool")?, net.namespace(0))?;
     let arbitrator = programs.path("tierce-arbitrator")?;
@@ -69,10 +70,10 @@ pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Resul
 
     let mut command = Command::new("taskset");
     command
-        .args(["-c", ARBITRATOR_CORE])
+        .args(["-c", ARBITRATOR_CPU_CORE])
         .arg(&arbitrator)
         .args(["run", "--user", "root", "--listen"]);
-    command.arg(format!("127.0.0.1:{PORT}")).arg("--data").arg(data.path().join("arb"));
+    command.arg(format!("127.0.0.1:{ARBITRATOR_PORT}")).arg("--data").arg(data.path().join("arb"));
     command.env("RUNTIME_DIRECTORY", "/run/tierce").env("TIERCE_LOG_FORMAT", "json");
     let log = data.path().join("arb.log");
     let daemon = machine.start_process("arbitrator", command, &log)?;
@@ -82,21 +83,25 @@ pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Resul
 
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let load_cores =
-        if cores > 1 { format!("1-{}", cores - 1) } else { ARBITRATOR_CORE.to_owned() };
-    let sampled = SAMPLED_TENANTS.min(tenants);
+        if cores > 1 { format!("1-{}", cores - 1) } else { ARBITRATOR_CPU_CORE.to_owned() };
+    let sampled = SAMPLED_TENANT_COUNT.min(tenants);
     let spawn_load = |name: &str, first: usize, count: usize, window: u64, realtime: bool| {
         let mut command = Command::new("taskset");
         command.args(["-c", &load_cores]);
         if realtime {
-            command.args(["chrt", "--fifo", SAMPLE_PRIORITY]);
+            command.args(["chrt", "--fifo", SAMPLER_REALTIME_PRIORITY]);
         }
         command.arg(std::env::current_exe()?).arg("tenant-load");
         command.args(["--first", &first.to_string(), "--tenants", &count.to_string()]);
         command.args(["--window", &window.to_string()]);
-        command.arg("--arbitrator").arg(format!("127.0.0.1:{PORT}")).arg("--pki").arg(pki.path());
+        command
+            .arg("--arbitrator")
+            .arg(format!("127.0.0.1:{ARBITRATOR_PORT}"))
+            .arg("--pki")
+            .arg(pki.path());
         let log = data.path().join(format!("{name}.log"));
         let process = machine.start_process(name, command, &log)?;
-        anyhow::Ok(LoadProcess {
+        anyhow::Ok(LoadGeneratorProcess {
             name: name.to_owned(),
             process,
             output: LineFollower::from_start(&log),
@@ -118,7 +123,8 @@ pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Resul
     eprintln!("   sample: {result}\n   load: {load_result}");
     let note = format!("{tenants} tenants, {} connections, one core", 2 * tenants);
     table.add_row("tenants.answer.p50", "ms", number("p50_ms"), None).set_note(&note);
-    // Missing sessions mean a lighter load, so the p99 would not be valid.
+    // Discard the p99 if any simulated site has no session, because the arbitrator then had less
+    // load than intended.
     let complete = [&result, &load_result].iter().all(|r| r["missing"] == 0);
     let p99 = number("p99_ms").filter(|_| complete);
     table.add_row("tenants.answer.p99", "ms", p99, None).set_limit(20.0).set_note(&note);
@@ -152,13 +158,13 @@ pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Resul
 }
 
 /// A `tenant-load` child, which reports its phases as JSON lines.
-struct LoadProcess {
+struct LoadGeneratorProcess {
     name: String,
     process: ChildProcess,
     output: LineFollower,
 }
 
-impl LoadProcess {
+impl LoadGeneratorProcess {
     fn wait_for_phase(&mut self, phase: &str) -> anyhow::Result<Value> {
         let found = poll_until(PHASE_TIMEOUT, || {
             self.output.read_new_lines().into_iter().find_map(|line| {

@@ -12,7 +12,7 @@ use nix::time::{ClockId, clock_gettime};
 use tierce_link::{Link, LinkEvent, Name, Tenant};
 use tierce_member::SigningKey;
 use tierce_ticket::configuration::Role;
-use tierce_ticket::durable::{DurableState, StoreAge};
+use tierce_ticket::durable::{DurableState, StoreProgress};
 use tierce_ticket::holder::{HealthSignal, Holder};
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, RenewalSeq, StoreId};
 use tierce_ticket::member::{Effect, FoundingPlan, Input, Member, MemberSettings};
@@ -38,7 +38,7 @@ pub(crate) fn read_clocks() -> ClockReadings {
 #[derive(Debug, Default)]
 pub(crate) struct RenewalStats {
     /// Only renewals sent while this is set are counted. Their responses may arrive later.
-    pub(crate) is_window_open: bool,
+    pub(crate) is_measuring: bool,
     pub(crate) sent: u64,
     pub(crate) latencies_us: Vec<u32>,
     /// How late the generator's own timers fired. This lag also inflates the latencies.
@@ -52,7 +52,7 @@ pub(crate) struct SimulatedSite {
     tenant: Tenant,
     arbitrator: MemberName,
     other_site: MemberName,
-    is_connected: bool,
+    is_arbitrator_connected: bool,
     pending_renewals: HashMap<RenewalSeq, Instant>,
 }
 
@@ -71,7 +71,7 @@ impl SimulatedSite {
             name,
             role: Role::Site,
             store: StoreId(random),
-            store_age: StoreAge { open_count: 1, record_count: 0 },
+            store_age: StoreProgress { open_count: 1, record_count: 0 },
             store_known_intact: false,
             incarnation: Incarnation(random),
             seed: u64::from_le_bytes(seed),
@@ -85,7 +85,7 @@ impl SimulatedSite {
             tenant: tenant.clone(),
             arbitrator: "arb".parse()?,
             other_site: other,
-            is_connected: false,
+            is_arbitrator_connected: false,
             pending_renewals: HashMap::new(),
         })
     }
@@ -103,7 +103,7 @@ impl SimulatedSite {
         self.apply_effects(link, stats)
     }
 
-    pub(crate) fn handle_site_message(
+    pub(crate) fn handle_other_site_message(
         &mut self,
         envelope: Envelope,
         link: &Link,
@@ -123,16 +123,16 @@ impl SimulatedSite {
     ) -> Vec<Envelope> {
         match event {
             LinkEvent::Up { .. } => {
-                self.is_connected = true;
+                self.is_arbitrator_connected = true;
                 self.member.step(read_clocks(), Input::PeerUp(self.arbitrator.clone()));
             }
             LinkEvent::Down { .. } => {
-                self.is_connected = false;
+                self.is_arbitrator_connected = false;
                 self.member.step(read_clocks(), Input::PeerDown(self.arbitrator.clone()));
             }
             LinkEvent::Datagram { bytes, .. } | LinkEvent::Frame { bytes, .. } => {
-                let Ok(decoded) = tierce_wire::decode(&bytes) else { return Vec::new() };
-                self.record_response(&decoded.envelope.message, stats);
+                let Ok(decoded) = tierce_wire::decode_envelope(&bytes) else { return Vec::new() };
+                self.record_renewal_response(&decoded.envelope.message, stats);
                 let (from, envelope) = (self.arbitrator.clone(), decoded.envelope);
                 self.member.step(read_clocks(), Input::Received { from, envelope });
             }
@@ -141,10 +141,10 @@ impl SimulatedSite {
         self.apply_effects(link, stats)
     }
 
-    fn record_response(&mut self, message: &Message, stats: &mut RenewalStats) {
-        let Message::RenewResponse(answer) = message else { return };
-        let Some(sent) = self.pending_renewals.remove(&answer.seq) else { return };
-        match answer.verdict {
+    fn record_renewal_response(&mut self, message: &Message, stats: &mut RenewalStats) {
+        let Message::RenewResponse(response) = message else { return };
+        let Some(sent) = self.pending_renewals.remove(&response.seq) else { return };
+        match response.verdict {
             RenewVerdict::Promised { .. } => {
                 stats.latencies_us.push(sent.elapsed().as_micros() as u32);
             }
@@ -199,12 +199,13 @@ impl SimulatedSite {
         stats: &mut RenewalStats,
     ) {
         if let Message::Renew(renew) = &envelope.message {
-            self.record_renewal(renew.seq, stats);
+            self.record_sent_renewal(renew.seq, stats);
         }
-        let (true, Ok(name)) = (self.is_connected, Name::new(self.arbitrator.as_str())) else {
+        let (true, Ok(name)) = (self.is_arbitrator_connected, Name::new(self.arbitrator.as_str()))
+        else {
             return;
         };
-        let Ok(bytes) = tierce_wire::encode(0, envelope) else { return };
+        let Ok(bytes) = tierce_wire::encode_envelope(0, envelope) else { return };
         let bytes = Bytes::from(bytes);
         let _ = match lane {
             Lane::Datagram => link.send_datagram(&self.tenant, &name, bytes),
@@ -212,9 +213,9 @@ impl SimulatedSite {
         };
     }
 
-    fn record_renewal(&mut self, seq: RenewalSeq, stats: &mut RenewalStats) {
+    fn record_sent_renewal(&mut self, seq: RenewalSeq, stats: &mut RenewalStats) {
         const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-        if !stats.is_window_open {
+        if !stats.is_measuring {
             return;
         }
         stats.sent += 1;

@@ -12,13 +12,13 @@ macro_rules! include_clusters {
 }
 
 /// Pairs of cluster name and configuration XML.
-pub(super) const CLUSTERS: &[(&str, &str)] =
+pub(super) const CLUSTER_CONFIGURATIONS: &[(&str, &str)] =
     include_clusters!("hana", "drbd", "pgsql", "openstack", "storage", "ctdb", "sbd", "guests");
 
 /// Name, percent chance of being set, and the values to choose from.
 type RandomSetting = (&'static str, u64, &'static [&'static str]);
 
-const CLUSTER_OPTIONS: &[RandomSetting] = &[
+const RANDOM_CLUSTER_OPTIONS: &[RandomSetting] = &[
     ("stonith-enabled", 6, &["false"]),
     ("no-quorum-policy", 50, &["stop", "freeze", "ignore", "demote"]),
     ("start-failure-is-fatal", 10, &["false"]),
@@ -27,7 +27,7 @@ const CLUSTER_OPTIONS: &[RandomSetting] = &[
     ("shutdown-lock", 5, &["true"]),
 ];
 
-const RESOURCE_DEFAULTS: &[RandomSetting] = &[
+const RANDOM_RESOURCE_DEFAULTS: &[RandomSetting] = &[
     ("resource-stickiness", 75, &["1", "100", "1000", "INFINITY"]),
     ("migration-threshold", 50, &["1", "3", "5000"]),
     ("failure-timeout", 25, &["60s", "600s"]),
@@ -56,9 +56,9 @@ pub(super) fn initial_cib(rng: &mut Random, configuration_xml: &str, now_secs: u
     doc.insert_copy(root, None, configuration.root());
     let configuration = get_or_create_child(&mut doc, root, "configuration");
     let options = get_or_create_child(&mut doc, configuration, "crm_config");
-    apply_random_settings(rng, &mut doc, options, "cluster_property_set", CLUSTER_OPTIONS);
+    apply_random_settings(rng, &mut doc, options, "cluster_property_set", RANDOM_CLUSTER_OPTIONS);
     let defaults = get_or_create_child(&mut doc, configuration, "rsc_defaults");
-    apply_random_settings(rng, &mut doc, defaults, "meta_attributes", RESOURCE_DEFAULTS);
+    apply_random_settings(rng, &mut doc, defaults, "meta_attributes", RANDOM_RESOURCE_DEFAULTS);
     assign_missing_ids(&mut doc);
 
     let nodes: Vec<(String, String)> = doc
@@ -72,7 +72,7 @@ pub(super) fn initial_cib(rng: &mut Random, configuration_xml: &str, now_secs: u
         let state = doc.append_element(status, "node_state");
         doc.set_attr(state, "id", &id);
         doc.set_attr(state, "uname", &name);
-        reset_node_online(&mut doc, state);
+        mark_node_freshly_started(&mut doc, state);
     }
     let tickets: Vec<String> =
         doc.root().descendants().filter_map(|e| e.attr("ticket").map(str::to_owned)).collect();
@@ -86,8 +86,9 @@ pub(super) fn initial_cib(rng: &mut Random, configuration_xml: &str, now_secs: u
     doc
 }
 
-/// Also clears the node's history and transient attributes, as a restart does.
-pub(super) fn reset_node_online(doc: &mut Document, state: NodeId) {
+/// Marks the `node_state` element `state` as online, and clears its operation history and transient
+/// attributes, as a restart does.
+pub(super) fn mark_node_freshly_started(doc: &mut Document, state: NodeId) {
     for (name, value) in
         [("in_ccm", "true"), ("crmd", "online"), ("join", "member"), ("expected", "member")]
     {

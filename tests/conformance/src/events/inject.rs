@@ -3,15 +3,15 @@
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_tests::random::Random;
 
-use super::cluster::reset_node_online;
+use super::cluster::mark_node_freshly_started;
 use super::edit::{elements_named, nvpair_value, set_nvpair, set_transient_attribute};
 
 /// Applies an event at the given Unix time in seconds. Returns its description, or `None` if the
 /// event is impossible in the CIB's current state.
-type EventFn = fn(&mut Random, &mut Document, u64) -> Option<String>;
+type ApplyEventFn = fn(&mut Random, &mut Document, u64) -> Option<String>;
 
-/// Each event is paired with its relative weight.
-const EVENTS: &[(u64, EventFn)] = &[
+/// Pairs of weight and event. The chance that an event is drawn is proportional to its weight.
+const WEIGHTED_EVENTS: &[(u64, ApplyEventFn)] = &[
     (4, toggle_cluster_maintenance),
     (6, toggle_node_maintenance),
     (8, toggle_resource_maintenance),
@@ -30,7 +30,7 @@ const EVENTS: &[(u64, EventFn)] = &[
 /// Returns the event's description, or an empty string if 20 draws found no applicable event.
 pub(super) fn apply_random_event(rng: &mut Random, doc: &mut Document, now_secs: u64) -> String {
     for _ in 0..20 {
-        if let Some(description) = rng.pick_weighted(EVENTS)(rng, doc, now_secs) {
+        if let Some(description) = rng.pick_weighted(WEIGHTED_EVENTS)(rng, doc, now_secs) {
             return description;
         }
     }
@@ -45,7 +45,8 @@ pub(super) fn call_id(operation: Element<'_>) -> u32 {
     operation.attr("call-id").and_then(|c| c.parse().ok()).unwrap_or_default()
 }
 
-/// Derived from the last operation: `"promoted"`, `"started"`, or `None` if stopped or failed.
+/// Derives the role from the last operation in an `lrm_resource` element: `"promoted"`,
+/// `"started"`, or `None` if that operation was a stop, failed or found the resource inactive.
 pub(super) fn active_role(resource: Element<'_>) -> Option<&'static str> {
     let last = last_operation(resource)?;
     match (last.attr("operation")?, last.attr("rc-code")?) {
@@ -59,7 +60,8 @@ fn pick_random<T: Clone>(rng: &mut Random, candidates: &[T]) -> Option<T> {
     (!candidates.is_empty()).then(|| candidates[rng.index(candidates.len())].clone())
 }
 
-/// Returns `"begins"` or `"ends"`, for use in the event's description.
+/// Removes the pair if it already has `value`, and sets it otherwise. Returns `"ends"` or
+/// `"begins"` respectively, for use in the event's description.
 fn toggle_nvpair(
     doc: &mut Document,
     parent: NodeId,
@@ -172,7 +174,7 @@ fn fail_monitor(rng: &mut Random, doc: &mut Document, now_secs: u64) -> Option<S
 }
 
 /// Selects either the online or the offline nodes. Remote nodes are never included.
-fn node_states(doc: &Document, online: bool) -> Vec<NodeId> {
+fn node_state_elements(doc: &Document, online: bool) -> Vec<NodeId> {
     elements_named(doc, "node_state")
         .filter(|s| elements_named(doc, "node").any(|n| n.id() == s.id()))
         .filter(|s| (s.attr("crmd") == Some("online")) == online)
@@ -183,7 +185,7 @@ fn node_states(doc: &Document, online: bool) -> Vec<NodeId> {
 /// Makes the first online node the coordinator (DC). Quorum needs a majority of the nodes, except
 /// that a two-node cluster keeps it with one node.
 fn update_dc_and_quorum(doc: &mut Document) {
-    let (online, offline) = (node_states(doc, true), node_states(doc, false).len());
+    let (online, offline) = (node_state_elements(doc, true), node_state_elements(doc, false).len());
     let quorum = online.len() > offline || online.len() + offline == 2;
     let first = online.first().and_then(|s| doc.element(*s).id()).unwrap_or_default().to_owned();
     let root = doc.root().node_id();
@@ -192,7 +194,7 @@ fn update_dc_and_quorum(doc: &mut Document) {
 }
 
 fn take_node_offline(rng: &mut Random, doc: &mut Document, expected: &str) -> Option<String> {
-    let online = node_states(doc, true);
+    let online = node_state_elements(doc, true);
     if online.len() < 2 {
         return None;
     }
@@ -212,7 +214,7 @@ fn crash_node(rng: &mut Random, doc: &mut Document, _: u64) -> Option<String> {
 
 /// Only sets the `shutdown` attribute. The next plan stops the node's resources.
 fn request_shutdown(rng: &mut Random, doc: &mut Document, now_secs: u64) -> Option<String> {
-    let online = node_states(doc, true);
+    let online = node_state_elements(doc, true);
     let state = pick_random(rng, &online).filter(|_| online.len() > 1)?;
     set_transient_attribute(doc, state, "shutdown", Some(&now_secs.to_string()));
     Some(format!("{} shuts down", doc.element(state).attr("uname")?))
@@ -220,7 +222,7 @@ fn request_shutdown(rng: &mut Random, doc: &mut Document, now_secs: u64) -> Opti
 
 /// Usually simulates a reboot. Sometimes the history is kept, as after a network outage.
 fn rejoin_node(rng: &mut Random, doc: &mut Document, _: u64) -> Option<String> {
-    let state = pick_random(rng, &node_states(doc, false))?;
+    let state = pick_random(rng, &node_state_elements(doc, false))?;
     let has_history = doc.element(state).descendants().any(|e| e.name() == "lrm_rsc_op");
     let how = if has_history && rng.chance_percent(20) {
         for (name, value) in
@@ -230,7 +232,7 @@ fn rejoin_node(rng: &mut Random, doc: &mut Document, _: u64) -> Option<String> {
         }
         "with its history"
     } else {
-        reset_node_online(doc, state);
+        mark_node_freshly_started(doc, state);
         "restarted"
     };
     update_dc_and_quorum(doc);

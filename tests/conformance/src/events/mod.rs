@@ -20,9 +20,9 @@ use edit::elements_named;
 
 pub(crate) const STATES_PER_SCENARIO: u64 = 10;
 /// Seconds since the Unix epoch.
-const START_TIME: u64 = 1_700_000_000;
+const SCENARIO_START_TIME: u64 = 1_700_000_000;
 
-pub(crate) struct Scenario {
+pub(crate) struct EventScenario {
     rng: Random,
     now_secs: u64,
     cib: Document,
@@ -35,16 +35,17 @@ pub(crate) struct Scenario {
     pub(crate) last_event: String,
 }
 
-impl Scenario {
+impl EventScenario {
     /// The seed selects the cluster and determines all later events.
     pub(crate) fn from_seed(seed: u64) -> Self {
         let mut rng = crate::seeded_rng(seed);
-        let (cluster, text) = cluster::CLUSTERS[(seed % cluster::CLUSTERS.len() as u64) as usize];
-        let doc = cluster::initial_cib(&mut rng, text, START_TIME);
+        let (cluster, text) = cluster::CLUSTER_CONFIGURATIONS
+            [(seed % cluster::CLUSTER_CONFIGURATIONS.len() as u64) as usize];
+        let doc = cluster::initial_cib(&mut rng, text, SCENARIO_START_TIME);
         let has_realistic_status = rng.chance_percent(70);
         Self {
             rng,
-            now_secs: START_TIME,
+            now_secs: SCENARIO_START_TIME,
             cib: doc,
             has_realistic_status,
             cluster_name: cluster,
@@ -58,7 +59,7 @@ impl Scenario {
 
     /// Picks an action of `graph` to fail, in 22 % of the calls. The format is that of
     /// `crm_simulate -F`.
-    pub(crate) fn pick_failure(&mut self, graph: &str) -> Result<Option<String>> {
+    pub(crate) fn maybe_pick_failing_action(&mut self, graph: &str) -> Result<Option<String>> {
         if !self.rng.chance_percent(22) {
             return Ok(None);
         }
@@ -78,21 +79,27 @@ impl Scenario {
         Ok(Some(format!("{action}={}", self.rng.pick(&[1, 1, 5, 7]))))
     }
 
-    /// Continues from the simulated CIB: updates the status, advances the clock and applies an
-    /// event.
-    pub(crate) fn advance(&mut self, simulated_cib: &str, failure: Option<String>) -> Result<()> {
+    /// Continues from `simulated_cib`, the result of the last transition: updates its status,
+    /// advances the clock and applies a random event. `failure` is the action that failed in that
+    /// transition, if any.
+    pub(crate) fn advance_to_next_state(
+        &mut self,
+        simulated_cib: &str,
+        failure: Option<String>,
+    ) -> Result<()> {
         self.cib = Document::parse(simulated_cib.to_owned())?;
         status::clamp_timestamps(&mut self.cib, self.now_secs);
         status::mark_nodes_unfenced(&mut self.cib, self.now_secs);
         if self.has_realistic_status {
-            status::prune_histories(&mut self.cib);
+            status::prune_operation_histories(&mut self.cib);
             status::update_remote_node_states(&mut self.cib);
         }
         status::update_promotion_scores(&mut self.rng, &mut self.cib);
         self.now_secs += self.rng.pick(&[20, 90, 900]);
         let root = self.cib.root().node_id();
         self.cib.set_attr(root, "execution-date", &self.now_secs.to_string());
-        // A failed action already counts as an event, so a second one is optional.
+        // A failed action already counts as an event, so another one follows in only 30 % of the
+        // cases.
         self.last_event = failure.map_or_else(String::new, |m| format!("failed {m}"));
         if self.last_event.is_empty() || self.rng.chance_percent(30) {
             let event = inject::apply_random_event(&mut self.rng, &mut self.cib, self.now_secs);

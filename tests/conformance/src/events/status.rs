@@ -78,7 +78,7 @@ pub(super) fn mark_nodes_unfenced(doc: &mut Document, now_secs: u64) {
 
 /// Removes cancelled monitors and all `cancel` and `notify` operations. `crm_simulate` records
 /// them, but a real cluster's history does not contain them.
-pub(super) fn prune_histories(doc: &mut Document) {
+pub(super) fn prune_operation_histories(doc: &mut Document) {
     let call = |o: Element<'_>| o.attr("call-id").and_then(|c| c.parse::<u32>().ok());
     let mut obsolete = Vec::new();
     for resource in elements_named(doc, "lrm_resource") {

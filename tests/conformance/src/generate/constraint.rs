@@ -22,8 +22,8 @@ pub(super) fn write_constraints(
         cluster,
         resources: &resources,
         out,
-        last_id: 0,
-        tickets: Vec::new(),
+        last_id_number: 0,
+        referenced_tickets: Vec::new(),
     };
     for _ in 0..writer.rng.range_inclusive(0, resources.len() + 1) {
         match writer.rng.pick_weighted(&[(40, 'l'), (25, 'c'), (25, 'o'), (10, 't')]) {
@@ -34,9 +34,9 @@ pub(super) fn write_constraints(
         }
     }
     if tier.0 >= 3 && writer.rng.chance_percent(12) {
-        writer.write_set_constraint();
+        writer.write_resource_set_constraint();
     }
-    writer.tickets
+    writer.referenced_tickets
 }
 
 struct ConstraintWriter<'a> {
@@ -45,8 +45,8 @@ struct ConstraintWriter<'a> {
     cluster: &'a Cluster,
     resources: &'a [&'a Resource],
     out: &'a mut String,
-    last_id: usize,
-    tickets: Vec<String>,
+    last_id_number: usize,
+    referenced_tickets: Vec<String>,
 }
 
 const WEIGHTED_SCORES: &[(u64, &str)] = &[
@@ -61,8 +61,8 @@ const WEIGHTED_SCORES: &[(u64, &str)] = &[
 
 impl<'a> ConstraintWriter<'a> {
     fn next_id(&mut self, kind: &str) -> String {
-        self.last_id += 1;
-        format!("{kind}{}", self.last_id)
+        self.last_id_number += 1;
+        format!("{kind}{}", self.last_id_number)
     }
 
     fn pick_resource(&mut self) -> &'a Resource {
@@ -107,11 +107,11 @@ impl<'a> ConstraintWriter<'a> {
                  attribute=\"#uname\" operation=\"{}\" value=\"{node}\"/></rule></rsc_location>",
                 self.rng.pick(&["eq", "ne"]),
             ),
-            _ => self.write_attribute_rule(&id, r, score, discovery),
+            _ => self.write_location_with_attribute_rule(&id, r, score, discovery),
         };
     }
 
-    fn write_attribute_rule(
+    fn write_location_with_attribute_rule(
         &mut self,
         id: &str,
         r: &str,
@@ -209,14 +209,14 @@ impl<'a> ConstraintWriter<'a> {
             r#"<rsc_ticket id="{id}" rsc="{}" ticket="{ticket}"{attributes}/>"#,
             r.id
         );
-        if !self.tickets.contains(&ticket) {
-            self.tickets.push(ticket);
+        if !self.referenced_tickets.contains(&ticket) {
+            self.referenced_tickets.push(ticket);
         }
     }
 
     /// Writes one order or colocation constraint that splits the resources into two sets. Does
     /// nothing if there are fewer than three resources.
-    fn write_set_constraint(&mut self) {
+    fn write_resource_set_constraint(&mut self) {
         if self.resources.len() < 3 {
             return;
         }

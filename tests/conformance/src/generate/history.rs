@@ -9,11 +9,11 @@ use super::model::{Cluster, Node, NodeState, Primitive, Resource, ResourceVarian
 const CONTROLLER_UUID: &str = "11111111-2222-3333-4444-555555555555";
 /// The MD5 `op-digest` of an operation without parameters. If a recorded digest does not match the
 /// configuration, the scheduler assumes that the parameters have changed.
-const EMPTY_DIGEST: &str = "f2317cad3d54cec5d7d7aa7d0bf35cf8";
-const TIMEOUT_ONLY_DIGEST: &str = "4811cef7f7f94e3a35a70be7916cb2fd";
-const MISMATCHED_DIGEST: &str = "0123456789abcdef0123456789abcdef";
+const NO_PARAMETERS_OP_DIGEST: &str = "f2317cad3d54cec5d7d7aa7d0bf35cf8";
+const TIMEOUT_ONLY_OP_DIGEST: &str = "4811cef7f7f94e3a35a70be7916cb2fd";
+const MISMATCHED_OP_DIGEST: &str = "0123456789abcdef0123456789abcdef";
 /// One minute before the CIB's `execution-date`.
-const OPERATION_TIME: u64 = 1_699_999_940;
+const OPERATION_TIMESTAMP: u64 = 1_699_999_940;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ResourceState {
@@ -29,7 +29,7 @@ enum ResourceState {
     StartPending,
 }
 
-pub(super) fn write_status(rng: &mut Random, cluster: &Cluster, out: &mut String) {
+pub(super) fn write_random_node_states(rng: &mut Random, cluster: &Cluster, out: &mut String) {
     let placements = random_placements(rng, cluster);
     for (n, node) in cluster.nodes.iter().enumerate() {
         if node.state != NodeState::NeverJoined {
@@ -52,12 +52,12 @@ fn random_placements<'a>(rng: &mut Random, cluster: &'a Cluster) -> Vec<Instance
     // Choose between a freshly started, a settled and a half-started cluster.
     let running_percent = rng.pick_weighted(&[(25, 0), (60, 85), (15, 50)]);
     for r in &cluster.resources {
-        place_resource(rng, &cluster.nodes, r, running_percent, &mut placements);
+        place_resource_randomly(rng, &cluster.nodes, r, running_percent, &mut placements);
     }
     placements
 }
 
-fn place_resource<'a>(
+fn place_resource_randomly<'a>(
     rng: &mut Random,
     nodes: &[Node],
     r: &'a Resource,
@@ -74,7 +74,7 @@ fn place_resource<'a>(
                     let node_index = (instance / per_node) % nodes.len();
                     let states = {
                         let node_index = runs(rng).then_some(node_index);
-                        states_with_active_node(rng, nodes, node_index, running_percent)
+                        random_states_by_node(rng, nodes, node_index, running_percent)
                     };
                     placements.push(InstancePlacement {
                         name: format!("{name}:{instance}"),
@@ -101,7 +101,7 @@ fn place_resource<'a>(
                 .collect();
             if let Some(node_index) = promoted.take()
                 && states[node_index] == ResourceState::Started
-                && primitive.is_stateful
+                && primitive.uses_stateful_agent
             {
                 states[node_index] = ResourceState::Promoted;
             }
@@ -119,12 +119,8 @@ fn place_resource<'a>(
     let mut is_lagging = false;
     for (name, primitive) in r.primitives() {
         is_lagging |= node_index.is_some() && rng.chance_percent(4);
-        let mut states = states_with_active_node(
-            rng,
-            nodes,
-            node_index.filter(|_| !is_lagging),
-            running_percent,
-        );
+        let mut states =
+            random_states_by_node(rng, nodes, node_index.filter(|_| !is_lagging), running_percent);
         if rng.chance_percent(2) {
             // If the resource already runs on another node, it is now active on both.
             states[rng.index(nodes.len())] = ResourceState::Started;
@@ -138,16 +134,16 @@ fn place_resource<'a>(
     }
 }
 
-fn states_with_active_node(
+fn random_states_by_node(
     rng: &mut Random,
     nodes: &[Node],
-    node_index: Option<usize>,
+    active_node: Option<usize>,
     running_percent: u64,
 ) -> Vec<ResourceState> {
     let mut states: Vec<ResourceState> =
         nodes.iter().map(|_| random_inactive_state(rng, running_percent)).collect();
-    if let Some(node_index) = node_index {
-        states[node_index] = random_active_state(rng);
+    if let Some(active_node) = active_node {
+        states[active_node] = random_active_state(rng);
     }
     states
 }
@@ -207,14 +203,14 @@ fn write_node_state(
         }
         let kind = if primitive.is_fence_device {
             r#"class="stonith" type="fence_xvm""#
-        } else if primitive.is_stateful {
+        } else if primitive.uses_stateful_agent {
             r#"class="ocf" provider="pacemaker" type="Stateful""#
         } else {
             r#"class="ocf" provider="pacemaker" type="Dummy""#
         };
         let _ = write!(out, r#"<lrm_resource id="{resource}" {kind}>"#);
         let (call, transient) = (&mut call, &mut transient);
-        let mut writer = HistoryWriter {
+        let mut writer = OperationHistoryWriter {
             resource,
             node: name,
             last_call_id: call,
@@ -242,7 +238,7 @@ fn write_node_state(
 }
 
 /// Writes the `lrm_rsc_op` elements of one resource on one node.
-struct HistoryWriter<'a> {
+struct OperationHistoryWriter<'a> {
     resource: &'a str,
     node: &'a str,
     last_call_id: &'a mut u32,
@@ -252,7 +248,7 @@ struct HistoryWriter<'a> {
     parameters_changed: bool,
 }
 
-impl HistoryWriter<'_> {
+impl OperationHistoryWriter<'_> {
     fn write_history(&mut self, p: &Primitive, state: ResourceState) {
         if state == ResourceState::ProbedRunning {
             self.write_completed_op("monitor", 0, 0, 7);
@@ -264,7 +260,7 @@ impl HistoryWriter<'_> {
             | ResourceState::ProbedStopped
             | ResourceState::ProbedRunning => return,
             ResourceState::StartFailed => {
-                self.write_failed_op("start", 0, ACTION_FAILURES);
+                self.write_failed_op("start", 0, START_STOP_FAILURE_CODES);
                 self.write_completed_op("stop", 0, 0, 0);
                 return self.record_fail_count("start", 0, "INFINITY");
             }
@@ -293,13 +289,13 @@ impl HistoryWriter<'_> {
         }
         let recurring = p.operations.iter().find(|o| o.name == "monitor");
         match (state, recurring) {
-            (ResourceState::MonitorFailed, Some(m)) if !p.is_stateful => {
+            (ResourceState::MonitorFailed, Some(m)) if !p.uses_stateful_agent => {
                 let interval_ms = m.interval_secs as u64 * 1_000;
-                self.write_failed_op("monitor", interval_ms, MONITOR_FAILURES);
+                self.write_failed_op("monitor", interval_ms, MONITOR_FAILURE_CODES);
                 self.record_fail_count("monitor", interval_ms, "1");
             }
             (ResourceState::StopFailed, _) => {
-                self.write_failed_op("stop", 0, ACTION_FAILURES);
+                self.write_failed_op("stop", 0, START_STOP_FAILURE_CODES);
                 self.record_fail_count("stop", 0, "INFINITY");
             }
             _ => {}
@@ -341,8 +337,8 @@ impl HistoryWriter<'_> {
              operation=\"{task}\" crm_feature_set=\"3.16.1\" \
              transition-key=\"{}:1:0:{CONTROLLER_UUID}\" \
              transition-magic=\"-1:193;{}:1:0:{CONTROLLER_UUID}\" call-id=\"-1\" rc-code=\"193\" \
-             op-status=\"-1\" interval=\"0\" last-rc-change=\"{OPERATION_TIME}\" \
-             op-digest=\"{EMPTY_DIGEST}\" on_node=\"{node}\"/>",
+             op-status=\"-1\" interval=\"0\" last-rc-change=\"{OPERATION_TIMESTAMP}\" \
+             op-digest=\"{NO_PARAMETERS_OP_DIGEST}\" on_node=\"{node}\"/>",
             self.last_call_id, self.last_call_id
         );
     }
@@ -353,7 +349,7 @@ impl HistoryWriter<'_> {
             .push((format!("fail-count-{base_id}#{task}_{interval_ms}"), count.to_owned()));
         self.transient_attributes.push((
             format!("last-failure-{base_id}#{task}_{interval_ms}"),
-            OPERATION_TIME.to_string(),
+            OPERATION_TIMESTAMP.to_string(),
         ));
     }
 
@@ -361,9 +357,9 @@ impl HistoryWriter<'_> {
         *self.last_call_id += 1;
         let OperationRecord { task, interval_ms, rc, expected_rc, op_status, is_last_failure } = *e;
         let digest = match (interval_ms, self.parameters_changed) {
-            (0, false) => EMPTY_DIGEST,
-            (_, false) => TIMEOUT_ONLY_DIGEST,
-            (_, true) => MISMATCHED_DIGEST,
+            (0, false) => NO_PARAMETERS_OP_DIGEST,
+            (_, false) => TIMEOUT_ONLY_OP_DIGEST,
+            (_, true) => MISMATCHED_OP_DIGEST,
         };
         let (resource, node, call) = (self.resource, self.node, *self.last_call_id);
         let id = if is_last_failure {
@@ -378,8 +374,8 @@ impl HistoryWriter<'_> {
              transition-key=\"{call}:1:{expected_rc}:{CONTROLLER_UUID}\" \
              transition-magic=\"{op_status}:{rc};{call}:1:{expected_rc}:{CONTROLLER_UUID}\" \
              call-id=\"{call}\" rc-code=\"{rc}\" op-status=\"{op_status}\" \
-             interval=\"{interval_ms}\" last-rc-change=\"{OPERATION_TIME}\" op-digest=\"{digest}\" \
-             on_node=\"{node}\"/>"
+             interval=\"{interval_ms}\" last-rc-change=\"{OPERATION_TIMESTAMP}\" \
+             op-digest=\"{digest}\" on_node=\"{node}\"/>"
         );
     }
 }
@@ -395,7 +391,7 @@ struct OperationRecord<'a> {
 }
 
 /// Pairs of `rc-code` and `op-status` that cover agent errors, timeouts and executor errors.
-const ACTION_FAILURES: &[(u8, u8)] = &[
+const START_STOP_FAILURE_CODES: &[(u8, u8)] = &[
     (1, 0),
     (1, 4),
     (1, 2),
@@ -411,5 +407,5 @@ const ACTION_FAILURES: &[(u8, u8)] = &[
 ];
 
 /// Pairs of `rc-code` and `op-status` for a failed recurring monitor.
-const MONITOR_FAILURES: &[(u8, u8)] =
+const MONITOR_FAILURE_CODES: &[(u8, u8)] =
     &[(7, 0), (1, 0), (7, 0), (1, 2), (9, 0), (5, 0), (1, 4), (193, 9), (7, 0), (190, 0)];

@@ -17,9 +17,9 @@ use std::fmt::Write as _;
 use model::{Cluster, Node, Resource, ResourceVariant};
 use tierce_tests::random::Random;
 
-/// Limits the features in a generated CIB. Tier 1 has primitives, and tier 2 adds groups and
-/// clones. Tier 3 adds promotable clones, sets, templates, tags, rules, maintenance, migration,
-/// utilization and health.
+/// Limits the features in a generated CIB. Tier 1 has primitives, and tier 2 adds groups, clones
+/// and `resource-discovery`. Tier 3 adds promotable clones, resource sets, templates, tags, rules
+/// with two expressions, maintenance, migration, utilization and node health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FeatureTier(pub(crate) u8);
 
@@ -45,7 +45,7 @@ pub(crate) fn random_cib(seed: u64, tier: FeatureTier) -> String {
     write_cluster_options(rng, tier, &mut out);
     write_nodes(&cluster, &mut out);
     out.push_str("<resources>");
-    for template in &cluster.templates {
+    for template in &cluster.template_ids {
         let _ = write!(
             out,
             "<template id=\"{template}\" class=\"ocf\" provider=\"pacemaker\" type=\"Dummy\">\
@@ -62,7 +62,7 @@ pub(crate) fn random_cib(seed: u64, tier: FeatureTier) -> String {
     write_resource_defaults(rng, &mut out);
     write_tags(&cluster, &mut out);
     out.push_str("</configuration><status>");
-    history::write_status(rng, &cluster, &mut out);
+    history::write_random_node_states(rng, &cluster, &mut out);
     if !tickets.is_empty() {
         out.push_str("<tickets>");
         for t in &tickets {
@@ -140,15 +140,15 @@ fn write_nodes(cluster: &Cluster, out: &mut String) {
 }
 
 fn write_resource(r: &Resource, out: &mut String) {
-    let Resource { id, meta, .. } = r;
+    let Resource { id, meta_attributes: meta, .. } = r;
     match &r.variant {
         ResourceVariant::Primitive(p) => {
-            if let Some(template) = &p.template {
+            if let Some(template) = &p.template_id {
                 let _ = write!(out, r#"<primitive id="{id}" template="{template}">"#);
             } else if p.is_fence_device {
                 let _ = write!(out, r#"<primitive id="{id}" class="stonith" type="fence_xvm">"#);
             } else {
-                let kind = if p.is_stateful { "Stateful" } else { "Dummy" };
+                let kind = if p.uses_stateful_agent { "Stateful" } else { "Dummy" };
                 let _ = write!(
                     out,
                     r#"<primitive id="{id}" class="ocf" provider="pacemaker" type="{kind}">"#

@@ -43,7 +43,7 @@ pub(super) struct Node {
 #[derive(Clone, Debug)]
 pub(super) struct Resource {
     pub(super) id: String,
-    pub(super) meta: Vec<(&'static str, String)>,
+    pub(super) meta_attributes: Vec<(&'static str, String)>,
     pub(super) variant: ResourceVariant,
 }
 
@@ -57,8 +57,8 @@ pub(super) enum ResourceVariant {
 #[derive(Clone, Debug)]
 pub(super) struct Primitive {
     pub(super) is_fence_device: bool,
-    pub(super) is_stateful: bool,
-    pub(super) template: Option<String>,
+    pub(super) uses_stateful_agent: bool,
+    pub(super) template_id: Option<String>,
     pub(super) cpu_utilization: Option<usize>,
     pub(super) operations: Vec<Operation>,
 }
@@ -80,7 +80,7 @@ impl Operation {
 pub(super) struct Cluster {
     pub(super) nodes: Vec<Node>,
     pub(super) resources: Vec<Resource>,
-    pub(super) templates: Vec<String>,
+    pub(super) template_ids: Vec<String>,
     pub(super) tags: Vec<(String, Vec<String>)>,
 }
 
@@ -95,10 +95,10 @@ impl Resource {
         self.is_meta_true("globally-unique")
     }
     fn is_meta_true(&self, meta: &str) -> bool {
-        self.meta.iter().any(|(n, v)| *n == meta && v == "true")
+        self.meta_attributes.iter().any(|(n, v)| *n == meta && v == "true")
     }
     pub(super) fn meta_value(&self, name: &str) -> Option<&str> {
-        self.meta.iter().find(|(n, _)| *n == name).map(|(_, v)| v.as_str())
+        self.meta_attributes.iter().find(|(n, _)| *n == name).map(|(_, v)| v.as_str())
     }
     /// Descends into groups and clones. A primitive returns itself.
     pub(super) fn primitives(&self) -> Vec<(&str, &Primitive)> {
@@ -114,8 +114,13 @@ impl Resource {
 
 pub(super) fn random_cluster(rng: &mut Random, tier: FeatureTier) -> Cluster {
     let nodes = random_nodes(rng, tier);
-    let mut generator =
-        ResourceGenerator { rng, tier, last_id: 0, templates: Vec::new(), node_count: nodes.len() };
+    let mut generator = ResourceGenerator {
+        rng,
+        tier,
+        last_id_number: 0,
+        template_ids: Vec::new(),
+        node_count: nodes.len(),
+    };
     let mut resources = Vec::new();
     if generator.rng.chance_percent(93) {
         resources.push(generator.random_fence_device());
@@ -123,7 +128,7 @@ pub(super) fn random_cluster(rng: &mut Random, tier: FeatureTier) -> Cluster {
     for _ in 0..generator.rng.range_inclusive(1, 6) {
         resources.push(generator.random_resource());
     }
-    let templates = generator.templates;
+    let templates = generator.template_ids;
     let mut tags = Vec::new();
     if tier.0 >= 3 && rng.chance_percent(10) {
         let tagged = resources.iter().filter(|r| !r.is_fence_device() && rng.chance_percent(50));
@@ -132,7 +137,7 @@ pub(super) fn random_cluster(rng: &mut Random, tier: FeatureTier) -> Cluster {
             tags.push(("tag1".to_owned(), tagged));
         }
     }
-    Cluster { nodes, resources, templates, tags }
+    Cluster { nodes, resources, template_ids: templates, tags }
 }
 
 fn random_nodes(rng: &mut Random, tier: FeatureTier) -> Vec<Node> {
@@ -183,15 +188,15 @@ fn random_nodes(rng: &mut Random, tier: FeatureTier) -> Vec<Node> {
 struct ResourceGenerator<'a> {
     rng: &'a mut Random,
     tier: FeatureTier,
-    last_id: usize,
-    templates: Vec<String>,
+    last_id_number: usize,
+    template_ids: Vec<String>,
     node_count: usize,
 }
 
 impl ResourceGenerator<'_> {
     fn next_id(&mut self, kind: &str) -> String {
-        self.last_id += 1;
-        format!("{kind}{}", self.last_id)
+        self.last_id_number += 1;
+        format!("{kind}{}", self.last_id_number)
     }
 
     fn random_fence_device(&mut self) -> Resource {
@@ -199,14 +204,14 @@ impl ResourceGenerator<'_> {
             if self.rng.chance_percent(60) { vec![monitor_op(30)] } else { Vec::new() };
         let primitive = Primitive {
             is_fence_device: true,
-            is_stateful: false,
-            template: None,
+            uses_stateful_agent: false,
+            template_id: None,
             cpu_utilization: None,
             operations,
         };
         Resource {
             id: "fencer".to_owned(),
-            meta: Vec::new(),
+            meta_attributes: Vec::new(),
             variant: ResourceVariant::Primitive(primitive),
         }
     }
@@ -233,10 +238,10 @@ impl ResourceGenerator<'_> {
         let id = self.next_id(if is_stateful { "state" } else { "prim" });
         let mut template = None;
         if !is_stateful && self.tier.0 >= 3 && self.rng.chance_percent(6) {
-            if self.templates.is_empty() {
-                self.templates.push("template1".to_owned());
+            if self.template_ids.is_empty() {
+                self.template_ids.push("template1".to_owned());
             }
-            template = Some(self.templates[0].clone());
+            template = Some(self.template_ids[0].clone());
         }
         let operations =
             if template.is_some() { Vec::new() } else { self.random_operations(is_stateful) };
@@ -245,12 +250,12 @@ impl ResourceGenerator<'_> {
         let meta = self.random_meta_attributes(true);
         let primitive = Primitive {
             is_fence_device: false,
-            is_stateful,
-            template,
+            uses_stateful_agent: is_stateful,
+            template_id: template,
             cpu_utilization: cpu,
             operations,
         };
-        Resource { id, meta, variant: ResourceVariant::Primitive(primitive) }
+        Resource { id, meta_attributes: meta, variant: ResourceVariant::Primitive(primitive) }
     }
 
     fn random_operations(&mut self, is_stateful: bool) -> Vec<Operation> {
@@ -321,7 +326,7 @@ impl ResourceGenerator<'_> {
         let members =
             (0..self.rng.range_inclusive(1, 4)).map(|_| self.random_primitive(false)).collect();
         let meta = self.random_meta_attributes(false);
-        Resource { id, meta, variant: ResourceVariant::Group(members) }
+        Resource { id, meta_attributes: meta, variant: ResourceVariant::Group(members) }
     }
 
     fn random_clone(&mut self, group: bool, promotable: bool) -> Resource {
@@ -359,7 +364,7 @@ impl ResourceGenerator<'_> {
                 meta.push(("clone-node-max", "2".to_owned()));
             }
         }
-        Resource { id, meta, variant: ResourceVariant::Clone(Box::new(inner)) }
+        Resource { id, meta_attributes: meta, variant: ResourceVariant::Clone(Box::new(inner)) }
     }
 }
 

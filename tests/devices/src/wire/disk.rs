@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use crate::device::SharedDevice;
 use crate::fault::DeviceFaultKind;
 
-const DISK_PATH: &str = "/run/devices/loop";
+const LOOP_DEVICE_SYMLINK: &str = "/run/devices/loop";
 
 /// A shell script that creates the SBD disk. Its arguments are the path, the fault, and the nodes
 /// in the order of their slots.
@@ -18,7 +18,7 @@ const DISK_PATH: &str = "/run/devices/loop";
 /// The fault `full` deallocates the image's second 4 KiB page and fills the file system, so that
 /// writes to that page fail. The page begins with the fourth node's mailbox. All four slots are in
 /// the first page and stay intact.
-const CREATE_SCRIPT: &str = r#"
+const CREATE_DISK_SCRIPT: &str = r#"
     disk=$1 fault=$2
     shift 2
     mkdir -p "$disk.store"
@@ -53,24 +53,26 @@ impl SbdDisk {
         let mut create = Command::new("sh");
         create.args([
             "-ec",
-            CREATE_SCRIPT,
+            CREATE_DISK_SCRIPT,
             "disk",
-            DISK_PATH,
+            LOOP_DEVICE_SYMLINK,
             if is_full { "full" } else { "none" },
         ]);
         let created = capture_stdout(create.args(script.plugs.iter().rev()));
-        let loop_file = File::open(DISK_PATH);
-        let detached = capture_stdout(Command::new("losetup").args(["--detach", DISK_PATH]));
+        let loop_file = File::open(LOOP_DEVICE_SYMLINK);
+        let detached =
+            capture_stdout(Command::new("losetup").args(["--detach", LOOP_DEVICE_SYMLINK]));
         let disk = loop_file.map(|file| Self { device: device.clone(), _loop_file: file });
-        created.and(detached).and(disk.context(DISK_PATH))
+        created.and(detached).and(disk.context(LOOP_DEVICE_SYMLINK))
     }
 
     /// Passes each line of `sbd list` to the device, as if every node had read its mailbox.
-    pub(crate) fn deliver_mailboxes(&self) -> anyhow::Result<()> {
+    pub(crate) fn deliver_mailbox_messages(&self) -> anyhow::Result<()> {
         for line in
-            capture_stdout(Command::new("sbd").args(["-R", "-d", DISK_PATH, "list"]))?.lines()
+            capture_stdout(Command::new("sbd").args(["-R", "-d", LOOP_DEVICE_SYMLINK, "list"]))?
+                .lines()
         {
-            self.device.lock().handle_request(line.trim());
+            self.device.lock().respond_to_request(line.trim());
         }
         Ok(())
     }
@@ -79,7 +81,7 @@ impl SbdDisk {
 impl Drop for SbdDisk {
     fn drop(&mut self) {
         // Remove the symlink, because another test may be given the same loop device next.
-        let _ = std::fs::remove_file(DISK_PATH);
+        let _ = std::fs::remove_file(LOOP_DEVICE_SYMLINK);
     }
 }
 

@@ -14,24 +14,32 @@ pub(super) fn serve_connection(device: &SharedDevice, stream: impl Read + Write)
         return Ok(());
     }
     let mut reader = BufReader::new(stream);
-    let request = read_request(&mut reader)?;
+    let request = read_request_as_decoded_line(&mut reader)?;
     let stream = reader.get_mut();
-    let response = device.lock().handle_request(&request);
+    let response = device.lock().respond_to_request(&request);
     let Some(response) = response else {
         return stream
             .write_all(b"HTTP/1.1 404 -\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
     };
-    if response.fault == Some(DeviceFaultKind::Silence) {
+    if response.transport_fault == Some(DeviceFaultKind::Silence) {
         return io::copy(stream, &mut io::sink()).map(drop);
     }
-    let body = encode_text(&response.text(), response.fault);
-    let status = response.error.map(|error| error.http_status).or(response.status).unwrap_or(200);
+    let body = encode_text(&response.text(), response.transport_fault);
+    let status = response
+        .injected_error
+        .map(|error| error.http_status)
+        .or(response.status_code)
+        .unwrap_or(200);
     let content_type = match body.first() {
         Some(b'{' | b'[') => "application/json",
         Some(b'<') => "text/xml",
         _ => "text/plain",
     };
-    let header = response.header.as_ref().map(|header| format!("{header}\r\n")).unwrap_or_default();
+    let header = response
+        .extra_http_header
+        .as_ref()
+        .map(|header| format!("{header}\r\n"))
+        .unwrap_or_default();
     let head = format!(
         "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Type: {content_type}\r\n\
          Content-Length: {}\r\n{header}\r\n",
@@ -41,7 +49,7 @@ pub(super) fn serve_connection(device: &SharedDevice, stream: impl Read + Write)
     send_response(stream, &response, "\n").map(drop)
 }
 
-fn read_request(reader: &mut BufReader<impl Read>) -> io::Result<String> {
+fn read_request_as_decoded_line(reader: &mut BufReader<impl Read>) -> io::Result<String> {
     let mut lines = reader.by_ref().lines();
     let request_line = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
     let mut length = 0;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use tierce_replay::ipmi;
 
-use super::{PASSWORD, USER, apply_datagram_fault};
+use super::{DEVICE_PASSWORD, DEVICE_USER, apply_datagram_fault};
 use crate::device::SharedDevice;
 use crate::fault::DeviceFaultKind;
 
@@ -21,9 +21,9 @@ impl Bmc {
     pub(crate) fn new(device: SharedDevice) -> Self {
         let (fault_tx, fault_rx) = mpsc::channel();
         let chassis = move |line: &str| {
-            let response = device.lock().handle_request(line)?;
-            fault_tx.send(response.fault).ok()?;
-            let octets = match (response.error, response.fault) {
+            let response = device.lock().respond_to_request(line)?;
+            fault_tx.send(response.transport_fault).ok()?;
+            let octets = match (response.injected_error, response.transport_fault) {
                 (Some(error), _) => vec![error.ipmi_completion_code],
                 // Completion code 0 means success. The data that should follow is left out.
                 (_, Some(DeviceFaultKind::EmptyResponse)) => vec![0],
@@ -31,8 +31,12 @@ impl Bmc {
             };
             Some((Duration::ZERO, octets))
         };
-        let session_layer =
-            ipmi::Bmc::with_chassis(Box::new(chassis), USER, PASSWORD, *b"a simulated node");
+        let session_layer = ipmi::Bmc::with_chassis(
+            Box::new(chassis),
+            DEVICE_USER,
+            DEVICE_PASSWORD,
+            *b"a simulated node",
+        );
         Self { session_layer, fault_rx }
     }
 

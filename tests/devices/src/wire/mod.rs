@@ -22,16 +22,16 @@ use crate::device::{DeviceResponse, SharedDevice};
 use crate::fault::DeviceFaultKind;
 use crate::script::DeviceTransport;
 
-pub(crate) const USER: &str = "fence";
-pub(crate) const PASSWORD: &str = "secret";
+pub(crate) const DEVICE_USER: &str = "fence";
+pub(crate) const DEVICE_PASSWORD: &str = "secret";
 /// The ssh server's login shell connects to the device on this port.
-pub(crate) const SHELL_PORT: u16 = 2200;
+pub(crate) const LOGIN_SHELL_PORT: u16 = 2200;
 /// The stub that replaces an agent's external tool connects to the device on this port.
-pub(crate) const PROGRAM_PORT: u16 = 2201;
+pub(crate) const TOOL_STUB_PORT: u16 = 2201;
 pub(crate) const TLS_TERMINAL_PORT: u16 = 2202;
 /// How long the `pause` fault stalls in the middle of a response. It must be long enough for the
 /// agent to read the first part on its own.
-const PAUSE_DURATION: Duration = Duration::from_millis(1_500);
+const PAUSE_FAULT_DURATION: Duration = Duration::from_millis(1_500);
 
 /// A device, with the state that its transports need.
 #[derive(Clone)]
@@ -52,7 +52,7 @@ impl DeviceServers {
         servers.spawn_tcp_server(23, |attached, stream| {
             terminal::serve_connection(&attached.device, stream, true)
         })?;
-        servers.spawn_tcp_server(SHELL_PORT, |attached, stream| {
+        servers.spawn_tcp_server(LOGIN_SHELL_PORT, |attached, stream| {
             terminal::serve_connection(&attached.device, stream, false)
         })?;
         servers.spawn_tcp_server(TLS_TERMINAL_PORT, |attached, stream| {
@@ -67,7 +67,7 @@ impl DeviceServers {
         servers.spawn_tcp_server(44_444, |attached, stream| {
             attached.serve_tls_request(stream, |tls| smapi::serve_connection(&attached.device, tls))
         })?;
-        servers.spawn_tcp_server(PROGRAM_PORT, |attached, stream| {
+        servers.spawn_tcp_server(TOOL_STUB_PORT, |attached, stream| {
             serve_tool_invocation(&attached.device, &stream)
         })?;
         servers.spawn_udp_server(161, |attached, datagram| {
@@ -155,12 +155,13 @@ impl AttachedDevice {
 fn serve_tool_invocation(device: &SharedDevice, mut stream: &TcpStream) -> io::Result<()> {
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
-    let response = device.lock().handle_request(line.trim_end());
+    let response = device.lock().respond_to_request(line.trim_end());
     let Some(response) = response else { return stream.write_all(&[2]) };
-    let code = if response.error.is_some() { 1 } else { response.status.unwrap_or(0) as u8 };
+    let code =
+        if response.injected_error.is_some() { 1 } else { response.status_code.unwrap_or(0) as u8 };
     stream.write_all(&[code])?;
     if send_response(&mut stream, &response, "\n")?
-        && response.fault == Some(DeviceFaultKind::Silence)
+        && response.transport_fault == Some(DeviceFaultKind::Silence)
     {
         io::copy(&mut stream, &mut io::sink())?;
     }
@@ -182,15 +183,15 @@ fn send_response(
     newline: &str,
 ) -> io::Result<bool> {
     let (head, tail) = response.split_at_power_state();
-    let [head, tail] =
-        [head, tail].map(|half| encode_text(&half.replace('\n', newline), response.fault));
-    match response.fault {
+    let [head, tail] = [head, tail]
+        .map(|half| encode_text(&half.replace('\n', newline), response.transport_fault));
+    match response.transport_fault {
         Some(DeviceFaultKind::Silence) => {}
         Some(DeviceFaultKind::TruncatedResponse) => stream.write_all(&head)?,
         Some(DeviceFaultKind::Pause) if !tail.is_empty() => {
             stream.write_all(&head)?;
             stream.flush()?;
-            thread::sleep(PAUSE_DURATION);
+            thread::sleep(PAUSE_FAULT_DURATION);
             stream.write_all(&tail)?;
         }
         Some(DeviceFaultKind::DuplicateResponse) => {
@@ -199,7 +200,7 @@ fn send_response(
         _ => stream.write_all(&[head, tail].concat())?,
     }
     stream.flush()?;
-    Ok(response.fault != Some(DeviceFaultKind::TruncatedResponse))
+    Ok(response.transport_fault != Some(DeviceFaultKind::TruncatedResponse))
 }
 
 /// Returns the zero, one or two datagrams to send.

@@ -10,8 +10,9 @@ use crate::device::SharedDevice;
 use crate::fault::DeviceFaultKind;
 
 const REQUEST_ID: u32 = 1;
-/// The return code `RCERR_SERVER`. It stands for every error, and for an unknown function.
-const SERVER_ERROR: &str = "900 0";
+/// The return code `RCERR_SERVER` with reason code 0. It is sent for every injected error, and for
+/// a request that matches no rule.
+const SERVER_ERROR_RESPONSE: &str = "900 0";
 
 pub(super) fn serve_connection(
     device: &SharedDevice,
@@ -25,13 +26,13 @@ pub(super) fn serve_connection(
     // The two ignored fields are the user name and the password.
     let [function, _, _, arguments @ ..] = &fields[..] else { return Ok(()) };
     let response =
-        device.lock().handle_request(format!("{function} {}", arguments.join(" ")).trim_end());
+        device.lock().respond_to_request(format!("{function} {}", arguments.join(" ")).trim_end());
     stream.write_all(&REQUEST_ID.to_be_bytes())?;
-    let Some(response) = response.filter(|response| response.error.is_none()) else {
-        return stream.write_all(&encode_response(SERVER_ERROR));
+    let Some(response) = response.filter(|response| response.injected_error.is_none()) else {
+        return stream.write_all(&encode_response(SERVER_ERROR_RESPONSE));
     };
     let mut octets = encode_response(&response.text());
-    match response.fault {
+    match response.transport_fault {
         Some(DeviceFaultKind::Silence) => return io::copy(&mut stream, &mut io::sink()).map(drop),
         Some(DeviceFaultKind::EmptyResponse) => octets.clear(),
         Some(DeviceFaultKind::TruncatedResponse) => {

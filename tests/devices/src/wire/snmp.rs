@@ -7,22 +7,22 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use super::{apply_datagram_fault, encode_text};
-use crate::device::{Device, SnmpObjects};
+use crate::device::{SimulatedDevice, SnmpObjects};
 use crate::fault::DeviceFaultKind;
-use crate::model::TARGET_PLUG;
+use crate::model::TARGET_PLUG_INDEX;
 
 const TAG_INTEGER: u8 = 2;
 const TAG_OCTET_STRING: u8 = 4;
 const TAG_NULL: u8 = 5;
 const TAG_OID: u8 = 6;
 const TAG_SEQUENCE: u8 = 0x30;
-const NO_SUCH_INSTANCE: u8 = 0x81;
-const END_OF_MIB_VIEW: u8 = 0x82;
+const TAG_NO_SUCH_INSTANCE: u8 = 0x81;
+const TAG_END_OF_MIB_VIEW: u8 = 0x82;
 const PDU_GET_NEXT: u8 = 0xa1;
 const PDU_RESPONSE: u8 = 0xa2;
 const PDU_SET: u8 = 0xa3;
-const NO_SUCH_NAME: u8 = 2;
-const NO_CREATION: u8 = 11;
+const ERROR_NO_SUCH_NAME: u8 = 2;
+const ERROR_NO_CREATION: u8 = 11;
 
 type Oid = Vec<u32>;
 
@@ -30,14 +30,14 @@ struct VarBindResponse {
     oid: Oid,
     encoded_value: Vec<u8>,
     error_status: u8,
-    fault: Option<DeviceFaultKind>,
+    transport_fault: Option<DeviceFaultKind>,
 }
 
-pub(super) fn handle_datagram(device: &mut Device, datagram: &[u8]) -> Vec<Vec<u8>> {
-    build_response(device, datagram).unwrap_or_default()
+pub(super) fn handle_datagram(device: &mut SimulatedDevice, datagram: &[u8]) -> Vec<Vec<u8>> {
+    build_response_datagrams(device, datagram).unwrap_or_default()
 }
 
-fn build_response(device: &mut Device, datagram: &[u8]) -> Option<Vec<Vec<u8>>> {
+fn build_response_datagrams(device: &mut SimulatedDevice, datagram: &[u8]) -> Option<Vec<Vec<u8>>> {
     let [(_, message)] = decode_tlvs(datagram)?;
     let [(_, version), (_, community), (operation, pdu)] = decode_tlvs(message)?;
     let [(_, id), _, _, (_, variables)] = decode_tlvs(pdu)?;
@@ -47,9 +47,11 @@ fn build_response(device: &mut Device, datagram: &[u8]) -> Option<Vec<Vec<u8>>> 
         PDU_SET => handle_set(device, decode_oid(oid), value),
         _ => handle_get(device, decode_oid(oid), operation == PDU_GET_NEXT),
     };
-    // SNMPv1 has no exception values and no error codes above 5.
-    if version == [0] && (reply.encoded_value[0] >= NO_SUCH_INSTANCE || reply.error_status > 5) {
-        (reply.encoded_value, reply.error_status) = (encode_tlv(TAG_NULL, &[]), NO_SUCH_NAME);
+    // SNMPv1, whose version field is 0, has no exception values and no error codes above 5. Report
+    // both as `noSuchName` instead.
+    if version == [0] && (reply.encoded_value[0] >= TAG_NO_SUCH_INSTANCE || reply.error_status > 5)
+    {
+        (reply.encoded_value, reply.error_status) = (encode_tlv(TAG_NULL, &[]), ERROR_NO_SUCH_NAME);
     }
     let variable =
         encode_tlv(TAG_SEQUENCE, &[encode_oid(&reply.oid), reply.encoded_value].concat());
@@ -62,10 +64,14 @@ fn build_response(device: &mut Device, datagram: &[u8]) -> Option<Vec<Vec<u8>>> 
         encode_tlv(TAG_OCTET_STRING, community),
         encode_tlv(PDU_RESPONSE, &pdu),
     ];
-    Some(apply_datagram_fault(encode_tlv(TAG_SEQUENCE, &message.concat()), reply.fault))
+    Some(apply_datagram_fault(encode_tlv(TAG_SEQUENCE, &message.concat()), reply.transport_fault))
 }
 
-fn handle_set(device: &mut Device, oid: Oid, (tag, octets): (u8, &[u8])) -> VarBindResponse {
+fn handle_set(
+    device: &mut SimulatedDevice,
+    oid: Oid,
+    (tag, octets): (u8, &[u8]),
+) -> VarBindResponse {
     let text = match tag {
         TAG_INTEGER => {
             octets.iter().fold(0_u32, |sum, octet| sum << 8 | u32::from(*octet)).to_string()
@@ -74,40 +80,40 @@ fn handle_set(device: &mut Device, oid: Oid, (tag, octets): (u8, &[u8])) -> VarB
     };
     let name: Vec<_> = oid.iter().map(u32::to_string).collect();
     let line = format!("set {} {text}", name.join("."));
-    let response = device.handle_request(&line);
+    let response = device.respond_to_request(&line);
     let error = match &response {
         // SNMP device files set a `status` only in the rule for a missing plug, so a response
         // without one means that the plug exists.
-        Some(response) if response.status.is_none() => {
-            response.error.map_or(0, |error| error.snmp_status)
+        Some(response) if response.status_code.is_none() => {
+            response.injected_error.map_or(0, |error| error.snmp_error_status)
         }
-        _ => NO_CREATION,
+        _ => ERROR_NO_CREATION,
     };
     VarBindResponse {
         oid,
         encoded_value: encode_tlv(tag, octets),
         error_status: error,
-        fault: response.and_then(|response| response.fault),
+        transport_fault: response.and_then(|response| response.transport_fault),
     }
 }
 
-fn build_object_table(device: &Device) -> SnmpObjects {
+fn build_object_table(device: &SimulatedDevice) -> SnmpObjects {
     let mut table = SnmpObjects::new();
     for (oid, value) in &device.script.oids {
-        let all_plugs = (0..device.model.plugs.len()).map(Some);
+        let all_plugs = (0..device.power_model.plugs.len()).map(Some);
         for plug in if oid.contains("${") { all_plugs.collect() } else { vec![None] } {
-            let oid = device.render(oid, plug.unwrap_or(TARGET_PLUG)).text();
+            let oid = device.render_template(oid, plug.unwrap_or(TARGET_PLUG_INDEX)).text();
             table.insert(parse_oid(&oid), (value.clone(), plug));
         }
     }
     table
 }
 
-fn handle_get(device: &mut Device, requested: Oid, is_get_next: bool) -> VarBindResponse {
+fn handle_get(device: &mut SimulatedDevice, requested: Oid, is_get_next: bool) -> VarBindResponse {
     let table = device.snmp_objects.clone().unwrap_or_else(|| Arc::new(build_object_table(device)));
     device.snmp_objects = Some(Arc::clone(&table));
     let is_listed =
-        |plug: Option<usize>| plug.is_none_or(|index| device.model.plugs[index].is_listed);
+        |plug: Option<usize>| plug.is_none_or(|index| device.power_model.plugs[index].is_listed);
     let found = if is_get_next {
         table
             .range::<Oid, _>((Excluded(&requested), Unbounded))
@@ -116,34 +122,37 @@ fn handle_get(device: &mut Device, requested: Oid, is_get_next: bool) -> VarBind
         table.get_key_value(&requested).filter(|(_, (_, plug))| is_listed(*plug))
     };
     let Some((oid, (template, plug))) = found else {
-        let value = encode_tlv(if is_get_next { END_OF_MIB_VIEW } else { NO_SUCH_INSTANCE }, &[]);
+        let value =
+            encode_tlv(if is_get_next { TAG_END_OF_MIB_VIEW } else { TAG_NO_SUCH_INSTANCE }, &[]);
         return VarBindResponse {
             oid: requested,
             encoded_value: value,
             error_status: 0,
-            fault: None,
+            transport_fault: None,
         };
     };
-    let mut plug = plug.unwrap_or(TARGET_PLUG);
+    let mut plug = plug.unwrap_or(TARGET_PLUG_INDEX);
     if !is_get_next && template.contains("${power}") {
-        plug = device.take_wrong_plug().unwrap_or(plug);
+        plug = device.consume_wrong_plug_fault().unwrap_or(plug);
     }
-    let response = device.render(template, plug);
-    let response = device.apply_fault(response, false);
+    let response = device.render_template(template, plug);
+    let response = device.apply_fault_to_response(response, false);
     let text = response.text();
     device.transcript.push(format!("{oid:?} -> {text:?}"));
     let value = match text.split_once(' ') {
         Some(("i", number)) => encode_integer(number.parse().unwrap_or_default()),
-        Some(("s", text)) => encode_tlv(TAG_OCTET_STRING, &encode_text(text, response.fault)),
+        Some(("s", text)) => {
+            encode_tlv(TAG_OCTET_STRING, &encode_text(text, response.transport_fault))
+        }
         Some(("o", oid)) => encode_oid(&parse_oid(oid)),
         _ => encode_tlv(TAG_NULL, &[]),
     };
-    let error = response.error.map_or(0, |error| error.snmp_status);
+    let error = response.injected_error.map_or(0, |error| error.snmp_error_status);
     VarBindResponse {
         oid: if error == 0 { oid.clone() } else { requested },
         encoded_value: value,
         error_status: error,
-        fault: response.fault,
+        transport_fault: response.transport_fault,
     }
 }
 

@@ -4,17 +4,18 @@ use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
 use super::send_response;
-use crate::device::{MenuSession, SharedDevice};
+use crate::device::{MenuPosition, SharedDevice};
 use crate::fault::DeviceFaultKind;
 
 // Telnet command codes (RFC 854) and option codes (RFC 857 and 858).
 const IAC: u8 = 255;
 const WILL: u8 = 251;
 const DO: u8 = 253;
-const ECHO: u8 = 1;
-const SUPPRESS_GO_AHEAD: u8 = 3;
-/// ASCII SUB, which replaces an invalid character.
-const SUBSTITUTE: u8 = 0x1a;
+const OPTION_ECHO: u8 = 1;
+const OPTION_SUPPRESS_GO_AHEAD: u8 = 3;
+/// Replaces a received LF on devices where only CR ends a line, so that the line then matches no
+/// rule.
+const ASCII_SUBSTITUTE: u8 = 0x1a;
 /// Input is discarded for this long after a rule with `drops_input_after`. It is just below the 500
 /// ms that `fence_apc` waits before it types again.
 const INPUT_DROP_DURATION: Duration = Duration::from_millis(450);
@@ -29,9 +30,9 @@ pub(super) fn serve_connection(
         (device.script.clone(), device.active_fault)
     };
     let newline = if fault == DeviceFaultKind::BareNewline { "\n" } else { "\r\n" };
-    let accepts_only_cr = script.only_cr_ends_line;
+    let only_cr_ends_line = script.only_cr_ends_line;
     let mut terminal =
-        Terminal { stream, is_telnet, newline, accepts_only_cr, previous_was_cr: false };
+        Terminal { stream, is_telnet, newline, only_cr_ends_line, previous_was_cr: false };
     if fault == DeviceFaultKind::SessionLimit {
         return terminal.write_text("Too many sessions.\n");
     }
@@ -39,22 +40,22 @@ pub(super) fn serve_connection(
         terminal.negotiate_character_mode()?;
         for prompt in &script.login_prompts {
             terminal.write_text(prompt)?;
-            while terminal.read_key()? != b'\n' {}
+            while terminal.read_keypress()? != b'\n' {}
             terminal.write_text("\n")?;
         }
     }
     let greeting = device.lock().greeting();
     terminal.write_text(&greeting)?;
-    let (mut session, mut line) = (MenuSession::default(), String::new());
+    let (mut position, mut line) = (MenuPosition::default(), String::new());
     let mut drop_input_until = Instant::now();
     loop {
-        let key = terminal.read_key()?;
+        let key = terminal.read_keypress()?;
         if Instant::now() < drop_input_until {
             continue;
         }
         let is_line_end = key == b'\n';
         line.extend((!is_line_end).then_some(char::from(key)));
-        let response = device.lock().handle_input(&mut session, line.trim(), !is_line_end);
+        let response = device.lock().respond_to_input(&mut position, line.trim(), !is_line_end);
         if response.is_none() && !is_line_end {
             continue;
         }
@@ -73,7 +74,7 @@ pub(super) fn serve_connection(
             }
             Some(_) => {}
             None => {
-                let screen = device.lock().render_screen(&session).text();
+                let screen = device.lock().render_screen(&position).text();
                 terminal.write_text(&screen)?;
             }
         }
@@ -84,7 +85,7 @@ struct Terminal<S> {
     stream: S,
     is_telnet: bool,
     newline: &'static str,
-    accepts_only_cr: bool,
+    only_cr_ends_line: bool,
     previous_was_cr: bool,
 }
 
@@ -102,17 +103,17 @@ impl<S: Read + Write> Terminal<S> {
 
     /// In line mode, the telnet client would echo and edit lines itself.
     fn negotiate_character_mode(&mut self) -> io::Result<()> {
-        self.stream.write_all(&[IAC, WILL, SUPPRESS_GO_AHEAD, IAC, WILL, ECHO])?;
+        self.stream.write_all(&[IAC, WILL, OPTION_SUPPRESS_GO_AHEAD, IAC, WILL, OPTION_ECHO])?;
         let mut last = [0; 3];
-        while last != [IAC, DO, ECHO] {
+        while last != [IAC, DO, OPTION_ECHO] {
             last = [last[1], last[2], self.read_byte()?];
         }
         Ok(())
     }
 
     /// Skips telnet commands, and maps CR, LF, CR LF and CR NUL to a single LF. With
-    /// `accepts_only_cr`, a received LF becomes `SUBSTITUTE` instead.
-    fn read_key(&mut self) -> io::Result<u8> {
+    /// `only_cr_ends_line`, a received LF becomes `ASCII_SUBSTITUTE` instead.
+    fn read_keypress(&mut self) -> io::Result<u8> {
         loop {
             let octet = self.read_byte()?;
             if self.is_telnet && octet == IAC {
@@ -121,7 +122,7 @@ impl<S: Read + Write> Terminal<S> {
                 }
             } else if octet != 0 {
                 match (std::mem::replace(&mut self.previous_was_cr, octet == b'\r'), octet) {
-                    (_, b'\n') if self.accepts_only_cr => return Ok(SUBSTITUTE),
+                    (_, b'\n') if self.only_cr_ends_line => return Ok(ASCII_SUBSTITUTE),
                     (true, b'\n') => {}
                     (_, b'\r') => return Ok(b'\n'),
                     _ => return Ok(octet),

@@ -15,29 +15,31 @@ use tierce_dns::{Name, RecordType};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::limits::{DNS_TIMEOUT, MAX_RESPONSES, REQUEST_INTERVAL, SILENCE_THRESHOLD};
+use super::limits::{
+    CLIENT_REQUEST_INTERVAL, DNS_TIMEOUT, MAX_STORED_RESPONSES, MIN_LOGGED_RESPONSE_GAP,
+};
 use super::service::ServiceReply;
 use tierce_output::evidence::analysis::ServiceResponse;
-use tierce_output::evidence::clock::{MonotonicTime, fractional_ms};
+use tierce_output::evidence::clock::{MonotonicTime, to_fractional_ms};
 use tierce_output::evidence::timeline::{EventCategory, Timeline};
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Observations {
+pub(super) struct ClientObservations {
     pub(super) client_responses: Vec<ServiceResponse>,
     pub(super) witness_responses: Vec<ServiceResponse>,
-    /// The client is due to write once per `REQUEST_INTERVAL`. This count includes the writes that
-    /// it skipped because the service name did not resolve.
-    pub(super) writes_due: u64,
+    /// The client is due to write once per `CLIENT_REQUEST_INTERVAL`. This count includes the
+    /// writes that it skipped because the service name did not resolve.
+    pub(super) scheduled_write_count: u64,
     pub(super) writes_sent: u64,
-    /// Responses that were not stored because their list had reached `MAX_RESPONSES`.
+    /// Responses that were not stored because their list had reached `MAX_STORED_RESPONSES`.
     pub(super) discarded_responses: u64,
 }
 
 #[derive(Clone, Default)]
-pub(super) struct SharedObservations(Arc<Mutex<Observations>>);
+pub(super) struct SharedObservations(Arc<Mutex<ClientObservations>>);
 
 impl SharedObservations {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Observations> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ClientObservations> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -61,18 +63,18 @@ impl ClientConfig {
         let response = ServiceReply::parse(bytes)?;
         let site = self.site_names.iter().position(|s| *s == response.site)?;
         Some(ServiceResponse {
-            request_number: response.sequence,
-            site,
+            request_number: response.request_number,
+            site_index: site,
             term: response.term,
-            instance_started_at: response.started_at,
-            alive_at: response.sent_at,
+            instance_started_at: response.server_started_at,
+            instance_alive_at: response.sent_at,
             received_at,
         })
     }
 }
 
 /// Runs the client and the witness until the future is dropped.
-pub(super) async fn run(
+pub(super) async fn run_client_and_witness(
     config: ClientConfig,
     shared_observations: SharedObservations,
     timeline: Timeline,
@@ -90,7 +92,7 @@ pub(super) async fn run(
 }
 
 fn request_ticker() -> tokio::time::Interval {
-    let mut ticks = interval(REQUEST_INTERVAL);
+    let mut ticks = interval(CLIENT_REQUEST_INTERVAL);
     // Missed ticks are skipped, because a burst of catch-up requests would look like a service that
     // ran without a gap.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -108,7 +110,7 @@ async fn send_writes(
     let mut address: Option<IpAddr> = None;
     for sequence in 1.. {
         ticks.tick().await;
-        shared_observations.lock().writes_due = sequence;
+        shared_observations.lock().scheduled_write_count = sequence;
         let query =
             tierce_dns::query(config.dns_addr, &name, RecordType::A, Instant::now() + DNS_TIMEOUT);
         let resolved = query.await.ok().and_then(|response| response.addresses().first().copied());
@@ -144,7 +146,7 @@ async fn receive_client_responses(
         // nothing listens.
         let Ok((length, _)) = socket.recv_from(&mut buffer).await else { continue };
         let Some(response) = config.parse_response(&buffer[..length]) else { continue };
-        let site = &config.site_names[response.site];
+        let site = &config.site_names[response.site_index];
         writeln!(
             log,
             "{:.3} {} {site} {}",
@@ -153,10 +155,12 @@ async fn receive_client_responses(
             response.term
         )?;
         let gap = last.map(|l| response.received_at.duration_since(l.received_at));
-        let moved = last.is_none_or(|l| (l.site, l.term) != (response.site, response.term));
-        if moved || gap.is_some_and(|g| g >= SILENCE_THRESHOLD) {
-            let gap = gap
-                .map_or(String::new(), |g| format!(" after {:.0} ms of outage", fractional_ms(g)));
+        let moved =
+            last.is_none_or(|l| (l.site_index, l.term) != (response.site_index, response.term));
+        if moved || gap.is_some_and(|g| g >= MIN_LOGGED_RESPONSE_GAP) {
+            let gap = gap.map_or(String::new(), |g| {
+                format!(" after {:.0} ms of outage", to_fractional_ms(g))
+            });
             let text = format!(
                 "record {} answered by {site}, term {}{gap}",
                 response.request_number, response.term
@@ -171,11 +175,11 @@ async fn receive_client_responses(
 }
 
 fn record_response(
-    observations: &mut Observations,
+    observations: &mut ClientObservations,
     response: ServiceResponse,
-    list: fn(&mut Observations) -> &mut Vec<ServiceResponse>,
+    list: fn(&mut ClientObservations) -> &mut Vec<ServiceResponse>,
 ) {
-    if list(observations).len() < MAX_RESPONSES {
+    if list(observations).len() < MAX_STORED_RESPONSES {
         list(observations).push(response);
     } else {
         observations.discarded_responses += 1;
@@ -209,14 +213,14 @@ async fn probe_both_sites(
             fresh
         };
         for response in fresh {
-            serving[response.site] = Some(response);
+            serving[response.site_index] = Some(response);
         }
         for (site, slot) in serving.iter_mut().enumerate() {
             if let Some(last) = slot
-                && MonotonicTime::now().duration_since(last.received_at) >= SILENCE_THRESHOLD
+                && MonotonicTime::now().duration_since(last.received_at) >= MIN_LOGGED_RESPONSE_GAP
             {
                 let (name, at) =
-                    (&config.site_names[site], timeline.offset_ms(last.alive_at) / 1e3);
+                    (&config.site_names[site], timeline.offset_ms(last.instance_alive_at) / 1e3);
                 let text = format!("{name} stopped serving; its last answer was at {at:.3} s");
                 timeline.log(EventCategory::Service, text);
                 *slot = None;
@@ -237,10 +241,12 @@ async fn receive_witness_responses(
     loop {
         let Ok((length, _)) = socket.recv_from(&mut buffer).await else { continue };
         let Some(response) = config.parse_response(&buffer[..length]) else { continue };
-        if started_at[response.site] != response.instance_started_at {
-            started_at[response.site] = response.instance_started_at;
-            let text =
-                format!("{} serves under term {}", config.site_names[response.site], response.term);
+        if started_at[response.site_index] != response.instance_started_at {
+            started_at[response.site_index] = response.instance_started_at;
+            let text = format!(
+                "{} serves under term {}",
+                config.site_names[response.site_index], response.term
+            );
             timeline.log(EventCategory::Service, text);
         }
         record_response(&mut shared_observations.lock(), response, |observations| {

@@ -1,8 +1,8 @@
 //! The demo's cluster: its directory, certificates, configuration files and processes.
 //!
 //! Each daemon is this binary (`tierce-lab agent …`) in its own process group. The guards and the
-//! service are not children of the demo. Cleanup finds them by a path in the demo's directory among
-//! their arguments.
+//! service are not children of the demo. Cleanup recognizes them by their command lines, which
+//! contain a path in the demo's directory.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, geteuid};
-use tierce_containment::{Registry, Replica};
+use tierce_containment::{Registry, ReplicaContainment};
 use tierce_link::pki::MemberCredentials;
 use tierce_link::{Ca, Name, Role, Tenant};
 use tierce_ticket::timing::Profile;
 
-use super::limits::{OWNER_POLL_INTERVAL, SHUTDOWN_TIMEOUT};
+use super::limits::{DEMO_EXIT_POLL_INTERVAL, SHUTDOWN_TIMEOUT};
 use super::relay::MEMBER_COUNT;
 use super::service::is_alive;
 use super::stores::SiteStores;
@@ -34,19 +34,20 @@ pub(super) const ARBITRATOR_INDEX: usize = 2;
 /// The ticket's name is this prefix plus the demo's PID. The PID keeps it distinct from any
 /// production ticket, which matters because Tierce finds a service's processes by ticket and site
 /// name.
-const TICKET_PREFIX: &str = "web";
+const TICKET_NAME_PREFIX: &str = "web";
 pub(super) const SERVICE_NAME: &str = "web.demo.test.";
 pub(super) const DNS_ZONE: &str = "demo.test.";
 /// From the documentation range of RFC 5737.
 pub(super) const ROUTE_PREFIX: &str = "192.0.2.10/32";
-pub(super) const COLLECTOR_AS: u32 = 64_512;
+pub(super) const ROUTE_COLLECTOR_ASN: u32 = 64_512;
 /// Cleanup recognizes the demo's processes by one of these first arguments. `serve` is the built-in
 /// store.
-const PROCESS_ROLES: [&str; 5] = ["agent", "arbitrator", "guard", "demo-service", "serve"];
-/// The reaper process is given a path that ends in this name or in `KEEP_MARKER`. The name tells it
-/// whether to remove the demo's directory.
-const REMOVE_MARKER: &str = "tidy";
-const KEEP_MARKER: &str = "keep";
+const DEMO_PROCESS_SUBCOMMANDS: [&str; 5] =
+    ["agent", "arbitrator", "guard", "demo-service", "serve"];
+/// The reaper process is given a path that ends in this name or in `KEEP_DIR_MARKER`. The name
+/// tells it whether to remove the demo's directory.
+const REMOVE_DIR_MARKER: &str = "tidy";
+const KEEP_DIR_MARKER: &str = "keep";
 /// Limits the path of the demo's directory, so that the sockets below it fit into the 107 bytes of
 /// a Unix socket path.
 const MAX_DIR_PATH_BYTES: usize = 107 - "/paris/control.sock".len();
@@ -72,7 +73,7 @@ pub(super) struct ClusterConfig {
     pub(super) member_relay_addrs: [SocketAddr; MEMBER_COUNT],
     pub(super) store_relay_addrs: [SocketAddr; 2],
     pub(super) dns_addr: SocketAddr,
-    pub(super) collector_addr: SocketAddr,
+    pub(super) route_collector_addr: SocketAddr,
     pub(super) profile: Profile,
 }
 
@@ -82,19 +83,20 @@ pub(super) struct DemoCluster {
     exe: PathBuf,
     tenant: String,
     pub(super) ticket: String,
-    pub(super) listen_addrs: [SocketAddr; MEMBER_COUNT],
+    pub(super) member_listen_addrs: [SocketAddr; MEMBER_COUNT],
     pub(super) service_addrs: [SocketAddr; 2],
     children: BTreeMap<&'static str, Child>,
-    reaper: Option<Child>,
+    reaper_process: Option<Child>,
 }
 
 impl DemoCluster {
-    /// Creates the directory, picks free ports and spawns the reaper. Starts no member.
+    /// Creates the directory, picks free ports, and spawns the reaper, which cleans up if the demo
+    /// is killed. Starts no member.
     pub(super) fn new(keep_dir: bool) -> Result<Self, DemoError> {
         let exe =
             std::env::current_exe().map_err(error_context("cannot locate this executable"))?;
         let pid = std::process::id();
-        let (tenant, ticket) = (format!("demo-{pid}"), format!("{TICKET_PREFIX}-{pid}"));
+        let (tenant, ticket) = (format!("demo-{pid}"), format!("{TICKET_NAME_PREFIX}-{pid}"));
         let ports =
             find_free_ports().map_err(error_context("cannot find free ports on 127.0.0.1"))?;
         let service_addrs = find_free_service_addrs()
@@ -109,20 +111,21 @@ impl DemoCluster {
             exe,
             tenant,
             ticket,
-            listen_addrs,
+            member_listen_addrs: listen_addrs,
             service_addrs,
             children,
-            reaper: None,
+            reaper_process: None,
         };
         let reaper = cluster
-            .self_command(&["demo-service", "tidy", "--listen", "127.0.0.1:0", "--owner"])
+            .own_binary_command(&["demo-service", "tidy", "--listen", "127.0.0.1:0", "--owner"])
             .arg(pid.to_string())
             .arg("--pidfile")
-            .arg(cluster.path(if keep_dir { KEEP_MARKER } else { REMOVE_MARKER }))
+            .arg(cluster.path(if keep_dir { KEEP_DIR_MARKER } else { REMOVE_DIR_MARKER }))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn();
-        cluster.reaper = Some(reaper.map_err(error_context("cannot start the cleanup process"))?);
+        cluster.reaper_process =
+            Some(reaper.map_err(error_context("cannot start the cleanup process"))?);
         Ok(cluster)
     }
 
@@ -136,7 +139,7 @@ impl DemoCluster {
 
     /// Writes the certificates, the resource agent, the site configurations and the arbitrator's
     /// tenant.
-    pub(super) fn write_files(
+    pub(super) fn write_certificates_and_configs(
         &self,
         config: &ClusterConfig,
         stores: &SiteStores,
@@ -213,7 +216,7 @@ impl DemoCluster {
         fs::create_dir(self.path(ARBITRATOR_NAME))
             .map_err(error_context("cannot create the arbitrator's directory"))?;
         let output = self
-            .self_command(&["arbitrator", "tenant", "add", &self.tenant])
+            .own_binary_command(&["arbitrator", "tenant", "add", &self.tenant])
             .arg("--data")
             .arg(self.path(ARBITRATOR_NAME))
             .arg("--member-dir")
@@ -252,7 +255,7 @@ impl DemoCluster {
              [guard]\nlast-resort = \"kill\"\nprogram = [{exe}, \"guard\"]\n",
             tenant = self.tenant,
             data = toml_quote(&self.path(name)),
-            listen = self.listen_addrs[site],
+            listen = self.member_listen_addrs[site],
             profile = config.profile,
             ca = toml_quote(&self.ca_dir(site)),
             ocf = toml_quote(&self.path("ocf")),
@@ -273,7 +276,8 @@ impl DemoCluster {
         let ticket = format!(
             "\n[[ticket]]\nname = \"{ticket}\"\nmode = \"auto\"\none-move-per = \"0s\"\n\
              accept-uncontained = [\"*\"]\n\n\
-             [[ticket.resource]]\nid = \"{TICKET_PREFIX}\"\nagent = \"ocf:tierce:demo-service\"\n\
+             [[ticket.resource]]\nid = \"{TICKET_NAME_PREFIX}\"\nagent \
+             = \"ocf:tierce:demo-service\"\n\
              monitor-interval = \"1s\"\n\n\
              [ticket.resource.params]\nprogram = {exe}\nlisten = \"{service}\"\n\
              pidfile = {pidfile}\nowner = \"{owner}\"\nstore = \"{store}\"\n{postgresql}\n\
@@ -282,7 +286,7 @@ impl DemoCluster {
              [ticket.bgp]\nlocal-as = {own_as}\nrouter-id = \"10.0.0.{number}\"\n\
              prefix = \"{ROUTE_PREFIX}\"\n\
              next-hop = \"{ip}\"\nhold-time = \"3s\"\n\
-             [[ticket.bgp.peer]]\naddress = \"{bgp}\"\nas = {COLLECTOR_AS}\n",
+             [[ticket.bgp.peer]]\naddress = \"{bgp}\"\nas = {ROUTE_COLLECTOR_ASN}\n",
             exe = toml_quote(&self.exe),
             pidfile = toml_quote(&self.path(&format!("{name}.pid"))),
             owner = std::process::id(),
@@ -292,13 +296,13 @@ impl DemoCluster {
             ip = service.ip(),
             own_as = 64_513 + site,
             number = site + 1,
-            bgp = config.collector_addr,
+            bgp = config.route_collector_addr,
             ticket = self.ticket,
         );
-        text + &ticket + &stores.render_config_table(site, config.store_relay_addrs[1 - site])
+        text + &ticket + &stores.render_ticket_data_config(site, config.store_relay_addrs[1 - site])
     }
 
-    fn self_command(&self, args: &[&str]) -> Command {
+    fn own_binary_command(&self, args: &[&str]) -> Command {
         let mut command = detached_command(&self.exe);
         command.args(args);
         command
@@ -311,8 +315,8 @@ impl DemoCluster {
         let log: File = log.map_err(error_context("cannot open a log"))?;
         let mut command;
         if member == ARBITRATOR_INDEX {
-            command = self.self_command(&["arbitrator", "run", "--listen"]);
-            command.arg(self.listen_addrs[member].to_string());
+            command = self.own_binary_command(&["arbitrator", "run", "--listen"]);
+            command.arg(self.member_listen_addrs[member].to_string());
             command.arg("--data").arg(self.path(name));
             // When started as root, the arbitrator switches to the user tierce by default. That
             // user cannot read the demo's directory, so the arbitrator has to stay root.
@@ -327,7 +331,7 @@ impl DemoCluster {
                 .map_err(error_context("cannot create the recorder directory"))?;
             command.env("RUNTIME_DIRECTORY", recorder);
         } else {
-            command = self.self_command(&["agent", "run", "--config"]);
+            command = self.own_binary_command(&["agent", "run", "--config"]);
             command.arg(self.path(&format!("{name}.toml")));
         }
         set_parent_death_signal(&mut command);
@@ -390,8 +394,8 @@ impl DemoCluster {
         self.signal_member(member, if frozen { Signal::SIGSTOP } else { Signal::SIGCONT })
     }
 
-    /// A child that this finds has exited unexpectedly, because `kill_member` removes the members
-    /// that it kills from `children`.
+    /// Finds only unexpected exits, because `kill_member` removes the members that it kills from
+    /// `children`.
     pub(super) fn find_exited_child(&mut self) -> Option<(&'static str, ExitStatus)> {
         self.children.iter_mut().find_map(|(name, c)| Some((*name, c.try_wait().ok()??)))
     }
@@ -441,7 +445,7 @@ impl DemoCluster {
 impl Drop for DemoCluster {
     fn drop(&mut self) {
         self.shut_down();
-        if let Some(mut reaper) = self.reaper.take() {
+        if let Some(mut reaper) = self.reaper_process.take() {
             let _ = reaper.kill();
             let _ = reaper.wait();
         }
@@ -480,20 +484,21 @@ fn child_pid(child: &Child) -> Pid {
     Pid::from_raw(child.id().cast_signed())
 }
 
-/// Waits for the demo process `owner` to exit, and cleans up in case it was killed. `marker` is a
-/// path in the demo's directory, which is removed if the path ends in `REMOVE_MARKER`.
-pub(super) fn run_reaper(owner: i32, marker: &Path) {
+/// The main function of the reaper process. Waits for the demo process `owner` to exit, and kills
+/// what it has left running. `marker` is a path in the demo's directory. If it ends in
+/// `REMOVE_DIR_MARKER`, that directory is removed too.
+pub(super) fn clean_up_after_demo_exits(owner: i32, marker: &Path) {
     while is_alive(Pid::from_raw(owner)) {
-        std::thread::sleep(OWNER_POLL_INTERVAL);
+        std::thread::sleep(DEMO_EXIT_POLL_INTERVAL);
     }
     let Some(dir) = marker.parent() else { return };
     // The members have received the parent-death signal. Give them time to stop cleanly.
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
     while !find_demo_processes(dir).is_empty() && Instant::now() < deadline {
-        std::thread::sleep(OWNER_POLL_INTERVAL);
+        std::thread::sleep(DEMO_EXIT_POLL_INTERVAL);
     }
     kill_demo_processes(dir, owner.cast_unsigned());
-    if marker.ends_with(REMOVE_MARKER) {
+    if marker.ends_with(REMOVE_DIR_MARKER) {
         let _ = fs::remove_dir_all(dir);
     }
 }
@@ -518,7 +523,8 @@ fn kill_demo_processes(dir: &Path, owner: u32) {
     for site in SITES {
         let registry = Registry::new(&dir.join(site).to_string_lossy());
         let _ = registry.purge(); // the registry exists only under root
-        Replica::for_ticket_store(registry, &format!("{TICKET_PREFIX}-{owner}")).remove_cgroups();
+        ReplicaContainment::for_ticket_store(registry, &format!("{TICKET_NAME_PREFIX}-{owner}"))
+            .remove_cgroups();
     }
 }
 
@@ -539,7 +545,8 @@ fn find_demo_processes(dir: &Path) -> Vec<Pid> {
     let is_demo_process = |pid: &i32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let args: Vec<&[u8]> = line.split(|b| *b == 0).collect();
-        let is_role = |arg: &&[u8]| PROCESS_ROLES.iter().any(|role| role.as_bytes() == *arg);
+        let is_role =
+            |arg: &&[u8]| DEMO_PROCESS_SUBCOMMANDS.iter().any(|role| role.as_bytes() == *arg);
         args.get(1).is_some_and(is_role)
             && args.get(2) != Some(&&b"tidy"[..])
             && args.iter().any(|arg| arg.starts_with(&prefix))

@@ -35,7 +35,7 @@ use tierce_output::codes;
 use tierce_output::evidence::expectations::Expectations;
 use tierce_output::evidence::text;
 use tierce_output::evidence::timeline::{EventCategory, Timeline, TimelineOutput};
-use tierce_output::evidence::writes::WriteAudit;
+use tierce_output::evidence::writes::LostWriteTracker;
 use tierce_output::lab::DemoArgs;
 use tierce_output::lab_run::{Fault, LabRunSpec};
 use tokio::signal::unix::{SignalKind, signal};
@@ -53,7 +53,7 @@ use stores::SiteStores;
 /// `--json` asks for it.
 pub(crate) fn run(args: &DemoArgs, json: bool) -> ExitCode {
     let seed = args.seed.unwrap_or_else(LabRunSpec::seed_from_clock);
-    ExitCode::from(run_plan(&LabRunSpec {
+    ExitCode::from(run_fault_plan(&LabRunSpec {
         is_drill: false,
         faults: fault_sequence(seed),
         seed,
@@ -83,7 +83,7 @@ fn fault_sequence(seed: u64) -> Vec<Fault> {
 }
 
 /// Runs the fault plan on a new cluster, and returns the exit code.
-pub(crate) fn run_plan(plan: &LabRunSpec) -> u8 {
+pub(crate) fn run_fault_plan(plan: &LabRunSpec) -> u8 {
     let timeline = Timeline::new(plan.progress_output);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime
@@ -111,42 +111,42 @@ async fn run_until_signal(plan: &LabRunSpec, timeline: &Timeline) -> Result<u8, 
         std::fs::create_dir_all(dir)
             .map_err(error_context("cannot create the report directory"))?;
     }
-    let (mut runner, watchers) = set_up(plan, timeline).await?;
+    let (mut runner, watchers) = prepare_cluster_and_clients(plan, timeline).await?;
     let result = tokio::select! {
         result = runner.run(&plan.faults) => result,
-        _ = terminate.recv() => return Ok(report_interrupt(timeline)),
-        _ = interrupt.recv() => return Ok(report_interrupt(timeline)),
-        _ = hangup.recv() => return Ok(report_interrupt(timeline)),
+        _ = terminate.recv() => return Ok(log_interrupt_and_get_exit_code(timeline)),
+        _ = interrupt.recv() => return Ok(log_interrupt_and_get_exit_code(timeline)),
+        _ = hangup.recv() => return Ok(log_interrupt_and_get_exit_code(timeline)),
     };
     if let Err(error) = &result {
         timeline.log(EventCategory::Demo, format!("ended early: {error}"));
     }
     drop(watchers); // the shutdown must not be recorded as an outage
     let stopped_early = result.err().map(|error| error.to_string());
-    let passed = publish_report(plan, &mut runner, stopped_early)?;
+    let passed = print_and_write_report(plan, &mut runner, stopped_early)?;
     drop(runner);
     Ok(if passed { 0 } else { codes::ERROR })
 }
 
-fn report_interrupt(timeline: &Timeline) -> u8 {
+fn log_interrupt_and_get_exit_code(timeline: &Timeline) -> u8 {
     timeline.log(EventCategory::Demo, "interrupted: stopping all processes");
     codes::INTERRUPTED
 }
 
-struct Watchers {
+struct ClientAndRouteTasks {
     /// Dropping the sender stops the client and the witness.
     _client_shutdown: tokio::sync::oneshot::Sender<()>,
     _route_task: tokio::task::JoinHandle<()>,
 }
 
-async fn set_up(
+async fn prepare_cluster_and_clients(
     plan: &LabRunSpec,
     timeline: &Timeline,
-) -> Result<(PhaseRunner, Watchers), DemoError> {
+) -> Result<(PhaseRunner, ClientAndRouteTasks), DemoError> {
     let seed = plan.seed;
     let mut cluster = DemoCluster::new(plan.keep_dir)?;
     let stores = SiteStores::create(plan.store, plan.profile, &cluster.path(""))?;
-    let net = NetworkServices::start(cluster.listen_addrs, stores.listen_addrs).await?;
+    let net = NetworkServices::start(cluster.member_listen_addrs, stores.listen_addrs).await?;
     let text = format!(
         "two sites (one node each) and an arbitrator on loopback; profile {}, seed {seed}",
         plan.profile
@@ -159,8 +159,8 @@ async fn set_up(
     if let Some(dir) = cluster.kept_dir() {
         timeline.log(EventCategory::Demo, format!("everything is kept in {}", dir.display()));
     }
-    let routes = net.route_collector.subscribe();
-    let routes = net::watch_routes(routes, cluster.service_addrs, timeline.clone());
+    let routes = net.route_collector.subscribe_to_best_route_changes();
+    let routes = net::log_route_changes(routes, cluster.service_addrs, timeline.clone());
     let routes = tokio::spawn(routes);
     let client_config = ClientConfig {
         site_names: SITES.map(str::to_owned),
@@ -170,25 +170,26 @@ async fn set_up(
         log_path: cluster.path("client.log"),
     };
     let observations = SharedObservations::default();
-    let client = net::start_client(client_config, observations.clone(), timeline.clone())?;
+    let client =
+        net::start_client_and_witness(client_config, observations.clone(), timeline.clone())?;
     let runner = PhaseRunner {
         cluster,
         stores,
-        write_audit: WriteAudit::default(),
+        write_audit: LostWriteTracker::default(),
         net,
         observations,
         timeline: timeline.clone(),
         profile: plan.profile,
-        outage_allowance: Duration::from_millis(plan.allowance_ms),
+        allowed_outage_overrun: Duration::from_millis(plan.allowance_ms),
         rng: SplitMix64(seed),
         first_start_duration: Duration::ZERO,
         phase_reports: Vec::new(),
     };
-    Ok((runner, Watchers { _client_shutdown: client, _route_task: routes }))
+    Ok((runner, ClientAndRouteTasks { _client_shutdown: client, _route_task: routes }))
 }
 
-/// Prints and writes the report. Returns `true` if the run passed.
-fn publish_report(
+/// Returns `true` if the run passed. After a failed run, the demo's directory is kept.
+fn print_and_write_report(
     plan: &LabRunSpec,
     runner: &mut PhaseRunner,
     stopped_early: Option<String>,

@@ -12,7 +12,7 @@ use tierce_servers::dns::EmbeddedNameServer;
 use tokio::sync::{broadcast, oneshot};
 
 use super::cluster::{
-    COLLECTOR_AS, DNS_ZONE, DemoError, ROUTE_PREFIX, SERVICE_NAME, SITES, error_context,
+    DNS_ZONE, DemoError, ROUTE_COLLECTOR_ASN, ROUTE_PREFIX, SERVICE_NAME, SITES, error_context,
 };
 use super::relay::{MEMBER_COUNT, Relay};
 use tierce_output::evidence::timeline::{EventCategory, Timeline};
@@ -42,7 +42,7 @@ impl NetworkServices {
                 }
             };
             runtime.block_on(async {
-                let parts = spawn_services(members, stores).await;
+                let parts = spawn_network_services(members, stores).await;
                 let services = parts.map(|(relay, dns, collector)| Self {
                     relay,
                     dns_addr: dns,
@@ -59,7 +59,7 @@ impl NetworkServices {
     }
 }
 
-async fn spawn_services(
+async fn spawn_network_services(
     members: [SocketAddr; MEMBER_COUNT],
     stores: [SocketAddr; 2],
 ) -> Result<(Relay, SocketAddr, CollectorHandle), DemoError> {
@@ -72,14 +72,14 @@ async fn spawn_services(
         .map_err(error_context("cannot start the name server"))?;
     let dns = name_server.local_addr();
     tokio::spawn(name_server.serve(std::future::pending()));
-    let config = CollectorConfig::loopback(Asn(COLLECTOR_AS), Duration::from_secs(3));
+    let config = CollectorConfig::loopback(Asn(ROUTE_COLLECTOR_ASN), Duration::from_secs(3));
     let collector =
         Collector::bind(config).await.map_err(error_context("cannot start the route collector"))?;
     Ok((relay, dns, collector.spawn()))
 }
 
 /// Logs each change of the service's best route to the timeline.
-pub(super) async fn watch_routes(
+pub(super) async fn log_route_changes(
     mut events: broadcast::Receiver<tierce_servers::bgp::BestRouteChange>,
     services: [SocketAddr; 2],
     timeline: Timeline,
@@ -88,7 +88,7 @@ pub(super) async fn watch_routes(
     loop {
         match events.recv().await {
             Ok(event) if Some(event.prefix) == service_prefix => {
-                let text = match event.best {
+                let text = match event.new_best_route {
                     Some(best) => {
                         let site = services.iter().position(|s| s.ip() == best.next_hop);
                         let site = site.map_or("an unknown next hop", |s| SITES[s]);
@@ -105,7 +105,7 @@ pub(super) async fn watch_routes(
 }
 
 /// Runs the client and the witness on a new thread until the returned sender is dropped.
-pub(super) fn start_client(
+pub(super) fn start_client_and_witness(
     config: super::client::ClientConfig,
     shared: super::client::SharedObservations,
     timeline: Timeline,
@@ -117,7 +117,11 @@ pub(super) fn start_client(
     let thread = builder.spawn(move || {
         runtime.block_on(async {
             tokio::select! {
-                result = super::client::run(config, shared, timeline.clone()) => {
+                result = super::client::run_client_and_witness(
+                    config,
+                    shared,
+                    timeline.clone(),
+                ) => {
                     if let Err(e) = result {
                         let text = format!("stopped writing to {SERVICE_NAME}: {e}");
                         timeline.log(EventCategory::Client, text);

@@ -6,7 +6,7 @@
 //! - Planned move: the outage that `tierce tickets move --plan` reports.
 //! - No move: one request interval of the client.
 //!
-//! Every prediction gets the same allowance for other load on the machine.
+//! Every outage may exceed its prediction by the same margin, because of other load on the machine.
 //!
 //! After each phase, the records are read back from the serving site. Only an unplanned loss of the
 //! holder may lose acknowledged records, and no more than `max-loss`.
@@ -24,7 +24,9 @@ use super::client::SharedObservations;
 use super::cluster::{
     ARBITRATOR_INDEX, ClusterConfig, DemoCluster, DemoError, MEMBER_NAMES, SITES,
 };
-use super::limits::{POLL_INTERVAL, QUERY_TIMEOUT, REQUEST_INTERVAL, SETTLE_TIMEOUT};
+use super::limits::{
+    CLIENT_REQUEST_INTERVAL, CLUSTER_SETTLE_TIMEOUT, DAEMON_REQUEST_TIMEOUT, STATUS_POLL_INTERVAL,
+};
 use super::net::NetworkServices;
 use super::rng::SplitMix64;
 use super::stores::SiteStores;
@@ -38,23 +40,23 @@ use tierce_output::evidence::query::{
     QueryError, call_daemon, describe_unready_members, fetch_status, is_cluster_ready,
 };
 use tierce_output::evidence::timeline::{EventCategory, Timeline};
-use tierce_output::evidence::writes::WriteAudit;
+use tierce_output::evidence::writes::LostWriteTracker;
 use tierce_output::lab_run::Fault;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ExpectedOutcome {
+enum ExpectedTicketMovement {
     /// The holder and the term do not change.
     Stay,
     /// The other site takes over with a higher term.
     Move,
 }
 
-pub(super) const PLANNED_MOVE_PHASE: &str = "planned move";
+pub(super) const PLANNED_MOVE_PHASE_NAME: &str = "planned move";
 
-const CUT_PHASE: &str = "cut";
+const PARTITION_PHASE_NAME: &str = "cut";
 
 struct ActiveDemoPhase {
-    initial_holder: ServiceResponse,
+    initial_holder_response: ServiceResponse,
     phase: ActivePhase,
     max_lost_records: u64,
 }
@@ -68,12 +70,12 @@ impl From<QueryError> for DemoError {
 pub(super) struct PhaseRunner {
     pub(super) cluster: DemoCluster,
     pub(super) stores: SiteStores,
-    pub(super) write_audit: WriteAudit,
+    pub(super) write_audit: LostWriteTracker,
     pub(super) net: NetworkServices,
     pub(super) observations: SharedObservations,
     pub(super) timeline: Timeline,
     pub(super) profile: Profile,
-    pub(super) outage_allowance: Duration,
+    pub(super) allowed_outage_overrun: Duration,
     pub(super) rng: SplitMix64,
     /// How long the initial grant took, including the start of the service. It is the estimate for
     /// a site whose start time has not been measured.
@@ -127,10 +129,10 @@ impl PhaseRunner {
             member_relay_addrs: self.net.relay.member_addrs,
             store_relay_addrs: self.net.relay.store_addrs,
             dns_addr: self.net.dns_addr,
-            collector_addr: self.net.route_collector.local_addr(),
+            route_collector_addr: self.net.route_collector.local_addr(),
             profile: self.profile,
         };
-        self.cluster.write_files(&config, &self.stores)?;
+        self.cluster.write_certificates_and_configs(&config, &self.stores)?;
         self.log_event(EventCategory::Demo, "certificates, files and resource agents are written");
         for member in [ARBITRATOR_INDEX, 0, 1] {
             self.cluster.start_member(member)?;
@@ -152,22 +154,24 @@ impl PhaseRunner {
             to: SITES[0].to_owned(),
             wait_ms: 15_000,
         };
-        let response = call_daemon(&self.cluster.control_socket(0), grant, SETTLE_TIMEOUT).await?;
+        let response =
+            call_daemon(&self.cluster.control_socket(0), grant, CLUSTER_SETTLE_TIMEOUT).await?;
         self.first_start_duration = Duration::from_millis(response.took_ms);
         let took = self.first_start_duration.as_millis();
         self.log_event(EventCategory::Demo, format!("granted and started in {took} ms"));
         self.wait_until_settled(0).await?;
         let started_at = MonotonicTime::now();
         while self.observations.last_client_response().is_none()
-            && MonotonicTime::now().duration_since(started_at) < SETTLE_TIMEOUT
+            && MonotonicTime::now().duration_since(started_at) < CLUSTER_SETTLE_TIMEOUT
         {
-            sleep(REQUEST_INTERVAL).await;
+            sleep(CLIENT_REQUEST_INTERVAL).await;
         }
         Ok(())
     }
 
     async fn run_healthy_phase(&mut self) -> Result<(), DemoError> {
-        let active = self.start_phase("healthy", ExpectedOutcome::Stay, "nothing happens")?;
+        let active =
+            self.start_phase("healthy", ExpectedTicketMovement::Stay, "nothing happens")?;
         sleep(Duration::from_secs(2)).await;
         self.finish_phase(active);
         Ok(())
@@ -175,16 +179,19 @@ impl PhaseRunner {
 
     async fn run_brief_partition_phase(&mut self) -> Result<(), DemoError> {
         let mut active =
-            self.start_phase("blip", ExpectedOutcome::Stay, "a cut within the blip budget")?;
-        let holder = active.initial_holder.site;
+            self.start_phase("blip", ExpectedTicketMovement::Stay, "a cut within the blip budget")?;
+        let holder = active.initial_holder_response.site_index;
         let timing = self.timing();
         let budget = timing.max_tolerated_outage(timing.stop_budget);
         let length = budget.mul_f64(self.rng.sample_uniform(0.4, 0.6));
         if self.stores.max_lost_records == 0 {
             let reason = "commits wait for the standby until the cut ends".to_owned();
-            let usual = length + REQUEST_INTERVAL;
-            active.phase.prediction =
-                OutagePrediction { typical: usual, max: usual + REQUEST_INTERVAL, basis: reason };
+            let usual = length + CLIENT_REQUEST_INTERVAL;
+            active.phase.prediction = OutagePrediction {
+                typical: usual,
+                max: usual + CLIENT_REQUEST_INTERVAL,
+                max_explanation: reason,
+            };
             self.log_event(EventCategory::Demo, active.phase.prediction.describe());
         }
         sleep(timing.renew_interval.mul_f64(self.rng.sample_uniform(0.0, 1.0))).await;
@@ -202,9 +209,14 @@ impl PhaseRunner {
     }
 
     async fn run_partition_phase(&mut self) -> Result<(), DemoError> {
-        let active = self.start_takeover_phase(CUT_PHASE, "the holder's site is cut off").await?;
+        let active =
+            self.start_takeover_phase(PARTITION_PHASE_NAME, "the holder's site is cut off").await?;
         self.sleep_jitter().await;
-        self.set_isolated(active.initial_holder.site, true, "from all other members");
+        self.set_isolated(
+            active.initial_holder_response.site_index,
+            true,
+            "from all other members",
+        );
         self.wait_for_takeover(&active).await;
         sleep(self.timing().promise + Duration::from_millis(500)).await;
         self.finish_phase(active);
@@ -212,8 +224,9 @@ impl PhaseRunner {
     }
 
     async fn run_heal_phase(&mut self) -> Result<(), DemoError> {
-        let active = self.start_phase("heal", ExpectedOutcome::Stay, "the cut site comes back")?;
-        let holder = active.initial_holder.site;
+        let active =
+            self.start_phase("heal", ExpectedTicketMovement::Stay, "the cut site comes back")?;
+        let holder = active.initial_holder_response.site_index;
         self.set_isolated(other_site(holder), false, "");
         let settled = self.wait_until_settled(holder).await;
         if settled.is_ok() {
@@ -228,23 +241,26 @@ impl PhaseRunner {
     }
 
     async fn run_planned_move_phase(&mut self) -> Result<(), DemoError> {
-        let holder = self.observed_holder()?;
-        let (from, to) = (holder.site, SITES[other_site(holder.site)]);
+        let holder = self.latest_holder_response()?;
+        let (from, to) = (holder.site_index, SITES[other_site(holder.site_index)]);
         let name = self.cluster.ticket.clone();
         let socket = self.cluster.control_socket(from);
         let mut plans = Vec::new();
         for site in 0..SITES.len() {
             let plan = GetPlan { name: name.clone(), to: Some(to.to_owned()) };
-            plans
-                .push(call_daemon(&self.cluster.control_socket(site), plan, SETTLE_TIMEOUT).await?);
+            plans.push(
+                call_daemon(&self.cluster.control_socket(site), plan, CLUSTER_SETTLE_TIMEOUT)
+                    .await?,
+            );
         }
         let plan = most_reliable_plan(plans).unwrap_or_default();
         let outage = Duration::from_millis(plan.outage_ms);
-        let mut active = self.start_phase(PLANNED_MOVE_PHASE, ExpectedOutcome::Move, "")?;
+        let mut active =
+            self.start_phase(PLANNED_MOVE_PHASE_NAME, ExpectedTicketMovement::Move, "")?;
         active.phase.prediction = OutagePrediction {
-            typical: typical_outage(&plan, self.first_start_duration) + REQUEST_INTERVAL / 2,
-            max: outage + 2 * REQUEST_INTERVAL,
-            basis: format!(
+            typical: typical_outage(&plan, self.first_start_duration) + CLIENT_REQUEST_INTERVAL / 2,
+            max: outage + 2 * CLIENT_REQUEST_INTERVAL,
+            max_explanation: format!(
                 "the plan's outage {} ms and two periods of the client",
                 outage.as_millis()
             ),
@@ -253,7 +269,7 @@ impl PhaseRunner {
         self.log_event(EventCategory::Fault, format!("tierce tickets move {name} --to {to}"));
         let note = "tierce demo".to_owned();
         let request = ControlOp::Move { name, to: to.to_owned(), note, wait_ms: 15_000 };
-        match call_daemon(&socket, request, SETTLE_TIMEOUT).await {
+        match call_daemon(&socket, request, CLUSTER_SETTLE_TIMEOUT).await {
             Ok(CommandSuccess { took_ms, .. }) => {
                 self.log_event(EventCategory::Demo, format!("moved and started in {took_ms} ms"));
             }
@@ -268,7 +284,7 @@ impl PhaseRunner {
     async fn run_arbitrator_loss_phase(&mut self) -> Result<(), DemoError> {
         let active = self.start_phase(
             "arbitrator lost",
-            ExpectedOutcome::Stay,
+            ExpectedTicketMovement::Stay,
             "zurich is killed, then back",
         )?;
         self.sleep_jitter().await;
@@ -277,7 +293,7 @@ impl PhaseRunner {
         sleep(self.timing().promise * 2 + Duration::from_millis(500)).await;
         self.cluster.start_member(ARBITRATOR_INDEX)?;
         self.log_event(EventCategory::Fault, "arbitrator zurich is started again");
-        let settled = self.wait_until_settled(active.initial_holder.site).await;
+        let settled = self.wait_until_settled(active.initial_holder_response.site_index).await;
         self.finish_phase(active);
         settled
     }
@@ -285,7 +301,7 @@ impl PhaseRunner {
     async fn run_agent_kill_phase(&mut self) -> Result<(), DemoError> {
         let active =
             self.start_takeover_phase("agent killed", "SIGKILL to the holder's agent").await?;
-        let from = active.initial_holder.site;
+        let from = active.initial_holder_response.site_index;
         self.sleep_jitter().await;
         self.cluster.kill_member(from)?;
         let text =
@@ -303,7 +319,7 @@ impl PhaseRunner {
     async fn run_agent_freeze_phase(&mut self) -> Result<(), DemoError> {
         let description = "SIGSTOP to the holder's agent for 3 T";
         let active = self.start_takeover_phase("agent frozen", description).await?;
-        let from = active.initial_holder.site;
+        let from = active.initial_holder_response.site_index;
         self.sleep_jitter().await;
         let freeze_duration = self.timing().promise * 3;
         self.cluster.set_frozen(from, true)?;
@@ -336,7 +352,7 @@ impl PhaseRunner {
 
     /// Returns the client's last response. Fails if there is none, or if it is older than the
     /// promise duration.
-    fn observed_holder(&self) -> Result<ServiceResponse, DemoError> {
+    fn latest_holder_response(&self) -> Result<ServiceResponse, DemoError> {
         let last = self
             .observations
             .last_client_response()
@@ -351,32 +367,35 @@ impl PhaseRunner {
     fn start_phase(
         &mut self,
         name: &'static str,
-        expect: ExpectedOutcome,
+        expect: ExpectedTicketMovement,
         description: &str,
     ) -> Result<ActiveDemoPhase, DemoError> {
-        let (holder, from) = (self.observed_holder()?, MonotonicTime::now());
+        let (holder, from) = (self.latest_holder_response()?, MonotonicTime::now());
         let number = self.phase_reports.len() + 1;
-        let serves = format!("{} serves, term {}", SITES[holder.site], holder.term);
+        let serves = format!("{} serves, term {}", SITES[holder.site_index], holder.term);
         let description =
             if description.is_empty() { String::new() } else { format!(": {description}") };
         self.log_event(EventCategory::Phase, format!("{number} {name}{description} ({serves})"));
         let reason = "one period of the client".to_owned();
-        let to =
-            if expect == ExpectedOutcome::Move { other_site(holder.site) } else { holder.site };
+        let to = if expect == ExpectedTicketMovement::Move {
+            other_site(holder.site_index)
+        } else {
+            holder.site_index
+        };
         let phase = ActivePhase {
             name: name.to_owned(),
             started_at: from,
-            initial_site: SITES[holder.site].to_owned(),
+            initial_site: SITES[holder.site_index].to_owned(),
             initial_term: holder.term,
             expected_site: SITES[to].to_owned(),
             prediction: OutagePrediction {
-                typical: REQUEST_INTERVAL,
-                max: REQUEST_INTERVAL,
-                basis: reason,
+                typical: CLIENT_REQUEST_INTERVAL,
+                max: CLIENT_REQUEST_INTERVAL,
+                max_explanation: reason,
             },
-            allowed_overrun: self.outage_allowance,
+            allowed_overrun: self.allowed_outage_overrun,
         };
-        Ok(ActiveDemoPhase { initial_holder: holder, phase, max_lost_records: 0 })
+        Ok(ActiveDemoPhase { initial_holder_response: holder, phase, max_lost_records: 0 })
     }
 
     /// Starts a phase in which the holder is lost without warning, and predicts the takeover time.
@@ -385,33 +404,36 @@ impl PhaseRunner {
         name: &'static str,
         description: &str,
     ) -> Result<ActiveDemoPhase, DemoError> {
-        let successor = other_site(self.observed_holder()?.site);
+        let successor = other_site(self.latest_holder_response()?.site_index);
         let socket = self.cluster.control_socket(successor);
         let worst = Duration::from_millis(
-            fetch_status(&socket, false, QUERY_TIMEOUT).await?.worst_takeover_ms,
+            fetch_status(&socket, false, DAEMON_REQUEST_TIMEOUT).await?.worst_takeover_ms,
         );
         let to = Some(SITES[successor].to_owned());
-        let plan =
-            call_daemon(&socket, GetPlan { name: self.cluster.ticket.clone(), to }, SETTLE_TIMEOUT)
-                .await?;
+        let plan = call_daemon(
+            &socket,
+            GetPlan { name: self.cluster.ticket.clone(), to },
+            CLUSTER_SETTLE_TIMEOUT,
+        )
+        .await?;
         let (start, basis) = match known_start_duration(&plan) {
             Some(start) => (start, "measured there"),
             None => (self.first_start_duration, "as at the first site"),
         };
-        let mut active = self.start_phase(name, ExpectedOutcome::Move, description)?;
+        let mut active = self.start_phase(name, ExpectedTicketMovement::Move, description)?;
         active.max_lost_records = self.stores.max_lost_records;
         // The takeover time counts from the last lease renewal. The old holder keeps serving for a
         // part of that time, which is therefore subtracted from the typical outage.
         let timing = self.timing();
-        let serving_time = if name == CUT_PHASE && self.stores.max_lost_records == 0 {
+        let serving_time = if name == PARTITION_PHASE_NAME && self.stores.max_lost_records == 0 {
             timing.renew_interval / 2 // synchronous commits block as soon as the link is cut
         } else {
             timing.max_tolerated_outage(timing.stop_budget) + timing.renew_interval + timing.rtt_max
         };
         active.phase.prediction = OutagePrediction {
-            typical: worst.saturating_sub(serving_time) + start + REQUEST_INTERVAL / 2,
-            max: worst + start + REQUEST_INTERVAL,
-            basis: format!(
+            typical: worst.saturating_sub(serving_time) + start + CLIENT_REQUEST_INTERVAL / 2,
+            max: worst + start + CLIENT_REQUEST_INTERVAL,
+            max_explanation: format!(
                 "T + 2 RTT + 2 fsync = {} ms, a start {} ms ({basis}), one period of the client",
                 worst.as_millis(),
                 start.as_millis()
@@ -424,15 +446,17 @@ impl PhaseRunner {
     /// Waits until the other site answers the client under a higher term. A timeout is not an error
     /// here, because `finish_phase` reports the missing takeover.
     async fn wait_for_takeover(&self, active: &ActiveDemoPhase) {
-        let timeout = active.phase.prediction.max + self.outage_allowance + SETTLE_TIMEOUT;
+        let timeout =
+            active.phase.prediction.max + self.allowed_outage_overrun + CLUSTER_SETTLE_TIMEOUT;
         let started_at = MonotonicTime::now();
         let moved = |h: ServiceResponse| {
-            h.site != active.initial_holder.site && h.term > active.initial_holder.term
+            h.site_index != active.initial_holder_response.site_index
+                && h.term > active.initial_holder_response.term
         };
         while !self.observations.last_client_response().is_some_and(moved)
             && MonotonicTime::now().duration_since(started_at) < timeout
         {
-            sleep(REQUEST_INTERVAL).await;
+            sleep(CLIENT_REQUEST_INTERVAL).await;
         }
     }
 
@@ -440,24 +464,26 @@ impl PhaseRunner {
     fn finish_phase(&mut self, active: ActiveDemoPhase) {
         let to = MonotonicTime::now();
         let responses = self.observations.lock().client_responses.clone();
-        let gap = analysis::longest_gap(&responses, active.phase.started_at, to);
-        let last = responses.last().unwrap_or(&active.initial_holder);
-        let acknowledged: Vec<_> =
-            responses.iter().map(|response| (response.request_number, response.alive_at)).collect();
-        let stored = self.stores.endpoint(last.site).read_records();
-        let writes = Some(self.write_audit.audit_phase(
+        let gap = analysis::longest_response_gap(&responses, active.phase.started_at, to);
+        let last = responses.last().unwrap_or(&active.initial_holder_response);
+        let acknowledged: Vec<_> = responses
+            .iter()
+            .map(|response| (response.request_number, response.instance_alive_at))
+            .collect();
+        let stored = self.stores.endpoint(last.site_index).read_records();
+        let writes = Some(self.write_audit.count_phase_writes(
             &acknowledged,
             stored.as_ref().ok(),
             active.max_lost_records,
         ));
         let errors = stored.err().iter().map(ToString::to_string).collect();
-        let (site, term) = (SITES[last.site].to_owned(), last.term);
+        let (site, term) = (SITES[last.site_index].to_owned(), last.term);
         let report = active.phase.evaluate(
             PhaseOutcome {
                 ended_at: to,
                 longest_outage: gap,
-                site,
-                term,
+                final_site: site,
+                final_term: term,
                 failures: errors,
                 milestones: Vec::new(),
                 writes,
@@ -500,12 +526,18 @@ impl PhaseRunner {
         is_reached: impl Fn(&[Box<StatusView>]) -> bool,
     ) -> Result<(), DemoError> {
         let (started_at, timeout) =
-            (MonotonicTime::now(), SETTLE_TIMEOUT + self.timing().promise * 2);
+            (MonotonicTime::now(), CLUSTER_SETTLE_TIMEOUT + self.timing().promise * 2);
         loop {
             let mut statuses = Vec::new();
             let mut details = Vec::new();
             for (site, name) in SITES.iter().enumerate() {
-                match fetch_status(&self.cluster.control_socket(site), false, QUERY_TIMEOUT).await {
+                match fetch_status(
+                    &self.cluster.control_socket(site),
+                    false,
+                    DAEMON_REQUEST_TIMEOUT,
+                )
+                .await
+                {
                     Ok(view) => {
                         details.push((
                             *name,
@@ -531,7 +563,7 @@ impl PhaseRunner {
                 let details = details.join("; ");
                 return Err(DemoError(format!("timed out waiting for {description}; {details}")));
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 }

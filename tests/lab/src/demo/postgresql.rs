@@ -16,7 +16,7 @@ use nix::unistd::{User, geteuid};
 use super::cluster::{DemoError, SITES, error_context, toml_quote};
 use super::stores::RecordWriter;
 
-const DATABASE_ROLE: &str = "tierce_demo";
+const DATABASE_USER_NAME: &str = "tierce_demo";
 const PASSWORD_FILE: &str = "pgpass";
 
 pub(super) struct PostgresqlServers {
@@ -59,7 +59,10 @@ impl PostgresqlServers {
         let mut random = [0; 16];
         File::open("/dev/urandom")?.read_exact(&mut random)?;
         let password = format!("{:x}", u128::from_le_bytes(random));
-        fs::write(base_dir.join(PASSWORD_FILE), format!("*:*:*:{DATABASE_ROLE}:{password}\n"))?;
+        fs::write(
+            base_dir.join(PASSWORD_FILE),
+            format!("*:*:*:{DATABASE_USER_NAME}:{password}\n"),
+        )?;
         set_owner_and_mode(&base_dir.join(PASSWORD_FILE), 0o600)?;
         symlink(self.bin_dir.join("psql"), base_dir.join("psql"))?;
         for (site, listen) in SITES.iter().zip(listen_addrs) {
@@ -79,16 +82,29 @@ impl PostgresqlServers {
             set_owner_and_mode(&base_dir.join(site), 0o700)?;
         }
         let access = ["--auth-local=peer", "--auth-host=scram-sha-256"];
-        self.run_tool("initdb", &[&["--no-sync", "--no-locale"], &access[..]].concat(), "")?;
+        self.run_postgres_program(
+            "initdb",
+            &[&["--no-sync", "--no-locale"], &access[..]].concat(),
+            "",
+        )?;
         let sql = format!(
             "create table records (n bigint primary key);\n\
-             create role {DATABASE_ROLE} superuser login password '{password}';\n"
+             create role {DATABASE_USER_NAME} superuser login password '{password}';\n"
         );
-        self.run_tool("postgres", &["--single", "-F", "-c", "exit_on_error=on", "postgres"], &sql)
+        self.run_postgres_program(
+            "postgres",
+            &["--single", "-F", "-c", "exit_on_error=on", "postgres"],
+            &sql,
+        )
     }
 
     /// Runs one of PostgreSQL's programs on the data directory of the first site, paris.
-    fn run_tool(&self, program: &str, arguments: &[&str], input: &str) -> io::Result<()> {
+    fn run_postgres_program(
+        &self,
+        program: &str,
+        arguments: &[&str],
+        input: &str,
+    ) -> io::Result<()> {
         let mut command = Command::new(self.bin_dir.join(program));
         command.args(arguments).current_dir("/").env_clear();
         command.env("PGDATA", self.dir.join(SITES[0]));
@@ -127,7 +143,7 @@ fn find_bin_dir() -> Option<PathBuf> {
 
 fn format_conninfo(dir: &Path, server: SocketAddr) -> String {
     let (host, port, password) = (server.ip(), server.port(), dir.join(PASSWORD_FILE));
-    format!("host={host} port={port} user={DATABASE_ROLE} passfile='{}'", password.display())
+    format!("host={host} port={port} user={DATABASE_USER_NAME} passfile='{}'", password.display())
 }
 
 fn psql_command(dir: &Path, server: SocketAddr) -> Command {

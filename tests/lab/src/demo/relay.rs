@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use super::limits::{RELAY_BUFFER_BYTES, REQUEST_INTERVAL};
+use super::limits::{CLIENT_REQUEST_INTERVAL, RELAY_BUFFER_BYTES};
 
 /// Two sites and an arbitrator.
 pub(super) const MEMBER_COUNT: usize = 3;
@@ -167,7 +167,7 @@ async fn forward_stream(
     loop {
         let length = from.read(&mut buffer).await?;
         while link.is_cut.load(Ordering::SeqCst) {
-            tokio::time::sleep(REQUEST_INTERVAL).await;
+            tokio::time::sleep(CLIENT_REQUEST_INTERVAL).await;
         }
         if length == 0 {
             return Ok(());

@@ -24,9 +24,9 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::cluster::run_reaper;
+use super::cluster::clean_up_after_demo_exits;
 use super::limits::{
-    MAX_QUEUED_WRITES, OWNER_POLL_INTERVAL, SERVICE_MONITOR_TIMEOUT, SERVICE_START_TIMEOUT,
+    DEMO_EXIT_POLL_INTERVAL, MAX_QUEUED_WRITES, SERVICE_MONITOR_TIMEOUT, SERVICE_START_TIMEOUT,
     SERVICE_STOP_TIMEOUT,
 };
 use super::stores::{RecordWriter, StoreEndpoint};
@@ -38,7 +38,7 @@ const OCF_ERR_ARGS: u8 = 2;
 const OCF_ERR_UNIMPLEMENTED: u8 = 3;
 const OCF_NOT_RUNNING: u8 = 7;
 
-const META_DATA: &str = r#"<?xml version="1.0"?>
+const OCF_METADATA_XML: &str = r#"<?xml version="1.0"?>
 <!DOCTYPE resource-agent SYSTEM "ra-api-1.dtd">
 <resource-agent name="demo-service" version="1.0">
 <version>1.0</version>
@@ -90,7 +90,7 @@ pub(crate) struct ServiceArgs {
 
 pub(crate) fn run(args: &ServiceArgs) -> ExitCode {
     if args.action == "meta-data" {
-        print!("{META_DATA}");
+        print!("{OCF_METADATA_XML}");
         return ExitCode::SUCCESS;
     }
     let (Some(listen), Some(pidfile), Some(owner)) = (args.listen, &args.pidfile, args.owner)
@@ -98,14 +98,14 @@ pub(crate) fn run(args: &ServiceArgs) -> ExitCode {
         eprintln!("listen, pidfile and owner are needed: this is a part of tierce demo");
         return ExitCode::from(OCF_ERR_ARGS);
     };
-    let service = Service { listen_addr: listen, pidfile, owner_pid: owner, args };
+    let service = DemoService { listen_addr: listen, pidfile, demo_pid: owner, args };
     ExitCode::from(match args.action.as_str() {
         "start" => service.start(),
         "stop" => service.stop(),
         "monitor" => service.monitor(),
         "validate-all" => OCF_SUCCESS,
         "tidy" => {
-            run_reaper(owner, pidfile);
+            clean_up_after_demo_exits(owner, pidfile);
             OCF_SUCCESS
         }
         "serve" => match service.serve() {
@@ -119,14 +119,14 @@ pub(crate) fn run(args: &ServiceArgs) -> ExitCode {
     })
 }
 
-struct Service<'a> {
+struct DemoService<'a> {
     listen_addr: SocketAddr,
     pidfile: &'a Path,
-    owner_pid: i32,
+    demo_pid: i32,
     args: &'a ServiceArgs,
 }
 
-impl Service<'_> {
+impl DemoService<'_> {
     fn start(&self) -> u8 {
         match self.probe(SERVICE_MONITOR_TIMEOUT.min(Duration::from_millis(20))) {
             Some(response) if response.term == self.args.term => return OCF_SUCCESS,
@@ -141,7 +141,7 @@ impl Service<'_> {
             "--pidfile".into(),
             self.pidfile.into(),
             "--owner".into(),
-            self.owner_pid.to_string().into(),
+            self.demo_pid.to_string().into(),
         ];
         let Ok(program) = std::env::current_exe() else { return OCF_ERR_GENERIC };
         let spawned = Command::new(program)
@@ -230,7 +230,7 @@ impl Service<'_> {
         fs::write(&temp_path, std::process::id().to_string())?;
         fs::rename(&temp_path, self.pidfile)?;
         let socket = UdpSocket::bind(self.listen_addr)?;
-        socket.set_read_timeout(Some(OWNER_POLL_INTERVAL))?;
+        socket.set_read_timeout(Some(DEMO_EXIT_POLL_INTERVAL))?;
         let (started_at, pid) = (MonotonicTime::now(), std::process::id());
         let (site, term, reply_socket) =
             (self.args.site.clone(), self.args.term, socket.try_clone()?);
@@ -257,9 +257,9 @@ impl Service<'_> {
         let mut buffer = [0; 256];
         let mut owner_checked_at = Instant::now();
         loop {
-            if owner_checked_at.elapsed() >= OWNER_POLL_INTERVAL {
+            if owner_checked_at.elapsed() >= DEMO_EXIT_POLL_INTERVAL {
                 owner_checked_at = Instant::now();
-                if !is_alive(Pid::from_raw(self.owner_pid)) {
+                if !is_alive(Pid::from_raw(self.demo_pid)) {
                     return Ok(());
                 }
             }
@@ -275,10 +275,10 @@ impl Service<'_> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ServiceReply {
-    pub(super) sequence: u64,
+    pub(super) request_number: u64,
     pub(super) site: String,
     pub(super) term: u64,
-    pub(super) started_at: MonotonicTime,
+    pub(super) server_started_at: MonotonicTime,
     pub(super) sent_at: MonotonicTime,
     pub(super) pid: u32,
 }
@@ -289,10 +289,10 @@ impl ServiceReply {
         let mut fields = text.strip_prefix("ok ")?.split(' ');
         let mut next = || fields.next();
         let response = Self {
-            sequence: next()?.parse().ok()?,
+            request_number: next()?.parse().ok()?,
             site: next()?.to_owned(),
             term: next()?.parse().ok()?,
-            started_at: MonotonicTime(next()?.parse().ok()?),
+            server_started_at: MonotonicTime(next()?.parse().ok()?),
             sent_at: MonotonicTime(next()?.parse().ok()?),
             pid: next()?.parse().ok()?,
         };
@@ -323,9 +323,9 @@ mod tests {
     fn parse_rejects_truncated_or_malformed_response() {
         let valid = "ok 7 paris 3 100 200 4711";
         let parsed = ServiceReply::parse(valid.as_bytes()).expect("the response is complete");
-        assert_eq!((parsed.sequence, parsed.term, parsed.pid), (7, 3, 4711));
+        assert_eq!((parsed.request_number, parsed.term, parsed.pid), (7, 3, 4711));
         assert_eq!(
-            (parsed.site.as_str(), parsed.started_at, parsed.sent_at),
+            (parsed.site.as_str(), parsed.server_started_at, parsed.sent_at),
             ("paris", MonotonicTime(100), MonotonicTime(200))
         );
         for cut in 0..valid.len() - 4 {

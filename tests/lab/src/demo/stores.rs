@@ -1,4 +1,5 @@
-//! The stores that hold the service's records: their `[ticket.data]` table and their clients.
+//! Sets up each site's data store, which is either the built-in one or PostgreSQL. Renders the
+//! `[ticket.data]` section of agent.toml for it, and connects to it to write and read records.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,7 +10,7 @@ use tierce_output::lab_run::DataStore;
 use tierce_ticket::timing::Profile;
 
 use super::cluster::{DemoError, SITES, error_context, toml_quote};
-use super::limits::{MAX_CEILING_DELAY, QUERY_TIMEOUT, REQUEST_INTERVAL};
+use super::limits::{CLIENT_REQUEST_INTERVAL, DAEMON_REQUEST_TIMEOUT, MAX_CEILING_RAISE_DELAY};
 use super::postgresql::{self, PostgresqlServers};
 use crate::store::{DRIVER_NAME, RECORD_BYTES, StoreClient};
 
@@ -29,14 +30,14 @@ impl StoreEndpoint {
         if let Some(dir) = &self.postgresql_dir {
             return postgresql::open_writer(dir, self.address);
         }
-        let mut connection = StoreClient::connect(self.address, QUERY_TIMEOUT)?;
+        let mut connection = StoreClient::connect(self.address, DAEMON_REQUEST_TIMEOUT)?;
         Ok(Box::new(move |number| connection.put(number)))
     }
 
     pub(super) fn read_records(&self) -> io::Result<BTreeSet<u64>> {
         match &self.postgresql_dir {
             Some(dir) => postgresql::read_records(dir, self.address),
-            None => StoreClient::connect(self.address, QUERY_TIMEOUT)?.read_records(),
+            None => StoreClient::connect(self.address, DAEMON_REQUEST_TIMEOUT)?.read_records(),
         }
     }
 }
@@ -72,8 +73,8 @@ impl SiteStores {
         // Writes block at the store's ceiling, which cannot be raised while the ledger elects a
         // leader. The agent keeps the ceiling half of `max-loss` ahead, so `max-loss` must be twice
         // the number of writes during an election.
-        let headroom =
-            (profile.timing().promise + MAX_CEILING_DELAY).div_duration_f64(REQUEST_INTERVAL);
+        let headroom = (profile.timing().promise + MAX_CEILING_RAISE_DELAY)
+            .div_duration_f64(CLIENT_REQUEST_INTERVAL);
         Ok(Self {
             dir: data_dir,
             postgresql: None,
@@ -88,7 +89,7 @@ impl SiteStores {
     }
 
     /// Renders `[ticket.data]` for `site`, which reaches the other copy at `peer`.
-    pub(super) fn render_config_table(&self, site: usize, peer: SocketAddr) -> String {
+    pub(super) fn render_ticket_data_config(&self, site: usize, peer: SocketAddr) -> String {
         let (driver, params, address) = if let Some(postgresql) = &self.postgresql {
             (
                 "postgresql".into(),

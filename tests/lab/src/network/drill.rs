@@ -1,9 +1,9 @@
 //! `tierce lab drill`: moves a web service in each possible way, and breaks down each outage.
 //!
 //! An outage is the sum of many delays: lease, decision, start, gate, route, DNS, routers and
-//! client. Each is tuned differently, so each is timed separately, from the sites' flight
-//! recorders. A client probes every millisecond, and each response carries its site, term and time.
-//! The evaluation is shared with all drills (`tierce_output::evidence`).
+//! client. Each delay has its own settings, so the drill times each one separately, from the sites'
+//! flight recorders. A client probes every millisecond, and each response carries its site, term
+//! and time. The evaluation is shared with all drills (`tierce_output::evidence`).
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -22,18 +22,18 @@ use tierce_trace::{Entry, Recording, Value};
 use super::failure_from_rig_error;
 use super::up::load_topology;
 use super::writer::{self, BackgroundWriter};
-use crate::limits::{MOVE_TIMEOUT, SETTLE_TIMEOUT};
+use crate::limits::{CLUSTER_RECOVERY_TIMEOUT, MOVE_OVERRUN_TIMEOUT};
 use tierce_output::CliContext;
 use tierce_output::client::Client;
 use tierce_output::codes::{self, Exit};
 use tierce_output::evidence::analysis::{self, ServiceResponse};
-use tierce_output::evidence::clock::{MonotonicTime, fractional_ms};
+use tierce_output::evidence::clock::{MonotonicTime, to_fractional_ms};
 use tierce_output::evidence::phase::{
     ActivePhase, Milestone, OutagePrediction, PhaseOutcome, known_start_duration,
 };
 use tierce_output::evidence::publish::{print_report, save_report};
 use tierce_output::evidence::query::is_cluster_ready;
-use tierce_output::evidence::report::{DRILL_REPORT_KIND, ProbeReport, RecordCounts, Report};
+use tierce_output::evidence::report::{DRILL_REPORT_KIND, DemoTrafficCounts, ProbeReport, Report};
 use tierce_output::evidence::score::{Score, ScoreInputs};
 use tierce_output::evidence::timeline::{EventCategory, Timeline, TimelineOutput};
 use tierce_output::evidence::writes::WriteStats;
@@ -109,7 +109,7 @@ struct Drill {
     lab: Lab,
     ctx: CliContext,
     timeline: Timeline,
-    outage_allowance: Duration,
+    allowed_outage_overrun: Duration,
     sites: [String; 2],
     arbitrator: String,
     ticket: String,
@@ -122,14 +122,14 @@ impl Drill {
         ctx: &CliContext,
         lab: Lab,
         timeline: Timeline,
-        allowance: Duration,
+        allowed_outage_overrun: Duration,
     ) -> Result<Self, Failure> {
         let names = |kind| -> Vec<String> {
             lab.plan().nodes_of_kind(kind).map(|node| node.name.clone()).collect()
         };
         let incomplete_topology = || {
             Failure::new(
-                codes::CONFIG,
+                codes::INVALID_FILE,
                 "a drill needs two sites, an arbitrator and a client in the lab",
                 "nothing was moved; the lab has ended",
                 remedy!("{} prints a complete topology file", Tierce::LabTemplate),
@@ -152,7 +152,7 @@ impl Drill {
             started_at: MonoTime::now(),
             lab,
             timeline,
-            outage_allowance: allowance,
+            allowed_outage_overrun,
             sites,
             arbitrator,
             report,
@@ -164,8 +164,11 @@ impl Drill {
     }
 
     fn agent_client(&self, site: &str) -> Result<Client, Failure> {
-        let socket =
-            self.lab.machine(site).map_err(failure_from_rig_error)?.host_path(CONTROL_SOCKET);
+        let socket = self
+            .lab
+            .machine(site)
+            .map_err(failure_from_rig_error)?
+            .path_seen_from_host(CONTROL_SOCKET);
         let off = || failure_from_rig_error(RigError::MachineOff(site.to_owned()));
         Ok(Client::new(&self.ctx, socket.ok_or_else(off)?))
     }
@@ -181,8 +184,8 @@ impl Drill {
                 .then_some(view)
         };
         let [a, b] = &self.sites;
-        poll_until(SETTLE_TIMEOUT, || Some([settled_status(a)?, settled_status(b)?])).ok_or_else(
-            || {
+        poll_until(CLUSTER_RECOVERY_TIMEOUT, || Some([settled_status(a)?, settled_status(b)?]))
+            .ok_or_else(|| {
                 Failure::new(
                     codes::TIMEOUT,
                     "the cluster did not recover in time",
@@ -190,8 +193,7 @@ impl Drill {
                     remedy!("the logs, while the lab runs: {}", self.lab.directory().display()),
                     remedy!("{}, then inject the faults by hand", Tierce::LabUp),
                 )
-            },
-        )
+            })
     }
 
     fn last_response(&self) -> Result<ProbeReply, Failure> {
@@ -204,7 +206,7 @@ impl Drill {
                 remedy!("run it again when the machine is less busy"),
             )
         };
-        self.lab.probe().map_err(failure_from_rig_error)?.last_reply().ok_or_else(no_response)
+        self.lab.udp_probe().map_err(failure_from_rig_error)?.last_reply().ok_or_else(no_response)
     }
 
     fn predict_outage(
@@ -220,12 +222,12 @@ impl Drill {
             (DrillCase::ArbitratorLost, _) => OutagePrediction {
                 typical: PROBE_INTERVAL,
                 max: PROBE_INTERVAL,
-                basis: "nothing moves".to_owned(),
+                max_explanation: "nothing moves".to_owned(),
             },
             (DrillCase::Move, Some(plan)) => {
                 let max_outage = Duration::from_millis(plan.outage_ms) + PROBE_INTERVAL;
                 let reason = "the plan's outage; then the routers".to_owned();
-                OutagePrediction { typical: max_outage, max: max_outage, basis: reason }
+                OutagePrediction { typical: max_outage, max: max_outage, max_explanation: reason }
             }
             (_, _) => {
                 let worst = views.iter().map(|v| v.worst_takeover_ms).max().unwrap_or_default();
@@ -239,7 +241,7 @@ impl Drill {
                 OutagePrediction {
                     typical: max_outage.saturating_sub(since_renewal),
                     max: max_outage,
-                    basis: reason,
+                    max_explanation: reason,
                 }
             }
         }
@@ -266,15 +268,16 @@ impl Drill {
             initial_term: before.term,
             expected_site: to.clone(),
             prediction: predicted,
-            allowed_overrun: self.outage_allowance,
+            allowed_overrun: self.allowed_outage_overrun,
         };
         let undo = self.trigger_scenario(scenario, &old, &new)?;
         if moves_ticket(scenario) {
             let served =
                 |response: ProbeReply| *response.site == *new && response.term > before.term;
-            let poll = || self.lab.probe().ok()?.last_reply().filter(|a| served(a.clone()));
+            let poll = || self.lab.udp_probe().ok()?.last_reply().filter(|a| served(a.clone()));
             // A timeout fails the phase in the report, but does not abort the drill.
-            let _ = poll_until(max_outage + self.outage_allowance + MOVE_TIMEOUT, poll);
+            let _ =
+                poll_until(max_outage + self.allowed_outage_overrun + MOVE_OVERRUN_TIMEOUT, poll);
             std::thread::sleep(POST_MOVE_WATCH_TIME);
         } else {
             // Wait longer than a lease: a holder that depended on the arbitrator would lose its
@@ -284,7 +287,7 @@ impl Drill {
         let findings = if moves_ticket(scenario) {
             Vec::new()
         } else {
-            self.check_arbitrator_disconnected(&old)?
+            self.failures_if_arbitrator_connected(&old)?
         };
         let milestones = self.collect_switchover_steps(&started_phase, [&old, &new]);
         let writes = self
@@ -299,7 +302,7 @@ impl Drill {
 
     /// Returns a failure message if `site` is still connected to the arbitrator, because the phase
     /// would then prove nothing.
-    fn check_arbitrator_disconnected(&self, site: &str) -> Result<Vec<String>, Failure> {
+    fn failures_if_arbitrator_connected(&self, site: &str) -> Result<Vec<String>, Failure> {
         let view = self.agent_client(site)?.fetch_status(false)?;
         let is_connected = view.members.iter().any(|m| m.name == self.arbitrator && m.connected);
         let findings = format!("{site} is still connected to {}", self.arbitrator);
@@ -344,17 +347,17 @@ impl Drill {
     ) -> Result<(), Failure> {
         let to = MonotonicTime::now();
         let responses = self.responses_since(
-            self.lab.probe().map_err(failure_from_rig_error)?,
+            self.lab.udp_probe().map_err(failure_from_rig_error)?,
             MonoTime(started_phase.started_at.0),
         );
-        let gap = analysis::longest_gap(&responses, started_phase.started_at, to);
+        let gap = analysis::longest_response_gap(&responses, started_phase.started_at, to);
         let last = self.last_response()?;
         let (site, term) = (last.site.to_string(), last.term);
         let outcome = PhaseOutcome {
             ended_at: to,
             longest_outage: gap,
-            site,
-            term,
+            final_site: site,
+            final_term: term,
             failures: findings,
             milestones,
             writes: Some(writes),
@@ -378,10 +381,10 @@ impl Drill {
         }
         let sample = |(n, r): (usize, &ProbeReply)| ServiceResponse {
             request_number: n as u64,
-            site: usize::from(*r.site == *self.sites[1]),
+            site_index: usize::from(*r.site == *self.sites[1]),
             term: r.term,
             instance_started_at: start_times[&(Arc::clone(&r.site), r.term)],
-            alive_at: MonotonicTime(r.sent_at.0),
+            instance_alive_at: MonotonicTime(r.sent_at.0),
             received_at: MonotonicTime(r.received_at.0),
         };
         replies.iter().enumerate().map(sample).collect()
@@ -393,10 +396,13 @@ impl Drill {
         started_phase: &ActivePhase,
         [old, new]: [&String; 2],
     ) -> Vec<Milestone> {
-        let after = |at: MonotonicTime| fractional_ms(at.duration_since(started_phase.started_at));
+        let after =
+            |at: MonotonicTime| to_fractional_ms(at.duration_since(started_phase.started_at));
         let mut steps = Vec::new();
         for site in [old, new] {
-            for (at, label) in self.read_recorded_steps(site, site == old).into_iter().flatten() {
+            for (at, label) in
+                self.read_steps_from_flight_recorder(site, site == old).into_iter().flatten()
+            {
                 if at > started_phase.started_at {
                     steps.push(Milestone {
                         after_ms: after(at),
@@ -408,7 +414,7 @@ impl Drill {
         }
         let from = MonoTime(started_phase.started_at.0);
         let probes =
-            [(self.lab.probe().ok(), "answer"), (Some(&self.http_probe), "page over HTTP")];
+            [(self.lab.udp_probe().ok(), "answer"), (Some(&self.http_probe), "page over HTTP")];
         for (probe, label) in probes.into_iter().filter_map(|(p, label)| Some((p?, label))) {
             let replies = probe.replies_since(from);
             let mut add_step = |reply: Option<&ProbeReply>, which: &str| {
@@ -432,20 +438,21 @@ impl Drill {
     }
 
     /// Returns `None` if the machine is powered off, because its recorder is then lost.
-    fn read_recorded_steps(
+    fn read_steps_from_flight_recorder(
         &self,
         site: &str,
         is_old_holder: bool,
     ) -> Option<Vec<(MonotonicTime, String)>> {
         let path = format!("/run/tierce/recorder/agent@{site}.tfr");
-        let recording = Recording::read(&self.lab.machine(site).ok()?.host_path(&path)?).ok()?;
+        let recording =
+            Recording::read(&self.lab.machine(site).ok()?.path_seen_from_host(&path)?).ok()?;
         let entries = recording.entries.iter();
         Some(
             entries
                 .filter_map(|e| {
                     Some((
                         MonotonicTime::from_boottime_ns(e.boot_ns),
-                        describe_step(e, site, is_old_holder)?,
+                        describe_switchover_step(e, site, is_old_holder)?,
                     ))
                 })
                 .collect(),
@@ -453,7 +460,7 @@ impl Drill {
     }
 
     fn into_report(mut self, scenario_count: usize, stopped_early: Option<String>) -> Report {
-        let probe = self.lab.probe().ok();
+        let probe = self.lab.udp_probe().ok();
         let responses =
             probe.map_or_else(Vec::new, |probe| self.responses_since(probe, self.started_at));
         let pages = self.responses_since(&self.http_probe, self.started_at);
@@ -462,7 +469,11 @@ impl Drill {
         let sent = probe.map_or(0, ServiceProbe::requests_sent);
         let to = MonotonicTime::now();
         let gap = |sample: &[ServiceResponse]| {
-            fractional_ms(analysis::longest_gap(sample, MonotonicTime(self.started_at.0), to))
+            to_fractional_ms(analysis::longest_response_gap(
+                sample,
+                MonotonicTime(self.started_at.0),
+                to,
+            ))
         };
         let probe_report = |scheme: &str, sent: u64, sample: &[ServiceResponse]| ProbeReport {
             target: format!("{scheme}://{}", self.lab.service_address()),
@@ -476,10 +487,10 @@ impl Drill {
             probe_report("udp", sent, &responses),
             probe_report("http", self.http_probe.requests_sent(), &pages),
         ];
-        report.overlap_ms = fractional_ms(analysis::total_overlap(&instance_spans));
+        report.overlap_ms = to_fractional_ms(analysis::total_overlap(&instance_spans));
         report.stale_answers = analysis::count_stale_responses(&instance_spans, all());
         report.add_instances(&instance_spans, &self.timeline);
-        report.records = Some(RecordCounts {
+        report.records = Some(DemoTrafficCounts {
             due: sent,
             sent,
             answered: pages.len() as u64,
@@ -491,14 +502,14 @@ impl Drill {
             .clone_into(&mut report.answers_legend);
         report.period_ms = 10.0;
         report.abort_reason = stopped_early;
-        report.record_end(&self.timeline);
+        report.record_end_of_run(&self.timeline);
         let vantage_point =
             |name: &str, observed: &[ServiceResponse]| (name.to_owned(), !observed.is_empty());
         report.score = Some(Score::new(&ScoreInputs {
-            ran_twice: report.overlap_ms > 0.0 || report.stale_answers > 0,
+            ran_at_two_sites: report.overlap_ms > 0.0 || report.stale_answers > 0,
             response_count: responses.len() as u64,
             phases: &report.phases,
-            switched_back: None,
+            switched_back_as_predicted: None,
             vantage_points: &[
                 vantage_point("client", &responses),
                 vantage_point("browser", &pages),
@@ -510,8 +521,8 @@ impl Drill {
 }
 
 /// Returns `None` for entries that are not a step of a switchover.
-fn describe_step(entry: &Entry, site: &str, is_old_holder: bool) -> Option<String> {
-    let text = |key: &str| entry.get(key).and_then(Value::as_str);
+fn describe_switchover_step(entry: &Entry, site: &str, is_old_holder: bool) -> Option<String> {
+    let text = |key: &str| entry.field_value(key).and_then(Value::as_str);
     match (text("message")?, is_old_holder) {
         (message, false) if message.ends_with("site lease expired") => {
             Some(format!("the lease of {} is over: {}", text("site")?, text("proof")?))

@@ -50,11 +50,21 @@ pub(crate) fn run(ctx: &CliContext, command: LabCommand) -> Result<Exit, Failure
         LabCommand::Drill(args) => return drill::run(ctx, &args),
         LabCommand::Template => ctx.out.print(DEFAULT_TOPOLOGY)?,
         LabCommand::Down(selector) => {
-            send_and_confirm(ctx, &selector, &LabRequest::Shutdown, "down; nothing is left of it")?;
+            send_and_print_confirmation(
+                ctx,
+                &selector,
+                &LabRequest::Shutdown,
+                "down; nothing is left of it",
+            )?;
         }
         LabCommand::Fault(fault) => {
             let (kind, FaultTarget { lab: selector, target }) = split_fault_command(fault);
-            send_and_confirm(ctx, &selector, &LabRequest::Fault(Fault { kind, target }), "done")?;
+            send_and_print_confirmation(
+                ctx,
+                &selector,
+                &LabRequest::Fault(Fault { kind, target }),
+                "done",
+            )?;
         }
         LabCommand::Exec { lab: selector, node, command } => {
             return exec_on_node(&selector, &node, &command);
@@ -65,7 +75,7 @@ pub(crate) fn run(ctx: &CliContext, command: LabCommand) -> Result<Exit, Failure
     Ok(Exit::Ok)
 }
 
-fn send_and_confirm(
+fn send_and_print_confirmation(
     ctx: &CliContext,
     selector: &LabSelector,
     request: &LabRequest,
@@ -110,7 +120,7 @@ fn exec_on_node(selector: &LabSelector, node: &str, argv: &[OsString]) -> Result
     }
     let exit_status = run_in_machine(init_pid, command).map_err(failure_from_rig_error)?;
     let code = exit_status.code().or_else(|| Some(128 + exit_status.signal()?)).unwrap_or(1);
-    Ok(Exit::Daemon(ExitCode::from(u8::try_from(code).unwrap_or(codes::ERROR))))
+    Ok(Exit::ChildExitCode(ExitCode::from(u8::try_from(code).unwrap_or(codes::ERROR))))
 }
 
 fn print_status(ctx: &CliContext, status: &LabStatus) -> Result<(), Failure> {
@@ -171,10 +181,10 @@ fn print_status(ctx: &CliContext, status: &LabStatus) -> Result<(), Failure> {
 
 fn format_headline(status: &LabStatus) -> String {
     /// The service counts as down after this long without a response.
-    const SILENCE_THRESHOLD_MS: f64 = 100.0;
+    const SERVICE_DOWN_AFTER_MS: f64 = 100.0;
     let service = &status.service;
     match (&service.site, service.term, service.last_reply_age_ms) {
-        (Some(site), Some(term), Some(silence_ms)) if silence_ms < SILENCE_THRESHOLD_MS => {
+        (Some(site), Some(term), Some(silence_ms)) if silence_ms < SERVICE_DOWN_AFTER_MS => {
             format!("{}: {} is answered by {site}, term {term}", status.name, service.address)
         }
         (Some(site), _, Some(silence_ms)) => format!(
@@ -192,7 +202,7 @@ fn failure_from_rig_error(e: RigError) -> Failure {
     let code = match &e {
         RigError::InvalidTopology { file, problems: findings } => {
             return Failure::new(
-                codes::CONFIG,
+                codes::INVALID_FILE,
                 format!("{}: {}", file.display(), findings.join("; ")),
                 "nothing was built",
                 remedy!("{} prints a complete topology file", Tierce::LabTemplate),

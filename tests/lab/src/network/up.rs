@@ -13,7 +13,7 @@ use tierce_rig::lab::{
 use tierce_rig::{install_signal_cleanup, poll_until};
 
 use super::{failure_from_rig_error, print_status};
-use crate::limits::BUILD_TIMEOUT;
+use crate::limits::LAB_STARTUP_TIMEOUT;
 use tierce_output::CliContext;
 use tierce_output::codes::{self, Exit};
 use tierce_output::failure::Failure;
@@ -77,7 +77,7 @@ fn run_detached(ctx: &CliContext, args: &UpArgs, name: &str) -> Result<Exit, Fai
         owner.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?));
     }
     let mut owner = owner.spawn().map_err(spawn_failure)?;
-    let outcome = poll_until(BUILD_TIMEOUT, || {
+    let outcome = poll_until(LAB_STARTUP_TIMEOUT, || {
         if let Ok(Some(_)) = owner.try_wait() {
             return Some(None);
         }

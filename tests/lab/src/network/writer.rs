@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use tierce_output::evidence::clock::MonotonicTime;
-use tierce_output::evidence::writes::{WriteAudit, WriteStats};
+use tierce_output::evidence::writes::{LostWriteTracker, WriteStats};
 use tierce_rig::lab::{Lab, ServiceStore};
 use tierce_rig::{RigError, poll_until};
 
-use crate::limits::{MAX_LOST_WRITES, MOVE_TIMEOUT, WRITE_INTERVAL, WRITE_TIMEOUT};
+use crate::limits::{MAX_LOST_WRITES, MOVE_OVERRUN_TIMEOUT, WRITE_INTERVAL, WRITE_TIMEOUT};
 use crate::store::{DRIVER_NAME, RECORD_BYTES, StoreClient};
 
 type AcknowledgedWrites = Mutex<Vec<(u64, MonotonicTime)>>;
@@ -23,10 +23,10 @@ pub(super) fn store_config(web_port: u16) -> ServiceStore {
 
 /// The background thread stops when this value is dropped.
 pub(super) struct BackgroundWriter {
-    node: String,
+    client_node: String,
     store_addr: SocketAddr,
-    acknowledged: Arc<AcknowledgedWrites>,
-    audit: WriteAudit,
+    acknowledged_writes: Arc<AcknowledgedWrites>,
+    audit: LostWriteTracker,
 }
 
 impl BackgroundWriter {
@@ -41,17 +41,23 @@ impl BackgroundWriter {
         // namespace.
         lab.namespace(node)?
             .run_inside(|| drop(std::thread::spawn(move || run_write_loop(store_addr, &writes))))?;
-        Ok(Self { node: node.to_owned(), store_addr, acknowledged, audit: WriteAudit::default() })
+        Ok(Self {
+            client_node: node.to_owned(),
+            store_addr,
+            acknowledged_writes: acknowledged,
+            audit: LostWriteTracker::default(),
+        })
     }
 
     /// Compares acknowledged and stored writes at the end of a phase. Only a failover may lose any.
     pub(super) fn audit_writes(&mut self, lab: &Lab, is_failover: bool) -> WriteStats {
-        let acknowledged = self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let acknowledged =
+            self.acknowledged_writes.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let read = || StoreClient::connect(self.store_addr, Duration::from_secs(1))?.read_records();
-        let stored = poll_until(MOVE_TIMEOUT, || {
-            lab.namespace(&self.node).ok()?.run_inside(read).ok()?.ok()
+        let stored = poll_until(MOVE_OVERRUN_TIMEOUT, || {
+            lab.namespace(&self.client_node).ok()?.run_inside(read).ok()?.ok()
         });
-        self.audit.audit_phase(
+        self.audit.count_phase_writes(
             &acknowledged,
             stored.as_ref(),
             if is_failover { MAX_LOST_WRITES } else { 0 },

@@ -36,7 +36,7 @@ pub(crate) const RECORD_BYTES: u64 = 16;
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn run_driver(args: &[String]) -> ExitCode {
-    match execute_action(args) {
+    match execute_driver_action(args) {
         Ok(Value::Null) => {}
         Ok(response) => println!("{response}"),
         Err(error) => {
@@ -47,7 +47,7 @@ pub(crate) fn run_driver(args: &[String]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn execute_action(args: &[String]) -> Result<Value> {
+fn execute_driver_action(args: &[String]) -> Result<Value> {
     let listen: SocketAddr = require_env("TIERCE_PARAM_listen")?.parse().map_err(Error::other)?;
     let action = args.first().map_or("", String::as_str);
     if let ("serve", Some(file)) = (action, args.get(1)) {

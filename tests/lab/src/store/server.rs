@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 use super::{PEER_TIMEOUT, RECORD_BYTES, StoreClient};
 
 /// A `fetch` waits this long for a new record, and a standby this long before it connects again.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A timeline, and the number that a client has written. A promotion appends a record with the
 /// number 0 to begin its timeline.
-type Record = (u32, u64);
+type LogRecord = (u32, u64);
 
 struct ReplicaProgress {
     offset: u64,
@@ -35,7 +35,7 @@ struct Upstream {
 
 #[derive(Default)]
 struct StoreState {
-    log: Vec<Record>,
+    log: Vec<LogRecord>,
     is_primary: bool,
     /// No commit goes beyond this offset (rule D1 in docs/protocol.md).
     ceiling: u64,
@@ -52,7 +52,8 @@ impl StoreState {
         self.log.len() as u64 * RECORD_BYTES
     }
 
-    /// The timeline of the record that ends at this offset. An empty log is on timeline 1.
+    /// Returns the timeline of the record that ends at `offset`, or `None` beyond the end of the
+    /// log. Offset 0 is on timeline 1.
     fn timeline_at(&self, offset: u64) -> Option<u32> {
         Some(self.log.get(..(offset / RECORD_BYTES) as usize)?.last().map_or(1, |record| record.0))
     }
@@ -97,9 +98,10 @@ pub(super) fn serve(
     let standby = server.clone();
     std::thread::spawn(move || {
         loop {
-            let _ = standby.replicate(); // `position` shows the failure as not streaming
+            // `position` shows the failure as not streaming.
+            let _ = standby.replicate_from_upstream();
             standby.lock().is_streaming = false;
-            std::thread::sleep(POLL_INTERVAL);
+            std::thread::sleep(REPLICATION_POLL_INTERVAL);
         }
     });
     loop {
@@ -113,7 +115,7 @@ fn parse_field<T: FromStr>(field: &str) -> Result<T> {
 }
 
 /// Each line has [`RECORD_BYTES`] bytes.
-fn format_records(records: &[Record]) -> String {
+fn format_records(records: &[LogRecord]) -> String {
     records
         .iter()
         .map(|(timeline, n)| format!("{timeline:<5}{n:>10}\n"))
@@ -131,7 +133,7 @@ impl Server {
     }
 
     /// Wakes the other threads, and releases the lock until `condition` holds or `timeout` expires.
-    fn wait_until<'a>(
+    fn notify_and_wait_until<'a>(
         &self,
         state: StateGuard<'a>,
         timeout: Duration,
@@ -144,7 +146,7 @@ impl Server {
     }
 
     /// A real store calls fsync here. This one only has to survive the end of its process.
-    fn append(&self, state: &mut StoreState, records: &[Record]) -> Result<()> {
+    fn append(&self, state: &mut StoreState, records: &[LogRecord]) -> Result<()> {
         (&self.log_file).write_all(format_records(records).as_bytes())?;
         state.log.extend(records);
         Ok(())
@@ -185,7 +187,7 @@ impl Server {
             ["put", number] => self.commit_write(state, parse_field(number)?)?,
             ["numbers"] => return Ok(state.log.iter().map(|record| record.1).collect()),
             ["fetch", site, timeline, offset] => {
-                return self.handle_fetch(
+                return self.serve_records_to_standby(
                     state,
                     site,
                     parse_field(timeline)?,
@@ -219,7 +221,7 @@ impl Server {
     fn commit_write(&self, state: StateGuard<'_>, number: u32) -> Result<()> {
         let timeline = state.timeline();
         let is_primary = |state: &StoreState| state.is_primary && state.timeline() == timeline;
-        let mut state = self.wait_until(state, Duration::MAX, |state| {
+        let mut state = self.notify_and_wait_until(state, Duration::MAX, |state| {
             !is_primary(state) || state.end_offset() + RECORD_BYTES <= state.ceiling
         });
         require(is_primary(&state), "this copy is not the primary")?;
@@ -228,7 +230,7 @@ impl Server {
         let has_replicated = |state: &StoreState, site: &str| {
             state.replicas.get(site).is_some_and(|replica| replica.offset >= end)
         };
-        let state = self.wait_until(state, Duration::MAX, |state| {
+        let state = self.notify_and_wait_until(state, Duration::MAX, |state| {
             !is_primary(state)
                 || state.synchronous_sites.iter().all(|site| has_replicated(state, site))
         });
@@ -236,8 +238,8 @@ impl Server {
     }
 
     /// Notes the standby's position, and returns the records after it, waiting up to
-    /// `POLL_INTERVAL` for one. Fails if the standby has diverged.
-    fn handle_fetch(
+    /// `REPLICATION_POLL_INTERVAL` for one. Fails if the standby has diverged.
+    fn serve_records_to_standby(
         &self,
         mut state: StateGuard<'_>,
         site: &str,
@@ -249,7 +251,9 @@ impl Server {
             state
                 .replicas
                 .insert(site.to_owned(), ReplicaProgress { offset, reported_at: Instant::now() });
-            state = self.wait_until(state, POLL_INTERVAL, |state| state.end_offset() > offset);
+            state = self.notify_and_wait_until(state, REPLICATION_POLL_INTERVAL, |state| {
+                state.end_offset() > offset
+            });
         }
         require(shares_history(&state), "the standby has diverged")?;
         Ok(json!(state.log[(offset / RECORD_BYTES) as usize..]))
@@ -259,18 +263,19 @@ impl Server {
         require(!state.is_primary, "this copy is the primary")?;
         state.upstream = Some(Upstream { site: site.to_owned(), address: parse_field(address)? });
         state.is_streaming = false;
-        let state = self.wait_until(state, PEER_TIMEOUT / 2, |state| state.is_streaming);
+        let state = self.notify_and_wait_until(state, PEER_TIMEOUT / 2, |state| state.is_streaming);
         require(state.is_streaming, &format!("this copy receives no log from {site}"))
     }
 
     /// Fetches the upstream's log until a request fails, or until a driver action changes this
     /// copy's upstream or position.
-    fn replicate(&self) -> Result<()> {
+    fn replicate_from_upstream(&self) -> Result<()> {
         let position =
             |state: &StoreState| (state.upstream.clone(), state.timeline(), state.end_offset());
-        let (upstream, ..) = position(
-            &self.wait_until(self.lock(), Duration::MAX, |state| state.upstream.is_some()),
-        );
+        let (upstream, ..) =
+            position(&self.notify_and_wait_until(self.lock(), Duration::MAX, |state| {
+                state.upstream.is_some()
+            }));
         let Some(Upstream { address, .. }) = upstream else { return Ok(()) };
         let mut primary = StoreClient::connect(address, PEER_TIMEOUT)?;
         loop {
@@ -283,7 +288,7 @@ impl Server {
                 position(&state) == (upstream.clone(), timeline, offset),
                 "the standby has changed",
             )?;
-            self.append(&mut state, &serde_json::from_value::<Vec<Record>>(records)?)?;
+            self.append(&mut state, &serde_json::from_value::<Vec<LogRecord>>(records)?)?;
             state.is_streaming = true;
             self.state_changed.notify_all();
         }

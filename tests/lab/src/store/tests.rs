@@ -23,7 +23,7 @@ fn start_blocked_write(server: SocketAddr, number: u64) -> std::thread::JoinHand
 }
 
 #[test]
-fn commits_wait_at_the_limit_and_for_a_synchronous_standby() {
+fn commits_wait_at_the_ceiling_and_for_a_synchronous_standby() {
     let dir = tempfile::tempdir().unwrap();
     let (paris_addr, mut paris) = spawn_server(dir.path(), "paris");
     let (_, mut rome) = spawn_server(dir.path(), "rome");

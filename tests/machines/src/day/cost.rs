@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use tierce_api::control::Health;
 
-pub(super) const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const STATUS_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The health in `tierce status` may lag this long behind what the client observes before it counts
 /// as false.
 const MAX_STATUS_LAG: Duration = Duration::from_secs(4);
 /// The client may need this long to time out, and to find a service that is back.
-const MAX_CLIENT_LAG: Duration = Duration::from_secs(2);
+const MAX_CLIENT_RECONNECT_LAG: Duration = Duration::from_secs(2);
 /// A longer time between two acknowledged writes is an outage.
 const MAX_WRITE_GAP: Duration = Duration::from_millis(700);
 
@@ -26,15 +26,15 @@ pub(super) struct ServiceInstance {
 
 /// The observations during one event. Each list is sorted by time.
 #[derive(Debug, Default)]
-pub(super) struct Timeline {
+pub(super) struct EventObservations {
     pub(super) write_ack_times: Vec<Instant>,
     pub(super) heartbeats: Vec<(Instant, ServiceInstance)>,
     pub(super) health_samples: Vec<(Instant, Health)>,
 }
 
-impl Timeline {
+impl EventObservations {
     /// Keeps the last write and heartbeat, so that a gap between two events is still measured.
-    pub(super) fn start_next_event(&mut self) {
+    pub(super) fn reset_for_next_event(&mut self) {
         *self = Self {
             write_ack_times: self.write_ack_times.pop().into_iter().collect(),
             heartbeats: self.heartbeats.pop().into_iter().collect(),
@@ -47,8 +47,8 @@ impl Timeline {
         self.heartbeats.windows(2).rev().take(count).all(|pair| pair[0].1 == pair[1].1)
     }
 
-    /// Leaves lost writes, resets and command failures at their defaults, because the timeline does
-    /// not record them.
+    /// Leaves lost writes, resets and command failures at their defaults, because these
+    /// observations do not include them.
     pub(super) fn compute_cost(&self) -> EventCost {
         let gaps = self.write_ack_times.windows(2).map(|pair| pair[0]..pair[1]);
         let outages: Vec<_> = gaps.filter(|gap| gap.end - gap.start > MAX_WRITE_GAP).collect();
@@ -62,9 +62,9 @@ impl Timeline {
                 .filter_map(|(_, b)| a.end.min(b.end).checked_duration_since(a.start.max(b.start)))
         });
         let false_samples = self.health_samples.iter().filter(|(time, health)| match health {
-            Health::Ok | Health::Degraded => outages
-                .iter()
-                .any(|gap| gap.start + MAX_STATUS_LAG < *time && *time + MAX_CLIENT_LAG < gap.end),
+            Health::Ok | Health::Degraded => outages.iter().any(|gap| {
+                gap.start + MAX_STATUS_LAG < *time && *time + MAX_CLIENT_RECONNECT_LAG < gap.end
+            }),
             Health::Critical => {
                 // The start of a new instance justifies a critical status just as an outage does,
                 // because a restart can be too fast for the client to notice.
@@ -80,7 +80,7 @@ impl Timeline {
             overlap: overlaps.max(),
             outage: outages.iter().map(|gap| gap.end - gap.start).sum(),
             restarts: lifetimes.len().saturating_sub(1),
-            false_status_time: STATUS_INTERVAL * false_samples.count() as u32,
+            false_status_time: STATUS_SAMPLE_INTERVAL * false_samples.count() as u32,
             ..EventCost::default()
         }
     }
@@ -88,7 +88,7 @@ impl Timeline {
 
 /// The highest cost allowed for an event. Lost writes are never allowed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct EventBudget {
+pub(super) struct MaxEventCost {
     pub(super) overlap: Option<Duration>,
     pub(super) machine_resets: usize,
     pub(super) command_may_fail: bool,
@@ -99,7 +99,8 @@ pub(super) struct EventBudget {
 
 #[derive(Debug, Default)]
 pub(super) struct EventCost {
-    /// The longest time with two active machines. A single late heartbeat gives `Some(ZERO)`.
+    /// The longest time for which two machines ran the service at once. It is `Some(ZERO)` if one
+    /// machine sent only a single heartbeat while another was active.
     pub(super) overlap: Option<Duration>,
     pub(super) lost_writes: usize,
     pub(super) outage: Duration,
@@ -110,7 +111,7 @@ pub(super) struct EventCost {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Violation {
+pub(super) enum CostViolation {
     Overlap,
     LostWrites,
     Outage,
@@ -121,15 +122,15 @@ pub(super) enum Violation {
 }
 
 impl EventCost {
-    pub(super) fn violations(&self, budget: &EventBudget) -> Vec<Violation> {
+    pub(super) fn violations(&self, budget: &MaxEventCost) -> Vec<CostViolation> {
         let checks = [
-            (Violation::Overlap, self.overlap > budget.overlap),
-            (Violation::LostWrites, self.lost_writes > 0),
-            (Violation::Outage, self.outage > budget.outage),
-            (Violation::Restarts, self.restarts > budget.restarts),
-            (Violation::Resets, self.machine_resets > budget.machine_resets),
-            (Violation::FalseStatus, self.false_status_time > budget.false_status_time),
-            (Violation::FailedCommand, self.command_failed && !budget.command_may_fail),
+            (CostViolation::Overlap, self.overlap > budget.overlap),
+            (CostViolation::LostWrites, self.lost_writes > 0),
+            (CostViolation::Outage, self.outage > budget.outage),
+            (CostViolation::Restarts, self.restarts > budget.restarts),
+            (CostViolation::Resets, self.machine_resets > budget.machine_resets),
+            (CostViolation::FalseStatus, self.false_status_time > budget.false_status_time),
+            (CostViolation::FailedCommand, self.command_failed && !budget.command_may_fail),
         ];
         checks
             .into_iter()
@@ -167,7 +168,8 @@ mod tests {
                 ServiceInstance { host: [10, 0, 1, host].into(), id: String::new() },
             )
         });
-        Timeline { heartbeats: heartbeats.collect(), ..Timeline::default() }.compute_cost()
+        EventObservations { heartbeats: heartbeats.collect(), ..EventObservations::default() }
+            .compute_cost()
     }
 
     #[test]
@@ -184,7 +186,8 @@ mod tests {
     fn status_contradicting_client_beyond_lag_counts_as_false() {
         let start = Instant::now();
         let served = (0..=10).chain(30..=60).map(|step| start + step * SECOND / 2);
-        let mut timeline = Timeline { write_ack_times: served.collect(), ..Timeline::default() };
+        let mut timeline =
+            EventObservations { write_ack_times: served.collect(), ..EventObservations::default() };
         assert_eq!(timeline.compute_cost().outage, 10 * SECOND);
         for (second, health, is_false) in [
             (6, Health::Ok, false),

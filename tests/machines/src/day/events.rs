@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::cost::EventBudget;
-use super::service::Client;
+use super::cost::MaxEventCost;
+use super::service::ServiceClient;
 use super::setups::Cluster;
 use crate::machine::Machine;
 
@@ -18,7 +18,7 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 
 /// For events that clients should not notice. The two seconds of outage allow for the load of the
 /// test host.
-const NO_IMPACT_BUDGET: EventBudget = EventBudget {
+const NO_IMPACT_BUDGET: MaxEventCost = MaxEventCost {
     outage: Duration::from_secs(2),
     restarts: 0,
     overlap: None,
@@ -27,39 +27,67 @@ const NO_IMPACT_BUDGET: EventBudget = EventBudget {
     false_status_time: Duration::ZERO,
 };
 /// For events that stop the service once and start it again, on any machine.
-pub(super) const RESTART_BUDGET: EventBudget =
-    EventBudget { outage: Duration::from_secs(10), restarts: 1, ..NO_IMPACT_BUDGET };
-pub(super) const SLOW_RESTART_BUDGET: EventBudget =
-    EventBudget { outage: RESTART_BUDGET.outage.saturating_add(STALL_DURATION), ..RESTART_BUDGET };
+pub(super) const RESTART_BUDGET: MaxEventCost =
+    MaxEventCost { outage: Duration::from_secs(10), restarts: 1, ..NO_IMPACT_BUDGET };
+pub(super) const SLOW_RESTART_BUDGET: MaxEventCost =
+    MaxEventCost { outage: RESTART_BUDGET.outage.saturating_add(STALL_DURATION), ..RESTART_BUDGET };
 /// For failures that Tierce notices only at the resource's next monitor. Until then, the service is
 /// down and the status is wrong.
-pub(super) const RECOVERY_BUDGET: EventBudget = EventBudget {
+pub(super) const MONITOR_RECOVERY_BUDGET: MaxEventCost = MaxEventCost {
     outage: RESTART_BUDGET.outage.saturating_add(MONITOR_INTERVAL),
     false_status_time: MONITOR_INTERVAL,
     ..RESTART_BUDGET
 };
 
-pub(super) struct Event {
+pub(super) struct OperationalEvent {
     pub(super) name: &'static str,
-    pub(super) budget: EventBudget,
+    pub(super) max_cost: MaxEventCost,
     /// The second argument is the machine that runs the service.
     pub(super) action: fn(&Cluster<'_>, &Machine) -> Result<()>,
 }
 
-pub(super) const EVENTS: &[Event] = &[
-    Event { name: "reboot-others", budget: NO_IMPACT_BUDGET, action: reboot_non_holders },
-    Event { name: "reboot-holder", budget: RESTART_BUDGET, action: |_, holder| holder.reboot() },
-    Event { name: "move", budget: RESTART_BUDGET, action: move_ticket },
-    Event { name: "busy-move", budget: SLOW_RESTART_BUDGET, action: move_with_busy_client },
-    Event { name: "slow-stop", budget: SLOW_RESTART_BUDGET, action: move_with_slow_stop },
-    Event { name: "upgrade-tierce", budget: RESTART_BUDGET, action: upgrade_tierce },
-    Event { name: "upgrade-service", budget: RESTART_BUDGET, action: upgrade_service },
-    Event { name: "agent-crash", budget: NO_IMPACT_BUDGET, action: crash_agent },
-    Event { name: "service-crash", budget: RECOVERY_BUDGET, action: crash_service },
-    Event { name: "reload-firewall", budget: NO_IMPACT_BUDGET, action: reload_firewall },
-    Event { name: "reload-network", budget: NO_IMPACT_BUDGET, action: reload_network },
-    Event { name: "frozen-disk", budget: NO_IMPACT_BUDGET, action: freeze_disk },
-    Event { name: "brief-partition", budget: BRIEF_PARTITION_BUDGET, action: partition_briefly },
+pub(super) const OPERATIONAL_EVENTS: &[OperationalEvent] = &[
+    OperationalEvent {
+        name: "reboot-others",
+        max_cost: NO_IMPACT_BUDGET,
+        action: reboot_non_holders,
+    },
+    OperationalEvent {
+        name: "reboot-holder",
+        max_cost: RESTART_BUDGET,
+        action: |_, holder| holder.reboot(),
+    },
+    OperationalEvent { name: "move", max_cost: RESTART_BUDGET, action: move_ticket },
+    OperationalEvent {
+        name: "busy-move",
+        max_cost: SLOW_RESTART_BUDGET,
+        action: move_with_busy_client,
+    },
+    OperationalEvent {
+        name: "slow-stop",
+        max_cost: SLOW_RESTART_BUDGET,
+        action: move_with_slow_stop,
+    },
+    OperationalEvent { name: "upgrade-tierce", max_cost: RESTART_BUDGET, action: upgrade_tierce },
+    OperationalEvent { name: "upgrade-service", max_cost: RESTART_BUDGET, action: upgrade_service },
+    OperationalEvent { name: "agent-crash", max_cost: NO_IMPACT_BUDGET, action: crash_agent },
+    OperationalEvent {
+        name: "service-crash",
+        max_cost: MONITOR_RECOVERY_BUDGET,
+        action: crash_service,
+    },
+    OperationalEvent {
+        name: "reload-firewall",
+        max_cost: NO_IMPACT_BUDGET,
+        action: reload_firewall,
+    },
+    OperationalEvent { name: "reload-network", max_cost: NO_IMPACT_BUDGET, action: reload_network },
+    OperationalEvent { name: "frozen-disk", max_cost: NO_IMPACT_BUDGET, action: freeze_disk },
+    OperationalEvent {
+        name: "brief-partition",
+        max_cost: BRIEF_PARTITION_BUDGET,
+        action: partition_briefly,
+    },
 ];
 
 fn reboot_non_holders(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
@@ -73,14 +101,17 @@ fn reboot_non_holders(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
 fn move_ticket(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
     let (ticket, site) = (cluster.setup.ticket, cluster.other_site(holder)?);
     holder.run_logged(&format!("tierce tickets move {ticket} --to {site} --yes"))?;
-    let write = Client::new(cluster.setup.service, holder.witness_address()).write(0);
+    let write =
+        ServiceClient::new(cluster.setup.service, holder.witness_network_address()).write(0);
     ensure!(write.is_err(), "{} still accepts writes after the move", holder.name);
     Ok(())
 }
 
 fn move_with_busy_client(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
-    let requests =
-        cluster.setup.service.start_slow_requests(holder.witness_address(), STALL_DURATION)?;
+    let requests = cluster
+        .setup
+        .service
+        .start_slow_requests(holder.witness_network_address(), STALL_DURATION)?;
     scope(|scope| {
         scope.spawn(|| requests.finish());
         move_ticket(cluster, holder)
@@ -116,7 +147,10 @@ fn upgrade_tierce(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
 
 fn upgrade_service(cluster: &Cluster<'_>, _: &Machine) -> Result<()> {
     let package = cluster.setup.service.package_name();
-    run_on_servers(cluster, &format!("DEBIAN_FRONTEND=noninteractive dpkg -i /opt/{package}_*.deb"))
+    run_on_servers_and_await_monitor(
+        cluster,
+        &format!("DEBIAN_FRONTEND=noninteractive dpkg -i /opt/{package}_*.deb"),
+    )
 }
 
 fn crash_agent(_: &Cluster<'_>, holder: &Machine) -> Result<()> {
@@ -132,11 +166,11 @@ fn crash_service(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
 }
 
 fn reload_firewall(cluster: &Cluster<'_>, _: &Machine) -> Result<()> {
-    run_on_servers(cluster, "systemctl restart nftables")
+    run_on_servers_and_await_monitor(cluster, "systemctl restart nftables")
 }
 
 fn reload_network(cluster: &Cluster<'_>, _: &Machine) -> Result<()> {
-    run_on_servers(cluster, "systemctl restart systemd-networkd")
+    run_on_servers_and_await_monitor(cluster, "systemctl restart systemd-networkd")
 }
 
 /// Simulates a backup that freezes the file system for a snapshot.
@@ -149,7 +183,7 @@ fn freeze_disk(_: &Cluster<'_>, holder: &Machine) -> Result<()> {
 const PARTITION_DURATION: Duration = Duration::from_secs(1);
 /// Allows for twice the partition's duration, because TCP's retransmission backoff can double the
 /// outage that the client sees.
-const BRIEF_PARTITION_BUDGET: EventBudget = EventBudget {
+const BRIEF_PARTITION_BUDGET: MaxEventCost = MaxEventCost {
     outage: NO_IMPACT_BUDGET.outage.saturating_add(PARTITION_DURATION.saturating_mul(2)),
     ..NO_IMPACT_BUDGET
 };
@@ -166,7 +200,7 @@ fn partition_briefly(_: &Cluster<'_>, holder: &Machine) -> Result<()> {
 
 /// Waits one monitor interval after the commands, so that any recovery that they trigger is charged
 /// to this event and not to the next.
-fn run_on_servers(cluster: &Cluster<'_>, commands: &str) -> Result<()> {
+fn run_on_servers_and_await_monitor(cluster: &Cluster<'_>, commands: &str) -> Result<()> {
     cluster.servers.iter().try_for_each(|server| server.run_logged(commands).map(drop))?;
     sleep(MONITOR_INTERVAL);
     Ok(())

@@ -3,14 +3,16 @@
 
 use std::fmt;
 
-use super::cost::{EventBudget, EventCost, Violation};
-use super::events::{Event, RECOVERY_BUDGET, RESTART_BUDGET, SLOW_RESTART_BUDGET};
+use super::cost::{CostViolation, EventCost, MaxEventCost};
+use super::events::{
+    MONITOR_RECOVERY_BUDGET, OperationalEvent, RESTART_BUDGET, SLOW_RESTART_BUDGET,
+};
 
 struct KnownFault {
     setups: &'static [&'static str],
     events: &'static [&'static str],
     /// A higher cost still fails the test.
-    max_cost: EventBudget,
+    max_cost: MaxEventCost,
     cause: &'static str,
 }
 
@@ -24,50 +26,54 @@ const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
         setups: &["database"],
         events: &["reboot-others", "reboot-holder"],
-        max_cost: EventBudget { command_may_fail: true, ..RESTART_BUDGET },
+        max_cost: MaxEventCost { command_may_fail: true, ..RESTART_BUDGET },
         cause: "nothing stops a standby server, so it can block the shutdown for 90 s",
     },
     KnownFault {
         setups: &["nodes"],
         events: &["reload-network"],
-        max_cost: RECOVERY_BUDGET,
+        max_cost: MONITOR_RECOVERY_BUDGET,
         cause: "networkd removes the service address, and only the next monitor repairs it",
     },
     KnownFault {
         setups: &["nodes"],
         events: &["brief-partition"],
-        max_cost: EventBudget { machine_resets: 1, ..RECOVERY_BUDGET },
+        max_cost: MaxEventCost { machine_resets: 1, ..MONITOR_RECOVERY_BUDGET },
         cause: "the ring's timeout is shorter than the lease's blip budget",
     },
 ];
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum CostVerdict {
     Passed,
     /// A known fault did not occur. This does not fail the test, because some faults depend on
     /// timing.
     UnexpectedPass,
     KnownFault {
-        violations: Vec<Violation>,
+        violations: Vec<CostViolation>,
         cause: &'static str,
     },
-    Failed(Vec<Violation>),
+    Failed(Vec<CostViolation>),
 }
 
-pub(super) fn evaluate_cost(setup: &str, event: &Event, cost: &EventCost) -> Verdict {
-    let violations = cost.violations(&event.budget);
+pub(super) fn evaluate_cost(
+    setup: &str,
+    event: &OperationalEvent,
+    cost: &EventCost,
+) -> CostVerdict {
+    let violations = cost.violations(&event.max_cost);
     match KNOWN_FAULTS.iter().find(|f| f.setups.contains(&setup) && f.events.contains(&event.name))
     {
-        None if violations.is_empty() => Verdict::Passed,
-        Some(_) if violations.is_empty() => Verdict::UnexpectedPass,
+        None if violations.is_empty() => CostVerdict::Passed,
+        Some(_) if violations.is_empty() => CostVerdict::UnexpectedPass,
         Some(fault) if cost.violations(&fault.max_cost).is_empty() => {
-            Verdict::KnownFault { violations, cause: fault.cause }
+            CostVerdict::KnownFault { violations, cause: fault.cause }
         }
-        _ => Verdict::Failed(violations),
+        _ => CostVerdict::Failed(violations),
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for CostVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Passed => write!(f, "ok"),
@@ -81,22 +87,23 @@ impl fmt::Display for Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::day::{EVENTS, SETUPS};
+    use crate::day::{CLUSTER_SETUPS, OPERATIONAL_EVENTS};
 
     #[test]
     fn known_faults_name_real_events_and_fail_above_max_cost() {
         for KnownFault { setups, events, max_cost, .. } in KNOWN_FAULTS {
             for (setup, event) in setups.iter().flat_map(|s| events.iter().map(move |e| (*s, *e))) {
-                assert!(SETUPS.iter().any(|known| known.name == setup), "{setup}");
-                let event = EVENTS.iter().find(|known| known.name == event).expect(event);
+                assert!(CLUSTER_SETUPS.iter().any(|known| known.name == setup), "{setup}");
+                let event =
+                    OPERATIONAL_EVENTS.iter().find(|known| known.name == event).expect(event);
                 assert_eq!(
                     evaluate_cost(setup, event, &EventCost::default()),
-                    Verdict::UnexpectedPass
+                    CostVerdict::UnexpectedPass
                 );
                 let worse = EventCost { outage: max_cost.outage * 2, ..EventCost::default() };
                 assert_eq!(
                     evaluate_cost(setup, event, &worse),
-                    Verdict::Failed(vec![Violation::Outage])
+                    CostVerdict::Failed(vec![CostViolation::Outage])
                 );
             }
         }
@@ -104,7 +111,7 @@ mod tests {
 
     #[test]
     fn no_budget_allows_overlap_reset_or_failed_command() {
-        for Event { name, budget, .. } in EVENTS {
+        for OperationalEvent { name, max_cost: budget, .. } in OPERATIONAL_EVENTS {
             assert_eq!(
                 (budget.overlap, budget.machine_resets, budget.command_may_fail),
                 (None, 0, false),

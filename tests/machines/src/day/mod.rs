@@ -13,13 +13,13 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use tierce_tests::random::Random;
 
-use self::events::{EVENTS, Event};
-use self::known_faults::Verdict;
-use self::setups::{Cluster, SETUPS, Setup};
-use self::witness::Witness;
+use self::events::{OPERATIONAL_EVENTS, OperationalEvent};
+use self::known_faults::CostVerdict;
+use self::setups::{CLUSTER_SETUPS, Cluster, ClusterSetup};
+use self::witness::ClusterWitness;
 use crate::find_by_name;
 use crate::machine::{InitSystem, script_path};
-use crate::page::Page;
+use crate::page::RunnableDocPage;
 use crate::sandbox::ScenarioPaths;
 use crate::testbed::Testbed;
 
@@ -41,12 +41,15 @@ pub(crate) struct Options {
 impl Options {
     /// Validates the options, and returns the selected set-ups.
     pub(crate) fn setup_names(&self) -> Result<Vec<&'static str>> {
-        self.build_schedule()?;
-        Ok(select_by_name(SETUPS, &self.setups, |s| s.name)?.iter().map(|s| s.name).collect())
+        self.build_event_sequence()?;
+        Ok(select_named_or_all(CLUSTER_SETUPS, &self.setups, |s| s.name)?
+            .iter()
+            .map(|s| s.name)
+            .collect())
     }
 
-    fn build_schedule(&self) -> Result<Vec<&'static Event>> {
-        let selected = select_by_name(EVENTS, &self.events, |event| event.name)?;
+    fn build_event_sequence(&self) -> Result<Vec<&'static OperationalEvent>> {
+        let selected = select_named_or_all(OPERATIONAL_EVENTS, &self.events, |event| event.name)?;
         let mut schedule = selected.clone();
         if let Some(mut random) = self.seed.map(Random::new) {
             schedule.extend((0..RANDOM_EVENT_COUNT).map(|_| random.pick(&selected)));
@@ -55,7 +58,7 @@ impl Options {
     }
 }
 
-fn select_by_name<'a, T>(
+fn select_named_or_all<'a, T>(
     table: &'a [T],
     names: &[String],
     name_of: fn(&T) -> &str,
@@ -68,11 +71,16 @@ fn select_by_name<'a, T>(
 
 /// Builds the setup `name` from its documentation page, without the teardown, then runs the events.
 /// Fails if an event exceeds its budget.
-pub(crate) fn run_setup(paths: &ScenarioPaths, name: &str, options: &Options) -> Result<()> {
-    let setup: &Setup = find_by_name(SETUPS, name, |setup| setup.name)?;
-    let mut page = Page::load(&[setup.page_path])?;
-    let teardown = page.blocks.iter().position(|block| block.commands.contains("tickets revoke"));
-    page.blocks.truncate(teardown.unwrap_or(usize::MAX));
+pub(crate) fn run_events_on_setup(
+    paths: &ScenarioPaths,
+    name: &str,
+    options: &Options,
+) -> Result<()> {
+    let setup: &ClusterSetup = find_by_name(CLUSTER_SETUPS, name, |setup| setup.name)?;
+    let mut page = RunnableDocPage::load(&[setup.page_path])?;
+    let teardown =
+        page.command_blocks.iter().position(|block| block.commands.contains("tickets revoke"));
+    page.command_blocks.truncate(teardown.unwrap_or(usize::MAX));
     let testbed = Testbed::boot(paths, &page, InitSystem::Systemd)?;
     let cluster = Cluster::new(setup, &testbed)?;
     let preparation = fs::read_to_string(script_path(setup.service.setup_script_name()))?;
@@ -82,16 +90,16 @@ pub(crate) fn run_setup(paths: &ScenarioPaths, name: &str, options: &Options) ->
     testbed.run_page(&page)?;
     testbed.power_on()?;
 
-    Witness::observe(&cluster, |witness| {
+    ClusterWitness::observe_during(&cluster, |witness| {
         let mut failures = Vec::new();
         witness.wait_for_recovery().context("after the page")?;
-        for event in options.build_schedule()? {
+        for event in options.build_event_sequence()? {
             eprintln!("== {}, {}", event.name, cluster.servers[0].run_shell("date +%T")?.trim());
             let cost = witness.measure_cost(|holder| (event.action)(&cluster, holder));
             let cost = cost.with_context(|| format!("after {}", event.name))?;
             let verdict = known_faults::evaluate_cost(name, event, &cost);
             println!("{name:<9} {:<16} {cost}: {verdict}", event.name);
-            if let Verdict::Failed(_) = verdict {
+            if let CostVerdict::Failed(_) = verdict {
                 failures.push(format!("{}: {cost}: {verdict}", event.name));
             }
         }

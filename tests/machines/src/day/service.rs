@@ -13,12 +13,12 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Service {
+pub(super) enum ServiceKind {
     Nginx,
     Postgresql,
 }
 
-impl Service {
+impl ServiceKind {
     pub(super) fn setup_script_name(self) -> &'static str {
         match self {
             Self::Nginx => "nginx.sh",
@@ -67,9 +67,9 @@ impl Service {
                 Ok(PendingRequests::PartialHttp((0..count).map(begin).collect::<Result<_>>()?))
             }
             Self::Postgresql => {
-                let mut client = Client::new(self, address);
+                let mut client = ServiceClient::new(self, address);
                 client.sql_query("begin; insert into writes values (0)")?;
-                Ok(PendingRequests::Transaction { client, statements: count })
+                Ok(PendingRequests::Transaction { client, remaining_statements: count })
             }
         }
     }
@@ -80,8 +80,8 @@ pub(super) enum PendingRequests {
     /// HTTP requests that lack their last line.
     PartialHttp(Vec<TcpStream>),
     Transaction {
-        client: Client,
-        statements: usize,
+        client: ServiceClient,
+        remaining_statements: usize,
     },
 }
 
@@ -96,7 +96,7 @@ impl PendingRequests {
                     let _ = stream.write_all(b"\r\n");
                 }
             }
-            Self::Transaction { mut client, statements } => {
+            Self::Transaction { mut client, remaining_statements: statements } => {
                 for _ in 0..statements {
                     std::thread::sleep(REQUEST_INTERVAL);
                     let _ = client.request_heartbeat();
@@ -107,35 +107,35 @@ impl PendingRequests {
 }
 
 /// A client of one server address. After an error, its next request opens a new connection.
-pub(super) struct Client {
-    service: Service,
+pub(super) struct ServiceClient {
+    service: ServiceKind,
     address: Ipv4Addr,
-    sql_session: Option<TcpStream>,
+    postgres_connection: Option<TcpStream>,
 }
 
-impl Client {
-    pub(super) fn new(service: Service, address: Ipv4Addr) -> Self {
-        Self { service, address, sql_session: None }
+impl ServiceClient {
+    pub(super) fn new(service: ServiceKind, address: Ipv4Addr) -> Self {
+        Self { service, address, postgres_connection: None }
     }
 
     /// Succeeds only if the service has acknowledged the write.
     pub(super) fn write(&mut self, id: u64) -> Result<()> {
         match self.service {
-            Service::Nginx => self.http_request(&format!("PUT /{id}")).map(drop),
-            Service::Postgresql => {
+            ServiceKind::Nginx => self.http_request(&format!("PUT /{id}")).map(drop),
+            ServiceKind::Postgresql => {
                 self.sql_query(&format!("insert into writes values ({id})")).map(drop)
             }
         }
     }
 
-    pub(super) fn stored_ids(&mut self) -> Result<BTreeSet<u64>> {
+    pub(super) fn read_stored_write_ids(&mut self) -> Result<BTreeSet<u64>> {
         Ok(match self.service {
-            Service::Nginx => {
+            ServiceKind::Nginx => {
                 let files: Vec<serde_json::Value> =
                     serde_json::from_str(&self.http_request("GET /")?)?;
                 files.iter().filter_map(|file| file["name"].as_str()?.parse().ok()).collect()
             }
-            Service::Postgresql => {
+            ServiceKind::Postgresql => {
                 self.sql_query("table writes")?.iter().filter_map(|id| id.parse().ok()).collect()
             }
         })
@@ -144,8 +144,8 @@ impl Client {
     /// An active server reacts by sending a heartbeat to the witness.
     pub(super) fn request_heartbeat(&mut self) -> Result<()> {
         match self.service {
-            Service::Nginx => self.http_request("GET /heartbeat").map(drop),
-            Service::Postgresql => self.sql_query("select heartbeat()").map(drop),
+            ServiceKind::Nginx => self.http_request("GET /heartbeat").map(drop),
+            ServiceKind::Postgresql => self.sql_query("select heartbeat()").map(drop),
         }
     }
 
@@ -159,7 +159,7 @@ impl Client {
     }
 
     fn sql_query(&mut self, query: &str) -> Result<Vec<String>> {
-        let mut stream = if let Some(stream) = self.sql_session.take() {
+        let mut stream = if let Some(stream) = self.postgres_connection.take() {
             stream
         } else {
             let mut stream = connect(self.address, 5432)?;
@@ -167,7 +167,7 @@ impl Client {
             stream
         };
         let rows = postgres_round_trip(&mut stream, b"Q", query.as_bytes())?;
-        self.sql_session = Some(stream);
+        self.postgres_connection = Some(stream);
         Ok(rows)
     }
 }

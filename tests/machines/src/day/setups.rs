@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tierce_tests::wait::Wait;
 
-use super::service::Service;
+use super::service::ServiceKind;
 use crate::machine::Machine;
 use crate::testbed::Testbed;
 
@@ -24,11 +24,11 @@ impl SiteLayout {
     }
 }
 
-pub(super) struct Setup {
+pub(super) struct ClusterSetup {
     pub(super) name: &'static str,
     /// The Markdown page whose commands build the cluster.
     pub(super) page_path: &'static str,
-    pub(super) service: Service,
+    pub(super) service: ServiceKind,
     pub(super) ticket: &'static str,
     sites: [SiteLayout; 2],
     /// The address that moves with the ticket. If it is `None`, the client tries each server in
@@ -36,17 +36,17 @@ pub(super) struct Setup {
     service_address: Option<Ipv4Addr>,
 }
 
-const SINGLE_NODE_SETUP: Setup = Setup {
+const SINGLE_NODE_SETUP: ClusterSetup = ClusterSetup {
     name: "single",
     page_path: "docs/tutorial.md",
-    service: Service::Nginx,
+    service: ServiceKind::Nginx,
     ticket: "web",
     sites: [SiteLayout::new("paris", &["paris"]), SiteLayout::new("london", &["london"])],
     service_address: SERVICE_ADDRESS,
 };
 
-pub(super) const SETUPS: &[Setup] = &[
-    Setup {
+pub(super) const CLUSTER_SETUPS: &[ClusterSetup] = &[
+    ClusterSetup {
         name: "nodes",
         page_path: "docs/tutorial-nodes.md",
         sites: [
@@ -55,34 +55,34 @@ pub(super) const SETUPS: &[Setup] = &[
         ],
         ..SINGLE_NODE_SETUP
     },
-    Setup {
+    ClusterSetup {
         name: "database",
         page_path: "docs/postgresql.md",
-        service: Service::Postgresql,
+        service: ServiceKind::Postgresql,
         ticket: "orders",
         sites: [SiteLayout::new("paris", &["paris"]), SiteLayout::new("rome", &["rome"])],
         service_address: None,
     },
     SINGLE_NODE_SETUP,
-    Setup { name: "stack", page_path: "tests/machines/pages/stack.md", ..SINGLE_NODE_SETUP },
+    ClusterSetup { name: "stack", page_path: "tests/machines/pages/stack.md", ..SINGLE_NODE_SETUP },
 ];
 
 /// A set-up on its running machines.
 pub(super) struct Cluster<'a> {
-    pub(super) setup: &'a Setup,
+    pub(super) setup: &'a ClusterSetup,
     pub(super) machines: &'a [Machine],
     /// The machines that can run the service.
     pub(super) servers: Vec<&'a Machine>,
 }
 
 impl<'a> Cluster<'a> {
-    pub(super) fn new(setup: &'a Setup, testbed: &'a Testbed) -> Result<Self> {
+    pub(super) fn new(setup: &'a ClusterSetup, testbed: &'a Testbed) -> Result<Self> {
         let servers =
             setup.sites.iter().flat_map(|site| site.machines).map(|name| testbed.machine(name));
         Ok(Self { setup, machines: &testbed.machines, servers: servers.collect::<Result<_>>()? })
     }
 
-    pub(super) fn client_addresses(&self) -> Vec<Ipv4Addr> {
+    pub(super) fn addresses_for_clients(&self) -> Vec<Ipv4Addr> {
         match self.setup.service_address {
             Some(address) => vec![address],
             None => self.servers.iter().map(|server| server.address).collect(),
@@ -97,7 +97,7 @@ impl<'a> Cluster<'a> {
 
     /// Inspects the standbys directly. The client would not notice a second machine with the
     /// service address, because its ARP cache keeps pointing at one machine.
-    pub(super) fn ensure_standbys_lack_address(&self, holder: &Machine) -> Result<()> {
+    pub(super) fn verify_standbys_lack_address(&self, holder: &Machine) -> Result<()> {
         let Some(address) = self.setup.service_address else { return Ok(()) };
         for server in self.servers.iter().filter(|server| server.name != holder.name) {
             let found = server.run_shell(&format!("ip -oneline address show to {address}"))?;

@@ -12,8 +12,8 @@ use anyhow::{Context as _, Result};
 use tierce_api::control::StatusView;
 use tierce_tests::wait::Wait;
 
-use super::cost::{EventCost, STATUS_INTERVAL, ServiceInstance, Timeline};
-use super::service::{Client, REQUEST_INTERVAL};
+use super::cost::{EventCost, EventObservations, STATUS_SAMPLE_INTERVAL, ServiceInstance};
+use super::service::{REQUEST_INTERVAL, ServiceClient};
 use super::setups::{Cluster, RECOVERY_TIMEOUT};
 use crate::machine::Machine;
 
@@ -22,15 +22,15 @@ const HEARTBEAT_SINK_ADDR: &str = "10.0.1.254:514";
 /// An event ends when the healthy cluster has acknowledged this many further writes.
 const WRITES_AFTER_RECOVERY: usize = 15;
 
-pub(super) struct Witness<'a> {
+pub(super) struct ClusterWitness<'a> {
     cluster: &'a Cluster<'a>,
     observations: Mutex<Observations>,
-    stopped: AtomicBool,
+    should_stop: AtomicBool,
 }
 
 #[derive(Default)]
 struct Observations {
-    timeline: Timeline,
+    current_event: EventObservations,
     /// All acknowledged writes that were not yet reported as lost.
     acknowledged_ids: BTreeSet<u64>,
 }
@@ -44,18 +44,18 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-impl<'a> Witness<'a> {
+impl<'a> ClusterWitness<'a> {
     /// Observes `cluster` from background threads while `scenario` runs.
-    pub(super) fn observe(
+    pub(super) fn observe_during(
         cluster: &'a Cluster<'a>,
         scenario: impl FnOnce(&Self) -> Result<()>,
     ) -> Result<()> {
         let sink = UdpSocket::bind(HEARTBEAT_SINK_ADDR)?;
         sink.set_read_timeout(Some(REQUEST_INTERVAL))?;
         let witness =
-            &Self { cluster, observations: Mutex::default(), stopped: AtomicBool::new(false) };
+            &Self { cluster, observations: Mutex::default(), should_stop: AtomicBool::new(false) };
         scope(|scope| {
-            let _stop = StopOnDrop(&witness.stopped);
+            let _stop = StopOnDrop(&witness.should_stop);
             scope.spawn(|| witness.send_writes());
             scope.spawn(|| witness.receive_heartbeats(&sink));
             scope.spawn(|| witness.sample_status());
@@ -77,34 +77,39 @@ impl<'a> Witness<'a> {
         &self,
         action: impl FnOnce(&Machine) -> Result<()>,
     ) -> Result<EventCost> {
-        let count_resets = || self.cluster.machines.iter().map(Machine::reset_count).sum::<usize>();
+        let count_resets =
+            || self.cluster.machines.iter().map(Machine::unrequested_reset_count).sum::<usize>();
         let resets_before = count_resets();
-        self.lock_observations().timeline.start_next_event();
+        self.lock_observations().current_event.reset_for_next_event();
         let result = action(self.active_machine()?).inspect_err(|error| eprintln!("{error:#}"));
         self.wait_for_recovery()
-            .with_context(|| self.lock_observations().timeline.compute_cost())?;
-        self.cluster.ensure_standbys_lack_address(self.active_machine()?)?;
+            .with_context(|| self.lock_observations().current_event.compute_cost())?;
+        self.cluster.verify_standbys_lack_address(self.active_machine()?)?;
         let lost_writes = self.count_lost_writes()?;
         let (resets, command_failed) = (count_resets() - resets_before, result.is_err());
         Ok(EventCost {
             lost_writes,
             machine_resets: resets,
             command_failed,
-            ..self.lock_observations().timeline.compute_cost()
+            ..self.lock_observations().current_event.compute_cost()
         })
     }
 
     pub(super) fn wait_for_recovery(&self) -> Result<()> {
         self.cluster.wait_for_health()?;
-        let count = || self.lock_observations().timeline.write_ack_times.len();
+        let count = || self.lock_observations().current_event.write_ack_times.len();
         let target = count() + WRITES_AFTER_RECOVERY;
         let wait =
             Wait::new("acknowledged writes", RECOVERY_TIMEOUT).with_interval(REQUEST_INTERVAL);
         wait.try_until(|| count() >= target)?;
-        let has_single_sender =
-            || self.lock_observations().timeline.has_single_heartbeat_sender(WRITES_AFTER_RECOVERY);
+        let has_single_sender = || {
+            self.lock_observations()
+                .current_event
+                .has_single_heartbeat_sender(WRITES_AFTER_RECOVERY)
+        };
         Wait::new("a single active machine", RECOVERY_TIMEOUT).try_until(has_single_sender)?;
-        let has_health_sample = || !self.lock_observations().timeline.health_samples.is_empty();
+        let has_health_sample =
+            || !self.lock_observations().current_event.health_samples.is_empty();
         Wait::new("a readable status", RECOVERY_TIMEOUT).try_until(has_health_sample)?;
         // Check the health again, because the first check may have seen a status from before the
         // event.
@@ -112,31 +117,39 @@ impl<'a> Witness<'a> {
     }
 
     fn active_machine(&self) -> Result<&'a Machine> {
-        let sender =
-            self.lock_observations().timeline.heartbeats.last().map(|(_, instance)| instance.host);
+        let sender = self
+            .lock_observations()
+            .current_event
+            .heartbeats
+            .last()
+            .map(|(_, instance)| instance.host);
         let mut servers = self.cluster.servers.iter().copied();
-        servers.find(|s| sender == Some(s.witness_address().into())).context("no heartbeat arrives")
+        servers
+            .find(|s| sender == Some(s.witness_network_address().into()))
+            .context("no heartbeat arrives")
     }
 
     fn count_lost_writes(&self) -> Result<usize> {
         let expected = self.lock_observations().acknowledged_ids.clone();
         let stored = Wait::new("the list of writes", RECOVERY_TIMEOUT)
-            .try_until(|| self.direct_client(self.active_machine()?).stored_ids())?;
+            .try_until(|| self.direct_client(self.active_machine()?).read_stored_write_ids())?;
         let lost = &expected - &stored;
         self.lock_observations().acknowledged_ids.retain(|id| !lost.contains(id));
         Ok(lost.len())
     }
 
     fn send_writes(&self) {
-        let (service, addresses) = (self.cluster.setup.service, self.cluster.client_addresses());
-        let mut clients: Vec<_> = addresses.into_iter().map(|a| Client::new(service, a)).collect();
+        let (service, addresses) =
+            (self.cluster.setup.service, self.cluster.addresses_for_clients());
+        let mut clients: Vec<_> =
+            addresses.into_iter().map(|a| ServiceClient::new(service, a)).collect();
         let mut id = 0;
         self.repeat_until_stopped(REQUEST_INTERVAL, || {
             id += 1;
             if clients[0].write(id).is_ok() {
                 let mut observations = self.lock_observations();
                 observations.acknowledged_ids.insert(id);
-                observations.timeline.write_ack_times.push(Instant::now());
+                observations.current_event.write_ack_times.push(Instant::now());
             } else {
                 clients.rotate_left(1);
             }
@@ -150,18 +163,18 @@ impl<'a> Witness<'a> {
             let text = String::from_utf8_lossy(&buffer[..length]);
             let Some(id) = text.split_whitespace().last() else { return };
             let instance = ServiceInstance { host: sender.ip(), id: id.to_owned() };
-            self.lock_observations().timeline.heartbeats.push((Instant::now(), instance));
+            self.lock_observations().current_event.heartbeats.push((Instant::now(), instance));
         });
     }
 
     fn sample_status(&self) {
         let mut servers = self.cluster.servers.clone();
-        self.repeat_until_stopped(STATUS_INTERVAL, || {
+        self.repeat_until_stopped(STATUS_SAMPLE_INTERVAL, || {
             servers.rotate_left(1);
             let json = servers[0].run_shell("timeout 1 tierce status -o json 2>/dev/null || true");
             if let Ok(status) = serde_json::from_str::<StatusView>(&json.unwrap_or_default()) {
                 self.lock_observations()
-                    .timeline
+                    .current_event
                     .health_samples
                     .push((Instant::now(), status.health));
             }
@@ -169,14 +182,14 @@ impl<'a> Witness<'a> {
     }
 
     fn repeat_until_stopped(&self, interval: Duration, mut step: impl FnMut()) {
-        while !self.stopped.load(Ordering::Relaxed) {
+        while !self.should_stop.load(Ordering::Relaxed) {
             step();
             sleep(interval);
         }
     }
 
-    fn direct_client(&self, server: &Machine) -> Client {
-        Client::new(self.cluster.setup.service, server.witness_address())
+    fn direct_client(&self, server: &Machine) -> ServiceClient {
+        ServiceClient::new(self.cluster.setup.service, server.witness_network_address())
     }
 
     fn lock_observations(&self) -> MutexGuard<'_, Observations> {

@@ -2,15 +2,16 @@
 
 use tierce_ticket::entry::RegrantCondition;
 
-use crate::check::{self, CheckReport, SearchOptions};
+use crate::check::{self, ModelCheckReport, SearchOptions};
 use crate::mutant::Mutant;
 use crate::scope::{BudgetedAction, ClockRateCombinations, INITIAL_LOG_LEN, Scope, VoterChange};
 use crate::world::CoverageEvent;
 use crate::{copies, ledger};
 
-/// A scope of any of the models.
+/// A scope is a named set of bounds, such as the faults allowed, within which a model is explored
+/// completely.
 #[derive(Clone, Debug)]
-pub enum AnyScope {
+pub enum AnyModelScope {
     /// A scope of the ticket model, which covers promises, holders and registries.
     Tickets(Scope),
     Ledger(ledger::scope::Scope),
@@ -18,16 +19,16 @@ pub enum AnyScope {
     Copies(copies::CopiesModel),
 }
 
-impl AnyScope {
+impl AnyModelScope {
     pub fn all(large: bool) -> Vec<Self> {
         let (tickets, ledgers) = if large {
             (self::large_scopes(), ledger::scope::large_scopes())
         } else {
             (small_scopes(), ledger::scope::small_scopes())
         };
-        let tickets = tickets.into_iter().map(AnyScope::Tickets);
-        let copies = copies::scopes(large).into_iter().map(AnyScope::Copies);
-        tickets.chain(ledgers.into_iter().map(AnyScope::Ledger)).chain(copies).collect()
+        let tickets = tickets.into_iter().map(AnyModelScope::Tickets);
+        let copies = copies::copy_scopes(large).into_iter().map(AnyModelScope::Copies);
+        tickets.chain(ledgers.into_iter().map(AnyModelScope::Ledger)).chain(copies).collect()
     }
     /// Searches only the small scopes.
     pub fn find_by_name(name: &str) -> Option<Self> {
@@ -35,18 +36,24 @@ impl AnyScope {
     }
     pub fn name(&self) -> &'static str {
         match self {
-            AnyScope::Tickets(scope) => scope.name,
-            AnyScope::Ledger(scope) => scope.name,
-            AnyScope::Copies(scope) => scope.name,
+            AnyModelScope::Tickets(scope) => scope.name,
+            AnyModelScope::Ledger(scope) => scope.name,
+            AnyModelScope::Copies(scope) => scope.name,
         }
     }
     /// Stops at the first violation.
-    pub fn check(&self, mutant: Option<Mutant>, options: SearchOptions) -> CheckReport {
+    pub fn run_model_check(
+        &self,
+        mutant: Option<Mutant>,
+        options: SearchOptions,
+    ) -> ModelCheckReport {
         match self {
-            AnyScope::Tickets(scope) => check::check_scope(scope, mutant, options),
-            AnyScope::Ledger(scope) => ledger::check::check_scope(scope, mutant, options),
-            AnyScope::Copies(scope) => {
-                check::explore(scope.name, scope.clone(), options, copies::format_trace)
+            AnyModelScope::Tickets(scope) => check::model_check_scope(scope, mutant, options),
+            AnyModelScope::Ledger(scope) => {
+                ledger::check::model_check_scope(scope, mutant, options)
+            }
+            AnyModelScope::Copies(scope) => {
+                check::explore_state_space(scope.name, scope.clone(), options, copies::format_trace)
             }
         }
     }
@@ -59,21 +66,25 @@ pub fn large_scopes() -> Vec<Scope> {
         max_log_len: scope.max_log_len + 2,
         allows_late_renewals: true,
         both_sites_lossy: true,
-        async_responses: true,
+        delivers_responses_separately: true,
         electable_members: if scope.uses_real_ledgers { &[0, 1, 2] } else { &[] },
-        budget: if scope.uses_real_ledgers { &LARGE_LEDGER_BUDGET } else { scope.budget },
+        action_budget: if scope.uses_real_ledgers {
+            &LARGE_REAL_LEDGER_ACTION_BUDGET
+        } else {
+            scope.action_budget
+        },
         checks_liveness: false, // covered by the small scopes, and would dominate the run time
         ..scope
     };
     small_scopes().into_iter().map(enlarge).collect()
 }
 
-const LARGE_LEDGER_BUDGET: [(BudgetedAction, u8); 3] =
+const LARGE_REAL_LEDGER_ACTION_BUDGET: [(BudgetedAction, u8); 3] =
     [(BudgetedAction::Elect, 2), (BudgetedAction::Crash, 1), (BudgetedAction::Handover, 1)];
 
 /// The scopes that are checked by default, because they can be explored quickly.
 pub fn small_scopes() -> Vec<Scope> {
-    let core = Scope { clock_rates: ClockRateCombinations::WorstCase, ..Scope::CORE };
+    let core = Scope { clock_rates: ClockRateCombinations::WorstCase, ..Scope::BASE };
     let mut scopes = lease_expiry_scopes(&core);
     scopes.push(cancelled_handover_scope());
     scopes.extend(restart_scopes(&core));
@@ -95,8 +106,8 @@ fn lease_expiry_scopes(core: &Scope) -> Vec<Scope> {
             name: "network",
             description: "answers travel by themselves, renewals arrive twice, any order",
             allows_late_renewals: true,
-            async_responses: true,
-            allows_duplicates: true,
+            delivers_responses_separately: true,
+            allows_duplicate_renewals: true,
             ..core.clone()
         },
         Scope {
@@ -114,7 +125,7 @@ fn lease_expiry_scopes(core: &Scope) -> Vec<Scope> {
             name: "old-views",
             description: "members lag, and decide on what they know",
             lagging_members: &[0, 2],
-            budget: &[(BudgetedAction::StaleDecision, 1)],
+            action_budget: &[(BudgetedAction::StaleDecision, 1)],
             max_log_len: INITIAL_LOG_LEN + 2,
             required_coverage: &[
                 CoverageEvent::GrantedAfterLapse,
@@ -125,9 +136,9 @@ fn lease_expiry_scopes(core: &Scope) -> Vec<Scope> {
         Scope {
             name: "pause",
             description: "an agent frozen for any time; B of one unit; only the guard acts",
-            promise: 9,
+            promise_duration: 9,
             stop_budget: 1,
-            budget: &[(BudgetedAction::Pause, 2)],
+            action_budget: &[(BudgetedAction::Pause, 2)],
             fault_targets: &[0],
             clock_rates: ClockRateCombinations::Extremes,
             required_coverage: &[
@@ -145,7 +156,7 @@ fn restart_scopes(core: &Scope) -> Vec<Scope> {
             name: "restart",
             description: "voters crash, forget what they promised and come back from snapshot \
                  or log",
-            budget: &[(BudgetedAction::Crash, 1)],
+            action_budget: &[(BudgetedAction::Crash, 1)],
             fault_targets: &[1, 2],
             allows_log_replay: true,
             required_coverage: &[
@@ -157,7 +168,7 @@ fn restart_scopes(core: &Scope) -> Vec<Scope> {
         Scope {
             name: "coordinator",
             description: "another node of the site takes over: a session supersedes the last",
-            budget: &[(BudgetedAction::Crash, 1)],
+            action_budget: &[(BudgetedAction::Crash, 1)],
             fault_targets: &[0],
             allows_log_replay: true,
             clock_rates: ClockRateCombinations::Extremes,
@@ -172,7 +183,7 @@ fn restart_scopes(core: &Scope) -> Vec<Scope> {
             name: "delegation",
             description: "a second node pulls the time left and counts it by its own clock",
             has_delegate_node: true,
-            budget: &[(BudgetedAction::Crash, 1)],
+            action_budget: &[(BudgetedAction::Crash, 1)],
             fault_targets: &[0],
             clock_rates: ClockRateCombinations::SlowNode,
             required_coverage: &[
@@ -189,7 +200,7 @@ fn operator_action_scopes(core: &Scope) -> Vec<Scope> {
         Scope {
             name: "planned-move",
             description: "handover, release and grant in one entry, lapse on the way",
-            budget: &[(BudgetedAction::Handover, 1)],
+            action_budget: &[(BudgetedAction::Handover, 1)],
             lagging_members: &[0],
             max_log_len: INITIAL_LOG_LEN + 3,
             required_coverage: &[CoverageEvent::GrantedAfterLapse, CoverageEvent::HandedOver],
@@ -198,7 +209,7 @@ fn operator_action_scopes(core: &Scope) -> Vec<Scope> {
         Scope {
             name: "forced-revoke",
             description: "a forced revoke of one ticket; voters name it as they learn of it",
-            budget: &[(BudgetedAction::ForcedRevoke, 1)],
+            action_budget: &[(BudgetedAction::ForcedRevoke, 1)],
             lagging_members: &[2],
             max_log_len: INITIAL_LOG_LEN + 3,
             required_coverage: &[
@@ -211,7 +222,7 @@ fn operator_action_scopes(core: &Scope) -> Vec<Scope> {
             name: "revoke-unseen",
             description: "a ticket is revoked by force and granted again before its site knows of \
                  either",
-            budget: &[(BudgetedAction::ForcedRevoke, 1)],
+            action_budget: &[(BudgetedAction::ForcedRevoke, 1)],
             lagging_members: &[0],
             max_log_len: INITIAL_LOG_LEN + 3,
             required_coverage: &[CoverageEvent::RevokedByForce],
@@ -223,9 +234,9 @@ fn operator_action_scopes(core: &Scope) -> Vec<Scope> {
             name: "timing",
             description: "T is lowered; a restarted voter waits out the largest that it ever \
                  promised",
-            promise: 6,
-            changed_promise: 3,
-            budget: &[(BudgetedAction::SetTiming, 1), (BudgetedAction::Crash, 1)],
+            promise_duration: 6,
+            changed_promise_duration: 3,
+            action_budget: &[(BudgetedAction::SetTiming, 1), (BudgetedAction::Crash, 1)],
             fault_targets: &[1],
             max_log_len: INITIAL_LOG_LEN + 2,
             required_coverage: &[
@@ -237,8 +248,8 @@ fn operator_action_scopes(core: &Scope) -> Vec<Scope> {
         Scope {
             name: "longer-t",
             description: "T is raised while leases of the old T run, and some do not know yet",
-            changed_promise: 9,
-            budget: &[(BudgetedAction::SetTiming, 1)],
+            changed_promise_duration: 9,
+            action_budget: &[(BudgetedAction::SetTiming, 1)],
             lagging_members: &[0, 2],
             max_log_len: INITIAL_LOG_LEN + 2,
             required_coverage: &[CoverageEvent::GrantedAfterLapse, CoverageEvent::PromiseGrew],
@@ -247,8 +258,8 @@ fn operator_action_scopes(core: &Scope) -> Vec<Scope> {
         Scope {
             name: "device-proof",
             description: "regrant = fenced: nodes powered off, proof instead of the timer",
-            regrant: RegrantCondition::Fenced,
-            budget: &[(BudgetedAction::PowerOff, 1)],
+            regrant_condition: RegrantCondition::Fenced,
+            action_budget: &[(BudgetedAction::PowerOff, 1)],
             fault_targets: &[0],
             checks_liveness: false, // without a device's proof, the ticket waits for an operator
             required_coverage: &[CoverageEvent::GrantedOnDeviceProof],
@@ -264,11 +275,11 @@ fn membership_scopes(core: &Scope) -> Vec<Scope> {
             name: "disks",
             description: "a voter's disk wiped, or restored from an old copy; back under a new \
                  number",
-            spare_members: 1,
-            budget: &[(BudgetedAction::WipeDisk, 1), (BudgetedAction::RestoreOldDisk, 1)],
+            spare_member_count: 1,
+            action_budget: &[(BudgetedAction::WipeDisk, 1), (BudgetedAction::RestoreOldDisk, 1)],
             fault_targets: &[2],
             voter_changes: &[VoterChange::Remove(3), VoterChange::Add(4)],
-            changes_wait_for_wipe: true,
+            voter_changes_wait_for_disk_wipe: true,
             max_log_len: INITIAL_LOG_LEN + 3,
             required_coverage: &[
                 CoverageEvent::GrantedAfterLapse,
@@ -284,7 +295,7 @@ fn membership_scopes(core: &Scope) -> Vec<Scope> {
             name: "voters",
             description: "3 voters, 4, then 3 others: each step final at a bare majority, the \
                  rest lag",
-            spare_members: 1,
+            spare_member_count: 1,
             voter_changes: &[VoterChange::Add(4), VoterChange::Remove(2)],
             lagging_members: &[0],
             max_log_len: INITIAL_LOG_LEN + 2,
@@ -298,7 +309,7 @@ fn membership_scopes(core: &Scope) -> Vec<Scope> {
         Scope {
             name: "five-voters",
             description: "3 voters, 4, then 5, at bare majorities",
-            spare_members: 2,
+            spare_member_count: 2,
             voter_changes: &[VoterChange::Add(4), VoterChange::Add(5)],
             max_log_len: INITIAL_LOG_LEN + 2,
             required_coverage: &[
@@ -327,7 +338,7 @@ fn real_ledger_scopes(core: &Scope) -> Vec<Scope> {
             name: "lapse-on-ledger",
             electable_members: &[1],
             description: "real ledgers: lapse, expiry and grant while another leader comes",
-            budget: &[(BudgetedAction::Elect, 1)],
+            action_budget: &[(BudgetedAction::Elect, 1)],
             max_log_len: INITIAL_LOG_LEN + 3,
             required_coverage: &[
                 CoverageEvent::GrantedAfterLapse,
@@ -339,7 +350,7 @@ fn real_ledger_scopes(core: &Scope) -> Vec<Scope> {
             name: "restart-on-ledger",
             description: "real ledgers: the leader restarts, and its registry with what its \
                  journal knows",
-            budget: &[(BudgetedAction::Crash, 1)],
+            action_budget: &[(BudgetedAction::Crash, 1)],
             max_log_len: INITIAL_LOG_LEN + 3,
             required_coverage: &[
                 CoverageEvent::GrantedAfterLapse,
@@ -352,7 +363,7 @@ fn real_ledger_scopes(core: &Scope) -> Vec<Scope> {
             electable_members: &[1],
             description: "real ledgers: the leader restarts, and another leader comes before or \
                  after",
-            budget: &[(BudgetedAction::Elect, 1), (BudgetedAction::Crash, 1)],
+            action_budget: &[(BudgetedAction::Elect, 1), (BudgetedAction::Crash, 1)],
             max_log_len: INITIAL_LOG_LEN + 2,
             required_coverage: &[
                 CoverageEvent::GrantedAfterLapse,
@@ -364,7 +375,7 @@ fn real_ledger_scopes(core: &Scope) -> Vec<Scope> {
             name: "planned-move-on-ledger",
             electable_members: &[1],
             description: "real ledgers: handover, release and grant while another leader comes",
-            budget: &[(BudgetedAction::Elect, 1), (BudgetedAction::Handover, 1)],
+            action_budget: &[(BudgetedAction::Elect, 1), (BudgetedAction::Handover, 1)],
             max_log_len: INITIAL_LOG_LEN + 3,
             required_coverage: &[CoverageEvent::HandedOver, CoverageEvent::ConcurrentLeaders],
             ..core
@@ -372,16 +383,17 @@ fn real_ledger_scopes(core: &Scope) -> Vec<Scope> {
     ]
 }
 
-/// Regression scope: the holder once kept running under a term whose release was still in flight.
+/// Guards against a past bug: after a cancelled handover, the holder kept running under a term
+/// whose release was still in flight.
 fn cancelled_handover_scope() -> Scope {
     Scope {
         name: "called-off",
         description: "a handover is called off while the holder's release is on its way",
-        budget: &[(BudgetedAction::Handover, 1), (BudgetedAction::CancelHandover, 1)],
+        action_budget: &[(BudgetedAction::Handover, 1), (BudgetedAction::CancelHandover, 1)],
         clock_rates: ClockRateCombinations::WorstCase,
         lagging_members: &[0],
         max_log_len: INITIAL_LOG_LEN + 4,
         required_coverage: &[CoverageEvent::HandedOver],
-        ..Scope::CORE
+        ..Scope::BASE
     }
 }

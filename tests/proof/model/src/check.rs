@@ -18,7 +18,7 @@ use crate::trace;
 use crate::world::{CoverageEvent, World};
 
 /// Liveness is expensive to check, so only one state in this many is tested.
-const LIVENESS_SAMPLE_INTERVAL: u64 = 97;
+const STATES_PER_LIVENESS_CHECK: u64 = 97;
 
 #[derive(Clone, Debug)]
 pub struct TicketModel {
@@ -64,7 +64,7 @@ impl Model for TicketModel {
             properties.push(Property::<Self>::always(
                 "LIVE: it finds a holder again",
                 |m, world| {
-                    world.digest() % LIVENESS_SAMPLE_INTERVAL != 0
+                    world.digest() % STATES_PER_LIVENESS_CHECK != 0
                         || liveness::can_regain_holder(&m.scope, world)
                 },
             ));
@@ -85,7 +85,8 @@ fn is_live_session_fenced(world: &World) -> bool {
         let Some(s) = &m.site else { return false };
         let Some(session) = s.holder.session() else { return false };
         let target = FenceTarget::Session(session);
-        let by_time = world.fence_votes.iter().filter(|v| v.target == target && !v.by_device);
+        let by_time =
+            world.fence_votes.iter().filter(|v| v.target == target && !v.has_device_proof);
         let fencing_voters: Vec<_> = by_time.map(|v| v.voter).collect();
         quorum::has_majority(&voters, &fencing_voters)
             && s.holder.lease_deadline().is_some_and(|d| holder_time(m.clock) < d)
@@ -151,7 +152,7 @@ pub struct SearchOptions {
 }
 
 #[derive(Clone, Debug)]
-pub struct CheckReport {
+pub struct ModelCheckReport {
     pub scope_name: &'static str,
     /// Counts a state again each time that it is reached.
     pub generated_states: usize,
@@ -159,7 +160,7 @@ pub struct CheckReport {
     /// Length of the longest explored path.
     pub max_depth: usize,
     pub elapsed: Duration,
-    pub passed_properties: usize,
+    pub passed_property_count: usize,
     /// Each failed property's name and its counterexample. The counterexample is empty for a
     /// timeout or for missing coverage.
     pub failures: Vec<(String, String)>,
@@ -167,11 +168,11 @@ pub struct CheckReport {
     pub hit_state_limit: bool,
 }
 
-impl CheckReport {
+impl ModelCheckReport {
     pub fn format_summary(&self) -> String {
         let verdict = if self.failures.is_empty() {
             let so_far = if self.hit_state_limit { " so far; there is more" } else { "" };
-            format!("{} properties hold{so_far}", self.passed_properties)
+            format!("{} properties hold{so_far}", self.passed_property_count)
         } else {
             let names: Vec<&str> = self.failures.iter().map(|(n, _)| n.as_str()).collect();
             format!("BROKEN: {}", names.join("; "))
@@ -188,19 +189,28 @@ impl CheckReport {
 }
 
 /// Stops at the first violation.
-pub fn check_scope(scope: &Scope, mutant: Option<Mutant>, options: SearchOptions) -> CheckReport {
-    explore(scope.name, TicketModel { scope: scope.clone(), mutant }, options, trace::format_trace)
+pub fn model_check_scope(
+    scope: &Scope,
+    mutant: Option<Mutant>,
+    options: SearchOptions,
+) -> ModelCheckReport {
+    explore_state_space(
+        scope.name,
+        TicketModel { scope: scope.clone(), mutant },
+        options,
+        trace::format_trace,
+    )
 }
 
 pub type TraceFormatter<M> = fn(&[(<M as Model>::State, Option<<M as Model>::Action>)]) -> String;
 
 /// Explores `model` until it is exhausted, an invariant is violated, or a limit is reached.
-pub fn explore<M>(
+pub fn explore_state_space<M>(
     name: &'static str,
     model: M,
     options: SearchOptions,
     format_trace: TraceFormatter<M>,
-) -> CheckReport
+) -> ModelCheckReport
 where
     M: Model + Send + Sync + 'static,
     M::State: Clone + Debug + Hash + PartialEq + Send + Sync,
@@ -236,7 +246,7 @@ fn build_report<M>(
     name: &'static str,
     checker: &impl Checker<M>,
     format_trace: TraceFormatter<M>,
-) -> CheckReport
+) -> ModelCheckReport
 where
     M: Model,
     M::State: Clone + Debug + Hash + PartialEq,
@@ -256,13 +266,13 @@ where
             }
         }
     }
-    CheckReport {
+    ModelCheckReport {
         scope_name: name,
         generated_states: checker.state_count(),
         unique_states: checker.unique_state_count(),
         max_depth: checker.max_depth(),
         elapsed: Duration::ZERO,
-        passed_properties,
+        passed_property_count: passed_properties,
         failures,
         hit_state_limit: false,
     }

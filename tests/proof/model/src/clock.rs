@@ -17,33 +17,34 @@ use tierce_ticket::timing::Timing;
 pub struct ClockRate(pub u64);
 
 /// The slowest rate that the drift bound ρ allows: 1 − ρ.
-pub const SLOW_RATE: ClockRate = ClockRate(2);
+pub const SLOW_CLOCK_RATE: ClockRate = ClockRate(2);
 /// The fastest rate that the drift bound ρ allows: 1 + ρ.
-pub const FAST_RATE: ClockRate = ClockRate(3);
+pub const FAST_CLOCK_RATE: ClockRate = ClockRate(3);
 /// Violates the drift bound, to show that the checker notices a broken assumption.
-pub const OUT_OF_BOUND_RATE: ClockRate = ClockRate(1);
+pub const TOO_SLOW_CLOCK_RATE: ClockRate = ClockRate(1);
 
 /// Clocks start well above zero, so that computing an earlier instant neither saturates nor
 /// underflows.
-pub const INITIAL_CLOCK: u64 = 1_000;
+pub const INITIAL_CLOCK_READING: u64 = 1_000;
 
-/// A whole number of microseconds, so that nothing is rounded.
-const NANOS_PER_UNIT: u64 = 1_000_000;
+/// One clock unit is a millisecond. That is large enough that the real code's arithmetic on
+/// durations rounds nothing.
+const NANOS_PER_CLOCK_UNIT: u64 = 1_000_000;
 
 pub fn units_to_duration(count: u64) -> Duration {
-    Duration::from_nanos(count * NANOS_PER_UNIT)
+    Duration::from_nanos(count * NANOS_PER_CLOCK_UNIT)
 }
 pub fn duration_to_units(duration: Duration) -> u64 {
-    duration.as_nanos() as u64 / NANOS_PER_UNIT
+    duration.as_nanos() as u64 / NANOS_PER_CLOCK_UNIT
 }
 pub fn voter_time(clock: u64) -> VoterTime {
-    VoterTime::from_nanos(clock * NANOS_PER_UNIT)
+    VoterTime::from_nanos(clock * NANOS_PER_CLOCK_UNIT)
 }
 pub fn holder_time(clock: u64) -> HolderTime {
-    HolderTime::from_nanos(clock * NANOS_PER_UNIT)
+    HolderTime::from_nanos(clock * NANOS_PER_CLOCK_UNIT)
 }
 pub fn holder_time_to_units(t: HolderTime) -> u64 {
-    t.as_nanos() / NANOS_PER_UNIT
+    t.as_nanos() / NANOS_PER_CLOCK_UNIT
 }
 
 /// The arguments are in clock units. The real validation would reject the model's large drift bound
@@ -68,8 +69,8 @@ pub fn build_timing(promise: u64, stop_budget: u64) -> Timing {
     };
     let holder_ns = t.usable_lease().as_nanos();
     assert_eq!(
-        holder_ns * u128::from(FAST_RATE.0),
-        t.promise.as_nanos() * u128::from(SLOW_RATE.0),
+        holder_ns * u128::from(FAST_CLOCK_RATE.0),
+        t.promise.as_nanos() * u128::from(SLOW_CLOCK_RATE.0),
         "I1, exactly"
     );
     assert!(t.stop_budget + t.watchdog_with_drift() + t.wake_up_latency <= t.usable_lease(), "I2");

@@ -5,7 +5,7 @@
 //! The other models prove that one site at a time holds the ticket, and that the old holder stops
 //! before the new one starts. This model assumes both, for sites and for the nodes of a site. A
 //! store is modelled as a list of writes. A store that follows a primary with a different history
-//! would lose its own writes, as Redis does, so that counts as a violation.
+//! would lose its own writes, as Redis does, so such following counts as a violation.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -21,9 +21,9 @@ use tierce_ticket::ids::{CopyName, MemberName, SessionId};
 #[derive(Clone, Debug)]
 pub struct CopiesModel {
     pub name: &'static str,
-    max_loss: u64,
+    max_lost_writes: u64,
     enforces_ceiling: bool,
-    budget: ActionBudget,
+    initial_action_budget: ActionBudget,
     copy_names: [CopyName; 2],
     /// The site of each copy.
     sites: [MemberName; 2],
@@ -42,13 +42,13 @@ struct ActionBudget {
 }
 
 /// `large` allows one more write and one more takeover in each scope.
-pub fn scopes(large: bool) -> Vec<CopiesModel> {
+pub fn copy_scopes(large: bool) -> Vec<CopiesModel> {
     let (extra, none) = (u8::from(large), ActionBudget::default());
     let scope = |name, max_loss, enforced, budget: ActionBudget| CopiesModel {
         name,
-        max_loss,
+        max_lost_writes: max_loss,
         enforces_ceiling: enforced,
-        budget: ActionBudget {
+        initial_action_budget: ActionBudget {
             writes: budget.writes + extra,
             takeovers: budget.takeovers + extra,
             ..budget
@@ -112,7 +112,7 @@ struct Store {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct CopiesState {
-    data: ReplicationState,
+    replication: ReplicationState,
     stores: [Store; 2],
     managers: [CopyManager; 2],
     holder: usize,
@@ -125,7 +125,7 @@ pub struct CopiesState {
     delayed_op: Option<DataOp>,
     /// The writes that were acknowledged, and that no promotion has lost yet.
     acknowledged_writes: BTreeSet<WriteId>,
-    budget: ActionBudget,
+    remaining_budget: ActionBudget,
     violation: Option<Violation>,
     has_lost_write: bool,
 }
@@ -183,7 +183,7 @@ impl CopiesModel {
         }
     }
 
-    fn with_manager<T>(
+    fn with_copy_manager<T>(
         &self,
         state: &mut CopiesState,
         index: usize,
@@ -201,10 +201,10 @@ impl CopiesModel {
             },
             other_copies: others,
             live_copies: others,
-            data: &state.data,
+            replication_state: &state.replication,
             observation: &observation,
             ceiling_headroom: 1,
-            floor: 0,
+            min_takeover_offset: 0,
         };
         call(&mut state.managers[index], &context)
     }
@@ -214,30 +214,35 @@ impl CopiesModel {
         // A move between two nodes of one site is not a planned move for the ledger, because the
         // ticket stays at that site.
         let planned = state.is_planned_move && self.sites[0] != self.sites[1];
-        let result = state.data.apply(
+        let result = state.replication.apply_op(
             op,
             TicketOwnership { holder, is_planned_move: planned, allowed_sites: &self.sites },
         );
         // Reset all revisions to 0, because growing counters would make the state space infinite. A
         // delayed report keeps only whether its revision is current (0) or stale (`u64::MAX`).
         if let Some(DataOp::Report { copy, revision: after, .. }) = &mut state.delayed_op {
-            *after = if *after == state.data.revision(copy) { 0 } else { u64::MAX };
+            *after = if *after == state.replication.copy_revision(copy) { 0 } else { u64::MAX };
         }
-        state.data.copies.values_mut().for_each(|copy| copy.revision = 0);
+        state.replication.copies.values_mut().for_each(|copy| copy.revision = 0);
         result.ok()
     }
 
     /// Returns `None` if the ledger refuses the step.
-    fn execute_step(&self, state: &mut CopiesState, index: usize, step: &CopyStep) -> Option<()> {
+    fn execute_manager_step(
+        &self,
+        state: &mut CopiesState,
+        index: usize,
+        step: &CopyStep,
+    ) -> Option<()> {
         state.managers[index].on_step_started(step);
         let source = state.stores[1 - index].clone();
         let store = &mut state.stores[index];
         match step {
             CopyStep::Commit(op) => {
-                let automatic = state.data.accepted_loss.is_none();
+                let automatic = state.replication.accepted_loss.is_none();
                 if let DataEvent::Promoted { loss, .. } = self.commit_op(state, op)? {
                     let bound = loss.filter(|loss| loss.certainty == Certainty::Bound);
-                    self.check_promotion(
+                    self.record_promotion_violations(
                         state,
                         index,
                         bound.map(|loss| loss.amount.count),
@@ -263,7 +268,7 @@ impl CopiesModel {
     }
 
     /// Compares the ledger's loss bound with the real loss, and records any violation.
-    fn check_promotion(
+    fn record_promotion_violations(
         &self,
         state: &mut CopiesState,
         index: usize,
@@ -273,10 +278,10 @@ impl CopiesModel {
         let log = &state.stores[index].log;
         let lost =
             state.acknowledged_writes.iter().filter(|write| !log.contains(write)).count() as u64;
-        let previous_primary = state.data.forks.iter().rev().nth(1).map(|fork| &fork.copy);
+        let previous_primary = state.replication.forks.iter().rev().nth(1).map(|fork| &fork.copy);
         let diverged = previous_primary == Some(&self.copy_names[1 - index])
             && !state.stores[1 - index].log.starts_with(log);
-        if bound.is_some_and(|bound| lost > bound) || automatic && lost > self.max_loss {
+        if bound.is_some_and(|bound| lost > bound) || automatic && lost > self.max_lost_writes {
             state.violation = Some(Violation::ExcessiveLoss);
         } else if automatic && state.is_planned_move && lost > 0 {
             state.violation = Some(Violation::LossInPlannedMove);
@@ -295,8 +300,8 @@ impl CopiesModel {
                 let store = &mut state.stores[holder];
                 let has_room = !self.enforces_ceiling || (store.log.len() as u64) < store.ceiling;
                 (store.is_primary && has_room).then_some(())?;
-                spend(&mut state.budget.writes)?;
-                store.log.push((store.timeline, state.budget.writes));
+                spend(&mut state.remaining_budget.writes)?;
+                store.log.push((store.timeline, state.remaining_budget.writes));
             }
             Action::Replicate(index) => {
                 let (from, to) = (state.stores[1 - index].clone(), &mut state.stores[index]);
@@ -309,13 +314,13 @@ impl CopiesModel {
                 to.timeline = next.map_or(from.timeline, |(timeline, _)| *timeline);
             }
             Action::StepManager(index) => {
-                let step = self.with_manager(state, index, CopyManager::next_step)?;
-                self.execute_step(state, index, &step);
+                let step = self.with_copy_manager(state, index, CopyManager::next_step)?;
+                self.execute_manager_step(state, index, &step);
             }
             Action::DelayOp(index) => {
-                let step = self.with_manager(state, index, CopyManager::next_step)?;
+                let step = self.with_copy_manager(state, index, CopyManager::next_step)?;
                 let CopyStep::Commit(op) = &step else { return None };
-                spend(&mut state.budget.delayed_ops)?;
+                spend(&mut state.remaining_budget.delayed_ops)?;
                 state.managers[index].on_step_started(&step);
                 state.delayed_op = Some(op.clone());
             }
@@ -324,19 +329,19 @@ impl CopiesModel {
                 self.commit_op(state, &op);
             }
             Action::Partition => {
-                spend(&mut state.budget.partitions)?;
+                spend(&mut state.remaining_budget.partitions)?;
                 state.is_partitioned = true;
             }
             Action::HealPartition => state.is_partitioned = false,
             Action::LoseHolder => {
-                spend(&mut state.budget.takeovers)?;
+                spend(&mut state.remaining_budget.takeovers)?;
                 state.stores[holder].is_primary = false;
                 (state.holder, state.holder_may_serve, state.is_planned_move) =
                     (1 - holder, true, false);
             }
             Action::StartMove => {
                 state.stores[holder].is_primary.then_some(())?;
-                spend(&mut state.budget.takeovers)?;
+                spend(&mut state.remaining_budget.takeovers)?;
                 (state.stores[holder].is_primary, state.holder_may_serve, state.is_planned_move) =
                     (false, false, true);
             }
@@ -344,24 +349,26 @@ impl CopiesModel {
                 // Within a site, the move can finish once the old primary has reported its final
                 // position. The ledger checks at the promotion that the successor has reached it.
                 let is_demoted_within_site =
-                    self.sites[0] == self.sites[1] && state.data.primary_demoted;
+                    self.sites[0] == self.sites[1] && state.replication.primary_demoted;
                 (!state.holder_may_serve
                     && (is_demoted_within_site
-                        || state.data.has_all_writes(&self.copy_names[1 - holder])))
+                        || state
+                            .replication
+                            .has_final_writes_of_primary(&self.copy_names[1 - holder])))
                 .then_some(())?;
                 (state.holder, state.holder_may_serve) = (1 - holder, true);
             }
             Action::Promote => {
                 (state.holder_may_serve && !state.stores[holder].is_primary).then_some(())?;
                 state.stores[holder].is_following = false;
-                for step in self.with_manager(state, holder, |manager, context| {
+                for step in self.with_copy_manager(state, holder, |manager, context| {
                     manager.promotion_steps(context)
                 })? {
-                    self.execute_step(state, holder, &step)?;
+                    self.execute_manager_step(state, holder, &step)?;
                 }
             }
             Action::PromoteManually => {
-                spend(&mut state.budget.manual_promotions)?;
+                spend(&mut state.remaining_budget.manual_promotions)?;
                 let store = &mut state.stores[1 - holder];
                 (store.is_primary, store.is_following) = (true, false);
                 store.timeline += 1;
@@ -372,12 +379,12 @@ impl CopiesModel {
             }
             Action::AcceptLoss => {
                 (state.holder_may_serve && !state.stores[holder].is_primary).then_some(())?;
-                spend(&mut state.budget.loss_acceptances)?;
+                spend(&mut state.remaining_budget.loss_acceptances)?;
                 let site = self.sites[holder].clone();
                 self.commit_op(state, &DataOp::AcceptLoss { site, count: ANY_LOSS });
             }
             Action::ReportUnreachable(index) => {
-                spend(&mut state.budget.unreachable_reports)?;
+                spend(&mut state.remaining_budget.unreachable_reports)?;
                 let (copy, report) = (self.copy_names[index].clone(), CopyReport::default());
                 self.commit_op(state, &DataOp::Report { copy, revision: 0, report });
             }
@@ -394,10 +401,10 @@ impl CopiesModel {
     fn is_divergence_known(&self, state: &CopiesState) -> bool {
         let (primary, copy) = (&state.stores[state.holder], &state.stores[1 - state.holder]);
         let name = &self.copy_names[1 - state.holder];
-        let reported = state.data.copies.get(name).and_then(|copy| copy.report.position);
+        let reported = state.replication.copies.get(name).and_then(|copy| copy.report.position);
         let shared = copy.log.iter().zip(&primary.log).take_while(|(a, b)| a == b).count();
         let diverged_writes = (copy.log.len() - shared) as u64;
-        match state.data.lineage(name) {
+        match state.replication.reported_lineage(name) {
             _ if !primary.is_primary
                 || reported != self.observe_store(state, 1 - state.holder).position =>
             {
@@ -419,8 +426,8 @@ impl Model for CopiesModel {
         manager.rejoin_policy = RejoinPolicy::Reseed;
         let store = Store { timeline: 1, ..Store::default() };
         let mut state = CopiesState {
-            data: ReplicationState {
-                max_loss: MaxLoss::Log(Unit::Bytes.amount(self.max_loss)),
+            replication: ReplicationState {
+                max_loss: MaxLoss::Log(Unit::Bytes.amount(self.max_lost_writes)),
                 ..ReplicationState::default()
             },
             stores: [store.clone(), store],
@@ -431,7 +438,7 @@ impl Model for CopiesModel {
             is_partitioned: false,
             delayed_op: None,
             acknowledged_writes: BTreeSet::new(),
-            budget: self.budget,
+            remaining_budget: self.initial_action_budget,
             violation: None,
             has_lost_write: false,
         };
@@ -501,7 +508,7 @@ impl Model for CopiesModel {
                 state.is_planned_move && state.stores[1].is_primary
             }),
             sometimes("a takeover loses a write, if that is allowed", |scope, state| {
-                state.has_lost_write || scope.max_loss == 0
+                state.has_lost_write || scope.max_lost_writes == 0
             }),
         ]
     }

@@ -6,18 +6,18 @@
 
 use std::sync::Arc;
 
-use tierce_ticket::entry::Payload;
+use tierce_ticket::entry::EntryPayload;
 use tierce_ticket::ledger::LedgerRole;
 
 use crate::action::Action;
-use crate::ledger::state::Cluster;
+use crate::ledger::state::LedgerCluster;
 use crate::mutant::Mutant;
 use crate::scope::{BudgetedAction, Scope};
 use crate::world::World;
 
 impl World {
     /// Counts the entries that member `i` knows to be committed. The member may have applied fewer.
-    pub fn committed_len(&self, i: usize) -> usize {
+    pub fn committed_entries_known_to(&self, i: usize) -> usize {
         let known = self.ledgers.as_ref().map(|cluster| cluster.nodes[i].applied_index.0 as usize);
         known.map_or(self.log.len(), |n| n.min(self.log.len()))
     }
@@ -25,7 +25,7 @@ impl World {
     /// True if member `i` may append an entry without exceeding `max_log` entries. With real
     /// ledgers, it must be a leader whose entries are all committed. Allowing several uncommitted
     /// decisions would add no new order of decisions.
-    pub fn may_decide(&self, i: usize, max_log: usize) -> bool {
+    pub fn may_append_decision(&self, i: usize, max_log: usize) -> bool {
         match &self.ledgers {
             None => self.log.len() < max_log,
             Some(cluster) => {
@@ -38,18 +38,18 @@ impl World {
     }
 
     /// Returns `None` if the ledger of member `i` does not accept the proposal.
-    pub fn propose_at(
+    pub fn propose_at_member(
         &mut self,
         scope: &Scope,
         i: usize,
-        payload: Payload,
+        payload: EntryPayload,
         mutant: Option<Mutant>,
     ) -> Option<()> {
         let Some(cluster) = &mut self.ledgers else {
             self.commit_entry(scope, payload, mutant);
             return Some(());
         };
-        let Payload::Batch(ops) = payload else { return None };
+        let EntryPayload::Batch(ops) = payload else { return None };
         Arc::make_mut(cluster).propose(i, ops, mutant)?;
         self.apply_committed_entries(scope, mutant);
         Some(())
@@ -63,7 +63,7 @@ impl World {
             self.commit_entry(scope, committed.entry.payload.clone(), mutant);
         }
         for i in 0..self.members.len() {
-            self.catch_up(scope, i, mutant);
+            self.apply_known_commits_at(scope, i, mutant);
         }
     }
 
@@ -105,7 +105,7 @@ impl World {
             let cluster = Arc::make_mut(cluster);
             cluster.restart_node(i, mutant);
             let applied = cluster.nodes[i].applied_index.0 as usize;
-            self.member_mut(i).applied_count = applied;
+            self.member_mut(i).applied_entry_count = applied;
         }
     }
 
@@ -124,7 +124,7 @@ impl World {
     /// True if no leader is active and the election budget is spent.
     pub fn is_permanently_leaderless(&self) -> bool {
         let leads =
-            |cluster: &Cluster, i: usize| cluster.is_leader(i) && self.members[i].is_active();
+            |cluster: &LedgerCluster, i: usize| cluster.is_leader(i) && self.members[i].is_active();
         self.ledgers.as_ref().is_some_and(|cluster| {
             let has_no_leader = !(0..self.members.len()).any(|i| leads(cluster, i));
             has_no_leader && self.remaining_budget[BudgetedAction::Elect as usize] == 0
@@ -148,7 +148,7 @@ impl World {
     }
 }
 
-fn is_out_of_sync(cluster: &Cluster, leader: usize, other: usize) -> bool {
+fn is_out_of_sync(cluster: &LedgerCluster, leader: usize, other: usize) -> bool {
     let (leader_ledger, other_ledger) =
         (&cluster.nodes[leader].ledger, &cluster.nodes[other].ledger);
     (leader_ledger.raft_term(), leader_ledger.last_index(), leader_ledger.commit_index())

@@ -15,8 +15,9 @@
 //! - Fence requests need no message, because a voter may be asked at any time.
 //! - In all small scopes but one, a renewal and its response are one step. The earliest response
 //!   gives the longest lease.
-//! - Each decision uses a new failover controller that knows every vote ever cast. An older
-//!   controller cannot know more. The registry has to cope with decisions from a stale view.
+//! - Each decision uses a new failover controller that knows every vote ever cast, which is at
+//!   least as much as a long-running controller could know. Its view of the log may be stale, and
+//!   the registry has to cope with the resulting decisions.
 //! - A node's new lease request invalidates the previous one, whose messages are dropped.
 //!
 //! The `ledger` module checks the ledger alone, with a step for every message and write. Scopes

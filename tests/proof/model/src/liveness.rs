@@ -12,7 +12,7 @@ use crate::world::{Message, World};
 
 /// Long enough, on the slowest clock, for the longest promise to expire twice, plus the time that a
 /// restarted voter must wait before it votes.
-const MAX_TICKS: usize = 30;
+const MAX_TICKS_TO_REGAIN_HOLDER: usize = 30;
 /// Guards against an endless sequence of actions. A correct schedule needs far fewer.
 const MAX_STEPS_PER_TICK: usize = 200;
 
@@ -21,7 +21,7 @@ pub fn can_regain_holder(scope: &Scope, start: &World) -> bool {
     let scope = Scope { max_log_len: start.log.len() + INITIAL_LOG_LEN + 10, ..scope.clone() };
     let mut world = start.clone();
     world.remaining_budget = [0; BudgetedAction::COUNT];
-    for _ in 0..MAX_TICKS {
+    for _ in 0..MAX_TICKS_TO_REGAIN_HOLDER {
         for _ in 0..MAX_STEPS_PER_TICK {
             let Some(next) = step_without_faults(&scope, &world) else { break };
             world = next;
@@ -45,7 +45,9 @@ fn step_without_faults(scope: &Scope, world: &World) -> Option<World> {
         Action::Resume(_) => Some(0),
         Action::Restart(_, true) => Some(1),
         Action::ApplyEntry(_) => Some(2),
-        Action::Deliver(n) if !matches!(world.in_flight[*n], Message::LeaseResponse { .. }) => {
+        Action::Deliver(n)
+            if !matches!(world.messages_in_flight[*n], Message::LeaseResponse { .. }) =>
+        {
             Some(3)
         }
         Action::ConfirmStopped(_) => Some(4),
@@ -54,7 +56,11 @@ fn step_without_faults(scope: &Scope, world: &World) -> Option<World> {
         // Vote only once this voter's promise to the session has expired.
         Action::VoteToFence(i, FenceTarget::Session(s), false) => {
             let member = &world.members[*i];
-            member.promises.remaining_promise(voter_time(member.clock), *s).is_zero().then_some(7)
+            member
+                .promises
+                .remaining_promise_time(voter_time(member.clock), *s)
+                .is_zero()
+                .then_some(7)
         }
         _ => None,
     };
@@ -63,7 +69,7 @@ fn step_without_faults(scope: &Scope, world: &World) -> Option<World> {
     ranked.sort_by_key(|(r, _)| *r);
     ranked.into_iter().find_map(|(_, action)| {
         // Disable duplication, so that a delivery consumes the renewal.
-        let without_duplicates = Scope { allows_duplicates: false, ..scope.clone() };
+        let without_duplicates = Scope { allows_duplicate_renewals: false, ..scope.clone() };
         apply_action(&without_duplicates, world, action, None)
     })
 }

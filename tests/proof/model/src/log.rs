@@ -9,20 +9,19 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use tierce_ticket::configuration::Configuration;
-use tierce_ticket::entry::{Entry, FenceTarget, Payload};
+use tierce_ticket::entry::{Entry, EntryPayload, FenceTarget};
 use tierce_ticket::ids::{LogIndex, RaftTerm, SessionId, Term, TicketId};
 use tierce_ticket::registry::{Registry, RegistryEvent};
 
-use crate::digest::new_hasher;
+use crate::digest::new_deterministic_hasher;
 
 #[derive(Clone, Debug)]
 pub struct DecisionLog {
-    registries: Vec<Arc<Registry>>,
-    events: Vec<Arc<[RegistryEvent]>>,
+    registry_after_each_entry: Vec<Arc<Registry>>,
+    events_of_each_entry: Vec<Arc<[RegistryEvent]>>,
     entries: Vec<Arc<Entry>>,
     digest: u64,
-    /// Sessions ever opened.
-    pub sessions: Vec<SessionId>,
+    pub sessions_ever_opened: Vec<SessionId>,
     /// Tickets ever revoked by force, with the term.
     pub forced_revokes: Vec<FenceTarget>,
     newest_term: BTreeMap<TicketId, Term>,
@@ -36,16 +35,16 @@ impl DecisionLog {
     pub fn new(configuration: Configuration) -> Self {
         let founding = configuration.with_simulated_keys();
         Self {
-            registries: vec![Arc::new(Registry::new(founding.clone()))],
+            registry_after_each_entry: vec![Arc::new(Registry::new(founding.clone()))],
             entries: vec![Arc::new(Entry {
                 index: LogIndex(1),
                 raft_term: RaftTerm(0),
                 wall_ms: 0,
-                payload: Payload::Founding(Box::new(founding)),
+                payload: EntryPayload::Founding(Box::new(founding)),
             })],
-            events: vec![Arc::from([])],
+            events_of_each_entry: vec![Arc::from([])],
             digest: 0,
-            sessions: Vec::new(),
+            sessions_ever_opened: Vec::new(),
             forced_revokes: Vec::new(),
             newest_term: BTreeMap::new(),
             has_term_regressed: false,
@@ -53,15 +52,15 @@ impl DecisionLog {
     }
 
     pub fn len(&self) -> usize {
-        self.registries.len()
+        self.registry_after_each_entry.len()
     }
     /// Always false, because of the founding entry.
     pub fn is_empty(&self) -> bool {
-        self.registries.is_empty()
+        self.registry_after_each_entry.is_empty()
     }
     /// The registry after the first `applied` entries.
     pub fn registry_at(&self, applied: usize) -> &Registry {
-        &self.registries[applied - 1]
+        &self.registry_after_each_entry[applied - 1]
     }
     /// Used to seed the members' real ledgers.
     pub fn entries(&self) -> Vec<Entry> {
@@ -72,16 +71,16 @@ impl DecisionLog {
     }
     /// Entries are numbered from 1.
     pub fn events_at(&self, number: usize) -> &[RegistryEvent] {
-        &self.events[number - 1]
+        &self.events_of_each_entry[number - 1]
     }
-    /// Covers the entries' effects. Votes inside entries are left out, as they have no later
-    /// effect.
+    /// A hash of the entries' effects on the registry. The fence votes inside entries are left out,
+    /// because they have no later effect.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
     /// Returns the registry events that the entry caused.
-    pub fn append(&mut self, payload: Payload) -> Arc<[RegistryEvent]> {
+    pub fn append(&mut self, payload: EntryPayload) -> Arc<[RegistryEvent]> {
         let entry = Entry {
             index: LogIndex(self.len() as u64 + 1),
             raft_term: RaftTerm(1),
@@ -89,27 +88,29 @@ impl DecisionLog {
             payload,
         };
         let mut registry = self.latest_registry().clone();
-        let events: Arc<[RegistryEvent]> = registry.apply_trusted(&entry).into();
+        let events: Arc<[RegistryEvent]> = registry.apply_trusted_entry(&entry).into();
         registry.assert_invariants();
-        let mut hasher = new_hasher();
+        let mut hasher = new_deterministic_hasher();
         (self.digest, self.len()).hash(&mut hasher);
         for event in &*events {
-            self.track_event(event);
+            self.record_session_revoke_or_grant(event);
             event.hash(&mut hasher);
         }
-        if let Payload::Configuration(c) = &entry.payload {
+        if let EntryPayload::Configuration(c) = &entry.payload {
             (c.voter_ids(), c.timing).hash(&mut hasher);
         }
         self.digest = hasher.finish();
         self.entries.push(Arc::new(entry));
-        self.registries.push(Arc::new(registry));
-        self.events.push(Arc::clone(&events));
+        self.registry_after_each_entry.push(Arc::new(registry));
+        self.events_of_each_entry.push(Arc::clone(&events));
         events
     }
 
-    fn track_event(&mut self, event: &RegistryEvent) {
+    fn record_session_revoke_or_grant(&mut self, event: &RegistryEvent) {
         match event {
-            RegistryEvent::SessionOpened { session, .. } => self.sessions.push(*session),
+            RegistryEvent::SessionOpened { session, .. } => {
+                self.sessions_ever_opened.push(*session);
+            }
             RegistryEvent::ForcedRevokeStarted { ticket, term } => {
                 self.forced_revokes.push(FenceTarget::Ticket(*ticket, *term));
             }

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use tierce_model::catalog::AnyScope;
-use tierce_model::check::{CheckReport, SearchOptions, SearchOrder};
+use tierce_model::catalog::AnyModelScope;
+use tierce_model::check::{ModelCheckReport, SearchOptions, SearchOrder};
 use tierce_model::mutant::Mutant;
 
 /// Model-checks the ticket protocol.
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
     let options = Options::parse();
     let check = |mutants: &[Mutant], trace| {
         let timeout = Duration::from_mins(10);
-        check_mutants(
+        verify_mutants_detected(
             mutants,
             SearchOptions {
                 order: SearchOrder::Breadth,
@@ -75,26 +75,26 @@ fn main() -> ExitCode {
     if options.mutants {
         return check(Mutant::ALL, false);
     }
-    let all = AnyScope::all(options.large);
+    let all = AnyModelScope::all(options.large);
     let chosen: Vec<_> = all
         .iter()
         .filter(|scope| options.scope.as_ref().is_none_or(|n| n == scope.name()))
         .collect();
     if chosen.is_empty() {
-        let names: Vec<&str> = all.iter().map(AnyScope::name).collect();
+        let names: Vec<&str> = all.iter().map(AnyModelScope::name).collect();
         eprintln!("there is no such scope; there are: {}", names.join(", "));
         return ExitCode::from(64);
     }
-    let mut reports: Vec<CheckReport> = Vec::new();
+    let mut reports: Vec<ModelCheckReport> = Vec::new();
     for scope in chosen {
-        let report = scope.check(None, options.search_options());
+        let report = scope.run_model_check(None, options.search_options());
         println!("{}", report.format_summary());
         for (name, trace) in &report.failures {
             println!("{name}\n{trace}");
         }
         reports.push(report);
     }
-    let sum = |f: fn(&CheckReport) -> usize| reports.iter().map(f).sum::<usize>();
+    let sum = |f: fn(&ModelCheckReport) -> usize| reports.iter().map(f).sum::<usize>();
     let total_secs: f64 = reports.iter().map(|report| report.elapsed.as_secs_f64()).sum();
     println!(
         "{:<17} {:>11} generated {:>10} unique {:>17.1} s",
@@ -110,10 +110,14 @@ fn main() -> ExitCode {
     }
 }
 
-fn check_mutants(mutants: &[Mutant], options: SearchOptions, print_trace: bool) -> ExitCode {
+fn verify_mutants_detected(
+    mutants: &[Mutant],
+    options: SearchOptions,
+    print_trace: bool,
+) -> ExitCode {
     let mut survived = 0;
     for mutant in mutants {
-        let report = mutant.detecting_scope().check(Some(*mutant), options);
+        let report = mutant.detecting_scope().run_model_check(Some(*mutant), options);
         // A timeout or missing coverage has no counterexample, and does not detect the mutant.
         let failure = report.failures.iter().find(|(_, trace)| !trace.is_empty());
         println!(

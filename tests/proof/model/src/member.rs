@@ -24,43 +24,45 @@ use crate::mutant::Mutant;
 /// Models the guard, which stops each ticket at its lease deadline even if the agent fails. A
 /// command can extend a deadline, but never shortens it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Guard {
+pub struct SimulatedGuard {
     /// The session's lease deadline, in clock units.
     pub session_deadline: u64,
     /// Deadlines of single tickets, such as one under a forced revoke. They override
     /// `session_deadline`.
-    pub pinned_deadlines: BTreeMap<TicketId, u64>,
+    pub per_ticket_deadlines: BTreeMap<TicketId, u64>,
     /// Tickets that were started, and have neither been confirmed stopped nor expired.
-    pub running: BTreeMap<TicketId, Term>,
+    pub running_tickets: BTreeMap<TicketId, Term>,
     /// Tickets started by an earlier agent or another node, which keep running until these
     /// deadlines.
-    pub orphan_deadlines: BTreeMap<TicketId, u64>,
+    pub orphaned_ticket_deadlines: BTreeMap<TicketId, u64>,
 }
 
-impl Guard {
+impl SimulatedGuard {
     pub fn deadline(&self, ticket: TicketId) -> u64 {
-        self.pinned_deadlines.get(&ticket).copied().unwrap_or(self.session_deadline)
+        self.per_ticket_deadlines.get(&ticket).copied().unwrap_or(self.session_deadline)
     }
 
     /// Assumes the worst case: a service starts instantly, and runs until its deadline unless its
     /// stop is confirmed earlier.
     pub fn is_running(&self, clock: u64, ticket: TicketId) -> bool {
-        let runs_under_agent = self.running.contains_key(&ticket) && clock < self.deadline(ticket);
-        runs_under_agent || self.orphan_deadlines.get(&ticket).is_some_and(|until| clock < *until)
+        let runs_under_agent =
+            self.running_tickets.contains_key(&ticket) && clock < self.deadline(ticket);
+        runs_under_agent
+            || self.orphaned_ticket_deadlines.get(&ticket).is_some_and(|until| clock < *until)
     }
 
     fn apply_command(&mut self, command: &HolderCommand, mutant: Option<Mutant>) {
         match command {
             HolderCommand::Run { ticket, term } => {
-                self.pinned_deadlines.remove(ticket);
-                self.running.insert(*ticket, *term);
+                self.per_ticket_deadlines.remove(ticket);
+                self.running_tickets.insert(*ticket, *term);
             }
             HolderCommand::SetSessionDeadline { deadline } => {
                 self.session_deadline = self.session_deadline.max(holder_time_to_units(*deadline));
             }
             HolderCommand::SetTicketDeadline { ticket, deadline } => {
                 if mutant != Some(Mutant::PinIgnored) {
-                    let until = self.pinned_deadlines.entry(*ticket).or_default();
+                    let until = self.per_ticket_deadlines.entry(*ticket).or_default();
                     *until = (*until).max(holder_time_to_units(*deadline));
                 }
             }
@@ -71,23 +73,24 @@ impl Guard {
     }
 
     /// Called when the agent dies. Its tickets keep running until their deadlines.
-    fn orphan_all(&mut self) {
-        for ticket in std::mem::take(&mut self.running).into_keys() {
+    fn orphan_running_tickets(&mut self) {
+        for ticket in std::mem::take(&mut self.running_tickets).into_keys() {
             let until = self.deadline(ticket);
-            let orphan_deadline = self.orphan_deadlines.entry(ticket).or_default();
+            let orphan_deadline = self.orphaned_ticket_deadlines.entry(ticket).or_default();
             *orphan_deadline = (*orphan_deadline).max(until);
         }
-        self.pinned_deadlines.clear();
+        self.per_ticket_deadlines.clear();
         self.session_deadline = 0;
     }
 
     fn hash_state(&self, clock: u64, hasher: &mut impl Hasher) {
         let remaining = |until: u64| until.saturating_sub(clock);
         remaining(self.session_deadline).hash(hasher);
-        for (t, r) in &self.running {
-            (t, r, self.pinned_deadlines.get(t).map(|until| remaining(*until))).hash(hasher);
+        for (t, r) in &self.running_tickets {
+            (t, r, self.per_ticket_deadlines.get(t).map(|until| remaining(*until))).hash(hasher);
         }
-        for (t, until) in self.orphan_deadlines.iter().filter(|(_, until)| **until > clock) {
+        for (t, until) in self.orphaned_ticket_deadlines.iter().filter(|(_, until)| **until > clock)
+        {
             (t, remaining(*until)).hash(hasher);
         }
     }
@@ -99,7 +102,7 @@ pub struct SiteState {
     pub holder: Arc<Holder>,
     /// Increases with each restart of the agent.
     pub incarnation: u8,
-    pub guard: Guard,
+    pub guard: SimulatedGuard,
     /// Stops that the runner has not confirmed yet.
     pub pending_stops: BTreeMap<TicketId, Term>,
 }
@@ -108,14 +111,14 @@ pub struct SiteState {
 pub struct Member {
     pub id: MemberId,
     pub clock_rate: ClockRate,
-    /// In clock units.
+    /// The reading of the member's own clock, which grows by `clock_rate` in each tick.
     pub clock: u64,
     pub is_up: bool,
     /// The agent is frozen, while its clock and its guard keep running.
     pub is_paused: bool,
     /// False if the peers do not recognize this member's store (R5a), which excludes the member.
     pub is_admitted: bool,
-    pub applied_count: usize,
+    pub applied_entry_count: usize,
     pub promises: Arc<Promises>,
     /// The clock reading at the last voter change or restart. The wait before the next voter change
     /// (R11) counts from it.
@@ -136,7 +139,7 @@ impl Member {
             is_up: true,
             is_paused: false,
             is_admitted: true,
-            applied_count: 1,
+            applied_entry_count: 1,
             promises: Arc::new(promises),
             voters_changed_at: None,
             site: None,
@@ -154,24 +157,24 @@ impl Member {
         log: &DecisionLog,
         mutant: Option<Mutant>,
     ) {
-        let timing = log.registry_at(self.applied_count).configuration().timing;
+        let timing = log.registry_at(self.applied_entry_count).configuration().timing;
         let mut site_holder = Holder::new(name.clone(), Incarnation([incarnation; 16]), timing);
-        configure_holder(&mut site_holder, log.registry_at(self.applied_count), mutant);
+        configure_holder(&mut site_holder, log.registry_at(self.applied_entry_count), mutant);
         site_holder.on_registry_changed(
             holder_time(self.clock),
-            log.registry_at(self.applied_count),
+            log.registry_at(self.applied_entry_count),
             &TouchedTickets::all(),
         );
         let mut guard = self.site.take().map(|s| s.guard).unwrap_or_default();
-        guard.orphan_all();
+        guard.orphan_running_tickets();
         let (name, holder, stopping) = (name.clone(), Arc::new(site_holder), BTreeMap::new());
         self.site = Some(SiteState { name, holder, incarnation, guard, pending_stops: stopping });
     }
 
     /// Mirrors how the real member applies a committed entry.
     pub fn apply_next_entry(&mut self, log: &DecisionLog, mutant: Option<Mutant>) {
-        self.applied_count += 1;
-        let registry = log.registry_at(self.applied_count);
+        self.applied_entry_count += 1;
+        let registry = log.registry_at(self.applied_entry_count);
         let promise = registry.configuration().timing.promise;
         let (now, mut touched) = (voter_time(self.clock), TouchedTickets::default());
         let promises = Arc::make_mut(&mut self.promises);
@@ -179,7 +182,7 @@ impl Member {
         // completes that write at once, because its latency does not affect safety.
         promises.on_max_promise_persisted(promise);
         let mut reconfigured = false;
-        for event in log.events_at(self.applied_count) {
+        for event in log.events_at(self.applied_entry_count) {
             touched.add_event(event);
             match event {
                 RegistryEvent::SessionOpened { .. }
@@ -194,7 +197,7 @@ impl Member {
                 }
                 RegistryEvent::ConfigurationChanged { .. } => {
                     let before =
-                        log.registry_at(self.applied_count - 1).configuration().voter_ids();
+                        log.registry_at(self.applied_entry_count - 1).configuration().voter_ids();
                     if before != registry.configuration().voter_ids() {
                         self.voters_changed_at = Some(self.clock);
                     }
@@ -218,7 +221,7 @@ impl Member {
         let Some(s) = self.site.as_mut().filter(|_| self.is_up && !self.is_paused) else {
             return Vec::new();
         };
-        let (now, registry) = (holder_time(self.clock), log.registry_at(self.applied_count));
+        let (now, registry) = (holder_time(self.clock), log.registry_at(self.applied_entry_count));
         let site_holder = Arc::make_mut(&mut s.holder);
         site_holder.record_health(now, HealthSignal::Journal);
         site_holder.record_health(now, HealthSignal::Runner);
@@ -249,7 +252,7 @@ impl Member {
     /// The runner confirms that nothing of the ticket runs any more (R17).
     pub fn confirm_stopped(&mut self, ticket: TicketId) {
         if let Some(s) = &mut self.site {
-            s.guard.running.remove(&ticket);
+            s.guard.running_tickets.remove(&ticket);
             if let Some(term) = s.pending_stops.remove(&ticket) {
                 Arc::make_mut(&mut s.holder).confirm_stopped(ticket, term);
             }
@@ -258,37 +261,37 @@ impl Member {
 
     /// Stops the tickets whose deadline has passed. This runs before the holder in each tick, so
     /// that a later renewal cannot revive an expired ticket.
-    pub fn enforce_deadlines(&mut self) {
+    pub fn stop_expired_tickets(&mut self) {
         let clock = self.clock;
         if let Some(s) = &mut self.site {
-            let Guard {
+            let SimulatedGuard {
                 session_deadline: lease,
-                pinned_deadlines: pinned,
-                running,
-                orphan_deadlines: orphans,
+                per_ticket_deadlines: pinned,
+                running_tickets: running,
+                orphaned_ticket_deadlines: orphans,
             } = &mut s.guard;
             running.retain(|t, _| clock < pinned.get(t).copied().unwrap_or(*lease));
             orphans.retain(|_, until| clock < *until);
         }
     }
 
-    /// The site's tickets keep running until their deadlines.
+    /// Kills the agent. The site's services keep running until their lease deadlines.
     pub fn crash(&mut self) {
         (self.is_up, self.is_paused) = (false, false);
         if let Some(s) = &mut self.site {
-            s.guard.orphan_all();
+            s.guard.orphan_running_tickets();
         }
     }
 
     /// Restores what a voter persists: its fence votes and its longest promise duration. The
     /// registry comes from a snapshot or from a log replay.
     pub fn restart(&mut self, log: &DecisionLog, from_snapshot: bool, mutant: Option<Mutant>) {
-        let applied = self.applied_count;
+        let applied = self.applied_entry_count;
         let mut disk = (*self.promises).clone();
         if from_snapshot {
-            disk.prune(log.registry_at(applied));
+            disk.forget_ended_sessions_and_grants(log.registry_at(applied));
         }
-        let mut fences = disk.votes().map(|v| (v.target, v)).collect();
+        let mut fences = disk.fence_votes().map(|v| (v.target, v)).collect();
         let mut started = self.clock;
         let mut max_promise = disk.max_promise();
         match mutant {
@@ -305,18 +308,18 @@ impl Member {
         self.voters_changed_at = Some(self.clock);
         let site = self.site.as_ref().map(|s| (s.name.clone(), s.incarnation + 1));
         if !from_snapshot {
-            self.applied_count = 1;
+            self.applied_entry_count = 1;
         }
         if let Some((name, incarnation)) = site {
             self.start_holder(&name, incarnation, log, mutant);
         }
-        while self.applied_count < applied {
+        while self.applied_entry_count < applied {
             self.apply_next_entry(log, mutant);
         }
     }
 
     pub fn timing(&self, log: &DecisionLog) -> Timing {
-        log.registry_at(self.applied_count).configuration().timing
+        log.registry_at(self.applied_entry_count).configuration().timing
     }
 
     /// `None` for an arbitrator, or for a site without a session.
@@ -331,7 +334,7 @@ impl Member {
         sites: &[(u64, &Holder)],
         hasher: &mut impl Hasher,
     ) {
-        (self.clock_rate, self.is_up, self.is_paused, self.is_admitted, self.applied_count)
+        (self.clock_rate, self.is_up, self.is_paused, self.is_admitted, self.applied_entry_count)
             .hash(hasher);
         let wait = 2 * crate::clock::duration_to_units(self.promises.max_promise());
         self.voters_changed_at.map(|t| (self.clock - t).min(wait)).hash(hasher);
@@ -340,17 +343,17 @@ impl Member {
             let remaining = |t| self.promises.earliest_fence_time(t).since(now);
             let unknown_session = FenceTarget::Session(SessionId(u64::MAX));
             (self.promises.max_promise(), remaining(unknown_session)).hash(hasher);
-            for s in &log.sessions {
+            for s in &log.sessions_ever_opened {
                 let target = FenceTarget::Session(*s);
-                self.promises.remaining_promise(now, *s).hash(hasher);
-                self.promises.vote_on(target).map(|v| v.basis as u8).hash(hasher);
+                self.promises.remaining_promise_time(now, *s).hash(hasher);
+                self.promises.fence_vote_for(target).map(|v| v.basis as u8).hash(hasher);
             }
             for t in &log.forced_revokes {
-                (remaining(*t), self.promises.vote_on(*t).is_some()).hash(hasher);
+                (remaining(*t), self.promises.fence_vote_for(*t).is_some()).hash(hasher);
             }
         } else {
             self.promises.max_promise().hash(hasher);
-            self.promises.votes().for_each(|v| (v.target, v.basis as u8).hash(hasher));
+            self.promises.fence_votes().for_each(|v| (v.target, v.basis as u8).hash(hasher));
         }
         for (clock, site_holder) in sites {
             site_holder.hash_voter_state(holder_time(*clock), self.id, hasher);

@@ -1,7 +1,7 @@
 //! Deliberate bugs in the model's glue around the real code. Each breaks one rule, and the checker
 //! must detect all of them for its results to mean anything.
 
-use crate::catalog::AnyScope;
+use crate::catalog::AnyModelScope;
 
 macro_rules! mutants {
     ($(
@@ -103,7 +103,7 @@ impl Mutant {
     /// # Panics
     ///
     /// Panics if the mutant table names an unknown scope.
-    pub fn detecting_scope(self) -> AnyScope {
-        AnyScope::find_by_name(self.scope()).expect("the table names scopes that exist")
+    pub fn detecting_scope(self) -> AnyModelScope {
+        AnyModelScope::find_by_name(self.scope()).expect("the table names scopes that exist")
     }
 }

@@ -8,17 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_ticket::configuration::{Configuration, MemberInfo, Role};
-use tierce_ticket::entry::{FailoverMode, LossPolicy, Op, Payload, Policy, RegrantCondition};
+use tierce_ticket::entry::{
+    EntryPayload, FailoverMode, LossPolicy, Op, RegrantCondition, TicketPolicy,
+};
 use tierce_ticket::ids::{
     ClusterId, Generation, Incarnation, MemberId, MemberName, SessionId, StoreId,
 };
 use tierce_ticket::timing::Timing;
 
 use crate::clock::{
-    ClockRate, FAST_RATE, INITIAL_CLOCK, OUT_OF_BOUND_RATE, SLOW_RATE, build_timing,
-    units_to_duration,
+    ClockRate, FAST_CLOCK_RATE, INITIAL_CLOCK_READING, SLOW_CLOCK_RATE, TOO_SLOW_CLOCK_RATE,
+    build_timing, units_to_duration,
 };
-use crate::ledger::state::Cluster;
+use crate::ledger::state::LedgerCluster;
 use crate::log::DecisionLog;
 use crate::member::Member;
 use crate::mutant::Mutant;
@@ -72,13 +74,13 @@ pub struct Scope {
     /// Founding arbitrators, besides the sites a and b.
     pub arbitrator_count: u32,
     /// Members that start as non-voters.
-    pub spare_members: u32,
+    pub spare_member_count: u32,
     /// The promise duration T, in clock units.
-    pub promise: u64,
+    pub promise_duration: u64,
     /// The time that the services may take to stop, in clock units.
     pub stop_budget: u64,
     /// The promise duration after the `SetTiming` action, in clock units.
-    pub changed_promise: u64,
+    pub changed_promise_duration: u64,
     pub clock_rates: ClockRateCombinations,
     /// If false, only the first site's renewals can be lost or delayed.
     pub both_sites_lossy: bool,
@@ -86,16 +88,16 @@ pub struct Scope {
     /// voter's promise, which other scopes cover.
     pub allows_late_renewals: bool,
     /// If false, a renewal and its response are one step.
-    pub async_responses: bool,
+    pub delivers_responses_separately: bool,
     /// If set, a renewal may be delivered more than once. Other messages are never duplicated.
-    pub allows_duplicates: bool,
+    pub allows_duplicate_renewals: bool,
     /// Indices of the members that may apply committed entries late. All others apply each entry at
     /// once.
     pub lagging_members: &'static [usize],
     /// If false, members restart only from a snapshot.
     pub allows_log_replay: bool,
     /// The proof required before a lost ticket is granted again.
-    pub regrant: RegrantCondition,
+    pub regrant_condition: RegrantCondition,
     /// If false, decisions commit instantly to one global log.
     pub uses_real_ledgers: bool,
     /// Indices of the members that may campaign. Used only with real ledgers.
@@ -104,13 +106,13 @@ pub struct Scope {
     /// coordinator delegates to it.
     pub has_delegate_node: bool,
     /// The maximum count of each action on a path. Unlisted actions are disabled.
-    pub budget: &'static [(BudgetedAction, u8)],
+    pub action_budget: &'static [(BudgetedAction, u8)],
     /// Indices of the members that may pause, crash, or lose power or disk.
     pub fault_targets: &'static [usize],
     /// Applied in this order.
     pub voter_changes: &'static [VoterChange],
-    /// Voter changes start only once the wipe budget is spent.
-    pub changes_wait_for_wipe: bool,
+    /// If set, the voters change only after all `WipeDisk` actions in the budget have occurred.
+    pub voter_changes_wait_for_disk_wipe: bool,
     /// Nothing is decided once the log has this length, which includes the `INITIAL_LOG_LEN`
     /// entries.
     pub max_log_len: usize,
@@ -127,29 +129,29 @@ pub const INITIAL_LOG_LEN: usize = 5;
 impl Scope {
     /// The base that the other scopes extend. Its only fault is the loss of renewals, which leads
     /// to an expired session and a new grant.
-    pub const CORE: Self = Self {
+    pub const BASE: Self = Self {
         name: "lapse",
         description: "renewals lost or late, lapse, expiry and grant in one batch, all clocks",
         arbitrator_count: 1,
-        spare_members: 0,
-        promise: 6,
+        spare_member_count: 0,
+        promise_duration: 6,
         stop_budget: 0,
-        changed_promise: 6,
+        changed_promise_duration: 6,
         clock_rates: ClockRateCombinations::All,
         both_sites_lossy: false,
         allows_late_renewals: false,
-        async_responses: false,
-        allows_duplicates: false,
+        delivers_responses_separately: false,
+        allows_duplicate_renewals: false,
         lagging_members: &[],
         allows_log_replay: false,
-        regrant: RegrantCondition::Lapse,
+        regrant_condition: RegrantCondition::Lapse,
         uses_real_ledgers: false,
         electable_members: &[],
         has_delegate_node: false,
-        budget: &[],
+        action_budget: &[],
         fault_targets: &[],
         voter_changes: &[],
-        changes_wait_for_wipe: false,
+        voter_changes_wait_for_disk_wipe: false,
         max_log_len: INITIAL_LOG_LEN + 1,
         required_coverage: &[
             CoverageEvent::GrantedAfterLapse,
@@ -164,7 +166,7 @@ impl Scope {
         all.find(|s| s.name == name)
     }
 
-    pub fn is_lossy(&self, site: usize) -> bool {
+    pub fn may_lose_renewals(&self, site: usize) -> bool {
         site == 0 || self.both_sites_lossy
     }
     pub fn may_lag(&self, i: usize) -> bool {
@@ -176,12 +178,12 @@ impl Scope {
         let voter_only = matches!(fault, BudgetedAction::WipeDisk | BudgetedAction::RestoreOldDisk);
         self.fault_targets.contains(&i) && !(site_only && i > 1) && !(voter_only && i < 2)
     }
-    pub fn longest_timing(&self) -> Timing {
-        build_timing(self.promise.max(self.changed_promise), self.stop_budget)
+    pub fn timing_with_longest_promise(&self) -> Timing {
+        build_timing(self.promise_duration.max(self.changed_promise_duration), self.stop_budget)
     }
     /// The timing that the `SetTiming` action installs.
     pub fn changed_timing(&self) -> Timing {
-        build_timing(self.changed_promise, self.stop_budget)
+        build_timing(self.changed_promise_duration, self.stop_budget)
     }
     pub fn other_site(&self, site: &MemberName) -> MemberName {
         member_name(usize::from(site.as_str() == "a"))
@@ -207,17 +209,17 @@ impl Scope {
             generation: Generation(0),
             voters: ids.map(|id| (id, self.member_info(id))).collect(),
             learners: BTreeMap::new(),
-            next_member_id: MemberId(self.initial_voter_count() + self.spare_members + 1),
-            timing: build_timing(self.promise, self.stop_budget),
+            next_member_id: MemberId(self.initial_voter_count() + self.spare_member_count + 1),
+            timing: build_timing(self.promise_duration, self.stop_budget),
             digest: [0; 16],
         }
     }
 
     fn initial_log(&self) -> DecisionLog {
         let mut log = DecisionLog::new(self.founding_configuration());
-        let policy = Policy {
+        let policy = TicketPolicy {
             mode: FailoverMode::Auto,
-            regrant: self.regrant,
+            regrant: self.regrant_condition,
             on_loss: LossPolicy::Stop,
             preferred_sites: vec![],
             min_move_interval: Duration::ZERO,
@@ -236,7 +238,7 @@ impl Scope {
             Op::SetTicket { name: ticket, policy },
             Op::Grant { ticket: TICKET, to: SessionId(2), automatic: false },
         ] {
-            log.append(Payload::Batch(vec![op]));
+            log.append(EntryPayload::Batch(vec![op]));
         }
         assert_eq!(log.len(), INITIAL_LOG_LEN);
         log
@@ -244,7 +246,7 @@ impl Scope {
 
     /// Returns one state for each combination of clock rates.
     pub fn initial_states(&self, mutant: Option<Mutant>) -> Vec<World> {
-        self.initial_states_at(INITIAL_CLOCK, mutant)
+        self.initial_states_at(INITIAL_CLOCK_READING, mutant)
     }
 
     /// All clocks start at `clock`.
@@ -253,7 +255,7 @@ impl Scope {
         let all = 0..1_u32 << clock_count;
         let rates_from_bits = |bits: u32| -> Vec<ClockRate> {
             (0..clock_count)
-                .map(|i| if bits & (1 << i) == 0 { SLOW_RATE } else { FAST_RATE })
+                .map(|i| if bits & (1 << i) == 0 { SLOW_CLOCK_RATE } else { FAST_CLOCK_RATE })
                 .collect()
         };
         let all_fast = (1_u32 << clock_count) - 1;
@@ -277,20 +279,24 @@ impl Scope {
     ) -> World {
         let log = self.initial_log();
         let mut members = Vec::new();
-        for id in 1..=self.initial_voter_count() + self.spare_members {
+        for id in 1..=self.initial_voter_count() + self.spare_member_count {
             let is_voter = id <= self.initial_voter_count();
             let index = id as usize - 1;
-            let mut rate = if is_voter { rates[index] } else { FAST_RATE };
+            let mut rate = if is_voter { rates[index] } else { FAST_CLOCK_RATE };
             if mutant == Some(Mutant::ClockBeyondBound) && id == 1 {
-                rate = OUT_OF_BOUND_RATE;
+                rate = TOO_SLOW_CLOCK_RATE;
             }
             // Start the member in the past, because a voter that has just started must wait one
             // promise duration before it votes to fence (R2).
-            let mut member =
-                Member::new(id, rate, clock - 100, if is_voter { self.promise } else { 0 });
+            let mut member = Member::new(
+                id,
+                rate,
+                clock - 100,
+                if is_voter { self.promise_duration } else { 0 },
+            );
             member.clock = clock;
             member.is_admitted = is_voter;
-            while is_voter && member.applied_count < log.len() {
+            while is_voter && member.applied_entry_count < log.len() {
                 member.apply_next_entry(&log, mutant);
             }
             if index < 2 {
@@ -299,7 +305,7 @@ impl Scope {
             members.push(Arc::new(member));
         }
         let mut budget = [0; BudgetedAction::COUNT];
-        for (fault, times) in self.budget {
+        for (fault, times) in self.action_budget {
             budget[*fault as usize] = *times;
         }
         let node = self.has_delegate_node.then(|| DelegateNode {
@@ -310,13 +316,13 @@ impl Scope {
         let ledgers = self.uses_real_ledgers.then(|| {
             // The arbitrator leads first, because it survives the loss of the holder.
             let leader = self.initial_voter_count() as usize - 1;
-            Arc::new(Cluster::with_leader(&log.entries(), members.len(), leader))
+            Arc::new(LedgerCluster::with_leader(&log.entries(), members.len(), leader))
         });
         let mut world = World {
             members,
             log: Arc::new(log),
             ledgers,
-            in_flight: Vec::new(),
+            messages_in_flight: Vec::new(),
             fence_votes: BTreeSet::new(),
             remaining_budget: budget,
             voter_change_count: 0,

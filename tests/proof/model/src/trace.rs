@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use tierce_ticket::entry::FenceTarget;
 
 use crate::action::Action;
-use crate::clock::{SLOW_RATE, holder_time, voter_time};
+use crate::clock::{SLOW_CLOCK_RATE, holder_time, voter_time};
 use crate::scope::member_name;
-use crate::world::{CastVote, Message, World};
+use crate::world::{CastFenceVote, Message, World};
 
 /// Shows each member's clock rate, applied entries, promises and deadline, then the fence votes.
 pub fn format_state(world: &World) -> String {
@@ -19,17 +19,19 @@ pub fn format_state(world: &World) -> String {
             (.., true) => "frozen",
             _ => "",
         };
-        let rate_label = if member.clock_rate == SLOW_RATE { "slow" } else { "fast" };
+        let rate_label = if member.clock_rate == SLOW_CLOCK_RATE { "slow" } else { "fast" };
         let _ = write!(
             s,
             "{}{{{rate_label} {}/{}",
             member_name(i),
-            member.applied_count,
+            member.applied_entry_count,
             world.log.len()
         );
-        for session in &world.log.sessions {
-            let remaining_ms =
-                member.promises.remaining_promise(voter_time(member.clock), *session).as_millis();
+        for session in &world.log.sessions_ever_opened {
+            let remaining_ms = member
+                .promises
+                .remaining_promise_time(voter_time(member.clock), *session)
+                .as_millis();
             if remaining_ms > 0 {
                 let _ = write!(s, " s{session}:{remaining_ms}");
             }
@@ -44,7 +46,7 @@ pub fn format_state(world: &World) -> String {
         let runs = if world.is_running_at(i) { " RUNS" } else { "" };
         let _ = write!(s, "{runs}{}{state}}} ", if state.is_empty() { "" } else { " " });
     }
-    for CastVote { voter: voter_id, target, .. } in &world.fence_votes {
+    for CastFenceVote { voter: voter_id, target, .. } in &world.fence_votes {
         let label = match target {
             FenceTarget::Session(s) => format!("s{s}"),
             FenceTarget::Ticket(_, t) => format!("term{t}"),
@@ -61,7 +63,7 @@ pub fn format_action(world: &World, action: &Action) -> String {
     };
     match action {
         Action::Deliver(n) | Action::DecideCommand(n, _) | Action::AnswerLeaseRequest(n) => {
-            match &world.in_flight[*n] {
+            match &world.messages_in_flight[*n] {
                 Message::Renew { site, to, sent_at, renew } => format!(
                     "renewal of {} (session {}, sent {} ticks ago) reaches {}",
                     member_name(*site),
@@ -69,7 +71,7 @@ pub fn format_action(world: &World, action: &Action) -> String {
                     age(*site, *sent_at),
                     member_name(to.0 as usize - 1)
                 ),
-                Message::RenewResponse { site, from, sent_at, .. } => format!(
+                Message::RenewResponse { site, from, request_sent_at: sent_at, .. } => format!(
                     "answer of {} (to what was sent {} ticks ago) reaches {}",
                     member_name(from.0 as usize - 1),
                     age(*site, *sent_at),
@@ -77,7 +79,7 @@ pub fn format_action(world: &World, action: &Action) -> String {
                 ),
                 Message::Command(op) => format!("decided: {op:?}"),
                 Message::LeaseRequest { .. } => "the coordinator answers its node".to_owned(),
-                Message::LeaseResponse { remaining, .. } => {
+                Message::LeaseResponse { response: remaining, .. } => {
                     format!("the node hears: {:?} left", remaining.remaining)
                 }
             }
@@ -89,7 +91,11 @@ pub fn format_action(world: &World, action: &Action) -> String {
         }
         Action::RunFailover(i) => format!("{} decides as leader", member_name(*i)),
         Action::ApplyEntry(i) => {
-            format!("{} applies entry {}", member_name(*i), world.members[*i].applied_count + 1)
+            format!(
+                "{} applies entry {}",
+                member_name(*i),
+                world.members[*i].applied_entry_count + 1
+            )
         }
         other => format!("{other:?}"),
     }

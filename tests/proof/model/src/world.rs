@@ -6,7 +6,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use tierce_ticket::delegation::{DelegatedLease, DelegationResponse};
-use tierce_ticket::entry::{FenceTarget, FenceVote, Op, Payload, Proof};
+use tierce_ticket::entry::{EntryPayload, FenceTarget, FenceVote, Op, Proof};
 use tierce_ticket::holder::{Holder, HolderRequest};
 use tierce_ticket::ids::{ConfigIndex, MemberId, RenewalSeq, SessionId, Term, TicketId};
 use tierce_ticket::message::{RenewRequest, RenewResponse, RenewVerdict};
@@ -15,8 +15,8 @@ use tierce_ticket::registry::{Registry, RegistryEvent, Session};
 use tierce_ticket::time::VoterTime;
 
 use crate::clock::{ClockRate, duration_to_units, holder_time, voter_time};
-use crate::digest::new_hasher;
-use crate::ledger::state::Cluster;
+use crate::digest::new_deterministic_hasher;
+use crate::ledger::state::LedgerCluster;
 use crate::log::DecisionLog;
 use crate::member::Member;
 use crate::mutant::Mutant;
@@ -25,10 +25,10 @@ use crate::scope::{BudgetedAction, Scope};
 /// The one ticket of the model.
 pub const TICKET: TicketId = TicketId(1);
 /// Limits the holder polls that one input causes. The product's limit is far higher.
-const MAX_HOLDER_POLLS: usize = 4;
+const MAX_HOLDER_POLLS_PER_INPUT: usize = 4;
 
-/// A message in flight, which may arrive at any later time or never. `sent_at` is the requester's
-/// clock when it sent the request, and is used only by the model.
+/// A message in flight, which may arrive at any later time or never. The timestamps are readings of
+/// the requester's clock. They exist only in the model, which uses them to tell a message's age.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
     Renew {
@@ -41,7 +41,7 @@ pub enum Message {
         site: usize,
         from: MemberId,
         response: RenewResponse,
-        sent_at: u64,
+        request_sent_at: u64,
     },
     /// A holder's command to the leader.
     Command(Op),
@@ -51,8 +51,8 @@ pub enum Message {
         sent_at: u64,
     },
     LeaseResponse {
-        remaining: DelegationResponse,
-        sent_at: u64,
+        response: DelegationResponse,
+        request_sent_at: u64,
     },
 }
 
@@ -60,7 +60,7 @@ pub enum Message {
 #[derive(Clone, Debug)]
 pub struct DelegateNode {
     pub clock_rate: ClockRate,
-    /// In clock units.
+    /// The reading of the node's own clock, which grows by `clock_rate` in each tick.
     pub clock: u64,
     pub lease: DelegatedLease,
 }
@@ -149,11 +149,11 @@ impl CoverageEvent {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CastVote {
+pub struct CastFenceVote {
     pub voter: MemberId,
     pub target: FenceTarget,
     /// The vote rests on a fence device's proof instead of an expired promise.
-    pub by_device: bool,
+    pub has_device_proof: bool,
 }
 
 #[derive(Clone)]
@@ -162,10 +162,10 @@ pub struct World {
     pub members: Vec<Arc<Member>>,
     pub log: Arc<DecisionLog>,
     /// `None` unless the scope uses real ledgers.
-    pub ledgers: Option<Arc<Cluster>>,
-    pub in_flight: Vec<Message>,
+    pub ledgers: Option<Arc<LedgerCluster>>,
+    pub messages_in_flight: Vec<Message>,
     /// All votes ever cast. A leader may count them at any later time.
-    pub fence_votes: BTreeSet<CastVote>,
+    pub fence_votes: BTreeSet<CastFenceVote>,
     /// Indexed by `BudgetedAction`.
     pub remaining_budget: [u8; BudgetedAction::COUNT],
     pub voter_change_count: u8,
@@ -189,7 +189,7 @@ impl World {
     pub fn mark_coverage(&mut self, event: CoverageEvent) {
         self.coverage.0 |= 1 << event as u32;
     }
-    /// Considers only the last step.
+    /// Returns whether `event` occurred in the step that led to this state.
     pub fn has_coverage(&self, event: CoverageEvent) -> bool {
         self.coverage.0 & (1 << event as u32) != 0
     }
@@ -214,13 +214,13 @@ impl World {
         self.fence_votes.iter().filter(move |vote| vote.target == target).map(|vote| FenceVote {
             voter: vote.voter,
             target: vote.target,
-            basis: if vote.by_device { Proof::Fenced } else { Proof::Lapsed },
+            basis: if vote.has_device_proof { Proof::Fenced } else { Proof::Lapsed },
         })
     }
 
     /// Polls the holder of member `i` and dispatches its requests, until it has no more.
     pub fn drive_holder(&mut self, scope: &Scope, i: usize, mutant: Option<Mutant>) {
-        for _ in 0..MAX_HOLDER_POLLS {
+        for _ in 0..MAX_HOLDER_POLLS_PER_INPUT {
             let log = Arc::clone(&self.log);
             let requests = self.member_mut(i).poll_holder(&log, mutant);
             if requests.is_empty() {
@@ -250,8 +250,8 @@ impl World {
             HolderRequest::Release(ticket, session, term) => Op::Release { ticket, session, term },
         };
         let msg = Message::Command(op);
-        if !self.in_flight.contains(&msg) {
-            self.in_flight.push(msg);
+        if !self.messages_in_flight.contains(&msg) {
+            self.messages_in_flight.push(msg);
         }
     }
 
@@ -264,16 +264,17 @@ impl World {
     ) {
         let member = &self.members[i];
         let (sent_at, local_id) = (member.clock, member.id);
-        let voters = self.log.registry_at(member.applied_count).configuration().voter_ids();
+        let voters = self.log.registry_at(member.applied_entry_count).configuration().voter_ids();
         for to in voters {
             let msg = Message::Renew { site: i, to, renew, sent_at };
-            // A site's renewal to itself needs no network. The renewals of a site that is not
-            // lossy, the successor, also arrive at once. That is the worst case for safety, because
-            // the successor then runs earliest and longest.
-            if to == local_id || !scope.is_lossy(i) {
+            // A site's renewal to itself needs no network. The second site, which takes the ticket
+            // over, also has its renewals delivered at once, unless the scope makes both sites
+            // lossy. That is the worst case for safety, because the second site then runs earliest
+            // and longest.
+            if to == local_id || !scope.may_lose_renewals(i) {
                 self.deliver(scope, msg, mutant);
             } else {
-                self.in_flight.push(msg);
+                self.messages_in_flight.push(msg);
             }
         }
     }
@@ -285,14 +286,17 @@ impl World {
                 if !self.members[voter_index].is_active() {
                     return;
                 }
-                let response = self.handle_renewal(voter_index, site, renew, mutant);
+                let response = self.answer_renewal_at_voter(voter_index, site, renew, mutant);
                 // Deliver the response at once if the scope allows. That hides no violation: the
                 // earliest response gives the longest lease, and a ticket under a forced revoke
                 // gets the same final deadline whenever the response arrives.
-                let msg = Message::RenewResponse { site, from: to, response, sent_at };
-                if scope.async_responses && voter_index != site || !self.members[site].is_active() {
-                    if !self.in_flight.contains(&msg) {
-                        self.in_flight.push(msg);
+                let msg =
+                    Message::RenewResponse { site, from: to, response, request_sent_at: sent_at };
+                if scope.delivers_responses_separately && voter_index != site
+                    || !self.members[site].is_active()
+                {
+                    if !self.messages_in_flight.contains(&msg) {
+                        self.messages_in_flight.push(msg);
                     }
                 } else {
                     self.deliver(scope, msg, mutant);
@@ -311,7 +315,8 @@ impl World {
                 let Some(s) = &mut member.site else { return };
                 Arc::make_mut(&mut s.holder).handle_renewal_response(now, from, &response);
                 let seq = response.seq;
-                self.in_flight.retain(|n| !is_superseded(n, site, from, seq));
+                self.messages_in_flight
+                    .retain(|n| !is_superseded_renewal_message(n, site, from, seq));
                 if self.members[site].id != from {
                     self.drive_holder(scope, site, mutant);
                 }
@@ -327,12 +332,12 @@ impl World {
             }
             _ => None,
         };
-        self.in_flight.iter().filter_map(seq).max()
+        self.messages_in_flight.iter().filter_map(seq).max()
     }
 
     /// Lets the voter answer the renewal (R1). Records a violation if it promises a session that it
     /// has fenced (R3).
-    fn handle_renewal(
+    fn answer_renewal_at_voter(
         &mut self,
         voter_index: usize,
         site: usize,
@@ -343,7 +348,7 @@ impl World {
         let (id, target) = (self.members[voter_index].id, FenceTarget::Session(renew.session));
         let fenced = self.fence_votes.iter().any(|vote| vote.voter == id && vote.target == target);
         let member = self.member_mut(voter_index);
-        let registry = log.registry_at(member.applied_count);
+        let registry = log.registry_at(member.applied_entry_count);
         let mut index = registry.config_index();
         if mutant == Some(Mutant::ConfigIndexOmitted) {
             index = ConfigIndex(1);
@@ -372,7 +377,7 @@ impl World {
 
     /// Appends the entry to the global log. Active members apply it at once, unless the scope lets
     /// them lag.
-    pub fn commit_entry(&mut self, scope: &Scope, payload: Payload, mutant: Option<Mutant>) {
+    pub fn commit_entry(&mut self, scope: &Scope, payload: EntryPayload, mutant: Option<Mutant>) {
         let events = Arc::make_mut(&mut self.log).append(payload);
         for event in &*events {
             match event {
@@ -400,7 +405,7 @@ impl World {
                 _ => {}
             }
             if let RegistryEvent::Granted { site, .. } = event
-                && self.log.sessions.len() >= 2
+                && self.log.sessions_ever_opened.len() >= 2
                 && site.as_str() == "a"
             {
                 self.mark_coverage(CoverageEvent::FirstSiteRegainedTicket);
@@ -408,13 +413,15 @@ impl World {
         }
         for i in 0..self.members.len() {
             if !scope.may_lag(i) {
-                self.catch_up(scope, i, mutant);
+                self.apply_known_commits_at(scope, i, mutant);
             }
         }
     }
 
-    pub fn catch_up(&mut self, scope: &Scope, i: usize, mutant: Option<Mutant>) {
-        while self.members[i].is_active() && self.members[i].applied_count < self.committed_len(i) {
+    pub fn apply_known_commits_at(&mut self, scope: &Scope, i: usize, mutant: Option<Mutant>) {
+        while self.members[i].is_active()
+            && self.members[i].applied_entry_count < self.committed_entries_known_to(i)
+        {
             self.apply_next_entry(scope, i, mutant);
         }
     }
@@ -428,9 +435,9 @@ impl World {
 
     pub fn drop_obsolete_messages(&mut self, scope: &Scope) {
         let (members, log) = (&self.members, &self.log);
-        let max_age = duration_to_units(scope.longest_timing().usable_lease());
+        let max_age = duration_to_units(scope.timing_with_longest_promise().usable_lease());
         let node_clock = self.delegate_node.as_ref().map_or(0, |n| n.clock);
-        self.in_flight.retain(|msg| match msg {
+        self.messages_in_flight.retain(|msg| match msg {
             // A renewal that is older than the lease cannot extend that lease. It is dropped,
             // because it could only delay the voter's fence vote, which is always safe.
             Message::Renew { site, renew, sent_at, .. } => {
@@ -439,13 +446,14 @@ impl World {
                     && members[*site].is_up
                     && age < if scope.allows_late_renewals { max_age } else { 1 }
             }
-            Message::RenewResponse { site, response, sent_at, .. } => {
+            Message::RenewResponse { site, response, request_sent_at: sent_at, .. } => {
                 members[*site].session() == Some(response.session)
                     && members[*site].is_up
                     && members[*site].clock - sent_at < max_age
             }
             Message::Command(op) => would_have_effect(log.latest_registry(), op),
-            Message::LeaseRequest { sent_at, .. } | Message::LeaseResponse { sent_at, .. } => {
+            Message::LeaseRequest { sent_at, .. }
+            | Message::LeaseResponse { request_sent_at: sent_at, .. } => {
                 node_clock - sent_at < max_age
             }
         });
@@ -454,7 +462,7 @@ impl World {
     /// States with equal digests are treated as identical. Instants are relative to each member's
     /// clock, and interchangeable arbitrators are sorted.
     pub fn digest(&self) -> u64 {
-        let mut hasher = new_hasher();
+        let mut hasher = new_deterministic_hasher();
         self.ledgers.as_ref().map(|c| c.digest()).hash(&mut hasher);
         (
             self.log.digest(),
@@ -471,15 +479,16 @@ impl World {
             .collect();
         let mut symmetric = Vec::new();
         for member in &self.members {
-            let mut member_hasher = new_hasher();
+            let mut member_hasher = new_deterministic_hasher();
             member.hash_state(&self.log, &sites, &mut member_hasher);
             for vote in self.fence_votes.iter().filter(|vote| vote.voter == member.id) {
-                (vote.target, vote.by_device).hash(&mut member_hasher);
+                (vote.target, vote.has_device_proof).hash(&mut member_hasher);
             }
-            let messages = self.in_flight.iter().map(|n| self.voter_message_digest(n, member.id));
+            let messages =
+                self.messages_in_flight.iter().map(|n| self.voter_message_digest(n, member.id));
             messages.fold(0_u64, u64::wrapping_add).hash(&mut member_hasher);
             if member.site.is_none()
-                && member.applied_count > 0
+                && member.applied_entry_count > 0
                 && self.voter_change_count == 0
                 && member.is_admitted
             {
@@ -490,7 +499,7 @@ impl World {
         }
         symmetric.sort_unstable();
         symmetric.hash(&mut hasher);
-        let rest = self.in_flight.iter().map(|n| self.non_voter_message_digest(n));
+        let rest = self.messages_in_flight.iter().map(|n| self.non_voter_message_digest(n));
         rest.fold(0_u64, u64::wrapping_add).hash(&mut hasher);
         if let Some(n) = &self.delegate_node {
             let deadline = n.lease.unexpired_grant(holder_time(n.clock));
@@ -503,12 +512,14 @@ impl World {
     /// Returns 0 unless `msg` is a renewal to `voter` or its response. The caller sums the digests,
     /// so message order does not matter.
     fn voter_message_digest(&self, msg: &Message, voter: MemberId) -> u64 {
-        let mut hasher = new_hasher();
+        let mut hasher = new_deterministic_hasher();
         match msg {
             Message::Renew { site, to, renew, sent_at } if *to == voter => {
                 (0, site, renew.session, self.members[*site].clock - sent_at).hash(&mut hasher);
             }
-            Message::RenewResponse { site, from, response, sent_at } if *from == voter => {
+            Message::RenewResponse { site, from, response, request_sent_at: sent_at }
+                if *from == voter =>
+            {
                 (1, site, response.session, self.members[*site].clock - sent_at).hash(&mut hasher);
                 match &response.verdict {
                     RenewVerdict::Promised { promise, config_index, revoking } => {
@@ -523,12 +534,12 @@ impl World {
     }
 
     fn non_voter_message_digest(&self, msg: &Message) -> u64 {
-        let mut hasher = new_hasher();
+        let mut hasher = new_deterministic_hasher();
         let clock = self.delegate_node.as_ref().map_or(0, |n| n.clock);
         match msg {
             Message::Command(op) => (4, op).hash(&mut hasher),
             Message::LeaseRequest { sent_at, .. } => (2, clock - sent_at).hash(&mut hasher),
-            Message::LeaseResponse { remaining, sent_at } => {
+            Message::LeaseResponse { response: remaining, request_sent_at: sent_at } => {
                 (3, clock - sent_at, remaining.remaining, remaining.term).hash(&mut hasher);
             }
             _ => return 0,
@@ -542,7 +553,12 @@ impl World {
     }
 }
 
-fn is_superseded(msg: &Message, site_index: usize, voter: MemberId, upto: RenewalSeq) -> bool {
+fn is_superseded_renewal_message(
+    msg: &Message,
+    site_index: usize,
+    voter: MemberId,
+    upto: RenewalSeq,
+) -> bool {
     match msg {
         Message::Renew { site, to, renew, .. } => {
             (*site, *to) == (site_index, voter) && renew.seq <= upto

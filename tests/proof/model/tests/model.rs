@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tierce_model::catalog::AnyScope;
+use tierce_model::catalog::AnyModelScope;
 use tierce_model::check::{SearchOptions, SearchOrder};
 use tierce_model::ledger;
 use tierce_model::mutant::Mutant;
@@ -22,8 +22,8 @@ const DEPTH_FIRST: SearchOptions = SearchOptions { order: SearchOrder::Depth, ..
 #[test]
 fn quick_lease_scopes_have_no_violations() {
     for name in ["lapse", "old-views", "restart", "restart-on-ledger"] {
-        let scope = AnyScope::find_by_name(name).expect("known scope");
-        let report = scope.check(None, BREADTH_FIRST);
+        let scope = AnyModelScope::find_by_name(name).expect("known scope");
+        let report = scope.run_model_check(None, BREADTH_FIRST);
         println!("{}", report.format_summary());
         assert!(report.failures.is_empty(), "{}\n{:#?}", report.format_summary(), report.failures);
     }
@@ -32,7 +32,9 @@ fn quick_lease_scopes_have_no_violations() {
 #[test]
 fn quick_ledger_scopes_have_no_violations() {
     for name in ["ledger-elections", "ledger-snapshot"] {
-        let report = AnyScope::find_by_name(name).expect("known scope").check(None, BREADTH_FIRST);
+        let report = AnyModelScope::find_by_name(name)
+            .expect("known scope")
+            .run_model_check(None, BREADTH_FIRST);
         println!("{}", report.format_summary());
         assert!(report.failures.is_empty(), "{}\n{:#?}", report.format_summary(), report.failures);
     }
@@ -43,9 +45,9 @@ fn state_counts_do_not_depend_on_search_order() {
     // The search merges states with equal digests. If merged states had different successors, the
     // counts would depend on which state was visited first.
     for name in ["lapse", "restart", "pause", "restart-on-ledger", "ledger-elections"] {
-        let scope = AnyScope::find_by_name(name).expect("known scope");
+        let scope = AnyModelScope::find_by_name(name).expect("known scope");
         let state_counts = [BREADTH_FIRST, DEPTH_FIRST].map(|options| {
-            let report = scope.check(None, options);
+            let report = scope.run_model_check(None, options);
             assert!(
                 report.failures.is_empty(),
                 "{}\n{:#?}",
@@ -62,7 +64,7 @@ fn state_counts_do_not_depend_on_search_order() {
 fn every_model_mutant_yields_a_counterexample() {
     let mut survived = Vec::new();
     for mutant in Mutant::ALL {
-        let report = mutant.detecting_scope().check(Some(*mutant), BREADTH_FIRST);
+        let report = mutant.detecting_scope().run_model_check(Some(*mutant), BREADTH_FIRST);
         let violations: Vec<_> =
             report.failures.iter().filter(|(_, trace)| !trace.is_empty()).collect();
         println!(

@@ -3,10 +3,10 @@
 
 use tierce_ticket::mutants::Bug;
 
-use crate::detector::Detector;
+use crate::detector::MutantDetector;
 
-pub(crate) fn detector_for(bug: Bug) -> Detector {
-    use Detector::{ModelScope, RandomFaults, ScriptedTest};
+pub(crate) fn detector_for(bug: Bug) -> MutantDetector {
+    use MutantDetector::{ModelScope, RandomFaults, ScriptedTest};
     match bug {
         Bug::PromiseNotKept
         | Bug::VotesEarly

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tierce_enforcement::mutants as site_mutants;
-use tierce_model::catalog::AnyScope;
+use tierce_model::catalog::AnyModelScope;
 use tierce_model::check::{SearchOptions, SearchOrder};
 use tierce_model::mutant::Mutant;
 use tierce_sim::plan::{SimConfig, generate_plan};
@@ -17,12 +17,12 @@ use tierce_ticket::mutants::{Bug, activate};
 /// A mutant that is not detected within this time counts as a survivor.
 pub(crate) const DETECTION_TIMEOUT: Duration = Duration::from_mins(10);
 const FAULTS_PER_PLAN: usize = 100;
-pub(crate) const SITE_DETECTOR_NAME: &str = "simulator, one machine";
-const MAX_SITE_SEEDS: u64 = 20_000;
+pub(crate) const SITE_SIM_DETECTOR_NAME: &str = "simulator, one machine";
+const MAX_SITE_SIM_SEEDS: u64 = 20_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Detector {
-    /// Holds a name that `AnyScope::find_by_name` accepts.
+pub(crate) enum MutantDetector {
+    /// Holds a name that `AnyModelScope::find_by_name` accepts.
     ModelScope(&'static str),
     /// Holds the name of one of the simulator's `RULE_TESTS`.
     ScriptedTest(&'static str),
@@ -31,7 +31,7 @@ pub(crate) enum Detector {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Detection {
+pub(crate) struct MutantDetection {
     pub(crate) detector_name: String,
     pub(crate) violation: String,
     /// Text for the report, such as "1200 states" or "seed 7".
@@ -67,13 +67,13 @@ fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     }
 }
 
-impl Detector {
+impl MutantDetector {
     /// Enables `bug` process-wide for the run. Returns `None` if no violation is found.
-    pub(crate) fn detect(self, bug: Bug, timeout: Duration) -> Option<Detection> {
+    pub(crate) fn detect(self, bug: Bug, timeout: Duration) -> Option<MutantDetection> {
         activate(Some(bug));
         let found = match self {
             Self::ModelScope(name) => {
-                let scope = AnyScope::find_by_name(name);
+                let scope = AnyModelScope::find_by_name(name);
                 detect_with_model(&scope.expect("the assigned scope exists"), None, timeout)
             }
             Self::ScriptedTest(name) => {
@@ -90,10 +90,10 @@ impl Detector {
 /// Searches `scope` for a violation. To test a mutant of `tierce_ticket`, the caller activates it
 /// first and passes `None` as `driver_mutant`.
 pub(crate) fn detect_with_model(
-    scope: &AnyScope,
+    scope: &AnyModelScope,
     driver_mutant: Option<Mutant>,
     timeout: Duration,
-) -> Option<Detection> {
+) -> Option<MutantDetection> {
     let started_at = Instant::now();
     let detector_name = format!("model, scope {}", scope.name());
     let options = SearchOptions {
@@ -102,11 +102,11 @@ pub(crate) fn detect_with_model(
         timeout,
         max_states: None,
     };
-    let report = match catch_panic(|| scope.check(driver_mutant, options)) {
+    let report = match catch_panic(|| scope.run_model_check(driver_mutant, options)) {
         Ok(report) => report,
         Err(message) => {
             let options = "an assertion during the search".to_owned();
-            return Some(Detection {
+            return Some(MutantDetection {
                 detector_name,
                 violation: truncated_first_line(&message),
                 search_effort: options,
@@ -118,7 +118,7 @@ pub(crate) fn detect_with_model(
     // counterexample trace, and do not count as detecting the mutant.
     let (violation, _) = report.failures.iter().find(|(_, trace)| !trace.is_empty())?;
     let options = format!("{} states", report.generated_states);
-    Some(Detection {
+    Some(MutantDetection {
         detector_name,
         violation: violation.clone(),
         search_effort: options,
@@ -128,27 +128,27 @@ pub(crate) fn detect_with_model(
 
 /// Runs seeds with `bug` enabled until one fails. Returns `None` if none fails, or if that seed
 /// also fails without the bug.
-pub(crate) fn detect_with_site_sim(bug: site_mutants::Bug) -> Option<Detection> {
+pub(crate) fn detect_with_site_sim(bug: site_mutants::Bug) -> Option<MutantDetection> {
     let started_at = Instant::now();
     let failure = |seed| catch_panic(|| site::run_seed(seed, false)).err();
     site_mutants::activate(Some(bug));
-    let found = (1..=MAX_SITE_SEEDS).find_map(|seed| Some((seed, failure(seed)?)));
+    let found = (1..=MAX_SITE_SIM_SEEDS).find_map(|seed| Some((seed, failure(seed)?)));
     site_mutants::activate(None);
     let (seed, message) = found.filter(|(seed, _)| failure(*seed).is_none())?;
     let (violation, effort) = (truncated_first_line(&message), format!("seed {seed}"));
-    Some(Detection {
-        detector_name: SITE_DETECTOR_NAME.to_owned(),
+    Some(MutantDetection {
+        detector_name: SITE_SIM_DETECTOR_NAME.to_owned(),
         violation,
         search_effort: effort,
         elapsed: started_at.elapsed(),
     })
 }
 
-fn detect_with_rule_test(test: &RuleTest) -> Option<Detection> {
+fn detect_with_rule_test(test: &RuleTest) -> Option<MutantDetection> {
     let started_at = Instant::now();
     let message = catch_panic(test.run).err()?;
     let (violation, effort) = (truncated_first_line(&message), "one scripted test".to_owned());
-    Some(Detection {
+    Some(MutantDetection {
         detector_name: format!("simulator, {}", test.name),
         violation,
         search_effort: effort,
@@ -156,7 +156,7 @@ fn detect_with_rule_test(test: &RuleTest) -> Option<Detection> {
     })
 }
 
-fn detect_with_random_faults(timeout: Duration) -> Option<Detection> {
+fn detect_with_random_faults(timeout: Duration) -> Option<MutantDetection> {
     let started_at = Instant::now();
     let next_seed = AtomicU64::new(1);
     let found: Mutex<Option<(u64, simulation::RunFailure)>> = Mutex::new(None);
@@ -177,10 +177,10 @@ fn detect_with_random_faults(timeout: Duration) -> Option<Detection> {
     });
     take_panic_message();
     let (seed, failure) = found.into_inner().ok().flatten()?;
-    let effort = format!("seed {seed}, {} s of virtual time", failure.at_ns / 1_000_000_000);
+    let effort = format!("seed {seed}, {} s of virtual time", failure.failed_at_ns / 1_000_000_000);
     let (detector_name, violation) =
         ("simulator, random faults".to_owned(), truncated_first_line(&failure.message));
-    Some(Detection {
+    Some(MutantDetection {
         detector_name,
         violation,
         search_effort: effort,

@@ -15,15 +15,18 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Parser;
-use detector::{DETECTION_TIMEOUT, Detection, Detector, detect_with_model, detect_with_site_sim};
+use detector::{
+    DETECTION_TIMEOUT, MutantDetection, MutantDetector, detect_with_model, detect_with_site_sim,
+};
 use tierce_enforcement::mutants::Bug as SiteBug;
-use tierce_model::catalog::AnyScope;
+use tierce_model::catalog::AnyModelScope;
 use tierce_model::mutant::Mutant;
 use tierce_sim::rule_tests;
 use tierce_ticket::mutants::Bug;
 
-/// The rules and inequalities of docs/protocol.md, plus three containment rules. I4 is omitted
-/// because `tierce-link` tests it.
+/// The IDs of the rules and timing inequalities in docs/protocol.md, plus three containment rules
+/// (C3, C4, C6). The run fails if no mutant breaks one of them. Inequality I4 is omitted because
+/// `tierce-link` tests it.
 const RULES_REQUIRING_MUTANTS: [&str; 39] = [
     "R1", "R2", "R3", "R4", "R5a", "R5b", "R5c", "R5d", "R6", "R7", "R8", "R9", "R10", "R11",
     "R12", "R13", "R14", "R15", "R16", "R17", "R18", "R19", "R20", "R21", "I1", "I2", "I3", "I5",
@@ -31,7 +34,7 @@ const RULES_REQUIRING_MUTANTS: [&str; 39] = [
 ];
 /// Selects the mutants that `--canary` runs, by their own name or by the name of their rule test.
 /// They are easy to detect, so a survivor means that the detectors are broken.
-const CANARIES: [&str; 3] =
+const CANARY_MUTANT_SELECTORS: [&str; 3] =
     ["votes-early", "promise-after-vote", "a leader that receives nothing steps down"];
 
 /// Runs each mutant. The exit code is 1 if one survives.
@@ -102,16 +105,16 @@ impl AnyMutant {
     fn detector_name(self) -> String {
         match self {
             Self::Protocol(b) => match assignments::detector_for(b) {
-                Detector::ModelScope(s) => format!("model, scope {s}"),
-                Detector::ScriptedTest(d) => format!("simulator, {d}"),
-                Detector::RandomFaults => "simulator, random faults".to_owned(),
+                MutantDetector::ModelScope(s) => format!("model, scope {s}"),
+                MutantDetector::ScriptedTest(d) => format!("simulator, {d}"),
+                MutantDetector::RandomFaults => "simulator, random faults".to_owned(),
             },
-            Self::Enforcement(_) => detector::SITE_DETECTOR_NAME.to_owned(),
+            Self::Enforcement(_) => detector::SITE_SIM_DETECTOR_NAME.to_owned(),
             Self::ModelDriver(m) => format!("model, scope {}", m.scope()),
         }
     }
 
-    fn detect(self) -> Option<Detection> {
+    fn detect(self) -> Option<MutantDetection> {
         match self {
             Self::Protocol(b) => assignments::detector_for(b).detect(b, DETECTION_TIMEOUT),
             Self::Enforcement(b) => detect_with_site_sim(b),
@@ -152,8 +155,8 @@ fn run_mutants(args: &Args) -> Result<bool> {
     }
     if args.canary {
         let is_canary = |mutant: &AnyMutant| {
-            CANARIES.contains(&mutant.name())
-                || CANARIES.iter().any(|c| mutant.detector_name().ends_with(c))
+            CANARY_MUTANT_SELECTORS.contains(&mutant.name())
+                || CANARY_MUTANT_SELECTORS.iter().any(|c| mutant.detector_name().ends_with(c))
         };
         mutants.retain(is_canary);
     }
@@ -203,7 +206,7 @@ fn run_mutants(args: &Args) -> Result<bool> {
 }
 
 fn try_all_detectors(mutants: &[AnyMutant], scope_filter: Option<&str>, timeout: Duration) {
-    let print_detection = |f: Option<Detection>| {
+    let print_detection = |f: Option<MutantDetection>| {
         if let Some(f) = f {
             println!(
                 "   {:<52} {:>6.1} s  {} ({})",
@@ -217,14 +220,16 @@ fn try_all_detectors(mutants: &[AnyMutant], scope_filter: Option<&str>, timeout:
     for mutant in mutants {
         let AnyMutant::Protocol(bug) = *mutant else { continue };
         println!("{} ({})", bug.name(), bug.rule());
-        let scopes = AnyScope::all(false);
+        let scopes = AnyModelScope::all(false);
         let chosen = scopes.iter().filter(|s| scope_filter.is_none_or(|o| s.name().contains(o)));
-        chosen.for_each(|s| print_detection(Detector::ModelScope(s.name()).detect(bug, timeout)));
+        chosen.for_each(|s| {
+            print_detection(MutantDetector::ModelScope(s.name()).detect(bug, timeout))
+        });
         if scope_filter.is_none() {
             for test in rule_tests::RULE_TESTS {
-                print_detection(Detector::ScriptedTest(test.name).detect(bug, timeout));
+                print_detection(MutantDetector::ScriptedTest(test.name).detect(bug, timeout));
             }
-            print_detection(Detector::RandomFaults.detect(bug, timeout));
+            print_detection(MutantDetector::RandomFaults.detect(bug, timeout));
         }
     }
 }

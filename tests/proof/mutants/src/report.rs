@@ -6,21 +6,21 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 
 use crate::AnyMutant;
-use crate::detector::Detection;
+use crate::detector::MutantDetection;
 
-const BEGIN_MARKER: &str =
+const TABLE_BEGIN_MARKER: &str =
     "<!-- mutants: begin; written by tests/run mutants --page docs/safety.md -->\n";
-const END_MARKER: &str = "<!-- mutants: end -->\n";
+const TABLE_END_MARKER: &str = "<!-- mutants: end -->\n";
 
-/// Replaces the text between `BEGIN_MARKER` and `END_MARKER` in the file at `path`. Fails if either
-/// marker is missing.
+/// Replaces the text between `TABLE_BEGIN_MARKER` and `TABLE_END_MARKER` in the file at `path`.
+/// Fails if either marker is missing.
 pub(crate) fn update_result_table(
     path: &Path,
-    rows: &[(AnyMutant, Option<Detection>)],
+    rows: &[(AnyMutant, Option<MutantDetection>)],
 ) -> Result<()> {
     let text = std::fs::read_to_string(path).with_context(|| format!("{}", path.display()))?;
-    let marked = text.split_once(BEGIN_MARKER).and_then(|(before, rest)| {
-        let (_, after) = rest.split_once(END_MARKER)?;
+    let marked = text.split_once(TABLE_BEGIN_MARKER).and_then(|(before, rest)| {
+        let (_, after) = rest.split_once(TABLE_END_MARKER)?;
         Some((before, after))
     });
     let (before, after) = marked.with_context(|| format!("{} has no markers", path.display()))?;
@@ -43,6 +43,6 @@ pub(crate) fn update_result_table(
             mutant.name()
         );
     }
-    std::fs::write(path, format!("{before}{BEGIN_MARKER}{table}{END_MARKER}{after}"))
+    std::fs::write(path, format!("{before}{TABLE_BEGIN_MARKER}{table}{TABLE_END_MARKER}{after}"))
         .with_context(|| format!("{}", path.display()))
 }

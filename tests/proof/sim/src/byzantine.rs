@@ -3,7 +3,7 @@
 
 use tierce_tests::random::Random;
 use tierce_ticket::command::Command;
-use tierce_ticket::durable::StoreAge;
+use tierce_ticket::durable::StoreProgress;
 use tierce_ticket::entry::{FenceTarget, FenceVote, Proof};
 use tierce_ticket::ids::{
     ClusterId, Incarnation, MemberId, RenewalSeq, RequestId, SessionId, TicketId,
@@ -17,14 +17,14 @@ use tierce_ticket::signature::Statement;
 use crate::World;
 use crate::plan::{Fault, FaultPlan, SimConfig, TICKET_NAMES};
 
-const LIES_PER_FAULT: usize = 4;
+const FORGERIES_PER_PLAN_ENTRY: usize = 4;
 
 /// Picks one malicious node from the seed, and adds its forgeries at random times in `plan`.
 pub fn add_byzantine_faults(seed: u64, config: &SimConfig, mut plan: FaultPlan) -> FaultPlan {
     let node_count = (config.site_count + config.arbitrator_count) as u64;
     let mut rng = Random::new(seed ^ 0x11E5);
     let (liar, end) = (rng.below(node_count) as usize, plan.last().map_or(0, |(at, _)| *at));
-    for _ in 0..LIES_PER_FAULT * plan.len() {
+    for _ in 0..FORGERIES_PER_PLAN_ENTRY * plan.len() {
         let to = (liar + 1 + rng.below(node_count - 1) as usize) % node_count as usize;
         plan.push((rng.below(end + 1), Fault::ForgeMessageOrEntry { liar, to }));
     }
@@ -36,7 +36,8 @@ impl World {
     /// Makes node `liar` send a forged message to node `to`. If `liar` is the leader, it usually
     /// appends a forged entry instead. Returns `false` if nothing was forged.
     pub(crate) fn inject_forgery(&mut self, liar: usize, to: usize) -> bool {
-        let Some((cluster, liar_id)) = self.nodes[liar].member.as_ref().and_then(Member::identity)
+        let Some((cluster, liar_id)) =
+            self.nodes[liar].member.as_ref().and_then(Member::cluster_and_member_id)
         else {
             return false;
         };
@@ -57,10 +58,11 @@ impl World {
         };
         let cluster = if self.rng.chance_percent(5) { ClusterId::default() } else { cluster };
         let from = self.nodes[liar].name.clone();
-        // Do not inflate the store's counters. The liar's real store would later look rolled back
-        // (R5b), so the liar would only exclude itself.
-        let age = StoreAge { open_count: 0, record_count: 0 };
-        self.step(
+        // The forged message carries store counters of zero. If it carried inflated ones, the
+        // liar's real store would later look rolled back (R5b), and the liar would only exclude
+        // itself.
+        let age = StoreProgress { open_count: 0, record_count: 0 };
+        self.step_member(
             to,
             Input::Received {
                 from,

@@ -1,6 +1,6 @@
 //! A simulated clock with its own rate and offset. It stops while its virtual machine is paused.
 
-use crate::MS;
+use crate::NANOS_PER_MS;
 
 /// Maps simulation time to a node's local time. All times are in nanoseconds.
 #[derive(Clone, Debug)]
@@ -31,29 +31,29 @@ impl Clock {
     /// The inverse of `local_time_at`, rounded up. A paused clock returns a time far in the future.
     pub fn sim_time_at(&self, local_ns: u64) -> u64 {
         if self.is_paused {
-            return self.base_sim_ns + 1_000_000_000 * MS;
+            return self.base_sim_ns + 1_000_000_000 * NANOS_PER_MS;
         }
         let remaining = u128::from(local_ns.saturating_sub(self.base_local_ns)) * 1_000_000;
         self.base_sim_ns + remaining.div_ceil(u128::from(self.rate_ppm)) as u64
     }
 
     pub fn set_rate(&mut self, now: u64, rate_ppm: u64) {
-        self.rebase(now);
+        self.move_base_to_now(now);
         self.rate_ppm = rate_ppm;
     }
 
     pub fn pause(&mut self, now: u64) {
-        self.rebase(now);
+        self.move_base_to_now(now);
         self.is_paused = true;
     }
 
     /// Continues from the local time of the pause, so the node cannot see how long it lasted.
     pub fn resume(&mut self, now: u64) {
-        self.rebase(now);
+        self.move_base_to_now(now);
         self.is_paused = false;
     }
 
-    fn rebase(&mut self, now: u64) {
+    fn move_base_to_now(&mut self, now: u64) {
         self.base_local_ns = self.local_time_at(now);
         self.base_sim_ns = now;
     }

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use tierce_tests::random::Random;
-use tierce_ticket::durable::{MemberRecord, StoreAge};
+use tierce_ticket::durable::{MemberRecord, StoreProgress};
 use tierce_ticket::ids::{PersistId, StoreId};
 
 #[derive(Clone, Debug)]
@@ -18,10 +18,10 @@ struct PendingWrite {
 }
 
 #[derive(Clone, Debug)]
-pub struct Backup {
+pub struct StoreBackup {
     store_id: StoreId,
     records: Vec<MemberRecord>,
-    store_counters: StoreAge,
+    store_counters: StoreProgress,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,14 +36,15 @@ pub struct Disk {
     pub store_id: StoreId,
     /// How often the store was opened, and how many records were written to it. Restoring a backup
     /// rolls both counters back.
-    pub store_counters: StoreAge,
-    /// Models the boot marker (R5c): the number of durable records, kept on a tmpfs and therefore
-    /// lost at power-off. A store with fewer records has been rolled back.
-    pub durable_watermark: Option<u64>,
+    pub store_counters: StoreProgress,
+    /// Models the boot marker (R5c), a file on a tmpfs that records how many records are durable. A
+    /// store with fewer records has been rolled back. The marker survives a crash of the process,
+    /// but a power-off resets it to `None`.
+    pub boot_marker_record_count: Option<u64>,
     durable_records: Vec<MemberRecord>,
     pending_writes: VecDeque<PendingWrite>,
     /// The last write that the process knows to be durable.
-    pub last_acked: PersistId,
+    pub last_acked_write: PersistId,
     /// Simulation time at which the last queued write completes. Writes are sequential.
     pub busy_until: u64,
     pub health: DiskHealth,
@@ -56,14 +57,14 @@ impl Disk {
     pub fn new(store: StoreId) -> Self {
         Self {
             store_id: store,
-            store_counters: StoreAge::default(),
-            durable_watermark: None,
+            store_counters: StoreProgress::default(),
+            boot_marker_record_count: None,
             durable_records: Vec::new(),
             pending_writes: VecDeque::new(),
-            last_acked: PersistId(0),
+            last_acked_write: PersistId(0),
             busy_until: 0,
             health: DiskHealth::Healthy,
-            max_latency_ns: crate::MS,
+            max_latency_ns: crate::NANOS_PER_MS,
             is_corrupt: false,
         }
     }
@@ -76,7 +77,7 @@ impl Disk {
         while self.pending_writes.front().is_some_and(|w| w.id <= id) {
             self.persist_oldest_write();
         }
-        self.last_acked = id;
+        self.last_acked_write = id;
     }
 
     fn persist_oldest_write(&mut self) {
@@ -97,7 +98,7 @@ impl Disk {
             self.persist_oldest_write();
         }
         self.pending_writes.clear();
-        self.last_acked = PersistId(0);
+        self.last_acked_write = PersistId(0);
     }
 
     pub fn durable_records(&self) -> &[MemberRecord] {
@@ -112,8 +113,8 @@ impl Disk {
     }
 
     /// Pending writes are not included.
-    pub fn backup(&self) -> Backup {
-        Backup {
+    pub fn backup(&self) -> StoreBackup {
+        StoreBackup {
             store_id: self.store_id,
             records: self.durable_records.clone(),
             store_counters: self.store_counters,
@@ -121,7 +122,7 @@ impl Disk {
     }
 
     /// Does nothing if the disk was wiped after the backup was taken.
-    pub fn restore(&mut self, backup: Backup) {
+    pub fn restore(&mut self, backup: StoreBackup) {
         if backup.store_id == self.store_id {
             (self.durable_records, self.store_counters) = (backup.records, backup.store_counters);
             self.pending_writes.clear();

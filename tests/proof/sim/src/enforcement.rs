@@ -26,7 +26,7 @@ impl World {
         match command {
             HolderCommand::Run { ticket, term } => {
                 let n = &mut self.nodes[i];
-                n.services.insert(*ticket, RunningService { term: *term });
+                n.running_services.insert(*ticket, RunningService { term: *term });
                 n.guard_deadlines.insert(*ticket, n.session_deadline);
                 n.unrenewed_tickets.remove(ticket);
             }
@@ -36,12 +36,14 @@ impl World {
                     StopDuration::WithinBudget => self.rng.below(budget),
                     StopDuration::AtBudget => budget,
                     StopDuration::OverBudget => 10 * budget,
-                    StopDuration::UntilReset if self.nodes[i].services.contains_key(ticket) => {
+                    StopDuration::UntilReset
+                        if self.nodes[i].running_services.contains_key(ticket) =>
+                    {
                         return;
                     }
                     StopDuration::UntilReset => 0,
                 };
-                self.schedule(
+                self.schedule_event(
                     self.now + duration_ns,
                     SimEvent::StopDone { node: i, incarnation, ticket: *ticket, term: *term },
                 );
@@ -55,45 +57,45 @@ impl World {
                         *d = *deadline;
                     }
                 }
-                self.arm_guard(i, *deadline);
+                self.schedule_guard_check(i, *deadline);
             }
             HolderCommand::SetTicketDeadline { ticket, deadline } => {
                 let d = self.nodes[i].guard_deadlines.entry(*ticket).or_default();
                 *d = (*d).max(*deadline); // the guard never shortens a deadline
                 self.nodes[i].unrenewed_tickets.insert(*ticket);
-                self.arm_guard(i, *deadline);
+                self.schedule_guard_check(i, *deadline);
             }
         }
         if let HolderCommand::Run { .. } = command {
             let d = self.nodes[i].session_deadline;
-            self.arm_guard(i, d);
+            self.schedule_guard_check(i, d);
         }
     }
 
-    /// Schedules the guard's check for one watchdog timeout before `deadline` (D − W), by the
-    /// node's clock. The check kills the services whose deadline has not been extended by then.
-    pub(crate) fn arm_guard(&mut self, i: usize, deadline: HolderTime) {
+    /// The check runs one watchdog timeout before `deadline`, by the clock of node `i`. It kills
+    /// the services whose deadline has not been extended by then.
+    pub(crate) fn schedule_guard_check(&mut self, i: usize, deadline: HolderTime) {
         let at = self.nodes[i].clock.sim_time_at(deadline.minus(self.timing.watchdog).as_nanos());
-        self.schedule(at, SimEvent::GuardCheck { node: i });
+        self.schedule_event(at, SimEvent::GuardCheck { node: i });
     }
 
-    /// Schedules the guard's checks again. Call this after the node's clock has resumed or changed
-    /// its rate, because the deadlines then fall on different simulation times.
-    pub(crate) fn rearm_guard(&mut self, i: usize) {
+    /// Call this after the node's clock has resumed or changed its rate, because the lease
+    /// deadlines then fall on different simulation times.
+    pub(crate) fn reschedule_guard_checks(&mut self, i: usize) {
         let deadlines: BTreeSet<HolderTime> =
             self.nodes[i].guard_deadlines.values().copied().collect();
         for d in deadlines {
-            self.arm_guard(i, d);
+            self.schedule_guard_check(i, d);
         }
     }
 
     pub(crate) fn enforce_guard_deadlines(&mut self, i: usize) {
-        if self.nodes[i].is_paused {
+        if self.nodes[i].is_guest_paused {
             return; // `resume_guest` schedules the check again
         }
         let now = self.local_time(i).holder;
         let expired: Vec<TicketId> = self.nodes[i]
-            .services
+            .running_services
             .keys()
             .copied()
             .filter(|t| {
@@ -103,19 +105,22 @@ impl World {
             .collect();
         for t in expired {
             sim_log!(self, "{:<6} guard kills ticket {t}", self.nodes[i].name);
-            self.nodes[i].services.remove(&t);
+            self.nodes[i].running_services.remove(&t);
             if matches!(self.nodes[i].stop_duration, StopDuration::UntilReset) {
                 return self.power_off(i);
             }
         }
     }
 
-    /// EXCL: at most one site runs anything under one ticket.
+    /// Panics if two sites run services under the same ticket (invariant EXCL). Tickets in
+    /// `tickets_allowed_to_overlap` are exempt.
     pub(crate) fn assert_mutual_exclusion(&mut self) {
         let mut holders: BTreeMap<TicketId, &MemberName> = BTreeMap::new();
-        // A paused guest has no external effects until it resumes.
-        for n in self.nodes.iter().filter(|n| !n.is_paused) {
-            for t in n.services.keys().filter(|t| !self.overlap_allowed.contains(t)) {
+        // Skip paused virtual machines, because they have no external effects until they resume.
+        for n in self.nodes.iter().filter(|n| !n.is_guest_paused) {
+            for t in
+                n.running_services.keys().filter(|t| !self.tickets_allowed_to_overlap.contains(t))
+            {
                 if let Some(other) = holders.insert(*t, &n.name) {
                     panic!(
                         "EXCL: ticket {t} runs at {other} and at {}\n{}",
@@ -127,8 +132,8 @@ impl World {
         }
     }
 
-    /// EPOCH: a ticket's term never decreases at a member, and all members agree on each term's
-    /// holder.
+    /// Panics if a ticket's term has decreased at node `i` since its member started, or if two
+    /// members disagree on the holder of a term (invariant EPOCH).
     pub(crate) fn assert_terms_consistent(&mut self, i: usize) {
         let n = &self.nodes[i];
         let Some(registry) = n.member.as_ref().and_then(Member::registry) else { return };

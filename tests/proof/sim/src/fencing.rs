@@ -6,7 +6,7 @@ use tierce_ticket::ids::{MemberName, SessionId};
 use tierce_ticket::member::Input;
 use tierce_ticket::remote_fencing::PowerOffPolicy;
 
-use crate::MS;
+use crate::NANOS_PER_MS;
 use crate::world::{SimEvent, World, sim_log};
 
 /// A fenced node restarts this long after it was powered off.
@@ -19,18 +19,18 @@ impl World {
         for i in 0..sites.len() {
             let others = sites.iter().filter(|name| **name != self.nodes[i].name);
             let targets = others.map(|name| (name.clone(), policy)).collect();
-            self.nodes[i].fence_targets = targets;
-            self.step(i, Input::SetFenceableSites(self.nodes[i].fence_targets.clone()));
+            self.nodes[i].fenceable_sites = targets;
+            self.step_member(i, Input::SetFenceableSites(self.nodes[i].fenceable_sites.clone()));
         }
     }
 
     /// Fencing operations that are still in progress will power nothing off.
     pub fn remove_fence_devices(&mut self) {
         for i in 0..self.nodes.len() {
-            if !std::mem::take(&mut self.nodes[i].fence_targets).is_empty()
+            if !std::mem::take(&mut self.nodes[i].fenceable_sites).is_empty()
                 && self.nodes[i].is_responsive()
             {
-                self.step(i, Input::SetFenceableSites(BTreeMap::new()));
+                self.step_member(i, Input::SetFenceableSites(BTreeMap::new()));
             }
         }
     }
@@ -45,10 +45,10 @@ impl World {
         if self.rng.chance_percent(self.fence_failure_percent) {
             return;
         }
-        let duration_ns = (50 + self.rng.below(150)) * MS;
+        let duration_ns = (50 + self.rng.below(150)) * NANOS_PER_MS;
         let (incarnation, site) =
             (self.nodes[requester].incarnation, self.node_index(site.as_str()));
-        self.schedule(
+        self.schedule_event(
             self.now + duration_ns,
             SimEvent::FencingDone { requester, incarnation, site, sessions },
         );
@@ -61,19 +61,19 @@ impl World {
         site: usize,
         sessions: BTreeSet<SessionId>,
     ) {
-        if !self.nodes[requester].fence_targets.contains_key(&self.nodes[site].name) {
+        if !self.nodes[requester].fenceable_sites.contains_key(&self.nodes[site].name) {
             return;
         }
         self.power_off(site);
         let fenced_incarnation = self.nodes[site].incarnation;
-        self.schedule(
-            self.now + REBOOT_DELAY_MS * MS,
+        self.schedule_event(
+            self.now + REBOOT_DELAY_MS * NANOS_PER_MS,
             SimEvent::PowerRestored { node: site, incarnation: fenced_incarnation },
         );
         if self.nodes[requester].incarnation == incarnation && self.nodes[requester].is_responsive()
         {
             for session in sessions {
-                self.step(requester, Input::PowerOffConfirmed(session));
+                self.step_member(requester, Input::PowerOffConfirmed(session));
             }
         }
     }

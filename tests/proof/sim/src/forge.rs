@@ -2,23 +2,23 @@
 //!
 //! The real `Member` code cannot be made to forge anything. So the leader appends a placeholder
 //! entry without effect, and the simulated network replaces it with the forgery on the way to the
-//! followers. If they accept it, their registries differ from the leader's, and the HIST check
-//! fails.
+//! followers. If they accept the forgery, their registries differ from the leader's. That violates
+//! the invariant that all members apply the same entries (HIST), and the run fails.
 
 use tierce_ticket::command::Command;
-use tierce_ticket::entry::{FenceTarget, FenceVote, Op, Payload, Proof, SiteState};
+use tierce_ticket::entry::{EntryPayload, FenceTarget, FenceVote, Op, Proof, SiteState};
 use tierce_ticket::ids::{Incarnation, MemberId, TicketId};
 use tierce_ticket::ledger::LedgerMessage;
 use tierce_ticket::member::Member;
 use tierce_ticket::message::{Envelope, Message};
 use tierce_ticket::registry::ActiveGrant;
 use tierce_ticket::signature::{
-    MemberKey, SignatureScheme as _, SignedStatement, SimulatedScheme, Statement,
+    MemberKey, SignatureScheme as _, SignedStatement, SimulatedSignatureScheme, Statement,
 };
 
 use crate::{World, member_name};
 
-const PLACEHOLDER_SITE: &str = "nobody";
+const FORGERY_PLACEHOLDER_SITE: &str = "nobody";
 
 impl World {
     /// The signature is valid only if `claimed_signer` is the member on `key_node`.
@@ -29,10 +29,13 @@ impl World {
         statement: Statement,
     ) -> SignedStatement {
         let node = &self.nodes[key_node];
-        let (cluster, _) =
-            node.member.as_ref().and_then(Member::identity).expect("the cluster is founded");
+        let (cluster, _) = node
+            .member
+            .as_ref()
+            .and_then(Member::cluster_and_member_id)
+            .expect("the cluster is founded");
         SignedStatement::new(
-            &SimulatedScheme(node.disk.store_id),
+            &SimulatedSignatureScheme(node.disk.store_id),
             cluster,
             claimed_signer,
             statement,
@@ -57,7 +60,7 @@ impl World {
         ticket: TicketId,
     ) -> Option<Vec<Vec<Op>>> {
         let member = self.nodes[forger].member.as_ref()?;
-        let (registry, (_, forger_id)) = (member.registry()?, member.identity()?);
+        let (registry, (_, forger_id)) = (member.registry()?, member.cluster_and_member_id()?);
         let ActiveGrant { session, site, term } = registry.ticket(ticket)?.holder()?;
         let victim = registry.configuration().member_id(site).filter(|id| *id != forger_id)?;
         let (to, _) = registry.open_sessions().find(|(id, _)| *id != session)?;
@@ -65,7 +68,7 @@ impl World {
         let target = FenceTarget::Session(session);
         let vote = |voter| FenceVote { voter, target, basis: Proof::Lapsed };
         let votes: Vec<FenceVote> = voters.iter().copied().map(vote).collect();
-        let key = SimulatedScheme(self.nodes[forger].disk.store_id).public_key();
+        let key = SimulatedSignatureScheme(self.nodes[forger].disk.store_id).public_key();
         let replaced_key = |id| Some(MemberKey { key, ..registry.member_key(id)?.clone() });
         let (incarnation, supersedes) = (Incarnation([7; 16]), Some(session));
         let open = Statement::Open {
@@ -117,10 +120,10 @@ impl World {
             let index = ledger.expect("the leader has a ledger").last_index().next();
             let note = self.forged_entries.len().to_string();
             self.forged_entries.push((index, ops));
-            self.submit(
+            self.submit_command(
                 forger,
                 Command::DeclareSite {
-                    site: member_name(PLACEHOLDER_SITE),
+                    site: member_name(FORGERY_PLACEHOLDER_SITE),
                     state: SiteState::Normal,
                     note,
                 },
@@ -137,9 +140,9 @@ impl World {
             return None;
         };
         for entry in &mut append.entries {
-            if let Payload::Batch(ops) = &mut entry.payload
+            if let EntryPayload::Batch(ops) = &mut entry.payload
                 && let [Op::DeclareSite { site, note, .. }] = ops.as_slice()
-                && site.as_str() == PLACEHOLDER_SITE
+                && site.as_str() == FORGERY_PLACEHOLDER_SITE
                 && let Some((index, forged)) = self.forged_entries.get(note.parse::<usize>().ok()?)
                 && *index == entry.index
             {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::entry::{FailoverMode, LossPolicy, Policy, RegrantCondition};
+use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition, TicketPolicy};
 use tierce_ticket::ids::{MemberName, RequestId, Term, TicketId, TicketName};
 use tierce_ticket::member::{Input, Member, Participation};
 use tierce_ticket::registry::Ownership;
@@ -23,8 +23,8 @@ pub fn ticket_name(s: &str) -> TicketName {
 
 /// A policy that allows a takeover as soon as the lease has expired, and does not limit the rate of
 /// moves.
-pub fn test_policy(mode: FailoverMode) -> Policy {
-    Policy {
+pub fn permissive_ticket_policy(mode: FailoverMode) -> TicketPolicy {
+    TicketPolicy {
         mode,
         regrant: RegrantCondition::Lapse,
         on_loss: LossPolicy::Stop,
@@ -41,11 +41,11 @@ pub fn log_tail(log: &str) -> String {
 }
 
 impl World {
-    pub fn submit(&mut self, node: usize, command: Command) -> RequestId {
+    pub fn submit_command(&mut self, node: usize, command: Command) -> RequestId {
         let request = self.allocate_request_id();
         sim_log!(self, "{:<6} asked   {} {command:?}", self.nodes[node].name, request.0);
-        self.history.record_request(self.now, request, &command);
-        self.step(node, Input::Command { request, command });
+        self.history_checker.record_request(self.now, request, &command);
+        self.step_member(node, Input::Command { request, command });
         request
     }
 
@@ -53,28 +53,31 @@ impl World {
     ///
     /// # Panics
     /// If there is no outcome within 15 s plus six promise durations of virtual time.
-    pub fn execute(&mut self, node: usize, command: Command) -> Outcome {
-        let request = self.submit(node, command);
+    pub fn execute_command(&mut self, node: usize, command: Command) -> CommandOutcome {
+        let request = self.submit_command(node, command);
         // Admitting a member takes several voter changes, which must be one promise duration apart
         // (R11).
         let timeout_ms = 15_000 + 6 * self.timing.promise.as_millis() as u64;
         let has_outcome =
-            self.run_until(timeout_ms, |w| w.nodes[node].outcomes.contains_key(&request));
+            self.run_until(timeout_ms, |w| w.nodes[node].command_outcomes.contains_key(&request));
         assert!(has_outcome, "the command timed out\n{}", log_tail(&self.log));
-        self.nodes[node].outcomes[&request].clone()
+        self.nodes[node].command_outcomes[&request].clone()
     }
 
-    /// Like `execute`, but panics unless the command succeeds.
-    pub fn execute_ok(&mut self, node: usize, command: Command) -> Option<Term> {
-        match self.execute(node, command) {
-            Outcome::Done { term, .. } => term,
+    /// Like `execute_command`, but panics unless the command succeeds.
+    pub fn execute_command_ok(&mut self, node: usize, command: Command) -> Option<Term> {
+        match self.execute_command(node, command) {
+            CommandOutcome::Done { term, .. } => term,
             other => panic!("expected done, got {other:?}\n{}", log_tail(&self.log)),
         }
     }
 
     /// The site whose services actually run, which may differ from the holder in the registry.
-    pub fn running_site(&self, ticket_id: TicketId) -> Option<&str> {
-        self.nodes.iter().find(|n| n.services.contains_key(&ticket_id)).map(|n| n.name.as_str())
+    pub fn site_running_ticket(&self, ticket_id: TicketId) -> Option<&str> {
+        self.nodes
+            .iter()
+            .find(|n| n.running_services.contains_key(&ticket_id))
+            .map(|n| n.name.as_str())
     }
 
     /// Returns `None` if the ticket is free, or if node `i` is down or has no registry.
@@ -115,13 +118,18 @@ impl World {
             "the cluster forms\n{}",
             log_tail(&w.log)
         );
-        w.run_for(500);
-        w.execute_ok(0, Command::SetTicket { name: ticket_name("web"), policy: test_policy(mode) });
-        let term =
-            w.execute_ok(0, Command::Grant { name: ticket_name("web"), to: member_name("a") });
+        w.run_for_ms(500);
+        w.execute_command_ok(
+            0,
+            Command::SetTicket { name: ticket_name("web"), policy: permissive_ticket_policy(mode) },
+        );
+        let term = w.execute_command_ok(
+            0,
+            Command::Grant { name: ticket_name("web"), to: member_name("a") },
+        );
         assert!(term.is_some());
         assert!(
-            w.run_until(1_000, |w| w.running_site(TicketId(1)) == Some("a")),
+            w.run_until(1_000, |w| w.site_running_ticket(TicketId(1)) == Some("a")),
             "{}",
             log_tail(&w.log)
         );

@@ -7,20 +7,20 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tierce_ticket::command::{Command, Outcome};
-use tierce_ticket::data::{DataEvent, Fork, Loss};
+use tierce_ticket::command::{Command, CommandOutcome};
+use tierce_ticket::data::{DataEvent, Loss, TimelineFork};
 use tierce_ticket::ids::{LogIndex, RequestId};
 use tierce_ticket::registry::RegistryEvent;
 
 #[derive(Debug, Default)]
-pub struct History {
+pub struct HistoryChecker {
     /// Promotions of data copies, each with the data loss that the ledger recorded for it. The
     /// `replication` module drains this queue and checks the actual loss.
-    pub(crate) unchecked_promotions: VecDeque<(Fork, Option<Loss>)>,
+    pub(crate) unchecked_promotions: VecDeque<(TimelineFork, Option<Loss>)>,
     applied_events: BTreeMap<LogIndex, Vec<RegistryEvent>>,
     pending_requests: BTreeMap<RequestId, PendingRequest>,
     /// Completion time and log index of each successful request, sorted by time.
-    completions: Vec<(u64, LogIndex)>,
+    completed_requests: Vec<(u64, LogIndex)>,
     acked_writes: BTreeMap<LogIndex, RequestId>,
 }
 
@@ -30,9 +30,14 @@ struct PendingRequest {
     is_read: bool,
 }
 
-impl History {
+impl HistoryChecker {
     /// Panics if another member applied a different entry at `index` (HIST).
-    pub fn record_applied(&mut self, member: &str, index: LogIndex, events: &[RegistryEvent]) {
+    pub fn record_applied_entry(
+        &mut self,
+        member: &str,
+        index: LogIndex,
+        events: &[RegistryEvent],
+    ) {
         for event in events.iter().filter(|_| !self.applied_events.contains_key(&index)) {
             if let RegistryEvent::Data { event: DataEvent::Promoted { fork, loss }, .. } = event {
                 self.unchecked_promotions.push_back((fork.clone(), *loss));
@@ -53,14 +58,15 @@ impl History {
     }
 
     /// Panics if the outcome violates linearizability.
-    pub fn record_outcome(&mut self, now: u64, request: RequestId, outcome: &Outcome) {
-        let (Some(pending), Outcome::Done { index, .. }) =
+    pub fn record_outcome(&mut self, now: u64, request: RequestId, outcome: &CommandOutcome) {
+        let (Some(pending), CommandOutcome::Done { index, .. }) =
             (self.pending_requests.remove(&request), outcome)
         else {
             return;
         };
-        let before = self.completions.partition_point(|(at, _)| *at < pending.submitted_at);
-        let newest = self.completions[..before].iter().map(|(_, i)| *i).max().unwrap_or_default();
+        let before = self.completed_requests.partition_point(|(at, _)| *at < pending.submitted_at);
+        let newest =
+            self.completed_requests[..before].iter().map(|(_, i)| *i).max().unwrap_or_default();
         if pending.is_read {
             let stale_read = format!("a read saw index {index} after {newest} had completed");
             assert!(*index >= newest, "linearizability: {stale_read}");
@@ -69,7 +75,7 @@ impl History {
             assert!(*index > newest, "linearizability: {misordered}");
             self.acked_writes.insert(*index, request);
         }
-        self.completions.push((now, *index));
+        self.completed_requests.push((now, *index));
     }
 
     /// `applied` is the highest index that any member has applied.

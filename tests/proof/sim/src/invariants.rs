@@ -14,13 +14,13 @@ use tierce_ticket::signature::{SignedStatement, Statement};
 /// The fence votes that have been sent. They are keyed by the voter's store, because a vote binds
 /// the voter across restarts until that store is replaced.
 #[derive(Debug, Default)]
-pub struct SentVotes {
+pub struct SentFenceVotes {
     votes: BTreeSet<(StoreId, FenceTarget)>,
 }
 
-impl SentVotes {
-    /// Records a fence vote. Panics on a promise that contradicts an earlier vote from `store`.
-    pub fn check_outgoing(&mut self, store: StoreId, message: &Message) {
+impl SentFenceVotes {
+    /// Panics if `message` promises a session that the voter with this `store` has voted to fence.
+    pub fn record_vote_or_verify_promise(&mut self, store: StoreId, message: &Message) {
         match message {
             Message::Signed(SignedStatement { statement: Statement::Vote(vote), .. }) => {
                 self.votes.insert((store, vote.target));

@@ -44,8 +44,8 @@ pub mod simulation;
 pub mod site;
 pub mod world;
 
-pub use helpers::{log_tail, member_name, test_policy, ticket_name};
+pub use helpers::{log_tail, member_name, permissive_ticket_policy, ticket_name};
 pub use world::World;
 
-/// Nanoseconds in a millisecond of virtual time.
-pub const MS: u64 = 1_000_000;
+/// The simulator counts virtual time in nanoseconds.
+pub const NANOS_PER_MS: u64 = 1_000_000;

@@ -189,7 +189,7 @@ impl Args {
     }
 
     fn report_failure(&self, seed: u64, plan: &FaultPlan, failure: &RunFailure) {
-        println!("seed {seed} at {:.3} s: {}", failure.at_ns as f64 / 1e9, failure.message);
+        println!("seed {seed} at {:.3} s: {}", failure.failed_at_ns as f64 / 1e9, failure.message);
         let liar = if self.liar { " --liar" } else { "" };
         println!("reproduce: tests/run sim --seed {seed} --faults {}{liar}", self.faults);
         println!("debug: add --events FILE, then run tierce trace replay FILE");
@@ -254,7 +254,7 @@ fn run_and_write_events(
 }
 
 fn accumulate_stats(total: &mut RunStats, stats: &RunStats) {
-    total.virtual_ns += stats.virtual_ns;
+    total.virtual_time_ns += stats.virtual_time_ns;
     total.member_steps += stats.member_steps;
     total.grants += stats.grants;
     total.acked_writes += stats.acked_writes;
@@ -266,7 +266,7 @@ fn accumulate_stats(total: &mut RunStats, stats: &RunStats) {
 }
 
 fn format_summary(stats: &RunStats, elapsed: Duration) -> String {
-    let virtual_s = stats.virtual_ns as f64 / 1e9;
+    let virtual_s = stats.virtual_time_ns as f64 / 1e9;
     format!(
         "{virtual_s:.0} s of virtual time in {:.1} s ({:.0} x), {} steps, {} grants, {} \
          acknowledged decisions",

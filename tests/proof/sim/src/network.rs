@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use tierce_tests::random::Random;
 
-use crate::MS;
+use crate::NANOS_PER_MS;
 
 #[derive(Clone, Debug)]
 pub struct Network {
     /// Minimum and maximum one-way latency.
-    pub delay_ms: (u64, u64),
+    pub latency_range_ms: (u64, u64),
     /// The share of messages that take ten times as long.
-    pub late_percent: u64,
+    pub late_message_percent: u64,
     /// The share of datagrams that are lost. Messages on streams are lost at a tenth of this rate,
     /// which models broken connections.
     pub loss_percent: u64,
@@ -23,8 +23,8 @@ pub struct Network {
 impl Network {
     pub fn healthy(delay_ms: (u64, u64)) -> Self {
         Self {
-            delay_ms,
-            late_percent: 0,
+            latency_range_ms: delay_ms,
+            late_message_percent: 0,
             loss_percent: 0,
             duplicate_percent: 0,
             blocked_links: BTreeSet::new(),
@@ -48,9 +48,9 @@ impl Network {
         };
         let mut arrivals = [0; 2];
         for a in &mut arrivals[..copies] {
-            let (min, max) = self.delay_ms;
-            *a = min * MS + rng.below((max - min) * MS + 1);
-            if rng.chance_percent(self.late_percent) {
+            let (min, max) = self.latency_range_ms;
+            *a = min * NANOS_PER_MS + rng.below((max - min) * NANOS_PER_MS + 1);
+            if rng.chance_percent(self.late_message_percent) {
                 *a *= 10;
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tierce_ticket::command::Outcome;
+use tierce_ticket::command::CommandOutcome;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::ids::{MemberName, PersistId, RequestId, SessionId, StoreId, Term, TicketId};
 use tierce_ticket::member::{Alarm, Effect, Member};
@@ -55,16 +55,17 @@ pub struct Node {
     pub clock: Clock,
     /// `None` while the process is down.
     pub member: Option<Member>,
-    /// Only the agent is stopped, as by SIGSTOP.
-    pub is_frozen: bool,
+    /// The member's process is stopped, as by SIGSTOP. The guard, the services and the clocks keep
+    /// running.
+    pub is_member_frozen: bool,
     /// The hypervisor has stopped the whole guest: agent, guard, services and clocks.
-    pub is_paused: bool,
+    pub is_guest_paused: bool,
     /// Incremented at each start and crash, to invalidate events scheduled before it.
     pub incarnation: u64,
     pub disk: Disk,
     pub pending_effects: VecDeque<Effect>,
     pub(crate) deferred_sends: Vec<DeferredSend>,
-    pub services: BTreeMap<TicketId, RunningService>,
+    pub running_services: BTreeMap<TicketId, RunningService>,
     /// The lease deadline that the guard last received for each ticket, on the node's clock.
     pub guard_deadlines: BTreeMap<TicketId, HolderTime>,
     pub session_deadline: HolderTime,
@@ -76,18 +77,18 @@ pub struct Node {
     /// healthy nor completes stops.
     pub is_runner_hung: bool,
     /// Messages that arrived while the node was frozen or paused.
-    pub(crate) inbox: Vec<QueuedMessage>,
+    pub(crate) message_backlog: Vec<QueuedMessage>,
     /// Peers that connected or disconnected while the agent was not running.
     pub missed_peer_changes: BTreeSet<usize>,
-    pub outcomes: BTreeMap<RequestId, Outcome>,
+    pub command_outcomes: BTreeMap<RequestId, CommandOutcome>,
     pub alarms: Vec<Alarm>,
     /// Whether the site reports itself as ready to take over tickets. It reports once per session.
-    pub is_ready: bool,
-    pub withholds_readiness: bool,
+    pub is_ready_for_takeover: bool,
+    pub withholds_readiness_report: bool,
     pub readiness_sent_for: Option<SessionId>,
     /// Incremented whenever the timer is set, so that earlier wake-ups are ignored.
-    pub timer_token: u64,
-    pub fence_targets: BTreeMap<MemberName, PowerOffPolicy>,
+    pub current_timer_id: u64,
+    pub fenceable_sites: BTreeMap<MemberName, PowerOffPolicy>,
 }
 
 impl Node {
@@ -98,31 +99,31 @@ impl Node {
             role,
             clock,
             member: None,
-            is_frozen: false,
-            is_paused: false,
+            is_member_frozen: false,
+            is_guest_paused: false,
             incarnation: 0,
             disk: Disk::new(store),
             pending_effects: VecDeque::new(),
             deferred_sends: Vec::new(),
-            services: BTreeMap::new(),
+            running_services: BTreeMap::new(),
             guard_deadlines: BTreeMap::new(),
             session_deadline: HolderTime::default(),
             unrenewed_tickets: BTreeSet::new(),
             stop_duration: StopDuration::WithinBudget,
             is_runner_hung: false,
-            inbox: Vec::new(),
+            message_backlog: Vec::new(),
             missed_peer_changes: BTreeSet::new(),
-            outcomes: BTreeMap::new(),
+            command_outcomes: BTreeMap::new(),
             alarms: Vec::new(),
-            is_ready: true,
-            withholds_readiness: false,
+            is_ready_for_takeover: true,
+            withholds_readiness_report: false,
             readiness_sent_for: None,
-            timer_token: 0,
-            fence_targets: BTreeMap::new(),
+            current_timer_id: 0,
+            fenceable_sites: BTreeMap::new(),
         }
     }
 
     pub fn is_responsive(&self) -> bool {
-        self.member.is_some() && !self.is_frozen && !self.is_paused
+        self.member.is_some() && !self.is_member_frozen && !self.is_guest_paused
     }
 }

@@ -11,11 +11,11 @@ use tierce_ticket::limits::COMMAND_TIMEOUT;
 use tierce_ticket::member::{Input, Participation};
 use tierce_ticket::timing::{Profile, Timing};
 
-use crate::disk::{Backup, DiskHealth};
+use crate::disk::{DiskHealth, StoreBackup};
 use crate::helpers::ticket_name;
 use crate::network::Network;
 use crate::node::StopDuration;
-use crate::{MS, World};
+use crate::{NANOS_PER_MS, World};
 
 pub const TICKET_NAMES: [&str; 2] = ["web", "db"];
 
@@ -319,12 +319,12 @@ fn random_fault_sequence(
 pub struct FaultInjector {
     /// Maps each node that was wiped, corrupted, rolled back or removed to its old store ID. At
     /// most a minority of the nodes is listed, so that the cluster keeps its quorum.
-    pub lost_stores: BTreeMap<usize, StoreId>,
+    pub lost_store_by_node: BTreeMap<usize, StoreId>,
     /// For each node whose removal was requested, the time until which that request may still
     /// commit. The node counts as lost until then, because a late commit would remove it even after
     /// its readmission.
-    pub removal_deadlines: BTreeMap<usize, u64>,
-    pub backups: BTreeMap<usize, Backup>,
+    pub removal_commit_deadlines: BTreeMap<usize, u64>,
+    pub backups: BTreeMap<usize, StoreBackup>,
 }
 
 impl FaultInjector {
@@ -332,16 +332,20 @@ impl FaultInjector {
     pub fn inject(&mut self, w: &mut World, config: &SimConfig, fault: &Fault) -> bool {
         self.prune_recovered_nodes(w);
         match *fault {
-            Fault::Crash(n) if w.nodes[n].member.is_some() && !w.nodes[n].is_paused => w.crash(n),
+            Fault::Crash(n) if w.nodes[n].member.is_some() && !w.nodes[n].is_guest_paused => {
+                w.crash_member(n);
+            }
             Fault::PowerOff(n) => w.power_off(n),
-            Fault::Start(n) if w.nodes[n].member.is_none() && !w.nodes[n].is_paused => {
+            Fault::Start(n) if w.nodes[n].member.is_none() && !w.nodes[n].is_guest_paused => {
                 w.start_member(n);
             }
-            Fault::Freeze(n) if w.nodes[n].is_responsive() => w.freeze(n),
-            Fault::Thaw(n) if w.nodes[n].is_frozen && !w.nodes[n].is_paused => w.thaw(n),
-            Fault::PauseGuest(n) if !w.nodes[n].is_paused => w.pause_guest(n),
-            Fault::ResumeGuest(n) if w.nodes[n].is_paused => w.resume_guest(n),
-            Fault::Isolate(n) => w.isolate(n),
+            Fault::Freeze(n) if w.nodes[n].is_responsive() => w.freeze_member(n),
+            Fault::Thaw(n) if w.nodes[n].is_member_frozen && !w.nodes[n].is_guest_paused => {
+                w.thaw_member(n);
+            }
+            Fault::PauseGuest(n) if !w.nodes[n].is_guest_paused => w.pause_guest(n),
+            Fault::ResumeGuest(n) if w.nodes[n].is_guest_paused => w.resume_guest(n),
+            Fault::Isolate(n) => w.isolate_node(n),
             Fault::CutOneWay(a, b) => {
                 w.network.blocked_links.insert((a, b));
             }
@@ -353,24 +357,24 @@ impl FaultInjector {
                 late_percent: late,
                 latency_factor,
             } => {
-                let base_delay = config.healthy_network().delay_ms;
-                w.network.delay_ms = (base_delay.0, base_delay.1 * latency_factor);
+                let base_delay = config.healthy_network().latency_range_ms;
+                w.network.latency_range_ms = (base_delay.0, base_delay.1 * latency_factor);
                 w.network.loss_percent = loss;
                 w.network.duplicate_percent = duplicate_percent;
-                w.network.late_percent = late;
+                w.network.late_message_percent = late;
             }
-            Fault::SlowDisk(n) => w.nodes[n].disk.max_latency_ns = 500 * MS,
+            Fault::SlowDisk(n) => w.nodes[n].disk.max_latency_ns = 500 * NANOS_PER_MS,
             Fault::FailDisk(n) => w.nodes[n].disk.health = DiskHealth::Failing,
             Fault::RepairDisk(n) => {
-                w.nodes[n].disk.max_latency_ns = MS;
+                w.nodes[n].disk.max_latency_ns = NANOS_PER_MS;
                 w.nodes[n].disk.health = DiskHealth::Healthy;
             }
             Fault::CorruptStore(n) if self.may_lose_store(w, n) => {
-                self.lost_stores.insert(n, w.nodes[n].disk.store_id);
+                self.lost_store_by_node.insert(n, w.nodes[n].disk.store_id);
                 w.nodes[n].disk.is_corrupt = true;
             }
-            Fault::WipeStore(n) if self.may_lose_store(w, n) && !w.nodes[n].is_paused => {
-                self.lost_stores.entry(n).or_insert(w.nodes[n].disk.store_id);
+            Fault::WipeStore(n) if self.may_lose_store(w, n) && !w.nodes[n].is_guest_paused => {
+                self.lost_store_by_node.entry(n).or_insert(w.nodes[n].disk.store_id);
                 self.restart_with_empty_store(w, n);
             }
             Fault::BackupStore(n) => {
@@ -378,17 +382,17 @@ impl FaultInjector {
             }
             Fault::RestoreStore { node, with_reboot } if self.may_restore_backup(w, node) => {
                 let Some(backup) = self.backups.remove(&node) else { return false };
-                self.lost_stores.entry(node).or_insert(w.nodes[node].disk.store_id);
+                self.lost_store_by_node.entry(node).or_insert(w.nodes[node].disk.store_id);
                 if with_reboot {
                     w.power_off(node);
                 } else {
-                    w.crash(node);
+                    w.crash_member(node);
                 }
                 w.restore_store(node, backup);
                 w.start_member(node);
             }
             Fault::SetClockRate(n, ppm) => w.set_clock_rate(n, ppm),
-            Fault::Restart(n) => return Self::restart(w, n),
+            Fault::Restart(n) => return Self::restart_member(w, n),
             Fault::SetSlowStop(n, slow) => {
                 w.nodes[n].stop_duration =
                     if slow { StopDuration::OverBudget } else { StopDuration::WithinBudget };
@@ -401,9 +405,10 @@ impl FaultInjector {
                 let is_submitted =
                     Self::try_submit(w, via, Command::Remove { name: w.nodes[node].name.clone() });
                 if is_submitted {
-                    self.lost_stores.entry(node).or_insert(w.nodes[node].disk.store_id);
+                    self.lost_store_by_node.entry(node).or_insert(w.nodes[node].disk.store_id);
                     let commit_window = config.timing().promise * 4 + COMMAND_TIMEOUT * 2;
-                    self.removal_deadlines.insert(node, w.now + commit_window.as_nanos() as u64);
+                    self.removal_commit_deadlines
+                        .insert(node, w.now + commit_window.as_nanos() as u64);
                 }
                 return is_submitted;
             }
@@ -452,17 +457,17 @@ impl FaultInjector {
         true
     }
 
-    /// Removes readmitted nodes from `lost_stores`. Every active member must list the node as a
-    /// voter in both its committed and its newest configuration. Otherwise the admission could
+    /// Removes readmitted nodes from `lost_store_by_node`. Every active member must list the node
+    /// as a voter in both its committed and its newest configuration. Otherwise the admission could
     /// still be overwritten, or a removal is pending. Does nothing while a member with an intact
     /// store is down, because its log cannot be inspected.
     pub fn prune_recovered_nodes(&mut self, w: &World) {
         let is_up_or_lost =
-            |n: &usize| w.nodes[*n].member.is_some() || self.lost_stores.contains_key(n);
+            |n: &usize| w.nodes[*n].member.is_some() || self.lost_store_by_node.contains_key(n);
         if !(0..w.nodes.len()).all(|n| is_up_or_lost(&n)) {
             return;
         }
-        self.lost_stores.retain(|n, store| {
+        self.lost_store_by_node.retain(|n, store| {
             let node = &w.nodes[*n];
             let member = node.member.as_ref();
             let is_active = member.is_some_and(|m| *m.participation() == Participation::Active);
@@ -478,7 +483,7 @@ impl FaultInjector {
                         })
                     })
                 });
-            let removing = self.removal_deadlines.get(n).is_some_and(|until| w.now < *until);
+            let removing = self.removal_commit_deadlines.get(n).is_some_and(|until| w.now < *until);
             removing
                 || node.disk.is_corrupt
                 || node.disk.store_id == *store
@@ -488,7 +493,8 @@ impl FaultInjector {
     }
 
     fn may_lose_store(&self, w: &World, n: usize) -> bool {
-        self.lost_stores.contains_key(&n) || self.lost_stores.len() < (w.nodes.len() - 1) / 2
+        self.lost_store_by_node.contains_key(&n)
+            || self.lost_store_by_node.len() < (w.nodes.len() - 1) / 2
     }
 
     /// A rollback is reliably detected only if all other members are reachable (R5c).
@@ -502,23 +508,24 @@ impl FaultInjector {
 
     pub fn restart_with_empty_store(&mut self, w: &mut World, n: usize) {
         if w.nodes[n].member.is_some() {
-            w.crash(n);
+            w.crash_member(n);
         }
         w.wipe_store(n);
         w.start_member(n);
     }
 
     /// Replaces a running process without a pause, as an upgrade does.
-    fn restart(w: &mut World, n: usize) -> bool {
+    fn restart_member(w: &mut World, n: usize) -> bool {
         let running = w.nodes[n].is_responsive();
         if running {
-            w.crash(n);
+            w.crash_member(n);
             w.start_member(n);
         }
         running
     }
 
-    /// A fence device cuts the power of a site and proves it to the others.
+    /// Cuts the power of site `n` as a fence device would, and passes the proof to another member.
+    /// Returns `false` without doing so if no member knows an open session of the site.
     fn power_off_with_proof(w: &mut World, n: usize) -> bool {
         let session = w.nodes.iter().find_map(|x| {
             let registry = x.member.as_ref()?.registry()?;
@@ -528,7 +535,7 @@ impl FaultInjector {
         w.power_off(n);
         // Giving the proof to one member is enough, because that member forwards it to the others.
         if let Some(i) = (0..w.nodes.len()).find(|i| *i != n && w.nodes[*i].is_responsive()) {
-            w.step(i, Input::PowerOffConfirmed(session));
+            w.step_member(i, Input::PowerOffConfirmed(session));
         }
         true
     }
@@ -542,7 +549,7 @@ impl FaultInjector {
     fn try_submit(w: &mut World, via: usize, command: Command) -> bool {
         let is_responsive = w.nodes[via].is_responsive();
         if is_responsive {
-            w.submit(via, command);
+            w.submit_command(via, command);
         }
         is_responsive
     }

@@ -11,10 +11,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::data::{
-    Certainty, CopyContext, CopyManager, CopyRole, CopyStep, DataOp, Fork, MaxLoss, Position,
-    RejoinPolicy, ReplicationState, ServiceIntent, StoreObservation, Unit,
+    Certainty, CopyContext, CopyManager, CopyRole, CopyStep, DataOp, MaxLoss, Position,
+    RejoinPolicy, ReplicationState, ServiceIntent, StoreObservation, TimelineFork, Unit,
 };
 use tierce_ticket::entry::FailoverMode;
 use tierce_ticket::holder::Holder;
@@ -22,15 +22,15 @@ use tierce_ticket::ids::{CopyName, RequestId, Term, TicketId};
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::{ActiveGrant, Registry, ReleaseCondition};
 
-use crate::helpers::{log_tail, test_policy, ticket_name};
+use crate::helpers::{log_tail, permissive_ticket_policy, ticket_name};
 use crate::plan::{Fault, FaultInjector, SimConfig, TICKET_NAMES};
 use crate::world::sim_log;
-use crate::{MS, World};
+use crate::{NANOS_PER_MS, World};
 
-const TICKET: TicketId = TicketId(1);
+const REPLICATED_TICKET: TicketId = TicketId(1);
 const STEP_INTERVAL_MS: u64 = 20;
 /// The probability, per step, that an idle agent inspects its store.
-const IDLE_POLL_PERCENT: u64 = 10;
+const IDLE_STORE_POLL_CHANCE_PERCENT: u64 = 10;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReplicationStats {
@@ -38,23 +38,24 @@ pub struct ReplicationStats {
     pub promotions: u64,
     /// Acknowledged writes that promotions discarded, as permitted by `max-loss`.
     pub lost_writes: u64,
-    /// Copies that had diverged, and were seeded again.
-    pub rejoins: u64,
+    /// Counts the copies that were rewound or seeded from another copy. The simulator treats both
+    /// as a full copy.
+    pub reseeded_copies: u64,
 }
 
 /// One site's simulated database, and the state of the agent that manages it.
 #[derive(Debug, Default)]
-struct SiteStore {
-    /// The timeline of each write. A timeline has one writer, so offset and timeline identify a
-    /// write.
-    log: Vec<u32>,
+struct SiteDatabase {
+    /// The database's log, with one element per write. A timeline has only one writer, so the
+    /// offset and the timeline identify a write.
+    timeline_by_offset: Vec<u32>,
     timeline: u32,
     /// `None` on a standby.
     primary_term: Option<Term>,
     upstream: Option<usize>,
     sync_standbys: BTreeSet<CopyName>,
     write_ceiling: u64,
-    manager: CopyManager,
+    copy_manager: CopyManager,
     agent_incarnation: u64,
     /// The term of the promotion in progress, and its remaining steps.
     pending_promotion: Option<(Term, VecDeque<CopyStep>)>,
@@ -70,10 +71,10 @@ struct PendingCommit {
 
 struct ReplicationSim {
     world: World,
-    sites: Vec<SiteStore>,
-    max_loss: u64,
-    /// The writes acknowledged to the client, in the format of `SiteStore::log`. Truncated when a
-    /// promotion discards writes.
+    sites: Vec<SiteDatabase>,
+    max_lost_writes: u64,
+    /// The writes acknowledged to the client, in the format of `SiteDatabase::timeline_by_offset`.
+    /// Truncated when a promotion discards writes.
     acked_writes: Vec<u32>,
     stats: ReplicationStats,
 }
@@ -87,7 +88,7 @@ pub fn run_fault_rounds(seed: u64, rounds: usize) -> ReplicationStats {
     for _ in 0..rounds {
         sim.run_fault_round(&config);
     }
-    sim.run_for(5_000);
+    sim.run_for_ms(5_000);
     sim.run_until_write_acked();
     sim.stats
 }
@@ -95,10 +96,10 @@ pub fn run_fault_rounds(seed: u64, rounds: usize) -> ReplicationStats {
 /// Cuts the primary off from the other sites, but not from the arbitrators.
 pub fn assert_primary_survives_site_partition(seed: u64) {
     let (mut sim, config) = ReplicationSim::new(seed);
-    sim.run_for(6_000);
+    sim.run_for_ms(6_000);
     let others = 1..config.site_count;
     sim.world.network.blocked_links.extend(others.flat_map(|site| [(0, site), (site, 0)]));
-    sim.run_for(4_000);
+    sim.run_for_ms(4_000);
     sim.run_until_write_acked();
     assert!(
         sim.sites[0].primary_term.is_some(),
@@ -119,13 +120,13 @@ impl ReplicationSim {
             config.healthy_network(),
         );
         let sites = (0..config.site_count)
-            .map(|_| SiteStore { timeline: 1, ..SiteStore::default() })
+            .map(|_| SiteDatabase { timeline: 1, ..SiteDatabase::default() })
             .collect();
         let max_loss = if seed % 2 == 1 { 0 } else { 100 };
         let mut sim = Self {
             world: w,
             sites,
-            max_loss,
+            max_lost_writes: max_loss,
             acked_writes: Vec::new(),
             stats: ReplicationStats::default(),
         };
@@ -136,19 +137,22 @@ impl ReplicationSim {
     fn bootstrap(&mut self) {
         let w = &mut self.world;
         w.logging = true;
-        w.start_all();
+        w.start_all_members();
         assert!(w.run_until(20_000, World::all_members_active), "the cluster does not form");
         let name = ticket_name(TICKET_NAMES[0]);
-        w.execute_ok(
+        w.execute_command_ok(
             0,
-            Command::SetTicket { name: name.clone(), policy: test_policy(FailoverMode::Auto) },
+            Command::SetTicket {
+                name: name.clone(),
+                policy: permissive_ticket_policy(FailoverMode::Auto),
+            },
         );
-        let max_loss = Some(MaxLoss::Log(Unit::Transactions.amount(self.max_loss)));
+        let max_loss = Some(MaxLoss::Log(Unit::Transactions.amount(self.max_lost_writes)));
         let op = Box::new(DataOp::Configure { max_loss });
-        w.execute_ok(0, Command::Data { name: name.clone(), op });
-        self.run_for(2_000);
+        w.execute_command_ok(0, Command::Data { name: name.clone(), op });
+        self.run_for_ms(2_000);
         let to = self.world.nodes[0].name.clone();
-        self.world.execute_ok(0, Command::Grant { name, to });
+        self.world.execute_command_ok(0, Command::Grant { name, to });
         self.run_until_write_acked();
         self.stats = ReplicationStats::default();
     }
@@ -193,17 +197,17 @@ impl ReplicationSim {
             injector.inject(&mut self.world, config, &fault);
             repairs.push(repair);
             let duration_ms = self.world.rng.below(3_000);
-            self.run_for(duration_ms);
+            self.run_for_ms(duration_ms);
         }
         sim_log!(self.world, "world  the faults end");
         for repair in repairs {
             injector.inject(&mut self.world, config, &repair);
         }
         let idle_ms = self.world.rng.below(4_000);
-        self.run_for(idle_ms);
+        self.run_for_ms(idle_ms);
     }
 
-    fn run_for(&mut self, ms: u64) {
+    fn run_for_ms(&mut self, ms: u64) {
         (0..ms / STEP_INTERVAL_MS).for_each(|_| self.step());
     }
 
@@ -225,18 +229,21 @@ impl ReplicationSim {
     }
 
     fn step(&mut self) {
-        self.world.run_for(STEP_INTERVAL_MS);
+        self.world.run_for_ms(STEP_INTERVAL_MS);
         for i in 0..self.sites.len() {
             // Demote a primary, and abort a promotion, once the site no longer runs the ticket
             // under that term. In production, the agent or the guard does this.
-            let term = self.world.nodes[i].services.get(&TICKET).map(|running| running.term);
+            let term = self.world.nodes[i]
+                .running_services
+                .get(&REPLICATED_TICKET)
+                .map(|running| running.term);
             let site = &mut self.sites[i];
             site.primary_term.take_if(|store_term| Some(*store_term) != term);
             site.pending_promotion.take_if(|(store_term, _)| Some(*store_term) != term);
         }
         for i in 0..self.sites.len() {
             self.assert_promotion_loss_bounded();
-            self.replicate(i);
+            self.replicate_from_upstream(i);
             self.write_if_primary(i);
             if self.world.nodes[i].is_responsive() {
                 self.step_copy_manager(i);
@@ -252,18 +259,21 @@ impl ReplicationSim {
             |i: usize| self.world.nodes[i].member.is_some() || self.sites[i].primary_term.is_some();
         let linked = !cut(from, to) && !cut(to, from) && up(from) && up(to);
         let (source, standby) = (&self.sites[from], &self.sites[to]);
-        linked && standby.upstream == Some(from) && source.log.starts_with(&standby.log)
+        linked
+            && standby.upstream == Some(from)
+            && source.timeline_by_offset.starts_with(&standby.timeline_by_offset)
     }
 
-    fn replicate(&mut self, i: usize) {
+    fn replicate_from_upstream(&mut self, i: usize) {
         let Some(from) = self.sites[i].upstream.filter(|from| self.is_streaming(*from, i)) else {
             return;
         };
-        let (source, replicated) = (&self.sites[from], self.sites[i].log.len());
-        let end = source.log.len().min(replicated + self.world.rng.below(6) as usize);
-        let timeline = source.log.get(end).copied().unwrap_or(source.timeline);
-        let received = source.log[replicated..end].to_vec();
-        self.sites[i].log.extend(received);
+        let (source, replicated) = (&self.sites[from], self.sites[i].timeline_by_offset.len());
+        let end =
+            source.timeline_by_offset.len().min(replicated + self.world.rng.below(6) as usize);
+        let timeline = source.timeline_by_offset.get(end).copied().unwrap_or(source.timeline);
+        let received = source.timeline_by_offset[replicated..end].to_vec();
+        self.sites[i].timeline_by_offset.extend(received);
         self.sites[i].timeline = timeline;
     }
 
@@ -272,22 +282,24 @@ impl ReplicationSim {
         if site.primary_term.is_none() {
             return;
         }
-        if self.max_loss == 0 || (site.log.len() as u64) < site.write_ceiling {
-            site.log.push(site.timeline);
+        if self.max_lost_writes == 0 || (site.timeline_by_offset.len() as u64) < site.write_ceiling
+        {
+            site.timeline_by_offset.push(site.timeline);
         }
         let site = &self.sites[i];
         let standbys = site.sync_standbys.iter().map(|name| self.world.node_index(name.as_str()));
-        let replicated =
-            standbys.map(|to| if self.is_streaming(i, to) { self.sites[to].log.len() } else { 0 });
-        let end = replicated.min().unwrap_or(site.log.len());
-        let has_acked_writes = site.log.starts_with(&self.acked_writes);
+        let replicated = standbys.map(|to| {
+            if self.is_streaming(i, to) { self.sites[to].timeline_by_offset.len() } else { 0 }
+        });
+        let end = replicated.min().unwrap_or(site.timeline_by_offset.len());
+        let has_acked_writes = site.timeline_by_offset.starts_with(&self.acked_writes);
         assert!(
             has_acked_writes,
             "WRITER: the primary at {i} lacks writes\n{}",
             log_tail(&self.world.log)
         );
         let acked_len = self.acked_writes.len();
-        self.acked_writes.extend(site.log.get(acked_len..end).unwrap_or_default());
+        self.acked_writes.extend(site.timeline_by_offset.get(acked_len..end).unwrap_or_default());
     }
 
     fn observe_store(&self, i: usize) -> StoreObservation {
@@ -296,10 +308,15 @@ impl ReplicationSim {
         StoreObservation {
             role: if site.primary_term.is_some() { CopyRole::Primary } else { CopyRole::Standby },
             system_id: "db".to_owned(),
-            position: Some(Position { timeline: site.timeline, offset: site.log.len() as u64 }),
-            replicas: replicas.map(|to| (name(to), self.sites[to].log.len() as u64)).collect(),
+            position: Some(Position {
+                timeline: site.timeline,
+                offset: site.timeline_by_offset.len() as u64,
+            }),
+            replicas: replicas
+                .map(|to| (name(to), self.sites[to].timeline_by_offset.len() as u64))
+                .collect(),
             synchronous: site.sync_standbys.clone(),
-            write_limit: (self.max_loss > 0).then_some(site.write_ceiling),
+            write_limit: (self.max_lost_writes > 0).then_some(site.write_ceiling),
             upstream: site.upstream.map(name),
             streaming: site.upstream.is_some_and(|from| self.is_streaming(from, i)),
             ..StoreObservation::default()
@@ -311,18 +328,20 @@ impl ReplicationSim {
     }
 
     fn replication_state(&self, i: usize) -> Option<&ReplicationState> {
-        self.registry(i)?.ticket(TICKET)?.data.as_deref()
+        self.registry(i)?.ticket(REPLICATED_TICKET)?.data.as_deref()
     }
 
     fn step_copy_manager(&mut self, i: usize) -> Option<()> {
         let (now, node, site) = (self.world.now, &mut self.world.nodes[i], &mut self.sites[i]);
         if std::mem::replace(&mut site.agent_incarnation, node.incarnation) != node.incarnation {
-            (site.manager, site.pending_commit, site.pending_promotion) = Default::default();
+            (site.copy_manager, site.pending_commit, site.pending_promotion) = Default::default();
         }
-        site.manager.rejoin_policy = RejoinPolicy::Reseed;
+        site.copy_manager.rejoin_policy = RejoinPolicy::Reseed;
         if let Some(commit) = site.pending_commit.take() {
-            match node.outcomes.remove(&commit.request) {
-                Some(Outcome::Done { .. }) => site.manager.on_step_succeeded(&commit.step),
+            match node.command_outcomes.remove(&commit.request) {
+                Some(CommandOutcome::Done { .. }) => {
+                    site.copy_manager.on_step_succeeded(&commit.step);
+                }
                 None if now < commit.deadline_ns => site.pending_commit = Some(commit),
                 _ => site.pending_promotion = None,
             }
@@ -330,7 +349,7 @@ impl ReplicationSim {
         }
         self.resolve_stalled_move(i);
         (self.sites[i].pending_promotion.is_some()
-            || self.world.rng.chance_percent(IDLE_POLL_PERCENT))
+            || self.world.rng.chance_percent(IDLE_STORE_POLL_CHANCE_PERCENT))
         .then_some(())?;
         let step = self.next_copy_step(i)?;
         self.execute_copy_step(i, step);
@@ -342,7 +361,8 @@ impl ReplicationSim {
     /// which simulates waiting for a timeout.
     fn resolve_stalled_move(&mut self, i: usize) -> Option<()> {
         self.world.rng.chance_percent(1).then_some(())?;
-        let (t, local_site) = (self.registry(i)?.ticket(TICKET)?, &self.world.nodes[i].name);
+        let (t, local_site) =
+            (self.registry(i)?.ticket(REPLICATED_TICKET)?, &self.world.nodes[i].name);
         let ActiveGrant { term, .. } = t.holder().filter(|grant| grant.site == local_site)?;
         let (name, note) = (t.name.clone(), String::new());
         let command = match t.release_condition(local_site, term, false) {
@@ -354,12 +374,15 @@ impl ReplicationSim {
                 note,
             },
         };
-        self.world.submit(i, command);
+        self.world.submit_command(i, command);
         Some(())
     }
 
     fn next_copy_step(&mut self, i: usize) -> Option<CopyStep> {
-        let serving_term = self.world.nodes[i].services.get(&TICKET).map(|running| running.term);
+        let serving_term = self.world.nodes[i]
+            .running_services
+            .get(&REPLICATED_TICKET)
+            .map(|running| running.term);
         let site = &mut self.sites[i];
         if let Some((_, steps)) = &mut site.pending_promotion {
             let step = steps.pop_front();
@@ -371,7 +394,7 @@ impl ReplicationSim {
         let (observation, registry, local_site) =
             (self.observe_store(i), self.registry(i)?, &self.world.nodes[i].name);
         let others: Vec<_> =
-            registry.site_names().into_iter().filter(|s| s != local_site).collect();
+            registry.voting_site_names().into_iter().filter(|s| s != local_site).collect();
         let alive = others.iter().filter(|s| registry.newest_open_session(s).is_some());
         let alive: Vec<_> = alive.map(CopyName::from).collect();
         let others: Vec<_> = others.iter().map(CopyName::from).collect();
@@ -385,27 +408,27 @@ impl ReplicationSim {
             },
             other_copies: &others,
             live_copies: &alive,
-            data: self.replication_state(i)?,
+            replication_state: self.replication_state(i)?,
             observation: &observation,
             ceiling_headroom: 50,
-            floor: 0,
+            min_takeover_offset: 0,
         };
-        let mut manager = self.sites[i].manager.clone();
+        let mut manager = self.sites[i].copy_manager.clone();
         let promotion =
             promotion_term.and_then(|term| Some((term, manager.promotion_steps(&context)?.into())));
         let step = if promotion.is_some() { None } else { manager.next_step(&context) };
-        (self.sites[i].manager, self.sites[i].pending_promotion) = (manager, promotion);
+        (self.sites[i].copy_manager, self.sites[i].pending_promotion) = (manager, promotion);
         step
     }
 
     fn execute_copy_step(&mut self, i: usize, step: CopyStep) {
-        self.sites[i].manager.on_step_started(&step);
+        self.sites[i].copy_manager.on_step_started(&step);
         match &step {
             CopyStep::Commit(op) => {
                 let command =
                     Command::Data { name: ticket_name(TICKET_NAMES[0]), op: Box::new(op.clone()) };
-                let request = self.world.submit(i, command);
-                let deadline_ns = self.world.now + 2_000 * MS;
+                let request = self.world.submit_command(i, command);
+                let deadline_ns = self.world.now + 2_000 * NANOS_PER_MS;
                 self.sites[i].pending_commit = Some(PendingCommit { request, step, deadline_ns });
                 return;
             }
@@ -420,14 +443,16 @@ impl ReplicationSim {
             CopyStep::Promote(timeline) => self.promote(i, *timeline),
             CopyStep::Rewind { from, .. } | CopyStep::Seed(from) => {
                 let from = self.world.node_index(from.as_str());
-                let (log, timeline) = (self.sites[from].log.clone(), self.sites[from].timeline);
+                let (log, timeline) =
+                    (self.sites[from].timeline_by_offset.clone(), self.sites[from].timeline);
                 let site = &mut self.sites[i];
-                (site.log, site.timeline, site.upstream) = (log, timeline, Some(from));
-                site.manager.rejoin_note = Some(String::new());
-                self.stats.rejoins += 1;
+                (site.timeline_by_offset, site.timeline, site.upstream) =
+                    (log, timeline, Some(from));
+                site.copy_manager.rejoin_note = Some(String::new());
+                self.stats.reseeded_copies += 1;
             }
         }
-        self.sites[i].manager.on_step_succeeded(&step);
+        self.sites[i].copy_manager.on_step_succeeded(&step);
     }
 
     fn promote(&mut self, i: usize, timeline: u32) {
@@ -440,14 +465,16 @@ impl ReplicationSim {
     /// Checks each new promotion against `max_loss` and the bound in the ledger (LOSS). Then
     /// removes the lost writes from `acked_writes`.
     fn assert_promotion_loss_bounded(&mut self) {
-        while let Some((Fork { copy: site, from, .. }, loss)) =
-            self.world.history.unchecked_promotions.pop_front()
+        while let Some((TimelineFork { copy: site, from, .. }, loss)) =
+            self.world.history_checker.unchecked_promotions.pop_front()
         {
-            let log = &self.sites[self.world.node_index(site.as_str())].log[..from.offset as usize];
+            let log = &self.sites[self.world.node_index(site.as_str())].timeline_by_offset
+                [..from.offset as usize];
             let kept = log.iter().zip(&self.acked_writes).take_while(|(a, b)| a == b).count();
             let lost = (self.acked_writes.len() - kept) as u64;
             let recorded_loss = loss.filter(|loss| loss.certainty == Certainty::Bound);
-            let allowed = recorded_loss.map_or(0, |loss| loss.amount.count).min(self.max_loss);
+            let allowed =
+                recorded_loss.map_or(0, |loss| loss.amount.count).min(self.max_lost_writes);
             assert!(
                 lost <= allowed,
                 "LOSS: {site} loses {lost} writes, the bound is {allowed}\n{}",

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use tierce_ticket::command::{Command, Outcome};
-use tierce_ticket::entry::{FailoverMode, Policy, Proof, RegrantCondition};
+use tierce_ticket::command::{Command, CommandOutcome};
+use tierce_ticket::entry::{FailoverMode, Proof, RegrantCondition, TicketPolicy};
 use tierce_ticket::ids::TicketId;
 use tierce_ticket::member::{Member, Participation};
 use tierce_ticket::registry::{FreeReason, Ownership, Registry};
@@ -13,11 +13,11 @@ use tierce_ticket::remote_fencing::PowerOffPolicy;
 use tierce_ticket::replay::RecordedEvent;
 
 use crate::disk::DiskHealth;
-use crate::helpers::{member_name, test_policy, ticket_name};
+use crate::helpers::{member_name, permissive_ticket_policy, ticket_name};
 use crate::node::StopDuration;
 use crate::plan::{FaultInjector, FaultPlan, SimConfig, TICKET_NAMES};
 use crate::world::sim_log;
-use crate::{MS, World};
+use crate::{NANOS_PER_MS, World};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FaultCount {
@@ -29,7 +29,7 @@ pub struct FaultCount {
 #[derive(Clone, Debug, Default)]
 pub struct RunStats {
     pub faults_by_kind: BTreeMap<&'static str, FaultCount>,
-    pub virtual_ns: u64,
+    pub virtual_time_ns: u64,
     pub member_steps: u64,
     pub grants: u64,
     pub acked_writes: u64,
@@ -48,19 +48,19 @@ pub fn is_catching_panics() -> bool {
 pub struct RunFailure {
     pub message: String,
     /// Virtual time, not wall-clock time.
-    pub at_ns: u64,
+    pub failed_at_ns: u64,
     /// Empty unless logging was enabled.
     pub log: String,
 }
 
 /// Deterministic: the same seed and plan give the same result.
 pub fn run_plan(seed: u64, plan: &FaultPlan, logging: bool) -> Result<RunStats, RunFailure> {
-    run_with_capture(seed, plan, if logging { Capture::Log } else { Capture::Nothing }).0
+    run_with_capture(seed, plan, if logging { CaptureMode::Log } else { CaptureMode::Nothing }).0
 }
 
 /// Like `run_plan`, but returns the log even if the run succeeds.
 pub fn run_with_log(seed: u64, plan: &FaultPlan) -> (Result<RunStats, RunFailure>, String) {
-    let (result, w) = run_with_capture(seed, plan, Capture::Log);
+    let (result, w) = run_with_capture(seed, plan, CaptureMode::Log);
     (result, w.log)
 }
 
@@ -69,12 +69,12 @@ pub fn run_with_events(
     seed: u64,
     plan: &FaultPlan,
 ) -> (Result<RunStats, RunFailure>, Vec<RecordedEvent>) {
-    let (result, w) = run_with_capture(seed, plan, Capture::Events);
+    let (result, w) = run_with_capture(seed, plan, CaptureMode::Events);
     (result, w.recorded_events.unwrap_or_default())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Capture {
+enum CaptureMode {
     Nothing,
     Log,
     Events,
@@ -83,7 +83,7 @@ enum Capture {
 fn run_with_capture(
     seed: u64,
     plan: &FaultPlan,
-    capture: Capture,
+    capture: CaptureMode,
 ) -> (Result<RunStats, RunFailure>, World) {
     let config = SimConfig::from_seed(seed);
     let mut w = World::new_stopped(
@@ -93,18 +93,20 @@ fn run_with_capture(
         config.timing(),
         config.healthy_network(),
     );
-    w.logging = capture == Capture::Log;
-    w.recorded_events = (capture == Capture::Events).then(Vec::new);
+    w.logging = capture == CaptureMode::Log;
+    w.recorded_events = (capture == CaptureMode::Events).then(Vec::new);
     let mut stats = RunStats::default();
     CATCHING_PANICS.set(true);
-    let outcome = catch_unwind(AssertUnwindSafe(|| simulate(&mut w, &config, plan, &mut stats)));
+    let outcome = catch_unwind(AssertUnwindSafe(|| {
+        inject_plan_and_assert_recovery(&mut w, &config, plan, &mut stats);
+    }));
     CATCHING_PANICS.set(false);
     let result = match outcome {
         Ok(()) => {
-            stats.virtual_ns = w.now;
-            stats.member_steps = w.member_steps;
+            stats.virtual_time_ns = w.now;
+            stats.member_steps = w.member_step_count;
             stats.grants = w.term_holders.len() as u64;
-            stats.acked_writes = w.history.acked_write_count() as u64;
+            stats.acked_writes = w.history_checker.acked_write_count() as u64;
             if !w.forged_entries.is_empty() {
                 let injected = w.forged_entries.len() as u64;
                 stats
@@ -117,22 +119,27 @@ fn run_with_capture(
             let message = e.downcast_ref::<String>().cloned();
             let message = message.or_else(|| e.downcast_ref::<&str>().map(|s| (*s).to_owned()));
             let message = message.unwrap_or_else(|| "panic without a message".to_owned());
-            Err(RunFailure { message, at_ns: w.now, log: w.log.clone() })
+            Err(RunFailure { message, failed_at_ns: w.now, log: w.log.clone() })
         }
     };
     (result, w)
 }
 
-fn simulate(w: &mut World, config: &SimConfig, plan: &FaultPlan, stats: &mut RunStats) {
+fn inject_plan_and_assert_recovery(
+    w: &mut World,
+    config: &SimConfig,
+    plan: &FaultPlan,
+    stats: &mut RunStats,
+) {
     bootstrap_cluster(w, config);
     let started_at = w.now;
     let mut injector = FaultInjector::default();
     for (at, fault) in plan {
-        let due = started_at + at * MS;
+        let due = started_at + at * NANOS_PER_MS;
         if due > w.now {
-            w.run_for((due - w.now) / MS);
+            w.run_for_ms((due - w.now) / NANOS_PER_MS);
         }
-        let is_held = w.nodes.iter().any(|n| !n.services.is_empty());
+        let is_held = w.nodes.iter().any(|n| !n.running_services.is_empty());
         sim_log!(w, "world  {fault:?}");
         if injector.inject(w, config, fault) {
             let count = stats.faults_by_kind.entry(fault.kind_name()).or_default();
@@ -143,27 +150,27 @@ fn simulate(w: &mut World, config: &SimConfig, plan: &FaultPlan, stats: &mut Run
     repair_and_assert_recovery(w, config, &mut injector);
 }
 
-fn ticket_policy(config: &SimConfig) -> Policy {
+fn ticket_policy(config: &SimConfig) -> TicketPolicy {
     let regrant = if config.has_untrusted_clocks {
         RegrantCondition::Fenced
     } else {
         RegrantCondition::Lapse
     };
     let stop_budget = config.timing().stop_budget;
-    Policy { regrant, stop_budget, ..test_policy(FailoverMode::Auto) }
+    TicketPolicy { regrant, stop_budget, ..permissive_ticket_policy(FailoverMode::Auto) }
 }
 
 fn bootstrap_cluster(w: &mut World, config: &SimConfig) {
     let t = config.timing().promise.as_millis() as u64;
-    w.start_all();
+    w.start_all_members();
     assert!(w.run_until(20 * t, World::all_members_active), "the cluster does not form");
     for (n, ticket_str) in TICKET_NAMES.iter().enumerate() {
-        w.execute_ok(
+        w.execute_command_ok(
             0,
             Command::SetTicket { name: ticket_name(ticket_str), policy: ticket_policy(config) },
         );
         let to = w.nodes[n].name.clone();
-        w.execute_ok(0, Command::Grant { name: ticket_name(ticket_str), to });
+        w.execute_command_ok(0, Command::Grant { name: ticket_name(ticket_str), to });
     }
     if config.has_untrusted_clocks {
         w.fence_failure_percent = 20;
@@ -178,7 +185,7 @@ fn bootstrap_cluster(w: &mut World, config: &SimConfig) {
 }
 
 fn is_ticket_running(w: &World, ticket_id: u32) -> bool {
-    w.running_site(TicketId(ticket_id)).is_some()
+    w.site_running_ticket(TicketId(ticket_id)).is_some()
 }
 
 /// Once all faults are repaired, every ticket must run again within bounded time, and no
@@ -191,11 +198,11 @@ fn repair_and_assert_recovery(w: &mut World, config: &SimConfig, injector: &mut 
     for i in 0..w.nodes.len() {
         let n = &mut w.nodes[i];
         (n.disk.max_latency_ns, n.disk.health, n.stop_duration) =
-            (MS, DiskHealth::Healthy, StopDuration::WithinBudget);
+            (NANOS_PER_MS, DiskHealth::Healthy, StopDuration::WithinBudget);
         w.resume_guest(i);
         w.set_clock_rate(i, 1_000_000);
-        if w.nodes[i].is_frozen {
-            w.thaw(i);
+        if w.nodes[i].is_member_frozen {
+            w.thaw_member(i);
         }
         if w.nodes[i].member.is_none() && !w.nodes[i].disk.is_corrupt {
             w.start_member(i);
@@ -204,24 +211,25 @@ fn repair_and_assert_recovery(w: &mut World, config: &SimConfig, injector: &mut 
     w.heal_network();
     // Wait until the slow disks have drained their queues.
     let drained_at = w.nodes.iter().map(|n| n.disk.busy_until).max().unwrap_or_default();
-    w.run_for(drained_at.saturating_sub(w.now) / MS + 3 * promise_ms);
+    w.run_for_ms(drained_at.saturating_sub(w.now) / NANOS_PER_MS + 3 * promise_ms);
     readmit_lost_members(w, injector, promise_ms);
     regrant_and_await_tickets(w, config, promise_ms);
-    w.run_for(promise_ms);
-    for registry in w.nodes.iter().map(registry) {
+    w.run_for_ms(promise_ms);
+    for registry in w.nodes.iter().map(registry_of_node) {
         let mut voters = registry.configuration().voters.keys();
         assert!(voters.all(|id| registry.member_key(*id).is_some()), "R21: a voter has no key");
     }
-    let applied = w.nodes.iter().map(|n| registry(n).last_applied());
-    w.history.assert_no_acked_write_lost(applied.max().unwrap_or_default());
+    let applied = w.nodes.iter().map(|n| registry_of_node(n).last_applied());
+    w.history_checker.assert_no_acked_write_lost(applied.max().unwrap_or_default());
 }
 
-fn registry(n: &crate::node::Node) -> &Registry {
+fn registry_of_node(n: &crate::node::Node) -> &Registry {
     n.member.as_ref().and_then(Member::registry).expect("every member has a registry again")
 }
 
-/// A site that distrusts its clock needs a restart by the operator. Afterwards this waits two
-/// promise durations, because the peers may take one to confirm the restarted site's store (R5c).
+/// Acts as the operator, who must restart a site that distrusts its clock. If any site was
+/// restarted, waits two promise durations, because its peers may need a whole one to confirm its
+/// store (R5c).
 fn restart_sites_with_clock_alarm(w: &mut World, promise_ms: u64) {
     let distrusted = |n: &crate::node::Node| {
         let m = n.member.as_ref().filter(|m| *m.participation() == Participation::Active);
@@ -229,11 +237,11 @@ fn restart_sites_with_clock_alarm(w: &mut World, promise_ms: u64) {
     };
     let sites: Vec<usize> = (0..w.nodes.len()).filter(|i| distrusted(&w.nodes[*i])).collect();
     for i in &sites {
-        w.crash(*i);
+        w.crash_member(*i);
         w.start_member(*i);
     }
     if !sites.is_empty() {
-        w.run_for(2 * promise_ms);
+        w.run_for_ms(2 * promise_ms);
     }
 }
 
@@ -246,22 +254,22 @@ fn readmit_lost_members(w: &mut World, injector: &mut FaultInjector, promise_ms:
             let participation = w.nodes[*i].member.as_ref().map(Member::participation);
             !matches!(participation, Some(Participation::Active))
         };
-        let Some(i) =
-            (0..w.nodes.len()).find(|i| injector.lost_stores.contains_key(i) || is_inactive(i))
+        let Some(i) = (0..w.nodes.len())
+            .find(|i| injector.lost_store_by_node.contains_key(i) || is_inactive(i))
         else {
             break;
         };
         injector.restart_with_empty_store(w, i);
-        w.run_for(promise_ms);
+        w.run_for_ms(promise_ms);
         let Some(leader) = w.leader().filter(|l| *l != i) else {
-            w.run_for(2 * promise_ms);
+            w.run_for_ms(2 * promise_ms);
             continue;
         };
-        let _ = w.execute(leader, FaultInjector::admit_command(w, i));
-        w.run_for(2 * promise_ms);
+        let _ = w.execute_command(leader, FaultInjector::admit_command(w, i));
+        w.run_for_ms(2 * promise_ms);
     }
     // A site needs some time to notice that its clock lost time during a pause.
-    w.run_for(promise_ms);
+    w.run_for_ms(promise_ms);
     restart_sites_with_clock_alarm(w, promise_ms);
     let all_active = w.run_until(15 * promise_ms, World::all_members_active);
     assert!(all_active, "some members are still inactive after the repairs");
@@ -269,7 +277,7 @@ fn readmit_lost_members(w: &mut World, injector: &mut FaultInjector, promise_ms:
 
 /// Panics unless every ticket ends up running at the holder that the registry names.
 fn regrant_and_await_tickets(w: &mut World, config: &SimConfig, promise_ms: u64) {
-    w.run_for(5 * promise_ms);
+    w.run_for_ms(5 * promise_ms);
     for (n, ticket_str) in TICKET_NAMES.iter().enumerate() {
         let id = TicketId(n as u32 + 1);
         fence_old_holder_if_needed(w, id, promise_ms);
@@ -278,15 +286,16 @@ fn regrant_and_await_tickets(w: &mut World, config: &SimConfig, promise_ms: u64)
                 break;
             }
             let to = member_name(["b", "a"][round % 2]);
-            let _ = w.execute(0, Command::Grant { name: ticket_name(ticket_str), to });
-            w.run_for(promise_ms);
+            let _ = w.execute_command(0, Command::Grant { name: ticket_name(ticket_str), to });
+            w.run_for_ms(promise_ms);
         }
         let settled = |w: &World| {
-            w.running_site(id).is_some() && w.running_site(id) == w.holder_seen_by(0, id).as_deref()
+            w.site_running_ticket(id).is_some()
+                && w.site_running_ticket(id) == w.holder_seen_by(0, id).as_deref()
         };
         let is_settled = w.run_until(10 * promise_ms, settled);
         let (running_site, holder) =
-            (w.running_site(id).map(ToOwned::to_owned), w.holder_seen_by(0, id));
+            (w.site_running_ticket(id).map(ToOwned::to_owned), w.holder_seen_by(0, id));
         assert!(
             is_settled,
             "{ticket_str} runs at {running_site:?}, its holder is {holder:?} ({config:?})"
@@ -298,8 +307,8 @@ fn regrant_and_await_tickets(w: &mut World, config: &SimConfig, promise_ms: u64)
 /// submits that proof.
 fn fence_old_holder_if_needed(w: &mut World, id: TicketId, promise_ms: u64) {
     let unfenced_holder = |w: &World| {
-        let ticket = registry(&w.nodes[0]).ticket(id)?;
-        ticket.missing_proof()?;
+        let ticket = registry_of_node(&w.nodes[0]).ticket(id)?;
+        ticket.unmet_regrant_condition()?;
         match &ticket.ownership {
             Ownership::Free { reason: FreeReason::Lost { site, .. }, .. } => Some(site.clone()),
             _ => None,
@@ -313,13 +322,13 @@ fn fence_old_holder_if_needed(w: &mut World, id: TicketId, promise_ms: u64) {
             w.run_until(15 * promise_ms, World::all_members_active),
             "a restarted site comes back"
         );
-        w.run_for(promise_ms); // a site signs only for a session that it has seen end (R21)
+        w.run_for_ms(promise_ms); // a site signs the proof only after it saw the session end (R21)
         let note = "it was cut from power".to_owned();
         let confirm = Command::ConfirmDown { site, proof: Proof::Fenced, note };
-        let outcome = w.execute(0, confirm);
-        w.run_for(2 * promise_ms);
+        let outcome = w.execute_command(0, confirm);
+        w.run_for_ms(2 * promise_ms);
         // The confirmation may be refused if a fence device delivered its proof first.
-        let done = matches!(outcome, Outcome::Done { .. });
+        let done = matches!(outcome, CommandOutcome::Done { .. });
         assert!(done || unfenced_holder(w).is_none(), "{outcome:?}");
     }
 }

@@ -16,28 +16,28 @@ use tierce_ticket::member::{Alarm, Effect, Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Lane, Message, Readiness};
 use tierce_ticket::mutants::{Bug, is_active};
 use tierce_ticket::registry::{RegistryEvent, ReleaseCondition};
-use tierce_ticket::replay::{RecordedEvent, RecordedEventKind, fingerprint};
+use tierce_ticket::replay::{RecordedEvent, RecordedEventKind, fingerprint_effects};
 use tierce_ticket::time::{ClockReadings, HolderTime, VoterTime};
 use tierce_ticket::timing::{Profile, Timing};
 
-use crate::MS;
+use crate::NANOS_PER_MS;
 use crate::clock::Clock;
 use crate::disk::DiskHealth;
 use crate::helpers::member_name;
-use crate::history::History;
-use crate::invariants::{SentVotes, assert_run_matches_grant};
+use crate::history::HistoryChecker;
+use crate::invariants::{SentFenceVotes, assert_run_matches_grant};
 use crate::network::Network;
 use crate::node::{DeferredSend, Node, QueuedMessage};
 
 /// A healthy cluster peaks at a few hundred member steps per virtual second. Exceeding this limit
 /// indicates a message or timer storm.
-const MAX_STEPS_PER_SECOND: u64 = 50_000;
+const MAX_MEMBER_STEPS_PER_SECOND: u64 = 50_000;
 
 #[derive(Debug)]
 pub(crate) enum SimEvent {
     Deliver { from: usize, to: usize, link_generation: u64, bytes: Vec<u8> },
     Persisted { node: usize, incarnation: u64, id: PersistId },
-    TimerFired { node: usize, token: u64 },
+    TimerFired { node: usize, timer_id: u64 },
     ReportLiveness { node: usize, incarnation: u64 },
     StopDone { node: usize, incarnation: u64, ticket: TicketId, term: Term },
     GuardCheck { node: usize },
@@ -92,23 +92,23 @@ pub struct World {
     pub max_timer_delay_ns: u64,
     pub network: Network,
     pub fence_failure_percent: u64,
-    pub history: History,
-    pub sent_votes: SentVotes,
+    pub history_checker: HistoryChecker,
+    pub sent_fence_votes: SentFenceVotes,
     pub latest_terms: BTreeMap<TicketId, Term>,
     /// The members' inputs, for `tierce trace replay`. Set this to `Some` to start recording.
     pub recorded_events: Option<Vec<RecordedEvent>>,
     pub logging: bool,
     pub log: String,
-    /// If true, members may apply different entries (no HIST check) and raise forgery alarms
-    /// without failing the test.
+    /// If true, the test does not fail when members apply different entries (invariant HIST) or
+    /// raise forgery alarms.
     pub has_malicious_leader: bool,
     pub(crate) forged_entries: Vec<(LogIndex, Vec<Op>)>,
     /// Tickets that the guard never kills, as under the loss policy `freeze`.
     pub unguarded_tickets: BTreeSet<TicketId>,
-    /// Tickets that may run at two sites at once without failing the EXCL check, because an
-    /// operator's command has accepted that risk.
-    pub overlap_allowed: BTreeSet<TicketId>,
-    pub member_steps: u64,
+    /// These tickets may run at two sites at once without failing the test (invariant EXCL),
+    /// because an operator's command has accepted that risk.
+    pub tickets_allowed_to_overlap: BTreeSet<TicketId>,
+    pub member_step_count: u64,
     event_queue: BinaryHeap<ScheduledEvent>,
     last_event_seq: u64,
     /// Incremented whenever a member starts or the network heals, to model new connections. A
@@ -131,7 +131,7 @@ impl World {
         let mut world =
             Self::new_stopped(seed, sites, arbitrators, Profile::MetroFast.timing(), network);
         world.logging = true;
-        world.start_all();
+        world.start_all_members();
         world
     }
 
@@ -152,20 +152,20 @@ impl World {
                 1 => 1_000_000 + u64::from(timing.rho_ppm),
                 _ => 1_000_000,
             };
-            let clock = Clock::new(rate, rng.below(1_000_000) * MS);
+            let clock = Clock::new(rate, rng.below(1_000_000) * NANOS_PER_MS);
             let node_name = member_name(&(letter as char).to_string());
             nodes.push(Node::new(node_name, role, clock, StoreId([i as u8 + 1; 16])));
         }
         Self {
-            now: 1_000 * MS,
+            now: 1_000 * NANOS_PER_MS,
             nodes,
             rng,
             timing,
-            max_timer_delay_ns: 3 * MS,
+            max_timer_delay_ns: 3 * NANOS_PER_MS,
             network,
             fence_failure_percent: 0,
-            history: History::default(),
-            sent_votes: SentVotes::default(),
+            history_checker: HistoryChecker::default(),
+            sent_fence_votes: SentFenceVotes::default(),
             latest_terms: BTreeMap::new(),
             recorded_events: None,
             logging: false,
@@ -173,8 +173,8 @@ impl World {
             has_malicious_leader: false,
             forged_entries: Vec::new(),
             unguarded_tickets: BTreeSet::new(),
-            overlap_allowed: BTreeSet::new(),
-            member_steps: 0,
+            tickets_allowed_to_overlap: BTreeSet::new(),
+            member_step_count: 0,
             event_queue: BinaryHeap::new(),
             last_event_seq: 0,
             link_generation: 0,
@@ -186,7 +186,7 @@ impl World {
         }
     }
 
-    pub fn start_all(&mut self) {
+    pub fn start_all_members(&mut self) {
         for i in 0..self.nodes.len() {
             self.start_member(i);
         }
@@ -201,11 +201,11 @@ impl World {
         ClockReadings {
             voter: VoterTime::from_nanos(ns),
             holder: HolderTime::from_nanos(ns),
-            wall_ms: self.now / MS,
+            wall_ms: self.now / NANOS_PER_MS,
         }
     }
 
-    pub(crate) fn schedule(&mut self, at: u64, event: SimEvent) {
+    pub(crate) fn schedule_event(&mut self, at: u64, event: SimEvent) {
         self.last_event_seq += 1;
         let at = at.max(self.now);
         self.event_queue.push(ScheduledEvent { due_ns: at, seq: self.last_event_seq, event });
@@ -217,17 +217,17 @@ impl World {
 
     /// Feeds one input to the member on node `i`, executes its effects and checks the invariants.
     /// Does nothing if the member is down.
-    pub fn step(&mut self, i: usize, input: Input) {
+    pub fn step_member(&mut self, i: usize, input: Input) {
         let clock = self.local_time(i);
         let Some(m) = &mut self.nodes[i].member else { return };
-        self.member_steps += 1;
-        let second = self.now / (1_000 * MS);
+        self.member_step_count += 1;
+        let second = self.now / (1_000 * NANOS_PER_MS);
         if self.current_second != second {
             (self.current_second, self.steps_this_second) = (second, 0);
         }
         self.steps_this_second += 1;
         assert!(
-            self.steps_this_second < MAX_STEPS_PER_SECOND,
+            self.steps_this_second < MAX_MEMBER_STEPS_PER_SECOND,
             "a storm of messages or timers: {clock:?} {:?} {:?} {:?}",
             m.poll_deadline(clock),
             m.ledger().and_then(Ledger::next_tick_at),
@@ -255,7 +255,7 @@ impl World {
         let new_effects =
             n.member.as_mut().map(|m| std::iter::from_fn(|| m.poll_effect()).collect());
         let new_effects: Vec<Effect> = new_effects.unwrap_or_default();
-        let effects = fingerprint(&new_effects);
+        let effects = fingerprint_effects(&new_effects);
         n.pending_effects.extend(new_effects);
         events.push(RecordedEvent {
             at_ns: self.now,
@@ -278,7 +278,7 @@ impl World {
                 envelope.age.record_count
             );
         }
-        self.step(to, Input::Received { from, envelope });
+        self.step_member(to, Input::Received { from, envelope });
     }
 
     pub(crate) fn deliver_queued(
@@ -301,19 +301,19 @@ impl World {
         let clock = self.local_time(i);
         let n = &mut self.nodes[i];
         if let Some(m) = n.member.as_ref().filter(|m| *m.participation() == Participation::Active) {
-            n.disk.durable_watermark = Some(m.durable_records());
+            n.disk.boot_marker_record_count = Some(m.durable_record_count());
         }
         if let Some(m) = &self.nodes[i].member {
             let wake = m.poll_deadline(clock);
-            let v = wake.voter.map(VoterTime::as_nanos);
-            let h = wake.holder.map(HolderTime::as_nanos);
+            let v = wake.on_voter_clock.map(VoterTime::as_nanos);
+            let h = wake.on_holder_clock.map(HolderTime::as_nanos);
             if let Some(at) = v.into_iter().chain(h).min() {
                 // Real timers fire late, never early.
                 let late = self.rng.below(self.max_timer_delay_ns) + 1;
                 let at = self.nodes[i].clock.sim_time_at(at) + late;
-                self.nodes[i].timer_token += 1;
-                let token = self.nodes[i].timer_token;
-                self.schedule(at, SimEvent::TimerFired { node: i, token });
+                self.nodes[i].current_timer_id += 1;
+                let timer_id = self.nodes[i].current_timer_id;
+                self.schedule_event(at, SimEvent::TimerFired { node: i, timer_id });
             }
         }
         self.assert_mutual_exclusion();
@@ -328,27 +328,27 @@ impl World {
     fn report_readiness(&mut self, i: usize) {
         let n = &mut self.nodes[i];
         let session = n.member.as_ref().and_then(Member::holder).and_then(Holder::session);
-        if session.is_some() && session != n.readiness_sent_for && !n.withholds_readiness {
+        if session.is_some() && session != n.readiness_sent_for && !n.withholds_readiness_report {
             n.readiness_sent_for = session;
-            let not_ready = (!n.is_ready).then(|| "the test says so".to_owned());
+            let not_ready = (!n.is_ready_for_takeover).then(|| "the test says so".to_owned());
             let report = Readiness {
                 session: session.unwrap_or_default(),
                 not_ready_reason: not_ready,
                 tickets: vec![],
             };
-            self.step(i, Input::Readiness(report));
+            self.step_member(i, Input::Readiness(report));
         }
     }
 
     fn execute_effect(&mut self, i: usize, effect: Effect) {
         let incarnation = self.nodes[i].incarnation;
         match effect {
-            Effect::Persist { id, records } => self.start_write(i, id, records, false),
-            Effect::Checkpoint { id, records } => self.start_write(i, id, records, true),
+            Effect::Persist { id, records } => self.start_disk_write(i, id, records, false),
+            Effect::Checkpoint { id, records } => self.start_disk_write(i, id, records, true),
             Effect::Send { to, lane, envelope, after_persist: after } => {
                 let to = self.node_index(to.as_str());
                 match after {
-                    Some(a) if a > self.nodes[i].disk.last_acked => {
+                    Some(a) if a > self.nodes[i].disk.last_acked_write => {
                         let send =
                             DeferredSend { required_write: a, recipient: to, lane, envelope };
                         self.nodes[i].deferred_sends.push(send);
@@ -365,8 +365,8 @@ impl World {
             }
             Effect::CommandFinished { request, outcome } => {
                 sim_log!(self, "{:<6} outcome {} {outcome:?}", self.nodes[i].name, request.0);
-                self.history.record_outcome(self.now, request, &outcome);
-                self.nodes[i].outcomes.insert(request, outcome);
+                self.history_checker.record_outcome(self.now, request, &outcome);
+                self.nodes[i].command_outcomes.insert(request, outcome);
             }
             Effect::Alarm(a) => {
                 sim_log!(self, "{:<6} alarm   {a}", self.nodes[i].name);
@@ -389,9 +389,14 @@ impl World {
                         !matches!(e, RegistryEvent::Skipped { .. } | RegistryEvent::Forged { .. })
                     });
                 }
-                // A malicious leader may send each member a different log (docs/trust.md).
+                // Compare the members' entries only under an honest leader, because a malicious one
+                // may send each member a different log (docs/trust.md).
                 if !self.has_malicious_leader {
-                    self.history.record_applied(self.nodes[i].name.as_str(), index, &events);
+                    self.history_checker.record_applied_entry(
+                        self.nodes[i].name.as_str(),
+                        index,
+                        &events,
+                    );
                 }
                 self.assert_terms_consistent(i);
             }
@@ -409,7 +414,7 @@ impl World {
         }
     }
 
-    fn start_write(
+    fn start_disk_write(
         &mut self,
         i: usize,
         id: PersistId,
@@ -417,17 +422,17 @@ impl World {
         is_checkpoint: bool,
     ) {
         let now = self.now;
-        let latency_ns = MS / 5 + self.rng.below(self.nodes[i].disk.max_latency_ns);
+        let latency_ns = NANOS_PER_MS / 5 + self.rng.below(self.nodes[i].disk.max_latency_ns);
         let n = &mut self.nodes[i];
         let fails = n.disk.health == DiskHealth::Failing;
         if fails && !is_active(Bug::WriteErrorIgnored) {
-            return self.crash(i); // a failed write terminates the member (R6)
+            return self.crash_member(i); // a failed write terminates the member (R6)
         }
         n.disk.queue_write(id, if fails { Vec::new() } else { records }, is_checkpoint && !fails);
         let completes_at = n.disk.busy_until.max(now) + latency_ns;
         n.disk.busy_until = completes_at;
         let incarnation = n.incarnation;
-        self.schedule(completes_at, SimEvent::Persisted { node: i, incarnation, id });
+        self.schedule_event(completes_at, SimEvent::Persisted { node: i, incarnation, id });
     }
 
     fn send_message(&mut self, from: usize, to: usize, lane: Lane, envelope: &Envelope) {
@@ -442,14 +447,15 @@ impl World {
                 self.nodes[from].disk.durable_records().contains(&MemberRecord::SigningKey);
             assert!(durable, "R21: a new member announces a key that a crash would lose");
         }
-        self.sent_votes.check_outgoing(self.nodes[from].disk.store_id, &envelope.message);
+        self.sent_fence_votes
+            .record_vote_or_verify_promise(self.nodes[from].disk.store_id, &envelope.message);
         let is_datagram = lane == Lane::Datagram;
         let arrivals = self.network.sample_delays(&mut self.rng, from, to, is_datagram);
         for after in arrivals {
-            let bytes = tierce_wire::encode(0, envelope).expect("the envelope encodes");
+            let bytes = tierce_wire::encode_envelope(0, envelope).expect("the envelope encodes");
             let event =
                 SimEvent::Deliver { from, to, link_generation: self.link_generation, bytes };
-            self.schedule(self.now + after, event);
+            self.schedule_event(self.now + after, event);
         }
     }
 
@@ -463,46 +469,50 @@ impl World {
         self.now = due.due_ns;
         match due.event {
             SimEvent::Deliver { from, to, link_generation, bytes } => {
-                self.handle_arrival(from, to, link_generation, &bytes);
+                self.deliver_or_queue_message(from, to, link_generation, &bytes);
             }
             SimEvent::Persisted { node, incarnation, id } => {
                 self.handle_write_completed(node, incarnation, id);
             }
-            SimEvent::TimerFired { node, token } => {
-                if self.nodes[node].timer_token == token && self.nodes[node].is_responsive() {
-                    self.step(node, Input::Tick);
+            SimEvent::TimerFired { node, timer_id } => {
+                if self.nodes[node].current_timer_id == timer_id && self.nodes[node].is_responsive()
+                {
+                    self.step_member(node, Input::Tick);
                 }
             }
             SimEvent::ReportLiveness { node, incarnation } => {
                 let n = &self.nodes[node];
                 if n.incarnation == incarnation && n.is_responsive() && n.role == Role::Site {
-                    self.step(node, Input::Healthy(HealthSignal::Journal));
+                    self.step_member(node, Input::Healthy(HealthSignal::Journal));
                     if !self.nodes[node].is_runner_hung {
-                        self.step(node, Input::Healthy(HealthSignal::Runner));
+                        self.step_member(node, Input::Healthy(HealthSignal::Runner));
                     }
                     let next_at = self.now + self.timing.renew_interval.as_nanos() as u64;
-                    self.schedule(next_at, SimEvent::ReportLiveness { node, incarnation });
+                    self.schedule_event(next_at, SimEvent::ReportLiveness { node, incarnation });
                 }
             }
             SimEvent::StopDone { node, incarnation, ticket, term } => {
                 let n = &mut self.nodes[node];
                 if n.incarnation == incarnation && n.is_responsive() && !n.is_runner_hung {
-                    if n.services.get(&ticket).is_some_and(|r| r.term == term) {
-                        n.services.remove(&ticket);
+                    if n.running_services.get(&ticket).is_some_and(|r| r.term == term) {
+                        n.running_services.remove(&ticket);
                     }
                     let t = n.member.as_ref().and_then(|m| m.registry()?.ticket(ticket));
                     let release = t.map(|t| t.release_condition(&n.name, term, false));
                     if matches!(release, Some(ReleaseCondition::AfterSuccessor(_))) {
-                        self.schedule(
-                            self.now + 5 * MS,
+                        self.schedule_event(
+                            self.now + 5 * NANOS_PER_MS,
                             SimEvent::StopDone { node, incarnation, ticket, term },
                         );
                     } else {
-                        self.step(node, Input::Stopped { ticket, term });
+                        self.step_member(node, Input::Stopped { ticket, term });
                     }
                 } else if n.incarnation == incarnation && n.member.is_some() {
-                    let next_at = self.now + 5 * MS;
-                    self.schedule(next_at, SimEvent::StopDone { node, incarnation, ticket, term });
+                    let next_at = self.now + 5 * NANOS_PER_MS;
+                    self.schedule_event(
+                        next_at,
+                        SimEvent::StopDone { node, incarnation, ticket, term },
+                    );
                 }
             }
             SimEvent::GuardCheck { node } => self.enforce_guard_deadlines(node),
@@ -516,16 +526,22 @@ impl World {
         true
     }
 
-    fn handle_arrival(&mut self, from: usize, to: usize, link_generation: u64, bytes: &[u8]) {
+    fn deliver_or_queue_message(
+        &mut self,
+        from: usize,
+        to: usize,
+        link_generation: u64,
+        bytes: &[u8],
+    ) {
         if self.network.blocked_links.contains(&(from, to)) || self.nodes[to].member.is_none() {
             return;
         }
-        let envelope = tierce_wire::decode(bytes).expect("the frame decodes").envelope;
+        let envelope = tierce_wire::decode_envelope(bytes).expect("the frame decodes").envelope;
         if self.nodes[to].is_responsive() {
             self.deliver(from, to, envelope);
         } else {
             let queued = QueuedMessage { sender: from, link_generation, envelope };
-            self.nodes[to].inbox.push(queued);
+            self.nodes[to].message_backlog.push(queued);
         }
     }
 
@@ -535,11 +551,11 @@ impl World {
         }
         if !self.nodes[node].is_responsive() {
             // A frozen or paused process learns of the completed write only when it resumes.
-            let next_at = self.now + 5 * MS;
-            return self.schedule(next_at, SimEvent::Persisted { node, incarnation, id });
+            let next_at = self.now + 5 * NANOS_PER_MS;
+            return self.schedule_event(next_at, SimEvent::Persisted { node, incarnation, id });
         }
         let n = &mut self.nodes[node];
-        if id <= n.disk.last_acked {
+        if id <= n.disk.last_acked_write {
             return; // the completion of a later write has already covered this one
         }
         n.disk.complete_writes_through(id);
@@ -550,7 +566,7 @@ impl World {
         for send in ready {
             self.send_message(node, send.recipient, send.lane, &send.envelope);
         }
-        self.step(node, Input::Persisted(id));
+        self.step_member(node, Input::Persisted(id));
     }
 
     /// Removes and returns the matching messages in flight on the directed link (from, to). The
@@ -563,7 +579,7 @@ impl World {
         let mut taken = Vec::new();
         self.event_queue.retain(|due| match &due.event {
             SimEvent::Deliver { from, to, bytes, .. } if (*from, *to) == link => {
-                let decoded = tierce_wire::decode(bytes).expect("the frame decodes");
+                let decoded = tierce_wire::decode_envelope(bytes).expect("the frame decodes");
                 let stays = !predicate(&decoded.envelope.message);
                 if !stays {
                     taken.push(decoded.envelope);
@@ -575,8 +591,8 @@ impl World {
         taken
     }
 
-    pub fn run_for(&mut self, ms: u64) {
-        let until = self.now + ms * MS;
+    pub fn run_for_ms(&mut self, ms: u64) {
+        let until = self.now + ms * NANOS_PER_MS;
         while self.run_next_event(until) {}
     }
 
@@ -586,7 +602,7 @@ impl World {
         timeout_ms: u64,
         mut condition: impl FnMut(&World) -> bool,
     ) -> bool {
-        let until = self.now + timeout_ms * MS;
+        let until = self.now + timeout_ms * NANOS_PER_MS;
         loop {
             if condition(self) {
                 return true;

@@ -5,17 +5,17 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use tierce_sim::{World, log_tail, member_name, test_policy, ticket_name};
-use tierce_ticket::command::{Command, Outcome};
+use tierce_sim::{World, log_tail, member_name, permissive_ticket_policy, ticket_name};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::entry::{FailoverMode, LossPolicy, Policy, Proof};
+use tierce_ticket::entry::{FailoverMode, LossPolicy, Proof, TicketPolicy};
 use tierce_ticket::ids::{StoreId, Term, TicketId};
 use tierce_ticket::member::{Input, Member, Participation};
 
-const WEB: TicketId = TicketId(1);
-const DB: TicketId = TicketId(2);
+const WEB_TICKET: TicketId = TicketId(1);
+const DB_TICKET: TicketId = TicketId(2);
 
-fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
+fn seeds_to_run(default_count: u64) -> impl Iterator<Item = u64> {
     let count =
         std::env::var("TIERCE_DISASTERS").map_or(default_count, |n| n.parse().expect("a number"));
     (0..count).inspect(|seed| eprintln!("seed {seed}"))
@@ -23,32 +23,35 @@ fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
 
 fn run_for_random_ms(w: &mut World, ms: Range<u64>) {
     let ms = ms.start + w.rng.below(ms.end - ms.start);
-    w.run_for(ms);
+    w.run_for_ms(ms);
 }
 
-fn nodes_running(w: &World, t: TicketId) -> Vec<usize> {
-    (0..w.nodes.len()).filter(|i| w.nodes[*i].services.contains_key(&t)).collect()
+fn nodes_running_ticket(w: &World, t: TicketId) -> Vec<usize> {
+    (0..w.nodes.len()).filter(|i| w.nodes[*i].running_services.contains_key(&t)).collect()
 }
 
 /// Panics unless the ticket runs at exactly the `expected` nodes within the timeout.
 #[track_caller]
 fn wait_until_running_at(w: &mut World, t: TicketId, expected: &[usize], timeout_ms: u64) {
     assert!(
-        w.run_until(timeout_ms, |w| nodes_running(w, t) == expected),
+        w.run_until(timeout_ms, |w| nodes_running_ticket(w, t) == expected),
         "{:?}\n{}",
-        nodes_running(w, t),
+        nodes_running_ticket(w, t),
         log_tail(&w.log)
     );
 }
 
 fn running_term(w: &World, i: usize, t: TicketId) -> Term {
-    w.nodes[i].services[&t].term
+    w.nodes[i].running_services[&t].term
 }
 
 #[track_caller]
 fn assert_refused(w: &mut World, i: usize, command: Command, remedy: &str) {
-    let outcome = w.execute(i, command);
-    assert!(matches!(&outcome, Outcome::Refused(r) if r.remedy.contains(remedy)), "{outcome:?}");
+    let outcome = w.execute_command(i, command);
+    assert!(
+        matches!(&outcome, CommandOutcome::Refused(r) if r.remedy.contains(remedy)),
+        "{outcome:?}"
+    );
 }
 
 fn grant_command(t: &str, to: &str) -> Command {
@@ -68,56 +71,62 @@ fn reboot(w: &mut World, i: usize) {
     w.start_member(i);
 }
 
-/// Site a holds web and db, both with loss policy freeze.
+/// Returns a cluster of two sites in which site a holds the tickets `web` and `db`. Both have the
+/// loss policy `freeze`, so their services keep running when the lease expires.
 fn cluster_with_freeze_policy(seed: u64, arbitrators: usize) -> World {
     let mut w = World::with_running_ticket(seed, 2, arbitrators, FailoverMode::Manual);
-    w.unguarded_tickets.extend([WEB, DB]);
+    w.unguarded_tickets.extend([WEB_TICKET, DB_TICKET]);
     for t in ["web", "db"] {
-        let policy = Policy { on_loss: LossPolicy::Freeze, ..test_policy(FailoverMode::Manual) };
-        w.execute_ok(0, Command::SetTicket { name: ticket_name(t), policy });
+        let policy = TicketPolicy {
+            on_loss: LossPolicy::Freeze,
+            ..permissive_ticket_policy(FailoverMode::Manual)
+        };
+        w.execute_command_ok(0, Command::SetTicket { name: ticket_name(t), policy });
     }
-    w.execute_ok(0, grant_command("db", "a"));
+    w.execute_command_ok(0, grant_command("db", "a"));
     run_for_random_ms(&mut w, 500..1_500);
     w
 }
 
-fn partitioned_pair(seed: u64) -> World {
+fn partitioned_two_site_cluster(seed: u64) -> World {
     let mut w = cluster_with_freeze_policy(seed, 0);
-    w.isolate(0);
+    w.isolate_node(0);
     run_for_random_ms(&mut w, 2_000..4_000);
     w
 }
 
 /// Both sites must be voters again, and `web` must move back and forth under growing terms.
 #[track_caller]
-fn assert_pair_recovers(w: &mut World) {
-    w.run_for(5_000);
-    w.overlap_allowed.clear();
+fn assert_two_site_cluster_recovers(w: &mut World) {
+    w.run_for_ms(5_000);
+    w.tickets_allowed_to_overlap.clear();
     for n in &w.nodes {
         let registry = n.member.as_ref().and_then(|m| m.registry()).expect("a formed member");
         let voters = registry.configuration().voters.len();
         assert_eq!(voters, 2, "{}", log_tail(&w.log));
     }
-    if w.holder_seen_by(0, WEB).is_none() {
-        w.execute_ok(0, grant_command("web", "a"));
-        wait_until_running_at(w, WEB, &[0], 1_000);
+    if w.holder_seen_by(0, WEB_TICKET).is_none() {
+        w.execute_command_ok(0, grant_command("web", "a"));
+        wait_until_running_at(w, WEB_TICKET, &[0], 1_000);
     }
     for _ in 0..2 {
-        let [holder] = nodes_running(w, WEB)[..] else { panic!("{}", log_tail(&w.log)) };
+        let [holder] = nodes_running_ticket(w, WEB_TICKET)[..] else {
+            panic!("{}", log_tail(&w.log))
+        };
         assert_eq!(
-            running_term(w, holder, WEB),
-            w.latest_terms[&WEB],
+            running_term(w, holder, WEB_TICKET),
+            w.latest_terms[&WEB_TICKET],
             "must run under the highest term\n{}",
             log_tail(&w.log)
         );
-        w.execute_ok(holder, move_web_command(w, 1 - holder));
-        wait_until_running_at(w, WEB, &[1 - holder], 2_000);
+        w.execute_command_ok(holder, move_web_command(w, 1 - holder));
+        wait_until_running_at(w, WEB_TICKET, &[1 - holder], 2_000);
     }
 }
 
 #[test]
 fn pair_keeps_services_through_partitions_and_peer_loss() {
-    for seed in seeds(20) {
+    for seed in seeds_to_run(20) {
         let mut w = cluster_with_freeze_policy(seed, 0);
         assert_refused(&mut w, 1, force_grant_command("web"), "leave --force out");
         for cut in [&[(0, 1)][..], &[(1, 0)], &[(0, 1), (1, 0)]] {
@@ -128,73 +137,74 @@ fn pair_keeps_services_through_partitions_and_peer_loss() {
         }
         // A hung runner stops the renewals of site a, while its connections stay up.
         w.nodes[0].is_runner_hung = true;
-        w.run_for(4_000);
+        w.run_for_ms(4_000);
         w.nodes[0].is_runner_hung = false;
         w.power_off(1);
         run_for_random_ms(&mut w, 0..5_000);
         w.start_member(1);
-        w.run_for(3_000);
+        w.run_for_ms(3_000);
         assert!(!w.log.contains("Stop {"), "{}", log_tail(&w.log));
-        assert_pair_recovers(&mut w);
+        assert_two_site_cluster_recovers(&mut w);
     }
 }
 
 #[test]
 fn forced_grant_stops_only_older_term_after_heal() {
-    for seed in seeds(20) {
-        let mut w = partitioned_pair(seed);
+    for seed in seeds_to_run(20) {
+        let mut w = partitioned_two_site_cluster(seed);
         assert_refused(&mut w, 1, grant_command("web", "b"), "--force");
-        w.overlap_allowed.insert(WEB);
-        w.execute_ok(1, force_grant_command("web"));
-        wait_until_running_at(&mut w, WEB, &[0, 1], 1_000);
-        assert!(running_term(&w, 1, WEB) > running_term(&w, 0, WEB));
+        w.tickets_allowed_to_overlap.insert(WEB_TICKET);
+        w.execute_command_ok(1, force_grant_command("web"));
+        wait_until_running_at(&mut w, WEB_TICKET, &[0, 1], 1_000);
+        assert!(running_term(&w, 1, WEB_TICKET) > running_term(&w, 0, WEB_TICKET));
         run_for_random_ms(&mut w, 0..4_000);
         assert_refused(&mut w, 1, grant_command("db", "b"), "--force");
         w.heal_network();
-        wait_until_running_at(&mut w, WEB, &[1], 1_000);
-        w.run_for(4_000);
+        wait_until_running_at(&mut w, WEB_TICKET, &[1], 1_000);
+        w.run_for_ms(4_000);
         assert_eq!(w.log.matches("Stop {").count(), 1, "db runs on\n{}", log_tail(&w.log));
-        assert_eq!(running_term(&w, 0, DB), w.latest_terms[&DB]);
-        assert_pair_recovers(&mut w);
+        assert_eq!(running_term(&w, 0, DB_TICKET), w.latest_terms[&DB_TICKET]);
+        assert_two_site_cluster_recovers(&mut w);
     }
 }
 
 #[test]
 fn returning_holder_does_not_start_after_forced_grant() {
-    for seed in seeds(20) {
+    for seed in seeds_to_run(20) {
         let mut w = cluster_with_freeze_policy(seed, 0);
         w.power_off(0);
         run_for_random_ms(&mut w, 2_000..4_000);
-        w.execute_ok(1, force_grant_command("web"));
-        wait_until_running_at(&mut w, WEB, &[1], 1_000);
+        w.execute_command_ok(1, force_grant_command("web"));
+        wait_until_running_at(&mut w, WEB_TICKET, &[1], 1_000);
         reboot(&mut w, 1);
-        wait_until_running_at(&mut w, WEB, &[1], 3_000);
-        w.isolate(0);
+        wait_until_running_at(&mut w, WEB_TICKET, &[1], 3_000);
+        w.isolate_node(0);
         w.start_member(0);
         run_for_random_ms(&mut w, 0..3_000);
         w.heal_network();
-        assert_pair_recovers(&mut w);
-        wait_until_running_at(&mut w, DB, &[0], 0);
+        assert_two_site_cluster_recovers(&mut w);
+        wait_until_running_at(&mut w, DB_TICKET, &[0], 0);
     }
 }
 
 #[test]
 fn isolated_rebooted_holder_waits_for_peer_or_forced_grant() {
-    for seed in seeds(20) {
-        let mut w = partitioned_pair(seed);
+    for seed in seeds_to_run(20) {
+        let mut w = partitioned_two_site_cluster(seed);
         reboot(&mut w, 0);
-        w.run_for(5_000);
-        wait_until_running_at(&mut w, WEB, &[], 0);
+        w.run_for_ms(5_000);
+        wait_until_running_at(&mut w, WEB_TICKET, &[], 0);
         if seed % 2 == 0 {
-            w.execute_ok(0, force_grant_command("web"));
-            wait_until_running_at(&mut w, WEB, &[0], 1_000);
-            w.run_for(2_000);
-            wait_until_running_at(&mut w, DB, &[], 0); // site b may have forced a grant of db
+            w.execute_command_ok(0, force_grant_command("web"));
+            wait_until_running_at(&mut w, WEB_TICKET, &[0], 1_000);
+            w.run_for_ms(2_000);
+            // Site a cannot know whether b has forced db.
+            wait_until_running_at(&mut w, DB_TICKET, &[], 0);
         }
         w.heal_network();
-        wait_until_running_at(&mut w, WEB, &[0], 4_000);
-        assert_pair_recovers(&mut w);
-        wait_until_running_at(&mut w, DB, &[0], 0);
+        wait_until_running_at(&mut w, WEB_TICKET, &[0], 4_000);
+        assert_two_site_cluster_recovers(&mut w);
+        wait_until_running_at(&mut w, DB_TICKET, &[0], 0);
     }
 }
 
@@ -202,69 +212,74 @@ fn isolated_rebooted_holder_waits_for_peer_or_forced_grant() {
 fn local_revoke_then_forced_grant_causes_no_overlap() {
     // Seed 56 is added because it hits a race: site a renews its lease after it learns of the new
     // leader, but before it has that leader's log.
-    for seed in seeds(20).chain([56]) {
-        let mut w = partitioned_pair(seed);
+    for seed in seeds_to_run(20).chain([56]) {
+        let mut w = partitioned_two_site_cluster(seed);
         let revoke = |t| Command::LocalRevoke { name: ticket_name(t) };
         assert_refused(&mut w, 1, revoke("web"), "at a:");
-        for (t, id) in [("web", WEB), ("db", DB)] {
-            w.execute_ok(0, revoke(t));
+        for (t, id) in [("web", WEB_TICKET), ("db", DB_TICKET)] {
+            w.execute_command_ok(0, revoke(t));
             wait_until_running_at(&mut w, id, &[], 1_000);
         }
         let forced = seed % 2 == 0;
         if forced {
-            w.execute_ok(1, force_grant_command("web"));
+            w.execute_command_ok(1, force_grant_command("web"));
         }
         w.heal_network();
-        assert!(!w.run_until(6_000, |w| !w.nodes[0].services.is_empty()), "{}", log_tail(&w.log));
-        assert_eq!(w.holder_seen_by(1, DB), None, "{}", log_tail(&w.log));
-        assert_eq!(w.running_site(WEB), forced.then_some("b"));
-        assert_pair_recovers(&mut w);
+        assert!(
+            !w.run_until(6_000, |w| !w.nodes[0].running_services.is_empty()),
+            "{}",
+            log_tail(&w.log)
+        );
+        assert_eq!(w.holder_seen_by(1, DB_TICKET), None, "{}", log_tail(&w.log));
+        assert_eq!(w.site_running_ticket(WEB_TICKET), forced.then_some("b"));
+        assert_two_site_cluster_recovers(&mut w);
     }
 }
 
 #[test]
 fn competing_forced_grants_resolve_to_higher_term() {
-    for seed in seeds(20) {
-        let mut w = partitioned_pair(seed);
-        w.overlap_allowed.insert(WEB);
+    for seed in seeds_to_run(20) {
+        let mut w = partitioned_two_site_cluster(seed);
+        w.tickets_allowed_to_overlap.insert(WEB_TICKET);
         let (sites, winner) = if seed % 2 == 0 { (&[1, 0][..], 1) } else { (&[0, 1, 0][..], 0) };
         for i in sites {
-            w.execute_ok(*i, force_grant_command("web"));
+            w.execute_command_ok(*i, force_grant_command("web"));
             run_for_random_ms(&mut w, 1_500..2_500);
         }
-        assert!(running_term(&w, winner, WEB) > running_term(&w, 1 - winner, WEB));
+        assert!(running_term(&w, winner, WEB_TICKET) > running_term(&w, 1 - winner, WEB_TICKET));
         assert!(!w.log.contains("Stop {"), "{}", log_tail(&w.log));
         w.heal_network();
-        wait_until_running_at(&mut w, WEB, &[winner], 1_000);
-        assert_pair_recovers(&mut w);
+        wait_until_running_at(&mut w, WEB_TICKET, &[winner], 1_000);
+        assert_two_site_cluster_recovers(&mut w);
     }
 }
 
 #[test]
 fn pair_recovers_from_random_partitions_reboots_and_forced_grants() {
-    for seed in seeds(20) {
-        let mut w = partitioned_pair(seed);
-        w.overlap_allowed.insert(WEB); // db is never forced, so it must never overlap
+    for seed in seeds_to_run(20) {
+        let mut w = partitioned_two_site_cluster(seed);
+        // `db` is never forced, so it must never overlap.
+        w.tickets_allowed_to_overlap.insert(WEB_TICKET);
         for _ in 0..30 {
             let i = w.rng.below(2) as usize;
             match w.rng.below(8) {
                 0 => reboot(&mut w, i),
-                1 => w.isolate(i),
+                1 => w.isolate_node(i),
                 2 => w.network.blocked_links.extend([(i, 1 - i)]),
                 3 => w.heal_network(),
                 4 => {
                     w.heal_network();
                     run_for_random_ms(&mut w, 0..200);
-                    w.isolate(i);
+                    w.isolate_node(i);
                 }
-                5 => drop(w.execute(i, Command::LocalRevoke { name: ticket_name("web") })),
-                _ => drop(w.execute(i, force_grant_command("web"))),
+                5 => drop(w.execute_command(i, Command::LocalRevoke { name: ticket_name("web") })),
+                _ => drop(w.execute_command(i, force_grant_command("web"))),
             }
             run_for_random_ms(&mut w, 20..2_000);
         }
         w.heal_network();
-        assert_pair_recovers(&mut w);
-        wait_until_running_at(&mut w, DB, &[0], 0);
+        assert_two_site_cluster_recovers(&mut w);
+        wait_until_running_at(&mut w, DB_TICKET, &[0], 0);
     }
 }
 
@@ -274,36 +289,39 @@ fn wiped_site_is_readmitted_after_forced_grant() {
     w.power_off(0);
     w.wipe_store(0);
     w.start_member(0);
-    w.run_for(3_000);
-    w.execute_ok(1, force_grant_command("web"));
+    w.run_for_ms(3_000);
+    w.execute_command_ok(1, force_grant_command("web"));
     let (store, addresses) = (StoreId::default(), vec!["a:1".to_owned()]);
-    w.execute_ok(1, Command::Admit { name: member_name("a"), role: Role::Site, store, addresses });
-    assert_pair_recovers(&mut w);
-    w.execute_ok(1, grant_command("db", "a"));
-    wait_until_running_at(&mut w, DB, &[0], 1_000);
+    w.execute_command_ok(
+        1,
+        Command::Admit { name: member_name("a"), role: Role::Site, store, addresses },
+    );
+    assert_two_site_cluster_recovers(&mut w);
+    w.execute_command_ok(1, grant_command("db", "a"));
+    wait_until_running_at(&mut w, DB_TICKET, &[0], 1_000);
 }
 
 #[test]
-fn frozen_ticket_with_arbitrator_needs_power_off_proof_to_move() {
+fn ticket_with_freeze_policy_and_arbitrator_moves_only_after_power_off_proof() {
     let mut w = cluster_with_freeze_policy(2, 1);
-    w.isolate(0);
-    w.run_for(4_000);
+    w.isolate_node(0);
+    w.run_for_ms(4_000);
     assert_refused(&mut w, 0, force_grant_command("web"), "go-alone");
     assert_refused(&mut w, 1, grant_command("web", "b"), "tierce sites confirm-off a");
     w.power_off(0);
-    w.execute_ok(
+    w.execute_command_ok(
         1,
         Command::ConfirmDown { site: member_name("a"), proof: Proof::Operator, note: "off".into() },
     );
-    w.execute_ok(1, grant_command("web", "b"));
-    wait_until_running_at(&mut w, WEB, &[1], 1_000);
+    w.execute_command_ok(1, grant_command("web", "b"));
+    wait_until_running_at(&mut w, WEB_TICKET, &[1], 1_000);
 }
 
 #[test]
 fn single_member_cluster_survives_reboot() {
     let mut w = World::with_running_ticket(3, 1, 0, FailoverMode::Auto);
     reboot(&mut w, 0);
-    wait_until_running_at(&mut w, WEB, &[0], 3_000);
+    wait_until_running_at(&mut w, WEB_TICKET, &[0], 3_000);
 }
 
 /// Spreads the certificate revocation list from the `informed` nodes to the peers that they can
@@ -316,7 +334,7 @@ fn propagate_revocation_list(w: &mut World, informed: &mut BTreeSet<usize>) {
             && w.nodes[j].is_responsive()
             && w.network.is_connected(i, j);
         if can_dial && up && informed.contains(&i) && informed.insert(j) {
-            w.step(j, Input::CertificatesRevoked);
+            w.step_member(j, Input::CertificatesRevoked);
         }
     }
 }
@@ -327,9 +345,9 @@ fn propagate_revocation_list(w: &mut World, informed: &mut BTreeSet<usize>) {
 fn fail_others_and_recover_alone(w: &mut World, survivor: usize, lost: &[usize]) {
     assert_refused(w, survivor, Command::RecoverAlone, "sites remove");
     if w.rng.chance_percent(50) {
-        w.isolate(survivor);
+        w.isolate_node(survivor);
     }
-    w.submit(0, move_web_command(w, 1));
+    w.submit_command(0, move_web_command(w, 1));
     for i in lost {
         run_for_random_ms(w, 0..1_500);
         w.power_off(*i);
@@ -337,14 +355,15 @@ fn fail_others_and_recover_alone(w: &mut World, survivor: usize, lost: &[usize])
     if w.rng.chance_percent(30) {
         reboot(w, survivor);
     }
-    let before = w.latest_terms[&WEB];
+    let before = w.latest_terms[&WEB_TICKET];
     let accepted = (0..100).any(|_| {
-        w.run_for(100);
-        matches!(w.execute(survivor, Command::RecoverAlone), Outcome::Done { .. })
+        w.run_for_ms(100);
+        matches!(w.execute_command(survivor, Command::RecoverAlone), CommandOutcome::Done { .. })
     });
     assert!(accepted, "{}", log_tail(&w.log));
-    let has_new_term =
-        |w: &World| w.nodes[survivor].services.get(&WEB).is_some_and(|r| r.term > before);
+    let has_new_term = |w: &World| {
+        w.nodes[survivor].running_services.get(&WEB_TICKET).is_some_and(|r| r.term > before)
+    };
     assert!(w.run_until(5_000, has_new_term), "{}", log_tail(&w.log));
     w.heal_network();
 }
@@ -352,7 +371,7 @@ fn fail_others_and_recover_alone(w: &mut World, survivor: usize, lost: &[usize])
 #[test]
 fn random_disasters_keep_terms_growing_and_overlap_only_as_documented() {
     let (mut recoveries, mut at_risk, mut overlaps) = (0, 0, 0);
-    for seed in seeds(300) {
+    for seed in seeds_to_run(300) {
         let (sites, arbitrators) = [(2, 1), (3, 0), (3, 2), (2, 1), (4, 1)][seed as usize % 5];
         let (mut w, node_count) = (
             World::with_running_ticket(seed, sites, arbitrators, FailoverMode::Auto),
@@ -373,7 +392,7 @@ fn random_disasters_keep_terms_growing_and_overlap_only_as_documented() {
             let i = w.rng.below(node_count as u64) as usize;
             reboot(&mut w, i);
             if i != survivor && informed.contains(&i) {
-                w.step(i, Input::CertificatesRevoked);
+                w.step_member(i, Input::CertificatesRevoked);
             }
             for _ in 0..node_count {
                 run_for_random_ms(&mut w, 1..20);
@@ -384,26 +403,26 @@ fn random_disasters_keep_terms_growing_and_overlap_only_as_documented() {
             if lost.iter().filter(|i| w.nodes[**i].is_responsive() && !informed.contains(i)).count()
                 > node_count / 2
             {
-                w.overlap_allowed.insert(WEB);
+                w.tickets_allowed_to_overlap.insert(WEB_TICKET);
             }
             run_for_random_ms(&mut w, 0..4_000);
-            overlap |= nodes_running(&w, WEB).len() > 1;
+            overlap |= nodes_running_ticket(&w, WEB_TICKET).len() > 1;
         }
         w.heal_network();
         propagate_revocation_list(&mut w, &mut informed);
-        let stopped = |w: &World| lost.iter().all(|i| w.nodes[*i].services.is_empty());
+        let stopped = |w: &World| lost.iter().all(|i| w.nodes[*i].running_services.is_empty());
         assert!(
             w.run_until(w.timing.stop_budget.as_millis() as u64, stopped),
             "{}",
             log_tail(&w.log)
         );
         recoveries += 1;
-        at_risk += u32::from(w.overlap_allowed.remove(&WEB));
+        at_risk += u32::from(w.tickets_allowed_to_overlap.remove(&WEB_TICKET));
         overlaps += u32::from(overlap);
-        w.run_for(3_000);
+        w.run_for_ms(3_000);
         assert_eq!(
-            running_term(&w, survivor, WEB),
-            w.latest_terms[&WEB],
+            running_term(&w, survivor, WEB_TICKET),
+            w.latest_terms[&WEB_TICKET],
             "must run under the highest term"
         );
     }
@@ -414,14 +433,14 @@ fn random_disasters_keep_terms_growing_and_overlap_only_as_documented() {
 
 #[test]
 fn old_majority_stops_on_contact_without_revocation_list() {
-    for seed in seeds(20) {
+    for seed in seeds_to_run(20) {
         let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
         fail_others_and_recover_alone(&mut w, 1, &[0, 2]);
         for i in [0, 2] {
             w.start_member(i);
             run_for_random_ms(&mut w, 0..2_000);
         }
-        w.run_for(5_000);
+        w.run_for_ms(5_000);
         let participation = w.nodes[0].member.as_ref().map(Member::participation);
         assert!(
             matches!(participation, Some(Participation::OutOfService(_))),
@@ -433,7 +452,7 @@ fn old_majority_stops_on_contact_without_revocation_list() {
 
 #[test]
 fn service_keeps_running_while_lost_members_are_readmitted() {
-    for seed in seeds(20) {
+    for seed in seeds_to_run(20) {
         let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
         fail_others_and_recover_alone(&mut w, 1, &[0, 2]);
         w.log.clear();
@@ -442,14 +461,14 @@ fn service_keeps_running_while_lost_members_are_readmitted() {
             w.start_member(i);
             run_for_random_ms(&mut w, 100..2_000);
             let (name, role) = (w.nodes[i].name.clone(), w.nodes[i].role);
-            w.execute_ok(
+            w.execute_command_ok(
                 1,
                 Command::Admit { name, role, store: StoreId::default(), addresses: vec![] },
             );
         }
-        w.run_for(2_000);
+        w.run_for_ms(2_000);
         assert!(!w.log.contains("Stop {"), "{}", log_tail(&w.log));
         w.power_off(1);
-        wait_until_running_at(&mut w, WEB, &[0], 3_000);
+        wait_until_running_at(&mut w, WEB_TICKET, &[0], 3_000);
     }
 }

@@ -12,7 +12,7 @@ fn promotion_loss_stays_within_recorded_bound() {
         println!("{stats:?}");
         promotions += stats.promotions;
         lost += stats.lost_writes;
-        rejoins += stats.rejoins;
+        rejoins += stats.reseeded_copies;
     }
     println!("{promotions} promotions, {lost} writes lost within the bound, {rejoins} rejoins");
     assert!(promotions > seeds && lost > 0 && rejoins > 0, "the faults are too mild");

@@ -5,7 +5,7 @@ use tierce_sim::rule_tests;
 #[test]
 fn all_rule_tests_pass() {
     for test in rule_tests::RULE_TESTS {
-        println!("{} ({})", test.name, test.rule);
+        println!("{} ({})", test.name, test.rule_id);
         (test.run)();
     }
 }

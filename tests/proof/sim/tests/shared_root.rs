@@ -8,7 +8,7 @@ use tierce_ticket::command::Command;
 use tierce_ticket::entry::{FailoverMode, Note};
 use tierce_ticket::ids::TicketId;
 
-const ROOT_TICKET: TicketId = TicketId(1);
+const ROOT_FILESYSTEM_TICKET: TicketId = TicketId(1);
 
 fn shared_root_cluster(seed: u64) -> World {
     let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
@@ -16,34 +16,35 @@ fn shared_root_cluster(seed: u64) -> World {
     w
 }
 
-/// Usually injects a random fault, and then cuts and restores the holder's power. Returns whether
-/// the other machine took over. Meanwhile the simulator's EXCL check ensures that the root file
-/// system is never mounted twice.
-fn power_cycle_holder(w: &mut World, rng: &mut Random) -> bool {
-    let holder = w.node_index(w.running_site(ROOT_TICKET).expect("root is mounted"));
+/// Injects a random fault in six of seven calls, and then cuts and restores the holder's power.
+/// Returns whether the other machine took over. The simulator panics if both machines ever run the
+/// ticket, which would mean that the root file system is mounted twice.
+fn inject_fault_and_power_cycle_holder(w: &mut World, rng: &mut Random) -> bool {
+    let holder =
+        w.node_index(w.site_running_ticket(ROOT_FILESYSTEM_TICKET).expect("root is mounted"));
     let lease = w.timing.promise.as_millis() as u64;
     let (root, note) = (ticket_name("web"), Note::default());
     match rng.below(7) {
-        0 => w.isolate(holder),
-        1 => w.freeze(holder),
+        0 => w.isolate_node(holder),
+        1 => w.freeze_member(holder),
         2 => w.power_off(1 - holder),
         3 => w.power_off(2),
         4 => {
-            w.crash(holder); // models one agent process replacing another
-            w.run_for(rng.below(lease / 2));
+            w.crash_member(holder); // models one agent process replacing another
+            w.run_for_ms(rng.below(lease / 2));
             w.start_member(holder);
         }
         5 => {
-            w.submit(
+            w.submit_command(
                 holder,
                 Command::Move { name: root, to: member_name(["b", "a"][holder]), note },
             );
         }
         _ => {}
     }
-    w.run_for(rng.below(2 * lease));
+    w.run_for_ms(rng.below(2 * lease));
     w.power_off(holder);
-    w.run_for(rng.below(2 * lease));
+    w.run_for_ms(rng.below(2 * lease));
     w.heal_network();
     let settled = (0..60).any(|_| {
         for node in 0..3 {
@@ -51,11 +52,11 @@ fn power_cycle_holder(w: &mut World, rng: &mut Random) -> bool {
                 w.start_member(node);
             }
         }
-        w.run_for(lease);
-        w.all_members_active() && w.running_site(ROOT_TICKET).is_some()
+        w.run_for_ms(lease);
+        w.all_members_active() && w.site_running_ticket(ROOT_FILESYSTEM_TICKET).is_some()
     });
     assert!(settled, "nobody mounts root\n{}", log_tail(&w.log));
-    !w.nodes[holder].services.contains_key(&ROOT_TICKET)
+    !w.nodes[holder].running_services.contains_key(&ROOT_FILESYSTEM_TICKET)
 }
 
 #[test]
@@ -63,7 +64,8 @@ fn root_is_never_mounted_twice_through_a_thousand_power_cuts() {
     let mut takeovers = 0;
     for seed in 0..100 {
         let (mut w, mut rng) = (shared_root_cluster(seed), Random::new(seed));
-        takeovers += (0..10).filter(|_| power_cycle_holder(&mut w, &mut rng)).count();
+        takeovers +=
+            (0..10).filter(|_| inject_fault_and_power_cycle_holder(&mut w, &mut rng)).count();
     }
     println!("1000 power cuts, {takeovers} takeovers");
     assert!((100..900).contains(&takeovers), "both outcomes must occur");
@@ -73,8 +75,8 @@ fn root_is_never_mounted_twice_through_a_thousand_power_cuts() {
 #[should_panic(expected = "EXCL")]
 fn without_the_guard_root_is_mounted_twice() {
     let (mut w, mut rng) = (shared_root_cluster(1), Random::new(1));
-    w.unguarded_tickets.insert(ROOT_TICKET);
+    w.unguarded_tickets.insert(ROOT_FILESYSTEM_TICKET);
     for _ in 0..100 {
-        power_cycle_holder(&mut w, &mut rng);
+        inject_fault_and_power_cycle_holder(&mut w, &mut rng);
     }
 }

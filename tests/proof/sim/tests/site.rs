@@ -2,12 +2,12 @@
 
 use std::panic::catch_unwind;
 
-use tierce_sim::site::{Coverage, CoveragePoint, run_seed};
+use tierce_sim::site::{CoverageCounts, CoveragePoint, run_seed};
 
 #[test]
 fn site_simulation_holds_invariants_and_covers_all_cases() {
     let seeds = std::env::var("TIERCE_SEEDS").map_or(3_000, |seeds| seeds.parse().unwrap());
-    let mut seeds_per_case = Coverage::new();
+    let mut seeds_per_case = CoverageCounts::new();
     for seed in 1..=seeds {
         let coverage = catch_unwind(|| run_seed(seed, false)).unwrap_or_else(|_| {
             println!("seed {seed}:");

@@ -26,8 +26,8 @@ use tierce_tests::wait::poll_until;
 
 pub use client::{BoothCommand, BoothResponse, PendingRequest};
 pub use forge::forge_step_down;
-pub use options::Options;
-pub use writes::{TicketWrite, WriteWatcher};
+pub use options::BoothOptions;
+pub use writes::{TicketWrite, TicketWriteWatcher};
 use writes::{granted_intervals, parse_write};
 
 use crate::clock::MonoTime;
@@ -41,16 +41,16 @@ use crate::witness::{WitnessRun, total_overlap};
 
 /// Indexed by member: two sites, then the arbitrator.
 pub const MEMBER_NAMES: [&str; 3] = ["a", "b", "c"];
-pub const PORT: u16 = 9929;
+pub const BOOTH_PORT: u16 = 9929;
 const BOOTHD_PATH: &str = "/usr/sbin/boothd";
 /// Byte offset of the four-letter command in a datagram, for switch rules that drop by command.
-pub const COMMAND_OFFSET: usize = 28;
+pub const DATAGRAM_COMMAND_OFFSET: usize = 28;
 /// The command with which the leader announces a renewal to its followers.
-pub const UPDATE_COMMAND: &[u8] = b"UpdE";
-/// The network index of the non-member host. Valid only if `has_outsider` is set.
-pub const OUTSIDER_INDEX: usize = 3;
+pub const RENEWAL_COMMAND_CODE: &[u8] = b"UpdE";
+/// An index into the virtual network's hosts. The host exists only if `has_non_member_host` is set.
+pub const NON_MEMBER_HOST_INDEX: usize = 3;
 /// The `crm_ticket` shim of a killed daemon may keep writing for this long.
-const SHIM_EXIT_DELAY: Duration = Duration::from_millis(400);
+const CRM_TICKET_SHIM_EXIT_DELAY: Duration = Duration::from_millis(400);
 
 /// Dropping the cluster kills its processes and removes its files.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub struct BoothCluster {
     machines: [Machine; 3],
     net: VirtualNetwork,
     dir: TempDir,
-    options: Options,
+    options: BoothOptions,
     daemon_envs: [Vec<(String, OsString)>; 3],
 }
 
@@ -69,20 +69,20 @@ impl BoothCluster {
     }
 
     /// Creates the machines and files. Call `reset_and_start` to start the daemons.
-    pub fn new(options: Options) -> Result<Self> {
+    pub fn new(options: BoothOptions) -> Result<Self> {
         if !Self::is_installed() {
             let remedy = "apt-get install booth booth-pacemaker pacemaker-cli-utils".to_owned();
             return Err(RigError::ProgramMissing { path: BOOTHD_PATH.into(), remedy });
         }
         let tool = Programs::locate()?.path("tierce-rig-tool")?;
-        let host_count = 3 + usize::from(options.has_outsider);
+        let host_count = 3 + usize::from(options.has_non_member_host);
         let net = VirtualNetwork::new(host_count, &options.link_rule, options.network_seed)?;
         let context = || RigError::io("creating booth's files");
         let dir = create_temp_dir("booth-")?;
         make_world_writable(dir.path()).map_err(context())?;
         fs::create_dir(dir.path().join("bin")).map_err(context())?;
         let path = |name: &str| dir.path().join(name);
-        compile_netlink_fix(&path("nlfix.so"))?;
+        compile_netlink_fix_library(&path("nlfix.so"))?;
         let shim = include_str!("../../booth/crm_ticket_shim.c");
         compile_c(shim, &path("bin/crm_ticket"), &[])?;
         for (n, name) in MEMBER_NAMES.iter().enumerate() {
@@ -103,7 +103,7 @@ impl BoothCluster {
     }
 
     /// Resolves `name` in the cluster's temporary directory, which is world-writable.
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub fn file_path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
@@ -115,12 +115,12 @@ impl BoothCluster {
         &self.machines[member]
     }
 
-    pub fn options(&self) -> &Options {
+    pub fn options(&self) -> &BoothOptions {
         &self.options
     }
 
     pub fn log_tails(&self) -> String {
-        MEMBER_NAMES.iter().map(|n| log_tail(&self.path(&format!("{n}.log")))).collect()
+        MEMBER_NAMES.iter().map(|n| log_tail(&self.file_path(&format!("{n}.log")))).collect()
     }
 
     /// Erases all ticket state, heals the network, restarts all daemons and waits until they
@@ -129,7 +129,7 @@ impl BoothCluster {
         for daemon in &mut self.daemons {
             *daemon = None;
         }
-        std::thread::sleep(SHIM_EXIT_DELAY);
+        std::thread::sleep(CRM_TICKET_SHIM_EXIT_DELAY);
         self.net.update_all_rules(|rule| *rule = self.options.link_rule.clone());
         for n in 0..MEMBER_NAMES.len() {
             self.machines[n].power_on()?;
@@ -138,15 +138,16 @@ impl BoothCluster {
             let _ = fs::remove_dir_all(&state);
             fs::create_dir(&state).map_err(context())?;
             make_world_writable(&state).map_err(context())?;
-            let log = self.write_log_path(n);
+            let log = self.ticket_write_log_path(n);
             fs::write(&log, "").map_err(context())?;
             fs::set_permissions(&log, fs::Permissions::from_mode(0o666)).map_err(context())?;
         }
         for member in [2, 0, 1] {
             self.start_daemon(member)?;
         }
-        let all_respond =
-            || (0..3).all(|m| self.request(m, BoothCommand::List, "").is_ok()).then_some(());
+        let all_respond = || {
+            (0..3).all(|m| self.request_and_wait(m, BoothCommand::List, "").is_ok()).then_some(())
+        };
         let timeout_error = || RigError::TimedOut {
             condition: "booth answers".to_owned(),
             timeout: crate::limits::CLUSTER_FORMATION_TIMEOUT,
@@ -163,10 +164,10 @@ impl BoothCluster {
     pub fn start_daemon(&mut self, member: usize) -> Result<()> {
         let name = MEMBER_NAMES[member];
         let mut command = Command::new(BOOTHD_PATH);
-        command.args(["daemon", "-S", "-c"]).arg(self.path(name).join("booth.conf"));
+        command.args(["daemon", "-S", "-c"]).arg(self.file_path(name).join("booth.conf"));
         let path = std::env::var("PATH").unwrap_or_default();
-        command.env("PATH", format!("{}:{path}", self.path("bin").display()));
-        let mut preload = self.path("nlfix.so").into_os_string();
+        command.env("PATH", format!("{}:{path}", self.file_path("bin").display()));
+        let mut preload = self.file_path("nlfix.so").into_os_string();
         for (variable, value) in &self.daemon_envs[member] {
             if variable == "LD_PRELOAD" {
                 preload.push(":");
@@ -176,26 +177,26 @@ impl BoothCluster {
             }
         }
         command.env("LD_PRELOAD", preload).env("HA_LOGFACILITY", "none");
-        command.env("BTH_MODE", "fake").env("BTH_LOG", self.write_log_path(member));
+        command.env("BTH_MODE", "fake").env("BTH_LOG", self.ticket_write_log_path(member));
         command.env("BTH_STATE", self.state_dir(member));
-        let log = self.path(&format!("{name}.log"));
+        let log = self.file_path(&format!("{name}.log"));
         self.daemons[member] = Some(self.machines[member].start_process("boothd", command, &log)?);
         Ok(())
     }
 
     /// Takes effect at the daemon's next start.
-    pub fn set_environment(&mut self, member: usize, environment: Vec<(String, OsString)>) {
+    pub fn set_daemon_environment(&mut self, member: usize, environment: Vec<(String, OsString)>) {
         self.daemon_envs[member] = environment;
     }
 
     /// Makes every `crm_ticket` write at `site` take `delay` longer.
-    pub fn stall_writes(&self, site: usize, delay: Duration) -> Result<()> {
+    pub fn delay_ticket_writes(&self, site: usize, delay: Duration) -> Result<()> {
         let stall = self.state_dir(site).join("STALL");
         fs::write(stall, delay.as_millis().to_string()).map_err(RigError::io("stalling writes"))
     }
 
     /// Makes every `crm_ticket` write at `site` fail, until called with `false`.
-    pub fn fail_writes(&self, site: usize, fail: bool) -> Result<()> {
+    pub fn set_ticket_writes_failing(&self, site: usize, fail: bool) -> Result<()> {
         let file = self.state_dir(site).join("FAIL");
         let result = if fail { fs::write(file, "") } else { fs::remove_file(file) };
         result.map_err(RigError::io("making writes fail"))
@@ -229,7 +230,7 @@ impl BoothCluster {
     }
 
     /// Sends SIGSTOP if `frozen`, and SIGCONT otherwise.
-    pub fn freeze_daemon(&self, member: usize, frozen: bool) -> Result<()> {
+    pub fn set_daemon_frozen(&self, member: usize, frozen: bool) -> Result<()> {
         let signal = if frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
         self.daemon(member)?.signal(signal)
     }
@@ -242,10 +243,15 @@ impl BoothCluster {
     }
 
     /// Blocks until booth's final response, skipping intermediate ones such as "Pend".
-    pub fn request(&self, member: usize, op: BoothCommand, ticket: &str) -> Result<BoothResponse> {
+    pub fn request_and_wait(
+        &self,
+        member: usize,
+        op: BoothCommand,
+        ticket: &str,
+    ) -> Result<BoothResponse> {
         client::request(
             self.net.namespace(member),
-            (VirtualNetwork::address(member), PORT),
+            (VirtualNetwork::address(member), BOOTH_PORT),
             op,
             ticket,
         )
@@ -260,7 +266,7 @@ impl BoothCluster {
     ) -> Result<PendingRequest> {
         PendingRequest::send(
             self.net.namespace(member),
-            (VirtualNetwork::address(member), PORT),
+            (VirtualNetwork::address(member), BOOTH_PORT),
             op,
             ticket,
         )
@@ -268,8 +274,8 @@ impl BoothCluster {
 
     /// Waits until the site has written the grant, and returns the time of that write.
     pub fn grant(&self, site: usize, ticket: &str) -> Result<MonoTime> {
-        let mut writes = self.watch_writes(site);
-        let response = self.request(site, BoothCommand::Grant, ticket)?;
+        let mut writes = self.watch_ticket_writes(site);
+        let response = self.request_and_wait(site, BoothCommand::Grant, ticket)?;
         let timeout = self.options.expire + Duration::from_mins(1);
         let granted_at = poll_until(timeout, || {
             let is_grant = |e: &TicketWrite| e.is_grant && e.ticket == ticket;
@@ -286,7 +292,9 @@ impl BoothCluster {
 
     /// Returns the ticket list as booth formats it, or an empty string if the request fails.
     pub fn list_tickets(&self, member: usize) -> String {
-        self.request(member, BoothCommand::List, "").map(|a| a.ticket_list).unwrap_or_default()
+        self.request_and_wait(member, BoothCommand::List, "")
+            .map(|a| a.ticket_list)
+            .unwrap_or_default()
     }
 
     pub fn reports_holder(&self, member: usize, ticket: &str, site: usize) -> bool {
@@ -296,22 +304,22 @@ impl BoothCluster {
     }
 
     fn state_dir(&self, site: usize) -> PathBuf {
-        self.path(&format!("state-{}", MEMBER_NAMES[site]))
+        self.file_path(&format!("state-{}", MEMBER_NAMES[site]))
     }
 
-    fn write_log_path(&self, member: usize) -> PathBuf {
-        self.path(&format!("{}.events", MEMBER_NAMES[member]))
+    fn ticket_write_log_path(&self, member: usize) -> PathBuf {
+        self.file_path(&format!("{}.events", MEMBER_NAMES[member]))
     }
 
     /// The successful writes since the last `reset_and_start`, oldest first.
     pub fn ticket_writes(&self, site: usize) -> Vec<TicketWrite> {
-        let text = fs::read_to_string(self.write_log_path(site)).unwrap_or_default();
+        let text = fs::read_to_string(self.ticket_write_log_path(site)).unwrap_or_default();
         text.lines().filter_map(parse_write).collect()
     }
 
     /// Skips the writes that happened before this call.
-    pub fn watch_writes(&self, site: usize) -> WriteWatcher {
-        WriteWatcher(LineFollower::from_end(self.write_log_path(site)))
+    pub fn watch_ticket_writes(&self, site: usize) -> TicketWriteWatcher {
+        TicketWriteWatcher(LineFollower::from_end(self.ticket_write_log_path(site)))
     }
 
     /// Returns, for each site, the intervals in which it had `ticket` marked as granted. An
@@ -321,13 +329,13 @@ impl BoothCluster {
     }
 
     /// The total time up to `to` during which both sites had the ticket marked as granted.
-    pub fn overlap(&self, ticket: &str, to: MonoTime) -> Duration {
+    pub fn grant_overlap(&self, ticket: &str, to: MonoTime) -> Duration {
         let [site_a, site_b] = self.granted_intervals(ticket, to);
         total_overlap(&site_a, &site_b)
     }
 }
 
-fn compile_netlink_fix(preload: &Path) -> Result<()> {
+fn compile_netlink_fix_library(preload: &Path) -> Result<()> {
     compile_c(include_str!("../../booth/nlfix.c"), preload, &["-shared", "-fPIC"])
 }
 
@@ -338,7 +346,7 @@ pub struct ConfigValidator(TempDir);
 impl ConfigValidator {
     pub fn new() -> Result<Self> {
         let dir = create_temp_dir("booth-")?;
-        compile_netlink_fix(&dir.path().join("nlfix.so"))?;
+        compile_netlink_fix_library(&dir.path().join("nlfix.so"))?;
         Ok(Self(dir))
     }
 

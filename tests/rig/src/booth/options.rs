@@ -3,13 +3,13 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::PORT;
+use super::BOOTH_PORT;
 use crate::net::{LinkRule, VirtualNetwork};
 
 /// `expire`, `timeout` and `retries` are the `booth.conf` keys of those names, and apply to all
 /// tickets.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct BoothOptions {
     /// Applies to every link, in both directions.
     pub link_rule: LinkRule,
     pub expire: Duration,
@@ -19,25 +19,26 @@ pub struct Options {
     pub ticket_count: usize,
     /// Lines for the `__defaults__` ticket section of `booth.conf`, which apply to every ticket.
     pub ticket_defaults: String,
-    /// A member index and its own `timeout`, to simulate mismatched configuration files.
+    /// Gives the member with this index a different `timeout`, to simulate mismatched configuration
+    /// files.
     pub timeout_override: Option<(usize, Duration)>,
-    /// Adds a non-member host to the network, at `OUTSIDER_INDEX`.
-    pub has_outsider: bool,
+    /// Adds a non-member host to the network, at `NON_MEMBER_HOST_INDEX`.
+    pub has_non_member_host: bool,
     pub network_seed: u64,
 }
 
-impl Options {
+impl BoothOptions {
     /// Comparable to Tierce with a promise duration of 1 s. Network round trips take 2 ms.
     pub fn with_1s_lease(seed: u64) -> Self {
         Self {
-            link_rule: LinkRule::delayed(Duration::from_millis(1)),
+            link_rule: LinkRule::with_delay(Duration::from_millis(1)),
             expire: Duration::from_secs(1),
             timeout: Duration::from_millis(100),
             retries: 3,
             ticket_count: 1,
             ticket_defaults: String::new(),
             timeout_override: None,
-            has_outsider: false,
+            has_non_member_host: false,
             network_seed: seed,
         }
     }
@@ -68,7 +69,7 @@ impl Options {
             _ => format!("{}ms", d.as_millis()),
         };
         let [a, b, c] = [0, 1, 2].map(VirtualNetwork::address);
-        let mut text = format!("port={PORT}\nsite={a}\nsite={b}\narbitrator={c}\n");
+        let mut text = format!("port={BOOTH_PORT}\nsite={a}\nsite={b}\narbitrator={c}\n");
         if !self.ticket_defaults.is_empty() {
             let _ = writeln!(text, "ticket=__defaults__\n{}", self.ticket_defaults);
         }
@@ -91,7 +92,8 @@ mod tests {
 
     #[test]
     fn times_are_written_in_seconds_or_milliseconds() {
-        let text = Options { ticket_count: 2, ..Options::with_1s_lease(1) }.render_config(0);
+        let text =
+            BoothOptions { ticket_count: 2, ..BoothOptions::with_1s_lease(1) }.render_config(0);
         assert!(text.contains("site=10.77.0.2\narbitrator=10.77.0.3\n"), "{text}");
         assert!(text.contains("ticket=t1\n  expire=1\n  timeout=100ms\n  retries=3\n"), "{text}");
     }

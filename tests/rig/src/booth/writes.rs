@@ -10,7 +10,7 @@ use crate::witness::WitnessRun;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TicketWrite {
-    /// The time at which the shim process started.
+    /// The time at which the `crm_ticket` shim started.
     pub started_at: MonoTime,
     pub finished_at: MonoTime,
     /// `false` for a revoke.
@@ -18,11 +18,11 @@ pub struct TicketWrite {
     pub ticket: String,
 }
 
-/// Follows the shim's log at one site.
+/// Follows the log of the `crm_ticket` shim at one site.
 #[derive(Clone, Debug)]
-pub struct WriteWatcher(pub(super) LineFollower);
+pub struct TicketWriteWatcher(pub(super) LineFollower);
 
-impl WriteWatcher {
+impl TicketWriteWatcher {
     /// Returns the successful writes since the previous call.
     pub fn poll_writes(&mut self) -> Vec<TicketWrite> {
         self.0.read_new_lines().iter().filter_map(|l| parse_write(l)).collect()

@@ -1,6 +1,6 @@
 //! Builds a cluster for a test: its configuration files, its identities and its daemons' commands.
 //!
-//! A fixture describes the members and tickets, and chooses a [`Placement`]. It then calls
+//! A fixture describes the members and tickets, and chooses a [`DaemonPlacement`]. It then calls
 //! [`ClusterBuilder::provision`], and runs each member's [`ClusterBuilder::daemon_command`] itself.
 //! The daemons found the cluster once they are all connected.
 //!
@@ -17,16 +17,16 @@ pub use provision::{free_loopback_addresses, write_secret_key};
 use render::{toml_line, toml_table};
 
 /// The UDP port on which members listen by default.
-pub const PORT: u16 = 9930;
+pub const DEFAULT_MEMBER_PORT: u16 = 9930;
 
 /// The address of a member on machine `n` of the rig's network.
 pub fn machine_address(n: usize) -> SocketAddrV4 {
-    SocketAddrV4::new(crate::net::VirtualNetwork::address(n), PORT)
+    SocketAddrV4::new(crate::net::VirtualNetwork::address(n), DEFAULT_MEMBER_PORT)
 }
 
 /// Determines the daemons' paths and listen addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Placement {
+pub enum DaemonPlacement {
     /// All daemons run directly on this host, on loopback addresses. Root is not needed.
     Loopback,
     /// Each daemon runs on a rig machine, with its own network namespace and `/run`.
@@ -66,32 +66,35 @@ struct Member {
 
 #[derive(Clone, Debug)]
 #[must_use]
-pub struct Ticket {
-    policy_toml: String,
+pub struct TicketBuilder {
+    ticket_keys_toml: String,
     resources_toml: String,
 }
 
-impl Ticket {
+impl TicketBuilder {
     /// A ticket with the default policy.
     pub fn new(name: &str) -> Self {
-        Self { policy_toml: toml_line("name", name), resources_toml: String::new() }
+        Self { ticket_keys_toml: toml_line("name", name), resources_toml: String::new() }
     }
 
     /// Fails over automatically, with no limit on the rate of moves.
     pub fn automatic(name: &str) -> Self {
-        Self::new(name).set("mode", "auto").set("one-move-per", "0s").accept_uncontained()
+        Self::new(name)
+            .with_setting("mode", "auto")
+            .with_setting("one-move-per", "0s")
+            .accept_uncontained()
     }
 
     /// Allows resources whose effects can outlive their cgroup. They normally require a reset of
     /// the machine as the guard's last resort, which a test cannot do.
     pub fn accept_uncontained(mut self) -> Self {
-        self.policy_toml += &toml_line("accept-uncontained", vec!["*"]);
+        self.ticket_keys_toml += &toml_line("accept-uncontained", vec!["*"]);
         self
     }
 
     /// Adds a key to the `[[ticket]]` table.
-    pub fn set(mut self, key: &str, value: &str) -> Self {
-        self.policy_toml += &toml_line(key, value);
+    pub fn with_setting(mut self, key: &str, value: &str) -> Self {
+        self.ticket_keys_toml += &toml_line(key, value);
         self
     }
 
@@ -112,10 +115,10 @@ impl Ticket {
 #[must_use]
 pub struct ClusterBuilder {
     tenant: String,
-    placement: Option<Placement>,
+    placement: Option<DaemonPlacement>,
     dir: PathBuf,
     members: Vec<Member>,
-    authority_sites: &'static [&'static str],
+    ca_sites: &'static [&'static str],
     quorum_arbitrator: Option<&'static str>,
     /// Top-level lines that all sites share.
     top_level_toml: String,
@@ -124,13 +127,14 @@ pub struct ClusterBuilder {
 }
 
 impl ClusterBuilder {
-    /// A cluster without members, with the package's default paths and listen address.
+    /// Creates a cluster without members. Unless `placement` is called, the configuration keeps the
+    /// default paths and listen address of an installed package.
     pub fn new(tenant: &str, profile: &str) -> Self {
-        Self { tenant: tenant.to_owned(), ..Self::default() }.set("profile", profile)
+        Self { tenant: tenant.to_owned(), ..Self::default() }.with_setting("profile", profile)
     }
 
     /// Keeps all files in `dir`, with one subdirectory for each member and each node.
-    pub fn placement(self, placement: Placement, dir: &Path) -> Self {
+    pub fn placement(self, placement: DaemonPlacement, dir: &Path) -> Self {
         Self { placement: Some(placement), dir: dir.to_owned(), ..self }
     }
 
@@ -150,8 +154,8 @@ impl ClusterBuilder {
     }
 
     /// Sets the `ca` key at these sites, so that they can issue certificates.
-    pub fn authority_sites(self, authority_sites: &'static [&'static str]) -> Self {
-        Self { authority_sites, ..self }
+    pub fn ca_sites(self, ca_sites: &'static [&'static str]) -> Self {
+        Self { ca_sites, ..self }
     }
 
     /// Names the arbitrator that breaks the tie when a site's nodes split into equal halves.
@@ -160,29 +164,29 @@ impl ClusterBuilder {
     }
 
     /// Sets the guard's last resort and command line. An empty `command` keeps the default.
-    pub fn guard(self, last_resort: &str, command: &[&str]) -> Self {
+    pub fn with_guard_settings(self, last_resort: &str, command: &[&str]) -> Self {
         let mut guard = toml::toml! { last-resort = last_resort };
         guard.extend((!command.is_empty()).then(|| ("program".into(), command.to_vec().into())));
-        self.set("guard", guard)
+        self.with_setting("guard", guard)
     }
 
     /// Overrides lease times of the profile, such as `("promise", "3s")`.
-    pub fn timing(self, times: &[(&str, &str)]) -> Self {
-        if times.is_empty() { self } else { self.set("timing", toml_table(times)) }
+    pub fn with_timing_overrides(self, times: &[(&str, &str)]) -> Self {
+        if times.is_empty() { self } else { self.with_setting("timing", toml_table(times)) }
     }
 
     /// Takes resource agents from `{dir}/ocf`, instead of the system's.
     pub fn private_ocf_root(self) -> Self {
-        self.set("ocf-root", "{dir}/ocf")
+        self.with_setting("ocf-root", "{dir}/ocf")
     }
 
     /// Adds any top-level key to `agent.toml`. Use it for keys without a dedicated builder method.
-    pub fn set(mut self, key: &str, value: impl Into<toml::Value>) -> Self {
+    pub fn with_setting(mut self, key: &str, value: impl Into<toml::Value>) -> Self {
         self.top_level_toml += &toml_line(key, value);
         self
     }
 
-    pub fn ticket(self, ticket: &Ticket) -> Self {
+    pub fn ticket(self, ticket: &TicketBuilder) -> Self {
         self.append_toml(&ticket.to_string())
     }
 

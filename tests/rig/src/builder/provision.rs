@@ -9,24 +9,24 @@ use std::process::Command;
 
 use tierce_link::{Ca, Name, Role, Tenant};
 
-use super::{ClusterBuilder, Member, MemberKind, Placement};
+use super::{ClusterBuilder, DaemonPlacement, Member, MemberKind};
 use crate::{Programs, Result, RigError};
 
 impl ClusterBuilder {
-    /// Calls [`Self::enroll`], and writes the configuration: `SITE.toml` for a single machine, and
-    /// `NODE/agent.toml` for a node.
+    /// Calls [`Self::enroll_members`], and writes the configuration: `SITE.toml` for a single
+    /// machine, and `NODE/agent.toml` for a node.
     pub fn provision(&self, programs: &Programs) -> Result<()> {
-        self.enroll(programs)?;
+        self.enroll_members(programs)?;
         let context = || RigError::io("writing a cluster's files");
         for member in &self.members {
             if member.kind == MemberKind::SingleMachine {
                 let file = self.dir.join(&member.name).with_extension("toml");
-                fs::write(file, self.render(&member.name)).map_err(context())?;
+                fs::write(file, self.render_agent_config(&member.name)).map_err(context())?;
             }
             for node in member.nodes() {
                 let node_dir = self.dir.join(&node.name);
                 fs::create_dir_all(&node_dir).map_err(context())?;
-                fs::write(node_dir.join("agent.toml"), self.render(&node.name))
+                fs::write(node_dir.join("agent.toml"), self.render_agent_config(&node.name))
                     .map_err(context())?;
             }
         }
@@ -34,7 +34,7 @@ impl ClusterBuilder {
     }
 
     /// Calls [`Self::issue_identities`], and adds the tenant to each arbitrator.
-    pub fn enroll(&self, programs: &Programs) -> Result<()> {
+    pub fn enroll_members(&self, programs: &Programs) -> Result<()> {
         self.issue_identities()?;
         for member in self.members.iter().filter(|m| m.kind == MemberKind::Arbitrator) {
             let data_dir = self.dir.join(&member.name);
@@ -80,7 +80,7 @@ impl ClusterBuilder {
         }
         let mut arbitrator = Command::new(programs.path("tierce-arbitrator")?);
         let mut listen = member.addresses[0];
-        if self.placement == Some(Placement::Machines) {
+        if self.placement == Some(DaemonPlacement::Machines) {
             listen.set_ip(Ipv4Addr::UNSPECIFIED);
             arbitrator.env("RUNTIME_DIRECTORY", "/run/tierce");
         }

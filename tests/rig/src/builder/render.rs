@@ -4,8 +4,8 @@ use std::fmt;
 
 use toml::{Table, Value, toml};
 
-use super::{ClusterBuilder, Member, MemberKind, Node, Placement, Ticket};
-use crate::bmc::fence_params;
+use super::{ClusterBuilder, DaemonPlacement, Member, MemberKind, Node, TicketBuilder};
+use crate::bmc::fence_ipmilan_params;
 
 pub(super) fn toml_line(key: &str, value: impl Into<Value>) -> String {
     format!("{key} = {}\n", value.into())
@@ -15,9 +15,9 @@ pub(super) fn toml_table(pairs: &[(&str, impl AsRef<str>)]) -> Table {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), value.as_ref().into())).collect()
 }
 
-impl fmt::Display for Ticket {
+impl fmt::Display for TicketBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\n[[ticket]]\n{}{}", self.policy_toml, self.resources_toml)
+        write!(f, "\n[[ticket]]\n{}{}", self.ticket_keys_toml, self.resources_toml)
     }
 }
 
@@ -52,7 +52,7 @@ impl Member {
     fn render_fence_table(&self) -> Option<String> {
         let device = |node: &Node| {
             let keys = toml_line("machine", &*node.name) + &toml_line("agent", "fence_ipmilan");
-            let params = toml_line("params", toml_table(&fence_params(node.bmc_address?)));
+            let params = toml_line("params", toml_table(&fence_ipmilan_params(node.bmc_address?)));
             Some(format!("[[fence.device]]\n{keys}{params}"))
         };
         let devices: String = self.nodes().iter().filter_map(device).collect();
@@ -75,12 +75,12 @@ impl ClusterBuilder {
     ///
     /// # Panics
     /// If the cluster has no such machine.
-    pub fn render(&self, machine: &str) -> String {
+    pub fn render_agent_config(&self, machine: &str) -> String {
         let site = self.member_for_machine(machine);
         let mut text = toml_line("tenant", &*self.tenant)
             + &toml_line("site", "{site}")
             + &self.top_level_toml;
-        if self.authority_sites.contains(&&*site.name) {
+        if self.ca_sites.contains(&&*site.name) {
             text += &toml_line("ca", "{dir}/ca");
         }
         if self.placement.is_some() && site.kind == MemberKind::SingleMachine {
@@ -91,7 +91,7 @@ impl ClusterBuilder {
                 toml_line("pki", "{dir}/{site}/pki"),
             ]);
         }
-        if self.placement == Some(Placement::Loopback) {
+        if self.placement == Some(DaemonPlacement::Loopback) {
             text += &toml_line("listen", site.addresses[0].to_string());
             text += &toml_line("recorder", "{dir}/{machine}/recorder");
         } else if self.placement.is_some() {

@@ -8,7 +8,7 @@ use crate::error::{Result, RigError};
 use crate::programs::Programs;
 
 /// The start of `/init`. Module loading and the caller's script follow it.
-const INIT_PREAMBLE: &str = "#!/bin/busybox sh
+const INIT_SCRIPT_PREAMBLE: &str = "#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /sys /dev /tmp /run /var/lib /var/log /sbin /usr/bin /usr/sbin
 /bin/busybox --install -s /bin
 export PATH=/usr/local/bin:/bin
@@ -64,34 +64,34 @@ impl Kernel {
 
 /// The files of a guest. Busybox and its commands are always among them.
 #[derive(Clone, Debug, Default)]
-pub struct Image {
+pub struct GuestImage {
     programs: Vec<PathBuf>,
-    modules: Vec<String>,
+    kernel_modules: Vec<String>,
     files: BTreeMap<String, Vec<u8>>,
 }
 
-impl Image {
+impl GuestImage {
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Adds a program of the host to `/usr/local/bin`, stripped, with the libraries that it links.
     #[must_use]
-    pub fn program(mut self, path: impl AsRef<Path>) -> Self {
+    pub fn with_program(mut self, path: impl AsRef<Path>) -> Self {
         self.programs.push(path.as_ref().to_owned());
         self
     }
 
     /// Adds a kernel module. The guest loads it at boot, after its dependencies.
     #[must_use]
-    pub fn module(mut self, name: &str) -> Self {
-        self.modules.push(name.to_owned());
+    pub fn with_kernel_module(mut self, name: &str) -> Self {
+        self.kernel_modules.push(name.to_owned());
         self
     }
 
     /// Adds an executable file at an absolute path.
     #[must_use]
-    pub fn file(mut self, path: &str, content: impl Into<Vec<u8>>) -> Self {
+    pub fn with_file(mut self, path: &str, content: impl Into<Vec<u8>>) -> Self {
         self.files.insert(path.to_owned(), content.into());
         self
     }
@@ -106,14 +106,15 @@ impl Image {
         for program in &self.programs {
             capture_stdout(Command::new("strip").arg("-o").arg(destination).arg(program))?;
             files.insert(format!("/usr/local/bin/{}", name(program)), read_file(destination)?);
-            // `ldd` fails for a static executable, which needs no libraries.
+            // Ignore a failure of `ldd`: it fails for a static executable, which needs no
+            // libraries.
             let linked = capture_stdout(Command::new("ldd").arg(program)).unwrap_or_default();
             for library in linked.split_whitespace().filter(|word| word.starts_with('/')) {
                 files.insert(library.to_owned(), read_file(Path::new(library))?);
             }
         }
-        let mut init = vec![INIT_PREAMBLE.to_owned()];
-        for module in kernel.resolve_modules(&self.modules)? {
+        let mut init = vec![INIT_SCRIPT_PREAMBLE.to_owned()];
+        for module in kernel.resolve_modules(&self.kernel_modules)? {
             // Strip the module's BTF type data. Loading a module that has it makes the kernel parse
             // all of the kernel's own BTF, which is slow.
             capture_stdout(

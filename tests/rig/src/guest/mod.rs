@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-pub use image::{Image, Kernel};
+pub use image::{GuestImage, Kernel};
 pub use running::{ExitCause, Guest, GuestExit, SERIAL_SHELL_SCRIPT};
 
 use crate::error::Result;
@@ -31,13 +31,13 @@ const BRIDGE_NAME: &str = "guests";
 
 /// Checks the CPU flags rather than `/dev/kvm`. Some cloud machines offer that device without
 /// hardware virtualization, and a stock guest kernel hangs on it.
-fn has_virtualization() -> bool {
+fn has_hardware_virtualization() -> bool {
     let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     cpuinfo.split_whitespace().any(|flag| matches!(flag, "vmx" | "svm"))
 }
 
-/// Passes the host's TSC frequency to the guest. Calibration on a busy host can be far off, and
-/// would make the guest's clock drift.
+/// Returns a kernel argument that tells the guest the host's TSC frequency. Without it the guest
+/// would measure the frequency, which can be far off on a busy host and make its clock drift.
 fn tsc_frequency_argument() -> Option<String> {
     let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").ok()?;
     let bogomips = cpuinfo.lines().find(|line| line.starts_with("bogomips"))?;
@@ -53,12 +53,12 @@ pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 mitigations=off
     init_blk_tracer,init_kprobe_trace,ftrace_check_for_weak_functions,cubictcp_register,\
     load_system_certificate_list,crypto_kdf108_init,slab_sysfs_init,i8042_init";
 
-/// A command for [`Guest::run_detached`] that hangs the kernel, by making the local APIC block
-/// every interrupt but the NMI. It first sleeps for half a second, so that pending console output
-/// gets out.
+/// A command for [`Guest::run_without_waiting`] that hangs the kernel, by making the local APIC
+/// block every interrupt but the NMI. It first sleeps for half a second, so that pending console
+/// output gets out.
 pub const HANG_KERNEL_COMMAND: &str = "sleep 0.5; devmem 0xfee00080 32 0xf0";
 
-/// Checks for QEMU and the image tools, and reports a skipped test if one is missing.
+/// Checks for root, QEMU and the image tools, and reports a skipped test if one is missing.
 pub fn can_run_guests() -> bool {
     tierce_tests::skip::has_root_and_programs(&[
         QEMU_PATH,
@@ -70,7 +70,7 @@ pub fn can_run_guests() -> bool {
 
 /// The driver behind the guest's `/dev/watchdog`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Watchdog {
+pub enum WatchdogKind {
     /// An emulated Intel 6300ESB. It resets a guest whose kernel hangs, too.
     Hardware,
     /// The kernel's `softdog`.
@@ -79,12 +79,12 @@ pub enum Watchdog {
 
 /// A network of guests and their host: a bridge in a namespace of its own.
 #[derive(Clone, Debug)]
-pub struct Lan {
+pub struct GuestLan {
     namespace: Arc<Namespace>,
 }
 
-impl Lan {
-    /// The host's address, inside [`Lan::namespace`].
+impl GuestLan {
+    /// The host's address, inside [`GuestLan::namespace`].
     pub const HOST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
 
     pub fn new() -> Result<Self> {
@@ -136,18 +136,18 @@ impl Lan {
 #[derive(Clone, Debug)]
 pub struct GuestBuilder {
     hostname: String,
-    image: Image,
+    image: GuestImage,
     initramfs: Option<PathBuf>,
     memory_mib: u32,
     kernel_args: Vec<String>,
     disks: Vec<PathBuf>,
-    watchdog: Option<Watchdog>,
-    network: Option<(Lan, u8)>,
+    watchdog: Option<WatchdogKind>,
+    lan_and_guest_number: Option<(GuestLan, u8)>,
 }
 
 impl GuestBuilder {
     /// A guest with this host name, one processor, 256 MiB, and the programs of `image`.
-    pub fn new(name: &str, image: Image) -> Self {
+    pub fn new(name: &str, image: GuestImage) -> Self {
         Self {
             hostname: name.to_owned(),
             image,
@@ -156,7 +156,7 @@ impl GuestBuilder {
             kernel_args: tsc_frequency_argument().into_iter().collect(),
             disks: Vec::new(),
             watchdog: None,
-            network: None,
+            lan_and_guest_number: None,
         }
     }
 
@@ -186,37 +186,39 @@ impl GuestBuilder {
     /// guests may use it at the same time. It is opened with `O_DIRECT`.
     #[must_use]
     pub fn disk(mut self, path: &Path) -> Self {
-        self.image = self.image.module("virtio_pci").module("virtio_blk");
+        self.image = self.image.with_kernel_module("virtio_pci").with_kernel_module("virtio_blk");
         self.disks.push(path.to_owned());
         self
     }
 
     /// Adds `/dev/watchdog`.
     #[must_use]
-    pub fn watchdog(mut self, kind: Watchdog) -> Self {
-        self.image = self.image.module(match kind {
-            Watchdog::Hardware => "i6300esb",
-            Watchdog::Software => "softdog",
+    pub fn watchdog(mut self, kind: WatchdogKind) -> Self {
+        self.image = self.image.with_kernel_module(match kind {
+            WatchdogKind::Hardware => "i6300esb",
+            WatchdogKind::Software => "softdog",
         });
         self.watchdog = Some(kind);
         self
     }
 
-    /// Adds `eth0`, with [`Lan::guest_address`] of `number`.
+    /// Adds `eth0` on `lan`. Its IP address is what [`GuestLan::guest_address`] returns for
+    /// `number`.
     #[must_use]
-    pub fn network(mut self, lan: &Lan, number: u8) -> Self {
-        self.image = self.image.module("virtio_pci").module("virtio_net");
-        self.network = Some((lan.clone(), number));
+    pub fn network(mut self, lan: &GuestLan, number: u8) -> Self {
+        self.image = self.image.with_kernel_module("virtio_pci").with_kernel_module("virtio_net");
+        self.lan_and_guest_number = Some((lan.clone(), number));
         self
     }
 
-    /// Starts the guest, and returns when its shell answers.
+    /// Starts the guest, and returns when its shell answers. With a custom initramfs, it returns as
+    /// soon as QEMU runs.
     pub fn boot(&self) -> Result<Guest> {
         let kernel = Kernel::fetch()?;
         let dir = crate::create_temp_dir("guest")?;
         let mut script = vec![format!("hostname {}", self.hostname)];
         let mut qemu = Command::new(QEMU_PATH);
-        if has_virtualization() {
+        if has_hardware_virtualization() {
             qemu.args(["-accel", "kvm"]);
         }
         qemu.args(["-accel", "tcg", "-cpu", "qemu64,+rdrand"])
@@ -230,10 +232,10 @@ impl GuestBuilder {
             let options = "format=raw,if=virtio,cache=none,file.locking=off,werror=report";
             qemu.args(["-drive", &format!("file={file},{options}")]);
         }
-        if self.watchdog == Some(Watchdog::Hardware) {
+        if self.watchdog == Some(WatchdogKind::Hardware) {
             qemu.args(["-device", "i6300esb"]);
         }
-        if let Some((lan, number)) = &self.network {
+        if let Some((lan, number)) = &self.lan_and_guest_number {
             let tap =
                 format!("tap,id=n,ifname={},script=no,downscript=no", lan.ensure_tap(*number)?);
             let nic = format!("virtio-net-pci,netdev=n,romfile=,mac=52:54:00:00:00:{number:02x}");
@@ -241,7 +243,7 @@ impl GuestBuilder {
             lan.namespace.enter_on_spawn(&mut qemu)?;
             script.push(format!(
                 "ifconfig eth0 {} netmask 255.255.255.0",
-                Lan::guest_address(*number)
+                GuestLan::guest_address(*number)
             ));
         }
         if let Some(initramfs) = &self.initramfs {

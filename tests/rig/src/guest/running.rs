@@ -26,7 +26,7 @@ while IFS= read -r line <&3; do
 	eval "line=$line"; (eval "$line") </dev/null >&3 2>&3 3>&-; printf '\036%s\n' $? >&3
 done"#
 );
-const STATUS_SEPARATOR: u8 = 0o36;
+const EXIT_STATUS_SEPARATOR: u8 = 0o36;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitCause {
@@ -54,7 +54,7 @@ struct GuestOutput {
     console_lines: Vec<(MonoTime, String)>,
     exit: Option<GuestExit>,
     /// Reaches 2 when both the console reader and the QMP reader have hit end of file.
-    closed_readers: u8,
+    finished_reader_count: u8,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -101,7 +101,7 @@ impl Guest {
         let qemu = spawn_qemu(command, output.clone()).map_err(context())?;
         let [shell, monitor] = listeners.map(|listener| {
             let accept = || listener.accept().ok().map(|(stream, _)| stream);
-            let has_exited = || (output.lock().closed_readers > 0).then_some(None);
+            let has_exited = || (output.lock().finished_reader_count > 0).then_some(None);
             let stream =
                 poll_until(GUEST_TIMEOUT, || accept().map(Some).or_else(has_exited)).flatten();
             stream.ok_or_else(|| timeout_error(&output, "QEMU starts"))
@@ -109,7 +109,7 @@ impl Guest {
         let (shell, monitor) = (shell?, monitor?);
         shell.set_read_timeout(Some(GUEST_TIMEOUT)).map_err(context())?;
         let (events, thread_output) = (monitor.try_clone().map_err(context())?, output.clone());
-        std::thread::spawn(move || record_qmp_events(events, &thread_output));
+        std::thread::spawn(move || record_exit_from_qmp_events(events, &thread_output));
         let shell = Mutex::new(SerialShell { port: BufReader::new(shell), pending_responses: 0 });
         let guest = Self { qemu, shell, qmp_socket: monitor, output, _dir: dir };
         guest.send_qmp_command("qmp_capabilities")?;
@@ -147,14 +147,14 @@ impl Guest {
 
     /// Starts one program in the background, and returns its process ID in the guest. Its output
     /// goes to the console. For several commands, use `sh -c`.
-    pub fn spawn(&self, program: &str) -> Result<String> {
+    pub fn spawn_in_background(&self, program: &str) -> Result<String> {
         self.run(&format!("{program} >/dev/console 2>&1 & echo $!"))
     }
 
     /// Sends a command that may crash the guest, and returns the time of sending. Does not wait for
     /// a response: if a kdump kernel takes over, the guest keeps running but has no shell to
     /// respond.
-    pub fn run_detached(&self, command: &str) -> Result<MonoTime> {
+    pub fn run_without_waiting(&self, command: &str) -> Result<MonoTime> {
         let mut shell = self.shell.lock().unwrap_or_else(PoisonError::into_inner);
         let (sent_at, line) =
             (MonoTime::now(), quote_command(&format!("({command}) >/dev/console 2>&1 &")));
@@ -171,7 +171,7 @@ impl Guest {
         let poll = || {
             let output = self.output.lock();
             let found = output.console_lines.iter().find(|(_, line)| line.contains(text)).cloned();
-            (found.is_some() || output.closed_readers == 2).then_some(found)
+            (found.is_some() || output.finished_reader_count == 2).then_some(found)
         };
         let condition = format!("the console prints {text:?}");
         let logs = || console_tail(&self.output);
@@ -191,9 +191,11 @@ impl Guest {
     pub fn wait_for_exit(&self, timeout: Duration) -> Option<GuestExit> {
         poll_until(timeout, || {
             let output = self.output.lock();
-            (output.closed_readers == 2 || output.exit.is_some()).then_some(())
+            (output.finished_reader_count == 2 || output.exit.is_some()).then_some(())
         })?;
-        poll_until(POWER_OFF_TIMEOUT, || (self.output.lock().closed_readers == 2).then_some(()));
+        poll_until(POWER_OFF_TIMEOUT, || {
+            (self.output.lock().finished_reader_count == 2).then_some(())
+        });
         let output = self.output.lock();
         let mut exit = output
             .exit
@@ -263,7 +265,7 @@ impl SerialShell {
         let mut last = None;
         while self.pending_responses > 0 {
             let (mut output, mut status) = (Vec::new(), String::new());
-            self.port.read_until(STATUS_SEPARATOR, &mut output).ok()?;
+            self.port.read_until(EXIT_STATUS_SEPARATOR, &mut output).ok()?;
             self.port.read_line(&mut status).ok()?;
             output.pop();
             let output = String::from_utf8_lossy(&output).trim().to_owned();
@@ -314,12 +316,12 @@ fn spawn_qemu(mut command: Command, output: SharedOutput) -> std::io::Result<Qem
             }
             output.lock().console_lines.push((MonoTime::now(), line));
         }
-        output.lock().closed_readers += 1;
+        output.lock().finished_reader_count += 1;
     });
     started.recv().map_err(std::io::Error::other)?
 }
 
-fn record_qmp_events(monitor: UnixStream, output: &SharedOutput) {
+fn record_exit_from_qmp_events(monitor: UnixStream, output: &SharedOutput) {
     for line in BufReader::new(monitor).lines().map_while(std::io::Result::ok) {
         let Ok(report) = serde_json::from_str::<Value>(&line) else { continue };
         let cause = match (report["event"].as_str(), report["data"]["reason"].as_str()) {
@@ -334,5 +336,5 @@ fn record_qmp_events(monitor: UnixStream, output: &SharedOutput) {
         let age = (SystemTime::UNIX_EPOCH + stamp).elapsed().unwrap_or_default();
         output.lock().exit.get_or_insert(GuestExit { exited_at: MonoTime::now() - age, cause });
     }
-    output.lock().closed_readers += 1;
+    output.lock().finished_reader_count += 1;
 }

@@ -16,7 +16,7 @@ use tierce_remedy::{Diagnose, Diagnosis};
 use super::{Fault, Lab, LabStatus};
 use crate::error::{Result, RigError};
 use crate::limits::{
-    DAEMON_START_TIMEOUT, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, RESPONSE_TIMEOUT,
+    DAEMON_RESPONSE_TIMEOUT, DAEMON_START_TIMEOUT, MAX_LAB_REQUEST_BYTES, MAX_LAB_RESPONSE_BYTES,
 };
 
 const SOCKET_NAME_PREFIX: &str = "tierce-lab/";
@@ -129,7 +129,7 @@ fn read_request(stream: &UnixStream) -> Option<LabRequest> {
     stream.set_read_timeout(Some(CLIENT_IO_TIMEOUT)).ok()?;
     stream.set_write_timeout(Some(CLIENT_IO_TIMEOUT)).ok()?;
     let mut line = String::new();
-    BufReader::new(stream).take(MAX_REQUEST_BYTES).read_line(&mut line).ok()?;
+    BufReader::new(stream).take(MAX_LAB_REQUEST_BYTES).read_line(&mut line).ok()?;
     serde_json::from_str(&line).ok()
 }
 
@@ -169,14 +169,17 @@ impl LabClient {
         // The timeout is long, because the lab answers a power-on request only after the node's
         // daemons have started.
         stream
-            .set_read_timeout(Some(DAEMON_START_TIMEOUT + RESPONSE_TIMEOUT))
+            .set_read_timeout(Some(DAEMON_START_TIMEOUT + DAEMON_RESPONSE_TIMEOUT))
             .map_err(map_error())?;
         let line = serde_json::to_string(request)
             .map_err(|e| map_error()(std::io::Error::from(e)))?
             + "\n";
         stream.write_all(line.as_bytes()).map_err(map_error())?;
         let mut line = String::new();
-        BufReader::new(stream).take(MAX_RESPONSE_BYTES).read_line(&mut line).map_err(map_error())?;
+        BufReader::new(stream)
+            .take(MAX_LAB_RESPONSE_BYTES)
+            .read_line(&mut line)
+            .map_err(map_error())?;
         match serde_json::from_str(&line) {
             Ok(LabResponse::Refused { kind, diagnosis }) => {
                 Err(RigError::Refused { kind, diagnosis })

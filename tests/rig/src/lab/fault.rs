@@ -60,21 +60,23 @@ impl Lab {
             _ => {}
         }
         match fault.kind {
-            FaultKind::Cut => self.select_links(index, part)?.iter().try_for_each(|l| {
+            FaultKind::Cut => self.link_indices_of_node(index, part)?.iter().try_for_each(|l| {
                 self.is_link_cut[*l] = true;
                 self.sync_link_state(*l)
             }),
-            FaultKind::Heal if part.is_some_and(|part| self.has_program(index, part)) => {
+            FaultKind::Heal if part.is_some_and(|part| self.has_daemon_named(index, part)) => {
                 self.restart_daemon(index, part.unwrap_or_default())
             }
-            FaultKind::Heal => self.select_links(index, part)?.iter().try_for_each(|l| {
+            FaultKind::Heal => self.link_indices_of_node(index, part)?.iter().try_for_each(|l| {
                 self.is_link_cut[*l] = false;
                 self.sync_link_state(*l)
             }),
             FaultKind::Delay(delay) => {
                 self.update_link_rules(index, part, |rule| rule.delay = delay)
             }
-            FaultKind::Loss(loss) => self.update_link_rules(index, part, |rule| rule.loss = loss),
+            FaultKind::Loss(loss) => {
+                self.update_link_rules(index, part, |rule| rule.loss_probability = loss)
+            }
             FaultKind::Freeze | FaultKind::Thaw if part.is_some() => {
                 let frozen = fault.kind == FaultKind::Freeze;
                 let signal = if frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
@@ -98,12 +100,12 @@ impl Lab {
         } else {
             self.partitioned_pairs.remove(&pair)
         };
-        pair.iter().try_for_each(|node| self.apply_partition_rules(*node))
+        pair.iter().try_for_each(|node| self.install_partition_rules(*node))
     }
 
     /// Installs nftables rules on `node` that drop the packets of the peers it is partitioned from.
     /// The packets are dropped on arrival, so that the senders get no error.
-    fn apply_partition_rules(&self, node: usize) -> Result<()> {
+    fn install_partition_rules(&self, node: usize) -> Result<()> {
         let peers = self.partitioned_pairs.iter().filter(|pair| pair.contains(&node));
         let peers = peers.map(|pair| pair[usize::from(pair[0] == node)]);
         let ports = peers.flat_map(|other| &self.plan.nodes[other].interfaces);
@@ -118,7 +120,7 @@ impl Lab {
                 sources.join(", ")
             );
         }
-        let file = self.path(&self.plan.nodes[node].name).join("apart");
+        let file = self.file_path(&self.plan.nodes[node].name).join("apart");
         std::fs::write(&file, ruleset).map_err(RigError::io("writing the partition rules"))?;
         let mut nft = Command::new("nft");
         self.namespaces[node].enter_on_spawn(nft.arg("-f").arg(file))?;
@@ -132,8 +134,9 @@ impl Lab {
         if out.status.success() { Ok(()) } else { Err(failed()) }
     }
 
-    /// Returns the index of the link at `port`, or those of all the node's links for `None`.
-    fn select_links(&self, node: usize, port: Option<&str>) -> Result<Vec<usize>> {
+    /// Returns only the link at the interface `port`, or all of the node's links if `port` is
+    /// `None`. Fails if the node has no such interface.
+    fn link_indices_of_node(&self, node: usize, port: Option<&str>) -> Result<Vec<usize>> {
         let ports = &self.plan.nodes[node].interfaces;
         let wanted = ports.iter().filter(|p| port.is_none_or(|name| p.name == name));
         let found: Vec<usize> = wanted.map(|p| p.link_index).collect();
@@ -183,7 +186,7 @@ impl Lab {
         port: Option<&str>,
         update: impl Fn(&mut crate::net::LinkRule),
     ) -> Result<()> {
-        for link in self.select_links(node, port)? {
+        for link in self.link_indices_of_node(node, port)? {
             let (LinkBackend::Switched(index), Some(relay)) =
                 (self.link_backends[link], &self.switched_links)
             else {
@@ -210,7 +213,7 @@ impl Lab {
         found.ok_or_else(not_found)
     }
 
-    fn has_program(&self, node: usize, name: &str) -> bool {
+    fn has_daemon_named(&self, node: usize, name: &str) -> bool {
         self.nodes[node].boot_steps.daemons.iter().any(|p| p.name == name)
     }
 
@@ -220,7 +223,7 @@ impl Lab {
         let boot_steps = self.nodes[node].boot_steps.clone();
         self.daemon_mut(node, Some(name))?.kill();
         for program in boot_steps.daemons.iter().filter(|p| p.name == name) {
-            self.start_program(node, program)?;
+            self.start_daemon_and_await_ready(node, program)?;
         }
         self.run_post_start_commands(node)
     }
@@ -241,7 +244,7 @@ impl Lab {
 
     fn power_off(&mut self, node: usize) -> Result<()> {
         // Take the links down first, so that peers do not see the connections being closed.
-        let links = self.select_links(node, None)?;
+        let links = self.link_indices_of_node(node, None)?;
         let cut = self.is_link_cut.clone();
         for link in &links {
             self.is_link_cut[*link] = true;
@@ -270,9 +273,9 @@ impl Lab {
         let flush_rules = "command -v nft >/dev/null || exit 0; nft flush ruleset";
         self.nodes[node].machine.run(super::shell_command(flush_rules))?;
         if self.partitioned_pairs.iter().any(|pair| pair.contains(&node)) {
-            self.apply_partition_rules(node)?;
+            self.install_partition_rules(node)?;
         }
-        self.select_links(node, None)?.iter().try_for_each(|l| self.sync_link_state(*l))?;
+        self.link_indices_of_node(node, None)?.iter().try_for_each(|l| self.sync_link_state(*l))?;
         self.configure_network(node)?;
         self.start_node_programs(node)
     }

@@ -47,14 +47,14 @@ use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
 use crate::files::{create_temp_dir, log_tail, remove_orphaned_dirs};
 use crate::limits::{
-    DAEMON_START_TIMEOUT, HTTP_PROBE_INTERVAL, RESPONSE_TIMEOUT, UDP_PROBE_INTERVAL,
+    DAEMON_RESPONSE_TIMEOUT, DAEMON_START_TIMEOUT, HTTP_PROBE_INTERVAL, UDP_PROBE_INTERVAL,
 };
 use crate::machine::Machine;
 use crate::net::{Namespace, SwitchedLinks};
 use crate::proc::ChildProcess;
 use crate::programs::Programs;
 use crate::witness::Witness;
-use daemons::{BootSteps, DaemonSpec, NodeContext, ReadinessCheck};
+use daemons::{BootSteps, DaemonSpec, NodeConfigContext, ReadinessCheck};
 
 const TEMP_DIR_LABEL: &str = "lab-";
 
@@ -78,7 +78,7 @@ enum LinkBackend {
 #[derive(Debug)]
 pub struct Lab {
     // The fields are in drop order: the probe, the nodes, the network, the files.
-    probe: Option<ServiceProbe>,
+    udp_probe: Option<ServiceProbe>,
     nodes: Vec<RunningNode>,
     switched_links: Option<SwitchedLinks>,
     link_backends: Vec<LinkBackend>,
@@ -109,11 +109,11 @@ impl Lab {
         on_progress("cables and addresses");
         let namespaces = plan.nodes.iter().map(|_| Namespace::new().map(Into::into));
         let namespaces = namespaces.collect::<Result<Vec<std::sync::Arc<Namespace>>>>()?;
-        let (backends, relay) = create_links(&plan, &namespaces)?;
+        let (backends, switched_links) = create_links(&plan, &namespaces)?;
         let mut lab = Self {
-            probe: None,
+            udp_probe: None,
             nodes: Vec::new(),
-            switched_links: relay,
+            switched_links,
             is_link_cut: vec![false; backends.len()],
             partitioned_pairs: BTreeSet::new(),
             link_backends: backends,
@@ -135,11 +135,13 @@ impl Lab {
             on_progress("the cluster forms");
             let machine = lab.machine(&first)?;
             daemons::grant_ticket(&lab.plan, machine, &lab.programs)?;
-            let probe = lab.probe.as_ref();
-            poll_until(RESPONSE_TIMEOUT, || {
+            let probe = lab.udp_probe.as_ref();
+            poll_until(DAEMON_RESPONSE_TIMEOUT, || {
                 probe.is_none_or(|p| p.last_reply().is_some()).then_some(())
             })
-            .ok_or_else(|| lab.timeout_error("the service answers", RESPONSE_TIMEOUT, &first))?;
+            .ok_or_else(|| {
+                lab.timeout_error("the service answers", DAEMON_RESPONSE_TIMEOUT, &first)
+            })?;
         }
         Ok(lab)
     }
@@ -148,7 +150,7 @@ impl Lab {
         &self.plan
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub fn file_path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
@@ -179,16 +181,17 @@ impl Lab {
         SocketAddrV4::new(self.plan.service.address, self.plan.service.port)
     }
 
-    /// The continuous UDP probe of the service. Fails if the topology has no client node.
-    pub fn probe(&self) -> Result<&ServiceProbe> {
-        self.probe.as_ref().ok_or_else(|| RigError::NotFound {
+    /// Returns the probe that polls the service for as long as the lab runs. Fails if the topology
+    /// has no client node.
+    pub fn udp_probe(&self) -> Result<&ServiceProbe> {
+        self.udp_probe.as_ref().ok_or_else(|| RigError::NotFound {
             name: "client".to_owned(),
             available: "none; add a node of kind client to probe the service".to_owned(),
         })
     }
 
     fn timeout_error(&self, condition: &str, timeout: Duration, node: &str) -> RigError {
-        let entries = std::fs::read_dir(self.path(node)).into_iter().flatten().flatten();
+        let entries = std::fs::read_dir(self.file_path(node)).into_iter().flatten().flatten();
         let logs = entries.map(|e| e.path()).filter(|p| p.extension().is_some_and(|x| x == "log"));
         RigError::TimedOut {
             condition: condition.to_owned(),
@@ -207,7 +210,7 @@ impl Lab {
         for (network, hop) in self.plan.static_routes(node) {
             let _ = writeln!(text, "route replace {network} via {hop}");
         }
-        let file = self.path(&planned_node.name).join("network");
+        let file = self.file_path(&planned_node.name).join("network");
         let context = || RigError::io(format!("configuring the network of {}", planned_node.name));
         std::fs::write(&file, text).map_err(context())?;
         if planned_node.config.kind == LabNodeKind::Router {
@@ -224,21 +227,16 @@ impl Lab {
 
     /// Must be called in the order of node indices, because it appends to `nodes`.
     fn boot_node(&mut self, node: usize) -> Result<()> {
-        let context = NodeContext {
+        let context = NodeConfigContext {
             plan: &self.plan,
             node_index: node,
             lab_dir: self.dir.path(),
             programs: &self.programs,
         };
-        let startup = daemons::configure_node(&context)?;
+        let boot_steps = daemons::configure_node(&context)?;
         let tool = self.programs.rig_tool_path()?;
         let machine = Machine::new(&self.plan.nodes[node].name, &tool, &self.namespaces[node])?;
-        self.nodes.push(RunningNode {
-            daemons: Vec::new(),
-            is_frozen: false,
-            machine,
-            boot_steps: startup,
-        });
+        self.nodes.push(RunningNode { daemons: Vec::new(), is_frozen: false, machine, boot_steps });
         self.start_node_programs(node)
     }
 
@@ -251,7 +249,7 @@ impl Lab {
             machine.run(shell_command(line))?;
         }
         for program in &self.nodes[node].boot_steps.daemons.clone() {
-            self.start_program(node, program)?;
+            self.start_daemon_and_await_ready(node, program)?;
         }
         self.run_post_start_commands(node)
     }
@@ -269,20 +267,21 @@ impl Lab {
     /// Writes `hosts` and `resolv.conf`, and returns a shell command that bind-mounts them into
     /// `/etc`.
     fn prepare_resolver_mounts(&self) -> Result<String> {
-        let lines = self.plan.nodes.iter().map(|p| format!("{} {}\n", p.ip(), p.name));
+        let lines = self.plan.nodes.iter().map(|p| format!("{} {}\n", p.primary_ip(), p.name));
         let hosts = lines.fold("127.0.0.1 localhost\n".to_owned(), |all, line| all + &line);
-        let resolver = self.plan.nodes_of_kind(LabNodeKind::Resolver).next().map(PlannedNode::ip);
+        let resolver =
+            self.plan.nodes_of_kind(LabNodeKind::Resolver).next().map(PlannedNode::primary_ip);
         let resolver = resolver.map_or(String::new(), |ip| format!("nameserver {ip}\n"));
         let mut command = "true".to_owned();
         for (file, text) in [("hosts", hosts), ("resolv.conf", resolver)] {
-            let path = self.path(file);
+            let path = self.file_path(file);
             std::fs::write(&path, text).map_err(RigError::io("writing hosts and resolv.conf"))?;
             let _ = write!(command, " && mount --bind '{}' /etc/{file}", path.display());
         }
         Ok(command)
     }
 
-    fn start_program(&mut self, node: usize, program: &DaemonSpec) -> Result<()> {
+    fn start_daemon_and_await_ready(&mut self, node: usize, program: &DaemonSpec) -> Result<()> {
         let mut command = Command::new(&program.argv[0]);
         command.args(&program.argv[1..]).envs(program.env.iter().map(|(k, v)| (k, v)));
         let name = self.plan.nodes[node].name.clone();
@@ -293,9 +292,10 @@ impl Lab {
         let is_ready = poll_until(DAEMON_START_TIMEOUT, || {
             let ended = running.daemons.last_mut().is_some_and(|(_, p)| p.exit_status().is_some());
             let up = match ready {
-                ReadinessCheck::UnixSocket(path) => {
-                    running.machine.host_path(path).is_some_and(|p| UnixStream::connect(p).is_ok())
-                }
+                ReadinessCheck::UnixSocket(path) => running
+                    .machine
+                    .path_seen_from_host(path)
+                    .is_some_and(|p| UnixStream::connect(p).is_ok()),
                 ReadinessCheck::TcpPort(address) => {
                     namespace.run_inside(|| TcpStream::connect(address).is_ok()).is_ok_and(|up| up)
                 }
@@ -312,9 +312,11 @@ impl Lab {
         ))
     }
 
-    /// The program dies when the node loses power. Its output goes to `NODE/NAME.log`.
+    /// The program dies when the node loses power. Its output goes to `<node>/<name>.log` in the
+    /// lab's directory.
     pub fn spawn_on_node(&mut self, node: &str, name: &str, command: Command) -> Result<()> {
-        let (index, log) = (self.node_index(node)?, self.path(node).join(format!("{name}.log")));
+        let (index, log) =
+            (self.node_index(node)?, self.file_path(node).join(format!("{name}.log")));
         let running = &mut self.nodes[index];
         let process = running.machine.start_process(name, command, &log)?;
         running.daemons.retain(|(other, _)| other != name);
@@ -322,9 +324,10 @@ impl Lab {
         Ok(())
     }
 
-    /// Runs the service directly under `term`, for a node without an agent.
+    /// Starts the witness service on `node` as if it held the ticket under `term`. This is for
+    /// nodes that have no agent to start it.
     pub fn start_witness(&mut self, node: &str, term: u64) -> Result<Witness> {
-        let witness = Witness::new(self.path(node).join("service"));
+        let witness = Witness::new(self.file_path(node).join("service"));
         let mut command = Command::new(self.programs.rig_tool_path()?);
         command
             .arg0(crate::multicall::WITNESS_PROGRAM_NAME)
@@ -333,15 +336,16 @@ impl Lab {
         command.env("OCF_RESKEY_log", witness.log_path()).env("OCF_RESKEY_site", node);
         command.env("OCF_RESKEY_answer", self.service_address().to_string());
         self.spawn_on_node(node, "service", command)?;
-        poll_until(RESPONSE_TIMEOUT, || witness.is_running().then_some(()))
-            .ok_or_else(|| self.timeout_error("the service starts", RESPONSE_TIMEOUT, node))?;
+        poll_until(DAEMON_RESPONSE_TIMEOUT, || witness.is_running().then_some(())).ok_or_else(
+            || self.timeout_error("the service starts", DAEMON_RESPONSE_TIMEOUT, node),
+        )?;
         Ok(witness)
     }
 
     fn start_udp_probe(&mut self) -> Result<()> {
         if let Some(client) = self.plan.nodes_of_kind(LabNodeKind::Client).next() {
             let namespace = self.namespace(&client.name)?;
-            self.probe = Some(ServiceProbe::start_udp(
+            self.udp_probe = Some(ServiceProbe::start_udp(
                 namespace,
                 self.service_address(),
                 UDP_PROBE_INTERVAL,
@@ -380,9 +384,9 @@ impl Lab {
     }
 
     fn link_view(&self, link: usize) -> LinkView {
-        let relay = self.switched_links.as_ref();
+        let switched_links = self.switched_links.as_ref();
         let switched = match self.link_backends[link] {
-            LinkBackend::Switched(n) => relay.map(|r| (r.rule(n), r.traffic(n))),
+            LinkBackend::Switched(n) => switched_links.map(|r| (r.rule(n), r.traffic(n))),
             LinkBackend::Veth => None,
         };
         let (rule, count) = switched.clone().unwrap_or_default();
@@ -392,31 +396,31 @@ impl Lab {
             switched: switched.is_some(),
             delay_ms: rule.delay.as_secs_f64() * 1e3,
             jitter_ms: rule.jitter.as_secs_f64() * 1e3,
-            loss_percent: rule.loss * 100.0,
+            loss_percent: rule.loss_probability * 100.0,
             packets: switched.as_ref().map(|_| count.packets),
-            dropped: switched.as_ref().map(|_| count.dropped),
+            dropped: switched.as_ref().map(|_| count.dropped_packets),
         }
     }
 
     fn service_view(&self) -> ServiceView {
-        let last = self.probe.as_ref().and_then(ServiceProbe::last_reply);
+        let last = self.udp_probe.as_ref().and_then(ServiceProbe::last_reply);
         let now = MonoTime::now();
         let replies =
-            self.probe.as_ref().map_or_else(Vec::new, |p| p.replies_since(MonoTime::default()));
+            self.udp_probe.as_ref().map_or_else(Vec::new, |p| p.replies_since(MonoTime::default()));
         let view = |h: Handover| HandoverView {
-            from: h.from.to_string(),
-            to: h.to.to_string(),
-            term: h.term,
+            from: h.from_site.to_string(),
+            to: h.to_site.to_string(),
+            term: h.new_term,
             ago_ms: now.ms_since(h.first_reply_at),
             loss_ms: h.outage.as_secs_f64() * 1e3,
-            overlap: h.overlapping_replies,
+            overlap: h.overlapping_reply_count,
         };
         ServiceView {
             address: self.service_address().to_string(),
             site: last.as_ref().map(|l| l.site.to_string()),
             term: last.as_ref().map(|l| l.term),
             last_reply_age_ms: last.map(|l| now.ms_since(l.received_at)),
-            requests_sent: self.probe.as_ref().map_or(0, ServiceProbe::requests_sent),
+            requests_sent: self.udp_probe.as_ref().map_or(0, ServiceProbe::requests_sent),
             handovers: find_handovers(&replies).into_iter().map(view).collect(),
         }
     }
@@ -467,7 +471,7 @@ fn create_links(
             plan.node_index(node).map(|n| (&*namespaces[n], port))
         };
         let (Some(a), Some(b)) = (end(0), end(1)) else { continue };
-        if let Some(rule) = link.switch_rule() {
+        if let Some(rule) = link.link_rule_if_switched() {
             backends.push(LinkBackend::Switched(switched.len()));
             switched.push(([a, b], rule));
         } else {
@@ -475,6 +479,7 @@ fn create_links(
             backends.push(LinkBackend::Veth);
         }
     }
-    let relay = if switched.is_empty() { None } else { Some(SwitchedLinks::new(&switched, 0)?) };
-    Ok((backends, relay))
+    let switched_links =
+        if switched.is_empty() { None } else { Some(SwitchedLinks::new(&switched, 0)?) };
+    Ok((backends, switched_links))
 }

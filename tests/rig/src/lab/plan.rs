@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use super::topology::{LabLinkConfig, LabNodeConfig, LabNodeKind, Service, Topology};
 
-/// The default AS number of all routers. The sites' default AS numbers count up from the next one.
-const ROUTER_ASN: u32 = 65_000;
+/// All routers share this AS number by default. The sites' default AS numbers count up from 65001.
+const DEFAULT_ROUTER_ASN: u32 = 65_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ipv4Cidr {
@@ -63,7 +63,7 @@ pub struct LabInterface {
     pub name: String,
     pub address: Ipv4Cidr,
     pub link_index: usize,
-    pub peer_index: usize,
+    pub peer_node_index: usize,
     pub peer_ip: Ipv4Addr,
 }
 
@@ -78,7 +78,7 @@ pub struct PlannedNode {
 
 impl PlannedNode {
     /// The address of the first interface, or loopback if there is none.
-    pub fn ip(&self) -> Ipv4Addr {
+    pub fn primary_ip(&self) -> Ipv4Addr {
         self.interfaces.first().map_or(Ipv4Addr::LOCALHOST, |p| p.address.ip)
     }
 }
@@ -88,7 +88,7 @@ impl PlannedNode {
 pub struct NetworkPlan {
     pub name: String,
     pub service: Service,
-    pub hold_time: Duration,
+    pub bgp_hold_time: Duration,
     /// Sorted by name.
     pub nodes: Vec<PlannedNode>,
     pub links: Vec<LabLinkConfig>,
@@ -96,11 +96,11 @@ pub struct NetworkPlan {
 
 impl NetworkPlan {
     pub fn from_topology(topology: &Topology) -> Self {
-        let mut last_site_asn = ROUTER_ASN;
+        let mut last_site_asn = DEFAULT_ROUTER_ASN;
         let plan_node = |(name, node): (&String, &toml::Spanned<LabNodeConfig>)| {
             let node = node.get_ref().clone();
             let default_asn = match node.kind {
-                LabNodeKind::Router => Some(ROUTER_ASN),
+                LabNodeKind::Router => Some(DEFAULT_ROUTER_ASN),
                 LabNodeKind::Site => {
                     last_site_asn += 1;
                     Some(last_site_asn)
@@ -117,7 +117,7 @@ impl NetworkPlan {
         let mut plan = Self {
             name: topology.name.clone(),
             service: topology.service.clone(),
-            hold_time: topology.hold_time,
+            bgp_hold_time: topology.hold_time,
             nodes: topology.nodes.iter().map(plan_node).collect(),
             links: topology.links.iter().map(|l| l.get_ref().clone()).collect(),
         };
@@ -146,7 +146,7 @@ impl NetworkPlan {
                 name: ends[side].1.clone(),
                 address: addresses[side],
                 link_index: link,
-                peer_index: peer,
+                peer_node_index: peer,
                 peer_ip: addresses[1 - side].ip,
             });
         }
@@ -178,7 +178,7 @@ impl NetworkPlan {
             start.interfaces.iter().map(|p| p.address.network()).collect();
         let mut visited = BTreeSet::from([from]);
         let mut queue: VecDeque<(usize, Ipv4Addr)> =
-            start.interfaces.iter().map(|p| (p.peer_index, p.peer_ip)).collect();
+            start.interfaces.iter().map(|p| (p.peer_node_index, p.peer_ip)).collect();
         let mut routes = Vec::new();
         while let Some((node, hop)) = queue.pop_front() {
             if self.nodes[node].config.kind != LabNodeKind::Router || !visited.insert(node) {
@@ -188,11 +188,11 @@ impl NetworkPlan {
                 if known.insert(port.address.network()) {
                     routes.push((port.address.network().to_string(), hop));
                 }
-                queue.push_back((port.peer_index, hop));
+                queue.push_back((port.peer_node_index, hop));
             }
         }
         let leads_to_router =
-            |p: &&LabInterface| self.nodes[p.peer_index].config.kind == LabNodeKind::Router;
+            |p: &&LabInterface| self.nodes[p.peer_node_index].config.kind == LabNodeKind::Router;
         if start.config.kind != LabNodeKind::Router
             && let Some(router) = start.interfaces.iter().find(leads_to_router)
         {
@@ -208,7 +208,7 @@ mod tests {
 
     use super::*;
 
-    const TWO_ROUTERS: &str = concat!(
+    const TWO_ROUTER_TOPOLOGY: &str = concat!(
         r#"name = "x"
 nodes = { c = { kind = "client" }, r1 = { kind = "router" }, r2 = { kind = "router" }, "#,
         r#"s = { kind = "linux", as = 7 } }
@@ -224,8 +224,9 @@ endpoints = ["r2:eth2", "s:eth0"]
 
     #[test]
     fn static_routes_reach_every_subnet_through_routers() {
-        let plan =
-            NetworkPlan::from_topology(&Topology::parse(TWO_ROUTERS, Path::new("x")).unwrap());
+        let plan = NetworkPlan::from_topology(
+            &Topology::parse(TWO_ROUTER_TOPOLOGY, Path::new("x")).unwrap(),
+        );
         let routes_from = |name: &str| -> Vec<String> {
             let routes = plan.static_routes(plan.node_index(name).unwrap()).into_iter();
             routes.map(|(to, hop)| format!("{to} {hop}")).collect()
@@ -240,7 +241,7 @@ endpoints = ["r2:eth2", "s:eth0"]
 
     #[test]
     fn parse_rejects_links_with_overlapping_subnets() {
-        let text = TWO_ROUTERS
+        let text = TWO_ROUTER_TOPOLOGY
             .replace("10.0.0.1/30", "10.90.1.9/16")
             .replace("10.0.0.2/30", "10.90.1.8/16");
         let e = Topology::parse(&text, Path::new("x")).unwrap_err().to_string();

@@ -38,14 +38,14 @@ pub struct ProbeReply {
 /// A change of the replying site, as the client observes it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Handover {
-    pub from: Arc<str>,
-    pub to: Arc<str>,
-    pub term: u64,
+    pub from_site: Arc<str>,
+    pub to_site: Arc<str>,
+    pub new_term: u64,
     pub first_reply_at: MonoTime,
     /// Time between receiving the old holder's last reply and the new holder's first.
     pub outage: Duration,
     /// Replies that other sites sent after the new holder's first.
-    pub overlapping_replies: usize,
+    pub overlapping_reply_count: usize,
 }
 
 /// Polls the service on background threads until dropped.
@@ -78,20 +78,21 @@ impl ServiceProbe {
         let (sender, should_stop) =
             (socket.try_clone().map_err(map_error())?, Arc::clone(&probe.should_stop));
         let sent = Arc::clone(&probe.requests_sent);
-        probe.spawn_thread("probe-send", move || {
+        probe.spawn_realtime_thread("probe-send", move || {
             let mut next = MonoTime::now();
             while !should_stop.load(Ordering::Relaxed) {
                 let sequence = sent.fetch_add(1, Ordering::Relaxed);
                 // Sending fails while there is no route, which is part of the outage being
                 // measured.
                 let _ = sender.send_to(&sequence.to_be_bytes(), service);
-                // Missed ticks are skipped to avoid a burst.
+                // If this thread has fallen behind, skip the missed requests instead of sending
+                // them in a burst.
                 next = (next + interval).max(MonoTime::now());
                 std::thread::sleep(next.duration_since(MonoTime::now()));
             }
         })?;
         let (replies, should_stop) = (Arc::clone(&probe.replies), Arc::clone(&probe.should_stop));
-        probe.spawn_thread("probe-receive", move || {
+        probe.spawn_realtime_thread("probe-receive", move || {
             while !should_stop.load(Ordering::Relaxed) {
                 receive_reply(&socket, &replies);
             }
@@ -116,7 +117,7 @@ impl ServiceProbe {
         };
         let (replies, should_stop) = (Arc::clone(&probe.replies), Arc::clone(&probe.should_stop));
         let sent = Arc::clone(&probe.requests_sent);
-        probe.spawn_thread("probe-http", move || {
+        probe.spawn_realtime_thread("probe-http", move || {
             if setns(&handle, CloneFlags::CLONE_NEWNET).is_err() {
                 return;
             }
@@ -132,7 +133,11 @@ impl ServiceProbe {
         Ok(probe)
     }
 
-    fn spawn_thread(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> Result<()> {
+    fn spawn_realtime_thread(
+        &mut self,
+        name: &str,
+        work: impl FnOnce() + Send + 'static,
+    ) -> Result<()> {
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
             set_realtime_priority(NETWORK_THREAD_PRIORITY);
             work();
@@ -233,19 +238,19 @@ pub fn find_handovers(replies: &[ProbeReply]) -> Vec<Handover> {
         if reply.term > last.term {
             if reply.site != last.site {
                 handovers.push(Handover {
-                    from: Arc::clone(&last.site),
-                    to: Arc::clone(&reply.site),
-                    term: reply.term,
+                    from_site: Arc::clone(&last.site),
+                    to_site: Arc::clone(&reply.site),
+                    new_term: reply.term,
                     first_reply_at: reply.received_at,
                     outage: reply.received_at.duration_since(last.received_at),
-                    overlapping_replies: 0,
+                    overlapping_reply_count: 0,
                 });
             }
             last = reply;
         } else if reply.site == last.site {
             last = reply;
         } else if let Some(handover) = handovers.last_mut() {
-            handover.overlapping_replies += 1;
+            handover.overlapping_reply_count += 1;
         }
     }
     handovers
@@ -275,7 +280,12 @@ mod tests {
         ];
         let [handover] = &find_handovers(&replies)[..] else { panic!("one change") };
         assert_eq!(
-            (&*handover.from, &*handover.to, handover.term, handover.overlapping_replies),
+            (
+                &*handover.from_site,
+                &*handover.to_site,
+                handover.new_term,
+                handover.overlapping_reply_count
+            ),
             ("a", "b", 6, 0)
         );
         assert_eq!(
@@ -292,12 +302,12 @@ mod tests {
             reply_sent_at(4, "a", 5),
             reply_sent_at(5, "a", 5),
         ];
-        assert_eq!(find_handovers(&replies)[0].overlapping_replies, 2);
+        assert_eq!(find_handovers(&replies)[0].overlapping_reply_count, 2);
         // A reply that was sent before the handover and merely delayed is not an overlap.
         let mut late = reply_sent_at(2, "a", 5);
         late.received_at = MonoTime(50_000_000);
         let replies = [reply_sent_at(1, "a", 5), reply_sent_at(3, "b", 6), late];
-        assert_eq!(find_handovers(&replies)[0].overlapping_replies, 0);
+        assert_eq!(find_handovers(&replies)[0].overlapping_reply_count, 0);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use toml::Spanned;
 
 use super::plan::{Ipv4Cidr, NetworkPlan};
 use crate::error::{Result, RigError};
-use crate::limits::{MAX_EXEC_COMMANDS, MAX_LINKS, MAX_NODES, MAX_TOPOLOGY_BYTES};
+use crate::limits::{MAX_EXEC_COMMANDS_PER_NODE, MAX_LAB_LINKS, MAX_LAB_NODES, MAX_TOPOLOGY_BYTES};
 use crate::net::LinkRule;
 
 pub const DEFAULT_TOPOLOGY: &str = include_str!("two-sites.toml");
@@ -176,11 +176,11 @@ pub struct LabLinkConfig {
 
 impl LabLinkConfig {
     /// Returns `None` for a plain link, which needs no switch.
-    pub fn switch_rule(&self) -> Option<LinkRule> {
+    pub fn link_rule_if_switched(&self) -> Option<LinkRule> {
         let rule = LinkRule {
             delay: self.delay,
             jitter: self.jitter,
-            loss: self.loss,
+            loss_probability: self.loss,
             max_bytes_per_sec: self.rate,
             ..LinkRule::default()
         };
@@ -253,7 +253,7 @@ impl Topology {
                 add_spelling_suggestion(e.message())
             )])
         })?;
-        let findings = topology.validate(text);
+        let findings = topology.find_problems(text);
         if !findings.is_empty() {
             return Err(invalid(findings));
         }
@@ -265,7 +265,7 @@ impl Topology {
         Ok(topology)
     }
 
-    fn validate(&self, text: &str) -> Vec<String> {
+    fn find_problems(&self, text: &str) -> Vec<String> {
         let mut findings = Vec::new();
         let mut report = |offset: Option<usize>, message: String| {
             let line = offset
@@ -280,17 +280,23 @@ impl Topology {
         if !(3..=65_535).contains(&self.hold_time.as_secs()) {
             report(None, "hold-time must be between 3s and 65535s, as BGP requires".to_owned());
         }
-        if self.nodes.is_empty() || self.nodes.len() > MAX_NODES || self.links.len() > MAX_LINKS {
-            report(None, format!("a lab has 1 to {MAX_NODES} nodes and up to {MAX_LINKS} links"));
+        if self.nodes.is_empty()
+            || self.nodes.len() > MAX_LAB_NODES
+            || self.links.len() > MAX_LAB_LINKS
+        {
+            report(
+                None,
+                format!("a lab has 1 to {MAX_LAB_NODES} nodes and up to {MAX_LAB_LINKS} links"),
+            );
         }
         for (name, node) in &self.nodes {
-            if let Some(message) = self.validate_node(name, node.get_ref()) {
+            if let Some(message) = self.find_node_problem(name, node.get_ref()) {
                 report(Some(node.span().start), message);
             }
         }
         let mut used_endpoints = BTreeSet::new();
         for link in &self.links {
-            for message in self.validate_link(link.get_ref(), &mut used_endpoints) {
+            for message in self.find_link_problems(link.get_ref(), &mut used_endpoints) {
                 report(Some(link.span().start), message);
             }
         }
@@ -313,7 +319,7 @@ impl Topology {
         findings
     }
 
-    fn validate_node(&self, name: &str, node: &LabNodeConfig) -> Option<String> {
+    fn find_node_problem(&self, name: &str, node: &LabNodeConfig) -> Option<String> {
         let supported = node.kind.supported_daemons();
         let linked = self
             .links
@@ -334,8 +340,10 @@ impl Topology {
             Some(format!("{name}: `bfd` must be between 10ms and 1s"))
         } else if node.startup_config.is_some() && node.daemon_or_default().is_none() {
             Some(format!("{name}: `startup-config` is for routers and authorities; use `exec`"))
-        } else if node.exec.len() > MAX_EXEC_COMMANDS {
-            Some(format!("{name}: more than {MAX_EXEC_COMMANDS} commands; put them into a script"))
+        } else if node.exec.len() > MAX_EXEC_COMMANDS_PER_NODE {
+            Some(format!(
+                "{name}: more than {MAX_EXEC_COMMANDS_PER_NODE} commands; put them into a script"
+            ))
         } else if !linked {
             Some(format!("{name} has no link; add one, or remove the node"))
         } else {
@@ -343,7 +351,7 @@ impl Topology {
         }
     }
 
-    fn validate_link(
+    fn find_link_problems(
         &self,
         link: &LabLinkConfig,
         used_endpoints: &mut BTreeSet<String>,
@@ -487,13 +495,13 @@ endpoints = ["c:eth0", "r:eth1"]
         let rule = |extra_line: &str| {
             let text = format!("{MINIMAL_TOPOLOGY}{extra_line}\n");
             let lab = Topology::parse(&text, Path::new("x.toml")).unwrap();
-            lab.links[0].get_ref().switch_rule()
+            lab.links[0].get_ref().link_rule_if_switched()
         };
         assert_eq!(rule(""), None);
         assert_eq!(rule("switched = true"), Some(LinkRule::default()));
         assert_eq!(
             rule("delay = \"1.5ms\""),
-            Some(LinkRule::delayed(Duration::from_micros(1_500)))
+            Some(LinkRule::with_delay(Duration::from_micros(1_500)))
         );
         assert_eq!(rule("rate = \"8mbit\"").unwrap().max_bytes_per_sec, Some(1_000_000));
     }

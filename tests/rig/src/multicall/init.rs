@@ -14,7 +14,7 @@ use nix::sys::wait::wait;
 /// The programs under test expect these to exist, but `/run` starts out empty.
 const RUNTIME_DIRS: &[&str] = &["/run/lock", "/run/resource-agents", "/run/booth", "/run/tierce"];
 
-pub(crate) fn run() -> ExitCode {
+pub(crate) fn run_init_process() -> ExitCode {
     if let Err(e) = set_up_mounts() {
         eprintln!("cannot set up the machine's mounts: {e}");
         return ExitCode::FAILURE;
@@ -30,12 +30,18 @@ pub(crate) fn run() -> ExitCode {
 }
 
 fn set_up_mounts() -> std::io::Result<()> {
-    const NONE: Option<&CStr> = None;
+    const NULL_MOUNT_ARG: Option<&CStr> = None;
     unshare(CloneFlags::CLONE_NEWNS)?;
     // Slave propagation keeps our mounts private, but lets the rig's unmounts reach this machine.
-    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
-    mount(Some("proc"), "/proc", Some("proc"), MsFlags::empty(), NONE)?;
-    mount(Some("run"), "/run", Some("tmpfs"), MsFlags::empty(), NONE)?;
+    mount(
+        NULL_MOUNT_ARG,
+        "/",
+        NULL_MOUNT_ARG,
+        MsFlags::MS_REC | MsFlags::MS_SLAVE,
+        NULL_MOUNT_ARG,
+    )?;
+    mount(Some("proc"), "/proc", Some("proc"), MsFlags::empty(), NULL_MOUNT_ARG)?;
+    mount(Some("run"), "/run", Some("tmpfs"), MsFlags::empty(), NULL_MOUNT_ARG)?;
     for dir in RUNTIME_DIRS {
         fs::create_dir_all(dir)?;
     }

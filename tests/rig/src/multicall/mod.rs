@@ -14,13 +14,14 @@ use std::process::ExitCode;
 pub(crate) const INIT_PROGRAM_NAME: &str = "tierce-rig-tool";
 pub(crate) const WITNESS_PROGRAM_NAME: &str = "witness";
 
-/// Runs the helper that `args[0]` names. Returns `None` if the caller should run as itself.
+/// Runs the helper program that `args[0]` names. Returns `None` if it names no helper, in which
+/// case the calling binary continues with its normal work.
 pub fn dispatch_multicall(args: &[OsString]) -> Option<ExitCode> {
     let program = Path::new(args.first()?).file_name()?.to_str()?;
     let action = args.get(1).and_then(|a| a.to_str()).unwrap_or_default();
     match program {
-        INIT_PROGRAM_NAME if action == "init" => Some(init::run()),
-        WITNESS_PROGRAM_NAME => Some(witness::run_action(action)),
+        INIT_PROGRAM_NAME if action == "init" => Some(init::run_init_process()),
+        WITNESS_PROGRAM_NAME => Some(witness::run_ocf_action(action)),
         _ => None,
     }
 }

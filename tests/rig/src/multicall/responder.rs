@@ -24,7 +24,7 @@ use crate::witness::path_with_suffix;
 
 /// A UDP response starts with three big-endian `u64`s: sequence number, timestamp and term. The
 /// site name follows.
-const HEADER_BYTES: usize = 24;
+const PROBE_RESPONSE_HEADER_BYTES: usize = 24;
 const MAX_SITE_NAME_BYTES: usize = 40;
 const TERM_FILE_DIGITS: usize = 20;
 const MAX_HTTP_BYTES: u64 = 4096;
@@ -45,7 +45,7 @@ pub(crate) struct ProbeResponse {
 
 impl ProbeResponse {
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(HEADER_BYTES + MAX_SITE_NAME_BYTES);
+        let mut bytes = Vec::with_capacity(PROBE_RESPONSE_HEADER_BYTES + MAX_SITE_NAME_BYTES);
         for number in [self.sequence, self.sent_at.0, self.term] {
             bytes.extend(number.to_be_bytes());
         }
@@ -55,7 +55,7 @@ impl ProbeResponse {
 
     /// Returns `None` if the header is truncated or the site name is not UTF-8.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (header, site) = bytes.split_at_checked(HEADER_BYTES)?;
+        let (header, site) = bytes.split_at_checked(PROBE_RESPONSE_HEADER_BYTES)?;
         let mut numbers = header.chunks_exact(8).map(|b| b.try_into().map(u64::from_be_bytes));
         let mut next = || numbers.next()?.ok();
         let (number, at, term) = (next()?, MonoTime(next()?), next()?);
@@ -82,7 +82,7 @@ pub(super) fn spawn_responders(at: &str, site: &str, term: u64, log: &Path) -> s
     let socket = UdpSocket::from(bind(Type::DGRAM)?);
     let listener = bind(Type::STREAM)?;
     listener.listen(LISTEN_BACKLOG)?;
-    write_term(log, term)?;
+    write_term_file(log, term)?;
     spawn_http_server(
         listener.into(),
         site.to_owned(),
@@ -95,7 +95,7 @@ pub(super) fn spawn_responders(at: &str, site: &str, term: u64, log: &Path) -> s
         loop {
             let Ok((8, from)) = socket.recv_from(&mut bytes) else { continue };
             let number = u64::from_be_bytes(bytes);
-            let (term, at) = (read_term(&term), MonoTime::now());
+            let (term, at) = (read_term_file(&term), MonoTime::now());
             // Ignore errors, because sending fails while the gate blocks the service address.
             let _ = socket.send_to(
                 &ProbeResponse { sequence: number, sent_at: at, term, site: site.clone() }.encode(),
@@ -112,7 +112,7 @@ fn spawn_http_server(listener: TcpListener, site: String, term: File) -> std::io
             let response = || ProbeResponse {
                 sequence: 0,
                 sent_at: MonoTime::now(),
-                term: read_term(&term),
+                term: read_term_file(&term),
                 site: site.clone(),
             };
             // Errors are expected if the client disconnects or the gate blocks it.
@@ -153,14 +153,14 @@ pub(crate) fn probe_over_http(service: SocketAddrV4) -> std::io::Result<ProbeRes
 
 /// Stores `term` in `<log>.term`. It uses one fixed-width write and no truncation, because the
 /// responder threads read that file concurrently.
-pub(crate) fn write_term(log: &Path, term: u64) -> std::io::Result<()> {
+pub(crate) fn write_term_file(log: &Path, term: u64) -> std::io::Result<()> {
     let options = OpenOptions::new().write(true).create(true).truncate(false).clone();
     options
         .open(path_with_suffix(log, ".term"))?
         .write_all_at(format!("{term:0TERM_FILE_DIGITS$}").as_bytes(), 0)
 }
 
-fn read_term(file: &File) -> u64 {
+fn read_term_file(file: &File) -> u64 {
     let mut digits = [0; TERM_FILE_DIGITS];
     let read = file.read_exact_at(&mut digits, 0);
     read.ok().and_then(|()| std::str::from_utf8(&digits).ok()?.parse().ok()).unwrap_or(0)
@@ -176,9 +176,9 @@ mod tests {
             ProbeResponse { sequence: 7, sent_at: MonoTime(8), term: 9, site: "paris".to_owned() };
         let bytes = response.encode();
         assert_eq!(ProbeResponse::decode(&bytes), Some(response));
-        assert_eq!(ProbeResponse::decode(&bytes[..HEADER_BYTES - 1]), None);
+        assert_eq!(ProbeResponse::decode(&bytes[..PROBE_RESPONSE_HEADER_BYTES - 1]), None);
         assert_eq!(
-            ProbeResponse::decode(&[0xff; HEADER_BYTES + 1]),
+            ProbeResponse::decode(&[0xff; PROBE_RESPONSE_HEADER_BYTES + 1]),
             None,
             "the site name must be UTF-8"
         );
@@ -192,7 +192,7 @@ mod tests {
         };
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
-        write_term(&log, 9).unwrap();
+        write_term_file(&log, 9).unwrap();
         let term = File::open(path_with_suffix(&log, ".term")).unwrap();
         spawn_http_server(listener, "paris".to_owned(), term).unwrap();
         let before = MonoTime::now();

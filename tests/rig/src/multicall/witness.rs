@@ -41,7 +41,7 @@ const OCF_NOT_RUNNING: u8 = 7;
 /// A killed process normally exits within microseconds. After this time the stop fails.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-const META_DATA: &str = r#"<?xml version="1.0"?>
+const OCF_METADATA_XML: &str = r#"<?xml version="1.0"?>
 <!DOCTYPE resource-agent SYSTEM "ra-api-1.dtd">
 <resource-agent name="witness" version="1.0">
 <version>1.0</version>
@@ -61,9 +61,9 @@ const META_DATA: &str = r#"<?xml version="1.0"?>
 </resource-agent>
 "#;
 
-pub(crate) fn run_action(action: &str) -> ExitCode {
+pub(crate) fn run_ocf_action(action: &str) -> ExitCode {
     if action == "meta-data" {
-        print!("{META_DATA}");
+        print!("{OCF_METADATA_XML}");
         return ExitCode::SUCCESS;
     }
     let Some(log) = std::env::var_os("OCF_RESKEY_log").map(PathBuf::from) else {
@@ -72,14 +72,16 @@ pub(crate) fn run_action(action: &str) -> ExitCode {
     };
     let is_broken = path_with_suffix(&log, ".broken").exists();
     let result = match action {
-        "start" | "monitor" if is_broken && (action == "start" || service_pid(&log).is_some()) => {
+        "start" | "monitor"
+            if is_broken && (action == "start" || running_service_pid(&log).is_some()) =>
+        {
             eprintln!("ocf-exit-reason:its disk is missing");
             Ok(OCF_ERR_GENERIC)
         }
         "start" => start_service(&log),
         "stop" => stop_service(&log),
         "monitor" | "status" => {
-            Ok(if service_pid(&log).is_some() { OCF_SUCCESS } else { OCF_NOT_RUNNING })
+            Ok(if running_service_pid(&log).is_some() { OCF_SUCCESS } else { OCF_NOT_RUNNING })
         }
         "validate-all" => Ok(OCF_SUCCESS),
         "serve" => run_service(&log).map(|()| OCF_SUCCESS),
@@ -105,7 +107,7 @@ fn pidfile_path(log: &Path) -> PathBuf {
     PathBuf::from(format!("/run/resource-agents/witness{name}.pid"))
 }
 
-fn service_pid(log: &Path) -> Option<Pid> {
+fn running_service_pid(log: &Path) -> Option<Pid> {
     let pid: i32 = fs::read_to_string(pidfile_path(log)).ok()?.trim().parse().ok()?;
     // Check the command line, in case the PID was reused.
     let cmdline = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
@@ -119,7 +121,7 @@ fn log_action(log: &Path, action: &str, started_at: u64, pid: i32) -> std::io::R
 
 fn start_service(log: &Path) -> std::io::Result<u8> {
     let started_at = monotonic_ns();
-    if service_pid(log).is_some() {
+    if running_service_pid(log).is_some() {
         return Ok(OCF_SUCCESS);
     }
     let mut service = Command::new(std::env::current_exe()?);
@@ -143,7 +145,7 @@ fn start_service(log: &Path) -> std::io::Result<u8> {
 
 fn stop_service(log: &Path) -> std::io::Result<u8> {
     let started_at = monotonic_ns();
-    let Some(pid) = service_pid(log) else { return Ok(OCF_SUCCESS) };
+    let Some(pid) = running_service_pid(log) else { return Ok(OCF_SUCCESS) };
     let behavior = StopBehavior::load(log);
     if behavior != StopBehavior::Immediate {
         log_action(log, "odd-stop", started_at, pid.as_raw())?;
@@ -158,7 +160,7 @@ fn stop_service(log: &Path) -> std::io::Result<u8> {
     }
     kill(pid, Signal::SIGKILL)?;
     let deadline = monotonic_ns() + u64::try_from(KILL_TIMEOUT.as_nanos()).unwrap_or(u64::MAX);
-    while service_pid(log).is_some() {
+    while running_service_pid(log).is_some() {
         if monotonic_ns() > deadline {
             return Ok(OCF_ERR_GENERIC);
         }

@@ -74,8 +74,8 @@ impl VirtualNetwork {
         self.update_machine_rules(machine, |rule| rule.is_cut = true);
     }
 
-    /// Undoes `isolate`.
-    pub fn rejoin(&self, machine: usize) {
+    /// Lets packets pass to and from `machine` again, also on links that were cut individually.
+    pub fn end_isolation(&self, machine: usize) {
         self.update_machine_rules(machine, |rule| rule.is_cut = false);
     }
 

@@ -32,7 +32,7 @@ impl SwitchedLinks {
     }
 
     pub fn update_rule(&self, link: usize, update: impl Fn(&mut LinkRule)) {
-        for (from, to) in port_pairs(link) {
+        for (from, to) in directed_port_pairs(link) {
             let mut rule = self.switch.rule(from, to);
             update(&mut rule);
             self.switch.set_rule(from, to, rule);
@@ -45,12 +45,12 @@ impl SwitchedLinks {
 
     /// Summed over both directions.
     pub fn traffic(&self, link: usize) -> TrafficCounters {
-        port_pairs(link)
+        directed_port_pairs(link)
             .into_iter()
             .fold(TrafficCounters::default(), |total, (a, b)| total + self.switch.traffic(a, b))
     }
 }
 
-fn port_pairs(link: usize) -> [(usize, usize); 2] {
+fn directed_port_pairs(link: usize) -> [(usize, usize); 2] {
     [(2 * link, 2 * link + 1), (2 * link + 1, 2 * link)]
 }

@@ -17,20 +17,21 @@ pub struct LinkRule {
     pub delay: Duration,
     /// Upper bound of a uniformly distributed extra delay. Never reorders packets.
     pub jitter: Duration,
-    /// Probability that a packet is lost.
-    pub loss: f64,
+    /// From 0 to 1, drawn independently for each packet.
+    pub loss_probability: f64,
     /// Probability that a packet arrives twice. The copy lags by up to `max_reorder_delay`.
-    pub duplicate: f64,
+    pub duplicate_probability: f64,
     /// Probability that a packet is held back, so that later ones overtake it.
-    pub reorder: f64,
+    pub reorder_probability: f64,
     pub max_reorder_delay: Duration,
-    /// `None` is unlimited. Packets that would queue for longer than `MAX_QUEUE_DELAY` are dropped.
+    /// `None` means no limit. Packets that would queue for longer than `MAX_RATE_LIMIT_DELAY` are
+    /// dropped.
     pub max_bytes_per_sec: Option<u32>,
     pub drop_pattern: Option<PayloadPattern>,
 }
 
 impl LinkRule {
-    pub fn delayed(delay: Duration) -> Self {
+    pub fn with_delay(delay: Duration) -> Self {
         Self { delay, ..Self::default() }
     }
 }
@@ -50,8 +51,8 @@ pub struct TrafficCounters {
     /// Includes the IP headers.
     pub bytes: u64,
     /// Packets discarded by the rule or because a queue was full.
-    pub dropped: u64,
-    pub duplicated: u64,
+    pub dropped_packets: u64,
+    pub duplicated_packets: u64,
 }
 
 impl std::ops::Sub for TrafficCounters {
@@ -61,8 +62,8 @@ impl std::ops::Sub for TrafficCounters {
         Self {
             packets: self.packets - before.packets,
             bytes: self.bytes - before.bytes,
-            dropped: self.dropped - before.dropped,
-            duplicated: self.duplicated - before.duplicated,
+            dropped_packets: self.dropped_packets - before.dropped_packets,
+            duplicated_packets: self.duplicated_packets - before.duplicated_packets,
         }
     }
 }
@@ -74,8 +75,8 @@ impl std::ops::Add for TrafficCounters {
         Self {
             packets: self.packets + other.packets,
             bytes: self.bytes + other.bytes,
-            dropped: self.dropped + other.dropped,
-            duplicated: self.duplicated + other.duplicated,
+            dropped_packets: self.dropped_packets + other.dropped_packets,
+            duplicated_packets: self.duplicated_packets + other.duplicated_packets,
         }
     }
 }

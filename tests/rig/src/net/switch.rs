@@ -25,14 +25,15 @@ use super::rule::{LinkRule, RecordedPacket, TrafficCounters};
 use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
 use crate::limits::{
-    MAX_PACKET_BYTES, MAX_PACKETS_IN_FLIGHT, MAX_QUEUE_DELAY, MAX_RECORDED_PACKETS,
+    MAX_PACKET_BYTES, MAX_PACKETS_IN_FLIGHT, MAX_RATE_LIMIT_DELAY, MAX_RECORDED_PACKETS,
     NETWORK_THREAD_PRIORITY,
 };
 use crate::proc::set_realtime_priority;
 
-const TIMER_TOKEN: u64 = u64::MAX;
-const SHUTDOWN_TOKEN: u64 = u64::MAX - 1;
-/// Keeps one busy port from starving the others.
+const TIMER_EPOLL_TOKEN: u64 = u64::MAX;
+const SHUTDOWN_EPOLL_TOKEN: u64 = u64::MAX - 1;
+/// The switch reads at most this many packets from one port at a time, so that a busy port cannot
+/// starve the others.
 const MAX_READ_BATCH: usize = 64;
 const ETHERNET_HEADER_BYTES: usize = 14;
 
@@ -48,7 +49,7 @@ pub(super) enum PortMode {
 struct DirectionState {
     rule: LinkRule,
     traffic: TrafficCounters,
-    last_in_order_due: MonoTime,
+    last_in_order_delivery_at: MonoTime,
     /// The time at which a rate-limited link finishes sending its backlog.
     busy_until: MonoTime,
 }
@@ -73,9 +74,9 @@ impl SwitchState {
 pub struct Switch {
     state: Arc<Mutex<SwitchState>>,
     shutdown_event: Arc<EventFd>,
-    /// Duplicates of the ports' file descriptors. `inject` needs them, because the forwarding
-    /// thread owns the originals.
-    devices: Vec<File>,
+    /// Duplicates of the ports' file descriptors. `inject_packet` needs them, because the
+    /// forwarding thread owns the originals.
+    injection_devices: Vec<File>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -107,13 +108,13 @@ impl Switch {
         for (n, (_, tun)) in ports.iter().enumerate() {
             epoll.add(tun.as_fd(), event(n as u64)).map_err(map_error())?;
         }
-        epoll.add(timer.as_fd(), event(TIMER_TOKEN)).map_err(map_error())?;
-        epoll.add(shutdown_event.as_fd(), event(SHUTDOWN_TOKEN)).map_err(map_error())?;
+        epoll.add(timer.as_fd(), event(TIMER_EPOLL_TOKEN)).map_err(map_error())?;
+        epoll.add(shutdown_event.as_fd(), event(SHUTDOWN_EPOLL_TOKEN)).map_err(map_error())?;
         let forwarder = Forwarder {
             ports,
             state: state.clone(),
             queue: BinaryHeap::new(),
-            last_sequence: 0,
+            last_arrival_number: 0,
             timer,
             epoll,
         };
@@ -122,7 +123,7 @@ impl Switch {
             forwarder.run();
         });
         let thread = Some(thread.map_err(RigError::io("starting the switch"))?);
-        Ok(Self { state, shutdown_event, devices, thread })
+        Ok(Self { state, shutdown_event, injection_devices: devices, thread })
     }
 
     pub fn rule(&self, from: usize, to: usize) -> LinkRule {
@@ -157,8 +158,8 @@ impl Switch {
 
     /// Delivers a raw packet and bypasses all rules, like an attacker on the machine's own network.
     /// Returns true if the device accepted the whole packet.
-    pub fn inject(&self, to: usize, packet: &[u8]) -> bool {
-        (&self.devices[to]).write(packet).is_ok_and(|n| n == packet.len())
+    pub fn inject_packet(&self, to: usize, packet: &[u8]) -> bool {
+        (&self.injection_devices[to]).write(packet).is_ok_and(|n| n == packet.len())
     }
 
     /// Cumulative since the switch started.
@@ -195,8 +196,8 @@ impl Drop for Switch {
 
 struct QueuedPacket {
     due_at: MonoTime,
-    sequence: u64,
-    to: usize,
+    arrival_number: u64,
+    to_port: usize,
     bytes: Box<[u8]>,
 }
 
@@ -213,7 +214,7 @@ impl PartialOrd for QueuedPacket {
 }
 impl Ord for QueuedPacket {
     fn cmp(&self, other: &Self) -> Ordering {
-        (self.due_at, self.sequence).cmp(&(other.due_at, other.sequence))
+        (self.due_at, self.arrival_number).cmp(&(other.due_at, other.arrival_number))
     }
 }
 
@@ -221,7 +222,7 @@ struct Forwarder {
     ports: Vec<(PortMode, File)>,
     state: Arc<Mutex<SwitchState>>,
     queue: BinaryHeap<Reverse<QueuedPacket>>,
-    last_sequence: u64,
+    last_arrival_number: u64,
     timer: TimerFd,
     epoll: Epoll,
 }
@@ -237,8 +238,8 @@ impl Forwarder {
             };
             for event in &events[..ready] {
                 match event.data() {
-                    SHUTDOWN_TOKEN => return,
-                    TIMER_TOKEN => drop(self.timer.wait()),
+                    SHUTDOWN_EPOLL_TOKEN => return,
+                    TIMER_EPOLL_TOKEN => drop(self.timer.wait()),
                     port => self.read_packets(port as usize),
                 }
             }
@@ -287,8 +288,8 @@ impl Forwarder {
         count.bytes += bytes.len() as u64;
         let is_filtered =
             rule.drop_pattern.as_ref().is_some_and(|pattern| udp_payload_matches(packet, pattern));
-        if rule.is_cut || full || is_filtered || random.chance(rule.loss) {
-            count.dropped += 1;
+        if rule.is_cut || full || is_filtered || random.chance(rule.loss_probability) {
+            count.dropped_packets += 1;
             return;
         }
         let sent_at = match rule.max_bytes_per_sec {
@@ -296,8 +297,8 @@ impl Forwarder {
                 let transmit_time =
                     Duration::from_secs_f64(bytes.len() as f64 / f64::from(rate.max(1)));
                 let sent_at = direction.busy_until.max(now) + transmit_time;
-                if sent_at.duration_since(now) > MAX_QUEUE_DELAY {
-                    count.dropped += 1;
+                if sent_at.duration_since(now) > MAX_RATE_LIMIT_DELAY {
+                    count.dropped_packets += 1;
                     return;
                 }
                 direction.busy_until = sent_at;
@@ -306,21 +307,25 @@ impl Forwarder {
             None => now,
         };
         let arrival = sent_at + rule.delay + random.duration_up_to(rule.jitter);
-        let due_at = if random.chance(rule.reorder) {
+        let due_at = if random.chance(rule.reorder_probability) {
             arrival + random.duration_up_to(rule.max_reorder_delay)
         } else {
-            direction.last_in_order_due = direction.last_in_order_due.max(arrival);
-            direction.last_in_order_due
+            direction.last_in_order_delivery_at = direction.last_in_order_delivery_at.max(arrival);
+            direction.last_in_order_delivery_at
         };
         let duplicate_due = random
-            .chance(rule.duplicate)
+            .chance(rule.duplicate_probability)
             .then(|| due_at + random.duration_up_to(rule.max_reorder_delay));
-        count.duplicated += u64::from(duplicate_due.is_some());
+        count.duplicated_packets += u64::from(duplicate_due.is_some());
         drop(state);
         for due_at in [Some(due_at), duplicate_due].into_iter().flatten() {
-            self.last_sequence += 1;
-            let queued =
-                QueuedPacket { due_at, sequence: self.last_sequence, to, bytes: bytes.into() };
+            self.last_arrival_number += 1;
+            let queued = QueuedPacket {
+                due_at,
+                arrival_number: self.last_arrival_number,
+                to_port: to,
+                bytes: bytes.into(),
+            };
             self.queue.push(Reverse(queued));
         }
     }
@@ -334,7 +339,7 @@ impl Forwarder {
         while self.queue.peek().is_some_and(|Reverse(packet)| packet.due_at <= now) {
             let Some(Reverse(packet)) = self.queue.pop() else { return };
             // If the interface is gone or full, the packet is lost, as on a real link.
-            let _ = (&self.ports[packet.to].1).write(&packet.bytes);
+            let _ = (&self.ports[packet.to_port].1).write(&packet.bytes);
         }
     }
 

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use tierce_tests::random::Random;
 
-const NEGOTIATE: u16 = 0;
-const SESSION_SETUP: u16 = 1;
-const TREE_CONNECT: u16 = 3;
-const CREATE: u16 = 5;
-const WRITE: u16 = 9;
-const HEADER_BYTES: usize = 64;
+const SMB2_NEGOTIATE: u16 = 0;
+const SMB2_SESSION_SETUP: u16 = 1;
+const SMB2_TREE_CONNECT: u16 = 3;
+const SMB2_CREATE: u16 = 5;
+const SMB2_WRITE: u16 = 9;
+const SMB2_HEADER_BYTES: usize = 64;
 const STATUS_PENDING: u32 = 0x103;
 const STATUS_MORE_PROCESSING_REQUIRED: u32 = 0xC000_0016;
 const STATUS_SHARING_VIOLATION: u32 = 0xC000_0043;
@@ -54,7 +54,8 @@ impl SmbClient {
         Self::negotiate(Self::connect_tcp(address, timeout)?, timeout)
     }
 
-    /// The first step of `connect`, which needs only the server's kernel.
+    /// The first step of `connect`. It succeeds even if smbd is frozen, because the server's kernel
+    /// accepts the connection.
     pub fn connect_tcp(address: Ipv4Addr, timeout: Duration) -> io::Result<TcpStream> {
         TcpStream::connect_timeout(&(address, 445).into(), timeout)
     }
@@ -64,8 +65,8 @@ impl SmbClient {
         stream.set_read_timeout(Some(timeout))?;
         let mut client = Self { stream, next_message_id: 0, tree_and_session_ids: [0; 12] };
         let (one_dialect, guid) = ((2, 1), (12, Random::fresh_seed()));
-        client.request(
-            NEGOTIATE,
+        client.send_and_receive(
+            SMB2_NEGOTIATE,
             &[&pack_fields(38, &[(0, 36), one_dialect, (4, 1), guid, (36, 0x210)])],
         )?;
         Ok(client)
@@ -76,12 +77,13 @@ impl SmbClient {
         let first = pack_fields(24, &[(0, 1), (4, NTLM_ANONYMOUS_FLAGS)]);
         for token in [first, pack_fields(56, &[(0, 3), (52, NTLM_ANONYMOUS_FLAGS)])] {
             let setup = pack_fields(24, &[(0, 25), (3, 1), (12, 88), (14, 8 + token.len() as u64)]);
-            let response = self.request(SESSION_SETUP, &[&setup, b"NTLMSSP\0", &token])?;
+            let response =
+                self.send_and_receive(SMB2_SESSION_SETUP, &[&setup, b"NTLMSSP\0", &token])?;
             self.tree_and_session_ids[4..].copy_from_slice(&response[40..48]);
         }
         let path = encode_utf16le(r"\\files\data");
         let connect = pack_fields(8, &[(0, 9), (4, 72), (6, path.len() as u64)]);
-        let response = self.request(TREE_CONNECT, &[&connect, &path])?;
+        let response = self.send_and_receive(SMB2_TREE_CONNECT, &[&connect, &path])?;
         self.tree_and_session_ids[..4].copy_from_slice(&response[36..40]);
         Ok(self)
     }
@@ -91,19 +93,20 @@ impl SmbClient {
         let name = encode_utf16le(name);
         let (read_write, open_if, length) = ((24, 3), (36, 3), (46, name.len() as u64));
         let create = pack_fields(56, &[(0, 57), (4, 2), read_write, open_if, (44, 120), length]);
-        let response = self.request(CREATE, &[&create, &name])?;
-        let id =
-            response.get(HEADER_BYTES + 64..HEADER_BYTES + 80).ok_or(io::ErrorKind::InvalidData)?;
+        let response = self.send_and_receive(SMB2_CREATE, &[&create, &name])?;
+        let id = response
+            .get(SMB2_HEADER_BYTES + 64..SMB2_HEADER_BYTES + 80)
+            .ok_or(io::ErrorKind::InvalidData)?;
         Ok(SmbFileId(id.to_vec()))
     }
 
     /// Writes to the beginning of a file.
     pub fn write(&mut self, file: &SmbFileId, data: &[u8]) -> io::Result<()> {
         let write = pack_fields(16, &[(0, 49), (2, 112), (4, data.len() as u64)]);
-        self.request(WRITE, &[&write, &file.0, &[0; 16], data]).map(drop)
+        self.send_and_receive(SMB2_WRITE, &[&write, &file.0, &[0; 16], data]).map(drop)
     }
 
-    fn request(&mut self, command: u16, body: &[&[u8]]) -> io::Result<Vec<u8>> {
+    fn send_and_receive(&mut self, command: u16, body: &[&[u8]]) -> io::Result<Vec<u8>> {
         let credits = (10, 8);
         let header =
             pack_fields(32, &[(0, 64), (8, command.into()), credits, (20, self.next_message_id)]);
@@ -117,7 +120,7 @@ impl SmbClient {
             self.stream.read_exact(&mut length)?;
             let mut response = vec![0; u32::from_be_bytes(length) as usize & 0xFF_FFFF];
             self.stream.read_exact(&mut response)?;
-            if response.len() < HEADER_BYTES {
+            if response.len() < SMB2_HEADER_BYTES {
                 return Err(io::ErrorKind::InvalidData.into());
             }
             match u32::from_le_bytes([response[8], response[9], response[10], response[11]]) {

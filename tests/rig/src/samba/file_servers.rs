@@ -51,7 +51,7 @@ impl FileServers {
         };
         for n in 0..machines {
             servers
-                .write_config(setup, n)
+                .write_ctdb_and_samba_config(setup, n)
                 .map_err(RigError::io("writing the Samba configuration"))?;
             let pinned = Namespace::new()?;
             servers.attach_to_bridge(&format!("window{n}"), &pinned)?;
@@ -101,8 +101,8 @@ impl FileServers {
         machine.run(boot).map(drop)
     }
 
-    pub fn unplug_when_off(machine: &mut Machine) {
-        machine.unplug_when_off(&[TUN_INTERFACE, PUBLIC_INTERFACE]);
+    pub fn set_interfaces_down_when_off(machine: &mut Machine) {
+        machine.set_interfaces_down_when_off(&[TUN_INTERFACE, PUBLIC_INTERFACE]);
     }
 
     /// Unlike a public address, this address in the client network never moves.
@@ -131,7 +131,7 @@ impl FileServers {
         self.shared_dir().join(format!("n{n}"))
     }
 
-    fn write_config(&self, setup: CtdbSetup, n: usize) -> std::io::Result<()> {
+    fn write_ctdb_and_samba_config(&self, setup: CtdbSetup, n: usize) -> std::io::Result<()> {
         let (ctdb, samba) = (self.node_dir(n).join("etc/ctdb"), self.node_dir(n).join("etc/samba"));
         for dir in [&ctdb.join("events/legacy"), &samba, &self.shared_dir().join("data")] {
             fs::create_dir_all(dir)?;
@@ -148,7 +148,7 @@ impl FileServers {
             symlink(Path::new("/usr/share/ctdb").join(&script), ctdb.join(script))?;
         }
         let (mut nodes, mut addresses) = (String::new(), String::new());
-        for other in sites::site_machines(n / NODES_PER_SITE) {
+        for other in sites::site_machine_indices(n / NODES_PER_SITE) {
             let _ = writeln!(nodes, "{}", VirtualNetwork::address(other));
             let _ = writeln!(
                 addresses,

@@ -37,7 +37,7 @@ pub const CTDB_CLONE_XML: &str = r#"<clone id="files">
 <op id="ctdb-monitor" name="monitor" interval="2s" timeout="60s"/>
 </operations></primitive></clone>"#;
 /// A cluster becomes healthy within this time, even on a busy machine.
-pub const HEALTHY_TIMEOUT: Duration = Duration::from_mins(3);
+pub const BECOME_HEALTHY_TIMEOUT: Duration = Duration::from_mins(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CtdbSetup {
@@ -77,7 +77,7 @@ impl SambaCluster {
     pub fn start(setup: CtdbSetup) -> Result<Self> {
         let samba = Self::boot(setup, None)?;
         if setup == CtdbSetup::Tierce {
-            samba.push_resources(CTDB_CLONE_XML)?;
+            samba.add_cib_resources(CTDB_CLONE_XML)?;
         }
         samba.wait_until_healthy()?;
         Ok(samba)
@@ -91,7 +91,7 @@ impl SambaCluster {
         if setup == CtdbSetup::Tierce {
             let node = Programs::locate()?.path("tierce-site-node")?;
             daemon = format!("while :; do '{}' run node.toml; sleep 0.2; done", node.display());
-            write_site_files(&file_servers, token_ms)?;
+            write_tierce_node_files(&file_servers, token_ms)?;
         }
         let shared = Arc::clone(&file_servers);
         let cluster = BmcCluster::new(NODES_PER_SITE, move |n, machine: &Machine| {
@@ -108,13 +108,13 @@ impl SambaCluster {
             }
         })?;
         for node in &cluster.nodes {
-            FileServers::unplug_when_off(&mut node.lock_machine());
+            FileServers::set_interfaces_down_when_off(&mut node.lock_machine());
         }
         Ok(Self { cluster, file_servers })
     }
 
     /// Waits for all nodes to appear in the CIB, then adds the fence devices and `resources`.
-    pub fn push_resources(&self, resources: &str) -> Result<()> {
+    pub fn add_cib_resources(&self, resources: &str) -> Result<()> {
         let devices = self.cluster.fence_devices_xml("fence_tierce_ipmi");
         let resources = format!("<resources>{devices}{resources}</resources>");
         let tierce = Programs::locate()?.path("tierce")?;
@@ -148,7 +148,7 @@ impl SambaCluster {
         Ok(String::from_utf8_lossy(&out.stdout).into_owned())
     }
 
-    pub fn signal(&self, n: usize, target: SignalTarget, signal: Signal) {
+    pub fn signal_processes(&self, n: usize, target: SignalTarget, signal: Signal) {
         let is_target = |name: &str| match target {
             SignalTarget::Ctdbd => name == "ctdbd" || name.ends_with("recoverd"),
             SignalTarget::Samba => {
@@ -157,7 +157,8 @@ impl SambaCluster {
             SignalTarget::TierceNode => name.starts_with("tierce-site"),
             SignalTarget::All => true,
         };
-        // The second pass catches children forked during the first.
+        // Signal the processes twice, because the first pass misses children that are forked while
+        // it runs.
         for _ in 0..2 {
             let processes = self.bmc(n).lock_machine().processes();
             for (pid, _) in processes.iter().filter(|(_, name)| is_target(name)) {
@@ -179,7 +180,7 @@ impl SambaCluster {
         let pinger = AddressPinger::new(&self.file_servers, NODES_PER_SITE)?;
         let serves = |a| SmbClient::connect(public_address(a), Duration::from_secs(2)).is_ok();
         self.wait_for("CTDB is healthy", || {
-            let mut holders = pinger.find_holders().concat();
+            let mut holders = pinger.find_responders().concat();
             holders.sort_unstable();
             holders.into_iter().eq(0..NODES_PER_SITE).then_some(())?;
             self.file_servers
@@ -195,10 +196,10 @@ impl SambaCluster {
     pub fn wait_for<T>(&self, description: &str, poll: impl FnMut() -> Option<T>) -> Result<T> {
         let timed_out = |_| RigError::TimedOut {
             condition: description.into(),
-            timeout: HEALTHY_TIMEOUT,
+            timeout: BECOME_HEALTHY_TIMEOUT,
             log_tails: self.log_tails(),
         };
-        Wait::new(description, HEALTHY_TIMEOUT)
+        Wait::new(description, BECOME_HEALTHY_TIMEOUT)
             .with_interval(Duration::from_millis(200))
             .try_until(poll)
             .map_err(timed_out)
@@ -217,8 +218,10 @@ impl SambaCluster {
     }
 
     fn log_paths(&self, n: usize) -> [(&str, PathBuf); 3] {
-        let keeper =
-            self.bmc(n).lock_machine().host_path("/run/resource-agents/tierce-ctdb-ctdb.log");
+        let keeper = self
+            .bmc(n)
+            .lock_machine()
+            .path_seen_from_host("/run/resource-agents/tierce-ctdb-ctdb.log");
         [
             ("node", self.file_servers.node_dir(n).join("node.log")),
             ("ctdb", self.file_servers.node_dir(n).join("var/log/samba/ctdb.log")),
@@ -231,7 +234,7 @@ impl SambaCluster {
     }
 }
 
-fn write_site_files(file_servers: &FileServers, token_ms: Option<u64>) -> Result<()> {
+fn write_tierce_node_files(file_servers: &FileServers, token_ms: Option<u64>) -> Result<()> {
     let map_error = || RigError::io("writing the files of a site");
     let (programs, root) = (Programs::locate()?, file_servers.shared_dir());
     let (key, fence) = (root.join("key"), programs.path("fence_tierce_ipmi")?);

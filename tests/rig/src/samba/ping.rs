@@ -9,12 +9,12 @@ use super::{FileServers, NODES_PER_SITE, public_address};
 use crate::{Result, RigError};
 
 /// Short, because the kernel usually replies before the send call returns.
-const REPLY_WAIT: Duration = Duration::from_millis(10);
+const PING_REPLY_WAIT: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub struct AddressPinger {
     sockets: Vec<UdpSocket>,
-    last_holders: [Vec<usize>; NODES_PER_SITE],
+    last_responders: [Vec<usize>; NODES_PER_SITE],
 }
 
 impl AddressPinger {
@@ -32,11 +32,11 @@ impl AddressPinger {
                 .map_err(RigError::io("a ping socket"))
         };
         let sockets = (0..machines).map(socket).collect::<Result<_>>()?;
-        Ok(Self { sockets, last_holders: Default::default() })
+        Ok(Self { sockets, last_responders: Default::default() })
     }
 
     /// Returns, for each public address, the machines that reply to a ping.
-    pub fn find_holders(&self) -> [Vec<usize>; NODES_PER_SITE] {
+    pub fn find_responders(&self) -> [Vec<usize>; NODES_PER_SITE] {
         let stamp = crate::MonoTime::now().0.to_le_bytes();
         let request = [[8, 0, 0, 0, 0, 0, 0, 0], stamp].concat();
         for socket in &self.sockets {
@@ -44,7 +44,7 @@ impl AddressPinger {
                 let _ = socket.send_to(&request, (public_address(address), 0));
             }
         }
-        std::thread::sleep(REPLY_WAIT);
+        std::thread::sleep(PING_REPLY_WAIT);
         let (mut holders, mut reply) = (<[Vec<usize>; NODES_PER_SITE]>::default(), [0; 16]);
         for (n, socket) in self.sockets.iter().enumerate() {
             while let Ok((_, from)) = socket.recv_from(&mut reply) {
@@ -58,20 +58,21 @@ impl AddressPinger {
     }
 
     /// For each public address, the machines that replied in the latest `detect_duplicate_address`
-    /// call. `find_holders` does not update the result.
-    pub fn last_holders(&self) -> &[Vec<usize>; NODES_PER_SITE] {
-        &self.last_holders
+    /// call. `find_responders` does not update the result.
+    pub fn last_responders(&self) -> &[Vec<usize>; NODES_PER_SITE] {
+        &self.last_responders
     }
 
     /// Pings once, and returns true if the same two machines replied on one address in this call
     /// and the previous one. A single round proves nothing, because an address can move between two
     /// pings.
     pub fn detect_duplicate_address(&mut self) -> bool {
-        let holders = self.find_holders();
-        let is_duplicated =
-            |a: usize| holders[a].iter().filter(|n| self.last_holders[a].contains(n)).count() > 1;
+        let holders = self.find_responders();
+        let is_duplicated = |a: usize| {
+            holders[a].iter().filter(|n| self.last_responders[a].contains(n)).count() > 1
+        };
         let has_duplicate = (0..NODES_PER_SITE).any(is_duplicated);
-        self.last_holders = holders;
+        self.last_responders = holders;
         has_duplicate
     }
 }

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use tierce_tests::wait::poll_until;
 
-use super::{BMC_HOST_INDEX, ClusterStack, MEMBER_NAMES, MultiNodeRig, site_machines};
+use super::{BMC_HOST_INDEX, ClusterStack, MEMBER_NAMES, MultiNodeRig, site_machine_indices};
 use crate::cluster::{BmcCluster, fence_devices_xml};
 use crate::limits::CLUSTER_FORMATION_TIMEOUT;
 use crate::{Result, RigError};
@@ -18,7 +18,7 @@ const REDIS_CONFIG: &str = "port 6379\nbind 0.0.0.0\nprotected-mode no\ndir /run
 impl MultiNodeRig {
     /// Waits for all nodes of the site, then adds fence devices, `resources` and `constraints`.
     pub fn configure_cib(&self, site: usize, resources: &str, constraints: &str) -> Result<()> {
-        let first = site_machines(site).start;
+        let first = site_machine_indices(site).start;
         if self.cluster_stack == ClusterStack::Pacemaker {
             return self.configure_pacemaker_cib(site, resources, constraints);
         }
@@ -27,13 +27,14 @@ impl MultiNodeRig {
         let query_node = |args: &[&str]| {
             self.run_program(first, "tierce-site-node", &[&["ask", file.as_str()], args].concat())
         };
-        let devices = fence_devices_xml(site_machines(site), BMC_HOST_INDEX, "fence_ipmilan");
+        let devices =
+            fence_devices_xml(site_machine_indices(site), BMC_HOST_INDEX, "fence_ipmilan");
         let resources = format!("<resources>{devices}{resources}</resources>");
         let constraints = format!("<constraints>{constraints}</constraints>");
-        let path_of = |name: &str| self.machine_path(first, name);
+        let path_of = |name: &str| self.machine_file_path(first, name);
         let done = poll_until(CLUSTER_FORMATION_TIMEOUT, || {
             let old = query_node(&["cib"])?;
-            let has_all_nodes = site_machines(site)
+            let has_all_nodes = site_machine_indices(site)
                 .all(|n| old.contains(&format!("uname=\"{}\"", BmcCluster::node_name(n))));
             let new = old.replacen("<resources/>", &resources, 1);
             let new = new.replacen("<constraints/>", &constraints, 1).replacen(
@@ -81,7 +82,7 @@ impl MultiNodeRig {
             (online && status.contains("partition with quorum") && !status.contains("UNCLEAN"))
                 .then_some(())?;
             for (section, xml) in &sections {
-                let file = self.machine_path(first, section);
+                let file = self.machine_file_path(first, section);
                 std::fs::write(&file, format!("<{section}>{xml}</{section}>")).ok()?;
                 self.run_shell(
                     first,
@@ -121,13 +122,13 @@ impl MultiNodeRig {
         let role = if started { "Started" } else { "Stopped" };
         let command =
             "crm_resource --resource slow --meta --set-parameter target-role --parameter-value";
-        let output = self.run_shell(site_machines(site).start, &format!("{command} {role}"));
+        let output = self.run_shell(site_machine_indices(site).start, &format!("{command} {role}"));
         std::thread::sleep(std::time::Duration::from_secs(2)); // let the action begin
         output
     }
 
     /// Returns a witness resource and the constraint that ties it to `ticket`.
-    pub fn witness_xml(&self, ticket: &str) -> (String, String) {
+    pub fn witness_resource_and_constraint_xml(&self, ticket: &str) -> (String, String) {
         let log = self.witness(ticket).log_path().display().to_string();
         let (provider, agent) = match self.cluster_stack {
             ClusterStack::Tierce => ("rig", "witness"),
@@ -153,7 +154,8 @@ impl MultiNodeRig {
         let file = self.shared_path("redis.conf");
         std::fs::write(&file, REDIS_CONFIG)
             .map_err(RigError::io("writing the Redis configuration"))?;
-        let (file, last) = (file.display(), BmcCluster::node_name(site_machines(site).end - 1));
+        let (file, last) =
+            (file.display(), BmcCluster::node_name(site_machine_indices(site).end - 1));
         let resource = format!(
             r#"<clone id="copies"><meta_attributes id="copies-m">
 <nvpair id="copies-p" name="promotable" value="true"/>

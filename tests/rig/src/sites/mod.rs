@@ -15,7 +15,9 @@ use tempfile::TempDir;
 use tierce_tests::wait::poll_until;
 
 use crate::bmc::Bmc;
-use crate::builder::{ClusterBuilder, MemberKind, Node, Placement, Ticket, machine_address};
+use crate::builder::{
+    ClusterBuilder, DaemonPlacement, MemberKind, Node, TicketBuilder, machine_address,
+};
 use crate::cluster::{BmcCluster, bmc_address};
 use crate::disk::Disk;
 use crate::error::{Result, RigError};
@@ -29,7 +31,8 @@ use crate::programs::Programs;
 pub use crate::{builder::write_secret_key, tierce::MEMBER_NAMES};
 
 pub const NODES_PER_SITE: usize = 3;
-/// In the network, the arbitrator follows the machines of both sites.
+/// The arbitrator's index in the virtual network, which comes after those of the machines of both
+/// sites.
 pub const ARBITRATOR_INDEX: usize = 2 * NODES_PER_SITE;
 /// All BMCs listen in the namespace of this one network host.
 const BMC_HOST_INDEX: usize = ARBITRATOR_INDEX + 1;
@@ -46,7 +49,7 @@ while :; do \"$0/tierce-agent\" run --config agent.toml; sleep 0.2; done >> agen
 
 /// The name of the symlink, in each machine's directory, to the binaries that the machine runs. An
 /// upgrade replaces the link.
-const PROGRAMS_LINK: &str = "programs";
+const PROGRAMS_SYMLINK_NAME: &str = "programs";
 
 /// Dropping the rig stops all its processes.
 #[derive(Debug)]
@@ -59,7 +62,7 @@ pub struct MultiNodeRig {
     disks: Vec<Disk>,
     dir: TempDir,
     programs: Programs,
-    builder: ClusterBuilder,
+    cluster_builder: ClusterBuilder,
     cluster_stack: ClusterStack,
 }
 
@@ -75,7 +78,7 @@ pub enum ClusterStack {
 impl ClusterStack {
     /// Under Pacemaker, the last machine of a site is a spare and is excluded.
     pub fn node_indices(self, site: usize) -> Range<usize> {
-        let all = site_machines(site);
+        let all = site_machine_indices(site);
         let is_spare = usize::from(self == Self::Pacemaker);
         all.start..all.end - is_spare
     }
@@ -85,12 +88,12 @@ impl ClusterStack {
 pub struct MultiNodeOptions {
     pub cluster_stack: ClusterStack,
     pub tickets: Vec<String>,
-    /// Gives the first node of each site two votes, as many as the others together. The arbitrator
-    /// breaks the tie.
+    /// Gives the first node of each site two votes, as many as the other two together, so that a
+    /// partition can split the votes evenly. The arbitrator then breaks the tie.
     pub allows_even_split: bool,
     /// If true, a takeover needs proof that the lost site's machines are off. Each site gets fence
     /// devices for the other site's machines.
-    pub requires_fencing: bool,
+    pub takeover_requires_fencing: bool,
     /// Gives each machine a disk that a test can fill. Requires a private mount namespace.
     pub has_private_disks: bool,
     /// If true, no arbitrator runs, and the tickets are manual with the loss policy `freeze`.
@@ -106,27 +109,30 @@ pub struct MultiNodeOptions {
 impl MultiNodeOptions {
     fn cluster_builder(&self) -> ClusterBuilder {
         let mut builder = ClusterBuilder::new(crate::tierce::TENANT, &self.timing_profile)
-            .set("control", "/run/tierce/agent.sock")
+            .with_setting("control", "/run/tierce/agent.sock")
             .quorum_arbitrator(self.allows_even_split.then_some(MEMBER_NAMES[2]));
         let node = |n: usize| Node {
             name: BmcCluster::node_name(n),
             id: n + 1,
             ring_address: SocketAddrV4::new(VirtualNetwork::address(n), 5411),
             votes: if self.allows_even_split && n.is_multiple_of(NODES_PER_SITE) { 2 } else { 1 },
-            bmc_address: self.requires_fencing.then(|| bmc_address(BMC_HOST_INDEX, n)),
+            bmc_address: self.takeover_requires_fencing.then(|| bmc_address(BMC_HOST_INDEX, n)),
         };
         let kind = if self.cluster_stack == ClusterStack::Tierce {
             builder = builder.private_ocf_root();
             MemberKind::NativeCluster
         } else {
-            builder = builder.guard("sysrq:/run/tierce/sysrq", &[]);
+            builder = builder.with_guard_settings("sysrq:/run/tierce/sysrq", &[]);
             MemberKind::Pacemaker
         };
         for (site, name) in MEMBER_NAMES.iter().enumerate().take(2) {
             let addresses: Vec<_> =
                 self.cluster_stack.node_indices(site).map(machine_address).collect();
-            builder =
-                builder.member(name, kind(site_machines(site).map(node).collect()), &addresses);
+            builder = builder.member(
+                name,
+                kind(site_machine_indices(site).map(node).collect()),
+                &addresses,
+            );
         }
         if !self.omits_arbitrator {
             builder = builder.member(
@@ -138,23 +144,26 @@ impl MultiNodeOptions {
         let (key, value) =
             if self.omits_arbitrator { ("loss-policy", "freeze") } else { ("mode", "auto") };
         self.tickets.iter().fold(builder, |builder, name| {
-            let ticket =
-                Ticket::new(name).set(key, value).set("one-move-per", "0s").accept_uncontained();
-            builder.ticket(
-                &ticket.set("regrant", if self.requires_fencing { "fenced" } else { "lapse" }),
-            )
+            let ticket = TicketBuilder::new(name)
+                .with_setting(key, value)
+                .with_setting("one-move-per", "0s")
+                .accept_uncontained();
+            builder.ticket(&ticket.with_setting(
+                "regrant",
+                if self.takeover_requires_fencing { "fenced" } else { "lapse" },
+            ))
         })
     }
 }
 
-pub fn site_machines(site: usize) -> Range<usize> {
+pub fn site_machine_indices(site: usize) -> Range<usize> {
     site * NODES_PER_SITE..(site + 1) * NODES_PER_SITE
 }
 
 impl MultiNodeRig {
     /// Provisions and boots all members, but does not wait for the cluster to form.
     pub fn start(options: &MultiNodeOptions) -> Result<Self> {
-        let programs = Programs::locate_checked()?;
+        let programs = Programs::locate_with_required_binaries()?;
         let initial_programs = match &options.previous_release_dir {
             Some(directory_path) => Programs::from_dir(directory_path.clone())?,
             None => programs.clone(),
@@ -171,7 +180,7 @@ impl MultiNodeRig {
             .filter(|_| options.has_private_disks)
             .map(disk)
             .collect::<Result<_>>()?;
-        let builder = options.cluster_builder().placement(Placement::Machines, dir.path());
+        let builder = options.cluster_builder().placement(DaemonPlacement::Machines, dir.path());
         builder.provision(&initial_programs)?;
         programs.link_resource_agents(dir.path())?;
         (0..ARBITRATOR_INDEX).try_for_each(|n| {
@@ -227,7 +236,7 @@ impl MultiNodeRig {
             disks,
             dir,
             programs,
-            builder,
+            cluster_builder: builder,
             cluster_stack: manager,
         })
     }
@@ -269,7 +278,7 @@ impl MultiNodeRig {
         old.signal(Signal::SIGTERM)?;
         let _ = poll_until(CLUSTER_FORMATION_TIMEOUT, || old.exit_status());
         old.kill(); // if it has not ended
-        let new = self.builder.daemon_command(&self.programs, MEMBER_NAMES[2])?;
+        let new = self.cluster_builder.daemon_command(&self.programs, MEMBER_NAMES[2])?;
         self.arbitrator = Some(self.arbitrator_machine.start_process(
             "arbitrator",
             new,
@@ -281,7 +290,7 @@ impl MultiNodeRig {
     /// Affects traffic to the other site and the arbitrator. The site's machines still reach each
     /// other and all BMCs.
     pub fn set_site_isolated(&self, site: usize, is_isolated: bool) {
-        let inside = site_machines(site);
+        let inside = site_machine_indices(site);
         self.net.switch().update_rules(|a, b, rule| {
             if inside.contains(&a) != inside.contains(&b) && a.max(b) <= ARBITRATOR_INDEX {
                 rule.is_cut = is_isolated;
@@ -300,13 +309,13 @@ impl MultiNodeRig {
         self.disks.get(n)
     }
 
-    pub fn machine_path(&self, n: usize, name: &str) -> String {
+    pub fn machine_file_path(&self, n: usize, name: &str) -> String {
         self.shared_path(&BmcCluster::node_name(n)).join(name).display().to_string()
     }
 
     /// The node's config file, which `tierce-site-node ask` takes as its first argument.
     pub fn node_config_path(&self, n: usize) -> String {
-        self.machine_path(n, "agent/node.toml")
+        self.machine_file_path(n, "agent/node.toml")
     }
 
     pub fn shared_path(&self, name: &str) -> PathBuf {
@@ -349,20 +358,20 @@ impl MultiNodeRig {
     }
 }
 
-/// Atomically points the `PROGRAMS_LINK` symlink in `dir` at `programs`. Running processes keep
+/// Atomically points the `programs` symlink in `dir` at the given binaries. Running processes keep
 /// their old binaries.
 fn link_programs(programs: &Programs, dir: &Path) -> Result<()> {
     let (new, map_error) = (dir.join("programs.new"), || RigError::io("installing programs"));
     std::os::unix::fs::symlink(&programs.dir, &new).map_err(map_error())?;
-    std::fs::rename(new, dir.join(PROGRAMS_LINK)).map_err(map_error())
+    std::fs::rename(new, dir.join(PROGRAMS_SYMLINK_NAME)).map_err(map_error())
 }
 
 fn start_boot_script(machine: &Machine, dir: &Path, boot_delay_secs: u32) {
-    let created = machine.host_path("/run/tierce").map(std::fs::create_dir_all);
+    let created = machine.path_seen_from_host("/run/tierce").map(std::fs::create_dir_all);
     let mut daemons = Command::new("sh");
     daemons
         .args(["-c", BOOT_SCRIPT])
-        .arg(dir.join(PROGRAMS_LINK))
+        .arg(dir.join(PROGRAMS_SYMLINK_NAME))
         .arg(dir)
         .arg(boot_delay_secs.to_string());
     daemons.env("RUNTIME_DIRECTORY", "/run/tierce").env("TIERCE_LOG", "info");

@@ -8,10 +8,11 @@ use tierce_cluster::request::{GetState, NodeState};
 use tierce_cluster::view::NodeRole;
 
 use super::{
-    ARBITRATOR_INDEX, ClusterStack, MEMBER_NAMES, MultiNodeRig, NODES_PER_SITE, site_machines,
+    ARBITRATOR_INDEX, ClusterStack, MEMBER_NAMES, MultiNodeRig, NODES_PER_SITE,
+    site_machine_indices,
 };
 use crate::cluster::BmcCluster;
-use crate::limits::RESPONSE_TIMEOUT;
+use crate::limits::DAEMON_RESPONSE_TIMEOUT;
 use crate::tierce::call_control_socket;
 use crate::witness::{Witness, WitnessRun};
 
@@ -28,22 +29,22 @@ impl MultiNodeRig {
                 .is_some_and(|l| nodes.clone().all(|n| l.contains(&BmcCluster::node_name(n))));
             return !nodes.contains(&n) || all_online;
         }
-        self.node_state(n, RESPONSE_TIMEOUT).is_some_and(|state| {
+        self.query_node_state(n, DAEMON_RESPONSE_TIMEOUT).is_some_and(|state| {
             state.members.len() == NODES_PER_SITE
                 && state.quorate
                 && state.role != NodeRole::Joining
         })
     }
 
-    fn node_state(&self, n: usize, timeout: Duration) -> Option<NodeState> {
-        let socket = self.bmcs[n].lock_machine().host_path("/run/tierce/site.sock")?;
+    fn query_node_state(&self, n: usize, timeout: Duration) -> Option<NodeState> {
+        let socket = self.bmcs[n].lock_machine().path_seen_from_host("/run/tierce/site.sock")?;
         tierce_rpc::blocking::call(&socket, GetState, timeout).ok()
     }
 
     /// Returns the machine index and the status of the site's active agent. Returns `None` unless
     /// that agent reports `Participation::Active`.
     pub fn find_active_agent(&self, site: usize) -> Option<(usize, StatusView)> {
-        site_machines(site).filter(|n| self.runs_active_agent(*n)).find_map(|n| {
+        site_machine_indices(site).filter(|n| self.runs_active_agent(*n)).find_map(|n| {
             let status = self.call_agent(n, &GetStatus { linear: false })?.ok()?;
             (status.participation == Participation::Active).then_some((n, status))
         })
@@ -55,7 +56,7 @@ impl MultiNodeRig {
         if self.cluster_stack == ClusterStack::Pacemaker {
             return n.is_multiple_of(NODES_PER_SITE);
         }
-        let state = self.node_state(n, Duration::from_secs(2));
+        let state = self.query_node_state(n, Duration::from_secs(2));
         state.is_some_and(|state| state.active_agent_node == Some(state.node))
     }
 
@@ -65,8 +66,8 @@ impl MultiNodeRig {
         n: usize,
         request: &C,
     ) -> Option<Result<C::Response, ErrorView>> {
-        let socket = self.bmcs[n].lock_machine().host_path("/run/tierce/agent.sock")?;
-        call_control_socket(&socket, request, RESPONSE_TIMEOUT).ok()
+        let socket = self.bmcs[n].lock_machine().path_seen_from_host("/run/tierce/agent.sock")?;
+        call_control_socket(&socket, request, DAEMON_RESPONSE_TIMEOUT).ok()
     }
 
     /// Returns the ticket as the site's active agent reports it.
@@ -80,8 +81,11 @@ impl MultiNodeRig {
         let file = format!("/run/resource-agents/witness{log}.pid");
         let runs = |n: &usize| {
             let machine = self.bmcs[*n].lock_machine();
-            let pid = machine.host_path(&file).and_then(|file| std::fs::read_to_string(file).ok());
-            let process = pid.and_then(|pid| machine.host_path(&format!("/proc/{}", pid.trim())));
+            let pid = machine
+                .path_seen_from_host(&file)
+                .and_then(|file| std::fs::read_to_string(file).ok());
+            let process =
+                pid.and_then(|pid| machine.path_seen_from_host(&format!("/proc/{}", pid.trim())));
             process.is_some_and(|process| process.exists())
         };
         (0..ARBITRATOR_INDEX).filter(runs).collect()
@@ -92,7 +96,7 @@ impl MultiNodeRig {
         Witness::new(self.shared_path(&format!("{ticket}.witness")))
     }
 
-    pub fn find_overlapping_runs(&self, ticket: &str) -> Option<[WitnessRun; 2]> {
+    pub fn find_overlapping_witness_runs(&self, ticket: &str) -> Option<[WitnessRun; 2]> {
         let mut runs = self.witness(ticket).run_history();
         runs.sort();
         runs.windows(2)
@@ -103,13 +107,14 @@ impl MultiNodeRig {
     /// The output of `crm_mon`, plus the CIB lines about failures, scores and tickets.
     pub fn format_diagnostics(&self, site: usize) -> String {
         let run_on = |n: usize, command: &str| {
-            let commands = self.machine_path(n, "commands");
+            let commands = self.machine_file_path(n, "commands");
             self.run_shell(n, &format!("PATH={commands}:$PATH; {command}"))
         };
         let grep_cib =
             "cibadmin -Q | grep -E 'last_failure|ticket_state|status-|REPL' | cut -c 1-400";
-        let run_on_any =
-            |command| site_machines(site).find_map(|n| run_on(n, command)).unwrap_or_default();
+        let run_on_any = |command| {
+            site_machine_indices(site).find_map(|n| run_on(n, command)).unwrap_or_default()
+        };
         format!(
             "\n--- {}\n{}{}",
             MEMBER_NAMES[site],

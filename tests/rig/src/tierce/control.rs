@@ -12,11 +12,11 @@ use tierce_tests::wait::poll_until;
 use super::{ARBITRATOR, MEMBER_NAMES, TwoSiteRig, other_site};
 use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
-use crate::limits::{CLUSTER_FORMATION_TIMEOUT, RESPONSE_TIMEOUT};
+use crate::limits::{CLUSTER_FORMATION_TIMEOUT, DAEMON_RESPONSE_TIMEOUT};
 
 /// After a restart, a voter is in quarantine for the promise duration T and does not vote to fence
 /// a session (rule R2). The rig waits this much longer, to be sure that the quarantine is over.
-const QUARANTINE_MARGIN: Duration = Duration::from_millis(300);
+const VOTER_QUARANTINE_MARGIN: Duration = Duration::from_millis(300);
 
 /// The outer error is a transport failure or timeout. The inner error is the daemon's refusal.
 pub fn call_control_socket<C: ControlCall + Clone>(
@@ -40,7 +40,7 @@ pub fn call_control_socket<C: ControlCall + Clone>(
 
 impl TwoSiteRig {
     pub fn control_socket(&self, site: usize) -> PathBuf {
-        self.path(MEMBER_NAMES[site]).join("control.sock")
+        self.shared_path(MEMBER_NAMES[site]).join("control.sock")
     }
 
     /// Skips progress reports and returns the final response.
@@ -49,7 +49,7 @@ impl TwoSiteRig {
         site: usize,
         request: &C,
     ) -> Result<std::result::Result<C::Response, ErrorView>> {
-        call_control_socket(&self.control_socket(site), request, RESPONSE_TIMEOUT)
+        call_control_socket(&self.control_socket(site), request, DAEMON_RESPONSE_TIMEOUT)
     }
 
     /// Returns `None` if the agent is unreachable or refuses.
@@ -58,7 +58,7 @@ impl TwoSiteRig {
     }
 
     /// Treats a refusal as an error. Returns the resulting term, or 0 if there is none.
-    pub fn execute_request(&self, site: usize, request: &ControlOp) -> Result<u64> {
+    pub fn execute_control_op(&self, site: usize, request: &ControlOp) -> Result<u64> {
         match self.call_agent(site, request)? {
             Ok(response) => Ok(response.term.unwrap_or(0)),
             Err(e) => Err(RigError::UnexpectedResponse {
@@ -70,18 +70,18 @@ impl TwoSiteRig {
 
     /// Sends the request to `site` itself. Returns the term once the resources run.
     pub fn grant(&self, ticket: &str, site: usize) -> Result<u64> {
-        let wait_ms = RESPONSE_TIMEOUT.as_millis() as u64;
+        let wait_ms = DAEMON_RESPONSE_TIMEOUT.as_millis() as u64;
         let (name, to) = (ticket.to_owned(), MEMBER_NAMES[site].to_owned());
-        self.execute_request(site, &ControlOp::Grant { name, to, wait_ms })
+        self.execute_control_op(site, &ControlOp::Grant { name, to, wait_ms })
     }
 
     /// Sends the request to the site that is not `to`. Returns the term once the resources run at
     /// `to`.
     pub fn move_ticket(&self, ticket: &str, to: usize) -> Result<u64> {
-        let wait_ms = RESPONSE_TIMEOUT.as_millis() as u64;
+        let wait_ms = DAEMON_RESPONSE_TIMEOUT.as_millis() as u64;
         let (name, note) = (ticket.to_owned(), "the rig".to_owned());
         let request = ControlOp::Move { name, to: MEMBER_NAMES[to].to_owned(), note, wait_ms };
-        self.execute_request(other_site(to), &request)
+        self.execute_control_op(other_site(to), &request)
     }
 
     /// Sends the request to the destination site, and ignores the outcome.
@@ -99,7 +99,7 @@ impl TwoSiteRig {
     }
 
     /// Sets a dummy attribute `count` times, so that every member has to write to its disk.
-    pub fn fill_ledger_in_background(&self, site: usize, count: usize) -> Result<()> {
+    pub fn write_ledger_entries_in_background(&self, site: usize, count: usize) -> Result<()> {
         const TIMEOUT: Duration = Duration::from_secs(1);
         let (socket, site) = (self.control_socket(site), MEMBER_NAMES[site].to_owned());
         let thread = std::thread::Builder::new().name("decisions".to_owned());
@@ -171,7 +171,8 @@ impl TwoSiteRig {
         let holder = found.ok_or_else(|| {
             self.timeout_error(&format!("{ticket} has a stable holder"), CLUSTER_FORMATION_TIMEOUT)
         })?;
-        let votes_from = self.last_daemon_start + self.options.lease.promise + QUARANTINE_MARGIN;
+        let votes_from =
+            self.last_daemon_start + self.options.lease.promise + VOTER_QUARANTINE_MARGIN;
         std::thread::sleep(votes_from.duration_since(MonoTime::now()));
         Ok(holder)
     }

@@ -37,16 +37,16 @@ impl GrantWatcher {
 
 /// Follows a site's log for completed starts and stops of whole tickets.
 #[derive(Clone, Debug)]
-pub struct ActionWatcher(LineFollower);
+pub struct StartStopWatcher(LineFollower);
 
-impl ActionWatcher {
+impl StartStopWatcher {
     pub(super) fn new(lines: LineFollower) -> Self {
         Self(lines)
     }
 
     /// `verb` is "started" or "stopped". Returns the time of the log line and the action's
     /// duration.
-    pub fn wait_for_action(
+    pub fn wait_for_start_or_stop(
         &mut self,
         verb: &str,
         timeout: Duration,

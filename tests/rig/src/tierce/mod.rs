@@ -18,16 +18,16 @@ use tempfile::TempDir;
 use tierce_tests::wait::poll_until;
 
 pub use control::call_control_socket;
-pub use log_lines::{ActionWatcher, GrantWatcher};
+pub use log_lines::{GrantWatcher, StartStopWatcher};
 pub use options::{LeasePreset, TwoSiteOptions};
 
 use crate::builder::ClusterBuilder;
-pub use crate::builder::PORT;
+pub use crate::builder::DEFAULT_MEMBER_PORT;
 use crate::clock::MonoTime;
 use crate::disk::Disk;
 use crate::error::{Result, RigError};
 use crate::files::{LineFollower, create_temp_dir, log_tail};
-use crate::limits::RESPONSE_TIMEOUT;
+use crate::limits::DAEMON_RESPONSE_TIMEOUT;
 use crate::machine::Machine;
 use crate::net::VirtualNetwork;
 use crate::proc::ChildProcess;
@@ -56,9 +56,9 @@ pub struct TwoSiteRig {
     disks: Vec<Disk>,
     dir: TempDir,
     programs: Programs,
-    builder: ClusterBuilder,
-    /// For each member, an index into `options.builds`.
-    installed_builds: [usize; 3],
+    cluster_builder: ClusterBuilder,
+    /// For each member, an index into `options.installable_builds`.
+    installed_build_indices: [usize; 3],
     options: TwoSiteOptions,
     /// When any daemon was last started. `wait_for_stable_holder` needs it, because a voter may
     /// only vote to fence a session after it has been up for the promise duration T (rule R2).
@@ -69,7 +69,7 @@ pub struct TwoSiteRig {
 impl TwoSiteRig {
     /// Provisions and starts all members, and waits until the cluster has formed.
     pub fn start(options: TwoSiteOptions) -> Result<Self> {
-        let programs = Programs::locate_checked()?;
+        let programs = Programs::locate_with_required_binaries()?;
         let tool = programs.path("tierce-rig-tool")?;
         let host_count = 3 + usize::from(options.has_outsider_host);
         let net = VirtualNetwork::new(host_count, &options.link_rule, options.network_seed)?;
@@ -87,17 +87,17 @@ impl TwoSiteRig {
             machines,
             net,
             disks,
-            builder: options.cluster_builder(dir.path(), &programs),
+            cluster_builder: options.cluster_builder(dir.path(), &programs),
             dir,
             programs,
-            installed_builds: [0, 0, options.builds.len().saturating_sub(1)],
+            installed_build_indices: [0, 0, options.installable_builds.len().saturating_sub(1)],
             options,
             last_daemon_start: started,
             daemon_envs: Default::default(),
         };
         (0..3).try_for_each(|member| cluster.install_build(member))?;
         cluster.programs.link_resource_agents(cluster.dir.path())?;
-        cluster.builder.provision(&cluster.programs)?;
+        cluster.cluster_builder.provision(&cluster.programs)?;
         [0, ARBITRATOR, 1].into_iter().try_for_each(|member| cluster.start_daemon(member))?;
         cluster.wait_until_formed()?;
         Ok(cluster)
@@ -108,16 +108,16 @@ impl TwoSiteRig {
     }
 
     /// Resolves `name` in the rig's temporary directory, which all members share.
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub fn shared_path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     pub fn config_path(&self, site: usize) -> PathBuf {
-        self.path(&format!("{}.toml", MEMBER_NAMES[site]))
+        self.shared_path(&format!("{}.toml", MEMBER_NAMES[site]))
     }
 
     pub fn log_path(&self, member: usize) -> PathBuf {
-        self.path(&format!("{}.log", MEMBER_NAMES[member]))
+        self.shared_path(&format!("{}.log", MEMBER_NAMES[member]))
     }
 
     pub fn net(&self) -> &VirtualNetwork {
@@ -151,8 +151,9 @@ impl TwoSiteRig {
     }
 
     pub fn start_daemon(&mut self, member: usize) -> Result<()> {
-        let mut command =
-            self.builder.daemon_command(&self.installed_programs(member)?, MEMBER_NAMES[member])?;
+        let mut command = self
+            .cluster_builder
+            .daemon_command(&self.installed_programs(member)?, MEMBER_NAMES[member])?;
         command.env("TIERCE_LOG_FORMAT", "json");
         command.envs(self.daemon_envs[member].iter().map(|(k, v)| (k, v)));
         let started =
@@ -174,16 +175,16 @@ impl TwoSiteRig {
     }
 
     /// Takes effect at the daemon's next start.
-    pub fn set_environment(&mut self, member: usize, environment: Vec<(String, OsString)>) {
+    pub fn set_daemon_environment(&mut self, member: usize, environment: Vec<(String, OsString)>) {
         self.daemon_envs[member] = environment;
     }
 
     fn install_dir(&self, member: usize) -> PathBuf {
-        self.path(&format!("installed-{}", MEMBER_NAMES[member]))
+        self.shared_path(&format!("installed-{}", MEMBER_NAMES[member]))
     }
 
     fn installed_programs(&self, member: usize) -> Result<Programs> {
-        if self.options.builds.is_empty() {
+        if self.options.installable_builds.is_empty() {
             return Ok(self.programs.clone());
         }
         Programs::from_dir(self.install_dir(member))
@@ -192,7 +193,8 @@ impl TwoSiteRig {
     /// Replaces the binaries by renaming, like a package manager, so running processes keep the old
     /// ones.
     fn install_build(&self, member: usize) -> Result<()> {
-        let Some(build) = self.options.builds.get(self.installed_builds[member]) else {
+        let Some(build) = self.options.installable_builds.get(self.installed_build_indices[member])
+        else {
             return Ok(());
         };
         let (dir, map_error) = (self.install_dir(member), || RigError::io("installing a build"));
@@ -213,9 +215,9 @@ impl TwoSiteRig {
     /// its agent and is replaced too. A guard with running services keeps the old build, as in
     /// production.
     pub fn switch_to_next_build(&mut self, member: usize) -> Result<()> {
-        if !self.options.builds.is_empty() {
-            self.installed_builds[member] =
-                (self.installed_builds[member] + 1) % self.options.builds.len();
+        if !self.options.installable_builds.is_empty() {
+            self.installed_build_indices[member] =
+                (self.installed_build_indices[member] + 1) % self.options.installable_builds.len();
         }
         self.install_build(member)?;
         self.restart_daemon(member)
@@ -226,8 +228,9 @@ impl TwoSiteRig {
         self.daemon(member)?.signal(Signal::SIGTERM)?;
         let daemon = &mut self.daemons[member];
         let ended = || daemon.as_mut().is_none_or(|d| d.exit_status().is_some()).then_some(());
-        poll_until(RESPONSE_TIMEOUT, ended)
-            .ok_or_else(|| self.timeout_error("a daemon ends on SIGTERM", RESPONSE_TIMEOUT))?;
+        poll_until(DAEMON_RESPONSE_TIMEOUT, ended).ok_or_else(|| {
+            self.timeout_error("a daemon ends on SIGTERM", DAEMON_RESPONSE_TIMEOUT)
+        })?;
         self.start_daemon(member)
     }
 
@@ -272,7 +275,7 @@ impl TwoSiteRig {
 
     pub fn boot_without_daemon(&mut self, member: usize) -> Result<()> {
         self.machines[member].power_on()?;
-        self.net.rejoin(member);
+        self.net.end_isolation(member);
         Ok(())
     }
 
@@ -283,7 +286,7 @@ impl TwoSiteRig {
     }
 
     pub fn witness(&self, site: usize, ticket: &str) -> Witness {
-        Witness::new(self.path(&format!("{ticket}-{}.witness", MEMBER_NAMES[site])))
+        Witness::new(self.shared_path(&format!("{ticket}-{}.witness", MEMBER_NAMES[site])))
     }
 
     /// Indexed by site.
@@ -304,8 +307,8 @@ impl TwoSiteRig {
     }
 
     /// Reports only starts and stops that the site logs after this call.
-    pub fn watch_actions(&self, site: usize) -> ActionWatcher {
-        ActionWatcher::new(LineFollower::from_end(self.log_path(site)))
+    pub fn watch_starts_and_stops(&self, site: usize) -> StartStopWatcher {
+        StartStopWatcher::new(LineFollower::from_end(self.log_path(site)))
     }
 
     /// Counts connections by protocol version, from the logs. Each is counted at both ends.
@@ -319,7 +322,7 @@ impl TwoSiteRig {
     }
 
     /// For each member, how often it logged a stop because of a full disk.
-    pub fn disk_full_counts(&self) -> [usize; 3] {
+    pub fn disk_full_stop_counts(&self) -> [usize; 3] {
         [0, 1, 2].map(|index| log_lines::count_disk_full_stops(&self.log_path(index)))
     }
 

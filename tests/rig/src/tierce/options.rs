@@ -4,28 +4,31 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{MEMBER_NAMES, TENANT};
-use crate::builder::{ClusterBuilder, Placement, Ticket, machine_address};
+use crate::builder::{ClusterBuilder, DaemonPlacement, TicketBuilder, machine_address};
 use crate::net::LinkRule;
 use crate::programs::Programs;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeasePreset {
     /// The promise duration T. It is not written to the config file, so it must match the value
-    /// that `profile` and `timing_overrides` result in.
+    /// that `timing_profile` and `timing_overrides` result in.
     pub promise: Duration,
-    pub profile: &'static str,
+    pub timing_profile: &'static str,
     /// Keys and values for the `timing` table of the config file.
     pub timing_overrides: &'static [(&'static str, &'static str)],
 }
 
 impl LeasePreset {
     /// The unmodified `metro-fast` profile, whose promises last one second.
-    pub const METRO_FAST: Self =
-        Self { promise: Duration::from_secs(1), profile: "metro-fast", timing_overrides: &[] };
+    pub const METRO_FAST: Self = Self {
+        promise: Duration::from_secs(1),
+        timing_profile: "metro-fast",
+        timing_overrides: &[],
+    };
     /// Promises last three seconds, which leaves a database one second to stop.
     pub const THREE_SECONDS: Self = Self {
         promise: Duration::from_secs(3),
-        profile: "metro-fast",
+        timing_profile: "metro-fast",
         timing_overrides: &[
             ("promise", "3s"),
             ("watchdog", "400ms"),
@@ -37,7 +40,7 @@ impl LeasePreset {
     /// proportions of the built-in profiles.
     pub const TEN_SECONDS: Self = Self {
         promise: Duration::from_secs(10),
-        profile: "wan",
+        timing_profile: "wan",
         timing_overrides: &[
             ("promise", "10s"),
             ("watchdog", "1s"),
@@ -50,7 +53,7 @@ impl LeasePreset {
     /// proportions of the built-in profiles.
     pub const THIRTY_SECONDS: Self = Self {
         promise: Duration::from_secs(30),
-        profile: "wan",
+        timing_profile: "wan",
         timing_overrides: &[
             ("promise", "30s"),
             ("watchdog", "3s"),
@@ -71,7 +74,7 @@ pub struct TwoSiteOptions {
     /// The `one-move-per` setting of the witnessed tickets.
     pub min_move_interval: &'static str,
     /// Additional tickets without resources, named t00000, t00001 and so on.
-    pub empty_ticket_count: usize,
+    pub resourceless_ticket_count: usize,
     /// Without a guard, a killed agent's resources keep running. Tests use this to show that the
     /// witness detects an overlap.
     pub has_guard: bool,
@@ -84,7 +87,7 @@ pub struct TwoSiteOptions {
     /// previous one. Each has its own directory on the temporary file system. The sites start with
     /// the first build and the arbitrator with the last. If the list is empty, members run the
     /// workspace's binaries directly.
-    pub builds: Vec<Programs>,
+    pub installable_builds: Vec<Programs>,
     /// Adds a network host that is not a cluster member.
     pub has_outsider_host: bool,
     pub network_seed: u64,
@@ -94,53 +97,55 @@ impl TwoSiteOptions {
     /// Options for one ticket with a witness resource, one-second promises and 2 ms round trips.
     pub fn one_ticket(ticket: &str, seed: u64) -> Self {
         Self {
-            link_rule: LinkRule::delayed(Duration::from_millis(1)),
+            link_rule: LinkRule::with_delay(Duration::from_millis(1)),
             lease: LeasePreset::METRO_FAST,
             witnessed_tickets: vec![ticket.to_owned()],
             min_move_interval: "0s",
-            empty_ticket_count: 0,
+            resourceless_ticket_count: 0,
             has_guard: true,
             fenced_store_socket: None,
             has_private_disks: false,
-            builds: Vec::new(),
+            installable_builds: Vec::new(),
             has_outsider_host: false,
             network_seed: seed,
         }
     }
 
     pub fn ticket_count(&self) -> usize {
-        self.witnessed_tickets.len() + self.empty_ticket_count
+        self.witnessed_tickets.len() + self.resourceless_ticket_count
     }
 
-    pub fn empty_ticket_name(n: usize) -> String {
+    pub fn resourceless_ticket_name(n: usize) -> String {
         format!("t{n:05}")
     }
 
     pub(super) fn cluster_builder(&self, dir: &Path, programs: &Programs) -> ClusterBuilder {
-        let shared_build = self.builds.is_empty().then(|| programs.dir.to_string_lossy());
+        let shared_build =
+            self.installable_builds.is_empty().then(|| programs.dir.to_string_lossy());
         let guard = shared_build.unwrap_or("{dir}/installed-{site}".into()) + "/tierce-guard";
-        let mut builder = ClusterBuilder::new(TENANT, self.lease.profile)
-            .placement(Placement::Machines, dir)
+        let mut builder = ClusterBuilder::new(TENANT, self.lease.timing_profile)
+            .placement(DaemonPlacement::Machines, dir)
             .standard_members(&[0, 1, 2].map(machine_address))
-            .authority_sites(&MEMBER_NAMES[..1])
-            .timing(self.lease.timing_overrides)
-            .guard(if self.has_guard { "kill" } else { "off" }, &[&guard])
+            .ca_sites(&MEMBER_NAMES[..1])
+            .with_timing_overrides(self.lease.timing_overrides)
+            .with_guard_settings(if self.has_guard { "kill" } else { "off" }, &[&guard])
             .private_ocf_root();
         let shared = self.fenced_store_socket.as_ref().map(|socket| socket.to_string_lossy());
         for name in &self.witnessed_tickets {
             let log = format!("{{dir}}/{name}-{{site}}.witness");
             let mut params = vec![("log", log.as_str())];
             params.extend(shared.iter().flat_map(|path| [("shared", &**path), ("site", "{site}")]));
-            let auto =
-                Ticket::new(name).set("mode", "auto").set("one-move-per", self.min_move_interval);
+            let auto = TicketBuilder::new(name)
+                .with_setting("mode", "auto")
+                .with_setting("one-move-per", self.min_move_interval);
             builder = builder.ticket(&auto.accept_uncontained().resource(
                 "witness",
                 "ocf:rig:witness",
                 &params,
             ));
         }
-        (0..self.empty_ticket_count).fold(builder, |partial, n| {
-            partial.ticket(&Ticket::automatic(&Self::empty_ticket_name(n)))
+        (0..self.resourceless_ticket_count).fold(builder, |partial, n| {
+            partial.ticket(&TicketBuilder::automatic(&Self::resourceless_ticket_name(n)))
         })
     }
 }

@@ -9,10 +9,10 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use pair::{
-    EXAMPLE_CONFIG, GUEST_TIMEOUT, GuestPair, LEASE, MOUNT_ALLOWED_MESSAGE, MOUNTED_MESSAGE,
-    MountIntervals, console_lines_with, program_path, wait_for_console_line,
+    EXAMPLE_CONFIG, GUEST_TIMEOUT, GuestPair, LEASE_DURATION, MOUNT_ALLOWED_MESSAGE,
+    MOUNTED_MESSAGE, MountIntervals, console_lines_with, program_path, wait_for_console_line,
 };
-use tierce_rig::guest::{ExitCause, Guest, GuestBuilder, HANG_KERNEL_COMMAND, Image};
+use tierce_rig::guest::{ExitCause, Guest, GuestBuilder, GuestImage, HANG_KERNEL_COMMAND};
 use tierce_rig::{MonoTime, Random, poll_until};
 
 /// Writes `text` to a temporary file, and runs the program `name` with `args` and that file's path.
@@ -68,7 +68,8 @@ fn agent_outside_guest_joins_within_two_seconds_of_boot() {
     let pair = GuestPair::without_images("lan");
     let wait_for_join = |log: &Path| {
         let read = || std::fs::read_to_string(log).unwrap();
-        let open = poll_until(LEASE, || read().contains("session opened").then(MonoTime::now));
+        let open =
+            poll_until(LEASE_DURATION, || read().contains("session opened").then(MonoTime::now));
         open.unwrap_or_else(|| panic!("{}", read()))
     };
     let mut agents = [0, 1].map(|site| Some(pair.start_agent_on_host(site)));
@@ -92,7 +93,7 @@ fn run_in_guest(guest: &Guest, command: &str) -> String {
 }
 
 /// Returns a shell command substitution, to be expanded in the guest.
-fn pid_lookup_expr(name: &str) -> String {
+fn pid_lookup_shell_expr(name: &str) -> String {
     format!("$(ps -o pid,args | awk '$2 == \"{name}\" || $3 == \"{name}\" {{ print $1 }}')")
 }
 
@@ -109,18 +110,26 @@ fn wait_for_exit(guest: &Guest) -> ExitCause {
 #[ignore = "it boots three guests: tests/run guests"]
 fn dracut_guest_holds_ticket_from_initramfs_through_shutdown() {
     let Some(pair) = GuestPair::new("dracut") else { return };
-    let [paris, rome] = pair.bootstrap();
-    let has_early_agent =
-        || !run_in_guest(&paris, &format!("echo {}", pid_lookup_expr("@tierce-agent"))).is_empty();
+    let [paris, rome] = pair.first_boot_and_grant_root();
+    let has_early_agent = || {
+        !run_in_guest(&paris, &format!("echo {}", pid_lookup_shell_expr("@tierce-agent")))
+            .is_empty()
+    };
     let term_and_guard = || {
         let term = "until tierce tickets show root 2>&1 | grep ^term; do sleep 1; done";
         run_in_guest(
             &paris,
-            &format!("{term}; ls -d /proc/{}/fd", pid_lookup_expr("@tierce-guard")),
+            &format!("{term}; ls -d /proc/{}/fd", pid_lookup_shell_expr("@tierce-guard")),
         )
     };
-    let outlasts_a_lease =
-        || assert_eq!(paris.wait_for_exit(LEASE), None, "{:#?}", console_lines_with(&paris, ""));
+    let outlasts_a_lease = || {
+        assert_eq!(
+            paris.wait_for_exit(LEASE_DURATION),
+            None,
+            "{:#?}",
+            console_lines_with(&paris, "")
+        );
+    };
     run_in_guest(&paris, "systemctl start tierce-agent");
     let before = term_and_guard();
     outlasts_a_lease();
@@ -148,20 +157,24 @@ fn dracut_guest_holds_ticket_from_initramfs_through_shutdown() {
     assert_eq!(term_and_guard(), before);
 
     // Make the shutdown continue for more than a lease after the agent's unit has stopped.
-    let unit = format!("[Service]\nRemainAfterExit=yes\nExecStop=/bin/sleep {}", LEASE.as_secs());
+    let unit =
+        format!("[Service]\nRemainAfterExit=yes\nExecStop=/bin/sleep {}", LEASE_DURATION.as_secs());
     run_in_guest(
         &paris,
         &format!("echo '{unit}' >/etc/systemd/system/slow.service; systemctl start slow"),
     );
-    paris.run_detached("until tierce tickets move root --to rome --yes; do sleep 1; done").unwrap();
+    paris
+        .run_without_waiting("until tierce tickets move root --to rome --yes; do sleep 1; done")
+        .unwrap();
     let requested_at = wait_for_console_line(&paris, "rebooting to give the root ticket up");
     assert_eq!(wait_for_exit(&paris), ExitCause::Reset);
     assert!(
-        MonoTime::now().duration_since(requested_at) >= LEASE && pair.is_root_clean(),
+        MonoTime::now().duration_since(requested_at) >= LEASE_DURATION
+            && pair.is_root_cleanly_unmounted(),
         "{:#?}",
         console_lines_with(&paris, "")
     );
-    pair.fsck().unwrap();
+    pair.fsck_root_image().unwrap();
     let mut mounts = MountIntervals::default();
     mounts.power_off_and_record(&paris);
     let paris = pair.boot(0, "");
@@ -175,17 +188,17 @@ fn dracut_guest_holds_ticket_from_initramfs_through_shutdown() {
 #[ignore = "it boots seven guests: tests/run guests"]
 fn faulty_guest_resets_before_peer_mounts_root() {
     let Some(pair) = GuestPair::new("initramfs-tools") else { return };
-    let (mut guests, mut mounts) = (pair.bootstrap(), MountIntervals::default());
+    let (mut guests, mut mounts) = (pair.first_boot_and_grant_root(), MountIntervals::default());
     let faults = [
         ("a cut cable", None),
-        ("a frozen agent", Some(format!("kill -STOP {}", pid_lookup_expr("@tierce-agent")))),
-        ("a killed guard", Some(format!("kill -KILL {}", pid_lookup_expr("@tierce-guard")))),
+        ("a frozen agent", Some(format!("kill -STOP {}", pid_lookup_shell_expr("@tierce-agent")))),
+        ("a killed guard", Some(format!("kill -KILL {}", pid_lookup_shell_expr("@tierce-guard")))),
         ("a hung kernel", Some(HANG_KERNEL_COMMAND.to_owned())),
     ];
     for (round, (fault, command)) in faults.into_iter().enumerate() {
         let (holder, other, started_at) = (round % 2, 1 - round % 2, MonoTime::now());
         match command {
-            Some(command) => drop(guests[holder].run_detached(&command).unwrap()),
+            Some(command) => drop(guests[holder].run_without_waiting(&command).unwrap()),
             None => pair.set_link_up(holder, false),
         }
         let next =
@@ -200,7 +213,7 @@ fn faulty_guest_resets_before_peer_mounts_root() {
         wait_for_console_line(&guests[holder], "joined");
     }
     let [paris, rome] = guests;
-    paris.run_detached("tierce tickets revoke root --yes").unwrap();
+    paris.run_without_waiting("tierce tickets revoke root --yes").unwrap();
     assert_eq!(wait_for_exit(&paris), ExitCause::Reset);
     assert_eq!(
         console_lines_with(&rome, "nobody holds it"),
@@ -210,14 +223,15 @@ fn faulty_guest_resets_before_peer_mounts_root() {
     wait_for_console_line(&rome, "nobody holds it");
     assert!(mounts.power_off_and_record(&paris) && !mounts.power_off_and_record(&rome));
     assert_eq!((mounts.count(), mounts.count_overlaps()), (5, 0));
-    pair.fsck().unwrap();
+    pair.fsck_root_image().unwrap();
 }
 
 #[test]
 fn guest_seeing_two_state_disks_does_not_mount_root() {
     let Some(pair) = GuestPair::new("initramfs-tools") else { return };
-    std::fs::copy(pair.state_image(0), pair.state_image(1)).unwrap(); // a clone has the same UUID
-    let paris = pair.guest_builder(0).disk(&pair.state_image(1)).boot().unwrap();
+    // A clone has the same UUID.
+    std::fs::copy(pair.state_image_path(0), pair.state_image_path(1)).unwrap();
+    let paris = pair.guest_builder(0).disk(&pair.state_image_path(1)).boot().unwrap();
     wait_for_console_line(&paris, "root is not mounted: 2 disks have the label tierce-state");
     wait_for_console_line(&paris, "this shell has no ticket");
 }
@@ -239,7 +253,7 @@ fn two_guests_never_both_mount_root_through_power_cuts() {
     let seed = env_u64("TIERCE_SEED").unwrap_or_else(Random::fresh_seed);
     println!("TIERCE_SEED={seed}");
     let (mut guests, mut mounts, mut random) =
-        (pair.bootstrap(), MountIntervals::default(), Random::new(seed));
+        (pair.first_boot_and_grant_root(), MountIntervals::default(), Random::new(seed));
     let holder = |guests: &[Guest; 2]| {
         let found = poll_until(GUEST_TIMEOUT, || {
             guests.iter().position(|g| !console_lines_with(g, MOUNT_ALLOWED_MESSAGE).is_empty())
@@ -278,7 +292,7 @@ fn two_guests_never_both_mount_root_through_power_cuts() {
                 ));
             }
         }
-        pair.fsck().unwrap();
+        pair.fsck_root_image().unwrap();
         // If only the holder lost power, wait for the takeover half of the time. Otherwise restore
         // the power at once.
         if !cuts_both && random.chance(0.5) {
@@ -297,7 +311,7 @@ fn two_guests_never_both_mount_root_through_power_cuts() {
         mounts.power_off_and_record(guest);
     }
     assert_eq!(mounts.count_overlaps(), 0, "{mounts:?}");
-    pair.fsck().unwrap();
+    pair.fsck_root_image().unwrap();
     let names = ["network to joined", "grant to allowed", "allowed to init"];
     for (phase, mut times) in names.into_iter().zip(times) {
         times.sort_unstable();
@@ -309,9 +323,12 @@ fn two_guests_never_both_mount_root_through_power_cuts() {
 #[ignore = "it boots two guests: tests/run guests"]
 fn overlap_check_and_fsck_detect_guests_mounting_without_ticket() {
     let Some(pair) = GuestPair::new("initramfs-tools") else { return };
-    let plan = GuestBuilder::new("rogue", Image::new().module("crc32c_generic").module("ext4"));
-    let guests = [(); 2].map(|()| plan.clone().disk(&pair.root_image()).boot().unwrap());
-    pair.fsck().unwrap();
+    let plan = GuestBuilder::new(
+        "rogue",
+        GuestImage::new().with_kernel_module("crc32c_generic").with_kernel_module("ext4"),
+    );
+    let guests = [(); 2].map(|()| plan.clone().disk(&pair.root_image_path()).boot().unwrap());
+    pair.fsck_root_image().unwrap();
     for guest in &guests {
         run_in_guest(
             guest,
@@ -326,5 +343,5 @@ fn overlap_check_and_fsck_detect_guests_mounting_without_ticket() {
         mounts.power_off_and_record(guest);
     }
     assert_eq!(mounts.count_overlaps(), 1);
-    assert!(pair.fsck().is_err());
+    assert!(pair.fsck_root_image().is_err());
 }

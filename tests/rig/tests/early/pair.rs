@@ -7,12 +7,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tierce_rig::builder::{ClusterBuilder, Placement};
-use tierce_rig::guest::{self, Guest, GuestBuilder, Kernel, Lan, Watchdog};
+use tierce_rig::builder::{ClusterBuilder, DaemonPlacement};
+use tierce_rig::guest::{self, Guest, GuestBuilder, GuestLan, Kernel, WatchdogKind};
 use tierce_rig::{ChildProcess, MonoTime, Programs, monotonic_from_rfc3339, poll_until};
 
 pub(super) const GUEST_TIMEOUT: Duration = Duration::from_mins(5);
-pub(super) const SITES: [&str; 2] = ["paris", "rome"];
+pub(super) const SITE_NAMES: [&str; 2] = ["paris", "rome"];
 /// Printed by the initramfs before it checks and mounts root.
 pub(super) const MOUNT_ALLOWED_MESSAGE: &str = "root may be mounted";
 /// Printed by the init process on the shared root file system.
@@ -20,11 +20,11 @@ pub(super) const MOUNTED_MESSAGE: &str = "root is mounted";
 pub(super) const EXAMPLE_CONFIG: &str =
     include_str!("../../../../deploy/files/usr/share/doc/tierce/examples/early-start.toml");
 /// Must match `timing.promise` in `EXAMPLE_CONFIG`.
-pub(super) const LEASE: Duration = Duration::from_secs(30);
+pub(super) const LEASE_DURATION: Duration = Duration::from_secs(30);
 
 pub(super) struct GuestPair {
     _arbitrator: ChildProcess,
-    lan: Lan,
+    lan: GuestLan,
     dir: TempDir,
 }
 
@@ -32,7 +32,7 @@ pub(super) fn program_path(name: &str) -> PathBuf {
     Programs::locate().unwrap().path(name).unwrap()
 }
 
-fn run_checked(command: &mut Command) -> String {
+fn run_expecting_success(command: &mut Command) -> String {
     let out = command.output().unwrap();
     let stdout = String::from_utf8_lossy(&out.stdout).into_owned();
     assert!(out.status.success(), "{command:?}\n{stdout}{}", String::from_utf8_lossy(&out.stderr));
@@ -51,16 +51,16 @@ impl GuestPair {
         // Use the slow profile, because a guest on a busy host can stall for seconds.
         let pair = Self::without_images("wan");
         let (dir, agent) = (pair.dir.path(), program_path("tierce-agent"));
-        run_checked(
+        run_expecting_success(
             Command::new("unshare")
                 .args(["-m", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/early/images.sh"), tool])
                 .args([agent.parent().unwrap(), Kernel::fetch().unwrap().dir(), dir])
                 .env("GUEST_SHELL", guest::SERIAL_SHELL_SCRIPT),
         );
-        for site in SITES {
+        for site in SITE_NAMES {
             fs::hard_link(dir.join("tierce"), dir.join(site).join("tierce")).unwrap();
             let args = format!("-q -L tierce-state -d {site} {site}.img 256M");
-            run_checked(Command::new("mkfs.ext4").current_dir(dir).args(args.split(' ')));
+            run_expecting_success(Command::new("mkfs.ext4").current_dir(dir).args(args.split(' ')));
         }
         Some(pair)
     }
@@ -71,15 +71,15 @@ impl GuestPair {
         let dir = tierce_rig::create_temp_dir("early").unwrap();
         let addresses = [1, 2, 254].map(|n| format!("10.77.0.{n}:9930").parse().unwrap());
         let builder = ClusterBuilder::new("shop", profile).standard_members(&addresses);
-        let builder = builder.placement(Placement::Loopback, dir.path());
+        let builder = builder.placement(DaemonPlacement::Loopback, dir.path());
         let programs = Programs::locate().unwrap();
-        builder.enroll(&programs).unwrap();
-        for site in SITES {
+        builder.enroll_members(&programs).unwrap();
+        for site in SITE_NAMES {
             let file = EXAMPLE_CONFIG.replace("site = \"paris\"", &format!("site = \"{site}\""));
             let file = file.replace("\"lan\"", &format!("{profile:?}")) + "one-move-per = \"0s\"\n";
             fs::write(dir.path().join(site).join("agent.toml"), file).unwrap();
         }
-        let lan = Lan::new().unwrap();
+        let lan = GuestLan::new().unwrap();
         let mut daemon = builder.daemon_command(&programs, "zurich").unwrap();
         lan.namespace().enter_on_spawn(&mut daemon).unwrap();
         let log = dir.path().join("zurich.log");
@@ -92,7 +92,7 @@ impl GuestPair {
     /// Returns the agent and the path of its log.
     pub(super) fn start_agent_on_host(&self, site: usize) -> (ChildProcess, PathBuf) {
         let (dir, address) =
-            (self.dir.path().join(SITES[site]), Lan::guest_address(site as u8 + 1));
+            (self.dir.path().join(SITE_NAMES[site]), GuestLan::guest_address(site as u8 + 1));
         self.lan
             .namespace()
             .run_ip(&["address", "replace", &address.to_string(), "dev", "lo"])
@@ -117,7 +117,7 @@ impl GuestPair {
         line.split(['"', ' ']).find_map(monotonic_from_rfc3339).unwrap()
     }
 
-    pub(super) fn root_image(&self) -> PathBuf {
+    pub(super) fn root_image_path(&self) -> PathBuf {
         self.dir.path().join("root.img")
     }
 
@@ -126,27 +126,30 @@ impl GuestPair {
         self.guest_builder(site).kernel_arg(arguments).boot().unwrap()
     }
 
-    pub(super) fn state_image(&self, site: usize) -> PathBuf {
-        self.dir.path().join(format!("{}.img", SITES[site]))
+    pub(super) fn state_image_path(&self, site: usize) -> PathBuf {
+        self.dir.path().join(format!("{}.img", SITE_NAMES[site]))
     }
 
     pub(super) fn guest_builder(&self, site: usize) -> GuestBuilder {
         let number = site as u8 + 1;
-        GuestBuilder::new(SITES[site], guest::Image::new())
+        GuestBuilder::new(SITE_NAMES[site], guest::GuestImage::new())
             .initramfs(&self.dir.path().join("initramfs"))
             .memory_mib(1024)
-            .disk(&self.state_image(site))
-            .disk(&self.root_image())
-            .watchdog(Watchdog::Hardware)
+            .disk(&self.state_image_path(site))
+            .disk(&self.root_image_path())
+            .watchdog(WatchdogKind::Hardware)
             .network(&self.lan, number)
-            .kernel_arg(&format!("ip={}:::255.255.255.0::eth0:off", Lan::guest_address(number)))
+            .kernel_arg(&format!(
+                "ip={}:::255.255.255.0::eth0:off",
+                GuestLan::guest_address(number)
+            ))
             // Clear `panic`, because initramfs-tools opens no rescue shell if it has a value.
             .kernel_arg("root=/dev/vdb ro nohibernate net.ifnames=0 systemd.show_status=0 panic=")
     }
 
     /// Performs the first boot as in docs/early-start.md. On return, paris has mounted root.
-    pub(super) fn bootstrap(&self) -> [Guest; 2] {
-        let untouched = fs::read(self.root_image()).unwrap();
+    pub(super) fn first_boot_and_grant_root(&self) -> [Guest; 2] {
+        let untouched = fs::read(self.root_image_path()).unwrap();
         let [paris, rome] = [self.boot(0, "rd.tierce.timeout=1"), self.boot(1, "")];
         let wait_for_timeouts = |count| {
             let has_timed_out =
@@ -166,7 +169,7 @@ impl GuestPair {
         type_in_shell(&paris, "exit");
         wait_for_timeouts(2);
         assert!(
-            fs::read(self.root_image()).unwrap() == untouched,
+            fs::read(self.root_image_path()).unwrap() == untouched,
             "root was written without a ticket"
         );
         type_in_shell(
@@ -185,9 +188,9 @@ impl GuestPair {
 
     /// Copies the root image, replays the copy's journal and checks the copy. No guest may have the
     /// root file system mounted.
-    pub(super) fn fsck(&self) -> Result<(), String> {
+    pub(super) fn fsck_root_image(&self) -> Result<(), String> {
         let copy = self.dir.path().join("copy.img");
-        fs::copy(self.root_image(), &copy).unwrap();
+        fs::copy(self.root_image_path(), &copy).unwrap();
         let e2fsck = |args: &[&str]| Command::new("e2fsck").args(args).arg(&copy).output();
         e2fsck(&["-p", "-E", "journal_only"]).unwrap();
         let out = e2fsck(&["-f", "-n"]).unwrap();
@@ -195,8 +198,8 @@ impl GuestPair {
     }
 
     /// True if the journal needs no recovery, so the last holder shut down cleanly.
-    pub(super) fn is_root_clean(&self) -> bool {
-        !run_checked(Command::new("dumpe2fs").arg("-h").arg(self.root_image()))
+    pub(super) fn is_root_cleanly_unmounted(&self) -> bool {
+        !run_expecting_success(Command::new("dumpe2fs").arg("-h").arg(self.root_image_path()))
             .contains("needs_recovery")
     }
 }
@@ -232,8 +235,8 @@ pub(super) fn console_lines_with(guest: &Guest, needle: &str) -> Vec<String> {
 pub(super) struct MountIntervals(Vec<(MonoTime, MonoTime)>);
 
 impl MountIntervals {
-    /// Powers the guest off if it still runs, and records its interval. Returns true if the guest
-    /// had mounted root or been allowed to.
+    /// Powers the guest off if it still runs. If it had mounted root or been allowed to, records
+    /// the interval from then until its exit, and returns true.
     pub(super) fn power_off_and_record(&mut self, guest: &Guest) -> bool {
         let _ = guest.power_off();
         let end = guest.wait_for_exit(GUEST_TIMEOUT).unwrap().exited_at;

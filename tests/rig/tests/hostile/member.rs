@@ -7,15 +7,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
-use tierce_link::{Identity, Link, LinkEvent, PeerSpec, Role, Settings, TenantQuota};
+use tierce_link::{Identity, Link, LinkEvent, PeerToDial, QuicLinkSettings, Role, TenantQuota};
 use tierce_rig::net::VirtualNetwork;
 use tierce_rig::poll_until;
-use tierce_rig::tierce::{ARBITRATOR, MEMBER_NAMES, PORT, TENANT, TwoSiteRig};
+use tierce_rig::tierce::{ARBITRATOR, DEFAULT_MEMBER_PORT, MEMBER_NAMES, TENANT, TwoSiteRig};
 use tierce_store::{Owner, Store};
 use tierce_tests::wait::wait_for;
 use tierce_ticket::configuration;
-use tierce_ticket::durable::{MemberRecord, StoreAge};
-use tierce_ticket::entry::{Entry, Op, Payload};
+use tierce_ticket::durable::{MemberRecord, StoreProgress};
+use tierce_ticket::entry::{Entry, EntryPayload, Op};
 use tierce_ticket::ids::{
     ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, RaftTerm, StoreId,
 };
@@ -25,15 +25,15 @@ use tierce_ticket::signature::{PublicKey, Signature, SignatureScheme, SignedStat
 use tierce_wire::{Channel, encode_frame, split_frame};
 use tokio::runtime::{Builder, Runtime};
 
-use super::TIMEOUT;
+use super::WAIT_TIMEOUT;
 
 pub(super) struct HostileMember {
     pub(super) member_id: MemberId,
     pub(super) hello: Hello,
-    cluster: ClusterId,
-    key: StolenKey,
+    cluster_id: ClusterId,
+    signing_key: StolenKey,
     link: Link,
-    received: Arc<Mutex<Vec<(Identity, Message)>>>,
+    received_messages: Arc<Mutex<Vec<(Identity, Message)>>>,
     authority_frame_count: Arc<AtomicUsize>,
     _runtime: Runtime,
 }
@@ -45,17 +45,18 @@ fn member_identity(member: usize) -> Identity {
 
 impl HostileMember {
     /// Kills the member's daemon and connects to the other members with its identity.
-    pub(super) fn take_over(rig: &mut TwoSiteRig, member: usize) -> Self {
+    pub(super) fn kill_and_impersonate(rig: &mut TwoSiteRig, member: usize) -> Self {
         rig.kill_daemon(member);
-        let (dir, role) = match rig.path(MEMBER_NAMES[member]) {
+        let (dir, role) = match rig.shared_path(MEMBER_NAMES[member]) {
             dir if member == ARBITRATOR => {
                 (dir.join("tenants").join(TENANT), configuration::Role::Arbitrator)
             }
             dir => (dir, configuration::Role::Site),
         };
         let owner = Owner { tenant: TENANT.to_owned(), member: MEMBER_NAMES[member].to_owned() };
-        let (_, store) =
-            wait_for("the store opens", TIMEOUT, || Store::open(&dir.join("store"), &owner).ok());
+        let (_, store) = wait_for("the store opens", WAIT_TIMEOUT, || {
+            Store::open(&dir.join("store"), &owner).ok()
+        });
         let (mut ids, mut key) = (None, None);
         for record in &store.records {
             match postcard::take_from_bytes(&record.payload).unwrap() {
@@ -71,14 +72,16 @@ impl HostileMember {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let bind = || {
             let _runtime_guard = runtime.enter();
-            let settings = Settings::for_renewal_period(Duration::from_millis(100), 20);
-            Link::bind((VirtualNetwork::address(member), PORT).into(), settings).unwrap()
+            let settings = QuicLinkSettings::for_renewal_period(Duration::from_millis(100), 20);
+            Link::bind((VirtualNetwork::address(member), DEFAULT_MEMBER_PORT).into(), settings)
+                .unwrap()
         };
         let (link, mut events) = rig.net().namespace(member).run_inside(bind).unwrap();
         link.add_tenant(&dir.join("pki"), TenantQuota::default()).unwrap();
         if member != ARBITRATOR {
-            let addresses = vec![format!("{}:{PORT}", VirtualNetwork::address(ARBITRATOR))];
-            link.add_peer(PeerSpec { identity: member_identity(ARBITRATOR), addresses }).unwrap();
+            let addresses =
+                vec![format!("{}:{DEFAULT_MEMBER_PORT}", VirtualNetwork::address(ARBITRATOR))];
+            link.add_peer(PeerToDial { identity: member_identity(ARBITRATOR), addresses }).unwrap();
         }
         let received = Arc::new(Mutex::new(Vec::new()));
         let authority_frames = Arc::new(AtomicUsize::new(0));
@@ -88,7 +91,7 @@ impl HostileMember {
                 if let LinkEvent::Frame { peer, bytes } | LinkEvent::Datagram { peer, bytes } =
                     event
                 {
-                    if let Ok(decoded) = tierce_wire::decode(&bytes) {
+                    if let Ok(decoded) = tierce_wire::decode_envelope(&bytes) {
                         log.lock().unwrap().push((peer, decoded.envelope.message));
                     } else if let Ok((Channel::Authority, _)) = split_frame(&bytes) {
                         counter.fetch_add(1, Relaxed);
@@ -110,10 +113,10 @@ impl HostileMember {
         let hostile = Self {
             member_id,
             hello,
-            cluster,
-            key,
+            cluster_id: cluster,
+            signing_key: key,
             link,
-            received,
+            received_messages: received,
             authority_frame_count: authority_frames,
             _runtime: runtime,
         };
@@ -127,11 +130,11 @@ impl HostileMember {
     /// Waits until both other members are connected, then sends them `message` with the sender ID
     /// `from`, which may be forged.
     pub(super) fn broadcast_as(&self, from: MemberId, message: &Message) {
-        poll_until(TIMEOUT, || (self.link.connected_peers().len() == 2).then_some(()))
+        poll_until(WAIT_TIMEOUT, || (self.link.connected_peers().len() == 2).then_some(()))
             .expect("both are connected");
-        let (cluster, age, message) = (self.cluster, StoreAge::default(), message.clone());
+        let (cluster, age, message) = (self.cluster_id, StoreProgress::default(), message.clone());
         let envelope = Envelope { cluster, from, age, message };
-        assert_eq!(self.broadcast_frame(&tierce_wire::encode(0, &envelope).unwrap()), 2);
+        assert_eq!(self.broadcast_frame(&tierce_wire::encode_envelope(0, &envelope).unwrap()), 2);
     }
 
     /// Returns the number of peers whose send queue accepted the frame.
@@ -142,15 +145,17 @@ impl HostileMember {
 
     /// Poses as the leader of a higher Raft term and commits `ops` after the entry `last`.
     pub(super) fn forge_commit(&self, from: MemberId, last: LogIndex, ops: &[Op]) {
-        let max_raft_term =
-            self.received.lock().unwrap().iter().fold(0, |max, (_, message)| match message {
+        let max_raft_term = self.received_messages.lock().unwrap().iter().fold(
+            0,
+            |max, (_, message)| match message {
                 Message::Ledger(message) => max.max(message.raft_term().0),
                 _ => max,
-            });
+            },
+        );
         let (raft_term, index) = (RaftTerm(max_raft_term + 10), last.next());
         // The Raft term of the last entry is unknown, so try every candidate.
         for prev_raft_term in (0..raft_term.0).map(RaftTerm) {
-            let payload = Payload::Batch(ops.to_vec());
+            let payload = EntryPayload::Batch(ops.to_vec());
             let entries = vec![Entry { index, raft_term, wall_ms: 0, payload }];
             let (prev_index, commit, round) = (last, index, ReadRound(1));
             let append = AppendEntries {
@@ -167,14 +172,16 @@ impl HostileMember {
 
     /// Uses the stolen key even if `by` names another member.
     pub(super) fn sign_as(&self, by: MemberId, statement: Statement) -> SignedStatement {
-        SignedStatement::new(&self.key, self.cluster, by, statement)
+        SignedStatement::new(&self.signing_key, self.cluster_id, by, statement)
     }
 
-    /// Offers a new CA to member `to`. Returns true if a response arrives within a second.
-    pub(super) fn offer_authority(&self, to: usize, signed: bool) -> bool {
+    /// Returns true if member `to` responds to the offer within a second. If `signed` is false, the
+    /// offer carries an invalid signature.
+    pub(super) fn offer_new_ca(&self, to: usize, signed: bool) -> bool {
         let (nonce, offer) = ([1_u8; 16], [0_u8; 2]);
-        let covered = ("tierce authority 1", self.cluster, MEMBER_NAMES[to], nonce, offer);
-        let signature = signed.then(|| self.key.sign(&postcard::to_stdvec(&covered).unwrap()));
+        let covered = ("tierce authority 1", self.cluster_id, MEMBER_NAMES[to], nonce, offer);
+        let signature =
+            signed.then(|| self.signing_key.sign(&postcard::to_stdvec(&covered).unwrap()));
         let frame = (nonce, offer, signature.unwrap_or_default());
         assert_eq!(self.broadcast_frame(&encode_frame(Channel::Authority, &frame).unwrap()), 2);
         let answered = || (self.authority_frame_count.swap(0, Relaxed) > 0).then_some(());
@@ -182,7 +189,7 @@ impl HostileMember {
     }
 
     pub(super) fn last_hello_from(&self, member: usize) -> Hello {
-        let received = self.received.lock().unwrap();
+        let received = self.received_messages.lock().unwrap();
         let hello = received.iter().rev().find_map(|(from, message)| match message {
             Message::Hello(hello) if *from == member_identity(member) => Some(hello.clone()),
             _ => None,
@@ -193,9 +200,10 @@ impl HostileMember {
     /// Messages received before this call count too.
     #[track_caller]
     pub(super) fn wait_for_message(&self, predicate: impl Fn(&Message) -> bool) {
-        let received =
-            || self.received.lock().unwrap().iter().any(|(_, m)| predicate(m)).then_some(());
-        poll_until(TIMEOUT, received).expect("the message comes");
+        let received = || {
+            self.received_messages.lock().unwrap().iter().any(|(_, m)| predicate(m)).then_some(())
+        };
+        poll_until(WAIT_TIMEOUT, received).expect("the message comes");
     }
 }
 

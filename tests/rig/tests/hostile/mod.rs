@@ -10,8 +10,8 @@ use tierce_api::control::{ControlOp, StatusView};
 use tierce_rig::poll_until;
 use tierce_rig::tierce::{ARBITRATOR, LeasePreset, MEMBER_NAMES, TwoSiteOptions, TwoSiteRig};
 use tierce_tests::wait::wait_for;
-use tierce_ticket::command::{Command, Outcome};
-use tierce_ticket::durable::StoreAge;
+use tierce_ticket::command::{Command, CommandOutcome};
+use tierce_ticket::durable::StoreProgress;
 use tierce_ticket::entry::{FenceTarget, Op, Proof};
 use tierce_ticket::ids::{LogIndex, MemberId, RequestId, SessionId, Term, TicketId};
 use tierce_ticket::message::{Hello, Message, StoreVerdict};
@@ -20,26 +20,26 @@ use tierce_ticket::timing::{Profile, Timing};
 
 use member::HostileMember;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const PARIS: usize = 0;
 const ROME: usize = 1;
-const WEB: TicketId = TicketId(1);
+const WEB_TICKET_ID: TicketId = TicketId(1);
 
 struct AttackFixture {
     attacker: HostileMember,
     rig: TwoSiteRig,
-    term: Term,
+    granted_term: Term,
 }
 
 /// Returns `None` if the test must be skipped.
 fn start_cluster_with_holder(site: usize) -> Option<(TwoSiteRig, Term)> {
-    if !crate::rig::has_prerequisites() {
+    if !crate::rig::has_root_and_tun_device() {
         return None;
     }
     crate::rig::ensure_programs_built();
     let lease = LeasePreset {
         promise: Profile::Lan.timing().promise,
-        profile: "lan",
+        timing_profile: "lan",
         timing_overrides: &[],
     };
     let rig = TwoSiteRig::start(TwoSiteOptions { lease, ..TwoSiteOptions::one_ticket("web", 25) })
@@ -53,8 +53,8 @@ impl AttackFixture {
     /// Grants the ticket to paris, then replaces the daemon of `member` with the attacker.
     fn new(member: usize) -> Option<Self> {
         let (mut rig, term) = start_cluster_with_holder(PARIS)?;
-        let attacker = HostileMember::take_over(&mut rig, member);
-        Some(Self { attacker, rig, term })
+        let attacker = HostileMember::kill_and_impersonate(&mut rig, member);
+        Some(Self { attacker, rig, granted_term: term })
     }
 
     fn holder_status(&self) -> StatusView {
@@ -76,19 +76,19 @@ impl AttackFixture {
         self.attacker.forge_commit(from, LogIndex(self.holder_status().applied_index), ops);
     }
 
-    fn send_command(&self, from: MemberId, command: Command) {
+    fn broadcast_command_as(&self, from: MemberId, command: Command) {
         self.attacker.broadcast_as(from, &Message::Command { request: RequestId(1), command });
     }
 
     /// Waits for a full lease, then checks that the service never stopped at paris or ran at rome.
     #[track_caller]
-    fn assert_undisturbed(&self) {
+    fn assert_service_undisturbed(&self) {
         sleep(self.rig.options().lease.promise);
         let (status, logs) = (self.holder_status(), self.rig.log_tails());
         assert_eq!(self.rig.witness_runs("web").map(|runs| runs.len()), [1, 0], "{logs}");
-        assert_eq!(status.tickets[0].term, Some(self.term.0), "{logs}");
+        assert_eq!(status.tickets[0].term, Some(self.granted_term.0), "{logs}");
         assert_eq!(status.participation, Participation::Active, "{logs}");
-        poll_until(TIMEOUT, || self.rig.witness(PARIS, "web").is_running().then_some(()))
+        poll_until(WAIT_TIMEOUT, || self.rig.witness(PARIS, "web").is_running().then_some(()))
             .expect(&logs);
     }
 }
@@ -96,14 +96,14 @@ impl AttackFixture {
 #[test]
 fn hostile_arbitrator_cannot_move_ticket_by_request_or_as_leader() {
     let Some(fixture) = AttackFixture::new(ARBITRATOR) else { return };
-    let (AttackFixture { attacker, .. }, term) = (&fixture, fixture.term);
+    let (AttackFixture { attacker, .. }, term) = (&fixture, fixture.granted_term);
     let ((paris, session), (_, rome_session)) =
         (fixture.member_and_session_id(PARIS), fixture.member_and_session_id(ROME));
-    let release = Statement::Release { session, tickets: vec![(WEB, term)] };
+    let release = Statement::Release { session, tickets: vec![(WEB_TICKET_ID, term)] };
     for from in [attacker.member_id, paris] {
         for statement in [release.clone(), Statement::Close(session)] {
             let statements = vec![attacker.sign_as(from, statement)];
-            fixture.send_command(from, Command::Signed { statements, note: String::new() });
+            fixture.broadcast_command_as(from, Command::Signed { statements, note: String::new() });
         }
         attacker
             .broadcast_as(from, &Message::FenceRequest { target: FenceTarget::Session(session) });
@@ -112,47 +112,50 @@ fn hostile_arbitrator_cannot_move_ticket_by_request_or_as_leader() {
         attacker.broadcast_as(from, &Message::Signed(fencing_proof));
     }
     attacker.wait_for_message(|m| {
-        matches!(m, Message::CommandResult { outcome: Outcome::Refused(_), .. })
+        matches!(m, Message::CommandResult { outcome: CommandOutcome::Refused(_), .. })
     });
-    assert!(!attacker.offer_authority(ROME, true));
+    assert!(!attacker.offer_new_ca(ROME, true));
 
     let signed = |by| Op::Signed(Box::new(attacker.sign_as(by, release.clone())));
     let ops = [
         signed(attacker.member_id),
         signed(paris),
-        Op::Release { ticket: WEB, session, term },
+        Op::Release { ticket: WEB_TICKET_ID, session, term },
         Op::CloseSession { session },
-        Op::Grant { ticket: WEB, to: rome_session, automatic: false },
+        Op::Grant { ticket: WEB_TICKET_ID, to: rome_session, automatic: false },
     ];
     fixture.forge_commit(attacker.member_id, &ops);
     let alarmed =
         || fixture.holder_status().alarms.iter().any(|a| a.text.contains("forges")).then_some(());
-    poll_until(TIMEOUT, alarmed).unwrap_or_else(|| panic!("{}", fixture.rig.log_tails()));
-    fixture.assert_undisturbed();
+    poll_until(WAIT_TIMEOUT, alarmed).unwrap_or_else(|| panic!("{}", fixture.rig.log_tails()));
+    fixture.assert_service_undisturbed();
 }
 
 #[test]
 fn removed_site_is_ignored_despite_valid_certificate() {
     let Some(fixture) = AttackFixture::new(ROME) else { return };
-    let (AttackFixture { attacker, rig, .. }, term) = (&fixture, fixture.term);
-    assert!(!attacker.offer_authority(ARBITRATOR, false), "a certificate alone proves nothing");
-    assert!(attacker.offer_authority(ARBITRATOR, true));
-    std::fs::remove_dir_all(rig.path("ca")).unwrap();
-    rig.execute_request(PARIS, &ControlOp::RemoveMember { member: MEMBER_NAMES[ROME].to_owned() })
-        .unwrap();
-    assert!(!attacker.offer_authority(ARBITRATOR, true));
+    let (AttackFixture { attacker, rig, .. }, term) = (&fixture, fixture.granted_term);
+    assert!(!attacker.offer_new_ca(ARBITRATOR, false), "a certificate alone proves nothing");
+    assert!(attacker.offer_new_ca(ARBITRATOR, true));
+    std::fs::remove_dir_all(rig.shared_path("ca")).unwrap();
+    rig.execute_control_op(
+        PARIS,
+        &ControlOp::RemoveMember { member: MEMBER_NAMES[ROME].to_owned() },
+    )
+    .unwrap();
+    assert!(!attacker.offer_new_ca(ARBITRATOR, true));
 
     for from in [attacker.member_id, fixture.member_and_session_id(PARIS).0, MemberId(99)] {
-        fixture.send_command(
+        fixture.broadcast_command_as(
             from,
             Command::Revoke { name: "web".parse().unwrap(), note: String::new() },
         );
         fixture.forge_commit(
             from,
-            &[Op::Handover { ticket: WEB, term, to: None, note: String::new() }],
+            &[Op::Handover { ticket: WEB_TICKET_ID, term, to: None, note: String::new() }],
         );
     }
-    let seen = StoreAge { open_count: 99, record_count: 1 << 20 };
+    let seen = StoreProgress { open_count: 99, record_count: 1 << 20 };
     for verdict in [StoreVerdict::Outdated { newest_age: seen }, StoreVerdict::Unknown] {
         for member in [PARIS, ARBITRATOR] {
             let reply = Some((attacker.last_hello_from(member).incarnation, verdict));
@@ -161,16 +164,18 @@ fn removed_site_is_ignored_despite_valid_certificate() {
             attacker.broadcast_as(attacker.member_id, &Message::Hello(hello));
         }
     }
-    fixture.assert_undisturbed();
+    fixture.assert_service_undisturbed();
 }
 
 #[test]
 fn extreme_values_and_frame_flood_crash_no_daemon() {
     let Some(mut fixture) = AttackFixture::new(ROME) else { return };
     let (attacker_id, timing) = (fixture.attacker.member_id, Profile::Lan.timing());
-    fixture
-        .send_command(attacker_id, Command::SetTiming(Timing { promise: Duration::MAX, ..timing }));
-    fixture.send_command(
+    fixture.broadcast_command_as(
+        attacker_id,
+        Command::SetTiming(Timing { promise: Duration::MAX, ..timing }),
+    );
+    fixture.broadcast_command_as(
         attacker_id,
         Command::SetTiming(Timing { election_timeout: Duration::MAX, ..timing }),
     );
@@ -184,39 +189,43 @@ fn extreme_values_and_frame_flood_crash_no_daemon() {
         sleep(Duration::from_millis(1));
     }
     assert!(frames > 5_000, "{frames}");
-    fixture.assert_undisturbed();
+    fixture.assert_service_undisturbed();
     assert!(fixture.rig.is_daemon_running(ARBITRATOR));
 }
 
 #[test]
 fn removing_ca_site_switches_remaining_members_to_new_ca() {
     let Some((mut rig, term)) = start_cluster_with_holder(ROME) else { return };
-    let read = |rig: &TwoSiteRig, dir: &str| std::fs::read(rig.path(dir).join("ca.pem")).unwrap();
+    let read =
+        |rig: &TwoSiteRig, dir: &str| std::fs::read(rig.shared_path(dir).join("ca.pem")).unwrap();
     let trusted =
         |rig: &TwoSiteRig| ["rome/pki", "zurich/tenants/rig/pki"].map(|dir| read(rig, dir));
-    let refused = rig.execute_request(ROME, &ControlOp::NewAuthority).unwrap_err().to_string();
+    let refused = rig.execute_control_op(ROME, &ControlOp::NewAuthority).unwrap_err().to_string();
     assert!(refused.contains("paris has the authority"), "{refused}");
     assert!(trusted(&rig).iter().all(|ca| *ca == read(&rig, "ca")));
 
     sleep(Duration::from_secs(1));
-    rig.execute_request(ROME, &ControlOp::RemoveMember { member: MEMBER_NAMES[PARIS].to_owned() })
-        .unwrap();
+    rig.execute_control_op(
+        ROME,
+        &ControlOp::RemoveMember { member: MEMBER_NAMES[PARIS].to_owned() },
+    )
+    .unwrap();
     assert!(trusted(&rig).iter().all(|ca| *ca == read(&rig, "rome/authority")));
     let locked_out = || {
         rig.status(PARIS).filter(|status| {
             status.members.iter().all(|m| m.name == MEMBER_NAMES[PARIS] || !m.connected)
         })
     };
-    poll_until(TIMEOUT, locked_out).unwrap_or_else(|| panic!("{}", rig.log_tails()));
+    poll_until(WAIT_TIMEOUT, locked_out).unwrap_or_else(|| panic!("{}", rig.log_tails()));
     sleep(rig.options().lease.promise);
     assert_eq!(rig.witness_runs("web").map(|runs| runs.len()), [0, 1], "{}", rig.log_tails());
     assert_eq!(rig.status(ROME).unwrap().tickets[0].term, Some(term.0));
-    rig.execute_request(ROME, &ControlOp::Reload).unwrap();
+    rig.execute_control_op(ROME, &ControlOp::Reload).unwrap();
 
     // After a restart, both members use the new certificates and rome still owns the CA.
     rig.restart_daemon(ROME).unwrap();
     rig.restart_daemon(ARBITRATOR).unwrap();
-    wait_for("quorum", TIMEOUT, || rig.status(ROME).filter(|status| status.quorate));
-    let refused = rig.execute_request(ROME, &ControlOp::NewAuthority).unwrap_err().to_string();
+    wait_for("quorum", WAIT_TIMEOUT, || rig.status(ROME).filter(|status| status.quorate));
+    let refused = rig.execute_control_op(ROME, &ControlOp::NewAuthority).unwrap_err().to_string();
     assert!(refused.contains("rome has the authority"), "{refused}");
 }

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use tierce_rig::{MonoTime, poll_until};
 
 /// Generous for a loaded host. The awaited events normally take about a second.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn start_site(nodes: usize, networks: usize) -> RingSite<TierceDaemon> {
     RingSite::start_ring(TierceDaemon::default(), nodes, networks).unwrap()
@@ -20,7 +20,7 @@ fn query_node(site: &RingSite<TierceDaemon>, node: usize, request: &str) -> Stri
 /// Waits until all `nodes` have delivered exactly `messages` messages, in the same order.
 fn assert_same_deliveries(site: &RingSite<TierceDaemon>, nodes: &[usize], messages: usize) {
     let expected = format!("messages={messages} ");
-    let same = poll_until(TIMEOUT, || {
+    let same = poll_until(WAIT_TIMEOUT, || {
         let summaries =
             nodes.iter().map(|node| query_node(site, *node, "seen")).collect::<Vec<_>>();
         summaries
@@ -41,7 +41,7 @@ fn killed_node_leaves_ring_and_rejoins_after_restart() {
     assert_same_deliveries(&site, &[1, 2, 3], 3);
     let killed = MonoTime::now();
     site.daemon_process(3).kill();
-    site.wait_for_ring(&[1, 2], killed, TIMEOUT).unwrap();
+    site.wait_for_ring(&[1, 2], killed, WAIT_TIMEOUT).unwrap();
     query_node(&site, 1, "send without you");
     assert_same_deliveries(&site, &[1, 2], 4);
     let restarted_at = MonoTime::now();
@@ -78,7 +78,7 @@ fn short_pause_keeps_view_and_long_pause_evicts_until_resumed() {
     assert_eq!(site.observed_views(1).len(), views);
     let frozen = MonoTime::now();
     site.daemon_process(2).signal(Signal::SIGSTOP).unwrap();
-    site.wait_for_ring(&[1, 3], frozen, TIMEOUT).unwrap();
+    site.wait_for_ring(&[1, 3], frozen, WAIT_TIMEOUT).unwrap();
     let thawed = MonoTime::now();
     site.daemon_process(2).signal(Signal::SIGCONT).unwrap();
     site.wait_for_full_ring(thawed).unwrap();
@@ -89,8 +89,9 @@ fn partition_leaves_only_majority_quorate_and_merges_on_heal() {
     let site = start_site(3, 1);
     let cut = MonoTime::now();
     site.set_connected(0, 3, false).unwrap();
-    site.wait_for_ring(&[1, 2], cut, TIMEOUT).unwrap();
-    let alone = poll_until(TIMEOUT, || site.observed_views(3).pop().filter(|view| !view.quorate));
+    site.wait_for_ring(&[1, 2], cut, WAIT_TIMEOUT).unwrap();
+    let alone =
+        poll_until(WAIT_TIMEOUT, || site.observed_views(3).pop().filter(|view| !view.quorate));
     assert!(alone.is_some(), "node 3 still reports quorum");
     let healed = MonoTime::now();
     site.set_connected(0, 3, true).unwrap();
@@ -102,7 +103,7 @@ fn cut_between_two_nodes_excludes_one_and_reports_reason() {
     let site = start_site(3, 1);
     let cut = MonoTime::now();
     site.set_isolated(0, &[1, 2], true).unwrap();
-    let survivors = poll_until(TIMEOUT, || {
+    let survivors = poll_until(WAIT_TIMEOUT, || {
         let pair = [[1, 3], [2, 3]];
         pair.into_iter().find(|pair| site.wait_for_ring(pair, cut, Duration::ZERO).is_some())
     });
@@ -124,9 +125,9 @@ fn node_with_wrong_key_is_excluded_and_reported_until_reload() {
     site.daemon.write_config(&site.node_context(3), &[8; 32]).unwrap();
     let started_at = MonoTime::now();
     (1..=3).for_each(|node| site.start_node(node).unwrap());
-    site.wait_for_ring(&[1, 2], started_at, TIMEOUT).unwrap();
+    site.wait_for_ring(&[1, 2], started_at, WAIT_TIMEOUT).unwrap();
     for node in [1, 2, 3] {
-        let status = poll_until(TIMEOUT, || {
+        let status = poll_until(WAIT_TIMEOUT, || {
             let status = query_node(&site, node, "status");
             status.contains("give all nodes the same key file").then_some(status)
         });

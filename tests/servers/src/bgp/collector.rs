@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tierce_bgp::connection::{BgpConnection, ConnectionEvent};
 use tierce_bgp::session::{
-    DownReason, Event, GracefulRestartPolicy, NegotiatedParams, Session, SessionConfig,
+    BgpSession, DownReason, GracefulRestartPolicy, NegotiatedParams, SessionConfig, SessionEvent,
 };
 use tierce_bgp::wire::Notification;
 use tierce_bgp::{Anomaly, Asn, IpNet};
@@ -31,7 +31,7 @@ const EVENT_CHANNEL_CAPACITY: usize = 4_096;
 #[derive(Debug, Clone)]
 pub struct CollectorConfig {
     /// Must be a loopback address. Port 0 picks a free port.
-    pub listen: SocketAddr,
+    pub listen_addr: SocketAddr,
     pub local_as: Asn,
     pub router_id: Ipv4Addr,
     /// Proposed in the OPEN message.
@@ -44,7 +44,7 @@ impl CollectorConfig {
     /// A collector on a free port of 127.0.0.1 that accepts any AS.
     pub fn loopback(local_as: Asn, hold_time: Duration) -> Self {
         Self {
-            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            listen_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             local_as,
             router_id: Ipv4Addr::new(10, 255, 255, 254),
             hold_time,
@@ -53,7 +53,7 @@ impl CollectorConfig {
     }
 }
 
-/// A bound collector, not serving yet.
+/// A route collector whose socket is bound. It accepts BGP sessions only after `spawn`.
 #[derive(Debug)]
 pub struct Collector {
     config: CollectorConfig,
@@ -65,7 +65,7 @@ pub struct Collector {
 #[derive(Debug)]
 pub struct CollectorHandle {
     addr: SocketAddr,
-    shared: Arc<CollectorState>,
+    shared_state: Arc<CollectorState>,
     task: JoinHandle<()>,
 }
 
@@ -85,8 +85,8 @@ pub struct PeerStatus {
 
 #[derive(Debug)]
 struct CollectorState {
-    table: Mutex<PeerTable>,
-    events: broadcast::Sender<BestRouteChange>,
+    peer_table: Mutex<PeerTable>,
+    best_route_tx: broadcast::Sender<BestRouteChange>,
 }
 
 #[derive(Debug, Default)]
@@ -106,7 +106,7 @@ struct PeerEntry {
 
 impl Collector {
     pub async fn bind(config: CollectorConfig) -> Result<Self, BindError> {
-        let addr = config.listen;
+        let addr = config.listen_addr;
         if !addr.ip().is_loopback() {
             return Err(BindError::NotLoopback(addr.ip()));
         }
@@ -123,9 +123,10 @@ impl Collector {
     /// Serves on the current runtime until the handle is dropped.
     pub fn spawn(self) -> CollectorHandle {
         let (events, _) = broadcast::channel(EVENT_CHANNEL_CAPACITY);
-        let shared = Arc::new(CollectorState { table: Mutex::default(), events });
+        let shared =
+            Arc::new(CollectorState { peer_table: Mutex::default(), best_route_tx: events });
         let task = tokio::spawn(accept_peers(self.listener, self.config, Arc::clone(&shared)));
-        CollectorHandle { addr: self.addr, shared, task }
+        CollectorHandle { addr: self.addr, shared_state: shared, task }
     }
 }
 
@@ -135,17 +136,17 @@ impl CollectorHandle {
     }
 
     pub fn best_route(&self, prefix: &IpNet) -> Option<Route> {
-        self.shared.lock_table().rib.best_route(prefix)
+        self.shared_state.lock_table().rib.best_route(prefix)
     }
 
     /// Sorted by peer ID.
     pub fn routes(&self, prefix: &IpNet) -> Vec<Route> {
-        self.shared.lock_table().rib.routes(prefix).collect()
+        self.shared_state.lock_table().rib.routes(prefix).collect()
     }
 
-    /// Only established peers, sorted by ID.
-    pub fn peers(&self) -> Vec<PeerStatus> {
-        let table = self.shared.lock_table();
+    /// The result is sorted by BGP identifier.
+    pub fn established_peers(&self) -> Vec<PeerStatus> {
+        let table = self.shared_state.lock_table();
         let with_route_count = |entry: &PeerEntry| PeerStatus {
             route_count: table.rib.route_count(entry.status.id),
             ..entry.status.clone()
@@ -154,8 +155,8 @@ impl CollectorHandle {
     }
 
     /// Yields each change of a best route after this call.
-    pub fn subscribe(&self) -> broadcast::Receiver<BestRouteChange> {
-        self.shared.events.subscribe()
+    pub fn subscribe_to_best_route_changes(&self) -> broadcast::Receiver<BestRouteChange> {
+        self.shared_state.best_route_tx.subscribe()
     }
 
     /// Returns false if `predicate` still does not hold at `deadline`.
@@ -165,9 +166,10 @@ impl CollectorHandle {
         deadline: tokio::time::Instant,
         predicate: impl Fn(Option<Route>) -> bool,
     ) -> bool {
-        let mut events = self.subscribe();
+        let mut events = self.subscribe_to_best_route_changes();
         while !predicate(self.best_route(prefix)) {
-            // A reader that has lagged has missed events, but can still check the state.
+            // A `Lagged` error is harmless, because the events only wake this loop, which reads the
+            // current best route itself.
             match timeout_at(deadline, events.recv()).await {
                 Ok(Ok(_) | Err(broadcast::error::RecvError::Lagged(_))) => {}
                 Ok(Err(broadcast::error::RecvError::Closed)) | Err(_) => {
@@ -188,12 +190,12 @@ impl Drop for CollectorHandle {
 impl CollectorState {
     fn lock_table(&self) -> MutexGuard<'_, PeerTable> {
         // A poisoned lock is still usable, because each change of the table leaves it consistent.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peer_table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn publish_events(&self, events: Vec<BestRouteChange>) {
+    fn publish_best_route_changes(&self, events: Vec<BestRouteChange>) {
         for event in events {
-            let _ = self.events.send(event);
+            let _ = self.best_route_tx.send(event);
         }
     }
 }
@@ -213,7 +215,8 @@ async fn accept_peers(listener: TcpListener, config: CollectorConfig, shared: Ar
                 });
             }
             Err(error) => {
-                // We are probably out of descriptors. A short wait lets sessions end.
+                // The process has probably run out of file descriptors. Pause before retrying, so
+                // that ending sessions can free some.
                 tracing::warn!(%error, "bgp accept failed");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -228,10 +231,10 @@ struct PeerSessionKey {
 }
 
 struct PeerConnection {
-    addr: SocketAddr,
+    peer_addr: SocketAddr,
     link: BgpConnection,
-    session: Session,
-    shared: Arc<CollectorState>,
+    session: BgpSession,
+    shared_state: Arc<CollectorState>,
     anomalies: Vec<Anomaly>,
     /// Set while the session is established.
     session_key: Option<PeerSessionKey>,
@@ -251,14 +254,14 @@ impl PeerConnection {
             router_id: config.router_id,
             hold_time: config.hold_time,
             allowed_peer_as: config.allowed_peer_asns.clone(),
-            graceful_restart: GracefulRestartPolicy::Report,
+            graceful_restart_policy: GracefulRestartPolicy::Report,
             decodes_updates: true,
         };
         Self {
-            addr,
+            peer_addr: addr,
             link: BgpConnection::new(stream, config.hold_time),
-            session: Session::new(session, Instant::now()),
-            shared,
+            session: BgpSession::new(session, Instant::now()),
+            shared_state: shared,
             anomalies: Vec::new(),
             session_key: None,
             replaced_rx: None,
@@ -286,7 +289,8 @@ impl PeerConnection {
             tokio::select! {
                 turn = self.link.next_event() => match turn {
                     ConnectionEvent::Received(length) => {
-                        self.session.handle_bytes(Instant::now(), self.link.received_bytes(length));
+                        let bytes = self.link.received_bytes(length);
+                        self.session.handle_received_bytes(Instant::now(), bytes);
                     }
                     ConnectionEvent::Closed => self.session.handle_connection_lost(),
                     ConnectionEvent::SendStalled => self.session.handle_send_stalled(),
@@ -305,30 +309,30 @@ impl PeerConnection {
     fn handle_session_events(&mut self) -> bool {
         while let Some(event) = self.session.poll_event() {
             match event {
-                Event::Send(octets) => {
+                SessionEvent::Send(octets) => {
                     if !self.link.queue_send(&octets) {
                         self.session.handle_send_stalled();
                     }
                 }
-                Event::Up(peer) => self.handle_session_up(&peer),
-                Event::Update(update) => {
+                SessionEvent::Up(peer) => self.handle_session_up(&peer),
+                SessionEvent::Update(update) => {
                     let Some(PeerSessionKey { peer_id: id, session_id }) = self.session_key else {
                         continue;
                     };
-                    let mut table = self.shared.lock_table();
+                    let mut table = self.shared_state.lock_table();
                     if table.peers.get(&id).is_none_or(|entry| entry.session_id != session_id) {
                         continue; // A newer session of this peer has replaced this one.
                     }
                     let outcome = table.rib.apply_update(id, &update, Instant::now());
                     match outcome {
-                        Ok(events) => self.shared.publish_events(events),
-                        Err(notification) => self.session.refuse(notification),
+                        Ok(events) => self.shared_state.publish_best_route_changes(events),
+                        Err(notification) => self.session.refuse_peer(notification),
                     }
                 }
-                Event::Anomaly(anomaly) => self.anomalies.push(anomaly),
-                Event::RouteRefresh => {} // The collector has no routes to send again.
-                Event::Down(reason) => self.handle_session_down(&reason),
-                Event::Close => return true,
+                SessionEvent::Anomaly(anomaly) => self.anomalies.push(anomaly),
+                SessionEvent::RouteRefresh => {} // The collector has no routes to send again.
+                SessionEvent::Down(reason) => self.handle_session_down(&reason),
+                SessionEvent::Close => return true,
             }
         }
         false
@@ -337,16 +341,16 @@ impl PeerConnection {
     /// Replaces any older session of the same peer, so that a speaker that reconnects does not wait
     /// for the hold time of its lost connection.
     fn handle_session_up(&mut self, peer: &NegotiatedParams) {
-        let id = PeerId(peer.router_id);
+        let id = PeerId(peer.peer_router_id);
         let now = Instant::now();
         let (sender, receiver) = oneshot::channel();
-        let mut table = self.shared.lock_table();
+        let mut table = self.shared_state.lock_table();
         table.last_session_id += 1;
         let session_id = table.last_session_id;
         let status = PeerStatus {
             id,
-            asn: peer.asn,
-            addr: self.addr,
+            asn: peer.peer_as,
+            addr: self.peer_addr,
             established_at: now,
             hold_time: peer.hold_time,
             anomalies: self.anomalies.clone(),
@@ -355,12 +359,12 @@ impl PeerConnection {
         // Replacing an older entry drops its `_replaced_tx`, which tells the older connection to
         // close.
         table.peers.insert(id, PeerEntry { session_id, status, _replaced_tx: sender });
-        let events = table.rib.drop_peer(id, now);
-        self.shared.publish_events(events);
+        let events = table.rib.remove_peer_routes(id, now);
+        self.shared_state.publish_best_route_changes(events);
         drop(table);
         self.session_key = Some(PeerSessionKey { peer_id: id, session_id });
         self.replaced_rx = Some(receiver);
-        tracing::info!(peer = %id, addr = %self.addr, asn = %peer.asn, "bgp peer up");
+        tracing::info!(peer = %id, addr = %self.peer_addr, asn = %peer.peer_as, "bgp peer up");
     }
 
     /// Removes the peer and its routes, unless a newer session has replaced this one.
@@ -368,12 +372,12 @@ impl PeerConnection {
         let Some(PeerSessionKey { peer_id: id, session_id }) = self.session_key.take() else {
             return;
         };
-        tracing::info!(peer = %id, addr = %self.addr, %reason, "bgp peer down");
-        let mut table = self.shared.lock_table();
+        tracing::info!(peer = %id, addr = %self.peer_addr, %reason, "bgp peer down");
+        let mut table = self.shared_state.lock_table();
         if table.peers.get(&id).is_some_and(|entry| entry.session_id == session_id) {
             table.peers.remove(&id);
-            let events = table.rib.drop_peer(id, Instant::now());
-            self.shared.publish_events(events);
+            let events = table.rib.remove_peer_routes(id, Instant::now());
+            self.shared_state.publish_best_route_changes(events);
         }
     }
 }

@@ -41,8 +41,8 @@ pub struct Route {
 pub struct BestRouteChange {
     pub changed_at: Instant,
     pub prefix: IpNet,
-    /// The new best route, or `None` if the last route is gone.
-    pub best: Option<Route>,
+    /// `None` if the last route to the prefix is gone.
+    pub new_best_route: Option<Route>,
 }
 
 #[derive(Debug, Default)]
@@ -95,7 +95,7 @@ impl Rib {
     }
 
     /// Removes all routes of a peer whose session has ended.
-    pub fn drop_peer(&mut self, peer: PeerId, now: Instant) -> Vec<BestRouteChange> {
+    pub fn remove_peer_routes(&mut self, peer: PeerId, now: Instant) -> Vec<BestRouteChange> {
         let touched: Vec<IpNet> =
             self.routes_by_peer.get(&peer).into_iter().flat_map(BTreeMap::keys).copied().collect();
         let before = touched.iter().map(|prefix| self.best_route(prefix)).collect();
@@ -111,7 +111,11 @@ impl Rib {
     ) -> Vec<BestRouteChange> {
         let changed = |(prefix, before): (IpNet, Option<Route>)| {
             let best = self.best_route(&prefix);
-            (best != before).then_some(BestRouteChange { changed_at: at, prefix, best })
+            (best != before).then_some(BestRouteChange {
+                changed_at: at,
+                prefix,
+                new_best_route: best,
+            })
         };
         touched.into_iter().zip(before).filter_map(changed).collect()
     }
@@ -179,7 +183,7 @@ mod tests {
     use super::*;
     use tierce_bgp::med::Asn;
     use tierce_bgp::offer::RouteOffer;
-    use tierce_bgp::wire::{PathTemplate, decode_update, encode_withdrawals};
+    use tierce_bgp::wire::{PathAttributeTemplate, decode_update, encode_withdrawals};
 
     fn peer_id(id: u8) -> PeerId {
         PeerId(Ipv4Addr::new(10, 0, 0, id))
@@ -190,7 +194,7 @@ mod tests {
     }
 
     fn announcement_with_med(med: u32) -> BgpUpdateMessage {
-        let template = PathTemplate {
+        let template = PathAttributeTemplate {
             local_as: Asn(65_001),
             is_ibgp: false,
             as_prepend_count: 0,
@@ -213,7 +217,7 @@ mod tests {
             rib.apply_update(peer_id(id), &announcement_with_med(med), now).unwrap();
         }
         assert_eq!(rib.best_route(&service_prefix()).unwrap().peer, peer_id(2));
-        rib.drop_peer(peer_id(2), now);
+        rib.remove_peer_routes(peer_id(2), now);
         assert_eq!(rib.best_route(&service_prefix()).unwrap().peer, peer_id(1));
     }
 
@@ -232,7 +236,7 @@ mod tests {
         let events = rib.apply_update(peer_id(1), &withdrawal, now).unwrap();
         assert_eq!(
             events,
-            [BestRouteChange { changed_at: now, prefix: service_prefix(), best: None }]
+            [BestRouteChange { changed_at: now, prefix: service_prefix(), new_best_route: None }]
         );
     }
 }

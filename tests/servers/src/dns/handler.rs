@@ -122,7 +122,7 @@ impl RequestHandler {
                 };
             }
         }
-        let (signed, signer) = match self.check_signature(bytes, request, unix_secs) {
+        let (signed, signer) = match self.verify_tsig(bytes, request, unix_secs) {
             Ok(Some(signer)) => (true, Some(signer)),
             Ok(None) => (false, None),
             Err(signer) => {
@@ -197,7 +197,7 @@ impl RequestHandler {
 
     /// Checks key, MAC and time in that order (RFC 8945 section 5.2). Returns `Ok(None)` for an
     /// unsigned request. The error carries the TSIG context for the refusal.
-    fn check_signature(
+    fn verify_tsig(
         &self,
         bytes: &[u8],
         request: &Message,
@@ -213,8 +213,8 @@ impl RequestHandler {
         let Some(signer) = known.cloned() else {
             return Err(Some(TSigResponseContext::unknown_key(id, now, record.name.clone())));
         };
-        // Reject a time below the fudge (the allowed clock skew), because hickory computes `time -
-        // fudge`, which would underflow.
+        // Reject a signing time that is smaller than the fudge (the allowed clock skew). hickory
+        // subtracts the fudge from the time, which would underflow.
         if tsig.time < u64::from(tsig.fudge) {
             return Err(Some(TSigResponseContext::bad_signature(id, now, signer)));
         }

@@ -39,17 +39,17 @@ const MAX_BIND_ATTEMPTS: u8 = 16;
 /// The sockets are bound, but requests are only handled once `serve` runs.
 #[derive(Debug)]
 pub struct EmbeddedNameServer {
-    udp: UdpSocket,
-    tcp: TcpListener,
+    udp_socket: UdpSocket,
+    tcp_listener: TcpListener,
     addr: SocketAddr,
-    shared: Arc<ServerState>,
+    shared_state: Arc<ServerState>,
 }
 
 /// Read access to the server's zone and counters. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct NameServerHandle {
     addr: SocketAddr,
-    shared: Arc<ServerState>,
+    shared_state: Arc<ServerState>,
 }
 
 /// Request counts since the server started.
@@ -58,12 +58,13 @@ pub struct NameServerStats {
     /// Includes refused queries.
     pub queries: u64,
     pub updates_applied: u64,
-    /// For example because of a failed prerequisite, a wrong zone or a missing signature.
+    /// An update is refused, for example, if a prerequisite fails, if it names another zone, or if
+    /// it lacks a required signature.
     pub updates_refused: u64,
     /// Also counts unsupported and badly signed requests.
-    pub malformed: u64,
+    pub malformed_requests: u64,
     /// Packets that got no response.
-    pub dropped: u64,
+    pub dropped_packets: u64,
 }
 
 #[derive(Debug)]
@@ -72,8 +73,8 @@ struct ServerState {
     queries: AtomicU64,
     updates_applied: AtomicU64,
     updates_refused: AtomicU64,
-    malformed: AtomicU64,
-    dropped: AtomicU64,
+    malformed_requests: AtomicU64,
+    dropped_packets: AtomicU64,
 }
 
 impl EmbeddedNameServer {
@@ -122,10 +123,10 @@ impl EmbeddedNameServer {
             queries: AtomicU64::new(0),
             updates_applied: AtomicU64::new(0),
             updates_refused: AtomicU64::new(0),
-            malformed: AtomicU64::new(0),
-            dropped: AtomicU64::new(0),
+            malformed_requests: AtomicU64::new(0),
+            dropped_packets: AtomicU64::new(0),
         });
-        Ok(Self { udp, tcp, addr: bound, shared })
+        Ok(Self { udp_socket: udp, tcp_listener: tcp, addr: bound, shared_state: shared })
     }
 
     pub fn local_addr(&self) -> SocketAddr {
@@ -134,13 +135,13 @@ impl EmbeddedNameServer {
 
     /// The handle stays valid after the server has stopped.
     pub fn handle(&self) -> NameServerHandle {
-        NameServerHandle { addr: self.addr, shared: Arc::clone(&self.shared) }
+        NameServerHandle { addr: self.addr, shared_state: Arc::clone(&self.shared_state) }
     }
 
     /// Serves until `shutdown` resolves, then closes all open connections.
     pub async fn serve(self, shutdown: impl Future<Output = ()>) {
-        let udp = serve_udp(&self.udp, &self.shared);
-        let tcp = serve_tcp(&self.tcp, &self.shared);
+        let udp = serve_udp(&self.udp_socket, &self.shared_state);
+        let tcp = serve_tcp(&self.tcp_listener, &self.shared_state);
         tokio::select! {
             () = shutdown => {}
             () = udp => {}
@@ -156,23 +157,23 @@ impl NameServerHandle {
 
     /// The SOA record comes first.
     pub fn zone_records(&self) -> Vec<Record> {
-        self.shared.handler.with_zone(|zone| zone.records())
+        self.shared_state.handler.with_zone(|zone| zone.records())
     }
 
     pub fn stats(&self) -> NameServerStats {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         NameServerStats {
-            queries: read(&self.shared.queries),
-            updates_applied: read(&self.shared.updates_applied),
-            updates_refused: read(&self.shared.updates_refused),
-            malformed: read(&self.shared.malformed),
-            dropped: read(&self.shared.dropped),
+            queries: read(&self.shared_state.queries),
+            updates_applied: read(&self.shared_state.updates_applied),
+            updates_refused: read(&self.shared_state.updates_refused),
+            malformed_requests: read(&self.shared_state.malformed_requests),
+            dropped_packets: read(&self.shared_state.dropped_packets),
         }
     }
 }
 
 impl ServerState {
-    fn respond(&self, request: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    fn respond_and_count(&self, request: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let (outcome, response) = self.handler.respond(
             request,
             transport,
@@ -182,8 +183,8 @@ impl ServerState {
             RequestOutcome::Query => &self.queries,
             RequestOutcome::Updated => &self.updates_applied,
             RequestOutcome::UpdateRefused => &self.updates_refused,
-            RequestOutcome::Malformed => &self.malformed,
-            RequestOutcome::Dropped => &self.dropped,
+            RequestOutcome::Malformed => &self.malformed_requests,
+            RequestOutcome::Dropped => &self.dropped_packets,
         };
         counter.fetch_add(1, Ordering::Relaxed);
         response
@@ -195,7 +196,7 @@ async fn serve_udp(socket: &UdpSocket, shared: &ServerState) {
     loop {
         // Ignore receive errors, such as a late ICMP message about a client that went away.
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
-        if let Some(response) = shared.respond(&buffer[..length], Transport::Udp)
+        if let Some(response) = shared.respond_and_count(&buffer[..length], Transport::Udp)
             && let Err(error) = socket.send_to(&response, from).await
         {
             tracing::debug!(%from, %error, "dns answer not sent");
@@ -218,7 +219,8 @@ async fn serve_tcp(listener: &TcpListener, shared: &Arc<ServerState>) {
                 });
             }
             Err(error) => {
-                // We are probably out of descriptors. A short wait lets connections end.
+                // The process has probably run out of file descriptors. Pause before retrying, so
+                // that ending connections can free some.
                 tracing::warn!(%error, "dns accept failed");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -237,7 +239,7 @@ async fn serve_connection(mut stream: TcpStream, shared: &ServerState) {
             stream.read_exact(&mut buffer).await
         };
         let Ok(Ok(_)) = timeout(TCP_IDLE_TIMEOUT, read).await else { return };
-        let Some(response) = shared.respond(&buffer, Transport::Tcp) else { return };
+        let Some(response) = shared.respond_and_count(&buffer, Transport::Tcp) else { return };
         let Ok(length) = u16::try_from(response.len()) else { return };
         let mut framed = length.to_be_bytes().to_vec();
         framed.extend_from_slice(&response);

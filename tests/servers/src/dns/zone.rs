@@ -30,7 +30,7 @@ pub struct Zone {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct RrSet {
     ttl: u32,
-    data: Vec<RData>,
+    rdata: Vec<RData>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,15 +63,15 @@ impl Zone {
         let names = BTreeMap::new();
         let mut zone = Self { origin: origin.clone(), soa, soa_ttl: NEGATIVE_TTL, rrsets: names };
         for record in records {
-            zone.load_record(record)?;
+            zone.add_initial_record(record)?;
         }
         let apex = zone.rrsets.entry(origin).or_default();
-        let ns = || RrSet { ttl: 60, data: vec![RData::NS(NS(server))] };
+        let ns = || RrSet { ttl: 60, rdata: vec![RData::NS(NS(server))] };
         apex.entry(RecordType::NS.into()).or_insert_with(ns);
         Ok(zone)
     }
 
-    fn load_record(&mut self, record: &Record) -> Result<(), DnsError> {
+    fn add_initial_record(&mut self, record: &Record) -> Result<(), DnsError> {
         let name = canonical_name(&record.name);
         let invalid =
             |reason: &str| DnsError::InvalidInput { reason: format!("record {record}: {reason}") };
@@ -88,7 +88,7 @@ impl Zone {
             }
             RData::Update0(_) => return Err(invalid("has no data")),
             data if SUPPORTED_TYPES.contains(&data.record_type()) => {
-                self.insert(&name, record.ttl, data.clone());
+                self.insert_record(&name, record.ttl, data.clone());
             }
             _ => return Err(invalid("has an unsupported type")),
         }
@@ -116,7 +116,7 @@ impl Zone {
     }
 
     fn record_count(&self) -> usize {
-        self.rrsets.values().flat_map(BTreeMap::values).map(|set| set.data.len()).sum()
+        self.rrsets.values().flat_map(BTreeMap::values).map(|set| set.rdata.len()).sum()
     }
 
     fn soa_record(&self) -> Record {
@@ -125,7 +125,7 @@ impl Zone {
 
     fn rrset(&self, name: &Name, record_type: RecordType) -> Option<RrSet> {
         if record_type == RecordType::SOA {
-            let soa = || RrSet { ttl: self.soa_ttl, data: vec![RData::SOA(self.soa.clone())] };
+            let soa = || RrSet { ttl: self.soa_ttl, rdata: vec![RData::SOA(self.soa.clone())] };
             return (*name == self.origin).then(soa);
         }
         self.rrsets.get(name)?.get(&record_type.into()).cloned()
@@ -136,8 +136,9 @@ impl Zone {
         *name == self.origin || self.rrsets.contains_key(name)
     }
 
-    /// True if the name or one of its descendants owns records (RFC 8020).
-    fn name_exists(&self, name: &Name) -> bool {
+    /// Decides between NODATA and NXDOMAIN: a name without records still exists if one of its
+    /// descendants has records (RFC 8020).
+    fn has_records_at_or_below(&self, name: &Name) -> bool {
         // In canonical order, a name's descendants follow it directly.
         let next = self.rrsets.range(name.clone()..).next();
         *name == self.origin || next.is_some_and(|(found, _)| name.zone_of(found))
@@ -157,7 +158,7 @@ impl Zone {
         // RFC 2308 section 3: the SOA of a negative answer carries the negative TTL.
         let mut soa = self.soa_record();
         soa.ttl = soa.ttl.min(self.soa.minimum);
-        if self.name_exists(&name) {
+        if self.has_records_at_or_below(&name) {
             LookupResult::NoData(Box::new(soa))
         } else {
             LookupResult::NxDomain(Box::new(soa))
@@ -167,7 +168,7 @@ impl Zone {
     /// Checks prerequisites and applies changes in one step. `Err` means that nothing changed.
     pub fn update(&mut self, prereqs: &[Record], changes: &[Record]) -> Result<(), ResponseCode> {
         self.check_prerequisites(prereqs)?;
-        self.check_changes(changes)?;
+        self.prescan_changes(changes)?;
         // No step below can fail, which makes the update atomic.
         let before = self.rrsets.clone();
         for change in changes {
@@ -197,16 +198,22 @@ impl Zone {
                     return Err(ResponseCode::FormErr);
                 }
                 DNSClass::ANY if record_type == RecordType::ANY => {
-                    require(self.is_name_in_use(&name), ResponseCode::NXDomain)?;
+                    ensure_or_rcode(self.is_name_in_use(&name), ResponseCode::NXDomain)?;
                 }
                 DNSClass::ANY => {
-                    require(self.rrset(&name, record_type).is_some(), ResponseCode::NXRRSet)?;
+                    ensure_or_rcode(
+                        self.rrset(&name, record_type).is_some(),
+                        ResponseCode::NXRRSet,
+                    )?;
                 }
                 DNSClass::NONE if record_type == RecordType::ANY => {
-                    require(!self.is_name_in_use(&name), ResponseCode::YXDomain)?;
+                    ensure_or_rcode(!self.is_name_in_use(&name), ResponseCode::YXDomain)?;
                 }
                 DNSClass::NONE => {
-                    require(self.rrset(&name, record_type).is_none(), ResponseCode::YXRRSet)?;
+                    ensure_or_rcode(
+                        self.rrset(&name, record_type).is_none(),
+                        ResponseCode::YXRRSet,
+                    )?;
                 }
                 DNSClass::IN if !prereq.data.is_update() => {
                     let set = required.entry((name, record_type.into())).or_default();
@@ -221,18 +228,21 @@ impl Zone {
         // TTL (RFC 2136 section 3.2.3).
         for ((name, record_type), data) in required {
             let found = self.rrset(&name, record_type.into()).ok_or(ResponseCode::NXRRSet)?;
-            let same = found.data.len() == data.len();
-            require(same && data.iter().all(|d| found.data.contains(d)), ResponseCode::NXRRSet)?;
+            let same = found.rdata.len() == data.len();
+            ensure_or_rcode(
+                same && data.iter().all(|d| found.rdata.contains(d)),
+                ResponseCode::NXRRSet,
+            )?;
         }
         Ok(())
     }
 
     /// The prescan of RFC 2136 section 3.4.1, which runs before any change is applied.
-    fn check_changes(&self, changes: &[Record]) -> Result<(), ResponseCode> {
+    fn prescan_changes(&self, changes: &[Record]) -> Result<(), ResponseCode> {
         let mut added = 0;
         for change in changes {
             let record_type = change.record_type();
-            require(self.origin.zone_of(&change.name), ResponseCode::NotZone)?;
+            ensure_or_rcode(self.origin.zone_of(&change.name), ResponseCode::NotZone)?;
             let meta = matches!(record_type, RecordType::AXFR | RecordType::IXFR | RecordType::OPT);
             let any = record_type == RecordType::ANY;
             let empty = change.data.is_update();
@@ -242,23 +252,24 @@ impl Zone {
                 DNSClass::NONE => !meta && !any && !empty && change.ttl == 0,
                 _ => false,
             };
-            require(well_formed, ResponseCode::FormErr)?;
+            ensure_or_rcode(well_formed, ResponseCode::FormErr)?;
             if change.dns_class == DNSClass::IN {
                 // Local policy: clients may not set the SOA or add unsupported types.
-                require(SUPPORTED_TYPES.contains(&record_type), ResponseCode::Refused)?;
+                ensure_or_rcode(SUPPORTED_TYPES.contains(&record_type), ResponseCode::Refused)?;
                 added += 1;
             }
         }
-        require(self.record_count() + added <= MAX_ZONE_RECORDS, ResponseCode::Refused)
+        ensure_or_rcode(self.record_count() + added <= MAX_ZONE_RECORDS, ResponseCode::Refused)
     }
 
-    /// RFC 2136 section 3.4.2. The apex always keeps its SOA and at least one NS record.
+    /// Adds or deletes records as in RFC 2136 section 3.4.2. The apex always keeps its SOA and at
+    /// least one NS record.
     fn apply_change(&mut self, change: &Record) {
         let name = canonical_name(&change.name);
         let apex = name == self.origin;
         let record_type = change.record_type();
         match change.dns_class {
-            DNSClass::IN => self.insert(&name, change.ttl, change.data.clone()),
+            DNSClass::IN => self.insert_record(&name, change.ttl, change.data.clone()),
             DNSClass::ANY => {
                 let Some(sets) = self.rrsets.get_mut(&name) else { return };
                 let ns = u16::from(RecordType::NS);
@@ -270,11 +281,11 @@ impl Zone {
             _ => {
                 let Some(sets) = self.rrsets.get_mut(&name) else { return };
                 let Some(set) = sets.get_mut(&record_type.into()) else { return };
-                if apex && record_type == RecordType::NS && set.data.len() == 1 {
+                if apex && record_type == RecordType::NS && set.rdata.len() == 1 {
                     return;
                 }
-                set.data.retain(|data| *data != change.data);
-                sets.retain(|_, set| !set.data.is_empty());
+                set.rdata.retain(|data| *data != change.data);
+                sets.retain(|_, set| !set.rdata.is_empty());
             }
         }
         if self.rrsets.get(&name).is_some_and(BTreeMap::is_empty) {
@@ -282,24 +293,24 @@ impl Zone {
         }
     }
 
-    fn insert(&mut self, name: &Name, ttl: u32, data: RData) {
+    fn insert_record(&mut self, name: &Name, ttl: u32, data: RData) {
         let sets = self.rrsets.entry(name.clone()).or_default();
-        let empty = || RrSet { ttl, data: Vec::new() };
+        let empty = || RrSet { ttl, rdata: Vec::new() };
         let set = sets.entry(data.record_type().into()).or_insert_with(empty);
         set.ttl = ttl;
-        if !set.data.contains(&data) {
-            set.data.push(data);
+        if !set.rdata.contains(&data) {
+            set.rdata.push(data);
         }
     }
 }
 
 impl RrSet {
     fn records<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = Record> + 'a {
-        self.data.iter().map(|data| Record::from_rdata(name.clone(), self.ttl, data.clone()))
+        self.rdata.iter().map(|data| Record::from_rdata(name.clone(), self.ttl, data.clone()))
     }
 }
 
-fn require(condition: bool, code: ResponseCode) -> Result<(), ResponseCode> {
+fn ensure_or_rcode(condition: bool, code: ResponseCode) -> Result<(), ResponseCode> {
     if condition { Ok(()) } else { Err(code) }
 }
 
@@ -332,7 +343,7 @@ mod tests {
         record
     }
 
-    fn empty_record(owner: &str, class: DNSClass, record_type: RecordType) -> Record {
+    fn record_without_rdata(owner: &str, class: DNSClass, record_type: RecordType) -> Record {
         with_class_and_ttl(Record::update0(dns_name(owner), 0, record_type), class, 0)
     }
 
@@ -368,24 +379,24 @@ mod tests {
     #[test]
     fn failed_rfc_2136_prerequisites_return_matching_codes() {
         let cases = [
-            (empty_record("f.demo.test.", DNSClass::ANY, RecordType::ANY), Ok(())),
+            (record_without_rdata("f.demo.test.", DNSClass::ANY, RecordType::ANY), Ok(())),
             (
-                empty_record("x.demo.test.", DNSClass::ANY, RecordType::ANY),
+                record_without_rdata("x.demo.test.", DNSClass::ANY, RecordType::ANY),
                 Err(ResponseCode::NXDomain),
             ),
-            (empty_record("f.demo.test.", DNSClass::ANY, RecordType::TXT), Ok(())),
+            (record_without_rdata("f.demo.test.", DNSClass::ANY, RecordType::TXT), Ok(())),
             (
-                empty_record("f.demo.test.", DNSClass::ANY, RecordType::A),
+                record_without_rdata("f.demo.test.", DNSClass::ANY, RecordType::A),
                 Err(ResponseCode::NXRRSet),
             ),
-            (empty_record("x.demo.test.", DNSClass::NONE, RecordType::ANY), Ok(())),
+            (record_without_rdata("x.demo.test.", DNSClass::NONE, RecordType::ANY), Ok(())),
             (
-                empty_record("f.demo.test.", DNSClass::NONE, RecordType::ANY),
+                record_without_rdata("f.demo.test.", DNSClass::NONE, RecordType::ANY),
                 Err(ResponseCode::YXDomain),
             ),
-            (empty_record("f.demo.test.", DNSClass::NONE, RecordType::A), Ok(())),
+            (record_without_rdata("f.demo.test.", DNSClass::NONE, RecordType::A), Ok(())),
             (
-                empty_record("f.demo.test.", DNSClass::NONE, RecordType::TXT),
+                record_without_rdata("f.demo.test.", DNSClass::NONE, RecordType::TXT),
                 Err(ResponseCode::YXRRSet),
             ),
             (with_class_and_ttl(txt_record("f.demo.test.", "one"), DNSClass::IN, 0), Ok(())),
@@ -410,7 +421,7 @@ mod tests {
                 Err(ResponseCode::FormErr),
             ),
             (
-                empty_record("f.example.org.", DNSClass::ANY, RecordType::A),
+                record_without_rdata("f.example.org.", DNSClass::ANY, RecordType::A),
                 Err(ResponseCode::NotZone),
             ),
         ];
@@ -429,7 +440,7 @@ mod tests {
         let before = zone.records();
         let good = a_record("www.demo.test.", 7);
         let elsewhere = a_record("www.example.org.", 7);
-        let without_data = empty_record("www.demo.test.", DNSClass::IN, RecordType::A);
+        let without_data = record_without_rdata("www.demo.test.", DNSClass::IN, RecordType::A);
         assert_eq!(zone.update(&[], &[good.clone(), elsewhere]), Err(ResponseCode::NotZone));
         assert_eq!(zone.update(&[], &[good.clone(), without_data]), Err(ResponseCode::FormErr));
         assert_eq!(zone.records(), before);
@@ -440,7 +451,7 @@ mod tests {
     #[test]
     fn replacing_a_set_leaves_the_new_records_only() {
         let mut zone = test_zone();
-        let clear = empty_record("f.demo.test.", DNSClass::ANY, RecordType::TXT);
+        let clear = record_without_rdata("f.demo.test.", DNSClass::ANY, RecordType::TXT);
         let prereq = with_class_and_ttl(txt_record("f.demo.test.", "one"), DNSClass::IN, 0);
         zone.update(&[prereq], &[clear, txt_record("f.demo.test.", "two")]).unwrap();
         let found = zone.lookup(&dns_name("f.demo.test."), DNSClass::IN, RecordType::TXT);
@@ -450,7 +461,7 @@ mod tests {
     #[test]
     fn deleting_all_apex_records_keeps_ns() {
         let mut zone = test_zone();
-        let all = empty_record("demo.test.", DNSClass::ANY, RecordType::ANY);
+        let all = record_without_rdata("demo.test.", DNSClass::ANY, RecordType::ANY);
         zone.update(&[], &[all]).unwrap();
         let ns = zone.lookup(&dns_name("demo.test."), DNSClass::IN, RecordType::NS);
         assert!(matches!(ns, LookupResult::Records(r) if r.len() == 1));

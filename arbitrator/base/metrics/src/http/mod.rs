@@ -2,10 +2,9 @@
 //!
 //! Anybody on this machine can connect, so connections must be cheap and short. Each has one
 //! request, with one deadline for the request and one for the response. At the connection limit,
-//! the oldest idle connection is closed, but not before it is `EVICTION_GRACE` old. So a real
-//! request gets through a flood, and a flood costs the daemon at most `MAX_CONNECTIONS /
-//! EVICTION_GRACE` connections a second. `request` decides which requests and host names are
-//! allowed.
+//! the oldest connection that has sent no request is closed, but not before it is `EVICTION_GRACE`
+//! old. So a real request gets through a flood of idle connections. The module `request` decides
+//! which requests and host names are allowed.
 
 mod request;
 
@@ -36,12 +35,14 @@ const MAX_CONNECTIONS: usize = 128;
 /// A new connection gets this long to send its request before it may be closed to make room for
 /// another.
 const EVICTION_GRACE: Duration = Duration::from_millis(50);
-/// Counts from accepting the connection.
+/// The time that a client gets to send its request, counted from accepting the connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Covers producing and sending a response. Restarts with each event of a stream.
+/// The time allowed for producing and sending a response. In an event stream, it starts again with
+/// each event.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CONCURRENT_HANDLERS: usize = 8;
-/// Generous, because browsers send the cookies of every other service on localhost.
+/// This limit is generous, because browsers also send the cookies of every other service on
+/// localhost.
 const MAX_REQUEST_BYTES: usize = 16 * 1024;
 /// Gives file descriptors time to become free after a failed `accept`.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -104,7 +105,7 @@ impl HttpResponse {
         self
     }
 
-    fn into_hyper(
+    fn into_hyper_response(
         self,
         last_activity: &LastActivity,
     ) -> hyper::http::Result<Response<Either<Full<Bytes>, EventStream>>> {
@@ -170,7 +171,7 @@ where
     let _port = ListenerShutdownGuard(OwnedFd::from(listener.try_clone()?).into());
     let server = Arc::new(HttpServer {
         allowed_hosts,
-        respond,
+        request_handler: respond,
         handler_permits: Semaphore::new(MAX_CONCURRENT_HANDLERS),
     });
     let (mut caller, result) = oneshot::channel();
@@ -190,8 +191,8 @@ where
 }
 
 /// Shuts the listening socket down on drop, so that the port can be bound again without waiting for
-/// the server's thread. An agent does that when it takes over for its site. The socket is held as a
-/// `TcpStream`, because `TcpListener` has no `shutdown`.
+/// the server's thread. An agent binds its port again when it changes from standby to acting for
+/// its site. The socket is held as a `TcpStream`, because `TcpListener` has no `shutdown`.
 struct ListenerShutdownGuard(std::net::TcpStream);
 
 impl Drop for ListenerShutdownGuard {
@@ -207,23 +208,23 @@ struct Connection {
 }
 
 impl Connection {
-    fn is_idle(&self) -> bool {
+    fn awaits_request(&self) -> bool {
         self.last_activity.borrow().is_none()
     }
 }
 
 /// Waits for a free slot. Closes the oldest connection without a request if that is necessary.
-async fn acquire_slot(
+async fn acquire_connection_slot(
     slots: &Arc<Semaphore>,
     connections: &VecDeque<Connection>,
 ) -> Option<OwnedSemaphorePermit> {
-    for oldest in connections.iter().filter(|connection| connection.is_idle()) {
+    for oldest in connections.iter().filter(|connection| connection.awaits_request()) {
         if let Ok(slot) =
             timeout_at(oldest.accepted_at + EVICTION_GRACE, slots.clone().acquire_owned()).await
         {
             return slot.ok();
         }
-        if oldest.is_idle() {
+        if oldest.awaits_request() {
             oldest.task.abort();
             break;
         }
@@ -233,7 +234,7 @@ async fn acquire_slot(
 
 struct HttpServer<F> {
     allowed_hosts: Vec<String>,
-    respond: F,
+    request_handler: F,
     handler_permits: Semaphore,
 }
 
@@ -253,7 +254,7 @@ where
                 continue;
             };
             connections.retain(|connection| !connection.task.is_finished());
-            let slot = acquire_slot(&slots, &connections).await;
+            let slot = acquire_connection_slot(&slots, &connections).await;
             let last_activity = LastActivity::new(None);
             let serving = self.clone().serve_connection(stream, last_activity.clone());
             let task = tokio::spawn(async move {
@@ -274,11 +275,11 @@ where
             let response = match request::validate_request(&head, local.ip(), &self.allowed_hosts) {
                 Ok(request) => {
                     let _permit = self.handler_permits.acquire().await;
-                    (self.respond)(request).await
+                    (self.request_handler)(request).await
                 }
                 Err(refusal) => refusal,
             };
-            response.into_hyper(&last_activity)
+            response.into_hyper_response(&last_activity)
         });
         let mut http = http1::Builder::new();
         http.keep_alive(false)

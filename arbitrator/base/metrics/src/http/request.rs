@@ -12,7 +12,7 @@ use super::HttpResponse;
 /// A validated GET or HEAD request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Not percent-decoded.
+    /// The path as the client sent it. Percent escapes are not decoded.
     pub path: String,
     /// Without the leading `?`. Empty if the target has no query.
     pub query: String,

@@ -55,7 +55,7 @@ impl RecorderFixture {
 
     /// A dump holds the lock, so it must never contain a torn record.
     fn take_dump(&self) -> Recording {
-        let (bytes, next_sequence) = self.recorder.snapshot(false).unwrap();
+        let (bytes, next_sequence) = self.recorder.copy_ring_file(false).unwrap();
         let recording = Recording::parse(&bytes).unwrap();
         assert_eq!(recording.torn_records, 0, "a dump saw half a record");
         let last = recording.entries.last().map_or(0, |e| e.sequence + 1);
@@ -65,7 +65,7 @@ impl RecorderFixture {
 
     /// Reads without the lock, so at most one record, the one being written, may be torn.
     fn read_ring_file(&self) -> Recording {
-        let recording = Recording::read(self.recorder.path()).unwrap();
+        let recording = Recording::read(self.recorder.ring_file_path()).unwrap();
         assert!(recording.torn_records <= 1, "{} torn", recording.torn_records);
         recording
     }
@@ -93,7 +93,7 @@ fn assert_consistent(
     for (writer, name) in WRITER_NAMES.iter().enumerate() {
         let writer_entries: Vec<&Entry> = entries.iter().filter(|e| e.kind == *name).collect();
         let numbers: Vec<u64> =
-            writer_entries.iter().map(|e| e.get("n").unwrap().as_u64().unwrap()).collect();
+            writer_entries.iter().map(|e| e.field_value("n").unwrap().as_u64().unwrap()).collect();
         assert!(numbers.windows(2).all(|w| w[0] + 1 == w[1]), "{name}: {numbers:?}");
         let (first, last) = (numbers.first().copied(), numbers.last().copied().unwrap_or(0));
         assert!(
@@ -105,7 +105,7 @@ fn assert_consistent(
         for (entry, n) in writer_entries.iter().zip(numbers) {
             let expected = record_text(writer, n, size);
             for key in ["a", "b"] {
-                assert_eq!(entry.get(key).unwrap().as_str(), Some(expected.as_str()));
+                assert_eq!(entry.field_value(key).unwrap().as_str(), Some(expected.as_str()));
             }
         }
     }
@@ -158,7 +158,7 @@ fn concurrent_reader_sees_consistent_records_when_ring_wraps() {
     let torn = Arc::new(Count::new(0));
     let torn_count = Arc::clone(&torn);
     explore_interleavings(300, move || {
-        run_writers_and_readers(12, limits::MAX_VALUE_BYTES - 100, &torn_count);
+        run_writers_and_readers(12, limits::MAX_FIELD_VALUE_BYTES - 100, &torn_count);
     });
     assert_ne!(torn.load(Relaxed), 0, "no read overlapped a write");
 }
@@ -216,7 +216,7 @@ fn urgent_dump_succeeds_while_caller_holds_ring_lock() {
                 // This thread holds the lock, so the urgent record must be dropped instead of
                 // deadlocking.
                 fixture.recorder.record_urgent("panic", &[]);
-                let (bytes, _) = fixture.recorder.snapshot(true).unwrap();
+                let (bytes, _) = fixture.recorder.copy_ring_file(true).unwrap();
                 assert_consistent(&Recording::parse(&bytes).unwrap(), [1, 0], 40);
                 drop(lock);
             });
@@ -234,7 +234,7 @@ fn urgent_record_is_written_despite_concurrent_writer() {
             s.spawn(|| (1..=3).for_each(|n| fixture.write_record(0, n, 40)));
             s.spawn(|| {
                 fixture.recorder.record_urgent("panic", &[("message", "it broke".into())]);
-                let (bytes, _) = fixture.recorder.snapshot(true).unwrap();
+                let (bytes, _) = fixture.recorder.copy_ring_file(true).unwrap();
                 let recording = Recording::parse(&bytes).unwrap();
                 assert_eq!(recording.torn_records, 0);
                 assert!(recording.entries.iter().any(|e| e.kind == "panic"), "no panic record");

@@ -88,7 +88,7 @@ const NON_SECRET_PROSE_WORDS: &[&str] = &[
 const MAX_PEM_KEY_BYTES: usize = 16 << 10;
 /// A word with this many changes from lower to upper case counts as a random string, because real
 /// names have fewer.
-const CASE_CHANGE_LIMIT: usize = 5;
+const MIN_CASE_CHANGES_IN_RANDOM_STRING: usize = 5;
 
 /// Byte offsets, relative to the start of the keyword that announces the secret.
 #[derive(Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ pub(super) struct SecretSpan {
     pub(super) start: usize,
     pub(super) end: usize,
     /// False if the span may be just the next word of a sentence.
-    pub(super) is_certain: bool,
+    pub(super) is_certainly_secret: bool,
 }
 
 fn is_word_delimiter(c: char) -> bool {
@@ -142,7 +142,7 @@ pub(super) fn find_secret_after_keyword(text: &str, word: &str) -> Option<Secret
             .find("-----END")
             .and_then(|offset| Some(offset + 8 + key[offset + 8..].find("-----")? + 5));
         let end = pem_end.or_else(|| text.find('\n')).unwrap_or(text.len());
-        return Some(SecretSpan { start: 0, end, is_certain: true });
+        return Some(SecretSpan { start: 0, end, is_certainly_secret: true });
     }
     let keys = word.match_indices(['=', ':']).map(|(offset, _)| offset).chain([word.len()]);
     let key =
@@ -150,7 +150,7 @@ pub(super) fn find_secret_after_keyword(text: &str, word: &str) -> Option<Secret
     // A password attached to its option, as in `mysql -px`.
     if let Some(joined) = word.strip_prefix("-p").filter(|rest| rest.len() > 4) {
         let is_certain = joined.contains(|c: char| !c.is_alphabetic());
-        return Some(SecretSpan { start: 2, end: word.len(), is_certain });
+        return Some(SecretSpan { start: 2, end: word.len(), is_certainly_secret: is_certain });
     }
     if ["-u", "--user"].contains(&word) {
         let login = find_value_after_key(text, word.len(), word, true)?;
@@ -191,10 +191,10 @@ fn find_value_after_key(
     let start = text.len() - inside.len();
     let candidate = &inside[..length];
     let is_next_option = is_option && at_assignment.is_none() && candidate.starts_with('-');
-    (!is_trivial_value(candidate) && !is_next_option).then_some(SecretSpan {
+    (!is_too_trivial_for_secret(candidate) && !is_next_option).then_some(SecretSpan {
         start,
         end: start + length,
-        is_certain: true,
+        is_certainly_secret: true,
     })
 }
 
@@ -248,11 +248,15 @@ fn find_secret_in_prose(text: &str, rest: &str, key: &str) -> Option<SecretSpan>
     let start = text.len() - rest.len();
     let is_certain = word.contains(|c: char| !c.is_alphabetic());
     let is_prose = word.len() < 3 || NON_SECRET_PROSE_WORDS.contains(&word);
-    (!is_prose).then_some(SecretSpan { start, end: start + word.len(), is_certain })
+    (!is_prose).then_some(SecretSpan {
+        start,
+        end: start + word.len(),
+        is_certainly_secret: is_certain,
+    })
 }
 
-/// Booleans, short numbers and IP addresses are never treated as secrets.
-pub(super) fn is_trivial_value(value: &str) -> bool {
+/// Returns true for booleans, short numbers with or without a unit, and IP addresses.
+pub(super) fn is_too_trivial_for_secret(value: &str) -> bool {
     let digits = value.trim_start_matches('-').trim_end_matches(char::is_alphabetic);
     let unit = value.trim_start_matches('-').trim_start_matches(|c: char| c.is_ascii_digit());
     let number = digits.bytes().all(|b| b.is_ascii_digit()) && NUMBER_SUFFIXES.contains(&unit);
@@ -271,7 +275,8 @@ fn is_ip_or_socket_address(text: &str) -> bool {
         || text.parse::<SocketAddr>().is_ok()
 }
 
-/// Also accepts paths and lists of names, but not URLs or `USER:PASSWORD@HOST`.
+/// Returns true if `text` has only characters that occur in names, paths and lists of them. URLs
+/// and `USER:PASSWORD@HOST` do not count, because they may contain a secret.
 pub(super) fn is_plain_name(text: &str) -> bool {
     let has_password = text.rsplit_once('@').is_some_and(|(login, _)| login.contains(':'));
     !text.contains("://")
@@ -304,7 +309,8 @@ pub(super) fn has_harmless_shape(word: &str, is_allowed: &dyn Fn(&str) -> bool) 
 fn is_alphabetic_word(text: &str) -> bool {
     let pairs = text.as_bytes().windows(2);
     let changes = pairs.filter(|p| p[0].is_ascii_lowercase() && p[1].is_ascii_uppercase()).count();
-    changes < CASE_CHANGE_LIMIT && text.chars().all(|c| c.is_alphabetic() || "-_.".contains(c))
+    changes < MIN_CASE_CHANGES_IN_RANDOM_STRING
+        && text.chars().all(|c| c.is_alphabetic() || "-_.".contains(c))
 }
 
 /// Accepts forms such as 593ms, 1.2.3, 2026-12-24T07, 0x7f00, and one octet of a MAC address.

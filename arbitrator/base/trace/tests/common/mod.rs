@@ -18,7 +18,7 @@ pub fn child_test_command(test_name: &str, dir: &Path) -> Command {
 }
 
 /// Returns `None` unless this process was started by `child_test_command`.
-pub fn child_dir() -> Option<PathBuf> {
+pub fn dir_from_parent_test() -> Option<PathBuf> {
     std::env::var_os(CHILD_DIR_ENV).map(PathBuf::from)
 }
 

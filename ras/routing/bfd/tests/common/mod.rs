@@ -5,13 +5,13 @@ pub(crate) mod link;
 use std::time::Duration;
 
 use link::{ROUTER_IP, RouterLink, SITE_IP};
-use tierce_bfd::{BfdConfig, SessionHandle, State, Status};
+use tierce_bfd::{BfdConfig, BfdSessionHandle, SessionState, SessionStatus};
 use tokio::time::timeout;
 
 pub(crate) async fn wait_for_status(
-    session: &SessionHandle,
-    predicate: impl Fn(&Status) -> bool,
-) -> Status {
+    session: &BfdSessionHandle,
+    predicate: impl Fn(&SessionStatus) -> bool,
+) -> SessionStatus {
     let mut status = session.watch_status();
     let result =
         timeout(Duration::from_secs(20), status.wait_for(|current| predicate(current))).await;
@@ -21,17 +21,17 @@ pub(crate) async fn wait_for_status(
     result.unwrap().clone()
 }
 
-pub(crate) async fn wait_until_up(session: &SessionHandle) -> Status {
-    wait_for_status(session, |status| status.state == State::Up).await
+pub(crate) async fn wait_until_up(session: &BfdSessionHandle) -> SessionStatus {
+    wait_for_status(session, |status| status.state == SessionState::Up).await
 }
 
 pub(crate) fn session_config(interval_ms: u64) -> BfdConfig {
     let mut config = BfdConfig::new(ROUTER_IP.parse().unwrap());
-    config.interval = Duration::from_millis(interval_ms);
+    config.packet_interval = Duration::from_millis(interval_ms);
     config
 }
 
-/// Also returns the birdc command that lists the BFD sessions.
+/// Returns the link to the started router, and the birdc command that lists its BFD sessions.
 pub(crate) fn start_bird_peer(interval_ms: u64) -> (RouterLink, &'static str) {
     let mut link = RouterLink::new();
     link.start_bird(&format!(
@@ -42,7 +42,7 @@ pub(crate) fn start_bird_peer(interval_ms: u64) -> (RouterLink, &'static str) {
     (link, "show bfd sessions")
 }
 
-/// Also returns the vtysh command that lists the BFD sessions.
+/// Returns the link to the started router, and the vtysh command that lists its BFD sessions.
 pub(crate) fn start_frr_peer(interval_ms: u64) -> (RouterLink, &'static str) {
     let mut link = RouterLink::new();
     let config = format!(

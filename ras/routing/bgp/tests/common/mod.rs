@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use tierce_bgp::{
-    Asn, BgpTerm, IpNet, MedBase, SpeakerConfig, SpeakerHandle, SpeakerStatus, State,
+    Asn, BgpTerm, IpNet, MedBase, SpeakerConfig, SpeakerHandle, SpeakerState, SpeakerStatus,
 };
 use tierce_servers::bgp::{Collector, CollectorConfig, CollectorHandle, PeerId};
 use tokio::time::{Instant, timeout};
@@ -16,7 +16,7 @@ pub(crate) fn service_prefix() -> IpNet {
     "192.0.2.10/32".parse().unwrap()
 }
 
-pub(crate) fn test_deadline() -> Instant {
+pub(crate) fn default_wait_deadline() -> Instant {
     Instant::now() + Duration::from_secs(20)
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn next_hop(site: u8) -> Ipv4Addr {
 }
 
 /// Each site has its own AS number, 65000 + `site`.
-pub(crate) fn site_config(site: u8, router: SocketAddr) -> SpeakerConfig {
+pub(crate) fn site_speaker_config(site: u8, router: SocketAddr) -> SpeakerConfig {
     let mut config =
         SpeakerConfig::new(router, ROUTER_AS, Asn(65_000 + u32::from(site)), peer_id(site).0);
     config.next_hop_v4 = Some(next_hop(site));
@@ -53,5 +53,5 @@ pub(crate) async fn wait_for_status(
 }
 
 pub(crate) async fn wait_until_established(speaker: &SpeakerHandle) -> SpeakerStatus {
-    wait_for_status(speaker, |status| status.state == State::Established).await
+    wait_for_status(speaker, |status| status.state == SpeakerState::Established).await
 }

@@ -60,7 +60,7 @@ fn send_route_request(
     let scope = if metric.is_some() { 0 } else { RT_SCOPE_NOWHERE };
     let header =
         [family, prefix.prefix_len(), 0, 0, 0, RTPROT_TIERCE, scope, RTN_BLACKHOLE, 0, 0, 0, 0];
-    let out = &mut socket.requests;
+    let out = &mut socket.request_buffer;
     out.clear();
     out.start_message(message_type, NLM_F_REQUEST | NLM_F_ACK | flags, seq, &header);
     out.put_attr(RTA_DST, &address);

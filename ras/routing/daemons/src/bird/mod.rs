@@ -18,16 +18,18 @@ use tokio::time::{Instant, sleep};
 
 use crate::control_socket::{ControlSocket, Framing};
 use crate::error::RouterError;
-use crate::limits::{LEARN_TIMEOUT, MAX_PEERS, OSPF_METRIC_RANGE, POLL_INTERVAL};
-use crate::route::{Assessment, Check, ExportReport, Peer, Route};
+use crate::limits::{
+    BIRD_ROUTE_LEARN_TIMEOUT, DAEMON_POLL_INTERVAL, MAX_EXAMINED_PEERS, OSPF_METRIC_RANGE,
+};
+use crate::route::{ExportReport, PeerExportStatus, PreflightAssessment, PreflightCheck, Route};
 use crate::settings::{BirdSettings, RoutingProtocol};
-use reply::{Protocol, Reply};
+use reply::{ProtocolStatus, Reply};
 
 pub(crate) const DAEMON_NAME: &str = "BIRD";
-static FRAMING: Framing = Framing {
+static CONTROL_SOCKET_FRAMING: Framing = Framing {
     daemon_name: DAEMON_NAME,
     command_terminator: b'\n',
-    is_response_complete: reply::is_complete,
+    is_response_complete: reply::is_reply_complete,
 };
 
 /// Higher than BIRD's preference for static routes (200) and interface addresses (240). BIRD
@@ -35,7 +37,7 @@ static FRAMING: Framing = Framing {
 const ROUTE_PREFERENCE: u16 = 1_000;
 
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct BirdClient {
     socket: ControlSocket,
     settings: BirdSettings,
 }
@@ -58,14 +60,14 @@ fn family_name(prefix: IpNet) -> &'static str {
 }
 
 /// Names the BIRD table that holds Tierce's routes of this address family. The kernel and pipe
-/// protocols in `required_config` append `_kernel` and `_pipe` to this name.
-fn table_name(prefix: IpNet) -> &'static str {
+/// protocols in `required_config_lines` append `_kernel` and `_pipe` to this name.
+fn bird_table_name(prefix: IpNet) -> &'static str {
     if prefix.addr().is_ipv4() { "tierce4" } else { "tierce6" }
 }
 
-pub(crate) fn required_config(settings: &BirdSettings, prefix: IpNet) -> String {
+pub(crate) fn required_config_lines(settings: &BirdSettings, prefix: IpNet) -> String {
     let (name, family, kernel_table) =
-        (table_name(prefix), family_name(prefix), settings.kernel_table);
+        (bird_table_name(prefix), family_name(prefix), settings.kernel_table);
     let master = family.replace("ipv", "master");
     let (metric, kind) = match settings.protocol {
         RoutingProtocol::Bgp => ("bgp_med", "bgp"),
@@ -89,12 +91,13 @@ pub(crate) fn required_config(settings: &BirdSettings, prefix: IpNet) -> String 
     )
 }
 
-impl Session {
+impl BirdClient {
     pub(crate) async fn open(
         settings: BirdSettings,
         deadline: Instant,
     ) -> Result<Self, RouterError> {
-        let mut socket = ControlSocket::connect(&FRAMING, &settings.socket, deadline).await?;
+        let mut socket =
+            ControlSocket::connect(&CONTROL_SOCKET_FRAMING, &settings.socket, deadline).await?;
         socket.read_greeting(deadline).await?;
         let mut session = Self { socket, settings };
         // Restricted mode makes BIRD reject every later command that is not read-only.
@@ -119,11 +122,11 @@ impl Session {
         route: &Route,
         deadline: Instant,
     ) -> Result<(), RouterError> {
-        self.ensure_supported(route)?;
+        self.reject_unsupported_route(route)?;
         let (prefix, kernel_table) = (route.prefix, self.settings.kernel_table);
         kernel::replace_route(kernel_table, prefix, route.metric)
             .map_err(|errno| kernel_error(&self.settings, prefix, errno))?;
-        let result = self.wait_until_learnt(route, deadline).await;
+        let result = self.wait_until_route_learnt(route, deadline).await;
         if let Err(RouterError::MissingConfig { .. }) = result {
             // BIRD is not configured to learn from the kernel table, so remove the route again
             // instead of leaving it behind.
@@ -132,7 +135,7 @@ impl Session {
         result
     }
 
-    fn ensure_supported(&self, route: &Route) -> Result<(), RouterError> {
+    fn reject_unsupported_route(&self, route: &Route) -> Result<(), RouterError> {
         let unsupported = |feature: String, remedy| {
             Err(RouterError::Unsupported { daemon: DAEMON_NAME, feature, remedy })
         };
@@ -155,18 +158,19 @@ impl Session {
         }
     }
 
-    /// The route must already be in the kernel table. Gives up after `LEARN_TIMEOUT`.
-    async fn wait_until_learnt(
+    /// The route must already be in the kernel table. Returns `RouterError::MissingConfig` if BIRD
+    /// has not learnt it within `BIRD_ROUTE_LEARN_TIMEOUT`.
+    async fn wait_until_route_learnt(
         &mut self,
         route: &Route,
         deadline: Instant,
     ) -> Result<(), RouterError> {
-        let table = table_name(route.prefix);
+        let table = bird_table_name(route.prefix);
         let missing = |message: String| RouterError::MissingConfig {
             daemon: DAEMON_NAME,
             requirement: message,
         };
-        let learn_deadline = deadline.min(Instant::now() + LEARN_TIMEOUT);
+        let learn_deadline = deadline.min(Instant::now() + BIRD_ROUTE_LEARN_TIMEOUT);
         let command = format!("show route {} table {table} all", route.prefix);
         loop {
             match self.query(&command, deadline).await {
@@ -179,7 +183,7 @@ impl Session {
                         format!("a protocol that learns kernel table {kernel_table} into {table}");
                     return Err(missing(message));
                 }
-                Ok(_) => sleep(POLL_INTERVAL).await,
+                Ok(_) => sleep(DAEMON_POLL_INTERVAL).await,
                 Err(RouterError::Refused { .. }) => return Err(missing(format!("table {table}"))),
                 Err(error) => return Err(error),
             }
@@ -193,14 +197,14 @@ impl Session {
         prefix: IpNet,
         deadline: Instant,
     ) -> Result<(), RouterError> {
-        let command = format!("show route {prefix} table {}", table_name(prefix));
+        let command = format!("show route {prefix} table {}", bird_table_name(prefix));
         loop {
             match self.query(&command, deadline).await {
                 Ok(reply) if reply.is_not_found() => return Ok(()),
                 Ok(_) if Instant::now() >= deadline => {
                     return Err(RouterError::ResponseTimeout { daemon: DAEMON_NAME, command });
                 }
-                Ok(_) => sleep(POLL_INTERVAL).await,
+                Ok(_) => sleep(DAEMON_POLL_INTERVAL).await,
                 // BIRD refuses the query if Tierce's table is not configured. It then has no route
                 // to withdraw.
                 Err(RouterError::Refused { .. }) => return Ok(()),
@@ -213,9 +217,9 @@ impl Session {
     /// address family.
     fn select_export_protocols(
         &self,
-        mut protocols: Vec<Protocol>,
+        mut protocols: Vec<ProtocolStatus>,
         prefix: IpNet,
-    ) -> Vec<Protocol> {
+    ) -> Vec<ProtocolStatus> {
         let kind = match self.settings.protocol {
             RoutingProtocol::Bgp => "BGP",
             RoutingProtocol::Ospf => "OSPF",
@@ -225,7 +229,7 @@ impl Session {
             let named = names.is_empty() || names.contains(&protocol.name);
             named && protocol.kind == kind && protocol.channel_lines(family_name(prefix)).is_some()
         });
-        protocols.truncate(MAX_PEERS);
+        protocols.truncate(MAX_EXAMINED_PEERS);
         protocols
     }
 
@@ -251,16 +255,19 @@ impl Session {
 
     async fn query_bgp_peer(
         &mut self,
-        protocol: &Protocol,
+        protocol: &ProtocolStatus,
         prefix: IpNet,
         deadline: Instant,
-    ) -> Result<Peer, RouterError> {
+    ) -> Result<PeerExportStatus, RouterError> {
         let name = &protocol.name;
-        let mut peer =
-            Peer { name: name.clone(), is_up: protocol.is_established(), advertised_metric: None };
+        let mut peer = PeerExportStatus {
+            name: name.clone(),
+            is_up: protocol.is_established(),
+            advertised_metric: None,
+        };
         if peer.is_up {
-            // `exported` lists the routes that were really sent; `export` shows their attributes
-            // after the filter.
+            // Two queries are needed. `show route ... exported` tells whether the route was really
+            // sent, and `show route ... export` shows its attributes after the export filter.
             let exported =
                 self.query(&format!("show route {prefix} exported {name}"), deadline).await?;
             if !exported.is_not_found() {
@@ -274,40 +281,44 @@ impl Session {
 
     async fn query_ospf_peers(
         &mut self,
-        protocol: &Protocol,
+        protocol: &ProtocolStatus,
         prefix: IpNet,
         deadline: Instant,
-    ) -> Result<Vec<Peer>, RouterError> {
+    ) -> Result<Vec<PeerExportStatus>, RouterError> {
         let name = &protocol.name;
         let neighbours = self.query(&format!("show ospf neighbors {name}"), deadline).await?;
         let status = self.query("show status", deadline).await?;
         let id = status.lines.iter().find_map(|line| line.text.strip_prefix("Router ID is "));
         let state = self.query(&format!("show ospf state all {name}"), deadline).await?;
-        let metric = state.external_metric(id.unwrap_or_default().trim(), &prefix.to_string());
-        let peer = |(name, up)| Peer { name, is_up: up, advertised_metric: metric.filter(|_| up) };
-        Ok(neighbours.ospf_neighbours().into_iter().take(MAX_PEERS).map(peer).collect())
+        let metric = state.ospf_external_metric(id.unwrap_or_default().trim(), &prefix.to_string());
+        let peer = |(name, up)| PeerExportStatus {
+            name,
+            is_up: up,
+            advertised_metric: metric.filter(|_| up),
+        };
+        Ok(neighbours.ospf_neighbours().into_iter().take(MAX_EXAMINED_PEERS).map(peer).collect())
     }
 
     pub(crate) async fn preflight(
         &mut self,
         prefix: IpNet,
         deadline: Instant,
-    ) -> Result<Vec<Assessment>, RouterError> {
+    ) -> Result<Vec<PreflightAssessment>, RouterError> {
         let status = self.query("show status", deadline).await?;
         let protocols = self.query("show protocols all", deadline).await?.protocols();
         let report = self.query_exports(prefix, deadline).await?;
-        let command = format!("show route {prefix} table {}", table_name(prefix));
+        let command = format!("show route {prefix} table {}", bird_table_name(prefix));
         let is_learnt =
             self.query(&command, deadline).await.is_ok_and(|reply| !reply.is_not_found());
         let mut assessments =
-            vec![assess_version(&status), assess_configuration(&protocols, prefix)];
-        assessments.extend(assess_kernel_leaks(&protocols, prefix));
-        assessments.extend(Assessment::for_peers(&report));
+            vec![assess_version(&status), assess_required_protocols(&protocols, prefix)];
+        assessments.extend(assess_route_leak_into_kernel(&protocols, prefix));
+        assessments.extend(PreflightAssessment::from_peer_states(&report));
         for protocol in self.select_export_protocols(protocols, prefix) {
             // A BGP peer is named after its protocol. OSPF peers are named by router id, and all of
             // them count, because OSPF floods the same LSA to every neighbour.
             let belongs_to_protocol =
-                |peer: &&Peer| peer.name == protocol.name || protocol.kind == "OSPF";
+                |peer: &&PeerExportStatus| peer.name == protocol.name || protocol.kind == "OSPF";
             let mut peers = report.peers.iter().filter(belongs_to_protocol);
             let is_withheld =
                 is_learnt && peers.any(|peer| peer.is_up && peer.advertised_metric.is_none());
@@ -318,39 +329,47 @@ impl Session {
     }
 }
 
-fn assess_version(status: &Reply) -> Assessment {
+fn assess_version(status: &Reply) -> PreflightAssessment {
     let line = status.lines.first().map(|line| line.text.trim()).unwrap_or_default();
     match line.strip_prefix("BIRD ") {
-        Some(version) if version.starts_with("2.") => Assessment::good(Check::Version, line),
-        _ => Assessment::weak(
-            Check::Version,
+        Some(version) if version.starts_with("2.") => {
+            PreflightAssessment::good(PreflightCheck::Version, line)
+        }
+        _ => PreflightAssessment::weak(
+            PreflightCheck::Version,
             format!("{line:?} is not BIRD 2"),
             "try it in a lab first",
         ),
     }
 }
 
-fn assess_configuration(protocols: &[Protocol], prefix: IpNet) -> Assessment {
-    let table = table_name(prefix);
+fn assess_required_protocols(protocols: &[ProtocolStatus], prefix: IpNet) -> PreflightAssessment {
+    let table = bird_table_name(prefix);
     for name in [format!("{table}_kernel"), format!("{table}_pipe")] {
         if !protocols.iter().any(|protocol| protocol.name == name && protocol.is_up) {
             let message = format!("protocol {name} is missing or down");
-            return Assessment::bad(
-                Check::Configuration,
+            return PreflightAssessment::bad(
+                PreflightCheck::Configuration,
                 message,
                 "add the required lines (see docs/switchover.md)",
             );
         }
     }
-    Assessment::good(Check::Configuration, format!("routes are learnt into {table}"))
+    PreflightAssessment::good(
+        PreflightCheck::Configuration,
+        format!("routes are learnt into {table}"),
+    )
 }
 
 /// Warns if another BIRD protocol exports all routes to the kernel. That protocol would write the
 /// ticket's blackhole route into the forwarding table, where it could stay after the service has
 /// moved.
-fn assess_kernel_leaks(protocols: &[Protocol], prefix: IpNet) -> Option<Assessment> {
-    let tierce_protocol = format!("{}_kernel", table_name(prefix));
-    let exports_all = |p: &&Protocol| p.output_filter(family_name(prefix)) == Some("ACCEPT");
+fn assess_route_leak_into_kernel(
+    protocols: &[ProtocolStatus],
+    prefix: IpNet,
+) -> Option<PreflightAssessment> {
+    let tierce_protocol = format!("{}_kernel", bird_table_name(prefix));
+    let exports_all = |p: &&ProtocolStatus| p.output_filter(family_name(prefix)) == Some("ACCEPT");
     let leak = protocols
         .iter()
         .filter(|p| p.kind == "Kernel" && p.name != tierce_protocol)
@@ -359,23 +378,23 @@ fn assess_kernel_leaks(protocols: &[Protocol], prefix: IpNet) -> Option<Assessme
         format!("protocol {} writes the ticket's route into the kernel as well", leak.name);
     let remedy =
         format!("start its export filter with: if proto = \"{tierce_protocol}\" then reject;");
-    Some(Assessment::weak(Check::Configuration, message, remedy))
+    Some(PreflightAssessment::weak(PreflightCheck::Configuration, message, remedy))
 }
 
-fn assess_graceful_restart(protocol: &Protocol) -> Assessment {
+fn assess_graceful_restart(protocol: &ProtocolStatus) -> PreflightAssessment {
     let name = &protocol.name;
     match protocol.graceful_restart_families() {
-        _ if protocol.kind == "OSPF" => Assessment::weak(
-            Check::GracefulRestart,
+        _ if protocol.kind == "OSPF" => PreflightAssessment::weak(
+            PreflightCheck::GracefulRestart,
             format!("BIRD does not show whether {name} asks for a graceful restart"),
             "check that its configuration has no `graceful restart on`",
         ),
         None => {
             let message = format!("{name} does not request graceful restart");
-            Assessment::good(Check::GracefulRestart, message)
+            PreflightAssessment::good(PreflightCheck::GracefulRestart, message)
         }
-        Some(families) => Assessment::bad(
-            Check::GracefulRestart,
+        Some(families) => PreflightAssessment::bad(
+            PreflightCheck::GracefulRestart,
             format!("{name} asks its neighbour to keep {families} routes after this router fails"),
             "set `graceful restart off` and `long lived graceful restart off` there",
         ),
@@ -384,21 +403,25 @@ fn assess_graceful_restart(protocol: &Protocol) -> Assessment {
 
 /// `is_withheld` means that BIRD has the route, but an established neighbour has not been sent its
 /// metric.
-fn assess_export_policy(protocol: &Protocol, prefix: IpNet, is_withheld: bool) -> Assessment {
+fn assess_export_policy(
+    protocol: &ProtocolStatus,
+    prefix: IpNet,
+    is_withheld: bool,
+) -> PreflightAssessment {
     let name = &protocol.name;
     match protocol.output_filter(family_name(prefix)) {
-        _ if is_withheld => Assessment::bad(
-            Check::ExportPolicy,
+        _ if is_withheld => PreflightAssessment::bad(
+            PreflightCheck::ExportPolicy,
             format!("the filter of {name} rejects the route or strips its metric"),
             "add the required export filter (see docs/switchover.md)",
         ),
-        Some("REJECT") => Assessment::bad(
-            Check::ExportPolicy,
+        Some("REJECT") => PreflightAssessment::bad(
+            PreflightCheck::ExportPolicy,
             format!("{name} exports no routes"),
             "add the required export filter (see docs/switchover.md)",
         ),
-        Some("ACCEPT") => Assessment::bad(
-            Check::ExportPolicy,
+        Some("ACCEPT") => PreflightAssessment::bad(
+            PreflightCheck::ExportPolicy,
             format!("{name} exports all routes unchanged, without the term as their metric"),
             "add the required export filter (see docs/switchover.md)",
         ),
@@ -406,7 +429,7 @@ fn assess_export_policy(protocol: &Protocol, prefix: IpNet, is_withheld: bool) -
             let message = format!(
                 "{name} has a filter; its effect can only be checked once the route is announced"
             );
-            Assessment::good(Check::ExportPolicy, message)
+            PreflightAssessment::good(PreflightCheck::ExportPolicy, message)
         }
     }
 }

@@ -20,17 +20,17 @@ pub struct ReplyLine {
 
 /// One entry of `show protocols all`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Protocol {
+pub struct ProtocolStatus {
     pub name: String,
     /// The protocol's type as BIRD prints it, such as `BGP`, `OSPF` or `Kernel`.
     pub kind: String,
     pub is_up: bool,
     /// The trimmed lines below the protocol's summary line.
-    pub details: Vec<String>,
+    pub detail_lines: Vec<String>,
 }
 
 /// A reply is complete once its last line has a space after the code.
-pub fn is_complete(response: &[u8]) -> bool {
+pub fn is_reply_complete(response: &[u8]) -> bool {
     let Some(lines) = response.strip_suffix(b"\n") else { return false };
     let last = lines.rsplit(|octet| *octet == b'\n').next().unwrap_or(lines);
     parse_code(last).is_some_and(|_| last.get(4) == Some(&b' '))
@@ -77,18 +77,20 @@ impl Reply {
     }
 
     /// Expects the reply to `show protocols all`.
-    pub fn protocols(&self) -> Vec<Protocol> {
-        let mut protocols: Vec<Protocol> = Vec::new();
+    pub fn protocols(&self) -> Vec<ProtocolStatus> {
+        let mut protocols: Vec<ProtocolStatus> = Vec::new();
         for ReplyLine { code, text: line } in &self.lines {
             let fields: Vec<&str> = line.split_whitespace().collect();
             match (code, fields.as_slice(), protocols.last_mut()) {
-                (1_002, [name, kind, _, state, ..], _) => protocols.push(Protocol {
+                (1_002, [name, kind, _, state, ..], _) => protocols.push(ProtocolStatus {
                     name: (*name).to_owned(),
                     kind: (*kind).to_owned(),
                     is_up: *state == "up",
-                    details: Vec::new(),
+                    detail_lines: Vec::new(),
                 }),
-                (1_006, [_, ..], Some(protocol)) => protocol.details.push(line.trim().to_owned()),
+                (1_006, [_, ..], Some(protocol)) => {
+                    protocol.detail_lines.push(line.trim().to_owned());
+                }
                 _ => {}
             }
         }
@@ -109,7 +111,7 @@ impl Reply {
 
     /// Returns the type 2 metric with which the OSPF router with id `router` announces `prefix`.
     /// Expects the reply to `show ospf state all`.
-    pub fn external_metric(&self, router: &str, prefix: &str) -> Option<u32> {
+    pub fn ospf_external_metric(&self, router: &str, prefix: &str) -> Option<u32> {
         let mut in_router_section = false;
         for line in &self.lines {
             let fields: Vec<&str> = line.text.split_whitespace().collect();
@@ -127,10 +129,10 @@ impl Reply {
     }
 }
 
-impl Protocol {
+impl ProtocolStatus {
     /// Finds the first detail line of the form `name: value`.
     pub fn detail_value(&self, name: &str) -> Option<&str> {
-        self.details
+        self.detail_lines
             .iter()
             .find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
     }
@@ -138,8 +140,8 @@ impl Protocol {
     /// `family` is `ipv4` or `ipv6`. Returns `None` if the protocol has no such channel.
     pub fn channel_lines(&self, family: &str) -> Option<&[String]> {
         let heading = format!("Channel {family}");
-        let start = self.details.iter().position(|line| *line == heading)? + 1;
-        let rest = &self.details[start..];
+        let start = self.detail_lines.iter().position(|line| *line == heading)? + 1;
+        let rest = &self.detail_lines[start..];
         let end = rest.iter().position(|line| line.starts_with("Channel "));
         Some(&rest[..end.unwrap_or(rest.len())])
     }
@@ -159,7 +161,7 @@ impl Protocol {
     /// any family.
     pub fn graceful_restart_families(&self) -> Option<&str> {
         let local_capabilities =
-            self.details.iter().skip_while(|line| *line != "Local capabilities");
+            self.detail_lines.iter().skip_while(|line| *line != "Local capabilities");
         let local_capabilities =
             local_capabilities.take_while(|line| *line != "Neighbor capabilities");
         let families = local_capabilities.filter_map(|line| line.strip_prefix("AF supported:"));
@@ -171,7 +173,8 @@ impl Protocol {
 mod tests {
     use super::*;
 
-    const PROTOCOLS: &str = "2002-Name       Proto      Table      State  Since         Info\n\
+    const SHOW_PROTOCOLS_REPLY: &str = "2002-Name       Proto      Table      State  Since         \
+         Info\n\
         1002-device1    Device     ---        up     15:01:22.781  \n1006-\n\
         1002-up         BGP        ---        up     15:01:23.470  Established   \n\
         1006-  BGP state:          Established\n     Neighbor address: 10.9.0.2\n     \
@@ -182,17 +185,19 @@ mod tests {
 
     #[test]
     fn reply_is_complete_only_after_final_line() {
-        let octets = PROTOCOLS.as_bytes();
-        assert!(is_complete(octets));
-        let early = (0..octets.len()).find(|len| is_complete(&octets[..*len]));
+        let octets = SHOW_PROTOCOLS_REPLY.as_bytes();
+        assert!(is_reply_complete(octets));
+        let early = (0..octets.len()).find(|len| is_reply_complete(&octets[..*len]));
         assert_eq!(early, None);
-        assert!(is_complete(b"8001 Network not found\n"));
-        assert!(!is_complete(b" 0000 \n") && !is_complete(b"") && !is_complete(b"\n"));
+        assert!(is_reply_complete(b"8001 Network not found\n"));
+        assert!(
+            !is_reply_complete(b" 0000 \n") && !is_reply_complete(b"") && !is_reply_complete(b"\n")
+        );
     }
 
     #[test]
     fn protocols_are_parsed_with_detail_lines() {
-        let protocols = Reply::parse(PROTOCOLS.as_bytes()).protocols();
+        let protocols = Reply::parse(SHOW_PROTOCOLS_REPLY.as_bytes()).protocols();
         assert_eq!(protocols.len(), 2);
         assert_eq!((protocols[1].name.as_str(), protocols[1].kind.as_str()), ("up", "BGP"));
         assert!(protocols[1].is_established() && !protocols[0].is_established());
@@ -213,8 +218,8 @@ mod tests {
             192.0.2.10/32 metric2 16777200\n \n \trouter 10.9.0.2\n \t\texternal 192.0.2.10/32 \
             metric2 7\n0000 \n";
         let state = Reply::parse(state.as_bytes());
-        assert_eq!(state.external_metric("10.9.0.1", "192.0.2.10/32"), Some(16_777_200));
-        assert_eq!(state.external_metric("10.9.0.3", "192.0.2.10/32"), None);
+        assert_eq!(state.ospf_external_metric("10.9.0.1", "192.0.2.10/32"), Some(16_777_200));
+        assert_eq!(state.ospf_external_metric("10.9.0.3", "192.0.2.10/32"), None);
         let refused = Reply::parse(b"9001 syntax error, unexpected CF_SYM_UNDEFINED\n");
         assert_eq!(refused.error_message(), Some("syntax error, unexpected CF_SYM_UNDEFINED"));
     }

@@ -10,22 +10,23 @@ use ipnet::IpNet;
 use tokio::time::Instant;
 
 use crate::error::RouterError;
-use crate::limits::MAX_PEERS;
+use crate::limits::MAX_EXAMINED_PEERS;
 use crate::route::{
-    Assessment, Check, ExportReport, Route, ensure_implicit_next_hop_works, format_communities,
+    ExportReport, PreflightAssessment, PreflightCheck, Route, format_communities,
+    validate_implicit_next_hop,
 };
 use crate::settings::ExaBgpSettings;
-use pipes::Pipes;
-use response::{Neighbour, Terminator};
+use pipes::ControlPipes;
+use response::{Neighbour, ResponseTerminator};
 
 pub(crate) const DAEMON_NAME: &str = "ExaBGP";
 
 #[derive(Debug)]
-pub(crate) struct Session {
-    pipes: Pipes,
+pub(crate) struct ExaBgpClient {
+    pipes: ControlPipes,
 }
 
-pub(crate) fn required_config(settings: &ExaBgpSettings, prefix: IpNet) -> String {
+pub(crate) fn required_config_lines(settings: &ExaBgpSettings, prefix: IpNet) -> String {
     let family = if prefix.addr().is_ipv4() { "ipv4" } else { "ipv6" };
     let pipes = settings.pipe_path_prefix.display();
     format!(
@@ -38,12 +39,12 @@ pub(crate) fn required_config(settings: &ExaBgpSettings, prefix: IpNet) -> Strin
     )
 }
 
-impl Session {
+impl ExaBgpClient {
     pub(crate) async fn open(
         settings: &ExaBgpSettings,
         deadline: Instant,
     ) -> Result<Self, RouterError> {
-        let mut session = Self { pipes: Pipes::open(&settings.pipe_path_prefix)? };
+        let mut session = Self { pipes: ControlPipes::open(&settings.pipe_path_prefix)? };
         session.run_command("version", deadline).await?;
         Ok(session)
     }
@@ -56,11 +57,11 @@ impl Session {
         let (terminator, text) = self.pipes.run_command(command, deadline).await?;
         let command = command.to_owned();
         match terminator {
-            Terminator::Done => Ok(text),
-            Terminator::Shutdown => {
+            ResponseTerminator::Done => Ok(text),
+            ResponseTerminator::Shutdown => {
                 Err(RouterError::ConnectionClosed { daemon: DAEMON_NAME, command })
             }
-            Terminator::Error => {
+            ResponseTerminator::Error => {
                 let message = "see its log (no neighbour of that family?)".to_owned();
                 Err(RouterError::Refused { daemon: DAEMON_NAME, command, message })
             }
@@ -76,7 +77,7 @@ impl Session {
         let hop = if let Some(hop) = route.next_hop {
             hop.to_string()
         } else {
-            self.ensure_self_is_valid_next_hop(*prefix, deadline).await?;
+            self.validate_next_hop_self(*prefix, deadline).await?;
             "self".to_owned()
         };
         let communities = match route.communities.as_slice() {
@@ -90,7 +91,7 @@ impl Session {
     /// With `next-hop self`, ExaBGP uses its local address of the BGP session. For an IPv6 prefix
     /// on an IPv4 session, ExaBGP reports success but sends nothing, so this check rejects that
     /// case.
-    async fn ensure_self_is_valid_next_hop(
+    async fn validate_next_hop_self(
         &mut self,
         prefix: IpNet,
         deadline: Instant,
@@ -99,7 +100,7 @@ impl Session {
             return Ok(());
         }
         let neighbours = self.query_neighbours(prefix, deadline).await?;
-        ensure_implicit_next_hop_works(
+        validate_implicit_next_hop(
             DAEMON_NAME,
             prefix,
             neighbours.iter().map(|neighbour| neighbour.address.as_str()),
@@ -127,7 +128,7 @@ impl Session {
             &self.run_command("show neighbor extensive", deadline).await?,
         );
         neighbours.retain(|neighbour| neighbour.families.iter().any(|enabled| enabled == family));
-        neighbours.truncate(MAX_PEERS);
+        neighbours.truncate(MAX_EXAMINED_PEERS);
         Ok(neighbours)
     }
 
@@ -147,10 +148,10 @@ impl Session {
         &mut self,
         prefix: IpNet,
         deadline: Instant,
-    ) -> Result<Vec<Assessment>, RouterError> {
+    ) -> Result<Vec<PreflightAssessment>, RouterError> {
         let mut assessments = vec![assess_version(&self.run_command("version", deadline).await?)];
         let report = self.query_exports(prefix, deadline).await?;
-        assessments.extend(Assessment::for_peers(&report));
+        assessments.extend(PreflightAssessment::from_peer_states(&report));
         assessments.extend(
             self.query_neighbours(prefix, deadline).await?.iter().map(assess_graceful_restart),
         );
@@ -158,25 +159,29 @@ impl Session {
     }
 }
 
-fn assess_version(output: &str) -> Assessment {
+fn assess_version(output: &str) -> PreflightAssessment {
     let line = output.lines().next().unwrap_or_default();
     if line.starts_with("exabgp 4.") {
-        return Assessment::good(Check::Version, line);
+        return PreflightAssessment::good(PreflightCheck::Version, line);
     }
-    Assessment::weak(Check::Version, format!("{line:?} is not ExaBGP 4"), "try it in a lab first")
+    PreflightAssessment::weak(
+        PreflightCheck::Version,
+        format!("{line:?} is not ExaBGP 4"),
+        "try it in a lab first",
+    )
 }
 
-fn assess_graceful_restart(neighbour: &Neighbour) -> Assessment {
+fn assess_graceful_restart(neighbour: &Neighbour) -> PreflightAssessment {
     let name = &neighbour.address;
     if neighbour.requests_graceful_restart {
-        return Assessment::bad(
-            Check::GracefulRestart,
+        return PreflightAssessment::bad(
+            PreflightCheck::GracefulRestart,
             format!("{name} is asked to keep our routes after this router fails"),
             "remove graceful-restart from the neighbour's capabilities",
         );
     }
-    Assessment::good(
-        Check::GracefulRestart,
+    PreflightAssessment::good(
+        PreflightCheck::GracefulRestart,
         format!("graceful restart is not requested from {name}"),
     )
 }

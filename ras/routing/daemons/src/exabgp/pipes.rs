@@ -15,30 +15,33 @@ use tokio::net::unix::pipe::{OpenOptions, Receiver, Sender};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::DAEMON_NAME;
-use super::response::{Terminator, parse_terminator};
+use super::response::{ResponseTerminator, parse_terminator};
 use crate::control_socket::map_open_error;
 use crate::error::RouterError;
-use crate::limits::{MAX_RESPONSE_BYTES, POLL_INTERVAL, READ_CHUNK_BYTES, SYNC_MARKER_COUNT};
+use crate::limits::{
+    DAEMON_POLL_INTERVAL, EXABGP_SYNC_COMMAND_COUNT, MAX_RESPONSE_BYTES, READ_CHUNK_BYTES,
+};
 
-/// One of the two commands that `synchronize` sends. ExaBGP responds with `done` alone.
-const SHORT_MARKER_COMMAND: &str = "# tierce";
-/// One of the two commands that `synchronize` sends. ExaBGP responds with a line of text, and then
-/// `done`.
-const LONG_MARKER_COMMAND: &str = "version";
+/// One of the two marker commands that `discard_stale_responses` sends. ExaBGP responds with `done`
+/// alone.
+const SYNC_COMMAND_WITHOUT_OUTPUT: &str = "# tierce";
+/// One of the two marker commands that `discard_stale_responses` sends. ExaBGP responds with a line
+/// of text, and then `done`.
+const SYNC_COMMAND_WITH_OUTPUT: &str = "version";
 
 #[derive(Debug)]
-pub(super) struct Pipes {
+pub(super) struct ControlPipes {
     command_pipe: Sender,
     response_pipe: Receiver,
     /// A duplicate of the descriptor of `response_pipe`. It is locked during each command, to
     /// exclude other Tierce processes.
-    lock: File,
+    response_pipe_lock: File,
     read_buffer: Vec<u8>,
     /// False if the pipe may hold responses to earlier commands.
     is_synchronized: bool,
 }
 
-impl Pipes {
+impl ControlPipes {
     pub(super) fn open(path: &Path) -> Result<Self, RouterError> {
         let [input, output] = ["in", "out"].map(|extension| append_extension(path, extension));
         // Fails if the pipe has no reader, that is, if ExaBGP is not running.
@@ -56,7 +59,7 @@ impl Pipes {
         Ok(Self {
             command_pipe: commands,
             response_pipe: responses,
-            lock,
+            response_pipe_lock: lock,
             read_buffer: Vec::new(),
             is_synchronized: false,
         })
@@ -67,16 +70,16 @@ impl Pipes {
         &mut self,
         command: &str,
         deadline: Instant,
-    ) -> Result<(Terminator, String), RouterError> {
-        while self.lock.try_lock().is_err() {
+    ) -> Result<(ResponseTerminator, String), RouterError> {
+        while self.response_pipe_lock.try_lock().is_err() {
             if Instant::now() >= deadline {
                 return Err(RouterError::PipesLocked { daemon: DAEMON_NAME });
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(DAEMON_POLL_INTERVAL).await;
         }
         let result = self.run_command_locked(command, deadline).await;
         // Closing the file also releases the lock, so an error here does not matter.
-        let _ = self.lock.unlock();
+        let _ = self.response_pipe_lock.unlock();
         result
     }
 
@@ -84,7 +87,7 @@ impl Pipes {
         &mut self,
         command: &str,
         deadline: Instant,
-    ) -> Result<(Terminator, String), RouterError> {
+    ) -> Result<(ResponseTerminator, String), RouterError> {
         while self.response_pipe.try_read_buf(&mut self.read_buffer).is_ok_and(|octets| octets > 0)
         {
             self.is_synchronized = false;
@@ -92,13 +95,13 @@ impl Pipes {
         }
         let needs_sync = !self.is_synchronized;
         if needs_sync {
-            self.synchronize(deadline).await?;
+            self.discard_stale_responses(deadline).await?;
         }
         match self.send_and_receive(command, deadline).await? {
             // The error may be the response to a command of another client. Resynchronize and send
             // ours again, which is safe because all commands are idempotent.
-            (Terminator::Error, _) if !needs_sync => {
-                self.synchronize(deadline).await?;
+            (ResponseTerminator::Error, _) if !needs_sync => {
+                self.discard_stale_responses(deadline).await?;
                 self.send_and_receive(command, deadline).await
             }
             response => Ok(response),
@@ -109,7 +112,7 @@ impl Pipes {
         &mut self,
         command: &str,
         deadline: Instant,
-    ) -> Result<(Terminator, String), RouterError> {
+    ) -> Result<(ResponseTerminator, String), RouterError> {
         self.is_synchronized = false;
         self.send(&format!("{command}\n"), deadline).await?;
         let mut text = String::new();
@@ -132,15 +135,16 @@ impl Pipes {
         }
     }
 
-    /// Discards stale responses: sends a random pattern of marker commands, and reads until that
-    /// pattern comes back.
-    async fn synchronize(&mut self, deadline: Instant) -> Result<(), RouterError> {
+    /// Sends a random sequence of two marker commands whose responses differ, and reads until the
+    /// responses show the same sequence. Everything before that belongs to earlier commands.
+    async fn discard_stale_responses(&mut self, deadline: Instant) -> Result<(), RouterError> {
         self.read_buffer.clear();
         let random = RandomState::new().build_hasher().finish();
-        let pattern: Vec<bool> = (0..SYNC_MARKER_COUNT).map(|bit| random >> bit & 1 == 1).collect();
-        let commands = pattern
-            .iter()
-            .map(|is_long| if *is_long { LONG_MARKER_COMMAND } else { SHORT_MARKER_COMMAND });
+        let pattern: Vec<bool> =
+            (0..EXABGP_SYNC_COMMAND_COUNT).map(|bit| random >> bit & 1 == 1).collect();
+        let commands = pattern.iter().map(|is_long| {
+            if *is_long { SYNC_COMMAND_WITH_OUTPUT } else { SYNC_COMMAND_WITHOUT_OUTPUT }
+        });
         let commands: String = commands.flat_map(|command| [command, "\n"]).collect();
         self.send(&commands, deadline).await?;
         let (mut received, mut is_long) = (Vec::new(), false);

@@ -1,21 +1,21 @@
 //! Parses ExaBGP's responses. Each ends with a line `done`, `error` or `shutdown`.
 
-use crate::route::Peer;
+use crate::route::PeerExportStatus;
 
 /// The last line of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Terminator {
+pub enum ResponseTerminator {
     Done,
     /// The reason appears only in ExaBGP's log.
     Error,
     Shutdown,
 }
 
-pub fn parse_terminator(line: &str) -> Option<Terminator> {
+pub fn parse_terminator(line: &str) -> Option<ResponseTerminator> {
     match line {
-        "done" => Some(Terminator::Done),
-        "error" => Some(Terminator::Error),
-        "shutdown" => Some(Terminator::Shutdown),
+        "done" => Some(ResponseTerminator::Done),
+        "error" => Some(ResponseTerminator::Error),
+        "shutdown" => Some(ResponseTerminator::Shutdown),
         _ => None,
     }
 }
@@ -71,8 +71,12 @@ pub fn parse_advertised_metric(response: &str, neighbour: &str, prefix: &str) ->
 }
 
 /// `routes` is the output of `show adj-rib out extensive`.
-pub fn peers_with_metrics(neighbours: &[Neighbour], routes: &str, prefix: &str) -> Vec<Peer> {
-    let peer = |neighbour: &Neighbour| Peer {
+pub fn peers_with_metrics(
+    neighbours: &[Neighbour],
+    routes: &str,
+    prefix: &str,
+) -> Vec<PeerExportStatus> {
+    let peer = |neighbour: &Neighbour| PeerExportStatus {
         name: neighbour.address.clone(),
         is_up: neighbour.is_established,
         // Ignore the metric for a neighbour that is down, because ExaBGP lists routes for it that

@@ -9,7 +9,7 @@ use crate::route::{Route, format_communities};
 
 /// The sequence numbers of Tierce's entries in ospfd's route map. The operator can place other
 /// entries before and after this range.
-const ROUTE_MAP_SEQUENCES: std::ops::Range<u32> = 1_000..60_000;
+const ROUTE_MAP_SEQUENCE_RANGE: std::ops::Range<u32> = 1_000..60_000;
 
 /// Names the policy object that Tierce creates for `prefix`: a route map in bgpd, or a prefix list
 /// in ospfd.
@@ -56,7 +56,7 @@ pub fn bgp_withdraw_commands(prefix: IpNet) -> Vec<String> {
 
 /// The `redistribute connected` setup in ospfd's running configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Redistribution {
+pub struct OspfRedistributionConfig {
     pub redistribute_line: Option<String>,
     /// The map's entries by sequence number, with the prefix list that each matches.
     pub route_map_entries: BTreeMap<u32, Option<String>>,
@@ -64,7 +64,7 @@ pub struct Redistribution {
     pub requests_graceful_restart: bool,
 }
 
-impl Redistribution {
+impl OspfRedistributionConfig {
     /// `config` is the output of `show running-config`.
     pub fn parse(config: &str, map: &str) -> Self {
         let mut redistribution = Self::default();
@@ -110,9 +110,9 @@ impl Redistribution {
     fn find_free_sequence(&self, prefix: IpNet) -> Option<u32> {
         let fnv_step = |hash: u32, octet: u8| (hash ^ u32::from(octet)).wrapping_mul(16_777_619);
         let hash = policy_name(prefix).bytes().fold(2_166_136_261, fnv_step);
-        let range_len = ROUTE_MAP_SEQUENCES.end - ROUTE_MAP_SEQUENCES.start;
+        let range_len = ROUTE_MAP_SEQUENCE_RANGE.end - ROUTE_MAP_SEQUENCE_RANGE.start;
         let candidates = (0..range_len)
-            .map(|step| ROUTE_MAP_SEQUENCES.start + (hash % range_len + step) % range_len);
+            .map(|step| ROUTE_MAP_SEQUENCE_RANGE.start + (hash % range_len + step) % range_len);
         candidates.into_iter().find(|sequence| !self.route_map_entries.contains_key(sequence))
     }
 
@@ -151,15 +151,16 @@ impl Redistribution {
 mod tests {
     use super::*;
 
-    const CONFIG: &str = "router ospf\n ospf router-id 10.9.0.1\n redistribute connected metric 20 \
-        route-map tierce\nexit\n!\nip prefix-list own seq 5 permit 10.0.0.0/8 le 32\n!\n\
+    const OSPFD_RUNNING_CONFIG: &str = "router ospf\n ospf router-id 10.9.0.1\n redistribute \
+         connected metric 20 route-map tierce\nexit\n!\nip prefix-list own seq 5 permit 10.0.0.0/8 \
+         le 32\n!\n\
         route-map tierce permit 10\n match ip address prefix-list own\nexit\n!\n\
         route-map tierce permit 1234\n match ip address prefix-list tierce-192.0.2.10/32\n \
         set metric 7\nexit\n!\nroute-map other permit 5\n match ip address prefix-list x\nexit\n";
 
     #[test]
     fn finds_existing_entry_and_preserves_foreign_entries() {
-        let redistribution = Redistribution::parse(CONFIG, "tierce");
+        let redistribution = OspfRedistributionConfig::parse(OSPFD_RUNNING_CONFIG, "tierce");
         let (old, new) = ("192.0.2.10/32".parse().unwrap(), "192.0.2.11/32".parse().unwrap());
         assert_eq!(redistribution.route_map_entries.len(), 2);
         assert_eq!(redistribution.sequence_for_prefix(old), Some(1_234));
@@ -176,7 +177,7 @@ mod tests {
 
     #[test]
     fn announce_requires_redistribute_line() {
-        let redistribution = Redistribution::parse(CONFIG, "other");
+        let redistribution = OspfRedistributionConfig::parse(OSPFD_RUNNING_CONFIG, "other");
         assert_eq!(redistribution.redistribute_line, None);
         assert_eq!(
             redistribution.announce_commands("other", "192.0.2.11/32".parse().unwrap(), 5),

@@ -23,15 +23,15 @@ use tokio::time::Instant;
 
 use crate::control_socket::{ControlSocket, Framing};
 use crate::error::RouterError;
-use crate::limits::{MAX_PEERS, OSPF_METRIC_RANGE};
-use crate::route::{Assessment, Check, ExportReport, Peer, Route};
+use crate::limits::{MAX_EXAMINED_PEERS, OSPF_METRIC_RANGE};
+use crate::route::{ExportReport, PeerExportStatus, PreflightAssessment, PreflightCheck, Route};
 use crate::settings::{FrrSettings, RoutingProtocol};
-use commands::{Redistribution, family_name};
+use commands::{OspfRedistributionConfig, family_name};
 use show_json::Neighbour;
 use vty::Response;
 
 pub(crate) const DAEMON_NAME: &str = "FRR";
-static FRAMING: Framing = Framing {
+static VTY_FRAMING: Framing = Framing {
     daemon_name: DAEMON_NAME,
     command_terminator: 0,
     is_response_complete: vty::is_response_complete,
@@ -41,12 +41,12 @@ static FRAMING: Framing = Framing {
 const STATUS_NO_CHANGE: u8 = 13;
 
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct FrrClient {
     socket: ControlSocket,
     settings: FrrSettings,
 }
 
-pub(crate) fn required_config(settings: &FrrSettings, prefix: IpNet) -> String {
+pub(crate) fn required_config_lines(settings: &FrrSettings, prefix: IpNet) -> String {
     let (family, map) = (family_name(prefix), &settings.route_map);
     match settings.protocol {
         RoutingProtocol::Bgp => {
@@ -69,7 +69,7 @@ pub(crate) fn required_config(settings: &FrrSettings, prefix: IpNet) -> String {
     }
 }
 
-impl Session {
+impl FrrClient {
     pub(crate) async fn open(
         settings: FrrSettings,
         deadline: Instant,
@@ -79,7 +79,8 @@ impl Session {
             RoutingProtocol::Ospf => "ospfd.vty",
         };
         let control_socket =
-            ControlSocket::connect(&FRAMING, &settings.socket_dir.join(socket), deadline).await?;
+            ControlSocket::connect(&VTY_FRAMING, &settings.socket_dir.join(socket), deadline)
+                .await?;
         let mut session = Self { socket: control_socket, settings };
         session.run_command("enable", deadline).await?;
         Ok(session)
@@ -100,7 +101,11 @@ impl Session {
 
     /// Adds lines to the running configuration. They are sent in one write, so that the daemon runs
     /// them back to back and never applies a half-written route map.
-    async fn configure(&mut self, lines: &[String], deadline: Instant) -> Result<(), RouterError> {
+    async fn apply_config_lines(
+        &mut self,
+        lines: &[String],
+        deadline: Instant,
+    ) -> Result<(), RouterError> {
         let mut batch = vec!["configure terminal"];
         batch.extend(lines.iter().map(String::as_str));
         batch.push("end");
@@ -126,7 +131,7 @@ impl Session {
         route: &Route,
         deadline: Instant,
     ) -> Result<(), RouterError> {
-        ensure_supported(route, self.settings.protocol)?;
+        reject_unsupported_route(route, self.settings.protocol)?;
         let lines = match self.settings.protocol {
             RoutingProtocol::Bgp => commands::bgp_announce_commands(route),
             RoutingProtocol::Ospf => {
@@ -138,7 +143,7 @@ impl Session {
                 )?
             }
         };
-        self.configure(&lines, deadline).await
+        self.apply_config_lines(&lines, deadline).await
     }
 
     pub(crate) async fn withdraw(
@@ -154,7 +159,7 @@ impl Session {
             }
         };
         match lines {
-            Some(lines) => self.configure(&lines, deadline).await,
+            Some(lines) => self.apply_config_lines(&lines, deadline).await,
             None => Ok(()),
         }
     }
@@ -162,9 +167,9 @@ impl Session {
     async fn query_redistribution(
         &mut self,
         deadline: Instant,
-    ) -> Result<Redistribution, RouterError> {
+    ) -> Result<OspfRedistributionConfig, RouterError> {
         let config = self.run_command("show running-config", deadline).await?;
-        Ok(Redistribution::parse(&config, &self.settings.route_map))
+        Ok(OspfRedistributionConfig::parse(&config, &self.settings.route_map))
     }
 
     async fn query_bgp_neighbours(
@@ -174,8 +179,8 @@ impl Session {
     ) -> Result<Vec<Neighbour>, RouterError> {
         let json = self.run_command("show bgp neighbors json", deadline).await?;
         let mut neighbours = show_json::parse_bgp_neighbours(&json, family_name(prefix));
-        neighbours.retain(|neighbour| neighbour.has_address_family);
-        neighbours.truncate(MAX_PEERS);
+        neighbours.retain(|neighbour| neighbour.is_queried_family_active);
+        neighbours.truncate(MAX_EXAMINED_PEERS);
         Ok(neighbours)
     }
 
@@ -202,7 +207,11 @@ impl Session {
                     } else {
                         None
                     };
-                    report.peers.push(Peer { name, is_up: up, advertised_metric: metric });
+                    report.peers.push(PeerExportStatus {
+                        name,
+                        is_up: up,
+                        advertised_metric: metric,
+                    });
                 }
             }
             RoutingProtocol::Ospf => {
@@ -213,7 +222,7 @@ impl Session {
                     prefix,
                 );
                 report.peers = show_json::parse_ospf_neighbours(&peers);
-                report.peers.truncate(MAX_PEERS);
+                report.peers.truncate(MAX_EXAMINED_PEERS);
                 for peer in &mut report.peers {
                     peer.advertised_metric = metric.filter(|_| peer.is_up);
                 }
@@ -226,11 +235,11 @@ impl Session {
         &mut self,
         prefix: IpNet,
         deadline: Instant,
-    ) -> Result<Vec<Assessment>, RouterError> {
+    ) -> Result<Vec<PreflightAssessment>, RouterError> {
         let mut assessments =
             vec![assess_version(&self.run_command("show version", deadline).await?)];
         let report = self.query_exports(prefix, deadline).await?;
-        assessments.extend(Assessment::for_peers(&report));
+        assessments.extend(PreflightAssessment::from_peer_states(&report));
         match self.settings.protocol {
             RoutingProtocol::Bgp => {
                 let neighbours = self.query_bgp_neighbours(prefix, deadline).await?;
@@ -242,8 +251,10 @@ impl Session {
                 assessments.push(assess_redistribution(&redistribution, &self.settings.route_map));
                 assessments.push(assess_ospf_graceful_restart(&redistribution));
                 let command = "show ip ospf database router self-originate json";
-                assessments
-                    .push(assess_stub_link(&self.run_command(command, deadline).await?, prefix));
+                assessments.push(assess_competing_stub_link(
+                    &self.run_command(command, deadline).await?,
+                    prefix,
+                ));
             }
         }
         Ok(assessments)
@@ -255,7 +266,7 @@ fn refusal_error(command: &str, response: Option<Response>) -> RouterError {
     RouterError::Refused { daemon: DAEMON_NAME, command: command.to_owned(), message }
 }
 
-fn ensure_supported(route: &Route, protocol: RoutingProtocol) -> Result<(), RouterError> {
+fn reject_unsupported_route(route: &Route, protocol: RoutingProtocol) -> Result<(), RouterError> {
     let unsupported = |feature: &str, remedy| {
         Err(RouterError::Unsupported { daemon: DAEMON_NAME, feature: feature.to_owned(), remedy })
     };
@@ -279,80 +290,91 @@ fn ensure_supported(route: &Route, protocol: RoutingProtocol) -> Result<(), Rout
     }
 }
 
-fn assess_version(output: &str) -> Assessment {
+fn assess_version(output: &str) -> PreflightAssessment {
     let line = output.lines().next().unwrap_or_default();
     let major =
         line.strip_prefix("FRRouting ").and_then(|rest| rest.split('.').next()?.parse().ok());
     match major {
-        Some(8_u32..) => Assessment::good(Check::Version, line),
-        _ => Assessment::weak(
-            Check::Version,
+        Some(8_u32..) => PreflightAssessment::good(PreflightCheck::Version, line),
+        _ => PreflightAssessment::weak(
+            PreflightCheck::Version,
             format!("{line:?} is older than FRR 8"),
             "try it in a lab first",
         ),
     }
 }
 
-fn assess_bgp_graceful_restart(neighbour: &Neighbour) -> Assessment {
+fn assess_bgp_graceful_restart(neighbour: &Neighbour) -> PreflightAssessment {
     let name = &neighbour.name;
     if neighbour.requests_graceful_restart {
-        return Assessment::bad(
-            Check::GracefulRestart,
+        return PreflightAssessment::bad(
+            PreflightCheck::GracefulRestart,
             format!("{name} is asked to keep our routes after this router fails"),
             format!("set `neighbor {name} graceful-restart-disable`, then reset the session"),
         );
     }
-    Assessment::good(
-        Check::GracefulRestart,
+    PreflightAssessment::good(
+        PreflightCheck::GracefulRestart,
         format!("graceful restart is not requested from {name}"),
     )
 }
 
-fn assess_export_policy(neighbour: &Neighbour) -> Assessment {
+fn assess_export_policy(neighbour: &Neighbour) -> PreflightAssessment {
     let name = &neighbour.name;
     if neighbour.lacks_outbound_policy {
-        return Assessment::bad(
-            Check::ExportPolicy,
+        return PreflightAssessment::bad(
+            PreflightCheck::ExportPolicy,
             format!("no routes are exported to {name}: it has no outbound policy (RFC 8212)"),
             "add the required lines (see docs/switchover.md)",
         );
     }
     let message =
         format!("{name} has a policy; its effect can only be checked once the route is announced");
-    Assessment::good(Check::ExportPolicy, message)
+    PreflightAssessment::good(PreflightCheck::ExportPolicy, message)
 }
 
-fn assess_redistribution(redistribution: &Redistribution, map: &str) -> Assessment {
+fn assess_redistribution(
+    redistribution: &OspfRedistributionConfig,
+    map: &str,
+) -> PreflightAssessment {
     match &redistribution.redistribute_line {
-        Some(line) => Assessment::good(Check::Configuration, format!("ospfd has `{line}`")),
-        None => Assessment::bad(
-            Check::Configuration,
+        Some(line) => {
+            PreflightAssessment::good(PreflightCheck::Configuration, format!("ospfd has `{line}`"))
+        }
+        None => PreflightAssessment::bad(
+            PreflightCheck::Configuration,
             format!("ospfd redistributes no connected routes by route map {map}"),
             "add the required lines (see docs/switchover.md)",
         ),
     }
 }
 
-fn assess_ospf_graceful_restart(redistribution: &Redistribution) -> Assessment {
+fn assess_ospf_graceful_restart(redistribution: &OspfRedistributionConfig) -> PreflightAssessment {
     if redistribution.requests_graceful_restart {
-        return Assessment::bad(
-            Check::GracefulRestart,
+        return PreflightAssessment::bad(
+            PreflightCheck::GracefulRestart,
             "ospfd asks its neighbours to keep our routes after this router fails",
             "set `no graceful-restart` in `router ospf`",
         );
     }
-    Assessment::good(Check::GracefulRestart, "ospfd does not request graceful restart")
+    PreflightAssessment::good(
+        PreflightCheck::GracefulRestart,
+        "ospfd does not request graceful restart",
+    )
 }
 
-fn assess_stub_link(database: &str, prefix: IpNet) -> Assessment {
+fn assess_competing_stub_link(database: &str, prefix: IpNet) -> PreflightAssessment {
     if show_json::has_stub_link(database, prefix) {
-        return Assessment::bad(
-            Check::Configuration,
+        return PreflightAssessment::bad(
+            PreflightCheck::Configuration,
             format!(
                 "{prefix} is also an intra-area route, which is preferred regardless of the metric"
             ),
             "take the address's interface out of the area",
         );
     }
-    Assessment::good(Check::Configuration, format!("{prefix} is not an intra-area route"))
+    PreflightAssessment::good(
+        PreflightCheck::Configuration,
+        format!("{prefix} is not an intra-area route"),
+    )
 }

@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 use serde_json::Value;
 
-use crate::route::Peer;
+use crate::route::PeerExportStatus;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Neighbour {
@@ -12,9 +12,10 @@ pub struct Neighbour {
     pub is_established: bool,
     /// Whether bgpd asks this neighbour to keep its routes after bgpd fails.
     pub requests_graceful_restart: bool,
-    /// The queried address family is activated for this neighbour.
-    pub has_address_family: bool,
-    /// bgpd sends nothing because there is no policy (RFC 8212).
+    /// Refers to the address family that was passed to `parse_bgp_neighbours`.
+    pub is_queried_family_active: bool,
+    /// If true, bgpd sends this neighbour no routes, because RFC 8212 requires an outbound policy
+    /// for eBGP.
     pub lacks_outbound_policy: bool,
 }
 
@@ -30,7 +31,7 @@ pub fn parse_bgp_neighbours(json: &str, family: &str) -> Vec<Neighbour> {
             name: name.clone(),
             is_established: state == "Established",
             requests_graceful_restart: mode.starts_with("Restart"),
-            has_address_family: !family_info.is_null(),
+            is_queried_family_active: !family_info.is_null(),
             lacks_outbound_policy: !family_info["outboundEbgpRequiresPolicy"].is_null(),
         })
     };
@@ -48,7 +49,7 @@ pub fn parse_advertised_metric(json: &str, prefix: IpNet) -> Option<u32> {
 }
 
 /// Expects the output of `show ip ospf neighbor json`. A peer is up if its adjacency is Full.
-pub fn parse_ospf_neighbours(json: &str) -> Vec<Peer> {
+pub fn parse_ospf_neighbours(json: &str) -> Vec<PeerExportStatus> {
     let value: Value = serde_json::from_str(json).unwrap_or_default();
     let neighbours = value.get("neighbors").unwrap_or(&value).as_object().into_iter().flatten();
     let mut peers = Vec::new();
@@ -56,7 +57,7 @@ pub fn parse_ospf_neighbours(json: &str) -> Vec<Peer> {
         for link in links.as_array().into_iter().flatten() {
             let state = link.get("nbrState").or_else(|| link.get("state")).and_then(Value::as_str);
             let up = state.is_some_and(|state| state.starts_with("Full"));
-            peers.push(Peer { name: name.clone(), is_up: up, advertised_metric: None });
+            peers.push(PeerExportStatus { name: name.clone(), is_up: up, advertised_metric: None });
         }
     }
     peers
@@ -105,7 +106,7 @@ fn find_object<'a>(value: &'a Value, predicate: &impl Fn(&Value) -> bool) -> Opt
 mod tests {
     use super::*;
 
-    fn prefix() -> IpNet {
+    fn service_prefix() -> IpNet {
         "192.0.2.10/32".parse().unwrap()
     }
 
@@ -116,11 +117,11 @@ mod tests {
         };
         let list = format!(r#"{{"asExternalLinkStates":[{}]}}"#, lsa(6));
         let map = format!(r#"{{"AS External Link States":{{"192.0.2.10":{}}}}}"#, lsa(6));
-        assert_eq!(parse_external_metric(&list, prefix()), Some(77));
-        assert_eq!(parse_external_metric(&map, prefix()), Some(77));
-        assert_eq!(parse_external_metric(&map.replace(":32", ":31"), prefix()), None);
+        assert_eq!(parse_external_metric(&list, service_prefix()), Some(77));
+        assert_eq!(parse_external_metric(&map, service_prefix()), Some(77));
+        assert_eq!(parse_external_metric(&map.replace(":32", ":31"), service_prefix()), None);
         assert_eq!(
-            parse_external_metric(&list.replace("lsaAge\":6", "lsaAge\":3600"), prefix()),
+            parse_external_metric(&list.replace("lsaAge\":6", "lsaAge\":3600"), service_prefix()),
             None
         );
     }
@@ -136,10 +137,10 @@ mod tests {
         assert!(
             neighbours[0].is_established
                 && neighbours[0].requests_graceful_restart
-                && neighbours[0].has_address_family
+                && neighbours[0].is_queried_family_active
                 && neighbours[0].lacks_outbound_policy
         );
-        assert!(!parse_bgp_neighbours(json, "ipv6")[0].has_address_family);
+        assert!(!parse_bgp_neighbours(json, "ipv6")[0].is_queried_family_active);
         assert_eq!(parse_bgp_neighbours("% none", "ipv4"), vec![]);
     }
 }

@@ -54,7 +54,7 @@ pub struct NumericAttribute {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct NextHopAttribute {
-    /// The unspecified address stands for the daemon itself.
+    /// The unspecified address (`0.0.0.0`) makes GoBGP use its own address as the next hop.
     #[prost(string, tag = "1")]
     pub next_hop: String,
 }

@@ -15,18 +15,21 @@ use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 use crate::error::RouterError;
-use crate::limits::{MAX_PEERS, MAX_RESPONSE_BYTES};
-use crate::route::{Assessment, Check, ExportReport, Peer, Route, ensure_implicit_next_hop_works};
+use crate::limits::{MAX_EXAMINED_PEERS, MAX_RESPONSE_BYTES};
+use crate::route::{
+    ExportReport, PeerExportStatus, PreflightAssessment, PreflightCheck, Route,
+    validate_implicit_next_hop,
+};
 use crate::settings::GoBgpSettings;
 
 pub(crate) const DAEMON_NAME: &str = "GoBGP";
 
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct GoBgpClient {
     grpc: Grpc<Channel>,
 }
 
-pub(crate) fn required_config(prefix: IpNet) -> String {
+pub(crate) fn required_config_lines(prefix: IpNet) -> String {
     let family = if prefix.addr().is_ipv4() { "ipv4-unicast" } else { "ipv6-unicast" };
     format!(
         "# gobgpd --api-hosts=127.0.0.1:50051 (the API has no authentication)\n\
@@ -37,7 +40,7 @@ pub(crate) fn required_config(prefix: IpNet) -> String {
     )
 }
 
-impl Session {
+impl GoBgpClient {
     pub(crate) async fn open(
         settings: &GoBgpSettings,
         deadline: Instant,
@@ -67,8 +70,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Collects at most `MAX_PEERS` responses. This also works for unary methods, because gRPC
-    /// encodes their response as a stream of one message.
+    /// Collects at most `MAX_EXAMINED_PEERS` responses. This also works for unary methods, because
+    /// gRPC encodes their response as a stream of one message.
     async fn call_streaming<Q, A>(
         &mut self,
         method: &'static str,
@@ -92,7 +95,7 @@ impl Session {
             let mut responses = Vec::new();
             while let Some(message) = stream.message().await? {
                 responses.push(message);
-                if responses.len() == MAX_PEERS {
+                if responses.len() == MAX_EXAMINED_PEERS {
                     break;
                 }
             }
@@ -135,7 +138,7 @@ impl Session {
         if route.next_hop.is_none() && !route.prefix.addr().is_ipv4() {
             let neighbours = self.query_neighbours(route.prefix, deadline).await?;
             let names = neighbours.iter().filter_map(|neighbour| neighbour.state.as_ref());
-            ensure_implicit_next_hop_works(
+            validate_implicit_next_hop(
                 DAEMON_NAME,
                 route.prefix,
                 names.map(|state| state.address.as_str()),
@@ -193,7 +196,11 @@ impl Session {
             } else {
                 None
             };
-            report.peers.push(Peer { name: state.address, is_up: up, advertised_metric: metric });
+            report.peers.push(PeerExportStatus {
+                name: state.address,
+                is_up: up,
+                advertised_metric: metric,
+            });
         }
         Ok(report)
     }
@@ -224,29 +231,30 @@ impl Session {
         &mut self,
         prefix: IpNet,
         deadline: Instant,
-    ) -> Result<Vec<Assessment>, RouterError> {
+    ) -> Result<Vec<PreflightAssessment>, RouterError> {
         // GoBGP has no call for its version, but `open` has already used the version 3 API
         // successfully.
-        let mut assessments = vec![Assessment::good(Check::Version, "GoBGP 3 answers")];
+        let mut assessments =
+            vec![PreflightAssessment::good(PreflightCheck::Version, "GoBGP 3 answers")];
         let report = self.query_exports(prefix, deadline).await?;
-        assessments.extend(Assessment::for_peers(&report));
+        assessments.extend(PreflightAssessment::from_peer_states(&report));
         let neighbours = self.query_neighbours(prefix, deadline).await?;
         assessments.extend(neighbours.iter().map(assess_graceful_restart));
         Ok(assessments)
     }
 }
 
-fn assess_graceful_restart(neighbour: &api::Neighbour) -> Assessment {
+fn assess_graceful_restart(neighbour: &api::Neighbour) -> PreflightAssessment {
     let name = neighbour.state.as_ref().map(|state| state.address.as_str()).unwrap_or_default();
     match &neighbour.graceful_restart {
-        Some(restart) if restart.enabled && !restart.helper_only => Assessment::bad(
-            Check::GracefulRestart,
+        Some(restart) if restart.enabled && !restart.helper_only => PreflightAssessment::bad(
+            PreflightCheck::GracefulRestart,
             format!("{name} is asked to keep our routes after this router fails"),
             "remove graceful-restart from the neighbour's configuration",
         ),
         _ => {
             let message = format!("graceful restart is not requested from {name}");
-            Assessment::good(Check::GracefulRestart, message)
+            PreflightAssessment::good(PreflightCheck::GracefulRestart, message)
         }
     }
 }

@@ -5,19 +5,24 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use tierce_routing_daemons::{Check, Grade, Route, Router, RouterError, RoutingProtocol};
+use tierce_routing_daemons::{
+    PreflightCheck, PreflightGrade, Route, RouterClient, RouterError, RoutingProtocol,
+};
 use tierce_tests::wait::wait_for;
 use tokio::time::Instant;
 
-use super::lab::{Lab, WAIT_TIMEOUT, default_deadline, wait_for_peer_up, wait_for_router};
+use super::lab::{
+    Lab, WAIT_TIMEOUT, connect_once_daemon_listens, default_deadline, wait_for_peer_up,
+};
 use super::sites::{SERVICE_V4, SiteDaemon, parse_prefix};
 
-/// Waits for the neighbour first. Also asserts that each failed check names a remedy.
-async fn failed_preflight_checks(site: &SiteDaemon<'_>) -> Vec<Check> {
-    let mut router = wait_for_router(site.daemon.clone()).await;
+/// Runs the preflight once the daemon's neighbour is up. Also asserts that each failed check names
+/// a remedy.
+async fn failed_preflight_checks(site: &SiteDaemon<'_>) -> Vec<PreflightCheck> {
+    let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
     wait_for_peer_up(&mut router, parse_prefix(SERVICE_V4)).await;
     let assessments = router.preflight(parse_prefix(SERVICE_V4), default_deadline()).await.unwrap();
-    let bad = assessments.iter().filter(|assessment| assessment.grade == Grade::Bad);
+    let bad = assessments.iter().filter(|assessment| assessment.grade == PreflightGrade::Bad);
     assert!(bad.clone().all(|assessment| !assessment.remedy.is_empty()), "{assessments:#?}");
     bad.map(|assessment| assessment.check).collect()
 }
@@ -28,7 +33,7 @@ fn preflight_finds_graceful_restart_in_bird() {
     let site = SiteDaemon::bird(&lab, RoutingProtocol::Bgp, "graceful restart on;");
     lab.run_at_site(async || {
         site.start();
-        assert_eq!(failed_preflight_checks(&site).await, [Check::GracefulRestart]);
+        assert_eq!(failed_preflight_checks(&site).await, [PreflightCheck::GracefulRestart]);
     });
 }
 
@@ -41,7 +46,7 @@ fn preflight_finds_graceful_restart_and_a_missing_policy_in_frr() {
         site.start();
         assert_eq!(
             failed_preflight_checks(&site).await,
-            [Check::GracefulRestart, Check::ExportPolicy]
+            [PreflightCheck::GracefulRestart, PreflightCheck::ExportPolicy]
         );
     });
 }
@@ -55,7 +60,7 @@ fn preflight_finds_an_address_in_an_ospf_area_and_graceful_restart_in_frr() {
         site.start();
         assert_eq!(
             failed_preflight_checks(&site).await,
-            [Check::GracefulRestart, Check::Configuration]
+            [PreflightCheck::GracefulRestart, PreflightCheck::Configuration]
         );
     });
 }
@@ -68,7 +73,7 @@ fn preflight_finds_graceful_restart_in_gobgp() {
     let site = SiteDaemon::gobgp(&lab, options);
     lab.run_at_site(async || {
         site.start();
-        assert_eq!(failed_preflight_checks(&site).await, [Check::GracefulRestart]);
+        assert_eq!(failed_preflight_checks(&site).await, [PreflightCheck::GracefulRestart]);
     });
 }
 
@@ -78,7 +83,7 @@ fn preflight_finds_graceful_restart_in_exabgp() {
     let site = SiteDaemon::exabgp(&lab, "capability { graceful-restart 120; }");
     lab.run_at_site(async || {
         site.start();
-        assert_eq!(failed_preflight_checks(&site).await, [Check::GracefulRestart]);
+        assert_eq!(failed_preflight_checks(&site).await, [PreflightCheck::GracefulRestart]);
     });
 }
 
@@ -88,7 +93,7 @@ fn assert_address_removal_withdraws_route(lab: &Lab, site: &SiteDaemon<'_>) {
     lab.run_at_site(async || {
         site.start();
         let route = Route::new(parse_prefix(SERVICE_V4), 7);
-        let mut router = wait_for_router(site.daemon.clone()).await;
+        let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
         wait_for_peer_up(&mut router, route.prefix).await;
         router.announce(&route, default_deadline()).await.unwrap();
         wait_for("the neighbour has the route", WAIT_TIMEOUT, || {
@@ -119,7 +124,7 @@ fn hung_or_stopped_daemon_fails_call_by_deadline() {
     let site = SiteDaemon::bird(&lab, RoutingProtocol::Bgp, "");
     lab.run_at_site(async || {
         site.start();
-        let mut router = wait_for_router(site.daemon.clone()).await;
+        let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
         let route = Route::new(parse_prefix(SERVICE_V4), 7);
         site.send_signal(Signal::SIGSTOP);
         let started_at = Instant::now();
@@ -139,7 +144,8 @@ fn hung_or_stopped_daemon_fails_call_by_deadline() {
             router.announce(&route, started_at + Duration::from_millis(200)).await.unwrap_err();
         assert!(matches!(error, RouterError::Unreachable { .. }), "{error}");
         assert!(started_at.elapsed() < Duration::from_secs(2), "{:?}", started_at.elapsed());
-        let error = Router::open(site.daemon.clone(), default_deadline()).await.unwrap_err();
+        let error =
+            RouterClient::open(site.daemon_settings.clone(), default_deadline()).await.unwrap_err();
         assert!(matches!(error, RouterError::Unreachable { .. }), "{error}");
     });
 }
@@ -150,7 +156,7 @@ fn unconfigured_bird_reports_missing_config_and_leaves_no_kernel_route() {
     let site = SiteDaemon::unconfigured_bird(&lab);
     lab.run_at_site(async || {
         site.start();
-        let mut router = wait_for_router(site.daemon.clone()).await;
+        let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
         let error = router
             .announce(&Route::new(parse_prefix(SERVICE_V4), 7), default_deadline())
             .await
@@ -161,12 +167,13 @@ fn unconfigured_bird_reports_missing_config_and_leaves_no_kernel_route() {
         );
         let assessments =
             router.preflight(parse_prefix(SERVICE_V4), default_deadline()).await.unwrap();
-        let bad = assessments.iter().filter(|assessment| assessment.grade == Grade::Bad);
-        let bad: Vec<Check> = bad.map(|assessment| assessment.check).collect();
-        assert_eq!(bad, [Check::Configuration, Check::Peers]);
+        let bad = assessments.iter().filter(|assessment| assessment.grade == PreflightGrade::Bad);
+        let bad: Vec<PreflightCheck> = bad.map(|assessment| assessment.check).collect();
+        assert_eq!(bad, [PreflightCheck::Configuration, PreflightCheck::Peers]);
         // The fixture's `protocol kernel` exports all routes into the forwarding table, so the
         // preflight must advise rejecting the ticket's route there.
-        let weak = assessments.iter().find(|assessment| assessment.grade == Grade::Weak).unwrap();
+        let weak =
+            assessments.iter().find(|assessment| assessment.grade == PreflightGrade::Weak).unwrap();
         assert!(weak.remedy.contains("reject"), "{weak}");
     });
 }
@@ -177,7 +184,7 @@ fn exabgp_responses_to_other_clients_are_discarded() {
     let site = SiteDaemon::exabgp(&lab, "");
     lab.run_at_site(async || {
         site.start();
-        let mut router = wait_for_router(site.daemon.clone()).await;
+        let mut router = connect_once_daemon_listens(site.daemon_settings.clone()).await;
         wait_for_peer_up(&mut router, parse_prefix(SERVICE_V4)).await;
         for round in 0..5 {
             // Leave four unread error responses in the pipe, ahead of a valid command.
@@ -207,7 +214,7 @@ fn full_exabgp_pipe_causes_write_timeout() {
     pipe.write_all(&vec![b'\n'; 65_536]).unwrap();
     lab.run_at_site(async || {
         let deadline = Instant::now() + Duration::from_millis(100);
-        let error = Router::open(site.daemon.clone(), deadline).await.unwrap_err();
+        let error = RouterClient::open(site.daemon_settings.clone(), deadline).await.unwrap_err();
         assert!(matches!(error, RouterError::WriteTimeout { .. }), "{error}");
     });
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tierce_rig::net::Namespace;
-use tierce_routing_daemons::bird::reply::{Protocol, Reply, is_complete};
-use tierce_routing_daemons::{Daemon, IpNet, Router};
+use tierce_routing_daemons::bird::reply::{ProtocolStatus, Reply, is_reply_complete};
+use tierce_routing_daemons::{DaemonSettings, IpNet, RouterClient};
 use tierce_tests::skip::has_root_and_programs;
 use tierce_tests::wait::{Wait, wait_for};
 
@@ -109,12 +109,13 @@ impl Lab {
         self.file_path(name).display().to_string()
     }
 
-    /// Output goes to `NAME.log`.
+    /// The output goes to the file `<name>.log` in the lab's directory.
     pub(crate) fn spawn_at_site(&self, name: &str, command: &[String]) -> DaemonProcess {
         spawn_in_namespace(&self.site_namespace, self.dir.path(), name, command)
     }
 
-    /// Uses `NAME.conf` and `NAME.ctl` in the lab's directory.
+    /// The command uses the configuration `<name>.conf` and the control socket `<name>.ctl` in the
+    /// lab's directory.
     pub(crate) fn bird_command(&self, name: &str) -> Vec<String> {
         bird_command(self.dir.path(), name)
     }
@@ -156,7 +157,7 @@ impl Lab {
             }
             response.clear();
             let mut octets = [0; 4_096];
-            while !is_complete(&response) {
+            while !is_reply_complete(&response) {
                 let read = socket.read(&mut octets).unwrap();
                 assert_ne!(read, 0, "the neighbour closed its socket");
                 response.extend_from_slice(&octets[..read]);
@@ -170,14 +171,14 @@ impl Lab {
         let route = self.query_neighbour(&format!("show route {prefix} all"));
         route.numeric_attribute("BGP.med").or_else(|| {
             let database = self.query_neighbour("show ospf state all inner");
-            database.external_metric("10.9.0.1", &prefix.to_string())
+            database.ospf_external_metric("10.9.0.1", &prefix.to_string())
         })
     }
 
     /// Sums the withdrawals that the neighbour has received over all protocols.
     pub(crate) fn withdrawal_count(&self) -> u32 {
-        let count = |protocol: &Protocol| {
-            let mut details = protocol.details.iter();
+        let count = |protocol: &ProtocolStatus| {
+            let mut details = protocol.detail_lines.iter();
             let line = details.find_map(|line| line.strip_prefix("Import withdraws:"))?;
             line.split_whitespace().next()?.parse::<u32>().ok()
         };
@@ -205,14 +206,14 @@ fn spawn_in_namespace(
 }
 
 /// Retries, because a daemon that has just started may not be listening yet.
-pub(crate) async fn wait_for_router(daemon: Daemon) -> Router {
+pub(crate) async fn connect_once_daemon_listens(daemon: DaemonSettings) -> RouterClient {
     Wait::new("the daemon answers", WAIT_TIMEOUT)
         .with_interval(Duration::from_millis(20))
-        .until_async(async || Router::open(daemon.clone(), default_deadline()).await)
+        .until_async(async || RouterClient::open(daemon.clone(), default_deadline()).await)
         .await
 }
 
-pub(crate) async fn wait_for_peer_up(router: &mut Router, prefix: IpNet) {
+pub(crate) async fn wait_for_peer_up(router: &mut RouterClient, prefix: IpNet) {
     Wait::new("a neighbour is up", WAIT_TIMEOUT)
         .with_interval(Duration::from_millis(20))
         .until_async(async || {

@@ -2,16 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use tierce_routing_daemons::{Daemon, Grade, Route, RoutingProtocol};
+use tierce_routing_daemons::{DaemonSettings, PreflightGrade, Route, RoutingProtocol};
 use tierce_tests::wait::{Wait, wait_for};
 
-use super::lab::{Lab, WAIT_TIMEOUT, default_deadline, wait_for_peer_up, wait_for_router};
+use super::lab::{
+    Lab, WAIT_TIMEOUT, connect_once_daemon_listens, default_deadline, wait_for_peer_up,
+};
 use super::sites::{SERVICE_V4, SERVICE_V6, SiteDaemon};
 
-/// Number of consecutive term changes to time. OSPF requires 5 s between changes (RFC 2328,
-/// MinLSInterval), so it gets fewer; set `TIERCE_OSPF_TERMS=20` for a measurement.
-const BGP_TERM_CHANGES: u32 = 20;
-const OSPF_TERM_CHANGES: u32 = 1;
+/// How often the test announces a newer term over BGP. It measures the latency of each change.
+const BGP_TERM_CHANGE_COUNT: u32 = 20;
+/// Only one, because OSPF requires 5 s between changes (MinLSInterval in RFC 2328). Set
+/// `TIERCE_OSPF_TERMS=20` for a measurement.
+const DEFAULT_OSPF_TERM_CHANGE_COUNT: u32 = 1;
 const INITIAL_MED: u32 = u32::MAX - 7;
 const INITIAL_E2_METRIC: u32 = 0xff_fffe - 7;
 
@@ -80,8 +83,9 @@ fn exabgp_announces_with_the_term_as_med() {
     );
 }
 
-fn ospf_term_changes() -> u32 {
-    std::env::var("TIERCE_OSPF_TERMS").map_or(OSPF_TERM_CHANGES, |terms| terms.parse().unwrap())
+fn ospf_term_change_count() -> u32 {
+    std::env::var("TIERCE_OSPF_TERMS")
+        .map_or(DEFAULT_OSPF_TERM_CHANGE_COUNT, |terms| terms.parse().unwrap())
 }
 
 fn assert_route_lifecycles(
@@ -99,7 +103,7 @@ fn assert_route_lifecycles(
             };
             assert_route_lifecycle(
                 lab,
-                site.daemon.clone(),
+                site.daemon_settings.clone(),
                 &build_route(site, service, initial_metric),
                 restart,
             )
@@ -112,23 +116,30 @@ fn assert_route_lifecycles(
 fn build_route(site: &SiteDaemon<'_>, service: &str, metric: u32) -> Route {
     let mut route = Route::new(service.parse().unwrap(), metric);
     // The session is IPv4, so these daemons need an explicit IPv6 next hop.
-    if service == SERVICE_V6 && matches!(site.daemon, Daemon::ExaBgp(_) | Daemon::GoBgp(_)) {
+    if service == SERVICE_V6
+        && matches!(site.daemon_settings, DaemonSettings::ExaBgp(_) | DaemonSettings::GoBgp(_))
+    {
         route.next_hop = Some("2001:db8:9::1".parse().unwrap());
     }
     route
 }
 
 /// Covers preflight, announcement, in-place term changes, a daemon restart and withdrawal.
-async fn assert_route_lifecycle(lab: &Lab, daemon: Daemon, route: &Route, restart: impl FnOnce()) {
+async fn assert_route_lifecycle(
+    lab: &Lab,
+    daemon: DaemonSettings,
+    route: &Route,
+    restart: impl FnOnce(),
+) {
     let (prefix, newest) = (route.prefix, route.metric);
     let with_metric = |metric| Route { metric, ..route.clone() };
     let name = daemon.name();
-    let mut router = wait_for_router(daemon).await;
+    let mut router = connect_once_daemon_listens(daemon).await;
     wait_for_peer_up(&mut router, prefix).await;
     let assessments = router.preflight(prefix, default_deadline()).await.unwrap();
     println!("{name}: {assessments:#?}");
     assert!(
-        assessments.iter().all(|assessment| assessment.grade != Grade::Bad),
+        assessments.iter().all(|assessment| assessment.grade != PreflightGrade::Bad),
         "{assessments:#?}"
     );
 
@@ -140,8 +151,8 @@ async fn assert_route_lifecycle(lab: &Lab, daemon: Daemon, route: &Route, restar
     assert_eq!(report.count_peers_with_metric(newest), 1, "{report:?}");
 
     let (terms, pause) = match newest {
-        INITIAL_E2_METRIC => (ospf_term_changes(), Duration::from_millis(5_100)),
-        _ => (BGP_TERM_CHANGES, Duration::ZERO),
+        INITIAL_E2_METRIC => (ospf_term_change_count(), Duration::from_millis(5_100)),
+        _ => (BGP_TERM_CHANGE_COUNT, Duration::ZERO),
     };
     let withdrawals = lab.withdrawal_count();
     let (mut call_times, mut propagation_times) = (Vec::new(), Vec::new());

@@ -1,9 +1,10 @@
-//! Fixtures for each routing daemon, configured with `required_config` and one neighbour.
+//! Fixtures for each routing daemon, configured with `required_config_lines` and one neighbour.
 
 use std::sync::Mutex;
 
 use tierce_routing_daemons::{
-    BirdSettings, Daemon, ExaBgpSettings, FrrSettings, GoBgpSettings, IpNet, RoutingProtocol,
+    BirdSettings, DaemonSettings, ExaBgpSettings, FrrSettings, GoBgpSettings, IpNet,
+    RoutingProtocol,
 };
 use tierce_tests::wait::wait_for;
 
@@ -13,7 +14,7 @@ pub(crate) const SERVICE_V4: &str = "192.0.2.10/32";
 pub(crate) const SERVICE_V6: &str = "2001:db8::10/128";
 
 pub(crate) struct SiteDaemon<'a> {
-    pub(crate) daemon: Daemon,
+    pub(crate) daemon_settings: DaemonSettings,
     lab: &'a Lab,
     name: &'static str,
     command: Vec<String>,
@@ -26,8 +27,15 @@ pub(crate) fn parse_prefix(text: &str) -> IpNet {
 }
 
 impl<'a> SiteDaemon<'a> {
-    fn new(lab: &'a Lab, daemon: Daemon, name: &'static str, command: Vec<String>) -> Self {
-        Self { daemon, lab, name, command, process: Mutex::new(None), _zebra: None }
+    fn new(lab: &'a Lab, daemon: DaemonSettings, name: &'static str, command: Vec<String>) -> Self {
+        Self {
+            daemon_settings: daemon,
+            lab,
+            name,
+            command,
+            process: Mutex::new(None),
+            _zebra: None,
+        }
     }
 
     pub(crate) fn start(&self) {
@@ -47,20 +55,20 @@ impl<'a> SiteDaemon<'a> {
 
     /// `options` are inserted into BIRD's `protocol bgp` block. They are ignored for OSPF.
     pub(crate) fn bird(lab: &'a Lab, protocol: RoutingProtocol, options: &str) -> Self {
-        let daemon = Daemon::Bird(BirdSettings {
+        let daemon = DaemonSettings::Bird(BirdSettings {
             socket: lab.file_path("site.ctl"),
             protocol,
             ..BirdSettings::default()
         });
-        let required =
-            [SERVICE_V4, SERVICE_V6].map(|service| daemon.required_config(parse_prefix(service)));
+        let required = [SERVICE_V4, SERVICE_V6]
+            .map(|service| daemon.required_config_lines(parse_prefix(service)));
         lab.write_file("site.conf", &build_bird_config(&required.concat(), protocol, options));
         Self::new(lab, daemon, "site", lab.bird_command("site"))
     }
 
-    /// Omits the lines of `required_config`.
+    /// Omits the lines of `required_config_lines`.
     pub(crate) fn unconfigured_bird(lab: &'a Lab) -> Self {
-        let daemon = Daemon::Bird(BirdSettings {
+        let daemon = DaemonSettings::Bird(BirdSettings {
             socket: lab.file_path("site.ctl"),
             ..BirdSettings::default()
         });
@@ -72,15 +80,15 @@ impl<'a> SiteDaemon<'a> {
         Self::new(lab, daemon, "site", lab.bird_command("site"))
     }
 
-    /// Unless `options` is empty, it replaces the lines of `required_config`, so bgpd has no
+    /// Unless `options` is empty, it replaces the lines of `required_config_lines`, so bgpd has no
     /// outbound policy.
     pub(crate) fn frr_bgp(lab: &'a Lab, options: &str) -> Self {
-        let daemon = prepare_frr(lab, RoutingProtocol::Bgp);
+        let daemon = add_addresses_and_build_frr_settings(lab, RoutingProtocol::Bgp);
         let base = "router bgp 65001\n bgp router-id 10.9.0.1\n \
             neighbor 10.9.0.2 remote-as 65000\n \
             neighbor 10.9.0.2 timers connect 1\nexit\n";
-        let required =
-            [SERVICE_V4, SERVICE_V6].map(|service| daemon.required_config(parse_prefix(service)));
+        let required = [SERVICE_V4, SERVICE_V6]
+            .map(|service| daemon.required_config_lines(parse_prefix(service)));
         let required = required.concat().replace("UPSTREAM ", "10.9.0.2 ");
         let rest = if options.is_empty() { &required } else { options };
         lab.write_file("bgpd.conf", &format!("{base}{rest}"));
@@ -92,12 +100,12 @@ impl<'a> SiteDaemon<'a> {
 
     /// `options` are appended to `ospfd.conf`.
     pub(crate) fn frr_ospf(lab: &'a Lab, options: &str) -> Self {
-        let daemon = prepare_frr(lab, RoutingProtocol::Ospf);
+        let daemon = add_addresses_and_build_frr_settings(lab, RoutingProtocol::Ospf);
         let base = "interface eth0\n ip ospf area 0\n ip ospf network point-to-point\n \
             ip ospf hello-interval 1\n ip ospf dead-interval 4\n \
             ip ospf retransmit-interval 1\nexit\nrouter ospf\n \
             ospf router-id 10.9.0.1\nexit\n";
-        let required = daemon.required_config(parse_prefix(SERVICE_V4));
+        let required = daemon.required_config_lines(parse_prefix(SERVICE_V4));
         lab.write_file("ospfd.conf", &format!("{base}{required}{options}"));
         let command = frr_command(lab, "ospfd");
         Self { _zebra: Some(start_zebra(lab)), ..Self::new(lab, daemon, "ospfd", command) }
@@ -106,12 +114,12 @@ impl<'a> SiteDaemon<'a> {
     /// `options` are appended to the neighbour's section of `gobgp.toml`.
     pub(crate) fn gobgp(lab: &'a Lab, options: &str) -> Self {
         let api = format!("unix://{}", lab.file_path("gobgp.sock").display());
-        let daemon = Daemon::GoBgp(GoBgpSettings { api_url: api.clone() });
+        let daemon = DaemonSettings::GoBgp(GoBgpSettings { api_url: api.clone() });
         let base = "[global.config]\n  as = 65001\n  router-id = \"10.9.0.1\"\n";
         let ipv6_family = "  [[neighbors.afi-safis]]\n    [neighbors.afi-safis.config]\n      \
             afi-safi-name = \"ipv6-unicast\"\n";
         let required =
-            daemon.required_config(parse_prefix(SERVICE_V4)).replace("UPSTREAM", "10.9.0.2");
+            daemon.required_config_lines(parse_prefix(SERVICE_V4)).replace("UPSTREAM", "10.9.0.2");
         let config =
             lab.write_file("gobgp.toml", &format!("{base}{required}{ipv6_family}{options}"));
         let command = ["/usr/bin/gobgpd", "--pprof-disable", "--api-hosts", &api, "-f", &config];
@@ -125,9 +133,10 @@ impl<'a> SiteDaemon<'a> {
             let mode = nix::sys::stat::Mode::from_bits_truncate(0o600);
             nix::unistd::mkfifo(&lab.file_path(pipe), mode).unwrap();
         }
-        let daemon = Daemon::ExaBgp(ExaBgpSettings { pipe_path_prefix: lab.file_path("run/lab") });
+        let daemon =
+            DaemonSettings::ExaBgp(ExaBgpSettings { pipe_path_prefix: lab.file_path("run/lab") });
         let required =
-            daemon.required_config(parse_prefix(SERVICE_V4)).replace("UPSTREAM", "10.9.0.2");
+            daemon.required_config_lines(parse_prefix(SERVICE_V4)).replace("UPSTREAM", "10.9.0.2");
         let required = required.replace("ROUTER", "10.9.0.1").replace("ADDRESS", "10.9.0.1");
         let both = format!("ipv4 unicast; ipv6 unicast; }}\n {options}");
         let config = lab.write_file("exabgp.conf", &required.replace("ipv4 unicast; }", &both));
@@ -139,7 +148,7 @@ impl<'a> SiteDaemon<'a> {
     }
 }
 
-/// Includes the export filters that `required_config` leaves to the operator.
+/// Includes the export filters that `required_config_lines` leaves to the operator.
 fn build_bird_config(required: &str, protocol: RoutingProtocol, options: &str) -> String {
     let filter = |name: &str, metric: &str| {
         format!(
@@ -169,14 +178,18 @@ fn build_bird_config(required: &str, protocol: RoutingProtocol, options: &str) -
     )
 }
 
-fn prepare_frr(lab: &Lab, protocol: RoutingProtocol) -> Daemon {
+fn add_addresses_and_build_frr_settings(lab: &Lab, protocol: RoutingProtocol) -> DaemonSettings {
     for address in [SERVICE_V4, SERVICE_V6] {
         lab.site_namespace.run_ip(&["address", "add", address, "dev", "lo"]).unwrap();
     }
-    Daemon::Frr(FrrSettings { socket_dir: lab.file_path(""), protocol, ..FrrSettings::default() })
+    DaemonSettings::Frr(FrrSettings {
+        socket_dir: lab.file_path(""),
+        protocol,
+        ..FrrSettings::default()
+    })
 }
 
-/// bgpd and ospfd learn the interface addresses from zebra.
+/// bgpd and ospfd need zebra, because they learn the interface addresses from it.
 fn start_zebra(lab: &Lab) -> DaemonProcess {
     lab.write_file("zebra.conf", "hostname site\n");
     let zebra = lab.spawn_at_site("zebra", &frr_command(lab, "zebra"));

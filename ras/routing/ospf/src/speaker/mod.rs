@@ -29,13 +29,13 @@ use ipnet::Ipv4Net;
 
 use crate::anomaly::Anomaly;
 use crate::config::{AnnounceMethod, NetworkKind, OspfConfig};
-use crate::database::{Database, FloodState};
+use crate::database::{FloodState, LsaDatabase};
 use crate::error::OspfError;
-use crate::limits::{MAX_ANOMALIES, MAX_PREFIXES, MIN_EXTRA_HELLO_GAP, SHUTDOWN_TIMEOUT};
+use crate::limits::{MAX_ANOMALIES, MAX_PREFIXES, MIN_EARLY_HELLO_GAP, SHUTDOWN_TIMEOUT};
 use crate::metric::{Metric, OspfTerm};
-use crate::neighbour::{LocalParams, Neighbour, NeighbourState};
-use crate::wire::lsa::{self, FLAG_E, FLAG_H, Lsa, LsaKey, RouterLink};
-use crate::wire::{ALL_D_ROUTERS, ALL_SPF_ROUTERS, Body, Hello, max_body_len};
+use crate::neighbour::{LocalRouterParams, Neighbour, NeighbourState};
+use crate::wire::lsa::{self, Lsa, LsaKey, ROUTER_FLAG_EXTERNAL, ROUTER_FLAG_HOST, RouterLink};
+use crate::wire::{ALL_D_ROUTERS, ALL_SPF_ROUTERS, Hello, PacketBody, max_body_len};
 
 #[derive(Debug, Clone, Copy)]
 pub enum Input<'a> {
@@ -131,7 +131,7 @@ pub struct AnnouncementStatus {
     pub metric: Metric,
     pub flood_state: FloodState,
     /// Set while the LSA is delayed because its previous change was too recent.
-    pub delayed_until: Option<Instant>,
+    pub flood_delayed_until: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,9 +143,9 @@ pub struct NeighbourStatus {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Route {
-    /// The newest term seen, kept after withdrawal.
-    term: OspfTerm,
+struct PrefixState {
+    /// Kept after a withdrawal, so that an older term cannot announce the prefix again.
+    newest_term: OspfTerm,
     /// `None` after withdrawal.
     metric: Option<Metric>,
 }
@@ -165,8 +165,8 @@ pub struct Speaker {
     link: Option<LinkInfo>,
     neighbours: BTreeMap<Ipv4Addr, Neighbour>,
     designated_routers: DesignatedRouters,
-    database: Database,
-    routes: BTreeMap<Ipv4Net, Route>,
+    database: LsaDatabase,
+    prefix_states: BTreeMap<Ipv4Net, PrefixState>,
     anomalies: Vec<Anomaly>,
     next_hello_at: Option<Instant>,
     last_hello_at: Option<Instant>,
@@ -186,14 +186,14 @@ impl Speaker {
     pub fn new(config: OspfConfig, now: Instant, epoch: u32) -> Result<Self, OspfError> {
         config.validate()?;
         Ok(Self {
-            database: Database::new(config.min_ls_interval, epoch),
+            database: LsaDatabase::new(config.min_ls_interval, epoch),
             config,
             started_at: now,
             sequence_seed: epoch,
             link: None,
             neighbours: BTreeMap::new(),
             designated_routers: DesignatedRouters::default(),
-            routes: BTreeMap::new(),
+            prefix_states: BTreeMap::new(),
             anomalies: Vec::new(),
             next_hello_at: None,
             last_hello_at: None,
@@ -232,7 +232,7 @@ impl Speaker {
             Input::Announce { .. } | Input::Tick => {}
         }
         self.handle_timers(now);
-        self.reconcile(now);
+        self.reconcile_adjacencies_and_lsas(now);
     }
 
     pub fn poll_effect(&mut self) -> Option<Effect> {
@@ -253,8 +253,8 @@ impl Speaker {
         timers.into_iter().flatten().chain(neighbours).min()
     }
 
-    /// Becomes true after `Input::Shutdown`, once all LSAs are flushed, the speaker is detached, or
-    /// `SHUTDOWN_TIMEOUT` has passed.
+    /// Becomes true after `Input::Shutdown`, once all LSAs are flushed, no neighbour is left to
+    /// flood them, or `SHUTDOWN_TIMEOUT` has passed.
     pub fn has_stopped(&self) -> bool {
         self.has_stopped
     }
@@ -280,8 +280,8 @@ impl Speaker {
 
     /// Omits withdrawn prefixes.
     pub fn announcements(&self) -> BTreeMap<Ipv4Net, AnnouncementStatus> {
-        let announced = |(prefix, route): (&Ipv4Net, &Route)| {
-            let key = match self.config.method {
+        let announced = |(prefix, route): (&Ipv4Net, &PrefixState)| {
+            let key = match self.config.announce_method {
                 AnnounceMethod::External { .. } => self.external_lsa_key(*prefix),
                 AnnounceMethod::StubLink { .. } => self.router_lsa_key(),
             };
@@ -291,14 +291,14 @@ impl Speaker {
             Some((
                 *prefix,
                 AnnouncementStatus {
-                    term: route.term,
+                    term: route.newest_term,
                     metric: route.metric?,
                     flood_state,
-                    delayed_until: due,
+                    flood_delayed_until: due,
                 },
             ))
         };
-        self.routes.iter().filter_map(announced).collect()
+        self.prefix_states.iter().filter_map(announced).collect()
     }
 
     pub fn anomalies(&self) -> &[Anomaly] {
@@ -306,45 +306,49 @@ impl Speaker {
     }
 
     fn announce(&mut self, prefix: Ipv4Net, term: OspfTerm, metric: Metric) {
-        let known = self.routes.get(&prefix).map(|route| route.term);
+        let known = self.prefix_states.get(&prefix).map(|route| route.newest_term);
         if let Some(known) = known.filter(|known| *known > term) {
             return self.report_anomaly(Anomaly::StaleTerm {
                 prefix,
-                requested: term,
-                newest: known,
+                requested_term: term,
+                newest_term: known,
             });
         }
-        if known.is_none() && self.routes.len() >= MAX_PREFIXES {
+        if known.is_none() && self.prefix_states.len() >= MAX_PREFIXES {
             return self.report_anomaly(Anomaly::TooManyPrefixes { prefix });
         }
-        if let AnnounceMethod::External { tag } = self.config.method {
-            let shares_lsa_id = |(other, route): (&Ipv4Net, &Route)| {
+        if let AnnounceMethod::External { tag } = self.config.announce_method {
+            let shares_lsa_id = |(other, route): (&Ipv4Net, &PrefixState)| {
                 route.metric.is_some() && *other != prefix && other.addr() == prefix.addr()
             };
-            if let Some((other, _)) = self.routes.iter().find(|route| shares_lsa_id(*route)) {
-                return self.report_anomaly(Anomaly::LsaIdConflict { prefix, announced: *other });
+            if let Some((other, _)) = self.prefix_states.iter().find(|route| shares_lsa_id(*route))
+            {
+                return self
+                    .report_anomaly(Anomaly::LsaIdConflict { prefix, conflicting_prefix: *other });
             }
             let body = lsa::encode_external_body(prefix, metric, tag);
-            self.database.set_desired(
+            self.database.set_desired_content(
                 self.external_lsa_key(prefix),
-                self.config.area_options(),
+                self.config.area_option_bits(),
                 body,
             );
         }
         self.anomalies.retain(|anomaly| anomaly.prefix() != Some(prefix));
-        self.routes.insert(prefix, Route { term, metric: Some(metric) });
+        self.prefix_states.insert(prefix, PrefixState { newest_term: term, metric: Some(metric) });
     }
 
     fn withdraw(&mut self, prefix: Ipv4Net) {
-        let metric = self.routes.get_mut(&prefix).and_then(|route| route.metric.take());
-        if metric.is_some() && matches!(self.config.method, AnnounceMethod::External { .. }) {
+        let metric = self.prefix_states.get_mut(&prefix).and_then(|route| route.metric.take());
+        if metric.is_some()
+            && matches!(self.config.announce_method, AnnounceMethod::External { .. })
+        {
             self.database.withdraw(&self.external_lsa_key(prefix));
         }
     }
 
     fn external_lsa_key(&self, prefix: Ipv4Net) -> LsaKey {
         LsaKey {
-            ls_type: lsa::TYPE_AS_EXTERNAL,
+            ls_type: lsa::LS_TYPE_AS_EXTERNAL,
             link_state_id: prefix.network(),
             advertising_router: self.config.router_id,
         }
@@ -352,7 +356,7 @@ impl Speaker {
 
     fn router_lsa_key(&self) -> LsaKey {
         let id = self.config.router_id;
-        LsaKey { ls_type: lsa::TYPE_ROUTER, link_state_id: id, advertising_router: id }
+        LsaKey { ls_type: lsa::LS_TYPE_ROUTER, link_state_id: id, advertising_router: id }
     }
 
     fn report_anomaly(&mut self, anomaly: Anomaly) {
@@ -379,7 +383,7 @@ impl Speaker {
         let retransmit = |n: &mut Neighbour| Some((n.address, n.poll_retransmission(now, local)?));
         let retransmissions: Vec<_> = self.neighbours.values_mut().filter_map(retransmit).collect();
         for (address, body) in retransmissions {
-            self.send(now, self.neighbour_destination(address), &body);
+            self.queue_packet(now, self.neighbour_destination(address), &body);
         }
         for (neighbour, lsas) in self.database.poll_retransmissions(now) {
             if let Some(address) = self.neighbours.get(&neighbour).map(|n| n.address) {
@@ -397,8 +401,8 @@ impl Speaker {
         let DesignatedRouters { dr, bdr } = self.designated_routers;
         let hello = Hello {
             mask: link.address.netmask(),
-            hello_interval: self.config.hello_seconds(),
-            options: self.config.area_options(),
+            hello_interval: self.config.hello_interval_secs(),
+            options: self.config.area_option_bits(),
             priority: 0,
             dead_interval: self.config.dead_interval.as_secs() as u32,
             dr: dr.unwrap_or(Ipv4Addr::UNSPECIFIED),
@@ -407,16 +411,17 @@ impl Speaker {
         };
         self.last_hello_at = Some(now);
         self.next_hello_at = Some(now + self.config.hello_interval);
-        self.send(now, ALL_SPF_ROUTERS, &Body::Hello(hello));
+        self.queue_packet(now, ALL_SPF_ROUTERS, &PacketBody::Hello(hello));
     }
 
-    /// Rate-limited by `MIN_EXTRA_HELLO_GAP`.
+    /// Brings the next hello forward to now, but keeps `MIN_EARLY_HELLO_GAP` after the previous
+    /// hello.
     fn schedule_early_hello(&mut self, now: Instant) {
-        let earliest = self.last_hello_at.map_or(now, |last| now.max(last + MIN_EXTRA_HELLO_GAP));
+        let earliest = self.last_hello_at.map_or(now, |last| now.max(last + MIN_EARLY_HELLO_GAP));
         self.next_hello_at = Some(self.next_hello_at.map_or(earliest, |at| at.min(earliest)));
     }
 
-    fn reconcile(&mut self, now: Instant) {
+    fn reconcile_adjacencies_and_lsas(&mut self, now: Instant) {
         let Some(link) = self.link else {
             self.database.forget_instances();
             self.has_stopped |= self.shutdown_deadline.is_some();
@@ -424,16 +429,20 @@ impl Speaker {
         };
         self.elect_designated_routers();
         self.update_adjacencies(now, link);
-        let adjacent = self.neighbours.values().filter(|n| n.is_adjacent()).map(|n| n.id);
+        let adjacent = self.neighbours.values().filter(|n| n.is_adjacent()).map(|n| n.router_id);
         let adjacent: BTreeSet<_> = adjacent.collect();
         if adjacent.is_empty() {
             self.database.forget_instances();
         }
-        self.database.retain_neighbours(&adjacent);
+        self.database.retain_pending_acks_from(&adjacent);
         if self.is_attached() {
             if self.shutdown_deadline.is_none() {
                 let body = self.router_lsa_body(link);
-                self.database.set_desired(self.router_lsa_key(), self.config.area_options(), body);
+                self.database.set_desired_content(
+                    self.router_lsa_key(),
+                    self.config.area_option_bits(),
+                    body,
+                );
             }
             let floods = self.database.poll_floods(now, &adjacent);
             self.send_lsas(now, link, self.flood_destination(), &floods);
@@ -472,7 +481,7 @@ impl Speaker {
             let neighbours = self.neighbours.values();
             neighbours.filter(|n| n.priority > 0 && n.state >= NeighbourState::TwoWay)
         };
-        let rank = |n: &&Neighbour| (n.priority, n.id);
+        let rank = |n: &&Neighbour| (n.priority, n.router_id);
         let claims_dr = |n: &&Neighbour| n.dr == n.address;
         let bdr =
             eligible().filter(|n| !claims_dr(n)).max_by_key(|n| (n.bdr == n.address, rank(n)));
@@ -500,7 +509,7 @@ impl Speaker {
             }
         }
         for (address, body) in sends {
-            self.send(now, self.neighbour_destination(address), &body);
+            self.queue_packet(now, self.neighbour_destination(address), &body);
         }
     }
 
@@ -524,9 +533,10 @@ impl Speaker {
         let mut links: Vec<_> = self
             .attached_neighbours()
             .map(|neighbour| match self.config.network_kind {
-                NetworkKind::PointToPoint => {
-                    RouterLink::PointToPoint { neighbour_id: neighbour.id, local_address: address }
-                }
+                NetworkKind::PointToPoint => RouterLink::PointToPoint {
+                    neighbour_id: neighbour.router_id,
+                    local_address: address,
+                },
                 NetworkKind::Broadcast => {
                     RouterLink::Transit { dr: neighbour.address, local_address: address }
                 }
@@ -535,18 +545,18 @@ impl Speaker {
         if self.config.network_kind == NetworkKind::PointToPoint {
             links.push(RouterLink::Stub { prefix: link.address.trunc(), metric: u16::MAX });
         }
-        let AnnounceMethod::StubLink { .. } = self.config.method else {
-            return lsa::encode_router_body(FLAG_H | FLAG_E, &links);
+        let AnnounceMethod::StubLink { .. } = self.config.announce_method else {
+            return lsa::encode_router_body(ROUTER_FLAG_HOST | ROUTER_FLAG_EXTERNAL, &links);
         };
-        links.extend(self.routes.iter().filter_map(|(prefix, route)| {
+        links.extend(self.prefix_states.iter().filter_map(|(prefix, route)| {
             Some(RouterLink::Stub { prefix: *prefix, metric: route.metric?.0 as u16 })
         }));
-        lsa::encode_router_body(FLAG_H, &links)
+        lsa::encode_router_body(ROUTER_FLAG_HOST, &links)
     }
 
-    fn local_params(&self, link: LinkInfo) -> LocalParams {
-        let options = self.config.area_options();
-        LocalParams { router_id: self.config.router_id, options, mtu: link.mtu }
+    fn local_params(&self, link: LinkInfo) -> LocalRouterParams {
+        let options = self.config.area_option_bits();
+        LocalRouterParams { router_id: self.config.router_id, options, mtu: link.mtu }
     }
 
     /// On point-to-point links, all packets go to AllSPFRouters (RFC 2328 section 8.1).
@@ -564,7 +574,7 @@ impl Speaker {
         }
     }
 
-    fn send(&mut self, now: Instant, to: Ipv4Addr, body: &Body<'_>) {
+    fn queue_packet(&mut self, now: Instant, to: Ipv4Addr, body: &PacketBody<'_>) {
         let crypto_sequence =
             self.sequence_seed.wrapping_add((now - self.started_at).as_secs() as u32);
         let (id, area) = (self.config.router_id, self.config.area);
@@ -583,7 +593,7 @@ impl Speaker {
             });
             // An LSA that is too long for one packet is sent alone, and the kernel fragments it.
             let (batch, remaining) = rest.split_at(fits.count().max(1));
-            self.send(now, to, &Body::Update(batch.to_vec()));
+            self.queue_packet(now, to, &PacketBody::Update(batch.to_vec()));
             rest = remaining;
         }
     }

@@ -13,13 +13,13 @@ use crate::limits::MAX_NEIGHBOURS;
 use crate::neighbour::{Neighbour, NeighbourState};
 use crate::wire::lsa::{LSA_HEADER_LEN, Lsa, LsaHeader, LsaKey};
 use crate::wire::{
-    Body, DatabaseDescription, Header, Hello, OPTION_E, OPTION_N, auth, max_body_len,
+    DatabaseDescription, Hello, OPTION_E, OPTION_N, PacketBody, PacketHeader, auth, max_body_len,
 };
 
 struct ValidatedPacket<'a> {
     router_id: Ipv4Addr,
     crypto_sequence: Option<u32>,
-    body: Body<'a>,
+    body: PacketBody<'a>,
 }
 
 impl Speaker {
@@ -30,24 +30,24 @@ impl Speaker {
             Err(anomaly) => return self.report_anomaly(anomaly),
         };
         let id = packet.router_id;
-        if let Body::Hello(hello) = packet.body {
+        if let PacketBody::Hello(hello) = packet.body {
             match self.find_hello_mismatch(link, from, &hello) {
                 Some(anomaly) => self.report_anomaly(anomaly),
                 None => self.handle_hello(now, from, id, &hello),
             }
         } else if self.neighbours.get(&id).is_some_and(|n| n.address == from) {
             match packet.body {
-                Body::Description(description) => {
+                PacketBody::Description(description) => {
                     self.handle_description(now, link, id, &description);
                 }
-                Body::Request(keys) => self.handle_ls_request(now, link, id, keys),
-                Body::Update(lsas) => self.handle_ls_update(now, link, id, &lsas),
-                Body::Ack(headers) => {
+                PacketBody::Request(keys) => self.handle_ls_request(now, link, id, keys),
+                PacketBody::Update(lsas) => self.handle_ls_update(now, link, id, &lsas),
+                PacketBody::Ack(headers) => {
                     for header in &headers {
                         self.database.handle_ack(id, header);
                     }
                 }
-                Body::Hello(_) => {}
+                PacketBody::Hello(_) => {}
             }
         }
         if let (Some(crypto_sequence), Some(neighbour)) =
@@ -57,8 +57,8 @@ impl Speaker {
         }
     }
 
-    /// Runs the checks common to all packet types (RFC 2328 section 8.2). Each failure has its own
-    /// anomaly for the operator.
+    /// Runs the checks common to all packet types (RFC 2328 section 8.2). The error tells the
+    /// operator which check has failed.
     fn validate_packet<'a>(
         &self,
         link: LinkInfo,
@@ -69,13 +69,13 @@ impl Speaker {
         if self.config.network_kind == NetworkKind::Broadcast && !link.address.contains(&from) {
             return Err(Anomaly::SubnetMismatch { from, ours: link.address });
         }
-        let header = Header::decode(octets).map_err(to_anomaly)?;
+        let header = PacketHeader::decode(octets).map_err(to_anomaly)?;
         let (ours, theirs) = (self.config.area, header.area);
         if ours != theirs {
             return Err(Anomaly::AreaMismatch { from, ours, theirs });
         }
         let crypto_sequence =
-            auth::verify(&header, octets, &self.config.auth_keys).map_err(to_anomaly)?;
+            auth::verify_packet(&header, octets, &self.config.auth_keys).map_err(to_anomaly)?;
         let router_id = header.router_id;
         if router_id == self.config.router_id {
             return Err(Anomaly::DuplicateRouterId { from: Some(from) });
@@ -85,7 +85,7 @@ impl Speaker {
             let reason = "its packet is a replay, or its clock was set back while it restarted";
             return Err(Anomaly::AuthenticationFailed { from, reason });
         }
-        let body = Body::decode(&header, octets).map_err(to_anomaly)?;
+        let body = PacketBody::decode(&header, octets).map_err(to_anomaly)?;
         Ok(ValidatedPacket { router_id, crypto_sequence, body })
     }
 
@@ -95,7 +95,7 @@ impl Speaker {
         from: Ipv4Addr,
         hello: &Hello,
     ) -> Option<Anomaly> {
-        let (ours, theirs) = (self.config.hello_seconds(), hello.hello_interval);
+        let (ours, theirs) = (self.config.hello_interval_secs(), hello.hello_interval);
         // A router with sub-second hellos sends 0, and does not check the intervals of others.
         if ours != theirs && ours != 0 && theirs != 0 {
             return Some(Anomaly::HelloIntervalMismatch { from, ours, theirs });
@@ -109,7 +109,7 @@ impl Speaker {
             return Some(Anomaly::SubnetMismatch { from, ours: link.address });
         }
         let area_bits = OPTION_E | OPTION_N;
-        (hello.options & area_bits != self.config.area_options())
+        (hello.options & area_bits != self.config.area_option_bits())
             .then_some(Anomaly::AreaKindMismatch { from })
     }
 
@@ -180,7 +180,7 @@ impl Speaker {
                 .retain(|f| f.sender() != Some(from) || !matches!(f, Anomaly::MtuMismatch { .. }));
         }
         for response in responses {
-            self.send(now, self.neighbour_destination(from), &response);
+            self.queue_packet(now, self.neighbour_destination(from), &response);
         }
     }
 
@@ -198,7 +198,7 @@ impl Speaker {
         } else {
             // BadLSReq: the neighbour requested an LSA that is not in the database.
             let description = neighbour.start_exchange(now, local);
-            self.send(now, self.neighbour_destination(address), &description);
+            self.queue_packet(now, self.neighbour_destination(address), &description);
         }
     }
 
@@ -231,13 +231,13 @@ impl Speaker {
         let next =
             self.neighbours.get_mut(&id).and_then(|n| n.handle_received_lsas(now, local, keys));
         if let Some(request) = next {
-            self.send(now, self.neighbour_destination(address), &request);
+            self.queue_packet(now, self.neighbour_destination(address), &request);
         }
     }
 
     fn send_acks(&mut self, now: Instant, link: LinkInfo, headers: &[LsaHeader]) {
         for headers in headers.chunks((max_body_len(link.mtu) / LSA_HEADER_LEN).max(1)) {
-            self.send(now, self.flood_destination(), &Body::Ack(headers.to_vec()));
+            self.queue_packet(now, self.flood_destination(), &PacketBody::Ack(headers.to_vec()));
         }
     }
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use super::*;
 use crate::wire::lsa::{INITIAL_SEQUENCE, MAX_SEQUENCE};
-use crate::wire::{DD_INIT, DD_MASTER, DD_MORE, DatabaseDescription, Header, OPTION_E};
+use crate::wire::{DD_INIT, DD_MASTER, DD_MORE, DatabaseDescription, OPTION_E, PacketHeader};
 
 const LOCAL_ID: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 const PEER_ID: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 9);
-/// The first LSA sequence number of a speaker with epoch 1.
-const START_SEQUENCE: i32 = INITIAL_SEQUENCE + 1;
+/// A speaker adds its `epoch` argument to the initial sequence number, and the fixture passes 1.
+const FIRST_LSA_SEQUENCE: i32 = INITIAL_SEQUENCE + 1;
 const LOCAL_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 const PEER_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 2);
 
@@ -27,27 +27,29 @@ impl FakeRouter {
         Self { database: BTreeMap::new(), accepted_lsas: vec![], sends_acks: true, dd_sequence: 0 }
     }
 
-    fn handle_packet(&mut self, now: Instant, octets: &[u8]) -> Vec<Body<'static>> {
-        let header = Header::decode(octets).unwrap();
-        match Body::decode(&header, octets).unwrap() {
-            Body::Hello(hello) => vec![Body::Hello(Hello { neighbours: vec![LOCAL_ID], ..hello })],
-            Body::Description(theirs) => self.handle_description(&theirs),
-            Body::Request(keys) => {
-                let lsas = keys.iter().map(|key| self.database[key].1.clone()).collect();
-                vec![Body::Update(lsas)]
+    fn handle_packet(&mut self, now: Instant, octets: &[u8]) -> Vec<PacketBody<'static>> {
+        let header = PacketHeader::decode(octets).unwrap();
+        match PacketBody::decode(&header, octets).unwrap() {
+            PacketBody::Hello(hello) => {
+                vec![PacketBody::Hello(Hello { neighbours: vec![LOCAL_ID], ..hello })]
             }
-            Body::Update(lsas) => {
+            PacketBody::Description(theirs) => self.handle_description(&theirs),
+            PacketBody::Request(keys) => {
+                let lsas = keys.iter().map(|key| self.database[key].1.clone()).collect();
+                vec![PacketBody::Update(lsas)]
+            }
+            PacketBody::Update(lsas) => {
                 let acks: Vec<_> =
                     lsas.iter().filter_map(|lsa| self.accept_lsa(now, lsa)).collect();
-                if self.sends_acks { vec![Body::Ack(acks)] } else { vec![] }
+                if self.sends_acks { vec![PacketBody::Ack(acks)] } else { vec![] }
             }
-            Body::Ack(_) => vec![],
+            PacketBody::Ack(_) => vec![],
         }
     }
 
     /// The fake router is always the master of the exchange, and sends its whole database in one
     /// description.
-    fn handle_description(&mut self, theirs: &DatabaseDescription) -> Vec<Body<'static>> {
+    fn handle_description(&mut self, theirs: &DatabaseDescription) -> Vec<PacketBody<'static>> {
         let (flags, headers) = match theirs.flags & DD_INIT {
             DD_INIT => {
                 self.dd_sequence = (self.dd_sequence / 100 + 1) * 100;
@@ -68,7 +70,7 @@ impl FakeRouter {
             sequence,
             lsa_headers: headers,
         };
-        vec![Body::Description(ours)]
+        vec![PacketBody::Description(ours)]
     }
 
     /// Drops a newer LSA that comes within a second of the last one (RFC 2328 section 13, step 5a).
@@ -129,7 +131,7 @@ impl Fixture {
         }
     }
 
-    fn send_to_speaker(&mut self, id: Ipv4Addr, body: &Body<'_>) {
+    fn send_to_speaker(&mut self, id: Ipv4Addr, body: &PacketBody<'_>) {
         let octets = body.encode(id, Ipv4Addr::UNSPECIFIED, &[], 0);
         self.speaker.step(self.now, Input::Received { from: PEER_ADDRESS, octets: &octets });
     }
@@ -161,7 +163,7 @@ impl Fixture {
     /// Simulates an LSA that an earlier run of the speaker left in the router's database.
     fn insert_stale_lsa(&mut self, sequence: i32, address: Ipv4Addr) -> LsaKey {
         let key = LsaKey {
-            ls_type: lsa::TYPE_AS_EXTERNAL,
+            ls_type: lsa::LS_TYPE_AS_EXTERNAL,
             link_state_id: address,
             advertising_router: LOCAL_ID,
         };
@@ -212,11 +214,14 @@ fn early_announcement_is_flooded_once_after_adjacency() {
         fixture.router.accepted_lsas.iter().map(|(_, lsa)| lsa.header().key.ls_type).collect();
     assert_eq!(
         kinds,
-        [lsa::TYPE_ROUTER, lsa::TYPE_AS_EXTERNAL],
+        [lsa::LS_TYPE_ROUTER, lsa::LS_TYPE_AS_EXTERNAL],
         "each once, none corrected afterwards"
     );
-    assert_eq!(fixture.router.accepted_lsas[0].1.body()[0], FLAG_H | FLAG_E);
-    assert_eq!(fixture.accepted_external_lsas()[0].1, START_SEQUENCE);
+    assert_eq!(
+        fixture.router.accepted_lsas[0].1.body()[0],
+        ROUTER_FLAG_HOST | ROUTER_FLAG_EXTERNAL
+    );
+    assert_eq!(fixture.accepted_external_lsas()[0].1, FIRST_LSA_SEQUENCE);
     assert_eq!(fixture.accepted_external_lsas()[0].2, Some(0xff_fffe - 5));
 }
 
@@ -231,7 +236,7 @@ fn changes_within_min_ls_interval_are_delayed_and_coalesced() {
     }
     assert_eq!(fixture.flood_state(), FloodState::Waiting);
     assert_eq!(
-        fixture.speaker.announcements()[&service_prefix()].delayed_until,
+        fixture.speaker.announcements()[&service_prefix()].flood_delayed_until,
         Some(started_at + seconds(5))
     );
     fixture.advance_time(seconds(10));
@@ -260,7 +265,7 @@ fn withdrawn_prefix_is_flushed_and_reannounced_with_next_sequence() {
     assert_eq!(fixture.accepted_external_lsas().len(), 2, "an older term never comes back");
     assert!(matches!(fixture.speaker.anomalies(), [Anomaly::StaleTerm { .. }]));
     fixture.announce(6);
-    assert_eq!(fixture.accepted_external_lsas()[2].1, START_SEQUENCE + 1);
+    assert_eq!(fixture.accepted_external_lsas()[2].1, FIRST_LSA_SEQUENCE + 1);
 }
 
 #[test]
@@ -279,11 +284,11 @@ fn flushed_lsa_with_higher_sequence_is_superseded_immediately() {
     let mut fixture = Fixture::new(|_| {});
     fixture.advance_time(seconds(20));
     fixture.announce(8);
-    let key = fixture.insert_stale_lsa(START_SEQUENCE + 40, service_prefix().addr());
+    let key = fixture.insert_stale_lsa(FIRST_LSA_SEQUENCE + 40, service_prefix().addr());
     let (_, flushed) = fixture.router.database.remove(&key).unwrap();
-    fixture.send_to_speaker(PEER_ID, &Body::Update(vec![flushed.with_age(3_600)]));
+    fixture.send_to_speaker(PEER_ID, &PacketBody::Update(vec![flushed.with_age(3_600)]));
     fixture.advance_time(Duration::from_millis(1));
-    assert_eq!(fixture.router.database[&key].1.header().sequence, START_SEQUENCE + 41);
+    assert_eq!(fixture.router.database[&key].1.header().sequence, FIRST_LSA_SEQUENCE + 41);
     assert_eq!(fixture.speaker.anomalies(), []);
 }
 
@@ -298,7 +303,7 @@ fn lsa_at_max_sequence_is_flushed_before_wrapping() {
         .iter()
         .map(|(_, number, metric)| (*number, *metric))
         .collect();
-    assert_eq!(accepted, [(MAX_SEQUENCE, None), (START_SEQUENCE, Some(0xff_fffe - 8))]);
+    assert_eq!(accepted, [(MAX_SEQUENCE, None), (FIRST_LSA_SEQUENCE, Some(0xff_fffe - 8))]);
     assert!(fixture.router.database.contains_key(&key));
 }
 
@@ -344,7 +349,7 @@ fn lsa_is_refreshed_every_30_minutes() {
 fn duplicate_router_id_is_reported_on_and_off_link() {
     let mut fixture = Fixture::new(|_| {});
     fixture.advance_time(seconds(20));
-    fixture.send_to_speaker(LOCAL_ID, &Body::Ack(vec![]));
+    fixture.send_to_speaker(LOCAL_ID, &PacketBody::Ack(vec![]));
     assert_eq!(
         fixture.speaker.anomalies(),
         [Anomaly::DuplicateRouterId { from: Some(PEER_ADDRESS) }]
@@ -357,7 +362,7 @@ fn duplicate_router_id_is_reported_on_and_off_link() {
         let (_, last, _) = fixture.accepted_external_lsas().last().copied().unwrap();
         let key = fixture.insert_stale_lsa(last + 1, service_prefix().addr());
         let theirs = fixture.router.database[&key].1.clone();
-        fixture.send_to_speaker(PEER_ID, &Body::Update(vec![theirs]));
+        fixture.send_to_speaker(PEER_ID, &PacketBody::Update(vec![theirs]));
         fixture.advance_time(seconds(10));
     }
     assert_eq!(fixture.speaker.anomalies(), [Anomaly::DuplicateRouterId { from: None }]);
@@ -410,7 +415,9 @@ fn silent_neighbour_is_dropped_and_resynchronized_on_return() {
 
 #[test]
 fn stub_link_metric_encodes_term() {
-    let mut fixture = Fixture::new(|config| config.method = AnnounceMethod::StubLink { step: 100 });
+    let mut fixture = Fixture::new(|config| {
+        config.announce_method = AnnounceMethod::StubLink { metric_step: 100 }
+    });
     fixture.advance_time(seconds(20));
     fixture.announce(5);
     fixture.advance_time(seconds(10));
@@ -423,5 +430,5 @@ fn stub_link_metric_encodes_term() {
         &(0xffff_u16 - 500).to_be_bytes(),
     ];
     assert!(lsa.body().ends_with(&stub.concat()), "{:?}", lsa.body());
-    assert_eq!(lsa.body()[0], FLAG_H, "the E bit must be clear");
+    assert_eq!(lsa.body()[0], ROUTER_FLAG_HOST, "the E bit must be clear");
 }

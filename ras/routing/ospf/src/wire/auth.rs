@@ -11,7 +11,7 @@ use hmac::{Hmac, Mac as _};
 use md5::Md5;
 use sha2::Sha256;
 
-use super::{HEADER_LEN, Header, PacketError};
+use super::{HEADER_LEN, PacketError, PacketHeader};
 
 pub(crate) const MAX_DIGEST_LEN: usize = 32;
 
@@ -19,7 +19,7 @@ pub(crate) const MAX_DIGEST_LEN: usize = 32;
 const APAD: [u8; 4] = [0x87, 0x8f, 0xe1, 0xf3];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Algorithm {
+pub enum AuthAlgorithm {
     /// Keyed MD5, which every router supports.
     Md5,
     /// Defined in RFC 5709.
@@ -28,19 +28,19 @@ pub enum Algorithm {
 
 /// A key that the routers of the link share.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Key {
+pub struct OspfAuthKey {
     id: u8,
-    algorithm: Algorithm,
+    algorithm: AuthAlgorithm,
     secret: Vec<u8>,
 }
 
-impl fmt::Debug for Key {
+impl fmt::Debug for OspfAuthKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Key({}, {:?}, hidden)", self.id, self.algorithm)
     }
 }
 
-impl Algorithm {
+impl AuthAlgorithm {
     /// In octets. This is also the longest allowed secret, because implementations disagree about
     /// how to handle a longer one.
     pub fn digest_len(self) -> usize {
@@ -51,22 +51,22 @@ impl Algorithm {
     }
 }
 
-impl Key {
+impl OspfAuthKey {
     /// Returns `None` if the secret is empty or longer than the algorithm's digest.
-    pub fn new(id: u8, algorithm: Algorithm, secret: &[u8]) -> Option<Self> {
+    pub fn new(id: u8, algorithm: AuthAlgorithm, secret: &[u8]) -> Option<Self> {
         let fits = (1..=algorithm.digest_len()).contains(&secret.len());
         fits.then(|| Self { id, algorithm, secret: secret.to_vec() })
     }
 
     fn digest(&self, packet: &[u8]) -> Vec<u8> {
         match self.algorithm {
-            Algorithm::Md5 => {
+            AuthAlgorithm::Md5 => {
                 let mut padded = [0; 16];
                 padded.iter_mut().zip(&self.secret).for_each(|(to, from)| *to = *from);
                 Md5::new().chain_update(packet).chain_update(padded).finalize().to_vec()
             }
             // An HMAC takes keys of any length, so this never fails.
-            Algorithm::HmacSha256 => Hmac::<Sha256>::new_from_slice(&self.secret)
+            AuthAlgorithm::HmacSha256 => Hmac::<Sha256>::new_from_slice(&self.secret)
                 .map(|mac| mac.chain_update(packet).chain_update(APAD.repeat(8)))
                 .map(|mac| mac.finalize().into_bytes().to_vec())
                 .unwrap_or_default(),
@@ -89,7 +89,7 @@ impl Key {
 /// zero.
 pub(crate) fn sign_or_checksum(
     mut packet: Vec<u8>,
-    key: Option<&Key>,
+    key: Option<&OspfAuthKey>,
     crypto_sequence: u32,
 ) -> Vec<u8> {
     let Some(key) = key else {
@@ -113,7 +113,11 @@ pub(crate) fn sign_or_checksum(
 /// Returns `PacketError::Malformed` for a wrong length or checksum, and
 /// `PacketError::Authentication` if the authentication type, key id, algorithm or digest does not
 /// match `keys`.
-pub fn verify(header: &Header, octets: &[u8], keys: &[Key]) -> Result<Option<u32>, PacketError> {
+pub fn verify_packet(
+    header: &PacketHeader,
+    octets: &[u8],
+    keys: &[OspfAuthKey],
+) -> Result<Option<u32>, PacketError> {
     let (Some(packet), Some(&[kind_high, kind, _, _, id, length, a, b, c, d])) = (
         octets.get(..header.length.max(HEADER_LEN)),
         octets.get(14..HEADER_LEN).and_then(<[u8]>::first_chunk::<10>),
@@ -167,38 +171,39 @@ fn checksum(packet: &[u8]) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::Body;
+    use crate::wire::PacketBody;
     use std::net::Ipv4Addr;
 
-    fn hmac_key(id: u8, secret: &[u8]) -> Key {
-        Key::new(id, Algorithm::HmacSha256, secret).unwrap()
+    fn hmac_key(id: u8, secret: &[u8]) -> OspfAuthKey {
+        OspfAuthKey::new(id, AuthAlgorithm::HmacSha256, secret).unwrap()
     }
 
     fn sign_and_verify(
-        signing_key: Option<&Key>,
-        accepted: &[&Key],
+        signing_key: Option<&OspfAuthKey>,
+        accepted: &[&OspfAuthKey],
     ) -> Result<Option<u32>, PacketError> {
         let (signing_key, id) = (Vec::from_iter(signing_key.cloned()), Ipv4Addr::LOCALHOST);
-        let accepted: Vec<Key> = accepted.iter().copied().cloned().collect();
-        let octets = Body::Ack(vec![]).encode(id, id, &signing_key, 5);
-        verify(&Header::decode(&octets).unwrap(), &octets, &accepted)
+        let accepted: Vec<OspfAuthKey> = accepted.iter().copied().cloned().collect();
+        let octets = PacketBody::Ack(vec![]).encode(id, id, &signing_key, 5);
+        verify_packet(&PacketHeader::decode(&octets).unwrap(), &octets, &accepted)
     }
 
     #[test]
     fn key_mismatch_reports_specific_cause() {
         let (ours, theirs) = (hmac_key(1, b"ours"), hmac_key(1, b"theirs"));
-        let cause = |signing_key: Option<&Key>, accepted: &[&Key]| match sign_and_verify(
-            signing_key,
-            accepted,
-        ) {
-            Err(PacketError::Authentication(cause)) => cause,
-            other => panic!("{other:?}"),
-        };
+        let cause =
+            |signing_key: Option<&OspfAuthKey>, accepted: &[&OspfAuthKey]| match sign_and_verify(
+                signing_key,
+                accepted,
+            ) {
+                Err(PacketError::Authentication(cause)) => cause,
+                other => panic!("{other:?}"),
+            };
         assert!(cause(Some(&theirs), &[&ours]).contains("secrets differ"));
         assert!(cause(None, &[&ours]).contains("uses none"));
         assert!(cause(Some(&theirs), &[]).contains("none is configured"));
         assert!(cause(Some(&hmac_key(2, b"ours")), &[&ours]).contains("key id"));
-        let md5 = Key::new(1, Algorithm::Md5, b"ours").unwrap();
+        let md5 = OspfAuthKey::new(1, AuthAlgorithm::Md5, b"ours").unwrap();
         assert!(cause(Some(&md5), &[&ours]).contains("another algorithm"));
     }
 
@@ -212,8 +217,8 @@ mod tests {
     #[test]
     fn key_hides_secret_in_debug_and_rejects_invalid_length() {
         assert!(!format!("{:?}", hmac_key(1, b"hush")).contains("hush"));
-        assert!(Key::new(1, Algorithm::Md5, b"").is_none());
-        assert!(Key::new(1, Algorithm::Md5, &[7; 17]).is_none());
-        assert!(Key::new(1, Algorithm::HmacSha256, &[7; 33]).is_none());
+        assert!(OspfAuthKey::new(1, AuthAlgorithm::Md5, b"").is_none());
+        assert!(OspfAuthKey::new(1, AuthAlgorithm::Md5, &[7; 17]).is_none());
+        assert!(OspfAuthKey::new(1, AuthAlgorithm::HmacSha256, &[7; 33]).is_none());
     }
 }

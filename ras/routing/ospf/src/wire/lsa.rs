@@ -7,27 +7,27 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use super::{PacketError, Reader};
+use super::{PacketError, PacketReader};
 use crate::limits::MAX_AGE;
 use crate::metric::Metric;
 
 pub const LSA_HEADER_LEN: usize = 20;
 
-pub const TYPE_ROUTER: u8 = 1;
+pub const LS_TYPE_ROUTER: u8 = 1;
 
-pub const TYPE_AS_EXTERNAL: u8 = 5;
+pub const LS_TYPE_AS_EXTERNAL: u8 = 5;
 
 /// `InitialSequenceNumber` of RFC 2328 section 12.1.6.
 pub const INITIAL_SEQUENCE: i32 = i32::MIN + 1;
 
-/// The last sequence number. After it, an LSA must be flushed before it can start again.
+/// An LSA that reaches this sequence number must be flushed before its numbering can start again.
 pub const MAX_SEQUENCE: i32 = i32::MAX;
 
-/// Router-LSA flag: the router originates external routes.
-pub const FLAG_E: u8 = 0x02;
+/// The E-bit of a router-LSA: the router originates external routes.
+pub const ROUTER_FLAG_EXTERNAL: u8 = 0x02;
 
-/// Router-LSA flag: the router is a host and must not carry transit traffic (RFC 8770).
-pub const FLAG_H: u8 = 0x80;
+/// The H-bit of a router-LSA: the router is a host and must not carry transit traffic (RFC 8770).
+pub const ROUTER_FLAG_HOST: u8 = 0x80;
 
 /// Identifies an LSA across all of its instances (RFC 2328 section 12.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -77,7 +77,7 @@ pub enum RouterLink {
 }
 
 impl LsaKey {
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, PacketError> {
+    pub(super) fn decode(reader: &mut PacketReader<'_>) -> Result<Self, PacketError> {
         let kind = reader.read_u32()?;
         let kind =
             u8::try_from(kind).map_err(|_| PacketError::Malformed("an LSA type is too high"))?;
@@ -96,7 +96,7 @@ impl LsaKey {
 }
 
 impl LsaHeader {
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, PacketError> {
+    pub(super) fn decode(reader: &mut PacketReader<'_>) -> Result<Self, PacketError> {
         let (age, options, kind) = (reader.read_u16()?, reader.read_u8()?, reader.read_u8()?);
         let key = LsaKey {
             ls_type: kind,
@@ -134,7 +134,7 @@ impl LsaHeader {
 }
 
 impl<'a> Lsa<'a> {
-    pub(super) fn decode(reader: &mut Reader<'a>) -> Result<Self, PacketError> {
+    pub(super) fn decode(reader: &mut PacketReader<'a>) -> Result<Self, PacketError> {
         let input = reader.0;
         let header = LsaHeader::decode(reader)?;
         let length = usize::from(header.length);
@@ -243,7 +243,11 @@ mod tests {
 
     fn router_lsa(sequence: i32, body: &[u8]) -> Lsa<'static> {
         Lsa::new(
-            LsaKey { ls_type: TYPE_ROUTER, link_state_id: LOCAL_ID, advertising_router: LOCAL_ID },
+            LsaKey {
+                ls_type: LS_TYPE_ROUTER,
+                link_state_id: LOCAL_ID,
+                advertising_router: LOCAL_ID,
+            },
             2,
             sequence,
             body,

@@ -1,16 +1,16 @@
 //! OSPFv2 packets (RFC 2328 appendix A.3): decoders that never panic, and encoders for our packets.
 //!
-//! Decoding has three steps: [`Header::decode`], then [`auth::verify`], then [`Body::decode`]. Each
-//! can refuse a packet for a different reason, and an operator needs to know which. A decoder
-//! allocates memory in proportion to the packet's real size, never according to a count field in
-//! it.
+//! Decoding has three steps: `PacketHeader::decode`, then `auth::verify_packet`, then
+//! `PacketBody::decode`. Each can refuse a packet for a different reason, and an operator needs to
+//! know which. A decoder allocates memory in proportion to the packet's real size, never according
+//! to a count field in the packet.
 
 pub mod auth;
 pub mod lsa;
 
 use std::net::Ipv4Addr;
 
-use auth::Key;
+use auth::OspfAuthKey;
 use lsa::{Lsa, LsaHeader, LsaKey};
 
 /// The multicast group of all OSPF routers on a link.
@@ -44,7 +44,7 @@ pub enum PacketError {
 
 /// The common packet header (RFC 2328 appendix A.3.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Header {
+pub struct PacketHeader {
     pub packet_type: u8,
     /// In octets, including the header but not the digest.
     pub length: usize,
@@ -85,7 +85,7 @@ pub struct DatabaseDescription {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Body<'a> {
+pub enum PacketBody<'a> {
     Hello(Hello),
     Description(DatabaseDescription),
     Request(Vec<LsaKey>),
@@ -93,9 +93,9 @@ pub enum Body<'a> {
     Ack(Vec<LsaHeader>),
 }
 
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
+pub(crate) struct PacketReader<'a>(pub(crate) &'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> PacketReader<'a> {
     pub(crate) fn take<const N: usize>(&mut self) -> Result<&'a [u8; N], PacketError> {
         let (first, rest) =
             self.0.split_first_chunk::<N>().ok_or(PacketError::Malformed("it is truncated"))?;
@@ -119,7 +119,7 @@ impl<'a> Reader<'a> {
         self.take::<4>().copied().map(Ipv4Addr::from)
     }
 
-    fn read_to_end<T>(
+    fn read_remaining_items<T>(
         &mut self,
         item: impl Fn(&mut Self) -> Result<T, PacketError>,
     ) -> Result<Vec<T>, PacketError> {
@@ -131,14 +131,14 @@ impl<'a> Reader<'a> {
     }
 }
 
-impl Header {
+impl PacketHeader {
     /// `octets` is the whole IP payload.
     ///
     /// # Errors
     ///
     /// Fails if the packet is truncated, is not OSPFv2, or has an invalid length field.
     pub fn decode(octets: &[u8]) -> Result<Self, PacketError> {
-        let mut reader = Reader(octets);
+        let mut reader = PacketReader(octets);
         if reader.read_u8()? != 2 {
             return Err(PacketError::Malformed("it is not OSPF version 2"));
         }
@@ -151,29 +151,29 @@ impl Header {
     }
 }
 
-impl<'a> Body<'a> {
+impl<'a> PacketBody<'a> {
     /// `octets` is the whole packet, which the caller must have authenticated.
     ///
     /// # Errors
     ///
     /// Fails if the packet type is unknown, or if the body is truncated or has an invalid length,
     /// count or LSA type.
-    pub fn decode(header: &Header, octets: &'a [u8]) -> Result<Self, PacketError> {
+    pub fn decode(header: &PacketHeader, octets: &'a [u8]) -> Result<Self, PacketError> {
         let body = octets.get(HEADER_LEN..header.length);
-        let mut reader = Reader(body.ok_or(PacketError::Malformed("its length is wrong"))?);
+        let mut reader = PacketReader(body.ok_or(PacketError::Malformed("its length is wrong"))?);
         match header.packet_type {
             1 => Hello::decode(&mut reader).map(Self::Hello),
             2 => DatabaseDescription::decode(&mut reader).map(Self::Description),
-            3 => reader.read_to_end(LsaKey::decode).map(Self::Request),
+            3 => reader.read_remaining_items(LsaKey::decode).map(Self::Request),
             4 => {
                 let count = reader.read_u32()?;
-                let lsas = reader.read_to_end(Lsa::decode)?;
+                let lsas = reader.read_remaining_items(Lsa::decode)?;
                 if usize::try_from(count) != Ok(lsas.len()) {
                     return Err(PacketError::Malformed("its count of LSAs is wrong"));
                 }
                 Ok(Self::Update(lsas))
             }
-            5 => reader.read_to_end(LsaHeader::decode).map(Self::Ack),
+            5 => reader.read_remaining_items(LsaHeader::decode).map(Self::Ack),
             _ => Err(PacketError::Malformed("its type is unknown")),
         }
     }
@@ -184,7 +184,7 @@ impl<'a> Body<'a> {
         &self,
         router_id: Ipv4Addr,
         area: Ipv4Addr,
-        keys: &[Key],
+        keys: &[OspfAuthKey],
         crypto_sequence: u32,
     ) -> Vec<u8> {
         let mut out = vec![2, self.packet_type(), 0, 0];
@@ -220,7 +220,7 @@ impl<'a> Body<'a> {
 }
 
 impl Hello {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, PacketError> {
+    fn decode(reader: &mut PacketReader<'_>) -> Result<Self, PacketError> {
         Ok(Self {
             mask: reader.read_address()?,
             hello_interval: reader.read_u16()?,
@@ -229,7 +229,7 @@ impl Hello {
             dead_interval: reader.read_u32()?,
             dr: reader.read_address()?,
             bdr: reader.read_address()?,
-            neighbours: reader.read_to_end(Reader::read_address)?,
+            neighbours: reader.read_remaining_items(PacketReader::read_address)?,
         })
     }
 
@@ -245,13 +245,13 @@ impl Hello {
 }
 
 impl DatabaseDescription {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, PacketError> {
+    fn decode(reader: &mut PacketReader<'_>) -> Result<Self, PacketError> {
         Ok(Self {
             mtu: reader.read_u16()?,
             options: reader.read_u8()?,
             flags: reader.read_u8()?,
             sequence: reader.read_u32()?,
-            lsa_headers: reader.read_to_end(LsaHeader::decode)?,
+            lsa_headers: reader.read_remaining_items(LsaHeader::decode)?,
         })
     }
 
@@ -271,13 +271,13 @@ pub(crate) fn max_body_len(mtu: u16) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::auth::{Algorithm, Key};
+    use crate::wire::auth::{AuthAlgorithm, OspfAuthKey};
 
     const LOCAL_ID: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 
-    fn sample_bodies() -> Vec<Body<'static>> {
+    fn sample_bodies() -> Vec<PacketBody<'static>> {
         let key = LsaKey {
-            ls_type: lsa::TYPE_ROUTER,
+            ls_type: lsa::LS_TYPE_ROUTER,
             link_state_id: LOCAL_ID,
             advertising_router: LOCAL_ID,
         };
@@ -301,26 +301,26 @@ mod tests {
             lsa_headers: vec![header; 2],
         };
         vec![
-            Body::Hello(hello),
-            Body::Description(description),
-            Body::Request(vec![header.key]),
-            Body::Update(vec![lsa; 2]),
-            Body::Ack(vec![header]),
+            PacketBody::Hello(hello),
+            PacketBody::Description(description),
+            PacketBody::Request(vec![header.key]),
+            PacketBody::Update(vec![lsa; 2]),
+            PacketBody::Ack(vec![header]),
         ]
     }
 
     #[test]
     fn packets_round_trip_with_every_authentication_type() {
-        let keys = [Algorithm::Md5, Algorithm::HmacSha256]
-            .map(|algorithm| vec![Key::new(3, algorithm, b"secret").unwrap()]);
+        let keys = [AuthAlgorithm::Md5, AuthAlgorithm::HmacSha256]
+            .map(|algorithm| vec![OspfAuthKey::new(3, algorithm, b"secret").unwrap()]);
         for keys in keys.iter().map(Vec::as_slice).chain([&[][..]]) {
             for body in sample_bodies() {
                 let octets = body.encode(LOCAL_ID, Ipv4Addr::UNSPECIFIED, keys, 99);
-                let header = Header::decode(&octets).unwrap();
+                let header = PacketHeader::decode(&octets).unwrap();
                 assert_eq!((header.router_id, header.area), (LOCAL_ID, Ipv4Addr::UNSPECIFIED));
-                let crypto_sequence = auth::verify(&header, &octets, keys).unwrap();
+                let crypto_sequence = auth::verify_packet(&header, &octets, keys).unwrap();
                 assert_eq!(crypto_sequence, (!keys.is_empty()).then_some(99));
-                assert_eq!(Body::decode(&header, &octets), Ok(body));
+                assert_eq!(PacketBody::decode(&header, &octets), Ok(body));
             }
         }
     }
@@ -330,7 +330,7 @@ mod tests {
         for body in sample_bodies() {
             let octets = body.encode(LOCAL_ID, LOCAL_ID, &[], 0);
             for length in 0..octets.len() {
-                assert!(Header::decode(&octets[..length]).is_err());
+                assert!(PacketHeader::decode(&octets[..length]).is_err());
             }
         }
     }

@@ -23,7 +23,7 @@ pub(crate) fn service_prefix(host: u8) -> Ipv4Net {
 }
 
 /// The router's namespace and daemons.
-pub(crate) struct Lab {
+pub(crate) struct RouterLab {
     namespace: Namespace,
     dir: tempfile::TempDir,
     daemons: Mutex<Vec<DaemonProcess>>,
@@ -47,7 +47,7 @@ pub(crate) struct Site {
     runtime: Runtime,
 }
 
-impl Lab {
+impl RouterLab {
     /// Returns `None` if this machine cannot run the test and skipping is allowed.
     pub(crate) fn new(program: &str) -> Option<Self> {
         if !has_root_and_programs(&[program]) {
@@ -89,12 +89,12 @@ impl Lab {
         site
     }
 
-    fn path(&self, file: &str) -> String {
+    fn temp_file_path(&self, file: &str) -> String {
         self.dir.path().join(file).display().to_string()
     }
 
     fn spawn_daemon(&self, program: &str, args: &[&str]) {
-        let log = File::create(self.path("log")).unwrap();
+        let log = File::create(self.temp_file_path("log")).unwrap();
         let mut command = Command::new(program);
         command.args(args).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.namespace.enter_on_spawn(&mut command).unwrap();
@@ -111,13 +111,14 @@ impl Lab {
         let bfd =
             "bfd\n profile fast\n  receive-interval 50\n  transmit-interval 50\n exit\nexit\n";
         self.start_frr_daemon("zebra", "", &[]);
-        self.start_frr_daemon("bfdd", bfd, &["--bfdctl", &self.path("bfdctl")]);
+        self.start_frr_daemon("bfdd", bfd, &["--bfdctl", &self.temp_file_path("bfdctl")]);
         self.start_frr_daemon("ospfd", config, &[]);
     }
 
     fn start_frr_daemon(&self, daemon: &str, config: &str, extra_args: &[&str]) {
-        let (dir, zserv) = (self.dir.path().display().to_string(), self.path("zserv"));
-        let (file, pid) = (self.path(&format!("{daemon}.conf")), self.path(daemon));
+        let (dir, zserv) = (self.dir.path().display().to_string(), self.temp_file_path("zserv"));
+        let (file, pid) =
+            (self.temp_file_path(&format!("{daemon}.conf")), self.temp_file_path(daemon));
         std::fs::write(&file, config).unwrap();
         let files = ["-f", &file, "-i", &pid, "-z", &zserv, "--vty_socket", &dir];
         let rest = ["-P", "0", "--log", "stdout"];
@@ -125,8 +126,8 @@ impl Lab {
             &format!("/usr/lib/frr/{daemon}"),
             &[&files[..], &rest[..], extra_args].concat(),
         );
-        // The other daemons get their interfaces from zebra, and take seconds to retry if its
-        // socket is missing.
+        // Wait for zebra's socket, because the other FRR daemons get their interfaces through it,
+        // and take seconds to retry if it is missing.
         self.wait_until("the socket of zebra", || Path::new(&zserv).exists());
     }
 
@@ -139,8 +140,8 @@ impl Lab {
              protocol ospf v2 lab {{ ipv4 {{ import all; }};\n area {number} {{ {area_config} \
              }}; }}\n"
         );
-        std::fs::write(self.path("bird.conf"), config).unwrap();
-        let (config, socket) = (self.path("bird.conf"), self.path("bird.ctl"));
+        std::fs::write(self.temp_file_path("bird.conf"), config).unwrap();
+        let (config, socket) = (self.temp_file_path("bird.conf"), self.temp_file_path("bird.ctl"));
         self.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
     }
 
@@ -150,7 +151,7 @@ impl Lab {
     }
 
     pub(crate) fn birdc(&self, command: &str) -> String {
-        let socket = self.path("bird.ctl");
+        let socket = self.temp_file_path("bird.ctl");
         capture_stdout(
             Command::new("/usr/sbin/birdc").args(["-s", &socket, "-r"]).args(command.split(' ')),
         )
@@ -175,7 +176,9 @@ impl Lab {
     fn wait_until(&self, description: &str, condition: impl Fn() -> bool) {
         Wait::new(description, WAIT_TIMEOUT)
             .with_proportional_interval()
-            .with_diagnostics(|| std::fs::read_to_string(self.path("log")).unwrap_or_default())
+            .with_diagnostics(|| {
+                std::fs::read_to_string(self.temp_file_path("log")).unwrap_or_default()
+            })
             .until(condition);
     }
 }
@@ -224,13 +227,13 @@ impl Site {
     }
 
     /// Works only for point-to-point sites.
-    pub(crate) fn establish_bfd_session(&self) -> tierce_bfd::SessionHandle {
+    pub(crate) fn establish_bfd_session(&self) -> tierce_bfd::BfdSessionHandle {
         let [a, b, c, _] = self.address.octets();
         let mut config = BfdConfig::new(Ipv4Addr::new(a, b, c, 1).into());
-        config.interval = Duration::from_millis(50);
+        config.packet_interval = Duration::from_millis(50);
         let spawn = || {
             let _runtime_guard = self.runtime.enter();
-            tierce_bfd::Session::spawn(config)
+            tierce_bfd::BfdSession::spawn(config)
         };
         let session = self.namespace.run_inside(spawn).unwrap().unwrap();
         let mut status = session.watch_status();

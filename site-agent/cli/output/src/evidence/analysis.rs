@@ -17,21 +17,19 @@ use super::clock::MonotonicTime;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServiceResponse {
     pub request_number: u64,
-    /// An index into the list of sites.
-    pub site: usize,
+    pub site_index: usize,
     pub term: u64,
     /// The earliest time at which the instance is known to have run.
     pub instance_started_at: MonotonicTime,
     /// A time at which the instance certainly ran: when it responded, or when the request was sent.
-    pub alive_at: MonotonicTime,
+    pub instance_alive_at: MonotonicTime,
     pub received_at: MonotonicTime,
 }
 
 /// The time during which one instance of the service certainly ran.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InstanceSpan {
-    /// An index into the list of sites.
-    pub site: usize,
+    pub site_index: usize,
     pub term: u64,
     pub start: MonotonicTime,
     pub end: MonotonicTime,
@@ -43,12 +41,19 @@ pub fn instance_spans<'a>(
 ) -> Vec<InstanceSpan> {
     let mut last_seen: BTreeMap<(MonotonicTime, usize, u64), MonotonicTime> = BTreeMap::new();
     for a in responses {
-        let last = last_seen.entry((a.instance_started_at, a.site, a.term)).or_insert(a.alive_at);
-        *last = (*last).max(a.alive_at);
+        let last = last_seen
+            .entry((a.instance_started_at, a.site_index, a.term))
+            .or_insert(a.instance_alive_at);
+        *last = (*last).max(a.instance_alive_at);
     }
     last_seen
         .into_iter()
-        .map(|((from, site, term), to)| InstanceSpan { site, term, start: from, end: to })
+        .map(|((from, site, term), to)| InstanceSpan {
+            site_index: site,
+            term,
+            start: from,
+            end: to,
+        })
         .collect()
 }
 
@@ -56,7 +61,7 @@ pub fn instance_spans<'a>(
 pub fn total_overlap(spans: &[InstanceSpan]) -> Duration {
     let mut sum = Duration::ZERO;
     for (i, a) in spans.iter().enumerate() {
-        for b in spans[i + 1..].iter().filter(|b| b.site != a.site) {
+        for b in spans[i + 1..].iter().filter(|b| b.site_index != a.site_index) {
             sum += a.end.min(b.end).duration_since(a.start.max(b.start));
         }
     }
@@ -68,14 +73,15 @@ pub fn count_stale_responses<'a>(
     spans: &[InstanceSpan],
     responses: impl IntoIterator<Item = &'a ServiceResponse>,
 ) -> usize {
-    let is_stale =
-        |a: &&ServiceResponse| spans.iter().any(|l| l.term > a.term && l.start < a.alive_at);
+    let is_stale = |a: &&ServiceResponse| {
+        spans.iter().any(|l| l.term > a.term && l.start < a.instance_alive_at)
+    };
     responses.into_iter().filter(is_stale).count()
 }
 
 /// Returns the longest time without a response. Considers gaps that end within `from..=to`, or are
 /// still open at `to`. `responses` must be sorted by arrival.
-pub fn longest_gap(
+pub fn longest_response_gap(
     responses: &[ServiceResponse],
     from: MonotonicTime,
     to: MonotonicTime,
@@ -94,23 +100,28 @@ pub fn longest_gap(
 mod tests {
     use super::*;
 
-    const MS: u64 = 1_000_000;
+    const NANOS_PER_MS: u64 = 1_000_000;
 
-    fn response(site: usize, term: u64, started_at: u64, at: u64) -> ServiceResponse {
-        let (started_at, at) = (MonotonicTime(started_at * MS), MonotonicTime(at * MS));
+    fn sample_response(site: usize, term: u64, started_at: u64, at: u64) -> ServiceResponse {
+        let (started_at, at) =
+            (MonotonicTime(started_at * NANOS_PER_MS), MonotonicTime(at * NANOS_PER_MS));
         ServiceResponse {
             request_number: 0,
-            site,
+            site_index: site,
             term,
             instance_started_at: started_at,
-            alive_at: at,
+            instance_alive_at: at,
             received_at: at,
         }
     }
 
     #[test]
     fn consecutive_instances_do_not_overlap() {
-        let responses = [response(0, 1, 0, 10), response(0, 1, 0, 90), response(1, 2, 91, 95)];
+        let responses = [
+            sample_response(0, 1, 0, 10),
+            sample_response(0, 1, 0, 90),
+            sample_response(1, 2, 91, 95),
+        ];
         let spans = instance_spans(&responses);
         assert_eq!(spans.len(), 2);
         assert_eq!(
@@ -121,9 +132,9 @@ mod tests {
 
     #[test]
     fn late_response_from_still_running_old_holder_shows_overlap() {
-        let mut late = response(0, 1, 0, 120);
-        late.received_at = MonotonicTime(900 * MS);
-        let responses = [response(0, 1, 0, 10), response(1, 2, 100, 300), late];
+        let mut late = sample_response(0, 1, 0, 120);
+        late.received_at = MonotonicTime(900 * NANOS_PER_MS);
+        let responses = [sample_response(0, 1, 0, 10), sample_response(1, 2, 100, 300), late];
         let spans = instance_spans(&responses);
         assert_eq!(total_overlap(&spans), Duration::from_millis(20));
         assert_eq!(count_stale_responses(&spans, &responses), 1);
@@ -131,9 +142,9 @@ mod tests {
 
     #[test]
     fn response_delayed_in_transit_is_not_an_overlap() {
-        let mut late = response(0, 1, 0, 90);
-        late.received_at = MonotonicTime(900 * MS);
-        let responses = [response(1, 2, 100, 300), late];
+        let mut late = sample_response(0, 1, 0, 90);
+        late.received_at = MonotonicTime(900 * NANOS_PER_MS);
+        let responses = [sample_response(1, 2, 100, 300), late];
         let spans = instance_spans(&responses);
         assert_eq!(
             (total_overlap(&spans), count_stale_responses(&spans, &responses)),
@@ -143,13 +154,26 @@ mod tests {
 
     #[test]
     fn longest_gap_includes_gaps_that_cross_the_window() {
-        let responses = [response(0, 1, 0, 10), response(0, 1, 0, 20), response(0, 1, 0, 500)];
+        let responses = [
+            sample_response(0, 1, 0, 10),
+            sample_response(0, 1, 0, 20),
+            sample_response(0, 1, 0, 500),
+        ];
         let gap = |from: u64, to: u64| {
-            longest_gap(&responses, MonotonicTime(from * MS), MonotonicTime(to * MS)).as_millis()
+            longest_response_gap(
+                &responses,
+                MonotonicTime(from * NANOS_PER_MS),
+                MonotonicTime(to * NANOS_PER_MS),
+            )
+            .as_millis()
         };
         assert_eq!(gap(0, 20), 10);
         assert_eq!(gap(100, 600), 480, "it began before the window");
         assert_eq!(gap(15, 400), 380, "it has not ended");
-        assert_eq!(longest_gap(&[], MonotonicTime(0), MonotonicTime(7 * MS)).as_millis(), 7);
+        assert_eq!(
+            longest_response_gap(&[], MonotonicTime(0), MonotonicTime(7 * NANOS_PER_MS))
+                .as_millis(),
+            7
+        );
     }
 }

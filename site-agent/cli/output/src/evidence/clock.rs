@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tierce_sys::clock::{boottime, monotonic};
 
-/// In nanoseconds of `CLOCK_MONOTONIC`.
+/// An instant, as nanoseconds on `CLOCK_MONOTONIC`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MonotonicTime(pub u64);
 
@@ -26,6 +26,6 @@ impl MonotonicTime {
 }
 
 /// Rounds to whole microseconds.
-pub fn fractional_ms(duration: Duration) -> f64 {
+pub fn to_fractional_ms(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 1e6).round() / 1e3
 }

@@ -23,9 +23,10 @@ pub struct Expectations {
 }
 
 impl Expectations {
-    /// Adds a check for each expectation to a concluded report, and fails the report if one is not
-    /// met.
-    pub fn apply_to(&self, report: &mut Report) {
+    /// Adds a check for each expectation to a report that already has its verdict, and changes the
+    /// verdict to failed if one is not met. Also copies the drill's name, hypothesis and rerun
+    /// command into the report.
+    pub fn evaluate_into_report(&self, report: &mut Report) {
         report.name.clone_from(&self.name);
         report.aim.clone_from(&self.hypothesis);
         if let Some(command) = &self.rerun_command {
@@ -83,7 +84,7 @@ mod tests {
         report.phases = vec![phase(20.0), phase(120.0), phase(80.0)];
         report.verdict = verdict;
         report.summary = format!("{}: all is well", verdict.as_str());
-        expectations.apply_to(&mut report);
+        expectations.evaluate_into_report(&mut report);
         report
     }
 

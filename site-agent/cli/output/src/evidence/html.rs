@@ -12,7 +12,7 @@ use tierce_api::check::Check;
 use super::report::{DEMO_REPORT_KIND, Report};
 use super::timeline::EventCategory;
 use crate::format::format_millis;
-use crate::html::timeline::{Bar, BarKind, Timeline, Track};
+use crate::html::timeline::{Bar, BarKind, TimelineChart, Track};
 use crate::html::{render_document, status_badge};
 use crate::table::Tone;
 
@@ -20,9 +20,9 @@ use crate::table::Tone;
 /// to overlap those of another site.
 const MIN_BAR_WIDTH: f64 = 0.0005;
 /// Consecutive responses are drawn as one bar if they are at most this far apart, or at most
-/// `MERGE_GAP_PERIODS` polling periods.
-const MERGE_GAP_MS: f64 = 60.0;
-const MERGE_GAP_PERIODS: f64 = 2.5;
+/// `MAX_GAP_WITHIN_BAR_POLLS` polling periods.
+const MAX_GAP_WITHIN_BAR_MS: f64 = 60.0;
+const MAX_GAP_WITHIN_BAR_POLLS: f64 = 2.5;
 const MIN_LABELED_GAP_MS: f64 = 100.0;
 
 pub fn render_html(report: &Report) -> String {
@@ -59,7 +59,7 @@ pub fn render_html(report: &Report) -> String {
             @if !report.phases.is_empty() { (render_phases(report)) }
             (render_checks("Validation", &report.validation))
             (render_score(report))
-            @if !report.loss_forecasts.is_empty() { (render_site_losses(report)) }
+            @if !report.loss_forecasts.is_empty() { (render_site_loss_forecasts(report)) }
             h2 { "Figures" }
             div.scroll { table {
                 @for (name, value) in statistics_rows(report) {
@@ -111,7 +111,7 @@ fn build_bar(report: &Report, kind: BarKind, ms: Range<f64>, tooltip: String) ->
     )
 }
 
-fn build_timeline(report: &Report) -> Timeline {
+fn build_timeline(report: &Report) -> TimelineChart {
     let phases = (1_u32..).zip(&report.phases).map(|(number, p)| {
         let kind = if p.passed { BarKind::PassedPhase } else { BarKind::FailedPhase };
         let tooltip = format!(
@@ -119,25 +119,25 @@ fn build_timeline(report: &Report) -> Timeline {
             p.name, p.rto_ms, p.predicted_ms, p.bound_ms
         );
         build_bar(report, kind, p.start_ms..p.end_ms, tooltip)
-            .with_label(format!("{number} {}", p.name))
-            .with_label(number.to_string())
+            .with_label_candidate(format!("{number} {}", p.name))
+            .with_label_candidate(number.to_string())
     });
     let mut tracks = vec![Track::Bars("phase".to_owned(), phases.collect())];
     for (row, site) in report.sites.iter().enumerate() {
         let bars = report.instances.iter().filter(|lane| lane.site == *site).map(|lane| {
             let tooltip = format!("{site}, term {}", lane.term);
             build_bar(report, BarKind::Held(row), lane.from_ms..lane.to_ms, tooltip)
-                .with_label(lane.term.to_string())
+                .with_label_candidate(lane.term.to_string())
         });
         tracks.push(Track::Bars(site.clone(), bars.collect()));
     }
-    tracks.extend(client_tracks(report));
+    tracks.extend(build_availability_tracks(report));
     tracks.push(time_axis(report));
     let faults = report.events.iter().filter(|event| event.kind == EventCategory::Fault);
     let overlays = faults
         .map(|e| build_bar(report, BarKind::Fault, e.offset_ms..e.offset_ms, e.text.clone()))
         .collect();
-    Timeline {
+    TimelineChart {
         description: "lanes of the service".to_owned(),
         min_width_px: 900.0,
         tracks,
@@ -146,8 +146,8 @@ fn build_timeline(report: &Report) -> Timeline {
 }
 
 /// Returns a track of responses and outages, and a track that labels the long outages.
-fn client_tracks(report: &Report) -> [Track; 2] {
-    let merge_gap_ms = MERGE_GAP_MS.max(report.period_ms * MERGE_GAP_PERIODS);
+fn build_availability_tracks(report: &Report) -> [Track; 2] {
+    let merge_gap_ms = MAX_GAP_WITHIN_BAR_MS.max(report.period_ms * MAX_GAP_WITHIN_BAR_POLLS);
     let (mut bars, mut captions, mut previous_end) = (Vec::new(), Vec::new(), None);
     for run in report.answers_ms.chunk_by(|a, b| b - a <= merge_gap_ms) {
         let (start, end) = (run[0], run[run.len() - 1]);
@@ -209,7 +209,7 @@ fn render_score(report: &Report) -> Markup {
     }
 }
 
-fn render_site_losses(report: &Report) -> Markup {
+fn render_site_loss_forecasts(report: &Report) -> Markup {
     html! {
         h2 { "Impact of losing a site" }
         div.scroll { table {

@@ -7,20 +7,20 @@ use tierce_cib::xml::escaped;
 use super::report::{Report, Verdict};
 
 struct TestCase {
-    group: String,
+    classname_suffix: String,
     name: String,
     duration_ms: f64,
-    failure: Option<String>,
+    failure_message: Option<String>,
 }
 
 pub fn render_junit(report: &Report) -> String {
     let mut cases = Vec::new();
     let mut add_case = |group: &str, name: &str, ms: f64, failure: Option<String>| {
         cases.push(TestCase {
-            group: group.to_owned(),
+            classname_suffix: group.to_owned(),
             name: name.to_owned(),
             duration_ms: ms,
-            failure,
+            failure_message: failure,
         });
     };
     for c in &report.preflight {
@@ -52,7 +52,7 @@ pub fn render_junit(report: &Report) -> String {
         add_case("safety", "overlap", 0.0, ran_twice.then_some(overlap));
     }
     add_case("verdict", "verdict", 0.0, (!report.passed()).then(|| report.summary.clone()));
-    let failures = cases.iter().filter(|c| c.failure.is_some()).count();
+    let failures = cases.iter().filter(|c| c.failure_message.is_some()).count();
     let (name, tests, time) =
         (escaped(&format!("tierce {}", report.drill)), cases.len(), report.duration_ms);
     let mut out = format!(
@@ -63,7 +63,9 @@ pub fn render_junit(report: &Report) -> String {
         escaped(&report.started)
     );
     write_properties(&mut out, report);
-    for TestCase { group, name, duration_ms: ms, failure } in &cases {
+    for TestCase { classname_suffix: group, name, duration_ms: ms, failure_message: failure } in
+        &cases
+    {
         let _ = write!(
             out,
             "<testcase classname=\"tierce.{}.{group}\" name=\"{}\" time=\"{:.3}\"",

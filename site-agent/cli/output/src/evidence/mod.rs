@@ -37,7 +37,7 @@ pub mod timeline;
 pub mod writes;
 
 /// A report keeps at most this many events. Later ones are still printed.
-pub const MAX_EVENTS: usize = 10_000;
+pub const MAX_REPORT_EVENTS: usize = 10_000;
 /// A larger report file is rejected when it is read. A ten-minute demo needs less than a tenth of
 /// this.
 pub const MAX_REPORT_BYTES: u64 = 64 * 1024 * 1024;

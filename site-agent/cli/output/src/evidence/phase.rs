@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tierce_api::control::{PlanStepKind, PlanView};
 
-use super::clock::{MonotonicTime, fractional_ms};
+use super::clock::{MonotonicTime, to_fractional_ms};
 use super::timeline::{EventCategory, Timeline};
 use super::writes::WriteStats;
 
@@ -45,13 +45,13 @@ pub struct OutagePrediction {
     /// The upper bound. A step that was never measured is assumed to use its full time budget.
     pub max: Duration,
     /// Explains to the reader how `max` was derived.
-    pub basis: String,
+    pub max_explanation: String,
 }
 
 impl OutagePrediction {
     pub fn describe(&self) -> String {
         let (typical, max) = (self.typical.as_millis(), self.max.as_millis());
-        format!("predicted: {typical} ms, at most {max} ms ({})", self.basis)
+        format!("predicted: {typical} ms, at most {max} ms ({})", self.max_explanation)
     }
 }
 
@@ -75,8 +75,8 @@ pub struct PhaseOutcome {
     pub ended_at: MonotonicTime,
     pub longest_outage: Duration,
     /// The site that serves at the end of the phase.
-    pub site: String,
-    pub term: u64,
+    pub final_site: String,
+    pub final_term: u64,
     /// Failures that the caller has detected. Any entry fails the phase.
     pub failures: Vec<String>,
     /// In chronological order.
@@ -85,7 +85,7 @@ pub struct PhaseOutcome {
     pub writes: Option<WriteStats>,
 }
 
-/// An event that had to occur before the client was served again.
+/// One step of the recovery in a phase, such as the grant of the ticket, with its time and place.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Milestone {
     /// Measured from the event that triggered the phase.
@@ -140,23 +140,23 @@ impl ActivePhase {
 
     pub fn evaluate(self, outcome: PhaseOutcome, timeline: &Timeline) -> PhaseReport {
         let mut failures = outcome.failures;
-        if outcome.site != self.expected_site {
+        if outcome.final_site != self.expected_site {
             failures.push(format!(
                 "the service runs at {}, expected {}",
-                outcome.site, self.expected_site
+                outcome.final_site, self.expected_site
             ));
         }
-        if self.expects_same_site() && outcome.term != self.initial_term {
-            let (old_term, new_term) = (self.initial_term, outcome.term);
+        if self.expects_same_site() && outcome.final_term != self.initial_term {
+            let (old_term, new_term) = (self.initial_term, outcome.final_term);
             failures
                 .push(format!("the ticket was granted again: term {new_term} after {old_term}"));
         }
-        if !self.expects_same_site() && outcome.term <= self.initial_term {
+        if !self.expects_same_site() && outcome.final_term <= self.initial_term {
             failures.push("there was no new grant".to_owned());
         }
         let limit = self.prediction.max + self.allowed_overrun;
         if outcome.longest_outage > limit {
-            let (gap, limit) = (fractional_ms(outcome.longest_outage), fractional_ms(limit));
+            let (gap, limit) = (to_fractional_ms(outcome.longest_outage), to_fractional_ms(limit));
             failures.push(format!("{gap:.0} ms without service, {limit:.0} ms allowed"));
         }
         failures.extend(outcome.writes.and_then(|writes| writes.failure_reason()));
@@ -164,14 +164,14 @@ impl ActivePhase {
             name: self.name,
             start_ms: timeline.offset_ms(self.started_at),
             end_ms: timeline.offset_ms(outcome.ended_at),
-            rto_ms: fractional_ms(outcome.longest_outage),
-            predicted_ms: fractional_ms(self.prediction.typical),
-            bound_ms: fractional_ms(self.prediction.max),
-            allowance_ms: fractional_ms(self.allowed_overrun),
-            bound_basis: self.prediction.basis,
+            rto_ms: to_fractional_ms(outcome.longest_outage),
+            predicted_ms: to_fractional_ms(self.prediction.typical),
+            bound_ms: to_fractional_ms(self.prediction.max),
+            allowance_ms: to_fractional_ms(self.allowed_overrun),
+            bound_basis: self.prediction.max_explanation,
             expected_site: self.expected_site,
-            site: outcome.site,
-            term: outcome.term,
+            site: outcome.final_site,
+            term: outcome.final_term,
             passed: failures.is_empty(),
             failures,
             milestones: outcome.milestones,
@@ -228,7 +228,7 @@ mod tests {
             prediction: OutagePrediction {
                 typical: Duration::from_millis(60),
                 max: Duration::from_millis(100),
-                basis: "the plan".to_owned(),
+                max_explanation: "the plan".to_owned(),
             },
             allowed_overrun: Duration::from_millis(50),
         };
@@ -237,8 +237,8 @@ mod tests {
         let outcome = PhaseOutcome {
             ended_at: MonotonicTime::now(),
             longest_outage: gap,
-            site,
-            term,
+            final_site: site,
+            final_term: term,
             failures,
             milestones,
             writes: None,

@@ -90,7 +90,7 @@ pub struct InstanceReport {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordCounts {
+pub struct DemoTrafficCounts {
     /// Records that the demo's client was scheduled to write.
     #[serde(rename = "wanted")]
     pub due: u64,
@@ -153,21 +153,21 @@ pub struct Report {
     pub sites: Vec<String>,
     #[serde(rename = "lanes")]
     pub instances: Vec<InstanceReport>,
-    pub records: Option<RecordCounts>,
+    pub records: Option<DemoTrafficCounts>,
     pub probes: Vec<ProbeReport>,
     /// When the service responded to an outside observer, measured from the start of the run.
     pub answers_ms: Vec<f64>,
     /// Tells the reader of the HTML timeline where `answers_ms` comes from.
     #[serde(rename = "answers_are")]
     pub answers_legend: String,
-    /// The polling interval behind `answers_ms`.
+    /// How often the outside observer polled the service to collect `answers_ms`.
     pub period_ms: f64,
     pub events: Vec<Event>,
     /// Determines the timing of all injected faults.
     pub seed: Option<u64>,
     /// The name of the timing profile.
     pub profile: Option<String>,
-    /// The lease timeouts of that profile.
+    /// The lease times of the cluster under test, by name.
     pub timing: BTreeMap<String, serde_json::Value>,
     /// Software versions by component, such as `tierce` and `kernel`.
     pub versions: BTreeMap<String, String>,
@@ -233,7 +233,7 @@ impl Report {
     }
 
     /// Copies the timeline's events, and records the duration and the end time.
-    pub fn record_end(&mut self, timeline: &Timeline) {
+    pub fn record_end_of_run(&mut self, timeline: &Timeline) {
         self.events = timeline.events();
         self.duration_ms = timeline.offset_ms(MonotonicTime::now());
         self.finished = format_timestamp(SystemTime::now());
@@ -245,7 +245,7 @@ impl Report {
         let spans: Vec<InstanceReport> = spans
             .iter()
             .map(|l| InstanceReport {
-                site: name(l.site),
+                site: name(l.site_index),
                 term: l.term,
                 from_ms: timeline.offset_ms(l.start),
                 to_ms: timeline.offset_ms(l.end),
@@ -254,9 +254,9 @@ impl Report {
         self.instances.extend(spans);
     }
 
-    /// Sets the verdict and the summary of a run that has filled `records`. The run passes if all
-    /// `planned_phases` have passed, and the witness has seen the service without any overlap or
-    /// stale response.
+    /// Sets the verdict and the summary. `records` must be set first. The run passes if it was not
+    /// aborted, all `planned_phases` have passed, and the witness has seen the service without any
+    /// overlap or stale response.
     pub fn decide_verdict(&mut self, planned_phases: usize) {
         let passed = self.phases.iter().filter(|p| p.passed).count();
         let records = self.records.unwrap_or_default();
@@ -390,10 +390,10 @@ pub(crate) mod tests {
         let phases = vec![phase, PhaseReport { passed: false, ..failed }];
         let mut report = Report::new(DRILL_REPORT_KIND, "switch-over", 4);
         report.score = Some(Score::new(&ScoreInputs {
-            ran_twice: false,
+            ran_at_two_sites: false,
             response_count: 3,
             phases: &phases,
-            switched_back: Some(true),
+            switched_back_as_predicted: Some(true),
             vantage_points: &[],
         }));
         report.phases = phases;
@@ -402,11 +402,14 @@ pub(crate) mod tests {
             MonotonicTime::now(),
             MonotonicTime(MonotonicTime::now().0 + Duration::from_secs(1).as_nanos() as u64),
         );
-        report.add_instances(&[InstanceSpan { site: 1, term: 9, start: from, end: to }], &timeline);
+        report.add_instances(
+            &[InstanceSpan { site_index: 1, term: 9, start: from, end: to }],
+            &timeline,
+        );
         report.preflight = vec![Check::good("quorum", "zurich leads")];
         report.validation = vec![Check::bad("term", "9 <= 9", tierce_remedy::Tierce::Status)];
         report.summary = "failed: <script>".to_owned();
-        report.record_end(&timeline);
+        report.record_end_of_run(&timeline);
         report
     }
 

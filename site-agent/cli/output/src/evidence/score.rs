@@ -16,11 +16,12 @@ use super::phase::PhaseReport;
 use super::writes::WriteStats;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ScorePart {
+pub struct CriterionScore {
     pub name: String,
     /// Between 0 and `max_points`, rounded to tenths.
     pub points: f64,
-    /// Includes a share of the weight of parts that do not apply. Zero if this part does not apply.
+    /// Zero if this criterion does not apply to the drill. Otherwise the criterion's weight, scaled
+    /// up so that the applicable ones add up to 100.
     #[serde(rename = "of")]
     pub max_points: f64,
     #[serde(rename = "why")]
@@ -31,26 +32,26 @@ pub struct ScorePart {
 pub struct Score {
     /// From 0 to 100.
     pub total: u32,
-    pub parts: Vec<ScorePart>,
+    pub parts: Vec<CriterionScore>,
 }
 
 #[derive(Clone, Debug)]
 pub struct ScoreInputs<'a> {
     /// True if there was any overlap or stale response.
-    pub ran_twice: bool,
+    pub ran_at_two_sites: bool,
     /// Without any observed response, safety scores no points.
     pub response_count: u64,
     pub phases: &'a [PhaseReport],
-    /// Whether the switch back went as predicted. `None` if the drill has no switch back.
-    pub switched_back: Option<bool>,
+    /// `None` if the drill does not move the ticket back to its first site.
+    pub switched_back_as_predicted: Option<bool>,
     /// The name of each vantage point, and whether the run was observed from it.
     pub vantage_points: &'a [(String, bool)],
 }
 
 impl Score {
     pub fn new(inputs: &ScoreInputs<'_>) -> Self {
-        let safe = !inputs.ran_twice && inputs.response_count > 0;
-        let safety = match (inputs.ran_twice, inputs.response_count) {
+        let safe = !inputs.ran_at_two_sites && inputs.response_count > 0;
+        let safety = match (inputs.ran_at_two_sites, inputs.response_count) {
             (true, _) => "the service ran twice: nothing else counts".to_owned(),
             (false, 0) => "no response was observed, so safety is unproven".to_owned(),
             (false, n) => format!("no two sites ran it at once in {n} answers"),
@@ -60,8 +61,8 @@ impl Score {
             "{within_bound} of {} phases within prediction and allowance",
             inputs.phases.len()
         );
-        let rpo = rate_rpo(inputs.phases);
-        let switch_back = match inputs.switched_back {
+        let rpo = rate_write_loss(inputs.phases);
+        let switch_back = match inputs.switched_back_as_predicted {
             Some(true) => (Some(1.0), "switched back as predicted".to_owned()),
             Some(false) => (Some(0.0), "did not switch back as predicted".to_owned()),
             None => (None, "no switch back: its weight is spread".to_owned()),
@@ -93,17 +94,17 @@ impl Score {
             (
                 "deviation",
                 5.0,
-                Some(rate_deviation(inputs.phases)),
+                Some(rate_adherence_to_outage_bound(inputs.phases)),
                 describe_worst_overrun(inputs.phases),
             ),
         ];
         let weight: f64 = shares.iter().filter(|s| s.2.is_some()).map(|s| s.1).sum();
-        let parts: Vec<ScorePart> = shares
+        let parts: Vec<CriterionScore> = shares
             .into_iter()
             .map(|(name, max_points, share, explanation)| {
                 let max_points = share.map_or(0.0, |_| max_points * 100.0 / weight);
                 let points = share.unwrap_or(0.0).clamp(0.0, 1.0) * max_points;
-                ScorePart {
+                CriterionScore {
                     name: name.to_owned(),
                     points: round_to_tenth(points),
                     max_points: round_to_tenth(max_points),
@@ -115,7 +116,7 @@ impl Score {
         // Rounding must not turn an imperfect result into 100.
         let is_perfect = parts.iter().all(|p| p.points >= p.max_points);
         let rounded = sum.round().clamp(0.0, 100.0) as u32;
-        let total = match (inputs.ran_twice, is_perfect) {
+        let total = match (inputs.ran_at_two_sites, is_perfect) {
             (true, _) => 0,
             (false, true) => 100,
             (false, false) => rounded.min(99),
@@ -137,7 +138,7 @@ impl Score {
     }
 }
 
-fn rate_rpo(phases: &[PhaseReport]) -> (Option<f64>, String) {
+fn rate_write_loss(phases: &[PhaseReport]) -> (Option<f64>, String) {
     let audits: Vec<WriteStats> = phases.iter().filter_map(|p| p.writes).collect();
     if audits.is_empty() {
         return (None, "no numbered writes: its weight is spread".to_owned());
@@ -168,7 +169,7 @@ fn overrun_fraction(p: &PhaseReport) -> f64 {
     if overrun_ms == 0.0 { 0.0 } else { (overrun_ms / p.allowance_ms.max(1.0)).min(1.0) }
 }
 
-fn rate_deviation(phases: &[PhaseReport]) -> f64 {
+fn rate_adherence_to_outage_bound(phases: &[PhaseReport]) -> f64 {
     if phases.is_empty() {
         return 0.0;
     }
@@ -206,12 +207,15 @@ mod tests {
         WriteStats { acknowledged: 10, lost: Some(lost), loss_window_ms: 0.0, max_lost: 3 }
     }
 
-    fn safe_inputs<'a>(phases: &'a [PhaseReport], places: &'a [(String, bool)]) -> ScoreInputs<'a> {
+    fn inputs_without_overlap<'a>(
+        phases: &'a [PhaseReport],
+        places: &'a [(String, bool)],
+    ) -> ScoreInputs<'a> {
         ScoreInputs {
-            ran_twice: false,
+            ran_at_two_sites: false,
             response_count: 10,
             phases,
-            switched_back: Some(true),
+            switched_back_as_predicted: Some(true),
             vantage_points: places,
         }
     }
@@ -223,7 +227,7 @@ mod tests {
     #[test]
     fn perfect_run_scores_100_with_documented_weights() {
         let (phases, places) = ([phase_with_outage(90.0)], vantage_points([true; 2]));
-        let score = Score::new(&safe_inputs(&phases, &places));
+        let score = Score::new(&inputs_without_overlap(&phases, &places));
         assert_eq!(score.total, 100);
         let weights: Vec<f64> = score.parts.iter().map(|p| p.max_points).collect();
         assert_eq!(weights, [40.0, 20.0, 15.0, 10.0, 10.0, 5.0]);
@@ -232,7 +236,10 @@ mod tests {
     #[test]
     fn overlap_scores_zero() {
         let (phases, places) = ([phase_with_outage(0.0)], vantage_points([true; 2]));
-        let score = Score::new(&ScoreInputs { ran_twice: true, ..safe_inputs(&phases, &places) });
+        let score = Score::new(&ScoreInputs {
+            ran_at_two_sites: true,
+            ..inputs_without_overlap(&phases, &places)
+        });
         assert_eq!(score.total, 0);
         assert!(score.parts[0].points < 0.1);
     }
@@ -240,7 +247,10 @@ mod tests {
     #[test]
     fn no_responses_earn_no_safety_points() {
         let (phases, places) = ([phase_with_outage(0.0)], vantage_points([true; 2]));
-        let score = Score::new(&ScoreInputs { response_count: 0, ..safe_inputs(&phases, &places) });
+        let score = Score::new(&ScoreInputs {
+            response_count: 0,
+            ..inputs_without_overlap(&phases, &places)
+        });
         assert_eq!((score.parts[0].points, score.total), (0.0, 60));
     }
 
@@ -248,7 +258,7 @@ mod tests {
     fn weight_of_inapplicable_part_is_redistributed() {
         let (phases, places) =
             ([PhaseReport { writes: None, ..phase_with_outage(90.0) }], vantage_points([true; 2]));
-        let score = Score::new(&safe_inputs(&phases, &places));
+        let score = Score::new(&inputs_without_overlap(&phases, &places));
         assert_eq!(score.total, 100);
         assert_eq!((score.parts[2].max_points, score.parts[0].max_points), (0.0, 47.1));
         let sum: f64 = score.parts.iter().map(|p| p.max_points).sum();
@@ -261,7 +271,7 @@ mod tests {
     fn excess_write_loss_reduces_rpo_points() {
         let phases = [0, 3, 4]
             .map(|n| PhaseReport { writes: Some(writes_with_loss(n)), ..phase_with_outage(0.0) });
-        let score = Score::new(&safe_inputs(&phases, &vantage_points([true; 2])));
+        let score = Score::new(&inputs_without_overlap(&phases, &vantage_points([true; 2])));
         assert_eq!((score.parts[2].points, score.total), (10.0, 95));
         assert!(score.parts[2].explanation.starts_with("7 of 30 acknowledged writes lost"));
     }
@@ -270,7 +280,7 @@ mod tests {
     fn overruns_and_missing_observers_reduce_score_below_100() {
         let (phases, all) =
             ([phase_with_outage(150.0), phase_with_outage(300.0)], vantage_points([true, false]));
-        let score = Score::new(&safe_inputs(&phases, &all));
+        let score = Score::new(&inputs_without_overlap(&phases, &all));
         let points: Vec<f64> = score.parts.iter().map(|p| p.points).collect();
         // RTO: one of two phases. Observability: one of two places. Deviation: 1 - (0.5 + 1) / 2.
         assert_eq!(points, [40.0, 10.0, 15.0, 10.0, 5.0, 1.3]);
@@ -281,6 +291,6 @@ mod tests {
             score.format_summary()
         );
         let (phases, unobserved) = ([phase_with_outage(110.0)], [("a".to_owned(), true)]);
-        assert_eq!(Score::new(&safe_inputs(&phases, &unobserved)).total, 99);
+        assert_eq!(Score::new(&inputs_without_overlap(&phases, &unobserved)).total, 99);
     }
 }

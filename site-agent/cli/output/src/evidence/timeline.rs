@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use super::MAX_EVENTS;
-use super::clock::{MonotonicTime, fractional_ms};
+use super::MAX_REPORT_EVENTS;
+use super::clock::{MonotonicTime, to_fractional_ms};
 use crate::format::escape_controls;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ pub struct Event {
     pub text: String,
 }
 
-/// Clones share the same event list.
+/// The event log of a demo or drill. Clones append to the same list of events.
 #[derive(Clone)]
 pub struct Timeline {
     started_at: MonotonicTime,
@@ -112,10 +112,11 @@ impl Timeline {
 
     /// Measured from the start of the timeline. Zero for earlier times.
     pub fn offset_ms(&self, at: MonotonicTime) -> f64 {
-        fractional_ms(at.duration_since(self.started_at))
+        to_fractional_ms(at.duration_since(self.started_at))
     }
 
-    /// Prints the event with the current time, and keeps it unless `MAX_EVENTS` is reached.
+    /// Prints the event with the current time. Also keeps it for the report, unless that already
+    /// has `MAX_REPORT_EVENTS`.
     pub fn log(&self, kind: EventCategory, text: impl Into<String>) {
         let text = text.into();
         // Hold the lock while printing, so that lines appear in timestamp order.
@@ -130,7 +131,7 @@ impl Timeline {
             TimelineOutput::Stderr => writeln!(std::io::stderr().lock(), "{line}"),
             TimelineOutput::Silent => Ok(()),
         };
-        if events.len() < MAX_EVENTS {
+        if events.len() < MAX_REPORT_EVENTS {
             events.push(event);
         }
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::clock::{MonotonicTime, fractional_ms};
+use super::clock::{MonotonicTime, to_fractional_ms};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WriteStats {
@@ -49,16 +49,16 @@ impl WriteStats {
 
 /// Remembers what earlier phases have counted, so that each write counts once.
 #[derive(Clone, Debug, Default)]
-pub struct WriteAudit {
+pub struct LostWriteTracker {
     acknowledged_so_far: usize,
     known_lost: BTreeSet<u64>,
 }
 
-impl WriteAudit {
+impl LostWriteTracker {
     /// Computes the statistics of the phase that has just ended. `acknowledged` lists all
     /// acknowledged writes of the run, oldest first. The caller must collect that list before it
     /// reads `stored`, or the newest writes would look lost.
-    pub fn audit_phase(
+    pub fn count_phase_writes(
         &mut self,
         acknowledged: &[(u64, MonotonicTime)],
         stored: Option<&BTreeSet<u64>>,
@@ -74,7 +74,7 @@ impl WriteAudit {
             loss_window_ms: lost
                 .first()
                 .zip(lost.last())
-                .map_or(0.0, |(a, b)| fractional_ms(b.duration_since(*a))),
+                .map_or(0.0, |(a, b)| to_fractional_ms(b.duration_since(*a))),
             max_lost,
         }
     }
@@ -87,9 +87,9 @@ mod tests {
     #[test]
     fn lost_write_counts_once_and_unverifiable_phase_fails() {
         let written: Vec<_> = (1..=6).map(|n| (n, MonotonicTime(n * 1_000_000))).collect();
-        let mut audit = WriteAudit::default();
-        // Write 9 is stored but was never acknowledged, so the audit must ignore it.
-        let first = audit.audit_phase(&written[..4], Some(&[1, 2, 9].into()), 2);
+        let mut audit = LostWriteTracker::default();
+        // Write 9 is stored but was never acknowledged, so the tracker must ignore it.
+        let first = audit.count_phase_writes(&written[..4], Some(&[1, 2, 9].into()), 2);
         assert_eq!(
             first,
             WriteStats { acknowledged: 4, lost: Some(2), loss_window_ms: 1.0, max_lost: 2 }
@@ -97,14 +97,14 @@ mod tests {
         assert_eq!(first.failure_reason(), None);
         assert!(
             audit
-                .audit_phase(&written[..5], None, 2)
+                .count_phase_writes(&written[..5], None, 2)
                 .failure_reason()
                 .unwrap()
                 .contains("read back")
         );
-        let third = audit.audit_phase(&written, Some(&[2, 5, 6].into()), 0);
+        let third = audit.count_phase_writes(&written, Some(&[2, 5, 6].into()), 0);
         assert_eq!(third.failure_reason().unwrap(), "1 acknowledged writes lost, 0 allowed");
-        let idle = audit.audit_phase(&written, Some(&[2, 5, 6].into()), 0);
+        let idle = audit.count_phase_writes(&written, Some(&[2, 5, 6].into()), 0);
         assert_eq!(idle.failure_reason().unwrap(), "no write was acknowledged");
     }
 }

@@ -10,8 +10,8 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use crate::format::escape_controls;
 use crate::table::Tone;
 
-/// Each document embeds exactly this text, so that a content security policy can allow it by
-/// digest.
+/// Each page embeds exactly this text, so that a content security policy can allow the inline style
+/// by its hash.
 pub const STYLE_SHEET: &str = include_str!("style.css");
 
 /// Serializes markup. Control characters become visible escapes, as on a terminal.

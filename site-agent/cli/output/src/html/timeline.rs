@@ -1,4 +1,4 @@
-//! Draws bars on a time axis. Each site has its own track, so no reader depends on colour.
+//! Draws bars on a time axis. Each site has its own track, so the chart is readable without colour.
 //!
 //! Positions and widths are fractions of the axis, from 0 to 1.
 
@@ -12,10 +12,11 @@ const CHAR_WIDTH_PX: f64 = 7.0;
 /// A chart of stacked tracks. It renders as a list of track names and an SVG, which the caller must
 /// wrap in an element with the CSS class `lane`.
 #[derive(Debug)]
-pub struct Timeline {
+pub struct TimelineChart {
     /// The text for screen readers.
     pub description: String,
-    /// Labels are chosen to fit when the chart is this narrow.
+    /// The smallest width at which the chart is shown. A bar gets a label only if it fits at this
+    /// width.
     pub min_width_px: f64,
     /// The rows, from top to bottom.
     pub tracks: Vec<Track>,
@@ -72,8 +73,8 @@ impl Render for BarKind {
 #[derive(Debug)]
 pub struct Bar {
     kind: BarKind,
-    left: f64,
-    width: f64,
+    start_fraction: f64,
+    width_fraction: f64,
     tooltip: String,
     label_candidates: Vec<String>,
 }
@@ -83,34 +84,40 @@ impl Bar {
     pub fn new(kind: BarKind, interval: Range<f64>, min_width: f64, tooltip: String) -> Self {
         let (start, end) = (interval.start.clamp(0.0, 1.0), interval.end.clamp(0.0, 1.0));
         let width = (end - start).max(min_width);
-        Self { kind, left: start.min(1.0 - width), width, tooltip, label_candidates: Vec::new() }
+        Self {
+            kind,
+            start_fraction: start.min(1.0 - width),
+            width_fraction: width,
+            tooltip,
+            label_candidates: Vec::new(),
+        }
     }
 
-    /// Adds a candidate label. The bar shows the first candidate that fits.
+    /// The bar shows the first of its candidates that fits, so add the longest first.
     #[must_use]
-    pub fn with_label(mut self, text: String) -> Self {
+    pub fn with_label_candidate(mut self, text: String) -> Self {
         self.label_candidates.push(text);
         self
     }
 
     fn draw(&self, y: usize, height: usize, chart_width_px: f64) -> Markup {
-        let max_chars = self.width * chart_width_px / CHAR_WIDTH_PX - 1.0;
+        let max_chars = self.width_fraction * chart_width_px / CHAR_WIDTH_PX - 1.0;
         let label =
             self.label_candidates.iter().find(|label| label.chars().count() as f64 <= max_chars);
         let fill = (self.kind == BarKind::Overlap).then_some("url(#hatch)");
         html! {
-            rect.(self.kind) fill=[fill] x=(format_percent(self.left)) y=(y)
-                width=(format_percent(self.width)) height=(height) rx="3" {
+            rect.(self.kind) fill=[fill] x=(format_percent(self.start_fraction)) y=(y)
+                width=(format_percent(self.width_fraction)) height=(height) rx="3" {
                 title { (self.tooltip) }
             }
             @if let Some(label) = label {
-                text x=(format_percent(self.left)) dx="4" y=(y + height - 3) { (label) }
+                text x=(format_percent(self.start_fraction)) dx="4" y=(y + height - 3) { (label) }
             }
         }
     }
 }
 
-impl Render for Timeline {
+impl Render for TimelineChart {
     fn render(&self) -> Markup {
         let (height, bar_height) = (self.tracks.len() * TRACK_HEIGHT_PX, TRACK_HEIGHT_PX - 4);
         html! {
@@ -169,16 +176,16 @@ mod tests {
     fn bar_is_clamped_to_axis() {
         for interval in [-1.0..-0.5, -1.0..0.001, 0.999..1.0, 1.0..8.0, -1.0..8.0] {
             let bar = Bar::new(BarKind::Held(0), interval, 0.004, String::new());
-            assert!(bar.left >= 0.0 && bar.width > 0.0, "{bar:?}");
-            assert!(bar.left + bar.width <= 1.0 + 1e-9, "{bar:?}");
+            assert!(bar.start_fraction >= 0.0 && bar.width_fraction > 0.0, "{bar:?}");
+            assert!(bar.start_fraction + bar.width_fraction <= 1.0 + 1e-9, "{bar:?}");
         }
     }
 
     #[test]
     fn markup_in_names_is_escaped() {
         let name = || "\"><b>&\u{1b}".to_owned();
-        let bar = Bar::new(BarKind::Held(1), 0.0..0.5, 0.0, name()).with_label(name());
-        let timeline = Timeline {
+        let bar = Bar::new(BarKind::Held(1), 0.0..0.5, 0.0, name()).with_label_candidate(name());
+        let timeline = TimelineChart {
             description: name(),
             min_width_px: 900.0,
             tracks: vec![Track::Bars(name(), vec![bar]), Track::Captions(vec![(0.5, name())])],

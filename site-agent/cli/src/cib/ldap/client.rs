@@ -15,8 +15,8 @@ use crate::format::{escape_controls, format_duration};
 use crate::{CliContext, codes, pki};
 
 /// One run of `ldapmodify` gets this many records. The timeout applies to each run.
-const RECORDS_PER_BATCH: usize = 100;
-const MAX_ERROR_BYTES: usize = 4096;
+const LDIF_RECORDS_PER_BATCH: usize = 100;
+const MAX_STDERR_BYTES: usize = 4096;
 
 // `ldapsearch` and `ldapmodify` use these LDAP result codes (RFC 4511) as their exit codes.
 const SIZE_LIMIT_EXCEEDED: i32 = 4;
@@ -87,7 +87,7 @@ impl LdapDirectory {
         for (scope, class) in [("base", "tierceSite"), ("one", "tierceObject")] {
             let filter = format!("(objectClass={class})");
             let args = ["-LLL", "-a", "never", "-b", self.dn(), "-s", scope, &filter];
-            match pki::block_on(self.run_tool(ctx, "ldapsearch", &args, ""))? {
+            match pki::block_on(self.run_ldap_tool(ctx, "ldapsearch", &args, ""))? {
                 Ok(ldif) => text += &ldif,
                 Err(LdapToolError { exit_code: Some(NO_SUCH_OBJECT), .. }) => return Ok(None),
                 Err(error) => return Err(self.tool_failure(&error)),
@@ -97,16 +97,17 @@ impl LdapDirectory {
     }
 
     /// Applies the records in order, and stops at the first that fails.
-    pub(super) fn apply_records(
+    pub(super) fn apply_ldif_records(
         &self,
         ctx: &CliContext,
         records: &[String],
     ) -> Result<(), Failure> {
-        for (n, batch) in records.chunks(RECORDS_PER_BATCH).enumerate() {
+        for (n, batch) in records.chunks(LDIF_RECORDS_PER_BATCH).enumerate() {
             if n > 0 {
-                eprintln!("wrote {} of {} entries", n * RECORDS_PER_BATCH, records.len());
+                eprintln!("wrote {} of {} entries", n * LDIF_RECORDS_PER_BATCH, records.len());
             }
-            let result = pki::block_on(self.run_tool(ctx, "ldapmodify", &[], &batch.concat()))?;
+            let result =
+                pki::block_on(self.run_ldap_tool(ctx, "ldapmodify", &[], &batch.concat()))?;
             result.map_err(|error| self.tool_failure(&error))?;
         }
         Ok(())
@@ -126,7 +127,7 @@ impl LdapDirectory {
         args
     }
 
-    async fn run_tool(
+    async fn run_ldap_tool(
         &self,
         ctx: &CliContext,
         program: &str,
@@ -140,8 +141,8 @@ impl LdapDirectory {
             ctx.globals.timeout.unwrap_or(tierce_output::limits::DEFAULT_IDLE_TIMEOUT);
         let runner = ProgramRunner {
             stdin: input.as_bytes(),
-            stdout: CaptureLimit::Head(MAX_CIB_BYTES),
-            stderr: CaptureLimit::Head(MAX_ERROR_BYTES),
+            stdout_limit: CaptureLimit::Head(MAX_CIB_BYTES),
+            stderr_limit: CaptureLimit::Head(MAX_STDERR_BYTES),
             ..ProgramRunner::foreground(timeout)
         };
         let (code, message) = match runner.output(&mut command).await {
@@ -173,7 +174,7 @@ impl LdapDirectory {
                 (codes::UNAVAILABLE, remedy!("if you trust the other server, name it in the URL"))
             }
             NO_SUCH_ATTRIBUTE | ENTRY_ALREADY_EXISTS => {
-                (codes::RETRY, remedy!("another export ran; compare, then try again"))
+                (codes::TRY_AGAIN, remedy!("another export ran; compare, then try again"))
             }
             UNDEFINED_ATTRIBUTE_TYPE | INVALID_SYNTAX => (
                 codes::UNAVAILABLE,
@@ -190,7 +191,7 @@ impl LdapDirectory {
                 (codes::UNAVAILABLE, remedy!("check the URL, the server, --ca-file and --timeout"))
             }
         };
-        self.failure(code, &error.message, next)
+        self.failure_with_search_hint(code, &error.message, next)
     }
 
     pub(super) fn invalid_tree_failure(&self, error: &Error) -> Failure {
@@ -199,10 +200,15 @@ impl LdapDirectory {
         } else {
             remedy!("wait for a running export or a replica, or repair it: {}", Verb::CibLdapExport)
         };
-        self.failure(codes::CONFIG, &error.to_string(), next)
+        self.failure_with_search_hint(codes::INVALID_FILE, &error.to_string(), next)
     }
 
-    pub(super) fn failure(&self, code: u8, message: &str, next: Remedy) -> Failure {
+    pub(super) fn failure_with_search_hint(
+        &self,
+        code: u8,
+        message: &str,
+        next: Remedy,
+    ) -> Failure {
         let args = [vec!["ldapsearch"], self.connection_args(), vec!["-b", self.dn(), "tierceId"]]
             .concat();
         let inspect = remedy!("{}", shlex::try_join(args).unwrap_or_default());

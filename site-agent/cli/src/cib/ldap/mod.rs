@@ -9,7 +9,9 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
-use tierce_ldap::review::{cib_version, find_objections, is_config_older, without_status};
+use tierce_ldap::review::{
+    cib_version, find_import_objections, is_config_version_older, without_status,
+};
 use tierce_ldap::{SiteTree, secrets};
 use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_sys::fs::AtomicWrite;
@@ -31,12 +33,12 @@ pub(crate) enum LdapCommand {
     /// Checks the directory's CIB against the site's, and writes a file for `tierce cluster push`.
     Import(ImportArgs),
     /// Shows what the directory's CIB would change. Exits with 1 if the two differ.
-    Diff(CommonArgs),
+    Diff(DirectoryAndCibArgs),
 }
 
 /// The LDAP entry and the local CIB, which every subcommand takes.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct CommonArgs {
+pub(crate) struct DirectoryAndCibArgs {
     #[command(flatten)]
     directory: LdapDirectory,
     #[command(flatten)]
@@ -47,7 +49,7 @@ pub(crate) struct CommonArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExportArgs {
     #[command(flatten)]
-    common: CommonArgs,
+    common: DirectoryAndCibArgs,
     /// Store every byte unchecked, including the status and all passwords.
     #[arg(long)]
     verbatim: bool,
@@ -63,7 +65,7 @@ pub(crate) struct ExportArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ImportArgs {
     #[command(flatten)]
-    common: CommonArgs,
+    common: DirectoryAndCibArgs,
     /// Write the CIB to this new file, which only you can read.
     #[arg(long, value_name = "PATH")]
     to: PathBuf,
@@ -87,19 +89,23 @@ pub(super) fn run(ctx: &CliContext, command: &LdapCommand) -> Result<Exit, Failu
 }
 
 /// Fails if the stored CIB is missing or incomplete, or if its digest differs from `expected`.
-fn fetch_cib(
+fn fetch_cib_from_directory(
     ctx: &CliContext,
     directory: &LdapDirectory,
     expected: Option<&str>,
 ) -> Result<Document, Failure> {
     let tree = directory.read_tree(ctx)?.ok_or_else(|| {
         let next = remedy!("check the URL and --bind, or create it: {}", Verb::CibLdapExport);
-        directory.failure(codes::NOT_FOUND, "the entry does not exist or is hidden", next)
+        directory.failure_with_search_hint(
+            codes::NOT_FOUND,
+            "the entry does not exist or is hidden",
+            next,
+        )
     })?;
     let doc = tree.to_cib().map_err(|e| directory.invalid_tree_failure(&e))?;
     if let Some(expected) = expected.filter(|digest| *digest != tree.digest()) {
         let message = format!("the CIB has the digest {}, not {expected}", tree.digest());
-        return Err(directory.failure(
+        return Err(directory.failure_with_search_hint(
             codes::INVALID_STATE,
             &message,
             remedy!("compare: {}", Verb::CibLdapDiff),
@@ -108,14 +114,14 @@ fn fetch_cib(
     Ok(doc)
 }
 
-fn print_notice(label: &str, names: &[String]) {
+fn eprint_list_unless_empty(label: &str, names: &[String]) {
     if !names.is_empty() {
         eprintln!("{label}: {}", escape_controls(&names.join(", ")));
     }
 }
 
 fn run_export(ctx: &CliContext, args: &ExportArgs) -> Result<Exit, Failure> {
-    let CommonArgs { directory, source } = &args.common;
+    let DirectoryAndCibArgs { directory, source } = &args.common;
     let (mut doc, mut withheld) = (source.load_without_upgrade(ctx)?.0, Vec::new());
     if !args.verbatim {
         ensure_valid(source.file.as_deref(), &doc)?;
@@ -124,25 +130,31 @@ fn run_export(ctx: &CliContext, args: &ExportArgs) -> Result<Exit, Failure> {
     }
     let (old, new, local_version) =
         (directory.read_tree(ctx)?, SiteTree::from_cib(&doc), cib_version(&doc));
-    if let Some(stored) = old.as_ref().and_then(SiteTree::version)
-        && is_config_older(local_version, stored)
+    if let Some(stored) = old.as_ref().and_then(SiteTree::cib_version)
+        && is_config_version_older(local_version, stored)
         && !args.force
     {
         let message =
             format!("the directory has version {stored}, which is newer than {local_version}");
         let next = remedy!("compare: {}; --force replaces it", Verb::CibLdapDiff);
-        return Err(directory.failure(codes::UNSAFE, &message, next));
+        return Err(directory.failure_with_search_hint(
+            codes::UNSAFE_WITHOUT_FORCE,
+            &message,
+            next,
+        ));
     }
-    print_notice("withheld as secret", &withheld);
+    eprint_list_unless_empty("withheld as secret", &withheld);
     let (records, digest) =
         (new.changes_from(old.as_ref(), directory.dn()).into_records(), new.digest());
     if !args.dry_run && !records.is_empty() {
-        let written = directory.apply_records(ctx, &records);
-        written.and_then(|()| fetch_cib(ctx, directory, Some(digest))).map_err(|mut failure| {
-            "the export may be incomplete; an import rejects a partial export"
-                .clone_into(&mut failure.view.effect);
-            failure
-        })?;
+        let written = directory.apply_ldif_records(ctx, &records);
+        written.and_then(|()| fetch_cib_from_directory(ctx, directory, Some(digest))).map_err(
+            |mut failure| {
+                "the export may be incomplete; an import rejects a partial export"
+                    .clone_into(&mut failure.view.effect);
+                failure
+            },
+        )?;
     }
     let (count, ldif) = (records.len(), args.dry_run.then(|| records.concat()));
     if ctx.out.is_machine_readable() {
@@ -161,16 +173,20 @@ fn run_export(ctx: &CliContext, args: &ExportArgs) -> Result<Exit, Failure> {
 }
 
 fn run_import(ctx: &CliContext, args: &ImportArgs) -> Result<Exit, Failure> {
-    let mut doc = fetch_cib(ctx, &args.common.directory, args.digest.as_deref())?;
-    let (stored, withheld) = (cib_version(&doc), secrets::redacted_ids(&doc));
+    let mut doc = fetch_cib_from_directory(ctx, &args.common.directory, args.digest.as_deref())?;
+    let (stored, withheld) = (cib_version(&doc), secrets::redacted_element_ids(&doc));
     if args.verbatim {
-        print_notice(
-            &format!("fill in these values, and delete their {}", secrets::REDACTED_ATTR),
+        eprint_list_unless_empty(
+            &format!("fill in these values, and delete their {}", secrets::REDACTION_MARKER_ATTR),
             &withheld,
         );
     } else {
-        doc = prepare_import(doc, &args.common.source.load_without_upgrade(ctx)?.0, args)?;
-        print_notice("these secrets keep the site's values", &withheld);
+        doc = restore_secrets_and_validate(
+            doc,
+            &args.common.source.load_without_upgrade(ctx)?.0,
+            args,
+        )?;
+        eprint_list_unless_empty("these secrets keep the site's values", &withheld);
     }
     let to = args.to.display().to_string();
     AtomicWrite::durable().create_new().write(&args.to, doc.to_xml()).map_err(|e| {
@@ -192,9 +208,9 @@ fn run_import(ctx: &CliContext, args: &ImportArgs) -> Result<Exit, Failure> {
 }
 
 /// Fills the redacted secrets of `stored` with their values in `current`, and validates the result.
-/// `--force` overrides the problems from `find_objections`, but not a missing secret or an invalid
+/// `--force` overrides `find_import_objections`, but not a missing secret or an invalid
 /// CIB.
-fn prepare_import(
+fn restore_secrets_and_validate(
     stored: Document,
     current: &Document,
     args: &ImportArgs,
@@ -202,18 +218,22 @@ fn prepare_import(
     let (directory, mut doc) = (&args.common.directory, without_status(stored));
     secrets::restore(&mut doc, current);
     let problems: Vec<String> =
-        find_objections(&doc, current).iter().map(ToString::to_string).collect();
+        find_import_objections(&doc, current).iter().map(ToString::to_string).collect();
     if !problems.is_empty() && !args.force {
         let next =
             remedy!("compare: {}; then export again, or import with --force", Verb::CibLdapDiff);
-        return Err(directory.failure(codes::UNSAFE, &problems.join("; "), next));
+        return Err(directory.failure_with_search_hint(
+            codes::UNSAFE_WITHOUT_FORCE,
+            &problems.join("; "),
+            next,
+        ));
     }
-    print_notice("forced", &problems);
-    let missing = secrets::redacted_ids(&doc);
+    eprint_list_unless_empty("forced", &problems);
+    let missing = secrets::redacted_element_ids(&doc);
     if !missing.is_empty() {
         let message = format!("the site has no value for these secrets: {}", missing.join(", "));
         let next = remedy!("import with --verbatim, and fill them in");
-        return Err(directory.failure(codes::CONFIG, &message, next));
+        return Err(directory.failure_with_search_hint(codes::INVALID_FILE, &message, next));
     }
     ensure_valid(None, &doc)?;
     // Give the file the site's current version, so that `tierce cluster push` refuses it if the
@@ -241,12 +261,12 @@ fn normalize_for_diff(doc: &Document) -> Document {
 
 fn run_diff(
     ctx: &CliContext,
-    CommonArgs { directory, source }: &CommonArgs,
+    DirectoryAndCibArgs { directory, source }: &DirectoryAndCibArgs,
 ) -> Result<Exit, Failure> {
     let (stored, (current, name)) =
-        (fetch_cib(ctx, directory, None)?, source.load_without_upgrade(ctx)?);
+        (fetch_cib_from_directory(ctx, directory, None)?, source.load_without_upgrade(ctx)?);
     let (old, new) = (normalize_for_diff(&current), normalize_for_diff(&stored));
-    let (lines, withheld) = (configuration_diff(&old, &new)?, secrets::redacted_ids(&new));
+    let (lines, withheld) = (configuration_diff(&old, &new)?, secrets::redacted_element_ids(&new));
     let [stored, current] = [&stored, &current].map(|doc| cib_version(doc).to_string());
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&json!({
@@ -260,7 +280,7 @@ fn run_diff(
         } else {
             eprintln!("from {name} (version {current}) to the directory (version {stored}):");
         }
-        print_notice("these secrets are not compared", &withheld);
+        eprint_list_unless_empty("these secrets are not compared", &withheld);
         ctx.out.print(&join_escaped_lines(&lines))?;
     }
     Ok(if lines.is_empty() { Exit::Ok } else { Exit::Unhealthy(codes::ERROR) })

@@ -19,7 +19,7 @@ use super::limits::{BLOCKED_DAYS_FILE, DEFAULT_DRILLS_DIR, DEFAULT_REPORTS_DIR, 
 use super::reports::{ReportStore, already_running_error, try_lock_dir};
 use super::schedule::{self, NextRun, RunHistory};
 use super::spec::DrillSpec;
-use super::{OutputOptions, check_readiness, run_drill, unknown_drill_failure};
+use super::{OutputFileOptions, check_drill_can_start, run_drill, unknown_drill_failure};
 use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
@@ -41,7 +41,7 @@ impl DrillDirs {
     }
 }
 
-pub(super) fn report_store(dir: Option<PathBuf>) -> ReportStore {
+pub(super) fn report_store_or_default(dir: Option<PathBuf>) -> ReportStore {
     ReportStore::new(dir.unwrap_or_else(|| DEFAULT_REPORTS_DIR.into()))
 }
 
@@ -111,7 +111,7 @@ impl DrillFile {
 fn duplicate_name_failure(drill: &DrillSpec, other: &Path) -> Failure {
     let file = drill.path.as_deref().unwrap_or(Path::new("it")).display();
     Failure::new(
-        codes::CONFIG,
+        codes::INVALID_FILE,
         format!("{file}: name: {} has the same name, {}", other.display(), drill.name),
         "it is not run: their reports could not be told apart",
         Tierce::Drill,
@@ -140,10 +140,15 @@ fn compute_schedule(
 ) -> Option<ScheduledDrill> {
     let schedule = drill.schedule.as_ref()?;
     let mut history = reports.run_history(&drill.name);
-    history.last_run_at = history.last_run_at.max(site::last_started_at(&drill.name));
+    history.last_run_at = history.last_run_at.max(site::read_last_start_from_cib(&drill.name));
     let now = in_drill_time_zone(&drill, now);
-    let next =
-        schedule::next_run(schedule, &drill.blocked_days, history, drill.max_duration(), &now);
+    let next = schedule::compute_next_run(
+        schedule,
+        &drill.blocked_days,
+        history,
+        drill.max_duration(),
+        &now,
+    );
     let due = next.is_due(&now);
     Some(ScheduledDrill { drill, history, next_run: next, is_due: due })
 }
@@ -170,12 +175,12 @@ fn load_by_path_or_name(file: &Path) -> Result<DrillSpec, Failure> {
 }
 
 /// `tierce drill run --check FILE`: validates the file, then checks that the drill could start.
-pub(super) fn check_file(ctx: &CliContext, file: &Path) -> Result<Exit, Failure> {
-    check_readiness(ctx, &load_by_path_or_name(file)?)
+pub(super) fn check_drill_file_can_start(ctx: &CliContext, file: &Path) -> Result<Exit, Failure> {
+    check_drill_can_start(ctx, &load_by_path_or_name(file)?)
 }
 
 /// `tierce drill run FILE`. On a blocked day, a drill that moves a ticket needs `even_blocked`.
-pub(super) fn run_file(
+pub(super) fn run_drill_file(
     ctx: &CliContext,
     file: &Path,
     reports: &ReportStore,
@@ -194,7 +199,7 @@ pub(super) fn run_file(
         ));
     }
     let _lock = acquire_run_lock(reports)?;
-    run_and_record(ctx, &drill, reports)
+    run_and_store_report(ctx, &drill, reports)
 }
 
 /// Ensures that only one drill file runs at a time. Fails if another process holds the lock.
@@ -204,22 +209,22 @@ fn acquire_run_lock(reports: &ReportStore) -> Result<nix::fcntl::Flock<std::fs::
     lock.ok_or_else(already_running_error)
 }
 
-fn run_and_record(
+fn run_and_store_report(
     ctx: &CliContext,
     drill: &DrillSpec,
     reports: &ReportStore,
 ) -> Result<Exit, Failure> {
     let report_dir = reports.create_run_dir(&drill.name)?;
-    let output = OutputOptions { report_dir: Some(report_dir.clone()), keep_lab_dir: false };
+    let output = OutputFileOptions { report_dir: Some(report_dir.clone()), keep_lab_dir: false };
     // Record the start time in the CIB before running. Another node may become the active one
     // during the drill, and must not find the same drill still due.
     let name = &drill.name;
     let before = drill
         .schedule
         .as_ref()
-        .map(|_| (reports.run_history(name).last_run_at, site::last_started_at(name)));
+        .map(|_| (reports.run_history(name).last_run_at, site::read_last_start_from_cib(name)));
     if before.is_some() {
-        site::record_start_time(name, Some(Timestamp::now()));
+        site::write_last_start_to_cib(name, Some(Timestamp::now()));
     }
     let result = run_drill(ctx, drill, &output);
     // If the stored reports show no new run, the drill was refused. Restore the previous start
@@ -227,7 +232,7 @@ fn run_and_record(
     if let Some((_, last)) =
         before.filter(|(local_last, _)| *local_last == reports.run_history(name).last_run_at)
     {
-        site::record_start_time(name, last);
+        site::write_last_start_to_cib(name, last);
     }
     // This removes the directory only if it is empty, which means that the drill never started.
     let _ = std::fs::remove_dir(&report_dir);
@@ -235,7 +240,7 @@ fn run_and_record(
 }
 
 /// Shows the drills that are due, or runs the first of them.
-pub(super) fn list_or_run_due(
+pub(super) fn list_or_run_due_drills(
     ctx: &CliContext,
     dirs: &DrillDirs,
     should_run: bool,
@@ -244,7 +249,7 @@ pub(super) fn list_or_run_due(
         eprintln!("this node does not act for its site; the node that acts runs the drills");
         return Ok(Exit::Ok);
     }
-    let reports = report_store(dirs.reports_dir.clone());
+    let reports = report_store_or_default(dirs.reports_dir.clone());
     // Lock before computing the due drills, because another process may be about to run one.
     let _lock = if should_run { Some(acquire_run_lock(&reports)?) } else { None };
     let drill_files = load_drill_files(dirs.dir.as_deref())?;
@@ -253,10 +258,11 @@ pub(super) fn list_or_run_due(
     for failure in &invalid {
         failure.print_to_stderr();
     }
-    let load_exit = if invalid.is_empty() { Exit::Ok } else { Exit::Unhealthy(codes::CONFIG) };
+    let load_exit =
+        if invalid.is_empty() { Exit::Ok } else { Exit::Unhealthy(codes::INVALID_FILE) };
     let scheduled = scheduled_drills(drill_files, &reports);
     if !should_run {
-        show::print_due(ctx, &scheduled)?;
+        show::print_due_drills(ctx, &scheduled)?;
         return Ok(load_exit);
     }
     let due: Vec<&ScheduledDrill> = scheduled.iter().filter(|p| p.is_due).collect();
@@ -270,7 +276,7 @@ pub(super) fn list_or_run_due(
     if !others.is_empty() {
         eprintln!("due as well, and run next time: {}", others.join(", "));
     }
-    match run_and_record(ctx, &first.drill, &reports)? {
+    match run_and_store_report(ctx, &first.drill, &reports)? {
         Exit::Ok => Ok(load_exit),
         failed => Ok(failed),
     }

@@ -14,8 +14,8 @@ use super::super::limits::{DEFAULT_DRILLS_DIR, MAX_TREND_RUNS};
 use super::super::reports::{ReportStore, StoredRun};
 use super::super::unreadable_report_failure;
 use super::{
-    DrillDirs, DrillFile, ScheduledDrill, compute_schedule, load_drill_files, report_store,
-    scheduled_drills,
+    DrillDirs, DrillFile, ScheduledDrill, compute_schedule, load_drill_files,
+    report_store_or_default, scheduled_drills,
 };
 use crate::CliContext;
 use crate::codes::{self, Exit};
@@ -38,7 +38,7 @@ pub(crate) struct ReportArgs {
     reports_dir: Option<PathBuf>,
 }
 
-fn format_run_time(at: Timestamp) -> String {
+fn format_run_timestamp(at: Timestamp) -> String {
     format_time_with_age(SystemTime::from(at), SystemTime::now())
 }
 
@@ -53,16 +53,16 @@ fn verdict_tone(verdict: &str) -> Tone {
 /// Prints the drill files, followed by the built-in levels.
 pub(in super::super) fn list_drills(ctx: &CliContext, dirs: &DrillDirs) -> Result<Exit, Failure> {
     let (entries, reports) =
-        (load_drill_files(dirs.dir.as_deref())?, report_store(dirs.reports_dir.clone()));
+        (load_drill_files(dirs.dir.as_deref())?, report_store_or_default(dirs.reports_dir.clone()));
     if ctx.out.is_machine_readable() {
         let files: Vec<Value> =
-            entries.into_iter().map(|entry| file_json(entry, &reports)).collect();
+            entries.into_iter().map(|entry| drill_file_to_json(entry, &reports)).collect();
         let levels: Vec<Value> = SUPPORTED_LEVELS
             .iter()
             .map(|l| {
                 json!({
                     "name": l.level.as_str(), "level": l.level.number(), "does": l.description,
-                    "touches": l.affects, "time": l.duration, "risk": l.risk,
+                    "touches": l.affected_systems, "time": l.typical_duration, "risk": l.risk,
                 })
             })
             .collect();
@@ -76,13 +76,19 @@ pub(in super::super) fn list_drills(ctx: &CliContext, dirs: &DrillDirs) -> Resul
         let _ = writeln!(out, "no drill files in {dir}; how to write one: drills.md");
     }
     for entry in entries {
-        files.push_row(file_row(entry, &reports));
+        files.push_row(drill_file_table_row(entry, &reports));
     }
     let mut levels = Table::new(&["LEVEL", "DRILL", "DOES", "TOUCHES", "TIME", "RISK"]);
     for l in &SUPPORTED_LEVELS {
         let number = format!("L{}", l.level.number());
-        let cells =
-            [number.as_str(), l.level.as_str(), l.description, l.affects, l.duration, l.risk];
+        let cells = [
+            number.as_str(),
+            l.level.as_str(),
+            l.description,
+            l.affected_systems,
+            l.typical_duration,
+            l.risk,
+        ];
         levels.push_row(cells.map(Cell::from).into());
     }
     let colour = ctx.out.uses_colour();
@@ -96,7 +102,7 @@ pub(in super::super) fn list_drills(ctx: &CliContext, dirs: &DrillDirs) -> Resul
     Ok(Exit::Ok)
 }
 
-fn file_row(entry: DrillFile, reports: &ReportStore) -> Vec<Cell> {
+fn drill_file_table_row(entry: DrillFile, reports: &ReportStore) -> Vec<Cell> {
     let drill = match entry.drill {
         Ok(drill) => drill,
         Err(e) => {
@@ -107,10 +113,10 @@ fn file_row(entry: DrillFile, reports: &ReportStore) -> Vec<Cell> {
             return row;
         }
     };
-    let last = reports.runs(&drill.name).next();
+    let last = reports.runs_newest_first(&drill.name).next();
     let level = format!("{} (L{})", drill.level.as_str(), drill.level.number());
     let mut row: Vec<Cell> = vec![(&drill.name).into(), level.into(), drill.ticket().into()];
-    row.push(last.as_ref().map(|run| format_run_time(run.started_at)).into());
+    row.push(last.as_ref().map(|run| format_run_timestamp(run.started_at)).into());
     let verdict = last.as_ref().map_or("", StoredRun::verdict_label);
     row.push(Cell::with_tone(
         verdict,
@@ -122,16 +128,16 @@ fn file_row(entry: DrillFile, reports: &ReportStore) -> Vec<Cell> {
     row
 }
 
-fn file_json(entry: DrillFile, reports: &ReportStore) -> Value {
+fn drill_file_to_json(entry: DrillFile, reports: &ReportStore) -> Value {
     let file = entry.path;
     match entry.drill {
         Err(e) => json!({ "file": file, "error": e.view.error }),
         Ok(drill) => {
-            let last = reports.runs(&drill.name).next().map(|run| run_to_json(&run));
+            let last = reports.runs_newest_first(&drill.name).next().map(|run| run_to_json(&run));
             let (name, ticket) = (drill.name.clone(), drill.ticket.clone());
             let (level, level_name) = (drill.level.number(), drill.level.as_str());
             let next =
-                compute_schedule(drill, reports, Timestamp::now()).map(|p| schedule_json(&p));
+                compute_schedule(drill, reports, Timestamp::now()).map(|p| next_run_to_json(&p));
             json!({
                 "file": file, "name": name, "level": level, "drill": level_name, "ticket": ticket,
                 "last": last, "next": next,
@@ -143,12 +149,12 @@ fn file_json(entry: DrillFile, reports: &ReportStore) -> Value {
 fn format_due_time(p: &ScheduledDrill) -> String {
     match &p.next_run.due_at {
         _ if p.is_due => "now".to_owned(),
-        Some(at) => format_run_time(at.timestamp()),
+        Some(at) => format_run_timestamp(at.timestamp()),
         None => "never".to_owned(),
     }
 }
 
-fn schedule_json(p: &ScheduledDrill) -> Value {
+fn next_run_to_json(p: &ScheduledDrill) -> Value {
     json!({
         "name": p.drill.name, "due": p.is_due,
         "at": p.next_run.due_at.as_ref().map(|at| at.timestamp().to_string()),
@@ -177,9 +183,9 @@ pub(in super::super) fn print_schedule(
 ) -> Result<Exit, Failure> {
     let entries = load_drill_files(dirs.dir.as_deref())?;
     let invalid: Vec<Failure> = entries.iter().filter_map(|e| e.drill.clone().err()).collect();
-    let scheduled = scheduled_drills(entries, &report_store(dirs.reports_dir.clone()));
+    let scheduled = scheduled_drills(entries, &report_store_or_default(dirs.reports_dir.clone()));
     if ctx.out.is_machine_readable() {
-        let rows: Vec<Value> = scheduled.iter().map(schedule_json).collect();
+        let rows: Vec<Value> = scheduled.iter().map(next_run_to_json).collect();
         ctx.out.print_serialized(&json!({ "schedule": rows }))?;
     } else if scheduled.is_empty() {
         ctx.out.print_line("no drill file has a [schedule]")?;
@@ -188,14 +194,17 @@ pub(in super::super) fn print_schedule(
         ctx.out.print(&format_schedule(&entries, ctx.out.uses_colour()))?;
     }
     invalid.iter().for_each(Failure::print_to_stderr);
-    Ok(if invalid.is_empty() { Exit::Ok } else { Exit::Unhealthy(codes::CONFIG) })
+    Ok(if invalid.is_empty() { Exit::Ok } else { Exit::Unhealthy(codes::INVALID_FILE) })
 }
 
 /// Prints the drills that are due. If there are none, the text output names the next one.
-pub(super) fn print_due(ctx: &CliContext, scheduled: &[ScheduledDrill]) -> Result<(), Failure> {
+pub(super) fn print_due_drills(
+    ctx: &CliContext,
+    scheduled: &[ScheduledDrill],
+) -> Result<(), Failure> {
     let due: Vec<&ScheduledDrill> = scheduled.iter().filter(|p| p.is_due).collect();
     if ctx.out.is_machine_readable() {
-        let rows: Vec<Value> = due.iter().map(|p| schedule_json(p)).collect();
+        let rows: Vec<Value> = due.iter().map(|p| next_run_to_json(p)).collect();
         return ctx.out.print_serialized(&json!({ "due": rows }));
     }
     if due.is_empty() {
@@ -210,7 +219,7 @@ pub(super) fn print_due(ctx: &CliContext, scheduled: &[ScheduledDrill]) -> Resul
 /// Implements `tierce drill report`. Unless the report was selected by its path, the output also
 /// shows the trend of the drill's recent runs. The JUnit and HTML formats have no trend.
 pub(in super::super) fn print_report(ctx: &CliContext, args: ReportArgs) -> Result<Exit, Failure> {
-    let reports = report_store(args.reports_dir);
+    let reports = report_store_or_default(args.reports_dir);
     let is_path = |name_or_path: &PathBuf| {
         name_or_path.components().count() > 1
             || name_or_path.extension().is_some_and(|x| x == "json")
@@ -224,8 +233,10 @@ pub(in super::super) fn print_report(ctx: &CliContext, args: ReportArgs) -> Resu
         ),
         name_or_path => {
             let named = name_or_path.map(|name| name.to_string_lossy().into_owned());
-            let name = named.clone().or_else(|| reports.latest_drill_name()).unwrap_or_default();
-            let runs: Vec<StoredRun> = reports.runs(&name).take(MAX_TREND_RUNS).collect();
+            let name =
+                named.clone().or_else(|| reports.most_recently_run_drill()).unwrap_or_default();
+            let runs: Vec<StoredRun> =
+                reports.runs_newest_first(&name).take(MAX_TREND_RUNS).collect();
             let first =
                 runs.first().ok_or_else(|| no_report_failure(named.as_deref(), &reports))?;
             match first.report.clone() {
@@ -234,7 +245,7 @@ pub(in super::super) fn print_report(ctx: &CliContext, args: ReportArgs) -> Resu
             }
         }
     };
-    match ctx.out.format() {
+    match ctx.out.output_format() {
         Format::Json | Format::Yaml if runs.is_empty() => ctx.out.print_serialized(&report)?,
         Format::Json | Format::Yaml => {
             let mut view = json!(report);
@@ -268,7 +279,7 @@ fn no_report_failure(name: Option<&str>, reports: &ReportStore) -> Failure {
 fn damaged_report_failure(name: &str, reports: &ReportStore) -> Failure {
     let dir = reports.root().join(name);
     Failure::new(
-        codes::CONFIG,
+        codes::INVALID_FILE,
         format!("the last report of {name} is damaged"),
         "the report is not shown",
         remedy!("ls -l {}", dir.display()),
@@ -297,7 +308,7 @@ fn format_trend(runs: &[StoredRun], colour: bool) -> String {
         let outage = report.map(|r| format!("{:.0} ms", r.longest_outage_ms()));
         let verdict = Cell::with_tone(run.verdict_label(), verdict_tone(run.verdict_label()));
         table.push_row(vec![
-            format_run_time(run.started_at).into(),
+            format_run_timestamp(run.started_at).into(),
             verdict,
             score.into(),
             outage.into(),

@@ -28,15 +28,15 @@ use tokio::sync::mpsc;
 use super::preflight::{MemberObservation, all_passed};
 use super::reports::{already_running_error, try_lock_dir};
 use super::spec::DrillSpec;
-use super::switch::{finish_refused, log_checks, preflight_error, query_member};
+use super::switch::{log_checks, preflight_error, query_status_and_ticket, report_refused_drill};
 use super::switchover::{listen_for_signals, wait_for_signal};
-use super::{OutputOptions, print_report, save_report};
+use super::{OutputFileOptions, print_report, save_report};
 use crate::client::Client;
 use crate::codes::{self, Exit};
-use crate::evidence::clock::fractional_ms;
+use crate::evidence::clock::to_fractional_ms;
 use crate::evidence::phase::{Milestone, PhaseReport};
 use crate::evidence::report::{DRILL_REPORT_KIND, DrillScope, Report, Verdict};
-use crate::evidence::score::{Score, ScorePart};
+use crate::evidence::score::{CriterionScore, Score};
 use crate::evidence::text;
 use crate::evidence::timeline::{EventCategory, Timeline, TimelineOutput};
 use crate::failure::Failure;
@@ -44,7 +44,7 @@ use crate::format::format_duration;
 use crate::{CliContext, local};
 
 use obstacle::TrialObstacle;
-use prepare::{PreparedTrial, prepare};
+use prepare::{PreparedTrial, prepare_trial};
 pub(crate) use trial_process::{TRIAL_PROGRAM_NAME, main};
 use trial_process::{TrialEvent, TrialSpec};
 
@@ -67,24 +67,30 @@ impl TrialAbort {
     }
 }
 
-fn query_and_prepare(
+fn query_agent_and_prepare_trial(
     client: &Client,
     drill: &DrillSpec,
 ) -> Result<(MemberObservation, PreparedTrial), Failure> {
-    let observation = query_member(client, drill.ticket())?;
+    let observation = query_status_and_ticket(client, drill.ticket())?;
     let path = local::default_config_path();
     let config = Config::load(&path).map_err(|e| {
         let safer = remedy!("type this command as root on the machine of a standby site");
-        Failure::new(codes::CONFIG, e.to_string(), "nothing was done", Tierce::ConfigCheck, safer)
+        Failure::new(
+            codes::INVALID_FILE,
+            e.to_string(),
+            "nothing was done",
+            Tierce::ConfigCheck,
+            safer,
+        )
     })?;
-    let prepared = prepare(drill, &path, &config, &observation);
+    let prepared = prepare_trial(drill, &path, &config, &observation);
     Ok((observation, prepared))
 }
 
 /// `tierce drill run --check`: runs the preflight checks without starting the trial.
-pub(super) fn check_readiness(ctx: &CliContext, drill: &DrillSpec) -> Result<Exit, Failure> {
+pub(super) fn check_trial_can_start(ctx: &CliContext, drill: &DrillSpec) -> Result<Exit, Failure> {
     let (_, PreparedTrial { checks, untested_items: not_tried, .. }) =
-        query_and_prepare(&local::client(ctx), drill)?;
+        query_agent_and_prepare_trial(&local::daemon_client(ctx), drill)?;
     let (ticket, passed) = (drill.ticket(), all_passed(&checks));
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&json!({
@@ -108,17 +114,17 @@ pub(super) fn check_readiness(ctx: &CliContext, drill: &DrillSpec) -> Result<Exi
     Ok(Exit::Unhealthy(codes::INVALID_STATE))
 }
 
-pub(super) fn run(
+pub(super) fn run_rehearse_drill(
     ctx: &CliContext,
     drill: &DrillSpec,
-    output: &OutputOptions,
+    output: &OutputFileOptions,
 ) -> Result<Exit, Failure> {
-    let client = local::client(ctx);
+    let client = local::daemon_client(ctx);
     let lock = try_lock_dir(client.socket().parent().unwrap_or(Path::new(".")));
     if let Ok(None) = lock {
         return Err(already_running_error());
     }
-    let (observation, prepared) = query_and_prepare(&client, drill)?;
+    let (observation, prepared) = query_agent_and_prepare_trial(&client, drill)?;
     let timeline = Timeline::new(if ctx.out.is_machine_readable() {
         TimelineOutput::Stderr
     } else {
@@ -127,7 +133,7 @@ pub(super) fn run(
     let mut report = initial_report(drill, &observation, &prepared);
     log_checks(&report.preflight, &timeline);
     if !all_passed(&report.preflight) {
-        return finish_refused(ctx, drill, output, report, &timeline);
+        return report_refused_drill(ctx, drill, output, report, &timeline);
     }
     if !prepared.hidden_mounts.is_empty() {
         let hidden = prepared.hidden_mounts.join(", ");
@@ -139,12 +145,13 @@ pub(super) fn run(
     let (mut steps, mut elapsed_ms, mut done) = (Vec::new(), 0.0, false);
     let on_event = |event| {
         match event {
-            // The agent aborts a trial on a real start only once the trial has registered. A real
-            // start may have begun since the preflight, so check again that this site is a standby.
+            // From now on, the agent aborts the trial if it starts the real service. It may have
+            // begun such a start between the preflight and now, so check again that this site is a
+            // standby.
             TrialEvent::Registered => {
-                let current =
-                    query_member(&client, drill.ticket()).map_err(TrialAbort::AgentQueryFailed)?;
-                prepare::check_standby(&current.status, &current.ticket)?;
+                let current = query_status_and_ticket(&client, drill.ticket())
+                    .map_err(TrialAbort::AgentQueryFailed)?;
+                prepare::check_site_is_usable_standby(&current.status, &current.ticket)?;
             }
             TrialEvent::Progress(message) => timeline.log(EventCategory::Drill, message),
             TrialEvent::StepFinished { check, recovery_ms: step_ms } => {
@@ -169,7 +176,7 @@ pub(super) fn run(
             (Verdict::Failed, codes::ERROR, format!("{}: {}", step.name, step.text()))
         }
         (None, None) if done => {
-            let phase = predict_recovery_phase(&observation, &prepared, &steps);
+            let phase = estimated_recovery_report(&observation, &prepared, &steps);
             let message =
                 format_recovery_estimate(&observation, &prepared, phase.rto_ms, elapsed_ms);
             report.phases.push(phase);
@@ -183,8 +190,8 @@ pub(super) fn run(
     };
     (report.verdict, report.summary) = (verdict, format!("{}: {message}", verdict.as_str()));
     report.score = (verdict != Verdict::Aborted).then(|| score_trial(report.passed(), &prepared));
-    drill.expectations().apply_to(&mut report);
-    report.record_end(&timeline);
+    drill.expectations().evaluate_into_report(&mut report);
+    report.record_end_of_run(&timeline);
     save_report(&report, output.report_dir.as_deref())?;
     print_report(ctx, &report, output.report_dir.as_deref())?;
     Ok(if report.passed() { Exit::Ok } else { Exit::Unhealthy(code) })
@@ -204,8 +211,8 @@ fn rerun_command(drill: &DrillSpec) -> String {
     })
 }
 
-/// Builds the report that is saved before the trial starts. Its verdict is "aborted", because it
-/// stays on disk only if this process is killed.
+/// Builds the report that is saved before the trial starts. Its verdict is "aborted", because the
+/// final report replaces it unless this process is killed first.
 fn initial_report(
     drill: &DrillSpec,
     observation: &MemberObservation,
@@ -248,7 +255,7 @@ fn supervise_trial(
         unshare(CloneFlags::CLONE_NEWPID)?;
         let mut command = Command::new(std::env::current_exe()?);
         command.arg0(TRIAL_PROGRAM_NAME).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let blocked = trial_process::init_process_signals();
+        let blocked = trial_process::signals_awaited_by_init();
         // SAFETY: runs in the child between fork and exec, and only makes two system calls.
         unsafe {
             command.pre_exec(move || {
@@ -288,12 +295,12 @@ fn supervise_trial(
 /// A step of the trial that a real recovery would also perform.
 struct RecoveryStep {
     name: String,
-    /// When the step ended, counted from the start of the first recovery step.
+    /// The total duration of this and all earlier recovery steps.
     end_ms: f64,
 }
 
 /// Adds the measured `steps` to the calculated worst-case takeover time.
-fn predict_recovery_phase(
+fn estimated_recovery_report(
     observation: &MemberObservation,
     prepared: &PreparedTrial,
     steps: &[RecoveryStep],
@@ -316,13 +323,13 @@ fn predict_recovery_phase(
     let probing = if prepared.spec.probes.is_empty() {
         0.0
     } else {
-        fractional_ms(prepared.spec.probe_timeout)
+        to_fractional_ms(prepared.spec.probe_timeout)
     };
     PhaseReport {
         name: "recovery (trial)".to_owned(),
         rto_ms: milestones.last().map_or(takeover, |milestone| milestone.after_ms),
         predicted_ms: takeover + last.unwrap_or(0) as f64,
-        bound_ms: takeover + fractional_ms(prepared.total_start_timeout) + probing,
+        bound_ms: takeover + to_fractional_ms(prepared.total_start_timeout) + probing,
         bound_basis: "the longest takeover, and the last real start or the timeouts".to_owned(),
         expected_site: site.clone(),
         site: site.clone(),
@@ -379,7 +386,7 @@ fn score_trial(passed: bool, prepared: &PreparedTrial) -> Score {
     ];
     let parts = parts.map(|(name, max_points, share, reason)| {
         let points = if passed { (max_points * share).floor() } else { 0.0 };
-        ScorePart { name: name.to_owned(), points, max_points, explanation: reason }
+        CriterionScore { name: name.to_owned(), points, max_points, explanation: reason }
     });
     Score { total: parts.iter().map(|part| part.points as u32).sum(), parts: parts.into() }
 }

@@ -11,7 +11,7 @@ use tierce_ticket::data::Unit;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TrialObstacle {
     #[error("this machine is {site}, and the agent is {agent}")]
-    RemoteAgent { site: String, agent: String },
+    AgentOfOtherSite { site: String, agent: String },
     #[error("a site of many nodes cannot run a trial")]
     MultiNodeSite,
     #[error("both this command and the agent must run as root")]
@@ -23,11 +23,11 @@ pub(super) enum TrialObstacle {
     #[error("the copy at {site} is {state}: {detail}")]
     UnusableCopy { site: String, state: CopyState, detail: String },
     #[error(transparent)]
-    Trial(#[from] TrialError),
+    SetupFailed(#[from] TrialError),
     #[error("the ticket starts nothing in {}", .0.display())]
     NoResources(PathBuf),
     #[error("none can be tried: {}", .0.join(", "))]
-    AllSkipped(Vec<String>),
+    AllResourcesSkipped(Vec<String>),
     #[error("{}: {source}", .dir.display())]
     ScratchUnreadable { dir: PathBuf, source: Errno },
     #[error("{} is in memory", .0.display())]
@@ -42,10 +42,12 @@ pub(super) enum TrialObstacle {
 impl TrialObstacle {
     pub(super) fn remedy(&self, ticket: &str) -> Remedy {
         match self {
-            Self::RemoteAgent { agent, .. } => remedy!("type the command at {agent}"),
+            Self::AgentOfOtherSite { agent, .. } => remedy!("type the command at {agent}"),
             Self::MultiNodeSite
-            | Self::AllSkipped(_)
-            | Self::Trial(TrialError::SnapshotsUnsupported(_) | TrialError::RootFsUnsupported) => {
+            | Self::AllResourcesSkipped(_)
+            | Self::SetupFailed(
+                TrialError::SnapshotsUnsupported(_) | TrialError::RootFsUnsupported,
+            ) => {
                 let check = Tierce::DrillCheckTicket(&"switch-over", &ticket);
                 remedy!("use a switch-over drill: {check}")
             }
@@ -55,10 +57,10 @@ impl TrialObstacle {
             Self::TicketUnsettled { .. } | Self::UnusableCopy { .. } => {
                 Tierce::TicketsShow(&ticket).into()
             }
-            Self::NoResources(_) | Self::Trial(TrialError::UnknownResource(_)) => {
+            Self::NoResources(_) | Self::SetupFailed(TrialError::UnknownResource(_)) => {
                 Tierce::ConfigShow.into()
             }
-            Self::Trial(_) => Tierce::ConfigCheck.into(),
+            Self::SetupFailed(_) => Tierce::ConfigCheck.into(),
             Self::ScratchUnreadable { .. }
             | Self::ScratchInMemory(_)
             | Self::ScratchTooSmall { .. } => {

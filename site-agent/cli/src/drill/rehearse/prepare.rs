@@ -18,14 +18,15 @@ use tierce_sys::process::ProgramRunner;
 use tierce_ticket::data::Unit;
 
 use super::super::limits::{
-    DEFAULT_SCRATCH_DIR, DEFAULT_TRIAL_PROBE_TIMEOUT, TRIAL_MAX_SPARE_BYTES, TRIAL_MIN_SPARE_BYTES,
+    DEFAULT_SCRATCH_DIR, DEFAULT_TRIAL_PROBE_TIMEOUT, TRIAL_MAX_SPARE_DISK_BYTES,
+    TRIAL_MIN_SPARE_DISK_BYTES,
 };
 use super::super::preflight::MemberObservation;
 use super::super::probe::ProbeTarget;
 use super::super::spec::DrillSpec;
 use super::obstacle::TrialObstacle;
 use super::sandbox;
-use super::trial_process::{DataCommands, TrialSpec};
+use super::trial_process::{TrialSpec, WriteReadCommands};
 
 /// The preflight results of a trial. `spec` is usable only if all `checks` passed.
 #[derive(Default)]
@@ -42,7 +43,7 @@ pub(super) struct PreparedTrial {
     pub(super) total_start_timeout: Duration,
 }
 
-pub(super) fn prepare(
+pub(super) fn prepare_trial(
     drill: &DrillSpec,
     path: &Path,
     config: &Config,
@@ -53,18 +54,21 @@ pub(super) fn prepare(
         Err(obstacle) => Check::bad(name, obstacle.to_string(), obstacle.remedy(drill.ticket())),
     };
     let mut prepared = PreparedTrial::default();
-    prepared.checks.push(check("machine", check_machine(config, observation)));
-    prepared.checks.push(check("standby", check_standby(&observation.status, &observation.ticket)));
+    prepared.checks.push(check("machine", check_machine_can_host_trial(config, observation)));
+    prepared.checks.push(check(
+        "standby",
+        check_site_is_usable_standby(&observation.status, &observation.ticket),
+    ));
     if prepared.checks.iter().any(|check| !check.passed()) {
         return prepared;
     }
     let empty_ticket = TicketConfig::default();
     let ticket = config.ticket(drill.ticket()).unwrap_or(&empty_ticket);
     let term = observation.ticket.term.unwrap_or(0) + 1;
-    let trial =
-        Trial::new(config, ticket, term, &drill.skipped_resources).map_err(TrialObstacle::Trial);
+    let trial = Trial::new(config, ticket, term, &drill.skipped_resources)
+        .map_err(TrialObstacle::SetupFailed);
     let parts = trial.and_then(|trial| {
-        let data = trial.data.iter().map(|_| "the data");
+        let data = trial.data_store.iter().map(|_| "the data");
         let tried: Vec<&str> = data.chain(trial.resources.iter().map(TrialResource::id)).collect();
         prepared.included_component_count = tried.len();
         prepared.total_component_count = tried.len() + trial.skipped_resources.len();
@@ -73,7 +77,9 @@ pub(super) fn prepare(
         match (tried.is_empty(), trial.skipped_resources.is_empty()) {
             (false, _) => Ok(format!("it starts {}", tried.join(", "))),
             (true, true) => Err(TrialObstacle::NoResources(path.to_owned())),
-            (true, false) => Err(TrialObstacle::AllSkipped(trial.skipped_resources.clone())),
+            (true, false) => {
+                Err(TrialObstacle::AllResourcesSkipped(trial.skipped_resources.clone()))
+            }
         }
     });
     prepared.checks.push(check("parts", parts));
@@ -96,7 +102,7 @@ pub(super) fn prepare(
         mounting.filter_map(|r| r.params.get("directory")).map(PathBuf::from).collect();
     let table = std::fs::read("/proc/self/mounts").unwrap_or_default();
     let (mounts, hidden): (Vec<_>, Vec<_>) =
-        sandbox::mount_visibility(&String::from_utf8_lossy(&table), &resource_mounts)
+        sandbox::visibility_by_mount_point(&String::from_utf8_lossy(&table), &resource_mounts)
             .into_iter()
             .partition(|m| m.1);
     prepared.hidden_mounts = hidden.iter().map(|(point, _)| point.display().to_string()).collect();
@@ -115,28 +121,28 @@ pub(super) fn prepare(
         scratch_dir: scratch,
         scratch_bytes,
         mounts: mounts.into_iter().map(|(point, _)| point).collect(),
-        addresses: holder_addresses(ticket).into_iter().collect(),
+        addresses: local_and_service_addresses(ticket).into_iter().collect(),
         hosts_entries: hosts_file_entries(ticket, probes.iter().filter_map(|probe| probe.host())),
         probes: probes.iter().map(ToString::to_string).collect(),
         data_commands: drill
             .write_command
             .clone()
             .zip(drill.read_command.clone())
-            .map(|(write, read)| DataCommands { write, read }),
+            .map(|(write, read)| WriteReadCommands { write, read }),
         probe_interval: drill.probe_interval(),
         probe_timeout: drill.abort.max_outage.map_or(DEFAULT_TRIAL_PROBE_TIMEOUT, Duration::from),
     };
     prepared
 }
 
-fn check_machine(
+fn check_machine_can_host_trial(
     config: &Config,
     observation: &MemberObservation,
 ) -> Result<String, TrialObstacle> {
     let (site, agent) = (&config.site, &observation.status.member);
     let is_owned_by_root = |path: PathBuf| path.metadata().is_ok_and(|file| file.uid() == 0);
     if agent != site {
-        Err(TrialObstacle::RemoteAgent { site: site.clone(), agent: agent.clone() })
+        Err(TrialObstacle::AgentOfOtherSite { site: site.clone(), agent: agent.clone() })
     } else if config.cluster.is_some() {
         Err(TrialObstacle::MultiNodeSite)
     } else if !nix::unistd::geteuid().is_root() || !is_owned_by_root(config.runtime_dir()) {
@@ -148,7 +154,7 @@ fn check_machine(
 
 /// Succeeds if the queried site is a standby whose copy, if any, is usable, and no real start is
 /// imminent.
-pub(super) fn check_standby(
+pub(super) fn check_site_is_usable_standby(
     status: &StatusView,
     ticket: &TicketView,
 ) -> Result<String, TrialObstacle> {
@@ -195,7 +201,7 @@ fn check_scratch_space(
         None => Some(0),
     };
     let bytes = Unit::Bytes;
-    match scratch_size(data, free) {
+    match choose_scratch_fs_bytes(data, free) {
         Ok(max_bytes) => {
             let scratch_dir = scratch_dir.display();
             Ok((
@@ -215,10 +221,11 @@ fn check_scratch_space(
 
 /// Returns the size of the scratch file system in bytes. It takes at most half of `free`, to leave
 /// room for production. If that is too little, the error holds the minimum size needed.
-fn scratch_size(data_bytes: Option<u64>, free: u64) -> Result<u64, u64> {
+fn choose_scratch_fs_bytes(data_bytes: Option<u64>, free: u64) -> Result<u64, u64> {
     let min_bytes =
-        data_bytes.map_or(0, |data_bytes| data_bytes + data_bytes / 8) + TRIAL_MIN_SPARE_BYTES;
-    let wanted = data_bytes.map_or(u64::MAX, |data_bytes| 2 * data_bytes + TRIAL_MAX_SPARE_BYTES);
+        data_bytes.map_or(0, |data_bytes| data_bytes + data_bytes / 8) + TRIAL_MIN_SPARE_DISK_BYTES;
+    let wanted =
+        data_bytes.map_or(u64::MAX, |data_bytes| 2 * data_bytes + TRIAL_MAX_SPARE_DISK_BYTES);
     if min_bytes > free / 2 {
         Err(min_bytes)
     } else {
@@ -236,7 +243,7 @@ fn disk_usage_bytes(directory: &str) -> Option<u64> {
 }
 
 /// The addresses that this machine would have as the holder.
-fn holder_addresses(ticket: &TicketConfig) -> BTreeSet<IpAddr> {
+fn local_and_service_addresses(ticket: &TicketConfig) -> BTreeSet<IpAddr> {
     let local = getifaddrs().into_iter().flatten().filter_map(|entry| {
         let address = entry.address?;
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
@@ -273,10 +280,19 @@ mod tests {
     #[test]
     fn scratch_size_leaves_half_of_free_space() {
         const GIB: u64 = 1 << 30;
-        assert_eq!(scratch_size(Some(GIB), 100 * GIB), Ok(2 * GIB + TRIAL_MAX_SPARE_BYTES));
-        assert_eq!(scratch_size(Some(40 * GIB), 100 * GIB), Ok(50 * GIB));
-        assert_eq!(scratch_size(Some(48 * GIB), 100 * GIB), Err(54 * GIB + TRIAL_MIN_SPARE_BYTES));
-        assert_eq!(scratch_size(None, 100 * GIB), Ok(50 * GIB));
-        assert_eq!(scratch_size(Some(0), TRIAL_MIN_SPARE_BYTES), Err(TRIAL_MIN_SPARE_BYTES));
+        assert_eq!(
+            choose_scratch_fs_bytes(Some(GIB), 100 * GIB),
+            Ok(2 * GIB + TRIAL_MAX_SPARE_DISK_BYTES)
+        );
+        assert_eq!(choose_scratch_fs_bytes(Some(40 * GIB), 100 * GIB), Ok(50 * GIB));
+        assert_eq!(
+            choose_scratch_fs_bytes(Some(48 * GIB), 100 * GIB),
+            Err(54 * GIB + TRIAL_MIN_SPARE_DISK_BYTES)
+        );
+        assert_eq!(choose_scratch_fs_bytes(None, 100 * GIB), Ok(50 * GIB));
+        assert_eq!(
+            choose_scratch_fs_bytes(Some(0), TRIAL_MIN_SPARE_DISK_BYTES),
+            Err(TRIAL_MIN_SPARE_DISK_BYTES)
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! The isolation of a trial. docs/decisions/0035-a-trial-runs-in-namespaces.md has the reasons.
 //!
 //! The namespaces and mounts belong to the trial's processes, so the kernel removes them when those
-//! exit. The sandbox contains accidents. It is no defence against a hostile program that runs as
-//! root.
+//! exit. The sandbox protects the machine against accidents, but not against a hostile program that
+//! runs as root.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -40,15 +40,15 @@ const LOCAL_FS_TYPES: [&str; 11] = [
     "ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "tmpfs", "overlay", "squashfs", "erofs",
 ];
 /// These directories get new mounts instead of an overlay of the host's.
-const RECREATED_DIRS: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
-/// The devices of a trial, with their minor numbers.
-const DEVICES: [(&str, u64); 5] =
+const FRESHLY_MOUNTED_DIRS: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
+/// The character devices that are created in the trial's /dev. All have the major number 1.
+const DEVICE_NAMES_AND_MINORS: [(&str, u64); 5] =
     [("null", 3), ("zero", 5), ("full", 7), ("random", 8), ("urandom", 9)];
 /// The capabilities that root keeps: CHOWN, DAC_OVERRIDE, FOWNER, FSETID, KILL, SETGID, SETUID,
 /// SETPCAP, NET_BIND_SERVICE, NET_RAW, SYS_CHROOT, SYS_PTRACE, SYS_RESOURCE and AUDIT_WRITE.
 const RETAINED_CAPABILITIES: [libc::c_ulong; 14] = [0, 1, 3, 4, 5, 6, 7, 8, 10, 13, 18, 19, 24, 29];
 /// A file that is itself a mount point is copied into the trial only up to this size.
-const MAX_COPIED_FILE_BYTES: u64 = 1 << 20;
+const MAX_COPIED_FILE_MOUNT_BYTES: u64 = 1 << 20;
 
 nix::ioctl_none_bad!(loop_ctl_get_free, 0x4C82);
 nix::ioctl_write_ptr_bad!(configure_loop, 0x4C0A, [u32; 76]);
@@ -119,9 +119,9 @@ impl ScratchFs {
 
     /// Discards dirty pages, which the kernel might otherwise write out during a real failover.
     pub(super) fn shut_down_without_flush(&self) {
-        const WITHOUT_FLUSH: u32 = 2;
+        const EXT4_GOING_FLAGS_NOLOGFLUSH: u32 = 2;
         // SAFETY: the kernel reads one integer.
-        let _ = unsafe { ext4_shutdown(self.0.as_raw_fd(), &WITHOUT_FLUSH) };
+        let _ = unsafe { ext4_shutdown(self.0.as_raw_fd(), &EXT4_GOING_FLAGS_NOLOGFLUSH) };
     }
 }
 
@@ -130,7 +130,8 @@ impl ScratchFs {
 fn attach_loop_device(file: &File) -> Result<(File, String)> {
     const AUTOCLEAR_AND_DIRECT_IO: u32 = 4 | 16;
     let control = File::open("/dev/loop-control")?;
-    // struct loop_config: the file, the block size, and the flags in its loop_info64.
+    // The array stands for the kernel's `struct loop_config`. Word 0 is the file descriptor, word 1
+    // the block size, and word 15 `lo_flags`.
     let mut config = [0; 76];
     (config[0], config[1]) = (file.as_raw_fd().cast_unsigned(), 4096);
     config[15] = AUTOCLEAR_AND_DIRECT_IO;
@@ -158,7 +159,7 @@ fn make_mounts_read_only() -> nix::Result<()> {
 
 /// Parses the text of /proc/self/mounts, and maps each mount point to true if a trial may see it.
 /// Parents sort before their children.
-pub(super) fn mount_visibility(
+pub(super) fn visibility_by_mount_point(
     table: &str,
     resource_mounts: &[PathBuf],
 ) -> BTreeMap<PathBuf, bool> {
@@ -168,7 +169,7 @@ pub(super) fn mount_visibility(
         let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
         let point = escapes.iter().fold(point.to_owned(), |p, (from, to)| p.replace(from, to));
         let point = PathBuf::from(point);
-        if !RECREATED_DIRS.iter().any(|dir| point.starts_with(dir)) {
+        if !FRESHLY_MOUNTED_DIRS.iter().any(|dir| point.starts_with(dir)) {
             let is_resource_mount = resource_mounts.iter().any(|disk| point.starts_with(disk));
             visibility.insert(point, LOCAL_FS_TYPES.contains(&kind) && !is_resource_mount);
         }
@@ -179,7 +180,11 @@ pub(super) fn mount_visibility(
 /// Isolates this process from the machine's network, IPC and files. The process must be
 /// single-threaded, and must be in the mount namespace of [`ScratchFs::create`]. Each path in
 /// `copies` is replaced by its snapshot.
-pub(super) fn enter(mounts: &[PathBuf], copies: &[PathBuf], addresses: &[IpAddr]) -> Result<()> {
+pub(super) fn enter_sandbox(
+    mounts: &[PathBuf],
+    copies: &[PathBuf],
+    addresses: &[IpAddr],
+) -> Result<()> {
     let namespaces = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
     unshare(namespaces).map_err(error_context("making namespaces"))?;
     configure_loopback(addresses).map_err(error_context("setting up the loopback interface"))?;
@@ -187,11 +192,11 @@ pub(super) fn enter(mounts: &[PathBuf], copies: &[PathBuf], addresses: &[IpAddr]
     let root = Path::new(SCRATCH_MOUNT).join("root");
     for (number, point) in mounts.iter().enumerate() {
         let layer = Path::new(SCRATCH_MOUNT).join(number.to_string());
-        mount_overlay(point, &under_root(&root, point), &layer)
+        mount_overlay(point, &path_under_root(&root, point), &layer)
             .map_err(error_context(point.display()))?;
     }
-    for dir in RECREATED_DIRS {
-        fs::create_dir_all(under_root(&root, Path::new(dir)))?;
+    for dir in FRESHLY_MOUNTED_DIRS {
+        fs::create_dir_all(path_under_root(&root, Path::new(dir)))?;
     }
     mount_fs("tmpfs", &root.join("run"), "tmpfs", MsFlags::MS_NODEV, "mode=755")?;
     copy_dirs_and_symlinks(Path::new("/run"), &root, 3);
@@ -201,11 +206,12 @@ pub(super) fn enter(mounts: &[PathBuf], copies: &[PathBuf], addresses: &[IpAddr]
     // Change the root before mounting the copies, so that symbolic links in their paths resolve
     // inside the sandbox.
     let old_root = Path::new("/sys");
-    pivot_root(&root, &under_root(&root, old_root)).map_err(error_context("changing the root"))?;
+    pivot_root(&root, &path_under_root(&root, old_root))
+        .map_err(error_context("changing the root"))?;
     std::env::set_current_dir("/")?;
     for path in copies {
-        let copy = under_root(&under_root(old_root, Path::new(SNAPSHOT_DIR)), path);
-        mount_copy(&copy, path).map_err(error_context(path.display()))?;
+        let copy = path_under_root(&path_under_root(old_root, Path::new(SNAPSHOT_DIR)), path);
+        bind_mount_snapshot(&copy, path).map_err(error_context(path.display()))?;
     }
     umount2(old_root, MntFlags::MNT_DETACH)
         .map_err(error_context("detaching the machine's mounts"))?;
@@ -226,7 +232,7 @@ pub(super) fn enter(mounts: &[PathBuf], copies: &[PathBuf], addresses: &[IpAddr]
 /// The data store's user created the copy and chose its path, and could thus replace a program that
 /// root runs in the trial. To prevent this, the copy must belong to root or to the owner of
 /// `target`. Mounting through descriptors prevents either path from being swapped after the check.
-fn mount_copy(copy: &Path, target: &Path) -> Result<()> {
+fn bind_mount_snapshot(copy: &Path, target: &Path) -> Result<()> {
     let open = |path: &Path| File::options().read(true).custom_flags(libc::O_PATH).open(path);
     let link = |file: &File| format!("/proc/self/fd/{}", file.as_raw_fd());
     let (source, target) = (open(copy)?, open(target)?);
@@ -239,7 +245,7 @@ fn mount_copy(copy: &Path, target: &Path) -> Result<()> {
     mount_fs(&link(&source), Path::new(&link(&target)), "", MsFlags::MS_BIND, "")
 }
 
-fn under_root(root: &Path, path: &Path) -> PathBuf {
+fn path_under_root(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
@@ -252,7 +258,7 @@ fn mount_overlay(point: &Path, target: &Path, layer: &Path) -> Result<()> {
     let Ok(template) = fs::metadata(point) else { return Ok(()) };
     if !template.is_dir() {
         // Containers mount single files, such as /etc/hosts.
-        let is_small = template.is_file() && template.len() <= MAX_COPIED_FILE_BYTES;
+        let is_small = template.is_file() && template.len() <= MAX_COPIED_FILE_MOUNT_BYTES;
         return if is_small { fs::copy(point, target).map(drop) } else { Ok(()) };
     }
     create_dir_like(&layer.join("upper"), &template)?;
@@ -273,11 +279,11 @@ fn copy_dirs_and_symlinks(from: &Path, root: &Path, depth: u8) {
         let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
         // The host may remove an entry concurrently, so errors are ignored.
         if kind.is_symlink() {
-            let _ = fs::read_link(&path).and_then(|to| symlink(to, under_root(root, &path)));
+            let _ = fs::read_link(&path).and_then(|to| symlink(to, path_under_root(root, &path)));
         } else if kind.is_dir() && !["/run/systemd", "/run/user"].map(Path::new).contains(&&*path) {
             let _ = entry
                 .metadata()
-                .and_then(|template| create_dir_like(&under_root(root, &path), &template));
+                .and_then(|template| create_dir_like(&path_under_root(root, &path), &template));
             if depth > 1 {
                 copy_dirs_and_symlinks(&path, root, depth - 1);
             }
@@ -287,7 +293,7 @@ fn copy_dirs_and_symlinks(from: &Path, root: &Path, depth: u8) {
 
 fn populate_dev(dev: &Path) -> Result<()> {
     mount_fs("tmpfs", dev, "tmpfs", MsFlags::empty(), "mode=755")?;
-    for (name, minor) in DEVICES {
+    for (name, minor) in DEVICE_NAMES_AND_MINORS {
         mknod(&dev.join(name), SFlag::S_IFCHR, Mode::empty(), makedev(1, minor))?;
         fs::set_permissions(dev.join(name), Permissions::from_mode(0o666))?;
     }
@@ -299,7 +305,8 @@ fn populate_dev(dev: &Path) -> Result<()> {
 
 /// Brings up `lo`, the trial's only interface, with the addresses that the service may listen on.
 fn configure_loopback(addresses: &[IpAddr]) -> Result<()> {
-    // struct ifreq: the name, and the flags.
+    // The array stands for the kernel's `struct ifreq`: 16 bytes for the interface name, followed
+    // by the flags.
     let mut request = [0; 40];
     request[..2].copy_from_slice(b"lo");
     request[16..18].copy_from_slice(&(libc::IFF_UP as u16).to_ne_bytes());
@@ -328,6 +335,6 @@ mod tests {
             [("/", true), ("/home", false), ("/srv/my files", true), ("/srv/shared", false)];
         let expected =
             visibility.map(|(point, is_visible)| (PathBuf::from(point), is_visible)).into();
-        assert_eq!(mount_visibility(table, &["/srv/shared/".into()]), expected);
+        assert_eq!(visibility_by_mount_point(table, &["/srv/shared/".into()]), expected);
     }
 }

@@ -19,7 +19,7 @@ use nix::sys::statvfs::statvfs;
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::{ForkResult, Pid, fork, getpid, setsid};
 use serde::{Deserialize, Serialize};
-use tierce_agent::runner::trial::{Trial, TrialData, TrialError, register_trial_process};
+use tierce_agent::runner::trial::{Trial, TrialDataStore, TrialError, register_trial_process};
 use tierce_api::check::Check;
 use tierce_config::Config;
 use tierce_remedy::{Tierce, remedy};
@@ -29,9 +29,9 @@ use tokio::time::{Instant, sleep};
 
 use super::super::limits::{SNAPSHOT_PROGRESS_INTERVAL, TRIAL_NICE_INCREMENT};
 use super::super::probe::{ProbeError, ProbeTarget};
-use super::super::writer::{Writer, WriterError};
+use super::super::writer::{RpoWriter, RpoWriterError};
 use super::sandbox::{self, SCRATCH_MOUNT, SNAPSHOT_DIR, ScratchFs, TEMP_DIR, error_context};
-use crate::evidence::clock::fractional_ms;
+use crate::evidence::clock::to_fractional_ms;
 use crate::evidence::writes::WriteStats;
 
 /// With this `argv[0]`, `tierce` acts as the init process of a trial.
@@ -39,7 +39,7 @@ pub(crate) const TRIAL_PROGRAM_NAME: &str = "tierce-trial";
 
 /// The operator's shell commands that store one number and print all stored numbers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct DataCommands {
+pub(super) struct WriteReadCommands {
     pub(super) write: String,
     pub(super) read: String,
 }
@@ -59,7 +59,7 @@ pub(super) struct TrialSpec {
     /// Lines for /etc/hosts, because the trial reaches no name server.
     pub(super) hosts_entries: String,
     pub(super) probes: Vec<String>,
-    pub(super) data_commands: Option<DataCommands>,
+    pub(super) data_commands: Option<WriteReadCommands>,
     pub(super) probe_interval: Duration,
     /// All probes must succeed within this time after the last resource has started.
     pub(super) probe_timeout: Duration,
@@ -80,25 +80,26 @@ pub(super) enum TrialEvent {
     Done,
 }
 
-/// The service in the trial has not stored the writes.
+/// Why the trial could not write test numbers to the service and read them back.
 #[derive(Debug, thiserror::Error)]
-enum RoundTripError {
+enum WriteReadBackError {
     #[error(transparent)]
-    Command(WriterError),
+    Command(RpoWriterError),
     #[error("{}", .0.failure_reason().unwrap_or_default())]
-    Audit(WriteStats),
+    AuditFailed(WriteStats),
 }
 
-fn failed_step(name: &str, error: &impl Display) -> Check {
+fn failed_step_check(name: &str, error: &impl Display) -> Check {
     Check::bad(name, error.to_string(), remedy!("repair it at this site, then repeat the drill"))
 }
 
-fn send_event(event: &TrialEvent) -> Result<()> {
+fn send_event_to_drill(event: &TrialEvent) -> Result<()> {
     writeln!(std::io::stdout(), "{}", serde_json::to_string(event)?)
 }
 
-/// The init process waits for these signals, which are blocked before it is executed.
-pub(super) fn init_process_signals() -> SigSet {
+/// The drill blocks these signals before it executes the init process. They then stay pending until
+/// that process waits for them, so none is lost during its start-up.
+pub(super) fn signals_awaited_by_init() -> SigSet {
     Signal::SIGTERM | Signal::SIGCHLD
 }
 
@@ -109,15 +110,16 @@ pub(crate) fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     if let Err(error) = run_init_process() {
-        let _ = send_event(&TrialEvent::StepFinished {
-            check: failed_step("isolation", &error),
+        let _ = send_event_to_drill(&TrialEvent::StepFinished {
+            check: failed_step_check("isolation", &error),
             recovery_ms: None,
         });
     }
     ExitCode::SUCCESS
 }
 
-/// Signalling PID -1 is safe because `main` has checked that this is the trial's own PID namespace.
+/// Sends SIGKILL to PID -1, which means all processes but the caller and init. This reaches only
+/// the trial's processes, because `main` has checked that the trial has its own PID namespace.
 fn kill_other_processes() {
     let _ = kill(Pid::from_raw(-1), Signal::SIGKILL); // Fails if no other process exists.
 }
@@ -135,7 +137,7 @@ fn run_init_process() -> Result<()> {
         register_trial_process(&config).map_err(error_context("another trial may be running"))?;
     // If the drill died before the parent-death signal was set, this write fails and so ends the
     // trial.
-    send_event(&TrialEvent::Registered)?;
+    send_event_to_drill(&TrialEvent::Registered)?;
     // When the memory runs out, the kernel kills the trial first.
     fs::write("/proc/self/oom_score_adj", "1000")?;
     let working_dir = std::env::current_dir().unwrap_or_default();
@@ -144,9 +146,9 @@ fn run_init_process() -> Result<()> {
     // SAFETY: this process has one thread.
     let ForkResult::Parent { child } = (unsafe { fork() })? else {
         drop(scratch);
-        return run_worker(&spec, &trial, &working_dir);
+        return snapshot_and_test_in_sandbox(&spec, &trial, &working_dir);
     };
-    'trial: while init_process_signals().wait()? == Signal::SIGCHLD {
+    'trial: while signals_awaited_by_init().wait()? == Signal::SIGCHLD {
         while let Some(exited) = waitpid(None, Some(WaitPidFlag::WNOHANG))?.pid() {
             if exited == child {
                 break 'trial;
@@ -164,49 +166,51 @@ fn build_runtime() -> Result<Runtime> {
 
 /// Takes the snapshot, enters the sandbox, and tests the service. The write and read commands run
 /// in `working_dir`, the directory in which the operator started the drill.
-fn run_worker(spec: &TrialSpec, trial: &Trial, working_dir: &Path) -> Result<()> {
-    init_process_signals().thread_unblock()?;
+fn snapshot_and_test_in_sandbox(spec: &TrialSpec, trial: &Trial, working_dir: &Path) -> Result<()> {
+    signals_awaited_by_init().thread_unblock()?;
     // SAFETY: the call takes only numbers.
     unsafe { libc::nice(TRIAL_NICE_INCREMENT) };
-    let copies = match &trial.data {
-        Some(data) => {
-            build_runtime()?.block_on(run_step("snapshot", false, snapshot_with_progress(data)))
-        }
+    let copies = match &trial.data_store {
+        Some(data) => build_runtime()?.block_on(run_and_report_step(
+            "snapshot",
+            false,
+            snapshot_with_progress(data),
+        )),
         None => Some(Vec::new()),
     };
     let Some(copies) = copies else { return Ok(()) };
     // Processes left over from the snapshot could still reach the host's network.
     kill_other_processes();
-    sandbox::enter(&spec.mounts, &copies, &spec.addresses)?;
+    sandbox::enter_sandbox(&spec.mounts, &copies, &spec.addresses)?;
     let hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
     fs::write("/etc/hosts", spec.hosts_entries.clone() + &hosts)
         .map_err(error_context("/etc/hosts"))?;
     let _ = std::env::set_current_dir(working_dir); // The sandbox may hide this directory.
     let reason = "it has its own network, processes and files";
-    send_event(&TrialEvent::StepFinished {
+    send_event_to_drill(&TrialEvent::StepFinished {
         check: Check::good("isolation", reason),
         recovery_ms: None,
     })?;
     build_runtime()?
         .block_on(start_and_verify_service(spec, trial))
-        .map_or(Ok(()), |()| send_event(&TrialEvent::Done))
+        .map_or(Ok(()), |()| send_event_to_drill(&TrialEvent::Done))
 }
 
 /// Times `work` and reports its result to the drill. Returns `None` if the step or the report
 /// failed.
-async fn run_step<T, E: Display>(
+async fn run_and_report_step<T, E: Display>(
     name: &str,
     counts_toward_recovery: bool,
     work: impl Future<Output = std::result::Result<T, E>>,
 ) -> Option<T> {
     let started_at = Instant::now();
     let result = work.await;
-    let elapsed_ms = fractional_ms(started_at.elapsed());
+    let elapsed_ms = to_fractional_ms(started_at.elapsed());
     let check = match &result {
         Ok(_) => Check::good(name, format!("{elapsed_ms:.0} ms")),
-        Err(error) => failed_step(name, error),
+        Err(error) => failed_step_check(name, error),
     };
-    send_event(&TrialEvent::StepFinished {
+    send_event_to_drill(&TrialEvent::StepFinished {
         check,
         recovery_ms: counts_toward_recovery.then_some(elapsed_ms),
     })
@@ -214,9 +218,12 @@ async fn run_step<T, E: Display>(
     result.ok()
 }
 
-async fn snapshot_with_progress(data: &TrialData) -> std::result::Result<Vec<PathBuf>, TrialError> {
-    let mut copying = std::pin::pin!(data.snapshot(Path::new(SNAPSHOT_DIR), Path::new(TEMP_DIR)));
-    let _ = send_event(&TrialEvent::Progress("copying the standby".to_owned()));
+async fn snapshot_with_progress(
+    data: &TrialDataStore,
+) -> std::result::Result<Vec<PathBuf>, TrialError> {
+    let mut copying =
+        std::pin::pin!(data.create_snapshot(Path::new(SNAPSHOT_DIR), Path::new(TEMP_DIR)));
+    let _ = send_event_to_drill(&TrialEvent::Progress("copying the standby".to_owned()));
     loop {
         tokio::select! {
             copied = &mut copying => return copied,
@@ -225,47 +232,53 @@ async fn snapshot_with_progress(data: &TrialData) -> std::result::Result<Vec<Pat
         if let Ok(disk) = statvfs(SCRATCH_MOUNT) {
             let used =
                 Unit::Bytes.amount((disk.blocks() - disk.blocks_free()) * disk.fragment_size());
-            let _ =
-                send_event(&TrialEvent::Progress(format!("copying the standby: {used} so far")));
+            let _ = send_event_to_drill(&TrialEvent::Progress(format!(
+                "copying the standby: {used} so far"
+            )));
         }
     }
 }
 
 async fn start_and_verify_service(spec: &TrialSpec, trial: &Trial) -> Option<()> {
-    if let Some(data) = &trial.data {
+    if let Some(data) = &trial.data_store {
         // The real standby runs already, so its start is no part of a recovery.
-        let standby = run_step("start the copy as a standby", false, data.start()).await?;
-        run_step("promote the copy", true, data.promote(&standby)).await?;
+        let standby =
+            run_and_report_step("start the copy as a standby", false, data.start_as_standby())
+                .await?;
+        run_and_report_step("promote the copy", true, data.promote(&standby)).await?;
     }
     for resource in &trial.resources {
-        run_step(&format!("start {}", resource.id()), true, resource.start()).await?;
+        run_and_report_step(&format!("start {}", resource.id()), true, resource.start()).await?;
     }
     let deadline = Instant::now() + spec.probe_timeout;
     for probe in &spec.probes {
-        run_step(
+        run_and_report_step(
             &format!("probe {probe}"),
             true,
             wait_for_probe_success(probe, spec.probe_interval, deadline),
         )
         .await?;
     }
-    if let Some(DataCommands { write, read }) = &spec.data_commands {
+    if let Some(WriteReadCommands { write, read }) = &spec.data_commands {
         let round_trip = async {
             let (writes, errors) =
-                Writer::start(write, read, spec.probe_interval).audit_phase().await;
+                RpoWriter::start(write, read, spec.probe_interval).read_back_and_audit().await;
             match errors.into_iter().next() {
-                Some(error) => Err(RoundTripError::Command(error)),
-                None if writes.failure_reason().is_some() => Err(RoundTripError::Audit(writes)),
+                Some(error) => Err(WriteReadBackError::Command(error)),
+                None if writes.failure_reason().is_some() => {
+                    Err(WriteReadBackError::AuditFailed(writes))
+                }
                 None => Ok(()),
             }
         };
-        run_step("write and read", false, round_trip).await?;
+        run_and_report_step("write and read", false, round_trip).await?;
     }
-    if let Some(data) = &trial.data {
-        run_step("monitor the copy", false, data.monitor()).await?;
+    if let Some(data) = &trial.data_store {
+        run_and_report_step("monitor the copy", false, data.check_is_primary()).await?;
     }
     for resource in &trial.resources {
-        run_step(&format!("monitor {}", resource.id()), false, resource.monitor()).await?;
+        run_and_report_step(&format!("monitor {}", resource.id()), false, resource.monitor())
+            .await?;
     }
     Some(())
 }

@@ -23,17 +23,18 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::limits::{
-    ABORT_CHECK_INTERVAL, LINEARIZABLE_QUERY_TIMEOUT, QUERY_TIMEOUT, ROLLBACK_POLL_INTERVAL,
-    SETTLE_TIME, START_REPORT_TIMEOUT, STEP_GRACE, UNREACHABLE_GRACE,
+    ABORT_CHECK_INTERVAL, CLUSTER_FAULT_ABORT_DELAY, DAEMON_REPLY_GRACE,
+    LINEARIZABLE_QUERY_TIMEOUT, POST_MOVE_WATCH_TIME, QUERY_TIMEOUT, ROLLBACK_POLL_INTERVAL,
+    SERVICE_SEEN_RUNNING_TIMEOUT,
 };
 use super::preflight::PreflightContext;
 use super::rollback::{Rollback, RollbackOutcome, read_ticket_linearizable};
 use super::spec::DrillSpec;
 use super::switch::{log_checks, predict_outage};
-use super::watcher::{WatchConfig, WatchedMember, Watcher};
-use super::writer::Writer;
+use super::watcher::{TicketWatcher, WatchConfig, WatchedMember};
+use super::writer::RpoWriter;
 use crate::codes;
-use crate::evidence::clock::{MonotonicTime, fractional_ms};
+use crate::evidence::clock::{MonotonicTime, to_fractional_ms};
 use crate::evidence::phase::{
     ActivePhase, OutagePrediction, PhaseOutcome, known_start_duration, most_reliable_plan,
 };
@@ -76,10 +77,10 @@ pub(super) struct Switchover<'a> {
     drill: &'a DrillSpec,
     timeline: &'a Timeline,
     report: &'a mut Report,
-    watcher: Watcher,
-    writer: Option<Writer>,
+    watcher: TicketWatcher,
+    rpo_writer: Option<RpoWriter>,
     signals: SignalReceiver,
-    socket: PathBuf,
+    local_member_socket: PathBuf,
     /// Member names and their control sockets. The two sites involved are queried for plans, and
     /// any member during a rollback.
     member_sockets: Vec<(String, PathBuf)>,
@@ -89,7 +90,7 @@ pub(super) struct Switchover<'a> {
     initial_ticket: TicketView,
     outage_budget: Duration,
     current_phase: Option<ActivePhase>,
-    history_note: String,
+    ticket_history_note: String,
 }
 
 impl<'a> Switchover<'a> {
@@ -104,12 +105,12 @@ impl<'a> Switchover<'a> {
     ) -> std::io::Result<DrillOutcome> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let sites = cluster.site_names();
-        let first = cluster.main_observation().ticket.clone();
+        let first = cluster.local_member_observation().ticket.clone();
         let members = cluster.observations.iter().map(|s| WatchedMember {
             socket: s.socket.clone(),
             site_index: sites.iter().position(|name| *name == s.status.member),
         });
-        let watch = Watcher::start(WatchConfig {
+        let watch = TicketWatcher::start(WatchConfig {
             ticket: drill.ticket().to_owned(),
             sites: sites.clone(),
             members: members.collect(),
@@ -126,10 +127,10 @@ impl<'a> Switchover<'a> {
                 timeline,
                 report,
                 watcher: watch,
-                writer: commands
-                    .map(|(write, read)| Writer::start(write, read, drill.probe_interval())),
+                rpo_writer: commands
+                    .map(|(write, read)| RpoWriter::start(write, read, drill.probe_interval())),
                 signals: listen_for_signals()?,
-                socket: cluster.main_observation().socket.clone(),
+                local_member_socket: cluster.local_member_observation().socket.clone(),
                 member_sockets: cluster
                     .observations
                     .iter()
@@ -141,7 +142,7 @@ impl<'a> Switchover<'a> {
                 initial_ticket: first,
                 outage_budget: drill.outage_budget(Some(Duration::ZERO)),
                 current_phase: None,
-                history_note: note,
+                ticket_history_note: note,
             };
             Ok(switchover.run_and_evaluate(cluster).await)
         })
@@ -166,7 +167,7 @@ impl<'a> Switchover<'a> {
                 Err(reason) => self.abort_and_roll_back(&reason).await,
             },
         };
-        self.evaluate(outcome, &names)
+        self.finalize_report(outcome, &names)
     }
 
     async fn run_phases(&mut self) -> Result<(), AbortReason> {
@@ -175,13 +176,13 @@ impl<'a> Switchover<'a> {
         if !self.drill.level.moves_ticket() {
             self.start_phase(&format!("watch at {home}"), &home, self.steady_state_prediction());
             self.run_abortable(sleep(hold)).await?;
-            self.audit_and_end_phase(Vec::new()).await?;
+            self.audit_writes_and_end_phase(Vec::new()).await?;
             return self.validate_final_state().await;
         }
         self.run_move_phase(&away).await?;
         self.start_phase(&format!("hold at {away}"), &away, self.steady_state_prediction());
         self.run_abortable(sleep(hold)).await?;
-        self.audit_and_end_phase(Vec::new()).await?;
+        self.audit_writes_and_end_phase(Vec::new()).await?;
         self.run_move_phase(&home).await?;
         self.validate_final_state().await
     }
@@ -190,7 +191,7 @@ impl<'a> Switchover<'a> {
     async fn measure_baseline(&mut self) -> Result<(), AbortReason> {
         let home = self.home_site.clone();
         let first_observation = async {
-            let deadline = Instant::now() + START_REPORT_TIMEOUT;
+            let deadline = Instant::now() + SERVICE_SEEN_RUNNING_TIMEOUT;
             while self.watcher.observations().last_serving_sample().is_none()
                 && Instant::now() < deadline
             {
@@ -204,7 +205,7 @@ impl<'a> Switchover<'a> {
         }
         self.start_phase("baseline", &home, self.steady_state_prediction());
         self.run_abortable(sleep(self.drill.baseline_duration())).await?;
-        self.audit_and_end_phase(Vec::new()).await?;
+        self.audit_writes_and_end_phase(Vec::new()).await?;
         let last = self.report.phases.last().filter(|p| !p.passed);
         match last.map(|p| p.failures.join("; ")) {
             Some(problems) => Err(AbortReason::new(codes::INVALID_STATE, problems)),
@@ -221,19 +222,20 @@ impl<'a> Switchover<'a> {
         let plan = self.fetch_move_plan(&from, to).await?;
         let fallback_start_ms = before.starts.get(&from).and_then(|s| s.took_ms);
         let predicted =
-            predict_outage(&plan, fallback_start_ms, self.drill.measurement_resolution());
+            predict_outage(&plan, fallback_start_ms, self.drill.max_outage_measurement_error());
         let known = known_start_duration(&plan).is_some() || fallback_start_ms.is_some();
         self.outage_budget = self.drill.outage_budget(known.then_some(predicted.max));
         let text = predicted.describe();
         self.start_phase(&move_phase_name(to, &self.home_site), to, predicted);
         self.timeline.log(EventCategory::Drill, text);
         self.timeline.log(EventCategory::Fault, Tierce::TicketsMove(&name, &to).to_string());
-        self.request_move(&name, &from, to).await?;
+        self.move_ticket_and_wait(&name, &from, to).await?;
         let problems = self.wait_for_service_at(to).await?;
-        self.run_abortable(sleep(SETTLE_TIME + self.drill.measurement_resolution())).await?;
-        self.audit_and_end_phase(problems).await?;
+        self.run_abortable(sleep(POST_MOVE_WATCH_TIME + self.drill.max_outage_measurement_error()))
+            .await?;
+        self.audit_writes_and_end_phase(problems).await?;
         let after = self.read_ticket().await?;
-        let checks = self.validate_move(&before, &after, &from, to);
+        let checks = self.check_completed_move(&before, &after, &from, to);
         log_checks(&checks, self.timeline);
         self.report.validation.extend(checks);
         Ok(())
@@ -248,7 +250,7 @@ impl<'a> Switchover<'a> {
             self.member_sockets.iter().filter(|(member, _)| member == from || member == to);
         let mut sockets: Vec<&PathBuf> = involved.map(|(_, socket)| socket).collect();
         if sockets.is_empty() {
-            sockets.push(&self.socket);
+            sockets.push(&self.local_member_socket);
         }
         let mut plans = Vec::new();
         for socket in sockets {
@@ -256,7 +258,7 @@ impl<'a> Switchover<'a> {
             let request = GetPlan { name, to: Some(to.to_owned()) };
             let plan = call_daemon(socket, request, QUERY_TIMEOUT)
                 .await
-                .map_err(|e| abort_reason_for("the plan", &e))?;
+                .map_err(|e| abort_reason_from_query_error("the plan", &e))?;
             if let Some(reason) = &plan.refusal {
                 let text = format!("the move to {to} would be refused: {reason}");
                 return Err(AbortReason::new(codes::ERROR, text));
@@ -268,25 +270,31 @@ impl<'a> Switchover<'a> {
     }
 
     /// Waits until the move completes or times out. Tries to cancel the move if the drill aborts.
-    async fn request_move(&mut self, name: &str, from: &str, to: &str) -> Result<(), AbortReason> {
+    async fn move_ticket_and_wait(
+        &mut self,
+        name: &str,
+        from: &str,
+        to: &str,
+    ) -> Result<(), AbortReason> {
         let deadline = self.drill.move_timeout();
         let wait_ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
         let request = ControlOp::Move {
             name: name.to_owned(),
             to: to.to_owned(),
-            note: self.history_note.clone(),
+            note: self.ticket_history_note.clone(),
             wait_ms,
         };
-        let socket = self.socket.clone();
-        let mut move_task =
-            tokio::spawn(async move { call_daemon(&socket, request, deadline + STEP_GRACE).await });
+        let socket = self.local_member_socket.clone();
+        let mut move_task = tokio::spawn(async move {
+            call_daemon(&socket, request, deadline + DAEMON_REPLY_GRACE).await
+        });
         match self.run_abortable(&mut move_task).await {
             Ok(Ok(Ok(CommandSuccess { took_ms, .. }))) => {
                 let text = format!("moved and running {took_ms} ms after the request");
                 self.timeline.log(EventCategory::Drill, text);
                 Ok(())
             }
-            Ok(Ok(Err(e))) => Err(abort_reason_for("the move", &e)),
+            Ok(Ok(Err(e))) => Err(abort_reason_from_query_error("the move", &e)),
             Ok(Err(e)) => Err(AbortReason::new(codes::ERROR, format!("the move: {e}"))),
             Err(reason) => {
                 self.cancel_move(name, from, move_task).await;
@@ -306,11 +314,11 @@ impl<'a> Switchover<'a> {
         let mut signals = self.signals.clone();
         let deadline = Instant::now() + LINEARIZABLE_QUERY_TIMEOUT;
         while !move_task.is_finished() && Instant::now() < deadline {
-            match read_ticket_linearizable(&self.socket, name).await {
+            match read_ticket_linearizable(&self.local_member_socket, name).await {
                 Ok(t) if t.state == TicketState::Handover => {
-                    let (name, note) = (name.to_owned(), self.history_note.clone());
+                    let (name, note) = (name.to_owned(), self.ticket_history_note.clone());
                     let response = call_daemon(
-                        &self.socket,
+                        &self.local_member_socket,
                         ControlOp::CancelMove { name, note },
                         LINEARIZABLE_QUERY_TIMEOUT,
                     )
@@ -332,12 +340,14 @@ impl<'a> Switchover<'a> {
         move_task.abort();
     }
 
-    /// A timeout does not abort the drill. It is returned as a problem of the phase.
+    /// Waits until the service is seen running at `to`. A timeout does not abort the drill, but is
+    /// returned as a message that fails the current phase.
     async fn wait_for_service_at(&mut self, to: &str) -> Result<Vec<String>, AbortReason> {
         let site_index = self.sites.iter().position(|s| s == to);
-        let deadline = Instant::now() + START_REPORT_TIMEOUT;
+        let deadline = Instant::now() + SERVICE_SEEN_RUNNING_TIMEOUT;
         loop {
-            if self.watcher.observations().last_serving_sample().map(|h| h.site) == site_index {
+            if self.watcher.observations().last_serving_sample().map(|h| h.site_index) == site_index
+            {
                 return Ok(Vec::new());
             }
             if Instant::now() >= deadline {
@@ -349,8 +359,9 @@ impl<'a> Switchover<'a> {
 
     /// The read is linearizable, so it reflects every committed move.
     async fn read_ticket(&self) -> Result<TicketView, AbortReason> {
-        let observation = read_ticket_linearizable(&self.socket, self.drill.ticket()).await;
-        observation.map_err(|e| abort_reason_for("the ticket's state", &e))
+        let observation =
+            read_ticket_linearizable(&self.local_member_socket, self.drill.ticket()).await;
+        observation.map_err(|e| abort_reason_from_query_error("the ticket's state", &e))
     }
 
     /// Awaits `step`, unless an abort condition or a signal comes first.
@@ -390,13 +401,13 @@ impl<'a> Switchover<'a> {
             return Some(AbortReason::new(codes::ERROR, text));
         }
         if let Some((_, detail)) =
-            observations.cluster_fault().filter(|(since, _)| *since > UNREACHABLE_GRACE)
+            observations.cluster_fault().filter(|(since, _)| *since > CLUSTER_FAULT_ABORT_DELAY)
         {
             return Some(AbortReason::new(codes::ERROR, format!("a second fault: {detail}")));
         }
-        let (overlap, stale) = observations.overlap_and_stale_count();
+        let (overlap, stale) = observations.overlap_and_stale_term_count();
         if !overlap.is_zero() || stale > 0 {
-            let text = format!("the service ran at two sites for {} ms", fractional_ms(overlap));
+            let text = format!("the service ran at two sites for {} ms", to_fractional_ms(overlap));
             return Some(AbortReason::new(codes::ERROR, text));
         }
         let site = observations
@@ -412,7 +423,7 @@ impl<'a> Switchover<'a> {
                 format!("the ticket moved to {site} unexpectedly"),
             ));
         }
-        if observations.dropped_samples() > 0 {
+        if observations.dropped_sample_count() > 0 {
             return Some(AbortReason::new(codes::ERROR, "too many responses to record"));
         }
         None
@@ -431,11 +442,11 @@ impl<'a> Switchover<'a> {
         let longest = self.report.phases.iter().map(|p| p.bound_ms).fold(0.0, f64::max);
         let max = Duration::from_secs_f64(longest / 1e3);
         let basis = "the longest prediction of the earlier phases".to_owned();
-        let predicted = OutagePrediction { typical: max, max, basis };
+        let predicted = OutagePrediction { typical: max, max, max_explanation: basis };
         let home = self.home_site.clone();
         self.start_phase(&format!("way back to {home}"), &home, predicted);
         let rollback = Rollback {
-            sockets: self.member_sockets.iter().map(|(_, socket)| socket.clone()).collect(),
+            member_sockets: self.member_sockets.iter().map(|(_, socket)| socket.clone()).collect(),
             ticket: self.drill.ticket().to_owned(),
             home_site: home.clone(),
             home_socket: self
@@ -444,9 +455,9 @@ impl<'a> Switchover<'a> {
                 .find(|(m, _)| *m == home)
                 .map(|(_, s)| s.clone()),
             target_site: self.target_site.clone(),
-            step_timeout: self.outage_budget.max(START_REPORT_TIMEOUT),
+            step_timeout: self.outage_budget.max(SERVICE_SEEN_RUNNING_TIMEOUT),
             total_timeout: self.drill.move_timeout(),
-            history_note: self.history_note.clone(),
+            ticket_history_note: self.ticket_history_note.clone(),
             timeline: self.timeline,
         };
         let mut signals = self.signals.clone();
@@ -464,7 +475,7 @@ impl<'a> Switchover<'a> {
                     [] => format!("nothing: the ticket {how} {home}, and it runs"),
                     problems => format!("the ticket {how} {home}, but {}", problems.join("; ")),
                 };
-                let (writes, failed) = audit_writes(&mut self.writer).await;
+                let (writes, failed) = audit_writes(&mut self.rpo_writer).await;
                 self.end_phase([problems, failed].concat(), writes);
                 (leftovers, reason.exit_code)
             }
@@ -482,15 +493,16 @@ impl<'a> Switchover<'a> {
         DrillOutcome::Aborted(code)
     }
 
-    /// Only observations made after this call count, because a cancelled handover may already have
-    /// stopped the service. Returns a problem on timeout.
+    /// Waits until the service is seen running at `home`. Samples from before this wait are
+    /// ignored, because a cancelled handover may have stopped the service since. Returns a failure
+    /// message on timeout, and an empty list otherwise.
     async fn wait_for_service_at_home(&self, home: &str) -> Vec<String> {
         let site_index = self.sites.iter().position(|s| s == home);
         let since = MonotonicTime::now();
-        let deadline = Instant::now() + self.outage_budget.max(START_REPORT_TIMEOUT);
+        let deadline = Instant::now() + self.outage_budget.max(SERVICE_SEEN_RUNNING_TIMEOUT);
         let is_running = || {
             let last = self.watcher.observations().last_serving_sample();
-            last.is_some_and(|h| Some(h.site) == site_index && h.alive_at > since)
+            last.is_some_and(|h| Some(h.site_index) == site_index && h.instance_alive_at > since)
         };
         while !is_running() {
             if Instant::now() >= deadline {
@@ -498,7 +510,7 @@ impl<'a> Switchover<'a> {
             }
             sleep(ABORT_CHECK_INTERVAL).await;
         }
-        sleep(SETTLE_TIME).await;
+        sleep(POST_MOVE_WATCH_TIME).await;
         Vec::new()
     }
 
@@ -507,15 +519,16 @@ impl<'a> Switchover<'a> {
         let observations = self.watcher.observations();
         let observation = observations
             .last_serving_sample()
-            .and_then(|h| Some((self.sites.get(h.site)?.clone(), h.term)));
+            .and_then(|h| Some((self.sites.get(h.site_index)?.clone(), h.term)));
         let first = || (self.home_site.clone(), self.initial_ticket.term.unwrap_or(0));
         observation.unwrap_or_else(first)
     }
 
-    /// Without an outage, polling alone can produce a gap of up to two intervals.
+    /// Predicts the measured outage for a phase without a move. It is not zero, because polling
+    /// alone can produce a gap of up to two polling intervals.
     fn steady_state_prediction(&self) -> OutagePrediction {
-        let max = self.drill.measurement_resolution();
-        OutagePrediction { typical: max / 2, max, basis: "nothing happens".to_owned() }
+        let max = self.drill.max_outage_measurement_error();
+        OutagePrediction { typical: max / 2, max, max_explanation: "nothing happens".to_owned() }
     }
 
     fn start_phase(&mut self, name: &str, expected: &str, predicted: OutagePrediction) {
@@ -537,10 +550,13 @@ impl<'a> Switchover<'a> {
     /// Reads the test writes back, and ends the current phase. Each phase needs its own read,
     /// because a later move back to the old copy could make a lost write reappear and so hide the
     /// loss.
-    async fn audit_and_end_phase(&mut self, problems: Vec<String>) -> Result<(), AbortReason> {
-        let mut writer = self.writer.take();
+    async fn audit_writes_and_end_phase(
+        &mut self,
+        problems: Vec<String>,
+    ) -> Result<(), AbortReason> {
+        let mut writer = self.rpo_writer.take();
         let counted = self.run_abortable(audit_writes(&mut writer)).await;
-        self.writer = writer;
+        self.rpo_writer = writer;
         let (writes, failed) = counted?;
         self.end_phase([problems, failed].concat(), writes);
         Ok(())
@@ -554,8 +570,8 @@ impl<'a> Switchover<'a> {
         let measurement = PhaseOutcome {
             ended_at: to,
             longest_outage: gap,
-            site,
-            term,
+            final_site: site,
+            final_term: term,
             failures: problems,
             milestones: Vec::new(),
             writes,
@@ -566,13 +582,13 @@ impl<'a> Switchover<'a> {
     }
 }
 
-async fn audit_writes(writer: &mut Option<Writer>) -> (Option<WriteStats>, Vec<String>) {
+async fn audit_writes(writer: &mut Option<RpoWriter>) -> (Option<WriteStats>, Vec<String>) {
     let Some(writer) = writer else { return (None, Vec::new()) };
-    let (writes, failed) = writer.audit_phase().await;
+    let (writes, failed) = writer.read_back_and_audit().await;
     (Some(writes), failed.iter().map(ToString::to_string).collect())
 }
 
-fn abort_reason_for(operation: &str, e: &QueryError) -> AbortReason {
+fn abort_reason_from_query_error(operation: &str, e: &QueryError) -> AbortReason {
     let code = match e {
         QueryError::Refused(view) if view.exit_code == codes::TIMEOUT => codes::TIMEOUT,
         _ => codes::ERROR,

@@ -7,14 +7,14 @@ use tierce_remedy::Tierce;
 
 use super::super::switch::log_checks;
 use super::{AbortReason, DrillOutcome, Switchover};
-use crate::evidence::clock::fractional_ms;
+use crate::evidence::clock::to_fractional_ms;
 use crate::evidence::report::Verdict;
 use crate::evidence::score::{Score, ScoreInputs};
 
 impl Switchover<'_> {
     /// Checks that the service runs at `to` under a higher term, and that `from` stopped it and
     /// released the ticket first.
-    pub(super) fn validate_move(
+    pub(super) fn check_completed_move(
         &self,
         before: &TicketView,
         after: &TicketView,
@@ -23,19 +23,22 @@ impl Switchover<'_> {
     ) -> Vec<Check> {
         let observations = self.watcher.observations();
         let site_index = |name: &str| self.sites.iter().position(|s| s == name);
-        let is_running = observations.last_serving_sample().map(|h| h.site) == site_index(to)
+        let is_running = observations.last_serving_sample().map(|h| h.site_index) == site_index(to)
             && after.site.as_deref() == Some(to);
         let (term, old_term) = (after.term.unwrap_or(0), before.term.unwrap_or(0));
         let proof = after.proof.map_or("unknown", Proof::word);
         let released = after.proof == Some(Proof::Released);
-        let is_watched = site_index(from).is_some_and(|p| observations.is_watched(p));
+        let is_watched = site_index(from).is_some_and(|p| observations.is_site_polled(p));
         let end = observations
-            .self_reported_instances()
+            .self_reported_instance_spans()
             .into_iter()
             .rev()
-            .find(|l| Some(l.site) == site_index(from));
-        let start =
-            observations.all_instances().into_iter().rev().find(|l| Some(l.site) == site_index(to));
+            .find(|l| Some(l.site_index) == site_index(from));
+        let start = observations
+            .all_instance_spans()
+            .into_iter()
+            .rev()
+            .find(|l| Some(l.site_index) == site_index(to));
         let stopped = match (is_watched, end, start) {
             (true, Some(end), Some(start)) => end.end < start.start,
             (true, ..) => true,
@@ -110,42 +113,46 @@ impl Switchover<'_> {
 
     /// Fills in the report's measurements, score and verdict. Downgrades `Passed` to `Failed` if
     /// the evidence does not support it.
-    pub(super) fn evaluate(
+    pub(super) fn finalize_report(
         &mut self,
         outcome: DrillOutcome,
         member_names: &[String],
     ) -> DrillOutcome {
         let observations = self.watcher.observations();
-        let (overlap, stale) = observations.overlap_and_stale_count();
+        let (overlap, stale) = observations.overlap_and_stale_term_count();
         let report = &mut *self.report;
-        (report.overlap_ms, report.stale_answers) = (fractional_ms(overlap), stale);
-        report.add_instances(&observations.all_instances(), self.timeline);
+        (report.overlap_ms, report.stale_answers) = (to_fractional_ms(overlap), stale);
+        report.add_instances(&observations.all_instance_spans(), self.timeline);
         report.answers_ms = observations
-            .response_times()
+            .response_timestamps()
             .into_iter()
             .map(|at| self.timeline.offset_ms(at))
             .collect();
         let (source, period) = observations.describe_response_source();
-        (report.answers_legend, report.period_ms) = (source, fractional_ms(period));
-        report.probes = observations.probe_reports(member_names);
+        (report.answers_legend, report.period_ms) = (source, to_fractional_ms(period));
+        report.probes = observations.member_and_probe_reports(member_names);
         if outcome == DrillOutcome::Refused {
             return outcome;
         }
         let mut observers: Vec<(String, bool)> = (0..self.sites.len())
             .filter(|i| [&self.home_site, &self.target_site].contains(&&self.sites[*i]))
-            .map(|i| (format!("{}'s own agent", self.sites[i]), observations.is_watched(i)))
+            .map(|i| (format!("{}'s own agent", self.sites[i]), observations.is_site_polled(i)))
             .collect();
         let probed = self.drill.probes.iter().any(|p| p.site.is_none());
         observers.push(("the service itself (--probe)".to_owned(), probed));
         let back = super::move_phase_name(&self.home_site, &self.home_site);
         let back = report.phases.iter().find(|p| p.name == back).map(|p| p.passed);
         let ran_twice = !overlap.is_zero() || stale > 0;
-        let answers = observations.evidence_count();
+        let answers = observations.direct_observation_count();
         report.score = Some(Score::new(&ScoreInputs {
-            ran_twice,
+            ran_at_two_sites: ran_twice,
             response_count: answers,
             phases: &report.phases,
-            switched_back: self.drill.level.moves_ticket().then_some(back == Some(true)),
+            switched_back_as_predicted: self
+                .drill
+                .level
+                .moves_ticket()
+                .then_some(back == Some(true)),
             vantage_points: &observers,
         }));
         let passed_phases = report.phases.iter().filter(|p| p.passed).count();

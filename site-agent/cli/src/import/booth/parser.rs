@@ -16,8 +16,9 @@ use tierce_config::closest_match;
 use tierce_ticket::timing::format_exact_duration;
 
 use super::values::{
-    LineError, MAX_MEMBERS, Prerequisite, line_error, parse_c_integer, parse_duration, parse_port,
-    parse_weights, reject_confusable_chars, split_line, split_words,
+    AttributePrerequisite, LineError, MAX_BOOTH_MEMBERS, line_error, parse_c_integer,
+    parse_duration, parse_port, parse_weights, reject_confusable_chars, split_key_value_comment,
+    split_words,
 };
 use crate::import::export::EXPORT_HEADER;
 use crate::import::is_blank_or_comment;
@@ -53,7 +54,7 @@ const TICKET_KEYS: [&str; 9] = [
 /// Repeating one of these keys adds an entry instead of overriding the earlier one.
 const REPEATABLE_KEYS: [&str; 4] = ["site", "arbitrator", "ticket", "attr-prereq"];
 /// booth copies only these keys from `__defaults__` to later tickets.
-pub(in crate::import) const INHERITED_KEYS: [&str; 5] =
+pub(in crate::import) const KEYS_INHERITED_FROM_DEFAULTS: [&str; 5] =
     ["expire", "timeout", "retries", "weights", "mode"];
 /// This limit and `MAX_VALUE_BYTES` come from booth's fixed buffers.
 const MAX_LINE_BYTES: usize = 1_022;
@@ -69,9 +70,8 @@ pub(in crate::import) enum Section {
     Ticket(usize),
 }
 
-/// One `key = value` line.
 #[derive(Clone, Debug)]
-pub(in crate::import) struct Entry {
+pub(in crate::import) struct KeyValueEntry {
     pub(in crate::import) line: usize,
     pub(in crate::import) section: Section,
     pub(in crate::import) key: &'static str,
@@ -95,7 +95,7 @@ pub(in crate::import) struct BoothTicket {
 }
 
 impl BoothTicket {
-    fn new() -> Self {
+    fn with_booth_defaults() -> Self {
         Self {
             name: String::new(),
             expire: Duration::from_mins(10),
@@ -107,13 +107,13 @@ impl BoothTicket {
         }
     }
 
-    /// booth defaults to half of `expire`.
+    /// Without `renewal-freq`, booth renews a ticket after half of `expire`.
     pub(in crate::import) fn renewal_interval(&self) -> Duration {
         self.renewal_freq.unwrap_or(Duration::from_millis(self.expire.as_millis() as u64 / 2))
     }
 
     /// Measured from the last renewal of a lost holder to the grant elsewhere.
-    pub(in crate::import) fn worst_takeover(&self) -> Duration {
+    pub(in crate::import) fn worst_takeover_time(&self) -> Duration {
         let election = self.timeout.min(Duration::from_secs(1)) + self.timeout;
         self.expire + self.acquire_after + election
     }
@@ -121,14 +121,14 @@ impl BoothTicket {
     /// Returns the longest partition that the holder is sure to survive. In the worst case, the
     /// partition starts when a renewal is due, and the first retry after its end must still come
     /// before the lease expires.
-    pub(in crate::import) fn tolerated_partition(&self) -> Duration {
+    pub(in crate::import) fn longest_tolerated_partition(&self) -> Duration {
         self.expire.saturating_sub(self.renewal_interval()).saturating_sub(self.timeout)
     }
 }
 
 #[derive(Clone, Debug)]
 pub(in crate::import) struct BoothConf {
-    pub(in crate::import) entries: Vec<Entry>,
+    pub(in crate::import) entries: Vec<KeyValueEntry>,
     pub(in crate::import) tickets: Vec<BoothTicket>,
     /// True if `tierce config export booth` wrote the file.
     pub(in crate::import) is_tierce_export: bool,
@@ -146,7 +146,7 @@ impl BoothConf {
         let mut parser = Parser {
             entries: Vec::new(),
             tickets: Vec::new(),
-            defaults: BoothTicket::new(),
+            defaults: BoothTicket::with_booth_defaults(),
             section: Section::Global,
             section_start_line: 0,
             current_line: 0,
@@ -162,7 +162,7 @@ impl BoothConf {
         for n in 0..entries.len() {
             let (before, after) = entries.split_at_mut(n + 1);
             let entry = &mut before[n];
-            let same = |e: &&Entry| e.section == entry.section && e.key == entry.key;
+            let same = |e: &&KeyValueEntry| e.section == entry.section && e.key == entry.key;
             if !REPEATABLE_KEYS.contains(&entry.key) && entry.section != Section::Defaults {
                 entry.overridden_by_line = after.iter().find(same).map(|e| e.line);
             }
@@ -179,8 +179,8 @@ impl BoothConf {
         &'a self,
         section: Section,
         key: &'a str,
-    ) -> impl Iterator<Item = &'a Entry> {
-        let is_effective = move |e: &&Entry| {
+    ) -> impl Iterator<Item = &'a KeyValueEntry> {
+        let is_effective = move |e: &&KeyValueEntry| {
             e.section == section && e.key == key && e.overridden_by_line.is_none()
         };
         self.entries.iter().filter(is_effective)
@@ -194,7 +194,7 @@ impl BoothConf {
 }
 
 struct Parser {
-    entries: Vec<Entry>,
+    entries: Vec<KeyValueEntry>,
     tickets: Vec<BoothTicket>,
     defaults: BoothTicket,
     section: Section,
@@ -216,16 +216,16 @@ impl Parser {
         }
         let text = text.trim_ascii();
         reject_confusable_chars(text)?;
-        let (key, value, comment) = split_line(text)?;
+        let (key, value, comment) = split_key_value_comment(text)?;
         if key.len() > MAX_VALUE_BYTES || value.len() > MAX_VALUE_BYTES {
             return line_error(
                 format!("booth limits keys and values to {MAX_VALUE_BYTES} bytes"),
                 "shorten it",
             );
         }
-        let key = self.resolve_key(key)?;
+        let key = self.look_up_known_key(key)?;
         let is_ticket_key = TICKET_KEYS.contains(&key);
-        let mut entry = Entry {
+        let mut entry = KeyValueEntry {
             line,
             section: if is_ticket_key { self.section } else { Section::Global },
             key,
@@ -234,14 +234,14 @@ impl Parser {
             overridden_by_line: None,
         };
         if key == "ticket" {
-            self.start_ticket(value)?;
+            self.start_ticket_section(value)?;
             entry.section = self.section;
         } else if is_ticket_key {
             let ticket = match self.section {
                 Section::Ticket(n) => &mut self.tickets[n],
                 _ => &mut self.defaults,
             };
-            apply_ticket_key(ticket, key, value)?;
+            parse_ticket_setting(ticket, key, value)?;
         } else {
             self.validate_global_value(key, value)?;
         }
@@ -249,7 +249,7 @@ impl Parser {
         Ok(())
     }
 
-    fn resolve_key(&self, key: &str) -> Result<&'static str, LineError> {
+    fn look_up_known_key(&self, key: &str) -> Result<&'static str, LineError> {
         let known = |keys: &[&'static str]| keys.iter().copied().find(|k| *k == key);
         if let Some(key) = known(&GLOBAL_KEYS) {
             return Ok(key);
@@ -271,7 +271,7 @@ impl Parser {
         }
     }
 
-    fn start_ticket(&mut self, name: &str) -> Result<(), LineError> {
+    fn start_ticket_section(&mut self, name: &str) -> Result<(), LineError> {
         let line = self.current_line;
         self.validate_section_timing()?;
         self.section_start_line = line;
@@ -341,9 +341,10 @@ impl Parser {
                 format!("the address {value} appears twice"),
                 "give each member its own address",
             ),
-            "site" | "arbitrator" if members().count() >= MAX_MEMBERS => {
-                line_error("too many members", format!("booth supports at most {MAX_MEMBERS}"))
-            }
+            "site" | "arbitrator" if members().count() >= MAX_BOOTH_MEMBERS => line_error(
+                "too many members",
+                format!("booth supports at most {MAX_BOOTH_MEMBERS}"),
+            ),
             "transport" if self.entries.iter().any(|e| e.key == key) => {
                 line_error("`transport` appears twice", "remove one of them")
             }
@@ -364,7 +365,7 @@ fn is_plausible_host(value: &str) -> bool {
     !value.is_empty() && !value.contains(is_forbidden)
 }
 
-fn apply_ticket_key(ticket: &mut BoothTicket, key: &str, value: &str) -> Result<(), LineError> {
+fn parse_ticket_setting(ticket: &mut BoothTicket, key: &str, value: &str) -> Result<(), LineError> {
     match key {
         "expire" => ticket.expire = parse_duration(key, value, 1)?,
         "timeout" => ticket.timeout = parse_duration(key, value, 1)?,
@@ -382,7 +383,7 @@ fn apply_ticket_key(ticket: &mut BoothTicket, key: &str, value: &str) -> Result<
             parse_weights(value)?;
         }
         "attr-prereq" => {
-            Prerequisite::parse(value)?;
+            AttributePrerequisite::parse(value)?;
         }
         _ => match split_words(value).count() {
             0 => return line_error("the handler is empty", "name a program"),

@@ -6,7 +6,7 @@ use tierce_tests::fuzz;
 
 use super::super::Conversion;
 use super::parser::{BoothConf, BoothParseError};
-use super::{BoothArgs, convert};
+use super::{BoothArgs, convert_booth_conf};
 use crate::args::{Cli, Command};
 use crate::config::ConfigCommand;
 use crate::import::{ImportCommand, export};
@@ -59,7 +59,7 @@ fn parse_args(line: &str) -> BoothArgs {
 }
 
 fn import_conf(text: &str, line: &str) -> Conversion {
-    convert(text, &parse_args(line)).unwrap_or_else(|e| panic!("{e:?}"))
+    convert_booth_conf(text, &parse_args(line)).unwrap_or_else(|e| panic!("{e:?}"))
 }
 
 fn note_at_line(conversion: &Conversion, line: usize) -> (&str, DiagnosticLevel) {
@@ -71,7 +71,7 @@ fn note_at_line(conversion: &Conversion, line: usize) -> (&str, DiagnosticLevel)
 fn full_config_converts_and_drops_old_comments() {
     let conversion =
         import_conf(FULL_BOOTH_CONF, "/etc/booth/booth.conf --site paris --name 10.0.0.2=rome");
-    insta::assert_snapshot!(conversion.text, @r#"
+    insta::assert_snapshot!(conversion.generated_text, @r#"
     tenant = "booth"
     site = "paris"
     data = "/var/lib/tierce"
@@ -117,7 +117,7 @@ fn full_config_converts_and_drops_old_comments() {
     mode = "manual"
     "#);
     assert!(conversion.notes.iter().any(|f| f.message.contains("comments are not copied")));
-    let rome = import_conf(FULL_BOOTH_CONF, "booth.conf --site 10.0.0.2").text;
+    let rome = import_conf(FULL_BOOTH_CONF, "booth.conf --site 10.0.0.2").generated_text;
     assert!(!rome.contains("\nca ="), "one site has the authority: {rome}");
 }
 
@@ -133,7 +133,7 @@ fn reduced_partition_tolerance_warns() {
             .notes
             .iter()
             .any(|f| f.key == "longest cut" && f.level == DiagnosticLevel::Warning);
-        let [ticket] = &conversion.tickets[..] else { panic!("{conversion:?}") };
+        let [ticket] = &conversion.failover_comparisons[..] else { panic!("{conversion:?}") };
         assert_eq!(
             warned,
             ticket.after.tolerated_partition < ticket.before.tolerated_partition,
@@ -193,8 +193,12 @@ fn default_profile_is_most_cautious_not_slower_than_booth() {
              retries=3\n{extra_lines}\n"
         );
         let conversion = import_conf(&text, "b.conf --site site-1");
-        let profile =
-            conversion.text.lines().find(|l| l.starts_with("profile")).unwrap().to_owned();
+        let profile = conversion
+            .generated_text
+            .lines()
+            .find(|l| l.starts_with("profile"))
+            .unwrap()
+            .to_owned();
         let slower = conversion
             .notes
             .iter()
@@ -211,11 +215,11 @@ fn default_profile_is_most_cautious_not_slower_than_booth() {
     ] {
         let (found, warned, conversion) = import_with(expire, timeout);
         assert_eq!((found, warned), (format!("profile = \"{profile}\""), slower), "{expire}");
-        let [ticket] = &conversion.tickets[..] else { panic!("{conversion:?}") };
+        let [ticket] = &conversion.failover_comparisons[..] else { panic!("{conversion:?}") };
         assert_eq!(slower, ticket.after.worst_takeover > ticket.before.worst_takeover);
     }
     let (_, _, conversion) = import_with("600", "timeout=5\nacquire-after=60");
-    let before = conversion.tickets[0].before;
+    let before = conversion.failover_comparisons[0].before;
     assert_eq!(before.worst_takeover, Some(Duration::from_secs(600 + 60 + 1 + 5)));
     assert_eq!(before.tolerated_partition, Some(Duration::from_secs(600 - 300 - 5)));
 }
@@ -233,7 +237,7 @@ fn invalid_site_or_name_option_lists_choices() {
         ),
         ("b.conf --site paris --name 10.0.0.2=Rome", "refused", "a-z"),
     ] {
-        let e = convert(FULL_BOOTH_CONF, &parse_args(line)).expect_err(line).view;
+        let e = convert_booth_conf(FULL_BOOTH_CONF, &parse_args(line)).expect_err(line).view;
         assert!(e.error.contains(needle) && e.safer_alternative.contains(choice), "{line}: {e:?}");
     }
 }
@@ -275,8 +279,8 @@ site = ::ffff:198.51.100.1
 ticket = web\n";
     let conversion = import_conf(text, "b.conf --site 192.0.2.1");
     assert!(
-        conversion.text.contains("0.0.0.0:9930")
-            && conversion.text.contains("[\"198.51.100.1:9930\"]")
+        conversion.generated_text.contains("0.0.0.0:9930")
+            && conversion.generated_text.contains("[\"198.51.100.1:9930\"]")
     );
     assert_eq!(note_at_line(&conversion, 3).1, DiagnosticLevel::Info);
     let note = conversion
@@ -301,13 +305,13 @@ fn two_site_manual_tickets_freeze_unless_cluster_has_auto_tickets() {
         let command_line = format!("b.conf --site 192.0.2.1 --manager {manager}");
         let conversion = import_conf(&format!("{pair}{extra_lines}"), &command_line);
         assert_eq!(
-            conversion.text.contains("loss-policy = \"freeze\""),
+            conversion.generated_text.contains("loss-policy = \"freeze\""),
             frozen,
             "{}",
-            conversion.text
+            conversion.generated_text
         );
-        assert_eq!(conversion.tickets[0].after.tolerated_partition.is_none(), frozen);
-        assert!(conversion.tickets.iter().all(|t| t.after.worst_takeover.is_none()));
+        assert_eq!(conversion.failover_comparisons[0].after.tolerated_partition.is_none(), frozen);
+        assert!(conversion.failover_comparisons.iter().all(|t| t.after.worst_takeover.is_none()));
         assert!(conversion.notes.iter().any(|f| f.message.contains("--force")));
     }
 }
@@ -319,10 +323,10 @@ fn export_and_import_round_trip_for_every_profile() {
             FULL_BOOTH_CONF,
             &format!("/etc/booth/booth.conf --site paris --profile {profile}"),
         );
-        let (booth, left_out) = export::export_from_text(&first.text).unwrap();
+        let (booth, left_out) = export::export_agent_toml_text(&first.generated_text).unwrap();
         assert!(!left_out, "{booth}");
         let second = import_conf(&booth, "/tmp/x.conf --site paris");
-        assert_eq!(first.text, second.text, "by way of\n{booth}");
+        assert_eq!(first.generated_text, second.generated_text, "by way of\n{booth}");
     }
 }
 
@@ -337,10 +341,13 @@ fn fuzzed_input_is_rejected_or_round_trips() {
             let Some(site) = file.entries.iter().find(|e| e.key == "site") else { continue };
             let mut args = parse_args("/etc/booth/booth.conf");
             args.site = Some(site.value.clone());
-            let Ok(first) = convert(&text, &args) else { continue };
-            let Ok((booth, false)) = export::export_from_text(&first.text) else { continue };
-            let second = convert(&booth, &args).unwrap_or_else(|e| panic!("{booth}\n{e:?}"));
-            assert_eq!(first.text, second.text, "by way of\n{booth}");
+            let Ok(first) = convert_booth_conf(&text, &args) else { continue };
+            let Ok((booth, false)) = export::export_agent_toml_text(&first.generated_text) else {
+                continue;
+            };
+            let second =
+                convert_booth_conf(&booth, &args).unwrap_or_else(|e| panic!("{booth}\n{e:?}"));
+            assert_eq!(first.generated_text, second.generated_text, "by way of\n{booth}");
         }
     });
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub(super) const MAX_MEMBERS: usize = 16;
+pub(super) const MAX_BOOTH_MEMBERS: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct LineError {
@@ -17,8 +17,9 @@ pub(super) fn line_error<T>(
     Err(LineError { message: message.into(), hint: hint.into() })
 }
 
-/// Returns the key, the unquoted value, and the comment after a quoted value.
-pub(super) fn split_line(line: &str) -> Result<(&str, &str, Option<&str>), LineError> {
+/// Quotes around the value are removed. A comment is recognized only after a quoted value, as in
+/// booth.
+pub(super) fn split_key_value_comment(line: &str) -> Result<(&str, &str, Option<&str>), LineError> {
     let is_key_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let end = line.find(|c| !is_key_char(c)).unwrap_or(line.len());
     let (key, rest) = line.split_at(end);
@@ -53,8 +54,10 @@ pub(super) fn reject_confusable_chars(line: &str) -> Result<(), LineError> {
             || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\u{ad}')
     };
     // A comment after a quoted value may contain any character.
-    let without_comment =
-        split_line(line).ok().and_then(|(.., comment)| line.strip_suffix(comment?)).unwrap_or(line);
+    let without_comment = split_key_value_comment(line)
+        .ok()
+        .and_then(|(.., comment)| line.strip_suffix(comment?))
+        .unwrap_or(line);
     let found = without_comment.char_indices().find(|(_, c)| is_invisible(c) || quotes.contains(c));
     let Some((offset, character)) = found else { return Ok(()) };
     let (name, replacement) = match character {
@@ -78,7 +81,8 @@ pub(super) fn parse_port(value: &str) -> Option<u16> {
     value[..end].parse().ok().filter(|port| *port > 0)
 }
 
-/// Accepts seconds, or milliseconds with the suffix `ms`. booth stores milliseconds in 31 bits.
+/// Accepts seconds, or milliseconds with the suffix `ms`. The result must be at least `min_ms`, and
+/// must fit into the signed 32-bit number of milliseconds that booth stores.
 pub(super) fn parse_duration(key: &str, value: &str, min_ms: u32) -> Result<Duration, LineError> {
     let value = value.trim_start();
     let number = value.strip_suffix("ms").unwrap_or(value);
@@ -110,14 +114,14 @@ pub(super) fn split_words(value: &str) -> impl Iterator<Item = &str> {
 /// The weights are in the order in which the file lists the members.
 pub(super) fn parse_weights(value: &str) -> Result<Vec<i64>, LineError> {
     let is_separator = |c: char| c.is_ascii_whitespace() || ",;:-+".contains(c);
-    let numbers = value.split(is_separator).filter(|word| !word.is_empty()).take(MAX_MEMBERS);
+    let numbers = value.split(is_separator).filter(|word| !word.is_empty()).take(MAX_BOOTH_MEMBERS);
     let parsed: Result<Vec<i64>, _> = numbers.map(str::parse).collect();
     parsed.or_else(|_| line_error(format!("weights are {value:?}"), "write numbers: 1,2,3"))
 }
 
 /// An `attr-prereq` condition that a site must meet to get the ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Prerequisite<'a> {
+pub(super) struct AttributePrerequisite<'a> {
     /// If false, the condition applies to automatic takeovers.
     pub(super) is_for_manual_grant: bool,
     pub(super) attribute: &'a str,
@@ -126,7 +130,7 @@ pub(super) struct Prerequisite<'a> {
     pub(super) value: &'a str,
 }
 
-impl<'a> Prerequisite<'a> {
+impl<'a> AttributePrerequisite<'a> {
     pub(super) fn parse(text: &'a str) -> Result<Self, LineError> {
         let parts: Vec<&str> = split_words(text).take(4).collect();
         match parts[..] {

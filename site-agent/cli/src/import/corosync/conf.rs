@@ -3,12 +3,11 @@
 
 use crate::import::is_blank_or_comment;
 
-/// One `key: value` line.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct KeyValueEntry {
     pub(super) line: usize,
     /// A dotted path, such as `nodelist.node`.
-    pub(super) section: String,
+    pub(super) section_path: String,
     /// Distinguishes sections of the same name. Numbered from 1 in file order; 0 is the top level.
     pub(super) section_id: usize,
     pub(super) parent_section_id: usize,
@@ -17,7 +16,7 @@ pub(super) struct Entry {
 }
 
 pub(super) struct CorosyncConf {
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<KeyValueEntry>,
 }
 
 #[derive(Debug)]
@@ -53,9 +52,9 @@ impl CorosyncConf {
                 let section_id = |from_end: usize| {
                     stack.len().checked_sub(from_end).map_or(0, |index| stack[index].1)
                 };
-                entries.push(Entry {
+                entries.push(KeyValueEntry {
                     line,
-                    section: names.join("."),
+                    section_path: names.join("."),
                     section_id: section_id(1),
                     parent_section_id: section_id(2),
                     key: key.trim().to_owned(),
@@ -79,14 +78,14 @@ impl CorosyncConf {
 
     /// The last occurrence of the key wins.
     pub(super) fn get(&self, section: &str, key: &str) -> Option<&str> {
-        let found = self.entries.iter().rfind(|e| e.section == section && e.key == key);
+        let found = self.entries.iter().rfind(|e| e.section_path == section && e.key == key);
         found.map(|e| e.value.as_str())
     }
 
     /// Returns one list per occurrence of `section`. No list is empty.
-    pub(super) fn entries_by_section(&self, section: &str) -> Vec<Vec<&Entry>> {
-        let mut sections: Vec<Vec<&Entry>> = Vec::new();
-        for entry in self.entries.iter().filter(|e| e.section == section) {
+    pub(super) fn entries_by_section(&self, section: &str) -> Vec<Vec<&KeyValueEntry>> {
+        let mut sections: Vec<Vec<&KeyValueEntry>> = Vec::new();
+        for entry in self.entries.iter().filter(|e| e.section_path == section) {
             match sections.last_mut().filter(|group| group[0].section_id == entry.section_id) {
                 Some(group) => group.push(entry),
                 None => sections.push(vec![entry]),

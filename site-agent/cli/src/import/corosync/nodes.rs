@@ -3,12 +3,12 @@
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
-use super::conf::{ConfError, CorosyncConf, Entry};
+use super::conf::{ConfError, CorosyncConf, KeyValueEntry};
 
 /// The port of Tierce's ring. It differs from corosync's default of 5405, so that both can run side
 /// by side.
 const RING_PORT: u16 = 5411;
-const MAX_LINKS: usize = 8;
+const MAX_LINKS_PER_NODE: usize = 8;
 
 pub(super) struct Node {
     pub(super) name: String,
@@ -23,7 +23,10 @@ struct NodeResolver<'a> {
     name_overrides: &'a [(String, String)],
 }
 
-fn file_error<T>(message: impl Into<String>, hint: impl Into<String>) -> Result<T, ConfError> {
+fn whole_file_error<T>(
+    message: impl Into<String>,
+    hint: impl Into<String>,
+) -> Result<T, ConfError> {
     Err(ConfError::new(0, message, hint))
 }
 
@@ -61,7 +64,7 @@ pub(super) fn resolve_nodes(
         Some((address, _)) => {
             let addrs: Vec<String> =
                 nodes.iter().flat_map(|n| &n.addresses).map(|a| a.ip().to_string()).collect();
-            file_error(
+            whole_file_error(
                 format!("--name: no node has the address {address}"),
                 format!("the known addresses are {}", addrs.join(", ")),
             )
@@ -77,9 +80,9 @@ impl Node {
 }
 
 /// The `ringN_addr` entries, ordered by link number.
-fn link_entries<'a>(entries: &[&'a Entry]) -> Vec<&'a Entry> {
+fn ring_addr_entries<'a>(entries: &[&'a KeyValueEntry]) -> Vec<&'a KeyValueEntry> {
     let get = |key: String| entries.iter().copied().rfind(|e| e.key == key);
-    (0..MAX_LINKS).filter_map(|n| get(format!("ring{n}_addr"))).collect()
+    (0..MAX_LINKS_PER_NODE).filter_map(|n| get(format!("ring{n}_addr"))).collect()
 }
 
 impl NodeResolver<'_> {
@@ -93,8 +96,8 @@ impl NodeResolver<'_> {
     /// Chooses a node's name: from `--name`, or else as Pacemaker does, from the `name` key or from
     /// the first address if that is a host name. Returns `None` where Pacemaker would use the
     /// machine's own host name, which corosync.conf does not contain.
-    fn node_name(&self, entries: &[&Entry]) -> Option<String> {
-        let links = link_entries(entries);
+    fn node_name(&self, entries: &[&KeyValueEntry]) -> Option<String> {
+        let links = ring_addr_entries(entries);
         let given = links.iter().find_map(|link| self.name_override(&link.value));
         let configured = || entries.iter().rfind(|e| e.key == "name").map(|e| e.value.as_str());
         let host = || links.first().map(|e| e.value.as_str()).filter(|host| !is_ip_address(host));
@@ -102,10 +105,10 @@ impl NodeResolver<'_> {
     }
 
     /// The error lists a `--name` option for every unnamed node, so that one retry is enough.
-    fn ensure_all_named(&self, listed: &[Vec<&Entry>]) -> Result<(), ConfError> {
+    fn ensure_all_named(&self, listed: &[Vec<&KeyValueEntry>]) -> Result<(), ConfError> {
         let unnamed = listed.iter().filter(|entries| self.node_name(entries).is_none());
-        let unnamed: Vec<&Entry> =
-            unnamed.filter_map(|entries| link_entries(entries).first().copied()).collect();
+        let unnamed: Vec<&KeyValueEntry> =
+            unnamed.filter_map(|entries| ring_addr_entries(entries).first().copied()).collect();
         let Some(first) = unnamed.first() else { return Ok(()) };
         let options: Vec<String> =
             unnamed.iter().map(|link| format!("--name {}=NAME", link.value)).collect();
@@ -117,18 +120,18 @@ impl NodeResolver<'_> {
         ))
     }
 
-    fn parse_nodelist_node(&self, entries: &[&Entry]) -> Result<Node, ConfError> {
+    fn parse_nodelist_node(&self, entries: &[&KeyValueEntry]) -> Result<Node, ConfError> {
         let line = entries[0].line;
-        let links = link_entries(entries);
+        let links = ring_addr_entries(entries);
         let missing =
             || ConfError::new(line, "the node has no address", "add ring0_addr: with its address");
         let name = self.node_name(entries).ok_or_else(missing)?;
         let addresses =
-            links.iter().map(|e| self.resolve_entry(e)).collect::<Result<Vec<_>, _>>()?;
+            links.iter().map(|e| self.resolve_address_entry(e)).collect::<Result<Vec<_>, _>>()?;
         let first = addresses.first().ok_or_else(missing)?;
         let number = |key: &str| {
             let entry = entries.iter().rfind(|e| e.key == key);
-            let read = |e: &&Entry| {
+            let read = |e: &&KeyValueEntry| {
                 let invalid =
                     |_| ConfError::new(e.line, format!("{key} is {:?}", e.value), "write a number");
                 e.value.parse::<u32>().map_err(invalid)
@@ -158,7 +161,7 @@ impl NodeResolver<'_> {
     /// Uses the `memberaddr` entries of corosync 1, or else the addresses from `--name`.
     fn nodes_without_nodelist(&self) -> Result<Vec<Node>, ConfError> {
         let members = self.conf.entries_by_section("totem.interface.member");
-        let members: Vec<&Entry> =
+        let members: Vec<&KeyValueEntry> =
             members.into_iter().flatten().filter(|e| e.key == "memberaddr").collect();
         let first = members.first().map_or(0, |e| e.parent_section_id);
         let addresses: Vec<&str> = if members.is_empty() {
@@ -171,7 +174,7 @@ impl NodeResolver<'_> {
                 .collect()
         };
         if addresses.is_empty() {
-            return file_error(
+            return whole_file_error(
                 "the file names no nodes: they find each other by multicast",
                 "name all of them as crm_node -l does: --name ADDRESS=NAME, once for each",
             );
@@ -182,11 +185,11 @@ impl NodeResolver<'_> {
             .collect();
         if !missing.is_empty() {
             let hint = format!("name them as crm_node -l does: {}", missing.join(" "));
-            return file_error(format!("{} of its nodes have no name", missing.len()), hint);
+            return whole_file_error(format!("{} of its nodes have no name", missing.len()), hint);
         }
         // Every interface is assumed to list its members in the same order.
         let other_links = |n: usize| {
-            let mut rings: Vec<Vec<&Entry>> = Vec::new();
+            let mut rings: Vec<Vec<&KeyValueEntry>> = Vec::new();
             for member in members.iter().filter(|e| e.parent_section_id != first) {
                 match rings
                     .last_mut()
@@ -201,19 +204,19 @@ impl NodeResolver<'_> {
         let node = |(n, address): (usize, &&str)| {
             let mut addrs = vec![self.resolve_host(address, 0)?];
             for other in other_links(n) {
-                addrs.push(self.resolve_entry(other)?);
+                addrs.push(self.resolve_address_entry(other)?);
             }
             let name = self.name_override(address).unwrap_or(address).to_owned();
             let Some(id) = self.derive_node_id(addrs[0].ip()) else {
                 let hint = "write a nodelist with a nodeid for each, as crm_node -l shows it";
-                return file_error(format!("{name} has no nodeid"), hint);
+                return whole_file_error(format!("{name} has no nodeid"), hint);
             };
             Ok(Node { name, id, addresses: addrs, votes: 1 })
         };
         addresses.iter().enumerate().map(node).collect()
     }
 
-    fn resolve_entry(&self, entry: &Entry) -> Result<SocketAddr, ConfError> {
+    fn resolve_address_entry(&self, entry: &KeyValueEntry) -> Result<SocketAddr, ConfError> {
         self.resolve_host(&entry.value, entry.line)
     }
 
@@ -231,7 +234,7 @@ impl NodeResolver<'_> {
             |_| Vec::new(),
             |addrs| addrs.filter(|candidates| !candidates.ip().is_loopback()).collect(),
         );
-        self.apply_ip_version(&mut candidates);
+        self.select_by_ip_version(&mut candidates);
         candidates.first().copied().ok_or_else(|| {
             let message =
                 format!("this machine knows no address of {host} that others could reach");
@@ -245,7 +248,7 @@ impl NodeResolver<'_> {
 
     /// Filters or sorts `candidates` by corosync's `ip_version`, so that the preferred one is
     /// first.
-    fn apply_ip_version(&self, candidates: &mut Vec<SocketAddr>) {
+    fn select_by_ip_version(&self, candidates: &mut Vec<SocketAddr>) {
         let multicast = self.conf.get("totem", "transport") == Some("udp");
         let default_version = if multicast { "ipv4" } else { "ipv6-4" };
         match self.conf.get("totem", "ip_version").unwrap_or(default_version) {
@@ -278,7 +281,7 @@ mod tests {
         ] {
             let conf = CorosyncConf::parse(&format!("totem {{\n{totem}\n}}")).unwrap();
             let mut candidates = both.clone();
-            NodeResolver { conf: &conf, name_overrides: &[] }.apply_ip_version(&mut candidates);
+            NodeResolver { conf: &conf, name_overrides: &[] }.select_by_ip_version(&mut candidates);
             assert_eq!(
                 (candidates[0].ip().to_string().as_str(), candidates.len()),
                 (first, count),

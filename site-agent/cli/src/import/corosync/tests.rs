@@ -59,12 +59,15 @@ fn args_for_node(node: Option<&str>) -> CorosyncArgs {
 /// Converts for node `n1`. `names` holds (address, name) pairs.
 fn convert_with_names(text: &str, names: &[(&str, &str)]) -> Result<Conversion, Failure> {
     let names = names.iter().map(|(address, name)| ((*address).to_owned(), (*name).to_owned()));
-    convert(text, &CorosyncArgs { names: names.collect(), ..args_for_node(Some("n1")) })
+    convert_to_node_settings(
+        text,
+        &CorosyncArgs { names: names.collect(), ..args_for_node(Some("n1")) },
+    )
 }
 
 /// Formats each node as "NAME ID ADDRESS...".
 fn format_nodes(conversion: &Conversion) -> String {
-    let file: NodeSettings = toml::from_str(&conversion.text).unwrap();
+    let file: NodeSettings = toml::from_str(&conversion.generated_text).unwrap();
     let format_node = |node: &tierce_cluster::settings::NodeEntry| {
         let addresses: Vec<String> = node.addresses.iter().map(|a| a.ip().to_string()).collect();
         format!("{} {} {}", node.name, node.id, addresses.join(" "))
@@ -74,8 +77,8 @@ fn format_nodes(conversion: &Conversion) -> String {
 
 #[test]
 fn two_node_two_link_config_converts() {
-    let conversion = convert(TWO_NODE_CONF, &args_for_node(Some("n1"))).unwrap();
-    insta::assert_snapshot!(conversion.text, @r#"
+    let conversion = convert_to_node_settings(TWO_NODE_CONF, &args_for_node(Some("n1"))).unwrap();
+    insta::assert_snapshot!(conversion.generated_text, @r#"
     node = "n1"
     folder = "/var/lib/tierce/site"
     control = "/run/tierce/site.sock"
@@ -98,7 +101,7 @@ fn two_node_two_link_config_converts() {
 
 #[test]
 fn every_key_gets_a_note_and_quorum_differences_warn() {
-    let conversion = convert(TWO_NODE_CONF, &args_for_node(Some("n2"))).unwrap();
+    let conversion = convert_to_node_settings(TWO_NODE_CONF, &args_for_node(Some("n2"))).unwrap();
     assert_eq!(
         conversion.notes.iter().filter(|f| f.line.is_some()).count(),
         TWO_NODE_CONF.matches(": ").count()
@@ -112,7 +115,7 @@ fn every_key_gets_a_note_and_quorum_differences_warn() {
 #[test]
 fn even_votes_without_tie_breaker_warn() {
     let warned = |text: &str| {
-        let conversion = convert(text, &args_for_node(Some("n1"))).unwrap();
+        let conversion = convert_to_node_settings(text, &args_for_node(Some("n1"))).unwrap();
         conversion
             .notes
             .iter()
@@ -141,7 +144,7 @@ fn invalid_input_fails_with_actionable_hint() {
         (format!("{TWO_NODE_CONF}}}"), Some("n1"), "remove the }"),
         (format!("{TWO_NODE_CONF}x {{"), Some("n1"), "close it"),
     ] {
-        let e = convert(&text, &args_for_node(node)).expect_err(hint);
+        let e = convert_to_node_settings(&text, &args_for_node(node)).expect_err(hint);
         assert!(e.view.safer_alternative.contains(hint), "{e:?}");
     }
 }
@@ -230,9 +233,9 @@ fn node_names_and_ids_resolve_in_every_config_style() {
 #[test]
 fn failure_detection_times_are_compared() {
     let times = |text: &str| {
-        let conversion = convert(text, &args_for_node(Some("n1"))).unwrap();
+        let conversion = convert_to_node_settings(text, &args_for_node(Some("n1"))).unwrap();
         conversion
-            .timings
+            .timing_comparisons
             .iter()
             .map(|t| (t.before.as_millis(), t.after.as_millis()))
             .collect::<Vec<_>>()
@@ -252,12 +255,12 @@ fn fuzzed_input_does_not_panic() {
         for text in fuzz::raw_and_mutated(&files, bytes) {
             // Disable the address keys, so that the fuzzer causes no DNS lookups.
             let text = String::from_utf8_lossy(&text).replace("_addr", "_x");
-            let _ = convert(&text, &args_for_node(Some("n1")));
+            let _ = convert_to_node_settings(&text, &args_for_node(Some("n1")));
         }
     });
 }
 
 /// The resulting text is the node's settings file, not yet the keys of agent.toml.
-fn convert(text: &str, args: &CorosyncArgs) -> Result<Conversion, Failure> {
-    super::convert(text, args).map(|(conversion, _)| conversion)
+fn convert_to_node_settings(text: &str, args: &CorosyncArgs) -> Result<Conversion, Failure> {
+    super::convert_corosync_conf(text, args).map(|(conversion, _)| conversion)
 }

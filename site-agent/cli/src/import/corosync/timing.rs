@@ -11,7 +11,7 @@ use crate::import::TimingComparison;
 const DEFAULT_TOKEN_MS: u32 = 3_000;
 const DEFAULT_TOKEN_COEFFICIENT_MS: u32 = 650;
 
-pub(super) fn compare_timings(
+pub(super) fn compare_failure_detection_times(
     conf: &CorosyncConf,
     node_count: usize,
     has_nodelist: bool,

@@ -11,7 +11,7 @@ use crate::CliContext;
 use crate::failure::Failure;
 use crate::format::escape_controls;
 
-const HELP: &str = "\
+const PROMPT_HELP: &str = "\
 n [COUNT]   step one or COUNT events          c        continue to the next breakpoint
 b TEXT      break at lines that contain TEXT  b        list the breakpoints; b! removes them
 s [MEMBER]  summarize a member's state        S [MEMBER]  print the full state
@@ -27,10 +27,11 @@ pub(super) enum ReplayControl {
 pub(super) struct Debugger {
     args: ReplayArgs,
     is_interactive: bool,
-    /// Events until the next pause. With `None`, only breakpoints pause.
-    remaining_steps: Option<u64>,
+    /// Set while the operator steps through the events. With `None`, only breakpoints pause the
+    /// replay.
+    events_until_pause: Option<u64>,
     /// Cleared once `--break-at` is reached, so that it pauses only once.
-    is_break_at_pending: bool,
+    is_time_breakpoint_armed: bool,
 }
 
 impl Debugger {
@@ -39,14 +40,19 @@ impl Debugger {
         let has_no_breakpoints = args.breakpoints.is_empty() && args.break_at.is_none();
         // Without breakpoints, an interactive session pauses at the first event.
         let remaining_steps = (is_interactive && has_no_breakpoints).then_some(1);
-        Self { is_break_at_pending: args.break_at.is_some(), args, is_interactive, remaining_steps }
+        Self {
+            is_time_breakpoint_armed: args.break_at.is_some(),
+            args,
+            is_interactive,
+            events_until_pause: remaining_steps,
+        }
     }
 
-    pub(super) fn is_past_end(&self, event: &RecordedEvent) -> bool {
+    pub(super) fn is_after_end_time(&self, event: &RecordedEvent) -> bool {
         self.args.until.is_some_and(|until| event_time_secs(event) > until)
     }
 
-    fn is_visible(&self, event: &RecordedEvent) -> bool {
+    fn passes_display_filters(&self, event: &RecordedEvent) -> bool {
         let is_member_selected = self.args.members.is_empty()
             || self.args.members.iter().any(|m| m == event.member.as_str());
         is_member_selected && event_time_secs(event) >= self.args.from
@@ -58,7 +64,7 @@ impl Debugger {
         event: &RecordedEvent,
     ) -> Result<(), Failure> {
         if ctx.out.is_machine_readable()
-            || !self.is_visible(event)
+            || !self.passes_display_filters(event)
             || (is_housekeeping_input(event) && !self.args.all)
         {
             return Ok(());
@@ -72,7 +78,7 @@ impl Debugger {
 
     /// Prints the event's effects. At a breakpoint, also prints the member's state and prompts if
     /// interactive.
-    pub(super) fn print_effects_and_break(
+    pub(super) fn print_effects_and_maybe_pause(
         &mut self,
         ctx: &CliContext,
         replayer: &Replayer,
@@ -83,7 +89,7 @@ impl Debugger {
         if !outcome.matches_recording {
             lines.push("(the effects differ from the recording)".to_owned());
         }
-        let visible = self.is_visible(event);
+        let visible = self.passes_display_filters(event);
         if ctx.out.is_machine_readable() && visible {
             let effects: Vec<String> = outcome.effects.iter().map(|e| format!("{e:?}")).collect();
             ctx.out.print_stream_item(&json!({
@@ -115,15 +121,15 @@ impl Debugger {
     }
 
     /// True if the replay must pause at this event. As side effects, it counts down
-    /// `remaining_steps` and disarms `--break-at` once that time is reached.
+    /// `events_until_pause` and disarms `--break-at` once that time is reached.
     fn should_break(&mut self, event: &RecordedEvent, lines: &[String]) -> bool {
-        if self.is_break_at_pending
+        if self.is_time_breakpoint_armed
             && self.args.break_at.is_some_and(|at| event_time_secs(event) >= at)
         {
-            self.is_break_at_pending = false;
+            self.is_time_breakpoint_armed = false;
             return true;
         }
-        if let Some(remaining) = &mut self.remaining_steps {
+        if let Some(remaining) = &mut self.events_until_pause {
             *remaining = remaining.saturating_sub(1);
             if *remaining == 0 {
                 return true;
@@ -160,11 +166,11 @@ impl Debugger {
             };
             match command {
                 "n" | "" => {
-                    self.remaining_steps = Some(argument.parse().unwrap_or(1));
+                    self.events_until_pause = Some(argument.parse().unwrap_or(1));
                     return Ok(ReplayControl::Continue);
                 }
                 "c" => {
-                    self.remaining_steps = None;
+                    self.events_until_pause = None;
                     return Ok(ReplayControl::Continue);
                 }
                 "b" if argument.is_empty() => {
@@ -185,7 +191,7 @@ impl Debugger {
                 }
                 "e" => ctx.out.print(&format!("{event:#?}\n"))?,
                 "q" => return Ok(ReplayControl::Quit),
-                _ => ctx.out.print(&format!("{HELP}\n"))?,
+                _ => ctx.out.print(&format!("{PROMPT_HELP}\n"))?,
             }
         }
     }

@@ -69,7 +69,7 @@ pub(super) fn format_member_state(member: Option<&Member>, now: ClockReadings) -
         parts.push(format!("applied to {}", d.last_applied()));
         for (id, session) in d.open_sessions() {
             let remaining_ms =
-                m.promises().map_or(0, |p| p.remaining_promise(now.voter, id).as_millis());
+                m.promises().map_or(0, |p| p.remaining_promise_time(now.voter, id).as_millis());
             parts.push(format!("session {id} of {} promised {remaining_ms} ms more", session.site));
         }
         for ticket in d.tickets() {

@@ -19,7 +19,7 @@ use tierce_rig::{
 const FIXTURE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/compat");
 /// These properties are left out of the comparison, because Pacemaker's daemons write them on their
 /// own.
-const IGNORED_PROPERTIES: [&str; 5] =
+const UNCOMPARED_CLUSTER_PROPERTIES: [&str; 5] =
     ["dc-version", "have-watchdog", "cluster-infrastructure", "cluster-name", "last-lrm-refresh"];
 
 #[derive(Clone, Copy, PartialEq)]
@@ -31,9 +31,9 @@ enum ClusterManager {
 /// The state that must be equal on Tierce and Pacemaker after each command.
 #[derive(Debug, PartialEq)]
 struct ClusterState {
-    configuration: Vec<String>,
+    flattened_configuration: Vec<String>,
     /// The ticket's state, and the location and failures of the resource `web`.
-    status: String,
+    ticket_and_web_status: String,
     boot_count: usize,
 }
 
@@ -73,12 +73,12 @@ impl TestSite {
         let devices = site.cluster.fence_devices_xml("fence_ipmilan");
         write(site.dir.path().join("devices.xml"), format!("<resources>{devices}</resources>"))
             .unwrap();
-        site.run_ok("private_files");
+        site.run_shell_checked("private_files");
         if manager == ClusterManager::Tierce {
-            site.run_ok("install_compat");
+            site.run_shell_checked("install_compat");
         }
-        site.run_ok("online 3");
-        site.run_ok(if manager == ClusterManager::Tierce {
+        site.run_shell_checked("online 3");
+        site.run_shell_checked(if manager == ClusterManager::Tierce {
             "begin_tierce"
         } else {
             "begin_pacemaker"
@@ -100,27 +100,32 @@ impl TestSite {
         (String::from_utf8(code).unwrap(), out)
     }
 
-    fn run_ok(&self, line: &str) -> String {
+    fn run_shell_checked(&self, line: &str) -> String {
         let (code, out) = self.run_shell(line);
         assert_eq!(code, "0", "{line}: {out}");
         out
     }
 
-    fn settled_state(&self) -> ClusterState {
-        let status = self.run_ok("settled_status");
-        let cib = Document::parse(self.run_ok("cibadmin -Q -o configuration")).unwrap();
+    fn wait_for_settled_state(&self) -> ClusterState {
+        let status = self.run_shell_checked("settled_status");
+        let cib = Document::parse(self.run_shell_checked("cibadmin -Q -o configuration")).unwrap();
         let mut configuration = Vec::new();
         flatten_xml(cib.root(), "", &mut configuration);
         configuration.sort();
-        ClusterState { configuration, status, boot_count: self.boot_count.load(Ordering::SeqCst) }
+        ClusterState {
+            flattened_configuration: configuration,
+            ticket_and_web_status: status,
+            boot_count: self.boot_count.load(Ordering::SeqCst),
+        }
     }
 }
 
 /// Appends one line per element, with its path and attributes. An element's position is recorded
 /// only inside groups and resource sets, where the order matters.
 fn flatten_xml(parent: Element<'_>, path: &str, lines: &mut Vec<String>) {
-    let is_ignored =
-        |e: &Element<'_>| e.attr("name").is_some_and(|name| IGNORED_PROPERTIES.contains(&name));
+    let is_ignored = |e: &Element<'_>| {
+        e.attr("name").is_some_and(|name| UNCOMPARED_CLUSTER_PROPERTIES.contains(&name))
+    };
     for (position, element) in parent.children().filter(|e| !is_ignored(e)).enumerate() {
         let position = if matches!(parent.name(), "group" | "resource_set") { position } else { 0 };
         let path = format!("{path}/{}#{}", element.name(), element.id().unwrap_or_default());
@@ -131,7 +136,7 @@ fn flatten_xml(parent: Element<'_>, path: &str, lines: &mut Vec<String>) {
     }
 }
 
-fn run_on_both_sites<T: Send>(work: impl Fn(usize) -> T + Sync) -> [T; 2] {
+fn run_on_tierce_and_pacemaker<T: Send>(work: impl Fn(usize) -> T + Sync) -> [T; 2] {
     std::thread::scope(|scope| {
         let theirs = scope.spawn(|| work(1));
         [work(0), theirs.join().unwrap()]
@@ -140,7 +145,7 @@ fn run_on_both_sites<T: Send>(work: impl Fn(usize) -> T + Sync) -> [T; 2] {
 
 /// Runs `command`, then compares exit codes, output and cluster state. `commands.txt` explains the
 /// values of `kind`.
-fn find_mismatches(
+fn run_and_find_mismatches(
     sites: &[TestSite; 2],
     kind: &str,
     command: &str,
@@ -148,7 +153,7 @@ fn find_mismatches(
 ) -> Vec<String> {
     let results = match kind {
         "refused" | "ours" => vec![sites[0].run_shell(command)],
-        _ => run_on_both_sites(|n| sites[n].run_shell(command)).into(),
+        _ => run_on_tierce_and_pacemaker(|n| sites[n].run_shell(command)).into(),
     };
     let succeeds = matches!(kind, "same" | "ours");
     let unexpected = results.iter().zip(["Tierce", "Pacemaker"]).filter(|((code, out), _)| {
@@ -159,17 +164,19 @@ fn find_mismatches(
         .collect();
     // Poll until the states agree, because Pacemaker writes attributes and results a moment after
     // the command has ended.
-    let states = || run_on_both_sites(|n| sites[n].settled_state());
+    let states = || run_on_tierce_and_pacemaker(|n| sites[n].wait_for_settled_state());
     let agree = || Some(states()).filter(|[ours, theirs]| ours == theirs);
     if poll_until(Duration::from_secs(10), agree).is_none() {
         let [ours, theirs] = &states();
         for (manager, state, other) in [("Tierce", ours, theirs), ("Pacemaker", theirs, ours)] {
-            let only =
-                state.configuration.iter().filter(|line| !other.configuration.contains(line));
+            let only = state
+                .flattened_configuration
+                .iter()
+                .filter(|line| !other.flattened_configuration.contains(line));
             let only: Vec<_> = only.collect();
             mismatches.push(format!(
                 "{manager}: {} boots, {:?}, {only:#?}",
-                state.boot_count, state.status
+                state.boot_count, state.ticket_and_web_status
             ));
         }
     }
@@ -186,7 +193,7 @@ fn pcs_and_crmsh_behave_as_on_pacemaker() {
     }
     let all = std::env::var("TIERCE_COMMANDS").is_ok_and(|which| which == "all");
     let sites = [ClusterManager::Tierce, ClusterManager::Pacemaker].map(TestSite::new);
-    run_on_both_sites(|n| sites[n].settled_state());
+    run_on_tierce_and_pacemaker(|n| sites[n].wait_for_settled_state());
     let mut failed = Vec::new();
     let list = read_to_string(format!("{FIXTURE_DIR}/commands.txt")).unwrap();
     for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -194,7 +201,7 @@ fn pcs_and_crmsh_behave_as_on_pacemaker() {
         let (command, text) = rest.split_once(" => ").unwrap_or((rest, ""));
         if all || marks.contains('*') {
             let mismatches =
-                find_mismatches(&sites, marks.trim_end_matches(['*', '+']), command, text);
+                run_and_find_mismatches(&sites, marks.trim_end_matches(['*', '+']), command, text);
             if mismatches.is_empty() {
                 eprintln!("ok {line}");
             } else {
@@ -204,5 +211,5 @@ fn pcs_and_crmsh_behave_as_on_pacemaker() {
         }
     }
     assert!(failed.is_empty(), "{failed:#?}");
-    sites[0].run_ok("remove_compat");
+    sites[0].run_shell_checked("remove_compat");
 }

@@ -10,7 +10,7 @@ use tierce_rig::has_root_and_programs;
 use tierce_rig::net::VirtualNetwork;
 use tierce_rig::tierce::ARBITRATOR;
 
-use super::Scenario;
+use super::ReplicationScenario;
 
 const CLIENTS_DOC: &str = include_str!("../../../../../docs/clients.md");
 const CLIENTS_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/data/clients.sh");
@@ -31,7 +31,8 @@ fn libpq_and_pgbouncer_follow_a_move_and_a_power_loss() {
     if !has_root_and_programs(&["/usr/sbin/pgbouncer", "/usr/sbin/knotd"]) {
         return;
     }
-    let Some(mut scenario) = Scenario::start("postgresql", "max-loss = \"0\"\nrejoin = \"rewind\"")
+    let Some(mut scenario) =
+        ReplicationScenario::start("postgresql", "max-loss = \"0\"\nrejoin = \"rewind\"")
     else {
         return;
     };
@@ -44,22 +45,22 @@ fn libpq_and_pgbouncer_follow_a_move_and_a_power_loss() {
     let _clients =
         scenario.cluster.machine(ARBITRATOR).start_process("clients", clients, &log).unwrap();
 
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
-    scenario.run_statement(PARIS, "create role app login; grant all on t to app");
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    scenario.run_database_statement(PARIS, "create role app login; grant all on t to app");
     for site in [PARIS, ROME] {
         scenario.run_shell(site, "echo host all app all trust >> $DATA/pg_hba.conf").unwrap();
-        scenario.run_statement(site, "select pg_reload_conf()");
+        scenario.run_database_statement(site, "select pg_reload_conf()");
         let dns = doc_code_block("toml", site).replace("/etc/tierce/", &dir.display().to_string());
         let file = fs::read_to_string(scenario.cluster.config_path(site)).unwrap();
         fs::write(scenario.cluster.config_path(site), file + &dns).unwrap();
-        scenario.tierce_ok(site, "config reload");
+        scenario.run_tierce_checked(site, "config reload");
     }
     // Restart the service, because the newly configured DNS record is written only at a start.
-    scenario.tierce_ok(PARIS, "tickets revoke db");
-    scenario.tierce_ok(PARIS, "tickets grant db --to paris");
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
+    scenario.run_tierce_checked(PARIS, "tickets revoke db");
+    scenario.run_tierce_checked(PARIS, "tickets grant db --to paris");
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
 
-    let wait_for_client_writes = |scenario: &Scenario, site: usize| {
+    let wait_for_client_writes = |scenario: &ReplicationScenario, site: usize| {
         let lines = |client: &str| fs::read_to_string(dir.join(client)).unwrap_or_default();
         let count =
             |client| lines(client).matches(&format!("{}\n", VirtualNetwork::address(site))).count();
@@ -69,9 +70,9 @@ fn libpq_and_pgbouncer_follow_a_move_and_a_power_loss() {
         }
     };
     wait_for_client_writes(&scenario, PARIS);
-    scenario.tierce_ok(PARIS, "tickets move db --to rome");
+    scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
     wait_for_client_writes(&scenario, ROME);
-    scenario.wait_for_copies(PARIS, [Synchronous, Primary]);
+    scenario.wait_for_copy_states(PARIS, [Synchronous, Primary]);
     // Isolate rome before powering it off. The rig's machines share one kernel, which would
     // otherwise send TCP resets that a real machine without power never sends.
     scenario.cluster.net().isolate(ROME);

@@ -4,9 +4,9 @@
 use tierce_api::control::CopyState::{self, Diverged, Primary, Standby};
 use tierce_rig::data_store::{PARIS, ROME};
 
-use super::Scenario;
+use super::ReplicationScenario;
 
-impl Scenario {
+impl ReplicationScenario {
     fn copy_state(&self, observer: usize, copy: usize) -> Option<CopyState> {
         Some(self.cluster.status(observer)?.tickets.first()?.copies.get(copy)?.state)
     }
@@ -19,12 +19,12 @@ impl Scenario {
     /// Freezes the agent and the guard of paris, and waits for rome to take over. The shell command
     /// `client` must succeed at paris before the freeze, and time out afterwards because the kernel
     /// blocks the server's traffic.
-    fn assert_muted_when_frozen(&self, client: &str) {
-        self.wait_for_copies(PARIS, [Primary, Standby]);
+    fn freeze_paris_and_assert_traffic_blocked(&self, client: &str) {
+        self.wait_for_copy_states(PARIS, [Primary, Standby]);
         self.run_shell(PARIS, client).unwrap();
         self.signal_guard(PARIS, "STOP");
         self.cluster.set_daemon_frozen(PARIS, true).unwrap();
-        self.wait_for_writes(ROME);
+        self.wait_for_acked_writes(ROME);
         assert_eq!(
             self.run_shell(PARIS, &format!("timeout 1 {client}; echo $?")).unwrap(),
             "124\n"
@@ -34,27 +34,27 @@ impl Scenario {
 
 #[test]
 fn muted_redis_is_demoted_over_loopback_without_restart() {
-    let Some(scenario) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
-    assert_redis_is_muted_and_demoted(&scenario);
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    assert_redis_is_blocked_and_demoted(&scenario);
 }
 
 #[test]
 fn redis_in_shared_cgroup_is_muted() {
-    let Some(scenario) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
-    scenario.tierce_ok(PARIS, "tickets move db --to rome");
-    scenario.wait_for_copies(PARIS, [Standby, Primary]);
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
+    scenario.wait_for_copy_states(PARIS, [Standby, Primary]);
     scenario
         .run_shell(PARIS, "cat $DATA.pid >$(findmnt -fn -t cgroup2 -o TARGET)/cgroup.procs")
         .unwrap();
-    scenario.tierce_ok(PARIS, "tickets move db --to paris");
-    assert_redis_is_muted_and_demoted(&scenario);
+    scenario.run_tierce_checked(PARIS, "tickets move db --to paris");
+    assert_redis_is_blocked_and_demoted(&scenario);
 }
 
-fn assert_redis_is_muted_and_demoted(scenario: &Scenario) {
+fn assert_redis_is_blocked_and_demoted(scenario: &ReplicationScenario) {
     let pid = || scenario.run_shell(PARIS, "cat $DATA.pid").unwrap();
     let before = pid();
-    scenario.assert_muted_when_frozen("redis-cli -h $ADDRESS -a sesame ping");
+    scenario.freeze_paris_and_assert_traffic_blocked("redis-cli -h $ADDRESS -a sesame ping");
     // Wake only the agent. The lease has expired, so a woken guard would apply its last resort
     // before the agent could demote Redis.
     scenario.cluster.set_daemon_frozen(PARIS, false).unwrap();
@@ -62,74 +62,77 @@ fn assert_redis_is_muted_and_demoted(scenario: &Scenario) {
         let state = scenario.copy_state(ROME, PARIS)?;
         [Standby, Diverged].contains(&state).then_some(())
     });
-    assert!(scenario.run_statement(PARIS, "set late 1").contains("READONLY"));
+    assert!(scenario.run_database_statement(PARIS, "set late 1").contains("READONLY"));
     assert_eq!((pid(), scenario.count_stale_primary_writes()), (before, 0));
 }
 
-fn assert_muted_then_rejoins(store: &str, settings: &str, client: &str) {
-    let Some(scenario) = Scenario::start(store, &format!("{settings}\nrejoin = \"rewind\"")) else {
+fn assert_primary_is_blocked_then_rejoins(store: &str, settings: &str, client: &str) {
+    let Some(scenario) =
+        ReplicationScenario::start(store, &format!("{settings}\nrejoin = \"rewind\""))
+    else {
         return;
     };
-    scenario.assert_muted_when_frozen(client);
+    scenario.freeze_paris_and_assert_traffic_blocked(client);
     scenario.signal_guard(PARIS, "CONT");
     scenario.cluster.set_daemon_frozen(PARIS, false).unwrap();
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
 }
 
 const PG_PROBE_COMMAND: &str = "pg_isready -h $ADDRESS";
 
 #[test]
 fn postgresql_is_muted_then_rejoins_as_standby() {
-    assert_muted_then_rejoins("postgresql", "max-loss = \"1GiB\"", PG_PROBE_COMMAND);
+    assert_primary_is_blocked_then_rejoins("postgresql", "max-loss = \"1GiB\"", PG_PROBE_COMMAND);
 }
 
 #[test]
 #[ignore = "half a minute"]
 fn patroni_is_muted_then_rejoins_as_standby() {
-    assert_muted_then_rejoins("patroni", "max-loss = \"1GiB\"", PG_PROBE_COMMAND);
+    assert_primary_is_blocked_then_rejoins("patroni", "max-loss = \"1GiB\"", PG_PROBE_COMMAND);
 }
 
 #[test]
 #[ignore = "half a minute"]
 fn mariadb_is_muted_then_rejoins_as_standby() {
     let client = "mariadb-admin --no-defaults --connect-timeout 3 -h $ADDRESS ping";
-    assert_muted_then_rejoins("mariadb", "max-loss = \"10000tx\"", client);
+    assert_primary_is_blocked_then_rejoins("mariadb", "max-loss = \"10000tx\"", client);
 }
 
 #[test]
 fn slow_demotion_is_not_killed_and_empty_cgroup_is_no_proof_of_stop() {
-    let Some(scenario) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     scenario
         .run_shell(ROME, "cat $DATA.pid >$(findmnt -fn -t cgroup2 -o TARGET)/cgroup.procs")
         .unwrap();
     let pid = scenario.run_shell(PARIS, "cat $DATA.pid").unwrap();
-    scenario.run_statement(PARIS, "client pause 2000");
-    scenario.tierce_ok(PARIS, "tickets move db --to rome");
+    scenario.run_database_statement(PARIS, "client pause 2000");
+    scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
     assert_eq!(scenario.run_shell(PARIS, "cat $DATA.pid").unwrap(), pid);
     assert_eq!(scenario.count_lost_writes(ROME), 0);
 
     let file = scenario.cluster.config_path(ROME);
     scenario.run_shell(ROME, &format!("sed -i /^accept-uncontained/d {}", file.display())).unwrap();
-    scenario.tierce_ok(ROME, "config reload");
-    scenario.wait_for_copies(PARIS, [Standby, Primary]);
+    scenario.run_tierce_checked(ROME, "config reload");
+    scenario.wait_for_copy_states(PARIS, [Standby, Primary]);
     scenario.wait_until(PARIS, "paris follows", || {
         let state = scenario.copy_state(PARIS, PARIS)?;
-        (state == Standby && scenario.run_statement(PARIS, "role").contains("connected"))
+        (state == Standby && scenario.run_database_statement(PARIS, "role").contains("connected"))
             .then_some(())
     });
     scenario.cluster.set_daemon_frozen(ROME, true).unwrap();
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
     assert_eq!(scenario.count_stale_primary_writes(), 0);
 }
 
 #[test]
 fn primary_is_killed_if_demotion_hangs() {
-    let Some(scenario) = Scenario::start("demo", "max-loss = \"16KiB\"\nrejoin = \"rewind\"")
+    let Some(scenario) =
+        ReplicationScenario::start("demo", "max-loss = \"16KiB\"\nrejoin = \"rewind\"")
     else {
         return;
     };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     let pid = scenario.run_shell(PARIS, "pgrep -f '^demo-store serve'").unwrap();
     scenario.signal_guard(PARIS, "STOP");
     scenario.run_shell(PARIS, &format!("kill -STOP {pid}")).unwrap();
@@ -141,6 +144,6 @@ fn primary_is_killed_if_demotion_hangs() {
         (scenario.copy_state(ROME, ROME)? == Primary).then_some(())
     });
     scenario.signal_guard(PARIS, "CONT");
-    scenario.cluster.net().rejoin(PARIS);
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
+    scenario.cluster.net().end_isolation(PARIS);
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
 }

@@ -3,18 +3,19 @@
 use tierce_api::control::CopyState::{Diverged, Lagging, Primary, Standby, Synchronous};
 use tierce_rig::data_store::{PARIS, ROME};
 
-use super::Scenario;
+use super::ReplicationScenario;
 
 /// Makes the session writable and bypasses the binary log, so that only one copy changes.
 const DISABLE_BINLOG_SQL: &str = "set tx_read_only = 0, sql_log_bin = 0;";
 
 #[test]
 fn sync_replication_loses_no_writes_and_rejoins_automatically() {
-    let Some(mut scenario) = Scenario::start("mariadb", "max-loss = \"0\"\nrejoin = \"rewind\"")
+    let Some(mut scenario) =
+        ReplicationScenario::start("mariadb", "max-loss = \"0\"\nrejoin = \"rewind\"")
     else {
         return;
     };
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
     let sql = "mariadb --no-defaults --socket $DATA.sock -BNe";
     let write = "create table if not exists app.drill select count(*) n from app.t;
         insert into app.drill values ($TIERCE_NUMBER)";
@@ -22,141 +23,148 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
         &format!("{sql} \"{write}\""),
         &format!("{sql} 'select n from app.drill'"),
     );
-    assert_eq!(scenario.run_statement(ROME, "show tables in app"), "t\n");
-    println!("{}", scenario.tierce_ok(PARIS, "tickets move db --to rome"));
-    scenario.wait_for_copies(PARIS, [Synchronous, Primary]);
+    assert_eq!(scenario.run_database_statement(ROME, "show tables in app"), "t\n");
+    println!("{}", scenario.run_tierce_checked(PARIS, "tickets move db --to rome"));
+    scenario.wait_for_copy_states(PARIS, [Synchronous, Primary]);
 
     // Stall the standby at paris, so that some acknowledged writes are only in its relay log when
     // both sites lose power. These writes must survive.
-    scenario.run_action(PARIS, &["stall"]).unwrap();
-    scenario.wait_for_writes(ROME);
+    scenario.run_script_action(PARIS, &["stall"]).unwrap();
+    scenario.wait_for_acked_writes(ROME);
     scenario.cluster.power_off(ROME);
     scenario.cluster.power_off(PARIS);
     scenario.power_on(PARIS).unwrap();
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
 
     // The old primary must refuse writes when it starts before its agent does (rule D3).
     scenario.boot_without_agent(ROME).unwrap();
-    scenario.run_action(ROME, &["unit"]).unwrap();
-    assert!(scenario.run_action(ROME, &["run", "insert into app.t () values ()"]).is_err());
+    scenario.run_script_action(ROME, &["unit"]).unwrap();
+    assert!(scenario.run_script_action(ROME, &["run", "insert into app.t () values ()"]).is_err());
     scenario.cluster.start_daemon(ROME).unwrap();
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
 
     // Freeze the agent of paris. Its guard alone must end the writes there before rome takes over.
     scenario.cluster.set_daemon_frozen(PARIS, true).unwrap();
-    scenario.wait_for_writes(ROME);
+    scenario.wait_for_acked_writes(ROME);
     scenario.cluster.set_daemon_frozen(PARIS, false).unwrap();
-    scenario.wait_for_copies(ROME, [Synchronous, Primary]);
+    scenario.wait_for_copy_states(ROME, [Synchronous, Primary]);
 
     // A commit at the isolated primary must not succeed. The attempt also makes sure that rome's
     // copy diverges, which the background writer alone might not, because its last commit may have
     // reached the standby.
     scenario.cluster.net().isolate(ROME);
-    assert!(scenario.run_action(ROME, &["run", "insert into app.t () values ()"]).is_err());
-    scenario.wait_for_writes(PARIS);
-    scenario.cluster.net().rejoin(ROME);
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
+    assert!(scenario.run_script_action(ROME, &["run", "insert into app.t () values ()"]).is_err());
+    scenario.wait_for_acked_writes(PARIS);
+    scenario.cluster.net().end_isolation(ROME);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
-    assert!(scenario.tierce_ok(PARIS, "tickets history db").contains("is saved in"));
+    assert!(scenario.run_tierce_checked(PARIS, "tickets history db").contains("is saved in"));
 
     // With replication cut, the primary resumes commits only after the ledger no longer lists the
     // standby as synchronous (rule D6).
     scenario.cut_replication(3306).unwrap();
-    scenario.wait_for_copies(PARIS, [Primary, Lagging]);
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
+    scenario.wait_for_acked_writes(PARIS);
 }
 
 #[test]
 fn lagging_copy_takes_over_only_with_accept_loss() {
-    let Some(mut scenario) = Scenario::start("mariadb", "max-loss = \"600tx\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    let Some(mut scenario) = ReplicationScenario::start("mariadb", "max-loss = \"600tx\"") else {
+        return;
+    };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
-    scenario.run_statement(
+    scenario.run_database_statement(
         PARIS,
         &format!("{DISABLE_BINLOG_SQL} alter user tierce identified by 'other'; kill user tierce"),
     );
-    scenario.wait_for_status(PARIS, "Access denied");
-    scenario.run_statement(PARIS, &"insert into app.t () values ();".repeat(600));
-    scenario.wait_for_copies(PARIS, [Primary, Lagging]);
+    scenario.wait_for_status_text(PARIS, "Access denied");
+    scenario.run_database_statement(PARIS, &"insert into app.t () values ();".repeat(600));
+    scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
     scenario.cluster.power_off(PARIS);
-    let status = scenario.wait_for_status(ROME, "--accept-loss");
+    let status = scenario.wait_for_status_text(ROME, "--accept-loss");
     let advice = status.lines().find_map(|line| line.split_once(": tierce tickets grant")).unwrap();
-    scenario.tierce_ok(ROME, &format!("tickets grant{}", advice.1));
-    scenario.wait_for_writes(ROME);
+    scenario.run_tierce_checked(ROME, &format!("tickets grant{}", advice.1));
+    scenario.wait_for_acked_writes(ROME);
     assert!(scenario.count_lost_writes(ROME) > 5);
 
     // The diverged old primary stays untouched until an operator rewinds it, which saves its extra
     // writes (rules D7 and D8).
     scenario.power_on(PARIS).unwrap();
-    scenario.wait_for_copies(ROME, [Diverged, Primary]);
-    scenario.tierce_ok(PARIS, "tickets rewind db");
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
+    scenario.wait_for_copy_states(ROME, [Diverged, Primary]);
+    scenario.run_tierce_checked(PARIS, "tickets rewind db");
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
     let renumber = "grep -a -v -E 'SET @@session.(gtid_seq_no|server_id)'";
     scenario
         .run_shell(ROME, &format!("{renumber} $DATA/../paris.saved-*.sql > $DATA.sql"))
         .unwrap();
-    scenario.run_statement(
+    scenario.run_database_statement(
         ROME,
         &format!("source {}", scenario.data_dir(ROME).with_extension("sql").display()),
     );
     assert_eq!(scenario.count_lost_writes(ROME), 0);
 
     // The primary purges a binary log that the standby has not received.
-    scenario.run_statement(
+    scenario.run_database_statement(
         ROME,
         &format!("{DISABLE_BINLOG_SQL} alter user tierce account lock; kill user tierce"),
     );
-    scenario.wait_for_writes(ROME);
-    let status = scenario.run_statement(ROME, "show master status");
+    scenario.wait_for_acked_writes(ROME);
+    let status = scenario.run_database_statement(ROME, "show master status");
     let file = status.split('\t').next().unwrap();
     scenario.wait_until(ROME, "the log is purged", || {
         let purge = "flush local binary logs; purge binary logs before now() + interval 1 day";
-        (!scenario.run_statement(ROME, &format!("{purge}; show binary logs")).contains(file))
-            .then_some(())
+        (!scenario
+            .run_database_statement(ROME, &format!("{purge}; show binary logs"))
+            .contains(file))
+        .then_some(())
     });
-    scenario.run_statement(ROME, &format!("{DISABLE_BINLOG_SQL} alter user tierce account unlock"));
-    scenario.wait_for_status(ROME, "it must be reseeded");
+    scenario.run_database_statement(
+        ROME,
+        &format!("{DISABLE_BINLOG_SQL} alter user tierce account unlock"),
+    );
+    scenario.wait_for_status_text(ROME, "it must be reseeded");
 
     // The database's root user overrides the read-only setting and writes on the standby. The
     // status must report that (rule D3).
-    scenario.run_statement(PARIS, "set tx_read_only = 0; insert into app.t () values ()");
-    scenario.wait_for_status(ROME, "writes that the ledger does not know");
+    scenario.run_database_statement(PARIS, "set tx_read_only = 0; insert into app.t () values ()");
+    scenario.wait_for_status_text(ROME, "writes that the ledger does not know");
 
-    scenario.run_statement(
+    scenario.run_database_statement(
         PARIS,
         &format!("{DISABLE_BINLOG_SQL} update tierce.copy set identity = uuid()"),
     );
-    scenario.wait_for_status(ROME, "another database");
+    scenario.wait_for_status_text(ROME, "another database");
     // A failed dump must not replace the copy.
-    scenario.run_statement(ROME, "revoke event on *.* from tierce");
+    scenario.run_database_statement(ROME, "revoke event on *.* from tierce");
     let (succeeded, output) = scenario.run_tierce(PARIS, "tickets reseed db");
     assert!(!succeeded && output.contains("Access denied"), "{output}");
-    scenario.wait_for_copies(ROME, [Diverged, Primary]);
-    scenario.run_statement(ROME, "grant event on *.* to tierce");
-    assert!(scenario.tierce_ok(PARIS, "tickets reseed db").contains("is saved in"));
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
+    scenario.wait_for_copy_states(ROME, [Diverged, Primary]);
+    scenario.run_database_statement(ROME, "grant event on *.* to tierce");
+    assert!(scenario.run_tierce_checked(PARIS, "tickets reseed db").contains("is saved in"));
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
 
-    scenario.run_statement(ROME, "create user app; grant all on *.* to app");
-    scenario.wait_for_status(ROME, "revoke its READ_ONLY ADMIN");
+    scenario.run_database_statement(ROME, "create user app; grant all on *.* to app");
+    scenario.wait_for_status_text(ROME, "revoke its READ_ONLY ADMIN");
 }
 
 #[test]
 fn log_reset_float_columns_and_replication_filters_are_detected() {
-    let Some(scenario) = Scenario::start("mariadb", "max-loss = \"0\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
-    scenario.wait_for_writes(PARIS);
-    scenario.run_statement(PARIS, "create table app.f (x float); reset master");
-    scenario.wait_for_writes(ROME);
+    let Some(scenario) = ReplicationScenario::start("mariadb", "max-loss = \"0\"") else { return };
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    scenario.wait_for_acked_writes(PARIS);
+    scenario.run_database_statement(PARIS, "create table app.f (x float); reset master");
+    scenario.wait_for_acked_writes(ROME);
     assert_eq!(scenario.count_lost_writes(ROME), 0);
-    scenario.wait_for_copies(ROME, [Diverged, Primary]);
+    scenario.wait_for_copy_states(ROME, [Diverged, Primary]);
 
     let (succeeded, output) = scenario.run_tierce(PARIS, "tickets reseed db");
     assert!(!succeeded && output.contains("make app.f.x a DOUBLE"), "{output}");
-    scenario.run_statement(ROME, "alter table app.f modify x double");
+    scenario.run_database_statement(ROME, "alter table app.f modify x double");
     scenario.run_shell(PARIS, "echo replicate_ignore_db = app >>$DATA.cnf").unwrap();
-    scenario.tierce_ok(PARIS, "tickets reseed db");
-    scenario.wait_for_status(ROME, "filters");
-    scenario.wait_for_writes(ROME);
+    scenario.run_tierce_checked(PARIS, "tickets reseed db");
+    scenario.wait_for_status_text(ROME, "filters");
+    scenario.wait_for_acked_writes(ROME);
     assert!(!scenario.run_tierce(ROME, "tickets move db --to paris").0);
 }

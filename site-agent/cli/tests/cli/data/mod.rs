@@ -25,24 +25,24 @@ use tierce_rig::{has_root_and_programs, poll_until};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Wraps the rig's sites with helpers that panic with diagnostics on failure.
-struct Scenario(ReplicatedSites);
+struct ReplicationScenario(ReplicatedSites);
 
-impl Deref for Scenario {
+impl Deref for ReplicationScenario {
     type Target = ReplicatedSites;
     fn deref(&self) -> &ReplicatedSites {
         &self.0
     }
 }
 
-impl DerefMut for Scenario {
+impl DerefMut for ReplicationScenario {
     fn deref_mut(&mut self) -> &mut ReplicatedSites {
         &mut self.0
     }
 }
 
-impl Scenario {
-    /// Paris has a database and gets the ticket. Rome has no data yet. Returns `None` if the test
-    /// must be skipped.
+impl ReplicationScenario {
+    /// Starts both sites with the data at paris, grants the ticket to paris, and starts a writing
+    /// client at each site. Returns `None` if root rights or a required program are missing.
     fn start(store: &str, settings: &str) -> Option<Self> {
         // Two stores never report rome's copy as empty: the demo store treats an empty file as a
         // standby, and Patroni clones its database itself.
@@ -57,16 +57,16 @@ impl Scenario {
             ..TwoSiteOptions::one_ticket("unused", 1)
         };
         let mut scenario = Self(ReplicatedSites::start(store, settings, options).unwrap());
-        scenario.wait_for_copies(PARIS, [Standby, rome_state]);
-        scenario.tierce_ok(PARIS, "tickets grant db --to paris");
+        scenario.wait_for_copy_states(PARIS, [Standby, rome_state]);
+        scenario.run_tierce_checked(PARIS, "tickets grant db --to paris");
         scenario.start_writer(PARIS).unwrap();
         scenario.start_writer(ROME).unwrap();
         Some(scenario)
     }
 
-    /// Runs a statement in the store's own language.
-    fn run_statement(&self, site: usize, statement: &str) -> String {
-        self.run_action(site, &["run", statement]).unwrap()
+    /// The statement is in the data store's own language, such as SQL or a Redis command.
+    fn run_database_statement(&self, site: usize, statement: &str) -> String {
+        self.run_script_action(site, &["run", statement]).unwrap()
     }
 
     /// Passes `--yes`. Returns whether the command succeeded, and its stdout followed by its
@@ -82,13 +82,13 @@ impl Scenario {
         (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
     }
 
-    fn tierce_ok(&self, site: usize, command_line: &str) -> String {
+    fn run_tierce_checked(&self, site: usize, command_line: &str) -> String {
         let (succeeded, output) = self.run_tierce(site, command_line);
-        assert!(succeeded, "{command_line}: {output}\n{}", self.diagnostics(site));
+        assert!(succeeded, "{command_line}: {output}\n{}", self.collect_diagnostics(site));
         output
     }
 
-    fn diagnostics(&self, site: usize) -> String {
+    fn collect_diagnostics(&self, site: usize) -> String {
         let history = self.run_tierce(site, "tickets history db").1;
         format!("{}\n{history}\n{}", self.run_tierce(site, "status").1, self.log_tails())
     }
@@ -96,14 +96,14 @@ impl Scenario {
     fn wait_until<T>(&self, site: usize, description: &str, poll: impl FnMut() -> Option<T>) -> T {
         let started_at = Instant::now();
         let found = poll_until(WAIT_TIMEOUT, poll)
-            .unwrap_or_else(|| panic!("{description}\n{}", self.diagnostics(site)));
+            .unwrap_or_else(|| panic!("{description}\n{}", self.collect_diagnostics(site)));
         println!("{:.2} s: {description}", started_at.elapsed().as_secs_f64());
         found
     }
 
     /// Waits until `site` reports the copies of paris and rome in `states`. If these are a primary
     /// and a working standby, it also waits for the cluster's health to be "ok".
-    fn wait_for_copies(&self, site: usize, states: [CopyState; 2]) {
+    fn wait_for_copy_states(&self, site: usize, states: [CopyState; 2]) {
         self.wait_until(site, &format!("the copies are {states:?}"), || {
             let status = self.cluster.status(site)?;
             let current = status.tickets.first()?.copies.iter().map(|copy| copy.state);
@@ -113,13 +113,13 @@ impl Scenario {
         });
     }
 
-    fn wait_for_status(&self, site: usize, expected: &str) -> String {
+    fn wait_for_status_text(&self, site: usize, expected: &str) -> String {
         self.wait_until(site, expected, || {
             Some(self.run_tierce(site, "status").1).filter(|output| output.contains(expected))
         })
     }
 
-    fn wait_for_writes(&self, site: usize) {
+    fn wait_for_acked_writes(&self, site: usize) {
         let before = self.acked_writes(site).len();
         let description = format!("{} acknowledges writes", MEMBER_NAMES[site]);
         self.wait_until(site, &description, || {

@@ -16,19 +16,21 @@ use tierce_api::control::Health;
 use tierce_rig::cluster::BmcCluster;
 use tierce_rig::data_store::AckedWrite;
 use tierce_rig::sites::{
-    ARBITRATOR_INDEX, MEMBER_NAMES, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE, site_machines,
+    ARBITRATOR_INDEX, MEMBER_NAMES, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE,
+    site_machine_indices,
 };
 use tierce_rig::{has_root_and_programs, poll_until};
 
 const WORKSPACE_ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
-const COPY_NODES: [usize; 4] = [0, 1, NODES_PER_SITE, NODES_PER_SITE + 1];
+const NODES_WITH_DATA_COPY: [usize; 4] = [0, 1, NODES_PER_SITE, NODES_PER_SITE + 1];
 const FIRST_ROME_NODE: usize = NODES_PER_SITE;
 
 /// The running sites, and the name of the data store's script in `tests/stores`.
 struct MultiNodeScenario(MultiNodeRig, &'static str);
 
 impl MultiNodeScenario {
-    /// The first node has a database, and the others have none yet.
+    /// Starts both sites and configures their copies. The database is created on the first node.
+    /// Only with Patroni have the other copies been cloned when this returns.
     fn start(store: &'static str, settings: &str) -> Self {
         let plan = MultiNodeOptions {
             tickets: vec!["db".into()],
@@ -44,7 +46,7 @@ impl MultiNodeScenario {
         for site in 0..2 {
             scenario.0.configure_cib(site, "", "").unwrap();
         }
-        for n in COPY_NODES {
+        for n in NODES_WITH_DATA_COPY {
             scenario.0.run_shell(n, "chmod 755 /run/data/.. && chown postgres /run/data/").unwrap();
             scenario.run_store_script(n, &["create"]).unwrap();
             let (site, node) = (MEMBER_NAMES[n / NODES_PER_SITE], BmcCluster::node_name(n));
@@ -59,20 +61,20 @@ impl MultiNodeScenario {
             // Let Patroni finish cloning before the agents are told of the copies, because the
             // agents would otherwise seed the same copies concurrently.
             scenario.wait_until("Patroni has made all copies", || {
-                COPY_NODES
+                NODES_WITH_DATA_COPY
                     .iter()
                     .try_for_each(|n| scenario.run_store_script(*n, &["run", "select 1"]).map(drop))
             });
         }
         for n in 0..ARBITRATOR_INDEX {
-            let file = scenario.0.machine_path(n, "agent.toml");
+            let file = scenario.0.machine_file_path(n, "agent.toml");
             fs::write(&file, fs::read_to_string(&file).unwrap() + &table).unwrap();
-            scenario.tierce_ok(n, "config reload");
+            scenario.run_tierce_checked(n, "config reload");
         }
         scenario
     }
 
-    fn store_command(&self, n: usize, args: &[&str]) -> Command {
+    fn store_script_command(&self, n: usize, args: &[&str]) -> Command {
         let mut command = Command::new(format!("{WORKSPACE_ROOT}/tests/stores/{}.sh", self.1));
         command.args(args).env("DATA", "/run/data/pg").env("PAUSE", "0.5");
         command.env("DRIVERS", format!("{WORKSPACE_ROOT}/site-agent/data/drivers"));
@@ -92,13 +94,14 @@ impl MultiNodeScenario {
     }
 
     fn run_store_script(&self, n: usize, args: &[&str]) -> Option<String> {
-        let out = self.0.bmc(n).lock_machine().run(self.store_command(n, args)).ok()?;
+        let out = self.0.bmc(n).lock_machine().run(self.store_script_command(n, args)).ok()?;
         String::from_utf8(out.stdout).ok()
     }
 
     /// The process runs until it exits or the node is powered off.
     fn spawn_store_script(&self, n: usize, action: &str, log: &str) {
-        let (command, log) = (self.store_command(n, &[action]), self.0.machine_path(n, log));
+        let (command, log) =
+            (self.store_script_command(n, &[action]), self.0.machine_file_path(n, log));
         std::mem::forget(
             self.0.bmc(n).lock_machine().start_process(action, command, log.as_ref()).unwrap(),
         );
@@ -109,11 +112,12 @@ impl MultiNodeScenario {
     }
 
     fn acknowledged_writes(&self, n: usize) -> Vec<AckedWrite> {
-        AckedWrite::read_log(self.0.machine_path(n, "acknowledged").as_ref())
+        AckedWrite::read_log(self.0.machine_file_path(n, "acknowledged").as_ref())
     }
 
     fn run_tierce(&self, n: usize, command_line: &str) -> (bool, String) {
-        let file = |path| self.0.bmc(n).lock_machine().host_path(path).unwrap_or_default();
+        let file =
+            |path| self.0.bmc(n).lock_machine().path_seen_from_host(path).unwrap_or_default();
         let mut command = Command::new(env!("CARGO_BIN_EXE_tierce"));
         command.env("TIERCE_SITE_SOCKET", file("/run/tierce/site.sock"));
         command.arg("--socket").arg(file("/run/tierce/agent.sock"));
@@ -121,13 +125,13 @@ impl MultiNodeScenario {
         (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
     }
 
-    fn tierce_ok(&self, n: usize, command_line: &str) -> String {
+    fn run_tierce_checked(&self, n: usize, command_line: &str) -> String {
         let (succeeded, output) = self.run_tierce(n, command_line);
-        assert!(succeeded, "{command_line}: {output}\n{}", self.diagnostics());
+        assert!(succeeded, "{command_line}: {output}\n{}", self.collect_diagnostics());
         output
     }
 
-    fn diagnostics(&self) -> String {
+    fn collect_diagnostics(&self) -> String {
         let output = ["status", "tickets history db"]
             .map(|command_line| self.run_tierce(FIRST_ROME_NODE, command_line).1);
         let logs = self.0.run_shell(
@@ -150,10 +154,10 @@ impl MultiNodeScenario {
             poll()
         });
         println!("{:.2} s: {description}", started_at.elapsed().as_secs_f64());
-        found.unwrap_or_else(|| panic!("{description}\n{}", self.diagnostics()))
+        found.unwrap_or_else(|| panic!("{description}\n{}", self.collect_diagnostics()))
     }
 
-    fn wait_for_copies(&self, states: [CopyState; 4]) {
+    fn wait_for_copy_states(&self, states: [CopyState; 4]) {
         self.wait_until(&format!("the copies are {states:?}"), || {
             let copies = self.0.ticket_view(1, "db")?.copies;
             copies.iter().map(|copy| copy.state).eq(states).then_some(())
@@ -161,7 +165,7 @@ impl MultiNodeScenario {
     }
 
     /// Waits until one of these nodes acknowledges writes, and returns it.
-    fn wait_for_writes(&self, nodes: &[usize]) -> usize {
+    fn wait_for_acked_writes(&self, nodes: &[usize]) -> usize {
         let before: Vec<_> =
             nodes.iter().map(|n| (*n, self.acknowledged_writes(*n).len())).collect();
         self.wait_until(&format!("one of {nodes:?} acknowledges writes"), || {
@@ -174,7 +178,7 @@ impl MultiNodeScenario {
 
     fn assert_no_writes_lost(&self, primary: usize) {
         let mut writes: Vec<_> =
-            COPY_NODES.iter().flat_map(|n| self.acknowledged_writes(*n)).collect();
+            NODES_WITH_DATA_COPY.iter().flat_map(|n| self.acknowledged_writes(*n)).collect();
         writes.sort_by(|a, b| a.acked_at.total_cmp(&b.acked_at));
         assert!(writes.is_sorted_by_key(|write| write.timeline), "two copies accepted writes");
         let keys = self.run_store_script(primary, &["keys"]).unwrap();
@@ -185,18 +189,18 @@ impl MultiNodeScenario {
     /// Adds the primary resource at both sites, and grants the ticket to paris. The other three
     /// copies must all be in the state `before` at first, and must reach the states `after`.
     fn start_primary_at_paris(&self, before: CopyState, after: [CopyState; 3]) {
-        self.wait_for_copies([Standby, before, before, before]);
+        self.wait_for_copy_states([Standby, before, before, before]);
         self.wait_until("status names the missing resource", || {
             self.run_tierce(0, "status").1.contains("tierce cluster add primary").then_some(())
         });
         for n in [0, FIRST_ROME_NODE] {
-            self.tierce_ok(n, "cluster add primary --ticket db");
+            self.run_tierce_checked(n, "cluster add primary --ticket db");
         }
-        self.tierce_ok(2, "tickets grant db --to paris");
-        for n in COPY_NODES {
+        self.run_tierce_checked(2, "tickets grant db --to paris");
+        for n in NODES_WITH_DATA_COPY {
             self.start_writer(n);
         }
-        self.wait_for_copies([Primary, after[0], after[1], after[2]]);
+        self.wait_for_copy_states([Primary, after[0], after[1], after[2]]);
         self.wait_until("all is well", || {
             (self.0.find_active_agent(1)?.1.health == Health::Ok).then_some(())
         });
@@ -230,7 +234,7 @@ fn primary_on_frozen_node_is_muted() {
     for n in 0..NODES_PER_SITE {
         scenario.signal_processes(n, &["tierce-"], Signal::SIGSTOP);
     }
-    scenario.wait_for_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]);
+    scenario.wait_for_acked_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]);
     assert_eq!([0, 1].map(responds), [false, true], "only the primary is muted");
     assert!(
         scenario.run_store_script(0, &["run", "select 1"]).is_some(),
@@ -248,23 +252,28 @@ fn primary_fails_over_within_site_first_without_loss() {
     let term = scenario.0.ticket_view(0, "db").unwrap().term;
 
     scenario.0.bmc(0).lock_machine().power_off();
-    scenario.wait_for_writes(&[1]);
-    assert_eq!(scenario.0.ticket_view(1, "db").unwrap().term, term, "{}", scenario.diagnostics());
+    scenario.wait_for_acked_writes(&[1]);
+    assert_eq!(
+        scenario.0.ticket_view(1, "db").unwrap().term,
+        term,
+        "{}",
+        scenario.collect_diagnostics()
+    );
     scenario.wait_until("the node is back", || {
         scenario.0.power_on(0).ok().filter(|()| scenario.0.is_fully_joined(0))
     });
     scenario.start_writer(0);
-    scenario.wait_for_copies([Synchronous, Primary, Synchronous, Synchronous]);
+    scenario.wait_for_copy_states([Synchronous, Primary, Synchronous, Synchronous]);
 
     // Freeze every Tierce process but the guard on the primary's node, and cut paris off. Rome must
     // take over without losing a write.
     scenario.signal_processes(1, &["tierce-agent", "tierce-site"], Signal::SIGSTOP);
     scenario.0.set_site_isolated(0, true);
-    let primary = scenario.wait_for_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]);
+    let primary = scenario.wait_for_acked_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]);
     scenario.assert_no_writes_lost(primary);
 
-    // Freeze the agent on the primary's node. If that is the site's active agent, move the primary
-    // to the other node first, because freezing it would lose the whole site.
+    // Next, freeze the agent on the primary's node. It must not be the site's active agent, because
+    // freezing that would lose the whole site. If it is, move the primary to the other node first.
     let (active_node, _) = scenario.0.find_active_agent(1).unwrap();
     let other = if primary == FIRST_ROME_NODE { FIRST_ROME_NODE + 1 } else { FIRST_ROME_NODE };
     scenario.wait_until("the other copy at rome is synchronous", || {
@@ -273,19 +282,19 @@ fn primary_fails_over_within_site_first_without_loss() {
     });
     let (from, to) = if primary == active_node { (other, primary) } else { (primary, other) };
     if from != primary {
-        scenario.tierce_ok(
+        scenario.run_tierce_checked(
             to,
             &format!("cluster move primary-db --to {}", BmcCluster::node_name(from)),
         );
-        scenario.wait_for_writes(&[from]);
-        scenario.tierce_ok(to, "cluster clear-move primary-db");
+        scenario.wait_for_acked_writes(&[from]);
+        scenario.run_tierce_checked(to, "cluster clear-move primary-db");
         scenario.wait_until("the former primary is synchronous", || {
             (scenario.0.ticket_view(1, "db")?.copies[2 + to - FIRST_ROME_NODE].state == Synchronous)
                 .then_some(())
         });
     }
     scenario.signal_processes(from, &["tierce-agent"], Signal::SIGSTOP);
-    scenario.wait_for_writes(&[to]);
+    scenario.wait_for_acked_writes(&[to]);
     scenario.assert_no_writes_lost(to);
 }
 
@@ -297,35 +306,35 @@ fn node_standby_moves_primary_then_ticket_without_loss() {
     let scenario = MultiNodeScenario::start("postgresql", "max-loss = '16MiB'");
     scenario.start_primary_at_paris(Empty, [Standby; 3]);
 
-    let file = scenario.0.machine_path(0, "agent.toml");
+    let file = scenario.0.machine_file_path(0, "agent.toml");
     let original = fs::read_to_string(&file).unwrap();
     fs::write(&file, original.replace("/run/data/pg", "/run/data/other")).unwrap();
     let (succeeded, output) = scenario.run_tierce(0, "config reload");
     assert!(!succeeded && output.contains("the primary of db runs on this node"), "{output}");
     fs::write(&file, original).unwrap();
 
-    scenario.tierce_ok(2, &format!("nodes standby {}", BmcCluster::node_name(0)));
-    scenario.wait_for_writes(&[1]);
-    scenario.wait_for_copies([Standby, Primary, Standby, Standby]);
-    let history = scenario.tierce_ok(2, "tickets history db");
+    scenario.run_tierce_checked(2, &format!("nodes standby {}", BmcCluster::node_name(0)));
+    scenario.wait_for_acked_writes(&[1]);
+    scenario.wait_for_copy_states([Standby, Primary, Standby, Standby]);
+    let history = scenario.run_tierce_checked(2, "tickets history db");
     let moved = history.lines().find(|line| line.contains("promotes its copy"));
     assert!(moved.is_some_and(|line| line.ends_with("and loses nothing")), "{history}");
 
     // A standby is promoted by hand. The agent on its node stops it, and the reseed must run on
     // that node.
     let (active_node, _) = scenario.0.find_active_agent(1).unwrap();
-    let other = site_machines(1).take(2).find(|n| *n != active_node).unwrap();
+    let other = site_machine_indices(1).take(2).find(|n| *n != active_node).unwrap();
     scenario.run_store_script(other, &["run", "select pg_promote(false)"]);
     let states = if other == FIRST_ROME_NODE { [Diverged, Standby] } else { [Standby, Diverged] };
-    scenario.wait_for_copies([Standby, Primary, states[0], states[1]]);
+    scenario.wait_for_copy_states([Standby, Primary, states[0], states[1]]);
     assert!(scenario.run_tierce(2, "tickets reseed db").1.contains("has no copy of db"));
-    assert!(scenario.tierce_ok(other, "tickets reseed db").contains("is saved in"));
-    scenario.wait_for_copies([Standby, Primary, Standby, Standby]);
+    assert!(scenario.run_tierce_checked(other, "tickets reseed db").contains("is saved in"));
+    scenario.wait_for_copy_states([Standby, Primary, Standby, Standby]);
 
     // Put the second node of paris on standby too. The one remaining node has no copy, so rome must
     // take the ticket over.
-    scenario.tierce_ok(2, &format!("nodes standby {}", BmcCluster::node_name(1)));
-    let primary = scenario.wait_for_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]);
+    scenario.run_tierce_checked(2, &format!("nodes standby {}", BmcCluster::node_name(1)));
+    let primary = scenario.wait_for_acked_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]);
     scenario.assert_no_writes_lost(primary);
     let (succeeded, output) = scenario.run_tierce(primary, "tickets move db --to paris");
     assert!(!succeeded && output.contains("tierce nodes online"), "{output}");
@@ -342,8 +351,8 @@ fn primary_follows_patroni_election_without_loss() {
 
     let switchover = "patronictl -c /run/data/pg.yml switchover --force --candidate";
     scenario.0.run_shell(0, &format!("{switchover} paris.{}", BmcCluster::node_name(1)));
-    scenario.wait_for_writes(&[1]);
-    scenario.wait_for_copies([Synchronous, Primary, Synchronous, Standby]);
+    scenario.wait_for_acked_writes(&[1]);
+    scenario.wait_for_copy_states([Synchronous, Primary, Synchronous, Standby]);
     scenario.wait_until("all is well", || {
         (scenario.0.find_active_agent(0)?.1.health == Health::Ok).then_some(())
     });
@@ -353,20 +362,20 @@ fn primary_follows_patroni_election_without_loss() {
     let cut = "nft 'add table inet x; add chain inet x o { type filter hook output priority 0; };\
                add rule inet x o tcp dport 5432 ip daddr != 127.0.0.1 drop'";
     scenario.0.run_shell(0, cut).unwrap();
-    scenario.wait_for_copies([Lagging, Primary, Synchronous, Standby]);
-    scenario.wait_for_writes(&[1]);
+    scenario.wait_for_copy_states([Lagging, Primary, Synchronous, Standby]);
+    scenario.wait_for_acked_writes(&[1]);
     let failover = "patronictl -c /run/data/pg.yml failover --force --candidate";
     scenario.0.run_shell(1, &format!("{failover} paris.{}", BmcCluster::node_name(0)));
-    scenario.wait_for_writes(&[1]);
+    scenario.wait_for_acked_writes(&[1]);
     scenario.0.run_shell(0, "nft delete table inet x").unwrap();
-    scenario.wait_for_copies([Synchronous, Primary, Synchronous, Standby]);
+    scenario.wait_for_copy_states([Synchronous, Primary, Synchronous, Standby]);
     scenario.wait_until("all is well", || {
         (scenario.0.find_active_agent(0)?.1.health == Health::Ok).then_some(())
     });
     // Clear the failures that the forced failover has recorded, because they could keep the primary
     // off a node in the next step.
-    scenario.tierce_ok(0, "cluster cleanup");
-    scenario.wait_for_writes(&[1]);
+    scenario.run_tierce_checked(0, "cluster cleanup");
+    scenario.wait_for_acked_writes(&[1]);
 
     // Kill Patroni on node 1, which leaves its primary running, and hide the election of node 0
     // from Tierce by blocking Patroni's API there. Without Tierce, Patroni would promote a second
@@ -383,15 +392,20 @@ fn primary_follows_patroni_election_without_loss() {
         format!("sleep 0.5; curl -fs --noproxy '*' {}:8008/leader", BmcCluster::node_name(0));
     scenario.wait_until("Patroni elects the standby", || scenario.0.run_shell(0, &leads));
     std::thread::sleep(Duration::from_secs(5));
-    assert_eq!(receiver(), Some(before), "{}", scenario.diagnostics());
+    assert_eq!(receiver(), Some(before), "{}", scenario.collect_diagnostics());
     scenario.0.run_shell(0, "nft delete table inet x").unwrap();
     assert_eq!(
-        scenario.wait_for_writes(&[0, FIRST_ROME_NODE, FIRST_ROME_NODE + 1]),
+        scenario.wait_for_acked_writes(&[0, FIRST_ROME_NODE, FIRST_ROME_NODE + 1]),
         0,
         "{}",
-        scenario.diagnostics()
+        scenario.collect_diagnostics()
     );
-    assert_eq!(scenario.0.ticket_view(0, "db").unwrap().term, term, "{}", scenario.diagnostics());
+    assert_eq!(
+        scenario.0.ticket_view(0, "db").unwrap().term,
+        term,
+        "{}",
+        scenario.collect_diagnostics()
+    );
     scenario.spawn_store_script(1, "boot", "boot.log");
     // Either copy at rome may end up as its leader, because Patroni may elect the other one while
     // the previous leader is being rewound.
@@ -411,11 +425,15 @@ fn primary_follows_patroni_election_without_loss() {
     // Isolating paris leaves both of its copies with WAL that rome lacks, so exactly two rewinds
     // must follow. The history may already contain rewinds from the previous step, which happen if
     // its new primary missed the shutdown checkpoint. So compare the counts before and after.
-    let rewinds =
-        || scenario.tierce_ok(FIRST_ROME_NODE, "tickets history db").matches("is saved in").count();
+    let rewinds = || {
+        scenario
+            .run_tierce_checked(FIRST_ROME_NODE, "tickets history db")
+            .matches("is saved in")
+            .count()
+    };
     let before = rewinds();
     scenario.0.set_site_isolated(0, true);
-    assert_eq!(scenario.wait_for_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]), leader);
+    assert_eq!(scenario.wait_for_acked_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]), leader);
     scenario.0.set_site_isolated(0, false);
     let mut restarted = false;
     scenario.wait_until("paris has rejoined", || {
@@ -429,13 +447,15 @@ fn primary_follows_patroni_election_without_loss() {
         }
         (scenario.0.find_active_agent(1)?.1.health == Health::Ok).then_some(())
     });
-    assert_eq!(rewinds(), before + 2, "{}", scenario.diagnostics());
+    assert_eq!(rewinds(), before + 2, "{}", scenario.collect_diagnostics());
 
     // Put the leader's node on standby. The site's cluster moves the primary to the other node, and
     // Patroni must follow.
-    scenario
-        .tierce_ok(FIRST_ROME_NODE, &format!("nodes standby {}", BmcCluster::node_name(leader)));
-    scenario.wait_for_writes(&[other]);
+    scenario.run_tierce_checked(
+        FIRST_ROME_NODE,
+        &format!("nodes standby {}", BmcCluster::node_name(leader)),
+    );
+    scenario.wait_for_acked_writes(&[other]);
     scenario.assert_no_writes_lost(other);
 
     // Every standby must name the nonexistent synchronous standby `no-ticket`, so that it

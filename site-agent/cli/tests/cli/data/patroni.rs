@@ -8,10 +8,10 @@ use tierce_rig::data_store::{PARIS, ROME, ReplicatedSites, StoreScript};
 use tierce_rig::has_root_and_programs;
 use tierce_rig::tierce::{LeasePreset, TwoSiteOptions};
 
-use super::Scenario;
+use super::ReplicationScenario;
 
-/// Like `Scenario::start`, but Patroni has already copied the database to rome.
-fn start_scenario(settings: &str) -> Option<Scenario> {
+/// Like `ReplicationScenario::start`, but Patroni has already copied the database to rome.
+fn start_scenario(settings: &str) -> Option<ReplicationScenario> {
     let store = StoreScript::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), "patroni");
     let needs = store.required_programs().unwrap();
     has_root_and_programs(&needs.iter().map(String::as_str).collect::<Vec<_>>()).then_some(())?;
@@ -19,25 +19,26 @@ fn start_scenario(settings: &str) -> Option<Scenario> {
         lease: LeasePreset::THREE_SECONDS,
         ..TwoSiteOptions::one_ticket("unused", 1)
     };
-    let mut scenario = Scenario(ReplicatedSites::start(store, settings, options).unwrap());
-    scenario.wait_for_copies(PARIS, [Standby, Standby]);
-    scenario.tierce_ok(PARIS, "tickets grant db --to paris");
+    let mut scenario =
+        ReplicationScenario(ReplicatedSites::start(store, settings, options).unwrap());
+    scenario.wait_for_copy_states(PARIS, [Standby, Standby]);
+    scenario.run_tierce_checked(PARIS, "tickets grant db --to paris");
     scenario.start_writer(PARIS).unwrap();
     scenario.start_writer(ROME).unwrap();
     Some(scenario)
 }
 
-fn signal_program(scenario: &Scenario, site: usize, signal: &str, program: &str) {
+fn signal_program(scenario: &ReplicationScenario, site: usize, signal: &str, program: &str) {
     scenario.run_shell(site, &format!("kill -s {signal} $(cat $DATA.{program}.pid)")).unwrap();
 }
 
-fn wait_for_standby_leader(scenario: &Scenario, site: usize) {
+fn wait_for_standby_leader(scenario: &ReplicationScenario, site: usize) {
     let line = "sleep 0.2; curl -fs --noproxy '*' 127.0.0.1:8008/standby-leader | grep running";
     scenario
         .wait_until(PARIS, "Patroni is a standby leader", || scenario.run_shell(site, line).ok());
 }
 
-fn edit_patroni_config(scenario: &Scenario, site: usize, old: &str, new: &str) {
+fn edit_patroni_config(scenario: &ReplicationScenario, site: usize, old: &str, new: &str) {
     let file = scenario.data_dir(site).with_extension("yml");
     fs::write(&file, fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
 }
@@ -47,30 +48,30 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     let Some(mut scenario) = start_scenario("max-loss = \"0\"\nrejoin = \"rewind\"") else {
         return;
     };
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
-    println!("{}", scenario.tierce_ok(PARIS, "tickets move db --to rome"));
-    scenario.wait_for_copies(PARIS, [Synchronous, Primary]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    println!("{}", scenario.run_tierce_checked(PARIS, "tickets move db --to rome"));
+    scenario.wait_for_copy_states(PARIS, [Synchronous, Primary]);
 
     scenario.cluster.power_off(ROME);
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
     // Boot rome without its agent. Its etcd still names it as the leader, yet it must come up as a
     // standby (rule D3).
     let before = scenario.acked_writes(ROME).len();
     scenario.boot_without_agent(ROME).unwrap();
     wait_for_standby_leader(&scenario, ROME);
     // Retry the query, because Patroni's pre-promote script may stop the server once more.
-    let query = || scenario.run_action(ROME, &["run", "select pg_is_in_recovery()"]).ok();
+    let query = || scenario.run_script_action(ROME, &["run", "select pg_is_in_recovery()"]).ok();
     assert_eq!(scenario.wait_until(PARIS, "rome answers", query), "t\n");
     assert_eq!(scenario.acked_writes(ROME).len(), before);
     scenario.cluster.start_daemon(ROME).unwrap();
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
 
     // The primary is cut off while its Patroni and its etcd hang. Then both wake up.
     signal_program(&scenario, PARIS, "STOP", "patroni");
     signal_program(&scenario, PARIS, "STOP", "etcd");
-    scenario.wait_for_status(ROME, "does not answer");
+    scenario.wait_for_status_text(ROME, "does not answer");
     scenario.cluster.net().isolate(PARIS);
-    scenario.wait_for_writes(ROME);
+    scenario.wait_for_acked_writes(ROME);
     scenario
         .run_shell(
             PARIS,
@@ -79,48 +80,50 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
         .unwrap();
     signal_program(&scenario, PARIS, "CONT", "etcd");
     signal_program(&scenario, PARIS, "CONT", "patroni");
-    scenario.cluster.net().rejoin(PARIS);
-    scenario.wait_for_copies(ROME, [Synchronous, Primary]);
+    scenario.cluster.net().end_isolation(PARIS);
+    scenario.wait_for_copy_states(ROME, [Synchronous, Primary]);
 
-    // The guard stops the server of a frozen agent, and Patroni does not bring the primary back.
+    // Freeze the agent of rome. Its guard must stop the database server, and Patroni must not bring
+    // it back as a primary.
     scenario.cluster.set_daemon_frozen(ROME, true).unwrap();
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
     wait_for_standby_leader(&scenario, ROME);
     scenario.cluster.set_daemon_frozen(ROME, false).unwrap();
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
-    let history = scenario.tierce_ok(PARIS, "tickets history db");
+    let history = scenario.run_tierce_checked(PARIS, "tickets history db");
     assert!(history.contains("is saved in"), "{history}");
 }
 
 #[test]
 fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
     let Some(mut scenario) = start_scenario("max-loss = \"16MiB\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
     // After a crash, PostgreSQL must come back on a new timeline, which the ledger chooses (rule
     // D5).
-    let timeline =
-        |scenario: &Scenario| scenario.acked_writes(PARIS).last().map(|write| write.timeline);
-    scenario.wait_for_writes(PARIS);
+    let timeline = |scenario: &ReplicationScenario| {
+        scenario.acked_writes(PARIS).last().map(|write| write.timeline)
+    };
+    scenario.wait_for_acked_writes(PARIS);
     let before = timeline(&scenario);
     scenario.run_shell(PARIS, "kill -s QUIT $(head -1 $DATA/postmaster.pid)").unwrap();
     scenario.wait_until(PARIS, "a new timeline", || (timeline(&scenario) > before).then_some(()));
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
     edit_patroni_config(&scenario, ROME, "pre_promote:", "#pre_promote:");
-    scenario.wait_for_status(PARIS, "Patroni can promote without the ticket");
+    scenario.wait_for_status_text(PARIS, "Patroni can promote without the ticket");
     edit_patroni_config(&scenario, ROME, "#pre_promote:", "pre_promote:");
 
     // Make the copy of paris diverge. Patroni must not rewind or overwrite it on its own (rule D7).
     scenario.cut_replication(5432).unwrap();
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
     scenario.cluster.power_off(PARIS);
-    scenario.wait_for_writes(ROME);
+    scenario.wait_for_acked_writes(ROME);
     assert!(scenario.count_lost_writes(ROME) > 0);
     scenario.heal_replication().unwrap();
     scenario.power_on(PARIS).unwrap();
-    scenario.wait_for_copies(ROME, [Diverged, Primary]);
+    scenario.wait_for_copy_states(ROME, [Diverged, Primary]);
     edit_patroni_config(
         &scenario,
         PARIS,
@@ -130,18 +133,18 @@ fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
     let (succeeded, output) = scenario.run_tierce(PARIS, "tickets reseed db");
     assert!(!succeeded && output.contains("password authentication failed"), "{output}");
     edit_patroni_config(&scenario, PARIS, "password: wrong", "password: sesame");
-    assert!(scenario.tierce_ok(PARIS, "tickets reseed db").contains("is saved in"));
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
+    assert!(scenario.run_tierce_checked(PARIS, "tickets reseed db").contains("is saved in"));
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
 
     // Add a second Patroni member at rome. The status must report it until it is tagged
     // `nofailover`, because it must not be able to take over.
-    scenario.run_action(ROME, &["member", ""]).unwrap();
-    scenario.wait_for_status(PARIS, "member second; tag it nofailover");
+    scenario.run_script_action(ROME, &["member", ""]).unwrap();
+    scenario.wait_for_status_text(PARIS, "member second; tag it nofailover");
     scenario
         .run_shell(ROME, "sed -i 's/^tags.*/tags: {nofailover: true}/' $DATA.second.yml")
         .unwrap();
     scenario.run_shell(ROME, "curl -fs --noproxy '*' -X POST 127.0.0.1:8009/reload").unwrap();
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
 
     // Recreate the files that a power loss in the middle of a rewind leaves behind: the data
     // directory is moved aside, and a placeholder is in its place. Paris must recover from that.
@@ -157,15 +160,17 @@ fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
     scenario.wait_until(ROME, "paris is seeded", || {
         (!data.join("README.tierce").exists()).then_some(())
     });
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
 
     // Paris comes back with another database.
     scenario.cluster.power_off(PARIS);
     fs::remove_dir_all(scenario.data_dir(PARIS).with_extension("etcd")).unwrap();
     fs::remove_dir_all(scenario.data_dir(PARIS)).unwrap();
-    scenario.run_action(ROME, &["database", scenario.data_dir(PARIS).to_str().unwrap()]).unwrap();
+    scenario
+        .run_script_action(ROME, &["database", scenario.data_dir(PARIS).to_str().unwrap()])
+        .unwrap();
     scenario.power_on(PARIS).unwrap();
-    scenario.wait_for_copies(ROME, [Diverged, Primary]);
+    scenario.wait_for_copy_states(ROME, [Diverged, Primary]);
     let (succeeded, output) = scenario.run_tierce(PARIS, "tickets reseed db");
     assert!(!succeeded && output.contains("has another database"), "{output}");
     assert_eq!(scenario.count_stale_primary_writes(), 0);

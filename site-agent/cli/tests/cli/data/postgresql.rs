@@ -4,13 +4,14 @@ use tierce_api::control::CopyState::{Diverged, Lagging, Primary, Standby, Synchr
 use tierce_rig::FakeWallClock;
 use tierce_rig::data_store::{PARIS, ROME};
 
-use super::Scenario;
+use super::ReplicationScenario;
 
 const METRICS_ADDRESS: &str = "127.0.0.1:9931";
 
 #[test]
 fn sync_replication_loses_no_writes_and_rejoins_automatically() {
-    let Some(mut scenario) = Scenario::start("postgresql", "max-loss = \"0\"\nrejoin = \"rewind\"")
+    let Some(mut scenario) =
+        ReplicationScenario::start("postgresql", "max-loss = \"0\"\nrejoin = \"rewind\"")
     else {
         return;
     };
@@ -21,8 +22,8 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     )
     .unwrap();
     scenario.cluster.restart_daemon(ROME).unwrap();
-    scenario.wait_for_writes(PARIS);
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
+    scenario.wait_for_acked_writes(PARIS);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
     let scraped = scenario
         .run_shell(ROME, &format!("curl -s --noproxy '*' {METRICS_ADDRESS}/metrics"))
         .unwrap();
@@ -31,52 +32,56 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     assert!(scraped.contains(loss), "{scraped}");
     assert!(
         scenario
-            .tierce_ok(PARIS, "tickets move db --to rome --plan")
+            .run_tierce_checked(PARIS, "tickets move db --to rome --plan")
             .contains("would lose nothing")
     );
-    println!("{}", scenario.tierce_ok(PARIS, "tickets move db --to rome"));
-    scenario.wait_for_copies(PARIS, [Synchronous, Primary]);
+    println!("{}", scenario.run_tierce_checked(PARIS, "tickets move db --to rome"));
+    scenario.wait_for_copy_states(PARIS, [Synchronous, Primary]);
 
-    scenario.run_statement(PARIS, "select pg_wal_replay_pause()");
-    scenario.wait_for_status(ROME, "replay is paused");
+    scenario.run_database_statement(PARIS, "select pg_wal_replay_pause()");
+    scenario.wait_for_status_text(ROME, "replay is paused");
     scenario.cluster.power_off(ROME);
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
     // The old primary must have `standby.signal`, so that it comes up as a standby even if it
     // starts before its agent does (rule D3).
     assert!(scenario.data_dir(ROME).join("standby.signal").exists());
     scenario.power_on(ROME).unwrap();
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
 
     // The primary is cut off, and its client goes on writing.
     scenario.cluster.net().isolate(PARIS);
-    scenario.wait_for_writes(ROME);
-    scenario.cluster.net().rejoin(PARIS);
-    scenario.wait_for_copies(ROME, [Synchronous, Primary]);
+    scenario.wait_for_acked_writes(ROME);
+    scenario.cluster.net().end_isolation(PARIS);
+    scenario.wait_for_copy_states(ROME, [Synchronous, Primary]);
 
     // Freeze the agent of rome. Its guard alone must end the writes there before paris takes over.
     scenario.cluster.set_daemon_frozen(ROME, true).unwrap();
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
     scenario.cluster.set_daemon_frozen(ROME, false).unwrap();
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
-    assert!(scenario.tierce_ok(PARIS, "tickets history db").contains("is saved in"));
+    assert!(scenario.run_tierce_checked(PARIS, "tickets history db").contains("is saved in"));
 
-    scenario
-        .run_statement(PARIS, "create role hasty; alter role hasty set synchronous_commit = off");
-    scenario.wait_for_status(PARIS, "synchronous_commit is not on");
+    scenario.run_database_statement(
+        PARIS,
+        "create role hasty; alter role hasty set synchronous_commit = off",
+    );
+    scenario.wait_for_status_text(PARIS, "synchronous_commit is not on");
 }
 
 /// Replication is asynchronous, so the last writes survive only because each move waits for the
 /// standby to catch up.
 #[test]
 fn evacuation_under_writes_loses_nothing() {
-    let Some(scenario) = Scenario::start("postgresql", "max-loss = \"16MiB\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    let Some(scenario) = ReplicationScenario::start("postgresql", "max-loss = \"16MiB\"") else {
+        return;
+    };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     for n in 0..std::env::var("TIERCE_EVACUATIONS").map_or(2, |n| n.parse().unwrap()) {
         let (to, verb) = [(ROME, "evacuate"), (PARIS, "failback")][n % 2];
-        println!("{}", scenario.tierce_ok(PARIS, &format!("sites {verb} paris")));
-        scenario.wait_for_writes(to);
+        println!("{}", scenario.run_tierce_checked(PARIS, &format!("sites {verb} paris")));
+        scenario.wait_for_acked_writes(to);
         assert_eq!(scenario.count_lost_writes(to), 0);
         scenario.wait_until(PARIS, "the old primary follows", || {
             std::thread::sleep(std::time::Duration::from_millis(50));
@@ -89,48 +94,51 @@ fn evacuation_under_writes_loses_nothing() {
 
 #[test]
 fn lagging_copy_takes_over_only_with_accept_loss() {
-    let Some(mut scenario) = Scenario::start("postgresql", "max-loss = \"1MiB\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    let Some(mut scenario) = ReplicationScenario::start("postgresql", "max-loss = \"1MiB\"") else {
+        return;
+    };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
     // Create many dirty pages, so that rome's first checkpoint as the primary is still running when
     // its power fails below.
-    scenario.run_statement(PARIS, "create table dirty as select generate_series(1, 15000)");
-    scenario.tierce_ok(PARIS, "tickets move db --to rome");
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
+    scenario
+        .run_database_statement(PARIS, "create table dirty as select generate_series(1, 15000)");
+    scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
     scenario.cut_replication(5432).unwrap();
     // Also drop rome's outgoing replication packets. Even without acknowledgements, TCP would still
     // deliver a whole window of WAL to paris.
     let cut_output = "nft 'add chain ip cut out { type filter hook output priority 0; };\
                       add rule ip cut out oifname != lo tcp sport 5432 drop'";
     scenario.run_shell(ROME, cut_output).unwrap();
-    scenario.run_statement(ROME, "create table big as select generate_series(1, 50000)");
+    scenario.run_database_statement(ROME, "create table big as select generate_series(1, 50000)");
     scenario.wait_until(ROME, "the ledger knows of the big table", || {
         let behind = scenario.cluster.status(ROME)?.tickets.first()?.copies.get(PARIS)?.lag?;
         (behind > 2_500_000).then_some(())
     });
-    scenario.wait_for_copies(ROME, [Lagging, Primary]);
-    scenario.wait_for_writes(ROME);
+    scenario.wait_for_copy_states(ROME, [Lagging, Primary]);
+    scenario.wait_for_acked_writes(ROME);
     scenario.cluster.power_off(ROME);
-    let status = scenario.wait_for_status(PARIS, "--accept-loss");
+    let status = scenario.wait_for_status_text(PARIS, "--accept-loss");
     assert!(!scenario.run_tierce(PARIS, "tickets grant db --to paris").0);
     assert!(!scenario.run_tierce(PARIS, "tickets grant db --to paris --accept-loss 1MiB").0);
     let advice = status.lines().find_map(|line| line.split_once(": tierce tickets grant")).unwrap();
-    scenario.tierce_ok(PARIS, &format!("tickets grant{}", advice.1));
-    assert!(!scenario.tierce_ok(PARIS, "tickets history db").contains("automatically"));
-    scenario.wait_for_writes(PARIS);
+    scenario.run_tierce_checked(PARIS, &format!("tickets grant{}", advice.1));
+    assert!(!scenario.run_tierce_checked(PARIS, "tickets history db").contains("automatically"));
+    scenario.wait_for_acked_writes(PARIS);
     let lost = scenario.count_lost_writes(PARIS);
     assert!(lost > 5, "{lost}");
 
     // The diverged old primary stays untouched until an operator rewinds it (rules D7 and D8).
     scenario.power_on(ROME).unwrap();
     scenario.heal_replication().unwrap();
-    scenario.wait_for_copies(PARIS, [Primary, Diverged]);
-    scenario.wait_for_status(PARIS, "at rome: tierce tickets rewind db");
+    scenario.wait_for_copy_states(PARIS, [Primary, Diverged]);
+    scenario.wait_for_status_text(PARIS, "at rome: tierce tickets rewind db");
     assert!(!scenario.run_tierce(PARIS, "tickets move db --to rome").0);
     // Without disk space to save the diverged writes, the rewind must leave the copy unchanged.
     let saved = format!(
         "$DATA.saved-3-{}",
-        scenario.run_statement(ROME, "select pg_last_wal_replay_lsn() - '0/0'")
+        scenario.run_database_statement(ROME, "select pg_last_wal_replay_lsn() - '0/0'")
     );
     let saved = saved.trim();
     scenario
@@ -138,35 +146,35 @@ fn lagging_copy_takes_over_only_with_accept_loss() {
         .unwrap();
     let (succeeded, output) = scenario.run_tierce(ROME, "tickets rewind db");
     assert!(!succeeded && output.contains("no room"), "{output}");
-    assert_eq!(scenario.run_statement(ROME, "select count(*) from big").trim(), "50000");
+    assert_eq!(scenario.run_database_statement(ROME, "select count(*) from big").trim(), "50000");
     scenario.run_shell(ROME, &format!("umount {saved} && rmdir {saved}")).unwrap();
     // The rewound copy becomes consistent even if it cannot stream.
-    scenario.run_statement(PARIS, "alter role tierce noreplication");
-    let output = scenario.tierce_ok(ROME, "tickets rewind db");
-    scenario.wait_for_status(PARIS, "follow failed");
-    scenario.run_statement(PARIS, "alter role tierce replication");
+    scenario.run_database_statement(PARIS, "alter role tierce noreplication");
+    let output = scenario.run_tierce_checked(ROME, "tickets rewind db");
+    scenario.wait_for_status_text(PARIS, "follow failed");
+    scenario.run_database_statement(PARIS, "alter role tierce replication");
     let saved = output.split(" with ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
     assert!(saved.parse::<usize>().unwrap() >= lost, "{lost} were lost: {output}");
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
     // A standby that is promoted by hand must be reported, and must acknowledge no write (rule D3).
     let before = scenario.acked_writes(ROME).len();
-    scenario.run_statement(ROME, "select pg_promote(false)");
-    scenario.wait_for_status(PARIS, "writes that the ledger does not know");
+    scenario.run_database_statement(ROME, "select pg_promote(false)");
+    scenario.wait_for_status_text(PARIS, "writes that the ledger does not know");
     assert_eq!(scenario.acked_writes(ROME).len(), before);
-    assert!(scenario.tierce_ok(ROME, "tickets reseed db").contains("is saved in"));
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    assert!(scenario.run_tierce_checked(ROME, "tickets reseed db").contains("is saved in"));
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
     // The next promotion must not reuse the timeline number that the manual promotion took, and the
     // standby must follow across that gap.
-    scenario.tierce_ok(PARIS, "tickets move db --to rome");
-    scenario.wait_for_copies(PARIS, [Standby, Primary]);
+    scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
+    scenario.wait_for_copy_states(PARIS, [Standby, Primary]);
 }
 
 /// Waits until `status` at paris contains `expected`, then asserts that `doctor` fails with the
 /// same text.
-fn wait_for_reported_fault(scenario: &Scenario, expected: &str) {
-    scenario.wait_for_status(PARIS, expected);
+fn wait_for_reported_fault(scenario: &ReplicationScenario, expected: &str) {
+    scenario.wait_for_status_text(PARIS, expected);
     let (healthy, output) = scenario.run_tierce(
         PARIS,
         &format!("doctor --config {}", scenario.cluster.config_path(PARIS).display()),
@@ -176,35 +184,38 @@ fn wait_for_reported_fault(scenario: &Scenario, expected: &str) {
 
 #[test]
 fn broken_standby_reports_cause_and_cannot_take_over() {
-    let Some(mut scenario) = Scenario::start("postgresql", "max-loss = \"8s\"") else { return };
+    let Some(mut scenario) = ReplicationScenario::start("postgresql", "max-loss = \"8s\"") else {
+        return;
+    };
     let clock = FakeWallClock::new(scenario.data_dir(ROME).with_extension("clock")).unwrap();
-    scenario.cluster.set_environment(ROME, clock.environment());
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.cluster.set_daemon_environment(ROME, clock.faketime_env_vars());
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     scenario.cluster.restart_daemon(ROME).unwrap();
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     scenario.run_shell(ROME, "cp -a $DATA $DATA.backup").unwrap();
 
     // Break replication with a wrong password, and shift rome's wall clock by an hour each way. The
     // copy's lag in seconds must not depend on that clock.
-    scenario.run_statement(PARIS, "alter role tierce password 'other'");
-    scenario.run_statement(PARIS, "select pg_terminate_backend(pid) from pg_stat_replication");
+    scenario.run_database_statement(PARIS, "alter role tierce password 'other'");
+    scenario
+        .run_database_statement(PARIS, "select pg_terminate_backend(pid) from pg_stat_replication");
     clock.set_offset(-3_600).unwrap();
     wait_for_reported_fault(&scenario, "password authentication failed");
-    scenario.wait_for_copies(PARIS, [Primary, Lagging]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
     assert!(!scenario.run_tierce(PARIS, "tickets move db --to rome").0);
     clock.set_offset(3_600).unwrap();
-    scenario.run_statement(PARIS, "alter role tierce password 'sesame'");
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.run_database_statement(PARIS, "alter role tierce password 'sesame'");
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
     // Restore an old backup at rome, after deleting the WAL that it would need from the primary.
-    let replace_data = |scenario: &mut Scenario, command: &str| {
+    let replace_data = |scenario: &mut ReplicationScenario, command: &str| {
         scenario.cluster.power_off(ROME);
         scenario.run_shell(PARIS, &format!("cd $DATA/.. && rm -r rome && {command}")).unwrap();
         scenario.power_on(ROME).unwrap();
     };
-    scenario.run_statement(PARIS, "select pg_switch_wal()");
-    scenario.wait_for_writes(PARIS);
-    scenario.run_statement(PARIS, "checkpoint");
+    scenario.run_database_statement(PARIS, "select pg_switch_wal()");
+    scenario.wait_for_acked_writes(PARIS);
+    scenario.run_database_statement(PARIS, "checkpoint");
     scenario
         .run_shell(
             PARIS,
@@ -213,7 +224,7 @@ fn broken_standby_reports_cause_and_cannot_take_over() {
         .unwrap();
     replace_data(&mut scenario, "mv rome.backup rome");
     wait_for_reported_fault(&scenario, "has already been removed");
-    scenario.wait_for_copies(PARIS, [Primary, Lagging]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
 
     // Replace rome's data directory with an unrelated database.
     let initdb = "runuser -u postgres -- $(ls /usr/lib/postgresql/*/bin/initdb | tail -1) -N rome";
@@ -224,8 +235,8 @@ fn broken_standby_reports_cause_and_cannot_take_over() {
     wait_for_reported_fault(&scenario, "it belongs to another database");
     assert!(!scenario.run_tierce(PARIS, "tickets move db --to rome").0);
 
-    scenario.tierce_ok(ROME, "tickets reseed db");
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.run_tierce_checked(ROME, "tickets reseed db");
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     scenario.cluster.power_off(PARIS);
-    scenario.wait_for_writes(ROME);
+    scenario.wait_for_acked_writes(ROME);
 }

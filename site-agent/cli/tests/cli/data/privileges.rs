@@ -4,11 +4,11 @@
 use tierce_api::control::CopyState::{Primary, Standby, Synchronous};
 use tierce_rig::data_store::{PARIS, ROME};
 
-use super::Scenario;
+use super::ReplicationScenario;
 
 /// Waits until the status contains `text`. Panics if the file `paris.marker` appears, which means
 /// that the driver has run an injected command.
-fn assert_reported_without_marker(scenario: &Scenario, text: &str) {
+fn assert_status_text_without_injection(scenario: &ReplicationScenario, text: &str) {
     scenario.wait_until(PARIS, text, || {
         let reported = scenario.run_tierce(PARIS, "status").1.contains(text);
         assert!(
@@ -20,16 +20,17 @@ fn assert_reported_without_marker(scenario: &Scenario, text: &str) {
 }
 
 /// Returns text that creates the file `paris.marker` if bash evaluates it as an arithmetic
-/// expression. Any user may create that file, so the injection shows whichever user runs it.
-fn injection_payload(scenario: &Scenario) -> String {
+/// expression. Every user may create that file, so the test detects the injection no matter which
+/// user runs it.
+fn injection_payload(scenario: &ReplicationScenario) -> String {
     format!("others[$(>{}.marker)0]", scenario.data_dir(PARIS).display())
 }
 
 #[test]
 fn redis_function_output_cannot_inject_commands() {
-    let Some(scenario) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
-    let original = scenario.run_statement(PARIS, "fcall_ro tierce 0");
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    let original = scenario.run_database_statement(PARIS, "fcall_ro tierce 0");
     let (original, injection) = (original.trim(), injection_payload(&scenario));
     let load = |reply: &str| {
         let code = format!(
@@ -37,7 +38,7 @@ fn redis_function_output_cannot_inject_commands() {
              flags={{'no-writes', 'allow-stale'}}, callback=function() return [==[{reply}]==] end}}"
         );
         assert_eq!(
-            scenario.run_statement(PARIS, &format!("function load replace \"{code}\"")),
+            scenario.run_database_statement(PARIS, &format!("function load replace \"{code}\"")),
             "tierce\n"
         );
     };
@@ -46,38 +47,38 @@ fn redis_function_output_cannot_inject_commands() {
         format!("{original}\\nmaster_repl_offset:{injection}"),
     ] {
         load(&reply);
-        assert_reported_without_marker(&scenario, "another database");
+        assert_status_text_without_injection(&scenario, "another database");
         load(original);
-        scenario.tierce_ok(ROME, "tickets reseed db");
-        scenario.wait_for_copies(PARIS, [Primary, Standby]);
+        scenario.run_tierce_checked(ROME, "tickets reseed db");
+        scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     }
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
 }
 
 #[test]
 fn root_does_not_follow_symlinks_of_redis_user() {
-    let Some(scenario) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
     // A demotion appends to the file `tierce/primary`. Replace it with a link to a file of root,
     // which must stay unchanged.
     let link = "cd $DATA/tierce; install -m 644 primary /run/record; ln -sf /run/record primary";
     scenario.run_shell(PARIS, link).unwrap();
-    scenario.tierce_ok(PARIS, "tickets move db --to rome");
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
+    scenario.run_tierce_checked(PARIS, "tickets move db --to rome");
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
     assert_eq!(scenario.run_shell(PARIS, "cat /run/record").unwrap().lines().count(), 1);
 
     // The Redis user can write to the password file's directory, so the driver must not read that
     // file as root.
     let link = "install -m 600 $DATA.password /run/private; ln -sf /run/private $DATA.password";
     scenario.run_shell(PARIS, link).unwrap();
-    scenario.wait_for_status(ROME, "params.password-file");
+    scenario.wait_for_status_text(ROME, "params.password-file");
     let file = scenario.cluster.config_path(PARIS);
     let edit = format!("sed -i \"s|$DATA.password|/run/private|\" {}", file.display());
     scenario.run_shell(PARIS, &format!("chmod 755 /run && {edit}")).unwrap();
-    scenario.tierce_ok(PARIS, "config reload");
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
-    scenario.wait_for_writes(ROME);
+    scenario.run_tierce_checked(PARIS, "config reload");
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
+    scenario.wait_for_acked_writes(ROME);
 
     // A demotion must also kill a server that runs as root, which the Redis user can neither
     // inspect nor signal.
@@ -90,10 +91,12 @@ fn root_does_not_follow_symlinks_of_redis_user() {
 
 #[test]
 fn mariadb_error_text_cannot_inject_commands() {
-    let Some(scenario) = Scenario::start("mariadb", "max-loss = \"100000tx\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    let Some(scenario) = ReplicationScenario::start("mariadb", "max-loss = \"100000tx\"") else {
+        return;
+    };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     let unlogged = "set tx_read_only = 0, sql_log_bin = 0;";
-    scenario.run_statement(ROME, &format!("{unlogged} create table app.b (n int)"));
+    scenario.run_database_statement(ROME, &format!("{unlogged} create table app.b (n int)"));
     // The rename fails at the standby, where `app.b` exists. The replication error that the driver
     // reads then quotes the statement with its payload.
     let comment = format!(
@@ -101,17 +104,19 @@ fn mariadb_error_text_cannot_inject_commands() {
         injection_payload(&scenario)
     );
     let rename = format!("execute immediate 'rename table app.a /*{comment}*/ to app.b'");
-    scenario.run_statement(PARIS, &format!("create table app.a (n int); {rename}"));
-    assert_reported_without_marker(&scenario, "already exists");
-    scenario.run_statement(ROME, &format!("{unlogged} drop table app.b"));
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
-    scenario.wait_for_writes(PARIS);
+    scenario.run_database_statement(PARIS, &format!("create table app.a (n int); {rename}"));
+    assert_status_text_without_injection(&scenario, "already exists");
+    scenario.run_database_statement(ROME, &format!("{unlogged} drop table app.b"));
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    scenario.wait_for_acked_writes(PARIS);
 }
 
 #[test]
 fn postgresql_driver_allows_no_escalation_to_root_or_superuser() {
-    let Some(scenario) = Scenario::start("postgresql", "max-loss = \"0\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
+    let Some(scenario) = ReplicationScenario::start("postgresql", "max-loss = \"0\"") else {
+        return;
+    };
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
 
     // Shadow the built-in `unnest` with a closer overload. If the driver's query called it, it
     // would create the marker as superuser and hide the role's `synchronous_commit = off`.
@@ -122,9 +127,9 @@ fn postgresql_driver_allows_no_escalation_to_root_or_superuser() {
          create role app; alter role app set synchronous_commit = off",
         marker.display()
     );
-    scenario.run_statement(PARIS, &shadow);
-    assert_reported_without_marker(&scenario, "synchronous_commit is not on");
-    scenario.run_statement(PARIS, "drop role app");
+    scenario.run_database_statement(PARIS, &shadow);
+    assert_status_text_without_injection(&scenario, "synchronous_commit is not on");
+    scenario.run_database_statement(PARIS, "drop role app");
 
     // `PG_VERSION` redirects to planted programs, and the settings file links to a file that only
     // root can read.
@@ -137,9 +142,9 @@ fn postgresql_driver_allows_no_escalation_to_root_or_superuser() {
         marker.display()
     );
     scenario.run_shell(ROME, &plant).unwrap();
-    assert_reported_without_marker(&scenario, "Permission denied");
+    assert_status_text_without_injection(&scenario, "Permission denied");
     assert!(scenario.data_dir(ROME).join("postgresql.auto.conf").is_symlink());
     scenario.run_shell(ROME, "mv /run/PG_VERSION /run/postgresql.auto.conf $DATA").unwrap();
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
+    scenario.wait_for_acked_writes(PARIS);
 }

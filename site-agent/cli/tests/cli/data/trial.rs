@@ -12,7 +12,7 @@ use tierce_api::control::Health;
 use tierce_rig::ChildProcess;
 use tierce_rig::data_store::{PARIS, ROME};
 
-use super::Scenario;
+use super::ReplicationScenario;
 
 /// During a trial, the start action also runs the file named by the `script` parameter.
 const RESOURCE_AGENT_SCRIPT: &str = r#"#!/bin/sh
@@ -23,9 +23,9 @@ stop) rm -f "$state" ;;
 monitor) [ -e "$state" ] || exit 7 ;;
 esac
 "#;
-const PSQL: &str = "psql -h @pg -U postgres -AtXc";
+const PSQL_COMMAND_PREFIX: &str = "psql -h @pg -U postgres -AtXc";
 
-impl Scenario {
+impl ReplicationScenario {
     /// The output goes to `trial.out`, and the report to the directory `report`.
     fn start_trial(&self, site: usize, args: &[&str]) -> ChildProcess {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tierce"));
@@ -36,20 +36,21 @@ impl Scenario {
             .arg("--socket")
             .arg(self.cluster.control_socket(site))
             .args(["drill", "run", "rehearse"]);
-        let (scratch, log) = (self.cluster.path("scratch"), self.cluster.path("trial.out"));
+        let (scratch, log) =
+            (self.cluster.shared_path("scratch"), self.cluster.shared_path("trial.out"));
         fs::create_dir_all(&scratch).unwrap();
         fs::write(&log, "").unwrap();
         command.args(args).arg("--scratch").arg(scratch);
-        command.arg("--report").arg(self.cluster.path("report"));
+        command.arg("--report").arg(self.cluster.shared_path("report"));
         self.cluster.machine(site).start_process("trial", command, &log).unwrap()
     }
 
     /// Waits for the end of a trial, checks its exit code and summary, and returns its report.
-    fn finish_trial(&self, mut trial: ChildProcess, code: i32, summary: &str) -> Value {
+    fn expect_trial_result(&self, mut trial: ChildProcess, code: i32, summary: &str) -> Value {
         let exit_status = self.wait_until(ROME, "the trial ends", || trial.exit_status());
-        let output = fs::read_to_string(self.cluster.path("trial.out")).unwrap();
+        let output = fs::read_to_string(self.cluster.shared_path("trial.out")).unwrap();
         println!("{output}");
-        let report = fs::read(self.cluster.path("report/report.json")).unwrap();
+        let report = fs::read(self.cluster.shared_path("report/report.json")).unwrap();
         let report: Value = serde_json::from_slice(&report).unwrap();
         assert_eq!(exit_status.code(), Some(code));
         assert!(report["summary"].as_str().unwrap().contains(summary), "{summary}");
@@ -60,13 +61,13 @@ impl Scenario {
     /// the shell commands for `--write` and `--read`.
     pub(super) fn assert_trial_passes(&self, write: &str, read: &str) {
         let trial = self.start_trial(ROME, &["--ticket", "db", "--write", write, "--read", read]);
-        self.finish_trial(trial, 0, "passed: db would recover at rome");
+        self.expect_trial_result(trial, 0, "passed: db would recover at rome");
     }
 
     /// Counts what a trial could leave behind at rome: processes in nested PID namespaces, loop
     /// devices, and files in the scratch directory.
-    fn count_leftovers(&self) -> [usize; 3] {
-        let scratch = self.cluster.path("scratch");
+    fn count_trial_leftovers(&self) -> [usize; 3] {
+        let scratch = self.cluster.shared_path("scratch");
         let count = |line: &str| self.run_shell(ROME, line).unwrap().lines().count();
         [
             count("grep -hsE '^NSpid:\\s+[0-9]+\\s+[0-9]+' /proc/[0-9]*/status; true"),
@@ -77,39 +78,43 @@ impl Scenario {
 
     fn wait_for_cleanup(&self) {
         self.wait_until(ROME, "nothing remains", || {
-            (self.count_leftovers() == [0; 3]).then_some(())
+            (self.count_trial_leftovers() == [0; 3]).then_some(())
         });
     }
 
-    fn set_start_script(&self, text: &str) {
-        fs::write(self.cluster.path("script"), text).unwrap();
+    fn set_trial_start_script(&self, text: &str) {
+        fs::write(self.cluster.shared_path("script"), text).unwrap();
     }
 
     /// Returns once the trial's copy is promoted. The start of its resource then hangs.
     fn start_hanging_trial(&self) -> ChildProcess {
-        self.set_start_script("setsid sleep 600");
+        self.set_trial_start_script("setsid sleep 600");
         let trial = self.start_trial(ROME, &["--ticket", "db"]);
         self.wait_until(ROME, "the copy is promoted", || {
-            let output = fs::read_to_string(self.cluster.path("trial.out")).unwrap();
+            let output = fs::read_to_string(self.cluster.shared_path("trial.out")).unwrap();
             output.contains("ok: promote the copy").then_some(())
         });
-        assert!(matches!(self.count_leftovers(), [(5..), 1, 0]), "{:?}", self.count_leftovers());
+        assert!(
+            matches!(self.count_trial_leftovers(), [(5..), 1, 0]),
+            "{:?}",
+            self.count_trial_leftovers()
+        );
         trial
     }
 }
 
 /// Starts the PostgreSQL scenario. At rome, the ticket db also gets an address and a resource. A
 /// second ticket, web, has two resources and no data.
-fn start_scenario() -> Option<Scenario> {
-    let scenario = Scenario::start("postgresql", "max-loss = \"0\"")?;
-    let agent = scenario.cluster.path("ocf/resource.d/rig/service");
+fn start_scenario() -> Option<ReplicationScenario> {
+    let scenario = ReplicationScenario::start("postgresql", "max-loss = \"0\"")?;
+    let agent = scenario.cluster.shared_path("ocf/resource.d/rig/service");
     fs::write(&agent, RESOURCE_AGENT_SCRIPT).unwrap();
     fs::set_permissions(agent, fs::Permissions::from_mode(0o755)).unwrap();
     let resource = |id: &str| {
         format!(
             "[[ticket.resource]]\nid = '{id}'\nagent = 'ocf:rig:service'\nstart-timeout = '5m'\n\
              params.script = '{}'\n",
-            scenario.cluster.path("script").display()
+            scenario.cluster.shared_path("script").display()
         )
     };
     let web = format!("[[ticket]]\nname = 'web'\n{}{}", resource("front"), resource("mail"));
@@ -117,12 +122,12 @@ fn start_scenario() -> Option<Scenario> {
     for (site, extra) in [(PARIS, &web), (ROME, &at_rome)] {
         let file = fs::read_to_string(scenario.cluster.config_path(site)).unwrap();
         fs::write(scenario.cluster.config_path(site), file + extra).unwrap();
-        scenario.tierce_ok(site, "config reload");
+        scenario.run_tierce_checked(site, "config reload");
     }
     scenario.wait_until(PARIS, "web is granted", || {
         scenario.run_tierce(PARIS, "tickets grant web --to paris").0.then_some(())
     });
-    scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Synchronous]);
     Some(scenario)
 }
 
@@ -134,16 +139,17 @@ fn trial_sees_data_and_is_isolated_from_production() {
     for site in [PARIS, ROME] {
         scenario.run_shell(site, "install -d -o postgres /run/space").unwrap();
     }
-    scenario.run_statement(PARIS, "create tablespace space location '/run/space'");
+    scenario.run_database_statement(PARIS, "create tablespace space location '/run/space'");
     let table = "create table drill tablespace space as select 42::int8 n";
-    scenario.run_statement(PARIS, &format!("set synchronous_commit = remote_apply; {table}"));
-    scenario.finish_trial(scenario.start_trial(PARIS, &["--ticket", "db"]), 113, "try rome");
+    scenario
+        .run_database_statement(PARIS, &format!("set synchronous_commit = remote_apply; {table}"));
+    scenario.expect_trial_result(scenario.start_trial(PARIS, &["--ticket", "db"]), 113, "try rome");
 
     // A trial must refuse to mount a snapshot over a directory that root owns, because the data
     // store's user chooses the snapshot's paths.
     scenario.run_shell(ROME, "chown root /run/space && chmod 755 /run/space").unwrap();
-    scenario.set_start_script("true");
-    scenario.finish_trial(
+    scenario.set_trial_start_script("true");
+    scenario.expect_trial_result(
         scenario.start_trial(ROME, &["--ticket", "db"]),
         1,
         "/run/space: its owner differs",
@@ -165,13 +171,16 @@ fn trial_sees_data_and_is_isolated_from_production() {
         .run_shell(ROME, &format!("set -ex; touch /run/secret; {}", escapes.join("; ")))
         .unwrap();
     let refused = escapes.map(|line| format!("if {line}; then echo '{line}' >&2; exit 1; fi\n"));
-    let files =
-        [scenario.data_dir(ROME).join("leak"), scenario.cluster.path("leak"), "/run/leak".into()];
+    let files = [
+        scenario.data_dir(ROME).join("leak"),
+        scenario.cluster.shared_path("leak"),
+        "/run/leak".into(),
+    ];
     let files = files.map(|file| file.display().to_string()).join(" ");
-    let has_data = format!("{PSQL} 'table drill' | grep -x 42");
-    scenario.set_start_script(&format!("{}{has_data}\ntouch {files}\n", refused.concat()));
-    let write = format!("{PSQL} \"insert into drill values ($TIERCE_NUMBER)\"");
-    let read = format!("{PSQL} 'table drill'");
+    let has_data = format!("{PSQL_COMMAND_PREFIX} 'table drill' | grep -x 42");
+    scenario.set_trial_start_script(&format!("{}{has_data}\ntouch {files}\n", refused.concat()));
+    let write = format!("{PSQL_COMMAND_PREFIX} \"insert into drill values ($TIERCE_NUMBER)\"");
+    let read = format!("{PSQL_COMMAND_PREFIX} 'table drill'");
     let probe = "tcp://10.77.0.99:5432";
     let args = ["--ticket", "db", "--probe", probe, "--write", &write, "--read", &read];
     let mut trial = scenario.start_trial(ROME, &args);
@@ -180,12 +189,13 @@ fn trial_sees_data_and_is_isolated_from_production() {
             scenario.cluster.status(PARIS).unwrap().health,
             Health::Ok,
             "{}",
-            scenario.diagnostics(PARIS)
+            scenario.collect_diagnostics(PARIS)
         );
         std::thread::sleep(std::time::Duration::from_millis(50));
         trial.exit_status()
     });
-    let report = scenario.finish_trial(trial, 0, "passed: db would recover at rome in about");
+    let report =
+        scenario.expect_trial_result(trial, 0, "passed: db would recover at rome in about");
     assert_eq!(report["score"]["total"], 100);
     let steps = report["phases"][0]["layers"].as_array().unwrap();
     let steps: Vec<_> = steps[1..].iter().map(|step| step["what"].as_str().unwrap()).collect();
@@ -195,27 +205,37 @@ fn trial_sees_data_and_is_isolated_from_production() {
         .run_shell(ROME, &format!("for file in {files}; do ! test -e $file || exit; done"))
         .unwrap();
     for site in [PARIS, ROME] {
-        assert_eq!(scenario.run_statement(site, "table drill"), "42\n");
+        assert_eq!(scenario.run_database_statement(site, "table drill"), "42\n");
     }
 
     // Try the ticket web, which has no data: with a skipped resource, with a failing probe, and
     // with a failing start.
-    scenario.set_start_script("true");
+    scenario.set_trial_start_script("true");
     let web = |extra: &[&str]| scenario.start_trial(ROME, &[&["--ticket", "web"], extra].concat());
-    let report =
-        scenario.finish_trial(web(&["--skip", "mail"]), 0, "add the resources that were not tried");
+    let report = scenario.expect_trial_result(
+        web(&["--skip", "mail"]),
+        0,
+        "add the resources that were not tried",
+    );
     assert_eq!(report["not_tried"][0], "mail (it is skipped)");
     // The real standby listens at this address, but the trial must not reach it.
     let silent = web(&["--probe", "tcp://10.77.0.2:5432", "--budget", "200ms"]);
-    scenario.finish_trial(silent, 1, "failed: probe tcp://10.77.0.2:5432: Connection refused");
-    scenario.set_start_script("echo no licence >&2; false");
-    assert_eq!(scenario.finish_trial(web(&[]), 1, "failed: start front")["score"]["total"], 0);
+    scenario.expect_trial_result(
+        silent,
+        1,
+        "failed: probe tcp://10.77.0.2:5432: Connection refused",
+    );
+    scenario.set_trial_start_script("echo no licence >&2; false");
+    assert_eq!(
+        scenario.expect_trial_result(web(&[]), 1, "failed: start front")["score"]["total"],
+        0
+    );
 
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
     assert_eq!((scenario.count_lost_writes(PARIS), scenario.acked_writes(ROME).len()), (0, 0));
 
     // The trial reads agent.toml itself, so the following edits need no `config reload`.
-    scenario.set_start_script("true");
+    scenario.set_trial_start_script("true");
     let file = fs::read_to_string(scenario.cluster.config_path(ROME)).unwrap();
     let extra = "[ticket.dns]\nserver = '10.77.0.3:53'\nzone = 'shop.test'\nname = 'db.shop.test'\n\
                 addresses = ['10.77.0.98']\n[[ticket.resource]]\nid = 'unit'\nagent = 'systemd:x'\n\
@@ -224,12 +244,12 @@ fn trial_sees_data_and_is_isolated_from_production() {
     let named =
         scenario.start_trial(ROME, &["--ticket", "db", "--probe", "tcp://db.shop.test:5432"]);
     assert_eq!(
-        scenario.finish_trial(named, 0, "passed")["not_tried"][0],
+        scenario.expect_trial_result(named, 0, "passed")["not_tried"][0],
         "unit (it needs systemd)"
     );
     fs::write(scenario.cluster.config_path(ROME), file.replace("\"postgresql\"", "\"patroni\""))
         .unwrap();
-    scenario.finish_trial(
+    scenario.expect_trial_result(
         scenario.start_trial(ROME, &["--ticket", "db"]),
         113,
         "patroni cannot take a snapshot",
@@ -241,7 +261,7 @@ fn aborted_trial_cleans_up_and_yields_to_failover() {
     let Some(mut scenario) = start_scenario() else { return };
     let trial = scenario.start_hanging_trial();
     trial.signal(Signal::SIGINT).unwrap();
-    scenario.finish_trial(trial, 130, "aborted");
+    scenario.expect_trial_result(trial, 130, "aborted");
     scenario.wait_for_cleanup();
 
     // Stop the real standby during a trial. The driver must restart it, and not mistake the trial's
@@ -257,14 +277,15 @@ fn aborted_trial_cleans_up_and_yields_to_failover() {
     scenario.wait_for_cleanup();
 
     scenario.wait_until(ROME, "it streams", || {
-        (scenario.run_statement(PARIS, "select sync_state from pg_stat_replication") == "sync\n")
+        (scenario.run_database_statement(PARIS, "select sync_state from pg_stat_replication")
+            == "sync\n")
             .then_some(())
     });
-    scenario.wait_for_copies(ROME, [Primary, Synchronous]);
+    scenario.wait_for_copy_states(ROME, [Primary, Synchronous]);
     let trial = scenario.start_hanging_trial();
     scenario.cluster.power_off(PARIS);
-    scenario.finish_trial(trial, 1, "aborted: the trial was killed");
-    scenario.wait_for_writes(ROME);
+    scenario.expect_trial_result(trial, 1, "aborted: the trial was killed");
+    scenario.wait_for_acked_writes(ROME);
     scenario.wait_for_cleanup();
     assert_eq!(scenario.count_lost_writes(ROME), 0);
 }
@@ -272,17 +293,17 @@ fn aborted_trial_cleans_up_and_yields_to_failover() {
 /// The demo store uses a custom driver, and keeps its data in a single file.
 #[test]
 fn custom_driver_supports_trials() {
-    let Some(scenario) = Scenario::start("demo", "max-loss = \"1MiB\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
-    scenario.run_statement(PARIS, "put 42");
+    let Some(scenario) = ReplicationScenario::start("demo", "max-loss = \"1MiB\"") else { return };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    scenario.run_database_statement(PARIS, "put 42");
     scenario.wait_until(ROME, "rome has it", || {
-        scenario.run_statement(ROME, "numbers").contains("42").then_some(())
+        scenario.run_database_statement(ROME, "numbers").contains("42").then_some(())
     });
     // A drill's numbers are too large for the demo store, so they go to a separate file.
     let store = "TIERCE_PARAM_listen=10.77.0.2:7000 $DATA.bin/demo-store";
     let write =
         format!("{store} numbers | grep 42 && {store} put 43 && echo $TIERCE_NUMBER >>/run/n");
     scenario.assert_trial_passes(&write, "cat /run/n");
-    assert!(!scenario.run_statement(ROME, "numbers").contains("43"));
+    assert!(!scenario.run_database_statement(ROME, "numbers").contains("43"));
     assert!(!fs::read_to_string(scenario.data_dir(ROME)).unwrap().contains("43"));
 }

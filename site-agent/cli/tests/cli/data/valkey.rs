@@ -6,28 +6,31 @@ use std::time::Duration;
 use tierce_api::control::CopyState::{Diverged, Lagging, Primary, Standby};
 use tierce_rig::data_store::{PARIS, ROME};
 
-use super::Scenario;
+use super::ReplicationScenario;
 
 const KILL_SERVER_COMMAND: &str = "kill -9 $(cat $DATA.pid)";
 
-impl Scenario {
+impl ReplicationScenario {
     /// Returns the primary's current keys, once the standby has confirmed that it has them. Unlike
     /// later writes, these keys must survive a crash of the primary.
-    fn replicated_keys(&self, primary: usize) -> String {
-        let keys = self.run_action(primary, &["keys"]).unwrap();
-        assert_eq!(self.run_statement(primary, "set confirmed 1\nwait 1 20000"), "OK\n1\n");
+    fn wait_for_replicated_keys(&self, primary: usize) -> String {
+        let keys = self.run_script_action(primary, &["keys"]).unwrap();
+        assert_eq!(
+            self.run_database_statement(primary, "set confirmed 1\nwait 1 20000"),
+            "OK\n1\n"
+        );
         keys
     }
 
     fn assert_has_keys(&self, site: usize, keys: &str) {
         assert_eq!(self.count_stale_primary_writes(), 0, "two copies accepted writes");
-        let stored = self.run_action(site, &["keys"]).unwrap();
+        let stored = self.run_script_action(site, &["keys"]).unwrap();
         assert_eq!(keys.lines().find(|key| !stored.contains(key)), None, "a key is lost");
     }
 
     /// Lists the keys of the snapshot that a rewind or reseed saved. `output` is that command's
     /// output, which names the directory.
-    fn saved_keys(&self, site: usize, output: &str) -> String {
+    fn list_keys_in_saved_snapshot(&self, site: usize, output: &str) -> String {
         let dir = output.rsplit_once("is saved in ").unwrap().1.split_whitespace().next().unwrap();
         let options = "--port 6380 --daemonize yes --pidfile $DATA.saved.pid --dir";
         let line = format!(
@@ -39,54 +42,55 @@ impl Scenario {
 }
 
 fn assert_failover_and_rejoin(store: &str) {
-    let Some(mut scenario) = Scenario::start(store, "max-loss = \"1MiB\"\nrejoin = \"reseed\"")
+    let Some(mut scenario) =
+        ReplicationScenario::start(store, "max-loss = \"1MiB\"\nrejoin = \"reseed\"")
     else {
         return;
     };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
-    scenario.wait_for_writes(PARIS);
-    println!("{}", scenario.tierce_ok(PARIS, "tickets move db --to rome"));
-    scenario.wait_for_copies(PARIS, [Standby, Primary]);
-    scenario.wait_for_writes(ROME);
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    scenario.wait_for_acked_writes(PARIS);
+    println!("{}", scenario.run_tierce_checked(PARIS, "tickets move db --to rome"));
+    scenario.wait_for_copy_states(PARIS, [Standby, Primary]);
+    scenario.wait_for_acked_writes(ROME);
     assert_eq!(scenario.count_lost_writes(ROME), 0);
     assert!(
-        scenario.run_statement(ROME, "info stats").contains("sync_full:0"),
+        scenario.run_database_statement(ROME, "info stats").contains("sync_full:0"),
         "a move needs no new copy"
     );
 
     // After the failover, the old primary must be read-only when it starts before its agent does
     // (rule D3).
-    let keys = scenario.replicated_keys(ROME);
+    let keys = scenario.wait_for_replicated_keys(ROME);
     scenario.cluster.power_off(ROME);
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
     scenario.assert_has_keys(PARIS, &keys);
     scenario.boot_without_agent(ROME).unwrap();
-    scenario.run_action(ROME, &["serve"]).unwrap();
-    assert!(scenario.run_statement(ROME, "set early 1").contains("READONLY"));
+    scenario.run_script_action(ROME, &["serve"]).unwrap();
+    assert!(scenario.run_database_statement(ROME, "set early 1").contains("READONLY"));
     scenario.cluster.start_daemon(ROME).unwrap();
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
     let cli = "redis-cli --no-auth-warning -a sesame";
     let write = format!("{cli} get hello | grep world && {cli} sadd drill $TIERCE_NUMBER");
     scenario.assert_trial_passes(&write, &format!("{cli} smembers drill"));
-    assert_eq!(scenario.run_statement(ROME, "exists drill"), "0\n");
+    assert_eq!(scenario.run_database_statement(ROME, "exists drill"), "0\n");
 
     // Freeze the agent of paris. Its guard alone must end the writes there before rome takes over.
     scenario.cluster.set_daemon_frozen(PARIS, true).unwrap();
-    scenario.wait_for_writes(ROME);
+    scenario.wait_for_acked_writes(ROME);
     scenario.cluster.set_daemon_frozen(PARIS, false).unwrap();
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
 
     // The primary crashes, and restarts empty and without its `replicaof` setting. The standby must
     // not lose its keys by resynchronizing from that empty server.
-    let keys = scenario.replicated_keys(ROME);
+    let keys = scenario.wait_for_replicated_keys(ROME);
     scenario.cluster.set_daemon_frozen(ROME, true).unwrap();
     let wipe = "sleep 0.1; rm -r $DATA/*; sed -i s/^replicaof/#replicaof/ $DATA.conf";
     scenario.run_shell(ROME, &format!("{KILL_SERVER_COMMAND}; {wipe}")).unwrap();
-    scenario.run_action(ROME, &["serve", "--repl-diskless-sync-delay", "0"]).unwrap();
-    scenario.wait_for_writes(PARIS);
+    scenario.run_script_action(ROME, &["serve", "--repl-diskless-sync-delay", "0"]).unwrap();
+    scenario.wait_for_acked_writes(PARIS);
     scenario.cluster.set_daemon_frozen(ROME, false).unwrap();
-    scenario.wait_for_status(PARIS, "a restart can make it a primary");
+    scenario.wait_for_status_text(PARIS, "a restart can make it a primary");
     scenario.assert_has_keys(PARIS, &keys);
     println!(
         "{} of {} writes are lost",
@@ -108,15 +112,17 @@ fn valkey_fails_over_and_rejoins_automatically() {
 
 #[test]
 fn status_advice_restores_primary_after_total_power_loss() {
-    let Some(mut scenario) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
-    scenario.run_statement(ROME, "config set replica-read-only no");
-    scenario.wait_for_status(PARIS, "accepts writes as a standby");
+    let Some(mut scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else {
+        return;
+    };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
+    scenario.run_database_statement(ROME, "config set replica-read-only no");
+    scenario.wait_for_status_text(PARIS, "accepts writes as a standby");
     for site in [PARIS, ROME] {
         scenario.run_shell(site, "echo appendonly yes >>$DATA.conf").unwrap();
-        scenario.run_statement(site, "config set appendonly yes");
+        scenario.run_database_statement(site, "config set appendonly yes");
     }
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
     scenario.run_shell(ROME, "sleep 2; sync -f $DATA").unwrap();
     scenario.run_shell(PARIS, "sync -f $DATA").unwrap();
     scenario.cluster.power_off(ROME);
@@ -137,52 +143,61 @@ fn status_advice_restores_primary_after_total_power_loss() {
 
 #[test]
 fn diverged_copy_is_saved_and_stale_copy_is_not_promoted() {
-    let Some(scenario) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    let Some(scenario) = ReplicationScenario::start("redis", "max-loss = \"1MiB\"") else { return };
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
 
     // The primary is cut off while its client keeps writing. The rewind must save those writes
     // (rule D7).
     scenario.cluster.net().isolate(PARIS);
-    scenario.wait_for_writes(ROME);
-    scenario.cluster.net().rejoin(PARIS);
-    scenario.wait_for_copies(ROME, [Diverged, Primary]);
+    scenario.wait_for_acked_writes(ROME);
+    scenario.cluster.net().end_isolation(PARIS);
+    scenario.wait_for_copy_states(ROME, [Diverged, Primary]);
     assert!(scenario.count_lost_writes(ROME) > 5);
-    let saved = scenario.saved_keys(PARIS, &scenario.tierce_ok(PARIS, "tickets rewind db"));
+    let saved = scenario.list_keys_in_saved_snapshot(
+        PARIS,
+        &scenario.run_tierce_checked(PARIS, "tickets rewind db"),
+    );
     assert!(scenario.lost_writes(ROME).unwrap().iter().all(|write| saved.contains(&write.key)));
-    scenario.wait_for_copies(ROME, [Standby, Primary]);
+    scenario.wait_for_copy_states(ROME, [Standby, Primary]);
 
     // The primary crashes. Its last snapshot is within `max-loss`, but the standby has more data
     // and must take over.
-    scenario.run_statement(ROME, "save");
-    scenario.wait_for_writes(ROME);
-    let keys = scenario.replicated_keys(ROME);
+    scenario.run_database_statement(ROME, "save");
+    scenario.wait_for_acked_writes(ROME);
+    let keys = scenario.wait_for_replicated_keys(ROME);
     scenario.run_shell(ROME, KILL_SERVER_COMMAND).unwrap();
-    scenario.wait_for_writes(PARIS);
+    scenario.wait_for_acked_writes(PARIS);
     scenario.assert_has_keys(PARIS, &keys);
-    scenario.wait_for_copies(PARIS, [Primary, Diverged]);
+    scenario.wait_for_copy_states(PARIS, [Primary, Diverged]);
 
     // Rome gets another database, and another password.
     let password = scenario.data_dir(ROME).with_extension("password");
     fs::remove_file(scenario.data_dir(ROME).join("tierce/primary")).unwrap();
-    scenario.run_statement(ROME, "config set replica-read-only no\nset foreign 1\nfunction flush");
-    scenario.run_statement(ROME, "config set requirepass other");
+    scenario.run_database_statement(
+        ROME,
+        "config set replica-read-only no\nset foreign 1\nfunction flush",
+    );
+    scenario.run_database_statement(ROME, "config set requirepass other");
     fs::write(&password, "other").unwrap();
-    scenario.wait_for_status(PARIS, "another database");
+    scenario.wait_for_status_text(PARIS, "another database");
     let (succeeded, output) = scenario.run_tierce(ROME, "tickets reseed db");
     assert!(!succeeded && output.contains("WRONGPASS"), "{output}");
     scenario.run_shell(ROME, "redis-cli -a other config set requirepass sesame").unwrap();
     fs::write(&password, "sesame").unwrap();
-    let output = scenario.tierce_ok(ROME, "tickets reseed db");
-    assert!(scenario.saved_keys(ROME, &output).contains("foreign"));
-    assert_eq!(scenario.run_statement(ROME, "exists foreign"), "0\n");
-    scenario.tierce_ok(ROME, "tickets resume db");
+    let output = scenario.run_tierce_checked(ROME, "tickets reseed db");
+    assert!(scenario.list_keys_in_saved_snapshot(ROME, &output).contains("foreign"));
+    assert_eq!(scenario.run_database_statement(ROME, "exists foreign"), "0\n");
+    scenario.run_tierce_checked(ROME, "tickets resume db");
 
     // FLUSHALL must not erase the database's identity or timeline, so the copies stay healthy.
     // After replication is cut, the standby must be reported as lagging.
-    scenario.run_statement(PARIS, "flushall");
-    scenario.wait_for_writes(PARIS);
-    scenario.wait_for_copies(PARIS, [Primary, Standby]);
+    scenario.run_database_statement(PARIS, "flushall");
+    scenario.wait_for_acked_writes(PARIS);
+    scenario.wait_for_copy_states(PARIS, [Primary, Standby]);
     scenario.cut_replication(6379).unwrap();
-    scenario.run_statement(PARIS, "eval \"redis.call('set', 'big', string.rep('x', 2^20))\" 0");
-    scenario.wait_for_copies(PARIS, [Primary, Lagging]);
+    scenario.run_database_statement(
+        PARIS,
+        "eval \"redis.call('set', 'big', string.rep('x', 2^20))\" 0",
+    );
+    scenario.wait_for_copy_states(PARIS, [Primary, Lagging]);
 }

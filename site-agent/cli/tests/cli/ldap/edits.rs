@@ -1,11 +1,11 @@
-//! Tests that an import never accepts an incomplete or rolled-back export. Each LDAP call batches
-//! the random edits of many sites.
+//! Tests that an import from LDAP never accepts an incomplete or rolled-back export. To test many
+//! random edits quickly, each LDAP call changes the CIBs of many sites at once.
 
 use std::collections::BTreeMap;
 
 use tierce_cib::xml::Document;
 use tierce_ldap::SiteTree;
-use tierce_ldap::review::find_objections;
+use tierce_ldap::review::find_import_objections;
 use tierce_tests::random::Random;
 use tierce_tests::skip::has_programs;
 
@@ -78,7 +78,7 @@ fn faulty_ldif(
     dn: &str,
 ) -> String {
     let changes = new.changes_from(Some(old), dn);
-    let needed = changes.prepare.len() + 1;
+    let needed = changes.prepare_records.len() + 1;
     let mut records = changes.into_records();
     match fault {
         EditFault::Torn => records.truncate(rng.index(needed)),
@@ -88,7 +88,7 @@ fn faulty_ldif(
         }
         EditFault::PartlyUndone => {
             let undo = old.changes_from(Some(new), dn);
-            let certain = undo.prepare.len() + rng.index(undo.cleanup.len() + 1);
+            let certain = undo.prepare_records.len() + rng.index(undo.cleanup_records.len() + 1);
             let undo = undo.into_records().into_iter().enumerate();
             records.extend(undo.filter(|(n, _)| *n == certain || rng.index(2) == 0).map(|r| r.1));
         }
@@ -138,7 +138,9 @@ fn import_never_accepts_torn_reordered_or_rolled_back_edit() {
         for (site, (tree, running)) in stored.iter().zip(running).enumerate() {
             let (code, outcome) = match tree.as_ref().unwrap().to_cib() {
                 Err(_) => (78, "refused as incomplete"),
-                Ok(doc) if !find_objections(&doc, running).is_empty() => (107, "refused as older"),
+                Ok(doc) if !find_import_objections(&doc, running).is_empty() => {
+                    (107, "refused as older")
+                }
                 Ok(doc) => {
                     assert_eq!(doc.to_xml(), running.to_xml(), "{fault:?} in round {round}");
                     (0, "unchanged")

@@ -42,7 +42,7 @@ fn verbatim_export_and_import_round_trip_exactly() {
         return;
     }
     let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let cases = scheduler_cases::input_paths();
+    let cases = scheduler_cases::input_cib_paths();
     let cases = cases.iter().step_by((cases.len() / env_number_or("TIERCE_CIBS", 30)).max(1));
     let slapd = Slapd::new();
     for path in cases.clone().chain([&crate_dir.join("../cluster/cib/tests/data/rich.xml")]) {
@@ -87,11 +87,11 @@ fn secrets_are_withheld_on_export_and_restored_from_local_cib() {
     slapd.run_shell("grep -q visible data.mdb && ! grep -q hunter2 data.mdb");
     assert_eq!(slapd.import_cib(&["--verbatim"]).unwrap().matches("visible").count(), 3);
     assert_ne!(
-        run_tierce(&["cib", "verify", &slapd.path("imported")]).stdout.find("withheld"),
+        run_tierce(&["cib", "verify", &slapd.temp_file_path("imported")]).stdout.find("withheld"),
         None
     );
     assert_eq!(slapd.import_cib(&[&local_cib]).unwrap(), cib_xml(1, &resources));
-    assert_eq!(std::fs::metadata(slapd.path("imported")).unwrap().mode() & 0o777, 0o600);
+    assert_eq!(std::fs::metadata(slapd.temp_file_path("imported")).unwrap().mode() & 0o777, 0o600);
     slapd.run_cib_ldap("import", &[&local_cib, "--to", &local_cib]).assert_failure(1);
     slapd.run_cib_ldap("diff", &[&local_cib]).assert_success();
 
@@ -148,7 +148,7 @@ fn tcp_requires_tls_and_bad_server_fails_cleanly() {
         return;
     }
     let slapd = Slapd::new();
-    let (local_cib, ca) = (slapd.write_file("own", &cib_xml(1, "")), slapd.path("cert"));
+    let (local_cib, ca) = (slapd.write_file("own", &cib_xml(1, "")), slapd.temp_file_path("cert"));
     let export = |url: &str, rest: &[&str]| {
         run_tierce(
             &[&["cib", "ldap", "export", &format!("{url},o=test"), &local_cib], rest].concat(),
@@ -200,7 +200,14 @@ fn large_cib_imports_unless_server_size_limit_truncates() {
     assert!(slapd.import_cib(&[&local_cib]).unwrap() == cib_xml(1, &resources));
     eprintln!("1,000 resources were imported in {:?}", started_at.elapsed());
     let url = format!("{}/cn=0,o=test", slapd.urls[2]);
-    let run =
-        run_tierce(&["cib", "ldap", "diff", &url, &local_cib, "--ca-file", &slapd.path("cert")]);
+    let run = run_tierce(&[
+        "cib",
+        "ldap",
+        "diff",
+        &url,
+        &local_cib,
+        "--ca-file",
+        &slapd.temp_file_path("cert"),
+    ]);
     assert!(run.assert_failure(69).stderr.contains("raise the server's size limit"));
 }

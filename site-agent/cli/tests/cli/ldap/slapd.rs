@@ -8,7 +8,8 @@ use tierce_tests::wait::wait_for;
 
 use crate::support::{CommandOutput, run_tierce};
 
-const SCHEMA: &str = include_str!("../../../../../deploy/files/usr/share/tierce/ldap/schema.ldif");
+const TIERCE_SCHEMA_LDIF: &str =
+    include_str!("../../../../../deploy/files/usr/share/tierce/ldap/schema.ldif");
 
 pub(super) struct Slapd {
     dir: tempfile::TempDir,
@@ -33,7 +34,8 @@ impl Slapd {
             "dn: cn=config\nobjectClass: olcGlobal\nolcLogLevel: 0\n\
              olcTLSCertificateFile: {root}/cert\nolcTLSCertificateKeyFile: {root}/key\n\n\
              dn: cn=module,cn=config\nobjectClass: olcModuleList\nolcModuleLoad: back_mdb\n\n\
-             dn: cn=schema,cn=config\nobjectClass: olcSchemaConfig\n\n{core}\n\n{SCHEMA}\n\
+             dn: cn=schema,cn=config\nobjectClass: olcSchemaConfig\n\n{core}\n\n\
+             {TIERCE_SCHEMA_LDIF}\n\
              dn: olcDatabase=mdb,cn=config\nobjectClass: olcMdbConfig\nolcSuffix: o=test\n\
              olcDbDirectory: {root}\nolcDbMaxSize: 1000000000\nolcDbNoSync: TRUE\n\
              olcRootDN: cn=admin,o=test\nolcRootPW: sesame\nolcDbIndex: objectClass eq\n\
@@ -51,7 +53,7 @@ impl Slapd {
     }
 
     pub(super) fn start(&mut self) {
-        let args = ["-d", "0", "-F", &self.path("config"), "-h", &self.urls.join(" ")];
+        let args = ["-d", "0", "-F", &self.temp_file_path("config"), "-h", &self.urls.join(" ")];
         self.process = Some(Command::new("/usr/sbin/slapd").args(args).spawn().unwrap());
         wait_for("slapd answers", Duration::from_mins(1), || {
             self.client_command("ldapwhoami").output().unwrap().status.success()
@@ -70,13 +72,13 @@ impl Slapd {
         assert!(run.status.success(), "{run:?}");
     }
 
-    pub(super) fn path(&self, name: &str) -> String {
+    pub(super) fn temp_file_path(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
 
     pub(super) fn write_file(&self, name: &str, text: &str) -> String {
-        std::fs::write(self.path(name), text).unwrap();
-        self.path(name)
+        std::fs::write(self.temp_file_path(name), text).unwrap();
+        self.temp_file_path(name)
     }
 
     fn client_command(&self, program: &str) -> Command {
@@ -125,7 +127,7 @@ impl Slapd {
     /// Returns the imported XML, or the output of the failed command. Asserts that a failure writes
     /// no file.
     pub(super) fn import_cib(&self, extra_args: &[&str]) -> Result<String, CommandOutput> {
-        let to = self.path("imported");
+        let to = self.temp_file_path("imported");
         let _ = std::fs::remove_file(&to);
         let run = self.run_cib_ldap("import", &[&["--to", &to], extra_args].concat());
         let text = std::fs::read_to_string(&to);

@@ -4,9 +4,9 @@ use data_encoding::BASE64;
 
 /// Attribute names and values, in input order. A name repeats for a multi-valued attribute.
 #[derive(Debug, Default)]
-pub(crate) struct Entry(Vec<(String, String)>);
+pub(crate) struct LdifEntry(Vec<(String, String)>);
 
-impl Entry {
+impl LdifEntry {
     /// Returns `None` if the attribute is absent or has several values.
     pub(crate) fn single_value(&self, name: &str) -> Option<&str> {
         let mut matches = self.0.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
@@ -15,7 +15,7 @@ impl Entry {
 }
 
 /// Returns `None` if the text is not LDIF, or if a value refers to a file (`name:< URL`).
-pub(crate) fn parse(text: &str) -> Option<Vec<Entry>> {
+pub(crate) fn parse(text: &str) -> Option<Vec<LdifEntry>> {
     let mut entries = Vec::new();
     let unfolded = text.replace("\n ", "");
     for line in unfolded.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -30,7 +30,7 @@ pub(crate) fn parse(text: &str) -> Option<Vec<Entry>> {
             None => rest.trim_start_matches(' ').to_owned(),
         };
         if name == "dn" {
-            entries.push(Entry::default());
+            entries.push(LdifEntry::default());
         }
         entries.last_mut()?.0.push((name.to_owned(), value));
     }

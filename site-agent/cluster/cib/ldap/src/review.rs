@@ -9,7 +9,8 @@ use tierce_cib::xml::{Document, Element};
 /// A reason to ask the operator for confirmation before a CIB is imported.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImportObjection {
-    /// The directory was restored from a backup, or has missed an export.
+    /// The stored CIB is older than the site's, for example because the directory was restored from
+    /// a backup or missed an export.
     #[error("the directory has version {stored}, which is older than {current}")]
     OlderVersion { stored: Version, current: Version },
     /// A node, a fence device, or more than a fifth of the resources would be removed.
@@ -18,16 +19,17 @@ pub enum ImportObjection {
 }
 
 /// Ignores `num_updates`, which counts status changes.
-pub fn is_config_older(candidate: Version, other: Version) -> bool {
+pub fn is_config_version_older(candidate: Version, other: Version) -> bool {
     (candidate.admin_epoch, candidate.epoch) < (other.admin_epoch, other.epoch)
 }
 
-/// A CIB without a valid version gets 0.0.0, so it is older than all others.
+/// A CIB without a valid version gets 0.0.0, the oldest possible version.
 pub fn cib_version(doc: &Document) -> Version {
     Version::from_element(doc.root()).unwrap_or_default()
 }
 
-/// Also resets `num_updates`, and removes the root attributes that change at run time.
+/// Empties the `status` section, resets `num_updates` to 0, and removes the root attributes that
+/// change at run time.
 pub fn without_status(mut doc: Document) -> Document {
     let root = doc.root().node_id();
     while let Some(status) = doc.root().child("status").map(Element::node_id) {
@@ -41,19 +43,19 @@ pub fn without_status(mut doc: Document) -> Document {
     doc
 }
 
-type NameSelector = fn(Element<'_>) -> Option<&str>;
+type ObjectNameExtractor = fn(Element<'_>) -> Option<&str>;
 
-fn collect_names(doc: &Document, select_name: NameSelector) -> BTreeSet<&str> {
+fn collect_object_names(doc: &Document, select_name: ObjectNameExtractor) -> BTreeSet<&str> {
     let elements = doc.root().children_named("configuration").flat_map(Element::descendants);
     elements.filter_map(select_name).collect()
 }
 
-pub fn find_objections(stored: &Document, current: &Document) -> Vec<ImportObjection> {
+pub fn find_import_objections(stored: &Document, current: &Document) -> Vec<ImportObjection> {
     let config_text = |doc: &Document| doc.root().child("configuration").map(canonical::serialize);
     let mut objections = Vec::new();
     // An older version with the same configuration is fine, because importing a CIB raises the
     // site's version above that of the stored copy.
-    if is_config_older(cib_version(stored), cib_version(current))
+    if is_config_version_older(cib_version(stored), cib_version(current))
         && config_text(stored) != config_text(current)
     {
         objections.push(ImportObjection::OlderVersion {
@@ -61,15 +63,15 @@ pub fn find_objections(stored: &Document, current: &Document) -> Vec<ImportObjec
             current: cib_version(current),
         });
     }
-    let kinds: [(_, usize, NameSelector); 3] = [
+    let kinds: [(_, usize, ObjectNameExtractor); 3] = [
         ("nodes", 0, |e| e.attr("uname").filter(|_| e.name() == "node")),
         ("fence devices", 0, |e| e.id().filter(|_| e.attr("class") == Some("stonith"))),
         ("resources", 20, |e| e.id().filter(|_| e.name() == "primitive")),
     ];
     for (kind, max_removed_percent, select_name) in kinds {
-        let before = collect_names(current, select_name);
+        let before = collect_object_names(current, select_name);
         let removed: Vec<&str> =
-            before.difference(&collect_names(stored, select_name)).copied().collect();
+            before.difference(&collect_object_names(stored, select_name)).copied().collect();
         if removed.len() * 100 > before.len() * max_removed_percent {
             objections.push(ImportObjection::MissingObjects(kind, removed.join(", ")));
         }
@@ -82,13 +84,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_to_losing_node_fence_device_or_over_20_percent() {
+    fn import_objects_if_node_fence_device_or_over_fifth_of_resources_is_lost() {
         let text = "<cib><configuration><node uname='n'/><primitive id='f' class='stonith'/>\
             <primitive id='a'/><primitive id='b'/><primitive id='c'/><primitive id='d'/>\
             </configuration></cib>";
         let without = |part| {
             let stored = Document::parse(text.replace(part, "")).unwrap();
-            find_objections(&stored, &Document::parse(text).unwrap())
+            find_import_objections(&stored, &Document::parse(text).unwrap())
         };
         let lacks = |kind, names: &str| [ImportObjection::MissingObjects(kind, names.to_owned())];
         assert_eq!(without("<primitive id='a'/>"), []);

@@ -7,7 +7,7 @@ use tierce_cib::xml::{Document, Element, Node};
 
 /// A marker attribute that lists the names of an element's redacted attributes. No schema allows
 /// the marker, so a site refuses a CIB whose secrets were not restored.
-pub const REDACTED_ATTR: &str = "tierce-withheld";
+pub const REDACTION_MARKER_ATTR: &str = "tierce-withheld";
 
 pub type SecretNamePredicate = fn(&str) -> bool;
 
@@ -32,7 +32,7 @@ fn contains_secret(text: &str, is_secret: SecretNamePredicate) -> bool {
         || text.contains("PRIVATE KEY")
 }
 
-fn element_label(element: Element<'_>) -> String {
+fn id_or_element_name(element: Element<'_>) -> String {
     element.id().unwrap_or(element.name()).to_owned()
 }
 
@@ -60,55 +60,56 @@ pub fn redact(doc: &mut Document, is_secret: SecretNamePredicate) -> Vec<String>
             doc.set_attr(element.node_id(), name, "");
         }
         if !names.is_empty() {
-            doc.set_attr(element.node_id(), REDACTED_ATTR, &names.join(" "));
-            redacted.push(element_label(element));
+            doc.set_attr(element.node_id(), REDACTION_MARKER_ATTR, &names.join(" "));
+            redacted.push(id_or_element_name(element));
         }
         for node in element.child_nodes() {
             if let Node::Comment(id, text) = node
                 && (contains_secret(text, is_secret) || text.split([' ', '"', '\'']).any(is_secret))
             {
                 doc.remove(id);
-                redacted.push(format!("a comment in {}", element_label(element)));
+                redacted.push(format!("a comment in {}", id_or_element_name(element)));
             }
         }
     }
     redacted
 }
 
-pub fn redacted_ids(doc: &Document) -> Vec<String> {
+pub fn redacted_element_ids(doc: &Document) -> Vec<String> {
     doc.root()
         .descendants()
-        .filter(|e| e.attr(REDACTED_ATTR).is_some())
-        .map(element_label)
+        .filter(|e| e.attr(REDACTION_MARKER_ATTR).is_some())
+        .map(id_or_element_name)
         .collect()
 }
 
 /// Identifies the element from which a redacted value is restored. The id alone is not enough,
 /// because an edited CIB could then move a password into another parameter.
-fn element_key(element: Element<'_>) -> [Option<&str>; 4] {
+fn restore_lookup_key(element: Element<'_>) -> [Option<&str>; 4] {
     let owner = element.parent().and_then(Element::id);
     [Some(element.name()), element.id(), element.attr("name"), owner]
 }
 
 /// Copies redacted values from the matching elements of `current`. An element without a unique
-/// match keeps its `REDACTED_ATTR`.
+/// match keeps its `REDACTION_MARKER_ATTR`.
 pub fn restore(doc: &mut Document, current: &Document) {
     let mut by_key = BTreeMap::new();
-    for element in current.root().descendants().filter(|e| e.attr(REDACTED_ATTR).is_none()) {
+    for element in current.root().descendants().filter(|e| e.attr(REDACTION_MARKER_ATTR).is_none())
+    {
         by_key
-            .entry(element_key(element))
+            .entry(restore_lookup_key(element))
             .and_modify(|ambiguous| *ambiguous = None)
             .or_insert(Some(element));
     }
     let source = doc.clone();
     for element in source.root().descendants() {
-        let Some(names) = element.attr(REDACTED_ATTR) else { continue };
-        let Some(Some(original)) = by_key.get(&element_key(element)) else { continue };
+        let Some(names) = element.attr(REDACTION_MARKER_ATTR) else { continue };
+        let Some(Some(original)) = by_key.get(&restore_lookup_key(element)) else { continue };
         let values = names.split(' ').map(|name| Some((name, original.attr(name)?)));
         let Some(values) = values.collect::<Option<Vec<_>>>() else { continue };
         for (name, value) in values {
             doc.set_attr(element.node_id(), name, value);
         }
-        doc.remove_attr(element.node_id(), REDACTED_ATTR);
+        doc.remove_attr(element.node_id(), REDACTION_MARKER_ATTR);
     }
 }

@@ -10,7 +10,8 @@ use tierce_cib::xml::{Document, Element, ParseError};
 
 use crate::ldif::{self, format_attribute};
 
-/// Also limits the size of the LDAP server's response.
+/// The size limit for a CIB that is rebuilt from LDAP entries, and also for the LDAP server's
+/// response.
 pub const MAX_CIB_BYTES: usize = 128 << 20;
 
 /// A failure to rebuild a CIB from LDAP entries.
@@ -34,14 +35,14 @@ pub enum Error {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct ObjectEntry {
+struct CibObjectEntry {
     xml: String,
     /// The element name and `id` are stored only for LDAP searches.
     element_name: String,
     id: String,
 }
 
-impl ObjectEntry {
+impl CibObjectEntry {
     fn ldap_attributes(&self) -> [(&str, &str); 3] {
         [("tierceElement", &self.element_name), ("tierceId", &self.id), ("tierceXml", &self.xml)]
     }
@@ -50,27 +51,32 @@ impl ObjectEntry {
 /// A site's entry and its child entries. Their consistency is checked only by `to_cib`.
 #[derive(Clone, Debug)]
 pub struct SiteTree {
-    /// The CIB text, with `{KEY}` in place of each object and `{}` for a literal opening brace.
-    frame: String,
-    digest: String,
-    objects: BTreeMap<String, ObjectEntry>,
+    /// The CIB text, in which `{DIGEST}` replaces each object that has its own entry. A literal
+    /// opening brace is escaped as `{}`.
+    frame_xml: String,
+    frame_digest: String,
+    objects_by_digest: BTreeMap<String, CibObjectEntry>,
 }
 
 /// LDIF records for `ldapmodify`. The fields are in the order in which a writer applies them.
 #[derive(Debug, Default)]
 pub struct LdifChanges {
     /// Records that create entries and repair damaged ones.
-    pub prepare: Vec<String>,
+    pub prepare_records: Vec<String>,
     /// The record that switches the site's entry to the new CIB. It fails if another writer has
     /// changed that entry first.
-    pub commit: Option<String>,
+    pub commit_record: Option<String>,
     /// Records that delete the objects which are not part of the new CIB.
-    pub cleanup: Vec<String>,
+    pub cleanup_records: Vec<String>,
 }
 
 impl LdifChanges {
     pub fn into_records(self) -> Vec<String> {
-        self.prepare.into_iter().chain(self.commit).chain(self.cleanup).collect()
+        self.prepare_records
+            .into_iter()
+            .chain(self.commit_record)
+            .chain(self.cleanup_records)
+            .collect()
     }
 }
 
@@ -78,7 +84,7 @@ fn sha256_hex(text: &str) -> String {
     HEXLOWER.encode(&Sha256::digest(text))
 }
 
-fn is_object_key(text: &str) -> bool {
+fn is_sha256_hex(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
@@ -90,16 +96,18 @@ impl SiteTree {
         let (mut frame, mut objects, mut rest) = (String::new(), BTreeMap::new(), text.as_str());
         for element in sections.chain(root.child("status")).flat_map(Element::children) {
             let xml = element.to_xml();
-            // An element whose text cannot be located stays in the frame.
+            // If the element's text is not found, it gets no entry of its own and stays in the
+            // site's entry.
             let Some((before, after)) = rest.split_once(&xml) else { continue };
             let key = sha256_hex(&xml);
             frame.extend([&before.replace('{', "{}"), "{", &key, "}"]);
             let id = element.id().filter(|id| !id.is_empty()).unwrap_or("-").to_owned();
-            objects.insert(key, ObjectEntry { xml, element_name: element.name().to_owned(), id });
+            objects
+                .insert(key, CibObjectEntry { xml, element_name: element.name().to_owned(), id });
             rest = after;
         }
         frame += &rest.replace('{', "{}");
-        Self { digest: sha256_hex(&frame), frame, objects }
+        Self { frame_digest: sha256_hex(&frame), frame_xml: frame, objects_by_digest: objects }
     }
 
     /// Reads the LDIF of a site's entry and its children, in any order. Other entries are ignored.
@@ -114,25 +122,25 @@ impl SiteTree {
             if let Some(digest) = entry.single_value("tierceDigest") {
                 sites.push((value("tierceXml"), digest.to_owned()));
             } else if let Some(key) =
-                entry.single_value("tierceKey").filter(|key| is_object_key(key))
+                entry.single_value("tierceKey").filter(|key| is_sha256_hex(key))
             {
                 let [xml, element, id] = ["tierceXml", "tierceElement", "tierceId"].map(value);
-                objects.insert(key.to_owned(), ObjectEntry { xml, element_name: element, id });
+                objects.insert(key.to_owned(), CibObjectEntry { xml, element_name: element, id });
             }
         }
         let [(frame, digest)] = <[_; 1]>::try_from(sites).map_err(|_| Error::NoSiteEntry)?;
-        Ok(Self { frame, digest, objects })
+        Ok(Self { frame_xml: frame, frame_digest: digest, objects_by_digest: objects })
     }
 
     /// The SHA-256 digest of the text in the site's entry. That text contains the digests of all
     /// objects, so this digest identifies the whole CIB.
     pub fn digest(&self) -> &str {
-        &self.digest
+        &self.frame_digest
     }
 
     /// Reads only the site's own entry, so it works even if object entries are missing.
-    pub fn version(&self) -> Option<Version> {
-        Version::from_element(Document::parse(self.frame.as_str()).ok()?.root()).ok()
+    pub fn cib_version(&self) -> Option<Version> {
+        Version::from_element(Document::parse(self.frame_xml.as_str()).ok()?.root()).ok()
     }
 
     /// Reassembles the CIB, and verifies every digest.
@@ -143,18 +151,18 @@ impl SiteTree {
     /// XML.
     pub fn to_cib(&self) -> Result<Document, Error> {
         let altered = || Error::DigestMismatch("the site's entry".to_owned());
-        if sha256_hex(&self.frame) != self.digest {
+        if sha256_hex(&self.frame_xml) != self.frame_digest {
             return Err(altered());
         }
-        let mut pieces = self.frame.split('{');
+        let mut pieces = self.frame_xml.split('{');
         let mut text = pieces.next().unwrap_or_default().to_owned();
         for piece in pieces {
             let (key, after) = piece.split_once('}').ok_or_else(altered)?;
-            text += match self.objects.get(key) {
+            text += match self.objects_by_digest.get(key) {
                 Some(object) if sha256_hex(&object.xml) == key => &object.xml,
                 Some(_) => return Err(Error::DigestMismatch(format!("the entry tierceKey={key}"))),
                 None if key.is_empty() => "{",
-                None if is_object_key(key) => return Err(Error::MissingObject(key.to_owned())),
+                None if is_sha256_hex(key) => return Err(Error::MissingObject(key.to_owned())),
                 None => return Err(altered()),
             };
             text += after;
@@ -165,8 +173,8 @@ impl SiteTree {
         Ok(Document::parse(text)?)
     }
 
-    /// Returns the changes that turn `old`, stored at `dn`, into `self`. `None` means that the site
-    /// has no entry yet.
+    /// Returns the changes that turn `old`, stored at `dn`, into `self`. `old` is `None` if the
+    /// site has no entry yet.
     pub fn changes_from(&self, old: Option<&Self>, dn: &str) -> LdifChanges {
         let record = |dn: &str, kind, body: &[String]| {
             format_attribute("dn", dn)
@@ -183,31 +191,32 @@ impl SiteTree {
             None => {
                 let body = [
                     format_attribute("objectClass", "tierceSite"),
-                    format_attribute("tierceDigest", &self.digest),
-                    format_attribute("tierceXml", &self.frame),
+                    format_attribute("tierceDigest", &self.frame_digest),
+                    format_attribute("tierceXml", &self.frame_xml),
                 ];
-                changes.prepare.push(record(dn, "add", &body));
+                changes.prepare_records.push(record(dn, "add", &body));
             }
-            Some(old) if old.digest == self.digest && old.frame == self.frame => {}
+            Some(old)
+                if old.frame_digest == self.frame_digest && old.frame_xml == self.frame_xml => {}
             Some(old) => {
                 // Deleting the old digest makes this a compare-and-set: LDAP rejects the whole
                 // record if another writer has already replaced that value.
                 let body = [
-                    modification("delete", "tierceDigest", &old.digest),
-                    modification("add", "tierceDigest", &self.digest),
-                    modification("replace", "tierceXml", &self.frame),
+                    modification("delete", "tierceDigest", &old.frame_digest),
+                    modification("add", "tierceDigest", &self.frame_digest),
+                    modification("replace", "tierceXml", &self.frame_xml),
                 ];
-                changes.commit = Some(record(dn, "modify", &body));
+                changes.commit_record = Some(record(dn, "modify", &body));
             }
         }
-        for (key, object) in &self.objects {
-            match old.and_then(|old| old.objects.get(key)) {
+        for (key, object) in &self.objects_by_digest {
+            match old.and_then(|old| old.objects_by_digest.get(key)) {
                 Some(stored) if stored == object => {}
                 Some(_) => {
                     let body = object
                         .ldap_attributes()
                         .map(|(name, to)| modification("replace", name, to));
-                    changes.prepare.push(record(&object_dn(key), "modify", &body));
+                    changes.prepare_records.push(record(&object_dn(key), "modify", &body));
                 }
                 None => {
                     let mut body = vec![
@@ -217,13 +226,14 @@ impl SiteTree {
                     body.extend(
                         object.ldap_attributes().map(|(name, value)| format_attribute(name, value)),
                     );
-                    changes.prepare.push(record(&object_dn(key), "add", &body));
+                    changes.prepare_records.push(record(&object_dn(key), "add", &body));
                 }
             }
         }
-        let stored = old.into_iter().flat_map(|old| old.objects.keys());
-        let unused = stored.filter(|key| !self.objects.contains_key(*key));
-        changes.cleanup = unused.map(|key| record(&object_dn(key), "delete", &[])).collect();
+        let stored = old.into_iter().flat_map(|old| old.objects_by_digest.keys());
+        let unused = stored.filter(|key| !self.objects_by_digest.contains_key(*key));
+        changes.cleanup_records =
+            unused.map(|key| record(&object_dn(key), "delete", &[])).collect();
         changes
     }
 }
@@ -237,7 +247,7 @@ mod tests {
         <!-- } <p id='ü,+'/> --><p id='ü,+'/><q  v='{&#10;'/><q  v='{&#10;'/></resources>\
         </configuration><status><n id=''/></status></cib> ";
 
-    fn stored_ldif() -> String {
+    fn edge_case_cib_ldif() -> String {
         SiteTree::from_cib(&Document::parse(EDGE_CASE_CIB).unwrap())
             .changes_from(None, "cn=a")
             .into_records()
@@ -247,14 +257,14 @@ mod tests {
     #[test]
     fn round_trip_preserves_braces_duplicates_and_comments() {
         assert_eq!(
-            SiteTree::from_ldif(&stored_ldif()).unwrap().to_cib().unwrap().to_xml(),
+            SiteTree::from_ldif(&edge_case_cib_ldif()).unwrap().to_cib().unwrap().to_xml(),
             EDGE_CASE_CIB
         );
     }
 
     #[test]
     fn fuzzed_ldif_yields_stored_cib_or_error() {
-        let seeds = [stored_ldif().into_bytes()];
+        let seeds = [edge_case_cib_ldif().into_bytes()];
         bolero::check!().for_each(|bytes: &[u8]| {
             for response in tierce_tests::fuzz::raw_and_mutated(&seeds, bytes) {
                 let tree = SiteTree::from_ldif(&String::from_utf8_lossy(&response));
@@ -267,8 +277,9 @@ mod tests {
 
     #[test]
     fn malicious_key_cannot_redirect_deletion() {
-        let old = SiteTree::from_ldif(&(stored_ldif() + "dn: x\ntierceKey: a,cn=b\n")).unwrap();
-        let new = SiteTree::from_ldif(&stored_ldif()).unwrap();
+        let old =
+            SiteTree::from_ldif(&(edge_case_cib_ldif() + "dn: x\ntierceKey: a,cn=b\n")).unwrap();
+        let new = SiteTree::from_ldif(&edge_case_cib_ldif()).unwrap();
         assert!(new.changes_from(Some(&old), "cn=a").into_records().is_empty());
     }
 }

@@ -44,7 +44,7 @@ pub fn apply(doc: &Document, patch: &Document) -> Result<Document, ApplyError> {
         ("diff", format) => {
             return Err(ApplyError::UnsupportedFormat(format.unwrap_or("1").to_owned()));
         }
-        (name, _) => return Err(malformed_error(root, format!("<{name}> is not a patch"))),
+        (name, _) => return Err(malformed_patch_error(root, format!("<{name}> is not a patch"))),
     }
     let version = root.child("version");
     if let Some(source) = version.and_then(|version| version.child("source")) {
@@ -72,12 +72,12 @@ pub fn apply(doc: &Document, patch: &Document) -> Result<Document, ApplyError> {
     Ok(result)
 }
 
-fn malformed_error(change: Element<'_>, reason: impl Into<String>) -> ApplyError {
+fn malformed_patch_error(change: Element<'_>, reason: impl Into<String>) -> ApplyError {
     ApplyError::Malformed { line: change.line(), reason: reason.into() }
 }
 
 /// A change that is deferred until all deletions and modifications are done.
-enum Insertion<'p> {
+enum DeferredInsertion<'p> {
     Create { parent: NodeId, node: Node<'p> },
     Move { parent: NodeId, node: NodeId },
 }
@@ -85,20 +85,21 @@ enum Insertion<'p> {
 fn apply_changes(doc: &mut Document, patch: Element<'_>) -> Result<(), ApplyError> {
     let mut insertions = Vec::new();
     for change in patch.children_named("change") {
-        let path =
-            change.attr("path").ok_or_else(|| malformed_error(change, "a change without path"))?;
-        let position =
-            match change.attr("position") {
-                None => None,
-                Some(text) => {
-                    let number = text.parse::<usize>();
-                    Some(number.map_err(|_| {
-                        malformed_error(change, format!("invalid position {text:?}"))
-                    })?)
-                }
-            };
+        let path = change
+            .attr("path")
+            .ok_or_else(|| malformed_patch_error(change, "a change without path"))?;
+        let position = match change.attr("position") {
+            None => None,
+            Some(text) => {
+                let number = text.parse::<usize>();
+                Some(number.map_err(|_| {
+                    malformed_patch_error(change, format!("invalid position {text:?}"))
+                })?)
+            }
+        };
         let operation = change.attr("operation").unwrap_or("");
-        // Comments can only be deleted. For other operations, `position` is the destination.
+        // In a deletion, `position` selects the comment to delete, because comments have no id. In
+        // a creation or a move it is the destination, so it must not affect the path lookup.
         let comment_position = position.filter(|_| operation == "delete");
         let target = match resolve_path(doc, path, comment_position) {
             Some(target) => target,
@@ -112,56 +113,59 @@ fn apply_changes(doc: &mut Document, patch: Element<'_>) -> Result<(), ApplyErro
         match operation {
             "delete" => {
                 if target == doc.root().node_id() {
-                    return Err(malformed_error(change, "it deletes the root"));
+                    return Err(malformed_patch_error(change, "it deletes the root"));
                 }
                 doc.remove(target);
             }
             "modify" => modify_attributes(doc, target, change)?,
             "create" => {
                 let node = change.child_nodes().next();
-                let node = node.ok_or_else(|| malformed_error(change, "nothing to create"))?;
+                let node =
+                    node.ok_or_else(|| malformed_patch_error(change, "nothing to create"))?;
                 insertions.push((
                     position.unwrap_or(usize::MAX),
-                    Insertion::Create { parent: target, node },
+                    DeferredInsertion::Create { parent: target, node },
                 ));
             }
             "move" => {
                 let parent = parent_of(doc, target)
-                    .ok_or_else(|| malformed_error(change, "it moves the root"))?;
-                let position =
-                    position.ok_or_else(|| malformed_error(change, "a move without position"))?;
-                insertions.push((position, Insertion::Move { parent, node: target }));
+                    .ok_or_else(|| malformed_patch_error(change, "it moves the root"))?;
+                let position = position
+                    .ok_or_else(|| malformed_patch_error(change, "a move without position"))?;
+                insertions.push((position, DeferredInsertion::Move { parent, node: target }));
             }
-            other => return Err(malformed_error(change, format!("unknown operation {other:?}"))),
+            other => {
+                return Err(malformed_patch_error(change, format!("unknown operation {other:?}")));
+            }
         }
     }
     // Take out all moved elements before inserting any, because positions refer to the result.
     for (_, insertion) in &insertions {
-        if let Insertion::Move { node, .. } = insertion {
+        if let DeferredInsertion::Move { node, .. } = insertion {
             doc.remove(*node);
         }
     }
     insertions.sort_by_key(|(position, _)| *position);
     for (position, insertion) in insertions {
-        insert_at(doc, position, &insertion);
+        insert_at_position(doc, position, &insertion);
     }
     Ok(())
 }
 
-fn insert_at(doc: &mut Document, position: usize, insertion: &Insertion<'_>) {
+fn insert_at_position(doc: &mut Document, position: usize, insertion: &DeferredInsertion<'_>) {
     let node_at_position = |doc: &Document, parent: NodeId| {
         doc.element(parent).child_nodes().map(Node::node_id).nth(position)
     };
     match insertion {
-        Insertion::Create { parent, node: Node::Element(element) } => {
+        DeferredInsertion::Create { parent, node: Node::Element(element) } => {
             let before = node_at_position(doc, *parent);
             doc.insert_copy(*parent, before, *element);
         }
-        Insertion::Create { parent, node: Node::Comment(_, text) } => {
+        DeferredInsertion::Create { parent, node: Node::Comment(_, text) } => {
             let before = node_at_position(doc, *parent);
             doc.insert_comment(*parent, before, text);
         }
-        Insertion::Move { parent, node } => {
+        DeferredInsertion::Move { parent, node } => {
             let before = node_at_position(doc, *parent);
             doc.move_node(*node, *parent, before);
         }
@@ -194,16 +198,22 @@ fn modify_attributes(
     }
     let list = change
         .child("change-list")
-        .ok_or_else(|| malformed_error(change, "a modification without change-list"))?;
+        .ok_or_else(|| malformed_patch_error(change, "a modification without change-list"))?;
     for attr in list.children_named("change-attr") {
         let name = attr.attr("name").filter(|name| is_valid_name(name));
-        let name = name.ok_or_else(|| malformed_error(attr, "a change-attr without a name"))?;
+        let name =
+            name.ok_or_else(|| malformed_patch_error(attr, "a change-attr without a name"))?;
         match (attr.attr("operation"), attr.attr("value")) {
             (Some("set"), Some(value)) => doc.set_attr(id, name, value),
             (Some("unset"), _) => {
                 doc.remove_attr(id, name);
             }
-            _ => return Err(malformed_error(attr, "a change-attr that neither sets nor unsets")),
+            _ => {
+                return Err(malformed_patch_error(
+                    attr,
+                    "a change-attr that neither sets nor unsets",
+                ));
+            }
         }
     }
     Ok(())

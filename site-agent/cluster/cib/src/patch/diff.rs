@@ -135,9 +135,9 @@ fn write_attribute_changes(
     }
 }
 
-/// Matches a child of the old element with its counterpart in the new one.
+/// The key by which a child of the old element is paired with its counterpart in the new element.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum ChildKey {
+enum ChildMatchKey {
     /// A path selects this child unambiguously.
     Addressable(PathStep),
     /// A comment, or an element that no path selects. It is identified by its canonical text.
@@ -157,9 +157,11 @@ fn diff_elements<'a>(from: Element<'a>, to: Element<'a>, path: &str) -> Option<C
     }
     let (old, new) = keyed_children(from, to);
     // Diff the children that exist on both sides, and replace those that cannot be diffed.
-    let by_key = |list: &[(ChildKey, Node<'a>)]| -> BTreeMap<PathStep, Element<'a>> {
+    let by_key = |list: &[(ChildMatchKey, Node<'a>)]| -> BTreeMap<PathStep, Element<'a>> {
         let named = list.iter().filter_map(|(child, node)| match (child, node) {
-            (ChildKey::Addressable(key), Node::Element(element)) => Some((key.clone(), *element)),
+            (ChildMatchKey::Addressable(key), Node::Element(element)) => {
+                Some((key.clone(), *element))
+            }
             _ => None,
         });
         named.collect()
@@ -168,7 +170,7 @@ fn diff_elements<'a>(from: Element<'a>, to: Element<'a>, path: &str) -> Option<C
     let mut replaced = Vec::new();
     let mut nested_changes = Vec::new();
     for (child, _) in &new {
-        let ChildKey::Addressable(key) = child else {
+        let ChildMatchKey::Addressable(key) = child else {
             continue;
         };
         let (Some(old_child), Some(new_child)) = (before.get(key), after.get(key)) else {
@@ -179,9 +181,9 @@ fn diff_elements<'a>(from: Element<'a>, to: Element<'a>, path: &str) -> Option<C
             None => replaced.push(key.clone()),
         }
     }
-    let is_kept = |child: &ChildKey| match child {
-        ChildKey::Addressable(key) => after.contains_key(key) && !replaced.contains(key),
-        ChildKey::Unaddressable(_) => true,
+    let is_kept = |child: &ChildMatchKey| match child {
+        ChildMatchKey::Addressable(key) => after.contains_key(key) && !replaced.contains(key),
+        ChildMatchKey::Unaddressable(_) => true,
     };
     diff_child_lists(&old, &new, path, &is_kept, &mut changes)?;
     for mut nested in nested_changes {
@@ -212,7 +214,7 @@ fn subtrees_equal(left: Element<'_>, right: Element<'_>) -> bool {
     true
 }
 
-type KeyedChildren<'a> = Vec<(ChildKey, Node<'a>)>;
+type KeyedChildren<'a> = Vec<(ChildMatchKey, Node<'a>)>;
 
 /// Returns the children of `from` and of `to`. Corresponding children get equal keys.
 fn keyed_children<'a>(
@@ -230,9 +232,9 @@ fn keyed_children<'a>(
         names.entry(child.name()).or_default().1 += 1;
     }
     let is_unique = |count: Option<&(usize, usize)>| count.is_none_or(|(a, b)| *a <= 1 && *b <= 1);
-    let classify = |node: Node<'a>| -> (ChildKey, Node<'a>) {
+    let classify = |node: Node<'a>| -> (ChildMatchKey, Node<'a>) {
         let child = match node {
-            Node::Comment(_, text) => ChildKey::Unaddressable(format!("<!--{text}-->")),
+            Node::Comment(_, text) => ChildMatchKey::Unaddressable(format!("<!--{text}-->")),
             Node::Element(element) => {
                 let key = PathStep::from_element(element);
                 // A path without an id means the first element of that name, so there must be only
@@ -241,14 +243,14 @@ fn keyed_children<'a>(
                 let is_addressable = match &key.id {
                     None => {
                         is_unique(names.get(element.name()))
-                            && !has_mixed_id_presence(from, to, element.name())
+                            && !only_some_children_have_id(from, to, element.name())
                     }
                     Some(id) => is_unique(counts.get(&key)) && !id.contains(['\'', '/']),
                 };
                 if is_addressable {
-                    ChildKey::Addressable(key)
+                    ChildMatchKey::Addressable(key)
                 } else {
-                    ChildKey::Unaddressable(canonical::serialize(element))
+                    ChildMatchKey::Unaddressable(canonical::serialize(element))
                 }
             }
         };
@@ -258,7 +260,7 @@ fn keyed_children<'a>(
 }
 
 /// Returns `true` if, across both elements, some children called `name` have an id and some do not.
-fn has_mixed_id_presence(from: Element<'_>, to: Element<'_>, name: &str) -> bool {
+fn only_some_children_have_id(from: Element<'_>, to: Element<'_>, name: &str) -> bool {
     let mut siblings = from.children().chain(to.children()).filter(|child| child.name() == name);
     let first = siblings.next().map(|child| child.id().is_some());
     siblings.any(|child| Some(child.id().is_some()) != first)
@@ -270,20 +272,22 @@ fn diff_child_lists<'a>(
     old: &KeyedChildren<'a>,
     new: &KeyedChildren<'a>,
     path: &str,
-    is_kept: &dyn Fn(&ChildKey) -> bool,
+    is_kept: &dyn Fn(&ChildMatchKey) -> bool,
     changes: &mut ChangeSet<'a>,
 ) -> Option<()> {
-    let unaddressable = |list: &KeyedChildren<'a>| -> Vec<ChildKey> {
+    let unaddressable = |list: &KeyedChildren<'a>| -> Vec<ChildMatchKey> {
         let children = list.iter().map(|(child, _)| child);
-        children.filter(|child| matches!(child, ChildKey::Unaddressable(_))).cloned().collect()
+        children.filter(|child| matches!(child, ChildMatchKey::Unaddressable(_))).cloned().collect()
     };
     let (before, after) = (unaddressable(old), unaddressable(new));
     let only_comments = old.iter().all(|(child, node)| {
-        matches!(child, ChildKey::Addressable(_)) || matches!(node, Node::Comment(..))
+        matches!(child, ChildMatchKey::Addressable(_)) || matches!(node, Node::Comment(..))
     });
-    // First try to keep the unaddressable nodes in place. If that fails, recreate the comments.
+    // First try to leave the comments and the unaddressable elements where they are. If that fails,
+    // delete and recreate all comments. An unaddressable element cannot be deleted, so the diff
+    // gives up if the old list has one.
     if before == after
-        && let Some(mut planned) = plan_child_changes(old, new, path, is_kept)
+        && let Some(mut planned) = plan_deletes_moves_and_creates(old, new, path, is_kept)
     {
         changes.deletions.append(&mut planned.deletions);
         changes.non_deletions.append(&mut planned.non_deletions);
@@ -293,43 +297,45 @@ fn diff_child_lists<'a>(
         return None;
     }
     let is_kept_and_addressable =
-        |child: &ChildKey| matches!(child, ChildKey::Addressable(_)) && is_kept(child);
-    let mut planned = plan_child_changes(old, new, path, &is_kept_and_addressable)?;
+        |child: &ChildMatchKey| matches!(child, ChildMatchKey::Addressable(_)) && is_kept(child);
+    let mut planned = plan_deletes_moves_and_creates(old, new, path, &is_kept_and_addressable)?;
     changes.deletions.append(&mut planned.deletions);
     changes.non_deletions.append(&mut planned.non_deletions);
     Some(())
 }
 
-/// Returns `None` if an unaddressable child would have to move.
-fn plan_child_changes<'a>(
+/// Returns the deletions, moves and creations that turn the list `old` into `new`. An old child for
+/// which `is_kept` is false is deleted. Returns `None` if an unaddressable child would have to
+/// move.
+fn plan_deletes_moves_and_creates<'a>(
     old: &KeyedChildren<'a>,
     new: &KeyedChildren<'a>,
     path: &str,
-    is_kept: &dyn Fn(&ChildKey) -> bool,
+    is_kept: &dyn Fn(&ChildMatchKey) -> bool,
 ) -> Option<ChangeSet<'a>> {
     let mut changes = ChangeSet::default();
-    let mut current: Vec<&ChildKey> = Vec::new();
+    let mut current: Vec<&ChildMatchKey> = Vec::new();
     for (child, _) in old {
         if is_kept(child) {
             current.push(child);
             continue;
         }
         changes.deletions.push(match child {
-            ChildKey::Addressable(key) => {
+            ChildMatchKey::Addressable(key) => {
                 Change::Delete { path: format!("{path}{}", key.to_xpath()), position: None }
             }
-            ChildKey::Unaddressable(_) => {
+            ChildMatchKey::Unaddressable(_) => {
                 Change::Delete { path: format!("{path}/comment"), position: Some(current.len()) }
             }
         });
     }
-    let kept: std::collections::BTreeSet<&ChildKey> = current.iter().copied().collect();
+    let kept: std::collections::BTreeSet<&ChildMatchKey> = current.iter().copied().collect();
     for (position, (child, node)) in new.iter().enumerate() {
         if current.get(position) == Some(&child) {
             continue;
         }
         if kept.contains(child) && is_kept(child) {
-            let ChildKey::Addressable(key) = child else {
+            let ChildMatchKey::Addressable(key) = child else {
                 return None;
             };
             let from = current.iter().skip(position).position(|other| *other == child)? + position;

@@ -1,4 +1,4 @@
-//! Patchsets of format 2: the changes that turn one CIB into another.
+//! Makes and applies Pacemaker's patchsets (format 2): the changes that turn one CIB into another.
 //!
 //! A patch is a `diff` element. It has the versions before and after, the digest of the result, and
 //! `change` elements: create, delete, modify and move. A change identifies its element by a path of

@@ -8,7 +8,7 @@ fn build_cib(epoch: u32, content: &str) -> Document {
 }
 
 /// Asserts that the diff turns `before` into `after`, and returns the patch text.
-fn assert_round_trip(before: &str, after: &str) -> String {
+fn assert_diff_and_apply_round_trip(before: &str, after: &str) -> String {
     let (old, new) = (build_cib(1, before), build_cib(2, after));
     let patch = diff(&old, &new).unwrap();
     let reparsed = Document::parse(patch.to_xml()).unwrap();
@@ -37,22 +37,24 @@ fn applying_diff_yields_new_document() {
         ("<x/>", ""),
         ("", "<x><y/><!--z--></x>"),
     ] {
-        assert_round_trip(before, after);
-        assert_round_trip(after, before);
+        assert_diff_and_apply_round_trip(before, after);
+        assert_diff_and_apply_round_trip(after, before);
     }
 }
 
 #[test]
 fn diff_contains_only_changed_elements() {
-    let patch = assert_round_trip(
+    let patch = assert_diff_and_apply_round_trip(
         "<a><b id='1' x='1'/><b id='2'/></a>",
         "<a><b id='1' x='2'/><b id='2'/></a>",
     );
     assert_eq!(patch.matches("<change ").count(), 2, "the root's epoch and the element: {patch}");
     assert!(patch.contains("path=\"/cib/a/b[@id='1']\""), "{patch}");
     assert!(patch.contains("<change-attr name=\"x\" operation=\"set\" value=\"2\"/>"), "{patch}");
-    let patch =
-        assert_round_trip("<a id='1'/><a id='2'/><a id='3'/>", "<a id='3'/><a id='1'/><a id='2'/>");
+    let patch = assert_diff_and_apply_round_trip(
+        "<a id='1'/><a id='2'/><a id='3'/>",
+        "<a id='3'/><a id='1'/><a id='2'/>",
+    );
     assert_eq!(patch.matches("operation=\"move\"").count(), 1, "{patch}");
 }
 

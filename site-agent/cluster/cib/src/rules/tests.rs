@@ -1,32 +1,32 @@
 use super::*;
 use crate::xml::Document;
 
-fn evaluate(conditions: &str, context: &RuleContext<'_>) -> bool {
+fn conditions_hold(conditions: &str, context: &RuleContext<'_>) -> bool {
     let doc = Document::parse(format!("<rule id='r'>{conditions}</rule>")).unwrap();
     context.evaluate_rule(doc.root(), &IdIndex::new(&doc))
 }
 
 fn context_at<'s>(now: &str) -> RuleContext<'s> {
-    let zero = Moment::from_epoch(0, 0).unwrap();
+    let zero = Moment::from_epoch_seconds(0, 0).unwrap();
     RuleContext { now: Moment::parse(now, zero), ..RuleContext::default() }
 }
 
-fn evaluate_date(attributes: &str, children: &str) -> bool {
+fn date_expression_holds(attributes: &str, children: &str) -> bool {
     let text = format!("<date_expression id='d' {attributes}>{children}</date_expression>");
-    evaluate(&text, &context_at("2005-01-20 12:30:00Z"))
+    conditions_hold(&text, &context_at("2005-01-20 12:30:00Z"))
 }
 
 #[test]
 fn in_range_is_inclusive_and_gt_lt_are_exclusive() {
     let now = "2005-01-20 12:30:00Z";
-    assert!(!evaluate_date(&format!("operation='gt' start='{now}'"), ""));
-    assert!(evaluate_date("operation='gt' start='2005-01-20 12:29:59Z'", ""));
-    assert!(!evaluate_date(&format!("operation='lt' end='{now}'"), ""));
-    assert!(evaluate_date("operation='lt' end='2005-01-20 12:30:01Z'", ""));
-    assert!(evaluate_date(&format!("operation='in_range' start='{now}' end='{now}'"), ""));
-    assert!(evaluate_date(&format!("start='{now}'"), ""), "in_range is the default");
-    assert!(!evaluate_date("operation='in_range' start='2005-02-01' end='2005-01-01'", ""));
-    assert!(!evaluate_date("operation='in_range'", ""));
+    assert!(!date_expression_holds(&format!("operation='gt' start='{now}'"), ""));
+    assert!(date_expression_holds("operation='gt' start='2005-01-20 12:29:59Z'", ""));
+    assert!(!date_expression_holds(&format!("operation='lt' end='{now}'"), ""));
+    assert!(date_expression_holds("operation='lt' end='2005-01-20 12:30:01Z'", ""));
+    assert!(date_expression_holds(&format!("operation='in_range' start='{now}' end='{now}'"), ""));
+    assert!(date_expression_holds(&format!("start='{now}'"), ""), "in_range is the default");
+    assert!(!date_expression_holds("operation='in_range' start='2005-02-01' end='2005-01-01'", ""));
+    assert!(!date_expression_holds("operation='in_range'", ""));
 }
 
 #[test]
@@ -37,25 +37,25 @@ fn malformed_condition_is_false() {
         "operation='in_range' start='foo' end='2006-001'",
         "operation='never' start='2000-001'",
     ] {
-        assert!(!evaluate_date(attributes, ""), "{attributes}");
+        assert!(!date_expression_holds(attributes, ""), "{attributes}");
     }
-    assert!(!evaluate_date("operation='date_spec'", "<date_spec hours='x'/>"));
-    assert!(!evaluate_date("operation='date_spec'", "<date_spec hours='-'/>"));
-    assert!(!evaluate("<moon_expression/>", &context_at("2005-001")));
+    assert!(!date_expression_holds("operation='date_spec'", "<date_spec hours='x'/>"));
+    assert!(!date_expression_holds("operation='date_spec'", "<date_spec hours='-'/>"));
+    assert!(!conditions_hold("<moon_expression/>", &context_at("2005-001")));
 }
 
 #[test]
 fn explicit_end_overrides_duration() {
-    assert!(evaluate_date("start='2004-12-20 12:30:00Z'", "<duration months='1'/>"));
-    assert!(!evaluate_date("start='2004-12-20 12:29:59Z'", "<duration months='1'/>"));
-    assert!(!evaluate_date("start='2004-12-20' end='2004-12-25'", "<duration years='1'/>"));
-    assert!(!evaluate_date("start='2004-12-20'", "<duration minutes='x'/>"));
+    assert!(date_expression_holds("start='2004-12-20 12:30:00Z'", "<duration months='1'/>"));
+    assert!(!date_expression_holds("start='2004-12-20 12:29:59Z'", "<duration months='1'/>"));
+    assert!(!date_expression_holds("start='2004-12-20' end='2004-12-25'", "<duration years='1'/>"));
+    assert!(!date_expression_holds("start='2004-12-20'", "<duration minutes='x'/>"));
 }
 
 #[test]
 fn date_spec_requires_all_fields_to_match() {
     let spec = |attributes: &str| {
-        evaluate_date(
+        date_expression_holds(
             "operation='date_spec' start='2030-001'",
             &format!("<date_spec {attributes}/>"),
         )
@@ -92,15 +92,17 @@ fn date_expression_records_next_change() {
     ];
     for (attributes, expected) in cases {
         let next = Cell::new(None);
-        let context =
-            RuleContext { next_change: Some(&next), ..context_at("2005-01-20 12:30:00Z") };
-        evaluate(&format!("<date_expression id='d' {attributes}/>"), &context);
+        let context = RuleContext {
+            next_result_change_at: Some(&next),
+            ..context_at("2005-01-20 12:30:00Z")
+        };
+        conditions_hold(&format!("<date_expression id='d' {attributes}/>"), &context);
         let base = context.now.unwrap().epoch_seconds();
         assert_eq!(next.get().map(|change_at| change_at - base), expected, "{attributes}");
     }
 }
 
-fn evaluate_attribute(value: Option<&'static str>, expression: &str) -> bool {
+fn attribute_expression_holds(value: Option<&'static str>, expression: &str) -> bool {
     let node = |name: &str| value.filter(|_| name == "a");
     let meta = |name: &str| (name == "m").then_some("5");
     let context = RuleContext {
@@ -108,7 +110,7 @@ fn evaluate_attribute(value: Option<&'static str>, expression: &str) -> bool {
         meta_attributes: Some(&meta),
         ..RuleContext::default()
     };
-    evaluate(&format!("<expression id='e' attribute='a' {expression}/>"), &context)
+    conditions_hold(&format!("<expression id='e' attribute='a' {expression}/>"), &context)
 }
 
 #[test]
@@ -130,10 +132,10 @@ fn values_are_compared_by_type() {
         ("5", "operation='ne' value='q' value-source='meta'"),
         ("x", "operation='defined'"),
     ] {
-        assert!(evaluate_attribute(Some(value), expression), "{value} {expression}");
+        assert!(attribute_expression_holds(Some(value), expression), "{value} {expression}");
     }
-    assert!(!evaluate_attribute(Some("5"), "operation='eq'"));
-    assert!(!evaluate_attribute(Some("5"), "value='5'"), "an operation is needed");
+    assert!(!attribute_expression_holds(Some("5"), "operation='eq'"));
+    assert!(!attribute_expression_holds(Some("5"), "value='5'"), "an operation is needed");
 }
 
 #[test]
@@ -142,16 +144,16 @@ fn missing_attribute_matches_only_ne_and_not_defined() {
         [(true, "ne"), (true, "not_defined"), (false, "eq"), (false, "lt"), (false, "gte")]
     {
         let expression = format!("operation='{operation}' value='1'");
-        assert_eq!(evaluate_attribute(None, &expression), expected, "{operation}");
+        assert_eq!(attribute_expression_holds(None, &expression), expected, "{operation}");
     }
     let no_node = "<expression id='e' attribute='a' operation='ne' value='1'/>";
-    assert!(!evaluate(no_node, &RuleContext::default()), "without a node, even ne is false");
+    assert!(!conditions_hold(no_node, &RuleContext::default()), "without a node, even ne is false");
 }
 
 #[test]
-fn operations_and_agents_are_matched() {
-    let agent = Agent { class: "ocf", provider: Some("heartbeat"), agent_type: "IPaddr2" };
-    let operation = Operation { name: "monitor", interval_ms: 10_000 };
+fn op_and_rsc_expressions_match_context() {
+    let agent = RuleAgent { class: "ocf", provider: Some("heartbeat"), agent_type: "IPaddr2" };
+    let operation = RuleOperation { name: "monitor", interval_ms: 10_000 };
     let context =
         RuleContext { agent: Some(agent), operation: Some(operation), ..RuleContext::default() };
     for (expected, text) in [
@@ -164,7 +166,7 @@ fn operations_and_agents_are_matched() {
         (true, "<rule boolean-op='or'><op_expression name='x'/><rsc_expression/></rule>"),
         (false, "<rule><op_expression name='x'/><rsc_expression/></rule>"),
     ] {
-        assert_eq!(evaluate(text, &context), expected, "{text}");
+        assert_eq!(conditions_hold(text, &context), expected, "{text}");
     }
 }
 
@@ -172,16 +174,19 @@ fn operations_and_agents_are_matched() {
 fn pattern_captures_expand_in_attribute_names() {
     let node = |name: &str| (name == "place-7").then_some("1");
     let captures = ["web-7", "7"];
-    let context =
-        RuleContext { node_attributes: Some(&node), captures: &captures, ..RuleContext::default() };
+    let context = RuleContext {
+        node_attributes: Some(&node),
+        pattern_captures: &captures,
+        ..RuleContext::default()
+    };
     let text = "<expression id='e' attribute='place-%1' operation='defined'/>";
-    assert!(evaluate(text, &context));
+    assert!(conditions_hold(text, &context));
     assert_eq!(context.expand_captures("%0/%2%x"), "web-7/%x");
 }
 
 #[test]
 fn circular_reference_is_false() {
     let context = RuleContext::default();
-    assert!(!evaluate("<rule id='a'><rule id-ref='a'/></rule>", &context));
-    assert!(evaluate("<rule id='a'/><rule id-ref='a'/><rule id-ref='a'/>", &context));
+    assert!(!conditions_hold("<rule id='a'><rule id-ref='a'/></rule>", &context));
+    assert!(conditions_hold("<rule id='a'/><rule id-ref='a'/><rule id-ref='a'/>", &context));
 }

@@ -1,7 +1,7 @@
 //! Parses the rules in `pacemaker.rules` for one version of the schema.
 
 use super::pattern::{
-    ANY_CONTENT, EMPTY, NOT_ALLOWED, Pattern, PatternArena, PatternId, RuleId, ValueTypeId,
+    ANY_CONTENT, EMPTY, GrammarRuleId, NOT_ALLOWED, Pattern, PatternArena, PatternId, ValueTypeId,
 };
 use super::types::ValueType;
 use std::collections::HashMap;
@@ -12,9 +12,9 @@ const GRAMMAR_SOURCE: &str = include_str!("pacemaker.rules");
 #[derive(Clone, Debug)]
 pub(super) struct Grammar {
     pub(super) arena: PatternArena,
-    /// Indexed by `RuleId`.
+    /// Indexed by `GrammarRuleId`.
     pub(super) rule_patterns: Vec<PatternId>,
-    pub(super) root_rule: RuleId,
+    pub(super) root_rule: GrammarRuleId,
 }
 
 /// `version` is `major * 1000 + minor`.
@@ -24,7 +24,7 @@ pub(super) struct Grammar {
 /// Panics if the rules are malformed. They are compiled in, and a test parses every version.
 pub(super) fn parse_grammar(version: u32) -> Grammar {
     let mut parser = GrammarParser {
-        version,
+        schema_version: version,
         arena: PatternArena::new(),
         value_type_ids: HashMap::new(),
         tokens_by_definition: HashMap::new(),
@@ -110,13 +110,13 @@ fn tokenize(line: &str) -> Vec<String> {
 }
 
 struct GrammarParser {
-    version: u32,
+    schema_version: u32,
     arena: PatternArena,
     value_type_ids: HashMap<String, ValueTypeId>,
     tokens_by_definition: HashMap<String, Vec<String>>,
     rule_patterns: Vec<PatternId>,
     rule_names: Vec<String>,
-    rule_ids: HashMap<String, RuleId>,
+    rule_ids: HashMap<String, GrammarRuleId>,
 }
 
 struct TokenCursor<'t> {
@@ -137,8 +137,9 @@ impl<'t> TokenCursor<'t> {
 }
 
 impl GrammarParser {
-    /// A new name is also queued for parsing.
-    fn intern_rule(&mut self, name: &str) -> RuleId {
+    /// Returns the id of the rule `name`. A name that is seen for the first time is appended to
+    /// `rule_names`, from which `parse_grammar` takes the rules to parse.
+    fn intern_rule(&mut self, name: &str) -> GrammarRuleId {
         if let Some(known) = self.rule_ids.get(name) {
             return *known;
         }
@@ -173,13 +174,17 @@ impl GrammarParser {
         if negative { ValueType::NoneOf(values) } else { ValueType::OneOf(values) }
     }
 
-    /// `limit` has the form ">=3.2" or "<4.0".
-    fn satisfies_version_bound(&self, limit: &str) -> bool {
-        let number = limit.trim_start_matches(['<', '>', '=']);
+    /// `bound_text` has the form ">=3.2" or "<4.0".
+    fn satisfies_version_bound(&self, bound_text: &str) -> bool {
+        let number = bound_text.trim_start_matches(['<', '>', '=']);
         let (major, minor) = number.split_once('.').expect("a version has two numbers");
         let number = |text: &str| text.parse::<u32>().expect("a version is a number");
         let bound = number(major) * 1000 + number(minor);
-        if limit.starts_with('<') { self.version < bound } else { self.version >= bound }
+        if bound_text.starts_with('<') {
+            self.schema_version < bound
+        } else {
+            self.schema_version >= bound
+        }
     }
 
     fn parse_alternatives(&mut self, cursor: &mut TokenCursor<'_>) -> PatternId {
@@ -192,15 +197,16 @@ impl GrammarParser {
         pattern
     }
 
-    /// Parses the items up to a bar or bracket, as a sequence or interleaved. Items of other schema
-    /// versions are dropped. An alternative is dropped if none of its items remains.
+    /// Parses the items up to the next `|` or closing bracket. Items that belong to other schema
+    /// versions are skipped. If that skips all of them, returns `NOT_ALLOWED`, so that this
+    /// alternative disappears instead of matching empty content.
     fn parse_sequence(&mut self, cursor: &mut TokenCursor<'_>, is_interleaved: bool) -> PatternId {
         let (mut pattern, mut kept, mut skipped) = (EMPTY, 0, 0);
         while let Some(token) = cursor.peek() {
             if matches!(token, "|" | ")" | "}") {
                 break;
             }
-            let Some(item) = self.parse_item(cursor) else {
+            let Some(item) = self.parse_quantified_item(cursor) else {
                 skipped += 1;
                 continue;
             };
@@ -215,7 +221,7 @@ impl GrammarParser {
     }
 
     /// Returns `None` if the item's version bound excludes this schema version.
-    fn parse_item(&mut self, cursor: &mut TokenCursor<'_>) -> Option<PatternId> {
+    fn parse_quantified_item(&mut self, cursor: &mut TokenCursor<'_>) -> Option<PatternId> {
         let mut item = match cursor.next_token()? {
             "(" => {
                 let inner = self.parse_alternatives(cursor);
@@ -239,9 +245,9 @@ impl GrammarParser {
             }
         }
         match cursor.peek().filter(|token| token.starts_with(['<', '>'])) {
-            Some(limit) => {
+            Some(bound_text) => {
                 cursor.next_token();
-                self.satisfies_version_bound(limit).then_some(item)
+                self.satisfies_version_bound(bound_text).then_some(item)
             }
             None => Some(item),
         }

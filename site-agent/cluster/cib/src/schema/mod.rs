@@ -1,8 +1,9 @@
 //! Validates a CIB against its schema, and lists all errors with their lines.
 //!
-//! The rules are data (`pacemaker.rules`). One file covers the schemas pacemaker-3.0 to 3.10 and
-//! 4.0, and notes what each version added or removed. 3.10 is treated as 3.9, and 4.0 as the same
-//! without the features that it removed. Older schemas are translated first ([`crate::upgrade`]).
+//! The grammar is in the data file `pacemaker.rules`. That one file covers the schemas
+//! pacemaker-3.0 to 3.10 and 4.0, and notes what each version added or removed. Schema 3.10 is
+//! treated like 3.9, and 4.0 like 3.9 without the features that 4.0 removed. A CIB of an older
+//! schema is translated first ([`crate::upgrade`]).
 //!
 //! After an error, the check continues as if the mistake had been corrected. So each mistake is
 //! reported once. Like Pacemaker, we do not check the content of `status`.
@@ -14,7 +15,7 @@ mod types;
 use crate::format;
 use crate::xml::{Document, Element};
 use grammar::Grammar;
-use pattern::{ANY_CONTENT, NOT_ALLOWED, NameId, Pattern, PatternId, RuleId};
+use pattern::{ANY_CONTENT, GrammarRuleId, NOT_ALLOWED, NameId, Pattern, PatternId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::OnceLock;
@@ -22,7 +23,7 @@ use tierce_remedy::Tierce;
 
 /// A Pacemaker schema version, as declared in `validate-with`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Schema {
+pub struct SchemaVersion {
     major: u32,
     minor: u32,
 }
@@ -32,11 +33,11 @@ pub struct Schema {
 pub enum SchemaError {
     #[error("the root element is <{0}>, not <cib>: this is not a CIB")]
     NotACib(String),
-    #[error("the <cib> has no validate-with: add validate-with=\"{}\"", Schema::NEWEST_V3)]
+    #[error("the <cib> has no validate-with: add validate-with=\"{}\"", SchemaVersion::NEWEST_V3)]
     Undeclared,
     #[error(
         "validate-with=\"none\" turns the check off: write validate-with=\"{}\"",
-        Schema::NEWEST_V3
+        SchemaVersion::NEWEST_V3
     )]
     ValidationDisabled,
     #[error(
@@ -46,7 +47,7 @@ pub enum SchemaError {
     TooOld(String),
     #[error(
         "schema {0} is not known: the newest supported schema is {newest}",
-        newest = Schema::NEWEST
+        newest = SchemaVersion::NEWEST
     )]
     Unknown(String),
 }
@@ -65,7 +66,7 @@ pub struct Problem {
     /// Counts from 1. Zero if the element was not parsed from text.
     pub line: u32,
     /// A label such as `<primitive id="db">`.
-    pub element: String,
+    pub element_label: String,
     pub message: String,
     /// The allowed values or a suggested fix. May be empty.
     pub hint: String,
@@ -86,7 +87,7 @@ pub enum ProblemKind {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let warning = if self.severity == Severity::Warning { "warning: " } else { "" };
-        write!(f, "line {}: {warning}{}: {}", self.line, self.element, self.message)?;
+        write!(f, "line {}: {warning}{}: {}", self.line, self.element_label, self.message)?;
         if !self.hint.is_empty() {
             write!(f, " ({})", self.hint)?;
         }
@@ -102,7 +103,7 @@ impl Problem {
     ) -> Problem {
         Problem {
             line: element.line(),
-            element: format::element_label(element),
+            element_label: format::element_label(element),
             message: message.into(),
             hint: hint.into(),
             severity: Severity::Error,
@@ -111,24 +112,24 @@ impl Problem {
     }
 }
 
-impl fmt::Display for Schema {
+impl fmt::Display for SchemaVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "pacemaker-{}.{}", self.major, self.minor)
     }
 }
 
-impl Schema {
+impl SchemaVersion {
     /// Older schemas must be upgraded before they can be validated.
-    pub const OLDEST: Schema = Schema { major: 3, minor: 0 };
-    pub const NEWEST_V3: Schema = Schema { major: 3, minor: 10 };
-    pub const NEWEST: Schema = Schema { major: 4, minor: 0 };
+    pub const OLDEST_VALIDATABLE: SchemaVersion = SchemaVersion { major: 3, minor: 0 };
+    pub const NEWEST_V3: SchemaVersion = SchemaVersion { major: 3, minor: 10 };
+    pub const NEWEST: SchemaVersion = SchemaVersion { major: 4, minor: 0 };
 
     /// Parses a name such as "pacemaker-3.7".
     ///
     /// # Errors
     ///
     /// Fails if the schema is older than 3.0 or unknown.
-    pub fn from_name(name: &str) -> Result<Schema, SchemaError> {
+    pub fn from_name(name: &str) -> Result<SchemaVersion, SchemaError> {
         if name == "transitional-0.6" {
             return Err(SchemaError::TooOld(name.to_owned()));
         }
@@ -138,7 +139,7 @@ impl Schema {
             .and_then(|version| version.split_once('.'))
             .ok_or_else(unknown)?;
         let parse_number = |text: &str| text.parse::<u32>().map_err(|_| unknown());
-        let schema = Schema { major: parse_number(major)?, minor: parse_number(minor)? };
+        let schema = SchemaVersion { major: parse_number(major)?, minor: parse_number(minor)? };
         match (schema.major, schema.minor) {
             (0..=2, _) => Err(SchemaError::TooOld(name.to_owned())),
             (3, 0..=10) | (4, 0) => Ok(schema),
@@ -147,8 +148,9 @@ impl Schema {
     }
 
     /// Yields the oldest schema first.
-    pub fn all_v3() -> impl Iterator<Item = Schema> {
-        (Self::OLDEST.minor..=Self::NEWEST_V3.minor).map(|minor| Schema { major: 3, minor })
+    pub fn all_v3() -> impl Iterator<Item = SchemaVersion> {
+        (Self::OLDEST_VALIDATABLE.minor..=Self::NEWEST_V3.minor)
+            .map(|minor| SchemaVersion { major: 3, minor })
     }
 
     /// Reads the root's `validate-with` attribute.
@@ -156,7 +158,7 @@ impl Schema {
     /// # Errors
     ///
     /// Fails if the root is not `cib`, or if the attribute is missing, "none", too old or unknown.
-    pub fn from_document(doc: &Document) -> Result<Schema, SchemaError> {
+    pub fn from_document(doc: &Document) -> Result<SchemaVersion, SchemaError> {
         let root = doc.root();
         if root.name() != "cib" {
             return Err(SchemaError::NotACib(root.name().to_owned()));
@@ -164,12 +166,12 @@ impl Schema {
         match root.attr("validate-with").map(str::trim) {
             None => Err(SchemaError::Undeclared),
             Some("none") => Err(SchemaError::ValidationDisabled),
-            Some(name) => Schema::from_name(name),
+            Some(name) => SchemaVersion::from_name(name),
         }
     }
 
     fn grammar(self) -> Grammar {
-        static GRAMMAR_CACHE: OnceLock<std::sync::Mutex<BTreeMap<Schema, Grammar>>> =
+        static GRAMMAR_CACHE: OnceLock<std::sync::Mutex<BTreeMap<SchemaVersion, Grammar>>> =
             OnceLock::new();
         let cache = GRAMMAR_CACHE.get_or_init(std::sync::Mutex::default);
         let mut cache = cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -182,7 +184,7 @@ impl Schema {
         let mut validator = Validator {
             grammar: self.grammar(),
             elements_by_id: BTreeMap::new(),
-            references: Vec::new(),
+            unchecked_references: Vec::new(),
             problems: Vec::new(),
         };
         let root = doc.root();
@@ -206,7 +208,7 @@ impl Schema {
 /// # Errors
 ///
 /// Returns the validation problems if no 3.x schema accepts the result.
-pub fn upgrade(doc: &Document) -> Result<Document, Vec<Problem>> {
+pub fn upgrade_ignoring_warnings(doc: &Document) -> Result<Document, Vec<Problem>> {
     crate::upgrade::upgrade(doc).map(|upgraded| upgraded.doc)
 }
 
@@ -220,7 +222,7 @@ struct Validator<'a> {
     grammar: Grammar,
     elements_by_id: BTreeMap<&'a str, Element<'a>>,
     /// Checked after the traversal, when all ids are known.
-    references: Vec<IdReference<'a>>,
+    unchecked_references: Vec<IdReference<'a>>,
     problems: Vec<Problem>,
 }
 
@@ -234,13 +236,14 @@ impl<'a> Validator<'a> {
         self.problems.push(Problem::new(element, message, hint));
     }
 
-    /// Does not recurse. Instead, each child that the schema knows is pushed onto `stack` with its
-    /// grammar rule.
+    /// Validates the element's attributes and the sequence of its children. Each child that the
+    /// schema knows is pushed onto `stack` with its grammar rule, so that the caller validates it
+    /// without recursion.
     fn validate_element(
         &mut self,
         element: Element<'a>,
-        rule: RuleId,
-        stack: &mut Vec<(Element<'a>, RuleId)>,
+        rule: GrammarRuleId,
+        stack: &mut Vec<(Element<'a>, GrammarRuleId)>,
     ) {
         let full_pattern = self.grammar.rule_patterns[rule as usize];
         if full_pattern == ANY_CONTENT {
@@ -278,7 +281,7 @@ impl<'a> Validator<'a> {
                 self.report_unknown_attribute(element, name, full_pattern);
             }
         }
-        let content = self.grammar.arena.close_start_tag(remaining, false);
+        let content = self.grammar.arena.derive_by_start_tag_end(remaining, false);
         if content != NOT_ALLOWED {
             return content;
         }
@@ -286,12 +289,12 @@ impl<'a> Validator<'a> {
         let missing: Vec<String> = self
             .grammar
             .arena
-            .describe_required(remaining)
+            .describe_required_content(remaining)
             .into_iter()
             .filter(is_attribute)
             .collect();
         self.add_error(element, format!("{} is missing", missing.join(", ")), "add it");
-        self.grammar.arena.close_start_tag(remaining, true)
+        self.grammar.arena.derive_by_start_tag_end(remaining, true)
     }
 
     fn declares_attribute(&self, content: PatternId, name_id: NameId) -> bool {
@@ -315,7 +318,7 @@ impl<'a> Validator<'a> {
             }
         }
         let hint = format::did_you_mean(name, &known)
-            .unwrap_or_else(|| format!("known attributes: {}", format::comma_list(&known)));
+            .unwrap_or_else(|| format!("known attributes: {}", format::join_with_commas(&known)));
         self.add_error(element, format!("unknown attribute {name}"), hint);
     }
 
@@ -342,7 +345,8 @@ impl<'a> Validator<'a> {
         self.add_error(element, message, format!("allowed: {}", allowed_types.join(", or ")));
     }
 
-    /// Records an id and reports a duplicate, or records a reference to an id.
+    /// If the attribute is an id, stores it and reports an error if it is a duplicate. If the
+    /// attribute refers to an id, queues it for `validate_references`.
     fn record_id_or_reference(
         &mut self,
         element: Element<'a>,
@@ -360,7 +364,7 @@ impl<'a> Validator<'a> {
         let (is_id, is_reference) =
             (kind == Some(&types::ValueType::Id), kind == Some(&types::ValueType::IdRef));
         if is_reference {
-            self.references.push(IdReference {
+            self.unchecked_references.push(IdReference {
                 element,
                 attribute: name_id,
                 target_id: value.trim(),
@@ -373,7 +377,7 @@ impl<'a> Validator<'a> {
     }
 
     fn validate_references(&mut self) {
-        let references = std::mem::take(&mut self.references);
+        let references = std::mem::take(&mut self.unchecked_references);
         for IdReference { element, attribute: name_id, target_id: value } in references {
             if self.elements_by_id.contains_key(value) {
                 continue;
@@ -395,7 +399,7 @@ impl<'a> Validator<'a> {
         element: Element<'a>,
         full_pattern: PatternId,
         mut remaining: PatternId,
-        stack: &mut Vec<(Element<'a>, RuleId)>,
+        stack: &mut Vec<(Element<'a>, GrammarRuleId)>,
     ) {
         let first = stack.len();
         for child in element.children() {
@@ -407,20 +411,26 @@ impl<'a> Validator<'a> {
             } else {
                 remaining = next;
             }
-            if let Some(rule) = self.child_rule(full_pattern, name_id) {
+            if let Some(rule) = self.grammar_rule_for_child(full_pattern, name_id) {
                 stack.push((child, rule));
             }
         }
-        // Check the first child first, so that the second of two equal ids gets the error.
+        // Reverse the children so that they are popped in document order. Of two elements with the
+        // same id, the later one then gets the error.
         stack[first..].reverse();
         if !self.grammar.arena.is_nullable(remaining) {
-            let missing = self.grammar.arena.describe_required(remaining).join(", ");
+            let missing = self.grammar.arena.describe_required_content(remaining).join(", ");
             self.add_error(element, format!("child {missing} is missing"), "add it");
         }
     }
 
-    /// Within one parent, a child's name determines its rule.
-    fn child_rule(&self, full_pattern: PatternId, name_id: Option<NameId>) -> Option<RuleId> {
+    /// Returns the grammar rule for a child with this name. The first match is enough, because all
+    /// children of one name in one parent share a rule.
+    fn grammar_rule_for_child(
+        &self,
+        full_pattern: PatternId,
+        name_id: Option<NameId>,
+    ) -> Option<GrammarRuleId> {
         let name_id = name_id?;
         self.grammar.arena.leaf_patterns(full_pattern).iter().find_map(|part| match part {
             Pattern::Child { name, rule } if *name == name_id => Some(*rule),
@@ -454,7 +464,7 @@ impl<'a> Validator<'a> {
             let rest = if still_allowed.is_empty() {
                 "nothing more".to_owned()
             } else {
-                format::comma_list(&still_allowed)
+                format::join_with_commas(&still_allowed)
             };
             (format!("one <{name}> too many in {parent_label}"), format!("still allowed: {rest}"))
         } else {
@@ -462,7 +472,7 @@ impl<'a> Validator<'a> {
                 if declared.is_empty() {
                     "no children are allowed".to_owned()
                 } else {
-                    format!("allowed children: {}", format::comma_list(&declared))
+                    format!("allowed children: {}", format::join_with_commas(&declared))
                 }
             });
             (format!("<{name}> is not allowed in {parent_label}"), hint)

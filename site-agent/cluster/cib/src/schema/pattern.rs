@@ -12,13 +12,13 @@ use std::collections::HashMap;
 pub(super) type PatternId = u32;
 /// An interned element or attribute name.
 pub(super) type NameId = u32;
-pub(super) type RuleId = u32;
+pub(super) type GrammarRuleId = u32;
 pub(super) type ValueTypeId = u32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pattern {
     Empty,
-    /// Matches nothing. This is the derivative by any invalid input.
+    /// Matches nothing. This pattern remains after an attribute or a child that is not allowed.
     NotAllowed,
     /// Matches any attributes and children, without validating them.
     AnyContent,
@@ -28,7 +28,7 @@ pub(super) enum Pattern {
     },
     Child {
         name: NameId,
-        rule: RuleId,
+        rule: GrammarRuleId,
     },
     Choice(PatternId, PatternId),
     Sequence(PatternId, PatternId),
@@ -45,7 +45,7 @@ pub(super) const ANY_CONTENT: PatternId = 2;
 #[derive(Clone, Debug)]
 pub(super) struct PatternArena {
     patterns: Vec<Pattern>,
-    nullable: Vec<bool>,
+    nullable_by_pattern: Vec<bool>,
     pattern_ids: HashMap<Pattern, PatternId>,
     names: Vec<String>,
     name_ids: HashMap<String, NameId>,
@@ -57,7 +57,7 @@ impl PatternArena {
     pub(super) fn new() -> PatternArena {
         let mut arena = PatternArena {
             patterns: Vec::new(),
-            nullable: Vec::new(),
+            nullable_by_pattern: Vec::new(),
             pattern_ids: HashMap::new(),
             names: Vec::new(),
             name_ids: HashMap::new(),
@@ -103,7 +103,7 @@ impl PatternArena {
         };
         let id = self.patterns.len() as PatternId;
         self.patterns.push(pattern);
-        self.nullable.push(nullable);
+        self.nullable_by_pattern.push(nullable);
         self.pattern_ids.insert(pattern, id);
         id
     }
@@ -114,7 +114,7 @@ impl PatternArena {
 
     /// A nullable pattern matches empty content.
     pub(super) fn is_nullable(&self, id: PatternId) -> bool {
-        self.nullable[id as usize]
+        self.nullable_by_pattern[id as usize]
     }
 
     pub(super) fn choice(&mut self, a: PatternId, b: PatternId) -> PatternId {
@@ -189,33 +189,37 @@ impl PatternArena {
 
     /// Returns the pattern that remains after the last attribute. With `ignore_missing`, required
     /// attributes are treated as present.
-    pub(super) fn close_start_tag(&mut self, id: PatternId, ignore_missing: bool) -> PatternId {
+    pub(super) fn derive_by_start_tag_end(
+        &mut self,
+        id: PatternId,
+        ignore_missing: bool,
+    ) -> PatternId {
         match self.get(id) {
             Pattern::Attr { .. } if ignore_missing => EMPTY,
             Pattern::Attr { .. } => NOT_ALLOWED,
             Pattern::Choice(a, b) => {
                 let (a, b) = (
-                    self.close_start_tag(a, ignore_missing),
-                    self.close_start_tag(b, ignore_missing),
+                    self.derive_by_start_tag_end(a, ignore_missing),
+                    self.derive_by_start_tag_end(b, ignore_missing),
                 );
                 self.choice(a, b)
             }
             Pattern::Sequence(a, b) => {
                 let (a, b) = (
-                    self.close_start_tag(a, ignore_missing),
-                    self.close_start_tag(b, ignore_missing),
+                    self.derive_by_start_tag_end(a, ignore_missing),
+                    self.derive_by_start_tag_end(b, ignore_missing),
                 );
                 self.sequence(a, b)
             }
             Pattern::Interleave(a, b) => {
                 let (a, b) = (
-                    self.close_start_tag(a, ignore_missing),
-                    self.close_start_tag(b, ignore_missing),
+                    self.derive_by_start_tag_end(a, ignore_missing),
+                    self.derive_by_start_tag_end(b, ignore_missing),
                 );
                 self.interleave(a, b)
             }
             Pattern::OneOrMore(a) => {
-                let a = self.close_start_tag(a, ignore_missing);
+                let a = self.derive_by_start_tag_end(a, ignore_missing);
                 self.one_or_more(a)
             }
             _ => id,
@@ -279,25 +283,26 @@ impl PatternArena {
         leaves
     }
 
-    /// Describes what is still required. Alternatives are joined by "or".
-    pub(super) fn describe_required(&self, id: PatternId) -> Vec<String> {
+    /// Names the attributes and children that the pattern requires, for an error message.
+    /// Alternatives are joined by "or".
+    pub(super) fn describe_required_content(&self, id: PatternId) -> Vec<String> {
         match self.get(id) {
             Pattern::Attr { name, .. } => vec![format!("attribute {}", self.resolve_name(name))],
             Pattern::Child { name, .. } => vec![format!("<{}>", self.resolve_name(name))],
             Pattern::Sequence(a, b) | Pattern::Interleave(a, b) => {
-                let mut both = self.describe_required(a);
-                both.extend(self.describe_required(b));
+                let mut both = self.describe_required_content(a);
+                both.extend(self.describe_required_content(b));
                 both.dedup();
                 both
             }
             Pattern::Choice(a, b) if !self.is_nullable(id) => {
                 let (a, b) = (
-                    self.describe_required(a).join(" and "),
-                    self.describe_required(b).join(" and "),
+                    self.describe_required_content(a).join(" and "),
+                    self.describe_required_content(b).join(" and "),
                 );
                 vec![if a == b { a } else { format!("{a} or {b}") }]
             }
-            Pattern::OneOrMore(a) => self.describe_required(a),
+            Pattern::OneOrMore(a) => self.describe_required_content(a),
             _ => Vec::new(),
         }
     }

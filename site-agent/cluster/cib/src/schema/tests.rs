@@ -15,7 +15,7 @@ fn cib_xml(schema_name: &str, resources: &str, constraints: &str) -> String {
 
 fn validation_messages(schema_name: &str, resources: &str, constraints: &str) -> Vec<String> {
     let doc = Document::parse(cib_xml(schema_name, resources, constraints)).unwrap();
-    let schema = Schema::from_document(&doc).unwrap();
+    let schema = SchemaVersion::from_document(&doc).unwrap();
     schema.validate(&doc).iter().map(ToString::to_string).collect()
 }
 
@@ -107,11 +107,11 @@ fn schema_4_accepts_formerly_reserved_names() {
 fn unsupported_schema_declarations_are_refused() {
     let declared = |schema_name: &str| {
         let doc = Document::parse(cib_xml(schema_name, "", "")).unwrap();
-        Schema::from_document(&doc).map_err(|error| error.to_string())
+        SchemaVersion::from_document(&doc).map_err(|error| error.to_string())
     };
     assert!(declared("pacemaker-2.10").unwrap_err().contains("tierce cib upgrade"));
     assert!(declared("pacemaker-5.0").unwrap_err().contains("pacemaker-4.0"));
     assert!(declared("none").unwrap_err().contains("turns the check off"));
     let doc = Document::parse("<cibb/>").unwrap();
-    assert_eq!(Schema::from_document(&doc), Err(SchemaError::NotACib("cibb".to_owned())));
+    assert_eq!(SchemaVersion::from_document(&doc), Err(SchemaError::NotACib("cibb".to_owned())));
 }

@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ValueType {
     Text,
-    /// A name that no other element has: letters, digits, `_`, `-`, `.`,
-    /// not beginning with a digit.
+    /// An id that is unique in the document. It consists of letters, digits, `_`, `-` and `.`, and
+    /// begins with a letter or `_`.
     Id,
     /// The id of another element.
     IdRef,
@@ -15,7 +15,7 @@ pub(super) enum ValueType {
     PositiveInteger,
     Boolean,
     Score,
-    /// Digits and hyphens.
+    /// A range such as `80-90`. Any non-empty string of digits and hyphens is accepted.
     PortRange,
     /// Comma-separated names of fence devices.
     DeviceList,

@@ -13,9 +13,9 @@ pub(super) fn translate_acls(old: &Document) -> Document {
     let parent = acls.node_id();
     for user in acls.children_named("acl_user") {
         let before = Some(user.node_id());
-        let target = copy_renamed(&mut doc, parent, before, user, "acl_target");
+        let target = insert_renamed_copy(&mut doc, parent, before, user, "acl_target");
         for role in user.children_named("role_ref") {
-            copy_renamed(&mut doc, target, None, role, "role");
+            insert_renamed_copy(&mut doc, target, None, role, "role");
         }
         if legacy_permissions(user).next().is_some() {
             let name = format!("auto-{}", user.id().unwrap_or_default());
@@ -24,14 +24,14 @@ pub(super) fn translate_acls(old: &Document) -> Document {
             let role = doc.insert_element(parent, before, "acl_role");
             doc.set_attr(role, "id", &name);
             for legacy in legacy_permissions(user) {
-                add_permission(&mut doc, role, None, legacy);
+                add_translated_permission(&mut doc, role, None, legacy);
             }
         }
         doc.remove(user.node_id());
     }
     for role in acls.children_named("acl_role") {
         for legacy in legacy_permissions(role) {
-            add_permission(&mut doc, role.node_id(), Some(legacy.node_id()), legacy);
+            add_translated_permission(&mut doc, role.node_id(), Some(legacy.node_id()), legacy);
             doc.remove(legacy.node_id());
         }
     }
@@ -43,7 +43,7 @@ fn legacy_permissions(parent: Element<'_>) -> impl Iterator<Item = Element<'_>> 
 }
 
 /// Copies only the attributes, not the children.
-fn copy_renamed(
+fn insert_renamed_copy(
     doc: &mut Document,
     parent: NodeId,
     before: Option<NodeId>,
@@ -57,7 +57,12 @@ fn copy_renamed(
     copy
 }
 
-fn add_permission(doc: &mut Document, role: NodeId, before: Option<NodeId>, legacy: Element<'_>) {
+fn add_translated_permission(
+    doc: &mut Document,
+    role: NodeId,
+    before: Option<NodeId>,
+    legacy: Element<'_>,
+) {
     let permission = doc.insert_element(role, before, "acl_permission");
     let mut set = |name: &str, value: Option<&str>| {
         if let Some(value) = value {

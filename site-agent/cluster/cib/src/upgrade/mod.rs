@@ -5,7 +5,8 @@
 //! the ids of new elements, so either tool can upgrade a file. `tests/oracle/upgrade.rs` compares
 //! it with `cibadmin --upgrade`.
 //!
-//! Whatever schema 3.0 accepts is left unchanged, because its meaning is the same there.
+//! A configuration that schema 3.0 already accepts keeps its content, because it has the same
+//! meaning there.
 
 mod acls;
 mod operations;
@@ -15,7 +16,7 @@ mod settings;
 
 pub use schema_v4::upgrade_to_v4;
 
-use crate::schema::{Problem, Schema, Severity};
+use crate::schema::{Problem, SchemaVersion, Severity};
 use crate::xml::{Document, Element, NodeId};
 
 #[derive(Clone, Debug)]
@@ -30,14 +31,15 @@ pub struct UpgradedCib {
 ///
 /// # Errors
 ///
-/// If no 3.x schema accepts the result, returns the shortest list of validation problems.
+/// Fails if no 3.x schema accepts the result. The error holds the validation problems of the
+/// attempt that had the fewest.
 pub fn upgrade(doc: &Document) -> Result<UpgradedCib, Vec<Problem>> {
     let acls_only = UpgradedCib { doc: acls::translate_acls(doc), warnings: Vec::new() };
     let renamed = settings::translate_settings(&acls_only.doc);
     let mut candidates = [acls_only, renamed];
     let mut fewest_problems: Option<Vec<Problem>> = None;
     // Try every 3.x schema, because a hand-edited file may use newer features than it declares.
-    for schema in Schema::all_v3() {
+    for schema in SchemaVersion::all_v3() {
         for index in 0..candidates.len() {
             let doc = &mut candidates[index].doc;
             let root = doc.root().node_id();
@@ -77,7 +79,8 @@ fn add_nvpair(doc: &mut Document, set: NodeId, id: &str, name: &str, value: &str
     }
 }
 
-/// Keeps a set with an `id-ref`, whose content is elsewhere.
+/// Removes each of `sets` that has no child elements. A set with an `id-ref` is kept, because its
+/// content is in the set that it refers to.
 fn remove_empty_sets(doc: &mut Document, sets: &[NodeId]) {
     for set in sets {
         let element = doc.element(*set);

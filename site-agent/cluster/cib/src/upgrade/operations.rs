@@ -8,8 +8,8 @@ use crate::xml::{Document, Element, NodeId};
 /// The cluster reads these settings, not the agent, so they move to `meta_attributes`.
 const OP_META_ATTRIBUTES: [&str; 7] =
     ["interval-origin", "start-delay", "enabled", "on-fail", "record-pending", "role", "timeout"];
-/// `requires` had an effect only on these operations.
-const STARTING_OPERATIONS: [&str; 2] = ["start", "promote"];
+/// Before schema 3, any operation could set `requires`, but it took effect only on these.
+const OPS_HONORING_REQUIRES: [&str; 2] = ["start", "promote"];
 
 pub(super) fn translate_operations(doc: &mut Document, resource: Element<'_>) {
     let operations = resource.children_named("operations");
@@ -70,7 +70,7 @@ fn get_or_create_meta_set(doc: &mut Document, op: Element<'_>) -> NodeId {
 /// attribute takes precedence over `meta_attributes`, and those over `instance_attributes`.
 fn move_requires_to_resource(doc: &mut Document, resource: Element<'_>, ops: &[Element<'_>]) {
     let is_starting =
-        |op: &Element<'_>| STARTING_OPERATIONS.contains(&op.attr("name").unwrap_or_default());
+        |op: &Element<'_>| OPS_HONORING_REQUIRES.contains(&op.attr("name").unwrap_or_default());
     let in_sets = |name: &'static str| {
         let sets =
             ops.iter().flat_map(move |op| unconditional_sets(*op, name).map(move |set| (*op, set)));

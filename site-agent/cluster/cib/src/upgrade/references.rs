@@ -6,15 +6,17 @@ use crate::ids::IdIndex;
 use crate::xml::{Document, Element, NodeId};
 use std::collections::BTreeSet;
 
-const SET_ELEMENTS: [&str; 3] = ["cluster_property_set", "instance_attributes", "meta_attributes"];
+const NVPAIR_SET_ELEMENTS: [&str; 3] =
+    ["cluster_property_set", "instance_attributes", "meta_attributes"];
 
 /// A copy of a set that has replaced an `id-ref` to that set.
 pub(super) struct InlinedSet {
     copy: NodeId,
-    source: NodeId,
+    referenced_set: NodeId,
 }
 
-/// Each copy and its descendants get new, unique ids.
+/// Replaces each `id-ref` to a set with a copy of that set. The copy and its descendants get new
+/// ids, because ids must be unique.
 pub(super) fn inline_references(old: &Document) -> (Document, Vec<InlinedSet>) {
     let mut doc = old.clone();
     let ids = IdIndex::new(old);
@@ -22,7 +24,7 @@ pub(super) fn inline_references(old: &Document) -> (Document, Vec<InlinedSet>) {
     let mut inlined = Vec::new();
     for element in super::configuration_section(old).into_iter().flat_map(Element::descendants) {
         let is_reference =
-            SET_ELEMENTS.contains(&element.name()) && element.attr("id-ref").is_some();
+            NVPAIR_SET_ELEMENTS.contains(&element.name()) && element.attr("id-ref").is_some();
         let Some(set) = ids.resolve_ref(element).filter(|_| is_reference) else { continue };
         let Some(parent) = element.parent() else { continue };
         let copy = doc.insert_copy(parent.node_id(), Some(element.node_id()), set);
@@ -43,14 +45,15 @@ pub(super) fn inline_references(old: &Document) -> (Document, Vec<InlinedSet>) {
         for (node, id) in descendant_ids {
             doc.set_attr(node, "id", &id);
         }
-        inlined.push(InlinedSet { copy, source: set.node_id() });
+        inlined.push(InlinedSet { copy, referenced_set: set.node_id() });
     }
     (doc, inlined)
 }
 
-/// Turns each copy that still equals its set back into a reference.
+/// Turns an inlined copy back into an `id-ref` if, after the translation, it still equals the set
+/// that it was copied from.
 pub(super) fn restore_references(doc: &mut Document, inlined: &[InlinedSet], original: &Document) {
-    for InlinedSet { copy, source } in inlined {
+    for InlinedSet { copy, referenced_set: source } in inlined {
         let (element, set) = (doc.element(*copy), doc.element(*source));
         let Some(parent) = element.parent().map(Element::node_id) else { continue };
         if set.parent().is_none() || !equal_ignoring_ids(element, set) {

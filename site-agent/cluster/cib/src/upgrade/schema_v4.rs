@@ -29,7 +29,9 @@ pub fn upgrade_to_v4(old: &Document) -> UpgradedCib {
             "rsc_location" => translator.translate_location(element),
             "rsc_colocation" | "rsc_order" => translator.drop_lifetime(element),
             "nvpair" => translator.translate_nvpair(element),
-            "node" if element.attr("type") == Some("ping") => translator.convert_ping_node(element),
+            "node" if element.attr("type") == Some("ping") => {
+                translator.convert_ping_node_to_banned_member(element);
+            }
             "date_spec" | "duration" => drop(translator.doc.remove_attr(element.node_id(), "moon")),
             _ if element.attr("masters").is_some() => {
                 translator.doc.remove_attr(element.node_id(), "masters");
@@ -51,7 +53,7 @@ struct V4Translator<'a> {
 impl<'a> V4Translator<'a> {
     /// Inserts an element called `name` before `old`, with the same attributes. The caller removes
     /// `old`.
-    fn insert_replacement(&mut self, old: Element<'a>, name: &str) -> Option<NodeId> {
+    fn insert_replacement_element(&mut self, old: Element<'a>, name: &str) -> Option<NodeId> {
         // Look the parent up in the new document, because it may have been replaced already.
         let parent = self.doc.element(old.node_id()).parent()?.node_id();
         let new = self.doc.insert_element(parent, Some(old.node_id()), name);
@@ -62,7 +64,7 @@ impl<'a> V4Translator<'a> {
     }
 
     fn convert_master_to_clone(&mut self, master: Element<'a>) {
-        let Some(clone) = self.insert_replacement(master, "clone") else { return };
+        let Some(clone) = self.insert_replacement_element(master, "clone") else { return };
         let id = master.id().unwrap_or_default();
         let set = self.doc.append_element(clone, "meta_attributes");
         let name = format!("{GENERATED_ID_PREFIX}-promotable-legacy-{id}-meta_attributes");
@@ -102,8 +104,9 @@ impl<'a> V4Translator<'a> {
         }
     }
 
-    /// A ping node becomes a member on which nothing may run.
-    fn convert_ping_node(&mut self, node: Element<'a>) {
+    /// Schema 4.0 has no node type `ping`. A member that is banned for all resources has the same
+    /// effect.
+    fn convert_ping_node_to_banned_member(&mut self, node: Element<'a>) {
         self.doc.set_attr(node.node_id(), "type", "member");
         let section =
             configuration_section(node.document()).and_then(|part| part.child("constraints"));
@@ -143,17 +146,17 @@ impl<'a> V4Translator<'a> {
             return;
         }
         for n in 0..rules.len().max(1) {
-            let Some(new) = self.insert_replacement(old, "rsc_location") else { return };
+            let Some(new) = self.insert_replacement_element(old, "rsc_location") else { return };
             let mut id = old.id().unwrap_or_default().to_owned();
             if rules.len() > 1 {
                 id = format!("{GENERATED_ID_PREFIX}-{id}-{}", n + 1);
                 self.doc.set_attr(new, "id", &id);
             }
             for set in old.children_named("resource_set") {
-                self.move_or_reference(set, new, n == 0);
+                self.move_or_add_id_ref(set, new, n == 0);
             }
             let Some(lifetime) = lifetime else {
-                self.move_or_reference(rules[n], new, true);
+                self.move_or_add_id_ref(rules[n], new, true);
                 continue;
             };
             let and_rule = self.create_rule(
@@ -169,9 +172,9 @@ impl<'a> V4Translator<'a> {
                             self.doc.set_attr(and_rule, name, value);
                         }
                     }
-                    self.move_or_reference(*rule, and_rule, true);
+                    self.move_or_add_id_ref(*rule, and_rule, true);
                 }
-                None => self.convert_node_to_rule(old, &id, new, and_rule),
+                None => self.convert_node_score_to_rule(old, &id, new, and_rule),
             }
             let lifetime_rules: Vec<Element<'a>> = lifetime.children_named("rule").collect();
             let lifetime_parent = if lifetime_rules.len() > 1 {
@@ -184,14 +187,20 @@ impl<'a> V4Translator<'a> {
                 and_rule
             };
             for lifetime_rule in lifetime_rules {
-                self.move_or_reference(lifetime_rule, lifetime_parent, n == 0);
+                self.move_or_add_id_ref(lifetime_rule, lifetime_parent, n == 0);
             }
         }
         self.doc.remove(old.node_id());
     }
 
     /// Replaces a location's `node` and `score` attributes with an equivalent `#uname` rule.
-    fn convert_node_to_rule(&mut self, old: Element<'a>, id: &str, new: NodeId, and_rule: NodeId) {
+    fn convert_node_score_to_rule(
+        &mut self,
+        old: Element<'a>,
+        id: &str,
+        new: NodeId,
+        and_rule: NodeId,
+    ) {
         let name = format!("{GENERATED_ID_PREFIX}-{id}-node-score-rule");
         let rule = self.create_rule(and_rule, &name, "and");
         self.doc.set_attr(and_rule, "score", old.attr("score").unwrap_or("INFINITY"));
@@ -215,8 +224,9 @@ impl<'a> V4Translator<'a> {
         rule
     }
 
-    /// Moves an element, or refers to it if it has already been moved.
-    fn move_or_reference(&mut self, element: Element<'a>, parent: NodeId, is_first_use: bool) {
+    /// Moves `element` under `parent` on its first use. Later uses get an `id-ref` to it, because a
+    /// copy would repeat its id.
+    fn move_or_add_id_ref(&mut self, element: Element<'a>, parent: NodeId, is_first_use: bool) {
         if is_first_use {
             return self.doc.move_node(element.node_id(), parent, None);
         }

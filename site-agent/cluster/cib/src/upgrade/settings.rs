@@ -10,7 +10,7 @@ use crate::xml::{Document, Element, NodeId};
 
 /// The schema 3 equivalent of an obsolete `nvpair`.
 #[derive(Clone, Copy)]
-enum Replacement {
+enum SettingReplacement {
     /// The setting has no equivalent. The text is a hint for the operator.
     Removed(&'static str),
     Renamed(&'static str),
@@ -26,29 +26,35 @@ enum Replacement {
 enum ValueFilter {
     Any,
     OneOf(&'static [&'static str]),
-    /// Matches a value that starts with this prefix and is not a comma-separated list, such as
-    /// `port:uuid`. The translation strips the prefix.
-    MappingPrefix(&'static str),
+    /// Matches a value that starts with this prefix and has no comma. The translation strips the
+    /// prefix, so `port:uuid` becomes `uuid`.
+    SingleEntryWithPrefix(&'static str),
 }
 
 #[derive(Clone, Copy)]
 struct UpgradeRule {
     old_name: &'static str,
-    filter: ValueFilter,
-    replacement: Replacement,
+    value_filter: ValueFilter,
+    replacement: SettingReplacement,
 }
 
 impl UpgradeRule {
-    const fn new(old_name: &'static str, filter: ValueFilter, replacement: Replacement) -> Self {
-        Self { old_name, filter, replacement }
+    const fn new(
+        old_name: &'static str,
+        filter: ValueFilter,
+        replacement: SettingReplacement,
+    ) -> Self {
+        Self { old_name, value_filter: filter, replacement }
     }
 }
 
-const MINUS_INFINITY: ValueFilter = ValueFilter::OneOf(&["-INFINITY"]);
-const USE_MIGRATION_THRESHOLD: Replacement =
-    Replacement::Removed("set migration-threshold in rsc_defaults");
-const USE_ALERTS: Replacement = Replacement::Removed("write an <alert> instead");
-const TARGET_ROLE_STOPPED: Replacement = Replacement::NameAndValue("target-role", "Stopped");
+const ONLY_MINUS_INFINITY: ValueFilter = ValueFilter::OneOf(&["-INFINITY"]);
+const REMOVE_AND_SUGGEST_MIGRATION_THRESHOLD: SettingReplacement =
+    SettingReplacement::Removed("set migration-threshold in rsc_defaults");
+const REMOVE_AND_SUGGEST_ALERTS: SettingReplacement =
+    SettingReplacement::Removed("write an <alert> instead");
+const REPLACE_WITH_TARGET_ROLE_STOPPED: SettingReplacement =
+    SettingReplacement::NameAndValue("target-role", "Stopped");
 
 /// The first matching rule applies.
 const CLUSTER_OPTION_RULES: &[UpgradeRule] = &[
@@ -61,186 +67,220 @@ const CLUSTER_OPTION_RULES: &[UpgradeRule] = &[
             "classic openais (with plugin)",
             "cman",
         ]),
-        Replacement::Removed("no action needed: only corosync is supported"),
+        SettingReplacement::Removed("no action needed: only corosync is supported"),
     ),
     UpgradeRule::new(
         "cluster_recheck_interval",
         ValueFilter::Any,
-        Replacement::Renamed("cluster-recheck-interval"),
+        SettingReplacement::Renamed("cluster-recheck-interval"),
     ),
-    UpgradeRule::new("dc_deadtime", ValueFilter::Any, Replacement::Renamed("dc-deadtime")),
+    UpgradeRule::new("dc_deadtime", ValueFilter::Any, SettingReplacement::Renamed("dc-deadtime")),
     UpgradeRule::new(
         "default-action-timeout",
         ValueFilter::Any,
-        Replacement::OperationDefault("timeout"),
+        SettingReplacement::OperationDefault("timeout"),
     ),
     UpgradeRule::new(
         "default_action_timeout",
         ValueFilter::Any,
-        Replacement::OperationDefault("timeout"),
+        SettingReplacement::OperationDefault("timeout"),
     ),
-    UpgradeRule::new("default-migration-threshold", ValueFilter::Any, USE_MIGRATION_THRESHOLD),
-    UpgradeRule::new("default_migration_threshold", ValueFilter::Any, USE_MIGRATION_THRESHOLD),
+    UpgradeRule::new(
+        "default-migration-threshold",
+        ValueFilter::Any,
+        REMOVE_AND_SUGGEST_MIGRATION_THRESHOLD,
+    ),
+    UpgradeRule::new(
+        "default_migration_threshold",
+        ValueFilter::Any,
+        REMOVE_AND_SUGGEST_MIGRATION_THRESHOLD,
+    ),
     UpgradeRule::new(
         "default-resource-stickiness",
         ValueFilter::Any,
-        Replacement::ResourceDefault("resource-stickiness", None),
+        SettingReplacement::ResourceDefault("resource-stickiness", None),
     ),
     UpgradeRule::new(
         "default_resource_stickiness",
         ValueFilter::Any,
-        Replacement::ResourceDefault("resource-stickiness", None),
+        SettingReplacement::ResourceDefault("resource-stickiness", None),
     ),
     UpgradeRule::new(
         "default-resource-failure-stickiness",
-        MINUS_INFINITY,
-        Replacement::ResourceDefault("migration-threshold", Some("1")),
+        ONLY_MINUS_INFINITY,
+        SettingReplacement::ResourceDefault("migration-threshold", Some("1")),
     ),
     UpgradeRule::new(
         "default-resource-failure-stickiness",
         ValueFilter::Any,
-        USE_MIGRATION_THRESHOLD,
+        REMOVE_AND_SUGGEST_MIGRATION_THRESHOLD,
     ),
     UpgradeRule::new(
         "default_resource_failure_stickiness",
-        MINUS_INFINITY,
-        Replacement::ResourceDefault("migration-threshold", Some("1")),
+        ONLY_MINUS_INFINITY,
+        SettingReplacement::ResourceDefault("migration-threshold", Some("1")),
     ),
     UpgradeRule::new(
         "default_resource_failure_stickiness",
         ValueFilter::Any,
-        USE_MIGRATION_THRESHOLD,
+        REMOVE_AND_SUGGEST_MIGRATION_THRESHOLD,
     ),
     UpgradeRule::new(
         "election_timeout",
         ValueFilter::Any,
-        Replacement::Renamed("election-timeout"),
+        SettingReplacement::Renamed("election-timeout"),
     ),
     UpgradeRule::new(
         "expected-quorum-votes",
         ValueFilter::Any,
-        Replacement::Removed("no action needed: membership counts the votes"),
+        SettingReplacement::Removed("no action needed: membership counts the votes"),
     ),
     UpgradeRule::new(
         "is-managed-default",
         ValueFilter::Any,
-        Replacement::ResourceDefault("is-managed", None),
+        SettingReplacement::ResourceDefault("is-managed", None),
     ),
     UpgradeRule::new(
         "is_managed_default",
         ValueFilter::Any,
-        Replacement::ResourceDefault("is-managed", None),
+        SettingReplacement::ResourceDefault("is-managed", None),
     ),
     UpgradeRule::new(
         "no_quorum_policy",
         ValueFilter::Any,
-        Replacement::Renamed("no-quorum-policy"),
+        SettingReplacement::Renamed("no-quorum-policy"),
     ),
-    UpgradeRule::new("notification-agent", ValueFilter::Any, USE_ALERTS),
-    UpgradeRule::new("notification-recipient", ValueFilter::Any, USE_ALERTS),
+    UpgradeRule::new("notification-agent", ValueFilter::Any, REMOVE_AND_SUGGEST_ALERTS),
+    UpgradeRule::new("notification-recipient", ValueFilter::Any, REMOVE_AND_SUGGEST_ALERTS),
     UpgradeRule::new(
         "remove_after_stop",
         ValueFilter::Any,
-        Replacement::Renamed("remove-after-stop"),
+        SettingReplacement::Renamed("remove-after-stop"),
     ),
     UpgradeRule::new(
         "shutdown_escalation",
         ValueFilter::Any,
-        Replacement::Renamed("shutdown-escalation"),
+        SettingReplacement::Renamed("shutdown-escalation"),
     ),
-    UpgradeRule::new("startup_fencing", ValueFilter::Any, Replacement::Renamed("startup-fencing")),
-    UpgradeRule::new("stonith_action", ValueFilter::Any, Replacement::Renamed("stonith-action")),
-    UpgradeRule::new("stonith_enabled", ValueFilter::Any, Replacement::Renamed("stonith-enabled")),
+    UpgradeRule::new(
+        "startup_fencing",
+        ValueFilter::Any,
+        SettingReplacement::Renamed("startup-fencing"),
+    ),
+    UpgradeRule::new(
+        "stonith_action",
+        ValueFilter::Any,
+        SettingReplacement::Renamed("stonith-action"),
+    ),
+    UpgradeRule::new(
+        "stonith_enabled",
+        ValueFilter::Any,
+        SettingReplacement::Renamed("stonith-enabled"),
+    ),
     UpgradeRule::new(
         "stop_orphan_actions",
         ValueFilter::Any,
-        Replacement::Renamed("stop-orphan-actions"),
+        SettingReplacement::Renamed("stop-orphan-actions"),
     ),
     UpgradeRule::new(
         "stop_orphan_resources",
         ValueFilter::Any,
-        Replacement::Renamed("stop-orphan-resources"),
+        SettingReplacement::Renamed("stop-orphan-resources"),
     ),
     UpgradeRule::new(
         "symmetric_cluster",
         ValueFilter::Any,
-        Replacement::Renamed("symmetric-cluster"),
+        SettingReplacement::Renamed("symmetric-cluster"),
     ),
     UpgradeRule::new(
         "transition_idle_timeout",
         ValueFilter::Any,
-        Replacement::Renamed("cluster-delay"),
+        SettingReplacement::Renamed("cluster-delay"),
     ),
 ];
 
 const FENCE_PARAMETER_RULES: &[UpgradeRule] = &[
     UpgradeRule::new(
         "pcmk_arg_map",
-        ValueFilter::MappingPrefix("port:"),
-        Replacement::Renamed("pcmk_host_argument"),
+        ValueFilter::SingleEntryWithPrefix("port:"),
+        SettingReplacement::Renamed("pcmk_host_argument"),
     ),
     UpgradeRule::new(
         "pcmk_arg_map",
         ValueFilter::Any,
-        Replacement::Removed("set pcmk_host_argument"),
+        SettingReplacement::Removed("set pcmk_host_argument"),
     ),
-    UpgradeRule::new("pcmk_list_cmd", ValueFilter::Any, Replacement::Renamed("pcmk_list_action")),
+    UpgradeRule::new(
+        "pcmk_list_cmd",
+        ValueFilter::Any,
+        SettingReplacement::Renamed("pcmk_list_action"),
+    ),
     UpgradeRule::new(
         "pcmk_monitor_cmd",
         ValueFilter::Any,
-        Replacement::Renamed("pcmk_monitor_action"),
+        SettingReplacement::Renamed("pcmk_monitor_action"),
     ),
-    UpgradeRule::new("pcmk_off_cmd", ValueFilter::Any, Replacement::Renamed("pcmk_off_action")),
-    UpgradeRule::new("pcmk_on_cmd", ValueFilter::Any, Replacement::Renamed("pcmk_on_action")),
+    UpgradeRule::new(
+        "pcmk_off_cmd",
+        ValueFilter::Any,
+        SettingReplacement::Renamed("pcmk_off_action"),
+    ),
+    UpgradeRule::new(
+        "pcmk_on_cmd",
+        ValueFilter::Any,
+        SettingReplacement::Renamed("pcmk_on_action"),
+    ),
     UpgradeRule::new(
         "pcmk_reboot_cmd",
         ValueFilter::Any,
-        Replacement::Renamed("pcmk_reboot_action"),
+        SettingReplacement::Renamed("pcmk_reboot_action"),
     ),
     UpgradeRule::new(
         "pcmk_status_cmd",
         ValueFilter::Any,
-        Replacement::Renamed("pcmk_status_action"),
+        SettingReplacement::Renamed("pcmk_status_action"),
     ),
 ];
 
 const META_ATTRIBUTE_RULES: &[UpgradeRule] = &[
-    UpgradeRule::new("isolation", ValueFilter::Any, TARGET_ROLE_STOPPED),
-    UpgradeRule::new("isolation-host", ValueFilter::Any, TARGET_ROLE_STOPPED),
-    UpgradeRule::new("isolation-instance", ValueFilter::Any, TARGET_ROLE_STOPPED),
-    UpgradeRule::new("isolation-wrapper", ValueFilter::Any, TARGET_ROLE_STOPPED),
+    UpgradeRule::new("isolation", ValueFilter::Any, REPLACE_WITH_TARGET_ROLE_STOPPED),
+    UpgradeRule::new("isolation-host", ValueFilter::Any, REPLACE_WITH_TARGET_ROLE_STOPPED),
+    UpgradeRule::new("isolation-instance", ValueFilter::Any, REPLACE_WITH_TARGET_ROLE_STOPPED),
+    UpgradeRule::new("isolation-wrapper", ValueFilter::Any, REPLACE_WITH_TARGET_ROLE_STOPPED),
     UpgradeRule::new(
         "resource-failure-stickiness",
-        MINUS_INFINITY,
-        Replacement::NameAndValue("migration-threshold", "1"),
+        ONLY_MINUS_INFINITY,
+        SettingReplacement::NameAndValue("migration-threshold", "1"),
     ),
     UpgradeRule::new(
         "resource-failure-stickiness",
         ValueFilter::Any,
-        Replacement::Removed("set migration-threshold"),
+        SettingReplacement::Removed("set migration-threshold"),
     ),
     UpgradeRule::new(
         "resource_failure_stickiness",
-        MINUS_INFINITY,
-        Replacement::NameAndValue("migration-threshold", "1"),
+        ONLY_MINUS_INFINITY,
+        SettingReplacement::NameAndValue("migration-threshold", "1"),
     ),
     UpgradeRule::new(
         "resource_failure_stickiness",
         ValueFilter::Any,
-        Replacement::Removed("set migration-threshold"),
+        SettingReplacement::Removed("set migration-threshold"),
     ),
 ];
 
-fn find_rule(rules: &[UpgradeRule], pair: Element<'_>) -> Option<UpgradeRule> {
+fn find_upgrade_rule(rules: &[UpgradeRule], pair: Element<'_>) -> Option<UpgradeRule> {
     let value = pair.attr("value").unwrap_or_default();
     let matches_value = |filter: ValueFilter| match filter {
         ValueFilter::Any => true,
         ValueFilter::OneOf(values) => values.contains(&value),
-        ValueFilter::MappingPrefix(prefix) => value.starts_with(prefix) && !value.contains(','),
+        ValueFilter::SingleEntryWithPrefix(prefix) => {
+            value.starts_with(prefix) && !value.contains(',')
+        }
     };
     rules
         .iter()
-        .find(|rule| pair.attr("name") == Some(rule.old_name) && matches_value(rule.filter))
+        .find(|rule| pair.attr("name") == Some(rule.old_name) && matches_value(rule.value_filter))
         .copied()
 }
 
@@ -279,21 +319,23 @@ impl SettingsTranslator {
     fn translate_pair(
         &mut self,
         pair: Element<'_>,
-        UpgradeRule { filter, replacement, .. }: UpgradeRule,
+        UpgradeRule { value_filter: filter, replacement, .. }: UpgradeRule,
     ) -> bool {
         let node = pair.node_id();
         let (name, value) = match replacement {
-            Replacement::Removed(hint) => {
+            SettingReplacement::Removed(hint) => {
                 self.drop_with_warning(pair, hint);
                 return false;
             }
-            Replacement::Renamed(name) | Replacement::OperationDefault(name) => (name, None),
-            Replacement::NameAndValue(name, value) => (name, Some(value)),
-            Replacement::ResourceDefault(name, value) => (name, value),
+            SettingReplacement::Renamed(name) | SettingReplacement::OperationDefault(name) => {
+                (name, None)
+            }
+            SettingReplacement::NameAndValue(name, value) => (name, Some(value)),
+            SettingReplacement::ResourceDefault(name, value) => (name, value),
         };
         self.doc.set_attr(node, "name", name);
         let stripped = match filter {
-            ValueFilter::MappingPrefix(prefix) => {
+            ValueFilter::SingleEntryWithPrefix(prefix) => {
                 pair.attr("value").and_then(|value| value.strip_prefix(prefix))
             }
             _ => None,
@@ -301,7 +343,10 @@ impl SettingsTranslator {
         if let Some(value) = value.or(stripped) {
             self.doc.set_attr(node, "value", value);
         }
-        !matches!(replacement, Replacement::OperationDefault(_) | Replacement::ResourceDefault(..))
+        !matches!(
+            replacement,
+            SettingReplacement::OperationDefault(_) | SettingReplacement::ResourceDefault(..)
+        )
     }
 
     fn drop_with_warning(&mut self, pair: Element<'_>, hint: &str) {
@@ -319,13 +364,13 @@ impl SettingsTranslator {
         // Skip sets with a rule, because a moved pair would lose its condition. Validation reports
         // their obsolete pairs.
         for pair in sets.iter().filter(|set| !has_rule(**set)).flat_map(|set| set.children()) {
-            let Some(rule) = find_rule(CLUSTER_OPTION_RULES, pair) else { continue };
+            let Some(rule) = find_upgrade_rule(CLUSTER_OPTION_RULES, pair) else { continue };
             if self.translate_pair(pair, rule) {
                 continue;
             }
             match rule.replacement {
-                Replacement::OperationDefault(name) => operations.push((pair, name)),
-                Replacement::ResourceDefault(name, _) => resources.push((pair, name)),
+                SettingReplacement::OperationDefault(name) => operations.push((pair, name)),
+                SettingReplacement::ResourceDefault(name, _) => resources.push((pair, name)),
                 _ => {}
             }
         }
@@ -334,7 +379,8 @@ impl SettingsTranslator {
         remove_empty_sets(&mut self.doc, &sets.iter().map(|set| set.node_id()).collect::<Vec<_>>());
     }
 
-    /// A value that `section` already has wins, and the old pair is removed.
+    /// Moves `pairs` into `section`, which is `op_defaults` or `rsc_defaults`. If that section
+    /// already sets a name, its value is kept and the old pair is removed.
     fn move_to_defaults(
         &mut self,
         configuration: Element<'_>,
@@ -352,7 +398,8 @@ impl SettingsTranslator {
             .collect();
         let target_set = match (existing_section, sets.first()) {
             (_, Some(set)) => Some(set.node_id()),
-            // Like Pacemaker, drop the pairs if the section exists but has no set without a rule.
+            // If the section exists but has no unconditional set, drop the pairs, as Pacemaker
+            // does.
             (Some(_), None) => None,
             (None, None) => {
                 let section_node = self.doc.append_element(configuration.node_id(), section);
@@ -381,24 +428,24 @@ impl SettingsTranslator {
             let is_meta = set.name() == "meta_attributes";
             let mut is_first = true;
             for pair in set.children_named("nvpair") {
-                let Some(rule) = find_rule(
+                let Some(rule) = find_upgrade_rule(
                     if is_meta { META_ATTRIBUTE_RULES } else { FENCE_PARAMETER_RULES },
                     pair,
                 ) else {
                     is_first = false;
                     continue;
                 };
-                // Pacemaker translates an obsolete meta-attribute only if it is first in its set,
-                // and drops the others.
+                // As in Pacemaker, an obsolete meta-attribute is translated only if no pair before
+                // it remains in its set, or if the set has a rule. Otherwise it is dropped.
                 let drops = is_meta && !is_first && !has_rule(*set);
                 match rule.replacement {
-                    Replacement::Removed(_) => {}
-                    Replacement::NameAndValue(name, value) if drops => {
+                    SettingReplacement::Removed(_) => {}
+                    SettingReplacement::NameAndValue(name, value) if drops => {
                         self.drop_with_warning(pair, &format!("set {name}={value}"));
                     }
                     _ => is_first = false,
                 }
-                if !drops || matches!(rule.replacement, Replacement::Removed(_)) {
+                if !drops || matches!(rule.replacement, SettingReplacement::Removed(_)) {
                     self.translate_pair(pair, rule);
                 }
             }

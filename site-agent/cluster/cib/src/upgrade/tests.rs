@@ -27,7 +27,10 @@ fn upgrade_to_text(
 #[test]
 fn old_schema_versions_upgrade_to_3_0() {
     for schema in ["pacemaker-0.6", "transitional-0.6", "pacemaker-1.1", "pacemaker-2.10"] {
-        assert!(matches!(Schema::from_name(schema), Err(SchemaError::TooOld(_))), "{schema}");
+        assert!(
+            matches!(SchemaVersion::from_name(schema), Err(SchemaError::TooOld(_))),
+            "{schema}"
+        );
         let (text, warnings) = upgrade_to_text(schema, "", "", "");
         assert!(text.contains("pacemaker-3.0") && text.contains("type=\"member\""), "{text}");
         assert!(warnings.is_empty());
@@ -115,7 +118,7 @@ fn v4_upgrade_translates_removed_features() {
     let mut upgraded = upgrade_to_v4(&Document::parse(text).unwrap());
     let root = upgraded.doc.root().node_id();
     upgraded.doc.set_attr(root, "validate-with", "pacemaker-4.0");
-    assert_eq!(Schema::NEWEST.validate(&upgraded.doc), [], "{}", upgraded.doc.to_xml());
+    assert_eq!(SchemaVersion::NEWEST.validate(&upgraded.doc), [], "{}", upgraded.doc.to_xml());
     let text = upgraded.doc.to_xml();
     for part in [
         r#"<clone id="m">"#,
@@ -127,7 +130,7 @@ fn v4_upgrade_translates_removed_features() {
         assert!(text.contains(part), "{part}: {text}");
     }
     assert!(
-        upgraded.warnings.len() == 1 && upgraded.warnings[0].element.contains("rsc_order"),
+        upgraded.warnings.len() == 1 && upgraded.warnings[0].element_label.contains("rsc_order"),
         "{:?}",
         upgraded.warnings
     );

@@ -20,11 +20,11 @@ pub enum ConstraintSpec<'a> {
         rules: Vec<Element<'a>>,
     },
     Colocation {
-        operands: Operands<'a>,
+        operands: ConstraintOperands<'a>,
         score: Option<&'a str>,
     },
     Order {
-        operands: Operands<'a>,
+        operands: ConstraintOperands<'a>,
         /// Mandatory, Optional or Serialize.
         kind: Option<&'a str>,
     },
@@ -48,7 +48,7 @@ pub enum ConstraintTarget<'a> {
 
 /// The resources that an ordering or colocation relates.
 #[derive(Clone, Debug)]
-pub enum Operands<'a> {
+pub enum ConstraintOperands<'a> {
     /// `first` and `then` of an ordering, or `rsc` and `with-rsc` of a colocation.
     Pair(ResourceRef<'a>, ResourceRef<'a>),
     Sets(Vec<ResourceSet<'a>>),
@@ -57,15 +57,16 @@ pub enum Operands<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResourceRef<'a> {
     pub id: &'a str,
-    /// In an ordering, this is the action, such as `promote`.
-    pub role: Option<&'a str>,
+    /// An ordering names an action, such as `promote`. Other constraints name a role, such as
+    /// `Promoted`.
+    pub role_or_action: Option<&'a str>,
 }
 
 /// A `<resource_set>` with its `id-ref` already resolved.
 #[derive(Clone, Debug)]
 pub struct ResourceSet<'a> {
     pub element: Element<'a>,
-    pub members: Vec<&'a str>,
+    pub member_ids: Vec<&'a str>,
 }
 
 /// Returns the constraints in document order, skipping malformed ones.
@@ -118,7 +119,10 @@ fn parse_target<'a>(
     ids: &IdIndex<'a>,
 ) -> Option<ConstraintTarget<'a>> {
     if let Some(id) = element.attr("rsc") {
-        return Some(ConstraintTarget::Single(ResourceRef { id, role: element.attr(role_attr) }));
+        return Some(ConstraintTarget::Single(ResourceRef {
+            id,
+            role_or_action: element.attr(role_attr),
+        }));
     }
     if let Some(pattern) = element.attr("rsc-pattern") {
         return Some(ConstraintTarget::Pattern(pattern));
@@ -131,13 +135,13 @@ fn parse_operands<'a>(
     first: (&str, &str),
     second: (&str, &str),
     ids: &IdIndex<'a>,
-) -> Option<Operands<'a>> {
-    let resource_ref = |(id, resource_ref): (&str, &str)| {
-        element.attr(id).map(|id| ResourceRef { id, role: element.attr(resource_ref) })
+) -> Option<ConstraintOperands<'a>> {
+    let resource_ref = |(id_attr, role_attr): (&str, &str)| {
+        element.attr(id_attr).map(|id| ResourceRef { id, role_or_action: element.attr(role_attr) })
     };
     match (resource_ref(first), resource_ref(second)) {
-        (Some(first), Some(second)) => Some(Operands::Pair(first, second)),
-        _ => parse_sets(element, ids).map(Operands::Sets),
+        (Some(first), Some(second)) => Some(ConstraintOperands::Pair(first, second)),
+        _ => parse_sets(element, ids).map(ConstraintOperands::Sets),
     }
 }
 
@@ -147,7 +151,7 @@ fn parse_sets<'a>(element: Element<'a>, ids: &IdIndex<'a>) -> Option<Vec<Resourc
         .filter_map(|set| ids.resolve_ref(set))
         .map(|element| {
             let members = element.children_named("resource_ref").filter_map(Element::id).collect();
-            ResourceSet { element, members }
+            ResourceSet { element, member_ids: members }
         })
         .collect();
     (!sets.is_empty()).then_some(sets)
@@ -155,7 +159,7 @@ fn parse_sets<'a>(element: Element<'a>, ids: &IdIndex<'a>) -> Option<Vec<Resourc
 
 /// Returns `None` if `tag` is not the id of a tag.
 pub fn tag_members<'a>(tag: &str, ids: &IdIndex<'a>) -> Option<Vec<&'a str>> {
-    let tag = ids.get_by_name_and_id("tag", tag)?;
+    let tag = ids.get_by_element_name_and_id("tag", tag)?;
     Some(tag.children_named("obj_ref").filter_map(Element::id).collect())
 }
 
@@ -179,16 +183,23 @@ mod tests {
         let ids = IdIndex::new(&doc);
         let parsed = parse_constraints(&doc, &ids);
         assert_eq!(parsed.len(), 4);
-        let ConstraintSpec::Order { operands: Operands::Sets(sets), .. } = &parsed[2].spec else {
+        let ConstraintSpec::Order { operands: ConstraintOperands::Sets(sets), .. } =
+            &parsed[2].spec
+        else {
             panic!("{:?}", parsed[2]);
         };
-        assert_eq!(sets[1].members, ["a", "b"]);
-        let ConstraintSpec::Colocation { operands: Operands::Pair(dependent, primary), .. } =
-            &parsed[1].spec
+        assert_eq!(sets[1].member_ids, ["a", "b"]);
+        let ConstraintSpec::Colocation {
+            operands: ConstraintOperands::Pair(dependent, primary),
+            ..
+        } = &parsed[1].spec
         else {
             panic!("{:?}", parsed[1]);
         };
-        assert_eq!((dependent.id, primary.id, primary.role), ("a", "b", Some("Promoted")));
+        assert_eq!(
+            (dependent.id, primary.id, primary.role_or_action),
+            ("a", "b", Some("Promoted"))
+        );
         assert_eq!(tag_members("x", &ids), Some(vec!["a"]));
     }
 }

@@ -1,7 +1,7 @@
 //! Typed views of a configuration that hide its XML layout.
 //!
-//! Views borrow from the document, and copy only short lists. They expect a valid configuration.
-//! With an invalid one, they show as much as they can.
+//! Views borrow from the document, and copy only short lists. They do not validate it: malformed
+//! parts are skipped without an error.
 
 pub mod constraints;
 pub mod options;

@@ -9,28 +9,29 @@ use crate::rules::RuleContext;
 use crate::xml::Document;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OptionSpec {
+pub struct ClusterOptionSpec {
     pub name: &'static str,
     /// A deprecated alias. The fencing-* options were renamed in Pacemaker 3.0.2.
     pub old_name: Option<&'static str>,
-    /// `None` if the cluster chooses the value.
+    /// The value that applies if the option is not set. `None` means that there is no fixed
+    /// default.
     pub default: Option<&'static str>,
 }
 
-const fn define_option(name: &'static str, default: &'static str) -> OptionSpec {
-    OptionSpec { name, old_name: None, default: Some(default) }
+const fn define_option(name: &'static str, default: &'static str) -> ClusterOptionSpec {
+    ClusterOptionSpec { name, old_name: None, default: Some(default) }
 }
 
 const fn define_renamed_option(
     name: &'static str,
     old: &'static str,
     default: &'static str,
-) -> OptionSpec {
-    OptionSpec { name, old_name: Some(old), default: Some(default) }
+) -> ClusterOptionSpec {
+    ClusterOptionSpec { name, old_name: Some(old), default: Some(default) }
 }
 
 /// Sorted by name.
-pub const KNOWN_OPTIONS: &[OptionSpec] = &[
+pub const KNOWN_OPTIONS: &[ClusterOptionSpec] = &[
     define_option("batch-limit", "0"),
     define_option("cancel-removed-actions", "true"),
     define_option("cluster-delay", "60s"),
@@ -80,11 +81,12 @@ pub const KNOWN_OPTIONS: &[OptionSpec] = &[
 
 #[derive(Clone, Debug, Default)]
 pub struct ClusterOptions<'a> {
-    configured: NvPairs<'a>,
+    configured_values: NvPairs<'a>,
 }
 
 impl<'a> ClusterOptions<'a> {
-    /// Evaluates the rules of `crm_config` in `context`. Node attributes are irrelevant here.
+    /// Reads the options in `crm_config`. A set with rules counts only if one of them holds in
+    /// `context`.
     pub fn from_document(
         doc: &'a Document,
         ids: &IdIndex<'a>,
@@ -94,7 +96,7 @@ impl<'a> ClusterOptions<'a> {
         let configured = section.map_or_else(NvPairs::default, |section| {
             NvPairs::from_element(section, "cluster_property_set", ids, context)
         });
-        ClusterOptions { configured }
+        ClusterOptions { configured_values: configured }
     }
 
     /// The value of an option under either of its names, or its default.
@@ -102,15 +104,15 @@ impl<'a> ClusterOptions<'a> {
         let spec =
             KNOWN_OPTIONS.iter().find(|spec| spec.name == name || spec.old_name == Some(name));
         let Some(spec) = spec else {
-            return self.configured.get(name);
+            return self.configured_values.get(name);
         };
-        let old = || spec.old_name.and_then(|old| self.configured.get(old));
-        self.configured.get(spec.name).or_else(old).or(spec.default)
+        let old = || spec.old_name.and_then(|old| self.configured_values.get(old));
+        self.configured_values.get(spec.name).or_else(old).or(spec.default)
     }
 
     /// Yields names and values as written, without defaults or alias resolution.
     pub fn iter_configured(&self) -> impl Iterator<Item = (&'a str, &'a str)> + '_ {
-        self.configured.iter()
+        self.configured_values.iter()
     }
 }
 

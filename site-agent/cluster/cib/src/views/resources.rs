@@ -6,7 +6,7 @@ use crate::xml::{Document, Element};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResourceKind {
     Primitive,
-    /// Primitives that run in order on one node.
+    /// Primitives that, by default, run on one node and start in the listed order.
     Group,
     /// Also covers the legacy `<master>` element.
     Clone,
@@ -39,7 +39,7 @@ impl<'a> Resource<'a> {
             _ => return None,
         };
         let template =
-            element.attr("template").and_then(|id| ids.get_by_name_and_id("template", id));
+            element.attr("template").and_then(|id| ids.get_by_element_name_and_id("template", id));
         Some(Resource { element, kind, template })
     }
 
@@ -58,8 +58,9 @@ impl<'a> Resource<'a> {
         own.or_else(|| self.template.and_then(|template| template.attr(name)))
     }
 
-    /// The agent as it is commonly written: `ocf:heartbeat:IPaddr2`.
-    pub fn agent_spec(&self) -> Option<String> {
+    /// Returns `class:provider:type`, such as `ocf:heartbeat:IPaddr2`, or `class:type` if there is
+    /// no provider.
+    pub fn full_agent_name(&self) -> Option<String> {
         let class = self.attr("class")?;
         let kind = self.attr("type")?;
         Some(match self.attr("provider") {
@@ -143,7 +144,7 @@ mod tests {
         assert_eq!(top_level.len(), 1);
         assert!(top_level[0].is_promotable() && top_level[0].kind == ResourceKind::Clone);
         let primitive = top_level[0].children(&ids)[0];
-        assert_eq!(primitive.agent_spec().as_deref(), Some("ocf:heartbeat:IPaddr2"));
+        assert_eq!(primitive.full_agent_name().as_deref(), Some("ocf:heartbeat:IPaddr2"));
         let operations: Vec<_> = primitive.operations().iter().filter_map(|op| op.id()).collect();
         assert_eq!(operations, ["a1", "t2"]);
         assert_eq!(primitive.attribute_sets("meta_attributes").count(), 1);

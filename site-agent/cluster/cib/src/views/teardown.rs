@@ -8,28 +8,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::constraints::{
-    ConstraintSpec, Operands, ResourceRef, ResourceSet, parse_constraints, tag_members,
+    ConstraintOperands, ConstraintSpec, ResourceRef, ResourceSet, parse_constraints, tag_members,
 };
 use super::resources::{Resource, ResourceKind, top_level_resources};
-use super::ticket_deps::{LossEffect, ticket_dependencies};
+use super::ticket_deps::{TicketLossEffect, ticket_dependencies};
 use crate::ids::IdIndex;
 use crate::nvset::NvPairs;
-use crate::rules::{Agent, Operation, RuleContext};
+use crate::rules::{RuleAgent, RuleContext, RuleOperation};
 use crate::values::{parse_bool, parse_duration_ms};
 use crate::xml::{Document, Element};
 
 /// Pacemaker uses this when an operation's timeout is unset or 0.
 pub const DEFAULT_OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
-/// Default start and stop timeout on Tierce nodes for system services and contained resources.
-/// These are killed on timeout, so the value exceeds systemd's 90 s.
-pub const SERVICE_TIMEOUT: Duration = Duration::from_secs(100);
+/// The default start and stop timeout on Tierce nodes for system services and contained resources.
+/// Such a resource is killed when the timeout expires. The value exceeds systemd's default of 90 s,
+/// so that a service gets at least the time that systemd would give it.
+pub const DEFAULT_SERVICE_TIMEOUT: Duration = Duration::from_secs(100);
 /// The prefix of the node attributes `tierce-timeout-start-<id>` and `tierce-timeout-stop-<id>`.
-/// Their value, in milliseconds, replaces [`SERVICE_TIMEOUT`] for a resource whose systemd unit has
-/// a longer timeout.
-pub const TIMEOUT_ATTRIBUTE_PREFIX: &str = "tierce-timeout-";
+/// Their value, in milliseconds, replaces `DEFAULT_SERVICE_TIMEOUT` for a resource whose systemd
+/// unit has a longer timeout.
+pub const TIMEOUT_NODE_ATTRIBUTE_PREFIX: &str = "tierce-timeout-";
 
+/// Returns whether a resource's start and stop timeouts default to `DEFAULT_SERVICE_TIMEOUT`.
 /// `contained` is the value of the resource's `tierce-contained` meta-attribute.
-pub fn has_service_timeout(class: &str, contained: Option<bool>) -> bool {
+pub fn defaults_to_service_timeout(class: &str, contained: Option<bool>) -> bool {
     matches!(class, "systemd" | "service" | "lsb") || contained == Some(true)
 }
 
@@ -37,11 +39,11 @@ pub fn has_service_timeout(class: &str, contained: Option<bool>) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TicketTeardown<'a> {
     /// Ids of the affected top-level resources, in document order.
-    pub resources: Vec<&'a str>,
-    /// The sum of the timeouts along the longest chain of stops and demotions.
+    pub top_level_ids: Vec<&'a str>,
+    /// The total time of the slowest chain of stops and demotions that must run one after another.
     pub max_duration: Duration,
     /// The orderings form a cycle, so `max_duration` falls back to the sum of all steps.
-    pub has_cycle: bool,
+    pub has_ordering_cycle: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,26 +53,28 @@ enum TeardownAction {
 }
 
 /// A resource id and an action on that resource. The graph stores only steps of primitives and
-/// bundles; `expand_step` converts a step of a group, clone, template or tag into those.
+/// bundles; `expand_to_leaf_steps` converts a step of a group, clone, template or tag into those.
 type TeardownStep<'a> = (&'a str, TeardownAction);
 
 /// Returns each ticket's teardown, assuming that every operation takes its full timeout.
 pub fn ticket_teardowns(doc: &Document) -> BTreeMap<&str, TicketTeardown<'_>> {
-    weighted_ticket_teardowns(doc, |_, _, timeout| timeout.unwrap_or(DEFAULT_OPERATION_TIMEOUT))
+    ticket_teardowns_with_step_times(doc, |_, _, timeout| {
+        timeout.unwrap_or(DEFAULT_OPERATION_TIMEOUT)
+    })
 }
 
-/// Like [`ticket_teardowns`], but `weight` gives the time of each stop or demotion. Its arguments
-/// are the ticket, the id of the resource, and the configured timeout.
-pub fn weighted_ticket_teardowns<'a>(
+/// Like [`ticket_teardowns`], but `step_time` gives the time of each stop or demotion. Its
+/// arguments are the ticket, the id of the resource, and the configured timeout.
+pub fn ticket_teardowns_with_step_times<'a>(
     doc: &'a Document,
-    weight: impl Fn(&str, &str, Option<Duration>) -> Duration,
+    step_time: impl Fn(&str, &str, Option<Duration>) -> Duration,
 ) -> BTreeMap<&'a str, TicketTeardown<'a>> {
     let ids = IdIndex::new(doc);
     let mut graph = TeardownGraph {
         doc,
         ids: &ids,
-        leaves_by_id: BTreeMap::new(),
-        timeouts: BTreeMap::new(),
+        leaf_resources_by_id: BTreeMap::new(),
+        configured_timeouts: BTreeMap::new(),
         successors: BTreeMap::new(),
     };
     let top_level = top_level_resources(doc, &ids);
@@ -87,12 +91,12 @@ pub fn weighted_ticket_teardowns<'a>(
     let mut steps: BTreeMap<&'a str, (BTreeSet<&'a str>, BTreeSet<TeardownStep<'a>>)> =
         BTreeMap::new();
     for (id, dependencies) in ticket_dependencies(doc) {
-        for (ticket, effect) in dependencies.tickets {
+        for (ticket, effect) in dependencies.loss_effect_by_ticket {
             let (names, steps) = steps.entry(ticket).or_default();
             names.insert(dependencies.top_level_id);
             // A resource with the loss policy `freeze` counts as a full stop. The cluster leaves it
             // running, but it must still stop before another site may take the ticket.
-            let actions = if effect == LossEffect::Demote {
+            let actions = if effect == TicketLossEffect::Demote {
                 &[TeardownAction::Demote][..]
             } else {
                 &[TeardownAction::Demote, TeardownAction::Stop]
@@ -101,7 +105,7 @@ pub fn weighted_ticket_teardowns<'a>(
                 actions
                     .iter()
                     .map(|action| (id, *action))
-                    .filter(|s| graph.timeouts.contains_key(s)),
+                    .filter(|s| graph.configured_timeouts.contains_key(s)),
             );
         }
     }
@@ -109,13 +113,15 @@ pub fn weighted_ticket_teardowns<'a>(
         |ticket: &str, (names, steps): (BTreeSet<&'a str>, BTreeSet<TeardownStep<'a>>)| {
             let resources =
                 top_level.iter().map(Resource::id).filter(|id| names.contains(id)).collect();
-            let time = |step: &TeardownStep<'a>| weight(ticket, step.0, graph.timeouts[step]);
+            let time = |step: &TeardownStep<'a>| {
+                step_time(ticket, step.0, graph.configured_timeouts[step])
+            };
             let longest = graph.critical_path_duration(&steps, time);
             let sum = || steps.iter().map(time).sum();
             TicketTeardown {
-                resources,
+                top_level_ids: resources,
                 max_duration: longest.unwrap_or_else(sum),
-                has_cycle: longest.is_none(),
+                has_ordering_cycle: longest.is_none(),
             }
         };
     steps.into_iter().map(|(ticket, found)| (ticket, teardown(ticket, found))).collect()
@@ -124,10 +130,11 @@ pub fn weighted_ticket_teardowns<'a>(
 struct TeardownGraph<'i, 'a> {
     doc: &'a Document,
     ids: &'i IdIndex<'a>,
-    /// Maps a resource to the primitives and bundles in it, and a template to its users.
-    leaves_by_id: BTreeMap<&'a str, Vec<&'a str>>,
+    /// Maps a resource's id to the primitives and bundles in it, and a template's id to the
+    /// primitives that use it. A primitive or bundle is in its own list.
+    leaf_resources_by_id: BTreeMap<&'a str, Vec<&'a str>>,
     /// Has an entry for every possible step. `None` means that no timeout is configured.
-    timeouts: BTreeMap<TeardownStep<'a>, Option<Duration>>,
+    configured_timeouts: BTreeMap<TeardownStep<'a>, Option<Duration>>,
     successors: BTreeMap<TeardownStep<'a>, BTreeSet<TeardownStep<'a>>>,
 }
 
@@ -143,13 +150,13 @@ impl<'a> TeardownGraph<'_, 'a> {
         if matches!(resource.kind, ResourceKind::Primitive | ResourceKind::Bundle) {
             let template = resource.template.and_then(Element::id);
             for owner in ancestors.iter().copied().chain(template) {
-                self.leaves_by_id.entry(owner).or_default().push(id);
+                self.leaf_resources_by_id.entry(owner).or_default().push(id);
             }
-            self.timeouts
+            self.configured_timeouts
                 .insert((id, TeardownAction::Stop), self.configured_timeout(&resource, "stop"));
         }
         if promotable && resource.kind == ResourceKind::Primitive {
-            self.timeouts
+            self.configured_timeouts
                 .insert((id, TeardownAction::Demote), self.configured_timeout(&resource, "demote"));
         }
         let container = resource.element.children().find(|part| {
@@ -187,15 +194,16 @@ impl<'a> TeardownGraph<'_, 'a> {
         ancestors.pop();
     }
 
-    /// Searches the resource, its template, then `op_defaults`. A `timeout` XML attribute overrides
-    /// the meta-attribute.
+    /// Returns the timeout of the operation `name`, from the resource's `<op>`, its template's, or
+    /// `op_defaults`. A `timeout` XML attribute overrides the meta-attribute. Returns `None` if the
+    /// timeout is unset or 0.
     fn configured_timeout(&self, resource: &Resource<'a>, name: &'static str) -> Option<Duration> {
-        let agent = Agent {
+        let agent = RuleAgent {
             class: resource.attr("class").unwrap_or_default(),
             provider: resource.attr("provider"),
             agent_type: resource.attr("type").unwrap_or_default(),
         };
-        let operation = Some(Operation { name, interval_ms: 0 });
+        let operation = Some(RuleOperation { name, interval_ms: 0 });
         let context = RuleContext { agent: Some(agent), operation, ..RuleContext::default() };
         let timeout_of = |element: Element<'a>| {
             let pairs = NvPairs::from_element(element, "meta_attributes", self.ids, &context);
@@ -210,31 +218,40 @@ impl<'a> TeardownGraph<'_, 'a> {
 
     /// Expands a step on a group, clone, template or tag into the steps on its primitives and
     /// bundles.
-    fn expand_step(&self, (id, action): TeardownStep<'a>) -> Vec<TeardownStep<'a>> {
+    fn expand_to_leaf_steps(&self, (id, action): TeardownStep<'a>) -> Vec<TeardownStep<'a>> {
         let named = tag_members(id, self.ids).unwrap_or_else(|| vec![id]);
-        let within = named.into_iter().filter_map(|id| self.leaves_by_id.get(id)).flatten();
-        within.map(|id| (*id, action)).filter(|step| self.timeouts.contains_key(step)).collect()
+        let within = named.into_iter().filter_map(|id| self.leaf_resources_by_id.get(id)).flatten();
+        within
+            .map(|id| (*id, action))
+            .filter(|step| self.configured_timeouts.contains_key(step))
+            .collect()
     }
 
     fn add_edges(&mut self, first: TeardownStep<'a>, then: TeardownStep<'a>) {
-        let then = self.expand_step(then);
-        for first in self.expand_step(first) {
+        let then = self.expand_to_leaf_steps(then);
+        for first in self.expand_to_leaf_steps(first) {
             let others = then.iter().filter(|then| **then != first);
             self.successors.entry(first).or_default().extend(others);
         }
     }
 
-    fn add_ordering(&mut self, operands: &Operands<'a>, symmetrical: bool) {
-        let members_of = |members_of: &ResourceSet<'a>| {
-            let role = members_of.element.attr("action");
-            members_of.members.iter().map(|id| ResourceRef { id, role }).collect::<Vec<_>>()
+    fn add_ordering(&mut self, operands: &ConstraintOperands<'a>, symmetrical: bool) {
+        let members_of = |set: &ResourceSet<'a>| {
+            let role = set.element.attr("action");
+            set.member_ids
+                .iter()
+                .map(|id| ResourceRef { id, role_or_action: role })
+                .collect::<Vec<_>>()
         };
         match operands {
-            Operands::Pair(first, then) => {
-                let then = ResourceRef { id: then.id, role: then.role.or(first.role) };
+            ConstraintOperands::Pair(first, then) => {
+                let then = ResourceRef {
+                    id: then.id,
+                    role_or_action: then.role_or_action.or(first.role_or_action),
+                };
                 self.add_ordered_pair(*first, then, symmetrical);
             }
-            Operands::Sets(sets) => {
+            ConstraintOperands::Sets(sets) => {
                 for sequential in sets
                     .iter()
                     .filter(|s| s.element.attr("sequential").and_then(parse_bool) != Some(false))
@@ -254,7 +271,9 @@ impl<'a> TeardownGraph<'_, 'a> {
         }
     }
 
-    /// Resources stop in the reverse of their start order.
+    /// Adds the edges that "`first` before `then`" implies for a teardown. An ordering of stops or
+    /// demotions applies as written. An ordering of starts or promotions applies in reverse, if it
+    /// is symmetrical.
     fn add_ordered_pair(
         &mut self,
         first: ResourceRef<'a>,
@@ -262,7 +281,7 @@ impl<'a> TeardownGraph<'_, 'a> {
         symmetrical: bool,
     ) {
         let to_step = |role: ResourceRef<'a>, stop_name: &str, demote_name: &str| match role
-            .role
+            .role_or_action
             .unwrap_or("start")
         {
             name if name == stop_name => Some((role.id, TeardownAction::Stop)),
@@ -320,8 +339,9 @@ impl<'a> TeardownGraph<'_, 'a> {
 mod tests {
     use super::*;
 
-    /// `a` to `d` stop in 1, 2, 4 and 8 s; the promotable `p` is demoted in 16 and stops in 32 s.
-    fn teardown_summary(constraints: &str) -> (String, u64) {
+    /// In the test CIB, `a` to `d` stop in 1, 2, 4 and 8 s. The clone `h` is demoted in 16 s and
+    /// stops in 32 s. The members of the group `g` stop in 100 and 200 s.
+    fn affected_resources_and_seconds(constraints: &str) -> (String, u64) {
         let primitive = |id: &str, stop: u32, demote: u32| {
             format!(
                 "<primitive id='{id}' class='ocf' provider='x' type='y'><operations>
@@ -345,8 +365,8 @@ mod tests {
         let doc = Document::parse(text).unwrap();
         let teardowns = ticket_teardowns(&doc);
         let teardown = &teardowns["T"];
-        assert!(!teardown.has_cycle || constraints.contains("ring"));
-        (teardown.resources.join(" "), teardown.max_duration.as_secs())
+        assert!(!teardown.has_ordering_cycle || constraints.contains("ring"));
+        (teardown.top_level_ids.join(" "), teardown.max_duration.as_secs())
     }
 
     #[test]
@@ -393,7 +413,7 @@ mod tests {
                 3,
             ),
         ] {
-            let found = teardown_summary(&constraints);
+            let found = affected_resources_and_seconds(&constraints);
             assert_eq!((found.0.as_str(), found.1), (resources, time), "{constraints}");
         }
     }

@@ -1,13 +1,13 @@
 //! The tickets that each resource depends on, directly or through other resources.
 //!
 //! A ticket constraint on one resource also affects others: the later members of its group, the
-//! resources that must be colocated with it, and those that start after it. A list of the resources
-//! that run without a ticket must leave all of these out.
+//! resources that must be colocated with it, and those that must start after it. All of these count
+//! as depending on the ticket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::constraints::{
-    Constraint, ConstraintSpec, ConstraintTarget, Operands, ResourceRef, ResourceSet,
+    Constraint, ConstraintOperands, ConstraintSpec, ConstraintTarget, ResourceRef, ResourceSet,
     parse_constraints, tag_members,
 };
 use super::resources::{Resource, ResourceKind, top_level_resources};
@@ -17,7 +17,7 @@ use crate::xml::{Document, Element};
 
 /// What the loss of a ticket does to a resource, ordered by severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LossEffect {
+pub enum TicketLossEffect {
     /// Running instances are left alone.
     Freeze,
     /// Only the promoted role depends on the ticket.
@@ -30,14 +30,14 @@ pub enum LossEffect {
 pub struct TicketDependencies<'a> {
     /// The outermost enclosing resource, or the resource itself if it has no parent.
     pub top_level_id: &'a str,
-    pub tickets: BTreeMap<&'a str, LossEffect>,
+    pub loss_effect_by_ticket: BTreeMap<&'a str, TicketLossEffect>,
 }
 
 /// `dependent` cannot run without `primary`.
-struct Dependency<'a> {
+struct ResourceDependency<'a> {
     dependent: &'a str,
     primary: &'a str,
-    only_when_promoted: bool,
+    limits_only_promoted_role: bool,
     needs_promoted_primary: bool,
 }
 
@@ -46,8 +46,8 @@ pub fn ticket_dependencies(doc: &Document) -> BTreeMap<&str, TicketDependencies<
     let ids = IdIndex::new(doc);
     let mut graph = DependencyGraph {
         ids: &ids,
-        resources: BTreeMap::new(),
-        leaves_by_id: BTreeMap::new(),
+        tickets_by_resource: BTreeMap::new(),
+        leaf_resources_by_id: BTreeMap::new(),
         dependencies: vec![],
     };
     for top in top_level_resources(doc, &ids) {
@@ -60,14 +60,14 @@ pub fn ticket_dependencies(doc: &Document) -> BTreeMap<&str, TicketDependencies<
 }
 
 /// The value `none` declares that a resource intentionally runs without a ticket.
-pub const TICKET_META_ATTRIBUTE: &str = "tierce-ticket";
+pub const TICKET_EXEMPTION_META_ATTRIBUTE: &str = "tierce-ticket";
 
 /// A true value declares that killing the resource's cgroup ends all its effects.
 pub const CONTAINED_META_ATTRIBUTE: &str = "tierce-contained";
 
 /// Returns the ids of the resources whose meta-attribute `name` matches, and of all their
 /// descendants.
-pub fn resources_with_meta<'a>(
+pub fn resources_with_meta_attribute<'a>(
     doc: &'a Document,
     name: &str,
     matches_value: impl Fn(&str) -> bool,
@@ -86,22 +86,25 @@ pub fn resources_with_meta<'a>(
 /// Returns the top-level resources with a member that depends on no ticket and is not exempted by
 /// `tierce-ticket=none`.
 pub fn resources_without_ticket(doc: &Document) -> BTreeSet<&str> {
-    let exempt = resources_with_meta(doc, TICKET_META_ATTRIBUTE, |value| value == "none");
+    let exempt = resources_with_meta_attribute(doc, TICKET_EXEMPTION_META_ATTRIBUTE, |value| {
+        value == "none"
+    });
     let ticketless = ticket_dependencies(doc)
         .into_iter()
-        .filter(|(id, t)| t.tickets.is_empty() && !exempt.contains(id));
+        .filter(|(id, t)| t.loss_effect_by_ticket.is_empty() && !exempt.contains(id));
     ticketless.map(|(_, entry)| entry.top_level_id).collect()
 }
 
 struct DependencyGraph<'i, 'a> {
     ids: &'i IdIndex<'a>,
-    resources: BTreeMap<&'a str, TicketDependencies<'a>>,
-    /// Maps a resource to the primitives and bundles in it, and a template to its users.
-    leaves_by_id: BTreeMap<&'a str, Vec<&'a str>>,
-    dependencies: Vec<Dependency<'a>>,
+    tickets_by_resource: BTreeMap<&'a str, TicketDependencies<'a>>,
+    /// Maps a resource's id to the primitives and bundles in it, and a template's id to the
+    /// primitives that use it. A primitive or bundle is in its own list.
+    leaf_resources_by_id: BTreeMap<&'a str, Vec<&'a str>>,
+    dependencies: Vec<ResourceDependency<'a>>,
 }
 
-fn is_promoted(role: Option<&str>) -> bool {
+fn is_promoted_role_or_action(role: Option<&str>) -> bool {
     role.is_some_and(|role| ["promoted", "master", "promote"].contains(&&*role.to_lowercase()))
 }
 
@@ -114,7 +117,8 @@ fn is_false(value: Option<&str>) -> bool {
     value.and_then(parse_bool) == Some(false)
 }
 
-/// Either property makes each group member depend on its predecessor.
+/// If a group is ordered or colocated, each member depends on the previous one. Groups are both by
+/// default.
 fn is_ordered_or_colocated(group: Element<'_>) -> bool {
     let is_off = |name| {
         let mut pairs = group.children_named("meta_attributes").flat_map(Element::children);
@@ -131,11 +135,13 @@ impl<'a> DependencyGraph<'_, 'a> {
         let id = resource.id();
         ancestors.push(id);
         if matches!(resource.kind, ResourceKind::Primitive | ResourceKind::Bundle) {
-            self.resources
-                .insert(id, TicketDependencies { top_level_id: top, tickets: BTreeMap::new() });
+            self.tickets_by_resource.insert(
+                id,
+                TicketDependencies { top_level_id: top, loss_effect_by_ticket: BTreeMap::new() },
+            );
             let template = resource.template.and_then(Element::id);
             for owner in ancestors.iter().copied().chain(template) {
-                self.leaves_by_id.entry(owner).or_default().push(id);
+                self.leaf_resources_by_id.entry(owner).or_default().push(id);
             }
         }
         let mut previous: Option<&str> = None;
@@ -145,8 +151,8 @@ impl<'a> DependencyGraph<'_, 'a> {
                 && is_ordered_or_colocated(resource.element)
                 && let Some(previous) = previous.replace(member.id())
             {
-                let member = ResourceRef { id: member.id(), role: None };
-                self.add_dependency(member, ResourceRef { id: previous, role: None });
+                let member = ResourceRef { id: member.id(), role_or_action: None };
+                self.add_dependency(member, ResourceRef { id: previous, role_or_action: None });
             }
         }
         ancestors.pop();
@@ -155,21 +161,29 @@ impl<'a> DependencyGraph<'_, 'a> {
     /// Resolves the id of a resource, tag or template to primitives and bundles.
     fn expand_to_leaves(&self, id: &'a str) -> Vec<&'a str> {
         let tagged = tag_members(id, self.ids).unwrap_or_else(|| vec![id]);
-        tagged.into_iter().filter_map(|id| self.leaves_by_id.get(id)).flatten().copied().collect()
+        tagged
+            .into_iter()
+            .filter_map(|id| self.leaf_resources_by_id.get(id))
+            .flatten()
+            .copied()
+            .collect()
     }
 
     fn add_dependency(&mut self, dependent: ResourceRef<'a>, primary: ResourceRef<'a>) {
-        if is_stop_or_demote(dependent.role) || is_stop_or_demote(primary.role) {
+        if is_stop_or_demote(dependent.role_or_action) || is_stop_or_demote(primary.role_or_action)
+        {
             return;
         }
-        let (only_when_promoted, needs_promoted_primary) =
-            (is_promoted(dependent.role), is_promoted(primary.role));
+        let (only_when_promoted, needs_promoted_primary) = (
+            is_promoted_role_or_action(dependent.role_or_action),
+            is_promoted_role_or_action(primary.role_or_action),
+        );
         for from in self.expand_to_leaves(dependent.id) {
             for to in self.expand_to_leaves(primary.id) {
-                self.dependencies.push(Dependency {
+                self.dependencies.push(ResourceDependency {
                     dependent: from,
                     primary: to,
-                    only_when_promoted,
+                    limits_only_promoted_role: only_when_promoted,
                     needs_promoted_primary,
                 });
             }
@@ -187,12 +201,14 @@ impl<'a> DependencyGraph<'_, 'a> {
                 };
                 for role in named {
                     let effect = match () {
-                        () if *loss_policy == Some("freeze") => LossEffect::Freeze,
-                        () if is_promoted(role.role) => LossEffect::Demote,
-                        () => LossEffect::Stop,
+                        () if *loss_policy == Some("freeze") => TicketLossEffect::Freeze,
+                        () if is_promoted_role_or_action(role.role_or_action) => {
+                            TicketLossEffect::Demote
+                        }
+                        () => TicketLossEffect::Stop,
                     };
                     for id in self.expand_to_leaves(role.id) {
-                        self.add_ticket(id, ticket, effect);
+                        self.add_ticket_dependency(id, ticket, effect);
                     }
                 }
             }
@@ -201,10 +217,12 @@ impl<'a> DependencyGraph<'_, 'a> {
                 if strength.is_none_or(|text| parse_score(text) == Some(INFINITY)) =>
             {
                 match operands {
-                    Operands::Pair(dependent, primary) => self.add_dependency(*dependent, *primary),
+                    ConstraintOperands::Pair(dependent, primary) => {
+                        self.add_dependency(*dependent, *primary);
+                    }
                     // In a colocation, each set depends on the next set, whereas within a set each
                     // member depends on the previous member.
-                    Operands::Sets(sets) => self.add_set_dependencies(sets, false),
+                    ConstraintOperands::Sets(sets) => self.add_set_dependencies(sets, false),
                 }
             }
             ConstraintSpec::Order { operands, kind }
@@ -213,13 +231,16 @@ impl<'a> DependencyGraph<'_, 'a> {
                     && !is_false(attr("symmetrical")) =>
             {
                 match operands {
-                    Operands::Pair(first, then) => {
+                    ConstraintOperands::Pair(first, then) => {
                         self.add_dependency(
-                            ResourceRef { id: then.id, role: then.role.or(first.role) },
+                            ResourceRef {
+                                id: then.id,
+                                role_or_action: then.role_or_action.or(first.role_or_action),
+                            },
                             *first,
                         );
                     }
-                    Operands::Sets(sets) => self.add_set_dependencies(sets, true),
+                    ConstraintOperands::Sets(sets) => self.add_set_dependencies(sets, true),
                 }
             }
             _ => {}
@@ -254,14 +275,20 @@ impl<'a> DependencyGraph<'_, 'a> {
         }
     }
 
-    /// Keeps the more severe effect. Returns true if the entry changed.
-    fn add_ticket(&mut self, id: &str, ticket: &'a str, effect: LossEffect) -> bool {
-        let Some(entry) = self.resources.get_mut(id) else { return false };
-        let previous = entry.tickets.get(ticket).copied();
+    /// Makes the resource `id` depend on `ticket`. If it already does, the more severe effect is
+    /// kept. Returns true if anything changed.
+    fn add_ticket_dependency(
+        &mut self,
+        id: &str,
+        ticket: &'a str,
+        effect: TicketLossEffect,
+    ) -> bool {
+        let Some(entry) = self.tickets_by_resource.get_mut(id) else { return false };
+        let previous = entry.loss_effect_by_ticket.get(ticket).copied();
         if previous >= Some(effect) {
             return false;
         }
-        entry.tickets.insert(ticket, effect);
+        entry.loss_effect_by_ticket.insert(ticket, effect);
         true
     }
 
@@ -269,31 +296,40 @@ impl<'a> DependencyGraph<'_, 'a> {
         let dependencies = std::mem::take(&mut self.dependencies);
         let mut changed = true;
         while std::mem::take(&mut changed) {
-            for Dependency { dependent, primary, only_when_promoted, needs_promoted_primary } in
-                &dependencies
+            for ResourceDependency {
+                dependent,
+                primary,
+                limits_only_promoted_role: only_when_promoted,
+                needs_promoted_primary,
+            } in &dependencies
             {
-                let tickets = self.resources.get(primary).map(|entry| entry.tickets.clone());
+                let tickets = self
+                    .tickets_by_resource
+                    .get(primary)
+                    .map(|entry| entry.loss_effect_by_ticket.clone());
                 for (ticket, effect) in tickets.into_iter().flatten() {
                     let effect = match effect {
-                        LossEffect::Demote if !needs_promoted_primary => continue,
-                        LossEffect::Demote | LossEffect::Stop if *only_when_promoted => {
-                            LossEffect::Demote
+                        TicketLossEffect::Demote if !needs_promoted_primary => continue,
+                        TicketLossEffect::Demote | TicketLossEffect::Stop
+                            if *only_when_promoted =>
+                        {
+                            TicketLossEffect::Demote
                         }
-                        LossEffect::Demote => LossEffect::Stop,
+                        TicketLossEffect::Demote => TicketLossEffect::Stop,
                         effect => effect,
                     };
-                    changed |= self.add_ticket(dependent, ticket, effect);
+                    changed |= self.add_ticket_dependency(dependent, ticket, effect);
                 }
             }
         }
-        self.resources
+        self.tickets_by_resource
     }
 }
 
 /// Each member inherits the set's `role` or `action`.
 fn member_refs<'a>(set: &ResourceSet<'a>) -> impl Iterator<Item = ResourceRef<'a>> + use<'a> {
     let role = set.element.attr("role").or_else(|| set.element.attr("action"));
-    set.members.clone().into_iter().map(move |id| ResourceRef { id, role })
+    set.member_ids.clone().into_iter().map(move |id| ResourceRef { id, role_or_action: role })
 }
 
 #[cfg(test)]
@@ -318,14 +354,14 @@ mod tests {
         let doc = Document::parse(text).unwrap();
         let dependencies = ticket_dependencies(&doc);
         assert!(!dependencies.contains_key("p") && dependencies["e"].top_level_id == "g");
-        let suffix = |effect: &LossEffect| match effect {
-            LossEffect::Stop => "",
-            LossEffect::Demote => "!",
-            LossEffect::Freeze => "?",
+        let suffix = |effect: &TicketLossEffect| match effect {
+            TicketLossEffect::Stop => "",
+            TicketLossEffect::Demote => "!",
+            TicketLossEffect::Freeze => "?",
         };
         let format_entry = |(id, entry): (&&str, &TicketDependencies<'_>)| {
             entry
-                .tickets
+                .loss_effect_by_ticket
                 .values()
                 .map(|effect| format!("{id}{}", suffix(effect)))
                 .collect::<Vec<_>>()

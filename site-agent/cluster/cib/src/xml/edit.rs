@@ -3,7 +3,9 @@
 //! Each edit marks the node and its ancestors as changed. Marking stops at the first ancestor that
 //! is marked already, so many edits in one place are cheap.
 
-use super::{Attr, Document, Element, NO_NODE, Node, NodeId, NodeRecord, OWNED_VALUE_BIT, flag};
+use super::{
+    AttrRecord, Document, Element, NO_NODE, Node, NodeId, NodeRecord, OWNED_VALUE_BIT, flag,
+};
 
 impl Document {
     pub fn append_element(&mut self, parent: NodeId, name: &str) -> NodeId {
@@ -13,7 +15,7 @@ impl Document {
     /// Inserts before the child `before`, or appends if that is `None`.
     pub fn insert_element(&mut self, parent: NodeId, before: Option<NodeId>, name: &str) -> NodeId {
         let name = self.names.intern(name);
-        self.insert_record(NodeRecord::new_created(name, NO_NODE), parent, before)
+        self.insert_new_node(NodeRecord::without_source(name, NO_NODE), parent, before)
     }
 
     /// Adds a comment as a child of `parent`. A comment cannot contain two hyphens in a row, so a
@@ -26,11 +28,11 @@ impl Document {
         if text.ends_with('-') {
             text.push(' ');
         }
-        let mut record = NodeRecord::new_created(self.names.intern("#comment"), NO_NODE);
-        record.flags |= flag::COMMENT;
+        let mut record = NodeRecord::without_source(self.names.intern("#comment"), NO_NODE);
+        record.flags |= flag::IS_COMMENT;
         let name = record.name_id;
-        let id = self.insert_record(record, parent, before);
-        let value = self.store_value(name, &text);
+        let id = self.insert_new_node(record, parent, before);
+        let value = self.new_owned_attr(name, &text);
         self.append_attr(id.0, value);
         id
     }
@@ -69,7 +71,7 @@ impl Document {
         let id = self.insert_element(parent, before, original.name());
         for (name, value) in original.attrs() {
             let name = self.names.intern(name);
-            let value = self.store_value(name, value);
+            let value = self.new_owned_attr(name, value);
             self.append_attr(id.0, value);
         }
         id
@@ -78,11 +80,11 @@ impl Document {
     /// An existing attribute keeps its position. A new one is appended.
     pub fn set_attr(&mut self, id: NodeId, attribute: &str, value: &str) {
         let name = self.names.intern(attribute);
-        let start = self.record(id.0).attr_start as usize;
+        let start = self.node_record(id.0).first_attr_index as usize;
         let index =
             self.attrs_of(id.0).iter().position(|attr| attr.name_id & !OWNED_VALUE_BIT == name);
         let Some(index) = index else {
-            let attr = self.store_value(name, value);
+            let attr = self.new_owned_attr(name, value);
             self.append_attr(id.0, attr);
             return self.mark_attributes_changed(id.0);
         };
@@ -94,22 +96,22 @@ impl Document {
         if old.name_id & OWNED_VALUE_BIT != 0 && old.value_len as usize == value.len() {
             self.owned_values.replace_range(range, value);
         } else {
-            self.attrs[start + index] = self.store_value(name, value);
+            self.attrs[start + index] = self.new_owned_attr(name, value);
         }
         self.mark_attributes_changed(id.0);
     }
 
     /// Returns true if the attribute existed.
     pub fn remove_attr(&mut self, id: NodeId, attribute: &str) -> bool {
-        let record = self.record(id.0);
-        let start = record.attr_start as usize;
+        let record = self.node_record(id.0);
+        let start = record.first_attr_index as usize;
         let end = start + usize::from(record.attr_count);
         let found = self.attrs_of(id.0).iter().position(|a| self.attr_name(*a) == attribute);
         let Some(index) = found else {
             return false;
         };
         self.attrs.copy_within(start + index + 1..end, start + index);
-        self.record_mut(id.0).attr_count -= 1;
+        self.node_record_mut(id.0).attr_count -= 1;
         self.mark_attributes_changed(id.0);
         true
     }
@@ -121,9 +123,9 @@ impl Document {
     /// Panics if `id` is the root element.
     pub fn remove(&mut self, id: NodeId) {
         assert!(id.0 != self.root, "the root element can not be removed");
-        let parent = self.record(id.0).parent;
+        let parent = self.node_record(id.0).parent;
         if parent != NO_NODE {
-            self.unlink(id.0);
+            self.unlink_from_parent(id.0);
             self.mark_dirty(parent);
         }
     }
@@ -137,17 +139,17 @@ impl Document {
         let mut ancestor = parent.0;
         while ancestor != NO_NODE {
             assert!(ancestor != id.0, "cannot move a node into its own subtree");
-            ancestor = self.record(ancestor).parent;
+            ancestor = self.node_record(ancestor).parent;
         }
         if before == Some(id) {
             return;
         }
         self.remove(id);
-        self.link(id.0, parent.0, before.map_or(NO_NODE, |node| node.0));
+        self.link_into_parent(id.0, parent.0, before.map_or(NO_NODE, |node| node.0));
         self.mark_dirty(parent.0);
     }
 
-    fn insert_record(
+    fn insert_new_node(
         &mut self,
         record: NodeRecord,
         parent: NodeId,
@@ -155,83 +157,88 @@ impl Document {
     ) -> NodeId {
         let node = u32::try_from(self.nodes.len()).expect("a document has fewer than 2^32 nodes");
         self.nodes.push(record);
-        self.link(node, parent.0, before.map_or(NO_NODE, |node| node.0));
+        self.link_into_parent(node, parent.0, before.map_or(NO_NODE, |node| node.0));
         self.mark_dirty(parent.0);
         NodeId(node)
     }
 
-    fn link(&mut self, node: u32, parent: u32, before: u32) {
+    fn link_into_parent(&mut self, node: u32, parent: u32, before: u32) {
         let prev = if before == NO_NODE {
-            self.record(parent).last_child
+            self.node_record(parent).last_child
         } else {
-            assert!(self.record(before).parent == parent, "`before` is a child of the parent");
-            self.record(before).prev_sibling
+            assert!(self.node_record(before).parent == parent, "`before` is a child of the parent");
+            self.node_record(before).prev_sibling
         };
-        let record = self.record_mut(node);
+        let record = self.node_record_mut(node);
         (record.parent, record.prev_sibling, record.next_sibling) = (parent, prev, before);
         *if prev == NO_NODE {
-            &mut self.record_mut(parent).first_child
+            &mut self.node_record_mut(parent).first_child
         } else {
-            &mut self.record_mut(prev).next_sibling
+            &mut self.node_record_mut(prev).next_sibling
         } = node;
         *if before == NO_NODE {
-            &mut self.record_mut(parent).last_child
+            &mut self.node_record_mut(parent).last_child
         } else {
-            &mut self.record_mut(before).prev_sibling
+            &mut self.node_record_mut(before).prev_sibling
         } = node;
     }
 
-    fn unlink(&mut self, node: u32) {
-        let NodeRecord { parent, prev_sibling: prev, next_sibling: next, .. } = *self.record(node);
+    fn unlink_from_parent(&mut self, node: u32) {
+        let NodeRecord { parent, prev_sibling: prev, next_sibling: next, .. } =
+            *self.node_record(node);
         *if prev == NO_NODE {
-            &mut self.record_mut(parent).first_child
+            &mut self.node_record_mut(parent).first_child
         } else {
-            &mut self.record_mut(prev).next_sibling
+            &mut self.node_record_mut(prev).next_sibling
         } = next;
         *if next == NO_NODE {
-            &mut self.record_mut(parent).last_child
+            &mut self.node_record_mut(parent).last_child
         } else {
-            &mut self.record_mut(next).prev_sibling
+            &mut self.node_record_mut(next).prev_sibling
         } = prev;
-        let record = self.record_mut(node);
+        let record = self.node_record_mut(node);
         (record.parent, record.prev_sibling, record.next_sibling) = (NO_NODE, NO_NODE, NO_NODE);
     }
 
     /// Appends to `owned_values`. The returned attribute is not attached to a node yet.
-    fn store_value(&mut self, name: u32, value: &str) -> Attr {
+    fn new_owned_attr(&mut self, name: u32, value: &str) -> AttrRecord {
         let start =
             u32::try_from(self.owned_values.len()).expect("less than 4 GiB of values are set");
         self.owned_values.push_str(value);
-        Attr { name_id: name | OWNED_VALUE_BIT, value_start: start, value_len: value.len() as u32 }
+        AttrRecord {
+            name_id: name | OWNED_VALUE_BIT,
+            value_start: start,
+            value_len: value.len() as u32,
+        }
     }
 
-    /// Adds an attribute. A node's attributes are contiguous in the arena. If they are not at its
-    /// end, they are copied there first.
-    fn append_attr(&mut self, node: u32, attr: Attr) {
-        let record = self.record(node);
-        let start = record.attr_start as usize;
+    /// Adds an attribute to `node`. A node's attributes must be contiguous in `attrs`, so they are
+    /// first copied to the end of that vector if they are not there already.
+    fn append_attr(&mut self, node: u32, attr: AttrRecord) {
+        let record = self.node_record(node);
+        let start = record.first_attr_index as usize;
         let end = start + usize::from(record.attr_count);
         if end != self.attrs.len() {
             let new_start = self.attrs.len();
             self.attrs.extend_from_within(start..end);
-            self.record_mut(node).attr_start =
+            self.node_record_mut(node).first_attr_index =
                 u32::try_from(new_start).expect("a document has fewer than 2^32 attributes");
         }
         self.attrs.push(attr);
-        let record = self.record_mut(node);
+        let record = self.node_record_mut(node);
         record.attr_count =
             record.attr_count.checked_add(1).expect("an element has fewer than 2^16 attributes");
     }
 
     fn mark_attributes_changed(&mut self, node: u32) {
-        self.record_mut(node).flags |= flag::ATTRIBUTES_CHANGED;
+        self.node_record_mut(node).flags |= flag::ATTRIBUTES_CHANGED;
         self.mark_dirty(node);
     }
 
     fn mark_dirty(&mut self, node: u32) {
         let mut ancestor = node;
-        while ancestor != NO_NODE && !self.record(ancestor).has_flag(flag::DIRTY) {
-            let record = self.record_mut(ancestor);
+        while ancestor != NO_NODE && !self.node_record(ancestor).has_flag(flag::DIRTY) {
+            let record = self.node_record_mut(ancestor);
             record.flags |= flag::DIRTY;
             ancestor = record.parent;
         }

@@ -9,7 +9,8 @@ pub struct Element<'a> {
     node: u32,
 }
 
-/// A child of an element. Patch positions count both elements and comments.
+/// A child of an element. Comments are included because positions in a patch count them. Text is
+/// not.
 #[derive(Clone, Copy, Debug)]
 pub enum Node<'a> {
     Element(Element<'a>),
@@ -54,8 +55,8 @@ impl<'a> Element<'a> {
         Element { doc, node }
     }
 
-    fn record(self) -> &'a NodeRecord {
-        self.doc.record(self.node)
+    fn node_record(self) -> &'a NodeRecord {
+        self.doc.node_record(self.node)
     }
 
     pub fn document(self) -> &'a Document {
@@ -67,7 +68,7 @@ impl<'a> Element<'a> {
     }
 
     pub fn name(self) -> &'a str {
-        self.doc.names.resolve(self.record().name_id)
+        self.doc.names.resolve(self.node_record().name_id)
     }
 
     /// The `id` XML attribute, which is unrelated to `node_id`.
@@ -95,7 +96,7 @@ impl<'a> Element<'a> {
 
     pub fn children_named(self, name: &'a str) -> impl Iterator<Item = Element<'a>> + 'a {
         let name_id = self.doc.names.lookup(name);
-        self.children().filter(move |child| Some(child.record().name_id) == name_id)
+        self.children().filter(move |child| Some(child.node_record().name_id) == name_id)
     }
 
     /// Returns the first match if several children have this name.
@@ -106,15 +107,15 @@ impl<'a> Element<'a> {
     /// Unlike `children`, includes comments.
     pub fn child_nodes(self) -> impl Iterator<Item = Node<'a>> + 'a {
         let doc = self.doc;
-        let first = Some(self.record().first_child).filter(|node| *node != NO_NODE);
+        let first = Some(self.node_record().first_child).filter(|node| *node != NO_NODE);
         let chain = std::iter::successors(first, move |node| {
-            Some(doc.record(*node).next_sibling).filter(|next| *next != NO_NODE)
+            Some(doc.node_record(*node).next_sibling).filter(|next| *next != NO_NODE)
         });
         chain.map(move |node| doc.node(node))
     }
 
     pub fn parent(self) -> Option<Element<'a>> {
-        let parent = self.record().parent;
+        let parent = self.node_record().parent;
         (parent != NO_NODE).then(|| Element::new(self.doc, parent))
     }
 
@@ -125,7 +126,7 @@ impl<'a> Element<'a> {
         std::iter::from_fn(move || {
             loop {
                 current = next_in_subtree(doc, root, current)?;
-                if !doc.record(current).has_flag(flag::COMMENT) {
+                if !doc.node_record(current).has_flag(flag::IS_COMMENT) {
                     return Some(Element::new(doc, current));
                 }
             }
@@ -134,25 +135,29 @@ impl<'a> Element<'a> {
 
     /// The 1-based source line of the start tag, or 0 for an element created by an edit.
     pub fn line(self) -> u32 {
-        let record = self.record();
-        if record.has_flag(flag::CREATED) { 0 } else { self.doc.line_at(record.start) }
+        let record = self.node_record();
+        if record.has_flag(flag::CREATED_BY_EDIT) {
+            0
+        } else {
+            self.doc.line_number_at(record.source_start)
+        }
     }
 
-    /// Ignores whitespace and the text of descendants.
+    /// Returns whether the element directly contains text other than whitespace.
     pub fn has_text(self) -> bool {
-        self.record().has_flag(flag::HAS_TEXT)
+        self.node_record().has_flag(flag::HAS_TEXT)
     }
 }
 
 /// Advances a pre-order traversal of the subtree at `root`.
 fn next_in_subtree(doc: &Document, root: u32, current: u32) -> Option<u32> {
-    let record = doc.record(current);
+    let record = doc.node_record(current);
     if record.first_child != NO_NODE {
         return Some(record.first_child);
     }
     let mut ancestor = current;
     while ancestor != root {
-        let record = doc.record(ancestor);
+        let record = doc.node_record(ancestor);
         if record.next_sibling != NO_NODE {
             return Some(record.next_sibling);
         }
@@ -163,7 +168,7 @@ fn next_in_subtree(doc: &Document, root: u32, current: u32) -> Option<u32> {
 
 impl Document {
     pub(super) fn node(&self, node: u32) -> Node<'_> {
-        if self.record(node).has_flag(flag::COMMENT) {
+        if self.node_record(node).has_flag(flag::IS_COMMENT) {
             Node::Comment(NodeId(node), self.comment_text(node))
         } else {
             Node::Element(Element::new(self, node))
@@ -172,11 +177,12 @@ impl Document {
 
     /// A comment created by an edit has no source, so it stores its text as its only attribute.
     fn comment_text(&self, node: u32) -> &str {
-        let record = self.record(node);
-        if record.has_flag(flag::CREATED) {
+        let record = self.node_record(node);
+        if record.has_flag(flag::CREATED_BY_EDIT) {
             self.attrs_of(node).first().map_or("", |attr| self.attr_value(*attr))
         } else {
-            &self.source[record.start as usize + "<!--".len()..record.end as usize - "-->".len()]
+            &self.source[record.source_start as usize + "<!--".len()
+                ..record.source_end as usize - "-->".len()]
         }
     }
 }

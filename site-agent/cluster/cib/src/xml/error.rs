@@ -1,4 +1,4 @@
-//! Parse errors.
+//! The reasons for which the XML parser refuses a text, and the position of the error.
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {reason}")]

@@ -1,6 +1,6 @@
-//! The parser's limits.
+//! Limits that bound the time and memory that a hostile document can cost the parser.
 
-/// 512 MiB. The largest CIB that we measure has 72 MiB.
+/// 512 MiB. For comparison, a CIB with the status of 5,000 resources on 32 nodes has 72 MiB.
 pub const MAX_DOCUMENT_BYTES: usize = 1 << 29;
 
 /// The same limit as libxml2's. A CIB nests about 12 levels deep.

@@ -12,8 +12,9 @@
 //! Invariants:
 //! - `parse(x).to_xml() == x`, always.
 //! - `parse(d.to_xml())` has the elements, attributes and comments of `d`, after any edits.
-//! - The parser never recurses, expands only XML's five entities, and refuses a DOCTYPE. So the
-//!   cost of a hostile text is at most proportional to its length ([`limits`]).
+//! - The parser never recurses, expands only character references and XML's five predefined
+//!   entities, and refuses a DOCTYPE. So the cost of a hostile text is at most proportional to its
+//!   length ([`limits`]).
 //! - Node ids stay valid through every edit. A removed node just becomes unreachable.
 
 mod edit;
@@ -35,7 +36,8 @@ pub use write::{escape_into, escaped};
 /// The null value of parent, child and sibling links.
 const NO_NODE: u32 = u32::MAX;
 
-/// Valid only within one document. Parsed nodes are numbered in document order.
+/// Identifies an element or a comment within one document and its clones. Parsed nodes are numbered
+/// in document order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(u32);
 
@@ -48,9 +50,9 @@ impl NodeId {
 
 /// Bits of `NodeRecord::flags`.
 mod flag {
-    pub(super) const COMMENT: u16 = 1;
+    pub(super) const IS_COMMENT: u16 = 1;
     /// The node was added by an edit and has no source text.
-    pub(super) const CREATED: u16 = 2;
+    pub(super) const CREATED_BY_EDIT: u16 = 2;
     /// The start tag must be regenerated on write.
     pub(super) const ATTRIBUTES_CHANGED: u16 = 4;
     /// The node or one of its descendants differs from the source.
@@ -68,15 +70,16 @@ struct NodeRecord {
     last_child: u32,
     prev_sibling: u32,
     next_sibling: u32,
-    attr_start: u32,
+    first_attr_index: u32,
     attr_count: u16,
     flags: u16,
     /// Start of the whitespace or text before the node, which is the end of the previous tag.
     leading_text_start: u32,
-    start: u32,
-    /// End of the last child, where the text before the end tag starts.
+    source_start: u32,
+    /// Where the text before the end tag starts: after the last child, or after the start tag if
+    /// there is no child.
     trailing_text_start: u32,
-    end: u32,
+    source_end: u32,
 }
 
 impl NodeRecord {
@@ -88,7 +91,7 @@ impl NodeRecord {
 /// The value is a range of the source, or of `Document::owned_values` if `name_id` has
 /// `OWNED_VALUE_BIT` set.
 #[derive(Clone, Copy, Debug)]
-struct Attr {
+struct AttrRecord {
     name_id: u32,
     value_start: u32,
     value_len: u32,
@@ -100,11 +103,12 @@ const OWNED_VALUE_BIT: u32 = 1 << 31;
 #[derive(Clone, Debug)]
 pub struct Document {
     source: Arc<String>,
-    /// Values that differ from the source: decoded ones, and those that were set.
+    /// The attribute values that are not a slice of the source, concatenated: those that had to be
+    /// decoded, and those that an edit has set.
     owned_values: String,
     names: NameInterner,
     nodes: Vec<NodeRecord>,
-    attrs: Vec<Attr>,
+    attrs: Vec<AttrRecord>,
     root: u32,
     /// Built lazily on the first request for a line number.
     newline_offsets: OnceLock<Vec<u32>>,
@@ -115,7 +119,7 @@ impl Document {
     pub fn new(root_name: &str) -> Document {
         let mut names = NameInterner::default();
         let name = names.intern(root_name);
-        let mut root = NodeRecord::new_created(name, NO_NODE);
+        let mut root = NodeRecord::without_source(name, NO_NODE);
         root.flags |= flag::DIRTY;
         Document {
             source: Arc::default(),
@@ -148,7 +152,7 @@ impl Document {
     ///
     /// Panics if `id` is out of range or refers to a comment.
     pub fn element(&self, id: NodeId) -> Element<'_> {
-        assert!(!self.record(id.0).has_flag(flag::COMMENT), "node {} is a comment", id.0);
+        assert!(!self.node_record(id.0).has_flag(flag::IS_COMMENT), "node {} is a comment", id.0);
         Element::new(self, id.0)
     }
 
@@ -158,31 +162,31 @@ impl Document {
     }
 
     /// Heap size of the arenas and owned values, excluding the source text.
-    pub fn index_heap_bytes(&self) -> usize {
+    pub fn tree_heap_bytes(&self) -> usize {
         self.nodes.capacity() * size_of::<NodeRecord>()
-            + self.attrs.capacity() * size_of::<Attr>()
+            + self.attrs.capacity() * size_of::<AttrRecord>()
             + self.owned_values.capacity()
     }
 
-    fn record(&self, node: u32) -> &NodeRecord {
+    fn node_record(&self, node: u32) -> &NodeRecord {
         &self.nodes[node as usize]
     }
 
-    fn record_mut(&mut self, node: u32) -> &mut NodeRecord {
+    fn node_record_mut(&mut self, node: u32) -> &mut NodeRecord {
         &mut self.nodes[node as usize]
     }
 
-    fn attrs_of(&self, node: u32) -> &[Attr] {
-        let record = self.record(node);
-        let start = record.attr_start as usize;
+    fn attrs_of(&self, node: u32) -> &[AttrRecord] {
+        let record = self.node_record(node);
+        let start = record.first_attr_index as usize;
         &self.attrs[start..start + usize::from(record.attr_count)]
     }
 
-    fn attr_name(&self, attr: Attr) -> &str {
+    fn attr_name(&self, attr: AttrRecord) -> &str {
         self.names.resolve(attr.name_id & !OWNED_VALUE_BIT)
     }
 
-    fn attr_value(&self, attr: Attr) -> &str {
+    fn attr_value(&self, attr: AttrRecord) -> &str {
         let range = attr.value_start as usize..(attr.value_start + attr.value_len) as usize;
         if attr.name_id & OWNED_VALUE_BIT == 0 {
             &self.source[range]
@@ -191,7 +195,7 @@ impl Document {
         }
     }
 
-    fn line_at(&self, offset: u32) -> u32 {
+    fn line_number_at(&self, offset: u32) -> u32 {
         let lines = self.newline_offsets.get_or_init(|| {
             self.source
                 .bytes()
@@ -205,7 +209,7 @@ impl Document {
 }
 
 impl NodeRecord {
-    fn new_created(name: u32, parent: u32) -> NodeRecord {
+    fn without_source(name: u32, parent: u32) -> NodeRecord {
         NodeRecord {
             name_id: name,
             parent,
@@ -213,13 +217,13 @@ impl NodeRecord {
             last_child: NO_NODE,
             prev_sibling: NO_NODE,
             next_sibling: NO_NODE,
-            attr_start: 0,
+            first_attr_index: 0,
             attr_count: 0,
-            flags: flag::CREATED | flag::DIRTY,
+            flags: flag::CREATED_BY_EDIT | flag::DIRTY,
             leading_text_start: 0,
-            start: 0,
+            source_start: 0,
             trailing_text_start: 0,
-            end: 0,
+            source_end: 0,
         }
     }
 }

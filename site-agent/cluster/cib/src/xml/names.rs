@@ -2,7 +2,7 @@
 //!
 //! A large CIB uses about a hundred distinct names millions of times. A `BTreeMap` keeps the lookup
 //! deterministic and safe from hash collisions. The parser rarely searches that map, because a name
-//! is nearly always followed by the same name as last time ([`NameInterner::lookup_after`]).
+//! is nearly always followed by the same name as last time (`lookup_with_prediction`).
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 pub(super) struct NameInterner {
     names: Vec<Box<str>>,
     id_by_name: BTreeMap<Box<str>, u32>,
-    /// For each name, the name that followed it last time.
-    last_successor: Vec<u32>,
+    /// For each name id, the id of the name that the parser last read directly after it.
+    predicted_successors: Vec<u32>,
 }
 
 impl NameInterner {
@@ -26,35 +26,35 @@ impl NameInterner {
     }
 
     /// Like `lookup`, but first tries the name that followed `previous` last time.
-    pub(super) fn lookup_after(&mut self, previous: u32, name: &str) -> Option<u32> {
-        let guess = self.last_successor.get(previous as usize).copied();
+    pub(super) fn lookup_with_prediction(&mut self, previous: u32, name: &str) -> Option<u32> {
+        let guess = self.predicted_successors.get(previous as usize).copied();
         if let Some(guess) = guess
             && self.names.get(guess as usize).is_some_and(|known| &**known == name)
         {
             return Some(guess);
         }
         let known = self.id_by_name.get(name).copied()?;
-        self.record_successor(previous, known);
+        self.set_predicted_successor(previous, known);
         Some(known)
     }
 
     /// Also records the name as the predicted successor of `previous`.
-    pub(super) fn intern_after(&mut self, previous: u32, name: &str) -> u32 {
+    pub(super) fn intern_as_successor(&mut self, previous: u32, name: &str) -> u32 {
         let id = self.intern(name);
-        self.record_successor(previous, id);
+        self.set_predicted_successor(previous, id);
         id
     }
 
-    fn record_successor(&mut self, previous: u32, id: u32) {
-        if self.last_successor.len() < self.names.len() {
-            self.last_successor.resize(self.names.len(), u32::MAX);
+    fn set_predicted_successor(&mut self, previous: u32, id: u32) {
+        if self.predicted_successors.len() < self.names.len() {
+            self.predicted_successors.resize(self.names.len(), u32::MAX);
         }
-        self.last_successor[previous as usize] = id;
+        self.predicted_successors[previous as usize] = id;
     }
 
     /// Frees the prediction table, which only the parser needs.
-    pub(super) fn clear_successors(&mut self) {
-        self.last_successor = Vec::new();
+    pub(super) fn clear_predictions(&mut self) {
+        self.predicted_successors = Vec::new();
     }
 
     pub(super) fn resolve(&self, id: u32) -> &str {

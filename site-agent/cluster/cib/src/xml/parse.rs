@@ -3,7 +3,7 @@
 use super::limits::{MAX_ATTRIBUTES, MAX_DEPTH, MAX_DOCUMENT_BYTES};
 use super::names::NameInterner;
 use super::{
-    Attr, Document, NO_NODE, NodeRecord, OWNED_VALUE_BIT, ParseError, ParseErrorKind, flag,
+    AttrRecord, Document, NO_NODE, NodeRecord, OWNED_VALUE_BIT, ParseError, ParseErrorKind, flag,
 };
 use std::sync::{Arc, OnceLock};
 
@@ -17,7 +17,7 @@ pub(super) fn parse(mut text: String) -> Result<Document, ParseError> {
         return Err(error_at(&text, parser.pos, reason));
     }
     let Parser { owned_values, mut names, mut nodes, mut attrs, root, .. } = parser;
-    names.clear_successors();
+    names.clear_predictions();
     nodes.shrink_to_fit();
     attrs.shrink_to_fit();
     let (source, newline_offsets) = (Arc::new(text), OnceLock::new());
@@ -33,28 +33,28 @@ fn error_at(text: &str, offset: usize, reason: ParseErrorKind) -> ParseError {
 }
 
 /// A byte that needs no treatment in an attribute value.
-const CLASS_PLAIN: u8 = 0;
+const BYTE_PLAIN: u8 = 0;
 /// `&`, tab and line breaks, which force a value to be decoded.
-const CLASS_DECODE: u8 = 1;
+const BYTE_NEEDS_DECODING: u8 = 1;
 /// Bytes that may end a value or be illegal: quotes, `<`, control characters, and the first byte of
 /// U+FFFE and U+FFFF.
-const CLASS_SPECIAL: u8 = 2;
+const BYTE_NEEDS_CHECK: u8 = 2;
 
 const BYTE_CLASSES: [u8; 256] = {
-    let mut class = [CLASS_PLAIN; 256];
+    let mut class = [BYTE_PLAIN; 256];
     let mut byte = 0;
     while byte < 0x20 {
-        class[byte] = CLASS_SPECIAL;
+        class[byte] = BYTE_NEEDS_CHECK;
         byte += 1;
     }
-    class[b'\t' as usize] = CLASS_DECODE;
-    class[b'\n' as usize] = CLASS_DECODE;
-    class[b'\r' as usize] = CLASS_DECODE;
-    class[b'&' as usize] = CLASS_DECODE;
-    class[b'<' as usize] = CLASS_SPECIAL;
-    class[b'"' as usize] = CLASS_SPECIAL;
-    class[b'\'' as usize] = CLASS_SPECIAL;
-    class[0xEF] = CLASS_SPECIAL;
+    class[b'\t' as usize] = BYTE_NEEDS_DECODING;
+    class[b'\n' as usize] = BYTE_NEEDS_DECODING;
+    class[b'\r' as usize] = BYTE_NEEDS_DECODING;
+    class[b'&' as usize] = BYTE_NEEDS_DECODING;
+    class[b'<' as usize] = BYTE_NEEDS_CHECK;
+    class[b'"' as usize] = BYTE_NEEDS_CHECK;
+    class[b'\'' as usize] = BYTE_NEEDS_CHECK;
+    class[0xEF] = BYTE_NEEDS_CHECK;
     class
 };
 
@@ -62,17 +62,18 @@ struct Parser<'t> {
     text: &'t str,
     bytes: &'t [u8],
     pos: usize,
-    /// Where the last node ended. The next node's leading text begins here.
+    /// The end of the last tag or comment. The text that precedes the next node begins here.
     leading_text_start: usize,
     /// The innermost unclosed element, or `NO_NODE`.
     open_element: u32,
     depth: usize,
-    /// Lets the interner predict the next name.
-    previous_name: u32,
+    /// The element or attribute name that was parsed last. The interner predicts the next name from
+    /// it.
+    previous_name_id: u32,
     owned_values: String,
     names: NameInterner,
     nodes: Vec<NodeRecord>,
-    attrs: Vec<Attr>,
+    attrs: Vec<AttrRecord>,
     root: u32,
 }
 
@@ -94,7 +95,7 @@ impl<'t> Parser<'t> {
             leading_text_start: 0,
             open_element: NO_NODE,
             depth: 0,
-            previous_name: 0,
+            previous_name_id: 0,
             owned_values: String::new(),
             names: NameInterner::default(),
             nodes: Vec::with_capacity(nodes.min(bytes.len() / 32 + 64)),
@@ -107,7 +108,7 @@ impl<'t> Parser<'t> {
         if self.bytes.starts_with("\u{feff}".as_bytes()) {
             self.pos = 3;
         }
-        self.parse_declaration()?;
+        self.parse_xml_declaration()?;
         self.leading_text_start = self.pos;
         while self.pos < self.bytes.len() {
             self.parse_character_data()?;
@@ -137,7 +138,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Skips the `<?xml …?>` declaration, if any. Only its encoding is checked.
-    fn parse_declaration(&mut self) -> Result<(), ParseErrorKind> {
+    fn parse_xml_declaration(&mut self) -> Result<(), ParseErrorKind> {
         let rest = &self.text[self.pos..];
         if !rest.starts_with("<?xml") || !rest[5..].starts_with([' ', '\t', '\r', '\n']) {
             return Ok(());
@@ -168,9 +169,9 @@ impl<'t> Parser<'t> {
                 b'<' => break,
                 b'&' => {
                     has_text = true;
-                    self.parse_reference()?;
+                    self.parse_entity_or_char_ref()?;
                 }
-                byte if BYTE_CLASSES[usize::from(*byte)] == CLASS_PLAIN
+                byte if BYTE_CLASSES[usize::from(*byte)] == BYTE_PLAIN
                     || matches!(byte, b'"' | b'\'') =>
                 {
                     has_text = true;
@@ -178,7 +179,7 @@ impl<'t> Parser<'t> {
                 }
                 _ => {
                     has_text = true;
-                    self.pos += self.check_character()?;
+                    self.pos += self.legal_char_len()?;
                 }
             }
         }
@@ -198,7 +199,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Returns the byte length of the current character, or an error if XML forbids it.
-    fn check_character(&self) -> Result<usize, ParseErrorKind> {
+    fn legal_char_len(&self) -> Result<usize, ParseErrorKind> {
         let character = self.text[self.pos..].chars().next().unwrap_or('\0');
         let is_forbidden = matches!(character,
             '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}')
@@ -209,8 +210,9 @@ impl<'t> Parser<'t> {
         Ok(character.len_utf8())
     }
 
-    /// Decodes the character reference at the current position, and moves past it.
-    fn parse_reference(&mut self) -> Result<char, ParseErrorKind> {
+    /// Decodes the reference at the current position, such as `&amp;` or `&#38;`, and moves past
+    /// it.
+    fn parse_entity_or_char_ref(&mut self) -> Result<char, ParseErrorKind> {
         let rest = &self.text[self.pos + 1..];
         // The longest useful reference is "#x10FFFF". The window leaves room for leading zeros.
         let window = &rest[..rest.floor_char_boundary(rest.len().min(32))];
@@ -245,25 +247,25 @@ impl<'t> Parser<'t> {
             self.pos += 4 + length;
             return Err(ParseErrorKind::Expected("no -- within a comment"));
         }
-        self.check_characters_until(start + 4 + length)?;
+        self.skip_legal_chars_until(start + 4 + length)?;
         self.pos = start + 4 + length + 3;
         if self.open_element == NO_NODE {
             return Ok(());
         }
         let name = self.names.intern("#comment");
-        let mut record = self.new_record(name, start, self.open_element);
-        record.flags |= flag::COMMENT;
-        record.end = self.pos as u32;
+        let mut record = self.new_node_record(name, start, self.open_element);
+        record.flags |= flag::IS_COMMENT;
+        record.source_end = self.pos as u32;
         self.append_node(record);
         self.leading_text_start = self.pos;
         Ok(())
     }
 
-    /// Advances the position to `end` on success.
-    fn check_characters_until(&mut self, end: usize) -> Result<(), ParseErrorKind> {
+    /// Moves the position to `end`, and fails at the first character on the way that XML forbids.
+    fn skip_legal_chars_until(&mut self, end: usize) -> Result<(), ParseErrorKind> {
         while self.pos < end {
             match BYTE_CLASSES[usize::from(self.bytes[self.pos])] {
-                CLASS_SPECIAL => self.pos += self.check_character()?,
+                BYTE_NEEDS_CHECK => self.pos += self.legal_char_len()?,
                 _ => self.pos += 1,
             }
         }
@@ -275,7 +277,7 @@ impl<'t> Parser<'t> {
         let Some(length) = self.text[start..].find("]]>") else {
             return Err(ParseErrorKind::UnexpectedEof("CDATA".to_owned()));
         };
-        self.check_characters_until(start + length)?;
+        self.skip_legal_chars_until(start + length)?;
         let has_text = !self.text[start..start + length].trim().is_empty();
         self.record_text_presence(has_text || self.open_element == NO_NODE)?;
         self.pos = start + length + 3;
@@ -293,7 +295,7 @@ impl<'t> Parser<'t> {
             return Err(ParseErrorKind::UnexpectedEof("a processing instruction".to_owned()));
         };
         let end = self.pos + 2 + end;
-        self.check_characters_until(end)?;
+        self.skip_legal_chars_until(end)?;
         self.pos = end + 2;
         Ok(())
     }
@@ -308,9 +310,9 @@ impl<'t> Parser<'t> {
         }
         self.pos += 1;
         let name = self.parse_name("the name of an element")?;
-        let mut record = self.new_record(name, start, self.open_element);
+        let mut record = self.new_node_record(name, start, self.open_element);
         let empty = self.parse_attributes(&mut record)?;
-        (record.trailing_text_start, record.end) = (self.pos as u32, self.pos as u32);
+        (record.trailing_text_start, record.source_end) = (self.pos as u32, self.pos as u32);
         self.leading_text_start = self.pos;
         let node = self.append_node(record);
         if self.root == NO_NODE {
@@ -323,10 +325,11 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    fn new_record(&self, name: u32, start: usize, parent: u32) -> NodeRecord {
-        let mut record = NodeRecord::new_created(name, parent);
+    fn new_node_record(&self, name: u32, start: usize, parent: u32) -> NodeRecord {
+        let mut record = NodeRecord::without_source(name, parent);
         record.flags = 0;
-        (record.leading_text_start, record.start) = (self.leading_text_start as u32, start as u32);
+        (record.leading_text_start, record.source_start) =
+            (self.leading_text_start as u32, start as u32);
         record
     }
 
@@ -348,7 +351,7 @@ impl<'t> Parser<'t> {
     /// Consumes the rest of a start tag. Returns true if the tag is self-closing.
     fn parse_attributes(&mut self, record: &mut NodeRecord) -> Result<bool, ParseErrorKind> {
         let first = self.attrs.len();
-        record.attr_start = first as u32;
+        record.first_attr_index = first as u32;
         loop {
             let spaced = self.skip_whitespace();
             match self.bytes.get(self.pos) {
@@ -383,7 +386,7 @@ impl<'t> Parser<'t> {
             }
             self.pos += 1;
             self.skip_whitespace();
-            let attr = self.parse_value(name).map_err(|reason| match reason {
+            let attr = self.parse_attribute_value(name).map_err(|reason| match reason {
                 ParseErrorKind::UnexpectedEof(_) => self.eof_in_tag_error(record),
                 other => other,
             })?;
@@ -396,7 +399,7 @@ impl<'t> Parser<'t> {
         ParseErrorKind::UnexpectedEof(format!("the tag <{}", self.names.resolve(record.name_id)))
     }
 
-    fn parse_value(&mut self, name: u32) -> Result<Attr, ParseErrorKind> {
+    fn parse_attribute_value(&mut self, name: u32) -> Result<AttrRecord, ParseErrorKind> {
         let quote = match self.bytes.get(self.pos) {
             Some(quote @ (b'"' | b'\'')) => *quote,
             Some(_) => return Err(ParseErrorKind::Expected("a quoted value")),
@@ -410,8 +413,8 @@ impl<'t> Parser<'t> {
                 return Err(ParseErrorKind::UnexpectedEof(String::new()));
             };
             match BYTE_CLASSES[usize::from(*byte)] {
-                CLASS_PLAIN => self.pos += 1,
-                CLASS_DECODE => {
+                BYTE_PLAIN => self.pos += 1,
+                BYTE_NEEDS_DECODING => {
                     needs_decoding = true;
                     self.pos += 1;
                 }
@@ -419,25 +422,25 @@ impl<'t> Parser<'t> {
                 _ if *byte == b'<' => {
                     return Err(ParseErrorKind::Expected("&lt; instead of < in a value"));
                 }
-                _ => self.pos += self.check_character()?,
+                _ => self.pos += self.legal_char_len()?,
             }
         }
         let end = self.pos;
         if needs_decoding {
-            return self.decode_value(name, start, end);
+            return self.decode_attribute_value(name, start, end);
         }
         self.pos += 1;
-        Ok(Attr { name_id: name, value_start: start as u32, value_len: (end - start) as u32 })
+        Ok(AttrRecord { name_id: name, value_start: start as u32, value_len: (end - start) as u32 })
     }
 
-    /// Expands references and normalizes whitespace into `owned_values`, then skips the closing
-    /// quote.
-    fn decode_value(
+    /// Appends the value at `start..end` to `owned_values`, with references expanded, and with tabs
+    /// and line breaks turned into spaces. Then moves past the closing quote.
+    fn decode_attribute_value(
         &mut self,
         name: u32,
         start: usize,
         end: usize,
-    ) -> Result<Attr, ParseErrorKind> {
+    ) -> Result<AttrRecord, ParseErrorKind> {
         let value_start = self.owned_values.len();
         self.pos = start;
         while self.pos < end {
@@ -448,7 +451,7 @@ impl<'t> Parser<'t> {
             match self.bytes[self.pos] {
                 _ if self.pos == end => {}
                 b'&' => {
-                    let character = self.parse_reference()?;
+                    let character = self.parse_entity_or_char_ref()?;
                     self.owned_values.push(character);
                 }
                 b'\r' if self.bytes[self.pos + 1] == b'\n' => self.pos += 1,
@@ -460,7 +463,7 @@ impl<'t> Parser<'t> {
         }
         self.pos = end + 1;
         let len = (self.owned_values.len() - value_start) as u32;
-        Ok(Attr {
+        Ok(AttrRecord {
             name_id: name | OWNED_VALUE_BIT,
             value_start: value_start as u32,
             value_len: len,
@@ -473,7 +476,8 @@ impl<'t> Parser<'t> {
         let Some(record) = self.nodes.get(self.open_element as usize) else {
             return Err(ParseErrorKind::ContentOutsideRoot);
         };
-        let (parent, name, tag_start) = (record.parent, record.name_id, record.start as usize);
+        let (parent, name, tag_start) =
+            (record.parent, record.name_id, record.source_start as usize);
         let open = self.names.resolve(name).as_bytes();
         let ends = |byte: &u8| !is_name_byte(*byte);
         if !rest.starts_with(open) || !rest.get(open.len()).is_some_and(ends) {
@@ -492,7 +496,7 @@ impl<'t> Parser<'t> {
         }
         self.pos += 1;
         let record = &mut self.nodes[self.open_element as usize];
-        (record.trailing_text_start, record.end) =
+        (record.trailing_text_start, record.source_end) =
             (self.leading_text_start as u32, self.pos as u32);
         self.leading_text_start = self.pos;
         self.open_element = parent;
@@ -510,14 +514,14 @@ impl<'t> Parser<'t> {
         let length = self.bytes[start..].iter().position(|byte| !is_name_byte(*byte));
         let end = start + length.unwrap_or(self.bytes.len() - start);
         let name = &self.text[start..end];
-        let name_id = self.names.lookup_after(self.previous_name, name);
+        let name_id = self.names.lookup_with_prediction(self.previous_name_id, name);
         let Some(name_id) = name_id.or_else(|| {
-            is_valid_name(name).then(|| self.names.intern_after(self.previous_name, name))
+            is_valid_name(name).then(|| self.names.intern_as_successor(self.previous_name_id, name))
         }) else {
             return Err(ParseErrorKind::Expected(expected));
         };
         self.pos = end;
-        self.previous_name = name_id;
+        self.previous_name_id = name_id;
         Ok(name_id)
     }
 

@@ -15,18 +15,18 @@ struct OpenElement {
 impl Document {
     /// An unedited document yields exactly the text that was parsed.
     pub fn to_xml(&self) -> String {
-        let root = self.record(self.root);
+        let root = self.node_record(self.root);
         if !root.has_flag(flag::DIRTY) {
             return (*self.source).clone();
         }
         let mut out = String::with_capacity(self.source.len() + self.owned_values.len() + 64);
-        if root.has_flag(flag::CREATED) {
+        if root.has_flag(flag::CREATED_BY_EDIT) {
             self.write_subtree(&mut out, self.root, Some(String::from("\n")));
             out.push('\n');
         } else {
-            out.push_str(&self.source[..root.start as usize]);
+            out.push_str(&self.source[..root.source_start as usize]);
             self.write_subtree(&mut out, self.root, Some(String::from("\n")));
-            out.push_str(&self.source[root.end as usize..]);
+            out.push_str(&self.source[root.source_end as usize..]);
         }
         out
     }
@@ -40,7 +40,7 @@ impl Document {
 
     fn write_subtree(&self, out: &mut String, root: u32, indent: Option<String>) {
         let mut frames: Vec<OpenElement> = Vec::new();
-        self.open_node(out, &mut frames, root, indent);
+        self.begin_writing_node(out, &mut frames, root, indent);
         while let Some(frame) = frames.last_mut() {
             let child = frame.next_child;
             if child == NO_NODE {
@@ -48,31 +48,31 @@ impl Document {
                 frames.pop();
                 continue;
             }
-            let record = self.record(child);
+            let record = self.node_record(child);
             frame.next_child = record.next_sibling;
             let indent = frame.child_indent.clone();
-            if record.has_flag(flag::CREATED) {
+            if record.has_flag(flag::CREATED_BY_EDIT) {
                 out.push_str(indent.as_deref().unwrap_or(""));
             } else {
                 out.push_str(
-                    &self.source[record.leading_text_start as usize..record.start as usize],
+                    &self.source[record.leading_text_start as usize..record.source_start as usize],
                 );
             }
-            self.open_node(out, &mut frames, child, indent);
+            self.begin_writing_node(out, &mut frames, child, indent);
         }
     }
 
     /// Writes a comment or an unedited or empty element completely. For any other element, writes
     /// the start tag and pushes a frame.
-    fn open_node(
+    fn begin_writing_node(
         &self,
         out: &mut String,
         frames: &mut Vec<OpenElement>,
         node: u32,
         indent: Option<String>,
     ) {
-        let record = self.record(node);
-        if record.has_flag(flag::COMMENT) {
+        let record = self.node_record(node);
+        if record.has_flag(flag::IS_COMMENT) {
             out.push_str("<!--");
             let Node::Comment(_, text) = self.node(node) else {
                 return;
@@ -82,10 +82,10 @@ impl Document {
             return;
         }
         if !record.has_flag(flag::DIRTY) {
-            out.push_str(&self.source[record.start as usize..record.end as usize]);
+            out.push_str(&self.source[record.source_start as usize..record.source_end as usize]);
             return;
         }
-        let tail = self.source_tail(node);
+        let tail = self.source_after_last_child(node);
         let empty = record.first_child == NO_NODE && tail.is_none();
         self.write_start_tag(out, node, empty);
         if !empty {
@@ -95,7 +95,7 @@ impl Document {
     }
 
     fn write_end_tag(&self, out: &mut String, frame: &OpenElement) {
-        if let Some(tail) = self.source_tail(frame.node) {
+        if let Some(tail) = self.source_after_last_child(frame.node) {
             out.push_str(tail);
             return;
         }
@@ -105,21 +105,21 @@ impl Document {
             out.push_str(shorter);
         }
         out.push_str("</");
-        out.push_str(self.names.resolve(self.record(frame.node).name_id));
+        out.push_str(self.names.resolve(self.node_record(frame.node).name_id));
         out.push('>');
     }
 
     /// Returns the source text after the element's last child, including the end tag. Returns
     /// `None` for a self-closing or newly created element.
-    fn source_tail(&self, node: u32) -> Option<&str> {
-        let record = self.record(node);
-        let tail = &self.source[record.trailing_text_start as usize..record.end as usize];
+    fn source_after_last_child(&self, node: u32) -> Option<&str> {
+        let record = self.node_record(node);
+        let tail = &self.source[record.trailing_text_start as usize..record.source_end as usize];
         (!tail.is_empty()).then_some(tail)
     }
 
     fn write_start_tag(&self, out: &mut String, node: u32, empty: bool) {
-        let record = self.record(node);
-        if record.flags & (flag::CREATED | flag::ATTRIBUTES_CHANGED) == 0 {
+        let record = self.node_record(node);
+        if record.flags & (flag::CREATED_BY_EDIT | flag::ATTRIBUTES_CHANGED) == 0 {
             let tag = self.source_start_tag(node);
             match tag.strip_suffix("/>") {
                 Some(open) if !empty => {
@@ -144,8 +144,8 @@ impl Document {
 
     /// The start tag in the source: up to the first `>` outside of quotes.
     fn source_start_tag(&self, node: u32) -> &str {
-        let record = self.record(node);
-        let text = &self.source[record.start as usize..record.end as usize];
+        let record = self.node_record(node);
+        let text = &self.source[record.source_start as usize..record.source_end as usize];
         let mut quote = None;
         for (offset, byte) in text.bytes().enumerate() {
             match (byte, quote) {
@@ -160,32 +160,35 @@ impl Document {
 
     /// Copies the indentation of the first parsed child, or else goes one level deeper than `node`.
     fn child_indent(&self, node: u32, indent: Option<String>) -> Option<String> {
-        let mut child = self.record(node).first_child;
+        let mut child = self.node_record(node).first_child;
         while child != NO_NODE {
-            let record = self.record(child);
-            if !record.has_flag(flag::CREATED) {
+            let record = self.node_record(child);
+            if !record.has_flag(flag::CREATED_BY_EDIT) {
                 return trailing_indent(
-                    &self.source[record.leading_text_start as usize..record.start as usize],
+                    &self.source[record.leading_text_start as usize..record.source_start as usize],
                 );
             }
             child = record.next_sibling;
         }
-        let record = self.record(node);
-        let node_indent = if record.has_flag(flag::CREATED) || node == self.root {
+        let record = self.node_record(node);
+        let node_indent = if record.has_flag(flag::CREATED_BY_EDIT) || node == self.root {
             indent
         } else {
-            trailing_indent(&self.source[record.leading_text_start as usize..record.start as usize])
+            trailing_indent(
+                &self.source[record.leading_text_start as usize..record.source_start as usize],
+            )
         };
         node_indent.map(|node_indent| node_indent + "  ")
     }
 
-    /// Includes the leading newline. `None` if the surrounding source has no line breaks.
+    /// Returns the newline and the indentation that belong before `node`, or `None` if the
+    /// surrounding source has no line breaks.
     fn indent_of(&self, node: u32) -> Option<String> {
         let mut path = vec![node];
-        let mut ancestor = self.record(node).parent;
+        let mut ancestor = self.node_record(node).parent;
         while ancestor != NO_NODE {
             path.push(ancestor);
-            ancestor = self.record(ancestor).parent;
+            ancestor = self.node_record(ancestor).parent;
         }
         let mut indent = Some(String::from("\n"));
         for node in path.into_iter().skip(1).rev() {
@@ -209,8 +212,8 @@ fn trailing_indent(gap: &str) -> Option<String> {
     blank.then(|| gap[offset..].to_owned())
 }
 
-/// Escapes a value for use between double quotes. Characters that XML cannot carry at all are
-/// replaced.
+/// Escapes a value for use between double quotes. A character that XML forbids even as a reference
+/// is replaced by U+FFFD.
 pub fn escape_into(out: &mut String, value: &str) {
     let mut run_start = 0;
     for (offset, byte) in value.bytes().enumerate() {

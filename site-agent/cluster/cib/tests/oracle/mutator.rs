@@ -1,4 +1,5 @@
-//! A seeded mutator of CIBs.
+//! Makes random edits to a CIB, which may leave it valid or invalid. The same seed gives the same
+//! edits.
 
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_tests::random::Random;
@@ -84,7 +85,7 @@ const ATTRIBUTE_VALUES: &[&str] = &[
     "none",
 ];
 
-fn candidate_elements(doc: &Document, with_status: bool) -> Vec<NodeId> {
+fn mutation_candidates(doc: &Document, with_status: bool) -> Vec<NodeId> {
     let in_status = |element: Element<'_>| {
         std::iter::successors(Some(element), |ancestor| ancestor.parent())
             .any(|ancestor| ancestor.name() == "status")
@@ -96,10 +97,10 @@ fn candidate_elements(doc: &Document, with_status: bool) -> Vec<NodeId> {
 pub(crate) fn apply_random_mutation(
     doc: &mut Document,
     random: &mut Random,
-    names: &NamePool,
+    names: &XmlNamePool,
     with_status: bool,
 ) {
-    let candidates = candidate_elements(doc, with_status);
+    let candidates = mutation_candidates(doc, with_status);
     if candidates.is_empty() {
         return;
     }
@@ -113,7 +114,7 @@ pub(crate) fn apply_random_mutation(
         1 if !attrs.is_empty() => {
             let (name, value) = random.choose(&attrs).expect("not empty").clone();
             doc.remove_attr(id, &name);
-            doc.set_attr(id, random.choose(&names.attributes).expect("not empty"), &value);
+            doc.set_attr(id, random.choose(&names.attribute_names).expect("not empty"), &value);
         }
         2 | 3 if !attrs.is_empty() => {
             let name = random.choose(&attrs).expect("not empty").0.clone();
@@ -121,7 +122,7 @@ pub(crate) fn apply_random_mutation(
         }
         4 => doc.set_attr(
             id,
-            random.choose(&names.attributes).expect("not empty"),
+            random.choose(&names.attribute_names).expect("not empty"),
             random.pick(ATTRIBUTE_VALUES),
         ),
         5 => doc.remove(id),
@@ -134,7 +135,7 @@ pub(crate) fn apply_random_mutation(
             }
         }
         7 => {
-            let name = random.choose(&names.elements).expect("not empty").to_owned();
+            let name = random.choose(&names.element_names).expect("not empty").to_owned();
             let new = doc.append_element(id, &name);
             doc.set_attr(new, "id", &format!("new-{}", random.index(1000)));
         }
@@ -164,22 +165,24 @@ fn add_random_id_suffix(doc: &mut Document, root: NodeId, random: &mut Random) {
 }
 
 /// The element and attribute names of a document, plus the invalid name `foo`.
-pub(crate) struct NamePool {
-    pub(crate) elements: Vec<String>,
-    pub(crate) attributes: Vec<String>,
+pub(crate) struct XmlNamePool {
+    pub(crate) element_names: Vec<String>,
+    pub(crate) attribute_names: Vec<String>,
 }
 
-impl NamePool {
-    pub(crate) fn from_document(doc: &Document) -> NamePool {
-        let mut names =
-            NamePool { elements: vec!["foo".to_owned()], attributes: vec!["foo".to_owned()] };
+impl XmlNamePool {
+    pub(crate) fn from_document(doc: &Document) -> XmlNamePool {
+        let mut names = XmlNamePool {
+            element_names: vec!["foo".to_owned()],
+            attribute_names: vec!["foo".to_owned()],
+        };
         for element in doc.root().descendants() {
-            if !names.elements.iter().any(|name| name == element.name()) {
-                names.elements.push(element.name().to_owned());
+            if !names.element_names.iter().any(|name| name == element.name()) {
+                names.element_names.push(element.name().to_owned());
             }
             for (attribute, _) in element.attrs() {
-                if !names.attributes.iter().any(|name| name == attribute) {
-                    names.attributes.push(attribute.to_owned());
+                if !names.attribute_names.iter().any(|name| name == attribute) {
+                    names.attribute_names.push(attribute.to_owned());
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Compares patches and digests with those of `crm_diff` and `cibadmin`.
 
-use super::mutator::{NamePool, apply_random_mutation};
+use super::mutator::{XmlNamePool, apply_random_mutation};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tierce_cib::version::{ChangeScope, Version};
@@ -53,7 +53,7 @@ fn random_cib_pair(random: &mut Random, documents: &[(String, String)]) -> (Docu
     old.set_attr(root, "validate-with", "pacemaker-3.9");
     // The installed tools reject newer feature sets.
     old.set_attr(root, "crm_feature_set", "3.16.1");
-    let names = NamePool::from_document(&old);
+    let names = XmlNamePool::from_document(&old);
     let mut new = old.clone();
     for _ in 0..=random.index(6) {
         apply_random_mutation(&mut new, random, &names, true);
@@ -89,7 +89,7 @@ fn patches_and_digests_interoperate_with_pacemaker() {
         }
         let digest =
             ToolWorkspace::run_for_stdout("cibadmin", &["--md5-sum"], &[("-x", &new_file)]);
-        if digest.as_deref().map(str::trim) != Some(&canonical::disk_digest(new.root())) {
+        if digest.as_deref().map(str::trim) != Some(&canonical::on_disk_digest(new.root())) {
             mismatches.push(format!("{round}: disk digest {digest:?}"));
         }
         match patch::diff(&old, &new) {
@@ -110,7 +110,8 @@ fn patches_and_digests_interoperate_with_pacemaker() {
                 }
             }
         }
-        // Pacemaker 2.1.5 produces incorrect patches for ambiguous siblings.
+        // Skip the comparison with Pacemaker's patch if siblings have the same name and id, because
+        // Pacemaker 2.1.5 then makes wrong patches.
         if has_ambiguous_siblings(&old) || has_ambiguous_siblings(&new) {
             continue;
         }
@@ -158,7 +159,8 @@ fn has_ambiguous_siblings(doc: &Document) -> bool {
     })
 }
 
-/// Copies to the directory named by `CIB_ORACLE_KEEP`, if that is set.
+/// Copies both CIBs and the patch to the directory named by `CIB_ORACLE_KEEP`, if that variable is
+/// set.
 fn save_failure_files(tools: &ToolWorkspace, round: u64, patch_name: &str) {
     let Some(dir) = std::env::var_os("CIB_ORACLE_KEEP") else {
         return;

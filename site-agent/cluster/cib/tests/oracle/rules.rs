@@ -13,7 +13,7 @@ use tierce_tests::skip::has_programs;
 
 const NOW_EPOCH_SECS: i64 = 1_106_224_200;
 const NOW_TEXT: &str = "2005-01-20 12:30:00Z";
-const CASES_PER_RUN: usize = 40;
+const RESOURCES_PER_SIMULATION: usize = 40;
 
 /// The values avoid letters, on which Pacemaker 2.1.5's version comparison can loop forever.
 const NODE_ATTRIBUTES: &[(&str, &str)] = &[
@@ -170,7 +170,7 @@ fn with_rule_context<T>(call: impl FnOnce(&RuleContext<'_>) -> T) -> T {
     let node = |name: &str| {
         NODE_ATTRIBUTES.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
     };
-    let now = Moment::from_epoch(NOW_EPOCH_SECS, 0);
+    let now = Moment::from_epoch_seconds(NOW_EPOCH_SECS, 0);
     call(&RuleContext { now, node_attributes: Some(&node), ..RuleContext::default() })
 }
 
@@ -182,9 +182,11 @@ fn rule_evaluation_matches_crm_simulate() {
     let mut random = Random::new(super::env_u64_or("CIB_ORACLE_SEED", 1));
     let dir = tempfile::tempdir().expect("create temp dir");
     let (mut satisfied, mut compared, mut mismatches) = (0, 0, Vec::new());
-    for _ in 0..super::env_u64_or("CIB_ORACLE_ROUNDS", 400).div_ceil(CASES_PER_RUN as u64) {
+    for _ in
+        0..super::env_u64_or("CIB_ORACLE_ROUNDS", 400).div_ceil(RESOURCES_PER_SIMULATION as u64)
+    {
         let (mut resources, mut constraints) = (String::new(), String::new());
-        for number in 0..CASES_PER_RUN {
+        for number in 0..RESOURCES_PER_SIMULATION {
             let _ = write!(
                 resources,
                 "<primitive id='r{number}' class='ocf' provider='pacemaker' type='Dummy'/>"
@@ -199,7 +201,7 @@ fn rule_evaluation_matches_crm_simulate() {
         let stdout = run_crm_simulate(&text, dir.path());
         let doc = Document::parse(text).expect("fixture parses");
         let ids = IdIndex::new(&doc);
-        for number in 0..CASES_PER_RUN {
+        for number in 0..RESOURCES_PER_SIMULATION {
             let rule = ids.get(&format!("u{number}")).expect("fixture item exists");
             let ours = with_rule_context(|context| context.evaluate_rule(rule, &ids));
             let line = |score: u32| {
@@ -306,7 +308,7 @@ fn date_parsing_matches_iso8601_tool() {
         return;
     }
     let mut random = Random::new(super::env_u64_or("CIB_ORACLE_SEED", 1));
-    let now = Moment::from_epoch(NOW_EPOCH_SECS, 0).expect("a moment");
+    let now = Moment::from_epoch_seconds(NOW_EPOCH_SECS, 0).expect("a moment");
     let (mut compared, mut mismatches) = (0, Vec::new());
     for _ in 0..super::env_u64_or("CIB_ORACLE_ROUNDS", 400) {
         // Avoid day 0 and week 0: we reject them, but Pacemaker 2.1.5 accepts them if a time of day
@@ -357,7 +359,7 @@ fn interval_parsing_matches_crm_simulate() {
     for _ in 0..=super::env_u64_or("CIB_ORACLE_ROUNDS", 400) / 40 {
         let mut resources = String::new();
         let mut texts = Vec::new();
-        for number in 0..CASES_PER_RUN {
+        for number in 0..RESOURCES_PER_SIMULATION {
             let value =
                 random.pick(&["1", "7", "20", "500", "90000", "1.5", "-3", "+4", "x", "", " 8"]);
             // ISO durations of days or longer are not generated, because Pacemaker 2.1.5 counts

@@ -1,10 +1,10 @@
 //! Compares schema validation with `xmllint` and the installed RELAX NG schemas.
 
-use super::mutator::{NamePool, apply_random_mutation};
+use super::mutator::{XmlNamePool, apply_random_mutation};
 use std::collections::HashSet;
 use std::path::Path;
 use std::process::Command;
-use tierce_cib::schema::Schema;
+use tierce_cib::schema::SchemaVersion;
 use tierce_cib::xml::Document;
 use tierce_tests::random::Random;
 use tierce_tests::skip::has_programs;
@@ -12,7 +12,7 @@ use tierce_tests::skip::has_programs;
 const SCHEMA_DIR: &str = "/usr/share/pacemaker";
 
 /// Checks `0.xml`, `1.xml` and so on in `dir`, and returns the numbers of the valid files.
-fn validate_with_xmllint(version: &str, dir: &Path, count: usize) -> HashSet<usize> {
+fn file_numbers_accepted_by_xmllint(version: &str, dir: &Path, count: usize) -> HashSet<usize> {
     let mut command = Command::new("xmllint");
     command.arg("--noout").arg("--relaxng").arg(format!("{SCHEMA_DIR}/{version}.rng"));
     for number in 0..count {
@@ -31,7 +31,7 @@ fn validate_with_xmllint(version: &str, dir: &Path, count: usize) -> HashSet<usi
 fn seed_documents_satisfy_their_declared_schema() {
     for (path, text) in super::seed_documents() {
         let doc = Document::parse(text).unwrap_or_else(|error| panic!("{path}: {error}"));
-        let Ok(schema) = Schema::from_document(&doc) else {
+        let Ok(schema) = SchemaVersion::from_document(&doc) else {
             continue;
         };
         let problems = schema.validate(&doc);
@@ -49,7 +49,7 @@ fn validation_of_mutated_documents_matches_xmllint() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let documents = super::seed_documents();
     let rich = Document::parse(documents[0].1.clone()).expect("fixture parses");
-    let names = NamePool::from_document(&rich);
+    let names = XmlNamePool::from_document(&rich);
     let (mut compared, mut valid, mut mismatches) = (0, 0, Vec::new());
     while compared < rounds {
         let version = format!("pacemaker-3.{}", random.index(10));
@@ -72,8 +72,8 @@ fn validation_of_mutated_documents_matches_xmllint() {
             std::fs::write(dir.path().join(format!("{number}.xml")), &text).expect("write file");
             mutants.push(text);
         }
-        let theirs = validate_with_xmllint(&version, dir.path(), mutants.len());
-        let schema = Schema::from_name(&version).expect("a version that is known");
+        let theirs = file_numbers_accepted_by_xmllint(&version, dir.path(), mutants.len());
+        let schema = SchemaVersion::from_name(&version).expect("a version that is known");
         for (number, text) in mutants.iter().enumerate() {
             let doc = Document::parse(text.clone()).expect("serialized XML parses");
             let problems = schema.validate(&doc);

@@ -1,10 +1,10 @@
 //! Compares schema upgrades with `cibadmin --upgrade`.
 
-use super::mutator::{NamePool, apply_random_mutation};
+use super::mutator::{XmlNamePool, apply_random_mutation};
 use std::path::Path;
 use std::process::Command;
 use tierce_cib::canonical;
-use tierce_cib::schema::{self, Schema};
+use tierce_cib::schema::{self, SchemaVersion};
 use tierce_cib::xml::Document;
 use tierce_tests::random::Random;
 use tierce_tests::skip::has_programs;
@@ -40,7 +40,7 @@ fn upgrade_of_mutated_documents_matches_cibadmin() {
         return;
     }
     let rich = Document::parse(documents[0].1.clone()).expect("fixture parses");
-    let names = NamePool::from_document(&rich);
+    let names = XmlNamePool::from_document(&rich);
     let (mut compared, mut mismatches) = (0, Vec::new());
     for round in 0..super::env_u64_or("CIB_ORACLE_ROUNDS", 60) {
         let mut doc = Document::parse(random.choose(&documents).expect("not empty").1.clone())
@@ -51,10 +51,11 @@ fn upgrade_of_mutated_documents_matches_cibadmin() {
         for _ in 0..random.index(3) {
             apply_random_mutation(&mut doc, &mut random, &names, false);
         }
-        let Ok(ours) = schema::upgrade(&doc) else {
+        let Ok(ours) = schema::upgrade_ignoring_warnings(&doc) else {
             continue;
         };
-        // `cibadmin` 2.1.5 fails if the document violates schema 2.10 or it rejects the status.
+        // Skip a document that `cibadmin` 2.1.5 refuses. It does so if the document violates schema
+        // 2.10, and for some status sections.
         let Some(theirs) = upgrade_with_cibadmin(&doc, &file) else { continue };
         compared += 1;
         if canonical_configuration(&ours) != canonical_configuration(&theirs) {
@@ -82,7 +83,7 @@ impl LegacyCibGenerator {
         format!("i{}", self.last_id)
     }
 
-    fn repeat_up_to(
+    fn repeat_random_times(
         &mut self,
         max: usize,
         mut generate: impl FnMut(&mut Self) -> String,
@@ -92,7 +93,7 @@ impl LegacyCibGenerator {
 
     fn random_nvpairs(&mut self, names: &[(&str, &[&str])]) -> String {
         let mut unused: Vec<usize> = (0..names.len()).collect();
-        self.repeat_up_to(4, |generator| {
+        self.repeat_random_times(4, |generator| {
             if unused.is_empty() {
                 return String::new();
             }
@@ -107,7 +108,7 @@ impl LegacyCibGenerator {
     }
 
     fn random_operation(&mut self, name: &str) -> String {
-        const OPERATION_ATTRIBUTES: &[(&str, &[&str])] = &[
+        const OPERATION_ATTRIBUTE_CHOICES: &[(&str, &[&str])] = &[
             ("timeout", &["7s"]),
             ("requires", &["quorum", "nothing"]),
             ("role", &["Started"]),
@@ -116,18 +117,18 @@ impl LegacyCibGenerator {
             ("enabled", &["true"]),
         ];
         let requires = self.random.pick(&["", "", "requires='fencing'", "requires='nothing'"]);
-        let meta = self.repeat_up_to(1, |generator| {
-            generator.random_attribute_set("meta_attributes", OPERATION_ATTRIBUTES)
+        let meta = self.repeat_random_times(1, |generator| {
+            generator.random_attribute_set("meta_attributes", OPERATION_ATTRIBUTE_CHOICES)
         });
-        let params = self.repeat_up_to(2, |generator| {
-            generator.random_attribute_set("instance_attributes", OPERATION_ATTRIBUTES)
+        let params = self.repeat_random_times(2, |generator| {
+            generator.random_attribute_set("instance_attributes", OPERATION_ATTRIBUTE_CHOICES)
         });
         let id = self.next_id();
         format!("<op id='{id}' name='{name}' interval='0' {requires}>{meta}{params}</op>")
     }
 
     fn random_primitive(&mut self, name: &str) -> String {
-        const META: &[(&str, &[&str])] = &[
+        const META_ATTRIBUTE_CHOICES: &[(&str, &[&str])] = &[
             ("resource-failure-stickiness", &["-INFINITY", "5"]),
             ("isolation", &["docker"]),
             ("isolation-host", &["x"]),
@@ -135,19 +136,20 @@ impl LegacyCibGenerator {
             ("requires", &["fencing"]),
             ("priority", &["3"]),
         ];
-        const PARAMETERS: &[(&str, &[&str])] = &[
+        const PARAMETER_CHOICES: &[(&str, &[&str])] = &[
             ("pcmk_arg_map", &["port:uuid", "port:uuid,a:b", "x:y"]),
             ("pcmk_list_cmd", &["l"]),
             ("pcmk_off_cmd", &["o"]),
             ("state", &["/x"]),
         ];
-        let meta = self
-            .repeat_up_to(2, |generator| generator.random_attribute_set("meta_attributes", META));
-        let params = self.repeat_up_to(1, |generator| {
-            generator.random_attribute_set("instance_attributes", PARAMETERS)
+        let meta = self.repeat_random_times(2, |generator| {
+            generator.random_attribute_set("meta_attributes", META_ATTRIBUTE_CHOICES)
+        });
+        let params = self.repeat_random_times(1, |generator| {
+            generator.random_attribute_set("instance_attributes", PARAMETER_CHOICES)
         });
         let ops: String = ["start", "promote", "stop"]
-            .map(|name| self.repeat_up_to(1, |generator| generator.random_operation(name)))
+            .map(|name| self.repeat_random_times(1, |generator| generator.random_operation(name)))
             .concat();
         format!(
             "<primitive id='{name}' class='ocf' provider='p' \
@@ -156,7 +158,7 @@ impl LegacyCibGenerator {
     }
 
     fn random_acl_permissions(&mut self) -> String {
-        self.repeat_up_to(3, |generator| {
+        self.repeat_random_times(3, |generator| {
             let (id, kind) =
                 (generator.next_id(), generator.random.pick(&["read", "write", "deny"]));
             let target = generator.random.pick(&[
@@ -171,7 +173,7 @@ impl LegacyCibGenerator {
     }
 
     fn random_document(&mut self) -> Document {
-        const OPTIONS: &[(&str, &[&str])] = &[
+        const CLUSTER_OPTION_CHOICES: &[(&str, &[&str])] = &[
             ("default-resource-stickiness", &["100"]),
             ("default_action_timeout", &["60s"]),
             ("default-resource-failure-stickiness", &["-INFINITY", "-1"]),
@@ -183,16 +185,16 @@ impl LegacyCibGenerator {
             ("transition_idle_timeout", &["60s"]),
             ("notification-agent", &["/x"]),
         ];
-        let options = self.repeat_up_to(2, |generator| {
-            generator.random_attribute_set("cluster_property_set", OPTIONS)
+        let options = self.repeat_random_times(2, |generator| {
+            generator.random_attribute_set("cluster_property_set", CLUSTER_OPTION_CHOICES)
         });
         let (a, b) = (self.random_primitive("a"), self.random_primitive("b"));
         let defaults = ["rsc_defaults", "op_defaults"].map(|section| {
-            self.repeat_up_to(1, |generator| {
-                const DEFAULTS: &[(&str, &[&str])] =
+            self.repeat_random_times(1, |generator| {
+                const DEFAULTS_SECTION_CHOICES: &[(&str, &[&str])] =
                     &[("resource-stickiness", &["7"]), ("timeout", &["9s"]), ("priority", &["1"])];
-                let sets = generator.repeat_up_to(2, |generator| {
-                    generator.random_attribute_set("meta_attributes", DEFAULTS)
+                let sets = generator.repeat_random_times(2, |generator| {
+                    generator.random_attribute_set("meta_attributes", DEFAULTS_SECTION_CHOICES)
                 });
                 format!("<{section}>{sets}</{section}>")
             })
@@ -237,11 +239,12 @@ fn upgrade_of_deprecated_settings_matches_cibadmin() {
     for _ in 0..rounds {
         generator.last_id = 0;
         let doc = generator.random_document();
-        let (ours, theirs) = (schema::upgrade(&doc), upgrade_with_cibadmin(&doc, &file));
+        let (ours, theirs) =
+            (schema::upgrade_ignoring_warnings(&doc), upgrade_with_cibadmin(&doc, &file));
         let Some(theirs) = theirs else { continue };
         compared += 1;
         let ours = ours.unwrap_or_else(|problems| panic!("{problems:#?}\n{}", doc.to_xml()));
-        assert!(Schema::from_document(&ours).is_ok());
+        assert!(SchemaVersion::from_document(&ours).is_ok());
         if canonical_configuration(&ours) != canonical_configuration(&theirs) {
             let [ours, theirs] = [canonical_configuration(&ours), canonical_configuration(&theirs)]
                 .map(Option::unwrap_or_default);

@@ -12,9 +12,11 @@ use tierce_scheduler::{
 };
 
 use crate::graph::JobGraph;
-use crate::limits::{Limits, RESPONSE_GRACE_PERIOD, SHUTDOWN_TIMEOUT, SLOW_OPERATION_THRESHOLD};
-use release::ActiveReleases;
-use slow_operations::{BusyFamily, OutdatedPlanTail, survives_replan};
+use crate::limits::{
+    Limits, NODE_SHUTDOWN_TIMEOUT, RESPONSE_GRACE_PERIOD, SLOW_OPERATION_THRESHOLD,
+};
+use release::ActiveTicketReleases;
+use slow_operations::{BusyResourceFamily, LeftoverNotifications, survives_replan};
 
 /// Matches a dispatched command to its result. Never reused, even by a later coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,7 +60,7 @@ pub enum Input {
 pub struct TransitionPlan {
     pub jobs: Vec<Job>,
     /// One entry for each lost ticket in the plan request, by ticket name.
-    pub releases: Vec<(String, ReleasePlan)>,
+    pub ticket_releases: Vec<(String, ReleasePlan)>,
     pub limits: Limits,
     /// Forces a new plan after this time even without a change, for date-based rules.
     pub recheck_after: Option<Duration>,
@@ -66,7 +68,7 @@ pub struct TransitionPlan {
     /// stay blocked.
     pub exempt_from_fencing: BTreeSet<String>,
     /// Groups the resources that can affect each other.
-    pub families: ResourceFamilies,
+    pub resource_families: ResourceFamilies,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -164,7 +166,7 @@ impl core::fmt::Display for ControllerEvent {
 }
 
 #[derive(Debug)]
-enum Phase {
+enum TransitionPhase {
     Idle,
     Planning,
     Executing(JobGraph),
@@ -193,12 +195,14 @@ impl PendingFencing {
 #[derive(Debug)]
 struct PendingCall {
     /// An index into the running transition's graph. `None` if the call is not part of that graph.
-    transition_job: Option<usize>,
-    /// An index into the graph of the active releases.
-    release_job: Option<usize>,
-    /// Resources outside this call's family whose jobs were ordered after it. They are remembered
-    /// when its plan is abandoned, because later plans may lack that ordering and must still wait.
-    dependents: BTreeSet<String>,
+    transition_job_index: Option<usize>,
+    /// An index into the graph that stops the resources of lost tickets. `None` if the call is not
+    /// part of that graph.
+    release_job_index: Option<usize>,
+    /// The resources whose jobs were ordered after this call, one for each other family (group of
+    /// resources that can affect each other). They are remembered when the call's plan is
+    /// abandoned, because later plans may lack that ordering and must still wait.
+    resources_ordered_after: BTreeSet<String>,
     /// The call counts against this ticket's share of the concurrency limits.
     ticket: Option<String>,
     /// The executing node. `None` for a fencing, which is not tied to one.
@@ -209,11 +213,11 @@ struct PendingCall {
     is_recurring: bool,
     description: String,
     fencing: Option<PendingFencing>,
-    deadline: Duration,
-    /// When the call starts to count as slow. `None` if it already does.
-    slow_at: Option<Duration>,
-    /// A release job for the same resource waits for this call to finish.
-    blocks_release: bool,
+    response_deadline: Duration,
+    /// From this time on, a new plan no longer waits for the operation. `None` once it has passed.
+    counts_as_slow_at: Option<Duration>,
+    /// A job that stops the same resource for a lost ticket waits for this call to finish.
+    blocks_ticket_release: bool,
 }
 
 impl PendingCall {
@@ -231,7 +235,7 @@ impl PendingCall {
     /// slow operations, or fencings, whose devices may take minutes to fail.
     fn blocks_planning(&self) -> bool {
         let is_fencing = self.fencing.as_ref().is_some_and(PendingFencing::cuts_power);
-        let is_slow = self.operation.is_some() && self.slow_at.is_none();
+        let is_slow = self.operation.is_some() && self.counts_as_slow_at.is_none();
         !self.is_notification() && !is_fencing && !is_slow
     }
 }
@@ -239,7 +243,7 @@ impl PendingCall {
 /// A sans-I/O state machine. Call `step` for each input, then drain `poll_effect`.
 #[derive(Debug)]
 pub struct Controller {
-    phase: Phase,
+    phase: TransitionPhase,
     limits: Limits,
     pending_calls: BTreeMap<CallId, PendingCall>,
     last_call_id: u64,
@@ -247,7 +251,7 @@ pub struct Controller {
     replan_reason: Option<String>,
     /// A ticket stays here until the result of its release has been reported.
     lost_tickets: BTreeSet<String>,
-    releases: Option<ActiveReleases>,
+    ticket_releases: Option<ActiveTicketReleases>,
     /// Set if the lost tickets need a new release plan. That plan is requested at once, and any
     /// running transition is abandoned for it.
     needs_release_plan: bool,
@@ -257,10 +261,11 @@ pub struct Controller {
     recheck_at: Option<Duration>,
     /// Failed attempts by target node. `Input::ClusterChanged` resets them.
     fencing_failures: BTreeMap<String, u32>,
-    families: ResourceFamilies,
-    /// The running plan skips these families, because earlier work on them is still in progress.
-    held_families: BTreeSet<BusyFamily>,
-    plan_tails: Vec<OutdatedPlanTail>,
+    resource_families: ResourceFamilies,
+    /// The running plan skips these groups of related resources, because earlier work on them is
+    /// still in progress.
+    blocked_resource_families: BTreeSet<BusyResourceFamily>,
+    leftover_notifications: Vec<LeftoverNotifications>,
     effects: VecDeque<Effect>,
 }
 
@@ -270,21 +275,21 @@ impl Controller {
     /// reported yet.
     pub fn new(last_call_id: u64, lost_tickets: BTreeSet<String>) -> Self {
         Self {
-            phase: Phase::Idle,
+            phase: TransitionPhase::Idle,
             limits: Limits::default(),
             pending_calls: BTreeMap::new(),
             last_call_id,
             replan_reason: Some("controller started".to_owned()),
-            releases: None,
+            ticket_releases: None,
             needs_release_plan: !lost_tickets.is_empty(),
             lost_tickets,
             lost_nodes: BTreeSet::new(),
             exempt_from_fencing: BTreeSet::new(),
             recheck_at: None,
             fencing_failures: BTreeMap::new(),
-            families: ResourceFamilies::default(),
-            held_families: BTreeSet::new(),
-            plan_tails: Vec::new(),
+            resource_families: ResourceFamilies::default(),
+            blocked_resource_families: BTreeSet::new(),
+            leftover_notifications: Vec::new(),
             effects: VecDeque::new(),
         }
     }
@@ -300,15 +305,15 @@ impl Controller {
                 self.lost_tickets.insert(ticket.clone());
                 self.invalidate_all_plans(format!("{ticket} is lost"));
             }
-            Input::Planned(plan) => self.handle_plan(now, plan),
+            Input::Planned(plan) => self.start_plan(now, plan),
             Input::CallFinished { call, succeeded } => self.handle_call_finished(call, succeeded),
             Input::NodeLost { node } => self.handle_node_lost(&node),
             Input::NodeRejoined { node } => self.handle_node_rejoined(&node),
             Input::Tick => {}
         }
         self.handle_timeouts(now);
-        self.advance_releases(now);
-        self.advance_plan_tails(now);
+        self.advance_ticket_releases(now);
+        self.send_leftover_notifications(now);
         self.advance_phase(now);
     }
 
@@ -319,47 +324,51 @@ impl Controller {
     /// When to call [`Self::step`] at the latest.
     pub fn poll_deadline(&self) -> Option<Duration> {
         let next = |call: &PendingCall| {
-            call.slow_at.filter(|_| self.replan_reason.is_some()).unwrap_or(call.deadline)
+            call.counts_as_slow_at
+                .filter(|_| self.replan_reason.is_some())
+                .unwrap_or(call.response_deadline)
         };
         self.pending_calls.values().map(next).chain(self.recheck_at).min()
     }
 
     /// True if no call is pending and no plan is running or needed.
     pub fn is_idle(&self) -> bool {
-        matches!(self.phase, Phase::Idle)
+        matches!(self.phase, TransitionPhase::Idle)
             && self.replan_reason.is_none()
             && self.pending_calls.is_empty()
     }
 
-    fn invalidate_plan(&mut self, reason: String) {
+    fn invalidate_transition_plan(&mut self, reason: String) {
         self.replan_reason.get_or_insert(reason);
     }
 
-    /// Invalidates the plan of the releases as well as that of the transition.
+    /// Invalidates the plan that stops the resources of lost tickets, as well as the plan of the
+    /// regular transition.
     fn invalidate_all_plans(&mut self, reason: String) {
-        self.invalidate_plan(reason);
-        self.releases = None;
+        self.invalidate_transition_plan(reason);
+        self.ticket_releases = None;
         self.needs_release_plan = !self.lost_tickets.is_empty();
-        self.pending_calls.values_mut().for_each(|call| call.release_job = None);
+        self.pending_calls.values_mut().for_each(|call| call.release_job_index = None);
     }
 
-    fn handle_plan(&mut self, now: Duration, plan: TransitionPlan) {
-        if !matches!(self.phase, Phase::Planning) {
+    fn start_plan(&mut self, now: Duration, plan: TransitionPlan) {
+        if !matches!(self.phase, TransitionPhase::Planning) {
             return;
         }
         self.limits = plan.limits;
         self.exempt_from_fencing = plan.exempt_from_fencing;
-        self.families = plan.families;
+        self.resource_families = plan.resource_families;
         self.lost_nodes.clear();
         self.recheck_at = plan.recheck_after.map(|after| now + after);
-        if plan.releases.is_empty() {
-            self.phase = Phase::Executing(self.build_graph_with_holds(plan.jobs));
+        if plan.ticket_releases.is_empty() {
+            self.phase =
+                TransitionPhase::Executing(self.build_graph_blocking_busy_resources(plan.jobs));
             return;
         }
-        self.phase = Phase::Idle;
-        self.invalidate_plan("a ticket was lost".to_owned());
+        self.phase = TransitionPhase::Idle;
+        self.invalidate_transition_plan("a ticket was lost".to_owned());
         if !self.needs_release_plan {
-            self.start_releases(now, plan.jobs, plan.releases);
+            self.start_ticket_releases(now, plan.jobs, plan.ticket_releases);
         }
     }
 
@@ -370,33 +379,36 @@ impl Controller {
         }
         if !succeeded {
             let reason = format!("{} did not end as planned", call.description);
-            let is_transition_only = call.transition_job.is_some()
-                && call.release_job.is_none()
+            let is_transition_only = call.transition_job_index.is_some()
+                && call.release_job_index.is_none()
                 && call.fencing.is_none();
             return if is_transition_only {
-                self.invalidate_plan(reason);
+                self.invalidate_transition_plan(reason);
             } else {
                 self.invalidate_all_plans(reason);
             };
         }
-        for tail in &mut self.plan_tails {
+        for tail in &mut self.leftover_notifications {
             tail.complete_call(id);
         }
-        if let (Some(index), Phase::Executing(graph)) = (call.transition_job, &mut self.phase) {
+        if let (Some(index), TransitionPhase::Executing(graph)) =
+            (call.transition_job_index, &mut self.phase)
+        {
             graph.mark_done(index);
         }
-        let Some(releases) = &mut self.releases else { return };
-        if let Some(index) = call.release_job {
+        let Some(releases) = &mut self.ticket_releases else { return };
+        if let Some(index) = call.release_job_index {
             releases.graph.mark_done(index);
         }
-        // A finished fencing invalidates each plan that did not include it. Such a plan would
-        // repeat the fencing, or keep waiting for the dead node.
+        // While a release and a transition run side by side, a finished fencing invalidates
+        // whichever plan did not include it. That plan would repeat the fencing, or keep waiting
+        // for the dead node.
         if call.fencing.is_some_and(|fencing| fencing.cuts_power()) {
             let reason = format!("{} has ended", call.description);
-            if call.release_job.is_none() {
+            if call.release_job_index.is_none() {
                 self.invalidate_all_plans(reason);
-            } else if call.transition_job.is_none() {
-                self.invalidate_plan(reason);
+            } else if call.transition_job_index.is_none() {
+                self.invalidate_transition_plan(reason);
             }
         }
     }
@@ -426,7 +438,7 @@ impl Controller {
     fn handle_node_lost(&mut self, node: &str) {
         self.pending_calls.retain(|_, call| call.node.as_deref() != Some(node));
         self.lost_nodes.insert(node.to_owned());
-        for tail in &mut self.plan_tails {
+        for tail in &mut self.leftover_notifications {
             tail.lost_nodes.insert(node.to_owned());
         }
         self.invalidate_all_plans(format!("{node} is gone"));
@@ -434,12 +446,12 @@ impl Controller {
 
     fn handle_timeouts(&mut self, now: Duration) {
         for call in self.pending_calls.values_mut() {
-            call.slow_at = call.slow_at.filter(|deadline| now < *deadline);
+            call.counts_as_slow_at = call.counts_as_slow_at.filter(|deadline| now < *deadline);
         }
         let timed_out: Vec<CallId> = self
             .pending_calls
             .iter()
-            .filter(|(_, call)| call.deadline <= now)
+            .filter(|(_, call)| call.response_deadline <= now)
             .map(|(id, _)| *id)
             .collect();
         for id in timed_out {
@@ -455,28 +467,28 @@ impl Controller {
 
     fn advance_phase(&mut self, now: Duration) {
         loop {
-            match std::mem::replace(&mut self.phase, Phase::Idle) {
-                Phase::Idle => {
+            match std::mem::replace(&mut self.phase, TransitionPhase::Idle) {
+                TransitionPhase::Idle => {
                     // The release of a lost ticket never waits for pending calls.
                     let busy = self.pending_calls.values().any(PendingCall::blocks_planning);
                     if !self.needs_release_plan && (self.replan_reason.is_none() || busy) {
                         return;
                     }
                     let reason = self.replan_reason.take().unwrap_or_default();
-                    self.held_families.clear();
+                    self.blocked_resource_families.clear();
                     let due = std::mem::take(&mut self.needs_release_plan);
                     let lost_tickets = self.lost_tickets.iter().filter(|_| due).cloned().collect();
                     self.effects.push_back(Effect::RequestPlan { lost_tickets, reason });
-                    self.phase = Phase::Planning;
+                    self.phase = TransitionPhase::Planning;
                     return;
                 }
-                Phase::Planning => {
-                    self.phase = Phase::Planning;
+                TransitionPhase::Planning => {
+                    self.phase = TransitionPhase::Planning;
                     return;
                 }
-                Phase::Executing(graph) => {
+                TransitionPhase::Executing(graph) => {
                     if self.needs_release_plan {
-                        self.retire_graph(graph);
+                        self.abandon_graph_except_notifications(graph);
                     } else if !self.advance_transition(now, graph) {
                         return;
                     }
@@ -494,7 +506,9 @@ impl Controller {
         loop {
             graph.complete_pseudo_jobs(is_eligible);
             if is_current {
-                self.adopt_pending_fencings(&mut graph, |call| &mut call.transition_job);
+                self.link_pending_fencings_to_jobs(&mut graph, |call| {
+                    &mut call.transition_job_index
+                });
             }
             let is_startable = |index: &usize| {
                 is_eligible(graph.job(*index)) && self.may_dispatch(graph.job(*index))
@@ -507,7 +521,7 @@ impl Controller {
         }
         if graph.is_complete()
             && is_current
-            && self.held_families.is_empty()
+            && self.blocked_resource_families.is_empty()
             && self.lost_tickets.is_empty()
         {
             self.effects.push_back(Effect::Notify(ControllerEvent::TransitionComplete));
@@ -518,16 +532,16 @@ impl Controller {
         if self.pending_calls.is_empty()
             || !is_current && !self.pending_calls.values().any(PendingCall::blocks_planning)
         {
-            self.retire_graph(graph);
+            self.abandon_graph_except_notifications(graph);
             return true;
         }
-        self.phase = Phase::Executing(graph);
+        self.phase = TransitionPhase::Executing(graph);
         false
     }
 
     /// Attaches fencings that an earlier plan started to the matching jobs of `graph`. `slot`
     /// selects the call's field for the job index.
-    fn adopt_pending_fencings(
+    fn link_pending_fencings_to_jobs(
         &mut self,
         graph: &mut JobGraph,
         slot: fn(&mut PendingCall) -> &mut Option<usize>,
@@ -570,14 +584,14 @@ impl Controller {
             let subjects = on_node().filter_map(|call| call.operation.as_ref());
             subjects.filter(|op| migrates(op.task)).count()
         };
-        let ticket = self.families.family_ticket(rsc);
-        let shares = if ticket.is_some() { self.limits.ticket_shares } else { 1 };
+        let ticket = self.resource_families.family_ticket(rsc);
+        let shares = if ticket.is_some() { self.limits.all_tickets_limit_factor } else { 1 };
         let same_ticket = |call: &&PendingCall| call.ticket.as_deref() == ticket;
-        self.pending_calls.len() < self.limits.max_site_operations * shares
+        self.pending_calls.len() < self.limits.max_site_operations_per_ticket * shares
             && self.pending_calls.values().filter(same_ticket).count()
-                < self.limits.max_site_operations
-            && on_node().count() < self.limits.max_node_operations * shares
-            && on_node().filter(same_ticket).count() < self.limits.max_node_operations
+                < self.limits.max_site_operations_per_ticket
+            && on_node().count() < self.limits.max_node_operations_per_ticket * shares
+            && on_node().filter(same_ticket).count() < self.limits.max_node_operations_per_ticket
             && !on_node().any(|call| call.operation.as_ref().is_some_and(|op| op.rsc == *rsc))
             && (!migrates(operation.record.task)
                 || self.limits.max_node_migrations.is_none_or(|max| migrating() < max))
@@ -603,18 +617,18 @@ impl Controller {
         let call = CallId(self.last_call_id + 1);
         let node = job.node.clone().unwrap_or_default();
         let mut pending = PendingCall {
-            transition_job: index,
-            release_job: None,
-            dependents: BTreeSet::new(),
+            transition_job_index: index,
+            release_job_index: None,
+            resources_ordered_after: BTreeSet::new(),
             ticket: None,
-            slow_at: Some(now + SLOW_OPERATION_THRESHOLD),
+            counts_as_slow_at: Some(now + SLOW_OPERATION_THRESHOLD),
             node: Some(node.clone()),
             operation: None,
             is_recurring: false,
             description: job.description.clone(),
             fencing: None,
-            deadline: now + RESPONSE_GRACE_PERIOD,
-            blocks_release: false,
+            response_deadline: now + RESPONSE_GRACE_PERIOD,
+            blocks_ticket_release: false,
         };
         let effect = match &job.kind {
             JobKind::Pseudo => return true,
@@ -627,8 +641,9 @@ impl Controller {
                 pending.operation =
                     Some(PendingOperation { rsc: record.rsc.clone(), task: record.task });
                 pending.is_recurring = record.interval_ms > 0;
-                pending.ticket = self.families.family_ticket(&record.rsc).map(str::to_owned);
-                pending.deadline += Duration::from_millis(operation.timeout);
+                pending.ticket =
+                    self.resource_families.family_ticket(&record.rsc).map(str::to_owned);
+                pending.response_deadline += Duration::from_millis(operation.timeout);
                 let operation = operation.clone();
                 Effect::Execute { call, node, operation }
             }
@@ -640,11 +655,11 @@ impl Controller {
                 pending.node = None;
                 pending.fencing =
                     Some(PendingFencing { node: node.clone(), action: action.clone() });
-                pending.deadline += self.limits.fencing_timeout;
+                pending.response_deadline += self.limits.fencing_timeout;
                 Effect::Fence { call, node, action: action.clone() }
             }
             JobKind::Shutdown => {
-                pending.deadline += SHUTDOWN_TIMEOUT;
+                pending.response_deadline += NODE_SHUTDOWN_TIMEOUT;
                 Effect::Leave { call, node }
             }
         };

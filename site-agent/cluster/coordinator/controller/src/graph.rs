@@ -8,7 +8,7 @@ use tierce_scheduler::{Job, JobKind};
 enum JobState {
     Waiting,
     /// The job never starts in this graph.
-    Held,
+    Blocked,
     Running,
     Done,
 }
@@ -18,11 +18,11 @@ enum JobState {
 pub(crate) struct JobGraph {
     jobs: Vec<Job>,
     states: Vec<JobState>,
-    unmet_prerequisites: Vec<usize>,
+    unmet_prerequisite_counts: Vec<usize>,
     /// The direct dependents of each job. A job's list is cleared when it is done.
     dependents: Vec<Vec<usize>>,
     /// Jobs without unmet prerequisites, sorted by descending priority and then by index.
-    ready: BTreeSet<(std::cmp::Reverse<i32>, usize)>,
+    ready_by_priority: BTreeSet<(std::cmp::Reverse<i32>, usize)>,
     unfinished_count: usize,
 }
 
@@ -34,19 +34,19 @@ impl JobGraph {
             states: (0..jobs.len())
                 .map(|index| if is_included(&index) { JobState::Waiting } else { JobState::Done })
                 .collect(),
-            unmet_prerequisites: vec![0; jobs.len()],
+            unmet_prerequisite_counts: vec![0; jobs.len()],
             dependents: vec![Vec::new(); jobs.len()],
-            ready: BTreeSet::new(),
+            ready_by_priority: BTreeSet::new(),
             unfinished_count: (0..jobs.len()).filter(is_included).count(),
             jobs,
         };
         for index in (0..graph.jobs.len()).filter(is_included) {
             for prerequisite in graph.jobs[index].prerequisites.iter().filter(|b| is_included(b)) {
-                graph.unmet_prerequisites[index] += 1;
+                graph.unmet_prerequisite_counts[index] += 1;
                 graph.dependents[*prerequisite].push(index);
             }
-            if graph.unmet_prerequisites[index] == 0 {
-                graph.ready.insert(graph.priority_key(index));
+            if graph.unmet_prerequisite_counts[index] == 0 {
+                graph.ready_by_priority.insert(graph.priority_key(index));
             }
         }
         graph
@@ -70,11 +70,11 @@ impl JobGraph {
 
     /// Yields job indices, highest priority first.
     pub(crate) fn ready_jobs(&self) -> impl Iterator<Item = usize> + '_ {
-        self.ready.iter().map(|(_, index)| *index)
+        self.ready_by_priority.iter().map(|(_, index)| *index)
     }
 
-    /// True if a matching job has yet to be dispatched. Ignores held jobs and pseudo jobs.
-    pub(crate) fn has_waiting(&self, predicate: impl Fn(&Job) -> bool) -> bool {
+    /// True if a matching job has yet to be dispatched. Ignores blocked jobs and pseudo jobs.
+    pub(crate) fn has_waiting_job(&self, predicate: impl Fn(&Job) -> bool) -> bool {
         let is_waiting = |(job, state): (&Job, &JobState)| {
             *state == JobState::Waiting && !matches!(job.kind, JobKind::Pseudo) && predicate(job)
         };
@@ -92,26 +92,26 @@ impl JobGraph {
     }
 
     /// Prevents the matching waiting jobs from ever starting, and thereby their dependents too.
-    pub(crate) fn hold_jobs(&mut self, predicate: impl Fn(&Job) -> bool) {
+    pub(crate) fn block_jobs(&mut self, predicate: impl Fn(&Job) -> bool) {
         for index in 0..self.jobs.len() {
             if self.states[index] == JobState::Waiting && predicate(&self.jobs[index]) {
-                self.states[index] = JobState::Held;
-                self.unmet_prerequisites[index] += 1;
+                self.states[index] = JobState::Blocked;
+                self.unmet_prerequisite_counts[index] += 1;
                 let rank = self.priority_key(index);
-                self.ready.remove(&rank);
+                self.ready_by_priority.remove(&rank);
             }
         }
     }
 
     pub(crate) fn mark_running(&mut self, index: usize) {
         assert_eq!(
-            (self.states[index], self.unmet_prerequisites[index]),
+            (self.states[index], self.unmet_prerequisite_counts[index]),
             (JobState::Waiting, 0),
             "in-order"
         );
         self.states[index] = JobState::Running;
         let rank = self.priority_key(index);
-        self.ready.remove(&rank);
+        self.ready_by_priority.remove(&rank);
     }
 
     /// Unblocks the job's dependents. Does nothing if the job is already done.
@@ -120,12 +120,12 @@ impl JobGraph {
             return;
         }
         let rank = self.priority_key(index);
-        self.ready.remove(&rank);
+        self.ready_by_priority.remove(&rank);
         self.unfinished_count -= 1;
         for dependent in std::mem::take(&mut self.dependents[index]) {
-            self.unmet_prerequisites[dependent] -= 1;
-            if self.unmet_prerequisites[dependent] == 0 {
-                self.ready.insert(self.priority_key(dependent));
+            self.unmet_prerequisite_counts[dependent] -= 1;
+            if self.unmet_prerequisite_counts[dependent] == 0 {
+                self.ready_by_priority.insert(self.priority_key(dependent));
             }
         }
     }
@@ -145,7 +145,7 @@ impl JobGraph {
 mod tests {
     use super::*;
 
-    fn job(after: &[usize], priority: i32) -> Job {
+    fn job_with_prerequisites(after: &[usize], priority: i32) -> Job {
         let kind = JobKind::Shutdown;
         let description = String::new();
         Job {
@@ -160,7 +160,11 @@ mod tests {
 
     #[test]
     fn jobs_become_ready_after_prerequisites_in_priority_order() {
-        let jobs = vec![job(&[], 0), job(&[], 5), job(&[0, 1], 9)];
+        let jobs = vec![
+            job_with_prerequisites(&[], 0),
+            job_with_prerequisites(&[], 5),
+            job_with_prerequisites(&[0, 1], 9),
+        ];
         let mut graph = JobGraph::new(jobs, None);
         assert_eq!(graph.ready_jobs().collect::<Vec<_>>(), [1, 0]);
         graph.mark_running(1);
@@ -177,7 +181,11 @@ mod tests {
 
     #[test]
     fn subset_ignores_prerequisites_outside_it() {
-        let jobs = vec![job(&[], 0), job(&[0], 0), job(&[1], 0)];
+        let jobs = vec![
+            job_with_prerequisites(&[], 0),
+            job_with_prerequisites(&[0], 0),
+            job_with_prerequisites(&[1], 0),
+        ];
         let mut graph = JobGraph::new(jobs, Some(&BTreeSet::from([1, 2])));
         assert_eq!(graph.ready_jobs().collect::<Vec<_>>(), [1]);
         graph.mark_running(1);

@@ -5,14 +5,14 @@ use std::time::Duration;
 use tierce_scheduler::Plan;
 
 /// How many operations of one ticket may run at once in the site, unless `batch-limit` is set. All
-/// tickets together may run `MAX_TICKET_SHARES` times as many.
+/// tickets together may run `ALL_TICKETS_LIMIT_FACTOR` times as many.
 pub const DEFAULT_BATCH_LIMIT: usize = 32;
 /// How many operations of one ticket may run at once on a node, unless `node-action-limit` is set.
-/// All tickets together may run `MAX_TICKET_SHARES` times as many.
+/// All tickets together may run `ALL_TICKETS_LIMIT_FACTOR` times as many.
 pub const DEFAULT_NODE_ACTION_LIMIT: usize = 8;
 /// The default site and node limits apply to each ticket separately, so that one ticket's hung
 /// operations cannot block another. All tickets together may use this multiple of the limits.
-pub const MAX_TICKET_SHARES: usize = 4;
+pub const ALL_TICKETS_LIMIT_FACTOR: usize = 4;
 /// After this many consecutive failures, fencing of a node pauses until the cluster changes
 /// (`stonith-max-attempts`).
 pub const DEFAULT_MAX_FENCING_ATTEMPTS: u32 = 10;
@@ -25,18 +25,18 @@ pub const SLOW_OPERATION_THRESHOLD: Duration = Duration::from_millis(200);
 pub const DEFAULT_FENCING_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long the controller waits for a node to leave after permitting its shutdown. Pacemaker's
 /// `shutdown-escalation` has the same default.
-pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(20);
+pub const NODE_SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(20);
 
-/// The limits on parallel work, from the cluster's options.
+/// The limits on parallel operations and on fencing, from the cluster's options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// How many operations of one ticket may run at once in the site (`batch-limit`).
-    pub max_site_operations: usize,
+    pub max_site_operations_per_ticket: usize,
     /// How many operations of one ticket may run at once on a node (`node-action-limit`).
-    pub max_node_operations: usize,
+    pub max_node_operations_per_ticket: usize,
     /// All tickets together may use this multiple of the site and node limits. It is
-    /// `MAX_TICKET_SHARES`, or 1 if an operator has set either limit.
-    pub ticket_shares: usize,
+    /// `ALL_TICKETS_LIMIT_FACTOR`, or 1 if an operator has set either limit.
+    pub all_tickets_limit_factor: usize,
     /// From `migration-limit`. With `None`, only the other limits apply to live migrations.
     pub max_node_migrations: Option<usize>,
     pub fencing_timeout: Duration,
@@ -47,9 +47,9 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            max_site_operations: DEFAULT_BATCH_LIMIT,
-            max_node_operations: DEFAULT_NODE_ACTION_LIMIT,
-            ticket_shares: MAX_TICKET_SHARES,
+            max_site_operations_per_ticket: DEFAULT_BATCH_LIMIT,
+            max_node_operations_per_ticket: DEFAULT_NODE_ACTION_LIMIT,
+            all_tickets_limit_factor: ALL_TICKETS_LIMIT_FACTOR,
             max_node_migrations: None,
             fencing_timeout: DEFAULT_FENCING_TIMEOUT,
             max_fencing_attempts: DEFAULT_MAX_FENCING_ATTEMPTS,
@@ -67,12 +67,13 @@ impl Limits {
         let fencing = time("fencing-timeout").or_else(|| time("stonith-timeout"));
         let attempts = number("fencing-max-attempts").or_else(|| number("stonith-max-attempts"));
         Self {
-            max_site_operations: number("batch-limit").unwrap_or(defaults.max_site_operations),
-            max_node_operations: number("node-action-limit")
-                .unwrap_or(defaults.max_node_operations),
-            ticket_shares: number("batch-limit")
+            max_site_operations_per_ticket: number("batch-limit")
+                .unwrap_or(defaults.max_site_operations_per_ticket),
+            max_node_operations_per_ticket: number("node-action-limit")
+                .unwrap_or(defaults.max_node_operations_per_ticket),
+            all_tickets_limit_factor: number("batch-limit")
                 .or(number("node-action-limit"))
-                .map_or(MAX_TICKET_SHARES, |_| 1),
+                .map_or(ALL_TICKETS_LIMIT_FACTOR, |_| 1),
             max_node_migrations: number("migration-limit"),
             fencing_timeout: fencing.map_or(defaults.fencing_timeout, Duration::from_millis),
             max_fencing_attempts: attempts

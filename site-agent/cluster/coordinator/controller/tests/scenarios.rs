@@ -34,7 +34,7 @@ fn two_node_site(extra_resources: &str, constraints: &str) -> SimulatedSite {
     );
     SimulatedSite::new(
         Document::parse(text).unwrap(),
-        Moment::from_epoch(1_700_000_000, 0).unwrap(),
+        Moment::from_epoch_seconds(1_700_000_000, 0).unwrap(),
     )
 }
 
@@ -89,14 +89,14 @@ fn ticket_release_does_not_wait_for_unrelated_operation() {
     let stop = site.pending_call_for("web");
     site.complete_command(stop);
     assert_eq!(site.events, [ControllerEvent::TicketReleased { ticket: "t".to_owned() }]);
-    assert!(site.pending.contains_key(&slow), "the unrelated start must continue");
+    assert!(site.pending_commands.contains_key(&slow), "the unrelated start must continue");
 }
 
 #[test]
 fn ticket_loss_interrupts_start_of_its_resource() {
     let mut site = two_node_site("", "");
     while !site.command_log.iter().any(|l| l.starts_with("start web")) {
-        let call = *site.pending.keys().next().unwrap();
+        let call = *site.pending_commands.keys().next().unwrap();
         site.complete_command(call);
     }
     revoke_ticket_of_web_resource(&mut site);
@@ -124,7 +124,7 @@ fn failed_stop_requires_fencing_before_ticket_is_released() {
     site.complete_command(stop);
     assert_eq!(site.events, [], "it still runs");
     assert!(site.command_log.last().unwrap().starts_with("reboot n"), "{:?}", site.command_log);
-    let fence = *site.pending.keys().last().unwrap();
+    let fence = *site.pending_commands.keys().last().unwrap();
     site.complete_command(fence);
     assert_eq!(site.events[0], ControllerEvent::TicketReleased { ticket: "t".to_owned() });
 }
@@ -187,7 +187,7 @@ fn outdated_plan_starts_nothing_and_unanswered_call_times_out() {
     let order = r#"<rsc_order id="first" first="slow" then="web"/>"#;
     let mut site = two_node_site(SLOW_RESOURCE_XML, order);
     while !site.command_log.iter().any(|l| l.starts_with("start slow")) {
-        let call = *site.pending.keys().next().unwrap();
+        let call = *site.pending_commands.keys().next().unwrap();
         site.complete_command(call);
     }
     let dispatched = site.command_log.len();
@@ -222,7 +222,7 @@ fn site_during_promotion(preferred: &str) -> SimulatedSite {
     }
     site.step(Input::ClusterChanged { reason: "scores".to_owned() });
     while !site.command_log.iter().any(|l| l.starts_with("promote db")) {
-        let call = *site.pending.keys().next().unwrap();
+        let call = *site.pending_commands.keys().next().unwrap();
         site.complete_command(call);
     }
     site
@@ -272,7 +272,9 @@ fn complete_all_except(site: &mut SimulatedSite, hung_command: &str) {
         _ => true,
     };
     advance_past_slow_threshold(site);
-    while let Some(call) = site.pending.iter().find(|(_, o)| completes(o)).map(|(call, _)| *call) {
+    while let Some(call) =
+        site.pending_commands.iter().find(|(_, o)| completes(o)).map(|(call, _)| *call)
+    {
         site.complete_command(call);
         advance_past_slow_threshold(site);
     }
@@ -291,7 +293,7 @@ fn grant_while_operation_hangs(
     revoke_ticket_of_web_resource(&mut site);
     complete_all_except(&mut site, hung_command);
     assert!(
-        !site.pending.is_empty() && count_commands(&site, "start web") == 0,
+        !site.pending_commands.is_empty() && count_commands(&site, "start web") == 0,
         "{:?}",
         site.command_log
     );
@@ -395,7 +397,7 @@ fn a_takeover_on_a_remote_node_waits_for_its_connection() {
 }
 
 #[test]
-fn groups_sets_tags_templates_and_utilization_merge_families() {
+fn groups_sets_tags_templates_and_utilization_make_resources_related() {
     let with_utilization = |id| {
         let pair = format!("<nvpair id='p{id}' name='cpu' value='1'/>");
         dummy_resource_xml(id, &format!("<utilization id='u{id}'>{pair}</utilization>"))
@@ -413,7 +415,8 @@ fn groups_sets_tags_templates_and_utilization_merge_families() {
         <rsc_colocation id='c3' score='1'><resource_set id-ref='s'/></rsc_colocation>
         </constraints></configuration><status/></cib>"
     );
-    let (mut doc, now) = (Document::parse(text).unwrap(), Moment::from_epoch(0, 0).unwrap());
+    let (mut doc, now) =
+        (Document::parse(text).unwrap(), Moment::from_epoch_seconds(0, 0).unwrap());
     let families = tierce_scheduler::schedule(&mut doc, now).unwrap().resource_families();
     assert!(
         ["b", "c:1", "d"].iter().all(|name| families.family_of(name) == families.family_of("a"))
@@ -427,7 +430,8 @@ fn groups_sets_tags_templates_and_utilization_merge_families() {
 fn a_release_does_not_interrupt_a_stop_whose_history_was_erased() {
     let mut site = settled_site("", "");
     revoke_ticket_of_web_resource(&mut site);
-    let PendingCommand::Operation(stop) = &site.pending[&site.pending_call_for("web")] else {
+    let PendingCommand::Operation(stop) = &site.pending_commands[&site.pending_call_for("web")]
+    else {
         panic!()
     };
     let (node, rsc) = (stop.record.node.clone(), stop.record.rsc.clone());
@@ -450,7 +454,9 @@ fn hung_operations_do_not_exhaust_limits_of_another_ticket() {
     {
         let site = grant_while_operation_hangs(&many, &constraints, "start slow");
         assert_eq!(count_commands(&site, "start web"), 1, "{:?}", site.command_log);
-        assert!(site.pending.len() <= 2 * tierce_controller::limits::DEFAULT_NODE_ACTION_LIMIT);
+        assert!(
+            site.pending_commands.len() <= 2 * tierce_controller::limits::DEFAULT_NODE_ACTION_LIMIT
+        );
     }
 }
 
@@ -487,7 +493,7 @@ fn random_schedules_respect_ordering_and_release_only_when_stopped() {
     let tickets = [("t", ["web", "a"]), ("u", ["b", "c"])];
     let extra_resources = ["a", "b", "c", "d"].map(|id| dummy_resource_xml(id, "")).concat();
     for seed in 0..150 {
-        let mut random = crate::site::random_chooser(seed);
+        let mut random = crate::site::random_index_picker(seed);
         let mut orders = vec![("web", "a"), ("b", "c"), ("d", "b"), ("a", "c")];
         orders.retain(|_| random(2) == 0);
         let order =
@@ -514,10 +520,13 @@ fn random_schedules_respect_ordering_and_release_only_when_stopped() {
                 }
                 1 => site.step(Input::ClusterChanged { reason: "an attribute".to_owned() }),
                 2 | 3 => advance_past_slow_threshold(&mut site),
-                _ if site.pending.is_empty() => {}
+                _ if site.pending_commands.is_empty() => {}
                 _ => {
-                    let (&call, order) =
-                        site.pending.iter().nth(random(site.pending.len())).unwrap();
+                    let (&call, order) = site
+                        .pending_commands
+                        .iter()
+                        .nth(random(site.pending_commands.len()))
+                        .unwrap();
                     let PendingCommand::Operation(o) = order else {
                         panic!("{seed}: {:?}", site.command_log)
                     };

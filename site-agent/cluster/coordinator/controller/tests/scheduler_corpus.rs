@@ -4,42 +4,48 @@
 //! The cases are not part of this repository. `TIERCE_SCHEDULER_CASES` names their directory, which
 //! is next to the repository by default. The test reports if it is missing.
 
-use crate::site::{PendingCommand, SimulatedSite, random_chooser};
+use crate::site::{PendingCommand, SimulatedSite, random_index_picker};
 use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_controller::limits::SLOW_OPERATION_THRESHOLD;
 use tierce_controller::{ControllerEvent, Input};
 use tierce_scheduler::simulate::{
-    ClusterSnapshot, SimulationRequest, effective_time, run_document,
+    ClusterSnapshot, SimulationRequest, effective_time, simulate_document,
 };
 use tierce_scheduler::{Job, JobKind, Operation, Task, schedule};
 use tierce_tests::scheduler_cases;
 
-fn evaluate_cluster_state(
+fn cluster_snapshot_and_step_count(
     doc: &Document,
     clock: Moment,
     simulate: bool,
 ) -> Option<(ClusterSnapshot, usize)> {
-    let request =
-        SimulationRequest { quiet: true, details: true, simulate, ..SimulationRequest::default() };
-    let out = run_document(doc.clone(), &request, clock);
+    let request = SimulationRequest {
+        quiet: true,
+        return_structured_plan: true,
+        execute_transition: simulate,
+        ..SimulationRequest::default()
+    };
+    let out = simulate_document(doc.clone(), &request, clock);
     let out = out.inspect_err(|e| eprintln!("{e}")).ok()?;
     Some((if simulate { out.state_after } else { out.state_before }, out.steps.len()))
 }
 
 #[test]
 fn transition_reaches_simulated_state_in_any_response_order() {
-    let clock = Moment::from_epoch(1_700_000_000, 0).unwrap();
+    let clock = Moment::from_epoch_seconds(1_700_000_000, 0).unwrap();
     let (mut case_count, mut mismatches) = (0, Vec::new());
-    for path in scheduler_cases::input_paths() {
+    for path in scheduler_cases::input_cib_paths() {
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
         let Ok(doc) = Document::parse(std::fs::read_to_string(&path).unwrap()) else { continue };
-        let Some((predicted, steps)) = evaluate_cluster_state(&doc, clock, true) else { continue };
+        let Some((predicted, steps)) = cluster_snapshot_and_step_count(&doc, clock, true) else {
+            continue;
+        };
         let now = effective_time(&doc, None, clock).unwrap();
         let mut site = SimulatedSite::new(doc, now);
-        site.run_until_settled(random_chooser(case_count));
+        site.run_until_settled(random_index_picker(case_count));
         case_count += 1;
-        let Some((actual, _)) = evaluate_cluster_state(&site.cib, clock, false) else {
+        let Some((actual, _)) = cluster_snapshot_and_step_count(&site.cib, clock, false) else {
             // The final state of this one case cannot be planned, because its ordering constraints
             // form a cycle.
             assert_eq!(name, "bug-rh-1097457");
@@ -47,7 +53,7 @@ fn transition_reaches_simulated_state_in_any_response_order() {
         };
         if !site.events.contains(&ControllerEvent::TransitionComplete) || actual != predicted {
             let differ = actual.resources.iter().zip(&predicted.resources).find(|(a, b)| a != b);
-            let nodes = actual.nodes.iter().zip(&predicted.nodes).find(|(a, b)| a != b);
+            let nodes = actual.node_states.iter().zip(&predicted.node_states).find(|(a, b)| a != b);
             mismatches
                 .push(format!("{name} ({steps} steps): {:?} {differ:?} {nodes:?}", site.events));
         }
@@ -70,16 +76,16 @@ fn operation_key(operation: &Operation) -> String {
 /// it.
 #[test]
 fn replanning_preserves_ordering_behind_slow_operation() {
-    let clock = Moment::from_epoch(1_700_000_000, 0).unwrap();
+    let clock = Moment::from_epoch_seconds(1_700_000_000, 0).unwrap();
     let rounds = std::env::var("TIERCE_ROUNDS").map_or(1, |n| n.parse().unwrap());
-    let (mut random, mut violations) = (random_chooser(0), Vec::new());
+    let (mut random, mut violations) = (random_index_picker(0), Vec::new());
     let name = |job: &Job| match &job.kind {
         JobKind::Operation(o) if o.record.task != Task::Notify => Some(operation_key(o)),
         _ => None,
     };
     // The case `bug-rh-1097457` is skipped, because its ordering constraints form a cycle when it
     // is replanned midway.
-    for path in scheduler_cases::input_paths()
+    for path in scheduler_cases::input_cib_paths()
         .into_iter()
         .filter(|path| !path.ends_with("bug-rh-1097457.xml"))
     {
@@ -107,7 +113,9 @@ fn replanning_preserves_ordering_behind_slow_operation() {
                     site.now += SLOW_OPERATION_THRESHOLD;
                     site.step(Input::ClusterChanged { reason: "a grant".to_owned() });
                 }
-                while let Some((&call, command)) = site.pending.iter().find(|(_, o)| completes(o)) {
+                while let Some((&call, command)) =
+                    site.pending_commands.iter().find(|(_, o)| completes(o))
+                {
                     if let PendingCommand::Operation(o) = command
                         && replanned
                         && dependents.contains(&operation_key(o))

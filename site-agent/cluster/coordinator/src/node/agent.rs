@@ -9,10 +9,10 @@ use tierce_ring::Guarantee;
 use tierce_scheduler::history::{NodePresence, StatusChange};
 
 use crate::io::{ChangeError, Effect};
-use crate::journal::{AgentState, Journal, JournalWrite};
+use crate::journal::{Journal, JournalWrite, ReplicatedAgentState};
 use crate::limits::MAX_CHUNK_BYTES;
 use crate::message::Message;
-use crate::replica::RingState;
+use crate::replica::RingQuorumState;
 
 use super::Node;
 
@@ -29,13 +29,13 @@ impl Node {
     /// `store_id` is `Some` if an agent has connected, and `None` if it has exited. In both cases
     /// any earlier activation of the local agent ends.
     pub(super) fn handle_agent_presence(&mut self, store_id: Option<[u8; 16]>) {
-        (self.connected_agent, self.agent_activation, self.is_agent_stopping) =
+        (self.connected_agent_store_id, self.active_agent_open_count, self.is_agent_stopping) =
             (store_id, None, false);
     }
 
     /// Even an active agent may act only while the ring is quorate.
     pub fn is_local_agent_active(&self) -> bool {
-        self.agent_activation.is_some()
+        self.active_agent_open_count.is_some()
     }
 
     pub fn active_agent_node(&self) -> Option<&str> {
@@ -45,11 +45,11 @@ impl Node {
     /// Claims the active role if it is vacant and a local agent is connected. Resigns it if the
     /// local agent has exited.
     pub(super) fn claim_or_resign_agent_role(&mut self) {
-        let is_idle = self.pending_claim.is_none()
+        let is_idle = self.pending_agent_claim_tag.is_none()
             && self.unconfirmed_results.is_empty()
             && !self.is_agent_stopping;
         if !is_idle
-            || self.agent_activation.is_some()
+            || self.active_agent_open_count.is_some()
             || self.replica.is_awaiting_snapshot()
             || !self.ring_state().is_quorate
         {
@@ -57,7 +57,7 @@ impl Node {
         }
         let is_local = self.active_agent_node() == Some(&self.name);
         let (node, ring) = (self.name.clone(), self.ring_state().seq);
-        let message = match self.connected_agent {
+        let message = match self.connected_agent_store_id {
             Some(store_id) if is_local || self.is_agent_role_vacant(ring) => {
                 Message::AgentClaim { node, store_id, ring_seq: ring }
             }
@@ -66,7 +66,7 @@ impl Node {
             }
             _ => return,
         };
-        self.pending_claim = Some(self.submit(&message, Guarantee::Safe));
+        self.pending_agent_claim_tag = Some(self.submit_to_ring(&message, Guarantee::Safe));
     }
 
     /// True if no agent is active, or if its node is outside the ring `ring_seq` and no other ring
@@ -85,7 +85,7 @@ impl Node {
         &mut self,
         message: Message,
         local_tag: Option<u64>,
-        ring: RingState,
+        ring: RingQuorumState,
         is_safe: bool,
     ) {
         self.replica.record_quorate_ring(ring);
@@ -108,16 +108,16 @@ impl Node {
                 self.replica.agent_state_mut().active_node = None;
             }
             Message::DiscardJournal => {
-                *self.replica.agent_state_mut() = AgentState::default();
+                *self.replica.agent_state_mut() = ReplicatedAgentState::default();
                 let checkpoint = true;
                 self.persist_journal(JournalWrite {
                     is_checkpoint: checkpoint,
                     ..JournalWrite::default()
                 });
                 if let Some(request_id) =
-                    local_tag.and_then(|tag| self.pending_requests.remove(&tag))
+                    local_tag.and_then(|tag| self.request_ids_by_tag.remove(&tag))
                 {
-                    self.emit_or_defer(
+                    self.emit_or_defer_result(
                         is_safe,
                         UnconfirmedResult::Response { request_id, result: Ok(()) },
                     );
@@ -133,10 +133,10 @@ impl Node {
         if self.active_agent_node() != Some(node) && !self.is_agent_role_vacant(ring_seq) {
             return;
         }
-        self.replica.agent_state_mut().activate(node, store_id);
+        self.replica.agent_state_mut().activate_agent_on(node, store_id);
         self.persist_journal(JournalWrite::default());
         if node == self.name {
-            self.emit_or_defer(
+            self.emit_or_defer_result(
                 is_safe,
                 UnconfirmedResult::Activation { open_count: self.journal().head.open_count },
             );
@@ -145,7 +145,8 @@ impl Node {
 
     /// Drops the write if the local agent is not active.
     pub(super) fn submit_journal_write(&mut self, write_id: u64, write: &JournalWrite) {
-        let (Some(open_count), Ok(bytes)) = (self.agent_activation, postcard::to_allocvec(write))
+        let (Some(open_count), Ok(bytes)) =
+            (self.active_agent_open_count, postcard::to_allocvec(write))
         else {
             return;
         };
@@ -154,9 +155,9 @@ impl Node {
             let last = n + 1 == chunk_count;
             let message =
                 Message::JournalChunk { open_count, bytes: chunk.to_vec(), is_last: last };
-            let tag = self.submit(&message, Guarantee::Safe);
+            let tag = self.submit_to_ring(&message, Guarantee::Safe);
             if last {
-                self.pending_journal_writes.insert(tag, write_id);
+                self.journal_write_ids_by_tag.insert(tag, write_id);
             }
         }
     }
@@ -169,8 +170,8 @@ impl Node {
         local_tag: Option<u64>,
         is_safe: bool,
     ) {
-        let write_id = local_tag.and_then(|tag| self.pending_journal_writes.remove(&tag));
-        match self.replica.agent_state_mut().push_chunk(bytes, last) {
+        let write_id = local_tag.and_then(|tag| self.journal_write_ids_by_tag.remove(&tag));
+        match self.replica.agent_state_mut().push_write_chunk(bytes, last) {
             None => {}
             Some(Err(reason)) => {
                 self.stop_local_agent(&format!("its journal cannot be replicated: {reason}"));
@@ -179,7 +180,7 @@ impl Node {
                 self.persist_journal(write);
                 if let Some(write) = write_id {
                     let last = self.journal().head.records_written;
-                    self.emit_or_defer(
+                    self.emit_or_defer_result(
                         is_safe,
                         UnconfirmedResult::JournalWrite { write_id: write, last_record: last },
                     );
@@ -190,19 +191,19 @@ impl Node {
 
     /// Emits the result now if `is_safe`. Otherwise defers it until the next ring shows that it was
     /// not lost.
-    pub(super) fn emit_or_defer(&mut self, is_safe: bool, pending: UnconfirmedResult) {
+    pub(super) fn emit_or_defer_result(&mut self, is_safe: bool, pending: UnconfirmedResult) {
         if is_safe {
-            self.emit_confirmed(pending);
+            self.emit_confirmed_result(pending);
         } else {
             self.unconfirmed_results.push(pending);
         }
     }
 
-    fn emit_confirmed(&mut self, pending: UnconfirmedResult) {
+    fn emit_confirmed_result(&mut self, pending: UnconfirmedResult) {
         match pending {
             UnconfirmedResult::Response { request_id, result } => self.respond(request_id, result),
             UnconfirmedResult::JournalWrite { write_id: write, last_record: last }
-                if self.agent_activation.is_some() =>
+                if self.active_agent_open_count.is_some() =>
             {
                 self.effects
                     .push_back(Effect::JournalReplicated { write_id: write, last_record: last });
@@ -210,9 +211,9 @@ impl Node {
             // An agent that has exited in the meantime is not activated.
             UnconfirmedResult::Activation { open_count }
                 if self.journal().head.open_count == open_count
-                    && self.connected_agent.is_some() =>
+                    && self.connected_agent_store_id.is_some() =>
             {
-                self.agent_activation = Some(open_count);
+                self.active_agent_open_count = Some(open_count);
                 let journal = self.journal().clone();
                 self.effects.push_back(Effect::ActivateAgent(Box::new(journal)));
             }
@@ -222,15 +223,15 @@ impl Node {
 
     /// Called for each new view. `replica_survived` means that the ring is quorate and continues
     /// with this node's replica.
-    pub(super) fn resolve_unconfirmed(&mut self, replica_survived: bool) {
+    pub(super) fn resolve_unconfirmed_results(&mut self, replica_survived: bool) {
         for pending in std::mem::take(&mut self.unconfirmed_results) {
             match pending {
-                pending if replica_survived => self.emit_confirmed(pending),
+                pending if replica_survived => self.emit_confirmed_result(pending),
                 UnconfirmedResult::Response { request_id, .. } => {
                     self.respond(request_id, Err(ChangeError::OutcomeUnknown));
                 }
-                // Results for the agent stay pending until the site continues. They are dropped if
-                // it continues with another replica.
+                // A journal write or an activation stays pending until there is a quorate ring. It
+                // is dropped if another node's replica has won, because that replica may lack it.
                 _ if self.replica.is_awaiting_snapshot() => {}
                 pending => self.unconfirmed_results.push(pending),
             }
@@ -253,8 +254,8 @@ impl Node {
     }
 
     pub(super) fn stop_local_agent(&mut self, reason: &str) {
-        if self.agent_activation.take().is_some() {
-            (self.connected_agent, self.is_agent_stopping) = (None, true);
+        if self.active_agent_open_count.take().is_some() {
+            (self.connected_agent_store_id, self.is_agent_stopping) = (None, true);
             self.effects.push_back(Effect::StopAgent(reason.to_owned()));
         }
     }

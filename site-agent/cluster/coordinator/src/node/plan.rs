@@ -18,11 +18,15 @@ use tierce_scheduler::{JobKind, schedule};
 const TERMINATE_ATTRIBUTE: &str = "terminate";
 
 use super::Node;
-use crate::fencing_policy::{FencingContext, WithheldFencing, WithholdReason, select_withheld};
+use crate::fencing_policy::{
+    FencingContext, WithheldFencing, WithholdReason, select_fencings_to_withhold,
+};
 use crate::io::{ChangeError, ClockReading, Effect};
-use crate::limits::{BOOT_GRACE_PERIOD, RECHECK_INTERVAL};
+use crate::limits::{BOOT_GRACE_PERIOD, CLUSTER_RECHECK_INTERVAL};
 use crate::message::Message;
-use crate::node_list::{NodeList, configured_nodes, matches_node_list, node_states, was_seen};
+use crate::node_list::{
+    NodeList, configured_nodes, matches_node_list, node_states, was_seen_since_site_start,
+};
 use crate::replica::fencing_history;
 
 #[derive(Debug)]
@@ -32,15 +36,21 @@ pub(super) struct FencingState {
     /// The start of the boot grace period.
     first_quorate_at: Option<ClockReading>,
     /// The last plan's reason for each node that it fences.
-    reasons: BTreeMap<String, String>,
+    fencing_reasons_by_node: BTreeMap<String, String>,
     /// Decided by the coordinator, and broadcast to all nodes.
-    pub(super) withheld: Vec<WithheldFencing>,
+    pub(super) withheld_fencings: Vec<WithheldFencing>,
 }
 
 impl FencingState {
     pub(super) fn new(node_list: NodeList, votes: VoteRules) -> Self {
         let (reasons, withheld) = (BTreeMap::new(), Vec::new());
-        Self { node_list, vote_rules: votes, first_quorate_at: None, reasons, withheld }
+        Self {
+            node_list,
+            vote_rules: votes,
+            first_quorate_at: None,
+            fencing_reasons_by_node: reasons,
+            withheld_fencings: withheld,
+        }
     }
 
     /// Called for each quorate view. Only the first call has an effect.
@@ -76,25 +86,28 @@ fn run_scheduler(
     let fenced: BTreeSet<String> = fenced.collect();
     let changes = if fenced.is_empty() { Vec::new() } else { plan.changes() };
     let reason = |node: String| {
-        let row =
-            changes.iter().find(|c| matches!(c.kind, ChangeKind::Fence(_)) && c.subject == node);
+        let row = changes
+            .iter()
+            .find(|c| matches!(c.kind, ChangeKind::Fence(_)) && c.resource_or_node == node);
         let text = row.map_or_else(|| "its state is unknown".to_owned(), |c| c.reason.clone());
         (node, text)
     };
     let planned = TransitionPlan {
         jobs,
-        releases: lost_tickets.iter().map(|t| (t.clone(), plan.release_plan(t))).collect(),
+        ticket_releases: lost_tickets.iter().map(|t| (t.clone(), plan.release_plan(t))).collect(),
         limits: Limits::from_plan(&plan),
-        recheck_after: Some(recheck_after.unwrap_or(RECHECK_INTERVAL).min(RECHECK_INTERVAL)),
+        recheck_after: Some(
+            recheck_after.unwrap_or(CLUSTER_RECHECK_INTERVAL).min(CLUSTER_RECHECK_INTERVAL),
+        ),
         exempt_from_fencing: BTreeSet::new(),
-        families: plan.resource_families(),
+        resource_families: plan.resource_families(),
     };
     Ok((planned, fenced.into_iter().map(reason).collect()))
 }
 
-/// Replaces `loss-policy=fence` by `stop` in all ticket constraints. Returns `None` if there is
-/// none to replace.
-fn downgrade_loss_policy(mut doc: Document) -> Option<Document> {
+/// Changes `loss-policy` in all ticket constraints. Returns `None` if none of them has the policy
+/// `fence`.
+fn replace_fence_loss_policy_with_stop(mut doc: Document) -> Option<Document> {
     let configuration = doc.root().child("configuration")?;
     let has_fence_policy = |e: &Element<'_>| e.attr("loss-policy") == Some("fence");
     let constraints =
@@ -121,15 +134,16 @@ impl Node {
 
     /// A requested plan runs only after all of the controller's status writes have reached the CIB.
     pub(super) fn plan_if_due(&mut self, clock: ClockReading) {
-        while self.controller_writes.is_empty()
-            && let Some(lost_tickets) = self.requested_plan.take()
+        while self.undelivered_controller_tags.is_empty()
+            && let Some(lost_tickets) = self.pending_plan_lost_tickets.take()
         {
             let node_list = self.node_list();
             if !matches_node_list(self.replica.cib(), &node_list) {
                 // Do not plan for nodes that do not exist. First correct the nodes in all copies.
-                self.requested_plan = Some(lost_tickets);
-                let tag = self.submit(&Message::ReconcileNodes(node_list), Guarantee::Agreed);
-                self.controller_writes.insert(tag);
+                self.pending_plan_lost_tickets = Some(lost_tickets);
+                let tag =
+                    self.submit_to_ring(&Message::ReconcileNodes(node_list), Guarantee::Agreed);
+                self.undelivered_controller_tags.insert(tag);
                 return;
             }
             let planned = self.compute_plan(clock, &lost_tickets, &node_list);
@@ -156,7 +170,7 @@ impl Node {
             matches!(s.withhold_reason, WithholdReason::WouldLoseQuorum { .. })
         };
         if withheld.iter().any(costs_quorum)
-            && let Some(doc) = downgrade_loss_policy(self.replica.clone_cib())
+            && let Some(doc) = replace_fence_loss_policy_with_stop(self.replica.clone_cib())
             && let Ok(fallback) = run_scheduler(doc, clock.wall, lost_tickets)
         {
             // Fencing for `loss-policy=fence` would cost quorum, but the resources of a lost ticket
@@ -172,20 +186,21 @@ impl Node {
             planned.recheck_after =
                 planned.recheck_after.map(|recheck_after| recheck_after.min(remaining));
         }
-        self.fencing.reasons = reasons;
+        self.fencing.fencing_reasons_by_node = reasons;
         // Cancel the operator's fencing requests that would cost quorum. If they stayed in the CIB,
         // they would take effect unexpectedly once more nodes have joined.
         self.cancel_fencing_requests(|node| {
             withheld.iter().any(|s| s.node == node && costs_quorum(s))
         });
-        if self.fencing.withheld != withheld {
-            for new in
-                withheld.iter().filter(|s| costs_quorum(s) && !self.fencing.withheld.contains(s))
+        if self.fencing.withheld_fencings != withheld {
+            for new in withheld
+                .iter()
+                .filter(|s| costs_quorum(s) && !self.fencing.withheld_fencings.contains(s))
             {
                 self.effects.push_back(Effect::Alarm(new.to_string()));
             }
-            self.submit(&Message::WithheldFencings(withheld.clone()), Guarantee::Agreed);
-            self.fencing.withheld = withheld;
+            self.submit_to_ring(&Message::WithheldFencings(withheld.clone()), Guarantee::Agreed);
+            self.fencing.withheld_fencings = withheld;
         }
         planned
     }
@@ -208,8 +223,10 @@ impl Node {
             let name = names.get(&m.node.0)?.as_str();
             online.contains(name).then_some((name, m.votes))
         });
-        let seen: BTreeSet<&str> =
-            node_states(doc).filter(|(_, state)| was_seen(*state)).map(|(name, _)| name).collect();
+        let seen: BTreeSet<&str> = node_states(doc)
+            .filter(|(_, state)| was_seen_since_site_start(*state))
+            .map(|(name, _)| name)
+            .collect();
         let unseen =
             configured_nodes(doc).map(|(name, _)| name).filter(|name| !seen.contains(name));
         let context = FencingContext {
@@ -227,7 +244,7 @@ impl Node {
                 .remaining_boot_grace(clock.monotonic)
                 .map(|(_, until)| until),
         };
-        select_withheld(&context, reasons)
+        select_fencings_to_withhold(&context, reasons)
     }
 
     /// Refuses the request if the remaining nodes would lose quorum.
@@ -260,7 +277,7 @@ impl Node {
         let changes: Vec<StatusChange> = requested.map(clear_request).collect();
         let any = !changes.is_empty();
         if any {
-            self.submit(&Message::Status(changes), Guarantee::Agreed);
+            self.submit_to_ring(&Message::Status(changes), Guarantee::Agreed);
         }
         any
     }
@@ -286,7 +303,7 @@ impl Node {
     pub(super) fn handle_node_rejoined(&mut self, clock: ClockReading, node: String) {
         let fenced = StatusChange::Fenced { node: node.clone() };
         let mut sent = self
-            .controller_writes
+            .undelivered_controller_tags
             .iter()
             .filter_map(|tag| self.undelivered_messages.get(tag).or(self.retry_queue.get(tag)));
         let marks_fenced =
@@ -296,14 +313,14 @@ impl Node {
             // the membership.
             let rejoined =
                 StatusChange::NodePresence { node: node.clone(), presence: NodePresence::Member };
-            self.submit(&Message::Status(vec![rejoined]), Guarantee::Agreed);
+            self.submit_to_ring(&Message::Status(vec![rejoined]), Guarantee::Agreed);
         }
         self.step_controller(clock, controller::Input::NodeRejoined { node });
     }
 
     /// Lists the planned fencings that the coordinator does not execute. Available on every node.
     pub fn withheld_fencings(&self) -> &[WithheldFencing] {
-        &self.fencing.withheld
+        &self.fencing.withheld_fencings
     }
 
     /// Broadcasts a history entry before it switches a node off, so that a record remains even if
@@ -315,7 +332,7 @@ impl Node {
         node: String,
         action: String,
     ) {
-        let reason = self.fencing.reasons.get(&node).cloned();
+        let reason = self.fencing.fencing_reasons_by_node.get(&node).cloned();
         let reason = reason.unwrap_or_else(|| "required by the scheduler".to_owned());
         if action != "on" {
             let attributes = [
@@ -328,7 +345,7 @@ impl Node {
                 ("reason", reason.clone()),
             ];
             let attributes = attributes.map(|(name, value)| (name.to_owned(), value)).into();
-            self.submit(
+            self.submit_to_ring(
                 &Message::Status(vec![StatusChange::FencingHistoryEntry(attributes)]),
                 Guarantee::Agreed,
             );
@@ -346,7 +363,7 @@ impl Node {
             fencing_history(previous_cib).into_iter().filter(|entry| ended_at(entry) > last);
         let newer: Vec<StatusChange> = newer.map(|(_, change)| change).collect();
         if !newer.is_empty() {
-            self.submit(&Message::Status(newer), Guarantee::Agreed);
+            self.submit_to_ring(&Message::Status(newer), Guarantee::Agreed);
         }
     }
 }

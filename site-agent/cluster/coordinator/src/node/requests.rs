@@ -9,7 +9,9 @@ use tierce_scheduler::history::StatusChange;
 
 use super::Node;
 use super::agent::UnconfirmedResult;
-use crate::compare::{Consequence, merge_configuration, patch_consequences, predict_consequences};
+use crate::compare::{
+    Consequence, consequences_blocking_patch, predict_consequences, with_replaced_configuration,
+};
 use crate::io::{ChangeError, ClockReading};
 use crate::message::Message;
 
@@ -25,8 +27,8 @@ pub(super) struct PendingPush {
     pub(super) checked_epochs: Option<(u64, u64)>,
 }
 
-fn reject_blocking(mut consequences: Vec<Consequence>) -> Result<(), ChangeError> {
-    consequences.retain(Consequence::is_blocking);
+fn reject_blocking_consequences(mut consequences: Vec<Consequence>) -> Result<(), ChangeError> {
+    consequences.retain(Consequence::blocks_unforced_push);
     if consequences.is_empty() {
         Ok(())
     } else {
@@ -34,14 +36,15 @@ fn reject_blocking(mut consequences: Vec<Consequence>) -> Result<(), ChangeError
     }
 }
 
-/// The parts of a CIB that only the site itself may write: quorum, tickets and histories.
-fn protected_state(doc: &Document) -> (Option<&str>, Vec<String>) {
+/// Returns the parts of a CIB that a patch must not change, because only the nodes themselves may
+/// write quorum, tickets and histories.
+fn quorum_flag_and_status_xml(doc: &Document) -> (Option<&str>, Vec<String>) {
     let status = doc.root().children_named("status").map(tierce_cib::canonical::serialize);
     (doc.root().attr("have-quorum"), status.collect())
 }
 
 impl Node {
-    fn ensure_writable(&self) -> Result<(), ChangeError> {
+    fn require_cib_and_quorum(&self) -> Result<(), ChangeError> {
         match &self.view {
             _ if self.replica.is_awaiting_snapshot() => Err(ChangeError::Joining),
             Some(view) if view.quorum.quorate => Ok(()),
@@ -60,26 +63,31 @@ impl Node {
         let live = self.replica.cib();
         let changed =
             Document::parse(patchset.as_str()).ok().and_then(|patch| apply(live, &patch).ok());
-        if changed.as_ref().is_some_and(|new| protected_state(new) != protected_state(live)) {
+        if changed
+            .as_ref()
+            .is_some_and(|new| quorum_flag_and_status_xml(new) != quorum_flag_and_status_xml(live))
+        {
             return self.respond(request_id, Err(ChangeError::PatchTouchesStatus));
         }
-        let consequences = changed.map(|new| patch_consequences(live, &new, &self.node_list()));
+        let consequences =
+            changed.map(|new| consequences_blocking_patch(live, &new, &self.node_list()));
         // If the patch does not apply, every node refuses it later with the exact reason.
-        if let Err(error) =
-            self.ensure_writable().and_then(|()| reject_blocking(consequences.unwrap_or_default()))
+        if let Err(error) = self
+            .require_cib_and_quorum()
+            .and_then(|()| reject_blocking_consequences(consequences.unwrap_or_default()))
         {
             return self.respond(request_id, Err(error));
         }
-        let tag = self.submit(&Message::Patch(patchset), Guarantee::Safe);
-        self.pending_requests.insert(tag, request_id);
+        let tag = self.submit_to_ring(&Message::Patch(patchset), Guarantee::Safe);
+        self.request_ids_by_tag.insert(tag, request_id);
     }
 
     pub(super) fn submit_push(&mut self, clock: ClockReading, push: PendingPush) {
         match self.build_push_patch(clock, &push) {
             Err(error) => self.respond(push.request_id, Err(error)),
             Ok((checked_epochs, patchset)) => {
-                let tag = self.submit(&Message::Patch(patchset), Guarantee::Safe);
-                self.pending_requests.insert(tag, push.request_id);
+                let tag = self.submit_to_ring(&Message::Patch(patchset), Guarantee::Safe);
+                self.request_ids_by_tag.insert(tag, push.request_id);
                 let checked_epochs = Some(checked_epochs);
                 self.pending_pushes.insert(tag, PendingPush { checked_epochs, ..push });
             }
@@ -93,15 +101,15 @@ impl Node {
         clock: ClockReading,
         push: &PendingPush,
     ) -> Result<((u64, u64), String), ChangeError> {
-        self.ensure_writable()?;
+        self.require_cib_and_quorum()?;
         let live = self.replica.cib();
         let version = Version::from_element(live.root())
             .map_err(|e| ChangeError::DiffFailed(e.to_string()))?;
         let epochs = (version.admin_epoch, version.epoch);
         if !push.force && push.checked_epochs != Some(epochs) {
-            reject_blocking(self.predict_consequences(&push.cib, clock.wall))?;
+            reject_blocking_consequences(self.predict_consequences(&push.cib, clock.wall))?;
         }
-        let mut new = merge_configuration(live, &push.cib, &self.node_list());
+        let mut new = with_replaced_configuration(live, &push.cib, &self.node_list());
         version.bumped(ChangeScope::Configuration).write_to(&mut new);
         let patch = diff(live, &new).map_err(|e| ChangeError::DiffFailed(e.to_string()))?;
         Ok((epochs, patch.to_xml()))
@@ -117,7 +125,7 @@ impl Node {
         result: Result<(), ChangeError>,
     ) {
         let Some(tag) = local_tag else { return };
-        let Some(request_id) = self.pending_requests.remove(&tag) else { return };
+        let Some(request_id) = self.request_ids_by_tag.remove(&tag) else { return };
         match self.pending_pushes.remove(&tag) {
             // The CIB has changed while the patch was in flight, so build the patch again.
             Some(push) if result.is_err() && push.retries_remaining > 0 => {
@@ -126,7 +134,7 @@ impl Node {
                     PendingPush { retries_remaining: push.retries_remaining - 1, ..push },
                 );
             }
-            _ => self.emit_or_defer(
+            _ => self.emit_or_defer_result(
                 is_safe || result.is_err(),
                 UnconfirmedResult::Response { request_id, result },
             ),
@@ -143,8 +151,8 @@ impl Node {
         if let Some(error) = refusal {
             return self.respond(request_id, Err(error));
         }
-        let tag = self.submit(&Message::DiscardJournal, Guarantee::Safe);
-        self.pending_requests.insert(tag, request_id);
+        let tag = self.submit_to_ring(&Message::DiscardJournal, Guarantee::Safe);
+        self.request_ids_by_tag.insert(tag, request_id);
     }
 
     /// Submits status changes. They record facts, so they need no quorum, only a copy of the CIB.
@@ -152,7 +160,7 @@ impl Node {
         if self.replica.is_awaiting_snapshot() {
             return self.respond(request_id, Err(ChangeError::Joining));
         }
-        let tag = self.submit(&Message::Status(changes), Guarantee::Agreed);
-        self.pending_requests.insert(tag, request_id);
+        let tag = self.submit_to_ring(&Message::Status(changes), Guarantee::Agreed);
+        self.request_ids_by_tag.insert(tag, request_id);
     }
 }

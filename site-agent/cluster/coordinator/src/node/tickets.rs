@@ -14,12 +14,12 @@ use tierce_scheduler::history::StatusChange;
 use crate::io::{ChangeError, ClockReading, Effect, HeldLease};
 use crate::limits::{LEASE_WAIT_TIMEOUT, MAX_LEASE_PULL_INTERVAL, MIN_LEASE_PULL_INTERVAL};
 use crate::message::{Message, NodeCommand};
-use crate::replica::RingState;
+use crate::replica::RingQuorumState;
 
 use super::{DeferredOperation, Node};
 
 /// Set on a ticket that is granted with a lease.
-const TIMED_ATTRIBUTE: &str = "timed";
+const HAS_LEASE_ATTRIBUTE: &str = "timed";
 /// Milliseconds from when the ticket's resources start to stop until its lease expires.
 const STOP_WINDOW_ATTRIBUTE: &str = "rest";
 /// Set from the request of a release until nothing runs under the ticket.
@@ -30,7 +30,7 @@ const RELEASED_TERM_ATTRIBUTE: &str = "released";
 /// Set while the ticket is on standby for a planned release.
 const DRAINING_ATTRIBUTE: &str = "draining";
 
-fn ticket_change(ticket: &str, attribute: &str, value: Option<String>) -> StatusChange {
+fn ticket_attribute_change(ticket: &str, attribute: &str, value: Option<String>) -> StatusChange {
     StatusChange::TicketAttribute {
         ticket: ticket.to_owned(),
         attribute: attribute.to_owned(),
@@ -41,12 +41,13 @@ fn ticket_change(ticket: &str, attribute: &str, value: Option<String>) -> Status
 /// Returns the changes that put a ticket on standby for a planned release, or that end this
 /// standby.
 fn draining_changes(ticket: &str, draining: bool) -> Vec<StatusChange> {
-    let set = |attribute| ticket_change(ticket, attribute, draining.then(|| "true".to_owned()));
+    let set =
+        |attribute| ticket_attribute_change(ticket, attribute, draining.then(|| "true".to_owned()));
     vec![set(DRAINING_ATTRIBUTE), set("standby")]
 }
 
-fn revoke_change(ticket: &str) -> StatusChange {
-    ticket_change(ticket, "granted", Some("false".to_owned()))
+fn ticket_revocation_change(ticket: &str) -> StatusChange {
+    ticket_attribute_change(ticket, "granted", Some("false".to_owned()))
 }
 
 fn numeric_attribute(ticket: Element<'_>, attribute: &str) -> Option<u64> {
@@ -84,10 +85,14 @@ impl Node {
             return self.respond(request_id, Ok(()));
         }
         let mut changes = vec![
-            ticket_change(ticket, "term", Some(term.to_string())),
-            ticket_change(ticket, STOP_WINDOW_ATTRIBUTE, Some(stop_window.as_millis().to_string())),
-            ticket_change(ticket, TIMED_ATTRIBUTE, Some("true".to_owned())),
-            ticket_change(ticket, "granted", Some("true".to_owned())),
+            ticket_attribute_change(ticket, "term", Some(term.to_string())),
+            ticket_attribute_change(
+                ticket,
+                STOP_WINDOW_ATTRIBUTE,
+                Some(stop_window.as_millis().to_string()),
+            ),
+            ticket_attribute_change(ticket, HAS_LEASE_ATTRIBUTE, Some("true".to_owned())),
+            ticket_attribute_change(ticket, "granted", Some("true".to_owned())),
         ];
         if is_draining {
             changes.extend(draining_changes(ticket, false));
@@ -133,7 +138,7 @@ impl Node {
         ticket: String,
         term: Option<u64>,
     ) {
-        let changes = vec![revoke_change(&ticket)];
+        let changes = vec![ticket_revocation_change(&ticket)];
         self.start_release(clock, request_id, ticket, term, changes);
     }
 
@@ -157,15 +162,23 @@ impl Node {
             // term must stay granted.
             return self.respond(request_id, Ok(()));
         }
-        changes.push(ticket_change(&ticket, RELEASED_TERM_ATTRIBUTE, Some(term.to_string())));
-        changes.push(ticket_change(&ticket, RELEASING_ATTRIBUTE, Some("true".to_owned())));
-        self.submit(&Message::Status(changes), Guarantee::Agreed);
+        changes.push(ticket_attribute_change(
+            &ticket,
+            RELEASED_TERM_ATTRIBUTE,
+            Some(term.to_string()),
+        ));
+        changes.push(ticket_attribute_change(
+            &ticket,
+            RELEASING_ATTRIBUTE,
+            Some("true".to_owned()),
+        ));
+        self.submit_to_ring(&Message::Status(changes), Guarantee::Agreed);
         self.release_waiters.entry(ticket).or_default().push(request_id);
     }
 
     /// Allows the ticket's released term to be held again. A request made before the latest release
     /// is refused, because it would undo that release (rule R17 of the ticket protocol).
-    pub(super) fn reopen_ticket(
+    pub(super) fn reopen_released_term(
         &mut self,
         request_id: u64,
         ticket: &str,
@@ -177,7 +190,10 @@ impl Node {
         if overtaken || requested_at + LEASE_WAIT_TIMEOUT < now || !self.is_local_agent_active() {
             return self.respond(request_id, Err(ChangeError::StaleReopen));
         }
-        self.submit_status(request_id, vec![ticket_change(ticket, RELEASED_TERM_ATTRIBUTE, None)]);
+        self.submit_status(
+            request_id,
+            vec![ticket_attribute_change(ticket, RELEASED_TERM_ATTRIBUTE, None)],
+        );
     }
 
     /// True while the ticket is granted, or its release has not finished.
@@ -189,7 +205,7 @@ impl Node {
     /// Omits granted tickets whose remaining time this node has not learned yet.
     pub fn held_leases(&self) -> Vec<HeldLease> {
         let lookup = |(ticket, term): (&str, u64)| {
-            let lease = self.leases.get(ticket, term)?;
+            let lease = self.leases.lease_for_term(ticket, term)?;
             let state = self.ticket_states().find(|t| t.id() == Some(ticket))?;
             let stop_window =
                 Duration::from_millis(numeric_attribute(state, STOP_WINDOW_ATTRIBUTE)?);
@@ -202,9 +218,9 @@ impl Node {
     pub(super) fn apply_status(
         &mut self,
         changes: &[StatusChange],
-        ring: RingState,
+        ring: RingQuorumState,
     ) -> Vec<String> {
-        let lost = self.tickets_lost_by(changes);
+        let lost = self.tickets_revoked_or_released_by(changes);
         self.replica.apply_status(changes, ring);
         if changes.iter().any(|change| matches!(change, StatusChange::TicketAttribute { .. })) {
             self.refresh_granted_tickets();
@@ -212,13 +228,14 @@ impl Node {
         // Clear the `timed` attribute of revoked tickets, so that an operator can later grant them
         // by hand, without a lease.
         let revoked = lost.iter().filter(|ticket| !self.granted_tickets.contains_key(*ticket));
-        let untimed: Vec<_> =
-            revoked.map(|ticket| ticket_change(ticket, TIMED_ATTRIBUTE, None)).collect();
+        let untimed: Vec<_> = revoked
+            .map(|ticket| ticket_attribute_change(ticket, HAS_LEASE_ATTRIBUTE, None))
+            .collect();
         self.replica.apply_status(&untimed, ring);
         lost
     }
 
-    /// Tickets that are granted without a lease.
+    /// Such tickets were granted by hand, so they never expire.
     pub fn tickets_without_lease(&self) -> impl Iterator<Item = &str> {
         self.granted_tickets
             .iter()
@@ -230,25 +247,26 @@ impl Node {
     pub(super) fn refresh_granted_tickets(&mut self) {
         let granted = self.ticket_states().filter(|t| is_true(t.attr("granted"))).filter_map(|t| {
             let term = numeric_attribute(t, "term").unwrap_or(0);
-            Some((t.id()?.to_owned(), is_true(t.attr(TIMED_ATTRIBUTE)).then_some(term)))
+            Some((t.id()?.to_owned(), is_true(t.attr(HAS_LEASE_ATTRIBUTE)).then_some(term)))
         });
         let granted = granted.collect();
         let before = std::mem::replace(&mut self.granted_tickets, granted);
         for ticket in before.keys().filter(|ticket| !self.granted_tickets.contains_key(*ticket)) {
-            self.leases.remove(ticket);
+            self.leases.forget_lease(ticket);
         }
     }
 
     /// Returns whether all the tickets that the operation requires allow it to start. Returns
     /// `None` if one is granted, but this node knows no valid lease for it yet.
-    fn may_start(&self, operation: &Operation, now: Duration) -> Option<bool> {
+    fn tickets_allow_operation(&self, operation: &Operation, now: Duration) -> Option<bool> {
         let mut allowed = Some(true);
         for ticket in &operation.required_tickets {
             match self.granted_tickets.get(ticket) {
                 None => return Some(false),
                 Some(None) => {}
-                // The command may have been in flight when the drain was planned. That plan would
-                // not stop what the command starts, so refuse it.
+                // The operation may have been sent before the drain began. The plan for the drain
+                // does not know of it and would not stop the resource again, so the operation is
+                // refused.
                 Some(_) if self.is_draining(ticket) => return Some(false),
                 Some(Some(term))
                     if self.leases.revoke_at(ticket, *term).is_some_and(|end| now < end) => {}
@@ -267,7 +285,7 @@ impl Node {
         now: Duration,
         deadline: Duration,
     ) {
-        match self.may_start(&operation, now) {
+        match self.tickets_allow_operation(&operation, now) {
             None if now < deadline => {
                 self.deferred_operations.push(DeferredOperation { deadline, call, operation });
             }
@@ -292,12 +310,15 @@ impl Node {
     pub(super) fn abandon_operation(&mut self, call: u64, operation: &Operation) {
         let (node, rsc) = (operation.record.node.clone(), operation.record.rsc.clone());
         let changes = vec![StatusChange::DeleteHistory { node, instance: rsc.clone(), rsc }];
-        self.submit(&Message::CommandResult { call, succeeded: false, changes }, Guarantee::Agreed);
+        self.submit_to_ring(
+            &Message::CommandResult { call, succeeded: false, changes },
+            Guarantee::Agreed,
+        );
     }
 
     /// Returns when to query the remaining lease time next. Queries become more frequent near the
     /// end of a lease, so that a last-moment renewal is not missed.
-    pub(super) fn next_pull_at(&self) -> Option<Duration> {
+    pub(super) fn next_lease_pull_at(&self) -> Option<Duration> {
         let due = |(ticket, term)| {
             let Some(last_pull_at) = self.leases.last_pull_at() else { return Duration::ZERO };
             let remaining =
@@ -311,21 +332,21 @@ impl Node {
     }
 
     /// Revokes expired tickets, sends a pull if one is due, and retries deferred operations.
-    pub(super) fn poll_leases(&mut self, now: Duration) {
+    pub(super) fn run_lease_timers(&mut self, now: Duration) {
         let expired = |(ticket, term): &(&str, u64)| {
             self.leases.revoke_at(ticket, *term).is_some_and(|end| end <= now)
         };
         let expired: Vec<String> =
             self.leased_tickets().filter(expired).map(|(t, _)| t.to_owned()).collect();
         for ticket in expired {
-            self.leases.remove(&ticket);
+            self.leases.forget_lease(&ticket);
             self.raise_alarm(format!("the lease of {ticket} has expired: stopping its resources"));
-            let changes = vec![revoke_change(&ticket)];
-            self.submit(&Message::Status(changes), Guarantee::Agreed);
+            let changes = vec![ticket_revocation_change(&ticket)];
+            self.submit_to_ring(&Message::Status(changes), Guarantee::Agreed);
         }
-        if self.view.is_some() && self.next_pull_at().is_some_and(|due| due <= now) {
+        if self.view.is_some() && self.next_lease_pull_at().is_some_and(|due| due <= now) {
             let pull_id = self.leases.start_pull(now);
-            self.submit(
+            self.submit_to_ring(
                 &Message::LeasePull { node: self.name.clone(), pull_id },
                 Guarantee::Agreed,
             );
@@ -342,12 +363,12 @@ impl Node {
         &mut self,
         ticket: &str,
         result: &Result<(), ChangeError>,
-        ring: RingState,
+        ring: RingQuorumState,
     ) {
         if result.is_ok() {
-            let mut changes = vec![ticket_change(ticket, RELEASING_ATTRIBUTE, None)];
+            let mut changes = vec![ticket_attribute_change(ticket, RELEASING_ATTRIBUTE, None)];
             if self.is_draining(ticket) {
-                changes.push(revoke_change(ticket));
+                changes.push(ticket_revocation_change(ticket));
                 changes.extend(draining_changes(ticket, false));
             }
             self.apply_status(&changes, ring);
@@ -364,8 +385,9 @@ impl Node {
         releasing.filter_map(|t| t.id().map(str::to_owned)).collect()
     }
 
-    /// Returns the tickets that `changes` revoke or start to release. Call it before applying them.
-    fn tickets_lost_by(&self, changes: &[StatusChange]) -> Vec<String> {
+    /// Call this before `changes` are applied, because a revocation counts only if the CIB still
+    /// shows the ticket as granted.
+    fn tickets_revoked_or_released_by(&self, changes: &[StatusChange]) -> Vec<String> {
         let granted = |name: &str| {
             self.ticket_states().any(|t| t.id() == Some(name) && is_true(t.attr("granted")))
         };

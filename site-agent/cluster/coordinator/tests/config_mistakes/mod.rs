@@ -109,7 +109,7 @@ fn inject_mistake(random: &mut Random, original: &str) -> Option<(String, Docume
     verify(&doc).is_ok_and(|report| report.is_valid()).then_some((summary, doc))
 }
 
-fn run_config_mistakes(seed: u64) {
+fn push_and_correct_random_mistakes(seed: u64) {
     let mut random = Random::new(seed);
     let mut site = random_site(&mut random);
     let running = |site: &SimSite| -> Vec<bool> {
@@ -127,7 +127,7 @@ fn run_config_mistakes(seed: u64) {
         site.send_input(machine, Input::Push { request_id: number, cib: Box::new(faulty), force });
         site.run_for(random.below(1_500));
         if random.index(2) == 0 {
-            site.skip_time(random.below(90_000));
+            site.jump_node_clocks(random.below(90_000));
         }
         let lines = &site.log[log_start..];
         assert!(force || site.resource_host("r3").is_none(), "r3 has no ticket here: {lines:#?}");
@@ -137,7 +137,7 @@ fn run_config_mistakes(seed: u64) {
             Input::Push { request_id: number + 1, cib: new, force: true },
         );
         site.run_until_settled(20_000);
-        site.skip_time(60_000);
+        site.jump_node_clocks(60_000);
         site.run_until_settled(20_000);
         let lines = &site.log[log_start..];
         assert_eq!(site.responses.get(&(number + 1)), Some(&Ok(())), "{lines:#?}");
@@ -153,7 +153,7 @@ fn site_recovers_after_random_config_mistakes_are_corrected() {
     let range = std::env::var("TIERCE_MISTAKES").unwrap_or_else(|_| "1..200".to_owned());
     let (from, to) = range.split_once("..").expect("TIERCE_MISTAKES is A..B");
     for seed in from.parse::<u64>().unwrap()..to.parse().unwrap() {
-        if let Err(panic) = std::panic::catch_unwind(|| run_config_mistakes(seed)) {
+        if let Err(panic) = std::panic::catch_unwind(|| push_and_correct_random_mistakes(seed)) {
             eprintln!(
                 "to reproduce: TIERCE_MISTAKES={seed}..{} cargo test -p tierce-coordinator",
                 seed + 1

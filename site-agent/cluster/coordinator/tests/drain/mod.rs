@@ -8,7 +8,7 @@ use tierce_coordinator::Input;
 use crate::sim::{SimSite, cib_xml};
 use crate::{LEASE_MS, RENEWAL_INTERVAL_MS, hold_ticket, ticket_lease};
 
-fn site_with_fence_policy() -> SimSite {
+fn site_with_fence_loss_policy() -> SimSite {
     let ticket = r#"<rsc_ticket id="c" rsc="r1" ticket="t" loss-policy="fence"/>"#;
     let constraints = format!("<constraints>{ticket}</constraints>");
     let mut site = SimSite::with_cib(3, &cib_xml(3, 2).replace("<constraints/>", &constraints));
@@ -31,7 +31,7 @@ fn renew_lease_for(site: &mut SimSite, ms: u64) {
 #[test]
 fn slow_drain_fences_node_only_if_lease_expires() {
     for is_renewed in [true, false] {
-        let mut site = site_with_fence_policy();
+        let mut site = site_with_fence_loss_policy();
         hold_ticket(&mut site, 0, 3);
         renew_lease_for(&mut site, 1_000);
         site.extra_action_delay_ms = 5 * LEASE_MS;
@@ -64,7 +64,7 @@ fn slow_drain_fences_node_only_if_lease_expires() {
 #[test]
 fn resource_stays_stopped_after_drain_despite_late_start_or_renewal() {
     for (machine, pause) in (0..3).flat_map(|machine| (0..12).map(move |n| (machine, n * n))) {
-        let mut site = site_with_fence_policy();
+        let mut site = site_with_fence_loss_policy();
         hold_ticket(&mut site, machine, 3);
         site.run_for(pause);
         request_drain(&mut site, machine);

@@ -8,7 +8,7 @@ use super::sim::{SimSite, cib_xml, patch_editing_config};
 
 const NO_FENCINGS: [&str; 0] = [];
 
-fn terminate_attribute(node: &str, value: Option<&str>) -> StatusChange {
+fn terminate_attribute_change(node: &str, value: Option<&str>) -> StatusChange {
     let (node, name) = (node.to_owned(), "terminate".to_owned());
     StatusChange::TransientAttribute { node, name, value: value.map(str::to_owned) }
 }
@@ -41,12 +41,12 @@ fn wrong_node_list_in_cib_causes_no_fencing_or_moves() {
         let new = Box::new(Document::parse(file).unwrap());
         site.send_input(0, Input::Push { request_id: 1, cib: new, force: true });
         site.run_for(500);
-        site.skip_time(4_500);
+        site.jump_node_clocks(4_500);
         let original = original.split_once("<status").unwrap().0.to_owned();
         let corrected = patch_editing_config(&site.cib_text(0), |_| original.clone());
         site.send_input(0, Input::Patch { request_id: 2, patchset: corrected });
         // Wait long enough for any action sent to a nonexistent node to time out.
-        (0..6).for_each(|_| site.skip_time(10_000));
+        (0..6).for_each(|_| site.jump_node_clocks(10_000));
         assert_eq!(
             site.fencing_log_lines_since(log_start),
             NO_FENCINGS,
@@ -72,7 +72,7 @@ fn late_booting_node_is_fenced_only_after_grace_period() {
         let log_start = site.log.len();
         (0..2).for_each(|n| site.power_on(n));
         site.run_for(2_000);
-        site.skip_time(1_000 * (seconds / 2 - 2));
+        site.jump_node_clocks(1_000 * (seconds / 2 - 2));
         assert_eq!(
             site.fencing_log_lines_since(log_start),
             NO_FENCINGS,
@@ -86,7 +86,7 @@ fn late_booting_node_is_fenced_only_after_grace_period() {
             "{reasons:?}"
         );
         if boot_delay > seconds {
-            site.skip_time(1_000 * (boot_delay - seconds / 2));
+            site.jump_node_clocks(1_000 * (boot_delay - seconds / 2));
             site.run_until_settled(20_000);
             assert_eq!(
                 site.fencing_log_lines_since(log_start).len(),
@@ -115,7 +115,8 @@ fn fencing_requests_for_a_majority_are_not_executed() {
     let mut site = SimSite::new(3, 3);
     site.run_until_settled(20_000);
     let log_start = site.log.len();
-    let changes = ["n1", "n2", "n3"].map(|node| terminate_attribute(node, Some("true"))).to_vec();
+    let changes =
+        ["n1", "n2", "n3"].map(|node| terminate_attribute_change(node, Some("true"))).to_vec();
     site.send_input(1, Input::UpdateStatus { request_id: 1, changes });
     site.run_for(500);
     assert_eq!(
@@ -176,7 +177,7 @@ fn site_starts_with_cib_that_lists_foreign_nodes() {
     let foreign = cib_xml(3, 3).replace(r#"uname="n"#, r#"uname="x"#);
     let mut site = SimSite::with_cib(3, &foreign);
     site.run_until_settled(20_000);
-    (0..4).for_each(|_| site.skip_time(60_000));
+    (0..4).for_each(|_| site.jump_node_clocks(60_000));
     assert_eq!(site.fencing_log_lines_since(0), NO_FENCINGS, "{:#?}", site.log);
     assert!((1..=3).all(|n| site.resource_host(&format!("r{n}")).is_some()), "{:#?}", site.log);
     let (node, name) = ("x9".to_owned(), "load".to_owned());
@@ -197,7 +198,7 @@ fn settled_site(nodes: usize, resources: usize) -> (SimSite, usize, [usize; 2]) 
 #[test]
 fn failing_fence_request_is_dropped_and_does_not_block_recovery() {
     let (mut site, _, [target, other]) = settled_site(5, 10);
-    site.unfenceable.insert(target);
+    site.unfenceable_machines.insert(target);
     let node = format!("n{}", target + 1);
     site.send_input(0, Input::RequestFencing { request_id: 1, node: node.clone() });
     site.run_for(500);
@@ -229,7 +230,7 @@ fn fence_request_that_would_lose_quorum_is_refused_for_good() {
         leader,
         Input::UpdateStatus {
             request_id: 2,
-            changes: vec![terminate_attribute(&node, Some("true"))],
+            changes: vec![terminate_attribute_change(&node, Some("true"))],
         },
     );
     site.run_until_settled(20_000);

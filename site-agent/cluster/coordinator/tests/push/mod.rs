@@ -115,7 +115,7 @@ fn each_config_mistake_has_its_predicted_consequence() {
             "{from} → {to}: {messages}"
         );
         assert_eq!(
-            consequences.iter().any(Consequence::is_blocking),
+            consequences.iter().any(Consequence::blocks_unforced_push),
             is_refused,
             "{from} → {to}: {messages}"
         );

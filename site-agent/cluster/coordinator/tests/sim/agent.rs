@@ -20,17 +20,18 @@ impl SimSite {
             self.now / MS,
             journal.head.records_written
         ));
-        let lost: Vec<_> = self.durable_writes.difference(&known_writes).collect();
+        let lost: Vec<_> = self.durable_write_ids.difference(&known_writes).collect();
         assert!(lost.is_empty() || !journal.is_complete, "{lost:?} are lost\n{}", self.log_tail());
         if !journal.is_complete {
-            // In production, the ledger's other members would supply any missing records.
-            self.durable_writes.clone_from(&known_writes);
+            // In production, the ledger's other members check whether records are missing. The
+            // simulation has no ledger, so it accepts the journal as it is.
+            self.durable_write_ids.clone_from(&known_writes);
             let clock = self.clock();
-            self.machines[i].node.step(clock, Input::JournalComplete);
+            self.machines[i].node.step(clock, Input::JournalConfirmedComplete);
         }
-        self.agent_activations += 1;
+        self.agent_activation_count += 1;
         let agent = &mut self.machines[i].agent;
-        (agent.is_active, agent.known_writes) = (true, known_writes);
+        (agent.is_active, agent.known_write_ids) = (true, known_writes);
     }
 
     /// Renews the quorum lease that the node lends to its agent. An active agent then writes one
@@ -42,17 +43,17 @@ impl SimSite {
             return;
         }
         if m.node.is_local_agent_active()
-            && let Some((_, until)) = m.ring.lend_lease(now)
+            && let Some((_, until)) = m.ring.lend_quorum_lease(now)
         {
             m.agent.lease_deadline = m.agent.lease_deadline.max(until.as_nanos());
         }
         if m.agent.is_active && m.agent.lease_deadline > self.now {
             self.last_write_id += 1;
             let number = self.last_write_id;
-            m.agent.known_writes.insert(number);
+            m.agent.known_write_ids.insert(number);
             let checkpoint = number.is_multiple_of(20);
             let payload: Vec<u8> = if checkpoint {
-                m.agent.known_writes.iter().flat_map(|n| n.to_le_bytes()).collect()
+                m.agent.known_write_ids.iter().flat_map(|n| n.to_le_bytes()).collect()
             } else {
                 number.to_le_bytes().to_vec()
             };
@@ -63,7 +64,7 @@ impl SimSite {
             let clock = self.clock();
             self.machines[i].node.step(clock, Input::WriteJournal { write_id: number, write });
         }
-        self.schedule(AGENT_TICK_INTERVAL, i, Event::AgentTick);
+        self.schedule_event(AGENT_TICK_INTERVAL, i, Event::AgentTick);
     }
 
     /// The node learns of the exit at once. The agent returns after `AGENT_START_DELAY`.
@@ -72,10 +73,10 @@ impl SimSite {
             return;
         }
         self.machines[i].agent = FakeSiteAgent::default();
-        self.machines[i].ring.reclaim_lease();
+        self.machines[i].ring.reclaim_quorum_lease();
         let clock = self.clock();
         self.machines[i].node.step(clock, Input::AgentPresence(None));
-        self.schedule(AGENT_START_DELAY, i, Event::AgentStarted);
+        self.schedule_event(AGENT_START_DELAY, i, Event::AgentStarted);
     }
 
     /// Returns the indices of the machines whose agent is active and has a valid lease.

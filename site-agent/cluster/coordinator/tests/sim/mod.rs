@@ -16,7 +16,7 @@ use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_controller::ControllerEvent;
 use tierce_coordinator::{
-    ClockReading, Effect, Input, Journal, Node, NodeCommand, Role, StoredState,
+    ClockReading, Effect, Input, Journal, Node, NodeCommand, NodeStartupState, Role,
     strip_transient_status,
 };
 use tierce_ring::{self as ring, NodeId, Recipients, Ring, Settings, Time, VoteRules};
@@ -42,7 +42,7 @@ enum Event {
     Tick,
     Packet { from: usize, bytes: Bytes },
     Reachability { peer: usize, is_reachable: bool },
-    Persisted { seq: u64 },
+    RingSeqPersisted { seq: u64 },
     ActionFinished { call_id: u64 },
     ExecuteFencing { call_id: u64, target: usize },
     FencingConfirmed { call_id: u64 },
@@ -58,7 +58,7 @@ struct FakeSiteAgent {
     /// The end of the quorum lease that the node has lent to the agent.
     lease_deadline: u64,
     /// Ids of the journal writes that the agent has replayed or issued.
-    known_writes: BTreeSet<u64>,
+    known_write_ids: BTreeSet<u64>,
     is_active: bool,
 }
 
@@ -79,7 +79,7 @@ struct Machine {
 
 pub struct SimSite {
     pub now: u64,
-    /// How far the clocks of the `Node`s are ahead of those of the `Ring`s; see `skip_time`.
+    /// How far the clocks of the `Node`s are ahead of those of the `Ring`s; see `jump_node_clocks`.
     node_clock_offset: u64,
     machines: Vec<Machine>,
     event_queue: BTreeMap<(u64, u64), (usize, u32, Event)>,
@@ -91,10 +91,10 @@ pub struct SimSite {
     pub alarms: Vec<String>,
     recent_deliveries: Vec<ring::Delivery>,
     /// Ids of the journal writes that were acknowledged to an agent.
-    durable_writes: BTreeSet<u64>,
-    pub agent_activations: u32,
+    durable_write_ids: BTreeSet<u64>,
+    pub agent_activation_count: u32,
     /// Machines that no fence device can switch off.
-    pub unfenceable: BTreeSet<usize>,
+    pub unfenceable_machines: BTreeSet<usize>,
     /// If set, the next fenced machine reboots at once, and the confirmation arrives this much
     /// later.
     pub fence_confirmation_delay_ms: Option<u64>,
@@ -157,9 +157,9 @@ impl SimSite {
             log: Vec::new(),
             alarms: Vec::new(),
             recent_deliveries: Vec::new(),
-            durable_writes: BTreeSet::new(),
-            agent_activations: 0,
-            unfenceable: BTreeSet::new(),
+            durable_write_ids: BTreeSet::new(),
+            agent_activation_count: 0,
+            unfenceable_machines: BTreeSet::new(),
             fence_confirmation_delay_ms: None,
             extra_action_delay_ms: 0,
             last_write_id: 0,
@@ -168,7 +168,7 @@ impl SimSite {
         site
     }
 
-    fn schedule(&mut self, delay: u64, machine: usize, event: Event) {
+    fn schedule_event(&mut self, delay: u64, machine: usize, event: Event) {
         self.last_event_id += 1;
         let incarnation = self.machines[machine].incarnation;
         self.event_queue
@@ -202,8 +202,8 @@ impl SimSite {
         m.agent = FakeSiteAgent::default();
         self.log.push(format!("{} ms: {} is on", self.now / MS, node_name(i)));
         self.schedule_link_updates(i);
-        self.schedule(0, i, Event::Tick);
-        self.schedule(AGENT_START_DELAY, i, Event::AgentStarted);
+        self.schedule_event(0, i, Event::Tick);
+        self.schedule_event(AGENT_START_DELAY, i, Event::AgentStarted);
     }
 
     pub fn power_off(&mut self, i: usize) {
@@ -268,8 +268,8 @@ impl SimSite {
         for other in (0..self.machines.len()).filter(|other| *other != i) {
             let is_reachable = self.is_connected(i, other);
             let delay = if is_reachable { 5 * MS } else { LINK_DOWN_DELAY };
-            self.schedule(delay, i, Event::Reachability { peer: other, is_reachable });
-            self.schedule(delay, other, Event::Reachability { peer: i, is_reachable });
+            self.schedule_event(delay, i, Event::Reachability { peer: other, is_reachable });
+            self.schedule_event(delay, other, Event::Reachability { peer: i, is_reachable });
         }
     }
 
@@ -282,7 +282,7 @@ impl SimSite {
     /// Advances the clocks of the `Node`s, but not of the `Ring`s, by `ms`, and then runs for 500
     /// ms. This triggers long timeouts without simulating minutes of token rotation, which would be
     /// too slow.
-    pub fn skip_time(&mut self, ms: u64) {
+    pub fn jump_node_clocks(&mut self, ms: u64) {
         self.node_clock_offset += ms * MS;
         for i in 0..self.machines.len() {
             if self.machines[i].is_on {
@@ -326,7 +326,7 @@ impl SimSite {
             if alive && (self.machines[i].is_on || matches!(event, Event::PowerOn)) {
                 self.handle_event(i, event);
             }
-            self.check_invariants();
+            self.assert_nothing_runs_twice();
         }
         self.now = end;
     }
@@ -354,12 +354,14 @@ impl SimSite {
                         .step(now, ring::Input::Reachability { node, is_reachable });
                 }
             }
-            Event::Persisted { seq } => {
+            Event::RingSeqPersisted { seq } => {
                 self.machines[i].persisted_ring_seq = seq;
                 self.machines[i].ring.step(now, ring::Input::Persisted { seq });
             }
             Event::ActionFinished { call_id } => self.finish_action(i, call_id),
-            Event::ExecuteFencing { call_id, target } if self.unfenceable.contains(&target) => {
+            Event::ExecuteFencing { call_id, target }
+                if self.unfenceable_machines.contains(&target) =>
+            {
                 let clock = self.clock();
                 self.machines[i]
                     .node
@@ -370,7 +372,7 @@ impl SimSite {
             {
                 self.power_off(target);
                 self.power_on(target);
-                self.schedule(ms * MS, i, Event::FencingConfirmed { call_id });
+                self.schedule_event(ms * MS, i, Event::FencingConfirmed { call_id });
             }
             Event::FencingConfirmed { call_id } => {
                 let clock = self.clock();
@@ -380,7 +382,7 @@ impl SimSite {
             }
             Event::ExecuteFencing { call_id, target } => {
                 self.power_off(target);
-                self.schedule(REBOOT_DELAY, target, Event::PowerOn);
+                self.schedule_event(REBOOT_DELAY, target, Event::PowerOn);
                 let clock = self.clock();
                 // Like the real driver, record the fencing in the status before reporting
                 // completion.
@@ -399,7 +401,7 @@ impl SimSite {
                 let store = [i as u8 + 1; 16];
                 let clock = self.clock();
                 self.machines[i].node.step(clock, Input::AgentPresence(Some(store)));
-                self.schedule(AGENT_TICK_INTERVAL, i, Event::AgentTick);
+                self.schedule_event(AGENT_TICK_INTERVAL, i, Event::AgentTick);
             }
             Event::AgentTick => self.tick_agent(i),
             Event::AgentExit => self.restart_agent(i),
@@ -453,7 +455,7 @@ impl SimSite {
                 match effect {
                     ring::Effect::Send { to, bytes } => self.send_packet(i, &to, &bytes),
                     ring::Effect::Persist { seq } => {
-                        self.schedule(2 * MS, i, Event::Persisted { seq });
+                        self.schedule_event(2 * MS, i, Event::RingSeqPersisted { seq });
                     }
                     ring::Effect::Deliver(next) => {
                         if next.local_tag.is_none() {
@@ -487,12 +489,12 @@ impl SimSite {
                         let submit = ring::Input::Submit { tag, group: None, payload, guarantee };
                         self.machines[i].ring.step(now, submit);
                     }
-                    Effect::SetCard(card) => {
+                    Effect::SetNodeAnnouncement(card) => {
                         self.machines[i].ring.step(now, ring::Input::SetAppState(card));
                     }
                     Effect::Execute { call: call_id, command } => {
                         self.machines[i].pending_actions.insert(call_id, command);
-                        self.schedule(
+                        self.schedule_event(
                             ACTION_DURATION + self.extra_action_delay_ms * MS,
                             i,
                             Event::ActionFinished { call_id },
@@ -503,7 +505,7 @@ impl SimSite {
                         self.log.push(format!("{} ms: {message}", self.now / MS));
                         let target =
                             (0..self.machines.len()).find(|t| node_name(*t) == node).unwrap();
-                        self.schedule(
+                        self.schedule_event(
                             FENCING_DURATION,
                             i,
                             Event::ExecuteFencing { call_id, target },
@@ -534,7 +536,7 @@ impl SimSite {
                             self.now / MS,
                             node_name(i)
                         ));
-                        self.schedule(5 * MS, i, Event::AgentExit);
+                        self.schedule_event(5 * MS, i, Event::AgentExit);
                     }
                     Effect::PersistJournal(head, write) => {
                         let disk = &mut self.machines[i].journal;
@@ -545,7 +547,7 @@ impl SimSite {
                         disk.records.extend(write.records);
                     }
                     Effect::JournalReplicated { write_id: write, .. } => {
-                        self.durable_writes.insert(write);
+                        self.durable_write_ids.insert(write);
                     }
                 }
             } else {
@@ -559,7 +561,7 @@ impl SimSite {
             && (self.machines[i].next_tick_at == 0 || at < self.machines[i].next_tick_at)
         {
             self.machines[i].next_tick_at = at;
-            self.schedule(at.saturating_sub(self.now).max(1), i, Event::Tick);
+            self.schedule_event(at.saturating_sub(self.now).max(1), i, Event::Tick);
         }
     }
 
@@ -571,7 +573,7 @@ impl SimSite {
         for node in to {
             let other = node.0 as usize - 1;
             if self.is_connected(i, other) {
-                self.schedule(
+                self.schedule_event(
                     ONE_WAY_LATENCY,
                     other,
                     Event::Packet { from: i, bytes: bytes.clone() },
@@ -584,7 +586,7 @@ impl SimSite {
         self.log.iter().rev().take(60).rev().cloned().collect::<Vec<_>>().join("\n")
     }
 
-    fn check_invariants(&self) {
+    fn assert_nothing_runs_twice(&self) {
         let acting = self.active_agents();
         assert!(acting.len() < 2, "{acting:?} act for the site\n{}", self.log_tail());
         let mut hosts: BTreeMap<&str, usize> = BTreeMap::new();
@@ -622,7 +624,7 @@ impl SimSite {
         let text = |m: &Machine| tierce_cib::canonical::serialize(m.node.cib().root());
         let same = |m: &&Machine| text(m) == text(running[0]);
         running.iter().filter(|m| m.node.role() == Role::Coordinator).count() == 1
-            && running.iter().any(|m| m.node.is_settled())
+            && running.iter().any(|m| m.node.is_idle_coordinator())
             && running.iter().all(same)
     }
 
@@ -635,8 +637,11 @@ impl SimSite {
                 return (self.now - from) / MS;
             }
         }
-        let roles: Vec<_> =
-            self.machines.iter().map(|m| (m.is_on, m.node.role(), m.node.is_settled())).collect();
+        let roles: Vec<_> = self
+            .machines
+            .iter()
+            .map(|m| (m.is_on, m.node.role(), m.node.is_idle_coordinator()))
+            .collect();
         let log = self.log.iter().rev().take(400).rev().cloned().collect::<Vec<_>>();
         let texts: BTreeSet<String> =
             self.machines.iter().filter(|m| m.is_on).map(|m| m.node.cib().to_xml()).collect();
@@ -674,10 +679,10 @@ impl SimSite {
     }
 }
 
-fn stored_state(cib: &str, journal: Journal, count: usize) -> StoredState {
+fn stored_state(cib: &str, journal: Journal, count: usize) -> NodeStartupState {
     let nodes = (0..count).map(|i| (node_id(i).0, node_name(i))).collect();
     let cib = Document::parse(cib.to_owned()).unwrap();
-    StoredState { cib, journal, nodes, vote_rules: VoteRules::default() }
+    NodeStartupState { cib, journal, nodes, vote_rules: VoteRules::default() }
 }
 
 fn node_id(i: usize) -> NodeId {
@@ -693,7 +698,8 @@ fn ring_settings(i: usize, count: usize) -> Settings {
 }
 
 pub fn wall_time_after(since: Duration) -> Moment {
-    Moment::from_epoch(START_UNIX_SECS + i64::try_from(since.as_secs()).unwrap(), 0).unwrap()
+    Moment::from_epoch_seconds(START_UNIX_SECS + i64::try_from(since.as_secs()).unwrap(), 0)
+        .unwrap()
 }
 
 pub fn patch_replacing_text(text: &str, from: &str, to: &str) -> String {

@@ -25,7 +25,7 @@ const EVENT_KIND_BY_SELECT_TAG: [(&str, EventKind); 4] = [
 /// An alert agent with one recipient.
 pub(super) struct AlertAgent {
     pub(super) hook: Hook,
-    pub(super) selected_kinds: Vec<EventKind>,
+    pub(super) selected_event_kinds: Vec<EventKind>,
     /// An empty list selects all attributes.
     selected_attributes: Vec<String>,
     /// The format of `CRM_alert_timestamp`, in `strftime` syntax.
@@ -36,17 +36,17 @@ impl AlertAgent {
     pub(super) fn is_subscribed_to(&self, event: &AlertEvent) -> bool {
         let is_selected =
             |name| self.selected_attributes.is_empty() || self.selected_attributes.contains(name);
-        self.selected_kinds.contains(&event.kind)
-            && event.crm_fields.get("attribute_name").is_none_or(is_selected)
+        self.selected_event_kinds.contains(&event.kind)
+            && event.crm_alert_fields.get("attribute_name").is_none_or(is_selected)
     }
 }
 
-pub(super) struct RejectedAgent {
+pub(super) struct RejectedAlertAgent {
     pub(super) name: String,
     pub(super) reason: String,
 }
 
-pub(super) fn parse_alert_agents(cib: &Document) -> (Vec<AlertAgent>, Vec<RejectedAgent>) {
+pub(super) fn parse_alert_agents(cib: &Document) -> (Vec<AlertAgent>, Vec<RejectedAlertAgent>) {
     let (mut agents, mut rejected) = (Vec::new(), Vec::new());
     let section = cib.root().child("configuration").and_then(|all| all.child("alerts"));
     let Some(section) = section else { return (agents, rejected) };
@@ -58,10 +58,12 @@ pub(super) fn parse_alert_agents(cib: &Document) -> (Vec<AlertAgent>, Vec<Reject
             match parse_alert_agent(alert, recipient, &ids) {
                 Ok(Some(_)) if agents.len() == MAX_HOOKS => {
                     let reason = format!("the CIB has more than {MAX_HOOKS} recipients");
-                    rejected.push(RejectedAgent { name, reason });
+                    rejected.push(RejectedAlertAgent { name, reason });
                 }
                 Ok(agent) => agents.extend(agent),
-                Err(reason) => rejected.push(RejectedAgent { name, reason: reason.to_owned() }),
+                Err(reason) => {
+                    rejected.push(RejectedAlertAgent { name, reason: reason.to_owned() });
+                }
             }
         }
     }
@@ -122,7 +124,7 @@ fn parse_alert_agent<'a>(
     let kinds = EVENT_KIND_BY_SELECT_TAG.into_iter().filter_map(selected).collect();
     Ok(Some(AlertAgent {
         hook,
-        selected_kinds: kinds,
+        selected_event_kinds: kinds,
         selected_attributes: attribute_names.map(str::to_owned).collect(),
         timestamp_format: format,
     }))
@@ -132,7 +134,7 @@ fn parse_alert_agent<'a>(
 mod tests {
     use super::*;
 
-    fn parse_alert_with(children: &str) -> (Vec<AlertAgent>, Vec<RejectedAgent>) {
+    fn parse_alert_with_children(children: &str) -> (Vec<AlertAgent>, Vec<RejectedAlertAgent>) {
         let alerts = format!("<alerts><alert id='a' path='/a'>{children}</alert></alerts>");
         parse_alert_agents(
             &Document::parse(format!("<cib><configuration>{alerts}</configuration></cib>"))
@@ -154,7 +156,8 @@ mod tests {
         let recipients = overrides
             .map(|overrides| format!("<recipient value='x'>{overrides}</recipient>"))
             .concat();
-        let (agents, _) = parse_alert_with(&(meta_attribute_xml("timeout", "5s") + &recipients));
+        let (agents, _) =
+            parse_alert_with_children(&(meta_attribute_xml("timeout", "5s") + &recipients));
         assert!(agents.iter().map(|agent| agent.hook.timeout.as_secs()).eq([5, 7]));
         assert!(!agents[0].is_subscribed_to(&AlertEvent::for_attribute("n", 1, "x", "1")));
     }
@@ -168,7 +171,7 @@ mod tests {
             meta_attribute_xml("timestamp-format", "%"),
             rule,
         ] {
-            let (agents, rejected) = parse_alert_with(&bad);
+            let (agents, rejected) = parse_alert_with_children(&bad);
             assert_eq!((agents.len(), rejected.len()), (0, 1), "{bad}");
         }
     }
@@ -180,7 +183,7 @@ mod tests {
             "n",
             1,
             &now,
-            &parse_alert_with("").0[0].timestamp_format,
+            &parse_alert_with_children("").0[0].timestamp_format,
         );
         for (name, value) in [("timestamp", "00:01:01.015490"), ("timestamp_usec", "015490")] {
             assert!(

@@ -11,8 +11,8 @@ use tierce_scheduler::{Operation, OperationResult};
 use crate::view::FencingView;
 
 /// The Pacemaker release whose alert environment is emulated.
-const PACEMAKER_VERSION: &str = "2.1.5";
-/// Pacemaker's `-pcmk_err_generic`.
+const EMULATED_PACEMAKER_VERSION: &str = "2.1.5";
+/// The `CRM_alert_rc` of a failed fencing. The value is Pacemaker's `-pcmk_err_generic`.
 const GENERIC_ERROR_RC: &str = "-201";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,11 +23,12 @@ pub(super) enum EventKind {
     Attribute,
 }
 
-/// Carries both Pacemaker's variables and Tierce's, so that Tierce's hooks also work as CIB alerts.
+/// One event, described both in Pacemaker's `CRM_alert_*` variables and in Tierce's own. So a
+/// program written for `[[alert]]` in `agent.toml` also works as an alert agent in the CIB.
 pub(super) struct AlertEvent {
     pub(super) kind: EventKind,
-    pub(super) crm_fields: BTreeMap<&'static str, String>,
-    native_event: Event,
+    pub(super) crm_alert_fields: BTreeMap<&'static str, String>,
+    tierce_event: Event,
 }
 
 impl AlertEvent {
@@ -44,13 +45,14 @@ impl AlertEvent {
             EventKind::Resource => "resource",
             EventKind::Attribute => "attribute",
         };
-        let common_fields = [("kind", kind_name), ("node", node), ("version", PACEMAKER_VERSION)];
+        let common_fields =
+            [("kind", kind_name), ("node", node), ("version", EMULATED_PACEMAKER_VERSION)];
         let fields = common_fields
             .iter()
             .chain(extra_fields)
             .map(|(name, value)| (*name, (*value).to_owned()));
         let event = Event::new(kind_name, change, text).with_field("node", node);
-        Self { kind, crm_fields: fields.collect(), native_event: event }
+        Self { kind, crm_alert_fields: fields.collect(), tierce_event: event }
     }
 
     pub(super) fn for_membership(node: &str, id: u32, is_member: bool) -> Self {
@@ -117,10 +119,10 @@ impl AlertEvent {
             ("timestamp_usec", format!("{:06}", now.timestamp().subsec_microsecond())),
         ];
         let crm_vars =
-            self.crm_fields.clone().into_iter().chain(stamps).flat_map(|(name, value)| {
+            self.crm_alert_fields.clone().into_iter().chain(stamps).flat_map(|(name, value)| {
                 ["alert", "notify"].map(|prefix| (format!("CRM_{prefix}_{name}"), value.clone()))
             });
-        crm_vars.chain(self.native_event.clone().with_field("from", sender).to_env_vars()).collect()
+        crm_vars.chain(self.tierce_event.clone().with_field("from", sender).to_env_vars()).collect()
     }
 }
 

@@ -6,7 +6,7 @@ use tierce_cib::xml::{Document, Element};
 use tierce_remedy::{Diagnosis, remedy};
 use tierce_scheduler::history::StatusChange;
 
-use super::nvpairs::{NvPairSets, ensure_section};
+use super::nvpairs::{NvPairSets, get_or_create_config_section};
 use super::{CommandContext, CommandError, CommandOutput, join_lines, parse_args};
 
 /// Reads and changes cluster options and node attributes.
@@ -92,12 +92,12 @@ pub(super) fn crm_attribute(
     let is_node_attribute = args.node.is_some() || args.utilization || is_permanent.is_some();
     let mut doc = context.cib.clone();
     let (element, set, parent) = match args.section.as_deref() {
-        Some("status") => return run_transient_action(context, &node(), name, action),
+        Some("status") => return query_or_edit_transient_attribute(context, &node(), name, action),
         None if is_permanent == Some(false) => {
-            return run_transient_action(context, &node(), name, action);
+            return query_or_edit_transient_attribute(context, &node(), name, action);
         }
         Some("nodes") | None if is_node_attribute || args.section.is_some() => {
-            let node = find_node(&doc, &node())?;
+            let node = find_configured_node(&doc, &node())?;
             let id = format!("nodes-{}", node.id().unwrap_or_default());
             if args.utilization {
                 ("utilization", format!("{id}-utilization"), node.node_id())
@@ -106,12 +106,14 @@ pub(super) fn crm_attribute(
             }
         }
         None | Some("crm_config") => {
-            let options = ensure_section(&mut doc, "crm_config");
+            let options = get_or_create_config_section(&mut doc, "crm_config");
             ("cluster_property_set", "cib-bootstrap-options".to_owned(), options)
         }
-        Some(section @ ("rsc_defaults" | "op_defaults")) => {
-            ("meta_attributes", format!("{section}-options"), ensure_section(&mut doc, section))
-        }
+        Some(section @ ("rsc_defaults" | "op_defaults")) => (
+            "meta_attributes",
+            format!("{section}-options"),
+            get_or_create_config_section(&mut doc, section),
+        ),
         Some(other) => {
             let reason = format!("the section {other:?} is not supported");
             return Err(CommandError::failed(reason));
@@ -130,7 +132,7 @@ pub(super) fn crm_attribute(
             format_query_result(section, name.as_deref(), &pair_set.pairs(&doc), default, quiet)
         }
         AttributeAction::Update(value) => {
-            let name = require_name(name)?;
+            let name = require_attribute_name(name)?;
             let value = expand_increment(&name, &value, current.as_deref());
             if current.as_ref() == Some(&value) {
                 return Ok(CommandOutput::default());
@@ -139,13 +141,13 @@ pub(super) fn crm_attribute(
             Ok(CommandOutput::from_new_cib(doc))
         }
         AttributeAction::Delete => {
-            let was_set = pair_set.unset(&mut doc, &require_name(name)?);
+            let was_set = pair_set.unset(&mut doc, &require_attribute_name(name)?);
             Ok(if was_set { CommandOutput::from_new_cib(doc) } else { CommandOutput::default() })
         }
     }
 }
 
-fn require_name(name: Option<String>) -> Result<String, CommandError> {
+fn require_attribute_name(name: Option<String>) -> Result<String, CommandError> {
     name.ok_or_else(|| CommandError::Failed(Diagnosis::nothing_changed("--name NAME is required")))
 }
 
@@ -180,7 +182,7 @@ pub(super) fn expand_increment(name: &str, value: &str, current: Option<&str>) -
     add.map_or_else(|| value.to_owned(), |add| format_score(add_scores(current, add)))
 }
 
-fn find_node<'a>(doc: &'a Document, node: &str) -> Result<Element<'a>, CommandError> {
+fn find_configured_node<'a>(doc: &'a Document, node: &str) -> Result<Element<'a>, CommandError> {
     let nodes = doc.root().child("configuration").and_then(|c| c.child("nodes"));
     let mut nodes = nodes.into_iter().flat_map(|n| n.children_named("node"));
     let found = nodes.find(|n| n.attr("uname") == Some(node));
@@ -199,7 +201,7 @@ fn transient_attributes<'a>(doc: &'a Document, node: &str) -> Vec<(&'a str, &'a 
     pairs.filter_map(|pair| Some((pair.attr("name")?, pair.attr("value").unwrap_or("")))).collect()
 }
 
-fn run_transient_action(
+fn query_or_edit_transient_attribute(
     context: &CommandContext,
     node: &str,
     name: Option<String>,
@@ -209,8 +211,8 @@ fn run_transient_action(
     if let AttributeAction::Query { default, quiet } = action {
         return format_query_result("status", name.as_deref(), &pairs, default, quiet);
     }
-    find_node(&context.cib, node)?;
-    let name = require_name(name)?;
+    find_configured_node(&context.cib, node)?;
+    let name = require_attribute_name(name)?;
     let current = pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
     let value = match action {
         AttributeAction::Update(value) => Some(expand_increment(&name, &value, current)),
@@ -291,7 +293,7 @@ pub(super) fn attrd_updater(
             let reason = Diagnosis::nothing_changed("increments are not supported");
             return Err(CommandError::Failed(reason.with_remedy(remedy!("give the new value"))));
         }
-        return run_transient_action(
+        return query_or_edit_transient_attribute(
             context,
             &node,
             Some(args.name),
@@ -299,7 +301,12 @@ pub(super) fn attrd_updater(
         );
     }
     if args.delete {
-        return run_transient_action(context, &node, Some(args.name), AttributeAction::Delete);
+        return query_or_edit_transient_attribute(
+            context,
+            &node,
+            Some(args.name),
+            AttributeAction::Delete,
+        );
     }
     let nodes = if args.all { context.node_state.members.clone() } else { vec![node] };
     let value = |node: &String| {

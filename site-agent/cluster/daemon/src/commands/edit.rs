@@ -3,13 +3,13 @@
 use std::cell::Cell;
 use std::path::Path;
 
-use tierce_cib::views::ticket_deps::TICKET_META_ATTRIBUTE;
+use tierce_cib::views::ticket_deps::TICKET_EXEMPTION_META_ATTRIBUTE;
 use tierce_cib::xml::{Document, Element, NodeId};
 use tierce_remedy::{Diagnosis, Verb, remedy};
 
-use super::nvpairs::{NvPairSets, ensure_section, sanitize_id};
+use super::nvpairs::{NvPairSets, get_or_create_config_section, sanitize_xml_id};
 use super::resource::{find_resource, self_and_descendants};
-use super::{CommandError, CommandOutput, run_with_retry};
+use super::{CommandError, CommandOutput, run_and_submit_changes};
 use crate::findings::is_confirmed_down;
 
 #[derive(Clone, Copy, Debug)]
@@ -30,11 +30,11 @@ pub enum CibEdit<'a> {
     PreferNode(&'a str, Option<&'a str>),
     /// Makes the resource (first field) depend on the ticket (second field). `None` declares that
     /// the resource needs no ticket.
-    SetTicket(&'a str, Option<&'a str>),
+    SetTicketDependency(&'a str, Option<&'a str>),
     /// Removes a node that is down, with its constraints and its own fence devices.
     RemoveNode(&'a str),
     /// Name and value of a cluster property. `None` deletes it.
-    SetProperty(&'a str, Option<&'a str>),
+    SetClusterProperty(&'a str, Option<&'a str>),
 }
 
 /// Applies the edit through the node at `socket`. Returns false if the CIB was already in that
@@ -46,7 +46,7 @@ pub enum CibEdit<'a> {
 /// `socket` is unreachable or refuses the patch.
 pub fn submit_edit(socket: &Path, edit: CibEdit<'_>) -> Result<bool, CommandError> {
     let has_changed = Cell::new(false);
-    let result = run_with_retry(socket, |context| {
+    let result = run_and_submit_changes(socket, |context| {
         let mut doc = context.cib.clone();
         apply_edit(&mut doc, edit)?;
         has_changed.set(doc.to_xml() != context.cib.to_xml());
@@ -65,7 +65,7 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
             let rsc = find_resource(doc, id)?;
             let related = std::iter::successors(rsc.parent(), |e| e.parent())
                 .chain(self_and_descendants(rsc));
-            for pair_set in related.map(meta_attributes).collect::<Vec<_>>() {
+            for pair_set in related.map(meta_attribute_sets).collect::<Vec<_>>() {
                 if pair_set
                     .get(doc, "target-role")
                     .is_some_and(|r| r.eq_ignore_ascii_case("stopped"))
@@ -76,21 +76,21 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
         }
         CibEdit::SetMaintenance(scope, enable) => {
             let (pair_set, name) = match scope {
-                MaintenanceScope::Cluster => (cluster_properties(doc), "maintenance-mode"),
+                MaintenanceScope::Cluster => (cluster_property_sets(doc), "maintenance-mode"),
                 MaintenanceScope::Node(name) => {
-                    let node = find_node(doc, name)?;
+                    let node = find_configured_node(doc, name)?;
                     let set = format!("nodes-{}", node.id().unwrap_or(name));
                     (
                         NvPairSets {
                             set_tag: "instance_attributes",
                             default_set_id: set,
-                            ..meta_attributes(node)
+                            ..meta_attribute_sets(node)
                         },
                         "maintenance",
                     )
                 }
                 MaintenanceScope::Resource(id) => {
-                    (meta_attributes(find_resource(doc, id)?), "maintenance")
+                    (meta_attribute_sets(find_resource(doc, id)?), "maintenance")
                 }
             };
             if enable {
@@ -113,17 +113,21 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
             // `crm_resource --move` gives its constraint this id too, so either tool can replace or
             // remove the other's constraint.
             let id = format!("cli-prefer-{rsc}");
-            remove_matching(doc, |e| e.id() == Some(&id));
+            remove_matching_config_elements(doc, |e| e.id() == Some(&id));
             if let Some(target) = target {
-                find_node(doc, target)?;
+                find_configured_node(doc, target)?;
                 extra_attrs.push(("node", target));
                 add_constraint(doc, "rsc_location", &id, &rsc, &extra_attrs);
             }
         }
-        CibEdit::SetTicket(id, None) => {
-            meta_attributes(find_resource(doc, id)?).set(doc, TICKET_META_ATTRIBUTE, "none");
+        CibEdit::SetTicketDependency(id, None) => {
+            meta_attribute_sets(find_resource(doc, id)?).set(
+                doc,
+                TICKET_EXEMPTION_META_ATTRIBUTE,
+                "none",
+            );
         }
-        CibEdit::SetTicket(id, Some(ticket)) => {
+        CibEdit::SetTicketDependency(id, Some(ticket)) => {
             let rsc = top_level_resource(doc, id)?;
             let extra_attrs: &[_] = if is_promotable(rsc) {
                 &[("ticket", ticket), ("rsc-role", "Promoted"), ("loss-policy", "demote")]
@@ -131,27 +135,30 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
                 &[("ticket", ticket), ("loss-policy", "stop")]
             };
             let rsc = rsc.id().unwrap_or(id).to_owned();
-            let id = sanitize_id(&format!("{rsc}-needs-{ticket}"));
+            let id = sanitize_xml_id(&format!("{rsc}-needs-{ticket}"));
             if configuration_elements(doc).all(|e| e.id() != Some(&id)) {
                 add_constraint(doc, "rsc_ticket", &id, &rsc, extra_attrs);
             }
         }
-        CibEdit::SetProperty(name, Some(value)) => cluster_properties(doc).set(doc, name, value),
-        CibEdit::SetProperty(name, None) => {
-            cluster_properties(doc).unset(doc, name);
+        CibEdit::SetClusterProperty(name, Some(value)) => {
+            cluster_property_sets(doc).set(doc, name, value);
+        }
+        CibEdit::SetClusterProperty(name, None) => {
+            cluster_property_sets(doc).unset(doc, name);
         }
         CibEdit::RemoveNode(name) => remove_node(doc, name)?,
     }
     Ok(())
 }
 
-fn cluster_properties(doc: &mut Document) -> NvPairSets {
-    let (parent, set) = (ensure_section(doc, "crm_config"), "cib-bootstrap-options".to_owned());
+fn cluster_property_sets(doc: &mut Document) -> NvPairSets {
+    let (parent, set) =
+        (get_or_create_config_section(doc, "crm_config"), "cib-bootstrap-options".to_owned());
     NvPairSets { parent, set_tag: "cluster_property_set", default_set_id: set, set_id_filter: None }
 }
 
 fn remove_node(doc: &mut Document, name: &str) -> Result<(), CommandError> {
-    if find_node(doc, name).is_ok() && !is_confirmed_down(doc, name) {
+    if find_configured_node(doc, name).is_ok() && !is_confirmed_down(doc, name) {
         return Err(CommandError::Forbidden(
             Diagnosis::new(format!("{name} may still run resources"))
                 .with_remedy(remedy!("stop it, or use {}", Verb::NodesConfirmOff)),
@@ -166,7 +173,7 @@ fn remove_node(doc: &mut Document, name: &str) -> Result<(), CommandError> {
     });
     let devices: Vec<String> = devices.filter_map(|e| e.id().map(str::to_owned)).collect();
     let is_device = |id: Option<&str>| devices.iter().any(|device| Some(device.as_str()) == id);
-    remove_matching(doc, |e| match e.name() {
+    remove_matching_config_elements(doc, |e| match e.name() {
         "node" => e.attr("uname") == Some(name),
         "fencing-level" => e.attr("target") == Some(name),
         "rsc_location" => e.attr("node") == Some(name) || is_device(e.attr("rsc")),
@@ -180,7 +187,7 @@ fn configuration_elements(doc: &Document) -> impl Iterator<Item = Element<'_>> {
     doc.root().child("configuration").into_iter().flat_map(Element::descendants)
 }
 
-fn remove_matching(doc: &mut Document, predicate: impl Fn(&Element<'_>) -> bool) {
+fn remove_matching_config_elements(doc: &mut Document, predicate: impl Fn(&Element<'_>) -> bool) {
     let found: Vec<NodeId> =
         configuration_elements(doc).filter(predicate).map(Element::node_id).collect();
     for element in found {
@@ -195,14 +202,14 @@ fn add_constraint(
     rsc: &str,
     extra_attrs: &[(&str, &str)],
 ) {
-    let section = ensure_section(doc, "constraints");
+    let section = get_or_create_config_section(doc, "constraints");
     let constraint = doc.append_element(section, kind);
     for (name, value) in [("id", id), ("rsc", rsc)].iter().chain(extra_attrs) {
         doc.set_attr(constraint, name, value);
     }
 }
 
-fn meta_attributes(element: Element<'_>) -> NvPairSets {
+fn meta_attribute_sets(element: Element<'_>) -> NvPairSets {
     let set = format!("{}-meta_attributes", element.id().unwrap_or_default());
     NvPairSets {
         parent: element.node_id(),
@@ -212,13 +219,14 @@ fn meta_attributes(element: Element<'_>) -> NvPairSets {
     }
 }
 
-fn find_node<'a>(doc: &'a Document, name: &str) -> Result<Element<'a>, CommandError> {
+fn find_configured_node<'a>(doc: &'a Document, name: &str) -> Result<Element<'a>, CommandError> {
     let found =
         configuration_elements(doc).find(|e| e.name() == "node" && e.attr("uname") == Some(name));
     found.ok_or_else(|| CommandError::NotFound(format!("there is no node {name:?}")))
 }
 
-/// The group or clone that a resource belongs to, or else the resource.
+/// Returns the outermost group, clone or bundle that contains the resource `id`, or the resource
+/// itself if nothing contains it.
 fn top_level_resource<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, CommandError> {
     let mut rsc = find_resource(doc, id)?;
     while let Some(parent) = rsc.parent().filter(|parent| parent.name() != "resources") {
@@ -229,14 +237,14 @@ fn top_level_resource<'a>(doc: &'a Document, id: &str) -> Result<Element<'a>, Co
 
 fn is_promotable(rsc: Element<'_>) -> bool {
     rsc.name() == "master"
-        || tierce_cib::values::is_true(meta_attributes(rsc).get(rsc.document(), "promotable"))
+        || tierce_cib::values::is_true(meta_attribute_sets(rsc).get(rsc.document(), "promotable"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const CIB: &str =
+    const SAMPLE_CIB: &str =
         "<cib><configuration><nodes><node id='1' uname='n1'/><node id='2' uname='n2'/>
         </nodes><resources><group id='g'><meta_attributes id='m'>
         <nvpair id='r' name='target-role' value='Stopped'/></meta_attributes><primitive id='web'/>
@@ -247,8 +255,8 @@ mod tests {
                        node='n1'/></constraints>
         </configuration><status><node_state uname='n2' expected='down'/></status></cib>";
 
-    fn attribute_values_after(edits: &[CibEdit<'_>]) -> Result<String, CommandError> {
-        let mut doc = Document::parse(CIB).unwrap();
+    fn xml_attribute_values_after_edits(edits: &[CibEdit<'_>]) -> Result<String, CommandError> {
+        let mut doc = Document::parse(SAMPLE_CIB).unwrap();
         edits.iter().try_for_each(|edit| apply_edit(&mut doc, *edit))?;
         Ok(configuration_elements(&doc)
             .flat_map(Element::attrs)
@@ -260,25 +268,32 @@ mod tests {
     #[test]
     fn edit_of_member_applies_to_its_group_or_clone() {
         assert!(
-            !attribute_values_after(&[CibEdit::EnableResource("web")]).unwrap().contains("Stopped")
+            !xml_attribute_values_after_edits(&[CibEdit::EnableResource("web")])
+                .unwrap()
+                .contains("Stopped")
         );
         assert!(
-            attribute_values_after(&[CibEdit::SetTicket("db", Some("t"))])
+            xml_attribute_values_after_edits(&[CibEdit::SetTicketDependency("db", Some("t"))])
                 .unwrap()
                 .contains("copies t Promoted demote")
         );
         let moved = CibEdit::PreferNode("db", Some("n2"));
-        assert!(attribute_values_after(&[moved]).unwrap().contains("copies INFINITY Promoted n2"));
+        assert!(
+            xml_attribute_values_after_edits(&[moved])
+                .unwrap()
+                .contains("copies INFINITY Promoted n2")
+        );
         assert_eq!(
-            attribute_values_after(&[moved, CibEdit::PreferNode("copies", None)]).unwrap(),
-            attribute_values_after(&[]).unwrap()
+            xml_attribute_values_after_edits(&[moved, CibEdit::PreferNode("copies", None)])
+                .unwrap(),
+            xml_attribute_values_after_edits(&[]).unwrap()
         );
     }
 
     #[test]
     fn remove_node_requires_down_node_and_drops_its_references() {
-        assert!(attribute_values_after(&[CibEdit::RemoveNode("n1")]).is_err());
-        let remaining = attribute_values_after(&[
+        assert!(xml_attribute_values_after_edits(&[CibEdit::RemoveNode("n1")]).is_err());
+        let remaining = xml_attribute_values_after_edits(&[
             CibEdit::PreferNode("web", Some("n2")),
             CibEdit::RemoveNode("n2"),
         ])

@@ -38,7 +38,7 @@ use tierce_remedy::{Diagnose, Diagnosis};
 use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{Job, schedule};
 
-use crate::control::{ControlError, DEFAULT_CONTROL_SOCKET, call_node, query_state};
+use crate::control::{ControlError, DEFAULT_CONTROL_SOCKET, call_node, query_node_state};
 use crate::limits::MAX_PATCH_ATTEMPTS;
 use crate::request::NodeState;
 use crate::request::{GetCib, PatchCib, UpdateStatus};
@@ -47,7 +47,7 @@ pub use edit::{CibEdit, MaintenanceScope, submit_edit};
 pub use resource::clean_up_resource;
 
 /// Passes the path of the node's control socket to the commands.
-pub const SOCKET_ENV_VAR: &str = "TIERCE_SITE_SOCKET";
+pub const CONTROL_SOCKET_ENV_VAR: &str = "TIERCE_SITE_SOCKET";
 
 #[derive(Clone, Copy, Debug)]
 pub struct PacemakerCommand {
@@ -55,7 +55,7 @@ pub struct PacemakerCommand {
     run: fn(&CommandContext, Vec<String>) -> Result<CommandOutput, CommandError>,
 }
 
-const COMMANDS: [PacemakerCommand; 9] = [
+const PACEMAKER_COMMANDS: [PacemakerCommand; 9] = [
     PacemakerCommand { name: "crm_attribute", run: attribute::crm_attribute },
     PacemakerCommand { name: "crm_master", run: attribute::crm_master },
     PacemakerCommand { name: "attrd_updater", run: attribute::attrd_updater },
@@ -71,7 +71,7 @@ impl PacemakerCommand {
     /// Matches the last path component of `argv[0]`.
     pub fn from_program_name(program: &str) -> Option<Self> {
         let name = program.rsplit('/').next()?;
-        COMMANDS.into_iter().find(|command| command.name == name)
+        PACEMAKER_COMMANDS.into_iter().find(|command| command.name == name)
     }
 }
 
@@ -88,17 +88,18 @@ pub(crate) struct CommandContext {
 impl CommandContext {
     fn current_moment(&self) -> Result<Moment, CommandError> {
         let out_of_range = || CommandError::failed("this node's clock is out of range".to_owned());
-        Moment::from_epoch(self.now_unix_secs, 0).ok_or_else(out_of_range)
+        Moment::from_epoch_seconds(self.now_unix_secs, 0).ok_or_else(out_of_range)
     }
 
     /// Runs the scheduler on `cib` without executing the plan.
-    fn plan_jobs(&self, mut cib: Document) -> Result<Vec<Job>, CommandError> {
+    fn preview_scheduler_jobs(&self, mut cib: Document) -> Result<Vec<Job>, CommandError> {
         let plan = schedule(&mut cib, self.current_moment()?);
         Ok(plan.map_err(|e| CommandError::Failed(e.diagnose()))?.jobs())
     }
 }
 
-/// Commands have no side effects; `run_with_retry` submits the changes that they return.
+/// The text that a command prints and the changes that it wants made. A command has no side effects
+/// itself; `run_and_submit_changes` sends its changes to the node.
 #[derive(Debug, Default)]
 pub(crate) struct CommandOutput {
     pub(crate) stdout: String,
@@ -181,7 +182,11 @@ fn parse_args<P: Parser>(name: &str, argv: Vec<String>) -> Result<P, CommandErro
 ///
 /// Fails if the name or the arguments are invalid, the command itself fails, or the node is
 /// unreachable or refuses the change.
-pub fn run_by_name(name: &str, argv: &[String], socket: &Path) -> Result<String, CommandError> {
+pub fn run_pacemaker_command(
+    name: &str,
+    argv: &[String],
+    socket: &Path,
+) -> Result<String, CommandError> {
     let command = PacemakerCommand::from_program_name(name)
         .ok_or_else(|| CommandError::failed(format!("there is no command {name}")))?;
     execute_command(command, argv, socket)
@@ -189,7 +194,7 @@ pub fn run_by_name(name: &str, argv: &[String], socket: &Path) -> Result<String,
 
 /// Finds the socket in the environment, runs the command, and prints its output or error.
 pub fn run_as_main(command: PacemakerCommand, argv: impl Iterator<Item = String>) -> ExitCode {
-    let socket = std::env::var_os(SOCKET_ENV_VAR)
+    let socket = std::env::var_os(CONTROL_SOCKET_ENV_VAR)
         .map_or_else(|| DEFAULT_CONTROL_SOCKET.into(), PathBuf::from);
     let argv: Vec<String> = argv.collect();
     match execute_command(command, &argv, &socket) {
@@ -213,11 +218,13 @@ fn execute_command(
     argv: &[String],
     socket: &Path,
 ) -> Result<String, CommandError> {
-    run_with_retry(socket, |context| (command.run)(context, argv.to_vec()))
+    run_and_submit_changes(socket, |context| (command.run)(context, argv.to_vec()))
 }
 
-/// Runs a command, and retries it if a concurrent change of the configuration breaks its patch.
-fn run_with_retry(
+/// Calls `run` on a fresh snapshot of the cluster, submits the changes that it returns, and returns
+/// its standard output. Starts over if the node refuses the patch and the CIB has changed
+/// meanwhile, up to `MAX_PATCH_ATTEMPTS` attempts.
+fn run_and_submit_changes(
     socket: &Path,
     run: impl Fn(&CommandContext) -> Result<CommandOutput, CommandError>,
 ) -> Result<String, CommandError> {
@@ -226,7 +233,7 @@ fn run_with_retry(
     for _ in 0..MAX_PATCH_ATTEMPTS {
         let context = CommandContext {
             cib: parse_cib(call_node(socket, GetCib).map_err(failed)?)?,
-            node_state: query_state(socket).map_err(failed)?,
+            node_state: query_node_state(socket).map_err(failed)?,
             calling_resource: std::env::var("OCF_RESOURCE_INSTANCE").ok(),
             now_unix_secs: Timestamp::now().as_second(),
         };
@@ -263,8 +270,10 @@ fn build_patchset(old: &Document, mut new: Document) -> Result<String, CommandEr
 pub(crate) fn create_command_links(dir: &Path) -> std::io::Result<()> {
     let program = std::env::current_exe()?;
     std::fs::create_dir_all(dir)?;
-    for name in
-        COMMANDS.iter().map(|command| command.name).chain([tierce_lock::wire::CTDB_HELPER_NAME])
+    for name in PACEMAKER_COMMANDS
+        .iter()
+        .map(|command| command.name)
+        .chain([tierce_lock::wire::CTDB_HELPER_NAME])
     {
         tierce_sys::fs::replace_symlink(&program, &dir.join(name))?;
     }

@@ -34,14 +34,14 @@ impl NvPairSets {
         self.pairs(doc).into_iter().find(|(key, _)| *key == name).map(|(_, value)| value)
     }
 
-    fn find_pair_nodes(&self, doc: &Document, name: &str) -> Vec<NodeId> {
+    fn find_nvpair_elements(&self, doc: &Document, name: &str) -> Vec<NodeId> {
         let pairs = self.matching_sets(doc).flat_map(|set| set.children_named("nvpair"));
         pairs.filter(|pair| pair.attr("name") == Some(name)).map(Element::node_id).collect()
     }
 
     /// Updates the first pair with this name, or creates one.
     pub(crate) fn set(&self, doc: &mut Document, name: &str, value: &str) {
-        if let Some(pair) = self.find_pair_nodes(doc, name).first() {
+        if let Some(pair) = self.find_nvpair_elements(doc, name).first() {
             return doc.set_attr(*pair, "value", value);
         }
         let id = self.set_id_filter.as_ref().unwrap_or(&self.default_set_id);
@@ -53,14 +53,14 @@ impl NvPairSets {
             set
         });
         let pair = doc.append_element(set, "nvpair");
-        doc.set_attr(pair, "id", &sanitize_id(&format!("{id}-{name}")));
+        doc.set_attr(pair, "id", &sanitize_xml_id(&format!("{id}-{name}")));
         doc.set_attr(pair, "name", name);
         doc.set_attr(pair, "value", value);
     }
 
     /// Removes every pair with this name. Returns false if there was none.
     pub(crate) fn unset(&self, doc: &mut Document, name: &str) -> bool {
-        let found = self.find_pair_nodes(doc, name);
+        let found = self.find_nvpair_elements(doc, name);
         for pair in &found {
             doc.remove(*pair);
         }
@@ -69,13 +69,13 @@ impl NvPairSets {
 }
 
 /// Replaces each character that an XML id may not contain with a dot.
-pub(super) fn sanitize_id(id: &str) -> String {
+pub(super) fn sanitize_xml_id(id: &str) -> String {
     let allowed = |c: char| c.is_alphanumeric() || "._-".contains(c);
     id.chars().map(|c| if allowed(c) { c } else { '.' }).collect()
 }
 
 /// Returns the child of `<configuration>` with this name, creating it if necessary.
-pub(crate) fn ensure_section(doc: &mut Document, name: &str) -> NodeId {
+pub(crate) fn get_or_create_config_section(doc: &mut Document, name: &str) -> NodeId {
     let child = |doc: &mut Document, parent: NodeId, name: &str| {
         let found = doc.element(parent).child(name).map(Element::node_id);
         found.unwrap_or_else(|| doc.append_element(parent, name))

@@ -4,7 +4,7 @@ use clap::{ArgGroup, Parser, ValueEnum};
 use tierce_cib::xml::Element;
 use tierce_cib::xpath::{Query, QueryMatch};
 use tierce_remedy::Diagnose;
-use tierce_scheduler::simulate::{SimulationRequest, crm_mon_xml, run_document};
+use tierce_scheduler::simulate::{SimulationRequest, crm_mon_xml, simulate_document};
 
 use super::{CommandContext, CommandError, CommandOutput, join_lines, parse_args};
 
@@ -45,7 +45,7 @@ pub(super) fn crm_mon(
     }
     if !args.as_xml && args.output_as == OutputFormat::Text {
         return Ok(CommandOutput::from_stdout(
-            run_document(doc, &SimulationRequest::default(), now).map_err(failed)?.stdout,
+            simulate_document(doc, &SimulationRequest::default(), now).map_err(failed)?.stdout,
         ));
     }
     let report = crm_mon_xml(doc, now).map_err(failed)?;

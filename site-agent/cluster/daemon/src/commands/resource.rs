@@ -76,7 +76,12 @@ pub(super) fn crm_resource(
         return Ok(CommandOutput::from_stdout(join_lines(ids)));
     }
     if args.cleanup || args.refresh {
-        return plan_cleanup(context, args.resource.as_deref(), args.node.as_deref(), args.refresh);
+        return build_cleanup_changes(
+            context,
+            args.resource.as_deref(),
+            args.node.as_deref(),
+            args.refresh,
+        );
     }
     let Some(id) = args.resource else {
         return Err(CommandError::Failed(Diagnosis::nothing_changed("--resource ID is required")));
@@ -166,13 +171,15 @@ fn locate_resource(
 /// Fails if the resource does not exist, the scheduler rejects the CIB, or the node is unreachable
 /// or refuses the change.
 pub fn clean_up_resource(socket: &Path, resource: &str) -> Result<(), CommandError> {
-    super::run_with_retry(socket, |context| plan_cleanup(context, Some(resource), None, false))
-        .map(drop)
+    super::run_and_submit_changes(socket, |context| {
+        build_cleanup_changes(context, Some(resource), None, false)
+    })
+    .map(drop)
 }
 
 /// Builds the changes that clear failures and history, so that the cluster probes the resources
 /// again.
-fn plan_cleanup(
+fn build_cleanup_changes(
     context: &CommandContext,
     id: Option<&str>,
     node: Option<&str>,
@@ -195,7 +202,7 @@ fn plan_cleanup(
         let name = state.attr("uname").unwrap_or_default();
         let histories = state.descendants().filter(|e| e.name() == "lrm_resource");
         for rsc in histories.filter_map(Element::id).filter(|rsc| is_selected(rsc)) {
-            if !include_healthy && !has_failure(state, rsc) {
+            if !include_healthy && !resource_has_failed_on_node(state, rsc) {
                 continue;
             }
             let (node, rsc) = (name.to_owned(), rsc.to_owned());
@@ -207,7 +214,7 @@ fn plan_cleanup(
             ]);
         }
     }
-    keep_unprobed_history(context, &mut changes)?;
+    drop_unsafe_history_deletions(context, &mut changes)?;
     let cleaned = changes.iter().filter_map(|change| match change {
         StatusChange::DeleteHistory { node, rsc, .. } => {
             Some(format!("Cleaned up {rsc} on {node}"))
@@ -220,29 +227,30 @@ fn plan_cleanup(
 /// Removes from `changes` the history deletions of ticket-dependent resources that would not be
 /// probed again, as with `resource-discovery="never"`. Without a history such a resource looks
 /// stopped, so its ticket could be released while it still runs.
-fn keep_unprobed_history(
+fn drop_unsafe_history_deletions(
     context: &CommandContext,
     changes: &mut Vec<StatusChange>,
 ) -> Result<(), CommandError> {
     let mut doc = context.cib.clone();
     tierce_scheduler::history::apply_status_changes(&mut doc, changes);
-    let probes = context.plan_jobs(doc)?.into_iter().filter_map(|job| match job.kind {
-        JobKind::Operation(operation) => Some(operation.record),
-        _ => None,
-    });
+    let probes =
+        context.preview_scheduler_jobs(doc)?.into_iter().filter_map(|job| match job.kind {
+            JobKind::Operation(operation) => Some(operation.record),
+            _ => None,
+        });
     let probes: Vec<_> = probes.filter(|r| r.task == Task::Monitor && r.interval_ms == 0).collect();
     let dependencies = ticket_dependencies(&context.cib);
     changes.retain(|change| {
         let StatusChange::DeleteHistory { node, rsc, .. } = change else { return true };
         let dependency = rsc.split(':').next().and_then(|id| dependencies.get(id));
-        dependency.is_none_or(|dependency| dependency.tickets.is_empty())
+        dependency.is_none_or(|dependency| dependency.loss_effect_by_ticket.is_empty())
             || probes.iter().any(|probe| probe.node == *node && probe.rsc == *rsc)
     });
     Ok(())
 }
 
 /// Looks for a fail count or a last-failure entry of `rsc` in a `node_state` element.
-fn has_failure(state: Element<'_>, rsc: &str) -> bool {
+fn resource_has_failed_on_node(state: Element<'_>, rsc: &str) -> bool {
     let is_fail_count = |e: Element<'_>| {
         let count = e.attr("name").and_then(|name| name.strip_prefix("fail-count-"));
         count.is_some_and(|suffix| suffix.split('#').next() == Some(rsc))

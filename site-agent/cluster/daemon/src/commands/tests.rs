@@ -44,19 +44,19 @@ fn sample_cib(node: &str) -> String {
 
 /// Appends one line to `out` for `element` and for each descendant, for comparing CIBs. The lines
 /// do not depend on whitespace, attribute order, `last-granted` or the attributes of `<cib>`.
-fn append_normalized(element: Element<'_>, depth: usize, out: &mut Vec<String>) {
+fn append_normalized_xml_lines(element: Element<'_>, depth: usize, out: &mut Vec<String>) {
     let mut attributes: Vec<(&str, &str)> = element.attrs().collect();
     attributes.retain(|(name, _)| element.name() != "cib" && *name != "last-granted");
     attributes.sort_unstable();
     out.push(format!("{:depth$}{} {attributes:?}", "", element.name()));
     for child in element.children() {
-        append_normalized(child, depth + 1, out);
+        append_normalized_xml_lines(child, depth + 1, out);
     }
 }
 
 fn normalize_cib(doc: &Document) -> String {
     let mut found = Vec::new();
-    append_normalized(doc.root(), 0, &mut found);
+    append_normalized_xml_lines(doc.root(), 0, &mut found);
     found.join("\n")
 }
 

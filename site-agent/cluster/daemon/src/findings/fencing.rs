@@ -8,11 +8,11 @@ use tierce_fencing::Device;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
 use super::{
-    ClusterManager, DEVICE_FAULT_PREFIX, DUMP_FAULT_ATTR, FENCE_TEST_FAILED_ATTR, FindingCollector,
-    NodeAttributeReport, SBD_FAULT_ATTR, node_attribute_reports, section_elements,
-    transient_attributes,
+    CRASH_DUMP_FAULT_ATTR, ClusterManager, FENCE_DEVICE_FAULT_ATTR_PREFIX, FENCE_TEST_FAILED_ATTR,
+    FindingCollector, PrefixedNodeAttribute, SBD_FAULT_ATTR, config_section_descendants,
+    node_attributes_with_prefix, transient_attributes,
 };
-use crate::devices::{self, CibFencing};
+use crate::devices::{self, CibFencingConfig};
 
 impl FindingCollector<'_> {
     pub(super) fn check_fencing(&mut self) {
@@ -31,18 +31,19 @@ impl FindingCollector<'_> {
             return;
         }
         let initial_count = self.findings.len();
-        let primitives =
-            section_elements(self.doc, "resources").filter(|e| e.attr("class") == Some("stonith"));
+        let primitives = config_section_descendants(self.doc, "resources")
+            .filter(|e| e.attr("class") == Some("stonith"));
         for id in primitives.filter_map(Element::id) {
             self.check_fence_device(id);
         }
-        let CibFencing { devices, levels, mut errors } = devices::parse_fencing(self.doc);
+        let CibFencingConfig { devices, levels, mut errors } =
+            devices::parse_fencing_config(self.doc);
         let plans = tierce_fencing::plan_fencings(devices, levels, &self.nodes);
         errors.extend(plans.as_ref().err().map(ToString::to_string));
-        let is_native = self.manager == ClusterManager::Tierce;
+        let is_tierce_managed = self.manager == ClusterManager::Tierce;
         // Pacemaker has fencing methods that this code cannot evaluate, such as its watchdog
         // fencing. If one may be in use, the remaining checks would raise false alarms.
-        if !is_native && (!errors.is_empty() || self.is_option_enabled("have-watchdog")) {
+        if !is_tierce_managed && (!errors.is_empty() || self.is_option_enabled("have-watchdog")) {
             return;
         }
         if !errors.is_empty() {
@@ -50,10 +51,9 @@ impl FindingCollector<'_> {
             self.findings.push(Finding::site_fault(message, Tierce::FenceTest));
         }
         let plans = self.nodes.iter().zip(plans.unwrap_or_default());
-        let uncovered =
-            plans.filter(
-                |(_, plan)| if is_native { !plan.can_prove_off } else { plan.levels.is_empty() },
-            );
+        let uncovered = plans.filter(|(_, plan)| {
+            if is_tierce_managed { !plan.can_prove_off } else { plan.levels.is_empty() }
+        });
         let (uncovered, has_device): (Vec<&str>, Vec<bool>) =
             uncovered.map(|(node, plan)| (*node, !plan.levels.is_empty())).unzip();
         if !uncovered.is_empty() {
@@ -64,9 +64,9 @@ impl FindingCollector<'_> {
             let add = Remedy::from(Tierce::ClusterAddFence(&uncovered[0]));
             self.add_finding(message, add, remedy!("pcs stonith create --help"));
         }
-        self.check_sbd();
+        self.check_reported_sbd_faults();
         // Report a failed test only if no more specific finding explains it.
-        let failed: Vec<_> = node_attribute_reports(self.doc, FENCE_TEST_FAILED_ATTR)
+        let failed: Vec<_> = node_attributes_with_prefix(self.doc, FENCE_TEST_FAILED_ATTR)
             .iter()
             .map(|report| report.node)
             .collect();
@@ -78,7 +78,7 @@ impl FindingCollector<'_> {
 
     fn check_fence_device(&mut self, id: &str) {
         let (fault, count) =
-            (format!("{DEVICE_FAULT_PREFIX}{id}"), format!("fail-count-{id}#start_0"));
+            (format!("{FENCE_DEVICE_FAULT_ATTR_PREFIX}{id}"), format!("fail-count-{id}#start_0"));
         let node_attrs: Vec<_> =
             self.nodes.iter().map(|node| transient_attributes(self.doc, node)).collect();
         let message =
@@ -99,10 +99,10 @@ impl FindingCollector<'_> {
         );
     }
 
-    fn check_sbd(&mut self) {
+    fn check_reported_sbd_faults(&mut self) {
         let mut nodes_by_finding: BTreeMap<Finding, Vec<_>> = BTreeMap::new();
-        for NodeAttributeReport { node, value: fault, .. } in
-            node_attribute_reports(self.doc, SBD_FAULT_ATTR)
+        for PrefixedNodeAttribute { node, value: fault, .. } in
+            node_attributes_with_prefix(self.doc, SBD_FAULT_ATTR)
         {
             let unreadable =
                 |_| Finding::site_fault("a report on SBD cannot be read", Tierce::SbdList);
@@ -120,13 +120,13 @@ impl FindingCollector<'_> {
     /// Returns true if there are fence devices and all are SBD. Such a site cannot power a fenced
     /// node back on.
     pub(super) fn has_only_sbd_devices(&self) -> bool {
-        let configured = devices::fence_devices(self.doc);
+        let configured = devices::parse_fence_devices(self.doc);
         !configured.is_empty() && configured.iter().all(Device::is_sbd)
     }
 
-    pub(super) fn check_crash_dumps(&mut self) {
-        for NodeAttributeReport { node, value: reason, .. } in
-            node_attribute_reports(self.doc, DUMP_FAULT_ATTR)
+    pub(super) fn check_crash_dump_readiness(&mut self) {
+        for PrefixedNodeAttribute { node, value: reason, .. } in
+            node_attributes_with_prefix(self.doc, CRASH_DUMP_FAULT_ATTR)
         {
             self.findings.push(Finding::site_fault(
                 format!("a fencing may destroy a crash dump, because of node {node}: {reason}"),

@@ -19,7 +19,10 @@ use tierce_scheduler::history::{self, StatusChange};
 
 use self::tickets::ServiceState;
 use crate::findings::{self, ClusterManager};
-use crate::inventory::{is_stop_guaranteed, ticket_inventories, ticket_stop_timeouts};
+use crate::inventory::{
+    is_stop_by_lease_end_guaranteed, planned_stop_timeouts_by_ticket,
+    resource_inventories_by_ticket,
+};
 use crate::repairs::{self, RepairEvent};
 
 /// The state of a site's cluster at one moment.
@@ -33,7 +36,7 @@ pub struct SiteObservation {
     /// Keyed by ticket. Tickets without resources have no entry.
     pub inventories: BTreeMap<String, Inventory>,
     pub findings: Vec<Finding>,
-    /// The newest repairs on Tierce's own nodes.
+    /// The machine settings that the nodes have repaired most recently. Empty at a Pacemaker site.
     pub repairs: Vec<RepairEvent>,
     /// The names that findings may mention, such as those of nodes, resources and constraints. None
     /// of them is secret.
@@ -42,14 +45,14 @@ pub struct SiteObservation {
     pub primary_counts: BTreeMap<String, usize>,
     /// The Samba server of each ticket that has one.
     pub samba_servers: BTreeMap<String, samba::SambaPaths>,
-    /// Tierce's own nodes that are up, and not on standby.
+    /// The nodes that are up and not on standby. Empty at a Pacemaker site.
     pub nodes_in_service: Vec<String>,
-    /// Pacemaker's nodes that are up.
+    /// The nodes that are up. Filled only at a Pacemaker site.
     pub online_nodes: Vec<String>,
     /// The actions that Pacemaker has finished, for the agent to log. Empty for Tierce's own nodes,
     /// which log their actions themselves.
     #[serde(skip)]
-    pub operation_results: BTreeSet<operations::OperationResult>,
+    pub operation_results: BTreeSet<operations::FinishedOperation>,
     /// Pacemaker's name for this node.
     pub local_node: Option<String>,
 }
@@ -69,31 +72,34 @@ pub fn node_log_remedy() -> Remedy {
     remedy!("journalctl -u tierce-agent -n 50")
 }
 
-/// Evaluates the CIB of Tierce's own nodes. It blocks while the scheduler runs.
+/// Derives the state of `tickets` from the CIB of a site that runs Tierce's own nodes rather than
+/// Pacemaker. Blocks while the scheduler runs.
 pub(crate) fn observe_site(
     mut doc: Document,
     tickets: &[String],
 ) -> Result<SiteObservation, ObserveError> {
-    let now =
-        Moment::from_epoch(Timestamp::now().as_second(), 0).ok_or(ObserveError::ClockOutOfRange)?;
+    let now = Moment::from_epoch_seconds(Timestamp::now().as_second(), 0)
+        .ok_or(ObserveError::ClockOutOfRange)?;
     let version = Some(Version::from_element(doc.root())?.to_string());
     let mut findings = findings::collect_findings(&doc, ClusterManager::Tierce, tickets);
-    let mut tickets = tickets::native_service_states(&mut doc.clone(), tickets, now)?;
-    let inventories = ticket_inventories(&doc, ClusterManager::Tierce);
+    let mut tickets = tickets::service_states_at_tierce_site(&mut doc.clone(), tickets, now)?;
+    let inventories = resource_inventories_by_ticket(&doc, ClusterManager::Tierce);
     for (name, state) in &mut tickets {
-        state.is_stop_guaranteed =
-            inventories.get(name).is_some_and(|inventory| is_stop_guaranteed(&doc, inventory));
+        state.is_stop_guaranteed = inventories
+            .get(name)
+            .is_some_and(|inventory| is_stop_by_lease_end_guaranteed(&doc, inventory));
     }
-    for (ticket, timeout) in ticket_stop_timeouts(&doc) {
+    for (ticket, timeout) in planned_stop_timeouts_by_ticket(&doc) {
         tickets.entry(ticket).and_modify(|state| state.stop_timeout = timeout);
     }
     let ungranted = tickets.iter().filter(|(_, state)| state.has_dependents && !state.is_granted);
     let ungranted: Vec<String> = ungranted.map(|(name, _)| name.clone()).collect();
-    findings.extend(check_takeover_readiness(&mut doc, &ungranted, now)?);
+    findings.extend(simulated_takeover_findings(&mut doc, &ungranted, now)?);
     let (names, primaries) =
-        (findings::public_identifiers(&doc), primary::count_primaries_by_ticket(&doc));
-    let in_service = findings::nodes_in_service(&doc).into_iter().map(str::to_owned).collect();
-    let samba = samba::servers_by_ticket(&doc);
+        (findings::non_secret_identifiers(&doc), primary::count_primary_resources_by_ticket(&doc));
+    let in_service =
+        findings::online_nodes_not_in_standby(&doc).into_iter().map(str::to_owned).collect();
+    let samba = samba::samba_paths_by_ticket(&doc);
     Ok(SiteObservation {
         cib_version: version,
         tickets,
@@ -108,8 +114,9 @@ pub(crate) fn observe_site(
     })
 }
 
-/// Evaluates a cluster of Tierce's nodes from its CIB alone. Services that are down come first.
-pub fn cluster_faults(doc: &Document) -> Vec<Finding> {
+/// Lists the problems that the CIB of a site of Tierce's own nodes shows. Granted tickets whose
+/// service is down come first.
+pub fn findings_from_cib(doc: &Document) -> Vec<Finding> {
     let ticket_constraints = doc.root().descendants().filter(|e| e.name() == "rsc_ticket");
     let tickets: BTreeSet<_> = ticket_constraints.filter_map(|e| e.attr("ticket")).collect();
     let tickets: Vec<_> = tickets.into_iter().map(str::to_owned).collect();
@@ -134,8 +141,9 @@ pub fn cluster_faults(doc: &Document) -> Vec<Finding> {
     down.chain(observation.findings).collect()
 }
 
-/// Simulates a grant of `tickets` in `doc`, and reports each under which nothing would start.
-fn check_takeover_readiness(
+/// Marks `tickets` as granted in `doc`, and returns a finding for each ticket under which no
+/// resource would start.
+fn simulated_takeover_findings(
     doc: &mut Document,
     tickets: &[String],
     now: Moment,
@@ -149,7 +157,7 @@ fn check_takeover_readiness(
         value: Some("true".to_owned()),
     };
     history::apply_status_changes(doc, &tickets.iter().map(grant).collect::<Vec<_>>());
-    let states = tickets::native_service_states(doc, tickets, now)?.into_iter();
+    let states = tickets::service_states_at_tierce_site(doc, tickets, now)?.into_iter();
     // A ticket that is idle because of an old failure is not reported, because a real grant would
     // clear that failure.
     let idle =

@@ -8,19 +8,19 @@ use tierce_executor::ActionLogEntry;
 
 /// A finished action. The order of the fields sorts results chronologically.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct OperationResult {
-    unix_time: u64,
+pub struct FinishedOperation {
+    result_unix_seconds: u64,
     call_id: u64,
     node: String,
     resource: String,
     action: String,
     exit_code: i32,
-    expected_code: i32,
+    expected_exit_code: i32,
     exit_reason: String,
     duration_ms: u64,
 }
 
-impl OperationResult {
+impl FinishedOperation {
     /// Returns `None` for a probe, and for a pending action, whose call id is -1.
     fn parse(operation: Element<'_>) -> Option<Self> {
         let number = |name: &str| operation.attr(name)?.parse::<u64>().ok();
@@ -29,13 +29,18 @@ impl OperationResult {
             return None;
         }
         Some(Self {
-            unix_time: number("last-rc-change").unwrap_or(0),
+            result_unix_seconds: number("last-rc-change").unwrap_or(0),
             call_id: number("call-id")?,
             node: operation.attr("on_node")?.to_owned(),
             resource: operation.parent()?.attr("id")?.to_owned(),
             action: action.to_owned(),
             exit_code: operation.attr("rc-code")?.parse().ok()?,
-            expected_code: operation.attr("transition-key")?.split(':').nth(2)?.parse().ok()?,
+            expected_exit_code: operation
+                .attr("transition-key")?
+                .split(':')
+                .nth(2)?
+                .parse()
+                .ok()?,
             exit_reason: operation.attr("exit-reason").unwrap_or_default().to_owned(),
             duration_ms: number("exec-time").unwrap_or(0),
         })
@@ -46,25 +51,25 @@ impl OperationResult {
         let Self { action, resource, node, duration_ms, .. } = self;
         let entry =
             ActionLogEntry { action, resource, node, ticket: None, duration_ms: *duration_ms };
-        if self.exit_code == self.expected_code {
+        if self.exit_code == self.expected_exit_code {
             entry.log_success("scheduled by Pacemaker");
         } else {
-            entry.log_exit_code(self.exit_code, &self.exit_reason);
+            entry.log_failure_with_exit_code(self.exit_code, &self.exit_reason);
         }
     }
 }
 
 /// Returns each result once, although Pacemaker records a failure twice.
-pub fn read_operation_results(cib: &Document) -> BTreeSet<OperationResult> {
+pub fn read_operation_results(cib: &Document) -> BTreeSet<FinishedOperation> {
     let operations = cib.root().descendants().filter(|element| element.name() == "lrm_rsc_op");
-    operations.filter_map(OperationResult::parse).collect()
+    operations.filter_map(FinishedOperation::parse).collect()
 }
 
 /// Keeps the `previous` results of nodes that have none in `current`. Pacemaker can erase a node's
 /// history and restore it at the next join, and the restored results must not look new.
-pub fn carry_over_results(
-    previous: BTreeSet<OperationResult>,
-    current: &mut BTreeSet<OperationResult>,
+pub fn keep_results_of_erased_nodes(
+    previous: BTreeSet<FinishedOperation>,
+    current: &mut BTreeSet<FinishedOperation>,
 ) {
     let nodes: BTreeSet<_> = current.iter().map(|result| result.node.clone()).collect();
     current.extend(previous.into_iter().filter(|result| !nodes.contains(&result.node)));

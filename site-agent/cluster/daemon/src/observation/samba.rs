@@ -15,7 +15,7 @@ pub struct SambaPaths {
 }
 
 /// Maps each ticket to the CTDB resource that depends on it through an `rsc_ticket` constraint.
-pub(crate) fn servers_by_ticket(doc: &Document) -> BTreeMap<String, SambaPaths> {
+pub(crate) fn samba_paths_by_ticket(doc: &Document) -> BTreeMap<String, SambaPaths> {
     let section = |name| doc.root().child("configuration")?.child(name);
     let children_of = |name| section(name).into_iter().flat_map(Element::children);
     let mut by_ticket = BTreeMap::new();

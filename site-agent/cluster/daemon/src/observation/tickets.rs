@@ -11,9 +11,9 @@ use tierce_api::finding::Finding;
 use tierce_cib::time::Moment;
 use tierce_cib::values::parse_score;
 use tierce_cib::views::teardown::ticket_teardowns;
-use tierce_cib::views::ticket_deps::resources_with_meta;
+use tierce_cib::views::ticket_deps::resources_with_meta_attribute;
 use tierce_cib::xml::{Document, Element};
-use tierce_scheduler::{BuiltinScoreRule, Error, Explanation, Plan, ScoreSource, schedule};
+use tierce_scheduler::{BuiltinScoreRule, Error, Plan, ResourceExplanation, ScoreSource, schedule};
 
 use down_reason::DownReason;
 
@@ -25,7 +25,7 @@ pub struct ServiceState {
     /// No resource may run under a ticket on standby, even if it is granted.
     pub is_standby: bool,
     pub has_dependents: bool,
-    /// Dependents may run on this node.
+    /// The resources that depend on the ticket may run on this node.
     pub may_run_locally: bool,
     /// Each entry has the form `web on n1`.
     pub active_resources: Vec<String>,
@@ -53,7 +53,7 @@ pub struct ServiceState {
     pub stop_timeout: Duration,
 }
 
-struct Dependent {
+struct TicketDependent {
     resource: String,
     /// If set, only this role of the resource needs the ticket.
     role: Option<String>,
@@ -82,12 +82,12 @@ pub fn ticket_dependents<'a>(doc: &'a Document, ticket: &str) -> Vec<(&'a str, O
 
 /// Computes the ticket states at a site of Tierce's own nodes. `may_run_locally` is always true
 /// there, because every node runs its own guard.
-pub(super) fn native_service_states(
+pub(super) fn service_states_at_tierce_site(
     doc: &mut Document,
     tickets: &[String],
     now: Moment,
 ) -> Result<BTreeMap<String, ServiceState>, Error> {
-    let (_, states) = plan_service_states(doc, tickets, now)?;
+    let (_, states) = compute_plan_and_service_states(doc, tickets, now)?;
     Ok(states
         .into_iter()
         .map(|(ticket, state)| (ticket, ServiceState { may_run_locally: true, ..state }))
@@ -100,19 +100,19 @@ pub(super) fn native_service_states(
 /// # Errors
 ///
 /// Fails if the scheduler cannot compute a plan from the CIB.
-pub fn plan_service_states<'a>(
+pub fn compute_plan_and_service_states<'a>(
     doc: &'a mut Document,
     tickets: &[String],
     now: Moment,
 ) -> Result<(Plan<'a>, Vec<(String, ServiceState)>), Error> {
     let state = |ticket: &String| {
-        (ticket.clone(), ticket_flags(doc, ticket), owned_dependents(doc, ticket))
+        (ticket.clone(), ticket_flags(doc, ticket), collect_ticket_dependents(doc, ticket))
     };
     let states: Vec<_> = tickets.iter().map(state).collect();
     let facts = CibFacts {
         fail_counts: total_fail_counts(doc),
         disabled_resources: disabled_resources(doc).into_iter().map(str::to_owned).collect(),
-        pending_resources: pending_resources(doc),
+        resources_with_pending_action: resources_with_pending_action(doc),
         online_nodes: online_nodes(doc).into_iter().collect(),
     };
     let required = required_resources::RequiredResources::from_cib(doc);
@@ -128,9 +128,9 @@ pub fn plan_service_states<'a>(
             is_standby: flags.is_standby,
             has_dependents,
             stop_timeout: stop_timeouts.get(&ticket).copied().unwrap_or_default(),
-            ..evaluate_dependents(&plan, &resources, &facts)
+            ..service_state_from_dependents(&plan, &resources, &facts)
         };
-        required.update_service_state(&ticket, &plan, &facts, &mut state);
+        required.record_missing_resources(&ticket, &plan, &facts, &mut state);
         state.has_unmanaged_resource =
             flags.is_granted && plan.has_active_unmanaged_resource(&ticket);
         (ticket, state)
@@ -155,8 +155,8 @@ pub fn online_nodes(doc: &Document) -> Vec<String> {
     up.filter_map(|state| state.attr("uname")).map(str::to_owned).collect()
 }
 
-fn owned_dependents(doc: &Document, ticket: &str) -> Vec<Dependent> {
-    let owned = |(rsc, role): (&str, Option<&str>)| Dependent {
+fn collect_ticket_dependents(doc: &Document, ticket: &str) -> Vec<TicketDependent> {
+    let owned = |(rsc, role): (&str, Option<&str>)| TicketDependent {
         resource: rsc.to_owned(),
         role: role.map(str::to_owned),
     };
@@ -188,7 +188,7 @@ fn total_fail_counts(doc: &Document) -> BTreeMap<String, u32> {
 
 /// Returns the resources with an action in progress. The scheduler's plan cannot tell, because it
 /// treats a pending start as finished.
-fn pending_resources(doc: &Document) -> BTreeSet<String> {
+fn resources_with_pending_action(doc: &Document) -> BTreeSet<String> {
     let status = doc.root().child("status");
     let resources =
         status.into_iter().flat_map(Element::descendants).filter(|e| e.name() == "lrm_resource");
@@ -200,26 +200,30 @@ fn pending_resources(doc: &Document) -> BTreeSet<String> {
 /// The facts from the CIB that the scheduler's plan does not expose.
 struct CibFacts {
     fail_counts: BTreeMap<String, u32>,
-    /// The resources with `target-role=Stopped`. The plan does not give that reason for a node that
-    /// is already excluded for another one.
+    /// The resources with `target-role=Stopped`. They are read from the CIB, because the plan's
+    /// explanation omits `target-role` for a node that is already excluded for another reason.
     disabled_resources: BTreeSet<String>,
-    pending_resources: BTreeSet<String>,
+    resources_with_pending_action: BTreeSet<String>,
     online_nodes: BTreeSet<String>,
 }
 
-fn evaluate_dependents(plan: &Plan<'_>, resources: &[Dependent], facts: &CibFacts) -> ServiceState {
+fn service_state_from_dependents(
+    plan: &Plan<'_>,
+    resources: &[TicketDependent],
+    facts: &CibFacts,
+) -> ServiceState {
     let mut state = ServiceState::default();
     let (mut down, mut lost) = (BTreeSet::new(), BTreeSet::new());
     let mut is_serving = false;
-    for Dependent { resource: rsc, role } in resources {
+    for TicketDependent { resource: rsc, role } in resources {
         let promoted = matches!(role.as_deref(), Some("Promoted" | "Master"));
-        for part in plan.primitive_ids(rsc) {
-            let Some(explanation) = plan.explain(&part) else { continue };
-            let name = part.split(':').next().unwrap_or(&part);
+        for primitive in plan.primitive_ids(rsc) {
+            let Some(explanation) = plan.explain(&primitive) else { continue };
+            let name = primitive.split(':').next().unwrap_or(&primitive);
             if !promoted || explanation.role == "Promoted" {
-                state
-                    .active_resources
-                    .extend(explanation.active_on.iter().map(|node| format!("{part} on {node}")));
+                state.active_resources.extend(
+                    explanation.active_on.iter().map(|node| format!("{primitive} on {node}")),
+                );
                 let (on_online, on_lost): (Vec<_>, Vec<_>) = explanation
                     .active_on
                     .iter()
@@ -231,8 +235,8 @@ fn evaluate_dependents(plan: &Plan<'_>, resources: &[Dependent], facts: &CibFact
                         .map(|node| (DownReason::NodeLost { node: node.clone() }, name.to_owned())),
                 );
             }
-            state.in_transition |=
-                explanation.role != explanation.next_role || facts.pending_resources.contains(name);
+            state.in_transition |= explanation.role != explanation.next_role
+                || facts.resources_with_pending_action.contains(name);
             if explanation.role != "Stopped" || explanation.next_role != "Stopped" {
                 if promoted && explanation.role != "Promoted" {
                     down.insert((DownReason::Unpromoted, name.to_owned()));
@@ -265,13 +269,11 @@ fn evaluate_dependents(plan: &Plan<'_>, resources: &[Dependent], facts: &CibFact
 }
 
 fn disabled_resources(doc: &Document) -> BTreeSet<&str> {
-    resources_with_meta(doc, "target-role", |role| role.eq_ignore_ascii_case("stopped"))
+    resources_with_meta_attribute(doc, "target-role", |role| role.eq_ignore_ascii_case("stopped"))
 }
 
-fn is_disabled(explanation: &Explanation) -> bool {
-    explanation
-        .nodes
-        .iter()
-        .flat_map(|node| &node.contributions)
-        .any(|part| part.source == ScoreSource::Builtin(BuiltinScoreRule::StopRequested))
+fn is_disabled(explanation: &ResourceExplanation) -> bool {
+    explanation.nodes.iter().flat_map(|node| &node.contributions).any(|contribution| {
+        contribution.source == ScoreSource::Builtin(BuiltinScoreRule::StopRequested)
+    })
 }

@@ -13,11 +13,11 @@ use tierce_containment::Lease;
 use tierce_coordinator::Role;
 use tierce_executor::ManagedUnit;
 use tierce_executor::record::{ResourceRecord, ResourceRecordStore};
-use tierce_scheduler::{Operation, PreparedCluster, Task as OperationTask, TicketRequirements};
+use tierce_scheduler::{ConfiguredResourceInfo, Operation, PreparedCluster, Task as OperationTask};
 
 use super::{NodeTask, read_clock};
-use crate::guard::{GuardHandle, kernel_lease};
-use crate::limits::DISK_RETRY_DELAY;
+use crate::guard::{GuardHandle, kernel_enforced_lease};
+use crate::limits::DISK_WRITE_RETRY_DELAY;
 use crate::ticket_resources::resource_record;
 
 /// The resources that may be running on this node, with or without a ticket.
@@ -28,10 +28,12 @@ pub(super) struct RunningResources {
     records: BTreeMap<(String, bool), ResourceRecord>,
     /// The tickets that each resource needs, cached from the CIB. A configuration change resets
     /// this to `None`.
-    pub(super) ticket_requirements: Option<BTreeMap<String, TicketRequirements>>,
-    /// The earliest retry of a failed adoption, on `CLOCK_BOOTTIME`.
-    retry_at: Duration,
-    /// While this is set, the containment registry may lack a resource.
+    pub(super) ticket_requirements: Option<BTreeMap<String, ConfiguredResourceInfo>>,
+    /// When a failed attempt to put running resources under the guard may be repeated, on
+    /// `CLOCK_BOOTTIME`.
+    adoption_retry_at: Duration,
+    /// The last attempt to put running resources under the guard failed, so the guard may not know
+    /// all of them.
     adoption_failed: bool,
 }
 
@@ -50,23 +52,22 @@ impl RunningResources {
         })
     }
 
-    /// Builds the record for an operation that is scheduled but has not started.
-    pub(super) fn pending_record(&self, operation: &Operation) -> ResourceRecord {
+    pub(super) fn record_for_unstarted_operation(&self, operation: &Operation) -> ResourceRecord {
         let record = resource_record(operation);
         let sequence =
             self.records.get(&(record.id.clone(), record.promoted)).map_or(0, |r| r.start_sequence);
         ResourceRecord { active: record.promoted, start_sequence: sequence, ..record }
     }
 
-    /// Checks the records of both the resource and its promoted role.
-    pub(super) fn has_tickets(&self, rsc: &str) -> bool {
+    /// True if either the resource or its promoted role is recorded under a ticket.
+    pub(super) fn is_guarded_under_ticket(&self, rsc: &str) -> bool {
         let mut records = self.records.range((rsc.to_owned(), false)..=(rsc.to_owned(), true));
         records.any(|(_, record)| !record.tickets.is_empty())
     }
 
     /// Counts a resource as running as soon as its start or promotion is scheduled. Its tickets are
     /// recorded only if `is_guarded`.
-    pub(super) fn record_scheduled(&mut self, operation: &Operation, is_guarded: bool) {
+    pub(super) fn note_scheduled_operation(&mut self, operation: &Operation, is_guarded: bool) {
         let task = operation.record.task;
         if matches!(
             task,
@@ -82,7 +83,7 @@ impl RunningResources {
     }
 
     /// Updates the set of running resources from a finished operation, whose OCF exit code is `rc`.
-    pub(super) fn record_result(&mut self, operation: &Operation, rc: i32) {
+    pub(super) fn note_operation_result(&mut self, operation: &Operation, rc: i32) {
         let rsc = &operation.record.rsc;
         match (operation.record.task, rc) {
             (OperationTask::Stop, 0) => self.remove(rsc),
@@ -142,37 +143,41 @@ enum AdoptError {
 impl NodeTask {
     /// Publishes the site's leases to the kernel. A revoked ticket keeps its last lease while its
     /// resources stop.
-    pub(super) fn publish_leases(&mut self) {
+    pub(super) fn publish_leases_to_kernel(&mut self) {
         let held = self.node.held_leases();
-        let has_unknown_resources = self.has_unknown_resources();
+        let has_unknown_resources = self.may_have_unguarded_resources();
         let timed = held.iter().map(|held| {
-            (&*held.ticket, kernel_lease(&self.settings.guard, held, has_unknown_resources))
+            (
+                &*held.ticket,
+                kernel_enforced_lease(&self.settings.guard, held, has_unknown_resources),
+            )
         });
         let untimed = self.node.tickets_without_lease().map(|ticket| (ticket, Lease::endless(0)));
         let leases: BTreeMap<_, _> = timed.chain(untimed).collect();
-        self.kernel_leases.retain(|ticket| leases.contains_key(ticket));
+        self.kernel_leases.retain_held_tickets(|ticket| leases.contains_key(ticket));
         for (ticket, lease) in leases {
             self.kernel_leases.publish(ticket, lease);
         }
     }
 
     /// True if a resource may be running under a ticket without the guard's knowledge.
-    pub(super) fn has_unknown_resources(&self) -> bool {
+    pub(super) fn may_have_unguarded_resources(&self) -> bool {
         self.running_resources.adoption_failed
             || self.guard.as_ref().is_some_and(GuardHandle::has_unreadable_record)
     }
 
-    /// Sends the current leases to the guard and the kernel, and adopts resources whose tickets
-    /// have changed.
-    pub(super) fn sync_guard(&mut self) {
-        self.publish_leases();
+    /// Sends the current leases to the guard and the kernel. Also updates the guard's record of
+    /// each running resource whose ticket constraints have changed.
+    pub(super) fn sync_guard_leases_and_resources(&mut self) {
+        self.publish_leases_to_kernel();
         if let Some(guard) = &mut self.guard {
             guard.renew_leases(self.node.held_leases());
         }
-        if let Err(error) = self.adopt_resources() {
+        if let Err(error) = self.update_tickets_of_running_resources() {
             self.running_resources.adoption_failed = true;
-            self.publish_leases();
-            self.running_resources.retry_at = read_clock().monotonic + DISK_RETRY_DELAY;
+            self.publish_leases_to_kernel();
+            self.running_resources.adoption_retry_at =
+                read_clock().monotonic + DISK_WRITE_RETRY_DELAY;
             self.raise_alarm(format!(
                 "the guard may not know all resources that run under tickets: {error}"
             ));
@@ -191,11 +196,11 @@ impl NodeTask {
             self.running_resources.ticket_requirements =
                 PreparedCluster::from_cib(&mut doc, read_clock().wall)
                     .ok()
-                    .map(PreparedCluster::into_ticket_requirements);
+                    .map(PreparedCluster::into_configured_resources);
         }
-        let unit = |needs: &TicketRequirements| {
+        let unit = |needs: &ConfiguredResourceInfo| {
             Some(ManagedUnit {
-                agent: needs.agent.parse().ok()?,
+                agent: needs.resource_agent.parse().ok()?,
                 tickets: needs.start_tickets.clone(),
             })
         };
@@ -207,7 +212,7 @@ impl NodeTask {
     /// Rewrites unreadable records from memory. Returns the path of one that is still unreadable,
     /// if any.
     pub(super) fn repair_resource_records(&mut self) -> Option<PathBuf> {
-        let (guard, records) = (self.guard.as_mut()?, self.action_executor.executor.records());
+        let (guard, records) = (self.guard.as_mut()?, self.action_executor.executor.record_store());
         let (_, mut unreadable) = records.list();
         if unreadable.is_empty() && !guard.has_unreadable_record() {
             return None;
@@ -228,13 +233,13 @@ impl NodeTask {
         unreadable.into_iter().map(|error| error.path).min()
     }
 
-    fn adopt_resources(&mut self) -> Result<(), AdoptError> {
+    fn update_tickets_of_running_resources(&mut self) -> Result<(), AdoptError> {
         let (now, records, mut held) =
-            (read_clock(), self.action_executor.executor.records(), self.node.held_leases());
+            (read_clock(), self.action_executor.executor.record_store(), self.node.held_leases());
         let RunningResources {
             records: entries,
             ticket_requirements: needs,
-            retry_at,
+            adoption_retry_at: retry_at,
             adoption_failed: has_failed,
         } = &mut self.running_resources;
         held.retain(|held| now.monotonic < held.stop_at);
@@ -247,7 +252,8 @@ impl NodeTask {
             if needs.is_none() {
                 let mut doc = self.node.cib().clone();
                 let prepared = PreparedCluster::from_cib(&mut doc, now.wall);
-                *needs = Some(prepared.map_err(AdoptError::InvalidCib)?.into_ticket_requirements());
+                *needs =
+                    Some(prepared.map_err(AdoptError::InvalidCib)?.into_configured_resources());
             }
             // A resource that was deleted stays guarded until it has stopped.
             let Some(needs) = needs.as_ref().and_then(|entries| entries.get(rsc)) else { continue };
@@ -258,14 +264,14 @@ impl NodeTask {
             // tickets would make the operation conclude that the guard has stopped the resource.
             // Writing a missing record could undo its removal by a stop that has just succeeded.
             let must_wait = || {
-                self.in_flight.has_non_monitor_operation(rsc)
+                self.in_flight_operations.has_non_monitor_operation(rsc)
                     && (new_tickets.is_empty() || records.get(rsc, false) == Ok(None))
             };
             if new_tickets == entry.tickets && !is_retry || must_wait() {
                 continue;
             }
             // Resources found by a probe count as started in configuration order.
-            let sequence = entry.start_sequence.max(needs.position);
+            let sequence = entry.start_sequence.max(needs.config_position);
             let record =
                 ResourceRecord { tickets: new_tickets, start_sequence: sequence, ..entry.clone() };
             if record.tickets != entry.tickets

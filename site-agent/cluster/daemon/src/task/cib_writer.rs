@@ -13,20 +13,20 @@ use tierce_coordinator::Effect;
 use tokio::task::JoinSet;
 
 use super::NodeTask;
-use crate::limits::MAX_PENDING_WRITES;
+use crate::limits::MAX_PENDING_JOURNAL_WRITES;
 use crate::store::{CibStore, StoreError, VersionPolicy};
 
 pub(super) struct CibWriter {
     store: Arc<CibStore>,
     /// Contains at most one task.
     current_write: JoinSet<Result<(), StoreError>>,
-    /// Deferred until `current_write` completes.
-    after_current_write: Vec<Effect>,
+    effects_after_current_write: Vec<Effect>,
     /// `Some` if the CIB has changed during the current write, so that another write must follow.
-    after_next_write: Option<Vec<Effect>>,
-    /// The ids of the requests that are answered only once the CIB is on disk. Other requests must
-    /// not wait for the disk, because a resource agent may send them during a stop.
-    pub(super) durable_requests: BTreeSet<u64>,
+    effects_after_next_write: Option<Vec<Effect>>,
+    /// The ids of the requests that are answered only once the write of the CIB has ended, even if
+    /// it failed. Other requests must not wait for the disk, because a resource agent may send them
+    /// during a stop.
+    pub(super) requests_awaiting_disk: BTreeSet<u64>,
 }
 
 impl CibWriter {
@@ -34,9 +34,9 @@ impl CibWriter {
         Self {
             store: Arc::new(store),
             current_write: JoinSet::new(),
-            after_current_write: Vec::new(),
-            after_next_write: None,
-            durable_requests: BTreeSet::new(),
+            effects_after_current_write: Vec::new(),
+            effects_after_next_write: None,
+            requests_awaiting_disk: BTreeSet::new(),
         }
     }
 
@@ -45,20 +45,24 @@ impl CibWriter {
     }
 
     pub(super) fn is_backlog_full(&self) -> bool {
-        self.after_next_write.as_ref().unwrap_or(&self.after_current_write).len()
-            >= MAX_PENDING_WRITES / 2
+        self.effects_after_next_write.as_ref().unwrap_or(&self.effects_after_current_write).len()
+            >= MAX_PENDING_JOURNAL_WRITES / 2
     }
 
-    /// Returns the effect, unless it has to wait for a write.
-    pub(super) fn pass_or_defer(&mut self, effect: Effect) -> Option<Effect> {
+    /// Queues the effect and returns `None` if it must wait until the CIB is on disk. Otherwise
+    /// returns it for immediate execution.
+    pub(super) fn defer_if_awaiting_write(&mut self, effect: Effect) -> Option<Effect> {
         let needs_disk = match &effect {
-            Effect::Respond { request_id, .. } => self.durable_requests.remove(request_id),
+            Effect::Respond { request_id, .. } => self.requests_awaiting_disk.remove(request_id),
             other => matches!(other, Effect::PersistJournal(..) | Effect::JournalReplicated { .. }),
         };
         if !needs_disk || !self.is_writing() {
             return Some(effect);
         }
-        self.after_next_write.as_mut().unwrap_or(&mut self.after_current_write).push(effect);
+        self.effects_after_next_write
+            .as_mut()
+            .unwrap_or(&mut self.effects_after_current_write)
+            .push(effect);
         None
     }
 
@@ -72,7 +76,7 @@ impl NodeTask {
     pub(super) fn schedule_cib_write(&mut self) {
         let writer = &mut self.cib_writer;
         if writer.is_writing() {
-            writer.after_next_write.get_or_insert_default();
+            writer.effects_after_next_write.get_or_insert_default();
         } else {
             let (store, cib) = (Arc::clone(&writer.store), self.node.cib().clone());
             writer
@@ -87,16 +91,17 @@ impl NodeTask {
         {
             self.raise_alarm(format!("the CIB cannot be saved on this node: {error}"));
         }
-        for effect in std::mem::take(&mut self.cib_writer.after_current_write) {
+        for effect in std::mem::take(&mut self.cib_writer.effects_after_current_write) {
             self.apply_effect(effect).await;
         }
-        if let Some(waiting) = self.cib_writer.after_next_write.take() {
-            self.cib_writer.after_current_write = waiting;
+        if let Some(waiting) = self.cib_writer.effects_after_next_write.take() {
+            self.cib_writer.effects_after_current_write = waiting;
             self.schedule_cib_write();
         }
     }
 
-    /// Waits until the disk has the newest CIB.
+    /// Waits until all scheduled writes of the CIB have ended. A failure raises an alarm and is not
+    /// returned.
     pub(super) async fn flush_cib(&mut self) {
         while let Some(result) = self.cib_writer.wait_for_write().await {
             self.handle_cib_written(result).await;

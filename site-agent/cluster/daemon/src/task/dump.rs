@@ -17,9 +17,10 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::NodeTask;
-use crate::limits::DUMP_RESTART_DELAY;
+use crate::limits::CRASH_DUMP_HELPER_RESTART_DELAY;
 
-/// The key in the crash kernel, or why it has none. `None` until the first attempt has ended.
+/// The public key with which the crash kernel's announcements can be verified, or why it has no
+/// key. `None` until `tierce-dump` has first reported or failed.
 type CrashKernelStatus = Option<Result<PublicKey, CrashKernelError>>;
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -35,7 +36,7 @@ enum CrashKernelError {
 /// A supervised `tierce-dump watch` process.
 struct DumpHelper {
     args: Vec<String>,
-    status: watch::Receiver<CrashKernelStatus>,
+    crash_kernel_status: watch::Receiver<CrashKernelStatus>,
     _supervisor: JoinSet<()>,
 }
 
@@ -44,22 +45,22 @@ struct DumpHelper {
 #[derive(Default)]
 pub(super) struct CrashDumpState {
     helper: Option<DumpHelper>,
-    listeners: BTreeMap<SocketAddr, JoinSet<()>>,
+    announcement_listeners: BTreeMap<SocketAddr, JoinSet<()>>,
 }
 
 impl NodeTask {
     /// Arms the crash kernel and opens the listeners as the settings and the peers require. Returns
     /// an error message if either fails.
-    pub(super) async fn reconcile_crash_dumps(&mut self) -> Option<String> {
-        let listen_error = self.listen_for_dumps().await;
+    pub(super) async fn set_up_crash_announcements(&mut self) -> Option<String> {
+        let listen_error = self.listen_for_crash_announcements().await;
         let status = self.arm_crash_kernel();
         let key = status.clone().and_then(Result::ok);
         let millis = |ms: u32| Duration::from_millis(ms.into());
-        self.boot.kdump =
+        self.local_boot_info.kdump =
             key.zip(self.settings.dump.as_ref()).map(|(key, settings)| KdumpParameters {
                 public_key: key,
-                grace_period: millis(settings.grace_ms),
-                drain_time: millis(settings.drain_ms),
+                announcement_grace_period: millis(settings.grace_ms),
+                write_drain_time: millis(settings.drain_ms),
                 stall_timeout: millis(settings.timeout_ms),
                 send_nmi: settings.nmi,
             });
@@ -71,7 +72,9 @@ impl NodeTask {
             let others = self.settings.nodes.iter().filter(|node| node.name != self.settings.node);
             let peers = others.flat_map(|node| &node.addresses);
             let mut args = vec!["watch".to_owned(), self.settings.node.clone()];
-            args.extend(peers.map(|ring| tierce_kdump::listen_address(*ring).to_string()));
+            args.extend(
+                peers.map(|ring| tierce_kdump::announcement_listen_address(*ring).to_string()),
+            );
             args.push("--".to_owned());
             args.extend(settings.reload_command.iter().cloned());
             args
@@ -81,31 +84,35 @@ impl NodeTask {
         let helper = self.crash_dumps.helper.get_or_insert_with(|| {
             let ((status_tx, status), mut task) = (watch::channel(None), JoinSet::new());
             task.spawn(supervise_dump_helper(args.clone(), status_tx));
-            DumpHelper { args, status, _supervisor: task }
+            DumpHelper { args, crash_kernel_status: status, _supervisor: task }
         });
-        helper.status.borrow().clone()
+        helper.crash_kernel_status.borrow().clone()
     }
 
-    /// Binds the port as soon as any other node has a crash-kernel key. Returns an error message if
-    /// that fails.
-    async fn listen_for_dumps(&mut self) -> Option<String> {
+    /// Binds a UDP port on each of this node's ring addresses, but only once another node has
+    /// published a crash-kernel key. Returns an error message if binding fails.
+    async fn listen_for_crash_announcements(&mut self) -> Option<String> {
         let (local, others): (Vec<_>, Vec<_>) =
             self.settings.nodes.iter().partition(|node| node.name == self.settings.node);
         let local = local
             .iter()
             .flat_map(|node| &node.addresses)
             .copied()
-            .map(tierce_kdump::listen_address);
+            .map(tierce_kdump::announcement_listen_address);
         let mut missing: Vec<SocketAddr> = local.collect();
-        self.crash_dumps.listeners.retain(|address, _| missing.contains(address));
-        missing.retain(|address| !self.crash_dumps.listeners.contains_key(address));
-        others.iter().find_map(|node| self.members.get(&node.name).kdump())?;
+        self.crash_dumps.announcement_listeners.retain(|address, _| missing.contains(address));
+        missing.retain(|address| !self.crash_dumps.announcement_listeners.contains_key(address));
+        others
+            .iter()
+            .find_map(|node| self.fencer_node_states.get(&node.name).kdump_parameters())?;
         let mut failure = None;
         for address in missing {
             match UdpSocket::bind(address).await {
                 Ok(socket) => {
-                    let listener = self.crash_dumps.listeners.entry(address).or_default();
-                    listener.spawn(self.members.clone().receive_announcements(socket));
+                    let listener =
+                        self.crash_dumps.announcement_listeners.entry(address).or_default();
+                    listener
+                        .spawn(self.fencer_node_states.clone().receive_crash_announcements(socket));
                 }
                 Err(e) => failure = Some(format!("cannot listen on port {}: {e}", address.port())),
             }
@@ -125,7 +132,7 @@ async fn supervise_dump_helper(args: Vec<String>, status_tx: watch::Sender<Crash
             "cannot prepare the crash kernel to report a crash of this node"
         );
         status_tx.send_replace(Some(Err(error)));
-        sleep(DUMP_RESTART_DELAY).await;
+        sleep(CRASH_DUMP_HELPER_RESTART_DELAY).await;
     }
 }
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tierce_fencing::{
-    Action as FenceAction, Confirmation, FailureKind, Fencer, FencerSettings, Request, Verdict, sbd,
+    Action as FenceAction, FailureKind, Fencer, FencerSettings, NodeOffConfirmation, Request,
+    Verdict, sbd,
 };
 use tierce_remedy::Diagnose;
 use tierce_scheduler::history::StatusChange;
@@ -15,8 +16,9 @@ use crate::error::NodeError;
 use crate::findings::FENCE_TEST_FAILED_ATTR;
 use crate::handle::AckSender;
 use crate::limits::{
-    DEFAULT_DEVICE_CHECK_INTERVAL, FENCING_TIMEOUT, MANUAL_FENCE_ACTION_TIMEOUT,
-    MIN_RECURRING_INTERVAL, POWER_CHECK_TIMEOUT, QUICK_POWER_CHECK_TIMEOUT,
+    CONFIRM_OFF_POWER_QUERY_TIMEOUT, DEFAULT_FENCE_DEVICE_CHECK_INTERVAL, FENCING_TIMEOUT,
+    MANUAL_FENCE_ACTION_TIMEOUT, MIN_RECURRING_OPERATION_INTERVAL,
+    SHORT_CONFIRM_OFF_POWER_QUERY_TIMEOUT,
 };
 use crate::view::{FenceTestResult, FenceTestSubject, FencingView};
 use crate::{devices, findings};
@@ -39,10 +41,10 @@ impl NodeTask {
         };
         if known_rc.is_none() {
             let interval = match operation.record.interval_ms {
-                0 => DEFAULT_DEVICE_CHECK_INTERVAL,
-                ms => Duration::from_millis(ms).max(MIN_RECURRING_INTERVAL),
+                0 => DEFAULT_FENCE_DEVICE_CHECK_INTERVAL,
+                ms => Duration::from_millis(ms).max(MIN_RECURRING_OPERATION_INTERVAL),
             };
-            self.handle_device_checked(rsc.clone(), interval, None);
+            self.record_fence_device_health(rsc.clone(), interval, None);
         }
         let fencer = self.refresh_fencer();
         self.background_tasks.spawn(async move {
@@ -52,7 +54,7 @@ impl NodeTask {
             let result = match fencer {
                 _ if known_rc.is_some() => result(known_rc.unwrap_or(0), String::new()),
                 None => result(1, "the fence device configuration is invalid".to_owned()),
-                Some(fencer) => match fencer.monitor(&rsc).await {
+                Some(fencer) => match fencer.monitor_device(&rsc).await {
                     Ok(Ok(())) => result(0, String::new()),
                     // A fencing has interrupted the monitor, which says nothing about the device.
                     // Report success, and leave it to the next periodic check.
@@ -68,7 +70,7 @@ impl NodeTask {
     }
 
     pub(super) fn refresh_fencer(&mut self) -> Option<Fencer> {
-        self.read_boot_attributes();
+        self.copy_boot_attributes_to_fencer();
         if std::mem::take(&mut self.fence_devices_stale) {
             self.reload_fence_devices();
         }
@@ -80,8 +82,8 @@ impl NodeTask {
             self.sbd_watchers.set_devices(&self.fencer_settings(), &[]);
             return self.fencer = None;
         }
-        let devices::CibFencing { devices: configured, levels, errors } =
-            devices::parse_fencing(self.node.cib());
+        let devices::CibFencingConfig { devices: configured, levels, errors } =
+            devices::parse_fencing_config(self.node.cib());
         if self
             .fencer
             .as_ref()
@@ -105,9 +107,9 @@ impl NodeTask {
 
     /// Fails unless some fence device could prove that the node is off. Without such a device,
     /// fencing can never succeed.
-    pub(super) fn check_fenceable(&mut self, node: &str) -> Result<(), NodeError> {
+    pub(super) fn require_fenceable(&mut self, node: &str) -> Result<(), NodeError> {
         let fencer = self.refresh_fencer().ok_or(NodeError::FencingDisabled)?;
-        let plan = fencer.plan(node);
+        let plan = fencer.fencing_plan_for(node);
         let blocked: Option<Vec<_>> = self.sbd_obstacles(node).into_iter().collect();
         let node = node.to_owned();
         if let Some(&(device, obstacle)) = blocked.unwrap_or_default().first() {
@@ -126,10 +128,14 @@ impl NodeTask {
 
     /// Accepts an operator's confirmation that a node is off as proof of a fencing, unless the node
     /// is in the ring or a fence device reports that it has power.
-    pub(super) fn confirm_node_down(&mut self, confirmation: Confirmation, reply: AckSender) {
+    pub(super) fn confirm_node_down(
+        &mut self,
+        confirmation: NodeOffConfirmation,
+        reply: AckSender,
+    ) {
         let refusal = if self.settings.nodes.iter().all(|node| node.name != confirmation.node) {
             Some(NodeError::UnknownNode(confirmation.node.clone()))
-        } else if self.state().members.contains(&confirmation.node) {
+        } else if self.node_state().members.contains(&confirmation.node) {
             Some(NodeError::StillInRing(confirmation.node.clone()))
         } else {
             None
@@ -144,8 +150,8 @@ impl NodeTask {
             "operator confirmed that the node is down"
         );
         let fencer = self.refresh_fencer();
-        // Devices get only a short timeout to object, unless a recent fencing found the node
-        // powered on.
+        // The fence devices are asked whether the node has power. They get only a short time to
+        // answer, unless a recent fencing found the node powered on.
         let history = FencingView::read_history(self.node.cib());
         let node_history =
             history.iter().rev().filter(|fencing| fencing.target == confirmation.node);
@@ -153,7 +159,11 @@ impl NodeTask {
             .take_while(|fencing| !fencing.is_proven_dead)
             .take(2)
             .any(|fencing| fencing.still_powered);
-        let timeout = if powered { POWER_CHECK_TIMEOUT } else { QUICK_POWER_CHECK_TIMEOUT };
+        let timeout = if powered {
+            CONFIRM_OFF_POWER_QUERY_TIMEOUT
+        } else {
+            SHORT_CONFIRM_OFF_POWER_QUERY_TIMEOUT
+        };
         let record = FencingView::from_confirmation(&self.settings.node, &confirmation);
         self.background_tasks.spawn(async move {
             let verdict = match fencer {
@@ -166,19 +176,23 @@ impl NodeTask {
                     );
                     fencer.fence(status_request).await;
                     fencer
-                        .confirm(confirmation)
+                        .confirm_node_off(confirmation)
                         .await
                         .map(drop)
                         .map_err(|e| NodeError::ConfirmationRejected(e.diagnose()))
                 }
                 None => Ok(()),
             };
-            BackgroundTaskOutcome::ConfirmationChecked { record, verdict, reply }
+            BackgroundTaskOutcome::NodeDownConfirmationChecked {
+                history_entry: record,
+                verdict,
+                reply,
+            }
         });
     }
 
     fn fencer_settings(&self) -> FencerSettings {
-        let (node, members) = (self.settings.node.clone(), self.members.clone());
+        let (node, members) = (self.settings.node.clone(), self.fencer_node_states.clone());
         let mut settings =
             FencerSettings { local_node: node, members, ..FencerSettings::default() };
         if let Some(dir) = &self.settings.fence_agent_dir {
@@ -192,7 +206,7 @@ impl NodeTask {
     pub(super) fn cancel_confirmed_fencings(&self) {
         let Some(ConfiguredFencer { fencer, .. }) = &self.fencer else { return };
         for node in self
-            .fencing_targets
+            .nodes_being_fenced
             .values()
             .filter(|node| findings::is_confirmed_down(self.node.cib(), node))
         {
@@ -209,14 +223,20 @@ impl NodeTask {
             {
                 let (fencer, by) = (fencer.clone(), format!("an operator on {by}"));
                 let confirmation =
-                    Confirmation { node, operator: by, note, ignore_power_state: true };
-                tokio::spawn(async move { fencer.confirm(confirmation).await });
+                    NodeOffConfirmation { node, operator: by, note, ignore_power_state: true };
+                tokio::spawn(async move { fencer.confirm_node_off(confirmation).await });
             }
         }
     }
 
-    /// Powers on or reboots a node. Refuses unless the node is known to be down.
-    pub(super) fn switch_power(&mut self, node: &str, action: FenceAction, reply: AckSender) {
+    /// Refuses unless the CIB shows that the node is down. `reply` succeeds only if a fence device
+    /// confirms the action.
+    pub(super) fn power_on_or_reboot_down_node(
+        &mut self,
+        node: &str,
+        action: FenceAction,
+        reply: AckSender,
+    ) {
         // Restoring power during a fencing would invalidate its proof.
         let down = findings::is_confirmed_down(self.node.cib(), node);
         let Some(fencer) = self.refresh_fencer().filter(|_| down) else {
@@ -244,19 +264,19 @@ impl NodeTask {
         &mut self,
         reply: oneshot::Sender<Vec<FenceTestResult>>,
     ) {
-        let members = self.state().members;
+        let members = self.node_state().members;
         let nodes = self
             .settings
             .nodes
             .iter()
             .map(|node| (node.name.clone(), members.contains(&node.name)));
-        let tests = devices::test_devices_and_nodes(
+        let tests = devices::test_devices_and_power_queries(
             self.fencer_settings(),
             self.node.cib().clone(),
             nodes.collect(),
         );
         self.background_tasks.spawn(async move {
-            BackgroundTaskOutcome::DevicesTested { results: tests.await, reply }
+            BackgroundTaskOutcome::FenceDevicesTested { results: tests.await, reply }
         });
     }
 
@@ -265,8 +285,8 @@ impl NodeTask {
     /// `FENCE_TEST_FAILED_ATTR` until it passes.
     pub(super) fn record_fence_device_tests(&mut self, results: &[FenceTestResult]) {
         let mut changes = Vec::new();
-        for rsc in results.iter().filter_map(FenceTestResult::working_device) {
-            let fault = format!("{}{rsc}", findings::DEVICE_FAULT_PREFIX);
+        for rsc in results.iter().filter_map(FenceTestResult::passed_device_name) {
+            let fault = format!("{}{rsc}", findings::FENCE_DEVICE_FAULT_ATTR_PREFIX);
             let reports = |node: &&String| {
                 findings::transient_attributes(self.node.cib(), node).contains_key(&*fault)
             };
@@ -278,7 +298,7 @@ impl NodeTask {
                 });
             }
         }
-        let members = self.state().members;
+        let members = self.node_state().members;
         for result in results {
             let FenceTestSubject::Node(node) = &result.subject else { continue };
             let marked = findings::transient_attributes(self.node.cib(), node)
@@ -304,26 +324,30 @@ impl NodeTask {
         let Some(fencer) = self.refresh_fencer() else {
             if action != FenceAction::Unfence {
                 tracing::error!(node, reason, result = "no fence device", "fencing failed");
-                let record = FencingView::without_device(&self.settings.node, node, reason);
+                let record = FencingView::failed_without_device(&self.settings.node, node, reason);
                 return drop(self.background_tasks.spawn(async move {
-                    BackgroundTaskOutcome::FencingFinished { call, ok: false, record }
+                    BackgroundTaskOutcome::FencingFinished {
+                        call,
+                        succeeded: false,
+                        history_entry: record,
+                    }
                 }));
             }
-            self.fencing_counts.record(false);
+            self.fencing_counts.count_fencing(false);
             return self.complete_command(call, false);
         };
         tracing::debug!(%node, ?action, reason, "fencing");
         if action != FenceAction::Unfence {
-            self.fencing_targets.insert(call, node.clone());
+            self.nodes_being_fenced.insert(call, node.clone());
         }
         let local_node = self.settings.node.clone();
         // The fencer divides the timeout among the fencing levels. So it is raised until one
         // level's share is long enough for SBD to wait out the target's watchdog.
-        let watchdog = self.members.get(&node).watchdog();
-        let levels = fencer.plan(&node).levels.len() as u32;
+        let watchdog = self.fencer_node_states.get(&node).watchdog();
+        let levels = fencer.fencing_plan_for(&node).levels.len() as u32;
         let timeout = FENCING_TIMEOUT
-            .max(2 * levels * watchdog.map(sbd::silent_proof_delay).unwrap_or_default());
-        let dump = self.members.get(&node).kdump();
+            .max(2 * levels * watchdog.map(sbd::proof_delay_for_silent_node).unwrap_or_default());
+        let dump = self.fencer_node_states.get(&node).kdump_parameters();
         let timeout = timeout + dump.map_or(Duration::ZERO, |dump| dump.max_fencing_delay());
         self.background_tasks.spawn(async move {
             let outcome = fencer.fence(Request::new(&node, action, &reason, timeout)).await;
@@ -342,11 +366,13 @@ impl NodeTask {
                 "fenced"
             );
             match action {
-                FenceAction::Unfence => BackgroundTaskOutcome::CommandFinished { call, ok },
+                FenceAction::Unfence => {
+                    BackgroundTaskOutcome::CommandFinished { call, succeeded: ok }
+                }
                 _ => BackgroundTaskOutcome::FencingFinished {
                     call,
-                    ok,
-                    record: FencingView::from_outcome(&local_node, &outcome, &reason),
+                    succeeded: ok,
+                    history_entry: FencingView::from_outcome(&local_node, &outcome, &reason),
                 },
             }
         });

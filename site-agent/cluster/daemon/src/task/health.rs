@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tierce_cib::views::teardown::TIMEOUT_ATTRIBUTE_PREFIX;
+use tierce_cib::views::teardown::TIMEOUT_NODE_ATTRIBUTE_PREFIX;
 use tierce_coordinator::Role;
 use tierce_fencing::FailureKind;
 use tierce_scheduler::history::StatusChange;
@@ -16,27 +16,31 @@ use super::protection::ProtectionCache;
 use super::{BackgroundTaskOutcome, NodeTask, RecurringOperationKey, read_clock};
 use crate::carrier;
 use crate::findings::{
-    ADDRESS_FAULT_PREFIX, AGENT_MISSING_ATTR, BOOT_ATTR, DEVICE_FAULT_PREFIX, DUMP_FAULT_ATTR,
-    FAULT_ATTR_PREFIX, LAST_RESORT_ATTR, LINK_FAULT_PREFIX, REPAIR_FAULT_ATTR, SBD_FAULT_ATTR,
-    UNREADABLE_RECORD_ATTR, address_resources, transient_attributes,
+    AGENT_MISSING_ATTR, BOOT_INFO_ATTR, CRASH_DUMP_FAULT_ATTR, FAULT_ATTR_PREFIX,
+    FENCE_DEVICE_FAULT_ATTR_PREFIX, LAST_RESORT_ATTR, NO_CARRIER_ATTR_PREFIX,
+    RING_LINK_FAULT_ATTR_PREFIX, SBD_FAULT_ATTR, UNREADABLE_RESOURCE_RECORD_ATTR,
+    UNREPAIRED_SETTING_ATTR, ip_address_resources, transient_attributes,
 };
-use crate::limits::{AGENT_MISSING_THRESHOLD, LINK_DOWN_THRESHOLD, SBD_SETTLE_TIME};
+use crate::limits::{
+    MISSING_AGENT_REPORT_DELAY, SBD_FAULT_REPORT_DELAY, SILENT_RING_LINK_REPORT_DELAY,
+};
 use crate::repairs::{self, RepairEvent};
 use crate::view::{MembershipView, PathCondition};
 
 #[derive(Default)]
 pub(super) struct HealthState {
     pub(super) agent_last_active_at: Option<Duration>,
-    pub(super) protection: ProtectionCache,
+    pub(super) protection_cache: ProtectionCache,
     recent_repairs: Vec<RepairEvent>,
     no_agent_since: Option<Duration>,
     sbd_fault_since: Option<Duration>,
     /// Maps each fence device whose last check failed to the kind of failure.
-    device_failures: BTreeMap<String, &'static str>,
+    fence_device_failures: BTreeMap<String, &'static str>,
     /// When each peer became unreachable over a ring network, keyed by the network's number (from
     /// 1) and the peer's name.
-    unreachable_since: BTreeMap<(usize, String), Duration>,
-    /// The result of the last completed `carrier_check`.
+    peer_unreachable_since: BTreeMap<(usize, String), Duration>,
+    /// Maps each address whose interface has no carrier to that interface, as of the last completed
+    /// `carrier_check`.
     addresses_without_carrier: BTreeMap<IpAddr, String>,
     carrier_check: Option<JoinHandle<BTreeMap<IpAddr, String>>>,
 }
@@ -51,58 +55,66 @@ impl NodeTask {
     }
 
     /// Submits the differences between the current faults and this node's attributes in the CIB.
-    pub(super) async fn publish_health(&mut self) {
+    pub(super) async fn publish_health_attributes(&mut self) {
         if self.shutdown.is_some() || self.ring_view.is_none() || self.node.role() == Role::Joining
         {
             return;
         }
-        let mut faults = self.link_faults().await;
-        faults.extend(self.address_faults().await);
+        let mut faults = self.ring_link_fault_attributes().await;
+        faults.extend(self.no_carrier_attributes().await);
         let unreadable = self.repair_resource_records();
         faults.extend(
-            unreadable.map(|path| (UNREADABLE_RECORD_ATTR.to_owned(), path.display().to_string())),
+            unreadable.map(|path| {
+                (UNREADABLE_RESOURCE_RECORD_ATTR.to_owned(), path.display().to_string())
+            }),
         );
-        let unrepaired = self.reconciler.findings().find_map(|f| serde_json::to_string(f).ok());
-        faults.extend(unrepaired.map(|json| (REPAIR_FAULT_ATTR.to_owned(), json)));
+        let unrepaired =
+            self.reconciler.failed_repair_findings().find_map(|f| serde_json::to_string(f).ok());
+        faults.extend(unrepaired.map(|json| (UNREPAIRED_SETTING_ATTR.to_owned(), json)));
         if !self.health.recent_repairs.is_empty()
             && let Ok(json) = serde_json::to_string(&self.health.recent_repairs)
         {
             faults.insert(repairs::REPAIRS_ATTRIBUTE.to_owned(), json);
         }
-        faults.extend(self.alerts.fault_attributes());
+        faults.extend(self.alerts.failing_agent_attributes());
         faults.extend(self.protection_attributes());
         faults.extend(self.unit_timeout_attributes());
         faults.extend(
-            self.reconcile_crash_dumps().await.map(|reason| (DUMP_FAULT_ATTR.to_owned(), reason)),
+            self.set_up_crash_announcements()
+                .await
+                .map(|reason| (CRASH_DUMP_FAULT_ATTR.to_owned(), reason)),
         );
         let (now, health) = (read_clock(), &mut self.health);
-        let lacks_agent = self.agent.is_none() && self.node.active_agent_node().is_some();
+        let lacks_agent =
+            self.agent_connection.is_none() && self.node.active_agent_node().is_some();
         health.no_agent_since = lacks_agent.then(|| health.no_agent_since.unwrap_or(now.monotonic));
-        health.device_failures.retain(|device, _| self.started_fence_devices.contains(device));
+        health
+            .fence_device_failures
+            .retain(|device, _| self.started_fence_devices.contains(device));
         let devices = health
-            .device_failures
+            .fence_device_failures
             .iter()
-            .map(|(name, value)| (format!("{DEVICE_FAULT_PREFIX}{name}"), *value));
+            .map(|(name, value)| (format!("{FENCE_DEVICE_FAULT_ATTR_PREFIX}{name}"), *value));
         faults.extend(devices.map(|(name, value)| (name, value.to_owned())));
         if health
             .no_agent_since
-            .is_some_and(|since| since + AGENT_MISSING_THRESHOLD <= now.monotonic)
+            .is_some_and(|since| since + MISSING_AGENT_REPORT_DELAY <= now.monotonic)
         {
             faults.insert(AGENT_MISSING_ATTR.to_owned(), "missing".to_owned());
         }
         self.refresh_fencer();
         let (fault, since) = (self.sbd_fault(), &mut self.health.sbd_fault_since);
         *since = fault.is_some().then(|| since.unwrap_or(now.monotonic));
-        if since.is_some_and(|since| since + SBD_SETTLE_TIME <= now.monotonic) {
+        if since.is_some_and(|since| since + SBD_FAULT_REPORT_DELAY <= now.monotonic) {
             let json = fault.and_then(|fault| serde_json::to_string(&fault).ok());
             faults.extend(json.map(|json| (SBD_FAULT_ATTR.to_owned(), json)));
         }
-        faults.extend(self.boot_attribute().map(|boot| (BOOT_ATTR.to_owned(), boot)));
+        faults.extend(self.boot_attribute().map(|boot| (BOOT_INFO_ATTR.to_owned(), boot)));
         let published = transient_attributes(self.node.cib(), &self.settings.node);
         let is_managed = |name: &str| {
             name.starts_with(FAULT_ATTR_PREFIX)
-                || name.starts_with(TIMEOUT_ATTRIBUTE_PREFIX)
-                || [BOOT_ATTR, LAST_RESORT_ATTR].contains(&name)
+                || name.starts_with(TIMEOUT_NODE_ATTRIBUTE_PREFIX)
+                || [BOOT_INFO_ATTR, LAST_RESORT_ATTR].contains(&name)
         };
         let cleared =
             published.keys().filter(|name| is_managed(name) && !faults.contains_key(**name));
@@ -122,9 +134,9 @@ impl NodeTask {
     }
 
     /// Returns one attribute for each network with unreachable ring members. Its value lists them.
-    async fn link_faults(&mut self) -> BTreeMap<String, String> {
+    async fn ring_link_fault_attributes(&mut self) -> BTreeMap<String, String> {
         let (previous, now) =
-            (std::mem::take(&mut self.health.unreachable_since), read_clock().monotonic);
+            (std::mem::take(&mut self.health.peer_unreachable_since), read_clock().monotonic);
         let mut dead: BTreeMap<usize, Vec<String>> = BTreeMap::new();
         if self.settings.nodes.iter().any(|node| node.addresses.len() > 1)
             && let Ok(status) = self.membership.status().await
@@ -137,21 +149,21 @@ impl NodeTask {
                 }) {
                     let key = (network, peer.name.clone());
                     let since = previous.get(&key).copied().unwrap_or(now);
-                    self.health.unreachable_since.insert(key, since);
-                    if since + LINK_DOWN_THRESHOLD <= now {
+                    self.health.peer_unreachable_since.insert(key, since);
+                    if since + SILENT_RING_LINK_REPORT_DELAY <= now {
                         dead.entry(network).or_default().push(peer.name.clone());
                     }
                 }
             }
         }
         dead.into_iter()
-            .map(|(n, peers)| (format!("{LINK_FAULT_PREFIX}{n}"), peers.join(", ")))
+            .map(|(n, peers)| (format!("{RING_LINK_FAULT_ATTR_PREFIX}{n}"), peers.join(", ")))
             .collect()
     }
 
     /// Returns one attribute for each resource whose address has no carrier. Uses the last
     /// background check, so it never blocks on the kernel.
-    async fn address_faults(&mut self) -> Vec<(String, String)> {
+    async fn no_carrier_attributes(&mut self) -> Vec<(String, String)> {
         let health = &mut self.health;
         if let Some(check) = health.carrier_check.take_if(|check| check.is_finished()) {
             health.addresses_without_carrier = check.await.unwrap_or_default();
@@ -164,47 +176,48 @@ impl NodeTask {
         }
         let to_fault = |(id, ip)| {
             Some((
-                format!("{ADDRESS_FAULT_PREFIX}{id}"),
+                format!("{NO_CARRIER_ATTR_PREFIX}{id}"),
                 health.addresses_without_carrier.get(&ip)?.clone(),
             ))
         };
-        address_resources(self.node.cib()).filter_map(to_fault).collect()
+        ip_address_resources(self.node.cib()).filter_map(to_fault).collect()
     }
 
-    /// The check runs after `interval`. Stopping the device cancels it.
-    pub(super) fn schedule_device_check(&mut self, device: String, interval: Duration) {
+    /// Monitors the device once, after `interval`. This replaces any monitor that is already
+    /// scheduled for the device, and stopping the device cancels it.
+    pub(super) fn schedule_fence_device_monitor(&mut self, device: String, interval: Duration) {
         let Some(fencer) = self.refresh_fencer() else { return };
         let key =
             RecurringOperationKey { rsc: device.clone(), task: "check".to_owned(), interval_ms: 0 };
-        let previous = self.health.device_failures.get(&device).copied();
+        let previous = self.health.fence_device_failures.get(&device).copied();
         let task = self.background_tasks.spawn(async move {
             sleep(interval).await;
-            let failure = match fencer.monitor(&device).await {
+            let failure = match fencer.monitor_device(&device).await {
                 Ok(Ok(())) => None,
                 Ok(Err(failure)) if failure.kind != FailureKind::Interrupted => {
                     Some(failure.kind.as_str())
                 }
                 _ => previous,
             };
-            BackgroundTaskOutcome::DeviceChecked { device, interval, failure }
+            BackgroundTaskOutcome::FenceDeviceMonitored { device, interval, failure }
         });
         if let Some(previous) = self.recurring_tasks.insert(key, task) {
             previous.abort();
         }
     }
 
-    pub(super) fn handle_device_checked(
+    pub(super) fn record_fence_device_health(
         &mut self,
         device: String,
         interval: Duration,
         failure: Option<&'static str>,
     ) {
         match failure {
-            Some(kind) => self.health.device_failures.insert(device.clone(), kind),
-            None => self.health.device_failures.remove(&device),
+            Some(kind) => self.health.fence_device_failures.insert(device.clone(), kind),
+            None => self.health.fence_device_failures.remove(&device),
         };
         if self.started_fence_devices.contains(&device) {
-            self.schedule_device_check(device, interval);
+            self.schedule_fence_device_monitor(device, interval);
         }
     }
 }

@@ -20,7 +20,7 @@ struct InFlightOperation {
     rsc: String,
     task: Task,
     cancel_tx: watch::Sender<bool>,
-    /// Never carries a value. The channel closes when the `OperationSlot` is dropped.
+    /// Never carries a value. The channel closes when the `InFlightHandle` is dropped.
     finished_rx: watch::Receiver<()>,
 }
 
@@ -39,14 +39,14 @@ impl InFlightOperation {
 /// Held by the task that runs the operation. Dropping it releases the probes that wait for the
 /// operation.
 #[derive(Debug)]
-pub(super) struct OperationSlot {
+pub(super) struct InFlightHandle {
     cancel_rx: watch::Receiver<bool>,
     predecessors: Vec<watch::Receiver<()>>,
     _finished_tx: watch::Sender<()>,
 }
 
 impl InFlightOperations {
-    pub(super) fn register(&mut self, call: u64, rsc: &str, task: Task) -> OperationSlot {
+    pub(super) fn register(&mut self, call: u64, rsc: &str, task: Task) -> InFlightHandle {
         let earlier =
             self.0.values().filter(|operation| operation.rsc == rsc && operation.is_activating());
         let predecessors = match task {
@@ -61,7 +61,7 @@ impl InFlightOperations {
             (watch::channel(false), watch::channel(()));
         let operation = InFlightOperation { rsc: rsc.to_owned(), task, cancel_tx, finished_rx };
         self.0.insert(call, operation);
-        OperationSlot { cancel_rx, predecessors, _finished_tx: finished_tx }
+        InFlightHandle { cancel_rx, predecessors, _finished_tx: finished_tx }
     }
 
     /// Prevents the operation from starting, and returns its resource id.
@@ -73,7 +73,7 @@ impl InFlightOperations {
 
     /// Prevents pending starts, promotions and migrations from beginning. Used when the coordinator
     /// that ordered them has been replaced.
-    pub(super) fn cancel_activations(&self) {
+    pub(super) fn cancel_unstarted_activations(&self) {
         self.0
             .values()
             .filter(|operation| operation.is_activating())
@@ -85,7 +85,7 @@ impl InFlightOperations {
     }
 
     /// True if an operation such as a start or a promotion is in flight for the resource.
-    pub(super) fn has_activation(&self, rsc: &str) -> bool {
+    pub(super) fn is_activating_resource(&self, rsc: &str) -> bool {
         self.0.values().any(|operation| operation.rsc == rsc && operation.is_activating())
     }
 
@@ -95,7 +95,7 @@ impl InFlightOperations {
     }
 }
 
-impl OperationSlot {
+impl InFlightHandle {
     /// For a monitor or probe, waits until the earlier starts, promotions and migrations of its
     /// resource have finished. Returns at once for any other operation.
     pub(super) async fn wait_for_predecessors(&mut self) {
@@ -108,7 +108,7 @@ impl OperationSlot {
         *self.cancel_rx.borrow()
     }
 
-    pub(super) async fn cancelled(&mut self) {
+    pub(super) async fn wait_until_cancelled(&mut self) {
         if self.cancel_rx.wait_for(|is_cancelled| *is_cancelled).await.is_err() {
             std::future::pending::<()>().await; // The sender is gone, so no cancellation can come.
         }
@@ -127,7 +127,7 @@ mod tests {
     async fn probe_waits_for_earlier_start_of_same_resource() {
         let mut in_flight = InFlightOperations::default();
         let start = in_flight.register(1, "web", Task::Start);
-        in_flight.cancel_activations();
+        in_flight.cancel_unstarted_activations();
         assert!(start.is_cancelled(), "a reset cancels the pending start");
         let (mut probe, mut other) = (
             in_flight.register(2, "web", Task::Monitor),
@@ -150,7 +150,7 @@ mod tests {
         let (demote, other) =
             (in_flight.register(2, "web", Task::Demote), in_flight.register(3, "db", Task::Start));
         let stop = in_flight.register(4, "web", Task::Stop);
-        start.cancelled().await;
+        start.wait_until_cancelled().await;
         assert!(!demote.is_cancelled() && !other.is_cancelled() && !stop.is_cancelled());
         assert_eq!(in_flight.remove(1), Some(("web".to_owned(), Task::Start)));
         assert_eq!(in_flight.cancel(3), Some("db"));

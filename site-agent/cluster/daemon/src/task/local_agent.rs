@@ -1,19 +1,23 @@
 //! Activates and stops the site's agent on this node, and persists the agent's journal.
 
 use tierce_coordinator::{Input, Journal};
-use tierce_store::Completion;
+use tierce_store::WriteCompletion;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{AgentConnection, NodeTask, read_clock};
 use crate::agent::NodeToAgent;
 use crate::journal::JournalStoreError;
-use crate::limits::DISK_RETRY_DELAY;
+use crate::limits::DISK_WRITE_RETRY_DELAY;
 
 impl NodeTask {
     pub(super) fn send_to_agent(&mut self, message: NodeToAgent) {
         // An agent that does not drain its channel is disconnected, which makes it restart.
-        if self.agent.as_ref().is_some_and(|agent| agent.sender.try_send(message).is_err()) {
-            self.agent = None;
+        if self
+            .agent_connection
+            .as_ref()
+            .is_some_and(|agent| agent.sender.try_send(message).is_err())
+        {
+            self.agent_connection = None;
         }
     }
 
@@ -31,14 +35,14 @@ impl NodeTask {
     pub(super) fn stop_agent(&mut self, reason: &str) {
         tracing::info!(reason = reason, "deactivating this node's agent");
         self.send_to_agent(NodeToAgent::Terminate(reason.to_owned()));
-        self.agent = None;
+        self.agent_connection = None;
     }
 
     /// Sends the agent the time until which it may stay active. The extension must come from the
     /// ring in the current view, because another ring may have another active agent.
     pub(super) async fn extend_agent_lease(&mut self) {
         self.health.agent_last_active_at = Some(read_clock().monotonic);
-        if let Ok(Some((ring, until))) = self.membership.lend_lease().await
+        if let Ok(Some((ring, until))) = self.membership.lend_quorum_lease().await
             && self.ring_view.as_ref().is_some_and(|view| view.ring == ring)
         {
             self.send_to_agent(NodeToAgent::ActiveUntil(until));
@@ -52,8 +56,8 @@ impl NodeTask {
         sender: mpsc::Sender<NodeToAgent>,
         id_reply: oneshot::Sender<u64>,
     ) {
-        let connection = self.register_request(None);
-        self.agent = Some(AgentConnection { sender, id: connection });
+        let connection = self.allocate_request_id(None);
+        self.agent_connection = Some(AgentConnection { sender, id: connection });
         let _ = id_reply.send(connection);
         if self.shutdown.is_some() {
             // This node is leaving, so the new agent is turned away. Its connection proves that the
@@ -61,7 +65,7 @@ impl NodeTask {
             self.stop_agent("this node leaves the site");
             return self.handle_agent_exited(connection).await;
         }
-        if self.journal_store.is_broken() {
+        if self.journal_store.is_closed_after_failure() {
             return self.stop_agent("the journal cannot be written to this node's disk");
         }
         self.lock_server.reclaim_quorum_lease(&self.membership).await;
@@ -72,25 +76,25 @@ impl NodeTask {
     }
 
     pub(super) async fn handle_agent_exited(&mut self, connection_id: u64) {
-        if self.agent.is_none() {
+        if self.agent_connection.is_none() {
             tracing::info!(connection = connection_id, "this node's agent has exited");
             self.lock_server.reclaim_quorum_lease(&self.membership).await;
             self.node.step(read_clock(), Input::AgentPresence(None));
         }
     }
 
-    pub(super) fn handle_journal_written(&mut self, completion: &Completion) {
-        if let Err(error) = self.journal_store.handle_completion(completion) {
+    pub(super) fn handle_journal_written(&mut self, completion: &WriteCompletion) {
+        if let Err(error) = self.journal_store.record_write_completion(completion) {
             return self.handle_journal_error(&error);
         }
         self.acknowledge_journal_writes();
     }
 
     pub(super) fn acknowledge_journal_writes(&mut self) {
-        while let Some(ack) = self.journal_store.poll_ack() {
+        while let Some(ack) = self.journal_store.pop_durable_ack() {
             self.send_to_agent(NodeToAgent::WriteDurable {
                 write_id: ack.write_id,
-                last_record: ack.last_record,
+                last_record: ack.last_record_number,
             });
         }
     }
@@ -99,7 +103,7 @@ impl NodeTask {
     /// know which writes are durable (R6).
     pub(super) fn handle_journal_error(&mut self, error: &JournalStoreError) {
         self.journal_store.close_after_failure();
-        self.disk_retry_at = read_clock().monotonic + DISK_RETRY_DELAY;
+        self.disk_retry_at = read_clock().monotonic + DISK_WRITE_RETRY_DELAY;
         self.raise_alarm(format!(
             "the journal of the site's agent cannot be saved on this node: {error}"
         ));
@@ -112,13 +116,14 @@ impl NodeTask {
         // No retry happens during a CIB write. Journal writes may be queued behind it, and
         // rewriting the whole journal now would store their records twice.
         if self.cib_writer.is_writing()
-            || !(self.journal_store.is_broken() || self.cib_write_failed)
+            || !(self.journal_store.is_closed_after_failure() || self.cib_write_failed)
             || read_clock().monotonic < self.disk_retry_at
         {
             return;
         }
-        self.disk_retry_at = read_clock().monotonic + DISK_RETRY_DELAY;
-        if self.journal_store.is_broken() && self.journal_store.repair(self.node.journal()).is_ok()
+        self.disk_retry_at = read_clock().monotonic + DISK_WRITE_RETRY_DELAY;
+        if self.journal_store.is_closed_after_failure()
+            && self.journal_store.reopen_and_rewrite(self.node.journal()).is_ok()
         {
             tracing::info!("local copy of the site's journal repaired");
         }

@@ -1,4 +1,5 @@
-//! Publishes this node's boot record, and keeps the fencer's view of the other nodes current.
+//! Provides the attribute that describes this node's current boot, and keeps the fencer's view of
+//! the other nodes current.
 
 use std::time::Instant;
 
@@ -6,19 +7,19 @@ use tierce_fencing::{BootInfo, Device};
 use tierce_ring::View;
 
 use super::NodeTask;
-use crate::findings::{BOOT_ATTR, transient_attributes};
+use crate::findings::{BOOT_INFO_ATTR, transient_attributes};
 
 impl NodeTask {
-    /// Returns the value of this node's `BOOT_ATTR`, or `None` if the boot id is unknown or neither
-    /// SBD nor crash dumps are in use.
+    /// Returns the value of this node's `BOOT_INFO_ATTR`, or `None` if the boot id is unknown or
+    /// neither SBD nor crash dumps are in use.
     pub(super) fn boot_attribute(&self) -> Option<String> {
-        let id_only = BootInfo { id: self.boot.id.clone(), ..BootInfo::default() };
+        let id_only = BootInfo { id: self.local_boot_info.id.clone(), ..BootInfo::default() };
         // With an SBD device, even a bare boot id is published, because it tells the peers that
         // this node does not run SBD.
         let has_sbd_device =
             self.fencer.iter().flat_map(|current| &current.devices).any(Device::is_sbd);
-        ((has_sbd_device || self.boot != id_only) && !id_only.id.is_empty())
-            .then(|| self.boot.to_string())
+        ((has_sbd_device || self.local_boot_info != id_only) && !id_only.id.is_empty())
+            .then(|| self.local_boot_info.to_string())
     }
 
     pub(super) fn update_fencer_members(&self, view: &View) {
@@ -26,7 +27,7 @@ impl NodeTask {
             let is_present = view.members.iter().any(|member| member.node.0 == node.id);
             let stayed = view.transitional_members.iter().any(|id| id.0 == node.id);
             let new_ring = self.ring_view.as_ref().is_none_or(|before| before.ring != view.ring);
-            self.members.update(&node.name, |member| {
+            self.fencer_node_states.update(&node.name, |member| {
                 let lost = view.quorum.quorate && !is_present;
                 member.is_in_ring = is_present;
                 member.lost_since = lost.then(|| member.lost_since.unwrap_or_else(Instant::now));
@@ -38,14 +39,14 @@ impl NodeTask {
         }
     }
 
-    /// Copies each node's `BOOT_ATTR` from the CIB into the state that the fencer reads. The CIB
-    /// drops the attribute when the node leaves, rejoins or is fenced, so an outdated boot is
+    /// Copies each node's `BOOT_INFO_ATTR` from the CIB into the state that the fencer reads. The
+    /// CIB drops the attribute when the node leaves, rejoins or is fenced, so an outdated boot is
     /// forgotten here too.
-    pub(super) fn read_boot_attributes(&self) {
+    pub(super) fn copy_boot_attributes_to_fencer(&self) {
         for node in &self.settings.nodes {
             let published = transient_attributes(self.node.cib(), &node.name);
-            let boot = published.get(BOOT_ATTR).and_then(|text| text.parse().ok());
-            self.members.update(&node.name, |member| member.boot = boot);
+            let boot = published.get(BOOT_INFO_ATTR).and_then(|text| text.parse().ok());
+            self.fencer_node_states.update(&node.name, |member| member.boot = boot);
         }
     }
 }

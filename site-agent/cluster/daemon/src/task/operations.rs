@@ -10,11 +10,11 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use super::{BackgroundTaskOutcome, NodeTask, RecurringOperationKey, read_clock};
-use crate::guard::{ArmError, ArmReceiver, GuardHandle};
+use crate::guard::{ArmError, ArmResultReceiver, GuardHandle};
 use crate::{actions, ticket_resources};
 
 impl NodeTask {
-    pub(super) fn execute_command(&mut self, call: u64, command: NodeCommand) {
+    pub(super) fn execute_coordinator_command(&mut self, call: u64, command: NodeCommand) {
         match command {
             NodeCommand::Operation(operation) => self.start_operation(call, Arc::new(*operation)),
             NodeCommand::CancelRecurring { rsc, task, interval_ms: interval } => {
@@ -28,7 +28,7 @@ impl NodeTask {
                 self.complete_command(call, true);
             }
             NodeCommand::Interrupt { call } => {
-                if let Some(rsc) = self.in_flight.cancel(call) {
+                if let Some(rsc) = self.in_flight_operations.cancel(call) {
                     self.action_executor.executor.cancel_actions(rsc);
                 }
             }
@@ -41,7 +41,7 @@ impl NodeTask {
 
     pub(super) fn complete_command(&mut self, call: u64, ok: bool) {
         self.background_tasks
-            .spawn(async move { BackgroundTaskOutcome::CommandFinished { call, ok } });
+            .spawn(async move { BackgroundTaskOutcome::CommandFinished { call, succeeded: ok } });
     }
 
     fn start_operation(&mut self, call: u64, operation: Arc<Operation>) {
@@ -54,11 +54,11 @@ impl NodeTask {
             "ordered"
         );
         self.stray_search.abort();
-        self.alerts.track_operation(call, &operation);
+        self.alerts.track_pending_operation(call, &operation);
         if record.task == OperationTask::Stop {
-            self.cancel_recurring(&record.rsc);
+            self.cancel_recurring_operations(&record.rsc);
         }
-        let mut slot = self.in_flight.register(call, &record.rsc, record.task);
+        let mut slot = self.in_flight_operations.register(call, &record.rsc, record.task);
         if record.class == "stonith" {
             return self.run_fence_device_operation(call, &operation);
         }
@@ -68,16 +68,16 @@ impl NodeTask {
             interval_ms: record.interval_ms,
         };
         if record.interval_ms > 0 {
-            self.spawn_recurring(key, &operation, record.target_rc);
+            self.spawn_recurring_operation(key, &operation, record.target_rc);
         }
-        self.publish_leases();
+        self.publish_leases_to_kernel();
         let leases = self.node.held_leases().into_iter();
         let leases: Vec<HeldLease> =
             leases.filter(|h| operation.required_tickets.contains(&h.ticket)).collect();
-        self.running_resources.record_scheduled(&operation, !leases.is_empty());
+        self.running_resources.note_scheduled_operation(&operation, !leases.is_empty());
         let deadline = leases.iter().map(|h| h.stop_at).min();
         let (agents, arming) =
-            (self.action_executor.with_tickets(&leases), self.arm_guard(&operation, leases));
+            (self.action_executor.with_held_leases(&leases), self.arm_guard(&operation, leases));
         let runtime_dir = self.settings.runtime_dir();
         self.background_tasks.spawn(async move {
             let not_started =
@@ -88,8 +88,8 @@ impl NodeTask {
             let (was_recorded, mut disarmed) = (!arming.is_empty(), false);
             for arming in arming {
                 let arming = tokio::select! {
-                    () = slot.cancelled() => {
-                        return BackgroundTaskOutcome::CommandFinished { call, ok: false };
+                    () = slot.wait_until_cancelled() => {
+                        return BackgroundTaskOutcome::CommandFinished { call, succeeded: false };
                     }
                     arming = arming => arming,
                 };
@@ -111,8 +111,8 @@ impl NodeTask {
             // A stop that finished in the meantime may have removed the resource's record. The
             // operation must not run then, because the guard would not find the resource. The
             // coordinator will schedule it again.
-            disarmed |=
-                was_recorded && !agents.executor.records().is_under_ticket(&operation.record.rsc);
+            disarmed |= was_recorded
+                && !agents.executor.record_store().is_under_ticket(&operation.record.rsc);
             if has_expired() || disarmed {
                 let reason =
                     "the ticket expired or was released before the operation started".to_owned();
@@ -120,18 +120,21 @@ impl NodeTask {
                     OperationResult { exempt_from_fail_count: true, ..not_started(reason) };
                 return BackgroundTaskOutcome::OperationFinished { call, result };
             }
-            match ticket_resources::run_operation(&runtime_dir, &agents, &operation, || {
-                slot.is_cancelled()
-            })
+            match ticket_resources::run_operation_unless_cancelled(
+                &runtime_dir,
+                &agents,
+                &operation,
+                || slot.is_cancelled(),
+            )
             .await
             {
                 Some(result) => BackgroundTaskOutcome::ResourceAgentRan { call, operation, result },
-                None => BackgroundTaskOutcome::CommandFinished { call, ok: false },
+                None => BackgroundTaskOutcome::CommandFinished { call, succeeded: false },
             }
         });
     }
 
-    fn cancel_recurring(&mut self, rsc: &str) {
+    fn cancel_recurring_operations(&mut self, rsc: &str) {
         let keys: Vec<_> =
             self.recurring_tasks.keys().filter(|key| key.rsc == rsc).cloned().collect();
         for key in keys {
@@ -144,11 +147,11 @@ impl NodeTask {
     pub(super) fn handle_stopped_by_guard(&mut self, mut resources: Vec<String>) {
         // Skip a resource that is recorded under a ticket again, because it has been restarted
         // since the guard stopped it.
-        resources.retain(|rsc| !self.action_executor.executor.records().is_under_ticket(rsc));
+        resources.retain(|rsc| !self.action_executor.executor.record_store().is_under_ticket(rsc));
         let mut changes = Vec::new();
         for rsc in resources {
             self.raise_alarm(format!("the guard has stopped {rsc}: its lease ran out"));
-            self.cancel_recurring(&rsc);
+            self.cancel_recurring_operations(&rsc);
             self.running_resources.remove(&rsc);
             changes.push(StatusChange::DeleteHistory {
                 node: self.settings.node.clone(),
@@ -160,8 +163,13 @@ impl NodeTask {
         self.submit_status_changes(changes);
     }
 
-    /// Records an operation that starts under tickets, and arms the guard before it begins.
-    fn arm_guard(&mut self, operation: &Operation, leases: Vec<HeldLease>) -> Vec<ArmReceiver> {
+    /// Writes the resource's record with its tickets, and asks the guard to enforce each lease. The
+    /// operation must not begin until all returned receivers report success.
+    fn arm_guard(
+        &mut self,
+        operation: &Operation,
+        leases: Vec<HeldLease>,
+    ) -> Vec<ArmResultReceiver> {
         let Some(guard) = &mut self.guard else { return Vec::new() };
         if leases.is_empty() {
             return Vec::new();
@@ -169,8 +177,8 @@ impl NodeTask {
         if let Err(e) = self
             .action_executor
             .executor
-            .records()
-            .assign_tickets(&self.running_resources.pending_record(operation))
+            .record_store()
+            .assign_tickets(&self.running_resources.record_for_unstarted_operation(operation))
         {
             let (sender, receiver) = oneshot::channel();
             let _ = sender.send(Err(ArmError::RecordWriteFailed(e)));
@@ -179,7 +187,7 @@ impl NodeTask {
         leases.into_iter().map(|leases| guard.arm_ticket(leases)).collect()
     }
 
-    pub(super) fn spawn_recurring(
+    pub(super) fn spawn_recurring_operation(
         &mut self,
         key: RecurringOperationKey,
         operation: &Arc<Operation>,
@@ -189,8 +197,8 @@ impl NodeTask {
         let task_key = key.clone();
         let task = self.background_tasks.spawn(async move {
             let result =
-                actions::repeat_until_changed(agents, Arc::clone(&operation), last_rc).await;
-            BackgroundTaskOutcome::MonitorChanged { key: task_key, operation, result }
+                actions::repeat_until_result_changes(agents, Arc::clone(&operation), last_rc).await;
+            BackgroundTaskOutcome::MonitorResultChanged { key: task_key, operation, result }
         });
         if let Some(previous) = self.recurring_tasks.insert(key, task) {
             previous.abort();

@@ -27,24 +27,24 @@ pub(super) enum BackgroundTaskOutcome {
     },
     CommandFinished {
         call: u64,
-        ok: bool,
+        succeeded: bool,
     },
     FencingFinished {
         call: u64,
-        ok: bool,
-        record: FencingView,
+        succeeded: bool,
+        history_entry: FencingView,
     },
-    MonitorChanged {
+    MonitorResultChanged {
         key: RecurringOperationKey,
         operation: Arc<Operation>,
         result: OperationResult,
     },
-    DeviceChecked {
+    FenceDeviceMonitored {
         device: String,
         interval: Duration,
         failure: Option<&'static str>,
     },
-    DevicesTested {
+    FenceDevicesTested {
         results: Vec<FenceTestResult>,
         reply: oneshot::Sender<Vec<FenceTestResult>>,
     },
@@ -59,8 +59,8 @@ pub(super) enum BackgroundTaskOutcome {
     },
     /// The fence devices have had their chance to contradict an operator's confirmation that a node
     /// is down.
-    ConfirmationChecked {
-        record: FencingView,
+    NodeDownConfirmationChecked {
+        history_entry: FencingView,
         verdict: Result<(), NodeError>,
         reply: AckSender,
     },
@@ -89,7 +89,7 @@ impl NodeTask {
             let ActionLogEntry { resource, node, .. } = entry;
             tracing::info!(resource, node, %status, "resource {action} found a new state");
         } else {
-            entry.log_exit_code(result.rc, &result.exit_reason);
+            entry.log_failure_with_exit_code(result.rc, &result.exit_reason);
         }
     }
 
@@ -100,11 +100,11 @@ impl NodeTask {
                 if task == OperationTask::Monitor && result.rc != operation.record.target_rc {
                     self.log_monitor_change(&operation, &result);
                 }
-                let has_tickets = self.running_resources.has_tickets(rsc);
-                self.running_resources.record_result(&operation, result.rc);
+                let has_tickets = self.running_resources.is_guarded_under_ticket(rsc);
+                self.running_resources.note_operation_result(&operation, result.rc);
                 if has_tickets && result.rc == 0 {
                     if matches!(task, OperationTask::Stop | OperationTask::Demote) {
-                        self.action_executor.executor.records().remove(rsc, true);
+                        self.action_executor.executor.record_store().remove(rsc, true);
                     }
                     self.guard.iter_mut().for_each(GuardHandle::disarm_unused_tickets);
                 }
@@ -114,58 +114,66 @@ impl NodeTask {
                 });
             }
             BackgroundTaskOutcome::OperationFinished { call, result } => {
-                self.alerts.finish_operation(call, Some(&result));
-                let ended = self.in_flight.remove(call);
+                self.alerts.alert_on_finished_operation(call, Some(&result));
+                let ended = self.in_flight_operations.remove(call);
                 if let Some((rsc, task)) = &ended {
                     let entry = self.action_log_entry(rsc, task.as_str(), &result);
                     if result.rc == 0 {
                         entry.log_success("scheduled by the coordinator");
                     } else if *task != OperationTask::Monitor {
-                        entry.log_exit_code(result.rc, &result.exit_reason);
+                        entry.log_failure_with_exit_code(result.rc, &result.exit_reason);
                     }
                 }
                 Input::OperationFinished { call, result }
             }
-            BackgroundTaskOutcome::CommandFinished { call, ok } => {
-                self.alerts.finish_operation(call, None);
-                self.in_flight.remove(call);
+            BackgroundTaskOutcome::CommandFinished { call, succeeded: ok } => {
+                self.alerts.alert_on_finished_operation(call, None);
+                self.in_flight_operations.remove(call);
                 Input::CommandFinished { call, succeeded: ok }
             }
-            BackgroundTaskOutcome::FencingFinished { call, ok, record } => {
-                self.fencing_targets.remove(&call);
-                self.fencing_counts.record(ok);
+            BackgroundTaskOutcome::FencingFinished {
+                call,
+                succeeded: ok,
+                history_entry: record,
+            } => {
+                self.nodes_being_fenced.remove(&call);
+                self.fencing_counts.count_fencing(ok);
                 self.submit_status_changes(vec![record.to_status_change(Some(call))]);
                 Input::CommandFinished { call, succeeded: ok }
             }
-            BackgroundTaskOutcome::DeviceChecked { device, interval, failure } => {
-                return self.handle_device_checked(device, interval, failure);
+            BackgroundTaskOutcome::FenceDeviceMonitored { device, interval, failure } => {
+                return self.record_fence_device_health(device, interval, failure);
             }
-            BackgroundTaskOutcome::DevicesTested { results, reply } => {
+            BackgroundTaskOutcome::FenceDevicesTested { results, reply } => {
                 self.record_fence_device_tests(&results);
                 return drop(reply.send(results));
             }
             BackgroundTaskOutcome::StraySearchFinished { probe_results, elapsed: took } => {
-                return self.handle_stray_results(probe_results, took);
+                return self.report_and_reprobe_strays(probe_results, took);
             }
             BackgroundTaskOutcome::AgentExited { .. } => return, // handled by the event loop
-            BackgroundTaskOutcome::ConfirmationChecked { record: confirmation, verdict, reply } => {
+            BackgroundTaskOutcome::NodeDownConfirmationChecked {
+                history_entry: confirmation,
+                verdict,
+                reply,
+            } => {
                 if let Err(error) = verdict {
                     return drop(reply.send(Err(error)));
                 }
-                let request_id = self.register_request(Some(reply));
-                self.cib_writer.durable_requests.insert(request_id);
+                let request_id = self.allocate_request_id(Some(reply));
+                self.cib_writer.requests_awaiting_disk.insert(request_id);
                 let changes = vec![
                     confirmation.to_status_change(None),
                     StatusChange::Fenced { node: confirmation.target },
                 ];
                 Input::UpdateStatus { request_id, changes }
             }
-            BackgroundTaskOutcome::MonitorChanged { key, operation, result } => {
+            BackgroundTaskOutcome::MonitorResultChanged { key, operation, result } => {
                 self.log_monitor_change(&operation, &result);
-                self.running_resources.record_result(&operation, result.rc);
-                self.alerts.report_operation_result(&operation, &result);
+                self.running_resources.note_operation_result(&operation, result.rc);
+                self.alerts.alert_on_operation_result(&operation, &result);
                 // Keep monitoring, because the result may change again.
-                self.spawn_recurring(key, &operation, result.rc);
+                self.spawn_recurring_operation(key, &operation, result.rc);
                 Input::MonitorChanged { operation: Box::new((*operation).clone()), result }
             }
         };

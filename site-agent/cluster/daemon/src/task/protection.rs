@@ -4,7 +4,7 @@
 
 use tierce_cib::patch::apply;
 use tierce_cib::version::Version;
-use tierce_cib::views::teardown::{SERVICE_TIMEOUT, TIMEOUT_ATTRIBUTE_PREFIX};
+use tierce_cib::views::teardown::{DEFAULT_SERVICE_TIMEOUT, TIMEOUT_NODE_ATTRIBUTE_PREFIX};
 use tierce_cib::xml::Document;
 use tierce_containment::Registry;
 use tierce_coordinator::{ChangeError, Consequence};
@@ -14,16 +14,16 @@ use tierce_executor::{Action, ResourceSpec};
 
 use super::NodeTask;
 use crate::findings::{
-    BPF_FAULT_ATTR, ClusterManager, LAST_RESORT_ATTR, PROTECTION_FAULT_ATTR,
-    UNCONTAINED_FAULT_PREFIX,
+    BPF_UNAVAILABLE_ATTR, ClusterManager, LAST_RESORT_ATTR, UNCONTAINED_RESOURCE_ATTR_PREFIX,
+    UNPROTECTED_RESOURCE_ATTR,
 };
-use crate::inventory::{assess_protection, contained_resources, systemd_resources};
+use crate::inventory::{assess_protection, resources_expected_to_be_contained, systemd_resources};
 
 /// Derived from the CIB and the node's settings, and recomputed when either changes.
 #[derive(Default)]
 pub(super) struct ProtectionCache {
     /// The `admin_epoch` and `epoch` of the cached configuration.
-    epochs: Option<(u64, u64)>,
+    cib_epochs: Option<(u64, u64)>,
     assessments: Vec<ProtectionAssessment>,
     contained_resources: Vec<ResourceSpec>,
     systemd_units: Vec<ResourceSpec>,
@@ -36,12 +36,12 @@ impl NodeTask {
 
     /// Lists the resources that would lose their protection, and the warnings that would arise, if
     /// `new` replaced the current configuration.
-    pub(super) fn protection_consequences(&self, new: &Document) -> Vec<Consequence> {
+    pub(super) fn predict_protection_losses(&self, new: &Document) -> Vec<Consequence> {
         let mut consequences = Vec::new();
         for (old, new) in
             self.assess_protection(self.node.cib()).iter().zip(self.assess_protection(new))
         {
-            consequences.extend(new.regression_from(old).map(Consequence::Uncontained));
+            consequences.extend(new.newly_unprotected_finding(old).map(Consequence::Uncontained));
             consequences.extend(
                 new.most_severe_warning().filter(|_| new != *old).map(Consequence::Warning),
             );
@@ -50,8 +50,8 @@ impl NodeTask {
     }
 
     /// Refuses a configuration that leaves an additional resource unprotected, even with `force`.
-    pub(super) fn check_push(&self, new: &Document) -> Result<(), ChangeError> {
-        let mut consequences = self.protection_consequences(new);
+    pub(super) fn refuse_cib_losing_protection(&self, new: &Document) -> Result<(), ChangeError> {
+        let mut consequences = self.predict_protection_losses(new);
         consequences.retain(Consequence::blocks_forced_push);
         if consequences.is_empty() {
             Ok(())
@@ -60,22 +60,30 @@ impl NodeTask {
         }
     }
 
-    /// Runs `check_push` on the CIB that the patchset in `text` would produce. Returns `Ok` if the
-    /// patchset does not apply, because the coordinator rejects it later anyway.
-    pub(super) fn check_patch(&self, text: &str) -> Result<(), ChangeError> {
+    /// Runs `refuse_cib_losing_protection` on the CIB that the patchset in `text` would produce.
+    /// Returns `Ok` if the patchset does not apply, because the coordinator rejects it later
+    /// anyway.
+    pub(super) fn refuse_patch_losing_protection(&self, text: &str) -> Result<(), ChangeError> {
         let new = Document::parse(text).ok().and_then(|patch| apply(self.node.cib(), &patch).ok());
-        new.map_or(Ok(()), |new| self.check_push(&new))
+        new.map_or(Ok(()), |new| self.refuse_cib_losing_protection(&new))
     }
 
-    /// The node attributes that tell the scheduler which units need more than its default timeout.
+    /// Returns the node attributes that tell the scheduler which systemd units need longer than the
+    /// default timeout to start or stop. Values are in milliseconds.
     pub(super) fn unit_timeout_attributes(&self) -> Vec<(String, String)> {
         let attribute = |spec: &ResourceSpec, action: Action| {
             let timeout = self.action_executor.executor.unit_action_timeout(spec, action)?;
-            let name = format!("{TIMEOUT_ATTRIBUTE_PREFIX}{action}-{}", spec.id);
-            (timeout > SERVICE_TIMEOUT).then(|| (name, timeout.as_millis().to_string()))
+            let name = format!("{TIMEOUT_NODE_ATTRIBUTE_PREFIX}{action}-{}", spec.id);
+            (timeout > DEFAULT_SERVICE_TIMEOUT).then(|| (name, timeout.as_millis().to_string()))
         };
         let start_and_stop = |spec| [attribute(spec, Action::Start), attribute(spec, Action::Stop)];
-        self.health.protection.systemd_units.iter().flat_map(start_and_stop).flatten().collect()
+        self.health
+            .protection_cache
+            .systemd_units
+            .iter()
+            .flat_map(start_and_stop)
+            .flatten()
+            .collect()
     }
 
     /// Returns the node attributes through which the active agent learns of this node's uncontained
@@ -85,22 +93,28 @@ impl NodeTask {
         let epochs = Version::from_element(cib.root())
             .ok()
             .map(|version| (version.admin_epoch, version.epoch));
-        if self.health.protection.epochs != epochs && !self.settings.ticket_policies.is_empty() {
-            let (assessments, contained) = (self.assess_protection(cib), contained_resources(cib));
-            self.health.protection = ProtectionCache {
-                epochs,
+        if self.health.protection_cache.cib_epochs != epochs
+            && !self.settings.ticket_policies.is_empty()
+        {
+            let (assessments, contained) =
+                (self.assess_protection(cib), resources_expected_to_be_contained(cib));
+            self.health.protection_cache = ProtectionCache {
+                cib_epochs: epochs,
                 assessments,
                 contained_resources: contained,
                 systemd_units: systemd_resources(cib),
             };
         }
-        let cache = &self.health.protection;
-        let registry = Registry::new(&self.action_executor.executor.settings().owner);
+        let cache = &self.health.protection_cache;
+        let registry = Registry::new(&self.action_executor.executor.settings().process_owner_id);
         // A resource is registered as uncontained if systemd did not respond to the check after its
         // start. The guard goes by that entry, so the resource is reported as uncontained too.
         let is_unverified = |id: &str| {
-            !self.in_flight.has_activation(id)
-                && matches!(registry.load_member(id), Ok(Some(member)) if !member.is_contained)
+            !self.in_flight_operations.is_activating_resource(id)
+                && matches!(
+                    registry.load_enrolled_resource(id),
+                    Ok(Some(member)) if !member.is_contained
+                )
         };
         let escaped = cache.contained_resources.iter().filter_map(|spec| {
             // For a running resource, use its definition from the time of its start rather than the
@@ -117,7 +131,7 @@ impl NodeTask {
                 _ => return None,
             };
             Some((
-                format!("{UNCONTAINED_FAULT_PREFIX}{}", spec.id),
+                format!("{UNCONTAINED_RESOURCE_ATTR_PREFIX}{}", spec.id),
                 serde_json::to_string(&reason).ok()?,
             ))
         });
@@ -127,12 +141,12 @@ impl NodeTask {
         let bpf = tierce_containment::lacks_bpf().then(|| "refused".to_owned());
         let has_guard = self.guard.is_some()
             && !self.settings.ticket_policies.is_empty()
-            && !self.has_unknown_resources();
+            && !self.may_have_unguarded_resources();
         let last_resort = has_guard.then(|| self.settings.guard.last_resort.to_string());
         let others = [
             (LAST_RESORT_ATTR, last_resort),
-            (PROTECTION_FAULT_ATTR, missing),
-            (BPF_FAULT_ATTR, bpf),
+            (UNPROTECTED_RESOURCE_ATTR, missing),
+            (BPF_UNAVAILABLE_ATTR, bpf),
         ]
         .into_iter();
         escaped.chain(others.filter_map(|(name, value)| Some((name.to_owned(), value?)))).collect()

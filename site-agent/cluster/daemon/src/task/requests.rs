@@ -27,7 +27,7 @@ impl NodeTask {
                     .is_ok_and(|version| Some(version.to_string()) == known_version);
                 let _ = reply.send((!is_unchanged).then(|| cib.clone()));
             }
-            NodeCommand::GetState(reply) => drop(reply.send(self.state())),
+            NodeCommand::GetState(reply) => drop(reply.send(self.node_state())),
             NodeCommand::GetMetricsData(reply) => {
                 let repairs = self.reconciler.repair_counts();
                 let _ = reply.send((self.node.cib().clone(), self.fencing_counts, repairs));
@@ -35,7 +35,7 @@ impl NodeTask {
             NodeCommand::PatchCib(text, reply) => self.patch_cib(text, reply),
             NodeCommand::CompareCib(new, reply) => {
                 let mut consequences = self.node.predict_consequences(&new, read_clock().wall);
-                consequences.extend(self.protection_consequences(&new));
+                consequences.extend(self.predict_protection_losses(&new));
                 let _ = reply.send(consequences);
             }
             NodeCommand::PushCib(new, force, reply) => self.push_cib(new, force, reply),
@@ -76,12 +76,12 @@ impl NodeTask {
                 });
             }
             NodeCommand::AgentMessage(id, message) => {
-                if self.agent.as_ref().is_some_and(|agent| agent.id == id) {
+                if self.agent_connection.as_ref().is_some_and(|agent| agent.id == id) {
                     let input = match message {
                         AgentToNode::WriteJournal { write_id: id, write } => {
                             Input::WriteJournal { write_id: id, write }
                         }
-                        AgentToNode::JournalConfirmed => Input::JournalComplete,
+                        AgentToNode::JournalConfirmed => Input::JournalConfirmedComplete,
                     };
                     self.node.step(read_clock(), input);
                 }
@@ -89,25 +89,25 @@ impl NodeTask {
             NodeCommand::AgentDisconnected(id) => {
                 // If a newer agent has connected, this one is known to have exited, so there is
                 // nothing to wait for.
-                if self.agent.as_ref().is_some_and(|agent| agent.id != id) {
+                if self.agent_connection.as_ref().is_some_and(|agent| agent.id != id) {
                     return;
                 }
-                self.agent = None;
+                self.agent_connection = None;
                 let (socket, lease_bound) =
-                    (self.settings.control_socket.clone(), self.agent_lease_bound);
+                    (self.settings.control_socket.clone(), self.max_agent_lease);
                 self.background_tasks.spawn(async move {
                     agent::wait_for_agent_exit(&socket, lease_bound).await;
                     BackgroundTaskOutcome::AgentExited { connection_id: id }
                 });
             }
             NodeCommand::FenceNode(node, reply) => {
-                if let Err(error) = self.check_fenceable(&node) {
+                if let Err(error) = self.require_fenceable(&node) {
                     return drop(reply.send(Err(error)));
                 }
                 // The scheduler never fences a node that is already down, so power-cycle it
                 // directly.
                 if crate::findings::is_confirmed_down(self.node.cib(), &node) {
-                    return self.switch_power(&node, FenceAction::Reboot, reply);
+                    return self.power_on_or_reboot_down_node(&node, FenceAction::Reboot, reply);
                 }
                 self.submit_request(reply, |id| Input::RequestFencing { request_id: id, node });
             }
@@ -115,51 +115,52 @@ impl NodeTask {
                 if test {
                     self.alerts.send_test_event();
                 }
-                let _ = reply.send(self.alerts.hook_views());
+                let _ = reply.send(self.alerts.alert_agent_views());
             }
             NodeCommand::GetFencings(reply) => {
                 let _ = reply.send(FencingView::read_history(self.node.cib()));
             }
             NodeCommand::ConfirmNodeDown(message, reply) => self.confirm_node_down(message, reply),
             NodeCommand::DiscardJournal(reply) => {
-                let id = self.register_request(Some(reply));
-                self.cib_writer.durable_requests.insert(id);
+                let id = self.allocate_request_id(Some(reply));
+                self.cib_writer.requests_awaiting_disk.insert(id);
                 self.node.step(read_clock(), Input::DiscardJournal { request_id: id });
             }
             NodeCommand::Leave(reply) => self.start_shutdown(reply),
             NodeCommand::PowerOnNode(node, reply) => {
-                self.switch_power(&node, FenceAction::On, reply);
+                self.power_on_or_reboot_down_node(&node, FenceAction::On, reply);
             }
             NodeCommand::TestFenceDevices(reply) => self.start_fence_device_tests(reply),
             NodeCommand::ReportStopped(resources) => self.handle_stopped_by_guard(resources),
         }
     }
 
-    /// Builds the input with a new request id. The node's response goes to `reply`.
+    /// Calls `input` with a new request id and feeds the result to `self.node`, whose response goes
+    /// to `reply`.
     fn submit_request(&mut self, reply: AckSender, input: impl FnOnce(u64) -> Input) {
-        let request_id = self.register_request(Some(reply));
+        let request_id = self.allocate_request_id(Some(reply));
         self.node.step(read_clock(), input(request_id));
     }
 
     fn patch_cib(&mut self, text: String, reply: AckSender) {
-        if let Err(refusal) = self.check_patch(&text) {
+        if let Err(refusal) = self.refuse_patch_losing_protection(&text) {
             return drop(reply.send(Err(refusal.into())));
         }
-        let request_id = self.register_request(Some(reply));
-        self.cib_writer.durable_requests.insert(request_id);
+        let request_id = self.allocate_request_id(Some(reply));
+        self.cib_writer.requests_awaiting_disk.insert(request_id);
         self.node.step(read_clock(), Input::Patch { request_id, patchset: text });
     }
 
     fn push_cib(&mut self, new: Box<Document>, force: bool, reply: AckSender) {
-        if let Err(refusal) = self.check_push(&new) {
+        if let Err(refusal) = self.refuse_cib_losing_protection(&new) {
             return drop(reply.send(Err(refusal.into())));
         }
-        let request_id = self.register_request(Some(reply));
-        self.cib_writer.durable_requests.insert(request_id);
+        let request_id = self.allocate_request_id(Some(reply));
+        self.cib_writer.requests_awaiting_disk.insert(request_id);
         self.node.step(read_clock(), Input::Push { request_id, cib: new, force });
     }
 
-    pub(super) fn state(&self) -> NodeState {
+    pub(super) fn node_state(&self) -> NodeState {
         let name = |id: u32| {
             let node = self.settings.nodes.iter().find(|node| node.id == id);
             node.map_or_else(|| id.to_string(), |node| node.name.clone())
@@ -178,8 +179,8 @@ impl NodeTask {
             ring: view.map(|view| view.ring.to_string()),
             members: view
                 .map_or_else(Vec::new, |v| v.members.iter().map(|m| name(m.node.0)).collect()),
-            settled: (role == Role::Coordinator).then(|| self.node.is_settled()),
-            alarms: self.alarms.clone(),
+            settled: (role == Role::Coordinator).then(|| self.node.is_idle_coordinator()),
+            alarms: self.recent_alarms.clone(),
             active_agent_node: self.node.active_agent_node().map(str::to_owned),
             withheld_fencings: self
                 .node

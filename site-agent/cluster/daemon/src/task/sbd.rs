@@ -9,7 +9,7 @@ use tierce_ring::QuorumReason;
 use tierce_scheduler::history::StatusChange;
 
 use super::{ConfiguredFencer, NodeTask};
-use crate::findings::{RESET_REQUEST_ATTR, transient_attributes};
+use crate::findings::{SELF_RESET_REQUEST_ATTR, transient_attributes};
 
 impl NodeTask {
     /// Sends this node's quorum state to the guard, several times a second on a node with SBD. The
@@ -26,7 +26,9 @@ impl NodeTask {
         let quorate = view.and_then(|status| status.ring.view).map(|view| exclusive(&view));
         let local_attributes = transient_attributes(self.node.cib(), &self.settings.node);
         let report = match quorate {
-            _ if local_attributes.get(RESET_REQUEST_ATTR) == Some(&self.boot.id.as_str()) => {
+            _ if local_attributes.get(SELF_RESET_REQUEST_ATTR)
+                == Some(&self.local_boot_info.id.as_str()) =>
+            {
                 Some(SbdRingReport::ResetRequested)
             }
             Some(true) => Some(SbdRingReport::Quorate(queried_at)),
@@ -39,7 +41,7 @@ impl NodeTask {
             if let Some(report) = report {
                 guard.report_ring_state(report);
             }
-            self.boot.watchdog = guard.sbd_watchdog();
+            self.local_boot_info.watchdog = guard.sbd_watchdog();
         }
     }
 
@@ -49,20 +51,20 @@ impl NodeTask {
         let Some(ConfiguredFencer { fencer, devices, .. }) = &self.fencer else {
             return Vec::new();
         };
-        let member = self.members.get(node);
+        let member = self.fencer_node_states.get(node);
         let level_obstacle = |level: &Vec<(String, String)>| {
             let mut level_devices =
                 devices.iter().filter(|d| level.iter().any(|(name, _)| name == d.name()));
             level_devices
                 .find_map(|device| Some((device.name(), SbdObstacle::detect(device, &member)?)))
         };
-        fencer.plan(node).levels.iter().map(level_obstacle).collect()
+        fencer.fencing_plan_for(node).levels.iter().map(level_obstacle).collect()
     }
 
     /// Returns the most severe SBD fault that this node can observe.
     pub(super) fn sbd_fault(&self) -> Option<Finding> {
         let names = self.settings.nodes.iter().map(|node| node.name.as_str());
-        let members = names.filter(|node| self.members.get(node).is_in_ring);
+        let members = names.filter(|node| self.fencer_node_states.get(node).is_in_ring);
         let first_obstacle = |node: &str| self.sbd_obstacles(node).into_iter().flatten().next();
         if let Some((device, obstacle)) = members.clone().find_map(first_obstacle) {
             let nodes: Vec<_> =
@@ -74,8 +76,9 @@ impl NodeTask {
             ));
         }
         let devices = &self.fencer.as_ref()?.devices;
-        let misses =
-            |node: &&str| devices.iter().any(|d| has_unverified_disk(d, &self.members.get(node)));
+        let misses = |node: &&str| {
+            devices.iter().any(|d| has_unverified_disk(d, &self.fencer_node_states.get(node)))
+        };
         let nodes = members.filter(misses).collect::<Vec<_>>().join(", ");
         (!nodes.is_empty()).then(|| {
             Finding::site_fault(
@@ -89,12 +92,12 @@ impl NodeTask {
     /// itself.
     pub(super) fn publish_reset_requests(&mut self) {
         let reset_request = |node: &crate::settings::NodeEntry| {
-            let boot = self.members.get(&node.name).boot_to_reset?;
+            let boot = self.fencer_node_states.get(&node.name).boot_to_reset?;
             let is_published = transient_attributes(self.node.cib(), &node.name)
-                .get(RESET_REQUEST_ATTR)
+                .get(SELF_RESET_REQUEST_ATTR)
                 == Some(&boot.as_str());
-            let (node, name) = (node.name.clone(), RESET_REQUEST_ATTR.to_owned());
-            let is_fenced = self.fencing_targets.values().any(|fenced| *fenced == node);
+            let (node, name) = (node.name.clone(), SELF_RESET_REQUEST_ATTR.to_owned());
+            let is_fenced = self.nodes_being_fenced.values().any(|fenced| *fenced == node);
             (is_fenced && !is_published).then_some(StatusChange::TransientAttribute {
                 node,
                 name,

@@ -10,7 +10,7 @@ use tierce_scheduler::history::StatusChange;
 use tokio::sync::oneshot;
 
 use super::{NodeTask, read_clock};
-use crate::limits::{FINAL_RENEWAL_TIMEOUT, HANDOVER_TIMEOUT};
+use crate::limits::{AGENT_HANDOVER_TIMEOUT, RENEWAL_BEFORE_LEAVE_TIMEOUT};
 use crate::view::FencingView;
 
 pub(super) struct ShutdownState {
@@ -24,14 +24,17 @@ pub(super) struct ShutdownState {
 
 impl NodeTask {
     pub(super) fn start_shutdown(&mut self, notify: oneshot::Sender<()>) {
-        if let Some(fencing) = FencingView::latest_in_effect(self.node.cib(), &self.settings.node) {
+        if let Some(fencing) =
+            FencingView::latest_unless_node_rejoined(self.node.cib(), &self.settings.node)
+        {
             self.submit_status_changes(vec![fencing.into_rejoin_marker()]);
         }
         let now = read_clock().monotonic;
         // A service manager stops the agent first, so the hand-over may already be in progress.
         let needs_handover = self.node.is_local_agent_active()
-            || self.health.agent_last_active_at.is_some_and(|at| now < at + HANDOVER_TIMEOUT);
-        let handover_deadline = Some(if needs_handover { now + HANDOVER_TIMEOUT } else { now });
+            || self.health.agent_last_active_at.is_some_and(|at| now < at + AGENT_HANDOVER_TIMEOUT);
+        let handover_deadline =
+            Some(if needs_handover { now + AGENT_HANDOVER_TIMEOUT } else { now });
         self.shutdown = Some(ShutdownState {
             _notify_on_drop: notify,
             handover_deadline,
@@ -49,7 +52,7 @@ impl NodeTask {
         let just_renewed = leases.is_empty() || leases != shutdown.leases_before_handover;
         let should_stop_agent = just_renewed
             || !self.node.is_local_agent_active()
-            || now.monotonic + HANDOVER_TIMEOUT >= deadline + FINAL_RENEWAL_TIMEOUT;
+            || now.monotonic + AGENT_HANDOVER_TIMEOUT >= deadline + RENEWAL_BEFORE_LEAVE_TIMEOUT;
         let other_agent_active =
             self.node.active_agent_node().is_some_and(|node| node != self.settings.node);
         let renewed = other_agent_active
@@ -67,7 +70,7 @@ impl NodeTask {
                 value,
             }]);
         }
-        if should_stop_agent && self.agent.is_some() {
+        if should_stop_agent && self.agent_connection.is_some() {
             self.stop_agent("this node leaves the site");
         }
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_cib::xml::Document;
-use tierce_coordinator::{Node, StoredState};
-use tierce_fencing::{BootInfo, Members};
+use tierce_coordinator::{Node, NodeStartupState};
+use tierce_fencing::{BootInfo, NodeRingStates};
 use tierce_guard_client::{GuardMode, KernelLeases};
 use tierce_transport::Membership;
 use tokio::sync::mpsc;
@@ -24,7 +24,7 @@ use crate::error::NodeRuntimeError;
 use crate::guard::GuardHandle;
 use crate::handle::NodeHandle;
 use crate::journal::JournalStore;
-use crate::limits::{MAX_PENDING_REQUESTS, MAX_PENDING_WRITES};
+use crate::limits::{MAX_PENDING_CONTROL_REQUESTS, MAX_PENDING_JOURNAL_WRITES};
 use crate::locks::{self, LockServerHandle};
 use crate::settings::NodeSettings;
 use crate::store::CibStore;
@@ -45,77 +45,84 @@ impl NodeHandle {
             None => empty_cib(),
         };
         let agents = ActionExecutor::new(settings)?;
-        let kernel = KernelLeases::new(&agents.executor.settings().owner);
+        let kernel = KernelLeases::new(&agents.executor.settings().process_owner_id);
         let mut guard = match &settings.guard {
             config if config.last_resort == GuardMode::Off => None,
             config => Some(
                 GuardHandle::new(config.clone(), settings, agents.executor.settings().clone())
-                    .map_err(NodeRuntimeError::Guard)?,
+                    .map_err(NodeRuntimeError::GuardSetup)?,
             ),
         };
         if let Some(guard) = &mut guard {
-            guard.wait_for_sbd(&settings.guard).await.map_err(NodeRuntimeError::Guard)?;
+            guard.wait_for_sbd(&settings.guard).await.map_err(NodeRuntimeError::GuardSetup)?;
         }
         let watchdog = guard.as_ref().and_then(GuardHandle::sbd_watchdog);
-        let (journal_tx, journal_rx) = mpsc::channel(MAX_PENDING_WRITES);
+        let (journal_tx, journal_rx) = mpsc::channel(MAX_PENDING_JOURNAL_WRITES);
         let (journal_store, journal) =
             JournalStore::open(&settings.state_dir, &settings.node, journal_tx)
-                .map_err(NodeRuntimeError::Journal)?;
+                .map_err(NodeRuntimeError::JournalUnreadable)?;
         let config = settings.membership_settings()?;
-        agent::wait_for_agent_exit(&settings.control_socket, config.ring.timing.vote_binding())
-            .await;
-        locks::wait_for_previous_leases(settings).await;
-        let agent_lease_bound = config.ring.timing.vote_binding();
+        agent::wait_for_agent_exit(
+            &settings.control_socket,
+            config.ring.timing.vote_binding_duration(),
+        )
+        .await;
+        locks::wait_for_previous_quorum_leases(settings).await;
+        let agent_lease_bound = config.ring.timing.vote_binding_duration();
         let (nodes, votes) = (settings.node_list(), config.ring.vote_rules.clone());
-        let stored = StoredState { cib: doc, journal, nodes, vote_rules: votes };
+        let stored = NodeStartupState { cib: doc, journal, nodes, vote_rules: votes };
         let node = Node::new(settings.node_id()?, &settings.node, stored);
-        let membership = Arc::new(Membership::start(config, node.encode_card())?);
+        let membership = Arc::new(Membership::start(config, node.encode_announcement())?);
         let events = membership.subscribe().await?;
         let lock_server =
             LockServerHandle::start(settings, settings.node_id()?, Arc::clone(&membership)).await;
-        let (request_tx, request_rx) = mpsc::channel(MAX_PENDING_REQUESTS);
+        let (request_tx, request_rx) = mpsc::channel(MAX_PENDING_CONTROL_REQUESTS);
         let task = NodeTask {
             alerts: AlertDispatcher::new(&settings.node, settings.node_id()?.0, node.cib()),
             node,
             journal_store,
-            agent: None,
+            agent_connection: None,
             guard,
             kernel_leases: kernel,
             arbitrator: ArbitratorClient::new(settings.arbitrator.clone()),
             settings: settings.clone(),
-            agent_lease_bound,
+            max_agent_lease: agent_lease_bound,
             membership,
-            lock_server: lock_server.map_err(NodeRuntimeError::LockSocket)?,
+            lock_server: lock_server.map_err(NodeRuntimeError::LockSocketBind)?,
             cib_writer: CibWriter::new(store),
             reconciler: tierce_reconciler::Reconciler::new(&agents.executor),
             reconciler_units_stale: true,
-            running_resources: RunningResources::from_records(&agents.executor.records()),
+            running_resources: RunningResources::from_records(&agents.executor.record_store()),
             action_executor: agents,
             fencer: None,
             fence_devices_stale: true,
             started_fence_devices: BTreeSet::new(),
             background_tasks: JoinSet::new(),
             recurring_tasks: BTreeMap::new(),
-            in_flight: InFlightOperations::default(),
+            in_flight_operations: InFlightOperations::default(),
             stray_search: StrayResourceSearch::default(),
-            submission_tags: BTreeMap::new(),
+            node_tags_by_transport_tag: BTreeMap::new(),
             pending_requests: BTreeMap::new(),
             last_request_id: 0,
             ring_view: None,
-            alarms: Vec::new(),
+            recent_alarms: Vec::new(),
             fencing_counts: FencingCounts::default(),
             cib_write_failed: false,
             disk_retry_at: Duration::ZERO,
             shutdown: None,
             health: HealthState::default(),
             crash_dumps: CrashDumpState::default(),
-            fencing_targets: BTreeMap::new(),
-            boot: BootInfo { id: tierce_sys::boot_id().unwrap_or_default(), kdump: None, watchdog },
-            members: Members::default(),
+            nodes_being_fenced: BTreeMap::new(),
+            local_boot_info: BootInfo {
+                id: tierce_sys::boot_id().unwrap_or_default(),
+                kdump: None,
+                watchdog,
+            },
+            fencer_node_states: NodeRingStates::default(),
             sbd_watchers: tierce_fencing::sbd::DiskWatchers::default(),
         };
         tokio::spawn(task.run(events, request_rx, journal_rx));
-        Ok(Self { commands: request_tx })
+        Ok(Self { command_tx: request_tx })
     }
 }
 

@@ -17,7 +17,7 @@ use tokio::task::{AbortHandle, spawn_blocking};
 
 use super::{BackgroundTaskOutcome, NodeTask, read_clock};
 use crate::actions;
-use crate::limits::STRAY_SCAN_INTERVAL;
+use crate::limits::STRAY_RESOURCE_SCAN_INTERVAL;
 
 /// The OCF codes of a probe that finds its resource: running, promoted, or one of these degraded.
 const RUNNING_EXIT_CODES: [i32; 4] = [0, 8, 190, 191];
@@ -27,9 +27,9 @@ const OCF_NOT_RUNNING: i32 = 7;
 pub(super) struct StrayResourceSearch {
     task: Option<AbortHandle>,
     next_run_at: Duration,
-    /// Strays that have not been seen stopped since their alarm. A resource agent that always
-    /// returns "running" is thus reported only once.
-    reported: BTreeSet<String>,
+    /// The manually started resources that have raised an alarm and have not been seen stopped
+    /// since. A resource agent that always returns "running" is thus reported only once.
+    reported_strays: BTreeSet<String>,
 }
 
 impl StrayResourceSearch {
@@ -58,12 +58,13 @@ impl NodeTask {
         }
         // This shorter delay applies only if the search is aborted, because a finished search
         // sets `next_run_at` again.
-        self.stray_search.next_run_at = now.monotonic + STRAY_SCAN_INTERVAL / 5;
+        self.stray_search.next_run_at = now.monotonic + STRAY_RESOURCE_SCAN_INTERVAL / 5;
         let (doc, node) = (self.node.cib().clone(), self.settings.node.clone());
         let (agents, known) = (self.action_executor.clone(), self.running_resources.resource_ids());
         self.stray_search.task = Some(self.background_tasks.spawn(async move {
             let (started_at, mut probe_results) = (Instant::now(), Vec::new());
-            let probes = spawn_blocking(move || plan_probes(doc, &node, now.wall)).await;
+            let probes =
+                spawn_blocking(move || plan_ticket_resource_probes(doc, &node, now.wall)).await;
             for probe in probes.ok().flatten().unwrap_or_default() {
                 if !known.contains(&probe.record.rsc) {
                     probe_results.push((actions::run_operation(&agents, &probe).await.rc, probe));
@@ -76,7 +77,7 @@ impl NodeTask {
         }));
     }
 
-    pub(super) fn handle_stray_results(
+    pub(super) fn report_and_reprobe_strays(
         &mut self,
         probe_results: Vec<(i32, Operation)>,
         elapsed: Duration,
@@ -84,17 +85,17 @@ impl NodeTask {
         // Pausing for nine times the search's duration keeps a node with many resources from
         // spending more than a tenth of its time on searches.
         self.stray_search.next_run_at =
-            read_clock().monotonic + STRAY_SCAN_INTERVAL.max(elapsed * 9);
+            read_clock().monotonic + STRAY_RESOURCE_SCAN_INTERVAL.max(elapsed * 9);
         self.stray_search.task = None;
         let (known, mut changes) = (self.running_resources.resource_ids(), Vec::new());
         for (rc, Operation { record, .. }) in probe_results {
             let rsc = record.rsc;
             if rc == OCF_NOT_RUNNING {
-                self.stray_search.reported.remove(&rsc);
+                self.stray_search.reported_strays.remove(&rsc);
             } else if RUNNING_EXIT_CODES.contains(&rc)
                 && !known.contains(&rsc)
-                && !self.in_flight.has_non_monitor_operation(&rsc)
-                && self.stray_search.reported.insert(rsc.clone())
+                && !self.in_flight_operations.has_non_monitor_operation(&rsc)
+                && self.stray_search.reported_strays.insert(rsc.clone())
             {
                 self.raise_alarm(format!(
                     "{rsc} runs on this node, and the cluster has not started it"
@@ -114,11 +115,15 @@ impl NodeTask {
 
 /// Returns a probe on `node` for each resource that needs a ticket. To obtain them, it runs the
 /// scheduler on a CIB without the node's operation history.
-fn plan_probes(mut doc: Document, node: &str, now: Moment) -> Option<Vec<Operation>> {
+fn plan_ticket_resource_probes(
+    mut doc: Document,
+    node: &str,
+    now: Moment,
+) -> Option<Vec<Operation>> {
     let state = doc.root().child("status")?.children().find(|s| s.attr("uname") == Some(node))?;
     doc.remove(state.child("lrm")?.node_id());
     let prepared = PreparedCluster::from_cib(&mut doc, now).ok()?;
-    let (jobs, needs) = (prepared.plan().ok()?.jobs(), prepared.into_ticket_requirements());
+    let (jobs, needs) = (prepared.plan().ok()?.jobs(), prepared.into_configured_resources());
     let probes = jobs.into_iter().filter_map(|job| {
         let JobKind::Operation(operation) = job.kind else { return None };
         let record = &operation.record;

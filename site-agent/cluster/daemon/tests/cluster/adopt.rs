@@ -1,5 +1,5 @@
-//! Tests that the guard tracks configuration changes, and that a scheduled drill runs once per
-//! site.
+//! Tests that the guard follows changes to ticket constraints, that manually started resources are
+//! stopped, and that a scheduled drill runs once per site.
 
 use std::process::Command;
 use std::time::Duration;
@@ -9,11 +9,14 @@ use tierce_cluster::control::call_node;
 use tierce_cluster::request::{PushCib, UpdateStatus};
 use tierce_rig::Programs;
 use tierce_rig::cluster::BmcCluster;
-use tierce_rig::sites::{ClusterStack, MultiNodeRig, NODES_PER_SITE, site_machines};
+use tierce_rig::sites::{ClusterStack, MultiNodeRig, NODES_PER_SITE, site_machine_indices};
 
 use super::harness::has_prerequisites;
 use super::operator_commands::{fetch_cib, run_tierce};
-use super::sites::{configure_and_grant, default_rig_options, start_serving_with, wait_until};
+use super::sites::{
+    configure_service_and_grant_ticket, default_rig_options, start_sites_with_extra_resources,
+    wait_until,
+};
 
 fn signal_program(sites: &MultiNodeRig, n: usize, program: &str, signal: Signal) {
     for (pid, name) in sites.bmc(n).lock_machine().processes() {
@@ -37,12 +40,16 @@ fn frozen_node_guard_stops_only_resources_with_ticket_constraint() {
     };
     let resources = [dummy("tied", true), dummy("untied", true), dummy("found", false)].concat();
     let constraints = r#"<rsc_ticket id="u" rsc="untied" ticket="web" loss-policy="stop"/>"#;
-    let (sites, _) =
-        start_serving_with(&default_rig_options(0, ClusterStack::Tierce), &resources, constraints);
+    let (sites, _) = start_sites_with_extra_resources(
+        &default_rig_options(0, ClusterStack::Tierce),
+        &resources,
+        constraints,
+    );
     let cli = |args: &str| run_tierce(&sites, 0, args).unwrap();
-    let file = |n: usize, path: &str| sites.bmc(n).lock_machine().host_path(path).unwrap();
+    let file =
+        |n: usize, path: &str| sites.bmc(n).lock_machine().path_seen_from_host(path).unwrap();
     let state_file = |n, id: &str| file(n, &format!("/run/resource-agents/Dummy-{id}.state"));
-    let running_on = |id: &str| site_machines(0).find(|n| state_file(*n, id).exists());
+    let running_on = |id: &str| site_machine_indices(0).find(|n| state_file(*n, id).exists());
     let is_recorded = |n, id| {
         let path = format!("/run/resource-agents/tierce-records/{}/{id}", BmcCluster::node_name(n));
         std::fs::read_to_string(file(n, &path)).is_ok_and(|text| text.contains(r#"["web"]"#))
@@ -73,11 +80,14 @@ fn frozen_node_guard_stops_only_resources_with_ticket_constraint() {
     });
     assert_eq!(std::fs::read_to_string(state_file(tied, "tied")).unwrap(), "first life");
 
-    for n in site_machines(0) {
+    for n in site_machine_indices(0) {
         signal_program(&sites, n, "tierce-site", Signal::SIGSTOP);
     }
     wait_until(&sites, "the other site serves", || {
-        sites.machines_running_witness("web").into_iter().find(|n| site_machines(1).contains(n))
+        sites
+            .machines_running_witness("web")
+            .into_iter()
+            .find(|n| site_machine_indices(1).contains(n))
     });
     assert_eq!(["tied", "found", "untied"].map(running_on), [None, None, Some(untied)]);
 }
@@ -87,15 +97,18 @@ fn scheduled_drill_runs_once_per_site_across_handover() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let (sites, _) = start_serving_with(&default_rig_options(0, ClusterStack::Tierce), "", "");
+    let (sites, _) =
+        start_sites_with_extra_resources(&default_rig_options(0, ClusterStack::Tierce), "", "");
     let dir = tempfile::tempdir().unwrap();
     let write_drill = |name| {
         std::fs::write(dir.path().join(name), "level = 'plan'\n[schedule]\nevery = '7d'\n")
             .unwrap();
     };
     let timer_runs_drill = |n: usize| {
-        let file = |path| sites.bmc(n).lock_machine().host_path(path).unwrap();
-        let mut command = Command::new(Programs::locate_checked().unwrap().path("tierce").unwrap());
+        let file = |path| sites.bmc(n).lock_machine().path_seen_from_host(path).unwrap();
+        let mut command = Command::new(
+            Programs::locate_with_required_binaries().unwrap().path("tierce").unwrap(),
+        );
         command.args(["--yes", "drill", "run-due", "--dir"]).arg(dir.path());
         command.arg("--kept").arg(dir.path().join(n.to_string()));
         command.env("TIERCE_SITE_SOCKET", file("/run/tierce/site.sock"));
@@ -129,7 +142,7 @@ fn kill_last_resort_terminates_daemon_on_frozen_node() {
                   start) ln -sf /bin/sleep /run/daemon\n\
                   env -i setsid /run/daemon 1h </dev/null >/dev/null 2>&1 & touch /run/on;;\n\
                   stop) exec sleep 1000;;\nstatus) test -e /run/on || exit 3;;\nesac";
-    for n in site_machines(0).chain(site_machines(1)) {
+    for n in site_machine_indices(0).chain(site_machine_indices(1)) {
         let line = format!(
             "mount -t tmpfs none /etc/init.d && echo '{script}' >/etc/init.d/d && chmod +x \
              /etc/init.d/d"
@@ -137,17 +150,20 @@ fn kill_last_resort_terminates_daemon_on_frozen_node() {
         sites.run_shell(n, &line).unwrap();
     }
     let constraint = r#"<rsc_ticket id="d-web" rsc="d" ticket="web" loss-policy="stop"/>"#;
-    let (sites, _) =
-        configure_and_grant(sites, r#"<primitive id="d" class="lsb" type="d"/>"#, constraint);
+    let (sites, _) = configure_service_and_grant_ticket(
+        sites,
+        r#"<primitive id="d" class="lsb" type="d"/>"#,
+        constraint,
+    );
     let runs = |n: &usize| {
         sites.bmc(*n).lock_machine().processes().iter().any(|(_, name)| name == "daemon")
     };
-    let host = wait_until(&sites, "the daemon runs", || site_machines(0).find(runs));
+    let host = wait_until(&sites, "the daemon runs", || site_machine_indices(0).find(runs));
     std::thread::sleep(Duration::from_secs(2));
-    for n in site_machines(0) {
+    for n in site_machine_indices(0) {
         signal_program(&sites, n, "tierce-site", Signal::SIGSTOP);
     }
-    wait_until(&sites, "the other site runs it", || site_machines(1).find(runs));
+    wait_until(&sites, "the other site runs it", || site_machine_indices(1).find(runs));
     assert!(!runs(&host), "it runs at both sites");
 }
 
@@ -158,14 +174,21 @@ fn manually_started_resource_is_stopped_at_holder_and_standby() {
     }
     let resource = r#"<primitive id="d" class="ocf" provider="heartbeat" type="Dummy"/>"#;
     let constraint = r#"<rsc_ticket id="d-web" rsc="d" ticket="web" loss-policy="stop"/>"#;
-    let (sites, _) =
-        start_serving_with(&default_rig_options(0, ClusterStack::Tierce), resource, constraint);
+    let (sites, _) = start_sites_with_extra_resources(
+        &default_rig_options(0, ClusterStack::Tierce),
+        resource,
+        constraint,
+    );
     let state_file = |n: usize| {
-        sites.bmc(n).lock_machine().host_path("/run/resource-agents/Dummy-d.state").unwrap()
+        sites
+            .bmc(n)
+            .lock_machine()
+            .path_seen_from_host("/run/resource-agents/Dummy-d.state")
+            .unwrap()
     };
     let hosts = || {
-        site_machines(0)
-            .chain(site_machines(1))
+        site_machine_indices(0)
+            .chain(site_machine_indices(1))
             .filter(|n| state_file(*n).exists())
             .collect::<Vec<_>>()
     };
@@ -173,7 +196,7 @@ fn manually_started_resource_is_stopped_at_holder_and_standby() {
     wait_until(&sites, "the standby has probed it", || {
         fetch_cib(&sites, 1).to_xml().contains("d_last_0").then_some(())
     });
-    for n in [(first + 1) % NODES_PER_SITE, site_machines(1).start] {
+    for n in [(first + 1) % NODES_PER_SITE, site_machine_indices(1).start] {
         std::fs::write(state_file(n), "").unwrap();
     }
     wait_until(&sites, "one copy is left", || {

@@ -10,7 +10,7 @@ use tierce_cluster::findings::{self, ClusterManager};
 use tierce_cluster::settings::NodeSettings;
 use tierce_rig::cluster::{BmcCluster, node_settings};
 use tierce_rig::poll_until;
-use tierce_rig::sites::{self, MultiNodeOptions, MultiNodeRig, site_machines};
+use tierce_rig::sites::{self, MultiNodeOptions, MultiNodeRig, site_machine_indices};
 use tierce_tests::wait::wait_for;
 
 use super::harness::{NODE_COUNT, TestCluster, WAIT_TIMEOUT, has_prerequisites};
@@ -77,7 +77,9 @@ fn alert_agents_run_as_hacluster_and_hung_agent_blocks_no_other() {
             poll_until(WAIT_TIMEOUT, || (read(name).matches(text).count() >= times).then_some(()));
         assert!(found.is_some(), "no {text} in {}\n{}", read(name), cluster.diagnostics());
     };
-    let file = |n: usize, path| cluster.machines.nodes[n].lock_machine().host_path(path).unwrap();
+    let file = |n: usize, path| {
+        cluster.machines.nodes[n].lock_machine().path_seen_from_host(path).unwrap()
+    };
 
     wait_for_text("file", "Resource operation 'monitor (1000)' for 'd'", 1);
     let hacluster = nix::unistd::User::from_name("hacluster").unwrap().unwrap();
@@ -102,7 +104,7 @@ fn alert_agents_run_as_hacluster_and_hung_agent_blocks_no_other() {
     wait_for_text("mail", "CRM_alert_rc=-201", 2);
     cluster.edit_cib(0, |doc| {
         let user = doc.root().descendants().find(|e| e.id() == Some("power-2-username")).unwrap();
-        doc.set_attr(user.node_id(), "value", tierce_rig::bmc::CREDENTIALS.0);
+        doc.set_attr(user.node_id(), "value", tierce_rig::bmc::IPMI_CREDENTIALS.0);
     });
     wait_for_text("file", &format!("has fenced {victim}"), 2);
     wait_for_text("mail", "CRM_alert_rc=0", 2);
@@ -142,12 +144,12 @@ fn new_active_agent_alerts_on_fencing_of_previous_active_node() {
     let sites = MultiNodeRig::start(&plan).unwrap();
     sites.configure_cib(0, "", "").unwrap();
     let (first, _) = wait_until(&sites, "an agent acts", || sites.find_active_agent(0));
-    let log = sites.machine_path(first, "alerts");
+    let log = sites.machine_file_path(first, "alerts");
     let alert = format!(
         "\n[[alert]]\nname = 'log'\non = ['fencing']\n\
          program = ['/bin/sh', '-c', 'echo $TIERCE_ALERT_TEXT >>{log}']\n",
     );
-    for file in site_machines(0).map(|n| sites.machine_path(n, "agent.toml")) {
+    for file in site_machine_indices(0).map(|n| sites.machine_file_path(n, "agent.toml")) {
         fs::write(&file, fs::read_to_string(&file).unwrap() + &alert).unwrap();
     }
     sites.bmc(first).lock_machine().power_off();

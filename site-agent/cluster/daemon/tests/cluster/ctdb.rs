@@ -8,8 +8,8 @@ use nix::sys::signal::Signal::SIGSTOP;
 use tierce_cib::xml::Document;
 use tierce_cluster::findings::{self, ClusterManager};
 use tierce_rig::samba::{
-    AddressPinger, CTDB_CLONE_XML, CtdbSetup, HEALTHY_TIMEOUT, NODES_PER_SITE, REQUIRED_PROGRAMS,
-    SambaCluster, SignalTarget, SmbClient, public_address,
+    AddressPinger, BECOME_HEALTHY_TIMEOUT, CTDB_CLONE_XML, CtdbSetup, NODES_PER_SITE,
+    REQUIRED_PROGRAMS, SambaCluster, SignalTarget, SmbClient, public_address,
 };
 use tierce_rig::{Programs, has_root_and_programs, poll_until};
 
@@ -20,7 +20,7 @@ const BLOCK_CTDB_PORT_SCRIPT: &str =
     add rule ip cut in tcp dport 4379 drop; add rule ip cut in tcp sport 4379 drop'";
 
 /// Lists ctdbd and smbd processes, excluding zombies.
-fn live_daemon_pids(samba: &SambaCluster, n: usize) -> Vec<i32> {
+fn live_samba_pids(samba: &SambaCluster, n: usize) -> Vec<i32> {
     let processes = samba.bmc(n).lock_machine().processes().into_iter();
     let processes = processes.filter(|(_, name)| name == "ctdbd" || name.starts_with("smbd"));
     let is_alive = |pid: &i32| std::fs::read_link(format!("/proc/{pid}/exe")).is_ok();
@@ -30,11 +30,16 @@ fn live_daemon_pids(samba: &SambaCluster, n: usize) -> Vec<i32> {
 /// Injects `fault`, and checks that the victim's public address and its lock on the file `name`
 /// move to another node. The address must never be on two nodes, and an SMB session on another node
 /// must survive.
-fn assert_takeover(samba: &SambaCluster, victim: usize, name: &str, fault: impl FnOnce()) {
+fn assert_address_and_lock_fail_over(
+    samba: &SambaCluster,
+    victim: usize,
+    name: &str,
+    fault: impl FnOnce(),
+) {
     let mut pinger = AddressPinger::new(samba.file_servers(), NODES_PER_SITE).unwrap();
     let session = |n| {
         let a = samba
-            .wait_for("an address", || pinger.find_holders().iter().position(|who| *who == [n]));
+            .wait_for("an address", || pinger.find_responders().iter().position(|who| *who == [n]));
         let a = a.unwrap();
         let connect = || SmbClient::connect(public_address(a), Duration::from_mins(1))?.log_in();
         (a, samba.file_servers().client_namespace().run_inside(connect).unwrap().unwrap())
@@ -43,25 +48,25 @@ fn assert_takeover(samba: &SambaCluster, victim: usize, name: &str, fault: impl 
         (session(victim), session((victim + 1) % NODES_PER_SITE));
     first.open_exclusive(name).unwrap();
     assert!(second.open_exclusive(name).is_err());
-    let before = live_daemon_pids(samba, victim);
+    let before = live_samba_pids(samba, victim);
     assert!(before.len() > 2);
 
     fault();
     let mut rounds = 0;
-    let moved = poll_until(HEALTHY_TIMEOUT, || {
+    let moved = poll_until(BECOME_HEALTHY_TIMEOUT, || {
         assert!(
             !pinger.detect_duplicate_address(),
             "{name}: {:?}{}",
-            pinger.last_holders(),
+            pinger.last_responders(),
             samba.log_tails()
         );
-        rounds += usize::from(pinger.last_holders()[address].iter().any(|n| *n != victim));
+        rounds += usize::from(pinger.last_responders()[address].iter().any(|n| *n != victim));
         (rounds > 5).then_some(())
     });
     assert!(moved.is_some(), "{name}{}", samba.log_tails());
     samba.wait_for("the file is free", || second.open_exclusive(name).ok()).unwrap();
     let ended =
-        || live_daemon_pids(samba, victim).iter().all(|pid| !before.contains(pid)).then_some(());
+        || live_samba_pids(samba, victim).iter().all(|pid| !before.contains(pid)).then_some(());
     samba.wait_for("the old daemons end", ended).unwrap();
 }
 
@@ -78,7 +83,7 @@ fn with_ticket_held<T>(samba: &SambaCluster, clone: &str, test: impl FnOnce() ->
                 let _ = samba.run_shell(0, hold);
             }
         });
-        samba.push_resources(clone).unwrap();
+        samba.add_cib_resources(clone).unwrap();
         let add_constraint = format!(
             "{hold} && cibadmin -Q |
             sed 's|<constraints/>|<constraints>{TICKET_CONSTRAINT_XML}</constraints>|' >tied.xml &&
@@ -138,7 +143,7 @@ fn running_but_unhealthy_samba_is_reported() {
     });
 
     // A CTDB that is started manually, without the ticket, must be stopped.
-    let stopped = || live_daemon_pids(samba, 1).is_empty().then_some(());
+    let stopped = || live_samba_pids(samba, 1).is_empty().then_some(());
     samba.wait_for("Samba has ended", stopped).unwrap();
     samba.run_shell(1, "ctdbd >/dev/null 2>&1").unwrap();
     assert!(stopped().is_none());
@@ -153,12 +158,12 @@ fn hung_partitioned_or_ticketless_node_stops_serving() {
     let samba = &SambaCluster::boot(CtdbSetup::Tierce, Some(2_000)).unwrap();
     let frozen = with_ticket_held(samba, CTDB_CLONE_XML, || {
         let leader = samba.wait_until_healthy().unwrap();
-        assert_takeover(samba, leader, "hung", || {
-            samba.signal(leader, SignalTarget::Ctdbd, SIGSTOP);
+        assert_address_and_lock_fail_over(samba, leader, "hung", || {
+            samba.signal_processes(leader, SignalTarget::Ctdbd, SIGSTOP);
         });
 
         let follower = (samba.wait_until_healthy().unwrap() + 1) % NODES_PER_SITE;
-        assert_takeover(samba, follower, "cut", || {
+        assert_address_and_lock_fail_over(samba, follower, "cut", || {
             drop(samba.run_shell(follower, BLOCK_CTDB_PORT_SCRIPT).unwrap());
         });
         samba.run_shell(follower, "nft delete table ip cut").unwrap();
@@ -172,8 +177,8 @@ fn hung_partitioned_or_ticketless_node_stops_serving() {
             .wait_for("the gate has the new addresses", || samba.run_shell(0, covered).ok())
             .unwrap();
         samba.bmc(frozen).set_hung(true).unwrap();
-        assert_takeover(samba, frozen, "frozen", || {
-            samba.signal(frozen, SignalTarget::All, SIGSTOP);
+        assert_address_and_lock_fail_over(samba, frozen, "frozen", || {
+            samba.signal_processes(frozen, SignalTarget::All, SIGSTOP);
         });
         frozen
     });
@@ -181,7 +186,7 @@ fn hung_partitioned_or_ticketless_node_stops_serving() {
         let stopped = || {
             let addresses = samba.run_shell(n, "ip -o address").ok()?;
             let has = |a| addresses.contains(&format!(" {}/", public_address(a)));
-            (live_daemon_pids(samba, n).is_empty()
+            (live_samba_pids(samba, n).is_empty()
                 && !(0..NODES_PER_SITE).any(has)
                 && !addresses.contains("99/24"))
             .then_some(())
@@ -189,8 +194,11 @@ fn hung_partitioned_or_ticketless_node_stops_serving() {
         samba.wait_for("Samba ends with the ticket", stopped).unwrap();
     }
     assert_eq!(
-        AddressPinger::new(samba.file_servers(), NODES_PER_SITE).unwrap().find_holders().concat(),
+        AddressPinger::new(samba.file_servers(), NODES_PER_SITE)
+            .unwrap()
+            .find_responders()
+            .concat(),
         [0; 0]
     );
-    assert!((0..NODES_PER_SITE).all(|n| samba.bmc(n).power_off_count() == 0));
+    assert!((0..NODES_PER_SITE).all(|n| samba.bmc(n).ipmi_power_off_count() == 0));
 }

@@ -9,7 +9,7 @@ use tierce_rig::{Disk, Programs, unshare_mounts};
 use tierce_tests::wait::Wait;
 
 use super::harness::{NODE_COUNT, TestCluster, WAIT_TIMEOUT, add_nvpair_set, has_prerequisites};
-use super::service::{add_service_under_ticket, service_nodes, wait_for_service};
+use super::service::{add_service_under_ticket, nodes_running_service, wait_for_service};
 
 #[test]
 fn stop_ticket_keeps_node_helper_commands_working() {
@@ -20,7 +20,9 @@ fn stop_ticket_keeps_node_helper_commands_working() {
     cluster.wait_for_all_nodes();
     let name = || cluster.run_pacemaker_command(0, "crm_node", &["-n"]);
     let before = name().unwrap();
-    let mut stop = Command::new(Programs::locate_checked().unwrap().path("tierce-agent").unwrap());
+    let mut stop = Command::new(
+        Programs::locate_with_required_binaries().unwrap().path("tierce-agent").unwrap(),
+    );
     stop.args(["stop-ticket", "--ticket", "web", "--node"])
         .arg(cluster.shared_path("n1/node.toml"));
     cluster.machines.nodes[0].lock_machine().run(stop).unwrap();
@@ -28,7 +30,7 @@ fn stop_ticket_keeps_node_helper_commands_working() {
 }
 
 #[test]
-fn unreadable_record_is_rewritten_or_reported_and_fails_stop() {
+fn unreadable_resource_record_fails_stop_and_is_reported_or_rewritten() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
@@ -39,8 +41,9 @@ fn unreadable_record_is_rewritten_or_reported_and_fails_stop() {
     let (node, _) = wait_for_service(&cluster, |_| true);
     let path = |name: &str| cluster.shared_path(&format!("n{}/{name}", node + 1));
     let confirms_stop = || {
-        let mut stop =
-            Command::new(Programs::locate_checked().unwrap().path("tierce-agent").unwrap());
+        let mut stop = Command::new(
+            Programs::locate_with_required_binaries().unwrap().path("tierce-agent").unwrap(),
+        );
         stop.args(["stop-ticket", "--ticket", "other", "--node"]).arg(path("node.toml"));
         cluster.machines.nodes[node].lock_machine().run(stop).is_ok()
     };
@@ -54,7 +57,8 @@ fn unreadable_record_is_rewritten_or_reported_and_fails_stop() {
         Wait::new("the report", WAIT_TIMEOUT).until(|| (is_reported()? == expected).then_some(()));
     };
 
-    let record_dir = cluster.machines.nodes[node].lock_machine().host_path(&directory).unwrap();
+    let record_dir =
+        cluster.machines.nodes[node].lock_machine().path_seen_from_host(&directory).unwrap();
     let unknown = record_dir.join("unknown");
     std::fs::write(&unknown, "{").unwrap();
     assert!(!confirms_stop(), "the record may belong to any ticket");
@@ -68,11 +72,11 @@ fn unreadable_record_is_rewritten_or_reported_and_fails_stop() {
     Wait::new("the rewritten record", WAIT_TIMEOUT)
         .until(|| std::fs::read(&known).ok().filter(|record| *record == intact));
     assert!(confirms_stop());
-    assert_eq!(service_nodes(&cluster), [node]);
+    assert_eq!(nodes_running_service(&cluster), [node]);
 }
 
 #[test]
-fn node_and_stop_ticket_stop_resource_while_disk_hangs() {
+fn node_and_guard_command_both_stop_resource_while_disk_hangs() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy", "/sbin/mkfs.ext4"]) {
         return;
     }
@@ -102,7 +106,7 @@ fn node_and_stop_ticket_stop_resource_while_disk_hangs() {
         add_nvpair_set(doc, options, ("cluster_property_set", "more"), &[("batch-limit", "9")]);
     });
     cluster.call_node_cli(other, &["ticket", "t", "release"]).expect("the node stops the resource");
-    assert!(service_nodes(&cluster).is_empty());
+    assert!(nodes_running_service(&cluster).is_empty());
 
     cluster.call_node_cli(other, &["ticket", "t", "hold", "8", "300000"]).unwrap();
     wait_for_service(&cluster, |host| host == node);
@@ -113,11 +117,13 @@ fn node_and_stop_ticket_stop_resource_while_disk_hangs() {
         .unwrap();
     cluster.machines.nodes[node].set_hung(true).unwrap();
     kill(pid, Signal::SIGSTOP).unwrap();
-    let mut stop = Command::new(Programs::locate_checked().unwrap().path("tierce-agent").unwrap());
+    let mut stop = Command::new(
+        Programs::locate_with_required_binaries().unwrap().path("tierce-agent").unwrap(),
+    );
     stop.args(["stop-ticket", "--ticket", "t", "--node", "/run/tierce/site.d/node.toml"]);
     let mut stop = machine().start_process("stop", stop, &cluster.shared_path("stop.log")).unwrap();
     let status = tierce_tests::wait::poll_until(WAIT_TIMEOUT, || stop.exit_status());
     disk.thaw();
     assert!(status.is_some_and(|status| status.success()), "{status:?}");
-    assert!(service_nodes(&cluster).is_empty());
+    assert!(nodes_running_service(&cluster).is_empty());
 }

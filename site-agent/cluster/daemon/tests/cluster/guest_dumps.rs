@@ -11,13 +11,13 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tierce_cib::canonical::disk_digest;
+use tierce_cib::canonical::on_disk_digest;
 use tierce_cib::xml::Document;
 use tierce_cluster::settings::NodeSettings;
 use tierce_guard_client::GuardMode;
 use tierce_rig::cluster::node_settings;
 use tierce_rig::guest::{
-    Guest, GuestBuilder, HANG_KERNEL_COMMAND, Image, KERNEL_ARGUMENTS, Kernel, Lan,
+    Guest, GuestBuilder, GuestImage, GuestLan, HANG_KERNEL_COMMAND, KERNEL_ARGUMENTS, Kernel,
 };
 use tierce_rig::{LineFollower, MonoTime, Programs, poll_until};
 
@@ -25,7 +25,7 @@ const NODE_BINARY: &str = env!("CARGO_BIN_EXE_tierce-site-node");
 const KEXEC: &str = "/sbin/kexec";
 const MAKEDUMPFILE: &str = "/usr/bin/makedumpfile";
 const FENCE_KDUMP: &str = "/usr/sbin/fence_kdump";
-const GUEST_TIMEOUT: Duration = Duration::from_mins(4);
+const GUEST_WAIT_TIMEOUT: Duration = Duration::from_mins(4);
 /// The fencing must wait this long for the first crash announcement, because the crash kernel boots
 /// slowly under emulation.
 const LONG_GRACE_SETTING: &str = "grace-ms = 200000";
@@ -60,7 +60,7 @@ fn has_prerequisites() -> bool {
         && tierce_rig::has_root_and_programs(&[KEXEC, MAKEDUMPFILE, FENCE_KDUMP])
 }
 
-fn dump_program() -> PathBuf {
+fn tierce_dump_path() -> PathBuf {
     Programs::locate().unwrap().path("tierce-dump").unwrap()
 }
 
@@ -78,28 +78,31 @@ impl Drop for KillOnDrop {
 struct GuestSite {
     _host_nodes: Vec<KillOnDrop>,
     guest_count: u8,
-    lan: Lan,
+    lan: GuestLan,
     dir: TempDir,
 }
 
 impl GuestSite {
     fn new(guests: u8) -> Self {
-        let (lan, dir) = (Lan::new().unwrap(), tierce_rig::create_temp_dir("dumps").unwrap());
+        let (lan, dir) = (GuestLan::new().unwrap(), tierce_rig::create_temp_dir("dumps").unwrap());
         let site = Self { _host_nodes: Vec::new(), guest_count: guests, lan, dir };
-        tierce_rig::sites::write_secret_key(&site.path("key"), [7; 32]).unwrap();
-        fs::write(site.path("fence_guest"), FENCE_AGENT_SCRIPT).unwrap();
-        fs::set_permissions(site.path("fence_guest"), fs::Permissions::from_mode(0o755)).unwrap();
-        let log = fs::File::options().append(true).create(true).open(site.path("log")).unwrap();
+        tierce_rig::sites::write_secret_key(&site.temp_path("key"), [7; 32]).unwrap();
+        fs::write(site.temp_path("fence_guest"), FENCE_AGENT_SCRIPT).unwrap();
+        fs::set_permissions(site.temp_path("fence_guest"), fs::Permissions::from_mode(0o755))
+            .unwrap();
+        let log =
+            fs::File::options().append(true).create(true).open(site.temp_path("log")).unwrap();
         let start = |n: u8| {
-            let (file, state_dir) = (site.path(&format!("n{n}.toml")), site.path(&format!("n{n}")));
-            site.settings(n, site.dir.path()).write(&file).unwrap();
+            let (file, state_dir) =
+                (site.temp_path(&format!("n{n}.toml")), site.temp_path(&format!("n{n}")));
+            site.settings_of_node(n, site.dir.path()).write(&file).unwrap();
             fs::create_dir(&state_dir).unwrap();
             fs::write(state_dir.join("cib.xml"), INITIAL_CIB).unwrap();
-            let digest = disk_digest(Document::parse(INITIAL_CIB).unwrap().root());
+            let digest = on_disk_digest(Document::parse(INITIAL_CIB).unwrap().root());
             fs::write(state_dir.join("cib.xml.sig"), digest).unwrap();
             let mut node = Command::new(NODE_BINARY);
             node.arg("run").arg(file).stderr(log.try_clone().unwrap());
-            // `wait_for_verdict` reads the verdict from a debug line.
+            // `wait_for_fencing_verdict` reads the verdict from a debug line.
             node.env("TIERCE_LOG", "info,tierce_cluster::task::fencing=debug");
             node.env("TIERCE_LOG_FORMAT", "json");
             site.lan.namespace().enter_on_spawn(&mut node).unwrap();
@@ -109,16 +112,19 @@ impl GuestSite {
         Self { _host_nodes: hosts, ..site }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    fn temp_path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn settings(&self, n: u8, dir: &Path) -> NodeSettings {
+    fn settings_of_node(&self, n: u8, dir: &Path) -> NodeSettings {
         let (name, nodes) = (format!("n{n}"), usize::from(2 * self.guest_count + 1));
         let mut file = node_settings((n - 1).into(), 0..nodes, &dir.join(&name), &dir.join("key"));
         for (node, id) in file.nodes.iter_mut().zip(1..) {
-            let ip =
-                if id <= self.guest_count { Lan::guest_address(id) } else { Lan::HOST_ADDRESS };
+            let ip = if id <= self.guest_count {
+                GuestLan::guest_address(id)
+            } else {
+                GuestLan::HOST_ADDRESS
+            };
             node.name = format!("n{id}");
             node.addresses = vec![format!("{ip}:54{id}1").parse().unwrap()];
         }
@@ -133,14 +139,15 @@ impl GuestSite {
     }
 
     /// Places the node's settings, key and fence agent in the guest's `/site`.
-    fn guest_builder(&self, n: u8, image: Image, dump: &str) -> GuestBuilder {
+    fn guest_builder(&self, n: u8, image: GuestImage, dump: &str) -> GuestBuilder {
         let dump = Some(toml::from_str(&format!("drain-ms = 1000\n{dump}")).unwrap());
         let settings =
-            toml::to_string(&NodeSettings { dump, ..self.settings(n, Path::new("/site")) })
+            toml::to_string(&NodeSettings { dump, ..self.settings_of_node(n, Path::new("/site")) })
                 .unwrap();
-        let image =
-            image.file("/site/node.toml", settings).file("/site/fence_guest", FENCE_AGENT_SCRIPT);
-        let image = image.file("/site/key", fs::read(self.path("key")).unwrap());
+        let image = image
+            .with_file("/site/node.toml", settings)
+            .with_file("/site/fence_guest", FENCE_AGENT_SCRIPT);
+        let image = image.with_file("/site/key", fs::read(self.temp_path("key")).unwrap());
         GuestBuilder::new(&format!("n{n}"), image)
             .network(&self.lan, n)
             .kernel_arg("unknown_nmi_panic")
@@ -154,27 +161,30 @@ impl GuestSite {
             echo NETWORK; ifconfig eth0 {} netmask 255.255.255.0
             makedumpfile -F -d 31 /proc/vmcore >/dev/null && sleep 5 && echo COMPLETE
             tierce-dump done; sleep 1000",
-            Lan::guest_address(n)
+            GuestLan::guest_address(n)
         );
-        let image = Image::new().program(dump_program()).program(MAKEDUMPFILE);
+        let image = GuestImage::new().with_program(tierce_dump_path()).with_program(MAKEDUMPFILE);
         image
-            .module("virtio_pci")
-            .module("virtio_net")
-            .write_initramfs(&script, &self.path("img"))
+            .with_kernel_module("virtio_pci")
+            .with_kernel_module("virtio_net")
+            .write_initramfs(&script, &self.temp_path("img"))
             .unwrap();
         let loader = format!(
             "#!/bin/sh\nkexec -p -u; kexec -p -i /vmlinuz --initrd=/dump.img \
              --append='{KERNEL_ARGUMENTS} nr_cpus=1 reset_devices nokaslr'"
         );
-        let image = (Image::new().program(NODE_BINARY).program(dump_program()).program(KEXEC))
-            .file("/vmlinuz", fs::read(Kernel::fetch().unwrap().bzimage_path()).unwrap())
-            .file("/dump.img", fs::read(self.path("img")).unwrap())
-            .file("/usr/local/bin/kdump-config", loader);
+        let image = (GuestImage::new()
+            .with_program(NODE_BINARY)
+            .with_program(tierce_dump_path())
+            .with_program(KEXEC))
+        .with_file("/vmlinuz", fs::read(Kernel::fetch().unwrap().bzimage_path()).unwrap())
+        .with_file("/dump.img", fs::read(self.temp_path("img")).unwrap())
+        .with_file("/usr/local/bin/kdump-config", loader);
         let plan =
             self.guest_builder(n, image, dump).memory_mib(512).kernel_arg("crashkernel=160M");
         let guest = plan.boot().unwrap();
         guest.run("chmod 600 /site/key; kdump-config load").unwrap();
-        guest.spawn("tierce-site-node run /site/node.toml").unwrap();
+        guest.spawn_in_background("tierce-site-node run /site/node.toml").unwrap();
         self.wait_for_crash_key(n, &guest, "");
         guest
     }
@@ -185,7 +195,10 @@ impl GuestSite {
         let poll = || {
             std::thread::sleep(Duration::from_millis(500));
             let mut query = Command::new(NODE_BINARY);
-            query.arg("ask").arg(self.path(&format!("n{}.toml", self.guest_count + 1))).arg("cib");
+            query
+                .arg("ask")
+                .arg(self.temp_path(&format!("n{}.toml", self.guest_count + 1)))
+                .arg("cib");
             let cib = Document::parse(String::from_utf8(query.output().ok()?.stdout).ok()?).ok()?;
             let published = tierce_cluster::findings::transient_attributes(&cib, &format!("n{n}"));
             assert!(
@@ -195,14 +208,14 @@ impl GuestSite {
             );
             published.get("tierce-boot").map(ToString::to_string).filter(|boot| boot != old)
         };
-        let boot = poll_until(GUEST_TIMEOUT, poll)
+        let boot = poll_until(GUEST_WAIT_TIMEOUT, poll)
             .unwrap_or_else(|| panic!("no key: {}", self.diagnostics(guest)));
         std::thread::sleep(Duration::from_secs(2)); // Lets the other nodes start listening.
         boot
     }
 
     fn host_log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap()
+        fs::read_to_string(self.temp_path("log")).unwrap()
     }
 
     fn diagnostics(&self, guest: &Guest) -> String {
@@ -212,24 +225,25 @@ impl GuestSite {
     }
 
     /// Returns the time at which the fencing verdict appeared, and its log line.
-    fn wait_for_verdict(&self, n: u8, guest: &Guest) -> (MonoTime, String) {
+    fn wait_for_fencing_verdict(&self, n: u8, guest: &Guest) -> (MonoTime, String) {
         let (mut log, node) =
-            (LineFollower::from_start(self.path("log")), format!(r#""node":"n{n}""#));
+            (LineFollower::from_start(self.temp_path("log")), format!(r#""node":"n{n}""#));
         let is_verdict = |line: &String| line.contains(r#""verdict""#) && line.contains(&node);
-        let line = poll_until(GUEST_TIMEOUT, || log.read_new_lines().into_iter().find(is_verdict));
+        let line =
+            poll_until(GUEST_WAIT_TIMEOUT, || log.read_new_lines().into_iter().find(is_verdict));
         (MonoTime::now(), line.unwrap_or_else(|| panic!("no verdict: {}", self.diagnostics(guest))))
     }
 
     /// Returns the time at which the fence agent's marker file appeared.
     fn wait_for_fence_action(&self, n: u8, action: &str, guest: &Guest) -> MonoTime {
-        let file = self.path(&format!("n{n}.{action}"));
-        let observed_at = poll_until(GUEST_TIMEOUT, || file.exists().then(MonoTime::now));
+        let file = self.temp_path(&format!("n{n}.{action}"));
+        let observed_at = poll_until(GUEST_WAIT_TIMEOUT, || file.exists().then(MonoTime::now));
         observed_at.unwrap_or_else(|| panic!("no {action}: {}", self.diagnostics(guest)))
     }
 
     /// Checks that the crash is proved, and that the power stays on until the dump is complete.
     fn assert_crash_proved_and_dumped(&self, n: u8, guest: &Guest) {
-        let (proved, line) = self.wait_for_verdict(n, guest);
+        let (proved, line) = self.wait_for_fencing_verdict(n, guest);
         assert!(line.contains("Crashed"), "{}", self.diagnostics(guest));
         let off = self.wait_for_fence_action(n, "off", guest);
         let complete = guest.wait_for_console_line("COMPLETE", Duration::ZERO).unwrap().0;
@@ -263,24 +277,24 @@ fn crashed_node_is_proved_dead_and_stays_powered_until_dump_ends() {
     );
 
     let mut peer = Command::new(FENCE_KDUMP);
-    peer.args(["-o", "off", "-t", "200", "-n", &Lan::guest_address(1).to_string()])
+    peer.args(["-o", "off", "-t", "200", "-n", &GuestLan::guest_address(1).to_string()])
         .stdout(Stdio::null());
     site.lan.namespace().enter_on_spawn(&mut peer).unwrap();
     let mut peer = KillOnDrop(peer.spawn().unwrap());
-    guest.run_detached(CRASH_COMMAND).unwrap();
+    guest.run_without_waiting(CRASH_COMMAND).unwrap();
     site.assert_crash_proved_and_dumped(1, &guest);
     assert!(peer.0.wait().unwrap().success(), "fence_kdump must also receive the announcement");
 }
 
 /// Returns the range of repetitions of a test: 10, or the number in `TIERCE_ROUNDS`.
-fn test_rounds() -> std::ops::Range<u32> {
+fn test_repetitions() -> std::ops::Range<u32> {
     0..std::env::var("TIERCE_ROUNDS").map_or(10, |rounds| rounds.parse().unwrap())
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn simultaneous_crashes_are_both_proved() {
-    for _ in test_rounds().step_by(2).filter(|_| has_prerequisites()) {
+    for _ in test_repetitions().step_by(2).filter(|_| has_prerequisites()) {
         let site = GuestSite::new(2);
         let guests = [1, 2].map(|n| (n, site.boot_guest(n, LONG_GRACE_SETTING)));
         for (_, guest) in &guests {
@@ -297,10 +311,10 @@ fn simultaneous_crashes_are_both_proved() {
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn hard_locked_node_dumps_after_nmi() {
-    for _ in test_rounds().filter(|_| has_prerequisites()) {
+    for _ in test_repetitions().filter(|_| has_prerequisites()) {
         let site = GuestSite::new(1);
         let guest = site.boot_guest(1, "nmi = true\ngrace-ms = 60000");
-        guest.run_detached(HANG_KERNEL_COMMAND).unwrap();
+        guest.run_without_waiting(HANG_KERNEL_COMMAND).unwrap();
         site.wait_for_fence_action(1, "diag", &guest);
         guest.inject_nmi().unwrap();
         site.assert_crash_proved_and_dumped(1, &guest);
@@ -315,10 +329,10 @@ fn powered_off_node_is_fenced_without_grace_period() {
     }
     let site = GuestSite::new(1);
     let guest = site.boot_guest(1, LONG_GRACE_SETTING);
-    fs::write(site.path("n1.off"), "").unwrap();
+    fs::write(site.temp_path("n1.off"), "").unwrap();
     guest.power_off().unwrap();
     let cut = MonoTime::now();
-    let (proved, line) = site.wait_for_verdict(1, &guest);
+    let (proved, line) = site.wait_for_fencing_verdict(1, &guest);
     println!("{line}");
     assert!(line.contains("PowerOff") && proved.duration_since(cut) < Duration::from_mins(1));
 }
@@ -332,12 +346,16 @@ fn debians_kdump_tools_announce_the_crash_and_save_the_dump() {
         return;
     }
     let site = GuestSite::new(1);
-    let disk = site.path("disk");
+    let disk = site.temp_path("disk");
     let mut build_root =
         Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/deploy/kdump-root.sh"));
-    build_root.arg(&disk).arg(Kernel::fetch().unwrap().dir()).arg(NODE_BINARY).arg(dump_program());
+    build_root
+        .arg(&disk)
+        .arg(Kernel::fetch().unwrap().dir())
+        .arg(NODE_BINARY)
+        .arg(tierce_dump_path());
     assert!(build_root.status().unwrap().success());
-    let image = Image::new().module("crc32c_generic").module("ext4");
+    let image = GuestImage::new().with_kernel_module("crc32c_generic").with_kernel_module("ext4");
     let plan = site.guest_builder(1, image, LONG_GRACE_SETTING).disk(&disk).memory_mib(768);
     let plan = plan.kernel_arg("crashkernel=256M root=/dev/vda net.ifnames=0 fsck.mode=skip");
     let guest = plan.boot().unwrap();
@@ -347,17 +365,17 @@ fn debians_kdump_tools_announce_the_crash_and_save_the_dump() {
         .run("chmod 600 /site/key; cp -a /site /mnt; chroot /mnt /sbin/kdump-config load")
         .unwrap();
     let node = "chroot /mnt /usr/bin/tierce-site-node run /site/node.toml";
-    guest.spawn(&format!("PATH=/usr/sbin:/usr/bin:/bin {node}")).unwrap();
+    guest.spawn_in_background(&format!("PATH=/usr/sbin:/usr/bin:/bin {node}")).unwrap();
     site.wait_for_crash_key(1, &guest, "");
     guest.run("sync").unwrap();
-    let crashed = guest.run_detached(CRASH_COMMAND).unwrap();
-    let (proved, line) = site.wait_for_verdict(1, &guest);
+    let crashed = guest.run_without_waiting(CRASH_COMMAND).unwrap();
+    let (proved, line) = site.wait_for_fencing_verdict(1, &guest);
     assert!(line.contains("Crashed"), "{}", site.diagnostics(&guest));
     let end = guest
-        .wait_for_exit(GUEST_TIMEOUT)
+        .wait_for_exit(GUEST_WAIT_TIMEOUT)
         .unwrap_or_else(|| panic!("no reboot: {}", site.diagnostics(&guest)));
     guest.wait_for_console_line("saved vmcore", Duration::ZERO).unwrap();
-    assert!(!site.path("n1.off").exists());
+    assert!(!site.temp_path("n1.off").exists());
     println!(
         "proof {:.1?}, reboot {:.1?} after the crash",
         proved.duration_since(crashed),

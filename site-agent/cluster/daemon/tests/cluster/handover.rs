@@ -12,14 +12,15 @@ use tierce_api::control::TicketState;
 use tierce_rig::net::VirtualNetwork;
 use tierce_rig::redis::RedisClient;
 use tierce_rig::sites::{
-    ARBITRATOR_INDEX, ClusterStack, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE, site_machines,
+    ARBITRATOR_INDEX, ClusterStack, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE,
+    site_machine_indices,
 };
 
 use super::harness::has_prerequisites;
 use super::operator_commands::run_tierce;
-use super::sites::{default_rig_options, start_serving_with, wait_until};
+use super::sites::{default_rig_options, start_sites_with_extra_resources, wait_until};
 
-const MAX_LATENCY: Duration = Duration::from_millis(200);
+const MAX_CLIENT_LATENCY: Duration = Duration::from_millis(200);
 
 /// A Redis server. `REDIS_CONSTRAINTS_XML` puts it under the ticket, on the same node as the
 /// witness resource `web`.
@@ -37,12 +38,13 @@ const REDIS_CONSTRAINTS_XML: &str = concat!(
 );
 
 fn connect_to_redis() -> Option<(usize, RedisClient)> {
-    site_machines(0).find_map(|n| Some((n, RedisClient::connect(VirtualNetwork::address(n))?)))
+    site_machine_indices(0)
+        .find_map(|n| Some((n, RedisClient::connect(VirtualNetwork::address(n))?)))
 }
 
 #[derive(Debug, Default)]
 struct ClientStats {
-    requests: u64,
+    successful_requests: u64,
     /// The longest time from the first attempt of a request until its success, including all
     /// retries.
     max_latency: Duration,
@@ -50,13 +52,13 @@ struct ClientStats {
 }
 
 /// Sends requests until the sender of `stop_rx` is dropped.
-fn run_client(stop_rx: &Receiver<()>) -> ClientStats {
+fn run_redis_client(stop_rx: &Receiver<()>) -> ClientStats {
     let (mut stats, mut server, mut pending_since) = (ClientStats::default(), None, None);
     while stop_rx.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout) {
         let sent_at = *pending_since.get_or_insert_with(Instant::now);
         server = server.or_else(connect_to_redis);
         if server.as_mut().and_then(|(_, redis)| redis.send_command("INCR requests")).is_some() {
-            (pending_since, stats.requests) = (None, stats.requests + 1);
+            (pending_since, stats.successful_requests) = (None, stats.successful_requests + 1);
         } else {
             stats.broken_connections += u32::from(server.take().is_some());
         }
@@ -70,7 +72,7 @@ fn run_client(stop_rx: &Receiver<()>) -> ClientStats {
 fn wait_until_serving(sites: &MultiNodeRig) -> usize {
     wait_until(sites, "the site is whole and serves", || {
         sites.ticket_view(0, "web").filter(|ticket| ticket.state == TicketState::Held)?;
-        site_machines(0).all(|n| sites.is_fully_joined(n)).then_some(())?;
+        site_machine_indices(0).all(|n| sites.is_fully_joined(n)).then_some(())?;
         Some(sites.net().namespace(ARBITRATOR_INDEX).run_inside(connect_to_redis).ok()??.0)
     })
 }
@@ -90,12 +92,13 @@ fn restart_of_other_nodes_does_not_disrupt_client() {
         previous_release_dir: previous,
         ..default_rig_options(0, ClusterStack::Tierce)
     };
-    let (sites, _) = start_serving_with(&plan, REDIS_RESOURCE_XML, REDIS_CONSTRAINTS_XML);
+    let (sites, _) =
+        start_sites_with_extra_resources(&plan, REDIS_RESOURCE_XML, REDIS_CONSTRAINTS_XML);
     let (mut requests, mut hand_overs, mut bystander_latencies, mut move_latencies) =
         (0, 0, Vec::new(), Vec::new());
     let mut disruptions = Vec::new();
     for round in 0..rounds.unwrap_or(1) {
-        let mut remaining: Vec<usize> = site_machines(0).collect();
+        let mut remaining: Vec<usize> = site_machine_indices(0).collect();
         for _ in 0..if rounds.is_some() { NODES_PER_SITE } else { 1 } {
             let mut host = wait_until_serving(&sites);
             let (acting, _) = wait_until(&sites, "an agent acts", || sites.find_active_agent(0));
@@ -112,7 +115,7 @@ fn restart_of_other_nodes_does_not_disrupt_client() {
             let (namespace, (stop_tx, stop_rx)) =
                 (Arc::clone(sites.net().namespace(ARBITRATOR_INDEX)), channel());
             let client_thread = std::thread::spawn(move || {
-                namespace.run_inside(move || run_client(&stop_rx)).unwrap()
+                namespace.run_inside(move || run_redis_client(&stop_rx)).unwrap()
             });
             let started_at = Instant::now();
             sites.upgrade_node(n).unwrap_or_else(|e| panic!("{e}{}", sites.log_tails()));
@@ -128,13 +131,13 @@ fn restart_of_other_nodes_does_not_disrupt_client() {
             eprintln!(
                 "round {round}: restarted {n}, agent on {acting}, service on {host}: {stats:?}"
             );
-            requests += stats.requests;
+            requests += stats.successful_requests;
             if n == host {
                 move_latencies.push(stats.max_latency);
                 continue;
             }
             bystander_latencies.push(stats.max_latency);
-            if stats.broken_connections > 0 || stats.max_latency > MAX_LATENCY {
+            if stats.broken_connections > 0 || stats.max_latency > MAX_CLIENT_LATENCY {
                 eprintln!("{}", sites.log_tails());
                 disruptions.push((round, n, stats));
             }
@@ -154,8 +157,8 @@ fn restart_of_other_nodes_does_not_disrupt_client() {
     );
     assert!(requests > 0 && disruptions.is_empty(), "{disruptions:?}");
     assert!(
-        sites.find_overlapping_runs("web").is_none(),
+        sites.find_overlapping_witness_runs("web").is_none(),
         "{:?}",
-        sites.find_overlapping_runs("web")
+        sites.find_overlapping_witness_runs("web")
     );
 }

@@ -63,7 +63,7 @@ impl TestCluster {
         let root = dir.path().to_owned();
         let boot = move |n: usize, machine: &Machine| {
             let node_dir = root.join(format!("n{}", n + 1));
-            std::fs::create_dir_all(machine.host_path("/run/tierce").unwrap()).unwrap();
+            std::fs::create_dir_all(machine.path_seen_from_host("/run/tierce").unwrap()).unwrap();
             let mut daemon = Command::new("sh");
             daemon.args(["-c", BOOT_SCRIPT]).arg(node_binary()).arg(node_dir.join("node.toml"));
             daemon.arg(node_dir.join("booted")).arg(reboot_secs.to_string());

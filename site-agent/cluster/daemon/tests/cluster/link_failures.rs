@@ -4,16 +4,17 @@ use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use tierce_api::control::TicketState;
-use tierce_cluster::carrier::are_all_unreachable;
+use tierce_cluster::carrier::all_targets_lack_route_or_carrier;
 use tierce_rig::net::{Namespace, VirtualNetwork};
 use tierce_rig::sites::{
-    ARBITRATOR_INDEX, ClusterStack, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE, site_machines,
+    ARBITRATOR_INDEX, ClusterStack, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE,
+    site_machine_indices,
 };
 use tierce_tests::wait::wait_for;
 
 use super::harness::{WAIT_TIMEOUT, has_prerequisites};
 use super::operator_commands::run_tierce;
-use super::sites::{configure_and_grant, default_rig_options, wait_until};
+use super::sites::{configure_service_and_grant_ticket, default_rig_options, wait_until};
 
 const ADDRESS_RESOURCE_XML: &str = concat!(
     r#"<primitive id="ip-p2" class="ocf" provider="heartbeat" type="IPaddr2">"#,
@@ -39,8 +40,11 @@ fn machine_is_cut_off_only_when_no_link_has_carrier() {
         run_ip(&local, &format!("address add 10.{n}.0.1/24 dev eth{n}"));
     }
     let targets = ["10.0.0.2:1", "10.1.0.2:1"].map(|target| target.parse().unwrap());
-    let is_cut_off =
-        |n: usize| local.run_inside(|| are_all_unreachable([0; 4].into(), &targets[..n])).unwrap();
+    let is_cut_off = |n: usize| {
+        local
+            .run_inside(|| all_targets_lack_route_or_carrier([0; 4].into(), &targets[..n]))
+            .unwrap()
+    };
     wait_for("the link is up", WAIT_TIMEOUT, || !is_cut_off(1));
     run_ip(&remote, "link set port0 down");
     wait_for("only one link is down", WAIT_TIMEOUT, || is_cut_off(1) && !is_cut_off(2));
@@ -52,19 +56,20 @@ fn machine_is_cut_off_only_when_no_link_has_carrier() {
 fn add_second_network(sites: &MultiNodeRig) {
     let switch = sites.net().namespace(ARBITRATOR_INDEX);
     run_ip(switch, "link add switch up type bridge");
-    for n in site_machines(0) {
+    for n in site_machine_indices(0) {
         wait_until(sites, "the node runs", || sites.is_fully_joined(n).then_some(()));
         sites.net().namespace(n).connect_veth("eth1", switch, &format!("port{n}")).unwrap();
         run_ip(switch, &format!("link set port{n} master switch"));
         run_ip(sites.net().namespace(n), &format!("address add 10.78.0.{}/24 dev eth1", n + 1));
-        let mut file = std::fs::read_to_string(sites.machine_path(n, "agent.toml")).unwrap();
-        for other in site_machines(0) {
+        let mut file = std::fs::read_to_string(sites.machine_file_path(n, "agent.toml")).unwrap();
+        for other in site_machine_indices(0) {
             let first = format!("\"{}:5411\"", VirtualNetwork::address(other));
             file = file.replace(&first, &format!("{first}, \"10.78.0.{}:5411\"", other + 1));
         }
-        std::fs::write(sites.machine_path(n, "agent.toml"), file).unwrap();
+        std::fs::write(sites.machine_file_path(n, "agent.toml"), file).unwrap();
     }
-    for (pid, name) in site_machines(0).flat_map(|n| sites.bmc(n).lock_machine().processes()) {
+    for (pid, name) in site_machine_indices(0).flat_map(|n| sites.bmc(n).lock_machine().processes())
+    {
         if name.starts_with("tierce-site") {
             let _ = kill(pid, Signal::SIGKILL);
         }
@@ -85,7 +90,8 @@ fn link_failure_is_reported_and_site_keeps_ticket() {
     })
     .unwrap();
     add_second_network(&sites);
-    let (sites, host) = configure_and_grant(sites, ADDRESS_RESOURCE_XML, COLOCATION_XML);
+    let (sites, host) =
+        configure_service_and_grant_ticket(sites, ADDRESS_RESOURCE_XML, COLOCATION_XML);
     let term = wait_until(&sites, "the ticket is known", || sites.ticket_view(0, "web")?.term);
     let wait_for_remote_finding = |text: &str, next: &str| {
         wait_until(&sites, text, || {
@@ -145,10 +151,11 @@ fn link_failure_is_reported_and_site_keeps_ticket() {
     // When all nodes lose the route, the active role must not keep rotating. This check is slow, so
     // it is opt-in.
     if std::env::var_os("TIERCE_ROUNDS").is_some() {
-        site_machines(0).for_each(|n| run_ip(sites.net().namespace(n), "route flush 10.77.0.0/24"));
+        site_machine_indices(0)
+            .for_each(|n| run_ip(sites.net().namespace(n), "route flush 10.77.0.0/24"));
         std::thread::sleep(WAIT_TIMEOUT / 2);
-        let log = |n| std::fs::read_to_string(sites.machine_path(n, "agent.log")).unwrap();
-        let logs: String = site_machines(0).map(log).collect();
+        let log = |n| std::fs::read_to_string(sites.machine_file_path(n, "agent.log")).unwrap();
+        let logs: String = site_machine_indices(0).map(log).collect();
         assert!(logs.matches("no longer active: this node has no link").count() <= 2, "{logs}");
         wait_until(&sites, "an agent acts", acting);
     }

@@ -11,15 +11,18 @@ use tierce_cluster::findings;
 use tierce_cluster::request::{GetCib, ReopenTicket};
 use tierce_rig::Programs;
 use tierce_rig::cluster::BmcCluster;
-use tierce_rig::sites::{ClusterStack, MEMBER_NAMES, MultiNodeRig, NODES_PER_SITE, site_machines};
+use tierce_rig::sites::{
+    ClusterStack, MEMBER_NAMES, MultiNodeRig, NODES_PER_SITE, site_machine_indices,
+};
 
 use super::harness::has_prerequisites;
-use super::sites::{default_rig_options, start_serving_with, wait_until};
+use super::sites::{default_rig_options, start_sites_with_extra_resources, wait_until};
 
 /// Runs `tierce --yes ARGS` against node `n`. Both `Ok` and `Err` carry stdout followed by stderr.
 pub fn run_tierce(sites: &MultiNodeRig, n: usize, args: &str) -> Result<String, String> {
-    let socket = sites.bmc(n).lock_machine().host_path("/run/tierce/site.sock").unwrap();
-    let mut command = Command::new(Programs::locate_checked().unwrap().path("tierce").unwrap());
+    let socket = sites.bmc(n).lock_machine().path_seen_from_host("/run/tierce/site.sock").unwrap();
+    let mut command =
+        Command::new(Programs::locate_with_required_binaries().unwrap().path("tierce").unwrap());
     command.arg("--yes").args(args.split(' ')).env("TIERCE_SITE_SOCKET", socket);
     let out = command.output().unwrap();
     let text = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
@@ -27,7 +30,7 @@ pub fn run_tierce(sites: &MultiNodeRig, n: usize, args: &str) -> Result<String, 
 }
 
 pub fn fetch_cib(sites: &MultiNodeRig, n: usize) -> Document {
-    let socket = sites.bmc(n).lock_machine().host_path("/run/tierce/site.sock").unwrap();
+    let socket = sites.bmc(n).lock_machine().path_seen_from_host("/run/tierce/site.sock").unwrap();
     Document::parse(call_node(&socket, GetCib).unwrap()).unwrap()
 }
 
@@ -54,18 +57,21 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
     }
     let extra_resources =
         format!("{UNMONITORED_RESOURCE_XML}{}", MultiNodeRig::slow_resource_xml(100));
-    let (sites, host) =
-        start_serving_with(&default_rig_options(0, ClusterStack::Tierce), &extra_resources, "");
+    let (sites, host) = start_sites_with_extra_resources(
+        &default_rig_options(0, ClusterStack::Tierce),
+        &extra_resources,
+        "",
+    );
     let cli = |n, args: &str| {
         run_tierce(&sites, n, args).unwrap_or_else(|e| panic!("{args}: {e}{}", sites.log_tails()))
     };
-    let rome = site_machines(1).start;
+    let rome = site_machine_indices(1).start;
 
     // Restart a passive agent of the standby site with the wrong site's certificate, so that it
     // cannot run. The resulting finding is checked further down.
     let (active, _) = wait_until(&sites, "an agent acts", || sites.find_active_agent(1));
-    let misconfigured = site_machines(1).find(|n| *n != active).unwrap();
-    let file = sites.machine_path(misconfigured, "agent.toml");
+    let misconfigured = site_machine_indices(1).find(|n| *n != active).unwrap();
+    let file = sites.machine_file_path(misconfigured, "agent.toml");
     let original = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, original.replace("rome/pki", "paris/pki")).unwrap();
     for (pid, name) in sites.bmc(misconfigured).lock_machine().processes() {
@@ -105,12 +111,13 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
             .contains("agent.toml")
     );
 
-    // Run the guard's stop command behind the node process's back. The cluster must learn of the
-    // stop, and start the resource again.
+    // Run the guard's stop command directly, without involving the node process. The cluster must
+    // learn of the stop, and start the resource again.
     let state_file = "/run/resource-agents/Dummy-quiet.state";
     let quiet = || {
-        site_machines(0)
-            .find(|n| sites.bmc(*n).lock_machine().host_path(state_file).unwrap().exists())
+        site_machine_indices(0).find(|n| {
+            sites.bmc(*n).lock_machine().path_seen_from_host(state_file).unwrap().exists()
+        })
     };
     let n = quiet().unwrap();
     let stop = ["stop-ticket", "--node", &sites.node_config_path(n), "--ticket", "web"];
@@ -130,8 +137,9 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
             .any(|e| e.attr("released") == Some(&term.unwrap().to_string()));
         (is_released && sites.machines_running_witness("web").is_empty()).then_some(())
     });
-    for n in site_machines(0) {
-        let socket = sites.bmc(n).lock_machine().host_path("/run/tierce/site.sock").unwrap();
+    for n in site_machine_indices(0) {
+        let socket =
+            sites.bmc(n).lock_machine().path_seen_from_host("/run/tierce/site.sock").unwrap();
         assert!(
             call_node(
                 &socket,
@@ -148,7 +156,7 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
 
     let test_output = cli(0, "fence test");
     assert_eq!(test_output.matches("has power").count(), NODES_PER_SITE, "{test_output}");
-    assert!(site_machines(0).all(|n| sites.bmc(n).power_off_count() == 0));
+    assert!(site_machine_indices(0).all(|n| sites.bmc(n).ipmi_power_off_count() == 0));
 
     wait_for_finding(
         &sites,
@@ -167,7 +175,7 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
     wait_until(&sites, "it has moved", || {
         sites.call_agent((active + 1) % NODES_PER_SITE, &request)?.is_ok().then_some(())
     });
-    assert!(site_machines(1).contains(&sites.machines_running_witness("web")[0]));
+    assert!(site_machine_indices(1).contains(&sites.machines_running_witness("web")[0]));
     wait_for_finding(&sites, rome, "has no agent", false);
     for n in 0..2 * NODES_PER_SITE {
         let response = sites.call_agent(n, &GetStatus { linear: false });

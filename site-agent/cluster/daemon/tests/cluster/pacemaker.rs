@@ -5,25 +5,28 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use tierce_api::control::{ControlOp, TicketState};
 use tierce_api::query::GetStatus;
-use tierce_rig::sites::{ClusterStack, MEMBER_NAMES, MultiNodeRig, site_machines};
+use tierce_rig::sites::{ClusterStack, MEMBER_NAMES, MultiNodeRig, site_machine_indices};
 
 use super::harness::has_prerequisites;
-use super::planned_moves::{crash_service_until_ticket_moves, move_slow_service};
-use super::sites::{default_rig_options, start_serving, wait_until};
+use super::planned_moves::{crash_service_until_ticket_moves, move_slow_stopping_service};
+use super::sites::{default_rig_options, start_sites_with_service, wait_until};
 
 /// The duration of an unrelated operation that blocks Pacemaker. It exceeds every lease in these
 /// tests.
-const BUSY_SECS: u64 = 14;
+const PACEMAKER_BUSY_SECS: u64 = 14;
 
 fn service_node_at(sites: &MultiNodeRig, site: usize) -> Option<usize> {
-    sites.machines_running_witness("web").into_iter().find(|n| site_machines(site).contains(n))
+    sites
+        .machines_running_witness("web")
+        .into_iter()
+        .find(|n| site_machine_indices(site).contains(n))
 }
 
-fn assert_no_overlap(sites: &MultiNodeRig) {
+fn assert_service_never_ran_twice(sites: &MultiNodeRig) {
     assert!(
-        sites.find_overlapping_runs("web").is_none(),
+        sites.find_overlapping_witness_runs("web").is_none(),
         "{:?}{}{}{}",
-        sites.find_overlapping_runs("web"),
+        sites.find_overlapping_witness_runs("web"),
         sites.format_diagnostics(0),
         sites.format_diagnostics(1),
         sites.log_tails()
@@ -32,8 +35,9 @@ fn assert_no_overlap(sites: &MultiNodeRig) {
 
 /// Moves the service to the site's second node, whose agent is not the active one, and returns that
 /// node.
-fn move_service_to_follower(sites: &MultiNodeRig, site: usize) -> usize {
-    let [active, follower] = [site_machines(site).start, site_machines(site).start + 1];
+fn move_service_to_passive_agent_node(sites: &MultiNodeRig, site: usize) -> usize {
+    let [active, follower] =
+        [site_machine_indices(site).start, site_machine_indices(site).start + 1];
     let name = tierce_rig::cluster::BmcCluster::node_name(follower);
     wait_until(sites, "the follower forwards requests", || {
         sites.call_agent(follower, &GetStatus { linear: false })?.is_ok().then_some(())
@@ -57,7 +61,7 @@ fn move_ticket_to(sites: &MultiNodeRig, site: usize) {
     };
     // Code 113 means that the target site's last stop is not confirmed yet, so retry.
     wait_until(sites, "the move", || {
-        match sites.call_agent(site_machines(1 - site).start, &request)? {
+        match sites.call_agent(site_machine_indices(1 - site).start, &request)? {
             Ok(_) => Some(()),
             Err(e) if e.exit_code == 113 => None,
             Err(e) => panic!("{e:?}{}", sites.log_tails()),
@@ -70,8 +74,8 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
     if !has_prerequisites(&tierce_rig::pacemaker::REQUIRED_PROGRAMS) {
         return;
     }
-    let (sites, _) = start_serving(&default_rig_options(0, ClusterStack::Pacemaker));
-    let [paris, rome] = [0, 1].map(|site| site_machines(site).start);
+    let (sites, _) = start_sites_with_service(&default_rig_options(0, ClusterStack::Pacemaker));
+    let [paris, rome] = [0, 1].map(|site| site_machine_indices(site).start);
     assert!(service_node_at(&sites, 0).is_some(), "{}", sites.log_tails());
 
     // Grant the ticket manually at the standby site.
@@ -82,7 +86,7 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
     });
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(service_node_at(&sites, 1), None, "{}", sites.log_tails());
-    assert_no_overlap(&sites);
+    assert_service_never_ran_twice(&sites);
     // The agent adds location constraints named `tierce-guard-*` to the CIB. It must restore them
     // after a deletion or a change, and remove one that it does not need.
     let constraints =
@@ -127,9 +131,9 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
     wait_until(&sites, "taken over from a frozen agent", || service_node_at(&sites, 0));
     assert_eq!(service_node_at(&sites, 1), None, "its guard has ended it{}", sites.log_tails());
 
-    // Cut the power of the active agent's node while the service runs on the follower. The follower
-    // must stop the service before the other site takes over.
-    move_service_to_follower(&sites, 0);
+    // Cut the power of the active agent's node while the service runs on the site's other node.
+    // That node must stop the service before the other site takes over.
+    move_service_to_passive_agent_node(&sites, 0);
     for (pid, _) in sites.bmc(rome).lock_machine().processes() {
         let _ = kill(pid, Signal::SIGCONT);
     }
@@ -139,16 +143,16 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
     });
     sites.bmc(paris).lock_machine().power_off();
     wait_until(&sites, "the other site takes over", || service_node_at(&sites, 1));
-    assert_no_overlap(&sites);
+    assert_service_never_ran_twice(&sites);
 
     // An isolated holder must stop the service.
-    for n in site_machines(1) {
+    for n in site_machine_indices(1) {
         sites.net().isolate(n);
     }
     wait_until(&sites, "a site that is cut off ends it", || {
         sites.machines_running_witness("web").is_empty().then_some(())
     });
-    assert_no_overlap(&sites);
+    assert_service_never_ran_twice(&sites);
 }
 
 #[test]
@@ -163,12 +167,12 @@ fn expired_lease_stops_service_while_pacemaker_is_busy() {
         return;
     }
     let sites = MultiNodeRig::start(&default_rig_options(0, ClusterStack::Pacemaker)).unwrap();
-    let (resource, constraint) = sites.witness_xml("web");
+    let (resource, constraint) = sites.witness_resource_and_constraint_xml("web");
     for site in 0..2 {
         sites
             .configure_cib(
                 site,
-                &format!("{resource}{}", MultiNodeRig::slow_resource_xml(BUSY_SECS)),
+                &format!("{resource}{}", MultiNodeRig::slow_resource_xml(PACEMAKER_BUSY_SECS)),
                 &constraint,
             )
             .unwrap();
@@ -176,19 +180,19 @@ fn expired_lease_stops_service_while_pacemaker_is_busy() {
     let request =
         ControlOp::Grant { name: "web".into(), to: MEMBER_NAMES[0].into(), wait_ms: 20_000 };
     wait_until(&sites, "the first site has the ticket", || {
-        sites.call_agent(site_machines(0).start, &request)?.is_ok().then_some(())
+        sites.call_agent(site_machine_indices(0).start, &request)?.is_ok().then_some(())
     });
-    move_service_to_follower(&sites, 0);
+    move_service_to_passive_agent_node(&sites, 0);
 
     sites.set_slow_resource_started(0, true).unwrap();
     sites.set_site_isolated(0, true);
     let cut = Instant::now();
     wait_until(&sites, "the other site takes over", || service_node_at(&sites, 1));
     assert!(
-        cut.elapsed() < Duration::from_secs(BUSY_SECS),
+        cut.elapsed() < Duration::from_secs(PACEMAKER_BUSY_SECS),
         "the takeover must happen while Pacemaker is busy"
     );
-    assert_no_overlap(&sites);
+    assert_service_never_ran_twice(&sites);
     sites.set_site_isolated(0, false);
     // Move the ticket back while Pacemaker is busy again. The move must not return until the
     // service runs at the target.
@@ -203,19 +207,20 @@ fn expired_lease_stops_service_while_pacemaker_is_busy() {
     // Wait for the probes before making Pacemaker busy again, because it would postpone them. The
     // site cannot confirm its last stop without them, and would refuse the move.
     wait_until(&sites, "both nodes have probed the service", || {
-        let status = sites.run_shell(site_machines(0).start, "cibadmin --query --scope status")?;
+        let status =
+            sites.run_shell(site_machine_indices(0).start, "cibadmin --query --scope status")?;
         let probed = status.matches("<lrm_resource id=\"web\"").count();
         (probed == ClusterStack::Pacemaker.node_indices(0).len()).then_some(())
     });
     sites.set_slow_resource_started(0, true).unwrap();
     move_ticket_to(&sites, 0);
     assert!(service_node_at(&sites, 0).is_some(), "{}", sites.log_tails());
-    assert_no_overlap(&sites);
+    assert_service_never_ran_twice(&sites);
 }
 
 #[test]
 fn a_slow_move_fences_no_node_and_a_crash_loop_moves_the_ticket() {
     if has_prerequisites(&tierce_rig::pacemaker::REQUIRED_PROGRAMS) {
-        crash_service_until_ticket_moves(&move_slow_service(ClusterStack::Pacemaker));
+        crash_service_until_ticket_moves(&move_slow_stopping_service(ClusterStack::Pacemaker));
     }
 }

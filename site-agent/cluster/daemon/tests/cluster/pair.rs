@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use tierce_api::control::ControlOp;
-use tierce_rig::sites::{ClusterStack, MultiNodeOptions, site_machines};
+use tierce_rig::sites::{ClusterStack, MultiNodeOptions, site_machine_indices};
 
 use super::harness::has_prerequisites;
-use super::sites::{default_rig_options, start_serving, wait_until};
+use super::sites::{default_rig_options, start_sites_with_service, wait_until};
 
 fn partition_force_grant_and_heal(manager: ClusterStack) {
-    let (sites, host) = start_serving(&MultiNodeOptions {
+    let (sites, host) = start_sites_with_service(&MultiNodeOptions {
         omits_arbitrator: true,
         ..default_rig_options(0, manager)
     });
@@ -34,8 +34,8 @@ fn partition_force_grant_and_heal(manager: ClusterStack) {
     });
     sites.set_site_isolated(0, false);
     wait_until(&sites, "only the greater term runs", || {
-        matches!(sites.machines_running_witness("web")[..], [n] if site_machines(1).contains(&n))
-            .then_some(())
+        let running = sites.machines_running_witness("web");
+        matches!(running[..], [n] if site_machine_indices(1).contains(&n)).then_some(())
     });
 }
 

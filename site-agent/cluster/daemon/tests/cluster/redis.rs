@@ -44,7 +44,7 @@ fn connect_client(cluster: &TestCluster, n: usize) -> Option<RedisClient> {
 }
 
 /// Returns true if both replicas have acknowledged the write.
-fn write_replicated(client: &mut RedisClient, key: u32) -> bool {
+fn write_and_await_replicas(client: &mut RedisClient, key: u32) -> bool {
     client.send_command(&format!("SET key{key} {key}")).as_deref() == Some("+OK")
         && client.wait_for_replicas(2)
 }
@@ -59,7 +59,7 @@ fn wait_for_primary(
     let accepts_write = |n: &usize| {
         let mut client = connect_client(cluster, *n)?;
         let accepted = if require_replication {
-            write_replicated(&mut client, key)
+            write_and_await_replicas(&mut client, key)
         } else {
             client.send_command(&format!("SET key{key} {key}")).as_deref() == Some("+OK")
         };
@@ -85,7 +85,7 @@ fn redis_failover_preserves_acknowledged_writes() {
     let first = wait_for_primary(&cluster, None, 0, true);
     let mut client = connect_client(&cluster, first).unwrap();
     let acknowledged: Vec<u32> =
-        (1..500).filter(|key| write_replicated(&mut client, *key)).collect();
+        (1..500).filter(|key| write_and_await_replicas(&mut client, *key)).collect();
     assert!(acknowledged.len() > 400, "{} of 499 writes reached all replicas", acknowledged.len());
 
     cluster.machines.nodes[first].lock_machine().power_off();

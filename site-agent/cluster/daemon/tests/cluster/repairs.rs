@@ -20,7 +20,7 @@ fn node_restores_deleted_gate_rules_and_containment_entry() {
     cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
     cluster.call_node_cli(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
     let (node, _) = wait_for_service(&cluster, |_| true);
-    let agent = Programs::ensure_built("tierce-ra").unwrap();
+    let agent = Programs::build_if_missing("tierce-ra").unwrap();
     std::os::unix::fs::symlink(agent, cluster.shared_path("gate")).unwrap();
     let shell = |script: &str| {
         let mut command = Command::new("sh");

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
-use tierce_cluster::control::{call_node, query_fencings, test_fence_devices};
+use tierce_cluster::control::{call_node, query_fencing_history, test_fence_devices};
 use tierce_cluster::request::FenceNode;
 use tierce_guard::LastResortSpec;
 use tierce_guard_client::GuardMode;
@@ -13,17 +13,17 @@ use tierce_rig::{Programs, SharedDisk, poll_until};
 use tierce_sbd::{Disk, admin};
 
 use super::harness::{NODE_COUNT, TestCluster, WAIT_TIMEOUT, add_primitive, has_prerequisites};
-use super::service::{service_nodes, wait_for_service};
+use super::service::{nodes_running_service, wait_for_service};
 
 const DUMMY_AGENT: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
 
 /// Configures a dummy service, and returns once every node has published its watchdog timeout.
 fn start_sbd_site(disk: Option<&Path>) -> TestCluster {
-    start_sbd_site_with_device(disk, disk)
+    start_sbd_site_with_fence_disk(disk, disk)
 }
 
 /// The nodes use `disk`, while the fence device is configured with `device_disk`.
-fn start_sbd_site_with_device(disk: Option<&Path>, device_disk: Option<&Path>) -> TestCluster {
+fn start_sbd_site_with_fence_disk(disk: Option<&Path>, device_disk: Option<&Path>) -> TestCluster {
     let agent = Programs::locate().unwrap().path("fence_tierce_sbd").unwrap();
     let cluster = TestCluster::with_settings(0, |n, dir, key| {
         let mut settings = tierce_rig::cluster::node_settings(n, 0..NODE_COUNT, dir, key);
@@ -58,7 +58,7 @@ fn start_sbd_site_with_device(disk: Option<&Path>, device_disk: Option<&Path>) -
 }
 
 fn control_socket(cluster: &TestCluster, n: usize) -> std::path::PathBuf {
-    cluster.machines.nodes[n].lock_machine().host_path("/run/tierce/site.sock").unwrap()
+    cluster.machines.nodes[n].lock_machine().path_seen_from_host("/run/tierce/site.sock").unwrap()
 }
 
 fn signal_node(cluster: &TestCluster, n: usize, signal: Signal) {
@@ -71,18 +71,23 @@ fn has_recorded_reset(cluster: &TestCluster, n: usize) -> bool {
         .is_ok_and(|record| !record.is_empty())
 }
 
-/// The node must reset itself. The service may start elsewhere only after that.
+/// Waits until node `host` resets itself, and checks that the service starts elsewhere only
+/// afterwards. The result in the fencing history must contain the text `proof`.
 fn assert_failover_after_reset(cluster: &TestCluster, host: usize, proof: &str) {
     let started_at = Instant::now();
     let reset = poll_until(WAIT_TIMEOUT, || {
-        assert!(service_nodes(cluster).iter().all(|n| *n == host), "{}", cluster.diagnostics());
+        assert!(
+            nodes_running_service(cluster).iter().all(|n| *n == host),
+            "{}",
+            cluster.diagnostics()
+        );
         has_recorded_reset(cluster, host).then_some(())
     });
     reset.unwrap_or_else(|| panic!("it does not reset itself\n{}", cluster.diagnostics()));
     cluster.machines.nodes[host].lock_machine().power_off();
     let (new_host, _) = wait_for_service(cluster, |n| n != host);
     eprintln!("the service has moved after {:?}", started_at.elapsed());
-    let history = query_fencings(&control_socket(cluster, new_host)).unwrap();
+    let history = query_fencing_history(&control_socket(cluster, new_host)).unwrap();
     assert!(
         history.iter().any(|fencing| fencing.is_proven_dead && fencing.result.contains(proof)),
         "{history:?}"
@@ -140,7 +145,8 @@ fn device_on_cloned_disk_is_reported_and_gives_no_proof() {
         admin::initialize_disk(&mut Disk::new(disk.device_path()), Duration::from_secs(4)).unwrap();
         disk
     });
-    let cluster = start_sbd_site_with_device(Some(disk.device_path()), Some(copy.device_path()));
+    let cluster =
+        start_sbd_site_with_fence_disk(Some(disk.device_path()), Some(copy.device_path()));
     std::fs::write(copy.device_path(), std::fs::read(disk.device_path()).unwrap()).unwrap();
     let (host, _) = wait_for_service(&cluster, |_| true);
     let (other, node) = ((host + 1) % NODE_COUNT, tierce_rig::cluster::BmcCluster::node_name(host));
@@ -151,7 +157,7 @@ fn device_on_cloned_disk_is_reported_and_gives_no_proof() {
     assert!(call_node(&control_socket(&cluster, other), FenceNode(node)).is_err());
 
     signal_node(&cluster, host, Signal::SIGSTOP);
-    let history = || query_fencings(&control_socket(&cluster, other)).into_iter().flatten();
+    let history = || query_fencing_history(&control_socket(&cluster, other)).into_iter().flatten();
     let ended = poll_until(WAIT_TIMEOUT, || history().find(|fencing| !fencing.attempts.is_empty()));
     let ended = ended.unwrap_or_else(|| panic!("no fencing\n{}", cluster.diagnostics()));
     assert!(
@@ -159,7 +165,7 @@ fn device_on_cloned_disk_is_reported_and_gives_no_proof() {
         "{ended:?}"
     );
     assert!(
-        !has_recorded_reset(&cluster, host) && service_nodes(&cluster) == [host],
+        !has_recorded_reset(&cluster, host) && nodes_running_service(&cluster) == [host],
         "{}",
         cluster.diagnostics()
     );

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use tierce_cib::xml::Document;
-use tierce_cluster::control::{call_node, query_fencings, test_fence_devices};
+use tierce_cluster::control::{call_node, query_fencing_history, test_fence_devices};
 use tierce_cluster::findings::{self, ClusterManager};
 use tierce_cluster::request::{ConfirmNodeDown, FenceNode, GetCib, PowerOnNode};
 use tierce_cluster::view::{FencingView, MembershipView};
@@ -16,11 +16,11 @@ use super::harness::{
 };
 
 /// Detects the service by the state file of its Dummy agent.
-pub fn service_nodes(cluster: &TestCluster) -> Vec<usize> {
+pub fn nodes_running_service(cluster: &TestCluster) -> Vec<usize> {
     let runs = |n: &usize| {
         let file = cluster.machines.nodes[*n]
             .lock_machine()
-            .host_path("/run/resource-agents/Dummy-web.state");
+            .path_seen_from_host("/run/resource-agents/Dummy-web.state");
         file.is_some_and(|file| file.exists())
     };
     (0..NODE_COUNT).filter(runs).collect()
@@ -33,7 +33,7 @@ pub fn wait_for_service(
 ) -> (usize, Duration) {
     let started_at = Instant::now();
     let host = poll_until(WAIT_TIMEOUT, || {
-        let hosts = service_nodes(cluster);
+        let hosts = nodes_running_service(cluster);
         assert!(hosts.len() < 2, "it runs twice: {hosts:?}\n{}", cluster.diagnostics());
         hosts.first().copied().filter(|host| accept_node(*host))
     });
@@ -43,7 +43,7 @@ pub fn wait_for_service(
     )
 }
 
-fn add_service(cluster: &TestCluster, doc: &mut Document) {
+fn add_service_and_fence_devices(cluster: &TestCluster, doc: &mut Document) {
     let resources = add_fence_devices(cluster, doc);
     let monitor: &[_] = &[("interval", "1s"), ("timeout", "20s")];
     add_primitive(doc, resources, ("web", ["ocf", "heartbeat", "Dummy"]), &[], &[monitor]);
@@ -67,7 +67,7 @@ fn service_stops_on_ticket_release_and_lease_expiry() {
     eprintln!("n{} runs the service {elapsed:?} after the site had its ticket", host + 1);
     hold(0, "7");
     assert_eq!(ticket(1, &["release"]).as_deref(), Some("done\n"), "{}", cluster.diagnostics());
-    assert_eq!(service_nodes(&cluster), [0; 0], "the release must stop the service");
+    assert_eq!(nodes_running_service(&cluster), [0; 0], "the release must stop the service");
     assert_eq!(ticket(0, &["hold", "7", "3000"]), None, "a released term cannot be held again");
 
     // The node that renews the lease loses power, so the lease expires.
@@ -77,7 +77,7 @@ fn service_stops_on_ticket_release_and_lease_expiry() {
     hold(holder, "8");
     cluster.machines.nodes[holder].lock_machine().power_off();
     let started_at = Instant::now();
-    poll_until(WAIT_TIMEOUT, || service_nodes(&cluster).is_empty().then_some(()))
+    poll_until(WAIT_TIMEOUT, || nodes_running_service(&cluster).is_empty().then_some(()))
         .unwrap_or_else(|| panic!("the service outlives its lease\n{}", cluster.diagnostics()));
     eprintln!(
         "it has ended {:?} after its holder was gone, which had 3 s left",
@@ -89,7 +89,7 @@ fn service_stops_on_ticket_release_and_lease_expiry() {
 /// Adds the Dummy resource `web` and the fence devices, and makes `web` depend on the ticket `t`
 /// with `loss-policy=stop`.
 pub fn add_service_under_ticket(cluster: &TestCluster, doc: &mut Document) {
-    add_service(cluster, doc);
+    add_service_and_fence_devices(cluster, doc);
     let configuration = doc.root().child("configuration").unwrap();
     let constraints = configuration.child("constraints").unwrap().node_id();
     let ticket = doc.append_element(constraints, "rsc_ticket");
@@ -122,7 +122,12 @@ fn guard_stops_service_on_frozen_unfenceable_node() {
         std::thread::sleep(Duration::from_millis(200));
     }
     assert!(cluster.machines.nodes[host].lock_machine().is_on(), "nobody could switch it off");
-    assert_eq!(service_nodes(&cluster), [0; 0], "its guard has ended it{}", cluster.diagnostics());
+    assert_eq!(
+        nodes_running_service(&cluster),
+        [0; 0],
+        "its guard has ended it{}",
+        cluster.diagnostics()
+    );
 }
 
 #[test]
@@ -132,7 +137,7 @@ fn dead_node_is_fenced_via_bmc_and_service_fails_over() {
     }
     let cluster = TestCluster::new(0);
     cluster.wait_for_all_nodes();
-    cluster.edit_cib(0, |doc| add_service(&cluster, doc));
+    cluster.edit_cib(0, |doc| add_service_and_fence_devices(&cluster, doc));
     let (first, elapsed) = wait_for_service(&cluster, |_| true);
     eprintln!("n{} runs the service after {elapsed:?}", first + 1);
 
@@ -168,7 +173,7 @@ fn reloadable_parameter_changes_without_restart() {
     cluster.wait_for_all_nodes();
     cluster.edit_cib(0, |doc| {
         let resources = add_fence_devices(&cluster, doc);
-        let parameters = [("fake", "before"), ("envfile", AGENT_CALL_LOG)];
+        let parameters = [("fake", "before"), ("envfile", RESOURCE_AGENT_CALL_LOG)];
         let monitor: &[_] = &[("interval", "1s"), ("timeout", "20s")];
         let class = ["ocf", "pacemaker", "Dummy"];
         add_primitive(doc, resources, ("web", class), &parameters, &[monitor]);
@@ -176,7 +181,8 @@ fn reloadable_parameter_changes_without_restart() {
     // Lists each call of the resource agent as the action and the value of `fake`.
     let calls = || -> Vec<String> {
         let machine = |n: usize| cluster.machines.nodes[n].lock_machine();
-        let calls = (0..NODE_COUNT).filter_map(|n| machine(n).host_path(AGENT_CALL_LOG));
+        let calls =
+            (0..NODE_COUNT).filter_map(|n| machine(n).path_seen_from_host(RESOURCE_AGENT_CALL_LOG));
         let calls: String = calls.filter_map(|file| std::fs::read_to_string(file).ok()).collect();
         let calls = calls.split("\n###").filter(|call| !call.trim().is_empty());
         let value = |call: &str| {
@@ -212,7 +218,7 @@ fn reloadable_parameter_changes_without_restart() {
     );
 }
 
-const AGENT_CALL_LOG: &str = "/run/resource-agents/web.calls";
+const RESOURCE_AGENT_CALL_LOG: &str = "/run/resource-agents/web.calls";
 
 #[test]
 fn operator_can_fence_confirm_down_and_power_on_node() {
@@ -221,10 +227,13 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
     }
     let cluster = TestCluster::new(1);
     cluster.wait_for_all_nodes();
-    cluster.edit_cib(0, |doc| add_service(&cluster, doc));
+    cluster.edit_cib(0, |doc| add_service_and_fence_devices(&cluster, doc));
     let (first, _) = wait_for_service(&cluster, |_| true);
     let socket = |n: usize| {
-        cluster.machines.nodes[n].lock_machine().host_path("/run/tierce/site.sock").unwrap()
+        cluster.machines.nodes[n]
+            .lock_machine()
+            .path_seen_from_host("/run/tierce/site.sock")
+            .unwrap()
     };
     let name = tierce_rig::cluster::BmcCluster::node_name;
 
@@ -234,7 +243,7 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
     std::thread::sleep(Duration::from_secs(6));
     cluster.wait_for_all_nodes();
     for node in 0..NODE_COUNT {
-        let history = query_fencings(&socket(node)).unwrap();
+        let history = query_fencing_history(&socket(node)).unwrap();
         // A coordinator that fences itself records only the start of the fencing. Its successor
         // records the proof.
         let proved = history.iter().filter(|fencing| fencing.is_proven_dead).count();
@@ -261,7 +270,7 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
     cluster.machines.nodes[second].power_off().unwrap();
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(
-        service_nodes(&cluster),
+        nodes_running_service(&cluster),
         [0; 0],
         "nothing proves that it is off\n{}",
         cluster.diagnostics()
@@ -281,7 +290,7 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
     let is_confirmation = |fencing: &FencingView| {
         fencing.target == name(second) && fencing.reason == "pulled both cords"
     };
-    let history = query_fencings(&socket(third)).unwrap();
+    let history = query_fencing_history(&socket(third)).unwrap();
     assert!(history.iter().any(is_confirmation), "{history:#?}");
 
     cluster.machines.nodes[second].set_hung(false).unwrap();
@@ -320,7 +329,7 @@ fn failing_fence_device_is_reported_until_it_recovers() {
     let (script, password) = (cluster.shared_path("script"), cluster.shared_path("password"));
     std::fs::write(&script, format!("#!/bin/sh\ncat {}\n", password.display())).unwrap();
     std::fs::set_permissions(&script, PermissionsExt::from_mode(0o700)).unwrap();
-    std::fs::write(&password, tierce_rig::bmc::CREDENTIALS.1).unwrap();
+    std::fs::write(&password, tierce_rig::bmc::IPMI_CREDENTIALS.1).unwrap();
     cluster.wait_for_all_nodes();
     cluster.edit_cib(0, |doc| {
         add_fence_devices(&cluster, doc);
@@ -333,8 +342,10 @@ fn failing_fence_device_is_reported_until_it_recovers() {
             doc.set_attr(element, name, value);
         }
     });
-    let socket =
-        cluster.machines.nodes[0].lock_machine().host_path("/run/tierce/site.sock").unwrap();
+    let socket = cluster.machines.nodes[0]
+        .lock_machine()
+        .path_seen_from_host("/run/tierce/site.sock")
+        .unwrap();
     let wait_for_cib = |wanted: &dyn Fn(&Document) -> bool| {
         let cib = || Document::parse(call_node(&socket, GetCib).ok()?).ok().filter(wanted);
         assert!(poll_until(WAIT_TIMEOUT, cib).is_some(), "{}", cluster.diagnostics());
@@ -355,7 +366,7 @@ fn failing_fence_device_is_reported_until_it_recovers() {
         failed.len() == 2 && failed[0].subject.to_string() == "device power-0",
         "{test_results:#?}"
     );
-    std::fs::write(&password, tierce_rig::bmc::CREDENTIALS.1).unwrap();
+    std::fs::write(&password, tierce_rig::bmc::IPMI_CREDENTIALS.1).unwrap();
     // The periodic monitor clears the device's fault. The finding about the failed test stays until
     // a new test passes, because a monitor does not check the node's plug.
     wait_for_cib(

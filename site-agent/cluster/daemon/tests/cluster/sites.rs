@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use tierce_api::control::{ControlOp, TicketState};
 use tierce_rig::poll_until;
 use tierce_rig::sites::{
-    ClusterStack, MEMBER_NAMES, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE, site_machines,
+    ClusterStack, MEMBER_NAMES, MultiNodeOptions, MultiNodeRig, NODES_PER_SITE,
+    site_machine_indices,
 };
 
 use super::harness::{WAIT_TIMEOUT, has_prerequisites};
@@ -38,26 +39,30 @@ pub fn default_rig_options(reboot_secs: u32, manager: ClusterStack) -> MultiNode
 
 /// Starts both sites and grants the ticket to the first. Also returns the machine that runs the
 /// service.
-pub fn start_serving(options: &MultiNodeOptions) -> (MultiNodeRig, usize) {
-    start_serving_with(options, "", "")
+pub fn start_sites_with_service(options: &MultiNodeOptions) -> (MultiNodeRig, usize) {
+    start_sites_with_extra_resources(options, "", "")
 }
 
-/// Like `start_serving`, with additional resources and constraints as XML.
-pub fn start_serving_with(
+/// Like `start_sites_with_service`, with additional resources and constraints as XML.
+pub fn start_sites_with_extra_resources(
     options: &MultiNodeOptions,
     resources: &str,
     constraints: &str,
 ) -> (MultiNodeRig, usize) {
-    configure_and_grant(MultiNodeRig::start(options).unwrap(), resources, constraints)
+    configure_service_and_grant_ticket(
+        MultiNodeRig::start(options).unwrap(),
+        resources,
+        constraints,
+    )
 }
 
-/// Like `start_serving_with`, for sites that are already running.
-pub fn configure_and_grant(
+/// Like `start_sites_with_extra_resources`, for sites that are already running.
+pub fn configure_service_and_grant_ticket(
     sites: MultiNodeRig,
     resources: &str,
     constraints: &str,
 ) -> (MultiNodeRig, usize) {
-    let (resource, constraint) = sites.witness_xml("web");
+    let (resource, constraint) = sites.witness_resource_and_constraint_xml("web");
     let (resource, constraint) = (resource + resources, constraint + constraints);
     for site in 0..2 {
         sites.configure_cib(site, &resource, &constraint).unwrap();
@@ -81,7 +86,7 @@ fn ticket_survives_node_loss_and_moves_on_site_loss() {
         return;
     }
     let options = default_rig_options(5, ClusterStack::Tierce);
-    let (sites, host) = start_serving(&options);
+    let (sites, host) = start_sites_with_service(&options);
     let term = sites.ticket_view(0, "web").unwrap().term;
     let (first, _) = sites.find_active_agent(0).unwrap();
 
@@ -112,16 +117,19 @@ fn ticket_survives_node_loss_and_moves_on_site_loss() {
     }
 
     // Cut the power of the whole site. Now the other site must take over.
-    for n in site_machines(0) {
+    for n in site_machine_indices(0) {
         sites.bmc(n).lock_machine().power_off();
     }
     wait_until(&sites, "the other site has it", || {
-        sites.machines_running_witness("web").into_iter().find(|n| site_machines(1).contains(n))
+        sites
+            .machines_running_witness("web")
+            .into_iter()
+            .find(|n| site_machine_indices(1).contains(n))
     });
     assert!(
-        sites.find_overlapping_runs("web").is_none(),
+        sites.find_overlapping_witness_runs("web").is_none(),
         "{:?}{}",
-        sites.find_overlapping_runs("web"),
+        sites.find_overlapping_witness_runs("web"),
         sites.log_tails()
     );
 }
@@ -131,12 +139,13 @@ fn stopped_service_is_reported_and_failed_start_moves_ticket() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let (sites, host) = start_serving(&default_rig_options(5, ClusterStack::Tierce));
+    let (sites, host) = start_sites_with_service(&default_rig_options(5, ClusterStack::Tierce));
     let set = |args: &[&str]| {
-        let socket = sites.bmc(host).lock_machine().host_path("/run/tierce/site.sock").unwrap();
+        let socket =
+            sites.bmc(host).lock_machine().path_seen_from_host("/run/tierce/site.sock").unwrap();
         let args: Vec<String> =
             ["--resource", "web"].iter().chain(args).map(|w| (*w).to_owned()).collect();
-        tierce_cluster::commands::run_by_name("crm_resource", &args, &socket).unwrap();
+        tierce_cluster::commands::run_pacemaker_command("crm_resource", &args, &socket).unwrap();
     };
     let ticket = || sites.ticket_view(0, "web");
     set(&["--meta", "--set-parameter", "target-role", "--parameter-value", "Stopped"]);
@@ -154,7 +163,10 @@ fn stopped_service_is_reported_and_failed_start_moves_ticket() {
     let log = sites.witness("web").log_path().display().to_string();
     set(&["--set-parameter", "log", "--parameter-value", "/nowhere/log"]);
     wait_until(&sites, "the other site runs it", || {
-        sites.machines_running_witness("web").into_iter().find(|n| site_machines(1).contains(n))
+        sites
+            .machines_running_witness("web")
+            .into_iter()
+            .find(|n| site_machine_indices(1).contains(n))
     });
     set(&["--set-parameter", "log", "--parameter-value", &log]);
     let (name, to, note) = ("web".into(), MEMBER_NAMES[0].into(), "it is repaired".into());
@@ -163,12 +175,15 @@ fn stopped_service_is_reported_and_failed_start_moves_ticket() {
         let (acting, _) = sites.find_active_agent(0)?;
         let _ = sites.call_agent(acting, &ControlOp::Resume { name: "web".into() });
         let _ = sites.call_agent(acting, &request);
-        sites.machines_running_witness("web").into_iter().find(|n| site_machines(0).contains(n))
+        sites
+            .machines_running_witness("web")
+            .into_iter()
+            .find(|n| site_machine_indices(0).contains(n))
     });
     assert!(
-        sites.find_overlapping_runs("web").is_none(),
+        sites.find_overlapping_witness_runs("web").is_none(),
         "{:?}{}",
-        sites.find_overlapping_runs("web"),
+        sites.find_overlapping_witness_runs("web"),
         sites.log_tails()
     );
 }
@@ -178,26 +193,29 @@ fn partitioned_site_is_fenced_when_ticket_requires_proof() {
     if !has_prerequisites(&["/usr/sbin/fence_ipmilan"]) {
         return;
     }
-    let (sites, host) = start_serving(&MultiNodeOptions {
-        requires_fencing: true,
+    let (sites, host) = start_sites_with_service(&MultiNodeOptions {
+        takeover_requires_fencing: true,
         ..default_rig_options(1, ClusterStack::Tierce)
     });
     sites.set_site_isolated(0, true);
     wait_until(&sites, "a machine of the other site runs it", || {
-        sites.machines_running_witness("web").into_iter().find(|n| site_machines(1).contains(n))
+        sites
+            .machines_running_witness("web")
+            .into_iter()
+            .find(|n| site_machine_indices(1).contains(n))
     });
     let off = |n: usize| sites.bmc(n).lock_machine().processes().is_empty();
     eprintln!(
         "machines without power: {:?}",
-        site_machines(0).filter(|n| off(*n)).collect::<Vec<_>>()
+        site_machine_indices(0).filter(|n| off(*n)).collect::<Vec<_>>()
     );
     sites.set_site_isolated(0, false);
     wait_until(&sites, "the first site has its power back", || {
-        site_machines(0).all(|n| sites.is_fully_joined(n)).then_some(())
+        site_machine_indices(0).all(|n| sites.is_fully_joined(n)).then_some(())
     });
     let incarnations = sites.witness("web").run_history();
     assert!(
-        sites.find_overlapping_runs("web").is_none(),
+        sites.find_overlapping_witness_runs("web").is_none(),
         "{incarnations:?} first at {host}{}",
         sites.log_tails()
     );
@@ -218,12 +236,12 @@ fn rolling_upgrade_does_not_move_ticket() {
         timing_profile: "wan".into(),
         ..default_rig_options(0, ClusterStack::Tierce)
     };
-    let (mut sites, _) = start_serving(&options);
+    let (mut sites, _) = start_sites_with_service(&options);
     let term = sites.ticket_view(0, "web").unwrap().term;
     // `TIERCE_ROUNDS` repeats the upgrade, for the longer manual runs that docs/evidence/site.md
     // reports.
     let rounds = std::env::var("TIERCE_ROUNDS").map_or(1, |n| n.parse().unwrap());
-    for n in (0..rounds).flat_map(|_| site_machines(0)) {
+    for n in (0..rounds).flat_map(|_| site_machine_indices(0)) {
         let starts_since = |before: usize| sites.witness("web").run_history().len() - before;
         let (host, start_count) =
             (sites.machines_running_witness("web").first().copied(), starts_since(0));
@@ -237,7 +255,7 @@ fn rolling_upgrade_does_not_move_ticket() {
             let state: serde_json::Value = serde_json::from_str(&members).ok()?;
             let ticket = sites.ticket_view(0, "web")?;
             assert_eq!(ticket.term, term, "{}", sites.log_tails());
-            let all_joined = state["members"].as_array()?.len() == site_machines(0).len();
+            let all_joined = state["members"].as_array()?.len() == site_machine_indices(0).len();
             (all_joined
                 && ticket.state == TicketState::Held
                 && !sites.machines_running_witness("web").is_empty())
@@ -261,7 +279,7 @@ fn rolling_upgrade_does_not_move_ticket() {
             status.members.into_iter().find(|member| member.name == MEMBER_NAMES[2])?;
         arbitrator.promise_left_ms.filter(|remaining| arbitrator.connected && *remaining > 0)
     });
-    for n in site_machines(1) {
+    for n in site_machine_indices(1) {
         sites.upgrade_node(n).unwrap();
         wait_until(&sites, &format!("machine {n} is back"), || {
             sites.is_fully_joined(n).then_some(())
@@ -272,7 +290,7 @@ fn rolling_upgrade_does_not_move_ticket() {
 
     // No node may have failed to decode a message from the other release.
     for n in 0..2 * NODES_PER_SITE {
-        let log = |name| std::fs::read_to_string(sites.machine_path(n, name)).unwrap();
+        let log = |name| std::fs::read_to_string(sites.machine_file_path(n, name)).unwrap();
         let log = log("node.log") + &log("agent.log");
         let decode_errors: Vec<&str> = log
             .lines()
@@ -284,16 +302,19 @@ fn rolling_upgrade_does_not_move_ticket() {
     }
 
     // A takeover must still work after the upgrade.
-    for n in site_machines(0) {
+    for n in site_machine_indices(0) {
         sites.bmc(n).lock_machine().power_off();
     }
     wait_until(&sites, "the other site has it", || {
-        sites.machines_running_witness("web").into_iter().find(|n| site_machines(1).contains(n))
+        sites
+            .machines_running_witness("web")
+            .into_iter()
+            .find(|n| site_machine_indices(1).contains(n))
     });
     assert!(
-        sites.find_overlapping_runs("web").is_none(),
+        sites.find_overlapping_witness_runs("web").is_none(),
         "{:?}{}",
-        sites.find_overlapping_runs("web"),
+        sites.find_overlapping_witness_runs("web"),
         sites.log_tails()
     );
 }
@@ -303,7 +324,7 @@ fn arbitrator_gives_quorum_to_one_half_of_split_site() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let (sites, _) = start_serving(&MultiNodeOptions {
+    let (sites, _) = start_sites_with_service(&MultiNodeOptions {
         allows_even_split: true,
         ..default_rig_options(5, ClusterStack::Tierce)
     });
@@ -315,18 +336,20 @@ fn arbitrator_gives_quorum_to_one_half_of_split_site() {
             membership.and_then(|text| serde_json::from_str(&text).ok());
         membership.is_some_and(|membership| membership["quorate"] == true)
     };
-    let first = site_machines(0).start;
+    let first = site_machine_indices(0).start;
     // Partition the two halves from each other, but not from the other members.
     let cut = |cut: bool| {
         sites.net().switch().update_rules(|from, to, rule| {
-            let inside = site_machines(0).contains(&from) && site_machines(0).contains(&to);
+            let inside =
+                site_machine_indices(0).contains(&from) && site_machine_indices(0).contains(&to);
             if inside && (from == first) != (to == first) {
                 rule.is_cut = cut;
             }
         });
     };
-    // Polling could miss the short time without quorum before the verdict, so read the logs.
-    let log = |n: usize| std::fs::read_to_string(sites.machine_path(n, "agent.log")).unwrap();
+    // Both halves lack quorum only briefly, until the arbitrator chooses one. Polling could miss
+    // that, so the test reads the logs.
+    let log = |n: usize| std::fs::read_to_string(sites.machine_file_path(n, "agent.log")).unwrap();
     let before = [first, first + 1].map(|n| (n, log(n).len()));
     cut(true);
     let sides = || [quorate(first), quorate(first + 1) && quorate(first + 2)];
@@ -347,7 +370,7 @@ fn arbitrator_gives_quorum_to_one_half_of_split_site() {
     });
     cut(false);
     wait_until(&sites, "the site is whole again", || {
-        site_machines(0).all(|n| sites.is_fully_joined(n)).then_some(())
+        site_machine_indices(0).all(|n| sites.is_fully_joined(n)).then_some(())
     });
     assert_eq!(
         sites.ticket_view(0, "web").map(|ticket| ticket.term),
@@ -369,9 +392,9 @@ fn arbitrator_gives_quorum_to_one_half_of_split_site() {
         sites.machines_running_witness("web").into_iter().find(|n| *n != first)
     });
     assert!(
-        sites.find_overlapping_runs("web").is_none(),
+        sites.find_overlapping_witness_runs("web").is_none(),
         "{:?}{}",
-        sites.find_overlapping_runs("web"),
+        sites.find_overlapping_witness_runs("web"),
         sites.log_tails()
     );
 }

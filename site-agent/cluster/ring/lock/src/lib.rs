@@ -21,9 +21,9 @@ pub struct ClaimId(u32);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClaimState {
-    Joining,
+    AwaitingGroupJoin,
     /// The claim was the only member of the lock's group when it joined in the given ring. It gets
-    /// its first lease from `LockTable::renew`.
+    /// its first lease from `LockTable::renew_claim`.
     Won(RingId),
     /// The lease ends at this instant of `CLOCK_BOOTTIME`.
     Held(Duration),
@@ -37,7 +37,7 @@ pub struct LockTable {
     groups: BTreeMap<GroupName, Vec<GroupMember>>,
     claims: BTreeMap<ClaimId, (GroupName, ClaimState)>,
     last_claim_id: u32,
-    ring_inputs: VecDeque<Input>,
+    pending_ring_inputs: VecDeque<Input>,
 }
 
 fn group_name(kind: &str, name: &LockName) -> GroupName {
@@ -48,11 +48,11 @@ impl LockTable {
     /// The caller must wait until all leases granted by the node's previous process have expired.
     pub fn new(local_id: NodeId) -> Self {
         let (groups, claims, ring_inputs) = Default::default();
-        Self { local_id, groups, claims, last_claim_id: 0, ring_inputs }
+        Self { local_id, groups, claims, last_claim_id: 0, pending_ring_inputs: ring_inputs }
     }
 
     pub fn poll_ring_input(&mut self) -> Option<Input> {
-        self.ring_inputs.pop_front()
+        self.pending_ring_inputs.pop_front()
     }
 
     /// Returns `None`, without involving the ring, if the lock is known to be taken.
@@ -62,15 +62,16 @@ impl LockTable {
             return None;
         }
         self.last_claim_id = self.last_claim_id.wrapping_add(1);
-        self.claims.insert(ClaimId(self.last_claim_id), (group.clone(), ClaimState::Joining));
-        self.ring_inputs.push_back(Input::JoinGroup { group, process: self.last_claim_id });
+        self.claims
+            .insert(ClaimId(self.last_claim_id), (group.clone(), ClaimState::AwaitingGroupJoin));
+        self.pending_ring_inputs.push_back(Input::JoinGroup { group, process: self.last_claim_id });
         Some(ClaimId(self.last_claim_id))
     }
 
     /// Ends a claim. Its process must have stopped using the lock.
     pub fn release(&mut self, claim: ClaimId) {
         if let Some((group, _)) = self.claims.remove(&claim) {
-            self.ring_inputs.push_back(Input::LeaveGroup { group, process: claim.0 });
+            self.pending_ring_inputs.push_back(Input::LeaveGroup { group, process: claim.0 });
         }
     }
 
@@ -86,7 +87,10 @@ impl LockTable {
         }
         for (claim, (group, state)) in &mut self.claims {
             let member = GroupMember { node: self.local_id, process: claim.0 };
-            if *group == view.group && *state == ClaimState::Joining && members.contains(&member) {
+            if *group == view.group
+                && *state == ClaimState::AwaitingGroupJoin
+                && members.contains(&member)
+            {
                 *state =
                     if members.len() == 1 { ClaimState::Won(view.ring) } else { ClaimState::Lost };
             }
@@ -98,14 +102,14 @@ impl LockTable {
 
     /// True until the ring has delivered the claim's join.
     pub fn is_pending(&self, claim: ClaimId) -> bool {
-        matches!(self.claims.get(&claim), Some((_, ClaimState::Joining)))
+        matches!(self.claims.get(&claim), Some((_, ClaimState::AwaitingGroupJoin)))
     }
 
     /// Returns the end of the claim's lease, or `None` if the claim is lost for good.
     ///
-    /// `lent` must be the result of a [`tierce_ring::Ring::lend_lease`] call made after the ring
-    /// delivered the claim's join. `now` must be read after that call.
-    pub fn renew(
+    /// `lent` must be the result of a `Ring::lend_quorum_lease` call made after the ring delivered
+    /// the claim's join. `now` must be read after that call.
+    pub fn renew_claim(
         &mut self,
         claim: ClaimId,
         now: Duration,
@@ -123,9 +127,14 @@ impl LockTable {
 
     /// Publishes this node's number in the application that uses the lock, such as its CTDB node
     /// number. If `present` is false, withdraws the number.
-    pub fn set_published_number(&mut self, name: &LockName, number: u32, present: bool) {
+    pub fn publish_or_withdraw_app_node_number(
+        &mut self,
+        name: &LockName,
+        number: u32,
+        present: bool,
+    ) {
         let (group, process) = (group_name("user", name), number);
-        self.ring_inputs.push_back(if present {
+        self.pending_ring_inputs.push_back(if present {
             Input::JoinGroup { group, process }
         } else {
             Input::LeaveGroup { group, process }

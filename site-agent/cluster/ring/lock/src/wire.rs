@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// The file name of CTDB's cluster lock helper, which is installed as a link to the node's binary.
 pub const CTDB_HELPER_NAME: &str = "tierce-ctdb-lock";
 pub const MAX_LINE_BYTES: usize = 4096;
-const MAX_NAME_BYTES: usize = 100;
+const MAX_LOCK_NAME_BYTES: usize = 100;
 
 pub fn lock_socket_path(control_socket: &Path) -> PathBuf {
     control_socket.with_extension("lend")
@@ -24,19 +24,22 @@ pub fn lock_socket_path(control_socket: &Path) -> PathBuf {
 pub struct LockName(String);
 
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} cannot name a lock: use 1 to {MAX_NAME_BYTES} letters, digits, . _ or -")]
-pub struct InvalidName(String);
+#[error("{0:?} cannot name a lock: use 1 to {MAX_LOCK_NAME_BYTES} letters, digits, . _ or -")]
+pub struct InvalidLockName(String);
 
 impl TryFrom<String> for LockName {
-    type Error = InvalidName;
+    type Error = InvalidLockName;
 
-    fn try_from(name: String) -> Result<Self, InvalidName> {
+    fn try_from(name: String) -> Result<Self, InvalidLockName> {
         let has_valid_chars =
             name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-        if has_valid_chars && !name.starts_with('-') && (1..=MAX_NAME_BYTES).contains(&name.len()) {
+        if has_valid_chars
+            && !name.starts_with('-')
+            && (1..=MAX_LOCK_NAME_BYTES).contains(&name.len())
+        {
             return Ok(Self(name));
         }
-        Err(InvalidName(name))
+        Err(InvalidLockName(name))
     }
 }
 

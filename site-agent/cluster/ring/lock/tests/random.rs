@@ -77,7 +77,7 @@ impl Simulation {
                     self.nodes[n].frozen_until_ms.max(now_ms + self.rng.below(700));
             }
             4 => {
-                let start = now_ms + TIMING.vote_binding().as_millis() as u64;
+                let start = now_ms + TIMING.vote_binding_duration().as_millis() as u64;
                 self.nodes[n] = boot_node(n, count, self.nodes[n].persisted_seq, start);
             }
             _ => self.cut_links.clear(),
@@ -133,9 +133,10 @@ impl Simulation {
                 let now = Duration::from_millis(now_ms);
                 let lent = node
                     .ring
-                    .lend_lease(time_from_ms(now_ms))
+                    .lend_quorum_lease(time_from_ms(now_ms))
                     .map(|(ring, end)| (ring, end.duration_since(time_from_ms(0))));
-                let until = node.locks.renew(claim, now, lent).filter(|_| self.rng.below(40) > 0);
+                let until =
+                    node.locks.renew_claim(claim, now, lent).filter(|_| self.rng.below(40) > 0);
                 self.grant_times_ms
                     .extend((until.is_some() && self.lease_deadlines[n] <= now).then_some(now_ms));
                 self.lease_deadlines[n] = until.unwrap_or_default();

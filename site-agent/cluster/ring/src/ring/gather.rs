@@ -17,11 +17,11 @@ use super::state::RingState;
 use crate::clique;
 use crate::ids::{NodeId, NodeSet, RingId, Time};
 use crate::io::{Alarm, Effect, Phase, QuorumReason, Recipients};
-use crate::limits::{MAX_SEQ, MAX_SEQ_AHEAD, SEQ_RESERVATION_SIZE};
+use crate::limits::{MAX_REPORTED_RING_SEQ_LEAD, MAX_SEQ, RING_SEQS_PER_RESERVATION};
 use crate::votes::Voter;
-use crate::wire::{Join, NodeReport, Packet, ReportVersion};
+use crate::wire::{JoinMessage, NodeReport, Packet, ReportVersion};
 
-const ATTEMPTS_PER_ALARM: u32 = 10;
+const FORMATION_ATTEMPTS_PER_ALARM: u32 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Connectivity {
@@ -34,25 +34,25 @@ pub(super) struct Connectivity {
     pub(super) clique: NodeSet,
     pub(super) clique_changed_at: Time,
     /// When `clique` began to differ from the current ring's members.
-    pub(super) diverged_at: Time,
-    pub(super) visits_since_change: u32,
+    pub(super) clique_diverged_at: Time,
+    pub(super) token_visits_since_clique_change: u32,
     /// The end of the last pause in the token's circulation.
     pub(super) token_steady_since: Time,
-    pub(super) last_visit_at: Time,
-    pub(super) next_join_at: Option<Time>,
-    pub(super) last_join_at: Time,
+    pub(super) last_token_visit_at: Time,
+    pub(super) next_join_broadcast_at: Option<Time>,
+    pub(super) last_join_broadcast_at: Time,
     pub(super) join_repeats_remaining: u8,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct GatherState {
     /// A node whose report is newer than this has sent a join since gathering started.
-    versions_at_start: BTreeMap<NodeId, ReportVersion>,
+    report_versions_at_start: BTreeMap<NodeId, ReportVersion>,
     /// A node whose report is no newer than this at `consensus_deadline` counts as unresponsive.
-    versions_at_last_timeout: BTreeMap<NodeId, ReportVersion>,
+    report_versions_at_last_timeout: BTreeMap<NodeId, ReportVersion>,
     pub(super) consensus_deadline: Time,
     /// The number of attempts to form a ring since one was last operational.
-    pub(super) attempts: u32,
+    pub(super) formation_attempts: u32,
 }
 
 impl Ring {
@@ -60,23 +60,23 @@ impl Ring {
     pub(super) fn start_gathering(&mut self, now: Time, reason: &'static str) {
         if self.phase == Phase::Operational {
             self.outbox.restart_partial_message();
-            self.gather.attempts = 0;
+            self.gather.formation_attempts = 0;
         }
-        self.current.held_token = None;
-        self.current.unacked_token = None;
-        self.current.token_deadline = None;
-        self.forming = None;
+        self.current_ring.held_token = None;
+        self.current_ring.unacked_token = None;
+        self.current_ring.token_deadline = None;
+        self.forming_ring = None;
         self.recovery_outbox = crate::outbox::Outbox::default();
         self.phase = Phase::Gathering;
-        self.gather.attempts += 1;
-        if self.gather.attempts.is_multiple_of(ATTEMPTS_PER_ALARM) {
-            let attempts = self.gather.attempts;
+        self.gather.formation_attempts += 1;
+        if self.gather.formation_attempts.is_multiple_of(FORMATION_ATTEMPTS_PER_ALARM) {
+            let attempts = self.gather.formation_attempts;
             self.effects.push_back(Effect::Alarm(Alarm::FormationFailed { attempts, reason }));
         }
         let versions: BTreeMap<_, _> =
             self.connectivity.reports.iter().map(|(n, r)| (*n, r.version)).collect();
-        self.gather.versions_at_start.clone_from(&versions);
-        self.gather.versions_at_last_timeout = versions;
+        self.gather.report_versions_at_start.clone_from(&versions);
+        self.gather.report_versions_at_last_timeout = versions;
         self.gather.consensus_deadline = now + self.settings.timing.consensus_timeout();
         self.connectivity.clique_changed_at = now;
         self.recompute_clique(now);
@@ -95,12 +95,12 @@ impl Ring {
 
     fn next_local_report(&mut self) -> NodeReport {
         self.report_counter += 1;
-        let forming = self.forming.as_ref().map(|n| n.id.seq);
+        let forming = self.forming_ring.as_ref().map(|n| n.id.seq);
         // Compute up to which ring this node has given up its quorum lease. Exclude any ring on
         // which it has a lease, may still acquire one, or has lent one.
         let released_up_to =
             if self.quorum_lease.deadline().is_some() || self.phase == Phase::Operational {
-                self.current.id.seq.saturating_sub(1)
+                self.current_ring.id.seq.saturating_sub(1)
             } else {
                 forming.map_or(self.highest_ring_seq, |seq| seq.saturating_sub(1))
             };
@@ -111,8 +111,9 @@ impl Ring {
             node: self.local_id(),
             version: self.report_version(),
             reachable: self.responsive_nodes(),
-            proposal: (self.phase == Phase::Gathering).then(|| self.connectivity.clique.clone()),
-            ring: self.current.id,
+            proposed_members: (self.phase == Phase::Gathering)
+                .then(|| self.connectivity.clique.clone()),
+            ring: self.current_ring.id,
             highest_ring_seq: self.highest_ring_seq,
             lease_released_up_to: released_up_to,
             votes: self.settings.votes_of(self.local_id()),
@@ -126,21 +127,24 @@ impl Ring {
         self.connectivity.reports.insert(self.local_id(), report);
         let clique = clique::local_clique(&self.connectivity.reports, self.local_id());
         if clique != self.connectivity.clique {
-            if self.connectivity.clique.iter().eq(&self.current.members) {
-                self.connectivity.diverged_at = now;
+            if self.connectivity.clique.iter().eq(&self.current_ring.members) {
+                self.connectivity.clique_diverged_at = now;
             }
             self.connectivity.clique = clique;
             self.connectivity.clique_changed_at = now;
-            self.connectivity.visits_since_change = 0;
-            self.schedule_join(now);
+            self.connectivity.token_visits_since_clique_change = 0;
+            self.schedule_join_broadcast(now);
         }
     }
 
-    /// Rate-limited to eight joins per join interval.
-    pub(super) fn schedule_join(&mut self, now: Time) {
-        let at = now.max(self.connectivity.last_join_at + self.settings.timing.join_interval() / 8);
-        self.connectivity.next_join_at =
-            Some(self.connectivity.next_join_at.map_or(at, |c| c.min(at)));
+    /// The join goes out as soon as possible, but at least an eighth of the join interval after the
+    /// previous one.
+    pub(super) fn schedule_join_broadcast(&mut self, now: Time) {
+        let at = now.max(
+            self.connectivity.last_join_broadcast_at + self.settings.timing.join_interval() / 8,
+        );
+        self.connectivity.next_join_broadcast_at =
+            Some(self.connectivity.next_join_broadcast_at.map_or(at, |c| c.min(at)));
     }
 
     /// Sends all known reports to every reachable node, and schedules the next join if one is
@@ -149,13 +153,13 @@ impl Ring {
         let local = self.next_local_report();
         self.connectivity.reports.insert(local.node, local.clone());
         let relayed = self.connectivity.reports.values().filter(|r| r.node != local.node);
-        let packet = Packet::Join(Join::new([&local].into_iter().chain(relayed)));
+        let packet = Packet::Join(JoinMessage::new([&local].into_iter().chain(relayed)));
         let to: std::sync::Arc<[NodeId]> = self.connectivity.reachable.iter().copied().collect();
-        self.connectivity.last_join_at = now;
+        self.connectivity.last_join_broadcast_at = now;
         let timing = self.settings.timing;
-        let members = &self.current.members;
+        let members = &self.current_ring.members;
         let reaches_non_member = self.connectivity.reachable.iter().any(|n| !members.contains(n));
-        self.connectivity.next_join_at = if self.phase == Phase::Gathering {
+        self.connectivity.next_join_broadcast_at = if self.phase == Phase::Gathering {
             Some(now + timing.join_interval())
         } else if self.connectivity.join_repeats_remaining > 0 {
             self.connectivity.join_repeats_remaining -= 1;
@@ -183,7 +187,7 @@ impl Ring {
         if !matches!(self.phase, Phase::Starting | Phase::Left) {
             self.connectivity.join_repeats_remaining = 3;
             self.recompute_clique(now);
-            self.schedule_join(now);
+            self.schedule_join_broadcast(now);
         }
     }
 
@@ -196,7 +200,7 @@ impl Ring {
         }
     }
 
-    pub(super) fn handle_join(&mut self, now: Time, from: NodeId, join: &Join) {
+    pub(super) fn handle_join(&mut self, now: Time, from: NodeId, join: &JoinMessage) {
         if join.reports.first().is_none_or(|r| r.node != from) {
             return self.report_malformed_packet(
                 from,
@@ -212,7 +216,7 @@ impl Ring {
                 // peers ignore older reports.
                 self.incarnation = packed.version.incarnation;
                 self.report_counter = packed.version.counter;
-                self.schedule_join(now);
+                self.schedule_join_broadcast(now);
             }
             let known = self
                 .connectivity
@@ -236,7 +240,7 @@ impl Ring {
             .is_some_and(|r| r.reachable.contains(&self.local_id()));
         if !sender_reaches_us {
             // The sender does not count this node until it receives a packet from here.
-            self.schedule_join(now);
+            self.schedule_join_broadcast(now);
         }
         if graph_changed {
             self.recompute_clique(now);
@@ -244,35 +248,35 @@ impl Ring {
                 self.connectivity.join_repeats_remaining.max(1);
         }
         let sender_is_gathering =
-            updated.contains(&from) && self.connectivity.reports[&from].proposal.is_some();
+            updated.contains(&from) && self.connectivity.reports[&from].proposed_members.is_some();
         match self.phase {
             Phase::Operational => {
-                let members = &self.current.members;
+                let members = &self.current_ring.members;
                 let member_left = updated
                     .iter()
-                    .any(|n| members.contains(n) && self.has_left_ring(self.current.id, *n));
+                    .any(|n| members.contains(n) && self.has_left_ring(self.current_ring.id, *n));
                 let has_better_clique = !self.connectivity.clique.iter().eq(members)
                     && self.connectivity.clique.contains(&from);
                 if member_left || (sender_is_gathering && has_better_clique) {
                     self.start_gathering(now, "a node left or proposed another ring");
                 } else if sender_is_gathering {
-                    self.schedule_join(now);
+                    self.schedule_join_broadcast(now);
                 }
             }
             Phase::Forming => {
-                let Some(forming) = &self.forming else { return };
+                let Some(forming) = &self.forming_ring else { return };
                 let (id, members) = (forming.id, forming.members.clone());
                 let refuses = |n: &NodeId| {
                     let report = &self.connectivity.reports[n];
                     let proposes_other =
-                        report.proposal.as_ref().is_some_and(|p| !p.iter().eq(&members));
+                        report.proposed_members.as_ref().is_some_and(|p| !p.iter().eq(&members));
                     self.has_left_ring(id, *n)
                         || (id.representative == self.local_id() && proposes_other)
                 };
                 if updated.iter().any(|n| members.contains(n) && refuses(n)) {
                     self.start_gathering(now, "a member abandoned the forming ring");
                 } else if sender_is_gathering {
-                    self.schedule_join(now);
+                    self.schedule_join_broadcast(now);
                 }
             }
             _ => {}
@@ -281,11 +285,12 @@ impl Ring {
 
     pub(super) fn record_token_visit(&mut self, now: Time) {
         let connectivity = &mut self.connectivity;
-        connectivity.visits_since_change = connectivity.visits_since_change.saturating_add(1);
-        if now >= connectivity.last_visit_at + self.settings.timing.token_timeout / 4 {
+        connectivity.token_visits_since_clique_change =
+            connectivity.token_visits_since_clique_change.saturating_add(1);
+        if now >= connectivity.last_token_visit_at + self.settings.timing.token_timeout / 4 {
             connectivity.token_steady_since = now;
         }
-        connectivity.last_visit_at = now;
+        connectivity.last_token_visit_at = now;
     }
 
     /// True if the operational ring should be replaced, because the computed clique differs from
@@ -294,12 +299,13 @@ impl Ring {
     /// The token must also have circulated steadily for a while. After a member has paused briefly,
     /// its links still look cut for a moment, and that must not exclude it.
     pub(super) fn should_form_new_ring(&self, now: Time) -> bool {
-        let (connectivity, settle) = (&self.connectivity, self.settings.timing.settle_time());
+        let (connectivity, settle) =
+            (&self.connectivity, self.settings.timing.connectivity_settle_time());
         let settled = (now >= connectivity.clique_changed_at + settle
-            || now >= connectivity.diverged_at + settle * 4)
+            || now >= connectivity.clique_diverged_at + settle * 4)
             && now >= connectivity.token_steady_since + self.settings.timing.token_timeout / 3;
-        !connectivity.clique.iter().eq(&self.current.members)
-            && connectivity.visits_since_change >= 2
+        !connectivity.clique.iter().eq(&self.current_ring.members)
+            && connectivity.token_visits_since_clique_change >= 2
             && settled
     }
 
@@ -309,7 +315,7 @@ impl Ring {
         self.connectivity.reports.get(&node).is_some_and(|r| {
             r.has_left
                 || r.highest_ring_seq > ring.seq
-                || (r.highest_ring_seq == ring.seq && r.proposal.is_some())
+                || (r.highest_ring_seq == ring.seq && r.proposed_members.is_some())
         })
     }
 
@@ -318,9 +324,10 @@ impl Ring {
     fn merge_report(&mut self, report: NodeReport) -> Option<bool> {
         let node = report.node;
         // Ignore a member's delayed report from before this ring was formed.
-        let is_member = self.phase == Phase::Operational && self.current.members.contains(&node);
-        if (is_member && report.highest_ring_seq < self.current.id.seq)
-            || report.highest_ring_seq > self.highest_ring_seq + MAX_SEQ_AHEAD
+        let is_member =
+            self.phase == Phase::Operational && self.current_ring.members.contains(&node);
+        if (is_member && report.highest_ring_seq < self.current_ring.id.seq)
+            || report.highest_ring_seq > self.highest_ring_seq + MAX_REPORTED_RING_SEQ_LEAD
         {
             return None;
         }
@@ -343,11 +350,12 @@ impl Ring {
             .max()
             .unwrap_or(0)
             .max(self.highest_ring_seq);
-        if highest_seq + SEQ_RESERVATION_SIZE / 2 > self.requested_seq
-            && self.requested_seq < MAX_SEQ - SEQ_RESERVATION_SIZE
+        if highest_seq + RING_SEQS_PER_RESERVATION / 2 > self.requested_ring_seq_reservation
+            && self.requested_ring_seq_reservation < MAX_SEQ - RING_SEQS_PER_RESERVATION
         {
-            self.requested_seq = highest_seq.max(self.requested_seq) + SEQ_RESERVATION_SIZE;
-            self.effects.push_back(Effect::Persist { seq: self.requested_seq });
+            self.requested_ring_seq_reservation =
+                highest_seq.max(self.requested_ring_seq_reservation) + RING_SEQS_PER_RESERVATION;
+            self.effects.push_back(Effect::Persist { seq: self.requested_ring_seq_reservation });
         }
     }
 
@@ -357,10 +365,10 @@ impl Ring {
             let silent = |n: &NodeId| {
                 let version = self.connectivity.reports.get(n).map(|r| r.version);
                 *n != self.local_id()
-                    && version <= self.gather.versions_at_last_timeout.get(n).copied()
+                    && version <= self.gather.report_versions_at_last_timeout.get(n).copied()
             };
             let silent: NodeSet = self.responsive_nodes().into_iter().filter(silent).collect();
-            self.gather.versions_at_last_timeout =
+            self.gather.report_versions_at_last_timeout =
                 self.connectivity.reports.iter().map(|(n, r)| (*n, r.version)).collect();
             self.gather.consensus_deadline = now + self.settings.timing.consensus_timeout();
             if !silent.is_empty() {
@@ -368,8 +376,9 @@ impl Ring {
                 self.recompute_clique(now);
             }
         }
-        let settled =
-            now >= self.connectivity.clique_changed_at + self.settings.timing.settle_time() / 2;
+        let settled = now
+            >= self.connectivity.clique_changed_at
+                + self.settings.timing.connectivity_settle_time() / 2;
         if settled
             && self.quorum_lease.deadline().is_some()
             && !self.would_be_quorate(&self.connectivity.clique)
@@ -377,18 +386,18 @@ impl Ring {
             // The next ring will not be quorate. Release the lease now and announce that, so that
             // other nodes need not wait for it to expire.
             self.lose_quorum(QuorumReason::TooFewVotes);
-            self.schedule_join(now);
+            self.schedule_join_broadcast(now);
         }
         if self.connectivity.clique.first() == Some(&self.local_id()) && self.can_start_ring(now) {
             self.start_ring(now);
         }
     }
 
-    pub(super) fn gather_deadline(&self) -> Time {
+    pub(super) fn next_gather_tick_at(&self) -> Time {
         let (timing, since) = (self.settings.timing, self.connectivity.clique_changed_at);
         let times = [
-            since + timing.settle_time() / 2,
-            since + timing.settle_time(),
+            since + timing.connectivity_settle_time() / 2,
+            since + timing.connectivity_settle_time(),
             self.started_at + timing.token_timeout,
             self.gather.consensus_deadline,
         ];
@@ -399,9 +408,10 @@ impl Ring {
             .unwrap_or(self.gather.consensus_deadline)
     }
 
-    fn has_fresh_report(&self, node: NodeId) -> bool {
+    fn has_reported_since_gathering_began(&self, node: NodeId) -> bool {
         let version = self.connectivity.reports.get(&node).map(|r| r.version);
-        node == self.local_id() || version > self.gather.versions_at_start.get(&node).copied()
+        node == self.local_id()
+            || version > self.gather.report_versions_at_start.get(&node).copied()
     }
 
     fn can_start_ring(&self, now: Time) -> bool {
@@ -409,10 +419,14 @@ impl Ring {
         let timing = self.settings.timing;
         let agrees = |n: &NodeId| {
             *n == self.local_id()
-                || (self.has_fresh_report(*n) && reports[n].proposal.as_ref() == Some(clique))
+                || (self.has_reported_since_gathering_began(*n)
+                    && reports[n].proposed_members.as_ref() == Some(clique))
         };
         if !clique.iter().all(agrees)
-            || !self.responsive_nodes().into_iter().all(|n| self.has_fresh_report(n))
+            || !self
+                .responsive_nodes()
+                .into_iter()
+                .all(|n| self.has_reported_since_gathering_began(n))
         {
             return false;
         }
@@ -425,7 +439,9 @@ impl Ring {
                 .values()
                 .any(|r| !r.has_left && !clique.contains(&r.node) && is_connected(&reports[n], r))
         });
-        if excludes_reachable && now < self.connectivity.clique_changed_at + timing.settle_time() {
+        if excludes_reachable
+            && now < self.connectivity.clique_changed_at + timing.connectivity_settle_time()
+        {
             return false;
         }
         // When the whole site starts, its links come up one by one. Wait up to one token timeout
@@ -445,26 +461,26 @@ impl Ring {
             .map(|r| r.highest_ring_seq)
             .max();
         let seq = highest_seq.unwrap_or(0).max(self.highest_ring_seq) + 1;
-        if seq > self.reserved_seq {
+        if seq > self.reserved_ring_seq {
             return self.reserve_ring_seqs();
         }
         self.enter_forming(now, RingId { seq, representative: self.local_id() }, &clique);
-        if let Some(forming) = &self.forming {
+        if let Some(forming) = &self.forming_ring {
             let token = forming.initial_token();
-            self.accept_token(now, token);
+            self.validate_and_accept_token(now, token);
         }
     }
 
     pub(super) fn enter_forming(&mut self, now: Time, id: RingId, members: &NodeSet) {
         assert!(
-            id.seq > self.highest_ring_seq && id.seq <= self.reserved_seq,
+            id.seq > self.highest_ring_seq && id.seq <= self.reserved_ring_seq,
             "ring seq must be unused and reserved"
         );
         self.highest_ring_seq = id.seq;
         let mut forming = RingState::new(id, members, self.local_id());
         forming.would_be_quorate = self.would_be_quorate(members);
         forming.token_deadline = Some(now + self.settings.timing.token_timeout / 2);
-        self.forming = Some(forming);
+        self.forming_ring = Some(forming);
         self.phase = Phase::Forming;
         self.counters.rings_attempted += 1;
     }
@@ -483,6 +499,6 @@ impl Ring {
             })
         };
         let voters: Vec<Voter> = members.iter().filter_map(voter).collect();
-        self.evaluate_voters(&voters, &self.last_quorate_members, None).quorate
+        self.evaluate_quorum_of(&voters, &self.last_quorate_members, None).quorate
     }
 }

@@ -25,44 +25,44 @@ use crate::io::{
 use crate::retransmit::Reassembler;
 use crate::votes::{QuorumContext, Voter, evaluate_quorum};
 use crate::wire::body::MessageBody;
-use crate::wire::{Frame, MemberProgress, Stage, Token};
+use crate::wire::{FormationStage, Frame, MemberProgress, Token};
 
 impl Ring {
     /// Makes the forming ring the current one: delivers the rest of the old ring, and emits the new
     /// views. Recovery must be complete.
     pub(super) fn install_ring(&mut self, now: Time, progress: &[MemberProgress]) {
-        let Some(mut forming) = self.forming.take() else { return };
-        let old_ring = self.current.id;
-        let transitional = forming.members_from(old_ring);
+        let Some(mut forming) = self.forming_ring.take() else { return };
+        let old_ring = self.current_ring.id;
+        let transitional = forming.members_from_ring(old_ring);
         let stable =
             transitional.iter().map(|n| forming.member_states[n].stable_up_to).max().unwrap_or(0);
         self.deliver_old_ring_frames(stable, &forming.obligation_set(old_ring));
 
-        forming.stage = Stage::Open;
+        forming.stage = FormationStage::Open;
         forming.reassembler = Reassembler::default();
         forming.member_progress = progress.to_vec();
-        let before: NodeSet = self.current.members.iter().copied().collect();
-        self.current = forming;
+        let before: NodeSet = self.current_ring.members.iter().copied().collect();
+        self.current_ring = forming;
         self.phase = Phase::Operational;
-        self.gather.attempts = 0;
+        self.gather.formation_attempts = 0;
         self.obligation_set = NodeSet::from([self.local_id()]);
         self.counters.rings_installed += 1;
         self.refresh_member_reports();
         self.recompute_clique(now);
-        self.connectivity.visits_since_change = 0;
-        self.schedule_join(now);
+        self.connectivity.token_visits_since_clique_change = 0;
+        self.schedule_join_broadcast(now);
 
-        let members = self.current.members.iter().copied().collect::<NodeSet>();
+        let members = self.current_ring.members.iter().copied().collect::<NodeSet>();
         self.last_quorate_members = self
-            .current
+            .current_ring
             .member_states
             .values()
             .flat_map(|s| s.last_quorate_members.iter().copied())
             .collect();
         self.quorum = self.evaluate_current_quorum();
-        self.apply_quorum(now);
+        self.sync_lease_and_vote_rules_with_quorum(now);
         let view = View {
-            ring: self.current.id,
+            ring: self.current_ring.id,
             members: self.view_members(),
             joined: members.difference(&before).copied().collect(),
             left: before.difference(&members).copied().collect(),
@@ -73,41 +73,42 @@ impl Ring {
         self.view = Some(view.clone());
         self.effects.push_back(Effect::View(view));
         self.rebuild_groups();
-        self.report_votes_mismatch();
+        self.alarm_on_expected_votes_mismatch();
     }
 
     /// Updates the members' stored reports to show them in the new ring. The reports were sent
     /// during gathering, so they still carry a proposal and the previous ring.
     fn refresh_member_reports(&mut self) {
-        for n in &self.current.members {
+        for n in &self.current_ring.members {
             if let Some(report) = self.connectivity.reports.get_mut(n) {
-                report.proposal = None;
-                report.ring = self.current.id;
-                report.highest_ring_seq = report.highest_ring_seq.max(self.current.id.seq);
+                report.proposed_members = None;
+                report.ring = self.current_ring.id;
+                report.highest_ring_seq = report.highest_ring_seq.max(self.current_ring.id.seq);
             }
         }
     }
 
     fn rebuild_groups(&mut self) {
         let mut announced: BTreeMap<GroupName, BTreeSet<GroupMember>> = BTreeMap::new();
-        for (node, state) in &self.current.member_states {
+        for (node, state) in &self.current_ring.member_states {
             for (group, processes) in &state.group_memberships {
                 let members = processes.iter().map(|p| GroupMember { node: *node, process: *p });
                 announced.entry(group.clone()).or_default().extend(members);
             }
         }
-        let views = self.groups.replace_all(self.current.id, &announced);
+        let views = self.groups.replace_all_memberships(self.current_ring.id, &announced);
         self.effects.extend(views.into_iter().map(Effect::GroupView));
     }
 
-    fn report_votes_mismatch(&mut self) {
+    fn alarm_on_expected_votes_mismatch(&mut self) {
         let ours = self.expected_votes();
-        let mismatch = self.current.member_states.iter().find(|(_, s)| s.expected_votes != ours);
+        let mismatch =
+            self.current_ring.member_states.iter().find(|(_, s)| s.expected_votes != ours);
         if let Some((node, state)) = mismatch.filter(|_| self.lowered_expected_votes.is_none()) {
             let alarm =
                 Alarm::ExpectedVotesMismatch { node: *node, theirs: state.expected_votes, ours };
-            if self.last_mismatch_alarm.as_ref() != Some(&alarm) {
-                self.last_mismatch_alarm = Some(alarm.clone());
+            if self.last_votes_mismatch_alarm.as_ref() != Some(&alarm) {
+                self.last_votes_mismatch_alarm = Some(alarm.clone());
                 self.effects.push_back(Effect::Alarm(alarm));
             }
         }
@@ -120,16 +121,16 @@ impl Ring {
             previous_ring: s.previous_ring,
             app_state: s.app_state.clone(),
         };
-        self.current.member_states.iter().map(member).collect()
+        self.current_ring.member_states.iter().map(member).collect()
     }
 
     /// Stops at the first gap, or at the first safe frame that some member may still lack.
     pub(super) fn deliver_ready_frames(&mut self) {
-        let ring = self.current.id;
+        let ring = self.current_ring.id;
         loop {
-            let buffer = &mut self.current.buffer;
+            let buffer = &mut self.current_ring.frame_buffer;
             let Some(frame) = buffer.get(buffer.processed_up_to + 1) else { break };
-            if frame.is_safe && frame.seq > buffer.stable_up_to() {
+            if frame.needs_safe_delivery && frame.seq > buffer.stable_up_to() {
                 break;
             }
             let frame = frame.clone();
@@ -138,16 +139,19 @@ impl Ring {
         }
     }
 
-    /// Implements steps 1 to 3 of the module documentation.
+    /// Delivers the frames of the old ring that were still undelivered when it broke (steps 1 to 3
+    /// of the module documentation). All members of the old ring have the frames up to `stable`.
     fn deliver_old_ring_frames(&mut self, stable: u64, obligation_set: &NodeSet) {
-        let ring = self.current.id;
+        let ring = self.current_ring.id;
         let (mut transitional, mut lost) = (false, false);
-        for seq in self.current.buffer.processed_up_to + 1..=self.current.buffer.highest_seq() {
-            let Some(frame) = self.current.buffer.get(seq).cloned() else {
+        for seq in self.current_ring.frame_buffer.processed_up_to + 1
+            ..=self.current_ring.frame_buffer.highest_seq()
+        {
+            let Some(frame) = self.current_ring.frame_buffer.get(seq).cloned() else {
                 (transitional, lost) = (true, true);
                 continue;
             };
-            transitional |= frame.is_safe && seq > stable;
+            transitional |= frame.needs_safe_delivery && seq > stable;
             if !lost || obligation_set.contains(&frame.sender) {
                 self.deliver_frame(ring, &frame, transitional);
             }
@@ -155,7 +159,7 @@ impl Ring {
     }
 
     fn deliver_frame(&mut self, ring: RingId, frame: &Frame, transitional: bool) {
-        let Some(bytes) = self.current.reassembler.push(frame) else { return };
+        let Some(bytes) = self.current_ring.reassembler.push(frame) else { return };
         let sender = frame.sender;
         match MessageBody::decode(bytes) {
             Ok(MessageBody::App { tag, group, payload }) => {
@@ -169,18 +173,22 @@ impl Ring {
                     sender,
                     group,
                     payload,
-                    guarantee: if frame.is_safe { Guarantee::Safe } else { Guarantee::Agreed },
+                    guarantee: if frame.needs_safe_delivery {
+                        Guarantee::Safe
+                    } else {
+                        Guarantee::Agreed
+                    },
                     transitional,
                     local_tag: (sender == self.local_id()).then_some(tag),
                 }));
             }
             Ok(MessageBody::GroupChange { group, process, is_join }) => {
                 let member = GroupMember { node: sender, process };
-                let view = self.groups.apply_change(ring, group, member, is_join);
+                let view = self.groups.apply_join_or_leave(ring, group, member, is_join);
                 self.effects.extend(view.map(Effect::GroupView));
             }
             Ok(MessageBody::VotesChanged { votes, expected_votes: expected }) => {
-                if let Some(state) = self.current.member_states.get_mut(&sender) {
+                if let Some(state) = self.current_ring.member_states.get_mut(&sender) {
                     (state.votes, state.expected_votes) = (votes, expected);
                 }
             }
@@ -189,7 +197,7 @@ impl Ring {
         }
     }
 
-    pub(super) fn evaluate_voters(
+    pub(super) fn evaluate_quorum_of(
         &self,
         voters: &[Voter],
         last_quorate: &NodeSet,
@@ -207,7 +215,7 @@ impl Ring {
         )
     }
 
-    fn voters(ring: &RingState, progress: &[MemberProgress]) -> Vec<Voter> {
+    fn ring_members_as_voters(ring: &RingState, progress: &[MemberProgress]) -> Vec<Voter> {
         let voter = |(node, s): (&NodeId, &crate::wire::body::MemberState)| Voter {
             node: *node,
             votes: s.votes,
@@ -219,9 +227,9 @@ impl Ring {
     }
 
     fn evaluate_current_quorum(&self) -> Quorum {
-        let current = &self.current;
-        self.evaluate_voters(
-            &Self::voters(current, &current.member_progress),
+        let current = &self.current_ring;
+        self.evaluate_quorum_of(
+            &Self::ring_members_as_voters(current, &current.member_progress),
             &self.last_quorate_members,
             current.arbitrator_vote_deadline,
         )
@@ -231,7 +239,9 @@ impl Ring {
     /// ring. Its installation is then delayed, so that the members do not see a brief inquorate
     /// view.
     pub(super) fn should_wait_for_bound_votes(&self, token: &Token) -> bool {
-        let Some(forming) = self.forming.as_ref().filter(|_| token.stage == Stage::Closing) else {
+        let Some(forming) =
+            self.forming_ring.as_ref().filter(|_| token.stage == FormationStage::Closing)
+        else {
             return false;
         };
         let last_quorate = forming
@@ -239,11 +249,17 @@ impl Ring {
             .values()
             .flat_map(|s| s.last_quorate_members.iter().copied())
             .collect();
-        self.evaluate_voters(&Self::voters(forming, &token.progress), &last_quorate, None).reason
+        self.evaluate_quorum_of(
+            &Self::ring_members_as_voters(forming, &token.progress),
+            &last_quorate,
+            None,
+        )
+        .reason
             == QuorumReason::VotesBound
     }
 
-    /// Emits a view if the quorum or the kind of its reason has changed.
+    /// Emits a view if the ring has gained or lost quorum, or if another `QuorumReason` applies
+    /// now. A mere extension of the arbitrator's vote emits none.
     pub(super) fn reevaluate_quorum(&mut self, now: Time) {
         let previous = self.quorum;
         self.quorum = self.evaluate_current_quorum();
@@ -253,7 +269,7 @@ impl Ring {
         {
             return;
         }
-        self.apply_quorum(now);
+        self.sync_lease_and_vote_rules_with_quorum(now);
         if previous.quorate
             || self.quorum.quorate
             || kind(&previous.reason) != kind(&self.quorum.reason)
@@ -264,24 +280,24 @@ impl Ring {
 
     /// Updates the lease and the `wait_for_all` and `last_man_standing` state to match
     /// `self.quorum`.
-    fn apply_quorum(&mut self, now: Time) {
+    fn sync_lease_and_vote_rules_with_quorum(&mut self, now: Time) {
         let timing = self.settings.timing;
-        let confirmed_at = self.current.confirmed_at.unwrap_or(now);
+        let confirmed_at = self.current_ring.members_confirmed_at.unwrap_or(now);
         if self.quorum.quorate && !self.quorum_lease.acquire(now, confirmed_at, timing) {
             // The token was away for so long that others may have gone on without this node.
             self.quorum = Quorum { quorate: false, reason: QuorumReason::NoRing, ..self.quorum };
         }
         if self.quorum.quorate {
-            self.last_quorate_members = self.current.members.iter().copied().collect();
+            self.last_quorate_members = self.current_ring.members.iter().copied().collect();
             self.is_waiting_for_all = false;
             // A quorate ring ends `wait_for_all` for every member, including those that have not
             // seen all nodes themselves.
-            self.current.member_states.values_mut().for_each(|s| s.is_waiting_for_all = false);
-            self.lower_votes_at =
+            self.current_ring.member_states.values_mut().for_each(|s| s.is_waiting_for_all = false);
+            self.lower_expected_votes_at =
                 self.settings.vote_rules.last_man_standing.map(|window| now + window);
         } else {
             self.quorum_lease.release();
-            self.lower_votes_at = None;
+            self.lower_expected_votes_at = None;
             let lost = matches!(
                 self.quorum.reason,
                 QuorumReason::TooFewVotes | QuorumReason::NeedsArbitrator
@@ -292,16 +308,16 @@ impl Ring {
 
     /// `last_man_standing`: lowers the expected votes to those that are present.
     pub(super) fn lower_expected_votes_if_due(&mut self, now: Time) {
-        if self.lower_votes_at.take_if(|at| *at <= now).is_none()
+        if self.lower_expected_votes_at.take_if(|at| *at <= now).is_none()
             || self.phase != Phase::Operational
         {
             return;
         }
         let min_votes = if self.settings.vote_rules.tie_breaker.is_some() { 1 } else { 2 };
-        let votes: u32 = self.current.member_states.values().map(|s| s.votes).sum();
+        let votes: u32 = self.current_ring.member_states.values().map(|s| s.votes).sum();
         let expected = votes.max(min_votes);
         self.lowered_expected_votes = Some(expected);
-        self.current.member_states.values_mut().for_each(|s| s.expected_votes = expected);
+        self.current_ring.member_states.values_mut().for_each(|s| s.expected_votes = expected);
         self.reevaluate_quorum(now);
     }
 
@@ -328,7 +344,7 @@ impl Ring {
         let reports = &self.connectivity.reports;
         let reaches =
             |a: &NodeId, b: &NodeId| reports.get(a).is_some_and(|r| r.reachable.contains(b));
-        let members = &self.current.members;
+        let members = &self.current_ring.members;
         let reason = |n: &NodeId| {
             if reports.get(n).is_some_and(|r| r.has_left) {
                 return AbsenceReason::Left;

@@ -36,13 +36,13 @@ use crate::io::{
     SubmitRefusal, View,
 };
 use crate::limits::{
-    MAX_APP_STATE_BYTES, MAX_PAYLOAD_BYTES, MAX_QUEUE_BYTES, MAX_QUEUED_MESSAGES, MAX_SEQ,
+    MAX_APP_STATE_BYTES, MAX_PAYLOAD_BYTES, MAX_QUEUED_MESSAGES, MAX_SEND_QUEUE_BYTES, MAX_SEQ,
 };
 use crate::outbox::Outbox;
 use crate::quorum_lease::QuorumLease;
 use crate::settings::{Settings, SettingsError};
 use crate::wire::body::MessageBody;
-use crate::wire::{MemberProgress, Packet, Stage};
+use crate::wire::{FormationStage, MemberProgress, Packet};
 
 /// The protocol state machine of one node. The crate documentation shows how to drive it.
 #[derive(Debug)]
@@ -57,19 +57,19 @@ pub struct Ring {
     /// The highest ring sequence number that this node has used.
     highest_ring_seq: u64,
     /// Ring sequence numbers up to this one are reserved on disk, and may be used.
-    reserved_seq: u64,
+    reserved_ring_seq: u64,
     /// The number in the last `Effect::Persist`, which may not be durable yet.
-    requested_seq: u64,
+    requested_ring_seq_reservation: u64,
     connectivity: Connectivity,
     gather: GatherState,
     /// The last installed ring. It is kept while the next one is gathered and formed.
-    current: RingState,
-    forming: Option<RingState>,
+    current_ring: RingState,
+    forming_ring: Option<RingState>,
     outbox: Outbox,
     /// This node's state and the old ring's frames, to be sent while a ring is forming.
     recovery_outbox: Outbox,
-    /// The senders whose messages in `current` must be delivered even if an earlier frame is lost
-    /// for good. See step 3 in the documentation of the `install` module.
+    /// The senders whose messages in `current_ring` must be delivered even if an earlier frame is
+    /// lost for good. See step 3 in the documentation of the `install` module.
     obligation_set: NodeSet,
     groups: ProcessGroups,
     app_state: Bytes,
@@ -82,13 +82,13 @@ pub struct Ring {
     is_waiting_for_all: bool,
     /// Set by `last_man_standing`. Overrides the configured expected votes.
     lowered_expected_votes: Option<u32>,
-    lower_votes_at: Option<Time>,
+    lower_expected_votes_at: Option<Time>,
     leave_deadline: Option<Time>,
     /// Prevents the same alarm from being raised for every new ring.
-    last_mismatch_alarm: Option<Alarm>,
-    /// The result of `poll_deadline` after the last step. A much later step reveals a process
-    /// pause.
-    last_deadline: Option<Time>,
+    last_votes_mismatch_alarm: Option<Alarm>,
+    /// The result of `poll_deadline` after the last step. If the next step comes much later, the
+    /// process must have been paused.
+    next_step_due_at: Option<Time>,
     now: Time,
     counters: Counters,
     effects: VecDeque<Effect>,
@@ -131,12 +131,12 @@ impl Ring {
             incarnation,
             report_counter: 0,
             highest_ring_seq: incarnation,
-            reserved_seq: persisted_seq,
-            requested_seq: persisted_seq,
+            reserved_ring_seq: persisted_seq,
+            requested_ring_seq_reservation: persisted_seq,
             connectivity: Connectivity { clique: alone.clone(), ..Connectivity::default() },
             gather: GatherState::default(),
-            current,
-            forming: None,
+            current_ring: current,
+            forming_ring: None,
             outbox: Outbox::default(),
             recovery_outbox: Outbox::default(),
             obligation_set: alone,
@@ -149,10 +149,10 @@ impl Ring {
             last_quorate_members: NodeSet::new(),
             is_waiting_for_all: settings.vote_rules.waits_for_all(),
             lowered_expected_votes: None,
-            lower_votes_at: None,
+            lower_expected_votes_at: None,
             leave_deadline: None,
-            last_mismatch_alarm: None,
-            last_deadline: None,
+            last_votes_mismatch_alarm: None,
+            next_step_due_at: None,
             now,
             counters: Counters::default(),
             effects: VecDeque::new(),
@@ -183,13 +183,13 @@ impl Ring {
         }
         self.now = now;
         let overdue =
-            self.last_deadline.take().map_or(Duration::ZERO, |due| now.duration_since(due));
+            self.next_step_due_at.take().map_or(Duration::ZERO, |due| now.duration_since(due));
         if overdue > self.settings.timing.token_timeout / 2 {
             self.effects.push_back(Effect::Alarm(Alarm::Paused(overdue)));
         }
         // Check the lease before handling the input, because it may have expired while the process
         // was paused.
-        if self.lease_deadline().is_some_and(|until| until <= now) {
+        if self.quorum_lease_deadline().is_some_and(|until| until <= now) {
             self.lose_quorum(QuorumReason::NoRing);
         }
         self.handle_input(now, input);
@@ -198,17 +198,17 @@ impl Ring {
             Phase::Gathering => self.advance_gathering(now),
             Phase::Operational | Phase::Forming => self.release_held_token_if_due(now),
         }
-        if self.connectivity.next_join_at.is_some_and(|at| at <= now) {
+        if self.connectivity.next_join_broadcast_at.is_some_and(|at| at <= now) {
             self.broadcast_join(now);
         }
         self.leave_if_flushed(now);
-        self.last_deadline = self.poll_deadline();
+        self.next_step_due_at = self.poll_deadline();
     }
 
     fn handle_input(&mut self, now: Time, input: Input) {
         match input {
             Input::Tick => {
-                self.check_token_timeouts(now);
+                self.resend_or_give_up_token(now);
                 self.lower_expected_votes_if_due(now);
             }
             Input::Received { from, bytes } => self.handle_packet(now, from, bytes),
@@ -229,10 +229,10 @@ impl Ring {
             }
             Input::Persisted { seq } => self.handle_persisted(now, seq),
             Input::ArbitratorVote { ring, expires_at: until } => {
-                if ring == self.current.id && self.phase == Phase::Operational {
+                if ring == self.current_ring.id && self.phase == Phase::Operational {
                     let latest =
-                        self.current.arbitrator_vote_deadline.map_or(until, |v| v.max(until));
-                    self.current.arbitrator_vote_deadline =
+                        self.current_ring.arbitrator_vote_deadline.map_or(until, |v| v.max(until));
+                    self.current_ring.arbitrator_vote_deadline =
                         Some(latest).filter(|until| *until > now);
                     self.reevaluate_quorum(now);
                     self.request_token(now);
@@ -244,7 +244,10 @@ impl Ring {
             Input::Reconfigure(settings) => self.reconfigure(now, settings),
             Input::StopWaitingForAll => {
                 self.is_waiting_for_all = false;
-                self.current.member_states.values_mut().for_each(|s| s.is_waiting_for_all = false);
+                self.current_ring
+                    .member_states
+                    .values_mut()
+                    .for_each(|s| s.is_waiting_for_all = false);
                 if self.phase == Phase::Operational {
                     // Form a new ring, because the other nodes learn of the change from the state
                     // exchange.
@@ -298,7 +301,7 @@ impl Ring {
             return Err(SubmitRefusal::PayloadTooLong);
         }
         let bytes = self.outbox.unsent_bytes() + payload.len();
-        if self.outbox.len() >= MAX_QUEUED_MESSAGES || bytes > MAX_QUEUE_BYTES {
+        if self.outbox.len() >= MAX_QUEUED_MESSAGES || bytes > MAX_SEND_QUEUE_BYTES {
             return Err(SubmitRefusal::QueueFull);
         }
         let body = MessageBody::App { tag, group, payload };
@@ -307,15 +310,16 @@ impl Ring {
     }
 
     fn submit_group_change(&mut self, now: Time, group: GroupName, process: u32, is_join: bool) {
-        if self.groups.record_local_change(&group, process, is_join) {
+        if self.groups.record_local_join_or_leave(&group, process, is_join) {
             self.outbox.push(MessageBody::GroupChange { group, process, is_join }.encode(), false);
             self.request_token(now);
         }
     }
 
     fn handle_persisted(&mut self, now: Time, seq: u64) {
-        self.reserved_seq = self.reserved_seq.max(seq.min(self.requested_seq));
-        if self.phase == Phase::Starting && self.reserved_seq > self.incarnation {
+        self.reserved_ring_seq =
+            self.reserved_ring_seq.max(seq.min(self.requested_ring_seq_reservation));
+        if self.phase == Phase::Starting && self.reserved_ring_seq > self.incarnation {
             self.start_gathering(now, "node startup");
         }
     }
@@ -340,7 +344,7 @@ impl Ring {
             self.request_token(now);
             self.connectivity.join_repeats_remaining = 3;
             self.recompute_clique(now);
-            self.schedule_join(now);
+            self.schedule_join_broadcast(now);
         }
     }
 
@@ -348,11 +352,11 @@ impl Ring {
     fn leave_if_flushed(&mut self, now: Time) {
         let Some(until) = self.leave_deadline else { return };
         let is_flushed = self.outbox.is_empty()
-            && self.current.buffer.stable_up_to() >= self.current.last_sent_seq;
+            && self.current_ring.frame_buffer.stable_up_to() >= self.current_ring.last_sent_seq;
         if self.phase != Phase::Operational || is_flushed || until <= now {
             self.lose_quorum(QuorumReason::Left);
             self.phase = Phase::Left;
-            self.forming = None;
+            self.forming_ring = None;
             // Announce the departure three times, because packets can be lost. If no announcement
             // arrives, the other nodes have to wait for the token timeout.
             (0..3).for_each(|_| self.broadcast_join(now));
@@ -364,20 +368,22 @@ impl Ring {
     /// module describes.
     fn renew_lease_and_bind_vote(&mut self, now: Time) {
         let timing = self.settings.timing;
-        let quorate =
-            self.forming.as_ref().map_or(self.quorum.quorate, |forming| forming.would_be_quorate);
-        let ring = self.forming.as_mut().unwrap_or(&mut self.current);
-        ring.confirmed_at = ring.forwarded_at;
+        let quorate = self
+            .forming_ring
+            .as_ref()
+            .map_or(self.quorum.quorate, |forming| forming.would_be_quorate);
+        let ring = self.forming_ring.as_mut().unwrap_or(&mut self.current_ring);
+        ring.members_confirmed_at = ring.token_forwarded_at;
         self.quorum_lease.handle_token_visit(
             now,
             (ring.id.seq, &ring.members),
-            ring.confirmed_at,
+            ring.members_confirmed_at,
             quorate,
             timing,
         );
     }
 
-    fn lease_deadline(&self) -> Option<Time> {
+    fn quorum_lease_deadline(&self) -> Option<Time> {
         let until = self.quorum_lease.deadline()?;
         Some(if let QuorumReason::Arbitrator(end) = self.quorum.reason {
             until.min(end)
@@ -389,14 +395,15 @@ impl Ring {
     /// Lends the quorum lease to another process, which may rely on it until it ends. This node
     /// then does not release the lease early, because that process might not learn of it in time.
     /// Returns the ring and the end of the lease, or `None` without quorum.
-    pub fn lend_lease(&mut self, now: Time) -> Option<(RingId, Time)> {
+    pub fn lend_quorum_lease(&mut self, now: Time) -> Option<(RingId, Time)> {
         let until = self.quorate_until(now)?;
-        self.lent_lease = Some(LentLease { ring_seq: self.current.id.seq, expires_at: until });
-        Some((self.current.id, until))
+        self.lent_lease = Some(LentLease { ring_seq: self.current_ring.id.seq, expires_at: until });
+        Some((self.current_ring.id, until))
     }
 
-    /// Call only when no process relies on the lease from `lend_lease` any more.
-    pub fn reclaim_lease(&mut self) {
+    /// Allows the lease to be released early again. Call this only when no process relies on the
+    /// result of `lend_quorum_lease` any more.
+    pub fn reclaim_quorum_lease(&mut self) {
         self.lent_lease = None;
     }
 
@@ -409,12 +416,12 @@ impl Ring {
         if self.phase == Phase::Left {
             return None;
         }
-        let ring = self.forming.as_ref().unwrap_or(&self.current);
+        let ring = self.forming_ring.as_ref().unwrap_or(&self.current_ring);
         let mut deadlines = vec![
-            self.lease_deadline(),
+            self.quorum_lease_deadline(),
             self.leave_deadline,
-            self.lower_votes_at,
-            self.connectivity.next_join_at,
+            self.lower_expected_votes_at,
+            self.connectivity.next_join_broadcast_at,
         ];
         match self.phase {
             Phase::Operational | Phase::Forming => deadlines.extend([
@@ -422,7 +429,7 @@ impl Ring {
                 ring.unacked_token.as_ref().map(|sent| sent.resend_at),
                 ring.held_token.as_ref().map(|held| held.release_at),
             ]),
-            Phase::Gathering => deadlines.push(Some(self.gather_deadline())),
+            Phase::Gathering => deadlines.push(Some(self.next_gather_tick_at())),
             Phase::Starting | Phase::Left => {}
         }
         deadlines.into_iter().flatten().min()
@@ -435,10 +442,10 @@ impl Ring {
 
     /// The end of the quorum lease, or `None` if this node is not quorate at `now`.
     pub fn quorate_until(&self, now: Time) -> Option<Time> {
-        self.lease_deadline().filter(|until| *until > now)
+        self.quorum_lease_deadline().filter(|until| *until > now)
     }
 
-    pub fn queued_messages(&self) -> usize {
+    pub fn queued_message_count(&self) -> usize {
         self.outbox.len()
     }
 
@@ -449,9 +456,9 @@ impl Ring {
 
     pub fn status(&self, now: Time) -> Status {
         let view = self.view.clone().map(|view| View { absent: self.absent_nodes(), ..view });
-        let current = &self.current;
-        let sent = current.buffer.received_up_to();
-        let is_open = self.phase == Phase::Operational && current.stage == Stage::Open;
+        let current = &self.current_ring;
+        let sent = current.frame_buffer.received_up_to();
+        let is_open = self.phase == Phase::Operational && current.stage == FormationStage::Open;
         let unacked = |m: &MemberProgress| (m.node, sent.saturating_sub(m.received_up_to));
         Status {
             phase: self.phase,

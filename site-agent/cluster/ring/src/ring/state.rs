@@ -11,7 +11,7 @@ use crate::limits::{MAX_FRAMES_IN_FLIGHT, MAX_RETRANSMIT_REQUESTS};
 use crate::outbox::Outbox;
 use crate::retransmit::{Reassembler, RetransmitBuffer};
 use crate::wire::body::MemberState;
-use crate::wire::{Frame, MAX_FRAME_HEADER_BYTES, MemberProgress, Stage, Token};
+use crate::wire::{FormationStage, Frame, MAX_FRAME_HEADER_BYTES, MemberProgress, Token};
 
 #[derive(Debug)]
 pub(super) struct RingState {
@@ -19,29 +19,31 @@ pub(super) struct RingState {
     /// In the order in which the token visits them.
     pub(super) members: Vec<NodeId>,
     pub(super) peers: Arc<[NodeId]>,
-    pub(super) buffer: RetransmitBuffer,
+    pub(super) frame_buffer: RetransmitBuffer,
     pub(super) reassembler: Reassembler,
     pub(super) member_states: BTreeMap<NodeId, MemberState>,
-    pub(super) stage: Stage,
-    /// The number of the last frame sent in `Stage::Exchange`. `None` before `Stage::Closing`.
+    pub(super) stage: FormationStage,
+    /// The number of the last frame sent in `FormationStage::Exchange`. `None` before
+    /// `FormationStage::Closing`.
     pub(super) last_recovery_seq: Option<u64>,
-    pub(super) has_sent_state: bool,
+    pub(super) has_sent_member_state: bool,
     pub(super) has_queued_old_frames: bool,
-    pub(super) oldest_gap: Option<Gap>,
+    pub(super) oldest_gap: Option<FrameGap>,
     /// Frames of this node's old ring that were sent again in this one.
     pub(super) recovered_seqs: BTreeSet<u64>,
     /// The hop count of the token that was last accepted or forwarded. Used to detect duplicates.
     pub(super) token_hop: u64,
     pub(super) last_token_seq: u64,
     pub(super) idle_visits: u16,
-    pub(super) forwarded_at: Option<Time>,
+    pub(super) token_forwarded_at: Option<Time>,
     /// The start of the token's last complete rotation. All members were present at that time.
-    pub(super) confirmed_at: Option<Time>,
+    pub(super) members_confirmed_at: Option<Time>,
     pub(super) last_sent_seq: u64,
     /// Kept for retransmission until a later token or data packet shows that the token arrived.
     pub(super) unacked_token: Option<UnackedToken>,
-    /// The token was resent ahead of its timer, because the predecessor retransmitted its own.
-    pub(super) has_resent_early: bool,
+    /// True if this node has resent the current token before its resend timer expired. It does so
+    /// once, when a duplicate from its predecessor suggests that the token was lost.
+    pub(super) has_resent_token_early: bool,
     /// How long the token took to go round the ring. Rotations of an idle ring are not measured if
     /// the representative may have held the token.
     pub(super) rotation_time: Duration,
@@ -54,13 +56,14 @@ pub(super) struct RingState {
     /// Copied from the token at its last visit.
     pub(super) member_progress: Vec<MemberProgress>,
     pub(super) arbitrator_vote_deadline: Option<Time>,
-    /// If true, the quorum lease of the old ring continues while this ring forms (`quorum_lease`).
+    /// True if the members have enough votes for quorum. The quorum lease of the old ring then
+    /// continues while this ring forms (see the `quorum_lease` module).
     pub(super) would_be_quorate: bool,
 }
 
 /// The frame that follows `after_seq` is missing.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Gap {
+pub(super) struct FrameGap {
     after_seq: u64,
     noticed_at: Time,
 }
@@ -85,23 +88,23 @@ impl RingState {
             id,
             members: members.iter().copied().collect(),
             peers: members.iter().copied().filter(|n| *n != local_id).collect(),
-            buffer: RetransmitBuffer::default(),
+            frame_buffer: RetransmitBuffer::default(),
             reassembler: Reassembler::default(),
             member_states: BTreeMap::new(),
-            stage: Stage::Entering,
+            stage: FormationStage::Entering,
             last_recovery_seq: None,
-            has_sent_state: false,
+            has_sent_member_state: false,
             has_queued_old_frames: false,
             oldest_gap: None,
             recovered_seqs: BTreeSet::new(),
             token_hop: 0,
             last_token_seq: 0,
             idle_visits: 0,
-            forwarded_at: None,
-            confirmed_at: None,
+            token_forwarded_at: None,
+            members_confirmed_at: None,
             last_sent_seq: 0,
             unacked_token: None,
-            has_resent_early: false,
+            has_resent_token_early: false,
             rotation_time: Duration::ZERO,
             token_deadline: None,
             held_token: None,
@@ -122,11 +125,11 @@ impl RingState {
         };
         Token {
             ring: self.id,
-            hop: 1,
-            stage: Stage::Entering,
-            seq: 0,
+            hop_count: 1,
+            stage: FormationStage::Entering,
+            last_frame_seq: 0,
             idle_visits: 0,
-            arbitrator_vote_ms: 0,
+            arbitrator_vote_remaining_ms: 0,
             progress: self.members.iter().map(progress).collect(),
             retransmit_requests: Vec::new(),
         }
@@ -140,33 +143,33 @@ impl RingState {
 
     /// True if the token has values that are impossible when all nodes follow the protocol.
     pub(super) fn is_token_inconsistent(&self, token: &Token, local_id: NodeId) -> bool {
-        let received_up_to = self.buffer.received_up_to();
+        let received_up_to = self.frame_buffer.received_up_to();
         let acked =
             token.progress.iter().find(|m| m.node == local_id).map_or(0, |m| m.received_up_to);
-        token.seq > received_up_to + MAX_FRAMES_IN_FLIGHT
-            || token.seq < received_up_to
+        token.last_frame_seq > received_up_to + MAX_FRAMES_IN_FLIGHT
+            || token.last_frame_seq < received_up_to
             || acked > received_up_to
     }
 
     /// Returns how long the first missing frame has been missing. A long time means that no member
     /// has it.
     pub(super) fn update_gap_age(&mut self, now: Time) -> Duration {
-        let received_up_to = self.buffer.received_up_to();
+        let received_up_to = self.frame_buffer.received_up_to();
         if self.last_token_seq <= received_up_to {
             self.oldest_gap = None;
         } else if self.oldest_gap.is_none_or(|gap| gap.after_seq != received_up_to) {
-            self.oldest_gap = Some(Gap { after_seq: received_up_to, noticed_at: now });
+            self.oldest_gap = Some(FrameGap { after_seq: received_up_to, noticed_at: now });
         }
         self.oldest_gap.map_or(Duration::ZERO, |gap| now.duration_since(gap.noticed_at))
     }
 
     /// True once every member's state and all recovered frames have been processed.
     pub(super) fn is_recovery_complete(&self) -> bool {
-        self.last_recovery_seq == Some(self.buffer.processed_up_to)
+        self.last_recovery_seq == Some(self.frame_buffer.processed_up_to)
             && self.member_states.len() == self.members.len()
     }
 
-    pub(super) fn members_from(&self, old_ring: RingId) -> NodeSet {
+    pub(super) fn members_from_ring(&self, old_ring: RingId) -> NodeSet {
         self.member_states
             .iter()
             .filter(|(_, s)| s.previous_ring == old_ring)
@@ -177,7 +180,7 @@ impl RingState {
     /// Returns the senders whose messages in `old_ring` must be delivered even if an earlier frame
     /// is lost for good. See step 3 in the documentation of the `install` module.
     pub(super) fn obligation_set(&self, old_ring: RingId) -> NodeSet {
-        let transitional = self.members_from(old_ring);
+        let transitional = self.members_from_ring(old_ring);
         let states = transitional.iter().filter_map(|n| self.member_states.get(n));
         states
             .flat_map(|s| s.obligation_set.iter().copied())
@@ -192,7 +195,7 @@ impl RingState {
         budget: &mut usize,
     ) -> Vec<Frame> {
         let mut frames = Vec::new();
-        token.retransmit_requests.retain(|seq| match self.buffer.get(*seq) {
+        token.retransmit_requests.retain(|seq| match self.frame_buffer.get(*seq) {
             Some(frame) if *budget > 0 => {
                 *budget = budget.saturating_sub(frame.fragment.len() + MAX_FRAME_HEADER_BYTES);
                 frames.push(frame.clone());
@@ -205,7 +208,7 @@ impl RingState {
 
     /// Takes frames from `outbox` and numbers them from the token, as far as the byte budget and
     /// `MAX_FRAMES_IN_FLIGHT` allow. Returns the frames to send.
-    pub(super) fn sequence_frames(
+    pub(super) fn take_and_number_frames(
         &mut self,
         outbox: &mut Outbox,
         local_id: NodeId,
@@ -214,14 +217,15 @@ impl RingState {
     ) -> Vec<Frame> {
         let stable_seq = token.progress.iter().map(|m| m.received_up_to).min().unwrap_or(0);
         let mut frames = Vec::new();
-        while *budget > 0 && token.seq < stable_seq + MAX_FRAMES_IN_FLIGHT {
-            let Some(frame) = outbox.next_frame(token.seq + 1, local_id, max_fragment) else {
+        while *budget > 0 && token.last_frame_seq < stable_seq + MAX_FRAMES_IN_FLIGHT {
+            let Some(frame) = outbox.next_frame(token.last_frame_seq + 1, local_id, max_fragment)
+            else {
                 break;
             };
-            token.seq += 1;
-            self.last_sent_seq = token.seq;
+            token.last_frame_seq += 1;
+            self.last_sent_seq = token.last_frame_seq;
             *budget = budget.saturating_sub(frame.fragment.len() + MAX_FRAME_HEADER_BYTES);
-            self.buffer.insert(frame.clone());
+            self.frame_buffer.insert(frame.clone());
             frames.push(frame);
         }
         frames
@@ -233,7 +237,7 @@ impl RingState {
         let free_slots = MAX_RETRANSMIT_REQUESTS.saturating_sub(token.retransmit_requests.len());
         let requested = &token.retransmit_requests;
         let missing =
-            self.buffer.missing_seqs(self.last_token_seq).filter(|h| !requested.contains(h));
+            self.frame_buffer.missing_seqs(self.last_token_seq).filter(|h| !requested.contains(h));
         let missing: Vec<u64> = missing.take(free_slots).collect();
         token.retransmit_requests.extend(missing);
     }
@@ -242,16 +246,19 @@ impl RingState {
     /// time back into the token.
     ///
     /// The token's value was written at some moment after this node last forwarded it. Counting
-    /// from `forwarded_at` therefore never overestimates the deadline.
+    /// from `token_forwarded_at` therefore never overestimates the deadline.
     pub(super) fn sync_arbitrator_vote(&mut self, now: Time, token: &mut Token) {
-        if let Some(forwarded_at) = self.forwarded_at.filter(|_| token.arbitrator_vote_ms > 0) {
-            let until = forwarded_at + Duration::from_millis(token.arbitrator_vote_ms.into());
+        if let Some(forwarded_at) =
+            self.token_forwarded_at.filter(|_| token.arbitrator_vote_remaining_ms > 0)
+        {
+            let until =
+                forwarded_at + Duration::from_millis(token.arbitrator_vote_remaining_ms.into());
             self.arbitrator_vote_deadline =
                 Some(self.arbitrator_vote_deadline.map_or(until, |v| v.max(until)));
         }
         self.arbitrator_vote_deadline = self.arbitrator_vote_deadline.filter(|until| *until > now);
         let remaining_ms =
             self.arbitrator_vote_deadline.map_or(0, |until| until.duration_since(now).as_millis());
-        token.arbitrator_vote_ms = u32::try_from(remaining_ms).unwrap_or(u32::MAX);
+        token.arbitrator_vote_remaining_ms = u32::try_from(remaining_ms).unwrap_or(u32::MAX);
     }
 }

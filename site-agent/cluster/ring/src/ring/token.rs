@@ -26,16 +26,16 @@ use crate::io::{Effect, Phase, Recipients};
 use crate::limits::MAX_PACKET_BYTES;
 use crate::wire::body::{MemberState, MessageBody};
 use crate::wire::{
-    DATA_HEADER_BYTES, DataPacket, Frame, MAX_FRAME_HEADER_BYTES, Packet, Stage, Token,
+    DATA_HEADER_BYTES, DataPacket, FormationStage, Frame, MAX_FRAME_HEADER_BYTES, Packet, Token,
 };
 
 /// Bounds the work of one step in a singleton ring, whose member passes the token to itself.
-const MAX_VISITS_PER_STEP: usize = 64;
+const MAX_TOKEN_VISITS_PER_STEP: usize = 64;
 
 impl Ring {
     /// The forming ring if there is one, otherwise the current ring.
     pub(super) fn active_ring_mut(&mut self) -> &mut RingState {
-        self.forming.as_mut().unwrap_or(&mut self.current)
+        self.forming_ring.as_mut().unwrap_or(&mut self.current_ring)
     }
 
     pub(super) fn handle_token(&mut self, now: Time, token: Token) {
@@ -43,17 +43,17 @@ impl Ring {
         let state = self.active_ring_mut();
         if has_token && token.ring == state.id {
             let same_members = token.progress.iter().map(|m| &m.node).eq(&state.members);
-            if token.hop > state.token_hop && same_members {
-                self.accept_token(now, token);
-            } else if token.hop + 1 == state.token_hop
-                && !state.has_resent_early
+            if token.hop_count > state.token_hop && same_members {
+                self.validate_and_accept_token(now, token);
+            } else if token.hop_count + 1 == state.token_hop
+                && !state.has_resent_token_early
                 && let Some(unacked) = &mut state.unacked_token
             {
                 // The predecessor has resent the token, so it has seen no progress since. The copy
                 // that this node forwarded may have been lost, so resend it now.
                 unacked.resend_at = now;
-                state.has_resent_early = true;
-                self.check_token_timeouts(now);
+                state.has_resent_token_early = true;
+                self.resend_or_give_up_token(now);
             }
             return;
         }
@@ -63,12 +63,12 @@ impl Ring {
             members == self.connectivity.clique && members.contains(&self.local_id());
         if !can_enter
             || !matches_clique
-            || token.stage != Stage::Entering
+            || token.stage != FormationStage::Entering
             || token.ring.seq <= self.highest_ring_seq
         {
             return;
         }
-        if token.ring.seq > self.reserved_seq {
+        if token.ring.seq > self.reserved_ring_seq {
             // The ring's number is not reserved on disk yet, so drop the token. It will be
             // retransmitted, and by then the reservation should be durable.
             return self.reserve_ring_seqs();
@@ -77,10 +77,10 @@ impl Ring {
             self.start_gathering(now, "a member started another ring");
         }
         self.enter_forming(now, token.ring, &members);
-        self.accept_token(now, token);
+        self.validate_and_accept_token(now, token);
     }
 
-    pub(super) fn accept_token(&mut self, now: Time, token: Token) {
+    pub(super) fn validate_and_accept_token(&mut self, now: Time, token: Token) {
         let (local_id, token_timeout) = (self.local_id(), self.settings.timing.token_timeout);
         let state = self.active_ring_mut();
         if state.is_token_inconsistent(&token, local_id) {
@@ -91,16 +91,16 @@ impl Ring {
         }
         let was_held = usize::from(state.idle_visits) >= state.members.len()
             && state.id.representative != local_id;
-        if let Some(forwarded_at) = state.forwarded_at.filter(|_| !was_held) {
+        if let Some(forwarded_at) = state.token_forwarded_at.filter(|_| !was_held) {
             state.rotation_time = now.duration_since(forwarded_at);
         }
-        state.token_hop = token.hop;
+        state.token_hop = token.hop_count;
         state.unacked_token = None;
         state.held_token = None;
-        self.process_token(now, token);
+        self.run_token_visit(now, token);
     }
 
-    fn process_token(&mut self, now: Time, mut token: Token) {
+    fn run_token_visit(&mut self, now: Time, mut token: Token) {
         self.counters.token_visits += 1;
         self.record_token_visit(now);
         self.renew_lease_and_bind_vote(now);
@@ -115,23 +115,23 @@ impl Ring {
         state.sync_arbitrator_vote(now, &mut token);
         let mut frames = state.serve_retransmit_requests(&mut token, &mut budget);
         self.counters.frames_resent += frames.len() as u64;
-        while token.stage != Stage::Open {
+        while token.stage != FormationStage::Open {
             let done = self.run_forming_stage(&mut token, &mut frames, &mut budget);
-            self.record_progress(now, &mut token, done);
+            self.write_progress_into_token(now, &mut token, done);
             if !token.progress.iter().all(|m| m.is_stage_done)
                 || self.should_wait_for_bound_votes(&token)
             {
                 break;
             }
             token.stage = match token.stage {
-                Stage::Entering => Stage::Exchange,
-                Stage::Exchange => Stage::Closing,
-                Stage::Closing | Stage::Open => Stage::Open,
+                FormationStage::Entering => FormationStage::Exchange,
+                FormationStage::Exchange => FormationStage::Closing,
+                FormationStage::Closing | FormationStage::Open => FormationStage::Open,
             };
             token.progress.iter_mut().for_each(|m| m.is_stage_done = false);
         }
-        if token.stage == Stage::Open {
-            if self.forming.as_ref().is_some_and(|forming| !forming.is_recovery_complete()) {
+        if token.stage == FormationStage::Open {
+            if self.forming_ring.as_ref().is_some_and(|forming| !forming.is_recovery_complete()) {
                 return self
                     .start_gathering(now, "the ring was opened before recovery was complete");
             }
@@ -140,23 +140,28 @@ impl Ring {
             }
             let (local_id, max_fragment) = (self.local_id(), self.max_fragment_bytes());
             let limits = (max_fragment, &mut budget);
-            let new = self.current.sequence_frames(&mut self.outbox, local_id, &mut token, limits);
-            self.counters.messages_sent += new.iter().filter(|f| f.is_last).count() as u64;
+            let new = self.current_ring.take_and_number_frames(
+                &mut self.outbox,
+                local_id,
+                &mut token,
+                limits,
+            );
+            self.counters.messages_sent += new.iter().filter(|f| f.is_last_fragment).count() as u64;
             frames.extend(new);
-            self.record_progress(now, &mut token, false);
+            self.write_progress_into_token(now, &mut token, false);
         }
         let state = self.active_ring_mut();
         state.request_retransmits(&mut token);
         let stable_seq = token.progress.iter().map(|m| m.received_up_to).min().unwrap_or(0);
-        state.buffer.advance_stable(stable_seq);
-        state.last_token_seq = token.seq;
-        let has_changed = before.seq != token.seq
+        state.frame_buffer.mark_stable_up_to(stable_seq);
+        state.last_token_seq = token.last_frame_seq;
+        let has_changed = before.last_frame_seq != token.last_frame_seq
             || before.stage != token.stage
             || before.progress != token.progress
             || !(before.retransmit_requests.is_empty() && token.retransmit_requests.is_empty());
         token.idle_visits = if has_changed { 0 } else { token.idle_visits.saturating_add(1) };
         state.idle_visits = token.idle_visits;
-        if token.stage == Stage::Exchange
+        if token.stage == FormationStage::Exchange
             && usize::from(token.idle_visits) > 2 * token.progress.len()
         {
             return self.start_gathering(now, "a member's state is missing after the exchange");
@@ -180,49 +185,49 @@ impl Ring {
         budget: &mut usize,
     ) -> bool {
         match token.stage {
-            Stage::Entering => true,
-            Stage::Exchange => {
-                if self.forming.as_ref().is_some_and(|n| !n.has_sent_state) {
+            FormationStage::Entering => true,
+            FormationStage::Exchange => {
+                if self.forming_ring.as_ref().is_some_and(|n| !n.has_sent_member_state) {
                     let state = MessageBody::State(self.local_member_state());
                     self.recovery_outbox.push(state.encode(), false);
                 }
-                self.sequence_recovery_frames(token, frames, budget);
-                let Some(forming) = &mut self.forming else { return false };
-                forming.has_sent_state = true;
+                self.take_and_number_recovery_frames(token, frames, budget);
+                let Some(forming) = &mut self.forming_ring else { return false };
+                forming.has_sent_member_state = true;
                 if forming.member_states.len() == forming.members.len()
                     && !forming.has_queued_old_frames
                 {
                     forming.has_queued_old_frames = true;
                     self.queue_old_ring_frames();
-                    self.sequence_recovery_frames(token, frames, budget);
+                    self.take_and_number_recovery_frames(token, frames, budget);
                 }
-                self.forming.as_ref().is_some_and(|n| n.has_queued_old_frames)
+                self.forming_ring.as_ref().is_some_and(|n| n.has_queued_old_frames)
                     && self.recovery_outbox.is_empty()
             }
-            Stage::Closing | Stage::Open => {
-                let Some(forming) = &mut self.forming else { return false };
-                forming.last_recovery_seq = Some(token.seq);
-                let has_all_frames = forming.buffer.received_up_to() == token.seq;
+            FormationStage::Closing | FormationStage::Open => {
+                let Some(forming) = &mut self.forming_ring else { return false };
+                forming.last_recovery_seq = Some(token.last_frame_seq);
+                let has_all_frames = forming.frame_buffer.received_up_to() == token.last_frame_seq;
                 self.process_recovery_frames();
-                if let Some(forming) = self.forming.as_ref().filter(|_| has_all_frames) {
+                if let Some(forming) = self.forming_ring.as_ref().filter(|_| has_all_frames) {
                     // From now on other members may install the ring, and deliver messages on the
                     // assumption that this node will deliver them too.
-                    self.obligation_set.extend(forming.obligation_set(self.current.id));
+                    self.obligation_set.extend(forming.obligation_set(self.current_ring.id));
                 }
                 has_all_frames
             }
         }
     }
 
-    fn sequence_recovery_frames(
+    fn take_and_number_recovery_frames(
         &mut self,
         token: &mut Token,
         frames: &mut Vec<Frame>,
         budget: &mut usize,
     ) {
         let (local_id, max_fragment) = (self.local_id(), self.max_fragment_bytes());
-        if let Some(forming) = &mut self.forming {
-            frames.extend(forming.sequence_frames(
+        if let Some(forming) = &mut self.forming_ring {
+            frames.extend(forming.take_and_number_frames(
                 &mut self.recovery_outbox,
                 local_id,
                 token,
@@ -234,9 +239,9 @@ impl Ring {
 
     fn local_member_state(&self) -> MemberState {
         MemberState {
-            previous_ring: self.current.id,
-            received_up_to: self.current.buffer.received_up_to(),
-            stable_up_to: self.current.buffer.stable_up_to(),
+            previous_ring: self.current_ring.id,
+            received_up_to: self.current_ring.frame_buffer.received_up_to(),
+            stable_up_to: self.current_ring.frame_buffer.stable_up_to(),
             obligation_set: self.obligation_set.clone(),
             votes: self.settings.votes_of(self.local_id()),
             expected_votes: self.expected_votes(),
@@ -247,44 +252,54 @@ impl Ring {
         }
     }
 
-    /// Queues the frames of the old ring that some member may lack. One member sends the frames up
-    /// to its first gap. Frames after a gap are sent by every member that has them.
+    /// Queues the frames of the old ring that some member may lack. The member with the longest
+    /// gapless run of frames sends that run. Any later frame may be sent by each member that has
+    /// it.
     fn queue_old_ring_frames(&mut self) {
-        let Some(forming) = &self.forming else { return };
-        let old = self.current.id;
-        let transitional = forming.members_from(old);
+        let Some(forming) = &self.forming_ring else { return };
+        let old = self.current_ring.id;
+        let transitional = forming.members_from_ring(old);
         let received_up_to =
             |n: &NodeId| forming.member_states.get(n).map_or(0, |s| s.received_up_to);
         let min_received = transitional.iter().map(received_up_to).min().unwrap_or(0);
         let max_received = transitional.iter().map(received_up_to).max().unwrap_or(0);
         let retransmitter =
             transitional.iter().find(|n| received_up_to(n) == max_received).copied();
-        for seq in self.current.buffer.lowest_seq().max(min_received + 1)
-            ..=self.current.buffer.highest_seq()
+        for seq in self.current_ring.frame_buffer.lowest_seq().max(min_received + 1)
+            ..=self.current_ring.frame_buffer.highest_seq()
         {
             if (seq > max_received || retransmitter == Some(self.local_id()))
                 && !forming.recovered_seqs.contains(&seq)
-                && let Some(frame) = self.current.buffer.get(seq)
+                && let Some(frame) = self.current_ring.frame_buffer.get(seq)
             {
-                self.recovery_outbox.push_recovered(old, frame);
+                self.recovery_outbox.push_old_ring_frame(old, frame);
             }
         }
     }
 
     /// Collects the members' states, and moves recovered frames into the old ring's buffer.
     pub(super) fn process_recovery_frames(&mut self) {
-        let Some(forming) = &mut self.forming else { return };
-        while forming.last_recovery_seq.is_none_or(|close| forming.buffer.processed_up_to < close) {
-            let Some(frame) = forming.buffer.get(forming.buffer.processed_up_to + 1).cloned()
+        let Some(forming) = &mut self.forming_ring else { return };
+        while forming
+            .last_recovery_seq
+            .is_none_or(|close| forming.frame_buffer.processed_up_to < close)
+        {
+            let Some(frame) =
+                forming.frame_buffer.get(forming.frame_buffer.processed_up_to + 1).cloned()
             else {
                 break;
             };
-            forming.buffer.processed_up_to += 1;
+            forming.frame_buffer.processed_up_to += 1;
             if let Some(old) = frame.origin {
-                if old.ring == self.current.id {
+                if old.ring == self.current_ring.id {
                     let (seq, sender) = (old.seq, old.sender);
                     forming.recovered_seqs.insert(seq);
-                    self.current.buffer.insert(Frame { seq, sender, origin: None, ..frame });
+                    self.current_ring.frame_buffer.insert(Frame {
+                        seq,
+                        sender,
+                        origin: None,
+                        ..frame
+                    });
                 }
             } else if let Some(bytes) = forming.reassembler.push(&frame)
                 && let Ok(MessageBody::State(state)) = MessageBody::decode(bytes)
@@ -294,16 +309,19 @@ impl Ring {
         }
     }
 
-    fn record_progress(&mut self, now: Time, token: &mut Token, done: bool) {
+    fn write_progress_into_token(&mut self, now: Time, token: &mut Token, done: bool) {
         let local_id = self.local_id();
-        let forming = self.forming.is_some();
+        let forming = self.forming_ring.is_some();
         let outbox = if forming { &self.recovery_outbox } else { &self.outbox };
         let backlogged = !outbox.is_empty();
-        let state = self.forming.as_mut().unwrap_or(&mut self.current);
-        let is_vote_free =
-            self.quorum_lease.is_vote_free(now, &state.members, &self.connectivity.reports);
+        let state = self.forming_ring.as_mut().unwrap_or(&mut self.current_ring);
+        let is_vote_free = self.quorum_lease.may_vote_count_in_ring(
+            now,
+            &state.members,
+            &self.connectivity.reports,
+        );
         if let Some(progress) = token.progress.iter_mut().find(|m| m.node == local_id) {
-            progress.received_up_to = state.buffer.received_up_to().min(token.seq);
+            progress.received_up_to = state.frame_buffer.received_up_to().min(token.last_frame_seq);
             progress.is_stage_done |= done;
             progress.has_backlog = backlogged;
             progress.is_vote_free = is_vote_free;
@@ -318,7 +336,7 @@ impl Ring {
     /// Packs as many frames into each datagram as fit.
     fn broadcast_frames(&mut self, frames: &[Frame]) {
         let max_bytes = self.settings.datagram_bytes;
-        let state = self.forming.as_ref().unwrap_or(&self.current);
+        let state = self.forming_ring.as_ref().unwrap_or(&self.current_ring);
         if state.peers.is_empty() {
             return;
         }
@@ -332,7 +350,11 @@ impl Ring {
             let n = rest.iter().take_while(fits).count().max(1);
             let (batch, later) = rest.split_at(n);
             rest = later;
-            let data = DataPacket { ring: state.id, hop: state.token_hop, frames: batch.to_vec() };
+            let data = DataPacket {
+                ring: state.id,
+                token_hop_count: state.token_hop,
+                frames: batch.to_vec(),
+            };
             let bytes = Packet::Data(data).encode();
             assert!(bytes.len() <= MAX_PACKET_BYTES, "a frame fits a packet");
             self.effects
@@ -343,15 +365,17 @@ impl Ring {
     /// Only the representative holds the token, and only while the ring is idle or a singleton.
     fn forward_or_hold_token(&mut self, now: Time, mut token: Token) {
         let (local_id, timing) = (self.local_id(), self.settings.timing);
-        let forming = self.forming.is_some();
+        let forming = self.forming_ring.is_some();
         let state = self.active_ring_mut();
         let member_count = state.members.len();
         let idle_visits = usize::from(token.idle_visits);
         let hold_time = match token.stage {
-            Stage::Open if idle_visits >= 2 * member_count => timing.token_hold_time(),
+            FormationStage::Open if idle_visits >= 2 * member_count => timing.token_hold_time(),
             // An idle ring in this stage is just waiting for the quorum leases of absent nodes to
             // expire, so slow the token down.
-            Stage::Closing if idle_visits >= member_count => timing.settle_time() / 4,
+            FormationStage::Closing if idle_visits >= member_count => {
+                timing.connectivity_settle_time() / 4
+            }
             _ => Duration::ZERO,
         };
         let successor = state.successor(local_id);
@@ -360,15 +384,15 @@ impl Ring {
         state.is_token_wanted = false;
         if successor == local_id || should_hold {
             if successor == local_id {
-                state.forwarded_at = Some(now);
+                state.token_forwarded_at = Some(now);
             }
             state.token_deadline = None;
             state.held_token = Some(HeldToken { token, release_at: now + hold_time });
             return;
         }
-        token.hop += 1;
-        state.token_hop = token.hop;
-        state.forwarded_at = Some(now);
+        token.hop_count += 1;
+        state.token_hop = token.hop_count;
+        state.token_forwarded_at = Some(now);
         let timeout = if forming { timing.token_timeout / 2 } else { timing.token_loss_timeout() };
         state.token_deadline = Some(now + timeout);
         // In an idle ring, the token may be slow to return because the representative holds it. So
@@ -380,7 +404,7 @@ impl Ring {
         } else {
             timing.token_resend_interval().max(state.rotation_time * 2).min(max_delay)
         };
-        state.has_resent_early = false;
+        state.has_resent_token_early = false;
         let bytes = Packet::Token(token).encode();
         state.unacked_token =
             Some(UnackedToken { packet: bytes.clone(), successor, resend_at: now + resend_delay });
@@ -391,12 +415,12 @@ impl Ring {
         let has_token = matches!(self.phase, Phase::Operational | Phase::Forming);
         let state = self.active_ring_mut();
         if has_token && data.ring == state.id {
-            if data.hop >= state.token_hop {
+            if data.token_hop_count >= state.token_hop {
                 state.unacked_token = None;
             }
             for frame in data.frames {
                 if state.members.contains(&frame.sender) {
-                    state.buffer.insert(frame);
+                    state.frame_buffer.insert(frame);
                 }
             }
             if self.phase == Phase::Forming {
@@ -404,12 +428,12 @@ impl Ring {
             } else {
                 self.deliver_ready_frames();
             }
-        } else if self.phase == Phase::Gathering && data.ring == self.current.id {
+        } else if self.phase == Phase::Gathering && data.ring == self.current_ring.id {
             // Keep late frames of the broken ring. That is safe because this node has not yet told
             // the next ring which frames it has.
-            let members = &self.current.members;
+            let members = &self.current_ring.members;
             let known = data.frames.into_iter().filter(|f| members.contains(&f.sender));
-            known.for_each(|f| self.current.buffer.insert(f));
+            known.for_each(|f| self.current_ring.frame_buffer.insert(f));
         }
     }
 
@@ -418,7 +442,7 @@ impl Ring {
         if self.phase != Phase::Operational {
             return;
         }
-        let state = &mut self.current;
+        let state = &mut self.current_ring;
         if let Some(held) = &mut state.held_token {
             held.release_at = now;
         } else if usize::from(state.idle_visits) >= state.members.len() && !state.is_token_wanted {
@@ -432,27 +456,27 @@ impl Ring {
     }
 
     pub(super) fn handle_wake(&mut self, now: Time, ring: crate::ids::RingId) {
-        if self.phase == Phase::Operational && ring == self.current.id {
-            self.current.is_token_wanted = true;
-            if let Some(held) = &mut self.current.held_token {
+        if self.phase == Phase::Operational && ring == self.current_ring.id {
+            self.current_ring.is_token_wanted = true;
+            if let Some(held) = &mut self.current_ring.held_token {
                 held.release_at = now;
             }
         }
     }
 
     pub(super) fn release_held_token_if_due(&mut self, now: Time) {
-        for _ in 0..MAX_VISITS_PER_STEP {
+        for _ in 0..MAX_TOKEN_VISITS_PER_STEP {
             let state = self.active_ring_mut();
             let Some(held) = state.held_token.take_if(|held| held.release_at <= now) else {
                 return;
             };
             state.is_token_wanted = true;
-            self.process_token(now, held.token);
+            self.run_token_visit(now, held.token);
         }
     }
 
     /// Retransmits an unacknowledged token, and starts gathering once the token counts as lost.
-    pub(super) fn check_token_timeouts(&mut self, now: Time) {
+    pub(super) fn resend_or_give_up_token(&mut self, now: Time) {
         if !matches!(self.phase, Phase::Operational | Phase::Forming) {
             return;
         }

@@ -62,7 +62,7 @@ impl MessageBody {
             }
             Self::State(s) => {
                 out.put_u8(3);
-                put_state(&mut out, s);
+                put_member_state(&mut out, s);
             }
             Self::VotesChanged { votes, expected_votes } => {
                 out.put_u8(4);
@@ -88,7 +88,7 @@ impl MessageBody {
                 Ok(Self::GroupChange { group, process, is_join })
             }
             3 => {
-                let state = decode_state(&mut r)?;
+                let state = decode_member_state(&mut r)?;
                 r.expect_end()?;
                 Ok(Self::State(state))
             }
@@ -133,7 +133,7 @@ fn decode_nodes(r: &mut Reader) -> Result<NodeSet, DecodeError> {
     (0..n).map(|_| r.read_u32().map(NodeId)).collect()
 }
 
-fn put_state(out: &mut Vec<u8>, s: &MemberState) {
+fn put_member_state(out: &mut Vec<u8>, s: &MemberState) {
     out.put_u64(s.previous_ring.seq);
     out.put_u32(s.previous_ring.representative.0);
     out.put_u64(s.received_up_to);
@@ -155,7 +155,7 @@ fn put_state(out: &mut Vec<u8>, s: &MemberState) {
     }
 }
 
-fn decode_state(r: &mut Reader) -> Result<MemberState, DecodeError> {
+fn decode_member_state(r: &mut Reader) -> Result<MemberState, DecodeError> {
     let (previous_ring, received_up_to, stable_up_to, obligation_set) =
         (r.read_ring_id()?, r.read_seq()?, r.read_seq()?, decode_nodes(r)?);
     let (votes, expected_votes, is_waiting_for_all, last_quorate_members) =

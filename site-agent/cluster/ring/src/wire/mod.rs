@@ -28,7 +28,7 @@ pub(crate) const DATA_HEADER_BYTES: usize = 2 + 12 + 8 + 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Packet {
-    Join(Join),
+    Join(JoinMessage),
     Token(Token),
     Data(DataPacket),
     /// Asks the representative to release the held token.
@@ -39,13 +39,13 @@ pub(crate) enum Packet {
 /// sets stay packed as bit masks, because most incoming reports are already known and never need
 /// unpacking.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Join {
+pub(crate) struct JoinMessage {
     /// Maps bit positions to node ids, in ascending order.
     node_table: Vec<NodeId>,
     pub(crate) reports: Vec<PackedReport>,
 }
 
-/// A `NodeReport` whose node sets are bit masks over `Join::node_table`.
+/// A `NodeReport` whose node sets are bit masks over `JoinMessage::node_table`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PackedReport {
     pub(crate) node: NodeId,
@@ -75,7 +75,7 @@ pub(crate) struct NodeReport {
     /// The responsive nodes with a path in both directions, including `node` itself.
     pub(crate) reachable: NodeSet,
     /// The proposed members of the next ring. `None` unless the node is gathering.
-    pub(crate) proposal: Option<NodeSet>,
+    pub(crate) proposed_members: Option<NodeSet>,
     /// The node's last installed ring.
     pub(crate) ring: RingId,
     /// The highest sequence number of any ring that the node has entered, even if it never
@@ -90,7 +90,7 @@ pub(crate) struct NodeReport {
 
 /// The stages of forming a ring, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stage {
+pub(crate) enum FormationStage {
     /// The first rotation: members enter the ring, and send no frames.
     Entering,
     /// Every node sends its state, and then the frames of old rings that others lack.
@@ -105,15 +105,16 @@ pub(crate) enum Stage {
 pub(crate) struct Token {
     pub(crate) ring: RingId,
     /// Incremented whenever the token is forwarded, so that duplicates can be detected.
-    pub(crate) hop: u64,
-    pub(crate) stage: Stage,
-    /// The last number given to a frame.
-    pub(crate) seq: u64,
+    pub(crate) hop_count: u64,
+    pub(crate) stage: FormationStage,
+    /// The token's holder numbers its new frames from here on, which gives the ring its total
+    /// order.
+    pub(crate) last_frame_seq: u64,
     /// Consecutive visits that left the token unchanged.
     pub(crate) idle_visits: u16,
     /// The remaining validity of the arbitrator's vote when the token was written. Zero if there is
     /// no vote.
-    pub(crate) arbitrator_vote_ms: u32,
+    pub(crate) arbitrator_vote_remaining_ms: u32,
     /// One entry for each member, sorted by node id.
     pub(crate) progress: Vec<MemberProgress>,
     /// Sequence numbers of frames that some member lacks.
@@ -137,7 +138,7 @@ pub(crate) struct DataPacket {
     pub(crate) ring: RingId,
     /// The token's hop count when this packet was sent. It shows earlier holders that the token has
     /// moved on, so they need not resend it.
-    pub(crate) hop: u64,
+    pub(crate) token_hop_count: u64,
     pub(crate) frames: Vec<Frame>,
 }
 
@@ -146,9 +147,9 @@ pub(crate) struct DataPacket {
 pub(crate) struct Frame {
     pub(crate) seq: u64,
     pub(crate) sender: NodeId,
-    pub(crate) is_safe: bool,
-    pub(crate) is_first: bool,
-    pub(crate) is_last: bool,
+    pub(crate) needs_safe_delivery: bool,
+    pub(crate) is_first_fragment: bool,
+    pub(crate) is_last_fragment: bool,
     /// Set if this frame retransmits a frame of an old ring during recovery.
     pub(crate) origin: Option<FrameOrigin>,
     pub(crate) fragment: Bytes,
@@ -167,11 +168,11 @@ impl Token {
     }
 }
 
-impl Join {
+impl JoinMessage {
     pub(crate) fn new<'a>(reports: impl Iterator<Item = &'a NodeReport> + Clone) -> Self {
         let mut named = NodeSet::new();
         for r in reports.clone() {
-            named.extend(r.reachable.iter().chain(r.proposal.iter().flatten()));
+            named.extend(r.reachable.iter().chain(r.proposed_members.iter().flatten()));
         }
         let node_table: Vec<NodeId> = named.into_iter().take(MAX_NODES).collect();
         let bit = |n: &NodeId| node_table.binary_search(n).map_or(0, |i| 1u32 << i);
@@ -180,7 +181,7 @@ impl Join {
             node: r.node,
             version: r.version,
             reachable_mask: bits(&r.reachable),
-            proposal_mask: r.proposal.as_ref().map_or(0, bits),
+            proposal_mask: r.proposed_members.as_ref().map_or(0, bits),
             ring: r.ring,
             highest_ring_seq: r.highest_ring_seq,
             lease_released_up_to: r.lease_released_up_to,
@@ -201,7 +202,7 @@ impl Join {
             node: packed.node,
             version: packed.version,
             reachable: set(packed.reachable_mask),
-            proposal: (packed.proposal_mask != 0).then(|| set(packed.proposal_mask)),
+            proposed_members: (packed.proposal_mask != 0).then(|| set(packed.proposal_mask)),
             ring: packed.ring,
             highest_ring_seq: packed.highest_ring_seq,
             lease_released_up_to: packed.lease_released_up_to,
@@ -228,7 +229,7 @@ impl Packet {
             Self::Data(d) => {
                 out.put_u8(3);
                 put_ring_id(&mut out, d.ring);
-                out.put_u64(d.hop);
+                out.put_u64(d.token_hop_count);
                 out.put_u16(d.frames.len() as u16);
                 d.frames.iter().for_each(|f| put_frame(&mut out, f));
             }
@@ -249,7 +250,7 @@ impl Packet {
                         .map(|f| MAX_FRAME_HEADER_BYTES + f.fragment.len())
                         .sum::<usize>()
             }
-            Self::Join(join) => 200 + join.reports.len() * REPORT_BYTES,
+            Self::Join(join) => 200 + join.reports.len() * ENCODED_REPORT_BYTES,
             Self::Token(t) => 64 + t.progress.len() * 13 + t.retransmit_requests.len() * 8,
             Self::Wake(_) => 16,
         }
@@ -261,7 +262,7 @@ fn put_ring_id(out: &mut Vec<u8>, ring: RingId) {
     out.put_u32(ring.representative.0);
 }
 
-fn put_join(out: &mut Vec<u8>, join: &Join) {
+fn put_join(out: &mut Vec<u8>, join: &JoinMessage) {
     out.put_u16(join.node_table.len() as u16);
     for n in &join.node_table {
         out.put_u32(n.0);
@@ -281,15 +282,15 @@ fn put_join(out: &mut Vec<u8>, join: &Join) {
         out.put_u8(u8::from(r.has_left));
     }
 }
-const REPORT_BYTES: usize = 4 + 16 + 8 + 12 + 16 + 8 + 1;
+const ENCODED_REPORT_BYTES: usize = 4 + 16 + 8 + 12 + 16 + 8 + 1;
 
 fn put_token(out: &mut Vec<u8>, t: &Token) {
     put_ring_id(out, t.ring);
-    out.put_u64(t.hop);
+    out.put_u64(t.hop_count);
     out.put_u8(t.stage as u8);
-    out.put_u64(t.seq);
+    out.put_u64(t.last_frame_seq);
     out.put_u16(t.idle_visits);
-    out.put_u32(t.arbitrator_vote_ms);
+    out.put_u32(t.arbitrator_vote_remaining_ms);
     out.put_u16(t.progress.len() as u16);
     for m in &t.progress {
         out.put_u32(m.node.0);
@@ -307,7 +308,8 @@ fn put_token(out: &mut Vec<u8>, t: &Token) {
 fn put_frame(out: &mut Vec<u8>, f: &Frame) {
     out.put_u64(f.seq);
     out.put_u32(f.sender.0);
-    let flags = [f.is_safe, f.is_first, f.is_last, f.origin.is_some()];
+    let flags =
+        [f.needs_safe_delivery, f.is_first_fragment, f.is_last_fragment, f.origin.is_some()];
     out.put_u8(flags.iter().enumerate().map(|(i, on)| u8::from(*on) << i).sum());
     if let Some(origin) = f.origin {
         put_ring_id(out, origin.ring);
@@ -335,7 +337,7 @@ impl Packet {
                 let (ring, hop) = (r.read_ring_id()?, r.read_seq()?);
                 let n = r.read_count(17, usize::from(u16::MAX))?;
                 let frames = (0..n).map(|_| decode_frame(&mut r)).collect::<Result<_, _>>()?;
-                Self::Data(DataPacket { ring, hop, frames })
+                Self::Data(DataPacket { ring, token_hop_count: hop, frames })
             }
             4 => Self::Wake(r.read_ring_id()?),
             _ => return Err("unknown packet type"),
@@ -345,13 +347,13 @@ impl Packet {
     }
 }
 
-fn decode_join(r: &mut Reader) -> Result<Join, DecodeError> {
+fn decode_join(r: &mut Reader) -> Result<JoinMessage, DecodeError> {
     let n = r.read_count(4, MAX_NODES)?;
     let node_table = (0..n).map(|_| r.read_node_id()).collect::<Result<Vec<_>, _>>()?;
     if !node_table.is_sorted_by(|a, b| a < b) {
         return Err("node table is not sorted");
     }
-    let count = r.read_count(REPORT_BYTES, MAX_NODES)?;
+    let count = r.read_count(ENCODED_REPORT_BYTES, MAX_NODES)?;
     let mut reports = Vec::with_capacity(count);
     for _ in 0..count {
         let node = r.read_node_id()?;
@@ -380,17 +382,17 @@ fn decode_join(r: &mut Reader) -> Result<Join, DecodeError> {
     if reports.is_empty() {
         Err("join message has no reports")
     } else {
-        Ok(Join { node_table, reports })
+        Ok(JoinMessage { node_table, reports })
     }
 }
 
 fn decode_token(r: &mut Reader) -> Result<Token, DecodeError> {
     let (ring, hop) = (r.read_ring_id()?, r.read_seq()?);
     let stage = match r.read_u8()? {
-        0 => Stage::Entering,
-        1 => Stage::Exchange,
-        2 => Stage::Closing,
-        3 => Stage::Open,
+        0 => FormationStage::Entering,
+        1 => FormationStage::Exchange,
+        2 => FormationStage::Closing,
+        3 => FormationStage::Open,
         _ => return Err("unknown token stage"),
     };
     let (seq, idle_visits, arbitrator_vote_ms) = (r.read_seq()?, r.read_u16()?, r.read_u32()?);
@@ -421,11 +423,11 @@ fn decode_token(r: &mut Reader) -> Result<Token, DecodeError> {
     }
     Ok(Token {
         ring,
-        hop,
+        hop_count: hop,
         stage,
-        seq,
+        last_frame_seq: seq,
         idle_visits,
-        arbitrator_vote_ms,
+        arbitrator_vote_remaining_ms: arbitrator_vote_ms,
         progress,
         retransmit_requests,
     })
@@ -447,5 +449,13 @@ fn decode_frame(r: &mut Reader) -> Result<Frame, DecodeError> {
         None
     };
     let n = r.read_u32()? as usize;
-    Ok(Frame { seq, sender, is_safe, is_first, is_last, origin, fragment: r.read_bytes(n)? })
+    Ok(Frame {
+        seq,
+        sender,
+        needs_safe_delivery: is_safe,
+        is_first_fragment: is_first,
+        is_last_fragment: is_last,
+        origin,
+        fragment: r.read_bytes(n)?,
+    })
 }

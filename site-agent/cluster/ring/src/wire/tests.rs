@@ -20,7 +20,7 @@ fn sample_packets() -> Vec<Vec<u8>> {
         node: NodeId(n),
         version: ReportVersion { incarnation: 1, counter: 5 },
         reachable: node_set(&[1, 2, 300]),
-        proposal: (n == 2).then(|| node_set(&[1, 2])),
+        proposed_members: (n == 2).then(|| node_set(&[1, 2])),
         ring,
         highest_ring_seq: 8,
         lease_released_up_to: 6,
@@ -39,27 +39,27 @@ fn sample_packets() -> Vec<Vec<u8>> {
     let frame = |origin| Frame {
         seq: 4,
         sender: NodeId(2),
-        is_safe: true,
-        is_first: true,
-        is_last: false,
+        needs_safe_delivery: true,
+        is_first_fragment: true,
+        is_last_fragment: false,
         origin,
         fragment: Bytes::from_static(b"piece"),
     };
     let token = Token {
         ring,
-        hop: 77,
-        stage: Stage::Closing,
-        seq: 10,
+        hop_count: 77,
+        stage: FormationStage::Closing,
+        last_frame_seq: 10,
         idle_visits: 3,
-        arbitrator_vote_ms: 500,
+        arbitrator_vote_remaining_ms: 500,
         progress: [1, 2, 300].map(progress).to_vec(),
         retransmit_requests: vec![4, 6],
     };
     let frames = vec![frame(None), frame(origin)];
     let samples = [
-        Packet::Join(Join::new([report(1), report(2), report(300)].iter())),
+        Packet::Join(JoinMessage::new([report(1), report(2), report(300)].iter())),
         Packet::Token(token),
-        Packet::Data(DataPacket { ring, hop: 5, frames }),
+        Packet::Data(DataPacket { ring, token_hop_count: 5, frames }),
         Packet::Wake(ring),
     ];
     samples.iter().map(|p| p.encode().to_vec()).collect()

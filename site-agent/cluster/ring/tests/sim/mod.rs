@@ -14,14 +14,14 @@ use tierce_ring::{
 };
 use tierce_tests::random::Random;
 
-use self::oracle::{MessageId, Oracle, is_safe};
+use self::oracle::{MessageId, VirtualSynchronyOracle, is_sent_as_safe};
 
 pub(crate) const MS: u64 = 1_000_000;
 const PING_INTERVAL: u64 = 40 * MS;
 const PINGS_UNTIL_UP: u8 = 2;
 /// The byte at this offset is 2 for a token and 3 for data.
 pub(crate) const PACKET_TYPE_OFFSET: usize = 1;
-const ARBITRATOR_LEASE: u64 = 1_000 * MS;
+const ARBITRATOR_VOTE_DURATION: u64 = 1_000 * MS;
 
 #[derive(Clone, Debug)]
 pub(crate) struct SimConfig {
@@ -66,15 +66,15 @@ enum Event {
     Persisted { node: NodeId, incarnation: u64, seq: u64 },
     Reconfigure(NodeId),
     Resume(NodeId, u64),
-    VoteRequest { node: NodeId, ring: RingId, requested_at: u64 },
-    VoteGranted { node: NodeId, ring: RingId, requested_at: u64 },
+    ArbitratorVoteRequest { node: NodeId, ring: RingId, requested_at: u64 },
+    ArbitratorVoteGranted { node: NodeId, ring: RingId, requested_at: u64 },
 }
 
 #[derive(Default)]
 struct LinkState {
     is_up: bool,
     /// Consecutive pings whose result disagreed with `is_up`.
-    contrary_pings: u8,
+    pings_contradicting_state: u8,
 }
 
 pub(crate) struct SimNode {
@@ -94,7 +94,7 @@ pub(crate) struct SimNode {
     clock_drift_ppm: i64,
     links: BTreeMap<NodeId, LinkState>,
     pub(crate) max_disk_latency: u64,
-    pub(crate) views: Vec<(u64, View)>,
+    pub(crate) view_history: Vec<(u64, View)>,
     pub(crate) groups: BTreeMap<GroupName, Vec<GroupMember>>,
     pub(crate) alarms: Vec<Alarm>,
     /// The time from submission to local delivery of this node's latest delivered message, in ns.
@@ -115,12 +115,12 @@ pub(crate) struct Simulation {
     /// (sender, receiver, delay): the sender's data packets reach only this receiver, after the
     /// delay.
     pub(crate) delayed_data_path: Option<(NodeId, NodeId, u64)>,
-    pub(crate) oracle: Oracle,
+    pub(crate) oracle: VirtualSynchronyOracle,
     pub(crate) packets_sent: u64,
-    queue: BinaryHeap<Reverse<(u64, u64)>>,
+    event_queue: BinaryHeap<Reverse<(u64, u64)>>,
     events: BTreeMap<u64, Event>,
     last_event_id: u64,
-    arbitrator_grant: Option<(RingId, u64)>,
+    arbitrator_vote: Option<(RingId, u64)>,
     is_tracing: bool,
 }
 
@@ -134,12 +134,12 @@ impl Simulation {
             cut_links: BTreeSet::new(),
             drop_filter: None,
             delayed_data_path: None,
-            oracle: Oracle::default(),
+            oracle: VirtualSynchronyOracle::default(),
             packets_sent: 0,
-            queue: BinaryHeap::new(),
+            event_queue: BinaryHeap::new(),
             events: BTreeMap::new(),
             last_event_id: 0,
-            arbitrator_grant: None,
+            arbitrator_vote: None,
             is_tracing: std::env::var_os("RING_TRACE").is_some(),
             config,
         };
@@ -157,9 +157,9 @@ impl Simulation {
         s
     }
 
-    fn schedule(&mut self, at: u64, event: Event) {
+    fn schedule_event(&mut self, at: u64, event: Event) {
         self.last_event_id += 1;
-        self.queue.push(Reverse((at, self.last_event_id)));
+        self.event_queue.push(Reverse((at, self.last_event_id)));
         self.events.insert(self.last_event_id, event);
     }
 
@@ -195,7 +195,7 @@ impl Simulation {
             clock_drift_ppm: ppm,
             links: BTreeMap::new(),
             max_disk_latency: 5 * MS,
-            views: Vec::new(),
+            view_history: Vec::new(),
             groups: BTreeMap::new(),
             alarms: Vec::new(),
             last_delivery_latency: 0,
@@ -209,7 +209,7 @@ impl Simulation {
         self.oracle.record_start(id, incarnation, self.now);
         self.log(id, &format!("starts with {persisted_seq}"));
         let first = self.now + self.rng.range(0, PING_INTERVAL);
-        self.schedule(first, Event::Ping(id));
+        self.schedule_event(first, Event::Ping(id));
         self.drain_effects(id);
     }
 
@@ -227,7 +227,7 @@ impl Simulation {
         let until = self.now + duration;
         self.node_mut(id).paused_until = until;
         self.node_mut(id).paused_at = self.now;
-        self.schedule(until, Event::Resume(id, until));
+        self.schedule_event(until, Event::Resume(id, until));
     }
 
     pub(crate) fn cut_link(&mut self, a: NodeId, b: NodeId) {
@@ -245,14 +245,14 @@ impl Simulation {
     }
 
     /// Each node reloads its settings at a random time within 300 ms.
-    pub(crate) fn reconfigure(&mut self) {
+    pub(crate) fn schedule_settings_reloads(&mut self) {
         for n in self.configured_nodes.clone() {
             let at = self.now + self.rng.range(0, 300 * MS);
-            self.schedule(at, Event::Reconfigure(n));
+            self.schedule_event(at, Event::Reconfigure(n));
         }
     }
 
-    pub(crate) fn submit(&mut self, id: NodeId, bytes: usize) {
+    pub(crate) fn submit_message(&mut self, id: NodeId, bytes: usize) {
         let now = self.now;
         let node = self.node_mut(id);
         if node.ring.is_none() || node.paused_until > now {
@@ -266,7 +266,7 @@ impl Simulation {
         payload.extend(m.1.to_be_bytes());
         payload.extend(m.2.to_be_bytes());
         payload.resize(bytes.max(20), m.2 as u8);
-        let guarantee = if is_safe(m.2) { Guarantee::Safe } else { Guarantee::Agreed };
+        let guarantee = if is_sent_as_safe(m.2) { Guarantee::Safe } else { Guarantee::Agreed };
         self.oracle.record_submission(m);
         self.step_node(
             id,
@@ -279,7 +279,7 @@ impl Simulation {
             // The borrower of the lease stops before its node leaves.
             let node = self.node_mut(id);
             (node.is_leaving, node.lent_lease) = (true, None);
-            node.ring.iter_mut().for_each(Ring::reclaim_lease);
+            node.ring.iter_mut().for_each(Ring::reclaim_quorum_lease);
         }
         self.step_node(id, input);
     }
@@ -294,11 +294,11 @@ impl Simulation {
             if done(self) {
                 return Some(self.now);
             }
-            let Some(Reverse((at, event_id))) = self.queue.peek().copied() else { break };
+            let Some(Reverse((at, event_id))) = self.event_queue.peek().copied() else { break };
             if at > end {
                 break;
             }
-            self.queue.pop();
+            self.event_queue.pop();
             self.now = at;
             let event = self.events.remove(&event_id).expect("each event happens once");
             self.handle_event(event);
@@ -354,31 +354,33 @@ impl Simulation {
                     self.step_node(id, Input::Tick);
                 }
             }
-            Event::VoteRequest { node, ring, requested_at } => {
+            Event::ArbitratorVoteRequest { node, ring, requested_at } => {
                 let now = self.now;
-                let other =
-                    self.arbitrator_grant.is_some_and(|(r, until)| r != ring && until > now);
+                let other = self.arbitrator_vote.is_some_and(|(r, until)| r != ring && until > now);
                 if !other {
-                    self.arbitrator_grant = Some((ring, now + ARBITRATOR_LEASE));
-                    self.schedule(now + 2 * MS, Event::VoteGranted { node, ring, requested_at });
-                } else if self.nodes[&node].views.last().is_some_and(|v| v.1.ring == ring) {
-                    self.schedule(
+                    self.arbitrator_vote = Some((ring, now + ARBITRATOR_VOTE_DURATION));
+                    self.schedule_event(
+                        now + 2 * MS,
+                        Event::ArbitratorVoteGranted { node, ring, requested_at },
+                    );
+                } else if self.nodes[&node].view_history.last().is_some_and(|v| v.1.ring == ring) {
+                    self.schedule_event(
                         now + 50 * MS,
-                        Event::VoteRequest { node, ring, requested_at: now + 48 * MS },
+                        Event::ArbitratorVoteRequest { node, ring, requested_at: now + 48 * MS },
                     );
                 }
             }
-            Event::VoteGranted { node, ring, requested_at } => {
+            Event::ArbitratorVoteGranted { node, ring, requested_at } => {
                 // Subtract one percent to allow for clock drift.
                 let until = self.local_time(node, requested_at)
-                    + Duration::from_nanos(ARBITRATOR_LEASE / 100 * 99);
+                    + Duration::from_nanos(ARBITRATOR_VOTE_DURATION / 100 * 99);
                 self.step_node(node, Input::ArbitratorVote { ring, expires_at: until });
-                let view = self.nodes[&node].views.last();
+                let view = self.nodes[&node].view_history.last();
                 if view.is_some_and(|v| v.1.ring == ring) && self.nodes[&node].ring.is_some() {
-                    let next = self.now + ARBITRATOR_LEASE / 3;
-                    self.schedule(
+                    let next = self.now + ARBITRATOR_VOTE_DURATION / 3;
+                    self.schedule_event(
                         next,
-                        Event::VoteRequest { node, ring, requested_at: next - 2 * MS },
+                        Event::ArbitratorVoteRequest { node, ring, requested_at: next - 2 * MS },
                     );
                 }
             }
@@ -400,15 +402,16 @@ impl Simulation {
                 let up = is_responsive(self, &other) && !cut;
                 let threshold = if up { PINGS_UNTIL_UP } else { self.config.pings_until_down };
                 let link = self.node_mut(id).links.entry(other).or_default();
-                link.contrary_pings = if up == link.is_up { 0 } else { link.contrary_pings + 1 };
-                if link.contrary_pings >= threshold {
-                    *link = LinkState { is_up: up, contrary_pings: 0 };
+                link.pings_contradicting_state =
+                    if up == link.is_up { 0 } else { link.pings_contradicting_state + 1 };
+                if link.pings_contradicting_state >= threshold {
+                    *link = LinkState { is_up: up, pings_contradicting_state: 0 };
                     self.step_node(id, Input::Reachability { node: other, is_reachable: up });
                 }
             }
         }
         let next = self.now + PING_INTERVAL;
-        self.schedule(next, Event::Ping(id));
+        self.schedule_event(next, Event::Ping(id));
     }
 
     pub(crate) fn node_mut(&mut self, id: NodeId) -> &mut SimNode {
@@ -443,7 +446,7 @@ impl Simulation {
         let at = self.now + (wait - wait / 1_000 * ppm / 1_000).cast_unsigned() + 1_000;
         if self.nodes[&id].tick_at != Some(at) {
             self.node_mut(id).tick_at = Some(at);
-            self.schedule(at, Event::Tick(id));
+            self.schedule_event(at, Event::Tick(id));
         }
     }
 
@@ -457,7 +460,7 @@ impl Simulation {
                 let node = self.node_mut(id);
                 let (incarnation, disk) = (node.incarnation, node.max_disk_latency);
                 let at = self.now + self.rng.range(disk / 5, disk);
-                self.schedule(at, Event::Persisted { node: id, incarnation, seq });
+                self.schedule_event(at, Event::Persisted { node: id, incarnation, seq });
             }
             Effect::Deliver(d) => {
                 let part = |a, b| d.payload[a..b].try_into().expect("eight bytes");
@@ -472,8 +475,8 @@ impl Simulation {
                     node.last_delivery_latency =
                         node.submitted_at.remove(&m.2).map_or(0, |at| now - at);
                 }
-                self.oracle.check_delivery(id, m, &d);
-                self.lend_lease(id);
+                self.oracle.record_and_verify_delivery(id, m, &d);
+                self.lend_quorum_lease_if_even_id(id);
             }
             Effect::View(view) => self.handle_view(id, view),
             Effect::GroupView(GroupView { group, members, .. }) => {
@@ -496,29 +499,32 @@ impl Simulation {
         let members: Vec<u32> = view.members.iter().map(|m| m.node.0).collect();
         let q = view.quorum;
         self.log(id, &format!("view {} {members:?} {} {:?}", view.ring, q.quorate, q.reason));
-        self.oracle.check_view(id, &view, self.now);
+        self.oracle.record_and_verify_view(id, &view, self.now);
         if view.quorum.reason == QuorumReason::NeedsArbitrator {
             let (ring, requested_at) = (view.ring, self.now);
-            self.schedule(self.now + 2 * MS, Event::VoteRequest { node: id, ring, requested_at });
+            self.schedule_event(
+                self.now + 2 * MS,
+                Event::ArbitratorVoteRequest { node: id, ring, requested_at },
+            );
         }
         let quorate = view.quorum.quorate;
         let now = self.now;
-        self.node_mut(id).views.push((now, view));
-        self.lend_lease(id);
+        self.node_mut(id).view_history.push((now, view));
+        self.lend_quorum_lease_if_even_id(id);
         let rules = &self.config.vote_rules;
         if quorate && !rules.two_node && rules.last_man_standing.is_none() {
             self.assert_single_quorum();
         }
     }
 
-    /// Lends the node's quorum lease if its id is even, so that each run has nodes that lend and
-    /// nodes that do not.
-    fn lend_lease(&mut self, id: NodeId) {
+    /// Simulates a process on the node that borrows the quorum lease. Only nodes with an even id
+    /// have one, so that runs cover both lending and non-lending nodes.
+    fn lend_quorum_lease_if_even_id(&mut self, id: NodeId) {
         let local = self.local_time(id, self.now);
         let node = self.node_mut(id);
         let lends = id.0.is_multiple_of(2) && !node.is_leaving;
-        let lent = node.ring.as_mut().filter(|_| lends).and_then(|r| r.lend_lease(local));
-        if let (Some((ring, until)), Some((_, view))) = (lent, node.views.last())
+        let lent = node.ring.as_mut().filter(|_| lends).and_then(|r| r.lend_quorum_lease(local));
+        if let (Some((ring, until)), Some((_, view))) = (lent, node.view_history.last())
             && ring == view.ring
         {
             node.lent_lease = Some((until, view.clone()));
@@ -529,7 +535,8 @@ impl Simulation {
     fn assert_single_quorum(&self) {
         let quorate_view = |(id, n): (&NodeId, &SimNode)| {
             let quorate = n.ring.as_ref()?.is_quorate(self.local_time(*id, self.now));
-            quorate.then(|| (*id, n.views.last().expect("a quorate node has a view").1.clone()))
+            quorate
+                .then(|| (*id, n.view_history.last().expect("a quorate node has a view").1.clone()))
         };
         let lent = |(id, n): (&NodeId, &SimNode)| {
             let (until, view) = n.ring.as_ref().and(n.lent_lease.clone())?;
@@ -563,7 +570,7 @@ impl Simulation {
             self.delayed_data_path.filter(|s| s.0 == from && bytes[PACKET_TYPE_OFFSET] == 3)
         {
             if to == receiver {
-                self.schedule(
+                self.schedule_event(
                     self.now + duration,
                     Event::Packet { from, to, bytes: bytes.clone() },
                 );
@@ -581,7 +588,7 @@ impl Simulation {
                 latency += self.rng.range(0, 400 * MS);
             }
             let at = self.now + latency;
-            self.schedule(at, Event::Packet { from, to, bytes: bytes.clone() });
+            self.schedule_event(at, Event::Packet { from, to, bytes: bytes.clone() });
         }
     }
 
@@ -597,7 +604,7 @@ impl Simulation {
             let node = self.nodes.get(n)?;
             let ring = node.ring.as_ref()?;
             let phase = ring.status(Time::default()).phase;
-            let view = &node.views.last().filter(|_| phase == Phase::Operational)?.1;
+            let view = &node.view_history.last().filter(|_| phase == Phase::Operational)?.1;
             view.member_ids().iter().eq(ids).then_some((view.ring, view.quorum.quorate))
         };
         let first = ids.first().and_then(ring);
@@ -613,7 +620,7 @@ impl Simulation {
     pub(crate) fn describe_nodes(&self) -> Vec<(NodeId, String)> {
         let describe = |(n, node): (&NodeId, &SimNode)| {
             let phase = node.ring.as_ref().map(|r| r.status(Time::default()).phase);
-            let ring = node.views.last().map(|v| (v.1.ring.to_string(), v.1.members.len()));
+            let ring = node.view_history.last().map(|v| (v.1.ring.to_string(), v.1.members.len()));
             (*n, format!("{phase:?} {ring:?}"))
         };
         self.nodes.iter().map(describe).collect()

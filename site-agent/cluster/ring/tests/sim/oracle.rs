@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tierce_ring::{Delivery, Guarantee, NodeId, NodeSet, RingId, View};
 
-/// (sender, sender's incarnation, message number).
+/// Identifies a message by its sender, the sender's incarnation, and its number within that
+/// incarnation.
 pub(crate) type MessageId = (NodeId, u64, u64);
 
 /// Every third message of a node is submitted with `Guarantee::Safe`.
-pub(crate) fn is_safe(number: u64) -> bool {
+pub(crate) fn is_sent_as_safe(number: u64) -> bool {
     number.is_multiple_of(3)
 }
 
@@ -34,33 +35,33 @@ struct Incarnation {
     delivered: BTreeSet<MessageId>,
     /// The number of the last delivered message from each (sender, incarnation). Used to check FIFO
     /// order.
-    last_delivered: BTreeMap<(NodeId, u64), u64>,
+    last_delivered_by_sender: BTreeMap<(NodeId, u64), u64>,
     logs_by_ring: BTreeMap<RingId, DeliveryLog>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Oracle {
+pub(crate) struct VirtualSynchronyOracle {
     submitted: BTreeSet<MessageId>,
     /// The sender's ring, delivery count and last delivered sequence number at submission. Used to
     /// check causal order.
     causal_predecessors: BTreeMap<MessageId, (RingId, usize, u64)>,
     /// The (ring, sequence number) at which each message was first delivered. All other nodes must
     /// deliver it at the same position.
-    positions: BTreeMap<MessageId, (RingId, u64)>,
+    positions_by_message: BTreeMap<MessageId, (RingId, u64)>,
     messages_by_position: BTreeMap<(RingId, u64), MessageId>,
     ring_members: BTreeMap<RingId, (NodeSet, u64)>,
     /// Keyed by (old ring, new ring). All nodes that make the same transition must agree on the old
     /// ring's deliveries and on the transitional members.
-    transitions: BTreeMap<(RingId, RingId), (DeliveryLog, NodeSet)>,
+    ring_transitions: BTreeMap<(RingId, RingId), (DeliveryLog, NodeSet)>,
     /// Safe messages that a node must deliver if it ever leaves the ring.
     required_deliveries: BTreeMap<(NodeId, RingId), BTreeSet<MessageId>>,
     incarnations: BTreeMap<NodeId, Incarnation>,
     pub(crate) delivery_count: u64,
     pub(crate) view_count: u64,
-    pub(crate) transitional_count: u64,
+    pub(crate) transitional_delivery_count: u64,
 }
 
-impl Oracle {
+impl VirtualSynchronyOracle {
     pub(crate) fn record_start(&mut self, node: NodeId, number: u64, now: u64) {
         self.incarnations
             .insert(node, Incarnation { number, started_at: now, ..Incarnation::default() });
@@ -82,20 +83,25 @@ impl Oracle {
     }
 
     /// Messages that the sender's latest incarnation submitted but has not delivered to itself.
-    pub(crate) fn undelivered(&self) -> Vec<MessageId> {
+    pub(crate) fn undelivered_to_own_sender(&self) -> Vec<MessageId> {
         let is_current =
             |m: &&MessageId| self.incarnations.get(&m.0).is_some_and(|r| r.number == m.1);
         let is_undelivered = |m: &&MessageId| !self.incarnations[&m.0].delivered.contains(*m);
         self.submitted.iter().filter(is_current).filter(is_undelivered).copied().collect()
     }
 
-    pub(crate) fn check_delivery(&mut self, node: NodeId, m: MessageId, delivery: &Delivery) {
+    pub(crate) fn record_and_verify_delivery(
+        &mut self,
+        node: NodeId,
+        m: MessageId,
+        delivery: &Delivery,
+    ) {
         self.delivery_count += 1;
-        self.transitional_count += u64::from(delivery.transitional);
+        self.transitional_delivery_count += u64::from(delivery.transitional);
         assert!(self.submitted.contains(&m), "{node} delivers {m:?}, which nobody submitted");
         assert_eq!(delivery.sender, m.0, "{node}: the sender of {m:?}");
         let position = (delivery.ring, delivery.seq);
-        let known_position = *self.positions.entry(m).or_insert(position);
+        let known_position = *self.positions_by_message.entry(m).or_insert(position);
         assert_eq!(known_position, position, "{node} delivers {m:?} elsewhere than others");
         let other = *self.messages_by_position.entry(position).or_insert(m);
         assert_eq!(other, m, "{node}: two messages at {position:?}");
@@ -103,7 +109,7 @@ impl Oracle {
         let incarnation = self.incarnations.get_mut(&node).expect("the node was started");
         assert!(incarnation.delivered.insert(m), "{node} delivers {m:?} twice");
         assert_eq!(incarnation.ring, Some(delivery.ring), "{node} delivers {m:?} of another ring");
-        let last = incarnation.last_delivered.insert((m.0, m.1), m.2);
+        let last = incarnation.last_delivered_by_sender.insert((m.0, m.1), m.2);
         assert!(last.is_none_or(|l| l < m.2), "{node}: {m:?} after {last:?} of the same sender");
         let log = incarnation.logs_by_ring.entry(delivery.ring).or_default();
         let before = log.regular.last().max(log.transitional.last()).map_or(0, |l| l.0);
@@ -146,7 +152,7 @@ impl Oracle {
     }
 
     /// Ignores views that change only the quorum.
-    pub(crate) fn check_view(&mut self, node: NodeId, view: &View, now: u64) {
+    pub(crate) fn record_and_verify_view(&mut self, node: NodeId, view: &View, now: u64) {
         let incarnation = self.incarnations.get_mut(&node).expect("the node was started");
         if incarnation.ring == Some(view.ring) {
             return;
@@ -169,7 +175,7 @@ impl Oracle {
             assert!(log.contains(&m), "{node} leaves {old} without {m:?}, which is safe there");
         }
         let (other, known_members) = self
-            .transitions
+            .ring_transitions
             .entry((old, view.ring))
             .or_insert_with(|| (log.clone(), transitional.clone()));
         assert_eq!(other, &log, "{node}: deliveries differ from {old} to {}", view.ring);
@@ -179,7 +185,7 @@ impl Oracle {
             view.ring
         );
         let since = self.ring_members[&old].1;
-        for (_, m) in log.transitional.iter().filter(|h| is_safe(h.1.2)) {
+        for (_, m) in log.transitional.iter().filter(|h| is_sent_as_safe(h.1.2)) {
             self.require_delivery(&transitional, since, old, *m);
         }
     }

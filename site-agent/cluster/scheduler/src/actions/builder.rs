@@ -14,7 +14,7 @@ pub(crate) fn op_key(id: &str, task: Task, interval_ms: u64) -> String {
     format!("{id}_{}_{interval_ms}", task.as_str())
 }
 
-fn is_activating(task: Task) -> bool {
+fn activates_resource(task: Task) -> bool {
     matches!(task, Task::Start | Task::Promote | Task::MigrateTo)
 }
 
@@ -39,7 +39,7 @@ impl<'a> Transition<'a> {
             priority: 0,
             reason: None,
             cause: None,
-            reschedule: false,
+            must_reschedule: false,
             implied_by_fencing: false,
             is_migration_step: false,
             is_blocking_placeholder: false,
@@ -48,15 +48,16 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// Creates the action on first use of `name`.
+    /// Returns the cluster-wide pseudo action with this name, and creates it if it does not exist
+    /// yet.
     pub(crate) fn ensure_cluster_pseudo_action(&mut self, name: &str) -> ActIx {
-        if let Some(ix) = self.pseudo_actions.get(name) {
+        if let Some(ix) = self.cluster_pseudo_actions.get(name) {
             return *ix;
         }
         let mut action = Self::new_action(name.to_owned(), Task::Pseudo);
         action.pseudo = true;
         let ix = self.actions.push(action);
-        self.pseudo_actions.insert(name.to_owned(), ix);
+        self.cluster_pseudo_actions.insert(name.to_owned(), ix);
         ix
     }
 
@@ -123,7 +124,7 @@ impl<'a> Transition<'a> {
         action.interval_ms = interval_ms;
         action.optional = true;
         action.priority = 0;
-        self.evaluate_runnable(&mut action, rsc);
+        self.mark_unrunnable_if_blocked(&mut action, rsc);
         let ix = self.actions.push(action);
         self.rsc_actions[rsc.0 as usize].push(ix);
         ix
@@ -149,7 +150,7 @@ impl<'a> Transition<'a> {
 
     /// Marks `action` unrunnable if the node's state, fencing or quorum rule it out. A stop on an
     /// unreachable node also marks that node for fencing.
-    fn evaluate_runnable(&mut self, action: &mut Action<'a>, rsc: RscIx) {
+    fn mark_unrunnable_if_blocked(&mut self, action: &mut Action<'a>, rsc: RscIx) {
         let Some(node) = action.node else {
             action.runnable = false;
             return;
@@ -162,11 +163,12 @@ impl<'a> Transition<'a> {
             }
             return;
         }
-        if n.pending {
+        if n.is_join_pending {
             action.runnable = false;
             return;
         }
-        if self.are_starts_disabled() && self.status[rsc].managed && is_activating(action.task) {
+        if self.are_starts_disabled() && self.status[rsc].managed && activates_resource(action.task)
+        {
             action.runnable = false;
             return;
         }
@@ -208,13 +210,13 @@ impl<'a> Transition<'a> {
 
     /// The `requires` meta-attribute applies only to starts, promotions and migrations.
     pub(crate) fn task_prerequisite(&self, rsc: RscIx, task: Task) -> Requires {
-        if is_activating(task) { self.rscs[rsc].requires } else { Requires::Nothing }
+        if activates_resource(task) { self.rscs[rsc].requires } else { Requires::Nothing }
     }
 
     /// Returns `None` for an action without a resource.
     pub(crate) fn action_op_options(&self, action: &Action<'a>) -> Option<OpOptions<'a>> {
         let rsc = action.rsc?;
-        Some(self.op_options(rsc, action.task.as_str(), action.interval_ms))
+        Some(self.effective_op_options(rsc, action.task.as_str(), action.interval_ms))
     }
 
     /// Ignores self-edges and duplicates with the same flags.
@@ -228,21 +230,23 @@ impl<'a> Transition<'a> {
             .find(|e| e.first == first && e.flags == flags)
         {
             edge.flags |= flags;
-            edge.constraint = edge.constraint.or(self.current_constraint);
+            edge.constraint = edge.constraint.or(self.current_order_constraint);
             return;
         }
-        let edge = crate::action::Edge { first, flags, constraint: self.current_constraint };
+        let edge =
+            crate::action::OrderingEdge { first, flags, constraint: self.current_order_constraint };
         self.actions[then].predecessors.push(edge);
         self.actions[first].successors.push(then);
     }
 
-    /// Unlike `add_edge`, this is resolved later, so it may name operations that do not exist yet.
+    /// Queues an ordering that `apply_orderings` later turns into edges. Unlike `add_edge`, it may
+    /// therefore name operations that do not exist yet.
     pub(crate) fn add_order(&mut self, first: OrderEndpoint, then: OrderEndpoint, flags: u32) {
         self.pending_orders.push(PendingOrder {
             first,
             then,
             flags,
-            constraint: self.current_constraint,
+            constraint: self.current_order_constraint,
         });
     }
 }

@@ -28,8 +28,8 @@ impl Transition<'_> {
         for child in self.rscs[clone].children.clone() {
             self.create_actions(child);
         }
-        let starting = self.subtree_will_run(clone, Task::Start);
-        let stopping = self.subtree_will_run(clone, Task::Stop);
+        let starting = self.any_primitive_will_run(clone, Task::Start);
+        let stopping = self.any_primitive_will_run(clone, Task::Stop);
         self.ensure_pseudo_op(clone, Task::Start, !starting);
         let running = self.ensure_pseudo_op(clone, Task::Running, !starting);
         self.actions[running].priority = 1_000_000;
@@ -39,8 +39,8 @@ impl Transition<'_> {
         let stopped = self.ensure_pseudo_op(clone, Task::Stopped, !stopping);
         self.actions[stopped].priority = 1_000_000;
         if self.rscs[clone].promotable {
-            let promoting = self.subtree_will_run(clone, Task::Promote);
-            let demoting = self.subtree_will_run(clone, Task::Demote);
+            let promoting = self.any_primitive_will_run(clone, Task::Promote);
+            let demoting = self.any_primitive_will_run(clone, Task::Demote);
             self.ensure_pseudo_op(clone, Task::Promote, !promoting);
             let promoted = self.ensure_pseudo_op(clone, Task::Promoted, !promoting);
             self.actions[promoted].priority = 1_000_000;
@@ -52,7 +52,7 @@ impl Transition<'_> {
     }
 
     /// True if any primitive under `rsc` has a required, runnable action for `task`.
-    pub(crate) fn subtree_will_run(&self, rsc: RscIx, task: Task) -> bool {
+    pub(crate) fn any_primitive_will_run(&self, rsc: RscIx, task: Task) -> bool {
         let mut primitives = Vec::new();
         self.collect_primitives(rsc, &mut primitives);
         primitives.iter().any(|p| {
@@ -86,7 +86,7 @@ impl Transition<'_> {
 
     fn add_group_orderings(&mut self, group: RscIx) {
         let op = |rsc: RscIx, task: Task| OrderEndpoint::Operation(rsc, task, 0);
-        let completion_flags = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
+        let completion_flags = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_FIRST_BLOCKS;
         self.add_order(op(group, Task::Stopped), op(group, Task::Start), flag::ORDERED);
         self.add_order(op(group, Task::Stop), op(group, Task::Stopped), completion_flags);
         self.add_order(op(group, Task::Start), op(group, Task::Running), completion_flags);
@@ -121,13 +121,13 @@ impl Transition<'_> {
         promotable: bool,
     ) {
         let op = |rsc: RscIx, task: Task| OrderEndpoint::Operation(rsc, task, 0);
-        let mandatory = flag::ORDERED | flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
+        let mandatory = flag::ORDERED | flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_FIRST_BLOCKS;
         self.add_order(op(previous, Task::Start), op(member, Task::Start), mandatory);
         // A member that cannot stop blocks the stop of the member that it depends on.
         self.add_order(
             op(member, Task::Stop),
             op(previous, Task::Stop),
-            flag::ORDERED | flag::THEN_IMPLIES_FIRST | flag::UNRUNNABLE_BLOCKS,
+            flag::ORDERED | flag::THEN_IMPLIES_FIRST | flag::UNRUNNABLE_FIRST_BLOCKS,
         );
         let is_running = |r: RscIx| !self.rscs[r].running_on.is_empty();
         if !is_running(previous) && is_running(member) {
@@ -135,7 +135,7 @@ impl Transition<'_> {
             self.add_order(
                 op(member, Task::Stop),
                 op(previous, Task::Start),
-                flag::ORDERED | flag::UNRUNNABLE_BLOCKS,
+                flag::ORDERED | flag::UNRUNNABLE_FIRST_BLOCKS,
             );
             if let Some(active) = last_active.filter(|a| *a != previous) {
                 self.add_order(op(member, Task::Stop), op(active, Task::Stop), flag::ORDERED);
@@ -151,8 +151,9 @@ impl Transition<'_> {
         let op = |rsc: RscIx, task: Task| OrderEndpoint::Operation(rsc, task, 0);
         let entry_flags =
             flag::ORDERED | flag::THEN_IMPLIES_FIRST_GRAPHED | flag::THEN_IMPLIES_FIRST;
-        let started_flags =
-            flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS | flag::FIRST_IMPLIES_THEN_GRAPHED;
+        let started_flags = flag::FIRST_IMPLIES_THEN
+            | flag::UNRUNNABLE_FIRST_BLOCKS
+            | flag::FIRST_IMPLIES_THEN_GRAPHED;
         let stopped_flags = flag::FIRST_IMPLIES_THEN | flag::FIRST_IMPLIES_THEN_GRAPHED;
         self.add_order(op(group, Task::Start), op(member, Task::Start), entry_flags);
         self.add_order(op(member, Task::Start), op(group, Task::Running), started_flags);
@@ -170,8 +171,16 @@ impl Transition<'_> {
         let op = |rsc: RscIx, task: Task| OrderEndpoint::Operation(rsc, task, 0);
         let ordered = self.rscs[clone].ordered;
         self.add_order(op(clone, Task::Stopped), op(clone, Task::Start), flag::ORDERED);
-        self.add_order(op(clone, Task::Start), op(clone, Task::Running), flag::UNRUNNABLE_BLOCKS);
-        self.add_order(op(clone, Task::Stop), op(clone, Task::Stopped), flag::UNRUNNABLE_BLOCKS);
+        self.add_order(
+            op(clone, Task::Start),
+            op(clone, Task::Running),
+            flag::UNRUNNABLE_FIRST_BLOCKS,
+        );
+        self.add_order(
+            op(clone, Task::Stop),
+            op(clone, Task::Stopped),
+            flag::UNRUNNABLE_FIRST_BLOCKS,
+        );
         if self.rscs[clone].promotable {
             self.add_order(op(clone, Task::Demoted), op(clone, Task::Promote), flag::ORDERED);
             self.add_order(op(clone, Task::Demoted), op(clone, Task::Start), flag::ORDERED);
@@ -181,12 +190,12 @@ impl Transition<'_> {
             self.add_order(
                 op(clone, Task::Demote),
                 op(clone, Task::Demoted),
-                flag::UNRUNNABLE_BLOCKS,
+                flag::UNRUNNABLE_FIRST_BLOCKS,
             );
             self.add_order(
                 op(clone, Task::Promote),
                 op(clone, Task::Promoted),
-                flag::UNRUNNABLE_BLOCKS,
+                flag::UNRUNNABLE_FIRST_BLOCKS,
             );
         }
         let instances = self.rscs[clone].children.clone();
@@ -194,7 +203,7 @@ impl Transition<'_> {
             self.add_order(
                 op(clone, Task::Start),
                 op(instance, Task::Start),
-                flag::UNRUNNABLE_BLOCKS | flag::THEN_IMPLIES_FIRST_GRAPHED,
+                flag::UNRUNNABLE_FIRST_BLOCKS | flag::THEN_IMPLIES_FIRST_GRAPHED,
             );
             self.add_order(
                 op(instance, Task::Start),
@@ -215,7 +224,7 @@ impl Transition<'_> {
                 self.add_order(
                     op(clone, Task::Promote),
                     op(instance, Task::Promote),
-                    flag::UNRUNNABLE_BLOCKS | flag::THEN_IMPLIES_FIRST_GRAPHED,
+                    flag::UNRUNNABLE_FIRST_BLOCKS | flag::THEN_IMPLIES_FIRST_GRAPHED,
                 );
                 self.add_order(
                     op(instance, Task::Promote),
@@ -245,10 +254,10 @@ impl Transition<'_> {
     fn order_after_earlier_instances(&mut self, instance: RscIx, earlier: &[RscIx]) {
         let op = |rsc: RscIx, task: Task| OrderEndpoint::Operation(rsc, task, 0);
         let Some(last) = earlier.last().copied() else { return };
-        for previous in self.predecessors_until_scheduled(earlier, Task::Start) {
+        for previous in self.instances_back_to_last_scheduled(earlier, Task::Start) {
             self.add_order(op(previous, Task::Start), op(instance, Task::Start), flag::ORDERED);
         }
-        for previous in self.predecessors_until_scheduled(earlier, Task::Stop) {
+        for previous in self.instances_back_to_last_scheduled(earlier, Task::Stop) {
             self.add_order(op(instance, Task::Stop), op(previous, Task::Stop), flag::ORDERED);
         }
         if self.is_in_promotable_clone(instance) {
@@ -258,11 +267,11 @@ impl Transition<'_> {
     }
 
     /// Walks `earlier` backwards, up to and including the first instance that will run `task`.
-    fn predecessors_until_scheduled(&self, earlier: &[RscIx], task: Task) -> Vec<RscIx> {
+    fn instances_back_to_last_scheduled(&self, earlier: &[RscIx], task: Task) -> Vec<RscIx> {
         let mut predecessors = Vec::new();
         for previous in earlier.iter().rev().copied().take(MAX_ORDERED_PREDECESSORS) {
             predecessors.push(previous);
-            if self.subtree_will_run(previous, task) {
+            if self.any_primitive_will_run(previous, task) {
                 break;
             }
         }

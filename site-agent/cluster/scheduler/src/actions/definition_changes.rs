@@ -11,10 +11,11 @@ use crate::arena::{ActIx, NodeIx, RscIx};
 use crate::facts::{ExpiredMonitorFailure, FailCountReset};
 use crate::model::{ResourceKind, Role};
 use crate::params::{Params, digest};
-use crate::unpack::entry::{HistoryEntry, current_run_start};
+use crate::unpack::entry::{HistoryEntry, last_start_index};
 use crate::unpack::history::PARAMETERS_CHANGED_REASON;
 
-/// Sanitized copies of a CIB have their secrets masked, which must not count as a change.
+/// Returns true if the recorded digest of the non-secret parameters still matches. Sanitized copies
+/// of a CIB have their secrets masked, which must not count as a change.
 fn only_secrets_differ(entry: &HistoryEntry<'_>, params: &Params) -> bool {
     let (Some(name_list), Some(recorded)) =
         (entry.xml.attr("op-secure-params"), entry.xml.attr("op-secure-digest"))
@@ -45,7 +46,7 @@ impl<'a> Transition<'a> {
         {
             for action in self.find_actions(rsc, Task::Monitor, interval_ms) {
                 if self.actions[action].node == Some(node) {
-                    self.actions[action].reschedule = true;
+                    self.actions[action].must_reschedule = true;
                 }
             }
         }
@@ -56,7 +57,7 @@ impl<'a> Transition<'a> {
             // Nodes that cannot run resources are skipped. A node in maintenance is still checked,
             // because its recurring operations must be cancelled.
             for (node, xml) in self.rscs[rsc].history.clone() {
-                if self.nodes[node].maintenance || self.status.is_usable(self, node) {
+                if self.nodes[node].maintenance || self.status.can_run_resources(self, node) {
                     self.handle_definition_changes_on_node(rsc, node, xml);
                 }
             }
@@ -67,7 +68,7 @@ impl<'a> Transition<'a> {
             let n = &self.nodes[node];
             if self.status.is_online_and_clean(node)
                 || reason != PARAMETERS_CHANGED_REASON
-                    && (self.status[node].online || n.is_remote())
+                    && (self.status[node].online || n.is_remote_or_guest())
             {
                 self.schedule_clear_failcount(rsc, node, reason);
             }
@@ -112,7 +113,7 @@ impl<'a> Transition<'a> {
         let mut entries: Vec<HistoryEntry<'a>> =
             xml.children_named("lrm_rsc_op").filter_map(HistoryEntry::from_xml).collect();
         entries.sort_by(HistoryEntry::cmp_chronological);
-        let Some(first_current) = current_run_start(&entries) else { return };
+        let Some(first_current) = last_start_index(&entries) else { return };
         for entry in &entries[first_current..] {
             if monitoring_paused && entry.interval_ms > 0 {
                 // Maintenance mode suspends recurring operations.
@@ -123,8 +124,9 @@ impl<'a> Transition<'a> {
                 continue;
             }
             if entry.interval_ms > 0 {
-                let configured =
-                    self.op_config(rsc, entry.name, entry.interval_ms, false).is_some();
+                let configured = self
+                    .find_op_config(rsc, entry.operation_name, entry.interval_ms, false)
+                    .is_some();
                 if !configured {
                     if self.options.cancel_removed_actions {
                         self.cancel_orphaned_op(rsc, node, entry);
@@ -156,7 +158,7 @@ impl<'a> Transition<'a> {
         }
         let cancel = self.cancel_recorded_op(rsc, node, entry);
         self.actions[cancel].reason = Some("orphan".into());
-        self.orphan_cancels.push(cancel);
+        self.orphaned_op_cancels.push(cancel);
         self.add_order(
             OrderEndpoint::Operation(rsc, Task::Stop, 0),
             OrderEndpoint::Action(cancel),
@@ -168,12 +170,13 @@ impl<'a> Transition<'a> {
     /// node, because its stop cancels them anyway. They are kept for a member of a cloned group
     /// that is stopped by `target-role` or `stop-all-resources`.
     pub(crate) fn drop_cancels_implied_by_stop(&mut self) {
-        for cancel in std::mem::take(&mut self.orphan_cancels) {
+        for cancel in std::mem::take(&mut self.orphaned_op_cancels) {
             let Some(rsc) = self.actions[cancel].rsc else { continue };
             let resource = &self.rscs[rsc];
             let group = resource.parent.filter(|g| self.rscs[*g].kind == ResourceKind::Group);
             let cloned = group.is_some_and(|g| self.rscs[g].parent.is_some());
-            let stop_requested = self.options.stop_all || resource.target_role == Role::Stopped;
+            let stop_requested =
+                self.options.stop_all_resources || resource.target_role == Role::Stopped;
             if self.status[rsc].managed
                 && self.placement[rsc].assigned_node.is_none()
                 && !(cloned && stop_requested)
@@ -184,14 +187,15 @@ impl<'a> Transition<'a> {
     }
 
     fn cancel_recorded_op(&mut self, rsc: RscIx, node: NodeIx, entry: &HistoryEntry<'a>) -> ActIx {
-        let cancel = self.schedule_cancel(rsc, node, entry.name, entry.interval_ms, None);
+        let cancel = self.schedule_cancel(rsc, node, entry.operation_name, entry.interval_ms, None);
         self.actions[cancel].meta.push(("call_id".into(), entry.call_id.to_string()));
-        // Mark the cancelled monitor as no longer running. A simulation also writes `cancel`
-        // entries into the history, so only a `monitor` entry may have this effect.
+        // Mark the cancelled monitor as no longer running, so that it is scheduled again if it is
+        // needed. The entry's task is checked because a simulation also writes `cancel` entries
+        // into the history, and those do not stand for a monitor.
         let monitors = self.find_actions(rsc, Task::Monitor, entry.interval_ms);
         for action in monitors.into_iter().filter(|_| entry.task == Task::Monitor) {
             if self.actions[action].node == Some(node) && self.actions[action].optional {
-                self.actions[action].reschedule = true;
+                self.actions[action].must_reschedule = true;
             }
         }
         cancel
@@ -203,9 +207,9 @@ impl<'a> Transition<'a> {
             if entry.interval_ms == 0 && (entry.task == Task::MigrateFrom || entry.is_probe()) {
                 Task::Start.as_str()
             } else {
-                entry.name
+                entry.operation_name
             };
-        let params = self.digest_parameters(rsc, node, task, entry.interval_ms);
+        let params = self.parameters_for_digest(rsc, node, task, entry.interval_ms);
         let restart_list = entry
             .xml
             .attr("op-force-restart")
@@ -220,7 +224,8 @@ impl<'a> Transition<'a> {
             let mut restart = params.clone();
             let has_restart_list = entry.xml.attr("op-force-restart").is_some();
             if has_restart_list {
-                // A reload cannot apply operation-specific parameters.
+                // Keep the operation's own parameters in the restart digest, because a reload
+                // cannot apply a change to them.
                 let op_params = self.op_parameters(rsc, task, entry.interval_ms);
                 restart.retain(|name, _| {
                     names.contains(&name.as_str()) || op_params.contains_key(name)
@@ -249,7 +254,7 @@ impl<'a> Transition<'a> {
         if entry.interval_ms > 0 {
             for action in self.find_actions(rsc, Task::Monitor, entry.interval_ms) {
                 if self.actions[action].node == Some(node) {
-                    self.actions[action].reschedule = true;
+                    self.actions[action].must_reschedule = true;
                 }
             }
             // A changed recurring operation is only rescheduled. If the change also needs a
@@ -276,13 +281,13 @@ impl<'a> Transition<'a> {
     }
 
     fn request_reload(&mut self, rsc: RscIx, node: NodeIx) {
-        self.restart_or_reload[rsc].reload_on = Some(node);
+        self.restart_or_reload[rsc].reload_node = Some(node);
     }
 
     /// Must run after placement, because a move or restart supersedes the reload.
     pub(crate) fn create_reloads(&mut self) {
         for rsc in self.rscs.keys() {
-            let Some(node) = self.restart_or_reload[rsc].reload_on else { continue };
+            let Some(node) = self.restart_or_reload[rsc].reload_node else { continue };
             let superseded = self.placement[rsc].assigned_node != Some(node)
                 || self.status[rsc].failed
                 || self.restart_or_reload[rsc].restart_reason.is_some()
@@ -310,7 +315,7 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// Does nothing if this is already scheduled for the resource and node.
+    /// Does nothing if a `clear_failcount` action already exists for the resource and node.
     pub(crate) fn schedule_clear_failcount(
         &mut self,
         rsc: RscIx,
@@ -327,7 +332,7 @@ impl<'a> Transition<'a> {
         action.node = Some(node);
         action.reason = Some(reason.to_owned());
         action.meta.push(("op_no_wait".into(), "true".into()));
-        action.runnable = self.status[node].online || !self.nodes[node].is_remote();
+        action.runnable = self.status[node].online || !self.nodes[node].is_remote_or_guest();
         let ix = self.actions.push(action);
         self.rsc_actions[rsc.0 as usize].push(ix);
         if self.status[rsc].removed {
@@ -341,12 +346,12 @@ impl<'a> Transition<'a> {
 
     /// Schedules the deletion of history and fail counts for resources that are no longer
     /// configured.
-    pub(crate) fn clean_up_orphans(&mut self) {
+    pub(crate) fn schedule_orphan_cleanup(&mut self) {
         for rsc in self.rscs.keys() {
             let resource = &self.rscs[rsc];
             if !self.status[rsc].removed
                 || resource.kind != ResourceKind::Primitive
-                || resource.instance.is_some()
+                || resource.instance_number.is_some()
             {
                 continue;
             }
@@ -361,7 +366,7 @@ impl<'a> Transition<'a> {
                 continue;
             }
             for (node, _) in self.rscs[rsc].history.clone() {
-                if self.nodes[node].maintenance || self.status.is_usable(self, node) {
+                if self.nodes[node].maintenance || self.status.can_run_resources(self, node) {
                     self.schedule_resource_delete(rsc, node, false);
                 }
             }

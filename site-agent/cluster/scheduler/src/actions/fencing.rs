@@ -7,7 +7,7 @@ use crate::model::{NodeKind, Requires, ResourceKind};
 
 impl Transition<'_> {
     /// Schedules fencing for unclean nodes and shutdown for nodes that requested it.
-    pub(crate) fn create_node_actions(&mut self) {
+    pub(crate) fn schedule_fencing_and_shutdowns(&mut self) {
         self.fence_actions = vec![None; self.nodes.len()];
         let mut fences: Vec<ActIx> = Vec::new();
         let (mut dc_fence, mut dc_shutdown) = (None, None);
@@ -39,7 +39,10 @@ impl Transition<'_> {
                     previous = Some(fence);
                     fences.push(fence);
                 }
-            } else if self.status[node].online && self.status[node].shutdown && !n.is_remote() {
+            } else if self.status[node].online
+                && self.status[node].shutting_down
+                && !n.is_remote_or_guest()
+            {
                 let shutdown = self.create_shutdown_action(node);
                 if is_coordinator(self, node) {
                     dc_shutdown = Some(shutdown);
@@ -89,7 +92,9 @@ impl Transition<'_> {
         let reason =
             self.status[node].fence_reason.clone().unwrap_or_else(|| "node is unclean".into());
         action.reason = Some(reason);
-        if self.options.priority_fencing_delay_ms > 0 && self.nodes[node].fence_priority_delay {
+        if self.options.priority_fencing_delay_ms > 0
+            && self.nodes[node].priority_fencing_delay_applies
+        {
             let delay = self.priority_fencing_delay_secs(node);
             if delay > 0 {
                 action.meta.push(("priority_fencing_delay".into(), delay.to_string()));
@@ -108,12 +113,13 @@ impl Transition<'_> {
         if online * 2 > members.len() && members.len() > 2 || online * 2 < members.len() {
             return 0;
         }
-        let priorities: Vec<i32> = members.iter().map(|n| self.nodes[*n].priority).collect();
+        let priorities: Vec<i32> =
+            members.iter().map(|n| self.nodes[*n].fencing_priority).collect();
         let (low, high) = (
             priorities.iter().min().copied().unwrap_or(0),
             priorities.iter().max().copied().unwrap_or(0),
         );
-        if low == high || self.nodes[node].priority < high {
+        if low == high || self.nodes[node].fencing_priority < high {
             return 0;
         }
         self.options.priority_fencing_delay_ms / 1000
@@ -143,9 +149,9 @@ impl Transition<'_> {
         if let Some(host) = host {
             // Fencing the host also fences its guest.
             let fence = self.ensure_fence_action(host);
-            self.add_edge(fence, ix, flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS);
+            self.add_edge(fence, ix, flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_FIRST_BLOCKS);
         } else if let Some(stop) = stop {
-            self.add_edge(stop, ix, flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS);
+            self.add_edge(stop, ix, flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_FIRST_BLOCKS);
         } else if let Some(stop) = connection.and_then(|c| self.find_action(c, Task::Stop, None)) {
             self.add_edge(stop, ix, flag::ORDERED);
         }
@@ -171,7 +177,7 @@ impl Transition<'_> {
                 // An unmanaged resource will not be stopped, so the shutdown must not wait for it.
                 continue;
             }
-            self.add_edge(ix, shutdown, flag::ORDERED | flag::UNRUNNABLE_BLOCKS);
+            self.add_edge(ix, shutdown, flag::ORDERED | flag::UNRUNNABLE_FIRST_BLOCKS);
         }
         shutdown
     }
@@ -205,7 +211,7 @@ impl Transition<'_> {
                         && is_allowed
                         && !self.is_state_known_for_fencing(rsc, target)
                     {
-                        self.add_edge(fence, ix, flag::ORDERED | flag::UNRUNNABLE_BLOCKS);
+                        self.add_edge(fence, ix, flag::ORDERED | flag::UNRUNNABLE_FIRST_BLOCKS);
                     }
                 }
             }
@@ -217,7 +223,7 @@ impl Transition<'_> {
     fn is_state_known_for_fencing(&self, rsc: RscIx, node: NodeIx) -> bool {
         let parent = self.rscs[rsc].parent;
         let cloned = parent.is_some_and(|p| self.rscs[p].kind == ResourceKind::Clone);
-        self.rscs[rsc].known_on.contains(&node) || cloned && self.is_state_known_on(rsc, node)
+        self.rscs[rsc].state_known_on.contains(&node) || cloned && self.is_state_known_on(rsc, node)
     }
 
     fn imply_stops_by_fencing(&mut self, rsc: RscIx, fence: ActIx, target: NodeIx) {
@@ -238,9 +244,9 @@ impl Transition<'_> {
             if implicit {
                 a.implied_by_fencing = true;
                 if self.replica_of(rsc).is_none_or(|r| r.inner_instance != Some(rsc)) {
-                    // An instance inside a bundle gets no such edge. Only its clone's stop waits
-                    // for the fencing.
-                    self.add_edge(fence, stop, flag::ORDERED | flag::PRESERVE);
+                    // The stop of an instance inside a bundle is excluded from this edge. For such
+                    // an instance, only the stop of its clone waits for the fencing (see below).
+                    self.add_edge(fence, stop, flag::ORDERED | flag::KEEP_GUEST_TO_CONTAINER);
                 }
                 // The stop of the enclosing top-level resource also waits for the fencing. If `rsc`
                 // is itself top-level, its last stop action is used.
@@ -251,7 +257,7 @@ impl Transition<'_> {
                             && (top == rsc || self.actions[*a].node.is_none())
                     });
                 if let Some(top_level_stop) = top_level_stop {
-                    self.add_edge(fence, top_level_stop, flag::PRESERVE);
+                    self.add_edge(fence, top_level_stop, flag::KEEP_GUEST_TO_CONTAINER);
                 }
             }
             if self.rscs[rsc].notify {
@@ -266,7 +272,7 @@ impl Transition<'_> {
                 a.pseudo = true;
                 a.runnable = true;
                 if implicit && self.replica_of(rsc).is_none_or(|r| r.inner_instance != Some(rsc)) {
-                    self.add_edge(fence, demote, flag::ORDERED | flag::PRESERVE);
+                    self.add_edge(fence, demote, flag::ORDERED | flag::KEEP_GUEST_TO_CONTAINER);
                 }
             }
         }

@@ -36,7 +36,8 @@ impl Transition<'_> {
         resource.running_on.len() == expected && self.status[current].online
     }
 
-    /// The stop and start actions are kept, because an ordering may still rule out the migration.
+    /// Adds the migration actions if the resource moves and can migrate live. The stop and start
+    /// actions are kept, because an ordering may still rule out the migration.
     pub(super) fn plan_migration(&mut self, rsc: RscIx, current: Option<NodeIx>) {
         let Some(source) = current else { return };
         let Some(target) = self.placement[rsc].assigned_node else { return };
@@ -89,7 +90,7 @@ impl Transition<'_> {
         for probe in self.find_actions(rsc, Task::Monitor, 0) {
             self.add_edge(probe, migrate_to.unwrap_or(migrate_from), flag::ORDERED);
         }
-        let blocks = flag::ORDERED | flag::UNMIGRATABLE_BLOCKS;
+        let blocks = flag::ORDERED | flag::UNMIGRATABLE_THEN_BLOCKS;
         if let Some(migrate_to) = migrate_to {
             self.add_edge(migrate_to, migrate_from, blocks);
         }

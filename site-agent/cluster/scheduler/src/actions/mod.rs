@@ -45,15 +45,15 @@ pub(crate) struct Transition<'a> {
     pub pending_orders: Vec<PendingOrder>,
     /// The `rsc_order` that is being applied. It is recorded on each new ordering and edge, so that
     /// explanations can name the constraint.
-    pub current_constraint: Option<OrdIx>,
-    /// Indexed by node position. Empty until `create_node_actions` runs.
+    pub current_order_constraint: Option<OrdIx>,
+    /// Indexed by node position. Empty until `schedule_fencing_and_shutdowns` runs.
     pub fence_actions: Vec<Option<ActIx>>,
     pub notification_barriers: Vec<NotifyBarriers>,
     pub unfence_actions: HashMap<NodeIx, ActIx>,
     /// Pseudo actions of the whole cluster, by name.
-    pseudo_actions: HashMap<String, ActIx>,
+    cluster_pseudo_actions: HashMap<String, ActIx>,
     /// Cancellations of recurring operations that are no longer configured.
-    orphan_cancels: Vec<ActIx>,
+    orphaned_op_cancels: Vec<ActIx>,
 }
 
 /// The restart or reload that a resource needs even if it stays on its node.
@@ -61,7 +61,7 @@ pub(crate) struct RestartOrReload {
     /// `Some` forces a restart. The reason may be empty.
     pub restart_reason: Option<&'static str>,
     /// The node where only reloadable parameters have changed.
-    pub reload_on: Option<NodeIx>,
+    pub reload_node: Option<NodeIx>,
 }
 
 impl<'a> Deref for Transition<'a> {
@@ -82,8 +82,8 @@ impl<'a> Transition<'a> {
         status: Sealed<Status>,
     ) -> Self {
         let restart_or_reload = |rsc| RestartOrReload {
-            restart_reason: facts.rscs[rsc].has_inner_failure.then_some(""),
-            reload_on: None,
+            restart_reason: facts.rscs[rsc].has_failed_hosted_resource.then_some(""),
+            reload_node: None,
         };
         let mut transition = Self {
             placement: Sealed::new(Placement::unassigned(&facts)),
@@ -91,12 +91,12 @@ impl<'a> Transition<'a> {
             rsc_actions: vec![Vec::new(); facts.rscs.len()],
             restart_or_reload: facts.rscs.keys().map(restart_or_reload).collect(),
             pending_orders: Vec::new(),
-            current_constraint: None,
+            current_order_constraint: None,
             fence_actions: Vec::new(),
             notification_barriers: Vec::new(),
             unfence_actions: HashMap::new(),
-            pseudo_actions: HashMap::new(),
-            orphan_cancels: Vec::new(),
+            cluster_pseudo_actions: HashMap::new(),
+            orphaned_op_cancels: Vec::new(),
             facts,
             status,
             constraints,
@@ -105,7 +105,7 @@ impl<'a> Transition<'a> {
         transition.import_constraint_orders();
         transition.clear_expired_shutdown_locks();
         transition.reconcile_history_with_config();
-        transition.clean_up_orphans();
+        transition.schedule_orphan_cleanup();
         transition
     }
 
@@ -123,7 +123,7 @@ impl<'a> Transition<'a> {
         self.create_reloads();
         self.add_internal_orderings();
         self.order_remote_node_actions();
-        self.create_node_actions();
+        self.schedule_fencing_and_shutdowns();
         self.apply_orderings()?;
         self.create_notifications();
         Ok(self)
@@ -131,20 +131,23 @@ impl<'a> Transition<'a> {
 
     fn stop_stray_containers(&mut self) {
         for stray in self.stray_containers.clone() {
-            let stop = self.add_unchecked_op(stray.container, Task::Stop, stray.node);
+            let stop = self.add_required_op_unchecked(stray.container, Task::Stop, stray.node);
             stop.runnable = stray.can_stop;
             stop.reason = Some("its connection failed there".into());
         }
     }
 
     /// Copies the constraints' orderings into `pending_orders`, and creates a pseudo action for
-    /// each `OrderGate` that they name.
+    /// each `MinRunnableBarrier` that they name.
     fn import_constraint_orders(&mut self) {
         let mut gates = Vec::new();
-        for gate in self.constraints.gates.keys() {
-            let ix = self.ensure_cluster_pseudo_action(&self.constraints.gates[gate].name.clone());
+        for gate in self.constraints.min_runnable_barriers.keys() {
+            let ix = self.ensure_cluster_pseudo_action(
+                &self.constraints.min_runnable_barriers[gate].name.clone(),
+            );
             self.actions[ix].needs_only_some_inputs = true;
-            self.actions[ix].min_runnable_inputs = self.constraints.gates[gate].min_runnable;
+            self.actions[ix].min_runnable_inputs =
+                self.constraints.min_runnable_barriers[gate].min_runnable;
             gates.push(ix);
         }
         let resolve_gate = |endpoint: OrderEndpoint<GateIx>| match endpoint {
@@ -165,12 +168,17 @@ impl<'a> Transition<'a> {
     /// therefore cleared by deleting that history, which works even if the node is down.
     fn clear_expired_shutdown_locks(&mut self) {
         for (rsc, node) in self.expired_shutdown_locks.clone() {
-            self.add_unchecked_op(rsc, Task::ForgetHistory, node);
+            self.add_required_op_unchecked(rsc, Task::ForgetHistory, node);
         }
     }
 
     /// Adds a required action without checking whether it can run.
-    fn add_unchecked_op(&mut self, rsc: RscIx, task: Task, node: NodeIx) -> &mut Action<'a> {
+    fn add_required_op_unchecked(
+        &mut self,
+        rsc: RscIx,
+        task: Task,
+        node: NodeIx,
+    ) -> &mut Action<'a> {
         let mut action = Self::new_action(op_key(&self.rscs[rsc].id, task, 0), task);
         (action.rsc, action.node) = (Some(rsc), Some(node));
         let ix = self.actions.push(action);
@@ -187,18 +195,24 @@ impl<'a> Transition<'a> {
     }
 
     /// Resolves the agent's parameters using the planned host of the resource's container.
-    pub(crate) fn parameters(&self, rsc: RscIx, node: Option<NodeIx>) -> Params {
-        self.facts.parameters(rsc, node, self.assigned_container_host(rsc))
+    pub(crate) fn agent_parameters(&self, rsc: RscIx, node: Option<NodeIx>) -> Params {
+        self.facts.agent_parameters(rsc, node, self.assigned_container_host(rsc))
     }
 
     /// The inputs of an operation's digest, using the planned host of the resource's container.
-    pub(crate) fn digest_parameters(
+    pub(crate) fn parameters_for_digest(
         &self,
         rsc: RscIx,
         node: NodeIx,
         task: &str,
         interval: u64,
     ) -> Params {
-        self.facts.digest_parameters(rsc, node, task, interval, self.assigned_container_host(rsc))
+        self.facts.parameters_for_digest(
+            rsc,
+            node,
+            task,
+            interval,
+            self.assigned_container_host(rsc),
+        )
     }
 }

@@ -18,10 +18,10 @@ pub(crate) struct NotifyBarriers {
     pub rsc: RscIx,
     pub task: Task,
     /// `None` for a stop implied by fencing, which cannot be announced in advance.
-    pub pre: Option<ActIx>,
-    pub pre_confirmed: Option<ActIx>,
-    pub post: ActIx,
-    pub post_confirmed: ActIx,
+    pub pre_notify: Option<ActIx>,
+    pub pre_notify_confirmed: Option<ActIx>,
+    pub post_notify: ActIx,
+    pub post_notify_confirmed: ActIx,
 }
 
 impl Transition<'_> {
@@ -50,8 +50,8 @@ impl Transition<'_> {
     }
 
     fn order_notify_barriers(&mut self, first: NotifyBarriers, then: NotifyBarriers) {
-        if let Some(pre) = then.pre {
-            self.add_edge(first.post_confirmed, pre, flag::ORDERED);
+        if let Some(pre) = then.pre_notify {
+            self.add_edge(first.post_notify_confirmed, pre, flag::ORDERED);
         }
     }
 
@@ -74,17 +74,17 @@ impl Transition<'_> {
         let announce = flag::ORDERED | flag::THEN_IMPLIES_FIRST;
         self.add_edge(pre, pre_confirmed, announce);
         self.add_edge(pre_confirmed, action, announce);
-        let report = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
+        let report = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_FIRST_BLOCKS;
         self.add_edge(complete, post, report);
         self.add_edge(post, post_confirmed, report);
         self.add_edge(pre_confirmed, post, flag::ORDERED);
         let barriers = NotifyBarriers {
             rsc: clone,
             task,
-            pre: Some(pre),
-            pre_confirmed: Some(pre_confirmed),
-            post,
-            post_confirmed,
+            pre_notify: Some(pre),
+            pre_notify_confirmed: Some(pre_confirmed),
+            post_notify: post,
+            post_notify_confirmed: post_confirmed,
         };
         self.notification_barriers.push(barriers);
         Some(barriers)
@@ -120,8 +120,8 @@ impl Transition<'_> {
     pub(crate) fn post_notify_confirmation(&self, clone: RscIx, task: Task) -> Option<ActIx> {
         self.notification_barriers
             .iter()
-            .find(|n| n.rsc == clone && n.task == task && n.pre.is_some())
-            .map(|n| n.post_confirmed)
+            .find(|n| n.rsc == clone && n.task == task && n.pre_notify.is_some())
+            .map(|n| n.post_notify_confirmed)
     }
 
     /// The surviving instances get only a post-stop notification, after the fencing.
@@ -135,10 +135,10 @@ impl Transition<'_> {
         let barriers = NotifyBarriers {
             rsc,
             task: Task::Stop,
-            pre: None,
-            pre_confirmed: None,
-            post,
-            post_confirmed,
+            pre_notify: None,
+            pre_notify_confirmed: None,
+            post_notify: post,
+            post_notify_confirmed: post_confirmed,
         };
         let top = self.top_level_of(rsc);
         self.notify_instances(top, &barriers);
@@ -187,7 +187,13 @@ impl Transition<'_> {
             if fenced || self.is_guest_host_offline(node) {
                 continue;
             }
-            self.schedule_notify(rsc, node, barriers.pre, barriers.pre_confirmed, barriers);
+            self.schedule_notify(
+                rsc,
+                node,
+                barriers.pre_notify,
+                barriers.pre_notify_confirmed,
+                barriers,
+            );
             if barriers.task == Task::Demote || stop.is_none_or(|s| self.actions[s].optional) {
                 self.schedule_post_notify(rsc, node, barriers);
             }
@@ -205,7 +211,13 @@ impl Transition<'_> {
         };
         let start = self.find_action(rsc, Task::Start, None);
         if barriers.task != Task::Start || start.is_none_or(|s| self.actions[s].optional) {
-            self.schedule_notify(rsc, node, barriers.pre, barriers.pre_confirmed, barriers);
+            self.schedule_notify(
+                rsc,
+                node,
+                barriers.pre_notify,
+                barriers.pre_notify_confirmed,
+                barriers,
+            );
         }
         self.schedule_post_notify(rsc, node, barriers);
     }
@@ -214,14 +226,14 @@ impl Transition<'_> {
         self.schedule_notify(
             rsc,
             node,
-            Some(barriers.post),
-            Some(barriers.post_confirmed),
+            Some(barriers.post_notify),
+            Some(barriers.post_notify_confirmed),
             barriers,
         );
         for ix in self.rsc_actions[rsc.0 as usize].clone() {
             let a = &self.actions[ix];
             if a.interval_ms > 0 && a.task != Task::Cancel {
-                self.add_edge(barriers.post_confirmed, ix, flag::ORDERED);
+                self.add_edge(barriers.post_notify_confirmed, ix, flag::ORDERED);
             }
         }
     }
@@ -250,7 +262,7 @@ impl Transition<'_> {
         if !self.status[node].online || !self.actions[trigger].runnable {
             return;
         }
-        let kind = if Some(trigger) == barriers.pre { "pre" } else { "post" };
+        let kind = if Some(trigger) == barriers.pre_notify { "pre" } else { "post" };
         let key = format!("{}_{kind}_notify_{}_0", self.rscs[rsc].id, barriers.task.as_str());
         let existing = self.rsc_actions[rsc.0 as usize].iter().copied().find(|a| {
             let candidate = &self.actions[*a];
@@ -263,7 +275,7 @@ impl Transition<'_> {
             action.rsc = Some(rsc);
             action.node = Some(node);
             action.optional = true;
-            action.runnable = !self.nodes[node].pending;
+            action.runnable = !self.nodes[node].is_join_pending;
             let ix = self.actions.push(action);
             self.rsc_actions[rsc.0 as usize].push(ix);
             self.add_notify_meta(ix, kind, barriers.task);

@@ -6,7 +6,7 @@ use crate::arena::{NodeIx, RscIx};
 use crate::model::{Requires, ResourceKind, Role};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum RoleStep {
+enum RoleChangeStep {
     Start(Role),
     Stop,
     Promote,
@@ -14,24 +14,24 @@ enum RoleStep {
 }
 
 /// Returns `None` if no further step is needed or `from` is unknown.
-fn next_role_step(from: Role, to: Role) -> Option<RoleStep> {
+fn next_role_step(from: Role, to: Role) -> Option<RoleChangeStep> {
     match (from, to) {
         (Role::Promoted, Role::Promoted) | (Role::Unknown, _) => None,
-        (Role::Promoted, _) => Some(RoleStep::Demote),
-        (Role::Unpromoted | Role::Started, Role::Promoted) => Some(RoleStep::Promote),
+        (Role::Promoted, _) => Some(RoleChangeStep::Demote),
+        (Role::Unpromoted | Role::Started, Role::Promoted) => Some(RoleChangeStep::Promote),
         (Role::Unpromoted | Role::Started, Role::Stopped | Role::Unknown)
-        | (Role::Unpromoted, Role::Started) => Some(RoleStep::Stop),
+        | (Role::Unpromoted, Role::Started) => Some(RoleChangeStep::Stop),
         (Role::Unpromoted | Role::Started, _) | (Role::Stopped, Role::Stopped | Role::Unknown) => {
             None
         }
-        (Role::Stopped, Role::Started) => Some(RoleStep::Start(Role::Started)),
+        (Role::Stopped, Role::Started) => Some(RoleChangeStep::Start(Role::Started)),
         (Role::Stopped, Role::Unpromoted | Role::Promoted) => {
-            Some(RoleStep::Start(Role::Unpromoted))
+            Some(RoleChangeStep::Start(Role::Unpromoted))
         }
     }
 }
 
-impl RoleStep {
+impl RoleChangeStep {
     fn resulting_role(self) -> Role {
         match self {
             Self::Start(role) => role,
@@ -43,7 +43,7 @@ impl RoleStep {
 }
 
 impl Transition<'_> {
-    /// Recurses into the members of a collective.
+    /// Recurses into the members of a group, clone or bundle.
     pub(crate) fn create_actions(&mut self, rsc: RscIx) {
         match self.rscs[rsc].kind {
             ResourceKind::Primitive => self.create_primitive_actions(rsc),
@@ -158,8 +158,9 @@ impl Transition<'_> {
             let Some(role_step) = next_role_step(role, Role::Stopped) else { break };
             role = role_step.resulting_role();
             // `on-fail=demote` requires the demotion even without a stop.
-            let demote =
-                role_step == RoleStep::Demote && need_promote && self.rscs[rsc].recover_by_demotion;
+            let demote = role_step == RoleChangeStep::Demote
+                && need_promote
+                && self.rscs[rsc].recover_by_demotion;
             self.schedule_role_step(rsc, role_step, Some(current), !need_stop && !demote);
         }
         let target = current_role;
@@ -169,7 +170,7 @@ impl Transition<'_> {
             role = role_step.resulting_role();
             // An unmanaged resource is not restarted, so its start must not trigger dependents.
             let mut required = need_stop && self.status[rsc].managed;
-            if role_step == RoleStep::Promote && need_promote {
+            if role_step == RoleChangeStep::Promote && need_promote {
                 required = true;
             }
             let next = self.placement[rsc].assigned_node;
@@ -191,13 +192,13 @@ impl Transition<'_> {
     fn schedule_role_step(
         &mut self,
         rsc: RscIx,
-        role_step: RoleStep,
+        role_step: RoleChangeStep,
         node: Option<NodeIx>,
         optional: bool,
     ) {
         match role_step {
-            RoleStep::Stop => self.schedule_stop(rsc, optional),
-            RoleStep::Start(_) => {
+            RoleChangeStep::Stop => self.schedule_stop(rsc, optional),
+            RoleChangeStep::Start(_) => {
                 let start = self.ensure_op(rsc, Task::Start, 0, node, optional);
                 self.order_after_unfencing(start, flag::FIRST_IMPLIES_THEN);
                 let resource = &self.rscs[rsc];
@@ -210,8 +211,8 @@ impl Transition<'_> {
                     self.actions[start].pseudo = true;
                 }
             }
-            RoleStep::Promote => self.schedule_promote(rsc, node, optional),
-            RoleStep::Demote => {
+            RoleChangeStep::Promote => self.schedule_promote(rsc, node, optional),
+            RoleChangeStep::Demote => {
                 for n in self.rscs[rsc].running_on.clone() {
                     self.ensure_op(rsc, Task::Demote, 0, Some(n), optional);
                 }
@@ -286,7 +287,7 @@ impl Transition<'_> {
     pub(crate) fn add_primitive_orderings(&mut self, rsc: RscIx) {
         self.add_container_orderings(rsc);
         let op = |task| OrderEndpoint::Operation(rsc, task, 0);
-        let restart = flag::ORDERED | flag::FIRST_IMPLIES_THEN | flag::RESTART;
+        let restart = flag::ORDERED | flag::FIRST_IMPLIES_THEN | flag::RESTART_PAIR;
         if !self.status[rsc].managed {
             return;
         }
@@ -295,12 +296,12 @@ impl Transition<'_> {
             self.add_order(
                 op(Task::Demote),
                 op(Task::Stop),
-                flag::ORDERED | flag::PROMOTED_IMPLIES_FIRST,
+                flag::ORDERED | flag::PROMOTED_THEN_IMPLIES_FIRST,
             );
             self.add_order(
                 op(Task::Start),
                 op(Task::Promote),
-                flag::ORDERED | flag::UNRUNNABLE_BLOCKS,
+                flag::ORDERED | flag::UNRUNNABLE_FIRST_BLOCKS,
             );
             self.add_order(op(Task::Demote), op(Task::Promote), flag::ORDERED);
         }

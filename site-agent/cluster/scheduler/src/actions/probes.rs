@@ -46,7 +46,7 @@ impl Transition<'_> {
 
     fn schedule_clone_probes(&mut self, clone: RscIx, node: NodeIx) -> bool {
         let resource = &self.rscs[clone];
-        if self.constraints[clone].exclusive_discover
+        if self.constraints[clone].has_exclusive_discovery
             && self.placement[clone].scores[node.0 as usize].discovery
                 != ResourceDiscovery::Exclusive
         {
@@ -76,22 +76,22 @@ impl Transition<'_> {
 
     fn has_any_history_on(&self, instance: RscIx, node: NodeIx) -> bool {
         let resource = &self.rscs[instance];
-        resource.known_on.contains(&node)
+        resource.state_known_on.contains(&node)
             || resource.children.iter().any(|m| self.has_any_history_on(*m, node))
     }
 
     /// For an anonymous clone, the history of any instance counts.
     pub(super) fn is_state_known_on(&self, rsc: RscIx, node: NodeIx) -> bool {
-        if self.rscs[rsc].known_on.contains(&node) {
+        if self.rscs[rsc].state_known_on.contains(&node) {
             return true;
         }
         if self.is_in_anonymous_clone(rsc)
             && let Some(clone) = self.enclosing_clone(rsc)
         {
             return self
-                .sibling_primitives(clone, rsc)
+                .counterparts_in_instances(clone, rsc)
                 .iter()
-                .any(|s| self.rscs[*s].known_on.contains(&node));
+                .any(|s| self.rscs[*s].state_known_on.contains(&node));
         }
         false
     }
@@ -103,11 +103,12 @@ impl Transition<'_> {
         if self.status[rsc].removed {
             return false;
         }
-        if n.is_remote() && (resource.is_fence_device || resource.remote_node.is_some()) {
+        if n.is_remote_or_guest() && (resource.is_fence_device || resource.remote_node.is_some()) {
             return false;
         }
         if resource.container.is_some() && resource.remote_node.is_none() {
-            // A resource inside a container can only be where the container is.
+            // A resource inside a container needs no probe, because it can be active only where its
+            // container is.
             return false;
         }
         let has_guest_node =
@@ -118,7 +119,7 @@ impl Transition<'_> {
                 return false;
             }
         }
-        if n.is_remote() && self.guest_node_of(rsc).is_some() {
+        if n.is_remote_or_guest() && self.guest_node_of(rsc).is_some() {
             // The container of a guest node cannot itself run on a remote or guest node.
             return false;
         }
@@ -129,8 +130,8 @@ impl Transition<'_> {
             return false;
         }
         let discover = self.placement[rsc].scores[node.0 as usize].discovery;
-        let exclusive = self.constraints[rsc].exclusive_discover
-            || self.constraints[self.top_level_of(rsc)].exclusive_discover;
+        let exclusive = self.constraints[rsc].has_exclusive_discovery
+            || self.constraints[self.top_level_of(rsc)].has_exclusive_discovery;
         if exclusive && discover != ResourceDiscovery::Exclusive {
             return false;
         }
@@ -176,7 +177,7 @@ impl Transition<'_> {
         if !self.actions[probe].runnable {
             // An unrunnable probe blocks the start of inactive resources, but leaves active ones
             // alone.
-            let blocks = flag::ORDERED | flag::UNRUNNABLE_BLOCKS;
+            let blocks = flag::ORDERED | flag::UNRUNNABLE_FIRST_BLOCKS;
             if top == rsc {
                 if self.rscs[rsc].running_on.is_empty() {
                     flags = blocks;

@@ -54,7 +54,7 @@ impl<'a> Transition<'a> {
             action.interval_ms == op.interval_ms
                 && action.node == Some(node)
                 && action.task == Task::Monitor
-                && !action.reschedule
+                && !action.must_reschedule
         })
     }
 
@@ -101,7 +101,7 @@ impl<'a> Transition<'a> {
             return;
         }
         let (next, role) = (self.placement[rsc].next_role, self.rscs[rsc].role);
-        let mandatory = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
+        let mandatory = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_FIRST_BLOCKS;
         self.add_order(
             OrderEndpoint::Operation(rsc, Task::Start, 0),
             OrderEndpoint::Action(monitor),
@@ -116,13 +116,13 @@ impl<'a> Transition<'a> {
             self.add_order(
                 OrderEndpoint::Operation(rsc, Task::Promote, 0),
                 OrderEndpoint::Action(monitor),
-                flag::ORDERED | flag::UNRUNNABLE_BLOCKS,
+                flag::ORDERED | flag::UNRUNNABLE_FIRST_BLOCKS,
             );
         } else if role == Role::Promoted {
             self.add_order(
                 OrderEndpoint::Operation(rsc, Task::Demote, 0),
                 OrderEndpoint::Action(monitor),
-                flag::ORDERED | flag::UNRUNNABLE_BLOCKS,
+                flag::ORDERED | flag::UNRUNNABLE_FIRST_BLOCKS,
             );
         }
     }
@@ -158,13 +158,14 @@ impl<'a> Transition<'a> {
             self.add_order(
                 OrderEndpoint::Action(ix),
                 OrderEndpoint::Operation(rsc, then, 0),
-                flag::ORDERED | flag::UNRUNNABLE_BLOCKS,
+                flag::ORDERED | flag::UNRUNNABLE_FIRST_BLOCKS,
             );
         }
         ix
     }
 
-    /// Operations with `role=Stopped` run where the resource does not.
+    /// Schedules a monitor with `role=Stopped` on the nodes where the resource will not run, and
+    /// cancels it on the node where it will. Anonymous clones get no such monitors.
     fn schedule_stopped_role_monitors(&mut self, rsc: RscIx, op: &OpConfig<'a>) {
         let unique = !self.is_in_anonymous_clone(rsc);
         if !unique {
@@ -185,7 +186,7 @@ impl<'a> Transition<'a> {
             }
             let n = &self.nodes[node];
             let in_maintenance = n.maintenance && self.rscs[rsc].running_on.contains(&node);
-            if (!self.status.is_online_and_clean(node) || in_maintenance || n.pending)
+            if (!self.status.is_online_and_clean(node) || in_maintenance || n.is_join_pending)
                 && !self.is_monitor_active(rsc, node, op)
             {
                 continue;
@@ -206,7 +207,7 @@ impl<'a> Transition<'a> {
                 self.add_order(
                     OrderEndpoint::Action(probe),
                     OrderEndpoint::Action(monitor),
-                    flag::UNRUNNABLE_BLOCKS | flag::ORDERED,
+                    flag::UNRUNNABLE_FIRST_BLOCKS | flag::ORDERED,
                 );
             }
             for stop in stops {
@@ -214,7 +215,7 @@ impl<'a> Transition<'a> {
                     self.actions[monitor].runnable = false;
                 }
                 if self.actions[stop].node == Some(node) && self.status[rsc].managed {
-                    let mandatory = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS;
+                    let mandatory = flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_FIRST_BLOCKS;
                     self.add_order(
                         OrderEndpoint::Action(stop),
                         OrderEndpoint::Action(monitor),

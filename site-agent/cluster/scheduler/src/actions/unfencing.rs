@@ -15,9 +15,9 @@ use crate::arena::{ActIx, NodeIx, RscIx};
 use crate::model::{Requires, ResourceKind};
 use crate::params::{Params, digest};
 
-struct DeviceDigests {
+struct UnfenceDeviceDigests {
     /// Comma-terminated `id:agent:digest` entries, in the format of `#digests-all`.
-    all: String,
+    digest_list: String,
     /// The first device whose definition has changed since the node was unfenced.
     changed_device: Option<String>,
 }
@@ -33,7 +33,8 @@ impl Transition<'_> {
         action.node = Some(node);
         action.optional = true;
         action.meta.push(("stonith_action".into(), "on".to_owned()));
-        let DeviceDigests { all, changed_device } = self.device_digests(node);
+        let UnfenceDeviceDigests { digest_list: all, changed_device } =
+            self.unfence_device_digests(node);
         if let Some(device) = changed_device {
             action.optional = false;
             action.reason = Some(format!("definition of {device} changed"));
@@ -45,7 +46,7 @@ impl Transition<'_> {
     }
 
     /// Covers only the configured devices that provide unfencing.
-    fn device_digests(&self, node: NodeIx) -> DeviceDigests {
+    fn unfence_device_digests(&self, node: NodeIx) -> UnfenceDeviceDigests {
         let recorded = self.node_attribute(node, "#digests-all");
         let recorded_secure = self.node_attribute(node, "#digests-secure");
         let (mut all, mut changed) = (String::new(), None);
@@ -54,7 +55,7 @@ impl Transition<'_> {
             if !self.provides_unfencing(rsc) || self.status[rsc].removed {
                 continue;
             }
-            let current = digest(&self.digest_parameters(rsc, node, "monitor", 0));
+            let current = digest(&self.parameters_for_digest(rsc, node, "monitor", 0));
             let entry = format!("{}:{}:{current}", resource.id, resource.agent);
             let _ = write!(all, "{entry},");
             let secure = format!(
@@ -75,7 +76,7 @@ impl Transition<'_> {
                 changed.get_or_insert_with(|| resource.id.clone());
             }
         }
-        DeviceDigests { all, changed_device: changed }
+        UnfenceDeviceDigests { digest_list: all, changed_device: changed }
     }
 
     /// Omits the parameters that the history lists in `op-secure-params`, and the fencer's `pcmk_*`
@@ -88,7 +89,7 @@ impl Transition<'_> {
             .filter_map(|op| op.attr("op-secure-params"))
             .flat_map(str::split_whitespace)
             .collect();
-        let mut params = self.digest_parameters(device, node, "monitor", 0);
+        let mut params = self.parameters_for_digest(device, node, "monitor", 0);
         params.retain(|name, _| !secret.contains(&name.as_str()) && !name.starts_with("pcmk_"));
         params
     }
@@ -154,12 +155,12 @@ impl Transition<'_> {
             self.add_order(
                 OrderEndpoint::Operation(rsc, Task::Stop, 0),
                 OrderEndpoint::Action(unfence),
-                flag::ORDERED | flag::SAME_NODE,
+                flag::ORDERED | flag::ONLY_ON_SAME_NODE,
             );
             self.add_order(
                 OrderEndpoint::Action(unfence),
                 OrderEndpoint::Operation(rsc, Task::Start, 0),
-                flag::FIRST_IMPLIES_SAME_NODE_THEN | flag::SAME_NODE,
+                flag::FIRST_IMPLIES_SAME_NODE_THEN | flag::ONLY_ON_SAME_NODE,
             );
         }
     }
@@ -174,7 +175,7 @@ impl Transition<'_> {
             let n = &self.status[candidate];
             let is_allowed = self.constraints[device].node_scores[candidate.0 as usize].is_allowed;
             let is_affected = node.map_or(is_allowed, |only| only == candidate);
-            if !is_affected || !n.online || n.unclean || n.shutdown {
+            if !is_affected || !n.online || n.unclean || n.shutting_down {
                 continue;
             }
             let unfence = self.ensure_unfence_action(candidate);

@@ -9,10 +9,10 @@ use super::colocation::ScoreMergeOptions;
 
 impl Placer<'_, '_> {
     pub(super) fn assign_clone(&mut self, clone: RscIx) {
-        if !self.placement[clone].provisional || self.placement[clone].assigning {
+        if !self.placement[clone].is_undecided || self.placement[clone].is_being_assigned {
             return;
         }
-        self.placement[clone].assigning = true;
+        self.placement[clone].is_being_assigned = true;
         if self.rscs[clone].promotable {
             self.add_promotion_scores(clone);
         }
@@ -22,13 +22,13 @@ impl Placer<'_, '_> {
         }
         for ix in self.colocations_as_primary(clone) {
             let col = self.constraints.colocations[ix].clone();
-            if !self.has_influence(&col) {
+            if !self.dependent_influences_primary(&col) {
                 continue;
             }
             let factor = f64::from(col.score) / f64::from(INFINITY);
             let mut scores = self.placement[clone].scores.clone();
             let options = ScoreMergeOptions {
-                keep_runnable: true,
+                keep_a_node_available: true,
                 keep_non_negative: true,
                 ..ScoreMergeOptions::default()
             };
@@ -41,14 +41,14 @@ impl Placer<'_, '_> {
                 options,
             );
             self.placement[clone].scores = scores;
-            self.placement[clone].scores.record_changes(ScoreCause::ColocationDependent(ix));
+            self.placement[clone].scores.attribute_changes_to(ScoreCause::ColocationDependent(ix));
         }
         let (max, per_node) = (self.rscs[clone].clone_max, self.rscs[clone].clone_node_max);
         self.assign_instances(clone, max, per_node);
         if self.rscs[clone].promotable {
             self.choose_promoted_instances(clone);
         }
-        self.placement[clone].provisional = false;
-        self.placement[clone].assigning = false;
+        self.placement[clone].is_undecided = false;
+        self.placement[clone].is_being_assigned = false;
     }
 }

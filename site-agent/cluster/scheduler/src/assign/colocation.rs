@@ -4,7 +4,7 @@ use tierce_cib::values::{INFINITY, add_scores};
 
 use crate::arena::{ColIx, NodeIx, RscIx};
 use crate::assign::Placer;
-use crate::model::{Colocation, NodeScore, ResourceKind, Role, ScoreRow};
+use crate::model::{Colocation, NodeScore, NodeScores, ResourceKind, Role};
 use crate::score_row::ScoreCause;
 
 /// Marks a node whose positive score a merge would turn negative. The node counts as unavailable
@@ -19,7 +19,7 @@ pub(crate) struct ScoreMergeOptions {
     /// The merge may lower a non-negative score, but not below zero.
     pub keep_non_negative: bool,
     /// Discard the merge if it would leave no node available.
-    pub keep_runnable: bool,
+    pub keep_a_node_available: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,8 @@ impl<'a> Placer<'_, 'a> {
         host.unwrap_or(node)
     }
 
-    /// Includes colocations inherited from enclosing collectives, sorted in application order.
+    /// Includes the colocations inherited from enclosing groups, clones and bundles. The result is
+    /// sorted in the order in which the colocations must be applied.
     pub(crate) fn colocations_as_dependent(&self, rsc: RscIx) -> Vec<ColIx> {
         let mut colocations = self.constraints[rsc].colocations_as_dependent.clone();
         let mut current = rsc;
@@ -82,7 +83,7 @@ impl<'a> Placer<'_, 'a> {
             }
             current = parent;
         }
-        self.sort_colocations(&mut colocations, true);
+        self.sort_colocations_by_priority(&mut colocations, true);
         colocations
     }
 
@@ -103,7 +104,7 @@ impl<'a> Placer<'_, 'a> {
             }
             current = parent;
         }
-        self.sort_colocations(&mut colocations, false);
+        self.sort_colocations_by_priority(&mut colocations, false);
         colocations
     }
 
@@ -115,10 +116,12 @@ impl<'a> Placer<'_, 'a> {
             return true;
         }
         let inside = r.inner_clone.is_some_and(|c| c == part || self.rscs[part].parent == Some(c));
-        inside && r.promotable && (Some(part) == r.inner_clone || !self.placement[part].provisional)
+        inside
+            && r.promotable
+            && (Some(part) == r.inner_clone || !self.placement[part].is_undecided)
     }
 
-    fn sort_colocations(&self, colocations: &mut [ColIx], by_primary: bool) {
+    fn sort_colocations_by_priority(&self, colocations: &mut [ColIx], by_primary: bool) {
         let other = |c: ColIx| {
             let col = &self.constraints.colocations[c];
             if by_primary { col.primary } else { col.dependent }
@@ -147,8 +150,9 @@ impl<'a> Placer<'_, 'a> {
             .is_some_and(|p| self.rscs[p].kind == ResourceKind::Clone && self.rscs[p].promotable)
     }
 
-    /// Decides whether `col` affects the dependent's node, its role or neither. It affects the node
-    /// only while the primary is assigned and the dependent is not, unless `preview` is set.
+    /// Decides whether `col` affects the dependent's node, its role or neither. The node is
+    /// affected only while the primary is assigned and the dependent is not. `preview` waives that
+    /// condition.
     pub(crate) fn colocation_effect(
         &self,
         dependent: RscIx,
@@ -156,17 +160,17 @@ impl<'a> Placer<'_, 'a> {
         col: &Colocation<'a>,
         preview: bool,
     ) -> ColocationEffect {
-        if !preview && self.placement[primary].provisional {
+        if !preview && self.placement[primary].is_undecided {
             return ColocationEffect::Nothing;
         }
         let promotable_instance = self.is_promotable_instance(dependent);
         if col.dependent_role >= Some(Role::Unpromoted)
             && promotable_instance
-            && !self.placement[dependent].provisional
+            && !self.placement[dependent].is_undecided
         {
             return ColocationEffect::Role;
         }
-        if !preview && !self.placement[dependent].provisional {
+        if !preview && !self.placement[dependent].is_undecided {
             return ColocationEffect::Nothing;
         }
         if let Some(role) = col.dependent_role
@@ -189,7 +193,7 @@ impl<'a> Placer<'_, 'a> {
             ResourceKind::Primitive => {}
             ResourceKind::Group
                 if self.is_promotable_instance(dependent)
-                    && !self.placement[dependent].provisional => {}
+                    && !self.placement[dependent].is_undecided => {}
             ResourceKind::Group => {
                 // The other members follow the first, so only its scores need to change.
                 if let Some(first) = self.rscs[dependent].children.first().copied() {
@@ -206,11 +210,11 @@ impl<'a> Placer<'_, 'a> {
                 self.colocate_with_clone(dependent, primary, ix);
             }
         }
-        self.placement[dependent].scores.record_changes(ScoreCause::ColocationPrimary(ix));
+        self.placement[dependent].scores.attribute_changes_to(ScoreCause::ColocationPrimary(ix));
     }
 
     fn colocate_with_group(&mut self, dependent: RscIx, group: RscIx, ix: ColIx) {
-        if self.placement[group].provisional {
+        if self.placement[group].is_undecided {
             return;
         }
         let children = &self.rscs[group].children;
@@ -313,7 +317,7 @@ impl<'a> Placer<'_, 'a> {
 
     fn best_score_with_attribute(
         &self,
-        scores: &ScoreRow,
+        scores: &NodeScores,
         col: &Colocation<'a>,
         value: Option<&str>,
     ) -> i32 {
@@ -333,7 +337,7 @@ impl<'a> Placer<'_, 'a> {
 
     /// True if the dependent has only one allowed node and the primary's stickiness is finite. For
     /// a group, its own scores count, not its members'.
-    fn can_displace_primary(&self, col: &Colocation<'a>) -> bool {
+    fn can_dependent_displace_primary(&self, col: &Colocation<'a>) -> bool {
         let scores = &self.placement[col.dependent].scores;
         let has_single_node =
             scores.iter().filter(|entry| entry.is_allowed && entry.score >= 0).count() == 1;
@@ -343,12 +347,12 @@ impl<'a> Placer<'_, 'a> {
     fn add_weighted_scores(
         &self,
         source: RscIx,
-        target: &mut ScoreRow,
+        target: &mut NodeScores,
         col: &Colocation<'a>,
         factor: f64,
         keep_non_negative: bool,
     ) {
-        let can_displace = self.can_displace_primary(col);
+        let can_displace = self.can_dependent_displace_primary(col);
         let source = &self.placement[source].scores;
         for node in self.nodes.keys() {
             if !target[node.0 as usize].is_allowed {
@@ -402,12 +406,12 @@ impl<'a> Placer<'_, 'a> {
         &mut self,
         source: RscIx,
         target: RscIx,
-        scores: &mut ScoreRow,
+        scores: &mut NodeScores,
         col: Option<ColIx>,
         factor: f64,
         options: ScoreMergeOptions,
     ) {
-        if self.placement[source].merging_scores {
+        if self.placement[source].is_merging_scores {
             return;
         }
         match self.rscs[source].kind {
@@ -417,13 +421,13 @@ impl<'a> Placer<'_, 'a> {
                 return self.merge_group_scores(source, target, scores, col, factor, options);
             }
             ResourceKind::Bundle => {
-                if let Some(first) = self.instances(source).first().copied() {
+                if let Some(first) = self.instances_of(source).first().copied() {
                     self.merge_colocated_scores(first, target, scores, col, factor, options);
                 }
                 return;
             }
         }
-        self.placement[source].merging_scores = true;
+        self.placement[source].is_merging_scores = true;
         let mut merged = scores.clone();
         let implicit;
         let constraint = if let Some(ix) = col {
@@ -451,8 +455,8 @@ impl<'a> Placer<'_, 'a> {
                 options.keep_non_negative,
             );
         }
-        if options.keep_runnable && !self.placement_view().has_available_node(&merged) {
-            self.placement[source].merging_scores = false;
+        if options.keep_a_node_available && !self.placement_view().has_available_node(&merged) {
+            self.placement[source].is_merging_scores = false;
             return;
         }
         if self.placement_view().has_available_node(&merged) {
@@ -466,7 +470,7 @@ impl<'a> Placer<'_, 'a> {
                 let (other, next_factor) = if options.follow_primaries {
                     (c.primary, factor * f64::from(c.score) / f64::from(INFINITY))
                 } else {
-                    if !self.has_influence(&c) {
+                    if !self.dependent_influences_primary(&c) {
                         continue;
                     }
                     (c.dependent, factor * f64::from(c.score) / f64::from(INFINITY))
@@ -480,7 +484,7 @@ impl<'a> Placer<'_, 'a> {
                     &mut merged,
                     Some(ix),
                     next_factor,
-                    ScoreMergeOptions { keep_runnable: true, ..options },
+                    ScoreMergeOptions { keep_a_node_available: true, ..options },
                 );
             }
         }
@@ -492,12 +496,12 @@ impl<'a> Placer<'_, 'a> {
             }
         }
         *scores = merged;
-        self.placement[source].merging_scores = false;
+        self.placement[source].is_merging_scores = false;
     }
 
     /// True if the dependent's preferences affect the primary. With `influence=false`, they do so
     /// only while the primary is inactive.
-    pub(crate) fn has_influence(&self, col: &Colocation<'a>) -> bool {
+    pub(crate) fn dependent_influences_primary(&self, col: &Colocation<'a>) -> bool {
         // A bundle's connection must not move a healthy container: connecting from another node is
         // free, but a move interrupts the service.
         let primary = &self.rscs[col.primary];
@@ -514,7 +518,7 @@ impl<'a> Placer<'_, 'a> {
         &mut self,
         group: RscIx,
         target: RscIx,
-        scores: &mut ScoreRow,
+        scores: &mut NodeScores,
         col: Option<ColIx>,
         factor: f64,
         options: ScoreMergeOptions,
@@ -526,12 +530,12 @@ impl<'a> Placer<'_, 'a> {
         else {
             return;
         };
-        self.placement[group].merging_scores = true;
+        self.placement[group].is_merging_scores = true;
         if options.follow_primaries {
             self.merge_colocated_scores(last, target, scores, col, factor, options);
         } else {
             self.merge_colocated_scores(first, target, scores, col, factor, options);
         }
-        self.placement[group].merging_scores = false;
+        self.placement[group].is_merging_scores = false;
     }
 }

@@ -11,17 +11,17 @@ impl Placer<'_, '_> {
         stop_if_fail: bool,
     ) -> Option<NodeIx> {
         if let Some(parent) = self.rscs[group].parent
-            && !self.placement[parent].assigning
+            && !self.placement[parent].is_being_assigned
         {
             self.assign_resource(parent, prefer, stop_if_fail);
         }
-        if !self.placement[group].provisional {
+        if !self.placement[group].is_undecided {
             return self.placement[group].assigned_node;
         }
-        if self.placement[group].assigning {
+        if self.placement[group].is_being_assigned {
             return None;
         }
-        self.placement[group].assigning = true;
+        self.placement[group].is_being_assigned = true;
         let members = self.rscs[group].children.clone();
         let mut first_node = None;
         for member in &members {
@@ -39,8 +39,8 @@ impl Placer<'_, '_> {
         let placement = &mut self.placement[group];
         placement.next_role = next_role.unwrap_or(placement.next_role);
         placement.assigned_node = first_node;
-        placement.assigning = false;
-        placement.provisional = false;
+        placement.is_being_assigned = false;
+        placement.is_undecided = false;
         first_node
     }
 }

@@ -9,7 +9,7 @@ use tierce_cib::values::INFINITY;
 
 use crate::arena::{NodeIx, RscIx};
 use crate::assign::Placer;
-use crate::model::{ResourceKind, Role, ScoreRow};
+use crate::model::{NodeScores, ResourceKind, Role};
 use crate::score_row::BuiltinScoreRule;
 
 impl Placer<'_, '_> {
@@ -32,14 +32,14 @@ impl Placer<'_, '_> {
             if assigned >= max {
                 break;
             }
-            if let Some(node) = self.retainable_node(clone, *instance, even_share)
-                && self.try_keep_instance(clone, *instance, node, per_node, max - assigned)
+            if let Some(node) = self.current_node_if_keepable(clone, *instance, even_share)
+                && self.try_keep_on_current_node(clone, *instance, node, per_node, max - assigned)
             {
                 assigned += 1;
             }
         }
         for instance in order {
-            if !self.placement[instance].provisional {
+            if !self.placement[instance].is_undecided {
                 continue;
             }
             if assigned >= max || self.status[instance].removed {
@@ -62,8 +62,13 @@ impl Placer<'_, '_> {
 
     /// The current node of a healthy instance, if the clone may use it and has fewer than
     /// `even_share` instances there.
-    fn retainable_node(&self, clone: RscIx, instance: RscIx, even_share: u32) -> Option<NodeIx> {
-        if !self.placement[instance].provisional
+    fn current_node_if_keepable(
+        &self,
+        clone: RscIx,
+        instance: RscIx,
+        even_share: u32,
+    ) -> Option<NodeIx> {
+        if !self.placement[instance].is_undecided
             || self.status[instance].removed
             || self.status[instance].blocked
             || self.status[instance].failed
@@ -86,7 +91,7 @@ impl Placer<'_, '_> {
     /// Tries to assign the instance to `node`, where it runs. If another node scores better, a slot
     /// there is counted as taken by a later instance, and the assignment is retried. Returns false,
     /// with the instance's scores restored, if it cannot stay.
-    fn try_keep_instance(
+    fn try_keep_on_current_node(
         &mut self,
         clone: RscIx,
         instance: RscIx,
@@ -128,7 +133,7 @@ impl Placer<'_, '_> {
 
     /// Returns true if the instance got a node.
     fn assign_instance(&mut self, clone: RscIx, instance: RscIx, per_node: u32) -> bool {
-        if !self.placement[instance].provisional || self.placement[instance].assigning {
+        if !self.placement[instance].is_undecided || self.placement[instance].is_being_assigned {
             return false;
         }
         self.ban_from_full_nodes(clone, instance, per_node);
@@ -137,7 +142,7 @@ impl Placer<'_, '_> {
         true
     }
 
-    fn snapshot_scores(&self, rsc: RscIx) -> Vec<(RscIx, ScoreRow)> {
+    fn snapshot_scores(&self, rsc: RscIx) -> Vec<(RscIx, NodeScores)> {
         let mut scores_by_rsc = vec![(rsc, self.placement[rsc].scores.clone())];
         for child in &self.rscs[rsc].children {
             scores_by_rsc.extend(self.snapshot_scores(*child));
@@ -145,7 +150,7 @@ impl Placer<'_, '_> {
         scores_by_rsc
     }
 
-    fn restore_scores(&mut self, scores_by_rsc: &[(RscIx, ScoreRow)]) {
+    fn restore_scores(&mut self, scores_by_rsc: &[(RscIx, NodeScores)]) {
         for (rsc, scores) in scores_by_rsc {
             self.placement[*rsc].scores.clone_from(scores);
         }
@@ -165,16 +170,16 @@ impl Placer<'_, '_> {
     fn ban_subtree_from_full_node(&mut self, rsc: RscIx, node: NodeIx) {
         let scores = &mut self.placement[rsc].scores;
         scores[node.0 as usize].score = -INFINITY;
-        scores.record_changes(BuiltinScoreRule::NodeInstanceLimit);
+        scores.attribute_changes_to(BuiltinScoreRule::NodeInstanceLimit);
         for child in self.rscs[rsc].children.clone() {
             self.ban_subtree_from_full_node(child, node);
         }
     }
 
     pub(crate) fn instances_in_assignment_order(&mut self, clone: RscIx) -> Vec<RscIx> {
-        let mut instances = self.instances(clone);
-        let scores_by_rsc: Vec<(RscIx, ScoreRow)> =
-            instances.iter().map(|i| (*i, self.instance_scores(*i))).collect();
+        let mut instances = self.instances_of(clone);
+        let scores_by_rsc: Vec<(RscIx, NodeScores)> =
+            instances.iter().map(|i| (*i, self.instance_node_scores(*i))).collect();
         let scores = |i: RscIx| {
             &scores_by_rsc.iter().find(|(r, _)| *r == i).expect("each instance has a row").1
         };
@@ -182,24 +187,26 @@ impl Placer<'_, '_> {
         let surplus = |i: RscIx| self.status[i].removed;
         instances.sort_by(|a, b| {
             let order = surplus(*a).cmp(&surplus(*b));
-            order.then_with(|| self.compare_instances(clone, *a, *b, scores(*a), scores(*b)))
+            order.then_with(|| {
+                self.compare_for_assignment_order(clone, *a, *b, scores(*a), scores(*b))
+            })
         });
         instances
     }
 
     /// A cloned group is represented by the scores of its first member.
-    fn instance_scores(&mut self, instance: RscIx) -> ScoreRow {
+    fn instance_node_scores(&mut self, instance: RscIx) -> NodeScores {
         let first = self.rscs[instance].children.first().copied().unwrap_or(instance);
         self.placement[first].scores.clone()
     }
 
-    fn compare_instances(
+    fn compare_for_assignment_order(
         &self,
         clone: RscIx,
         a: RscIx,
         b: RscIx,
-        scores_a: &ScoreRow,
-        scores_b: &ScoreRow,
+        scores_a: &NodeScores,
+        scores_b: &NodeScores,
     ) -> Ordering {
         let nodes_a = self.running_nodes(a);
         let nodes_b = self.running_nodes(b);
@@ -213,7 +220,7 @@ impl Placer<'_, '_> {
         let first = |nodes: &[NodeIx]| nodes.first().copied();
         let (node_a, node_b) = (first(&nodes_a), first(&nodes_b));
         // An instance on a banned node sorts after inactive instances, which may replace it.
-        let is_banned = |node: Option<NodeIx>, scores: &ScoreRow| {
+        let is_banned = |node: Option<NodeIx>, scores: &NodeScores| {
             node.is_some_and(|n| !scores[n.0 as usize].is_allowed || scores[n.0 as usize].score < 0)
         };
         let order = is_banned(node_a, scores_a)
@@ -224,7 +231,7 @@ impl Placer<'_, '_> {
             return order;
         }
         let is_allowed = |n: NodeIx| self.placement[clone].scores[n.0 as usize].is_allowed;
-        let score = |n: NodeIx, scores: &ScoreRow| scores[n.0 as usize].score;
+        let score = |n: NodeIx, scores: &NodeScores| scores[n.0 as usize].score;
         let failed = |r: RscIx| self.has_instance_failed(r);
         let (Some(x), Some(y)) = (node_a, node_b) else {
             return self.compare_by_best_scores(a, b, scores_a, scores_b);
@@ -234,7 +241,7 @@ impl Placer<'_, '_> {
         // offline or shutting down.
         let is_leaving = |node: NodeIx| {
             let node = &self.status[node];
-            node.unclean || !node.online || node.shutdown
+            node.unclean || !node.online || node.shutting_down
         };
         usable
             .then_with(|| is_leaving(x).cmp(&is_leaving(y)))
@@ -266,10 +273,10 @@ impl Placer<'_, '_> {
         &self,
         a: RscIx,
         b: RscIx,
-        scores_a: &ScoreRow,
-        scores_b: &ScoreRow,
+        scores_a: &NodeScores,
+        scores_b: &NodeScores,
     ) -> Ordering {
-        let sorted_scores = |node_scores: &ScoreRow| {
+        let sorted_scores = |node_scores: &NodeScores| {
             let usable = self
                 .nodes
                 .keys()
@@ -284,7 +291,7 @@ impl Placer<'_, '_> {
     }
 
     fn compare_by_instance_number(&self, a: RscIx, b: RscIx) -> Ordering {
-        self.rscs[a].instance.cmp(&self.rscs[b].instance)
+        self.rscs[a].instance_number.cmp(&self.rscs[b].instance_number)
     }
 
     /// If more unmanaged instances run than `clone-max` allows, unpacking has marked some as
@@ -300,12 +307,12 @@ impl Placer<'_, '_> {
             return;
         }
         for instance in &surplus {
-            self.mark_surplus(*instance, false);
+            self.set_surplus_instance(*instance, false);
         }
         let mut order = self.instances_in_assignment_order(clone);
         order.retain(|i| !self.running_nodes(*i).is_empty());
         for instance in order.into_iter().rev().take(surplus.len()) {
-            self.mark_surplus(instance, true);
+            self.set_surplus_instance(instance, true);
         }
     }
 }

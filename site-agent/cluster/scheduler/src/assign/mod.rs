@@ -64,7 +64,7 @@ impl<'a> Placer<'_, 'a> {
     }
 
     fn is_node_usable(&self, node: NodeIx) -> bool {
-        self.status.is_usable(self.facts, node)
+        self.status.can_run_resources(self.facts, node)
     }
 
     /// A primitive without a next role becomes `Started` if assigned, and `Stopped` otherwise.
@@ -84,7 +84,7 @@ impl<'a> Placer<'_, 'a> {
     /// are online.
     fn assign_all(&mut self) {
         if self.options.placement_strategy != PlacementStrategy::Default {
-            self.sort_for_utilization();
+            self.sort_resources_by_assignment_rank();
         }
         let top_level = self.placement.assignment_order.clone();
         for rsc in top_level {

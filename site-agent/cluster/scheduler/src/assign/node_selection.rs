@@ -2,8 +2,8 @@
 
 use crate::arena::{NodeIx, RscIx};
 use crate::assign::Placer;
-use crate::model::{Role, ScoreRow};
-use crate::score_row::{ChoiceReason, NodeChoice};
+use crate::model::{NodeScores, Role};
+use crate::score_row::{ChoiceReason, NodeChoiceRationale};
 
 impl Placer<'_, '_> {
     /// `prefer` wins if it is usable and scores no less than the best node.
@@ -16,7 +16,7 @@ impl Placer<'_, '_> {
         let most_capacity = self.ban_nodes_without_capacity(rsc, &mut scores);
         let prefer = prefer.or(most_capacity);
         let active = self.placement_view().current_node(rsc);
-        let nodes = self.placement_view().sorted_nodes(&scores, active);
+        let nodes = self.placement_view().ranked_allowed_nodes(&scores, active);
         let score = |n: NodeIx| scores[n.0 as usize].score;
         if let (Some(preferred), Some(best)) = (prefer, nodes.first().copied()) {
             let is_allowed = scores[preferred.0 as usize].is_allowed;
@@ -25,7 +25,13 @@ impl Placer<'_, '_> {
                 && score(preferred) >= score(best)
                 && self.is_node_usable(preferred)
             {
-                self.record_choice(rsc, &scores, active, &nodes, ChoiceReason::InstanceKept);
+                self.record_choice_rationale(
+                    rsc,
+                    &scores,
+                    active,
+                    &nodes,
+                    ChoiceReason::PreferredNode,
+                );
                 self.set_assignment(rsc, Some(preferred), false, true);
                 return self.placement[rsc].assigned_node;
             }
@@ -47,23 +53,23 @@ impl Placer<'_, '_> {
                 reason = ChoiceReason::CurrentNode;
             }
         }
-        self.record_choice(rsc, &scores, active, &nodes, reason);
+        self.record_choice_rationale(rsc, &scores, active, &nodes, reason);
         self.set_assignment(rsc, chosen, false, true);
         self.placement[rsc].assigned_node
     }
 
     /// Records why the best node beat each other node, for explanations. This cannot be computed
     /// afterwards, because later assignments change the load and capacity of the nodes.
-    fn record_choice(
+    fn record_choice_rationale(
         &mut self,
         rsc: RscIx,
-        scores: &ScoreRow,
+        scores: &NodeScores,
         active: Option<NodeIx>,
         nodes: &[NodeIx],
         reason: ChoiceReason,
     ) {
         let Some((best, others)) = nodes.split_first() else {
-            self.placement[rsc].choice = Some(NodeChoice {
+            self.placement[rsc].choice_rationale = Some(NodeChoiceRationale {
                 reason: ChoiceReason::NoNodeAvailable,
                 outranked_nodes: Vec::new(),
             });
@@ -80,7 +86,8 @@ impl Placer<'_, '_> {
         } else {
             ChoiceReason::NoNodeAvailable
         };
-        self.placement[rsc].choice = Some(NodeChoice { reason, outranked_nodes: outranked });
+        self.placement[rsc].choice_rationale =
+            Some(NodeChoiceRationale { reason, outranked_nodes: outranked });
     }
 
     /// An unusable or banned node is treated as `None` unless `force` is set.
@@ -100,7 +107,7 @@ impl Placer<'_, '_> {
         }
         self.unassign_keeping_role(rsc);
         let placement = &mut self.placement[rsc];
-        placement.provisional = false;
+        placement.is_undecided = false;
         let Some(node) = eligible else {
             placement.next_role = Role::Stopped;
             placement.role_set_by_assignment = false;

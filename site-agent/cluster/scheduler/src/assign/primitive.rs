@@ -6,7 +6,7 @@ use super::colocation::ScoreMergeOptions;
 use crate::arena::{NodeIx, RscIx};
 use crate::assign::Placer;
 use crate::model::{ResourceKind, Role};
-use crate::score_row::{BuiltinScoreRule, ChoiceReason, NodeChoice, ScoreCause};
+use crate::score_row::{BuiltinScoreRule, ChoiceReason, NodeChoiceRationale, ScoreCause};
 
 impl Placer<'_, '_> {
     pub(super) fn assign_primitive(
@@ -16,29 +16,29 @@ impl Placer<'_, '_> {
         stop_if_fail: bool,
     ) -> Option<NodeIx> {
         if let Some(parent) = self.rscs[rsc].parent
-            && !self.placement[parent].assigning
+            && !self.placement[parent].is_being_assigned
         {
             self.assign_resource(parent, prefer, stop_if_fail);
         }
-        if !self.placement[rsc].provisional {
+        if !self.placement[rsc].is_undecided {
             return self.placement[rsc].assigned_node;
         }
-        if self.placement[rsc].assigning {
+        if self.placement[rsc].is_being_assigned {
             return None;
         }
-        self.placement[rsc].assigning = true;
+        self.placement[rsc].is_being_assigned = true;
         // Mandatory colocations go first, so that as many optional ones as possible can still be
         // met.
         for mandatory in [true, false] {
-            self.apply_primary_locations(rsc, mandatory);
+            self.assign_primaries_and_colocate(rsc, mandatory);
             self.merge_dependent_scores(rsc, mandatory);
         }
         if self.placement[rsc].next_role == Role::Stopped {
             self.ban_from_all_nodes(rsc, BuiltinScoreRule::StopRequested);
         }
-        self.finalize_assignment(rsc, prefer, stop_if_fail);
+        self.choose_and_assign_node(rsc, prefer, stop_if_fail);
         self.update_remote_node_status(rsc);
-        self.placement[rsc].assigning = false;
+        self.placement[rsc].is_being_assigned = false;
         self.placement[rsc].assigned_node
     }
 
@@ -49,12 +49,12 @@ impl Placer<'_, '_> {
                 entry.score = -INFINITY;
             }
         }
-        scores.record_changes(reason);
+        scores.attribute_changes_to(reason);
     }
 
     /// Assigns the resources that `rsc` is colocated with, and adjusts its scores to their nodes.
     /// `mandatory` selects the colocations with infinite scores, or else those with finite ones.
-    fn apply_primary_locations(&mut self, rsc: RscIx, mandatory: bool) {
+    fn assign_primaries_and_colocate(&mut self, rsc: RscIx, mandatory: bool) {
         for ix in self.colocations_as_dependent(rsc) {
             let col = self.constraints.colocations[ix].clone();
             if (col.score.abs() >= INFINITY) != mandatory {
@@ -82,12 +82,13 @@ impl Placer<'_, '_> {
             if (col.score.abs() >= INFINITY) != mandatory {
                 continue;
             }
-            if !self.has_influence(&col) {
+            if !self.dependent_influences_primary(&col) {
                 continue;
             }
             let factor = f64::from(col.score) / f64::from(INFINITY);
             let mut scores = std::mem::take(&mut self.placement[rsc].scores);
-            let options = ScoreMergeOptions { keep_runnable: true, ..ScoreMergeOptions::default() };
+            let options =
+                ScoreMergeOptions { keep_a_node_available: true, ..ScoreMergeOptions::default() };
             self.placement[rsc].scores.clone_from(&scores);
             // A member of another group contributes that whole group's preferences.
             let group = self.rscs[col.dependent].parent.filter(|p| {
@@ -96,11 +97,11 @@ impl Placer<'_, '_> {
             let source = group.unwrap_or(col.dependent);
             self.merge_colocated_scores(source, rsc, &mut scores, Some(ix), factor, options);
             self.placement[rsc].scores = scores;
-            self.placement[rsc].scores.record_changes(ScoreCause::ColocationDependent(ix));
+            self.placement[rsc].scores.attribute_changes_to(ScoreCause::ColocationDependent(ix));
         }
     }
 
-    fn finalize_assignment(&mut self, rsc: RscIx, prefer: Option<NodeIx>, stop_if_fail: bool) {
+    fn choose_and_assign_node(&mut self, rsc: RscIx, prefer: Option<NodeIx>, stop_if_fail: bool) {
         let resource = &self.rscs[rsc];
         if !self.status[rsc].managed {
             // An unmanaged instance beyond `clone-max` keeps running but gets no assignment.
@@ -117,14 +118,18 @@ impl Placer<'_, '_> {
             let role = self.placement[rsc].next_role;
             self.set_assignment(rsc, node, true, true);
             self.placement[rsc].next_role = role;
-            self.placement[rsc].choice =
-                Some(NodeChoice { reason: ChoiceReason::Unmanaged, outranked_nodes: Vec::new() });
+            self.placement[rsc].choice_rationale = Some(NodeChoiceRationale {
+                reason: ChoiceReason::Unmanaged,
+                outranked_nodes: Vec::new(),
+            });
             return;
         }
-        if self.options.stop_all {
+        if self.options.stop_all_resources {
             self.set_assignment(rsc, None, true, true);
-            self.placement[rsc].choice =
-                Some(NodeChoice { reason: ChoiceReason::StopAll, outranked_nodes: Vec::new() });
+            self.placement[rsc].choice_rationale = Some(NodeChoiceRationale {
+                reason: ChoiceReason::StopAll,
+                outranked_nodes: Vec::new(),
+            });
             return;
         }
         self.try_assign_best_node(rsc, prefer, stop_if_fail);
@@ -132,7 +137,7 @@ impl Placer<'_, '_> {
 
     fn try_assign_best_node(&mut self, rsc: RscIx, prefer: Option<NodeIx>, stop_if_fail: bool) {
         if self.assign_best_node(rsc, prefer).is_none() && !stop_if_fail {
-            self.placement[rsc].provisional = true;
+            self.placement[rsc].is_undecided = true;
             if self.placement[rsc].next_role == Role::Stopped {
                 self.placement[rsc].next_role = self.rscs[rsc].target_role;
             }

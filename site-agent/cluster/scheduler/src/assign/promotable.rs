@@ -7,7 +7,7 @@ use tierce_cib::values::{self, INFINITY, add_scores};
 
 use crate::arena::{NodeIx, RscIx};
 use crate::assign::Placer;
-use crate::model::{Colocation, Resource, ResourceKind, Role, ScoreRow};
+use crate::model::{Colocation, NodeScores, Resource, ResourceKind, Role};
 use crate::options::NoQuorumPolicy;
 use crate::score_row::{BuiltinScoreRule, PromotionDecision};
 
@@ -57,9 +57,9 @@ impl<'a> Placer<'_, 'a> {
             return None;
         }
         let r = &self.rscs[instance];
-        let node = self.attribute_source_node(instance, node);
+        let node = self.node_for_attribute_lookup(instance, node);
         // The agent names the attribute after the resource id in its history.
-        let attribute = format!("master-{}", r.history_name.unwrap_or(&r.id));
+        let attribute = format!("master-{}", r.id_in_history.unwrap_or(&r.id));
         let value = self.node_attribute(node, &attribute);
         let value = if value.is_none() && self.is_in_anonymous_clone(instance) {
             self.node_attribute(node, &format!("master-{}", r.base_id))
@@ -71,7 +71,7 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// A bundled instance uses its host's attributes if `container-attribute-target` is `host`.
-    fn attribute_source_node(&self, instance: RscIx, node: NodeIx) -> NodeIx {
+    fn node_for_attribute_lookup(&self, instance: RscIx, node: NodeIx) -> NodeIx {
         let on_host =
             self.rscs[instance].meta.get("container-attribute-target").is_some_and(|w| w == "host");
         let container = self.replica_of(instance).filter(|_| on_host).map(|r| r.container);
@@ -90,14 +90,14 @@ impl<'a> Placer<'_, 'a> {
             return true;
         }
         let Some(clone) = self.enclosing_clone(instance) else { return false };
-        let siblings = self.sibling_primitives(clone, instance);
+        let siblings = self.counterparts_in_instances(clone, instance);
         let active = siblings.iter().find(|s| self.rscs[**s].running_on.contains(&node));
         if active == Some(&instance) {
             return true;
         }
         let r = &self.rscs[instance];
-        let fresh = r.running_on.is_empty() && r.known_on.is_empty();
-        let probed = |s: &RscIx| self.rscs[*s].known_on.contains(&node);
+        let fresh = r.running_on.is_empty() && r.state_known_on.is_empty();
+        let probed = |s: &RscIx| self.rscs[*s].state_known_on.contains(&node);
         if !(fresh || probed(&instance) || active.is_none() && siblings.iter().any(probed)) {
             return false;
         }
@@ -122,7 +122,7 @@ impl<'a> Placer<'_, 'a> {
         let mut promoted = 0;
         for instance in order {
             let node = if promoted < max {
-                self.check_promotion(clone, instance)
+                self.node_if_promotable(clone, instance)
             } else {
                 Err(if max == 0 {
                     PromotionDecision::NoneAllowed
@@ -130,7 +130,7 @@ impl<'a> Placer<'_, 'a> {
                     PromotionDecision::LimitReached
                 })
             };
-            self.placement[instance].promotion =
+            self.placement[instance].promotion_decision =
                 Some(node.err().unwrap_or(PromotionDecision::Promoted));
             let role = if node.is_ok() { Role::Promoted } else { Role::Unpromoted };
             let pinned = self.is_promoted_and_unmanaged(instance);
@@ -227,7 +227,7 @@ impl<'a> Placer<'_, 'a> {
     }
 
     fn rank_for_promotion(&mut self, clone: RscIx) -> Vec<RscIx> {
-        let mut scores: ScoreRow = self.placement[clone].scores.clone();
+        let mut scores: NodeScores = self.placement[clone].scores.clone();
         for instance in self.rscs[clone].children.clone() {
             if let Some(node) = self.placement[instance].assigned_node {
                 let weight = self.placement[instance].promotion_score;
@@ -272,16 +272,18 @@ impl<'a> Placer<'_, 'a> {
         instances
     }
 
-    /// Only colocations with the promoted role count.
-    fn merge_promoted_dependent_scores(&mut self, clone: RscIx, scores: &mut ScoreRow) {
+    /// Adds to `scores` the node preferences of the resources that are colocated with the clone's
+    /// promoted role.
+    fn merge_promoted_dependent_scores(&mut self, clone: RscIx, scores: &mut NodeScores) {
         for ix in self.colocations_as_primary(clone) {
             let col = self.constraints.colocations[ix].clone();
-            if col.primary_role != Some(Role::Promoted) || !self.has_influence(&col) {
+            if col.primary_role != Some(Role::Promoted) || !self.dependent_influences_primary(&col)
+            {
                 continue;
             }
             let factor = f64::from(col.score) / f64::from(INFINITY);
             let options = super::colocation::ScoreMergeOptions {
-                keep_runnable: true,
+                keep_a_node_available: true,
                 keep_non_negative: true,
                 ..Default::default()
             };
@@ -290,7 +292,11 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Returns the instance's node, or the reason why it cannot be promoted.
-    fn check_promotion(&self, clone: RscIx, instance: RscIx) -> Result<NodeIx, PromotionDecision> {
+    fn node_if_promotable(
+        &self,
+        clone: RscIx,
+        instance: RscIx,
+    ) -> Result<NodeIx, PromotionDecision> {
         let r = &self.rscs[instance];
         let node = self.placement[instance].assigned_node.ok_or(PromotionDecision::NoNode)?;
         if r.kind == ResourceKind::Group {
@@ -333,7 +339,7 @@ impl<'a> Placer<'_, 'a> {
         clone: RscIx,
         ix: crate::arena::ColIx,
     ) {
-        if self.placement[clone].provisional {
+        if self.placement[clone].is_undecided {
             return;
         }
         let col = self.constraints.colocations[ix].clone();
@@ -341,16 +347,16 @@ impl<'a> Placer<'_, 'a> {
             && col.primary_role.is_some()
             && self.rscs[dependent].parent.is_some_and(|p| self.rscs[p].promotable)
             && col.dependent_role == Some(Role::Promoted)
-            && !self.placement[dependent].provisional
+            && !self.placement[dependent].is_undecided
         {
             self.colocate_promotion_with_role(dependent, clone, &col);
             return;
         }
         if self.is_interleaved_colocation(dependent, clone, col.score)
-            && self.placement[dependent].provisional
+            && self.placement[dependent].is_undecided
         {
             let instances: Vec<(RscIx, NodeIx)> = self
-                .instances(clone)
+                .instances_of(clone)
                 .into_iter()
                 .filter_map(|i| self.placement[i].assigned_node.map(|n| (i, n)))
                 .filter(|(i, _)| self.next_role_matches(*i, col.primary_role))
@@ -359,7 +365,7 @@ impl<'a> Placer<'_, 'a> {
             let scores = &self.placement[dependent].scores;
             let partner_node = self
                 .placement_view()
-                .sorted_nodes(scores, None)
+                .ranked_allowed_nodes(scores, None)
                 .into_iter()
                 .find_map(|node| instances.iter().find(|(_, instance_node)| *instance_node == node))
                 // Use a group's last member, which is unassigned if any earlier member cannot
@@ -376,7 +382,7 @@ impl<'a> Placer<'_, 'a> {
             }
             return;
         }
-        if !self.placement[dependent].provisional {
+        if !self.placement[dependent].is_undecided {
             self.colocate_promotion_with_clone(dependent, clone, &col);
             return;
         }
@@ -385,15 +391,16 @@ impl<'a> Placer<'_, 'a> {
         {
             return;
         }
-        let mut instances = self.instances(clone);
+        let mut instances = self.instances_of(clone);
         instances.retain(|i| {
-            self.next_role_matches(*i, col.primary_role) && !self.is_blocked_primary(*i, col.score)
+            self.next_role_matches(*i, col.primary_role)
+                && !self.is_blocked_for_colocation(*i, col.score)
         });
         let mut hosts: Vec<_> =
             instances.into_iter().map(|i| self.placement[i].assigned_node).collect();
         if col.score >= INFINITY {
             let hosts: Vec<NodeIx> = hosts.into_iter().flatten().collect();
-            self.restrict_to_hosts(dependent, &hosts, &col);
+            self.ban_nodes_not_matching_hosts(dependent, &hosts, &col);
         } else {
             // Add the score for each instance's node. The order matters, because a finite score
             // that would leave no node available is skipped, so use the order of assignment.
@@ -422,15 +429,20 @@ impl<'a> Placer<'_, 'a> {
 
     /// A failed and blocked instance cannot satisfy a positive colocation, but still counts for an
     /// anti-colocation.
-    fn is_blocked_primary(&self, rsc: RscIx, score: i32) -> bool {
+    fn is_blocked_for_colocation(&self, rsc: RscIx, score: i32) -> bool {
         let r = &self.rscs[rsc];
-        let inside =
-            score >= INFINITY && r.children.iter().any(|c| self.is_blocked_primary(*c, score));
+        let inside = score >= INFINITY
+            && r.children.iter().any(|c| self.is_blocked_for_colocation(*c, score));
         score > 0 && (self.status[rsc].blocked && self.status[rsc].failed || inside)
     }
 
     /// Bans every node whose colocation attribute matches none of `hosts`.
-    fn restrict_to_hosts(&mut self, dependent: RscIx, hosts: &[NodeIx], col: &Colocation<'a>) {
+    fn ban_nodes_not_matching_hosts(
+        &mut self,
+        dependent: RscIx,
+        hosts: &[NodeIx],
+        col: &Colocation<'a>,
+    ) {
         let values: Vec<Option<String>> = hosts
             .iter()
             .map(|n| self.colocation_attribute_value(*n, col).map(str::to_owned))
@@ -493,7 +505,7 @@ impl<'a> Placer<'_, 'a> {
         if col.dependent_role != Some(Role::Promoted) || mandatory {
             return;
         }
-        for instance in self.instances(clone) {
+        for instance in self.instances_of(clone) {
             let is_colocated = self.placement[instance].assigned_node.is_some_and(|n| {
                 self.colocation_attribute_value(n, col)
                     == self.colocation_attribute_value(node, col)
@@ -512,7 +524,7 @@ impl<'a> Placer<'_, 'a> {
         col: &Colocation<'a>,
     ) {
         let Some(node) = self.placement[dependent].assigned_node else { return };
-        let is_colocated = self.instances(clone).iter().any(|i| {
+        let is_colocated = self.instances_of(clone).iter().any(|i| {
             self.next_role_matches(*i, col.primary_role)
                 && self.placement[*i].assigned_node.is_some_and(|n| {
                     self.colocation_attribute_value(n, col)
@@ -527,10 +539,11 @@ impl<'a> Placer<'_, 'a> {
         }
     }
 
-    /// Includes the tickets of enclosing collectives. A ticket on standby counts as missing.
+    /// Includes the tickets of enclosing groups, clones and bundles. A ticket on standby counts as
+    /// missing.
     fn lacks_required_ticket(&self, mut rsc: RscIx) -> bool {
         loop {
-            let denied = self.constraints[rsc].tickets.iter().any(|t| {
+            let denied = self.constraints[rsc].ticket_constraint_indexes.iter().any(|t| {
                 let state = self
                     .tickets
                     .get(self.constraints.ticket_constraints[*t].ticket)

@@ -7,7 +7,7 @@ use tierce_cib::values::INFINITY;
 
 use crate::arena::{NodeIx, RscIx};
 use crate::assign::Placer;
-use crate::model::{NodeScore, ResourceKind, ScoreRow};
+use crate::model::{NodeScore, NodeScores, ResourceKind};
 use crate::options::PlacementStrategy;
 use crate::score_row::BuiltinScoreRule;
 
@@ -52,7 +52,7 @@ impl<'a> Placer<'_, 'a> {
                     self.placement[rsc].scores[node.0 as usize].score = -INFINITY;
                     self.placement[rsc]
                         .scores
-                        .record_changes(BuiltinScoreRule::InsufficientCapacity);
+                        .attribute_changes_to(BuiltinScoreRule::InsufficientCapacity);
                 }
             }
         }
@@ -101,7 +101,7 @@ impl<'a> Placer<'_, 'a> {
         if !is_clone {
             self.collect_primitives(rsc, &mut parts);
         } else if let Some(first) =
-            self.instances(rsc).first().filter(|c| self.placement[**c].provisional)
+            self.instances_of(rsc).first().filter(|c| self.placement[**c].is_undecided)
         {
             self.collect_primitives(*first, &mut parts);
         }
@@ -109,7 +109,7 @@ impl<'a> Placer<'_, 'a> {
             if part != rsc && visited.contains(&part) {
                 continue;
             }
-            if self.placement[part].provisional {
+            if self.placement[part].is_undecided {
                 for (name, amount) in &self.rscs[part].utilization {
                     *sum.entry(*name).or_insert(0) += amount;
                 }
@@ -123,12 +123,12 @@ impl<'a> Placer<'_, 'a> {
 
     /// Reorders the top-level resources by `AssignmentRank`, because earlier ones get capacity
     /// first.
-    pub(super) fn sort_for_utilization(&mut self) {
+    pub(super) fn sort_resources_by_assignment_rank(&mut self) {
         let mut keyed: Vec<(AssignmentRank, RscIx)> = Vec::new();
         let mut nodes: Vec<NodeIx> = self.nodes.keys().collect();
         nodes.sort_by(|a, b| self.compare_nodes_without_scores(*a, *b));
         for rsc in self.placement.assignment_order.clone() {
-            let scores = self.scores_with_primaries(rsc);
+            let scores = self.scores_merged_with_primaries(rsc);
             let score_on = |n: NodeIx| {
                 let entry = scores[n.0 as usize];
                 if entry.is_allowed { entry.score } else { -INFINITY }
@@ -157,7 +157,7 @@ impl<'a> Placer<'_, 'a> {
 
     /// The node scores of `rsc`, merged with those of the resources that it is colocated with. A
     /// group is represented by its last member.
-    fn scores_with_primaries(&mut self, rsc: RscIx) -> ScoreRow {
+    fn scores_merged_with_primaries(&mut self, rsc: RscIx) -> NodeScores {
         let resource = &self.rscs[rsc];
         let last =
             resource.children.last().copied().filter(|_| resource.kind == ResourceKind::Group);

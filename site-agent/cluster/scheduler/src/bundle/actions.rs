@@ -42,7 +42,11 @@ impl Transition<'_> {
                 let probe = self.find_probe_on_node(remote, node);
                 if let Some(probe) = probe {
                     let start = OrderEndpoint::Operation(replica.container, Task::Start, 0);
-                    self.add_order(start, OrderEndpoint::Action(probe), flag::NESTED_PROBE);
+                    self.add_order(
+                        start,
+                        OrderEndpoint::Action(probe),
+                        flag::CONTAINER_START_BEFORE_PROBE,
+                    );
                 }
             }
         }
@@ -66,7 +70,11 @@ impl Transition<'_> {
         let Some(probe) = self.find_probe_on_node(probed.container, node) else { return };
         for other in replicas.iter().filter(|r| r.container != probed.container) {
             let start = OrderEndpoint::Operation(other.container, Task::Start, 0);
-            self.add_order(OrderEndpoint::Action(probe), start, flag::ORDERED | flag::SAME_NODE);
+            self.add_order(
+                OrderEndpoint::Action(probe),
+                start,
+                flag::ORDERED | flag::ONLY_ON_SAME_NODE,
+            );
         }
     }
 
@@ -78,9 +86,9 @@ impl Transition<'_> {
                 self.create_actions(part);
             }
         }
-        let containers = self.instances(bundle);
-        let starts = containers.iter().any(|c| self.subtree_will_run(*c, Task::Start));
-        let stops = containers.iter().any(|c| self.subtree_will_run(*c, Task::Stop));
+        let containers = self.instances_of(bundle);
+        let starts = containers.iter().any(|c| self.any_primitive_will_run(*c, Task::Start));
+        let stops = containers.iter().any(|c| self.any_primitive_will_run(*c, Task::Stop));
         for (task, required) in [
             (Task::Start, starts),
             (Task::Running, starts),
@@ -100,8 +108,16 @@ impl Transition<'_> {
 
     pub(crate) fn add_bundle_orderings(&mut self, bundle: RscIx) {
         let op = |rsc: RscIx, task: Task| OrderEndpoint::Operation(rsc, task, 0);
-        self.add_order(op(bundle, Task::Start), op(bundle, Task::Running), flag::UNRUNNABLE_BLOCKS);
-        self.add_order(op(bundle, Task::Stop), op(bundle, Task::Stopped), flag::UNRUNNABLE_BLOCKS);
+        self.add_order(
+            op(bundle, Task::Start),
+            op(bundle, Task::Running),
+            flag::UNRUNNABLE_FIRST_BLOCKS,
+        );
+        self.add_order(
+            op(bundle, Task::Stop),
+            op(bundle, Task::Stopped),
+            flag::UNRUNNABLE_FIRST_BLOCKS,
+        );
         if let Some(clone) = self.rscs[bundle].inner_clone {
             self.add_inner_clone_orderings(bundle, clone);
         }
@@ -112,7 +128,7 @@ impl Transition<'_> {
             self.add_order(
                 op(bundle, Task::Start),
                 op(container, Task::Start),
-                flag::UNRUNNABLE_BLOCKS | graph_flags,
+                flag::UNRUNNABLE_FIRST_BLOCKS | graph_flags,
             );
             if let Some(child) = replica.inner_instance {
                 self.add_order(
@@ -137,10 +153,10 @@ impl Transition<'_> {
                 flag::FIRST_IMPLIES_THEN_GRAPHED,
             );
             if let Some(ip) = replica.ip {
-                let start_flags = flag::UNRUNNABLE_BLOCKS | flag::PRESERVE;
+                let start_flags = flag::UNRUNNABLE_FIRST_BLOCKS | flag::KEEP_GUEST_TO_CONTAINER;
                 self.add_order(op(ip, Task::Start), op(container, Task::Start), start_flags);
                 // Restarting the address does not restart the container.
-                let stop_flags = flag::ORDERED | flag::PRESERVE;
+                let stop_flags = flag::ORDERED | flag::KEEP_GUEST_TO_CONTAINER;
                 self.add_order(op(container, Task::Stop), op(ip, Task::Stop), stop_flags);
             }
         }
@@ -187,7 +203,7 @@ impl Transition<'_> {
         for (begin, end) in [(Task::Promote, Task::Promoted), (Task::Demote, Task::Demoted)] {
             self.add_order(op(bundle, begin), op(clone, begin), flag::THEN_IMPLIES_FIRST_GRAPHED);
             self.add_order(op(clone, end), op(bundle, end), flag::FIRST_IMPLIES_THEN_GRAPHED);
-            self.add_order(op(bundle, begin), op(bundle, end), flag::UNRUNNABLE_BLOCKS);
+            self.add_order(op(bundle, begin), op(bundle, end), flag::UNRUNNABLE_FIRST_BLOCKS);
         }
     }
 
@@ -205,7 +221,7 @@ impl Transition<'_> {
         self.add_order(
             op(container, Task::Start),
             op(rsc, Task::Start),
-            flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS,
+            flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_FIRST_BLOCKS,
         );
         self.add_order(op(rsc, Task::Stop), op(container, Task::Stop), flag::THEN_IMPLIES_FIRST);
     }

@@ -9,15 +9,15 @@ use tierce_cib::values::INFINITY;
 
 impl Placer<'_, '_> {
     pub(crate) fn assign_bundle(&mut self, bundle: RscIx) {
-        if !self.placement[bundle].provisional || self.placement[bundle].assigning {
+        if !self.placement[bundle].is_undecided || self.placement[bundle].is_being_assigned {
             return;
         }
-        self.placement[bundle].assigning = true;
+        self.placement[bundle].is_being_assigned = true;
         let replicas = self.rscs[bundle].replicas.clone();
         let per_host = self.max_replicas_per_host(bundle);
         self.assign_instances(bundle, replicas.len() as u32, per_host);
         if let Some(clone) = self.rscs[bundle].inner_clone {
-            self.placement[clone].assigning = true;
+            self.placement[clone].is_being_assigned = true;
         }
         for replica in &replicas {
             self.assign_replica(replica);
@@ -29,12 +29,12 @@ impl Placer<'_, '_> {
                 self.placement[clone].scores[node.0 as usize].score =
                     if inside { 0 } else { -INFINITY };
             }
-            self.placement[clone].scores.record_changes(BuiltinScoreRule::PinnedToContainer);
-            self.placement[clone].assigning = false;
+            self.placement[clone].scores.attribute_changes_to(BuiltinScoreRule::PinnedToContainer);
+            self.placement[clone].is_being_assigned = false;
             self.assign_resource(clone, None, true);
         }
-        self.placement[bundle].provisional = false;
-        self.placement[bundle].assigning = false;
+        self.placement[bundle].is_undecided = false;
+        self.placement[bundle].is_being_assigned = false;
     }
 
     fn assign_replica(&mut self, replica: &Replica) {
@@ -52,7 +52,7 @@ impl Placer<'_, '_> {
             for node in self.nodes.keys() {
                 let is_own_node = replica.guest_node == Some(node);
                 let threshold_reached =
-                    is_own_node && self.threshold_ban_target(child, node).is_some();
+                    is_own_node && self.resource_to_ban_for_failures(child, node).is_some();
                 let entry = &mut self.placement[child].scores[node.0 as usize];
                 if !is_own_node {
                     entry.score = -INFINITY;
@@ -60,7 +60,7 @@ impl Placer<'_, '_> {
                     entry.score = INFINITY;
                 }
             }
-            self.placement[child].scores.record_changes(BuiltinScoreRule::PinnedToContainer);
+            self.placement[child].scores.attribute_changes_to(BuiltinScoreRule::PinnedToContainer);
             self.assign_resource(child, replica.guest_node, true);
         }
     }

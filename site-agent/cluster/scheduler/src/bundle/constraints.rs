@@ -7,12 +7,12 @@ use crate::constraints::ConstraintBuilder;
 use crate::model::{Colocation, ResourceDiscovery, ResourceKind};
 use crate::score_row::BuiltinScoreRule;
 
-const OWN_REPLICA_SCORE: i32 = 500;
+const OWN_GUEST_NODE_SCORE: i32 = 500;
 
 impl ConstraintBuilder<'_, '_> {
     /// Limits each bundle's inner clone to the bundle's guest nodes, and each instance to the guest
     /// node of its own replica.
-    pub(crate) fn confine_to_replicas(&mut self) {
+    pub(crate) fn pin_inner_instances_to_replicas(&mut self) {
         let rscs = &self.facts.rscs;
         for bundle in rscs.keys() {
             let Some(clone) = rscs[bundle].inner_clone else { continue };
@@ -26,13 +26,13 @@ impl ConstraintBuilder<'_, '_> {
                 for entry in &mut self.constraints[child].node_scores {
                     entry.is_allowed = false;
                 }
-                for (rsc, score) in [(child, OWN_REPLICA_SCORE), (clone, 0)] {
+                for (rsc, score) in [(child, OWN_GUEST_NODE_SCORE), (clone, 0)] {
                     let scores = &mut self.constraints[rsc].node_scores;
                     let entry = &mut scores[node.0 as usize];
                     entry.is_allowed = true;
                     entry.score = score;
                     entry.discovery = ResourceDiscovery::Exclusive;
-                    scores.record_changes(BuiltinScoreRule::PinnedToContainer);
+                    scores.attribute_changes_to(BuiltinScoreRule::PinnedToContainer);
                 }
             }
         }
@@ -82,7 +82,7 @@ impl ConstraintBuilder<'_, '_> {
                 }
                 self.constraints[rsc]
                     .node_scores
-                    .record_changes(BuiltinScoreRule::PinnedToContainer);
+                    .attribute_changes_to(BuiltinScoreRule::PinnedToContainer);
                 continue;
             }
             self.add_colocation_with_orders(Colocation {
@@ -105,18 +105,19 @@ impl ConstraintBuilder<'_, '_> {
             let entry = &mut self.constraints[rsc].node_scores[node.0 as usize];
             if listed && !entry.is_allowed {
                 entry.is_allowed = true;
-                entry.score = if self.facts.nodes[node].is_remote() { -INFINITY } else { 0 };
+                entry.score =
+                    if self.facts.nodes[node].is_remote_or_guest() { -INFINITY } else { 0 };
             }
         }
-        self.constraints[rsc].node_scores.record_changes(BuiltinScoreRule::PinnedToContainer);
+        self.constraints[rsc].node_scores.attribute_changes_to(BuiltinScoreRule::PinnedToContainer);
     }
 
     fn ban_from_remote_nodes(&mut self, rsc: RscIx) {
         for node in self.nodes.keys() {
-            if self.nodes[node].is_remote() {
+            if self.nodes[node].is_remote_or_guest() {
                 self.constraints[rsc].node_scores[node.0 as usize].score = -INFINITY;
             }
         }
-        self.constraints[rsc].node_scores.record_changes(BuiltinScoreRule::PinnedToContainer);
+        self.constraints[rsc].node_scores.attribute_changes_to(BuiltinScoreRule::PinnedToContainer);
     }
 }

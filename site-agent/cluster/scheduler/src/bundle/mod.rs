@@ -47,7 +47,7 @@ impl Facts<'_> {
     }
 
     /// For a bundle, the containers count as its instances.
-    pub(crate) fn instances(&self, rsc: RscIx) -> Vec<RscIx> {
+    pub(crate) fn instances_of(&self, rsc: RscIx) -> Vec<RscIx> {
         match self.rscs[rsc].kind {
             ResourceKind::Bundle => self.rscs[rsc].replicas.iter().map(|r| r.container).collect(),
             _ => self.rscs[rsc].children.clone(),

@@ -8,7 +8,7 @@ use crate::model::{Location, LocationOrigin};
 
 impl<'a> ConstraintBuilder<'_, 'a> {
     pub(crate) fn ban_from_node(&mut self, rsc: RscIx, node: NodeIx, reason: &'a str) {
-        self.add_status_score(rsc, node, -INFINITY, reason);
+        self.add_implicit_location_score(rsc, node, -INFINITY, reason);
     }
 
     /// Bans a resource from all nodes because its ticket is missing or on standby.
@@ -20,7 +20,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
     }
 
     /// `reason` becomes the id of the implicit location.
-    pub(crate) fn add_status_score(
+    pub(crate) fn add_implicit_location_score(
         &mut self,
         rsc: RscIx,
         node: NodeIx,

@@ -12,8 +12,10 @@ use crate::model::{Colocation, ResourceKind, Role};
 impl<'a> ConstraintBuilder<'_, 'a> {
     pub(super) fn unpack_colocation(&mut self, xml: Element<'a>) {
         let influence = xml.attr("influence").and_then(values::parse_bool);
-        let sets: Vec<Element<'a>> =
-            xml.children_named("resource_set").filter_map(|s| self.ids.resolve_ref(s)).collect();
+        let sets: Vec<Element<'a>> = xml
+            .children_named("resource_set")
+            .filter_map(|s| self.id_index.resolve_ref(s))
+            .collect();
         let score = xml.attr("score").and_then(values::parse_score).unwrap_or(0);
         if !sets.is_empty() {
             for set in &sets {
@@ -115,7 +117,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
                 self.add_order(
                     OrderEndpoint::Operation(first.0, *leave, 0),
                     OrderEndpoint::Operation(then.0, *enter, 0),
-                    flag::SAME_NODE,
+                    flag::ONLY_ON_SAME_NODE,
                 );
             }
         }

@@ -31,12 +31,12 @@ impl ConstraintBuilder<'_, '_> {
             })
             .filter(|(_, sum)| *sum != 0)
             .collect();
-        for rsc in self.top_level.clone() {
+        for rsc in self.top_level_rscs.clone() {
             if values::is_true(self.rscs[rsc].meta.get("allow-unhealthy-nodes")) {
                 continue;
             }
             for (node, sum) in &nodes {
-                self.add_status_score(rsc, *node, *sum, "node-health");
+                self.add_implicit_location_score(rsc, *node, *sum, "node-health");
             }
         }
     }

@@ -23,7 +23,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
             return;
         }
         for set in xml.children_named("resource_set") {
-            let Some(set) = self.ids.resolve_ref(set) else { continue };
+            let Some(set) = self.id_index.resolve_ref(set) else { continue };
             let set_role = set.attr("role").and_then(Role::parse).or(role);
             for reference in set.children_named("resource_ref") {
                 for rsc in reference.id().map(|id| self.expand_resource_id(id)).unwrap_or_default()
@@ -38,7 +38,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         let (inverted, pattern) = pattern.strip_prefix('!').map_or((false, pattern), |p| (true, p));
         let Ok(regex) = regex_lite::Regex::new(pattern) else { return };
         // Patterns match top-level resources only. Members inherit the result.
-        for rsc in self.top_level.clone() {
+        for rsc in self.top_level_rscs.clone() {
             let id = self.rscs[rsc].id.clone();
             match regex.captures(&id) {
                 Some(captures) if !inverted => {
@@ -72,7 +72,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
             return;
         }
         for rule in xml.children_named("rule") {
-            let Some(rule) = self.ids.resolve_ref(rule) else { continue };
+            let Some(rule) = self.id_index.resolve_ref(rule) else { continue };
             let nodes = self.rule_scores(rule, rsc, captures);
             let role = rule.attr("role").and_then(Role::parse).or(role);
             self.add_configured_location(xml, rsc, role, nodes, discover);
@@ -90,7 +90,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         if discover == ResourceDiscovery::Exclusive {
             // Discovery becomes exclusive even if the constraint matches no node. The resource may
             // then be unable to run anywhere.
-            self.constraints[rsc].exclusive_discover = true;
+            self.constraints[rsc].has_exclusive_discovery = true;
         }
         if nodes.is_empty() {
             return;
@@ -117,16 +117,16 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         let mut scores = Vec::new();
         for node in self.nodes.keys() {
             let lookup = |name: &str| self.node_attribute(node, name);
-            let parameter = |name: &str| self.parameter(rsc, node, name);
+            let parameter = |name: &str| self.parameter_value(rsc, node, name);
             let meta = |name: &str| self.rscs[rsc].meta.get(name);
             let context = RuleContext {
                 node_attributes: Some(&lookup),
-                parameters: Some(&parameter),
+                resource_parameters: Some(&parameter),
                 meta_attributes: Some(&meta),
-                captures,
+                pattern_captures: captures,
                 ..self.rule_context()
             };
-            if !context.evaluate_rule(rule, &self.ids) {
+            if !context.evaluate_rule(rule, &self.id_index) {
                 continue;
             }
             let score = fixed.or_else(|| {
@@ -168,13 +168,14 @@ impl<'a> ConstraintBuilder<'_, 'a> {
                 }
             }
             ResourceKind::Bundle => {
-                // The inner clone follows its containers.
+                // Skip the inner clone, because its instances run wherever their containers do.
                 let inner = self.rscs[rsc].inner_clone;
                 for part in children.into_iter().filter(|c| Some(*c) != inner) {
-                    // A connection can run on any node, so it does not inherit the scores.
+                    // A connection can run on any node, so it inherits the allowed nodes but not
+                    // their scores.
                     let is_connection = self.rscs[part].is_remote_connection();
                     if exclusive && !is_connection {
-                        self.constraints[part].exclusive_discover = true;
+                        self.constraints[part].has_exclusive_discovery = true;
                     }
                     self.apply_location(part, ix, zero_scores || is_connection);
                 }

@@ -23,7 +23,7 @@ use crate::action::{PendingOrder, Task};
 use crate::arena::{Arena, ColIx, GateIx, LocIx, NodeIx, OrdIx, RscIx, index_by};
 use crate::facts::Facts;
 use crate::feedback::Sealed;
-use crate::model::{Colocation, Location, Role, ScoreRow, TicketConstraint};
+use crate::model::{Colocation, Location, NodeScores, Role, TicketConstraint};
 use crate::status::Status;
 
 /// All constraints, both configured and implied. `constraints[rsc]` gives those of a resource.
@@ -37,7 +37,7 @@ pub(crate) struct Constraints<'a> {
     pub orders: Vec<PendingOrder<GateIx>>,
     /// The `rsc_order` elements that the orderings come from.
     pub order_xml: Arena<OrdIx, Element<'a>>,
-    pub gates: Arena<GateIx, OrderGate>,
+    pub min_runnable_barriers: Arena<GateIx, MinRunnableBarrier>,
 }
 
 index_by!(Constraints<'_>, rscs, RscIx, RscConstraints);
@@ -45,21 +45,21 @@ index_by!(Constraints<'_>, rscs, RscIx, RscConstraints);
 #[derive(Default)]
 pub(crate) struct RscConstraints {
     /// Scores from locations, stickiness and failures. Placement starts from a copy.
-    pub node_scores: ScoreRow,
+    pub node_scores: NodeScores,
     pub locations: Vec<LocIx>,
     pub colocations_as_dependent: Vec<ColIx>,
     pub colocations_as_primary: Vec<ColIx>,
     /// Indices into `Constraints::ticket_constraints`.
-    pub tickets: Vec<usize>,
+    pub ticket_constraint_indexes: Vec<usize>,
     /// The resource is probed only on nodes with `resource-discovery="exclusive"`.
-    pub exclusive_discover: bool,
+    pub has_exclusive_discovery: bool,
     /// The node that a shutdown lock ties the resource to, and the time of the shutdown in seconds
     /// since 1970.
     pub shutdown_lock: Option<(NodeIx, i64)>,
 }
 
 /// A pseudo action that waits for some of several actions (`clone-min`, `require-all=false`).
-pub(crate) struct OrderGate {
+pub(crate) struct MinRunnableBarrier {
     /// The pseudo action's key in the graph.
     pub name: String,
     /// The pseudo action is runnable once this many of its predecessors are.
@@ -92,7 +92,7 @@ impl<'a> Constraints<'a> {
             tickets.extend(needed.map(|(ticket, _)| ticket.to_owned()));
         }
         while let Some(rsc) = current {
-            for position in &self[rsc].tickets {
+            for position in &self[rsc].ticket_constraint_indexes {
                 let constraint = &self.ticket_constraints[*position];
                 let applies = constraint.role != Some(Role::Promoted) || task == Task::Promote;
                 if applies && !tickets.iter().any(|known| known == constraint.ticket) {
@@ -113,8 +113,8 @@ pub(crate) fn evaluate_constraints<'a>(
         facts,
         status,
         constraints: Constraints::default(),
-        current_constraint: None,
-        gate_by_name: HashMap::new(),
+        current_order_constraint: None,
+        barrier_by_name: HashMap::new(),
     };
     let scores = builder.initial_node_scores();
     for rsc in facts.rscs.keys() {
@@ -125,13 +125,13 @@ pub(crate) fn evaluate_constraints<'a>(
             ..RscConstraints::default()
         });
     }
-    for (rsc, location) in &facts.history_scores {
+    for (rsc, location) in &facts.locations_from_history {
         builder.add_location(*rsc, location.clone());
     }
-    builder.confine_to_replicas();
+    builder.pin_inner_instances_to_replicas();
     builder.apply_node_health();
     builder.unpack_constraints();
-    builder.hold_resources_without_fence_device();
+    builder.unmanage_resources_if_no_fence_device();
     builder.colocate_group_members();
     builder.apply_shutdown_locks();
     builder.compute_base_node_scores();
@@ -146,8 +146,8 @@ pub(crate) struct ConstraintBuilder<'s, 'a> {
     pub status: &'s mut Sealed<Status>,
     pub constraints: Constraints<'a>,
     /// The `rsc_order` that is being read.
-    current_constraint: Option<OrdIx>,
-    gate_by_name: HashMap<String, GateIx>,
+    current_order_constraint: Option<OrdIx>,
+    barrier_by_name: HashMap<String, GateIx>,
 }
 
 impl<'a> Deref for ConstraintBuilder<'_, 'a> {
@@ -168,9 +168,9 @@ impl<'a> ConstraintBuilder<'_, 'a> {
                 "rsc_location" => self.unpack_location(xml),
                 "rsc_colocation" => self.unpack_colocation(xml),
                 "rsc_order" => {
-                    self.current_constraint = Some(self.constraints.order_xml.push(xml));
+                    self.current_order_constraint = Some(self.constraints.order_xml.push(xml));
                     self.unpack_order(xml);
-                    self.current_constraint = None;
+                    self.current_order_constraint = None;
                 }
                 "rsc_ticket" => self.unpack_ticket(xml),
                 _ => {}
@@ -182,7 +182,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
     fn is_within_lifetime(&self, constraint: Element<'a>) -> bool {
         let Some(lifetime) = constraint.child("lifetime") else { return true };
         let context = self.rule_context();
-        lifetime.children().any(|rule| context.evaluate_rule(rule, &self.ids))
+        lifetime.children().any(|rule| context.evaluate_rule(rule, &self.id_index))
     }
 
     /// An id inside a clone resolves to the clone. Orphaned resources resolve to `None`.

@@ -1,4 +1,4 @@
-//! Fencing is enabled but there is no fence device, so every resource stays where it is.
+//! Keeps every resource where it is if fencing is enabled but there is no fence device.
 //!
 //! The cluster could not prove that a lost resource has stopped, so it starts, promotes and moves
 //! nothing. It stops nothing either, because it could not start it again. Pacemaker calls this
@@ -14,7 +14,7 @@ use crate::model::{ResourceKind, Role};
 
 impl ConstraintBuilder<'_, '_> {
     /// Makes all primitives unmanaged, except those that must stop for a lost ticket.
-    pub(crate) fn hold_resources_without_fence_device(&mut self) {
+    pub(crate) fn unmanage_resources_if_no_fence_device(&mut self) {
         if !self.are_starts_disabled() {
             return;
         }
@@ -82,7 +82,7 @@ impl ConstraintBuilder<'_, '_> {
         }
         std::iter::successors(Some(rsc), |ancestor| self.rscs[*ancestor].parent).any(|ancestor| {
             self.constraints[ancestor]
-                .tickets
+                .ticket_constraint_indexes
                 .iter()
                 .map(|position| &self.constraints.ticket_constraints[*position])
                 .any(|constraint| {

@@ -4,7 +4,7 @@ use tierce_cib::values;
 use tierce_cib::xml::Element;
 
 use super::constraint_id;
-use super::ordering::{OrderKind, Symmetry, order_flags};
+use super::ordering::{OrderKind, OrderSymmetry, order_flags};
 use crate::action::{OrderEndpoint, Task, flag};
 use crate::arena::RscIx;
 use crate::constraints::ConstraintBuilder;
@@ -67,7 +67,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
     }
 
     fn order_within_set(&mut self, set: &OrderSet, kind: OrderKind, symmetrical: bool) {
-        let symmetry = if symmetrical { Symmetry::Forward } else { Symmetry::Asymmetric };
+        let symmetry = if symmetrical { OrderSymmetry::Forward } else { OrderSymmetry::Asymmetric };
         if kind == OrderKind::Serialize {
             let edge_flags = order_flags(kind, set.task, symmetry);
             for (i, first) in set.members.iter().enumerate() {
@@ -92,7 +92,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
                 edge_flags,
             );
             if symmetrical && let Some(inverse) = set.task.inverse() {
-                let edge_flags = order_flags(kind, inverse, Symmetry::Backward);
+                let edge_flags = order_flags(kind, inverse, OrderSymmetry::Backward);
                 self.add_order(
                     OrderEndpoint::Operation(pair[1], inverse, 0),
                     OrderEndpoint::Operation(pair[0], inverse, 0),
@@ -110,7 +110,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         kind: OrderKind,
         symmetrical: bool,
     ) {
-        let symmetry = if symmetrical { Symmetry::Forward } else { Symmetry::Asymmetric };
+        let symmetry = if symmetrical { OrderSymmetry::Forward } else { OrderSymmetry::Asymmetric };
         let forward = order_flags(kind, first_set.task, symmetry);
         if first_set.require_all {
             for a in first_set.boundary_members(true) {
@@ -123,20 +123,22 @@ impl<'a> ConstraintBuilder<'_, 'a> {
                 }
             }
         } else {
-            let gate = self
-                .ensure_order_gate(format!("one-or-more:{id}:{}", self.constraints.gates.len()), 1);
+            let barrier = self.ensure_min_runnable_barrier(
+                format!("one-or-more:{id}:{}", self.constraints.min_runnable_barriers.len()),
+                1,
+            );
             for member in &first_set.members {
                 self.add_order(
                     OrderEndpoint::Operation(*member, first_set.task, 0),
-                    OrderEndpoint::Action(gate),
-                    flag::MIN_RUNNABLE | flag::FIRST_IMPLIES_THEN & forward,
+                    OrderEndpoint::Action(barrier),
+                    flag::COUNTS_TOWARD_MIN_RUNNABLE | flag::FIRST_IMPLIES_THEN & forward,
                 );
             }
             for member in &then_set.members {
                 self.add_order(
-                    OrderEndpoint::Action(gate),
+                    OrderEndpoint::Action(barrier),
                     OrderEndpoint::Operation(*member, then_set.task, 0),
-                    flag::ORDERED | flag::UNRUNNABLE_BLOCKS,
+                    flag::ORDERED | flag::UNRUNNABLE_FIRST_BLOCKS,
                 );
             }
         }
@@ -144,7 +146,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
             && let (Some(inverse_first), Some(inverse_then)) =
                 (first_set.task.inverse(), then_set.task.inverse())
         {
-            let backward = order_flags(kind, inverse_then, Symmetry::Backward);
+            let backward = order_flags(kind, inverse_then, OrderSymmetry::Backward);
             let (mut firsts, mut thens) =
                 (then_set.boundary_members(false), first_set.boundary_members(true));
             if !first_set.require_all {

@@ -3,7 +3,7 @@
 use tierce_cib::values;
 use tierce_cib::xml::Element;
 
-use super::{OrderGate, constraint_id};
+use super::{MinRunnableBarrier, constraint_id};
 use crate::action::{OrderEndpoint, PendingOrder, Task, flag};
 use crate::arena::{GateIx, RscIx};
 use crate::constraints::ConstraintBuilder;
@@ -19,7 +19,7 @@ pub(crate) enum OrderKind {
 
 /// A symmetrical constraint yields a `Forward` ordering and a `Backward` one with inverse tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Symmetry {
+pub(crate) enum OrderSymmetry {
     Asymmetric,
     Forward,
     Backward,
@@ -32,17 +32,17 @@ struct ResourceTask {
     task: Task,
 }
 
-pub(crate) fn order_flags(kind: OrderKind, first: Task, symmetry: Symmetry) -> u32 {
+pub(crate) fn order_flags(kind: OrderKind, first: Task, symmetry: OrderSymmetry) -> u32 {
     let activates = matches!(first, Task::Start | Task::Promote);
     match (kind, symmetry) {
         (OrderKind::Optional, _) => flag::ORDERED,
         (OrderKind::Serialize, _) => flag::SERIALIZE,
-        (OrderKind::Mandatory, Symmetry::Asymmetric) => flag::ORDERED | flag::ASYMMETRIC,
-        (OrderKind::Mandatory, Symmetry::Forward) if activates => {
-            flag::ORDERED | flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_BLOCKS
+        (OrderKind::Mandatory, OrderSymmetry::Asymmetric) => flag::ORDERED | flag::ASYMMETRIC,
+        (OrderKind::Mandatory, OrderSymmetry::Forward) if activates => {
+            flag::ORDERED | flag::FIRST_IMPLIES_THEN | flag::UNRUNNABLE_FIRST_BLOCKS
         }
-        (OrderKind::Mandatory, Symmetry::Forward) => flag::ORDERED | flag::FIRST_IMPLIES_THEN,
-        (OrderKind::Mandatory, Symmetry::Backward) => flag::ORDERED | flag::THEN_IMPLIES_FIRST,
+        (OrderKind::Mandatory, OrderSymmetry::Forward) => flag::ORDERED | flag::FIRST_IMPLIES_THEN,
+        (OrderKind::Mandatory, OrderSymmetry::Backward) => flag::ORDERED | flag::THEN_IMPLIES_FIRST,
     }
 }
 
@@ -65,8 +65,10 @@ impl<'a> ConstraintBuilder<'_, 'a> {
             Some(configured) => configured && kind != OrderKind::Serialize,
             None => kind != OrderKind::Serialize,
         };
-        let sets: Vec<Element<'a>> =
-            xml.children_named("resource_set").filter_map(|s| self.ids.resolve_ref(s)).collect();
+        let sets: Vec<Element<'a>> = xml
+            .children_named("resource_set")
+            .filter_map(|s| self.id_index.resolve_ref(s))
+            .collect();
         if !sets.is_empty() {
             self.unpack_order_sets(xml, &sets, kind, symmetrical);
             return;
@@ -100,7 +102,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         symmetrical: bool,
         require_all: bool,
     ) {
-        let symmetry = if symmetrical { Symmetry::Forward } else { Symmetry::Asymmetric };
+        let symmetry = if symmetrical { OrderSymmetry::Forward } else { OrderSymmetry::Asymmetric };
         let forward = order_flags(kind, first.task, symmetry);
         let resource = &self.rscs[first.rsc];
         let minimum = if resource.kind != ResourceKind::Clone {
@@ -125,13 +127,13 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         if let (Some(inverse_first), Some(inverse_then)) =
             (first.task.inverse(), then.task.inverse())
         {
-            let mut backward = order_flags(kind, inverse_then, Symmetry::Backward);
+            let mut backward = order_flags(kind, inverse_then, OrderSymmetry::Backward);
             let activates = matches!(inverse_first, Task::Start | Task::Promote);
             if minimum > 0 || activates {
-                // The reverse ordering only sequences the actions in two cases. With a minimum of
-                // instances, stopping one must not stop dependents while enough others run. And if
-                // the reverse ordering ends in a start or promotion, that must not force the
-                // earlier action.
+                // In two cases the reverse ordering must only sequence the actions, without
+                // requiring either. First, with a minimum of instances, stopping one instance must
+                // not stop the dependents while enough others run. Second, if the reverse ordering
+                // ends in a start or promotion, that action must not force the earlier one.
                 backward &= flag::ORDERED;
             }
             self.add_order(
@@ -152,18 +154,18 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         forward: u32,
         minimum: u32,
     ) {
-        let gate = self.ensure_order_gate(format!("clone-one-or-more:{id}"), minimum);
+        let barrier = self.ensure_min_runnable_barrier(format!("clone-one-or-more:{id}"), minimum);
         for instance in self.rscs[first.rsc].children.clone() {
             self.add_order(
                 OrderEndpoint::Operation(instance, first.task, 0),
-                OrderEndpoint::Action(gate),
-                flag::MIN_RUNNABLE | flag::FIRST_IMPLIES_THEN & forward,
+                OrderEndpoint::Action(barrier),
+                flag::COUNTS_TOWARD_MIN_RUNNABLE | flag::FIRST_IMPLIES_THEN & forward,
             );
         }
         self.add_order(
-            OrderEndpoint::Action(gate),
+            OrderEndpoint::Action(barrier),
             OrderEndpoint::Operation(then.rsc, then.task, 0),
-            flag::ORDERED | flag::UNRUNNABLE_BLOCKS,
+            flag::ORDERED | flag::UNRUNNABLE_FIRST_BLOCKS,
         );
     }
 
@@ -177,18 +179,18 @@ impl<'a> ConstraintBuilder<'_, 'a> {
             first,
             then,
             flags,
-            constraint: self.current_constraint,
+            constraint: self.current_order_constraint,
         });
     }
 
     /// Finds or creates the pseudo action `name`, which is runnable once `minimum` of its
     /// predecessors are.
-    pub(super) fn ensure_order_gate(&mut self, name: String, minimum: u32) -> GateIx {
-        let gates = &mut self.constraints.gates;
-        let ix = *self.gate_by_name.entry(name).or_insert_with_key(|name| {
-            gates.push(OrderGate { name: name.clone(), min_runnable: minimum })
+    pub(super) fn ensure_min_runnable_barrier(&mut self, name: String, minimum: u32) -> GateIx {
+        let barriers = &mut self.constraints.min_runnable_barriers;
+        let ix = *self.barrier_by_name.entry(name).or_insert_with_key(|name| {
+            barriers.push(MinRunnableBarrier { name: name.clone(), min_runnable: minimum })
         });
-        gates[ix].min_runnable = minimum;
+        barriers[ix].min_runnable = minimum;
         ix
     }
 }

@@ -4,15 +4,15 @@ use tierce_cib::values::INFINITY;
 
 use crate::arena::{NodeIx, RscIx};
 use crate::constraints::ConstraintBuilder;
-use crate::model::{NodeScore, ResourceDiscovery, ResourceKind, ScoreRow};
+use crate::model::{NodeScore, NodeScores, ResourceDiscovery, ResourceKind};
 use crate::score_row::BuiltinScoreRule;
 
 impl ConstraintBuilder<'_, '_> {
     /// A symmetric cluster allows every node, and an opt-in cluster none.
-    pub(super) fn initial_node_scores(&self) -> ScoreRow {
+    pub(super) fn initial_node_scores(&self) -> NodeScores {
         let mut scores =
-            ScoreRow::filled(NodeScore::new(self.options.symmetric_cluster), self.nodes.len());
-        for node in self.nodes.keys().filter(|n| self.nodes[*n].removed) {
+            NodeScores::filled(NodeScore::new(self.options.symmetric_cluster), self.nodes.len());
+        for node in self.nodes.keys().filter(|n| self.nodes[*n].is_connection_removed) {
             scores[node.0 as usize].is_allowed = false;
         }
         for node in self.nodes.keys().filter(|n| self.nodes[*n].is_bundle_node) {
@@ -20,7 +20,7 @@ impl ConstraintBuilder<'_, '_> {
             scores[node.0 as usize].score = -INFINITY;
             scores[node.0 as usize].discovery = ResourceDiscovery::Never;
         }
-        scores.record_changes(BuiltinScoreRule::PinnedToContainer);
+        scores.attribute_changes_to(BuiltinScoreRule::PinnedToContainer);
         scores
     }
 
@@ -39,8 +39,8 @@ impl ConstraintBuilder<'_, '_> {
 
     /// `resource-discovery="exclusive"` on some nodes bans the resource from all others.
     fn apply_exclusive_discovery(&mut self, rsc: RscIx) {
-        if !self.constraints[rsc].exclusive_discover
-            && !self.constraints[self.top_level_of(rsc)].exclusive_discover
+        if !self.constraints[rsc].has_exclusive_discovery
+            && !self.constraints[self.top_level_of(rsc)].has_exclusive_discovery
         {
             return;
         }
@@ -49,7 +49,9 @@ impl ConstraintBuilder<'_, '_> {
                 entry.score = -INFINITY;
             }
         }
-        self.constraints[rsc].node_scores.record_changes(BuiltinScoreRule::ExclusiveDiscovery);
+        self.constraints[rsc]
+            .node_scores
+            .attribute_changes_to(BuiltinScoreRule::ExclusiveDiscovery);
     }
 
     fn apply_stickiness(&mut self, rsc: RscIx) {
@@ -74,14 +76,14 @@ impl ConstraintBuilder<'_, '_> {
         for node in self.nodes.keys() {
             let cleared =
                 self.fail_count_resets.iter().any(|reset| reset.rsc == rsc && reset.node == node);
-            if !cleared && let Some(banned) = self.threshold_ban_target(rsc, node) {
-                self.ban_for_threshold(banned, node);
+            if !cleared && let Some(banned) = self.resource_to_ban_for_failures(rsc, node) {
+                self.ban_for_migration_threshold(banned, node);
             }
         }
     }
 
     /// Also bans all members of a group, clone or bundle.
-    fn ban_for_threshold(&mut self, rsc: RscIx, node: NodeIx) {
+    fn ban_for_migration_threshold(&mut self, rsc: RscIx, node: NodeIx) {
         if self.constraints[rsc].node_scores[node.0 as usize].is_allowed {
             self.constraints[rsc].node_scores.add_score(
                 node,
@@ -90,7 +92,7 @@ impl ConstraintBuilder<'_, '_> {
             );
         }
         for child in self.rscs[rsc].children.clone() {
-            self.ban_for_threshold(child, node);
+            self.ban_for_migration_threshold(child, node);
         }
     }
 }

@@ -10,7 +10,7 @@ impl ConstraintBuilder<'_, '_> {
         if !self.options.shutdown_lock {
             return;
         }
-        for rsc in self.top_level.clone() {
+        for rsc in self.top_level_rscs.clone() {
             self.apply_shutdown_lock(rsc);
         }
     }
@@ -38,7 +38,7 @@ impl ConstraintBuilder<'_, '_> {
             }
         } else if let [node] = resource.running_on.as_slice() {
             let node = *node;
-            if self.status[node].shutdown && !self.status[node].unclean {
+            if self.status[node].shutting_down && !self.status[node].unclean {
                 let since = self.node_attribute(node, "shutdown");
                 let since =
                     since.and_then(tierce_cib::values::parse_leading_integer).filter(|t| *t > 1);
@@ -47,8 +47,8 @@ impl ConstraintBuilder<'_, '_> {
             }
         }
         let Some((locked_node, since)) = self.constraints[rsc].shutdown_lock else { return };
-        if self.options.shutdown_lock_limit > 0 {
-            let expires_at = since + self.options.shutdown_lock_limit + 1;
+        if self.options.shutdown_lock_limit_secs > 0 {
+            let expires_at = since + self.options.shutdown_lock_limit_secs + 1;
             self.request_recheck(expires_at);
         }
         for node in self.nodes.keys() {

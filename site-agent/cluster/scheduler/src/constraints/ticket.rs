@@ -19,7 +19,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
             return;
         }
         for set in xml.children_named("resource_set") {
-            let Some(set) = self.ids.resolve_ref(set) else { continue };
+            let Some(set) = self.id_index.resolve_ref(set) else { continue };
             let role = set.attr("role").and_then(Role::parse);
             for reference in set.children_named("resource_ref") {
                 for rsc in reference.id().map(|id| self.expand_resource_id(id)).unwrap_or_default()
@@ -55,7 +55,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
             loss_policy: policy,
         });
         let constraint_index = self.constraints.ticket_constraints.len() - 1;
-        self.constraints[rsc].tickets.push(constraint_index);
+        self.constraints[rsc].ticket_constraint_indexes.push(constraint_index);
         let state = self.tickets.get(ticket).cloned().unwrap_or_default();
         if role == Some(Role::Promoted) || !state.granted || state.standby {
             self.apply_loss_policy(rsc, constraint_index, state.granted, state.standby);

@@ -56,14 +56,14 @@ impl Transition<'_> {
             return false;
         }
         let (first_action, then_action) = (&self.actions[first], &self.actions[then]);
-        if flags & flag::SAME_NODE != 0
+        if flags & flag::ONLY_ON_SAME_NODE != 0
             && first_action.node.is_some()
             && then_action.node.is_some()
             && first_action.node != then_action.node
         {
             return false;
         }
-        if flags & flag::FIRST_NOT_MIGRATABLE != 0 && first_action.migratable {
+        if flags & flag::UNLESS_FIRST_MIGRATES != 0 && first_action.migratable {
             return false;
         }
         if flags == flag::ORDERED && first_action.task == Task::Stop && first_action.migratable {
@@ -100,14 +100,15 @@ impl Transition<'_> {
             inputs.dedup();
             graph.synapses.push(Synapse { action: ix, inputs });
         }
-        self.break_soft_cycles(&mut graph);
+        self.drop_cyclic_load_limiting_edges(&mut graph);
         graph
     }
 
-    /// Drops capacity and serialization edges that close a cycle, which would deadlock. Resource
-    /// actions are examined first, newest first. The resource that was scheduled later therefore
-    /// stops waiting for capacity, while others still wait for the capacity that it frees.
-    fn break_soft_cycles(&self, graph: &mut TransitionGraph) {
+    /// Drops capacity and serialization edges that close a cycle, because a cycle would deadlock.
+    /// The inputs of resource actions are examined before those of cluster-wide actions, newest
+    /// first. So in a cycle, the resource that was scheduled last is the one that stops waiting for
+    /// capacity.
+    fn drop_cyclic_load_limiting_edges(&self, graph: &mut TransitionGraph) {
         let soft = flag::SERIALIZE | flag::WAIT_FOR_CAPACITY;
         let is_soft = |first: ActIx, then: ActIx| {
             self.actions[then].predecessors.iter().any(|e| e.first == first && e.flags & soft != 0)

@@ -185,7 +185,7 @@ fn draw_svg(boxes: &[SvgBox], before: &[Vec<usize>]) -> String {
             style { (SVG_STYLESHEET) }
             rect width="100%" height="100%" stroke="none" {}
             @for (then, firsts) in before.iter().enumerate() {
-                @for first in essential_predecessors(firsts, before, &column) {
+                @for first in non_redundant_predecessors(firsts, before, &column) {
                     path d=(curve(first, then)) {}
                 }
             }
@@ -243,7 +243,7 @@ fn assign_columns(predecessors: &[Vec<usize>]) -> Vec<usize> {
 }
 
 /// Omits a predecessor that directly precedes another one, because its arrow would be redundant.
-fn essential_predecessors(
+fn non_redundant_predecessors(
     firsts: &[usize],
     predecessors: &[Vec<usize>],
     column: &[usize],
@@ -266,7 +266,7 @@ mod tests {
         let looped = assign_columns(&[vec![1], vec![0], vec![1]]);
         assert_eq!(looped.len(), 3);
         assert_eq!(
-            essential_predecessors(&[0, 1], &[vec![], vec![0], vec![0, 1]], &[0, 1, 2]),
+            non_redundant_predecessors(&[0, 1], &[vec![], vec![0], vec![0, 1]], &[0, 1, 2]),
             [1]
         );
     }

@@ -13,12 +13,12 @@ use crate::model::{NodeKind, ResourceKind};
 impl<'a> Transition<'a> {
     pub(crate) fn render_graph_xml(&self, graph: &TransitionGraph) -> String {
         let mut out = String::new();
-        let delay = self.options.raw.get("cluster-delay").unwrap_or("60s");
+        let delay = self.options.configured_values.get("cluster-delay").unwrap_or("60s");
         let fencing_timeout = self
             .options
-            .raw
+            .configured_values
             .get("fencing-timeout")
-            .or_else(|| self.options.raw.get("stonith-timeout"))
+            .or_else(|| self.options.configured_values.get("stonith-timeout"))
             .unwrap_or("60s");
         let failed_start_offset = if self.options.start_failure_fatal { "INFINITY" } else { "1" };
         let _ = write!(
@@ -54,7 +54,7 @@ impl<'a> Transition<'a> {
         out
     }
 
-    fn element_name(action: &Action<'a>) -> &'static str {
+    fn action_element_name(action: &Action<'a>) -> &'static str {
         if action.pseudo {
             "pseudo_event"
         } else {
@@ -69,8 +69,8 @@ impl<'a> Transition<'a> {
 
     fn write_action(&self, out: &mut String, ix: ActIx, with_details: bool) {
         let action = &self.actions[ix];
-        let name = Self::element_name(action);
-        let key = self.history_key(action);
+        let name = Self::action_element_name(action);
+        let key = self.history_operation_key(action);
         let task = match action.task {
             Task::Pseudo => action.key.as_ref(),
             other => other.as_str(),
@@ -104,7 +104,7 @@ impl<'a> Transition<'a> {
                 escaped(&n.name),
                 escaped(&n.id)
             );
-            if n.is_remote()
+            if n.is_remote_or_guest()
                 && let Some(router) = self.router_node(ix)
             {
                 let _ = write!(out, " router_node=\"{}\"", escaped(&self.nodes[router].name));
@@ -122,7 +122,7 @@ impl<'a> Transition<'a> {
     }
 
     /// History omits the instance number of an anonymous clone from the operation key.
-    fn history_key(&self, action: &Action<'a>) -> String {
+    fn history_operation_key(&self, action: &Action<'a>) -> String {
         let Some(rsc) = action.rsc else { return action.key.to_string() };
         let resource = &self.rscs[rsc];
         if action.pseudo
@@ -193,7 +193,7 @@ impl<'a> Transition<'a> {
                 self.enclosing_clone(rsc).filter(|_| self.rscs[rsc].kind != ResourceKind::Group)
             {
                 let c = &self.rscs[clone];
-                if let Some(n) = self.rscs[rsc].instance {
+                if let Some(n) = self.rscs[rsc].instance_number {
                     add("clone", n.to_string());
                 }
                 add("clone_max", c.clone_max.to_string());
@@ -219,7 +219,7 @@ impl<'a> Transition<'a> {
             && self.rscs[rsc].kind == ResourceKind::Primitive
             && !matches!(action.task, Task::ClearFailcount | Task::ForgetHistory)
         {
-            attrs.extend(self.parameters(rsc, action.node));
+            attrs.extend(self.agent_parameters(rsc, action.node));
             attrs.extend(self.op_parameters(rsc, action.task.as_str(), action.interval_ms));
         }
         // Parameters become XML attributes, so those with invalid names must be dropped.

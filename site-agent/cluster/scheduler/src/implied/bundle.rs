@@ -97,7 +97,7 @@ impl BundleConfig {
         Some(Ipv4Addr::from(first.wrapping_add(number)).to_string())
     }
 
-    pub(super) fn expand(&self, doc: &mut Document) {
+    pub(super) fn append_implied_resources(&self, doc: &mut Document) {
         let hosts: Vec<(String, String)> = (0..self.replica_count)
             .filter_map(|n| Some((format!("{}-{n}", self.id), self.replica_address(n)?)))
             .collect();

@@ -10,10 +10,10 @@ const REMOTE_EXECUTOR_PATH: &str = "/usr/sbin/pacemaker-remoted";
 const AUTHKEY_PATH: &str = "/etc/pacemaker/authkey";
 const BUNDLE_LOG_DIR: &str = "/var/log/pacemaker/bundles";
 
-struct Mount {
+struct StorageMapping {
     source: String,
     /// Each replica mounts a subdirectory of `source` (`source-dir-root`).
-    per_replica: bool,
+    has_subdir_per_replica: bool,
     target: String,
     options: Option<String>,
 }
@@ -26,15 +26,15 @@ pub(super) struct ContainerConfig {
     options: Option<String>,
     command: Option<String>,
     control_port: Option<String>,
-    add_host: bool,
-    mounts: Vec<Mount>,
+    adds_host_entries: bool,
+    mounts: Vec<StorageMapping>,
     ports: Vec<PortMapping>,
 }
 
 /// Each side is a single port or a range.
 struct PortMapping {
-    host: String,
-    container: String,
+    host_port: String,
+    container_port: String,
 }
 
 pub(super) struct ReplicaIdentity<'r> {
@@ -55,11 +55,11 @@ impl ContainerConfig {
     ) -> Self {
         let engine_attr = |name: &str| engine.attr(name).map(str::to_owned);
         let attr = |e: Element<'_>, name: &str| e.attr(name).map(str::to_owned);
-        let mut mounts: Vec<Mount> = bundle
+        let mut mounts: Vec<StorageMapping> = bundle
             .children_named("storage")
             .flat_map(|s| s.children_named("storage-mapping"))
-            .map(|m| Mount {
-                per_replica: m.attr("source-dir").is_none(),
+            .map(|m| StorageMapping {
+                has_subdir_per_replica: m.attr("source-dir").is_none(),
                 source: attr(m, "source-dir")
                     .or_else(|| attr(m, "source-dir-root"))
                     .unwrap_or_default(),
@@ -74,20 +74,20 @@ impl ContainerConfig {
             .filter_map(|m| {
                 let host_port = attr(m, "port").or_else(|| attr(m, "range"))?;
                 let container_port = attr(m, "internal-port").unwrap_or_else(|| host_port.clone());
-                Some(PortMapping { host: host_port, container: container_port })
+                Some(PortMapping { host_port, container_port })
             })
             .collect();
         if has_primitive {
-            let mount = |source: &str, per_replica: bool, target: &str| Mount {
+            let mount = |source: &str, per_replica: bool, target: &str| StorageMapping {
                 source: source.to_owned(),
-                per_replica,
+                has_subdir_per_replica: per_replica,
                 target: target.to_owned(),
                 options: None,
             };
             mounts.push(mount(AUTHKEY_PATH, false, AUTHKEY_PATH));
             mounts.push(mount(BUNDLE_LOG_DIR, true, "/var/log"));
             let port = control_port.clone().unwrap_or_else(|| DEFAULT_CONTROL_PORT.to_owned());
-            ports.push(PortMapping { host: port.clone(), container: port });
+            ports.push(PortMapping { host_port: port.clone(), container_port: port });
         }
         let default_command = has_primitive.then(|| REMOTE_EXECUTOR_PATH.to_owned());
         let add_host =
@@ -99,7 +99,7 @@ impl ContainerConfig {
             options: engine_attr("options"),
             command: engine_attr("run-command").or(default_command),
             control_port,
-            add_host: add_host != Some(false),
+            adds_host_entries: add_host != Some(false),
             mounts,
             ports,
         }
@@ -151,7 +151,7 @@ impl ContainerConfig {
         add(format!("-e PCMK_remote_port={}", self.effective_control_port()));
         let mut mount_points = Vec::new();
         for mount in &self.mounts {
-            let source = if mount.per_replica {
+            let source = if mount.has_subdir_per_replica {
                 let source = format!("{}/{}", mount.source, replica.name);
                 mount_points.push(source.clone());
                 source
@@ -161,7 +161,7 @@ impl ContainerConfig {
             let options = mount.options.as_ref().map_or(String::new(), |o| format!(":{o}"));
             add(format!("-v {source}:{}{options}", mount.target));
         }
-        for PortMapping { host: host_port, container: container_port } in &self.ports {
+        for PortMapping { host_port, container_port } in &self.ports {
             match &replica.address {
                 Some(address) => add(format!("-p {address}:{host_port}:{container_port}")),
                 None if !on_host_network => add(format!("-p {host_port}:{container_port}")),
@@ -172,7 +172,7 @@ impl ContainerConfig {
             add(options.clone());
         }
         add(String::new());
-        if self.add_host {
+        if self.adds_host_entries {
             for (name, address) in replica.host_entries {
                 add(format!("--add-host={name}:{address}"));
             }

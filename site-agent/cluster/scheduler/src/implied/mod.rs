@@ -23,7 +23,7 @@ pub(crate) fn is_implied(element: Element<'_>) -> bool {
 }
 
 /// Adds the resources that guest nodes and bundles imply. Idempotent.
-pub(crate) fn add_resources(doc: &mut Document) -> Result<(), Error> {
+pub(crate) fn add_implied_resources(doc: &mut Document) -> Result<(), Error> {
     if doc.root().attr(IMPLIED_ATTRIBUTE).is_some() {
         return Ok(());
     }
@@ -37,14 +37,14 @@ pub(crate) fn add_resources(doc: &mut Document) -> Result<(), Error> {
         definition.append_connection(doc, resources);
     }
     for definition in &bundles {
-        definition.expand(doc);
+        definition.append_implied_resources(doc);
     }
     let root = doc.root().node_id();
     doc.set_attr(root, IMPLIED_ATTRIBUTE, "true");
     Ok(())
 }
 
-pub(crate) fn remove_resources(doc: &mut Document) {
+pub(crate) fn remove_implied_resources(doc: &mut Document) {
     let root = doc.root().node_id();
     if !doc.remove_attr(root, IMPLIED_ATTRIBUTE) {
         return;

@@ -13,7 +13,7 @@ impl Transition<'_> {
         for order in &orders {
             self.create_ordering_edges(order);
         }
-        self.current_constraint = None;
+        self.current_order_constraint = None;
         self.copy_stop_orderings_to_probes(&orders);
         self.propagate_flags()?;
         self.block_surplus_promotions()?;
@@ -22,14 +22,14 @@ impl Transition<'_> {
     }
 
     fn create_ordering_edges(&mut self, order: &PendingOrder) {
-        self.current_constraint = order.constraint;
+        self.current_order_constraint = order.constraint;
         let firsts = match order.first {
             OrderEndpoint::Action(ix) => vec![ix],
             OrderEndpoint::Operation(rsc, Task::Stop, _)
                 if order.flags == flag::ORDERED
                     && self.rscs[rsc].kind == ResourceKind::Bundle
                     && self.inner_clone_notifies(rsc)
-                    && self.is_endpoint_outside(rsc, order.then) =>
+                    && self.is_endpoint_outside_resource(rsc, order.then) =>
             {
                 // An optional ordering does not make an outside resource wait for the stop of a
                 // bundle whose inner clone uses notifications.
@@ -38,7 +38,7 @@ impl Transition<'_> {
             // As in Pacemaker, an ordering that needs only some of its inputs waits for the action
             // of a group or clone to begin, not to complete.
             OrderEndpoint::Operation(rsc, task, interval)
-                if order.flags & flag::MIN_RUNNABLE != 0
+                if order.flags & flag::COUNTS_TOWARD_MIN_RUNNABLE != 0
                     && self.rscs[rsc].kind != ResourceKind::Primitive =>
             {
                 self.find_actions(rsc, task, interval)
@@ -71,13 +71,13 @@ impl Transition<'_> {
         }
     }
 
-    /// Skips an edge from an action on a guest to that guest's container unless it has `PRESERVE`:
-    /// stopping the container stops everything in it.
+    /// Skips an edge from an action on a guest node to that guest's container, because stopping the
+    /// container stops everything in it. An edge with `KEEP_GUEST_TO_CONTAINER` is added anyway.
     fn add_edge_unless_to_own_container(&mut self, first: ActIx, then: ActIx, flags: u32) {
         let guest = self.actions[first].node.and_then(|n| self.nodes[n].connection);
         let container = guest.and_then(|c| self.rscs[c].container);
         let nested = container.is_some() && container == self.actions[then].rsc;
-        if !nested || flags & flag::PRESERVE != 0 {
+        if !nested || flags & flag::KEEP_GUEST_TO_CONTAINER != 0 {
             self.add_edge(first, then, flags);
         }
     }
@@ -94,7 +94,7 @@ impl Transition<'_> {
     ) -> Vec<ActIx> {
         let task = self.task_to_wait_for(rsc, task, then);
         if task.initiating_task() != task
-            && self.is_endpoint_outside(rsc, then)
+            && self.is_endpoint_outside_resource(rsc, then)
             && let Some(notified) = self.post_notify_confirmation(rsc, task.initiating_task())
         {
             return vec![notified];
@@ -125,19 +125,20 @@ impl Transition<'_> {
         if r.kind == ResourceKind::Primitive
             || r.kind == ResourceKind::Bundle && self.inner_clone_notifies(rsc)
         {
-            // A primitive has no completion marker. That of a bundle with notifications is not
-            // used, because the notifications complete on the inner clone.
+            // Wait for the task itself. A primitive has no completion action such as `running`. A
+            // bundle has one, but it is not used with notifications, because those complete on the
+            // inner clone.
             return task;
         }
-        if self.is_endpoint_outside(rsc, then) { task.completion_task() } else { task }
+        if self.is_endpoint_outside_resource(rsc, then) { task.completion_task() } else { task }
     }
 
-    fn is_endpoint_outside(&self, rsc: RscIx, end: OrderEndpoint) -> bool {
+    fn is_endpoint_outside_resource(&self, rsc: RscIx, end: OrderEndpoint) -> bool {
         let other = match end {
             OrderEndpoint::Action(ix) => self.actions[ix].rsc,
             OrderEndpoint::Operation(rsc, ..) => Some(rsc),
         };
-        other.is_none_or(|o| !self.is_within(o, rsc))
+        other.is_none_or(|o| !self.is_same_or_descendant(o, rsc))
     }
 
     /// Takes all orderings and adds equivalent ones for the `migrate_to` and `migrate_from` of
@@ -150,8 +151,8 @@ impl Transition<'_> {
                 OrderEndpoint::Operation(first, first_task, _),
                 OrderEndpoint::Operation(then, then_task, _),
             ) = (order.first, order.then)
-                && !self.is_within(first, then)
-                && !self.is_within(then, first)
+                && !self.is_same_or_descendant(first, then)
+                && !self.is_same_or_descendant(then, first)
             {
                 self.push_migration_orderings(
                     (first, first_task),
@@ -186,19 +187,22 @@ impl Transition<'_> {
                     add((first, Task::MigrateFrom), (then, Task::MigrateTo), flags);
                 }
                 if can_migrate(then) {
-                    let flags =
-                        if can_migrate(first) { flags | flag::FIRST_NOT_MIGRATABLE } else { flags };
+                    let flags = if can_migrate(first) {
+                        flags | flag::UNLESS_FIRST_MIGRATES
+                    } else {
+                        flags
+                    };
                     add((first, Task::Start), (then, Task::MigrateTo), flags);
                 }
             }
             (Task::Stop, Task::Start) if can_migrate(then) => {
                 let flags =
-                    if can_migrate(first) { flags | flag::FIRST_NOT_MIGRATABLE } else { flags };
+                    if can_migrate(first) { flags | flag::UNLESS_FIRST_MIGRATES } else { flags };
                 add((first, Task::Stop), (then, Task::MigrateTo), flags);
             }
             (Task::Stop, Task::Stop) if can_migrate(then) => {
                 let flags =
-                    if can_migrate(first) { flags | flag::FIRST_NOT_MIGRATABLE } else { flags };
+                    if can_migrate(first) { flags | flag::UNLESS_FIRST_MIGRATES } else { flags };
                 add((first, Task::Stop), (then, Task::MigrateTo), flags);
                 add((first, Task::Stop), (then, Task::MigrateFrom), flags);
             }
@@ -214,7 +218,7 @@ impl Transition<'_> {
     }
 
     /// Returns true if `rsc` is `ancestor` or one of its descendants.
-    pub(super) fn is_within(&self, rsc: RscIx, ancestor: RscIx) -> bool {
+    pub(super) fn is_same_or_descendant(&self, rsc: RscIx, ancestor: RscIx) -> bool {
         let mut current = Some(rsc);
         while let Some(r) = current {
             if r == ancestor {

@@ -44,8 +44,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Does nothing unless `ix` is an unrunnable start or promotion. Only mandatory colocations
-    /// count.
+    /// If `ix` is an unrunnable start or promotion, blocks the resources that have a mandatory
+    /// colocation with its resource.
     pub(super) fn block_colocated_dependents(&mut self, ix: ActIx, worklist: &mut Worklist) {
         let a = &self.actions[ix];
         let Some(rsc) = a.rsc else { return };

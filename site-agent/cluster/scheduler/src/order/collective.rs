@@ -25,10 +25,10 @@ impl Transition<'_> {
             && self.rscs[rsc].kind == ResourceKind::Clone
         {
             let notification = self.notification_barriers.iter().find(|n| {
-                n.post_confirmed == ix
-                    || n.post == ix
-                    || n.pre == Some(ix)
-                    || n.pre_confirmed == Some(ix)
+                n.post_notify_confirmed == ix
+                    || n.post_notify == ix
+                    || n.pre_notify == Some(ix)
+                    || n.pre_notify_confirmed == Some(ix)
             });
             let Some(task) = notification.map(|n| n.task) else { return own_flags };
             let flags = self.aggregate_instance_flags(ix, rsc, task, node);
@@ -91,7 +91,7 @@ impl Transition<'_> {
         let inside = !matches!(task.initiating_task(), Task::Start | Task::Stop);
         match self.rscs[rsc].inner_clone.filter(|_| inside) {
             Some(clone) => self.rscs[clone].children.clone(),
-            None => self.instances(rsc),
+            None => self.instances_of(rsc),
         }
     }
 

@@ -44,7 +44,7 @@ impl Transition<'_> {
             if a.pseudo && a.task != Task::Stop && a.task != Task::Start && a.task != Task::Demote {
                 continue;
             }
-            if a.interval_ms > 0 && (self.status[rsc].removed || self.is_cancelled(rsc, ix)) {
+            if a.interval_ms > 0 && (self.status[rsc].removed || self.has_cancel_action(rsc, ix)) {
                 // This recurring operation will not be restarted.
                 continue;
             }
@@ -59,7 +59,7 @@ impl Transition<'_> {
         }
     }
 
-    fn is_cancelled(&self, rsc: RscIx, recurring: ActIx) -> bool {
+    fn has_cancel_action(&self, rsc: RscIx, recurring: ActIx) -> bool {
         let r = &self.actions[recurring];
         self.rsc_actions[rsc.0 as usize].iter().any(|a| {
             let a = &self.actions[*a];
@@ -82,7 +82,7 @@ impl Transition<'_> {
     }
 
     fn order_after_start_of(&mut self, rsc: RscIx, action: ActIx, flags: u32) {
-        let flags = flags | flag::PRESERVE | flag::UNRUNNABLE_BLOCKS;
+        let flags = flags | flag::KEEP_GUEST_TO_CONTAINER | flag::UNRUNNABLE_FIRST_BLOCKS;
         self.add_order(
             OrderEndpoint::Operation(rsc, Task::Start, 0),
             OrderEndpoint::Action(action),
@@ -94,14 +94,14 @@ impl Transition<'_> {
         self.add_order(
             OrderEndpoint::Action(action),
             OrderEndpoint::Operation(rsc, Task::Stop, 0),
-            flags | flag::PRESERVE,
+            flags | flag::KEEP_GUEST_TO_CONTAINER,
         );
     }
 
     /// The flags for ordering the recurring operation `ix` after its node's connection. Recurring
     /// operations do not survive a reconnect, so the connection's start restarts `ix` if the
     /// resource stays on the node.
-    fn recurring_restart_flags(&self, ix: ActIx) -> u32 {
+    fn flags_for_restart_on_reconnect(&self, ix: ActIx) -> u32 {
         let action = &self.actions[ix];
         let stays = action.rsc.is_some_and(|r| {
             let next = &self.placement[r];
@@ -131,7 +131,7 @@ impl Transition<'_> {
             Task::Cancel => {}
             Task::Stop | Task::Demote => self.order_before_stop_of(ix, connection, 0),
             _ if recurring => {
-                self.order_after_start_of(connection, ix, self.recurring_restart_flags(ix));
+                self.order_after_start_of(connection, ix, self.flags_for_restart_on_reconnect(ix));
             }
             _ => self.order_after_start_of(connection, ix, 0),
         }
@@ -164,12 +164,13 @@ impl Transition<'_> {
             Task::MigrateTo if state == ConnectionState::Alive => {
                 self.order_before_stop_of(ix, connection, 0);
             }
-            // Wait for the connection's start only if it is being re-established.
+            // A demotion waits for the connection's start only if the connection is being
+            // re-established, which the next arm handles.
             Task::Demote
                 if !matches!(state, ConnectionState::Moving | ConnectionState::Unknown) => {}
             Task::Stop | Task::Demote => self.order_after_start_of(connection, ix, 0),
             _ if recurring => {
-                self.order_after_start_of(connection, ix, self.recurring_restart_flags(ix));
+                self.order_after_start_of(connection, ix, self.flags_for_restart_on_reconnect(ix));
             }
             task => {
                 if task == Task::Monitor && state == ConnectionState::Failed {
@@ -181,7 +182,7 @@ impl Transition<'_> {
                 let up = !self.rscs[connection].running_on.is_empty();
                 if up && state == ConnectionState::Stopped {
                     // Run the action while the connection is still up.
-                    self.order_before_stop_of(ix, connection, flag::UNRUNNABLE_BLOCKS);
+                    self.order_before_stop_of(ix, connection, flag::UNRUNNABLE_FIRST_BLOCKS);
                 } else {
                     self.order_after_start_of(connection, ix, 0);
                 }

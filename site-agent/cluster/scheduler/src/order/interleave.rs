@@ -1,6 +1,6 @@
 //! Interleaving: orderings between two clones that hold instance by instance, on the same node.
 
-use super::update::{ChangedEnds, FlagFilter, Worklist};
+use super::update::{ChangeableFlags, ChangedEdgeEnds, Worklist};
 use crate::action::{Task, flag};
 use crate::actions::Transition;
 use crate::arena::{ActIx, NodeIx, RscIx};
@@ -19,20 +19,20 @@ impl Transition<'_> {
         }
         // The `interleave` setting of the dependent clone decides. That is the clone of `then`,
         // except for stops and demotions, where the dependent acts first.
-        let is_stopping = matches!(self.base_task(first), Task::Stop | Task::Demote);
+        let is_stopping = matches!(self.underlying_task(first), Task::Stop | Task::Demote);
         if is_stopping { self.rscs[a].interleave } else { self.rscs[b].interleave }
     }
 
     /// Maps a completion or post-notification to the task that it reports, such as `running` to
     /// `start`.
-    fn base_task(&self, ix: ActIx) -> Task {
+    fn underlying_task(&self, ix: ActIx) -> Task {
         let task = self.actions[ix].task;
         if !matches!(task, Task::Notify | Task::Notified) {
             return task.initiating_task();
         }
         self.notification_barriers
             .iter()
-            .find(|n| n.post_confirmed == ix || n.post == ix)
+            .find(|n| n.post_notify_confirmed == ix || n.post_notify == ix)
             .map_or(task, |n| n.task)
     }
 
@@ -41,28 +41,29 @@ impl Transition<'_> {
         first: ActIx,
         then: ActIx,
         node: Option<NodeIx>,
-        filter: FlagFilter,
+        filter: ChangeableFlags,
         bit: u32,
         worklist: &mut Worklist,
-    ) -> ChangedEnds {
-        let mut changed = ChangedEnds::default();
+    ) -> ChangedEdgeEnds {
+        let mut changed = ChangedEdgeEnds::default();
         let (Some(first_rsc), Some(then_rsc)) = (self.actions[first].rsc, self.actions[then].rsc)
         else {
             return changed;
         };
-        let first_task = self.base_task(first);
+        let first_task = self.underlying_task(first);
         let then_task = self.actions[then].task;
         let current = matches!(first_task, Task::Stop | Task::Demote);
-        for instance in self.instances(then_rsc) {
+        for instance in self.instances_of(then_rsc) {
             let Some(partner) = self.find_partner_instance(instance, first_rsc, current) else {
-                let blocks = bit == flag::UNRUNNABLE_BLOCKS || bit == flag::THEN_IMPLIES_FIRST;
+                let blocks =
+                    bit == flag::UNRUNNABLE_FIRST_BLOCKS || bit == flag::THEN_IMPLIES_FIRST;
                 if !current
                     && blocks
                     && !self.placement[instance].member_nodes.is_empty()
                         | self.placement[instance].assigned_node.is_some()
                 {
                     self.stop_unpaired_instance(instance, worklist);
-                    changed.then = true;
+                    changed.then_changed = true;
                 }
                 continue;
             };
@@ -94,7 +95,10 @@ impl Transition<'_> {
                 worklist,
             );
             self.enqueue_changed_ends(first_action, then_action, c, worklist);
-            changed.merge(ChangedEnds { first: c.first, then: c.then });
+            changed.merge(ChangedEdgeEnds {
+                first_changed: c.first_changed,
+                then_changed: c.then_changed,
+            });
         }
         changed
     }
@@ -168,7 +172,7 @@ impl Transition<'_> {
             self.placement[rsc].assigned_node
         };
         let matches = |node: NodeIx| {
-            self.instances(clone).into_iter().find(|c| {
+            self.instances_of(clone).into_iter().find(|c| {
                 let role = if current {
                     self.current_role_of(*c)
                 } else {
@@ -181,7 +185,7 @@ impl Transition<'_> {
             return matches(node);
         }
         let row = &self.placement[instance].scores;
-        self.placement_view().sorted_nodes(row, None).into_iter().find_map(matches)
+        self.placement_view().ranked_allowed_nodes(row, None).into_iter().find_map(matches)
     }
 }
 

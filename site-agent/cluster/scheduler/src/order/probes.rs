@@ -9,7 +9,7 @@ impl Transition<'_> {
     /// A probe may find an active resource that must stop, so every action ordered after the stop
     /// is also ordered after the probe.
     pub(super) fn copy_stop_orderings_to_probes(&mut self, orders: &[PendingOrder]) {
-        let inherited_flags = flag::SAME_NODE | flag::WAIT_FOR_CAPACITY;
+        let inherited_flags = flag::ONLY_ON_SAME_NODE | flag::WAIT_FOR_CAPACITY;
         for order in orders {
             let first = match order.first {
                 OrderEndpoint::Operation(first, Task::Stop, 0) => first,
@@ -66,7 +66,9 @@ impl Transition<'_> {
                 continue;
             }
             let mut firsts = self.actions[probes[0]].successors.clone();
-            firsts.retain(|a| self.actions[*a].rsc.is_some_and(|r| self.is_within(rsc, r)));
+            firsts.retain(|a| {
+                self.actions[*a].rsc.is_some_and(|r| self.is_same_or_descendant(rsc, r))
+            });
             firsts.extend(self.find_actions(rsc, Task::Start, 0));
             let mut stops = self.stops_implied_by_starts(rsc, &firsts);
             for later in self.later_group_members(rsc) {
@@ -124,12 +126,12 @@ impl Transition<'_> {
             let a = &self.actions[current];
             let Some(rsc) = a.rsc else { continue };
             let activates = matches!(a.task, Task::Start | Task::Promote);
-            if activates && a.optional && !self.is_within(probed, rsc) {
+            if activates && a.optional && !self.is_same_or_descendant(probed, rsc) {
                 continue; // an optional start causes no restart
             }
             if activates && self.rscs[rsc].kind != ResourceKind::Primitive {
                 stack.extend(self.find_action(rsc, a.task.completion_task(), None));
-                if !self.is_within(probed, rsc) {
+                if !self.is_same_or_descendant(probed, rsc) {
                     for child in &self.rscs[rsc].children {
                         let begin = self.find_actions(*child, a.task, 0).into_iter();
                         stack.extend(begin.filter(|b| !self.actions[*b].is_blocking_placeholder));
@@ -164,7 +166,7 @@ impl Transition<'_> {
                     let group = &self.rscs[r];
                     group.kind == ResourceKind::Group
                         && group.parent.is_none()
-                        && self.is_within(probed, r)
+                        && self.is_same_or_descendant(probed, r)
                 });
                 if implied && !own_group && !self.is_interleaved(current, *after) {
                     stack.push(*after);

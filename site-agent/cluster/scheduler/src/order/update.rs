@@ -5,33 +5,33 @@ use std::collections::VecDeque;
 
 use super::collective::ActionFlags;
 use crate::Error;
-use crate::action::{ActionCause, ConstraintRef, Edge, Task, flag};
+use crate::action::{ActionCause, ConstraintRef, OrderingEdge, Task, flag};
 use crate::actions::Transition;
 use crate::arena::{ActIx, ArenaKey, ColIx, NodeIx, RscIx};
 use crate::model::{ResourceKind, Role};
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(super) struct ChangedEnds {
-    pub first: bool,
-    pub then: bool,
+pub(super) struct ChangedEdgeEnds {
+    pub first_changed: bool,
+    pub then_changed: bool,
 }
 
-impl ChangedEnds {
+impl ChangedEdgeEnds {
     pub(super) fn merge(&mut self, other: Self) {
-        self.first |= other.first;
-        self.then |= other.then;
+        self.first_changed |= other.first_changed;
+        self.then_changed |= other.then_changed;
     }
 }
 
 /// Selects the action flags that a propagation step may change.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FlagFilter {
+pub(super) enum ChangeableFlags {
     Optional,
     Runnable,
     Both,
 }
 
-impl FlagFilter {
+impl ChangeableFlags {
     pub(super) fn includes_optional(self) -> bool {
         self != Self::Runnable
     }
@@ -99,7 +99,7 @@ impl Transition<'_> {
         let old_then = (self.actions[then].optional, self.actions[then].runnable);
         let requires_any = self.actions[then].needs_only_some_inputs;
         let mut changed_then = false;
-        let edges: Vec<Edge> = self.actions[then].predecessors.clone();
+        let edges: Vec<OrderingEdge> = self.actions[then].predecessors.clone();
         if requires_any {
             let enough = self.has_enough_runnable_inputs(then, &edges);
             if self.actions[then].runnable != enough {
@@ -108,10 +108,11 @@ impl Transition<'_> {
         }
         for (i, edge) in edges.into_iter().enumerate() {
             let first = edge.first;
-            self.current_constraint = edge.constraint;
-            // A group's start has no node, so its `SAME_NODE` edges stay in force for all nodes.
+            self.current_order_constraint = edge.constraint;
+            // Disable an `ONLY_ON_SAME_NODE` edge between actions on different nodes. A group's
+            // start has no node, so its edges always stay in force.
             let nodes = self.actions[first].node.zip(self.actions[then].node);
-            if edge.flags & flag::SAME_NODE != 0 && nodes.is_some_and(|(a, b)| a != b) {
+            if edge.flags & flag::ONLY_ON_SAME_NODE != 0 && nodes.is_some_and(|(a, b)| a != b) {
                 self.actions[then].predecessors[i].flags = 0;
                 continue;
             }
@@ -122,26 +123,26 @@ impl Transition<'_> {
             let first_flags = self.flags_for_ordering(first, self.effective_action_node(then));
             let mut changed = self.propagate_edge(first, then, first_flags, edge.flags, worklist);
             if (self.actions[first].optional, self.actions[first].runnable) != old_first {
-                changed.first = true;
+                changed.first_changed = true;
             }
             if old_first.1 && !self.actions[first].runnable && !self.is_cloned_group_action(first) {
                 self.block_colocated_dependents(first, worklist);
             }
-            let waits = edge.flags & flag::UNRUNNABLE_BLOCKS != 0 && !first_flags.runnable;
+            let waits = edge.flags & flag::UNRUNNABLE_FIRST_BLOCKS != 0 && !first_flags.runnable;
             let constraint =
                 edge.constraint.is_some() && !self.are_resources_colocated(first, then);
             if waits && constraint && self.is_cloned_group_action(then) {
                 self.block_colocated_dependents(then, worklist);
             }
-            if changed.first {
+            if changed.first_changed {
                 for after in self.actions[first].successors.clone() {
                     worklist.push(after);
                 }
                 worklist.push(first);
             }
-            changed_then |= changed.then;
+            changed_then |= changed.then_changed;
         }
-        self.current_constraint = None;
+        self.current_order_constraint = None;
         let new_then = (self.actions[then].optional, self.actions[then].runnable);
         if changed_then || new_then != old_then {
             if old_then.1 && !new_then.1 {
@@ -173,10 +174,10 @@ impl Transition<'_> {
         }
     }
 
-    fn has_enough_runnable_inputs(&mut self, then: ActIx, edges: &[Edge]) -> bool {
+    fn has_enough_runnable_inputs(&mut self, then: ActIx, edges: &[OrderingEdge]) -> bool {
         let mut count = 0;
         for edge in edges {
-            if edge.flags & flag::MIN_RUNNABLE != 0 {
+            if edge.flags & flag::COUNTS_TOWARD_MIN_RUNNABLE != 0 {
                 let rsc = self.actions[edge.first].rsc;
                 // As in Pacemaker, a group counts as runnable regardless of its members.
                 let counts = rsc.is_some_and(|r| self.rscs[r].kind == ResourceKind::Group)
@@ -202,8 +203,8 @@ impl Transition<'_> {
         first_flags: ActionFlags,
         flags: u32,
         worklist: &mut Worklist,
-    ) -> ChangedEnds {
-        let mut changed = ChangedEnds::default();
+    ) -> ChangedEdgeEnds {
+        let mut changed = ChangedEdgeEnds::default();
         let mut node = self.actions[then].node;
         let mut flags = flags;
         if flags & flag::FIRST_IMPLIES_SAME_NODE_THEN != 0 {
@@ -213,20 +214,20 @@ impl Transition<'_> {
             }
         }
         for (bit, filter) in [
-            (flag::FIRST_IMPLIES_THEN, FlagFilter::Optional),
-            (flag::RESTART, FlagFilter::Both),
-            (flag::THEN_IMPLIES_FIRST, FlagFilter::Optional),
-            (flag::PROMOTED_IMPLIES_FIRST, FlagFilter::Optional),
-            (flag::UNRUNNABLE_BLOCKS, FlagFilter::Runnable),
-            (flag::NESTED_PROBE, FlagFilter::Runnable),
-            (flag::UNMIGRATABLE_BLOCKS, FlagFilter::Both),
-            (flag::MIGRATION_FALLBACK, FlagFilter::Both),
-            (flag::ASYMMETRIC, FlagFilter::Runnable),
+            (flag::FIRST_IMPLIES_THEN, ChangeableFlags::Optional),
+            (flag::RESTART_PAIR, ChangeableFlags::Both),
+            (flag::THEN_IMPLIES_FIRST, ChangeableFlags::Optional),
+            (flag::PROMOTED_THEN_IMPLIES_FIRST, ChangeableFlags::Optional),
+            (flag::UNRUNNABLE_FIRST_BLOCKS, ChangeableFlags::Runnable),
+            (flag::CONTAINER_START_BEFORE_PROBE, ChangeableFlags::Runnable),
+            (flag::UNMIGRATABLE_THEN_BLOCKS, ChangeableFlags::Both),
+            (flag::MIGRATION_FALLBACK, ChangeableFlags::Both),
+            (flag::ASYMMETRIC, ChangeableFlags::Runnable),
         ] {
             if flags & bit == 0 {
                 continue;
             }
-            if bit == flag::NESTED_PROBE {
+            if bit == flag::CONTAINER_START_BEFORE_PROBE {
                 let running =
                     self.actions[first].rsc.is_some_and(|r| !self.rscs[r].running_on.is_empty());
                 if running {
@@ -246,7 +247,7 @@ impl Transition<'_> {
                         !self.actions[then].optional && !self.actions[then].migratable;
                     if clone_stops && self.actions[first].migratable {
                         self.actions[first].migratable = false;
-                        changed.first = true;
+                        changed.first_changed = true;
                     }
                     continue;
                 }
@@ -272,7 +273,11 @@ impl Transition<'_> {
             if self.actions[owner].rsc.is_none() {
                 changed.merge(self.propagate_without_resource(first, then, first_flags, bit));
             } else {
-                let bit = if bit == flag::NESTED_PROBE { flag::UNRUNNABLE_BLOCKS } else { bit };
+                let bit = if bit == flag::CONTAINER_START_BEFORE_PROBE {
+                    flag::UNRUNNABLE_FIRST_BLOCKS
+                } else {
+                    bit
+                };
                 changed.merge(self.propagate_ordering_flag(
                     first,
                     then,
@@ -290,7 +295,7 @@ impl Transition<'_> {
                 then,
                 node,
                 first_flags,
-                FlagFilter::Runnable,
+                ChangeableFlags::Runnable,
                 flag::ORDERED,
                 worklist,
             ));
@@ -312,19 +317,18 @@ impl Transition<'_> {
         first: ActIx,
         then: ActIx,
         flags: u32,
-    ) -> ChangedEnds {
+    ) -> ChangedEdgeEnds {
         let mandatory = flags & (flag::FIRST_IMPLIES_THEN | flag::THEN_IMPLIES_FIRST) != 0;
         let (first_action, then_action) = (&self.actions[first], &self.actions[then]);
-        let unrelated = first_action
-            .rsc
-            .zip(then_action.rsc)
-            .is_some_and(|(a, b)| !self.is_within(b, a) && !self.is_within(a, b));
+        let unrelated = first_action.rsc.zip(then_action.rsc).is_some_and(|(a, b)| {
+            !self.is_same_or_descendant(b, a) && !self.is_same_or_descendant(a, b)
+        });
         let waits = then_action.task == Task::Stop
             || then_action.task == Task::Start && flags & flag::FIRST_IMPLIES_THEN != 0;
         let follows_stop = first_action.task == Task::Stop && waits && unrelated;
-        let mut changed = ChangedEnds::default();
-        // If the resource of `first` is blocked, its stop always blocks `then`. Otherwise it does
-        // not if that resource is unmanaged, or if `then` is a stop implied by fencing.
+        let mut changed = ChangedEdgeEnds::default();
+        // The stop of a blocked resource always blocks `then`. Any other stop blocks `then` only if
+        // its resource is managed and `then` is not a stop implied by fencing.
         let blocked = first_action.rsc.is_some_and(|r| self.status[r].blocked);
         let unmanaged = first_action.rsc.is_some_and(|r| !self.status[r].managed);
         let blockable =
@@ -344,7 +348,7 @@ impl Transition<'_> {
                 then_action.reason = Some(reason);
                 then_action.cause = Some(cause);
             }
-            changed.then = true;
+            changed.then_changed = true;
         }
         changed
     }
@@ -368,8 +372,9 @@ impl Transition<'_> {
         primary.is_some_and(|p| self.constraints[p].colocations_as_primary.iter().any(with))
     }
 
-    /// Cloned groups are a special case for colocation: their dependents are blocked when an
-    /// ordering keeps the clone from starting, but not merely because no instance can start.
+    /// Returns true for an action of a clone whose instances are groups. Such a clone is a special
+    /// case for colocation: its dependents are blocked when an ordering keeps the clone from
+    /// starting, but not merely because no instance can start.
     fn is_cloned_group_action(&self, ix: ActIx) -> bool {
         let instance = |r: RscIx| self.rscs[r].children.first().map(|i| self.rscs[*i].kind);
         self.is_clone_action(ix)
@@ -404,22 +409,24 @@ impl Transition<'_> {
         then: ActIx,
         first_flags: ActionFlags,
         bit: u32,
-    ) -> ChangedEnds {
-        let mut changed = ChangedEnds::default();
+    ) -> ChangedEdgeEnds {
+        let mut changed = ChangedEdgeEnds::default();
         match bit {
             flag::FIRST_IMPLIES_THEN if !first_flags.optional && self.actions[then].optional => {
                 self.actions[then].optional = false;
-                changed.then = true;
+                changed.then_changed = true;
             }
-            flag::UNRUNNABLE_BLOCKS if !first_flags.runnable && self.actions[then].runnable => {
+            flag::UNRUNNABLE_FIRST_BLOCKS
+                if !first_flags.runnable && self.actions[then].runnable =>
+            {
                 self.actions[then].runnable = false;
-                changed.then = true;
+                changed.then_changed = true;
             }
             flag::THEN_IMPLIES_FIRST
                 if !self.actions[then].optional && self.actions[first].optional =>
             {
                 self.actions[first].optional = false;
-                changed.first = true;
+                changed.first_changed = true;
             }
             _ => {}
         }
@@ -435,10 +442,10 @@ impl Transition<'_> {
         then: ActIx,
         node: Option<NodeIx>,
         first_flags: ActionFlags,
-        filter: FlagFilter,
+        filter: ChangeableFlags,
         bit: u32,
         worklist: &mut Worklist,
-    ) -> ChangedEnds {
+    ) -> ChangedEdgeEnds {
         let Some(rsc) = self.actions[then].rsc else {
             return self.propagate_without_resource(first, then, first_flags, bit);
         };
@@ -510,14 +517,14 @@ impl Transition<'_> {
         &self,
         first: ActIx,
         then: ActIx,
-        changed: ChangedEnds,
+        changed: ChangedEdgeEnds,
         worklist: &mut Worklist,
     ) {
-        if changed.then {
+        if changed.then_changed {
             worklist.push(then);
             self.enqueue_successors(then, worklist);
         }
-        if changed.first {
+        if changed.first_changed {
             worklist.push(first);
             self.enqueue_successors(first, worklist);
         }
@@ -528,10 +535,10 @@ impl Transition<'_> {
         first: ActIx,
         then: ActIx,
         first_flags: ActionFlags,
-        filter: FlagFilter,
+        filter: ChangeableFlags,
         bit: u32,
         worklist: &mut Worklist,
-    ) -> ChangedEnds {
+    ) -> ChangedEdgeEnds {
         let old_first = self.raw_action_flags(first);
         let old_then = self.raw_action_flags(then);
         match bit {
@@ -549,14 +556,14 @@ impl Transition<'_> {
                     }
                 }
             }
-            flag::PROMOTED_IMPLIES_FIRST => {
+            flag::PROMOTED_THEN_IMPLIES_FIRST => {
                 let promoted =
                     self.actions[then].rsc.is_some_and(|r| self.rscs[r].role == Role::Promoted);
                 if promoted && !self.actions[then].optional {
                     self.actions[first].optional = false;
                 }
             }
-            flag::UNMIGRATABLE_BLOCKS => {
+            flag::UNMIGRATABLE_THEN_BLOCKS => {
                 let t = &self.actions[then];
                 if !(t.migratable && t.runnable) {
                     self.actions[first].runnable = false;
@@ -566,7 +573,7 @@ impl Transition<'_> {
                 self.actions[then].migratable = false;
                 self.actions[then].pseudo = false;
             }
-            flag::UNRUNNABLE_BLOCKS
+            flag::UNRUNNABLE_FIRST_BLOCKS
                 if filter.includes_runnable()
                     && self.actions[then].runnable
                     && !first_flags.runnable =>
@@ -581,19 +588,19 @@ impl Transition<'_> {
             {
                 self.actions[then].optional = false;
             }
-            flag::RESTART => self.propagate_restart(first, then),
+            flag::RESTART_PAIR => self.propagate_restart(first, then),
             _ => {}
         }
-        let changed = ChangedEnds {
-            first: old_first != self.raw_action_flags(first),
-            then: old_then != self.raw_action_flags(then),
+        let changed = ChangedEdgeEnds {
+            first_changed: old_first != self.raw_action_flags(first),
+            then_changed: old_then != self.raw_action_flags(then),
         };
-        if changed.then {
-            self.record_then_reason(first, then, bit);
+        if changed.then_changed {
+            self.record_reason_on_later_action(first, then, bit);
             self.enqueue_successors(then, worklist);
         }
-        if changed.first {
-            self.record_first_reason(first, then, bit);
+        if changed.first_changed {
+            self.record_reason_on_earlier_action(first, then, bit);
             self.enqueue_successors(first, worklist);
         }
         changed
@@ -654,9 +661,9 @@ impl Transition<'_> {
         }
     }
 
-    fn record_then_reason(&mut self, first: ActIx, then: ActIx, bit: u32) {
+    fn record_reason_on_later_action(&mut self, first: ActIx, then: ActIx, bit: u32) {
         let text = match bit {
-            flag::UNRUNNABLE_BLOCKS => {
+            flag::UNRUNNABLE_FIRST_BLOCKS => {
                 format!("unrunnable {}", self.format_resource_and_task(first))
             }
             flag::FIRST_IMPLIES_THEN => {
@@ -671,7 +678,7 @@ impl Transition<'_> {
         }
     }
 
-    fn record_first_reason(&mut self, first: ActIx, then: ActIx, bit: u32) {
+    fn record_reason_on_earlier_action(&mut self, first: ActIx, then: ActIx, bit: u32) {
         if bit == flag::THEN_IMPLIES_FIRST && self.actions[first].reason.is_none() {
             let text = format!("required {}", self.format_resource_and_task(then));
             if self.actions[first].rsc != self.actions[then].rsc {
@@ -682,7 +689,10 @@ impl Transition<'_> {
     }
 
     fn ordering_cause(&self, by: ActIx) -> ActionCause {
-        ActionCause { action: by, constraint: self.current_constraint.map(ConstraintRef::Order) }
+        ActionCause {
+            action: by,
+            constraint: self.current_order_constraint.map(ConstraintRef::Order),
+        }
     }
 
     pub(super) fn format_resource_and_task(&self, ix: ActIx) -> String {

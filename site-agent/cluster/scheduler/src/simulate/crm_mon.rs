@@ -6,10 +6,10 @@
 use tierce_cib::time::Moment;
 use tierce_cib::xml::{Document, NodeId};
 
-use super::resources::{display_pending_label, display_role, is_disabled};
+use super::resources::{displayed_pending_label, displayed_role, is_disabled};
 use crate::Error;
 use crate::arena::{NodeIx, RscIx};
-use crate::model::{Health, NodeKind, ResourceKind, Role};
+use crate::model::{NodeHealth, NodeKind, ResourceKind, Role};
 use crate::plan::normalize_cib;
 use crate::unpack::UnpackedCluster;
 
@@ -31,7 +31,7 @@ pub fn crm_mon_xml(mut doc: Document, now: Moment) -> Result<Document, Error> {
         write_node(&cluster, node, &mut out, nodes);
     }
     let resources = out.append_element(root, "resources");
-    for rsc in &cluster.top_level {
+    for rsc in &cluster.top_level_rscs {
         write_resource(&cluster, *rsc, &mut out, resources);
     }
     write_node_attributes(&cluster, &mut out, root);
@@ -72,7 +72,7 @@ fn write_summary(cluster: &UnpackedCluster<'_>, out: &mut Document, root: NodeId
         None => append_element(out, summary, "current_dc", &[("present", "false")]),
     };
     append_element(out, summary, "last_update", &[("time", &cluster.now.to_utc().to_string())]);
-    let members = cluster.nodes.keys().filter(|n| cluster.nodes[*n].configured).count();
+    let members = cluster.nodes.keys().filter(|n| cluster.nodes[*n].is_configured).count();
     append_element(out, summary, "nodes_configured", &[("number", &members.to_string())]);
     let primitives = || {
         cluster
@@ -94,9 +94,9 @@ fn write_summary(cluster: &UnpackedCluster<'_>, out: &mut Document, root: NodeId
 fn write_node(cluster: &UnpackedCluster<'_>, node: NodeIx, out: &mut Document, parent: NodeId) {
     let n = &cluster.nodes[node];
     let health = match n.health {
-        Health::Red => "red",
-        Health::Yellow => "yellow",
-        Health::Green => "green",
+        NodeHealth::Red => "red",
+        NodeHealth::Yellow => "yellow",
+        NodeHealth::Green => "green",
     };
     let kind = match n.kind {
         NodeKind::Member => "member",
@@ -110,10 +110,10 @@ fn write_node(cluster: &UnpackedCluster<'_>, node: NodeIx, out: &mut Document, p
         ("standby", bool_str(n.standby)),
         ("standby_onfail", bool_str(n.standby_on_fail)),
         ("maintenance", bool_str(n.maintenance)),
-        ("pending", bool_str(n.pending)),
+        ("pending", bool_str(n.is_join_pending)),
         ("unclean", bool_str(cluster.status[node].unclean)),
         ("health", health),
-        ("shutdown", bool_str(cluster.status[node].shutdown)),
+        ("shutdown", bool_str(cluster.status[node].shutting_down)),
         ("expected_up", bool_str(n.expected_up)),
         ("is_dc", bool_str(n.is_dc)),
         ("resources_running", &running),
@@ -189,8 +189,9 @@ fn write_resource(cluster: &UnpackedCluster<'_>, rsc: RscIx, out: &mut Document,
 
 fn write_primitive(cluster: &UnpackedCluster<'_>, rsc: RscIx, out: &mut Document, parent: NodeId) {
     let resource = &cluster.rscs[rsc];
-    let pending = display_pending_label(cluster, rsc);
-    let role = pending.filter(|p| *p != "Monitoring").unwrap_or_else(|| display_role(cluster, rsc));
+    let pending = displayed_pending_label(cluster, rsc);
+    let role =
+        pending.filter(|p| *p != "Monitoring").unwrap_or_else(|| displayed_role(cluster, rsc));
     let agent = match resource.provider {
         "" => format!("{}:{}", resource.class, resource.agent),
         provider => format!("{}:{provider}:{}", resource.class, resource.agent),
@@ -273,7 +274,7 @@ fn write_node_histories(cluster: &UnpackedCluster<'_>, out: &mut Document, root:
                     ("orphan", bool_str(cluster.status[rsc].removed)),
                     ("migration-threshold", &threshold),
                 ];
-                let count = cluster.raw_fail_count(rsc, node).to_string();
+                let count = cluster.recorded_fail_count(rsc, node).to_string();
                 if count != "0" {
                     attributes.push(("fail-count", &count));
                 }

@@ -1,6 +1,8 @@
-//! Simulated execution of a transition graph. Each wave runs all actions whose inputs are complete.
+//! Simulated execution of a transition graph. It proceeds in waves, and each wave runs all actions
+//! whose inputs are complete.
 //!
-//! Status changes are collected and written afterwards, which avoids copying the document.
+//! The plan borrows the CIB, so status changes are collected here and written afterwards. That
+//! avoids copying the CIB.
 
 use std::fmt::Write as _;
 
@@ -15,14 +17,15 @@ use crate::plan::Plan;
 
 #[derive(Debug, Default)]
 pub(crate) struct SimulatedExecution {
-    pub log: String,
+    pub action_log: String,
     pub status_changes: Vec<StatusChange>,
-    pub failed: bool,
+    pub has_failed_action: bool,
     /// The requested operation failures that occurred.
-    pub matched_failures: Vec<String>,
+    pub matched_failure_specs: Vec<String>,
 }
 
-/// Stops after the first wave in which an action fails.
+/// Runs the actions in waves: each wave holds all actions whose inputs are complete. Stops after
+/// the first wave in which an action fails.
 pub(crate) fn execute_graph(plan: &Plan<'_>, request: &SimulationRequest) -> SimulatedExecution {
     let mut execution = SimulatedExecution::default();
     let action_count = plan.transition.actions.len();
@@ -45,7 +48,7 @@ pub(crate) fn execute_graph(plan: &Plan<'_>, request: &SimulationRequest) -> Sim
             if execute_action(&plan.transition, action, request, &mut execution) {
                 done[action.position()] = true;
             } else {
-                execution.failed = true;
+                execution.has_failed_action = true;
                 stopped = true;
             }
         }
@@ -64,7 +67,7 @@ fn execute_action(
     let node = transition.node_name(a.node).to_owned();
     if a.pseudo {
         let node_suffix = if a.task == Task::Fence { format!(" on {node}") } else { String::new() };
-        let _ = writeln!(execution.log, "  * Pseudo action:   {}{node_suffix}", a.key);
+        let _ = writeln!(execution.action_log, "  * Pseudo action:   {}{node_suffix}", a.key);
         return true;
     }
     match a.task {
@@ -74,7 +77,7 @@ fn execute_action(
                 .iter()
                 .find(|(k, _)| k == "stonith_action")
                 .map_or("reboot", |(_, v)| v.as_str());
-            let _ = writeln!(execution.log, "  * Fencing {node} ({op})");
+            let _ = writeln!(execution.action_log, "  * Fencing {node} ({op})");
             let edit = if op == "on" {
                 StatusChange::Unfenced { node }
             } else {
@@ -84,26 +87,28 @@ fn execute_action(
             true
         }
         Task::Shutdown => {
-            let _ = writeln!(execution.log, "  * Cluster action:  do_shutdown on {node}");
+            let _ = writeln!(execution.action_log, "  * Cluster action:  do_shutdown on {node}");
             true
         }
         Task::ClearFailcount => {
             let rsc = a.rsc.map_or("", |r| transition.rscs[r].id.as_str());
-            let _ =
-                writeln!(execution.log, "  * Cluster action:  clear_failcount for {rsc} on {node}");
+            let _ = writeln!(
+                execution.action_log,
+                "  * Cluster action:  clear_failcount for {rsc} on {node}"
+            );
             true
         }
         Task::ForgetHistory => {
             let Some(rsc) = a.rsc else { return true };
             let _ = writeln!(
-                execution.log,
+                execution.action_log,
                 "  * Cluster action:  lrm_delete for {} on {node}",
                 transition.rscs[rsc].id
             );
             let instance = transition.rscs[rsc].id.clone();
             execution.status_changes.push(StatusChange::DeleteHistory {
                 node,
-                rsc: transition.history_id(rsc, a.node),
+                rsc: transition.resource_id_in_history(rsc, a.node),
                 instance,
             });
             true
@@ -111,16 +116,18 @@ fn execute_action(
         Task::Delete => {
             let Some(rsc) = a.rsc else { return true };
             let _ = writeln!(
-                execution.log,
+                execution.action_log,
                 "  * Resource action: {:<15} delete on {node}",
-                transition.history_id(rsc, a.node)
+                transition.resource_id_in_history(rsc, a.node)
             );
             // Pacemaker's `crm_simulate` does not delete the history here, so its final status
             // still lists nodes that only the history mentions. The text output must match that, so
-            // the history is deleted only for requests with `details`.
-            if request.details {
-                let (rsc, instance) =
-                    (transition.history_id(rsc, a.node), transition.rscs[rsc].id.clone());
+            // the history is deleted only for requests with `return_structured_plan`.
+            if request.return_structured_plan {
+                let (rsc, instance) = (
+                    transition.resource_id_in_history(rsc, a.node),
+                    transition.rscs[rsc].id.clone(),
+                );
                 execution.status_changes.push(StatusChange::DeleteHistory { node, rsc, instance });
             }
             true
@@ -130,9 +137,9 @@ fn execute_action(
             let interval =
                 a.meta.iter().find(|(k, _)| k == "interval").map_or("0", |(_, v)| v.as_str());
             let _ = writeln!(
-                execution.log,
+                execution.action_log,
                 "  * Resource action: {:<15} cancel={interval} on {node}",
-                transition.history_id(rsc, a.node)
+                transition.resource_id_in_history(rsc, a.node)
             );
             true
         }
@@ -151,21 +158,22 @@ fn execute_operation(
     let r = &transition.rscs[rsc];
     let node = transition.node_name(a.node);
     let task_name = a.task.as_str();
-    let name = transition.history_id(rsc, a.node);
+    let name = transition.resource_id_in_history(rsc, a.node);
     if a.interval_ms > 0 {
         let _ = writeln!(
-            execution.log,
+            execution.action_log,
             "  * Resource action: {name:<15} {task_name}={} on {node}",
             a.interval_ms
         );
     } else {
-        let _ = writeln!(execution.log, "  * Resource action: {name:<15} {task_name} on {node}");
+        let _ =
+            writeln!(execution.action_log, "  * Resource action: {name:<15} {task_name} on {node}");
     }
     if a.task == Task::Notify {
         return true;
     }
     let target = a.target_rc.unwrap_or(0);
-    let mut record = transition.history_record(ix, target);
+    let mut record = transition.build_operation_record(ix, target);
     let spec_prefixes = [
         format!("{}_{task_name}_{}@{node}=", r.id, a.interval_ms),
         format!("{}_{task_name}_{}@{node}=", r.base_id, a.interval_ms),
@@ -175,10 +183,10 @@ fn execute_operation(
         Some((spec, rc.parse::<i32>().ok()?))
     });
     if let Some((spec, rc)) = failure {
-        execution.matched_failures.push(spec.clone());
+        execution.matched_failure_specs.push(spec.clone());
         record.rc = rc;
         let _ = writeln!(
-            execution.log,
+            execution.action_log,
             "    Pretending action {} failed with rc={rc}",
             ix.position() + 1
         );
@@ -195,7 +203,7 @@ fn execute_operation(
 }
 
 impl SimulatedExecution {
-    pub(crate) fn write_status(&self, doc: &mut Document) {
+    pub(crate) fn write_status_changes(&self, doc: &mut Document) {
         apply_status_changes(doc, &self.status_changes);
     }
 }

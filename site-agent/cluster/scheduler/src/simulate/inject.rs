@@ -1,5 +1,5 @@
-//! Synthetic events: quorum, watchdog, tickets, nodes and results that are put into the document
-//! before scheduling.
+//! Injection of synthetic events into the CIB before scheduling: operation results, and changes to
+//! quorum, the watchdog, tickets and nodes.
 
 use std::fmt::Write as _;
 
@@ -11,21 +11,21 @@ use crate::action::Task;
 use crate::history::{self, OperationRecord, StatusChange};
 
 /// Returns one line of `crm_simulate` output per event.
-pub(crate) fn apply_events(
+pub(crate) fn inject_requested_events(
     doc: &mut Document,
     request: &SimulationRequest,
 ) -> Result<String, Error> {
     let mut text = String::new();
     let root = doc.root().node_id();
-    if let Some(quorum) = &request.quorum {
+    if let Some(quorum) = &request.quorum_override {
         let _ = writeln!(text, "  * Setting quorum: {quorum}");
         doc.set_attr(root, "have-quorum", quorum);
     }
-    if let Some(watchdog) = &request.watchdog {
+    if let Some(watchdog) = &request.watchdog_override {
         let _ = writeln!(text, "  * Setting watchdog: {watchdog}");
         set_cluster_option(doc, "have-watchdog", watchdog);
     }
-    for node in &request.nodes_up {
+    for node in &request.nodes_to_bring_up {
         let _ = writeln!(text, "  * Bringing node {node} online");
         let state = ensure_node_state(doc, node)?;
         for (k, v) in
@@ -34,7 +34,7 @@ pub(crate) fn apply_events(
             doc.set_attr(state, k, v);
         }
     }
-    for node in &request.nodes_down {
+    for node in &request.nodes_to_take_down {
         let _ = writeln!(text, "  * Taking node {node} offline");
         let state = ensure_node_state(doc, node)?;
         history::mark_node_down(doc, state);
@@ -64,7 +64,7 @@ pub(crate) fn apply_events(
         }
     }
     for spec in &request.injected_results {
-        inject_result(doc, spec, &mut text)?;
+        inject_operation_result(doc, spec, &mut text)?;
     }
     Ok(text)
 }
@@ -121,7 +121,7 @@ fn ensure_node_state(doc: &mut Document, node: &str) -> Result<NodeId, Error> {
 }
 
 /// `spec` has the form `RSC_TASK_INTERVAL@NODE=RC`.
-fn inject_result(doc: &mut Document, spec: &str, text: &mut String) -> Result<(), Error> {
+fn inject_operation_result(doc: &mut Document, spec: &str, text: &mut String) -> Result<(), Error> {
     let malformed = || Error::InvalidConfig {
         reason: "not of the form RSC_TASK_INTERVAL@NODE=RC".into(),
         location: format!("op-inject {spec}"),

@@ -12,7 +12,11 @@ use crate::facts::Facts;
 use crate::unpack::UnpackedCluster;
 use crate::unpack::entry::HistoryEntry;
 
-pub(super) fn render(cluster: &UnpackedCluster<'_>, request: &SimulationRequest, out: &mut String) {
+pub(super) fn write_requested_sections(
+    cluster: &UnpackedCluster<'_>,
+    request: &SimulationRequest,
+    out: &mut String,
+) {
     if request.show_attributes {
         write_node_attributes(cluster, out);
     }
@@ -66,7 +70,7 @@ fn write_fail_counts(cluster: &UnpackedCluster<'_>, out: &mut String) {
     let mut previous_node = None;
     for (xml, node, rsc) in histories {
         let (count, last) =
-            (cluster.raw_fail_count(rsc, node), cluster.last_failure_time(rsc, node));
+            (cluster.recorded_fail_count(rsc, node), cluster.last_failure_time(rsc, node));
         if count == 0 {
             continue;
         }
@@ -90,7 +94,7 @@ fn write_failed_actions(cluster: &UnpackedCluster<'_>, out: &mut String) {
     let failed = |op: Element<'_>| {
         let entry = HistoryEntry::from_xml(op);
         entry.is_some_and(|e| {
-            !e.is_unavailable_probe_result() && (cluster.options.symmetric_cluster || e.rc != 5)
+            !e.probe_found_agent_unusable() && (cluster.options.symmetric_cluster || e.rc != 5)
         })
     };
     let mut reported = BTreeSet::new();
@@ -217,7 +221,7 @@ fn format_ctime(cluster: &UnpackedCluster<'_>, seconds: i64) -> String {
 }
 
 /// Writes one line per node, each prefixed with `heading`.
-pub(super) fn format_capacity<'c>(
+pub(super) fn format_node_capacities<'c>(
     facts: &Facts<'_>,
     heading: &str,
     free: impl Fn(NodeIx) -> &'c HashMap<&'c str, i64>,

@@ -8,9 +8,9 @@ pub struct SimulationRequest {
     pub cib_file: Option<String>,
     /// Print the transition summary (`--run`).
     pub show_transition: bool,
-    /// Also execute the transition and print the resulting status.
-    pub simulate: bool,
-    /// Write the result back to the input.
+    /// Pretend to execute the transition, and print the resulting status (`--simulate`).
+    pub execute_transition: bool,
+    /// Overwrite the input with the resulting CIB (`--in-place`).
     pub in_place: bool,
     /// Omit the cluster status, the transition and the headings.
     pub quiet: bool,
@@ -21,31 +21,31 @@ pub struct SimulationRequest {
     pub show_attributes: bool,
     pub show_utilization: bool,
     /// Include optional actions in the dot file.
-    pub all_actions: bool,
-    /// Overrides the current time. ISO 8601.
-    pub date: Option<String>,
+    pub include_optional_actions: bool,
+    /// An ISO 8601 time to use instead of the current time.
+    pub time_override: Option<String>,
     pub graph_file: Option<String>,
     pub dot_file: Option<String>,
     pub save_input_file: Option<String>,
     pub save_output_file: Option<String>,
     /// Fill `input_cib` in the output.
-    pub save_input: bool,
+    pub return_input_cib: bool,
     /// Fill `output_cib` in the output.
-    pub save_output: bool,
+    pub return_output_cib: bool,
     /// Also return the plan as structured data. This has no command-line option.
-    pub details: bool,
+    pub return_structured_plan: bool,
     pub render_svg: bool,
-    pub nodes_up: Vec<String>,
-    pub nodes_down: Vec<String>,
+    pub nodes_to_bring_up: Vec<String>,
+    pub nodes_to_take_down: Vec<String>,
     pub nodes_to_fail: Vec<String>,
     /// Each has the form `RSC_TASK_INTERVAL@NODE=RC`.
     pub injected_results: Vec<String>,
     /// Operations that fail when executed, each as `RSC_TASK_INTERVAL@NODE=RC`.
     pub failing_operations: Vec<String>,
     /// Overrides `have-quorum`.
-    pub quorum: Option<String>,
+    pub quorum_override: Option<String>,
     /// Overrides `have-watchdog`.
-    pub watchdog: Option<String>,
+    pub watchdog_override: Option<String>,
     pub tickets_to_grant: Vec<String>,
     pub tickets_to_revoke: Vec<String>,
     pub tickets_to_standby: Vec<String>,
@@ -125,7 +125,7 @@ Source:
   -Q, --quiet                Omit the cluster status and the transition
   -h, --help                 Show this help";
 
-const OPTION_NAMES: &[(char, &str)] = &[
+const SHORT_AND_LONG_OPTIONS: &[(char, &str)] = &[
     ('h', "help"),
     ('R', "run"),
     ('S', "simulate"),
@@ -160,7 +160,7 @@ const OPTION_NAMES: &[(char, &str)] = &[
     ('N', "repeat"),
 ];
 
-const VALUELESS_OPTIONS: &str = "hRSXAcsUQVapL";
+const VALUELESS_SHORT_OPTIONS: &str = "hRSXAcsUQVapL";
 
 impl SimulationRequest {
     /// Parses `args`, which must not include the program name.
@@ -178,7 +178,8 @@ impl SimulationRequest {
                     Some((name, value)) => (name, Some(value.to_owned())),
                     None => (long, None),
                 };
-                let Some((short, _)) = OPTION_NAMES.iter().find(|(_, n)| *n == name) else {
+                let Some((short, _)) = SHORT_AND_LONG_OPTIONS.iter().find(|(_, n)| *n == name)
+                else {
                     return Err(UsageError::UnknownOption(arg));
                 };
                 request.apply_option(*short, value, &mut args)?;
@@ -190,9 +191,9 @@ impl SimulationRequest {
         if request.cib_file.is_none() && !request.use_live_cib {
             return Err(UsageError::NoInput);
         }
-        request.simulate |= request.in_place;
-        request.save_input = request.save_input_file.is_some();
-        request.save_output = request.save_output_file.is_some() || request.in_place;
+        request.execute_transition |= request.in_place;
+        request.return_input_cib = request.save_input_file.is_some();
+        request.return_output_cib = request.save_output_file.is_some() || request.in_place;
         Ok(request)
     }
 
@@ -204,10 +205,10 @@ impl SimulationRequest {
         let mut rest = shorts;
         while let Some(c) = rest.chars().next() {
             rest = &rest[c.len_utf8()..];
-            if !OPTION_NAMES.iter().any(|(s, _)| *s == c) {
+            if !SHORT_AND_LONG_OPTIONS.iter().any(|(s, _)| *s == c) {
                 return Err(UsageError::UnknownOption(format!("-{c}")));
             }
-            if VALUELESS_OPTIONS.contains(c) {
+            if VALUELESS_SHORT_OPTIONS.contains(c) {
                 self.apply_option(c, None, args)?;
             } else {
                 let value = (!rest.is_empty()).then(|| rest.to_owned());
@@ -226,14 +227,14 @@ impl SimulationRequest {
         match short {
             'h' => return Err(UsageError::HelpRequested),
             'R' => self.show_transition = true,
-            'S' => self.simulate = true,
+            'S' => self.execute_transition = true,
             'X' => self.in_place = true,
             'A' => self.show_attributes = true,
             'c' => self.show_fail_counts = true,
             's' => self.show_scores = true,
             'U' => self.show_utilization = true,
             'Q' => self.quiet = true,
-            'a' => self.all_actions = true,
+            'a' => self.include_optional_actions = true,
             'p' => self.cib_file = Some("-".to_owned()),
             'V' => {}
             'L' => self.use_live_cib = true,
@@ -252,14 +253,14 @@ impl SimulationRequest {
     fn set_option_value(&mut self, short: char, value: String) {
         match short {
             'x' => self.cib_file = Some(value),
-            'u' => self.nodes_up.push(value),
-            'd' => self.nodes_down.push(value),
+            'u' => self.nodes_to_bring_up.push(value),
+            'd' => self.nodes_to_take_down.push(value),
             'f' => self.nodes_to_fail.push(value),
             'i' => self.injected_results.push(value),
             'F' => self.failing_operations.push(value),
-            't' => self.date = Some(value),
-            'q' => self.quorum = Some(value),
-            'w' => self.watchdog = Some(value),
+            't' => self.time_override = Some(value),
+            'q' => self.quorum_override = Some(value),
+            'w' => self.watchdog_override = Some(value),
             'g' => self.tickets_to_grant.push(value),
             'r' => self.tickets_to_revoke.push(value),
             'b' => self.tickets_to_standby.push(value),

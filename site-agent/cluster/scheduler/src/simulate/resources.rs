@@ -49,7 +49,12 @@ fn may_be_active(cluster: &UnpackedCluster<'_>, instance: RscIx) -> bool {
     })
 }
 
-pub(crate) fn render(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
+pub(crate) fn render_resource(
+    cluster: &UnpackedCluster<'_>,
+    rsc: RscIx,
+    depth: usize,
+    out: &mut String,
+) {
     let resource = &cluster.rscs[rsc];
     if resource.kind != ResourceKind::Primitive && is_hidden_collective(cluster, rsc) {
         return;
@@ -65,7 +70,7 @@ pub(crate) fn render(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, ou
             write_primitive_line(cluster, rsc, depth, out);
         }
         ResourceKind::Group => {
-            let suffix = format_flags(&[
+            let suffix = format_enabled_flags(&[
                 (is_disabled(cluster, rsc), "disabled"),
                 (!cluster.status[rsc].managed && !resource.maintenance, "unmanaged"),
                 (resource.maintenance, "maintenance"),
@@ -77,7 +82,7 @@ pub(crate) fn render(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, ou
             }
         }
         ResourceKind::Clone => render_clone(cluster, rsc, depth, out),
-        ResourceKind::Bundle => bundle::render(cluster, rsc, depth, out),
+        ResourceKind::Bundle => bundle::render_bundle(cluster, rsc, depth, out),
     }
 }
 
@@ -85,7 +90,7 @@ fn indent(depth: usize) -> String {
     "  ".repeat(depth)
 }
 
-fn format_flags(list: &[(bool, &str)]) -> String {
+fn format_enabled_flags(list: &[(bool, &str)]) -> String {
     let on: Vec<&str> = list.iter().filter(|(set, _)| *set).map(|(_, w)| *w).collect();
     if on.is_empty() { String::new() } else { format!(" ({})", on.join(", ")) }
 }
@@ -99,7 +104,7 @@ fn format_agent(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> String {
     }
 }
 
-pub(super) fn display_role(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> &'static str {
+pub(super) fn displayed_role(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> &'static str {
     let resource = &cluster.rscs[rsc];
     match resource.role {
         Role::Started if cluster.is_in_promotable_clone(rsc) => "Unpromoted",
@@ -135,17 +140,17 @@ fn write_resource_line(
         state.push_str("ORPHANED ");
     }
     if cluster.status[rsc].failed && resource.role > Role::Unpromoted {
-        let _ = write!(state, "FAILED {}", display_role(cluster, rsc));
+        let _ = write!(state, "FAILED {}", displayed_role(cluster, rsc));
     } else if cluster.status[rsc].failed {
         state.push_str("FAILED");
-    } else if let Some(pending) = display_pending_label(cluster, rsc) {
+    } else if let Some(pending) = displayed_pending_label(cluster, rsc) {
         if pending == "Monitoring" {
-            state.push_str(display_role(cluster, rsc));
+            state.push_str(displayed_role(cluster, rsc));
         } else {
             state.push_str(pending);
         }
     } else {
-        state.push_str(display_role(cluster, rsc));
+        state.push_str(displayed_role(cluster, rsc));
         if resource.role <= Role::Stopped
             && let Some(rc) = probe_failure_reason(cluster, rsc)
         {
@@ -158,9 +163,9 @@ fn write_resource_line(
     out.push_str(&state);
     let unclean = location.is_some_and(|n| !cluster.status[n].online && cluster.status[n].unclean);
     let monitoring =
-        display_pending_label(cluster, rsc) == Some("Monitoring") && !cluster.status[rsc].failed;
+        displayed_pending_label(cluster, rsc) == Some("Monitoring") && !cluster.status[rsc].failed;
     let disabled = is_disabled(cluster, rsc);
-    let list = format_flags(&[
+    let list = format_enabled_flags(&[
         (unclean, "UNCLEAN"),
         (monitoring, "Monitoring"),
         (resource.recorded_shutdown_lock.is_some() && resource.running_on.is_empty(), "LOCKED"),
@@ -200,25 +205,25 @@ fn probe_failure_reason(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> Option<&'s
     })
 }
 
-/// Pending probes are not displayed.
-pub(super) fn display_pending_label(
+/// Returns the label of the pending operation, such as `Starting`. A pending probe yields `None`.
+pub(super) fn displayed_pending_label(
     cluster: &UnpackedCluster<'_>,
     rsc: RscIx,
 ) -> Option<&'static str> {
-    cluster.rscs[rsc].pending_label.filter(|p| *p != "Checking")
+    cluster.rscs[rsc].pending_op_label.filter(|p| *p != "Checking")
 }
 
 /// Returns true if the instance can appear in a node list instead of on a line of its own.
-fn is_collapsible(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> bool {
+fn can_collapse_into_node_list(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> bool {
     let resource = &cluster.rscs[rsc];
     if resource.kind != ResourceKind::Primitive {
         let nodes = cluster.running_nodes(rsc);
         return nodes.len() <= 1
-            && resource.children.iter().all(|m| is_collapsible(cluster, *m))
+            && resource.children.iter().all(|m| can_collapse_into_node_list(cluster, *m))
             && (resource.children.iter().all(|m| cluster.rscs[*m].role.is_active())
                 || resource.children.iter().all(|m| !cluster.rscs[*m].role.is_active()));
     }
-    let pending = display_pending_label(cluster, rsc).is_some();
+    let pending = displayed_pending_label(cluster, rsc).is_some();
     let on_offline_node = resource.running_on.iter().any(|n| !cluster.status[*n].online);
     !cluster.status[rsc].failed
         && !cluster.status[rsc].removed
@@ -238,7 +243,7 @@ fn is_blocked_or_unmanaged(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> bool {
 fn render_clone(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
     let resource = &cluster.rscs[rsc];
     let inner = resource.children.first().map_or("", |i| cluster.rscs[*i].base_id);
-    let suffix = format_flags(&[
+    let suffix = format_enabled_flags(&[
         (resource.promotable, "promotable"),
         (resource.globally_unique, "unique"),
         (is_disabled(cluster, rsc), "disabled"),
@@ -252,8 +257,8 @@ fn render_clone(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &m
         let nodes = cluster.running_nodes(*instance);
         let active = may_be_active(cluster, *instance);
         let failed = nodes.is_empty() && has_failed_primitive(cluster, *instance);
-        let needs_own_line =
-            resource.globally_unique || !is_collapsible(cluster, *instance) && (active || failed);
+        let needs_own_line = resource.globally_unique
+            || !can_collapse_into_node_list(cluster, *instance) && (active || failed);
         if i.removed && !active {
             continue;
         }
@@ -286,7 +291,8 @@ fn render_clone(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &m
         // Decide which nodes to list as stopped. A symmetric cluster lists all. An opt-in cluster
         // lists the nodes for which the history gave the clone a score, or, if there are no such
         // scores, the nodes on which the clone's state is known.
-        let scores: Vec<_> = cluster.history_scores.iter().filter(|(of, _)| *of == rsc).collect();
+        let scores: Vec<_> =
+            cluster.locations_from_history.iter().filter(|(of, _)| *of == rsc).collect();
         let has_score =
             |n: NodeIx| scores.iter().any(|(_, l)| l.node_scores.iter().any(|(at, _)| *at == n));
         let is_known = |n: NodeIx| {
@@ -296,9 +302,9 @@ fn render_clone(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &m
         let stopped: Vec<NodeIx> = cluster
             .nodes
             .keys()
-            .filter(|n| !running.contains(n) && !cluster.nodes[*n].removed)
+            .filter(|n| !running.contains(n) && !cluster.nodes[*n].is_connection_removed)
             // Bundle nodes are listed only if the `nodes` section names them.
-            .filter(|n| !cluster.nodes[*n].is_bundle_node || cluster.nodes[*n].configured)
+            .filter(|n| !cluster.nodes[*n].is_bundle_node || cluster.nodes[*n].is_configured)
             .filter(|n| is_listed(*n))
             .collect();
         // The clone's own `target-role` overrides that of its instances.
@@ -326,7 +332,7 @@ fn collect_active_nodes(cluster: &UnpackedCluster<'_>, rsc: RscIx, nodes: &mut V
 
 fn is_state_known_on(cluster: &UnpackedCluster<'_>, rsc: RscIx, node: NodeIx) -> bool {
     let resource = &cluster.rscs[rsc];
-    resource.known_on.contains(&node)
+    resource.state_known_on.contains(&node)
         || resource.children.iter().any(|i| is_state_known_on(cluster, *i, node))
 }
 
@@ -339,5 +345,5 @@ fn has_failed_primitive(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> bool {
 }
 
 fn render_instance(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &mut String) {
-    render(cluster, rsc, depth, out);
+    render_resource(cluster, rsc, depth, out);
 }

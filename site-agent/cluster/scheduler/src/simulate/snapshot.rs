@@ -6,7 +6,7 @@ use crate::unpack::UnpackedCluster;
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct ClusterSnapshot {
     /// Each node's name and its lowercase state, such as `online`.
-    pub nodes: Vec<(String, String)>,
+    pub node_states: Vec<(String, String)>,
     /// All primitives. Inactive ones are omitted if they are removed or have an instance number
     /// above 0.
     pub resources: Vec<ResourceSnapshot>,
@@ -25,13 +25,14 @@ pub(super) fn capture(cluster: &UnpackedCluster<'_>) -> ClusterSnapshot {
     let mut snapshot = ClusterSnapshot::default();
     for node in cluster.nodes.keys() {
         let state = super::status::format_node_state(cluster, node);
-        snapshot.nodes.push((cluster.nodes[node].name.to_string(), state.to_lowercase()));
+        snapshot.node_states.push((cluster.nodes[node].name.to_string(), state.to_lowercase()));
     }
     for rsc in cluster.rscs.keys() {
         let resource = &cluster.rscs[rsc];
         let idle = resource.running_on.is_empty();
         if resource.kind != ResourceKind::Primitive
-            || idle && (cluster.status[rsc].removed || resource.instance.is_some_and(|n| n > 0))
+            || idle
+                && (cluster.status[rsc].removed || resource.instance_number.is_some_and(|n| n > 0))
         {
             continue;
         }

@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use super::options::SimulationRequest;
 use super::{optional_sections, resources};
 use crate::arena::NodeIx;
-use crate::model::{Health, NodeKind, ResourceKind};
+use crate::model::{NodeHealth, NodeKind, ResourceKind};
 use crate::unpack::UnpackedCluster;
 
 /// A `title` that starts with a newline suppresses the count of disabled and blocked resources.
-pub(crate) fn render(
+pub(crate) fn render_cluster_status(
     cluster: &UnpackedCluster<'_>,
     title: &str,
     request: &SimulationRequest,
@@ -26,10 +26,10 @@ pub(crate) fn render(
     let _ = writeln!(out, "{title}\n  * Node List:");
     write_node_list(cluster, &mut out);
     out.push_str("\n  * Full List of Resources:\n");
-    for rsc in &cluster.top_level {
-        resources::render(cluster, *rsc, 2, &mut out);
+    for rsc in &cluster.top_level_rscs {
+        resources::render_resource(cluster, *rsc, 2, &mut out);
     }
-    optional_sections::render(cluster, request, &mut out);
+    optional_sections::write_requested_sections(cluster, request, &mut out);
     out
 }
 
@@ -103,12 +103,12 @@ pub(super) fn format_node_state(cluster: &UnpackedCluster<'_>, node: NodeIx) -> 
     let base = if cluster.status[node].unclean {
         if cluster.status[node].online {
             "UNCLEAN (online)"
-        } else if n.pending {
+        } else if n.is_join_pending {
             "UNCLEAN (pending)"
         } else {
             "UNCLEAN (offline)"
         }
-    } else if n.pending {
+    } else if n.is_join_pending {
         "pending"
     } else if n.standby_on_fail && cluster.status[node].online {
         "standby (on-fail)"
@@ -126,8 +126,8 @@ pub(super) fn format_node_state(cluster: &UnpackedCluster<'_>, node: NodeIx) -> 
         "OFFLINE"
     };
     match n.health {
-        Health::Red => format!("{base} (health is RED)"),
-        Health::Yellow => format!("{base} (health is YELLOW)"),
-        Health::Green => base.to_owned(),
+        NodeHealth::Red => format!("{base} (health is RED)"),
+        NodeHealth::Yellow => format!("{base} (health is YELLOW)"),
+        NodeHealth::Green => base.to_owned(),
     }
 }

@@ -29,7 +29,7 @@ pub enum ChangeKind {
 }
 
 impl ChangeKind {
-    /// The verb alone, without the action of a fence device.
+    /// Returns the verb alone: `Fence` where `Display` writes `Fence (reboot)`.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Fence(_) | Self::Unfence => "Fence",
@@ -61,12 +61,12 @@ impl fmt::Display for ChangeKind {
 pub struct PlannedChange {
     pub kind: ChangeKind,
     /// The resource, or the node that is fenced.
-    pub subject: String,
-    /// The old role or node, including the trailing arrow, or the container of a fenced guest. May
-    /// be empty.
-    pub from: String,
+    pub resource_or_node: String,
+    /// The old role or node, followed by an arrow, such as `n1 -> `. For a fenced guest, names its
+    /// container. May be empty.
+    pub from_label: String,
     /// The new role and node. For a stop, the current ones.
-    pub to: String,
+    pub to_label: String,
     pub current_node: Option<String>,
     /// Empty if no reason was recorded.
     pub reason: String,
@@ -91,10 +91,10 @@ fn fencing_changes(plan: &Plan<'_>) -> Vec<PlannedChange> {
         changes.push(PlannedChange {
             kind: if op == "on" { ChangeKind::Unfence } else { ChangeKind::Fence(op.to_owned()) },
             current_node: None,
-            subject: transition.nodes[node].name.to_string(),
-            from: container
+            resource_or_node: transition.nodes[node].name.to_string(),
+            from_label: container
                 .map_or(String::new(), |x| format!("resource: {}", transition.rscs[x].id)),
-            to: String::new(),
+            to_label: String::new(),
             reason: a.reason.as_deref().unwrap_or("node is unclean").to_owned(),
         });
     }
@@ -126,24 +126,24 @@ pub(crate) fn planned_changes(plan: &Plan<'_>) -> Vec<PlannedChange> {
 }
 
 /// Renders the `Transition Summary` section of `crm_simulate`.
-pub(crate) fn render(plan: &Plan<'_>) -> String {
+pub(crate) fn render_transition_summary(plan: &Plan<'_>) -> String {
     let mut out = String::from("\nTransition Summary:\n");
     for fence in fencing_changes(plan) {
-        let _ = write!(out, "  * {} {}", fence.kind, fence.subject);
-        if !fence.from.is_empty() {
-            let _ = write!(out, " ({})", fence.from);
+        let _ = write!(out, "  * {} {}", fence.kind, fence.resource_or_node);
+        if !fence.from_label.is_empty() {
+            let _ = write!(out, " ({})", fence.from_label);
         }
         let _ = writeln!(out, " '{}'", fence.reason);
     }
     let rows = resource_changes(plan, ReasonStyle::Pacemaker);
-    let name_width = rows.iter().map(|r| r.subject.len()).max().unwrap_or(0).max(5);
-    let width = rows.iter().map(|r| r.to.len() + r.from.len()).max().unwrap_or(0);
+    let name_width = rows.iter().map(|r| r.resource_or_node.len()).max().unwrap_or(0).max(5);
+    let width = rows.iter().map(|r| r.to_label.len() + r.from_label.len()).max().unwrap_or(0);
     for row in rows {
-        let location = format!("{}{}", row.from, row.to);
+        let location = format!("{}{}", row.from_label, row.to_label);
         let _ = write!(
             out,
             "  * {:<10} {:<name_width$}   ( {location:>width$} )",
-            row.kind, row.subject
+            row.kind, row.resource_or_node
         );
         if !row.reason.is_empty() {
             let _ = write!(out, "  {}", row.reason);
@@ -195,9 +195,9 @@ fn summarize_primitive(
         transition,
         rsc,
         reason_style,
-        role,
+        current_role: role,
         next_role,
-        node: transition.placement_view().current_node(rsc),
+        current_node: transition.placement_view().current_node(rsc),
         next_node: transition.placement[rsc].assigned_node.filter(|_| next_role.is_active()),
     };
     summarizer.summarize()
@@ -208,9 +208,9 @@ struct ResourceSummarizer<'t, 'a> {
     transition: &'t Transition<'a>,
     rsc: RscIx,
     reason_style: ReasonStyle,
-    role: Role,
+    current_role: Role,
     next_role: Role,
-    node: Option<NodeIx>,
+    current_node: Option<NodeIx>,
     /// `None` if the resource will not be active.
     next_node: Option<NodeIx>,
 }
@@ -218,30 +218,30 @@ struct ResourceSummarizer<'t, 'a> {
 impl ResourceSummarizer<'_, '_> {
     fn summarize(&self) -> Option<SummaryRow> {
         let stop = self.required_action(Task::Stop);
-        if !self.role.is_active() && self.next_node.is_some() {
+        if !self.current_role.is_active() && self.next_node.is_some() {
             return self.start_row();
         }
-        if self.role.is_active() && self.next_node.is_none() {
-            let reason = self.format_reason(Some(stop?));
+        if self.current_role.is_active() && self.next_node.is_none() {
+            let reason = self.format_action_reason(Some(stop?));
             let reason = if reason.is_empty() { self.format_cause(NO_NODE_REASON) } else { reason };
             return Some(self.stop_row(reason));
         }
-        if self.node.zip(self.next_node).is_some_and(|(from, to)| from != to) {
+        if self.current_node.zip(self.next_node).is_some_and(|(from, to)| from != to) {
             return Some(self.move_row());
         }
         if let Some(stop) = stop {
             return Some(self.restart_row(stop));
         }
         if let Some(reload) = self.runnable_action(Task::Reload) {
-            let to = self.format_location(self.role, self.next_node);
-            let reason = self.format_reason(Some(reload));
+            let to = self.format_role_and_node(self.current_role, self.next_node);
+            let reason = self.format_action_reason(Some(reload));
             return Some(self.build_row(ChangeKind::Reload, String::new(), to, reason));
         }
         self.role_change_row()
     }
 
     fn start_row(&self) -> Option<SummaryRow> {
-        let reason = self.format_reason(Some(self.required_action(Task::Start)?));
+        let reason = self.format_action_reason(Some(self.required_action(Task::Start)?));
         let node = self.format_node(self.next_node);
         Some(if self.next_role == Role::Promoted {
             self.build_row(
@@ -256,7 +256,7 @@ impl ResourceSummarizer<'_, '_> {
     }
 
     fn stop_row(&self, reason: String) -> SummaryRow {
-        let location = self.format_location(self.role, self.node);
+        let location = self.format_role_and_node(self.current_role, self.current_node);
         self.build_row(ChangeKind::Stop, String::new(), location, reason)
     }
 
@@ -276,13 +276,14 @@ impl ResourceSummarizer<'_, '_> {
         } else {
             ChangeKind::Move
         };
-        let from = format!("{} -> ", self.format_location(self.role, self.node));
-        let to = if self.role == self.next_role {
+        let from =
+            format!("{} -> ", self.format_role_and_node(self.current_role, self.current_node));
+        let to = if self.current_role == self.next_role {
             self.format_node(self.next_node)
         } else {
-            self.format_location(self.next_role, self.next_node)
+            self.format_role_and_node(self.next_role, self.next_node)
         };
-        self.build_row(kind, from, to, self.format_reason(start))
+        self.build_row(kind, from, to, self.format_action_reason(start))
     }
 
     /// A restart whose start is missing or blocked is reported as a stop.
@@ -303,48 +304,64 @@ impl ResourceSummarizer<'_, '_> {
         }
         let failed = transition.status[self.rsc].failed;
         let kind = if failed { ChangeKind::Recover } else { ChangeKind::Restart };
-        let from = if self.role == self.next_role || !transition.is_in_promotable_clone(self.rsc) {
+        let from = if self.current_role == self.next_role
+            || !transition.is_in_promotable_clone(self.rsc)
+        {
             String::new()
         } else {
-            format!("{}-> ", self.role_prefix(self.role))
+            format!("{}-> ", self.role_prefix(self.current_role))
         };
         let reason = if failed {
             String::new()
         } else if let Some(cause) = transition.restart_or_reload[self.rsc].restart_reason {
             if cause.is_empty() { String::new() } else { self.format_cause(cause) }
         } else {
-            self.format_reason(start)
+            self.format_action_reason(start)
         };
-        self.build_row(kind, from, self.format_location(self.next_role, self.next_node), reason)
+        self.build_row(
+            kind,
+            from,
+            self.format_role_and_node(self.next_role, self.next_node),
+            reason,
+        )
     }
 
     fn role_change_row(&self) -> Option<SummaryRow> {
         let promote = self.required_action(Task::Promote);
-        let demote = self.required_action(Task::Demote).filter(|_| self.role == Role::Promoted);
+        let demote =
+            self.required_action(Task::Demote).filter(|_| self.current_role == Role::Promoted);
         if promote.is_none() && demote.is_none() {
             return None;
         }
-        let to = self.format_location(self.next_role, self.next_node);
+        let to = self.format_role_and_node(self.next_role, self.next_node);
         if demote.is_some() && promote.is_some() {
             return Some(self.build_row(ChangeKind::Repromote, String::new(), to, String::new()));
         }
-        let from = format!("{}-> ", self.role_prefix(self.role));
+        let from = format!("{}-> ", self.role_prefix(self.current_role));
         if demote.is_some() && self.next_role != Role::Promoted {
             let reason = match (self.recorded_cause(demote), self.is_blocked(demote)) {
                 (Some(NO_NODE_REASON), true) => " (blocked)".to_owned(),
                 (Some(NO_NODE_REASON), false) => String::new(),
-                _ => self.format_reason(demote),
+                _ => self.format_action_reason(demote),
             };
             return Some(self.build_row(ChangeKind::Demote, from, to, reason));
         }
-        (promote.is_some() && self.next_role == Role::Promoted)
-            .then(|| self.build_row(ChangeKind::Promote, from, to, self.format_reason(promote)))
+        (promote.is_some() && self.next_role == Role::Promoted).then(|| {
+            self.build_row(ChangeKind::Promote, from, to, self.format_action_reason(promote))
+        })
     }
 
     fn build_row(&self, kind: ChangeKind, from: String, to: String, reason: String) -> SummaryRow {
         let subject = self.transition.rscs[self.rsc].id.clone();
-        let node = self.node.map(|node| self.transition.nodes[node].name.to_string());
-        SummaryRow { kind, subject, from, to, current_node: node, reason }
+        let node = self.current_node.map(|node| self.transition.nodes[node].name.to_string());
+        SummaryRow {
+            kind,
+            resource_or_node: subject,
+            from_label: from,
+            to_label: to,
+            current_node: node,
+            reason,
+        }
     }
 
     fn required_action(&self, task: Task) -> Option<ActIx> {
@@ -363,7 +380,7 @@ impl ResourceSummarizer<'_, '_> {
         self.transition.actions[action?].reason.as_deref()
     }
 
-    fn format_reason(&self, action: Option<ActIx>) -> String {
+    fn format_action_reason(&self, action: Option<ActIx>) -> String {
         match (self.recorded_cause(action), self.is_blocked(action)) {
             (Some(cause), true) => format!("{} (blocked)", self.format_cause(cause)),
             (Some(cause), false) => self.format_cause(cause),
@@ -380,7 +397,7 @@ impl ResourceSummarizer<'_, '_> {
         }
     }
 
-    fn format_location(&self, role: Role, node: Option<NodeIx>) -> String {
+    fn format_role_and_node(&self, role: Role, node: Option<NodeIx>) -> String {
         format!("{}{}", self.role_prefix(role), self.format_node(node))
     }
 

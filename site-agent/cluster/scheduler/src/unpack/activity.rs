@@ -3,17 +3,17 @@
 
 use tierce_cib::values::INFINITY;
 
-use super::history::ReplayState;
+use super::history::ReplayedFailures;
 use crate::arena::{NodeIx, RscIx};
 use crate::model::{MultipleActive, NodeKind, OnFail, ResourceKind, Role};
 use crate::unpack::UnpackedCluster;
 
 impl<'a> UnpackedCluster<'a> {
-    pub(super) fn apply_replay_result(
+    pub(super) fn record_activity_and_recovery(
         &mut self,
         rsc: RscIx,
         node: NodeIx,
-        replay: &ReplayState<'a>,
+        replay: &ReplayedFailures<'a>,
     ) {
         let mut on_fail = replay.on_fail;
         let was_unclean = self.status[node].unclean;
@@ -36,7 +36,7 @@ impl<'a> UnpackedCluster<'a> {
                 }
                 NodeKind::Remote if self.is_fencing_enabled() => {
                     if n.connection.is_some_and(|c| !self.status[c].failed) {
-                        self.nodes[node].unseen = true;
+                        self.nodes[node].is_unseen = true;
                     }
                     true
                 }
@@ -48,7 +48,7 @@ impl<'a> UnpackedCluster<'a> {
             }
         }
         if replay.stop_failed_hard
-            && !self.nodes[node].is_remote()
+            && !self.nodes[node].is_remote_or_guest()
             && !self.status.can_fence(self, node)
         {
             // Neither another stop nor fencing can recover the resource, so block it. `on-fail` is
@@ -85,7 +85,7 @@ impl<'a> UnpackedCluster<'a> {
                 }
             }
             OnFail::RestartContainer => self.request_container_restart(rsc, node),
-            OnFail::ResetRemote => self.handle_connection_failure(rsc),
+            OnFail::ResetRemote => self.fail_connection_and_fence_remote(rsc),
         }
         self.fence_remote_if_state_unknown(rsc);
         if self.rscs[rsc].role.is_active() {
@@ -108,16 +108,16 @@ impl<'a> UnpackedCluster<'a> {
             return;
         };
         let n = &self.nodes[node];
-        let never_seen = n.unseen && self.options.startup_fencing && self.is_fencing_enabled();
+        let never_seen = n.is_unseen && self.options.startup_fencing && self.is_fencing_enabled();
         if n.kind == NodeKind::Remote && (self.status[node].unclean || never_seen) {
-            self.nodes[node].unseen = false;
+            self.nodes[node].is_unseen = false;
             self.mark_for_fencing(node, "its connection failed and its state is unknown");
         }
     }
 
     /// Marks the connection as failed. Also marks its remote node for fencing, unless fencing is
     /// disabled or the node is already fenced, in maintenance or a guest.
-    fn handle_connection_failure(&mut self, rsc: RscIx) {
+    fn fail_connection_and_fence_remote(&mut self, rsc: RscIx) {
         self.status[rsc].failed = true;
         if self.rscs[rsc].has_reconnect_interval {
             // Stay stopped until the failure expires after `reconnect_interval`.
@@ -137,7 +137,9 @@ impl<'a> UnpackedCluster<'a> {
         self.mark_for_fencing(node, reason);
     }
 
-    /// Also applies node maintenance and the `multiple-active` policy.
+    /// Records that `rsc` runs on `node`. The resource becomes unmanaged if the node is in
+    /// maintenance. A managed resource that now runs on several nodes gets its `multiple-active`
+    /// policy applied.
     pub(super) fn mark_active_on(&mut self, rsc: RscIx, node: NodeIx) {
         if self.rscs[rsc].running_on.contains(&node) {
             return;

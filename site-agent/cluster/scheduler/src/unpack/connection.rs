@@ -27,11 +27,11 @@ impl<'a> UnpackedCluster<'a> {
                 break;
             };
             let (node, xml) = remaining.remove(next);
-            if self.nodes[node].is_remote() {
+            if self.nodes[node].is_remote_or_guest() {
                 self.inherit_connection_maintenance(node);
-                self.evaluate_remote_state(node);
+                self.update_remote_node_status(node);
                 evaluated.push(node);
-                self.status[node].shutdown |= self.is_shutdown_requested(node);
+                self.status[node].shutting_down |= self.is_shutdown_requested(node);
             }
             self.unpack_node_history(node, xml)?;
         }
@@ -39,9 +39,9 @@ impl<'a> UnpackedCluster<'a> {
             // With fencing, unreachable nodes are assumed to still run their resources, so their
             // histories count too.
             for (node, xml) in remaining {
-                if self.nodes[node].is_remote() {
+                if self.nodes[node].is_remote_or_guest() {
                     self.inherit_connection_maintenance(node);
-                    self.evaluate_remote_state(node);
+                    self.update_remote_node_status(node);
                     evaluated.push(node);
                 }
                 self.unpack_node_history(node, xml)?;
@@ -50,16 +50,16 @@ impl<'a> UnpackedCluster<'a> {
         self.mark_containers_for_recovery();
         for node in self.nodes.keys() {
             let n = &self.nodes[node];
-            if !n.is_remote() {
+            if !n.is_remote_or_guest() {
                 continue;
             }
-            if self.status[node].shutdown
+            if self.status[node].shutting_down
                 && let Some(connection) = n.connection
             {
                 self.rscs[connection].requested_role = Role::Stopped;
             }
             if !evaluated.contains(&node) {
-                self.evaluate_remote_state(node);
+                self.update_remote_node_status(node);
             }
         }
         Ok(())
@@ -72,7 +72,8 @@ impl<'a> UnpackedCluster<'a> {
         self.nodes[node].maintenance |= connection.is_some_and(|c| !self.status[c].managed);
     }
 
-    /// The history of a remote or guest node depends on the state of its connection and container.
+    /// The history of a remote or guest node normally has to wait until other histories show that
+    /// its connection, and a guest's container, are started.
     fn can_unpack_history(&self, node: NodeIx) -> bool {
         let n = &self.nodes[node];
         let connected = n.connection.is_some_and(|c| self.rscs[c].role == Role::Started);
@@ -91,7 +92,7 @@ impl<'a> UnpackedCluster<'a> {
     /// Links connections that exist only in the history to their nodes and containers.
     fn link_removed_connections(&mut self) {
         for node in self.nodes.keys() {
-            if !self.nodes[node].removed {
+            if !self.nodes[node].is_connection_removed {
                 continue;
             }
             let name = self.nodes[node].name.as_ref();
@@ -107,7 +108,7 @@ impl<'a> UnpackedCluster<'a> {
         }
     }
 
-    fn evaluate_remote_state(&mut self, node: NodeIx) {
+    fn update_remote_node_status(&mut self, node: NodeIx) {
         let Some(connection) = self.nodes[node].connection else {
             self.status[node].online = false;
             return;
@@ -115,7 +116,7 @@ impl<'a> UnpackedCluster<'a> {
         let c = &self.facts.rscs[connection];
         let container = c.container;
         if c.role == Role::Started && c.requested_role == Role::Stopped {
-            self.status[node].shutdown = true;
+            self.status[node].shutting_down = true;
         }
         // A guest is reached from the node that runs its connection, which may differ from its
         // container's node.
@@ -146,12 +147,12 @@ impl<'a> UnpackedCluster<'a> {
     /// bundle is not recorded as active on the node of the failure, it is instead stopped there, in
     /// case it was left behind.
     fn mark_containers_for_recovery(&mut self) {
-        for (container, node) in std::mem::take(&mut self.containers_to_stop) {
+        for (container, node) in std::mem::take(&mut self.containers_to_recover) {
             let guest = self.replica_of(container).is_none();
             if guest && !self.rscs[container].running_on.contains(&node) {
                 self.record_stray_container(container, node);
             } else {
-                self.rscs[container].has_inner_failure = true;
+                self.rscs[container].has_failed_hosted_resource = true;
             }
         }
     }
@@ -162,9 +163,9 @@ impl<'a> UnpackedCluster<'a> {
         }
         let can_stop = if self.status.is_reachable(self, node) {
             let n = &self.nodes[node];
-            !n.pending && (n.kind != NodeKind::Guest || self.status.can_fence(self, node))
+            !n.is_join_pending && (n.kind != NodeKind::Guest || self.status.can_fence(self, node))
         } else {
-            self.status.stop_by_fencing(&self.facts, container, node);
+            self.status.mark_for_fencing_to_stop(&self.facts, container, node);
             false
         };
         self.stray_containers.push(StrayContainer { container, node, can_stop });
@@ -175,7 +176,7 @@ impl<'a> UnpackedCluster<'a> {
     pub(super) fn request_container_restart(&mut self, rsc: RscIx, node: NodeIx) {
         self.status[rsc].failed = true;
         if let Some(container) = self.rscs[rsc].container {
-            self.containers_to_stop.push((container, node));
+            self.containers_to_recover.push((container, node));
         }
     }
 }

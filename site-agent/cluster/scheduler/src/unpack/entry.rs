@@ -12,7 +12,7 @@ use crate::action::Task;
 pub(crate) struct HistoryEntry<'a> {
     pub xml: Element<'a>,
     /// Distinguishes operations that share `Task::Other`.
-    pub name: &'a str,
+    pub operation_name: &'a str,
     pub task: Task,
     pub interval_ms: u64,
     pub call_id: i64,
@@ -37,7 +37,7 @@ impl<'a> HistoryEntry<'a> {
         let name = xml.attr("operation")?;
         Some(Self {
             xml,
-            name,
+            operation_name: name,
             task: Task::from_operation_name(name),
             interval_ms: number("interval").unwrap_or(0).max(0) as u64,
             call_id: number("call-id").unwrap_or(0),
@@ -55,7 +55,7 @@ impl<'a> HistoryEntry<'a> {
 
     /// Returns true if a probe found the agent not installed, or its parameters invalid, on this
     /// node.
-    pub(crate) fn is_unavailable_probe_result(&self) -> bool {
+    pub(crate) fn probe_found_agent_unusable(&self) -> bool {
         self.is_probe() && (matches!(self.rc, 2 | 5) || self.op_status == 7)
     }
 
@@ -96,8 +96,9 @@ impl<'a> HistoryEntry<'a> {
 }
 
 /// Returns the index of the entry that last started the resource, or `None` if it has stopped
-/// since. If no start is recorded, a role change or a successful monitor counts as one.
-pub(crate) fn current_run_start(entries: &[HistoryEntry<'_>]) -> Option<usize> {
+/// since. If no start is recorded, a role change or a successful monitor counts as one. Returns
+/// index 0 if there is neither such an entry nor a stop.
+pub(crate) fn last_start_index(entries: &[HistoryEntry<'_>]) -> Option<usize> {
     let (mut start, mut stop, mut implied) = (None, None, None);
     for (i, e) in entries.iter().enumerate() {
         match e.task {

@@ -46,7 +46,7 @@ impl<'a> Facts<'a> {
     /// All instances of an anonymous clone share their fail counts.
     fn matches_fail_count_name(&self, rsc: RscIx, name: &str) -> bool {
         let r = &self.rscs[rsc];
-        if r.instance.is_some() && self.is_in_anonymous_clone(rsc) {
+        if r.instance_number.is_some() && self.is_in_anonymous_clone(rsc) {
             strip_instance_number(name) == r.base_id
         } else {
             name == r.id
@@ -54,7 +54,7 @@ impl<'a> Facts<'a> {
     }
 
     /// Failures of a primitive on a node, whether or not they have expired.
-    pub(crate) fn raw_fail_count(&self, rsc: RscIx, node: NodeIx) -> i32 {
+    pub(crate) fn recorded_fail_count(&self, rsc: RscIx, node: NodeIx) -> i32 {
         let mut sum = 0;
         for fc in &self.nodes[node].fail_counts {
             if fc.count != 0 && self.matches_fail_count_name(rsc, fc.resource) {
@@ -78,24 +78,25 @@ impl<'a> Facts<'a> {
             .unwrap_or(0)
     }
 
-    /// Includes the failures of resources inside a container. `apply_timeout` excludes expired
-    /// failures.
-    pub(crate) fn fail_count(&self, rsc: RscIx, node: NodeIx, apply_timeout: bool) -> i32 {
+    /// The count of a container includes the failures of the resources inside it. With
+    /// `exclude_expired`, a count is 0 once `failure-timeout` has passed since the last failure,
+    /// unless a failure blocks the resource.
+    pub(crate) fn fail_count(&self, rsc: RscIx, node: NodeIx, exclude_expired: bool) -> i32 {
         if self.nodes[node].fail_counts.is_empty() {
             return 0;
         }
-        let mut count = self.raw_fail_count(rsc, node);
+        let mut count = self.recorded_fail_count(rsc, node);
         let r = &self.rscs[rsc];
-        if apply_timeout && count > 0 && r.failure_timeout > 0 {
+        if exclude_expired && count > 0 && r.failure_timeout_secs > 0 {
             let last = self.last_failure_time(rsc, node);
             let blocked = self.blocking_failures.contains(&(rsc, node));
             if !blocked && last > 0 {
-                if self.now.epoch_seconds() > last + r.failure_timeout {
+                if self.now.epoch_seconds() > last + r.failure_timeout_secs {
                     count = 0;
                 } else {
                     // Plan again when the count expires. The failed history entry normally requests
                     // that, but a later stop may have overwritten the entry.
-                    self.request_recheck(last + r.failure_timeout + 1);
+                    self.request_recheck(last + r.failure_timeout_secs + 1);
                 }
             }
         }
@@ -103,14 +104,14 @@ impl<'a> Facts<'a> {
         let is_bundle_connection =
             |f: RscIx| self.replica_of(f).is_some_and(|replica| replica.connection == Some(f));
         for hosted in r.hosted_resources.iter().filter(|f| !is_bundle_connection(**f)) {
-            count = add_scores(count, self.fail_count(*hosted, node, apply_timeout));
+            count = add_scores(count, self.fail_count(*hosted, node, exclude_expired));
         }
         count
     }
 
     /// If the primitive has reached `migration-threshold` on `node`, returns the resource to ban:
     /// the whole clone for an anonymous instance.
-    pub(crate) fn threshold_ban_target(&self, rsc: RscIx, node: NodeIx) -> Option<RscIx> {
+    pub(crate) fn resource_to_ban_for_failures(&self, rsc: RscIx, node: NodeIx) -> Option<RscIx> {
         if self.nodes[node].fail_counts.is_empty() || self.rscs[rsc].kind != ResourceKind::Primitive
         {
             return None;

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use tierce_cib::values;
 use tierce_cib::xml::Element;
 
-use super::entry::{HistoryEntry, current_run_start};
+use super::entry::{HistoryEntry, last_start_index};
 use super::fail_count::strip_instance_number;
 use crate::Error;
 use crate::action::Task;
@@ -18,7 +18,8 @@ use crate::facts::{ActiveRecurringOp, ExpiredMonitorFailure, FailCountReset};
 use crate::model::{NodeKind, OnFail, Requires, ResourceKind, Role};
 use crate::unpack::UnpackedCluster;
 
-/// The reason for clearing failures that occurred with different parameters.
+/// The reason given for clearing a fail count when the resource's parameters have changed since the
+/// failure.
 pub(crate) const PARAMETERS_CHANGED_REASON: &str = "resource parameters have changed";
 
 /// The meaning of an exit code and `op-status`, given the operation and its expected result.
@@ -35,8 +36,8 @@ enum OperationOutcome {
     Ignored,
 }
 
-/// Accumulated over the history of one resource on one node.
-pub(super) struct ReplayState<'a> {
+/// The failure state that accumulates while the history of one resource on one node is replayed.
+pub(super) struct ReplayedFailures<'a> {
     pub(super) on_fail: OnFail,
     pub(super) last_failure: Option<HistoryEntry<'a>>,
     /// The agent returned a hard error for a stop, so a retry would fail too.
@@ -74,11 +75,11 @@ impl<'a> UnpackedCluster<'a> {
         if let Some(since) = locked.filter(|_| self.options.shutdown_lock) {
             self.record_shutdown_lock(rsc, node, since);
         }
-        if self.rscs[rsc].failure_timeout > 0 {
+        if self.rscs[rsc].failure_timeout_secs > 0 {
             let blocks = entries.iter().any(|e| {
                 let failed = e.op_status > 1
                     || e.target_rc.is_some_and(|t| t >= 0 && t != e.rc && e.op_status >= 0);
-                failed && self.has_explicit_on_fail_block(rsc, e.name, e.interval_ms)
+                failed && self.has_explicit_on_fail_block(rsc, e.operation_name, e.interval_ms)
             });
             if blocks {
                 self.blocking_failures.push((rsc, node));
@@ -87,10 +88,13 @@ impl<'a> UnpackedCluster<'a> {
         let previous_role = self.rscs[rsc].role;
         self.rscs[rsc].role = Role::Unknown;
         // This node's history must not clear an operation that is pending on another node.
-        let in_flight = self.rscs[rsc].pending_label.take();
+        let in_flight = self.rscs[rsc].pending_op_label.take();
         let start_pending = std::mem::take(&mut self.rscs[rsc].start_pending);
-        let mut replay =
-            ReplayState { on_fail: OnFail::Ignore, last_failure: None, stop_failed_hard: false };
+        let mut replay = ReplayedFailures {
+            on_fail: OnFail::Ignore,
+            last_failure: None,
+            stop_failed_hard: false,
+        };
         for entry in &entries {
             self.replay_entry(rsc, node, entry, &mut replay);
         }
@@ -100,16 +104,16 @@ impl<'a> UnpackedCluster<'a> {
         });
         self.rscs[rsc].history.push((node, xml));
         self.record_active_recurring_ops(rsc, node, &entries);
-        self.apply_replay_result(rsc, node, &replay);
+        self.record_activity_and_recovery(rsc, node, &replay);
         let r = &mut self.rscs[rsc];
-        r.pending_label = r.pending_label.or(in_flight);
+        r.pending_op_label = r.pending_op_label.or(in_flight);
         r.start_pending |= start_pending;
         if id != r.id {
             // Keep an id with an instance number, such as `db:1`, only while the instance is
             // active. A stopped instance that reused the id could be mistaken for another instance.
-            r.history_name = (r.role.is_active() || !id.contains(':')).then_some(id);
+            r.id_in_history = (r.role.is_active() || !id.contains(':')).then_some(id);
         } else if r.role.is_active() {
-            r.history_name = None;
+            r.id_in_history = None;
         }
         let r = &mut self.rscs[rsc];
         if r.target_role != Role::Unknown
@@ -123,7 +127,8 @@ impl<'a> UnpackedCluster<'a> {
         Ok(())
     }
 
-    /// Matches by id, or picks an instance of an anonymous clone, creating one if needed.
+    /// Returns the primitive that the history with this `id` belongs to, or `None` if it is not
+    /// configured. For an anonymous clone, picks an instance, and creates one if none is free.
     fn resolve_history_resource(
         &mut self,
         node: NodeIx,
@@ -161,7 +166,7 @@ impl<'a> UnpackedCluster<'a> {
                 let busy = self.rscs[candidate]
                     .history
                     .iter()
-                    .any(|(n, _)| *n != node && self.nodes[*n].pending);
+                    .any(|(n, _)| *n != node && self.nodes[*n].is_join_pending);
                 if free.is_none() && !skip_free && !self.status[instance].removed && !busy {
                     free = Some(candidate);
                 }
@@ -222,13 +227,14 @@ impl<'a> UnpackedCluster<'a> {
         id.clone_into(&mut r.id);
         self.status[rsc].removed = true;
         self.status[rsc].managed = stop && self.status[rsc].managed;
-        self.top_level.push(rsc);
+        self.top_level_rscs.push(rsc);
         if stop {
             self.ban_everywhere(rsc, "__orphan_do_not_run__");
         }
         // Link a removed connection to its remote node before its history is read. A failed stop of
         // the connection then fences the remote node, not the cluster node that ran the connection.
-        let remote_node = self.node_by_name.get(id).copied().filter(|n| self.nodes[*n].removed);
+        let remote_node =
+            self.node_by_name.get(id).copied().filter(|n| self.nodes[*n].is_connection_removed);
         if xml.attr("container").is_none() {
             self.rscs[rsc].remote_node = remote_node;
         }
@@ -240,7 +246,7 @@ impl<'a> UnpackedCluster<'a> {
         rsc: RscIx,
         node: NodeIx,
         entry: &HistoryEntry<'a>,
-        replay: &mut ReplayState<'a>,
+        replay: &mut ReplayedFailures<'a>,
     ) {
         if entry.task == Task::Other {
             return;
@@ -250,13 +256,13 @@ impl<'a> UnpackedCluster<'a> {
             self.failed_ops.push((node, rsc, entry.xml));
         }
         let mut entry = *entry;
-        let mut outcome = self.evaluate_outcome(rsc, &mut entry);
+        let mut outcome = self.classify_result_and_set_role(rsc, &mut entry);
         let failed = matches!(
             outcome,
             OperationOutcome::Failed | OperationOutcome::FailedHard | OperationOutcome::FailedFatal
         );
         if outcome != OperationOutcome::Pending
-            && self.check_failure_expiry(rsc, node, &entry, failed)
+            && self.expire_failure_if_due(rsc, node, &entry, failed)
             && failed
         {
             outcome = OperationOutcome::Ignored;
@@ -293,19 +299,23 @@ impl<'a> UnpackedCluster<'a> {
     }
 
     pub(super) fn mark_state_known(&mut self, rsc: RscIx, node: NodeIx) {
-        if !self.rscs[rsc].known_on.contains(&node) {
-            self.rscs[rsc].known_on.push(node);
+        if !self.rscs[rsc].state_known_on.contains(&node) {
+            self.rscs[rsc].state_known_on.push(node);
         }
     }
 
-    /// Also maps the degraded exit codes 190 and 191 to their healthy equivalents, and may set the
-    /// role for the codes 7 (not running), 8 (promoted) and 9 (failed while promoted).
-    fn evaluate_outcome(&mut self, rsc: RscIx, entry: &mut HistoryEntry<'a>) -> OperationOutcome {
+    /// Rewrites the degraded exit codes 190 and 191 in `entry` to their healthy equivalents. The
+    /// role is set only for the codes 7 (not running), 8 (promoted) and 9 (failed while promoted).
+    fn classify_result_and_set_role(
+        &mut self,
+        rsc: RscIx,
+        entry: &mut HistoryEntry<'a>,
+    ) -> OperationOutcome {
         let probe = entry.is_probe();
         match entry.op_status {
             0 | 4 => {}
             1 => return OperationOutcome::Cancelled,
-            -1 | 2..=11 if entry.is_unavailable_probe_result() => {
+            -1 | 2..=11 if entry.probe_found_agent_unusable() => {
                 return OperationOutcome::FailedHard;
             }
             -1 => return OperationOutcome::Pending,
@@ -354,7 +364,8 @@ impl<'a> UnpackedCluster<'a> {
         }
     }
 
-    /// Applies only to the last failure of a start or monitor, and compares parameter digests.
+    /// Returns true if `entry` is the last failure of a start or monitor, and its parameter digest
+    /// differs from that of the current configuration.
     fn failed_with_old_parameters(
         &self,
         rsc: RscIx,
@@ -367,7 +378,8 @@ impl<'a> UnpackedCluster<'a> {
             return false;
         }
         let Some(recorded_digest) = entry.xml.attr("op-digest") else { return false };
-        let params = self.digest_parameters(rsc, node, entry.name, entry.interval_ms, None);
+        let params =
+            self.parameters_for_digest(rsc, node, entry.operation_name, entry.interval_ms, None);
         if params.get("addr").is_some_and(|a| a == "#uname") {
             // The container's host is not known yet, so the digest cannot be computed.
             return false;
@@ -378,14 +390,14 @@ impl<'a> UnpackedCluster<'a> {
     /// Returns true if the entry is older than `failure-timeout` and no newer or blocking failure
     /// keeps it alive. Also schedules the clearing of an expired fail count, or a new plan for the
     /// time of expiry.
-    fn check_failure_expiry(
+    fn expire_failure_if_due(
         &mut self,
         rsc: RscIx,
         node: NodeIx,
         entry: &HistoryEntry<'a>,
         failed: bool,
     ) -> bool {
-        let timeout = self.rscs[rsc].failure_timeout;
+        let timeout = self.rscs[rsc].failure_timeout_secs;
         let remote_node =
             self.rscs[rsc].remote_node.filter(|_| self.rscs[rsc].has_reconnect_interval);
         let not_fenced =
@@ -456,7 +468,7 @@ impl<'a> UnpackedCluster<'a> {
             }
             _ => {}
         }
-        r.pending_label = Some(match (entry.task, entry.interval_ms) {
+        r.pending_op_label = Some(match (entry.task, entry.interval_ms) {
             (Task::Start, _) => "Starting",
             (Task::Stop, _) => "Stopping",
             (Task::Promote, _) => "Promoting",
@@ -471,7 +483,7 @@ impl<'a> UnpackedCluster<'a> {
         }
     }
 
-    fn set_active_role(&mut self, rsc: RscIx) {
+    fn set_started_or_unpromoted(&mut self, rsc: RscIx) {
         self.rscs[rsc].role =
             if self.is_in_promotable_clone(rsc) { Role::Unpromoted } else { Role::Started };
     }
@@ -481,11 +493,11 @@ impl<'a> UnpackedCluster<'a> {
         rsc: RscIx,
         node: NodeIx,
         entry: &HistoryEntry<'a>,
-        replay: &mut ReplayState<'a>,
+        replay: &mut ReplayedFailures<'a>,
     ) {
-        self.rscs[rsc].pending_label = None;
+        self.rscs[rsc].pending_op_label = None;
         let mut clears_failure = false;
-        if entry.rc == 7 || entry.is_unavailable_probe_result() {
+        if entry.rc == 7 || entry.probe_found_agent_unusable() {
             self.rscs[rsc].role = Role::Stopped;
             clears_failure = true;
         } else {
@@ -496,7 +508,7 @@ impl<'a> UnpackedCluster<'a> {
                             last.task == entry.task && last.interval_ms == entry.interval_ms;
                     }
                     if !self.rscs[rsc].role.is_active() {
-                        self.set_active_role(rsc);
+                        self.set_started_or_unpromoted(rsc);
                     }
                 }
                 Task::Start => {
@@ -528,7 +540,7 @@ impl<'a> UnpackedCluster<'a> {
                 }
                 _ => {
                     if !self.rscs[rsc].role.is_active() {
-                        self.set_active_role(rsc);
+                        self.set_started_or_unpromoted(rsc);
                     }
                 }
             }
@@ -552,15 +564,16 @@ impl<'a> UnpackedCluster<'a> {
         node: NodeIx,
         entry: &HistoryEntry<'a>,
         outcome: OperationOutcome,
-        replay: &mut ReplayState<'a>,
+        replay: &mut ReplayedFailures<'a>,
     ) {
-        self.rscs[rsc].pending_label = None;
-        let mut on_fail = self.op_options(rsc, entry.name, entry.interval_ms).on_fail;
+        self.rscs[rsc].pending_op_label = None;
+        let mut on_fail =
+            self.effective_op_options(rsc, entry.operation_name, entry.interval_ms).on_fail;
         if on_fail == OnFail::ResetRemote && !self.status[rsc].managed {
             // An unmanaged connection is never re-established, so there is no reason to fence.
             on_fail = OnFail::Stop;
         }
-        let unavailable = entry.is_unavailable_probe_result();
+        let unavailable = entry.probe_found_agent_unusable();
         replay.stop_failed_hard |= entry.task == Task::Stop
             && outcome == OperationOutcome::FailedHard
             && matches!(entry.op_status, 0 | 4);
@@ -615,7 +628,7 @@ impl<'a> UnpackedCluster<'a> {
         if unavailable {
             self.rscs[rsc].role = Role::Stopped;
         } else if !self.rscs[rsc].role.is_active() {
-            self.set_active_role(rsc);
+            self.set_started_or_unpromoted(rsc);
         }
         // `on-fail=stop` keeps the resource stopped on all nodes. So does the failure of a
         // connection until its `reconnect_interval` has passed.
@@ -634,7 +647,8 @@ impl<'a> UnpackedCluster<'a> {
         }
     }
 
-    /// A later stage cancels the recorded operations that are no longer configured.
+    /// Records the recurring operations that have run since the resource's last start on `node`, so
+    /// that a later stage can cancel those that are no longer configured.
     fn record_active_recurring_ops(
         &mut self,
         rsc: RscIx,
@@ -644,7 +658,7 @@ impl<'a> UnpackedCluster<'a> {
         if !self.status[node].online {
             return;
         }
-        let Some(from) = current_run_start(entries) else { return };
+        let Some(from) = last_start_index(entries) else { return };
         for e in entries[from..].iter().filter(|e| e.interval_ms > 0 && e.op_status != -1) {
             self.active_recurring_ops.push(ActiveRecurringOp {
                 rsc,
@@ -655,10 +669,10 @@ impl<'a> UnpackedCluster<'a> {
         }
     }
 
-    /// An expired lock is recorded separately, so that the resource's history on that node is
-    /// deleted.
+    /// A lock older than `shutdown-lock-limit` goes into `expired_shutdown_locks` instead. A later
+    /// stage clears such a lock by deleting the resource's history on that node.
     fn record_shutdown_lock(&mut self, rsc: RscIx, node: NodeIx, since: i64) {
-        let limit = self.options.shutdown_lock_limit;
+        let limit = self.options.shutdown_lock_limit_secs;
         if limit > 0 && self.now.epoch_seconds() > since + limit {
             self.expired_shutdown_locks.push((rsc, node));
         } else {

@@ -35,7 +35,7 @@ impl<'a> UnpackedCluster<'a> {
     /// True if `node` has an entry that is newer than `reference` and determines the resource's
     /// state. Set `same_node` if `reference` was recorded on `node`, so that call ids are
     /// comparable.
-    fn has_newer_state(
+    fn is_superseded_on(
         &self,
         rsc: RscIx,
         node: NodeIx,
@@ -86,7 +86,7 @@ impl<'a> UnpackedCluster<'a> {
             e.task == Task::MigrateFrom
                 && e.xml.attr("migrate_source").is_none_or(|s| s == self.nodes[source].name)
         });
-        let source_newer = self.has_newer_state(rsc, node, entry, true);
+        let source_newer = self.is_superseded_on(rsc, node, entry, true);
         let target_newer = self.started_stopped_or_probed_since(rsc, target, entry);
         if source_newer && target_newer {
             return;
@@ -176,7 +176,7 @@ impl<'a> UnpackedCluster<'a> {
             if self.status[target].online && !self.history_entries_on(rsc, target).is_empty() {
                 self.mark_active_on(rsc, target);
             }
-        } else if !self.has_newer_state(rsc, node, entry, true)
+        } else if !self.is_superseded_on(rsc, node, entry, true)
             && !self.rscs[rsc].dangling_migrations.contains(&node)
         {
             self.rscs[rsc].dangling_migrations.push(node);

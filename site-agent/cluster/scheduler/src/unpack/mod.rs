@@ -1,4 +1,4 @@
-//! The first stage: from the document to `Facts` and `Status`.
+//! The scheduler's first stage, which reads the CIB into `Facts` and `Status`.
 //!
 //! The order matters. Options determine how node states are evaluated. Nodes come before clones,
 //! because their number is the default `clone-max`. Resources come before the status section, which
@@ -41,8 +41,8 @@ pub(crate) struct UnpackedCluster<'a> {
     facts: Facts<'a>,
     /// The state that later stages may revise.
     pub status: Status,
-    /// Containers with a failure inside, and the node of that failure.
-    containers_to_stop: Vec<(RscIx, NodeIx)>,
+    /// Each container in which a resource has failed, with the node on which it failed.
+    containers_to_recover: Vec<(RscIx, NodeIx)>,
 }
 
 impl<'a> Deref for UnpackedCluster<'a> {
@@ -68,8 +68,11 @@ pub(crate) fn unpack(doc: &Document, now: Moment) -> Result<UnpackedCluster<'_>,
     let configuration = root.child("configuration");
     let ids = IdIndex::new(doc);
     let next_change = Cell::new(None);
-    let context =
-        RuleContext { now: Some(now), next_change: Some(&next_change), ..RuleContext::default() };
+    let context = RuleContext {
+        now: Some(now),
+        next_result_change_at: Some(&next_change),
+        ..RuleContext::default()
+    };
     let raw =
         configuration.and_then(|c| c.child("crm_config")).map_or_else(NvPairs::default, |config| {
             NvPairs::from_element(config, "cluster_property_set", &ids, &context)
@@ -77,7 +80,7 @@ pub(crate) fn unpack(doc: &Document, now: Moment) -> Result<UnpackedCluster<'_>,
     let options = ClusterOptions::new(raw);
     let facts = Facts {
         doc,
-        ids,
+        id_index: ids,
         now,
         recheck_at: next_change,
         ticket_dependencies: std::cell::OnceCell::new(),
@@ -88,7 +91,7 @@ pub(crate) fn unpack(doc: &Document, now: Moment) -> Result<UnpackedCluster<'_>,
         node_by_name: HashMap::new(),
         node_by_id: HashMap::new(),
         rscs: Arena::default(),
-        top_level: Vec::new(),
+        top_level_rscs: Vec::new(),
         rsc_by_id: HashMap::new(),
         clone_by_member_id: HashMap::new(),
         template_users: HashMap::new(),
@@ -103,12 +106,12 @@ pub(crate) fn unpack(doc: &Document, now: Moment) -> Result<UnpackedCluster<'_>,
         failed_ops: Vec::new(),
         blocking_failures: Vec::new(),
         expired_monitor_failures: Vec::new(),
-        history_scores: Vec::new(),
+        locations_from_history: Vec::new(),
         stray_containers: Vec::new(),
         coordinator: None,
     };
     let mut cluster =
-        UnpackedCluster { facts, status: Status::default(), containers_to_stop: Vec::new() };
+        UnpackedCluster { facts, status: Status::default(), containers_to_recover: Vec::new() };
     cluster.unpack_nodes(configuration)?;
     cluster.unpack_tags(configuration);
     cluster.unpack_resources(configuration)?;
@@ -143,10 +146,10 @@ impl<'a> UnpackedCluster<'a> {
 
     fn ban_everywhere(&mut self, rsc: RscIx, reason: &'a str) {
         let nodes = self.nodes.keys().map(|n| (n, -INFINITY)).collect();
-        self.history_scores.push((rsc, Location::from_status(reason, nodes)));
+        self.locations_from_history.push((rsc, Location::from_status(reason, nodes)));
     }
 
     fn add_location_score(&mut self, rsc: RscIx, node: NodeIx, score: i32, reason: &'a str) {
-        self.history_scores.push((rsc, Location::from_status(reason, vec![(node, score)])));
+        self.locations_from_history.push((rsc, Location::from_status(reason, vec![(node, score)])));
     }
 }

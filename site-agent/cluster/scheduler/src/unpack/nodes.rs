@@ -12,7 +12,7 @@ use tierce_cib::xml::Element;
 use crate::Error;
 use crate::arena::NodeIx;
 use crate::implied;
-use crate::model::{Health, Node, NodeKind};
+use crate::model::{Node, NodeHealth, NodeKind};
 use crate::status::NodeStatus;
 use crate::unpack::UnpackedCluster;
 
@@ -23,31 +23,30 @@ impl<'a> Node<'a> {
             name,
             kind,
             in_membership: false,
-            unseen: true,
-            pending: false,
+            is_unseen: true,
+            is_join_pending: false,
             expected_up: false,
             standby: false,
             standby_on_fail: false,
             maintenance: false,
             is_dc: false,
-            health: Health::Green,
+            health: NodeHealth::Green,
             discovery_enabled: true,
             connection: None,
             is_bundle_node: false,
             was_fenced: false,
-            removed: false,
-            configured: false,
+            is_connection_removed: false,
+            is_configured: false,
             attributes: HashMap::new(),
             utilization: HashMap::new(),
             active_resources: Vec::new(),
-            priority: 0,
-            fence_priority_delay: false,
+            fencing_priority: 0,
+            priority_fencing_delay_applies: false,
             fail_counts: Vec::new(),
         }
     }
 
-    /// Also true for guest nodes.
-    pub(crate) fn is_remote(&self) -> bool {
+    pub(crate) fn is_remote_or_guest(&self) -> bool {
         self.kind != NodeKind::Member
     }
 }
@@ -86,7 +85,7 @@ impl<'a> UnpackedCluster<'a> {
         for (name, kind) in self.removed_remote_nodes(configuration) {
             if nodes.iter().all(|(n, _)| n.name != name) {
                 let mut node = Node::new(name.into(), name.into(), kind);
-                node.removed = true;
+                node.is_connection_removed = true;
                 nodes.push((node, None));
             }
         }
@@ -137,18 +136,18 @@ impl<'a> UnpackedCluster<'a> {
             return;
         }
         let dc = self.doc.root().attr("dc-uuid");
-        node.configured = xml.is_some();
+        node.is_configured = xml.is_some();
         node.is_dc = dc == Some(node.id.as_ref());
         self.add_builtin_attributes(&mut node);
         if let Some(xml) = xml {
             let context = self.rule_context();
             for (name, value) in
-                NvPairs::from_element(xml, "instance_attributes", &self.ids, &context).iter()
+                NvPairs::from_element(xml, "instance_attributes", &self.id_index, &context).iter()
             {
                 node.attributes.entry(name).or_insert(Cow::Borrowed(value));
             }
             for (name, value) in
-                NvPairs::from_element(xml, "utilization", &self.ids, &context).iter()
+                NvPairs::from_element(xml, "utilization", &self.id_index, &context).iter()
             {
                 node.utilization.insert(name, values::parse_leading_integer(value).unwrap_or(0));
             }
@@ -179,7 +178,7 @@ impl<'a> UnpackedCluster<'a> {
         set("#id", node.id.clone());
         set("#kind", kind.into());
         set("#is_dc", if node.is_dc { "true" } else { "false" }.into());
-        if let Some(name) = self.options.raw.get("cluster-name") {
+        if let Some(name) = self.options.configured_values.get("cluster-name") {
             set("#cluster-name", Cow::Borrowed(name));
         }
     }

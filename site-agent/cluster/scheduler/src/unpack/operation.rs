@@ -1,7 +1,7 @@
 //! Resolves an operation's timeout and `on-fail` policy from the configuration.
 
 use tierce_cib::nvset::NvPairs;
-use tierce_cib::rules::{Operation, RuleContext};
+use tierce_cib::rules::{RuleContext, RuleOperation};
 use tierce_cib::values;
 use tierce_cib::xml::Element;
 
@@ -15,14 +15,15 @@ use crate::model::{OnFail, OpConfig, Role};
 pub(crate) struct OpOptions<'a> {
     pub on_fail: OnFail,
     pub timeout_ms: u64,
-    /// The operation or its defaults set a timeout.
-    pub has_timeout: bool,
+    /// False if `timeout_ms` is only a fallback: 20 s, or for a probe the timeout of a monitor
+    /// `op`.
+    pub has_explicit_timeout: bool,
     /// The `op` element, if the operation is configured.
     pub xml: Option<Element<'a>>,
 }
 
 impl<'a> Facts<'a> {
-    pub(crate) fn op_config(
+    pub(crate) fn find_op_config(
         &self,
         rsc: RscIx,
         name: &str,
@@ -36,8 +37,13 @@ impl<'a> Facts<'a> {
 
     /// The timeout defaults to 20 s. A probe without its own `op` falls back to the timeout of the
     /// most frequent monitor.
-    pub(crate) fn op_options(&self, rsc: RscIx, name: &str, interval: u64) -> OpOptions<'a> {
-        let config = self.op_config(rsc, name, interval, true);
+    pub(crate) fn effective_op_options(
+        &self,
+        rsc: RscIx,
+        name: &str,
+        interval: u64,
+    ) -> OpOptions<'a> {
+        let config = self.find_op_config(rsc, name, interval, true);
         let task = Task::from_operation_name(name);
         let probe = task == Task::Monitor && interval == 0;
         let xml = config.map(|c| c.xml).or_else(|| {
@@ -46,7 +52,7 @@ impl<'a> Facts<'a> {
                 ops.iter().filter(|o| o.task == Task::Monitor && o.enabled && o.interval_ms > 0);
             if probe { monitors.min_by_key(|o| o.interval_ms).map(|o| o.xml) } else { None }
         });
-        let meta = self.op_meta(rsc, name, interval, if probe { None } else { xml });
+        let meta = self.op_meta_attributes(rsc, name, interval, if probe { None } else { xml });
         let mut timeout = meta.get("timeout").and_then(values::parse_duration_ms).unwrap_or(20_000);
         if probe
             && meta.get("timeout").is_none()
@@ -57,18 +63,18 @@ impl<'a> Facts<'a> {
         // A probe takes `on-fail` from its own `op`, but never from a recurring monitor.
         let probe_meta = config
             .filter(|c| probe && c.enabled)
-            .map(|c| self.op_meta(rsc, name, interval, Some(c.xml)));
+            .map(|c| self.op_meta_attributes(rsc, name, interval, Some(c.xml)));
         let on_fail =
             self.resolve_on_fail(rsc, task, interval, probe_meta.as_ref().unwrap_or(&meta));
         OpOptions {
             on_fail,
             timeout_ms: timeout,
-            has_timeout: meta.get("timeout").is_some(),
+            has_explicit_timeout: meta.get("timeout").is_some(),
             xml: config.map(|c| c.xml),
         }
     }
 
-    fn op_meta(
+    fn op_meta_attributes(
         &self,
         rsc: RscIx,
         name: &str,
@@ -78,24 +84,24 @@ impl<'a> Facts<'a> {
         let mut meta = NvPairs::default();
         let context = RuleContext {
             agent: Some(self.rscs[rsc].agent_spec()),
-            operation: Some(Operation { name, interval_ms: interval }),
+            operation: Some(RuleOperation { name, interval_ms: interval }),
             ..self.rule_context()
         };
         if let Some(op) = xml {
             for (name, value) in op.attrs() {
                 meta.insert_if_absent(name, value);
             }
-            meta.merge_sets(op.children_named("meta_attributes"), &self.ids, &context);
+            meta.merge_sets(op.children_named("meta_attributes"), &self.id_index, &context);
         }
         if let Some(defaults) = self.op_defaults {
-            meta.merge_sets(defaults.children_named("meta_attributes"), &self.ids, &context);
+            meta.merge_sets(defaults.children_named("meta_attributes"), &self.id_index, &context);
         }
         meta
     }
 
     /// A failure with an explicit `on-fail=block` never expires. An administrator must clear it.
     pub(super) fn has_explicit_on_fail_block(&self, rsc: RscIx, name: &str, interval: u64) -> bool {
-        let config = self.op_config(rsc, name, interval, true);
+        let config = self.find_op_config(rsc, name, interval, true);
         config.is_some_and(|op| op.xml.attr("on-fail") == Some("block"))
     }
 
@@ -134,7 +140,8 @@ impl<'a> Facts<'a> {
         }
     }
 
-    /// `on-fail="demote"` is for promote, and for recurring monitors of the promoted role.
+    /// `on-fail="demote"` is valid only for a promotion, and for a recurring monitor of the
+    /// promoted role.
     fn allows_on_fail_demote(&self, rsc: RscIx, task: Task, meta: &NvPairs<'a>) -> bool {
         if !self.is_in_promotable_clone(rsc) {
             return false;

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use tierce_cib::nvset::NvPairs;
-use tierce_cib::rules::{Agent, RuleContext};
+use tierce_cib::rules::{RuleAgent, RuleContext};
 use tierce_cib::values::{self, INFINITY};
 use tierce_cib::views::resources::attribute_sets;
 use tierce_cib::xml::Element;
@@ -47,18 +47,19 @@ impl<'a> UnpackedCluster<'a> {
             match xml.name() {
                 "primitive" | "group" | "clone" | "master" | "bundle" => {
                     let rsc = self.unpack_resource(xml, None, None, &templates)?;
-                    self.top_level.push(rsc);
+                    self.top_level_rscs.push(rsc);
                 }
                 _ => {}
             }
         }
         let rscs = &self.facts.rscs;
-        self.facts.top_level.sort_by_key(|r| Reverse(rscs[*r].priority));
+        self.facts.top_level_rscs.sort_by_key(|r| Reverse(rscs[*r].priority));
         self.link_containers_and_connections();
         Ok(())
     }
 
-    /// Also unpacks the resource's members, instances or replicas.
+    /// Adds the resource that `xml` defines, and recursively its group members, clone instances or
+    /// bundle replicas.
     pub(crate) fn unpack_resource(
         &mut self,
         xml: Element<'a>,
@@ -88,19 +89,19 @@ impl<'a> UnpackedCluster<'a> {
         let mut rsc = Resource::new(base, xml, kind);
         rsc.template = template;
         rsc.parent = parent;
-        rsc.instance = instance;
+        rsc.instance_number = instance;
         (rsc.class, rsc.provider, rsc.agent) = (attr("class"), attr("provider"), attr("type"));
         if let Some(n) = instance {
             rsc.id = format!("{base}:{n}");
         }
         self.resolve_meta_attributes(&mut rsc);
-        let status = self.apply_meta_attributes(&mut rsc, xml.name() == "master");
+        let status = self.set_fields_from_meta_attributes(&mut rsc, xml.name() == "master");
         self.unpack_operations(&mut rsc);
         if kind == ResourceKind::Primitive {
             let mut needs = NvPairs::default();
             needs.merge_sets(
                 attribute_sets(xml, template, "utilization"),
-                &self.ids,
+                &self.id_index,
                 &self.rule_context(),
             );
             for (name, value) in needs.iter() {
@@ -182,12 +183,13 @@ impl<'a> UnpackedCluster<'a> {
         Ok(())
     }
 
-    /// Used for history that fits no configured instance. The new instance is marked as removed.
+    /// Adds an instance beyond `clone-max`, for history that fits no configured instance. The new
+    /// instance is marked as removed.
     pub(super) fn create_surplus_instance(&mut self, clone: RscIx) -> Result<RscIx, Error> {
         let number = self.rscs[clone].children.len() as u32;
         let first = self.rscs[clone].children[0];
         let xml = self.rscs[first].xml;
-        let templates = self.template_elements();
+        let templates = self.templates_by_id();
         let ix = self.unpack_resource(xml, Some(clone), Some(number), &templates)?;
         let mut resources = vec![ix];
         resources.extend(self.rscs[ix].children.clone());
@@ -197,7 +199,7 @@ impl<'a> UnpackedCluster<'a> {
         Ok(ix)
     }
 
-    fn template_elements(&self) -> HashMap<&'a str, Element<'a>> {
+    fn templates_by_id(&self) -> HashMap<&'a str, Element<'a>> {
         self.doc
             .root()
             .child("configuration")
@@ -216,18 +218,18 @@ impl<'a> UnpackedCluster<'a> {
         };
         meta.merge_sets(
             attribute_sets(rsc.xml, rsc.template, "meta_attributes"),
-            &self.ids,
+            &self.id_index,
             &context,
         );
         let mut ancestor = rsc.parent;
         while let Some(parent) = ancestor.map(|p| &self.rscs[p]) {
-            meta.merge_sets(parent.xml.children_named("meta_attributes"), &self.ids, &context);
+            meta.merge_sets(parent.xml.children_named("meta_attributes"), &self.id_index, &context);
             ancestor = parent.parent;
         }
         // `rsc_defaults` is evaluated again for this resource before the parent's values are
         // inherited, because a rule in it may apply only to this agent.
         if let Some(defaults) = self.rsc_defaults {
-            meta.merge_sets(defaults.children_named("meta_attributes"), &self.ids, &context);
+            meta.merge_sets(defaults.children_named("meta_attributes"), &self.id_index, &context);
         }
         if let Some(parent) = rsc.parent {
             for (name, value) in self.rscs[parent].meta.iter() {
@@ -240,7 +242,11 @@ impl<'a> UnpackedCluster<'a> {
         rsc.meta = meta;
     }
 
-    fn apply_meta_attributes(&self, rsc: &mut Resource<'a>, is_legacy_master: bool) -> RscStatus {
+    fn set_fields_from_meta_attributes(
+        &self,
+        rsc: &mut Resource<'a>,
+        is_legacy_master: bool,
+    ) -> RscStatus {
         let meta = std::mem::take(&mut rsc.meta);
         let get = |name: &str| meta.get(name);
         // An invalid boolean counts as false, not as the default.
@@ -256,7 +262,7 @@ impl<'a> UnpackedCluster<'a> {
             Some(n) if n >= 0 => n,
             _ => INFINITY,
         };
-        rsc.failure_timeout = get("failure-timeout")
+        rsc.failure_timeout_secs = get("failure-timeout")
             .and_then(values::parse_duration_ms)
             .map_or(0, |ms| (ms / 1000).cast_signed());
         rsc.multiple_active = match get("multiple-active").map(str::to_ascii_lowercase).as_deref() {
@@ -271,7 +277,7 @@ impl<'a> UnpackedCluster<'a> {
         let remote = rsc.is_remote_connection();
         let allow_migrate = flag("allow-migrate", remote && get("container").is_none());
         rsc.is_fence_device = rsc.class == "stonith";
-        rsc.requires = self.resolve_requires(rsc, get("requires"));
+        rsc.requires = self.effective_start_requirement(rsc, get("requires"));
         if rsc.kind == ResourceKind::Clone {
             let number = |name: &str, legacy: &str| {
                 get(name)
@@ -285,8 +291,8 @@ impl<'a> UnpackedCluster<'a> {
                     let n = &self.nodes[*n];
                     // A bundle node counts only if the `nodes` section lists it or its bundle is
                     // already unpacked.
-                    let declared = n.configured || self.rsc_by_id.contains_key(n.name.as_ref());
-                    !n.removed && (!n.is_bundle_node || declared)
+                    let declared = n.is_configured || self.rsc_by_id.contains_key(n.name.as_ref());
+                    !n.is_connection_removed && (!n.is_bundle_node || declared)
                 });
                 known.count().max(1) as u32
             });
@@ -312,7 +318,7 @@ impl<'a> UnpackedCluster<'a> {
         RscStatus { managed, allow_migrate, ..RscStatus::default() }
     }
 
-    fn resolve_requires(&self, rsc: &Resource<'a>, value: Option<&str>) -> Requires {
+    fn effective_start_requirement(&self, rsc: &Resource<'a>, value: Option<&str>) -> Requires {
         let fencing = self.options.fencing_enabled;
         let default = if rsc.is_fence_device || rsc.is_remote_connection() {
             Requires::Quorum
@@ -335,9 +341,9 @@ impl<'a> UnpackedCluster<'a> {
     fn unpack_operations(&self, rsc: &mut Resource<'a>) {
         let mut ops: Vec<OpConfig<'a>> = Vec::new();
         for owner in [Some(rsc.xml), rsc.template].into_iter().flatten() {
-            let block = owner.child("operations").and_then(|o| self.ids.resolve_ref(o));
+            let block = owner.child("operations").and_then(|o| self.id_index.resolve_ref(o));
             for raw in block.iter().flat_map(|b| b.children_named("op")) {
-                let Some(op) = self.ids.resolve_ref(raw) else { continue };
+                let Some(op) = self.id_index.resolve_ref(raw) else { continue };
                 let Some(name) = op.attr("name") else { continue };
                 let meta = |key: &str| op_attribute(self, op, key);
                 let interval = meta("interval").and_then(values::parse_duration_ms).unwrap_or(0);
@@ -368,7 +374,7 @@ impl<'a> UnpackedCluster<'a> {
         let resources: Vec<RscIx> = self.rscs.keys().collect();
         for ix in resources {
             let r = &self.rscs[ix];
-            if r.kind != ResourceKind::Primitive || r.instance.is_some_and(|n| n > 0) {
+            if r.kind != ResourceKind::Primitive || r.instance_number.is_some_and(|n| n > 0) {
                 continue;
             }
             let container = r.meta.get("container").and_then(|c| self.rsc_by_id.get(c));
@@ -382,12 +388,12 @@ impl<'a> UnpackedCluster<'a> {
             {
                 self.rscs[ix].remote_node = Some(node);
                 let remote = self.rscs[ix].container.is_none();
-                let interval = self.parameters(ix, None, None);
+                let interval = self.agent_parameters(ix, None, None);
                 let interval =
                     interval.get("reconnect_interval").and_then(|i| values::parse_duration_ms(i));
                 if let Some(ms) = interval.filter(|ms| *ms > 0) {
                     let r = &mut self.rscs[ix];
-                    (r.has_reconnect_interval, r.failure_timeout) =
+                    (r.has_reconnect_interval, r.failure_timeout_secs) =
                         (true, (ms / 1000).cast_signed());
                 }
                 self.nodes[node].connection = Some(ix);
@@ -403,14 +409,15 @@ impl<'a> UnpackedCluster<'a> {
 /// An XML attribute of the `op` element overrides a meta-attribute of the same name.
 pub(super) fn op_attribute<'a>(facts: &Facts<'a>, op: Element<'a>, key: &str) -> Option<&'a str> {
     op.attr(key).or_else(|| {
-        NvPairs::from_element(op, "meta_attributes", &facts.ids, &facts.rule_context()).get(key)
+        NvPairs::from_element(op, "meta_attributes", &facts.id_index, &facts.rule_context())
+            .get(key)
     })
 }
 
 impl<'a> Resource<'a> {
-    pub(crate) fn agent_spec(&self) -> Agent<'a> {
+    pub(crate) fn agent_spec(&self) -> RuleAgent<'a> {
         let provider = (!self.provider.is_empty()).then_some(self.provider);
-        Agent { class: self.class, provider, agent_type: self.agent }
+        RuleAgent { class: self.class, provider, agent_type: self.agent }
     }
 
     pub(crate) fn is_remote_connection(&self) -> bool {
@@ -426,7 +433,7 @@ impl<'a> Resource<'a> {
             kind,
             parent: None,
             children: Vec::new(),
-            instance: None,
+            instance_number: None,
             class: "",
             provider: "",
             agent: "",
@@ -437,8 +444,8 @@ impl<'a> Resource<'a> {
             recover_by_demotion: false,
             stop_failed: false,
             start_pending: false,
-            pending_label: None,
-            has_inner_failure: false,
+            pending_op_label: None,
+            has_failed_hosted_resource: false,
             stop_unexpected: false,
             critical: true,
             globally_unique: false,
@@ -451,7 +458,7 @@ impl<'a> Resource<'a> {
             priority: 0,
             stickiness: 0,
             migration_threshold: INFINITY,
-            failure_timeout: 0,
+            failure_timeout_secs: 0,
             has_reconnect_interval: false,
             multiple_active: MultipleActive::StopStart,
             clone_max: 0,
@@ -470,15 +477,16 @@ impl<'a> Resource<'a> {
             requested_role: Role::Unknown,
             target_role: Role::Unknown,
             running_on: Vec::new(),
-            known_on: Vec::new(),
+            state_known_on: Vec::new(),
             dangling_migrations: Vec::new(),
             history: Vec::new(),
-            history_name: None,
+            id_in_history: None,
         }
     }
 }
 
-/// Returns `Unknown` if the value imposes no limit.
+/// Returns `Unknown` if the value does not restrict the resource: it is invalid, `Started`, or a
+/// role that only promotable resources have while `rsc` is not one.
 fn parse_target_role(rsc: &Resource<'_>, value: &str) -> Role {
     match Role::parse(value) {
         None | Some(Role::Started) => Role::Unknown,

@@ -12,7 +12,7 @@ use tierce_cib::xml::Element;
 
 use crate::Error;
 use crate::arena::{NodeIx, RscIx};
-use crate::model::{NodeKind, Role, Ticket};
+use crate::model::{NodeKind, Role, TicketState};
 use crate::options::NoQuorumPolicy;
 use crate::unpack::UnpackedCluster;
 
@@ -38,13 +38,13 @@ impl<'a> UnpackedCluster<'a> {
             let Some(node) = by_name.or(by_id) else { continue };
             self.unpack_transient_attributes(node, xml);
             if self.nodes[node].kind == NodeKind::Member {
-                self.evaluate_member_state(node, xml);
+                self.unpack_cluster_node_state(node, xml);
             }
             self.nodes[node].was_fenced = values::is_true(xml.attr("node_fenced"));
             node_states.push((node, xml));
         }
-        self.fence_inquorate_partition();
-        self.evaluate_node_health();
+        self.mark_inquorate_nodes_for_fencing();
+        self.unpack_node_health();
         self.unpack_all_histories(&node_states)?;
         self.unmanage_blocked_resources();
         Ok(())
@@ -54,7 +54,7 @@ impl<'a> UnpackedCluster<'a> {
         for state in status.children_named("tickets").flat_map(|t| t.children_named("ticket_state"))
         {
             let Some(id) = state.id() else { continue };
-            let ticket = Ticket {
+            let ticket = TicketState {
                 granted: values::is_true(state.attr("granted")),
                 standby: values::is_true(state.attr("standby")),
             };
@@ -66,12 +66,12 @@ impl<'a> UnpackedCluster<'a> {
         let mut attributes = NvPairs::default();
         for section in xml.children_named("transient_attributes") {
             let sets = section.children_named("instance_attributes");
-            attributes.merge_sets(sets, &self.ids, &self.rule_context());
+            attributes.merge_sets(sets, &self.id_index, &self.rule_context());
             // Configured utilization overrides the values that the node reports.
             let mut capacity = NvPairs::default();
             capacity.merge_sets(
                 section.children_named("utilization"),
-                &self.ids,
+                &self.id_index,
                 &self.rule_context(),
             );
             for (name, value) in capacity.iter() {
@@ -83,8 +83,8 @@ impl<'a> UnpackedCluster<'a> {
             self.nodes[node].attributes.insert(name, Cow::Borrowed(value));
         }
         let n = &self.nodes[node];
-        if n.unseen {
-            self.nodes[node].unseen = false;
+        if n.is_unseen {
+            self.nodes[node].is_unseen = false;
             self.status[node].unclean = false;
         }
         self.unpack_fail_counts(node);
@@ -96,14 +96,14 @@ impl<'a> UnpackedCluster<'a> {
         }
         if let Some(setting) = self.node_attribute(node, "resource-discovery-enabled")
             && values::parse_bool(setting) == Some(false)
-            && self.nodes[node].is_remote()
+            && self.nodes[node].is_remote_or_guest()
         {
             self.nodes[node].discovery_enabled = false;
         }
     }
 
     /// Decides whether a cluster node is online, pending, offline or unclean.
-    fn evaluate_member_state(&mut self, node: NodeIx, xml: Element<'a>) {
+    fn unpack_cluster_node_state(&mut self, node: NodeIx, xml: Element<'a>) {
         let is_set = |value: Option<&str>, keyword: &str| {
             value.is_some_and(|w| {
                 w.eq_ignore_ascii_case(keyword)
@@ -131,7 +131,7 @@ impl<'a> UnpackedCluster<'a> {
         let status = &mut self.status[node];
         n.in_membership = in_cluster;
         n.expected_up = expected_up;
-        status.shutdown = shutdown;
+        status.shutting_down = shutdown;
         if !self.facts.options.fencing_enabled {
             status.online = in_cluster && controller_online && join == JoinState::Member;
             if in_cluster && !controller_online && expected_up && !shutdown {
@@ -164,14 +164,14 @@ impl<'a> UnpackedCluster<'a> {
         } else if !terminate && !expected_up {
             if in_cluster || controller_online {
                 n.standby = true;
-                n.pending = true;
+                n.is_join_pending = true;
             }
             None
         } else if terminate && join == JoinState::Down && !in_cluster && !controller_online {
             status.online = false;
             None
         } else if !in_cluster {
-            n.fence_priority_delay = true;
+            n.priority_fencing_delay_applies = true;
             Some("peer is no longer part of the cluster")
         } else if !controller_online {
             Some("peer process is no longer available")
@@ -181,7 +181,7 @@ impl<'a> UnpackedCluster<'a> {
             None
         } else if matches!(join, JoinState::Pending | JoinState::Down) {
             n.standby = true;
-            n.pending = true;
+            n.is_join_pending = true;
             None
         } else {
             Some("peer was in an unknown state")
@@ -197,9 +197,10 @@ impl<'a> UnpackedCluster<'a> {
         })
     }
 
-    /// With `no-quorum-policy=fence`, marks all nodes of an inquorate partition for fencing, but
-    /// only if it once had quorum.
-    fn fence_inquorate_partition(&mut self) {
+    /// With `no-quorum-policy=fence`, marks the online nodes of an inquorate partition for fencing.
+    /// This needs a fence device and the CIB attribute `no-quorum-panic`, which shows that the
+    /// partition once had quorum.
+    fn mark_inquorate_nodes_for_fencing(&mut self) {
         if self.quorate || self.options.no_quorum_policy != NoQuorumPolicy::Fence {
             return;
         }

@@ -14,13 +14,13 @@ use std::fmt;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
 
-use super::wire::{HEADER_BYTES, Header, Stream};
+use super::wire::{DatagramHeader, HEADER_BYTES, Stream};
 use crate::error::MembershipError;
 use crate::limits::SECRET_LEN_RANGE;
 use tierce_ring::NodeId;
 
 /// Part of the wire format: nodes with different salts cannot read each other's datagrams.
-const SALT: &[u8] = concat!("tierce", " membership 1").as_bytes();
+const HKDF_SALT: &[u8] = concat!("tierce", " membership 1").as_bytes();
 
 /// A key's id. It is derived from the secret, so nodes notice at once if their secrets differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -64,7 +64,7 @@ impl SiteKey {
         if !SECRET_LEN_RANGE.contains(&secret.len()) {
             return Err(error);
         }
-        let prk = Salt::new(HKDF_SHA256, SALT).extract(secret);
+        let prk = Salt::new(HKDF_SHA256, HKDF_SALT).extract(secret);
         let mut id = [0; 4];
         let derived = prk.expand(&[b"name"], KeyIdLen).and_then(|okm| okm.fill(&mut id));
         derived.map_err(|_| error)?;
@@ -132,7 +132,15 @@ impl DatagramEncryptor {
         // Increment first, so that the nonce is never reused even if sealing fails.
         self.nonce_counter += 1;
         let (from, incarnation, counter) = (self.node, self.incarnation, self.nonce_counter);
-        let header = Header { stream, key, from, to, incarnation, counter }.encode();
+        let header = DatagramHeader {
+            stream,
+            key_id: key,
+            from,
+            to,
+            incarnation,
+            datagram_counter: counter,
+        }
+        .encode();
         buffer[start..start + HEADER_BYTES].copy_from_slice(&header);
         let sealed = &mut buffer[start + HEADER_BYTES..];
         let tag = sender_key.0.seal_in_place_separate_tag(
@@ -160,16 +168,24 @@ impl DatagramDecryptor {
         Self { incarnation, keys: derived.collect() }
     }
 
-    /// Derives only the one key needed for a datagram from a sender without a session.
-    pub(crate) fn for_datagram(key: &SiteKey, header: &Header) -> Self {
+    /// Derives only the key that this one datagram needs. It is used for senders that have not yet
+    /// proved to be live, whose keys are not worth keeping.
+    pub(crate) fn for_datagram(key: &SiteKey, header: &DatagramHeader) -> Self {
         Self::new(std::slice::from_ref(key), header.from, header.incarnation)
     }
 
     /// Decrypts in place. Returns `None` if the key is unknown or authentication fails.
-    pub(crate) fn open<'a>(&self, header: &Header, datagram: &'a mut [u8]) -> Option<&'a mut [u8]> {
-        let (_, sender_key) = self.keys.iter().find(|(id, _)| *id == header.key)?;
+    pub(crate) fn open<'a>(
+        &self,
+        header: &DatagramHeader,
+        datagram: &'a mut [u8],
+    ) -> Option<&'a mut [u8]> {
+        let (_, sender_key) = self.keys.iter().find(|(id, _)| *id == header.key_id)?;
         let (aad, sealed) = datagram.split_at_mut_checked(HEADER_BYTES)?;
-        sender_key.0.open_in_place(nonce_from_counter(header.counter), Aad::from(aad), sealed).ok()
+        sender_key
+            .0
+            .open_in_place(nonce_from_counter(header.datagram_counter), Aad::from(aad), sealed)
+            .ok()
     }
 }
 
@@ -180,23 +196,23 @@ mod tests {
 
     const RECIPIENT: Option<NodeId> = Some(NodeId(2));
 
-    fn seal_sample(sealer: &mut DatagramEncryptor, key: &SiteKey) -> Vec<u8> {
+    fn seal_sample(encryptor: &mut DatagramEncryptor, key: &SiteKey) -> Vec<u8> {
         let mut out = vec![0; HEADER_BYTES];
         out.extend(b"hello");
-        assert!(sealer.seal(key.id(), Stream::Messages, RECIPIENT, &mut out, 0));
+        assert!(encryptor.seal(key.id(), Stream::Messages, RECIPIENT, &mut out, 0));
         out
     }
 
     #[test]
     fn flipped_bit_in_any_byte_fails_authentication() {
         let key = SiteKey::new(&[7; 32]).unwrap();
-        let mut sealer = DatagramEncryptor::new(NodeId(1), 99);
-        sealer.set_keys(std::slice::from_ref(&key));
-        let datagram = seal_sample(&mut sealer, &key);
-        let opener = DatagramDecryptor::new(std::slice::from_ref(&key), NodeId(1), 99);
+        let mut encryptor = DatagramEncryptor::new(NodeId(1), 99);
+        encryptor.set_keys(std::slice::from_ref(&key));
+        let datagram = seal_sample(&mut encryptor, &key);
+        let decryptor = DatagramDecryptor::new(std::slice::from_ref(&key), NodeId(1), 99);
         let open = |mut bytes: Vec<u8>| {
-            let header = Header::decode(&bytes).ok()?;
-            opener.open(&header, &mut bytes).map(|plain| plain.to_vec())
+            let header = DatagramHeader::decode(&bytes).ok()?;
+            decryptor.open(&header, &mut bytes).map(|plain| plain.to_vec())
         };
         assert_eq!(open(datagram.clone()), Some(b"hello".to_vec()));
         for index in 0..datagram.len() {
@@ -210,18 +226,19 @@ mod tests {
     fn keys_differ_per_sender_and_nonces_per_datagram() {
         let [ours, other] = [7, 8].map(|n| SiteKey::new(&[n; 32]).unwrap());
         assert_ne!(ours.id(), other.id());
-        let mut sealer = DatagramEncryptor::new(NodeId(1), 99);
-        sealer.set_keys(&[ours.clone(), other.clone()]);
-        let (first, second) = (seal_sample(&mut sealer, &ours), seal_sample(&mut sealer, &ours));
+        let mut encryptor = DatagramEncryptor::new(NodeId(1), 99);
+        encryptor.set_keys(&[ours.clone(), other.clone()]);
+        let (first, second) =
+            (seal_sample(&mut encryptor, &ours), seal_sample(&mut encryptor, &ours));
         assert_ne!(first[HEADER_BYTES..], second[HEADER_BYTES..]);
-        let header = Header::decode(&first).unwrap();
+        let header = DatagramHeader::decode(&first).unwrap();
         for (key, node, incarnation) in [(&other, 1, 99), (&ours, 2, 99), (&ours, 1, 98)] {
-            let opener =
+            let decryptor =
                 DatagramDecryptor::new(std::slice::from_ref(key), NodeId(node), incarnation);
-            assert!(opener.open(&header, &mut first.clone()).is_none());
+            assert!(decryptor.open(&header, &mut first.clone()).is_none());
         }
-        sealer.set_keys(&[other]);
-        assert!(!sealer.seal(
+        encryptor.set_keys(&[other]);
+        assert!(!encryptor.seal(
             ours.id(),
             Stream::Messages,
             RECIPIENT,

@@ -15,7 +15,8 @@
 //!
 //! Invariants:
 //! - `one-nonce`: no two datagrams are sealed with the same key and counter, even across restarts.
-//! - `proved-first`: only the version is used from a datagram that is not authenticated.
+//! - `proved-first`: a datagram that is not authenticated can at most be counted and reported as a
+//!   fault.
 //! - `read-before-judged` (kept by the driver): the sockets are drained before time advances here.
 //!
 //! This module does no I/O and reads no clock: see [`Links::step`], [`Links::poll_effect`] and
@@ -39,18 +40,22 @@ use bytes::Bytes;
 use tierce_ring::{NodeId, Recipients, Time};
 
 use crate::limits::{
-    DUPLICATE_NODE_THRESHOLD, MAX_IMMEDIATE_REPLIES, MAX_UNVERIFIED_PINGS, SAFE_DATAGRAM_BYTES,
+    MAX_IMMEDIATE_PING_REPLIES, MAX_UNVERIFIED_PINGS_PER_INTERVAL,
+    PINGS_BEFORE_DUPLICATE_NODE_FAULT, SAFE_DATAGRAM_BYTES,
 };
 pub use fault::LinkFault;
 use fault::RecentFaults;
 use keys::{DatagramDecryptor, DatagramEncryptor};
 pub use keys::{KeyId, SiteKey};
-use pack::Packer;
+use pack::DatagramPacker;
 use path::ReceivedPing;
 pub use path::{LinkTiming, PathHealth};
 use peer::Peer;
 pub use peer::Reachability;
-use wire::{Chunk, ChunkIter, DecodeError, Echo, HEADER_BYTES, Header, Ping, Stream, TAG_BYTES};
+use wire::{
+    AUTH_TAG_BYTES, ChunkIter, DatagramHeader, DecodeError, HEADER_BYTES, MessageChunk, Ping,
+    PingEcho, Stream,
+};
 
 /// All fields except `local_id` may change at run time.
 #[derive(Clone, Debug)]
@@ -77,7 +82,7 @@ pub enum Input<'a> {
     /// Seals and transmits all buffered messages.
     Flush,
     /// The local interface rejected a datagram with `EMSGSIZE`.
-    TooLarge {
+    DatagramTooLarge {
         path: usize,
         remote: SocketAddr,
         /// The datagram's length in bytes.
@@ -120,7 +125,8 @@ pub struct Transmit {
 pub struct DropCounters {
     /// Datagrams that were malformed, not authentic, or addressed to another node.
     pub invalid: u64,
-    /// Datagrams from a sender without a session, which could therefore be replays.
+    /// Datagrams that could be replays, because their sender has not yet proved to be live by
+    /// echoing a recent ping.
     pub unverified: u64,
     /// Datagrams that were duplicates, or older than the replay window.
     pub replayed: u64,
@@ -152,16 +158,16 @@ pub struct Links {
     local_id: NodeId,
     timing: LinkTiming,
     keys: Vec<SiteKey>,
-    sealer: DatagramEncryptor,
+    encryptor: DatagramEncryptor,
     peers: BTreeMap<NodeId, Peer>,
-    packer: Packer,
+    packer: DatagramPacker,
     effects: VecDeque<Effect>,
     faults: RecentFaults,
-    dropped: DropCounters,
+    drop_counters: DropCounters,
     next_ping_at: Time,
-    /// The pings from senders without a session in the current ping interval. Those beyond
-    /// `MAX_UNVERIFIED_PINGS` are dropped.
-    unverified_pings: u16,
+    /// Counts the pings from senders that have not yet proved to be live. Those beyond
+    /// `MAX_UNVERIFIED_PINGS_PER_INTERVAL` are dropped.
+    unverified_pings_this_interval: u16,
     /// The newest key that all reachable peers have.
     active_key: KeyId,
     /// The largest datagram that the paths to all reachable peers carry.
@@ -175,14 +181,14 @@ impl Links {
             local_id: settings.local_id,
             timing: settings.timing,
             keys: Vec::new(),
-            sealer: DatagramEncryptor::new(settings.local_id, incarnation),
+            encryptor: DatagramEncryptor::new(settings.local_id, incarnation),
             peers: BTreeMap::new(),
-            packer: Packer::default(),
+            packer: DatagramPacker::default(),
             effects: VecDeque::new(),
             faults: RecentFaults::default(),
-            dropped: DropCounters::default(),
+            drop_counters: DropCounters::default(),
             next_ping_at: now,
-            unverified_pings: 0,
+            unverified_pings_this_interval: 0,
             active_key: KeyId(0),
             max_multicast_bytes: SAFE_DATAGRAM_BYTES,
         };
@@ -194,19 +200,19 @@ impl Links {
     pub fn reconfigure(&mut self, now: Time, settings: &LinkSettings) {
         self.timing = settings.timing;
         self.keys.clone_from(&settings.keys);
-        self.sealer.set_keys(&self.keys);
+        self.encryptor.set_keys(&self.keys);
         let listed = |node: &NodeId| settings.peers.iter().any(|(id, _)| id == node);
         self.peers.retain(|node, _| listed(node));
         for (node, addresses) in &settings.peers {
             let peer = self.peers.entry(*node).or_insert_with(|| Peer::new(*node));
             peer.set_addresses(addresses);
             if let Some(session) = &mut peer.session {
-                session.opener =
-                    DatagramDecryptor::new(&self.keys, *node, session.opener.incarnation);
+                session.decryptor =
+                    DatagramDecryptor::new(&self.keys, *node, session.decryptor.incarnation);
             }
         }
         self.next_ping_at = now;
-        self.refresh_peers(now);
+        self.reselect_paths_and_key(now);
     }
 
     /// Processes one input. Afterwards the caller must drain `poll_effect`.
@@ -220,8 +226,8 @@ impl Links {
                 self.piggyback_pings(now);
                 self.flush();
             }
-            Input::TooLarge { path, remote, size } => {
-                self.handle_too_large(now, path, remote, size);
+            Input::DatagramTooLarge { path, remote, size } => {
+                self.handle_datagram_too_large(now, path, remote, size);
             }
             Input::Tick => self.tick(now),
             Input::Leave => self.ping_all(now, true),
@@ -250,7 +256,7 @@ impl Links {
 
     /// Totals since the links were created.
     pub fn drop_counters(&self) -> DropCounters {
-        self.dropped
+        self.drop_counters
     }
 
     pub fn active_key(&self) -> KeyId {
@@ -268,12 +274,12 @@ impl Links {
             to,
             message,
             max_datagram,
-            &mut message_seal_fn(&mut self.sealer, self.active_key),
+            &mut message_seal_fn(&mut self.encryptor, self.active_key),
         );
     }
 
     fn flush(&mut self) {
-        self.packer.seal_open_datagram(&mut message_seal_fn(&mut self.sealer, self.active_key));
+        self.packer.seal_open_datagram(&mut message_seal_fn(&mut self.encryptor, self.active_key));
         while let Some(batch) = self.packer.pop_batch() {
             let bytes = Bytes::from(batch.bytes);
             let nodes = match &batch.to {
@@ -283,7 +289,7 @@ impl Links {
             for node in nodes {
                 let Some(peer) = self.peers.get_mut(node) else { continue };
                 for path in &peer.active_paths {
-                    peer.paths[*path].mtu.record_sent(batch.segment_size);
+                    peer.paths[*path].mtu.record_datagram_sent(batch.segment_size);
                     let (remote, bytes) = (peer.paths[*path].remote, bytes.clone());
                     let transmit =
                         Transmit { path: *path, remote, segment_size: batch.segment_size, bytes };
@@ -297,7 +303,7 @@ impl Links {
         if now >= self.next_ping_at {
             self.send_periodic_pings(now);
         }
-        self.refresh_peers(now);
+        self.reselect_paths_and_key(now);
     }
 
     /// Sends the periodic pings early, along with outgoing messages, if they are almost due. This
@@ -312,7 +318,7 @@ impl Links {
     fn send_periodic_pings(&mut self, now: Time) {
         // Schedule from `now`, so that a process pause does not cause a burst of pings.
         self.next_ping_at = now + self.timing.ping_interval;
-        self.unverified_pings = 0;
+        self.unverified_pings_this_interval = 0;
         self.ping_all(now, false);
     }
 
@@ -322,12 +328,13 @@ impl Links {
             for path in 0..peer.paths.len() {
                 let health = peer.paths[path].health(now, &self.timing);
                 let up = health == PathHealth::Up;
-                peer.paths[path].immediate_replies = 0;
-                let mut params = PingParams { path, echo_override: None, min_bytes: 0, leaving };
+                peer.paths[path].immediate_ping_replies = 0;
+                let mut params =
+                    PingParams { path, echo_override: None, min_bytes: 0, is_leaving: leaving };
                 // Ping a late path twice, so that a few consecutive losses do not bring it down.
                 for _ in 0..if health == PathHealth::Late { 2 } else { 1 } {
-                    let sealer = (&mut self.sealer, &self.keys[..], self.active_key);
-                    self.effects.extend(peer.build_ping(now, sealer, params));
+                    let encryptor = (&mut self.encryptor, &self.keys[..], self.active_key);
+                    self.effects.extend(peer.build_ping(now, encryptor, params));
                 }
                 let next = peer.paths[path].next_ping_seq();
                 let mtu::MtuPollResult { probe_size, black_hole_size } = if up {
@@ -343,8 +350,8 @@ impl Links {
                 }));
                 if let Some(size) = probe_size.filter(|_| !leaving) {
                     params.min_bytes = size;
-                    let sealer = (&mut self.sealer, &self.keys[..], self.active_key);
-                    self.effects.extend(peer.build_ping(now, sealer, params));
+                    let encryptor = (&mut self.encryptor, &self.keys[..], self.active_key);
+                    self.effects.extend(peer.build_ping(now, encryptor, params));
                 }
             }
         }
@@ -353,22 +360,28 @@ impl Links {
         }
     }
 
-    fn handle_too_large(&mut self, now: Time, path: usize, remote: SocketAddr, size: usize) {
+    fn handle_datagram_too_large(
+        &mut self,
+        now: Time,
+        path: usize,
+        remote: SocketAddr,
+        size: usize,
+    ) {
         let is_addressee =
             |peer: &&mut Peer| peer.paths.get(path).is_some_and(|p| p.remote == remote);
         if let Some(peer) = self.peers.values_mut().find(is_addressee)
             && size <= peer.paths[path].mtu.current_size()
         {
             peer.paths[path].mtu.reset_to_safe_size();
-            self.refresh_peers(now);
+            self.reselect_paths_and_key(now);
         }
     }
 
     fn handle_datagram(&mut self, now: Time, path: usize, source: SocketAddr, bytes: &mut [u8]) {
-        let header = match Header::decode(bytes) {
+        let header = match DatagramHeader::decode(bytes) {
             Ok(header) => header,
             Err(error) => {
-                self.dropped.invalid += 1;
+                self.drop_counters.invalid += 1;
                 if let DecodeError::UnsupportedVersion(version) = error {
                     self.report_fault(now, LinkFault::VersionMismatch { source, version });
                 }
@@ -376,7 +389,7 @@ impl Links {
             }
         };
         match header.stream {
-            Stream::Messages => self.handle_messages(now, path, &header, bytes),
+            Stream::Messages => self.handle_message_datagram(now, path, &header, bytes),
             Stream::Pings(sender_path) => {
                 let origin = PingOrigin { path, source, sender_path: usize::from(sender_path) };
                 self.handle_ping(now, origin, &header, bytes);
@@ -384,41 +397,50 @@ impl Links {
         }
     }
 
-    fn handle_messages(&mut self, now: Time, path: usize, header: &Header, bytes: &mut [u8]) {
+    fn handle_message_datagram(
+        &mut self,
+        now: Time,
+        path: usize,
+        header: &DatagramHeader,
+        bytes: &mut [u8],
+    ) {
         let known = self
             .peers
             .get_mut(&header.from)
             .filter(|peer| peer.has_session_with(header.incarnation));
         let Some(peer) = known else {
-            self.dropped.unverified += 1;
+            self.drop_counters.unverified += 1;
             return;
         };
         let Some(session) = &mut peer.session else { return };
-        if !session.replay_window.is_new(header.counter) {
-            self.dropped.replayed += 1;
+        if !session.replay_window.is_new(header.datagram_counter) {
+            self.drop_counters.replayed += 1;
             return;
         }
         let plaintext = session
-            .opener
+            .decryptor
             .open(header, bytes)
             .filter(|_| header.to.is_none_or(|to| to == self.local_id));
         let Some(plaintext) = plaintext else {
-            self.dropped.invalid += 1;
+            self.drop_counters.invalid += 1;
             return;
         };
-        session.replay_window.mark_seen(header.counter);
+        session.replay_window.mark_seen(header.datagram_counter);
         if let Some(path) = peer.paths.get_mut(path) {
             path.last_received_at = Some(now);
         }
         let plaintext = Bytes::copy_from_slice(plaintext);
         for chunk in ChunkIter(&plaintext) {
             let message = match chunk {
-                Ok(Chunk::Whole(bytes)) => Some(plaintext.slice_ref(bytes)),
-                Ok(Chunk::Fragment { message_id: message, offset, total_len: total, bytes }) => {
-                    peer.reassembler.add_fragment(message, offset, total, bytes).map(Bytes::from)
-                }
+                Ok(MessageChunk::Whole(bytes)) => Some(plaintext.slice_ref(bytes)),
+                Ok(MessageChunk::Fragment {
+                    message_id: message,
+                    offset,
+                    total_len: total,
+                    bytes,
+                }) => peer.reassembler.add_fragment(message, offset, total, bytes).map(Bytes::from),
                 Err(_) => {
-                    self.dropped.invalid += 1;
+                    self.drop_counters.invalid += 1;
                     None
                 }
             };
@@ -427,28 +449,35 @@ impl Links {
         }
     }
 
-    fn handle_ping(&mut self, now: Time, origin: PingOrigin, header: &Header, bytes: &mut [u8]) {
+    fn handle_ping(
+        &mut self,
+        now: Time,
+        origin: PingOrigin,
+        header: &DatagramHeader,
+        bytes: &mut [u8],
+    ) {
         let known = self
             .peers
             .get(&header.from)
             .is_some_and(|peer| peer.has_session_with(header.incarnation));
-        self.unverified_pings = self.unverified_pings.saturating_add(u16::from(!known));
-        if !known && self.unverified_pings > MAX_UNVERIFIED_PINGS {
-            self.dropped.unverified += 1;
+        self.unverified_pings_this_interval =
+            self.unverified_pings_this_interval.saturating_add(u16::from(!known));
+        if !known && self.unverified_pings_this_interval > MAX_UNVERIFIED_PINGS_PER_INTERVAL {
+            self.drop_counters.unverified += 1;
             return;
         }
         let large = bytes.len() > SAFE_DATAGRAM_BYTES;
         let ping = match self.authenticate_ping(&origin, header, bytes) {
             Ok(ping) => ping,
             Err(fault) => {
-                self.dropped.invalid += u64::from(fault.is_some());
+                self.drop_counters.invalid += u64::from(fault.is_some());
                 if let Some(fault) = fault {
                     self.report_fault(now, fault);
                 }
                 return;
             }
         };
-        let local_incarnation = self.sealer.incarnation;
+        let local_incarnation = self.encryptor.incarnation;
         let Some(peer) = self.peers.get_mut(&header.from) else { return };
         let Some(path_state) = peer.paths.get(origin.path) else { return };
         // If the path was not up before this ping, a reply is sent at once below, so that the peer
@@ -460,9 +489,9 @@ impl Links {
             incarnation: header.incarnation,
             seq: number,
             received_at: now,
-            last_probe_seq: large,
+            last_mtu_probe_seq: large,
         };
-        peer.last_used_key = Some(header.key);
+        peer.last_used_key = Some(header.key_id);
         let mut echo_override = None;
         if !known && path_state.is_echo_fresh(local_incarnation, &ping.echo) {
             peer.start_session(&self.keys, header);
@@ -470,8 +499,8 @@ impl Links {
             // The ping comes from a restarted peer, or is a replay. Reply with a ping that echoes
             // it. Only a live peer can echo that reply in turn, which then starts the session.
             echo_override = Some(received);
-            peer.unverified_pings = peer.unverified_pings.saturating_add(1);
-            if peer.unverified_pings >= DUPLICATE_NODE_THRESHOLD
+            peer.other_incarnation_pings = peer.other_incarnation_pings.saturating_add(1);
+            if peer.other_incarnation_pings >= PINGS_BEFORE_DUPLICATE_NODE_FAULT
                 && peer.reachability == Reachability::Bidirectional
             {
                 let fault = LinkFault::DuplicatePeerId { node: peer.id, source: origin.source };
@@ -480,22 +509,29 @@ impl Links {
         }
         let Some(peer) = self.peers.get_mut(&header.from) else { return };
         if echo_override.is_none() {
-            peer.handle_ping(now, local_incarnation, origin.path, header.counter, &ping, received);
+            peer.handle_ping(
+                now,
+                local_incarnation,
+                origin.path,
+                header.datagram_counter,
+                &ping,
+                received,
+            );
             if ping.is_leaving {
                 peer.end_session();
-                return self.refresh_peers(now);
+                return self.reselect_paths_and_key(now);
             }
         }
-        if !(known && ping.has_session && was_up)
-            && peer.paths[origin.path].immediate_replies < MAX_IMMEDIATE_REPLIES
+        if !(known && ping.accepts_messages && was_up)
+            && peer.paths[origin.path].immediate_ping_replies < MAX_IMMEDIATE_PING_REPLIES
         {
-            peer.paths[origin.path].immediate_replies += 1;
+            peer.paths[origin.path].immediate_ping_replies += 1;
             let ping =
-                PingParams { path: origin.path, echo_override, min_bytes: 0, leaving: false };
-            let sealer = (&mut self.sealer, &self.keys[..], self.active_key);
-            self.effects.extend(peer.build_ping(now, sealer, ping));
+                PingParams { path: origin.path, echo_override, min_bytes: 0, is_leaving: false };
+            let encryptor = (&mut self.encryptor, &self.keys[..], self.active_key);
+            self.effects.extend(peer.build_ping(now, encryptor, ping));
         }
-        self.refresh_peers(now);
+        self.reselect_paths_and_key(now);
     }
 
     /// Returns the ping if it is authentic, new and addressed to this node. Otherwise returns the
@@ -503,11 +539,11 @@ impl Links {
     fn authenticate_ping(
         &self,
         origin: &PingOrigin,
-        header: &Header,
+        header: &DatagramHeader,
         bytes: &mut [u8],
     ) -> Result<Ping, Option<LinkFault>> {
-        let (source, node, key) = (origin.source, header.from, header.key);
-        if node == self.local_id && header.incarnation == self.sealer.incarnation {
+        let (source, node, key) = (origin.source, header.from, header.key_id);
+        if node == self.local_id && header.incarnation == self.encryptor.incarnation {
             return Err(None);
         }
         let Some(site_key) = self.keys.iter().find(|ours| ours.id() == key) else {
@@ -515,11 +551,14 @@ impl Links {
         };
         let peer = self.peers.get(&node);
         let session = peer.and_then(|peer| peer.session.as_ref());
-        let plaintext = match session.filter(|s| s.opener.incarnation == header.incarnation) {
-            Some(session) if session.ping_counters[origin.sender_path] >= header.counter => {
+        let plaintext = match session.filter(|s| s.decryptor.incarnation == header.incarnation) {
+            Some(session)
+                if session.last_ping_counter_by_path[origin.sender_path]
+                    >= header.datagram_counter =>
+            {
                 return Err(None);
             }
-            Some(session) => session.opener.open(header, bytes),
+            Some(session) => session.decryptor.open(header, bytes),
             None => DatagramDecryptor::for_datagram(site_key, header).open(header, bytes),
         };
         let Some(plaintext) = plaintext else {
@@ -551,7 +590,7 @@ impl Links {
     }
 
     /// Recomputes the active paths, reachability, the active key and the multicast datagram size.
-    fn refresh_peers(&mut self, now: Time) {
+    fn reselect_paths_and_key(&mut self, now: Time) {
         for peer in self.peers.values_mut() {
             let reachability = peer.select_paths(now, &self.timing);
             if std::mem::replace(&mut peer.reachability, reachability) != reachability {
@@ -568,13 +607,13 @@ impl Links {
     }
 }
 
-fn message_seal_fn(sealer: &mut DatagramEncryptor, key: KeyId) -> impl pack::SealFn {
+fn message_seal_fn(encryptor: &mut DatagramEncryptor, key: KeyId) -> impl pack::SealFn {
     move |to: &Recipients, bytes: &mut Vec<u8>, start| {
         let to = match to {
             Recipients::One(node) => Some(*node),
             Recipients::Many(_) => None,
         };
-        sealer.seal(key, Stream::Messages, to, bytes, start)
+        encryptor.seal(key, Stream::Messages, to, bytes, start)
     }
 }
 
@@ -594,25 +633,25 @@ struct PingParams {
     echo_override: Option<ReceivedPing>,
     /// The ping is padded to this length, for MTU probing.
     min_bytes: usize,
-    leaving: bool,
+    is_leaving: bool,
 }
 
 impl Peer {
     fn build_ping(
         &mut self,
         now: Time,
-        (sealer, keys, newest): (&mut DatagramEncryptor, &[SiteKey], KeyId),
+        (encryptor, keys, newest): (&mut DatagramEncryptor, &[SiteKey], KeyId),
         params: PingParams,
     ) -> Option<Effect> {
         let path_state = &mut self.paths[params.path];
         let number = path_state.record_ping_sent(now);
         let received = params.echo_override.or(path_state.last_received_ping);
-        let echo = received.map_or(Echo::default(), |received| Echo {
+        let echo = received.map_or(PingEcho::default(), |received| PingEcho {
             incarnation: received.incarnation,
             seq: received.seq,
-            age_us: u32::try_from(now.duration_since(received.received_at).as_micros())
+            echo_delay_us: u32::try_from(now.duration_since(received.received_at).as_micros())
                 .unwrap_or(u32::MAX),
-            last_probe_seq: received.last_probe_seq,
+            last_mtu_probe_seq: received.last_mtu_probe_seq,
         });
         let remote = path_state.remote;
         // Use the active key if the peer has it, or else the key that the peer last used. If
@@ -625,13 +664,19 @@ impl Peer {
             received.is_some_and(|received| self.has_session_with(received.incarnation));
         let keys = keys.iter().map(SiteKey::id).collect();
         let mut bytes = vec![0; HEADER_BYTES];
-        Ping { seq: number, has_session, is_leaving: params.leaving, echo, key_ids: keys }
-            .encode(&mut bytes);
-        if bytes.len() + TAG_BYTES < params.min_bytes {
-            bytes.resize(params.min_bytes - TAG_BYTES, 0);
+        Ping {
+            seq: number,
+            accepts_messages: has_session,
+            is_leaving: params.is_leaving,
+            echo,
+            known_key_ids: keys,
+        }
+        .encode(&mut bytes);
+        if bytes.len() + AUTH_TAG_BYTES < params.min_bytes {
+            bytes.resize(params.min_bytes - AUTH_TAG_BYTES, 0);
         }
         let stream = Stream::Pings(params.path as u8);
-        sealer.seal(key, stream, Some(self.id), &mut bytes, 0).then(|| {
+        encryptor.seal(key, stream, Some(self.id), &mut bytes, 0).then(|| {
             let (segment_size, bytes) = (bytes.len(), Bytes::from(bytes));
             Effect::Transmit(Transmit { path: params.path, remote, segment_size, bytes })
         })

@@ -38,10 +38,10 @@ pub(crate) struct MtuDiscovery {
     /// The largest UDP payload that is believed to arrive.
     current_size: usize,
     probe: Option<MtuProbe>,
-    pings_since_ack: u8,
-    has_sent_large: bool,
+    pings_since_probe_ack: u8,
+    has_sent_above_safe_size: bool,
     /// After a failed probe, no larger size is tried before this time.
-    retry_at: Option<Time>,
+    try_larger_size_at: Option<Time>,
 }
 
 impl Default for MtuDiscovery {
@@ -49,9 +49,9 @@ impl Default for MtuDiscovery {
         Self {
             current_size: SAFE_DATAGRAM_BYTES,
             probe: None,
-            pings_since_ack: 0,
-            has_sent_large: false,
-            retry_at: None,
+            pings_since_probe_ack: 0,
+            has_sent_above_safe_size: false,
+            try_larger_size_at: None,
         }
     }
 }
@@ -64,17 +64,18 @@ impl MtuDiscovery {
     /// Call with each periodic ping of a path that is up. `next_seq` is the sequence number that a
     /// probe would get.
     pub(crate) fn poll_probe(&mut self, now: Time, next_seq: u32) -> MtuPollResult {
-        self.pings_since_ack = self.pings_since_ack.saturating_add(1);
+        self.pings_since_probe_ack = self.pings_since_probe_ack.saturating_add(1);
         let mut black_hole_size = None;
         if let Some(probe) = self.probe.filter(|q| q.attempts >= MAX_MTU_PROBE_ATTEMPTS) {
             black_hole_size = (probe.size <= self.current_size).then(|| self.reset_to_safe_size());
             self.probe = None;
-            self.retry_at = Some(now + MTU_PROBE_RETRY_DELAY);
+            self.try_larger_size_at = Some(now + MTU_PROBE_RETRY_DELAY);
         }
         if self.probe.is_none() {
             let larger = MTU_PROBE_SIZES.into_iter().find(|size| *size > self.current_size);
-            let larger = larger.filter(|_| self.retry_at.is_none_or(|at| now >= at));
-            let due = self.has_sent_large || self.pings_since_ack >= PINGS_PER_MTU_CHECK;
+            let larger = larger.filter(|_| self.try_larger_size_at.is_none_or(|at| now >= at));
+            let due =
+                self.has_sent_above_safe_size || self.pings_since_probe_ack >= PINGS_PER_MTU_CHECK;
             let check =
                 (self.current_size > SAFE_DATAGRAM_BYTES && due).then_some(self.current_size);
             let size = larger.or(check);
@@ -88,8 +89,8 @@ impl MtuDiscovery {
     }
 
     /// Sending more than the safe size triggers a check of the current size at the next poll.
-    pub(crate) fn record_sent(&mut self, size: usize) {
-        self.has_sent_large |= size > SAFE_DATAGRAM_BYTES;
+    pub(crate) fn record_datagram_sent(&mut self, size: usize) {
+        self.has_sent_above_safe_size |= size > SAFE_DATAGRAM_BYTES;
     }
 
     /// `seq` is the last probe that the peer has received.
@@ -97,7 +98,7 @@ impl MtuDiscovery {
         if let Some(probe) = self.probe.filter(|probe| seq >= probe.first_seq) {
             self.current_size = self.current_size.max(probe.size);
             self.probe = None;
-            (self.pings_since_ack, self.has_sent_large) = (0, false);
+            (self.pings_since_probe_ack, self.has_sent_above_safe_size) = (0, false);
         }
     }
 
@@ -139,7 +140,7 @@ mod tests {
         assert_eq!(mtu.current_size(), 1_452);
         assert!(run_probes(&mut mtu, 1_472, 100, &mut seq).is_empty());
         // Sending a large datagram triggers the check at once.
-        mtu.record_sent(1_452);
+        mtu.record_datagram_sent(1_452);
         let max_pings = u32::from(MAX_MTU_PROBE_ATTEMPTS + 1);
         assert_eq!(run_probes(&mut mtu, 1_300, max_pings, &mut seq), [1_452]);
         assert_eq!(mtu.current_size(), SAFE_DATAGRAM_BYTES);

@@ -8,12 +8,14 @@ use std::collections::VecDeque;
 
 use tierce_ring::Recipients;
 
-use super::wire::{Chunk, FRAGMENT_HEADER_BYTES, HEADER_BYTES, TAG_BYTES};
-use crate::limits::{MAX_BATCH_BYTES, MAX_GSO_SEGMENTS, MAX_MESSAGE_BYTES, MAX_PARTIAL_MESSAGES};
+use super::wire::{AUTH_TAG_BYTES, FRAGMENT_HEADER_BYTES, HEADER_BYTES, MessageChunk};
+use crate::limits::{
+    MAX_GSO_BATCH_BYTES, MAX_GSO_SEGMENTS, MAX_MESSAGE_BYTES, MAX_PARTIAL_MESSAGES,
+};
 
 /// Concatenated datagrams with the same recipients.
 #[derive(Debug)]
-pub(crate) struct Batch {
+pub(crate) struct DatagramBatch {
     pub(crate) to: Recipients,
     pub(crate) bytes: Vec<u8>,
     /// The length of every datagram except the last.
@@ -26,15 +28,15 @@ pub(crate) trait SealFn: FnMut(&Recipients, &mut Vec<u8>, usize) -> bool {}
 impl<F: FnMut(&Recipients, &mut Vec<u8>, usize) -> bool> SealFn for F {}
 
 #[derive(Debug, Default)]
-pub(crate) struct Packer {
-    batches: VecDeque<Batch>,
+pub(crate) struct DatagramPacker {
+    batches: VecDeque<DatagramBatch>,
     /// The offset, within the last batch, of the datagram that is still being filled. `None` if all
     /// datagrams are sealed.
     open_datagram_start: Option<usize>,
     last_message_id: u32,
 }
 
-impl Packer {
+impl DatagramPacker {
     /// Fragments the message if it does not fit a datagram of `max_datagram` bytes.
     pub(crate) fn push_message(
         &mut self,
@@ -43,11 +45,11 @@ impl Packer {
         max_datagram: usize,
         seal: &mut impl SealFn,
     ) {
-        let capacity = max_datagram - HEADER_BYTES - TAG_BYTES;
+        let capacity = max_datagram - HEADER_BYTES - AUTH_TAG_BYTES;
         if 2 + message.len() <= capacity {
             return self.push_chunk(
                 to,
-                Chunk::Whole(message),
+                MessageChunk::Whole(message),
                 2 + message.len(),
                 max_datagram,
                 seal,
@@ -56,7 +58,7 @@ impl Packer {
         self.last_message_id = self.last_message_id.wrapping_add(1);
         let (step, total) = (capacity - FRAGMENT_HEADER_BYTES, message.len());
         for (n, bytes) in message.chunks(step).enumerate() {
-            let fragment = Chunk::Fragment {
+            let fragment = MessageChunk::Fragment {
                 message_id: self.last_message_id,
                 offset: n * step,
                 total_len: total,
@@ -69,24 +71,30 @@ impl Packer {
     fn push_chunk(
         &mut self,
         to: &Recipients,
-        chunk: Chunk<'_>,
+        chunk: MessageChunk<'_>,
         length: usize,
         max_datagram: usize,
         seal: &mut impl SealFn,
     ) {
         if let (Some(start), Some(batch)) = (self.open_datagram_start, self.batches.back())
-            && (batch.to != *to || batch.bytes.len() - start + length + TAG_BYTES > max_datagram)
+            && (batch.to != *to
+                || batch.bytes.len() - start + length + AUTH_TAG_BYTES > max_datagram)
         {
             self.seal_open_datagram(seal);
         }
         if self.open_datagram_start.is_none() {
-            let has_room = |b: &Batch| {
-                b.to == *to && !b.is_full && b.bytes.len() + max_datagram <= MAX_BATCH_BYTES
+            let has_room = |b: &DatagramBatch| {
+                b.to == *to && !b.is_full && b.bytes.len() + max_datagram <= MAX_GSO_BATCH_BYTES
             };
             if !self.batches.back().is_some_and(has_room) {
                 let bytes = Vec::with_capacity(max_datagram);
                 let to = to.clone();
-                self.batches.push_back(Batch { to, bytes, segment_size: 0, is_full: false });
+                self.batches.push_back(DatagramBatch {
+                    to,
+                    bytes,
+                    segment_size: 0,
+                    is_full: false,
+                });
             }
         }
         let Some(batch) = self.batches.back_mut() else { return };
@@ -113,12 +121,17 @@ impl Packer {
             length != batch.segment_size || start / batch.segment_size + 2 > MAX_GSO_SEGMENTS;
         if length > batch.segment_size {
             let (to, bytes) = (batch.to.clone(), batch.bytes.split_off(start));
-            self.batches.push_back(Batch { to, bytes, segment_size: length, is_full: false });
+            self.batches.push_back(DatagramBatch {
+                to,
+                bytes,
+                segment_size: length,
+                is_full: false,
+            });
         }
     }
 
     /// Returns the oldest batch, unless it contains the datagram that is still being filled.
-    pub(crate) fn pop_batch(&mut self) -> Option<Batch> {
+    pub(crate) fn pop_batch(&mut self) -> Option<DatagramBatch> {
         if self.open_datagram_start.is_some() && self.batches.len() == 1 {
             return None;
         }
@@ -174,10 +187,13 @@ mod tests {
 
     /// Packs messages of the given lengths without encryption. Returns the batches and the
     /// reassembled messages.
-    fn pack_and_unpack(lengths: &[usize], max_datagram: usize) -> (Vec<Batch>, Vec<Vec<u8>>) {
-        let mut packer = Packer::default();
+    fn pack_and_unpack(
+        lengths: &[usize],
+        max_datagram: usize,
+    ) -> (Vec<DatagramBatch>, Vec<Vec<u8>>) {
+        let mut packer = DatagramPacker::default();
         let mut seal = |_: &Recipients, bytes: &mut Vec<u8>, _: usize| {
-            bytes.extend([0; TAG_BYTES]);
+            bytes.extend([0; AUTH_TAG_BYTES]);
             true
         };
         for (n, length) in lengths.iter().enumerate() {
@@ -193,10 +209,15 @@ mod tests {
         let (mut reassembler, mut messages) = (Reassembler::default(), Vec::new());
         for datagram in batches.iter().flat_map(|b| b.bytes.chunks(b.segment_size)) {
             assert!(datagram.len() <= max_datagram);
-            for chunk in ChunkIter(&datagram[HEADER_BYTES..datagram.len() - TAG_BYTES]) {
+            for chunk in ChunkIter(&datagram[HEADER_BYTES..datagram.len() - AUTH_TAG_BYTES]) {
                 match chunk.expect("well-formed") {
-                    Chunk::Whole(bytes) => messages.push(bytes.to_vec()),
-                    Chunk::Fragment { message_id: message, offset, total_len: total, bytes } => {
+                    MessageChunk::Whole(bytes) => messages.push(bytes.to_vec()),
+                    MessageChunk::Fragment {
+                        message_id: message,
+                        offset,
+                        total_len: total,
+                        bytes,
+                    } => {
                         messages.extend(reassembler.add_fragment(message, offset, total, bytes));
                     }
                 }
@@ -223,14 +244,14 @@ mod tests {
         assert!(batches.len() <= 3, "{}", batches.len());
         let (batches, _) = pack_and_unpack(&[50; 20], 1_452);
         assert_eq!(batches.len(), 1);
-        assert_eq!(batches[0].bytes.len(), HEADER_BYTES + 20 * 52 + TAG_BYTES);
+        assert_eq!(batches[0].bytes.len(), HEADER_BYTES + 20 * 52 + AUTH_TAG_BYTES);
     }
 
     #[test]
     fn messages_to_different_recipients_never_share_a_batch() {
-        let mut packer = Packer::default();
+        let mut packer = DatagramPacker::default();
         let mut seal = |_: &Recipients, bytes: &mut Vec<u8>, _: usize| {
-            bytes.extend([0; TAG_BYTES]);
+            bytes.extend([0; AUTH_TAG_BYTES]);
             true
         };
         let multicast = || Recipients::Many([2, 3].map(NodeId).into());

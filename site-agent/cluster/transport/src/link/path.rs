@@ -12,7 +12,7 @@ use std::time::Duration;
 use tierce_ring::Time;
 
 use super::mtu::MtuDiscovery;
-use super::wire::{Echo, Ping};
+use super::wire::{Ping, PingEcho};
 use crate::limits::PING_HISTORY_LEN;
 
 /// The ping interval and the timeouts of a path. They are fractions of the ring's token timeout, so
@@ -54,7 +54,7 @@ pub(crate) struct ReceivedPing {
     pub(crate) incarnation: u64,
     pub(crate) seq: u32,
     pub(crate) received_at: Time,
-    pub(crate) last_probe_seq: u32,
+    pub(crate) last_mtu_probe_seq: u32,
 }
 
 #[derive(Debug)]
@@ -70,8 +70,8 @@ pub(crate) struct NetworkPath {
     pub(crate) rtt: Option<Duration>,
     pub(crate) up_since: Option<Time>,
     /// The extra pings sent in direct reply during the current ping interval, at most
-    /// `MAX_IMMEDIATE_REPLIES`.
-    pub(crate) immediate_replies: u8,
+    /// `MAX_IMMEDIATE_PING_REPLIES`.
+    pub(crate) immediate_ping_replies: u8,
     pub(crate) mtu: MtuDiscovery,
 }
 
@@ -86,7 +86,7 @@ impl NetworkPath {
             last_received_ping: None,
             rtt: None,
             up_since: None,
-            immediate_replies: 0,
+            immediate_ping_replies: 0,
             mtu: MtuDiscovery::default(),
         }
     }
@@ -107,7 +107,7 @@ impl NetworkPath {
 
     /// True if `echo` refers to a recent ping of this node's current incarnation. That proves that
     /// the ping carrying the echo is not an old replay.
-    pub(crate) fn is_echo_fresh(&self, local_incarnation: u64, echo: &Echo) -> bool {
+    pub(crate) fn is_echo_fresh(&self, local_incarnation: u64, echo: &PingEcho) -> bool {
         let behind = self.last_ping_seq.checked_sub(echo.seq);
         let recent = behind.is_some_and(|n| (n as usize) < PING_HISTORY_LEN);
         echo.incarnation == local_incarnation && echo.seq > 0 && recent
@@ -123,16 +123,16 @@ impl NetworkPath {
     ) {
         let previous =
             self.last_received_ping.filter(|last| last.incarnation == received.incarnation);
-        received.last_probe_seq =
-            received.last_probe_seq.max(previous.map_or(0, |last| last.last_probe_seq));
+        received.last_mtu_probe_seq =
+            received.last_mtu_probe_seq.max(previous.map_or(0, |last| last.last_mtu_probe_seq));
         self.last_received_ping = Some(received);
         self.last_received_at = Some(now);
         if !self.is_echo_fresh(local_incarnation, &ping.echo) {
             return;
         }
-        let age = Duration::from_micros(ping.echo.age_us.into());
+        let age = Duration::from_micros(ping.echo.echo_delay_us.into());
         self.last_acked_at = self.last_acked_at.max(Some(subtract_saturating(now, age)));
-        self.mtu.handle_probe_ack(ping.echo.last_probe_seq);
+        self.mtu.handle_probe_ack(ping.echo.last_mtu_probe_seq);
         // Take only one RTT sample for each ping, although it may be echoed several times.
         if let Some(index) = self.sent_pings.iter().position(|(n, _)| *n == ping.echo.seq) {
             let (_, sent_at) = self.sent_pings[index];
@@ -164,7 +164,7 @@ impl NetworkPath {
     }
 
     /// When the path stops counting as working in both directions, if nothing more arrives.
-    pub(crate) fn expires_at(&self, timing: &LinkTiming) -> Option<Time> {
+    pub(crate) fn bidirectional_until(&self, timing: &LinkTiming) -> Option<Time> {
         Some(self.last_received_at?.min(self.last_acked_at?) + timing.down_after)
     }
 }

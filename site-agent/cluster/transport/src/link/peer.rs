@@ -1,4 +1,5 @@
-//! The state of one peer: its session, its paths, and the choice of the path in use.
+//! The state of one peer: the keys and counters for receiving from it, its network paths, and the
+//! choice of the path in use.
 
 use std::net::SocketAddr;
 
@@ -8,8 +9,8 @@ use super::keys::{DatagramDecryptor, KeyId, SiteKey};
 use super::pack::Reassembler;
 use super::path::{LinkTiming, NetworkPath, PathHealth, ReceivedPing};
 use super::replay::ReplayWindow;
-use super::wire::{Header, Ping};
-use crate::limits::{MAX_PATHS, PATH_FAILBACK_DELAY, SAFE_DATAGRAM_BYTES};
+use super::wire::{DatagramHeader, Ping};
+use crate::limits::{MAX_NETWORK_PATHS, PATH_FAILBACK_DELAY, SAFE_DATAGRAM_BYTES};
 use tierce_ring::NodeId;
 
 /// The best state among all paths to a peer.
@@ -36,18 +37,18 @@ impl Reachability {
 /// The state for receiving from one incarnation of a peer. A session starts when that incarnation
 /// echoes a recent ping, which proves that its datagrams are not replays.
 #[derive(Debug)]
-pub(crate) struct Session {
-    pub(crate) opener: DatagramDecryptor,
+pub(crate) struct DecryptionSession {
+    pub(crate) decryptor: DatagramDecryptor,
     pub(crate) replay_window: ReplayWindow,
     /// The highest datagram counter for each path. Pings at or below it are replays.
-    pub(crate) ping_counters: [u64; MAX_PATHS],
+    pub(crate) last_ping_counter_by_path: [u64; MAX_NETWORK_PATHS],
 }
 
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
     pub(crate) paths: Vec<NetworkPath>,
-    pub(crate) session: Option<Session>,
+    pub(crate) session: Option<DecryptionSession>,
     pub(crate) reassembler: Reassembler,
     /// The site keys that the peer has, as listed in its last ping.
     pub(crate) key_ids: Vec<KeyId>,
@@ -56,7 +57,7 @@ pub(crate) struct Peer {
     pub(crate) active_paths: Vec<usize>,
     pub(crate) reachability: Reachability,
     /// Pings from other incarnations since the session started. Used to detect a duplicate node.
-    pub(crate) unverified_pings: u8,
+    pub(crate) other_incarnation_pings: u8,
 }
 
 impl Peer {
@@ -70,7 +71,7 @@ impl Peer {
             last_used_key: None,
             active_paths: Vec::new(),
             reachability: Reachability::Unreachable,
-            unverified_pings: 0,
+            other_incarnation_pings: 0,
         }
     }
 
@@ -82,29 +83,29 @@ impl Peer {
                 .filter(|path| path.remote == *remote)
                 .unwrap_or_else(|| NetworkPath::new(*remote))
         };
-        self.paths = addresses.iter().take(MAX_PATHS).map(path).collect();
+        self.paths = addresses.iter().take(MAX_NETWORK_PATHS).map(path).collect();
         self.active_paths.clear();
     }
 
     pub(crate) fn has_session_with(&self, incarnation: u64) -> bool {
-        self.session.as_ref().is_some_and(|session| session.opener.incarnation == incarnation)
+        self.session.as_ref().is_some_and(|session| session.decryptor.incarnation == incarnation)
     }
 
     /// `header` belongs to the ping that showed the peer to be live. Datagrams with an earlier
     /// counter are treated as replays.
-    pub(crate) fn start_session(&mut self, keys: &[SiteKey], header: &Header) {
+    pub(crate) fn start_session(&mut self, keys: &[SiteKey], header: &DatagramHeader) {
         self.end_session();
-        self.session = Some(Session {
-            opener: DatagramDecryptor::new(keys, header.from, header.incarnation),
-            replay_window: ReplayWindow::starting_after(header.counter),
-            ping_counters: [header.counter; MAX_PATHS],
+        self.session = Some(DecryptionSession {
+            decryptor: DatagramDecryptor::new(keys, header.from, header.incarnation),
+            replay_window: ReplayWindow::starting_after(header.datagram_counter),
+            last_ping_counter_by_path: [header.datagram_counter; MAX_NETWORK_PATHS],
         });
     }
 
     pub(crate) fn end_session(&mut self) {
         self.session = None;
         self.reassembler = Reassembler::default();
-        self.unverified_pings = 0;
+        self.other_incarnation_pings = 0;
         self.paths.iter_mut().for_each(NetworkPath::reset_liveness);
     }
 
@@ -118,9 +119,10 @@ impl Peer {
         received: ReceivedPing,
     ) {
         if let Some(session) = &mut self.session {
-            session.ping_counters[path] = session.ping_counters[path].max(counter);
+            session.last_ping_counter_by_path[path] =
+                session.last_ping_counter_by_path[path].max(counter);
         }
-        self.key_ids.clone_from(&ping.key_ids);
+        self.key_ids.clone_from(&ping.known_key_ids);
         self.paths[path].handle_ping(now, local_incarnation, ping, received);
     }
 
@@ -171,7 +173,8 @@ impl Peer {
 
     /// When the peer becomes unreachable if nothing more arrives. `None` if it already is.
     pub(crate) fn reachable_until(&self, timing: &LinkTiming) -> Option<Time> {
-        let expires_at = self.paths.iter().filter_map(|path| path.expires_at(timing)).max();
+        let expires_at =
+            self.paths.iter().filter_map(|path| path.bidirectional_until(timing)).max();
         expires_at.filter(|_| self.reachability == Reachability::Bidirectional)
     }
 }

@@ -1,14 +1,14 @@
 //! Replay protection: records which datagrams of a stream have been seen, so none counts twice.
 
-use crate::limits::REPLAY_WINDOW;
+use crate::limits::REPLAY_WINDOW_DATAGRAMS;
 
-const BITMAP_WORDS: usize = REPLAY_WINDOW / 64;
+const BITMAP_WORDS: usize = REPLAY_WINDOW_DATAGRAMS / 64;
 
-/// Records which of roughly the last [`REPLAY_WINDOW`] datagram counters were seen. Older counters
-/// count as seen.
+/// Records which of roughly the last `REPLAY_WINDOW_DATAGRAMS` datagram counters were seen. Older
+/// counters count as seen.
 #[derive(Debug)]
 pub(crate) struct ReplayWindow {
-    highest: u64,
+    highest_seen_counter: u64,
     bitmap: Box<[u64; BITMAP_WORDS]>,
 }
 
@@ -17,25 +17,26 @@ impl ReplayWindow {
     pub(crate) fn starting_after(counter: u64) -> Self {
         let mut bitmap = Box::new([u64::MAX; BITMAP_WORDS]);
         bitmap[word_index(counter)] >>= 63 - counter % 64;
-        Self { highest: counter, bitmap }
+        Self { highest_seen_counter: counter, bitmap }
     }
 
     /// Call this before decrypting, but call `mark_seen` only for authentic datagrams.
     pub(crate) fn is_new(&self, counter: u64) -> bool {
-        let is_too_old = self.highest.saturating_sub(counter) >= (REPLAY_WINDOW - 64) as u64;
-        counter > self.highest
+        let is_too_old = self.highest_seen_counter.saturating_sub(counter)
+            >= (REPLAY_WINDOW_DATAGRAMS - 64) as u64;
+        counter > self.highest_seen_counter
             || (!is_too_old && self.bitmap[word_index(counter)] & bit_mask(counter) == 0)
     }
 
     pub(crate) fn mark_seen(&mut self, counter: u64) {
-        if counter > self.highest {
+        if counter > self.highest_seen_counter {
             // The bitmap is a ring buffer. Clear the words that the window moves into, because they
             // still hold the bits of older counters.
-            let entered = (counter / 64 - self.highest / 64).min(BITMAP_WORDS as u64);
+            let entered = (counter / 64 - self.highest_seen_counter / 64).min(BITMAP_WORDS as u64);
             for n in 0..entered {
                 self.bitmap[word_index((counter / 64 - n) * 64)] = 0;
             }
-            self.highest = counter;
+            self.highest_seen_counter = counter;
         }
         self.bitmap[word_index(counter)] |= bit_mask(counter);
     }
@@ -71,7 +72,8 @@ mod tests {
                     !is_new || (counter > start && !model.contains(&counter)),
                     "{counter} twice"
                 );
-                let in_window = highest.saturating_sub(counter) < (REPLAY_WINDOW - 64) as u64;
+                let in_window =
+                    highest.saturating_sub(counter) < (REPLAY_WINDOW_DATAGRAMS - 64) as u64;
                 assert!(
                     is_new || model.contains(&counter) || counter <= start || !in_window,
                     "{counter} was lost"

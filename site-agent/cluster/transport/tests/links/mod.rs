@@ -13,7 +13,7 @@ use tierce_transport::link::{Input, LinkFault, PathHealth, Reachability};
 #[test]
 fn handshake_is_immediate_and_small_and_large_messages_arrive() {
     let mut net = SimNetwork::new(3, 1);
-    net.run_for(2);
+    net.run_for_ms(2);
     for (a, b) in [(1, 2), (2, 3), (3, 1)] {
         assert_eq!(
             (net.reachability(a, b), net.reachability(b, a)),
@@ -24,10 +24,10 @@ fn handshake_is_immediate_and_small_and_large_messages_arrive() {
     net.send(1, &[2, 3], b"small");
     net.send(1, &[2, 3], &large);
     net.send(1, &[2], b"for one");
-    net.run_for(1);
+    net.run_for_ms(1);
     let both = vec![(1, b"small".to_vec()), (1, large)];
-    assert_eq!(net.node_mut(3).received, both);
-    assert_eq!(net.node_mut(2).received, [both, vec![(1, b"for one".to_vec())]].concat());
+    assert_eq!(net.node_mut(3).received_messages, both);
+    assert_eq!(net.node_mut(2).received_messages, [both, vec![(1, b"for one".to_vec())]].concat());
 }
 
 #[test]
@@ -37,18 +37,18 @@ fn cut_path_fails_over_and_fails_back_once_stable() {
         let peer = &net.nodes[&1].links.peer_statuses(net.now)[0];
         peer.paths.iter().map(|path| path.in_use).collect::<Vec<_>>()
     };
-    net.run_for(1_000);
+    net.run_for_ms(1_000);
     assert_eq!(in_use(&net), [true, false]);
     net.delivery_filter = Box::new(|f| f.path != 0);
-    net.run_for(300);
+    net.run_for_ms(300);
     net.send(1, &[2], b"over the other one");
-    net.run_for(1);
-    assert_eq!(net.node_mut(2).received.len(), 1);
+    net.run_for_ms(1);
+    assert_eq!(net.node_mut(2).received_messages.len(), 1);
     assert_eq!(in_use(&net), [false, true]);
     net.delivery_filter = Box::new(|_| true);
-    net.run_for(1_000);
+    net.run_for_ms(1_000);
     assert_eq!(in_use(&net), [false, true]);
-    net.run_for(PATH_FAILBACK_DELAY.as_millis() as u64);
+    net.run_for_ms(PATH_FAILBACK_DELAY.as_millis() as u64);
     assert_eq!(in_use(&net), [true, false]);
     // The peer stayed reachable throughout: the only change is the initial handshake.
     assert_eq!(net.node_mut(1).reachability_changes.len(), 1);
@@ -57,10 +57,10 @@ fn cut_path_fails_over_and_fails_back_once_stable() {
 #[test]
 fn one_way_path_is_distinguished_from_dead_path() {
     let mut net = SimNetwork::new(3, 1);
-    net.run_for(1_000);
+    net.run_for_ms(1_000);
     let cut_at = net.now;
     net.delivery_filter = Box::new(|f| (f.from, f.to) != (1, 2) && f.from != 3);
-    net.run_for(1_000);
+    net.run_for_ms(1_000);
     assert_eq!(net.reachability(1, 2), Reachability::ReceiveOnly);
     assert_eq!(net.reachability(2, 1), Reachability::Unreachable);
     assert_eq!(net.reachability(1, 3), Reachability::Unreachable);
@@ -75,15 +75,15 @@ fn one_way_path_is_distinguished_from_dead_path() {
 #[test]
 fn healed_path_recovers_within_one_ping_interval() {
     let mut net = SimNetwork::new(2, 1);
-    net.run_for(500);
+    net.run_for_ms(500);
     net.delivery_filter = Box::new(|_| false);
-    net.run_for(5_050);
+    net.run_for_ms(5_050);
     assert_eq!(
         (net.reachability(1, 2), net.reachability(2, 1)),
         (Reachability::Unreachable, Reachability::Unreachable)
     );
     net.delivery_filter = Box::new(|_| true);
-    net.run_for(102);
+    net.run_for_ms(102);
     assert_eq!(
         (net.reachability(1, 2), net.reachability(2, 1)),
         (Reachability::Bidirectional, Reachability::Bidirectional)
@@ -93,12 +93,12 @@ fn healed_path_recovers_within_one_ping_interval() {
 #[test]
 fn leaving_node_becomes_unreachable_immediately() {
     let mut net = SimNetwork::new(2, 2);
-    net.run_for(500);
+    net.run_for_ms(500);
     let now = net.now;
     net.node_mut(1).links.step(now, Input::Leave);
     let node = net.nodes.remove(&1).unwrap();
     net.nodes.insert(1, node);
-    net.run_for(1);
+    net.run_for_ms(1);
     assert_eq!(net.reachability(2, 1), Reachability::Unreachable);
 }
 
@@ -106,11 +106,11 @@ fn leaving_node_becomes_unreachable_immediately() {
 fn mtu_black_hole_is_reported_and_smaller_datagrams_are_used() {
     let mut net = SimNetwork::new(2, 1);
     net.delivery_filter = Box::new(|f| f.bytes.len() <= 1_472);
-    net.run_for(2_000);
+    net.run_for_ms(2_000);
     assert_eq!(net.nodes[&1].links.peer_statuses(net.now)[0].paths[0].max_datagram_bytes, 1_452);
     net.delivery_filter = Box::new(|f| f.bytes.len() <= 1_400);
     net.send(1, &[2], &[9; 5_000]);
-    net.run_for(1_000);
+    net.run_for_ms(1_000);
     let hole = LinkFault::MtuBlackHole { node: NodeId(2), path: 0, size: 1_452 };
     assert_eq!(net.node_mut(1).faults, [hole]);
     assert_eq!(
@@ -118,57 +118,60 @@ fn mtu_black_hole_is_reported_and_smaller_datagrams_are_used() {
         SAFE_DATAGRAM_BYTES
     );
     net.send(1, &[2], &[9; 5_000]);
-    net.run_for(1);
-    assert_eq!(net.node_mut(2).received.len(), 1);
+    net.run_for_ms(1);
+    assert_eq!(net.node_mut(2).received_messages.len(), 1);
     assert_eq!(net.node_mut(1).reachability_changes.len(), 1, "the path was never down");
 }
 
 #[test]
 fn replayed_datagrams_are_rejected_even_after_restart() {
     let mut net = SimNetwork::new(2, 1);
-    net.capture = Some(Vec::new());
-    net.run_for(300);
+    net.captured_datagrams = Some(Vec::new());
+    net.run_for_ms(300);
     net.send(1, &[2], b"fire");
-    net.run_for(300);
-    let capture = net.capture.take().unwrap();
+    net.run_for_ms(300);
+    let capture = net.captured_datagrams.take().unwrap();
     let replay = |net: &mut SimNetwork| {
         let to_2 = capture.iter().filter(|f| f.to == 2);
         to_2.for_each(|f| net.deliver(InFlightDatagram { arrives_at: net.now, ..f.clone() }));
     };
     replay(&mut net);
-    assert_eq!(net.node_mut(2).received.len(), 1);
+    assert_eq!(net.node_mut(2).received_messages.len(), 1);
     // Replay first while the original sender is alive, and then after it is gone.
     net.restart(2);
     replay(&mut net);
-    net.run_for(200);
+    net.run_for_ms(200);
     replay(&mut net);
-    assert!(net.node_mut(2).received.is_empty());
+    assert!(net.node_mut(2).received_messages.is_empty());
     net.nodes.remove(&1);
     net.restart(2);
     replay(&mut net);
-    net.run_for(1_000);
+    net.run_for_ms(1_000);
     replay(&mut net);
-    assert!(net.node_mut(2).received.is_empty());
+    assert!(net.node_mut(2).received_messages.is_empty());
     assert_eq!(net.reachability(2, 1), Reachability::Unreachable);
 }
 
 #[test]
 fn restarted_node_exchanges_messages_immediately() {
     let mut net = SimNetwork::new(2, 1);
-    net.run_for(500);
+    net.run_for_ms(500);
     net.restart(1);
-    net.run_for(2);
+    net.run_for_ms(2);
     net.send(1, &[2], b"again");
     net.send(2, &[1], b"hello");
-    net.run_for(1);
-    assert_eq!((net.node_mut(2).received.len(), net.node_mut(1).received.len()), (1, 1));
+    net.run_for_ms(1);
+    assert_eq!(
+        (net.node_mut(2).received_messages.len(), net.node_mut(1).received_messages.len()),
+        (1, 1)
+    );
 }
 
 #[test]
 fn wrong_key_duplicate_id_and_crossed_paths_are_reported() {
     let mut net = SimNetwork::new(3, 2);
     net.reconfigure(3, |settings| settings.keys = vec![test_key(9)]);
-    net.run_for(500);
+    net.run_for_ms(500);
     let (source, node) = (node_address(3, 0), NodeId(3));
     let fault = LinkFault::UnknownKey { source, node, key: test_key(9).id() };
     assert!(net.node_mut(1).faults.contains(&fault), "{:?}", net.nodes[&1].faults);
@@ -184,7 +187,7 @@ fn wrong_key_duplicate_id_and_crossed_paths_are_reported() {
     });
     let settings = net.nodes[&3].settings.clone();
     net.start_node(3, settings);
-    net.run_for(1_000);
+    net.run_for_ms(1_000);
     let duplicate_peer = LinkFault::DuplicatePeerId { node: NodeId(2), source: node_address(3, 0) };
     assert!(net.node_mut(1).faults.contains(&duplicate_peer), "{:?}", net.nodes[&1].faults);
     let duplicate_local = LinkFault::DuplicateLocalId { source: node_address(3, 0) };
@@ -193,7 +196,7 @@ fn wrong_key_duplicate_id_and_crossed_paths_are_reported() {
 
     let mut net = SimNetwork::new(2, 2);
     net.reconfigure(1, |settings| settings.peers[0].1.reverse());
-    net.run_for(500);
+    net.run_for_ms(500);
     let crossed = LinkFault::CrossedPaths { node: NodeId(1), remote_path: 0, local_path: 1 };
     assert!(net.node_mut(2).faults.contains(&crossed), "{:?}", net.nodes[&2].faults);
 }
@@ -201,9 +204,9 @@ fn wrong_key_duplicate_id_and_crossed_paths_are_reported() {
 #[test]
 fn version_mismatch_is_reported() {
     let mut net = SimNetwork::new(2, 1);
-    net.capture = Some(Vec::new());
-    net.run_for(50);
-    let mut datagram = net.capture.take().unwrap().remove(0).bytes;
+    net.captured_datagrams = Some(Vec::new());
+    net.run_for_ms(50);
+    let mut datagram = net.captured_datagrams.take().unwrap().remove(0).bytes;
     datagram[2] = 2;
     let at = net.now;
     net.deliver(InFlightDatagram { arrives_at: at, from: 2, to: 1, path: 0, bytes: datagram });
@@ -216,7 +219,7 @@ fn version_mismatch_is_reported() {
 #[test]
 fn rolling_key_rotation_loses_no_messages() {
     let mut net = SimNetwork::new(3, 1);
-    net.run_for(500);
+    net.run_for_ms(500);
     let mut sent = 0;
     let steps = [
         (1, vec![1, 2]),
@@ -231,10 +234,13 @@ fn rolling_key_rotation_loses_no_messages() {
         for _ in 0..5 {
             net.send(1, &[2, 3], b"all the time");
             sent += 1;
-            net.run_for(50);
+            net.run_for_ms(50);
         }
     }
-    assert_eq!((net.node_mut(2).received.len(), net.node_mut(3).received.len()), (sent, sent));
+    assert_eq!(
+        (net.node_mut(2).received_messages.len(), net.node_mut(3).received_messages.len()),
+        (sent, sent)
+    );
     for node in [1, 2, 3] {
         assert_eq!(net.nodes[&node].links.active_key(), test_key(2).id());
         assert!(net.nodes[&node].faults.is_empty(), "{:?}", net.nodes[&node].faults);
@@ -244,17 +250,17 @@ fn rolling_key_rotation_loses_no_messages() {
 #[test]
 fn adding_path_and_removing_peer_loses_no_messages() {
     let mut net = SimNetwork::new(3, 1);
-    net.run_for(500);
+    net.run_for_ms(500);
     for node in [1, 2] {
         net.reconfigure(node, |settings| {
             settings.peers.retain(|(id, _)| *id != NodeId(3));
             settings.peers[0].1.push(node_address(3 - node, 1));
         });
         net.send(1, &[2], b"all the time");
-        net.run_for(1);
+        net.run_for_ms(1);
     }
-    net.run_for(500);
-    assert_eq!(net.node_mut(2).received.len(), 2);
+    net.run_for_ms(500);
+    assert_eq!(net.node_mut(2).received_messages.len(), 2);
     let peers = net.nodes[&1].links.peer_statuses(net.now);
     assert_eq!(peers.len(), 1);
     assert!(peers[0].paths.iter().all(|path| path.health == PathHealth::Up), "{peers:?}");
@@ -264,9 +270,9 @@ fn adding_path_and_removing_peer_loses_no_messages() {
 #[test]
 fn flood_of_unverified_pings_is_rate_limited() {
     let mut net = SimNetwork::new(2, 1);
-    net.capture = Some(Vec::new());
-    net.run_for(50);
-    let mut datagram = net.capture.take().unwrap().remove(0).bytes;
+    net.captured_datagrams = Some(Vec::new());
+    net.run_for_ms(50);
+    let mut datagram = net.captured_datagrams.take().unwrap().remove(0).bytes;
     for n in 0..10_000_u32 {
         // Each ping claims a new incarnation, which would need its own key derivation.
         datagram[16..20].copy_from_slice(&n.to_be_bytes());
@@ -283,7 +289,7 @@ fn ten_percent_loss_for_an_hour_causes_at_most_one_flap() {
     let mut net = SimNetwork::new(2, 1);
     let mut rng = Random::new(0);
     net.delivery_filter = Box::new(move |_| !rng.chance_percent(10));
-    net.run_for(3_600_000);
+    net.run_for_ms(3_600_000);
     assert!(
         net.node_mut(1).reachability_changes.len() <= 3,
         "{:?}",
@@ -294,9 +300,10 @@ fn ten_percent_loss_for_an_hour_causes_at_most_one_flap() {
 #[test]
 fn fuzzed_datagrams_cause_no_panic_or_delivery() {
     let mut net = SimNetwork::new(2, 1);
-    net.capture = Some(Vec::new());
-    net.run_for(200);
-    let samples: Vec<_> = net.capture.take().unwrap().into_iter().map(|f| f.bytes).collect();
+    net.captured_datagrams = Some(Vec::new());
+    net.run_for_ms(200);
+    let samples: Vec<_> =
+        net.captured_datagrams.take().unwrap().into_iter().map(|f| f.bytes).collect();
     let net = std::sync::Mutex::new(net);
     let net = std::panic::AssertUnwindSafe(&net);
     bolero::check!().for_each(move |bytes: &[u8]| {
@@ -304,7 +311,7 @@ fn fuzzed_datagrams_cause_no_panic_or_delivery() {
         for datagram in tierce_tests::fuzz::raw_and_mutated(&samples, bytes) {
             let (at, from) = (net.now, 77);
             net.deliver(InFlightDatagram { arrives_at: at, from, to: 1, path: 0, bytes: datagram });
-            assert!(net.node_mut(1).received.is_empty());
+            assert!(net.node_mut(1).received_messages.is_empty());
         }
     });
 }

@@ -27,7 +27,7 @@ pub(crate) type DeliveryFilter = Box<dyn FnMut(&InFlightDatagram) -> bool>;
 pub(crate) struct SimNode {
     pub(crate) links: Links,
     pub(crate) settings: LinkSettings,
-    pub(crate) received: Vec<(u32, Vec<u8>)>,
+    pub(crate) received_messages: Vec<(u32, Vec<u8>)>,
     pub(crate) reachability_changes: Vec<(Time, u32, Reachability)>,
     pub(crate) faults: Vec<LinkFault>,
 }
@@ -37,7 +37,7 @@ pub(crate) struct SimNetwork {
     pub(crate) nodes: BTreeMap<u32, SimNode>,
     pub(crate) delivery_filter: DeliveryFilter,
     /// While `Some`, records every delivered datagram for later replay.
-    pub(crate) capture: Option<Vec<InFlightDatagram>>,
+    pub(crate) captured_datagrams: Option<Vec<InFlightDatagram>>,
     in_flight: VecDeque<InFlightDatagram>,
     last_incarnation: u64,
 }
@@ -57,7 +57,7 @@ impl SimNetwork {
             now: Time::from_nanos(1_000_000_000),
             nodes: BTreeMap::new(),
             delivery_filter: Box::new(|_| true),
-            capture: None,
+            captured_datagrams: None,
             in_flight: VecDeque::new(),
             last_incarnation: 0,
         };
@@ -75,14 +75,20 @@ impl SimNetwork {
         net
     }
 
-    /// Replaces any running node with a new incarnation.
+    /// Starts `node` with a new incarnation. If it is already running, its state is discarded.
     pub(crate) fn start_node(&mut self, node: u32, settings: LinkSettings) {
         self.last_incarnation += 1;
         let links = Links::new(&settings, self.last_incarnation, self.now);
         let (received, reach, faults) = (Vec::new(), Vec::new(), Vec::new());
         self.nodes.insert(
             node,
-            SimNode { links, settings, received, reachability_changes: reach, faults },
+            SimNode {
+                links,
+                settings,
+                received_messages: received,
+                reachability_changes: reach,
+                faults,
+            },
         );
     }
 
@@ -146,7 +152,7 @@ impl SimNetwork {
                         }
                     }
                     Effect::Message { from, message } => {
-                        node.received.push((from.0, message.to_vec()));
+                        node.received_messages.push((from.0, message.to_vec()));
                     }
                     Effect::ReachabilityChanged { node: peer, reachability: reach } => {
                         node.reachability_changes.push((self.now, peer.0, reach));
@@ -157,7 +163,7 @@ impl SimNetwork {
         }
     }
 
-    pub(crate) fn run_for(&mut self, ms: u64) {
+    pub(crate) fn run_for_ms(&mut self, ms: u64) {
         let end = self.now + Duration::from_millis(ms);
         loop {
             self.drain_effects();
@@ -175,7 +181,9 @@ impl SimNetwork {
                 self.in_flight.pop_front_if(|datagram| datagram.arrives_at <= next)
             {
                 if (self.delivery_filter)(&datagram) {
-                    self.capture.iter_mut().for_each(|captured| captured.push(datagram.clone()));
+                    self.captured_datagrams
+                        .iter_mut()
+                        .for_each(|captured| captured.push(datagram.clone()));
                     self.deliver(datagram);
                 }
             } else {

@@ -9,24 +9,26 @@ use tierce_ticket::registry::ReleaseCondition;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::limits::{
-    CATCH_UP_TIMEOUT, COPY_FAST_POLL_INTERVAL, FINAL_REPORT_TIMEOUT, TICK_INTERVAL,
+    COPY_FAST_POLL_INTERVAL, HOUSEKEEPING_INTERVAL, LAST_WRITES_REPLICATION_TIMEOUT,
+    SUCCESSOR_CATCH_UP_TIMEOUT,
 };
 use crate::shared::AgentContext;
 
-/// Reports the ticket as stopped once it may be released. Cancels a move whose target is lost or
-/// does not catch up in time.
+/// Tells the member that the ticket has stopped, which releases it, once a standby has the last
+/// writes. If the target of a move is lost or does not catch up in time, the move is cancelled
+/// instead. Where no move can be cancelled, the wait ends after a timeout.
 pub(in crate::agent) async fn release_after_catch_up(
     shared: Arc<AgentContext>,
     ticket: TicketId,
     term: Term,
 ) {
-    let (started_at, mut changed) = (Instant::now(), shared.change_counter.subscribe());
+    let (started_at, mut changed) = (Instant::now(), shared.state_change_counter.subscribe());
     // A move away from a failed service is never cancelled, because this site could not resume the
     // service.
     let failed = shared.state().ticket_failures.contains_key(&ticket);
     loop {
         changed.borrow_and_update();
-        let leaving = shared.state().is_leaving;
+        let leaving = shared.state().is_shutting_down;
         let read = shared.member.inspect(move |member, _| {
             let (registry, local_site) = (member.registry()?, &member.settings().name);
             let t = registry.ticket(ticket)?;
@@ -53,19 +55,19 @@ pub(in crate::agent) async fn release_after_catch_up(
             Some((ReleaseCondition::AfterSuccessor(to), name, is_successor_alive))
                 if !failed && !leaving =>
             {
-                if !is_successor_alive || started_at.elapsed() >= CATCH_UP_TIMEOUT {
+                if !is_successor_alive || started_at.elapsed() >= SUCCESSOR_CATCH_UP_TIMEOUT {
                     let note = format!("the copy at {to} has not received all the data");
                     shared.raise_alarm(format!("the move of {name} was cancelled: {note}"));
                     shared.member.execute_command(Command::CancelMove { name, note }).await;
                 }
             }
-            Some(_) if started_at.elapsed() >= FINAL_REPORT_TIMEOUT => break,
+            Some(_) if started_at.elapsed() >= LAST_WRITES_REPLICATION_TIMEOUT => break,
             Some(_) => {}
         }
-        let _ = timeout(TICK_INTERVAL, changed.changed()).await;
+        let _ = timeout(HOUSEKEEPING_INTERVAL, changed.changed()).await;
         sleep(COPY_FAST_POLL_INTERVAL / 4).await; // avoids a busy loop if the cancel is refused
     }
-    while shared.member.try_send_input(Input::Stopped { ticket, term }).is_err() {
+    while shared.member.try_send_core_input(Input::Stopped { ticket, term }).is_err() {
         sleep(COPY_FAST_POLL_INTERVAL).await;
     }
 }

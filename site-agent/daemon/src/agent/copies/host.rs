@@ -7,7 +7,7 @@ use std::time::Duration;
 use tierce_api::control::CopyFacts;
 use tierce_config::Config;
 use tierce_executor::lock_with_timeout;
-use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::data::{CopyStep, DataOp, PromotionRank};
 use tierce_ticket::ids::TicketName;
 use tokio::sync::watch;
@@ -16,8 +16,8 @@ use tokio::time::timeout;
 use super::node::{NodeCopyHost, query_ring_members};
 use crate::copy_facts::read_copy_facts;
 use crate::data::CopyError;
-use crate::data::primary::PrimaryFiles;
-use crate::limits::{COPY_COMMIT_TIMEOUT, DRIVER_ACTION_TIMEOUT};
+use crate::data::primary::PrimaryStateFiles;
+use crate::limits::{COPY_LEDGER_COMMIT_TIMEOUT, DRIVER_ACTION_TIMEOUT};
 use crate::runner::RunPhase;
 use crate::shared::AgentContext;
 
@@ -44,15 +44,15 @@ impl CopyHost {
         }
     }
 
-    /// The receiver is notified whenever `ticket_snapshot` may have changed.
-    pub(super) fn subscribe(&self) -> watch::Receiver<u64> {
+    /// The receiver is notified whenever the result of `read_copy_snapshot` may have changed.
+    pub(super) fn subscribe_to_changes(&self) -> watch::Receiver<u64> {
         match self {
-            Self::Standalone(shared) => shared.change_counter.subscribe(),
+            Self::Standalone(shared) => shared.state_change_counter.subscribe(),
             Self::Node(node) => node.facts_changed.subscribe(),
         }
     }
 
-    pub(super) async fn ticket_snapshot(&self, ticket: &TicketName) -> Option<CopySnapshot> {
+    pub(super) async fn read_copy_snapshot(&self, ticket: &TicketName) -> Option<CopySnapshot> {
         let ticket = ticket.as_str();
         match self {
             Self::Standalone(shared) => {
@@ -62,10 +62,10 @@ impl CopyHost {
                 Some(CopySnapshot { facts, phase })
             }
             Self::Node(node) => {
-                let files = PrimaryFiles::new(&node.socket, ticket);
+                let files = PrimaryStateFiles::new(&node.node_socket, ticket);
                 let phase = if !files.is_promoted() {
                     RunPhase::Stopped
-                } else if lock_with_timeout(&files.lock, Duration::ZERO).await.is_some() {
+                } else if lock_with_timeout(&files.lock_path, Duration::ZERO).await.is_some() {
                     RunPhase::Running
                 } else {
                     RunPhase::Stopping
@@ -86,14 +86,18 @@ impl CopyHost {
                 Self::Node(node) => node.commit_data_op(name.into(), op).await,
                 Self::Standalone(shared) => {
                     match shared.member.execute_command(Command::Data { name, op }).await {
-                        Outcome::Done { .. } => Ok(()),
-                        Outcome::Refused(refusal) => Err(CopyError::NotCommitted(refusal.reason)),
-                        Outcome::Unknown { reason } => Err(CopyError::NotCommitted(reason)),
+                        CommandOutcome::Done { .. } => Ok(()),
+                        CommandOutcome::Refused(refusal) => {
+                            Err(CopyError::NotCommitted(refusal.reason))
+                        }
+                        CommandOutcome::Unknown { reason } => Err(CopyError::NotCommitted(reason)),
                     }
                 }
             }
         };
-        timeout(COPY_COMMIT_TIMEOUT, committed).await.unwrap_or(Err(CopyError::LedgerTimeout))
+        timeout(COPY_LEDGER_COMMIT_TIMEOUT, committed)
+            .await
+            .unwrap_or(Err(CopyError::LedgerTimeout))
     }
 
     /// At a multi-node site the alarm is only logged. The other members learn of faults from the
@@ -108,14 +112,14 @@ impl CopyHost {
     /// For a start step at a multi-node site, takes the lock that the cluster holds while it
     /// demotes the data store. A server that started during the demotion would make it fail, and
     /// the node would be fenced.
-    pub(super) async fn lock_for_start(
+    pub(super) async fn lock_if_start_step(
         &self,
         ticket: &TicketName,
         step: &CopyStep,
     ) -> Option<impl Sized + use<>> {
         let (Self::Node(node), CopyStep::Start) = (self, step) else { return None };
         lock_with_timeout(
-            &PrimaryFiles::new(&node.socket, ticket.as_str()).lock,
+            &PrimaryStateFiles::new(&node.node_socket, ticket.as_str()).lock_path,
             DRIVER_ACTION_TIMEOUT,
         )
         .await
@@ -123,9 +127,9 @@ impl CopyHost {
 
     /// Publishes the rank by which the site's cluster chooses the node for the primary. Does
     /// nothing at a single-machine site.
-    pub(super) fn set_rank(&self, ticket: &TicketName, rank: PromotionRank) {
+    pub(super) fn set_promotion_rank(&self, ticket: &TicketName, rank: PromotionRank) {
         if let Self::Node(node) = self {
-            node.set_rank(ticket.as_str(), rank);
+            node.set_promotion_rank(ticket.as_str(), rank);
         }
     }
 
@@ -133,7 +137,7 @@ impl CopyHost {
     /// single-machine site.
     pub(super) async fn is_node_up(&self, node_name: &str) -> bool {
         let Self::Node(node) = self else { return false };
-        query_ring_members(&node.socket)
+        query_ring_members(&node.node_socket)
             .await
             .is_none_or(|ring| ring.iter().any(|member| member == node_name))
     }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use tierce_ticket::command::{Command, Outcome};
+use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::data::{CopyReport, CopyRole, DataOp, MaxLoss};
 use tierce_ticket::ids::CopyName;
 use tierce_ticket::member::Member;
@@ -30,7 +30,7 @@ use host::CopyHost;
 use super::config_sync::all_site_configs_match;
 use crate::backend::AgentRole;
 use crate::data::driver::CopyTasks;
-use crate::limits::{COPY_FAST_POLL_INTERVAL, NODE_HEARTBEAT_TIMEOUT, TICK_INTERVAL};
+use crate::limits::{COPY_FAST_POLL_INTERVAL, HOUSEKEEPING_INTERVAL, NODE_HEARTBEAT_TIMEOUT};
 use crate::shared::AgentContext;
 
 /// Writes the configured data settings to the ledger, and either starts the copy tasks (on a single
@@ -54,19 +54,23 @@ pub(super) async fn supervise_copies(shared: Arc<AgentContext>) {
             .collect();
         let backend = shared.runner.backend();
         if !backend.is_clustered() {
-            spawn_copy_tasks(&CopyHost::Standalone(shared.clone()), shared.runner.copy_queues());
+            spawn_copy_tasks(&CopyHost::Standalone(shared.clone()), shared.runner.copy_tasks());
         } else if let AgentRole::Elected(socket) = backend.agent_role()
             && !configured.is_empty()
         {
-            report_unresponsive_nodes(&shared, node::query_ring_members(socket).await, started_at)
-                .await;
+            mark_lost_node_copies_unknown(
+                &shared,
+                node::query_ring_members(socket).await,
+                started_at,
+            )
+            .await;
         }
         let read = shared.member.inspect(move |member, _| {
             let applied = member.registry()?.last_applied();
             let changes = if synced_index == Some(applied) {
                 Vec::new()
             } else {
-                data_config_commands(member, &configured)
+                commands_to_sync_data_config(member, &configured)
             };
             let configs_match = all_site_configs_match(member, member.registry()?);
             Some((
@@ -81,9 +85,9 @@ pub(super) async fn supervise_copies(shared: Arc<AgentContext>) {
         for command in changes {
             let outcome = shared.member.execute_command(command).await;
             tracing::info!(%outcome, "submitted the configured replication settings");
-            any_committed |= matches!(outcome, Outcome::Done { .. });
+            any_committed |= matches!(outcome, CommandOutcome::Done { .. });
         }
-        sleep(if any_committed { COPY_FAST_POLL_INTERVAL } else { TICK_INTERVAL }).await;
+        sleep(if any_committed { COPY_FAST_POLL_INTERVAL } else { HOUSEKEEPING_INTERVAL }).await;
     }
 }
 
@@ -99,7 +103,8 @@ type DataConfigByTicket = BTreeMap<String, SiteDataConfig>;
 fn spawn_copy_tasks(host: &CopyHost, copies: &CopyTasks) {
     let config = host.config();
     for ticket in &config.tickets {
-        if let Some(local_copy) = ticket.data.as_ref().and_then(|data| data.local_copy(&config))
+        if let Some(local_copy) =
+            ticket.data.as_ref().and_then(|data| data.local_copy_name(&config))
             && let Some(requests) = copies.register(&ticket.name)
         {
             tokio::spawn(task::run(host.clone(), ticket.name.clone(), local_copy, requests));
@@ -109,7 +114,7 @@ fn spawn_copy_tasks(host: &CopyHost, copies: &CopyTasks) {
 
 /// Reports the copies of lost nodes as unknown. The site's session outlives a node, so the ledger
 /// would not notice the loss otherwise.
-async fn report_unresponsive_nodes(
+async fn mark_lost_node_copies_unknown(
     shared: &AgentContext,
     members: Option<Vec<String>>,
     started_at: Instant,
@@ -126,7 +131,7 @@ async fn report_unresponsive_nodes(
         for (ticket, data) in
             member.registry()?.tickets().filter_map(|ticket| Some((ticket, ticket.data.as_ref()?)))
         {
-            for (name, copy) in data.copies.iter().filter(|(name, _)| name.is_at(local_site)) {
+            for (name, copy) in data.copies.iter().filter(|(name, _)| name.is_at_site(local_site)) {
                 let is_silent = name.node().is_some_and(|node| silent.contains(node));
                 if is_silent && copy.report.role != CopyRole::Unknown {
                     let report = CopyReport { session, ..CopyReport::default() };
@@ -143,7 +148,7 @@ async fn report_unresponsive_nodes(
 }
 
 /// Returns the commands that make the ledger's data settings match the configuration.
-fn data_config_commands(member: &Member, configured: &DataConfigByTicket) -> Vec<Command> {
+fn commands_to_sync_data_config(member: &Member, configured: &DataConfigByTicket) -> Vec<Command> {
     let site = &member.settings().name;
     let change = member.registry().into_iter().flat_map(Registry::tickets).filter_map(|ticket| {
         let op = match (ticket.data.as_deref(), configured.get(ticket.name.as_str())) {
@@ -153,7 +158,7 @@ fn data_config_commands(member: &Member, configured: &DataConfigByTicket) -> Vec
             {
                 // Keep the primary's copy declared, even if this node's configuration has dropped
                 // it. The primary's own node rejects such a configuration and continues to serve.
-                let known = data.copies_at([site]);
+                let known = data.copies_at_sites([site]);
                 let primary =
                     data.latest_fork().map(|head| &head.copy).filter(|_| !data.primary_demoted);
                 let kept = primary.filter(|copy| copy.node().is_some() && known.contains(copy));

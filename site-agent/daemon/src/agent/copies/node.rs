@@ -33,24 +33,27 @@ use crate::data::CopyError;
 use crate::data::driver::{CopyRequest, CopyTasks, DataDriver, PromotionPermit};
 use crate::data::primary::request::{Refusal, RejoinCopy, Request, copy_socket_path};
 use crate::data::primary::{self, Promotion};
-use crate::limits::{COPY_COMMIT_TIMEOUT, COPY_POLL_INTERVAL, RANK_SYNC_INTERVAL, RECONNECT_DELAY};
+use crate::limits::{
+    COPY_LEDGER_COMMIT_TIMEOUT, COPY_POLL_INTERVAL, COPY_RANK_SYNC_INTERVAL,
+    INTRA_SITE_RECONNECT_DELAY,
+};
 use crate::shared::SharedConfig;
 
 /// State shared by the copy tasks of one node.
 pub(super) struct NodeCopyHost {
     pub(super) config: SharedConfig,
     /// The control socket of the cluster daemon on this node.
-    pub(super) socket: PathBuf,
+    pub(super) node_socket: PathBuf,
     pub(super) facts_changed: watch::Sender<u64>,
-    copies: CopyTasks,
+    copy_tasks: CopyTasks,
     rank_changed: Notify,
-    state: Mutex<HostState>,
+    state: Mutex<CopyHostState>,
 }
 
 #[derive(Default)]
-struct HostState {
-    facts: BTreeMap<String, CopyFacts>,
-    ranks: BTreeMap<String, PromotionRank>,
+struct CopyHostState {
+    facts_by_ticket: BTreeMap<String, CopyFacts>,
+    ranks_by_ticket: BTreeMap<String, PromotionRank>,
     /// The tickets for which the CIB defines more than one primary resource. Their copies refuse a
     /// promotion.
     multi_primary_tickets: Vec<String>,
@@ -67,14 +70,14 @@ pub(in crate::agent) fn start_copy_host(
         .map_err(StartError::io(format!("binding {}", path.display())))?;
     let node = Arc::new(NodeCopyHost {
         config: config.clone(),
-        socket: socket.to_owned(),
+        node_socket: socket.to_owned(),
         facts_changed: watch::Sender::new(0),
-        copies: CopyTasks::default(),
+        copy_tasks: CopyTasks::default(),
         rank_changed: Notify::new(),
         state: Mutex::default(),
     });
     tokio::spawn(node.clone().poll_ledger());
-    tokio::spawn(node.clone().publish_ranks());
+    tokio::spawn(node.clone().publish_promotion_ranks());
     tokio::spawn(server.serve(move |connection| node.clone().handle_connection(connection)));
     Ok(())
 }
@@ -86,12 +89,12 @@ pub(super) async fn query_ring_members(socket: &Path) -> Option<Vec<String>> {
 }
 
 impl NodeCopyHost {
-    fn lock_state(&self) -> MutexGuard<'_, HostState> {
+    fn lock_state(&self) -> MutexGuard<'_, CopyHostState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn cached_facts(&self, ticket: &str) -> Option<CopyFacts> {
-        self.lock_state().facts.get(ticket).cloned()
+        self.lock_state().facts_by_ticket.get(ticket).cloned()
     }
 
     pub(super) async fn commit_data_op(
@@ -108,19 +111,20 @@ impl NodeCopyHost {
         result
     }
 
-    /// Each request is also this node's heartbeat to the active agent.
+    /// Keeps the cached copy facts current by long-polling the active agent, and starts missing
+    /// copy tasks. Each request is also this node's heartbeat to the active agent.
     async fn poll_ledger(self: Arc<Self>) {
         let mut known_hashes = Vec::new();
         loop {
-            spawn_copy_tasks(&CopyHost::Node(self.clone()), &self.copies);
-            if !self.config.get().tickets.iter().any(|t| self.copies.has_task(&t.name)) {
-                sleep(RANK_SYNC_INTERVAL).await;
+            spawn_copy_tasks(&CopyHost::Node(self.clone()), &self.copy_tasks);
+            if !self.config.get().tickets.iter().any(|t| self.copy_tasks.has_task(&t.name)) {
+                sleep(COPY_RANK_SYNC_INTERVAL).await;
                 continue;
             }
             let request = self.fetch_copy_facts(std::mem::take(&mut known_hashes));
-            match timeout(COPY_POLL_INTERVAL + COPY_COMMIT_TIMEOUT, request).await {
+            match timeout(COPY_POLL_INTERVAL + COPY_LEDGER_COMMIT_TIMEOUT, request).await {
                 Ok(Ok(hashes)) => known_hashes = hashes,
-                _ => sleep(RECONNECT_DELAY).await,
+                _ => sleep(INTRA_SITE_RECONNECT_DELAY).await,
             }
         }
     }
@@ -136,16 +140,17 @@ impl NodeCopyHost {
         call: impl ControlCall<Response = BTreeMap<String, CopyFacts>>,
     ) -> Result<Vec<u64>, CopyError> {
         let socket = self.config.get().control_socket();
-        // Each caller has its own time limit.
+        // No timeout is needed here, because each caller sets its own.
         let tickets = match tierce_rpc::call(&socket, call, Duration::MAX).await {
             Ok(tickets) => tickets,
             Err(CallError::Refused(refused)) => return Err(CopyError::NotCommitted(refused.error)),
             Err(e) => return Err(CopyError::SiteUnreachable(e.into())),
         };
         let hashes = tickets.values().map(|facts| facts.state_hash).collect();
-        let cached = &mut self.lock_state().facts;
+        let cached = &mut self.lock_state().facts_by_ticket;
         for (name, facts) in tickets {
-            // Responses can arrive out of order, and a newly activated agent may be behind.
+            // Never replace facts with older ones. Responses can arrive out of order, and a newly
+            // activated agent may be behind.
             if cached.get(&name).is_none_or(|old| old.applied_index <= facts.applied_index) {
                 cached.insert(name, facts);
             }
@@ -154,25 +159,26 @@ impl NodeCopyHost {
         Ok(hashes)
     }
 
-    pub(super) fn set_rank(&self, ticket: &str, rank: PromotionRank) {
-        if self.lock_state().ranks.insert(ticket.to_owned(), rank) != Some(rank) {
+    pub(super) fn set_promotion_rank(&self, ticket: &str, rank: PromotionRank) {
+        if self.lock_state().ranks_by_ticket.insert(ticket.to_owned(), rank) != Some(rank) {
             self.rank_changed.notify_one();
         }
     }
 
     /// Publishes the copies' ranks as node attributes. The ranks are compared with the CIB, not
     /// with the values last sent, because a node loses its attributes when it rejoins.
-    async fn publish_ranks(self: Arc<Self>) {
+    async fn publish_promotion_ranks(self: Arc<Self>) {
         let node = self.config.get().node.clone().unwrap_or_default();
         let (mut version, mut published) = (None, BTreeMap::new());
         loop {
-            let _ = timeout(RANK_SYNC_INTERVAL, self.rank_changed.notified()).await;
+            let _ = timeout(COPY_RANK_SYNC_INTERVAL, self.rank_changed.notified()).await;
             let scores = self.location_scores();
             if scores.is_empty() {
                 continue;
             }
             let request = GetChangedCib(version.clone());
-            let Ok(changed) = call_node_async(&self.socket, request, COPY_COMMIT_TIMEOUT).await
+            let Ok(changed) =
+                call_node_async(&self.node_socket, request, COPY_LEDGER_COMMIT_TIMEOUT).await
             else {
                 continue;
             };
@@ -198,8 +204,12 @@ impl NodeCopyHost {
             });
             let changes: Vec<_> = changes.collect();
             if !changes.is_empty() {
-                let _ =
-                    call_node_async(&self.socket, UpdateStatus(changes), COPY_COMMIT_TIMEOUT).await;
+                let _ = call_node_async(
+                    &self.node_socket,
+                    UpdateStatus(changes),
+                    COPY_LEDGER_COMMIT_TIMEOUT,
+                )
+                .await;
             }
         }
     }
@@ -208,7 +218,10 @@ impl NodeCopyHost {
     fn location_scores(&self) -> Vec<(String, &'static str)> {
         let (config, state) = (self.config.get(), self.lock_state());
         let scores = config.tickets.iter().filter_map(|t| {
-            let score = match (t.data.as_ref()?.local_copy(&config), state.ranks.get(&t.name)) {
+            let score = match (
+                t.data.as_ref()?.local_copy_name(&config),
+                state.ranks_by_ticket.get(&t.name),
+            ) {
                 (None, _) => "-INFINITY",
                 (_, None | Some(PromotionRank::Ineligible)) => "1",
                 (_, Some(PromotionRank::Behind)) => "50",
@@ -218,7 +231,7 @@ impl NodeCopyHost {
                 // resource stickiness, so that the primary resource follows the election.
                 (_, Some(PromotionRank::Elected)) => "500000",
             };
-            Some((primary::copy_score_attribute(&t.name), score))
+            Some((primary::data_copy_score_attribute(&t.name), score))
         });
         scores.collect()
     }
@@ -228,13 +241,14 @@ impl NodeCopyHost {
         match request {
             Request::Ping(call) => connection.respond(call, |_| ready(Ok(()))).await,
             Request::ReportDemoted(call) => {
-                self.copies.wake(&call.0);
+                self.copy_tasks.wake(&call.0);
                 connection.respond(call, |_| ready(Ok(()))).await
             }
             Request::RejoinCopy(call) => {
                 let RejoinCopy { ticket, method } = &call;
-                let rejoin =
-                    self.copies.send_request(ticket, |reply| CopyRequest::Rejoin(*method, reply));
+                let rejoin = self
+                    .copy_tasks
+                    .send_request(ticket, |reply| CopyRequest::Rejoin(*method, reply));
                 let Some(result) = connection.run_until_closed(rejoin).await else { return Ok(()) };
                 connection.respond(call, |_| ready(result.map_err(Refusal::from))).await
             }
@@ -261,7 +275,7 @@ impl NodeCopyHost {
         let missing = || Refusal::NoCopy(ticket.to_owned());
         let t = config.ticket(ticket).ok_or_else(missing)?;
         let data = t.data.as_ref().ok_or_else(missing)?;
-        let local_copy = data.local_copy(&config).ok_or_else(missing)?;
+        let local_copy = data.local_copy_name(&config).ok_or_else(missing)?;
         if self.lock_state().multi_primary_tickets.iter().any(|name| name == ticket) {
             return Err(Refusal::SeveralPrimaries(ticket.to_owned()));
         }
@@ -272,8 +286,11 @@ impl NodeCopyHost {
         if role == Some(CopyRole::Seeding) {
             return Err(Refusal::Seeding);
         }
-        let permit =
-            self.copies.send_request(ticket, CopyRequest::Promote).await.map_err(Refusal::from)?;
+        let permit = self
+            .copy_tasks
+            .send_request(ticket, CopyRequest::Promote)
+            .await
+            .map_err(Refusal::from)?;
         let max_stop_budget = config.timing().stop_budget;
         let promotion = Promotion {
             timeline: permit.timeline,
@@ -297,8 +314,9 @@ fn parse_cib_summary(text: String, node: &str) -> Option<CibSummary> {
     let doc = Document::parse(text).ok()?;
     let node_attributes =
         transient_attributes(&doc, node).into_iter().map(|(k, v)| (k.to_owned(), v.to_owned()));
-    let multi_primary =
-        primary::count_primaries_by_ticket(&doc).into_iter().filter(|(_, count)| *count > 1);
+    let multi_primary = primary::count_primary_resources_by_ticket(&doc)
+        .into_iter()
+        .filter(|(_, count)| *count > 1);
     Some(CibSummary {
         version: Version::from_element(doc.root()).ok()?.to_string(),
         node_attributes: node_attributes.collect(),

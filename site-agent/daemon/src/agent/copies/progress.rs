@@ -9,24 +9,25 @@ use tierce_ticket::data::{MaxLoss, Unit};
 use tokio::time::Instant;
 
 use crate::limits::{
-    COPY_POLL_INTERVAL, MIN_HEADROOM_BYTES, MIN_HEADROOM_TRANSACTIONS, WRITE_RATE_SAMPLES,
+    COPY_POLL_INTERVAL, MIN_CEILING_HEADROOM_BYTES, MIN_CEILING_HEADROOM_TRANSACTIONS,
+    WRITE_RATE_SAMPLES,
 };
 
 #[derive(Debug)]
-struct Sample {
+struct LogEndSample {
     taken_at: Instant,
     log_end: u64,
 }
 
 /// The end of the primary's log at recent polls, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct WriteProgress(VecDeque<Sample>);
+pub(super) struct WriteProgress(VecDeque<LogEndSample>);
 
 impl WriteProgress {
     /// Adds a sample, and forgets those that `max_loss` no longer needs.
     pub(super) fn record_sample(&mut self, now: Instant, end: u64, max_loss: MaxLoss) {
         if self.0.back().is_none_or(|last| now - last.taken_at >= COPY_POLL_INTERVAL / 2) {
-            self.0.push_back(Sample { taken_at: now, log_end: end });
+            self.0.push_back(LogEndSample { taken_at: now, log_end: end });
         }
         let retention = if let MaxLoss::Time(time, _) = max_loss { time } else { Duration::ZERO };
         while self.0.len() > WRITE_RATE_SAMPLES && now - self.0[0].taken_at > retention {
@@ -49,8 +50,8 @@ impl WriteProgress {
         let min_headroom = match (max_loss, max_loss.unit()) {
             (MaxLoss::Log(max), _) if max.count > 0 && enforced => return max.count.div_ceil(2),
             (MaxLoss::Log(max), _) if max.count > 0 => max.count / 4,
-            (_, Unit::Bytes) => MIN_HEADROOM_BYTES,
-            (_, Unit::Transactions) => MIN_HEADROOM_TRANSACTIONS,
+            (_, Unit::Bytes) => MIN_CEILING_HEADROOM_BYTES,
+            (_, Unit::Transactions) => MIN_CEILING_HEADROOM_TRANSACTIONS,
         };
         let pairs = self.0.iter().zip(self.0.iter().skip(1)).rev().take(WRITE_RATE_SAMPLES - 1);
         let rates = pairs.map(|(a, b)| {
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn floor_accounts_for_writes_of_partitioned_primary() {
+    fn min_standby_offset_allows_for_writes_of_partitioned_primary() {
         let seconds = Duration::from_secs;
         let (start, max_loss) = (Instant::now(), MaxLoss::Time(seconds(30), Unit::Transactions));
         let mut progress = WriteProgress::default();

@@ -25,13 +25,14 @@ use super::progress::WriteProgress;
 use crate::data::CopyError;
 use crate::data::driver::{CopyRequest, DataDriver, PromotionPermit};
 use crate::limits::{
-    CATCH_UP_TIMEOUT, COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT,
-    ELECTION_GRACE, FINAL_REPORT_TIMEOUT, MAX_COMMIT_RETRIES, MAX_COPY_STEPS_PER_POLL,
-    MAX_REJOIN_RETRY_DELAY, REJOIN_TIMEOUT,
+    COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL, DRIVER_ACTION_TIMEOUT,
+    LAST_WRITES_REPLICATION_TIMEOUT, LONG_DRIVER_ACTION_TIMEOUT, MAX_COPY_COMMIT_RETRIES,
+    MAX_COPY_REJOIN_RETRY_DELAY, MAX_COPY_STEPS_PER_POLL, SUCCESSOR_CATCH_UP_TIMEOUT,
+    UNKNOWN_STORE_LEADER_GRACE,
 };
 use crate::report::build_redactor;
 use crate::runner::RunPhase;
-use crate::shared::format_bounded_note;
+use crate::shared::format_truncated_note;
 
 const OUTSIDE_CGROUP_MESSAGE: &str = "it runs outside its cgroup, and may outlast the lease; \
      move the ticket, stop this server, and let Tierce or a unit start it";
@@ -49,9 +50,9 @@ pub(super) async fn run(
         ticket: name,
         local_copy,
         manager: CopyManager::default(),
-        progress: WriteProgress::default(),
+        write_progress: WriteProgress::default(),
         rejoin_failure: None,
-        last_state: None,
+        last_hash_and_phase: None,
         state_changed_at: Instant::now(),
         last_poll: PollSample { started_at: Instant::now(), log_end: u64::MAX },
         max_poll_interval: COPY_POLL_INTERVAL,
@@ -80,11 +81,11 @@ struct CopyTask {
     ticket: TicketName,
     local_copy: CopyName,
     manager: CopyManager,
-    progress: WriteProgress,
+    write_progress: WriteProgress,
     rejoin_failure: Option<RejoinFailure>,
     /// The hash of the ledger's facts and the run phase, as last seen. When either changes, the
     /// copy is polled at once and then at a shorter interval.
-    last_state: Option<(u64, RunPhase)>,
+    last_hash_and_phase: Option<(u64, RunPhase)>,
     state_changed_at: Instant,
     last_poll: PollSample,
     max_poll_interval: Duration,
@@ -123,7 +124,7 @@ impl CopyTask {
         let config = self.host.config();
         let data = config.ticket(self.ticket.as_str())?.data.as_ref();
         let data =
-            data.filter(|data| data.local_copy(&config).as_ref() == Some(&self.local_copy))?;
+            data.filter(|data| data.local_copy_name(&config).as_ref() == Some(&self.local_copy))?;
         (self.manager.no_standby_policy, self.manager.rejoin_policy) =
             (data.when_alone, data.rejoin);
         Some(DataDriver::new(&config, self.ticket.as_str(), data))
@@ -133,12 +134,12 @@ impl CopyTask {
         Some(self.host.config().ticket(self.ticket.as_str())?.data.as_ref()?.max_loss())
     }
 
-    async fn ticket_snapshot(&self) -> Option<CopySnapshot> {
-        self.host.ticket_snapshot(&self.ticket).await
+    async fn read_copy_snapshot(&self) -> Option<CopySnapshot> {
+        self.host.read_copy_snapshot(&self.ticket).await
     }
 
     /// Calls `query` with the manager and a context built from `snapshot` and `observation`.
-    fn with_manager<T>(
+    fn query_manager<T>(
         &mut self,
         snapshot: &CopySnapshot,
         observation: &StoreObservation,
@@ -158,14 +159,14 @@ impl CopyTask {
             },
             other_copies: &others(&snapshot.copies),
             live_copies: &others(&snapshot.live_copies),
-            data: &snapshot.data,
+            replication_state: &snapshot.data,
             observation,
-            ceiling_headroom: self.progress.ceiling_headroom(
+            ceiling_headroom: self.write_progress.ceiling_headroom(
                 snapshot.data.max_loss,
                 snapshot.lease,
                 observation.write_limit.is_some(),
             ),
-            floor: self.progress.min_standby_offset(
+            min_takeover_offset: self.write_progress.min_standby_offset(
                 Instant::now(),
                 snapshot.data.max_loss,
                 snapshot.lease,
@@ -174,10 +175,10 @@ impl CopyTask {
         query(&mut self.manager, &context)
     }
 
-    /// Reconciles once, then waits for a change or the next poll. Returns early with a rewind or a
-    /// seed that is due.
+    /// Reconciles once, then waits for a change or the next poll. If a rewind or a seed is due,
+    /// returns that step at once for the caller to run.
     async fn reconcile_and_wait(&mut self, driver: &DataDriver) -> Option<CopyStep> {
-        let mut changed = self.host.subscribe();
+        let mut changed = self.host.subscribe_to_changes();
         if let Some(rejoin_step) = self.reconcile(driver).await {
             return Some(rejoin_step);
         }
@@ -188,11 +189,11 @@ impl CopyTask {
                 .clamp(COPY_FAST_POLL_INTERVAL, self.max_poll_interval);
         loop {
             let state = self
-                .ticket_snapshot()
+                .read_copy_snapshot()
                 .await
                 .map(|snapshot| (snapshot.facts.state_hash, snapshot.phase));
-            if state != self.last_state {
-                (self.last_state, self.state_changed_at) = (state, Instant::now());
+            if state != self.last_hash_and_phase {
+                (self.last_hash_and_phase, self.state_changed_at) = (state, Instant::now());
                 return None;
             }
             timeout_at(until, changed.changed()).await.ok()?.ok()?;
@@ -204,22 +205,24 @@ impl CopyTask {
     /// interruption.
     async fn reconcile(&mut self, driver: &DataDriver) -> Option<CopyStep> {
         // Skip the poll during a demotion, because the store gives no useful response then.
-        let snapshot =
-            self.ticket_snapshot().await.filter(|snapshot| snapshot.phase != RunPhase::Stopping)?;
+        let snapshot = self
+            .read_copy_snapshot()
+            .await
+            .filter(|snapshot| snapshot.phase != RunPhase::Stopping)?;
         let (mut observation, mut failed) = self.observe_store(driver).await;
         self.update_poll_interval(&snapshot, &observation);
-        let phase = self.ticket_snapshot().await?.phase;
+        let phase = self.read_copy_snapshot().await?.phase;
         if let Some(problem) = self.reconcile_containment(driver, phase, observation.role)
             && !failed
         {
-            self.record_fault(&problem);
+            self.record_driver_error(&problem);
             failed = true;
         }
         let mut tried = Vec::new();
         for _ in 0..MAX_COPY_STEPS_PER_POLL {
-            let snapshot = self.ticket_snapshot().await?;
-            self.update_rank(&snapshot, &observation);
-            let mut step = self.with_manager(&snapshot, &observation, CopyManager::next_step);
+            let snapshot = self.read_copy_snapshot().await?;
+            self.update_promotion_rank(&snapshot, &observation);
+            let mut step = self.query_manager(&snapshot, &observation, CopyManager::next_step);
             if let Some(CopyStep::Rewind { .. } | CopyStep::Seed(_)) = step {
                 let failure = self.rejoin_failure.as_ref();
                 let Some(failure) = failure.filter(|f| f.failed_at.elapsed() < f.retry_delay)
@@ -236,7 +239,7 @@ impl CopyTask {
             step = step.filter(|step| !snapshot.facts.is_moving || follows.as_ref() != Some(step));
             step = step.filter(|step| !tried.contains(&discriminant(step)));
             if step.is_none() && observation.role != CopyRole::Primary {
-                step = self.with_manager(&snapshot, &observation, |manager, context| {
+                step = self.query_manager(&snapshot, &observation, |manager, context| {
                     manager.standby_report_step(context)
                 });
             }
@@ -250,7 +253,7 @@ impl CopyTask {
                     let observation_failed;
                     (observation, observation_failed) = self.observe_store(driver).await;
                     failed |= observation_failed
-                        || result.inspect_err(|error| self.record_fault(error)).is_err();
+                        || result.inspect_err(|error| self.record_driver_error(error)).is_err();
                 }
             }
         }
@@ -265,8 +268,8 @@ impl CopyTask {
         phase: RunPhase,
         role: CopyRole,
     ) -> Option<String> {
-        let replica = driver.replica()?;
-        let member = replica.load_member()?;
+        let replica = driver.containment_replica()?;
+        let member = replica.load_enrollment()?;
         if phase == RunPhase::Stopped && !matches!(role, CopyRole::Primary | CopyRole::Unknown) {
             return replica
                 .lift_enforcement()
@@ -274,7 +277,7 @@ impl CopyTask {
                 .map(|error| format!("cannot unblock its outgoing traffic: {error}"));
         }
         // A machine without cgroups is reported by `tierce doctor` instead.
-        let is_outside = member.cgroup.is_none() && replica.cgroup().is_ok();
+        let is_outside = member.cgroup.is_none() && replica.server_cgroup().is_ok();
         (role == CopyRole::Primary && is_outside && !replica.has_socket_rule()).then_some(())?;
         let config = self.host.config();
         let policy = config.protection_policy(config.ticket(self.ticket.as_str())?);
@@ -289,37 +292,38 @@ impl CopyTask {
     }
 
     /// Publishes the copy's promotion rank. A copy that the store's own cluster has elected keeps
-    /// its rank for `ELECTION_GRACE` while the election state is unknown. The reason is that a
-    /// switchover restarts the new leader, and a lower rank then would make the site undo the
-    /// switchover.
-    fn update_rank(&mut self, snapshot: &CopySnapshot, observation: &StoreObservation) {
-        let (rank, is_unknown) = self.with_manager(snapshot, observation, |_, context| {
-            (context.promotion_rank(), context.is_election_unknown())
+    /// its rank for `UNKNOWN_STORE_LEADER_GRACE` while the election state is unknown. The reason is
+    /// that a switchover restarts the new leader, and a lower rank then would make the site undo
+    /// the switchover.
+    fn update_promotion_rank(&mut self, snapshot: &CopySnapshot, observation: &StoreObservation) {
+        let (rank, is_unknown) = self.query_manager(snapshot, observation, |_, context| {
+            (context.promotion_rank(), context.is_store_election_unknown())
         });
         if rank == PromotionRank::Elected
             || !is_unknown
-            || self.last_elected_at.is_none_or(|at| at.elapsed() >= ELECTION_GRACE)
+            || self.last_elected_at.is_none_or(|at| at.elapsed() >= UNKNOWN_STORE_LEADER_GRACE)
         {
-            self.set_rank(rank);
+            self.set_promotion_rank(rank);
         }
     }
 
-    fn set_rank(&mut self, rank: PromotionRank) {
+    fn set_promotion_rank(&mut self, rank: PromotionRank) {
         self.last_elected_at = (rank == PromotionRank::Elected).then(Instant::now);
-        self.host.set_rank(&self.ticket, rank);
+        self.host.set_promotion_rank(&self.ticket, rank);
     }
 
     /// If the store enforces a write limit, it is polled each time it has written about a quarter
     /// of the headroom below the ceiling. With slower polls, a busy primary would stall at its
     /// limit, and its standby would seem to lag.
     fn update_poll_interval(&mut self, snapshot: &CopySnapshot, observation: &StoreObservation) {
-        let sample = PollSample { started_at: Instant::now(), log_end: observation.end_offset() };
+        let sample =
+            PollSample { started_at: Instant::now(), log_end: observation.log_end_offset() };
         let previous = std::mem::replace(&mut self.last_poll, sample);
         let written = observation
             .write_limit
-            .map_or(0, |_| observation.end_offset().saturating_sub(previous.log_end));
+            .map_or(0, |_| observation.log_end_offset().saturating_sub(previous.log_end));
         let rate = written as f64 / previous.started_at.elapsed().as_secs_f64();
-        let headroom = self.progress.ceiling_headroom(
+        let headroom = self.write_progress.ceiling_headroom(
             snapshot.facts.data.max_loss,
             snapshot.facts.lease,
             true,
@@ -335,22 +339,26 @@ impl CopyTask {
         let observation = driver
             .observe_store(DRIVER_ACTION_TIMEOUT)
             .await
-            .inspect_err(|error| self.record_fault(error));
+            .inspect_err(|error| self.record_driver_error(error));
         let (mut failed, observation) = (observation.is_err(), observation.unwrap_or_default());
         if let Some(problem) = &observation.problem {
-            self.record_fault(problem);
+            self.record_driver_error(problem);
             failed = true;
         }
         match self.max_loss() {
             Some(limit) if observation.role == CopyRole::Primary => {
-                self.progress.record_sample(Instant::now(), observation.end_offset(), limit);
+                self.write_progress.record_sample(
+                    Instant::now(),
+                    observation.log_end_offset(),
+                    limit,
+                );
             }
-            _ => self.progress = WriteProgress::default(),
+            _ => self.write_progress = WriteProgress::default(),
         }
         (observation, failed)
     }
 
-    fn record_fault(&mut self, error: &impl Display) {
+    fn record_driver_error(&mut self, error: &impl Display) {
         let redacted = self.redact_for_ledger(error);
         if self.manager.driver_error.replace(redacted.clone()) != Some(redacted) {
             tracing::warn!(ticket = %self.ticket, "data driver failed: {error}");
@@ -360,7 +368,7 @@ impl CopyTask {
     /// Error output can contain passwords. They must stay out of the ledger, because the arbitrator
     /// stores it too and may be shared with other tenants.
     fn redact_for_ledger(&self, text: &impl Display) -> String {
-        format_bounded_note(
+        format_truncated_note(
             "",
             &build_redactor(&self.host.config()).redact_text(&text.to_string()),
             "",
@@ -384,7 +392,7 @@ impl CopyTask {
             }
             _ => {
                 tracing::debug!(ticket = %self.ticket, ?step, "the data driver runs");
-                let _lock = self.host.lock_for_start(&self.ticket, step).await;
+                let _lock = self.host.lock_if_start_step(&self.ticket, step).await;
                 driver.run_step(step, DRIVER_ACTION_TIMEOUT).await?;
             }
         }
@@ -416,19 +424,23 @@ impl CopyTask {
     async fn catch_up_with_previous_primary(&mut self, driver: &DataDriver) -> Option<()> {
         let started_at = Instant::now();
         loop {
-            let snapshot = self.ticket_snapshot().await?;
+            let snapshot = self.read_copy_snapshot().await?;
             let data = &snapshot.facts.data;
             let last = &data.latest_fork()?.copy;
             let node = last
                 .node()
                 .filter(|_| last.site() == self.local_copy.site() && *last != self.local_copy)?;
             let is_reporting = data.copies.get(last)?.report.role != CopyRole::Unknown;
-            let limit = if data.primary_demoted { CATCH_UP_TIMEOUT } else { FINAL_REPORT_TIMEOUT };
+            let limit = if data.primary_demoted {
+                SUCCESSOR_CATCH_UP_TIMEOUT
+            } else {
+                LAST_WRITES_REPLICATION_TIMEOUT
+            };
             let should_wait =
-                !data.has_all_writes(&self.local_copy) && started_at.elapsed() < limit;
+                !data.has_final_writes_of_primary(&self.local_copy) && started_at.elapsed() < limit;
             (should_wait && is_reporting && self.host.is_node_up(node).await).then_some(())?;
             let (observation, _) = self.observe_store(driver).await;
-            match self.with_manager(&snapshot, &observation, |manager, context| {
+            match self.query_manager(&snapshot, &observation, |manager, context| {
                 manager.standby_report_step(context)
             }) {
                 Some(report) => drop(self.execute_step(driver, &report).await),
@@ -437,7 +449,8 @@ impl CopyTask {
         }
     }
 
-    /// Detaches from the old replication stream and commits the fork (D5).
+    /// Detaches the copy from the old replication stream, and records in the ledger where its new
+    /// timeline forks off (rule D5).
     async fn prepare_promotion(
         &mut self,
         driver: &DataDriver,
@@ -446,8 +459,8 @@ impl CopyTask {
         let mut retries = 0;
         loop {
             // Detaching replays the received log, which can take long. In practice the runner's
-            // start timeout ends the wait before `REJOIN_TIMEOUT` does.
-            let detached = driver.run_step(&CopyStep::Detach, REJOIN_TIMEOUT).await;
+            // start timeout ends the wait before `LONG_DRIVER_ACTION_TIMEOUT` does.
+            let detached = driver.run_step(&CopyStep::Detach, LONG_DRIVER_ACTION_TIMEOUT).await;
             // In a store that elects its own leader, detaching has an effect only on the leader.
             // Take the election state from the output of the detach, because this copy could be
             // elected between the detach and the observation below.
@@ -465,11 +478,11 @@ impl CopyTask {
                     continue;
                 }
                 (Ok(observation), _) if observation.role == CopyRole::Empty => {
-                    return Err(CopyError::Empty);
+                    return Err(CopyError::CopyEmpty);
                 }
                 (Ok(observation), _) if had_other_leader || observation.elected == Some(false) => {
-                    driver.elect_as_leader(REJOIN_TIMEOUT).await?;
-                    self.set_rank(PromotionRank::Elected);
+                    driver.elect_as_leader(LONG_DRIVER_ACTION_TIMEOUT).await?;
+                    self.set_promotion_rank(PromotionRank::Elected);
                     sleep(COPY_FAST_POLL_INTERVAL).await;
                     continue;
                 }
@@ -478,12 +491,12 @@ impl CopyTask {
                 (Ok(observation), Ok(_))
                     if observation.position.is_some_and(|position| position.timeline == 0) =>
                 {
-                    return self.commit_fork(driver, &observation).await;
+                    return self.commit_timeline_fork(driver, &observation).await;
                 }
-                (Ok(observation), Ok(_)) => self.commit_fork(driver, &observation).await,
+                (Ok(observation), Ok(_)) => self.commit_timeline_fork(driver, &observation).await,
                 (_, Err(error)) | (Err(error), _) => Err(error.into()),
             };
-            if result.is_ok() || retries == MAX_COMMIT_RETRIES {
+            if result.is_ok() || retries == MAX_COPY_COMMIT_RETRIES {
                 return result;
             }
             // Retry, because the cause may be transient: the store was still starting, an earlier
@@ -493,13 +506,13 @@ impl CopyTask {
         }
     }
 
-    async fn commit_fork(
+    async fn commit_timeline_fork(
         &mut self,
         driver: &DataDriver,
         observation: &StoreObservation,
     ) -> Result<PreparedPromotion, CopyError> {
-        let snapshot = self.ticket_snapshot().await.ok_or(CopyError::NotInLedger)?;
-        let steps = self.with_manager(&snapshot, observation, |manager, context| {
+        let snapshot = self.read_copy_snapshot().await.ok_or(CopyError::NotInLedger)?;
+        let steps = self.query_manager(&snapshot, observation, |manager, context| {
             manager.promotion_steps(context)
         });
         for step in steps.unwrap_or_default() {
@@ -525,37 +538,39 @@ impl CopyTask {
             return Ok(summary.clone()); // the copy rejoined while the request was queued
         }
         let (observation, _) = self.observe_store(driver).await;
-        let snapshot = self.ticket_snapshot().await.ok_or(CopyError::NotInLedger)?;
-        let step = self.with_manager(&snapshot, &observation, |_, context| {
+        let snapshot = self.read_copy_snapshot().await.ok_or(CopyError::NotInLedger)?;
+        let step = self.query_manager(&snapshot, &observation, |_, context| {
             if observation.role == CopyRole::Primary {
                 return Err(CopyError::IsPrimary);
             }
-            context.live_primary().ok_or(CopyError::NoSource)?;
-            let within =
-                matches!(context.data.lineage(context.local_copy), Some(Lineage::Prefix { .. }));
+            context.live_primary().ok_or(CopyError::NoLivePrimary)?;
+            let within = matches!(
+                context.replication_state.reported_lineage(context.local_copy),
+                Some(Lineage::Prefix { .. })
+            );
             if context.intent != ServiceIntent::StandBy || within && observation.streaming {
-                return Err(CopyError::InUse);
+                return Err(CopyError::InUseAndNotDiverged);
             }
-            context.rejoin_step(method).ok_or(CopyError::NoFork)
+            context.rejoin_step(method).ok_or(CopyError::NoForkToRewindTo)
         })?;
         self.execute_rejoin(driver, &step).await
     }
 
     /// Marks the copy as seeding in the ledger. This must precede a rewind or a seed, so that no
     /// takeover relies on data that is being overwritten.
-    async fn report_seeding(&mut self, driver: &DataDriver) -> Result<(), CopyError> {
+    async fn mark_seeding_in_ledger(&mut self, driver: &DataDriver) -> Result<(), CopyError> {
         let seeding = StoreObservation { role: CopyRole::Seeding, ..StoreObservation::default() };
         self.manager.driver_error = None;
         let mut retries = 0;
         loop {
-            let snapshot = self.ticket_snapshot().await.ok_or(CopyError::NotInLedger)?;
-            let result = match self.with_manager(&snapshot, &seeding, |manager, context| {
+            let snapshot = self.read_copy_snapshot().await.ok_or(CopyError::NotInLedger)?;
+            let result = match self.query_manager(&snapshot, &seeding, |manager, context| {
                 manager.standby_report_step(context)
             }) {
                 Some(report) => self.execute_step(driver, &report).await,
                 None => Ok(()),
             };
-            if result.is_ok() || retries == MAX_COMMIT_RETRIES {
+            if result.is_ok() || retries == MAX_COPY_COMMIT_RETRIES {
                 return result;
             }
             // Retry, because the report is refused if this machine has not yet seen the revision
@@ -570,19 +585,23 @@ impl CopyTask {
         driver: &DataDriver,
         step: &CopyStep,
     ) -> Result<String, CopyError> {
-        let snapshot = self.ticket_snapshot().await.ok_or(CopyError::NotInLedger)?;
-        let discarded = match snapshot.facts.data.lineage(&self.local_copy) {
+        let snapshot = self.read_copy_snapshot().await.ok_or(CopyError::NotInLedger)?;
+        let discarded = match snapshot.facts.data.reported_lineage(&self.local_copy) {
             Some(Lineage::Diverged { extra_writes: discarded, .. }) => {
-                format!("{} of its own log", snapshot.facts.data.amount(discarded))
+                format!("{} of its own log", snapshot.facts.data.amount_in_store_unit(discarded))
             }
             _ => "its old copy".to_owned(),
         };
-        self.report_seeding(driver).await.inspect_err(|error| self.back_off_rejoin(error))?;
-        let output = driver.run_step(step, REJOIN_TIMEOUT).await.inspect_err(|error| {
-            self.host.raise_alarm(format!("the copy of {} has not rejoined: {error}", self.ticket));
-            self.record_fault(error);
-            self.back_off_rejoin(error);
-        })?;
+        self.mark_seeding_in_ledger(driver)
+            .await
+            .inspect_err(|error| self.back_off_rejoin(error))?;
+        let output =
+            driver.run_step(step, LONG_DRIVER_ACTION_TIMEOUT).await.inspect_err(|error| {
+                self.host
+                    .raise_alarm(format!("the copy of {} has not rejoined: {error}", self.ticket));
+                self.record_driver_error(error);
+                self.back_off_rejoin(error);
+            })?;
         let RejoinOutput { backup_path: saved, transactions } =
             serde_json::from_str(&output).unwrap_or_default();
         let method = if matches!(step, CopyStep::Seed(_)) { "seeded" } else { "rewound" };
@@ -592,18 +611,19 @@ impl CopyTask {
         let summary = format!("{method}{}", saved.unwrap_or_default());
         self.host.raise_alarm(format!("the copy of {} was {summary}", self.ticket));
         (self.manager.rejoin_note, self.rejoin_failure) =
-            (Some(format_bounded_note("", &summary, "")), None);
+            (Some(format_truncated_note("", &summary, "")), None);
         self.state_changed_at = Instant::now();
         Ok(summary)
     }
 
-    /// The first delays are short, because the cause is often a briefly unavailable primary.
+    /// Records a failed rejoin and doubles the delay before the next attempt. The first delays are
+    /// short, because the cause is often a briefly unavailable primary.
     fn back_off_rejoin(&mut self, error: &impl Display) {
         let delay =
             self.rejoin_failure.as_ref().map_or(COPY_POLL_INTERVAL, |last| last.retry_delay * 2);
         self.rejoin_failure = Some(RejoinFailure {
             failed_at: Instant::now(),
-            retry_delay: delay.min(MAX_REJOIN_RETRY_DELAY),
+            retry_delay: delay.min(MAX_COPY_REJOIN_RETRY_DELAY),
             reason: self.redact_for_ledger(error),
         });
     }

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use serde::Serialize;
 use tierce_cluster::commands::clean_up_resource;
 use tierce_cluster::control::{
-    CALL_TIMEOUT, ControlError, HeldLease, NodeError, call_node, call_node_async,
+    ControlError, HeldLease, NODE_CALL_TIMEOUT, NodeError, call_node, call_node_async,
 };
 use tierce_cluster::request::{
     DrainTicket, ExtendLeases, GetCib, GetFencings, GetMembership, GetState, GetTicketUse,
@@ -37,19 +37,19 @@ use crate::data::primary::request::{RejoinCopy, call_agent};
 #[derive(Debug)]
 pub(super) struct NativeCluster {
     /// The socket of the local node process.
-    pub(super) socket: PathBuf,
+    pub(super) node_socket: PathBuf,
 }
 
 impl NativeCluster {
-    async fn hold_tickets(&self, leases: Vec<HeldLease>) -> Result<(), BackendError> {
-        Ok(call_node_async(&self.socket, HoldTickets(leases), CLUSTER_REQUEST_TIMEOUT).await?)
+    async fn grant_leases_to_nodes(&self, leases: Vec<HeldLease>) -> Result<(), BackendError> {
+        Ok(call_node_async(&self.node_socket, HoldTickets(leases), CLUSTER_REQUEST_TIMEOUT).await?)
     }
 }
 
 #[async_trait]
 impl SiteBackend for NativeCluster {
-    fn manager_name(&self) -> Option<String> {
-        Some(self.socket.display().to_string())
+    fn resource_manager_name(&self) -> Option<String> {
+        Some(self.node_socket.display().to_string())
     }
 
     fn is_clustered(&self) -> bool {
@@ -57,7 +57,7 @@ impl SiteBackend for NativeCluster {
     }
 
     fn agent_role(&self) -> AgentRole<'_> {
-        AgentRole::Elected(&self.socket)
+        AgentRole::Elected(&self.node_socket)
     }
 
     fn enforces_leases(&self) -> bool {
@@ -67,16 +67,16 @@ impl SiteBackend for NativeCluster {
     async fn start_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError> {
         let deadline = Instant::now() + timeout;
         let now = Duration::from_nanos(crate::clock::now().as_nanos());
-        if let Err(refusal) = self.hold_tickets(vec![lease.clone()]).await {
+        if let Err(refusal) = self.grant_leases_to_nodes(vec![lease.clone()]).await {
             // The nodes refuse a term that they have already released. After a short partition,
             // the site may still hold the ticket in that term, so reopen the ticket and try again.
             let reopen = ReopenTicket { ticket: lease.ticket.clone(), requested_at: now };
-            call_node_async(&self.socket, reopen, CLUSTER_REQUEST_TIMEOUT)
+            call_node_async(&self.node_socket, reopen, CLUSTER_REQUEST_TIMEOUT)
                 .await
                 .map_err(|_| refusal)?;
-            self.hold_tickets(vec![lease.clone()]).await?;
+            self.grant_leases_to_nodes(vec![lease.clone()]).await?;
         }
-        wait_for_start(&self.socket, &lease.ticket, deadline).await
+        wait_for_start(&self.node_socket, &lease.ticket, deadline).await
     }
 
     async fn drain_ticket(
@@ -87,7 +87,7 @@ impl SiteBackend for NativeCluster {
         let deadline = Instant::now() + timeout;
         loop {
             let request = DrainTicket { ticket: lease.ticket.clone(), term: lease.term };
-            match call_node_async(&self.socket, request, CALL_TIMEOUT).await {
+            match call_node_async(&self.node_socket, request, NODE_CALL_TIMEOUT).await {
                 Ok(()) => return Ok(DrainOutcome::Released),
                 // A timeout ends only the request. The node continues the release, so ask again.
                 Err(ControlError::Refused(NodeError::TimedOut)) if Instant::now() < deadline => {}
@@ -100,20 +100,21 @@ impl SiteBackend for NativeCluster {
         // Term 0 means that this agent never started the ticket, so release it whatever its term.
         let term = Some(lease.term).filter(|term| *term > 0);
         let release = ReleaseTicket { ticket: lease.ticket.clone(), term };
-        Ok(call_node_async(&self.socket, release, timeout).await?)
+        Ok(call_node_async(&self.node_socket, release, timeout).await?)
     }
 
     async fn emergency_stop(&self, ticket: &str, timeout: Duration) -> Result<(), BackendError> {
         let release = ReleaseTicket { ticket: ticket.to_owned(), term: None };
-        Ok(call_node_async(&self.socket, release, timeout).await?)
+        Ok(call_node_async(&self.node_socket, release, timeout).await?)
     }
 
-    async fn probe_activity(
+    async fn probe_resource_activity(
         &self,
         ticket: &str,
         timeout: Duration,
     ) -> Result<ResourceActivity, BackendError> {
-        let usage = call_node_async(&self.socket, GetTicketUse(ticket.to_owned()), timeout).await?;
+        let usage =
+            call_node_async(&self.node_socket, GetTicketUse(ticket.to_owned()), timeout).await?;
         Ok(if usage == TicketUse::Active {
             ResourceActivity::Allowed
         } else {
@@ -126,7 +127,7 @@ impl SiteBackend for NativeCluster {
         tickets: &[String],
         previous: SiteObservation,
     ) -> Result<SiteObservation, BackendError> {
-        observe_tickets(&self.socket, tickets, previous).await
+        observe_tickets(&self.node_socket, tickets, previous).await
     }
 
     async fn extend_leases(
@@ -135,9 +136,10 @@ impl SiteBackend for NativeCluster {
         draining: Vec<HeldLease>,
     ) -> Result<(), BackendError> {
         if !draining.is_empty() {
-            call_node_async(&self.socket, ExtendLeases(draining), CLUSTER_REQUEST_TIMEOUT).await?;
+            call_node_async(&self.node_socket, ExtendLeases(draining), CLUSTER_REQUEST_TIMEOUT)
+                .await?;
         }
-        self.hold_tickets(running).await
+        self.grant_leases_to_nodes(running).await
     }
 
     /// Unlike with Pacemaker, there are no manual grants or revocations to correct, because the
@@ -158,7 +160,7 @@ impl SiteBackend for NativeCluster {
         new: &Config,
         _active: &[String],
     ) -> Result<(), ReloadError> {
-        node_process::reload_node_settings(&self.socket, old, new).await
+        node_process::reload_node_settings(&self.node_socket, old, new).await
     }
 
     async fn rejoin_copy(
@@ -167,11 +169,11 @@ impl SiteBackend for NativeCluster {
         ticket: &str,
         method: RejoinPolicy,
     ) -> Result<String, CopyError> {
-        Ok(call_agent(&self.socket, RejoinCopy { ticket: ticket.to_owned(), method }).await?.0)
+        Ok(call_agent(&self.node_socket, RejoinCopy { ticket: ticket.to_owned(), method }).await?.0)
     }
 
     async fn fencing_history(&self, timeout: Duration) -> Option<Vec<FencingView>> {
-        call_node_async(&self.socket, GetFencings, timeout).await.ok()
+        call_node_async(&self.node_socket, GetFencings, timeout).await.ok()
     }
 
     fn add_diagnostics(
@@ -179,14 +181,17 @@ impl SiteBackend for NativeCluster {
         archive: &mut ReportArchive,
         _run: fn(&[&str]) -> Vec<u8>,
     ) -> Option<Vec<u8>> {
-        archive.add_file("state.json", json_or_error(call_node(&self.socket, GetState)));
-        archive.add_file("membership.json", json_or_error(call_node(&self.socket, GetMembership)));
-        archive.add_file("fencings.json", json_or_error(call_node(&self.socket, GetFencings)));
-        Some(call_node(&self.socket, GetCib).unwrap_or_else(|e| e.to_string()).into_bytes())
+        archive.add_file("state.json", json_or_error(call_node(&self.node_socket, GetState)));
+        archive.add_file(
+            "membership.json",
+            json_or_error(call_node(&self.node_socket, GetMembership)),
+        );
+        archive.add_file("fencings.json", json_or_error(call_node(&self.node_socket, GetFencings)));
+        Some(call_node(&self.node_socket, GetCib).unwrap_or_else(|e| e.to_string()).into_bytes())
     }
 
-    fn recorder_owner(&self) -> Option<String> {
-        Some(self.socket.display().to_string())
+    fn node_flight_recorder_owner(&self) -> Option<String> {
+        Some(self.node_socket.display().to_string())
     }
 
     async fn has_running_unmanaged_resource(&self, ticket: &str) -> bool {
@@ -200,7 +205,8 @@ fn json_or_error(response: Result<impl Serialize, ControlError>) -> String {
     response.map_or_else(|e| e.to_string(), |view| serde_json::to_string(&view).unwrap_or_default())
 }
 
-/// Waits until all dependents of the ticket run. Fails if they cannot start, or at `deadline`.
+/// Waits until all resources that depend on the ticket run. Fails if they cannot start, or at
+/// `deadline`.
 async fn wait_for_start(
     socket: &Path,
     ticket: &str,
@@ -275,7 +281,7 @@ async fn observe_tickets(
     // node meanwhile, so that a hung node is noticed sooner.
     let changed = tokio::select! {
         biased;
-        changed = call_node_async(socket, request, CALL_TIMEOUT) => changed,
+        changed = call_node_async(socket, request, NODE_CALL_TIMEOUT) => changed,
         error = wait_until_unresponsive(socket) => Err(error),
     };
     Ok(changed?.unwrap_or(last))

@@ -148,8 +148,9 @@ fn listener_pid(socket: &Path) -> Option<Pid> {
     (peer.pid() > 0).then(|| Pid::from_raw(peer.pid()))
 }
 
-/// Rereads the configuration first, as a service manager would. Falls back to `config` if the file
-/// is invalid or incompatible.
+/// Rereads the configuration file at `path`, so that a restarted node gets the current settings.
+/// Falls back to `config` if the file is invalid, or changes the kind of site or the data
+/// directory.
 #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
 fn spawn_node(config: &Config, path: &Path) -> io::Result<Pid> {
     let is_compatible =
@@ -184,7 +185,7 @@ pub(super) async fn reload_node_settings(
     config: &Config,
 ) -> Result<(), ReloadError> {
     if let Some(ticket) = primary::find_reconfigured_primary(old, config, socket) {
-        return Err(ReloadError::PrimaryChanged {
+        return Err(ReloadError::PrimaryCopyReconfigured {
             ticket,
             node: old.node.clone().unwrap_or_default(),
         });

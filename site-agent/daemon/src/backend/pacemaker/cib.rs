@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use tierce_cib::time::Moment;
 use tierce_cib::xml::{Document, Element, escaped};
 use tierce_cluster::observation::tickets::{
-    ServiceState, online_nodes, plan_service_states, ticket_dependents,
+    ServiceState, compute_plan_and_service_states, online_nodes, ticket_dependents,
 };
 use tierce_scheduler::{StopOperation, schedule};
 
@@ -107,7 +107,7 @@ fn constraint_matches(
 }
 
 /// Returns each ticket's state, and the operations that stop its dependents on `node`.
-pub(super) fn evaluate_tickets(
+pub(super) fn ticket_states_and_stops(
     doc: &mut Document,
     tickets: &[String],
     node: &str,
@@ -116,7 +116,7 @@ pub(super) fn evaluate_tickets(
     let allowed: Vec<bool> =
         tickets.iter().map(|ticket| node_allows_ticket(doc, ticket, node)).collect();
     let (plan, states) =
-        plan_service_states(doc, tickets, now).map_err(BackendError::invalid_cib)?;
+        compute_plan_and_service_states(doc, tickets, now).map_err(BackendError::invalid_cib)?;
     let states = states.into_iter().zip(allowed).map(|((ticket, state), allowed)| {
         let stops = plan.stop_operations(&ticket, node);
         (ticket, (ServiceState { may_run_locally: allowed, ..state }, stops))
@@ -127,7 +127,7 @@ pub(super) fn evaluate_tickets(
 /// Returns the cluster-wide state of a ticket's resources, as seen by the agent on `node`. Fails if
 /// resources are active although the ticket is revoked or on standby, which makes the runner stop
 /// them.
-pub(super) fn site_activity(
+pub(super) fn cluster_resource_activity(
     doc: &mut Document,
     ticket: &str,
     node: &str,
@@ -135,8 +135,8 @@ pub(super) fn site_activity(
 ) -> Result<ResourceActivity, BackendError> {
     let (is_allowed, nodes) = (node_allows_ticket(doc, ticket, node), online_nodes(doc));
     let is_allowed_somewhere = !nodes_allowing_ticket(doc, ticket).is_empty();
-    let (plan, mut states) =
-        plan_service_states(doc, &[ticket.to_owned()], now).map_err(BackendError::invalid_cib)?;
+    let (plan, mut states) = compute_plan_and_service_states(doc, &[ticket.to_owned()], now)
+        .map_err(BackendError::invalid_cib)?;
     let ServiceState { is_granted: granted, is_standby: standby, active_resources: active, .. } =
         states.pop().unwrap_or_default().1;
     // `active` lists only direct dependents. The stop operations also cover resources that depend
@@ -174,7 +174,8 @@ pub(super) fn nodes_allowing_ticket(doc: &Document, ticket: &str) -> BTreeSet<St
 ///
 /// Pacemaker overwrites the history entry of the start with that of the pending operation, which
 /// has no call id. The scheduler would then count the resource as stopped, and its ticket would be
-/// released too early. The highest call id makes the pending entry the newest.
+/// released too early. This function gives the pending entry the highest call id, so that the
+/// scheduler treats it as the newest.
 pub(super) fn treat_pending_stops_as_active(doc: &mut Document) {
     let entries = doc.root().child("status").into_iter().flat_map(Element::descendants);
     let pending = entries.filter(|entry| {
@@ -186,9 +187,9 @@ pub(super) fn treat_pending_stops_as_active(doc: &mut Document) {
     }
 }
 
-/// Describes the resources that would stay active or still have to stop. Marks the ticket as
-/// revoked in `doc`.
-pub(super) fn pending_after_revoke(
+/// Describes the resources that would stay active, or would still have to stop, if `ticket` were
+/// revoked. As a side effect, marks the ticket as revoked in `doc`.
+pub(super) fn describe_unstopped_resources(
     doc: &mut Document,
     ticket: &str,
     now: Moment,
@@ -202,7 +203,7 @@ pub(super) fn pending_after_revoke(
     let plan = schedule(doc, now).map_err(BackendError::invalid_cib)?;
     let release = plan.release_plan(ticket);
     let mut remaining: Vec<String> = release
-        .remaining
+        .remaining_resources
         .iter()
         .map(|r| format!("{} on {}: {}", r.resource, r.node, r.reason))
         .collect();
@@ -250,8 +251,8 @@ mod tests {
     }
 
     fn service_state(doc: &mut Document) -> ServiceState {
-        let now = Moment::from_epoch(1_700_000_000, 0).unwrap();
-        evaluate_tickets(doc, &["t".to_owned()], "n1", now).unwrap().remove("t").unwrap().0
+        let now = Moment::from_epoch_seconds(1_700_000_000, 0).unwrap();
+        ticket_states_and_stops(doc, &["t".to_owned()], "n1", now).unwrap().remove("t").unwrap().0
     }
 
     #[test]
@@ -439,19 +440,20 @@ mod tests {
         let stopping = node_status_xml("", 0).replace("start", "stop").replace(done, pending);
         let (mut doc, now) = (
             build_cib(WEB_TICKET_CONSTRAINT, &stopping),
-            Moment::from_epoch(1_700_000_000, 0).unwrap(),
+            Moment::from_epoch_seconds(1_700_000_000, 0).unwrap(),
         );
         assert!(!schedule(&mut doc.clone(), now).unwrap().stop_operations("t", "n1")[0].active);
         treat_pending_stops_as_active(&mut doc);
-        assert!(!pending_after_revoke(&mut doc.clone(), "t", now).unwrap().is_empty());
+        assert!(!describe_unstopped_resources(&mut doc.clone(), "t", now).unwrap().is_empty());
         assert!(schedule(&mut doc, now).unwrap().stop_operations("t", "n1")[0].active);
     }
 
     #[test]
     fn ticket_without_attribute_lingers_until_resources_stop() {
-        let now = Moment::from_epoch(1_700_000_000, 0).unwrap();
+        let now = Moment::from_epoch_seconds(1_700_000_000, 0).unwrap();
         let activity = |status: &str| {
-            site_activity(&mut build_cib(WEB_TICKET_CONSTRAINT, status), "t", "n1", now).ok()
+            cluster_resource_activity(&mut build_cib(WEB_TICKET_CONSTRAINT, status), "t", "n1", now)
+                .ok()
         };
         let attribute = r#"<nvpair id="x" name="tierce-t" value="yes"/>"#;
         assert_eq!(activity(&node_status_xml(attribute, 0)), Some(ResourceActivity::Allowed));

@@ -11,7 +11,7 @@ use std::{fs, io};
 
 use tierce_api::finding::Finding;
 use tierce_cib::xml::Document;
-use tierce_cluster::findings::{UNCONTAINED_FAULT_PREFIX, node_attribute_reports};
+use tierce_cluster::findings::{UNCONTAINED_RESOURCE_ATTR_PREFIX, node_attributes_with_prefix};
 use tierce_config::Config;
 use tierce_executor::containment::Containment;
 use tierce_executor::record::{ResourceRecord, ResourceRecordStore, UnreadableRecord};
@@ -26,24 +26,24 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::{BackendError, current_moment, run_pacemaker_command};
-use crate::backend::limits::{CLUSTER_REQUEST_TIMEOUT, UNIT_CHECK_INTERVAL};
+use crate::backend::limits::{CLUSTER_REQUEST_TIMEOUT, SYSTEMD_UNIT_CHECK_INTERVAL};
 use crate::processes::executor_settings;
 
 #[derive(Debug)]
-pub(super) struct Dependents {
-    settings: Settings,
+pub(super) struct DependentResourceTracker {
+    executor_settings: Settings,
     executor: OnceLock<Executor>,
     /// The records of the resources from agent.toml. Pacemaker's units must not reuse their ids,
     /// because both kinds share the guard's registry.
-    config_records: ResourceRecordStore,
+    agent_toml_resource_records: ResourceRecordStore,
     /// Contains an empty file for each ticket whose dependents have been read from the CIB at least
     /// once.
     listed_tickets_dir: PathBuf,
     runtime_dir: PathBuf,
     /// The request time of the last applied CIB, used to discard older ones.
-    updated_at: Mutex<Option<Instant>>,
+    last_cib_requested_at: Mutex<Option<Instant>>,
     listing: watch::Sender<DependentListing>,
-    units: watch::Sender<Option<Vec<ManagedUnit>>>,
+    managed_units: watch::Sender<Option<Vec<ManagedUnit>>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -51,18 +51,18 @@ struct DependentListing {
     tickets: BTreeSet<String>,
     records: Vec<ResourceRecord>,
     /// Why a resource is not contained, by resource id, as this node has published it in the node
-    /// attributes that start with [`UNCONTAINED_FAULT_PREFIX`].
-    uncontained_reports: BTreeMap<String, String>,
+    /// attributes that start with [`UNCONTAINED_RESOURCE_ATTR_PREFIX`].
+    published_uncontained_reasons: BTreeMap<String, String>,
 }
 
-impl Dependents {
+impl DependentResourceTracker {
     pub(super) fn new(config: &Config) -> Self {
         let agent = executor_settings(config);
         let Settings { node_name: node, agent_state_dir: rsctmp, .. } =
             Settings::new(format!("{}-{}", config.tenant, config.site));
         Self {
-            config_records: ResourceRecordStore::new(&agent),
-            settings: Settings {
+            agent_toml_resource_records: ResourceRecordStore::new(&agent),
+            executor_settings: Settings {
                 node_name: node,
                 agent_state_dir: rsctmp,
                 is_pacemaker_managed: true,
@@ -71,9 +71,9 @@ impl Dependents {
             executor: OnceLock::new(),
             listed_tickets_dir: config.data.join("pacemaker"),
             runtime_dir: config.runtime_dir(),
-            updated_at: Mutex::default(),
+            last_cib_requested_at: Mutex::default(),
             listing: watch::Sender::default(),
-            units: watch::Sender::default(),
+            managed_units: watch::Sender::default(),
         }
     }
 
@@ -81,20 +81,21 @@ impl Dependents {
         if let Some(executor) = self.executor.get() {
             return Ok(executor);
         }
-        let executor = Executor::new(self.settings.clone())?;
+        let executor = Executor::new(self.executor_settings.clone())?;
         Ok(self.executor.get_or_init(|| executor))
     }
 
     pub(super) fn add_reconciler_targets(self: &Arc<Self>, reconciler: &mut Reconciler) {
-        reconciler.spawn_target(GateRepairTarget::new(&self.settings.agent_state_dir));
+        reconciler
+            .spawn_repair_task(GateRepairTarget::new(&self.executor_settings.agent_state_dir));
         // The error can be ignored here, because each observation reports it.
         if let Ok(executor) = self.executor().cloned() {
-            reconciler.spawn_target(DropInRepairTarget {
+            reconciler.spawn_repair_task(DropInRepairTarget {
                 executor,
-                managed_units: self.units.subscribe(),
+                managed_units: self.managed_units.subscribe(),
             });
-            reconciler.spawn_target(UnitSupervisor {
-                dependents: self.clone(),
+            reconciler.spawn_repair_task(UnitSupervisor {
+                dependent_tracker: self.clone(),
                 listing: self.listing.subscribe(),
             });
         }
@@ -102,13 +103,14 @@ impl Dependents {
 
     /// Returns `None` before the first update from the CIB.
     pub(super) fn known_tickets_including(&self, ticket: &str) -> Option<Vec<String>> {
-        self.units.borrow().as_ref()?;
+        self.managed_units.borrow().as_ref()?;
         let mut tickets = self.listing.borrow().tickets.clone();
         tickets.insert(ticket.to_owned());
         Some(tickets.into_iter().collect())
     }
 
-    /// Records the dependents of all tickets, unless a newer CIB has been applied already. Blocks.
+    /// Records the resources that depend on each ticket, unless a newer CIB has been applied
+    /// already. The call blocks on file I/O.
     pub(super) fn update_from_cib(
         &self,
         doc: &mut Document,
@@ -118,16 +120,17 @@ impl Dependents {
     ) -> Result<(), BackendError> {
         let configured = PreparedCluster::from_cib(doc, current_moment()?)
             .map_err(BackendError::invalid_cib)?
-            .into_ticket_requirements();
-        let mut updated_at = self.updated_at.lock().unwrap_or_else(PoisonError::into_inner);
+            .into_configured_resources();
+        let mut updated_at =
+            self.last_cib_requested_at.lock().unwrap_or_else(PoisonError::into_inner);
         if *updated_at > Some(requested_at) {
             return Ok(());
         }
         *updated_at = Some(requested_at);
         let (executor, records) = (self.executor()?, to_resource_records(stops));
-        let store = executor.records();
+        let store = executor.record_store();
         for record in &records {
-            store.insert(record).map_err(BackendError::RecordNotWritten)?;
+            store.insert(record).map_err(BackendError::ResourceRecordNotWritten)?;
             // Write a new unit's start permit before the drop-in that requires the permit, because
             // Pacemaker may be starting the unit right now.
             if self.may_start(record) {
@@ -145,25 +148,26 @@ impl Dependents {
         }
         // Every configured agent is first listed without tickets. The entries with tickets come
         // later, so they replace those in the map.
-        let unbound = configured.values().map(|needs| (&needs.agent, Vec::new()));
+        let unbound = configured.values().map(|needs| (&needs.resource_agent, Vec::new()));
         let units =
             unbound.chain(records.iter().map(|record| (&record.agent, record.tickets.clone())));
         let units = units.collect::<BTreeMap<_, _>>().into_iter();
         let units = units.filter_map(|(agent, tickets)| {
             Some(ManagedUnit { agent: agent.parse().ok()?, tickets })
         });
-        let reports = node_attribute_reports(doc, UNCONTAINED_FAULT_PREFIX)
+        let reports = node_attributes_with_prefix(doc, UNCONTAINED_RESOURCE_ATTR_PREFIX)
             .into_iter()
             .filter(|report| report.node == node);
-        let reports =
-            reports.map(|report| (report.suffix.to_owned(), report.value.to_owned())).collect();
+        let reports = reports
+            .map(|report| (report.name_suffix.to_owned(), report.value.to_owned()))
+            .collect();
         let listing = DependentListing {
             tickets: stops.keys().cloned().collect(),
             records: records.clone(),
-            uncontained_reports: reports,
+            published_uncontained_reasons: reports,
         };
         self.listing.send_if_modified(|old| std::mem::replace(old, listing) != *old);
-        self.units.send_replace(Some(units.collect()));
+        self.managed_units.send_replace(Some(units.collect()));
         drop(updated_at);
         let mut missing = stops
             .keys()
@@ -173,7 +177,7 @@ impl Dependents {
             .try_for_each(|path| {
                 fs::create_dir_all(&self.listed_tickets_dir).and_then(|()| fs::write(path, ""))
             })
-            .map_err(BackendError::RecordNotWritten)
+            .map_err(BackendError::ResourceRecordNotWritten)
     }
 
     /// Also returns all unreadable records, because they may belong to the ticket.
@@ -181,7 +185,7 @@ impl Dependents {
         &self,
         ticket: &str,
     ) -> (Vec<ResourceRecord>, Vec<UnreadableRecord>) {
-        let (mut records, unreadable) = ResourceRecordStore::new(&self.settings).list();
+        let (mut records, unreadable) = ResourceRecordStore::new(&self.executor_settings).list();
         records.retain(|record| record.has_ticket(ticket));
         (records, unreadable)
     }
@@ -189,7 +193,7 @@ impl Dependents {
     /// Returns true if the ticket's dependents have been read from the CIB at least once. Until
     /// then, having no records does not prove that nothing runs, because Pacemaker may have started
     /// resources before Tierce was installed.
-    pub(super) fn was_ever_listed(&self, ticket: &str) -> bool {
+    pub(super) fn were_dependents_ever_read(&self, ticket: &str) -> bool {
         self.listed_marker_path(ticket).exists()
     }
 
@@ -202,18 +206,20 @@ impl Dependents {
         self.runtime_dir.join(format!("tierce-{}.{suffix}", ticket.replace('/', "%")))
     }
 
-    /// The ticket's lease must be published before this call.
+    /// Lets the ticket's systemd units start on this node. The ticket's lease must be published
+    /// before this call.
     pub(super) async fn permit_starts(self: &Arc<Self>, ticket: &str) -> Result<(), BackendError> {
         let (records, _) = self.records_for_ticket(ticket);
         let executor = self.executor()?;
         let is_duplicate = |record: &&ResourceRecord| {
-            executor.is_systemd_unit(record) && self.config_records.is_under_ticket(&record.id)
+            executor.is_systemd_unit(record)
+                && self.agent_toml_resource_records.is_under_ticket(&record.id)
         };
         if let Some(record) = records.iter().find(is_duplicate) {
-            return Err(BackendError::DuplicateId(record.id.clone()));
+            return Err(BackendError::DuplicateResourceId(record.id.clone()));
         }
         fs::write(self.runtime_marker_path(ticket, "open"), "")
-            .map_err(BackendError::RecordNotWritten)?;
+            .map_err(BackendError::ResourceRecordNotWritten)?;
         self.supervise_units(records).await
     }
 
@@ -250,10 +256,10 @@ impl Dependents {
                 // Reread the record: a unit that has been detached from its ticket meanwhile must
                 // not be put under that ticket's lease again.
                 let may_start = || {
-                    let current = executor.records().get(&record.id, false).ok().flatten();
+                    let current = executor.record_store().get(&record.id, false).ok().flatten();
                     this.may_start(&record) && current.is_some_and(|r| r.tickets == record.tickets)
                 };
-                Box::pin(executor.supervise_unit(&record, may_start)).await
+                Box::pin(executor.observe_and_prepare_unit(&record, may_start)).await
             });
         }
         Ok(tasks.join_all().await.into_iter().collect::<Result<(), _>>()?)
@@ -265,7 +271,7 @@ fn is_same_resource_and_role(a: &ResourceRecord, b: &ResourceRecord) -> bool {
 }
 
 /// The variable that tells a resource agent the name of its node.
-pub(super) const ON_NODE_PARAM: &str = "CRM_meta_on_node";
+pub(super) const NODE_NAME_PARAM: &str = "CRM_meta_on_node";
 
 /// Merges the stop operations of several tickets into one record per resource and role. The
 /// operations are in stop order, so `start_sequence` counts down.
@@ -281,7 +287,7 @@ pub(super) fn to_resource_records(
                 tickets: vec![ticket.clone()],
                 ..tierce_cluster::resource_record(operation)
             };
-            record.params.insert(ON_NODE_PARAM.to_owned(), operation.record.node.clone());
+            record.params.insert(NODE_NAME_PARAM.to_owned(), operation.record.node.clone());
             match records.iter_mut().find(|known| is_same_resource_and_role(known, &record)) {
                 Some(known) => known.tickets.push(ticket.clone()),
                 None => records.push(record),
@@ -291,9 +297,10 @@ pub(super) fn to_resource_records(
     records
 }
 
-/// Observes the units after each start or stop, and reports uncontained ones to the active agent.
+/// Checks Pacemaker's systemd units periodically and after each start or stop. Units that are not
+/// contained are published as node attributes, which the active agent reads.
 struct UnitSupervisor {
-    dependents: Arc<Dependents>,
+    dependent_tracker: Arc<DependentResourceTracker>,
     listing: watch::Receiver<DependentListing>,
 }
 
@@ -301,26 +308,27 @@ impl RepairTarget for UnitSupervisor {
     const KIND: &'static str = "cgroup";
 
     async fn reconcile(&mut self) -> ReconcileReport {
-        let _ = timeout(UNIT_CHECK_INTERVAL, self.listing.changed()).await;
+        let _ = timeout(SYSTEMD_UNIT_CHECK_INTERVAL, self.listing.changed()).await;
         let listing = self.listing.borrow_and_update().clone();
-        let fault = self.check_units(listing).await.err().map(|error| {
+        let fault = self.reconcile_units(listing).await.err().map(|error| {
             Finding::site_fault(
                 format!("cannot contain the units of Pacemaker: {error}"),
                 Tierce::Doctor,
             )
         });
-        ReconcileReport { repairs: Vec::new(), faults: fault.into_iter().collect() }
+        ReconcileReport { repairs: Vec::new(), unrepaired_faults: fault.into_iter().collect() }
     }
 }
 
 impl UnitSupervisor {
-    async fn check_units(&self, listing: DependentListing) -> Result<(), BackendError> {
-        let DependentListing { tickets, records, uncontained_reports: mut reports } = listing;
+    async fn reconcile_units(&self, listing: DependentListing) -> Result<(), BackendError> {
+        let DependentListing { tickets, records, published_uncontained_reasons: mut reports } =
+            listing;
         if tickets.is_empty() {
             return Ok(());
         }
-        let executor = self.dependents.executor()?;
-        self.dependents.supervise_units(records.clone()).await?;
+        let executor = self.dependent_tracker.executor()?;
+        self.dependent_tracker.supervise_units(records.clone()).await?;
         for record in &records {
             if executor.is_systemd_unit(record)
                 && let Containment::Uncontained(reason) = executor.containment(&record.to_spec()?)
@@ -334,7 +342,7 @@ impl UnitSupervisor {
         for id in reports.keys() {
             update_uncontained_attribute(id, &["--delete"]).await;
         }
-        for old in executor.records().list().0 {
+        for old in executor.record_store().list().0 {
             let is_deleted = || self.listing.borrow().records.iter().all(|new| new.id != old.id);
             // Pass the tickets, so that a probe that finds the unit stopped also removes it from
             // the guard's registry.
@@ -349,7 +357,7 @@ impl UnitSupervisor {
                 && matches!(outcome.status, Status::NotRunning | Status::NotInstalled)
                 && is_deleted()
             {
-                executor.records().remove(&old.id, false);
+                executor.record_store().remove(&old.id, false);
             }
         }
         Ok(())
@@ -358,7 +366,7 @@ impl UnitSupervisor {
 
 /// Ignores errors, because the next check repeats a failed update.
 async fn update_uncontained_attribute(resource: &str, change: &[&str]) {
-    let name = format!("{UNCONTAINED_FAULT_PREFIX}{resource}");
+    let name = format!("{UNCONTAINED_RESOURCE_ATTR_PREFIX}{resource}");
     let arguments = [&["--name", &name], change].concat();
     let _ = run_pacemaker_command(
         "attrd_updater",

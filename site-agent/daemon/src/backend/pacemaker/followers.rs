@@ -57,7 +57,7 @@ pub(crate) struct PublishedTicket {
 #[derive(Clone, Debug, Default)]
 struct PublishedLease {
     deadline: HolderTime,
-    rho_ppm: u32,
+    max_drift_ppm: u32,
     tickets: Vec<PublishedTicket>,
 }
 
@@ -86,7 +86,7 @@ impl FollowerLeases {
         rho_ppm: u32,
         tickets: Vec<PublishedTicket>,
     ) {
-        self.lock_table().published = PublishedLease { deadline, rho_ppm, tickets };
+        self.lock_table().published = PublishedLease { deadline, max_drift_ppm: rho_ppm, tickets };
     }
 
     fn lock_table(&self) -> MutexGuard<'_, LeaseTable> {
@@ -127,7 +127,7 @@ impl FollowerLeases {
         }
         LeaseResponse {
             remaining: published.deadline.since(now),
-            rho_ppm: published.rho_ppm,
+            rho_ppm: published.max_drift_ppm,
             tickets,
         }
     }
@@ -147,7 +147,7 @@ impl FollowerLeases {
     }
 
     /// Lists only followers that have sent a request recently.
-    pub(crate) fn guarded_nodes(&self, now: HolderTime) -> Vec<String> {
+    pub(crate) fn followers_with_guard(&self, now: HolderTime) -> Vec<String> {
         let recent = self.recent_guard_status(FOLLOWER_SILENCE_TIMEOUT, now).into_iter();
         recent.filter(|(_, guard_error)| guard_error.is_none()).map(|(node, _)| node).collect()
     }

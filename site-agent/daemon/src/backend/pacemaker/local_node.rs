@@ -19,7 +19,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::cib::allow_attribute_name;
-use super::dependents::{Dependents, ON_NODE_PARAM, to_resource_records};
+use super::dependents::{DependentResourceTracker, NODE_NAME_PARAM, to_resource_records};
 use super::{
     BackendError, local_stop_operations, read_cluster_and_record_dependents, run_pacemaker_command,
 };
@@ -30,21 +30,22 @@ use crate::processes;
 const CRM_EX_CONFIG: i32 = 78;
 const CRM_EX_NOSUCH: i32 = 105;
 
-/// Records that this node has stopped the ticket's dependents without Pacemaker.
+/// The suffix of the marker file that records that this node has stopped a ticket's resources
+/// without Pacemaker.
 const STOPPED_DIRECTLY_MARKER: &str = "ended";
 
 /// Lets Pacemaker run the ticket's dependents on this node. The node attribute triggers the starts,
 /// so it is set last: systemd would skip a unit that has no start permit yet.
 pub(super) async fn allow_dependents(
-    dependents: &Arc<Dependents>,
+    dependents: &Arc<DependentResourceTracker>,
     ticket: &str,
     deadline: Instant,
 ) -> Result<(), BackendError> {
     let tickets = loop {
         match dependents.known_tickets_including(ticket) {
             Some(tickets) => break tickets,
-            None if Instant::now() >= deadline => return Err(BackendError::NotObserved),
-            // This fails at once if Pacemaker is down.
+            None if Instant::now() >= deadline => return Err(BackendError::ClusterNotYetObserved),
+            // Query Pacemaker only to fail at once if it is down, instead of at the deadline.
             None => drop(super::local_node_name(deadline).await?),
         }
         sleep(CLUSTER_POLL_INTERVAL).await;
@@ -57,7 +58,8 @@ pub(super) async fn allow_dependents(
         for record in dependents.records_for_ticket(ticket).0 {
             let deadline = Instant::now() + CLUSTER_REQUEST_TIMEOUT;
             if let Err(error) =
-                run_pacemaker_command("crm_resource", &cleanup_arguments(&record), deadline).await
+                run_pacemaker_command("crm_resource", &crm_resource_cleanup_args(&record), deadline)
+                    .await
             {
                 tracing::warn!("resource cleanup failed: {error}");
             }
@@ -94,7 +96,7 @@ pub(super) struct StopDeadlines {
 
 /// `Ok` proves that no dependent of the ticket runs or can start on this node.
 pub(super) async fn stop_dependents(
-    dependents: &Dependents,
+    dependents: &DependentResourceTracker,
     ticket: &str,
     StopDeadlines { lease_stop_at, give_up_at }: StopDeadlines,
 ) -> Result<(), BackendError> {
@@ -141,7 +143,7 @@ pub(super) async fn stop_dependents(
         records.retain(is_unit);
     } else if may_wait() {
         return Err(BackendError::StopPending(still_active()));
-    } else if !is_listed && !dependents.was_ever_listed(ticket) {
+    } else if !is_listed && !dependents.were_dependents_ever_read(ticket) {
         return Err(BackendError::ResourcesNeverListed);
     } else if let Err(e) =
         fs::write(dependents.runtime_marker_path(ticket, STOPPED_DIRECTLY_MARKER), "")
@@ -171,7 +173,7 @@ pub(super) async fn stop_dependents(
     // lease leaves no time to wait for the cleanup.
     for record in &active {
         let mut cleanup = Command::new("crm_resource");
-        cleanup.args(cleanup_arguments(record));
+        cleanup.args(crm_resource_cleanup_args(record));
         cleanup.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         #[expect(clippy::disallowed_methods, reason = "the cleanup may outlive this process")]
         if let Err(e) = cleanup.spawn() {
@@ -195,13 +197,13 @@ pub(super) fn is_pacemaker_running() -> bool {
     let entry = passwd.lines().find_map(|line| line.strip_prefix("hacluster:"));
     let cluster_uid = entry.and_then(|entry| entry.split(':').nth(1)?.parse::<u32>().ok());
     let is_trusted = |uid| uid == 0 || cluster_uid.is_none_or(|known| known == uid);
-    processes::may_be_running("pacemaker-contr", is_trusted)
+    processes::may_program_be_running("pacemaker-contr", is_trusted)
 }
 
 /// Stops the resources with their resource agents, and confirms the stop with probes. The probes
 /// first wait for `withdrawal`, the deletion of the node attribute that allows starts.
 async fn stop_without_pacemaker(
-    dependents: &Dependents,
+    dependents: &DependentResourceTracker,
     records: Vec<ResourceRecord>,
     unreadable: Vec<UnreadableRecord>,
     withdrawal: impl Future<Output = ()>,
@@ -217,7 +219,7 @@ async fn stop_without_pacemaker(
     let deadline = give_up_at - remaining / 8;
     let mut stop =
         EmergencyStop::new(dependents.executor()?, deadline, BTreeMap::new(), unreadable);
-    stop.stop_all(records.clone(), give_up_at - remaining / 2).await;
+    stop.attempt_first_stops(records.clone(), give_up_at - remaining / 2).await;
     withdrawal.await;
     // Kill again, because Pacemaker may have begun another start before the node attribute was
     // deleted.
@@ -229,7 +231,7 @@ fn kill_running_starts(records: &[ResourceRecord]) {
     let scripts = records.iter().filter(|record| !is_unit_under_pacemaker(&record.agent));
     let names: BTreeSet<&str> = scripts.map(|record| &*record.id).collect();
     if !names.is_empty() {
-        for group in processes::find_start_action_groups(&names) {
+        for group in processes::find_start_action_pgids(&names) {
             tracing::warn!(process_group = group, "killing a start action: its lease has expired");
             let _ = killpg(Pid::from_raw(group), Signal::SIGKILL); // the group may have exited
         }
@@ -238,7 +240,7 @@ fn kill_running_starts(records: &[ResourceRecord]) {
 
 /// Returns the `crm_resource` arguments that clear a resource's failures. Pacemaker records a
 /// failure when Tierce stops a resource directly, although nothing is broken.
-fn cleanup_arguments(record: &ResourceRecord) -> [&str; 5] {
-    let node = record.params.get(ON_NODE_PARAM).map_or("", String::as_str);
+fn crm_resource_cleanup_args(record: &ResourceRecord) -> [&str; 5] {
+    let node = record.params.get(NODE_NAME_PARAM).map_or("", String::as_str);
     ["--cleanup", "--resource", &record.id, "--node", node]
 }

@@ -26,8 +26,10 @@ use tierce_cib::time::Moment;
 use tierce_cib::xml::Document;
 use tierce_cluster::control::HeldLease;
 use tierce_cluster::findings::{self, ClusterManager};
-use tierce_cluster::inventory::ticket_inventories;
-use tierce_cluster::observation::operations::{carry_over_results, read_operation_results};
+use tierce_cluster::inventory::resource_inventories_by_ticket;
+use tierce_cluster::observation::operations::{
+    keep_results_of_erased_nodes, read_operation_results,
+};
 use tierce_cluster::observation::tickets::online_nodes;
 use tierce_config::Config;
 use tierce_remedy::Verb;
@@ -39,31 +41,31 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use local_node::StopDeadlines;
 
-use self::dependents::Dependents;
+use self::dependents::DependentResourceTracker;
 use self::followers::FollowerLeases;
 use super::{
     AgentRole, BackendError, CorrectiveAction, DrainOutcome, ResourceActivity, ServiceState,
     SiteBackend, SiteObservation, UnusedTicketPolicy,
 };
 use crate::backend::limits::{
-    CLUSTER_IDLE_TIMEOUT, CLUSTER_POLL_INTERVAL, CLUSTER_REQUEST_TIMEOUT, FOLLOWER_JOIN_TIMEOUT,
-    UNIT_UNBIND_DELAY,
+    CLUSTER_IDLE_TIMEOUT, CLUSTER_POLL_INTERVAL, CLUSTER_REQUEST_TIMEOUT,
+    FOLLOWER_ALLOW_TICKET_TIMEOUT, UNIT_UNBIND_DELAY,
 };
 use crate::clock;
 
 /// The backend of one node of a Pacemaker cluster.
 #[derive(Debug)]
-pub(super) struct Pacemaker {
-    dependents: Arc<Dependents>,
+pub(super) struct PacemakerBackend {
+    dependent_tracker: Arc<DependentResourceTracker>,
     /// `None` if this node is a follower itself.
-    followers: Option<FollowerLeases>,
+    follower_leases: Option<FollowerLeases>,
     /// This node's name in the last observation.
     node_name: Mutex<Option<String>>,
 }
 
 #[async_trait]
-impl SiteBackend for Pacemaker {
-    fn manager_name(&self) -> Option<String> {
+impl SiteBackend for PacemakerBackend {
+    fn resource_manager_name(&self) -> Option<String> {
         Some("pacemaker".to_owned())
     }
 
@@ -81,9 +83,11 @@ impl SiteBackend for Pacemaker {
 
     async fn start_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError> {
         let deadline = Instant::now() + timeout;
-        match &self.followers {
+        match &self.follower_leases {
             Some(followers) => self.grant_and_wait(lease, followers, deadline).await,
-            None => local_node::allow_dependents(&self.dependents, &lease.ticket, deadline).await,
+            None => {
+                local_node::allow_dependents(&self.dependent_tracker, &lease.ticket, deadline).await
+            }
         }
     }
 
@@ -93,7 +97,8 @@ impl SiteBackend for Pacemaker {
         timeout: Duration,
     ) -> Result<DrainOutcome, BackendError> {
         let deadline = Instant::now() + timeout;
-        // If Pacemaker is down, the subsequent stop runs the resource agents directly.
+        // The error is ignored if Pacemaker is down, because the stop that follows then runs the
+        // resource agents directly.
         if self.is_active_agent()
             && let Err(error) = put_ticket_on_standby(lease, deadline).await
             && local_node::is_pacemaker_running()
@@ -105,7 +110,7 @@ impl SiteBackend for Pacemaker {
 
     async fn stop_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError> {
         let deadline = Instant::now() + timeout;
-        match &self.followers {
+        match &self.follower_leases {
             Some(followers) => self.release_and_wait(lease, followers, deadline).await,
             None => self.stop_local_dependents(lease, deadline).await,
         }
@@ -119,12 +124,12 @@ impl SiteBackend for Pacemaker {
         // node's guard by at most a quarter of the timeout.
         let mut revocation = std::pin::pin!(async {
             if self.is_active_agent() {
-                let _ = run_crm_ticket(name, &REVOKE_ARGS, deadline).await;
+                let _ = run_crm_ticket(name, &CRM_TICKET_REVOKE_ARGS, deadline).await;
             }
         });
         let deadlines = StopDeadlines { lease_stop_at: Instant::now(), give_up_at: deadline };
         let mut local_stop =
-            Box::pin(local_node::stop_dependents(&self.dependents, name, deadlines));
+            Box::pin(local_node::stop_dependents(&self.dependent_tracker, name, deadlines));
         tokio::select! {
             () = &mut revocation => local_stop.await,
             result = &mut local_stop => {
@@ -134,7 +139,7 @@ impl SiteBackend for Pacemaker {
         }
     }
 
-    async fn probe_activity(
+    async fn probe_resource_activity(
         &self,
         name: &str,
         timeout: Duration,
@@ -142,8 +147,10 @@ impl SiteBackend for Pacemaker {
         let deadline = Instant::now() + timeout;
         let activity = if self.is_active_agent() {
             let (name, node) = (name.to_owned(), local_node_name(deadline).await?);
-            with_cib(deadline, move |doc| cib::site_activity(doc, &name, &node, current_moment()?))
-                .await
+            with_cib(deadline, move |doc| {
+                cib::cluster_resource_activity(doc, &name, &node, current_moment()?)
+            })
+            .await
         } else if local_node::are_dependents_allowed(name, deadline).await? {
             Ok(ResourceActivity::Allowed)
         } else if local_stop_operations(name, deadline).await?.iter().any(|stop| stop.active) {
@@ -153,7 +160,7 @@ impl SiteBackend for Pacemaker {
         };
         // If Pacemaker's node attribute and the units' start permits disagree, report `Lingering`.
         // The runner then starts or stops the ticket, which makes them agree.
-        Ok(match (activity?, self.dependents.are_starts_permitted(name)) {
+        Ok(match (activity?, self.dependent_tracker.are_starts_permitted(name)) {
             (ResourceActivity::Allowed, false) | (ResourceActivity::Stopped, true) => {
                 ResourceActivity::Lingering
             }
@@ -166,8 +173,13 @@ impl SiteBackend for Pacemaker {
         tickets: &[String],
         previous: SiteObservation,
     ) -> Result<SiteObservation, BackendError> {
-        let observation =
-            observe_and_repair(&self.dependents, tickets, self.is_active_agent(), previous).await?;
+        let observation = observe_and_repair_constraints(
+            &self.dependent_tracker,
+            tickets,
+            self.is_active_agent(),
+            previous,
+        )
+        .await?;
         self.node_name
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -176,7 +188,7 @@ impl SiteBackend for Pacemaker {
     }
 
     fn add_reconciler_targets(&self, reconciler: &mut tierce_reconciler::Reconciler) {
-        self.dependents.add_reconciler_targets(reconciler);
+        self.dependent_tracker.add_reconciler_targets(reconciler);
     }
 
     fn correction_for_running_ticket(&self, state: &ServiceState) -> Option<CorrectiveAction> {
@@ -200,7 +212,8 @@ impl SiteBackend for Pacemaker {
     }
 
     async fn revoke_manual_grant(&self, name: &str) -> Result<(), BackendError> {
-        run_crm_ticket(name, &REVOKE_ARGS, Instant::now() + CLUSTER_REQUEST_TIMEOUT).await
+        run_crm_ticket(name, &CRM_TICKET_REVOKE_ARGS, Instant::now() + CLUSTER_REQUEST_TIMEOUT)
+            .await
     }
 
     fn unused_ticket_policy(&self) -> UnusedTicketPolicy {
@@ -226,29 +239,30 @@ impl SiteBackend for Pacemaker {
             .is_ok_and(|state| state.has_unmanaged_resource)
     }
 
-    fn followers(&self) -> Option<&FollowerLeases> {
-        self.followers.as_ref()
+    fn follower_leases(&self) -> Option<&FollowerLeases> {
+        self.follower_leases.as_ref()
     }
 
-    fn follower_name(&self) -> Option<String> {
+    fn follower_node_name(&self) -> Option<String> {
         self.node_name.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-impl Pacemaker {
+impl PacemakerBackend {
     pub(super) fn new(config: &Config, is_follower: bool) -> Self {
         Self {
-            dependents: Arc::new(Dependents::new(config)),
-            followers: (!is_follower).then(FollowerLeases::default),
+            dependent_tracker: Arc::new(DependentResourceTracker::new(config)),
+            follower_leases: (!is_follower).then(FollowerLeases::default),
             node_name: Mutex::default(),
         }
     }
 
     fn is_active_agent(&self) -> bool {
-        self.followers.is_some()
+        self.follower_leases.is_some()
     }
 
-    /// Stops the resources directly if Pacemaker has not done so as the lease runs out.
+    /// Lets Pacemaker stop the ticket's resources on this node. If Pacemaker is too slow for the
+    /// lease, stops them directly with their resource agents.
     async fn stop_local_dependents(
         &self,
         lease: &HeldLease,
@@ -259,7 +273,8 @@ impl Pacemaker {
             lease_stop_at: Instant::now() + lease.stop_at.saturating_sub(now),
             give_up_at: deadline,
         };
-        Box::pin(local_node::stop_dependents(&self.dependents, &lease.ticket, deadlines)).await
+        Box::pin(local_node::stop_dependents(&self.dependent_tracker, &lease.ticket, deadlines))
+            .await
     }
 
     /// Waits until all dependents of the ticket run. Fails if one has failed, or at `deadline`.
@@ -271,16 +286,16 @@ impl Pacemaker {
     ) -> Result<(), BackendError> {
         let name = lease.ticket.as_str();
         repair_constraints(&[name.to_owned()], false, deadline).await?;
-        local_node::allow_dependents(&self.dependents, name, deadline).await?;
+        local_node::allow_dependents(&self.dependent_tracker, name, deadline).await?;
         // Before the grant, wait briefly until the followers allow the ticket too. Otherwise the
         // service would start here, and then move at once to the node that it prefers.
-        let join_deadline = Instant::now() + FOLLOWER_JOIN_TIMEOUT;
+        let join_deadline = Instant::now() + FOLLOWER_ALLOW_TICKET_TIMEOUT;
         while Instant::now() < join_deadline {
             let name = name.to_owned();
             let allowing_nodes =
                 with_cib(deadline, move |doc| Ok(cib::nodes_allowing_ticket(doc, &name))).await?;
             if followers
-                .guarded_nodes(clock::now())
+                .followers_with_guard(clock::now())
                 .iter()
                 .all(|node| allowing_nodes.contains(node))
             {
@@ -337,13 +352,13 @@ impl Pacemaker {
 }
 
 /// Also clears standby, so that the next grant (by booth, for example) takes effect.
-const REVOKE_ARGS: [&str; 6] = ["--revoke", "--force", "-S", "standby", "-v", "false"];
+const CRM_TICKET_REVOKE_ARGS: [&str; 6] = ["--revoke", "--force", "-S", "standby", "-v", "false"];
 
-const STANDBY_ARGS: [&str; 5] = ["--force", "-S", "standby", "-v", "true"];
+const CRM_TICKET_STANDBY_ARGS: [&str; 5] = ["--force", "-S", "standby", "-v", "true"];
 
 /// Returns true if Pacemaker has the ticket under a newer term, in which case the caller skips its
 /// stop. Returns false if the term cannot be read, because that must not prevent a stop.
-async fn is_superseded(lease: &HeldLease, deadline: Instant) -> bool {
+async fn has_newer_term_in_cib(lease: &HeldLease, deadline: Instant) -> bool {
     let output = run_pacemaker_command(
         "crm_ticket",
         &["--ticket", &lease.ticket, "--get-attr", "term"],
@@ -357,10 +372,10 @@ async fn is_superseded(lease: &HeldLease, deadline: Instant) -> bool {
 /// Puts a granted ticket on standby, and waits until Pacemaker has stopped its resources.
 async fn put_ticket_on_standby(lease: &HeldLease, deadline: Instant) -> Result<(), BackendError> {
     let name = lease.ticket.as_str();
-    if is_superseded(lease, deadline).await {
+    if has_newer_term_in_cib(lease, deadline).await {
         return Ok(());
     }
-    if let Err(error) = run_crm_ticket(name, &STANDBY_ARGS, deadline).await {
+    if let Err(error) = run_crm_ticket(name, &CRM_TICKET_STANDBY_ARGS, deadline).await {
         return if query_service_state(name, deadline).await?.is_granted {
             Err(error)
         } else {
@@ -386,16 +401,16 @@ async fn put_ticket_on_standby(lease: &HeldLease, deadline: Instant) -> Result<(
 /// resource that still runs.
 async fn revoke_ticket(lease: &HeldLease, deadline: Instant) -> Result<(), BackendError> {
     let name = lease.ticket.as_str();
-    if is_superseded(lease, deadline).await {
+    if has_newer_term_in_cib(lease, deadline).await {
         return Ok(());
     }
     let graceful_deadline = Instant::now() + (deadline - Instant::now()) / 2;
     // A failure is tolerated, because a ticket that was never granted cannot be put on standby.
-    let standby = run_crm_ticket(name, &STANDBY_ARGS, deadline).await;
+    let standby = run_crm_ticket(name, &CRM_TICKET_STANDBY_ARGS, deadline).await;
     if standby.is_ok() && wait_until_stopped_everywhere(name, graceful_deadline).await.is_ok() {
-        return run_crm_ticket(name, &REVOKE_ARGS, deadline).await;
+        return run_crm_ticket(name, &CRM_TICKET_REVOKE_ARGS, deadline).await;
     }
-    run_crm_ticket(name, &REVOKE_ARGS, deadline).await?;
+    run_crm_ticket(name, &CRM_TICKET_REVOKE_ARGS, deadline).await?;
     wait_until_stopped_everywhere(name, deadline).await
 }
 
@@ -407,9 +422,10 @@ async fn run_crm_ticket(name: &str, args: &[&str], deadline: Instant) -> Result<
 async fn wait_until_stopped_everywhere(name: &str, deadline: Instant) -> Result<(), BackendError> {
     loop {
         let name = name.to_owned();
-        let remaining =
-            with_cib(deadline, move |doc| cib::pending_after_revoke(doc, &name, current_moment()?))
-                .await?;
+        let remaining = with_cib(deadline, move |doc| {
+            cib::describe_unstopped_resources(doc, &name, current_moment()?)
+        })
+        .await?;
         if remaining.is_empty() {
             return Ok(());
         }
@@ -423,7 +439,7 @@ async fn wait_until_stopped_everywhere(name: &str, deadline: Instant) -> Result<
 async fn query_service_state(name: &str, deadline: Instant) -> Result<ServiceState, BackendError> {
     let (name, node) = (name.to_owned(), local_node_name(deadline).await?);
     let found = with_cib(deadline, move |doc| {
-        cib::evaluate_tickets(doc, &[name], &node, current_moment()?)
+        cib::ticket_states_and_stops(doc, &[name], &node, current_moment()?)
     })
     .await?;
     Ok(found.into_values().next().unwrap_or_default().0)
@@ -481,8 +497,8 @@ async fn try_repair_constraints(
 }
 
 /// Returns `last` without any repair if the CIB version has not changed.
-async fn observe_and_repair(
-    dependents: &Arc<Dependents>,
+async fn observe_and_repair_constraints(
+    dependents: &Arc<DependentResourceTracker>,
     tickets: &[String],
     is_active_agent: bool,
     last: SiteObservation,
@@ -505,13 +521,13 @@ async fn observe_and_repair(
     }
     // The first observation is not logged, because its operations predate this agent.
     if is_active_agent && last.local_node.is_some() {
-        log_changes(&last, &observation);
+        log_cluster_changes(&last, &observation);
     }
-    carry_over_results(last.operation_results, &mut observation.operation_results);
+    keep_results_of_erased_nodes(last.operation_results, &mut observation.operation_results);
     Ok(SiteObservation { cib_version: version, ..observation })
 }
 
-fn log_changes(previous: &SiteObservation, current: &SiteObservation) {
+fn log_cluster_changes(previous: &SiteObservation, current: &SiteObservation) {
     for node in previous.online_nodes.iter().filter(|node| !current.online_nodes.contains(node)) {
         tracing::warn!(node, "node left the Pacemaker cluster");
     }
@@ -524,7 +540,7 @@ fn log_changes(previous: &SiteObservation, current: &SiteObservation) {
 }
 
 async fn read_cluster_and_record_dependents(
-    dependents: &Arc<Dependents>,
+    dependents: &Arc<DependentResourceTracker>,
     tickets: Vec<String>,
     deadline: Instant,
 ) -> Result<SiteObservation, BackendError> {
@@ -533,17 +549,18 @@ async fn read_cluster_and_record_dependents(
     with_cib(deadline, move |doc| {
         let online = online_nodes(doc);
         let operation_results = read_operation_results(doc);
-        let concerns = findings::collect_findings(doc, ClusterManager::Pacemaker, &tickets);
-        let (states, stops) = cib::evaluate_tickets(doc, &tickets, &node, current_moment()?)?
-            .into_iter()
-            .map(|(ticket, (state, stops))| ((ticket.clone(), state), (ticket, stops)))
-            .unzip();
+        let cluster_findings = findings::collect_findings(doc, ClusterManager::Pacemaker, &tickets);
+        let (states, stops) =
+            cib::ticket_states_and_stops(doc, &tickets, &node, current_moment()?)?
+                .into_iter()
+                .map(|(ticket, (state, stops))| ((ticket.clone(), state), (ticket, stops)))
+                .unzip();
         dependents.update_from_cib(doc, &node, &stops, requested_at)?;
         Ok(SiteObservation {
             tickets: states,
-            inventories: ticket_inventories(doc, ClusterManager::Pacemaker),
-            findings: concerns,
-            identifiers: findings::public_identifiers(doc),
+            inventories: resource_inventories_by_ticket(doc, ClusterManager::Pacemaker),
+            findings: cluster_findings,
+            identifiers: findings::non_secret_identifiers(doc),
             online_nodes: online,
             operation_results,
             local_node: Some(node),
@@ -573,7 +590,7 @@ async fn local_node_name(deadline: Instant) -> Result<String, BackendError> {
 }
 
 fn current_moment() -> Result<Moment, BackendError> {
-    let now = Moment::from_epoch(Timestamp::now().as_second(), 0);
+    let now = Moment::from_epoch_seconds(Timestamp::now().as_second(), 0);
     now.ok_or(BackendError::ClockOutOfRange)
 }
 

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use super::{HandlerResult, RequestContext, busy_error};
 use crate::control::response::{self, RequestError, error_view, exit_code};
 use crate::format::saturating_millis;
-use crate::shared::LoopRequest;
+use crate::shared::MainLoopRequest;
 
 impl RequestContext<'_> {
     pub(super) async fn dump_flight_recorder(&self, reason: String) -> HandlerResult {
@@ -32,12 +32,12 @@ impl RequestContext<'_> {
 
     pub(super) async fn reload_config(&self) -> HandlerResult {
         let (reply, result) = oneshot::channel();
-        if self.shared.loop_requests.try_send(LoopRequest::ReloadConfig(reply)).is_err() {
+        if self.shared.main_loop_requests.try_send(MainLoopRequest::ReloadConfig(reply)).is_err() {
             return Err(busy_error());
         }
         match result.await {
             Ok(Ok(text)) => {
-                self.wait_for_stray_reports().await;
+                self.wait_for_stray_resource_reports().await;
                 let took_ms = saturating_millis(self.started_at.elapsed());
                 Ok(CommandSuccess { text, term: None, index: None, took_ms })
             }
@@ -56,8 +56,8 @@ impl RequestContext<'_> {
         let (reply, acknowledged) = oneshot::channel();
         if self
             .shared
-            .loop_requests
-            .try_send(LoopRequest::Shutdown { release_tickets: release, reply })
+            .main_loop_requests
+            .try_send(MainLoopRequest::Shutdown { release_tickets: release, reply })
             .is_err()
         {
             return Err(busy_error());

@@ -1,4 +1,5 @@
-//! `tierce pki new-authority`: this site creates an authority and moves all members to it.
+//! Handles `tierce pki new-authority`: this site creates a certificate authority and moves all
+//! members to it.
 
 use std::fs;
 use std::iter::repeat;
@@ -9,14 +10,14 @@ use tierce_api::control::{ErrorView, Reply};
 use tierce_config::Config;
 use tierce_link::pki::CertificateGrant;
 use tierce_link::{Ca, Identity, Tenant};
-use tierce_member::AuthorityStep;
+use tierce_member::CaMigrationStep;
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::command::Command;
 use tierce_ticket::configuration::MemberInfo;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::{HandlerResult, RequestContext};
-use crate::authority::configure_authority;
+use crate::authority::set_up_certificate_services;
 use crate::control::response::{error_view, exit_code};
 use crate::shared::AgentContext;
 
@@ -37,13 +38,13 @@ impl RequestContext<'_> {
         let _ = self.progress.send(Reply::Progress { text }).await;
         // Run in a separate task, so that a client that disconnects cannot cancel the move halfway
         // and leave the members with two authorities.
-        let moved = tokio::spawn(migrate_members(self.shared.clone())).await;
-        moved.map_err(|e| not_started_error(&e.to_string()))?
+        let moved = tokio::spawn(move_members_to_new_authority(self.shared.clone())).await;
+        moved.map_err(|e| replacement_not_started_error(&e.to_string()))?
     }
 }
 
 #[allow(clippy::unnecessary_box_returns)] // the callers return `Box<ErrorView>`
-fn not_started_error(reason: &str) -> Box<ErrorView> {
+fn replacement_not_started_error(reason: &str) -> Box<ErrorView> {
     let message = format!("the move to a new authority did not begin: {reason}");
     let next = remedy!(
         "repair that and type `{}`, or see docs/trust.md for a move by hand",
@@ -58,15 +59,19 @@ fn not_started_error(reason: &str) -> Box<ErrorView> {
     ))
 }
 
-async fn migrate_members(shared: Arc<AgentContext>) -> Result<String, Box<ErrorView>> {
+async fn move_members_to_new_authority(
+    shared: Arc<AgentContext>,
+) -> Result<String, Box<ErrorView>> {
     let members = shared.member.inspect(|m, _| {
         let registry = m.registry()?;
         Some(registry.configuration().members().map(|(_, m)| m.clone()).collect::<Vec<_>>())
     });
     let members = members.await.flatten();
-    let members = members.ok_or_else(|| not_started_error("this member has no cluster yet"))?;
-    let requests = run_step_on_members(&shared, &members, repeat(AuthorityStep::Offer)).await;
-    let requests = requests.map_err(|failed| not_started_error(&format_failures(&failed)))?;
+    let members =
+        members.ok_or_else(|| replacement_not_started_error("this member has no cluster yet"))?;
+    let requests = run_step_on_members(&shared, &members, repeat(CaMigrationStep::Offer)).await;
+    let requests =
+        requests.map_err(|failed| replacement_not_started_error(&format_failures(&failed)))?;
 
     let config = shared.config();
     let dir = config.replacement_ca_dir();
@@ -76,20 +81,24 @@ async fn migrate_members(shared: Arc<AgentContext>) -> Result<String, Box<ErrorV
         create_authority(&authority_dir, &tenant, &all_members, &requests)
             .map_err(|e| e.to_string())
     });
-    let grants =
-        created.await.unwrap_or_else(|e| Err(e.to_string())).map_err(|e| not_started_error(&e))?;
+    let grants = created
+        .await
+        .unwrap_or_else(|e| Err(e.to_string()))
+        .map_err(|e| replacement_not_started_error(&e))?;
 
-    let steps = grants
-        .into_iter()
-        .map(|CertificateGrant { ca, cert, .. }| AuthorityStep::Install { ca, cert });
+    let steps =
+        grants.into_iter().map(|CertificateGrant { ca_cert_der: ca, cert_der: cert, .. }| {
+            CaMigrationStep::Install { ca, cert }
+        });
     let installed = run_step_on_members(&shared, &members, steps).await;
     shared.set_config(Config { ca_dir: Some(dir.clone()), ..(*shared.config()).clone() });
     let has_nodes = shared.runner.backend().is_clustered();
-    configure_authority(&shared.host, &shared.member, &shared.config(), has_nodes);
+    set_up_certificate_services(&shared.host, &shared.member, &shared.config(), has_nodes);
     installed.map_err(|failed| partial_install_error(&dir, &failed))?;
 
     let mut summary = format!("all members use a new authority now; back up {}", dir.display());
-    if let Err(failed) = run_step_on_members(&shared, &members, repeat(AuthorityStep::Finish)).await
+    if let Err(failed) =
+        run_step_on_members(&shared, &members, repeat(CaMigrationStep::Finish)).await
     {
         summary = format!(
             "{summary}; {}: restart it to end its old connections",
@@ -99,41 +108,44 @@ async fn migrate_members(shared: Arc<AgentContext>) -> Result<String, Box<ErrorV
     Ok(summary)
 }
 
-struct MemberFailure {
+struct MemberStepFailure {
     member: MemberInfo,
     reason: String,
 }
 
-/// Runs the steps concurrently. The responses are in the order of `members`.
+/// Sends the n-th step to the n-th member, all concurrently. The responses are in the order of
+/// `members`.
 async fn run_step_on_members(
     shared: &AgentContext,
     members: &[MemberInfo],
-    steps: impl Iterator<Item = AuthorityStep>,
-) -> Result<Vec<Vec<u8>>, Vec<MemberFailure>> {
+    steps: impl Iterator<Item = CaMigrationStep>,
+) -> Result<Vec<Vec<u8>>, Vec<MemberStepFailure>> {
     let mut tasks = JoinSet::new();
     for (index, (member, step)) in members.iter().zip(steps).enumerate() {
         let (handle, name) = (shared.member.clone(), member.name.clone());
-        tasks.spawn(async move { (index, handle.request_authority_step(&name, step).await) });
+        tasks.spawn(async move { (index, handle.request_ca_migration_step(&name, step).await) });
     }
     let (mut responses, mut failed) = (vec![Vec::new(); members.len()], Vec::new());
     for (index, response) in tasks.join_all().await {
         match response {
             Ok(bytes) => responses[index] = bytes,
-            Err(reason) => failed
-                .push(MemberFailure { member: members[index].clone(), reason: reason.to_string() }),
+            Err(reason) => failed.push(MemberStepFailure {
+                member: members[index].clone(),
+                reason: reason.to_string(),
+            }),
         }
     }
     if failed.is_empty() { Ok(responses) } else { Err(failed) }
 }
 
-fn format_failures(failed: &[MemberFailure]) -> String {
+fn format_failures(failed: &[MemberStepFailure]) -> String {
     let reasons =
         failed.iter().map(|failure| format!("{} {}", failure.member.name, failure.reason));
     reasons.collect::<Vec<_>>().join("; ")
 }
 
 #[allow(clippy::unnecessary_box_returns)] // the caller returns `Box<ErrorView>`
-fn partial_install_error(dir: &Path, failed: &[MemberFailure]) -> Box<ErrorView> {
+fn partial_install_error(dir: &Path, failed: &[MemberStepFailure]) -> Box<ErrorView> {
     let message = format!("not all members have the new authority: {}", format_failures(failed));
     let effect =
         "the others have it, so a connection between the two groups stays down once it breaks";

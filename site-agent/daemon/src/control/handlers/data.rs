@@ -6,7 +6,7 @@ use tierce_api::control::{CommandSuccess, CopyFacts, Reply};
 use tierce_config::Config;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_ticket::command::Command;
-use tierce_ticket::data::{ANY_LOSS, Amount, CopyRole, DataOp, PromotionBlocker, RejoinPolicy};
+use tierce_ticket::data::{ANY_LOSS, CopyRole, DataOp, LogAmount, PromotionBlocker, RejoinPolicy};
 use tierce_ticket::ids::{MemberName, TicketName};
 use tierce_ticket::registry::ActiveGrant;
 use tokio::sync::mpsc;
@@ -19,8 +19,8 @@ use crate::copy_facts::read_copy_facts;
 use crate::data::driver::CopyTasks;
 use crate::format::saturating_millis;
 use crate::limits::{
-    COPY_POLL_INTERVAL, COPY_STARTUP_TIMEOUT, DRIVER_ACTION_TIMEOUT, MIN_PUBLISH_INTERVAL,
-    PROGRESS_INTERVAL,
+    COPY_POLL_INTERVAL, COPY_STARTUP_TIMEOUT, DRIVER_ACTION_TIMEOUT, MIN_HEALTH_PUBLISH_INTERVAL,
+    PROGRESS_MESSAGE_INTERVAL,
 };
 use crate::snapshot::EligibilityScope;
 
@@ -36,14 +36,14 @@ fn refusal_error(
 impl RequestContext<'_> {
     /// Records that a takeover by `to` may lose up to `amount` of data (`None` means any amount).
     /// Records nothing if the takeover is allowed already, and refuses an amount that is too small.
-    pub(super) async fn accept_loss(
+    pub(super) async fn accept_data_loss(
         &self,
         name: TicketName,
         to: MemberName,
-        amount: Option<Amount>,
+        amount: Option<LogAmount>,
     ) -> HandlerResult {
         let (index, _) = self.submit_command(Command::Read, None).await?;
-        let state = self.capture_state(EligibilityScope::None).await?;
+        let state = self.capture_snapshot(EligibilityScope::None).await?;
         let ticket = state
             .member_state
             .ticket(name.as_str())
@@ -57,7 +57,7 @@ impl RequestContext<'_> {
                 grant,
             ));
         };
-        let amount = amount.unwrap_or(data.amount(ANY_LOSS));
+        let amount = amount.unwrap_or(data.amount_in_store_unit(ANY_LOSS));
         if let Some(ActiveGrant { site: holder, .. }) =
             ticket.holder().filter(|grant| *grant.site != to)
         {
@@ -116,10 +116,10 @@ impl RequestContext<'_> {
     pub(super) async fn wait_for_copy_reports(&self, name: &TicketName, to: &MemberName) {
         let has_data =
             self.shared.config().ticket(name.as_str()).is_some_and(|ticket| ticket.data.is_some());
-        let (mut progress_due, mut timeout) = (PROGRESS_INTERVAL, DRIVER_ACTION_TIMEOUT);
+        let (mut progress_due, mut timeout) = (PROGRESS_MESSAGE_INTERVAL, DRIVER_ACTION_TIMEOUT);
         while has_data && self.started_at.elapsed() < timeout {
             if self.started_at.elapsed() >= progress_due {
-                progress_due += PROGRESS_INTERVAL;
+                progress_due += PROGRESS_MESSAGE_INTERVAL;
                 let text =
                     format!("waiting until the copies of {name} show that {to} has the newest");
                 let _ = self.progress.send(Reply::Progress { text }).await;
@@ -127,7 +127,7 @@ impl RequestContext<'_> {
             let (name, to) = (name.clone(), to.clone());
             let obstacle = self.shared.member.inspect(move |m, _| {
                 let (ticket, sites) =
-                    (m.registry()?.ticket_by_name(&name)?, m.registry()?.site_names());
+                    (m.registry()?.ticket_by_name(&name)?, m.registry()?.voting_site_names());
                 let Some(data) = &ticket.data else { return Some(PromotionBlocker::NoReport) };
                 ticket
                     .takeover_loss_at_site(&to, &sites)
@@ -141,7 +141,7 @@ impl RequestContext<'_> {
                 }
                 Some(_) => {}
             }
-            sleep(MIN_PUBLISH_INTERVAL).await;
+            sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         }
     }
 
@@ -158,7 +158,7 @@ impl RequestContext<'_> {
         }
         let with_data = config.tickets.iter().filter(|ticket| ticket.data.is_some());
         let names: Vec<String> = with_data.map(|ticket| ticket.name.clone()).collect();
-        let mut changed = self.shared.change_counter.subscribe();
+        let mut changed = self.shared.state_change_counter.subscribe();
         loop {
             let tickets = read_copy_facts(self.shared, names.clone()).await;
             let is_unchanged = tickets.values().map(|facts| &facts.state_hash).eq(known_hashes);
@@ -185,12 +185,12 @@ impl RequestContext<'_> {
         Ok(read_copy_facts(self.shared, vec![name.to_string()]).await)
     }
 
-    pub(super) async fn handle_rejoin(
+    pub(super) async fn handle_copy_rejoin(
         &self,
         name: TicketName,
         method: RejoinPolicy,
     ) -> HandlerResult {
-        let copies = self.shared.runner.copy_queues();
+        let copies = self.shared.runner.copy_tasks();
         rejoin_local_copy(
             self.shared.runner.backend(),
             &self.shared.config(),
@@ -214,7 +214,7 @@ pub(in crate::control) async fn rejoin_local_copy(
     progress: &mpsc::Sender<Reply>,
 ) -> HandlerResult {
     let data = config.ticket(name).and_then(|ticket| ticket.data.as_ref());
-    if data.is_none_or(|data| data.local_copy(config).is_none()) {
+    if data.is_none_or(|data| data.local_copy_name(config).is_none()) {
         let message = format!("this machine has no copy of {name}");
         let next = remedy!("type it on the machine whose copy needs it: {}", Tierce::Status);
         return Err(error_view(
@@ -228,7 +228,7 @@ pub(in crate::control) async fn rejoin_local_copy(
     }
     let mut done = backend.rejoin_copy(copies, name, method);
     let started_at = Instant::now();
-    let mut ticker = interval_at(started_at + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+    let mut ticker = interval_at(started_at + PROGRESS_MESSAGE_INTERVAL, PROGRESS_MESSAGE_INTERVAL);
     let done = loop {
         tokio::select! {
             done = &mut done => break done,

@@ -7,28 +7,33 @@ use std::time::{Duration, Instant};
 use tierce_api::control::Reply;
 use tierce_api::finding::Cause;
 use tierce_remedy::{Tierce, remedy};
-use tierce_ticket::entry::Policy;
+use tierce_ticket::entry::TicketPolicy;
 use tierce_ticket::ids::{MemberName, TicketName};
 
 use super::RequestContext;
 use crate::control::response::{RequestError, error_view, exit_code};
 use crate::health::{local_ticket_fault, may_run_without_ticket};
-use crate::limits::{MIN_PUBLISH_INTERVAL, PROGRESS_INTERVAL, TICK_INTERVAL};
-use crate::view::plan::lapsed_holder;
+use crate::limits::{
+    HOUSEKEEPING_INTERVAL, MIN_HEALTH_PUBLISH_INTERVAL, PROGRESS_MESSAGE_INTERVAL,
+};
+use crate::view::plan::lapsed_previous_holder;
 
 impl RequestContext<'_> {
-    /// Refuses a policy that would leave a resource of this site unprotected.
-    pub(super) async fn check_protection(
+    /// Refuses a policy under which a resource of this site could newly keep running while another
+    /// site takes the ticket over.
+    pub(super) async fn reject_unsafe_policy(
         &self,
         name: &TicketName,
-        policy: &Policy,
+        policy: &TicketPolicy,
     ) -> Result<(), RequestError> {
         let Some(run) = self.shared.runner.ticket_status(name.as_str()).await else {
             return Ok(());
         };
-        let mut new = run.assessment.clone();
+        let mut new = run.protection_assessment.clone();
         (new.policy.mode, new.policy.regrant) = (policy.mode, policy.regrant);
-        let Some(finding) = new.regression_from(&run.assessment) else { return Ok(()) };
+        let Some(finding) = new.newly_unprotected_finding(&run.protection_assessment) else {
+            return Ok(());
+        };
         let inspect = Tierce::TicketsShow(&name);
         Err(error_view(
             exit_code::UNSAFE,
@@ -41,10 +46,11 @@ impl RequestContext<'_> {
     }
 
     /// After a reload, waits briefly until the ledger lists the tickets whose resources run here
-    /// without a grant (strays), so that the next grant takes them into account. A timeout is safe,
-    /// because an unfinished probe is reported as such a fault too.
-    pub(super) async fn wait_for_stray_reports(&self) {
-        let deadline = Instant::now() + 3 * TICK_INTERVAL;
+    /// without a grant (stray resources), so that the next grant takes them into account. It is
+    /// safe to stop waiting while a probe is unfinished, because its ticket is reported as possibly
+    /// running too.
+    pub(super) async fn wait_for_stray_resource_reports(&self) {
+        let deadline = Instant::now() + 3 * HOUSEKEEPING_INTERVAL;
         while Instant::now() < deadline {
             let (mut strays, mut is_probing) = (BTreeSet::new(), false);
             for (name, run) in self.shared.runner.view().await.tickets {
@@ -64,20 +70,20 @@ impl RequestContext<'_> {
             if is_reported.await.flatten() != Some(false) && !is_probing {
                 return;
             }
-            tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
+            tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         }
     }
 
     /// Delays the grant of a free ticket while one of its resources may be running at a site other
     /// than `to`, for example because a package installation started it. Refuses the grant after
     /// `wait_ms`.
-    pub(super) async fn wait_for_strays_to_stop(
+    pub(super) async fn wait_for_stray_resources_to_stop(
         &self,
         name: &TicketName,
         to: &MemberName,
         wait_ms: u64,
     ) -> Result<(), RequestError> {
-        let reports_due = Instant::now() + 3 * TICK_INTERVAL;
+        let reports_due = Instant::now() + 3 * HOUSEKEEPING_INTERVAL;
         let mut announced_at: Option<Instant> = None;
         loop {
             let (ticket, to) = (name.clone(), to.clone());
@@ -88,7 +94,7 @@ impl RequestContext<'_> {
             let read = self.shared.member.inspect(move |member, _| {
                 let registry = member.registry()?;
                 let ticket = registry.ticket_by_name(&ticket).filter(|t| t.holder().is_none())?;
-                registry.site_names().into_iter().find(|site| {
+                registry.voting_site_names().into_iter().find(|site| {
                     (*site != to || has_waited)
                         && registry.newest_open_session(site).is_some()
                         && (ticket
@@ -113,12 +119,13 @@ impl RequestContext<'_> {
                 .into());
             }
             // Send progress, because a client times out on a silent daemon.
-            if !is_early && announced_at.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL) {
+            if !is_early && announced_at.is_none_or(|at| at.elapsed() >= PROGRESS_MESSAGE_INTERVAL)
+            {
                 announced_at = Some(Instant::now());
                 let text = format!("{message}; waiting for its stop");
                 let _ = self.progress.send(Reply::Progress { text }).await;
             }
-            tokio::time::sleep(MIN_PUBLISH_INTERVAL).await;
+            tokio::time::sleep(MIN_HEALTH_PUBLISH_INTERVAL).await;
         }
     }
 
@@ -131,14 +138,14 @@ impl RequestContext<'_> {
     ) -> Option<String> {
         let (ticket, to) = (name.clone(), to.clone());
         let read = self.shared.member.inspect(move |member, _| {
-            lapsed_holder(member.registry()?.ticket_by_name(&ticket)?, Some(&to)).cloned()
+            lapsed_previous_holder(member.registry()?.ticket_by_name(&ticket)?, Some(&to)).cloned()
         });
         let site = read.await??;
         self.shared
             .runner
             .ticket_status(name.as_str())
             .await?
-            .assessment
+            .protection_assessment
             .describe_overlap_risk(site.as_str())
     }
 }

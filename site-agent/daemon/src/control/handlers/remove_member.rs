@@ -48,7 +48,7 @@ impl RequestContext<'_> {
         } else if let Some(site) = authorities.iter().find(|site| **site != removed) {
             messages.push(format!("the agent at {site} revokes its certificates"));
         }
-        messages.push(self.wait_for_confirmations(index).await?);
+        messages.push(self.wait_for_removal_confirmations(index).await?);
         if removes_authority {
             messages
                 .push(format!("{member} has the authority's folder and could pose as any member"));
@@ -82,7 +82,7 @@ impl RequestContext<'_> {
                 let addresses = [peer.remote.to_string()];
                 timeout(
                     MEMBER_RESPONSE_TIMEOUT,
-                    link.update_revocations(&peer.identity.tenant, &addresses),
+                    link.fetch_and_enforce_crl(&peer.identity.tenant, &addresses),
                 )
                 .await
                 .ok()?
@@ -95,13 +95,16 @@ impl RequestContext<'_> {
 
     /// Waits until the connected members know that the entry at `index` is committed. Returns a
     /// text for the operator that names each member that has not confirmed it.
-    async fn wait_for_confirmations(&self, index: LogIndex) -> Result<String, RequestError> {
+    async fn wait_for_removal_confirmations(
+        &self,
+        index: LogIndex,
+    ) -> Result<String, RequestError> {
         let text = "waiting until the other members know of the removal".to_owned();
         let _ = self.progress.send(Reply::Progress { text }).await;
         let deadline = Instant::now() + MEMBER_RESPONSE_TIMEOUT;
         loop {
             // If the member's queue is full, the next iteration retries.
-            let _ = self.shared.member.try_send_input(Input::RequestHellos);
+            let _ = self.shared.member.try_send_core_input(Input::RequestHellos);
             sleep(CONFIRMATION_POLL_INTERVAL).await;
             let read = self.shared.member.inspect(move |m, _| unconfirmed_members(m, index));
             let unconfirmed = read.await.ok_or_else(response::member_stopped_error)?;

@@ -1,4 +1,5 @@
-//! Requests that need no majority: going alone, a forced grant and a local revoke.
+//! Handles the requests that need no majority: `tierce sites go-alone`, a forced grant and a local
+//! revoke.
 
 use std::time::Duration;
 
@@ -18,14 +19,14 @@ use crate::runner::RunPhase;
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl RequestContext<'_> {
-    pub(super) async fn go_alone(&self, unsigned: bool) -> HandlerResult {
+    pub(super) async fn recover_as_sole_member(&self, unsigned: bool) -> HandlerResult {
         let (local_site, config) = (self.shared.member_name.clone(), self.shared.config());
         let (dir, pki) = (config.ca_dir.clone(), config.pki_dir());
         // Open the certificate authority first, because that can fail, and going alone cannot be
         // undone.
         let opened = self.run_blocking(move || {
             let dir = dir.ok_or_else(|| "its folder is not at this site".to_owned())?;
-            let ca = Ca::open(&dir).and_then(|ca| ca.publish_crl(&pki).map(|_| ca));
+            let ca = Ca::open(&dir).and_then(|ca| ca.sync_crl_with_member(&pki).map(|_| ca));
             ca.map_err(|e: PkiError| e.to_string())
         });
         let ca = opened.await?;
@@ -86,7 +87,7 @@ impl RequestContext<'_> {
             .raise_alarm(format!("an operator has forced {name} to this site without a majority"));
         self.wait_for_goal(
             &name,
-            CommandGoal::Running { site: self.shared.member_name.clone(), index },
+            CommandGoal::Running { site: self.shared.member_name.clone(), command_index: index },
             wait_ms,
         )
         .await

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_cluster::commands::SOCKET_ENV_VAR;
+use tierce_cluster::commands::CONTROL_SOCKET_ENV_VAR;
 use tierce_config::Config;
 use tierce_executor::lock_with_timeout;
 use tierce_sys::fs::AtomicWrite;
@@ -31,7 +31,7 @@ use crate::limits::{
     DEMOTE_LOCK_TIMEOUT, DRIVER_ACTION_TIMEOUT, STORE_ELECTION_TIMEOUT,
 };
 pub use tierce_cluster::observation::primary::{
-    AGENT_TYPE, copy_score_attribute, count_primaries_by_ticket,
+    PRIMARY_AGENT_TYPE, count_primary_resources_by_ticket, data_copy_score_attribute,
 };
 
 const META_DATA: &str = r#"<?xml version="1.0"?>
@@ -65,7 +65,7 @@ enum PrimaryError {
     #[error("cannot start the runtime: {0}")]
     Runtime(std::io::Error),
     #[error("it needs the parameter ticket, and a site of Tierce's own nodes")]
-    NoTicket,
+    MissingTicketOrSocket,
     #[error("only the cluster starts it, under {0}, and not as a clone")]
     NotUnderTicket(String),
     #[error("there is no action {0}")]
@@ -100,14 +100,14 @@ pub(crate) struct Promotion {
 }
 
 /// The state files of one ticket, stored next to the node's socket.
-pub(crate) struct PrimaryFiles {
+pub(crate) struct PrimaryStateFiles {
     /// Holds the `Promotion`, from before the store is promoted until it is demoted.
-    promotion: PathBuf,
+    promotion_path: PathBuf,
     agent_unresponsive_timer: FileTimer,
     /// Runs while the store's own cluster seems to be electing another copy.
     election_timer: FileTimer,
     /// Locked during a demotion, and during a start of the store.
-    pub(crate) lock: PathBuf,
+    pub(crate) lock_path: PathBuf,
 }
 
 /// A timer that outlives the process. The file holds its start time in nanoseconds since boot.
@@ -131,7 +131,7 @@ impl FileTimer {
     }
 }
 
-impl PrimaryFiles {
+impl PrimaryStateFiles {
     pub(crate) fn new(socket: &Path, ticket: &str) -> Self {
         let file = |suffix| socket.with_extension(format!("{}.{suffix}", ticket.replace('/', "%")));
         // The boot id is part of the names, because the directory may survive a reboot and a
@@ -139,21 +139,21 @@ impl PrimaryFiles {
         let boot = tierce_sys::boot_id().unwrap_or_default();
         let per_boot_file = |suffix| file(format!("{boot}.{suffix}"));
         Self {
-            promotion: per_boot_file("primary"),
+            promotion_path: per_boot_file("primary"),
             agent_unresponsive_timer: FileTimer(per_boot_file("unanswered")),
             election_timer: FileTimer(per_boot_file("election")),
-            lock: file("lock".to_owned()),
+            lock_path: file("lock".to_owned()),
         }
     }
 
     /// Also true while a promotion or a demotion is in progress.
     pub(crate) fn is_promoted(&self) -> bool {
-        self.promotion.exists()
+        self.promotion_path.exists()
     }
 
     fn read_promotion(&self) -> Result<Option<Promotion>, PrimaryError> {
-        let read_error = |error| PrimaryError::File(self.promotion.clone(), error);
-        match std::fs::read(&self.promotion) {
+        let read_error = |error| PrimaryError::File(self.promotion_path.clone(), error);
+        match std::fs::read(&self.promotion_path) {
             Ok(text) => serde_json::from_slice(&text).map_err(|e| read_error(e.into())),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(read_error(e)),
@@ -169,10 +169,10 @@ pub(crate) fn find_reconfigured_primary(
 ) -> Option<String> {
     let copy = |config, name| {
         let data = Config::ticket(config, name)?.data.as_ref()?;
-        Some((data.local_copy(config), data.store_identity()))
+        Some((data.local_copy_name(config), data.data_store_identity()))
     };
     let mut changed = old.tickets.iter().filter(|t| copy(old, &t.name) != copy(new, &t.name));
-    changed.find(|t| PrimaryFiles::new(socket, &t.name).is_promoted()).map(|t| t.name.clone())
+    changed.find(|t| PrimaryStateFiles::new(socket, &t.name).is_promoted()).map(|t| t.name.clone())
 }
 
 /// Runs one OCF action and returns its OCF exit code.
@@ -183,7 +183,9 @@ pub fn run(action: &str) -> ExitCode {
         |error| {
             eprintln!("ocf-exit-reason:{error}");
             ExitCode::from(match error {
-                PrimaryError::NoTicket | PrimaryError::NotUnderTicket(_) => OCF_ERR_CONFIGURED,
+                PrimaryError::MissingTicketOrSocket | PrimaryError::NotUnderTicket(_) => {
+                    OCF_ERR_CONFIGURED
+                }
                 PrimaryError::UnknownAction(_) => OCF_ERR_UNIMPLEMENTED,
                 _ => OCF_ERR_GENERIC,
             })
@@ -202,22 +204,22 @@ async fn run_action(action: &str) -> Result<u8, PrimaryError> {
         return Ok(0);
     }
     let (Some(socket), Some(ticket)) =
-        (non_empty_env_var(SOCKET_ENV_VAR), non_empty_env_var("OCF_RESKEY_ticket"))
+        (non_empty_env_var(CONTROL_SOCKET_ENV_VAR), non_empty_env_var("OCF_RESKEY_ticket"))
     else {
         return match action {
             "stop" => Ok(0),
             "monitor" => Ok(OCF_NOT_RUNNING),
-            _ => Err(PrimaryError::NoTicket),
+            _ => Err(PrimaryError::MissingTicketOrSocket),
         };
     };
     let socket = Path::new(&socket);
-    let files = PrimaryFiles::new(socket, &ticket);
+    let files = PrimaryStateFiles::new(socket, &ticket);
     let time_limit =
         non_empty_env_var("OCF_RESKEY_CRM_meta_timeout").and_then(|ms| ms.parse().ok());
     let time_limit = time_limit.map_or(DRIVER_ACTION_TIMEOUT, Duration::from_millis);
     match action {
-        "monitor" if !monitor_store(&files, time_limit).await? => Ok(OCF_NOT_RUNNING),
-        "monitor" => check_agent(socket, &files).await.map(|()| 0),
+        "monitor" if !check_primary_or_electing(&files, time_limit).await? => Ok(OCF_NOT_RUNNING),
+        "monitor" => require_responsive_agent(socket, &files).await.map(|()| 0),
         "stop" => stop_primary(socket, &ticket, &files, time_limit).await.map(|()| 0),
         "start" => {
             // Only the cluster sets the term, and only for what it starts under the ticket.
@@ -237,7 +239,7 @@ async fn run_action(action: &str) -> Result<u8, PrimaryError> {
 /// Returns true only if this resource agent promoted the copy. A copy that was promoted by hand
 /// does not count, and the node's agent demotes it (D3).
 async fn is_running_as_primary(
-    files: &PrimaryFiles,
+    files: &PrimaryStateFiles,
     time_limit: Duration,
 ) -> Result<bool, PrimaryError> {
     let Some(promotion) = files.read_promotion()? else { return Ok(false) };
@@ -247,7 +249,10 @@ async fn is_running_as_primary(
 /// Returns true if the store is the primary, or its own cluster may be electing another copy. An
 /// election stops the primary, but is no failure: the site's cluster moves the resource when the
 /// new leader has published its rank.
-async fn monitor_store(files: &PrimaryFiles, time_limit: Duration) -> Result<bool, PrimaryError> {
+async fn check_primary_or_electing(
+    files: &PrimaryStateFiles,
+    time_limit: Duration,
+) -> Result<bool, PrimaryError> {
     let Some(promotion) = files.read_promotion()? else { return Ok(false) };
     let observation = promotion.driver.observe_store(time_limit).await;
     match observation.map(|observation| (observation.role, observation.elected)) {
@@ -266,7 +271,7 @@ async fn monitor_store(files: &PrimaryFiles, time_limit: Duration) -> Result<boo
     }
 }
 
-async fn ping_agent(socket: &Path, files: &PrimaryFiles, time_limit: Duration) -> bool {
+async fn ping_agent(socket: &Path, files: &PrimaryStateFiles, time_limit: Duration) -> bool {
     let responded = matches!(timeout(time_limit, call_agent(socket, Ping)).await, Ok(Ok(_)));
     if responded {
         files.agent_unresponsive_timer.reset();
@@ -276,7 +281,10 @@ async fn ping_agent(socket: &Path, files: &PrimaryFiles, time_limit: Duration) -
 
 /// Fails once the node's agent has been silent for `AGENT_UNRESPONSIVE_TIMEOUT`, measured across
 /// monitor runs. Each run waits only briefly, because a stop may be queued behind it.
-async fn check_agent(socket: &Path, files: &PrimaryFiles) -> Result<(), PrimaryError> {
+async fn require_responsive_agent(
+    socket: &Path,
+    files: &PrimaryStateFiles,
+) -> Result<(), PrimaryError> {
     let responded = ping_agent(socket, files, AGENT_PING_TIMEOUT).await;
     if responded || files.agent_unresponsive_timer.elapsed_or_start() < AGENT_UNRESPONSIVE_TIMEOUT {
         Ok(())
@@ -289,7 +297,7 @@ async fn start_primary(
     socket: &Path,
     ticket: &str,
     term: &str,
-    files: &PrimaryFiles,
+    files: &PrimaryStateFiles,
     time_limit: Duration,
 ) -> Result<(), PrimaryError> {
     if is_running_as_primary(files, time_limit).await? {
@@ -300,9 +308,9 @@ async fn start_primary(
     }
     let (promotion, _permit) = call_agent(socket, Promote(ticket.to_owned())).await?;
     files.election_timer.reset();
-    let write_error = |error| PrimaryError::File(files.promotion.clone(), error);
+    let write_error = |error| PrimaryError::File(files.promotion_path.clone(), error);
     let text = serde_json::to_vec(&promotion).map_err(|e| write_error(e.into()))?;
-    let written = AtomicWrite::durable().write(&files.promotion, &text);
+    let written = AtomicWrite::durable().write(&files.promotion_path, &text);
     written.map_err(write_error)?;
     let driver = promotion.driver.with_env([("TIERCE_TERM".to_owned(), term.to_owned())].into());
     driver.promote(promotion.timeline, time_limit).await?;
@@ -312,20 +320,23 @@ async fn start_primary(
 async fn stop_primary(
     socket: &Path,
     ticket: &str,
-    files: &PrimaryFiles,
+    files: &PrimaryStateFiles,
     time_limit: Duration,
 ) -> Result<(), PrimaryError> {
     let Some(promotion) = files.read_promotion()? else { return Ok(()) };
     let lock =
-        lock_with_timeout(&files.lock, DEMOTE_LOCK_TIMEOUT.min(promotion.stop_budget / 4)).await;
+        lock_with_timeout(&files.lock_path, DEMOTE_LOCK_TIMEOUT.min(promotion.stop_budget / 4))
+            .await;
     let Promotion { driver, stop_budget, stop_timeout, .. } = promotion;
-    let has_lease = driver.replica().is_some_and(|r| r.load_member().is_some() && !r.is_muted());
+    let has_lease = driver
+        .containment_replica()
+        .is_some_and(|r| r.load_enrollment().is_some() && !r.is_muted());
     // Give the driver less time than the stop operation has, so that it can still kill the server.
     // A stop that times out gets the node fenced.
     let time_limit =
         if has_lease { stop_timeout.min(time_limit * 9 / 10) } else { stop_budget.min(time_limit) };
     driver.demote(time_limit, stop_budget).await?;
-    let _ = std::fs::remove_file(&files.promotion); // the guard may have removed it already
+    let _ = std::fs::remove_file(&files.promotion_path); // the guard may have removed it already
     drop(lock);
     // Have the agent report the final position at once, because the next primary waits for it.
     let _ = timeout(COPY_FAST_POLL_INTERVAL, call_agent(socket, ReportDemoted(ticket.to_owned())))

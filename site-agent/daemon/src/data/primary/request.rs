@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Promotion;
 use crate::data::CopyError;
-use crate::limits::{AGENT_RESTART_TIMEOUT, RECONNECT_DELAY};
+use crate::limits::{AGENT_RESTART_TIMEOUT, INTRA_SITE_RECONNECT_DELAY};
 
 tierce_rpc::protocol! {
     pub(crate) enum Request: error = Refusal, max_reply_bytes = 16 << 20;
@@ -84,7 +84,7 @@ pub(crate) async fn call_agent<C: Call<Error = Refusal>>(
     let mut client = loop {
         match Client::connect(&copy_socket_path(socket)).await {
             Ok(client) => break client,
-            Err(_) if Instant::now() < deadline => sleep(RECONNECT_DELAY).await,
+            Err(_) if Instant::now() < deadline => sleep(INTRA_SITE_RECONNECT_DELAY).await,
             Err(e) => return Err(AgentCallError::Unreachable(CallError::NotSent(e))),
         }
     };

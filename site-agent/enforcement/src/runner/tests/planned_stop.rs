@@ -8,7 +8,7 @@ const STOP_BUDGET: Duration = Duration::from_millis(300);
 /// Two resources run under term 7. The stop of the second blocks until the test finishes it.
 fn node_with_blocking_stop(is_cluster: bool) -> FakeNode {
     let mut plan = plan_with_resources(&["a", "b"]);
-    (plan.resources[1].stop_timeout, plan.resources[1].is_cluster) =
+    (plan.resources[1].stop_timeout, plan.resources[1].represents_site_cluster) =
         (DEFAULT_STOP_TIMEOUT, is_cluster);
     let mut node = FakeNode::new_stopped(plan);
     node.request_run(7);
@@ -31,11 +31,11 @@ fn planned_stop_may_exceed_budget_while_lease_is_renewed() {
     node.request_planned_stop(7);
     assert_eq!(node.last_action_timeout, DEFAULT_STOP_TIMEOUT);
     renew_for_a_minute(&mut node);
-    assert!(node.machine.needs_renewals() && node.events.is_empty());
+    assert!(node.machine.needs_lease_renewals() && node.events.is_empty());
     node.finish_action(1);
     node.drain_effects();
-    assert_eq!(node.take_log(), "shut, stop b, stop a, withdraw, disarm 7");
-    assert!(!node.machine.needs_renewals());
+    assert_eq!(node.take_effect_log(), "shut, stop b, stop a, withdraw, disarm 7");
+    assert!(!node.machine.needs_lease_renewals());
 }
 
 #[test]
@@ -44,9 +44,12 @@ fn lease_expiry_makes_planned_stop_urgent_despite_renewal() {
     node.request_planned_stop(7);
     node.advance_ms(3_299);
     node.renew_lease();
-    assert_eq!((node.take_log().as_str(), node.machine.needs_renewals()), ("shut, stop b", false));
+    assert_eq!(
+        (node.take_effect_log().as_str(), node.machine.needs_lease_renewals()),
+        ("shut, stop b", false)
+    );
     node.advance_ms(1);
-    assert_eq!(node.take_log(), "cancel stop b, stop a");
+    assert_eq!(node.take_effect_log(), "cancel stop b, stop a");
     assert_eq!(node.machine.phase(), RunPhase::StopFailed);
 }
 
@@ -66,7 +69,7 @@ fn urgent_stop_limits_planned_stop_and_restart_to_budget() {
         assert_eq!(node.last_action_timeout, DEFAULT_STOP_TIMEOUT);
         node.request_stop(7);
         node.advance_ms(300);
-        assert!(node.take_log().ends_with("cancel stop b, stop a"));
+        assert!(node.take_effect_log().ends_with("cancel stop b, stop a"));
     }
 }
 
@@ -77,7 +80,8 @@ fn cluster_drains_until_done_or_lease_expiry() {
         node.request_planned_stop(7);
         renew_for_a_minute(&mut node);
         assert!(
-            node.machine.is_draining() && matches!(node.in_flight[1], Some((_, Action::Drain)))
+            node.machine.is_draining_cluster()
+                && matches!(node.in_flight[1], Some((_, Action::Drain)))
         );
         if lease_expires {
             node.advance_ms(3_000);
@@ -86,7 +90,8 @@ fn cluster_drains_until_done_or_lease_expiry() {
             node.drain_effects();
         }
         assert!(
-            !node.machine.is_draining() && matches!(node.in_flight[1], Some((_, Action::Stop)))
+            !node.machine.is_draining_cluster()
+                && matches!(node.in_flight[1], Some((_, Action::Stop)))
         );
         assert_eq!((node.last_action_timeout, node.machine.phase()), (timeout, RunPhase::Stopping));
     }
@@ -100,7 +105,7 @@ fn failing_planned_stop_keeps_lease_and_backs_off() {
     node.request_planned_stop(7);
     renew_for_a_minute(&mut node);
     assert!(
-        node.machine.is_draining()
+        node.machine.is_draining_cluster()
             && matches!(node.events[..], [LifecycleEvent::StopFailed { .. }])
     );
 }
@@ -110,7 +115,7 @@ fn unit_timeout_overrides_only_default_stop_timeout() {
     for (unit_seconds, expected) in [(5, 100), (900, 910), (u64::MAX / 1_000_000, 3_600)] {
         let mut node = node_with_blocking_stop(false);
         for index in 0..2 {
-            node.machine.set_unit_stop_timeout(index, Duration::from_secs(unit_seconds));
+            node.machine.derive_stop_timeout_from_unit(index, Duration::from_secs(unit_seconds));
         }
         node.request_planned_stop(7);
         assert_eq!(node.last_action_timeout.as_secs(), expected);
@@ -127,7 +132,7 @@ fn start_waits_for_renewal_of_expired_lease() {
     node.renew_lease();
     node.advance_ms(3_000);
     node.request_run(1);
-    assert!(!node.running[0] && node.machine.awaits_renewal(at_ms(node.now_ms)));
+    assert!(!node.running[0] && node.machine.start_awaits_lease_renewal(at_ms(node.now_ms)));
     node.renew_lease();
     node.send_input(Input::Tick);
     assert!(node.running[0]);

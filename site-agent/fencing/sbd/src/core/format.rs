@@ -19,8 +19,8 @@ use super::timeouts::SbdTimeouts;
 pub type Sector = [u8; 512];
 
 pub const MAX_SLOTS: usize = 255;
-/// One header, plus a slot and a mailbox for each node.
-pub const TOTAL_SECTORS: usize = 1 + 2 * MAX_SLOTS;
+/// One header, plus a slot and a mailbox for each of up to `MAX_SLOTS` nodes.
+pub const SBD_AREA_SECTORS: usize = 1 + 2 * MAX_SLOTS;
 
 const HEADER_MAGIC: &[u8; 8] = b"SBD_SBD_";
 const EXTENSION_MAGIC: &[u8; 8] = b"TIERCE01";
@@ -54,7 +54,8 @@ fn detect_foreign_format(bytes: &[u8]) -> Option<&'static str> {
         .map(|(.., description)| *description)
 }
 
-/// The reason why a node cannot use a disk. The message is meant to follow the disk's path.
+/// The reason why a node cannot use a disk. Each message is worded to be printed after the disk's
+/// path, as `PATH: MESSAGE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DiskFault {
     #[error("it has no SBD header; check the path, or create one: {}", Tierce::SbdCreate)]
@@ -68,8 +69,8 @@ pub enum DiskFault {
     UnsupportedVersion,
     #[error("its SBD header is for sectors of {0} bytes, but the disk has another sector size")]
     SectorSizeMismatch(u32),
-    /// A peer that runs sbd would treat this node as dead before its watchdog is certain to have
-    /// fired.
+    /// The header's `msgwait` is so short that a peer running ClusterLabs sbd would treat this node
+    /// as dead before this node's watchdog is certain to have fired.
     #[error(
         "its msgwait is {} s, and this node's watchdog needs {:.1} s; \
          create it again with a longer time: {}",
@@ -78,7 +79,7 @@ pub enum DiskFault {
     MsgwaitTooShort {
         /// The `msgwait` in the disk's header.
         configured: Duration,
-        /// The longest time that the node's reset can take (`SbdTimeouts::wait_for_silent_victim`).
+        /// The longest time that the node's reset can take (`SbdTimeouts::silent_victim_wait`).
         required: Duration,
     },
     /// Holds the `errno` of the failed read or write.
@@ -193,11 +194,12 @@ pub struct Header {
     pub slot_count: u8,
     /// In bytes.
     pub sector_size: u32,
-    /// The watchdog's timeout on nodes that run sbd.
+    /// The watchdog timeout of nodes that run ClusterLabs sbd. A Tierce node publishes its own in
+    /// its `Heartbeat`.
     pub watchdog_timeout: Duration,
     /// A node waits this long before it trusts a slot that it has claimed.
     pub allocate_timeout: Duration,
-    /// sbd reads its mailbox this often.
+    /// How often a node that runs ClusterLabs sbd reads its mailbox.
     pub poll_interval: Duration,
     /// ClusterLabs sbd treats a node as dead this long after it has written a poison pill for it.
     pub msgwait: Duration,
@@ -229,9 +231,9 @@ impl Header {
     ///
     /// # Errors
     ///
-    /// Returns `MsgwaitTooShort` if `msgwait` is less than the node's `wait_for_silent_victim`.
+    /// Returns `MsgwaitTooShort` if `msgwait` is less than the node's `silent_victim_wait`.
     pub fn check_msgwait(&self, timeouts: SbdTimeouts) -> Result<(), DiskFault> {
-        let (configured, required) = (self.msgwait, timeouts.wait_for_silent_victim());
+        let (configured, required) = (self.msgwait, timeouts.silent_victim_wait());
         if configured < required {
             Err(DiskFault::MsgwaitTooShort { configured, required })
         } else {
@@ -291,12 +293,12 @@ pub struct Heartbeat {
     pub previous_boot_id: Uuid,
     /// Changes with every heartbeat, so that a reader can tell that the node is still running.
     pub uptime_ns: u64,
-    pub state: WatchdogState,
+    pub watchdog_state: WatchdogState,
     pub timeouts: SbdTimeouts,
     /// The number of disks configured at the node, from 1 to `MAX_DISKS`.
     pub disk_count: u8,
     /// The node keeps petting its watchdog without disks, as long as its ring has quorum.
-    pub pets_on_quorum: bool,
+    pub pets_on_ring_quorum: bool,
     /// False for a software watchdog, and for any watchdog in a virtual machine.
     pub has_hardware_watchdog: bool,
     pub site: SiteHash,
@@ -304,7 +306,7 @@ pub struct Heartbeat {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot {
-    pub name: SlotName,
+    pub node_name: SlotName,
     /// `None` if the node runs ClusterLabs sbd, or has not written a heartbeat yet.
     pub heartbeat: Option<Heartbeat>,
 }
@@ -318,18 +320,18 @@ impl Slot {
                 boot_id: read_uuid(sector, 136),
                 previous_boot_id: read_uuid(sector, 152),
                 uptime_ns: u64::from_be_bytes(read_array(sector, 168)),
-                timeouts: SbdTimeouts { watchdog: millis(176), grace: millis(180) },
-                state: *WatchdogState::ALL.get(usize::from(sector[184]))?,
+                timeouts: SbdTimeouts { watchdog: millis(176), petting_grace: millis(180) },
+                watchdog_state: *WatchdogState::ALL.get(usize::from(sector[184]))?,
                 disk_count: Some(sector[185])
                     .filter(|n| (1..=MAX_DISKS).contains(&usize::from(*n)))?,
-                pets_on_quorum: sector[186] != 0,
+                pets_on_ring_quorum: sector[186] != 0,
                 has_hardware_watchdog: sector[187] != 0,
                 site: SiteHash(u32::from_be_bytes(read_array(sector, 188))),
             })
         };
         let name = SlotName::decode(&sector[1..]);
         (sector[0] != 0).then(|| Self {
-            name,
+            node_name: name,
             heartbeat: has_valid_extension(sector).then(heartbeat).flatten(),
         })
     }
@@ -337,7 +339,7 @@ impl Slot {
     pub fn encode(&self) -> Sector {
         let mut sector = [0; 512];
         sector[0] = 1;
-        write_bytes(&mut sector, 1, &self.name.0);
+        write_bytes(&mut sector, 1, &self.node_name.0);
         if let Some(heartbeat) = &self.heartbeat {
             write_bytes(&mut sector, 136, &heartbeat.boot_id.0.to_be_bytes());
             write_bytes(&mut sector, 152, &heartbeat.previous_boot_id.0.to_be_bytes());
@@ -350,17 +352,17 @@ impl Slot {
             write_bytes(
                 &mut sector,
                 180,
-                &(heartbeat.timeouts.grace.as_millis() as u32).to_be_bytes(),
+                &(heartbeat.timeouts.petting_grace.as_millis() as u32).to_be_bytes(),
             );
             let (ring, hardware) =
-                (heartbeat.pets_on_quorum.into(), heartbeat.has_hardware_watchdog.into());
+                (heartbeat.pets_on_ring_quorum.into(), heartbeat.has_hardware_watchdog.into());
             write_bytes(
                 &mut sector,
                 184,
-                &[heartbeat.state as u8, heartbeat.disk_count, ring, hardware],
+                &[heartbeat.watchdog_state as u8, heartbeat.disk_count, ring, hardware],
             );
             write_bytes(&mut sector, 188, &heartbeat.site.0.to_be_bytes());
-            seal_extension(&mut sector);
+            write_extension_magic_and_crc(&mut sector);
         }
         sector
     }
@@ -401,9 +403,9 @@ impl MailboxCommand {
 
 /// The message in a mailbox. A mailbox holds one, and the last writer wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Message {
+pub struct MailboxMessage {
     pub command: MailboxCommand,
-    pub from: SlotName,
+    pub sender: SlotName,
     /// Unique per write. If two reads show the same nonce, the message stayed in the mailbox for
     /// the whole time between them. ClusterLabs sbd writes no nonce.
     pub nonce: Option<Uuid>,
@@ -412,7 +414,7 @@ pub struct Message {
     pub target_boot_id: Option<Uuid>,
 }
 
-impl Message {
+impl MailboxMessage {
     fn decode(sector: &Sector) -> Option<Self> {
         let command = *MailboxCommand::ALL.get(usize::from(sector[0]).checked_sub(1)?)?;
         let extension_id = |offset| {
@@ -420,7 +422,7 @@ impl Message {
         };
         Some(Self {
             command,
-            from: SlotName::decode(&sector[1..]),
+            sender: SlotName::decode(&sector[1..]),
             nonce: extension_id(136),
             target_boot_id: extension_id(152),
         })
@@ -429,10 +431,10 @@ impl Message {
     pub fn encode(&self) -> Sector {
         let mut sector = [0; 512];
         sector[0] = self.command as u8;
-        write_bytes(&mut sector, 1, &self.from.0);
+        write_bytes(&mut sector, 1, &self.sender.0);
         write_bytes(&mut sector, 136, &self.nonce.unwrap_or_default().0.to_be_bytes());
         write_bytes(&mut sector, 152, &self.target_boot_id.unwrap_or_default().0.to_be_bytes());
-        seal_extension(&mut sector);
+        write_extension_magic_and_crc(&mut sector);
         sector
     }
 }
@@ -449,15 +451,15 @@ impl SectorWrite {
     }
 
     /// A `message` of `None` clears the mailbox.
-    pub fn for_mailbox(index: usize, message: Option<&Message>) -> Self {
-        Self { sector_index: 2 + 2 * index, data: message.map_or([0; 512], Message::encode) }
+    pub fn for_mailbox(index: usize, message: Option<&MailboxMessage>) -> Self {
+        Self { sector_index: 2 + 2 * index, data: message.map_or([0; 512], MailboxMessage::encode) }
     }
 }
 
 /// Returns how many sectors to read from the start of the disk to include the mailbox of slot
-/// `index`. For `None`, returns `TOTAL_SECTORS`.
+/// `index`. For `None`, returns `SBD_AREA_SECTORS`.
 pub fn sectors_through_mailbox(index: Option<usize>) -> usize {
-    index.map_or(TOTAL_SECTORS, |index| 3 + 2 * index)
+    index.map_or(SBD_AREA_SECTORS, |index| 3 + 2 * index)
 }
 
 /// The first sectors of a disk, from one read.
@@ -503,7 +505,7 @@ impl<'a> DiskImage<'a> {
     /// # Errors
     ///
     /// Returns `UsedByOtherSite` if a heartbeat in the image names another site.
-    pub fn check_site(&self, site: SiteHash) -> Result<(), DiskFault> {
+    pub fn check_unused_by_other_site(&self, site: SiteHash) -> Result<(), DiskFault> {
         let mut heartbeats = self.slots().filter_map(|(_, slot)| slot?.heartbeat);
         if heartbeats.any(|heartbeat| heartbeat.site.conflicts_with(site)) {
             Err(DiskFault::UsedByOtherSite)
@@ -519,15 +521,15 @@ impl<'a> DiskImage<'a> {
     /// Returns `NoSlot` or `DuplicateSlot` unless exactly one slot has this name.
     pub fn find_slot(&self, name: SlotName) -> Result<(usize, Slot), DiskFault> {
         let matching =
-            |(index, slot): (_, Option<Slot>)| Some((index, slot.filter(|s| s.name == name)?));
+            |(index, slot): (_, Option<Slot>)| Some((index, slot.filter(|s| s.node_name == name)?));
         let mut found = self.slots().filter_map(matching);
         let first = found.next().ok_or(DiskFault::NoSlot)?;
         if found.next().is_some() { Err(DiskFault::DuplicateSlot) } else { Ok(first) }
     }
 
     /// Returns `None` for an empty mailbox, and for a command that sbd does not define.
-    pub fn mailbox_message(&self, index: usize) -> Option<Message> {
-        Message::decode(self.sector(2 + 2 * index)?)
+    pub fn mailbox_message(&self, index: usize) -> Option<MailboxMessage> {
+        MailboxMessage::decode(self.sector(2 + 2 * index)?)
     }
 }
 
@@ -543,9 +545,9 @@ fn write_bytes(sector: &mut Sector, offset: usize, bytes: &[u8]) {
     sector[offset..offset + bytes.len()].copy_from_slice(bytes);
 }
 
-/// Writes the extension's magic and checksum. The checksum also covers sbd's bytes, so a change by
-/// sbd invalidates the extension.
-fn seal_extension(sector: &mut Sector) {
+/// The checksum also covers the bytes that ClusterLabs sbd uses, so the extension becomes invalid
+/// if sbd changes them.
+fn write_extension_magic_and_crc(sector: &mut Sector) {
     write_bytes(sector, EXTENSION_OFFSET, EXTENSION_MAGIC);
     let checksum = crc32c::crc32c(&sector[..CRC_OFFSET]);
     write_bytes(sector, CRC_OFFSET, &checksum.to_be_bytes());

@@ -2,7 +2,7 @@
 //! clock. Times from different machines are never compared.
 //!
 //! * [`format`](mod@format): header, slots and mailboxes.
-//! * [`timeouts`]: all timeouts, derived from the watchdog timeout.
+//! * [`timeouts`]: the polling intervals, and the timeouts derived from the watchdog timeout.
 //! * [`receiver`]: reads one node's mailbox on one disk, and writes its heartbeat.
 //! * [`watchdog`]: decides whether that node may pet its watchdog.
 //! * [`sender`]: writes a poison pill to all disks, and waits for proof of the reset.

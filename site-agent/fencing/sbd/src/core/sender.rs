@@ -10,8 +10,8 @@ use std::time::Duration;
 use thiserror::Error;
 
 use super::format::{
-    DiskFault, DiskImage, Header, Heartbeat, MailboxCommand, Message, SectorWrite, Slot, SlotName,
-    Uuid, WatchdogState, sectors_through_mailbox,
+    DiskFault, DiskImage, Header, Heartbeat, MailboxCommand, MailboxMessage, SectorWrite, Slot,
+    SlotName, Uuid, WatchdogState, sectors_through_mailbox,
 };
 use super::timeouts::SbdTimeouts;
 use super::{MAX_DISKS, write_quorum};
@@ -20,14 +20,14 @@ use super::{MAX_DISKS, write_quorum};
 #[derive(Clone, Copy, Debug)]
 pub struct PillRequest {
     pub victim: SlotName,
-    pub from: SlotName,
+    pub sender_name: SlotName,
     /// Must satisfy `is_pill`.
     pub command: MailboxCommand,
     /// The victim's boot that has to end. `None` accepts whichever boot the disks show.
-    pub boot_id: Option<Uuid>,
+    pub victim_boot_id: Option<Uuid>,
     /// The caller guarantees that the victim stays outside the quorate ring while the sender runs.
     /// The victim then cannot keep petting its watchdog on the strength of quorum.
-    pub is_isolated: bool,
+    pub is_victim_isolated: bool,
     /// The operator guarantees that the victim has a watchdog which fires in time.
     pub assume_watchdog: bool,
     /// Marks each disk that may be a copy, on which a running node would appear silent.
@@ -104,10 +104,10 @@ enum VictimReceiver {
 #[derive(Clone, Copy, Debug)]
 struct DiskObservation {
     header: Header,
-    is_verified: bool,
+    was_victim_seen_writing: bool,
     slot_index: usize,
     slot: Slot,
-    message: Option<Message>,
+    message: Option<MailboxMessage>,
     /// The end of the first read that showed this content.
     unchanged_since: Duration,
     /// The start of the latest read that showed this content.
@@ -118,12 +118,12 @@ struct DiskObservation {
 pub struct PillSender {
     request: PillRequest,
     observations: Vec<Option<DiskObservation>>,
-    faults: Vec<Option<DiskFault>>,
-    target: Option<VictimReceiver>,
+    disk_faults: Vec<Option<DiskFault>>,
+    victim_receiver: Option<VictimReceiver>,
     /// The start of the wait for the victim's watchdog. It is set when a heartbeat shows
     /// `Resetting`, and moves forward with each later heartbeat of the same boot.
     acknowledged_at: Option<Duration>,
-    has_rebooted: bool,
+    has_victim_rebooted: bool,
     last_nonce: Uuid,
 }
 
@@ -136,27 +136,28 @@ impl PillSender {
         Self {
             request,
             observations,
-            faults,
-            target: None,
+            disk_faults: faults,
+            victim_receiver: None,
             acknowledged_at: None,
-            has_rebooted: false,
+            has_victim_rebooted: false,
             last_nonce: nonce_seed,
         }
     }
 
-    /// Covers all slots until the victim's slot is found, and from then on ends with its mailbox.
+    /// Returns enough sectors for all slots until the victim's slot is found, and from then on only
+    /// enough to include its mailbox.
     pub fn sectors_to_read(&self, disk: usize) -> usize {
         sectors_through_mailbox(self.observations[disk].map(|observation| observation.slot_index))
     }
 
     /// One entry per disk: the error of its last read or write, if any.
     pub fn disk_faults(&self) -> &[Option<DiskFault>] {
-        &self.faults
+        &self.disk_faults
     }
 
     /// The fault only appears in error messages, and does not affect the proof.
     pub fn record_write_fault(&mut self, disk: usize, fault: DiskFault) {
-        self.faults[disk] = Some(fault);
+        self.disk_faults[disk] = Some(fault);
     }
 
     /// Processes a read that lasted from `started_at` to `now`. Returns a pill if the disk needs
@@ -169,36 +170,43 @@ impl PillSender {
         image: Result<DiskImage<'_>, DiskFault>,
     ) -> Option<SectorWrite> {
         let observation = image.and_then(|image| self.observe_disk(disk, started_at, now, &image));
-        self.faults[disk] = observation.err();
+        self.disk_faults[disk] = observation.err();
         self.observations[disk] = observation.ok();
         let observation = observation.ok()?;
-        if self.target.is_none() {
-            self.target = self.identify_target().ok();
+        if self.victim_receiver.is_none() {
+            self.victim_receiver = self.identify_victim_receiver().ok();
         }
         if let (Some(heartbeat), Some(boot_id)) =
             (observation.slot.heartbeat, self.victim_boot_id())
         {
             // A new boot in the slot could also be another machine with the same name. So it proves
             // a reboot only if the victim cannot stay alive through its ring's quorum.
-            self.has_rebooted |= heartbeat.previous_boot_id == boot_id
-                && (self.request.is_isolated || !heartbeat.pets_on_quorum);
+            self.has_victim_rebooted |= heartbeat.previous_boot_id == boot_id
+                && (self.request.is_victim_isolated || !heartbeat.pets_on_ring_quorum);
             // A machine that still writes has not been reset, so each new heartbeat restarts the
             // wait.
             if heartbeat.boot_id == boot_id
-                && (heartbeat.state == WatchdogState::Resetting || self.acknowledged_at.is_some())
+                && (heartbeat.watchdog_state == WatchdogState::Resetting
+                    || self.acknowledged_at.is_some())
             {
                 self.acknowledged_at = self.acknowledged_at.max(Some(observation.unchanged_since));
             }
         }
-        let needs_no_pill =
-            self.has_rebooted || self.acknowledged_at.is_some() || self.has_pill(&observation);
-        if needs_no_pill || !self.shows_target_receiver(&observation) {
+        let needs_no_pill = self.has_victim_rebooted
+            || self.acknowledged_at.is_some()
+            || self.has_pill(&observation);
+        if needs_no_pill || !self.shows_victim_receiver(&observation) {
             return None;
         }
         self.last_nonce.0 = self.last_nonce.0.wrapping_add(1).max(1);
         let boot_id = observation.slot.heartbeat.map(|heartbeat| heartbeat.boot_id);
-        let PillRequest { command, from, .. } = self.request;
-        let pill = Message { command, from, nonce: Some(self.last_nonce), target_boot_id: boot_id };
+        let PillRequest { command, sender_name: from, .. } = self.request;
+        let pill = MailboxMessage {
+            command,
+            sender: from,
+            nonce: Some(self.last_nonce),
+            target_boot_id: boot_id,
+        };
         Some(SectorWrite::for_mailbox(observation.slot_index, Some(&pill)))
     }
 
@@ -216,9 +224,10 @@ impl PillSender {
         if self.observations.iter().position(same_disk).is_some_and(|other| other != disk) {
             return Err(DiskFault::DuplicateUuid);
         }
-        // Without a boot id, a pill on the wrong disk would reset another machine of that name.
+        // An unverified disk may belong to another site. A pill that names no boot id would then
+        // reset that site's node of the same name.
         let is_verified = !self.request.unverified_disks[disk];
-        if !is_verified && self.request.boot_id.is_none() {
+        if !is_verified && self.request.victim_boot_id.is_none() {
             return Err(DiskFault::Unverified);
         }
         let (index, slot) = image.find_slot(self.request.victim)?;
@@ -232,7 +241,7 @@ impl PillSender {
             .map_or(now, |observation| observation.unchanged_since);
         Ok(DiskObservation {
             header,
-            is_verified,
+            was_victim_seen_writing: is_verified,
             slot_index: index,
             slot,
             message,
@@ -242,9 +251,9 @@ impl PillSender {
     }
 
     fn victim_boot_id(&self) -> Option<Uuid> {
-        match self.target {
+        match self.victim_receiver {
             Some(VictimReceiver::Tierce(heartbeat)) => Some(heartbeat.boot_id),
-            _ => self.request.boot_id,
+            _ => self.request.victim_boot_id,
         }
     }
 
@@ -254,11 +263,11 @@ impl PillSender {
 
     /// Determines from a write quorum of disks which receiver the victim runs. Fails if that
     /// receiver's watchdog cannot be relied on.
-    fn identify_target(&self) -> Result<VictimReceiver, NoProofReason> {
+    fn identify_victim_receiver(&self) -> Result<VictimReceiver, NoProofReason> {
         let heartbeats =
             || self.observations().filter_map(|observation| observation.slot.heartbeat);
         let is_requested_boot = |heartbeat: &Heartbeat| {
-            self.request.boot_id.is_none_or(|boot_id| boot_id == heartbeat.boot_id)
+            self.request.victim_boot_id.is_none_or(|boot_id| boot_id == heartbeat.boot_id)
         };
         let has_quorum = |heartbeat: &Heartbeat| {
             let same =
@@ -274,7 +283,7 @@ impl PillSender {
             };
         }
         if let Some(heartbeat) = heartbeats().find(|heartbeat| !is_armed(heartbeat)) {
-            return Err(NoProofReason::Unarmed(heartbeat.state));
+            return Err(NoProofReason::Unarmed(heartbeat.watchdog_state));
         }
         if heartbeats().any(|heartbeat| !is_requested_boot(&heartbeat)) {
             return Err(NoProofReason::BootMismatch);
@@ -291,7 +300,7 @@ impl PillSender {
                 .unwrap_or_default()
         };
         let (msgwait, watchdog) = (longest(|h| h.msgwait), longest(|h| h.watchdog_timeout));
-        if !self.request.assume_watchdog || self.request.boot_id.is_some() {
+        if !self.request.assume_watchdog || self.request.victim_boot_id.is_some() {
             Err(NoProofReason::NoHeartbeat)
         } else if msgwait < 2 * watchdog || watchdog.is_zero() {
             Err(NoProofReason::MsgwaitTooShort { msgwait, watchdog })
@@ -300,8 +309,8 @@ impl PillSender {
         }
     }
 
-    fn shows_target_receiver(&self, observation: &DiskObservation) -> bool {
-        match (self.target, observation.slot.heartbeat) {
+    fn shows_victim_receiver(&self, observation: &DiskObservation) -> bool {
+        match (self.victim_receiver, observation.slot.heartbeat) {
             (Some(VictimReceiver::Tierce(target)), Some(heartbeat)) => {
                 heartbeat.boot_id == target.boot_id && is_armed(&heartbeat)
             }
@@ -314,17 +323,19 @@ impl PillSender {
     /// overwriting each other's pills.
     fn has_pill(&self, observation: &DiskObservation) -> bool {
         let boot_id = observation.slot.heartbeat.map(|heartbeat| heartbeat.boot_id);
-        let counts =
-            |m: Message| m.command.is_pill() && m.nonce.is_some() && m.target_boot_id == boot_id;
-        self.shows_target_receiver(observation) && observation.message.is_some_and(counts)
+        let counts = |m: MailboxMessage| {
+            m.command.is_pill() && m.nonce.is_some() && m.target_boot_id == boot_id
+        };
+        self.shows_victim_receiver(observation) && observation.message.is_some_and(counts)
     }
 
     /// True if a write quorum of verified disks showed a pill and an unchanged slot throughout one
     /// common `period`.
     fn has_pill_persisted(&self, disk_count: usize, period: Duration) -> bool {
         let pills = || {
-            self.observations()
-                .filter(|observation| observation.is_verified && self.has_pill(observation))
+            self.observations().filter(|observation| {
+                observation.was_victim_seen_writing && self.has_pill(observation)
+            })
         };
         pills().any(|last| {
             let covers = |observation: &&DiskObservation| {
@@ -336,21 +347,21 @@ impl PillSender {
     }
 
     /// Returns `None` until the victim's boot has certainly ended.
-    pub fn proof(&self, now: Duration) -> Option<PillEvidence> {
-        if self.has_rebooted {
+    pub fn reset_evidence(&self, now: Duration) -> Option<PillEvidence> {
+        if self.has_victim_rebooted {
             return Some(PillEvidence::Rebooted);
         }
-        match self.target? {
+        match self.victim_receiver? {
             VictimReceiver::Tierce(heartbeat) => match self.acknowledged_at {
-                Some(at) => (now >= at + heartbeat.timeouts.wait_after_acknowledgement())
+                Some(at) => (now >= at + heartbeat.timeouts.post_acknowledgement_wait())
                     .then_some(PillEvidence::Acknowledged),
                 // Silence proves nothing here: the victim may still have quorum, and then pets its
                 // watchdog even if it cannot read its disks.
-                None if heartbeat.pets_on_quorum && !self.request.is_isolated => None,
+                None if heartbeat.pets_on_ring_quorum && !self.request.is_victim_isolated => None,
                 None => {
                     let silent = self.has_pill_persisted(
                         heartbeat.disk_count.into(),
-                        heartbeat.timeouts.wait_for_silent_victim(),
+                        heartbeat.timeouts.silent_victim_wait(),
                     );
                     silent.then_some(PillEvidence::SilenceElapsed)
                 }
@@ -367,18 +378,19 @@ impl PillSender {
     ///
     /// Fails if the disks read so far show no receiver whose reset could be proved.
     pub fn victim_timeouts(&self) -> Result<SbdTimeouts, NoProofReason> {
-        Ok(match self.target.map_or_else(|| self.identify_target(), Ok)? {
+        Ok(match self.victim_receiver.map_or_else(|| self.identify_victim_receiver(), Ok)? {
             VictimReceiver::Tierce(heartbeat) => heartbeat.timeouts,
             VictimReceiver::UpstreamSbd { msgwait } => {
-                SbdTimeouts { watchdog: msgwait / 2, grace: msgwait / 2 }
+                SbdTimeouts { watchdog: msgwait / 2, petting_grace: msgwait / 2 }
             }
         })
     }
 
-    /// Meaningful only while `proof` returns `None`.
+    /// Meaningful only while `reset_evidence` returns `None`.
     pub fn no_proof_reason(&self) -> NoProofReason {
         let pills = self.observations().filter(|observation| self.has_pill(observation)).count();
-        let verified = self.observations().filter(|observation| observation.is_verified).count();
+        let verified =
+            self.observations().filter(|observation| observation.was_victim_seen_writing).count();
         match self.victim_timeouts() {
             Err(reason) => reason,
             Ok(_) if pills < write_quorum(self.observations.len()) => NoProofReason::Undelivered,
@@ -391,5 +403,5 @@ impl PillSender {
 }
 
 fn is_armed(heartbeat: &Heartbeat) -> bool {
-    matches!(heartbeat.state, WatchdogState::Armed | WatchdogState::Resetting)
+    matches!(heartbeat.watchdog_state, WatchdogState::Armed | WatchdogState::Resetting)
 }

@@ -8,8 +8,8 @@ use tierce_tests::fuzz;
 use tierce_tests::random::Random;
 
 use super::format::{
-    DiskFault, DiskImage, Header, Heartbeat, MailboxCommand, Message, SiteHash, Slot, SlotName,
-    Uuid, WatchdogState,
+    DiskFault, DiskImage, Header, Heartbeat, MailboxCommand, MailboxMessage, SiteHash, Slot,
+    SlotName, Uuid, WatchdogState,
 };
 use super::receiver::MailboxReceiver;
 use super::sender::PillEvidence;
@@ -88,9 +88,12 @@ fn racing_nodes_each_claim_distinct_slot() {
                     &disk[..disk.len().min(receiver.sectors_to_read() * 512)],
                     512,
                 );
-                writes.extend(receiver.handle_read(now, image).write);
+                writes.extend(receiver.handle_read(now, image).required_write);
                 writes.extend(
-                    receiver.prepare_heartbeat(Heartbeat { disk_count: 1, ..Heartbeat::default() }),
+                    receiver.prepare_heartbeat_write(Heartbeat {
+                        disk_count: 1,
+                        ..Heartbeat::default()
+                    }),
                 );
             } else {
                 simulation::apply_write(&mut disk, &writes.remove(0));
@@ -106,18 +109,23 @@ fn racing_nodes_each_claim_distinct_slot() {
 
 #[test]
 fn receiver_obeys_only_pills_for_current_boot() {
-    let pill = |boot| Message {
+    let pill = |boot| MailboxMessage {
         command: MailboxCommand::Reset,
-        from: slot_name("n2"),
+        sender: slot_name("n2"),
         nonce: None,
         target_boot_id: boot,
     };
-    let obeys = |receiver: &mut MailboxReceiver, message: Option<Message>| {
+    let obeys = |receiver: &mut MailboxReceiver, message: Option<MailboxMessage>| {
         let mut disk = formatted_disk(1, 1);
-        disk[512..1024].copy_from_slice(&Slot { name: slot_name("n1"), heartbeat: None }.encode());
+        disk[512..1024]
+            .copy_from_slice(&Slot { node_name: slot_name("n1"), heartbeat: None }.encode());
         disk[1024..].copy_from_slice(&message.map_or([0; 512], |message| message.encode()));
         let outcome = receiver.handle_read(Duration::ZERO, DiskImage::parse(&disk, 512));
-        (outcome.message.is_some(), outcome.health.is_ok(), outcome.write.is_some())
+        (
+            outcome.message_to_obey.is_some(),
+            outcome.disk_health.is_ok(),
+            outcome.required_write.is_some(),
+        )
     };
     let mut receiver = MailboxReceiver::new(slot_name("n1"), SiteHash::default(), Uuid(7));
     assert_eq!(obeys(&mut receiver, Some(pill(Some(Uuid(7))))), (true, false, false));
@@ -126,9 +134,9 @@ fn receiver_obeys_only_pills_for_current_boot() {
     assert_eq!(obeys(&mut receiver, None), (false, true, false));
     assert_eq!(obeys(&mut receiver, Some(pill(None))), (true, false, false));
     let outcome = receiver.handle_read(Duration::ZERO, DiskImage::parse(&[0; 1536], 512));
-    assert_eq!(outcome.health, Err(DiskFault::NoHeader));
+    assert_eq!(outcome.disk_health, Err(DiskFault::NoHeader));
     assert_eq!(
-        receiver.prepare_heartbeat(Heartbeat::default()),
+        receiver.prepare_heartbeat_write(Heartbeat::default()),
         None,
         "the disk may have other data now"
     );
@@ -141,17 +149,21 @@ fn receiver_takes_slot_only_after_foreign_heartbeat_stops() {
         let heartbeat = Heartbeat {
             boot_id: Uuid(6),
             uptime_ns: count,
-            state: WatchdogState::Armed,
+            watchdog_state: WatchdogState::Armed,
             disk_count: 1,
             ..Heartbeat::default()
         };
         let mut disk = formatted_disk(1, 1);
-        disk[512..1024]
-            .copy_from_slice(&Slot { name: slot_name("N1"), heartbeat: Some(heartbeat) }.encode());
+        disk[512..1024].copy_from_slice(
+            &Slot { node_name: slot_name("N1"), heartbeat: Some(heartbeat) }.encode(),
+        );
         let outcome =
             receiver.handle_read(Duration::from_millis(200 * step), DiskImage::parse(&disk, 512));
-        assert_eq!(outcome.health.is_ok(), receiver.prepare_heartbeat(heartbeat).is_some());
-        outcome.health.is_ok()
+        assert_eq!(
+            outcome.disk_health.is_ok(),
+            receiver.prepare_heartbeat_write(heartbeat).is_some()
+        );
+        outcome.disk_health.is_ok()
     };
     assert!(!(0..50).any(|step| takes(step, step)));
     assert!((50..70).any(|step| takes(step, 49)), "that boot has ended");
@@ -163,7 +175,7 @@ fn receiver_never_writes_to_foreign_disk() {
         let mut receiver =
             MailboxReceiver::new(slot_name("n1"), SiteHash::from_name(site), Uuid(7));
         let outcome = receiver.handle_read(Duration::ZERO, DiskImage::parse(disk, 512));
-        outcome.health.err().filter(|_| outcome.write.is_none())
+        outcome.disk_health.err().filter(|_| outcome.required_write.is_none())
     };
     let heartbeat = Some(Heartbeat {
         site: SiteHash::from_name("paris"),
@@ -171,7 +183,7 @@ fn receiver_never_writes_to_foreign_disk() {
         ..Heartbeat::default()
     });
     let mut disk = formatted_disk(1, 4);
-    disk[512..1024].copy_from_slice(&Slot { name: slot_name("n2"), heartbeat }.encode());
+    disk[512..1024].copy_from_slice(&Slot { node_name: slot_name("n2"), heartbeat }.encode());
     assert_eq!((fault("paris", &disk), fault("", &disk)), (None, None));
     assert_eq!(fault("rome", &disk), Some(DiskFault::UsedByOtherSite));
     disk[4086..4096].copy_from_slice(b"SWAPSPACE2");
@@ -183,15 +195,15 @@ fn parse_handles_arbitrary_bytes() {
     let timeouts = SbdTimeouts::new(Duration::from_secs(5), Duration::ZERO);
     let heartbeat = Heartbeat {
         boot_id: Uuid(3),
-        state: WatchdogState::Armed,
+        watchdog_state: WatchdogState::Armed,
         timeouts,
         disk_count: 1,
         ..Heartbeat::default()
     };
-    let slot = Slot { name: slot_name("n1"), heartbeat: Some(heartbeat) };
+    let slot = Slot { node_name: slot_name("n1"), heartbeat: Some(heartbeat) };
     let mut disk = formatted_disk(1, 1);
     disk[512..1024].copy_from_slice(&slot.encode());
-    assert_eq!(DiskImage::parse(&disk, 512).unwrap().find_slot(slot.name), Ok((0, slot)));
+    assert_eq!(DiskImage::parse(&disk, 512).unwrap().find_slot(slot.node_name), Ok((0, slot)));
     let seeds = [disk];
     bolero::check!().for_each(|bytes: &[u8]| {
         for disk in fuzz::raw_and_mutated(&seeds, bytes) {
@@ -199,8 +211,8 @@ fn parse_handles_arbitrary_bytes() {
             let reparsed: Header = DiskImage::parse(&image.header.encode(), 512).unwrap().header;
             assert_eq!(reparsed, image.header);
             for (index, slot) in image.slots() {
-                let from = image.mailbox_message(index).map(|message| message.from);
-                let names = slot.map(|slot| slot.name).into_iter().chain(from);
+                let from = image.mailbox_message(index).map(|message| message.sender);
+                let names = slot.map(|slot| slot.node_name).into_iter().chain(from);
                 assert!(names.flat_map(|n| n.to_string().into_bytes()).all(|byte| byte >= b' '));
             }
         }

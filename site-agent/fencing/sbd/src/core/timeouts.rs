@@ -4,8 +4,8 @@ use std::time::Duration;
 
 pub const RECEIVER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub const SENDER_POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// A receiver waits at most this long for its acknowledgement to reach the disks. Then it resets
-/// the node.
+/// After reading a pill, a receiver waits at most this long for its acknowledgement to reach the
+/// disks. Then it resets the node.
 pub const PILL_ACK_TIMEOUT: Duration = Duration::from_millis(100);
 /// After a report that its ring has quorum, a node may pet its watchdog for this long.
 pub const QUORUM_REPORT_VALIDITY: Duration = Duration::from_millis(750);
@@ -22,7 +22,7 @@ pub struct SbdTimeouts {
     pub watchdog: Duration,
     /// The node may keep petting its watchdog for at most this long after it has lost both its
     /// disks and its quorum.
-    pub grace: Duration,
+    pub petting_grace: Duration,
 }
 
 impl SbdTimeouts {
@@ -34,28 +34,28 @@ impl SbdTimeouts {
         } else {
             stale_quorum + QUORUM_REPORT_VALIDITY
         };
-        Self { watchdog, grace: stale_quorum.max(Self::read_validity(watchdog)) }
+        Self { watchdog, petting_grace: stale_quorum.max(Self::mailbox_read_validity(watchdog)) }
     }
 
     /// After reading an empty mailbox, a node may pet its watchdog for this long, counted from the
     /// start of the read.
-    pub fn read_validity(watchdog: Duration) -> Duration {
+    pub fn mailbox_read_validity(watchdog: Duration) -> Duration {
         (watchdog / 5).max(Duration::from_secs(1))
     }
 
     /// The time from the victim's acknowledgement until its reset counts as proved.
-    pub fn wait_after_acknowledgement(self) -> Duration {
-        with_margin(self.watchdog)
+    pub fn post_acknowledgement_wait(self) -> Duration {
+        with_safety_margin(self.watchdog)
     }
 
     /// The time until the reset of a silent victim counts as proved, from the delivery of the pill
     /// or the victim's loss from the ring.
-    pub fn wait_for_silent_victim(self) -> Duration {
-        with_margin(self.watchdog + self.grace)
+    pub fn silent_victim_wait(self) -> Duration {
+        with_safety_margin(self.watchdog + self.petting_grace)
     }
 }
 
 /// Adds 10 %, because watchdogs are coarse and clocks run at different rates.
-fn with_margin(time: Duration) -> Duration {
+fn with_safety_margin(time: Duration) -> Duration {
     time + time / 10
 }

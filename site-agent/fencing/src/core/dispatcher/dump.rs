@@ -12,8 +12,8 @@ use super::Dispatcher;
 use crate::core::job::FencingJob;
 use crate::dump::CrashState;
 use crate::limits::DEFAULT_ACTION_TIMEOUT;
-use crate::members::Member;
-use crate::request::{Action, Delay, Request};
+use crate::members::NodeRingState;
+use crate::request::{Action, FencingDelay, Request};
 use crate::verdict::{Proof, Verdict};
 
 /// An off or reboot request that is postponed until the node has written its crash dump.
@@ -21,23 +21,27 @@ use crate::verdict::{Proof, Verdict};
 pub(super) struct DeferredFencing {
     node: Arc<str>,
     action: Action,
-    /// `Member::lost_since` at the time of the crash proof. If the member's value differs later,
-    /// the node has rejoined or the local node has lost quorum, and this fencing is dropped.
+    /// The node's `lost_since` at the time of the crash proof. If it has another value later, the
+    /// node has rejoined or the local node has lost quorum, and this fencing is dropped.
     lost_since: Option<Instant>,
 }
 
 impl Dispatcher {
-    pub(crate) fn update_members(&mut self, now: Instant, members: BTreeMap<String, Member>) {
-        self.members = members;
+    pub(crate) fn update_ring_members(
+        &mut self,
+        now: Instant,
+        members: BTreeMap<String, NodeRingState>,
+    ) {
+        self.ring_members = members;
         self.tick(now);
     }
 
     /// Defers the power-off if the finished job proved a crash.
-    pub(super) fn update_deferred_fencing(&mut self, key: &Arc<str>, job: &FencingJob) {
+    pub(super) fn defer_or_cancel_power_off(&mut self, key: &Arc<str>, job: &FencingJob) {
         match &job.verdict {
             Some(Verdict::Dead(Proof::Crashed { .. })) => {
                 let (node, action, lost_since) =
-                    (Arc::clone(&job.node), job.action, job.member.lost_since);
+                    (Arc::clone(&job.node), job.action, job.victim_ring_state.lost_since);
                 self.deferred_fencings
                     .insert(Arc::clone(key), DeferredFencing { node, action, lost_since });
             }
@@ -49,22 +53,25 @@ impl Dispatcher {
     }
 
     /// Returns `None` if the fencing is obsolete, for example because the node has rejoined.
-    fn resume_time(&self, deferred: &DeferredFencing) -> Option<Instant> {
+    fn deferred_fencing_due_at(&self, deferred: &DeferredFencing) -> Option<Instant> {
         let member = self
-            .members
+            .ring_members
             .get(&*deferred.node)
             .filter(|member| member.lost_since == deferred.lost_since)?;
-        member.crash.as_ref().map(CrashState::power_off_at)
+        member.crash.as_ref().map(CrashState::power_off_due_at)
     }
 
-    pub(super) fn next_resume_time(&self) -> Option<Instant> {
-        self.deferred_fencings.values().filter_map(|deferred| self.resume_time(deferred)).min()
+    pub(super) fn next_deferred_fencing_due_at(&self) -> Option<Instant> {
+        self.deferred_fencings
+            .values()
+            .filter_map(|deferred| self.deferred_fencing_due_at(deferred))
+            .min()
     }
 
     /// Starts the fencings whose dump has ended or stalled, and drops obsolete ones.
     pub(super) fn resume_deferred_fencings(&mut self, now: Instant) {
         for (key, deferred) in std::mem::take(&mut self.deferred_fencings) {
-            match self.resume_time(&deferred) {
+            match self.deferred_fencing_due_at(&deferred) {
                 Some(resume_at) if resume_at > now => {
                     drop(self.deferred_fencings.insert(key, deferred));
                 }
@@ -76,7 +83,7 @@ impl Dispatcher {
                         reason,
                         DEFAULT_ACTION_TIMEOUT,
                     );
-                    self.admit_request(now, Request { delay: Delay::None, ..request }, true);
+                    self.admit_request(now, Request { delay: FencingDelay::None, ..request }, true);
                 }
                 None => {}
             }

@@ -4,13 +4,13 @@ use tierce_kdump::{CrashAnnouncement, DumpStage, SecretKey};
 use tierce_tests::random::Random;
 
 use super::*;
-use crate::{BootInfo, KdumpParameters, Member, Members};
+use crate::{BootInfo, KdumpParameters, NodeRingState, NodeRingStates};
 
 const KEY: SecretKey = SecretKey([1; 32]);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(110);
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 const STALL_TIMEOUT: Duration = Duration::from_mins(10);
-const DUMPING_MESSAGE: CrashAnnouncement<'_> = CrashAnnouncement {
+const DUMPING_ANNOUNCEMENT: CrashAnnouncement<'_> = CrashAnnouncement {
     node: "n1",
     boot_id: "a",
     stage: DumpStage::Dumping,
@@ -21,8 +21,8 @@ const DUMPING_MESSAGE: CrashAnnouncement<'_> = CrashAnnouncement {
 fn boot_with_kdump(id: &str, key: &SecretKey, nmi: bool) -> BootInfo {
     let dump = KdumpParameters {
         public_key: key.public_key(),
-        grace_period: GRACE_PERIOD,
-        drain_time: ms(5_000),
+        announcement_grace_period: GRACE_PERIOD,
+        write_drain_time: ms(5_000),
         stall_timeout: STALL_TIMEOUT,
         send_nmi: nmi,
     };
@@ -32,13 +32,15 @@ fn boot_with_kdump(id: &str, key: &SecretKey, nmi: bool) -> BootInfo {
 /// A simulation in which node n1 has published a kdump key and then dropped out of the ring.
 struct LostNodeFixture {
     sim: Simulation,
-    members: Members,
+    members: NodeRingStates,
 }
 
 impl LostNodeFixture {
     fn new(behavior: DeviceBehavior, nmi: bool) -> Self {
-        let mut fixture =
-            Self { sim: Simulation::with_single_outlet(behavior), members: Members::default() };
+        let mut fixture = Self {
+            sim: Simulation::with_single_outlet(behavior),
+            members: NodeRingStates::default(),
+        };
         let now = fixture.sim.now;
         fixture.update_member(|n1| {
             (n1.boot, n1.lost_since) = (Some(boot_with_kdump("a", &KEY, nmi)), Some(now));
@@ -46,14 +48,14 @@ impl LostNodeFixture {
         fixture
     }
 
-    fn update_member(&mut self, change: impl FnOnce(&mut Member)) {
+    fn update_member(&mut self, change: impl FnOnce(&mut NodeRingState)) {
         self.members.update("n1", change);
-        self.sim.dispatcher.update_members(self.sim.now, self.members.snapshot());
+        self.sim.dispatcher.update_ring_members(self.sim.now, self.members.snapshot());
         self.sim.apply_effects();
     }
 
     fn receive_announcement(&mut self, message: CrashAnnouncement<'_>) {
-        self.members.handle_announcement(self.sim.now, &message.sign(&KEY));
+        self.members.record_crash_if_authentic(self.sim.now, &message.to_signed_datagram(&KEY));
         self.update_member(|_| {});
     }
 
@@ -61,21 +63,22 @@ impl LostNodeFixture {
     fn fence_with_crash_proof(&mut self) {
         let id = self.sim.submit("n1", Action::Reboot, FENCE_TIMEOUT);
         self.sim.run_for(ms(10_000));
-        self.receive_announcement(DUMPING_MESSAGE);
+        self.receive_announcement(DUMPING_ANNOUNCEMENT);
         assert!(self.has_crash_proof(id));
         self.update_member(|n1| n1.boot = None);
     }
 
     fn has_crash_proof(&self, id: OperationId) -> bool {
-        let proof = self.sim.verdicts.get(&id).and_then(|(_, outcome)| outcome.verdict.proof());
+        let proof =
+            self.sim.timed_outcomes.get(&id).and_then(|(_, outcome)| outcome.verdict.proof());
         matches!(proof, Some(Proof::Crashed { .. }))
     }
 
     /// Requests "off" and returns the time until the `PowerOff` proof.
-    fn measure_power_off(&mut self) -> Duration {
+    fn measure_time_to_power_off(&mut self) -> Duration {
         let id = self.sim.submit("n1", Action::Off, FENCE_TIMEOUT);
         self.sim.run_for(FENCE_TIMEOUT);
-        let outcome = &self.sim.verdicts[&id].1;
+        let outcome = &self.sim.timed_outcomes[&id].1;
         assert!(matches!(outcome.verdict, Verdict::Dead(Proof::PowerOff { .. })), "{outcome:?}");
         ms(outcome.duration_ms)
     }
@@ -91,11 +94,16 @@ fn crash_proof_is_immediate_and_power_off_waits_for_dump() {
     fixture.fence_with_crash_proof();
     for written in 1..5 {
         fixture.sim.run_for(STALL_TIMEOUT.saturating_sub(ms(1)));
-        fixture
-            .receive_announcement(CrashAnnouncement { bytes_written: written, ..DUMPING_MESSAGE });
+        fixture.receive_announcement(CrashAnnouncement {
+            bytes_written: written,
+            ..DUMPING_ANNOUNCEMENT
+        });
     }
     assert_eq!((fixture.command_count("off"), fixture.command_count("diag")), (0, 0));
-    fixture.receive_announcement(CrashAnnouncement { stage: DumpStage::Ended, ..DUMPING_MESSAGE });
+    fixture.receive_announcement(CrashAnnouncement {
+        stage: DumpStage::Ended,
+        ..DUMPING_ANNOUNCEMENT
+    });
     fixture.sim.run_for(ms(2_000));
     assert_eq!((fixture.command_count("off"), fixture.command_count("on")), (1, 1));
     assert!(fixture.sim.dispatcher.is_idle());
@@ -104,7 +112,10 @@ fn crash_proof_is_immediate_and_power_off_waits_for_dump() {
 #[test]
 fn dump_finished_before_request_causes_one_power_off() {
     let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
-    fixture.receive_announcement(CrashAnnouncement { stage: DumpStage::Ended, ..DUMPING_MESSAGE });
+    fixture.receive_announcement(CrashAnnouncement {
+        stage: DumpStage::Ended,
+        ..DUMPING_ANNOUNCEMENT
+    });
     let id = fixture.sim.submit("n1", Action::Off, FENCE_TIMEOUT);
     assert!(fixture.has_crash_proof(id), "an announcement from before the request counts");
     fixture.sim.run_for(STALL_TIMEOUT * 2);
@@ -117,7 +128,7 @@ fn replayed_announcements_do_not_extend_stall_timeout() {
     fixture.fence_with_crash_proof();
     for _ in 0..11 {
         assert_eq!(fixture.command_count("off"), 0);
-        fixture.receive_announcement(DUMPING_MESSAGE);
+        fixture.receive_announcement(DUMPING_ANNOUNCEMENT);
         fixture.sim.run_for(ms(56_000));
     }
     assert_eq!(fixture.command_count("off"), 1);
@@ -133,8 +144,9 @@ fn rejoin_quorum_loss_or_confirmation_cancels_deferred_off() {
     };
     let confirmed: fn(&mut LostNodeFixture) = |fixture| {
         let [node, by, note] = ["n1", "ann", "pulled the cord"].map(str::to_owned);
-        let confirmation = Confirmation { node, operator: by, note, ignore_power_state: true };
-        fixture.sim.dispatcher.confirm(fixture.sim.now, &confirmation).unwrap();
+        let confirmation =
+            NodeOffConfirmation { node, operator: by, note, ignore_power_state: true };
+        fixture.sim.dispatcher.confirm_node_off(fixture.sim.now, &confirmation).unwrap();
     };
     for event in [rejoins, quorum_was_lost, confirmed] {
         let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
@@ -150,7 +162,7 @@ fn rejoin_quorum_loss_or_confirmation_cancels_deferred_off() {
 
 #[test]
 fn ring_change_during_grace_period_aborts_fencing() {
-    let changes: [fn(&mut Member); 2] =
+    let changes: [fn(&mut NodeRingState); 2] =
         [|n1| (n1.join_count, n1.boot) = (1, None), |n1| n1.lost_since = None];
     for change in changes {
         let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
@@ -159,7 +171,7 @@ fn ring_change_during_grace_period_aborts_fencing() {
         fixture.update_member(change);
         fixture.sim.run_for(FENCE_TIMEOUT);
         assert_eq!(
-            fixture.sim.verdicts[&id].1.verdict,
+            fixture.sim.timed_outcomes[&id].1.verdict,
             Verdict::Unknown(UnknownReason::RingChanged)
         );
         assert_eq!(fixture.command_count("off"), 0);
@@ -170,9 +182,9 @@ fn ring_change_during_grace_period_aborts_fencing() {
 fn crash_proof_waits_for_drain_time() {
     let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
     let id = fixture.sim.submit("n1", Action::Off, FENCE_TIMEOUT);
-    fixture.receive_announcement(CrashAnnouncement { uptime: ms(4_999), ..DUMPING_MESSAGE });
-    assert!(fixture.sim.verdicts.is_empty());
-    fixture.receive_announcement(DUMPING_MESSAGE);
+    fixture.receive_announcement(CrashAnnouncement { uptime: ms(4_999), ..DUMPING_ANNOUNCEMENT });
+    assert!(fixture.sim.timed_outcomes.is_empty());
+    fixture.receive_announcement(DUMPING_ANNOUNCEMENT);
     assert!(fixture.has_crash_proof(id));
 }
 
@@ -181,7 +193,7 @@ fn grace_period_applies_only_to_lost_node_with_power() {
     let measure = |change: fn(&mut LostNodeFixture)| {
         let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
         change(&mut fixture);
-        fixture.measure_power_off()
+        fixture.measure_time_to_power_off()
     };
     let baseline = measure(|fixture| fixture.update_member(|n1| n1.boot = None));
     assert_eq!(
@@ -210,17 +222,18 @@ fn silent_node_gets_one_nmi_after_grace_period() {
     fixture.sim.run_for(GRACE_PERIOD.saturating_sub(ms(1)));
     assert_eq!(fixture.command_count("diag"), 0);
     fixture.sim.run_for(GRACE_PERIOD);
-    fixture.receive_announcement(DUMPING_MESSAGE);
+    fixture.receive_announcement(DUMPING_ANNOUNCEMENT);
     assert!(fixture.has_crash_proof(id));
     assert_eq!((fixture.command_count("diag"), fixture.command_count("off")), (1, 0));
 
-    let waits = |behavior| LostNodeFixture::new(behavior, true).measure_power_off().as_secs();
+    let waits =
+        |behavior| LostNodeFixture::new(behavior, true).measure_time_to_power_off().as_secs();
     assert_eq!((waits(DeviceBehavior::SupportsNmi), waits(DeviceBehavior::Honest)), (60, 30));
 }
 
 #[test]
 fn crash_of_previous_boot_is_no_proof() {
-    let next: [fn(&mut Member); 4] = [
+    let next: [fn(&mut NodeRingState); 4] = [
         |n1| n1.boot = Some(boot_with_kdump("b", &SecretKey([2; 32]), false)),
         |n1| n1.boot = None,
         // The node has rejoined, but the CIB still has its old boot.
@@ -229,26 +242,27 @@ fn crash_of_previous_boot_is_no_proof() {
     ];
     for next in next {
         let mut fixture = LostNodeFixture::new(DeviceBehavior::Honest, false);
-        fixture.receive_announcement(DUMPING_MESSAGE);
+        fixture.receive_announcement(DUMPING_ANNOUNCEMENT);
         fixture.update_member(next);
-        fixture.receive_announcement(CrashAnnouncement { uptime: ms(9_000), ..DUMPING_MESSAGE });
-        fixture.measure_power_off();
+        fixture
+            .receive_announcement(CrashAnnouncement { uptime: ms(9_000), ..DUMPING_ANNOUNCEMENT });
+        fixture.measure_time_to_power_off();
     }
 }
 
 /// `TIERCE_FORGERIES` sets the number of forged datagrams (default 3000).
 #[test]
 fn forged_announcements_are_rejected() {
-    let (members, now, other) = (Members::default(), Instant::now(), SecretKey([2; 32]));
+    let (members, now, other) = (NodeRingStates::default(), Instant::now(), SecretKey([2; 32]));
     members.update("n1", |n1| n1.boot = Some(boot_with_kdump("a", &KEY, false)));
     members.update("n2", |n2| n2.boot = Some(boot_with_kdump("b", &other, false)));
-    let genuine = DUMPING_MESSAGE.sign(&KEY);
+    let genuine = DUMPING_ANNOUNCEMENT.to_signed_datagram(&KEY);
     let forged = [
-        DUMPING_MESSAGE.sign(&other),
-        CrashAnnouncement { boot_id: "b", ..DUMPING_MESSAGE }.sign(&other),
-        CrashAnnouncement { boot_id: "earlier", ..DUMPING_MESSAGE }.sign(&KEY),
-        CrashAnnouncement { node: "n2", ..DUMPING_MESSAGE }.sign(&KEY),
-        CrashAnnouncement { node: "n9", ..DUMPING_MESSAGE }.sign(&KEY),
+        DUMPING_ANNOUNCEMENT.to_signed_datagram(&other),
+        CrashAnnouncement { boot_id: "b", ..DUMPING_ANNOUNCEMENT }.to_signed_datagram(&other),
+        CrashAnnouncement { boot_id: "earlier", ..DUMPING_ANNOUNCEMENT }.to_signed_datagram(&KEY),
+        CrashAnnouncement { node: "n2", ..DUMPING_ANNOUNCEMENT }.to_signed_datagram(&KEY),
+        CrashAnnouncement { node: "n9", ..DUMPING_ANNOUNCEMENT }.to_signed_datagram(&KEY),
         [0x1B30_2A40_u32, 1].map(u32::to_ne_bytes).concat(),
     ];
     let count = std::env::var("TIERCE_FORGERIES").map_or(3_000, |n| n.parse().unwrap());
@@ -266,7 +280,7 @@ fn forged_announcements_are_rejected() {
             }
         }
         assert!(
-            datagram == genuine || !members.handle_announcement(now, &datagram),
+            datagram == genuine || !members.record_crash_if_authentic(now, &datagram),
             "{datagram:?}"
         );
     }
@@ -274,5 +288,5 @@ fn forged_announcements_are_rejected() {
         members.snapshot().len() == 2
             && members.snapshot().values().all(|member| member.crash.is_none())
     );
-    assert!(members.handle_announcement(now, &genuine));
+    assert!(members.record_crash_if_authentic(now, &genuine));
 }

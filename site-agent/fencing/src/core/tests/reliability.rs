@@ -69,7 +69,8 @@ fn already_off_outlet_is_power_cycled_for_proof() {
     assert!(!sim.has_power("n1"));
 }
 
-/// Each entry is (name, agent, behavior). Only the device named "bmc" feeds the node.
+/// Builds a simulation whose only fencing level has `devices`, each given as (name, agent,
+/// behavior). Only the device named "bmc" supplies the node with power.
 fn simulation_with_level(devices: &[(&str, &str, DeviceBehavior)]) -> Simulation {
     let parameters = [("pcmk_host_list", "n1")];
     let build_device = |(name, agent, behavior): &(&str, &str, DeviceBehavior)| {
@@ -78,7 +79,7 @@ fn simulation_with_level(devices: &[(&str, &str, DeviceBehavior)]) -> Simulation
     let names: Vec<&str> = devices.iter().map(|(name, ..)| *name).collect();
     Simulation::new(
         devices.iter().map(build_device).collect(),
-        vec![node_level("n1", 1, &names)],
+        vec![fencing_level_for_node("n1", 1, &names)],
         &["bmc n1 n1"],
     )
 }
@@ -112,7 +113,7 @@ fn heuristic_runs_first_and_blocks_level_on_failure() {
         let mut sim = level(false);
         let (_, outcome) = sim.fence(Action::Off, ms(60_000));
         assert_eq!(outcome.verdict, Verdict::Unknown(UnknownReason::DevicesFailed), "{outcome:#?}");
-        assert!(failure_kinds(&outcome).iter().all(|behavior| *behavior == FailureKind::HeldBack));
+        assert!(failure_kinds(&outcome).iter().all(|kind| *kind == FailureKind::HeldBack));
         assert!(
             sim.has_power("n1")
                 && !sim.command_log.iter().any(|command| command.contains("bmc off"))

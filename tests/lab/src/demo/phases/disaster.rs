@@ -8,18 +8,18 @@ use tierce_output::evidence::query::{call_daemon, fetch_status};
 use tierce_output::evidence::timeline::EventCategory;
 use tokio::time::sleep;
 
-use super::{ExpectedOutcome, PhaseRunner, other_site};
+use super::{ExpectedTicketMovement, PhaseRunner, other_site};
 use crate::demo::cluster::{ARBITRATOR_INDEX, DemoError, MEMBER_NAMES};
-use crate::demo::limits::{POLL_INTERVAL, QUERY_TIMEOUT, SETTLE_TIMEOUT};
+use crate::demo::limits::{CLUSTER_SETTLE_TIMEOUT, DAEMON_REQUEST_TIMEOUT, STATUS_POLL_INTERVAL};
 
 impl PhaseRunner {
     pub(super) async fn run_disaster_phases(&mut self) -> Result<(), DemoError> {
-        let lost = self.observed_holder()?.site;
+        let lost = self.latest_holder_response()?.site_index;
         self.run_go_alone_phase(lost).await?;
         let order =
             if self.flip_coin() { [lost, ARBITRATOR_INDEX] } else { [ARBITRATOR_INDEX, lost] };
         self.run_old_members_return_phase(lost, order).await?;
-        self.run_rebuild_phase(other_site(lost), order).await
+        self.run_cluster_rebuild_phase(other_site(lost), order).await
     }
 
     fn flip_coin(&mut self) -> bool {
@@ -38,7 +38,7 @@ impl PhaseRunner {
             EventCategory::Demo,
             "in a real disaster: keep their power off, fence them, or wipe their disks",
         );
-        self.run_sites_command(
+        self.retry_sites_subcommand(
             other_site(lost),
             "go-alone",
             ControlOp::GoAlone { unsigned: false },
@@ -49,16 +49,16 @@ impl PhaseRunner {
         Ok(())
     }
 
-    /// Restarts the lost members with their old disks, and checks that both learn of their
-    /// revocation. In half of the runs, the survivor is cut off before the second member starts,
-    /// which must then learn it from the first.
+    /// Restarts the lost members with their old disks, and checks that both learn that their
+    /// certificates are revoked. In half of the runs, the surviving site is cut off before the
+    /// second member starts, so that member must get the revocation list from the first.
     async fn run_old_members_return_phase(
         &mut self,
         lost: usize,
         order: [usize; 2],
     ) -> Result<(), DemoError> {
         let active =
-            self.start_phase("old members return", ExpectedOutcome::Stay, "they must stop")?;
+            self.start_phase("old members return", ExpectedTicketMovement::Stay, "they must stop")?;
         for member in order {
             if member == order[1] && self.flip_coin() {
                 self.set_isolated(other_site(lost), true, "from the old members");
@@ -93,7 +93,7 @@ impl PhaseRunner {
     async fn verify_site_excluded(&self, site: usize) -> Result<(), DemoError> {
         let socket = self.cluster.control_socket(site);
         let is_excluded = async || {
-            fetch_status(&socket, false, QUERY_TIMEOUT)
+            fetch_status(&socket, false, DAEMON_REQUEST_TIMEOUT)
                 .await
                 .is_ok_and(|s| s.participation == Participation::Excluded)
         };
@@ -104,13 +104,13 @@ impl PhaseRunner {
         Ok(())
     }
 
-    async fn run_rebuild_phase(
+    async fn run_cluster_rebuild_phase(
         &mut self,
         survivor: usize,
         order: [usize; 2],
     ) -> Result<(), DemoError> {
         let active =
-            self.start_phase("rebuild", ExpectedOutcome::Stay, "the old members join anew")?;
+            self.start_phase("rebuild", ExpectedTicketMovement::Stay, "the old members join anew")?;
         for member in order {
             self.cluster.kill_member(member)?;
         }
@@ -123,7 +123,7 @@ impl PhaseRunner {
                 format!("{name} starts with an empty store and a new certificate"),
             );
             let admit = ControlOp::Admit { member: name.to_owned() };
-            self.run_sites_command(survivor, &format!("admit {name}"), admit).await?;
+            self.retry_sites_subcommand(survivor, &format!("admit {name}"), admit).await?;
         }
         let settled = self.wait_until_settled(survivor).await;
         self.finish_phase(active);
@@ -131,7 +131,7 @@ impl PhaseRunner {
     }
 
     /// Retries `request` until it is accepted or times out. `args` is only for the timeline.
-    async fn run_sites_command(
+    async fn retry_sites_subcommand(
         &self,
         site: usize,
         args: &str,
@@ -149,7 +149,7 @@ impl PhaseRunner {
             if MonotonicTime::now().duration_since(started_at) > self.step_timeout() {
                 return Err(error.into());
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(STATUS_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -164,12 +164,12 @@ impl PhaseRunner {
             if MonotonicTime::now().duration_since(started_at) > self.step_timeout() {
                 return Err(DemoError(format!("timed out waiting for {description}")));
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(STATUS_POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     fn step_timeout(&self) -> Duration {
-        SETTLE_TIMEOUT + self.timing().promise * 4
+        CLUSTER_SETTLE_TIMEOUT + self.timing().promise * 4
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tierce_ticket::delegation::DelegationResponse;
-use tierce_ticket::entry::{FenceTarget, Op, Payload, Proof};
+use tierce_ticket::entry::{EntryPayload, FenceTarget, Op, Proof};
 use tierce_ticket::failover::{FailoverAction, FailoverContext, FailoverController};
 use tierce_ticket::ids::{MemberName, RaftTerm};
 use tierce_ticket::message::Readiness;
@@ -17,7 +17,7 @@ use crate::clock::{holder_time, units_to_duration, voter_time};
 use crate::member::Member;
 use crate::mutant::Mutant;
 use crate::scope::{BudgetedAction, Scope, member_name};
-use crate::world::{CastVote, CoverageBits, CoverageEvent, Message, TICKET, World};
+use crate::world::{CastFenceVote, CoverageBits, CoverageEvent, Message, TICKET, World};
 
 /// Returns the successor state, or `None` if the action has no effect.
 pub fn apply_action(
@@ -36,9 +36,9 @@ pub fn apply_action(
         Action::VoteToFence(i, target, device) => {
             cast_fence_vote(world, *i, *target, *device, mutant);
         }
-        Action::RunFailover(i) => decide_failover(scope, world, *i, mutant)?,
+        Action::RunFailover(i) => propose_failover_decisions(scope, world, *i, mutant)?,
         Action::DecideCommand(n, leader) => {
-            decide_holder_command(scope, world, *n, *leader, mutant)?;
+            propose_holder_command(scope, world, *n, *leader, mutant)?;
         }
         Action::ConfirmStopped(i) => {
             world.member_mut(*i).confirm_stopped(TICKET);
@@ -48,10 +48,12 @@ pub fn apply_action(
             let node = world.delegate_node.as_mut()?;
             let request = node.lease.start_request(holder_time(node.clock), TICKET);
             // The node accepts a response only to its newest request, so drop older messages.
-            world.in_flight.retain(|message| {
+            world.messages_in_flight.retain(|message| {
                 !matches!(message, Message::LeaseRequest { .. } | Message::LeaseResponse { .. })
             });
-            world.in_flight.push(Message::LeaseRequest { seq: request.seq, sent_at: node.clock });
+            world
+                .messages_in_flight
+                .push(Message::LeaseRequest { seq: request.seq, sent_at: node.clock });
         }
         Action::AnswerLeaseRequest(n) => answer_lease_request(world, *n)?,
         Action::Handover | Action::CancelHandover | Action::ForcedRevoke => {
@@ -61,7 +63,7 @@ pub fn apply_action(
             let to = world.log.latest_registry().newest_open_session(&member_name(1))?;
             let op = Op::Grant { ticket: TICKET, to, automatic: false };
             let by = potential_leaders(scope, world).next()?;
-            world.propose_at(scope, by, Payload::Batch(vec![op]), mutant)?;
+            world.propose_at_member(scope, by, EntryPayload::Batch(vec![op]), mutant)?;
         }
         Action::Elect(..) | Action::Replicate(..) => {
             world.apply_ledger_action(scope, action, mutant)?;
@@ -70,13 +72,13 @@ pub fn apply_action(
             world.remaining_budget[BudgetedAction::SetTiming as usize] -= 1;
             let mut configuration = world.log.latest_registry().configuration().clone();
             configuration.timing = scope.changed_timing();
-            world.commit_entry(scope, Payload::Configuration(Box::new(configuration)), mutant);
+            world.commit_entry(scope, EntryPayload::Configuration(Box::new(configuration)), mutant);
         }
         Action::ChangeVoters(_, mask) => change_voters(scope, world, *mask, mutant)?,
         _ => apply_fault_action(scope, world, action, mutant),
     }
     after.drop_obsolete_messages(scope);
-    mark_state_coverage(scope, &mut after);
+    mark_coverage_events_of_state(scope, &mut after);
     Some(after)
 }
 
@@ -92,7 +94,7 @@ fn advance_clocks(scope: &Scope, world: &mut World, mutant: Option<Mutant>) {
         {
             s.guard.session_deadline += elapsed;
         }
-        member.enforce_deadlines();
+        member.stop_expired_tickets();
     }
     if let Some(n) = &mut world.delegate_node {
         n.clock += n.clock_rate.0;
@@ -104,12 +106,12 @@ fn advance_clocks(scope: &Scope, world: &mut World, mutant: Option<Mutant>) {
 }
 
 fn deliver_in_flight(scope: &Scope, world: &mut World, index: usize, mutant: Option<Mutant>) {
-    let msg = world.in_flight[index].clone();
-    let is_duplicated = scope.allows_duplicates && matches!(msg, Message::Renew { .. });
+    let msg = world.messages_in_flight[index].clone();
+    let is_duplicated = scope.allows_duplicate_renewals && matches!(msg, Message::Renew { .. });
     if !is_duplicated {
-        world.in_flight.remove(index);
+        world.messages_in_flight.remove(index);
     }
-    if let Message::LeaseResponse { mut remaining, .. } = msg {
+    if let Message::LeaseResponse { response: mut remaining, .. } = msg {
         let timing = world.members[0].timing(&world.log);
         let Some(node) = &mut world.delegate_node else { return };
         if mutant == Some(Mutant::DelegatedFromArrival) {
@@ -129,13 +131,13 @@ fn cast_fence_vote(
 ) {
     let log = Arc::clone(&world.log);
     let member = world.member_mut(i);
-    let registry = log.registry_at(member.applied_count);
+    let registry = log.registry_at(member.applied_entry_count);
     let promises = Arc::make_mut(&mut member.promises);
     let vote =
         promises.cast_fence_vote(voter_time(member.clock), target, has_device_proof, registry);
     let id = member.id;
     let by_device = vote.basis == Proof::Fenced;
-    world.fence_votes.insert(CastVote { voter: id, target, by_device });
+    world.fence_votes.insert(CastFenceVote { voter: id, target, has_device_proof: by_device });
     if mutant != Some(Mutant::RegistryBehindVote) {
         world.persist_commit_index(i);
     }
@@ -146,7 +148,7 @@ fn cast_fence_vote(
 /// long-running leader could.
 pub fn run_failover_controller(world: &World, i: usize) -> (FailoverController, Vec<Op>) {
     let member = &world.members[i];
-    let registry = world.log.registry_at(member.applied_count);
+    let registry = world.log.registry_at(member.applied_entry_count);
     let voters = registry.configuration().voter_ids();
     let timing = registry.configuration().timing;
     let local_votes: BTreeSet<FenceTarget> =
@@ -159,7 +161,7 @@ pub fn run_failover_controller(world: &World, i: usize) -> (FailoverController, 
         timing: &timing,
         registry,
         promises: &member.promises,
-        durable_votes: &local_votes,
+        targets_with_durable_vote: &local_votes,
     };
     let mut failover = FailoverController::default();
     failover.set_leadership(voter_time(member.clock), Some(RaftTerm(1)));
@@ -185,25 +187,25 @@ pub fn run_failover_controller(world: &World, i: usize) -> (FailoverController, 
             }
         }
         for target in failover.fence_targets().collect::<Vec<_>>() {
-            world.votes_on(target).for_each(|v| failover.record_vote(v.voter, v));
+            world.votes_on(target).for_each(|v| failover.record_fence_vote(v.voter, v));
         }
     }
     (failover, ops)
 }
 
-fn decide_failover(
+fn propose_failover_decisions(
     scope: &Scope,
     world: &mut World,
     i: usize,
     mutant: Option<Mutant>,
 ) -> Option<()> {
-    let stale = world.ledgers.is_none() && world.members[i].applied_count < world.log.len();
+    let stale = world.ledgers.is_none() && world.members[i].applied_entry_count < world.log.len();
     if stale && world.remaining_budget[BudgetedAction::StaleDecision as usize] == 0 {
         return None;
     }
     let (_, mut ops) = run_failover_controller(world, i);
     if mutant == Some(Mutant::ForgedVote) && ops.is_empty() {
-        ops = forge_expiry(world)?;
+        ops = expire_session_with_forged_vote(world)?;
     }
     if ops.is_empty() {
         return None;
@@ -211,7 +213,7 @@ fn decide_failover(
     if stale {
         world.remaining_budget[BudgetedAction::StaleDecision as usize] -= 1;
     }
-    world.propose_at(scope, i, Payload::Batch(ops), mutant)?;
+    world.propose_at_member(scope, i, EntryPayload::Batch(ops), mutant)?;
     let refused = |e: &RegistryEvent| matches!(e, RegistryEvent::Skipped { .. });
     let events = world.log.events_at(world.log.len());
     if stale && events.iter().all(refused) {
@@ -220,8 +222,9 @@ fn decide_failover(
     Some(())
 }
 
-/// Expires the holder's session by copying a real vote under another member's id.
-fn forge_expiry(world: &World) -> Option<Vec<Op>> {
+/// Returns the operation that expires the holder's session. It includes a forged vote, which is a
+/// copy of a real one under another member's id.
+fn expire_session_with_forged_vote(world: &World) -> Option<Vec<Op>> {
     let (session, _) = world.current_grant()?;
     let target = FenceTarget::Session(session);
     let mut votes: Vec<_> = world.votes_on(target).collect();
@@ -231,26 +234,26 @@ fn forge_expiry(world: &World) -> Option<Vec<Op>> {
     Some(vec![Op::Expire { session, votes }])
 }
 
-fn decide_holder_command(
+fn propose_holder_command(
     scope: &Scope,
     world: &mut World,
     index: usize,
     leader: usize,
     mutant: Option<Mutant>,
 ) -> Option<()> {
-    let Message::Command(op) = world.in_flight.remove(index) else { return None };
+    let Message::Command(op) = world.messages_in_flight.remove(index) else { return None };
     let mut ops = vec![op];
     // Like the real member, put the grant to the successor into the same entry as the release
     // (R10).
     if let Op::Release { ticket, term, .. } = ops[0] {
         let member = &world.members[leader];
-        let registry = world.log.registry_at(member.applied_count);
-        ops.extend(successor_grant(world, member, registry, leader, ticket, term));
+        let registry = world.log.registry_at(member.applied_entry_count);
+        ops.extend(grant_op_for_handover_target(world, member, registry, leader, ticket, term));
     }
-    world.propose_at(scope, leader, Payload::Batch(ops), mutant)
+    world.propose_at_member(scope, leader, EntryPayload::Batch(ops), mutant)
 }
 
-fn successor_grant(
+fn grant_op_for_handover_target(
     world: &World,
     member: &Member,
     registry: &Registry,
@@ -271,25 +274,28 @@ fn successor_grant(
         timing: &timing,
         registry,
         promises: &member.promises,
-        durable_votes: &BTreeSet::new(),
+        targets_with_durable_vote: &BTreeSet::new(),
     };
     let session = run_failover_controller(world, leader)
         .0
-        .check_eligibility(&context, registry, t, to)
+        .eligible_session_at(&context, registry, t, to)
         .ok()?;
     Some(Op::Grant { ticket, to: session, automatic: false })
 }
 
 fn answer_lease_request(world: &mut World, index: usize) -> Option<()> {
-    let Message::LeaseRequest { seq, sent_at: sent } = world.in_flight.remove(index) else {
+    let Message::LeaseRequest { seq, sent_at: sent } = world.messages_in_flight.remove(index)
+    else {
         return None;
     };
     let member = &world.members[0];
     let guard = &member.site.as_ref()?.guard;
-    let term = *guard.running.get(&TICKET)?;
+    let term = *guard.running_tickets.get(&TICKET)?;
     let remaining_units = guard.deadline(TICKET).saturating_sub(member.clock);
     let remaining = DelegationResponse { seq, term, remaining: units_to_duration(remaining_units) };
-    world.in_flight.push(Message::LeaseResponse { remaining, sent_at: sent });
+    world
+        .messages_in_flight
+        .push(Message::LeaseResponse { response: remaining, request_sent_at: sent });
     Some(())
 }
 
@@ -315,7 +321,7 @@ fn apply_operator_action(
     };
     world.remaining_budget[budgeted_action as usize] -= 1;
     let leader = potential_leaders(scope, world).next()?;
-    world.propose_at(scope, leader, Payload::Batch(vec![op]), mutant)
+    world.propose_at_member(scope, leader, EntryPayload::Batch(vec![op]), mutant)
 }
 
 fn change_voters(scope: &Scope, world: &mut World, mask: u8, mutant: Option<Mutant>) -> Option<()> {
@@ -329,16 +335,16 @@ fn change_voters(scope: &Scope, world: &mut World, mask: u8, mutant: Option<Muta
         if next.contains(&member.id) && !configuration.is_voter(member.id) {
             // The new voter behaves like one that has long been a learner: it has applied the whole
             // log, has given no promises, and need not wait before it votes to fence.
-            (member.is_admitted, member.applied_count) = (true, log.len());
+            (member.is_admitted, member.applied_entry_count) = (true, log.len());
             let promise = member.timing(&log).promise;
             Arc::make_mut(&mut member.promises).on_max_promise_persisted(promise);
             configuration.voters.insert(member.id, info);
         }
     }
     configuration.voters.retain(|id, _| next.contains(id));
-    world.commit_entry(scope, Payload::Configuration(Box::new(configuration)), mutant);
+    world.commit_entry(scope, EntryPayload::Configuration(Box::new(configuration)), mutant);
     for i in (0..world.members.len()).filter(|i| mask & (1 << i) != 0) {
-        world.catch_up(scope, i, mutant);
+        world.apply_known_commits_at(scope, i, mutant);
     }
     if world.voter_change_count >= 2 {
         world.mark_coverage(CoverageEvent::VotersChangedTwice);
@@ -358,7 +364,7 @@ fn apply_fault_action(scope: &Scope, world: &mut World, action: &Action, mutant:
             world.member_mut(i).is_paused = false;
             world.drive_holder(scope, i, mutant);
             if !scope.may_lag(i) {
-                world.catch_up(scope, i, mutant);
+                world.apply_known_commits_at(scope, i, mutant);
             }
         }
         Action::Crash(i) => {
@@ -369,7 +375,7 @@ fn apply_fault_action(scope: &Scope, world: &mut World, action: &Action, mutant:
             world.restart_ledger(i, mutant);
             world.member_mut(i).restart(&log, from_snapshot, mutant);
             if !scope.may_lag(i) {
-                world.catch_up(scope, i, mutant);
+                world.apply_known_commits_at(scope, i, mutant);
             }
             world.drive_holder(scope, i, mutant);
         }
@@ -379,7 +385,7 @@ fn apply_fault_action(scope: &Scope, world: &mut World, action: &Action, mutant:
             member.crash();
             let Some(s) = &mut member.site else { return };
             if mutant != Some(Mutant::FalseProof) {
-                s.guard.orphan_deadlines.clear();
+                s.guard.orphaned_ticket_deadlines.clear();
             }
             let site = s.name.clone();
             let site_sessions =
@@ -393,7 +399,7 @@ fn apply_fault_action(scope: &Scope, world: &mut World, action: &Action, mutant:
             member.is_admitted = false;
             if mutant == Some(Mutant::WipedVoterKeepsId) {
                 let fresh = Member::new(member.id.0, member.clock_rate, member.clock, 0);
-                *member = Member { applied_count: member.applied_count, ..fresh };
+                *member = Member { applied_entry_count: member.applied_entry_count, ..fresh };
                 let promise = member.timing(&log).promise;
                 Arc::make_mut(&mut member.promises).on_max_promise_persisted(promise);
             }
@@ -415,13 +421,13 @@ fn apply_fault_action(scope: &Scope, world: &mut World, action: &Action, mutant:
     }
 }
 
-fn mark_state_coverage(scope: &Scope, world: &mut World) {
+fn mark_coverage_events_of_state(scope: &Scope, world: &mut World) {
     let mut events = Vec::new();
     for member in &world.members {
         let now = voter_time(member.clock);
-        for s in &world.log.sessions {
+        for s in &world.log.sessions_ever_opened {
             let target = FenceTarget::Session(*s);
-            let lapsed = member.promises.remaining_promise(now, *s).is_zero();
+            let lapsed = member.promises.remaining_promise_time(now, *s).is_zero();
             if member.is_active() && lapsed && member.promises.earliest_fence_time(target) > now {
                 events.push(CoverageEvent::QuarantineDelayedVote);
             }
@@ -436,7 +442,7 @@ fn mark_state_coverage(scope: &Scope, world: &mut World) {
     if world.is_running_at_delegate() && !world.members[0].is_up {
         events.push(CoverageEvent::NodeRanWithoutCoordinator);
     }
-    if scope.changes_wait_for_wipe
+    if scope.voter_changes_wait_for_disk_wipe
         && world.voter_change_count == 2
         && world.fence_votes.iter().any(|v| v.voter.0 > 3)
     {
@@ -445,9 +451,9 @@ fn mark_state_coverage(scope: &Scope, world: &mut World) {
     if scope.voter_changes.len() > 1 {
         let config_index = world.log.latest_registry().config_index();
         let member = &world.members[0];
-        let lags = member.applied_count < config_index.0 as usize;
+        let lags = member.applied_entry_count < config_index.0 as usize;
         let has_new_configuration =
-            |n: &Arc<Member>| n.id != member.id && n.applied_count >= config_index.0 as usize;
+            |n: &Arc<Member>| n.id != member.id && n.applied_entry_count >= config_index.0 as usize;
         if lags && world.members.iter().any(has_new_configuration) && world.is_running_at(0) {
             events.push(CoverageEvent::DeadlineHeldByNewerConfiguration);
         }

@@ -16,7 +16,8 @@ use crate::mutant::Mutant;
 use crate::scope::{BudgetedAction, Scope, VoterChange, member_name};
 use crate::world::{Message, TICKET, World};
 
-/// Adds nothing after a violation or in a terminal state.
+/// Appends the actions that are possible in `world`. Appends none after a violation or in a
+/// terminal state, so that the search ends there.
 pub fn collect_enabled_actions(
     scope: &Scope,
     world: &World,
@@ -26,7 +27,7 @@ pub fn collect_enabled_actions(
     if world.violation.is_some() || is_terminal(scope, world) {
         return;
     }
-    for (n, msg) in world.in_flight.iter().enumerate() {
+    for (n, msg) in world.messages_in_flight.iter().enumerate() {
         match msg {
             Message::Renew { to, .. } if world.members[world.member_index(*to)].is_active() => {
                 actions.push(Action::Deliver(n));
@@ -46,12 +47,14 @@ pub fn collect_enabled_actions(
         }
     }
     for (i, m) in world.members.iter().enumerate() {
-        if m.is_active() && m.applied_count < world.committed_len(i) {
+        if m.is_active() && m.applied_entry_count < world.committed_entries_known_to(i) {
             actions.push(Action::ApplyEntry(i));
         }
         if m.is_active() {
-            push_vote_actions(world, m, i, actions);
-            if world.may_decide(i, scope.max_log_len) && has_something_to_decide(world, m, mutant) {
+            push_fence_vote_actions(world, m, i, actions);
+            if world.may_append_decision(i, scope.max_log_len)
+                && may_have_failover_decision(world, m, mutant)
+            {
                 actions.push(Action::RunFailover(i));
             }
         }
@@ -66,7 +69,7 @@ pub fn collect_enabled_actions(
     push_voter_change_actions(scope, world, mutant, actions);
     if let Some(n) = &world.delegate_node
         && !world
-            .in_flight
+            .messages_in_flight
             .iter()
             .any(|m| matches!(m, Message::LeaseRequest { sent_at: sent, .. } if *sent == n.clock))
     {
@@ -77,8 +80,8 @@ pub fn collect_enabled_actions(
 
 /// A cheap filter that avoids running the failover controller in vain. True if a majority has voted
 /// to fence a session or ticket, or if a ticket needs a holder.
-fn has_something_to_decide(world: &World, m: &Member, mutant: Option<Mutant>) -> bool {
-    let registry = world.log.registry_at(m.applied_count);
+fn may_have_failover_decision(world: &World, m: &Member, mutant: Option<Mutant>) -> bool {
+    let registry = world.log.registry_at(m.applied_entry_count);
     let one_vote_suffices = is_active(Bug::OneVoteExpires);
     let required = if one_vote_suffices {
         1
@@ -88,7 +91,7 @@ fn has_something_to_decide(world: &World, m: &Member, mutant: Option<Mutant>) ->
     let voted = |t: FenceTarget| {
         world.fence_votes.iter().filter(|vote| vote.target == t).count() >= required
     };
-    registry.watched_tickets().next().is_some()
+    registry.tickets_to_check_each_tick().next().is_some()
         || registry.open_sessions().any(|(s, _)| voted(FenceTarget::Session(s)))
         || world.log.forced_revokes.iter().any(|t| voted(*t))
         || (mutant == Some(Mutant::ForgedVote) && !world.fence_votes.is_empty())
@@ -100,8 +103,11 @@ fn is_terminal(scope: &Scope, world: &World) -> bool {
     let holder = world.current_grant().map(|(s, _)| s);
     (world.log.len() >= scope.max_log_len || world.is_permanently_leaderless())
         && world.members.iter().enumerate().all(|(i, m)| {
-            let view =
-                world.log.registry_at(m.applied_count).ticket(TICKET).and_then(Ticket::holder);
+            let view = world
+                .log
+                .registry_at(m.applied_entry_count)
+                .ticket(TICKET)
+                .and_then(Ticket::holder);
             let believes = view.is_some_and(|grant| m.session() == Some(grant.session));
             m.site.is_none() || m.session() == holder || (!believes && !world.is_running_at(i))
         })
@@ -114,20 +120,23 @@ pub(super) fn potential_leaders<'a>(
     scope: &'a Scope,
     world: &'a World,
 ) -> impl Iterator<Item = usize> + 'a {
-    let current =
-        |i: usize| world.ledgers.is_some() || world.members[i].applied_count == world.log.len();
+    let current = |i: usize| {
+        world.ledgers.is_some() || world.members[i].applied_entry_count == world.log.len()
+    };
     (0..world.members.len()).filter(move |i| {
-        world.members[*i].is_active() && current(*i) && world.may_decide(*i, scope.max_log_len)
+        world.members[*i].is_active()
+            && current(*i)
+            && world.may_append_decision(*i, scope.max_log_len)
     })
 }
 
-fn push_vote_actions(world: &World, m: &Member, i: usize, actions: &mut Vec<Action>) {
-    let registry = world.log.registry_at(m.applied_count);
+fn push_fence_vote_actions(world: &World, m: &Member, i: usize, actions: &mut Vec<Action>) {
+    let registry = world.log.registry_at(m.applied_entry_count);
     if !registry.configuration().is_voter(m.id) {
         return;
     }
     let mut push_vote = |target: FenceTarget, by_device: bool| {
-        if m.promises.vote_on(target).is_none()
+        if m.promises.fence_vote_for(target).is_none()
             && m.promises.may_fence(voter_time(m.clock), target, by_device, registry)
         {
             actions.push(Action::VoteToFence(i, target, by_device));
@@ -190,7 +199,7 @@ fn push_operator_actions(scope: &Scope, world: &World, actions: &mut Vec<Action>
     }
     let Some(ticket) = world.log.latest_registry().ticket(TICKET) else { return };
     if let Ownership::Free { needs_holder: false, .. } = &ticket.ownership
-        && ticket.missing_proof().is_none()
+        && ticket.unmet_regrant_condition().is_none()
         && world.log.latest_registry().newest_open_session(&member_name(1)).is_some()
     {
         actions.push(Action::Grant);
@@ -222,17 +231,17 @@ fn push_voter_change_actions(
 ) {
     let Some(next) = next_planned_voters(scope, world, mutant) else { return };
     if world.log.len() >= scope.max_log_len
-        || (scope.changes_wait_for_wipe
+        || (scope.voter_changes_wait_for_disk_wipe
             && world.remaining_budget[BudgetedAction::WipeDisk as usize] > 0)
     {
         return;
     }
     for (i, m) in world.members.iter().enumerate() {
-        let wait = duration_to_units(scope.longest_timing().promise);
+        let wait = duration_to_units(scope.timing_with_longest_promise().promise);
         let waited = m.voters_changed_at.is_none_or(|t| m.clock - t >= wait);
         let may_change = waited || mutant == Some(Mutant::VoterChangeWaitSkipped);
         if !m.is_active()
-            || m.applied_count < world.log.len()
+            || m.applied_entry_count < world.log.len()
             || !may_change
             || !next.contains(&m.id)
         {
@@ -243,7 +252,7 @@ fn push_voter_change_actions(
             let in_mask = |k: usize| mask & (1 << k) != 0;
             let fits = (0..world.members.len()).filter(|k| in_mask(*k)).all(|k| {
                 next.contains(&world.members[k].id)
-                    && (world.members[k].is_active() || is_unused_spare(world, k))
+                    && (world.members[k].is_active() || is_unused_spare_member(world, k))
             });
             if in_mask(i) && mask.count_ones() as usize == required && fits {
                 actions.push(Action::ChangeVoters(i, mask));
@@ -252,8 +261,8 @@ fn push_voter_change_actions(
     }
 }
 
-fn is_unused_spare(world: &World, k: usize) -> bool {
-    !world.members[k].is_admitted && world.members[k].applied_count == 1
+fn is_unused_spare_member(world: &World, k: usize) -> bool {
+    !world.members[k].is_admitted && world.members[k].applied_entry_count == 1
 }
 
 /// Returns the voters after the next step of `Scope::voter_changes`, or `None` if no step is left.

@@ -13,7 +13,7 @@ pub use enabled::collect_enabled_actions;
 pub enum Action {
     /// Advances real time by one tick, and each clock by its rate.
     Tick,
-    /// The field is an index into `World::in_flight`.
+    /// The field is an index into `World::messages_in_flight`.
     Deliver(usize),
     ApplyEntry(usize),
     /// A voter durably votes to fence the target. The flag is set if a fence device gave the proof.
@@ -35,8 +35,8 @@ pub enum Action {
     ForcedRevoke,
     /// An operator grants the free ticket to the second site.
     Grant,
-    /// Changes the promise duration to `Scope::changed_promise`, and with it the length of the
-    /// holder's lease.
+    /// Changes the promise duration to `Scope::changed_promise_duration`, and with it the length of
+    /// the holder's lease.
     SetTiming,
     /// A fence device powers off all nodes of the site, and provides proof.
     PowerOff(usize),

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use tierce_ticket::configuration::Configuration;
-use tierce_ticket::entry::Payload;
+use tierce_ticket::entry::EntryPayload;
 use tierce_ticket::ids::{LogIndex, MemberId};
 use tierce_ticket::ledger::{LedgerMessage, LedgerRole, ReconfigureError};
 
 use super::history::{CoverageEvent, Violation};
 use super::node::{HEARTBEAT_INTERVAL, MAX_ELECTION_TIMEOUT, MIN_ELECTION_TIMEOUT};
-use super::scope::{BudgetedAction, Scope, VOTER_CHANGE_WAIT};
-use super::state::Cluster;
+use super::scope::{BudgetedAction, MIN_VOTER_CHANGE_INTERVAL, Scope};
+use super::state::LedgerCluster;
 use crate::mutant::Mutant;
 use crate::scope::VoterChange;
 
@@ -41,13 +41,14 @@ pub enum Action {
     ChangeVoters(usize),
 }
 
-/// Adds nothing after a violation.
-pub fn collect_enabled_actions(scope: &Scope, cluster: &Cluster, actions: &mut Vec<Action>) {
+/// Appends the actions that are possible in `cluster`. Appends none after a violation, so that the
+/// search ends there.
+pub fn collect_enabled_actions(scope: &Scope, cluster: &LedgerCluster, actions: &mut Vec<Action>) {
     if cluster.violation.is_some() {
         return;
     }
     let is_allowed = |f: BudgetedAction| cluster.remaining_budget[f as usize] > 0;
-    for (index, m) in cluster.in_flight.iter().enumerate() {
+    for (index, m) in cluster.messages_in_flight.iter().enumerate() {
         actions.push(Action::Deliver { index, after_timeout: false });
         let to = &cluster.nodes[m.to.0 as usize - 1].ledger;
         let is_vote_request = matches!(
@@ -67,13 +68,13 @@ pub fn collect_enabled_actions(scope: &Scope, cluster: &Cluster, actions: &mut V
         if !node.unsynced_records.is_empty() {
             actions.push(Action::SyncRecord(i));
         }
-        if scope.active_nodes.contains(&i) {
+        if scope.initiating_nodes.contains(&i) {
             push_node_actions(scope, cluster, i, actions);
         }
     }
 }
 
-fn push_node_actions(scope: &Scope, cluster: &Cluster, i: usize, actions: &mut Vec<Action>) {
+fn push_node_actions(scope: &Scope, cluster: &LedgerCluster, i: usize, actions: &mut Vec<Action>) {
     let node = &cluster.nodes[i];
     let is_allowed = |f: BudgetedAction| cluster.remaining_budget[f as usize] > 0;
     if is_allowed(BudgetedAction::ElectionTimeout) {
@@ -109,7 +110,11 @@ fn push_node_actions(scope: &Scope, cluster: &Cluster, i: usize, actions: &mut V
 
 /// Returns the configuration after the step of `Scope::voter_changes` that starts from the voters
 /// that node `i` knows. Returns `None` if no step is left.
-fn next_planned_configuration(scope: &Scope, cluster: &Cluster, i: usize) -> Option<Configuration> {
+fn next_planned_configuration(
+    scope: &Scope,
+    cluster: &LedgerCluster,
+    i: usize,
+) -> Option<Configuration> {
     let current = cluster.nodes[i].ledger.configuration().0;
     let mut voters: std::collections::BTreeSet<MemberId> = (1..=3).map(MemberId).collect();
     for step in scope.voter_changes {
@@ -136,10 +141,10 @@ fn next_planned_configuration(scope: &Scope, cluster: &Cluster, i: usize) -> Opt
 /// Returns the successor state, or `None` if the action has no effect.
 pub fn apply_action(
     scope: &Scope,
-    before: &Cluster,
+    before: &LedgerCluster,
     action: &Action,
     mutant: Option<Mutant>,
-) -> Option<Cluster> {
+) -> Option<LedgerCluster> {
     let mut cluster = before.clone();
     cluster.coverage_bits = 0;
     match *action {
@@ -148,9 +153,9 @@ pub fn apply_action(
         }
         Action::Duplicate(index) => {
             cluster.remaining_budget[BudgetedAction::Duplicate as usize] -= 1;
-            let envelope = Arc::clone(&cluster.in_flight[index]);
+            let envelope = Arc::clone(&cluster.messages_in_flight[index]);
             return deliver_message(scope, &cluster, index, false, mutant).map(|mut cluster| {
-                cluster.in_flight.push(envelope);
+                cluster.messages_in_flight.push(envelope);
                 cluster
             });
         }
@@ -187,7 +192,7 @@ pub fn apply_action(
             let context = u64::from(cluster.remaining_budget[BudgetedAction::Read as usize]);
             cluster.remaining_budget[BudgetedAction::Read as usize] -= 1;
             let floor = LogIndex(cluster.history.committed.len() as u64);
-            Arc::make_mut(&mut cluster.history).pending_reads.insert(context, floor);
+            Arc::make_mut(&mut cluster.history).min_index_by_pending_read.insert(context, floor);
             cluster.step_node(scope, i, mutant, |node| {
                 node.read_round += 1;
                 let result = node.ledger.request_read(node.clock, context);
@@ -197,7 +202,7 @@ pub fn apply_action(
         Action::Compact(i) => compact_log(scope, &mut cluster, i, mutant)?,
         Action::ChangeVoters(i) => propose_voter_change(scope, &mut cluster, i, mutant)?,
     }
-    mark_if_overwritten(before, &mut cluster);
+    mark_coverage_if_entry_overwritten(before, &mut cluster);
     if count_committed_configurations(&cluster) >= 3 {
         cluster.mark_coverage(CoverageEvent::VotersChangedTwice);
     }
@@ -208,13 +213,13 @@ pub fn apply_action(
 /// needs no state of its own, because a message may stay in flight for ever.
 fn deliver_message(
     scope: &Scope,
-    before: &Cluster,
+    before: &LedgerCluster,
     index: usize,
     after_timeout: bool,
     mutant: Option<Mutant>,
-) -> Option<Cluster> {
+) -> Option<LedgerCluster> {
     let mut cluster = before.clone();
-    let envelope = cluster.in_flight.swap_remove(index);
+    let envelope = cluster.messages_in_flight.swap_remove(index);
     let to = envelope.to.0 as usize - 1;
     cluster.step_node(scope, to, mutant, |node| {
         if after_timeout {
@@ -225,12 +230,15 @@ fn deliver_message(
     });
     let is_unchanged = cluster.nodes[to].digest() == before.nodes[to].digest()
         && cluster.violation == before.violation
-        && cluster.in_flight.len() < before.in_flight.len()
-        && cluster.in_flight.iter().all(|m| before.in_flight.iter().any(|b| Arc::ptr_eq(m, b)));
+        && cluster.messages_in_flight.len() < before.messages_in_flight.len()
+        && cluster
+            .messages_in_flight
+            .iter()
+            .all(|m| before.messages_in_flight.iter().any(|b| Arc::ptr_eq(m, b)));
     if is_unchanged {
         return None;
     }
-    mark_if_overwritten(before, &mut cluster);
+    mark_coverage_if_entry_overwritten(before, &mut cluster);
     if count_committed_configurations(&cluster) >= 3 {
         cluster.mark_coverage(CoverageEvent::VotersChangedTwice);
     }
@@ -239,7 +247,7 @@ fn deliver_message(
 
 fn crash_and_restart(
     scope: &Scope,
-    cluster: &mut Cluster,
+    cluster: &mut LedgerCluster,
     i: usize,
     surviving: usize,
     mutant: Option<Mutant>,
@@ -267,7 +275,7 @@ fn crash_and_restart(
 
 fn compact_log(
     scope: &Scope,
-    cluster: &mut Cluster,
+    cluster: &mut LedgerCluster,
     i: usize,
     mutant: Option<Mutant>,
 ) -> Option<()> {
@@ -285,7 +293,7 @@ fn compact_log(
 
 fn propose_voter_change(
     scope: &Scope,
-    cluster: &mut Cluster,
+    cluster: &mut LedgerCluster,
     i: usize,
     mutant: Option<Mutant>,
 ) -> Option<()> {
@@ -298,7 +306,7 @@ fn propose_voter_change(
         was_too_soon = matches!(first, Err(ReconfigureError::TooSoon { .. }));
         accepted = first.is_ok();
         if was_too_soon {
-            node.advance_clock(VOTER_CHANGE_WAIT);
+            node.advance_clock(MIN_VOTER_CHANGE_INTERVAL);
             accepted = node.ledger.propose_configuration(node.clock, wall_ms, next).is_ok();
         }
     });
@@ -308,9 +316,8 @@ fn propose_voter_change(
     accepted.then_some(())
 }
 
-/// Marks the coverage event `EntryOverwritten` if the step has replaced an entry by one of a later
-/// Raft term.
-fn mark_if_overwritten(before: &Cluster, cluster: &mut Cluster) {
+/// An entry counts as overwritten if the step has replaced it by one of a later Raft term.
+fn mark_coverage_if_entry_overwritten(before: &LedgerCluster, cluster: &mut LedgerCluster) {
     let replaced = before.nodes.iter().zip(&cluster.nodes).any(|(b, node)| {
         let (old_ledger, new_ledger) = (&b.ledger, &node.ledger);
         !Arc::ptr_eq(b, node)
@@ -328,7 +335,7 @@ fn mark_if_overwritten(before: &Cluster, cluster: &mut Cluster) {
     }
 }
 
-fn count_committed_configurations(cluster: &Cluster) -> usize {
-    let is_configuration = |p: &Payload| p.configuration().is_some();
+fn count_committed_configurations(cluster: &LedgerCluster) -> usize {
+    let is_configuration = |p: &EntryPayload| p.configuration().is_some();
     cluster.history.committed.iter().filter(|f| is_configuration(&f.entry.payload)).count()
 }

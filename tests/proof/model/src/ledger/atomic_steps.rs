@@ -14,7 +14,7 @@ use super::envelope::Envelope;
 use super::history::CommittedEntry;
 use super::node::{HEARTBEAT_INTERVAL, MAX_ELECTION_TIMEOUT, MIN_ELECTION_TIMEOUT};
 use super::scope::Scope;
-use super::state::Cluster;
+use super::state::LedgerCluster;
 use crate::mutant::Mutant;
 
 /// Guards against an endless exchange of messages. A correct step needs far fewer.
@@ -23,9 +23,9 @@ const MAX_MESSAGES_PER_STEP: usize = 100;
 /// Writes are durable at once, and all messages are queued so that `deliver_between` can filter
 /// them.
 const ATOMIC_STEP_SCOPE: Scope =
-    Scope { syncs_immediately: true, async_pre_votes: true, ..Scope::EMPTY };
+    Scope { syncs_immediately: true, delivers_pre_votes_separately: true, ..Scope::EMPTY };
 
-impl Cluster {
+impl LedgerCluster {
     /// Builds a cluster in which all members have committed `entries`, and node `leader` has been
     /// elected.
     pub fn with_leader(entries: &[Entry], members: usize, leader: usize) -> Self {
@@ -89,7 +89,7 @@ impl Cluster {
         self.step_node(&ATOMIC_STEP_SCOPE, i, mutant, |node| {
             accepted = node.ledger.propose(node.clock, 0, ops).is_ok();
         });
-        self.in_flight.clear();
+        self.messages_in_flight.clear();
         accepted.then_some(())
     }
 
@@ -114,11 +114,11 @@ impl Cluster {
             let is_between = |m: &Envelope| {
                 (is_initiator(m.from) && is_other(m.to)) || (is_other(m.from) && is_initiator(m.to))
             };
-            self.in_flight.retain(|m| is_between(m) && is_allowed(&m.message));
-            if self.in_flight.is_empty() || self.violation.is_some() {
+            self.messages_in_flight.retain(|m| is_between(m) && is_allowed(&m.message));
+            if self.messages_in_flight.is_empty() || self.violation.is_some() {
                 break;
             }
-            let envelope = Arc::clone(&self.in_flight.remove(0));
+            let envelope = Arc::clone(&self.messages_in_flight.remove(0));
             let is_vote_request = matches!(
                 envelope.message,
                 LedgerMessage::PreVote { .. } | LedgerMessage::RequestVote { .. }
@@ -130,6 +130,6 @@ impl Cluster {
                 node.ledger.receive(node.clock, envelope.from, envelope.message.clone());
             });
         }
-        self.in_flight.clear();
+        self.messages_in_flight.clear();
     }
 }

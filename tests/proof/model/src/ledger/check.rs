@@ -5,13 +5,13 @@ use stateright::{Model, Property};
 use super::action::{self, Action};
 use super::history::{CoverageEvent, Violation};
 use super::scope::Scope;
-use super::state::Cluster;
+use super::state::LedgerCluster;
 use super::{liveness, trace};
-use crate::check::{CheckReport, SearchOptions, explore};
+use crate::check::{ModelCheckReport, SearchOptions, explore_state_space};
 use crate::mutant::Mutant;
 
 /// Liveness is expensive to check, so only one state in this many is tested.
-const LIVENESS_SAMPLE_INTERVAL: u64 = 97;
+const STATES_PER_LIVENESS_CHECK: u64 = 97;
 
 #[derive(Clone, Debug)]
 pub struct LedgerModel {
@@ -58,16 +58,16 @@ fn coverage_property(event: CoverageEvent) -> Property<LedgerModel> {
 }
 
 impl Model for LedgerModel {
-    type State = Cluster;
+    type State = LedgerCluster;
     type Action = Action;
 
-    fn init_states(&self) -> Vec<Cluster> {
+    fn init_states(&self) -> Vec<LedgerCluster> {
         vec![self.scope.initial_state()]
     }
-    fn actions(&self, cluster: &Cluster, actions: &mut Vec<Action>) {
+    fn actions(&self, cluster: &LedgerCluster, actions: &mut Vec<Action>) {
         action::collect_enabled_actions(&self.scope, cluster, actions);
     }
-    fn next_state(&self, cluster: &Cluster, action: Action) -> Option<Cluster> {
+    fn next_state(&self, cluster: &LedgerCluster, action: Action) -> Option<LedgerCluster> {
         action::apply_action(&self.scope, cluster, &action, self.mutant)
     }
     fn properties(&self) -> Vec<Property<Self>> {
@@ -84,7 +84,7 @@ impl Model for LedgerModel {
             properties.push(Property::<Self>::always(
                 "LIVE: it finds a leader again",
                 |model, cluster| {
-                    !cluster.digest().is_multiple_of(LIVENESS_SAMPLE_INTERVAL)
+                    !cluster.digest().is_multiple_of(STATES_PER_LIVENESS_CHECK)
                         || liveness::can_regain_leader(&model.scope, cluster)
                 },
             ));
@@ -95,7 +95,11 @@ impl Model for LedgerModel {
 }
 
 /// Stops at the first violation.
-pub fn check_scope(scope: &Scope, mutant: Option<Mutant>, options: SearchOptions) -> CheckReport {
+pub fn model_check_scope(
+    scope: &Scope,
+    mutant: Option<Mutant>,
+    options: SearchOptions,
+) -> ModelCheckReport {
     let model = LedgerModel { scope: scope.clone(), mutant };
-    explore(scope.name, model, options, trace::format_trace)
+    explore_state_space(scope.name, model, options, trace::format_trace)
 }

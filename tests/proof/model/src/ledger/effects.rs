@@ -9,12 +9,12 @@ use tierce_ticket::ledger::{LedgerEffect, LedgerMessage};
 
 use super::envelope::{Envelope, can_have_effect, truncate_snapshot_part};
 use super::history::{CoverageEvent, Violation};
-use super::node::{HeldMessage, MIN_ELECTION_TIMEOUT, Node};
+use super::node::{MIN_ELECTION_TIMEOUT, MessageAwaitingSync, Node};
 use super::scope::{BudgetedAction, Scope};
-use super::state::Cluster;
+use super::state::LedgerCluster;
 use crate::mutant::Mutant;
 
-impl Cluster {
+impl LedgerCluster {
     /// Messages that are ready to send go to `outbox`. With `sync_now`, all writes become durable.
     pub(super) fn drain_effects(
         &mut self,
@@ -30,11 +30,11 @@ impl Cluster {
                     return;
                 }
             }
-            self.release_held_messages(i, mutant, outbox);
+            self.release_messages_after_sync(i, mutant, outbox);
             let reports_early = mutant == Some(Mutant::WrittenIsDurable);
             let node = self.node_mut(i);
             if reports_early {
-                node.ledger.on_persisted(node.clock, node.written_count());
+                node.ledger.on_persisted(node.clock, node.written_record_count());
             }
             if sync_now && !node.unsynced_records.is_empty() {
                 self.sync_oldest_record(i);
@@ -49,7 +49,7 @@ impl Cluster {
     pub fn sync_oldest_record(&mut self, i: usize) {
         let node = self.node_mut(i);
         let replayed = node.sync_oldest_record();
-        node.ledger.on_persisted(node.clock, node.synced_count);
+        node.ledger.on_persisted(node.clock, node.synced_record_count);
         if !replayed {
             self.violation = Some(Violation::JournalReplayFailed);
         }
@@ -65,11 +65,15 @@ impl Cluster {
                 };
                 let node = self.node_mut(i);
                 let waits = needs_persist && mutant != Some(early_send_mutant);
-                let required_records = if waits { node.written_count() } else { 0 };
-                node.held_messages.push_back(HeldMessage { required_records, to, message });
+                let required_records = if waits { node.written_record_count() } else { 0 };
+                node.messages_awaiting_sync.push_back(MessageAwaitingSync {
+                    required_synced_records: required_records,
+                    to,
+                    message,
+                });
             }
-            LedgerEffect::Commit { up_to: upto } => self.handle_commit(i, upto),
-            LedgerEffect::InstallSnapshot(snapshot) => self.handle_snapshot_install(i, &snapshot),
+            LedgerEffect::Commit { up_to: upto } => self.verify_and_record_commit(i, upto),
+            LedgerEffect::InstallSnapshot(snapshot) => self.verify_and_apply_snapshot(i, &snapshot),
             LedgerEffect::BecameLeader { raft_term } => {
                 let (id, history) = (self.nodes[i].id, Arc::make_mut(&mut self.history));
                 if history.leaders_by_term.insert(raft_term, id).is_some() {
@@ -80,14 +84,15 @@ impl Cluster {
                 self.node_mut(i).read_round = 0;
             }
             LedgerEffect::ReadReady { context, index } => {
-                let min_index = Arc::make_mut(&mut self.history).pending_reads.remove(&context);
+                let min_index =
+                    Arc::make_mut(&mut self.history).min_index_by_pending_read.remove(&context);
                 self.mark_coverage(CoverageEvent::ReadAnswered);
                 if min_index.is_some_and(|floor| index < floor) {
                     self.violation = Some(Violation::StaleRead);
                 }
             }
             LedgerEffect::ReadFailed { context } => {
-                Arc::make_mut(&mut self.history).pending_reads.remove(&context);
+                Arc::make_mut(&mut self.history).min_index_by_pending_read.remove(&context);
                 self.mark_coverage(CoverageEvent::ReadFailed);
             }
             LedgerEffect::Alarm(_) => self.violation = Some(Violation::AlarmRaised),
@@ -96,20 +101,23 @@ impl Cluster {
     }
 
     /// Moves messages to `outbox` once the records that they depend on are durable.
-    fn release_held_messages(
+    fn release_messages_after_sync(
         &mut self,
         i: usize,
         mutant: Option<Mutant>,
         outbox: &mut VecDeque<Envelope>,
     ) {
         let node = self.node_mut(i);
-        let (from, synced) = (node.id, node.synced_count);
-        let synced =
-            if mutant == Some(Mutant::WrittenIsDurable) { node.written_count() } else { synced };
-        let (ready, held): (VecDeque<_>, _) = std::mem::take(&mut node.held_messages)
+        let (from, synced) = (node.id, node.synced_record_count);
+        let synced = if mutant == Some(Mutant::WrittenIsDurable) {
+            node.written_record_count()
+        } else {
+            synced
+        };
+        let (ready, held): (VecDeque<_>, _) = std::mem::take(&mut node.messages_awaiting_sync)
             .into_iter()
-            .partition(|m| m.required_records <= synced);
-        node.held_messages = held;
+            .partition(|m| m.required_synced_records <= synced);
+        node.messages_awaiting_sync = held;
         outbox.extend(
             ready.into_iter().map(|m| Envelope::new(from, m.to, truncate_snapshot_part(m.message))),
         );
@@ -131,7 +139,7 @@ impl Cluster {
         {
             let is_pre_vote = matches!(envelope.message, LedgerMessage::PreVote { .. });
             let is_pre_vote_reply = matches!(envelope.message, LedgerMessage::PreVoteReply { .. });
-            if scope.async_pre_votes || !(is_pre_vote || is_pre_vote_reply) {
+            if scope.delivers_pre_votes_separately || !(is_pre_vote || is_pre_vote_reply) {
                 self.enqueue_message(scope, envelope);
                 continue;
             }
@@ -167,21 +175,22 @@ impl Cluster {
     }
 
     pub fn may_crash(&self, scope: &Scope, i: usize) -> bool {
-        self.remaining_budget[BudgetedAction::Crash as usize] > 0 && scope.active_nodes.contains(&i)
+        self.remaining_budget[BudgetedAction::Crash as usize] > 0
+            && scope.initiating_nodes.contains(&i)
     }
 
     fn enqueue_message(&mut self, scope: &Scope, envelope: Envelope) {
         if scope.drops_superseded_messages {
-            self.in_flight.retain(|old| !envelope.supersedes(old));
+            self.messages_in_flight.retain(|old| !envelope.supersedes(old));
         }
-        if !self.in_flight.iter().any(|m| m.digest == envelope.digest) {
-            self.in_flight.push(Arc::new(envelope));
+        if !self.messages_in_flight.iter().any(|m| m.digest == envelope.digest) {
+            self.messages_in_flight.push(Arc::new(envelope));
         }
     }
 
     fn drop_obsolete_messages(&mut self) {
         let nodes = &self.nodes;
-        self.in_flight.retain(|m| {
+        self.messages_in_flight.retain(|m| {
             let node_by_id = |id: MemberId| &nodes[id.0 as usize - 1];
             can_have_effect(m, node_by_id(m.from), node_by_id(m.to))
         });

@@ -2,12 +2,12 @@
 
 use std::hash::{Hash, Hasher};
 
-use tierce_ticket::entry::{Entry, Payload};
+use tierce_ticket::entry::{Entry, EntryPayload};
 use tierce_ticket::ids::MemberId;
 use tierce_ticket::ledger::{AppendOutcome, LedgerMessage, LedgerRole, ReadRound};
 
 use super::node::Node;
-use crate::digest::new_hasher;
+use crate::digest::new_deterministic_hasher;
 use crate::mutant::Mutant;
 
 /// A message in flight, which may arrive at any later time or never.
@@ -20,8 +20,8 @@ pub struct Envelope {
 }
 
 /// True if the message could still change its receiver, or the response could change the sender.
-/// Requests are compared with the receiver's durable Raft term, because a crash may lose a newer
-/// one.
+/// Requests are compared with the Raft term on the receiver's disk, because a crash could take the
+/// receiver back to that term.
 pub(super) fn can_have_effect(envelope: &Envelope, from: &Node, to: &Node) -> bool {
     let (durable_term, receiver_term) =
         (to.durable_state.hard_state.raft_term, to.ledger.raft_term());
@@ -70,7 +70,7 @@ pub(super) fn truncate_snapshot_part(message: LedgerMessage) -> LedgerMessage {
 
 impl Envelope {
     pub(super) fn new(from: MemberId, to: MemberId, message: LedgerMessage) -> Self {
-        let mut hasher = new_hasher();
+        let mut hasher = new_deterministic_hasher();
         (from, to, message_digest(&message)).hash(&mut hasher);
         Self { from, to, message, digest: hasher.finish() }
     }
@@ -113,7 +113,7 @@ impl Envelope {
 }
 
 pub(super) fn message_digest(message: &LedgerMessage) -> u64 {
-    let mut hasher = new_hasher();
+    let mut hasher = new_deterministic_hasher();
     std::mem::discriminant(message).hash(&mut hasher);
     message.raft_term().hash(&mut hasher);
     match message {
@@ -156,9 +156,9 @@ pub(super) fn message_digest(message: &LedgerMessage) -> u64 {
 pub(super) fn hash_entry(entry: &Entry, hasher: &mut impl Hasher) {
     (entry.index, entry.raft_term, entry.wall_ms).hash(hasher);
     match &entry.payload {
-        Payload::Noop => 0_u8.hash(hasher),
-        Payload::Founding(founding) => founding.keys.keys().for_each(|v| v.hash(hasher)),
-        Payload::Configuration(c) => c.voters.keys().for_each(|v| v.hash(hasher)),
-        Payload::Batch(ops) => ops.hash(hasher),
+        EntryPayload::Noop => 0_u8.hash(hasher),
+        EntryPayload::Founding(founding) => founding.keys.keys().for_each(|v| v.hash(hasher)),
+        EntryPayload::Configuration(c) => c.voters.keys().for_each(|v| v.hash(hasher)),
+        EntryPayload::Batch(ops) => ops.hash(hasher),
     }
 }

@@ -8,10 +8,10 @@ use tierce_ticket::entry::Entry;
 use tierce_ticket::ids::{LogIndex, MemberId, RaftTerm};
 use tierce_ticket::ledger::Snapshot;
 
-use crate::digest::new_hasher;
+use crate::digest::new_deterministic_hasher;
 
 use super::envelope::hash_entry;
-use super::state::Cluster;
+use super::state::LedgerCluster;
 
 /// A scope lists the events that it must reach, to show that its run is not vacuous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,14 +95,14 @@ pub struct CommittedEntry {
     /// The Raft term in which the entry was committed, which may be later than the one in which it
     /// was proposed.
     pub commit_term: RaftTerm,
-    /// Covers this entry and all earlier ones.
+    /// A hash of this entry and all earlier ones.
     pub prefix_digest: u64,
 }
 
 impl CommittedEntry {
     /// Chains the digest to `previous`, which is `None` for the first entry.
     pub fn new(previous: Option<&CommittedEntry>, entry: &Entry, raft_term: RaftTerm) -> Self {
-        let mut hasher = new_hasher();
+        let mut hasher = new_deterministic_hasher();
         previous.map(|committed| committed.prefix_digest).hash(&mut hasher);
         hash_entry(entry, &mut hasher);
         Self { entry: entry.clone(), commit_term: raft_term, prefix_digest: hasher.finish() }
@@ -117,18 +117,18 @@ impl CommittedEntry {
 /// What has happened across the whole cluster. The model keeps it for its checks, and the ledgers
 /// never see it.
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub struct GlobalHistory {
     /// Starts at log index 1.
     pub committed: Vec<CommittedEntry>,
     pub leaders_by_term: BTreeMap<RaftTerm, MemberId>,
     /// Maps each read's context to the global commit index at the time of the request.
-    pub pending_reads: BTreeMap<u64, LogIndex>,
+    pub min_index_by_pending_read: BTreeMap<u64, LogIndex>,
 }
 
-impl Cluster {
+impl LedgerCluster {
     /// Checks that the entries that node `i` has newly committed match the global history (property
     /// HIST). Appends those that it is the first to commit.
-    pub(super) fn handle_commit(&mut self, i: usize, upto: LogIndex) {
+    pub(super) fn verify_and_record_commit(&mut self, i: usize, upto: LogIndex) {
         if upto < self.nodes[i].applied_index {
             self.violation = Some(Violation::CommitIndexRegressed);
             return;
@@ -158,7 +158,7 @@ impl Cluster {
         self.node_mut(i).applied_index = upto;
     }
 
-    pub(super) fn handle_snapshot_install(&mut self, i: usize, snapshot: &Snapshot) {
+    pub(super) fn verify_and_apply_snapshot(&mut self, i: usize, snapshot: &Snapshot) {
         let index = snapshot.last_index;
         let known = self.history.committed.get(index.0 as usize - 1);
         let matches_history = known.is_some_and(|committed| {

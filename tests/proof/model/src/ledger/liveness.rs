@@ -6,16 +6,16 @@ use tierce_ticket::ledger::LedgerMessage;
 
 use super::action::{Action, apply_action};
 use super::scope::{BudgetedAction, Scope};
-use super::state::Cluster;
+use super::state::LedgerCluster;
 
 /// Guards against an endless exchange of messages. A change of leader needs far fewer.
 const MAX_DELIVERIES_PER_ROUND: usize = 400;
 
 /// True if a fault-free schedule makes all voters commit the whole log of one leader.
-pub fn can_regain_leader(scope: &Scope, start: &Cluster) -> bool {
+pub fn can_regain_leader(scope: &Scope, start: &LedgerCluster) -> bool {
     let scope = synchronous_scope(scope);
     let mut cluster =
-        Cluster { remaining_budget: [u8::MAX; BudgetedAction::COUNT], ..start.clone() };
+        LedgerCluster { remaining_budget: [u8::MAX; BudgetedAction::COUNT], ..start.clone() };
     cluster = run_until_quiescent(&scope, cluster);
     for i in (0..cluster.nodes.len()).cycle().take(2 * cluster.nodes.len()) {
         if has_converged(&cluster) {
@@ -28,19 +28,19 @@ pub fn can_regain_leader(scope: &Scope, start: &Cluster) -> bool {
     has_converged(&cluster)
 }
 
-pub fn elect_first_node(scope: &Scope, cluster: Cluster) -> Cluster {
+pub fn elect_first_node(scope: &Scope, cluster: LedgerCluster) -> LedgerCluster {
     let scope = synchronous_scope(scope);
-    let cluster = Cluster { remaining_budget: [1; BudgetedAction::COUNT], ..cluster };
+    let cluster = LedgerCluster { remaining_budget: [1; BudgetedAction::COUNT], ..cluster };
     let campaigning =
         apply_action(&scope, &cluster, &Action::ElectionTimeout(0), None).unwrap_or(cluster);
-    Cluster { coverage_bits: 0, ..run_until_quiescent(&scope, campaigning) }
+    LedgerCluster { coverage_bits: 0, ..run_until_quiescent(&scope, campaigning) }
 }
 
 fn synchronous_scope(scope: &Scope) -> Scope {
-    Scope { syncs_immediately: true, async_pre_votes: false, ..scope.clone() }
+    Scope { syncs_immediately: true, delivers_pre_votes_separately: false, ..scope.clone() }
 }
 
-fn has_converged(cluster: &Cluster) -> bool {
+fn has_converged(cluster: &LedgerCluster) -> bool {
     let leaders = cluster.nodes.iter().filter(|n| n.ledger.leader() == Some(n.id));
     let Some(leader) = leaders.max_by_key(|n| n.ledger.raft_term()) else { return false };
     let last = leader.ledger.last_index();
@@ -53,7 +53,7 @@ fn has_converged(cluster: &Cluster) -> bool {
 }
 
 /// Syncs all records and delivers all messages, including two rounds of heartbeats.
-fn run_until_quiescent(scope: &Scope, mut cluster: Cluster) -> Cluster {
+fn run_until_quiescent(scope: &Scope, mut cluster: LedgerCluster) -> LedgerCluster {
     for send_heartbeat in [false, true, true] {
         for i in 0..cluster.nodes.len() {
             while !cluster.nodes[i].unsynced_records.is_empty() && cluster.violation.is_none() {
@@ -66,7 +66,7 @@ fn run_until_quiescent(scope: &Scope, mut cluster: Cluster) -> Cluster {
             }
         }
         for _ in 0..MAX_DELIVERIES_PER_ROUND {
-            let Some(first) = cluster.in_flight.first() else { break };
+            let Some(first) = cluster.messages_in_flight.first() else { break };
             let is_vote_request = matches!(first.message, LedgerMessage::RequestVote { .. });
             match apply_action(
                 scope,
@@ -76,7 +76,7 @@ fn run_until_quiescent(scope: &Scope, mut cluster: Cluster) -> Cluster {
             ) {
                 Some(next) => cluster = next,
                 None => {
-                    cluster.in_flight.remove(0);
+                    cluster.messages_in_flight.remove(0);
                 }
             }
         }

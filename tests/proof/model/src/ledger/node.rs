@@ -13,8 +13,8 @@ use tierce_ticket::ledger::{DurableLedger, Ledger, LedgerMessage, LedgerRecord, 
 use tierce_ticket::time::VoterTime;
 
 use super::envelope::message_digest;
-use super::scope::VOTER_CHANGE_WAIT;
-use crate::digest::new_hasher;
+use super::scope::MIN_VOTER_CHANGE_INTERVAL;
+use crate::digest::new_deterministic_hasher;
 use crate::mutant::Mutant;
 
 /// A leader counts as alive for this long after its last message.
@@ -25,11 +25,10 @@ pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_secs(100_000);
 /// So short that heartbeats never add up to an election timeout.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_micros(1);
 
-/// A message that waits for a journal sync.
 #[derive(Clone, Debug)]
-pub struct HeldMessage {
+pub struct MessageAwaitingSync {
     /// The message is sent once the node has synced this many records.
-    pub required_records: u64,
+    pub required_synced_records: u64,
     pub to: MemberId,
     pub message: LedgerMessage,
 }
@@ -43,8 +42,8 @@ pub struct Node {
     /// Oldest first.
     pub unsynced_records: VecDeque<LedgerRecord>,
     /// The number of records that have been synced since the last restart.
-    pub synced_count: u64,
-    pub held_messages: VecDeque<HeldMessage>,
+    pub synced_record_count: u64,
+    pub messages_awaiting_sync: VecDeque<MessageAwaitingSync>,
     pub applied_index: LogIndex,
     /// The number of reads requested since this node became leader. Each read starts a `ReadRound`,
     /// so this is also the ledger's newest round.
@@ -59,7 +58,7 @@ fn ledger_settings(id: MemberId) -> LedgerSettings {
         max_election_timeout: MAX_ELECTION_TIMEOUT,
         heartbeat_interval: HEARTBEAT_INTERVAL,
         seed: 1,
-        voter_change_delay: VOTER_CHANGE_WAIT,
+        voter_change_delay: MIN_VOTER_CHANGE_INTERVAL,
         may_lead: true,
     }
 }
@@ -73,8 +72,8 @@ impl Node {
             ledger: Ledger::new(ledger_settings(id), (*disk).clone(), clock),
             durable_state: disk,
             unsynced_records: VecDeque::new(),
-            synced_count: 0,
-            held_messages: VecDeque::new(),
+            synced_record_count: 0,
+            messages_awaiting_sync: VecDeque::new(),
             applied_index: LogIndex(0),
             read_round: 0,
             cached_digest: 0,
@@ -86,19 +85,19 @@ impl Node {
     }
 
     /// Counts synced and unsynced records since the last restart.
-    pub fn written_count(&self) -> u64 {
-        self.synced_count + self.unsynced_records.len() as u64
+    pub fn written_record_count(&self) -> u64 {
+        self.synced_record_count + self.unsynced_records.len() as u64
     }
 
     /// Returns `false` if the record does not replay.
     pub fn sync_oldest_record(&mut self) -> bool {
         let Some(record) = self.unsynced_records.pop_front() else { return true };
-        self.synced_count += 1;
+        self.synced_record_count += 1;
         persist_record(&mut self.durable_state, record)
     }
 
-    /// The first `surviving` unsynced records reach the disk. Returns `None` if the journal does
-    /// not replay.
+    /// Returns the node as it restarts after a crash in which only the first `surviving` unsynced
+    /// records have reached the disk. Returns `None` if the journal does not replay.
     #[must_use]
     pub fn recover_from_crash(&self, surviving: usize, mutant: Option<Mutant>) -> Option<Self> {
         let mut disk = Arc::clone(&self.durable_state);
@@ -109,7 +108,7 @@ impl Node {
             _ => self.unsynced_records.iter().take(surviving).collect(),
         };
         if !records.into_iter().all(|r| persist_record(&mut disk, r.clone()))
-            || disk.validate().is_err()
+            || disk.validate_after_replay().is_err()
         {
             return None;
         }
@@ -121,14 +120,17 @@ impl Node {
 
     /// Must be called after every change to the node.
     pub fn update_digest(&mut self) {
-        let mut hasher = new_hasher();
+        let mut hasher = new_deterministic_hasher();
         self.ledger.hash_state(self.clock, &mut hasher);
         (self.applied_index, self.unsynced_records.len(), self.read_round).hash(&mut hasher);
         for r in &self.unsynced_records {
             hash_record(r, &mut hasher);
         }
-        for HeldMessage { required_records, to, message } in &self.held_messages {
-            (required_records - self.synced_count, to, message_digest(message)).hash(&mut hasher);
+        for MessageAwaitingSync { required_synced_records: required_records, to, message } in
+            &self.messages_awaiting_sync
+        {
+            (required_records - self.synced_record_count, to, message_digest(message))
+                .hash(&mut hasher);
         }
         if !self.unsynced_records.is_empty() {
             // The disk needs hashing only while it lags behind the ledger. Otherwise the ledger's

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_ticket::configuration::{Configuration, MemberInfo, Role};
-use tierce_ticket::entry::{Entry, Payload};
+use tierce_ticket::entry::{Entry, EntryPayload};
 use tierce_ticket::ids::{
     ClusterId, ConfigIndex, Generation, LogIndex, MemberId, RaftTerm, StoreId,
 };
@@ -13,7 +13,7 @@ use tierce_ticket::ledger::{DurableLedger, HardState, Snapshot};
 use tierce_ticket::timing::Profile;
 
 use super::history::{CommittedEntry, CoverageEvent};
-use super::state::Cluster;
+use super::state::LedgerCluster;
 use crate::scope::{VoterChange, member_name};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub struct Scope {
     pub name: &'static str,
     pub description: &'static str,
     /// Members that start as non-voters.
-    pub spare_members: u32,
+    pub spare_member_count: u32,
     pub initial_condition: InitialCondition,
     /// Makes each write durable at once. In a scope without crashes this hides no behaviour,
     /// because a slow write is then equivalent to slow messages.
@@ -57,15 +57,15 @@ pub struct Scope {
     /// If false, a pre-vote round completes in the step that starts it. That hides no behaviour: a
     /// pre-vote does not change its receiver, so delaying it can only lead to a campaign that is
     /// futile or that a later timeout could start as well.
-    pub async_pre_votes: bool,
+    pub delivers_pre_votes_separately: bool,
     /// If set, a newer heartbeat or response replaces an older one on the same link. The scopes
     /// without this flag cover late arrivals.
     pub drops_superseded_messages: bool,
     /// The maximum count of each action on a path. Unlisted actions are disabled.
-    pub budget: &'static [(BudgetedAction, u8)],
+    pub action_budget: &'static [(BudgetedAction, u8)],
     /// Indices of the nodes that may time out, crash, propose and so on. The others only respond,
     /// which avoids exploring symmetric cases.
-    pub active_nodes: &'static [usize],
+    pub initiating_nodes: &'static [usize],
     /// Applied in this order.
     pub voter_changes: &'static [VoterChange],
     /// The scope fails unless each of these events occurs on some path.
@@ -117,7 +117,8 @@ pub fn large_scopes() -> Vec<Scope> {
             _ => &[(ElectionTimeout, 4), (Propose, 1), (Heartbeat, 4), (Crash, 1), (Duplicate, 1)],
         }
     };
-    let enlarge = |s: Scope| Scope { budget: budget(s.name), active_nodes: &[0, 1, 2, 3], ..s };
+    let enlarge =
+        |s: Scope| Scope { action_budget: budget(s.name), initiating_nodes: &[0, 1, 2, 3], ..s };
     small_scopes().into_iter().map(enlarge).collect()
 }
 
@@ -125,13 +126,13 @@ fn election_scope() -> Scope {
     Scope {
         name: "ledger-elections",
         description: "from the founding on: leaders come and go, every message by itself",
-        spare_members: 0,
+        spare_member_count: 0,
         initial_condition: InitialCondition::Founding,
         syncs_immediately: true,
-        async_pre_votes: true,
+        delivers_pre_votes_separately: true,
         drops_superseded_messages: false,
-        budget: &[(BudgetedAction::ElectionTimeout, 3)],
-        active_nodes: &[0, 1],
+        action_budget: &[(BudgetedAction::ElectionTimeout, 3)],
+        initiating_nodes: &[0, 1],
         voter_changes: &[],
         required_coverage: &[
             CoverageEvent::SecondLeaderElected,
@@ -146,8 +147,8 @@ fn replication_scope() -> Scope {
         name: "ledger-entries",
         description: "leaders propose, and others replace what was not final",
         initial_condition: InitialCondition::LeaderElected,
-        async_pre_votes: false,
-        budget: &[(BudgetedAction::ElectionTimeout, 2), (BudgetedAction::Propose, 1)],
+        delivers_pre_votes_separately: false,
+        action_budget: &[(BudgetedAction::ElectionTimeout, 2), (BudgetedAction::Propose, 1)],
         ..election_scope()
     }
 }
@@ -159,9 +160,9 @@ fn vote_durability_scope() -> Scope {
              candidates",
         initial_condition: InitialCondition::AllRestarted,
         syncs_immediately: false,
-        async_pre_votes: false,
-        budget: &[(BudgetedAction::ElectionTimeout, 2), (BudgetedAction::Crash, 1)],
-        active_nodes: &[0, 1, 2],
+        delivers_pre_votes_separately: false,
+        action_budget: &[(BudgetedAction::ElectionTimeout, 2), (BudgetedAction::Crash, 1)],
+        initiating_nodes: &[0, 1, 2],
         required_coverage: &[
             CoverageEvent::SecondLeaderElected,
             CoverageEvent::EntryOverwritten,
@@ -177,13 +178,13 @@ fn crash_scope() -> Scope {
         description: "journals lag; leader and followers crash and lose what was not durable",
         initial_condition: InitialCondition::LeaderElected,
         syncs_immediately: false,
-        async_pre_votes: false,
-        budget: &[
+        delivers_pre_votes_separately: false,
+        action_budget: &[
             (BudgetedAction::ElectionTimeout, 1),
             (BudgetedAction::Crash, 2),
             (BudgetedAction::Propose, 1),
         ],
-        active_nodes: &[0, 1],
+        initiating_nodes: &[0, 1],
         required_coverage: &[
             CoverageEvent::SecondLeaderElected,
             CoverageEvent::EntryOverwritten,
@@ -198,9 +199,9 @@ fn read_scope() -> Scope {
         name: "ledger-read",
         description: "reads at leaders, also at one that another has replaced",
         initial_condition: InitialCondition::LeaderElected,
-        async_pre_votes: false,
-        budget: &[(BudgetedAction::ElectionTimeout, 1), (BudgetedAction::Read, 2)],
-        active_nodes: &[0, 1],
+        delivers_pre_votes_separately: false,
+        action_budget: &[(BudgetedAction::ElectionTimeout, 1), (BudgetedAction::Read, 2)],
+        initiating_nodes: &[0, 1],
         required_coverage: &[
             CoverageEvent::SecondLeaderElected,
             CoverageEvent::ConcurrentLeaders,
@@ -216,13 +217,13 @@ fn snapshot_scope() -> Scope {
         name: "ledger-snapshot",
         description: "one that is far behind gets the snapshot in parts, while more is compacted",
         initial_condition: InitialCondition::FollowerNeedsSnapshot,
-        async_pre_votes: false,
-        budget: &[
+        delivers_pre_votes_separately: false,
+        action_budget: &[
             (BudgetedAction::ElectionTimeout, 1),
             (BudgetedAction::Compact, 1),
             (BudgetedAction::Crash, 1),
         ],
-        active_nodes: &[0, 1, 2],
+        initiating_nodes: &[0, 1, 2],
         required_coverage: &[CoverageEvent::SnapshotInstalled, CoverageEvent::Compacted],
         ..election_scope()
     }
@@ -232,11 +233,11 @@ fn replace_leader_scope() -> Scope {
     Scope {
         name: "ledger-voters",
         description: "3 voters, 4, then 3 without the leader, which hands over; with R11's wait",
-        spare_members: 1,
+        spare_member_count: 1,
         initial_condition: InitialCondition::LeaderElected,
-        async_pre_votes: false,
+        delivers_pre_votes_separately: false,
         drops_superseded_messages: true,
-        budget: &[],
+        action_budget: &[],
         voter_changes: &[VoterChange::Add(4), VoterChange::Remove(1)],
         required_coverage: &[
             CoverageEvent::VotersChangedTwice,
@@ -251,7 +252,7 @@ fn add_voter_scope() -> Scope {
     Scope {
         name: "ledger-fourth",
         description: "a fourth voter comes, and another leads before that is final",
-        budget: &[(BudgetedAction::ElectionTimeout, 1)],
+        action_budget: &[(BudgetedAction::ElectionTimeout, 1)],
         voter_changes: &[VoterChange::Add(4)],
         required_coverage: &[
             CoverageEvent::SecondLeaderElected,
@@ -267,13 +268,13 @@ impl Scope {
     pub const EMPTY: Self = Self {
         name: "",
         description: "",
-        spare_members: 0,
+        spare_member_count: 0,
         initial_condition: InitialCondition::Founding,
         syncs_immediately: true,
-        async_pre_votes: false,
+        delivers_pre_votes_separately: false,
         drops_superseded_messages: false,
-        budget: &[],
-        active_nodes: &[],
+        action_budget: &[],
+        initiating_nodes: &[],
         voter_changes: &[],
         required_coverage: &[],
     };
@@ -306,20 +307,20 @@ impl Scope {
 
     fn initial_budget(&self) -> [u8; BudgetedAction::COUNT] {
         let mut budget = [0; BudgetedAction::COUNT];
-        for (action, times) in self.budget {
+        for (action, times) in self.action_budget {
             budget[*action as usize] = *times;
         }
         budget
     }
 
-    pub fn initial_state(&self) -> Cluster {
+    pub fn initial_state(&self) -> LedgerCluster {
         let durable =
             DurableLedger::from_founding(Self::founding_configuration().with_simulated_keys());
         let entry = |index, raft_term| Entry {
             index: LogIndex(index),
             raft_term: RaftTerm(raft_term),
             wall_ms: 0,
-            payload: Payload::Noop,
+            payload: EntryPayload::Noop,
         };
         let hard = |raft_term, vote, commit| HardState {
             raft_term: RaftTerm(raft_term),
@@ -367,8 +368,8 @@ impl Scope {
                 (disk.hard_state, disk.snapshot) = (hard(3, 1, 4), Some(snapshot.clone()));
             }
         }
-        disks.extend((0..self.spare_members).map(|_| DurableLedger::default()));
-        let mut cluster = Cluster::new(disks, committed);
+        disks.extend((0..self.spare_member_count).map(|_| DurableLedger::default()));
+        let mut cluster = LedgerCluster::new(disks, committed);
         for (raft_term, leader) in later_entries.iter().map(|e| (e.raft_term, MemberId(1))) {
             Arc::make_mut(&mut cluster.history).leaders_by_term.insert(raft_term, leader);
         }
@@ -380,5 +381,6 @@ impl Scope {
     }
 }
 
-/// The minimum time between two voter changes (rule R11).
-pub const VOTER_CHANGE_WAIT: Duration = Duration::from_secs(10);
+/// Required by rule R11 in docs/protocol.md. The model advances the leader's clock by this much
+/// when a change comes too soon.
+pub const MIN_VOTER_CHANGE_INTERVAL: Duration = Duration::from_secs(10);

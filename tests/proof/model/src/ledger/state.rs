@@ -9,20 +9,20 @@ use tierce_ticket::ids::MemberId;
 use tierce_ticket::ledger::{DurableLedger, LedgerRole};
 use tierce_ticket::time::VoterTime;
 
-use crate::digest::new_hasher;
+use crate::digest::new_deterministic_hasher;
 
 use super::envelope::Envelope;
-use super::history::{CommittedEntry, CoverageEvent, History, Violation};
+use super::history::{CommittedEntry, CoverageEvent, GlobalHistory, Violation};
 use super::node::Node;
 use super::scope::BudgetedAction;
 
 #[derive(Clone)]
-pub struct Cluster {
+pub struct LedgerCluster {
     pub nodes: Vec<Arc<Node>>,
     /// Equal messages are stored only once. Repeated delivery is modelled by the `Duplicate`
     /// action.
-    pub in_flight: Vec<Arc<Envelope>>,
-    pub history: Arc<History>,
+    pub messages_in_flight: Vec<Arc<Envelope>>,
+    pub history: Arc<GlobalHistory>,
     /// Indexed by `BudgetedAction`.
     pub remaining_budget: [u8; BudgetedAction::COUNT],
     pub voter_change_count: u8,
@@ -31,14 +31,14 @@ pub struct Cluster {
     pub violation: Option<Violation>,
 }
 
-impl Cluster {
+impl LedgerCluster {
     /// Starts one node from each journal, with ids from 1.
     pub fn new(disks: Vec<DurableLedger>, committed: Vec<CommittedEntry>) -> Self {
         let clock = VoterTime::from_nanos(1_000_000_000_000);
         let mut cluster = Self {
             nodes: Vec::new(),
-            in_flight: Vec::new(),
-            history: Arc::new(History { committed, ..History::default() }),
+            messages_in_flight: Vec::new(),
+            history: Arc::new(GlobalHistory { committed, ..GlobalHistory::default() }),
             remaining_budget: [0; BudgetedAction::COUNT],
             voter_change_count: 0,
             coverage_bits: 0,
@@ -62,7 +62,7 @@ impl Cluster {
     pub fn mark_coverage(&mut self, event: CoverageEvent) {
         self.coverage_bits |= 1 << event as u32;
     }
-    /// Considers only the last step.
+    /// Returns whether `event` occurred in the step that led to this state.
     pub fn has_coverage(&self, event: CoverageEvent) -> bool {
         self.coverage_bits & (1 << event as u32) != 0
     }
@@ -79,32 +79,35 @@ impl Cluster {
 
     /// States with equal digests are treated as identical.
     pub fn digest(&self) -> u64 {
-        let mut hasher = new_hasher();
+        let mut hasher = new_deterministic_hasher();
         for node in &self.nodes {
             node.digest().hash(&mut hasher);
         }
-        self.in_flight.iter().fold(0_u64, |s, m| s.wrapping_add(m.digest)).hash(&mut hasher);
+        self.messages_in_flight
+            .iter()
+            .fold(0_u64, |s, m| s.wrapping_add(m.digest))
+            .hash(&mut hasher);
         self.history
             .committed
             .iter()
             .for_each(|f| (f.prefix_digest, f.commit_term).hash(&mut hasher));
-        (&self.history.leaders_by_term, &self.history.pending_reads).hash(&mut hasher);
+        (&self.history.leaders_by_term, &self.history.min_index_by_pending_read).hash(&mut hasher);
         (self.remaining_budget, self.voter_change_count, self.violation).hash(&mut hasher);
         hasher.finish()
     }
 }
 
-impl Hash for Cluster {
+impl Hash for LedgerCluster {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.digest().hash(state);
     }
 }
-impl PartialEq for Cluster {
+impl PartialEq for LedgerCluster {
     fn eq(&self, other: &Self) -> bool {
         self.digest() == other.digest()
     }
 }
-impl fmt::Debug for Cluster {
+impl fmt::Debug for LedgerCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&super::trace::format_state(self))
     }

@@ -6,10 +6,10 @@ use tierce_ticket::ids::LogIndex;
 use tierce_ticket::ledger::LedgerRole;
 
 use super::action::Action;
-use super::state::Cluster;
+use super::state::LedgerCluster;
 
 /// Shows each node's role, Raft term, log, commit index and unsynced records on one line.
-pub fn format_state(cluster: &Cluster) -> String {
+pub fn format_state(cluster: &LedgerCluster) -> String {
     let mut line = String::new();
     for node in &cluster.nodes {
         let ledger = &node.ledger;
@@ -36,15 +36,15 @@ pub fn format_state(cluster: &Cluster) -> String {
 }
 
 /// `cluster` is the state before the action.
-pub fn format_action(cluster: &Cluster, action: &Action) -> String {
+pub fn format_action(cluster: &LedgerCluster, action: &Action) -> String {
     match action {
         Action::Deliver { index, after_timeout } => {
             let late = if *after_timeout { ", after a timeout" } else { "" };
-            let envelope = &cluster.in_flight[*index];
+            let envelope = &cluster.messages_in_flight[*index];
             format!("{} to {}: {}{late}", envelope.from, envelope.to, envelope.message)
         }
         Action::Duplicate(index) => {
-            let envelope = &cluster.in_flight[*index];
+            let envelope = &cluster.messages_in_flight[*index];
             format!("{} to {}, duplicated: {}", envelope.from, envelope.to, envelope.message)
         }
         Action::Crash(i, surviving) => {
@@ -60,7 +60,7 @@ pub fn format_action(cluster: &Cluster, action: &Action) -> String {
     }
 }
 
-pub fn format_trace(path: &[(Cluster, Option<Action>)]) -> String {
+pub fn format_trace(path: &[(LedgerCluster, Option<Action>)]) -> String {
     let mut out = String::new();
     for (cluster, action) in path {
         let description =

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tierce_ticket::configuration::{Configuration, MemberInfo, Role};
-use tierce_ticket::entry::{Entry, Payload};
+use tierce_ticket::entry::{Entry, EntryPayload};
 use tierce_ticket::ids::{ClusterId, Generation, LogIndex, MemberId, RaftTerm, StoreId};
 use tierce_ticket::ledger::{
     AppendEntries, AppendOutcome, DurableLedger, Ledger, LedgerEffect, LedgerMessage, LedgerRole,
@@ -14,10 +14,10 @@ use tierce_ticket::ledger::{
 use tierce_ticket::time::VoterTime;
 use tierce_ticket::timing::Profile;
 
-use crate::{MS, member_name};
+use crate::{NANOS_PER_MS, member_name};
 
 fn voter_time(ms: u64) -> VoterTime {
-    VoterTime::from_nanos(ms * MS)
+    VoterTime::from_nanos(ms * NANOS_PER_MS)
 }
 
 fn configuration_with_voters(voters: u32) -> Configuration {
@@ -41,15 +41,15 @@ fn configuration_with_voters(voters: u32) -> Configuration {
 /// The ledger of member 1. The test plays the other two voters and the disk.
 struct LedgerFixture {
     ledger: Ledger,
-    persisted_count: u64,
+    completed_write_count: u64,
 }
 
 impl LedgerFixture {
     fn complete_writes(&mut self, ms: u64) {
         while let Some(e) = self.ledger.poll_effect() {
-            self.persisted_count += u64::from(matches!(e, LedgerEffect::Persist(_)));
+            self.completed_write_count += u64::from(matches!(e, LedgerEffect::Persist(_)));
         }
-        self.ledger.on_persisted(voter_time(ms), self.persisted_count);
+        self.ledger.on_persisted(voter_time(ms), self.completed_write_count);
     }
 
     fn receive(&mut self, ms: u64, from: u32, message: LedgerMessage) {
@@ -79,12 +79,12 @@ fn new_follower() -> LedgerFixture {
         DurableLedger::from_founding(configuration_with_voters(3).with_simulated_keys()),
         voter_time(0),
     );
-    let mut member = LedgerFixture { ledger, persisted_count: 0 };
+    let mut member = LedgerFixture { ledger, completed_write_count: 0 };
     let entry = |index| Entry {
         index: LogIndex(index),
         raft_term: RaftTerm(1),
         wall_ms: 0,
-        payload: Payload::Noop,
+        payload: EntryPayload::Noop,
     };
     let append = AppendEntries {
         raft_term: RaftTerm(1),

@@ -9,7 +9,7 @@ mod trust;
 use tierce_ticket::command::Command;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::delegation::{DelegatedLease, DelegationResponse};
-use tierce_ticket::durable::StoreAge;
+use tierce_ticket::durable::StoreProgress;
 use tierce_ticket::entry::{FailoverMode, FenceTarget};
 use tierce_ticket::ids::{SessionId, StoreId, Term, TicketId};
 use tierce_ticket::limits;
@@ -22,16 +22,16 @@ use tierce_ticket::timing::{Profile, Timing};
 use crate::disk::DiskHealth;
 use crate::network::Network;
 use crate::node::StopDuration;
-use crate::{MS, World, log_tail, member_name, test_policy, ticket_name};
+use crate::{NANOS_PER_MS, World, log_tail, member_name, permissive_ticket_policy, ticket_name};
 
-const WEB: TicketId = TicketId(1);
+const WEB_TICKET: TicketId = TicketId(1);
 
 #[derive(Clone, Copy, Debug)]
 pub struct RuleTest {
     /// The key by which `tests/proof/mutants` assigns mutants to this test.
     pub name: &'static str,
     /// Usually a rule number from docs/protocol.md, such as "R5b".
-    pub rule: &'static str,
+    pub rule_id: &'static str,
     /// Panics if the rule is violated.
     pub run: fn(),
 }
@@ -39,177 +39,177 @@ pub struct RuleTest {
 pub const RULE_TESTS: &[RuleTest] = &[
     RuleTest {
         name: "a larger T is durable before it is promised",
-        rule: "R1",
+        rule_id: "R1",
         run: longer_promise_is_persisted_before_use,
     },
     RuleTest {
         name: "a sent fence vote survives a crash",
-        rule: "R2",
+        rule_id: "R2",
         run: sent_fence_vote_survives_crash,
     },
     RuleTest {
         name: "a restarted voter knows the registry of its vote",
-        rule: "R3",
+        rule_id: "R3",
         run: restarted_voter_registry_is_not_older_than_its_vote,
     },
     RuleTest {
         name: "a holder that missed a forced revoke stays stopped",
-        rule: "R3",
+        rule_id: "R3",
         run: holder_that_missed_forced_revoke_stays_stopped,
     },
     RuleTest {
         name: "a session ends after too many forced revokes",
-        rule: "R3",
+        rule_id: "R3",
         run: session_is_replaced_after_max_forced_revokes,
     },
     RuleTest {
         name: "a rolled-back store stays excluded",
-        rule: "R5c",
+        rule_id: "R5c",
         run: rolled_back_store_stays_excluded_across_restarts,
     },
     RuleTest {
         name: "a rollback after admission is detected",
-        rule: "R5b",
+        rule_id: "R5b",
         run: rollback_of_newly_admitted_store_is_detected,
     },
     RuleTest {
         name: "a detected rollback is persisted",
-        rule: "R5d",
+        rule_id: "R5d",
         run: detected_rollback_is_persisted,
     },
     RuleTest {
         name: "a late message from a wiped store is harmless",
-        rule: "R5b",
+        rule_id: "R5b",
         run: late_message_from_wiped_store_causes_no_exclusion,
     },
     RuleTest {
         name: "a lost hello is requested again",
-        rule: "R5b",
+        rule_id: "R5b",
         run: rollback_is_detected_after_lost_hello,
     },
     RuleTest {
         name: "a failed write ends the member",
-        rule: "R6",
+        rule_id: "R6",
         run: write_failure_terminates_member,
     },
     RuleTest {
         name: "a leader that receives nothing steps down",
-        rule: "R7",
+        rule_id: "R7",
         run: leader_without_inbound_traffic_steps_down,
     },
     RuleTest {
         name: "a rejoining member causes no election",
-        rule: "R7",
+        rule_id: "R7",
         run: rejoining_member_does_not_disrupt_leader,
     },
     RuleTest {
         name: "an old entry is not committed by replica count",
-        rule: "R7",
+        rule_id: "R7",
         run: ledger::old_term_entry_is_not_committed_by_replica_count,
     },
     RuleTest {
         name: "a second change waits for the first",
-        rule: "R11",
+        rule_id: "R11",
         run: ledger::concurrent_voter_change_is_rejected,
     },
     RuleTest {
         name: "founding requires all members",
-        rule: "R7",
+        rule_id: "R7",
         run: founding_requires_all_members,
     },
     RuleTest {
         name: "expiry and regrants share one entry",
-        rule: "R10",
+        rule_id: "R10",
         run: session_expiry_and_regrants_share_one_entry,
     },
     RuleTest {
         name: "voters change one at a time, T apart",
-        rule: "R11",
+        rule_id: "R11",
         run: voter_changes_are_one_promise_apart,
     },
     RuleTest {
         name: "an overwritten entry causes no outage",
-        rule: "R12",
+        rule_id: "R12",
         run: overwritten_timing_entry_causes_no_outage,
     },
     RuleTest {
         name: "a hung runner causes a takeover",
-        rule: "R15",
+        rule_id: "R15",
         run: hung_runner_causes_takeover,
     },
     RuleTest {
         name: "a node's lease ends before its coordinator's",
-        rule: "R16",
+        rule_id: "R16",
         run: delegated_lease_expires_before_coordinator_lease,
     },
     RuleTest {
         name: "a relocated member ignores renewals on its old node",
-        rule: "R19",
+        rule_id: "R19",
         run: relocated_member_ignores_renewals_on_old_node,
     },
     RuleTest {
         name: "a member cannot act for another site",
-        rule: "R20",
+        rule_id: "R20",
         run: trust::member_cannot_act_for_another_site,
     },
     RuleTest {
         name: "a removed member cannot disrupt the cluster",
-        rule: "R20",
+        rule_id: "R20",
         run: trust::removed_member_cannot_disrupt_cluster,
     },
     RuleTest {
         name: "a forged entry has no effect",
-        rule: "R21",
+        rule_id: "R21",
         run: signatures::forged_entry_raises_alarm_and_has_no_effect,
     },
     RuleTest {
         name: "only a site proves a power-off",
-        rule: "R21",
+        rule_id: "R21",
         run: signatures::power_off_proof_requires_site_signature,
     },
     RuleTest {
         name: "a signature counts once",
-        rule: "R21",
+        rule_id: "R21",
         run: signatures::replayed_signature_is_rejected,
     },
     RuleTest {
         name: "a namesake inherits nothing",
-        rule: "R21",
+        rule_id: "R21",
         run: signatures::new_member_with_same_name_inherits_no_session,
     },
     RuleTest {
         name: "a member refuses a wrong key",
-        rule: "R21",
+        rule_id: "R21",
         run: signatures::member_refuses_founding_with_wrong_key,
     },
     RuleTest {
         name: "a snapshot keeps the keys",
-        rule: "R21",
+        rule_id: "R21",
         run: signatures::snapshot_without_keys_is_rejected,
     },
     RuleTest {
         name: "a restarted member learns its peers' readiness",
-        rule: "readiness",
+        rule_id: "readiness",
         run: restarted_member_learns_peer_readiness,
     },
     RuleTest {
         name: "a paused guest distrusts its clock",
-        rule: "clock audit",
+        rule_id: "clock audit",
         run: paused_guest_raises_clock_alarm,
     },
     RuleTest {
         name: "an accepted configuration lets a site stop",
-        rule: "I2",
+        rule_id: "I2",
         run: valid_timing_leaves_time_to_stop,
     },
     RuleTest {
         name: "an accepted configuration tolerates k losses",
-        rule: "I3",
+        rule_id: "I3",
         run: valid_timing_tolerates_lost_renewals,
     },
     RuleTest {
         name: "an accepted configuration takes over within T",
-        rule: "I5",
+        rule_id: "I5",
         run: valid_timing_bounds_takeover_time,
     },
 ];
@@ -223,20 +223,21 @@ fn longer_promise_is_persisted_before_use() {
         let promise = w.timing.promise * 2;
         w.nodes[0].stop_duration = StopDuration::OverBudget;
         for voter in [1, 2] {
-            w.nodes[voter].disk.max_latency_ns = 2_000 * MS;
+            w.nodes[voter].disk.max_latency_ns = 2_000 * NANOS_PER_MS;
         }
-        w.submit(0, Command::SetTiming(Timing { promise, ..w.timing }));
-        w.run_for(200);
+        w.submit_command(0, Command::SetTiming(Timing { promise, ..w.timing }));
+        w.run_for_ms(200);
         for voter in [1, 2] {
-            w.crash(voter);
+            w.crash_member(voter);
         }
-        w.isolate(0);
+        w.isolate_node(0);
         for voter in [1, 2] {
-            (w.nodes[voter].disk.max_latency_ns, w.nodes[voter].disk.busy_until) = (MS, 0);
+            (w.nodes[voter].disk.max_latency_ns, w.nodes[voter].disk.busy_until) =
+                (NANOS_PER_MS, 0);
             w.start_member(voter);
         }
-        w.run_for(6_000);
-        assert_eq!(w.running_site(WEB), Some("b"), "{}", log_tail(&w.log));
+        w.run_for_ms(6_000);
+        assert_eq!(w.site_running_ticket(WEB_TICKET), Some("b"), "{}", log_tail(&w.log));
     }
 }
 
@@ -245,38 +246,39 @@ fn longer_promise_is_persisted_before_use() {
 fn sent_fence_vote_survives_crash() {
     for seed in 0..20 {
         let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Manual);
-        w.isolate(0);
+        w.isolate_node(0);
         // Long enough for an election, but too short for the promises to site a to expire.
-        w.run_for(800);
-        w.nodes[2].disk.max_latency_ns = 2_000 * MS;
-        w.run_for(250);
-        w.crash(1);
-        w.crash(2);
-        (w.nodes[2].disk.max_latency_ns, w.nodes[2].disk.busy_until) = (MS, 0);
+        w.run_for_ms(800);
+        w.nodes[2].disk.max_latency_ns = 2_000 * NANOS_PER_MS;
+        w.run_for_ms(250);
+        w.crash_member(1);
+        w.crash_member(2);
+        (w.nodes[2].disk.max_latency_ns, w.nodes[2].disk.busy_until) = (NANOS_PER_MS, 0);
         w.start_member(2);
         w.heal_network();
-        w.run_for(3_000);
+        w.run_for_ms(3_000);
     }
 }
 
-/// The holder leads, appends new lease times and is cut off, so the next leader overwrites that
-/// entry. After the partition, the holder must not keep waiting for the entry to commit.
+/// Site a, which is both holder and leader, appends an entry with a new lease timing and is then
+/// cut off. The next leader overwrites that entry. After the partition, site a must not keep
+/// waiting for the entry to commit.
 fn overwritten_timing_entry_causes_no_outage() {
     let mut tested_seeds = 0;
     for seed in 0..20 {
         let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
-        if w.leader() != Some(0) || w.running_site(WEB) != Some("a") {
+        if w.leader() != Some(0) || w.site_running_ticket(WEB_TICKET) != Some("a") {
             continue;
         }
         tested_seeds += 1;
         let promise = w.timing.promise.mul_f64(1.25);
-        w.submit(0, Command::SetTiming(Timing { promise, ..w.timing }));
-        w.isolate(0);
-        w.run_for(500);
+        w.submit_command(0, Command::SetTiming(Timing { promise, ..w.timing }));
+        w.isolate_node(0);
+        w.run_for_ms(500);
         w.heal_network();
-        w.run_for(5_000);
+        w.run_for_ms(5_000);
         assert!(
-            w.running_site(WEB).is_some(),
+            w.site_running_ticket(WEB_TICKET).is_some(),
             "seed {seed}: the ticket runs nowhere\n{}",
             log_tail(&w.log)
         );
@@ -297,7 +299,7 @@ fn restarted_voter_registry_is_not_older_than_its_vote() {
         w.nodes[2].member.as_ref().and_then(Member::registry).map(Registry::last_applied)
     };
     let old = session(&w, 2).expect("a has a session");
-    w.crash(0);
+    w.crash_member(0);
     w.start_member(0);
     assert!(
         w.run_until(3_000, |w| session(w, 2).is_some_and(|s| s != old)),
@@ -308,13 +310,13 @@ fn restarted_voter_registry_is_not_older_than_its_vote() {
     w.power_off(0);
     let has_voted = |w: &World| {
         let promises = w.nodes[2].member.as_ref().and_then(Member::promises);
-        promises.is_some_and(|p| p.vote_on(FenceTarget::Session(new)).is_some())
+        promises.is_some_and(|p| p.fence_vote_for(FenceTarget::Session(new)).is_some())
     };
     assert!(w.run_until(3_000, has_voted), "{}", log_tail(&w.log));
     let applied_at_vote = applied(&w);
-    w.run_for(5);
-    w.isolate(2);
-    w.crash(2);
+    w.run_for_ms(5);
+    w.isolate_node(2);
+    w.crash_member(2);
     w.start_member(2);
     assert!(has_voted(&w), "a vote is remembered\n{}", log_tail(&w.log));
     assert!(
@@ -331,11 +333,15 @@ fn holder_that_missed_forced_revoke_stays_stopped() {
     for seed in 0..20 {
         let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Manual);
         force_revoke_behind_one_way_cut(&mut w);
-        w.execute_ok(1, Command::Grant { name: ticket_name("web"), to: member_name("b") });
-        assert!(w.run_until(1_000, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
+        w.execute_command_ok(1, Command::Grant { name: ticket_name("web"), to: member_name("b") });
+        assert!(
+            w.run_until(1_000, |w| w.site_running_ticket(WEB_TICKET) == Some("b")),
+            "{}",
+            log_tail(&w.log)
+        );
         w.heal_network();
-        w.run_for(3_000);
-        assert_eq!(w.running_site(WEB), Some("b"), "{}", log_tail(&w.log));
+        w.run_for_ms(3_000);
+        assert_eq!(w.site_running_ticket(WEB_TICKET), Some("b"), "{}", log_tail(&w.log));
     }
 }
 
@@ -343,9 +349,16 @@ fn holder_that_missed_forced_revoke_stays_stopped() {
 fn force_revoke_behind_one_way_cut(w: &mut World) {
     w.network.blocked_links.extend([(1, 0), (2, 0)]);
     assert!(w.run_until(5_000, |w| matches!(w.leader(), Some(1 | 2))), "{}", log_tail(&w.log));
-    w.run_for(500);
-    w.execute_ok(1, Command::ForcedRevoke { name: ticket_name("web"), note: "x".to_owned() });
-    assert!(w.run_until(5_000, |w| w.holder_seen_by(1, WEB).is_none()), "{}", log_tail(&w.log));
+    w.run_for_ms(500);
+    w.execute_command_ok(
+        1,
+        Command::ForcedRevoke { name: ticket_name("web"), note: "x".to_owned() },
+    );
+    assert!(
+        w.run_until(5_000, |w| w.holder_seen_by(1, WEB_TICKET).is_none()),
+        "{}",
+        log_tail(&w.log)
+    );
 }
 
 /// Every renewal response lists the session's revoked tickets, so that list must be bounded.
@@ -361,11 +374,14 @@ fn session_is_replaced_after_max_forced_revokes() {
         force_revoke_behind_one_way_cut(&mut w);
         assert_eq!(session(&w), Some((first, n)), "{}", log_tail(&w.log));
         w.heal_network();
-        w.run_for(1_000);
+        w.run_for_ms(1_000);
         if n < limits::REVOKES_BEFORE_NEW_SESSION {
-            w.execute_ok(1, Command::Grant { name: ticket_name("web"), to: member_name("a") });
+            w.execute_command_ok(
+                1,
+                Command::Grant { name: ticket_name("web"), to: member_name("a") },
+            );
             assert!(
-                w.run_until(1_000, |w| w.running_site(WEB) == Some("a")),
+                w.run_until(1_000, |w| w.site_running_ticket(WEB_TICKET) == Some("a")),
                 "{}",
                 log_tail(&w.log)
             );
@@ -382,39 +398,39 @@ fn session_is_replaced_after_max_forced_revokes() {
 /// Restores a backup while the voter is powered off, so only its peers can detect the rollback.
 fn rolled_back_store_stays_excluded_across_restarts() {
     let mut w = World::with_running_ticket(18, 2, 1, FailoverMode::Auto);
-    w.run_for(100);
+    w.run_for_ms(100);
     let backup = w.backup_store(2);
-    w.execute_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
-    w.run_for(2_000);
+    w.execute_command_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
+    w.run_for_ms(2_000);
     w.power_off(2);
     w.restore_store(2, backup);
     for n in 0..6 {
         w.start_member(2);
-        w.run_for(1_500);
+        w.run_for_ms(1_500);
         let participation = w.nodes[2].member.as_ref().map(Member::participation);
         assert!(
             matches!(participation, Some(Participation::OutOfService(_))),
             "start {n}\n{}",
             log_tail(&w.log)
         );
-        w.crash(2);
+        w.crash_member(2);
         // Restart a peer too. The excluded voter must not record that restart, because new records
         // would let its store's counters catch up and hide the rollback.
-        w.crash(n % 2);
+        w.crash_member(n % 2);
         w.start_member(n % 2);
     }
 }
 
-/// Only site b can detect that the arbitrator's store was rolled back. Once told, the arbitrator
-/// must stay excluded, even if site b is down at its next start.
+/// Only site b can detect that the arbitrator's store was rolled back. Once site b has told the
+/// arbitrator so, the arbitrator must stay excluded, even if it restarts while site b is down.
 fn detected_rollback_is_persisted() {
     let mut w = World::with_running_ticket(19, 2, 1, FailoverMode::Auto);
-    w.run_for(100);
+    w.run_for_ms(100);
     let backup = w.backup_store(2);
     // With site a down, only site b observes the store's later writes.
     w.power_off(0);
-    w.run_for(3_000);
-    w.execute_ok(1, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
+    w.run_for_ms(3_000);
+    w.execute_command_ok(1, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
     w.power_off(2);
     w.restore_store(2, backup);
     w.start_member(2);
@@ -423,36 +439,36 @@ fn detected_rollback_is_persisted() {
         matches!(participation, Some(Participation::OutOfService(Alarm::StoreRolledBack { .. })))
     };
     assert!(w.run_until(3_000, is_excluded), "{}", log_tail(&w.log));
-    w.run_for(100);
+    w.run_for_ms(100);
     // Restart the voter without site b.
     w.power_off(2);
     w.power_off(1);
     w.start_member(0);
     w.start_member(2);
-    w.run_for(3 * w.timing.promise.as_millis() as u64);
+    w.run_for_ms(3 * w.timing.promise.as_millis() as u64);
     assert!(is_excluded(&w), "the rolled-back voter is active again\n{}", log_tail(&w.log));
 }
 
 /// Calls `after_event` after each simulation event while the admission is pending.
 fn wipe_and_readmit_arbitrator(w: &mut World, mut after_event: impl FnMut(&mut World)) {
-    let identity = |w: &World| w.nodes[2].member.as_ref().and_then(Member::identity);
+    let identity = |w: &World| w.nodes[2].member.as_ref().and_then(Member::cluster_and_member_id);
     let old = identity(w).expect("the member is a voter");
-    w.crash(2);
+    w.crash_member(2);
     w.wipe_store(2);
     w.start_member(2);
-    w.run_for(1_000);
+    w.run_for_ms(1_000);
     let admit = Command::Admit {
         name: member_name("y"),
         role: Role::Arbitrator,
         store: StoreId::default(),
         addresses: vec!["y:1".to_owned()],
     };
-    let request = w.submit(0, admit);
-    while !w.nodes[0].outcomes.contains_key(&request) {
+    let request = w.submit_command(0, admit);
+    while !w.nodes[0].command_outcomes.contains_key(&request) {
         assert!(w.run_next_event(w.now + 20_000_000_000), "{}", log_tail(&w.log));
         after_event(w);
     }
-    w.run_for(2_000);
+    w.run_for_ms(2_000);
     assert!(identity(w).is_some_and(|new| new.1 > old.1), "{}", log_tail(&w.log));
 }
 
@@ -466,12 +482,12 @@ fn rollback_of_newly_admitted_store_is_detected() {
         }
     });
     let backup = w.backup_store(2);
-    w.execute_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
-    w.run_for(100);
+    w.execute_command_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
+    w.run_for_ms(100);
     w.power_off(2);
     w.restore_store(2, backup);
     w.start_member(2);
-    w.run_for(3_000);
+    w.run_for_ms(3_000);
     let participation = w.nodes[2].member.as_ref().map(Member::participation);
     assert!(
         matches!(participation, Some(Participation::OutOfService(_))),
@@ -484,7 +500,7 @@ fn rollback_of_newly_admitted_store_is_detected() {
 /// store has fewer records, but the peers must not conclude that it was rolled back.
 fn late_message_from_wiped_store_causes_no_exclusion() {
     let mut w = World::with_running_ticket(20, 2, 1, FailoverMode::Auto);
-    let identity = w.nodes[2].member.as_ref().and_then(Member::identity);
+    let identity = w.nodes[2].member.as_ref().and_then(Member::cluster_and_member_id);
     let (cluster, old) = identity.expect("the member is a voter");
     wipe_and_readmit_arbitrator(&mut w, |_| {});
     let target = FenceTarget::Session(SessionId(1));
@@ -494,12 +510,12 @@ fn late_message_from_wiped_store_causes_no_exclusion() {
         let envelope = Envelope {
             cluster,
             from: old,
-            age: StoreAge { open_count: 1, record_count: 1_000_000 },
+            age: StoreProgress { open_count: 1, record_count: 1_000_000 },
             message,
         };
-        w.step(i, Input::Received { from: member_name("y"), envelope });
+        w.step_member(i, Input::Received { from: member_name("y"), envelope });
     }
-    w.crash(2);
+    w.crash_member(2);
     w.start_member(2);
     assert!(w.run_until(5_000, World::all_members_active), "{}", log_tail(&w.log));
 }
@@ -508,22 +524,22 @@ fn late_message_from_wiped_store_causes_no_exclusion() {
 /// another, because without one it does not track the store counters that reveal a rollback.
 fn rollback_is_detected_after_lost_hello() {
     let mut w = World::with_running_ticket(34, 2, 1, FailoverMode::Auto);
-    w.crash(1);
+    w.crash_member(1);
     w.start_member(1);
-    let deadline = w.now + 1_000 * MS;
+    let deadline = w.now + 1_000 * NANOS_PER_MS;
     while w.now < deadline {
         w.intercept_messages((2, 1), |m| matches!(m, Message::Hello(_)));
         w.run_next_event(deadline);
     }
     let backup = w.backup_store(2);
-    w.execute_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
-    w.run_for(1_000);
+    w.execute_command_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
+    w.run_for_ms(1_000);
     // Leave site b as the only member that can detect the rollback.
     w.power_off(0);
     w.power_off(2);
     w.restore_store(2, backup);
     w.start_member(2);
-    w.run_for(3 * w.timing.promise.as_millis() as u64);
+    w.run_for_ms(3 * w.timing.promise.as_millis() as u64);
     let participation = w.nodes[2].member.as_ref().map(Member::participation);
     assert!(
         matches!(participation, Some(Participation::OutOfService(_))),
@@ -536,11 +552,12 @@ fn rollback_is_detected_after_lost_hello() {
 fn write_failure_terminates_member() {
     let mut w = World::with_running_ticket(19, 2, 1, FailoverMode::Auto);
     w.nodes[2].disk.health = DiskHealth::Failing;
-    w.crash(1);
-    let request = w.submit(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
-    w.run_for(500);
+    w.crash_member(1);
+    let request =
+        w.submit_command(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
+    w.run_for_ms(500);
     assert!(
-        !w.nodes[0].outcomes.contains_key(&request),
+        !w.nodes[0].command_outcomes.contains_key(&request),
         "committed although only the leader wrote it"
     );
     assert!(w.nodes[2].member.is_none(), "the member is gone");
@@ -554,7 +571,7 @@ fn write_failure_terminates_member() {
 /// the followers from starting an election.
 fn leader_without_inbound_traffic_steps_down() {
     let mut w = World::with_running_ticket(7, 3, 2, FailoverMode::Auto);
-    w.run_for(1_000);
+    w.run_for_ms(1_000);
     let leader = w.leader().expect("a leader exists");
     for i in (0..w.nodes.len()).filter(|i| *i != leader) {
         w.network.blocked_links.insert((i, leader));
@@ -566,7 +583,7 @@ fn leader_without_inbound_traffic_steps_down() {
 /// Pre-vote must keep the isolated member from raising its Raft term.
 fn rejoining_member_does_not_disrupt_leader() {
     let mut w = World::with_running_ticket(8, 3, 2, FailoverMode::Auto);
-    w.run_for(1_000);
+    w.run_for_ms(1_000);
     let leader = w.leader().expect("a leader exists");
     let raft_term = |w: &World| {
         let ledger = w.nodes[leader].member.as_ref().and_then(Member::ledger);
@@ -574,24 +591,24 @@ fn rejoining_member_does_not_disrupt_leader() {
     };
     let before = raft_term(&w);
     let isolated = (0..w.nodes.len()).rev().find(|i| *i != leader).expect("a follower exists");
-    w.isolate(isolated);
-    w.run_for(5_000);
+    w.isolate_node(isolated);
+    w.run_for_ms(5_000);
     w.heal_network();
-    w.run_for(2_000);
+    w.run_for_ms(2_000);
     assert_eq!((w.leader(), raft_term(&w)), (Some(leader), before), "{}", log_tail(&w.log));
 }
 
 fn founding_requires_all_members() {
     let mut w = World::new(1, 2, 1);
-    w.crash(2);
-    w.run_for(3_000);
+    w.crash_member(2);
+    w.run_for_ms(3_000);
     assert!(w.nodes.iter().all(|n| n.member.as_ref().is_none_or(|m| m.registry().is_none())));
     w.start_member(2);
     // Crash a founder after the hellos, while the founding configuration is still in flight.
     let is_founded = |w: &World| w.nodes[0].member.as_ref().is_some_and(|m| m.registry().is_some());
     assert!(w.run_until(5_000, is_founded), "{}", log_tail(&w.log));
-    w.crash(2);
-    w.run_for(3_000);
+    w.crash_member(2);
+    w.run_for_ms(3_000);
     assert_eq!(w.leader(), None, "a leader was elected without all founders\n{}", log_tail(&w.log));
     w.start_member(2);
     assert!(w.run_until(5_000, World::all_members_active), "{}", log_tail(&w.log));
@@ -603,16 +620,23 @@ fn session_expiry_and_regrants_share_one_entry() {
     let mut w = World::with_running_ticket(21, 2, 1, FailoverMode::Auto);
     for i in 0..300 {
         let n = ticket_name(&format!("t{i}"));
-        let request = w.submit(
+        let request = w.submit_command(
             0,
-            Command::SetTicket { name: n.clone(), policy: test_policy(FailoverMode::Auto) },
+            Command::SetTicket {
+                name: n.clone(),
+                policy: permissive_ticket_policy(FailoverMode::Auto),
+            },
         );
-        assert!(w.run_until(2_000, |w| w.nodes[0].outcomes.contains_key(&request)));
-        w.submit(0, Command::Grant { name: n, to: member_name("a") });
+        assert!(w.run_until(2_000, |w| w.nodes[0].command_outcomes.contains_key(&request)));
+        w.submit_command(0, Command::Grant { name: n, to: member_name("a") });
     }
     let last = TicketId(301);
-    assert!(w.run_until(3_000, |w| w.running_site(last) == Some("a")), "{}", log_tail(&w.log));
-    w.run_for(500);
+    assert!(
+        w.run_until(3_000, |w| w.site_running_ticket(last) == Some("a")),
+        "{}",
+        log_tail(&w.log)
+    );
+    w.run_for_ms(500);
     let registry = |w: &World| w.nodes[1].member.as_ref().and_then(Member::registry).cloned();
     let before = registry(&w).expect("the member is active");
     let session = before.newest_open_session(&member_name("a")).expect("a has a session");
@@ -628,18 +652,18 @@ fn session_expiry_and_regrants_share_one_entry() {
     assert!(entries <= 4, "a no-op of the new leader and the batch: {entries}");
     let moved = after.tickets().all(|t| t.holder().is_some_and(|grant| grant.site.as_str() == "b"));
     assert!(moved, "the expiry entry must contain the grants");
-    assert!(w.run_until(500, |w| w.nodes[1].services.len() == 301), "{}", log_tail(&w.log));
+    assert!(w.run_until(500, |w| w.nodes[1].running_services.len() == 301), "{}", log_tail(&w.log));
 }
 
 /// The second removal must wait one promise duration, so that every lease that rests on a majority
 /// of the original voters has expired (R11).
 fn voter_changes_are_one_promise_apart() {
     let mut w = World::with_running_ticket(22, 3, 2, FailoverMode::Auto);
-    w.run_for(2_000);
-    w.execute_ok(0, Command::Remove { name: member_name("y") });
+    w.run_for_ms(2_000);
+    w.execute_command_ok(0, Command::Remove { name: member_name("y") });
     let first = w.now;
-    w.execute_ok(0, Command::Remove { name: member_name("z") });
-    let gap_ms = (w.now - first) / MS;
+    w.execute_command_ok(0, Command::Remove { name: member_name("z") });
+    let gap_ms = (w.now - first) / NANOS_PER_MS;
     // Allow for a clock that runs fast by the drift bound.
     assert!(gap_ms >= w.timing.promise.as_millis() as u64 * 98 / 100, "{gap_ms} ms apart");
 }
@@ -649,7 +673,11 @@ fn hung_runner_causes_takeover() {
     let mut w = World::with_running_ticket(9, 2, 1, FailoverMode::Auto);
     w.nodes[0].is_runner_hung = true;
     let t = w.timing.promise.as_millis() as u64;
-    assert!(w.run_until(4 * t, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
+    assert!(
+        w.run_until(4 * t, |w| w.site_running_ticket(WEB_TICKET) == Some("b")),
+        "{}",
+        log_tail(&w.log)
+    );
 }
 
 /// Peers send their readiness only on a change or a new connection. The restarted member must
@@ -657,11 +685,12 @@ fn hung_runner_causes_takeover() {
 fn restarted_member_learns_peer_readiness() {
     for seed in 0..20 {
         let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
-        w.crash(0);
+        w.crash_member(0);
         w.start_member(0);
-        w.run_for(3_000);
+        w.run_for_ms(3_000);
         let (now, other) = (w.local_time(0), member_name("b"));
-        let eligibility = w.nodes[0].member.as_ref().map(|m| m.check_eligibility(now, WEB, &other));
+        let eligibility =
+            w.nodes[0].member.as_ref().map(|m| m.eligible_session_at(now, WEB_TICKET, &other));
         assert!(matches!(eligibility, Some(Ok(_))), "seed {seed}: {eligibility:?}");
     }
 }
@@ -671,14 +700,14 @@ fn restarted_member_learns_peer_readiness() {
 fn relocated_member_ignores_renewals_on_old_node() {
     let mut w = World::with_running_ticket(1, 2, 1, FailoverMode::Auto);
     let deadline = w.local_time(1).holder + ms(300);
-    w.step(1, Input::ActiveUntil(deadline));
-    w.run_for(250);
+    w.step_member(1, Input::ActiveUntil(deadline));
+    w.run_for_ms(250);
     let mut old_instance = w.nodes[1].member.take().expect("the member is running");
-    w.run_for(100);
+    w.run_for_ms(100);
     w.start_member(1);
     let is_renewal = |m: &Message| matches!(m, Message::Renew(_));
     let renewal = (0..1_000).find_map(|_| {
-        w.run_for(1);
+        w.run_for_ms(1);
         w.intercept_messages((0, 1), is_renewal).pop()
     });
     let envelope = renewal.expect("a renews its lease");
@@ -699,12 +728,12 @@ fn relocated_member_ignores_renewals_on_old_node() {
 /// meanwhile.
 fn paused_guest_raises_clock_alarm() {
     let mut w = World::with_running_ticket(10, 2, 1, FailoverMode::Auto);
-    w.run_for(2_000);
+    w.run_for_ms(2_000);
     w.pause_guest(0);
-    w.run_for(5_000);
+    w.run_for_ms(5_000);
     // The ticket is now at the other site, so the resumed services would overlap with it. Real
     // deployments prevent that by fencing. Here we clear the services instead.
-    w.nodes[0].services.clear();
+    w.nodes[0].running_services.clear();
     w.resume_guest(0);
     let alarmed =
         |w: &World| w.nodes[0].alarms.iter().any(|a| matches!(a, Alarm::LocalClockDistrusted(_)));
@@ -716,14 +745,17 @@ fn cluster_with_timing(timing: Timing, seed: u64) -> Option<World> {
     timing.validate().ok()?;
     let mut w = World::new_stopped(seed, 2, 1, timing, Network::healthy((1, 3)));
     w.logging = true;
-    w.start_all();
+    w.start_all_members();
     assert!(w.run_until(20_000, World::all_members_active), "{}", log_tail(&w.log));
-    w.run_for(1_000);
+    w.run_for_ms(1_000);
     let stop_budget = timing.stop_budget;
-    let policy = tierce_ticket::entry::Policy { stop_budget, ..test_policy(FailoverMode::Auto) };
-    w.execute_ok(0, Command::SetTicket { name: ticket_name("web"), policy });
-    w.execute_ok(0, Command::Grant { name: ticket_name("web"), to: member_name("a") });
-    let is_running = w.run_until(2_000, |w| w.running_site(WEB) == Some("a"));
+    let policy = tierce_ticket::entry::TicketPolicy {
+        stop_budget,
+        ..permissive_ticket_policy(FailoverMode::Auto)
+    };
+    w.execute_command_ok(0, Command::SetTicket { name: ticket_name("web"), policy });
+    w.execute_command_ok(0, Command::Grant { name: ticket_name("web"), to: member_name("a") });
+    let is_running = w.run_until(2_000, |w| w.site_running_ticket(WEB_TICKET) == Some("a"));
     assert!(is_running, "the ticket must run with valid timing\n{}", log_tail(&w.log));
     Some(w)
 }
@@ -732,8 +764,8 @@ fn ms(n: u64) -> std::time::Duration {
     std::time::Duration::from_millis(n)
 }
 
-/// Even if timers fire as late as the configuration allows, an isolated site must stop its services
-/// before the guard has to kill them.
+/// Even if timers fire as late as the timing allows, an isolated site must stop its services before
+/// the guard has to kill them. The test also passes if `Timing::validate` refuses this timing.
 fn valid_timing_leaves_time_to_stop() {
     let base = Profile::MetroFast.timing();
     let (renew_interval, rtt_max) = (ms(10), ms(5));
@@ -743,8 +775,8 @@ fn valid_timing_leaves_time_to_stop() {
         let Some(mut w) = cluster_with_timing(timing, seed) else { return };
         w.nodes[0].stop_duration = StopDuration::AtBudget;
         w.max_timer_delay_ns = timing.wake_up_latency.as_nanos() as u64;
-        w.isolate(0);
-        w.run_for(3_000);
+        w.isolate_node(0);
+        w.run_for_ms(3_000);
         assert!(
             !w.log.contains("guard kills"),
             "the guard had to kill the service\n{}",
@@ -753,15 +785,16 @@ fn valid_timing_leaves_time_to_stop() {
     }
 }
 
-/// Tests the worst case: the node's clock is slow and the coordinator's clock is fast, both by the
-/// maximum rate error ρ.
+/// A node borrows its lease from the site's coordinator, and must give it up first. This tests the
+/// worst case: the node's clock is slow and the coordinator's clock is fast, both by the maximum
+/// rate error ρ.
 fn delegated_lease_expires_before_coordinator_lease() {
     let timing = Profile::MetroFast.timing();
     let rho = f64::from(timing.rho_ppm) / 1e6;
     let remaining = ms(800);
     let mut node = DelegatedLease::default();
-    let requested_at = HolderTime::from_nanos(5_000 * MS);
-    let seq = node.start_request(requested_at, WEB).seq;
+    let requested_at = HolderTime::from_nanos(5_000 * NANOS_PER_MS);
+    let seq = node.start_request(requested_at, WEB_TICKET).seq;
     node.handle_response(&timing, DelegationResponse { seq, term: Term(7), remaining });
     let (_, until) = node.unexpired_grant(requested_at).expect("time is left");
     let node_ends = until.since(requested_at).as_secs_f64() / (1.0 - rho);
@@ -772,18 +805,18 @@ fn delegated_lease_expires_before_coordinator_lease() {
 fn valid_timing_tolerates_lost_renewals() {
     let timing = Timing { renew_interval: ms(300), ..Profile::MetroFast.timing() };
     let Some(mut w) = cluster_with_timing(timing, 12) else { return };
-    let term = w.latest_terms[&WEB];
+    let term = w.latest_terms[&WEB_TICKET];
     // Cut the holder off for just under `tolerated_losses` renewal intervals. Each round starts at
     // a different offset within the interval.
     for phase in 0..10 {
-        w.run_for(2_000 + phase * 30);
-        w.isolate(0);
-        w.run_for(u64::from(timing.tolerated_losses) * 300 - 10);
+        w.run_for_ms(2_000 + phase * 30);
+        w.isolate_node(0);
+        w.run_for_ms(u64::from(timing.tolerated_losses) * 300 - 10);
         w.heal_network();
-        w.run_for(2_000);
+        w.run_for_ms(2_000);
     }
     assert_eq!(
-        (w.running_site(WEB), w.latest_terms[&WEB]),
+        (w.site_running_ticket(WEB_TICKET), w.latest_terms[&WEB_TICKET]),
         (Some("a"), term),
         "{}",
         log_tail(&w.log)
@@ -797,13 +830,17 @@ fn valid_timing_bounds_takeover_time() {
         let failed_at = w.now;
         w.power_off(0);
         if let Some(l) = w.leader() {
-            w.crash(l);
+            w.crash_member(l);
             w.start_member(l);
         }
-        assert!(w.run_until(10_000, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
+        assert!(
+            w.run_until(10_000, |w| w.site_running_ticket(WEB_TICKET) == Some("b")),
+            "{}",
+            log_tail(&w.log)
+        );
         // 1,010 ms is the promise duration on the slowest clock. The rest is a margin for messages,
         // writes and timers.
-        let elapsed_ms = (w.now - failed_at) / MS;
+        let elapsed_ms = (w.now - failed_at) / NANOS_PER_MS;
         assert!(elapsed_ms <= 1_010 + 150, "takeover took {elapsed_ms} ms\n{}", log_tail(&w.log));
     }
 }

@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use tierce_ticket::configuration::{FoundingConfiguration, Role};
-use tierce_ticket::durable::StoreAge;
-use tierce_ticket::entry::{Entry, FailoverMode, FenceTarget, FenceVote, Op, Payload, Proof};
+use tierce_ticket::durable::StoreProgress;
+use tierce_ticket::entry::{Entry, EntryPayload, FailoverMode, FenceTarget, FenceVote, Op, Proof};
 use tierce_ticket::ids::{Incarnation, LogIndex, MemberId, RaftTerm, SessionId, StoreId};
 use tierce_ticket::ledger::{LedgerMessage, ReadRound, SnapshotPart};
 use tierce_ticket::member::{Alarm, Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Message};
 use tierce_ticket::registry::{Registry, RegistryEvent};
-use tierce_ticket::signature::{MemberKey, SignatureScheme as _, SimulatedScheme, Statement};
+use tierce_ticket::signature::{
+    MemberKey, SignatureScheme as _, SimulatedSignatureScheme, Statement,
+};
 
-use super::WEB;
+use super::WEB_TICKET;
 use super::trust::inject_broadcast;
 use crate::{World, log_tail, member_name};
 
@@ -22,13 +24,16 @@ const ARBITRATOR: MemberId = MemberId(3);
 
 fn elect_arbitrator(w: &mut World) {
     for site in [0, 1] {
-        w.step(site, Input::ActiveUntil(w.local_time(site).holder + Duration::from_hours(1)));
+        w.step_member(
+            site,
+            Input::ActiveUntil(w.local_time(site).holder + Duration::from_hours(1)),
+        );
     }
-    w.run_for(3_000);
+    w.run_for_ms(3_000);
     assert_eq!(w.leader(), Some(2));
 }
 
-fn member(w: &World, i: usize) -> &Member {
+fn running_member(w: &World, i: usize) -> &Member {
     w.nodes[i].member.as_ref().expect("the member is running")
 }
 
@@ -36,26 +41,26 @@ fn member(w: &World, i: usize) -> &Member {
 fn arbitrator_led_cluster() -> (World, Registry, SessionId) {
     let mut w = World::with_running_ticket(65, 2, 1, FailoverMode::Auto);
     elect_arbitrator(&mut w);
-    let registry = member(&w, 0).registry().expect("the cluster is founded").clone();
+    let registry = running_member(&w, 0).registry().expect("the cluster is founded").clone();
     let session = registry.newest_open_session(&member_name("a")).expect("site a has a session");
     (w, registry, session)
 }
 
 /// Applies `payload` with signature verification, and returns only the first resulting event.
-fn apply_next_entry(registry: &mut Registry, payload: Payload) -> RegistryEvent {
+fn apply_next_entry(registry: &mut Registry, payload: EntryPayload) -> RegistryEvent {
     let entry = Entry {
         index: registry.last_applied().next(),
         raft_term: RaftTerm(9),
         wall_ms: 1,
         payload,
     };
-    registry.apply_signed(&entry, &SimulatedScheme(StoreId::default())).remove(0)
+    registry.verify_and_apply_entry(&entry, &SimulatedSignatureScheme(StoreId::default())).remove(0)
 }
 
 /// Applies the operations as one entry, and matches its first event against the pattern.
 macro_rules! assert_event {
     ($registry:expr, [$($op:expr),+], $event:pat) => {
-        let event = apply_next_entry(&mut $registry, Payload::Batch(vec![$($op.clone()),+]));
+        let event = apply_next_entry(&mut $registry, EntryPayload::Batch(vec![$($op.clone()),+]));
         assert!(matches!(event, $event), "R21: {event:?}");
     };
 }
@@ -63,28 +68,31 @@ macro_rules! assert_event {
 pub(super) fn forged_entry_raises_alarm_and_has_no_effect() {
     let (mut w, mut registry, _) = arbitrator_led_cluster();
     // A second key for an existing member is rejected, even if a site vouches for it.
-    let key = SimulatedScheme(w.nodes[1].disk.store_id).public_key();
+    let key = SimulatedSignatureScheme(w.nodes[1].disk.store_id).public_key();
     let second = MemberKey { member: SITE_A, name: member_name("a"), role: Role::Site, key };
     let (add, vouch) =
         (Op::AddKey(second.clone()), w.signed_op(1, SITE_B, Statement::Vouch(second)));
     assert_event!(registry, [add, vouch], RegistryEvent::Forged { .. });
 
-    for (n, ops) in
-        w.forged_takeover_entries(2, WEB).expect("site a holds the ticket").into_iter().enumerate()
+    for (n, ops) in w
+        .forged_takeover_entries(2, WEB_TICKET)
+        .expect("site a holds the ticket")
+        .into_iter()
+        .enumerate()
     {
         assert!(w.append_forged_entry(2, ops.clone()));
-        w.run_for(300);
+        w.run_for_ms(300);
         for site in [0, 1] {
             let alarms =
                 w.nodes[site].alarms.iter().filter(|a| matches!(a, Alarm::ForgedEntry { .. }));
             assert!(alarms.count() > n, "R21: no alarm for {ops:?}");
             assert_eq!(
-                member(&w, site).registry().and_then(|d| d.ticket(WEB)),
-                registry.ticket(WEB)
+                running_member(&w, site).registry().and_then(|d| d.ticket(WEB_TICKET)),
+                registry.ticket(WEB_TICKET)
             );
         }
     }
-    assert_eq!(w.running_site(WEB), Some("a"), "{}", log_tail(&w.log));
+    assert_eq!(w.site_running_ticket(WEB_TICKET), Some("a"), "{}", log_tail(&w.log));
 }
 
 pub(super) fn power_off_proof_requires_site_signature() {
@@ -96,7 +104,7 @@ pub(super) fn power_off_proof_requires_site_signature() {
         let signed = w.sign_as(2, signer, down.clone());
         inject_broadcast(&mut w, 2, ARBITRATOR, &Message::Signed(signed));
     }
-    let vote = member(&w, 1).promises().and_then(|p| p.vote_on(target));
+    let vote = running_member(&w, 1).promises().and_then(|p| p.fence_vote_for(target));
     assert!(vote.is_none(), "R21: b votes while its timer runs");
 
     // The leader tries to present site b's vote, which says only that the lease has expired, as
@@ -129,18 +137,18 @@ pub(super) fn power_off_proof_requires_site_signature() {
 
 pub(super) fn replayed_signature_is_rejected() {
     let (w, mut registry, session) = arbitrator_led_cluster();
-    let term = |d: &Registry| d.ticket(WEB).expect("the ticket exists").last_term;
-    let release = |d: &Registry| Op::Release { ticket: WEB, session, term: term(d) };
+    let term = |d: &Registry| d.ticket(WEB_TICKET).expect("the ticket exists").last_term;
+    let release = |d: &Registry| Op::Release { ticket: WEB_TICKET, session, term: term(d) };
     let signed = w.signed_op(
         0,
         SITE_A,
-        Statement::Release { session, tickets: vec![(WEB, term(&registry))] },
+        Statement::Release { session, tickets: vec![(WEB_TICKET, term(&registry))] },
     );
     let first = release(&registry);
     assert_event!(registry, [first, signed], RegistryEvent::Released { .. });
     assert_event!(
         registry,
-        [Op::Grant { ticket: WEB, to: session, automatic: false }],
+        [Op::Grant { ticket: WEB_TICKET, to: session, automatic: false }],
         RegistryEvent::Granted { .. }
     );
     let second = release(&registry);
@@ -170,8 +178,8 @@ pub(super) fn new_member_with_same_name_inherits_no_session() {
         (next.next_member_id, next.voters.remove(&SITE_A).expect("the member is a voter"));
     next.voters.insert(new, info);
     next.next_member_id = MemberId(new.0 + 1);
-    apply_next_entry(&mut registry, Payload::Configuration(Box::new(next)));
-    let key = SimulatedScheme(w.nodes[2].disk.store_id).public_key();
+    apply_next_entry(&mut registry, EntryPayload::Configuration(Box::new(next)));
+    let key = SimulatedSignatureScheme(w.nodes[2].disk.store_id).public_key();
     let key = MemberKey { member: new, name: member_name("a"), role: Role::Site, key };
     let (add, vouch) = (Op::AddKey(key.clone()), Statement::Vouch(key));
     assert_event!(
@@ -181,11 +189,12 @@ pub(super) fn new_member_with_same_name_inherits_no_session() {
     );
     // Even if site b vouches for its key, the new member must not control the old member's session.
     assert_event!(registry, [add, w.signed_op(1, SITE_B, vouch)], RegistryEvent::KeyAdded { .. });
-    let term = registry.ticket(WEB).expect("the ticket exists").last_term;
-    let signed = w.signed_op(2, new, Statement::Release { session, tickets: vec![(WEB, term)] });
+    let term = registry.ticket(WEB_TICKET).expect("the ticket exists").last_term;
+    let signed =
+        w.signed_op(2, new, Statement::Release { session, tickets: vec![(WEB_TICKET, term)] });
     assert_event!(
         registry,
-        [Op::Release { ticket: WEB, session, term }, signed],
+        [Op::Release { ticket: WEB_TICKET, session, term }, signed],
         RegistryEvent::Forged { .. }
     );
     let (incarnation, supersedes) = (Incarnation([7; 16]), Some(session));
@@ -198,7 +207,7 @@ pub(super) fn new_member_with_same_name_inherits_no_session() {
 pub(super) fn member_refuses_founding_with_wrong_key() {
     let (mut w, registry, _) = arbitrator_led_cluster();
     w.has_malicious_leader = true;
-    w.crash(1);
+    w.crash_member(1);
     w.wipe_store(1);
     w.start_member(1);
     let mut configuration = registry.configuration().clone();
@@ -209,12 +218,12 @@ pub(super) fn member_refuses_founding_with_wrong_key() {
     let envelope = Envelope {
         cluster,
         from: SITE_A,
-        age: StoreAge::default(),
+        age: StoreProgress::default(),
         message: Message::Founding(founding),
     };
-    w.step(1, Input::Received { from: member_name("a"), envelope });
-    let refuses =
-        *member(&w, 1).participation() == Participation::OutOfService(Alarm::WrongSigningKey);
+    w.step_member(1, Input::Received { from: member_name("a"), envelope });
+    let refuses = *running_member(&w, 1).participation()
+        == Participation::OutOfService(Alarm::WrongSigningKey);
     assert!(refuses, "R21: b takes part with a wrong key");
 }
 
@@ -225,10 +234,15 @@ pub(super) fn snapshot_without_keys_is_rejected() {
     let founding = FoundingConfiguration { configuration: configuration.clone(), keys: [].into() };
     let (mut keyless, last_index) = (Registry::new(founding), LogIndex(100));
     while keyless.last_applied() < last_index {
-        apply_next_entry(&mut keyless, Payload::Batch(vec![Op::Resume { ticket: WEB }]));
+        apply_next_entry(
+            &mut keyless,
+            EntryPayload::Batch(vec![Op::Resume { ticket: WEB_TICKET }]),
+        );
     }
-    let (bytes, raft_term) =
-        (keyless.to_bytes(), member(&w, 2).ledger().expect("the leader has a ledger").raft_term());
+    let (bytes, raft_term) = (
+        keyless.to_bytes(),
+        running_member(&w, 2).ledger().expect("the leader has a ledger").raft_term(),
+    );
     let part = SnapshotPart {
         raft_term,
         round: ReadRound(1),
@@ -247,9 +261,9 @@ pub(super) fn snapshot_without_keys_is_rejected() {
         &Message::Ledger(LedgerMessage::SnapshotPart(Box::new(part))),
     );
     assert!(w.nodes[1].alarms.contains(&Alarm::SnapshotDropsKeys), "R21: b has dropped the keys");
-    w.run_for(100);
-    w.crash(1);
+    w.run_for_ms(100);
+    w.crash_member(1);
     w.start_member(1);
-    let key = member(&w, 1).registry().and_then(|registry| registry.member_key(SITE_A));
+    let key = running_member(&w, 1).registry().and_then(|registry| registry.member_key(SITE_A));
     assert!(key.is_some(), "the snapshot has reached the disk");
 }

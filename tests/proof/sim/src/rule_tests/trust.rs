@@ -1,7 +1,7 @@
 //! Rule tests for misbehaving or removed members that hold a valid certificate (R20).
 
 use tierce_ticket::command::Command;
-use tierce_ticket::durable::StoreAge;
+use tierce_ticket::durable::StoreProgress;
 use tierce_ticket::entry::FailoverMode;
 use tierce_ticket::ids::{
     Incarnation, LogIndex, MemberId, RaftTerm, RenewalSeq, RequestId, SessionId, TicketId,
@@ -15,7 +15,7 @@ use tierce_ticket::signature::Statement;
 
 use crate::{World, log_tail, member_name};
 
-const WEB: TicketId = TicketId(1);
+const WEB_TICKET: TicketId = TicketId(1);
 
 /// Delivers `message` at once to all other running members, as if it came over their connection to
 /// node `from`. `claimed_id` need not be that node's real ID.
@@ -25,14 +25,14 @@ pub(super) fn inject_broadcast(
     claimed_id: MemberId,
     message: &Message,
 ) {
-    let identity = w.nodes[0].member.as_ref().and_then(Member::identity);
+    let identity = w.nodes[0].member.as_ref().and_then(Member::cluster_and_member_id);
     let (cluster, _) = identity.expect("the member is a voter");
     let sender = w.nodes[from].name.clone();
-    let age = StoreAge { open_count: 1, record_count: 1_000 };
+    let age = StoreProgress { open_count: 1, record_count: 1_000 };
     for i in (0..w.nodes.len()).filter(|i| *i != from) {
         if w.nodes[i].member.is_some() {
             let envelope = Envelope { cluster, from: claimed_id, age, message: message.clone() };
-            w.step(i, Input::Received { from: sender.clone(), envelope });
+            w.step_member(i, Input::Received { from: sender.clone(), envelope });
         }
     }
 }
@@ -45,7 +45,7 @@ pub(super) fn member_cannot_act_for_another_site() {
         let registry =
             w.nodes[0].member.as_ref().and_then(Member::registry).expect("the cluster is founded");
         let ActiveGrant { session, term, .. } =
-            registry.ticket(WEB).and_then(Ticket::holder).expect("site a holds the ticket");
+            registry.ticket(WEB_TICKET).and_then(Ticket::holder).expect("site a holds the ticket");
         (session, term)
     };
     let (session, term) = current_grant(&w);
@@ -53,10 +53,10 @@ pub(super) fn member_cannot_act_for_another_site() {
         let (_, member_id) = w.nodes[from]
             .member
             .as_ref()
-            .and_then(Member::identity)
+            .and_then(Member::cluster_and_member_id)
             .expect("the member is running");
         for statement in [
-            Statement::Release { session, tickets: vec![(WEB, term)] },
+            Statement::Release { session, tickets: vec![(WEB_TICKET, term)] },
             Statement::Close(session),
             Statement::Close(SessionId(session.0 + 1_000)),
         ] {
@@ -64,20 +64,20 @@ pub(super) fn member_cannot_act_for_another_site() {
             let command = Command::Signed { statements, note: String::new() };
             let message = Message::Command { request: RequestId(7), command };
             inject_broadcast(&mut w, from, member_id, &message);
-            w.run_for(500);
+            w.run_for_ms(500);
         }
     }
-    w.run_for(3_000);
-    assert_eq!(w.running_site(WEB), Some("a"), "{}", log_tail(&w.log));
+    w.run_for_ms(3_000);
+    assert_eq!(w.site_running_ticket(WEB_TICKET), Some("a"), "{}", log_tail(&w.log));
     assert_eq!(current_grant(&w), (session, term), "session and term must be unchanged");
 
-    w.isolate(0);
+    w.isolate_node(0);
     for seq in (1_000..1_050).map(RenewalSeq) {
         inject_broadcast(&mut w, 1, MemberId(2), &Message::Renew(RenewRequest { session, seq }));
-        w.run_for(100);
+        w.run_for_ms(100);
     }
     assert!(
-        w.holder_seen_by(1, WEB).is_some_and(|site| site == "b"),
+        w.holder_seen_by(1, WEB_TICKET).is_some_and(|site| site == "b"),
         "R20: b keeps the session of a alive"
     );
 }
@@ -85,10 +85,13 @@ pub(super) fn member_cannot_act_for_another_site() {
 /// A removed site still has a valid certificate, so its messages reach the other members.
 pub(super) fn removed_member_cannot_disrupt_cluster() {
     let mut w = World::with_running_ticket(62, 3, 1, FailoverMode::Auto);
-    let (_, member_id) =
-        w.nodes[2].member.as_ref().and_then(Member::identity).expect("the member is running");
-    w.execute_ok(0, Command::Remove { name: member_name("c") });
-    w.run_for(3_000);
+    let (_, member_id) = w.nodes[2]
+        .member
+        .as_ref()
+        .and_then(Member::cluster_and_member_id)
+        .expect("the member is running");
+    w.execute_command_ok(0, Command::Remove { name: member_name("c") });
+    w.run_for_ms(3_000);
     let append = Message::Ledger(LedgerMessage::Append(AppendEntries {
         raft_term: RaftTerm(1_000),
         prev_index: LogIndex(0),
@@ -99,7 +102,7 @@ pub(super) fn removed_member_cannot_disrupt_cluster() {
     }));
     inject_broadcast(&mut w, 2, member_id, &append);
     inject_broadcast(&mut w, 2, MemberId(99), &append);
-    w.run_for(3_000);
+    w.run_for_ms(3_000);
     let raft_term = w.nodes[0].member.as_ref().and_then(Member::ledger).map(Ledger::raft_term);
     assert!(
         raft_term < Some(RaftTerm(1_000)),
@@ -111,7 +114,7 @@ pub(super) fn removed_member_cannot_disrupt_cluster() {
         let received = w.nodes[3].member.as_ref().and_then(|m| m.peer_hello(&member_name(site)));
         received.expect("the peer has sent a hello").clone()
     };
-    let claimed_age = StoreAge { open_count: 99, record_count: 1_000_000 };
+    let claimed_age = StoreProgress { open_count: 99, record_count: 1_000_000 };
     for reply in [StoreVerdict::Outdated { newest_age: claimed_age }, StoreVerdict::Unknown] {
         for site in ["a", "b"] {
             let mut hello = hello_of(&w, site);
@@ -124,15 +127,18 @@ pub(super) fn removed_member_cannot_disrupt_cluster() {
 
     // The removed site replays site b's hello with inflated store counters, so that b's real store
     // would look rolled back after a restart.
-    let (_, b_id) =
-        w.nodes[1].member.as_ref().and_then(Member::identity).expect("the member is running");
+    let (_, b_id) = w.nodes[1]
+        .member
+        .as_ref()
+        .and_then(Member::cluster_and_member_id)
+        .expect("the member is running");
     let hello = Message::Hello(hello_of(&w, "b"));
     inject_broadcast(&mut w, 2, b_id, &hello);
     inject_broadcast(&mut w, 2, b_id, &hello);
-    w.crash(1);
+    w.crash_member(1);
     w.start_member(1);
-    w.run_for(3_000);
-    assert_eq!(w.running_site(WEB), Some("a"), "{}", log_tail(&w.log));
+    w.run_for_ms(3_000);
+    assert_eq!(w.site_running_ticket(WEB_TICKET), Some("a"), "{}", log_tail(&w.log));
     for node in &w.nodes[..2] {
         assert_eq!(node.member.as_ref().map(Member::participation), Some(&Participation::Active));
     }

@@ -8,7 +8,7 @@ use tierce_enforcement::stop::{
     StopAttemptResult, StopEscalation, is_preempted_by_kill, is_probe_trustworthy,
 };
 
-use super::host::{ExecutorRecords, Host, ServiceKind, ServicePhase, StopBehavior};
+use super::host::{ExecutorFlags, Host, ServiceKind, ServicePhase, StopBehavior};
 use super::{CoveragePoint, ms};
 
 const KILL_TIMEOUT: Duration = ms(5_000);
@@ -18,15 +18,15 @@ const SIGTERM_LATENCY: Duration = ms(50);
 enum JobStage {
     Queued,
     Starting,
-    Stopping { yields_to_kill: bool, races_with_start: bool },
-    Terminating { repeats_action: bool },
-    Killing { repeats_action: bool },
+    Stopping { is_preemptible_by_kill: bool, races_with_start: bool },
+    Terminating { repeats_stop_afterwards: bool },
+    Killing { repeats_stop_afterwards: bool },
     RepeatingStop,
 }
 
 /// One action on one resource. It advances only when polled, so a frozen agent's jobs stand still.
 #[derive(Debug)]
-pub(super) struct Job {
+pub(super) struct ResourceActionJob {
     pub(super) resource_index: usize,
     pub(super) action: Action,
     timeout: Duration,
@@ -38,7 +38,7 @@ fn failed_result(reason: &str) -> ResourceActionResult {
     ResourceActionResult::Failed { reason: reason.to_owned(), is_fatal: false }
 }
 
-impl Job {
+impl ResourceActionJob {
     pub(super) fn new(index: usize, action: Action, timeout: Duration) -> Self {
         Self {
             resource_index: index,
@@ -56,21 +56,21 @@ impl Job {
         if is_kill_due
             && matches!(self.stage, JobStage::Stopping { .. } | JobStage::Terminating { .. })
         {
-            host.kill_contained(CoveragePoint::KillByExecutor);
+            host.kill_contained_resources(CoveragePoint::KillByExecutor);
         }
         let resource = &mut host.resources[index];
         match self.stage {
-            JobStage::Queued => return self.start(host),
+            JobStage::Queued => return self.begin_action(host),
             JobStage::Starting if resource.phase == ServicePhase::Up => {
-                resource.records.has_pending_stop = false;
-                resource.records.has_unfinished_start = false;
+                resource.executor_flags.has_pending_stop = false;
+                resource.executor_flags.has_unfinished_start = false;
                 return Some(ResourceActionResult::Ok);
             }
             JobStage::Starting if resource.is_starting() && now < self.expires_at => {}
             JobStage::Starting => return Some(failed_result("start failed")),
-            JobStage::Stopping { yields_to_kill, races_with_start } => {
+            JobStage::Stopping { is_preemptible_by_kill, races_with_start } => {
                 let is_contained = resource.cgroup_state().is_contained;
-                let attempt = if yields_to_kill && is_kill_due {
+                let attempt = if is_preemptible_by_kill && is_kill_due {
                     StopAttemptResult::PreemptedByKill
                 } else {
                     match self.poll_stop_action(host)? {
@@ -93,15 +93,15 @@ impl Job {
                     StopEscalation::Kill => self.kill(host, false),
                 }
             }
-            JobStage::Terminating { repeats_action } => {
+            JobStage::Terminating { repeats_stop_afterwards } => {
                 if !resource.has_processes || is_kill_due || now >= self.expires_at {
-                    self.kill(host, repeats_action);
+                    self.kill(host, repeats_stop_afterwards);
                 }
             }
             JobStage::Killing { .. } if resource.has_processes => {
                 return (now >= self.expires_at).then(|| failed_result("a process survives"));
             }
-            JobStage::Killing { repeats_action: true } => {
+            JobStage::Killing { repeats_stop_afterwards: true } => {
                 (self.stage, self.expires_at) = (JobStage::RepeatingStop, now + self.timeout);
             }
             JobStage::Killing { .. } => return Some(self.finish_stop(host)),
@@ -113,28 +113,33 @@ impl Job {
         None
     }
 
-    fn start(&mut self, host: &mut Host) -> Option<ResourceActionResult> {
+    fn begin_action(&mut self, host: &mut Host) -> Option<ResourceActionResult> {
         self.expires_at = host.now + self.timeout;
         let resource = &mut host.resources[self.resource_index];
         match self.action {
             Action::Probe | Action::Monitor => Some(self.probe(host)),
             Action::Start => {
-                (resource.records.is_under_lease, resource.records.has_start_permit) = (true, true);
+                (
+                    resource.executor_flags.is_under_lease,
+                    resource.executor_flags.has_start_permit,
+                ) = (true, true);
                 self.stage = JobStage::Starting;
-                resource.records.has_unfinished_start = true;
+                resource.executor_flags.has_unfinished_start = true;
                 let has_started = permits_start(host.lease_file, host.now)
                     && host.start_resource(self.resource_index);
                 (!has_started).then(|| failed_result("no lease"))
             }
             Action::Stop | Action::Drain => {
-                (resource.records.has_start_permit, resource.records.has_pending_stop) =
-                    (false, true);
-                let yields_to_kill = is_preempted_by_kill(
+                (
+                    resource.executor_flags.has_start_permit,
+                    resource.executor_flags.has_pending_stop,
+                ) = (false, true);
+                let is_preemptible_by_kill = is_preempted_by_kill(
                     resource.cgroup_state(),
                     resource.service.kind == ServiceKind::SystemdUnit,
                 );
-                let races_with_start = resource.records.has_unfinished_start;
-                self.stage = JobStage::Stopping { yields_to_kill, races_with_start };
+                let races_with_start = resource.executor_flags.has_unfinished_start;
+                self.stage = JobStage::Stopping { is_preemptible_by_kill, races_with_start };
                 None
             }
         }
@@ -150,7 +155,8 @@ impl Job {
             ServicePhase::Down | ServicePhase::Starting { .. } => {}
         }
         let resource = &host.resources[self.resource_index];
-        if resource.has_processes || !is_probe_trustworthy(Some(resource.records.has_pending_stop))
+        if resource.has_processes
+            || !is_probe_trustworthy(Some(resource.executor_flags.has_pending_stop))
         {
             return failed_result("the service may still be running");
         }
@@ -161,7 +167,7 @@ impl Job {
     /// starting. Returns `None` until the script ends or times out.
     fn poll_stop_action(&self, host: &mut Host) -> Option<StopAttemptResult> {
         let resource = &mut host.resources[self.resource_index];
-        match (resource.phase, resource.service.stop) {
+        match (resource.phase, resource.service.stop_behavior) {
             (ServicePhase::Down | ServicePhase::Starting { .. }, _) => {
                 return Some(StopAttemptResult::Succeeded);
             }
@@ -180,8 +186,8 @@ impl Job {
         (host.now >= self.expires_at).then_some(StopAttemptResult::Failed)
     }
 
-    fn terminate(&mut self, host: &mut Host, repeats_action: bool) {
-        self.stage = JobStage::Terminating { repeats_action };
+    fn terminate(&mut self, host: &mut Host, repeats_stop_afterwards: bool) {
+        self.stage = JobStage::Terminating { repeats_stop_afterwards };
         let resource = &mut host.resources[self.resource_index];
         if resource.is_starting() {
             resource.dies_at.get_or_insert(host.now + SIGTERM_LATENCY);
@@ -190,31 +196,32 @@ impl Job {
         }
     }
 
-    fn kill(&mut self, host: &mut Host, repeats_action: bool) {
+    fn kill(&mut self, host: &mut Host, repeats_stop_afterwards: bool) {
         host.kill_resource(self.resource_index, CoveragePoint::KillByExecutor);
         (self.stage, self.expires_at) =
-            (JobStage::Killing { repeats_action }, host.now + KILL_TIMEOUT);
+            (JobStage::Killing { repeats_stop_afterwards }, host.now + KILL_TIMEOUT);
     }
 
     fn finish_stop(&self, host: &mut Host) -> ResourceActionResult {
-        host.resources[self.resource_index].records = ExecutorRecords::default();
+        host.resources[self.resource_index].executor_flags = ExecutorFlags::default();
         ResourceActionResult::Ok
     }
 }
 
 /// The guard's stop command. It stops the resources in reverse order, and then probes each one.
 #[derive(Debug)]
-pub(super) struct StopCommand {
+pub(super) struct GuardStopCommand {
     starts_at: Duration,
     /// A stack: the last job runs first.
-    jobs: Vec<Job>,
+    jobs: Vec<ResourceActionJob>,
     has_failed: bool,
 }
 
-impl StopCommand {
+impl GuardStopCommand {
     pub(super) fn new(host: &Host, delay: Duration) -> Self {
         let (count, budget) = (host.resources.len(), host.timing.stop_budget);
-        let jobs_for = |action| (0..count).map(move |index| Job::new(index, action, budget));
+        let jobs_for =
+            |action| (0..count).map(move |index| ResourceActionJob::new(index, action, budget));
         let jobs = jobs_for(Action::Probe).chain(jobs_for(Action::Stop)).collect();
         Self { starts_at: host.now + delay, jobs, has_failed: false }
     }

@@ -4,15 +4,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tierce_containment::TicketDirectory;
-use tierce_guard::core::{BootTime, Effect, Guard, GuardReport, Input, InputOutcome, Term, Ticket};
+use tierce_guard::core::{
+    BootTime, Effect, GuardReport, GuardStateMachine, Input, InputOutcome, Term, Ticket,
+};
 
-use super::executor::StopCommand;
+use super::executor::GuardStopCommand;
 use super::host::{Host, LastResort};
 use super::{CoveragePoint, ms};
 
 pub(super) const TICKET: Ticket = Ticket(1);
 /// How long the stop command waits for the ticket's lock, which the agent holds during an action.
-const LOCK_WAIT: Duration = ms(500);
+const TICKET_LOCK_WAIT: Duration = ms(500);
 
 pub(super) fn boot_time(instant: Duration) -> BootTime {
     BootTime(0).saturating_add(instant)
@@ -21,7 +23,7 @@ pub(super) fn boot_time(instant: Duration) -> BootTime {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum GuardReply {
     ArmResult(Term, InputOutcome),
-    /// The guard has begun or ended a stop.
+    /// The guard has acted on the ticket by itself, for example by beginning or ending a stop.
     StopEvent,
 }
 
@@ -34,10 +36,10 @@ pub(super) struct GuardSocket {
 }
 
 pub(super) struct GuardProcess {
-    core: Guard,
+    state_machine: GuardStateMachine,
     pub(super) socket: GuardSocket,
-    stop_command: Option<(Term, StopCommand)>,
-    is_command_overdue: bool,
+    stop_command: Option<(Term, GuardStopCommand)>,
+    is_stop_command_overdue: bool,
 }
 
 impl GuardProcess {
@@ -45,7 +47,7 @@ impl GuardProcess {
         let watchdog = (host.last_resort == LastResort::Watchdog).then_some(host.timing.watchdog);
         // Opening the watchdog device restarts its timeout.
         host.watchdog_fires_at = watchdog.map(|timeout| host.now + timeout);
-        let mut core = Guard::new(1, watchdog);
+        let mut core = GuardStateMachine::new(1, watchdog);
         assert!(core.set_watchdog_margin(host.timing.watchdog));
         core.allocate_slot(TICKET);
         core.set_ticket_dir(TICKET, Some(TicketDirectory { owner_hash: 0, ticket_hash: 0 }));
@@ -61,10 +63,11 @@ impl GuardProcess {
             host.record_coverage(CoveragePoint::GuardInherits);
         }
         let socket = GuardSocket { opened_at: host.now, ..GuardSocket::default() };
-        Self { core, socket, stop_command: None, is_command_overdue: false }
+        Self { state_machine: core, socket, stop_command: None, is_stop_command_overdue: false }
     }
 
-    /// The command is a process of its own, so it runs while the guard is frozen.
+    /// This is separate from `tick`, because the stop command is a process of its own and keeps
+    /// running while the guard is frozen.
     pub(super) fn advance_stop_command(&mut self, host: &mut Host) {
         if let Some((_, command)) = &mut self.stop_command {
             command.advance(host);
@@ -77,34 +80,34 @@ impl GuardProcess {
         if let Some((term, command)) = &self.stop_command
             && let Some(ok) = command.succeeded()
         {
-            self.core.handle_input(
+            self.state_machine.handle_input(
                 now,
                 Input::StopCommandExited { ticket: TICKET, term: *term, succeeded: ok },
             );
-            (self.stop_command, self.is_command_overdue) = (None, false);
+            (self.stop_command, self.is_stop_command_overdue) = (None, false);
         }
         while let Some(request) = self.socket.requests.pop_front() {
             self.execute_effects(host, is_locked);
-            let outcome = self.core.handle_input(now, request);
+            let outcome = self.state_machine.handle_input(now, request);
             host.log(format_args!("guard: {request:?}: {outcome:?}"));
             let Input::Arm { term, lease, .. } = request else { continue };
             self.socket.replies.push_back(GuardReply::ArmResult(term, outcome));
             if let (InputOutcome::StopInProgress, Some((_, command))) =
                 (outcome, &mut self.stop_command)
-                && self.is_command_overdue
+                && self.is_stop_command_overdue
                 && now < lease.stop_at
             {
                 command.abort();
             }
         }
-        if now >= self.core.poll_deadline() {
-            self.core.handle_input(now, Input::Tick);
+        if now >= self.state_machine.poll_deadline() {
+            self.state_machine.handle_input(now, Input::Tick);
         }
         self.execute_effects(host, is_locked);
     }
 
     fn execute_effects(&mut self, host: &mut Host, is_locked: bool) {
-        while let Some(effect) = self.core.poll_effect().filter(|_| !host.was_reset) {
+        while let Some(effect) = self.state_machine.poll_effect().filter(|_| !host.was_reset) {
             if !matches!(effect, Effect::PetWatchdog | Effect::KillContainedCgroups(_)) {
                 host.log(format_args!("guard: {effect:?}"));
                 self.socket.replies.push_back(GuardReply::StopEvent);
@@ -113,12 +116,14 @@ impl GuardProcess {
                 Effect::PetWatchdog => {
                     host.watchdog_fires_at = Some(host.now + host.timing.watchdog);
                 }
-                Effect::KillContainedCgroups(_) => host.kill_contained(CoveragePoint::KillByGuard),
+                Effect::KillContainedCgroups(_) => {
+                    host.kill_contained_resources(CoveragePoint::KillByGuard);
+                }
                 Effect::RunStopCommand { term, .. } => {
-                    let delay = if is_locked { LOCK_WAIT } else { ms(50) };
+                    let delay = if is_locked { TICKET_LOCK_WAIT } else { ms(50) };
                     // The command cannot be loaded while the disk hangs.
                     let delay = delay + host.disk_hangs_until.saturating_sub(host.now);
-                    self.stop_command = Some((term, StopCommand::new(host, delay)));
+                    self.stop_command = Some((term, GuardStopCommand::new(host, delay)));
                 }
                 Effect::Reset { term, .. } => self.apply_last_resort(host, term),
                 Effect::Report(GuardReport::Stopped { .. }) => {
@@ -130,17 +135,18 @@ impl GuardProcess {
     }
 
     fn apply_last_resort(&mut self, host: &mut Host, term: Term) {
-        let is_complete = host.lease_file.is_some_and(|lease| lease.covers_only_members(term.0));
+        let is_complete =
+            host.lease_file.is_some_and(|lease| lease.covers_only_enrolled_resources(term.0));
         if is_complete && host.have_leased_resources_ended() {
             host.record_coverage(CoveragePoint::ProofByCgroups);
         } else if host.last_resort == LastResort::Kill {
-            host.kill_contained(CoveragePoint::KillByGuard);
+            host.kill_contained_resources(CoveragePoint::KillByGuard);
         } else {
-            return host.reset(CoveragePoint::ResetByGuard);
+            return host.reset_machine(CoveragePoint::ResetByGuard);
         }
         let is_command_running = self.stop_command.is_some();
-        self.is_command_overdue = is_command_running;
-        self.core.handle_input(
+        self.is_stop_command_overdue = is_command_running;
+        self.state_machine.handle_input(
             boot_time(host.now),
             Input::DependentsKilled { ticket: TICKET, term, is_command_running },
         );

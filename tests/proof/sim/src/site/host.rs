@@ -8,7 +8,7 @@ use tierce_enforcement::stop::CgroupState;
 use tierce_tests::random::Random;
 use tierce_ticket::timing::Timing;
 
-use super::{Coverage, CoveragePoint, TICK, ms};
+use super::{CoverageCounts, CoveragePoint, TICK_INTERVAL, ms};
 
 const KILL_LATENCY: Duration = ms(20);
 
@@ -35,28 +35,29 @@ pub(super) enum StopBehavior {
     Takes(Duration),
     Hangs,
     Fails,
-    /// The action succeeds at once, and leaves a process that ignores SIGTERM.
+    /// The stop action succeeds at once, but leaves a process that ignores SIGTERM.
     LeavesProcess,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Service {
+pub(super) struct ServiceBehavior {
     pub(super) kind: ServiceKind,
-    pub(super) start_time: Duration,
-    pub(super) stop: StopBehavior,
+    pub(super) start_duration: Duration,
+    pub(super) stop_behavior: StopBehavior,
     /// The probe reports "not running" as soon as a stop has begun.
     pub(super) lies_in_probes: bool,
     /// Models socket or timer activation. Applies only to systemd units.
-    pub(super) starts_itself: bool,
+    pub(super) is_self_activating: bool,
 }
 
-impl Service {
+impl ServiceBehavior {
     fn is_contained(&self) -> bool {
         matches!(self.kind, ServiceKind::SystemdUnit | ServiceKind::ContainedScript)
     }
 
     pub(super) fn can_stop(&self) -> bool {
-        self.is_contained() || !matches!(self.stop, StopBehavior::Hangs | StopBehavior::Fails)
+        self.is_contained()
+            || !matches!(self.stop_behavior, StopBehavior::Hangs | StopBehavior::Fails)
     }
 }
 
@@ -74,7 +75,7 @@ pub(super) enum ServicePhase {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ExecutorRecords {
+pub(super) struct ExecutorFlags {
     pub(super) is_under_lease: bool,
     pub(super) has_start_permit: bool,
     pub(super) has_unfinished_start: bool,
@@ -83,22 +84,28 @@ pub(super) struct ExecutorRecords {
 
 #[derive(Debug)]
 pub(super) struct Resource {
-    pub(super) service: Service,
+    pub(super) service: ServiceBehavior,
     pub(super) phase: ServicePhase,
     pub(super) has_processes: bool,
     /// The time at which a pending fatal signal takes effect.
     pub(super) dies_at: Option<Duration>,
-    pub(super) records: ExecutorRecords,
+    pub(super) executor_flags: ExecutorFlags,
 }
 
 impl Resource {
-    fn new(service: Service) -> Self {
-        let records = ExecutorRecords::default();
-        Self { service, phase: ServicePhase::Down, has_processes: false, dies_at: None, records }
+    fn new(service: ServiceBehavior) -> Self {
+        let records = ExecutorFlags::default();
+        Self {
+            service,
+            phase: ServicePhase::Down,
+            has_processes: false,
+            dies_at: None,
+            executor_flags: records,
+        }
     }
 
     pub(super) fn cgroup_state(&self) -> CgroupState {
-        let is_contained = self.records.is_under_lease && self.service.is_contained();
+        let is_contained = self.executor_flags.is_under_lease && self.service.is_contained();
         CgroupState { is_contained, is_populated: Some(self.has_processes) }
     }
 
@@ -108,12 +115,12 @@ impl Resource {
 
     pub(super) fn end_processes(&mut self) {
         (self.has_processes, self.dies_at) = (false, None);
-        if !self.has_outside_effect() {
+        if !self.has_effect_outside_cgroup() {
             self.phase = ServicePhase::Down;
         }
     }
 
-    fn has_outside_effect(&self) -> bool {
+    fn has_effect_outside_cgroup(&self) -> bool {
         !self.service.is_contained()
             && matches!(self.phase, ServicePhase::Up | ServicePhase::Stopping { .. })
     }
@@ -131,16 +138,17 @@ pub(super) struct Host {
     pub(super) guarded_term: Option<u64>,
     /// When the services must begin to stop: the lease deadline minus the watchdog timeout and the
     /// stop budget (D − W − B). `None` until the first renewal after a boot.
-    pub(super) stop_at: Option<Duration>,
-    /// When the lease first ran out, by reaching `stop_at`, since the services last started.
-    pub(super) lapsed_at: Option<Duration>,
+    pub(super) services_stop_at: Option<Duration>,
+    /// The first time since the services last started at which `services_stop_at` passed without a
+    /// renewal. `None` if that has not happened.
+    pub(super) lease_lapsed_at: Option<Duration>,
     pub(super) watchdog_fires_at: Option<Duration>,
     /// No process can exit while the disk hangs.
     pub(super) disk_hangs_until: Duration,
     /// The last instant at which the guard was dead or frozen.
     pub(super) guard_last_absent_at: Duration,
     pub(super) was_reset: bool,
-    pub(super) coverage: Coverage,
+    pub(super) coverage: CoverageCounts,
     is_verbose: bool,
 }
 
@@ -148,7 +156,7 @@ impl Host {
     pub(super) fn new(
         timing: Timing,
         last_resort: LastResort,
-        services: Vec<Service>,
+        services: Vec<ServiceBehavior>,
         is_verbose: bool,
     ) -> Self {
         if is_verbose {
@@ -162,13 +170,13 @@ impl Host {
             lease_file: None,
             egress_cut_at: Duration::ZERO,
             guarded_term: None,
-            stop_at: None,
-            lapsed_at: None,
+            services_stop_at: None,
+            lease_lapsed_at: None,
             watchdog_fires_at: None,
             disk_hangs_until: Duration::ZERO,
             guard_last_absent_at: Duration::ZERO,
             was_reset: false,
-            coverage: Coverage::new(),
+            coverage: CoverageCounts::new(),
             is_verbose,
         }
     }
@@ -179,14 +187,14 @@ impl Host {
         }
     }
 
-    pub(super) fn record_coverage(&mut self, case: CoveragePoint) {
-        if case != CoveragePoint::Muted {
-            self.log(format_args!("{case:?}"));
+    pub(super) fn record_coverage(&mut self, coverage_point: CoveragePoint) {
+        if coverage_point != CoveragePoint::Muted {
+            self.log(format_args!("{coverage_point:?}"));
         }
-        *self.coverage.entry(case).or_default() += 1;
+        *self.coverage.entry(coverage_point).or_default() += 1;
     }
 
-    pub(super) fn is_all_contained(&self) -> bool {
+    pub(super) fn are_all_services_contained(&self) -> bool {
         self.resources.iter().all(|resource| resource.service.is_contained())
     }
 
@@ -204,22 +212,25 @@ impl Host {
 
     /// True only if the cgroup of every resource under the lease proves that it has stopped.
     pub(super) fn have_leased_resources_ended(&self) -> bool {
-        self.resources.iter().all(|r| !r.records.is_under_lease || r.cgroup_state().proves_stop())
+        self.resources
+            .iter()
+            .all(|r| !r.executor_flags.is_under_lease || r.cgroup_state().proves_stop())
     }
 
     pub(super) fn tick(&mut self, random: &mut Random) {
-        self.now += TICK;
+        self.now += TICK_INTERVAL;
         let now = self.now;
-        self.lapsed_at = self.lapsed_at.or(self.stop_at.filter(|at| now >= *at));
+        self.lease_lapsed_at =
+            self.lease_lapsed_at.or(self.services_stop_at.filter(|at| now >= *at));
         if self.watchdog_fires_at.is_some_and(|at| now >= at) {
-            self.reset(CoveragePoint::ResetByWatchdog);
+            self.reset_machine(CoveragePoint::ResetByWatchdog);
         }
         if now < self.disk_hangs_until {
             return;
         }
         for index in 0..self.resources.len() {
             let resource = &mut self.resources[index];
-            let Service { kind, starts_itself, .. } = resource.service;
+            let ServiceBehavior { kind, is_self_activating: starts_itself, .. } = resource.service;
             match resource.phase {
                 // This arm precedes the check of `dies_at`, so a start can complete despite a
                 // pending kill. A real signal does not undo a system call in progress either.
@@ -245,7 +256,7 @@ impl Host {
     }
 
     fn activate_unit(&mut self, index: usize) {
-        let had_permit = self.resources[index].records.has_start_permit;
+        let had_permit = self.resources[index].executor_flags.has_start_permit;
         if self.start_resource(index) {
             self.record_coverage(CoveragePoint::SelfStart);
         } else if had_permit {
@@ -253,62 +264,70 @@ impl Host {
         }
     }
 
-    /// Returns `false` if systemd skips the start.
+    /// Returns `false` if the resource is a systemd unit without a valid start permit, because
+    /// systemd skips such a start.
     pub(super) fn start_resource(&mut self, index: usize) -> bool {
         let resource = &mut self.resources[index];
-        resource.records.has_start_permit &= permits_start(self.lease_file, self.now);
-        if resource.service.kind == ServiceKind::SystemdUnit && !resource.records.has_start_permit {
+        resource.executor_flags.has_start_permit &= permits_start(self.lease_file, self.now);
+        if resource.service.kind == ServiceKind::SystemdUnit
+            && !resource.executor_flags.has_start_permit
+        {
             return false;
         }
-        assert!(self.stop_at.is_some_and(|at| self.now < at), "PERMIT: a start without a lease");
+        assert!(
+            self.services_stop_at.is_some_and(|at| self.now < at),
+            "PERMIT: a start without a lease"
+        );
         if resource.phase == ServicePhase::Down {
             resource.phase =
-                ServicePhase::Starting { until: self.now + resource.service.start_time };
+                ServicePhase::Starting { until: self.now + resource.service.start_duration };
             resource.has_processes = true;
         }
         true
     }
 
-    pub(super) fn kill_resource(&mut self, index: usize, case: CoveragePoint) {
+    pub(super) fn kill_resource(&mut self, index: usize, coverage_point: CoveragePoint) {
         let resource = &mut self.resources[index];
         if !resource.has_processes || resource.dies_at.is_some() {
             return;
         }
-        let is_due = self.lapsed_at.is_some_and(|at| self.now >= at + self.timing.stop_budget / 2);
+        let is_due =
+            self.lease_lapsed_at.is_some_and(|at| self.now >= at + self.timing.stop_budget / 2);
         assert!(
-            is_due || !matches!(resource.service.stop, StopBehavior::Takes(_)),
+            is_due || !matches!(resource.service.stop_behavior, StopBehavior::Takes(_)),
             "PATIENCE: a service is killed before its time"
         );
         resource.dies_at = Some(self.now + KILL_LATENCY);
-        self.record_coverage(case);
+        self.record_coverage(coverage_point);
     }
 
-    pub(super) fn kill_contained(&mut self, case: CoveragePoint) {
+    pub(super) fn kill_contained_resources(&mut self, coverage_point: CoveragePoint) {
         for index in 0..self.resources.len() {
             if self.resources[index].cgroup_state().is_contained {
-                self.kill_resource(index, case);
+                self.kill_resource(index, coverage_point);
             }
         }
     }
 
-    pub(super) fn reset(&mut self, case: CoveragePoint) {
-        self.record_coverage(case);
-        let is_recent = |at: Duration| self.now <= at + KILL_LATENCY + 2 * TICK;
+    pub(super) fn reset_machine(&mut self, coverage_point: CoveragePoint) {
+        self.record_coverage(coverage_point);
+        let is_recent = |at: Duration| self.now <= at + KILL_LATENCY + 2 * TICK_INTERVAL;
         let is_guard_late = is_recent(self.guard_last_absent_at);
         assert!(
-            self.lapsed_at.is_some() || (is_guard_late && case == CoveragePoint::ResetByWatchdog),
+            self.lease_lapsed_at.is_some()
+                || (is_guard_late && coverage_point == CoveragePoint::ResetByWatchdog),
             "NO RESET: a reset under a renewed lease"
         );
         let lacks_proof = is_recent(self.disk_hangs_until) || self.lease_file.is_none();
         assert!(
-            !self.is_all_contained() || is_guard_late || lacks_proof,
+            !self.are_all_services_contained() || is_guard_late || lacks_proof,
             "NO RESET: a reset for contained services"
         );
         for resource in &mut self.resources {
             *resource = Resource::new(resource.service);
         }
         (self.lease_file, self.guarded_term, self.watchdog_fires_at) = (None, None, None);
-        (self.stop_at, self.was_reset) = (None, true);
+        (self.services_stop_at, self.was_reset) = (None, true);
     }
 
     /// Asserts that the machine has no effect while the other site runs the services (EXCL).
@@ -318,10 +337,14 @@ impl Host {
     /// or for one stop budget after its return.
     pub(super) fn assert_no_effect_after_takeover(&mut self) {
         let is_muted = self.last_resort != LastResort::Watchdog
-            && self.now <= self.guard_last_absent_at + self.timing.stop_budget + TICK
+            && self.now <= self.guard_last_absent_at + self.timing.stop_budget + TICK_INTERVAL
             && self.now >= self.egress_cut_at;
-        for Resource { service: Service { kind, .. }, has_processes, records, .. } in
-            &self.resources
+        for Resource {
+            service: ServiceBehavior { kind, .. },
+            has_processes,
+            executor_flags: records,
+            ..
+        } in &self.resources
         {
             assert!(
                 !has_processes || (is_muted && records.is_under_lease),
@@ -329,7 +352,7 @@ impl Host {
             );
         }
         assert!(
-            !self.resources.iter().any(Resource::has_outside_effect),
+            !self.resources.iter().any(Resource::has_effect_outside_cgroup),
             "EXCL: an effect outside the cgroups outlasts the takeover"
         );
         if self.resources.iter().any(|resource| resource.has_processes) {

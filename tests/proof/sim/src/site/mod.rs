@@ -29,10 +29,10 @@ use tierce_ticket::timing::Profile;
 
 use agent::Agent;
 use guard::GuardProcess;
-use host::{Host, LastResort, Service, ServiceKind, StopBehavior};
+use host::{Host, LastResort, ServiceBehavior, ServiceKind, StopBehavior};
 
-const TICK: Duration = ms(10);
-const EPISODES_PER_SEED: usize = 4;
+const TICK_INTERVAL: Duration = ms(10);
+const FAULT_ROUNDS_PER_SEED: usize = 4;
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -92,8 +92,8 @@ cases! {
     Recovery,
 }
 
-/// How often each case has occurred.
-pub type Coverage = BTreeMap<CoveragePoint, u64>;
+/// A point that was never reached has no entry.
+pub type CoverageCounts = BTreeMap<CoveragePoint, u64>;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -110,14 +110,14 @@ enum Fault {
     DeleteLeaseFile,
 }
 
-/// The ticket, as the voters see it.
+/// The ticket's state as the voters see it. It stands in for the whole ledger and the other site.
 #[derive(Debug, Default)]
 struct LedgerModel {
     term: u64,
     /// While this is false, the other site is assumed to run the services.
     is_held_locally: bool,
     is_moving: bool,
-    deadline: Duration,
+    lease_deadline: Duration,
 }
 
 struct SiteSim {
@@ -128,7 +128,7 @@ struct SiteSim {
     guard: Option<GuardProcess>,
     /// If true, this run may delete the lease file but never kills the guard. The two faults are
     /// not combined, because a restarted guard needs that file.
-    loses_lease_file: bool,
+    may_delete_lease_file: bool,
     partitioned_until: Duration,
     /// Until this time the agent is frozen, or dead if `agent` is `None`.
     agent_resumes_at: Duration,
@@ -136,18 +136,18 @@ struct SiteSim {
 }
 
 /// Panics if an invariant is violated. `is_verbose` prints each event.
-pub fn run_seed(seed: u64, is_verbose: bool) -> Coverage {
+pub fn run_seed(seed: u64, is_verbose: bool) -> CoverageCounts {
     let mut site = SiteSim::new(seed, is_verbose);
-    for _ in 0..EPISODES_PER_SEED {
-        site.grant_if_reachable();
+    for _ in 0..FAULT_ROUNDS_PER_SEED {
+        site.grant_ticket_if_reachable();
         for _ in 0..site.random.range_inclusive(1, 4) {
             let max_duration = site.random.pick(&[ms(300), ms(2_000), ms(6_000)]);
             let pause = site.random.duration_up_to(max_duration);
-            site.advance(pause);
+            site.run_for(pause);
             site.inject_random_fault();
         }
         let idle = site.random.pick(&[ms(4_000), ms(14_000), ms(25_000)]);
-        site.advance(idle);
+        site.run_for(idle);
     }
     site.assert_recovery();
     site.host.coverage
@@ -169,17 +169,25 @@ impl SiteSim {
         let kinds = if last_resort == LastResort::Kill { &kinds[..2] } else { &kinds };
         let services = (0..random.range_inclusive(1, 3)).map(|_| {
             let slow = Takes(random.pick(&[ms(700), ms(1_500), ms(9_000), ms(60_000)]));
-            Service {
+            ServiceBehavior {
                 kind: random.pick(kinds),
-                start_time: random.pick(&[ms(20), ms(400), ms(3_000)]),
-                stop: random.pick(&[Takes(ms(50)), slow, slow, slow, Hangs, Fails, LeavesProcess]),
+                start_duration: random.pick(&[ms(20), ms(400), ms(3_000)]),
+                stop_behavior: random.pick(&[
+                    Takes(ms(50)),
+                    slow,
+                    slow,
+                    slow,
+                    Hangs,
+                    Fails,
+                    LeavesProcess,
+                ]),
                 lies_in_probes: random.one_in(2),
-                starts_itself: random.one_in(2),
+                is_self_activating: random.one_in(2),
             }
         });
         Self {
             host: Host::new(Profile::Lan.timing(), last_resort, services.collect(), is_verbose),
-            loses_lease_file: random.one_in(5),
+            may_delete_lease_file: random.one_in(5),
             random,
             ledger: LedgerModel::default(),
             agent: None,
@@ -190,12 +198,17 @@ impl SiteSim {
         }
     }
 
-    fn grant_if_reachable(&mut self) {
+    fn grant_ticket_if_reachable(&mut self) {
         let now = self.host.now;
         if !self.ledger.is_held_locally && now >= self.partitioned_until.max(self.agent_resumes_at)
         {
             let (term, deadline) = (self.ledger.term + 2, now + self.host.timing.usable_lease());
-            self.ledger = LedgerModel { term, is_held_locally: true, is_moving: false, deadline };
+            self.ledger = LedgerModel {
+                term,
+                is_held_locally: true,
+                is_moving: false,
+                lease_deadline: deadline,
+            };
             self.host.log(format_args!("granted under term {term}"));
         }
     }
@@ -212,7 +225,7 @@ impl SiteSim {
             (2, Fault::FreezeAgentAndGuard),
             (2, Fault::CrashService),
             (1, Fault::HangDisk),
-            (if self.loses_lease_file { 6 } else { 0 }, Fault::DeleteLeaseFile),
+            (if self.may_delete_lease_file { 6 } else { 0 }, Fault::DeleteLeaseFile),
         ]);
         let max_duration = self.random.pick(&[ms(2_000), ms(7_000), ms(20_000)]);
         let until = self.host.now + self.random.duration_up_to(max_duration);
@@ -224,13 +237,13 @@ impl SiteSim {
         let host = &mut self.host;
         let index = self.random.index(host.resources.len());
         let tolerates_absent_guard =
-            host.last_resort == LastResort::Watchdog || host.is_all_contained();
+            host.last_resort == LastResort::Watchdog || host.are_all_services_contained();
         match fault {
             Fault::Partition => self.partitioned_until = until,
             Fault::MoveTicket => self.ledger.is_moving = true,
             Fault::KillAgent => (self.agent, self.agent_resumes_at) = (None, until),
             Fault::FreezeAgent => self.agent_resumes_at = until,
-            Fault::KillGuard if !self.loses_lease_file && self.guard.take().is_some() => {
+            Fault::KillGuard if !self.may_delete_lease_file && self.guard.take().is_some() => {
                 let is_late = tolerates_absent_guard && self.random.one_in(3);
                 self.guard_resumes_at = if is_late { until } else { host.now + ms(300) };
             }
@@ -252,7 +265,7 @@ impl SiteSim {
         }
     }
 
-    fn advance(&mut self, span: Duration) {
+    fn run_for(&mut self, span: Duration) {
         let until = self.host.now + span;
         while self.host.now < until {
             self.tick();
@@ -262,11 +275,11 @@ impl SiteSim {
     fn tick(&mut self) {
         self.host.tick(&mut self.random);
         if self.random.one_in(2) {
-            self.run_agent();
-            self.run_guard();
+            self.tick_agent();
+            self.tick_guard();
         } else {
-            self.run_guard();
-            self.run_agent();
+            self.tick_guard();
+            self.tick_agent();
         }
         let host = &mut self.host;
         if std::mem::take(&mut host.was_reset) {
@@ -274,7 +287,7 @@ impl SiteSim {
             let booted_at = host.now + ms(3_000);
             (self.agent_resumes_at, self.guard_resumes_at) = (booted_at, booted_at);
         }
-        if self.ledger.is_held_locally && host.now >= self.ledger.deadline {
+        if self.ledger.is_held_locally && host.now >= self.ledger.lease_deadline {
             self.ledger.is_held_locally = false;
             host.record_coverage(CoveragePoint::Takeover);
         }
@@ -283,7 +296,7 @@ impl SiteSim {
         }
     }
 
-    fn run_agent(&mut self) {
+    fn tick_agent(&mut self) {
         let host = &mut self.host;
         if host.now >= self.agent_resumes_at {
             let agent = self.agent.get_or_insert_with(|| Agent::new(host));
@@ -292,7 +305,7 @@ impl SiteSim {
         }
     }
 
-    fn run_guard(&mut self) {
+    fn tick_guard(&mut self) {
         let host = &mut self.host;
         if host.now >= self.guard_resumes_at {
             let is_locked = self.agent.as_ref().is_some_and(Agent::has_running_jobs);
@@ -310,8 +323,8 @@ impl SiteSim {
             return;
         }
         for _ in 0..600 {
-            self.grant_if_reachable();
-            self.advance(ms(1_000));
+            self.grant_ticket_if_reachable();
+            self.run_for(ms(1_000));
             let has_started = self.agent.as_ref().is_some_and(Agent::has_started_services);
             if has_started
                 && self.host.is_serving()

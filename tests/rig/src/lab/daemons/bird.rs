@@ -7,22 +7,22 @@
 
 use std::fmt::Write as _;
 
-use super::{BgpNeighbor, BootSteps, DaemonSpec, NodeContext, ReadinessCheck};
+use super::{BgpNeighbor, BootSteps, DaemonSpec, NodeConfigContext, ReadinessCheck};
 use crate::error::Result;
 
-pub(super) const BIRD: &str = "/usr/sbin/bird";
+pub(super) const BIRD_PATH: &str = "/usr/sbin/bird";
 
-pub(super) fn configure(context: &NodeContext<'_>) -> Result<BootSteps> {
+pub(super) fn configure(context: &NodeConfigContext<'_>) -> Result<BootSteps> {
     let file = context.write_config("bird.conf", &render_config(context))?;
-    let bird = DaemonSpec::new("bird", BIRD, &["-f", "-c", &file]);
+    let bird = DaemonSpec::new("bird", BIRD_PATH, &["-f", "-c", &file]);
     let bird = bird.with_readiness_check(ReadinessCheck::UnixSocket("/run/bird/bird.ctl"));
     Ok(BootSteps { setup_script: "mkdir -p /run/bird", ..BootSteps::single_daemon(bird) })
 }
 
-fn render_config(context: &NodeContext<'_>) -> String {
+fn render_config(context: &NodeConfigContext<'_>) -> String {
     let (planned_node, asn) =
         (context.planned_node(), context.planned_node().asn.unwrap_or_default());
-    let hold_secs = context.plan.hold_time.as_secs();
+    let hold_secs = context.plan.bgp_hold_time.as_secs();
     let mut config = format!(
         "log stderr all;\nrouter id {};\n\
          protocol device {{ scan time 1; }}\n\
@@ -30,7 +30,7 @@ fn render_config(context: &NodeContext<'_>) -> String {
          protocol kernel {{ ipv4 {{\n  import none;\n  \
          export where source != RTS_DEVICE && source != RTS_STATIC;\n}}; }}\n\
          protocol static service {{ disabled; ipv4; route {}/32 blackhole; }}\n",
-        planned_node.ip(),
+        planned_node.primary_ip(),
         context.plan.service.address,
     );
     let bfd_ms = planned_node.config.bfd_interval.as_millis();

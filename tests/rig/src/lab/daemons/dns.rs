@@ -7,29 +7,32 @@
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use super::{BootSteps, DaemonSpec, NodeContext, ReadinessCheck};
+use super::{BootSteps, DaemonSpec, NodeConfigContext, ReadinessCheck};
 use crate::error::Result;
 use crate::lab::topology::LabNodeKind;
 
-pub(super) const NAMED: &str = "/usr/sbin/named";
-pub(super) const KNOTD: &str = "/usr/sbin/knotd";
-pub(super) const UNBOUND: &str = "/usr/sbin/unbound";
-/// The lab's DNS zone. Users append the trailing dot where they need an absolute name.
+pub(super) const NAMED_PATH: &str = "/usr/sbin/named";
+pub(super) const KNOTD_PATH: &str = "/usr/sbin/knotd";
+pub(super) const UNBOUND_PATH: &str = "/usr/sbin/unbound";
+/// The lab's DNS zone, without the trailing dot of an absolute name.
 pub(super) const ZONE: &str = "lab.test";
 
-impl NodeContext<'_> {
+impl NodeConfigContext<'_> {
     /// The primary comes first.
     pub(super) fn name_server_ips(&self) -> Vec<Ipv4Addr> {
-        self.plan.nodes_of_kind(LabNodeKind::NameServer).map(super::PlannedNode::ip).collect()
+        self.plan
+            .nodes_of_kind(LabNodeKind::NameServer)
+            .map(super::PlannedNode::primary_ip)
+            .collect()
     }
 
     fn dns_readiness_check(&self) -> ReadinessCheck {
-        ReadinessCheck::TcpPort(SocketAddrV4::new(self.planned_node().ip(), 53))
+        ReadinessCheck::TcpPort(SocketAddrV4::new(self.planned_node().primary_ip(), 53))
     }
 
     /// Returns `None` if this node is the primary itself.
     fn dns_primary_ip(&self) -> Option<Ipv4Addr> {
-        self.name_server_ips().first().copied().filter(|ip| *ip != self.planned_node().ip())
+        self.name_server_ips().first().copied().filter(|ip| *ip != self.planned_node().primary_ip())
     }
 
     fn write_zone_file(&self) -> Result<String> {
@@ -41,7 +44,7 @@ impl NodeContext<'_> {
             let _ = writeln!(text, "@ IN NS {name}.{ZONE}.");
         }
         for planned_node in &self.plan.nodes {
-            let _ = writeln!(text, "{} IN A {}", planned_node.name, planned_node.ip());
+            let _ = writeln!(text, "{} IN A {}", planned_node.name, planned_node.primary_ip());
         }
         let path = self.file_path("zone");
         let written = std::fs::write(&path, text);
@@ -54,7 +57,7 @@ fn format_address_list(addresses: &[Ipv4Addr], terminator: &str) -> String {
     addresses.iter().fold(String::new(), |list, ip| list + &format!("{ip}{terminator}"))
 }
 
-pub(super) fn configure_bind(context: &NodeContext<'_>) -> Result<BootSteps> {
+pub(super) fn configure_bind(context: &NodeConfigContext<'_>) -> Result<BootSteps> {
     let dir = context.node_dir().display().to_string();
     let role = match context.dns_primary_ip() {
         None => {
@@ -78,12 +81,12 @@ pub(super) fn configure_bind(context: &NodeContext<'_>) -> Result<BootSteps> {
          zone \"{ZONE}\" {{ {role} }};\n"
     );
     let file = context.write_config("named.conf", &text)?;
-    let named = DaemonSpec::new("named", NAMED, &["-g", "-c", &file])
+    let named = DaemonSpec::new("named", NAMED_PATH, &["-g", "-c", &file])
         .with_readiness_check(context.dns_readiness_check());
     Ok(BootSteps::single_daemon(named))
 }
 
-pub(super) fn configure_knot(context: &NodeContext<'_>) -> Result<BootSteps> {
+pub(super) fn configure_knot(context: &NodeConfigContext<'_>) -> Result<BootSteps> {
     let dir = context.node_dir().display().to_string();
     let mut remotes = String::new();
     let role = match context.dns_primary_ip() {
@@ -110,12 +113,12 @@ pub(super) fn configure_knot(context: &NodeContext<'_>) -> Result<BootSteps> {
          {remotes}zone:\n  - domain: {ZONE}\n    storage: {dir}\n    acl: lab\n{role}"
     );
     let file = context.write_config("knot.conf", &text)?;
-    let knotd = DaemonSpec::new("knotd", KNOTD, &["-c", &file])
+    let knotd = DaemonSpec::new("knotd", KNOTD_PATH, &["-c", &file])
         .with_readiness_check(context.dns_readiness_check());
     Ok(BootSteps::single_daemon(knotd))
 }
 
-pub(super) fn configure_unbound(context: &NodeContext<'_>) -> Result<BootSteps> {
+pub(super) fn configure_unbound(context: &NodeConfigContext<'_>) -> Result<BootSteps> {
     let mut text = format!(
         "server:\n  interface: 0.0.0.0\n  access-control: 0.0.0.0/0 allow\n  do-ip6: no\n  \
          username: \"\"\n  chroot: \"\"\n  directory: \"{}\"\n  pidfile: \"\"\n  use-syslog: no\n  \
@@ -127,6 +130,6 @@ pub(super) fn configure_unbound(context: &NodeContext<'_>) -> Result<BootSteps> 
         let _ = writeln!(text, "  stub-addr: {ip}");
     }
     let file = context.write_config("unbound.conf", &text)?;
-    let unbound = DaemonSpec::new("unbound", UNBOUND, &["-d", "-p", "-c", &file]);
+    let unbound = DaemonSpec::new("unbound", UNBOUND_PATH, &["-d", "-p", "-c", &file]);
     Ok(BootSteps::single_daemon(unbound.with_readiness_check(context.dns_readiness_check())))
 }

@@ -12,16 +12,16 @@
 
 use std::fmt::Write as _;
 
-use super::{BgpNeighbor, BootSteps, DaemonSpec, NodeContext, ReadinessCheck};
+use super::{BgpNeighbor, BootSteps, DaemonSpec, NodeConfigContext, ReadinessCheck};
 use crate::error::Result;
 
-pub(super) const BGPD: &str = "/usr/lib/frr/bgpd";
-pub(super) const VTYSH: &str = "/usr/bin/vtysh";
-const ZEBRA: &str = "/usr/lib/frr/zebra";
-const OSPFD: &str = "/usr/lib/frr/ospfd";
-const BFDD: &str = "/usr/lib/frr/bfdd";
+pub(super) const BGPD_PATH: &str = "/usr/lib/frr/bgpd";
+pub(super) const VTYSH_PATH: &str = "/usr/bin/vtysh";
+const ZEBRA_PATH: &str = "/usr/lib/frr/zebra";
+const OSPFD_PATH: &str = "/usr/lib/frr/ospfd";
+const BFDD_PATH: &str = "/usr/lib/frr/bfdd";
 
-pub(super) fn configure(context: &NodeContext<'_>) -> Result<BootSteps> {
+pub(super) fn configure(context: &NodeConfigContext<'_>) -> Result<BootSteps> {
     let file = context.write_config("frr.conf", &render_config(context))?;
     // Without `-f` the daemons would read the host's /etc/frr.
     let args = ["-f", "/dev/null", "-P", "0", "--log", "stdout"];
@@ -31,14 +31,14 @@ pub(super) fn configure(context: &NodeContext<'_>) -> Result<BootSteps> {
     let mut daemons = vec![
         // Check readiness on the vty socket, not on zserv.api. zebra in FRR 10.3 loses its
         // connected routes if a zserv.api client disconnects during startup.
-        daemon("zebra", ZEBRA, "/run/frr/zebra.vty"),
-        daemon("bgpd", BGPD, "/run/frr/bgpd.vty"),
+        daemon("zebra", ZEBRA_PATH, "/run/frr/zebra.vty"),
+        daemon("bgpd", BGPD_PATH, "/run/frr/bgpd.vty"),
     ];
     if context.planned_node().config.ospf {
-        daemons.push(daemon("ospfd", OSPFD, "/run/frr/ospfd.vty"));
+        daemons.push(daemon("ospfd", OSPFD_PATH, "/run/frr/ospfd.vty"));
     }
     if !context.planned_node().config.bfd_interval.is_zero() {
-        daemons.push(daemon("bfdd", BFDD, "/run/frr/bfdd.vty"));
+        daemons.push(daemon("bfdd", BFDD_PATH, "/run/frr/bfdd.vty"));
     }
     // The user frr must own /run/frr, because the daemons drop privileges before they create their
     // sockets there.
@@ -46,13 +46,13 @@ pub(super) fn configure(context: &NodeContext<'_>) -> Result<BootSteps> {
     Ok(BootSteps {
         setup_script,
         daemons,
-        post_start_commands: vec![[VTYSH, "-f", &file].map(str::to_owned).to_vec()],
+        post_start_commands: vec![[VTYSH_PATH, "-f", &file].map(str::to_owned).to_vec()],
     })
 }
 
-fn render_config(context: &NodeContext<'_>) -> String {
-    let (planned_node, id) = (context.planned_node(), context.planned_node().ip());
-    let hold_secs = context.plan.hold_time.as_secs();
+fn render_config(context: &NodeConfigContext<'_>) -> String {
+    let (planned_node, id) = (context.planned_node(), context.planned_node().primary_ip());
+    let hold_secs = context.plan.bgp_hold_time.as_secs();
     let mut config = format!("hostname {}\n", planned_node.name);
     let bfd_ms = planned_node.config.bfd_interval.as_millis();
     if bfd_ms > 0 {

@@ -67,14 +67,14 @@ struct BgpNeighbor {
 
 /// The inputs for generating the config files of one node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NodeContext<'a> {
+pub(super) struct NodeConfigContext<'a> {
     pub(super) plan: &'a NetworkPlan,
     pub(super) node_index: usize,
     pub(super) lab_dir: &'a Path,
     pub(super) programs: &'a Programs,
 }
 
-impl<'a> NodeContext<'a> {
+impl<'a> NodeConfigContext<'a> {
     fn planned_node(&self) -> &'a PlannedNode {
         &self.plan.nodes[self.node_index]
     }
@@ -102,7 +102,7 @@ impl<'a> NodeContext<'a> {
     fn bgp_neighbors(&self) -> Vec<BgpNeighbor> {
         let ports = self.planned_node().interfaces.iter();
         let to_neighbor = |port: &super::plan::LabInterface| {
-            let peer = &self.plan.nodes[port.peer_index];
+            let peer = &self.plan.nodes[port.peer_node_index];
             Some(BgpNeighbor {
                 address: port.peer_ip,
                 asn: peer.asn?,
@@ -120,14 +120,14 @@ impl<'a> NodeContext<'a> {
         let ports =
             self.planned_node().interfaces.iter().filter(|_| self.planned_node().config.ospf);
         ports
-            .filter(|p| can_speak_ospf(self.plan.nodes[p.peer_index].config.kind))
+            .filter(|p| can_speak_ospf(self.plan.nodes[p.peer_node_index].config.kind))
             .map(|p| p.name.as_str())
             .collect()
     }
 }
 
 /// Writes the node's config files to its directory, but starts nothing.
-pub(super) fn configure_node(context: &NodeContext<'_>) -> Result<BootSteps> {
+pub(super) fn configure_node(context: &NodeConfigContext<'_>) -> Result<BootSteps> {
     match (context.planned_node().config.kind, context.planned_node().config.daemon_or_default()) {
         (LabNodeKind::Router, Some(DaemonKind::Bird)) => bird::configure(context),
         (LabNodeKind::Router, _) => frr::configure(context),
@@ -143,11 +143,11 @@ pub(super) fn configure_node(context: &NodeContext<'_>) -> Result<BootSteps> {
 /// Returns pairs of an executable's path and the Debian package that provides it.
 fn required_programs(planned_node: &PlannedNode) -> &'static [(&'static str, &'static str)] {
     match (planned_node.config.kind, planned_node.config.daemon_or_default()) {
-        (LabNodeKind::Router, Some(DaemonKind::Bird)) => &[(bird::BIRD, "bird2")],
-        (LabNodeKind::Router, _) => &[(frr::BGPD, "frr"), (frr::VTYSH, "frr")],
-        (LabNodeKind::NameServer, Some(DaemonKind::Knot)) => &[(dns::KNOTD, "knot")],
-        (LabNodeKind::NameServer, _) => &[(dns::NAMED, "bind9")],
-        (LabNodeKind::Resolver, _) => &[(dns::UNBOUND, "unbound")],
+        (LabNodeKind::Router, Some(DaemonKind::Bird)) => &[(bird::BIRD_PATH, "bird2")],
+        (LabNodeKind::Router, _) => &[(frr::BGPD_PATH, "frr"), (frr::VTYSH_PATH, "frr")],
+        (LabNodeKind::NameServer, Some(DaemonKind::Knot)) => &[(dns::KNOTD_PATH, "knot")],
+        (LabNodeKind::NameServer, _) => &[(dns::NAMED_PATH, "bind9")],
+        (LabNodeKind::Resolver, _) => &[(dns::UNBOUND_PATH, "unbound")],
         _ => &[],
     }
 }

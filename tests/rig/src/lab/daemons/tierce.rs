@@ -9,8 +9,10 @@ use std::process::Command;
 use tierce_tests::wait::poll_until;
 
 use super::dns::ZONE;
-use super::{BgpNeighbor, BootSteps, DaemonSpec, NodeContext, PlannedNode, ReadinessCheck};
-use crate::builder::{ClusterBuilder, MemberKind, PORT, Placement, Ticket};
+use super::{BgpNeighbor, BootSteps, DaemonSpec, NodeConfigContext, PlannedNode, ReadinessCheck};
+use crate::builder::{
+    ClusterBuilder, DEFAULT_MEMBER_PORT, DaemonPlacement, MemberKind, TicketBuilder,
+};
 use crate::error::{Result, RigError};
 use crate::lab::plan::NetworkPlan;
 use crate::lab::topology::{LabNodeKind, ServiceStore};
@@ -31,7 +33,7 @@ pub(in crate::lab) fn provision_cluster(
     if plan.nodes_of_kind(LabNodeKind::Arbitrator).next().is_none() {
         return Ok(());
     }
-    cluster_builder(plan, lab_dir).enroll(programs)?;
+    cluster_builder(plan, lab_dir).enroll_members(programs)?;
     if let Some(store) = plan.service.store {
         let linked =
             std::os::unix::fs::symlink(programs.path("tierce-lab")?, lab_dir.join(store.driver));
@@ -42,19 +44,25 @@ pub(in crate::lab) fn provision_cluster(
 
 fn cluster_builder(plan: &NetworkPlan, lab_dir: &Path) -> ClusterBuilder {
     let mut builder =
-        ClusterBuilder::new("lab", "metro-fast").placement(Placement::Machines, lab_dir);
+        ClusterBuilder::new("lab", "metro-fast").placement(DaemonPlacement::Machines, lab_dir);
     for planned_node in
         plan.nodes_of_kind(LabNodeKind::Site).chain(plan.nodes_of_kind(LabNodeKind::Arbitrator))
     {
         let is_site = planned_node.config.kind == LabNodeKind::Site;
         let kind = if is_site { MemberKind::SingleMachine } else { MemberKind::Arbitrator };
-        builder =
-            builder.member(&planned_node.name, kind, &[SocketAddrV4::new(planned_node.ip(), PORT)]);
+        builder = builder.member(
+            &planned_node.name,
+            kind,
+            &[SocketAddrV4::new(planned_node.primary_ip(), DEFAULT_MEMBER_PORT)],
+        );
     }
-    builder.private_ocf_root().set("control", CONTROL_SOCKET).set("metrics", "127.0.0.1:9931")
+    builder
+        .private_ocf_root()
+        .with_setting("control", CONTROL_SOCKET)
+        .with_setting("metrics", "127.0.0.1:9931")
 }
 
-pub(super) fn configure_arbitrator(context: &NodeContext<'_>) -> Result<BootSteps> {
+pub(super) fn configure_arbitrator(context: &NodeConfigContext<'_>) -> Result<BootSteps> {
     let command = cluster_builder(context.plan, context.lab_dir)
         .daemon_command(context.programs, &context.planned_node().name)?;
     let program = context.programs.path("tierce-arbitrator")?.display().to_string();
@@ -64,16 +72,16 @@ pub(super) fn configure_arbitrator(context: &NodeContext<'_>) -> Result<BootStep
     Ok(BootSteps::single_daemon(daemon))
 }
 
-pub(super) fn configure_site(context: &NodeContext<'_>) -> Result<BootSteps> {
+pub(super) fn configure_site(context: &NodeConfigContext<'_>) -> Result<BootSteps> {
     let path = |name| context.programs.path(name).map(|path| path.display().to_string());
     let planned_node = context.planned_node();
-    let builder =
-        cluster_builder(context.plan, context.lab_dir).guard("kill", &[&path("tierce-guard")?]);
+    let builder = cluster_builder(context.plan, context.lab_dir)
+        .with_guard_settings("kill", &[&path("tierce-guard")?]);
     let file = context.write_config(
         "agent.toml",
         &builder
             .append_toml(&render_ticket_config(context, planned_node))
-            .render(&planned_node.name),
+            .render_agent_config(&planned_node.name),
     )?;
     let agent = DaemonSpec::new("agent", &path("tierce-agent")?, &["run", "--config", &file]);
     Ok(BootSteps::single_daemon(
@@ -81,9 +89,9 @@ pub(super) fn configure_site(context: &NodeContext<'_>) -> Result<BootSteps> {
     ))
 }
 
-fn render_ticket_config(context: &NodeContext<'_>, planned_node: &PlannedNode) -> String {
+fn render_ticket_config(context: &NodeConfigContext<'_>, planned_node: &PlannedNode) -> String {
     let service = &context.plan.service;
-    let (ticket, address, ip) = (&service.ticket, service.address, planned_node.ip());
+    let (ticket, address, ip) = (&service.ticket, service.address, planned_node.primary_ip());
     let interface = planned_node.interfaces.first().map_or("lo", |p| &p.name);
     let (log, listen_address) =
         (context.file_path("service"), format!("{address}:{}", service.port));
@@ -91,7 +99,7 @@ fn render_ticket_config(context: &NodeContext<'_>, planned_node: &PlannedNode) -
     let mut text = format!(
         "{}\n[ticket.address]\nip = \"{address}\"\ninterface = \"{interface}\"\n\
          gate = \"preferred\"\n",
-        Ticket::automatic(ticket).resource(ticket, "ocf:rig:witness", &params)
+        TicketBuilder::automatic(ticket).resource(ticket, "ocf:rig:witness", &params)
     );
     if let Some(ServiceStore { driver, port, max_loss_bytes: max_loss }) = service.store {
         let _ = write!(
@@ -102,7 +110,7 @@ fn render_ticket_config(context: &NodeContext<'_>, planned_node: &PlannedNode) -
             context.file_path("records")
         );
         for other in context.plan.nodes_of_kind(LabNodeKind::Site) {
-            let _ = writeln!(text, "sites.\"{}\" = \"{}:{port}\"", other.name, other.ip());
+            let _ = writeln!(text, "sites.\"{}\" = \"{}:{port}\"", other.name, other.primary_ip());
         }
     }
     if let Some(primary) = context.name_server_ips().first() {
@@ -121,7 +129,7 @@ fn render_ticket_config(context: &NodeContext<'_>, planned_node: &PlannedNode) -
             "\n[ticket.bgp]\nlocal-as = {local_as}\nrouter-id = \"{ip}\"\n\
              prefix = \"{address}/32\"\nnext-hop = \"{ip}\"\nhold-time = \"{}s\"\n\
              [[ticket.bgp.peer]]\naddress = \"{peer}:179\"\nas = {peer_as}\n",
-            context.plan.hold_time.as_secs()
+            context.plan.bgp_hold_time.as_secs()
         );
     }
     text

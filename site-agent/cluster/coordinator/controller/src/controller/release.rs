@@ -9,35 +9,35 @@ use std::time::Duration;
 
 use tierce_scheduler::{Job, JobKind, ReleasePlan, RemainingResource, Task};
 
-use super::slow_operations::BusyFamily;
+use super::slow_operations::BusyResourceFamily;
 use super::{CallId, Controller, ControllerEvent, Effect, PendingCall};
 use crate::graph::JobGraph;
 use crate::limits::SLOW_OPERATION_THRESHOLD;
 
 #[derive(Debug)]
-pub(super) struct ActiveReleases {
+pub(super) struct ActiveTicketReleases {
     pub(super) graph: JobGraph,
     tickets: Vec<TicketRelease>,
     /// Regular planning waits until this time, so that it does not delay a quick release.
-    slow_at: Duration,
+    blocks_planning_until: Duration,
 }
 
 #[derive(Debug)]
 struct TicketRelease {
     ticket: String,
     job_indices: Vec<usize>,
-    unstoppable: Vec<RemainingResource>,
-    busy_families: BTreeSet<BusyFamily>,
+    unstoppable_resources: Vec<RemainingResource>,
+    busy_families: BTreeSet<BusyResourceFamily>,
 }
 
-impl ActiveReleases {
-    pub(super) fn busy_families(&self) -> impl Iterator<Item = BusyFamily> {
+impl ActiveTicketReleases {
+    pub(super) fn busy_families(&self) -> impl Iterator<Item = BusyResourceFamily> {
         self.tickets.iter().flat_map(|release| &release.busy_families).copied()
     }
 }
 
 impl Controller {
-    pub(super) fn start_releases(
+    pub(super) fn start_ticket_releases(
         &mut self,
         now: Duration,
         jobs: Vec<Job>,
@@ -45,61 +45,72 @@ impl Controller {
     ) {
         let entry = |(ticket, release): (String, ReleasePlan)| {
             let steps: Vec<usize> = release.step_numbers.iter().map(|number| number - 1).collect();
-            let busy =
-                steps.iter().filter_map(|index| BusyFamily::for_job(&self.families, &jobs[*index]));
+            let busy = steps.iter().filter_map(|index| {
+                BusyResourceFamily::for_job(&self.resource_families, &jobs[*index])
+            });
             TicketRelease {
                 ticket,
                 busy_families: busy.collect(),
                 job_indices: steps,
-                unstoppable: release.remaining,
+                unstoppable_resources: release.remaining_resources,
             }
         };
         let tickets: Vec<TicketRelease> = releases.into_iter().map(entry).collect();
         let steps = tickets.iter().flat_map(|entry| &entry.job_indices).copied().collect();
         let graph = JobGraph::new(jobs, Some(&steps));
-        let releases = ActiveReleases { graph, tickets, slow_at: now + SLOW_OPERATION_THRESHOLD };
-        self.cancel_tail_notifications(&releases.busy_families().map(|busy| busy.family).collect());
-        self.releases = Some(releases);
+        let releases = ActiveTicketReleases {
+            graph,
+            tickets,
+            blocks_planning_until: now + SLOW_OPERATION_THRESHOLD,
+        };
+        self.cancel_leftover_notifications(
+            &releases.busy_families().map(|busy| busy.family).collect(),
+        );
+        self.ticket_releases = Some(releases);
     }
 
     /// Dispatches the jobs that are ready, and reports each ticket whose jobs have finished or are
     /// stuck.
-    pub(super) fn advance_releases(&mut self, now: Duration) {
-        let Some(mut releases) = self.releases.take() else { return };
+    pub(super) fn advance_ticket_releases(&mut self, now: Duration) {
+        let Some(mut releases) = self.ticket_releases.take() else { return };
         while self.dispatch_release_jobs(now, &mut releases) {}
         let stuck = self
             .pending_calls
             .values()
-            .all(|call| call.release_job.is_none() && !call.blocks_release);
+            .all(|call| call.release_job_index.is_none() && !call.blocks_ticket_release);
         let done = |release: &TicketRelease| {
             release.job_indices.iter().rev().all(|index| releases.graph.is_job_done(*index))
         };
         for release in releases.tickets.extract_if(.., |release| stuck || done(release)) {
             self.lost_tickets.remove(&release.ticket);
-            let event = if release.unstoppable.is_empty() && done(&release) {
+            let event = if release.unstoppable_resources.is_empty() && done(&release) {
                 ControllerEvent::TicketReleased { ticket: release.ticket }
             } else {
                 ControllerEvent::ReleaseFailed {
                     ticket: release.ticket,
-                    still_active: release.unstoppable,
+                    still_active: release.unstoppable_resources,
                 }
             };
             self.effects.push_back(Effect::Notify(event));
             // A release only stops the ticket's resources. Anything else that follows from the loss
             // needs a regular plan.
-            self.invalidate_plan("a ticket was lost".to_owned());
+            self.invalidate_transition_plan("a ticket was lost".to_owned());
         }
         if !releases.tickets.is_empty() {
-            self.releases = Some(releases);
+            self.ticket_releases = Some(releases);
         }
     }
 
     /// Dispatches the release jobs that are ready, regardless of the concurrency limits. Returns
     /// true if one completed immediately, in which case more may be ready.
-    fn dispatch_release_jobs(&mut self, now: Duration, releases: &mut ActiveReleases) -> bool {
+    fn dispatch_release_jobs(
+        &mut self,
+        now: Duration,
+        releases: &mut ActiveTicketReleases,
+    ) -> bool {
         let graph = &mut releases.graph;
         graph.complete_pseudo_jobs(|_| true);
-        self.adopt_pending_fencings(graph, |call| &mut call.release_job);
+        self.link_pending_fencings_to_jobs(graph, |call| &mut call.release_job_index);
         let ready: Vec<usize> = graph.ready_jobs().collect();
         for &index in &ready {
             let job = graph.job(index).clone();
@@ -116,8 +127,9 @@ impl Controller {
             if self.dispatch_job(now, None, &job) {
                 graph.mark_done(index);
             } else if let Some(call) = self.pending_calls.get_mut(&CallId(self.last_call_id)) {
-                call.release_job = Some(index);
-                call.slow_at = Some(releases.slow_at).filter(|slow_at| now < *slow_at);
+                call.release_job_index = Some(index);
+                call.counts_as_slow_at =
+                    Some(releases.blocks_planning_until).filter(|slow_at| now < *slow_at);
             }
         }
         ready.iter().any(|index| graph.is_job_done(*index))
@@ -149,14 +161,14 @@ impl Controller {
             // fenced.
             graph.mark_done(index);
         } else if task == Some(record.task) && !call.is_recurring {
-            if call.release_job.is_none() {
-                call.release_job = Some(index);
+            if call.release_job_index.is_none() {
+                call.release_job_index = Some(index);
                 graph.mark_running(index);
             }
-        } else if !call.blocks_release {
-            call.blocks_release = true;
-            // A stop is never interrupted, because its failure would get the node fenced. The
-            // release can meet one with a probe, if the guard or a cleanup has erased the
+        } else if !call.blocks_ticket_release {
+            call.blocks_ticket_release = true;
+            // A stop is never interrupted, because its failure would get the node fenced. The job
+            // that waits for a stop can be a probe, if the guard or a cleanup has erased the
             // resource's history.
             if task != Some(Task::Stop) {
                 let (call, node) = (*id, record.node.clone());

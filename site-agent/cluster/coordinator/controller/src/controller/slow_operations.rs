@@ -10,19 +10,20 @@ use std::time::Duration;
 use tierce_cib::values::INFINITY;
 use tierce_scheduler::{FamilyId, Job, JobKind, ResourceFamilies};
 
-use super::{ActiveReleases, CallId, Controller, PendingOperation};
+use super::{ActiveTicketReleases, CallId, Controller, PendingOperation};
 use crate::graph::JobGraph;
 
-/// A resource family with work in progress that a new plan does not control.
+/// A group of resources that can affect each other, with work in progress that a new plan does not
+/// control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct BusyFamily {
+pub(super) struct BusyResourceFamily {
     pub(super) family: FamilyId,
     /// On a remote node, the family of that node's connection resource. Otherwise equal to
     /// `family`.
     connection_family: FamilyId,
 }
 
-impl BusyFamily {
+impl BusyResourceFamily {
     fn for_resource(families: &ResourceFamilies, resource: &str, node: Option<&str>) -> Self {
         let family = families.family_of(resource);
         Self {
@@ -38,13 +39,13 @@ impl BusyFamily {
 
 /// The remainder of an outdated plan: the notifications that must follow its slow operations.
 #[derive(Debug)]
-pub(super) struct OutdatedPlanTail {
+pub(super) struct LeftoverNotifications {
     graph: JobGraph,
     job_by_call: BTreeMap<CallId, usize>,
     pub(super) lost_nodes: BTreeSet<String>,
 }
 
-impl OutdatedPlanTail {
+impl LeftoverNotifications {
     pub(super) fn complete_call(&mut self, call: CallId) {
         if let Some(index) = self.job_by_call.remove(&call) {
             self.graph.mark_done(index);
@@ -60,26 +61,29 @@ pub(super) fn survives_replan(job: &Job, lost_nodes: &BTreeSet<String>) -> bool 
 }
 
 impl Controller {
-    /// Ends an outdated graph, except for the notifications that it still has to send.
-    pub(super) fn retire_graph(&mut self, graph: JobGraph) {
+    /// Detaches the pending calls from an outdated or stuck graph. The graph is kept only if clone
+    /// notifications must still follow its running operations.
+    pub(super) fn abandon_graph_except_notifications(&mut self, graph: JobGraph) {
         let operations = self.pending_calls.iter().filter(|(_, call)| call.operation.is_some());
         let calls: BTreeMap<_, _> =
-            operations.filter_map(|(id, call)| Some((*id, call.transition_job?))).collect();
+            operations.filter_map(|(id, call)| Some((*id, call.transition_job_index?))).collect();
         for call in self.pending_calls.values_mut() {
             if let (Some(index), Some(PendingOperation { rsc, .. })) =
-                (call.transition_job.take(), &call.operation)
+                (call.transition_job_index.take(), &call.operation)
             {
-                let mut seen = BTreeSet::from([self.families.family_of(rsc), None]);
+                let mut seen = BTreeSet::from([self.resource_families.family_of(rsc), None]);
                 let dependents = graph
                     .transitive_dependents(index)
                     .filter(|job| !matches!(job.kind, JobKind::Pseudo));
                 let dependents = dependents.filter_map(|job| job.resource.as_ref());
-                let others = dependents.filter(|rsc| seen.insert(self.families.family_of(rsc)));
-                call.dependents = others.cloned().collect();
+                let others =
+                    dependents.filter(|rsc| seen.insert(self.resource_families.family_of(rsc)));
+                call.resources_ordered_after = others.cloned().collect();
             }
         }
-        if !calls.is_empty() && graph.has_waiting(|job| survives_replan(job, &self.lost_nodes)) {
-            self.plan_tails.push(OutdatedPlanTail {
+        if !calls.is_empty() && graph.has_waiting_job(|job| survives_replan(job, &self.lost_nodes))
+        {
+            self.leftover_notifications.push(LeftoverNotifications {
                 graph,
                 job_by_call: calls,
                 lost_nodes: self.lost_nodes.clone(),
@@ -89,20 +93,21 @@ impl Controller {
 
     /// Cancels the unsent notifications of outdated plans for the `released` families, because they
     /// could delay the release of a ticket.
-    pub(super) fn cancel_tail_notifications(&mut self, released: &BTreeSet<FamilyId>) {
-        let family = |job: &Job| self.families.family_of(job.resource.as_ref()?);
-        for tail in &mut self.plan_tails {
-            tail.graph.hold_jobs(|job| released.contains(&family(job)));
+    pub(super) fn cancel_leftover_notifications(&mut self, released: &BTreeSet<FamilyId>) {
+        let family = |job: &Job| self.resource_families.family_of(job.resource.as_ref()?);
+        for tail in &mut self.leftover_notifications {
+            tail.graph.block_jobs(|job| released.contains(&family(job)));
         }
     }
 
-    /// Sends the notifications that are due, and asks for a plan when a family has become idle.
-    pub(super) fn advance_plan_tails(&mut self, now: Duration) {
-        if !self.lost_tickets.is_empty() && self.releases.is_none() {
+    /// Sends the clone notifications of outdated plans that are now due. Also asks for a new plan
+    /// once the earlier work on a group of resources that the current plan skips has ended.
+    pub(super) fn send_leftover_notifications(&mut self, now: Duration) {
+        if !self.lost_tickets.is_empty() && self.ticket_releases.is_none() {
             return; // the release is not planned yet, so any notification might block it
         }
-        for OutdatedPlanTail { mut graph, job_by_call: mut calls, lost_nodes } in
-            std::mem::take(&mut self.plan_tails)
+        for LeftoverNotifications { mut graph, job_by_call: mut calls, lost_nodes } in
+            std::mem::take(&mut self.leftover_notifications)
         {
             let is_required = |job: &Job| survives_replan(job, &lost_nodes);
             loop {
@@ -121,49 +126,66 @@ impl Controller {
             calls.retain(|id, _| self.pending_calls.contains_key(id));
             let queued = !self.pending_calls.is_empty()
                 && graph.ready_jobs().any(|index| is_required(graph.job(index)));
-            if queued || !calls.is_empty() && graph.has_waiting(is_required) {
-                self.plan_tails.push(OutdatedPlanTail { graph, job_by_call: calls, lost_nodes });
+            if queued || !calls.is_empty() && graph.has_waiting_job(is_required) {
+                self.leftover_notifications.push(LeftoverNotifications {
+                    graph,
+                    job_by_call: calls,
+                    lost_nodes,
+                });
             }
         }
-        if !self.held_families.is_empty() && !self.held_families.is_subset(&self.busy_families()) {
-            self.held_families.clear();
-            self.invalidate_plan("a slow operation has ended".to_owned());
+        if !self.blocked_resource_families.is_empty()
+            && !self.blocked_resource_families.is_subset(&self.busy_families())
+        {
+            self.blocked_resource_families.clear();
+            self.invalidate_transition_plan("a slow operation has ended".to_owned());
         }
     }
 
     /// Collects the families on which a release or an earlier plan is still working.
-    fn busy_families(&self) -> BTreeSet<BusyFamily> {
-        let in_tail = |id| self.plan_tails.iter().any(|tail| tail.job_by_call.contains_key(id));
-        let earlier = self.pending_calls.iter().filter(|(_, call)| call.transition_job.is_none());
+    fn busy_families(&self) -> BTreeSet<BusyResourceFamily> {
+        let in_tail =
+            |id| self.leftover_notifications.iter().any(|tail| tail.job_by_call.contains_key(id));
+        let earlier =
+            self.pending_calls.iter().filter(|(_, call)| call.transition_job_index.is_none());
         let earlier = earlier.filter(|(id, call)| !call.is_notification() || in_tail(*id));
         let earlier = earlier.flat_map(|(_, call)| {
             let target = call.operation.iter().map(|op| (&op.rsc, call.node.as_deref()));
-            let affected = target.chain(call.dependents.iter().map(|rsc| (rsc, None)));
-            affected.map(|(rsc, node)| BusyFamily::for_resource(&self.families, rsc, node))
+            let affected = target.chain(call.resources_ordered_after.iter().map(|rsc| (rsc, None)));
+            affected.map(|(rsc, node)| {
+                BusyResourceFamily::for_resource(&self.resource_families, rsc, node)
+            })
         });
-        earlier.chain(self.releases.iter().flat_map(ActiveReleases::busy_families)).collect()
+        earlier
+            .chain(self.ticket_releases.iter().flat_map(ActiveTicketReleases::busy_families))
+            .collect()
     }
 
     /// Builds the graph of a new plan, and blocks each job that may depend on unfinished work of a
     /// release or an earlier plan.
-    pub(super) fn build_graph_with_holds(&mut self, jobs: Vec<Job>) -> JobGraph {
-        self.held_families = self.busy_families();
-        if self.held_families.is_empty() {
+    pub(super) fn build_graph_blocking_busy_resources(&mut self, jobs: Vec<Job>) -> JobGraph {
+        self.blocked_resource_families = self.busy_families();
+        if self.blocked_resource_families.is_empty() {
             return JobGraph::new(jobs, None);
         }
-        let busy: BTreeSet<FamilyId> = self.held_families.iter().map(|busy| busy.family).collect();
+        let busy: BTreeSet<FamilyId> =
+            self.blocked_resource_families.iter().map(|busy| busy.family).collect();
         // If a job runs on a remote node whose connection resource is busy, the job's whole family
         // is blocked. Otherwise a resource that moves there could be stopped without being started.
-        let planned = jobs.iter().filter_map(|job| BusyFamily::for_job(&self.families, job));
+        let planned =
+            jobs.iter().filter_map(|job| BusyResourceFamily::for_job(&self.resource_families, job));
         let behind =
             planned.filter(|job| job.family.is_some() && busy.contains(&job.connection_family));
         let mut held: BTreeSet<FamilyId> = behind.map(|job| job.family).collect();
         held.extend(
-            self.held_families.iter().flat_map(|busy| [busy.family, busy.connection_family]),
+            self.blocked_resource_families
+                .iter()
+                .flat_map(|busy| [busy.family, busy.connection_family]),
         );
         let mut graph = JobGraph::new(jobs, None);
-        graph.hold_jobs(|job| {
-            let family = job.resource.as_ref().and_then(|rsc| self.families.family_of(rsc));
+        graph.block_jobs(|job| {
+            let family =
+                job.resource.as_ref().and_then(|rsc| self.resource_families.family_of(rsc));
             !matches!(job.kind, JobKind::Pseudo | JobKind::Fence { .. })
                 && (family.is_none() || held.contains(&None) || held.contains(&family))
         });

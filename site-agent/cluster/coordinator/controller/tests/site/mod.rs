@@ -15,7 +15,7 @@ use tierce_tests::random::Random;
 #[derive(Debug, Clone)]
 pub enum PendingCommand {
     Operation(Box<Operation>),
-    Cancel { node: String, rsc: String, task: String, interval: u64 },
+    CancelRecurring { node: String, rsc: String, task: String, interval: u64 },
     Fence { node: String },
     Leave,
 }
@@ -25,7 +25,7 @@ pub struct SimulatedSite {
     pub wall_time: Moment,
     pub now: Duration,
     pub controller: Controller,
-    pub pending: BTreeMap<CallId, PendingCommand>,
+    pub pending_commands: BTreeMap<CallId, PendingCommand>,
     /// Lines such as `start web on n1`, in dispatch order.
     pub command_log: Vec<String>,
     pub events: Vec<ControllerEvent>,
@@ -40,7 +40,7 @@ impl SimulatedSite {
             wall_time: moment,
             now: Duration::ZERO,
             controller: Controller::new(0, BTreeSet::new()),
-            pending: BTreeMap::new(),
+            pending_commands: BTreeMap::new(),
             command_log: Vec::new(),
             events: Vec::new(),
             failing_commands: Vec::new(),
@@ -70,8 +70,8 @@ impl SimulatedSite {
                 let families = plan.resource_families();
                 let planned = TransitionPlan {
                     jobs,
-                    families,
-                    releases,
+                    resource_families: families,
+                    ticket_releases: releases,
                     limits,
                     ..TransitionPlan::default()
                 };
@@ -81,12 +81,13 @@ impl SimulatedSite {
                 let r = &operation.record;
                 self.command_log.push(format!("{} {} on {node}", r.task, r.rsc));
                 self.write_status(
-                    operation.pending_change(self.wall_time.epoch_seconds()).as_slice(),
+                    operation.pending_status_change(self.wall_time.epoch_seconds()).as_slice(),
                 );
-                self.pending.insert(call, PendingCommand::Operation(operation));
+                self.pending_commands.insert(call, PendingCommand::Operation(operation));
             }
             Effect::CancelRecurring { call, node, rsc, task, interval_ms: interval } => {
-                self.pending.insert(call, PendingCommand::Cancel { node, rsc, task, interval });
+                self.pending_commands
+                    .insert(call, PendingCommand::CancelRecurring { node, rsc, task, interval });
             }
             Effect::Interrupt { call, node } => {
                 self.command_log.push(format!("interrupt on {node}"));
@@ -94,10 +95,10 @@ impl SimulatedSite {
             }
             Effect::Fence { call, node, action } => {
                 self.command_log.push(format!("{action} {node}"));
-                self.pending.insert(call, PendingCommand::Fence { node });
+                self.pending_commands.insert(call, PendingCommand::Fence { node });
             }
             Effect::Leave { call, .. } => {
-                self.pending.insert(call, PendingCommand::Leave);
+                self.pending_commands.insert(call, PendingCommand::Leave);
             }
             Effect::WriteStatus(change) => self.write_status(&[change]),
             Effect::Notify(event) => self.events.push(event),
@@ -110,7 +111,9 @@ impl SimulatedSite {
 
     /// Records the OCF exit code `rc` in the CIB, then informs the controller.
     pub fn finish_operation(&mut self, call: CallId, rc: i32, execution_status: Option<OpStatus>) {
-        let Some(PendingCommand::Operation(operation)) = self.pending.remove(&call) else { return };
+        let Some(PendingCommand::Operation(operation)) = self.pending_commands.remove(&call) else {
+            return;
+        };
         let (reason, now) = (String::new(), self.wall_time.epoch_seconds());
         let result = OperationResult {
             rc,
@@ -121,20 +124,20 @@ impl SimulatedSite {
             extra_attributes: Vec::new(),
             exempt_from_fail_count: false,
         };
-        self.write_status(&operation.completion_changes(&result));
+        self.write_status(&operation.completion_status_changes(&result));
         self.step(Input::CallFinished { call, succeeded: operation.succeeded(&result) });
     }
 
     /// The command succeeds unless it is listed in `failing_commands`.
     pub fn complete_command(&mut self, call: CallId) {
-        match self.pending[&call].clone() {
+        match self.pending_commands[&call].clone() {
             PendingCommand::Operation(operation) => {
                 let r = &operation.record;
                 let fails = self.failing_commands.contains(&format!("{} {}", r.task, r.rsc));
                 self.finish_operation(call, if fails { 1 } else { r.target_rc }, None);
             }
-            PendingCommand::Cancel { node, rsc, task, interval } => {
-                self.pending.remove(&call);
+            PendingCommand::CancelRecurring { node, rsc, task, interval } => {
+                self.pending_commands.remove(&call);
                 self.write_status(&[StatusChange::Cancelled {
                     node,
                     rsc,
@@ -144,12 +147,12 @@ impl SimulatedSite {
                 self.step(Input::CallFinished { call, succeeded: true });
             }
             PendingCommand::Fence { node } => {
-                self.pending.remove(&call);
+                self.pending_commands.remove(&call);
                 let ok = !self.failing_commands.contains(&format!("fence {node}"));
                 self.step(Input::CallFinished { call, succeeded: ok });
             }
             PendingCommand::Leave => {
-                self.pending.remove(&call);
+                self.pending_commands.remove(&call);
                 self.step(Input::CallFinished { call, succeeded: true });
             }
         }
@@ -159,12 +162,13 @@ impl SimulatedSite {
     /// complete.
     pub fn run_until_settled(&mut self, mut choose: impl FnMut(usize) -> usize) {
         for _ in 0..100_000 {
-            if self.pending.is_empty() || self.events.contains(&ControllerEvent::TransitionComplete)
+            if self.pending_commands.is_empty()
+                || self.events.contains(&ControllerEvent::TransitionComplete)
             {
                 return;
             }
-            let index = choose(self.pending.len());
-            let call = *self.pending.keys().nth(index).unwrap();
+            let index = choose(self.pending_commands.len());
+            let call = *self.pending_commands.keys().nth(index).unwrap();
             self.complete_command(call);
         }
         panic!(
@@ -178,12 +182,12 @@ impl SimulatedSite {
             PendingCommand::Operation(o) => o.record.rsc == rsc,
             _ => false,
         };
-        *self.pending.iter().find(|(_, command)| is_for_resource(command)).expect(rsc).0
+        *self.pending_commands.iter().find(|(_, command)| is_for_resource(command)).expect(rsc).0
     }
 }
 
 /// The returned function maps a length to a random index below it.
-pub fn random_chooser(seed: u64) -> impl FnMut(usize) -> usize {
+pub fn random_index_picker(seed: u64) -> impl FnMut(usize) -> usize {
     let mut rng = Random::new(seed);
     move |len| rng.index(len)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tierce_api::finding::Finding;
 use tierce_cib::values::INFINITY;
 use tierce_remedy::{Remedy, Tierce, remedy};
-use tierce_scheduler::{Explanation, NodeExplanation, NodeOutcome, UnusableReason};
+use tierce_scheduler::{NodeExplanation, NodeOutcome, ResourceExplanation, UnusableReason};
 
 /// Why a resource is not serving. If several reasons apply, only the earliest variant is reported,
 /// so causes are declared before their effects.
@@ -24,7 +24,7 @@ pub(super) enum DownReason {
 
 impl DownReason {
     /// Derives from the scheduler's explanation why no node can run a stopped resource.
-    pub(super) fn from_explanation(explanation: &Explanation) -> Self {
+    pub(super) fn from_explanation(explanation: &ResourceExplanation) -> Self {
         let is_standby = |node: &&NodeExplanation| {
             matches!(node.outcome, NodeOutcome::Unusable(UnusableReason::Standby))
         };

@@ -6,9 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tierce_cib::values::is_true;
-use tierce_cib::views::ticket_deps::{LossEffect, resources_with_meta, ticket_dependencies};
+use tierce_cib::views::ticket_deps::{
+    TicketLossEffect, resources_with_meta_attribute, ticket_dependencies,
+};
 use tierce_cib::xml::{Document, Element};
-use tierce_scheduler::{Explanation, Plan};
+use tierce_scheduler::{Plan, ResourceExplanation};
 
 use super::{CibFacts, DownReason, ServiceState, is_disabled, ticket_flags};
 use crate::findings;
@@ -21,13 +23,13 @@ struct AddressWithoutCarrier {
 }
 
 pub(super) struct RequiredResources {
-    by_ticket: BTreeMap<String, Vec<(String, LossEffect)>>,
+    by_ticket: BTreeMap<String, Vec<(String, TicketLossEffect)>>,
     /// Resource and node of each pending start, stop, promotion or demotion.
     pending_role_changes: BTreeSet<(String, String)>,
-    without_carrier: Vec<AddressWithoutCarrier>,
+    addresses_without_carrier: Vec<AddressWithoutCarrier>,
     /// The resources with a `migration-threshold` or `on-fail=ignore`. Their fail counts are not
     /// reported, because the operator has already decided how their failures are handled.
-    with_failure_policy: BTreeSet<String>,
+    resources_with_failure_policy: BTreeSet<String>,
 }
 
 /// The resources with a `migration-threshold`, or with an operation whose failures are ignored.
@@ -55,14 +57,18 @@ fn resources_with_failure_policy(doc: &Document) -> BTreeSet<String> {
 
 impl RequiredResources {
     pub(super) fn from_cib(doc: &Document) -> Self {
-        let non_critical = resources_with_meta(doc, "critical", |value| !is_true(Some(value)));
+        let non_critical =
+            resources_with_meta_attribute(doc, "critical", |value| !is_true(Some(value)));
         let mut by_ticket: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for (id, dependency) in ticket_dependencies(doc) {
             // A resource that also needs a ticket that this site lacks is not expected to run here.
             if !non_critical.contains(id)
-                && dependency.tickets.keys().all(|ticket| ticket_flags(doc, ticket).is_granted)
+                && dependency
+                    .loss_effect_by_ticket
+                    .keys()
+                    .all(|ticket| ticket_flags(doc, ticket).is_granted)
             {
-                for (ticket, loss_effect) in dependency.tickets {
+                for (ticket, loss_effect) in dependency.loss_effect_by_ticket {
                     by_ticket
                         .entry(ticket.to_owned())
                         .or_default()
@@ -83,20 +89,20 @@ impl RequiredResources {
         let unplugged = findings::addresses_without_carrier(doc).into_iter().map(|report| {
             AddressWithoutCarrier {
                 node: report.node.to_owned(),
-                resource: report.suffix.to_owned(),
+                resource: report.name_suffix.to_owned(),
                 interface: report.value.to_owned(),
             }
         });
         Self {
             by_ticket,
             pending_role_changes: pending.collect(),
-            without_carrier: unplugged.collect(),
-            with_failure_policy: resources_with_failure_policy(doc),
+            addresses_without_carrier: unplugged.collect(),
+            resources_with_failure_policy: resources_with_failure_policy(doc),
         }
     }
 
     /// Records in `state` which of the ticket's required resources are down, and why.
-    pub(super) fn update_service_state(
+    pub(super) fn record_missing_resources(
         &self,
         ticket: &str,
         plan: &Plan<'_>,
@@ -109,12 +115,12 @@ impl RequiredResources {
                 plan.primitive_ids(name).iter().filter_map(|p| plan.explain(p)).collect();
             // The fail count of a clone is not reported, because its other instances keep serving
             // while one fails.
-            if instances.len() == 1 && !self.with_failure_policy.contains(name) {
+            if instances.len() == 1 && !self.resources_with_failure_policy.contains(name) {
                 let count = facts.fail_counts.get(name).copied().unwrap_or(0);
                 state.fail_counts.insert(name.clone(), count);
             }
             let has_required_role = |role| {
-                if *loss_effect == LossEffect::Demote {
+                if *loss_effect == TicketLossEffect::Demote {
                     role == "Promoted"
                 } else {
                     role != "Stopped"
@@ -124,11 +130,13 @@ impl RequiredResources {
                 facts.online_nodes.contains(node)
                     && !self.pending_role_changes.contains(&(name.clone(), node.clone()))
             };
-            let is_serving = |c: &Explanation| {
+            let is_serving = |c: &ResourceExplanation| {
                 has_required_role(c.role) && !c.failed && c.active_on.iter().any(is_stable)
             };
             let unplugged = |node: &String| {
-                self.without_carrier.iter().find(|a| a.node == *node && a.resource == *name)
+                self.addresses_without_carrier
+                    .iter()
+                    .find(|a| a.node == *node && a.resource == *name)
             };
             let dead_addresses: Option<Vec<_>> =
                 instances.iter().flat_map(|c| &c.active_on).map(unplugged).collect();
@@ -150,7 +158,7 @@ impl RequiredResources {
             } else if facts.disabled_resources.contains(name) || instances.iter().any(is_disabled) {
                 is_explained = true;
                 DownReason::Disabled { resource_id: name.clone() }
-            } else if facts.pending_resources.contains(name)
+            } else if facts.resources_with_pending_action.contains(name)
                 || instances.iter().any(|c| c.role != c.next_role)
             {
                 state.in_transition = true;

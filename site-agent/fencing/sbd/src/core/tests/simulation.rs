@@ -11,8 +11,8 @@ use tierce_tests::random::Random;
 
 use super::slot_name;
 use crate::core::format::{
-    DiskFault, DiskImage, Header, MailboxCommand, Message, SectorWrite, SiteHash, Slot, Uuid,
-    WatchdogState,
+    DiskFault, DiskImage, Header, MailboxCommand, MailboxMessage, SectorWrite, SiteHash, Slot,
+    Uuid, WatchdogState,
 };
 use crate::core::receiver::MailboxReceiver;
 use crate::core::sender::{PillEvidence, PillRequest, PillSender};
@@ -21,10 +21,10 @@ use crate::core::watchdog::WatchdogPolicy;
 
 const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(5);
 const STALE_QUORUM_WINDOW: Duration = Duration::from_millis(800);
-const FIRST_BOOT: Uuid = Uuid(1);
+const FIRST_BOOT_ID: Uuid = Uuid(1);
 /// The senders start up to 500 ms after this time.
 const FENCE_START_MS: u64 = 3_000;
-const END_MS: u64 = 25_000;
+const SIMULATION_END_MS: u64 = 25_000;
 
 pub(super) fn formatted_disk(uuid: u128, slot_count: u8) -> Vec<u8> {
     let (second, uuid, msgwait) = (Duration::from_secs(1), Uuid(uuid), 2 * WATCHDOG_TIMEOUT);
@@ -68,7 +68,7 @@ pub(super) enum InjectedBug {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    /// Advances the I/O path with this index in `Simulation::paths`.
+    /// Advances the I/O path with this index in `Simulation::io_paths`.
     IoStep(usize),
     GuardTick,
     InjectFault,
@@ -109,24 +109,24 @@ struct SimulatedGuard {
 pub(super) struct Simulation {
     random: Random,
     fault_mode: FaultMode,
-    bug: Option<InjectedBug>,
+    injected_bug: Option<InjectedBug>,
     now_ms: u64,
     events: BinaryHeap<Reverse<(u64, Event)>>,
     disks: Vec<Vec<u8>>,
     /// For these disks, the senders see a snapshot taken at their first access.
     is_disk_copied: [bool; 3],
     disk_copies: [Option<Vec<u8>>; 3],
-    paths: Vec<IoPath>,
+    io_paths: Vec<IoPath>,
     senders: Vec<PillSender>,
     fence_start_ms: u64,
-    boot_id: Uuid,
+    victim_boot_id: Uuid,
     /// `None` while the machine is down, or after its guard has ended.
     guard: Option<SimulatedGuard>,
     guard_start_ms: u64,
     watchdog_deadline_ms: Option<u64>,
     sysrq_works: bool,
-    frozen_until_ms: u64,
-    pets_on_quorum: bool,
+    victim_frozen_until_ms: u64,
+    pets_on_ring_quorum: bool,
     quorate_until_ms: u64,
 }
 
@@ -141,49 +141,49 @@ impl Simulation {
             let mut disk = formatted_disk(uuid as u128, 1);
             apply_write(
                 &mut disk,
-                &SectorWrite::for_slot(0, &Slot { name: slot_name("n1"), heartbeat: None }),
+                &SectorWrite::for_slot(0, &Slot { node_name: slot_name("n1"), heartbeat: None }),
             );
             disk
         };
         let copied = [(); 3].map(|()| is_random && random.one_in(12));
         let request = PillRequest {
             victim: slot_name("n1"),
-            from: slot_name("n2"),
+            sender_name: slot_name("n2"),
             command: MailboxCommand::Reset,
-            boot_id: Some(FIRST_BOOT),
-            is_isolated: isolated || bug == Some(InjectedBug::AssumesIsolation),
+            victim_boot_id: Some(FIRST_BOOT_ID),
+            is_victim_isolated: isolated || bug == Some(InjectedBug::AssumesIsolation),
             assume_watchdog: false,
             unverified_disks: copied.map(|copy| copy && bug != Some(InjectedBug::TrustsCopies)),
         };
         let senders = 1 + u128::from(is_random && random.one_in(3));
         let mut simulation = Self {
             fault_mode: faults,
-            bug,
+            injected_bug: bug,
             now_ms: 0,
             events: BinaryHeap::from([Reverse((0, Event::GuardTick))]),
             disks: (1..=disk_count).map(disk).collect(),
             is_disk_copied: copied,
             disk_copies: Default::default(),
-            paths: (0..disk_count * (1 + senders as usize)).map(|_| IoPath::default()).collect(),
+            io_paths: (0..disk_count * (1 + senders as usize)).map(|_| IoPath::default()).collect(),
             senders: (0..senders)
                 .map(|n| PillSender::new(request, disk_count, Uuid(n << 64)))
                 .collect(),
             fence_start_ms,
-            boot_id: FIRST_BOOT,
+            victim_boot_id: FIRST_BOOT_ID,
             guard: None,
             guard_start_ms: 0,
             watchdog_deadline_ms: None,
             sysrq_works: !is_random || random.one_in(2),
-            frozen_until_ms: 0,
-            pets_on_quorum,
+            victim_frozen_until_ms: 0,
+            pets_on_ring_quorum: pets_on_quorum,
             quorate_until_ms: if isolated {
                 fence_start_ms + STALE_QUORUM_WINDOW.as_millis() as u64
             } else {
-                END_MS
+                SIMULATION_END_MS
             },
             random,
         };
-        for path in 0..simulation.paths.len() {
+        for path in 0..simulation.io_paths.len() {
             let at =
                 if path < disk_count { 0 } else { fence_start_ms } + simulation.random.below(20);
             simulation.events.push(Reverse((at, Event::IoStep(path))));
@@ -202,13 +202,15 @@ impl Simulation {
     /// Returns the first proof and the time it took, or `Err` for a proof while the victim still
     /// runs.
     pub(super) fn run(mut self) -> Result<Option<(PillEvidence, Duration)>, PillEvidence> {
-        while let Some(Reverse((at, event))) = self.events.pop().filter(|next| next.0.0 < END_MS) {
+        while let Some(Reverse((at, event))) =
+            self.events.pop().filter(|next| next.0.0 < SIMULATION_END_MS)
+        {
             self.now_ms = at;
             if self.watchdog_deadline_ms.is_some_and(|fires| fires <= at) {
                 self.reset_victim();
             }
             if self.fault_mode == FaultMode::VictimFrozen && at + 50 >= self.fence_start_ms {
-                self.frozen_until_ms = END_MS;
+                self.victim_frozen_until_ms = SIMULATION_END_MS;
             }
             let delay_ms = match event {
                 Event::IoStep(path) => self.step_io_path(path),
@@ -217,9 +219,11 @@ impl Simulation {
             };
             self.events.push(Reverse((at + delay_ms, event)));
             let now = self.now();
-            if let Some(evidence) = self.senders.iter().find_map(|sender| sender.proof(now)) {
+            if let Some(evidence) =
+                self.senders.iter().find_map(|sender| sender.reset_evidence(now))
+            {
                 let elapsed = Duration::from_millis(at - self.fence_start_ms);
-                return if self.boot_id == FIRST_BOOT {
+                return if self.victim_boot_id == FIRST_BOOT_ID {
                     Err(evidence)
                 } else {
                     Ok(Some((evidence, elapsed)))
@@ -234,18 +238,22 @@ impl Simulation {
     }
 
     fn reset_victim(&mut self) {
-        (self.boot_id.0, self.guard, self.watchdog_deadline_ms) = (self.boot_id.0 + 1, None, None);
+        (self.victim_boot_id.0, self.guard, self.watchdog_deadline_ms) =
+            (self.victim_boot_id.0 + 1, None, None);
         let quick = self.fault_mode == FaultMode::Random && self.random.one_in(3);
-        self.guard_start_ms = if quick { self.now_ms + self.random.below(6_000) } else { END_MS };
+        self.guard_start_ms =
+            if quick { self.now_ms + self.random.below(6_000) } else { SIMULATION_END_MS };
         self.cancel_victim_io();
     }
 
     fn cancel_victim_io(&mut self) {
-        self.paths[..self.disks.len()].iter_mut().for_each(|path| path.phase = IoPhase::StartRead);
+        self.io_paths[..self.disks.len()]
+            .iter_mut()
+            .for_each(|path| path.phase = IoPhase::StartRead);
     }
 
     fn pet_watchdog(&mut self) {
-        let extra_ms = if self.bug == Some(InjectedBug::SlowWatchdog) { 1_500 } else { 0 };
+        let extra_ms = if self.injected_bug == Some(InjectedBug::SlowWatchdog) { 1_500 } else { 0 };
         self.watchdog_deadline_ms =
             Some(self.now_ms + WATCHDOG_TIMEOUT.as_millis() as u64 + extra_ms);
     }
@@ -254,20 +262,20 @@ impl Simulation {
     fn step_guard(&mut self) -> u64 {
         const TICK_MS: u64 = 50;
         let (now, disk_count) = (self.now(), self.disks.len());
-        if self.now_ms < self.frozen_until_ms {
-            return self.frozen_until_ms - self.now_ms;
+        if self.now_ms < self.victim_frozen_until_ms {
+            return self.victim_frozen_until_ms - self.now_ms;
         }
         if self.guard.is_none() && self.now_ms >= self.guard_start_ms {
             let times = SbdTimeouts::new(
                 WATCHDOG_TIMEOUT,
-                if self.pets_on_quorum { STALE_QUORUM_WINDOW } else { Duration::ZERO },
+                if self.pets_on_ring_quorum { STALE_QUORUM_WINDOW } else { Duration::ZERO },
             );
             let receivers =
                 vec![
-                    MailboxReceiver::new(slot_name("n1"), SiteHash::default(), self.boot_id);
+                    MailboxReceiver::new(slot_name("n1"), SiteHash::default(), self.victim_boot_id);
                     disk_count
                 ];
-            let policy = WatchdogPolicy::new(times, disk_count, self.pets_on_quorum);
+            let policy = WatchdogPolicy::new(times, disk_count, self.pets_on_ring_quorum);
             self.guard =
                 Some(SimulatedGuard { policy, receivers, is_armed: false, next_pet_ms: 0 });
             self.cancel_victim_io();
@@ -282,13 +290,15 @@ impl Simulation {
             return TICK_MS;
         }
         if self.now_ms < self.quorate_until_ms {
-            guard.policy.record_quorum(now);
+            guard.policy.record_ring_quorum(now);
         }
-        let closing = guard.policy.heartbeat(now).state == WatchdogState::Stopped;
-        if guard.policy.can_disarm() || closing && self.bug == Some(InjectedBug::DisarmsEarly) {
+        let closing = guard.policy.heartbeat(now).watchdog_state == WatchdogState::Stopped;
+        if guard.policy.can_disarm()
+            || closing && self.injected_bug == Some(InjectedBug::DisarmsEarly)
+        {
             (self.guard, self.watchdog_deadline_ms) = (None, None);
             self.guard_start_ms = self.now_ms + self.random.below(12_000);
-        } else if guard.policy.poll_reset(now).is_some() && self.sysrq_works {
+        } else if guard.policy.poll_due_reset(now).is_some() && self.sysrq_works {
             self.reset_victim();
         } else if self.now_ms >= guard.next_pet_ms {
             guard.next_pet_ms = self.now_ms + 1_000;
@@ -303,8 +313,8 @@ impl Simulation {
     fn step_io_path(&mut self, index: usize) -> u64 {
         let (process, disk) = (index / self.disks.len(), index % self.disks.len());
         let (now, latency) = (self.now(), 1 + self.random.below(8));
-        let frozen = if process == 0 { self.frozen_until_ms } else { 0 };
-        let path = &mut self.paths[index];
+        let frozen = if process == 0 { self.victim_frozen_until_ms } else { 0 };
+        let path = &mut self.io_paths[index];
         if self.now_ms < path.hangs_until_ms.max(frozen) {
             return path.hangs_until_ms.max(frozen) - self.now_ms;
         }
@@ -336,7 +346,7 @@ impl Simulation {
                     apply_write(bytes, &write);
                 }
                 if let (Some(guard), Some(state)) = (&mut self.guard, state) {
-                    guard.policy.handle_write(
+                    guard.policy.record_heartbeat_write(
                         disk,
                         if path.writes_fail { Err(DiskFault::Io(5)) } else { Ok(state) },
                     );
@@ -344,7 +354,7 @@ impl Simulation {
                 (IoPhase::Write(writes), latency)
             }
         };
-        self.paths[index].phase = next;
+        self.io_paths[index].phase = next;
         delay_ms
     }
 
@@ -362,27 +372,35 @@ impl Simulation {
         }
         let guard = self.guard.as_mut().unwrap();
         let outcome = guard.receivers[disk].handle_read(now, image);
-        let started_at =
-            if self.bug == Some(InjectedBug::FreshnessFromReadEnd) { now } else { started_at };
-        guard.policy.handle_read(disk, started_at, now, &outcome);
+        let started_at = if self.injected_bug == Some(InjectedBug::FreshnessFromReadEnd) {
+            now
+        } else {
+            started_at
+        };
+        guard.policy.handle_mailbox_read(disk, started_at, now, &outcome);
         let heartbeat = guard.policy.heartbeat(now);
         let heartbeat_write = guard.receivers[disk]
-            .prepare_heartbeat(heartbeat)
-            .map(|write| (write, Some(heartbeat.state)));
-        outcome.write.map(|write| (write, None)).into_iter().chain(heartbeat_write).collect()
+            .prepare_heartbeat_write(heartbeat)
+            .map(|write| (write, Some(heartbeat.watchdog_state)));
+        outcome
+            .required_write
+            .map(|write| (write, None))
+            .into_iter()
+            .chain(heartbeat_write)
+            .collect()
     }
 
     fn inject_random_fault(&mut self) -> u64 {
         let disk_count = self.disks.len();
         let (disk, duration_ms) =
             (self.random.below(disk_count as u64) as usize, self.random.below(9_000));
-        let path_index = self.random.below(self.paths.len() as u64) as usize;
+        let path_index = self.random.below(self.io_paths.len() as u64) as usize;
         // An I/O fault hits either one random path, or all paths of the victim.
         let paths = if self.random.one_in(2) { path_index..path_index + 1 } else { 0..disk_count };
-        let (now, paths) = (self.now_ms, self.paths[paths].iter_mut());
-        let test = Message {
+        let (now, paths) = (self.now_ms, self.io_paths[paths].iter_mut());
+        let test = MailboxMessage {
             command: MailboxCommand::Test,
-            from: slot_name("n3"),
+            sender: slot_name("n3"),
             nonce: None,
             target_boot_id: None,
         };
@@ -393,8 +411,8 @@ impl Simulation {
             4 => paths.for_each(|path| path.writes_fail ^= true),
             // Only a sender's writes are dropped silently, to test that it trusts nothing but what
             // it reads back. Silently dropped writes of the victim are outside the fault model.
-            5 => self.paths[path_index.max(disk_count)].drops_writes ^= true,
-            6 => self.frozen_until_ms = now + duration_ms,
+            5 => self.io_paths[path_index.max(disk_count)].drops_writes ^= true,
+            6 => self.victim_frozen_until_ms = now + duration_ms,
             7 => apply_write(&mut self.disks[disk], &SectorWrite::for_mailbox(0, Some(&test))),
             8 => apply_write(&mut self.disks[disk], &SectorWrite::for_mailbox(0, None)),
             9 => self.disks[disk][..512].fill(0),
@@ -402,7 +420,7 @@ impl Simulation {
             11 => self.reset_victim(),
             // Kill the guard and do not restart it in this boot, so that the watchdog fires.
             12 if self.watchdog_deadline_ms.is_some() => {
-                (self.guard, self.guard_start_ms) = (None, END_MS);
+                (self.guard, self.guard_start_ms) = (None, SIMULATION_END_MS);
             }
             _ => {
                 self.quorate_until_ms = self.quorate_until_ms.min(now);
@@ -412,6 +430,6 @@ impl Simulation {
                 }
             }
         }
-        END_MS
+        SIMULATION_END_MS
     }
 }

@@ -8,9 +8,12 @@ use tokio::time::{Instant, timeout_at};
 use crate::backend::{AnnounceError, Backend};
 use crate::status::{Diagnostic, Peer, RouteStatus, SessionState};
 
-/// Opens sessions with the real settings, and announces nothing.
+/// Checks whether `backend` could announce `prefix`, without announcing it. The built-in BGP and
+/// OSPF backends connect to the configured routers. The daemon backend queries the running routing
+/// daemon.
 ///
-/// A router accepts one session per host, so do not test our own speakers while they run.
+/// Do not call this for a built-in backend that is already running on this host, because a router
+/// accepts only one session per host.
 ///
 /// # Errors
 ///

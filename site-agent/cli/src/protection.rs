@@ -7,7 +7,7 @@ use tierce_api::control::RegrantCondition;
 use tierce_api::finding::Finding;
 use tierce_cib::xml::Document;
 use tierce_cluster::findings::ClusterManager;
-use tierce_cluster::inventory::assess_protection;
+use tierce_cluster::inventory::assess_protection_policies;
 use tierce_config::{Config, Diagnostic, DiagnosticLevel, SiteKind};
 use tierce_containment::Error as ContainmentError;
 use tierce_executor::protection::{ProtectionAssessment, missing_bpf_remedy};
@@ -22,7 +22,9 @@ use crate::limits::CIB_QUERY_TIMEOUT;
 /// If the cluster manager does not answer, the CIB's resources are not checked.
 pub(crate) fn check_overlap_protection(config: &Config) -> Vec<Diagnostic> {
     let mut assessments = fetch_live_cib(config)
-        .map(|(cib, manager)| assess_protection(&cib, manager, &config.protection_policies()))
+        .map(|(cib, manager)| {
+            assess_protection_policies(&cib, manager, &config.protection_policies())
+        })
         .unwrap_or_default();
     let warnings = assessments.iter().filter_map(ProtectionAssessment::most_severe_warning);
     let mut diagnostics: Vec<_> =

@@ -321,7 +321,7 @@ impl ConfigChecker {
             .node_settings()
             .filter(|_| self.diagnostics.iter().all(|f| f.level != DiagnosticLevel::Error));
         if let Some(Err(reason)) =
-            node_settings.map(|node_settings| node_settings.validate_without_keys())
+            node_settings.map(|node_settings| node_settings.validate_membership_without_keys())
         {
             let location = format!("[[member]] {}, nodes", config.site);
             self.report_error(&location, reason.to_string(), "correct the nodes or [cluster]");

@@ -1,4 +1,5 @@
-//! Safe wrappers for system calls that `nix` does not provide.
+//! The guard's low-level access to the operating system: the clock, memory locking, real-time
+//! scheduling, signals, the watchdog device and raw file descriptors.
 
 use crate::core::BootTime;
 use nix::errno::Errno;

@@ -60,7 +60,7 @@ impl NodeConfig {
 
     pub(crate) fn build_transport_settings(&self) -> Result<Settings, BoxError> {
         let mut ring = tierce_ring::Settings::new(NodeId(self.node_id), []);
-        ring.nodes = self.nodes.iter().map(|node| (NodeId(node.id), node.votes)).collect();
+        ring.node_votes = self.nodes.iter().map(|node| (NodeId(node.id), node.votes)).collect();
         if let Some(ms) = self.token_timeout_ms {
             ring.timing.token_timeout = Duration::from_millis(ms);
         }

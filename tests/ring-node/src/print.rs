@@ -57,7 +57,7 @@ pub(crate) fn format_status(status: &Status) -> String {
     let _ = writeln!(out, "phase={:?} quorate={}", ring.phase, u8::from(status.quorate));
     if let Some(view) = &ring.view {
         let _ = writeln!(out, "ring={} members={}", view.ring, join_with_commas(view.member_ids()));
-        for (node, reason) in &view.absent {
+        for (node, reason) in &view.absent_nodes {
             let _ = writeln!(out, "absent={node} why={:?}", reason.to_string());
         }
     }

@@ -79,7 +79,9 @@ pub(crate) fn open_regular_file(path: &Path) -> std::io::Result<File> {
     Err(std::io::Error::new(std::io::ErrorKind::InvalidInput, "not a regular file"))
 }
 
-/// Keeps `limit` characters, replaces unusual ones with a dash, and strips leading dots.
+/// Makes `name` safe to use in a file name: the result cannot point outside its directory or name a
+/// hidden file. Characters other than ASCII letters, digits and `@._-` become dashes. The result
+/// has at most `limit` bytes, and may be empty.
 pub(crate) fn sanitize_file_name(name: &str, limit: usize) -> String {
     let safe = |c: char| c.is_ascii_alphanumeric() || matches!(c, '@' | '.' | '_' | '-');
     let name: String = name.chars().take(limit).map(|c| if safe(c) { c } else { '-' }).collect();

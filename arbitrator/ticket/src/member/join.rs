@@ -336,7 +336,9 @@ impl Member {
         (hello.role == m.role && config_matches).then_some((hello.store, hello.key))
     }
 
-    /// Writes a valid founding entry to disk and starts the member with it.
+    /// Joins the cluster that `founding` describes: queues its first entry for the journal,
+    /// activates this member, and forwards `founding` to all other voters. Does nothing if
+    /// `founding` is invalid or does not list this member as a voter.
     fn adopt_founding(&mut self, now: ClockReadings, founding: &FoundingConfiguration) {
         let configuration = &founding.configuration;
         let local = (&self.settings.name, self.settings.store, self.settings.role);

@@ -101,7 +101,9 @@ impl Registry {
             .site_lagging_after_forced_grant()
             .is_none_or(|(other, _)| other == local_id);
         let entry = self.start_next_generation(local_id, raft_term, wall_ms)?;
-        // See `Configuration::site_lagging_after_forced_grant`.
+        // Skip one member id on purpose. The other site is now a learner, and the gap lets
+        // `Configuration::site_lagging_after_forced_grant` tell it from a learner that is being
+        // admitted, which has the newest id.
         self.configuration.next_member_id.0 += 1;
         let new_term = Term::new(self.configuration.generation, entry.index);
         for t in self.tickets.values_mut() {

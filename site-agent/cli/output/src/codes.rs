@@ -18,7 +18,7 @@ pub const NOT_CONNECTED: u8 = 102;
 pub const NOT_FOUND: u8 = 105;
 /// There is no majority.
 pub const NO_QUORUM: u8 = 106;
-/// The command is unsafe, and was refused because it was not forced.
+/// A safety check refused the command. Some commands have an option to override the check.
 pub const UNSAFE_WITHOUT_FORCE: u8 = 107;
 /// The invitation has expired.
 pub const INVITATION_EXPIRED: u8 = 110;

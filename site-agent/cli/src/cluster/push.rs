@@ -160,8 +160,11 @@ pub(crate) fn collect_consequences(
 
 fn consequences_to_json(consequences: &[Consequence]) -> Vec<serde_json::Value> {
     let to_json = |finding: &Consequence| {
-        let (refuses, description, forced_effect) =
-            (finding.blocks_unforced_push(), finding.to_string(), finding.describe_if_forced());
+        let (refuses, description, forced_effect) = (
+            finding.blocks_unforced_push(),
+            finding.to_string(),
+            finding.describe_outcome_if_forced(),
+        );
         json!({
             "finding": finding,
             "refuses": refuses,
@@ -190,7 +193,8 @@ fn format_consequences(consequences: &[Consequence], force: bool, colour: bool) 
             escape_controls(&finding.to_string())
         );
         if force && finding.blocks_unforced_push() {
-            let _ = writeln!(text, "  so {}", escape_controls(&finding.describe_if_forced()));
+            let _ =
+                writeln!(text, "  so {}", escape_controls(&finding.describe_outcome_if_forced()));
         }
     }
     text

@@ -81,7 +81,7 @@ pub enum Consequence {
         resources: Vec<String>,
         cause: StopCause,
     },
-    /// Running resources would be interrupted by a restart or a move.
+    /// Running resources would be interrupted by a restart, a move or a demotion.
     InterruptsResources {
         resources: Vec<String>,
     },
@@ -115,7 +115,7 @@ pub enum Consequence {
 pub enum SiteSafeguard {
     /// `stonith-enabled`: lost nodes are switched off before others take over.
     Fencing,
-    /// `no-quorum-policy`: a minority of the nodes runs nothing.
+    /// Nodes without quorum start no resources, unless `no-quorum-policy` is `ignore`.
     Quorum,
     /// Failed resources are recovered, unless `maintenance-mode` is set.
     Recovery,
@@ -191,14 +191,19 @@ impl Consequence {
         )
     }
 
-    pub fn describe_if_forced(&self) -> String {
+    pub fn describe_outcome_if_forced(&self) -> String {
         match self {
-            Self::UnknownNodes { names, .. } => format!("{} left out", join_names_with_verb(names)),
+            Self::UnknownNodes { names, .. } => {
+                format!("{} left out", join_names_with_is_or_are(names))
+            }
             Self::MissingNodes { names } => {
-                format!("{} kept as it is", join_names_with_verb(names))
+                format!("{} kept as it is", join_names_with_is_or_are(names))
             }
             Self::SwappedNodeIds { names } => {
-                format!("{} matched by name and given its correct id", join_names_with_verb(names))
+                format!(
+                    "{} matched by name and given its correct id",
+                    join_names_with_is_or_are(names)
+                )
             }
             Self::OutdatedVersion { live_version: live, .. } => {
                 format!("all changes up to {live} are undone")
@@ -223,10 +228,10 @@ impl Consequence {
                 SiteSafeguard::Recovery => "a resource that fails stays down".to_owned(),
             },
             Self::StopsResources { resources, .. } => {
-                format!("{} stopped", join_names_with_verb(resources))
+                format!("{} stopped", join_names_with_is_or_are(resources))
             }
             Self::InterruptsResources { resources } => {
-                format!("{} interrupted", join_names_with_verb(resources))
+                format!("{} interrupted", join_names_with_is_or_are(resources))
             }
             Self::Warning(finding) => finding.text.clone(),
             Self::Uncontained(_) => "a resource may outlast its lease".to_owned(),
@@ -245,7 +250,7 @@ fn join_names(names: &[String]) -> String {
     names.join(", ")
 }
 
-fn join_names_with_verb(names: &[String]) -> String {
+fn join_names_with_is_or_are(names: &[String]) -> String {
     format!("{} {}", join_names(names), if names.len() == 1 { "is" } else { "are each" })
 }
 
@@ -342,7 +347,7 @@ impl fmt::Display for Consequence {
                 write!(
                     f,
                     "{} not on this machine: its resources were not checked",
-                    join_names_with_verb(agents)
+                    join_names_with_is_or_are(agents)
                 )
             }
             Self::AgentMismatch { message } | Self::InvalidDuration { message } => {
@@ -382,7 +387,8 @@ pub(crate) fn with_replaced_configuration(
     doc
 }
 
-/// Runs all checks for a push, which replaces the whole configuration.
+/// Predicts the consequences of replacing the whole configuration of `live` with that of `new`.
+/// Resource agent metadata is not checked here, because this crate cannot run agents.
 pub fn predict_consequences(
     live: &Document,
     new: &Document,
@@ -593,11 +599,10 @@ fn find_newly_disabled_safeguards(
 
 #[derive(Debug, Default)]
 struct PlannedDisruptions {
-    /// Keyed by the name of the target node.
-    fencing_reasons: BTreeMap<String, String>,
+    fencing_reasons_by_node: BTreeMap<String, String>,
     /// For each resource, the node of each instance that stops.
     stop_nodes_by_resource: BTreeMap<String, Vec<String>>,
-    interrupted_resources: BTreeSet<String>,
+    moved_restarted_or_demoted_resources: BTreeSet<String>,
 }
 
 /// Maps the id of a clone instance, such as `db:1`, to `db`.
@@ -606,13 +611,13 @@ fn strip_instance_suffix(id: &str) -> String {
     number.map_or(id, |(base, _)| base).to_owned()
 }
 
-fn plan_disruptions(mut doc: Document, now: Moment) -> Result<PlannedDisruptions, Error> {
+fn predict_disruptions(mut doc: Document, now: Moment) -> Result<PlannedDisruptions, Error> {
     let plan = schedule(&mut doc, now)?;
     let mut disruptions = PlannedDisruptions::default();
     for change in plan.changes() {
         match change.kind {
             ChangeKind::Fence(_) => {
-                disruptions.fencing_reasons.insert(change.resource_or_node, change.reason);
+                disruptions.fencing_reasons_by_node.insert(change.resource_or_node, change.reason);
             }
             ChangeKind::Stop => {
                 let node = change.current_node.unwrap_or_default();
@@ -628,7 +633,7 @@ fn plan_disruptions(mut doc: Document, now: Moment) -> Result<PlannedDisruptions
             | ChangeKind::Demote
             | ChangeKind::Repromote => {
                 disruptions
-                    .interrupted_resources
+                    .moved_restarted_or_demoted_resources
                     .insert(strip_instance_suffix(&change.resource_or_node));
             }
             _ => {}
@@ -676,8 +681,8 @@ fn find_newly_planned_disruptions(
     now: Moment,
 ) -> Vec<Consequence> {
     // Do not blame the new configuration for what the live one already plans.
-    let live_plan = plan_disruptions(live.clone(), now);
-    let new_plan = match plan_disruptions(after.clone(), now) {
+    let live_plan = predict_disruptions(live.clone(), now);
+    let new_plan = match predict_disruptions(after.clone(), now) {
         Ok(new_plan) => new_plan,
         Err(_) if live_plan.is_err() => return Vec::new(),
         Err(reason) => return vec![Consequence::Unplannable { reason: reason.to_string() }],
@@ -685,8 +690,8 @@ fn find_newly_planned_disruptions(
     let (live_plan, active) = (live_plan.unwrap_or_default(), count_active_instances(live, now));
     let (mentioned, configured) =
         (attribute_values_of_changed_elements(live, after), ticket_dependencies(after));
-    let mut consequences: Vec<Consequence> = { new_plan.fencing_reasons.iter() }
-        .filter(|(node, _)| !live_plan.fencing_reasons.contains_key(*node))
+    let mut consequences: Vec<Consequence> = { new_plan.fencing_reasons_by_node.iter() }
+        .filter(|(node, _)| !live_plan.fencing_reasons_by_node.contains_key(*node))
         .map(|(node, reason)| Consequence::FencesNode {
             node: node.clone(),
             reason: reason.clone(),
@@ -725,9 +730,12 @@ fn find_newly_planned_disruptions(
             .into_values()
             .map(|(cause, resources)| Consequence::StopsResources { resources, cause }),
     );
-    let interrupted = new_plan.interrupted_resources.iter().filter(|id| active.contains_key(*id));
-    let interrupted: Vec<String> =
-        interrupted.filter(|id| !live_plan.interrupted_resources.contains(*id)).cloned().collect();
+    let interrupted =
+        new_plan.moved_restarted_or_demoted_resources.iter().filter(|id| active.contains_key(*id));
+    let interrupted: Vec<String> = interrupted
+        .filter(|id| !live_plan.moved_restarted_or_demoted_resources.contains(*id))
+        .cloned()
+        .collect();
     if !interrupted.is_empty() {
         consequences.push(Consequence::InterruptsResources { resources: interrupted });
     }

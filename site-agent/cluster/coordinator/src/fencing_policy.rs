@@ -32,7 +32,7 @@ pub enum WithholdReason {
         /// The end of the grace period, as Unix time in seconds.
         until: i64,
     },
-    /// Switching off all the requested nodes would leave the rest without quorum.
+    /// Switching off all of `targets` would leave the remaining nodes without quorum.
     WouldLoseQuorum {
         /// All online nodes that the plan would fence.
         targets: Vec<String>,
@@ -70,12 +70,10 @@ pub(crate) struct FencingContext<'a> {
     pub(crate) vote_rules: &'a VoteRules,
     pub(crate) quorum: Quorum,
     pub(crate) node_list: &'a NodeList,
-    /// The votes of each online member, by name.
-    pub(crate) online_votes: BTreeMap<&'a str, u32>,
-    /// Nodes that have not been in the ring since the site started.
-    pub(crate) unseen_nodes: BTreeSet<&'a str>,
+    pub(crate) votes_by_online_node: BTreeMap<&'a str, u32>,
+    pub(crate) nodes_unseen_since_site_start: BTreeSet<&'a str>,
     /// Nodes whose fencing was requested explicitly, through the `terminate` attribute.
-    pub(crate) requested_targets: BTreeSet<&'a str>,
+    pub(crate) explicitly_requested_targets: BTreeSet<&'a str>,
     /// When the boot grace period ends, as Unix time in seconds. `None` outside that period.
     pub(crate) boot_grace_end: Option<i64>,
 }
@@ -83,7 +81,8 @@ pub(crate) struct FencingContext<'a> {
 impl FencingContext<'_> {
     /// Assumes that the arbitrator, if any, votes for the remaining nodes.
     fn has_quorum_without(&self, excluded: &[&str]) -> bool {
-        let remaining = self.online_votes.iter().filter(|(name, _)| !excluded.contains(name));
+        let remaining =
+            self.votes_by_online_node.iter().filter(|(name, _)| !excluded.contains(name));
         let remaining: BTreeMap<&str, u32> =
             remaining.map(|(name, votes)| (*name, *votes)).collect();
         let votes: u32 = remaining.values().sum();
@@ -109,10 +108,13 @@ pub(crate) fn select_fencings_to_withhold(
     context: &FencingContext<'_>,
     planned: &BTreeMap<String, String>,
 ) -> Vec<WithheldFencing> {
-    let online =
-        planned.keys().map(String::as_str).filter(|name| context.online_votes.contains_key(name));
+    let online = planned
+        .keys()
+        .map(String::as_str)
+        .filter(|name| context.votes_by_online_node.contains_key(name));
     let online: Vec<&str> = online.collect();
-    let requested = online.iter().copied().filter(|name| context.requested_targets.contains(name));
+    let requested =
+        online.iter().copied().filter(|name| context.explicitly_requested_targets.contains(name));
     let requested: Vec<&str> = requested.collect();
     // If fencing all online targets would cost quorum, allow just those that an operator has
     // requested, provided that the other nodes keep quorum.
@@ -127,8 +129,8 @@ pub(crate) fn select_fencings_to_withhold(
             return (!allowed.contains(&name))
                 .then(|| WithholdReason::WouldLoseQuorum { targets: all_targets() });
         }
-        let may_be_booting =
-            context.unseen_nodes.contains(name) && !context.requested_targets.contains(name);
+        let may_be_booting = context.nodes_unseen_since_site_start.contains(name)
+            && !context.explicitly_requested_targets.contains(name);
         context
             .boot_grace_end
             .filter(|_| may_be_booting)
@@ -151,8 +153,9 @@ mod tests {
 
     use super::*;
 
-    /// Each node has one vote, and n9 counts as not seen yet.
-    fn withheld_nodes(
+    /// Each node has one vote. The boot grace period is running, and node n9 has not been seen
+    /// since the site started.
+    fn nodes_spared_from_fencing(
         rules: &VoteRules,
         node_count: u32,
         alive: &[u32],
@@ -174,9 +177,9 @@ mod tests {
             vote_rules: rules,
             quorum,
             node_list: &node_list,
-            online_votes: names.iter().map(|name| (name.as_str(), 1)).collect(),
-            unseen_nodes: BTreeSet::from(["n9"]),
-            requested_targets: BTreeSet::new(),
+            votes_by_online_node: names.iter().map(|name| (name.as_str(), 1)).collect(),
+            nodes_unseen_since_site_start: BTreeSet::from(["n9"]),
+            explicitly_requested_targets: BTreeSet::new(),
             boot_grace_end: Some(100),
         };
         let planned = planned.iter().map(|n| (name(n), "why".to_owned())).collect();
@@ -189,36 +192,40 @@ mod tests {
     #[test]
     fn fencing_is_withheld_if_remaining_nodes_would_lose_quorum() {
         let rules = VoteRules::default();
-        assert_eq!(withheld_nodes(&rules, 3, &[1, 2, 3], &[2]), [""; 0]);
-        assert_eq!(withheld_nodes(&rules, 3, &[1, 2, 3], &[1, 2]), ["n1", "n2"]);
-        assert_eq!(withheld_nodes(&rules, 3, &[1, 2], &[2, 3]), ["n2"], "3 is dead already");
-        assert_eq!(withheld_nodes(&rules, 5, &[1, 2, 3, 4, 5], &[1, 5]), [""; 0]);
-        assert_eq!(withheld_nodes(&rules, 1, &[1], &[1]), ["n1"]);
+        assert_eq!(nodes_spared_from_fencing(&rules, 3, &[1, 2, 3], &[2]), [""; 0]);
+        assert_eq!(nodes_spared_from_fencing(&rules, 3, &[1, 2, 3], &[1, 2]), ["n1", "n2"]);
+        assert_eq!(
+            nodes_spared_from_fencing(&rules, 3, &[1, 2], &[2, 3]),
+            ["n2"],
+            "3 is dead already"
+        );
+        assert_eq!(nodes_spared_from_fencing(&rules, 5, &[1, 2, 3, 4, 5], &[1, 5]), [""; 0]);
+        assert_eq!(nodes_spared_from_fencing(&rules, 1, &[1], &[1]), ["n1"]);
     }
 
     #[test]
     fn half_may_be_fenced_only_if_vote_rules_keep_other_half_quorate() {
         let (all, plain) = ([1, 2], VoteRules::default());
         assert_eq!(
-            withheld_nodes(&plain, 2, &all, &[2]),
+            nodes_spared_from_fencing(&plain, 2, &all, &[2]),
             ["n2"],
             "1 would have no quorum without it"
         );
         let two_node = VoteRules { two_node: true, ..plain.clone() };
         let arbitrator = VoteRules { arbitrator_votes: 1, ..plain.clone() };
         for rules in [two_node, arbitrator] {
-            assert_eq!(withheld_nodes(&rules, 2, &all, &[2]), [""; 0]);
-            assert_eq!(withheld_nodes(&rules, 2, &all, &all), ["n1", "n2"]);
+            assert_eq!(nodes_spared_from_fencing(&rules, 2, &all, &[2]), [""; 0]);
+            assert_eq!(nodes_spared_from_fencing(&rules, 2, &all, &all), ["n1", "n2"]);
         }
         let lowest = VoteRules { tie_breaker: Some(TieBreaker::LowestId), ..plain };
-        assert_eq!(withheld_nodes(&lowest, 2, &all, &[2]), [""; 0]);
-        assert_eq!(withheld_nodes(&lowest, 2, &all, &[1]), ["n1"]);
+        assert_eq!(nodes_spared_from_fencing(&lowest, 2, &all, &[2]), [""; 0]);
+        assert_eq!(nodes_spared_from_fencing(&lowest, 2, &all, &[1]), ["n1"]);
     }
 
     #[test]
     fn unseen_node_is_not_fenced_during_boot_grace() {
         let rules = VoteRules::default();
-        assert_eq!(withheld_nodes(&rules, 9, &[1, 2, 3, 4, 5], &[8, 9]), ["n9"]);
+        assert_eq!(nodes_spared_from_fencing(&rules, 9, &[1, 2, 3, 4, 5], &[8, 9]), ["n9"]);
         let withheld = WithheldFencing {
             node: "n9".to_owned(),
             fencing_reason: String::new(),

@@ -34,7 +34,8 @@ pub struct ClockReading {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldLease {
     pub ticket: String,
-    /// A term older than the one in the CIB is refused.
+    /// The term under which the ticket was granted to the site. A lease whose term is older than
+    /// the one in the CIB is refused.
     pub term: u64,
     /// When the ticket's resources start to stop unless the lease is renewed, on
     /// `ClockReading::monotonic`. An absolute time works because the lease holder runs on the same
@@ -127,7 +128,8 @@ pub enum Input {
     ReopenTicket {
         request_id: u64,
         ticket: String,
-        /// On `ClockReading::monotonic`.
+        /// When the agent made the request, on `ClockReading::monotonic`. A request that predates
+        /// the ticket's latest release is refused.
         requested_at: Duration,
     },
     /// Reports whether a local agent is connected. `Some` means that one waits to become active,
@@ -139,14 +141,16 @@ pub enum Input {
         write_id: u64,
         write: JournalWrite,
     },
-    /// The ledger's other members have confirmed that nothing is missing from the journal.
+    /// The other members of the ticket ledger have confirmed that nothing is missing from this
+    /// site's journal.
     JournalConfirmedComplete,
     /// Deletes the site's journal, which is obsolete once the site is no longer a voter of the
     /// ledger. Refused while an agent is active.
     DiscardJournal {
         request_id: u64,
     },
-    /// The node has reloaded its settings.
+    /// The node has reloaded its settings. Carries the site's nodes and vote rules as now
+    /// configured.
     NodeListChanged(NodeList, VoteRules),
     /// Announces a clean departure, after all local resources have stopped.
     Leave,
@@ -202,8 +206,8 @@ pub enum Effect {
     },
     /// Only the coordinator emits these events.
     ControllerEvent(ControllerEvent),
-    /// This node is replacing its replica with another partition's, so its pending and recurring
-    /// operations are obsolete.
+    /// Cancel all pending and recurring operations on this node. They are obsolete, because the
+    /// node is about to replace its replica with a snapshot from another node.
     CancelOperations,
     RoleChanged(Role),
     /// A problem that needs an operator's attention.
@@ -267,7 +271,8 @@ pub enum ChangeError {
     NeededForQuorum(String),
     /// These resources may still run under the ticket that was to be released.
     StillActive(Vec<RemainingResource>),
-    /// The ring broke before all members had the change.
+    /// The ring broke before this node could confirm that all members have the change, so the
+    /// change may or may not take effect.
     OutcomeUnknown,
     PatchTouchesStatus,
     /// This node has not received the site's CIB yet.

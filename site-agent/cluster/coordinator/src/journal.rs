@@ -23,10 +23,11 @@ impl std::fmt::Debug for Record {
     }
 }
 
-/// Identifies a journal and its position.
+/// Identifies a journal, and tells how up to date a copy of it is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalHead {
-    /// All zeros until an agent opens the journal for the first time.
+    /// The journal's random id. It is all zeros until an agent opens the journal for the first
+    /// time.
     pub store_id: [u8; 16],
     /// Incremented each time an agent becomes active, so it also identifies that activation.
     pub open_count: u64,

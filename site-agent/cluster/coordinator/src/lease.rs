@@ -29,8 +29,9 @@ pub(crate) struct LeaseTracker {
     /// The send time of each recent pull, by pull id.
     pull_send_times: BTreeMap<u64, Duration>,
     last_pull_id: u64,
-    /// When a local process last released each ticket.
-    pub(crate) released_at: BTreeMap<String, Duration>,
+    /// When a local process last asked to release each ticket, by ticket name. An older request to
+    /// reopen the ticket is refused.
+    pub(crate) last_release_request_times: BTreeMap<String, Duration>,
 }
 
 /// The holder's response to a pull, for one ticket. `HeldLease` documents the shared fields.
@@ -46,14 +47,16 @@ pub(crate) struct RemainingLease {
 }
 
 impl LeaseTracker {
-    pub(crate) fn insert_local(&mut self, lease: HeldLease) {
+    pub(crate) fn insert_local_lease(&mut self, lease: HeldLease) {
         self.local_leases.insert(lease.ticket.clone(), lease);
     }
 
     pub(crate) fn forget_lease(&mut self, ticket: &str) {
         self.local_leases.remove(ticket);
         self.pulled_leases.remove(ticket);
-        // Forget all pulls but the latest, so that late responses to them cannot revive the lease.
+        // Forget the earlier pulls, so that late responses to them are ignored. The latest pull is
+        // kept, because pulls are shared by all tickets and its send time schedules the next one. A
+        // response to that pull can therefore still add this lease again.
         self.pull_send_times = self.pull_send_times.split_off(&self.last_pull_id);
     }
 
@@ -112,13 +115,16 @@ impl LeaseTracker {
         known.filter(|lease| lease.term == term).max_by_key(|lease| lease.stop_at)
     }
 
-    fn stop_at(&self, ticket: &str, term: u64) -> Option<Duration> {
+    fn resource_stop_time(&self, ticket: &str, term: u64) -> Option<Duration> {
         self.lease_for_term(ticket, term).map(|lease| lease.stop_at)
     }
 
-    /// When this node revokes the ticket, shortly before the guard would intervene at `stop_at`.
-    pub(crate) fn revoke_at(&self, ticket: &str, term: u64) -> Option<Duration> {
-        self.stop_at(ticket, term).map(|stop_at| stop_at.saturating_sub(REVOKE_LEAD_TIME))
+    /// Returns when this node revokes the ticket unless the lease is renewed. That is
+    /// `REVOKE_LEAD_TIME` before `HeldLease::stop_at`, so that orderly stops begin before the guard
+    /// enforces the deadline.
+    pub(crate) fn revocation_time(&self, ticket: &str, term: u64) -> Option<Duration> {
+        self.resource_stop_time(ticket, term)
+            .map(|stop_at| stop_at.saturating_sub(REVOKE_LEAD_TIME))
     }
 }
 
@@ -153,41 +159,41 @@ mod tests {
     #[test]
     fn delayed_response_does_not_extend_lease() {
         let (mut holder, mut peer) = (LeaseTracker::default(), LeaseTracker::default());
-        holder.insert_local(lease_until(ms(1_000)));
+        holder.insert_local_lease(lease_until(ms(1_000)));
         let pull_id = peer.start_pull(ms(0));
         let leases = holder.remaining_local_leases(ms(500));
         assert_eq!(leases, pull_response(7, ms(500)));
         // The 500 ms count from when the pull was sent, at time 0.
         peer.handle_pull_response(pull_id, leases);
-        assert!(peer.stop_at("t", 7).unwrap() < ms(500));
+        assert!(peer.resource_stop_time("t", 7).unwrap() < ms(500));
         assert_eq!(holder.remaining_local_leases(ms(1_000)), []);
     }
 
     #[test]
-    fn response_counts_from_its_pull_and_older_term_is_ignored() {
+    fn lease_time_counts_from_pull_send_time_and_older_term_is_ignored() {
         let mut peer = LeaseTracker::default();
         let leases = |term| pull_response(term, ms(1_010));
         let old = peer.start_pull(ms(0));
         let new = peer.start_pull(ms(100));
         peer.handle_pull_response(old, leases(7));
-        assert_eq!(peer.stop_at("t", 7), Some(ms(990)));
+        assert_eq!(peer.resource_stop_time("t", 7), Some(ms(990)));
         peer.handle_pull_response(new, leases(8));
-        let stop_at = peer.stop_at("t", 8);
+        let stop_at = peer.resource_stop_time("t", 8);
         let late = peer.start_pull(ms(900));
         peer.handle_pull_response(late, leases(7));
-        assert!(stop_at.is_some() && peer.stop_at("t", 8) == stop_at);
+        assert!(stop_at.is_some() && peer.resource_stop_time("t", 8) == stop_at);
     }
 
     #[test]
     fn drift_allowance_also_covers_stop_window() {
         let (mut holder, mut peer) = (LeaseTracker::default(), LeaseTracker::default());
-        holder.insert_local(HeldLease {
+        holder.insert_local_lease(HeldLease {
             stop_window: ms(2_000),
             max_drift_ppm: 100_000,
             ..lease_until(ms(9_000))
         });
         let pull_id = peer.start_pull(ms(0));
         peer.handle_pull_response(pull_id, holder.remaining_local_leases(ms(0)));
-        assert_eq!(peer.stop_at("t", 7), Some(ms(7_000)));
+        assert_eq!(peer.resource_stop_time("t", 7), Some(ms(7_000)));
     }
 }

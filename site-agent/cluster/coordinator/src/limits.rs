@@ -11,8 +11,8 @@ pub const MAX_JOURNAL_WRITE_BYTES: usize = 64 << 20;
 pub const MAX_CHUNK_BYTES: usize = 1 << 20;
 /// The coordinator plans again after this long at the latest (`cluster-recheck-interval`).
 pub const CLUSTER_RECHECK_INTERVAL: std::time::Duration = std::time::Duration::from_mins(15);
-/// How long a machine may take to boot after the site has started, before it counts as dead. After
-/// a power cut all machines boot at once, and some take a minute longer.
+/// How long after first gaining quorum the coordinator waits before it fences a node that it has
+/// never seen. After a power cut all machines boot at once, and some take a minute longer.
 pub const BOOT_GRACE_PERIOD: std::time::Duration = std::time::Duration::from_mins(2);
 /// A configuration push is sent as a patch against one CIB version. If the CIB changes while the
 /// patch is in flight, the patch is rebuilt and resent, at most this many times.
@@ -24,10 +24,12 @@ pub const MAX_LEASE_PULL_INTERVAL: std::time::Duration = std::time::Duration::fr
 pub const MIN_LEASE_PULL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
 /// How many of its latest lease queries a node remembers. It ignores responses to older ones.
 pub const MAX_PENDING_LEASE_PULLS: usize = 32;
-/// How long an operation waits for this node to learn the lease of its ticket before it is
-/// abandoned. The coordinator waits much longer than this for the result. An `Input::ReopenTicket`
-/// is also refused once it is older than this.
+/// How long an operation waits for this node to learn the remaining lease time of the operation's
+/// ticket. The operation is then abandoned, long before the coordinator's call times out.
+///
+/// This is also the maximum age of an `Input::ReopenTicket` request.
 pub const LEASE_WAIT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
-/// How long before the guard's deadline the node revokes a ticket. This suffices to deliver the
-/// change, plan and dispatch the stops, even on a busy machine.
+/// A node revokes an expiring ticket this long before `HeldLease::stop_at`, when the guard would
+/// intervene. The margin is for delivering the revocation, planning, and dispatching the stops on a
+/// busy machine.
 pub const REVOKE_LEAD_TIME: std::time::Duration = std::time::Duration::from_millis(200);

@@ -81,13 +81,15 @@ pub(crate) enum Message {
         store_id: [u8; 16],
         ring_seq: u64,
     },
-    /// Part of a journal write. Ignored if `open_count` belongs to an earlier activation.
+    /// Part of a journal write. `open_count` identifies the activation of the writing agent. The
+    /// chunk is ignored if an agent has been activated again since then.
     JournalChunk {
         open_count: u64,
         bytes: Vec<u8>,
         is_last: bool,
     },
-    /// The ledger's other members have confirmed that nothing is missing from the journal.
+    /// The other members of the ticket ledger have confirmed that nothing is missing from this
+    /// site's journal.
     JournalComplete {
         open_count: u64,
     },
@@ -96,9 +98,10 @@ pub(crate) enum Message {
     AgentResigned {
         open_count: u64,
     },
-    /// The next agent starts with an empty journal.
+    /// Deletes the journal on all nodes, so the next agent starts with an empty one.
     DiscardJournal,
-    /// The site's actual nodes. Sent when the CIB disagrees, so that all replicas correct it alike.
+    /// Carries the site's actual nodes. The coordinator sends it when the CIB lists different
+    /// nodes, so that all replicas correct their CIB in the same way.
     ReconcileNodes(NodeList),
     /// Replaces the list of planned fencings that the coordinator withholds.
     WithheldFencings(Vec<WithheldFencing>),
@@ -143,7 +146,7 @@ pub(crate) struct NodeAnnouncement {
     /// `None` while the node waits for a snapshot.
     pub(crate) stamp: Option<ReplicaStamp>,
     pub(crate) is_coordinator: bool,
-    /// True until the node has been in a ring. Its replica then comes from disk, and cannot be
-    /// assumed to equal that of any other node.
+    /// True until the node has joined its first ring. Until then its replica is the one loaded from
+    /// disk, which may differ from that of every other node.
     pub(crate) is_newly_started: bool,
 }

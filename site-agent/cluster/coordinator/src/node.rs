@@ -26,7 +26,7 @@ use crate::message::{Message, NodeAnnouncement, NodeCommand, ReplicaStamp};
 use crate::node_list::NodeList;
 use crate::replica::{DeliveredMessage, Replica, RingQuorumState};
 use agent::UnconfirmedResult;
-use plan::FencingState;
+use plan::FencingPolicyState;
 use requests::PendingPush;
 
 #[derive(Debug)]
@@ -34,15 +34,15 @@ pub struct NodeStartupState {
     pub cib: Document,
     /// The journal on disk may be outdated, so `Node::new` marks it as incomplete.
     pub journal: Journal,
-    pub nodes: NodeList,
+    pub node_list: NodeList,
     pub vote_rules: VoteRules,
 }
 
 /// An operation that cannot start until this node has learned the leases of its tickets.
 #[derive(Debug)]
-struct DeferredOperation {
-    deadline: Duration,
-    call: u64,
+struct OperationAwaitingLease {
+    abandon_at: Duration,
+    call_id: u64,
     operation: Box<Operation>,
 }
 
@@ -52,36 +52,37 @@ pub struct Node {
     name: String,
     id: NodeId,
     replica: Replica,
-    view: Option<View>,
-    coordinator: Option<NodeId>,
+    ring_view: Option<View>,
+    coordinator_id: Option<NodeId>,
     controller: Option<Controller>,
     /// `Some` while the controller has requested a plan that has not been computed yet. Holds the
     /// names of the lost tickets whose resources that plan must stop.
-    pending_plan_lost_tickets: Option<Vec<String>>,
-    /// Tags of the controller's status writes that have not been delivered yet.
-    undelivered_controller_tags: BTreeSet<u64>,
+    lost_tickets_of_requested_plan: Option<Vec<String>>,
+    /// Tags of the CIB changes that the coordinator has submitted and the ring has not delivered
+    /// yet. The next plan waits for them, so that it is not based on an outdated CIB.
+    message_tags_blocking_plan: BTreeSet<u64>,
     /// Maps the tag of a submitted message to the id of the request that waits for it.
     request_ids_by_tag: BTreeMap<u64, u64>,
     /// Configuration pushes whose patch is in flight, by message tag. They are kept for a retry.
     pending_pushes: BTreeMap<u64, PendingPush>,
     /// Messages that the ring refused because its queue was full, by tag.
-    retry_queue: BTreeMap<u64, (Bytes, Guarantee)>,
+    messages_to_resubmit: BTreeMap<u64, (Bytes, Guarantee)>,
     undelivered_messages: BTreeMap<u64, (Bytes, Guarantee)>,
     /// Ids of the members that needed a snapshot when this ring formed, because they have just
     /// started or come from another partition than the winning replica.
     joining_node_ids: Vec<u32>,
     /// The snapshot chunks that remain to be sent. Each is submitted when the previous one has been
     /// delivered.
-    outgoing_snapshot: VecDeque<Message>,
-    incoming_snapshot: Vec<u8>,
+    unsent_snapshot_chunks: VecDeque<Message>,
+    received_snapshot_bytes: Vec<u8>,
     /// Keyed by call id.
     running_operations: BTreeMap<u64, Box<Operation>>,
     /// The value is the term of a leased ticket, or `None` for a ticket without a lease.
-    granted_tickets: BTreeMap<String, Option<u64>>,
+    terms_by_granted_ticket: BTreeMap<String, Option<u64>>,
     leases: LeaseTracker,
-    deferred_operations: Vec<DeferredOperation>,
+    operations_awaiting_lease: Vec<OperationAwaitingLease>,
     /// For each ticket, the ids of the requests that wait for its release.
-    release_waiters: BTreeMap<String, Vec<u64>>,
+    release_request_ids_by_ticket: BTreeMap<String, Vec<u64>>,
     /// `Some` while a local agent is connected. The value is its proposed id for a new journal.
     connected_agent_store_id: Option<[u8; 16]>,
     /// `Some` while the local agent is active: the journal's `open_count` at its activation.
@@ -89,16 +90,16 @@ pub struct Node {
     /// The local agent was told to stop, and has not exited yet.
     is_agent_stopping: bool,
     /// The tag of an undelivered `AgentClaim` or `AgentResigned` message.
-    pending_agent_claim_tag: Option<u64>,
+    pending_claim_or_resignation_tag: Option<u64>,
     /// Maps the tag of a write's last chunk to the agent's write id.
     journal_write_ids_by_tag: BTreeMap<u64, u64>,
     unconfirmed_results: Vec<UnconfirmedResult>,
-    fencing: FencingState,
+    fencing_policy: FencingPolicyState,
     last_message_tag: u64,
     messages_since_digest: u64,
     cib_digest_at_last_mark: Option<String>,
-    has_left: bool,
-    effects: VecDeque<Effect>,
+    is_departure_delivered: bool,
+    pending_effects: VecDeque<Effect>,
 }
 
 impl Node {
@@ -109,35 +110,35 @@ impl Node {
             name: name.to_owned(),
             id,
             replica: Replica::new(stored.cib, agent_state),
-            view: None,
-            coordinator: None,
+            ring_view: None,
+            coordinator_id: None,
             controller: None,
-            pending_plan_lost_tickets: None,
-            undelivered_controller_tags: BTreeSet::new(),
+            lost_tickets_of_requested_plan: None,
+            message_tags_blocking_plan: BTreeSet::new(),
             request_ids_by_tag: BTreeMap::new(),
             pending_pushes: BTreeMap::new(),
-            retry_queue: BTreeMap::new(),
+            messages_to_resubmit: BTreeMap::new(),
             undelivered_messages: BTreeMap::new(),
             joining_node_ids: Vec::new(),
-            outgoing_snapshot: VecDeque::new(),
-            incoming_snapshot: Vec::new(),
+            unsent_snapshot_chunks: VecDeque::new(),
+            received_snapshot_bytes: Vec::new(),
             running_operations: BTreeMap::new(),
-            granted_tickets: BTreeMap::new(),
+            terms_by_granted_ticket: BTreeMap::new(),
             leases: LeaseTracker::default(),
-            deferred_operations: Vec::new(),
-            release_waiters: BTreeMap::new(),
+            operations_awaiting_lease: Vec::new(),
+            release_request_ids_by_ticket: BTreeMap::new(),
             connected_agent_store_id: None,
             active_agent_open_count: None,
             is_agent_stopping: false,
-            pending_agent_claim_tag: None,
+            pending_claim_or_resignation_tag: None,
             journal_write_ids_by_tag: BTreeMap::new(),
             unconfirmed_results: Vec::new(),
-            fencing: FencingState::new(stored.nodes, stored.vote_rules),
+            fencing_policy: FencingPolicyState::new(stored.node_list, stored.vote_rules),
             last_message_tag: 0,
             messages_since_digest: 0,
             cib_digest_at_last_mark: None,
-            has_left: false,
-            effects: VecDeque::new(),
+            is_departure_delivered: false,
+            pending_effects: VecDeque::new(),
         };
         node.publish_announcement();
         node
@@ -148,7 +149,7 @@ impl Node {
     }
 
     pub fn coordinator(&self) -> Option<NodeId> {
-        self.coordinator
+        self.coordinator_id
     }
 
     pub fn role(&self) -> Role {
@@ -161,26 +162,27 @@ impl Node {
 
     /// True if this node is the coordinator and has no plan or call outstanding.
     pub fn is_idle_coordinator(&self) -> bool {
-        self.pending_plan_lost_tickets.is_none()
+        self.lost_tickets_of_requested_plan.is_none()
             && self.controller.as_ref().is_some_and(Controller::is_idle)
     }
 
     /// True once this node's `Leaving` message has been delivered, so the process may exit.
     pub fn has_left(&self) -> bool {
-        self.has_left
+        self.is_departure_delivered
     }
 
     pub fn poll_effect(&mut self) -> Option<Effect> {
-        self.effects.pop_front()
+        self.pending_effects.pop_front()
     }
 
     /// When to call [`Self::step`] at the latest.
     pub fn poll_deadline(&self) -> Option<Duration> {
         let controller = self.controller.as_ref().and_then(Controller::poll_deadline);
-        let timed =
-            self.leased_tickets().filter_map(|(ticket, term)| self.leases.revoke_at(ticket, term));
+        let timed = self
+            .leased_tickets()
+            .filter_map(|(ticket, term)| self.leases.revocation_time(ticket, term));
         let pull = self.next_lease_pull_at();
-        let deferrals = self.deferred_operations.iter().map(|deferred| deferred.deadline);
+        let deferrals = self.operations_awaiting_lease.iter().map(|deferred| deferred.abandon_at);
         controller.into_iter().chain(timed).chain(pull).chain(deferrals).min()
     }
 
@@ -230,14 +232,16 @@ impl Node {
                     clock,
                     PendingPush {
                         request_id,
-                        cib: new,
+                        new_cib: new,
                         force,
                         retries_remaining: MAX_PUSH_RETRIES,
-                        checked_epochs: None,
+                        epochs_at_consequence_check: None,
                     },
                 );
             }
-            Input::UpdateStatus { request_id, changes } => self.submit_status(request_id, changes),
+            Input::UpdateStatus { request_id, changes } => {
+                self.submit_status_changes(request_id, changes);
+            }
             Input::RequestFencing { request_id, node } => {
                 self.request_fencing(clock, request_id, node);
             }
@@ -259,9 +263,10 @@ impl Node {
                     self.submit_to_ring(&Message::JournalComplete { open_count }, Guarantee::Safe);
                 }
             }
-            Input::DiscardJournal { request_id } => self.discard_journal(request_id),
+            Input::DiscardJournal { request_id } => self.submit_journal_discard(request_id),
             Input::NodeListChanged(node_list, votes) => {
-                (self.fencing.node_list, self.fencing.vote_rules) = (node_list, votes);
+                (self.fencing_policy.node_list, self.fencing_policy.vote_rules) =
+                    (node_list, votes);
                 self.request_replan(clock, "the list of nodes was read again".to_owned());
             }
             Input::Leave => {
@@ -287,16 +292,17 @@ impl Node {
 
     fn submit_encoded(&mut self, tag: u64, payload: Bytes, guarantee: Guarantee) {
         self.undelivered_messages.insert(tag, (payload.clone(), guarantee));
-        self.effects.push_back(Effect::Submit { tag, payload, guarantee });
+        self.pending_effects.push_back(Effect::Submit { tag, payload, guarantee });
     }
 
     fn handle_submit_refused(&mut self, tag: u64, reason: SubmitRefusal) {
         let Some(message) = self.undelivered_messages.remove(&tag) else { return };
         match reason {
-            // Retry after the next delivery, which frees room.
-            SubmitRefusal::QueueFull => drop(self.retry_queue.insert(tag, message)),
-            reason if self.pending_agent_claim_tag == Some(tag) => {
-                self.pending_agent_claim_tag = None;
+            // The message is resubmitted after the next delivery, by which time the ring's queue
+            // may have room again.
+            SubmitRefusal::QueueFull => drop(self.messages_to_resubmit.insert(tag, message)),
+            reason if self.pending_claim_or_resignation_tag == Some(tag) => {
+                self.pending_claim_or_resignation_tag = None;
                 self.raise_alarm(format!("the local agent cannot become active: {reason}"));
             }
             reason if self.journal_write_ids_by_tag.remove(&tag).is_some() => {
@@ -312,48 +318,49 @@ impl Node {
     }
 
     fn respond(&mut self, request_id: u64, result: Result<(), ChangeError>) {
-        self.effects.push_back(Effect::Respond { request_id, result });
+        self.pending_effects.push_back(Effect::Respond { request_id, result });
     }
 
     fn raise_alarm(&mut self, text: String) {
-        self.effects.push_back(Effect::Alarm(text));
+        self.pending_effects.push_back(Effect::Alarm(text));
     }
 
     /// Encodes the `NodeAnnouncement`, which tells the other nodes this node's name and replica
     /// version. The driver also needs it at startup, to form the first ring.
     pub fn encode_announcement(&self) -> Bytes {
         let (name, stamp) = (self.name.clone(), self.replica.stamp());
-        let (is_coordinator, is_newly_started) = (self.controller.is_some(), self.view.is_none());
+        let (is_coordinator, is_newly_started) =
+            (self.controller.is_some(), self.ring_view.is_none());
         let announcement = NodeAnnouncement { name, stamp, is_coordinator, is_newly_started };
         postcard::to_allocvec(&announcement).unwrap_or_default().into()
     }
 
     fn publish_announcement(&mut self) {
         let announcement = self.encode_announcement();
-        self.effects.push_back(Effect::SetNodeAnnouncement(announcement));
+        self.pending_effects.push_back(Effect::SetNodeAnnouncement(announcement));
     }
 
     fn handle_view(&mut self, clock: ClockReading, view: View) {
-        let is_same_ring = self.view.as_ref().is_some_and(|before| before.ring == view.ring);
+        let is_same_ring = self.ring_view.as_ref().is_some_and(|before| before.ring == view.ring);
         let departed = view.left.clone();
         let names = self.member_names();
-        self.view = Some(view);
-        if self.ring_state().is_quorate {
-            self.fencing.start_boot_grace(clock);
+        self.ring_view = Some(view);
+        if self.ring_quorum_state().is_quorate {
+            self.fencing_policy.start_boot_grace(clock);
         }
         if !is_same_ring {
-            self.fencing.withheld_fencings.clear();
+            self.fencing_policy.withheld_fencings.clear();
             // Abandon the deferred operations, because the coordinator may change with the ring and
             // would then not know about them.
-            for DeferredOperation { call, operation, .. } in
-                std::mem::take(&mut self.deferred_operations)
+            for OperationAwaitingLease { call_id: call, operation, .. } in
+                std::mem::take(&mut self.operations_awaiting_lease)
             {
                 self.abandon_operation(call, &operation);
             }
             self.handle_new_ring();
-            // Report previous members that rejoin as lost too. A node can restart so quickly that
-            // it never appears in `departed`, but it has still forgotten the commands that it was
-            // running.
+            // Besides the departed nodes, report as lost every previous member that now joins
+            // afresh. Such a node may have restarted too quickly to appear in `departed`, yet it
+            // has forgotten the commands that it was running.
             let lost = departed.iter().map(|id| id.0).chain(self.joining_node_ids.clone());
             for name in lost.filter_map(|id| names.get(&id)) {
                 self.step_controller(clock, controller::Input::NodeLost { node: name.clone() });
@@ -365,7 +372,7 @@ impl Node {
             }
         }
         self.resolve_unconfirmed_results(
-            self.ring_state().is_quorate && !self.replica.is_awaiting_snapshot(),
+            self.ring_quorum_state().is_quorate && !self.replica.is_awaiting_snapshot(),
         );
         self.submit_quorum_change_to_cib();
         self.request_replan(clock, "nodes have come or gone".to_owned());
@@ -373,7 +380,7 @@ impl Node {
     }
 
     fn member_announcements(&self) -> Vec<(NodeId, tierce_ring::RingId, NodeAnnouncement)> {
-        let members = self.view.iter().flat_map(|view| &view.members);
+        let members = self.ring_view.iter().flat_map(|view| &view.members);
         let announcement = |bytes: &Bytes| postcard::from_bytes(bytes).unwrap_or_default();
         members.map(|m| (m.node, m.previous_ring, announcement(&m.app_state))).collect()
     }
@@ -385,9 +392,9 @@ impl Node {
             .collect()
     }
 
-    fn ring_state(&self) -> RingQuorumState {
-        self.view.as_ref().map_or_else(RingQuorumState::default, |view| RingQuorumState {
-            seq: view.ring.seq,
+    fn ring_quorum_state(&self) -> RingQuorumState {
+        self.ring_view.as_ref().map_or_else(RingQuorumState::default, |view| RingQuorumState {
+            ring_seq: view.ring.seq,
             is_quorate: view.quorum.quorate,
         })
     }
@@ -412,27 +419,27 @@ impl Node {
         let (up_to_date, joiners): (Vec<_>, Vec<_>) =
             announcements.iter().partition(|announcement| shares_lineage(announcement));
         let incumbent = up_to_date.iter().find(|(_, _, announcement)| announcement.is_coordinator);
-        self.coordinator = incumbent.or(up_to_date.first()).map(|(id, _, _)| *id);
+        self.coordinator_id = incumbent.or(up_to_date.first()).map(|(id, _, _)| *id);
         self.joining_node_ids = joiners.iter().map(|(id, _, _)| id.0).collect();
-        self.outgoing_snapshot.clear();
-        self.incoming_snapshot.clear();
+        self.unsent_snapshot_chunks.clear();
+        self.received_snapshot_bytes.clear();
         if !up_to_date.iter().any(|(id, _, _)| *id == self.id) {
             self.stop_local_agent("the site continued in another partition without this node");
             self.replica.start_awaiting_snapshot();
-            self.effects.push_back(Effect::CancelOperations);
+            self.pending_effects.push_back(Effect::CancelOperations);
             self.running_operations.clear();
-            return self.update_role();
+            return self.update_coordinator_role();
         }
         if up_to_date.first().is_some_and(|(id, _, _)| *id == self.id) && !joiners.is_empty() {
             self.send_snapshot();
         }
         self.record_membership_in_cib();
-        self.update_role();
+        self.update_coordinator_role();
     }
 
     fn record_membership_in_cib(&mut self) {
         let members: Vec<(u32, String)> = self.member_names().into_iter().collect();
-        let ring = self.ring_state();
+        let ring = self.ring_quorum_state();
         self.replica.record_membership(&members, &self.joining_node_ids, ring);
     }
 
@@ -444,59 +451,63 @@ impl Node {
                 return self.raise_alarm(format!("cannot encode the CIB for joining nodes: {e}"));
             }
         };
-        let (ring, count) = (self.ring_state().seq, bytes.chunks(MAX_CHUNK_BYTES).count());
+        let (ring, count) =
+            (self.ring_quorum_state().ring_seq, bytes.chunks(MAX_CHUNK_BYTES).count());
         let chunks = bytes.chunks(MAX_CHUNK_BYTES).enumerate().map(|(n, chunk)| {
             let (bytes, is_last) = (chunk.to_vec(), n + 1 == count);
             Message::SnapshotChunk { ring_seq: ring, bytes, is_last, stamp }
         });
-        self.outgoing_snapshot = chunks.collect();
+        self.unsent_snapshot_chunks = chunks.collect();
         self.send_next_snapshot_chunk();
     }
 
     fn send_next_snapshot_chunk(&mut self) {
-        if let Some(chunk) = self.outgoing_snapshot.pop_front() {
+        if let Some(chunk) = self.unsent_snapshot_chunks.pop_front() {
             self.submit_to_ring(&chunk, Guarantee::Agreed);
         }
     }
 
     /// Creates the controller if this node has become the coordinator, and drops it if the node is
     /// no longer the coordinator.
-    fn update_role(&mut self) {
+    fn update_coordinator_role(&mut self) {
         let before = self.role();
-        let coordinates = self.coordinator == Some(self.id) && !self.replica.is_awaiting_snapshot();
+        let coordinates =
+            self.coordinator_id == Some(self.id) && !self.replica.is_awaiting_snapshot();
         if !coordinates {
             self.controller = None;
-            self.pending_plan_lost_tickets = None;
+            self.lost_tickets_of_requested_plan = None;
         } else if self.controller.is_none() {
             // Derive the first call id from the ring's sequence number, which only grows. So this
             // controller does not reuse the call ids of an earlier one.
-            self.controller =
-                Some(Controller::new(self.ring_state().seq << 24, self.releasing_tickets()));
+            self.controller = Some(Controller::new(
+                self.ring_quorum_state().ring_seq << 24,
+                self.releasing_tickets(),
+            ));
         }
         if self.role() != before {
-            self.effects.push_back(Effect::RoleChanged(self.role()));
+            self.pending_effects.push_back(Effect::RoleChanged(self.role()));
         }
     }
 
     fn submit_quorum_change_to_cib(&mut self) {
-        let quorate = self.ring_state().is_quorate;
+        let quorate = self.ring_quorum_state().is_quorate;
         let known = is_true(self.replica.cib().root().attr("have-quorum"));
         if self.controller.is_some() && known != quorate {
             let quorum = Message::Status(vec![StatusChange::Quorum(quorate)]);
             // Tracking the tag delays the next plan until the CIB shows the new quorum state. A
             // plan based on the old state could fence nodes without quorum.
             let tag = self.submit_to_ring(&quorum, Guarantee::Agreed);
-            self.undelivered_controller_tags.insert(tag);
+            self.message_tags_blocking_plan.insert(tag);
         }
     }
 
     fn handle_delivery(&mut self, clock: ClockReading, delivery: &Delivery) {
         if let Some(tag) = delivery.local_tag {
             self.undelivered_messages.remove(&tag);
-            self.pending_agent_claim_tag =
-                self.pending_agent_claim_tag.filter(|claim_tag| *claim_tag != tag);
+            self.pending_claim_or_resignation_tag =
+                self.pending_claim_or_resignation_tag.filter(|claim_tag| *claim_tag != tag);
         }
-        for (tag, (payload, guarantee)) in std::mem::take(&mut self.retry_queue) {
+        for (tag, (payload, guarantee)) in std::mem::take(&mut self.messages_to_resubmit) {
             self.submit_encoded(tag, payload, guarantee);
         }
         let message = match postcard::from_bytes::<Message>(&delivery.payload) {
@@ -508,14 +519,19 @@ impl Node {
                 ));
             }
         };
-        let ring = self.ring_state();
-        let is_safe = ring.is_quorate && !delivery.transitional;
-        let received = DeliveredMessage { message, local_tag: delivery.local_tag, ring, is_safe };
+        let ring = self.ring_quorum_state();
+        let is_safe = ring.is_quorate && !delivery.is_transitional;
+        let received = DeliveredMessage {
+            message,
+            local_tag: delivery.local_tag,
+            ring_at_delivery: ring,
+            is_from_stable_quorate_ring: is_safe,
+        };
         // Snapshot chunks and lease messages are handled at once, even while the node waits for a
         // snapshot.
         let received = match received.message {
             Message::SnapshotChunk { ring_seq: ring, bytes, is_last, stamp } => {
-                if ring == received.ring.seq {
+                if ring == received.ring_at_delivery.ring_seq {
                     self.handle_snapshot_chunk(
                         clock,
                         &bytes,
@@ -566,21 +582,24 @@ impl Node {
         if !self.replica.is_awaiting_snapshot() {
             return;
         }
-        self.incoming_snapshot.extend_from_slice(bytes);
+        self.received_snapshot_bytes.extend_from_slice(bytes);
         if !is_last {
             return;
         }
         let before = self.replica.clone_cib();
-        match self.replica.install_snapshot(&std::mem::take(&mut self.incoming_snapshot), stamp) {
+        match self
+            .replica
+            .install_snapshot(&std::mem::take(&mut self.received_snapshot_bytes), stamp)
+        {
             Err(e) => self.raise_alarm(format!("the copy of the CIB is damaged: {e}")),
             Ok(buffered) => {
                 self.resubmit_missing_fencing_history(&before);
                 self.record_membership_in_cib();
                 self.refresh_granted_tickets();
-                self.effects.push_back(Effect::PersistCib);
+                self.pending_effects.push_back(Effect::PersistCib);
                 let records = self.journal().records.clone();
                 self.persist_journal(JournalWrite { is_checkpoint: true, records });
-                self.effects.push_back(Effect::RoleChanged(self.role()));
+                self.pending_effects.push_back(Effect::RoleChanged(self.role()));
                 for received in buffered {
                     self.apply_message(clock, received);
                 }
@@ -590,9 +609,14 @@ impl Node {
     }
 
     fn apply_message(&mut self, clock: ClockReading, received: DeliveredMessage) {
-        let DeliveredMessage { message, local_tag, ring, is_safe } = received;
+        let DeliveredMessage {
+            message,
+            local_tag,
+            ring_at_delivery: ring,
+            is_from_stable_quorate_ring: is_safe,
+        } = received;
         let is_controller_write =
-            local_tag.is_some_and(|tag| self.undelivered_controller_tags.remove(&tag));
+            local_tag.is_some_and(|tag| self.message_tags_blocking_plan.remove(&tag));
         self.messages_since_digest += 1;
         match message {
             Message::SnapshotChunk { .. }
@@ -600,11 +624,15 @@ impl Node {
             | Message::LeaseResponse { .. } => {}
             Message::ReconcileNodes(node_list) => {
                 self.replica.reconcile_nodes(&node_list, ring);
-                self.effects.push_back(Effect::PersistCib);
+                self.pending_effects.push_back(Effect::PersistCib);
             }
-            Message::WithheldFencings(withheld) => self.fencing.withheld_fencings = withheld,
+            Message::WithheldFencings(withheld) => self.fencing_policy.withheld_fencings = withheld,
             Message::ReleaseFinished { ticket, result } => {
-                self.finish_release(&ticket, &result.map_err(ChangeError::StillActive), ring);
+                self.finish_ticket_release(
+                    &ticket,
+                    &result.map_err(ChangeError::StillActive),
+                    ring,
+                );
             }
             message @ (Message::AgentClaim { .. }
             | Message::JournalChunk { .. }
@@ -622,15 +650,17 @@ impl Node {
                     .apply_patch(&text, ring)
                     .map_err(|e| ChangeError::PatchRejected(e.to_string()));
                 if result.is_ok() {
-                    self.effects.push_back(Effect::PersistCib);
+                    self.pending_effects.push_back(Effect::PersistCib);
                     self.persist_journal(JournalWrite::default());
                     self.request_replan(clock, "the configuration has changed".to_owned());
                 }
                 self.handle_patch_delivered(clock, local_tag, is_safe, result);
             }
             Message::Command { call, to, command, pending_change: pending } => {
-                self.replica
-                    .apply_status(pending.as_deref().map_or(&[][..], std::slice::from_ref), ring);
+                self.replica.apply_status_changes(
+                    pending.as_deref().map_or(&[][..], std::slice::from_ref),
+                    ring,
+                );
                 match command {
                     _ if to != self.name => {}
                     NodeCommand::Operation(operation) => {
@@ -641,18 +671,18 @@ impl Node {
                             clock.monotonic + LEASE_WAIT_TIMEOUT,
                         );
                     }
-                    command => self.effects.push_back(Effect::Execute { call, command }),
+                    command => self.pending_effects.push_back(Effect::Execute { call, command }),
                 }
             }
             Message::CommandResult { call, succeeded, changes } => {
-                self.replica.apply_status(&changes, ring);
+                self.replica.apply_status_changes(&changes, ring);
                 self.step_controller(
                     clock,
                     controller::Input::CallFinished { call: CallId(call), succeeded },
                 );
             }
             Message::MonitorChanged { description, changes } => {
-                self.replica.apply_status(&changes, ring);
+                self.replica.apply_status_changes(&changes, ring);
                 self.request_replan(clock, description);
             }
             Message::DigestMark => {
@@ -678,17 +708,18 @@ impl Node {
                     // `joining_node_ids`. That was already done when this ring formed, and must not
                     // be repeated.
                     self.joining_node_ids.clear();
-                    self.incoming_snapshot.clear();
+                    self.received_snapshot_bytes.clear();
                     self.replica.start_awaiting_snapshot();
-                    self.update_role();
+                    self.update_coordinator_role();
                 } else if self.controller.is_some() {
                     self.send_snapshot();
                 }
             }
             Message::Leaving { node } => {
-                self.has_left |= node == self.name;
+                self.is_departure_delivered |= node == self.name;
                 let presence = tierce_scheduler::history::NodePresence::Left;
-                self.replica.apply_status(&[StatusChange::NodePresence { node, presence }], ring);
+                self.replica
+                    .apply_status_changes(&[StatusChange::NodePresence { node, presence }], ring);
             }
         }
         if self.controller.is_some() && self.messages_since_digest >= MESSAGES_PER_CIB_DIGEST_CHECK
@@ -706,8 +737,8 @@ impl Node {
         ring: RingQuorumState,
         is_controller_write: bool,
     ) {
-        self.deactivate_agent_if_down(changes);
-        for ticket in self.apply_status(changes, ring) {
+        self.deactivate_agent_if_its_node_is_down(changes);
+        for ticket in self.apply_status_and_find_lost_tickets(changes, ring) {
             self.step_controller(clock, controller::Input::TicketLost { ticket });
         }
         // Quorum may have changed back while the message was in flight.
@@ -723,7 +754,7 @@ impl Node {
             .iter()
             .partition(|change| matches!(change, StatusChange::FencingHistoryEntry(_)));
         if !history.is_empty() {
-            self.effects.push_back(Effect::PersistCib);
+            self.pending_effects.push_back(Effect::PersistCib);
         }
         if !is_controller_write && !other_changes.is_empty() {
             self.request_replan(clock, "the status has changed".to_owned());
@@ -750,11 +781,11 @@ impl Node {
     fn apply_controller_effect(&mut self, clock: ClockReading, effect: controller::Effect) {
         let (call, to, command) = match effect {
             controller::Effect::RequestPlan { lost_tickets: lost, .. } => {
-                return self.pending_plan_lost_tickets = Some(lost);
+                return self.lost_tickets_of_requested_plan = Some(lost);
             }
             controller::Effect::WriteStatus(change) => {
                 let tag = self.submit_to_ring(&Message::Status(vec![change]), Guarantee::Agreed);
-                self.undelivered_controller_tags.insert(tag);
+                self.message_tags_blocking_plan.insert(tag);
                 return;
             }
             controller::Effect::Notify(event) => {
@@ -774,7 +805,7 @@ impl Node {
                         Guarantee::Agreed,
                     );
                 }
-                return self.effects.push_back(Effect::ControllerEvent(event));
+                return self.pending_effects.push_back(Effect::ControllerEvent(event));
             }
             controller::Effect::Fence { call, node, action } => {
                 return self.start_fencing(clock, call.0, node, action);

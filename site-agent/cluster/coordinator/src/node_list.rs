@@ -54,7 +54,7 @@ pub(crate) fn configured_nodes(doc: &Document) -> impl Iterator<Item = (&str, El
 }
 
 /// Yields the name and `node_state` element of each node, except remote nodes.
-pub(crate) fn node_states(doc: &Document) -> impl Iterator<Item = (&str, Element<'_>)> {
+pub(crate) fn cluster_node_states(doc: &Document) -> impl Iterator<Item = (&str, Element<'_>)> {
     let status = doc.root().child("status").into_iter();
     let states = status.flat_map(|status| status.children_named("node_state"));
     let states = states.filter(|state| state.attr("remote_node").is_none());
@@ -66,17 +66,19 @@ pub(crate) fn was_seen_since_site_start(state: Element<'_>) -> bool {
     state.attr("in_ccm").is_some()
 }
 
-/// Finds names that are neither nodes of the site nor remote nodes. A member that vanished without
-/// leaving is never included, even if the settings no longer list it, because it may still run
-/// resources.
+/// Returns the node names in the CIB that are neither in `node_list` nor remote nodes. A member
+/// that vanished without a clean departure may still run resources, so it is not returned even if
+/// `node_list` lacks it.
 pub(crate) fn unknown_node_names<'a>(doc: &'a Document, node_list: &NodeList) -> BTreeSet<&'a str> {
     let remote = doc.root().child("configuration").map(remote_node_names).unwrap_or_default();
     let expected_up = |state: Element<'_>| {
         was_seen_since_site_start(state) && state.attr("expected") == Some("member")
     };
-    let expected_up: BTreeSet<&str> =
-        node_states(doc).filter(|(_, state)| expected_up(*state)).map(|(name, _)| name).collect();
-    let names = configured_nodes(doc).chain(node_states(doc)).map(|(name, _)| name);
+    let expected_up: BTreeSet<&str> = cluster_node_states(doc)
+        .filter(|(_, state)| expected_up(*state))
+        .map(|(name, _)| name)
+        .collect();
+    let names = configured_nodes(doc).chain(cluster_node_states(doc)).map(|(name, _)| name);
     let known = |name: &str| node_list.id_of(name).is_some() || expected_up.contains(name);
     names.filter(|name| !known(name) && !remote.iter().any(|remote| remote == name)).collect()
 }
@@ -92,7 +94,7 @@ enum NodeMismatch {
     Missing(u32, String),
 }
 
-fn find_mismatches(doc: &Document, node_list: &NodeList) -> Vec<NodeMismatch> {
+fn find_node_mismatches(doc: &Document, node_list: &NodeList) -> Vec<NodeMismatch> {
     let unknown = unknown_node_names(doc, node_list);
     let (mut mismatches, mut named) = (Vec::new(), BTreeSet::new());
     for (name, node) in configured_nodes(doc) {
@@ -104,7 +106,7 @@ fn find_mismatches(doc: &Document, node_list: &NodeList) -> Vec<NodeMismatch> {
             mismatches.push(NodeMismatch::WrongId(node.node_id(), number));
         }
     }
-    for (name, state) in node_states(doc) {
+    for (name, state) in cluster_node_states(doc) {
         if unknown.contains(name) {
             mismatches.push(NodeMismatch::Superfluous(state.node_id()));
         } else if let Some(number) = node_list.id_of(name)
@@ -119,13 +121,13 @@ fn find_mismatches(doc: &Document, node_list: &NodeList) -> Vec<NodeMismatch> {
 }
 
 pub(crate) fn matches_node_list(doc: &Document, node_list: &NodeList) -> bool {
-    find_mismatches(doc, node_list).is_empty()
+    find_node_mismatches(doc, node_list).is_empty()
 }
 
-/// Corrects the node entries of `doc` to match `node_list`. The result depends only on the
+/// Corrects the node entries of `doc` to match `three_node_list`. The result depends only on the
 /// arguments, so all replicas stay identical.
 pub(crate) fn reconcile_nodes(doc: &mut Document, node_list: &NodeList) {
-    for mismatch in find_mismatches(doc, node_list) {
+    for mismatch in find_node_mismatches(doc, node_list) {
         match mismatch {
             NodeMismatch::Superfluous(element) => doc.remove(element),
             NodeMismatch::WrongId(node, number) => doc.set_attr(node, "id", &number.to_string()),
@@ -153,7 +155,7 @@ pub(crate) fn ensure_nodes_section(doc: &mut Document) -> NodeId {
 mod tests {
     use super::*;
 
-    fn node_list() -> NodeList {
+    fn three_node_list() -> NodeList {
         [(1, "p1"), (2, "p2"), (3, "p3")]
             .map(|(n, name)| (n, name.to_owned()))
             .into_iter()
@@ -167,14 +169,18 @@ mod tests {
              </configuration><status>{status}</status></cib>"
         );
         let mut doc = Document::parse(text).unwrap();
-        let matched_before = matches_node_list(&doc, &node_list());
+        let matched_before = matches_node_list(&doc, &three_node_list());
         let before = doc.to_xml();
-        reconcile_nodes(&mut doc, &node_list());
+        reconcile_nodes(&mut doc, &three_node_list());
         assert_eq!(matched_before, before == doc.to_xml());
-        assert!(matches_node_list(&doc, &node_list()), "one pass must suffice: {}", doc.to_xml());
+        assert!(
+            matches_node_list(&doc, &three_node_list()),
+            "one pass must suffice: {}",
+            doc.to_xml()
+        );
         let names =
             configured_nodes(&doc).map(|(name, node)| format!("{}={name}", node.id().unwrap()));
-        let states = node_states(&doc).map(|(name, _)| name.to_owned());
+        let states = cluster_node_states(&doc).map(|(name, _)| name.to_owned());
         names.chain(std::iter::once(";".to_owned())).chain(states).collect::<Vec<_>>().join(" ")
     }
 

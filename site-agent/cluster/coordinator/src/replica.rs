@@ -1,7 +1,8 @@
 //! This node's replica of the CIB and of the agent's state.
 //!
-//! Only ring deliveries change it. A node that is new, or comes from another partition, waits for a
-//! snapshot. Messages that arrive meanwhile are buffered, and applied on top of that snapshot.
+//! It changes only in response to the ring's messages and views, which all members see in the same
+//! order. A node that is new, or comes from another partition, waits for a snapshot. Messages that
+//! arrive meanwhile are buffered, and applied on top of that snapshot.
 
 use tierce_cib::patch::{ApplyError, apply};
 use tierce_cib::version::{ChangeScope, Version};
@@ -25,7 +26,7 @@ pub(crate) enum ReplicaError {
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RingQuorumState {
-    pub(crate) seq: u64,
+    pub(crate) ring_seq: u64,
     pub(crate) is_quorate: bool,
 }
 
@@ -45,10 +46,10 @@ pub(crate) struct DeliveredMessage {
     pub(crate) message: Message,
     /// `Some` if this node submitted the message.
     pub(crate) local_tag: Option<u64>,
-    pub(crate) ring: RingQuorumState,
+    pub(crate) ring_at_delivery: RingQuorumState,
     /// True if the message was delivered in a quorate ring, and not during a change of rings. If it
     /// was sent with `Guarantee::Safe`, all members then have it.
-    pub(crate) is_safe: bool,
+    pub(crate) is_from_stable_quorate_ring: bool,
 }
 
 impl Replica {
@@ -74,7 +75,7 @@ impl Replica {
     /// Records `ring` in the stamp, unless it lacks quorum.
     pub(crate) fn record_quorate_ring(&mut self, ring: RingQuorumState) {
         if ring.is_quorate {
-            self.stamp.last_quorate_ring = ring.seq;
+            self.stamp.last_quorate_ring = ring.ring_seq;
         }
     }
 
@@ -153,7 +154,7 @@ impl Replica {
     }
 
     /// Also increments `num_updates`, unless `changes` is empty.
-    pub(crate) fn apply_status(&mut self, changes: &[StatusChange], ring: RingQuorumState) {
+    pub(crate) fn apply_status_changes(&mut self, changes: &[StatusChange], ring: RingQuorumState) {
         if changes.is_empty() {
             return;
         }
@@ -207,10 +208,11 @@ impl Replica {
             });
     }
 
-    /// Records the ring's members as online in the status section, and previous members as lost.
-    /// Every node computes the same changes, so no message is needed. `joiners` are the ids of the
-    /// members that have just started or come from another partition, so that the state of their
-    /// resources is unknown.
+    /// Records the ring's members as online in the status section, and any other cluster node that
+    /// was online as lost. Every node computes the same changes, so no message is needed.
+    ///
+    /// `joiners` are the ids of the members that have just started or come from another partition.
+    /// The state of their resources is unknown, so their resource history is discarded.
     pub(crate) fn record_membership(
         &mut self,
         members: &[(u32, String)],
@@ -252,7 +254,7 @@ impl Replica {
                 });
             }
         }
-        self.apply_status(&changes, ring);
+        self.apply_status_changes(&changes, ring);
     }
 
     /// Members that the configuration does not name are added, as Pacemaker does.

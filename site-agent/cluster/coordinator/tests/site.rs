@@ -31,7 +31,7 @@ fn resources_of_dead_node_are_recovered_after_fencing() {
     let mut site = SimSite::new(3, 3);
     site.run_until_settled(20_000);
     let victim = site.resource_host("r1").unwrap();
-    let failed_at_ms = site.now / 1_000_000;
+    let failed_at_ms = site.now_ns / 1_000_000;
     site.power_off(victim);
     let mut elapsed_ms = 0;
     while site.resource_host("r1").is_none() {
@@ -59,7 +59,7 @@ fn quick_reboot_with_action_in_flight_does_not_stall_transition() {
         site.run_until_settled(20_000);
         let coordinator = site.coordinator().unwrap();
         let text = patch_adding_resource(&site.cib_text(coordinator), "new");
-        site.send_input(coordinator, Input::Patch { request_id: 1, patchset: text });
+        site.send_node_input(coordinator, Input::Patch { request_id: 1, patchset: text });
         site.run_for(elapsed_ms);
         let other = (coordinator + 1) % 3;
         site.power_off(other);
@@ -85,7 +85,7 @@ fn changing_monitor_interval_back_and_forth_restarts_monitor() {
         let coordinator = site.coordinator().unwrap();
         let (text, log_start) = (site.cib_text(coordinator), site.log.len());
         let text = patch_replacing_text(&text, &op(from), &op(to));
-        site.send_input(coordinator, Input::Patch { request_id: 1, patchset: text });
+        site.send_node_input(coordinator, Input::Patch { request_id: 1, patchset: text });
         site.run_until_settled(20_000);
         let is_monitor = |line: &String| line.contains("monitor r1 on ");
         assert!(
@@ -125,12 +125,12 @@ fn brief_quorum_loss_leaves_cib_quorate_and_writable() {
     let view = site.ring_view(coordinator);
     let mut inquorate = view.clone();
     inquorate.quorum.quorate = false;
-    site.send_input(coordinator, Input::ViewChanged(inquorate));
-    site.send_input(coordinator, Input::ViewChanged(view));
+    site.send_node_input(coordinator, Input::ViewChanged(inquorate));
+    site.send_node_input(coordinator, Input::ViewChanged(view));
     site.run_for(200);
     let text = site.cib_text(coordinator);
     assert!(text.contains("have-quorum=\"1\""), "{text}");
-    site.send_input(
+    site.send_node_input(
         coordinator,
         Input::Patch { request_id: 1, patchset: patch_adding_resource(&text, "new") },
     );
@@ -145,7 +145,7 @@ fn minority_partition_adopts_majority_cib_after_healing() {
     let minority = [0, 1];
     site.set_partitioned(&minority, true);
     site.run_for(400);
-    site.send_input(
+    site.send_node_input(
         4,
         Input::Patch { request_id: 1, patchset: patch_adding_resource(&site.cib_text(4), "new") },
     );
@@ -153,9 +153,9 @@ fn minority_partition_adopts_majority_cib_after_healing() {
     site.set_partitioned(&minority, false);
     site.run_until_settled(30_000);
     assert!(
-        site.resource_host("new").is_some() || site.responses[&1].is_err(),
+        site.resource_host("new").is_some() || site.responses_by_request_id[&1].is_err(),
         "{:?}",
-        site.responses
+        site.responses_by_request_id
     );
     for n in 1..=6 {
         assert!(site.resource_host(&format!("r{n}")).is_some(), "r{n}: {:#?}", site.log);
@@ -172,12 +172,12 @@ fn stale_cib_of_isolated_node_does_not_win_after_power_loss() {
     }
     (0..3).for_each(|n| site.power_on(n));
     site.run_for(3_000);
-    site.send_input(
+    site.send_node_input(
         0,
         Input::Patch { request_id: 1, patchset: patch_adding_resource(&site.cib_text(0), "new") },
     );
     site.run_for(500);
-    assert_eq!(site.responses.get(&1), Some(&Ok(())), "{:#?}", site.log);
+    assert_eq!(site.responses_by_request_id.get(&1), Some(&Ok(())), "{:#?}", site.log);
     (0..3).for_each(|n| site.power_off(n));
     site.set_partitioned(&[3], false);
     for n in [1, 2, 4] {
@@ -192,13 +192,13 @@ fn diverged_cib_replica_is_detected_and_replaced() {
     let mut site = SimSite::new(3, 2);
     site.run_until_settled(20_000);
     let other = (0..3).find(|n| Some(*n) != site.coordinator()).unwrap();
-    site.corrupt_cib(other);
+    site.make_cib_diverge(other);
     assert!(!site.is_settled(), "the copies differ now");
     for value in 0..600 {
         let (node, name) = ("n1".to_owned(), "load".to_owned());
         let change =
             StatusChange::TransientAttribute { node, name, value: Some(value.to_string()) };
-        site.send_input(0, Input::UpdateStatus { request_id: 0, changes: vec![change] });
+        site.send_node_input(0, Input::UpdateStatus { request_id: 0, changes: vec![change] });
         site.run_for(2);
     }
     site.run_until_settled(20_000);
@@ -217,10 +217,10 @@ fn site_agent_fails_over_with_all_durable_writes() {
     let [first] = site.active_agents()[..] else { panic!("nobody acts: {:#?}", site.log) };
     assert_eq!(site.agent_activation_count, 1, "expected a single activation: {:#?}", site.log);
     site.power_off(first);
-    let (failed_at_ms, mut gap) = (site.now / 1_000_000, 0);
+    let (failed_at_ms, mut gap) = (site.now_ns / 1_000_000, 0);
     while site.active_agents().is_empty() || site.agent_activation_count < 2 {
         site.run_for(10);
-        gap = site.now / 1_000_000 - failed_at_ms;
+        gap = site.now_ns / 1_000_000 - failed_at_ms;
         assert!(gap < 3_000, "{:#?}", site.log);
     }
     eprintln!("the next agent acts {gap} ms after the node of the first one had lost its power");
@@ -234,12 +234,13 @@ fn site_agent_fails_over_with_all_durable_writes() {
 }
 
 const RENEWAL_INTERVAL_MS: u64 = 200;
-const LEASE_MS: u64 = 2_000;
-/// How long a resource may outlive its lease. The ring may have to re-form before the stop.
+const TICKET_LEASE_MS: u64 = 2_000;
+/// How long a resource may keep running after its ticket's lease has expired. The margin is needed
+/// because the ring may have to re-form before the resource can be stopped.
 const STOP_GRACE_MS: u64 = 1_500;
 
-/// `r1` depends on the ticket `t`, which is not granted yet.
-fn site_with_ticket(nodes: usize) -> SimSite {
+/// In the returned site, `r1` depends on the ticket `t`, and `r2` needs no ticket.
+fn site_with_ungranted_ticket(nodes: usize) -> SimSite {
     let ticket = r#"<rsc_ticket id="c" rsc="r1" ticket="t" loss-policy="stop"/>"#;
     let stickiness = r#"<nvpair id="d1" name="resource-stickiness" value="100"/>"#;
     let stickiness = format!(
@@ -259,67 +260,68 @@ fn ticket_lease(term: u64, until: Duration) -> HeldLease {
     }
 }
 
-/// Acquires or renews the ticket `t` from `machine`. Returns the lease's `stop_at` in ms.
-fn hold_ticket(site: &mut SimSite, machine: usize, term: u64) -> u64 {
-    let until = Duration::from_nanos(site.now) + Duration::from_millis(LEASE_MS);
-    site.send_input(
+/// Requests a lease on the ticket `t` through the node on `machine`. Returns the simulated time, in
+/// ms, at which that lease ends.
+fn acquire_or_renew_ticket(site: &mut SimSite, machine: usize, term: u64) -> u64 {
+    let until = Duration::from_nanos(site.now_ns) + Duration::from_millis(TICKET_LEASE_MS);
+    site.send_node_input(
         machine,
         Input::HoldTicket { request_id: 900, lease: ticket_lease(term, until) },
     );
-    site.now / 1_000_000 + LEASE_MS
+    site.now_ns / 1_000_000 + TICKET_LEASE_MS
 }
 
 #[test]
 fn resource_stops_when_ticket_lease_is_not_renewed() {
-    let mut site = site_with_ticket(3);
+    let mut site = site_with_ungranted_ticket(3);
     site.run_until_settled(20_000);
     assert_eq!(site.resource_host("r1"), None, "nobody has the ticket");
     for _ in 0..20 {
-        hold_ticket(&mut site, 0, 7);
+        acquire_or_renew_ticket(&mut site, 0, 7);
         site.run_for(RENEWAL_INTERVAL_MS);
     }
     let host = site.resource_host("r1").expect("r1 runs under the ticket");
     // Renew from a machine that does not run `r1`, and then power that machine off.
     let holder = (0..3).find(|n| *n != host).unwrap();
     for _ in 0..20 {
-        hold_ticket(&mut site, holder, 7);
+        acquire_or_renew_ticket(&mut site, holder, 7);
         site.run_for(RENEWAL_INTERVAL_MS);
     }
     assert_eq!(site.resource_host("r1"), Some(host), "{:#?}", site.log);
-    let expires_at_ms = hold_ticket(&mut site, holder, 7);
+    let expires_at_ms = acquire_or_renew_ticket(&mut site, holder, 7);
     site.power_off(holder);
-    site.run_for(LEASE_MS / 2);
+    site.run_for(TICKET_LEASE_MS / 2);
     assert_eq!(site.resource_host("r1"), Some(host), "there is time left: {:#?}", site.log);
-    site.run_for(LEASE_MS / 2 + STOP_GRACE_MS);
+    site.run_for(TICKET_LEASE_MS / 2 + STOP_GRACE_MS);
     assert!(
-        site.now / 1_000_000 >= expires_at_ms && site.resource_host("r1").is_none(),
+        site.now_ns / 1_000_000 >= expires_at_ms && site.resource_host("r1").is_none(),
         "{:#?}",
         site.log
     );
 }
 
 #[test]
-fn release_completes_after_stop_even_if_coordinator_dies() {
+fn ticket_release_completes_after_resource_stops_even_if_coordinator_dies() {
     for coordinator_dies in [false, true] {
-        let mut site = site_with_ticket(4);
+        let mut site = site_with_ungranted_ticket(4);
         site.run_until_settled(20_000);
         let coordinator = site.coordinator().unwrap();
         let holder = (0..4).find(|n| *n != coordinator).unwrap();
         for _ in 0..10 {
-            hold_ticket(&mut site, holder, 3);
+            acquire_or_renew_ticket(&mut site, holder, 3);
             site.run_for(RENEWAL_INTERVAL_MS);
         }
         assert!(site.resource_host("r1").is_some(), "{:#?}", site.log);
         // A release for an older term must have no effect.
-        site.send_input(
+        site.send_node_input(
             holder,
             Input::ReleaseTicket { request_id: 4, ticket: "t".to_owned(), term: Some(2) },
         );
-        assert_eq!(site.responses[&4], Ok(()));
+        assert_eq!(site.responses_by_request_id[&4], Ok(()));
         site.run_for(300);
         assert!(site.resource_host("r1").is_some(), "{:#?}", site.log);
-        hold_ticket(&mut site, holder, 3);
-        site.send_input(
+        acquire_or_renew_ticket(&mut site, holder, 3);
+        site.send_node_input(
             holder,
             Input::ReleaseTicket { request_id: 5, ticket: "t".to_owned(), term: Some(3) },
         );
@@ -328,45 +330,51 @@ fn release_completes_after_stop_even_if_coordinator_dies() {
             site.power_off(coordinator);
         }
         let mut waited = 0;
-        while !site.responses.contains_key(&5) {
+        while !site.responses_by_request_id.contains_key(&5) {
             site.run_for(10);
             waited += 10;
             assert!(waited < 10_000, "{:#?}", site.log);
         }
         assert_eq!(
-            (site.responses[&5].clone(), site.resource_host("r1")),
+            (site.responses_by_request_id[&5].clone(), site.resource_host("r1")),
             (Ok(()), None),
             "{:#?}",
             site.log
         );
-        site.send_input(
+        site.send_node_input(
             holder,
             Input::ReleaseTicket { request_id: 6, ticket: "t".to_owned(), term: None },
         );
         site.run_for(2_000);
-        assert_eq!(site.responses[&6], Ok(()), "a repeated release must succeed");
-        site.send_input(
+        assert_eq!(site.responses_by_request_id[&6], Ok(()), "a repeated release must succeed");
+        site.send_node_input(
             holder,
             Input::HoldTicket { request_id: 7, lease: ticket_lease(2, Duration::MAX) },
         );
-        assert!(site.responses[&7].clone().unwrap_err().to_string().contains("term 2 is outdated"));
+        assert!(
+            site.responses_by_request_id[&7]
+                .clone()
+                .unwrap_err()
+                .to_string()
+                .contains("term 2 is outdated")
+        );
 
         // A manual grant does not expire.
         let (ticket, attribute) = ("t".to_owned(), "granted".to_owned());
         let grant =
             StatusChange::TicketAttribute { ticket, attribute, value: Some("true".to_owned()) };
-        site.send_input(holder, Input::UpdateStatus { request_id: 8, changes: vec![grant] });
-        site.run_for(2 * LEASE_MS);
+        site.send_node_input(holder, Input::UpdateStatus { request_id: 8, changes: vec![grant] });
+        site.run_for(2 * TICKET_LEASE_MS);
         assert!(site.resource_host("r1").is_some(), "{:#?} {:#?}", site.log, site.alarms);
     }
 }
 
 #[test]
-fn release_after_cleanup_still_waits_for_resource_to_stop() {
+fn ticket_release_after_history_cleanup_waits_for_resource_to_stop() {
     // Deleting the history triggers a probe of `r1`. The pauses place the release before, during
     // and after that probe.
     for (pause, cut) in [(0, false), (4, false), (12, false), (60, false), (0, true)] {
-        let mut site = site_with_ticket(3);
+        let mut site = site_with_ungranted_ticket(3);
         site.run_until_settled(20_000);
         site.set_ticket_granted("t", true);
         site.run_for(1_000);
@@ -375,15 +383,15 @@ fn release_after_cleanup_still_waits_for_resource_to_stop() {
         site.set_partitioned(&[host], cut);
         let (node, rsc, instance) = (format!("n{}", host + 1), "r1".into(), "r1".into());
         let changes = vec![StatusChange::DeleteHistory { node, rsc, instance }];
-        site.send_input(other, Input::UpdateStatus { request_id: 1, changes });
+        site.send_node_input(other, Input::UpdateStatus { request_id: 1, changes });
         site.run_for(pause);
-        site.send_input(
+        site.send_node_input(
             other,
             Input::ReleaseTicket { request_id: 2, ticket: "t".to_owned(), term: None },
         );
         let response = (0..10_000).find_map(|_| {
             site.run_for(1);
-            site.responses.get(&2).cloned()
+            site.responses_by_request_id.get(&2).cloned()
         });
         let actual = (response, site.resource_host("r1"));
         assert_eq!(actual, (Some(Ok(())), None), "{pause} ms, cut: {cut}: {:#?}", site.log);
@@ -392,24 +400,24 @@ fn release_after_cleanup_still_waits_for_resource_to_stop() {
 
 #[test]
 fn patch_cannot_grant_ticket() {
-    let mut site = site_with_ticket(3);
+    let mut site = site_with_ungranted_ticket(3);
     site.run_until_settled(20_000);
     let granted = r#"<tickets><ticket_state id="t" granted="true"/></tickets></status>"#;
     let text = patch_replacing_text(&site.cib_text(0), "</status>", granted);
-    site.send_input(0, Input::Patch { request_id: 1, patchset: text });
+    site.send_node_input(0, Input::Patch { request_id: 1, patchset: text });
     site.run_for(100);
     assert!(
-        site.responses[&1].is_err() && !site.cib_text(1).contains("granted"),
+        site.responses_by_request_id[&1].is_err() && !site.cib_text(1).contains("granted"),
         "{:?}",
-        site.responses
+        site.responses_by_request_id
     );
 }
 
 /// Injects power failures and partitions, and asserts that `r1` never outlives the ticket's lease
 /// by more than `STOP_GRACE_MS`. Returns whether `r1` ran at all.
-fn assert_lease_is_obeyed_under_faults(seed: u64) -> bool {
+fn assert_resource_never_outlives_lease(seed: u64) -> bool {
     let mut random = Random::new(seed);
-    let mut site = site_with_ticket(5);
+    let mut site = site_with_ungranted_ticket(5);
     site.run_until_settled(20_000);
     let (mut holder, mut expires_at_ms, mut ran) = (0, 0, false);
     for round in 0..80 {
@@ -425,11 +433,12 @@ fn assert_lease_is_obeyed_under_faults(seed: u64) -> bool {
             _ => {}
         }
         if round % 20 < 14 {
-            expires_at_ms = expires_at_ms.max(hold_ticket(&mut site, holder, 1 + round / 20));
+            expires_at_ms =
+                expires_at_ms.max(acquire_or_renew_ticket(&mut site, holder, 1 + round / 20));
         }
         for _ in 0..10 {
             site.run_for(RENEWAL_INTERVAL_MS / 10);
-            let now = site.now / 1_000_000;
+            let now = site.now_ns / 1_000_000;
             ran |= site.resource_host("r1").is_some();
             let is_overdue =
                 site.resource_host("r1").is_some() && now > expires_at_ms + STOP_GRACE_MS;
@@ -472,7 +481,10 @@ fn assert_acked_changes_survive_faults(seed: u64) {
                 site.run_for(random.below(1_000));
                 let text =
                     patch_adding_resource(&site.cib_text(isolated[0]), &format!("x{number}"));
-                site.send_input(isolated[0], Input::Patch { request_id: number, patchset: text });
+                site.send_node_input(
+                    isolated[0],
+                    Input::Patch { request_id: number, patchset: text },
+                );
                 site.run_for(random.below(4_000));
                 site.set_partitioned(&isolated, false);
             }
@@ -480,7 +492,7 @@ fn assert_acked_changes_survive_faults(seed: u64) {
             _ => {
                 let node = random.index(5);
                 let text = patch_adding_resource(&site.cib_text(node), &format!("x{number}"));
-                site.send_input(node, Input::Patch { request_id: number, patchset: text });
+                site.send_node_input(node, Input::Patch { request_id: number, patchset: text });
             }
         }
         site.run_for(random.below(1_000));
@@ -488,7 +500,7 @@ fn assert_acked_changes_survive_faults(seed: u64) {
     (0..5).for_each(|n| site.power_on(n));
     site.run_until_settled(60_000);
     let text = site.cib_text(0);
-    for (number, response) in &site.responses {
+    for (number, response) in &site.responses_by_request_id {
         let kept = text.contains(&format!("id=\"x{number}\""));
         assert!(
             response.is_err() || kept,
@@ -509,7 +521,7 @@ fn random_faults_cause_no_double_start_or_lost_change() {
     for seed in seeds {
         let run = std::panic::catch_unwind(|| {
             assert_acked_changes_survive_faults(seed);
-            assert_lease_is_obeyed_under_faults(seed)
+            assert_resource_never_outlives_lease(seed)
         });
         match run {
             Ok(has_run) => ran += u64::from(has_run),
@@ -530,9 +542,9 @@ fn rolling_restart_moves_resource_only_off_the_restarted_node() {
     // A new site has this stickiness by default. Without it, resources move to balance the load.
     let sticky = r#"<constraints/><rsc_defaults><meta_attributes id="d">
         <nvpair id="d1" name="resource-stickiness" value="1"/></meta_attributes></rsc_defaults>"#;
-    let disk = cib_xml(3, 1).replace("<constraints/>", sticky);
+    let stored_cib = cib_xml(3, 1).replace("<constraints/>", sticky);
     for pause in [100, 200, 300, 500, 1_000, 3_000] {
-        let mut site = SimSite::with_cib(3, &disk);
+        let mut site = SimSite::with_cib(3, &stored_cib);
         site.run_until_settled(20_000);
         for n in [0, 1, 2, 0, 1, 2, 2, 1, 0] {
             let (host, log_start) = (site.resource_host("r1"), site.log.len());

@@ -28,7 +28,7 @@ const CRM_FEATURE_SET: &str = "3.19.0";
 pub(crate) struct ActionExecutor {
     pub(crate) executor: Executor,
     /// Points resource agents to the Pacemaker-compatible commands and to the control socket.
-    pub(crate) extra_env: Arc<BTreeMap<String, String>>,
+    pub(crate) resource_agent_env: Arc<BTreeMap<String, String>>,
     /// The leased tickets that the operation's resource depends on. Empty until `with_held_leases`
     /// sets them.
     required_tickets: Vec<String>,
@@ -40,8 +40,8 @@ impl ActionExecutor {
     /// executable.
     pub(crate) fn new(node_settings: &NodeSettings) -> Result<Self, NodeRuntimeError> {
         let dir = node_settings.state_dir.join("commands");
-        let result = crate::commands::create_command_links(&dir);
-        result.map_err(|source| NodeRuntimeError::CommandLinks { dir, source })?;
+        let result = crate::commands::create_command_symlinks(&dir);
+        result.map_err(|source| NodeRuntimeError::CommandLinkCreation { dir, source })?;
         Self::resume_after_restart(node_settings, Duration::MAX)
     }
 
@@ -66,7 +66,7 @@ impl ActionExecutor {
 
     fn from_executor_factory(
         node_settings: &NodeSettings,
-        executor: impl FnOnce(tierce_executor::Settings) -> tierce_executor::Result<Executor>,
+        constructor: impl FnOnce(tierce_executor::Settings) -> tierce_executor::Result<Executor>,
     ) -> Result<Self, NodeRuntimeError> {
         let mut settings = tierce_executor::Settings::new(&node_settings.node);
         settings.process_owner_id = node_settings.state_dir.display().to_string();
@@ -86,8 +86,8 @@ impl ActionExecutor {
         ];
         let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         Ok(Self {
-            executor: executor(settings)?,
-            extra_env: Arc::new(env),
+            executor: constructor(settings)?,
+            resource_agent_env: Arc::new(env),
             required_tickets: Vec::new(),
         })
     }
@@ -107,7 +107,10 @@ pub async fn run_manual_action(
 ) -> Result<Outcome, NodeRuntimeError> {
     let action_executor = ActionExecutor::for_external_process(node_settings)?;
     context.env.extend(
-        action_executor.extra_env.iter().map(|(name, value)| (name.clone(), value.clone())),
+        action_executor
+            .resource_agent_env
+            .iter()
+            .map(|(name, value)| (name.clone(), value.clone())),
     );
     Ok(action_executor.executor.run(spec, action, &context).await)
 }
@@ -119,7 +122,7 @@ impl ActionExecutor {
         let mut action_executor = self.clone();
         action_executor.required_tickets = held.iter().map(|held| held.ticket.clone()).collect();
         if let Some(held) = held.first() {
-            let env = Arc::make_mut(&mut action_executor.extra_env);
+            let env = Arc::make_mut(&mut action_executor.resource_agent_env);
             env.insert("TIERCE_TICKET".to_owned(), held.ticket.clone());
             env.insert("TIERCE_TERM".to_owned(), held.term.to_string());
         }
@@ -260,7 +263,7 @@ fn operation_to_executor_action(
     spec.params = operation.parameters.iter().cloned().collect();
     let level = spec.params.remove("OCF_CHECK_LEVEL").and_then(|level| level.parse().ok());
     let context = ActionContext {
-        env: (*action_executor.extra_env).clone(),
+        env: (*action_executor.resource_agent_env).clone(),
         tickets: action_executor.required_tickets.clone(),
         check_level: level,
         is_probe: action == Action::Monitor && record.interval_ms == 0,

@@ -56,7 +56,8 @@ pub enum AgentToNode {
         write_id: u64,
         write: JournalWrite,
     },
-    /// The other members have confirmed that the site's journal is not an outdated copy (R5c).
+    /// The ledger's other members have confirmed that the site's journal is not an outdated copy
+    /// (R5c).
     JournalConfirmed,
 }
 

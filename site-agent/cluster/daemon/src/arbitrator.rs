@@ -20,7 +20,7 @@ use crate::settings::ArbitratorSettings;
 pub(crate) struct ArbitratorClient {
     /// The current ring, if it has exactly half of the votes and so needs the arbitrator's verdict.
     tied_ring: watch::Sender<Option<RingId>>,
-    verdict_rx: mpsc::Receiver<Input>,
+    granted_verdict_rx: mpsc::Receiver<Input>,
 }
 
 impl ArbitratorClient {
@@ -29,9 +29,9 @@ impl ArbitratorClient {
         let (tied_ring, ring_rx) = watch::channel(None);
         let (verdict_tx, verdicts) = mpsc::channel(1);
         if let Some(settings) = settings {
-            tokio::spawn(run_verdict_loop(settings, ring_rx, verdict_tx));
+            tokio::spawn(request_verdicts_while_tied(settings, ring_rx, verdict_tx));
         }
-        Self { tied_ring, verdict_rx: verdicts }
+        Self { tied_ring, granted_verdict_rx: verdicts }
     }
 
     /// Makes the background task request verdicts if the quorum of `view` depends on the
@@ -48,14 +48,14 @@ impl ArbitratorClient {
     /// Waits until the arbitrator next grants or renews its vote, and returns that vote as an input
     /// for the ring's state machine. Denials are not reported.
     pub(crate) async fn next_granted_verdict(&mut self) -> Input {
-        match self.verdict_rx.recv().await {
+        match self.granted_verdict_rx.recv().await {
             Some(verdict) => verdict,
             None => pending().await,
         }
     }
 }
 
-async fn run_verdict_loop(
+async fn request_verdicts_while_tied(
     settings: ArbitratorSettings,
     mut tied_ring: watch::Receiver<Option<RingId>>,
     verdict_tx: mpsc::Sender<Input>,

@@ -67,7 +67,7 @@ fn to_control_error(error: CallError<NodeError>, socket: &Path, timeout: Duratio
     }
 }
 
-/// Fetches the node's role, quorum and members. Blocks.
+/// Fetches the node's role, quorum and members. Blocks for up to [`NODE_CALL_TIMEOUT`].
 ///
 /// # Errors
 ///
@@ -76,7 +76,7 @@ pub fn query_node_state(socket: &Path) -> Result<NodeState, ControlError> {
     call_node(socket, GetState)
 }
 
-/// Fetches the node's view of its ring. Blocks.
+/// Fetches the node's view of its ring. Blocks for up to [`NODE_CALL_TIMEOUT`].
 ///
 /// # Errors
 ///
@@ -113,7 +113,8 @@ pub fn test_fence_devices(socket: &Path) -> Result<Vec<FenceTestResult>, Control
     call_node(socket, TestDevices)
 }
 
-/// Fetches the state of the CIB's alert agents. If `test` is set, each first gets a test event.
+/// Fetches the state of the CIB's alert agents. If `test` is true, the node first sends a test
+/// event to each agent.
 ///
 /// # Errors
 ///

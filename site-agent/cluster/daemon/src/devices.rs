@@ -20,7 +20,8 @@ use crate::view::{FenceTestResult, FenceTestSubject};
 pub(crate) struct CibFencingConfig {
     pub(crate) devices: Vec<Device>,
     pub(crate) levels: Vec<FencingLevel>,
-    /// One message for each invalid device or level, which the other fields omit.
+    /// One message for each device or level that could not be parsed, and is therefore missing from
+    /// `devices` or `levels`.
     pub(crate) errors: Vec<String>,
 }
 
@@ -33,7 +34,7 @@ pub(crate) fn parse_fencing_config(doc: &Document) -> CibFencingConfig {
         { elements }.filter(|e| e.name() == "primitive" && e.attr("class") == Some("stonith"));
     let (mut devices, mut errors) = (Vec::new(), Vec::new());
     for primitive in stonith {
-        match parse_device(primitive, &ids) {
+        match parse_fence_device(primitive, &ids) {
             Ok(device) => devices.push(device),
             Err(e) => errors.push(e.to_string()),
         }
@@ -41,7 +42,7 @@ pub(crate) fn parse_fencing_config(doc: &Document) -> CibFencingConfig {
     let levels = configuration.and_then(|c| c.child("fencing-topology"));
     let levels = levels.iter().flat_map(|t| t.children_named("fencing-level"));
     let levels = levels.filter_map(|level| {
-        let parsed = parse_level(level);
+        let parsed = parse_fencing_level(level);
         if parsed.is_none() {
             let id = level.id().unwrap_or_default();
             errors.push(format!("fencing-level {id} needs an index, and target or target-pattern"));
@@ -52,7 +53,8 @@ pub(crate) fn parse_fencing_config(doc: &Document) -> CibFencingConfig {
     CibFencingConfig { devices, levels, errors }
 }
 
-/// Omits devices with invalid parameters.
+/// Returns the fence devices in the CIB. Devices that cannot be parsed are silently left out;
+/// `fencing_config_errors` reports them.
 pub fn parse_fence_devices(doc: &Document) -> Vec<Device> {
     parse_fencing_config(doc).devices
 }
@@ -69,14 +71,17 @@ pub fn fencing_config_errors(doc: &Document) -> Vec<String> {
     errors
 }
 
-fn parse_device<'a>(primitive: Element<'a>, ids: &IdIndex<'a>) -> Result<Device, FencingError> {
+fn parse_fence_device<'a>(
+    primitive: Element<'a>,
+    ids: &IdIndex<'a>,
+) -> Result<Device, FencingError> {
     let rule_context = RuleContext::default();
     let pairs = NvPairs::from_element(primitive, "instance_attributes", ids, &rule_context);
     let parameters: BTreeMap<&str, &str> = pairs.iter().collect();
     Device::new(primitive.id().unwrap_or(""), primitive.attr("type").unwrap_or(""), parameters)
 }
 
-fn parse_level(level: Element<'_>) -> Option<FencingLevel> {
+fn parse_fencing_level(level: Element<'_>) -> Option<FencingLevel> {
     let target = match (level.attr("target"), level.attr("target-pattern")) {
         (Some(node), None) => LevelTarget::Node(node.to_owned()),
         (None, Some(pattern)) => LevelTarget::Pattern(pattern.to_owned()),
@@ -107,7 +112,7 @@ pub(crate) async fn test_devices_and_power_queries(
     let CibFencingConfig { devices, levels, errors } = parse_fencing_config(&doc);
     let mut results: Vec<FenceTestResult> = errors
         .into_iter()
-        .map(|reason| FenceTestResult::failed(FenceTestSubject::Configuration, &reason))
+        .map(|reason| FenceTestResult::new_failed(FenceTestSubject::Configuration, &reason))
         .collect();
     let fencer = || Fencer::new(settings.clone(), devices.clone(), levels.clone());
     // The monitors and the power queries get separate fencers, because within one fencer a power
@@ -115,7 +120,7 @@ pub(crate) async fn test_devices_and_power_queries(
     let (monitor_fencer, power_fencer) = match (fencer(), fencer()) {
         (Ok(monitor_fencer), Ok(power_fencer)) => (monitor_fencer, power_fencer),
         (Err(e), _) | (_, Err(e)) => {
-            return vec![FenceTestResult::failed(FenceTestSubject::Configuration, &e)];
+            return vec![FenceTestResult::new_failed(FenceTestSubject::Configuration, &e)];
         }
     };
     let mut tasks = JoinSet::new();
@@ -124,10 +129,10 @@ pub(crate) async fn test_devices_and_power_queries(
         tasks.spawn(async move {
             let subject = FenceTestSubject::Device(name.clone());
             match timeout(MANUAL_FENCE_ACTION_TIMEOUT, fencer.monitor_device(&name)).await {
-                Ok(Ok(Ok(()))) => FenceTestResult::passed(subject, "it answers"),
-                Ok(Ok(Err(failure))) => FenceTestResult::failed(subject, &failure),
-                Ok(Err(e)) => FenceTestResult::failed(subject, &e),
-                Err(_) => FenceTestResult::failed(
+                Ok(Ok(Ok(()))) => FenceTestResult::new_passed(subject, "it answers"),
+                Ok(Ok(Err(failure))) => FenceTestResult::new_failed(subject, &failure),
+                Ok(Err(e)) => FenceTestResult::new_failed(subject, &e),
+                Err(_) => FenceTestResult::new_failed(
                     subject,
                     &format!("no answer within {MANUAL_FENCE_ACTION_TIMEOUT:?}"),
                 ),
@@ -146,23 +151,24 @@ pub(crate) async fn test_devices_and_power_queries(
 async fn test_power_query(fencer: &Fencer, node: &str, is_running: bool) -> FenceTestResult {
     let subject = FenceTestSubject::Node(node.to_owned());
     if !fencer.fencing_plan_for(node).can_prove_off {
-        return FenceTestResult::failed(subject, "no device could prove that it is off");
+        return FenceTestResult::new_failed(subject, "no device could prove that it is off");
     }
     let outcome = fencer
         .fence(Request::new(node, Action::Status, "a test", MANUAL_FENCE_ACTION_TIMEOUT))
         .await;
     match outcome.verdict {
-        Verdict::Alive(observation) => {
-            FenceTestResult::passed(subject, &format!("it has power, says {}", observation.device))
-        }
-        Verdict::Dead(_) if is_running => FenceTestResult::failed(
+        Verdict::Alive(observation) => FenceTestResult::new_passed(
+            subject,
+            &format!("it has power, says {}", observation.device),
+        ),
+        Verdict::Dead(_) if is_running => FenceTestResult::new_failed(
             subject,
             "it runs, but its plug is off: the device is for another machine",
         ),
-        Verdict::Dead(_) => FenceTestResult::passed(subject, "it is off"),
+        Verdict::Dead(_) => FenceTestResult::new_passed(subject, "it is off"),
         Verdict::Unknown(_) => match outcome.attempts.iter().rfind(|tried| tried.result.is_err()) {
-            Some(attempt) => FenceTestResult::failed(subject, attempt),
-            None => FenceTestResult::failed(subject, "no device reports its power state"),
+            Some(attempt) => FenceTestResult::new_failed(subject, attempt),
+            None => FenceTestResult::new_failed(subject, "no device reports its power state"),
         },
     }
 }

@@ -44,7 +44,7 @@ pub enum NodeRuntimeError {
         "{}: {source}; cannot create the commands for resource agents, so nothing was started",
         .dir.display()
     )]
-    CommandLinks { dir: PathBuf, source: std::io::Error },
+    CommandLinkCreation { dir: PathBuf, source: std::io::Error },
     /// The stop of some resources is not confirmed, so they may still run. The inner error says
     /// which.
     #[error("not stopped: {0}")]
@@ -99,7 +99,8 @@ pub enum NodeError {
     MalformedRequest(String),
     /// The request's XML cannot be parsed.
     InvalidCib(String),
-    /// The node cannot evaluate its CIB.
+    /// The node could not derive the state of the tickets' services from its CIB. Carries the
+    /// reason.
     ObservationFailed(String),
     /// The site has not finished the request in time.
     TimedOut,
@@ -141,7 +142,7 @@ pub enum NodeError {
     /// A request to power the named node on was refused, because the node is not known to be off.
     /// Powering it on could invalidate the proof of a fencing in progress.
     NotKnownOff(String),
-    /// No device succeeded in powering this node on.
+    /// No fence device succeeded in powering on the named node.
     PowerOnFailed(String),
 }
 

@@ -23,8 +23,9 @@ use crate::view::FencingView;
 /// The node attribute in which a node publishes its [`tierce_fencing::BootInfo`], which other nodes
 /// need to fence it.
 pub(crate) const BOOT_INFO_ATTR: &str = "tierce-boot";
-/// The node attribute with the last resort of the node's guard. It is absent if the guard is off,
-/// or may not know of every running resource.
+/// The node attribute that names the last resort of the node's guard, such as `kill` or `sysrq`.
+/// The attribute is absent if the guard is off, or if a resource may be running that the guard does
+/// not know of.
 pub(crate) const LAST_RESORT_ATTR: &str = "tierce-last-resort";
 /// The node attribute that asks a node to reset itself. Its value is the node's boot id, so that
 /// the request no longer applies after the reboot.
@@ -35,14 +36,16 @@ pub(crate) const AGENT_MISSING_ATTR: &str = "tierce-fault-agent";
 /// Followed by a fence device's id, this prefix forms the name of a node attribute that is set
 /// while the device fails its checks.
 pub(crate) const FENCE_DEVICE_FAULT_ATTR_PREFIX: &str = "tierce-fault-device-";
-/// The value explains why the node cannot send or receive crash announcements.
+/// The node attribute that explains why the node cannot send or receive crash announcements.
+/// Without those, a fencing may destroy a crash dump.
 pub(crate) const CRASH_DUMP_FAULT_ATTR: &str = "tierce-fault-dump";
-/// The value is the path of a resource record that the node cannot read.
+/// The node attribute that is set while the node cannot read the file that records a started
+/// resource. The value is the file's path.
 pub(crate) const UNREADABLE_RESOURCE_RECORD_ATTR: &str = "tierce-fault-note";
 /// Set while the node's reconciler reports a setting that it has not repaired. The value is the
 /// first such [`Finding`], as JSON.
 pub(crate) const UNREPAIRED_SETTING_ATTR: &str = "tierce-fault-repair";
-/// The value is this node's worst [`Finding`] about SBD, as JSON.
+/// The node attribute in which a node publishes its most serious [`Finding`] about SBD, as JSON.
 pub(crate) const SBD_FAULT_ATTR: &str = "tierce-fault-sbd";
 /// Followed by a resource's id, this prefix forms the name of a node attribute that is set if the
 /// resource should be contained but is not. The value is the reason, as JSON.
@@ -83,13 +86,13 @@ pub fn collect_findings(
     tickets: &[String],
 ) -> Vec<Finding> {
     let mut collector = FindingCollector {
-        doc,
+        cib: doc,
         manager,
-        nodes: configured_cluster_node_names(doc),
+        node_names: configured_cluster_node_names(doc),
         findings: Vec::new(),
     };
-    collector.check_resources_without_ticket(tickets);
-    collector.check_unknown_tickets(tickets);
+    collector.add_resource_without_ticket_findings(tickets);
+    collector.add_unknown_ticket_findings(tickets);
     for PrefixedNodeAttribute { node, value: path, .. } in
         node_attributes_with_prefix(doc, UNREADABLE_RESOURCE_RECORD_ATTR)
     {
@@ -117,14 +120,14 @@ pub fn collect_findings(
             .findings
             .extend(finding.map(|f| Finding { text: format!("node {node}: {}", f.text), ..f }));
     }
-    collector.check_ring_links();
-    collector.check_offline_or_agentless_nodes();
-    collector.check_fencing();
-    collector.check_resource_failures();
-    collector.check_degraded_resources();
-    collector.check_maintenance();
-    collector.check_crash_dump_readiness();
-    collector.check_failing_alerts();
+    collector.add_ring_link_findings();
+    collector.add_offline_or_agentless_node_findings();
+    collector.add_fencing_findings();
+    collector.add_resource_failure_findings();
+    collector.add_degraded_resource_findings();
+    collector.add_maintenance_mode_findings();
+    collector.add_crash_dump_fault_findings();
+    collector.add_failing_alert_findings();
     collector.findings
 }
 
@@ -198,14 +201,14 @@ pub fn has_running_site_agent(doc: &Document, node: &str) -> bool {
 }
 
 pub fn online_nodes_not_in_standby_or_maintenance(doc: &Document) -> Vec<&str> {
-    online_nodes_without_flags(doc, &["standby", "maintenance"])
+    online_nodes_without_true_attributes(doc, &["standby", "maintenance"])
 }
 
 pub fn online_nodes_not_in_standby(doc: &Document) -> Vec<&str> {
-    online_nodes_without_flags(doc, &["standby"])
+    online_nodes_without_true_attributes(doc, &["standby"])
 }
 
-fn online_nodes_without_flags<'a>(doc: &'a Document, flags: &[&str]) -> Vec<&'a str> {
+fn online_nodes_without_true_attributes<'a>(doc: &'a Document, flags: &[&str]) -> Vec<&'a str> {
     let is_flag_set = |e: &Element<'_>| {
         e.attr("name").is_some_and(|name| flags.contains(&name)) && is_true(e.attr("value"))
     };
@@ -256,39 +259,48 @@ pub fn transient_attributes<'a>(doc: &'a Document, node: &str) -> BTreeMap<&'a s
 }
 
 struct FindingCollector<'a> {
-    doc: &'a Document,
+    cib: &'a Document,
     manager: ClusterManager,
-    nodes: Vec<&'a str>,
+    node_names: Vec<&'a str>,
     findings: Vec<Finding>,
 }
 
 impl FindingCollector<'_> {
-    fn add_finding(&mut self, message: String, tierce: impl Into<Remedy>, pacemaker: Remedy) {
-        let hint = if self.manager == ClusterManager::Tierce { tierce.into() } else { pacemaker };
+    fn add_finding(
+        &mut self,
+        message: String,
+        tierce_remedy: impl Into<Remedy>,
+        pacemaker_remedy: Remedy,
+    ) {
+        let hint = if self.manager == ClusterManager::Tierce {
+            tierce_remedy.into()
+        } else {
+            pacemaker_remedy
+        };
         self.findings.push(Finding::site_fault(message, hint));
     }
 
-    fn is_option_enabled(&self, option: &str) -> bool {
+    fn is_cluster_option_enabled(&self, option: &str) -> bool {
         is_true(
             ClusterOptions::from_document(
-                self.doc,
-                &IdIndex::new(self.doc),
+                self.cib,
+                &IdIndex::new(self.cib),
                 &RuleContext::default(),
             )
             .get(option),
         )
     }
 
-    fn check_resources_without_ticket(&mut self, tickets: &[String]) {
+    fn add_resource_without_ticket_findings(&mut self, tickets: &[String]) {
         let ticket = match tickets {
             [] => return,
             [only] => only,
             _ => "TICKET",
         };
-        let disabled = resources_with_meta_attribute(self.doc, "target-role", |role| {
+        let disabled = resources_with_meta_attribute(self.cib, "target-role", |role| {
             role.eq_ignore_ascii_case("stopped")
         });
-        for id in &resources_without_ticket(self.doc) - &disabled {
+        for id in &resources_without_ticket(self.cib) - &disabled {
             self.add_finding(
                 format!("{id} runs under no ticket, so it may run at two sites"),
                 remedy!(
@@ -305,11 +317,11 @@ impl FindingCollector<'_> {
 
     /// Reports constraints that name a ticket which is missing from `agent.toml`. Skipped under
     /// Pacemaker, because booth may grant such tickets there.
-    fn check_unknown_tickets(&mut self, tickets: &[String]) {
+    fn add_unknown_ticket_findings(&mut self, tickets: &[String]) {
         if self.manager == ClusterManager::Pacemaker || tickets.is_empty() {
             return;
         }
-        let named = config_section_descendants(self.doc, "constraints");
+        let named = config_section_descendants(self.cib, "constraints");
         let named = named.filter_map(|e| Some((e.attr("ticket")?, e.id()?)));
         for (ticket, id) in named.collect::<BTreeMap<_, _>>() {
             if !tickets.iter().any(|known| known == ticket) {
@@ -328,8 +340,8 @@ impl FindingCollector<'_> {
 
     /// Reports one finding for each faulty ring network. Both ends of a dead link report it, so the
     /// finding names the node with the most unreachable peers, whose cable is most likely at fault.
-    fn check_ring_links(&mut self) {
-        let mut reports = node_attributes_with_prefix(self.doc, RING_LINK_FAULT_ATTR_PREFIX);
+    fn add_ring_link_findings(&mut self) {
+        let mut reports = node_attributes_with_prefix(self.cib, RING_LINK_FAULT_ATTR_PREFIX);
         reports.sort_by_key(|report| {
             (report.name_suffix, std::cmp::Reverse(report.value.split(',').count()))
         });
@@ -343,8 +355,8 @@ impl FindingCollector<'_> {
     }
 
     /// Reports each failing alert once, however many nodes are affected.
-    fn check_failing_alerts(&mut self) {
-        let mut reports = node_attributes_with_prefix(self.doc, ALERT_FAULT_ATTR_PREFIX);
+    fn add_failing_alert_findings(&mut self) {
+        let mut reports = node_attributes_with_prefix(self.cib, ALERT_FAULT_ATTR_PREFIX);
         reports.sort_by_key(|report| report.name_suffix);
         reports.dedup_by_key(|report| report.name_suffix);
         for PrefixedNodeAttribute { node, name_suffix: id, value: failure } in reports {
@@ -357,10 +369,10 @@ impl FindingCollector<'_> {
 
     /// Reports resources that have failed on several nodes, or have reached `migration-threshold`
     /// on one.
-    fn check_resource_failures(&mut self) {
+    fn add_resource_failure_findings(&mut self) {
         let mut failed: BTreeMap<&str, BTreeMap<&str, i32>> = BTreeMap::new();
         for PrefixedNodeAttribute { node, name_suffix: name, value: count } in
-            node_attributes_with_prefix(self.doc, "fail-count-")
+            node_attributes_with_prefix(self.cib, "fail-count-")
         {
             if let (Some(id), Some(count @ 1..)) =
                 (name.split(['#', ':']).next(), parse_score(count))
@@ -368,7 +380,7 @@ impl FindingCollector<'_> {
                 *failed.entry(id).or_default().entry(node).or_default() += count;
             }
         }
-        for rsc in config_section_descendants(self.doc, "resources")
+        for rsc in config_section_descendants(self.cib, "resources")
             .filter(|e| e.attr("class") != Some("stonith"))
         {
             let Some((id, nodes)) = rsc.id().and_then(|id| failed.get_key_value(id)) else {
@@ -378,12 +390,12 @@ impl FindingCollector<'_> {
                 .flat_map(|e| e.children_named("meta_attributes"));
             let mut pairs = sets
                 .flat_map(Element::children)
-                .chain(config_section_descendants(self.doc, "rsc_defaults"));
+                .chain(config_section_descendants(self.cib, "rsc_defaults"));
             let limit = pairs.find(|pair| pair.attr("name") == Some("migration-threshold"));
             let limit = limit.and_then(|pair| parse_score(pair.attr("value")?)).filter(|n| *n > 0);
             if nodes.len() > 1 || nodes.values().any(|count| *count >= limit.unwrap_or(INFINITY)) {
                 let nodes: Vec<_> = nodes.keys().copied().collect();
-                let reason = nodes.iter().find_map(|node| last_failure_reason(self.doc, node, id));
+                let reason = nodes.iter().find_map(|node| last_failure_reason(self.cib, node, id));
                 let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
                 self.add_finding(
                     format!("{id} has failed on {}{reason}", nodes.join(", ")),
@@ -395,11 +407,11 @@ impl FindingCollector<'_> {
     }
 
     /// Reports resources whose latest result on some node is OCF code 190 or 191 (degraded).
-    fn check_degraded_resources(&mut self) {
+    fn add_degraded_resource_findings(&mut self) {
         let mut degraded: BTreeMap<&str, (Vec<&str>, Option<&str>)> = BTreeMap::new();
-        for node in self.nodes.iter().filter(|node| is_node_online(self.doc, node)) {
+        for node in self.node_names.iter().filter(|node| is_node_online(self.cib, node)) {
             let histories =
-                find_node_state(self.doc, node).into_iter().flat_map(Element::descendants);
+                find_node_state(self.cib, node).into_iter().flat_map(Element::descendants);
             for history in histories.filter(|e| e.name() == "lrm_resource") {
                 let call = |op: &Element<'_>| op.attr("call-id")?.parse::<i64>().ok();
                 if let (Some(id), Some(op)) = (history.id(), history.children().max_by_key(call))
@@ -420,10 +432,10 @@ impl FindingCollector<'_> {
         }
     }
 
-    fn check_offline_or_agentless_nodes(&mut self) {
-        for node in self.nodes.clone() {
-            if is_node_online(self.doc, node) {
-                if !has_running_site_agent(self.doc, node) {
+    fn add_offline_or_agentless_node_findings(&mut self) {
+        for node in self.node_names.clone() {
+            if is_node_online(self.cib, node) {
+                if !has_running_site_agent(self.cib, node) {
                     let hint = remedy!(
                         "on {node}: ip link; {}; systemctl restart tierce-agent",
                         Tierce::ConfigCheck
@@ -433,7 +445,7 @@ impl FindingCollector<'_> {
                         hint,
                     ));
                 }
-            } else if !is_confirmed_down(self.doc, node) && devices::is_fencing_enabled(self.doc) {
+            } else if !is_confirmed_down(self.cib, node) && devices::is_fencing_enabled(self.cib) {
                 self.add_finding(
                     format!("node {node} is lost and not known to be off"),
                     remedy!(
@@ -446,7 +458,7 @@ impl FindingCollector<'_> {
                 // The machine may be up without `tierce-agent` running, so each remedy also
                 // suggests starting that unit.
                 let start = remedy!("on {node}: systemctl start tierce-agent");
-                let fencing = FencingView::latest_unless_node_rejoined(self.doc, node);
+                let fencing = FencingView::latest_proven_unless_rejoined(self.cib, node);
                 let (message, hint) = if fencing.as_ref().is_some_and(|view| view.crashed) {
                     (
                         format!("node {node} has crashed, and may still be writing its dump"),
@@ -473,19 +485,19 @@ impl FindingCollector<'_> {
         }
     }
 
-    fn check_maintenance(&mut self) {
+    fn add_maintenance_mode_findings(&mut self) {
         let message = |subject: &str| {
             format!("{subject} is in maintenance: the service is not monitored or recovered")
         };
-        if self.is_option_enabled("maintenance-mode") {
+        if self.is_cluster_option_enabled("maintenance-mode") {
             self.add_finding(
                 message("the cluster"),
                 Tierce::ClusterEndMaintenance,
                 remedy!("pcs property set maintenance-mode=false"),
             );
         }
-        let pairs = config_section_descendants(self.doc, "nodes")
-            .chain(config_section_descendants(self.doc, "resources"));
+        let pairs = config_section_descendants(self.cib, "nodes")
+            .chain(config_section_descendants(self.cib, "resources"));
         let pairs =
             pairs.filter(|e| e.attr("name") == Some("maintenance") && is_true(e.attr("value")));
         for owner in pairs.filter_map(|pair| pair.parent()?.parent()) {

@@ -31,8 +31,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::limits::{
-    GUARD_ARM_TIMEOUT, GUARD_QUEUE_CAPACITY, PROCESS_SCAN_DELAY, PROCESS_SCANS_PER_ACTION,
-    SBD_START_TIMEOUT,
+    GUARD_ARM_TIMEOUT, GUARD_COMMAND_QUEUE_CAPACITY, PROCESS_SCAN_DELAY_AFTER_ACTION,
+    PROCESS_SCANS_PER_ACTION, SBD_START_TIMEOUT,
 };
 use crate::settings::{GuardSettings, NODE_SETTINGS_FILE_NAME, NodeSettings};
 
@@ -64,7 +64,7 @@ pub(crate) struct GuardHandle {
     tickets_in_use: BTreeSet<String>,
     /// While a resource record is unreadable, its tickets are unknown. Every ticket that the site
     /// holds then counts as in use.
-    has_unreadable_record: bool,
+    has_unreadable_resource_record: bool,
     last_sent_leases: Vec<HeldLease>,
     /// `None` until the guard reports that it runs SBD.
     sbd_status: watch::Receiver<Option<SbdStatus>>,
@@ -93,8 +93,8 @@ enum GuardCommand {
 }
 
 impl GuardHandle {
-    /// Starts the thread that talks to the guard. The guard itself starts with the first ticket,
-    /// or at once with SBD.
+    /// Starts the thread that talks to the guard. That thread starts the guard process when the
+    /// first ticket is armed, or immediately if SBD is configured.
     pub(crate) fn new(
         settings: GuardSettings,
         node_settings: &NodeSettings,
@@ -105,7 +105,7 @@ impl GuardHandle {
         // because a reload cannot change any setting that the command uses.
         let path = node_settings.runtime_dir().join(NODE_SETTINGS_FILE_NAME);
         node_settings.write(&path)?;
-        let (requests, receiver) = mpsc::channel(GUARD_QUEUE_CAPACITY);
+        let (requests, receiver) = mpsc::channel(GUARD_COMMAND_QUEUE_CAPACITY);
         let program = std::env::current_exe()?;
         let agent = program.with_file_name("tierce-agent").display().to_string();
         let mut argv = vec![program.with_file_name("tierce-guard").into()];
@@ -137,12 +137,12 @@ impl GuardHandle {
                 "--node".to_owned(),
                 std::path::absolute(path)?.display().to_string(),
             ],
-            leases: BTreeMap::new(),
-            pending_arms: Vec::new(),
+            leases_by_ticket: BTreeMap::new(),
+            pending_arm_requests: Vec::new(),
             executor_settings: executor,
             remaining_process_scans: 0,
             next_process_scan_at: None,
-            sbd_status: sbd_tx,
+            sbd_status_tx: sbd_tx,
             max_quorum_loss_detection_time: node_settings.ring_timing().vote_binding_duration(),
         };
         // The worker's runtime is built on the new thread, because tokio panics if a runtime is
@@ -160,7 +160,7 @@ impl GuardHandle {
         Ok(Self {
             resource_records: records,
             command_tx: requests,
-            has_unreadable_record: used.is_none(),
+            has_unreadable_resource_record: used.is_none(),
             tickets_in_use: used.unwrap_or_default(),
             last_sent_leases: Vec::new(),
             sbd_status: sbd,
@@ -211,7 +211,8 @@ impl GuardHandle {
         }
     }
 
-    /// An operation may start under the ticket only after the receiver yields `Ok`.
+    /// Asks the guard to enforce `lease`. An operation may start under the lease's ticket only
+    /// after the returned receiver yields `Ok`.
     pub(crate) fn arm_ticket(&mut self, lease: HeldLease) -> ArmResultReceiver {
         let (reply, response) = oneshot::channel();
         self.tickets_in_use.insert(lease.ticket.clone());
@@ -220,9 +221,10 @@ impl GuardHandle {
         response
     }
 
-    /// Forwards only the leases of tickets in use on this node, and only if they have changed.
+    /// Sends the guard the leases of the tickets that are in use on this node, unless those leases
+    /// are the same as the ones sent last.
     pub(crate) fn renew_leases(&mut self, mut leases: Vec<HeldLease>) {
-        if self.has_unreadable_record {
+        if self.has_unreadable_resource_record {
             self.tickets_in_use.extend(leases.iter().map(|leases| leases.ticket.clone()));
         }
         leases.retain(|leases| self.tickets_in_use.contains(&leases.ticket));
@@ -233,8 +235,8 @@ impl GuardHandle {
         }
     }
 
-    pub(crate) fn has_unreadable_record(&self) -> bool {
-        self.has_unreadable_record
+    pub(crate) fn has_unreadable_resource_record(&self) -> bool {
+        self.has_unreadable_resource_record
     }
 
     /// Disarms each ticket that no resource record on this node names any more. Disarms none while
@@ -242,7 +244,7 @@ impl GuardHandle {
     /// kill.
     pub(crate) fn disarm_unused_tickets(&mut self) {
         let in_use = read_tickets_in_use(&self.resource_records);
-        self.has_unreadable_record = in_use.is_none();
+        self.has_unreadable_resource_record = in_use.is_none();
         let in_use = in_use.unwrap_or_else(|| self.tickets_in_use.clone());
         for ticket in self.tickets_in_use.difference(&in_use) {
             let _ = self.command_tx.try_send(GuardCommand::Disarm(ticket.clone()));
@@ -263,25 +265,27 @@ fn read_tickets_in_use(records: &ResourceRecordStore) -> Option<BTreeSet<String>
 struct GuardWorker {
     link: GuardLink,
     settings: GuardSettings,
-    /// `--ticket` and `--patience-ms` are appended for each ticket.
+    /// The command line that the guard runs to stop a ticket's resources. `arm_ticket` appends
+    /// `--ticket` and `--patience-ms` to it.
     stop_command: Vec<String>,
-    leases: BTreeMap<String, HeldLease>,
-    pending_arms: Vec<PendingArm>,
+    leases_by_ticket: BTreeMap<String, HeldLease>,
+    pending_arm_requests: Vec<PendingArmRequest>,
     executor_settings: tierce_executor::Settings,
-    /// Each renewal triggers one process scan while this is above zero.
+    /// How many more lease renewals will each trigger a scan for the processes that the guard may
+    /// have to kill.
     remaining_process_scans: u32,
-    /// The time of a process scan that is due after an action. It does not depend on a renewal,
-    /// because the node may freeze before it sends the next one.
+    /// When to scan for the processes that a finished resource action may have spawned. Lease
+    /// renewals trigger scans too, but the node may freeze before it sends the next renewal.
     next_process_scan_at: Option<BootTime>,
-    sbd_status: watch::Sender<Option<SbdStatus>>,
+    sbd_status_tx: watch::Sender<Option<SbdStatus>>,
     /// The longest time for which this node can be unaware that it has lost quorum.
     max_quorum_loss_detection_time: Duration,
 }
 
-/// An operation that waits until its ticket is armed.
-struct PendingArm {
+/// A request to arm a ticket that has no result yet. A resource operation waits for that result.
+struct PendingArmRequest {
     ticket: Ticket,
-    reply: oneshot::Sender<Result<(), ArmError>>,
+    result_tx: oneshot::Sender<Result<(), ArmError>>,
     /// The request fails after this instant if the guard is unavailable.
     response_deadline: BootTime,
     /// If the guard is still stopping the ticket, the request waits until this instant.
@@ -335,7 +339,7 @@ pub(crate) fn kernel_enforced_lease(
 impl GuardWorker {
     async fn run(mut self, mut requests: mpsc::Receiver<GuardCommand>) {
         loop {
-            let wake_at = self.poll_link(boottime_now());
+            let wake_at = self.process_replies_and_timers(boottime_now());
             let delay = Duration::from_nanos(
                 wake_at.unwrap_or_default().0.saturating_sub(boottime_now().0),
             );
@@ -360,34 +364,35 @@ impl GuardWorker {
         self.link.shut_down_guard();
     }
 
-    /// Processes responses and expired timers, and returns the next wake-up time.
-    fn poll_link(&mut self, now: BootTime) -> Option<BootTime> {
+    /// Also answers the arm requests whose result is now known. Returns the time at which this
+    /// function must be called again, if there is one.
+    fn process_replies_and_timers(&mut self, now: BootTime) -> Option<BootTime> {
         self.link.receive_replies(now);
         if self.next_process_scan_at.take_if(|at| *at <= now).is_some() {
             self.send_process_groups_to_guard();
         }
         // A node without tickets and without SBD needs no guard.
-        let is_needed = !self.leases.is_empty() || self.settings.sbd_disks.is_some();
+        let is_needed = !self.leases_by_ticket.is_empty() || self.settings.sbd_disks.is_some();
         if is_needed {
             self.link.tick(now);
         }
         if self.settings.sbd_disks.is_some() {
             let sbd = self.read_sbd_status();
-            self.sbd_status.send_replace(sbd);
+            self.sbd_status_tx.send_replace(sbd);
         }
         while let Some(event) = self.link.poll_event() {
             if let GuardLinkEvent::Intervened { ticket, description } = event {
                 tracing::warn!(ticket_id = ticket.0, "{description}");
             }
         }
-        for pending in std::mem::take(&mut self.pending_arms) {
+        for pending in std::mem::take(&mut self.pending_arm_requests) {
             match self.poll_arm_result(&pending, now) {
-                Some(outcome) => drop(pending.reply.send(outcome)),
-                None => self.pending_arms.push(pending),
+                Some(outcome) => drop(pending.result_tx.send(outcome)),
+                None => self.pending_arm_requests.push(pending),
             }
         }
         let deadlines = self
-            .pending_arms
+            .pending_arm_requests
             .iter()
             .flat_map(|pending| [pending.response_deadline, pending.previous_stop_wait_deadline]);
         let deadlines = deadlines.filter(|at| *at > now).chain(self.next_process_scan_at);
@@ -415,8 +420,13 @@ impl GuardWorker {
         })
     }
 
-    /// Returns `None` while the operation must keep waiting.
-    fn poll_arm_result(&self, pending: &PendingArm, now: BootTime) -> Option<Result<(), ArmError>> {
+    /// Returns the result of an arm request, or `None` while the request must keep waiting for the
+    /// guard.
+    fn poll_arm_result(
+        &self,
+        pending: &PendingArmRequest,
+        now: BootTime,
+    ) -> Option<Result<(), ArmError>> {
         match self.link.arm_state(pending.ticket) {
             None => Some(Err(ArmError::Disarmed)),
             // While requests are outstanding, `Armed` may be the response to an earlier one.
@@ -452,9 +462,9 @@ impl GuardWorker {
                 let (response_deadline, stop_deadline) =
                     (now.saturating_add(GUARD_ARM_TIMEOUT), now.saturating_add(lease.stop_window));
                 let ticket = guard_ticket_id(&lease.ticket);
-                self.pending_arms.push(PendingArm {
+                self.pending_arm_requests.push(PendingArmRequest {
                     ticket,
-                    reply,
+                    result_tx: reply,
                     response_deadline,
                     previous_stop_wait_deadline: stop_deadline,
                 });
@@ -462,7 +472,7 @@ impl GuardWorker {
             }
             GuardCommand::RenewLeases(leases) => {
                 for lease in leases {
-                    match self.leases.get_mut(&lease.ticket) {
+                    match self.leases_by_ticket.get_mut(&lease.ticket) {
                         Some(old) if *old == lease => {}
                         Some(old)
                             if (old.term, old.stop_window) == (lease.term, lease.stop_window) =>
@@ -485,10 +495,10 @@ impl GuardWorker {
             GuardCommand::ActionFinished => {
                 self.remaining_process_scans = PROCESS_SCANS_PER_ACTION;
                 self.next_process_scan_at
-                    .get_or_insert(boottime_now().saturating_add(PROCESS_SCAN_DELAY));
+                    .get_or_insert(boottime_now().saturating_add(PROCESS_SCAN_DELAY_AFTER_ACTION));
             }
             GuardCommand::Disarm(ticket) => {
-                if let Some(lease) = self.leases.remove(&ticket) {
+                if let Some(lease) = self.leases_by_ticket.remove(&ticket) {
                     self.link.disarm(guard_ticket_id(&ticket), Term(lease.term));
                 }
             }
@@ -513,10 +523,13 @@ impl GuardWorker {
         // current margin, which could make the guard refuse the lease.
         let needs_new_margin = self.link.unavailable_reason().is_some()
             || lease.stop_window < timing.last_resort_margin;
-        self.leases.insert(lease.ticket.clone(), lease);
+        self.leases_by_ticket.insert(lease.ticket.clone(), lease);
         if needs_new_margin {
-            let shortest =
-                self.leases.values().map(|lease| last_resort_margin(&self.settings, lease)).min();
+            let shortest = self
+                .leases_by_ticket
+                .values()
+                .map(|lease| last_resort_margin(&self.settings, lease))
+                .min();
             self.link.set_timing(GuardTiming {
                 last_resort_margin: shortest.unwrap_or(timing.last_resort_margin),
                 ..timing
@@ -529,11 +542,11 @@ impl GuardWorker {
     /// Sends the guard the process groups that its last resort `kill` must terminate.
     fn send_process_groups_to_guard(&mut self) {
         let is_tagged = |ticket: &String| tag::needs_process_scan(&self.executor_settings, ticket);
-        if !self.link.needs_process_groups() || !self.leases.keys().any(is_tagged) {
+        if !self.link.needs_process_groups() || !self.leases_by_ticket.keys().any(is_tagged) {
             return;
         }
         let tags: BTreeMap<_, _> = self
-            .leases
+            .leases_by_ticket
             .keys()
             .map(|t| (self.executor_settings.process_tag(t), guard_ticket_id(t)))
             .collect();
@@ -570,12 +583,12 @@ mod tests {
             link: GuardLink::new(link, timing),
             settings: toml::from_str("last-resort = \"kill\"").unwrap(),
             stop_command: Vec::new(),
-            leases: BTreeMap::new(),
-            pending_arms: Vec::new(),
+            leases_by_ticket: BTreeMap::new(),
+            pending_arm_requests: Vec::new(),
             executor_settings: tierce_executor::Settings::new("test"),
             remaining_process_scans: 0,
             next_process_scan_at: None,
-            sbd_status: watch::channel(None).0,
+            sbd_status_tx: watch::channel(None).0,
             max_quorum_loss_detection_time: zero,
         };
         let duration = Duration::from_secs(9);
@@ -589,7 +602,7 @@ mod tests {
         let (reply, mut response) = oneshot::channel();
         worker.handle_command(GuardCommand::Arm(lease, reply));
         worker.handle_command(GuardCommand::Disarm("web".to_owned()));
-        worker.poll_link(boottime_now());
+        worker.process_replies_and_timers(boottime_now());
         assert!(matches!(response.try_recv(), Ok(Err(ArmError::Disarmed))));
     }
 
@@ -605,7 +618,7 @@ mod tests {
             command_tx: requests,
             resource_records: records,
             tickets_in_use: used,
-            has_unreadable_record: false,
+            has_unreadable_resource_record: false,
             last_sent_leases: Vec::new(),
             sbd_status: sbd,
         };

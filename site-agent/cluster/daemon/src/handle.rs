@@ -22,7 +22,7 @@ pub(crate) type AckSender = oneshot::Sender<Result<(), NodeError>>;
 
 #[derive(Debug)]
 pub enum NodeCommand {
-    /// Responds with the XML of the local copy, including the status section.
+    /// Responds with this node's copy of the CIB as XML, including the status section.
     GetCib(oneshot::Sender<String>),
     /// Responds with `None` if the CIB still has the given version.
     GetCibIfChanged(Option<String>, oneshot::Sender<Option<Document>>),
@@ -34,11 +34,13 @@ pub enum NodeCommand {
     PatchCib(String, AckSender),
     /// Lists the consequences of this configuration without applying it.
     CompareCib(Box<Document>, oneshot::Sender<Vec<Consequence>>),
-    /// Replaces the configuration; `true` forces the change. Acknowledged once every member has it.
+    /// Replaces the configuration. The `bool` says whether to force the change. Acknowledged once
+    /// every member has the new configuration.
     PushCib(Box<Document>, bool, AckSender),
     /// Changes tickets or attributes in the status section. Acknowledged once the CIB has them.
     UpdateStatus(Vec<StatusChange>, AckSender),
-    /// Acknowledged once the site has accepted the request.
+    /// Requests the fencing of the named node. Acknowledged once the site has accepted the request,
+    /// which does not mean that the node is off yet.
     FenceNode(String, AckSender),
     /// Acknowledged once a device has powered the node on.
     PowerOnNode(String, AckSender),
@@ -63,12 +65,14 @@ pub enum NodeCommand {
     /// Lets the agent hold the named ticket again under a term that it has released. The `Duration`
     /// is the time of the agent's request, on `CLOCK_BOOTTIME`.
     ReopenTicket(String, Duration, AckSender),
-    /// Carries the channel to the agent. The response is an id for the connection.
+    /// The site agent on this node has connected. Carries the channel for messages to that agent.
+    /// The response is an id for the connection.
     AgentConnected(mpsc::Sender<NodeToAgent>, oneshot::Sender<u64>),
     /// The number is the connection id that `AgentConnected` returned.
     AgentMessage(u64, AgentToNode),
     AgentDisconnected(u64),
-    /// `true` first sends each alert agent a test event.
+    /// Responds with the status of each alert agent. If the `bool` is true, the node first sends a
+    /// test event to every alert agent.
     GetAlertAgents(bool, oneshot::Sender<Vec<tierce_hooks::AlertHookView>>),
     GetFencings(oneshot::Sender<Vec<FencingView>>),
     /// An operator has verified that a machine is off. Acknowledged once the site has recorded

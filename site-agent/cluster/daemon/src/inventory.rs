@@ -39,7 +39,7 @@ pub fn resource_inventories_by_ticket(
     let reports = node_attributes_with_prefix(doc, UNCONTAINED_RESOURCE_ATTR_PREFIX).into_iter();
     let observed = reports
         .filter_map(|report| Some((report.name_suffix, serde_json::from_str(report.value).ok()?)));
-    let mut by_ticket = build_inventories(doc, manager, &observed.collect());
+    let mut by_ticket = build_resource_inventories(doc, manager, &observed.collect());
     let lacks_bpf = !node_attributes_with_prefix(doc, BPF_UNAVAILABLE_ATTR).is_empty();
     for inventory in by_ticket.values_mut() {
         inventory.lacks_bpf = lacks_bpf;
@@ -71,7 +71,7 @@ pub(crate) fn is_stop_by_lease_end_guaranteed(doc: &Document, inventory: &Invent
 
 /// Returns one assessment per policy, in order. Uses only the configuration, and no reports from
 /// nodes.
-pub fn assess_protection(
+pub fn assess_protection_policies(
     doc: &Document,
     manager: ClusterManager,
     policies: &[ProtectionPolicy],
@@ -79,7 +79,7 @@ pub fn assess_protection(
     if policies.is_empty() {
         return Vec::new();
     }
-    let mut inventories = build_inventories(doc, manager, &BTreeMap::new());
+    let mut inventories = build_resource_inventories(doc, manager, &BTreeMap::new());
     let assess = |policy: &ProtectionPolicy| ProtectionAssessment {
         policy: policy.clone(),
         inventory: inventories.remove(&policy.ticket).unwrap_or_default(),
@@ -96,7 +96,7 @@ pub(crate) fn resources_expected_to_be_contained(doc: &Document) -> Vec<Resource
         .filter(|(_, dependency)| !dependency.loss_effect_by_ticket.is_empty());
     dependency
         .filter_map(|(id, _)| {
-            let (agent, contained) = agent_and_contained_flag(doc, &ids, id)?;
+            let (agent, contained) = agent_name_and_declared_containment(doc, &ids, id)?;
             let mut spec = ResourceSpec::new(id, &agent).ok()?;
             spec.declared_contained = contained;
             expected_containment(&agent, contained).is_contained().then_some(spec)
@@ -110,7 +110,7 @@ pub(crate) fn systemd_resources(doc: &Document) -> Vec<ResourceSpec> {
     let ids = IdIndex::new(doc);
     let primitives = doc.root().descendants().filter(|element| element.name() == "primitive");
     let units = primitives.filter_map(|element| {
-        let (agent, _) = agent_and_contained_flag(doc, &ids, element.id()?)?;
+        let (agent, _) = agent_name_and_declared_containment(doc, &ids, element.id()?)?;
         ResourceSpec::new(element.id()?, &agent).ok().filter(|_| is_systemd_unit(&agent))
     });
     units.collect()
@@ -124,7 +124,7 @@ pub(crate) fn planned_stop_timeouts_by_ticket(doc: &Document) -> BTreeMap<String
         node_attributes_with_prefix(doc, &format!("{TIMEOUT_NODE_ATTRIBUTE_PREFIX}stop-")),
     );
     let default = |id: &str| {
-        let (agent, contained) = agent_and_contained_flag(doc, &ids, id)?;
+        let (agent, contained) = agent_name_and_declared_containment(doc, &ids, id)?;
         let matching = reports.iter().filter(|report| report.name_suffix == id);
         let longest =
             matching.flat_map(|report| report.value.parse()).map(Duration::from_millis).max();
@@ -140,15 +140,16 @@ pub(crate) fn planned_stop_timeouts_by_ticket(doc: &Document) -> BTreeMap<String
         .collect()
 }
 
-fn build_inventories(
+fn build_resource_inventories(
     doc: &Document,
     manager: ClusterManager,
-    observed: &BTreeMap<&str, UncontainedReason>,
+    reported_containment_faults: &BTreeMap<&str, UncontainedReason>,
 ) -> BTreeMap<String, Inventory> {
     let (ids, mut by_ticket) = (IdIndex::new(doc), BTreeMap::<String, Inventory>::new());
     for (id, dependency) in ticket_dependencies(doc) {
         for (ticket, loss_effect) in dependency.loss_effect_by_ticket {
-            let (agent, declared) = agent_and_contained_flag(doc, &ids, id).unwrap_or_default();
+            let (agent, declared) =
+                agent_name_and_declared_containment(doc, &ids, id).unwrap_or_default();
             let containment = match (expected_containment(&agent, declared), loss_effect) {
                 (_, TicketLossEffect::Freeze) => {
                     Containment::Uncontained(UncontainedReason::FreezePolicy)
@@ -166,7 +167,7 @@ fn build_inventories(
                 top_level_id: Some(dependency.top_level_id.to_owned()),
                 ..Resource::new(id, containment)
             };
-            if let Some(reason) = observed.get(id) {
+            if let Some(reason) = reported_containment_faults.get(id) {
                 resource.downgrade_containment(Containment::Uncontained(*reason));
             }
             let inventory = by_ticket.entry(ticket.to_owned()).or_default();
@@ -206,7 +207,7 @@ fn has_recurring_monitor(ids: &IdIndex<'_>, id: &str) -> bool {
 /// Returns a primitive's resource agent and its [`CONTAINED_META_ATTRIBUTE`]. As in the scheduler,
 /// the attribute is inherited from the parents and then from `rsc_defaults`. Returns `None` if `id`
 /// is not a primitive, such as a bundle.
-fn agent_and_contained_flag<'a>(
+fn agent_name_and_declared_containment<'a>(
     doc: &'a Document,
     ids: &IdIndex<'a>,
     id: &str,

@@ -1,8 +1,8 @@
 //! Persists the site agent's journal on this node's disk.
 //!
-//! Every node keeps a copy, so a site is still the same voter after it has lost all power. Each
-//! write is a batch in the node's own store (`tierce-store`). The batch begins with the journal's
-//! head after that write.
+//! Every node keeps a copy, so that the site still remembers its votes in the ledger after all its
+//! nodes have lost power. Each write is a batch in the node's own store (`tierce-store`). The first
+//! record of a batch is the `JournalHead` that results from the write.
 //!
 //! A failed write closes the store (R6) and ends the agent on this node. Like all nodes, this one
 //! still has the journal in memory. It rewrites the whole journal as soon as the disk accepts it
@@ -32,10 +32,11 @@ pub(crate) struct JournalStore {
     /// `None` after a write failure, until `reopen_and_rewrite` succeeds.
     writer: Option<(Writer, StoreKey)>,
     /// Completions up to this batch id belong to a closed store, and are ignored.
-    last_abandoned_batch: u64,
-    last_submitted_batch: u64,
-    last_durable_batch: u64,
-    /// Each acknowledgement is released once the batch id paired with it is durable.
+    last_abandoned_batch_id: u64,
+    last_submitted_batch_id: u64,
+    last_durable_batch_id: u64,
+    /// The acknowledgements that wait for the disk, oldest first. Each is paired with the id of the
+    /// batch that must be durable before it is sent.
     pending_acks: VecDeque<(u64, WriteAck)>,
 }
 
@@ -70,9 +71,9 @@ impl JournalStore {
             store_owner: owner,
             completion_tx,
             writer: None,
-            last_abandoned_batch: 0,
-            last_submitted_batch: 0,
-            last_durable_batch: 0,
+            last_abandoned_batch_id: 0,
+            last_submitted_batch_id: 0,
+            last_durable_batch_id: 0,
             pending_acks: VecDeque::new(),
         };
         let journal = journal_store.recover_and_start_writer()?;
@@ -120,7 +121,7 @@ impl JournalStore {
     /// succeeds.
     pub(crate) fn close_after_failure(&mut self) {
         self.writer = None; // Joins the writer thread, which is idle.
-        self.last_abandoned_batch = self.last_submitted_batch;
+        self.last_abandoned_batch_id = self.last_submitted_batch_id;
         self.pending_acks.clear();
     }
 
@@ -148,21 +149,21 @@ impl JournalStore {
         let records = std::iter::once(OwnedRecord { kind: JOURNAL_HEAD_RECORD_KIND, payload })
             .chain(agent_records)
             .collect();
-        self.last_submitted_batch += 1;
+        self.last_submitted_batch_id += 1;
         // A closed store can skip the write, because `reopen_and_rewrite` later writes the whole
         // journal.
         let Some((writer, key)) = &self.writer else { return Ok(()) };
         let result = if write.is_checkpoint {
-            writer.submit_checkpoint(*key, self.last_submitted_batch, records)
+            writer.submit_checkpoint(*key, self.last_submitted_batch_id, records)
         } else {
-            writer.submit_append(*key, self.last_submitted_batch, records)
+            writer.submit_append(*key, self.last_submitted_batch_id, records)
         };
         Ok(result?)
     }
 
     /// `pop_durable_ack` returns `ack` once every batch submitted so far is durable.
     pub(crate) fn queue_ack_until_durable(&mut self, ack: WriteAck) {
-        self.pending_acks.push_back((self.last_submitted_batch, ack));
+        self.pending_acks.push_back((self.last_submitted_batch_id, ack));
     }
 
     /// Marks a batch as durable, or returns its write error.
@@ -170,18 +171,19 @@ impl JournalStore {
         &mut self,
         completion: &WriteCompletion,
     ) -> Result<(), JournalStoreError> {
-        if completion.batch_id <= self.last_abandoned_batch {
+        if completion.batch_id <= self.last_abandoned_batch_id {
             return Ok(());
         }
         completion.result.as_ref().map_err(Clone::clone)?;
-        self.last_durable_batch = self.last_durable_batch.max(completion.batch_id);
+        self.last_durable_batch_id = self.last_durable_batch_id.max(completion.batch_id);
         Ok(())
     }
 
     /// Returns the oldest acknowledgement whose batches are durable.
     pub(crate) fn pop_durable_ack(&mut self) -> Option<WriteAck> {
-        let (_, ack) =
-            self.pending_acks.pop_front_if(|(batch_id, _)| *batch_id <= self.last_durable_batch)?;
+        let (_, ack) = self
+            .pending_acks
+            .pop_front_if(|(batch_id, _)| *batch_id <= self.last_durable_batch_id)?;
         Some(ack)
     }
 }
@@ -228,7 +230,7 @@ mod tests {
         journal_store.queue_ack_until_durable(ack);
         journal_store.submit_write(head(1, 3), write(true, &[9])).unwrap();
         journal_store.submit_write(head(2, 4), write(false, &[10])).unwrap();
-        while journal_store.last_durable_batch < 4 {
+        while journal_store.last_durable_batch_id < 4 {
             journal_store.record_write_completion(&completions.recv().await.unwrap()).unwrap();
         }
         assert_eq!(
@@ -241,7 +243,8 @@ mod tests {
         assert_eq!((journal.head, journal.is_complete), (head(2, 4), false));
         assert_eq!(journal.records, [one_byte_record(9), one_byte_record(10)]);
 
-        // A write to the closed store is restored from the node's in-memory journal.
+        // The closed store discards the next write. `reopen_and_rewrite` must then restore that
+        // record from the journal in memory.
         journal_store.close_after_failure();
         journal_store.submit_write(head(2, 5), write(false, &[11])).unwrap();
         let records = [9, 10, 11].map(one_byte_record).to_vec();
@@ -252,7 +255,7 @@ mod tests {
                 records: records.clone(),
             })
             .unwrap();
-        while journal_store.last_durable_batch < journal_store.last_submitted_batch {
+        while journal_store.last_durable_batch_id < journal_store.last_submitted_batch_id {
             journal_store.record_write_completion(&completions.recv().await.unwrap()).unwrap();
         }
         drop(journal_store);

@@ -71,4 +71,4 @@ pub use error::NodeRuntimeError;
 pub use handle::{NodeCommand, NodeHandle};
 pub use installed::discover_installed_agents;
 pub use request::NodeState;
-pub use ticket_resources::{resource_record, stop_ticket_resources};
+pub use ticket_resources::{resource_record_for_operation, stop_ticket_resources};

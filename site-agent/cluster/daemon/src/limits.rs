@@ -10,7 +10,7 @@ pub const MAX_CONTROL_REQUEST_BYTES: usize = 16 << 20;
 pub const DISK_WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Applies separately to receiving, handling and responding to a control request.
 pub const CONTROL_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often a command such as `crm_attribute` tries to submit its patch, when concurrent
+/// How many times a command such as `crm_attribute` tries to submit its patch, when concurrent
 /// configuration changes keep invalidating it.
 pub const MAX_PATCH_ATTEMPTS: usize = 20;
 /// A fencing fails if no device proves within this time that the node has stopped. A node with SBD
@@ -50,13 +50,14 @@ pub const GUARD_STOP_NOTIFICATION_TIMEOUT: Duration = Duration::from_millis(20);
 pub const MIN_RECURRING_OPERATION_INTERVAL: Duration = Duration::from_millis(100);
 /// Bounds both the journal writes in flight and the messages queued for the agent.
 pub const MAX_PENDING_JOURNAL_WRITES: usize = 4_096;
-/// A frame between agent and node must be able to carry the whole journal.
+/// The size limit of a frame between agent and node. It is large, because one frame must be able to
+/// carry the whole journal.
 pub const MAX_AGENT_FRAME_BYTES: usize = 128 << 20;
 /// How often the node extends the time until which its agent may act. Each extension lasts only as
 /// long as the ring's quorum lease, so several must fit into that lease.
 pub const AGENT_DEADLINE_UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 pub const AGENT_EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
-pub const GUARD_QUEUE_CAPACITY: usize = 256;
+pub const GUARD_COMMAND_QUEUE_CAPACITY: usize = 256;
 /// How long an operation waits for an unavailable guard to arm its ticket. This gives the guard one
 /// second to start and one to respond.
 pub const GUARD_ARM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,10 +66,10 @@ pub const GUARD_ARM_TIMEOUT: Duration = Duration::from_secs(2);
 pub const GUARD_STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The node's event loop wakes up at least this often, even if the `Node` state machine has no
 /// deadline.
-pub const MAX_IDLE_SLEEP: Duration = Duration::from_secs(5);
+pub const MAX_EVENT_LOOP_SLEEP: Duration = Duration::from_secs(5);
 /// The pause before the arbitrator is asked again to break a tie, after a request has failed.
 pub const ARBITRATOR_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Concurrent scrapers share one rendering of the metrics for this long.
+/// The rendered metrics page is reused for all scrapes within this time.
 pub const METRICS_CACHE_TTL: Duration = Duration::from_secs(1);
 /// Bounds a fence agent's `-o metadata` call.
 pub const FENCE_AGENT_METADATA_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,4 +102,4 @@ pub const LOCK_RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
 pub const MAX_LOCK_RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 /// The first scan for processes that the guard may have to kill runs at most this long after a
 /// resource action, even if no lease renewal triggers one.
-pub const PROCESS_SCAN_DELAY: Duration = Duration::from_millis(200);
+pub const PROCESS_SCAN_DELAY_AFTER_ACTION: Duration = Duration::from_millis(200);

@@ -52,7 +52,7 @@ struct LockTimeLimits {
     /// When each ticket's resources must begin to stop, on `CLOCK_BOOTTIME`. The time is zero for a
     /// ticket that is no longer held. Tickets granted without a lease have no entry.
     ticket_stop_times: BTreeMap<String, Duration>,
-    token_timeout: Duration,
+    ring_token_timeout: Duration,
 }
 
 /// Dropping this handle stops the server thread.
@@ -72,13 +72,13 @@ impl LockServerHandle {
         let listener = Listener::bind(&lock_socket_path(&settings.control_socket))?;
         let (timing, timing_rx) = watch::channel(LockTimeLimits {
             ticket_stop_times: BTreeMap::new(),
-            token_timeout: settings.ring_timing().token_timeout,
+            ring_token_timeout: settings.ring_timing().token_timeout,
         });
         let quorum_lease = Arc::default();
         let server = LockServer {
-            locks: RefCell::new(LockTable::new(local_id)),
+            lock_table: RefCell::new(LockTable::new(local_id)),
             current_ring: Cell::new(None),
-            view_changed: Notify::new(),
+            group_view_changed: Notify::new(),
             membership: ring,
             time_limits: timing_rx,
             last_quorum_lease_end: Arc::clone(&quorum_lease),
@@ -102,7 +102,7 @@ impl LockServerHandle {
             timing
                 .ticket_stop_times
                 .extend(held.into_iter().map(|held| (held.ticket, held.stop_at)));
-            timing.token_timeout = token;
+            timing.ring_token_timeout = token;
             false
         });
     }
@@ -119,10 +119,11 @@ impl LockServerHandle {
 }
 
 struct LockServer {
-    locks: RefCell<LockTable>,
-    /// The ring that `locks` describes.
+    lock_table: RefCell<LockTable>,
+    /// The id of the ring whose events `lock_table` reflects. `None` until the first ring view
+    /// arrives.
     current_ring: Cell<Option<RingId>>,
-    view_changed: Notify,
+    group_view_changed: Notify,
     membership: Arc<Membership>,
     time_limits: watch::Receiver<LockTimeLimits>,
     last_quorum_lease_end: Arc<Mutex<Option<Duration>>>,
@@ -131,9 +132,9 @@ struct LockServer {
 
 /// What one client holds in the lock table. It is released when the client's connection closes.
 #[derive(Default)]
-struct ClientState {
+struct LockClientState {
     lock_claim: Option<(LockName, ClaimId)>,
-    published_number: Option<(LockName, u32)>,
+    published_app_node_number: Option<(LockName, u32)>,
 }
 
 impl LockServer {
@@ -152,8 +153,8 @@ impl LockServer {
                 biased;
                 event = events.next() => match event {
                     Some(Event::GroupView(view)) => {
-                        self.locks.borrow_mut().handle_group_view(&view);
-                        self.view_changed.notify_waiters();
+                        self.lock_table.borrow_mut().handle_group_view(&view);
+                        self.group_view_changed.notify_waiters();
                     }
                     Some(Event::View(view)) => self.current_ring.set(Some(view.ring)),
                     Some(_) => {}
@@ -171,22 +172,22 @@ impl LockServer {
     }
 
     async fn serve_connection(self: Rc<Self>, mut connection: Connection) {
-        let mut client = ClientState::default();
+        let mut client = LockClientState::default();
         while self.handle_request(&mut client, &mut connection).await.is_ok() {}
-        if let Some((name, number)) = client.published_number {
-            self.update_locks(|locks| {
+        if let Some((name, number)) = client.published_app_node_number {
+            self.update_lock_table(|locks| {
                 locks.publish_or_withdraw_app_node_number(&name, number, false);
             })
             .await;
         }
         if let Some((_, claim)) = client.lock_claim {
-            self.update_locks(|locks| locks.release(claim)).await;
+            self.update_lock_table(|locks| locks.release(claim)).await;
         }
     }
 
     async fn handle_request(
         &self,
-        client: &mut ClientState,
+        client: &mut LockClientState,
         connection: &mut Connection,
     ) -> Result<(), FrameError> {
         match connection.receive().await? {
@@ -195,12 +196,12 @@ impl LockServer {
             }
             Request::GetLockStatus(call) => {
                 let handler = |GetLockStatus { name, publish }| async move {
-                    if let (Some(number), None) = (publish, &client.published_number) {
-                        self.update_locks(|locks| {
+                    if let (Some(number), None) = (publish, &client.published_app_node_number) {
+                        self.update_lock_table(|locks| {
                             locks.publish_or_withdraw_app_node_number(&name, number, true);
                         })
                         .await;
-                        client.published_number = Some((name.clone(), number));
+                        client.published_app_node_number = Some((name.clone(), number));
                     }
                     Ok(self.lock_status(&name).await)
                 };
@@ -212,24 +213,24 @@ impl LockServer {
 
     async fn acquire_or_renew(
         &self,
-        client: &mut ClientState,
+        client: &mut LockClientState,
         name: LockName,
     ) -> Result<Duration, Denied> {
         if client.lock_claim.is_none() && self.membership.is_quorate() {
-            let claim = self.update_locks(|locks| locks.try_claim(&name)).await;
+            let claim = self.update_lock_table(|locks| locks.try_claim(&name)).await;
             client.lock_claim = claim.map(|claim| (name.clone(), claim));
         }
         if let Some((_, claim)) = client.lock_claim.as_ref().filter(|(claimed, _)| *claimed == name)
         {
             let ordered = async {
-                while self.locks.borrow().is_pending(*claim) {
-                    self.view_changed.notified().await;
+                while self.lock_table.borrow().is_pending(*claim) {
+                    self.group_view_changed.notified().await;
                 }
             };
             let ordered = timeout(LOCK_CLAIM_TIMEOUT, ordered).await.is_ok();
             let quorum_lease = if ordered { self.grant_quorum_lease().await } else { None };
             if let Some(until) =
-                self.locks.borrow_mut().renew_claim(*claim, time_since_boot(), quorum_lease)
+                self.lock_table.borrow_mut().renew_claim(*claim, time_since_boot(), quorum_lease)
             {
                 return Ok(until);
             }
@@ -247,7 +248,7 @@ impl LockServer {
             .grant_quorum_lease()
             .await
             .filter(|(ring, _)| Some(*ring) == self.current_ring.get());
-        let LockTimeLimits { ticket_stop_times: tickets, token_timeout: token } =
+        let LockTimeLimits { ticket_stop_times: tickets, ring_token_timeout: token } =
             &*self.time_limits.borrow();
         let required_tickets =
             required_tickets.unwrap_or_else(|_| tickets.keys().cloned().collect());
@@ -257,7 +258,7 @@ impl LockServer {
                 .iter()
                 .filter_map(|ticket| tickets.get(ticket).copied())
                 .min(),
-            holder: self.locks.borrow().holder(name),
+            holder: self.lock_table.borrow().holder(name),
             token_timeout: *token,
         }
     }
@@ -273,9 +274,9 @@ impl LockServer {
     }
 
     /// Applies `change`, and forwards the resulting effects to the ring.
-    async fn update_locks<T>(&self, change: impl FnOnce(&mut LockTable) -> T) -> T {
-        let result = change(&mut self.locks.borrow_mut());
-        let next = || self.locks.borrow_mut().poll_ring_input();
+    async fn update_lock_table<T>(&self, change: impl FnOnce(&mut LockTable) -> T) -> T {
+        let result = change(&mut self.lock_table.borrow_mut());
+        let next = || self.lock_table.borrow_mut().poll_ring_input();
         while let Some(input) = next() {
             let _ = self.membership.send_ring_input(input).await;
         }

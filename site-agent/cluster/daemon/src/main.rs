@@ -75,7 +75,9 @@ fn main() -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let result = match args[..] {
         ["run", file] => run_node(Path::new(file)),
-        ["ask", file, "cib"] => call_configured_node(file, GetCib).map(|xml| println!("{xml}")),
+        ["ask", file, "cib"] => {
+            call_node_from_settings_file(file, GetCib).map(|xml| println!("{xml}"))
+        }
         ["ask", file, "state"] => print_response_as_json(file, GetState),
         ["ask", file, "membership"] => print_response_as_json(file, GetMembership),
         ["ask", file, "patch", patch] => std::fs::read_to_string(patch)
@@ -85,7 +87,9 @@ fn main() -> ExitCode {
         ["ask", file, "ticket", name, "release"] => {
             call_node_and_print_done(file, ReleaseTicket { ticket: name.to_owned(), term: None })
         }
-        ["ask", file, "ticket", name, "hold", term, ms] => hold_ticket(file, name, term, ms),
+        ["ask", file, "ticket", name, "hold", term, ms] => {
+            hold_ticket_for_duration(file, name, term, ms)
+        }
         ["--help" | "-h"] => {
             print!("{HELP}");
             Ok(())
@@ -167,7 +171,8 @@ fn run_node(path: &Path) -> Result<(), BoxError> {
     })
 }
 
-/// Keeps a second process of this node from taking the socket of the first.
+/// Takes a file lock that allows only one process per node, because a second one would replace the
+/// control socket of the first.
 fn acquire_instance_lock(path: &Path) -> Result<Flock<std::fs::File>, BoxError> {
     // Retry for half a second, because a node process that has just been killed still holds the
     // lock for a few milliseconds.
@@ -188,7 +193,12 @@ fn notify_systemd(state: NotifyState<'_>) {
     }
 }
 
-fn hold_ticket(file: &str, ticket: &str, term: &str, ms: &str) -> Result<(), BoxError> {
+fn hold_ticket_for_duration(
+    file: &str,
+    ticket: &str,
+    term: &str,
+    ms: &str,
+) -> Result<(), BoxError> {
     let (ticket, term) = (ticket.to_owned(), term.parse()?);
     let until = boottime() + Duration::from_millis(ms.parse()?);
     let stop_window = Duration::from_secs(2);
@@ -204,7 +214,7 @@ fn hold_ticket(file: &str, ticket: &str, term: &str, ms: &str) -> Result<(), Box
     )
 }
 
-fn call_configured_node<C: Call<Error = NodeError>>(
+fn call_node_from_settings_file<C: Call<Error = NodeError>>(
     file: &str,
     call: C,
 ) -> Result<C::Response, BoxError> {
@@ -215,7 +225,7 @@ fn print_response_as_json(
     file: &str,
     query: impl Call<Error = NodeError, Response: Serialize>,
 ) -> Result<(), BoxError> {
-    println!("{}", serde_json::to_string(&call_configured_node(file, query)?)?);
+    println!("{}", serde_json::to_string(&call_node_from_settings_file(file, query)?)?);
     Ok(())
 }
 
@@ -223,5 +233,5 @@ fn call_node_and_print_done(
     file: &str,
     change: impl Call<Error = NodeError, Response = ()>,
 ) -> Result<(), BoxError> {
-    call_configured_node(file, change).map(|()| println!("done"))
+    call_node_from_settings_file(file, change).map(|()| println!("done"))
 }

@@ -32,7 +32,7 @@ struct MetricsSnapshot {
 }
 
 struct ExporterState {
-    node: NodeHandle,
+    node_handle: NodeHandle,
     settings: NodeSettings,
     cached_page: Mutex<Option<(Instant, String)>>,
 }
@@ -44,7 +44,7 @@ pub async fn serve_metrics_and_health(
     settings: NodeSettings,
 ) {
     let exporter =
-        Arc::new(ExporterState { node: handle, settings, cached_page: Mutex::new(None) });
+        Arc::new(ExporterState { node_handle: handle, settings, cached_page: Mutex::new(None) });
     let handler = move |request: Request| {
         let exporter = exporter.clone();
         async move {
@@ -61,7 +61,7 @@ pub async fn serve_metrics_and_health(
 }
 
 async fn handle_health_check(exporter: &ExporterState) -> HttpResponse {
-    match exporter.node.request(NodeCommand::GetState).await {
+    match exporter.node_handle.request(NodeCommand::GetState).await {
         Ok(_) => HttpResponse::plain_text(200, "ok\n"),
         Err(e) => HttpResponse::plain_text(503, format!("{e}\n")),
     }
@@ -70,7 +70,7 @@ async fn handle_health_check(exporter: &ExporterState) -> HttpResponse {
 async fn handle_scrape(exporter: &ExporterState) -> HttpResponse {
     let mut cache = exporter.cached_page.lock().await;
     if cache.as_ref().is_none_or(|(rendered_at, _)| rendered_at.elapsed() >= METRICS_CACHE_TTL) {
-        let snapshot = match take_snapshot(&exporter.node).await {
+        let snapshot = match take_metrics_snapshot(&exporter.node_handle).await {
             Ok(snapshot) => snapshot,
             Err(e) => return HttpResponse::plain_text(503, format!("{e}\n")),
         };
@@ -85,7 +85,7 @@ async fn handle_scrape(exporter: &ExporterState) -> HttpResponse {
     HttpResponse::ok(CONTENT_TYPE, text)
 }
 
-async fn take_snapshot(handle: &NodeHandle) -> Result<MetricsSnapshot, NodeRuntimeError> {
+async fn take_metrics_snapshot(handle: &NodeHandle) -> Result<MetricsSnapshot, NodeRuntimeError> {
     let membership = handle.request(NodeCommand::GetMembership).await?;
     let state = handle.request(NodeCommand::GetState).await?;
     let (cib, fencings, repairs) = handle.request(NodeCommand::GetMetricsData).await?;
@@ -121,7 +121,7 @@ fn render_metrics(settings: &NodeSettings, snapshot: MetricsSnapshot) -> String 
         page.add_sample(&node_metrics::REPAIRS, &[node, kind], *count as f64);
     }
     add_quorum_metrics(&mut page, &snapshot.membership);
-    add_network_metrics(&mut page, settings, &snapshot.membership);
+    add_ring_network_metrics(&mut page, settings, &snapshot.membership);
     let result = add_cib_metrics(&mut page, snapshot.cib, snapshot.node_state.coordinator);
     if let Err(error) = &result {
         tracing::warn!("cannot collect node and resource metrics: {error}");
@@ -148,17 +148,21 @@ fn add_quorum_metrics(page: &mut MetricsPage, view: &MembershipView) {
     }
 }
 
-fn is_path_up(path: &PathView) -> bool {
+fn is_network_path_up(path: &PathView) -> bool {
     path.condition == PathCondition::Up
 }
 
 /// A ring network counts as faulty if any current member is unreachable over it.
-fn add_network_metrics(page: &mut MetricsPage, settings: &NodeSettings, view: &MembershipView) {
+fn add_ring_network_metrics(
+    page: &mut MetricsPage,
+    settings: &NodeSettings,
+    view: &MembershipView,
+) {
     for node in &view.nodes {
         for (network, path) in node.paths.iter().enumerate() {
             let labels = [&*settings.node, &node.name, &network.to_string()];
-            page.add_bool_sample(&node_metrics::PATH_UP, &labels, is_path_up(path));
-            if let Some(us) = path.round_trip_us.filter(|_| is_path_up(path)) {
+            page.add_bool_sample(&node_metrics::PATH_UP, &labels, is_network_path_up(path));
+            if let Some(us) = path.round_trip_us.filter(|_| is_network_path_up(path)) {
                 page.add_sample(&node_metrics::PATH_RTT, &labels, us as f64 / 1e6);
             }
         }
@@ -167,7 +171,8 @@ fn add_network_metrics(page: &mut MetricsPage, settings: &NodeSettings, view: &M
     let present = || view.nodes.iter().filter(|node| node.absence_reason.is_none());
     let mut faulty = 0;
     for (number, address) in local.addresses.iter().enumerate() {
-        let is_healthy = present().all(|node| node.paths.get(number).is_none_or(is_path_up));
+        let is_healthy =
+            present().all(|node| node.paths.get(number).is_none_or(is_network_path_up));
         faulty += u32::from(!is_healthy);
         let ring = view.ring.as_deref().unwrap_or_default();
         let labels = [ring, &local.id.to_string(), &number.to_string(), &address.ip().to_string()];
@@ -201,11 +206,11 @@ fn add_cib_metrics(
     let report = crm_mon_xml(cib, now)?;
     for section in report.root().children() {
         match section.name() {
-            "nodes" => section.children().for_each(|node| add_node_metrics(page, node)),
+            "nodes" => section.children().for_each(|node| add_node_status_metrics(page, node)),
             "resources" => {
-                let mut flags = ResourceStatusSamples::new();
-                collect_resource_flags(&mut flags, section, "", "");
-                for (labels, value) in flags {
+                let mut samples = ResourceStatusSamples::new();
+                collect_resource_status_samples(&mut samples, section, "", "");
+                for (labels, value) in samples {
                     page.add_bool_sample(
                         &node_metrics::RESOURCES,
                         &labels.each_ref().map(String::as_str),
@@ -226,7 +231,7 @@ fn attr_or_empty<'a>(e: Element<'a>, name: &str) -> &'a str {
     e.attr(name).unwrap_or_default()
 }
 
-fn add_node_metrics(page: &mut MetricsPage, node: Element<'_>) {
+fn add_node_status_metrics(page: &mut MetricsPage, node: Element<'_>) {
     for status in [
         "online",
         "standby",
@@ -251,24 +256,26 @@ fn add_node_metrics(page: &mut MetricsPage, node: Element<'_>) {
 /// instances of a clone, which have equal labels, because Prometheus rejects duplicate series.
 type ResourceStatusSamples = BTreeMap<[String; 8], bool>;
 
-fn collect_resource_flags(
-    flags: &mut ResourceStatusSamples,
+fn collect_resource_status_samples(
+    samples: &mut ResourceStatusSamples,
     parent: Element<'_>,
     group: &str,
     clone: &str,
 ) {
     for e in parent.children() {
         match e.name() {
-            "group" => collect_resource_flags(flags, e, attr_or_empty(e, "id"), clone),
-            "clone" | "bundle" => collect_resource_flags(flags, e, group, attr_or_empty(e, "id")),
-            "resource" => collect_primitive_flags(flags, e, group, clone),
-            _ => collect_resource_flags(flags, e, group, clone),
+            "group" => collect_resource_status_samples(samples, e, attr_or_empty(e, "id"), clone),
+            "clone" | "bundle" => {
+                collect_resource_status_samples(samples, e, group, attr_or_empty(e, "id"));
+            }
+            "resource" => collect_primitive_status_samples(samples, e, group, clone),
+            _ => collect_resource_status_samples(samples, e, group, clone),
         }
     }
 }
 
-fn collect_primitive_flags(
-    flags: &mut ResourceStatusSamples,
+fn collect_primitive_status_samples(
+    samples: &mut ResourceStatusSamples,
     rsc: Element<'_>,
     group: &str,
     clone: &str,
@@ -284,7 +291,7 @@ fn collect_primitive_flags(
             let (id, managed) = (attr_or_empty(rsc, "id"), attr_or_empty(rsc, "managed"));
             let agent = attr_or_empty(rsc, "resource_agent");
             let labels = [node, id, &role, managed, status, agent, group, clone];
-            *flags.entry(labels.map(str::to_owned)).or_default() |=
+            *samples.entry(labels.map(str::to_owned)).or_default() |=
                 attr_or_empty(rsc, status) == "true";
         }
     }

@@ -8,9 +8,9 @@ use tierce_reconciler::{Repair, RepairSubject};
 
 use crate::findings::{PrefixedNodeAttribute, node_attributes_with_prefix};
 
-/// The value is a JSON list of the node's newest [`RepairEvent`]s.
+/// The name of the node attribute that holds the node's newest [`RepairEvent`]s as a JSON list.
 pub(crate) const REPAIRS_ATTRIBUTE: &str = "tierce-repairs";
-/// Older events are dropped from `REPAIRS_ATTRIBUTE` once it has this many.
+/// The most events that `REPAIRS_ATTRIBUTE` holds. Beyond this number, the oldest are dropped.
 pub(crate) const MAX_REPAIR_EVENTS: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ impl RepairEvent {
 
 /// Finds the resource that has the gate's address as a parameter, and returns its first ticket.
 /// `None` if the repair does not concern a gate.
-pub(crate) fn ticket_for_repaired_gate(doc: &Document, repair: &Repair) -> Option<String> {
+pub(crate) fn ticket_for_repaired_address_gate(doc: &Document, repair: &Repair) -> Option<String> {
     let RepairSubject::Gate(address) = repair.subject else { return None };
     let is_address =
         |pair: &Element<'_>| pair.attr("value").is_some_and(|value| value.parse() == Ok(address));

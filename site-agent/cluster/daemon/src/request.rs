@@ -73,11 +73,11 @@ pub struct GetFencings;
 /// Reads the state of the CIB's alert agents on this node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GetAlertAgents {
-    /// Queue a test event for each alert agent first.
+    /// If true, the node queues a test event for each alert agent before it responds.
     pub send_test_event: bool,
 }
 
-/// Asks whether anything may run under this ticket.
+/// Asks whether resources may be running under the named ticket at this site.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GetTicketUse(pub String);
 
@@ -86,11 +86,12 @@ pub struct GetTicketUse(pub String);
 pub struct CompareCib(pub String);
 
 /// Applies a patchset in Pacemaker's version 2 format. The response comes when every node of the
-/// ring has it.
+/// ring has the change.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PatchCib(pub String);
 
-/// Replaces the configuration. The response comes when every node of the ring has it.
+/// Replaces the CIB's configuration. The response comes when every node of the ring has the new
+/// configuration.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PushCib {
     /// The new CIB as XML. Its status is ignored.

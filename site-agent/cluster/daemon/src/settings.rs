@@ -22,7 +22,7 @@ use tierce_transport::SiteKey;
 
 pub const DEFAULT_CONTROL_SOCKET: &str = "/run/tierce/site.sock";
 
-/// The agent writes this file, and the node process reads it.
+/// The name of the file through which the agent passes [`NodeSettings`] to the node process.
 pub const NODE_SETTINGS_FILE_NAME: &str = "node.toml";
 /// The subdirectory of the node's state directory that holds the journal of the site's agent.
 pub const AGENT_JOURNAL_DIR: &str = "journal";
@@ -183,7 +183,8 @@ pub enum SettingsError {
     LocalNodeNotListed(String),
     #[error("`{0}` has changed, and cannot be reloaded; nothing was changed; restart the node")]
     RestartRequired(&'static str),
-    /// Nodes that disagree on this setting could form two quorate rings, or fence each other.
+    /// A reload changes a setting that all nodes must share. Nodes that disagree on it could form
+    /// two quorate rings, or fence each other.
     #[error(
         "{0}, and all nodes must agree on that; nothing was changed; stop tierce-agent on all \
          nodes of the site, change their files, then start it again"
@@ -191,7 +192,8 @@ pub enum SettingsError {
     SiteRestartRequired(String),
     #[error("{0} is still in the ring; nothing was changed; stop tierce-agent on {0} first")]
     RemovedNodeInRing(String),
-    /// The old and the new majority might have no node in common.
+    /// A reload adds or removes several nodes at once. This is refused, because a majority of the
+    /// old nodes and a majority of the new ones might have no node in common.
     #[error(
         "more than one node was added or removed; nothing was changed; add or remove one node, \
          reload all nodes, then repeat for the next one"
@@ -212,23 +214,24 @@ pub enum InvalidSetting {
     /// The ring could not tell these two nodes apart.
     #[error("{0} and {1} have the same name or id")]
     DuplicateNode(String, String),
-    /// SBD runs in the guard, which is switched off.
+    /// SBD is enabled while the guard is off. This cannot work, because SBD runs inside the guard.
     #[error("SBD needs the last resort `watchdog`")]
     NoWatchdog,
-    /// The watchdog's timeout is fractional, or shorter than this many seconds.
+    /// The watchdog's timeout is too short or not a whole number of seconds. The value is the
+    /// minimum to tell the operator, in seconds.
     #[error("with this token-ms, SBD needs a watchdog timeout of {0} or more whole seconds")]
     InvalidWatchdogTimeout(u64),
-    /// Diskless SBD is combined with `two-node`. It resets a node only on loss of quorum, and both
-    /// nodes of a split pair keep their quorum.
+    /// Diskless SBD is combined with `two-node`. This cannot work, because diskless SBD resets an
+    /// isolated node only when it loses quorum, and both nodes of a split pair keep their quorum.
     #[error("with `two-node`, SBD needs a disk: both nodes keep their quorum")]
     DisklessPair,
     /// The path of an SBD disk depends on the working directory.
     #[error("{0} is not an absolute path")]
     RelativeDiskPath(PathBuf),
-    /// One SBD disk would count twice towards the majority.
+    /// An SBD disk is listed twice, so it would count twice towards the majority of disks.
     #[error("a disk is named twice")]
     DuplicateDisk,
-    /// The guard rejects the resulting command line.
+    /// The guard's argument parser rejects the command line that is built from the SBD settings.
     #[error(transparent)]
     GuardOptions(#[from] tierce_guard::options::OptionsError),
 }
@@ -327,7 +330,7 @@ impl NodeSettings {
     /// # Errors
     ///
     /// Fails if this node is not listed, or the transport rejects the membership settings.
-    pub fn validate_without_keys(&self) -> Result<(), SettingsError> {
+    pub fn validate_membership_without_keys(&self) -> Result<(), SettingsError> {
         let mut settings = Self { key_files: Vec::new(), ..self.clone() }.membership_settings()?;
         settings.keys.extend(self.key_files.iter().filter_map(|_| SiteKey::new(&[1; 32]).ok()));
         settings.validate()?;
@@ -446,7 +449,7 @@ impl NodeSettings {
     /// other users.
     pub fn membership_settings(&self) -> Result<tierce_transport::Settings, SettingsError> {
         let mut ring = tierce_ring::Settings::new(self.node_id()?, []);
-        ring.nodes = self.nodes.iter().map(|node| (NodeId(node.id), node.votes)).collect();
+        ring.node_votes = self.nodes.iter().map(|node| (NodeId(node.id), node.votes)).collect();
         ring.timing = self.ring_timing();
         ring.vote_rules.two_node = self.two_node;
         ring.vote_rules.wait_for_all = self.wait_for_all;

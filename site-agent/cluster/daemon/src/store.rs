@@ -3,7 +3,7 @@
 //! A crash at any moment leaves either the old CIB or the new one. It never leaves a partial CIB,
 //! or one that looks edited by hand. A write has four steps:
 //! 1. The new digest is written durably to `cib.xml.sig.next`.
-//! 2. The current CIB and its digest get a second name, `cib-N.raw`.
+//! 2. If the configuration changes, the current CIB is archived as `cib-N.raw`, with its digest.
 //! 3. The new CIB is written, synced and renamed to `cib.xml`. This is the commit point.
 //! 4. `cib.xml.sig.next` is renamed to `cib.xml.sig`. Versions beyond the last ten are deleted.
 //!
@@ -146,7 +146,7 @@ fn read_cib_verifying_digest(
     dir: &Path,
     digest_files: &[&str],
 ) -> Result<Option<Document>, StoreError> {
-    let Some(doc) = parse_optional_file(dir, CIB_FILE)? else {
+    let Some(doc) = parse_optional_xml_file(dir, CIB_FILE)? else {
         return Ok(None);
     };
     let found = on_disk_digest(doc.root());
@@ -171,7 +171,7 @@ fn read_optional_file(dir: &Path, name: &str) -> Result<Option<String>, StoreErr
     }
 }
 
-fn parse_optional_file(dir: &Path, name: &str) -> Result<Option<Document>, StoreError> {
+fn parse_optional_xml_file(dir: &Path, name: &str) -> Result<Option<Document>, StoreError> {
     let Some(text) = read_optional_file(dir, name)? else {
         return Ok(None);
     };
@@ -282,16 +282,16 @@ impl CibStore {
     /// Finishes a write that reached its commit point, and discards one that did not.
     fn recover_interrupted_write(&self) -> Result<(), StoreError> {
         let Some(next) = read_optional_file(&self.dir, NEXT_DIGEST_FILE)? else {
-            return self.remove_file(NEW_CIB_FILE);
+            return self.remove_file_if_exists(NEW_CIB_FILE);
         };
-        if let Some(doc) = parse_optional_file(&self.dir, CIB_FILE)?
+        if let Some(doc) = parse_optional_xml_file(&self.dir, CIB_FILE)?
             && on_disk_digest(doc.root()) == next.trim()
         {
             self.rename_file(NEXT_DIGEST_FILE, DIGEST_FILE)?;
         } else {
-            self.remove_file(NEXT_DIGEST_FILE)?;
+            self.remove_file_if_exists(NEXT_DIGEST_FILE)?;
         }
-        self.remove_file(NEW_CIB_FILE)?;
+        self.remove_file_if_exists(NEW_CIB_FILE)?;
         self.sync_dir()
     }
 
@@ -304,7 +304,7 @@ impl CibStore {
         // Such a CIB would look edited by hand.
         for (from, to) in [(DIGEST_FILE, format!("{name}.sig")), (CIB_FILE, name)] {
             let to = self.dir.join(to);
-            self.remove_path(&to)?;
+            self.remove_path_if_exists(&to)?;
             fs::hard_link(self.dir.join(from), &to).map_err(StoreError::io(&to))?;
         }
         Ok(())
@@ -312,8 +312,8 @@ impl CibStore {
 
     fn prune_archive(&self) -> Result<(), StoreError> {
         for old in self.archived_versions()?.into_iter().skip(MAX_ARCHIVED_VERSIONS) {
-            self.remove_path(&old.path)?;
-            self.remove_path(&old.path.with_extension("raw.sig"))?;
+            self.remove_path_if_exists(&old.path)?;
+            self.remove_path_if_exists(&old.path.with_extension("raw.sig"))?;
         }
         Ok(())
     }
@@ -334,12 +334,12 @@ impl CibStore {
         fs::rename(self.dir.join(from), &to).map_err(StoreError::io(&to))
     }
 
-    fn remove_file(&self, name: &str) -> Result<(), StoreError> {
-        self.remove_path(&self.dir.join(name))
+    fn remove_file_if_exists(&self, name: &str) -> Result<(), StoreError> {
+        self.remove_path_if_exists(&self.dir.join(name))
     }
 
     #[expect(clippy::unused_self, reason = "only an open store removes files")]
-    fn remove_path(&self, path: &Path) -> Result<(), StoreError> {
+    fn remove_path_if_exists(&self, path: &Path) -> Result<(), StoreError> {
         match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(StoreError::Io { path: path.to_owned(), error })
@@ -361,7 +361,7 @@ fn owner_only_write_options() -> OpenOptions {
     options
 }
 
-/// Also compares the root attributes, which include the version.
+/// Compares the `configuration` sections, and also the root attributes, which include the version.
 fn has_same_configuration(left: &Document, right: &Document) -> bool {
     let configuration =
         |doc: &Document| doc.root().child("configuration").map(canonical::serialize);

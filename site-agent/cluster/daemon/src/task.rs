@@ -42,7 +42,7 @@ use crate::error::NodeRuntimeError;
 use crate::guard::GuardHandle;
 use crate::handle::{AckSender, NodeCommand};
 use crate::journal::{JournalStore, WriteAck};
-use crate::limits::{AGENT_DEADLINE_UPDATE_INTERVAL, HEALTH_CHECK_INTERVAL, MAX_IDLE_SLEEP};
+use crate::limits::{AGENT_DEADLINE_UPDATE_INTERVAL, HEALTH_CHECK_INTERVAL, MAX_EVENT_LOOP_SLEEP};
 use crate::locks::LockServerHandle;
 use crate::settings::NodeSettings;
 use crate::view::{FencingCounts, MembershipView};
@@ -62,11 +62,12 @@ struct RecurringOperationKey {
     interval_ms: u64,
 }
 
-/// Remembers the devices and topology, so that the fencer is rebuilt only when they change.
+/// A fencer together with the devices and fencing levels from which it was built. They are kept so
+/// that the fencer is rebuilt only when they change.
 struct ConfiguredFencer {
     fencer: Fencer,
     devices: Vec<Device>,
-    levels: Vec<FencingLevel>,
+    fencing_levels: Vec<FencingLevel>,
 }
 
 struct AgentConnection {
@@ -96,17 +97,18 @@ struct NodeTask {
     fencer: Option<ConfiguredFencer>,
     /// The CIB has changed since the fence devices were last read from it.
     fence_devices_stale: bool,
-    /// This node monitors these devices, but any node may use them.
+    /// The fence devices that the cluster has started on this node. Starting a device only makes
+    /// this node monitor it; any node may fence with it.
     started_fence_devices: BTreeSet<String>,
     background_tasks: JoinSet<BackgroundTaskOutcome>,
-    recurring_tasks: BTreeMap<RecurringOperationKey, AbortHandle>,
+    recurring_operation_tasks: BTreeMap<RecurringOperationKey, AbortHandle>,
     in_flight_operations: InFlightOperations,
     running_resources: RunningResources,
     stray_search: StrayResourceSearch,
     /// Maps the transport's tag of each undelivered message to the tag that `node` assigned.
-    node_tags_by_transport_tag: BTreeMap<u64, u64>,
+    message_tags_by_transport_tag: BTreeMap<u64, u64>,
     /// The reply channels of the requests that `node` has not answered yet, by request id.
-    pending_requests: BTreeMap<u64, AckSender>,
+    reply_senders_by_request_id: BTreeMap<u64, AckSender>,
     last_request_id: u64,
     ring_view: Option<tierce_ring::View>,
     recent_alarms: Vec<String>,
@@ -114,7 +116,7 @@ struct NodeTask {
     fencing_counts: FencingCounts,
     cib_write_failed: bool,
     /// The earliest retry of a failed CIB or journal write, on `CLOCK_BOOTTIME`.
-    disk_retry_at: Duration,
+    disk_write_retry_at: Duration,
     shutdown: Option<ShutdownState>,
     health: HealthState,
     crash_dumps: CrashDumpState,
@@ -123,10 +125,10 @@ struct NodeTask {
     /// The boot id, watchdog timeout and crash-kernel key on which other nodes rely to fence this
     /// one.
     local_boot_info: BootInfo,
-    /// What the fencer needs to know about each node, such as its boot and whether it is in the
-    /// ring. The fencer shares this state.
+    /// What the fencer needs to know about each node, such as its boot id and whether it is in the
+    /// ring. The fencer holds a handle to the same data, so it sees updates at once.
     fencer_node_states: NodeRingStates,
-    sbd_watchers: tierce_fencing::sbd::DiskWatchers,
+    sbd_disk_watchers: tierce_fencing::sbd::DiskWatchers,
 }
 
 fn read_clock() -> ClockReading {
@@ -159,8 +161,8 @@ impl NodeTask {
             let sleep_time = self
                 .node
                 .poll_deadline()
-                .map_or(MAX_IDLE_SLEEP, |deadline| deadline.saturating_sub(now))
-                .min(MAX_IDLE_SLEEP);
+                .map_or(MAX_EVENT_LOOP_SLEEP, |deadline| deadline.saturating_sub(now))
+                .min(MAX_EVENT_LOOP_SLEEP);
             tokio::select! {
                 event = events.next() => match event {
                     Some(event) => self.handle_ring_event(event),
@@ -240,8 +242,9 @@ impl NodeTask {
     fn handle_ring_event(&mut self, event: Event) {
         let input = match event {
             Event::Delivery(mut delivery) => {
-                delivery.local_tag =
-                    delivery.local_tag.and_then(|tag| self.node_tags_by_transport_tag.remove(&tag));
+                delivery.local_tag = delivery
+                    .local_tag
+                    .and_then(|tag| self.message_tags_by_transport_tag.remove(&tag));
                 Input::Delivered(delivery)
             }
             Event::View(view) => {
@@ -253,7 +256,7 @@ impl NodeTask {
                     "view"
                 );
                 self.arbitrator.request_verdicts_if_tied(&view);
-                self.update_fencer_members(&view);
+                self.copy_ring_membership_to_fencer(&view);
                 self.alerts.alert_on_membership_change(
                     view.members.iter().map(|m| m.node.0).collect(),
                     &self.settings.nodes,
@@ -261,7 +264,8 @@ impl NodeTask {
                 self.ring_view = Some(view.clone());
                 Input::ViewChanged(view)
             }
-            Event::Refused { tag, reason } => match self.node_tags_by_transport_tag.remove(&tag) {
+            Event::Refused { tag, reason } => match self.message_tags_by_transport_tag.remove(&tag)
+            {
                 Some(tag) => Input::SubmitRefused { tag, reason },
                 None => return,
             },
@@ -285,11 +289,12 @@ impl NodeTask {
         Ok(())
     }
 
-    /// If `reply` is given, it receives the response that `node` later gives for the new id.
+    /// Returns a new id for a request to `self.node`. If `reply` is given, the node's response to
+    /// that request is sent to it.
     fn allocate_request_id(&mut self, reply: Option<AckSender>) -> u64 {
         self.last_request_id += 1;
         if let Some(reply) = reply {
-            self.pending_requests.insert(self.last_request_id, reply);
+            self.reply_senders_by_request_id.insert(self.last_request_id, reply);
         }
         self.last_request_id
     }
@@ -305,7 +310,7 @@ impl NodeTask {
             if let Some(effect) = self.cib_writer.defer_if_awaiting_write(effect) {
                 self.apply_effect(effect).await;
             }
-            if self.cib_writer.is_backlog_full() {
+            if self.cib_writer.has_too_many_deferred_effects() {
                 self.flush_cib().await;
             }
         }
@@ -322,20 +327,22 @@ impl NodeTask {
             Effect::Submit { tag, payload, guarantee } => {
                 let message = Message { group: None, payload, guarantee };
                 if let Ok(id) = self.membership.submit(message).await {
-                    self.node_tags_by_transport_tag.insert(id, tag);
+                    self.message_tags_by_transport_tag.insert(id, tag);
                 }
             }
-            Effect::SetNodeAnnouncement(card) => {
-                let _ =
-                    self.membership.send_ring_input(tierce_ring::Input::SetAppState(card)).await;
+            Effect::SetNodeAnnouncement(announcement) => {
+                let _ = self
+                    .membership
+                    .send_ring_input(tierce_ring::Input::SetAppState(announcement))
+                    .await;
             }
             Effect::Execute { call, command } => self.execute_coordinator_command(call, command),
             Effect::Fence { call, node, action, reason } => {
                 self.start_fencing(call, node, &action, reason);
             }
-            Effect::PersistCib => self.handle_cib_change(),
+            Effect::PersistCib => self.persist_and_propagate_cib_change(),
             Effect::Respond { request_id: id, result } => {
-                if let Some(reply) = self.pending_requests.remove(&id) {
+                if let Some(reply) = self.reply_senders_by_request_id.remove(&id) {
                     let _ = reply.send(result.map_err(Into::into));
                 }
             }
@@ -345,7 +352,7 @@ impl NodeTask {
             Effect::StopAgent(reason) => self.stop_agent(&reason),
             Effect::PersistJournal(head, write) => {
                 if let Err(reason) = self.journal_store.submit_write(head, write) {
-                    self.handle_journal_error(&reason);
+                    self.stop_agent_after_journal_error(&reason);
                 }
             }
             Effect::JournalReplicated { write_id: write, last_record: last } => {
@@ -367,15 +374,15 @@ impl NodeTask {
     }
 
     fn add_to_recent_alarms(&mut self, message: String) {
-        const MAX_ALARMS: usize = 20;
+        const MAX_RECENT_ALARMS: usize = 20;
         self.recent_alarms.retain(|existing| *existing != message);
         self.recent_alarms.push(message);
-        let excess = self.recent_alarms.len().saturating_sub(MAX_ALARMS);
+        let excess = self.recent_alarms.len().saturating_sub(MAX_RECENT_ALARMS);
         self.recent_alarms.drain(..excess);
     }
 
-    fn handle_cib_change(&mut self) {
-        self.cancel_confirmed_fencings();
+    fn persist_and_propagate_cib_change(&mut self) {
+        self.cancel_fencings_of_nodes_confirmed_off();
         self.alerts.reload_agents_and_alert_on_fencings(self.node.cib());
         self.fence_devices_stale = true;
         self.running_resources.ticket_requirements = None;
@@ -386,7 +393,7 @@ impl NodeTask {
 
     fn cancel_monitors_and_pending_starts(&mut self) {
         self.alerts.forget_known_cib_state();
-        for (_, task) in std::mem::take(&mut self.recurring_tasks) {
+        for (_, task) in std::mem::take(&mut self.recurring_operation_tasks) {
             task.abort();
         }
         self.in_flight_operations.cancel_unstarted_activations();

@@ -1,8 +1,9 @@
-//! Serializes the node's operations and the guard's stop command on resources under tickets.
+//! Keeps the node process and the guard's stop command from acting on the same resource at once.
 //!
-//! A resource is recorded before it starts. When a ticket's lease expires, the node process stops
-//! the resource, and the guard's `stop-ticket` verifies that. The command waits a limited time for
-//! the action in progress, and then stops whatever still runs.
+//! The node writes a record of each resource under a ticket before starting it. When the ticket's
+//! lease expires, the node process stops the resource, and the guard runs `stop-ticket` to verify
+//! the stop. That command waits a limited time for the action in progress, and then stops whatever
+//! still runs.
 //!
 //! If the guard stops a resource during one of the node's actions, the node abandons that action.
 //! The resource agent could otherwise hang, for example while it waits for the stopped database to
@@ -25,9 +26,9 @@ use crate::limits::{GUARD_STOP_NOTIFICATION_TIMEOUT, GUARD_STOP_POLL_INTERVAL};
 use crate::request::ReportStopped;
 use crate::settings::NodeSettings;
 
-/// Builds the record from which the guard can stop the resource that `operation` acts on. A
-/// promotion or a demotion gives the separate record of the promoted role.
-pub fn resource_record(operation: &Operation) -> ResourceRecord {
+/// Builds the record from which the guard can stop the resource that `operation` acts on. The
+/// promoted role has a separate record, which is the one returned for a promotion or a demotion.
+pub fn resource_record_for_operation(operation: &Operation) -> ResourceRecord {
     let params = operation.parameters.iter().filter(|(name, _)| name != "OCF_CHECK_LEVEL");
     ResourceRecord {
         id: operation.record.rsc.clone(),
@@ -50,7 +51,7 @@ async fn lock_resource(runtime_dir: &Path, rsc: &str, timeout: Duration) -> Opti
 
 /// Takes the lock that the guard's stop command holds from before it stops `rsc` until it has
 /// verified the stop. The node takes it to wait for that result.
-async fn lock_emergency_stop(
+async fn acquire_emergency_stop_lock(
     runtime_dir: &Path,
     rsc: &str,
     timeout: Duration,
@@ -60,9 +61,10 @@ async fn lock_emergency_stop(
     lock_with_timeout(&locks.join(rsc), timeout).await
 }
 
-/// Holds the resource's lock during the operation if the resource is under a ticket, except for a
-/// monitor, so that the guard's stop command waits for it. Returns `None` if the operation was
-/// cancelled before it began.
+/// Runs the operation, or returns `None` if it was cancelled before it began.
+///
+/// If the resource is under a ticket, every operation but a monitor takes the resource's lock, so
+/// that the guard's stop command waits for the operation.
 pub(crate) async fn run_operation_unless_cancelled(
     runtime_dir: &Path,
     agents: &ActionExecutor,
@@ -85,12 +87,15 @@ pub(crate) async fn run_operation_unless_cancelled(
     }
     let result = run_unless_guard_stops_resource(agents, operation).await;
     drop(lock);
-    // The stop may have failed only because the guard's stop command killed it as too slow, in
-    // order to repeat it. So wait for that second attempt, and report success if it worked. A
-    // failed stop would get the node fenced.
+    // The guard's stop command kills a stop that takes too long, and then repeats it. That may be
+    // why this stop failed. Wait for the guard's attempt and report success if it worked, because
+    // reporting a failed stop would get the node fenced.
     if record.task == Task::Stop && !operation.succeeded(&result) {
         let elapsed = Duration::from_millis(result.duration_ms);
-        drop(lock_emergency_stop(runtime_dir, &record.rsc, timeout.saturating_sub(elapsed)).await);
+        drop(
+            acquire_emergency_stop_lock(runtime_dir, &record.rsc, timeout.saturating_sub(elapsed))
+                .await,
+        );
         if !agents.executor.record_store().is_under_ticket(&record.rsc) {
             return Some(actions::build_operation_result(0, None, String::new(), elapsed));
         }
@@ -138,13 +143,14 @@ pub async fn stop_ticket_resources(
     let runtime_dir = settings.runtime_dir();
     let records = agents.executor.record_store();
     let (readable, unreadable) = records.list();
-    let (deadline, env) = (tokio::time::Instant::now() + timeout, (*agents.extra_env).clone());
+    let (deadline, env) =
+        (tokio::time::Instant::now() + timeout, (*agents.resource_agent_env).clone());
     let mut stop = EmergencyStop::new(&agents.executor, deadline, env, unreadable)
         .with_probe_budget(timeout / 4);
     let (mut stopped, mut locks) = (Vec::new(), Vec::new());
     for record in readable.iter().filter(|record| record.has_ticket(ticket)) {
         let timeout = deadline.saturating_duration_since(tokio::time::Instant::now());
-        locks.push(lock_emergency_stop(&runtime_dir, &record.id, Duration::ZERO).await);
+        locks.push(acquire_emergency_stop_lock(&runtime_dir, &record.id, Duration::ZERO).await);
         let _lock = lock_resource(&runtime_dir, &record.id, timeout).await;
         // The node process may have stopped the resource while this command waited for the lock.
         if records.get(&record.id, record.promoted) != Ok(None) {
@@ -156,8 +162,8 @@ pub async fn stop_ticket_resources(
     drop(locks);
     stopped.retain(|id| !records.is_under_ticket(id));
     if !stopped.is_empty() {
-        // Best effort: a frozen node reads the report when it resumes, and a dead one probes
-        // everything at startup.
+        // Failing to notify the node process is harmless: a frozen one reads the report when it
+        // resumes, and a dead one probes every resource when it restarts.
         let _ = call_node_async(
             &settings.control_socket,
             ReportStopped(stopped),

@@ -67,7 +67,7 @@ pub struct PathView {
     pub condition: PathCondition,
     /// True if ring traffic is currently sent over this path.
     pub in_use: bool,
-    /// An average over recent measurements.
+    /// The average of recent round-trip times, in microseconds.
     pub round_trip_us: Option<u64>,
 }
 
@@ -186,17 +186,18 @@ impl FenceTestResult {
         }
     }
 
-    pub(crate) fn passed(subject: FenceTestSubject, observation: &str) -> Self {
+    pub(crate) fn new_passed(subject: FenceTestSubject, observation: &str) -> Self {
         Self { subject, passed: true, detail: observation.to_owned() }
     }
 
-    pub(crate) fn failed(subject: FenceTestSubject, reason: &(impl ToString + ?Sized)) -> Self {
+    pub(crate) fn new_failed(subject: FenceTestSubject, reason: &(impl ToString + ?Sized)) -> Self {
         Self { subject, passed: false, detail: reason.to_string() }
     }
 }
 
 impl FencingView {
-    /// Records an outcome that has just arrived: `ended_at` is the current time.
+    /// Builds the history entry for a fencing that has just ended, with the current time as
+    /// `ended_at`.
     pub(crate) fn from_outcome(executed_by: &str, outcome: &Outcome, reason: &str) -> Self {
         Self {
             target: outcome.node.clone(),
@@ -214,7 +215,7 @@ impl FencingView {
         }
     }
 
-    /// Records a fencing that failed because no fence device is usable.
+    /// Builds the history entry for a fencing that failed because no fence device is usable.
     pub(crate) fn failed_without_device(executed_by: &str, node: String, reason: String) -> Self {
         Self {
             target: node,
@@ -244,7 +245,8 @@ impl FencingView {
         format!("{} {has} {} ({}): {}", self.executed_by, self.target, self.reason, self.result)
     }
 
-    /// Records an operator's confirmation, which the node `executed_by` has accepted.
+    /// Builds the history entry for an operator's confirmation that a node is off. `executed_by` is
+    /// the node that accepted the confirmation.
     pub(crate) fn from_confirmation(executed_by: &str, confirmation: &NodeOffConfirmation) -> Self {
         Self {
             target: confirmation.node.clone(),
@@ -280,8 +282,10 @@ impl FencingView {
         )
     }
 
-    /// Returns the node's last proven fencing, unless the node has since run and shut down cleanly.
-    pub(crate) fn latest_unless_node_rejoined(cib: &Document, node: &str) -> Option<Self> {
+    /// Returns the last fencing that proved `node` dead, or `None` if the node has marked that
+    /// fencing as outdated. A node that has rejoined writes this marker when it begins a clean
+    /// shutdown.
+    pub(crate) fn latest_proven_unless_rejoined(cib: &Document, node: &str) -> Option<Self> {
         let last = Self::read_history(cib)
             .into_iter()
             .rfind(|fencing| fencing.target == node && fencing.is_proven_dead)?;
@@ -293,8 +297,8 @@ impl FencingView {
         (!has_rejoined).then_some(last)
     }
 
-    /// Builds the marker that tells `latest_unless_node_rejoined` that the node has run again since
-    /// this fencing.
+    /// Builds the marker that tells `latest_proven_unless_rejoined` that the node has run again
+    /// since this fencing.
     pub(crate) fn into_rejoin_marker(self) -> StatusChange {
         let attributes =
             [(REJOINED_ATTRIBUTE, self.target), ("ended-at", self.ended_at.to_string())];
@@ -348,7 +352,7 @@ impl MembershipView {
                 None => Some("this node has not joined a ring yet".to_owned()),
                 Some(view) if view.members.iter().any(|m| m.node == id) => None,
                 Some(view) => {
-                    let reason = view.absent.iter().find(|(absent, _)| *absent == id);
+                    let reason = view.absent_nodes.iter().find(|(absent, _)| *absent == id);
                     Some(reason.map_or_else(
                         || "not seen by any node yet".to_owned(),
                         |(_, w)| w.to_string(),
@@ -399,7 +403,8 @@ impl PathView {
     }
 }
 
-/// Covers only the fencings that this node executed.
+/// Counts the fencings that this node executed, for its metrics. Those executed by other nodes are
+/// not included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FencingCounts {
     /// The number of fencings that ended with proof that the machine had stopped.
@@ -408,8 +413,8 @@ pub struct FencingCounts {
 }
 
 impl FencingCounts {
-    pub(crate) fn count_fencing(&mut self, proved: bool) {
-        *(if proved { &mut self.succeeded } else { &mut self.failed }) += 1;
+    pub(crate) fn count_fencing(&mut self, is_proven_dead: bool) {
+        *(if is_proven_dead { &mut self.succeeded } else { &mut self.failed }) += 1;
     }
 }
 
@@ -443,18 +448,18 @@ mod tests {
         assert_eq!(FencingView::read_history(&copy), std::slice::from_ref(&fencing));
 
         let rejoined =
-            FencingView::latest_unless_node_rejoined(&cib, "n2").unwrap().into_rejoin_marker();
+            FencingView::latest_proven_unless_rejoined(&cib, "n2").unwrap().into_rejoin_marker();
         history::apply_status_changes(&mut cib, &[rejoined]);
         assert_eq!(
             (
-                FencingView::latest_unless_node_rejoined(&cib, "n2"),
+                FencingView::latest_proven_unless_rejoined(&cib, "n2"),
                 FencingView::read_history(&cib).len()
             ),
             (None, 1)
         );
         let later = FencingView { ended_at: fencing.ended_at + 60, ..fencing.clone() };
         history::apply_status_changes(&mut cib, &[later.to_status_change(None)]);
-        assert_eq!(FencingView::latest_unless_node_rejoined(&cib, "n2"), Some(later));
+        assert_eq!(FencingView::latest_proven_unless_rejoined(&cib, "n2"), Some(later));
 
         for _ in 0..100 {
             history::apply_status_changes(&mut cib, &[fencing.to_status_change(None)]);

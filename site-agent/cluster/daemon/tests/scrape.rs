@@ -13,7 +13,7 @@ use tierce_rig::cluster::node_settings;
 use tierce_tests::skip::has_root_and_programs;
 use tierce_tests::wait::Wait;
 
-const DUMMY_AGENT: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
+const DUMMY_AGENT_PATH: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The Dummy resource of the test. `BAN_N2_XML` keeps n2 from probing it, because both nodes share
@@ -41,7 +41,7 @@ impl Drop for NodeProcess {
 }
 
 impl NodeProcess {
-    fn start(dir: &Path, n: usize, ports: [u16; 2], metrics: &str) -> Self {
+    fn start(dir: &Path, n: usize, ports: [u16; 2], metrics_address: &str) -> Self {
         let node_dir = dir.join(format!("n{n}"));
         std::fs::create_dir(&node_dir).unwrap();
         let mut settings = node_settings(n - 1, 0..2, &node_dir, &dir.join("key"));
@@ -51,7 +51,7 @@ impl NodeProcess {
         }
         settings.node = format!("n{n}");
         settings.control_socket = node_dir.join("site.sock");
-        settings.metrics_address = Some(metrics.parse().unwrap());
+        settings.metrics_address = Some(metrics_address.parse().unwrap());
         settings.guard.last_resort = GuardMode::Off;
         let (file, log) = (node_dir.join("node.toml"), node_dir.join("log"));
         settings.write(&file).unwrap();
@@ -82,10 +82,10 @@ impl NodeProcess {
     }
 
     /// Appends each XML fragment to the named section of the configuration.
-    fn append_to_cib(&self, dir: &Path, parts: &[(&str, &str)]) {
+    fn append_to_cib(&self, dir: &Path, fragments: &[(&str, &str)]) {
         let old = Document::parse(self.call_node_cli(&["cib"]).unwrap()).unwrap();
         let mut new = old.clone();
-        for (section, text) in parts {
+        for (section, text) in fragments {
             let part = Document::parse(*text).unwrap();
             let configuration = new.root().child("configuration").unwrap();
             let parent = configuration.child(section).unwrap().node_id();
@@ -112,7 +112,7 @@ fn scrape_metrics(address: &str) -> String {
 
 #[test]
 fn metrics_use_ha_cluster_exporter_names() {
-    if !has_root_and_programs(&[DUMMY_AGENT]) {
+    if !has_root_and_programs(&[DUMMY_AGENT_PATH]) {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -18,14 +18,14 @@ use crate::wire::NodeReport;
 /// only member.
 pub(crate) fn local_clique(reports: &BTreeMap<NodeId, NodeReport>, local_id: NodeId) -> NodeSet {
     let graph = ConnectivityGraph::new(reports);
-    let Some(index) = graph.nodes.iter().position(|r| r.node == local_id) else {
+    let Some(index) = graph.node_reports.iter().position(|r| r.node == local_id) else {
         return NodeSet::from([local_id]);
     };
     let mut remaining = graph.all_nodes_mask();
     loop {
         let best = graph.best_clique(remaining);
         if best >> index & 1 == 1 {
-            return graph.node_set(best);
+            return graph.node_ids_in_mask(best);
         }
         assert!(best & remaining != 0, "the best clique must not be empty");
         remaining &= !best;
@@ -33,17 +33,18 @@ pub(crate) fn local_clique(reports: &BTreeMap<NodeId, NodeReport>, local_id: Nod
 }
 
 struct ConnectivityGraph<'a> {
-    nodes: Vec<&'a NodeReport>,
+    node_reports: Vec<&'a NodeReport>,
     /// For each node, a bit mask of the nodes with which it has a path in both directions.
     neighbor_masks: Vec<u32>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct CliqueRank {
-    quorate: bool,
+    has_vote_majority: bool,
     size: u32,
-    members_from_same_ring: usize,
-    /// The reversed bit mask, so that the set with the lowest differing node id ranks higher.
+    max_members_from_same_ring: usize,
+    /// The clique's bit mask with its bits in reverse order. Low node ids thus become the most
+    /// significant bits, so they win if all other criteria are equal.
     low_id_preference: u32,
 }
 
@@ -52,41 +53,47 @@ impl<'a> ConnectivityGraph<'a> {
         let nodes: Vec<&NodeReport> =
             reports.values().filter(|r| !r.has_left).take(MAX_NODES).collect();
         let bit = |n: &NodeId| nodes.binary_search_by_key(n, |r| r.node).map_or(0, |i| 1u32 << i);
-        let reachable: Vec<u32> = nodes.iter().map(|r| r.reachable.iter().map(bit).sum()).collect();
+        let reachable: Vec<u32> =
+            nodes.iter().map(|r| r.reachable_nodes.iter().map(bit).sum()).collect();
         let is_connected =
             |a: usize, b: usize| a != b && reachable[a] >> b & 1 == 1 && reachable[b] >> a & 1 == 1;
         let neighbors = |a| (0..nodes.len()).filter(|b| is_connected(a, *b)).map(|b| 1 << b).sum();
         let neighbors = (0..nodes.len()).map(neighbors).collect();
-        Self { nodes, neighbor_masks: neighbors }
+        Self { node_reports: nodes, neighbor_masks: neighbors }
     }
 
     fn all_nodes_mask(&self) -> u32 {
-        (0..self.nodes.len()).map(|i| 1 << i).sum()
+        (0..self.node_reports.len()).map(|i| 1 << i).sum()
     }
 
-    fn members(&self, mask: u32) -> impl Iterator<Item = &'a NodeReport> + Clone {
-        self.nodes.iter().enumerate().filter(move |(i, _)| mask >> i & 1 == 1).map(|(_, r)| *r)
+    fn reports_in_mask(&self, mask: u32) -> impl Iterator<Item = &'a NodeReport> + Clone {
+        self.node_reports
+            .iter()
+            .enumerate()
+            .filter(move |(i, _)| mask >> i & 1 == 1)
+            .map(|(_, r)| *r)
     }
 
-    fn node_set(&self, mask: u32) -> NodeSet {
-        self.members(mask).map(|r| r.node).collect()
+    fn node_ids_in_mask(&self, mask: u32) -> NodeSet {
+        self.reports_in_mask(mask).map(|r| r.node).collect()
     }
 
-    fn rank(&self, mask: u32) -> CliqueRank {
-        let members = self.members(mask);
+    fn rank_clique(&self, mask: u32) -> CliqueRank {
+        let members = self.reports_in_mask(mask);
         let votes: u32 = members.clone().map(|r| r.votes).sum();
         let expected = members.clone().map(|r| r.expected_votes).max().unwrap_or(0);
         let mut rings: BTreeMap<RingId, usize> = BTreeMap::new();
-        members.for_each(|r| *rings.entry(r.ring).or_default() += 1);
+        members.for_each(|r| *rings.entry(r.installed_ring).or_default() += 1);
         CliqueRank {
-            quorate: votes * 2 > expected,
+            has_vote_majority: votes * 2 > expected,
             size: mask.count_ones(),
-            members_from_same_ring: rings.into_values().max().unwrap_or(0),
+            max_members_from_same_ring: rings.into_values().max().unwrap_or(0),
             low_id_preference: mask.reverse_bits(),
         }
     }
 
-    /// Argument and result are bit masks over `nodes`.
+    /// Returns the clique with the highest `CliqueRank` that the search finds among `candidates`.
+    /// Both sets are bit masks, in which bit `i` stands for `node_reports[i]`.
     fn best_clique(&self, candidates: u32) -> u32 {
         let mut found = (None, 0);
         let mut steps_remaining = MAX_CLIQUE_SEARCH_STEPS;
@@ -105,7 +112,7 @@ impl<'a> ConnectivityGraph<'a> {
         steps_remaining: &mut u32,
     ) {
         if candidates | excluded == 0 {
-            let rank = self.rank(mask);
+            let rank = self.rank_clique(mask);
             if found.0.as_ref().is_none_or(|best| rank > *best) {
                 *found = (Some(rank), mask);
             }
@@ -156,11 +163,11 @@ mod tests {
             let report = NodeReport {
                 node: NodeId(a),
                 version: crate::wire::ReportVersion { incarnation: 1, counter: 1 },
-                reachable: (1..=n).filter(|b| !cut(a, *b)).map(NodeId).collect(),
+                reachable_nodes: (1..=n).filter(|b| !cut(a, *b)).map(NodeId).collect(),
                 proposed_members: None,
-                ring: RingId { seq, representative: NodeId(1) },
+                installed_ring: RingId { seq, representative: NodeId(1) },
                 highest_ring_seq: seq,
-                lease_released_up_to: 0,
+                lease_released_up_to_ring_seq: 0,
                 votes: 1,
                 expected_votes: n,
                 has_left: false,
@@ -217,7 +224,7 @@ mod tests {
             let is_clique = |mask: &u32| {
                 indices_of_set_bits(*mask).all(|i| mask & !(1 << i) & !graph.neighbor_masks[i] == 0)
             };
-            let best = (1..1u32 << 7).filter(is_clique).max_by_key(|s| graph.rank(*s));
+            let best = (1..1u32 << 7).filter(is_clique).max_by_key(|s| graph.rank_clique(*s));
             prop_assert_eq!(Some(graph.best_clique(graph.all_nodes_mask())), best);
         }
     }

@@ -35,8 +35,8 @@ impl fmt::Display for RingId {
 
 /// An instant of the driver's clock: nanoseconds since any fixed moment.
 ///
-/// It has to be a clock that counts suspend (`CLOCK_BOOTTIME`): a node that slept must find that
-/// its quorum has run out meanwhile.
+/// The clock must keep counting during suspend (`CLOCK_BOOTTIME`), so that a node that resumes
+/// notices if its quorum lease has expired meanwhile.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(u64);
 

@@ -61,7 +61,9 @@ pub enum Input {
     /// input, and the token carries it to the others. Ignored if the ring has changed.
     ArbitratorVote {
         ring: RingId,
-        /// On this node's clock, counted from before the request to the arbitrator was sent.
+        /// The end of the vote on this node's clock. Count the vote's duration from before the
+        /// request to the arbitrator was sent, so that the vote never ends later here than at the
+        /// arbitrator.
         expires_at: Time,
     },
     /// Sets opaque application data, such as the CIB's version, of at most 1,024 bytes. When the
@@ -74,26 +76,27 @@ pub enum Input {
     /// An operator has confirmed that the nodes that were never seen are off, so `wait_for_all` no
     /// longer blocks quorum.
     StopWaitingForAll,
-    /// Leave the ring: the others go on at once, without a timeout. [`Effect::Left`] follows.
+    /// Makes this node leave the ring. It announces its departure, so that the other members need
+    /// not wait for the token timeout. [`Effect::Left`] reports completion.
     Leave,
 }
 
 /// An action for the driver. Effects must be executed in the order in which they are polled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Best effort: the ring retransmits lost packets.
+    /// Send a packet. The driver may drop it, because the ring recovers from packet loss.
     Send {
         to: Recipients,
         bytes: Bytes,
     },
-    /// Write this number durably, without blocking anything else, and report it
-    /// ([`Input::Persisted`]). After a restart, pass the last one to [`crate::Ring::new`].
+    /// Write `seq` durably in the background, and then report completion with [`Input::Persisted`].
+    /// After a restart, pass the last durable value to [`crate::Ring::new`].
     Persist {
         /// The highest ring sequence number that may be used once the write is durable.
         seq: u64,
     },
     Deliver(Delivery),
-    /// There is a new ring, or the same ring has gained or lost quorum.
+    /// A new ring was installed, or the current ring's quorum or its `QuorumReason` has changed.
     View(View),
     GroupView(GroupView),
     Refused {
@@ -135,7 +138,7 @@ pub struct Delivery {
     pub guarantee: Guarantee,
     /// True if the message is delivered after its ring broke. `Safe` then guarantees only that the
     /// nodes in [`View::transitional_members`] have it, not all members of the old ring.
-    pub transitional: bool,
+    pub is_transitional: bool,
     /// The submission's tag, if this node is the sender.
     pub local_tag: Option<u64>,
 }
@@ -154,7 +157,7 @@ pub struct View {
     pub transitional_members: Vec<NodeId>,
     pub quorum: Quorum,
     /// Configured nodes that are not in the ring, and why.
-    pub absent: Vec<(NodeId, AbsenceReason)>,
+    pub absent_nodes: Vec<(NodeId, AbsenceReason)>,
 }
 
 impl View {
@@ -187,22 +190,24 @@ pub struct Quorum {
 pub enum QuorumReason {
     /// Quorate: enough votes.
     Majority,
-    /// Quorate: one of two suffices (`two_node`).
+    /// Quorate: the `two_node` option lets one of the site's two nodes have quorum alone.
     TwoNode,
-    /// Quorate: half of the votes and the node that breaks ties.
+    /// Quorate: the ring has exactly half of the votes, and contains this tie-breaking node.
     TieBreaker(NodeId),
     /// Quorate thanks to the arbitrator's vote, which expires at the given time.
     Arbitrator(Time),
     /// Not quorate: too few votes.
     TooFewVotes,
-    /// Not quorate: not all votes were seen since the start (`wait_for_all`).
+    /// Not quorate: `wait_for_all` applies, and no member has seen all nodes since it started or
+    /// last lost quorum.
     WaitingForAll,
     /// Not quorate, but the arbitrator's vote would suffice. The driver should request it.
     NeedsArbitrator,
     /// Not quorate yet. Some members were in an earlier ring with nodes that are now absent. Their
     /// votes count here only once those nodes' quorum leases have ended.
     VotesBound,
-    /// Not quorate any more: no ring was formed in time.
+    /// Not quorate any more: the quorum lease expired before the token returned or a new ring
+    /// formed.
     NoRing,
     /// Not quorate any more: this node has left.
     Left,
@@ -309,7 +314,7 @@ pub enum Alarm {
         /// The cause of the last failure.
         reason: &'static str,
     },
-    /// The previous settings stay in effect.
+    /// An `Input::Reconfigure` was rejected. The previous settings stay in effect.
     SettingsRejected(SettingsError),
     /// The configuration of `node` differs from the local one.
     ExpectedVotesMismatch { node: NodeId, theirs: u32, ours: u32 },
@@ -354,10 +359,11 @@ pub struct Status {
     pub phase: Phase,
     /// The last view, with the quorum as it is now.
     pub view: Option<View>,
-    /// The end of the quorum lease, unless the token renews it.
+    /// When the quorum lease will end if the token does not renew it. `None` if this node is not
+    /// quorate.
     pub quorate_until: Option<Time>,
     /// For each node, the peers that it last reported as reachable.
-    pub connectivity: BTreeMap<NodeId, NodeSet>,
+    pub reachable_peers_by_node: BTreeMap<NodeId, NodeSet>,
     /// For each member, the number of frames that it has not acknowledged yet. Empty unless the
     /// ring is operational.
     pub unacked_frames: BTreeMap<NodeId, u64>,

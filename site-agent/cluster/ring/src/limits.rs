@@ -5,7 +5,7 @@
 pub const MAX_NODES: usize = 32;
 /// Large enough for a whole CIB with a few thousand resources.
 pub const MAX_PAYLOAD_BYTES: usize = 4 << 20;
-/// Submissions are refused once this many bytes wait for the token at one node.
+/// A submission is refused if it would bring a node's queue of unsent messages above this size.
 pub const MAX_SEND_QUEUE_BYTES: usize = 16 << 20;
 pub const MAX_QUEUED_MESSAGES: usize = 16_384;
 /// Senders wait while the slowest member is this many frames behind.

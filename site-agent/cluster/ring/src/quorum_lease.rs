@@ -64,7 +64,7 @@ impl QuorumLease {
 
     /// Binds the vote to `members` and, if `quorate`, extends an existing lease. `forwarded_at` is
     /// when this node last forwarded the token of the same ring.
-    pub(crate) fn handle_token_visit(
+    pub(crate) fn bind_vote_and_extend_lease(
         &mut self,
         now: Time,
         (ring, members): (u64, &[NodeId]),
@@ -85,9 +85,14 @@ impl QuorumLease {
         }
     }
 
-    /// Starts or extends the lease from `confirmed_at`, when all members of the quorate ring were
-    /// present. Returns false if that lease has already expired.
-    pub(crate) fn acquire(&mut self, now: Time, confirmed_at: Time, timing: Timing) -> bool {
+    /// Counts the lease from `confirmed_at`, a time at which all members of the quorate ring were
+    /// known to be present. Returns false if the resulting lease has already expired at `now`.
+    pub(crate) fn start_or_extend(
+        &mut self,
+        now: Time,
+        confirmed_at: Time,
+        timing: Timing,
+    ) -> bool {
         let until = confirmed_at + timing.quorum_lease_duration();
         self.deadline = Some(self.deadline.map_or(until, |b| b.max(until))).filter(|b| *b > now);
         self.deadline.is_some()
@@ -109,7 +114,9 @@ impl QuorumLease {
         self.vote_bindings.retain(|_, binding| binding.expires_at > now);
         self.vote_bindings.iter().all(|(n, binding)| {
             members.contains(n)
-                || reports.get(n).is_some_and(|r| r.lease_released_up_to >= binding.ring_seq)
+                || reports
+                    .get(n)
+                    .is_some_and(|r| r.lease_released_up_to_ring_seq >= binding.ring_seq)
         })
     }
 }

@@ -14,7 +14,8 @@ pub(crate) struct RetransmitBuffer {
     /// processed them.
     discarded_up_to: u64,
     frames: VecDeque<Option<Frame>>,
-    /// All frames up to this number were received (Totem's `aru`).
+    /// This node has received all frames up to this sequence number (Totem's `aru`, "all received
+    /// up to").
     received_up_to: u64,
     /// Frames up to this number were delivered, or consumed during recovery.
     pub(crate) processed_up_to: u64,
@@ -29,7 +30,8 @@ impl RetransmitBuffer {
     pub(crate) fn stable_up_to(&self) -> u64 {
         self.stable_up_to
     }
-    /// The first number that was not discarded. That frame may still be missing.
+    /// Returns the lowest sequence number that has not been discarded. The frame with that number
+    /// may not have arrived yet.
     pub(crate) fn lowest_seq(&self) -> u64 {
         self.discarded_up_to + 1
     }
@@ -41,8 +43,8 @@ impl RetransmitBuffer {
         self.frames.get(usize::try_from(index).ok()?)?.as_ref()
     }
 
-    /// Stores a frame. Duplicates are ignored. A frame beyond the window is dropped, and requested
-    /// again later.
+    /// Stores a frame, unless it is a duplicate. To bound memory use, a frame more than twice
+    /// `MAX_FRAMES_IN_FLIGHT` ahead of `discarded_up_to` is dropped; it is requested again later.
     pub(crate) fn insert(&mut self, frame: Frame) {
         let Some(index) = frame
             .seq

@@ -13,14 +13,14 @@ pub struct Settings {
     /// Must not change while the ring runs.
     pub local_id: NodeId,
     /// All nodes of the site, this one included, and their votes.
-    pub nodes: Vec<(NodeId, u32)>,
+    pub node_votes: Vec<(NodeId, u32)>,
     pub timing: Timing,
     pub vote_rules: VoteRules,
     /// The size of a data packet in bytes, chosen so that the links need not fragment it. Other
     /// packets are small, except while a ring is forming: up to 3 KiB with 32 nodes.
-    pub datagram_bytes: usize,
+    pub max_datagram_bytes: usize,
     /// Bytes that all members together send while the token goes round once.
-    pub window_bytes: usize,
+    pub send_window_bytes: usize,
 }
 
 impl Settings {
@@ -28,11 +28,11 @@ impl Settings {
     pub fn new(local_id: NodeId, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
             local_id,
-            nodes: nodes.into_iter().map(|n| (n, 1)).collect(),
+            node_votes: nodes.into_iter().map(|n| (n, 1)).collect(),
             timing: Timing::default(),
             vote_rules: VoteRules::default(),
-            datagram_bytes: 1_350,
-            window_bytes: 128 << 10,
+            max_datagram_bytes: 1_350,
+            send_window_bytes: 128 << 10,
         }
     }
 
@@ -43,28 +43,29 @@ impl Settings {
     /// Fails if the local node is not listed, a node id is repeated, a value is out of range, or
     /// the vote rules conflict with each other or with the nodes' votes.
     pub fn validate(&self) -> Result<(), SettingsError> {
-        let ids: NodeSet = self.nodes.iter().map(|n| n.0).collect();
-        let is_two_node = ids.len() == 2 && self.nodes.iter().all(|n| n.1 == 1);
+        let ids: NodeSet = self.node_votes.iter().map(|n| n.0).collect();
+        let is_two_node = ids.len() == 2 && self.node_votes.iter().all(|n| n.1 == 1);
         let rules = &self.vote_rules;
         if !ids.contains(&self.local_id) {
             Err(SettingsError::LocalNodeNotListed(self.local_id))
-        } else if ids.len() != self.nodes.len() {
+        } else if ids.len() != self.node_votes.len() {
             Err(SettingsError::DuplicateNodeId)
         } else if ids.len() > MAX_NODES {
             Err(SettingsError::TooManyNodes(ids.len()))
-        } else if let Some(n) = self.nodes.iter().find(|n| n.1 > MAX_VOTES_PER_NODE) {
+        } else if let Some(n) = self.node_votes.iter().find(|n| n.1 > MAX_VOTES_PER_NODE) {
             Err(SettingsError::TooManyVotes(n.0))
         } else if self.timing.token_timeout < Timing::MIN_TOKEN_TIMEOUT
             || self.timing.token_timeout > Timing::MAX_TOKEN_TIMEOUT
         {
             Err(SettingsError::TokenTimeoutOutOfRange(self.timing.token_timeout))
-        } else if !(MIN_DATAGRAM_BYTES..=MAX_PACKET_BYTES - 1_000).contains(&self.datagram_bytes)
-            || self.window_bytes < self.datagram_bytes
+        } else if !(MIN_DATAGRAM_BYTES..=MAX_PACKET_BYTES - 1_000)
+            .contains(&self.max_datagram_bytes)
+            || self.send_window_bytes < self.max_datagram_bytes
         {
             Err(SettingsError::InvalidDatagramSize)
         } else if rules.two_node && !is_two_node {
             Err(SettingsError::InvalidTwoNode)
-        } else if rules.last_man_standing.is_some() && self.nodes.iter().any(|n| n.1 != 1) {
+        } else if rules.last_man_standing.is_some() && self.node_votes.iter().any(|n| n.1 != 1) {
             Err(SettingsError::InvalidLastManStanding)
         } else if rules.arbitrator_votes > 0
             && (rules.last_man_standing.is_some() || rules.tie_breaker.is_some() || rules.two_node)
@@ -76,12 +77,12 @@ impl Settings {
     }
 
     pub fn node_ids(&self) -> NodeSet {
-        self.nodes.iter().map(|n| n.0).collect()
+        self.node_votes.iter().map(|n| n.0).collect()
     }
 
     /// Returns zero for a node that is not configured.
     pub fn votes_of(&self, node: NodeId) -> u32 {
-        self.nodes.iter().find(|n| n.0 == node).map_or(0, |n| n.1)
+        self.node_votes.iter().find(|n| n.0 == node).map_or(0, |n| n.1)
     }
 }
 
@@ -124,8 +125,9 @@ pub struct Timing {
 }
 
 impl Default for Timing {
-    /// Long enough for a busy machine without real-time priority. Short enough that all nodes know
-    /// of a death within a second, with any number of nodes.
+    /// A token timeout of 600 ms is long enough for a busy machine without real-time priority. It
+    /// is also short enough that all nodes learn of a node's failure within a second, whatever the
+    /// size of the site.
     fn default() -> Self {
         Self { token_timeout: Duration::from_millis(600) }
     }
@@ -156,15 +158,16 @@ impl Timing {
         self.token_timeout / 5
     }
     /// How often a gathering node repeats its proposal.
-    pub fn join_interval(self) -> Duration {
+    pub fn join_broadcast_interval(self) -> Duration {
         self.token_timeout / 20
     }
     /// How long connectivity must be stable before an operational ring is replaced by a better one.
     pub fn connectivity_settle_time(self) -> Duration {
         self.token_timeout / 10
     }
-    /// The quorum lease: how long a node may treat its ring as quorate after it last passed the
-    /// token on. It is long enough to notice a loss, agree, and form the next ring.
+    /// How long a node may treat its ring as quorate, counted from the start of the token's last
+    /// complete rotation. This is long enough to notice a lost token, agree on new members, and
+    /// form the next ring.
     pub fn quorum_lease_duration(self) -> Duration {
         self.token_timeout * 21 / 16
     }

@@ -22,7 +22,8 @@ pub(crate) struct QuorumContext<'a> {
     pub(crate) configured_nodes: &'a NodeSet,
     /// Empty if no member has been in a quorate ring.
     pub(crate) last_quorate_members: &'a NodeSet,
-    /// `None` if the arbitrator has not voted for this ring.
+    /// When the arbitrator's vote for this ring expires. `None` if the ring does not have that
+    /// vote.
     pub(crate) arbitrator_vote_deadline: Option<Time>,
 }
 
@@ -42,7 +43,8 @@ pub(crate) fn evaluate_quorum(context: &QuorumContext<'_>, members: &[Voter]) ->
     let free: u32 = members.iter().filter(|m| m.is_vote_free).map(|m| m.votes).sum();
     let arbitrator =
         if context.arbitrator_vote_deadline.is_some() { rules.arbitrator_votes } else { 0 };
-    // The tie breaker's own vote must be free. While it is bound, it may break a tie elsewhere.
+    // The tie-breaking node counts only if its own vote is free. While that vote is bound to an
+    // earlier ring, the node may still be breaking a tie in favour of that ring.
     let tie = |votes: u32, counts: fn(&Voter) -> bool| {
         let is_present = |node: &NodeId| members.iter().any(|m| m.node == *node && counts(m));
         tie_breaker_node(context)
@@ -98,7 +100,7 @@ fn tie_breaker_node(context: &QuorumContext<'_>) -> Option<NodeId> {
 mod tests {
     use super::*;
 
-    fn node_set(n: u32) -> NodeSet {
+    fn node_ids_up_to(n: u32) -> NodeSet {
         (1..=n).map(NodeId).collect()
     }
 
@@ -115,7 +117,7 @@ mod tests {
     /// Returns (quorate, needed votes, reason) for `members` of a site of `n` nodes with one vote
     /// each.
     fn quorum_outcome(rules: &VoteRules, n: u32, members: &[u32]) -> (bool, u32, QuorumReason) {
-        let nodes = node_set(n);
+        let nodes = node_ids_up_to(n);
         let context = QuorumContext {
             rules,
             configured_nodes: &nodes,
@@ -152,7 +154,7 @@ mod tests {
     #[test]
     fn expected_votes_are_max_of_expectations_and_present_votes() {
         let rules = VoteRules::default();
-        let nodes = node_set(5);
+        let nodes = node_ids_up_to(5);
         let context = QuorumContext {
             rules: &rules,
             configured_nodes: &nodes,
@@ -170,7 +172,7 @@ mod tests {
     fn two_node_is_quorate_alone_after_both_were_seen() {
         let rules = VoteRules { two_node: true, ..VoteRules::default() };
         assert_eq!(quorum_outcome(&rules, 2, &[2]), (true, 1, QuorumReason::TwoNode));
-        let nodes = node_set(2);
+        let nodes = node_ids_up_to(2);
         let context = QuorumContext {
             rules: &rules,
             configured_nodes: &nodes,
@@ -189,7 +191,7 @@ mod tests {
     #[test]
     fn wait_for_all_ends_if_one_member_has_seen_all_nodes() {
         let rules = VoteRules { wait_for_all: true, ..VoteRules::default() };
-        let nodes = node_set(3);
+        let nodes = node_ids_up_to(3);
         let context = QuorumContext {
             rules: &rules,
             configured_nodes: &nodes,
@@ -232,7 +234,7 @@ mod tests {
         assert_eq!(quorum_outcome(&rules, 4, &[1, 2]).2, QuorumReason::NeedsArbitrator);
         assert_eq!(quorum_outcome(&rules, 4, &[1]).2, QuorumReason::TooFewVotes);
         assert_eq!(quorum_outcome(&rules, 4, &[1, 2, 3]).2, QuorumReason::Majority);
-        let (nodes, until) = (node_set(4), Time::from_nanos(9));
+        let (nodes, until) = (node_ids_up_to(4), Time::from_nanos(9));
         let context = QuorumContext {
             rules: &rules,
             configured_nodes: &nodes,
@@ -249,7 +251,7 @@ mod tests {
     #[test]
     fn bound_vote_does_not_count() {
         let rules = VoteRules::default();
-        let nodes = node_set(3);
+        let nodes = node_ids_up_to(3);
         let context = QuorumContext {
             rules: &rules,
             configured_nodes: &nodes,
@@ -266,7 +268,7 @@ mod tests {
     #[test]
     fn tie_breaker_with_bound_vote_does_not_break_tie() {
         let rules = VoteRules { tie_breaker: Some(TieBreaker::LowestId), ..VoteRules::default() };
-        let nodes = node_set(4);
+        let nodes = node_ids_up_to(4);
         let context = QuorumContext {
             rules: &rules,
             configured_nodes: &nodes,

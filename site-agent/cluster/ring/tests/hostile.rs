@@ -12,11 +12,11 @@ const ATTACKER: NodeId = NodeId(2);
 
 /// Two nodes connected without latency or loss.
 struct NodePair {
-    now: u64,
+    now_ns: u64,
     rings: [Ring; 2],
     pending_inputs: VecDeque<(usize, Input)>,
-    /// Everything that `ATTACKER` has sent.
-    captured_packets: Vec<Bytes>,
+    /// These genuine packets are the samples that the fuzzer mutates.
+    packets_sent_by_attacker: Vec<Bytes>,
 }
 
 impl NodePair {
@@ -26,10 +26,10 @@ impl NodePair {
             Ring::new(settings, 0, Time::from_nanos(1)).expect("good settings")
         };
         let mut pair = Self {
-            now: 1,
+            now_ns: 1,
             rings: [ring(VICTIM), ring(ATTACKER)],
             pending_inputs: VecDeque::new(),
-            captured_packets: vec![],
+            packets_sent_by_attacker: vec![],
         };
         pair.drain_effects();
         pair.pending_inputs.extend([
@@ -47,7 +47,7 @@ impl NodePair {
                         let to =
                             if let Recipients::One(n) = to { n } else { [ATTACKER, VICTIM][index] };
                         if index == 1 {
-                            self.captured_packets.push(bytes.clone());
+                            self.packets_sent_by_attacker.push(bytes.clone());
                         }
                         let from = [VICTIM, ATTACKER][index];
                         self.pending_inputs
@@ -63,21 +63,21 @@ impl NodePair {
     }
 
     /// Delivers one pending input or, if there is none, advances to the next deadline.
-    fn step(&mut self) {
-        let now = Time::from_nanos(self.now);
+    fn deliver_input_or_tick(&mut self) {
+        let now = Time::from_nanos(self.now_ns);
         if let Some((index, input)) = self.pending_inputs.pop_front() {
             self.rings[index].step(now, input);
         } else {
             let next = self.rings.iter().filter_map(Ring::poll_deadline).min();
-            self.now = self.now.max(next.map_or(0, Time::as_nanos)) + 1_000;
-            let now = Time::from_nanos(self.now);
+            self.now_ns = self.now_ns.max(next.map_or(0, Time::as_nanos)) + 1_000;
+            let now = Time::from_nanos(self.now_ns);
             self.rings.iter_mut().for_each(|r| r.step(now, Input::Tick));
         }
         self.drain_effects();
     }
 
     fn victim_phase(&self) -> Phase {
-        self.rings[0].status(Time::from_nanos(self.now)).phase
+        self.rings[0].status(Time::from_nanos(self.now_ns)).phase
     }
 }
 
@@ -85,27 +85,27 @@ impl NodePair {
 fn ring_recovers_from_fuzzed_packets_without_panic() {
     // Seed the fuzzer with the packets of a normal start and one fragmented message.
     let mut pair = NodePair::new();
-    (0..120).for_each(|_| pair.step());
+    (0..120).for_each(|_| pair.deliver_input_or_tick());
     assert_eq!(pair.victim_phase(), Phase::Operational);
     let payload = Bytes::from_static(&[7; 3_000]);
     let guarantee = tierce_ring::Guarantee::Safe;
     let submit = Input::Submit { tag: 1, group: None, payload, guarantee };
-    pair.rings[1].step(Time::from_nanos(pair.now), submit);
-    (0..60).for_each(|_| pair.step());
-    let samples: Vec<Vec<u8>> = pair.captured_packets.iter().map(|b| b.to_vec()).collect();
+    pair.rings[1].step(Time::from_nanos(pair.now_ns), submit);
+    (0..60).for_each(|_| pair.deliver_input_or_tick());
+    let samples: Vec<Vec<u8>> = pair.packets_sent_by_attacker.iter().map(|b| b.to_vec()).collect();
 
     bolero::check!().for_each(|bytes: &[u8]| {
         let events = bytes.first().map_or(0, |b| usize::from(*b) / 2);
         let mut pair = NodePair::new();
-        (0..events).for_each(|_| pair.step());
+        (0..events).for_each(|_| pair.deliver_input_or_tick());
         for input in fuzz::raw_and_mutated(&samples, bytes.get(1..).unwrap_or_default()) {
             let hostile = Input::Received { from: ATTACKER, bytes: input.into() };
-            pair.rings[0].step(Time::from_nanos(pair.now), hostile);
+            pair.rings[0].step(Time::from_nanos(pair.now_ns), hostile);
             pair.drain_effects();
-            pair.step();
+            pair.deliver_input_or_tick();
         }
         let has_recovered = (0..3_000).any(|_| {
-            pair.step();
+            pair.deliver_input_or_tick();
             pair.victim_phase() == Phase::Operational
         });
         assert!(has_recovered, "the ring did not recover");

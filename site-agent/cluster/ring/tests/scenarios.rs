@@ -1,7 +1,7 @@
 //! Scripted scenarios: how long membership changes take, and which disturbances cause none.
 //!
-//! Times are virtual, so they are exact: packets take 50 to 150 µs, and links detect a cut after
-//! 200 ms and a repair after 80 ms.
+//! Times are virtual, so they are reproducible. By default, a packet takes 50 to 150 µs, and a node
+//! detects a cut link within 200 ms and a repaired link within 80 ms.
 
 use crate::sim::{MS, PACKET_TYPE_OFFSET, SimConfig, Simulation};
 use tierce_ring::{
@@ -14,7 +14,7 @@ fn node_ids(numbers: &[u32]) -> Vec<NodeId> {
 
 fn form_ring(config: SimConfig) -> Simulation {
     let mut sim = Simulation::new(config);
-    let all = sim.node_ids();
+    let all = sim.configured_node_ids();
     let formed = sim.run_until(3_000 * MS, |sim| sim.is_ring_formed(&all));
     assert!(formed.is_some(), "{} nodes form a ring within three seconds", all.len());
     sim.run_for(500 * MS);
@@ -42,7 +42,7 @@ fn crash_yields_one_view_within_900_ms_at_any_ring_size() {
         let mut sim = form_ring(SimConfig::fault_free(n));
         sim.crash(NodeId(2));
         let survivors: Vec<NodeId> =
-            sim.node_ids().into_iter().filter(|n| *n != NodeId(2)).collect();
+            sim.configured_node_ids().into_iter().filter(|n| *n != NodeId(2)).collect();
         let before = sim.nodes[&NodeId(1)].view_history.len();
         let elapsed = run_until_formed(&mut sim, &survivors);
         eprintln!("{n} nodes: {elapsed} ms");
@@ -104,7 +104,7 @@ fn cut_link_excludes_one_node_and_reports_missing_path() {
     let view = sim.nodes[&NodeId(2)].view_history.last().expect("a view").1.clone();
     assert_eq!((view.member_ids().len(), view.quorum.reason), (1, QuorumReason::TooFewVotes));
     let status = sim.nodes[&NodeId(1)].ring.as_ref().expect("it runs");
-    let absent = status.status(tierce_ring::Time::default()).view.expect("a view").absent;
+    let absent = status.status(tierce_ring::Time::default()).view.expect("a view").absent_nodes;
     assert_eq!(absent, [(NodeId(2), AbsenceReason::NoPath(node_ids(&[1])))]);
     let before = total_view_count(&sim);
     sim.submit_message(NodeId(3), 100);
@@ -133,11 +133,11 @@ fn graceful_leave_reforms_ring_within_100_ms() {
     eprintln!("{elapsed} ms");
     assert!(elapsed <= 100 && is_quorate(&sim, 1), "{elapsed} ms");
     let view = &sim.nodes[&NodeId(1)].view_history.last().expect("a view").1;
-    assert_eq!(view.absent, [(NodeId(3), AbsenceReason::Left)]);
+    assert_eq!(view.absent_nodes, [(NodeId(3), AbsenceReason::Left)]);
 }
 
 #[test]
-fn submission_in_idle_ring_wakes_held_token() {
+fn message_in_idle_ring_is_delivered_without_token_hold_delay() {
     let mut sim = form_ring(SimConfig::fault_free(3));
     for node in [1, 2, 3] {
         for safe in [false, false, true] {
@@ -180,14 +180,14 @@ fn group_membership_is_consistent_and_drops_crashed_node() {
     }
     sim.run_for(200 * MS);
     let member = |n| GroupMember { node: NodeId(n), process: 7 };
-    for n in sim.node_ids() {
+    for n in sim.configured_node_ids() {
         assert_eq!(sim.nodes[&n].groups[&group], [member(1), member(2), member(3)]);
     }
     sim.crash(NodeId(1));
     run_until_formed(&mut sim, &node_ids(&[2, 3]));
     sim.start_node(NodeId(1));
     run_until_formed(&mut sim, &node_ids(&[1, 2, 3]));
-    for n in sim.node_ids() {
+    for n in sim.configured_node_ids() {
         assert_eq!(sim.nodes[&n].groups[&group], [member(2), member(3)], "at node {n}");
     }
 }
@@ -227,9 +227,10 @@ fn wait_for_all_blocks_quorum_until_operator_cancels() {
     assert!(is_quorate(&sim, 1) && is_quorate(&sim, 2));
 }
 
-/// Node 3 sends a message that no node receives, and crashes, so later messages of nodes 1 and 2
-/// follow a gap. Only one of the two installs the next ring and delivers those messages. The other
-/// must deliver them too.
+/// Node 3 sends a message that no node receives, and crashes. That leaves a gap in the sequence
+/// numbers before the later messages of nodes 1 and 2. Only one of these two nodes installs the
+/// next ring, and delivers those messages as it does so. They were sent as `Safe`, so the other
+/// node must deliver them too.
 #[test]
 fn messages_after_gap_are_delivered_despite_aborted_install() {
     const TOKEN_STAGE_OFFSET: usize = 22;
@@ -294,7 +295,7 @@ fn simulation_is_deterministic() {
         let config = SimConfig {
             seed: 5,
             loss_per_mille: 50,
-            delay_per_mille: 20,
+            late_packets_per_mille: 20,
             has_clock_drift: true,
             ..SimConfig::fault_free(5)
         };
@@ -319,8 +320,8 @@ fn infiniband_doc_matches_simulated_latencies() {
                 ..SimConfig::fault_free(3)
             });
             let node = NodeId(1 + seed as u32 % 3);
-            // `submit_message` sends every third message as `Safe`, so that one goes into the
-            // second column.
+            // Column 0 holds the latencies of `Agreed` messages, and column 1 those of `Safe` ones.
+            // `submit_message` sends every third message as `Safe`.
             for column in [0, 0, 1] {
                 sim.submit_message(node, 100);
                 sim.run_for(400 * MS);

@@ -1,4 +1,4 @@
-//! Injects random faults into whole rings, and checks the invariants after every event.
+//! Injects random faults into whole rings, and checks the invariants at every delivery and view.
 //!
 //! ```text
 //! cargo test --release -p tierce-ring simulator::            # the default seeds
@@ -43,9 +43,9 @@ fn random_config(seed: u64) -> SimConfig {
         latency_range_us: (min_latency, min_latency + rng.range(50, 2_000)),
         loss_per_mille: if rng.chance_per_mille(500) { rng.range(0, 100) } else { 0 },
         duplicate_per_mille: if rng.chance_per_mille(300) { 100 } else { 0 },
-        delay_per_mille: if rng.chance_per_mille(400) { rng.range(1, 40) } else { 0 },
+        late_packets_per_mille: if rng.chance_per_mille(400) { rng.range(1, 40) } else { 0 },
         has_clock_drift: rng.chance_per_mille(500),
-        pings_until_down: rng.range(3, 13) as u8,
+        lost_pings_until_link_down: rng.range(3, 13) as u8,
     }
 }
 
@@ -57,7 +57,7 @@ fn inject_random_fault(sim: &mut Simulation, is_config_fixed: &mut bool) -> &'st
     // quorate halves before and after the change need not share a node.
     *is_config_fixed |=
         sim.config.vote_rules.tie_breaker.is_some() || sim.config.vote_rules.arbitrator_votes > 0;
-    let node_ids = sim.node_ids();
+    let node_ids = sim.configured_node_ids();
     let node = *sim.rng.choose(&node_ids).expect("there is a node");
     let other = *sim.rng.choose(&node_ids).expect("there is a node");
     let is_running = sim.nodes[&node].ring.is_some();
@@ -128,7 +128,7 @@ fn inject_random_fault(sim: &mut Simulation, is_config_fixed: &mut bool) -> &'st
 }
 
 fn submit_random_load(sim: &mut Simulation) {
-    let node_ids = sim.node_ids();
+    let node_ids = sim.configured_node_ids();
     for _ in 0..sim.rng.range(0, 12) {
         let node = *sim.rng.choose(&node_ids).expect("there is a node");
         let bytes = if sim.rng.chance_per_mille(50) { 9_000 } else { sim.rng.range(20, 200) };
@@ -170,15 +170,18 @@ fn simulate_faults_for_seed(seed: u64, coverage: &mut EventCounts) {
     *coverage.entry("deliveries").or_default() += sim.oracle.delivery_count;
     *coverage.entry("deliveries in a transition").or_default() +=
         sim.oracle.transitional_delivery_count;
-    *coverage.entry("rings").or_default() += sim.oracle.view_count;
+    *coverage.entry("rings").or_default() += sim.oracle.ring_install_count;
 }
 
 /// After healing, all nodes must form one stable quorate ring, and no message may be lost.
 fn heal_and_verify_recovery(sim: &mut Simulation) {
     sim.cut_links.clear();
-    (sim.config.loss_per_mille, sim.config.delay_per_mille, sim.config.duplicate_per_mille) =
-        (0, 0, 0);
-    for n in sim.node_ids() {
+    (
+        sim.config.loss_per_mille,
+        sim.config.late_packets_per_mille,
+        sim.config.duplicate_per_mille,
+    ) = (0, 0, 0);
+    for n in sim.configured_node_ids() {
         if sim.nodes[&n].is_leaving && sim.nodes[&n].ring.is_some() {
             sim.crash(n);
         }
@@ -190,7 +193,8 @@ fn heal_and_verify_recovery(sim: &mut Simulation) {
         sim.send_input(n, Input::Reconfigure(settings));
     }
     sim.log(NodeId(0), "all faults healed");
-    let (node_ids, from, token) = (sim.node_ids(), sim.now, sim.config.token_timeout_ms * MS);
+    let (node_ids, from, token) =
+        (sim.configured_node_ids(), sim.now, sim.config.token_timeout_ms * MS);
     // Allow three extra seconds, because earlier pauses and slow disk writes may still be running.
     let formed_at =
         sim.run_until(from + 3_000 * MS + 4 * token, |sim| sim.is_ring_formed(&node_ids));

@@ -36,7 +36,9 @@ impl ResourceFamilies {
         self.family_by_remote_node.get(node).copied()
     }
 
-    /// The first ticket that the family of a resource depends on.
+    /// Returns a ticket that `resource` or another member of its family depends on. If there are
+    /// several, it is the one in the first ticket constraint of the member with the lowest resource
+    /// index that has such a constraint.
     pub fn family_ticket(&self, resource: &str) -> Option<&str> {
         self.ticket_by_family.get(&self.family_of(resource)?).map(String::as_str)
     }

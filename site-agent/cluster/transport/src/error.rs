@@ -52,7 +52,7 @@ pub enum MembershipError {
         cause: std::io::Error,
     },
     #[error("{context} ({cause}); the node does not join")]
-    System { context: &'static str, cause: std::io::Error },
+    SystemResourceUnavailable { context: &'static str, cause: std::io::Error },
     /// The membership thread has exited.
     #[error("the membership has stopped; see the log for the cause")]
     Stopped,

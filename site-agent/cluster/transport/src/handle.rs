@@ -17,7 +17,8 @@ use crate::link::{DropCounters, KeyId, LinkFault, PeerStatus};
 use crate::settings::Settings;
 use crate::task::{MembershipTask, now};
 
-/// Subscribers receive events in the ring's total order.
+/// An event for the subscribers of a `Membership`. Deliveries and views arrive in the ring's total
+/// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Delivery(Delivery),
@@ -68,7 +69,7 @@ pub(crate) enum TaskCommand {
 pub struct Membership {
     submissions: mpsc::Sender<(u64, Message)>,
     commands: mpsc::Sender<TaskCommand>,
-    next_tag: AtomicU64,
+    next_submission_tag: AtomicU64,
     /// The end of the quorum lease on `CLOCK_BOOTTIME`, or zero without quorum. The membership
     /// thread writes it, so that `is_quorate` need not wait for that thread.
     quorate_until_ns: Arc<AtomicU64>,
@@ -112,7 +113,7 @@ impl Membership {
         let thread = thread.map_err(system_error("cannot spawn the membership thread"))?;
         started.recv().map_err(|_| MembershipError::Stopped)??;
         let (next_tag, thread) = (AtomicU64::new(1), Some(thread));
-        Ok(Self { submissions, commands, next_tag, quorate_until_ns, thread })
+        Ok(Self { submissions, commands, next_submission_tag: next_tag, quorate_until_ns, thread })
     }
 
     /// The stream starts with the current views of the ring and its groups.
@@ -123,7 +124,7 @@ impl Membership {
     pub async fn subscribe(&self) -> Result<EventStream, MembershipError> {
         let (sender, batches) = mpsc::channel(crate::limits::MAX_UNREAD_EVENT_BATCHES);
         self.send_command(TaskCommand::Subscribe(sender)).await?;
-        Ok(EventStream { batches, buffered: VecDeque::new() })
+        Ok(EventStream { batch_receiver: batches, unread_events: VecDeque::new() })
     }
 
     /// Queues a message for the ring, and returns the tag that its local delivery will carry. Waits
@@ -133,7 +134,7 @@ impl Membership {
     ///
     /// Fails if the membership thread has stopped.
     pub async fn submit(&self, message: Message) -> Result<u64, MembershipError> {
-        let tag = self.next_tag.fetch_add(1, Ordering::Relaxed);
+        let tag = self.next_submission_tag.fetch_add(1, Ordering::Relaxed);
         let sent = self.submissions.send((tag, message)).await;
         sent.map(|()| tag).map_err(|_| MembershipError::Stopped)
     }
@@ -161,8 +162,9 @@ impl Membership {
         lent.await.map_err(|_| MembershipError::Stopped)
     }
 
-    /// Allows the quorum lease to be released early again. Call this only when no process relies on
-    /// the result of `lend_quorum_lease` any more.
+    /// Ends the loan made by `lend_quorum_lease`, so that this node may again give up its quorum
+    /// lease before it expires, for example when it leaves. Call this only when no process relies
+    /// on the lent lease any more.
     ///
     /// # Errors
     ///
@@ -216,7 +218,7 @@ impl Membership {
 }
 
 fn system_error(context: &'static str) -> impl Fn(std::io::Error) -> MembershipError {
-    move |cause| MembershipError::System { context, cause }
+    move |cause| MembershipError::SystemResourceUnavailable { context, cause }
 }
 
 fn build_runtime_and_task(
@@ -247,17 +249,18 @@ impl Drop for Membership {
 
 #[derive(Debug)]
 pub struct EventStream {
-    batches: mpsc::Receiver<Vec<Event>>,
-    buffered: VecDeque<Event>,
+    batch_receiver: mpsc::Receiver<Vec<Event>>,
+    unread_events: VecDeque<Event>,
 }
 
 impl EventStream {
-    /// Returns `None` if the membership has stopped, or if this subscriber was dropped for being
-    /// too slow. A dropped subscriber has missed events, and must resynchronize.
+    /// Returns `None` if the membership has stopped, if it already had `MAX_SUBSCRIBERS` other
+    /// subscribers, or if this subscriber was dropped for being too slow. A dropped subscriber has
+    /// missed events, and must resynchronize.
     pub async fn next(&mut self) -> Option<Event> {
-        while self.buffered.is_empty() {
-            self.buffered = self.batches.recv().await?.into();
+        while self.unread_events.is_empty() {
+            self.unread_events = self.batch_receiver.recv().await?.into();
         }
-        self.buffered.pop_front()
+        self.unread_events.pop_front()
     }
 }

@@ -54,16 +54,18 @@ pub const PING_HISTORY_LEN: usize = 32;
 /// A handshake needs two.
 pub const MAX_IMMEDIATE_PING_REPLIES: u8 = 4;
 
-/// A duplicate node is reported after this many pings from a second incarnation of a live peer. A
-/// restart causes only one or two.
-pub const PINGS_BEFORE_DUPLICATE_NODE_FAULT: u8 = 5;
+/// `LinkFault::DuplicatePeerId` is reported after this many pings from a second process that uses
+/// the id of a reachable peer. A peer that has merely restarted sends only one or two such pings
+/// before its new process is accepted.
+pub const PINGS_BEFORE_DUPLICATE_PEER_ID_FAULT: u8 = 5;
 
 /// How many pings are processed per ping interval from senders that have not yet proved to be live.
 /// Each costs a key derivation, so a flood of them could otherwise starve the ring.
 pub const MAX_UNVERIFIED_PINGS_PER_INTERVAL: u16 = 256;
 
-/// Applies separately to link faults and ring alarms. The oldest entry is evicted.
-pub const MAX_RECENT_FAULTS: usize = 32;
+/// The status keeps this many link faults, and the same number of ring alarms. When a list is full,
+/// its oldest entry is evicted.
+pub const MAX_RECENT_FAULTS_OR_ALARMS: usize = 32;
 
 /// How long a link fault stays in the status after its last occurrence.
 pub const FAULT_RETENTION: Duration = Duration::from_mins(1);
@@ -107,7 +109,7 @@ pub const MAX_SUBSCRIBERS: usize = 64;
 /// Leaving normally takes one rotation of the token.
 pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often the quorum deadline that `Membership::is_quorate` reads is refreshed. This is frequent
-/// enough, because even with the shortest token timeout the lease lasts at least 58 ms from the
-/// token's last visit.
+/// The minimum time between periodic refreshes of the quorum deadline that `Membership::is_quorate`
+/// reads. It must stay well below the length of the quorum lease, which is at least 58 ms from the
+/// token's last visit, even with the shortest token timeout.
 pub const QUORUM_PUBLISH_INTERVAL: Duration = Duration::from_millis(25);

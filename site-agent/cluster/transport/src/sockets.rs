@@ -36,8 +36,8 @@ struct SocketSlot {
 }
 
 struct Socket {
-    io: AsyncFd<UdpSocket>,
-    state: UdpSocketState,
+    async_fd: AsyncFd<UdpSocket>,
+    quinn_udp_state: UdpSocketState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +110,7 @@ impl Sockets {
     pub(crate) async fn wait_readable(&self) {
         poll_fn(|context| {
             let mut sockets = self.slots_by_path.iter().filter_map(|slot| slot.socket.as_ref());
-            if sockets.any(|socket| socket.io.poll_read_ready(context).is_ready()) {
+            if sockets.any(|socket| socket.async_fd.poll_read_ready(context).is_ready()) {
                 Poll::Ready(())
             } else {
                 Poll::Pending
@@ -129,9 +129,9 @@ impl Sockets {
         let Some(socket) = &self.slots_by_path[path].socket else { return false };
         let mut metas = [RecvMeta::default(); RECV_BUFFER_COUNT];
         let mut slices = self.recv_buffers.each_mut().map(|buffer| IoSliceMut::new(buffer));
-        let received = socket
-            .io
-            .try_io(Interest::READABLE, |io| socket.state.recv(io.into(), &mut slices, &mut metas));
+        let received = socket.async_fd.try_io(Interest::READABLE, |io| {
+            socket.quinn_udp_state.recv(io.into(), &mut slices, &mut metas)
+        });
         let received = match received {
             Ok(received) => received,
             // Any error other than `WouldBlock` concerns a single datagram, so keep reading.
@@ -152,12 +152,12 @@ impl Sockets {
         };
         let mut rest = &transmit.bytes[..];
         while !rest.is_empty() {
-            let max_segments = socket.state.max_gso_segments().min(MAX_GSO_SEGMENTS);
+            let max_segments = socket.quinn_udp_state.max_gso_segments().min(MAX_GSO_SEGMENTS);
             let (batch, later) =
                 rest.split_at(rest.len().min(transmit.segment_size * max_segments));
             let is_segmented = batch.len() > transmit.segment_size;
-            let sent = socket.state.try_send(
-                socket.io.get_ref().into(),
+            let sent = socket.quinn_udp_state.try_send(
+                socket.async_fd.get_ref().into(),
                 &quinn_udp::Transmit {
                     destination: transmit.remote,
                     ecn: None,
@@ -172,7 +172,9 @@ impl Sockets {
                 }
                 // quinn-udp has just found that the interface lacks segmentation offload, and has
                 // disabled it. Retry the same bytes, one datagram at a time.
-                Err(_) if is_segmented && socket.state.max_gso_segments() < max_segments => {}
+                Err(_)
+                    if is_segmented && socket.quinn_udp_state.max_gso_segments() < max_segments => {
+                }
                 _ => rest = later,
             }
         }
@@ -198,7 +200,7 @@ impl Socket {
         }
         let socket = UdpSocket::from(socket);
         let state = UdpSocketState::new((&socket).into())?;
-        Ok(Self { io: register_readable(socket)?, state })
+        Ok(Self { async_fd: register_readable(socket)?, quinn_udp_state: state })
     }
 }
 

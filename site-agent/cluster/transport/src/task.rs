@@ -1,7 +1,7 @@
 //! The event loop that connects the links, the ring, the sockets and the handle.
 //!
 //! Each iteration reads the incoming datagrams, fires due timers, executes all effects, and
-//! publishes events. Its datagrams are sent before any event is published.
+//! publishes events. Publishing comes last, so that it does not delay outgoing datagrams.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -21,7 +21,7 @@ use crate::error::MembershipError;
 use crate::handle::{Event, Message, Status, TaskCommand};
 use crate::limits::{
     LEAVE_TIMEOUT, MAX_CONSECUTIVE_SOCKET_READS, MAX_PENDING_SUBMISSION_BYTES,
-    MAX_PENDING_SUBMISSIONS, MAX_RECENT_FAULTS, MAX_SUBSCRIBERS, QUORUM_PUBLISH_INTERVAL,
+    MAX_PENDING_SUBMISSIONS, MAX_RECENT_FAULTS_OR_ALARMS, MAX_SUBSCRIBERS, QUORUM_PUBLISH_INTERVAL,
 };
 use crate::link::{self, Links, Reachability};
 use crate::readiness::{PollableTimerFd, register_readable};
@@ -40,11 +40,11 @@ pub(crate) struct MembershipTask {
     links: Links,
     sockets: Sockets,
     timer: DeadlineTimer,
-    store: Arc<RingSeqStore>,
+    ring_seq_store: Arc<RingSeqStore>,
     seq_write_result_tx: mpsc::Sender<RingSeqWriteResult>,
     seq_write_result_rx: mpsc::Receiver<RingSeqWriteResult>,
-    submissions: mpsc::Receiver<(u64, Message)>,
-    commands: mpsc::Receiver<TaskCommand>,
+    submission_rx: mpsc::Receiver<(u64, Message)>,
+    command_rx: mpsc::Receiver<TaskCommand>,
     /// Local messages that the ring has neither delivered nor refused yet.
     pending_submissions: VecDeque<PendingSubmission>,
     pending_submission_bytes: usize,
@@ -59,7 +59,7 @@ pub(crate) struct MembershipTask {
     recent_alarms: VecDeque<tierce_ring::Alarm>,
     /// The task exits at this time, even if the ring has not completed the leave.
     leave_deadline: Option<Time>,
-    has_left: bool,
+    has_left_ring: bool,
 }
 
 struct PendingSubmission {
@@ -68,7 +68,7 @@ struct PendingSubmission {
 }
 
 enum Wakeup {
-    Datagrams,
+    SocketReadable,
     Submission(u64, Message),
     Command(Option<TaskCommand>),
     RingSeqWriteFinished(RingSeqWriteResult),
@@ -89,12 +89,15 @@ impl MembershipTask {
         let now = now();
         let (store, persisted_seq) = RingSeqStore::open(&settings.state_dir)?;
         let sockets = Sockets::bind(settings.local_addresses(), now)?;
-        let timer = DeadlineTimer::new()
-            .map_err(|cause| MembershipError::System { context: "cannot create a timer", cause })?;
+        let timer = DeadlineTimer::new().map_err(|cause| {
+            MembershipError::SystemResourceUnavailable { context: "cannot create a timer", cause }
+        })?;
         let mut incarnation = [0; 8];
-        aws_lc_rs::rand::fill(&mut incarnation).map_err(|_| MembershipError::System {
-            context: "cannot generate random numbers",
-            cause: io::ErrorKind::Other.into(),
+        aws_lc_rs::rand::fill(&mut incarnation).map_err(|_| {
+            MembershipError::SystemResourceUnavailable {
+                context: "cannot generate random numbers",
+                cause: io::ErrorKind::Other.into(),
+            }
         })?;
         let links = Links::new(&settings.link_settings(), u64::from_ne_bytes(incarnation), now);
         let mut ring = Ring::new(settings.ring.clone(), persisted_seq, now)?;
@@ -108,11 +111,11 @@ impl MembershipTask {
             links,
             sockets,
             timer,
-            store: Arc::new(store),
+            ring_seq_store: Arc::new(store),
             seq_write_result_tx: persist_tx,
             seq_write_result_rx: persist_rx,
-            submissions,
-            commands,
+            submission_rx: submissions,
+            command_rx: commands,
             pending_submissions: VecDeque::new(),
             pending_submission_bytes: 0,
             subscribers: Vec::new(),
@@ -123,19 +126,19 @@ impl MembershipTask {
             quorum_published_at: now,
             recent_alarms: VecDeque::new(),
             leave_deadline: None,
-            has_left: false,
+            has_left_ring: false,
         })
     }
 
     pub(crate) async fn run(mut self) {
         loop {
             self.process_io_and_timers();
-            if self.has_left || self.leave_deadline.is_some_and(|deadline| now() >= deadline) {
+            if self.has_left_ring || self.leave_deadline.is_some_and(|deadline| now() >= deadline) {
                 return self.shut_down();
             }
             self.timer.arm(self.next_deadline());
             match self.next_wakeup().await {
-                Wakeup::Datagrams | Wakeup::TimerExpired => {}
+                Wakeup::SocketReadable | Wakeup::TimerExpired => {}
                 Wakeup::Submission(tag, message) => self.submit_queued_messages(tag, message),
                 Wakeup::Command(command) => {
                     self.handle_command(command.unwrap_or(TaskCommand::Leave));
@@ -152,10 +155,10 @@ impl MembershipTask {
         // Datagrams come first, so that the token never waits for this node's other work.
         tokio::select! {
             biased;
-            () = self.sockets.wait_readable() => Wakeup::Datagrams,
+            () = self.sockets.wait_readable() => Wakeup::SocketReadable,
             Some(result) = self.seq_write_result_rx.recv() => Wakeup::RingSeqWriteFinished(result),
-            command = self.commands.recv(), if !leaving => Wakeup::Command(command),
-            Some((tag, message)) = self.submissions.recv(), if has_capacity => {
+            command = self.command_rx.recv(), if !leaving => Wakeup::Command(command),
+            Some((tag, message)) = self.submission_rx.recv(), if has_capacity => {
                 Wakeup::Submission(tag, message)
             }
             () = self.timer.wait_for_expiry() => Wakeup::TimerExpired,
@@ -260,14 +263,14 @@ impl MembershipTask {
             Effect::Send { .. } => {}
             Effect::Persist { seq } => {
                 if let Err(reason) =
-                    self.store.persist_in_background(seq, self.seq_write_result_tx.clone())
+                    self.ring_seq_store.persist_in_background(seq, self.seq_write_result_tx.clone())
                 {
                     self.handle_seq_write_result(Err(reason));
                 }
             }
             Effect::Deliver(delivery) => {
                 if let Some(tag) = delivery.local_tag {
-                    self.complete_submission(tag);
+                    self.remove_pending_submission(tag);
                 }
                 self.unpublished_events.push(Event::Delivery(delivery));
             }
@@ -291,17 +294,17 @@ impl MembershipTask {
                 self.unpublished_events.push(Event::GroupView(view));
             }
             Effect::Refused { tag, reason } => {
-                self.complete_submission(tag);
+                self.remove_pending_submission(tag);
                 self.unpublished_events.push(Event::Refused { tag, reason });
             }
             Effect::Alarm(alarm) => {
                 tracing::warn!("{alarm}");
-                if self.recent_alarms.len() >= MAX_RECENT_FAULTS {
+                if self.recent_alarms.len() >= MAX_RECENT_FAULTS_OR_ALARMS {
                     self.recent_alarms.pop_front();
                 }
                 self.recent_alarms.push_back(alarm);
             }
-            Effect::Left => self.has_left = true,
+            Effect::Left => self.has_left_ring = true,
         }
     }
 
@@ -329,11 +332,11 @@ impl MembershipTask {
             self.ring.step(now(), Input::Submit { tag, group, payload, guarantee });
             let has_capacity = self.pending_submissions.len() < MAX_PENDING_SUBMISSIONS
                 && self.pending_submission_bytes < MAX_PENDING_SUBMISSION_BYTES;
-            next = if has_capacity { self.submissions.try_recv().ok() } else { None };
+            next = if has_capacity { self.submission_rx.try_recv().ok() } else { None };
         }
     }
 
-    fn complete_submission(&mut self, tag: u64) {
+    fn remove_pending_submission(&mut self, tag: u64) {
         // This search is cheap: messages are delivered in order, so the match is the first entry
         // unless the message was refused.
         if let Some(index) = self.pending_submissions.iter().position(|pending| pending.tag == tag)
@@ -455,7 +458,7 @@ impl DeadlineTimer {
         self.deadline = deadline;
     }
 
-    /// The timer must be armed again afterwards.
+    /// The timer fires only once, so call `arm` again before the next wait.
     async fn wait_for_expiry(&mut self) {
         if let Ok(mut ready) = self.timer.readable().await {
             ready.clear_ready();

@@ -38,7 +38,7 @@ async fn wait_for_event<T>(events: &mut EventStream, matcher: impl Fn(Event) -> 
     tokio::time::timeout(Duration::from_secs(20), found).await.unwrap()
 }
 
-fn match_full_quorate_view(event: Event) -> Option<()> {
+fn match_quorate_three_node_view(event: Event) -> Option<()> {
     let Event::View(view) = event else { return None };
     // Even the first view must carry every member's application state.
     assert!(view.members.iter().all(|m| m.app_state[..] == [m.node.0 as u8]), "{view:?}");
@@ -56,7 +56,7 @@ async fn nodes_deliver_in_same_order_and_leaver_loses_quorum() {
     for node in &nodes {
         assert!(!node.is_quorate() || node.status().await.unwrap().quorate);
         let mut events = node.subscribe().await.unwrap();
-        wait_for_event(&mut events, match_full_quorate_view).await;
+        wait_for_event(&mut events, match_quorate_three_node_view).await;
         assert!(node.is_quorate());
         streams.push(events);
     }

@@ -36,7 +36,8 @@ pub(crate) use tierce_cluster::observation::tickets::ServiceState;
 use crate::data::CopyError;
 use crate::data::driver::{CopyRequest, CopyTasks};
 
-/// Called once per process, because a reload cannot change the kind of a site.
+/// Creates the backend for the configured kind of site. It stays valid across reloads, because a
+/// reload cannot change that kind.
 pub(crate) fn select_backend(config: &Config) -> Arc<dyn SiteBackend> {
     match config.site_kind() {
         SiteKind::Standalone => Arc::new(Standalone),

@@ -4,7 +4,7 @@
 //! that got the ticket, if any. For this site, the runner reports that. Another site's agent
 //! reports it in the ledger (see [`StartReport`]). If the wait times out, the client learns how far
 //! the command got, and exits with a nonzero code. This avoids the flaw of booth's `grant`, which
-//! returned 0 minutes before the real grant.
+//! reported success minutes before the ticket was really granted.
 
 use std::time::Duration;
 

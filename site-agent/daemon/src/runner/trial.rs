@@ -224,11 +224,14 @@ pub struct TrialDataStore {
 }
 
 impl TrialDataStore {
-    /// Copies the standby's data into `dir`, and returns the original paths that the copy replaces.
+    /// Copies the standby's data into `dir`, and returns the absolute paths of the originals. Each
+    /// copy has the same path with `dir` as its root: `/var/lib/db` is copied to
+    /// `<dir>/var/lib/db`.
     ///
     /// # Errors
     ///
-    /// Fails if the driver fails, or does not print absolute paths that exist below `dir`.
+    /// Fails if the driver fails, prints no path, or prints a path that is relative or has no copy
+    /// in `dir`.
     pub async fn create_snapshot(
         &self,
         dir: &Path,

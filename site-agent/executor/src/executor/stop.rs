@@ -138,8 +138,10 @@ impl Executor {
             return false;
         };
         let registry = membership.registry;
-        // Read the cgroup before the verified flag. A concurrent kill sets the flag before it
-        // empties the cgroup, so in this order a kill is never mistaken for a daemon that left.
+        // If the cgroup is empty and `is_verified_in_cgroup` is false, the daemon may run outside
+        // the cgroup. The order of these two reads matters: a concurrent kill sets that flag before
+        // it empties the cgroup, so reading the cgroup first ensures that a killed daemon is not
+        // mistaken for one that runs elsewhere.
         if !cgroup.is_populated().unwrap_or(false) && !registry.is_verified_in_cgroup(&spec.id) {
             let budget_share = TicketLeases { registry, tickets: &tickets }
                 .time_until_earliest(|lease| lease.egress_cutoff_at)

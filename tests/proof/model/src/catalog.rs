@@ -322,8 +322,11 @@ fn membership_scopes(core: &Scope) -> Vec<Scope> {
     ]
 }
 
-/// These scopes allow few elections and crashes. Each new leader's first entry counts towards
-/// `max_log_len`.
+/// Returns the scopes that run the real ledger code, to check the ticket protocol across a few
+/// elections and crashes.
+///
+/// Each new leader appends an entry of its own, so a scope's `max_log_len` must leave room for
+/// those entries.
 fn real_ledger_scopes(core: &Scope) -> Vec<Scope> {
     let core = Scope {
         uses_real_ledgers: true,

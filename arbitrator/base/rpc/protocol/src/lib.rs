@@ -12,7 +12,8 @@ use serde::de::DeserializeOwned;
 pub trait Call {
     /// The message that the client sends. All calls of a protocol share this type.
     type Request: Serialize;
-    /// One message that the server sends back.
+    /// A message from the server. One call can get several: any number of progress reports, and
+    /// then the response or a refusal.
     type Reply: Serialize + DeserializeOwned;
     /// The result of a successful call.
     type Response;

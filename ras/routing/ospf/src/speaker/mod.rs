@@ -1,17 +1,18 @@
 //! The announce-only speaker of one link: hellos, neighbours and our LSAs.
 //!
-//! The owner says what to announce, and with which term. The speaker brings the area to that state,
-//! and restores it after lost neighbours and restarts. It computes no routes and stores no LSAs of
-//! others. So a faulty area cannot harm the host through it, or fill its memory.
+//! The caller says which prefixes to announce, and with which ticket term. The speaker brings the
+//! area to that state, and restores it after lost neighbours and restarts. It computes no routes
+//! and stores no LSAs of others. So a faulty area cannot harm the host through it, or fill its
+//! memory.
 //!
 //! Drive it with [`Speaker::step`], [`Speaker::poll_effect`] and [`Speaker::poll_deadline`]. Each
 //! step handles one input (`receive.rs` handles packets), and then reconciles the designated
 //! router, the adjacencies and the LSAs to flood.
 //!
-//! The speaker originates LSAs only when it is *attached*: a neighbour floods them, and the area
-//! has a path back to this host. A router-LSA sent earlier would lack the link to that neighbour,
-//! and routers would drop the corrected LSA if it followed within a second. By waiting, the speaker
-//! needs to send each LSA only once.
+//! The speaker originates LSAs only when it is *attached*, which means that it has a full adjacency
+//! with the designated router or with a point-to-point neighbour. A router-LSA sent earlier would
+//! lack the link to that neighbour, and routers would drop the corrected LSA if it followed within
+//! a second. By waiting, the speaker needs to send each LSA only once.
 //!
 //! A prefix keeps its newest term even after it is withdrawn. So a late command from an older grant
 //! cannot announce it again.

@@ -1,4 +1,5 @@
-//! Runs one transition after another, and the releases of lost tickets in parallel to them.
+//! Executes the scheduler's plans (transitions) one at a time, and stops the resources of lost
+//! tickets in parallel to them.
 
 mod release;
 mod slow_operations;
@@ -13,7 +14,7 @@ use tierce_scheduler::{
 
 use crate::graph::JobGraph;
 use crate::limits::{
-    Limits, NODE_SHUTDOWN_TIMEOUT, RESPONSE_GRACE_PERIOD, SLOW_OPERATION_THRESHOLD,
+    CALL_RESPONSE_GRACE_PERIOD, Limits, NODE_SHUTDOWN_TIMEOUT, SLOW_OPERATION_THRESHOLD,
 };
 use release::ActiveTicketReleases;
 use slow_operations::{BusyResourceFamily, LeftoverNotifications, survives_replan};
@@ -63,10 +64,10 @@ pub struct TransitionPlan {
     pub ticket_releases: Vec<(String, ReleasePlan)>,
     pub limits: Limits,
     /// Forces a new plan after this time even without a change, for date-based rules.
-    pub recheck_after: Option<Duration>,
+    pub replan_after: Option<Duration>,
     /// These nodes are not fenced even if the plan says so. The jobs that depend on such a fencing
     /// stay blocked.
-    pub exempt_from_fencing: BTreeSet<String>,
+    pub nodes_exempt_from_fencing: BTreeSet<String>,
     /// Groups the resources that can affect each other.
     pub resource_families: ResourceFamilies,
 }
@@ -75,7 +76,8 @@ pub struct TransitionPlan {
 pub enum Effect {
     /// Run the scheduler on the current CIB, and respond with `Input::Planned`.
     RequestPlan {
-        /// The plan must include a release for each of these tickets.
+        /// For each of these tickets, the plan must include a `ReleasePlan` that stops the ticket's
+        /// resources.
         lost_tickets: Vec<String>,
         reason: String,
     },
@@ -174,13 +176,13 @@ enum TransitionPhase {
 
 #[derive(Debug)]
 struct PendingOperation {
-    rsc: String,
+    resource_id: String,
     task: Task,
 }
 
 #[derive(Debug)]
 struct PendingFencing {
-    node: String,
+    target_node: String,
     /// `off`, `reboot`, or `on` for unfencing.
     action: String,
 }
@@ -198,37 +200,43 @@ struct PendingCall {
     transition_job_index: Option<usize>,
     /// An index into the graph that stops the resources of lost tickets. `None` if the call is not
     /// part of that graph.
-    release_job_index: Option<usize>,
-    /// The resources whose jobs were ordered after this call, one for each other family (group of
-    /// resources that can affect each other). They are remembered when the call's plan is
-    /// abandoned, because later plans may lack that ordering and must still wait.
+    ticket_release_job_index: Option<usize>,
+    /// The resources whose jobs had to wait for this call when its plan was abandoned. Later plans
+    /// may lack that ordering, but must still wait.
+    ///
+    /// One resource stands for its whole family (a group of resources that can affect each other).
+    /// The call's own family is left out.
     resources_ordered_after: BTreeSet<String>,
     /// The call counts against this ticket's share of the concurrency limits.
-    ticket: Option<String>,
-    /// The executing node. `None` for a fencing, which is not tied to one.
-    node: Option<String>,
+    resource_family_ticket: Option<String>,
+    /// `None` for a fencing, because the controller does not choose the node that executes it.
+    executing_node: Option<String>,
     operation: Option<PendingOperation>,
-    /// True for a recurring monitor. A release must not take its result for that of a probe,
-    /// because the monitor succeeds if the resource runs, while a probe succeeds if it is stopped.
+    /// True for a recurring monitor. A probe has the same task, so this flag keeps a ticket release
+    /// from using the monitor's result for a planned probe. The monitor succeeds if the resource
+    /// runs, but the probe succeeds if it is stopped.
     is_recurring: bool,
     description: String,
     fencing: Option<PendingFencing>,
     response_deadline: Duration,
     /// From this time on, a new plan no longer waits for the operation. `None` once it has passed.
     counts_as_slow_at: Option<Duration>,
-    /// A job that stops the same resource for a lost ticket waits for this call to finish.
+    /// True if a job of a lost ticket's release waits for this call, because both act on the same
+    /// resource on the same node.
     blocks_ticket_release: bool,
 }
 
 impl PendingCall {
     /// Returns true for a clone notification. Planning never waits for one, because it can take
     /// long and its result does not affect any plan.
-    fn is_notification(&self) -> bool {
+    fn is_clone_notification(&self) -> bool {
         self.operation.as_ref().is_some_and(|op| op.task == Task::Notify)
     }
 
     fn powers_off(&self, node: &str) -> bool {
-        self.fencing.as_ref().is_some_and(|fencing| fencing.node == node && fencing.cuts_power())
+        self.fencing
+            .as_ref()
+            .is_some_and(|fencing| fencing.target_node == node && fencing.cuts_power())
     }
 
     /// Returns true if the next plan must wait for this call. It does not wait for notifications,
@@ -236,7 +244,7 @@ impl PendingCall {
     fn blocks_planning(&self) -> bool {
         let is_fencing = self.fencing.as_ref().is_some_and(PendingFencing::cuts_power);
         let is_slow = self.operation.is_some() && self.counts_as_slow_at.is_none();
-        !self.is_notification() && !is_fencing && !is_slow
+        !self.is_clone_notification() && !is_fencing && !is_slow
     }
 }
 
@@ -249,30 +257,31 @@ pub struct Controller {
     last_call_id: u64,
     /// `Some` if the current plan is outdated. Only the first reason is kept.
     replan_reason: Option<String>,
-    /// A ticket stays here until the result of its release has been reported.
+    /// The lost tickets for which neither `TicketReleased` nor `ReleaseFailed` has been emitted
+    /// yet.
     lost_tickets: BTreeSet<String>,
     ticket_releases: Option<ActiveTicketReleases>,
     /// Set if the lost tickets need a new release plan. That plan is requested at once, and any
     /// running transition is abandoned for it.
-    needs_release_plan: bool,
+    needs_ticket_release_plan: bool,
     /// Nodes lost since the current plan was computed. Their remaining notifications are skipped.
-    lost_nodes: BTreeSet<String>,
-    exempt_from_fencing: BTreeSet<String>,
-    recheck_at: Option<Duration>,
+    nodes_lost_since_plan: BTreeSet<String>,
+    nodes_exempt_from_fencing: BTreeSet<String>,
+    replan_at: Option<Duration>,
     /// Failed attempts by target node. `Input::ClusterChanged` resets them.
-    fencing_failures: BTreeMap<String, u32>,
+    fencing_failures_by_node: BTreeMap<String, u32>,
     resource_families: ResourceFamilies,
     /// The running plan skips these groups of related resources, because earlier work on them is
     /// still in progress.
     blocked_resource_families: BTreeSet<BusyResourceFamily>,
     leftover_notifications: Vec<LeftoverNotifications>,
-    effects: VecDeque<Effect>,
+    pending_effects: VecDeque<Effect>,
 }
 
 impl Controller {
-    /// The first `step` requests a plan. Call ids start after `last_call_id`, which must not be
-    /// below any id of an earlier controller. `lost_tickets` are those whose release has not been
-    /// reported yet.
+    /// Creates a controller whose first `step` requests a plan. Call ids start after
+    /// `last_call_id`, which must not be below any id of an earlier controller. `lost_tickets` are
+    /// the lost tickets whose release has not been reported yet.
     pub fn new(last_call_id: u64, lost_tickets: BTreeSet<String>) -> Self {
         Self {
             phase: TransitionPhase::Idle,
@@ -281,16 +290,16 @@ impl Controller {
             last_call_id,
             replan_reason: Some("controller started".to_owned()),
             ticket_releases: None,
-            needs_release_plan: !lost_tickets.is_empty(),
+            needs_ticket_release_plan: !lost_tickets.is_empty(),
             lost_tickets,
-            lost_nodes: BTreeSet::new(),
-            exempt_from_fencing: BTreeSet::new(),
-            recheck_at: None,
-            fencing_failures: BTreeMap::new(),
+            nodes_lost_since_plan: BTreeSet::new(),
+            nodes_exempt_from_fencing: BTreeSet::new(),
+            replan_at: None,
+            fencing_failures_by_node: BTreeMap::new(),
             resource_families: ResourceFamilies::default(),
             blocked_resource_families: BTreeSet::new(),
             leftover_notifications: Vec::new(),
-            effects: VecDeque::new(),
+            pending_effects: VecDeque::new(),
         }
     }
 
@@ -298,7 +307,7 @@ impl Controller {
     pub fn step(&mut self, now: Duration, input: Input) {
         match input {
             Input::ClusterChanged { reason } => {
-                self.fencing_failures.clear();
+                self.fencing_failures_by_node.clear();
                 self.invalidate_all_plans(reason);
             }
             Input::TicketLost { ticket } => {
@@ -314,11 +323,11 @@ impl Controller {
         self.handle_timeouts(now);
         self.advance_ticket_releases(now);
         self.send_leftover_notifications(now);
-        self.advance_phase(now);
+        self.advance_transition_phase(now);
     }
 
     pub fn poll_effect(&mut self) -> Option<Effect> {
-        self.effects.pop_front()
+        self.pending_effects.pop_front()
     }
 
     /// When to call [`Self::step`] at the latest.
@@ -328,7 +337,7 @@ impl Controller {
                 .filter(|_| self.replan_reason.is_some())
                 .unwrap_or(call.response_deadline)
         };
-        self.pending_calls.values().map(next).chain(self.recheck_at).min()
+        self.pending_calls.values().map(next).chain(self.replan_at).min()
     }
 
     /// True if no call is pending and no plan is running or needed.
@@ -347,8 +356,8 @@ impl Controller {
     fn invalidate_all_plans(&mut self, reason: String) {
         self.invalidate_transition_plan(reason);
         self.ticket_releases = None;
-        self.needs_release_plan = !self.lost_tickets.is_empty();
-        self.pending_calls.values_mut().for_each(|call| call.release_job_index = None);
+        self.needs_ticket_release_plan = !self.lost_tickets.is_empty();
+        self.pending_calls.values_mut().for_each(|call| call.ticket_release_job_index = None);
     }
 
     fn start_plan(&mut self, now: Duration, plan: TransitionPlan) {
@@ -356,10 +365,10 @@ impl Controller {
             return;
         }
         self.limits = plan.limits;
-        self.exempt_from_fencing = plan.exempt_from_fencing;
+        self.nodes_exempt_from_fencing = plan.nodes_exempt_from_fencing;
         self.resource_families = plan.resource_families;
-        self.lost_nodes.clear();
-        self.recheck_at = plan.recheck_after.map(|after| now + after);
+        self.nodes_lost_since_plan.clear();
+        self.replan_at = plan.replan_after.map(|after| now + after);
         if plan.ticket_releases.is_empty() {
             self.phase =
                 TransitionPhase::Executing(self.build_graph_blocking_busy_resources(plan.jobs));
@@ -367,20 +376,20 @@ impl Controller {
         }
         self.phase = TransitionPhase::Idle;
         self.invalidate_transition_plan("a ticket was lost".to_owned());
-        if !self.needs_release_plan {
+        if !self.needs_ticket_release_plan {
             self.start_ticket_releases(now, plan.jobs, plan.ticket_releases);
         }
     }
 
     fn handle_call_finished(&mut self, id: CallId, succeeded: bool) {
         let Some(call) = self.pending_calls.remove(&id) else { return };
-        if let Some(PendingFencing { node, action }) = &call.fencing {
+        if let Some(PendingFencing { target_node: node, action }) = &call.fencing {
             self.handle_fencing_result(node, action, succeeded);
         }
         if !succeeded {
             let reason = format!("{} did not end as planned", call.description);
             let is_transition_only = call.transition_job_index.is_some()
-                && call.release_job_index.is_none()
+                && call.ticket_release_job_index.is_none()
                 && call.fencing.is_none();
             return if is_transition_only {
                 self.invalidate_transition_plan(reason);
@@ -388,8 +397,8 @@ impl Controller {
                 self.invalidate_all_plans(reason);
             };
         }
-        for tail in &mut self.leftover_notifications {
-            tail.complete_call(id);
+        for leftover in &mut self.leftover_notifications {
+            leftover.complete_call(id);
         }
         if let (Some(index), TransitionPhase::Executing(graph)) =
             (call.transition_job_index, &mut self.phase)
@@ -397,7 +406,7 @@ impl Controller {
             graph.mark_done(index);
         }
         let Some(releases) = &mut self.ticket_releases else { return };
-        if let Some(index) = call.release_job_index {
+        if let Some(index) = call.ticket_release_job_index {
             releases.graph.mark_done(index);
         }
         // While a release and a transition run side by side, a finished fencing invalidates
@@ -405,7 +414,7 @@ impl Controller {
         // for the dead node.
         if call.fencing.is_some_and(|fencing| fencing.cuts_power()) {
             let reason = format!("{} has ended", call.description);
-            if call.release_job_index.is_none() {
+            if call.ticket_release_job_index.is_none() {
                 self.invalidate_all_plans(reason);
             } else if call.transition_job_index.is_none() {
                 self.invalidate_transition_plan(reason);
@@ -416,16 +425,18 @@ impl Controller {
     fn handle_fencing_result(&mut self, node: &str, action: &str, succeeded: bool) {
         let node = node.to_owned();
         if !succeeded {
-            *self.fencing_failures.entry(node).or_insert(0) += 1;
+            *self.fencing_failures_by_node.entry(node).or_insert(0) += 1;
             return;
         }
-        self.fencing_failures.remove(&node);
+        self.fencing_failures_by_node.remove(&node);
         if action == "on" {
-            return self.effects.push_back(Effect::WriteStatus(StatusChange::Unfenced { node }));
+            return self
+                .pending_effects
+                .push_back(Effect::WriteStatus(StatusChange::Unfenced { node }));
         }
         // The fenced node will never respond to its pending calls.
-        self.pending_calls.retain(|_, call| call.node.as_ref() != Some(&node));
-        self.effects.push_back(Effect::WriteStatus(StatusChange::Fenced { node }));
+        self.pending_calls.retain(|_, call| call.executing_node.as_ref() != Some(&node));
+        self.pending_effects.push_back(Effect::WriteStatus(StatusChange::Fenced { node }));
     }
 
     fn handle_node_rejoined(&mut self, node: &str) {
@@ -436,10 +447,10 @@ impl Controller {
     }
 
     fn handle_node_lost(&mut self, node: &str) {
-        self.pending_calls.retain(|_, call| call.node.as_deref() != Some(node));
-        self.lost_nodes.insert(node.to_owned());
-        for tail in &mut self.leftover_notifications {
-            tail.lost_nodes.insert(node.to_owned());
+        self.pending_calls.retain(|_, call| call.executing_node.as_deref() != Some(node));
+        self.nodes_lost_since_plan.insert(node.to_owned());
+        for leftover in &mut self.leftover_notifications {
+            leftover.lost_nodes.insert(node.to_owned());
         }
         self.invalidate_all_plans(format!("{node} is gone"));
     }
@@ -456,29 +467,31 @@ impl Controller {
             .collect();
         for id in timed_out {
             let description = self.pending_calls[&id].description.clone();
-            self.effects.push_back(Effect::Notify(ControllerEvent::CallTimedOut { description }));
+            self.pending_effects
+                .push_back(Effect::Notify(ControllerEvent::CallTimedOut { description }));
             self.handle_call_finished(id, false);
         }
-        if self.recheck_at.is_some_and(|deadline| deadline <= now) {
-            self.recheck_at = None;
+        if self.replan_at.is_some_and(|deadline| deadline <= now) {
+            self.replan_at = None;
             self.invalidate_all_plans("recheck timer expired".to_owned());
         }
     }
 
-    fn advance_phase(&mut self, now: Duration) {
+    fn advance_transition_phase(&mut self, now: Duration) {
         loop {
             match std::mem::replace(&mut self.phase, TransitionPhase::Idle) {
                 TransitionPhase::Idle => {
-                    // The release of a lost ticket never waits for pending calls.
+                    // A regular plan waits for the calls that block planning, but a plan that stops
+                    // the resources of a lost ticket is requested at once.
                     let busy = self.pending_calls.values().any(PendingCall::blocks_planning);
-                    if !self.needs_release_plan && (self.replan_reason.is_none() || busy) {
+                    if !self.needs_ticket_release_plan && (self.replan_reason.is_none() || busy) {
                         return;
                     }
                     let reason = self.replan_reason.take().unwrap_or_default();
                     self.blocked_resource_families.clear();
-                    let due = std::mem::take(&mut self.needs_release_plan);
+                    let due = std::mem::take(&mut self.needs_ticket_release_plan);
                     let lost_tickets = self.lost_tickets.iter().filter(|_| due).cloned().collect();
-                    self.effects.push_back(Effect::RequestPlan { lost_tickets, reason });
+                    self.pending_effects.push_back(Effect::RequestPlan { lost_tickets, reason });
                     self.phase = TransitionPhase::Planning;
                     return;
                 }
@@ -487,7 +500,7 @@ impl Controller {
                     return;
                 }
                 TransitionPhase::Executing(graph) => {
-                    if self.needs_release_plan {
+                    if self.needs_ticket_release_plan {
                         self.abandon_graph_except_notifications(graph);
                     } else if !self.advance_transition(now, graph) {
                         return;
@@ -497,11 +510,12 @@ impl Controller {
         }
     }
 
-    /// Starts the jobs that are ready, and returns whether the graph has ended. An outdated plan
-    /// starts only the jobs for which `survives_replan` is true, such as the notifications that
-    /// clone instances must get after a promotion.
+    /// Starts the jobs that are ready, and returns true if the graph is complete or has been
+    /// abandoned. An outdated plan starts only the jobs for which `survives_replan` is true, such
+    /// as the notifications that clone instances must get after a promotion.
     fn advance_transition(&mut self, now: Duration, mut graph: JobGraph) -> bool {
-        let (is_current, lost_nodes) = (self.replan_reason.is_none(), self.lost_nodes.clone());
+        let (is_current, lost_nodes) =
+            (self.replan_reason.is_none(), self.nodes_lost_since_plan.clone());
         let is_eligible = |job: &Job| is_current || survives_replan(job, &lost_nodes);
         loop {
             graph.complete_pseudo_jobs(is_eligible);
@@ -513,7 +527,7 @@ impl Controller {
             let is_startable = |index: &usize| {
                 is_eligible(graph.job(*index)) && self.may_dispatch(graph.job(*index))
             };
-            let Some(index) = graph.ready_jobs().find(is_startable) else { break };
+            let Some(index) = graph.ready_job_indices().find(is_startable) else { break };
             graph.mark_running(index);
             if self.dispatch_job(now, Some(index), graph.job(index)) {
                 graph.mark_done(index);
@@ -524,7 +538,7 @@ impl Controller {
             && self.blocked_resource_families.is_empty()
             && self.lost_tickets.is_empty()
         {
-            self.effects.push_back(Effect::Notify(ControllerEvent::TransitionComplete));
+            self.pending_effects.push_back(Effect::Notify(ControllerEvent::TransitionComplete));
             return true;
         }
         // Give the graph up if it is stuck, with no call left to unblock it, or if it is outdated
@@ -539,8 +553,9 @@ impl Controller {
         false
     }
 
-    /// Attaches fencings that an earlier plan started to the matching jobs of `graph`. `slot`
-    /// selects the call's field for the job index.
+    /// Lets each fencing that another plan has already started count for the matching job of
+    /// `graph`, so that the node is not fenced twice. `slot` selects the field of the call that
+    /// receives the job's index.
     fn link_pending_fencings_to_jobs(
         &mut self,
         graph: &mut JobGraph,
@@ -554,7 +569,7 @@ impl Controller {
                     }
                     _ => false,
                 };
-            let found = graph.ready_jobs().find(is_same_fencing);
+            let found = graph.ready_job_indices().find(is_same_fencing);
             if let Some(index) = found
                 && slot(call).is_none()
             {
@@ -577,8 +592,9 @@ impl Controller {
         }
         let JobKind::Operation(operation) = &job.kind else { return true };
         let (node, rsc) = (&operation.record.node, &operation.record.rsc);
-        let on_node =
-            || self.pending_calls.values().filter(|call| call.node.as_ref() == Some(node));
+        let on_node = || {
+            self.pending_calls.values().filter(|call| call.executing_node.as_ref() == Some(node))
+        };
         let migrates = |task| matches!(task, Task::MigrateTo | Task::MigrateFrom);
         let migrating = || {
             let subjects = on_node().filter_map(|call| call.operation.as_ref());
@@ -586,28 +602,29 @@ impl Controller {
         };
         let ticket = self.resource_families.family_ticket(rsc);
         let shares = if ticket.is_some() { self.limits.all_tickets_limit_factor } else { 1 };
-        let same_ticket = |call: &&PendingCall| call.ticket.as_deref() == ticket;
+        let same_ticket = |call: &&PendingCall| call.resource_family_ticket.as_deref() == ticket;
         self.pending_calls.len() < self.limits.max_site_operations_per_ticket * shares
             && self.pending_calls.values().filter(same_ticket).count()
                 < self.limits.max_site_operations_per_ticket
             && on_node().count() < self.limits.max_node_operations_per_ticket * shares
             && on_node().filter(same_ticket).count() < self.limits.max_node_operations_per_ticket
-            && !on_node().any(|call| call.operation.as_ref().is_some_and(|op| op.rsc == *rsc))
+            && !on_node()
+                .any(|call| call.operation.as_ref().is_some_and(|op| op.resource_id == *rsc))
             && (!migrates(operation.record.task)
-                || self.limits.max_node_migrations.is_none_or(|max| migrating() < max))
+                || self.limits.max_parallel_migrations_per_node.is_none_or(|max| migrating() < max))
     }
 
     fn may_fence(&mut self, node: &str) -> bool {
-        if self.exempt_from_fencing.contains(node) {
+        if self.nodes_exempt_from_fencing.contains(node) {
             return false;
         }
-        let attempts = self.fencing_failures.get(node).copied().unwrap_or(0);
+        let attempts = self.fencing_failures_by_node.get(node).copied().unwrap_or(0);
         if attempts == self.limits.max_fencing_attempts {
             // Count past the limit, so that the event is emitted only once until the counter is
             // reset.
-            self.fencing_failures.insert(node.to_owned(), attempts + 1);
+            self.fencing_failures_by_node.insert(node.to_owned(), attempts + 1);
             let event = ControllerEvent::FencingAbandoned { node: node.to_owned(), attempts };
-            self.effects.push_back(Effect::Notify(event));
+            self.pending_effects.push_back(Effect::Notify(event));
         }
         attempts < self.limits.max_fencing_attempts
     }
@@ -618,30 +635,30 @@ impl Controller {
         let node = job.node.clone().unwrap_or_default();
         let mut pending = PendingCall {
             transition_job_index: index,
-            release_job_index: None,
+            ticket_release_job_index: None,
             resources_ordered_after: BTreeSet::new(),
-            ticket: None,
+            resource_family_ticket: None,
             counts_as_slow_at: Some(now + SLOW_OPERATION_THRESHOLD),
-            node: Some(node.clone()),
+            executing_node: Some(node.clone()),
             operation: None,
             is_recurring: false,
             description: job.description.clone(),
             fencing: None,
-            response_deadline: now + RESPONSE_GRACE_PERIOD,
+            response_deadline: now + CALL_RESPONSE_GRACE_PERIOD,
             blocks_ticket_release: false,
         };
         let effect = match &job.kind {
             JobKind::Pseudo => return true,
             JobKind::UpdateStatus(change) => {
-                self.effects.push_back(Effect::WriteStatus(change.clone()));
+                self.pending_effects.push_back(Effect::WriteStatus(change.clone()));
                 return true;
             }
             JobKind::Operation(operation) => {
                 let record = &operation.record;
                 pending.operation =
-                    Some(PendingOperation { rsc: record.rsc.clone(), task: record.task });
+                    Some(PendingOperation { resource_id: record.rsc.clone(), task: record.task });
                 pending.is_recurring = record.interval_ms > 0;
-                pending.ticket =
+                pending.resource_family_ticket =
                     self.resource_families.family_ticket(&record.rsc).map(str::to_owned);
                 pending.response_deadline += Duration::from_millis(operation.timeout);
                 let operation = operation.clone();
@@ -652,9 +669,9 @@ impl Controller {
                 Effect::CancelRecurring { call, node, rsc, task, interval_ms: interval }
             }
             JobKind::Fence { action } => {
-                pending.node = None;
+                pending.executing_node = None;
                 pending.fencing =
-                    Some(PendingFencing { node: node.clone(), action: action.clone() });
+                    Some(PendingFencing { target_node: node.clone(), action: action.clone() });
                 pending.response_deadline += self.limits.fencing_timeout;
                 Effect::Fence { call, node, action: action.clone() }
             }
@@ -665,7 +682,7 @@ impl Controller {
         };
         self.last_call_id = call.0;
         self.pending_calls.insert(call, pending);
-        self.effects.push_back(effect);
+        self.pending_effects.push_back(effect);
         false
     }
 }

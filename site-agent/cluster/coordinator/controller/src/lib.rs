@@ -5,9 +5,10 @@
 //! the limits on parallel jobs, and requests a new plan after a failure or an external change. Its
 //! driver transports commands and results between the nodes, and runs the scheduler on request.
 //!
-//! Stopping the resources of a lost ticket never waits. Pacemaker acts on a lost ticket only when
-//! all running operations have ended, even unrelated ones. Here the ticket's *release* starts at
-//! once, in parallel to whatever is running (docs/scheduler.md, "When a ticket is lost").
+//! Stopping the resources of a lost ticket, called the ticket's *release*, never waits for
+//! unrelated work. Pacemaker acts on a lost ticket only when all running operations have ended.
+//! Here the release starts at once, in parallel to whatever is running (docs/scheduler.md, "When a
+//! ticket is lost").
 //!
 //! | module | what it does |
 //! |---|---|

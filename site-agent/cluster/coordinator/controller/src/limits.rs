@@ -17,7 +17,7 @@ pub const ALL_TICKETS_LIMIT_FACTOR: usize = 4;
 /// (`stonith-max-attempts`).
 pub const DEFAULT_MAX_FENCING_ATTEMPTS: u32 = 10;
 /// A call fails if its node has not responded this long after the operation's timeout.
-pub const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(10);
+pub const CALL_RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// An operation counts as slow after this time, and a new plan no longer waits for it. Waiting for
 /// quicker operations avoids planning again when they end.
 pub const SLOW_OPERATION_THRESHOLD: Duration = Duration::from_millis(200);
@@ -38,7 +38,7 @@ pub struct Limits {
     /// `ALL_TICKETS_LIMIT_FACTOR`, or 1 if an operator has set either limit.
     pub all_tickets_limit_factor: usize,
     /// From `migration-limit`. With `None`, only the other limits apply to live migrations.
-    pub max_node_migrations: Option<usize>,
+    pub max_parallel_migrations_per_node: Option<usize>,
     pub fencing_timeout: Duration,
     /// Fencing of a node pauses after this many consecutive failures.
     pub max_fencing_attempts: u32,
@@ -50,7 +50,7 @@ impl Default for Limits {
             max_site_operations_per_ticket: DEFAULT_BATCH_LIMIT,
             max_node_operations_per_ticket: DEFAULT_NODE_ACTION_LIMIT,
             all_tickets_limit_factor: ALL_TICKETS_LIMIT_FACTOR,
-            max_node_migrations: None,
+            max_parallel_migrations_per_node: None,
             fencing_timeout: DEFAULT_FENCING_TIMEOUT,
             max_fencing_attempts: DEFAULT_MAX_FENCING_ATTEMPTS,
         }
@@ -74,7 +74,7 @@ impl Limits {
             all_tickets_limit_factor: number("batch-limit")
                 .or(number("node-action-limit"))
                 .map_or(ALL_TICKETS_LIMIT_FACTOR, |_| 1),
-            max_node_migrations: number("migration-limit"),
+            max_parallel_migrations_per_node: number("migration-limit"),
             fencing_timeout: fencing.map_or(defaults.fencing_timeout, Duration::from_millis),
             max_fencing_attempts: attempts
                 .and_then(|n| n.try_into().ok())

@@ -41,16 +41,16 @@ fn two_node_site(extra_resources: &str, constraints: &str) -> SimulatedSite {
 fn settled_site(extra_resources: &str, constraints: &str) -> SimulatedSite {
     let mut site = two_node_site(extra_resources, constraints);
     while !site.controller.is_idle() {
-        site.events.clear();
+        site.controller_events.clear();
         site.run_until_settled(|_| 0);
     }
-    site.events.clear();
+    site.controller_events.clear();
     site
 }
 
 fn set_ticket_granted(site: &mut SimulatedSite, ticket: &str, granted: bool) {
     let (attribute, value) = ("granted".to_owned(), Some(granted.to_string()));
-    site.write_status(&[StatusChange::TicketAttribute {
+    site.apply_status_changes(&[StatusChange::TicketAttribute {
         ticket: ticket.to_owned(),
         attribute,
         value,
@@ -79,16 +79,19 @@ fn ticket_release_does_not_wait_for_unrelated_operation() {
     site.cib.insert_copy(resources, None, new.root());
     site.step(Input::ClusterChanged { reason: "a new resource".to_owned() });
     while !site.command_log.iter().any(|l| l.starts_with("start slow")) {
-        let probe = site.pending_call_for("slow");
+        let probe = site.pending_call_for_resource("slow");
         site.complete_command(probe);
     }
-    let slow = site.pending_call_for("slow");
+    let slow = site.pending_call_for_resource("slow");
 
     revoke_ticket_of_web_resource(&mut site);
     assert!(site.command_log.last().unwrap().starts_with("stop web"), "{:?}", site.command_log);
-    let stop = site.pending_call_for("web");
+    let stop = site.pending_call_for_resource("web");
     site.complete_command(stop);
-    assert_eq!(site.events, [ControllerEvent::TicketReleased { ticket: "t".to_owned() }]);
+    assert_eq!(
+        site.controller_events,
+        [ControllerEvent::TicketReleased { ticket: "t".to_owned() }]
+    );
     assert!(site.pending_commands.contains_key(&slow), "the unrelated start must continue");
 }
 
@@ -106,12 +109,13 @@ fn ticket_loss_interrupts_start_of_its_resource() {
         "{:?}",
         site.command_log
     );
-    let stop = site.pending_call_for("web");
+    let stop = site.pending_call_for_resource("web");
     site.complete_command(stop);
     assert!(
-        site.events.contains(&ControllerEvent::TicketReleased { ticket: "t".to_owned() }),
+        site.controller_events
+            .contains(&ControllerEvent::TicketReleased { ticket: "t".to_owned() }),
         "{:?}",
-        site.events
+        site.controller_events
     );
 }
 
@@ -120,20 +124,23 @@ fn failed_stop_requires_fencing_before_ticket_is_released() {
     let mut site = settled_site("", "");
     site.failing_commands.push("stop web".to_owned());
     revoke_ticket_of_web_resource(&mut site);
-    let stop = site.pending_call_for("web");
+    let stop = site.pending_call_for_resource("web");
     site.complete_command(stop);
-    assert_eq!(site.events, [], "it still runs");
+    assert_eq!(site.controller_events, [], "it still runs");
     assert!(site.command_log.last().unwrap().starts_with("reboot n"), "{:?}", site.command_log);
     let fence = *site.pending_commands.keys().last().unwrap();
     site.complete_command(fence);
-    assert_eq!(site.events[0], ControllerEvent::TicketReleased { ticket: "t".to_owned() });
+    assert_eq!(
+        site.controller_events[0],
+        ControllerEvent::TicketReleased { ticket: "t".to_owned() }
+    );
 }
 
 #[test]
 fn a_lost_node_is_fenced_before_its_resources_start_elsewhere() {
     let mut site = settled_site("", "");
     let before = std::mem::take(&mut site.command_log);
-    site.write_status(&[StatusChange::NodePresence {
+    site.apply_status_changes(&[StatusChange::NodePresence {
         node: "n1".to_owned(),
         presence: NodePresence::Lost,
     }]);
@@ -160,7 +167,7 @@ fn fencing_gives_up_after_max_attempts_and_retries_after_change() {
     let mut site = settled_site("", "");
     site.failing_commands.push("fence n1".to_owned());
     site.command_log.clear();
-    site.write_status(&[StatusChange::NodePresence {
+    site.apply_status_changes(&[StatusChange::NodePresence {
         node: "n1".to_owned(),
         presence: NodePresence::Lost,
     }]);
@@ -173,7 +180,7 @@ fn fencing_gives_up_after_max_attempts_and_retries_after_change() {
         site.command_log
     );
     assert_eq!(
-        site.events,
+        site.controller_events,
         [ControllerEvent::FencingAbandoned { node: "n1".to_owned(), attempts: 10 }]
     );
     assert!(!site.command_log.iter().any(|l| l.starts_with("start web")), "{:?}", site.command_log);
@@ -196,8 +203,8 @@ fn outdated_plan_starts_nothing_and_unanswered_call_times_out() {
     advance_past_slow_threshold(&mut site);
     assert!(!site.command_log.iter().any(|l| l.starts_with("start web")), "{:?}", site.command_log);
     // Let the pending start time out, as if its node never responded.
-    site.now = site.controller.poll_deadline().unwrap() + Duration::from_secs(1);
-    site.controller.step(site.now, Input::Tick);
+    site.monotonic_now = site.controller.poll_deadline().unwrap() + Duration::from_secs(1);
+    site.controller.step(site.monotonic_now, Input::Tick);
     let effects: Vec<Effect> = std::iter::from_fn(|| site.controller.poll_effect()).collect();
     let late = |e: &Effect| {
         matches!(e, Effect::Notify(ControllerEvent::CallTimedOut { description })
@@ -212,13 +219,14 @@ const PROMOTABLE_CLONE_XML: &str = r#"<clone id="copies"><meta_attributes id="m"
 <nvpair id="m2" name="notify" value="true"/></meta_attributes>
 <primitive id="db" class="ocf" provider="pacemaker" type="Stateful"/></clone>"#;
 
-/// Both clone instances run, and the promotion on `preferred` is pending.
+/// In the returned site both clone instances run, and the promotion on the node `preferred` is
+/// pending.
 fn site_during_promotion(preferred: &str) -> SimulatedSite {
     let mut site = settled_site(PROMOTABLE_CLONE_XML, "");
     for node in ["n1", "n2"] {
         let value = if node == preferred { "10" } else { "5" };
         let (node, name, value) = (node.to_owned(), "master-db".to_owned(), Some(value.to_owned()));
-        site.write_status(&[StatusChange::TransientAttribute { node, name, value }]);
+        site.apply_status_changes(&[StatusChange::TransientAttribute { node, name, value }]);
     }
     site.step(Input::ClusterChanged { reason: "scores".to_owned() });
     while !site.command_log.iter().any(|l| l.starts_with("promote db")) {
@@ -234,7 +242,7 @@ fn post_promote_notifications_survive_plan_invalidation() {
     // Resource agents record the new primary in the configuration, which invalidates the plan.
     site.step(Input::ClusterChanged { reason: "the agent has written something".to_owned() });
     site.command_log.clear();
-    let promote = site.pending_call_for("db");
+    let promote = site.pending_call_for_resource("db");
     site.complete_command(promote);
     let notifications = site.command_log.iter().filter(|l| l.starts_with("notify db")).count();
     assert_eq!(notifications, 2, "{:?}", site.command_log);
@@ -243,12 +251,12 @@ fn post_promote_notifications_survive_plan_invalidation() {
 #[test]
 fn pending_notification_does_not_block_replanning() {
     let mut site = site_during_promotion("n2");
-    let promote = site.pending_call_for("db");
+    let promote = site.pending_call_for_resource("db");
     site.complete_command(promote);
     assert!(site.command_log.contains(&"notify db on n1".to_owned()), "{:?}", site.command_log);
     site.command_log.clear();
     // The notification on n1 hangs, as if it were connecting to the lost primary.
-    site.write_status(&[StatusChange::NodePresence {
+    site.apply_status_changes(&[StatusChange::NodePresence {
         node: "n2".to_owned(),
         presence: NodePresence::Lost,
     }]);
@@ -257,12 +265,13 @@ fn pending_notification_does_not_block_replanning() {
 }
 
 fn advance_past_slow_threshold(site: &mut SimulatedSite) {
-    site.now += tierce_controller::limits::SLOW_OPERATION_THRESHOLD;
+    site.monotonic_now += tierce_controller::limits::SLOW_OPERATION_THRESHOLD;
     site.step(Input::Tick);
 }
 
-/// Completes pending commands until only operations that match `hung_command` remain. That is a
-/// prefix such as `start slow`; an empty string completes everything.
+/// Completes pending commands until only operations that match `hung_command` remain.
+/// `hung_command` is a prefix such as `start slow`; an empty string completes everything. The clock
+/// advances at each step, so the controller treats the remaining operations as slow.
 fn complete_all_except(site: &mut SimulatedSite, hung_command: &str) {
     let completes = |command: &PendingCommand| match command {
         PendingCommand::Operation(o) => {
@@ -280,11 +289,11 @@ fn complete_all_except(site: &mut SimulatedSite, hung_command: &str) {
     }
 }
 
-fn count_commands(site: &SimulatedSite, prefix: &str) -> usize {
+fn count_logged_commands(site: &SimulatedSite, prefix: &str) -> usize {
     site.command_log.iter().filter(|line| line.starts_with(prefix)).count()
 }
 
-fn grant_while_operation_hangs(
+fn site_granted_ticket_during_hung_operation(
     extra_resources: &str,
     constraints: &str,
     hung_command: &str,
@@ -293,7 +302,7 @@ fn grant_while_operation_hangs(
     revoke_ticket_of_web_resource(&mut site);
     complete_all_except(&mut site, hung_command);
     assert!(
-        !site.pending_commands.is_empty() && count_commands(&site, "start web") == 0,
+        !site.pending_commands.is_empty() && count_logged_commands(&site, "start web") == 0,
         "{:?}",
         site.command_log
     );
@@ -306,16 +315,17 @@ fn grant_while_operation_hangs(
 #[test]
 fn takeover_does_not_wait_for_unrelated_slow_operation() {
     for hung_command in ["start slow", "monitor slow", "start power", "monitor power"] {
-        let mut site = grant_while_operation_hangs(SLOW_RESOURCE_XML, "", hung_command);
+        let mut site =
+            site_granted_ticket_during_hung_operation(SLOW_RESOURCE_XML, "", hung_command);
         assert_eq!(
-            (count_commands(&site, "start web"), site.command_log.len()),
+            (count_logged_commands(&site, "start web"), site.command_log.len()),
             (1, 1),
             "{hung_command}: {:?}",
             site.command_log
         );
         complete_all_except(&mut site, "");
         assert!(
-            site.controller.is_idle() && count_commands(&site, hung_command) == 0,
+            site.controller.is_idle() && count_logged_commands(&site, hung_command) == 0,
             "{hung_command}: {:?}",
             site.command_log
         );
@@ -325,28 +335,28 @@ fn takeover_does_not_wait_for_unrelated_slow_operation() {
 #[test]
 fn takeover_waits_for_slow_prerequisite() {
     for hung_command in ["start slow", "monitor slow"] {
-        let mut site = grant_while_operation_hangs(
+        let mut site = site_granted_ticket_during_hung_operation(
             SLOW_RESOURCE_XML,
             r#"<rsc_order id="f" first="slow" then="web"/>"#,
             hung_command,
         );
-        assert_eq!(count_commands(&site, "start web"), 0, "{hung_command}");
+        assert_eq!(count_logged_commands(&site, "start web"), 0, "{hung_command}");
         complete_all_except(&mut site, "");
-        assert_eq!(count_commands(&site, "start web"), 1, "{hung_command}");
+        assert_eq!(count_logged_commands(&site, "start web"), 1, "{hung_command}");
     }
 }
 
 #[test]
-fn slow_clone_start_is_still_notified_after_takeover() {
-    let mut site = grant_while_operation_hangs(PROMOTABLE_CLONE_XML, "", "start db");
+fn slow_clone_start_still_sends_notifications_after_takeover() {
+    let mut site = site_granted_ticket_during_hung_operation(PROMOTABLE_CLONE_XML, "", "start db");
     assert_eq!(
-        (count_commands(&site, "start web"), count_commands(&site, "notify db")),
+        (count_logged_commands(&site, "start web"), count_logged_commands(&site, "notify db")),
         (1, 0),
         "{:?}",
         site.command_log
     );
     complete_all_except(&mut site, "");
-    assert_eq!(count_commands(&site, "notify db"), 2, "{:?}", site.command_log);
+    assert_eq!(count_logged_commands(&site, "notify db"), 2, "{:?}", site.command_log);
 }
 
 fn dummy_resource_xml(id: &str, inner: &str) -> String {
@@ -359,8 +369,8 @@ fn ticket_constraint_xml(ticket: &str, rsc: &str) -> String {
     format!("<rsc_ticket id='t-{rsc}' ticket='{ticket}' rsc='{rsc}' loss-policy='stop'/>")
 }
 
-fn is_released(site: &SimulatedSite, ticket: &str) -> bool {
-    site.events.contains(&ControllerEvent::TicketReleased { ticket: ticket.to_owned() })
+fn has_ticket_released_event(site: &SimulatedSite, ticket: &str) -> bool {
+    site.controller_events.contains(&ControllerEvent::TicketReleased { ticket: ticket.to_owned() })
 }
 
 const REMOTE_NODE_XML: &str =
@@ -377,9 +387,10 @@ fn takeover_does_not_wait_for_unrelated_bundle_or_remote_node() {
         (&format!("{REMOTE_NODE_XML}{SLOW_RESOURCE_XML}"), on_far, "start slow"),
         (REMOTE_NODE_XML, not_far, "start far"),
     ] {
-        let site = grant_while_operation_hangs(extra_resources, constraints, hung_command);
+        let site =
+            site_granted_ticket_during_hung_operation(extra_resources, constraints, hung_command);
         assert_eq!(
-            count_commands(&site, "start web"),
+            count_logged_commands(&site, "start web"),
             1,
             "{extra_resources}: {:?}",
             site.command_log
@@ -390,14 +401,14 @@ fn takeover_does_not_wait_for_unrelated_bundle_or_remote_node() {
 #[test]
 fn a_takeover_on_a_remote_node_waits_for_its_connection() {
     let on_far = "<rsc_location id='l' rsc='web' node='far' score='INFINITY'/>";
-    let mut site = grant_while_operation_hangs(REMOTE_NODE_XML, on_far, "start far");
-    assert_eq!(count_commands(&site, "start web"), 0, "{:?}", site.command_log);
+    let mut site = site_granted_ticket_during_hung_operation(REMOTE_NODE_XML, on_far, "start far");
+    assert_eq!(count_logged_commands(&site, "start web"), 0, "{:?}", site.command_log);
     complete_all_except(&mut site, "");
-    assert_eq!(count_commands(&site, "start web on far"), 1, "{:?}", site.command_log);
+    assert_eq!(count_logged_commands(&site, "start web on far"), 1, "{:?}", site.command_log);
 }
 
 #[test]
-fn groups_sets_tags_templates_and_utilization_make_resources_related() {
+fn groups_sets_tags_templates_and_utilization_join_resource_families() {
     let with_utilization = |id| {
         let pair = format!("<nvpair id='p{id}' name='cpu' value='1'/>");
         dummy_resource_xml(id, &format!("<utilization id='u{id}'>{pair}</utilization>"))
@@ -430,20 +441,21 @@ fn groups_sets_tags_templates_and_utilization_make_resources_related() {
 fn a_release_does_not_interrupt_a_stop_whose_history_was_erased() {
     let mut site = settled_site("", "");
     revoke_ticket_of_web_resource(&mut site);
-    let PendingCommand::Operation(stop) = &site.pending_commands[&site.pending_call_for("web")]
+    let PendingCommand::Operation(stop) =
+        &site.pending_commands[&site.pending_call_for_resource("web")]
     else {
         panic!()
     };
     let (node, rsc) = (stop.record.node.clone(), stop.record.rsc.clone());
-    site.write_status(&[StatusChange::DeleteHistory { node, instance: rsc.clone(), rsc }]);
+    site.apply_status_changes(&[StatusChange::DeleteHistory { node, instance: rsc.clone(), rsc }]);
     revoke_ticket_of_web_resource(&mut site);
     assert!(
-        count_commands(&site, "interrupt") == 0 && !is_released(&site, "t"),
+        count_logged_commands(&site, "interrupt") == 0 && !has_ticket_released_event(&site, "t"),
         "{:?}",
         site.command_log
     );
     complete_all_except(&mut site, "");
-    assert!(is_released(&site, "t"), "{:?}", site.command_log);
+    assert!(has_ticket_released_event(&site, "t"), "{:?}", site.command_log);
 }
 
 #[test]
@@ -452,8 +464,8 @@ fn hung_operations_do_not_exhaust_limits_of_another_ticket() {
     let many: String = names().map(|id| dummy_resource_xml(&id, "")).collect();
     for constraints in [String::new(), names().map(|id| ticket_constraint_xml("u", &id)).collect()]
     {
-        let site = grant_while_operation_hangs(&many, &constraints, "start slow");
-        assert_eq!(count_commands(&site, "start web"), 1, "{:?}", site.command_log);
+        let site = site_granted_ticket_during_hung_operation(&many, &constraints, "start slow");
+        assert_eq!(count_logged_commands(&site, "start web"), 1, "{:?}", site.command_log);
         assert!(
             site.pending_commands.len() <= 2 * tierce_controller::limits::DEFAULT_NODE_ACTION_LIMIT
         );
@@ -471,25 +483,30 @@ fn slow_release_does_not_delay_another_ticket() {
         site.command_log.clear();
         revoke_ticket_of_web_resource(&mut site);
         complete_all_except(&mut site, hung_command);
-        assert_eq!(count_commands(&site, "interrupt"), 0, "{:?}", site.command_log);
-        assert!(is_released(&site, "t"), "{:?}", site.command_log);
+        assert_eq!(count_logged_commands(&site, "interrupt"), 0, "{:?}", site.command_log);
+        assert!(has_ticket_released_event(&site, "t"), "{:?}", site.command_log);
         set_ticket_granted(&mut site, "t", true);
         complete_all_except(&mut site, hung_command);
         assert!(
-            count_commands(&site, "start web") == 1 && !is_released(&site, "u"),
+            count_logged_commands(&site, "start web") == 1
+                && !has_ticket_released_event(&site, "u"),
             "{:?}",
             site.command_log
         );
         complete_all_except(&mut site, "");
-        assert!(is_released(&site, "u") && site.controller.is_idle(), "{:?}", site.command_log);
-        assert_eq!(count_commands(&site, hung_command), 0, "{:?}", site.command_log);
+        assert!(
+            has_ticket_released_event(&site, "u") && site.controller.is_idle(),
+            "{:?}",
+            site.command_log
+        );
+        assert_eq!(count_logged_commands(&site, hung_command), 0, "{:?}", site.command_log);
     }
 }
 
 /// Randomly grants and revokes tickets and delays operations, and checks the commands against an
 /// independent model of the active resources.
 #[test]
-fn random_schedules_respect_ordering_and_release_only_when_stopped() {
+fn random_grants_and_delays_keep_ordering_and_release_only_when_stopped() {
     let tickets = [("t", ["web", "a"]), ("u", ["b", "c"])];
     let extra_resources = ["a", "b", "c", "d"].map(|id| dummy_resource_xml(id, "")).concat();
     for seed in 0..150 {
@@ -553,7 +570,7 @@ fn random_schedules_respect_ordering_and_release_only_when_stopped() {
                 assert!(in_order, "{seed}: {line}: {orders:?} {:?}", site.command_log);
             }
             for (index, (ticket, resources)) in tickets.iter().enumerate() {
-                releasing[index] &= !is_released(&site, ticket);
+                releasing[index] &= !has_ticket_released_event(&site, ticket);
                 let runs = resources.iter().any(|rsc| active.contains(*rsc));
                 assert!(
                     granted[index] || releasing[index] || !runs,
@@ -561,7 +578,7 @@ fn random_schedules_respect_ordering_and_release_only_when_stopped() {
                     site.command_log
                 );
             }
-            site.events.clear();
+            site.controller_events.clear();
         }
         assert!(
             releasing == [false; 2] && site.controller.is_idle(),
@@ -576,18 +593,18 @@ fn replanning_does_not_treat_pending_stop_or_demote_as_done() {
     for hung_command in ["stop db", "demote db"] {
         let mut site = settled_site(PROMOTABLE_CLONE_XML, &ticket_constraint_xml("u", "copies"));
         let (node, name, value) = ("n1".to_owned(), "master-db".to_owned(), Some("9".to_owned()));
-        site.write_status(&[StatusChange::TransientAttribute { node, name, value }]);
+        site.apply_status_changes(&[StatusChange::TransientAttribute { node, name, value }]);
         site.step(Input::ClusterChanged { reason: "a score".to_owned() });
         complete_all_except(&mut site, "");
         set_ticket_granted(&mut site, "u", false);
         complete_all_except(&mut site, hung_command);
         site.step(Input::ClusterChanged { reason: "an attribute".to_owned() });
         complete_all_except(&mut site, hung_command);
-        assert!(!is_released(&site, "u"), "{hung_command}: {:?}", site.command_log);
+        assert!(!has_ticket_released_event(&site, "u"), "{hung_command}: {:?}", site.command_log);
         complete_all_except(&mut site, "");
-        assert!(is_released(&site, "u"), "{hung_command}: {:?}", site.command_log);
+        assert!(has_ticket_released_event(&site, "u"), "{hung_command}: {:?}", site.command_log);
         let counts =
-            ["interrupt", "demote db", "stop db"].map(|order| count_commands(&site, order));
+            ["interrupt", "demote db", "stop db"].map(|order| count_logged_commands(&site, order));
         assert_eq!(counts, [0, 1, 2], "{hung_command}: {:?}", site.command_log);
     }
 }

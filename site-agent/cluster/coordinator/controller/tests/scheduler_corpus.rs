@@ -2,7 +2,7 @@
 //! must reach the state that the scheduler's own simulation predicts.
 //!
 //! The cases are not part of this repository. `TIERCE_SCHEDULER_CASES` names their directory, which
-//! is next to the repository by default. The test reports if it is missing.
+//! is next to the repository by default. The tests report a missing directory.
 
 use crate::site::{PendingCommand, SimulatedSite, random_index_picker};
 use tierce_cib::time::Moment;
@@ -51,11 +51,15 @@ fn transition_reaches_simulated_state_in_any_response_order() {
             assert_eq!(name, "bug-rh-1097457");
             continue;
         };
-        if !site.events.contains(&ControllerEvent::TransitionComplete) || actual != predicted {
+        if !site.controller_events.contains(&ControllerEvent::TransitionComplete)
+            || actual != predicted
+        {
             let differ = actual.resources.iter().zip(&predicted.resources).find(|(a, b)| a != b);
             let nodes = actual.node_states.iter().zip(&predicted.node_states).find(|(a, b)| a != b);
-            mismatches
-                .push(format!("{name} ({steps} steps): {:?} {differ:?} {nodes:?}", site.events));
+            mismatches.push(format!(
+                "{name} ({steps} steps): {:?} {differ:?} {nodes:?}",
+                site.controller_events
+            ));
         }
     }
     assert!(
@@ -110,7 +114,7 @@ fn replanning_preserves_ordering_behind_slow_operation() {
             let mut site = SimulatedSite::new(doc.clone(), now);
             for replanned in [false, true] {
                 if replanned {
-                    site.now += SLOW_OPERATION_THRESHOLD;
+                    site.monotonic_now += SLOW_OPERATION_THRESHOLD;
                     site.step(Input::ClusterChanged { reason: "a grant".to_owned() });
                 }
                 while let Some((&call, command)) =

@@ -33,7 +33,8 @@ impl Node {
             (store_id, None, false);
     }
 
-    /// Even an active agent may act only while the ring is quorate.
+    /// True if this node's agent holds the active role. This does not check quorum, which the agent
+    /// also needs before it may act for the site.
     pub fn is_local_agent_active(&self) -> bool {
         self.active_agent_open_count.is_some()
     }
@@ -45,18 +46,18 @@ impl Node {
     /// Claims the active role if it is vacant and a local agent is connected. Resigns it if the
     /// local agent has exited.
     pub(super) fn claim_or_resign_agent_role(&mut self) {
-        let is_idle = self.pending_agent_claim_tag.is_none()
+        let is_idle = self.pending_claim_or_resignation_tag.is_none()
             && self.unconfirmed_results.is_empty()
             && !self.is_agent_stopping;
         if !is_idle
             || self.active_agent_open_count.is_some()
             || self.replica.is_awaiting_snapshot()
-            || !self.ring_state().is_quorate
+            || !self.ring_quorum_state().is_quorate
         {
             return;
         }
         let is_local = self.active_agent_node() == Some(&self.name);
-        let (node, ring) = (self.name.clone(), self.ring_state().seq);
+        let (node, ring) = (self.name.clone(), self.ring_quorum_state().ring_seq);
         let message = match self.connected_agent_store_id {
             Some(store_id) if is_local || self.is_agent_role_vacant(ring) => {
                 Message::AgentClaim { node, store_id, ring_seq: ring }
@@ -66,7 +67,8 @@ impl Node {
             }
             _ => return,
         };
-        self.pending_agent_claim_tag = Some(self.submit_to_ring(&message, Guarantee::Safe));
+        self.pending_claim_or_resignation_tag =
+            Some(self.submit_to_ring(&message, Guarantee::Safe));
     }
 
     /// True if no agent is active, or if its node is outside the ring `ring_seq` and no other ring
@@ -75,8 +77,8 @@ impl Node {
         let names = self.member_names();
         let is_member = |active_node: &str| names.values().any(|name| name == active_node);
         self.active_agent_node().is_none_or(|active_node| {
-            self.fencing.vote_rules.guarantees_single_quorum()
-                && self.ring_state().seq == ring_seq
+            self.fencing_policy.vote_rules.guarantees_single_quorum()
+                && self.ring_quorum_state().ring_seq == ring_seq
                 && !is_member(active_node)
         })
     }
@@ -189,8 +191,8 @@ impl Node {
         }
     }
 
-    /// Emits the result now if `is_safe`. Otherwise defers it until the next ring shows that it was
-    /// not lost.
+    /// Emits the result now if `is_safe`, which means that a change of rings cannot undo it.
+    /// Otherwise holds it back until a later view shows whether this node's replica has survived.
     pub(super) fn emit_or_defer_result(&mut self, is_safe: bool, pending: UnconfirmedResult) {
         if is_safe {
             self.emit_confirmed_result(pending);
@@ -205,7 +207,7 @@ impl Node {
             UnconfirmedResult::JournalWrite { write_id: write, last_record: last }
                 if self.active_agent_open_count.is_some() =>
             {
-                self.effects
+                self.pending_effects
                     .push_back(Effect::JournalReplicated { write_id: write, last_record: last });
             }
             // An agent that has exited in the meantime is not activated.
@@ -215,14 +217,14 @@ impl Node {
             {
                 self.active_agent_open_count = Some(open_count);
                 let journal = self.journal().clone();
-                self.effects.push_back(Effect::ActivateAgent(Box::new(journal)));
+                self.pending_effects.push_back(Effect::ActivateAgent(Box::new(journal)));
             }
             UnconfirmedResult::JournalWrite { .. } | UnconfirmedResult::Activation { .. } => {}
         }
     }
 
-    /// Called for each new view. `replica_survived` means that the ring is quorate and continues
-    /// with this node's replica.
+    /// Emits, fails or keeps the held-back results when a new view arrives. `replica_survived`
+    /// means that the ring is quorate and continues with this node's replica.
     pub(super) fn resolve_unconfirmed_results(&mut self, replica_survived: bool) {
         for pending in std::mem::take(&mut self.unconfirmed_results) {
             match pending {
@@ -239,7 +241,7 @@ impl Node {
     }
 
     /// Vacates the active role if `changes` show that its node was fenced or has left.
-    pub(super) fn deactivate_agent_if_down(&mut self, changes: &[StatusChange]) {
+    pub(super) fn deactivate_agent_if_its_node_is_down(&mut self, changes: &[StatusChange]) {
         let is_active_node_down = |change: &StatusChange| match change {
             StatusChange::Fenced { node }
             | StatusChange::NodePresence { node, presence: NodePresence::Left } => {
@@ -256,7 +258,7 @@ impl Node {
     pub(super) fn stop_local_agent(&mut self, reason: &str) {
         if self.active_agent_open_count.take().is_some() {
             (self.connected_agent_store_id, self.is_agent_stopping) = (None, true);
-            self.effects.push_back(Effect::StopAgent(reason.to_owned()));
+            self.pending_effects.push_back(Effect::StopAgent(reason.to_owned()));
         }
     }
 
@@ -265,7 +267,7 @@ impl Node {
     /// newer replica to the older one of a node that kept running in a minority.
     pub(super) fn persist_journal(&mut self, write: JournalWrite) {
         self.replica.copy_quorate_ring_to_journal_head();
-        self.effects.push_back(Effect::PersistJournal(self.journal().head, write));
+        self.pending_effects.push_back(Effect::PersistJournal(self.journal().head, write));
     }
 
     pub fn journal(&self) -> &Journal {

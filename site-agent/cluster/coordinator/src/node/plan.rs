@@ -25,12 +25,12 @@ use crate::io::{ChangeError, ClockReading, Effect};
 use crate::limits::{BOOT_GRACE_PERIOD, CLUSTER_RECHECK_INTERVAL};
 use crate::message::Message;
 use crate::node_list::{
-    NodeList, configured_nodes, matches_node_list, node_states, was_seen_since_site_start,
+    NodeList, cluster_node_states, configured_nodes, matches_node_list, was_seen_since_site_start,
 };
 use crate::replica::fencing_history;
 
 #[derive(Debug)]
-pub(super) struct FencingState {
+pub(super) struct FencingPolicyState {
     pub(super) node_list: NodeList,
     pub(super) vote_rules: VoteRules,
     /// The start of the boot grace period.
@@ -41,7 +41,7 @@ pub(super) struct FencingState {
     pub(super) withheld_fencings: Vec<WithheldFencing>,
 }
 
-impl FencingState {
+impl FencingPolicyState {
     pub(super) fn new(node_list: NodeList, votes: VoteRules) -> Self {
         let (reasons, withheld) = (BTreeMap::new(), Vec::new());
         Self {
@@ -69,14 +69,14 @@ impl FencingState {
     }
 }
 
-/// The plan, and the nodes to switch off with their reasons.
-type SchedulerOutput = (TransitionPlan, BTreeMap<String, String>);
+/// The map is keyed by the name of each node that the plan switches off.
+type PlanWithFencingReasons = (TransitionPlan, BTreeMap<String, String>);
 
 fn run_scheduler(
     mut doc: Document,
     now: Moment,
     lost_tickets: &[String],
-) -> Result<SchedulerOutput, tierce_scheduler::Error> {
+) -> Result<PlanWithFencingReasons, tierce_scheduler::Error> {
     let plan = schedule(&mut doc, now)?;
     let recheck_after = plan.recheck_at().map(|at| at.saturating_sub(now.epoch_seconds()));
     let recheck_after = recheck_after.and_then(|s| u64::try_from(s).ok()).map(Duration::from_secs);
@@ -96,10 +96,10 @@ fn run_scheduler(
         jobs,
         ticket_releases: lost_tickets.iter().map(|t| (t.clone(), plan.release_plan(t))).collect(),
         limits: Limits::from_plan(&plan),
-        recheck_after: Some(
+        replan_after: Some(
             recheck_after.unwrap_or(CLUSTER_RECHECK_INTERVAL).min(CLUSTER_RECHECK_INTERVAL),
         ),
-        exempt_from_fencing: BTreeSet::new(),
+        nodes_exempt_from_fencing: BTreeSet::new(),
         resource_families: plan.resource_families(),
     };
     Ok((planned, fenced.into_iter().map(reason).collect()))
@@ -127,23 +127,26 @@ fn is_fencing_requested(state: Element<'_>) -> bool {
 impl Node {
     /// Returns the nodes from the settings, merged with the current ring members. If the two
     /// disagree about a name, the one that the member announces wins.
-    pub(super) fn node_list(&self) -> NodeList {
+    pub(super) fn effective_node_list(&self) -> NodeList {
         let named = self.member_names().into_iter().filter(|(_, name)| !name.is_empty());
-        self.fencing.node_list.merged_with(named.collect())
+        self.fencing_policy.node_list.merged_with(named.collect())
     }
 
-    /// A requested plan runs only after all of the controller's status writes have reached the CIB.
+    /// Computes the plan that the controller has requested, if any. Planning waits until the
+    /// coordinator's own changes have reached the CIB, so that the plan takes them into account.
     pub(super) fn plan_if_due(&mut self, clock: ClockReading) {
-        while self.undelivered_controller_tags.is_empty()
-            && let Some(lost_tickets) = self.pending_plan_lost_tickets.take()
+        while self.message_tags_blocking_plan.is_empty()
+            && let Some(lost_tickets) = self.lost_tickets_of_requested_plan.take()
         {
-            let node_list = self.node_list();
+            let node_list = self.effective_node_list();
             if !matches_node_list(self.replica.cib(), &node_list) {
-                // Do not plan for nodes that do not exist. First correct the nodes in all copies.
-                self.pending_plan_lost_tickets = Some(lost_tickets);
+                // The CIB's nodes differ from the site's, so a plan could target a node that does
+                // not exist. Postpone the plan until the replicas have corrected their node
+                // entries.
+                self.lost_tickets_of_requested_plan = Some(lost_tickets);
                 let tag =
                     self.submit_to_ring(&Message::ReconcileNodes(node_list), Guarantee::Agreed);
-                self.undelivered_controller_tags.insert(tag);
+                self.message_tags_blocking_plan.insert(tag);
                 return;
             }
             let planned = self.compute_plan(clock, &lost_tickets, &node_list);
@@ -178,29 +181,31 @@ impl Node {
             (planned, reasons) = fallback;
             withheld = self.fencings_to_withhold(clock, &reasons, node_list);
         }
-        planned.exempt_from_fencing =
+        planned.nodes_exempt_from_fencing =
             withheld.iter().map(|withheld| withheld.node.clone()).collect();
-        if let Some((remaining, _)) =
-            self.fencing.remaining_boot_grace(clock.monotonic).filter(|_| !withheld.is_empty())
+        if let Some((remaining, _)) = self
+            .fencing_policy
+            .remaining_boot_grace(clock.monotonic)
+            .filter(|_| !withheld.is_empty())
         {
-            planned.recheck_after =
-                planned.recheck_after.map(|recheck_after| recheck_after.min(remaining));
+            planned.replan_after =
+                planned.replan_after.map(|recheck_after| recheck_after.min(remaining));
         }
-        self.fencing.fencing_reasons_by_node = reasons;
+        self.fencing_policy.fencing_reasons_by_node = reasons;
         // Cancel the operator's fencing requests that would cost quorum. If they stayed in the CIB,
         // they would take effect unexpectedly once more nodes have joined.
         self.cancel_fencing_requests(|node| {
             withheld.iter().any(|s| s.node == node && costs_quorum(s))
         });
-        if self.fencing.withheld_fencings != withheld {
+        if self.fencing_policy.withheld_fencings != withheld {
             for new in withheld
                 .iter()
-                .filter(|s| costs_quorum(s) && !self.fencing.withheld_fencings.contains(s))
+                .filter(|s| costs_quorum(s) && !self.fencing_policy.withheld_fencings.contains(s))
             {
-                self.effects.push_back(Effect::Alarm(new.to_string()));
+                self.pending_effects.push_back(Effect::Alarm(new.to_string()));
             }
             self.submit_to_ring(&Message::WithheldFencings(withheld.clone()), Guarantee::Agreed);
-            self.fencing.withheld_fencings = withheld;
+            self.fencing_policy.withheld_fencings = withheld;
         }
         planned
     }
@@ -211,36 +216,38 @@ impl Node {
         reasons: &BTreeMap<String, String>,
         node_list: &NodeList,
     ) -> Vec<WithheldFencing> {
-        let Some(view) = self.view.as_ref().filter(|_| !reasons.is_empty()) else {
+        let Some(view) = self.ring_view.as_ref().filter(|_| !reasons.is_empty()) else {
             return Vec::new();
         };
         let (doc, names) = (self.replica.cib(), self.member_names());
         let online =
             |state: Element<'_>| !matches!(state.attr("in_ccm"), None | Some("false" | "0"));
-        let online: BTreeSet<&str> =
-            node_states(doc).filter(|(_, state)| online(*state)).map(|(name, _)| name).collect();
+        let online: BTreeSet<&str> = cluster_node_states(doc)
+            .filter(|(_, state)| online(*state))
+            .map(|(name, _)| name)
+            .collect();
         let alive = view.members.iter().filter_map(|m| {
             let name = names.get(&m.node.0)?.as_str();
             online.contains(name).then_some((name, m.votes))
         });
-        let seen: BTreeSet<&str> = node_states(doc)
+        let seen: BTreeSet<&str> = cluster_node_states(doc)
             .filter(|(_, state)| was_seen_since_site_start(*state))
             .map(|(name, _)| name)
             .collect();
         let unseen =
             configured_nodes(doc).map(|(name, _)| name).filter(|name| !seen.contains(name));
         let context = FencingContext {
-            vote_rules: &self.fencing.vote_rules,
+            vote_rules: &self.fencing_policy.vote_rules,
             quorum: view.quorum,
             node_list,
-            online_votes: alive.collect(),
-            unseen_nodes: unseen.collect(),
-            requested_targets: node_states(doc)
+            votes_by_online_node: alive.collect(),
+            nodes_unseen_since_site_start: unseen.collect(),
+            explicitly_requested_targets: cluster_node_states(doc)
                 .filter(|(_, s)| is_fencing_requested(*s))
                 .map(|(name, _)| name)
                 .collect(),
             boot_grace_end: self
-                .fencing
+                .fencing_policy
                 .remaining_boot_grace(clock.monotonic)
                 .map(|(_, until)| until),
         };
@@ -250,7 +257,7 @@ impl Node {
     /// Refuses the request if the remaining nodes would lose quorum.
     pub(super) fn request_fencing(&mut self, clock: ClockReading, request_id: u64, node: String) {
         let reasons = BTreeMap::from([(node.clone(), "fencing was requested".to_owned())]);
-        let withheld = self.fencings_to_withhold(clock, &reasons, &self.node_list());
+        let withheld = self.fencings_to_withhold(clock, &reasons, &self.effective_node_list());
         let costs_quorum = |s: &WithheldFencing| {
             matches!(s.withhold_reason, WithholdReason::WouldLoseQuorum { .. })
         };
@@ -258,7 +265,7 @@ impl Node {
             return self.respond(request_id, Err(ChangeError::NeededForQuorum(node)));
         }
         let (name, value) = (TERMINATE_ATTRIBUTE.to_owned(), Some("true".to_owned()));
-        self.submit_status(
+        self.submit_status_changes(
             request_id,
             vec![StatusChange::TransientAttribute { node, name, value }],
         );
@@ -268,7 +275,7 @@ impl Node {
     /// are cancelled in one message, because a plan made between two messages could execute the
     /// remaining requests.
     fn cancel_fencing_requests(&mut self, is_selected: impl Fn(&str) -> bool) -> bool {
-        let requested = node_states(self.replica.cib())
+        let requested = cluster_node_states(self.replica.cib())
             .filter(|(name, state)| is_selected(name) && is_fencing_requested(*state));
         let clear_request = |(node, _): (&str, Element<'_>)| {
             let (node, name) = (node.to_owned(), TERMINATE_ATTRIBUTE.to_owned());
@@ -302,10 +309,9 @@ impl Node {
     /// Ensures that a fencing from before the node rejoined does not leave it marked as down.
     pub(super) fn handle_node_rejoined(&mut self, clock: ClockReading, node: String) {
         let fenced = StatusChange::Fenced { node: node.clone() };
-        let mut sent = self
-            .undelivered_controller_tags
-            .iter()
-            .filter_map(|tag| self.undelivered_messages.get(tag).or(self.retry_queue.get(tag)));
+        let mut sent = self.message_tags_blocking_plan.iter().filter_map(|tag| {
+            self.undelivered_messages.get(tag).or(self.messages_to_resubmit.get(tag))
+        });
         let marks_fenced =
             |message| matches!(message, Ok(Message::Status(changes)) if changes.contains(&fenced));
         if sent.any(|(bytes, _)| marks_fenced(postcard::from_bytes(bytes))) {
@@ -320,7 +326,7 @@ impl Node {
 
     /// Lists the planned fencings that the coordinator does not execute. Available on every node.
     pub fn withheld_fencings(&self) -> &[WithheldFencing] {
-        &self.fencing.withheld_fencings
+        &self.fencing_policy.withheld_fencings
     }
 
     /// Broadcasts a history entry before it switches a node off, so that a record remains even if
@@ -332,7 +338,7 @@ impl Node {
         node: String,
         action: String,
     ) {
-        let reason = self.fencing.fencing_reasons_by_node.get(&node).cloned();
+        let reason = self.fencing_policy.fencing_reasons_by_node.get(&node).cloned();
         let reason = reason.unwrap_or_else(|| "required by the scheduler".to_owned());
         if action != "on" {
             let attributes = [
@@ -350,7 +356,7 @@ impl Node {
                 Guarantee::Agreed,
             );
         }
-        self.effects.push_back(Effect::Fence { call, node, action, reason });
+        self.pending_effects.push_back(Effect::Fence { call, node, action, reason });
     }
 
     /// After a snapshot has replaced `previous_cib`, broadcasts the fencing history entries of

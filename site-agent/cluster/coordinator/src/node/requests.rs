@@ -19,12 +19,12 @@ use crate::message::Message;
 #[derive(Debug)]
 pub(super) struct PendingPush {
     pub(super) request_id: u64,
-    pub(super) cib: Box<Document>,
+    pub(super) new_cib: Box<Document>,
     pub(super) force: bool,
     pub(super) retries_remaining: u32,
     /// The `admin_epoch` and `epoch` against which the consequences were checked. A retry skips the
     /// check if they are unchanged.
-    pub(super) checked_epochs: Option<(u64, u64)>,
+    pub(super) epochs_at_consequence_check: Option<(u64, u64)>,
 }
 
 fn reject_blocking_consequences(mut consequences: Vec<Consequence>) -> Result<(), ChangeError> {
@@ -45,7 +45,7 @@ fn quorum_flag_and_status_xml(doc: &Document) -> (Option<&str>, Vec<String>) {
 
 impl Node {
     fn require_cib_and_quorum(&self) -> Result<(), ChangeError> {
-        match &self.view {
+        match &self.ring_view {
             _ if self.replica.is_awaiting_snapshot() => Err(ChangeError::Joining),
             Some(view) if view.quorum.quorate => Ok(()),
             _ => Err(ChangeError::NoQuorum),
@@ -54,7 +54,7 @@ impl Node {
 
     /// Compares `new` with the live CIB, without changing anything.
     pub fn predict_consequences(&self, new: &Document, now: Moment) -> Vec<Consequence> {
-        predict_consequences(self.replica.cib(), new, &self.node_list(), now)
+        predict_consequences(self.replica.cib(), new, &self.effective_node_list(), now)
     }
 
     /// Checks the patch against the local replica, and broadcasts it. The other nodes need not
@@ -70,8 +70,9 @@ impl Node {
             return self.respond(request_id, Err(ChangeError::PatchTouchesStatus));
         }
         let consequences =
-            changed.map(|new| consequences_blocking_patch(live, &new, &self.node_list()));
-        // If the patch does not apply, every node refuses it later with the exact reason.
+            changed.map(|new| consequences_blocking_patch(live, &new, &self.effective_node_list()));
+        // A patch that does not apply here is still submitted. It is rejected on delivery, and the
+        // requester then gets the exact reason.
         if let Err(error) = self
             .require_cib_and_quorum()
             .and_then(|()| reject_blocking_consequences(consequences.unwrap_or_default()))
@@ -89,7 +90,10 @@ impl Node {
                 let tag = self.submit_to_ring(&Message::Patch(patchset), Guarantee::Safe);
                 self.request_ids_by_tag.insert(tag, push.request_id);
                 let checked_epochs = Some(checked_epochs);
-                self.pending_pushes.insert(tag, PendingPush { checked_epochs, ..push });
+                self.pending_pushes.insert(
+                    tag,
+                    PendingPush { epochs_at_consequence_check: checked_epochs, ..push },
+                );
             }
         }
     }
@@ -106,10 +110,10 @@ impl Node {
         let version = Version::from_element(live.root())
             .map_err(|e| ChangeError::DiffFailed(e.to_string()))?;
         let epochs = (version.admin_epoch, version.epoch);
-        if !push.force && push.checked_epochs != Some(epochs) {
-            reject_blocking_consequences(self.predict_consequences(&push.cib, clock.wall))?;
+        if !push.force && push.epochs_at_consequence_check != Some(epochs) {
+            reject_blocking_consequences(self.predict_consequences(&push.new_cib, clock.wall))?;
         }
-        let mut new = with_replaced_configuration(live, &push.cib, &self.node_list());
+        let mut new = with_replaced_configuration(live, &push.new_cib, &self.effective_node_list());
         version.bumped(ChangeScope::Configuration).write_to(&mut new);
         let patch = diff(live, &new).map_err(|e| ChangeError::DiffFailed(e.to_string()))?;
         Ok((epochs, patch.to_xml()))
@@ -141,10 +145,10 @@ impl Node {
         }
     }
 
-    pub(super) fn discard_journal(&mut self, request_id: u64) {
+    pub(super) fn submit_journal_discard(&mut self, request_id: u64) {
         let refusal = match self.active_agent_node() {
             _ if self.replica.is_awaiting_snapshot() => Some(ChangeError::Joining),
-            _ if !self.ring_state().is_quorate => Some(ChangeError::NoQuorum),
+            _ if !self.ring_quorum_state().is_quorate => Some(ChangeError::NoQuorum),
             Some(node) => Some(ChangeError::JournalInUse { node: node.to_owned() }),
             None => None,
         };
@@ -155,8 +159,9 @@ impl Node {
         self.request_ids_by_tag.insert(tag, request_id);
     }
 
-    /// Submits status changes. They record facts, so they need no quorum, only a copy of the CIB.
-    pub(super) fn submit_status(&mut self, request_id: u64, changes: Vec<StatusChange>) {
+    /// Status changes record facts, so they are accepted without quorum. They are refused while
+    /// this node waits for a snapshot of the CIB.
+    pub(super) fn submit_status_changes(&mut self, request_id: u64, changes: Vec<StatusChange>) {
         if self.replica.is_awaiting_snapshot() {
             return self.respond(request_id, Err(ChangeError::Joining));
         }

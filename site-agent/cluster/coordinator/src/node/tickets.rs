@@ -16,7 +16,7 @@ use crate::limits::{LEASE_WAIT_TIMEOUT, MAX_LEASE_PULL_INTERVAL, MIN_LEASE_PULL_
 use crate::message::{Message, NodeCommand};
 use crate::replica::RingQuorumState;
 
-use super::{DeferredOperation, Node};
+use super::{Node, OperationAwaitingLease};
 
 /// Set on a ticket that is granted with a lease.
 const HAS_LEASE_ATTRIBUTE: &str = "timed";
@@ -40,7 +40,7 @@ fn ticket_attribute_change(ticket: &str, attribute: &str, value: Option<String>)
 
 /// Returns the changes that put a ticket on standby for a planned release, or that end this
 /// standby.
-fn draining_changes(ticket: &str, draining: bool) -> Vec<StatusChange> {
+fn draining_attribute_changes(ticket: &str, draining: bool) -> Vec<StatusChange> {
     let set =
         |attribute| ticket_attribute_change(ticket, attribute, draining.then(|| "true".to_owned()));
     vec![set(DRAINING_ATTRIBUTE), set("standby")]
@@ -69,7 +69,7 @@ impl Node {
         let released = state.and_then(|t| numeric_attribute(t, RELEASED_TERM_ATTRIBUTE));
         let refusal = match (current_term, released) {
             _ if self.replica.is_awaiting_snapshot() => Some(ChangeError::Joining),
-            _ if !self.ring_state().is_quorate => Some(ChangeError::NoQuorum),
+            _ if !self.ring_quorum_state().is_quorate => Some(ChangeError::NoQuorum),
             (Some(current_term), _) if current_term > term => {
                 Some(ChangeError::StaleTerm { term, current_term })
             }
@@ -79,9 +79,9 @@ impl Node {
         if let Some(error) = refusal {
             return self.respond(request_id, Err(error));
         }
-        self.leases.insert_local(lease.clone());
+        self.leases.insert_local_lease(lease.clone());
         let is_draining = self.is_draining(ticket);
-        if self.is_granted(ticket, term) && !is_draining {
+        if self.is_granted_under_term(ticket, term) && !is_draining {
             return self.respond(request_id, Ok(()));
         }
         let mut changes = vec![
@@ -95,13 +95,13 @@ impl Node {
             ticket_attribute_change(ticket, "granted", Some("true".to_owned())),
         ];
         if is_draining {
-            changes.extend(draining_changes(ticket, false));
+            changes.extend(draining_attribute_changes(ticket, false));
         }
-        self.submit_status(request_id, changes);
+        self.submit_status_changes(request_id, changes);
     }
 
-    fn is_granted(&self, ticket: &str, term: u64) -> bool {
-        self.granted_tickets.get(ticket) == Some(&Some(term))
+    fn is_granted_under_term(&self, ticket: &str, term: u64) -> bool {
+        self.terms_by_granted_ticket.get(ticket) == Some(&Some(term))
     }
 
     fn is_draining(&self, ticket: &str) -> bool {
@@ -110,10 +110,10 @@ impl Node {
 
     pub(super) fn extend_lease(&mut self, lease: HeldLease) {
         if !self.replica.is_awaiting_snapshot()
-            && self.ring_state().is_quorate
-            && self.is_granted(&lease.ticket, lease.term)
+            && self.ring_quorum_state().is_quorate
+            && self.is_granted_under_term(&lease.ticket, lease.term)
         {
-            self.leases.insert_local(lease);
+            self.leases.insert_local_lease(lease);
         }
     }
 
@@ -124,11 +124,11 @@ impl Node {
         ticket: String,
         term: u64,
     ) {
-        if !self.is_granted(&ticket, term) {
+        if !self.is_granted_under_term(&ticket, term) {
             return self.revoke_ticket(clock, request_id, ticket, Some(term));
         }
-        let changes = draining_changes(&ticket, true);
-        self.start_release(clock, request_id, ticket, Some(term), changes);
+        let changes = draining_attribute_changes(&ticket, true);
+        self.start_ticket_release(clock, request_id, ticket, Some(term), changes);
     }
 
     pub(super) fn revoke_ticket(
@@ -139,11 +139,11 @@ impl Node {
         term: Option<u64>,
     ) {
         let changes = vec![ticket_revocation_change(&ticket)];
-        self.start_release(clock, request_id, ticket, term, changes);
+        self.start_ticket_release(clock, request_id, ticket, term, changes);
     }
 
     /// Begins a release. `changes` makes the scheduler stop the ticket's resources.
-    fn start_release(
+    fn start_ticket_release(
         &mut self,
         clock: ClockReading,
         request_id: u64,
@@ -151,7 +151,7 @@ impl Node {
         requested_term: Option<u64>,
         mut changes: Vec<StatusChange>,
     ) {
-        self.leases.released_at.insert(ticket.clone(), clock.monotonic);
+        self.leases.last_release_request_times.insert(ticket.clone(), clock.monotonic);
         if self.replica.is_awaiting_snapshot() {
             return self.respond(request_id, Err(ChangeError::Joining));
         }
@@ -173,7 +173,7 @@ impl Node {
             Some("true".to_owned()),
         ));
         self.submit_to_ring(&Message::Status(changes), Guarantee::Agreed);
-        self.release_waiters.entry(ticket).or_default().push(request_id);
+        self.release_request_ids_by_ticket.entry(ticket).or_default().push(request_id);
     }
 
     /// Allows the ticket's released term to be held again. A request made before the latest release
@@ -185,12 +185,15 @@ impl Node {
         requested_at: Duration,
         now: Duration,
     ) {
-        let overtaken =
-            self.leases.released_at.get(ticket).is_some_and(|released| requested_at <= *released);
+        let overtaken = self
+            .leases
+            .last_release_request_times
+            .get(ticket)
+            .is_some_and(|released| requested_at <= *released);
         if overtaken || requested_at + LEASE_WAIT_TIMEOUT < now || !self.is_local_agent_active() {
             return self.respond(request_id, Err(ChangeError::StaleReopen));
         }
-        self.submit_status(
+        self.submit_status_changes(
             request_id,
             vec![ticket_attribute_change(ticket, RELEASED_TERM_ATTRIBUTE, None)],
         );
@@ -215,29 +218,30 @@ impl Node {
     }
 
     /// Writes changes to the status, and returns the tickets whose resources must stop.
-    pub(super) fn apply_status(
+    pub(super) fn apply_status_and_find_lost_tickets(
         &mut self,
         changes: &[StatusChange],
         ring: RingQuorumState,
     ) -> Vec<String> {
         let lost = self.tickets_revoked_or_released_by(changes);
-        self.replica.apply_status(changes, ring);
+        self.replica.apply_status_changes(changes, ring);
         if changes.iter().any(|change| matches!(change, StatusChange::TicketAttribute { .. })) {
             self.refresh_granted_tickets();
         }
         // Clear the `timed` attribute of revoked tickets, so that an operator can later grant them
         // by hand, without a lease.
-        let revoked = lost.iter().filter(|ticket| !self.granted_tickets.contains_key(*ticket));
+        let revoked =
+            lost.iter().filter(|ticket| !self.terms_by_granted_ticket.contains_key(*ticket));
         let untimed: Vec<_> = revoked
             .map(|ticket| ticket_attribute_change(ticket, HAS_LEASE_ATTRIBUTE, None))
             .collect();
-        self.replica.apply_status(&untimed, ring);
+        self.replica.apply_status_changes(&untimed, ring);
         lost
     }
 
-    /// Such tickets were granted by hand, so they never expire.
-    pub fn tickets_without_lease(&self) -> impl Iterator<Item = &str> {
-        self.granted_tickets
+    /// A ticket without a lease was granted by hand, and never expires.
+    pub fn tickets_granted_without_lease(&self) -> impl Iterator<Item = &str> {
+        self.terms_by_granted_ticket
             .iter()
             .filter(|(_, term)| term.is_none())
             .map(|(ticket, _)| ticket.as_str())
@@ -250,8 +254,10 @@ impl Node {
             Some((t.id()?.to_owned(), is_true(t.attr(HAS_LEASE_ATTRIBUTE)).then_some(term)))
         });
         let granted = granted.collect();
-        let before = std::mem::replace(&mut self.granted_tickets, granted);
-        for ticket in before.keys().filter(|ticket| !self.granted_tickets.contains_key(*ticket)) {
+        let before = std::mem::replace(&mut self.terms_by_granted_ticket, granted);
+        for ticket in
+            before.keys().filter(|ticket| !self.terms_by_granted_ticket.contains_key(*ticket))
+        {
             self.leases.forget_lease(ticket);
         }
     }
@@ -261,7 +267,7 @@ impl Node {
     fn tickets_allow_operation(&self, operation: &Operation, now: Duration) -> Option<bool> {
         let mut allowed = Some(true);
         for ticket in &operation.required_tickets {
-            match self.granted_tickets.get(ticket) {
+            match self.terms_by_granted_ticket.get(ticket) {
                 None => return Some(false),
                 Some(None) => {}
                 // The operation may have been sent before the drain began. The plan for the drain
@@ -269,7 +275,7 @@ impl Node {
                 // refused.
                 Some(_) if self.is_draining(ticket) => return Some(false),
                 Some(Some(term))
-                    if self.leases.revoke_at(ticket, *term).is_some_and(|end| now < end) => {}
+                    if self.leases.revocation_time(ticket, *term).is_some_and(|end| now < end) => {}
                 Some(Some(_)) => allowed = None,
             }
         }
@@ -287,12 +293,16 @@ impl Node {
     ) {
         match self.tickets_allow_operation(&operation, now) {
             None if now < deadline => {
-                self.deferred_operations.push(DeferredOperation { deadline, call, operation });
+                self.operations_awaiting_lease.push(OperationAwaitingLease {
+                    abandon_at: deadline,
+                    call_id: call,
+                    operation,
+                });
             }
             Some(true) => {
                 self.running_operations.insert(call, operation.clone());
                 let command = NodeCommand::Operation(operation);
-                self.effects.push_back(Effect::Execute { call, command });
+                self.pending_effects.push_back(Effect::Execute { call, command });
             }
             None => {
                 let description = format!("{} of {}", operation.record.task, operation.record.rsc);
@@ -321,8 +331,10 @@ impl Node {
     pub(super) fn next_lease_pull_at(&self) -> Option<Duration> {
         let due = |(ticket, term)| {
             let Some(last_pull_at) = self.leases.last_pull_at() else { return Duration::ZERO };
-            let remaining =
-                self.leases.revoke_at(ticket, term).map(|end| end.saturating_sub(last_pull_at));
+            let remaining = self
+                .leases
+                .revocation_time(ticket, term)
+                .map(|end| end.saturating_sub(last_pull_at));
             last_pull_at
                 + remaining.map_or(MAX_LEASE_PULL_INTERVAL, |remaining| {
                     (remaining / 3).clamp(MIN_LEASE_PULL_INTERVAL, MAX_LEASE_PULL_INTERVAL)
@@ -331,10 +343,11 @@ impl Node {
         self.leased_tickets().map(due).min()
     }
 
-    /// Revokes expired tickets, sends a pull if one is due, and retries deferred operations.
+    /// Revokes tickets whose lease is running out, queries the remaining lease time if that is due,
+    /// and retries the operations that wait for a lease.
     pub(super) fn run_lease_timers(&mut self, now: Duration) {
         let expired = |(ticket, term): &(&str, u64)| {
-            self.leases.revoke_at(ticket, *term).is_some_and(|end| end <= now)
+            self.leases.revocation_time(ticket, *term).is_some_and(|end| end <= now)
         };
         let expired: Vec<String> =
             self.leased_tickets().filter(expired).map(|(t, _)| t.to_owned()).collect();
@@ -344,22 +357,23 @@ impl Node {
             let changes = vec![ticket_revocation_change(&ticket)];
             self.submit_to_ring(&Message::Status(changes), Guarantee::Agreed);
         }
-        if self.view.is_some() && self.next_lease_pull_at().is_some_and(|due| due <= now) {
+        if self.ring_view.is_some() && self.next_lease_pull_at().is_some_and(|due| due <= now) {
             let pull_id = self.leases.start_pull(now);
             self.submit_to_ring(
                 &Message::LeasePull { node: self.name.clone(), pull_id },
                 Guarantee::Agreed,
             );
         }
-        for DeferredOperation { deadline, call, operation } in
-            std::mem::take(&mut self.deferred_operations)
+        for OperationAwaitingLease { abandon_at: deadline, call_id: call, operation } in
+            std::mem::take(&mut self.operations_awaiting_lease)
         {
             self.start_or_defer_operation(call, operation, now, deadline);
         }
     }
 
-    /// Responds to all waiting requests. After a successful drain, it also revokes the ticket.
-    pub(super) fn finish_release(
+    /// Responds to all requests that wait for the release of `ticket`. A drained ticket is still
+    /// granted at this point, so it is revoked here if its resources have stopped.
+    pub(super) fn finish_ticket_release(
         &mut self,
         ticket: &str,
         result: &Result<(), ChangeError>,
@@ -369,11 +383,11 @@ impl Node {
             let mut changes = vec![ticket_attribute_change(ticket, RELEASING_ATTRIBUTE, None)];
             if self.is_draining(ticket) {
                 changes.push(ticket_revocation_change(ticket));
-                changes.extend(draining_changes(ticket, false));
+                changes.extend(draining_attribute_changes(ticket, false));
             }
-            self.apply_status(&changes, ring);
+            self.apply_status_and_find_lost_tickets(&changes, ring);
         }
-        for request_id in self.release_waiters.remove(ticket).unwrap_or_default() {
+        for request_id in self.release_request_ids_by_ticket.remove(ticket).unwrap_or_default() {
             self.respond(request_id, result.clone());
         }
     }
@@ -409,6 +423,8 @@ impl Node {
 
     /// Yields the name and term of each ticket that is granted with a lease.
     pub(super) fn leased_tickets(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.granted_tickets.iter().filter_map(|(ticket, term)| Some((ticket.as_str(), (*term)?)))
+        self.terms_by_granted_ticket
+            .iter()
+            .filter_map(|(ticket, term)| Some((ticket.as_str(), (*term)?)))
     }
 }

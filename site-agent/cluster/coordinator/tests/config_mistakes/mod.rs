@@ -12,7 +12,7 @@ use super::sim::{SimSite, cib_xml};
 
 /// Builds a site of three to five nodes. `r1` and `r2` need the granted ticket `t`, `r3` needs the
 /// ungranted ticket `u`, and the other resources need no ticket.
-fn random_site(random: &mut Random) -> SimSite {
+fn settled_site_of_random_size(random: &mut Random) -> SimSite {
     let ticket =
         |n, t| format!(r#"<rsc_ticket id="c{n}" rsc="r{n}" ticket="{t}" loss-policy="stop"/>"#);
     let colocation = r#"<rsc_colocation id="c4" rsc="r5" with-rsc="r4" score="INFINITY"/>"#;
@@ -111,7 +111,7 @@ fn inject_mistake(random: &mut Random, original: &str) -> Option<(String, Docume
 
 fn push_and_correct_random_mistakes(seed: u64) {
     let mut random = Random::new(seed);
-    let mut site = random_site(&mut random);
+    let mut site = settled_site_of_random_size(&mut random);
     let running = |site: &SimSite| -> Vec<bool> {
         (1..=6).map(|n| site.resource_host(&format!("r{n}")).is_some()).collect()
     };
@@ -124,7 +124,10 @@ fn push_and_correct_random_mistakes(seed: u64) {
         mistakes += 1;
         let (machine, force) = (random.index(3), random.index(2) == 0);
         site.log.push(format!("by n{}, force {force}: {description}", machine + 1));
-        site.send_input(machine, Input::Push { request_id: number, cib: Box::new(faulty), force });
+        site.send_node_input(
+            machine,
+            Input::Push { request_id: number, cib: Box::new(faulty), force },
+        );
         site.run_for(random.below(1_500));
         if random.index(2) == 0 {
             site.jump_node_clocks(random.below(90_000));
@@ -132,7 +135,7 @@ fn push_and_correct_random_mistakes(seed: u64) {
         let lines = &site.log[log_start..];
         assert!(force || site.resource_host("r3").is_none(), "r3 has no ticket here: {lines:#?}");
         let new = Box::new(parse_cib(&original).unwrap());
-        site.send_input(
+        site.send_node_input(
             random.index(3),
             Input::Push { request_id: number + 1, cib: new, force: true },
         );
@@ -140,7 +143,7 @@ fn push_and_correct_random_mistakes(seed: u64) {
         site.jump_node_clocks(60_000);
         site.run_until_settled(20_000);
         let lines = &site.log[log_start..];
-        assert_eq!(site.responses.get(&(number + 1)), Some(&Ok(())), "{lines:#?}");
+        assert_eq!(site.responses_by_request_id.get(&(number + 1)), Some(&Ok(())), "{lines:#?}");
         assert_eq!(site.fencing_log_lines_since(log_start), [""; 0], "{lines:#?}");
         assert_eq!(running(&site), before, "{lines:#?}");
         number += 2;

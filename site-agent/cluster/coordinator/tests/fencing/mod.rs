@@ -13,7 +13,7 @@ fn terminate_attribute_change(node: &str, value: Option<&str>) -> StatusChange {
     StatusChange::TransientAttribute { node, name, value: value.map(str::to_owned) }
 }
 
-fn ticket_granted_input(granted: &str) -> Input {
+fn set_ticket_granted_input(granted: &str) -> Input {
     let (ticket, attribute) = ("t".to_owned(), "granted".to_owned());
     let change =
         StatusChange::TicketAttribute { ticket, attribute, value: Some(granted.to_owned()) };
@@ -39,12 +39,12 @@ fn wrong_node_list_in_cib_causes_no_fencing_or_moves() {
         let (log_start, original) = (site.log.len(), site.cib_text(0));
         let file = original.split_once("<status").unwrap().0.replace(from, to) + "</cib>";
         let new = Box::new(Document::parse(file).unwrap());
-        site.send_input(0, Input::Push { request_id: 1, cib: new, force: true });
+        site.send_node_input(0, Input::Push { request_id: 1, cib: new, force: true });
         site.run_for(500);
         site.jump_node_clocks(4_500);
         let original = original.split_once("<status").unwrap().0.to_owned();
         let corrected = patch_editing_config(&site.cib_text(0), |_| original.clone());
-        site.send_input(0, Input::Patch { request_id: 2, patchset: corrected });
+        site.send_node_input(0, Input::Patch { request_id: 2, patchset: corrected });
         // Wait long enough for any action sent to a nonexistent node to time out.
         (0..6).for_each(|_| site.jump_node_clocks(10_000));
         assert_eq!(
@@ -117,7 +117,7 @@ fn fencing_requests_for_a_majority_are_not_executed() {
     let log_start = site.log.len();
     let changes =
         ["n1", "n2", "n3"].map(|node| terminate_attribute_change(node, Some("true"))).to_vec();
-    site.send_input(1, Input::UpdateStatus { request_id: 1, changes });
+    site.send_node_input(1, Input::UpdateStatus { request_id: 1, changes });
     site.run_for(500);
     assert_eq!(
         site.fencing_log_lines_since(log_start),
@@ -127,7 +127,10 @@ fn fencing_requests_for_a_majority_are_not_executed() {
     );
     assert!(site.alarms.join(" ").contains("would have no quorum"), "{:?}", site.alarms);
     let target = (site.coordinator().unwrap() + 1) % 3;
-    site.send_input(1, Input::RequestFencing { request_id: 2, node: format!("n{}", target + 1) });
+    site.send_node_input(
+        1,
+        Input::RequestFencing { request_id: 2, node: format!("n{}", target + 1) },
+    );
     site.run_for(1_000);
     let [fenced] = site.fencing_log_lines_since(log_start)[..] else {
         panic!("{:#?}", &site.log[log_start..])
@@ -143,14 +146,14 @@ fn ticket_loss_stops_resource_if_fencing_would_lose_quorum() {
     let constraints = format!("<constraints>{constraints}</constraints>");
     let mut site = SimSite::with_cib(3, &cib_xml(3, 2).replace("<constraints/>", &constraints));
     site.run_until_settled(20_000);
-    site.send_input(0, ticket_granted_input("true"));
+    site.send_node_input(0, set_ticket_granted_input("true"));
     site.run_until_settled(20_000);
     let host = site.resource_host("r1").unwrap();
     let other = (0..3).find(|n| *n != host && Some(*n) != site.coordinator()).unwrap();
     site.power_off(other);
     site.run_for(1_500);
     let log_start = site.log.len();
-    site.send_input(host, ticket_granted_input("false"));
+    site.send_node_input(host, set_ticket_granted_input("false"));
     site.run_for(1_000);
     assert_eq!(site.fencing_log_lines_since(log_start), NO_FENCINGS, "{:#?}", site.log);
     assert_eq!(site.resource_host("r1"), None, "{:#?}", &site.log[log_start..]);
@@ -182,25 +185,28 @@ fn site_starts_with_cib_that_lists_foreign_nodes() {
     assert!((1..=3).all(|n| site.resource_host(&format!("r{n}")).is_some()), "{:#?}", site.log);
     let (node, name) = ("x9".to_owned(), "load".to_owned());
     let unknown = StatusChange::TransientAttribute { node, name, value: Some("1".to_owned()) };
-    site.send_input(0, Input::UpdateStatus { request_id: 1, changes: vec![unknown] });
+    site.send_node_input(0, Input::UpdateStatus { request_id: 1, changes: vec![unknown] });
     site.run_until_settled(20_000);
     assert!(!site.cib_text(1).contains(r#""x"#), "{}", site.cib_text(1));
 }
 
 /// Returns the site, the index of its coordinator, and the indices of two other machines.
-fn settled_site(nodes: usize, resources: usize) -> (SimSite, usize, [usize; 2]) {
+fn settled_site_with_coordinator_and_peers(
+    nodes: usize,
+    resources: usize,
+) -> (SimSite, usize, [usize; 2]) {
     let mut site = SimSite::new(nodes, resources);
     site.run_until_settled(20_000);
-    let leader = site.coordinator().unwrap();
-    (site, leader, [1, 2].map(|next| (leader + next) % nodes))
+    let coordinator = site.coordinator().unwrap();
+    (site, coordinator, [1, 2].map(|next| (coordinator + next) % nodes))
 }
 
 #[test]
 fn failing_fence_request_is_dropped_and_does_not_block_recovery() {
-    let (mut site, _, [target, other]) = settled_site(5, 10);
+    let (mut site, _, [target, other]) = settled_site_with_coordinator_and_peers(5, 10);
     site.unfenceable_machines.insert(target);
     let node = format!("n{}", target + 1);
-    site.send_input(0, Input::RequestFencing { request_id: 1, node: node.clone() });
+    site.send_node_input(0, Input::RequestFencing { request_id: 1, node: node.clone() });
     site.run_for(500);
     let log_start = site.log.len();
     site.power_off(other);
@@ -214,20 +220,20 @@ fn failing_fence_request_is_dropped_and_does_not_block_recovery() {
 
 #[test]
 fn fence_request_that_would_lose_quorum_is_refused_for_good() {
-    let (mut site, leader, [target, other]) = settled_site(3, 3);
+    let (mut site, coordinator, [target, other]) = settled_site_with_coordinator_and_peers(3, 3);
     site.power_off(other);
     site.run_for(1_500);
     let node = format!("n{}", target + 1);
-    site.send_input(leader, Input::RequestFencing { request_id: 1, node: node.clone() });
+    site.send_node_input(coordinator, Input::RequestFencing { request_id: 1, node: node.clone() });
     site.run_for(100);
     assert!(
-        site.responses[&1].as_ref().unwrap_err().to_string().contains("no quorum"),
+        site.responses_by_request_id[&1].as_ref().unwrap_err().to_string().contains("no quorum"),
         "{:?}",
-        site.responses
+        site.responses_by_request_id
     );
     // Setting the `terminate` attribute directly must not bypass the check.
-    site.send_input(
-        leader,
+    site.send_node_input(
+        coordinator,
         Input::UpdateStatus {
             request_id: 2,
             changes: vec![terminate_attribute_change(&node, Some("true"))],

@@ -5,13 +5,14 @@ use std::time::Duration;
 use tierce_cib::xml::Document;
 use tierce_coordinator::{Consequence, Input, NodeList, predict_consequences};
 
-use super::sim::{SimSite, cib_xml, patch_editing_config, wall_time_after};
+use super::sim::{SimSite, cib_xml, patch_editing_config, wall_time_after_start};
 
 const STANDBY_XML: &str = r#"<instance_attributes id="i">
 <nvpair id="iv" name="standby" value="on"/></instance_attributes>"#;
 
-/// `r1` and `r2` depend on the granted ticket `t`. `r3` needs no ticket.
-fn running_site() -> SimSite {
+/// In the returned site, all three resources run. `r1` and `r2` depend on the ticket `t`, and `r3`
+/// needs no ticket.
+fn site_with_granted_ticket() -> SimSite {
     let constraints =
         |n| format!(r#"<rsc_ticket id="c{n}" rsc="r{n}" ticket="t" loss-policy="stop"/>"#);
     let constraints = format!("<constraints>{}{}</constraints>", constraints(1), constraints(2));
@@ -34,7 +35,7 @@ fn edited_config(text: &str, edit: impl FnOnce(String) -> String) -> Document {
 
 #[test]
 fn each_config_mistake_has_its_predicted_consequence() {
-    let site = running_site();
+    let site = site_with_granted_ticket();
     let text = site.cib_text(0);
     let node_list: NodeList = (1..=3).map(|n| (n, format!("n{n}"))).collect();
     let resource =
@@ -104,7 +105,7 @@ fn each_config_mistake_has_its_predicted_consequence() {
             &parse_cib(&text),
             &new,
             &node_list,
-            wall_time_after(Duration::from_mins(1)),
+            wall_time_after_start(Duration::from_mins(1)),
         );
         let (ticketless, consequences): (Vec<_>, Vec<_>) =
             consequences.into_iter().partition(|f| matches!(f, Consequence::NoTicket { .. }));
@@ -119,10 +120,10 @@ fn each_config_mistake_has_its_predicted_consequence() {
             is_refused,
             "{from} → {to}: {messages}"
         );
-        let r3 = !to.is_empty() || !from.contains("r3");
+        let keeps_r3 = !to.is_empty() || !from.contains("r3");
         assert_eq!(
             ticketless.iter().any(|f| f.to_string().contains("holds r3")),
-            r3,
+            keeps_r3,
             "{ticketless:?}"
         );
     }
@@ -130,35 +131,35 @@ fn each_config_mistake_has_its_predicted_consequence() {
 
 #[test]
 fn outdated_config_is_refused_unless_forced() {
-    let mut site = running_site();
+    let mut site = site_with_granted_ticket();
     let old = edited_config(&site.cib_text(0), |text| text);
     let standby = |text: String| {
         text.replace(r#"uname="n3"/>"#, &format!(r#"uname="n3">{STANDBY_XML}</node>"#))
     };
-    site.send_input(
+    site.send_node_input(
         1,
         Input::Patch { request_id: 1, patchset: patch_editing_config(&site.cib_text(1), standby) },
     );
     site.run_until_settled(20_000);
     let push =
         |number, force| Input::Push { request_id: number, cib: Box::new(old.clone()), force };
-    site.send_input(2, push(2, false));
+    site.send_node_input(2, push(2, false));
     site.run_until_settled(20_000);
-    let error = site.responses[&2].clone().unwrap_err().to_string();
+    let error = site.responses_by_request_id[&2].clone().unwrap_err().to_string();
     assert!(
         error.contains("the file was made from version 0.") && error.contains("--force"),
         "{error}"
     );
     assert!(site.cib_text(0).contains("standby"));
-    site.send_input(2, push(3, true));
+    site.send_node_input(2, push(3, true));
     site.run_until_settled(20_000);
-    assert_eq!(site.responses[&3], Ok(()));
+    assert_eq!(site.responses_by_request_id[&3], Ok(()));
     assert!(!site.cib_text(0).contains("standby"));
 }
 
 #[test]
 fn push_succeeds_during_continuous_status_updates() {
-    let mut site = running_site();
+    let mut site = site_with_granted_ticket();
     let new = edited_config(&site.cib_text(0), |text| {
         text.replace(
             r#"<nvpair id="o1""#,
@@ -168,7 +169,7 @@ fn push_succeeds_during_continuous_status_updates() {
     for load in 0..40 {
         site.set_node_attribute(load % 3, "load", &load.to_string());
         if load == 10 {
-            site.send_input(
+            site.send_node_input(
                 1,
                 Input::Push { request_id: 5, cib: Box::new(new.clone()), force: false },
             );
@@ -176,41 +177,48 @@ fn push_succeeds_during_continuous_status_updates() {
         site.run_for(1);
     }
     site.run_until_settled(20_000);
-    assert_eq!(site.responses.get(&5), Some(&Ok(())), "{:#?}", site.log);
+    assert_eq!(site.responses_by_request_id.get(&5), Some(&Ok(())), "{:#?}", site.log);
     assert!(site.cib_text(2).contains("no-quorum-policy"));
 }
 
 #[test]
 fn patch_that_drops_ticket_constraint_or_renames_nodes_is_refused() {
-    let mut site = running_site();
+    let mut site = site_with_granted_ticket();
     let remove = |text: String| {
         text.replace(r#"<rsc_ticket id="c1" rsc="r1" ticket="t" loss-policy="stop"/>"#, "")
     };
-    site.send_input(
+    site.send_node_input(
         0,
         Input::Patch { request_id: 1, patchset: patch_editing_config(&site.cib_text(0), remove) },
     );
-    let foreign = |text: String| text.replace(r#"uname="n"#, r#"uname="x"#);
-    site.send_input(
+    let rename_nodes = |text: String| text.replace(r#"uname="n"#, r#"uname="x"#);
+    site.send_node_input(
         0,
-        Input::Patch { request_id: 2, patchset: patch_editing_config(&site.cib_text(0), foreign) },
+        Input::Patch {
+            request_id: 2,
+            patchset: patch_editing_config(&site.cib_text(0), rename_nodes),
+        },
     );
     site.run_until_settled(20_000);
     assert!(
-        site.responses[&1]
+        site.responses_by_request_id[&1]
             .clone()
             .unwrap_err()
             .to_string()
             .contains("r1 would run without the ticket t")
     );
     assert!(
-        site.responses[&2].clone().unwrap_err().to_string().contains("this site has no node x1")
+        site.responses_by_request_id[&2]
+            .clone()
+            .unwrap_err()
+            .to_string()
+            .contains("this site has no node x1")
     );
 }
 
 #[test]
 fn invalid_duration_is_refused_only_when_newly_introduced() {
-    let mut site = running_site();
+    let mut site = site_with_granted_ticket();
     let add_monitor = |text: String| {
         let start = r#"<primitive id="r3" class="ocf" provider="pacemaker" type="Dummy""#;
         let op = r#"<op id="slow" name="monitor" interval="10s" timeout="soon"/>"#;
@@ -218,8 +226,8 @@ fn invalid_duration_is_refused_only_when_newly_introduced() {
         text.replace(&format!("{start}/>"), &primitive)
     };
     let new = Box::new(edited_config(&site.cib_text(0), add_monitor));
-    site.send_input(0, Input::Push { request_id: 1, cib: new.clone(), force: false });
-    site.send_input(
+    site.send_node_input(0, Input::Push { request_id: 1, cib: new.clone(), force: false });
+    site.send_node_input(
         0,
         Input::Patch {
             request_id: 2,
@@ -228,7 +236,7 @@ fn invalid_duration_is_refused_only_when_newly_introduced() {
     );
     site.run_until_settled(20_000);
     for number in [1, 2] {
-        let error = site.responses[&number].clone().unwrap_err().to_string();
+        let error = site.responses_by_request_id[&number].clone().unwrap_err().to_string();
         assert!(
             error.contains(r#"<op id="slow">: timeout="soon" is not a valid duration"#),
             "{error}"
@@ -236,15 +244,15 @@ fn invalid_duration_is_refused_only_when_newly_introduced() {
     }
     assert!(!site.cib_text(0).contains("soon"));
 
-    site.send_input(0, Input::Push { request_id: 3, cib: new, force: true });
+    site.send_node_input(0, Input::Push { request_id: 3, cib: new, force: true });
     site.run_until_settled(20_000);
-    assert_eq!(site.responses[&3], Ok(()));
+    assert_eq!(site.responses_by_request_id[&3], Ok(()));
     for (number, from, to, is_accepted) in
         [(4, "10s", "11s", true), (5, "soon", "-5s", false), (6, "soon", "PT1M", true)]
     {
         let new = Box::new(edited_config(&site.cib_text(0), |text| text.replace(from, to)));
-        site.send_input(0, Input::Push { request_id: number, cib: new, force: false });
+        site.send_node_input(0, Input::Push { request_id: number, cib: new, force: false });
         site.run_until_settled(20_000);
-        assert_eq!(site.responses[&number].is_ok(), is_accepted, "{to}");
+        assert_eq!(site.responses_by_request_id[&number].is_ok(), is_accepted, "{to}");
     }
 }

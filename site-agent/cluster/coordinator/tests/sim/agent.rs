@@ -6,7 +6,8 @@ use tierce_coordinator::{Input, Journal, JournalWrite, Record};
 use tierce_ring::Time;
 
 use super::{
-    AGENT_START_DELAY, AGENT_TICK_INTERVAL, Event, FakeSiteAgent, MS, Machine, SimSite, node_name,
+    AGENT_START_DELAY, AGENT_TICK_INTERVAL, Event, FakeSiteAgent, Machine, NANOS_PER_MS, SimSite,
+    node_name,
 };
 
 impl SimSite {
@@ -17,7 +18,7 @@ impl SimSite {
         let message = format!("{}'s agent acts, opening {}", node_name(i), journal.head.open_count);
         self.log.push(format!(
             "{} ms: {message}, {} records",
-            self.now / MS,
+            self.now_ns / NANOS_PER_MS,
             journal.head.records_written
         ));
         let lost: Vec<_> = self.durable_write_ids.difference(&known_writes).collect();
@@ -37,7 +38,7 @@ impl SimSite {
     /// Renews the quorum lease that the node lends to its agent. An active agent then writes one
     /// journal record; every 20th write is a checkpoint.
     pub(super) fn tick_agent(&mut self, i: usize) {
-        let now = Time::from_nanos(self.now);
+        let now = Time::from_nanos(self.now_ns);
         let m = &mut self.machines[i];
         if !m.agent.is_running {
             return;
@@ -47,7 +48,7 @@ impl SimSite {
         {
             m.agent.lease_deadline = m.agent.lease_deadline.max(until.as_nanos());
         }
-        if m.agent.is_active && m.agent.lease_deadline > self.now {
+        if m.agent.is_active && m.agent.lease_deadline > self.now_ns {
             self.last_write_id += 1;
             let number = self.last_write_id;
             m.agent.known_write_ids.insert(number);
@@ -67,7 +68,8 @@ impl SimSite {
         self.schedule_event(AGENT_TICK_INTERVAL, i, Event::AgentTick);
     }
 
-    /// The node learns of the exit at once. The agent returns after `AGENT_START_DELAY`.
+    /// Makes the site agent on machine `i` exit, if it is running, and starts it again after
+    /// `AGENT_START_DELAY`. The node learns of the exit at once.
     pub fn restart_agent(&mut self, i: usize) {
         if !std::mem::take(&mut self.machines[i].agent.is_running) {
             return;
@@ -81,8 +83,9 @@ impl SimSite {
 
     /// Returns the indices of the machines whose agent is active and has a valid lease.
     pub fn active_agents(&self) -> Vec<usize> {
-        let is_active =
-            |m: &Machine| m.is_on && m.agent.is_active && m.agent.lease_deadline > self.now;
+        let is_active = |m: &Machine| {
+            m.is_powered_on && m.agent.is_active && m.agent.lease_deadline > self.now_ns
+        };
         (0..self.machines.len()).filter(|i| is_active(&self.machines[*i])).collect()
     }
 }

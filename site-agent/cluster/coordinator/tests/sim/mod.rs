@@ -2,7 +2,8 @@
 //! network and agents are fake. Times are in nanoseconds unless a name says otherwise.
 //!
 //! The simulation panics if a resource runs on two machines at once, if two site agents are active
-//! at once, or if an agent starts without a write that was reported as durable.
+//! at once, or if a site agent is activated with a supposedly complete journal that lacks a durable
+//! write.
 #![allow(clippy::unwrap_used, unreachable_pub, dead_code)] // all of it is test code
 
 mod agent;
@@ -23,16 +24,16 @@ use tierce_ring::{self as ring, NodeId, Recipients, Ring, Settings, Time, VoteRu
 use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{OperationResult, Task};
 
-const MS: u64 = 1_000_000;
-const ONE_WAY_LATENCY: u64 = MS / 4;
-/// Time from a cut until the links report the peer as unreachable.
-const LINK_DOWN_DELAY: u64 = 250 * MS;
-const ACTION_DURATION: u64 = 20 * MS;
-const FENCING_DURATION: u64 = 300 * MS;
+const NANOS_PER_MS: u64 = 1_000_000;
+const ONE_WAY_LATENCY: u64 = NANOS_PER_MS / 4;
+/// Time from a link cut or power loss until the peer is reported as unreachable.
+const LINK_DOWN_DELAY: u64 = 250 * NANOS_PER_MS;
+const ACTION_DURATION: u64 = 20 * NANOS_PER_MS;
+const FENCING_DURATION: u64 = 300 * NANOS_PER_MS;
 /// Time from fencing until the machine is powered on again.
-const REBOOT_DELAY: u64 = 3_000 * MS;
-const AGENT_START_DELAY: u64 = 50 * MS;
-const AGENT_TICK_INTERVAL: u64 = 60 * MS;
+const REBOOT_DELAY: u64 = 3_000 * NANOS_PER_MS;
+const AGENT_START_DELAY: u64 = 50 * NANOS_PER_MS;
+const AGENT_TICK_INTERVAL: u64 = 60 * NANOS_PER_MS;
 /// Responses to requests with this id are not recorded.
 const IGNORED_REQUEST_ID: u64 = u64::MAX;
 const START_UNIX_SECS: i64 = 1_700_000_000;
@@ -63,14 +64,14 @@ struct FakeSiteAgent {
 }
 
 struct Machine {
-    is_on: bool,
+    is_powered_on: bool,
     /// Incremented at every power change. Events queued for an earlier incarnation are dropped.
     incarnation: u32,
     ring: Ring,
     node: Node,
     persisted_ring_seq: u64,
     stored_cib: String,
-    journal: Journal,
+    stored_journal: Journal,
     agent: FakeSiteAgent,
     pending_actions: BTreeMap<u64, NodeCommand>,
     running_resources: BTreeSet<String>,
@@ -78,14 +79,14 @@ struct Machine {
 }
 
 pub struct SimSite {
-    pub now: u64,
+    pub now_ns: u64,
     /// How far the clocks of the `Node`s are ahead of those of the `Ring`s; see `jump_node_clocks`.
     node_clock_offset: u64,
     machines: Vec<Machine>,
     event_queue: BTreeMap<(u64, u64), (usize, u32, Event)>,
     last_event_id: u64,
     cut_links: BTreeSet<(usize, usize)>,
-    pub responses: BTreeMap<u64, Result<(), tierce_coordinator::ChangeError>>,
+    pub responses_by_request_id: BTreeMap<u64, Result<(), tierce_coordinator::ChangeError>>,
     pub controller_events: Vec<(u64, ControllerEvent)>,
     pub log: Vec<String>,
     pub alarms: Vec<String>,
@@ -127,32 +128,32 @@ impl SimSite {
     }
 
     /// Powers on all machines, each with the given CIB on its disk.
-    pub fn with_cib(nodes: usize, disk: &str) -> Self {
+    pub fn with_cib(nodes: usize, stored_cib: &str) -> Self {
         let machine = |i: usize| Machine {
-            is_on: false,
+            is_powered_on: false,
             incarnation: 0,
-            ring: Ring::new(ring_settings(i, nodes), 0, Time::from_nanos(MS)).unwrap(),
+            ring: Ring::new(ring_settings(i, nodes), 0, Time::from_nanos(NANOS_PER_MS)).unwrap(),
             node: Node::new(
                 node_id(i),
                 &node_name(i),
-                stored_state(disk, Journal::default(), nodes),
+                node_startup_state(stored_cib, Journal::default(), nodes),
             ),
-            journal: Journal::default(),
+            stored_journal: Journal::default(),
             agent: FakeSiteAgent::default(),
             persisted_ring_seq: 0,
-            stored_cib: disk.to_owned(),
+            stored_cib: stored_cib.to_owned(),
             pending_actions: BTreeMap::new(),
             running_resources: BTreeSet::new(),
             next_tick_at: 0,
         };
         let mut site = Self {
-            now: MS,
+            now_ns: NANOS_PER_MS,
             node_clock_offset: 0,
             machines: (0..nodes).map(machine).collect(),
             event_queue: BTreeMap::new(),
             last_event_id: 0,
             cut_links: BTreeSet::new(),
-            responses: BTreeMap::new(),
+            responses_by_request_id: BTreeMap::new(),
             controller_events: Vec::new(),
             log: Vec::new(),
             alarms: Vec::new(),
@@ -172,35 +173,35 @@ impl SimSite {
         self.last_event_id += 1;
         let incarnation = self.machines[machine].incarnation;
         self.event_queue
-            .insert((self.now + delay, self.last_event_id), (machine, incarnation, event));
+            .insert((self.now_ns + delay, self.last_event_id), (machine, incarnation, event));
     }
 
     fn clock(&self) -> ClockReading {
-        let since = Duration::from_nanos(self.now + self.node_clock_offset);
-        ClockReading { monotonic: since, wall: wall_time_after(since) }
+        let since = Duration::from_nanos(self.now_ns + self.node_clock_offset);
+        ClockReading { monotonic: since, wall: wall_time_after_start(since) }
     }
 
     fn is_connected(&self, a: usize, b: usize) -> bool {
-        self.machines[a].is_on
-            && self.machines[b].is_on
+        self.machines[a].is_powered_on
+            && self.machines[b].is_powered_on
             && !self.cut_links.contains(&(a.min(b), a.max(b)))
     }
 
     pub fn power_on(&mut self, i: usize) {
-        if self.machines[i].is_on {
+        if self.machines[i].is_powered_on {
             return;
         }
-        let (count, now) = (self.machines.len(), Time::from_nanos(self.now));
+        let (count, now) = (self.machines.len(), Time::from_nanos(self.now_ns));
         let m = &mut self.machines[i];
-        (m.is_on, m.incarnation) = (true, m.incarnation + 1);
+        (m.is_powered_on, m.incarnation) = (true, m.incarnation + 1);
         m.ring = Ring::new(ring_settings(i, count), m.persisted_ring_seq, now).unwrap();
         m.node = Node::new(
             node_id(i),
             &node_name(i),
-            stored_state(&m.stored_cib, m.journal.clone(), count),
+            node_startup_state(&m.stored_cib, m.stored_journal.clone(), count),
         );
         m.agent = FakeSiteAgent::default();
-        self.log.push(format!("{} ms: {} is on", self.now / MS, node_name(i)));
+        self.log.push(format!("{} ms: {} is on", self.now_ns / NANOS_PER_MS, node_name(i)));
         self.schedule_link_updates(i);
         self.schedule_event(0, i, Event::Tick);
         self.schedule_event(AGENT_START_DELAY, i, Event::AgentStarted);
@@ -208,20 +209,20 @@ impl SimSite {
 
     pub fn power_off(&mut self, i: usize) {
         let m = &mut self.machines[i];
-        m.is_on = false;
+        m.is_powered_on = false;
         m.incarnation += 1;
         m.running_resources.clear();
         m.pending_actions.clear();
-        self.log.push(format!("{} ms: {} is off", self.now / MS, node_name(i)));
+        self.log.push(format!("{} ms: {} is off", self.now_ns / NANOS_PER_MS, node_name(i)));
         self.schedule_link_updates(i);
     }
 
     /// Requests a shutdown, waits until the node has left, and boots it again 300 ms later.
     pub fn restart_gracefully(&mut self, i: usize) {
         self.set_node_attribute(i, "shutdown", "1");
-        let until = self.now + 10_000 * MS;
+        let until = self.now_ns + 10_000 * NANOS_PER_MS;
         while !self.machines[i].node.has_left() {
-            assert!(self.now < until, "{} does not leave: {:#?}", node_name(i), self.log);
+            assert!(self.now_ns < until, "{} does not leave: {:#?}", node_name(i), self.log);
             self.run_for(10);
         }
         self.power_off(i);
@@ -230,7 +231,7 @@ impl SimSite {
     }
 
     /// Replays recent deliveries on machine `i` alone, until its CIB differs from the others.
-    pub fn corrupt_cib(&mut self, i: usize) {
+    pub fn make_cib_diverge(&mut self, i: usize) {
         let (clock, before) = (self.clock(), self.cib_text(i));
         for delivery in self.recent_deliveries.clone() {
             self.machines[i].node.step(clock, Input::Delivered(delivery));
@@ -255,7 +256,7 @@ impl SimSite {
         }
         self.log.push(format!(
             "{} ms: {side:?} {}",
-            self.now / MS,
+            self.now_ns / NANOS_PER_MS,
             if is_cut { "cut" } else { "healed" }
         ));
         for machine in side {
@@ -263,42 +264,44 @@ impl SimSite {
         }
     }
 
-    /// Both ends of each link of machine `i` learn its state after the detection delay.
+    /// Schedules a `Reachability` event at both ends of each link of machine `i`. A working link is
+    /// reported after 5 ms, and a broken one after `LINK_DOWN_DELAY`.
     fn schedule_link_updates(&mut self, i: usize) {
         for other in (0..self.machines.len()).filter(|other| *other != i) {
             let is_reachable = self.is_connected(i, other);
-            let delay = if is_reachable { 5 * MS } else { LINK_DOWN_DELAY };
+            let delay = if is_reachable { 5 * NANOS_PER_MS } else { LINK_DOWN_DELAY };
             self.schedule_event(delay, i, Event::Reachability { peer: other, is_reachable });
             self.schedule_event(delay, other, Event::Reachability { peer: i, is_reachable });
         }
     }
 
-    pub fn send_input(&mut self, i: usize, input: Input) {
+    pub fn send_node_input(&mut self, i: usize, input: Input) {
         let clock = self.clock();
         self.machines[i].node.step(clock, input);
-        self.drain_effects(i);
+        self.execute_pending_effects(i);
     }
 
     /// Advances the clocks of the `Node`s, but not of the `Ring`s, by `ms`, and then runs for 500
     /// ms. This triggers long timeouts without simulating minutes of token rotation, which would be
     /// too slow.
     pub fn jump_node_clocks(&mut self, ms: u64) {
-        self.node_clock_offset += ms * MS;
+        self.node_clock_offset += ms * NANOS_PER_MS;
         for i in 0..self.machines.len() {
-            if self.machines[i].is_on {
-                self.send_input(i, Input::Tick);
+            if self.machines[i].is_powered_on {
+                self.send_node_input(i, Input::Tick);
             }
         }
         self.run_for(500);
     }
 
-    /// Acts like a manual grant or revoke, which has no lease.
+    /// Sets the ticket's `granted` attribute directly, as an administrator would. Such a grant has
+    /// no lease, so it does not expire.
     pub fn set_ticket_granted(&mut self, ticket: &str, granted: bool) {
         let (ticket, attribute) = (ticket.to_owned(), "granted".to_owned());
         let change =
             StatusChange::TicketAttribute { ticket, attribute, value: Some(granted.to_string()) };
         let machine = self.coordinator().unwrap();
-        self.send_input(
+        self.send_node_input(
             machine,
             Input::UpdateStatus { request_id: IGNORED_REQUEST_ID, changes: vec![change] },
         );
@@ -307,32 +310,32 @@ impl SimSite {
     pub fn set_node_attribute(&mut self, i: usize, name: &str, value: &str) {
         let (node, value) = (self::node_name(i), Some(value.to_owned()));
         let change = StatusChange::TransientAttribute { node, name: name.to_owned(), value };
-        self.send_input(
+        self.send_node_input(
             i,
             Input::UpdateStatus { request_id: IGNORED_REQUEST_ID, changes: vec![change] },
         );
     }
 
     pub fn run_for(&mut self, ms: u64) {
-        let end = self.now + ms * MS;
+        let end = self.now_ns + ms * NANOS_PER_MS;
         while let Some(((at, _), (i, incarnation, event))) = self.event_queue.pop_first() {
             if at > end {
                 self.last_event_id += 1;
                 self.event_queue.insert((at, self.last_event_id), (i, incarnation, event));
                 break;
             }
-            self.now = at;
+            self.now_ns = at;
             let alive = self.machines[i].incarnation == incarnation;
-            if alive && (self.machines[i].is_on || matches!(event, Event::PowerOn)) {
+            if alive && (self.machines[i].is_powered_on || matches!(event, Event::PowerOn)) {
                 self.handle_event(i, event);
             }
             self.assert_nothing_runs_twice();
         }
-        self.now = end;
+        self.now_ns = end;
     }
 
     fn handle_event(&mut self, i: usize, event: Event) {
-        let now = Time::from_nanos(self.now);
+        let now = Time::from_nanos(self.now_ns);
         match event {
             Event::Tick => {
                 self.machines[i].next_tick_at = 0;
@@ -372,7 +375,7 @@ impl SimSite {
             {
                 self.power_off(target);
                 self.power_on(target);
-                self.schedule_event(ms * MS, i, Event::FencingConfirmed { call_id });
+                self.schedule_event(ms * NANOS_PER_MS, i, Event::FencingConfirmed { call_id });
             }
             Event::FencingConfirmed { call_id } => {
                 let clock = self.clock();
@@ -406,7 +409,7 @@ impl SimSite {
             Event::AgentTick => self.tick_agent(i),
             Event::AgentExit => self.restart_agent(i),
         }
-        self.drain_effects(i);
+        self.execute_pending_effects(i);
     }
 
     fn finish_action(&mut self, i: usize, call_id: u64) {
@@ -433,7 +436,11 @@ impl SimSite {
             _ if m.running_resources.contains(&rsc) => 0,
             _ => 7,
         };
-        self.log.push(format!("{} ms: {task} {rsc} on {} = {rc}", self.now / MS, node_name(i)));
+        self.log.push(format!(
+            "{} ms: {task} {rsc} on {} = {rc}",
+            self.now_ns / NANOS_PER_MS,
+            node_name(i)
+        ));
         let result = OperationResult {
             rc,
             execution_status: None,
@@ -447,15 +454,15 @@ impl SimSite {
     }
 
     /// Executes the effects of the machine's ring and node, and schedules their next tick.
-    fn drain_effects(&mut self, i: usize) {
+    fn execute_pending_effects(&mut self, i: usize) {
         loop {
-            let now = Time::from_nanos(self.now);
+            let now = Time::from_nanos(self.now_ns);
             let clock = self.clock();
             if let Some(effect) = self.machines[i].ring.poll_effect() {
                 match effect {
                     ring::Effect::Send { to, bytes } => self.send_packet(i, &to, &bytes),
                     ring::Effect::Persist { seq } => {
-                        self.schedule_event(2 * MS, i, Event::RingSeqPersisted { seq });
+                        self.schedule_event(2 * NANOS_PER_MS, i, Event::RingSeqPersisted { seq });
                     }
                     ring::Effect::Deliver(next) => {
                         if next.local_tag.is_none() {
@@ -473,7 +480,7 @@ impl SimSite {
                         let message = format!("{} {members:?} with {version}, {role:?}", view.ring);
                         self.log.push(format!(
                             "{} ms: {} sees {message}",
-                            self.now / MS,
+                            self.now_ns / NANOS_PER_MS,
                             node_name(i)
                         ));
                         self.machines[i].node.step(clock, Input::ViewChanged(view));
@@ -489,20 +496,20 @@ impl SimSite {
                         let submit = ring::Input::Submit { tag, group: None, payload, guarantee };
                         self.machines[i].ring.step(now, submit);
                     }
-                    Effect::SetNodeAnnouncement(card) => {
-                        self.machines[i].ring.step(now, ring::Input::SetAppState(card));
+                    Effect::SetNodeAnnouncement(announcement) => {
+                        self.machines[i].ring.step(now, ring::Input::SetAppState(announcement));
                     }
                     Effect::Execute { call: call_id, command } => {
                         self.machines[i].pending_actions.insert(call_id, command);
                         self.schedule_event(
-                            ACTION_DURATION + self.extra_action_delay_ms * MS,
+                            ACTION_DURATION + self.extra_action_delay_ms * NANOS_PER_MS,
                             i,
                             Event::ActionFinished { call_id },
                         );
                     }
                     Effect::Fence { call: call_id, node, reason, .. } => {
                         let message = format!("{} fences {node}, because: {reason}", node_name(i));
-                        self.log.push(format!("{} ms: {message}", self.now / MS));
+                        self.log.push(format!("{} ms: {message}", self.now_ns / NANOS_PER_MS));
                         let target =
                             (0..self.machines.len()).find(|t| node_name(*t) == node).unwrap();
                         self.schedule_event(
@@ -520,11 +527,11 @@ impl SimSite {
                     | Effect::RoleChanged(_) => {}
                     Effect::Respond { request_id: number, result } => {
                         let message = format!("change {number} by {}: {result:?}", node_name(i));
-                        self.log.push(format!("{} ms: {message}", self.now / MS));
-                        self.responses.insert(number, result);
+                        self.log.push(format!("{} ms: {message}", self.now_ns / NANOS_PER_MS));
+                        self.responses_by_request_id.insert(number, result);
                     }
                     Effect::ControllerEvent(report) => {
-                        self.controller_events.push((self.now / MS, report));
+                        self.controller_events.push((self.now_ns / NANOS_PER_MS, report));
                     }
                     Effect::Alarm(message) => {
                         self.alarms.push(format!("{}: {message}", node_name(i)));
@@ -533,13 +540,13 @@ impl SimSite {
                     Effect::StopAgent(reason) => {
                         self.log.push(format!(
                             "{} ms: {}'s agent ends: {reason}",
-                            self.now / MS,
+                            self.now_ns / NANOS_PER_MS,
                             node_name(i)
                         ));
-                        self.schedule_event(5 * MS, i, Event::AgentExit);
+                        self.schedule_event(5 * NANOS_PER_MS, i, Event::AgentExit);
                     }
                     Effect::PersistJournal(head, write) => {
-                        let disk = &mut self.machines[i].journal;
+                        let disk = &mut self.machines[i].stored_journal;
                         disk.head = head;
                         if write.is_checkpoint {
                             disk.records.clear();
@@ -561,7 +568,7 @@ impl SimSite {
             && (self.machines[i].next_tick_at == 0 || at < self.machines[i].next_tick_at)
         {
             self.machines[i].next_tick_at = at;
-            self.schedule_event(at.saturating_sub(self.now).max(1), i, Event::Tick);
+            self.schedule_event(at.saturating_sub(self.now_ns).max(1), i, Event::Tick);
         }
     }
 
@@ -590,7 +597,7 @@ impl SimSite {
         let acting = self.active_agents();
         assert!(acting.len() < 2, "{acting:?} act for the site\n{}", self.log_tail());
         let mut hosts: BTreeMap<&str, usize> = BTreeMap::new();
-        for (i, m) in self.machines.iter().enumerate().filter(|(_, m)| m.is_on) {
+        for (i, m) in self.machines.iter().enumerate().filter(|(_, m)| m.is_powered_on) {
             // A fence device may run on several nodes at once.
             for rsc in m.running_resources.iter().filter(|rsc| *rsc != "power") {
                 if let Some(other) = hosts.insert(rsc, i) {
@@ -606,7 +613,7 @@ impl SimSite {
     }
 
     pub fn resource_host(&self, rsc: &str) -> Option<usize> {
-        self.machines.iter().position(|m| m.is_on && m.running_resources.contains(rsc))
+        self.machines.iter().position(|m| m.is_powered_on && m.running_resources.contains(rsc))
     }
 
     pub fn ring_view(&self, i: usize) -> ring::View {
@@ -614,13 +621,13 @@ impl SimSite {
     }
 
     pub fn coordinator(&self) -> Option<usize> {
-        let coordinates = |m: &Machine| m.is_on && m.node.role() == Role::Coordinator;
+        let coordinates = |m: &Machine| m.is_powered_on && m.node.role() == Role::Coordinator;
         self.machines.iter().position(coordinates)
     }
 
     /// True if all running machines have the same CIB and there is exactly one, idle, coordinator.
     pub fn is_settled(&self) -> bool {
-        let running: Vec<&Machine> = self.machines.iter().filter(|m| m.is_on).collect();
+        let running: Vec<&Machine> = self.machines.iter().filter(|m| m.is_powered_on).collect();
         let text = |m: &Machine| tierce_cib::canonical::serialize(m.node.cib().root());
         let same = |m: &&Machine| text(m) == text(running[0]);
         running.iter().filter(|m| m.node.role() == Role::Coordinator).count() == 1
@@ -630,22 +637,26 @@ impl SimSite {
 
     /// Returns the elapsed time in ms. Panics on timeout.
     pub fn run_until_settled(&mut self, timeout_ms: u64) -> u64 {
-        let from = self.now;
-        while (self.now - from) / MS < timeout_ms {
+        let from = self.now_ns;
+        while (self.now_ns - from) / NANOS_PER_MS < timeout_ms {
             self.run_for(50);
             if self.is_settled() {
-                return (self.now - from) / MS;
+                return (self.now_ns - from) / NANOS_PER_MS;
             }
         }
         let roles: Vec<_> = self
             .machines
             .iter()
-            .map(|m| (m.is_on, m.node.role(), m.node.is_idle_coordinator()))
+            .map(|m| (m.is_powered_on, m.node.role(), m.node.is_idle_coordinator()))
             .collect();
         let log = self.log.iter().rev().take(400).rev().cloned().collect::<Vec<_>>();
-        let texts: BTreeSet<String> =
-            self.machines.iter().filter(|m| m.is_on).map(|m| m.node.cib().to_xml()).collect();
-        for m in self.machines.iter().filter(|m| m.is_on) {
+        let texts: BTreeSet<String> = self
+            .machines
+            .iter()
+            .filter(|m| m.is_powered_on)
+            .map(|m| m.node.cib().to_xml())
+            .collect();
+        for m in self.machines.iter().filter(|m| m.is_powered_on) {
             let version = tierce_cib::version::Version::from_element(m.node.cib().root()).unwrap();
             eprintln!("{} {version}", m.node.cib().to_xml().len());
         }
@@ -679,10 +690,10 @@ impl SimSite {
     }
 }
 
-fn stored_state(cib: &str, journal: Journal, count: usize) -> NodeStartupState {
+fn node_startup_state(cib: &str, journal: Journal, count: usize) -> NodeStartupState {
     let nodes = (0..count).map(|i| (node_id(i).0, node_name(i))).collect();
     let cib = Document::parse(cib.to_owned()).unwrap();
-    NodeStartupState { cib, journal, nodes, vote_rules: VoteRules::default() }
+    NodeStartupState { cib, journal, node_list: nodes, vote_rules: VoteRules::default() }
 }
 
 fn node_id(i: usize) -> NodeId {
@@ -697,7 +708,7 @@ fn ring_settings(i: usize, count: usize) -> Settings {
     Settings::new(node_id(i), (0..count).map(node_id))
 }
 
-pub fn wall_time_after(since: Duration) -> Moment {
+pub fn wall_time_after_start(since: Duration) -> Moment {
     Moment::from_epoch_seconds(START_UNIX_SECS + i64::try_from(since.as_secs()).unwrap(), 0)
         .unwrap()
 }

@@ -13,7 +13,7 @@ use crate::view::FencingView;
 /// The Pacemaker release whose alert environment is emulated.
 const EMULATED_PACEMAKER_VERSION: &str = "2.1.5";
 /// The `CRM_alert_rc` of a failed fencing. The value is Pacemaker's `-pcmk_err_generic`.
-const GENERIC_ERROR_RC: &str = "-201";
+const FAILED_FENCING_RC: &str = "-201";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EventKind {
@@ -69,7 +69,7 @@ impl AlertEvent {
 
     pub(super) fn for_fencing(fencing: &FencingView) -> Self {
         let (text, rc) =
-            (fencing.summary(), if fencing.is_proven_dead { "0" } else { GENERIC_ERROR_RC });
+            (fencing.summary(), if fencing.is_proven_dead { "0" } else { FAILED_FENCING_RC });
         let extra_fields = [("task", "st_notify_fence"), ("desc", &text), ("rc", rc)];
         Self::new(EventKind::Fencing, &fencing.target, fencing.result_label(), &text, &extra_fields)
     }

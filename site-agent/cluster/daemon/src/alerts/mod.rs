@@ -31,14 +31,14 @@ pub(crate) struct AlertDispatcher {
     node_id: u32,
     alert_agents: Vec<AlertAgent>,
     rejected_agents: Vec<RejectedAlertAgent>,
-    last_alert_sequence: u64,
+    last_sequence_number: u64,
     /// The operations that have no result yet, keyed by call id.
     pending_operations: BTreeMap<u64, Arc<Operation>>,
     known_member_ids: BTreeSet<u32>,
     /// The fencing history in the previous CIB. While this is `None`, the next CIB only fills it in
     /// and triggers no alerts.
     known_fencings: Option<Vec<FencingView>>,
-    known_attributes: Option<BTreeMap<String, String>>,
+    known_transient_attributes: Option<BTreeMap<String, String>>,
 }
 
 impl AlertDispatcher {
@@ -67,7 +67,7 @@ impl AlertDispatcher {
     /// when this node adopts the CIB of other nodes, because they have already sent the alerts for
     /// it.
     pub(crate) fn forget_known_cib_state(&mut self) {
-        (self.known_fencings, self.known_attributes) = (None, None);
+        (self.known_fencings, self.known_transient_attributes) = (None, None);
     }
 
     pub(crate) fn alert_on_membership_change(
@@ -96,7 +96,7 @@ impl AlertDispatcher {
             .iter()
             .any(|agent| agent.selected_event_kinds.contains(&EventKind::Attribute))
         {
-            return self.known_attributes = None;
+            return self.known_transient_attributes = None;
         }
         let mut current = transient_attributes(cib, &self.node_name);
         current.retain(|name, _| {
@@ -105,7 +105,9 @@ impl AlertDispatcher {
         });
         let current: BTreeMap<String, String> =
             current.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-        let Some(previous) = self.known_attributes.replace(current.clone()) else { return };
+        let Some(previous) = self.known_transient_attributes.replace(current.clone()) else {
+            return;
+        };
         let names: BTreeSet<&String> = previous.keys().chain(current.keys()).collect();
         for name in names.into_iter().filter(|name| previous.get(*name) != current.get(*name)) {
             let value = current.get(name).map_or("", String::as_str);
@@ -134,7 +136,7 @@ impl AlertDispatcher {
         }
     }
 
-    /// Skips probes that returned the expected result.
+    /// Sends a resource alert, unless the operation is a probe that returned the expected result.
     pub(crate) fn alert_on_operation_result(
         &mut self,
         operation: &Operation,
@@ -155,7 +157,8 @@ impl AlertDispatcher {
         );
     }
 
-    /// Includes the agents whose configuration was rejected.
+    /// Returns the delivery status of each alert agent. An agent whose configuration was rejected
+    /// is listed as failing, with the reason for the rejection.
     pub(crate) fn alert_agent_views(&self) -> Vec<tierce_hooks::AlertHookView> {
         let rejected = self.rejected_agents.iter().map(|agent| tierce_hooks::AlertHookView {
             name: agent.name.clone(),
@@ -167,7 +170,9 @@ impl AlertDispatcher {
 
     /// Returns the name and value of one node attribute for each failing alert agent. The value is
     /// the agent's last failure.
-    pub(crate) fn failing_agent_attributes(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn node_attributes_for_failing_agents(
+        &self,
+    ) -> impl Iterator<Item = (String, String)> {
         let views = self.alert_agent_views().into_iter();
         views.filter_map(|view| {
             Some((format!("{ALERT_FAULT_ATTR_PREFIX}{}", view.name), view.last_failure?))
@@ -184,10 +189,10 @@ impl AlertDispatcher {
         filter: impl Fn(&AlertAgent) -> bool,
     ) {
         for agent in self.alert_agents.iter().filter(|agent| filter(agent)) {
-            self.last_alert_sequence += 1;
+            self.last_sequence_number += 1;
             let variables = event.to_env_vars(
                 &self.node_name,
-                self.last_alert_sequence,
+                self.last_sequence_number,
                 &Zoned::now(),
                 &agent.timestamp_format,
             );

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn edit_of_member_applies_to_its_group_or_clone() {
+    fn edit_of_primitive_applies_to_its_group_or_clone() {
         assert!(
             !xml_attribute_values_after_edits(&[CibEdit::EnableResource("web")])
                 .unwrap()

@@ -46,7 +46,8 @@ use crate::request::{GetCib, PatchCib, UpdateStatus};
 pub use edit::{CibEdit, MaintenanceScope, submit_edit};
 pub use resource::clean_up_resource;
 
-/// Passes the path of the node's control socket to the commands.
+/// The environment variable in which resource agents, and the commands that they call, get the path
+/// of the node's control socket.
 pub const CONTROL_SOCKET_ENV_VAR: &str = "TIERCE_SITE_SOCKET";
 
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +69,8 @@ const PACEMAKER_COMMANDS: [PacemakerCommand; 9] = [
 ];
 
 impl PacemakerCommand {
-    /// Matches the last path component of `argv[0]`.
+    /// Returns the command that is named by the last path component of `program`, which is usually
+    /// `argv[0]`.
     pub fn from_program_name(program: &str) -> Option<Self> {
         let name = program.rsplit('/').next()?;
         PACEMAKER_COMMANDS.into_iter().find(|command| command.name == name)
@@ -80,7 +82,8 @@ impl PacemakerCommand {
 pub(crate) struct CommandContext {
     pub(crate) cib: Document,
     pub(crate) node_state: NodeState,
-    /// From `OCF_RESOURCE_INSTANCE`. `None` unless a resource agent runs the command.
+    /// The id of the resource whose agent runs the command, read from `OCF_RESOURCE_INSTANCE`.
+    /// `None` if that variable is not set.
     pub(crate) calling_resource: Option<String>,
     pub(crate) now_unix_secs: i64,
 }
@@ -104,7 +107,8 @@ impl CommandContext {
 pub(crate) struct CommandOutput {
     pub(crate) stdout: String,
     pub(crate) status_changes: Vec<StatusChange>,
-    /// Submitted as a patch against the CIB that the command read.
+    /// The edited CIB, if the command changes the configuration. It is submitted as a patch against
+    /// the CIB that the command read.
     pub(crate) new_cib: Option<Document>,
 }
 
@@ -160,7 +164,7 @@ impl CommandError {
         Self::Failed(Diagnosis::new(cause))
     }
 
-    /// Matches Pacemaker's `crm_exit_t`.
+    /// Returns the exit code that Pacemaker's commands use for this kind of error (`crm_exit_t`).
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(e) if !e.use_stderr() => 0,
@@ -189,7 +193,7 @@ pub fn run_pacemaker_command(
 ) -> Result<String, CommandError> {
     let command = PacemakerCommand::from_program_name(name)
         .ok_or_else(|| CommandError::failed(format!("there is no command {name}")))?;
-    execute_command(command, argv, socket)
+    run_command_against_node(command, argv, socket)
 }
 
 /// Finds the socket in the environment, runs the command, and prints its output or error.
@@ -197,7 +201,7 @@ pub fn run_as_main(command: PacemakerCommand, argv: impl Iterator<Item = String>
     let socket = std::env::var_os(CONTROL_SOCKET_ENV_VAR)
         .map_or_else(|| DEFAULT_CONTROL_SOCKET.into(), PathBuf::from);
     let argv: Vec<String> = argv.collect();
-    match execute_command(command, &argv, &socket) {
+    match run_command_against_node(command, &argv, &socket) {
         Ok(text) => {
             print!("{text}");
             ExitCode::SUCCESS
@@ -213,7 +217,7 @@ pub fn run_as_main(command: PacemakerCommand, argv: impl Iterator<Item = String>
     }
 }
 
-fn execute_command(
+fn run_command_against_node(
     command: PacemakerCommand,
     argv: &[String],
     socket: &Path,
@@ -267,7 +271,7 @@ fn build_patchset(old: &Document, mut new: Document) -> Result<String, CommandEr
 }
 
 /// Links each command name in `dir` to the running executable. Other entries are left alone.
-pub(crate) fn create_command_links(dir: &Path) -> std::io::Result<()> {
+pub(crate) fn create_command_symlinks(dir: &Path) -> std::io::Result<()> {
     let program = std::env::current_exe()?;
     std::fs::create_dir_all(dir)?;
     for name in PACEMAKER_COMMANDS

@@ -87,7 +87,7 @@ pub(super) fn crm_resource(
         return Err(CommandError::Failed(Diagnosis::nothing_changed("--resource ID is required")));
     };
     if args.locate {
-        return locate_resource(context, &id, args.quiet);
+        return format_resource_locations(context, &id, args.quiet);
     }
     let mut doc = context.cib.clone();
     let element = match (args.meta, args.utilization) {
@@ -135,7 +135,7 @@ pub(super) fn find_resource<'a>(doc: &'a Document, id: &str) -> Result<Element<'
     all_resources(doc).find(|e| e.id() == Some(id)).ok_or_else(missing)
 }
 
-fn locate_resource(
+fn format_resource_locations(
     context: &CommandContext,
     id: &str,
     quiet: bool,

@@ -61,8 +61,8 @@ fn normalize_cib(doc: &Document) -> String {
 }
 
 struct PacemakerComparisonFixture {
-    node: String,
-    dir: tempfile::TempDir,
+    local_node_name: String,
+    cib_dir: tempfile::TempDir,
 }
 
 #[derive(Debug)]
@@ -73,12 +73,12 @@ struct CommandRunResult {
 }
 
 impl PacemakerComparisonFixture {
-    fn run_tierce(&self, argv: &[&str]) -> CommandRunResult {
-        self.run_tierce_on_cib(sample_cib(&self.node), argv)
+    fn run_tierce_command(&self, argv: &[&str]) -> CommandRunResult {
+        self.run_tierce_command_on_cib(sample_cib(&self.local_node_name), argv)
     }
 
-    fn run_tierce_on_cib(&self, cib: String, argv: &[&str]) -> CommandRunResult {
-        let (node, members) = (self.node.clone(), vec![self.node.clone()]);
+    fn run_tierce_command_on_cib(&self, cib: String, argv: &[&str]) -> CommandRunResult {
+        let (node, members) = (self.local_node_name.clone(), vec![self.local_node_name.clone()]);
         let mut context = CommandContext {
             cib: Document::parse(cib).unwrap(),
             node_state: NodeState {
@@ -113,9 +113,9 @@ impl PacemakerComparisonFixture {
         }
     }
 
-    fn run_pacemaker(&self, argv: &[&str]) -> CommandRunResult {
-        let file = self.dir.path().join("cib.xml");
-        std::fs::write(&file, sample_cib(&self.node)).unwrap();
+    fn run_real_pacemaker_command(&self, argv: &[&str]) -> CommandRunResult {
+        let file = self.cib_dir.path().join("cib.xml");
+        std::fs::write(&file, sample_cib(&self.local_node_name)).unwrap();
         let mut program = Command::new(argv[0]);
         program.args(&argv[1..]).env("CIB_file", &file).env("OCF_RESOURCE_INSTANCE", "db");
         let output = program.output().unwrap();
@@ -135,8 +135,10 @@ fn output_exit_code_and_cib_match_pacemaker() {
         return;
     }
     let node = nix::unistd::gethostname().unwrap().into_string().unwrap();
-    let fixture =
-        PacemakerComparisonFixture { node: node.clone(), dir: tempfile::tempdir().unwrap() };
+    let fixture = PacemakerComparisonFixture {
+        local_node_name: node.clone(),
+        cib_dir: tempfile::tempdir().unwrap(),
+    };
     let lines = [
         "crm_attribute -n cluster-delay -G",
         "crm_attribute -t crm_config -n cluster-delay -G -q",
@@ -189,7 +191,8 @@ fn output_exit_code_and_cib_match_pacemaker() {
     for line in lines {
         let line = line.replace("NODE", &node);
         let args: Vec<&str> = line.split(' ').collect();
-        let (ours, theirs) = (fixture.run_tierce(&args), fixture.run_pacemaker(&args));
+        let (ours, theirs) =
+            (fixture.run_tierce_command(&args), fixture.run_real_pacemaker_command(&args));
         // Whitespace is ignored, because the indentation of printed XML depends on the input file.
         let normalize =
             |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ").replace("> <", "><");
@@ -217,27 +220,32 @@ fn increments_expand_and_other_values_pass_through() {
 
 #[test]
 fn crm_ticket_refuses_to_change_ledger_owned_attributes() {
-    let fixture =
-        PacemakerComparisonFixture { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
+    let fixture = PacemakerComparisonFixture {
+        local_node_name: "n1".to_owned(),
+        cib_dir: tempfile::tempdir().unwrap(),
+    };
     let before = normalize_cib(&Document::parse(sample_cib("n1")).unwrap());
     for change in ["-g", "-r", "-S granted -v 1", "-D timed", "-S term -v 8", "-S id -v other"] {
         let line = format!("crm_ticket -t T --force {change}");
-        let result = fixture.run_tierce(&line.split(' ').collect::<Vec<_>>());
+        let result = fixture.run_tierce_command(&line.split(' ').collect::<Vec<_>>());
         assert_eq!((result.exit_code, &result.normalized_cib), (4, &before), "{line}");
     }
 }
 
 #[test]
 fn refresh_deletes_ticket_resource_history_only_if_probe_follows() {
-    let fixture =
-        PacemakerComparisonFixture { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
+    let fixture = PacemakerComparisonFixture {
+        local_node_name: "n1".to_owned(),
+        cib_dir: tempfile::tempdir().unwrap(),
+    };
     for (discovery, kept) in [("always", false), ("never", true)] {
         let location = format!(
             "<constraints><rsc_location id='l' rsc='w' node='n1' score='1'
               resource-discovery='{discovery}'/>"
         );
         let cib = sample_cib("n1").replace("<constraints>", &location);
-        let result = fixture.run_tierce_on_cib(cib, &["crm_resource", "--refresh", "-r", "w"]);
+        let result =
+            fixture.run_tierce_command_on_cib(cib, &["crm_resource", "--refresh", "-r", "w"]);
         assert_eq!(
             (result.exit_code, result.normalized_cib.contains("w_last_0")),
             (0, kept),

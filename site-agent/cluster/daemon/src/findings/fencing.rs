@@ -15,12 +15,12 @@ use super::{
 use crate::devices::{self, CibFencingConfig};
 
 impl FindingCollector<'_> {
-    pub(super) fn check_fencing(&mut self) {
+    pub(super) fn add_fencing_findings(&mut self) {
         let edit = |message: &str| {
             remedy!("{} > cib.xml; {message}; {}", Tierce::CibShow, Tierce::ClusterPush(&"cib.xml"))
         };
-        if !devices::is_fencing_enabled(self.doc) {
-            if self.nodes.len() > 1 {
+        if !devices::is_fencing_enabled(self.cib) {
+            if self.node_names.len() > 1 {
                 let message = "fencing is off, so two nodes may run the same resource".to_owned();
                 self.add_finding(
                     message,
@@ -31,26 +31,28 @@ impl FindingCollector<'_> {
             return;
         }
         let initial_count = self.findings.len();
-        let primitives = config_section_descendants(self.doc, "resources")
+        let primitives = config_section_descendants(self.cib, "resources")
             .filter(|e| e.attr("class") == Some("stonith"));
         for id in primitives.filter_map(Element::id) {
-            self.check_fence_device(id);
+            self.add_finding_if_fence_device_fails(id);
         }
         let CibFencingConfig { devices, levels, mut errors } =
-            devices::parse_fencing_config(self.doc);
-        let plans = tierce_fencing::plan_fencings(devices, levels, &self.nodes);
+            devices::parse_fencing_config(self.cib);
+        let plans = tierce_fencing::plan_fencings(devices, levels, &self.node_names);
         errors.extend(plans.as_ref().err().map(ToString::to_string));
         let is_tierce_managed = self.manager == ClusterManager::Tierce;
         // Pacemaker has fencing methods that this code cannot evaluate, such as its watchdog
         // fencing. If one may be in use, the remaining checks would raise false alarms.
-        if !is_tierce_managed && (!errors.is_empty() || self.is_option_enabled("have-watchdog")) {
+        if !is_tierce_managed
+            && (!errors.is_empty() || self.is_cluster_option_enabled("have-watchdog"))
+        {
             return;
         }
         if !errors.is_empty() {
             let message = "the configuration of fencing has an error".to_owned();
             self.findings.push(Finding::site_fault(message, Tierce::FenceTest));
         }
-        let plans = self.nodes.iter().zip(plans.unwrap_or_default());
+        let plans = self.node_names.iter().zip(plans.unwrap_or_default());
         let uncovered = plans.filter(|(_, plan)| {
             if is_tierce_managed { !plan.can_prove_off } else { plan.levels.is_empty() }
         });
@@ -64,9 +66,9 @@ impl FindingCollector<'_> {
             let add = Remedy::from(Tierce::ClusterAddFence(&uncovered[0]));
             self.add_finding(message, add, remedy!("pcs stonith create --help"));
         }
-        self.check_reported_sbd_faults();
+        self.add_sbd_fault_findings();
         // Report a failed test only if no more specific finding explains it.
-        let failed: Vec<_> = node_attributes_with_prefix(self.doc, FENCE_TEST_FAILED_ATTR)
+        let failed: Vec<_> = node_attributes_with_prefix(self.cib, FENCE_TEST_FAILED_ATTR)
             .iter()
             .map(|report| report.node)
             .collect();
@@ -76,11 +78,11 @@ impl FindingCollector<'_> {
         }
     }
 
-    fn check_fence_device(&mut self, id: &str) {
+    fn add_finding_if_fence_device_fails(&mut self, id: &str) {
         let (fault, count) =
             (format!("{FENCE_DEVICE_FAULT_ATTR_PREFIX}{id}"), format!("fail-count-{id}#start_0"));
         let node_attrs: Vec<_> =
-            self.nodes.iter().map(|node| transient_attributes(self.doc, node)).collect();
+            self.node_names.iter().map(|node| transient_attributes(self.cib, node)).collect();
         let message =
             if let Some(failure) = node_attrs.iter().find_map(|attrs| attrs.get(fault.as_str())) {
                 format!("fence device {id} does not work ({failure})")
@@ -99,10 +101,10 @@ impl FindingCollector<'_> {
         );
     }
 
-    fn check_reported_sbd_faults(&mut self) {
+    fn add_sbd_fault_findings(&mut self) {
         let mut nodes_by_finding: BTreeMap<Finding, Vec<_>> = BTreeMap::new();
         for PrefixedNodeAttribute { node, value: fault, .. } in
-            node_attributes_with_prefix(self.doc, SBD_FAULT_ATTR)
+            node_attributes_with_prefix(self.cib, SBD_FAULT_ATTR)
         {
             let unreadable =
                 |_| Finding::site_fault("a report on SBD cannot be read", Tierce::SbdList);
@@ -120,13 +122,13 @@ impl FindingCollector<'_> {
     /// Returns true if there are fence devices and all are SBD. Such a site cannot power a fenced
     /// node back on.
     pub(super) fn has_only_sbd_devices(&self) -> bool {
-        let configured = devices::parse_fence_devices(self.doc);
+        let configured = devices::parse_fence_devices(self.cib);
         !configured.is_empty() && configured.iter().all(Device::is_sbd)
     }
 
-    pub(super) fn check_crash_dump_readiness(&mut self) {
+    pub(super) fn add_crash_dump_fault_findings(&mut self) {
         for PrefixedNodeAttribute { node, value: reason, .. } in
-            node_attributes_with_prefix(self.doc, CRASH_DUMP_FAULT_ATTR)
+            node_attributes_with_prefix(self.cib, CRASH_DUMP_FAULT_ATTR)
         {
             self.findings.push(Finding::site_fault(
                 format!("a fencing may destroy a crash dump, because of node {node}: {reason}"),

@@ -33,7 +33,8 @@ pub struct SiteObservation {
     pub cib_version: Option<String>,
     /// The state of each requested ticket, by name.
     pub tickets: BTreeMap<String, ServiceState>,
-    /// Keyed by ticket. Tickets without resources have no entry.
+    /// The resources that depend on each ticket, keyed by ticket name. A ticket without resources
+    /// has no entry.
     pub inventories: BTreeMap<String, Inventory>,
     pub findings: Vec<Finding>,
     /// The machine settings that the nodes have repaired most recently. Empty at a Pacemaker site.
@@ -67,7 +68,8 @@ pub(crate) enum ObserveError {
     ClockOutOfRange,
 }
 
-/// The fallback for findings without a specific remedy.
+/// Returns the advice to read the node's log, which is the fallback for findings without a specific
+/// remedy.
 pub fn node_log_remedy() -> Remedy {
     remedy!("journalctl -u tierce-agent -n 50")
 }
@@ -114,8 +116,8 @@ pub(crate) fn observe_site(
     })
 }
 
-/// Lists the problems that the CIB of a site of Tierce's own nodes shows. Granted tickets whose
-/// service is down come first.
+/// Lists the problems that `doc` shows, starting with the granted tickets whose service is down.
+/// `doc` must be the CIB of a site that runs Tierce's own nodes rather than Pacemaker.
 pub fn findings_from_cib(doc: &Document) -> Vec<Finding> {
     let ticket_constraints = doc.root().descendants().filter(|e| e.name() == "rsc_ticket");
     let tickets: BTreeSet<_> = ticket_constraints.filter_map(|e| e.attr("ticket")).collect();
@@ -164,8 +166,8 @@ fn simulated_takeover_findings(
         states.filter(|(_, state)| state.failure_reason.is_none()).filter_map(|(ticket, state)| {
             let Finding { text, remedy, .. } = state.idle_finding?;
             let text = format!("a takeover of {ticket} would start nothing: {text}");
-            // The finding must keep this cause and name its ticket, because the planning of a move
-            // finds an unfit standby site by them.
+            // The finding must have the cause `StandbyUnfit` and name its ticket, because the code
+            // that plans a ticket's move recognizes an unfit target site by these two fields.
             let finding = Finding::new(Severity::Degraded, Cause::StandbyUnfit, text, remedy);
             Some(Finding { ticket: Some(ticket), ..finding })
         });

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use tierce_cib::xml::{Document, Element};
 use tierce_executor::ActionLogEntry;
 
-/// A finished action. The order of the fields sorts results chronologically.
+/// A resource operation that Pacemaker has finished. The time and the call id are declared first,
+/// so that the derived `Ord` sorts operations chronologically.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FinishedOperation {
-    result_unix_seconds: u64,
+    last_rc_change_unix_seconds: u64,
     call_id: u64,
     node: String,
     resource: String,
@@ -22,14 +23,14 @@ pub struct FinishedOperation {
 
 impl FinishedOperation {
     /// Returns `None` for a probe, and for a pending action, whose call id is -1.
-    fn parse(operation: Element<'_>) -> Option<Self> {
+    fn from_lrm_rsc_op(operation: Element<'_>) -> Option<Self> {
         let number = |name: &str| operation.attr(name)?.parse::<u64>().ok();
         let action = operation.attr("operation")?;
         if action == "monitor" && number("interval") == Some(0) {
             return None;
         }
         Some(Self {
-            result_unix_seconds: number("last-rc-change").unwrap_or(0),
+            last_rc_change_unix_seconds: number("last-rc-change").unwrap_or(0),
             call_id: number("call-id")?,
             node: operation.attr("on_node")?.to_owned(),
             resource: operation.parent()?.attr("id")?.to_owned(),
@@ -62,12 +63,12 @@ impl FinishedOperation {
 /// Returns each result once, although Pacemaker records a failure twice.
 pub fn read_operation_results(cib: &Document) -> BTreeSet<FinishedOperation> {
     let operations = cib.root().descendants().filter(|element| element.name() == "lrm_rsc_op");
-    operations.filter_map(FinishedOperation::parse).collect()
+    operations.filter_map(FinishedOperation::from_lrm_rsc_op).collect()
 }
 
 /// Keeps the `previous` results of nodes that have none in `current`. Pacemaker can erase a node's
 /// history and restore it at the next join, and the restored results must not look new.
-pub fn keep_results_of_erased_nodes(
+pub fn keep_results_of_nodes_without_history(
     previous: BTreeSet<FinishedOperation>,
     current: &mut BTreeSet<FinishedOperation>,
 ) {

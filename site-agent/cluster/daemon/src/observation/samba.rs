@@ -9,12 +9,13 @@ use tierce_cib::xml::{Document, Element};
 /// The path parameters of an `ocf:tierce:ctdb` resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SambaPaths {
-    /// Contains `ctdb.conf`.
+    /// The directory that contains `ctdb.conf`.
     pub config_dir: PathBuf,
     pub smb_conf: PathBuf,
 }
 
-/// Maps each ticket to the CTDB resource that depends on it through an `rsc_ticket` constraint.
+/// Maps each ticket to the paths of the CTDB resource that depends on it through an `rsc_ticket`
+/// constraint.
 pub(crate) fn samba_paths_by_ticket(doc: &Document) -> BTreeMap<String, SambaPaths> {
     let section = |name| doc.root().child("configuration")?.child(name);
     let children_of = |name| section(name).into_iter().flat_map(Element::children);

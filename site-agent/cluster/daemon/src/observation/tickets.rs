@@ -20,14 +20,14 @@ use down_reason::DownReason;
 /// The state of one ticket and its dependent resources in the local cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceState {
-    /// Taken from the CIB's status section, not from the ledger.
+    /// Whether the CIB's status section shows the ticket as granted. The ledger is not consulted.
     pub is_granted: bool,
     /// No resource may run under a ticket on standby, even if it is granted.
     pub is_standby: bool,
     pub has_dependents: bool,
     /// The resources that depend on the ticket may run on this node.
     pub may_run_locally: bool,
-    /// Each entry has the form `web on n1`.
+    /// The running resources that depend on the ticket, each with its node, as in `web on n1`.
     pub active_resources: Vec<String>,
     /// A dependent is being started or stopped, or is scheduled to be.
     pub in_transition: bool,
@@ -39,15 +39,18 @@ pub struct ServiceState {
     /// restart indefinitely. Resources with several instances, a `migration-threshold` or ignored
     /// failures are left out.
     pub fail_counts: BTreeMap<String, u32>,
-    /// Set if no dependent runs and the cluster plans no change.
+    /// Why the service is down. Set if no dependent resource runs and the cluster plans no change,
+    /// or if dependents are active only on lost nodes.
     pub idle_finding: Option<Finding>,
     /// Set if a resource that clients need is not running at the moment.
     pub missing_resource_finding: Option<Finding>,
-    /// A required resource stays down, although it is not disabled and no node is lost.
+    /// True if a required resource is down and expected to stay so. False while any required
+    /// resource is disabled, on a lost node, awaiting recovery, or being started or stopped.
     pub is_stuck_down: bool,
     /// A resource is running that the cluster would not stop for a move.
     pub has_unmanaged_resource: bool,
-    /// On every node, the dependents are contained or the guard resets the machine.
+    /// True if the dependent resources are certain to stop by the end of the lease, because on
+    /// every node they are contained or the guard resets the machine.
     pub is_stop_guaranteed: bool,
     /// The sum of the timeouts along the longest chain of stops and demotions.
     pub stop_timeout: Duration,
@@ -80,8 +83,8 @@ pub fn ticket_dependents<'a>(doc: &'a Document, ticket: &str) -> Vec<(&'a str, O
     found
 }
 
-/// Computes the ticket states at a site of Tierce's own nodes. `may_run_locally` is always true
-/// there, because every node runs its own guard.
+/// Computes the state of each ticket's service at a site that runs Tierce's own nodes rather than
+/// Pacemaker. `may_run_locally` is always true there, because every node runs its own guard.
 pub(super) fn service_states_at_tierce_site(
     doc: &mut Document,
     tickets: &[String],
@@ -109,8 +112,8 @@ pub fn compute_plan_and_service_states<'a>(
         (ticket.clone(), ticket_flags(doc, ticket), collect_ticket_dependents(doc, ticket))
     };
     let states: Vec<_> = tickets.iter().map(state).collect();
-    let facts = CibFacts {
-        fail_counts: total_fail_counts(doc),
+    let facts = ResourceAndNodeFacts {
+        fail_counts: fail_counts_by_resource(doc),
         disabled_resources: disabled_resources(doc).into_iter().map(str::to_owned).collect(),
         resources_with_pending_action: resources_with_pending_action(doc),
         online_nodes: online_nodes(doc).into_iter().collect(),
@@ -130,7 +133,7 @@ pub fn compute_plan_and_service_states<'a>(
             stop_timeout: stop_timeouts.get(&ticket).copied().unwrap_or_default(),
             ..service_state_from_dependents(&plan, &resources, &facts)
         };
-        required.record_missing_resources(&ticket, &plan, &facts, &mut state);
+        required.record_outages_and_fail_counts(&ticket, &plan, &facts, &mut state);
         state.has_unmanaged_resource =
             flags.is_granted && plan.has_active_unmanaged_resource(&ticket);
         (ticket, state)
@@ -139,11 +142,11 @@ pub fn compute_plan_and_service_states<'a>(
     Ok((plan, states))
 }
 
-/// Includes Pacemaker Remote nodes.
+/// Returns the names of the nodes that the CIB shows as online, including Pacemaker Remote nodes.
 pub fn online_nodes(doc: &Document) -> Vec<String> {
     let status = doc.root().child("status");
     let states = status.into_iter().flat_map(|status| status.children_named("node_state"));
-    // Only the negative values are listed, because for an online node Pacemaker 3 stores a
+    // The test lists the values that mean offline, because for an online node Pacemaker 3 stores a
     // timestamp instead of "true" or "online".
     let is_set = |state: &Element<'_>, name| {
         state.attr(name).is_some_and(|value| !matches!(value, "false" | "offline" | "0"))
@@ -171,7 +174,7 @@ fn ticket_flags(doc: &Document, ticket: &str) -> TicketFlags {
 }
 
 /// Sums each resource's fail counts since its last cleanup, over all nodes.
-fn total_fail_counts(doc: &Document) -> BTreeMap<String, u32> {
+fn fail_counts_by_resource(doc: &Document) -> BTreeMap<String, u32> {
     let status = doc.root().child("status");
     let pairs = status.into_iter().flat_map(Element::descendants).filter(|e| e.name() == "nvpair");
     let counts = pairs.filter_map(|pair| {
@@ -198,7 +201,7 @@ fn resources_with_pending_action(doc: &Document) -> BTreeSet<String> {
 }
 
 /// The facts from the CIB that the scheduler's plan does not expose.
-struct CibFacts {
+struct ResourceAndNodeFacts {
     fail_counts: BTreeMap<String, u32>,
     /// The resources with `target-role=Stopped`. They are read from the CIB, because the plan's
     /// explanation omits `target-role` for a node that is already excluded for another reason.
@@ -210,7 +213,7 @@ struct CibFacts {
 fn service_state_from_dependents(
     plan: &Plan<'_>,
     resources: &[TicketDependent],
-    facts: &CibFacts,
+    facts: &ResourceAndNodeFacts,
 ) -> ServiceState {
     let mut state = ServiceState::default();
     let (mut down, mut lost) = (BTreeSet::new(), BTreeSet::new());
@@ -241,7 +244,9 @@ fn service_state_from_dependents(
                 if promoted && explanation.role != "Promoted" {
                     down.insert((DownReason::Unpromoted, name.to_owned()));
                 }
-            } else if facts.disabled_resources.contains(name) || is_disabled(&explanation) {
+            } else if facts.disabled_resources.contains(name)
+                || is_disabled_by_target_role(&explanation)
+            {
                 down.insert((DownReason::Disabled { resource_id: rsc.clone() }, name.to_owned()));
             } else if facts.fail_counts.contains_key(name) {
                 down.insert((DownReason::Failed, name.to_owned()));
@@ -272,7 +277,7 @@ fn disabled_resources(doc: &Document) -> BTreeSet<&str> {
     resources_with_meta_attribute(doc, "target-role", |role| role.eq_ignore_ascii_case("stopped"))
 }
 
-fn is_disabled(explanation: &ResourceExplanation) -> bool {
+fn is_disabled_by_target_role(explanation: &ResourceExplanation) -> bool {
     explanation.nodes.iter().flat_map(|node| &node.contributions).any(|contribution| {
         contribution.source == ScoreSource::Builtin(BuiltinScoreRule::StopRequested)
     })

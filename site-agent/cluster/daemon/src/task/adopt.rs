@@ -18,42 +18,51 @@ use tierce_scheduler::{ConfiguredResourceInfo, Operation, PreparedCluster, Task 
 use super::{NodeTask, read_clock};
 use crate::guard::{GuardHandle, kernel_enforced_lease};
 use crate::limits::DISK_WRITE_RETRY_DELAY;
-use crate::ticket_resources::resource_record;
+use crate::ticket_resources::resource_record_for_operation;
 
 /// The resources that may be running on this node, with or without a ticket.
 #[derive(Default)]
 pub(super) struct RunningResources {
-    /// Keyed by resource id and `promoted`, because the promoted role has its own record. Each
-    /// record lists the tickets under which the guard knows it.
+    /// The key is the resource id and whether the record is for the promoted role, which is
+    /// recorded separately. Each record lists the tickets under which the guard watches the
+    /// resource.
     records: BTreeMap<(String, bool), ResourceRecord>,
     /// The tickets that each resource needs, cached from the CIB. A configuration change resets
     /// this to `None`.
     pub(super) ticket_requirements: Option<BTreeMap<String, ConfiguredResourceInfo>>,
     /// When a failed attempt to put running resources under the guard may be repeated, on
     /// `CLOCK_BOOTTIME`.
-    adoption_retry_at: Duration,
+    guard_sync_retry_at: Duration,
     /// The last attempt to put running resources under the guard failed, so the guard may not know
     /// all of them.
-    adoption_failed: bool,
+    guard_sync_failed: bool,
 }
 
 impl RunningResources {
-    /// Restores the resources under tickets that the previous node process recorded. Probes find
-    /// the rest.
+    /// Restores the records that the previous node process wrote for resources under tickets. Other
+    /// running resources are added later, when probes find them.
     pub(super) fn from_records(records: &ResourceRecordStore) -> Self {
         let under_tickets = records.list().0.into_iter().filter(|r| !r.tickets.is_empty());
         let all = under_tickets.map(|r| ((r.id.clone(), r.promoted), r)).collect();
         Self { records: all, ..Self::default() }
     }
 
-    fn get_or_insert(&mut self, operation: &Operation, promoted: bool) -> &mut ResourceRecord {
+    fn get_or_insert_record(
+        &mut self,
+        operation: &Operation,
+        promoted: bool,
+    ) -> &mut ResourceRecord {
         self.records.entry((operation.record.rsc.clone(), promoted)).or_insert_with(|| {
-            ResourceRecord { promoted, tickets: Vec::new(), ..resource_record(operation) }
+            ResourceRecord {
+                promoted,
+                tickets: Vec::new(),
+                ..resource_record_for_operation(operation)
+            }
         })
     }
 
-    pub(super) fn record_for_unstarted_operation(&self, operation: &Operation) -> ResourceRecord {
-        let record = resource_record(operation);
+    pub(super) fn resource_record_before_operation(&self, operation: &Operation) -> ResourceRecord {
+        let record = resource_record_for_operation(operation);
         let sequence =
             self.records.get(&(record.id.clone(), record.promoted)).map_or(0, |r| r.start_sequence);
         ResourceRecord { active: record.promoted, start_sequence: sequence, ..record }
@@ -74,9 +83,9 @@ impl RunningResources {
             OperationTask::Start | OperationTask::Promote | OperationTask::MigrateFrom
         ) && !operation.reload
         {
-            let entry = self.get_or_insert(operation, task == OperationTask::Promote);
+            let entry = self.get_or_insert_record(operation, task == OperationTask::Promote);
             if is_guarded {
-                *entry = resource_record(operation);
+                *entry = resource_record_for_operation(operation);
             }
             entry.start_sequence = read_clock().monotonic.as_nanos().try_into().unwrap_or(u64::MAX);
         }
@@ -94,17 +103,17 @@ impl RunningResources {
                 self.records.retain(|key, entry| key.0 != *rsc || !entry.tickets.is_empty());
             }
             // These OCF codes mean "running" and "running, but degraded".
-            (OperationTask::Monitor, 0 | 190) => _ = self.get_or_insert(operation, false),
+            (OperationTask::Monitor, 0 | 190) => _ = self.get_or_insert_record(operation, false),
             // These OCF codes mean "promoted", "promoted, but failed" and "promoted, but degraded".
             (OperationTask::Monitor, 8 | 9 | 191) => {
-                self.get_or_insert(operation, false);
-                self.get_or_insert(operation, true);
+                self.get_or_insert_record(operation, false);
+                self.get_or_insert_record(operation, true);
             }
             _ => {}
         }
     }
 
-    /// Also matches clone instances (`id:N`).
+    /// Returns a record of the resource `id`, or of one of its clone instances (`id:N`).
     pub(super) fn find_record(&self, id: &str) -> Option<&ResourceRecord> {
         self.records.values().find(|record| record.id.split(':').next() == Some(id))
     }
@@ -118,7 +127,9 @@ impl RunningResources {
     }
 }
 
-/// A resource keeps its old tickets until the site holds all of the new ones.
+/// Returns the tickets under which the guard should watch a running resource. That is `wanted` once
+/// the site holds all of those tickets. Until then, it is `old` plus the wanted tickets that are
+/// already held.
 fn tickets_to_guard(
     old: &[String],
     wanted: &[String],
@@ -131,13 +142,13 @@ fn tickets_to_guard(
 }
 
 #[derive(Debug, thiserror::Error)]
-enum AdoptError {
+enum GuardSyncError {
     #[error("{0}; correct the CIB")]
     InvalidCib(tierce_scheduler::Error),
     #[error("{0}; check that /run has free space")]
     WriteRecord(std::io::Error),
     #[error(transparent)]
-    Registry(tierce_executor::Error),
+    ContainmentRegistry(tierce_executor::Error),
 }
 
 impl NodeTask {
@@ -152,7 +163,8 @@ impl NodeTask {
                 kernel_enforced_lease(&self.settings.guard, held, has_unknown_resources),
             )
         });
-        let untimed = self.node.tickets_without_lease().map(|ticket| (ticket, Lease::endless(0)));
+        let untimed =
+            self.node.tickets_granted_without_lease().map(|ticket| (ticket, Lease::endless(0)));
         let leases: BTreeMap<_, _> = timed.chain(untimed).collect();
         self.kernel_leases.retain_held_tickets(|ticket| leases.contains_key(ticket));
         for (ticket, lease) in leases {
@@ -162,8 +174,8 @@ impl NodeTask {
 
     /// True if a resource may be running under a ticket without the guard's knowledge.
     pub(super) fn may_have_unguarded_resources(&self) -> bool {
-        self.running_resources.adoption_failed
-            || self.guard.as_ref().is_some_and(GuardHandle::has_unreadable_record)
+        self.running_resources.guard_sync_failed
+            || self.guard.as_ref().is_some_and(GuardHandle::has_unreadable_resource_record)
     }
 
     /// Sends the current leases to the guard and the kernel. Also updates the guard's record of
@@ -174,9 +186,9 @@ impl NodeTask {
             guard.renew_leases(self.node.held_leases());
         }
         if let Err(error) = self.update_tickets_of_running_resources() {
-            self.running_resources.adoption_failed = true;
+            self.running_resources.guard_sync_failed = true;
             self.publish_leases_to_kernel();
-            self.running_resources.adoption_retry_at =
+            self.running_resources.guard_sync_retry_at =
                 read_clock().monotonic + DISK_WRITE_RETRY_DELAY;
             self.raise_alarm(format!(
                 "the guard may not know all resources that run under tickets: {error}"
@@ -184,8 +196,8 @@ impl NodeTask {
         }
     }
 
-    /// After a CIB change, gives the reconciler the new list of units and their tickets. The
-    /// reconciler keeps its old list if the CIB is invalid.
+    /// After a CIB change, gives the reconciler the new list of systemd units and their tickets.
+    /// The reconciler keeps its old list if the CIB is invalid.
     pub(super) fn update_reconciler_units(&mut self) {
         let is_member = self.ring_view.is_some() && self.node.role() != Role::Joining;
         if !is_member || !std::mem::take(&mut self.reconciler_units_stale) {
@@ -214,11 +226,12 @@ impl NodeTask {
     pub(super) fn repair_resource_records(&mut self) -> Option<PathBuf> {
         let (guard, records) = (self.guard.as_mut()?, self.action_executor.executor.record_store());
         let (_, mut unreadable) = records.list();
-        if unreadable.is_empty() && !guard.has_unreadable_record() {
+        if unreadable.is_empty() && !guard.has_unreadable_resource_record() {
             return None;
         }
-        // Only records whose tickets are known may be rewritten. A resource that a probe has found
-        // has an empty list until its adoption, even if it needs a ticket.
+        // A record may be rewritten only if its ticket list is known to be right. A resource that a
+        // probe has found has an empty list until it is put under the guard, even if it needs a
+        // ticket.
         let needs = |id: &String| self.running_resources.ticket_requirements.as_ref()?.get(id);
         let is_known = |record: &&ResourceRecord| {
             !record.tickets.is_empty()
@@ -233,14 +246,14 @@ impl NodeTask {
         unreadable.into_iter().map(|error| error.path).min()
     }
 
-    fn update_tickets_of_running_resources(&mut self) -> Result<(), AdoptError> {
+    fn update_tickets_of_running_resources(&mut self) -> Result<(), GuardSyncError> {
         let (now, records, mut held) =
             (read_clock(), self.action_executor.executor.record_store(), self.node.held_leases());
         let RunningResources {
             records: entries,
             ticket_requirements: needs,
-            adoption_retry_at: retry_at,
-            adoption_failed: has_failed,
+            guard_sync_retry_at: retry_at,
+            guard_sync_failed: has_failed,
         } = &mut self.running_resources;
         held.retain(|held| now.monotonic < held.stop_at);
         if held.is_empty() || now.monotonic < *retry_at || self.node.role() == Role::Joining {
@@ -253,9 +266,10 @@ impl NodeTask {
                 let mut doc = self.node.cib().clone();
                 let prepared = PreparedCluster::from_cib(&mut doc, now.wall);
                 *needs =
-                    Some(prepared.map_err(AdoptError::InvalidCib)?.into_configured_resources());
+                    Some(prepared.map_err(GuardSyncError::InvalidCib)?.into_configured_resources());
             }
-            // A resource that was deleted stays guarded until it has stopped.
+            // A resource that was deleted from the configuration keeps its record unchanged, so
+            // that it stays guarded until it has stopped.
             let Some(needs) = needs.as_ref().and_then(|entries| entries.get(rsc)) else { continue };
             let wanted = if *promoted { &needs.promote_tickets } else { &needs.start_tickets };
             let new_tickets =
@@ -270,18 +284,19 @@ impl NodeTask {
             if new_tickets == entry.tickets && !is_retry || must_wait() {
                 continue;
             }
-            // Resources found by a probe count as started in configuration order.
+            // A resource that a probe has found has no known start time, so its position in the
+            // configuration stands in for its start order.
             let sequence = entry.start_sequence.max(needs.config_position);
             let record =
                 ResourceRecord { tickets: new_tickets, start_sequence: sequence, ..entry.clone() };
             if record.tickets != entry.tickets
                 && let Err(error) = records.assign_tickets(&record)
             {
-                result = Err(AdoptError::WriteRecord(error));
+                result = Err(GuardSyncError::WriteRecord(error));
                 continue;
             }
             if let Err(error) = self.action_executor.executor.adopt_resource(&record) {
-                result = Err(AdoptError::Registry(error));
+                result = Err(GuardSyncError::ContainmentRegistry(error));
             }
             tracing::info!(
                 resource = rsc,

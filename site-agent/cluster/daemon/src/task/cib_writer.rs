@@ -18,7 +18,7 @@ use crate::store::{CibStore, StoreError, VersionPolicy};
 
 pub(super) struct CibWriter {
     store: Arc<CibStore>,
-    /// Contains at most one task.
+    /// The task that is writing the CIB, if any. The set never holds more than one task.
     current_write: JoinSet<Result<(), StoreError>>,
     effects_after_current_write: Vec<Effect>,
     /// `Some` if the CIB has changed during the current write, so that another write must follow.
@@ -44,7 +44,7 @@ impl CibWriter {
         !self.current_write.is_empty()
     }
 
-    pub(super) fn is_backlog_full(&self) -> bool {
+    pub(super) fn has_too_many_deferred_effects(&self) -> bool {
         self.effects_after_next_write.as_ref().unwrap_or(&self.effects_after_current_write).len()
             >= MAX_PENDING_JOURNAL_WRITES / 2
     }
@@ -66,7 +66,8 @@ impl CibWriter {
         None
     }
 
-    /// Returns `None` if no write is in progress. Cancel safe.
+    /// Waits for the current write of the CIB and returns its result, or `None` if no write is in
+    /// progress. This method is cancel safe.
     pub(super) async fn wait_for_write(&mut self) -> Option<Result<(), StoreError>> {
         self.current_write.join_next().await?.ok()
     }

@@ -26,11 +26,11 @@ type CrashKernelStatus = Option<Result<PublicKey, CrashKernelError>>;
 #[derive(Clone, Debug, thiserror::Error)]
 enum CrashKernelError {
     #[error("tierce-dump has exited")]
-    Exited,
+    HelperExited,
     #[error("cannot run tierce-dump: {0}")]
     Io(Arc<std::io::Error>),
     #[error("{0}")]
-    Reported(String),
+    ReportedByHelper(String),
 }
 
 /// A supervised `tierce-dump watch` process.
@@ -49,11 +49,12 @@ pub(super) struct CrashDumpState {
 }
 
 impl NodeTask {
-    /// Arms the crash kernel and opens the listeners as the settings and the peers require. Returns
-    /// an error message if either fails.
+    /// Prepares this node's crash kernel to announce a crash, if the settings enable that, and
+    /// listens for the announcements of peers that have done the same. Returns an error message if
+    /// either step fails.
     pub(super) async fn set_up_crash_announcements(&mut self) -> Option<String> {
         let listen_error = self.listen_for_crash_announcements().await;
-        let status = self.arm_crash_kernel();
+        let status = self.update_dump_helper_and_read_status();
         let key = status.clone().and_then(Result::ok);
         let millis = |ms: u32| Duration::from_millis(ms.into());
         self.local_boot_info.kdump =
@@ -67,7 +68,7 @@ impl NodeTask {
         status.and_then(Result::err).map(|e| e.to_string()).or(listen_error)
     }
 
-    fn arm_crash_kernel(&mut self) -> CrashKernelStatus {
+    fn update_dump_helper_and_read_status(&mut self) -> CrashKernelStatus {
         let wanted = self.settings.dump.as_ref().map(|settings| {
             let others = self.settings.nodes.iter().filter(|node| node.name != self.settings.node);
             let peers = others.flat_map(|node| &node.addresses);
@@ -124,7 +125,7 @@ impl NodeTask {
 async fn supervise_dump_helper(args: Vec<String>, status_tx: watch::Sender<CrashKernelStatus>) {
     loop {
         let error = match run_dump_helper(&args, &status_tx).await {
-            Ok(()) => CrashKernelError::Exited,
+            Ok(()) => CrashKernelError::HelperExited,
             Err(e) => CrashKernelError::Io(Arc::new(e)),
         };
         tracing::warn!(
@@ -136,7 +137,8 @@ async fn supervise_dump_helper(args: Vec<String>, status_tx: watch::Sender<Crash
     }
 }
 
-/// Runs `tierce-dump watch` and publishes each report. The helper exits when its stdin is closed.
+/// Runs `tierce-dump watch`, and sends each key or error that it prints to `status_tx`. The helper
+/// exits when its stdin is closed.
 #[expect(clippy::disallowed_methods, reason = "follows the output line by line")]
 async fn run_dump_helper(
     args: &[String],
@@ -150,7 +152,7 @@ async fn run_dump_helper(
         tracing::info!(report = line, "crash kernel checked");
         let key = line.strip_prefix("key=").and_then(|key| key.parse().ok());
         status_tx.send_replace(Some(key.ok_or_else(|| {
-            CrashKernelError::Reported(line.trim_start_matches("error=").to_owned())
+            CrashKernelError::ReportedByHelper(line.trim_start_matches("error=").to_owned())
         })));
     }
     Ok(())

@@ -44,7 +44,7 @@ impl NodeTask {
                 0 => DEFAULT_FENCE_DEVICE_CHECK_INTERVAL,
                 ms => Duration::from_millis(ms).max(MIN_RECURRING_OPERATION_INTERVAL),
             };
-            self.record_fence_device_health(rsc.clone(), interval, None);
+            self.record_and_reschedule_fence_device_monitor(rsc.clone(), interval, None);
         }
         let fencer = self.refresh_fencer();
         self.background_tasks.spawn(async move {
@@ -56,8 +56,9 @@ impl NodeTask {
                 None => result(1, "the fence device configuration is invalid".to_owned()),
                 Some(fencer) => match fencer.monitor_device(&rsc).await {
                     Ok(Ok(())) => result(0, String::new()),
-                    // A fencing has interrupted the monitor, which says nothing about the device.
-                    // Report success, and leave it to the next periodic check.
+                    // A fencing has interrupted the monitor, which does not mean that the device is
+                    // faulty. Success is reported, and the next periodic check will find any real
+                    // fault.
                     Ok(Err(failure)) if failure.kind == FailureKind::Interrupted => {
                         result(0, String::new())
                     }
@@ -79,25 +80,25 @@ impl NodeTask {
 
     fn reload_fence_devices(&mut self) {
         if !devices::is_fencing_enabled(self.node.cib()) {
-            self.sbd_watchers.set_devices(&self.fencer_settings(), &[]);
+            self.sbd_disk_watchers.set_devices(&self.fencer_settings(), &[]);
             return self.fencer = None;
         }
         let devices::CibFencingConfig { devices: configured, levels, errors } =
             devices::parse_fencing_config(self.node.cib());
-        if self
-            .fencer
-            .as_ref()
-            .is_some_and(|current| current.devices == configured && current.levels == levels)
-        {
+        if self.fencer.as_ref().is_some_and(|current| {
+            current.devices == configured && current.fencing_levels == levels
+        }) {
             return;
         }
         for message in errors {
             self.raise_alarm(message);
         }
-        self.sbd_watchers.set_devices(&self.fencer_settings(), &configured);
+        self.sbd_disk_watchers.set_devices(&self.fencer_settings(), &configured);
         self.fencer = match Fencer::new(self.fencer_settings(), configured.clone(), levels.clone())
         {
-            Ok(fencer) => Some(ConfiguredFencer { fencer, devices: configured, levels }),
+            Ok(fencer) => {
+                Some(ConfiguredFencer { fencer, devices: configured, fencing_levels: levels })
+            }
             Err(e) => {
                 self.raise_alarm(e.to_string());
                 None
@@ -110,7 +111,8 @@ impl NodeTask {
     pub(super) fn require_fenceable(&mut self, node: &str) -> Result<(), NodeError> {
         let fencer = self.refresh_fencer().ok_or(NodeError::FencingDisabled)?;
         let plan = fencer.fencing_plan_for(node);
-        let blocked: Option<Vec<_>> = self.sbd_obstacles(node).into_iter().collect();
+        let blocked: Option<Vec<_>> =
+            self.sbd_obstacle_per_fencing_level(node).into_iter().collect();
         let node = node.to_owned();
         if let Some(&(device, obstacle)) = blocked.unwrap_or_default().first() {
             return Err(NodeError::SbdUnusable { device: device.to_owned(), node, obstacle });
@@ -203,7 +205,7 @@ impl NodeTask {
 
     /// Ends a fencing once an operator has confirmed on another node that the target is off.
     /// Otherwise the fencing could hit that machine after its repair.
-    pub(super) fn cancel_confirmed_fencings(&self) {
+    pub(super) fn cancel_fencings_of_nodes_confirmed_off(&self) {
         let Some(ConfiguredFencer { fencer, .. }) = &self.fencer else { return };
         for node in self
             .nodes_being_fenced
@@ -229,15 +231,16 @@ impl NodeTask {
         }
     }
 
-    /// Refuses unless the CIB shows that the node is down. `reply` succeeds only if a fence device
-    /// confirms the action.
+    /// Runs `action` on `node`, but only if the CIB shows that the node is confirmed down. `reply`
+    /// receives `Ok` only if a fence device confirms the action.
     pub(super) fn power_on_or_reboot_down_node(
         &mut self,
         node: &str,
         action: FenceAction,
         reply: AckSender,
     ) {
-        // Restoring power during a fencing would invalidate its proof.
+        // The node must be confirmed down, because otherwise a fencing may be in progress, and
+        // restoring power would invalidate its proof that the node is off.
         let down = findings::is_confirmed_down(self.node.cib(), node);
         let Some(fencer) = self.refresh_fencer().filter(|_| down) else {
             let error = if down {
@@ -314,7 +317,8 @@ impl NodeTask {
         }
     }
 
-    /// A fencing succeeds only with proof that the node has stopped (invariant `proof-or-nothing`).
+    /// Fences `node` in the background, or unfences it if `action` is "on". A fencing succeeds only
+    /// with proof that the node has stopped (invariant `proof-or-nothing`).
     pub(super) fn start_fencing(&mut self, call: u64, node: String, action: &str, reason: String) {
         let action = match action {
             "off" => FenceAction::Off,
@@ -334,15 +338,15 @@ impl NodeTask {
                 }));
             }
             self.fencing_counts.count_fencing(false);
-            return self.complete_command(call, false);
+            return self.queue_command_result(call, false);
         };
         tracing::debug!(%node, ?action, reason, "fencing");
         if action != FenceAction::Unfence {
             self.nodes_being_fenced.insert(call, node.clone());
         }
         let local_node = self.settings.node.clone();
-        // The fencer divides the timeout among the fencing levels. So it is raised until one
-        // level's share is long enough for SBD to wait out the target's watchdog.
+        // The fencer divides the timeout among the fencing levels. The timeout is therefore raised
+        // until one level's share is long enough for SBD to wait out the target's watchdog.
         let watchdog = self.fencer_node_states.get(&node).watchdog();
         let levels = fencer.fencing_plan_for(&node).levels.len() as u32;
         let timeout = FENCING_TIMEOUT

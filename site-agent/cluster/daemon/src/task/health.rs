@@ -32,7 +32,7 @@ pub(super) struct HealthState {
     pub(super) agent_last_active_at: Option<Duration>,
     pub(super) protection_cache: ProtectionCache,
     recent_repairs: Vec<RepairEvent>,
-    no_agent_since: Option<Duration>,
+    local_agent_missing_since: Option<Duration>,
     sbd_fault_since: Option<Duration>,
     /// Maps each fence device whose last check failed to the kind of failure.
     fence_device_failures: BTreeMap<String, &'static str>,
@@ -47,14 +47,15 @@ pub(super) struct HealthState {
 
 impl NodeTask {
     pub(super) fn record_repair(&mut self, mut repair: tierce_reconciler::Repair) {
-        let ticket = repairs::ticket_for_repaired_gate(self.node.cib(), &repair);
+        let ticket = repairs::ticket_for_repaired_address_gate(self.node.cib(), &repair);
         repair.tickets.extend(ticket);
         let events = &mut self.health.recent_repairs;
         events.push(RepairEvent::new(&self.settings.node, &repair));
         events.drain(..events.len().saturating_sub(repairs::MAX_REPAIR_EVENTS));
     }
 
-    /// Submits the differences between the current faults and this node's attributes in the CIB.
+    /// Collects this node's current faults, repairs, unit timeouts and boot information as node
+    /// attributes. Submits those that differ from the CIB, and deletes those that no longer apply.
     pub(super) async fn publish_health_attributes(&mut self) {
         if self.shutdown.is_some() || self.ring_view.is_none() || self.node.role() == Role::Joining
         {
@@ -76,9 +77,9 @@ impl NodeTask {
         {
             faults.insert(repairs::REPAIRS_ATTRIBUTE.to_owned(), json);
         }
-        faults.extend(self.alerts.failing_agent_attributes());
+        faults.extend(self.alerts.node_attributes_for_failing_agents());
         faults.extend(self.protection_attributes());
-        faults.extend(self.unit_timeout_attributes());
+        faults.extend(self.systemd_unit_timeout_attributes());
         faults.extend(
             self.set_up_crash_announcements()
                 .await
@@ -87,7 +88,8 @@ impl NodeTask {
         let (now, health) = (read_clock(), &mut self.health);
         let lacks_agent =
             self.agent_connection.is_none() && self.node.active_agent_node().is_some();
-        health.no_agent_since = lacks_agent.then(|| health.no_agent_since.unwrap_or(now.monotonic));
+        health.local_agent_missing_since =
+            lacks_agent.then(|| health.local_agent_missing_since.unwrap_or(now.monotonic));
         health
             .fence_device_failures
             .retain(|device, _| self.started_fence_devices.contains(device));
@@ -97,19 +99,20 @@ impl NodeTask {
             .map(|(name, value)| (format!("{FENCE_DEVICE_FAULT_ATTR_PREFIX}{name}"), *value));
         faults.extend(devices.map(|(name, value)| (name, value.to_owned())));
         if health
-            .no_agent_since
+            .local_agent_missing_since
             .is_some_and(|since| since + MISSING_AGENT_REPORT_DELAY <= now.monotonic)
         {
             faults.insert(AGENT_MISSING_ATTR.to_owned(), "missing".to_owned());
         }
         self.refresh_fencer();
-        let (fault, since) = (self.sbd_fault(), &mut self.health.sbd_fault_since);
+        let (fault, since) = (self.most_severe_sbd_fault(), &mut self.health.sbd_fault_since);
         *since = fault.is_some().then(|| since.unwrap_or(now.monotonic));
         if since.is_some_and(|since| since + SBD_FAULT_REPORT_DELAY <= now.monotonic) {
             let json = fault.and_then(|fault| serde_json::to_string(&fault).ok());
             faults.extend(json.map(|json| (SBD_FAULT_ATTR.to_owned(), json)));
         }
-        faults.extend(self.boot_attribute().map(|boot| (BOOT_INFO_ATTR.to_owned(), boot)));
+        faults
+            .extend(self.boot_info_attribute_value().map(|boot| (BOOT_INFO_ATTR.to_owned(), boot)));
         let published = transient_attributes(self.node.cib(), &self.settings.node);
         let is_managed = |name: &str| {
             name.starts_with(FAULT_ATTR_PREFIX)
@@ -133,7 +136,8 @@ impl NodeTask {
         }
     }
 
-    /// Returns one attribute for each network with unreachable ring members. Its value lists them.
+    /// Returns one node attribute for each network over which ring members have been unreachable
+    /// for at least `SILENT_RING_LINK_REPORT_DELAY`. The attribute's value lists those members.
     async fn ring_link_fault_attributes(&mut self) -> BTreeMap<String, String> {
         let (previous, now) =
             (std::mem::take(&mut self.health.peer_unreachable_since), read_clock().monotonic);
@@ -161,8 +165,8 @@ impl NodeTask {
             .collect()
     }
 
-    /// Returns one attribute for each resource whose address has no carrier. Uses the last
-    /// background check, so it never blocks on the kernel.
+    /// Returns one node attribute for each IP address resource whose network interface has no
+    /// carrier. Uses the result of the last background check, so it never blocks on the kernel.
     async fn no_carrier_attributes(&mut self) -> Vec<(String, String)> {
         let health = &mut self.health;
         if let Some(check) = health.carrier_check.take_if(|check| check.is_finished()) {
@@ -199,14 +203,14 @@ impl NodeTask {
                 }
                 _ => previous,
             };
-            BackgroundTaskOutcome::FenceDeviceMonitored { device, interval, failure }
+            BackgroundTaskOutcome::FenceDeviceMonitored { device, interval, failure_kind: failure }
         });
-        if let Some(previous) = self.recurring_tasks.insert(key, task) {
+        if let Some(previous) = self.recurring_operation_tasks.insert(key, task) {
             previous.abort();
         }
     }
 
-    pub(super) fn record_fence_device_health(
+    pub(super) fn record_and_reschedule_fence_device_monitor(
         &mut self,
         device: String,
         interval: Duration,

@@ -20,13 +20,14 @@ struct InFlightOperation {
     rsc: String,
     task: Task,
     cancel_tx: watch::Sender<bool>,
-    /// Never carries a value. The channel closes when the `InFlightHandle` is dropped.
+    /// Signals the end of the operation. No value is ever sent; the channel closes when the
+    /// `InFlightOperationHandle` is dropped.
     finished_rx: watch::Receiver<()>,
 }
 
 impl InFlightOperation {
     /// True for operations that start a resource or extend its role, such as a promotion.
-    fn is_activating(&self) -> bool {
+    fn activates_resource(&self) -> bool {
         !matches!(self.task, Task::Monitor | Task::Stop | Task::Demote | Task::Notify)
     }
 
@@ -39,16 +40,18 @@ impl InFlightOperation {
 /// Held by the task that runs the operation. Dropping it releases the probes that wait for the
 /// operation.
 #[derive(Debug)]
-pub(super) struct InFlightHandle {
+pub(super) struct InFlightOperationHandle {
     cancel_rx: watch::Receiver<bool>,
-    predecessors: Vec<watch::Receiver<()>>,
+    earlier_activations: Vec<watch::Receiver<()>>,
     _finished_tx: watch::Sender<()>,
 }
 
 impl InFlightOperations {
-    pub(super) fn register(&mut self, call: u64, rsc: &str, task: Task) -> InFlightHandle {
-        let earlier =
-            self.0.values().filter(|operation| operation.rsc == rsc && operation.is_activating());
+    pub(super) fn register(&mut self, call: u64, rsc: &str, task: Task) -> InFlightOperationHandle {
+        let earlier = self
+            .0
+            .values()
+            .filter(|operation| operation.rsc == rsc && operation.activates_resource());
         let predecessors = match task {
             Task::Monitor => earlier.map(|operation| operation.finished_rx.clone()).collect(),
             Task::Stop => {
@@ -61,7 +64,11 @@ impl InFlightOperations {
             (watch::channel(false), watch::channel(()));
         let operation = InFlightOperation { rsc: rsc.to_owned(), task, cancel_tx, finished_rx };
         self.0.insert(call, operation);
-        InFlightHandle { cancel_rx, predecessors, _finished_tx: finished_tx }
+        InFlightOperationHandle {
+            cancel_rx,
+            earlier_activations: predecessors,
+            _finished_tx: finished_tx,
+        }
     }
 
     /// Prevents the operation from starting, and returns its resource id.
@@ -76,7 +83,7 @@ impl InFlightOperations {
     pub(super) fn cancel_unstarted_activations(&self) {
         self.0
             .values()
-            .filter(|operation| operation.is_activating())
+            .filter(|operation| operation.activates_resource())
             .for_each(InFlightOperation::cancel);
     }
 
@@ -86,7 +93,7 @@ impl InFlightOperations {
 
     /// True if an operation such as a start or a promotion is in flight for the resource.
     pub(super) fn is_activating_resource(&self, rsc: &str) -> bool {
-        self.0.values().any(|operation| operation.rsc == rsc && operation.is_activating())
+        self.0.values().any(|operation| operation.rsc == rsc && operation.activates_resource())
     }
 
     /// Returns the operation's resource id and task.
@@ -95,11 +102,11 @@ impl InFlightOperations {
     }
 }
 
-impl InFlightHandle {
+impl InFlightOperationHandle {
     /// For a monitor or probe, waits until the earlier starts, promotions and migrations of its
     /// resource have finished. Returns at once for any other operation.
-    pub(super) async fn wait_for_predecessors(&mut self) {
-        for predecessor in &mut self.predecessors {
+    pub(super) async fn wait_for_earlier_activations(&mut self) {
+        for predecessor in &mut self.earlier_activations {
             while predecessor.changed().await.is_ok() {}
         }
     }
@@ -133,14 +140,14 @@ mod tests {
             in_flight.register(2, "web", Task::Monitor),
             in_flight.register(3, "db", Task::Monitor),
         );
-        other.wait_for_predecessors().await;
+        other.wait_for_earlier_activations().await;
         let short_timeout = Duration::from_millis(20);
         assert!(
-            timeout(short_timeout, probe.wait_for_predecessors()).await.is_err(),
+            timeout(short_timeout, probe.wait_for_earlier_activations()).await.is_err(),
             "the probe must wait for the start"
         );
         drop(start);
-        probe.wait_for_predecessors().await;
+        probe.wait_for_earlier_activations().await;
     }
 
     #[tokio::test]

@@ -38,8 +38,9 @@ impl NodeTask {
         self.agent_connection = None;
     }
 
-    /// Sends the agent the time until which it may stay active. The extension must come from the
-    /// ring in the current view, because another ring may have another active agent.
+    /// Sends the agent the time until which it may stay active, which is the end of the ring's
+    /// quorum lease. Nothing is sent if that lease belongs to a ring other than the one in
+    /// `ring_view`, because a different agent may be active in that ring.
     pub(super) async fn extend_agent_lease(&mut self) {
         self.health.agent_last_active_at = Some(read_clock().monotonic);
         if let Ok(Some((ring, until))) = self.membership.lend_quorum_lease().await
@@ -85,7 +86,7 @@ impl NodeTask {
 
     pub(super) fn handle_journal_written(&mut self, completion: &WriteCompletion) {
         if let Err(error) = self.journal_store.record_write_completion(completion) {
-            return self.handle_journal_error(&error);
+            return self.stop_agent_after_journal_error(&error);
         }
         self.acknowledge_journal_writes();
     }
@@ -99,11 +100,11 @@ impl NodeTask {
         }
     }
 
-    /// Stops the local agent. Other nodes still have the journal, but this agent could no longer
-    /// know which writes are durable (R6).
-    pub(super) fn handle_journal_error(&mut self, error: &JournalStoreError) {
+    /// Closes the journal store, raises an alarm and stops the local agent. Other nodes still have
+    /// the journal, but this agent could no longer know which of its writes are durable (rule R6).
+    pub(super) fn stop_agent_after_journal_error(&mut self, error: &JournalStoreError) {
         self.journal_store.close_after_failure();
-        self.disk_retry_at = read_clock().monotonic + DISK_WRITE_RETRY_DELAY;
+        self.disk_write_retry_at = read_clock().monotonic + DISK_WRITE_RETRY_DELAY;
         self.raise_alarm(format!(
             "the journal of the site's agent cannot be saved on this node: {error}"
         ));
@@ -117,18 +118,18 @@ impl NodeTask {
         // rewriting the whole journal now would store their records twice.
         if self.cib_writer.is_writing()
             || !(self.journal_store.is_closed_after_failure() || self.cib_write_failed)
-            || read_clock().monotonic < self.disk_retry_at
+            || read_clock().monotonic < self.disk_write_retry_at
         {
             return;
         }
-        self.disk_retry_at = read_clock().monotonic + DISK_WRITE_RETRY_DELAY;
+        self.disk_write_retry_at = read_clock().monotonic + DISK_WRITE_RETRY_DELAY;
         if self.journal_store.is_closed_after_failure()
             && self.journal_store.reopen_and_rewrite(self.node.journal()).is_ok()
         {
             tracing::info!("local copy of the site's journal repaired");
         }
         if self.cib_write_failed {
-            self.handle_cib_change();
+            self.persist_and_propagate_cib_change();
         }
     }
 }

@@ -12,17 +12,18 @@ use crate::findings::{BOOT_INFO_ATTR, transient_attributes};
 impl NodeTask {
     /// Returns the value of this node's `BOOT_INFO_ATTR`, or `None` if the boot id is unknown or
     /// neither SBD nor crash dumps are in use.
-    pub(super) fn boot_attribute(&self) -> Option<String> {
+    pub(super) fn boot_info_attribute_value(&self) -> Option<String> {
         let id_only = BootInfo { id: self.local_boot_info.id.clone(), ..BootInfo::default() };
-        // With an SBD device, even a bare boot id is published, because it tells the peers that
-        // this node does not run SBD.
+        // If an SBD fence device is configured, the attribute is published even if it holds only
+        // the boot id. The missing watchdog timeout then tells the peers that this node does not
+        // run SBD.
         let has_sbd_device =
             self.fencer.iter().flat_map(|current| &current.devices).any(Device::is_sbd);
         ((has_sbd_device || self.local_boot_info != id_only) && !id_only.id.is_empty())
             .then(|| self.local_boot_info.to_string())
     }
 
-    pub(super) fn update_fencer_members(&self, view: &View) {
+    pub(super) fn copy_ring_membership_to_fencer(&self, view: &View) {
         for node in &self.settings.nodes {
             let is_present = view.members.iter().any(|member| member.node.0 == node.id);
             let stayed = view.transitional_members.iter().any(|id| id.0 == node.id);

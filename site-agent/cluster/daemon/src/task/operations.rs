@@ -18,14 +18,14 @@ impl NodeTask {
         match command {
             NodeCommand::Operation(operation) => self.start_operation(call, Arc::new(*operation)),
             NodeCommand::CancelRecurring { rsc, task, interval_ms: interval } => {
-                if let Some(task) = self.recurring_tasks.remove(&RecurringOperationKey {
+                if let Some(task) = self.recurring_operation_tasks.remove(&RecurringOperationKey {
                     rsc,
                     task,
                     interval_ms: interval,
                 }) {
                     task.abort();
                 }
-                self.complete_command(call, true);
+                self.queue_command_result(call, true);
             }
             NodeCommand::Interrupt { call } => {
                 if let Some(rsc) = self.in_flight_operations.cancel(call) {
@@ -33,13 +33,13 @@ impl NodeTask {
                 }
             }
             NodeCommand::Leave => {
-                self.complete_command(call, true);
+                self.queue_command_result(call, true);
                 self.node.step(read_clock(), Input::Leave);
             }
         }
     }
 
-    pub(super) fn complete_command(&mut self, call: u64, ok: bool) {
+    pub(super) fn queue_command_result(&mut self, call: u64, ok: bool) {
         self.background_tasks
             .spawn(async move { BackgroundTaskOutcome::CommandFinished { call, succeeded: ok } });
     }
@@ -76,15 +76,17 @@ impl NodeTask {
             leases.filter(|h| operation.required_tickets.contains(&h.ticket)).collect();
         self.running_resources.note_scheduled_operation(&operation, !leases.is_empty());
         let deadline = leases.iter().map(|h| h.stop_at).min();
-        let (agents, arming) =
-            (self.action_executor.with_held_leases(&leases), self.arm_guard(&operation, leases));
+        let (action_executor, arming) = (
+            self.action_executor.with_held_leases(&leases),
+            self.arm_guard_for_operation(&operation, leases),
+        );
         let runtime_dir = self.settings.runtime_dir();
         self.background_tasks.spawn(async move {
             let not_started =
                 |reason: String| actions::build_operation_result(1, None, reason, Duration::ZERO);
             let has_expired =
                 || deadline.is_some_and(|deadline| deadline <= read_clock().monotonic);
-            slot.wait_for_predecessors().await;
+            slot.wait_for_earlier_activations().await;
             let (was_recorded, mut disarmed) = (!arming.is_empty(), false);
             for arming in arming {
                 let arming = tokio::select! {
@@ -112,7 +114,7 @@ impl NodeTask {
             // operation must not run then, because the guard would not find the resource. The
             // coordinator will schedule it again.
             disarmed |= was_recorded
-                && !agents.executor.record_store().is_under_ticket(&operation.record.rsc);
+                && !action_executor.executor.record_store().is_under_ticket(&operation.record.rsc);
             if has_expired() || disarmed {
                 let reason =
                     "the ticket expired or was released before the operation started".to_owned();
@@ -122,7 +124,7 @@ impl NodeTask {
             }
             match ticket_resources::run_operation_unless_cancelled(
                 &runtime_dir,
-                &agents,
+                &action_executor,
                 &operation,
                 || slot.is_cancelled(),
             )
@@ -136,15 +138,15 @@ impl NodeTask {
 
     fn cancel_recurring_operations(&mut self, rsc: &str) {
         let keys: Vec<_> =
-            self.recurring_tasks.keys().filter(|key| key.rsc == rsc).cloned().collect();
+            self.recurring_operation_tasks.keys().filter(|key| key.rsc == rsc).cloned().collect();
         for key in keys {
-            self.recurring_tasks.remove(&key).iter().for_each(AbortHandle::abort);
+            self.recurring_operation_tasks.remove(&key).iter().for_each(AbortHandle::abort);
         }
     }
 
     /// Clears the history of these resources on this node, so that they are reprobed and no failure
     /// is counted.
-    pub(super) fn handle_stopped_by_guard(&mut self, mut resources: Vec<String>) {
+    pub(super) fn reprobe_resources_stopped_by_guard(&mut self, mut resources: Vec<String>) {
         // Skip a resource that is recorded under a ticket again, because it has been restarted
         // since the guard stopped it.
         resources.retain(|rsc| !self.action_executor.executor.record_store().is_under_ticket(rsc));
@@ -165,7 +167,7 @@ impl NodeTask {
 
     /// Writes the resource's record with its tickets, and asks the guard to enforce each lease. The
     /// operation must not begin until all returned receivers report success.
-    fn arm_guard(
+    fn arm_guard_for_operation(
         &mut self,
         operation: &Operation,
         leases: Vec<HeldLease>,
@@ -178,7 +180,7 @@ impl NodeTask {
             .action_executor
             .executor
             .record_store()
-            .assign_tickets(&self.running_resources.record_for_unstarted_operation(operation))
+            .assign_tickets(&self.running_resources.resource_record_before_operation(operation))
         {
             let (sender, receiver) = oneshot::channel();
             let _ = sender.send(Err(ArmError::RecordWriteFailed(e)));
@@ -193,14 +195,18 @@ impl NodeTask {
         operation: &Arc<Operation>,
         last_rc: i32,
     ) {
-        let (agents, operation) = (self.action_executor.clone(), Arc::clone(operation));
+        let (action_executor, operation) = (self.action_executor.clone(), Arc::clone(operation));
         let task_key = key.clone();
         let task = self.background_tasks.spawn(async move {
-            let result =
-                actions::repeat_until_result_changes(agents, Arc::clone(&operation), last_rc).await;
+            let result = actions::repeat_until_result_changes(
+                action_executor,
+                Arc::clone(&operation),
+                last_rc,
+            )
+            .await;
             BackgroundTaskOutcome::MonitorResultChanged { key: task_key, operation, result }
         });
-        if let Some(previous) = self.recurring_tasks.insert(key, task) {
+        if let Some(previous) = self.recurring_operation_tasks.insert(key, task) {
             previous.abort();
         }
     }

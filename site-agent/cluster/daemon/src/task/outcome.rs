@@ -42,7 +42,7 @@ pub(super) enum BackgroundTaskOutcome {
     FenceDeviceMonitored {
         device: String,
         interval: Duration,
-        failure: Option<&'static str>,
+        failure_kind: Option<&'static str>,
     },
     FenceDevicesTested {
         results: Vec<FenceTestResult>,
@@ -77,7 +77,7 @@ impl NodeTask {
         ActionLogEntry { action, resource, node, ticket: None, duration_ms: result.duration_ms }
     }
 
-    fn log_monitor_change(&self, operation: &Operation, result: &OperationResult) {
+    fn log_changed_monitor_result(&self, operation: &Operation, result: &OperationResult) {
         let (record, status) = (&operation.record, Status::from_ocf_code(result.rc));
         let is_probe = record.interval_ms == 0;
         let action = if is_probe { "probe" } else { "monitor" };
@@ -98,7 +98,7 @@ impl NodeTask {
             BackgroundTaskOutcome::ResourceAgentRan { call, operation, result } => {
                 let (rsc, task) = (&operation.record.rsc, operation.record.task);
                 if task == OperationTask::Monitor && result.rc != operation.record.target_rc {
-                    self.log_monitor_change(&operation, &result);
+                    self.log_changed_monitor_result(&operation, &result);
                 }
                 let has_tickets = self.running_resources.is_guarded_under_ticket(rsc);
                 self.running_resources.note_operation_result(&operation, result.rc);
@@ -141,8 +141,12 @@ impl NodeTask {
                 self.submit_status_changes(vec![record.to_status_change(Some(call))]);
                 Input::CommandFinished { call, succeeded: ok }
             }
-            BackgroundTaskOutcome::FenceDeviceMonitored { device, interval, failure } => {
-                return self.record_fence_device_health(device, interval, failure);
+            BackgroundTaskOutcome::FenceDeviceMonitored {
+                device,
+                interval,
+                failure_kind: failure,
+            } => {
+                return self.record_and_reschedule_fence_device_monitor(device, interval, failure);
             }
             BackgroundTaskOutcome::FenceDevicesTested { results, reply } => {
                 self.record_fence_device_tests(&results);
@@ -169,7 +173,7 @@ impl NodeTask {
                 Input::UpdateStatus { request_id, changes }
             }
             BackgroundTaskOutcome::MonitorResultChanged { key, operation, result } => {
-                self.log_monitor_change(&operation, &result);
+                self.log_changed_monitor_result(&operation, &result);
                 self.running_resources.note_operation_result(&operation, result.rc);
                 self.alerts.alert_on_operation_result(&operation, &result);
                 // Keep monitoring, because the result may change again.

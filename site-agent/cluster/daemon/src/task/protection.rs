@@ -17,21 +17,24 @@ use crate::findings::{
     BPF_UNAVAILABLE_ATTR, ClusterManager, LAST_RESORT_ATTR, UNCONTAINED_RESOURCE_ATTR_PREFIX,
     UNPROTECTED_RESOURCE_ATTR,
 };
-use crate::inventory::{assess_protection, resources_expected_to_be_contained, systemd_resources};
+use crate::inventory::{
+    assess_protection_policies, resources_expected_to_be_contained, systemd_resources,
+};
 
-/// Derived from the CIB and the node's settings, and recomputed when either changes.
+/// The inputs of the periodic protection check that depend only on the CIB's configuration and the
+/// node's settings. They are recomputed when either changes.
 #[derive(Default)]
 pub(super) struct ProtectionCache {
     /// The `admin_epoch` and `epoch` of the cached configuration.
     cib_epochs: Option<(u64, u64)>,
     assessments: Vec<ProtectionAssessment>,
-    contained_resources: Vec<ResourceSpec>,
+    resources_expected_to_be_contained: Vec<ResourceSpec>,
     systemd_units: Vec<ResourceSpec>,
 }
 
 impl NodeTask {
     fn assess_protection(&self, cib: &Document) -> Vec<ProtectionAssessment> {
-        assess_protection(cib, ClusterManager::Tierce, &self.settings.ticket_policies)
+        assess_protection_policies(cib, ClusterManager::Tierce, &self.settings.ticket_policies)
     }
 
     /// Lists the resources that would lose their protection, and the warnings that would arise, if
@@ -70,7 +73,7 @@ impl NodeTask {
 
     /// Returns the node attributes that tell the scheduler which systemd units need longer than the
     /// default timeout to start or stop. Values are in milliseconds.
-    pub(super) fn unit_timeout_attributes(&self) -> Vec<(String, String)> {
+    pub(super) fn systemd_unit_timeout_attributes(&self) -> Vec<(String, String)> {
         let attribute = |spec: &ResourceSpec, action: Action| {
             let timeout = self.action_executor.executor.unit_action_timeout(spec, action)?;
             let name = format!("{TIMEOUT_NODE_ATTRIBUTE_PREFIX}{action}-{}", spec.id);
@@ -101,14 +104,15 @@ impl NodeTask {
             self.health.protection_cache = ProtectionCache {
                 cib_epochs: epochs,
                 assessments,
-                contained_resources: contained,
+                resources_expected_to_be_contained: contained,
                 systemd_units: systemd_resources(cib),
             };
         }
         let cache = &self.health.protection_cache;
         let registry = Registry::new(&self.action_executor.executor.settings().process_owner_id);
-        // A resource is registered as uncontained if systemd did not respond to the check after its
-        // start. The guard goes by that entry, so the resource is reported as uncontained too.
+        // The registry lists a resource as uncontained if systemd did not answer the containment
+        // check after the resource's start. The guard relies on the registry, so such a resource is
+        // reported as uncontained here too.
         let is_unverified = |id: &str| {
             !self.in_flight_operations.is_activating_resource(id)
                 && matches!(
@@ -116,7 +120,7 @@ impl NodeTask {
                     Ok(Some(member)) if !member.is_contained
                 )
         };
-        let escaped = cache.contained_resources.iter().filter_map(|spec| {
+        let escaped = cache.resources_expected_to_be_contained.iter().filter_map(|spec| {
             // For a running resource, use its definition from the time of its start rather than the
             // current one in the CIB, because the guard does the same.
             let started = self

@@ -87,8 +87,8 @@ impl NodeTask {
                 }
             }
             NodeCommand::AgentDisconnected(id) => {
-                // If a newer agent has connected, this one is known to have exited, so there is
-                // nothing to wait for.
+                // If a newer agent has connected, the disconnected agent is known to have exited,
+                // so there is no need to wait for its exit.
                 if self.agent_connection.as_ref().is_some_and(|agent| agent.id != id) {
                     return;
                 }
@@ -131,7 +131,9 @@ impl NodeTask {
                 self.power_on_or_reboot_down_node(&node, FenceAction::On, reply);
             }
             NodeCommand::TestFenceDevices(reply) => self.start_fence_device_tests(reply),
-            NodeCommand::ReportStopped(resources) => self.handle_stopped_by_guard(resources),
+            NodeCommand::ReportStopped(resources) => {
+                self.reprobe_resources_stopped_by_guard(resources);
+            }
         }
     }
 

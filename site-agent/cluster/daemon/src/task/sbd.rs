@@ -47,7 +47,10 @@ impl NodeTask {
 
     /// Returns one entry for each fencing level of `node`: an SBD device of that level that could
     /// not prove a fencing, with the reason, or `None` if there is no such device.
-    pub(super) fn sbd_obstacles(&self, node: &str) -> Vec<Option<(&str, SbdObstacle)>> {
+    pub(super) fn sbd_obstacle_per_fencing_level(
+        &self,
+        node: &str,
+    ) -> Vec<Option<(&str, SbdObstacle)>> {
         let Some(ConfiguredFencer { fencer, devices, .. }) = &self.fencer else {
             return Vec::new();
         };
@@ -61,11 +64,13 @@ impl NodeTask {
         fencer.fencing_plan_for(node).levels.iter().map(level_obstacle).collect()
     }
 
-    /// Returns the most severe SBD fault that this node can observe.
-    pub(super) fn sbd_fault(&self) -> Option<Finding> {
+    /// Reports the ring members that an SBD device cannot fence, or else those whose writes do not
+    /// appear on an SBD disk.
+    pub(super) fn most_severe_sbd_fault(&self) -> Option<Finding> {
         let names = self.settings.nodes.iter().map(|node| node.name.as_str());
         let members = names.filter(|node| self.fencer_node_states.get(node).is_in_ring);
-        let first_obstacle = |node: &str| self.sbd_obstacles(node).into_iter().flatten().next();
+        let first_obstacle =
+            |node: &str| self.sbd_obstacle_per_fencing_level(node).into_iter().flatten().next();
         if let Some((device, obstacle)) = members.clone().find_map(first_obstacle) {
             let nodes: Vec<_> =
                 members.filter(|node| first_obstacle(node) == Some((device, obstacle))).collect();
@@ -88,8 +93,9 @@ impl NodeTask {
         })
     }
 
-    /// With diskless SBD, a member learns from a node attribute that the fencer wants it to reset
-    /// itself.
+    /// Sets `SELF_RESET_REQUEST_ATTR` on each fencing target that the fencer wants to reset itself.
+    /// Diskless SBD has no disk to carry that request, so a ring member learns of it from this node
+    /// attribute.
     pub(super) fn publish_reset_requests(&mut self) {
         let reset_request = |node: &crate::settings::NodeEntry| {
             let boot = self.fencer_node_states.get(&node.name).boot_to_reset?;

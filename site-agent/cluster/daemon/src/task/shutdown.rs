@@ -14,10 +14,12 @@ use crate::limits::{AGENT_HANDOVER_TIMEOUT, RENEWAL_BEFORE_LEAVE_TIMEOUT};
 use crate::view::FencingView;
 
 pub(super) struct ShutdownState {
-    /// Dropped when the node has left.
+    /// Dropped when the node has left the cluster, which wakes the caller that requested the
+    /// shutdown.
     _notify_on_drop: oneshot::Sender<()>,
+    /// When the node stops waiting for another node's agent to take over, on `CLOCK_BOOTTIME`.
     /// `None` once the hand-over has completed or timed out.
-    handover_deadline: Option<Duration>,
+    agent_handover_deadline: Option<Duration>,
     /// Compared with the current leases to detect the first renewal by another node's agent.
     leases_before_handover: Vec<HeldLease>,
 }
@@ -25,19 +27,20 @@ pub(super) struct ShutdownState {
 impl NodeTask {
     pub(super) fn start_shutdown(&mut self, notify: oneshot::Sender<()>) {
         if let Some(fencing) =
-            FencingView::latest_unless_node_rejoined(self.node.cib(), &self.settings.node)
+            FencingView::latest_proven_unless_rejoined(self.node.cib(), &self.settings.node)
         {
             self.submit_status_changes(vec![fencing.into_rejoin_marker()]);
         }
         let now = read_clock().monotonic;
-        // A service manager stops the agent first, so the hand-over may already be in progress.
+        // A recently active agent counts too, because a service manager stops the agent before the
+        // node, so the hand-over may already be in progress.
         let needs_handover = self.node.is_local_agent_active()
             || self.health.agent_last_active_at.is_some_and(|at| now < at + AGENT_HANDOVER_TIMEOUT);
         let handover_deadline =
             Some(if needs_handover { now + AGENT_HANDOVER_TIMEOUT } else { now });
         self.shutdown = Some(ShutdownState {
             _notify_on_drop: notify,
-            handover_deadline,
+            agent_handover_deadline: handover_deadline,
             leases_before_handover: self.node.held_leases(),
         });
     }
@@ -46,7 +49,7 @@ impl NodeTask {
     /// leases, or the deadline has passed.
     pub(super) fn advance_shutdown(&mut self) {
         let Some(shutdown) = &mut self.shutdown else { return };
-        let Some(deadline) = shutdown.handover_deadline else { return };
+        let Some(deadline) = shutdown.agent_handover_deadline else { return };
         let (now, leases) = (read_clock(), self.node.held_leases());
         // Stopping right after a renewal gives the next agent the most time to take over.
         let just_renewed = leases.is_empty() || leases != shutdown.leases_before_handover;
@@ -61,7 +64,7 @@ impl NodeTask {
             shutdown.leases_before_handover = leases;
         }
         if renewed || now.monotonic >= deadline {
-            shutdown.handover_deadline = None;
+            shutdown.agent_handover_deadline = None;
             let (node, name) = (self.settings.node.clone(), "shutdown".to_owned());
             let value = Some(now.wall.epoch_seconds().to_string());
             self.submit_status_changes(vec![StatusChange::TransientAttribute {

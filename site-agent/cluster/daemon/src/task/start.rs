@@ -44,13 +44,17 @@ impl NodeHandle {
             Some(doc) => doc,
             None => empty_cib(),
         };
-        let agents = ActionExecutor::new(settings)?;
-        let kernel = KernelLeases::new(&agents.executor.settings().process_owner_id);
+        let action_executor = ActionExecutor::new(settings)?;
+        let kernel = KernelLeases::new(&action_executor.executor.settings().process_owner_id);
         let mut guard = match &settings.guard {
             config if config.last_resort == GuardMode::Off => None,
             config => Some(
-                GuardHandle::new(config.clone(), settings, agents.executor.settings().clone())
-                    .map_err(NodeRuntimeError::GuardSetup)?,
+                GuardHandle::new(
+                    config.clone(),
+                    settings,
+                    action_executor.executor.settings().clone(),
+                )
+                .map_err(NodeRuntimeError::GuardSetup)?,
             ),
         };
         if let Some(guard) = &mut guard {
@@ -70,7 +74,7 @@ impl NodeHandle {
         locks::wait_for_previous_quorum_leases(settings).await;
         let agent_lease_bound = config.ring.timing.vote_binding_duration();
         let (nodes, votes) = (settings.node_list(), config.ring.vote_rules.clone());
-        let stored = NodeStartupState { cib: doc, journal, nodes, vote_rules: votes };
+        let stored = NodeStartupState { cib: doc, journal, node_list: nodes, vote_rules: votes };
         let node = Node::new(settings.node_id()?, &settings.node, stored);
         let membership = Arc::new(Membership::start(config, node.encode_announcement())?);
         let events = membership.subscribe().await?;
@@ -90,25 +94,27 @@ impl NodeHandle {
             membership,
             lock_server: lock_server.map_err(NodeRuntimeError::LockSocketBind)?,
             cib_writer: CibWriter::new(store),
-            reconciler: tierce_reconciler::Reconciler::new(&agents.executor),
+            reconciler: tierce_reconciler::Reconciler::new(&action_executor.executor),
             reconciler_units_stale: true,
-            running_resources: RunningResources::from_records(&agents.executor.record_store()),
-            action_executor: agents,
+            running_resources: RunningResources::from_records(
+                &action_executor.executor.record_store(),
+            ),
+            action_executor,
             fencer: None,
             fence_devices_stale: true,
             started_fence_devices: BTreeSet::new(),
             background_tasks: JoinSet::new(),
-            recurring_tasks: BTreeMap::new(),
+            recurring_operation_tasks: BTreeMap::new(),
             in_flight_operations: InFlightOperations::default(),
             stray_search: StrayResourceSearch::default(),
-            node_tags_by_transport_tag: BTreeMap::new(),
-            pending_requests: BTreeMap::new(),
+            message_tags_by_transport_tag: BTreeMap::new(),
+            reply_senders_by_request_id: BTreeMap::new(),
             last_request_id: 0,
             ring_view: None,
             recent_alarms: Vec::new(),
             fencing_counts: FencingCounts::default(),
             cib_write_failed: false,
-            disk_retry_at: Duration::ZERO,
+            disk_write_retry_at: Duration::ZERO,
             shutdown: None,
             health: HealthState::default(),
             crash_dumps: CrashDumpState::default(),
@@ -119,7 +125,7 @@ impl NodeHandle {
                 watchdog,
             },
             fencer_node_states: NodeRingStates::default(),
-            sbd_watchers: tierce_fencing::sbd::DiskWatchers::default(),
+            sbd_disk_watchers: tierce_fencing::sbd::DiskWatchers::default(),
         };
         tokio::spawn(task.run(events, request_rx, journal_rx));
         Ok(Self { command_tx: request_tx })

@@ -19,13 +19,14 @@ use super::{BackgroundTaskOutcome, NodeTask, read_clock};
 use crate::actions;
 use crate::limits::STRAY_RESOURCE_SCAN_INTERVAL;
 
-/// The OCF codes of a probe that finds its resource: running, promoted, or one of these degraded.
+/// The OCF exit codes with which a probe reports an active resource: running (0), promoted (8), and
+/// the degraded forms of both (190 and 191).
 const RUNNING_EXIT_CODES: [i32; 4] = [0, 8, 190, 191];
 const OCF_NOT_RUNNING: i32 = 7;
 
 #[derive(Default)]
 pub(super) struct StrayResourceSearch {
-    task: Option<AbortHandle>,
+    running_task: Option<AbortHandle>,
     next_run_at: Duration,
     /// The manually started resources that have raised an alarm and have not been seen stopped
     /// since. A resource agent that always returns "running" is thus reported only once.
@@ -42,7 +43,7 @@ impl StrayResourceSearch {
     /// Aborts a running search. Called before each operation, so that the operation does not queue
     /// behind the search's probes.
     pub(super) fn abort(&mut self) {
-        self.task.take().iter().for_each(AbortHandle::abort);
+        self.running_task.take().iter().for_each(AbortHandle::abort);
     }
 }
 
@@ -51,7 +52,7 @@ impl NodeTask {
         let now = read_clock();
         let is_inactive = self.shutdown.is_some() || self.node.role() == Role::Joining;
         if is_inactive
-            || self.stray_search.task.is_some()
+            || self.stray_search.running_task.is_some()
             || now.monotonic < self.stray_search.next_run_at
         {
             return;
@@ -60,14 +61,16 @@ impl NodeTask {
         // sets `next_run_at` again.
         self.stray_search.next_run_at = now.monotonic + STRAY_RESOURCE_SCAN_INTERVAL / 5;
         let (doc, node) = (self.node.cib().clone(), self.settings.node.clone());
-        let (agents, known) = (self.action_executor.clone(), self.running_resources.resource_ids());
-        self.stray_search.task = Some(self.background_tasks.spawn(async move {
+        let (action_executor, known) =
+            (self.action_executor.clone(), self.running_resources.resource_ids());
+        self.stray_search.running_task = Some(self.background_tasks.spawn(async move {
             let (started_at, mut probe_results) = (Instant::now(), Vec::new());
             let probes =
                 spawn_blocking(move || plan_ticket_resource_probes(doc, &node, now.wall)).await;
             for probe in probes.ok().flatten().unwrap_or_default() {
                 if !known.contains(&probe.record.rsc) {
-                    probe_results.push((actions::run_operation(&agents, &probe).await.rc, probe));
+                    probe_results
+                        .push((actions::run_operation(&action_executor, &probe).await.rc, probe));
                 }
             }
             BackgroundTaskOutcome::StraySearchFinished {
@@ -86,7 +89,7 @@ impl NodeTask {
         // spending more than a tenth of its time on searches.
         self.stray_search.next_run_at =
             read_clock().monotonic + STRAY_RESOURCE_SCAN_INTERVAL.max(elapsed * 9);
-        self.stray_search.task = None;
+        self.stray_search.running_task = None;
         let (known, mut changes) = (self.running_resources.resource_ids(), Vec::new());
         for (rc, Operation { record, .. }) in probe_results {
             let rsc = record.rsc;

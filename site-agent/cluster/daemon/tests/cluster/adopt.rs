@@ -12,7 +12,7 @@ use tierce_rig::cluster::BmcCluster;
 use tierce_rig::sites::{ClusterStack, MultiNodeRig, NODES_PER_SITE, site_machine_indices};
 
 use super::harness::has_prerequisites;
-use super::operator_commands::{fetch_cib, run_tierce};
+use super::operator_commands::{fetch_cib, run_tierce_cli};
 use super::sites::{
     configure_service_and_grant_ticket, default_rig_options, start_sites_with_extra_resources,
     wait_until,
@@ -27,7 +27,7 @@ fn signal_program(sites: &MultiNodeRig, n: usize, program: &str, signal: Signal)
 }
 
 #[test]
-fn frozen_node_guard_stops_only_resources_with_ticket_constraint() {
+fn guard_of_frozen_node_stops_only_resources_under_ticket() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
@@ -45,7 +45,7 @@ fn frozen_node_guard_stops_only_resources_with_ticket_constraint() {
         &resources,
         constraints,
     );
-    let cli = |args: &str| run_tierce(&sites, 0, args).unwrap();
+    let cli = |args: &str| run_tierce_cli(&sites, 0, args).unwrap();
     let file =
         |n: usize, path: &str| sites.bmc(n).lock_machine().path_seen_from_host(path).unwrap();
     let state_file = |n, id: &str| file(n, &format!("/run/resource-agents/Dummy-{id}.state"));

@@ -16,7 +16,7 @@ use tierce_tests::wait::wait_for;
 use super::harness::{NODE_COUNT, TestCluster, WAIT_TIMEOUT, has_prerequisites};
 use super::sites::{default_rig_options, wait_until};
 
-const SAMPLE_ALERT_AGENT: &str = "/usr/share/pacemaker/alerts/alert_file.sh.sample";
+const SAMPLE_ALERT_AGENT_PATH: &str = "/usr/share/pacemaker/alerts/alert_file.sh.sample";
 const DUMMY_RESOURCE_XML: &str = r#"<primitive id="d" class="ocf" provider="heartbeat" type="Dummy">
 <operations><op id="m" name="monitor" interval="1s" timeout="60s"/></operations></primitive>"#;
 const ALERTS_XML: &str = r#"<alerts>
@@ -37,13 +37,13 @@ fn start_with_long_token_timeout() -> TestCluster {
         token_ms: Some(3_000),
         ..node_settings(n, 0..NODE_COUNT, dir, key)
     });
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     cluster
 }
 
 #[test]
 fn alert_agents_run_as_hacluster_and_hung_agent_blocks_no_other() {
-    if !has_prerequisites(&[SAMPLE_ALERT_AGENT]) {
+    if !has_prerequisites(&[SAMPLE_ALERT_AGENT_PATH]) {
         return;
     }
     let (cluster, dir) = (start_with_long_token_timeout(), tempfile::tempdir().unwrap());
@@ -75,7 +75,7 @@ fn alert_agents_run_as_hacluster_and_hung_agent_blocks_no_other() {
     let wait_for_text = |name: &str, text: &str, times: usize| {
         let found =
             poll_until(WAIT_TIMEOUT, || (read(name).matches(text).count() >= times).then_some(()));
-        assert!(found.is_some(), "no {text} in {}\n{}", read(name), cluster.diagnostics());
+        assert!(found.is_some(), "no {text} in {}\n{}", read(name), cluster.format_diagnostics());
     };
     let file = |n: usize, path| {
         cluster.machines.nodes[n].lock_machine().path_seen_from_host(path).unwrap()
@@ -119,7 +119,7 @@ fn alert_agents_run_as_hacluster_and_hung_agent_blocks_no_other() {
             (elements.iter().any(|finding| finding.text.contains("alert late fails")) == wanted)
                 .then_some(())
         });
-        assert!(found.is_some(), "{}", cluster.diagnostics());
+        assert!(found.is_some(), "{}", cluster.format_diagnostics());
     };
     wait_for_finding(true);
     script("late", "true");
@@ -137,11 +137,11 @@ fn new_active_agent_alerts_on_fencing_of_previous_active_node() {
     if !has_prerequisites(&[]) {
         return;
     }
-    let plan = MultiNodeOptions {
+    let options = MultiNodeOptions {
         timing_profile: "wan".into(),
         ..default_rig_options(600, sites::ClusterStack::Tierce)
     };
-    let sites = MultiNodeRig::start(&plan).unwrap();
+    let sites = MultiNodeRig::start(&options).unwrap();
     sites.configure_cib(0, "", "").unwrap();
     let (first, _) = wait_until(&sites, "an agent acts", || sites.find_active_agent(0));
     let log = sites.machine_file_path(first, "alerts");

@@ -30,7 +30,7 @@ fn live_samba_pids(samba: &SambaCluster, n: usize) -> Vec<i32> {
 /// Injects `fault`, and checks that the victim's public address and its lock on the file `name`
 /// move to another node. The address must never be on two nodes, and an SMB session on another node
 /// must survive.
-fn assert_address_and_lock_fail_over(
+fn assert_address_and_file_lock_fail_over(
     samba: &SambaCluster,
     victim: usize,
     name: &str,
@@ -158,18 +158,18 @@ fn hung_partitioned_or_ticketless_node_stops_serving() {
     let samba = &SambaCluster::boot(CtdbSetup::Tierce, Some(2_000)).unwrap();
     let frozen = with_ticket_held(samba, CTDB_CLONE_XML, || {
         let leader = samba.wait_until_healthy().unwrap();
-        assert_address_and_lock_fail_over(samba, leader, "hung", || {
+        assert_address_and_file_lock_fail_over(samba, leader, "hung", || {
             samba.signal_processes(leader, SignalTarget::Ctdbd, SIGSTOP);
         });
 
         let follower = (samba.wait_until_healthy().unwrap() + 1) % NODES_PER_SITE;
-        assert_address_and_lock_fail_over(samba, follower, "cut", || {
+        assert_address_and_file_lock_fail_over(samba, follower, "cut", || {
             drop(samba.run_shell(follower, BLOCK_CTDB_PORT_SCRIPT).unwrap());
         });
         samba.run_shell(follower, "nft delete table ip cut").unwrap();
 
-        // Freeze the CTDB leader, but never node 0, because the test renews the ticket through that
-        // node.
+        // Freeze the CTDB leader, or node 1 if the leader is node 0. Node 0 must keep running,
+        // because the test renews the ticket through it.
         let frozen = samba.wait_until_healthy().unwrap().max(1);
         samba.run_shell(0, "ctdb addip 10.8.0.99/24 pub0; ctdb addip fd00::99/64 pub0").unwrap();
         let covered = "nft list ruleset | grep 10.8.0.99 && nft list ruleset | grep fd00::99";
@@ -177,7 +177,7 @@ fn hung_partitioned_or_ticketless_node_stops_serving() {
             .wait_for("the gate has the new addresses", || samba.run_shell(0, covered).ok())
             .unwrap();
         samba.bmc(frozen).set_hung(true).unwrap();
-        assert_address_and_lock_fail_over(samba, frozen, "frozen", || {
+        assert_address_and_file_lock_fail_over(samba, frozen, "frozen", || {
             samba.signal_processes(frozen, SignalTarget::All, SIGSTOP);
         });
         frozen

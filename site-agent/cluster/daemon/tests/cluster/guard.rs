@@ -12,12 +12,12 @@ use super::harness::{NODE_COUNT, TestCluster, WAIT_TIMEOUT, add_nvpair_set, has_
 use super::service::{add_service_under_ticket, nodes_running_service, wait_for_service};
 
 #[test]
-fn stop_ticket_keeps_node_helper_commands_working() {
+fn crm_node_still_works_after_stop_ticket_command() {
     if !has_prerequisites(&[]) {
         return;
     }
     let cluster = TestCluster::new(0);
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     let name = || cluster.run_pacemaker_command(0, "crm_node", &["-n"]);
     let before = name().unwrap();
     let mut stop = Command::new(
@@ -30,12 +30,12 @@ fn stop_ticket_keeps_node_helper_commands_working() {
 }
 
 #[test]
-fn unreadable_resource_record_fails_stop_and_is_reported_or_rewritten() {
+fn corrupt_resource_record_fails_stop_ticket_until_repaired() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
     let cluster = TestCluster::new(0);
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
     cluster.call_node_cli(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
     let (node, _) = wait_for_service(&cluster, |_| true);
@@ -88,15 +88,15 @@ fn node_and_guard_command_both_stop_resource_while_disk_hangs() {
         state_dir: state_dir(n),
         ..node_settings(n, 0..NODE_COUNT, home, key)
     });
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
     cluster.call_node_cli(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
     let (node, _) = wait_for_service(&cluster, |_| true);
     let (other, machine) =
         ((node + 1) % NODE_COUNT, || cluster.machines.nodes[node].lock_machine());
 
-    // Moving the disk into a later variable makes it drop, and so thaw, before `cluster`. Otherwise
-    // the processes that are blocked on it could not be killed.
+    // `disk` is declared after `cluster` so that it is dropped first, which thaws it. Dropping
+    // `cluster` could not kill processes that are still blocked on a frozen disk.
     let disk = disks.remove(node);
     // Freeze the disk, then change the configuration, so that the node's write of its CIB hangs.
     disk.freeze().unwrap();

@@ -22,14 +22,14 @@ use tierce_rig::guest::{
 use tierce_rig::{LineFollower, MonoTime, Programs, poll_until};
 
 const NODE_BINARY: &str = env!("CARGO_BIN_EXE_tierce-site-node");
-const KEXEC: &str = "/sbin/kexec";
-const MAKEDUMPFILE: &str = "/usr/bin/makedumpfile";
-const FENCE_KDUMP: &str = "/usr/sbin/fence_kdump";
+const KEXEC_PATH: &str = "/sbin/kexec";
+const MAKEDUMPFILE_PATH: &str = "/usr/bin/makedumpfile";
+const FENCE_KDUMP_PATH: &str = "/usr/sbin/fence_kdump";
 const GUEST_WAIT_TIMEOUT: Duration = Duration::from_mins(4);
 /// The fencing must wait this long for the first crash announcement, because the crash kernel boots
 /// slowly under emulation.
-const LONG_GRACE_SETTING: &str = "grace-ms = 200000";
-const CRASH_COMMAND: &str = "echo c >/proc/sysrq-trigger";
+const LONG_CRASH_GRACE_PERIOD_TOML: &str = "grace-ms = 200000";
+const CRASH_KERNEL_COMMAND: &str = "echo c >/proc/sysrq-trigger";
 
 const FENCE_AGENT_SCRIPT: &str = r#"#!/bin/sh
 cd "${0%/*}" && eval "$(grep -E '^(action|nodename)=')"
@@ -57,7 +57,7 @@ const INITIAL_CIB: &str = concat!(
 
 fn has_prerequisites() -> bool {
     tierce_rig::guest::can_run_guests()
-        && tierce_rig::has_root_and_programs(&[KEXEC, MAKEDUMPFILE, FENCE_KDUMP])
+        && tierce_rig::has_root_and_programs(&[KEXEC_PATH, MAKEDUMPFILE_PATH, FENCE_KDUMP_PATH])
 }
 
 fn tierce_dump_path() -> PathBuf {
@@ -73,19 +73,19 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// The first `guest_count` nodes are guests. Another `guest_count + 1` nodes run on the host and
-/// keep the quorum.
+/// A site whose first `guest_count` nodes are virtual machines. Another `guest_count + 1` nodes run
+/// on the host, so the site keeps its quorum when all guests crash.
 struct GuestSite {
     _host_nodes: Vec<KillOnDrop>,
     guest_count: u8,
     lan: GuestLan,
-    dir: TempDir,
+    temp_dir: TempDir,
 }
 
 impl GuestSite {
     fn new(guests: u8) -> Self {
         let (lan, dir) = (GuestLan::new().unwrap(), tierce_rig::create_temp_dir("dumps").unwrap());
-        let site = Self { _host_nodes: Vec::new(), guest_count: guests, lan, dir };
+        let site = Self { _host_nodes: Vec::new(), guest_count: guests, lan, temp_dir: dir };
         tierce_rig::sites::write_secret_key(&site.temp_path("key"), [7; 32]).unwrap();
         fs::write(site.temp_path("fence_guest"), FENCE_AGENT_SCRIPT).unwrap();
         fs::set_permissions(site.temp_path("fence_guest"), fs::Permissions::from_mode(0o755))
@@ -95,7 +95,7 @@ impl GuestSite {
         let start = |n: u8| {
             let (file, state_dir) =
                 (site.temp_path(&format!("n{n}.toml")), site.temp_path(&format!("n{n}")));
-            site.settings_of_node(n, site.dir.path()).write(&file).unwrap();
+            site.settings_of_node(n, site.temp_dir.path()).write(&file).unwrap();
             fs::create_dir(&state_dir).unwrap();
             fs::write(state_dir.join("cib.xml"), INITIAL_CIB).unwrap();
             let digest = on_disk_digest(Document::parse(INITIAL_CIB).unwrap().root());
@@ -113,7 +113,7 @@ impl GuestSite {
     }
 
     fn temp_path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
+        self.temp_dir.path().join(name)
     }
 
     fn settings_of_node(&self, n: u8, dir: &Path) -> NodeSettings {
@@ -163,7 +163,8 @@ impl GuestSite {
             tierce-dump done; sleep 1000",
             GuestLan::guest_address(n)
         );
-        let image = GuestImage::new().with_program(tierce_dump_path()).with_program(MAKEDUMPFILE);
+        let image =
+            GuestImage::new().with_program(tierce_dump_path()).with_program(MAKEDUMPFILE_PATH);
         image
             .with_kernel_module("virtio_pci")
             .with_kernel_module("virtio_net")
@@ -176,22 +177,22 @@ impl GuestSite {
         let image = (GuestImage::new()
             .with_program(NODE_BINARY)
             .with_program(tierce_dump_path())
-            .with_program(KEXEC))
+            .with_program(KEXEC_PATH))
         .with_file("/vmlinuz", fs::read(Kernel::fetch().unwrap().bzimage_path()).unwrap())
         .with_file("/dump.img", fs::read(self.temp_path("img")).unwrap())
         .with_file("/usr/local/bin/kdump-config", loader);
-        let plan =
+        let builder =
             self.guest_builder(n, image, dump).memory_mib(512).kernel_arg("crashkernel=160M");
-        let guest = plan.boot().unwrap();
+        let guest = builder.boot().unwrap();
         guest.run("chmod 600 /site/key; kdump-config load").unwrap();
         guest.spawn_in_background("tierce-site-node run /site/node.toml").unwrap();
-        self.wait_for_crash_key(n, &guest, "");
+        self.wait_for_crash_announcement_key(n, &guest, "");
         guest
     }
 
-    /// Waits until the node's `tierce-boot` attribute differs from `old`, and returns the new
-    /// value.
-    fn wait_for_crash_key(&self, n: u8, guest: &Guest, old: &str) -> String {
+    /// Waits until node `n` has published a new key for its crash announcements, which shows as a
+    /// `tierce-boot` attribute that differs from `old`. Returns the attribute's new value.
+    fn wait_for_crash_announcement_key(&self, n: u8, guest: &Guest, old: &str) -> String {
         let poll = || {
             std::thread::sleep(Duration::from_millis(500));
             let mut query = Command::new(NODE_BINARY);
@@ -204,24 +205,24 @@ impl GuestSite {
             assert!(
                 !published.contains_key("tierce-fault-dump"),
                 "{published:?} {}",
-                self.diagnostics(guest)
+                self.format_diagnostics(guest)
             );
             published.get("tierce-boot").map(ToString::to_string).filter(|boot| boot != old)
         };
         let boot = poll_until(GUEST_WAIT_TIMEOUT, poll)
-            .unwrap_or_else(|| panic!("no key: {}", self.diagnostics(guest)));
+            .unwrap_or_else(|| panic!("no key: {}", self.format_diagnostics(guest)));
         std::thread::sleep(Duration::from_secs(2)); // Lets the other nodes start listening.
         boot
     }
 
-    fn host_log(&self) -> String {
+    fn read_host_nodes_log(&self) -> String {
         fs::read_to_string(self.temp_path("log")).unwrap()
     }
 
-    fn diagnostics(&self, guest: &Guest) -> String {
+    fn format_diagnostics(&self, guest: &Guest) -> String {
         let console: Vec<String> =
             guest.console_lines().into_iter().map(|(_, line)| line).collect();
-        format!("{}\n--- the guest\n{}", self.host_log(), console.join("\n"))
+        format!("{}\n--- the guest\n{}", self.read_host_nodes_log(), console.join("\n"))
     }
 
     /// Returns the time at which the fencing verdict appeared, and its log line.
@@ -231,23 +232,26 @@ impl GuestSite {
         let is_verdict = |line: &String| line.contains(r#""verdict""#) && line.contains(&node);
         let line =
             poll_until(GUEST_WAIT_TIMEOUT, || log.read_new_lines().into_iter().find(is_verdict));
-        (MonoTime::now(), line.unwrap_or_else(|| panic!("no verdict: {}", self.diagnostics(guest))))
+        (
+            MonoTime::now(),
+            line.unwrap_or_else(|| panic!("no verdict: {}", self.format_diagnostics(guest))),
+        )
     }
 
     /// Returns the time at which the fence agent's marker file appeared.
     fn wait_for_fence_action(&self, n: u8, action: &str, guest: &Guest) -> MonoTime {
         let file = self.temp_path(&format!("n{n}.{action}"));
         let observed_at = poll_until(GUEST_WAIT_TIMEOUT, || file.exists().then(MonoTime::now));
-        observed_at.unwrap_or_else(|| panic!("no {action}: {}", self.diagnostics(guest)))
+        observed_at.unwrap_or_else(|| panic!("no {action}: {}", self.format_diagnostics(guest)))
     }
 
     /// Checks that the crash is proved, and that the power stays on until the dump is complete.
     fn assert_crash_proved_and_dumped(&self, n: u8, guest: &Guest) {
         let (proved, line) = self.wait_for_fencing_verdict(n, guest);
-        assert!(line.contains("Crashed"), "{}", self.diagnostics(guest));
+        assert!(line.contains("Crashed"), "{}", self.format_diagnostics(guest));
         let off = self.wait_for_fence_action(n, "off", guest);
         let complete = guest.wait_for_console_line("COMPLETE", Duration::ZERO).unwrap().0;
-        assert!(complete < off, "{}", self.diagnostics(guest));
+        assert!(complete < off, "{}", self.format_diagnostics(guest));
         self.wait_for_fence_action(n, "on", guest);
         let network = guest.wait_for_console_line("NETWORK", Duration::ZERO).unwrap().0;
         let (proof, off, cpu) =
@@ -263,12 +267,12 @@ fn crashed_node_is_proved_dead_and_stays_powered_until_dump_ends() {
         return;
     }
     let site = GuestSite::new(1);
-    let guest = site.boot_guest(1, LONG_GRACE_SETTING);
+    let guest = site.boot_guest(1, LONG_CRASH_GRACE_PERIOD_TOML);
     // Reload the crash kernel as the distribution's tools do. That discards its key, so the node
     // must install and publish a new one.
-    let first = site.wait_for_crash_key(1, &guest, "");
+    let first = site.wait_for_crash_announcement_key(1, &guest, "");
     guest.run("kdump-config reload").unwrap();
-    site.wait_for_crash_key(1, &guest, &first);
+    site.wait_for_crash_announcement_key(1, &guest, &first);
     assert_eq!(guest.run("ls /run/tierce-dump").unwrap(), "", "no copy of the key stays");
     assert_eq!(
         guest.run_with_status("tierce-dump announce").unwrap().0,
@@ -276,27 +280,28 @@ fn crashed_node_is_proved_dead_and_stays_powered_until_dump_ends() {
         "this kernel has not crashed"
     );
 
-    let mut peer = Command::new(FENCE_KDUMP);
+    let mut peer = Command::new(FENCE_KDUMP_PATH);
     peer.args(["-o", "off", "-t", "200", "-n", &GuestLan::guest_address(1).to_string()])
         .stdout(Stdio::null());
     site.lan.namespace().enter_on_spawn(&mut peer).unwrap();
     let mut peer = KillOnDrop(peer.spawn().unwrap());
-    guest.run_without_waiting(CRASH_COMMAND).unwrap();
+    guest.run_without_waiting(CRASH_KERNEL_COMMAND).unwrap();
     site.assert_crash_proved_and_dumped(1, &guest);
     assert!(peer.0.wait().unwrap().success(), "fence_kdump must also receive the announcement");
 }
 
-/// Returns the range of repetitions of a test: 10, or the number in `TIERCE_ROUNDS`.
-fn test_repetitions() -> std::ops::Range<u32> {
+/// Returns `0..n` for a test that repeats `n` times. `n` is `TIERCE_ROUNDS`, or 10 if that is
+/// unset.
+fn repetition_range() -> std::ops::Range<u32> {
     0..std::env::var("TIERCE_ROUNDS").map_or(10, |rounds| rounds.parse().unwrap())
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn simultaneous_crashes_are_both_proved() {
-    for _ in test_repetitions().step_by(2).filter(|_| has_prerequisites()) {
+    for _ in repetition_range().step_by(2).filter(|_| has_prerequisites()) {
         let site = GuestSite::new(2);
-        let guests = [1, 2].map(|n| (n, site.boot_guest(n, LONG_GRACE_SETTING)));
+        let guests = [1, 2].map(|n| (n, site.boot_guest(n, LONG_CRASH_GRACE_PERIOD_TOML)));
         for (_, guest) in &guests {
             guest.inject_nmi().unwrap();
         }
@@ -311,7 +316,7 @@ fn simultaneous_crashes_are_both_proved() {
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn hard_locked_node_dumps_after_nmi() {
-    for _ in test_repetitions().filter(|_| has_prerequisites()) {
+    for _ in repetition_range().filter(|_| has_prerequisites()) {
         let site = GuestSite::new(1);
         let guest = site.boot_guest(1, "nmi = true\ngrace-ms = 60000");
         guest.run_without_waiting(HANG_KERNEL_COMMAND).unwrap();
@@ -328,7 +333,7 @@ fn powered_off_node_is_fenced_without_grace_period() {
         return;
     }
     let site = GuestSite::new(1);
-    let guest = site.boot_guest(1, LONG_GRACE_SETTING);
+    let guest = site.boot_guest(1, LONG_CRASH_GRACE_PERIOD_TOML);
     fs::write(site.temp_path("n1.off"), "").unwrap();
     guest.power_off().unwrap();
     let cut = MonoTime::now();
@@ -356,9 +361,10 @@ fn debians_kdump_tools_announce_the_crash_and_save_the_dump() {
         .arg(tierce_dump_path());
     assert!(build_root.status().unwrap().success());
     let image = GuestImage::new().with_kernel_module("crc32c_generic").with_kernel_module("ext4");
-    let plan = site.guest_builder(1, image, LONG_GRACE_SETTING).disk(&disk).memory_mib(768);
-    let plan = plan.kernel_arg("crashkernel=256M root=/dev/vda net.ifnames=0 fsck.mode=skip");
-    let guest = plan.boot().unwrap();
+    let builder =
+        site.guest_builder(1, image, LONG_CRASH_GRACE_PERIOD_TOML).disk(&disk).memory_mib(768);
+    let builder = builder.kernel_arg("crashkernel=256M root=/dev/vda net.ifnames=0 fsck.mode=skip");
+    let guest = builder.boot().unwrap();
     guest.run("mkdir /mnt; mount -t ext4 /dev/vda /mnt").unwrap();
     guest.run("for d in dev proc sys; do mount -o bind /$d /mnt/$d; done").unwrap();
     guest
@@ -366,14 +372,14 @@ fn debians_kdump_tools_announce_the_crash_and_save_the_dump() {
         .unwrap();
     let node = "chroot /mnt /usr/bin/tierce-site-node run /site/node.toml";
     guest.spawn_in_background(&format!("PATH=/usr/sbin:/usr/bin:/bin {node}")).unwrap();
-    site.wait_for_crash_key(1, &guest, "");
+    site.wait_for_crash_announcement_key(1, &guest, "");
     guest.run("sync").unwrap();
-    let crashed = guest.run_without_waiting(CRASH_COMMAND).unwrap();
+    let crashed = guest.run_without_waiting(CRASH_KERNEL_COMMAND).unwrap();
     let (proved, line) = site.wait_for_fencing_verdict(1, &guest);
-    assert!(line.contains("Crashed"), "{}", site.diagnostics(&guest));
+    assert!(line.contains("Crashed"), "{}", site.format_diagnostics(&guest));
     let end = guest
         .wait_for_exit(GUEST_WAIT_TIMEOUT)
-        .unwrap_or_else(|| panic!("no reboot: {}", site.diagnostics(&guest)));
+        .unwrap_or_else(|| panic!("no reboot: {}", site.format_diagnostics(&guest)));
     guest.wait_for_console_line("saved vmcore", Duration::ZERO).unwrap();
     assert!(!site.temp_path("n1.off").exists());
     println!(

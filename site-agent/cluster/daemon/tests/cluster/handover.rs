@@ -1,8 +1,8 @@
 //! Rolling restart of a site's daemons while a client sends requests to a real Redis.
 //!
-//! `TIERCE_ROUNDS` sets the number of rounds; without it, only the node with the active agent
-//! restarts. With rounds, `TIERCE_PREVIOUS` may name the programs of an earlier release, from which
-//! the first round upgrades.
+//! `TIERCE_ROUNDS` sets how many times every node restarts. If it is unset, only the node with the
+//! active agent restarts, once. If it is set, `TIERCE_PREVIOUS` may name a directory with the
+//! programs of an earlier release, from which the first round upgrades.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -17,7 +17,7 @@ use tierce_rig::sites::{
 };
 
 use super::harness::has_prerequisites;
-use super::operator_commands::run_tierce;
+use super::operator_commands::run_tierce_cli;
 use super::sites::{default_rig_options, start_sites_with_extra_resources, wait_until};
 
 const MAX_CLIENT_LATENCY: Duration = Duration::from_millis(200);
@@ -78,7 +78,7 @@ fn wait_until_serving(sites: &MultiNodeRig) -> usize {
 }
 
 #[test]
-fn restart_of_other_nodes_does_not_disrupt_client() {
+fn restarting_node_without_service_does_not_disrupt_client() {
     if !has_prerequisites(&["/usr/bin/redis-server", "/usr/lib/ocf/resource.d/heartbeat/anything"])
     {
         return;
@@ -88,12 +88,12 @@ fn restart_of_other_nodes_does_not_disrupt_client() {
     let _ = std::process::Command::new("renice").args(["-10", "-p", &thread]).output();
     let rounds: Option<u32> = std::env::var("TIERCE_ROUNDS").ok().map(|n| n.parse().unwrap());
     let previous = rounds.and(std::env::var_os("TIERCE_PREVIOUS")).map(Into::into);
-    let plan = MultiNodeOptions {
+    let options = MultiNodeOptions {
         previous_release_dir: previous,
         ..default_rig_options(0, ClusterStack::Tierce)
     };
     let (sites, _) =
-        start_sites_with_extra_resources(&plan, REDIS_RESOURCE_XML, REDIS_CONSTRAINTS_XML);
+        start_sites_with_extra_resources(&options, REDIS_RESOURCE_XML, REDIS_CONSTRAINTS_XML);
     let (mut requests, mut hand_overs, mut bystander_latencies, mut move_latencies) =
         (0, 0, Vec::new(), Vec::new());
     let mut disruptions = Vec::new();
@@ -104,8 +104,8 @@ fn restart_of_other_nodes_does_not_disrupt_client() {
             let (acting, _) = wait_until(&sites, "an agent acts", || sites.find_active_agent(0));
             if host == acting && remaining.len() == NODES_PER_SITE {
                 let to = VirtualNetwork::address((host + 1) % NODES_PER_SITE).to_string();
-                run_tierce(&sites, host, &format!("cluster move server --to {to}")).unwrap();
-                run_tierce(&sites, host, "cluster clear-move server").unwrap();
+                run_tierce_cli(&sites, host, &format!("cluster move server --to {to}")).unwrap();
+                run_tierce_cli(&sites, host, "cluster clear-move server").unwrap();
                 host = wait_until_serving(&sites);
             }
             // Restart the node with the active agent first. That is the hardest case, because the

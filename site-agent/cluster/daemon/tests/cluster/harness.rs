@@ -18,7 +18,8 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 /// boot, it first sleeps `$3` seconds to simulate a reboot.
 const BOOT_SCRIPT: &str = r#"[ -e "$2" ] && sleep "$3"; touch "$2"; exec "$0" run "$1""#;
 
-/// Requires the IPMI simulator and `fence_ipmilan` in addition to `extra_programs`.
+/// Returns true if the test runs as root, and the IPMI simulator, `fence_ipmilan` and all
+/// `extra_programs` are installed.
 pub fn has_prerequisites(extra_programs: &[&str]) -> bool {
     tierce_rig::has_root_and_programs(
         &[&["/usr/bin/ipmi_sim", "/usr/sbin/fence_ipmilan"], extra_programs].concat(),
@@ -27,7 +28,7 @@ pub fn has_prerequisites(extra_programs: &[&str]) -> bool {
 
 pub struct TestCluster {
     pub machines: BmcCluster,
-    dir: tempfile::TempDir,
+    shared_dir: tempfile::TempDir,
 }
 
 fn node_binary() -> PathBuf {
@@ -37,11 +38,14 @@ fn node_binary() -> PathBuf {
 impl TestCluster {
     /// `reboot_secs` is the delay between restoring a machine's power and starting its node.
     pub fn new(reboot_secs: u32) -> Self {
-        Self::with_known_nodes(reboot_secs, |_| 0..NODE_COUNT)
+        Self::with_per_node_member_lists(reboot_secs, |_| 0..NODE_COUNT)
     }
 
     /// The settings of node `n` list only the nodes in `known(n)`.
-    pub fn with_known_nodes(reboot_secs: u32, known: impl Fn(usize) -> Range<usize>) -> Self {
+    pub fn with_per_node_member_lists(
+        reboot_secs: u32,
+        known: impl Fn(usize) -> Range<usize>,
+    ) -> Self {
         Self::with_settings(reboot_secs, |n, node_dir, key| {
             node_settings(n, known(n), node_dir, key)
         })
@@ -69,20 +73,24 @@ impl TestCluster {
             daemon.arg(node_dir.join("booted")).arg(reboot_secs.to_string());
             daemon.env("RUNTIME_DIRECTORY", "/run/tierce");
             daemon.env("TIERCE_LOG", "info,tierce_cluster::task=debug");
-            // The handle is leaked, because powering off the machine kills the process.
+            // The handle is leaked so that the node process outlives this closure. Powering off the
+            // machine kills the process.
             std::mem::forget(machine.start_process("node", daemon, &node_dir.join("log")).unwrap());
         };
-        Self { machines: BmcCluster::new(NODE_COUNT, boot).unwrap(), dir }
+        Self { machines: BmcCluster::new(NODE_COUNT, boot).unwrap(), shared_dir: dir }
     }
 
     /// Returns a path that is visible on all machines.
     pub fn shared_path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
+        self.shared_dir.path().join(name)
     }
 
     pub fn call_node_cli(&self, n: usize, args: &[&str]) -> Option<String> {
         let mut command = Command::new(node_binary());
-        command.arg("ask").arg(self.dir.path().join(format!("n{}/node.toml", n + 1))).args(args);
+        command
+            .arg("ask")
+            .arg(self.shared_dir.path().join(format!("n{}/node.toml", n + 1)))
+            .args(args);
         let out = self.machines.nodes[n].lock_machine().run(command).ok()?;
         Some(String::from_utf8(out.stdout).unwrap())
     }
@@ -96,7 +104,7 @@ impl TestCluster {
         nix::sys::signal::kill(node.0, nix::sys::signal::Signal::SIGHUP).unwrap();
     }
 
-    pub fn node_state(&self, n: usize) -> Option<serde_json::Value> {
+    pub fn query_node_state(&self, n: usize) -> Option<serde_json::Value> {
         serde_json::from_str(&self.call_node_cli(n, &["state"])?).ok()
     }
 
@@ -110,28 +118,28 @@ impl TestCluster {
                 .unwrap()
                 .bumped(ChangeScope::Configuration)
                 .write_to(&mut new);
-            let file = self.dir.path().join("patch");
+            let file = self.shared_dir.path().join("patch");
             std::fs::write(&file, tierce_cib::patch::diff(&old, &new).unwrap().to_xml()).unwrap();
             // This fails if the status has changed since the CIB was read.
             self.call_node_cli(n, &["patch", &file.display().to_string()])
         };
         let response = poll_until(WAIT_TIMEOUT, try_patch);
-        assert_eq!(response.as_deref(), Some("done\n"), "{}", self.diagnostics());
+        assert_eq!(response.as_deref(), Some("done\n"), "{}", self.format_diagnostics());
     }
 
-    pub fn wait_for_all_nodes(&self) {
+    pub fn wait_until_all_nodes_joined(&self) {
         let all_joined = || {
-            let state = self.node_state(0)?;
+            let state = self.query_node_state(0)?;
             let members = state["members"].as_array()?.len();
             (state["quorate"] == true && members == NODE_COUNT).then_some(())
         };
         poll_until(WAIT_TIMEOUT, all_joined)
-            .unwrap_or_else(|| panic!("no ring\n{}", self.diagnostics()));
+            .unwrap_or_else(|| panic!("no ring\n{}", self.format_diagnostics()));
     }
 
-    pub fn diagnostics(&self) -> String {
+    pub fn format_diagnostics(&self) -> String {
         let log = |n: usize| {
-            let text = std::fs::read_to_string(self.dir.path().join(format!("n{n}/log")));
+            let text = std::fs::read_to_string(self.shared_dir.path().join(format!("n{n}/log")));
             let text = text.unwrap_or_default();
             let lines: Vec<&str> = text.lines().rev().take(60).collect();
             format!("--- n{n}\n{}\n", lines.into_iter().rev().collect::<Vec<_>>().join("\n"))
@@ -153,7 +161,7 @@ impl TestCluster {
     /// its stdout, or `None` on failure.
     pub fn run_pacemaker_command(&self, n: usize, command: &str, args: &[&str]) -> Option<String> {
         let mut program =
-            Command::new(self.dir.path().join(format!("n{}/commands/{command}", n + 1)));
+            Command::new(self.shared_dir.path().join(format!("n{}/commands/{command}", n + 1)));
         program.args(args);
         let out = self.machines.nodes[n].lock_machine().run(program).ok()?;
         Some(String::from_utf8(out.stdout).unwrap())

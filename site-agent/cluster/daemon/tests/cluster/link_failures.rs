@@ -13,7 +13,7 @@ use tierce_rig::sites::{
 use tierce_tests::wait::wait_for;
 
 use super::harness::{WAIT_TIMEOUT, has_prerequisites};
-use super::operator_commands::run_tierce;
+use super::operator_commands::run_tierce_cli;
 use super::sites::{configure_service_and_grant_ticket, default_rig_options, wait_until};
 
 const ADDRESS_RESOURCE_XML: &str = concat!(
@@ -22,10 +22,10 @@ const ADDRESS_RESOURCE_XML: &str = concat!(
 <instance_attributes id="i"><nvpair id="i1" name="ip" value="10.78.0.100"/>
 <nvpair id="i2" name="arp_count" value="1"/></instance_attributes></primitive>"#,
 );
-const COLOCATION_XML: &str =
+const ADDRESS_COLOCATION_XML: &str =
     r#"<rsc_colocation id="b" rsc="ip-p2" with-rsc="web" score="INFINITY"/>"#;
 
-fn run_ip(namespace: &Namespace, args: &str) {
+fn run_ip_command(namespace: &Namespace, args: &str) {
     namespace.run_ip(&args.split(' ').collect::<Vec<_>>()).unwrap();
 }
 
@@ -37,7 +37,7 @@ fn machine_is_cut_off_only_when_no_link_has_carrier() {
     let (local, remote) = (Namespace::new().unwrap(), Namespace::new().unwrap());
     for n in 0..2 {
         local.connect_veth(&format!("eth{n}"), &remote, &format!("port{n}")).unwrap();
-        run_ip(&local, &format!("address add 10.{n}.0.1/24 dev eth{n}"));
+        run_ip_command(&local, &format!("address add 10.{n}.0.1/24 dev eth{n}"));
     }
     let targets = ["10.0.0.2:1", "10.1.0.2:1"].map(|target| target.parse().unwrap());
     let is_cut_off = |n: usize| {
@@ -46,21 +46,24 @@ fn machine_is_cut_off_only_when_no_link_has_carrier() {
             .unwrap()
     };
     wait_for("the link is up", WAIT_TIMEOUT, || !is_cut_off(1));
-    run_ip(&remote, "link set port0 down");
+    run_ip_command(&remote, "link set port0 down");
     wait_for("only one link is down", WAIT_TIMEOUT, || is_cut_off(1) && !is_cut_off(2));
-    run_ip(&local, "address flush dev eth1");
+    run_ip_command(&local, "address flush dev eth1");
     assert!(is_cut_off(2) && !is_cut_off(0));
 }
 
 /// Gives the first site a second network, and restarts its nodes.
 fn add_second_network(sites: &MultiNodeRig) {
     let switch = sites.net().namespace(ARBITRATOR_INDEX);
-    run_ip(switch, "link add switch up type bridge");
+    run_ip_command(switch, "link add switch up type bridge");
     for n in site_machine_indices(0) {
         wait_until(sites, "the node runs", || sites.is_fully_joined(n).then_some(()));
         sites.net().namespace(n).connect_veth("eth1", switch, &format!("port{n}")).unwrap();
-        run_ip(switch, &format!("link set port{n} master switch"));
-        run_ip(sites.net().namespace(n), &format!("address add 10.78.0.{}/24 dev eth1", n + 1));
+        run_ip_command(switch, &format!("link set port{n} master switch"));
+        run_ip_command(
+            sites.net().namespace(n),
+            &format!("address add 10.78.0.{}/24 dev eth1", n + 1),
+        );
         let mut file = std::fs::read_to_string(sites.machine_file_path(n, "agent.toml")).unwrap();
         for other in site_machine_indices(0) {
             let first = format!("\"{}:5411\"", VirtualNetwork::address(other));
@@ -91,7 +94,7 @@ fn link_failure_is_reported_and_site_keeps_ticket() {
     .unwrap();
     add_second_network(&sites);
     let (sites, host) =
-        configure_service_and_grant_ticket(sites, ADDRESS_RESOURCE_XML, COLOCATION_XML);
+        configure_service_and_grant_ticket(sites, ADDRESS_RESOURCE_XML, ADDRESS_COLOCATION_XML);
     let term = wait_until(&sites, "the ticket is known", || sites.ticket_view(0, "web")?.term);
     let wait_for_remote_finding = |text: &str, next: &str| {
         wait_until(&sites, text, || {
@@ -104,20 +107,20 @@ fn link_failure_is_reported_and_site_keeps_ticket() {
 
     // Take down the link that carries the service address.
     let (node, switch) = (VirtualNetwork::address(host), sites.net().namespace(ARBITRATOR_INDEX));
-    run_ip(switch, &format!("link set port{host} down"));
+    run_ip_command(switch, &format!("link set port{host} down"));
     let remedy = format!("nodes standby {node}");
     wait_for_remote_finding(&format!("ip-p2 is on eth1 of {node}, which has no carrier"), &remedy);
     wait_for_remote_finding(&format!("node {node} does not reach"), "tierce nodes");
-    let status = run_tierce(&sites, host, "cluster").unwrap();
+    let status = run_tierce_cli(&sites, host, "cluster").unwrap();
     assert!(
         status.starts_with("critical: web does not run") && status.contains(&remedy),
         "{status}"
     );
-    run_tierce(&sites, host, &remedy).unwrap();
-    run_ip(switch, &format!("link set port{host} up"));
+    run_tierce_cli(&sites, host, &remedy).unwrap();
+    run_ip_command(switch, &format!("link set port{host} up"));
     wait_until(&sites, "all is well on another node", || {
         sites.machines_running_witness("web").into_iter().find(|n| *n != host)?;
-        run_tierce(&sites, (host + 1) % NODES_PER_SITE, "cluster")
+        run_tierce_cli(&sites, (host + 1) % NODES_PER_SITE, "cluster")
             .ok()
             .filter(|s| s.starts_with("quorate"))
     });
@@ -126,7 +129,7 @@ fn link_failure_is_reported_and_site_keeps_ticket() {
     // Cut the active agent's node off from the other sites. Another node's agent must take over,
     // without a new term or a restart of the service.
     let (start_count, disconnected_at) = (sites.witness("web").run_history().len(), Instant::now());
-    run_ip(sites.net().namespace(first), "route flush 10.77.0.0/24");
+    run_ip_command(sites.net().namespace(first), "route flush 10.77.0.0/24");
     wait_until(&sites, "another agent acts", || acting().filter(|n| *n != first));
     wait_for_remote_finding(
         "on ring network 1",
@@ -148,11 +151,11 @@ fn link_failure_is_reported_and_site_keeps_ticket() {
         sites.log_tails()
     );
 
-    // When all nodes lose the route, the active role must not keep rotating. This check is slow, so
-    // it is opt-in.
+    // When every node loses its route to the other sites, the agents must not keep handing the
+    // active role to each other. This check is slow, so it runs only if `TIERCE_ROUNDS` is set.
     if std::env::var_os("TIERCE_ROUNDS").is_some() {
         site_machine_indices(0)
-            .for_each(|n| run_ip(sites.net().namespace(n), "route flush 10.77.0.0/24"));
+            .for_each(|n| run_ip_command(sites.net().namespace(n), "route flush 10.77.0.0/24"));
         std::thread::sleep(WAIT_TIMEOUT / 2);
         let log = |n| std::fs::read_to_string(sites.machine_file_path(n, "agent.log")).unwrap();
         let logs: String = site_machine_indices(0).map(log).collect();

@@ -19,7 +19,7 @@ use super::harness::has_prerequisites;
 use super::sites::{default_rig_options, start_sites_with_extra_resources, wait_until};
 
 /// Runs `tierce --yes ARGS` against node `n`. Both `Ok` and `Err` carry stdout followed by stderr.
-pub fn run_tierce(sites: &MultiNodeRig, n: usize, args: &str) -> Result<String, String> {
+pub fn run_tierce_cli(sites: &MultiNodeRig, n: usize, args: &str) -> Result<String, String> {
     let socket = sites.bmc(n).lock_machine().path_seen_from_host("/run/tierce/site.sock").unwrap();
     let mut command =
         Command::new(Programs::locate_with_required_binaries().unwrap().path("tierce").unwrap());
@@ -35,7 +35,7 @@ pub fn fetch_cib(sites: &MultiNodeRig, n: usize) -> Document {
 }
 
 /// Waits until a finding that contains `text` appears, or disappears if `is_present` is false.
-fn wait_for_finding(sites: &MultiNodeRig, n: usize, text: &str, is_present: bool) {
+fn wait_for_finding_presence(sites: &MultiNodeRig, n: usize, text: &str, is_present: bool) {
     wait_until(sites, &format!("{text}: {is_present}"), || {
         let findings = findings::collect_findings(
             &fetch_cib(sites, n),
@@ -46,7 +46,8 @@ fn wait_for_finding(sites: &MultiNodeRig, n: usize, text: &str, is_present: bool
     });
 }
 
-/// Without a monitor, the cluster learns of a stop by the guard only from the guard's report.
+/// This resource has no monitor, so when the guard stops it, the cluster can find out only from the
+/// guard's report.
 const UNMONITORED_RESOURCE_XML: &str =
     r#"<primitive id="quiet" class="ocf" provider="heartbeat" type="Dummy"/>"#;
 
@@ -63,7 +64,8 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
         "",
     );
     let cli = |n, args: &str| {
-        run_tierce(&sites, n, args).unwrap_or_else(|e| panic!("{args}: {e}{}", sites.log_tails()))
+        run_tierce_cli(&sites, n, args)
+            .unwrap_or_else(|e| panic!("{args}: {e}{}", sites.log_tails()))
     };
     let rome = site_machine_indices(1).start;
 
@@ -80,7 +82,7 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
         }
     }
 
-    wait_for_finding(&sites, 0, "quiet runs under no ticket", true);
+    wait_for_finding_presence(&sites, 0, "quiet runs under no ticket", true);
     wait_until(&sites, "status shows the remedy", || {
         format!("{:?}", sites.find_active_agent(0)?.1)
             .contains("tierce cluster set quiet")
@@ -88,15 +90,15 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
     });
     cli(0, "cluster set quiet --ticket web");
     cli(rome, "cluster set quiet --no-ticket");
-    wait_for_finding(&sites, 0, "no ticket", false);
-    wait_for_finding(&sites, rome, "no ticket", false);
+    wait_for_finding_presence(&sites, 0, "no ticket", false);
+    wait_for_finding_presence(&sites, rome, "no ticket", false);
 
     let next = (host + 1) % NODES_PER_SITE;
     cli(0, &format!("cluster move web --to {}", BmcCluster::node_name(next)));
     assert_eq!(sites.machines_running_witness("web"), [next]);
     cli(0, "cluster set web --maintenance on");
     for refused in ["cluster restart web", "cluster stop web"] {
-        assert!(run_tierce(&sites, 0, refused).unwrap_err().contains("in maintenance"));
+        assert!(run_tierce_cli(&sites, 0, refused).unwrap_err().contains("in maintenance"));
     }
     let status = cli(0, "cluster");
     let mut remedies = status.lines().filter_map(|line| line.strip_prefix("next: tierce "));
@@ -106,7 +108,7 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
         (sites.witness("web").run_history().len() == 3).then_some(())
     });
     assert!(
-        run_tierce(&sites, 0, &format!("nodes remove {}", BmcCluster::node_name(1)))
+        run_tierce_cli(&sites, 0, &format!("nodes remove {}", BmcCluster::node_name(1)))
             .unwrap_err()
             .contains("agent.toml")
     );
@@ -158,7 +160,7 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
     assert_eq!(test_output.matches("has power").count(), NODES_PER_SITE, "{test_output}");
     assert!(site_machine_indices(0).all(|n| sites.bmc(n).ipmi_power_off_count() == 0));
 
-    wait_for_finding(
+    wait_for_finding_presence(
         &sites,
         active,
         &format!("{} has no agent", BmcCluster::node_name(misconfigured)),
@@ -176,7 +178,7 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
         sites.call_agent((active + 1) % NODES_PER_SITE, &request)?.is_ok().then_some(())
     });
     assert!(site_machine_indices(1).contains(&sites.machines_running_witness("web")[0]));
-    wait_for_finding(&sites, rome, "has no agent", false);
+    wait_for_finding_presence(&sites, rome, "has no agent", false);
     for n in 0..2 * NODES_PER_SITE {
         let response = sites.call_agent(n, &GetStatus { linear: false });
         let Some(Ok(status)) = response else { panic!("{n}: {response:?}") };

@@ -8,21 +8,23 @@ use tierce_api::query::GetStatus;
 use tierce_rig::sites::{ClusterStack, MEMBER_NAMES, MultiNodeRig, site_machine_indices};
 
 use super::harness::has_prerequisites;
-use super::planned_moves::{crash_service_until_ticket_moves, move_slow_stopping_service};
+use super::planned_moves::{
+    crash_service_until_ticket_moves, start_sites_and_move_slow_stopping_service,
+};
 use super::sites::{default_rig_options, start_sites_with_service, wait_until};
 
 /// The duration of an unrelated operation that blocks Pacemaker. It exceeds every lease in these
 /// tests.
 const PACEMAKER_BUSY_SECS: u64 = 14;
 
-fn service_node_at(sites: &MultiNodeRig, site: usize) -> Option<usize> {
+fn node_running_service_at_site(sites: &MultiNodeRig, site: usize) -> Option<usize> {
     sites
         .machines_running_witness("web")
         .into_iter()
         .find(|n| site_machine_indices(site).contains(n))
 }
 
-fn assert_service_never_ran_twice(sites: &MultiNodeRig) {
+fn assert_service_runs_never_overlapped(sites: &MultiNodeRig) {
     assert!(
         sites.find_overlapping_witness_runs("web").is_none(),
         "{:?}{}{}{}",
@@ -48,7 +50,7 @@ fn move_service_to_passive_agent_node(sites: &MultiNodeRig, site: usize) -> usiz
         Some(())
     });
     wait_until(sites, "the follower runs it", || {
-        service_node_at(sites, site).filter(|n| *n == follower)
+        node_running_service_at_site(sites, site).filter(|n| *n == follower)
     })
 }
 
@@ -59,7 +61,8 @@ fn move_ticket_to(sites: &MultiNodeRig, site: usize) {
         note: String::new(),
         wait_ms: 50_000,
     };
-    // Code 113 means that the target site's last stop is not confirmed yet, so retry.
+    // Retry on exit code 113, which means that the target site has not yet confirmed that the
+    // ticket's resources are stopped there.
     wait_until(sites, "the move", || {
         match sites.call_agent(site_machine_indices(1 - site).start, &request)? {
             Ok(_) => Some(()),
@@ -70,13 +73,13 @@ fn move_ticket_to(sites: &MultiNodeRig, site: usize) {
 }
 
 #[test]
-fn no_overlap_despite_manual_grants_and_agent_failures() {
+fn service_runs_never_overlap_despite_manual_grants_and_agent_failures() {
     if !has_prerequisites(&tierce_rig::pacemaker::REQUIRED_PROGRAMS) {
         return;
     }
     let (sites, _) = start_sites_with_service(&default_rig_options(0, ClusterStack::Pacemaker));
     let [paris, rome] = [0, 1].map(|site| site_machine_indices(site).start);
-    assert!(service_node_at(&sites, 0).is_some(), "{}", sites.log_tails());
+    assert!(node_running_service_at_site(&sites, 0).is_some(), "{}", sites.log_tails());
 
     // Grant the ticket manually at the standby site.
     sites.run_shell(rome, "crm_ticket --ticket web --grant --force").unwrap();
@@ -85,8 +88,8 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
         (granted.trim() == "false").then_some(())
     });
     std::thread::sleep(Duration::from_secs(2));
-    assert_eq!(service_node_at(&sites, 1), None, "{}", sites.log_tails());
-    assert_service_never_ran_twice(&sites);
+    assert_eq!(node_running_service_at_site(&sites, 1), None, "{}", sites.log_tails());
+    assert_service_runs_never_overlapped(&sites);
     // The agent adds location constraints named `tierce-guard-*` to the CIB. It must restore them
     // after a deletion or a change, and remove one that it does not need.
     let constraints =
@@ -112,12 +115,12 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
     // Revoke the ticket manually at the holder.
     sites.run_shell(paris, "crm_ticket --ticket web --revoke --force").unwrap();
     std::thread::sleep(Duration::from_secs(1));
-    wait_until(&sites, "it is granted again", || service_node_at(&sites, 0));
+    wait_until(&sites, "it is granted again", || node_running_service_at_site(&sites, 0));
 
     // In a planned move, the service stops at the old site before it starts at the new one.
     move_ticket_to(&sites, 1);
     assert!(
-        service_node_at(&sites, 1).is_some(),
+        node_running_service_at_site(&sites, 1).is_some(),
         "it serves when the command ends{}",
         sites.log_tails()
     );
@@ -128,8 +131,15 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
             kill(pid, Signal::SIGSTOP).unwrap();
         }
     }
-    wait_until(&sites, "taken over from a frozen agent", || service_node_at(&sites, 0));
-    assert_eq!(service_node_at(&sites, 1), None, "its guard has ended it{}", sites.log_tails());
+    wait_until(&sites, "taken over from a frozen agent", || {
+        node_running_service_at_site(&sites, 0)
+    });
+    assert_eq!(
+        node_running_service_at_site(&sites, 1),
+        None,
+        "its guard has ended it{}",
+        sites.log_tails()
+    );
 
     // Cut the power of the active agent's node while the service runs on the site's other node.
     // That node must stop the service before the other site takes over.
@@ -142,8 +152,8 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
         status.tickets.iter().any(|t| t.name == "web" && t.state == TicketState::Held).then_some(())
     });
     sites.bmc(paris).lock_machine().power_off();
-    wait_until(&sites, "the other site takes over", || service_node_at(&sites, 1));
-    assert_service_never_ran_twice(&sites);
+    wait_until(&sites, "the other site takes over", || node_running_service_at_site(&sites, 1));
+    assert_service_runs_never_overlapped(&sites);
 
     // An isolated holder must stop the service.
     for n in site_machine_indices(1) {
@@ -152,7 +162,7 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
     wait_until(&sites, "a site that is cut off ends it", || {
         sites.machines_running_witness("web").is_empty().then_some(())
     });
-    assert_service_never_ran_twice(&sites);
+    assert_service_runs_never_overlapped(&sites);
 }
 
 #[test]
@@ -187,12 +197,12 @@ fn expired_lease_stops_service_while_pacemaker_is_busy() {
     sites.set_slow_resource_started(0, true).unwrap();
     sites.set_site_isolated(0, true);
     let cut = Instant::now();
-    wait_until(&sites, "the other site takes over", || service_node_at(&sites, 1));
+    wait_until(&sites, "the other site takes over", || node_running_service_at_site(&sites, 1));
     assert!(
         cut.elapsed() < Duration::from_secs(PACEMAKER_BUSY_SECS),
         "the takeover must happen while Pacemaker is busy"
     );
-    assert_service_never_ran_twice(&sites);
+    assert_service_runs_never_overlapped(&sites);
     sites.set_site_isolated(0, false);
     // Move the ticket back while Pacemaker is busy again. The move must not return until the
     // service runs at the target.
@@ -204,8 +214,9 @@ fn expired_lease_stops_service_while_pacemaker_is_busy() {
     wait_until(&sites, "the slow service is told to stop", || {
         sites.set_slow_resource_started(0, false)
     });
-    // Wait for the probes before making Pacemaker busy again, because it would postpone them. The
-    // site cannot confirm its last stop without them, and would refuse the move.
+    // Wait for the probes first, because a busy Pacemaker would postpone them. Without their
+    // results, the site cannot confirm that the service has stopped there, and would refuse the
+    // move.
     wait_until(&sites, "both nodes have probed the service", || {
         let status =
             sites.run_shell(site_machine_indices(0).start, "cibadmin --query --scope status")?;
@@ -214,13 +225,15 @@ fn expired_lease_stops_service_while_pacemaker_is_busy() {
     });
     sites.set_slow_resource_started(0, true).unwrap();
     move_ticket_to(&sites, 0);
-    assert!(service_node_at(&sites, 0).is_some(), "{}", sites.log_tails());
-    assert_service_never_ran_twice(&sites);
+    assert!(node_running_service_at_site(&sites, 0).is_some(), "{}", sites.log_tails());
+    assert_service_runs_never_overlapped(&sites);
 }
 
 #[test]
 fn a_slow_move_fences_no_node_and_a_crash_loop_moves_the_ticket() {
     if has_prerequisites(&tierce_rig::pacemaker::REQUIRED_PROGRAMS) {
-        crash_service_until_ticket_moves(&move_slow_stopping_service(ClusterStack::Pacemaker));
+        crash_service_until_ticket_moves(&start_sites_and_move_slow_stopping_service(
+            ClusterStack::Pacemaker,
+        ));
     }
 }

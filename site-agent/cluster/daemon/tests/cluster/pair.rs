@@ -9,7 +9,7 @@ use tierce_rig::sites::{ClusterStack, MultiNodeOptions, site_machine_indices};
 use super::harness::has_prerequisites;
 use super::sites::{default_rig_options, start_sites_with_service, wait_until};
 
-fn partition_force_grant_and_heal(manager: ClusterStack) {
+fn assert_split_brain_from_forced_grants_heals(manager: ClusterStack) {
     let (sites, host) = start_sites_with_service(&MultiNodeOptions {
         omits_arbitrator: true,
         ..default_rig_options(0, manager)
@@ -43,7 +43,7 @@ fn partition_force_grant_and_heal(manager: ClusterStack) {
 #[ignore = "slow"]
 fn tierce_site_pair_survives_partition() {
     if has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
-        partition_force_grant_and_heal(ClusterStack::Tierce);
+        assert_split_brain_from_forced_grants_heals(ClusterStack::Tierce);
     }
 }
 
@@ -51,6 +51,6 @@ fn tierce_site_pair_survives_partition() {
 #[ignore = "slow"]
 fn pacemaker_site_pair_survives_partition() {
     if has_prerequisites(&tierce_rig::pacemaker::REQUIRED_PROGRAMS) {
-        partition_force_grant_and_heal(ClusterStack::Pacemaker);
+        assert_split_brain_from_forced_grants_heals(ClusterStack::Pacemaker);
     }
 }

@@ -15,7 +15,7 @@ const SLOW_STOP_SECS: u64 = 7;
 
 /// Moves a ticket whose resource stops slowly, and checks that no node is fenced. The resource runs
 /// on the second node, which under Pacemaker does not have the active agent.
-pub fn move_slow_stopping_service(manager: ClusterStack) -> MultiNodeRig {
+pub fn start_sites_and_move_slow_stopping_service(manager: ClusterStack) -> MultiNodeRig {
     let resource = format!(
         r#"<primitive id="slow" class="ocf" provider="heartbeat" type="Delay">
 <instance_attributes id="slow-p"><nvpair id="slow-1" name="startdelay" value="0"/>
@@ -72,6 +72,8 @@ pub fn crash_service_until_ticket_moves(sites: &MultiNodeRig) {
 #[test]
 fn a_slow_move_fences_no_node_and_a_crash_loop_moves_the_ticket() {
     if has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Delay"]) {
-        crash_service_until_ticket_moves(&move_slow_stopping_service(ClusterStack::Tierce));
+        crash_service_until_ticket_moves(&start_sites_and_move_slow_stopping_service(
+            ClusterStack::Tierce,
+        ));
     }
 }

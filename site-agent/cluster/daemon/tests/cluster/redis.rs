@@ -68,7 +68,7 @@ fn wait_for_primary(
     let found = poll_until(WAIT_TIMEOUT, || {
         (0..NODE_COUNT).filter(|n| Some(*n) != excluded).find_map(|n| accepts_write(&n))
     });
-    found.unwrap_or_else(|| panic!("no primary\n{}", cluster.diagnostics()))
+    found.unwrap_or_else(|| panic!("no primary\n{}", cluster.format_diagnostics()))
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn redis_failover_preserves_acknowledged_writes() {
     // The reboot takes 15 s, as on a real machine. After an instant reboot, the resource agent
     // would promote the old primary again although its data is gone.
     let cluster = TestCluster::new(15);
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     std::fs::write(cluster.shared_path("redis.conf"), REDIS_CONF).unwrap();
     cluster.edit_cib(0, |doc| add_redis_clone(&cluster, doc));
     let first = wait_for_primary(&cluster, None, 0, true);
@@ -99,13 +99,13 @@ fn redis_failover_preserves_acknowledged_writes() {
     let lost = acknowledged
         .iter()
         .filter(|key| client.get(&format!("key{key}")) != Some(key.to_string().into_bytes()));
-    assert_eq!(lost.count(), 0, "{}", cluster.diagnostics());
+    assert_eq!(lost.count(), 0, "{}", cluster.format_diagnostics());
 
     // The old primary reboots without data and rejoins as a replica.
     assert_eq!(
         wait_for_primary(&cluster, Some(first), 1_001, true),
         second,
         "{}",
-        cluster.diagnostics()
+        cluster.format_diagnostics()
     );
 }

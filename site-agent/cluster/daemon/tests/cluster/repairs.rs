@@ -1,5 +1,5 @@
-//! Tests that a node restores its gate rules and containment entries after somebody has deleted
-//! them.
+//! Tests that a node restores what somebody has deleted: the nftables rules that guard its service
+//! addresses (the gate), and the entries under `/run/tierce/containment`.
 
 use std::process::Command;
 use std::time::Duration;
@@ -16,7 +16,7 @@ fn node_restores_deleted_gate_rules_and_containment_entry() {
         return;
     }
     let cluster = TestCluster::new(0);
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
     cluster.call_node_cli(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
     let (node, _) = wait_for_service(&cluster, |_| true);
@@ -37,7 +37,7 @@ fn node_restores_deleted_gate_rules_and_containment_entry() {
     shell("nft get element inet tierce open4 { 192.0.2.1 }").unwrap();
     shell("nft get element inet tierce open4 { 192.0.2.2 }").unwrap_err();
     wait_for("the alarms", WAIT_TIMEOUT, || {
-        let alarms = cluster.node_state(node).unwrap()["alarms"].to_string();
+        let alarms = cluster.query_node_state(node).unwrap()["alarms"].to_string();
         alarms.contains("the gate of 192.0.2.2") && alarms.contains("of web was removed")
     });
 }

@@ -15,7 +15,7 @@ use tierce_sbd::{Disk, admin};
 use super::harness::{NODE_COUNT, TestCluster, WAIT_TIMEOUT, add_primitive, has_prerequisites};
 use super::service::{nodes_running_service, wait_for_service};
 
-const DUMMY_AGENT: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
+const DUMMY_AGENT_PATH: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
 
 /// Configures a dummy service, and returns once every node has published its watchdog timeout.
 fn start_sbd_site(disk: Option<&Path>) -> TestCluster {
@@ -33,7 +33,7 @@ fn start_sbd_site_with_fence_disk(disk: Option<&Path>, device_disk: Option<&Path
         settings.guard.sbd_disks = Some(disk.into_iter().map(Path::to_owned).collect());
         settings
     });
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     cluster.edit_cib(0, |doc| {
         let configuration = doc.root().child("configuration").unwrap();
         let resources = configuration.child("resources").unwrap().node_id();
@@ -53,11 +53,11 @@ fn start_sbd_site_with_fence_disk(disk: Option<&Path>, device_disk: Option<&Path
             .then_some(())
     };
     poll_until(WAIT_TIMEOUT, watchdogs_published)
-        .unwrap_or_else(|| panic!("no watchdogs\n{}", cluster.diagnostics()));
+        .unwrap_or_else(|| panic!("no watchdogs\n{}", cluster.format_diagnostics()));
     cluster
 }
 
-fn control_socket(cluster: &TestCluster, n: usize) -> std::path::PathBuf {
+fn control_socket_path(cluster: &TestCluster, n: usize) -> std::path::PathBuf {
     cluster.machines.nodes[n].lock_machine().path_seen_from_host("/run/tierce/site.sock").unwrap()
 }
 
@@ -79,15 +79,15 @@ fn assert_failover_after_reset(cluster: &TestCluster, host: usize, proof: &str) 
         assert!(
             nodes_running_service(cluster).iter().all(|n| *n == host),
             "{}",
-            cluster.diagnostics()
+            cluster.format_diagnostics()
         );
         has_recorded_reset(cluster, host).then_some(())
     });
-    reset.unwrap_or_else(|| panic!("it does not reset itself\n{}", cluster.diagnostics()));
+    reset.unwrap_or_else(|| panic!("it does not reset itself\n{}", cluster.format_diagnostics()));
     cluster.machines.nodes[host].lock_machine().power_off();
     let (new_host, _) = wait_for_service(cluster, |n| n != host);
     eprintln!("the service has moved after {:?}", started_at.elapsed());
-    let history = query_fencing_history(&control_socket(cluster, new_host)).unwrap();
+    let history = query_fencing_history(&control_socket_path(cluster, new_host)).unwrap();
     assert!(
         history.iter().any(|fencing| fencing.is_proven_dead && fencing.result.contains(proof)),
         "{history:?}"
@@ -96,13 +96,13 @@ fn assert_failover_after_reset(cluster: &TestCluster, host: usize, proof: &str) 
         (0..NODE_COUNT).filter(|n| has_recorded_reset(cluster, *n)).count(),
         1,
         "{}",
-        cluster.diagnostics()
+        cluster.format_diagnostics()
     );
 }
 
 #[test]
 fn frozen_node_resets_on_poison_pill_but_clean_shutdown_does_not() {
-    if !has_prerequisites(&[DUMMY_AGENT, "/sbin/losetup"]) {
+    if !has_prerequisites(&[DUMMY_AGENT_PATH, "/sbin/losetup"]) {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -111,7 +111,7 @@ fn frozen_node_resets_on_poison_pill_but_clean_shutdown_does_not() {
     let cluster = start_sbd_site(Some(disk.device_path()));
     let (host, _) = wait_for_service(&cluster, |_| true);
     let test_results =
-        format!("{:?}", test_fence_devices(&control_socket(&cluster, host)).unwrap());
+        format!("{:?}", test_fence_devices(&control_socket_path(&cluster, host)).unwrap());
     assert_eq!(test_results.matches("it has power").count(), NODE_COUNT, "{test_results}");
     signal_node(&cluster, host, Signal::SIGSTOP);
     assert_failover_after_reset(&cluster, host, "answered the pill");
@@ -123,20 +123,20 @@ fn frozen_node_resets_on_poison_pill_but_clean_shutdown_does_not() {
         processes.iter().any(|(_, name)| name == "tierce-guard")
     };
     poll_until(WAIT_TIMEOUT, || (!has_guard()).then_some(()))
-        .unwrap_or_else(|| panic!("{}", cluster.diagnostics()));
+        .unwrap_or_else(|| panic!("{}", cluster.format_diagnostics()));
     // The last node has lost quorum, but survives because it can still access the SBD disk.
     std::thread::sleep(Duration::from_secs(6));
     assert_eq!(
         (0..NODE_COUNT).filter(|n| has_recorded_reset(&cluster, *n)).count(),
         1,
         "{}",
-        cluster.diagnostics()
+        cluster.format_diagnostics()
     );
 }
 
 #[test]
-fn device_on_cloned_disk_is_reported_and_gives_no_proof() {
-    if !has_prerequisites(&[DUMMY_AGENT, "/sbin/losetup"]) {
+fn fence_device_on_cloned_disk_is_reported_and_cannot_prove_node_dead() {
+    if !has_prerequisites(&[DUMMY_AGENT_PATH, "/sbin/losetup"]) {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -153,13 +153,14 @@ fn device_on_cloned_disk_is_reported_and_gives_no_proof() {
     let reported =
         || cluster.call_node_cli(other, &["cib"]).filter(|cib| cib.contains("do not show"));
     poll_until(WAIT_TIMEOUT, reported)
-        .unwrap_or_else(|| panic!("no report\n{}", cluster.diagnostics()));
-    assert!(call_node(&control_socket(&cluster, other), FenceNode(node)).is_err());
+        .unwrap_or_else(|| panic!("no report\n{}", cluster.format_diagnostics()));
+    assert!(call_node(&control_socket_path(&cluster, other), FenceNode(node)).is_err());
 
     signal_node(&cluster, host, Signal::SIGSTOP);
-    let history = || query_fencing_history(&control_socket(&cluster, other)).into_iter().flatten();
+    let history =
+        || query_fencing_history(&control_socket_path(&cluster, other)).into_iter().flatten();
     let ended = poll_until(WAIT_TIMEOUT, || history().find(|fencing| !fencing.attempts.is_empty()));
-    let ended = ended.unwrap_or_else(|| panic!("no fencing\n{}", cluster.diagnostics()));
+    let ended = ended.unwrap_or_else(|| panic!("no fencing\n{}", cluster.format_diagnostics()));
     assert!(
         !ended.is_proven_dead && ended.attempts.concat().contains("not seen writing"),
         "{ended:?}"
@@ -167,13 +168,13 @@ fn device_on_cloned_disk_is_reported_and_gives_no_proof() {
     assert!(
         !has_recorded_reset(&cluster, host) && nodes_running_service(&cluster) == [host],
         "{}",
-        cluster.diagnostics()
+        cluster.format_diagnostics()
     );
 }
 
 #[test]
-fn a_frozen_node_without_disks_resets_itself() {
-    if !has_prerequisites(&[DUMMY_AGENT]) {
+fn diskless_sbd_resets_frozen_node() {
+    if !has_prerequisites(&[DUMMY_AGENT_PATH]) {
         return;
     }
     let cluster = start_sbd_site(None);
@@ -183,13 +184,13 @@ fn a_frozen_node_without_disks_resets_itself() {
 }
 
 #[test]
-fn a_member_without_disks_resets_itself_when_it_is_fenced() {
-    if !has_prerequisites(&[DUMMY_AGENT]) {
+fn diskless_sbd_resets_node_on_fence_request() {
+    if !has_prerequisites(&[DUMMY_AGENT_PATH]) {
         return;
     }
     let cluster = start_sbd_site(None);
     let (host, _) = wait_for_service(&cluster, |_| true);
     let node = tierce_rig::cluster::BmcCluster::node_name(host);
-    call_node(&control_socket(&cluster, (host + 1) % NODE_COUNT), FenceNode(node)).unwrap();
+    call_node(&control_socket_path(&cluster, (host + 1) % NODE_COUNT), FenceNode(node)).unwrap();
     assert_failover_after_reset(&cluster, host, "lost its quorum");
 }

@@ -26,7 +26,8 @@ pub fn nodes_running_service(cluster: &TestCluster) -> Vec<usize> {
     (0..NODE_COUNT).filter(runs).collect()
 }
 
-/// Returns the node and the time waited. Panics if the service ever runs on two nodes.
+/// Waits until the service runs on a node that `accept_node` accepts, and returns that node and the
+/// time waited. Panics if the service is seen on two nodes at once.
 pub fn wait_for_service(
     cluster: &TestCluster,
     accept_node: impl Fn(usize) -> bool,
@@ -34,11 +35,11 @@ pub fn wait_for_service(
     let started_at = Instant::now();
     let host = poll_until(WAIT_TIMEOUT, || {
         let hosts = nodes_running_service(cluster);
-        assert!(hosts.len() < 2, "it runs twice: {hosts:?}\n{}", cluster.diagnostics());
+        assert!(hosts.len() < 2, "it runs twice: {hosts:?}\n{}", cluster.format_diagnostics());
         hosts.first().copied().filter(|host| accept_node(*host))
     });
     (
-        host.unwrap_or_else(|| panic!("it does not run\n{}", cluster.diagnostics())),
+        host.unwrap_or_else(|| panic!("it does not run\n{}", cluster.format_diagnostics())),
         started_at.elapsed(),
     )
 }
@@ -55,7 +56,7 @@ fn service_stops_on_ticket_release_and_lease_expiry() {
         return;
     }
     let cluster = TestCluster::new(0);
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
     let ticket =
         |n: usize, args: &[&str]| cluster.call_node_cli(n, &[&["ticket", "t"], args].concat());
@@ -66,7 +67,12 @@ fn service_stops_on_ticket_release_and_lease_expiry() {
     let (host, elapsed) = wait_for_service(&cluster, |_| true);
     eprintln!("n{} runs the service {elapsed:?} after the site had its ticket", host + 1);
     hold(0, "7");
-    assert_eq!(ticket(1, &["release"]).as_deref(), Some("done\n"), "{}", cluster.diagnostics());
+    assert_eq!(
+        ticket(1, &["release"]).as_deref(),
+        Some("done\n"),
+        "{}",
+        cluster.format_diagnostics()
+    );
     assert_eq!(nodes_running_service(&cluster), [0; 0], "the release must stop the service");
     assert_eq!(ticket(0, &["hold", "7", "3000"]), None, "a released term cannot be held again");
 
@@ -78,12 +84,14 @@ fn service_stops_on_ticket_release_and_lease_expiry() {
     cluster.machines.nodes[holder].lock_machine().power_off();
     let started_at = Instant::now();
     poll_until(WAIT_TIMEOUT, || nodes_running_service(&cluster).is_empty().then_some(()))
-        .unwrap_or_else(|| panic!("the service outlives its lease\n{}", cluster.diagnostics()));
+        .unwrap_or_else(|| {
+            panic!("the service outlives its lease\n{}", cluster.format_diagnostics())
+        });
     eprintln!(
         "it has ended {:?} after its holder was gone, which had 3 s left",
         started_at.elapsed()
     );
-    assert!(started_at.elapsed() < Duration::from_secs(6), "{}", cluster.diagnostics());
+    assert!(started_at.elapsed() < Duration::from_secs(6), "{}", cluster.format_diagnostics());
 }
 
 /// Adds the Dummy resource `web` and the fence devices, and makes `web` depend on the ticket `t`
@@ -104,7 +112,7 @@ fn guard_stops_service_on_frozen_unfenceable_node() {
         return;
     }
     let cluster = TestCluster::new(0);
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
     assert!(cluster.call_node_cli(0, &["ticket", "t", "hold", "7", "4000"]).is_some());
     let (host, _) = wait_for_service(&cluster, |_| true);
@@ -126,7 +134,7 @@ fn guard_stops_service_on_frozen_unfenceable_node() {
         nodes_running_service(&cluster),
         [0; 0],
         "its guard has ended it{}",
-        cluster.diagnostics()
+        cluster.format_diagnostics()
     );
 }
 
@@ -136,7 +144,7 @@ fn dead_node_is_fenced_via_bmc_and_service_fails_over() {
         return;
     }
     let cluster = TestCluster::new(0);
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     cluster.edit_cib(0, |doc| add_service_and_fence_devices(&cluster, doc));
     let (first, elapsed) = wait_for_service(&cluster, |_| true);
     eprintln!("n{} runs the service after {elapsed:?}", first + 1);
@@ -145,8 +153,8 @@ fn dead_node_is_fenced_via_bmc_and_service_fails_over() {
     cluster.machines.nodes[first].lock_machine().power_off();
     let (second, elapsed) = wait_for_service(&cluster, |host| host != first);
     eprintln!("n{} runs it {elapsed:?} after the power of n{} was gone", second + 1, first + 1);
-    poll_until(WAIT_TIMEOUT, || cluster.node_state(first).filter(|s| s["quorate"] == true))
-        .unwrap_or_else(|| panic!("it does not come back\n{}", cluster.diagnostics()));
+    poll_until(WAIT_TIMEOUT, || cluster.query_node_state(first).filter(|s| s["quorate"] == true))
+        .unwrap_or_else(|| panic!("it does not come back\n{}", cluster.format_diagnostics()));
 
     let view = cluster.call_node_cli(second, &["membership"]).unwrap();
     let view: MembershipView = serde_json::from_str(&view).unwrap();
@@ -170,7 +178,7 @@ fn reloadable_parameter_changes_without_restart() {
         return;
     }
     let cluster = TestCluster::new(0);
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     cluster.edit_cib(0, |doc| {
         let resources = add_fence_devices(&cluster, doc);
         let parameters = [("fake", "before"), ("envfile", RESOURCE_AGENT_CALL_LOG)];
@@ -200,7 +208,9 @@ fn reloadable_parameter_changes_without_restart() {
     let was_called = |call: &str| calls().iter().any(|c| c == call);
     let wait_for_call = |call: &str| {
         let seen = poll_until(WAIT_TIMEOUT, || was_called(call).then_some(()));
-        seen.unwrap_or_else(|| panic!("no {call} in {:?}\n{}", calls(), cluster.diagnostics()));
+        seen.unwrap_or_else(|| {
+            panic!("no {call} in {:?}\n{}", calls(), cluster.format_diagnostics())
+        });
     };
     // Wait for the start, not just a probe: a start after the change would already use the new
     // value.
@@ -226,7 +236,7 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
         return;
     }
     let cluster = TestCluster::new(1);
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     cluster.edit_cib(0, |doc| add_service_and_fence_devices(&cluster, doc));
     let (first, _) = wait_for_service(&cluster, |_| true);
     let socket = |n: usize| {
@@ -241,7 +251,7 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
     call_node(&socket((first + 1) % NODE_COUNT), FenceNode(name(first))).unwrap();
     let (second, _) = wait_for_service(&cluster, |host| host != first);
     std::thread::sleep(Duration::from_secs(6));
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     for node in 0..NODE_COUNT {
         let history = query_fencing_history(&socket(node)).unwrap();
         // A coordinator that fences itself records only the start of the fencing. Its successor
@@ -251,7 +261,7 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
         assert!(
             all_for_target && proved == 1,
             "as {node} knows: {history:#?}\n{}",
-            cluster.diagnostics()
+            cluster.format_diagnostics()
         );
     }
 
@@ -273,18 +283,18 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
         nodes_running_service(&cluster),
         [0; 0],
         "nothing proves that it is off\n{}",
-        cluster.diagnostics()
+        cluster.format_diagnostics()
     );
     let power_on = || call_node(&socket(third), PowerOnNode(name(second)));
     assert!(power_on().unwrap_err().to_string().contains("not known to be off"));
     let requested_at = Instant::now();
-    confirm_down().unwrap_or_else(|e| panic!("{e}\n{}", cluster.diagnostics()));
+    confirm_down().unwrap_or_else(|e| panic!("{e}\n{}", cluster.format_diagnostics()));
     wait_for_service(&cluster, |host| host != second);
     assert!(
         requested_at.elapsed() < Duration::from_secs(5),
         "{:?}\n{}",
         requested_at.elapsed(),
-        cluster.diagnostics()
+        cluster.format_diagnostics()
     );
     // The confirmation has its own history entry, next to the fencing that was waiting for it.
     let is_confirmation = |fencing: &FencingView| {
@@ -294,21 +304,24 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
     assert!(history.iter().any(is_confirmation), "{history:#?}");
 
     cluster.machines.nodes[second].set_hung(false).unwrap();
-    power_on().unwrap_or_else(|e| panic!("{e}\n{}", cluster.diagnostics()));
-    cluster.wait_for_all_nodes();
+    power_on().unwrap_or_else(|e| panic!("{e}\n{}", cluster.format_diagnostics()));
+    cluster.wait_until_all_nodes_joined();
 
     // The scheduler never fences a node that has left cleanly, but an explicit request does.
     let processes = || cluster.machines.nodes[second].lock_machine().processes().into_iter();
     let daemon = || processes().find(|(_, name)| name.starts_with("tierce-site"));
     wait_for("the node is a member", WAIT_TIMEOUT, || {
-        cluster.node_state(second).filter(|state| state["role"] == "member")
+        cluster.query_node_state(second).filter(|state| state["role"] == "member")
     });
     nix::sys::signal::kill(daemon().unwrap().0, nix::sys::signal::Signal::SIGTERM).unwrap();
     let has_two_members =
         |state: &serde_json::Value| state["members"].as_array().unwrap().len() == 2;
-    wait_for("a ring of two", WAIT_TIMEOUT, || cluster.node_state(third).filter(has_two_members));
-    // A hung device must not delay a confirmation even if no fencing of the node has been
-    // attempted, as is the case after a cold start of the site.
+    wait_for("a ring of two", WAIT_TIMEOUT, || {
+        cluster.query_node_state(third).filter(has_two_members)
+    });
+    // A hung fence device must not delay an operator's confirmation that the node is down. This
+    // must hold even if no fencing of the node has been attempted yet, as after a cold start of the
+    // site.
     cluster.machines.nodes[second].set_hung(true).unwrap();
     let requested_at = Instant::now();
     let (node, operator, note) = (name(second), "ada".to_owned(), "it has left".to_owned());
@@ -317,7 +330,7 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
     assert!(requested_at.elapsed() < Duration::from_secs(3), "{:?}", requested_at.elapsed());
     cluster.machines.nodes[second].set_hung(false).unwrap();
     call_node(&socket(third), FenceNode(name(second))).unwrap();
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
 }
 
 #[test]
@@ -330,7 +343,7 @@ fn failing_fence_device_is_reported_until_it_recovers() {
     std::fs::write(&script, format!("#!/bin/sh\ncat {}\n", password.display())).unwrap();
     std::fs::set_permissions(&script, PermissionsExt::from_mode(0o700)).unwrap();
     std::fs::write(&password, tierce_rig::bmc::IPMI_CREDENTIALS.1).unwrap();
-    cluster.wait_for_all_nodes();
+    cluster.wait_until_all_nodes_joined();
     cluster.edit_cib(0, |doc| {
         add_fence_devices(&cluster, doc);
         for (id, name, value) in [
@@ -348,7 +361,7 @@ fn failing_fence_device_is_reported_until_it_recovers() {
         .unwrap();
     let wait_for_cib = |wanted: &dyn Fn(&Document) -> bool| {
         let cib = || Document::parse(call_node(&socket, GetCib).ok()?).ok().filter(wanted);
-        assert!(poll_until(WAIT_TIMEOUT, cib).is_some(), "{}", cluster.diagnostics());
+        assert!(poll_until(WAIT_TIMEOUT, cib).is_some(), "{}", cluster.format_diagnostics());
     };
     let findings = |cib: &Document| findings::collect_findings(cib, ClusterManager::Tierce, &[]);
     wait_for_cib(&|cib| {

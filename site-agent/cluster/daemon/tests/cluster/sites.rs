@@ -228,9 +228,11 @@ fn rolling_upgrade_does_not_move_ticket() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    // `tests/run upgrade` sets this variable to the programs of an earlier release.
+    // `tests/run upgrade` sets this variable to a directory with the programs of an earlier
+    // release.
     let previous: Option<PathBuf> = std::env::var_os("TIERCE_PREVIOUS").map(Into::into);
-    // The `wan` lease outlasts a hand-over even on a loaded test host.
+    // The test uses the `wan` timing profile, because its lease outlasts an agent hand-over even on
+    // a loaded test host.
     let options = MultiNodeOptions {
         previous_release_dir: previous,
         timing_profile: "wan".into(),
@@ -337,7 +339,8 @@ fn arbitrator_gives_quorum_to_one_half_of_split_site() {
         membership.is_some_and(|membership| membership["quorate"] == true)
     };
     let first = site_machine_indices(0).start;
-    // Partition the two halves from each other, but not from the other members.
+    // Cuts or restores the links between the site's two halves: the first node, which has half of
+    // the votes, and the other two. Both halves still reach the other site and the arbitrator.
     let cut = |cut: bool| {
         sites.net().switch().update_rules(|from, to, rule| {
             let inside =

@@ -34,21 +34,28 @@ enum ClaimState {
 pub struct LockTable {
     local_id: NodeId,
     /// The members of each group, in the order in which this node saw them join.
-    groups: BTreeMap<GroupName, Vec<GroupMember>>,
+    members_by_group: BTreeMap<GroupName, Vec<GroupMember>>,
     claims: BTreeMap<ClaimId, (GroupName, ClaimState)>,
     last_claim_id: u32,
     pending_ring_inputs: VecDeque<Input>,
 }
 
-fn group_name(kind: &str, name: &LockName) -> GroupName {
+fn group_name_for_lock(kind: &str, name: &LockName) -> GroupName {
     GroupName::new(&format!("{kind}/{name}")).expect("a lock's name leaves room for the kind")
 }
 
 impl LockTable {
-    /// The caller must wait until all leases granted by the node's previous process have expired.
+    /// After a restart of the node, the caller must first wait until all lock leases granted before
+    /// the restart have expired, because the new table does not know of them.
     pub fn new(local_id: NodeId) -> Self {
         let (groups, claims, ring_inputs) = Default::default();
-        Self { local_id, groups, claims, last_claim_id: 0, pending_ring_inputs: ring_inputs }
+        Self {
+            local_id,
+            members_by_group: groups,
+            claims,
+            last_claim_id: 0,
+            pending_ring_inputs: ring_inputs,
+        }
     }
 
     pub fn poll_ring_input(&mut self) -> Option<Input> {
@@ -57,8 +64,8 @@ impl LockTable {
 
     /// Returns `None`, without involving the ring, if the lock is known to be taken.
     pub fn try_claim(&mut self, name: &LockName) -> Option<ClaimId> {
-        let group = group_name("lock", name);
-        if self.groups.contains_key(&group) {
+        let group = group_name_for_lock("lock", name);
+        if self.members_by_group.contains_key(&group) {
             return None;
         }
         self.last_claim_id = self.last_claim_id.wrapping_add(1);
@@ -78,7 +85,7 @@ impl LockTable {
     /// Decides pending claims: a claim wins only if it is alone in its group when its join is
     /// delivered. Views must be passed in the order in which the ring emits them.
     pub fn handle_group_view(&mut self, view: &GroupView) {
-        let mut members = self.groups.remove(&view.group).unwrap_or_default();
+        let mut members = self.members_by_group.remove(&view.group).unwrap_or_default();
         members.retain(|member| view.members.contains(member));
         for member in &view.members {
             if !members.contains(member) {
@@ -96,7 +103,7 @@ impl LockTable {
             }
         }
         if !members.is_empty() {
-            self.groups.insert(view.group.clone(), members);
+            self.members_by_group.insert(view.group.clone(), members);
         }
     }
 
@@ -133,7 +140,7 @@ impl LockTable {
         number: u32,
         present: bool,
     ) {
-        let (group, process) = (group_name("user", name), number);
+        let (group, process) = (group_name_for_lock("user", name), number);
         self.pending_ring_inputs.push_back(if present {
             Input::JoinGroup { group, process }
         } else {
@@ -141,10 +148,12 @@ impl LockTable {
         });
     }
 
-    /// The oldest claim on a lock. No other claim can win while it lasts.
+    /// Returns the oldest claim on the lock, which counts as the holder because no other claim can
+    /// win until it is released. Returns `None` if the lock has no claims.
     pub fn holder(&self, name: &LockName) -> Option<LockHolder> {
-        let member = self.groups.get(&group_name("lock", name))?.first()?;
-        let mut users = self.groups.get(&group_name("user", name)).into_iter().flatten();
+        let member = self.members_by_group.get(&group_name_for_lock("lock", name))?.first()?;
+        let mut users =
+            self.members_by_group.get(&group_name_for_lock("user", name)).into_iter().flatten();
         let number = users.find(|user| user.node == member.node).map(|user| user.process);
         Some(LockHolder { node: member.node.0, claim_id: member.process, published_number: number })
     }

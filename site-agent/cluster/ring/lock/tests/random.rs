@@ -16,10 +16,10 @@ const RUN_DURATION_MS: u64 = 12_000;
 struct SimNode {
     ring: Ring,
     locks: LockTable,
-    inbox: Vec<Input>,
-    pending_views: VecDeque<GroupView>,
-    reachable: BTreeSet<usize>,
-    persisted_seq: u64,
+    pending_ring_inputs: Vec<Input>,
+    pending_group_views: VecDeque<GroupView>,
+    reachable_peers: BTreeSet<usize>,
+    persisted_ring_seq: u64,
     frozen_until_ms: u64,
     /// Until this time, the lock table and its client are not stepped, but the ring keeps running.
     locks_stalled_until_ms: u64,
@@ -43,10 +43,10 @@ fn boot_node(n: usize, count: usize, persisted_seq: u64, at: u64) -> SimNode {
     SimNode {
         ring,
         locks,
-        inbox,
-        pending_views: views,
-        reachable: reached,
-        persisted_seq,
+        pending_ring_inputs: inbox,
+        pending_group_views: views,
+        reachable_peers: reached,
+        persisted_ring_seq: persisted_seq,
         frozen_until_ms: at,
         locks_stalled_until_ms: 0,
         claim: None,
@@ -78,7 +78,7 @@ impl Simulation {
             }
             4 => {
                 let start = now_ms + TIMING.vote_binding_duration().as_millis() as u64;
-                self.nodes[n] = boot_node(n, count, self.nodes[n].persisted_seq, start);
+                self.nodes[n] = boot_node(n, count, self.nodes[n].persisted_ring_seq, start);
             }
             _ => self.cut_links.clear(),
         }
@@ -88,12 +88,13 @@ impl Simulation {
         let (count, node) = (self.nodes.len(), &mut self.nodes[n]);
         for m in (0..count).filter(|m| *m != n) {
             let is_reachable = !self.cut_links.contains(&(n, m));
-            if is_reachable != node.reachable.contains(&m) && self.rng.below(20) == 0 {
-                node.reachable = &node.reachable ^ &BTreeSet::from([m]);
-                node.inbox.push(Input::Reachability { node: node_id(m), is_reachable });
+            if is_reachable != node.reachable_peers.contains(&m) && self.rng.below(20) == 0 {
+                node.reachable_peers = &node.reachable_peers ^ &BTreeSet::from([m]);
+                node.pending_ring_inputs
+                    .push(Input::Reachability { node: node_id(m), is_reachable });
             }
         }
-        for input in node.inbox.drain(..) {
+        for input in node.pending_ring_inputs.drain(..) {
             node.ring.step(time_from_ms(now_ms), input);
         }
         if node.ring.poll_deadline().is_some_and(|at| at <= time_from_ms(now_ms)) {
@@ -109,15 +110,15 @@ impl Simulation {
                     for m in to.iter().map(|node| node.0 as usize - 1) {
                         if n == m || (!self.cut_links.contains(&(n, m)) && self.rng.below(50) > 0) {
                             let packet = Input::Received { from: node_id(n), bytes: bytes.clone() };
-                            self.nodes[m].inbox.push(packet);
+                            self.nodes[m].pending_ring_inputs.push(packet);
                         }
                     }
                 }
                 Effect::Persist { seq } => {
-                    self.nodes[n].persisted_seq = seq;
-                    self.nodes[n].inbox.push(Input::Persisted { seq });
+                    self.nodes[n].persisted_ring_seq = seq;
+                    self.nodes[n].pending_ring_inputs.push(Input::Persisted { seq });
                 }
-                Effect::GroupView(view) => self.nodes[n].pending_views.push_back(view),
+                Effect::GroupView(view) => self.nodes[n].pending_group_views.push_back(view),
                 _ => {}
             }
         }
@@ -125,7 +126,7 @@ impl Simulation {
 
     fn step_lock_client(&mut self, n: usize, now_ms: u64) {
         let node = &mut self.nodes[n];
-        node.pending_views.drain(..).for_each(|view| node.locks.handle_group_view(&view));
+        node.pending_group_views.drain(..).for_each(|view| node.locks.handle_group_view(&view));
         match node.claim {
             None => node.claim = node.locks.try_claim(&"a".to_owned().try_into().unwrap()),
             Some(claim) if node.locks.is_pending(claim) => {}
@@ -146,7 +147,7 @@ impl Simulation {
                 }
             }
         }
-        node.inbox.extend(std::iter::from_fn(|| node.locks.poll_ring_input()));
+        node.pending_ring_inputs.extend(std::iter::from_fn(|| node.locks.poll_ring_input()));
         let is_long_stall = now_ms < FAULT_PHASE_MS && self.rng.below(30) == 0;
         node.locks_stalled_until_ms =
             now_ms + self.rng.below(if is_long_stall { 1000 } else { 20 });

@@ -25,23 +25,25 @@ const FORMATION_ATTEMPTS_PER_ALARM: u32 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Connectivity {
-    pub(super) reports: BTreeMap<NodeId, NodeReport>,
+    pub(super) node_reports: BTreeMap<NodeId, NodeReport>,
     /// The peers that the transport reports as reachable, through `Input::Reachability`.
-    pub(super) reachable: NodeSet,
-    /// Nodes that have sent no ring packet since their link changed or a consensus timeout passed.
-    pub(super) unresponsive: NodeSet,
-    /// The membership that this node would propose, computed from `reports`.
+    pub(super) reachable_peers: NodeSet,
+    /// Peers that are left out of this node's report until their next ring packet arrives. A peer
+    /// is added when its reachability changes, or when it stays silent for a whole consensus
+    /// timeout.
+    pub(super) unresponsive_peers: NodeSet,
+    /// The membership that this node would propose, computed from `node_reports`.
     pub(super) clique: NodeSet,
     pub(super) clique_changed_at: Time,
     /// When `clique` began to differ from the current ring's members.
     pub(super) clique_diverged_at: Time,
     pub(super) token_visits_since_clique_change: u32,
-    /// The end of the last pause in the token's circulation.
+    /// When the token last returned after being away for at least a quarter of the token timeout.
     pub(super) token_steady_since: Time,
     pub(super) last_token_visit_at: Time,
     pub(super) next_join_broadcast_at: Option<Time>,
     pub(super) last_join_broadcast_at: Time,
-    pub(super) join_repeats_remaining: u8,
+    pub(super) join_rebroadcasts_remaining: u8,
 }
 
 #[derive(Debug, Default)]
@@ -59,42 +61,46 @@ impl Ring {
     /// Gives up the current or forming ring, and looks for the next one.
     pub(super) fn start_gathering(&mut self, now: Time, reason: &'static str) {
         if self.phase == Phase::Operational {
-            self.outbox.restart_partial_message();
-            self.gather.formation_attempts = 0;
+            self.outbox.rewind_partly_sent_message();
+            self.gather_state.formation_attempts = 0;
         }
         self.current_ring.held_token = None;
         self.current_ring.unacked_token = None;
-        self.current_ring.token_deadline = None;
+        self.current_ring.token_loss_deadline = None;
         self.forming_ring = None;
         self.recovery_outbox = crate::outbox::Outbox::default();
         self.phase = Phase::Gathering;
-        self.gather.formation_attempts += 1;
-        if self.gather.formation_attempts.is_multiple_of(FORMATION_ATTEMPTS_PER_ALARM) {
-            let attempts = self.gather.formation_attempts;
-            self.effects.push_back(Effect::Alarm(Alarm::FormationFailed { attempts, reason }));
+        self.gather_state.formation_attempts += 1;
+        if self.gather_state.formation_attempts.is_multiple_of(FORMATION_ATTEMPTS_PER_ALARM) {
+            let attempts = self.gather_state.formation_attempts;
+            self.pending_effects
+                .push_back(Effect::Alarm(Alarm::FormationFailed { attempts, reason }));
         }
         let versions: BTreeMap<_, _> =
-            self.connectivity.reports.iter().map(|(n, r)| (*n, r.version)).collect();
-        self.gather.report_versions_at_start.clone_from(&versions);
-        self.gather.report_versions_at_last_timeout = versions;
-        self.gather.consensus_deadline = now + self.settings.timing.consensus_timeout();
+            self.connectivity.node_reports.iter().map(|(n, r)| (*n, r.version)).collect();
+        self.gather_state.report_versions_at_start.clone_from(&versions);
+        self.gather_state.report_versions_at_last_timeout = versions;
+        self.gather_state.consensus_deadline = now + self.settings.timing.consensus_timeout();
         self.connectivity.clique_changed_at = now;
         self.recompute_clique(now);
         self.broadcast_join(now);
     }
 
     fn responsive_nodes(&self) -> NodeSet {
-        let responsive =
-            self.connectivity.reachable.difference(&self.connectivity.unresponsive).copied();
+        let responsive = self
+            .connectivity
+            .reachable_peers
+            .difference(&self.connectivity.unresponsive_peers)
+            .copied();
         responsive.filter(|n| self.configured_nodes.contains(n)).chain([self.local_id()]).collect()
     }
 
-    fn report_version(&self) -> ReportVersion {
-        ReportVersion { incarnation: self.incarnation, counter: self.report_counter }
+    fn local_report_version(&self) -> ReportVersion {
+        ReportVersion { incarnation: self.incarnation, counter: self.report_version_counter }
     }
 
     fn next_local_report(&mut self) -> NodeReport {
-        self.report_counter += 1;
+        self.report_version_counter += 1;
         let forming = self.forming_ring.as_ref().map(|n| n.id.seq);
         // Compute up to which ring this node has given up its quorum lease. Exclude any ring on
         // which it has a lease, may still acquire one, or has lent one.
@@ -109,13 +115,13 @@ impl Ring {
             .map_or(released_up_to, |lease| released_up_to.min(lease.ring_seq.saturating_sub(1)));
         NodeReport {
             node: self.local_id(),
-            version: self.report_version(),
-            reachable: self.responsive_nodes(),
+            version: self.local_report_version(),
+            reachable_nodes: self.responsive_nodes(),
             proposed_members: (self.phase == Phase::Gathering)
                 .then(|| self.connectivity.clique.clone()),
-            ring: self.current_ring.id,
+            installed_ring: self.current_ring.id,
             highest_ring_seq: self.highest_ring_seq,
-            lease_released_up_to: released_up_to,
+            lease_released_up_to_ring_seq: released_up_to,
             votes: self.settings.votes_of(self.local_id()),
             expected_votes: self.expected_votes(),
             has_left: self.phase == Phase::Left,
@@ -124,8 +130,8 @@ impl Ring {
 
     pub(super) fn recompute_clique(&mut self, now: Time) {
         let report = self.next_local_report();
-        self.connectivity.reports.insert(self.local_id(), report);
-        let clique = clique::local_clique(&self.connectivity.reports, self.local_id());
+        self.connectivity.node_reports.insert(self.local_id(), report);
+        let clique = clique::local_clique(&self.connectivity.node_reports, self.local_id());
         if clique != self.connectivity.clique {
             if self.connectivity.clique.iter().eq(&self.current_ring.members) {
                 self.connectivity.clique_diverged_at = now;
@@ -141,7 +147,8 @@ impl Ring {
     /// previous one.
     pub(super) fn schedule_join_broadcast(&mut self, now: Time) {
         let at = now.max(
-            self.connectivity.last_join_broadcast_at + self.settings.timing.join_interval() / 8,
+            self.connectivity.last_join_broadcast_at
+                + self.settings.timing.join_broadcast_interval() / 8,
         );
         self.connectivity.next_join_broadcast_at =
             Some(self.connectivity.next_join_broadcast_at.map_or(at, |c| c.min(at)));
@@ -151,24 +158,26 @@ impl Ring {
     /// needed.
     pub(super) fn broadcast_join(&mut self, now: Time) {
         let local = self.next_local_report();
-        self.connectivity.reports.insert(local.node, local.clone());
-        let relayed = self.connectivity.reports.values().filter(|r| r.node != local.node);
+        self.connectivity.node_reports.insert(local.node, local.clone());
+        let relayed = self.connectivity.node_reports.values().filter(|r| r.node != local.node);
         let packet = Packet::Join(JoinMessage::new([&local].into_iter().chain(relayed)));
-        let to: std::sync::Arc<[NodeId]> = self.connectivity.reachable.iter().copied().collect();
+        let to: std::sync::Arc<[NodeId]> =
+            self.connectivity.reachable_peers.iter().copied().collect();
         self.connectivity.last_join_broadcast_at = now;
         let timing = self.settings.timing;
         let members = &self.current_ring.members;
-        let reaches_non_member = self.connectivity.reachable.iter().any(|n| !members.contains(n));
+        let reaches_non_member =
+            self.connectivity.reachable_peers.iter().any(|n| !members.contains(n));
         self.connectivity.next_join_broadcast_at = if self.phase == Phase::Gathering {
-            Some(now + timing.join_interval())
-        } else if self.connectivity.join_repeats_remaining > 0 {
-            self.connectivity.join_repeats_remaining -= 1;
-            Some(now + timing.join_interval())
+            Some(now + timing.join_broadcast_interval())
+        } else if self.connectivity.join_rebroadcasts_remaining > 0 {
+            self.connectivity.join_rebroadcasts_remaining -= 1;
+            Some(now + timing.join_broadcast_interval())
         } else {
             reaches_non_member.then(|| now + timing.token_timeout / 3)
         };
         if !to.is_empty() {
-            self.effects
+            self.pending_effects
                 .push_back(Effect::Send { to: Recipients::Many(to), bytes: packet.encode() });
         }
     }
@@ -178,14 +187,15 @@ impl Ring {
             return;
         }
         if is_reachable {
-            self.connectivity.reachable.insert(node);
+            self.connectivity.reachable_peers.insert(node);
         } else {
-            self.connectivity.reachable.remove(&node);
+            self.connectivity.reachable_peers.remove(&node);
         }
-        // A working link is not enough: the node counts only after its next ring packet.
-        self.connectivity.unresponsive.insert(node);
+        // A process can hang although its link works, so treat the node as unresponsive until its
+        // next ring packet arrives.
+        self.connectivity.unresponsive_peers.insert(node);
         if !matches!(self.phase, Phase::Starting | Phase::Left) {
-            self.connectivity.join_repeats_remaining = 3;
+            self.connectivity.join_rebroadcasts_remaining = 3;
             self.recompute_clique(now);
             self.schedule_join_broadcast(now);
         }
@@ -193,8 +203,8 @@ impl Ring {
 
     /// Called for every packet from `from`. Even a malformed packet shows that its process runs.
     pub(super) fn mark_responsive(&mut self, now: Time, from: NodeId) {
-        if self.connectivity.unresponsive.remove(&from)
-            && self.connectivity.reachable.contains(&from)
+        if self.connectivity.unresponsive_peers.remove(&from)
+            && self.connectivity.reachable_peers.contains(&from)
         {
             self.recompute_clique(now);
         }
@@ -210,24 +220,25 @@ impl Ring {
         let mut graph_changed = false;
         let mut updated = NodeSet::new();
         for packed in &join.reports {
-            if packed.node == self.local_id() && packed.version > self.report_version() {
+            if packed.node == self.local_id() && packed.version > self.local_report_version() {
                 // A peer relays a report of this node that is newer than the local version, so this
                 // node must have lost its stored state. Continue from that version, because the
                 // peers ignore older reports.
                 self.incarnation = packed.version.incarnation;
-                self.report_counter = packed.version.counter;
+                self.report_version_counter = packed.version.counter;
                 self.schedule_join_broadcast(now);
             }
             let known = self
                 .connectivity
-                .reports
+                .node_reports
                 .get(&packed.node)
                 .is_some_and(|r| r.version >= packed.version);
             if !known
                 && self.configured_nodes.contains(&packed.node)
                 && packed.node != self.local_id()
             {
-                let changed = self.merge_report(join.unpack_report(packed, &self.configured_nodes));
+                let changed =
+                    self.store_report_if_valid(join.unpack_report(packed, &self.configured_nodes));
                 graph_changed |= changed == Some(true);
                 updated.extend(changed.map(|_| packed.node));
             }
@@ -235,20 +246,21 @@ impl Ring {
         self.reserve_ring_seqs();
         let sender_reaches_us = self
             .connectivity
-            .reports
+            .node_reports
             .get(&from)
-            .is_some_and(|r| r.reachable.contains(&self.local_id()));
+            .is_some_and(|r| r.reachable_nodes.contains(&self.local_id()));
         if !sender_reaches_us {
-            // The sender does not count this node until it receives a packet from here.
+            // The sender treats this node as unresponsive until it receives a ring packet from it,
+            // so send one soon.
             self.schedule_join_broadcast(now);
         }
         if graph_changed {
             self.recompute_clique(now);
-            self.connectivity.join_repeats_remaining =
-                self.connectivity.join_repeats_remaining.max(1);
+            self.connectivity.join_rebroadcasts_remaining =
+                self.connectivity.join_rebroadcasts_remaining.max(1);
         }
-        let sender_is_gathering =
-            updated.contains(&from) && self.connectivity.reports[&from].proposed_members.is_some();
+        let sender_is_gathering = updated.contains(&from)
+            && self.connectivity.node_reports[&from].proposed_members.is_some();
         match self.phase {
             Phase::Operational => {
                 let members = &self.current_ring.members;
@@ -267,7 +279,7 @@ impl Ring {
                 let Some(forming) = &self.forming_ring else { return };
                 let (id, members) = (forming.id, forming.members.clone());
                 let refuses = |n: &NodeId| {
-                    let report = &self.connectivity.reports[n];
+                    let report = &self.connectivity.node_reports[n];
                     let proposes_other =
                         report.proposed_members.as_ref().is_some_and(|p| !p.iter().eq(&members));
                     self.has_left_ring(id, *n)
@@ -294,7 +306,9 @@ impl Ring {
     }
 
     /// True if the operational ring should be replaced, because the computed clique differs from
-    /// its members and has stopped changing.
+    /// its members. The clique must have been unchanged for two token visits. It must also have
+    /// been either unchanged for `connectivity_settle_time`, or different from the members for four
+    /// times that long.
     ///
     /// The token must also have circulated steadily for a while. After a member has paused briefly,
     /// its links still look cut for a moment, and that must not exclude it.
@@ -312,7 +326,7 @@ impl Ring {
     /// True if `node` has announced its departure, has entered a ring later than `ring`, or has
     /// abandoned `ring` to gather.
     fn has_left_ring(&self, ring: RingId, node: NodeId) -> bool {
-        self.connectivity.reports.get(&node).is_some_and(|r| {
+        self.connectivity.node_reports.get(&node).is_some_and(|r| {
             r.has_left
                 || r.highest_ring_seq > ring.seq
                 || (r.highest_ring_seq == ring.seq && r.proposed_members.is_some())
@@ -321,7 +335,7 @@ impl Ring {
 
     /// Returns `None` if the report is outdated or implausible. Otherwise stores it, and returns
     /// whether the clique must be recomputed.
-    fn merge_report(&mut self, report: NodeReport) -> Option<bool> {
+    fn store_report_if_valid(&mut self, report: NodeReport) -> Option<bool> {
         let node = report.node;
         // Ignore a member's delayed report from before this ring was formed.
         let is_member =
@@ -331,11 +345,12 @@ impl Ring {
         {
             return None;
         }
-        let graph = |r: &NodeReport| (r.ring, r.votes, r.expected_votes, r.has_left);
-        let same =
-            |old: &NodeReport| graph(old) == graph(&report) && old.reachable == report.reachable;
-        let changed = !self.connectivity.reports.get(&node).is_some_and(same);
-        self.connectivity.reports.insert(node, report);
+        let graph = |r: &NodeReport| (r.installed_ring, r.votes, r.expected_votes, r.has_left);
+        let same = |old: &NodeReport| {
+            graph(old) == graph(&report) && old.reachable_nodes == report.reachable_nodes
+        };
+        let changed = !self.connectivity.node_reports.get(&node).is_some_and(same);
+        self.connectivity.node_reports.insert(node, report);
         Some(changed)
     }
 
@@ -344,7 +359,7 @@ impl Ring {
     pub(super) fn reserve_ring_seqs(&mut self) {
         let highest_seq = self
             .connectivity
-            .reports
+            .node_reports
             .values()
             .map(|r| r.highest_ring_seq)
             .max()
@@ -355,24 +370,27 @@ impl Ring {
         {
             self.requested_ring_seq_reservation =
                 highest_seq.max(self.requested_ring_seq_reservation) + RING_SEQS_PER_RESERVATION;
-            self.effects.push_back(Effect::Persist { seq: self.requested_ring_seq_reservation });
+            self.pending_effects
+                .push_back(Effect::Persist { seq: self.requested_ring_seq_reservation });
         }
     }
 
-    /// Excludes unresponsive nodes at the consensus timeout, and starts the ring once all agree.
+    /// Excludes silent nodes at the consensus timeout, and gives up quorum early if the proposed
+    /// ring would not be quorate. If this node has the lowest id in the proposal, starts the ring
+    /// once all its members agree.
     pub(super) fn advance_gathering(&mut self, now: Time) {
-        if now >= self.gather.consensus_deadline {
+        if now >= self.gather_state.consensus_deadline {
             let silent = |n: &NodeId| {
-                let version = self.connectivity.reports.get(n).map(|r| r.version);
+                let version = self.connectivity.node_reports.get(n).map(|r| r.version);
                 *n != self.local_id()
-                    && version <= self.gather.report_versions_at_last_timeout.get(n).copied()
+                    && version <= self.gather_state.report_versions_at_last_timeout.get(n).copied()
             };
             let silent: NodeSet = self.responsive_nodes().into_iter().filter(silent).collect();
-            self.gather.report_versions_at_last_timeout =
-                self.connectivity.reports.iter().map(|(n, r)| (*n, r.version)).collect();
-            self.gather.consensus_deadline = now + self.settings.timing.consensus_timeout();
+            self.gather_state.report_versions_at_last_timeout =
+                self.connectivity.node_reports.iter().map(|(n, r)| (*n, r.version)).collect();
+            self.gather_state.consensus_deadline = now + self.settings.timing.consensus_timeout();
             if !silent.is_empty() {
-                self.connectivity.unresponsive.extend(silent);
+                self.connectivity.unresponsive_peers.extend(silent);
                 self.recompute_clique(now);
             }
         }
@@ -399,23 +417,23 @@ impl Ring {
             since + timing.connectivity_settle_time() / 2,
             since + timing.connectivity_settle_time(),
             self.started_at + timing.token_timeout,
-            self.gather.consensus_deadline,
+            self.gather_state.consensus_deadline,
         ];
         times
             .into_iter()
             .filter(|at| *at > self.now)
             .min()
-            .unwrap_or(self.gather.consensus_deadline)
+            .unwrap_or(self.gather_state.consensus_deadline)
     }
 
     fn has_reported_since_gathering_began(&self, node: NodeId) -> bool {
-        let version = self.connectivity.reports.get(&node).map(|r| r.version);
+        let version = self.connectivity.node_reports.get(&node).map(|r| r.version);
         node == self.local_id()
-            || version > self.gather.report_versions_at_start.get(&node).copied()
+            || version > self.gather_state.report_versions_at_start.get(&node).copied()
     }
 
     fn can_start_ring(&self, now: Time) -> bool {
-        let (clique, reports) = (&self.connectivity.clique, &self.connectivity.reports);
+        let (clique, reports) = (&self.connectivity.clique, &self.connectivity.node_reports);
         let timing = self.settings.timing;
         let agrees = |n: &NodeId| {
             *n == self.local_id()
@@ -432,7 +450,7 @@ impl Ring {
         }
         // Wait before excluding a reachable node, because some reports may still be missing.
         let is_connected = |a: &NodeReport, b: &NodeReport| {
-            a.reachable.contains(&b.node) && b.reachable.contains(&a.node)
+            a.reachable_nodes.contains(&b.node) && b.reachable_nodes.contains(&a.node)
         };
         let excludes_reachable = clique.iter().any(|n| {
             reports
@@ -447,7 +465,7 @@ impl Ring {
         // When the whole site starts, its links come up one by one. Wait up to one token timeout
         // for all nodes, rather than form a ring with only some of them.
         let is_cold_start =
-            clique.iter().all(|n| reports[n].ring.seq == reports[n].version.incarnation);
+            clique.iter().all(|n| reports[n].installed_ring.seq == reports[n].version.incarnation);
         !is_cold_start
             || clique.len() == self.configured_nodes.len()
             || now >= self.started_at + timing.token_timeout
@@ -457,21 +475,21 @@ impl Ring {
         let clique = self.connectivity.clique.clone();
         let highest_seq = clique
             .iter()
-            .filter_map(|n| self.connectivity.reports.get(n))
+            .filter_map(|n| self.connectivity.node_reports.get(n))
             .map(|r| r.highest_ring_seq)
             .max();
         let seq = highest_seq.unwrap_or(0).max(self.highest_ring_seq) + 1;
         if seq > self.reserved_ring_seq {
             return self.reserve_ring_seqs();
         }
-        self.enter_forming(now, RingId { seq, representative: self.local_id() }, &clique);
+        self.enter_forming_phase(now, RingId { seq, representative: self.local_id() }, &clique);
         if let Some(forming) = &self.forming_ring {
             let token = forming.initial_token();
             self.validate_and_accept_token(now, token);
         }
     }
 
-    pub(super) fn enter_forming(&mut self, now: Time, id: RingId, members: &NodeSet) {
+    pub(super) fn enter_forming_phase(&mut self, now: Time, id: RingId, members: &NodeSet) {
         assert!(
             id.seq > self.highest_ring_seq && id.seq <= self.reserved_ring_seq,
             "ring seq must be unused and reserved"
@@ -479,16 +497,18 @@ impl Ring {
         self.highest_ring_seq = id.seq;
         let mut forming = RingState::new(id, members, self.local_id());
         forming.would_be_quorate = self.would_be_quorate(members);
-        forming.token_deadline = Some(now + self.settings.timing.token_timeout / 2);
+        forming.token_loss_deadline = Some(now + self.settings.timing.token_timeout / 2);
         self.forming_ring = Some(forming);
         self.phase = Phase::Forming;
         self.counters.rings_attempted += 1;
     }
 
-    /// Uses the votes from the nodes' reports, and assumes that no vote is bound.
+    /// Predicts whether a ring of `members` would be quorate, from the votes in their reports. The
+    /// prediction ignores the arbitrator, `wait_for_all`, and votes that are still bound to an
+    /// earlier ring.
     fn would_be_quorate(&self, members: &NodeSet) -> bool {
         let voter = |n: &NodeId| {
-            let report = self.connectivity.reports.get(n)?;
+            let report = self.connectivity.node_reports.get(n)?;
             let (votes, expected) = (report.votes, report.expected_votes);
             Some(Voter {
                 node: *n,

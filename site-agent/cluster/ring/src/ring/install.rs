@@ -44,10 +44,10 @@ impl Ring {
         let before: NodeSet = self.current_ring.members.iter().copied().collect();
         self.current_ring = forming;
         self.phase = Phase::Operational;
-        self.gather.formation_attempts = 0;
+        self.gather_state.formation_attempts = 0;
         self.obligation_set = NodeSet::from([self.local_id()]);
         self.counters.rings_installed += 1;
-        self.refresh_member_reports();
+        self.move_member_reports_to_current_ring();
         self.recompute_clique(now);
         self.connectivity.token_visits_since_clique_change = 0;
         self.schedule_join_broadcast(now);
@@ -63,32 +63,32 @@ impl Ring {
         self.sync_lease_and_vote_rules_with_quorum(now);
         let view = View {
             ring: self.current_ring.id,
-            members: self.view_members(),
+            members: self.members_for_view(),
             joined: members.difference(&before).copied().collect(),
             left: before.difference(&members).copied().collect(),
             transitional_members: transitional.into_iter().collect(),
             quorum: self.quorum,
-            absent: self.absent_nodes(),
+            absent_nodes: self.absent_nodes(),
         };
         self.view = Some(view.clone());
-        self.effects.push_back(Effect::View(view));
-        self.rebuild_groups();
+        self.pending_effects.push_back(Effect::View(view));
+        self.rebuild_process_groups();
         self.alarm_on_expected_votes_mismatch();
     }
 
     /// Updates the members' stored reports to show them in the new ring. The reports were sent
     /// during gathering, so they still carry a proposal and the previous ring.
-    fn refresh_member_reports(&mut self) {
+    fn move_member_reports_to_current_ring(&mut self) {
         for n in &self.current_ring.members {
-            if let Some(report) = self.connectivity.reports.get_mut(n) {
+            if let Some(report) = self.connectivity.node_reports.get_mut(n) {
                 report.proposed_members = None;
-                report.ring = self.current_ring.id;
+                report.installed_ring = self.current_ring.id;
                 report.highest_ring_seq = report.highest_ring_seq.max(self.current_ring.id.seq);
             }
         }
     }
 
-    fn rebuild_groups(&mut self) {
+    fn rebuild_process_groups(&mut self) {
         let mut announced: BTreeMap<GroupName, BTreeSet<GroupMember>> = BTreeMap::new();
         for (node, state) in &self.current_ring.member_states {
             for (group, processes) in &state.group_memberships {
@@ -96,8 +96,8 @@ impl Ring {
                 announced.entry(group.clone()).or_default().extend(members);
             }
         }
-        let views = self.groups.replace_all_memberships(self.current_ring.id, &announced);
-        self.effects.extend(views.into_iter().map(Effect::GroupView));
+        let views = self.process_groups.replace_all_memberships(self.current_ring.id, &announced);
+        self.pending_effects.extend(views.into_iter().map(Effect::GroupView));
     }
 
     fn alarm_on_expected_votes_mismatch(&mut self) {
@@ -109,12 +109,12 @@ impl Ring {
                 Alarm::ExpectedVotesMismatch { node: *node, theirs: state.expected_votes, ours };
             if self.last_votes_mismatch_alarm.as_ref() != Some(&alarm) {
                 self.last_votes_mismatch_alarm = Some(alarm.clone());
-                self.effects.push_back(Effect::Alarm(alarm));
+                self.pending_effects.push_back(Effect::Alarm(alarm));
             }
         }
     }
 
-    fn view_members(&self) -> Vec<Member> {
+    fn members_for_view(&self) -> Vec<Member> {
         let member = |(node, s): (&NodeId, &crate::wire::body::MemberState)| Member {
             node: *node,
             votes: s.votes,
@@ -124,7 +124,8 @@ impl Ring {
         self.current_ring.member_states.iter().map(member).collect()
     }
 
-    /// Stops at the first gap, or at the first safe frame that some member may still lack.
+    /// Delivers received frames in order. Stops at the first missing frame, or at the first frame
+    /// that needs safe delivery and that some member may still lack.
     pub(super) fn deliver_ready_frames(&mut self) {
         let ring = self.current_ring.id;
         loop {
@@ -163,11 +164,14 @@ impl Ring {
         let sender = frame.sender;
         match MessageBody::decode(bytes) {
             Ok(MessageBody::App { tag, group, payload }) => {
-                if group.as_ref().is_some_and(|g| !self.groups.has_member_on(g, self.local_id())) {
+                if group
+                    .as_ref()
+                    .is_some_and(|g| !self.process_groups.has_member_on(g, self.local_id()))
+                {
                     return;
                 }
                 self.counters.messages_delivered += 1;
-                self.effects.push_back(Effect::Deliver(Delivery {
+                self.pending_effects.push_back(Effect::Deliver(Delivery {
                     ring,
                     seq: frame.seq,
                     sender,
@@ -178,21 +182,21 @@ impl Ring {
                     } else {
                         Guarantee::Agreed
                     },
-                    transitional,
+                    is_transitional: transitional,
                     local_tag: (sender == self.local_id()).then_some(tag),
                 }));
             }
             Ok(MessageBody::GroupChange { group, process, is_join }) => {
                 let member = GroupMember { node: sender, process };
-                let view = self.groups.apply_join_or_leave(ring, group, member, is_join);
-                self.effects.extend(view.map(Effect::GroupView));
+                let view = self.process_groups.apply_join_or_leave(ring, group, member, is_join);
+                self.pending_effects.extend(view.map(Effect::GroupView));
             }
             Ok(MessageBody::VotesChanged { votes, expected_votes: expected }) => {
                 if let Some(state) = self.current_ring.member_states.get_mut(&sender) {
                     (state.votes, state.expected_votes) = (votes, expected);
                 }
             }
-            Ok(MessageBody::State(_)) => {}
+            Ok(MessageBody::MemberState(_)) => {}
             Err(reason) => self.report_malformed_packet(sender, reason),
         }
     }
@@ -250,7 +254,7 @@ impl Ring {
             .flat_map(|s| s.last_quorate_members.iter().copied())
             .collect();
         self.evaluate_quorum_of(
-            &Self::ring_members_as_voters(forming, &token.progress),
+            &Self::ring_members_as_voters(forming, &token.member_progress),
             &last_quorate,
             None,
         )
@@ -274,7 +278,7 @@ impl Ring {
             || self.quorum.quorate
             || kind(&previous.reason) != kind(&self.quorum.reason)
         {
-            self.emit_quorum_view();
+            self.emit_view_for_quorum_change();
         }
     }
 
@@ -283,7 +287,7 @@ impl Ring {
     fn sync_lease_and_vote_rules_with_quorum(&mut self, now: Time) {
         let timing = self.settings.timing;
         let confirmed_at = self.current_ring.members_confirmed_at.unwrap_or(now);
-        if self.quorum.quorate && !self.quorum_lease.acquire(now, confirmed_at, timing) {
+        if self.quorum.quorate && !self.quorum_lease.start_or_extend(now, confirmed_at, timing) {
             // The token was away for so long that others may have gone on without this node.
             self.quorum = Quorum { quorate: false, reason: QuorumReason::NoRing, ..self.quorum };
         }
@@ -306,7 +310,9 @@ impl Ring {
         }
     }
 
-    /// `last_man_standing`: lowers the expected votes to those that are present.
+    /// Implements `last_man_standing`: once a quorate ring has lasted for the configured time, the
+    /// expected votes drop to its members' votes. They stay at two or more unless there is a tie
+    /// breaker.
     pub(super) fn lower_expected_votes_if_due(&mut self, now: Time) {
         if self.lower_expected_votes_at.take_if(|at| *at <= now).is_none()
             || self.phase != Phase::Operational
@@ -325,31 +331,32 @@ impl Ring {
     pub(super) fn lose_quorum(&mut self, reason: QuorumReason) {
         if self.quorum_lease.release() {
             self.quorum = Quorum { quorate: false, reason, ..self.quorum };
-            self.emit_quorum_view();
+            self.emit_view_for_quorum_change();
         }
     }
 
-    fn emit_quorum_view(&mut self) {
+    fn emit_view_for_quorum_change(&mut self) {
         let (quorum, absent) = (self.quorum, self.absent_nodes());
         if let Some(view) = &mut self.view {
             view.quorum = quorum;
-            view.absent = absent;
+            view.absent_nodes = absent;
             (view.joined, view.left) = (Vec::new(), Vec::new());
             view.transitional_members = view.members.iter().map(|m| m.node).collect();
-            self.effects.push_back(Effect::View(view.clone()));
+            self.pending_effects.push_back(Effect::View(view.clone()));
         }
     }
 
     pub(super) fn absent_nodes(&self) -> Vec<(NodeId, AbsenceReason)> {
-        let reports = &self.connectivity.reports;
+        let reports = &self.connectivity.node_reports;
         let reaches =
-            |a: &NodeId, b: &NodeId| reports.get(a).is_some_and(|r| r.reachable.contains(b));
+            |a: &NodeId, b: &NodeId| reports.get(a).is_some_and(|r| r.reachable_nodes.contains(b));
         let members = &self.current_ring.members;
         let reason = |n: &NodeId| {
             if reports.get(n).is_some_and(|r| r.has_left) {
                 return AbsenceReason::Left;
             }
-            if self.connectivity.reachable.contains(n) && self.connectivity.unresponsive.contains(n)
+            if self.connectivity.reachable_peers.contains(n)
+                && self.connectivity.unresponsive_peers.contains(n)
             {
                 return AbsenceReason::Unresponsive;
             }

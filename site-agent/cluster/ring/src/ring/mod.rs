@@ -53,7 +53,7 @@ pub struct Ring {
     started_at: Time,
     /// Identifies this run of the node. Grows with every restart.
     incarnation: u64,
-    report_counter: u64,
+    report_version_counter: u64,
     /// The highest ring sequence number that this node has used.
     highest_ring_seq: u64,
     /// Ring sequence numbers up to this one are reserved on disk, and may be used.
@@ -61,7 +61,7 @@ pub struct Ring {
     /// The number in the last `Effect::Persist`, which may not be durable yet.
     requested_ring_seq_reservation: u64,
     connectivity: Connectivity,
-    gather: GatherState,
+    gather_state: GatherState,
     /// The last installed ring. It is kept while the next one is gathered and formed.
     current_ring: RingState,
     forming_ring: Option<RingState>,
@@ -71,14 +71,15 @@ pub struct Ring {
     /// The senders whose messages in `current_ring` must be delivered even if an earlier frame is
     /// lost for good. See step 3 in the documentation of the `install` module.
     obligation_set: NodeSet,
-    groups: ProcessGroups,
+    process_groups: ProcessGroups,
     app_state: Bytes,
     quorum_lease: QuorumLease,
     lent_lease: Option<LentLease>,
     quorum: Quorum,
     view: Option<View>,
     last_quorate_members: NodeSet,
-    /// Not all nodes were seen yet (`wait_for_all`).
+    /// True if `wait_for_all` applies and this node has not been in a quorate ring since it started
+    /// or last had too few votes. `Input::StopWaitingForAll` also clears it.
     is_waiting_for_all: bool,
     /// Set by `last_man_standing`. Overrides the configured expected votes.
     lowered_expected_votes: Option<u32>,
@@ -91,7 +92,7 @@ pub struct Ring {
     next_step_due_at: Option<Time>,
     now: Time,
     counters: Counters,
-    effects: VecDeque<Effect>,
+    pending_effects: VecDeque<Effect>,
 }
 
 /// A quorum lease that another process relies on, and that therefore cannot be released early.
@@ -114,8 +115,8 @@ impl Ring {
         let persisted_seq = persisted_seq.min(MAX_SEQ / 2);
         let incarnation = persisted_seq + 1;
         let alone = NodeSet::from([local_id]);
-        // Start in a ring of this node alone. No other node has that previous ring, so none assumes
-        // that it has delivered the same messages as this one.
+        // Start in a ring of this node alone. Nodes that come from the same ring assume that they
+        // have delivered the same messages, and no peer may assume that of a restarted node.
         let current =
             RingState::new(RingId { seq: incarnation, representative: local_id }, &alone, local_id);
         let quorum = Quorum {
@@ -129,18 +130,18 @@ impl Ring {
             phase: Phase::Starting,
             started_at: now,
             incarnation,
-            report_counter: 0,
+            report_version_counter: 0,
             highest_ring_seq: incarnation,
             reserved_ring_seq: persisted_seq,
             requested_ring_seq_reservation: persisted_seq,
             connectivity: Connectivity { clique: alone.clone(), ..Connectivity::default() },
-            gather: GatherState::default(),
+            gather_state: GatherState::default(),
             current_ring: current,
             forming_ring: None,
             outbox: Outbox::default(),
             recovery_outbox: Outbox::default(),
             obligation_set: alone,
-            groups: ProcessGroups::default(),
+            process_groups: ProcessGroups::default(),
             app_state: Bytes::new(),
             quorum_lease: QuorumLease::new(&nodes, persisted_seq, now, settings.timing),
             lent_lease: None,
@@ -155,7 +156,7 @@ impl Ring {
             next_step_due_at: None,
             now,
             counters: Counters::default(),
-            effects: VecDeque::new(),
+            pending_effects: VecDeque::new(),
             configured_nodes: nodes,
             settings,
         };
@@ -169,7 +170,7 @@ impl Ring {
 
     /// Defaults to the sum of the votes of all configured nodes and the arbitrator.
     fn expected_votes(&self) -> u32 {
-        let node_votes = || self.settings.nodes.iter().map(|n| n.1).sum::<u32>();
+        let node_votes = || self.settings.node_votes.iter().map(|n| n.1).sum::<u32>();
         let rules = &self.settings.vote_rules;
         self.lowered_expected_votes
             .or(rules.expected_votes)
@@ -185,7 +186,7 @@ impl Ring {
         let overdue =
             self.next_step_due_at.take().map_or(Duration::ZERO, |due| now.duration_since(due));
         if overdue > self.settings.timing.token_timeout / 2 {
-            self.effects.push_back(Effect::Alarm(Alarm::Paused(overdue)));
+            self.pending_effects.push_back(Effect::Alarm(Alarm::Paused(overdue)));
         }
         // Check the lease before handling the input, because it may have expired while the process
         // was paused.
@@ -201,14 +202,14 @@ impl Ring {
         if self.connectivity.next_join_broadcast_at.is_some_and(|at| at <= now) {
             self.broadcast_join(now);
         }
-        self.leave_if_flushed(now);
+        self.finish_leaving_if_ready(now);
         self.next_step_due_at = self.poll_deadline();
     }
 
     fn handle_input(&mut self, now: Time, input: Input) {
         match input {
             Input::Tick => {
-                self.resend_or_give_up_token(now);
+                self.resend_token_or_declare_it_lost(now);
                 self.lower_expected_votes_if_due(now);
             }
             Input::Received { from, bytes } => self.handle_packet(now, from, bytes),
@@ -216,9 +217,9 @@ impl Ring {
                 self.handle_reachability(now, node, is_reachable);
             }
             Input::Submit { tag, group, payload, guarantee } => {
-                match self.submit(tag, group, payload, guarantee) {
+                match self.queue_app_message(tag, group, payload, guarantee) {
                     Ok(()) => self.request_token(now),
-                    Err(reason) => self.effects.push_back(Effect::Refused { tag, reason }),
+                    Err(reason) => self.pending_effects.push_back(Effect::Refused { tag, reason }),
                 }
             }
             Input::JoinGroup { group, process } => {
@@ -227,7 +228,7 @@ impl Ring {
             Input::LeaveGroup { group, process } => {
                 self.submit_group_change(now, group, process, false);
             }
-            Input::Persisted { seq } => self.handle_persisted(now, seq),
+            Input::Persisted { seq } => self.confirm_ring_seq_reservation(now, seq),
             Input::ArbitratorVote { ring, expires_at: until } => {
                 if ring == self.current_ring.id && self.phase == Phase::Operational {
                     let latest =
@@ -273,8 +274,8 @@ impl Ring {
         match Packet::decode(bytes) {
             Ok(Packet::Join(join)) => self.handle_join(now, from, &join),
             Ok(Packet::Token(token)) => self.handle_token(now, token),
-            Ok(Packet::Data(data)) => self.handle_data(data),
-            Ok(Packet::Wake(ring)) => self.handle_wake(now, ring),
+            Ok(Packet::Data(data)) => self.handle_data_packet(data),
+            Ok(Packet::Wake(ring)) => self.handle_token_request(now, ring),
             Err(reason) => self.report_malformed_packet(from, reason),
         }
     }
@@ -283,11 +284,11 @@ impl Ring {
         self.counters.malformed_packets += 1;
         // Back off exponentially, so that a faulty peer cannot flood the log.
         if self.counters.malformed_packets.is_power_of_two() {
-            self.effects.push_back(Effect::Alarm(Alarm::MalformedPacket { from, reason }));
+            self.pending_effects.push_back(Effect::Alarm(Alarm::MalformedPacket { from, reason }));
         }
     }
 
-    fn submit(
+    fn queue_app_message(
         &mut self,
         tag: u64,
         group: Option<GroupName>,
@@ -310,13 +311,13 @@ impl Ring {
     }
 
     fn submit_group_change(&mut self, now: Time, group: GroupName, process: u32, is_join: bool) {
-        if self.groups.record_local_join_or_leave(&group, process, is_join) {
+        if self.process_groups.record_local_join_or_leave(&group, process, is_join) {
             self.outbox.push(MessageBody::GroupChange { group, process, is_join }.encode(), false);
             self.request_token(now);
         }
     }
 
-    fn handle_persisted(&mut self, now: Time, seq: u64) {
+    fn confirm_ring_seq_reservation(&mut self, now: Time, seq: u64) {
         self.reserved_ring_seq =
             self.reserved_ring_seq.max(seq.min(self.requested_ring_seq_reservation));
         if self.phase == Phase::Starting && self.reserved_ring_seq > self.incarnation {
@@ -329,30 +330,32 @@ impl Ring {
         let id_changed =
             (settings.local_id != self.local_id()).then_some(SettingsError::LocalIdChanged);
         if let Some(e) = invalid.or(id_changed) {
-            return self.effects.push_back(Effect::Alarm(Alarm::SettingsRejected(e)));
+            return self.pending_effects.push_back(Effect::Alarm(Alarm::SettingsRejected(e)));
         }
         self.settings = settings;
         self.configured_nodes = self.settings.node_ids();
         self.lowered_expected_votes = None;
         let nodes = &self.configured_nodes;
-        self.connectivity.reports.retain(|n, _| nodes.contains(n));
-        self.connectivity.reachable.retain(|n| nodes.contains(n));
+        self.connectivity.node_reports.retain(|n, _| nodes.contains(n));
+        self.connectivity.reachable_peers.retain(|n| nodes.contains(n));
         if self.phase != Phase::Starting {
             let votes = self.settings.votes_of(self.local_id());
             let body = MessageBody::VotesChanged { votes, expected_votes: self.expected_votes() };
             self.outbox.push(body.encode(), false);
             self.request_token(now);
-            self.connectivity.join_repeats_remaining = 3;
+            self.connectivity.join_rebroadcasts_remaining = 3;
             self.recompute_clique(now);
             self.schedule_join_broadcast(now);
         }
     }
 
-    /// Completes a requested leave once all members have this node's messages, or at the deadline.
-    fn leave_if_flushed(&mut self, now: Time) {
+    /// Completes a requested leave once all members have this node's messages, or at
+    /// `leave_deadline`. Leaves at once if the ring is not operational.
+    fn finish_leaving_if_ready(&mut self, now: Time) {
         let Some(until) = self.leave_deadline else { return };
         let is_flushed = self.outbox.is_empty()
-            && self.current_ring.frame_buffer.stable_up_to() >= self.current_ring.last_sent_seq;
+            && self.current_ring.frame_buffer.stable_up_to()
+                >= self.current_ring.last_sent_frame_seq;
         if self.phase != Phase::Operational || is_flushed || until <= now {
             self.lose_quorum(QuorumReason::Left);
             self.phase = Phase::Left;
@@ -360,7 +363,7 @@ impl Ring {
             // Announce the departure three times, because packets can be lost. If no announcement
             // arrives, the other nodes have to wait for the token timeout.
             (0..3).for_each(|_| self.broadcast_join(now));
-            self.effects.push_back(Effect::Left);
+            self.pending_effects.push_back(Effect::Left);
         }
     }
 
@@ -374,7 +377,7 @@ impl Ring {
             .map_or(self.quorum.quorate, |forming| forming.would_be_quorate);
         let ring = self.forming_ring.as_mut().unwrap_or(&mut self.current_ring);
         ring.members_confirmed_at = ring.token_forwarded_at;
-        self.quorum_lease.handle_token_visit(
+        self.quorum_lease.bind_vote_and_extend_lease(
             now,
             (ring.id.seq, &ring.members),
             ring.members_confirmed_at,
@@ -408,7 +411,7 @@ impl Ring {
     }
 
     pub fn poll_effect(&mut self) -> Option<Effect> {
-        self.effects.pop_front()
+        self.pending_effects.pop_front()
     }
 
     /// The latest time for the next `Input::Tick`, or `None` if no timer is pending.
@@ -425,7 +428,7 @@ impl Ring {
         ];
         match self.phase {
             Phase::Operational | Phase::Forming => deadlines.extend([
-                ring.token_deadline,
+                ring.token_loss_deadline,
                 ring.unacked_token.as_ref().map(|sent| sent.resend_at),
                 ring.held_token.as_ref().map(|held| held.release_at),
             ]),
@@ -455,7 +458,7 @@ impl Ring {
     }
 
     pub fn status(&self, now: Time) -> Status {
-        let view = self.view.clone().map(|view| View { absent: self.absent_nodes(), ..view });
+        let view = self.view.clone().map(|view| View { absent_nodes: self.absent_nodes(), ..view });
         let current = &self.current_ring;
         let sent = current.frame_buffer.received_up_to();
         let is_open = self.phase == Phase::Operational && current.stage == FormationStage::Open;
@@ -464,11 +467,11 @@ impl Ring {
             phase: self.phase,
             view,
             quorate_until: self.quorate_until(now),
-            connectivity: self
+            reachable_peers_by_node: self
                 .connectivity
-                .reports
+                .node_reports
                 .iter()
-                .map(|(n, r)| (*n, r.reachable.clone()))
+                .map(|(n, r)| (*n, r.reachable_nodes.clone()))
                 .collect(),
             unacked_frames: if is_open {
                 current.member_progress.iter().map(unacked).collect()

@@ -18,27 +18,28 @@ pub(super) struct RingState {
     pub(super) id: RingId,
     /// In the order in which the token visits them.
     pub(super) members: Vec<NodeId>,
-    pub(super) peers: Arc<[NodeId]>,
+    pub(super) other_members: Arc<[NodeId]>,
     pub(super) frame_buffer: RetransmitBuffer,
     pub(super) reassembler: Reassembler,
     pub(super) member_states: BTreeMap<NodeId, MemberState>,
     pub(super) stage: FormationStage,
     /// The number of the last frame sent in `FormationStage::Exchange`. `None` before
     /// `FormationStage::Closing`.
-    pub(super) last_recovery_seq: Option<u64>,
+    pub(super) last_recovery_frame_seq: Option<u64>,
     pub(super) has_sent_member_state: bool,
     pub(super) has_queued_old_frames: bool,
     pub(super) oldest_gap: Option<FrameGap>,
-    /// Frames of this node's old ring that were sent again in this one.
-    pub(super) recovered_seqs: BTreeSet<u64>,
+    /// The sequence numbers, in this node's previous ring, of the frames that some member has
+    /// already resent in this ring. This node need not resend them.
+    pub(super) recovered_frame_seqs: BTreeSet<u64>,
     /// The hop count of the token that was last accepted or forwarded. Used to detect duplicates.
-    pub(super) token_hop: u64,
-    pub(super) last_token_seq: u64,
-    pub(super) idle_visits: u16,
+    pub(super) token_hop_count: u64,
+    pub(super) frame_seq_at_last_token_visit: u64,
+    pub(super) idle_token_visits: u16,
     pub(super) token_forwarded_at: Option<Time>,
     /// The start of the token's last complete rotation. All members were present at that time.
     pub(super) members_confirmed_at: Option<Time>,
-    pub(super) last_sent_seq: u64,
+    pub(super) last_sent_frame_seq: u64,
     /// Kept for retransmission until a later token or data packet shows that the token arrived.
     pub(super) unacked_token: Option<UnackedToken>,
     /// True if this node has resent the current token before its resend timer expired. It does so
@@ -46,9 +47,9 @@ pub(super) struct RingState {
     pub(super) has_resent_token_early: bool,
     /// How long the token took to go round the ring. Rotations of an idle ring are not measured if
     /// the representative may have held the token.
-    pub(super) rotation_time: Duration,
+    pub(super) token_rotation_time: Duration,
     /// The ring is considered broken if the token has not returned by this time.
-    pub(super) token_deadline: Option<Time>,
+    pub(super) token_loss_deadline: Option<Time>,
     pub(super) held_token: Option<HeldToken>,
     /// Set when a node has something to send. The representative then forwards the token instead of
     /// holding it.
@@ -87,26 +88,26 @@ impl RingState {
         Self {
             id,
             members: members.iter().copied().collect(),
-            peers: members.iter().copied().filter(|n| *n != local_id).collect(),
+            other_members: members.iter().copied().filter(|n| *n != local_id).collect(),
             frame_buffer: RetransmitBuffer::default(),
             reassembler: Reassembler::default(),
             member_states: BTreeMap::new(),
             stage: FormationStage::Entering,
-            last_recovery_seq: None,
+            last_recovery_frame_seq: None,
             has_sent_member_state: false,
             has_queued_old_frames: false,
             oldest_gap: None,
-            recovered_seqs: BTreeSet::new(),
-            token_hop: 0,
-            last_token_seq: 0,
-            idle_visits: 0,
+            recovered_frame_seqs: BTreeSet::new(),
+            token_hop_count: 0,
+            frame_seq_at_last_token_visit: 0,
+            idle_token_visits: 0,
             token_forwarded_at: None,
             members_confirmed_at: None,
-            last_sent_seq: 0,
+            last_sent_frame_seq: 0,
             unacked_token: None,
             has_resent_token_early: false,
-            rotation_time: Duration::ZERO,
-            token_deadline: None,
+            token_rotation_time: Duration::ZERO,
+            token_loss_deadline: None,
             held_token: None,
             is_token_wanted: false,
             member_progress: Vec::new(),
@@ -130,7 +131,7 @@ impl RingState {
             last_frame_seq: 0,
             idle_visits: 0,
             arbitrator_vote_remaining_ms: 0,
-            progress: self.members.iter().map(progress).collect(),
+            member_progress: self.members.iter().map(progress).collect(),
             retransmit_requests: Vec::new(),
         }
     }
@@ -144,18 +145,21 @@ impl RingState {
     /// True if the token has values that are impossible when all nodes follow the protocol.
     pub(super) fn is_token_inconsistent(&self, token: &Token, local_id: NodeId) -> bool {
         let received_up_to = self.frame_buffer.received_up_to();
-        let acked =
-            token.progress.iter().find(|m| m.node == local_id).map_or(0, |m| m.received_up_to);
+        let acked = token
+            .member_progress
+            .iter()
+            .find(|m| m.node == local_id)
+            .map_or(0, |m| m.received_up_to);
         token.last_frame_seq > received_up_to + MAX_FRAMES_IN_FLIGHT
             || token.last_frame_seq < received_up_to
             || acked > received_up_to
     }
 
-    /// Returns how long the first missing frame has been missing. A long time means that no member
-    /// has it.
-    pub(super) fn update_gap_age(&mut self, now: Time) -> Duration {
+    /// Updates `oldest_gap`, and returns how long the first missing frame has been missing, or zero
+    /// if none is. A long time suggests that no member can retransmit the frame.
+    pub(super) fn track_missing_frame_age(&mut self, now: Time) -> Duration {
         let received_up_to = self.frame_buffer.received_up_to();
-        if self.last_token_seq <= received_up_to {
+        if self.frame_seq_at_last_token_visit <= received_up_to {
             self.oldest_gap = None;
         } else if self.oldest_gap.is_none_or(|gap| gap.after_seq != received_up_to) {
             self.oldest_gap = Some(FrameGap { after_seq: received_up_to, noticed_at: now });
@@ -165,7 +169,7 @@ impl RingState {
 
     /// True once every member's state and all recovered frames have been processed.
     pub(super) fn is_recovery_complete(&self) -> bool {
-        self.last_recovery_seq == Some(self.frame_buffer.processed_up_to)
+        self.last_recovery_frame_seq == Some(self.frame_buffer.processed_up_to)
             && self.member_states.len() == self.members.len()
     }
 
@@ -188,7 +192,8 @@ impl RingState {
             .collect()
     }
 
-    /// Returns the requested frames that this node has, and removes the requests from the token.
+    /// Returns the frames that the token requests and this node has, until the byte `budget` is
+    /// used up. Removes the served requests from the token.
     pub(super) fn serve_retransmit_requests(
         &self,
         token: &mut Token,
@@ -215,15 +220,16 @@ impl RingState {
         token: &mut Token,
         (max_fragment, budget): (usize, &mut usize),
     ) -> Vec<Frame> {
-        let stable_seq = token.progress.iter().map(|m| m.received_up_to).min().unwrap_or(0);
+        let stable_seq = token.member_progress.iter().map(|m| m.received_up_to).min().unwrap_or(0);
         let mut frames = Vec::new();
         while *budget > 0 && token.last_frame_seq < stable_seq + MAX_FRAMES_IN_FLIGHT {
-            let Some(frame) = outbox.next_frame(token.last_frame_seq + 1, local_id, max_fragment)
+            let Some(frame) =
+                outbox.take_next_frame(token.last_frame_seq + 1, local_id, max_fragment)
             else {
                 break;
             };
             token.last_frame_seq += 1;
-            self.last_sent_seq = token.last_frame_seq;
+            self.last_sent_frame_seq = token.last_frame_seq;
             *budget = budget.saturating_sub(frame.fragment.len() + MAX_FRAME_HEADER_BYTES);
             self.frame_buffer.insert(frame.clone());
             frames.push(frame);
@@ -231,13 +237,15 @@ impl RingState {
         frames
     }
 
-    /// Requests the missing frames that were sent before the last visit. Newer ones may still be on
-    /// their way.
+    /// Adds retransmit requests to the token for the frames that this node lacks. Frames sent since
+    /// the token's previous visit are not requested yet, because they may still be on their way.
     pub(super) fn request_retransmits(&self, token: &mut Token) {
         let free_slots = MAX_RETRANSMIT_REQUESTS.saturating_sub(token.retransmit_requests.len());
         let requested = &token.retransmit_requests;
-        let missing =
-            self.frame_buffer.missing_seqs(self.last_token_seq).filter(|h| !requested.contains(h));
+        let missing = self
+            .frame_buffer
+            .missing_seqs(self.frame_seq_at_last_token_visit)
+            .filter(|h| !requested.contains(h));
         let missing: Vec<u64> = missing.take(free_slots).collect();
         token.retransmit_requests.extend(missing);
     }
@@ -247,7 +255,7 @@ impl RingState {
     ///
     /// The token's value was written at some moment after this node last forwarded it. Counting
     /// from `token_forwarded_at` therefore never overestimates the deadline.
-    pub(super) fn sync_arbitrator_vote(&mut self, now: Time, token: &mut Token) {
+    pub(super) fn sync_arbitrator_vote_with_token(&mut self, now: Time, token: &mut Token) {
         if let Some(forwarded_at) =
             self.token_forwarded_at.filter(|_| token.arbitrator_vote_remaining_ms > 0)
         {

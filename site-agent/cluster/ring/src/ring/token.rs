@@ -33,19 +33,18 @@ use crate::wire::{
 const MAX_TOKEN_VISITS_PER_STEP: usize = 64;
 
 impl Ring {
-    /// The forming ring if there is one, otherwise the current ring.
-    pub(super) fn active_ring_mut(&mut self) -> &mut RingState {
+    pub(super) fn forming_or_current_ring_mut(&mut self) -> &mut RingState {
         self.forming_ring.as_mut().unwrap_or(&mut self.current_ring)
     }
 
     pub(super) fn handle_token(&mut self, now: Time, token: Token) {
-        let has_token = matches!(self.phase, Phase::Operational | Phase::Forming);
-        let state = self.active_ring_mut();
-        if has_token && token.ring == state.id {
-            let same_members = token.progress.iter().map(|m| &m.node).eq(&state.members);
-            if token.hop_count > state.token_hop && same_members {
+        let is_in_ring = matches!(self.phase, Phase::Operational | Phase::Forming);
+        let state = self.forming_or_current_ring_mut();
+        if is_in_ring && token.ring == state.id {
+            let same_members = token.member_progress.iter().map(|m| &m.node).eq(&state.members);
+            if token.hop_count > state.token_hop_count && same_members {
                 self.validate_and_accept_token(now, token);
-            } else if token.hop_count + 1 == state.token_hop
+            } else if token.hop_count + 1 == state.token_hop_count
                 && !state.has_resent_token_early
                 && let Some(unacked) = &mut state.unacked_token
             {
@@ -53,7 +52,7 @@ impl Ring {
                 // that this node forwarded may have been lost, so resend it now.
                 unacked.resend_at = now;
                 state.has_resent_token_early = true;
-                self.resend_or_give_up_token(now);
+                self.resend_token_or_declare_it_lost(now);
             }
             return;
         }
@@ -76,25 +75,25 @@ impl Ring {
         if self.phase == Phase::Forming {
             self.start_gathering(now, "a member started another ring");
         }
-        self.enter_forming(now, token.ring, &members);
+        self.enter_forming_phase(now, token.ring, &members);
         self.validate_and_accept_token(now, token);
     }
 
     pub(super) fn validate_and_accept_token(&mut self, now: Time, token: Token) {
         let (local_id, token_timeout) = (self.local_id(), self.settings.timing.token_timeout);
-        let state = self.active_ring_mut();
+        let state = self.forming_or_current_ring_mut();
         if state.is_token_inconsistent(&token, local_id) {
             return self.start_gathering(now, "the token is inconsistent with the local state");
         }
-        if state.update_gap_age(now) > token_timeout {
+        if state.track_missing_frame_age(now) > token_timeout {
             return self.start_gathering(now, "no member retransmitted a missing frame");
         }
-        let was_held = usize::from(state.idle_visits) >= state.members.len()
+        let was_held = usize::from(state.idle_token_visits) >= state.members.len()
             && state.id.representative != local_id;
         if let Some(forwarded_at) = state.token_forwarded_at.filter(|_| !was_held) {
-            state.rotation_time = now.duration_since(forwarded_at);
+            state.token_rotation_time = now.duration_since(forwarded_at);
         }
-        state.token_hop = token.hop_count;
+        state.token_hop_count = token.hop_count;
         state.unacked_token = None;
         state.held_token = None;
         self.run_token_visit(now, token);
@@ -106,19 +105,19 @@ impl Ring {
         self.renew_lease_and_bind_vote(now);
         let before = token.clone();
         let backlogged = token
-            .progress
+            .member_progress
             .iter()
             .filter(|m| m.has_backlog && m.node != self.settings.local_id)
             .count();
-        let mut budget = self.settings.window_bytes / (1 + backlogged);
-        let state = self.active_ring_mut();
-        state.sync_arbitrator_vote(now, &mut token);
+        let mut budget = self.settings.send_window_bytes / (1 + backlogged);
+        let state = self.forming_or_current_ring_mut();
+        state.sync_arbitrator_vote_with_token(now, &mut token);
         let mut frames = state.serve_retransmit_requests(&mut token, &mut budget);
         self.counters.frames_resent += frames.len() as u64;
         while token.stage != FormationStage::Open {
             let done = self.run_forming_stage(&mut token, &mut frames, &mut budget);
             self.write_progress_into_token(now, &mut token, done);
-            if !token.progress.iter().all(|m| m.is_stage_done)
+            if !token.member_progress.iter().all(|m| m.is_stage_done)
                 || self.should_wait_for_bound_votes(&token)
             {
                 break;
@@ -128,7 +127,7 @@ impl Ring {
                 FormationStage::Exchange => FormationStage::Closing,
                 FormationStage::Closing | FormationStage::Open => FormationStage::Open,
             };
-            token.progress.iter_mut().for_each(|m| m.is_stage_done = false);
+            token.member_progress.iter_mut().for_each(|m| m.is_stage_done = false);
         }
         if token.stage == FormationStage::Open {
             if self.forming_ring.as_ref().is_some_and(|forming| !forming.is_recovery_complete()) {
@@ -136,7 +135,7 @@ impl Ring {
                     .start_gathering(now, "the ring was opened before recovery was complete");
             }
             if self.phase == Phase::Forming {
-                self.install_ring(now, &token.progress);
+                self.install_ring(now, &token.member_progress);
             }
             let (local_id, max_fragment) = (self.local_id(), self.max_fragment_bytes());
             let limits = (max_fragment, &mut budget);
@@ -150,19 +149,19 @@ impl Ring {
             frames.extend(new);
             self.write_progress_into_token(now, &mut token, false);
         }
-        let state = self.active_ring_mut();
+        let state = self.forming_or_current_ring_mut();
         state.request_retransmits(&mut token);
-        let stable_seq = token.progress.iter().map(|m| m.received_up_to).min().unwrap_or(0);
+        let stable_seq = token.member_progress.iter().map(|m| m.received_up_to).min().unwrap_or(0);
         state.frame_buffer.mark_stable_up_to(stable_seq);
-        state.last_token_seq = token.last_frame_seq;
+        state.frame_seq_at_last_token_visit = token.last_frame_seq;
         let has_changed = before.last_frame_seq != token.last_frame_seq
             || before.stage != token.stage
-            || before.progress != token.progress
+            || before.member_progress != token.member_progress
             || !(before.retransmit_requests.is_empty() && token.retransmit_requests.is_empty());
         token.idle_visits = if has_changed { 0 } else { token.idle_visits.saturating_add(1) };
-        state.idle_visits = token.idle_visits;
+        state.idle_token_visits = token.idle_visits;
         if token.stage == FormationStage::Exchange
-            && usize::from(token.idle_visits) > 2 * token.progress.len()
+            && usize::from(token.idle_visits) > 2 * token.member_progress.len()
         {
             return self.start_gathering(now, "a member's state is missing after the exchange");
         }
@@ -188,7 +187,7 @@ impl Ring {
             FormationStage::Entering => true,
             FormationStage::Exchange => {
                 if self.forming_ring.as_ref().is_some_and(|n| !n.has_sent_member_state) {
-                    let state = MessageBody::State(self.local_member_state());
+                    let state = MessageBody::MemberState(self.local_member_state());
                     self.recovery_outbox.push(state.encode(), false);
                 }
                 self.take_and_number_recovery_frames(token, frames, budget);
@@ -206,7 +205,7 @@ impl Ring {
             }
             FormationStage::Closing | FormationStage::Open => {
                 let Some(forming) = &mut self.forming_ring else { return false };
-                forming.last_recovery_seq = Some(token.last_frame_seq);
+                forming.last_recovery_frame_seq = Some(token.last_frame_seq);
                 let has_all_frames = forming.frame_buffer.received_up_to() == token.last_frame_seq;
                 self.process_recovery_frames();
                 if let Some(forming) = self.forming_ring.as_ref().filter(|_| has_all_frames) {
@@ -248,7 +247,7 @@ impl Ring {
             is_waiting_for_all: self.is_waiting_for_all,
             last_quorate_members: self.last_quorate_members.clone(),
             app_state: self.app_state.clone(),
-            group_memberships: self.groups.local_memberships(),
+            group_memberships: self.process_groups.local_memberships(),
         }
     }
 
@@ -269,7 +268,7 @@ impl Ring {
             ..=self.current_ring.frame_buffer.highest_seq()
         {
             if (seq > max_received || retransmitter == Some(self.local_id()))
-                && !forming.recovered_seqs.contains(&seq)
+                && !forming.recovered_frame_seqs.contains(&seq)
                 && let Some(frame) = self.current_ring.frame_buffer.get(seq)
             {
                 self.recovery_outbox.push_old_ring_frame(old, frame);
@@ -281,7 +280,7 @@ impl Ring {
     pub(super) fn process_recovery_frames(&mut self) {
         let Some(forming) = &mut self.forming_ring else { return };
         while forming
-            .last_recovery_seq
+            .last_recovery_frame_seq
             .is_none_or(|close| forming.frame_buffer.processed_up_to < close)
         {
             let Some(frame) =
@@ -290,19 +289,19 @@ impl Ring {
                 break;
             };
             forming.frame_buffer.processed_up_to += 1;
-            if let Some(old) = frame.origin {
+            if let Some(old) = frame.old_ring_origin {
                 if old.ring == self.current_ring.id {
                     let (seq, sender) = (old.seq, old.sender);
-                    forming.recovered_seqs.insert(seq);
+                    forming.recovered_frame_seqs.insert(seq);
                     self.current_ring.frame_buffer.insert(Frame {
                         seq,
                         sender,
-                        origin: None,
+                        old_ring_origin: None,
                         ..frame
                     });
                 }
             } else if let Some(bytes) = forming.reassembler.push(&frame)
-                && let Ok(MessageBody::State(state)) = MessageBody::decode(bytes)
+                && let Ok(MessageBody::MemberState(state)) = MessageBody::decode(bytes)
             {
                 forming.member_states.insert(frame.sender, state);
             }
@@ -318,26 +317,26 @@ impl Ring {
         let is_vote_free = self.quorum_lease.may_vote_count_in_ring(
             now,
             &state.members,
-            &self.connectivity.reports,
+            &self.connectivity.node_reports,
         );
-        if let Some(progress) = token.progress.iter_mut().find(|m| m.node == local_id) {
+        if let Some(progress) = token.member_progress.iter_mut().find(|m| m.node == local_id) {
             progress.received_up_to = state.frame_buffer.received_up_to().min(token.last_frame_seq);
             progress.is_stage_done |= done;
             progress.has_backlog = backlogged;
             progress.is_vote_free = is_vote_free;
         }
-        state.member_progress.clone_from(&token.progress);
+        state.member_progress.clone_from(&token.member_progress);
     }
 
     fn max_fragment_bytes(&self) -> usize {
-        self.settings.datagram_bytes - DATA_HEADER_BYTES - MAX_FRAME_HEADER_BYTES
+        self.settings.max_datagram_bytes - DATA_HEADER_BYTES - MAX_FRAME_HEADER_BYTES
     }
 
     /// Packs as many frames into each datagram as fit.
     fn broadcast_frames(&mut self, frames: &[Frame]) {
-        let max_bytes = self.settings.datagram_bytes;
+        let max_bytes = self.settings.max_datagram_bytes;
         let state = self.forming_ring.as_ref().unwrap_or(&self.current_ring);
-        if state.peers.is_empty() {
+        if state.other_members.is_empty() {
             return;
         }
         let mut rest = frames;
@@ -352,13 +351,15 @@ impl Ring {
             rest = later;
             let data = DataPacket {
                 ring: state.id,
-                token_hop_count: state.token_hop,
+                token_hop_count: state.token_hop_count,
                 frames: batch.to_vec(),
             };
             let bytes = Packet::Data(data).encode();
             assert!(bytes.len() <= MAX_PACKET_BYTES, "a frame fits a packet");
-            self.effects
-                .push_back(Effect::Send { to: Recipients::Many(state.peers.clone()), bytes });
+            self.pending_effects.push_back(Effect::Send {
+                to: Recipients::Many(state.other_members.clone()),
+                bytes,
+            });
         }
     }
 
@@ -366,7 +367,7 @@ impl Ring {
     fn forward_or_hold_token(&mut self, now: Time, mut token: Token) {
         let (local_id, timing) = (self.local_id(), self.settings.timing);
         let forming = self.forming_ring.is_some();
-        let state = self.active_ring_mut();
+        let state = self.forming_or_current_ring_mut();
         let member_count = state.members.len();
         let idle_visits = usize::from(token.idle_visits);
         let hold_time = match token.stage {
@@ -386,15 +387,15 @@ impl Ring {
             if successor == local_id {
                 state.token_forwarded_at = Some(now);
             }
-            state.token_deadline = None;
+            state.token_loss_deadline = None;
             state.held_token = Some(HeldToken { token, release_at: now + hold_time });
             return;
         }
         token.hop_count += 1;
-        state.token_hop = token.hop_count;
+        state.token_hop_count = token.hop_count;
         state.token_forwarded_at = Some(now);
         let timeout = if forming { timing.token_timeout / 2 } else { timing.token_loss_timeout() };
-        state.token_deadline = Some(now + timeout);
+        state.token_loss_deadline = Some(now + timeout);
         // In an idle ring, the token may be slow to return because the representative holds it. So
         // the other members wait longer before they resend it.
         let may_be_held = idle_visits >= member_count && state.id.representative != local_id;
@@ -402,20 +403,20 @@ impl Ring {
         let resend_delay = if may_be_held {
             max_delay
         } else {
-            timing.token_resend_interval().max(state.rotation_time * 2).min(max_delay)
+            timing.token_resend_interval().max(state.token_rotation_time * 2).min(max_delay)
         };
         state.has_resent_token_early = false;
         let bytes = Packet::Token(token).encode();
         state.unacked_token =
             Some(UnackedToken { packet: bytes.clone(), successor, resend_at: now + resend_delay });
-        self.effects.push_back(Effect::Send { to: Recipients::One(successor), bytes });
+        self.pending_effects.push_back(Effect::Send { to: Recipients::One(successor), bytes });
     }
 
-    pub(super) fn handle_data(&mut self, data: DataPacket) {
-        let has_token = matches!(self.phase, Phase::Operational | Phase::Forming);
-        let state = self.active_ring_mut();
-        if has_token && data.ring == state.id {
-            if data.token_hop_count >= state.token_hop {
+    pub(super) fn handle_data_packet(&mut self, data: DataPacket) {
+        let is_in_ring = matches!(self.phase, Phase::Operational | Phase::Forming);
+        let state = self.forming_or_current_ring_mut();
+        if is_in_ring && data.ring == state.id {
+            if data.token_hop_count >= state.token_hop_count {
                 state.unacked_token = None;
             }
             for frame in data.frames {
@@ -445,17 +446,19 @@ impl Ring {
         let state = &mut self.current_ring;
         if let Some(held) = &mut state.held_token {
             held.release_at = now;
-        } else if usize::from(state.idle_visits) >= state.members.len() && !state.is_token_wanted {
+        } else if usize::from(state.idle_token_visits) >= state.members.len()
+            && !state.is_token_wanted
+        {
             state.is_token_wanted = true;
             let (id, to) = (state.id, state.id.representative);
             if to != self.settings.local_id {
                 let bytes = Packet::Wake(id).encode();
-                self.effects.push_back(Effect::Send { to: Recipients::One(to), bytes });
+                self.pending_effects.push_back(Effect::Send { to: Recipients::One(to), bytes });
             }
         }
     }
 
-    pub(super) fn handle_wake(&mut self, now: Time, ring: crate::ids::RingId) {
+    pub(super) fn handle_token_request(&mut self, now: Time, ring: crate::ids::RingId) {
         if self.phase == Phase::Operational && ring == self.current_ring.id {
             self.current_ring.is_token_wanted = true;
             if let Some(held) = &mut self.current_ring.held_token {
@@ -466,7 +469,7 @@ impl Ring {
 
     pub(super) fn release_held_token_if_due(&mut self, now: Time) {
         for _ in 0..MAX_TOKEN_VISITS_PER_STEP {
-            let state = self.active_ring_mut();
+            let state = self.forming_or_current_ring_mut();
             let Some(held) = state.held_token.take_if(|held| held.release_at <= now) else {
                 return;
             };
@@ -476,13 +479,13 @@ impl Ring {
     }
 
     /// Retransmits an unacknowledged token, and starts gathering once the token counts as lost.
-    pub(super) fn resend_or_give_up_token(&mut self, now: Time) {
+    pub(super) fn resend_token_or_declare_it_lost(&mut self, now: Time) {
         if !matches!(self.phase, Phase::Operational | Phase::Forming) {
             return;
         }
         let resend = self.settings.timing.token_resend_interval();
-        let state = self.active_ring_mut();
-        if state.token_deadline.is_some_and(|at| at <= now) {
+        let state = self.forming_or_current_ring_mut();
+        if state.token_loss_deadline.is_some_and(|at| at <= now) {
             self.counters.tokens_lost += 1;
             return self.start_gathering(now, "the token was lost");
         }
@@ -493,7 +496,7 @@ impl Ring {
             });
         if let Some((bytes, to)) = retransmission {
             self.counters.tokens_resent += 1;
-            self.effects.push_back(Effect::Send { to: Recipients::One(to), bytes });
+            self.pending_effects.push_back(Effect::Send { to: Recipients::One(to), bytes });
         }
     }
 }

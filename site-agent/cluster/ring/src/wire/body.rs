@@ -18,7 +18,7 @@ pub(crate) enum MessageBody {
     /// The sender has reloaded its settings, and announces its current vote counts.
     VotesChanged { votes: u32, expected_votes: u32 },
     /// Sent once by every member while a ring is forming.
-    State(MemberState),
+    MemberState(MemberState),
 }
 
 /// The state that each member announces while a ring is forming. From these announcements, all
@@ -60,7 +60,7 @@ impl MessageBody {
                 out.put_u32(*process);
                 put_group_name(&mut out, Some(group));
             }
-            Self::State(s) => {
+            Self::MemberState(s) => {
                 out.put_u8(3);
                 put_member_state(&mut out, s);
             }
@@ -90,7 +90,7 @@ impl MessageBody {
             3 => {
                 let state = decode_member_state(&mut r)?;
                 r.expect_end()?;
-                Ok(Self::State(state))
+                Ok(Self::MemberState(state))
             }
             4 => {
                 let (votes, expected_votes) = (r.read_u32()?, r.read_u32()?);

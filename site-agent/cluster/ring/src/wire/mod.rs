@@ -5,8 +5,8 @@
 //! - *Data* carries fragments of messages.
 //! - A *wake* asks for a token that is being held.
 //!
-//! Numbers are big-endian, and counts are checked against their limits. The decoder validates
-//! everything, so that later code does not have to.
+//! Numbers are big-endian. The decoder checks lengths, counts and value ranges, so that later code
+//! need only check a packet against the ring's state.
 
 pub(crate) mod body;
 pub(crate) mod reader;
@@ -51,10 +51,10 @@ pub(crate) struct PackedReport {
     pub(crate) node: NodeId,
     pub(crate) version: ReportVersion,
     reachable_mask: u32,
-    proposal_mask: u32,
-    ring: RingId,
+    proposed_members_mask: u32,
+    installed_ring: RingId,
     highest_ring_seq: u64,
-    lease_released_up_to: u64,
+    lease_released_up_to_ring_seq: u64,
     votes: u32,
     expected_votes: u32,
     has_left: bool,
@@ -73,16 +73,15 @@ pub(crate) struct NodeReport {
     pub(crate) node: NodeId,
     pub(crate) version: ReportVersion,
     /// The responsive nodes with a path in both directions, including `node` itself.
-    pub(crate) reachable: NodeSet,
+    pub(crate) reachable_nodes: NodeSet,
     /// The proposed members of the next ring. `None` unless the node is gathering.
     pub(crate) proposed_members: Option<NodeSet>,
-    /// The node's last installed ring.
-    pub(crate) ring: RingId,
+    pub(crate) installed_ring: RingId,
     /// The highest sequence number of any ring that the node has entered, even if it never
     /// installed that ring.
     pub(crate) highest_ring_seq: u64,
     /// The node has no quorum lease on any ring up to this sequence number, and never will again.
-    pub(crate) lease_released_up_to: u64,
+    pub(crate) lease_released_up_to_ring_seq: u64,
     pub(crate) votes: u32,
     pub(crate) expected_votes: u32,
     pub(crate) has_left: bool,
@@ -107,16 +106,17 @@ pub(crate) struct Token {
     /// Incremented whenever the token is forwarded, so that duplicates can be detected.
     pub(crate) hop_count: u64,
     pub(crate) stage: FormationStage,
-    /// The token's holder numbers its new frames from here on, which gives the ring its total
-    /// order.
+    /// The sequence number of the newest frame in the ring. Only the token's holder assigns the
+    /// following numbers, which gives the frames their total order.
     pub(crate) last_frame_seq: u64,
-    /// Consecutive visits that left the token unchanged.
+    /// The number of consecutive visits with no new frame, no retransmit request, and no change in
+    /// the stage or in a member's progress.
     pub(crate) idle_visits: u16,
     /// The remaining validity of the arbitrator's vote when the token was written. Zero if there is
     /// no vote.
     pub(crate) arbitrator_vote_remaining_ms: u32,
     /// One entry for each member, sorted by node id.
-    pub(crate) progress: Vec<MemberProgress>,
+    pub(crate) member_progress: Vec<MemberProgress>,
     /// Sequence numbers of frames that some member lacks.
     pub(crate) retransmit_requests: Vec<u64>,
 }
@@ -151,7 +151,7 @@ pub(crate) struct Frame {
     pub(crate) is_first_fragment: bool,
     pub(crate) is_last_fragment: bool,
     /// Set if this frame retransmits a frame of an old ring during recovery.
-    pub(crate) origin: Option<FrameOrigin>,
+    pub(crate) old_ring_origin: Option<FrameOrigin>,
     pub(crate) fragment: Bytes,
 }
 
@@ -164,7 +164,7 @@ pub(crate) struct FrameOrigin {
 
 impl Token {
     pub(crate) fn members(&self) -> NodeSet {
-        self.progress.iter().map(|m| m.node).collect()
+        self.member_progress.iter().map(|m| m.node).collect()
     }
 }
 
@@ -172,7 +172,7 @@ impl JoinMessage {
     pub(crate) fn new<'a>(reports: impl Iterator<Item = &'a NodeReport> + Clone) -> Self {
         let mut named = NodeSet::new();
         for r in reports.clone() {
-            named.extend(r.reachable.iter().chain(r.proposed_members.iter().flatten()));
+            named.extend(r.reachable_nodes.iter().chain(r.proposed_members.iter().flatten()));
         }
         let node_table: Vec<NodeId> = named.into_iter().take(MAX_NODES).collect();
         let bit = |n: &NodeId| node_table.binary_search(n).map_or(0, |i| 1u32 << i);
@@ -180,11 +180,11 @@ impl JoinMessage {
         let pack = |r: &NodeReport| PackedReport {
             node: r.node,
             version: r.version,
-            reachable_mask: bits(&r.reachable),
-            proposal_mask: r.proposed_members.as_ref().map_or(0, bits),
-            ring: r.ring,
+            reachable_mask: bits(&r.reachable_nodes),
+            proposed_members_mask: r.proposed_members.as_ref().map_or(0, bits),
+            installed_ring: r.installed_ring,
             highest_ring_seq: r.highest_ring_seq,
-            lease_released_up_to: r.lease_released_up_to,
+            lease_released_up_to_ring_seq: r.lease_released_up_to_ring_seq,
             votes: r.votes,
             expected_votes: r.expected_votes,
             has_left: r.has_left,
@@ -201,11 +201,12 @@ impl JoinMessage {
         NodeReport {
             node: packed.node,
             version: packed.version,
-            reachable: set(packed.reachable_mask),
-            proposed_members: (packed.proposal_mask != 0).then(|| set(packed.proposal_mask)),
-            ring: packed.ring,
+            reachable_nodes: set(packed.reachable_mask),
+            proposed_members: (packed.proposed_members_mask != 0)
+                .then(|| set(packed.proposed_members_mask)),
+            installed_ring: packed.installed_ring,
             highest_ring_seq: packed.highest_ring_seq,
-            lease_released_up_to: packed.lease_released_up_to,
+            lease_released_up_to_ring_seq: packed.lease_released_up_to_ring_seq,
             votes: packed.votes,
             expected_votes: packed.expected_votes,
             has_left: packed.has_left,
@@ -251,7 +252,7 @@ impl Packet {
                         .sum::<usize>()
             }
             Self::Join(join) => 200 + join.reports.len() * ENCODED_REPORT_BYTES,
-            Self::Token(t) => 64 + t.progress.len() * 13 + t.retransmit_requests.len() * 8,
+            Self::Token(t) => 64 + t.member_progress.len() * 13 + t.retransmit_requests.len() * 8,
             Self::Wake(_) => 16,
         }
     }
@@ -273,10 +274,10 @@ fn put_join(out: &mut Vec<u8>, join: &JoinMessage) {
         out.put_u64(r.version.incarnation);
         out.put_u64(r.version.counter);
         out.put_u32(r.reachable_mask);
-        out.put_u32(r.proposal_mask);
-        put_ring_id(out, r.ring);
+        out.put_u32(r.proposed_members_mask);
+        put_ring_id(out, r.installed_ring);
         out.put_u64(r.highest_ring_seq);
-        out.put_u64(r.lease_released_up_to);
+        out.put_u64(r.lease_released_up_to_ring_seq);
         out.put_u32(r.votes);
         out.put_u32(r.expected_votes);
         out.put_u8(u8::from(r.has_left));
@@ -291,8 +292,8 @@ fn put_token(out: &mut Vec<u8>, t: &Token) {
     out.put_u64(t.last_frame_seq);
     out.put_u16(t.idle_visits);
     out.put_u32(t.arbitrator_vote_remaining_ms);
-    out.put_u16(t.progress.len() as u16);
-    for m in &t.progress {
+    out.put_u16(t.member_progress.len() as u16);
+    for m in &t.member_progress {
         out.put_u32(m.node.0);
         out.put_u64(m.received_up_to);
         out.put_u8(
@@ -308,10 +309,14 @@ fn put_token(out: &mut Vec<u8>, t: &Token) {
 fn put_frame(out: &mut Vec<u8>, f: &Frame) {
     out.put_u64(f.seq);
     out.put_u32(f.sender.0);
-    let flags =
-        [f.needs_safe_delivery, f.is_first_fragment, f.is_last_fragment, f.origin.is_some()];
+    let flags = [
+        f.needs_safe_delivery,
+        f.is_first_fragment,
+        f.is_last_fragment,
+        f.old_ring_origin.is_some(),
+    ];
     out.put_u8(flags.iter().enumerate().map(|(i, on)| u8::from(*on) << i).sum());
-    if let Some(origin) = f.origin {
+    if let Some(origin) = f.old_ring_origin {
         put_ring_id(out, origin.ring);
         out.put_u64(origin.seq);
         out.put_u32(origin.sender.0);
@@ -321,7 +326,7 @@ fn put_frame(out: &mut Vec<u8>, f: &Frame) {
 }
 
 impl Packet {
-    /// Safe to call on untrusted input.
+    /// Accepts untrusted input: a malformed packet yields an error, never a panic.
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         if bytes.len() > MAX_PACKET_BYTES {
             return Err("packet too long");
@@ -370,10 +375,10 @@ fn decode_join(r: &mut Reader) -> Result<JoinMessage, DecodeError> {
             node,
             version,
             reachable_mask,
-            proposal_mask,
-            ring,
+            proposed_members_mask: proposal_mask,
+            installed_ring: ring,
             highest_ring_seq,
-            lease_released_up_to,
+            lease_released_up_to_ring_seq: lease_released_up_to,
             votes,
             expected_votes,
             has_left,
@@ -428,7 +433,7 @@ fn decode_token(r: &mut Reader) -> Result<Token, DecodeError> {
         last_frame_seq: seq,
         idle_visits,
         arbitrator_vote_remaining_ms: arbitrator_vote_ms,
-        progress,
+        member_progress: progress,
         retransmit_requests,
     })
 }
@@ -455,7 +460,7 @@ fn decode_frame(r: &mut Reader) -> Result<Frame, DecodeError> {
         needs_safe_delivery: is_safe,
         is_first_fragment: is_first,
         is_last_fragment: is_last,
-        origin,
+        old_ring_origin: origin,
         fragment: r.read_bytes(n)?,
     })
 }

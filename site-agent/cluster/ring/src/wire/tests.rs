@@ -19,11 +19,11 @@ fn sample_packets() -> Vec<Vec<u8>> {
     let report = |n| NodeReport {
         node: NodeId(n),
         version: ReportVersion { incarnation: 1, counter: 5 },
-        reachable: node_set(&[1, 2, 300]),
+        reachable_nodes: node_set(&[1, 2, 300]),
         proposed_members: (n == 2).then(|| node_set(&[1, 2])),
-        ring,
+        installed_ring: ring,
         highest_ring_seq: 8,
-        lease_released_up_to: 6,
+        lease_released_up_to_ring_seq: 6,
         votes: 1,
         expected_votes: 3,
         has_left: n == 300,
@@ -42,7 +42,7 @@ fn sample_packets() -> Vec<Vec<u8>> {
         needs_safe_delivery: true,
         is_first_fragment: true,
         is_last_fragment: false,
-        origin,
+        old_ring_origin: origin,
         fragment: Bytes::from_static(b"piece"),
     };
     let token = Token {
@@ -52,7 +52,7 @@ fn sample_packets() -> Vec<Vec<u8>> {
         last_frame_seq: 10,
         idle_visits: 3,
         arbitrator_vote_remaining_ms: 500,
-        progress: [1, 2, 300].map(progress).to_vec(),
+        member_progress: [1, 2, 300].map(progress).to_vec(),
         retransmit_requests: vec![4, 6],
     };
     let frames = vec![frame(None), frame(origin)];
@@ -84,7 +84,7 @@ fn sample_bodies() -> Vec<Vec<u8>> {
         MessageBody::App { tag: 4, group: Some(group.clone()), payload: payload.clone() },
         MessageBody::App { tag: 5, group: None, payload },
         MessageBody::GroupChange { group, process: 7, is_join: true },
-        MessageBody::State(state),
+        MessageBody::MemberState(state),
         MessageBody::VotesChanged { votes: 1, expected_votes: 5 },
     ];
     samples.iter().map(|b| b.encode().to_vec()).collect()

@@ -18,7 +18,7 @@ use self::oracle::{MessageId, VirtualSynchronyOracle, is_sent_as_safe};
 
 pub(crate) const MS: u64 = 1_000_000;
 const PING_INTERVAL: u64 = 40 * MS;
-const PINGS_UNTIL_UP: u8 = 2;
+const PINGS_UNTIL_LINK_UP: u8 = 2;
 /// The byte at this offset is 2 for a token and 3 for data.
 pub(crate) const PACKET_TYPE_OFFSET: usize = 1;
 const ARBITRATOR_VOTE_DURATION: u64 = 1_000 * MS;
@@ -34,11 +34,11 @@ pub(crate) struct SimConfig {
     pub(crate) latency_range_us: (u64, u64),
     pub(crate) loss_per_mille: u64,
     pub(crate) duplicate_per_mille: u64,
-    /// Affected packets arrive up to 400 ms late.
-    pub(crate) delay_per_mille: u64,
+    /// A late packet is delayed by up to 400 ms on top of the normal latency.
+    pub(crate) late_packets_per_mille: u64,
     /// Clocks run up to half a percent fast or slow.
     pub(crate) has_clock_drift: bool,
-    pub(crate) pings_until_down: u8,
+    pub(crate) lost_pings_until_link_down: u8,
 }
 
 impl SimConfig {
@@ -52,9 +52,9 @@ impl SimConfig {
             latency_range_us: (50, 150),
             loss_per_mille: 0,
             duplicate_per_mille: 0,
-            delay_per_mille: 0,
+            late_packets_per_mille: 0,
             has_clock_drift: false,
-            pings_until_down: 5,
+            lost_pings_until_link_down: 5,
         }
     }
 }
@@ -62,10 +62,10 @@ impl SimConfig {
 enum Event {
     Packet { from: NodeId, to: NodeId, bytes: Bytes },
     Tick(NodeId),
-    Ping(NodeId),
-    Persisted { node: NodeId, incarnation: u64, seq: u64 },
+    ProbeLinks(NodeId),
+    RingSeqPersisted { node: NodeId, incarnation: u64, seq: u64 },
     Reconfigure(NodeId),
-    Resume(NodeId, u64),
+    PauseEnded(NodeId, u64),
     ArbitratorVoteRequest { node: NodeId, ring: RingId, requested_at: u64 },
     ArbitratorVoteGranted { node: NodeId, ring: RingId, requested_at: u64 },
 }
@@ -79,17 +79,17 @@ struct LinkState {
 
 pub(crate) struct SimNode {
     pub(crate) ring: Option<Ring>,
-    persisted_seq: u64,
+    persisted_ring_seq: u64,
     /// The quorum lease lent to another process: its end on this node's clock, and the view for
     /// which it was lent.
-    lent_lease: Option<(Time, View)>,
+    lent_quorum_lease: Option<(Time, View)>,
     incarnation: u64,
     submitted_count: u64,
     pub(crate) is_leaving: bool,
     paused_at: u64,
     paused_until: u64,
-    deferred_inputs: VecDeque<Input>,
-    tick_at: Option<u64>,
+    inputs_during_pause: VecDeque<Input>,
+    next_tick_at: Option<u64>,
     clock_offset: u64,
     clock_drift_ppm: i64,
     links: BTreeMap<NodeId, LinkState>,
@@ -99,7 +99,7 @@ pub(crate) struct SimNode {
     pub(crate) alarms: Vec<Alarm>,
     /// The time from submission to local delivery of this node's latest delivered message, in ns.
     pub(crate) last_delivery_latency: u64,
-    submitted_at: BTreeMap<u64, u64>,
+    submit_times_by_tag: BTreeMap<u64, u64>,
 }
 
 pub(crate) struct Simulation {
@@ -118,10 +118,10 @@ pub(crate) struct Simulation {
     pub(crate) oracle: VirtualSynchronyOracle,
     pub(crate) packets_sent: u64,
     event_queue: BinaryHeap<Reverse<(u64, u64)>>,
-    events: BTreeMap<u64, Event>,
+    pending_events_by_id: BTreeMap<u64, Event>,
     last_event_id: u64,
     arbitrator_vote: Option<(RingId, u64)>,
-    is_tracing: bool,
+    is_logging_enabled: bool,
 }
 
 impl Simulation {
@@ -137,10 +137,10 @@ impl Simulation {
             oracle: VirtualSynchronyOracle::default(),
             packets_sent: 0,
             event_queue: BinaryHeap::new(),
-            events: BTreeMap::new(),
+            pending_events_by_id: BTreeMap::new(),
             last_event_id: 0,
             arbitrator_vote: None,
-            is_tracing: std::env::var_os("RING_TRACE").is_some(),
+            is_logging_enabled: std::env::var_os("RING_TRACE").is_some(),
             config,
         };
         for n in sim.configured_nodes.clone() {
@@ -153,14 +153,14 @@ impl Simulation {
         let mut s = Settings::new(local_id, self.configured_nodes.iter().copied());
         s.timing.token_timeout = Duration::from_millis(self.config.token_timeout_ms);
         s.vote_rules = self.config.vote_rules.clone();
-        s.datagram_bytes = self.config.datagram_bytes;
+        s.max_datagram_bytes = self.config.datagram_bytes;
         s
     }
 
     fn schedule_event(&mut self, at: u64, event: Event) {
         self.last_event_id += 1;
         self.event_queue.push(Reverse((at, self.last_event_id)));
-        self.events.insert(self.last_event_id, event);
+        self.pending_events_by_id.insert(self.last_event_id, event);
     }
 
     fn local_time(&self, node: NodeId, at: u64) -> Time {
@@ -179,18 +179,18 @@ impl Simulation {
         let old = self.nodes.remove(&id);
         assert!(old.as_ref().is_none_or(|o| o.ring.is_none()), "{id} runs already");
         let (persisted_seq, incarnation) =
-            old.map_or((0, 1), |o| (o.persisted_seq, o.incarnation + 1));
+            old.map_or((0, 1), |o| (o.persisted_ring_seq, o.incarnation + 1));
         let node = SimNode {
             ring: None,
-            persisted_seq,
-            lent_lease: None,
+            persisted_ring_seq: persisted_seq,
+            lent_quorum_lease: None,
             incarnation,
             submitted_count: 0,
             is_leaving: false,
             paused_at: 0,
             paused_until: 0,
-            deferred_inputs: VecDeque::new(),
-            tick_at: None,
+            inputs_during_pause: VecDeque::new(),
+            next_tick_at: None,
             clock_offset: offset,
             clock_drift_ppm: ppm,
             links: BTreeMap::new(),
@@ -199,17 +199,17 @@ impl Simulation {
             groups: BTreeMap::new(),
             alarms: Vec::new(),
             last_delivery_latency: 0,
-            submitted_at: BTreeMap::new(),
+            submit_times_by_tag: BTreeMap::new(),
         };
         self.nodes.insert(id, node);
         let settings = self.settings(id);
         let now = self.local_time(id, self.now);
         let ring = Ring::new(settings, persisted_seq, now).expect("the settings are good");
         self.node_mut(id).ring = Some(ring);
-        self.oracle.record_start(id, incarnation, self.now);
+        self.oracle.record_node_start(id, incarnation, self.now);
         self.log(id, &format!("starts with {persisted_seq}"));
         let first = self.now + self.rng.range(0, PING_INTERVAL);
-        self.schedule_event(first, Event::Ping(id));
+        self.schedule_event(first, Event::ProbeLinks(id));
         self.drain_effects(id);
     }
 
@@ -217,7 +217,7 @@ impl Simulation {
         self.log(id, "crashes");
         let node = self.node_mut(id);
         node.ring = None;
-        node.deferred_inputs.clear();
+        node.inputs_during_pause.clear();
         node.paused_until = 0;
     }
 
@@ -227,7 +227,7 @@ impl Simulation {
         let until = self.now + duration;
         self.node_mut(id).paused_until = until;
         self.node_mut(id).paused_at = self.now;
-        self.schedule_event(until, Event::Resume(id, until));
+        self.schedule_event(until, Event::PauseEnded(id, until));
     }
 
     pub(crate) fn cut_link(&mut self, a: NodeId, b: NodeId) {
@@ -259,7 +259,7 @@ impl Simulation {
             return;
         }
         node.submitted_count += 1;
-        node.submitted_at.insert(node.submitted_count, now);
+        node.submit_times_by_tag.insert(node.submitted_count, now);
         let m = (id, node.incarnation, node.submitted_count);
         let mut payload = Vec::with_capacity(bytes.max(20));
         payload.extend(m.0.0.to_be_bytes());
@@ -278,7 +278,7 @@ impl Simulation {
         if matches!(input, Input::Leave) {
             // The borrower of the lease stops before its node leaves.
             let node = self.node_mut(id);
-            (node.is_leaving, node.lent_lease) = (true, None);
+            (node.is_leaving, node.lent_quorum_lease) = (true, None);
             node.ring.iter_mut().for_each(Ring::reclaim_quorum_lease);
         }
         self.step_node(id, input);
@@ -300,7 +300,8 @@ impl Simulation {
             }
             self.event_queue.pop();
             self.now = at;
-            let event = self.events.remove(&event_id).expect("each event happens once");
+            let event =
+                self.pending_events_by_id.remove(&event_id).expect("each event happens once");
             self.handle_event(event);
         }
         self.now = end;
@@ -315,16 +316,16 @@ impl Simulation {
                 }
             }
             Event::Tick(id) => {
-                if self.nodes[&id].tick_at == Some(self.now) {
-                    self.node_mut(id).tick_at = None;
+                if self.nodes[&id].next_tick_at == Some(self.now) {
+                    self.node_mut(id).next_tick_at = None;
                     self.step_node(id, Input::Tick);
                 }
             }
-            Event::Ping(id) => self.probe_links(id),
-            Event::Persisted { node, incarnation, seq } => {
+            Event::ProbeLinks(id) => self.probe_links(id),
+            Event::RingSeqPersisted { node, incarnation, seq } => {
                 let n = self.node_mut(node);
                 if n.incarnation == incarnation && n.ring.is_some() {
-                    n.persisted_seq = n.persisted_seq.max(seq);
+                    n.persisted_ring_seq = n.persisted_ring_seq.max(seq);
                     self.step_node(node, Input::Persisted { seq });
                 }
             }
@@ -332,15 +333,15 @@ impl Simulation {
                 let settings = self.settings(id);
                 self.step_node(id, Input::Reconfigure(settings));
             }
-            Event::Resume(id, until) => {
+            Event::PauseEnded(id, until) => {
                 if self.node_mut(id).paused_until == until {
                     self.node_mut(id).paused_until = 0;
-                    while let Some(input) = self.node_mut(id).deferred_inputs.pop_front() {
+                    while let Some(input) = self.node_mut(id).inputs_during_pause.pop_front() {
                         self.step_node(id, input);
                     }
                     // After a long pause, the node's own links time out as well.
                     if self.now - self.nodes[&id].paused_at
-                        >= PING_INTERVAL * u64::from(self.config.pings_until_down)
+                        >= PING_INTERVAL * u64::from(self.config.lost_pings_until_link_down)
                     {
                         for other in self.configured_nodes.clone().into_iter().filter(|n| *n != id)
                         {
@@ -371,7 +372,8 @@ impl Simulation {
                 }
             }
             Event::ArbitratorVoteGranted { node, ring, requested_at } => {
-                // Subtract one percent to allow for clock drift.
+                // The node treats the vote as one percent shorter than the arbitrator does, so that
+                // it stops using the vote in time even if its clock is slow.
                 let until = self.local_time(node, requested_at)
                     + Duration::from_nanos(ARBITRATOR_VOTE_DURATION / 100 * 99);
                 self.step_node(node, Input::ArbitratorVote { ring, expires_at: until });
@@ -387,7 +389,8 @@ impl Simulation {
         }
     }
 
-    /// A link reports a change only after several consecutive pings agree on it.
+    /// Simulates one round of pings from the node. Its ring is told that a peer's reachability has
+    /// changed only after several consecutive rounds have shown the change.
     fn probe_links(&mut self, id: NodeId) {
         if self.node_mut(id).ring.is_none() {
             return;
@@ -400,7 +403,8 @@ impl Simulation {
                 let cut =
                     self.cut_links.contains(&(id, other)) || self.cut_links.contains(&(other, id));
                 let up = is_responsive(self, &other) && !cut;
-                let threshold = if up { PINGS_UNTIL_UP } else { self.config.pings_until_down };
+                let threshold =
+                    if up { PINGS_UNTIL_LINK_UP } else { self.config.lost_pings_until_link_down };
                 let link = self.node_mut(id).links.entry(other).or_default();
                 link.pings_contradicting_state =
                     if up == link.is_up { 0 } else { link.pings_contradicting_state + 1 };
@@ -411,7 +415,7 @@ impl Simulation {
             }
         }
         let next = self.now + PING_INTERVAL;
-        self.schedule_event(next, Event::Ping(id));
+        self.schedule_event(next, Event::ProbeLinks(id));
     }
 
     pub(crate) fn node_mut(&mut self, id: NodeId) -> &mut SimNode {
@@ -423,8 +427,8 @@ impl Simulation {
         let local = self.local_time(id, now);
         let node = self.node_mut(id);
         if node.paused_until > now {
-            if !matches!(input, Input::Tick) && node.deferred_inputs.len() < 5_000 {
-                node.deferred_inputs.push_back(input);
+            if !matches!(input, Input::Tick) && node.inputs_during_pause.len() < 5_000 {
+                node.inputs_during_pause.push_back(input);
             }
             return;
         }
@@ -444,8 +448,8 @@ impl Simulation {
         let ppm = node.clock_drift_ppm;
         // Fire slightly late, never early, like a real timer.
         let at = self.now + (wait - wait / 1_000 * ppm / 1_000).cast_unsigned() + 1_000;
-        if self.nodes[&id].tick_at != Some(at) {
-            self.node_mut(id).tick_at = Some(at);
+        if self.nodes[&id].next_tick_at != Some(at) {
+            self.node_mut(id).next_tick_at = Some(at);
             self.schedule_event(at, Event::Tick(id));
         }
     }
@@ -460,7 +464,7 @@ impl Simulation {
                 let node = self.node_mut(id);
                 let (incarnation, disk) = (node.incarnation, node.max_disk_latency);
                 let at = self.now + self.rng.range(disk / 5, disk);
-                self.schedule_event(at, Event::Persisted { node: id, incarnation, seq });
+                self.schedule_event(at, Event::RingSeqPersisted { node: id, incarnation, seq });
             }
             Effect::Deliver(d) => {
                 let part = |a, b| d.payload[a..b].try_into().expect("eight bytes");
@@ -473,7 +477,7 @@ impl Simulation {
                     let now = self.now;
                     let node = self.node_mut(id);
                     node.last_delivery_latency =
-                        node.submitted_at.remove(&m.2).map_or(0, |at| now - at);
+                        node.submit_times_by_tag.remove(&m.2).map_or(0, |at| now - at);
                 }
                 self.oracle.record_and_verify_delivery(id, m, &d);
                 self.lend_quorum_lease_if_even_id(id);
@@ -513,7 +517,7 @@ impl Simulation {
         self.lend_quorum_lease_if_even_id(id);
         let rules = &self.config.vote_rules;
         if quorate && !rules.two_node && rules.last_man_standing.is_none() {
-            self.assert_single_quorum();
+            self.assert_no_conflicting_quorum_leases();
         }
     }
 
@@ -527,19 +531,19 @@ impl Simulation {
         if let (Some((ring, until)), Some((_, view))) = (lent, node.view_history.last())
             && ring == view.ring
         {
-            node.lent_lease = Some((until, view.clone()));
+            node.lent_quorum_lease = Some((until, view.clone()));
         }
     }
 
     /// A node with a valid lease on an older ring must be a member of every newer quorate ring.
-    fn assert_single_quorum(&self) {
+    fn assert_no_conflicting_quorum_leases(&self) {
         let quorate_view = |(id, n): (&NodeId, &SimNode)| {
             let quorate = n.ring.as_ref()?.is_quorate(self.local_time(*id, self.now));
             quorate
                 .then(|| (*id, n.view_history.last().expect("a quorate node has a view").1.clone()))
         };
         let lent = |(id, n): (&NodeId, &SimNode)| {
-            let (until, view) = n.ring.as_ref().and(n.lent_lease.clone())?;
+            let (until, view) = n.ring.as_ref().and(n.lent_quorum_lease.clone())?;
             (self.local_time(*id, self.now) < until).then_some((*id, view))
         };
         let leases: Vec<(NodeId, View)> = self
@@ -584,7 +588,7 @@ impl Simulation {
         for _ in 0..copies {
             let (min, max) = self.config.latency_range_us;
             let mut latency = self.rng.range(min, max + 1) * 1_000;
-            if self.rng.chance_per_mille(self.config.delay_per_mille) {
+            if self.rng.chance_per_mille(self.config.late_packets_per_mille) {
                 latency += self.rng.range(0, 400 * MS);
             }
             let at = self.now + latency;
@@ -593,7 +597,7 @@ impl Simulation {
     }
 
     pub(crate) fn log(&self, id: NodeId, message: &str) {
-        if self.is_tracing {
+        if self.is_logging_enabled {
             eprintln!("{:>10.3} {id:>3} {message}", self.now as f64 / MS as f64);
         }
     }
@@ -611,7 +615,7 @@ impl Simulation {
         first.is_some() && ids.iter().all(|n| ring(n) == first)
     }
 
-    pub(crate) fn node_ids(&self) -> Vec<NodeId> {
+    pub(crate) fn configured_node_ids(&self) -> Vec<NodeId> {
         self.configured_nodes.iter().copied().collect()
     }
 }

@@ -16,23 +16,23 @@ pub(crate) fn is_sent_as_safe(number: u64) -> bool {
 /// The deliveries of one incarnation in one ring, each with its sequence number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct DeliveryLog {
-    regular: Vec<(u64, MessageId)>,
-    transitional: Vec<(u64, MessageId)>,
+    regular_deliveries: Vec<(u64, MessageId)>,
+    transitional_deliveries: Vec<(u64, MessageId)>,
 }
 
 impl DeliveryLog {
     fn contains(&self, m: &MessageId) -> bool {
-        self.regular.iter().chain(&self.transitional).any(|(_, h)| h == m)
+        self.regular_deliveries.iter().chain(&self.transitional_deliveries).any(|(_, h)| h == m)
     }
 }
 
 /// One run of a node, from its start to its crash.
 #[derive(Debug, Default)]
-struct Incarnation {
+struct NodeIncarnation {
     number: u64,
     started_at: u64,
-    ring: Option<RingId>,
-    delivered: BTreeSet<MessageId>,
+    current_ring: Option<RingId>,
+    delivered_messages: BTreeSet<MessageId>,
     /// The number of the last delivered message from each (sender, incarnation). Used to check FIFO
     /// order.
     last_delivered_by_sender: BTreeMap<(NodeId, u64), u64>,
@@ -41,53 +41,59 @@ struct Incarnation {
 
 #[derive(Debug, Default)]
 pub(crate) struct VirtualSynchronyOracle {
-    submitted: BTreeSet<MessageId>,
-    /// The sender's ring, delivery count and last delivered sequence number at submission. Used to
-    /// check causal order.
-    causal_predecessors: BTreeMap<MessageId, (RingId, usize, u64)>,
+    submitted_messages: BTreeSet<MessageId>,
+    /// For each message: the sender's ring when it submitted the message, how many messages it had
+    /// delivered in that ring, and the sequence number of the last one. Causal order requires every
+    /// node to deliver those messages first.
+    sender_progress_at_submission: BTreeMap<MessageId, (RingId, usize, u64)>,
     /// The (ring, sequence number) at which each message was first delivered. All other nodes must
     /// deliver it at the same position.
     positions_by_message: BTreeMap<MessageId, (RingId, u64)>,
     messages_by_position: BTreeMap<(RingId, u64), MessageId>,
-    ring_members: BTreeMap<RingId, (NodeSet, u64)>,
+    members_and_install_time_by_ring: BTreeMap<RingId, (NodeSet, u64)>,
     /// Keyed by (old ring, new ring). All nodes that make the same transition must agree on the old
     /// ring's deliveries and on the transitional members.
-    ring_transitions: BTreeMap<(RingId, RingId), (DeliveryLog, NodeSet)>,
-    /// Safe messages that a node must deliver if it ever leaves the ring.
+    deliveries_and_members_by_transition: BTreeMap<(RingId, RingId), (DeliveryLog, NodeSet)>,
+    /// Messages sent as `Safe` that some member has delivered in the ring. The node must deliver
+    /// them too before it installs its next ring.
     required_deliveries: BTreeMap<(NodeId, RingId), BTreeSet<MessageId>>,
-    incarnations: BTreeMap<NodeId, Incarnation>,
+    incarnations: BTreeMap<NodeId, NodeIncarnation>,
     pub(crate) delivery_count: u64,
-    pub(crate) view_count: u64,
+    pub(crate) ring_install_count: u64,
     pub(crate) transitional_delivery_count: u64,
 }
 
 impl VirtualSynchronyOracle {
-    pub(crate) fn record_start(&mut self, node: NodeId, number: u64, now: u64) {
-        self.incarnations
-            .insert(node, Incarnation { number, started_at: now, ..Incarnation::default() });
+    pub(crate) fn record_node_start(&mut self, node: NodeId, number: u64, now: u64) {
+        self.incarnations.insert(
+            node,
+            NodeIncarnation { number, started_at: now, ..NodeIncarnation::default() },
+        );
         self.required_deliveries.retain(|(n, _), _| *n != node);
     }
 
     pub(crate) fn record_submission(&mut self, m: MessageId) {
-        self.submitted.insert(m);
+        self.submitted_messages.insert(m);
         if let Some((ring, log)) =
-            self.incarnations.get(&m.0).and_then(|r| Some((r.ring?, &r.logs_by_ring)))
-            && let Some(last) = log[&ring].regular.last()
+            self.incarnations.get(&m.0).and_then(|r| Some((r.current_ring?, &r.logs_by_ring)))
+            && let Some(last) = log[&ring].regular_deliveries.last()
         {
-            self.causal_predecessors.insert(m, (ring, log[&ring].regular.len(), last.0));
+            self.sender_progress_at_submission
+                .insert(m, (ring, log[&ring].regular_deliveries.len(), last.0));
         }
     }
 
     pub(crate) fn record_refusal(&mut self, m: MessageId) {
-        self.submitted.remove(&m);
+        self.submitted_messages.remove(&m);
     }
 
     /// Messages that the sender's latest incarnation submitted but has not delivered to itself.
     pub(crate) fn undelivered_to_own_sender(&self) -> Vec<MessageId> {
         let is_current =
             |m: &&MessageId| self.incarnations.get(&m.0).is_some_and(|r| r.number == m.1);
-        let is_undelivered = |m: &&MessageId| !self.incarnations[&m.0].delivered.contains(*m);
-        self.submitted.iter().filter(is_current).filter(is_undelivered).copied().collect()
+        let is_undelivered =
+            |m: &&MessageId| !self.incarnations[&m.0].delivered_messages.contains(*m);
+        self.submitted_messages.iter().filter(is_current).filter(is_undelivered).copied().collect()
     }
 
     pub(crate) fn record_and_verify_delivery(
@@ -97,8 +103,11 @@ impl VirtualSynchronyOracle {
         delivery: &Delivery,
     ) {
         self.delivery_count += 1;
-        self.transitional_delivery_count += u64::from(delivery.transitional);
-        assert!(self.submitted.contains(&m), "{node} delivers {m:?}, which nobody submitted");
+        self.transitional_delivery_count += u64::from(delivery.is_transitional);
+        assert!(
+            self.submitted_messages.contains(&m),
+            "{node} delivers {m:?}, which nobody submitted"
+        );
         assert_eq!(delivery.sender, m.0, "{node}: the sender of {m:?}");
         let position = (delivery.ring, delivery.seq);
         let known_position = *self.positions_by_message.entry(m).or_insert(position);
@@ -107,27 +116,40 @@ impl VirtualSynchronyOracle {
         assert_eq!(other, m, "{node}: two messages at {position:?}");
 
         let incarnation = self.incarnations.get_mut(&node).expect("the node was started");
-        assert!(incarnation.delivered.insert(m), "{node} delivers {m:?} twice");
-        assert_eq!(incarnation.ring, Some(delivery.ring), "{node} delivers {m:?} of another ring");
+        assert!(incarnation.delivered_messages.insert(m), "{node} delivers {m:?} twice");
+        assert_eq!(
+            incarnation.current_ring,
+            Some(delivery.ring),
+            "{node} delivers {m:?} of another ring"
+        );
         let last = incarnation.last_delivered_by_sender.insert((m.0, m.1), m.2);
         assert!(last.is_none_or(|l| l < m.2), "{node}: {m:?} after {last:?} of the same sender");
         let log = incarnation.logs_by_ring.entry(delivery.ring).or_default();
-        let before = log.regular.last().max(log.transitional.last()).map_or(0, |l| l.0);
+        let before = log
+            .regular_deliveries
+            .last()
+            .max(log.transitional_deliveries.last())
+            .map_or(0, |l| l.0);
         assert!(before < delivery.seq, "{node} delivers {position:?} after {before}");
-        if let Some((ring, count, last)) = self.causal_predecessors.get(&m)
+        if let Some((ring, count, last)) = self.sender_progress_at_submission.get(&m)
             && *ring == delivery.ring
         {
-            let cause = log.regular.iter().chain(&log.transitional).nth(count - 1);
+            let cause =
+                log.regular_deliveries.iter().chain(&log.transitional_deliveries).nth(count - 1);
             let cause = cause.map(|h| h.0);
             assert_eq!(cause, Some(*last), "{node} delivers {m:?} before its causal predecessors");
         }
-        if delivery.transitional {
-            log.transitional.push((delivery.seq, m));
+        if delivery.is_transitional {
+            log.transitional_deliveries.push((delivery.seq, m));
         } else {
-            assert!(log.transitional.is_empty(), "{node}: a regular message in the transition");
-            log.regular.push((delivery.seq, m));
+            assert!(
+                log.transitional_deliveries.is_empty(),
+                "{node}: a regular message in the transition"
+            );
+            log.regular_deliveries.push((delivery.seq, m));
             if delivery.guarantee == Guarantee::Safe {
-                let (members, since) = self.ring_members[&delivery.ring].clone();
+                let (members, since) =
+                    self.members_and_install_time_by_ring[&delivery.ring].clone();
                 self.require_delivery(&members, since, delivery.ring, m);
             }
         }
@@ -142,7 +164,7 @@ impl VirtualSynchronyOracle {
             };
             let log = incarnation.logs_by_ring.get(&ring);
             assert!(log.is_some(), "{m:?} was safe in {ring}, which {n} never was in");
-            if incarnation.ring == Some(ring) {
+            if incarnation.current_ring == Some(ring) {
                 self.required_deliveries.entry((*n, ring)).or_default().insert(m);
             } else {
                 let was_delivered = log.is_some_and(|h| h.contains(&m));
@@ -154,15 +176,18 @@ impl VirtualSynchronyOracle {
     /// Ignores views that change only the quorum.
     pub(crate) fn record_and_verify_view(&mut self, node: NodeId, view: &View, now: u64) {
         let incarnation = self.incarnations.get_mut(&node).expect("the node was started");
-        if incarnation.ring == Some(view.ring) {
+        if incarnation.current_ring == Some(view.ring) {
             return;
         }
-        self.view_count += 1;
-        let (members, _) =
-            self.ring_members.entry(view.ring).or_insert((view.member_ids(), now)).clone();
+        self.ring_install_count += 1;
+        let (members, _) = self
+            .members_and_install_time_by_ring
+            .entry(view.ring)
+            .or_insert((view.member_ids(), now))
+            .clone();
         assert_eq!(members, view.member_ids(), "{node}: members of {}", view.ring);
         assert!(members.contains(&node), "{node} is in a ring without it");
-        let old = incarnation.ring.replace(view.ring);
+        let old = incarnation.current_ring.replace(view.ring);
         assert!(old < Some(view.ring), "{node} goes from {old:?} back to {}", view.ring);
         incarnation.logs_by_ring.entry(view.ring).or_default();
         let transitional: NodeSet = view.transitional_members.iter().copied().collect();
@@ -175,7 +200,7 @@ impl VirtualSynchronyOracle {
             assert!(log.contains(&m), "{node} leaves {old} without {m:?}, which is safe there");
         }
         let (other, known_members) = self
-            .ring_transitions
+            .deliveries_and_members_by_transition
             .entry((old, view.ring))
             .or_insert_with(|| (log.clone(), transitional.clone()));
         assert_eq!(other, &log, "{node}: deliveries differ from {old} to {}", view.ring);
@@ -184,8 +209,8 @@ impl VirtualSynchronyOracle {
             "{node}: transitional members differ from {old} to {}",
             view.ring
         );
-        let since = self.ring_members[&old].1;
-        for (_, m) in log.transitional.iter().filter(|h| is_sent_as_safe(h.1.2)) {
+        let since = self.members_and_install_time_by_ring[&old].1;
+        for (_, m) in log.transitional_deliveries.iter().filter(|h| is_sent_as_safe(h.1.2)) {
             self.require_delivery(&transitional, since, old, *m);
         }
     }

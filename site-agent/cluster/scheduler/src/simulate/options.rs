@@ -28,9 +28,10 @@ pub struct SimulationRequest {
     pub dot_file: Option<String>,
     pub save_input_file: Option<String>,
     pub save_output_file: Option<String>,
-    /// Fill `input_cib` in the output.
+    /// Return the CIB as it is after the injected events, but before the transition.
     pub return_input_cib: bool,
-    /// Fill `output_cib` in the output.
+    /// Return the CIB as it is after the transition. This has no effect unless `execute_transition`
+    /// is set too.
     pub return_output_cib: bool,
     /// Also return the plan as structured data. This has no command-line option.
     pub return_structured_plan: bool,

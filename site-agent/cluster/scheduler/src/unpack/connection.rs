@@ -143,9 +143,11 @@ impl<'a> UnpackedCluster<'a> {
         n.requires_remote_reset = reset.unwrap_or(n.requires_remote_reset);
     }
 
-    /// Marks each container for a restart if a resource in it has failed. If a container outside a
-    /// bundle is not recorded as active on the node of the failure, it is instead stopped there, in
-    /// case it was left behind.
+    /// Marks each container for a restart if a resource in it has failed.
+    ///
+    /// There is one exception, for containers outside bundles. If the failure happened on a node
+    /// where the container is not known to run, a stray instance may be left on that node. That
+    /// instance is recorded for a stop, and the container is not restarted.
     fn mark_containers_for_recovery(&mut self) {
         for (container, node) in std::mem::take(&mut self.containers_to_recover) {
             let guest = self.replica_of(container).is_none();

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use tierce_ring::Time;
 
 use super::keys::KeyId;
-use crate::limits::{FAULT_RETENTION, MAX_RECENT_FAULTS};
+use crate::limits::{FAULT_RETENTION, MAX_RECENT_FAULTS_OR_ALARMS};
 use tierce_ring::NodeId;
 
 /// A misconfiguration or network problem. `Display` gives the cause, the effect and the next step.
@@ -46,7 +46,7 @@ pub enum LinkFault {
     },
     /// A ping for another node arrived here.
     Misaddressed {
-        /// The sender.
+        /// The node that sent the ping, not the one for which it was meant.
         node: NodeId,
     },
     /// The peer lists the networks in a different order.
@@ -129,7 +129,7 @@ impl RecentFaults {
             *seen_at = now;
             return false;
         }
-        if self.0.len() >= MAX_RECENT_FAULTS {
+        if self.0.len() >= MAX_RECENT_FAULTS_OR_ALARMS {
             self.0.remove(0);
         }
         self.0.push((fault.clone(), now));

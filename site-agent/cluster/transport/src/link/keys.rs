@@ -36,7 +36,7 @@ impl fmt::Display for KeyId {
 #[derive(Clone)]
 pub struct SiteKey {
     id: KeyId,
-    prk: Prk,
+    hkdf_pseudorandom_key: Prk,
 }
 
 impl fmt::Debug for SiteKey {
@@ -68,7 +68,7 @@ impl SiteKey {
         let mut id = [0; 4];
         let derived = prk.expand(&[b"name"], KeyIdLen).and_then(|okm| okm.fill(&mut id));
         derived.map_err(|_| error)?;
-        Ok(Self { id: KeyId(u32::from_be_bytes(id)), prk })
+        Ok(Self { id: KeyId(u32::from_be_bytes(id)), hkdf_pseudorandom_key: prk })
     }
 
     /// The id is public: it appears in every datagram's header.
@@ -79,7 +79,7 @@ impl SiteKey {
     fn derive_sender_key(&self, node: NodeId, incarnation: u64) -> Option<SenderKey> {
         let (node, incarnation) = (node.0.to_be_bytes(), incarnation.to_be_bytes());
         let info = [b"sender".as_slice(), &node, &incarnation];
-        let okm = self.prk.expand(&info, &AES_256_GCM).ok()?;
+        let okm = self.hkdf_pseudorandom_key.expand(&info, &AES_256_GCM).ok()?;
         Some(SenderKey(LessSafeKey::new(UnboundKey::from(okm))))
     }
 }
@@ -100,19 +100,19 @@ pub(crate) struct DatagramEncryptor {
     node: NodeId,
     pub(crate) incarnation: u64,
     nonce_counter: u64,
-    keys: Vec<(KeyId, SenderKey)>,
+    sender_keys: Vec<(KeyId, SenderKey)>,
 }
 
 impl DatagramEncryptor {
     pub(crate) fn new(node: NodeId, incarnation: u64) -> Self {
-        Self { node, incarnation, nonce_counter: 0, keys: Vec::new() }
+        Self { node, incarnation, nonce_counter: 0, sender_keys: Vec::new() }
     }
 
     pub(crate) fn set_keys(&mut self, keys: &[SiteKey]) {
         let derived = keys
             .iter()
             .filter_map(|key| Some((key.id, key.derive_sender_key(self.node, self.incarnation)?)));
-        self.keys = derived.collect();
+        self.sender_keys = derived.collect();
     }
 
     /// Encrypts `buffer[start..]` in place and appends the authentication tag. The first
@@ -126,7 +126,7 @@ impl DatagramEncryptor {
         buffer: &mut Vec<u8>,
         start: usize,
     ) -> bool {
-        let Some((_, sender_key)) = self.keys.iter().find(|(id, _)| *id == key) else {
+        let Some((_, sender_key)) = self.sender_keys.iter().find(|(id, _)| *id == key) else {
             return false;
         };
         // Increment first, so that the nonce is never reused even if sealing fails.
@@ -158,14 +158,14 @@ impl DatagramEncryptor {
 #[derive(Debug)]
 pub(crate) struct DatagramDecryptor {
     pub(crate) incarnation: u64,
-    keys: Vec<(KeyId, SenderKey)>,
+    sender_keys: Vec<(KeyId, SenderKey)>,
 }
 
 impl DatagramDecryptor {
     pub(crate) fn new(keys: &[SiteKey], node: NodeId, incarnation: u64) -> Self {
         let derived =
             keys.iter().filter_map(|key| Some((key.id, key.derive_sender_key(node, incarnation)?)));
-        Self { incarnation, keys: derived.collect() }
+        Self { incarnation, sender_keys: derived.collect() }
     }
 
     /// Derives only the key that this one datagram needs. It is used for senders that have not yet
@@ -180,7 +180,7 @@ impl DatagramDecryptor {
         header: &DatagramHeader,
         datagram: &'a mut [u8],
     ) -> Option<&'a mut [u8]> {
-        let (_, sender_key) = self.keys.iter().find(|(id, _)| *id == header.key_id)?;
+        let (_, sender_key) = self.sender_keys.iter().find(|(id, _)| *id == header.key_id)?;
         let (aad, sealed) = datagram.split_at_mut_checked(HEADER_BYTES)?;
         sender_key
             .0

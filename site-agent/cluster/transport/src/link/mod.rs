@@ -41,7 +41,7 @@ use tierce_ring::{NodeId, Recipients, Time};
 
 use crate::limits::{
     MAX_IMMEDIATE_PING_REPLIES, MAX_UNVERIFIED_PINGS_PER_INTERVAL,
-    PINGS_BEFORE_DUPLICATE_NODE_FAULT, SAFE_DATAGRAM_BYTES,
+    PINGS_BEFORE_DUPLICATE_PEER_ID_FAULT, SAFE_DATAGRAM_BYTES,
 };
 pub use fault::LinkFault;
 use fault::RecentFaults;
@@ -148,7 +148,8 @@ pub struct PathStatus {
     pub in_use: bool,
     /// The smoothed round-trip time. `None` until the first measurement.
     pub round_trip: Option<Duration>,
-    /// The largest UDP payload that probing has confirmed for this path.
+    /// The largest UDP payload that is sent on this path. It is `SAFE_DATAGRAM_BYTES` until probing
+    /// confirms a larger size.
     pub max_datagram_bytes: usize,
 }
 
@@ -162,16 +163,17 @@ pub struct Links {
     peers: BTreeMap<NodeId, Peer>,
     packer: DatagramPacker,
     effects: VecDeque<Effect>,
-    faults: RecentFaults,
+    recent_faults: RecentFaults,
     drop_counters: DropCounters,
     next_ping_at: Time,
     /// Counts the pings from senders that have not yet proved to be live. Those beyond
     /// `MAX_UNVERIFIED_PINGS_PER_INTERVAL` are dropped.
     unverified_pings_this_interval: u16,
-    /// The newest key that all reachable peers have.
+    /// The key that encrypts outgoing messages: the newest one that all reachable peers have, or
+    /// the newest local key if they have none in common.
     active_key: KeyId,
     /// The largest datagram that the paths to all reachable peers carry.
-    max_multicast_bytes: usize,
+    max_multicast_datagram_bytes: usize,
 }
 
 impl Links {
@@ -185,18 +187,19 @@ impl Links {
             peers: BTreeMap::new(),
             packer: DatagramPacker::default(),
             effects: VecDeque::new(),
-            faults: RecentFaults::default(),
+            recent_faults: RecentFaults::default(),
             drop_counters: DropCounters::default(),
             next_ping_at: now,
             unverified_pings_this_interval: 0,
             active_key: KeyId(0),
-            max_multicast_bytes: SAFE_DATAGRAM_BYTES,
+            max_multicast_datagram_bytes: SAFE_DATAGRAM_BYTES,
         };
         links.reconfigure(now, settings);
         links
     }
 
-    /// Sessions and paths that the new settings keep are not interrupted.
+    /// Applies new settings without interrupting the traffic to peers whose id and addresses are
+    /// unchanged.
     pub fn reconfigure(&mut self, now: Time, settings: &LinkSettings) {
         self.timing = settings.timing;
         self.keys.clone_from(&settings.keys);
@@ -206,7 +209,7 @@ impl Links {
         for (node, addresses) in &settings.peers {
             let peer = self.peers.entry(*node).or_insert_with(|| Peer::new(*node));
             peer.set_addresses(addresses);
-            if let Some(session) = &mut peer.session {
+            if let Some(session) = &mut peer.decryption_session {
                 session.decryptor =
                     DatagramDecryptor::new(&self.keys, *node, session.decryptor.incarnation);
             }
@@ -221,16 +224,16 @@ impl Links {
             Input::Datagram { path, source, bytes } => {
                 self.handle_datagram(now, path, source, bytes);
             }
-            Input::Send { to, message } => self.queue_message(to, message),
+            Input::Send { to, message } => self.queue_outgoing_message(to, message),
             Input::Flush => {
-                self.piggyback_pings(now);
-                self.flush();
+                self.send_pings_if_almost_due(now);
+                self.flush_queued_messages();
             }
             Input::DatagramTooLarge { path, remote, size } => {
                 self.handle_datagram_too_large(now, path, remote, size);
             }
             Input::Tick => self.tick(now),
-            Input::Leave => self.ping_all(now, true),
+            Input::Leave => self.ping_all_paths(now, true),
         }
     }
 
@@ -241,7 +244,7 @@ impl Links {
     /// The latest time for the next `Input::Tick`.
     pub fn poll_deadline(&self) -> Time {
         let expires_at =
-            self.peers.values().filter_map(|peer| peer.reachable_until(&self.timing)).min();
+            self.peers.values().filter_map(|peer| peer.bidirectional_until(&self.timing)).min();
         expires_at.map_or(self.next_ping_at, |expires_at| expires_at.min(self.next_ping_at))
     }
 
@@ -251,7 +254,7 @@ impl Links {
 
     /// Returns the faults observed within the last minute.
     pub fn recent_faults(&self, now: Time) -> Vec<LinkFault> {
-        self.faults.unexpired(now)
+        self.recent_faults.unexpired(now)
     }
 
     /// Totals since the links were created.
@@ -263,9 +266,9 @@ impl Links {
         self.active_key
     }
 
-    fn queue_message(&mut self, to: &Recipients, message: &[u8]) {
+    fn queue_outgoing_message(&mut self, to: &Recipients, message: &[u8]) {
         let max_datagram = match to {
-            Recipients::Many(_) => self.max_multicast_bytes,
+            Recipients::Many(_) => self.max_multicast_datagram_bytes,
             Recipients::One(node) => {
                 self.peers.get(node).map_or(SAFE_DATAGRAM_BYTES, Peer::max_datagram_bytes)
             }
@@ -278,7 +281,7 @@ impl Links {
         );
     }
 
-    fn flush(&mut self) {
+    fn flush_queued_messages(&mut self) {
         self.packer.seal_open_datagram(&mut message_seal_fn(&mut self.encryptor, self.active_key));
         while let Some(batch) = self.packer.pop_batch() {
             let bytes = Bytes::from(batch.bytes);
@@ -289,7 +292,7 @@ impl Links {
             for node in nodes {
                 let Some(peer) = self.peers.get_mut(node) else { continue };
                 for path in &peer.active_paths {
-                    peer.paths[*path].mtu.record_datagram_sent(batch.segment_size);
+                    peer.paths[*path].mtu_discovery.record_datagram_sent(batch.segment_size);
                     let (remote, bytes) = (peer.paths[*path].remote, bytes.clone());
                     let transmit =
                         Transmit { path: *path, remote, segment_size: batch.segment_size, bytes };
@@ -306,10 +309,10 @@ impl Links {
         self.reselect_paths_and_key(now);
     }
 
-    /// Sends the periodic pings early, along with outgoing messages, if they are almost due. This
-    /// saves both sides a wake-up. It works in an idle ring too, whose token passes slightly more
+    /// Called when messages are about to be sent. Sending the periodic pings along with them saves
+    /// both nodes a wake-up. This works in an idle ring too, because its token passes slightly more
     /// often than pings are due.
-    fn piggyback_pings(&mut self, now: Time) {
+    fn send_pings_if_almost_due(&mut self, now: Time) {
         if now + self.timing.ping_interval / 4 >= self.next_ping_at {
             self.send_periodic_pings(now);
         }
@@ -319,26 +322,31 @@ impl Links {
         // Schedule from `now`, so that a process pause does not cause a burst of pings.
         self.next_ping_at = now + self.timing.ping_interval;
         self.unverified_pings_this_interval = 0;
-        self.ping_all(now, false);
+        self.ping_all_paths(now, false);
     }
 
-    fn ping_all(&mut self, now: Time, leaving: bool) {
+    fn ping_all_paths(&mut self, now: Time, leaving: bool) {
         let mut faults = Vec::new();
         for peer in self.peers.values_mut() {
             for path in 0..peer.paths.len() {
                 let health = peer.paths[path].health(now, &self.timing);
                 let up = health == PathHealth::Up;
-                peer.paths[path].immediate_ping_replies = 0;
-                let mut params =
-                    PingParams { path, echo_override: None, min_bytes: 0, is_leaving: leaving };
-                // Ping a late path twice, so that a few consecutive losses do not bring it down.
+                peer.paths[path].ping_replies_this_interval = 0;
+                let mut params = PingParams {
+                    path_index: path,
+                    echo_override: None,
+                    pad_to_bytes: 0,
+                    is_leaving: leaving,
+                };
+                // Send two pings on a path whose replies are overdue, so that a few consecutive
+                // losses do not get the path declared down.
                 for _ in 0..if health == PathHealth::Late { 2 } else { 1 } {
                     let encryptor = (&mut self.encryptor, &self.keys[..], self.active_key);
                     self.effects.extend(peer.build_ping(now, encryptor, params));
                 }
                 let next = peer.paths[path].next_ping_seq();
                 let mtu::MtuPollResult { probe_size, black_hole_size } = if up {
-                    peer.paths[path].mtu.poll_probe(now, next)
+                    peer.paths[path].mtu_discovery.poll_probe(now, next)
                 } else {
                     mtu::MtuPollResult::default()
                 };
@@ -349,7 +357,7 @@ impl Links {
                     size,
                 }));
                 if let Some(size) = probe_size.filter(|_| !leaving) {
-                    params.min_bytes = size;
+                    params.pad_to_bytes = size;
                     let encryptor = (&mut self.encryptor, &self.keys[..], self.active_key);
                     self.effects.extend(peer.build_ping(now, encryptor, params));
                 }
@@ -370,9 +378,9 @@ impl Links {
         let is_addressee =
             |peer: &&mut Peer| peer.paths.get(path).is_some_and(|p| p.remote == remote);
         if let Some(peer) = self.peers.values_mut().find(is_addressee)
-            && size <= peer.paths[path].mtu.current_size()
+            && size <= peer.paths[path].mtu_discovery.current_size()
         {
-            peer.paths[path].mtu.reset_to_safe_size();
+            peer.paths[path].mtu_discovery.reset_to_safe_size();
             self.reselect_paths_and_key(now);
         }
     }
@@ -391,7 +399,8 @@ impl Links {
         match header.stream {
             Stream::Messages => self.handle_message_datagram(now, path, &header, bytes),
             Stream::Pings(sender_path) => {
-                let origin = PingOrigin { path, source, sender_path: usize::from(sender_path) };
+                let origin =
+                    PingOrigin { local_path: path, source, sender_path: usize::from(sender_path) };
                 self.handle_ping(now, origin, &header, bytes);
             }
         }
@@ -407,12 +416,12 @@ impl Links {
         let known = self
             .peers
             .get_mut(&header.from)
-            .filter(|peer| peer.has_session_with(header.incarnation));
+            .filter(|peer| peer.has_verified_incarnation(header.incarnation));
         let Some(peer) = known else {
             self.drop_counters.unverified += 1;
             return;
         };
-        let Some(session) = &mut peer.session else { return };
+        let Some(session) = &mut peer.decryption_session else { return };
         if !session.replay_window.is_new(header.datagram_counter) {
             self.drop_counters.replayed += 1;
             return;
@@ -459,7 +468,7 @@ impl Links {
         let known = self
             .peers
             .get(&header.from)
-            .is_some_and(|peer| peer.has_session_with(header.incarnation));
+            .is_some_and(|peer| peer.has_verified_incarnation(header.incarnation));
         self.unverified_pings_this_interval =
             self.unverified_pings_this_interval.saturating_add(u16::from(!known));
         if !known && self.unverified_pings_this_interval > MAX_UNVERIFIED_PINGS_PER_INTERVAL {
@@ -479,7 +488,7 @@ impl Links {
         };
         let local_incarnation = self.encryptor.incarnation;
         let Some(peer) = self.peers.get_mut(&header.from) else { return };
-        let Some(path_state) = peer.paths.get(origin.path) else { return };
+        let Some(path_state) = peer.paths.get(origin.local_path) else { return };
         // If the path was not up before this ping, a reply is sent at once below, so that the peer
         // learns of the recovery without waiting for the next periodic ping.
         let was_up = path_state.health(now, &self.timing) == PathHealth::Up;
@@ -491,16 +500,17 @@ impl Links {
             received_at: now,
             last_mtu_probe_seq: large,
         };
-        peer.last_used_key = Some(header.key_id);
+        peer.last_received_ping_key = Some(header.key_id);
         let mut echo_override = None;
         if !known && path_state.is_echo_fresh(local_incarnation, &ping.echo) {
-            peer.start_session(&self.keys, header);
+            peer.start_decryption_session(&self.keys, header);
         } else if !known {
             // The ping comes from a restarted peer, or is a replay. Reply with a ping that echoes
             // it. Only a live peer can echo that reply in turn, which then starts the session.
             echo_override = Some(received);
-            peer.other_incarnation_pings = peer.other_incarnation_pings.saturating_add(1);
-            if peer.other_incarnation_pings >= PINGS_BEFORE_DUPLICATE_NODE_FAULT
+            peer.pings_from_other_incarnations =
+                peer.pings_from_other_incarnations.saturating_add(1);
+            if peer.pings_from_other_incarnations >= PINGS_BEFORE_DUPLICATE_PEER_ID_FAULT
                 && peer.reachability == Reachability::Bidirectional
             {
                 let fault = LinkFault::DuplicatePeerId { node: peer.id, source: origin.source };
@@ -512,22 +522,26 @@ impl Links {
             peer.handle_ping(
                 now,
                 local_incarnation,
-                origin.path,
+                origin.local_path,
                 header.datagram_counter,
                 &ping,
                 received,
             );
             if ping.is_leaving {
-                peer.end_session();
+                peer.end_decryption_session();
                 return self.reselect_paths_and_key(now);
             }
         }
         if !(known && ping.accepts_messages && was_up)
-            && peer.paths[origin.path].immediate_ping_replies < MAX_IMMEDIATE_PING_REPLIES
+            && peer.paths[origin.local_path].ping_replies_this_interval < MAX_IMMEDIATE_PING_REPLIES
         {
-            peer.paths[origin.path].immediate_ping_replies += 1;
-            let ping =
-                PingParams { path: origin.path, echo_override, min_bytes: 0, is_leaving: false };
+            peer.paths[origin.local_path].ping_replies_this_interval += 1;
+            let ping = PingParams {
+                path_index: origin.local_path,
+                echo_override,
+                pad_to_bytes: 0,
+                is_leaving: false,
+            };
             let encryptor = (&mut self.encryptor, &self.keys[..], self.active_key);
             self.effects.extend(peer.build_ping(now, encryptor, ping));
         }
@@ -550,7 +564,7 @@ impl Links {
             return Err(Some(LinkFault::UnknownKey { source, node, key }));
         };
         let peer = self.peers.get(&node);
-        let session = peer.and_then(|peer| peer.session.as_ref());
+        let session = peer.and_then(|peer| peer.decryption_session.as_ref());
         let plaintext = match session.filter(|s| s.decryptor.incarnation == header.incarnation) {
             Some(session)
                 if session.last_ping_counter_by_path[origin.sender_path]
@@ -573,18 +587,18 @@ impl Links {
         if header.to.is_some_and(|to| to != self.local_id) {
             return Err(Some(LinkFault::Misaddressed { node }));
         }
-        if origin.sender_path != origin.path {
+        if origin.sender_path != origin.local_path {
             return Err(Some(LinkFault::CrossedPaths {
                 node,
                 remote_path: origin.sender_path,
-                local_path: origin.path,
+                local_path: origin.local_path,
             }));
         }
         Ping::decode(plaintext).map_err(|_| None)
     }
 
     fn report_fault(&mut self, now: Time, fault: LinkFault) {
-        if self.faults.record(now, &fault) {
+        if self.recent_faults.record(now, &fault) {
             self.effects.push_back(Effect::FaultDetected(fault));
         }
     }
@@ -599,10 +613,11 @@ impl Links {
         }
         let reachable =
             || self.peers.values().filter(|peer| peer.reachability == Reachability::Bidirectional);
-        let known = |key: &&SiteKey| reachable().all(|peer| peer.key_ids.contains(&key.id()));
+        let known =
+            |key: &&SiteKey| reachable().all(|peer| peer.advertised_key_ids.contains(&key.id()));
         let newest = self.keys.iter().rev().find(known).or(self.keys.last());
         self.active_key = newest.map_or(KeyId(0), SiteKey::id);
-        self.max_multicast_bytes =
+        self.max_multicast_datagram_bytes =
             reachable().map(Peer::max_datagram_bytes).min().unwrap_or(SAFE_DATAGRAM_BYTES);
     }
 }
@@ -619,20 +634,21 @@ fn message_seal_fn(encryptor: &mut DatagramEncryptor, key: KeyId) -> impl pack::
 
 #[derive(Clone, Copy, Debug)]
 struct PingOrigin {
-    path: usize,
+    local_path: usize,
     source: SocketAddr,
-    /// The path index in the ping's header. It differs from `path` if the networks are crossed.
+    /// The path index in the ping's header. It differs from `local_path` if the two nodes list
+    /// their networks in different orders.
     sender_path: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct PingParams {
-    path: usize,
-    /// A ping to echo from a sender that has no session yet. If `None`, the last ping of the
-    /// current session is echoed.
+    path_index: usize,
+    /// A ping to echo although its sender has not yet proved to be live. If `None`, the last ping
+    /// accepted on the path is echoed.
     echo_override: Option<ReceivedPing>,
     /// The ping is padded to this length, for MTU probing.
-    min_bytes: usize,
+    pad_to_bytes: usize,
     is_leaving: bool,
 }
 
@@ -643,7 +659,7 @@ impl Peer {
         (encryptor, keys, newest): (&mut DatagramEncryptor, &[SiteKey], KeyId),
         params: PingParams,
     ) -> Option<Effect> {
-        let path_state = &mut self.paths[params.path];
+        let path_state = &mut self.paths[params.path_index];
         let number = path_state.record_ping_sent(now);
         let received = params.echo_override.or(path_state.last_received_ping);
         let echo = received.map_or(PingEcho::default(), |received| PingEcho {
@@ -656,12 +672,16 @@ impl Peer {
         let remote = path_state.remote;
         // Use the active key if the peer has it, or else the key that the peer last used. If
         // neither applies, try each local key in turn.
-        let peer_key = self.last_used_key.filter(|key| keys.iter().any(|ours| ours.id() == *key));
+        let peer_key =
+            self.last_received_ping_key.filter(|key| keys.iter().any(|ours| ours.id() == *key));
         let next_key = || keys.get(number as usize % keys.len().max(1)).map(SiteKey::id);
-        let key =
-            if self.key_ids.contains(&newest) { newest } else { peer_key.or_else(next_key)? };
+        let key = if self.advertised_key_ids.contains(&newest) {
+            newest
+        } else {
+            peer_key.or_else(next_key)?
+        };
         let has_session =
-            received.is_some_and(|received| self.has_session_with(received.incarnation));
+            received.is_some_and(|received| self.has_verified_incarnation(received.incarnation));
         let keys = keys.iter().map(SiteKey::id).collect();
         let mut bytes = vec![0; HEADER_BYTES];
         Ping {
@@ -672,13 +692,13 @@ impl Peer {
             known_key_ids: keys,
         }
         .encode(&mut bytes);
-        if bytes.len() + AUTH_TAG_BYTES < params.min_bytes {
-            bytes.resize(params.min_bytes - AUTH_TAG_BYTES, 0);
+        if bytes.len() + AUTH_TAG_BYTES < params.pad_to_bytes {
+            bytes.resize(params.pad_to_bytes - AUTH_TAG_BYTES, 0);
         }
-        let stream = Stream::Pings(params.path as u8);
+        let stream = Stream::Pings(params.path_index as u8);
         encryptor.seal(key, stream, Some(self.id), &mut bytes, 0).then(|| {
             let (segment_size, bytes) = (bytes.len(), Bytes::from(bytes));
-            Effect::Transmit(Transmit { path: params.path, remote, segment_size, bytes })
+            Effect::Transmit(Transmit { path: params.path_index, remote, segment_size, bytes })
         })
     }
 
@@ -687,15 +707,15 @@ impl Peer {
             remote: path.remote,
             health: path.health(now, timing),
             in_use: self.active_paths.contains(&n),
-            round_trip: path.rtt,
-            max_datagram_bytes: path.mtu.current_size(),
+            round_trip: path.smoothed_rtt,
+            max_datagram_bytes: path.mtu_discovery.current_size(),
         };
         let paths = self.paths.iter().enumerate().map(path).collect();
         PeerStatus {
             node: self.id,
             reachability: self.reachability,
             paths,
-            key_ids: self.key_ids.clone(),
+            key_ids: self.advertised_key_ids.clone(),
         }
     }
 }

@@ -18,9 +18,9 @@ use crate::limits::{
 #[derive(Clone, Copy, Debug)]
 struct MtuProbe {
     size: usize,
-    /// The sequence number of the probe's first ping. An echo of it or of a later one confirms the
-    /// size.
-    first_seq: u32,
+    /// The sequence number of the first padded ping sent for this probe. The size is confirmed once
+    /// the peer acknowledges that ping or a later padded one.
+    first_ping_seq: u32,
     attempts: u8,
 }
 
@@ -37,9 +37,9 @@ pub(crate) struct MtuPollResult {
 pub(crate) struct MtuDiscovery {
     /// The largest UDP payload that is believed to arrive.
     current_size: usize,
-    probe: Option<MtuProbe>,
+    pending_probe: Option<MtuProbe>,
     pings_since_probe_ack: u8,
-    has_sent_above_safe_size: bool,
+    has_sent_large_datagram_since_ack: bool,
     /// After a failed probe, no larger size is tried before this time.
     try_larger_size_at: Option<Time>,
 }
@@ -48,9 +48,9 @@ impl Default for MtuDiscovery {
     fn default() -> Self {
         Self {
             current_size: SAFE_DATAGRAM_BYTES,
-            probe: None,
+            pending_probe: None,
             pings_since_probe_ack: 0,
-            has_sent_above_safe_size: false,
+            has_sent_large_datagram_since_ack: false,
             try_larger_size_at: None,
         }
     }
@@ -66,39 +66,42 @@ impl MtuDiscovery {
     pub(crate) fn poll_probe(&mut self, now: Time, next_seq: u32) -> MtuPollResult {
         self.pings_since_probe_ack = self.pings_since_probe_ack.saturating_add(1);
         let mut black_hole_size = None;
-        if let Some(probe) = self.probe.filter(|q| q.attempts >= MAX_MTU_PROBE_ATTEMPTS) {
+        if let Some(probe) = self.pending_probe.filter(|q| q.attempts >= MAX_MTU_PROBE_ATTEMPTS) {
             black_hole_size = (probe.size <= self.current_size).then(|| self.reset_to_safe_size());
-            self.probe = None;
+            self.pending_probe = None;
             self.try_larger_size_at = Some(now + MTU_PROBE_RETRY_DELAY);
         }
-        if self.probe.is_none() {
+        if self.pending_probe.is_none() {
             let larger = MTU_PROBE_SIZES.into_iter().find(|size| *size > self.current_size);
             let larger = larger.filter(|_| self.try_larger_size_at.is_none_or(|at| now >= at));
-            let due =
-                self.has_sent_above_safe_size || self.pings_since_probe_ack >= PINGS_PER_MTU_CHECK;
+            let due = self.has_sent_large_datagram_since_ack
+                || self.pings_since_probe_ack >= PINGS_PER_MTU_CHECK;
             let check =
                 (self.current_size > SAFE_DATAGRAM_BYTES && due).then_some(self.current_size);
             let size = larger.or(check);
-            self.probe = size.map(|size| MtuProbe { size, first_seq: next_seq, attempts: 0 });
+            self.pending_probe =
+                size.map(|size| MtuProbe { size, first_ping_seq: next_seq, attempts: 0 });
         }
-        let probe = self.probe.as_mut().map(|probe| {
+        let probe = self.pending_probe.as_mut().map(|probe| {
             probe.attempts += 1;
             probe.size
         });
         MtuPollResult { probe_size: probe, black_hole_size }
     }
 
-    /// Sending more than the safe size triggers a check of the current size at the next poll.
+    /// After a datagram larger than `SAFE_DATAGRAM_BYTES`, the current size is probed again as soon
+    /// as no other probe is due, so that a path that drops such datagrams is noticed quickly.
     pub(crate) fn record_datagram_sent(&mut self, size: usize) {
-        self.has_sent_above_safe_size |= size > SAFE_DATAGRAM_BYTES;
+        self.has_sent_large_datagram_since_ack |= size > SAFE_DATAGRAM_BYTES;
     }
 
-    /// `seq` is the last probe that the peer has received.
+    /// `seq` is the sequence number of the last padded ping that the peer has received. If that
+    /// ping belongs to the pending probe, the probed size is confirmed.
     pub(crate) fn handle_probe_ack(&mut self, seq: u32) {
-        if let Some(probe) = self.probe.filter(|probe| seq >= probe.first_seq) {
+        if let Some(probe) = self.pending_probe.filter(|probe| seq >= probe.first_ping_seq) {
             self.current_size = self.current_size.max(probe.size);
-            self.probe = None;
-            (self.pings_since_probe_ack, self.has_sent_above_safe_size) = (0, false);
+            self.pending_probe = None;
+            (self.pings_since_probe_ack, self.has_sent_large_datagram_since_ack) = (0, false);
         }
     }
 
@@ -112,8 +115,8 @@ impl MtuDiscovery {
 mod tests {
     use super::*;
 
-    /// Simulates `pings` intervals on a path that carries `path_mtu` bytes. Returns the abandoned
-    /// sizes.
+    /// Simulates `pings` ping intervals on a path that drops datagrams above `path_mtu` bytes.
+    /// Returns the sizes that were reported as black holes.
     fn run_probes(
         mtu: &mut MtuDiscovery,
         path_mtu: usize,

@@ -20,7 +20,8 @@ use crate::limits::PING_HISTORY_LEN;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkTiming {
     pub ping_interval: Duration,
-    /// After this much silence, traffic moves to another path.
+    /// After this much silence, a path is `PathHealth::Late`, and traffic moves to another path if
+    /// one is up.
     pub late_after: Duration,
     pub down_after: Duration,
 }
@@ -60,60 +61,62 @@ pub(crate) struct ReceivedPing {
 #[derive(Debug)]
 pub(crate) struct NetworkPath {
     pub(crate) remote: SocketAddr,
-    last_ping_seq: u32,
-    sent_pings: VecDeque<(u32, Time)>,
-    /// Only authenticated datagrams count.
+    last_sent_ping_seq: u32,
+    unechoed_ping_send_times: VecDeque<(u32, Time)>,
+    /// When the last authenticated datagram arrived on this path. Other datagrams do not show that
+    /// the peer is alive.
     pub(crate) last_received_at: Option<Time>,
     /// When the peer last received a ping of ours, estimated from its echo.
     last_acked_at: Option<Time>,
     pub(crate) last_received_ping: Option<ReceivedPing>,
-    pub(crate) rtt: Option<Duration>,
+    pub(crate) smoothed_rtt: Option<Duration>,
     pub(crate) up_since: Option<Time>,
     /// The extra pings sent in direct reply during the current ping interval, at most
     /// `MAX_IMMEDIATE_PING_REPLIES`.
-    pub(crate) immediate_ping_replies: u8,
-    pub(crate) mtu: MtuDiscovery,
+    pub(crate) ping_replies_this_interval: u8,
+    pub(crate) mtu_discovery: MtuDiscovery,
 }
 
 impl NetworkPath {
     pub(crate) fn new(remote: SocketAddr) -> Self {
         Self {
             remote,
-            last_ping_seq: 0,
-            sent_pings: VecDeque::new(),
+            last_sent_ping_seq: 0,
+            unechoed_ping_send_times: VecDeque::new(),
             last_received_at: None,
             last_acked_at: None,
             last_received_ping: None,
-            rtt: None,
+            smoothed_rtt: None,
             up_since: None,
-            immediate_ping_replies: 0,
-            mtu: MtuDiscovery::default(),
+            ping_replies_this_interval: 0,
+            mtu_discovery: MtuDiscovery::default(),
         }
     }
 
     pub(crate) fn next_ping_seq(&self) -> u32 {
-        self.last_ping_seq + 1
+        self.last_sent_ping_seq + 1
     }
 
     /// Returns the ping's sequence number.
     pub(crate) fn record_ping_sent(&mut self, now: Time) -> u32 {
-        self.last_ping_seq += 1;
-        if self.sent_pings.len() >= PING_HISTORY_LEN {
-            self.sent_pings.pop_front();
+        self.last_sent_ping_seq += 1;
+        if self.unechoed_ping_send_times.len() >= PING_HISTORY_LEN {
+            self.unechoed_ping_send_times.pop_front();
         }
-        self.sent_pings.push_back((self.last_ping_seq, now));
-        self.last_ping_seq
+        self.unechoed_ping_send_times.push_back((self.last_sent_ping_seq, now));
+        self.last_sent_ping_seq
     }
 
     /// True if `echo` refers to a recent ping of this node's current incarnation. That proves that
     /// the ping carrying the echo is not an old replay.
     pub(crate) fn is_echo_fresh(&self, local_incarnation: u64, echo: &PingEcho) -> bool {
-        let behind = self.last_ping_seq.checked_sub(echo.seq);
+        let behind = self.last_sent_ping_seq.checked_sub(echo.seq);
         let recent = behind.is_some_and(|n| (n as usize) < PING_HISTORY_LEN);
         echo.incarnation == local_incarnation && echo.seq > 0 && recent
     }
 
-    /// The ping must come from the peer's verified incarnation.
+    /// Updates the path's liveness, MTU and round-trip time from a ping. The caller must have
+    /// checked that the ping is authentic and not a replay.
     pub(crate) fn handle_ping(
         &mut self,
         now: Time,
@@ -132,13 +135,16 @@ impl NetworkPath {
         }
         let age = Duration::from_micros(ping.echo.echo_delay_us.into());
         self.last_acked_at = self.last_acked_at.max(Some(subtract_saturating(now, age)));
-        self.mtu.handle_probe_ack(ping.echo.last_mtu_probe_seq);
+        self.mtu_discovery.handle_probe_ack(ping.echo.last_mtu_probe_seq);
         // Take only one RTT sample for each ping, although it may be echoed several times.
-        if let Some(index) = self.sent_pings.iter().position(|(n, _)| *n == ping.echo.seq) {
-            let (_, sent_at) = self.sent_pings[index];
-            self.sent_pings.drain(..=index);
+        if let Some(index) =
+            self.unechoed_ping_send_times.iter().position(|(n, _)| *n == ping.echo.seq)
+        {
+            let (_, sent_at) = self.unechoed_ping_send_times[index];
+            self.unechoed_ping_send_times.drain(..=index);
             let sample = now.duration_since(sent_at).saturating_sub(age);
-            self.rtt = Some(self.rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
+            self.smoothed_rtt =
+                Some(self.smoothed_rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
         }
     }
 

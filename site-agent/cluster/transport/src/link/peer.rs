@@ -48,16 +48,18 @@ pub(crate) struct DecryptionSession {
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
     pub(crate) paths: Vec<NetworkPath>,
-    pub(crate) session: Option<DecryptionSession>,
+    pub(crate) decryption_session: Option<DecryptionSession>,
     pub(crate) reassembler: Reassembler,
     /// The site keys that the peer has, as listed in its last ping.
-    pub(crate) key_ids: Vec<KeyId>,
-    pub(crate) last_used_key: Option<KeyId>,
-    /// Indices into `paths`: one path that is up, or else all paths that are not down.
+    pub(crate) advertised_key_ids: Vec<KeyId>,
+    pub(crate) last_received_ping_key: Option<KeyId>,
+    /// The indices of the `paths` on which messages are sent. This is a single path if any is up,
+    /// and otherwise all paths that are not down.
     pub(crate) active_paths: Vec<usize>,
     pub(crate) reachability: Reachability,
-    /// Pings from other incarnations since the session started. Used to detect a duplicate node.
-    pub(crate) other_incarnation_pings: u8,
+    /// Counts pings that carry this peer's id but not the incarnation of `decryption_session`.
+    /// Several of them suggest that two processes use the same node id.
+    pub(crate) pings_from_other_incarnations: u8,
 }
 
 impl Peer {
@@ -65,17 +67,18 @@ impl Peer {
         Self {
             id,
             paths: Vec::new(),
-            session: None,
+            decryption_session: None,
             reassembler: Reassembler::default(),
-            key_ids: Vec::new(),
-            last_used_key: None,
+            advertised_key_ids: Vec::new(),
+            last_received_ping_key: None,
             active_paths: Vec::new(),
             reachability: Reachability::Unreachable,
-            other_incarnation_pings: 0,
+            pings_from_other_incarnations: 0,
         }
     }
 
-    /// A path whose address has changed starts from scratch.
+    /// A path whose address has changed loses its health, round-trip time and MTU. The other paths
+    /// keep theirs.
     pub(crate) fn set_addresses(&mut self, addresses: &[SocketAddr]) {
         let mut old = std::mem::take(&mut self.paths).into_iter();
         let path = |remote: &SocketAddr| {
@@ -87,25 +90,27 @@ impl Peer {
         self.active_paths.clear();
     }
 
-    pub(crate) fn has_session_with(&self, incarnation: u64) -> bool {
-        self.session.as_ref().is_some_and(|session| session.decryptor.incarnation == incarnation)
+    pub(crate) fn has_verified_incarnation(&self, incarnation: u64) -> bool {
+        self.decryption_session
+            .as_ref()
+            .is_some_and(|session| session.decryptor.incarnation == incarnation)
     }
 
     /// `header` belongs to the ping that showed the peer to be live. Datagrams with an earlier
     /// counter are treated as replays.
-    pub(crate) fn start_session(&mut self, keys: &[SiteKey], header: &DatagramHeader) {
-        self.end_session();
-        self.session = Some(DecryptionSession {
+    pub(crate) fn start_decryption_session(&mut self, keys: &[SiteKey], header: &DatagramHeader) {
+        self.end_decryption_session();
+        self.decryption_session = Some(DecryptionSession {
             decryptor: DatagramDecryptor::new(keys, header.from, header.incarnation),
             replay_window: ReplayWindow::starting_after(header.datagram_counter),
             last_ping_counter_by_path: [header.datagram_counter; MAX_NETWORK_PATHS],
         });
     }
 
-    pub(crate) fn end_session(&mut self) {
-        self.session = None;
+    pub(crate) fn end_decryption_session(&mut self) {
+        self.decryption_session = None;
         self.reassembler = Reassembler::default();
-        self.other_incarnation_pings = 0;
+        self.pings_from_other_incarnations = 0;
         self.paths.iter_mut().for_each(NetworkPath::reset_liveness);
     }
 
@@ -118,11 +123,11 @@ impl Peer {
         ping: &Ping,
         received: ReceivedPing,
     ) {
-        if let Some(session) = &mut self.session {
+        if let Some(session) = &mut self.decryption_session {
             session.last_ping_counter_by_path[path] =
                 session.last_ping_counter_by_path[path].max(counter);
         }
-        self.key_ids.clone_from(&ping.known_key_ids);
+        self.advertised_key_ids.clone_from(&ping.known_key_ids);
         self.paths[path].handle_ping(now, local_incarnation, ping, received);
     }
 
@@ -167,12 +172,14 @@ impl Peer {
 
     /// The largest datagram that all paths in use carry.
     pub(crate) fn max_datagram_bytes(&self) -> usize {
-        let sizes = self.active_paths.iter().map(|path| self.paths[*path].mtu.current_size());
+        let sizes =
+            self.active_paths.iter().map(|path| self.paths[*path].mtu_discovery.current_size());
         sizes.min().unwrap_or(SAFE_DATAGRAM_BYTES)
     }
 
-    /// When the peer becomes unreachable if nothing more arrives. `None` if it already is.
-    pub(crate) fn reachable_until(&self, timing: &LinkTiming) -> Option<Time> {
+    /// When the peer stops being `Reachability::Bidirectional` if nothing more arrives. `None` if
+    /// it is not in that state now.
+    pub(crate) fn bidirectional_until(&self, timing: &LinkTiming) -> Option<Time> {
         let expires_at =
             self.paths.iter().filter_map(|path| path.bidirectional_until(timing)).max();
         expires_at.filter(|_| self.reachability == Reachability::Bidirectional)

@@ -9,7 +9,7 @@ const BITMAP_WORDS: usize = REPLAY_WINDOW_DATAGRAMS / 64;
 #[derive(Debug)]
 pub(crate) struct ReplayWindow {
     highest_seen_counter: u64,
-    bitmap: Box<[u64; BITMAP_WORDS]>,
+    seen_counter_bitmap: Box<[u64; BITMAP_WORDS]>,
 }
 
 impl ReplayWindow {
@@ -17,15 +17,18 @@ impl ReplayWindow {
     pub(crate) fn starting_after(counter: u64) -> Self {
         let mut bitmap = Box::new([u64::MAX; BITMAP_WORDS]);
         bitmap[word_index(counter)] >>= 63 - counter % 64;
-        Self { highest_seen_counter: counter, bitmap }
+        Self { highest_seen_counter: counter, seen_counter_bitmap: bitmap }
     }
 
-    /// Call this before decrypting, but call `mark_seen` only for authentic datagrams.
+    /// Does not record the counter, so it is safe to call before the datagram is authenticated.
+    /// Call `mark_seen` only after authentication, because a forged counter could otherwise move
+    /// the window.
     pub(crate) fn is_new(&self, counter: u64) -> bool {
         let is_too_old = self.highest_seen_counter.saturating_sub(counter)
             >= (REPLAY_WINDOW_DATAGRAMS - 64) as u64;
         counter > self.highest_seen_counter
-            || (!is_too_old && self.bitmap[word_index(counter)] & bit_mask(counter) == 0)
+            || (!is_too_old
+                && self.seen_counter_bitmap[word_index(counter)] & bit_mask(counter) == 0)
     }
 
     pub(crate) fn mark_seen(&mut self, counter: u64) {
@@ -34,11 +37,11 @@ impl ReplayWindow {
             // still hold the bits of older counters.
             let entered = (counter / 64 - self.highest_seen_counter / 64).min(BITMAP_WORDS as u64);
             for n in 0..entered {
-                self.bitmap[word_index((counter / 64 - n) * 64)] = 0;
+                self.seen_counter_bitmap[word_index((counter / 64 - n) * 64)] = 0;
             }
             self.highest_seen_counter = counter;
         }
-        self.bitmap[word_index(counter)] |= bit_mask(counter);
+        self.seen_counter_bitmap[word_index(counter)] |= bit_mask(counter);
     }
 }
 

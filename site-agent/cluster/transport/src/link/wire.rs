@@ -41,9 +41,9 @@ pub enum DecodeError {
     InvalidField(&'static str),
 }
 
-/// The kind of a datagram. The receiver keeps a separate anti-replay window for each stream. With a
-/// shared window, a ping on a slow path would be rejected as too old after thousands of messages
-/// had overtaken it.
+/// The kind of a datagram. The receiver detects replays separately for messages and for each path's
+/// pings. With one shared replay window, a ping on a slow path would be rejected as too old after
+/// thousands of messages had overtaken it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
     Messages,
@@ -144,7 +144,8 @@ pub struct PingEcho {
 pub struct Ping {
     /// Counted separately for each path, starting at 1.
     pub seq: u32,
-    /// True if the sender of this ping accepts messages from the incarnation in `echo`.
+    /// True if the sender has verified the receiver's incarnation (the one in `echo`), and so
+    /// accepts its messages. If false, the receiver replies at once to complete the handshake.
     pub accepts_messages: bool,
     /// The sender is shutting down, so the receiver can treat it as unreachable without waiting for
     /// a timeout.

@@ -21,9 +21,9 @@ fn handshake_is_immediate_and_small_and_large_messages_arrive() {
         );
     }
     let large = vec![7; 50_000];
-    net.send(1, &[2, 3], b"small");
-    net.send(1, &[2, 3], &large);
-    net.send(1, &[2], b"for one");
+    net.send_message(1, &[2, 3], b"small");
+    net.send_message(1, &[2, 3], &large);
+    net.send_message(1, &[2], b"for one");
     net.run_for_ms(1);
     let both = vec![(1, b"small".to_vec()), (1, large)];
     assert_eq!(net.node_mut(3).received_messages, both);
@@ -41,7 +41,7 @@ fn cut_path_fails_over_and_fails_back_once_stable() {
     assert_eq!(in_use(&net), [true, false]);
     net.delivery_filter = Box::new(|f| f.path != 0);
     net.run_for_ms(300);
-    net.send(1, &[2], b"over the other one");
+    net.send_message(1, &[2], b"over the other one");
     net.run_for_ms(1);
     assert_eq!(net.node_mut(2).received_messages.len(), 1);
     assert_eq!(in_use(&net), [false, true]);
@@ -109,7 +109,7 @@ fn mtu_black_hole_is_reported_and_smaller_datagrams_are_used() {
     net.run_for_ms(2_000);
     assert_eq!(net.nodes[&1].links.peer_statuses(net.now)[0].paths[0].max_datagram_bytes, 1_452);
     net.delivery_filter = Box::new(|f| f.bytes.len() <= 1_400);
-    net.send(1, &[2], &[9; 5_000]);
+    net.send_message(1, &[2], &[9; 5_000]);
     net.run_for_ms(1_000);
     let hole = LinkFault::MtuBlackHole { node: NodeId(2), path: 0, size: 1_452 };
     assert_eq!(net.node_mut(1).faults, [hole]);
@@ -117,7 +117,7 @@ fn mtu_black_hole_is_reported_and_smaller_datagrams_are_used() {
         net.nodes[&1].links.peer_statuses(net.now)[0].paths[0].max_datagram_bytes,
         SAFE_DATAGRAM_BYTES
     );
-    net.send(1, &[2], &[9; 5_000]);
+    net.send_message(1, &[2], &[9; 5_000]);
     net.run_for_ms(1);
     assert_eq!(net.node_mut(2).received_messages.len(), 1);
     assert_eq!(net.node_mut(1).reachability_changes.len(), 1, "the path was never down");
@@ -128,23 +128,25 @@ fn replayed_datagrams_are_rejected_even_after_restart() {
     let mut net = SimNetwork::new(2, 1);
     net.captured_datagrams = Some(Vec::new());
     net.run_for_ms(300);
-    net.send(1, &[2], b"fire");
+    net.send_message(1, &[2], b"fire");
     net.run_for_ms(300);
     let capture = net.captured_datagrams.take().unwrap();
     let replay = |net: &mut SimNetwork| {
         let to_2 = capture.iter().filter(|f| f.to == 2);
-        to_2.for_each(|f| net.deliver(InFlightDatagram { arrives_at: net.now, ..f.clone() }));
+        to_2.for_each(|f| {
+            net.deliver_immediately(InFlightDatagram { arrives_at: net.now, ..f.clone() });
+        });
     };
     replay(&mut net);
     assert_eq!(net.node_mut(2).received_messages.len(), 1);
     // Replay first while the original sender is alive, and then after it is gone.
-    net.restart(2);
+    net.restart_node(2);
     replay(&mut net);
     net.run_for_ms(200);
     replay(&mut net);
     assert!(net.node_mut(2).received_messages.is_empty());
     net.nodes.remove(&1);
-    net.restart(2);
+    net.restart_node(2);
     replay(&mut net);
     net.run_for_ms(1_000);
     replay(&mut net);
@@ -156,10 +158,10 @@ fn replayed_datagrams_are_rejected_even_after_restart() {
 fn restarted_node_exchanges_messages_immediately() {
     let mut net = SimNetwork::new(2, 1);
     net.run_for_ms(500);
-    net.restart(1);
+    net.restart_node(1);
     net.run_for_ms(2);
-    net.send(1, &[2], b"again");
-    net.send(2, &[1], b"hello");
+    net.send_message(1, &[2], b"again");
+    net.send_message(2, &[1], b"hello");
     net.run_for_ms(1);
     assert_eq!(
         (net.node_mut(2).received_messages.len(), net.node_mut(1).received_messages.len()),
@@ -209,7 +211,13 @@ fn version_mismatch_is_reported() {
     let mut datagram = net.captured_datagrams.take().unwrap().remove(0).bytes;
     datagram[2] = 2;
     let at = net.now;
-    net.deliver(InFlightDatagram { arrives_at: at, from: 2, to: 1, path: 0, bytes: datagram });
+    net.deliver_immediately(InFlightDatagram {
+        arrives_at: at,
+        from: 2,
+        to: 1,
+        path: 0,
+        bytes: datagram,
+    });
     assert_eq!(
         net.node_mut(1).faults,
         [LinkFault::VersionMismatch { source: node_address(2, 0), version: 2 }]
@@ -232,7 +240,7 @@ fn rolling_key_rotation_loses_no_messages() {
     for (node, keys) in steps {
         net.reconfigure(node, |settings| settings.keys = keys.into_iter().map(test_key).collect());
         for _ in 0..5 {
-            net.send(1, &[2, 3], b"all the time");
+            net.send_message(1, &[2, 3], b"all the time");
             sent += 1;
             net.run_for_ms(50);
         }
@@ -256,7 +264,7 @@ fn adding_path_and_removing_peer_loses_no_messages() {
             settings.peers.retain(|(id, _)| *id != NodeId(3));
             settings.peers[0].1.push(node_address(3 - node, 1));
         });
-        net.send(1, &[2], b"all the time");
+        net.send_message(1, &[2], b"all the time");
         net.run_for_ms(1);
     }
     net.run_for_ms(500);
@@ -277,7 +285,13 @@ fn flood_of_unverified_pings_is_rate_limited() {
         // Each ping claims a new incarnation, which would need its own key derivation.
         datagram[16..20].copy_from_slice(&n.to_be_bytes());
         let (at, datagram) = (net.now, datagram.clone());
-        net.deliver(InFlightDatagram { arrives_at: at, from: 2, to: 1, path: 0, bytes: datagram });
+        net.deliver_immediately(InFlightDatagram {
+            arrives_at: at,
+            from: 2,
+            to: 1,
+            path: 0,
+            bytes: datagram,
+        });
     }
     let dropped = net.node_mut(1).links.drop_counters();
     assert!(dropped.unverified > 9_000 && dropped.invalid < 1_000, "{dropped:?}");
@@ -310,7 +324,13 @@ fn fuzzed_datagrams_cause_no_panic_or_delivery() {
         let mut net = net.lock().unwrap();
         for datagram in tierce_tests::fuzz::raw_and_mutated(&samples, bytes) {
             let (at, from) = (net.now, 77);
-            net.deliver(InFlightDatagram { arrives_at: at, from, to: 1, path: 0, bytes: datagram });
+            net.deliver_immediately(InFlightDatagram {
+                arrives_at: at,
+                from,
+                to: 1,
+                path: 0,
+                bytes: datagram,
+            });
             assert!(net.node_mut(1).received_messages.is_empty());
         }
     });

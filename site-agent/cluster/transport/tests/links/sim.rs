@@ -92,7 +92,7 @@ impl SimNetwork {
         );
     }
 
-    pub(crate) fn restart(&mut self, node: u32) {
+    pub(crate) fn restart_node(&mut self, node: u32) {
         let settings = self.nodes[&node].settings.clone();
         self.start_node(node, settings);
     }
@@ -108,7 +108,7 @@ impl SimNetwork {
         node.links.reconfigure(now, &node.settings);
     }
 
-    pub(crate) fn send(&mut self, from: u32, to: &[u32], message: &[u8]) {
+    pub(crate) fn send_message(&mut self, from: u32, to: &[u32], message: &[u8]) {
         let to = match to {
             [one] => Recipients::One(NodeId(*one)),
             all => Recipients::Many(all.iter().copied().map(NodeId).collect()),
@@ -121,7 +121,7 @@ impl SimNetwork {
     }
 
     /// Bypasses the filter and the latency, so tests can inject forged datagrams.
-    pub(crate) fn deliver(&mut self, mut datagram: InFlightDatagram) {
+    pub(crate) fn deliver_immediately(&mut self, mut datagram: InFlightDatagram) {
         let (now, source) = (self.now, node_address(datagram.from, datagram.path));
         if let Some(node) = self.nodes.get_mut(&datagram.to) {
             let input = Input::Datagram { path: datagram.path, source, bytes: &mut datagram.bytes };
@@ -184,7 +184,7 @@ impl SimNetwork {
                     self.captured_datagrams
                         .iter_mut()
                         .for_each(|captured| captured.push(datagram.clone()));
-                    self.deliver(datagram);
+                    self.deliver_immediately(datagram);
                 }
             } else {
                 for node in self.nodes.values_mut() {

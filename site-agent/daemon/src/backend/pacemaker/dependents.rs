@@ -285,7 +285,7 @@ pub(super) fn to_resource_records(
                 active: *active,
                 start_sequence: u64::MAX - records.len() as u64,
                 tickets: vec![ticket.clone()],
-                ..tierce_cluster::resource_record(operation)
+                ..tierce_cluster::resource_record_for_operation(operation)
             };
             record.params.insert(NODE_NAME_PARAM.to_owned(), operation.record.node.clone());
             match records.iter_mut().find(|known| is_same_resource_and_role(known, &record)) {

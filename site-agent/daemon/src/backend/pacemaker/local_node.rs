@@ -107,8 +107,10 @@ pub(super) async fn stop_dependents(
     dependents.withdraw_start_permission(ticket);
     let (mut records, mut unreadable) = dependents.records_for_ticket(ticket);
     let is_unit = |record: &ResourceRecord| is_unit_under_pacemaker(&record.agent);
-    // Pacemaker normally gets half of the time. With systemd units, the direct stop begins earlier,
-    // because units that still run at the halfway point are killed.
+    // Pacemaker normally gets the first half of the interval from `lease_stop_at` to `give_up_at`
+    // to stop the resources. After that, this agent stops them itself. If any resource is a systemd
+    // unit, Pacemaker gets none of that interval, because units that still run at its halfway point
+    // are killed, and they need time to stop cleanly first.
     let pacemaker_deadline =
         if records.iter().any(is_unit) { lease_stop_at.min(give_up_at) } else { after_fraction(2) };
 

@@ -28,7 +28,7 @@ use tierce_cluster::control::HeldLease;
 use tierce_cluster::findings::{self, ClusterManager};
 use tierce_cluster::inventory::resource_inventories_by_ticket;
 use tierce_cluster::observation::operations::{
-    keep_results_of_erased_nodes, read_operation_results,
+    keep_results_of_nodes_without_history, read_operation_results,
 };
 use tierce_cluster::observation::tickets::online_nodes;
 use tierce_config::Config;
@@ -523,7 +523,10 @@ async fn observe_and_repair_constraints(
     if is_active_agent && last.local_node.is_some() {
         log_cluster_changes(&last, &observation);
     }
-    keep_results_of_erased_nodes(last.operation_results, &mut observation.operation_results);
+    keep_results_of_nodes_without_history(
+        last.operation_results,
+        &mut observation.operation_results,
+    );
     Ok(SiteObservation { cib_version: version, ..observation })
 }
 

@@ -1,5 +1,5 @@
-//! Stops the resources of lost tickets. These releases have their own graph, which waits for no
-//! other work.
+//! Stops the resources of lost tickets. These *releases* have their own job graph, so they do not
+//! wait for unrelated work.
 //!
 //! Regular transitions run in parallel. They leave out the *families* of the resources being
 //! released, which are the groups of resources that can affect each other.
@@ -17,8 +17,9 @@ use crate::limits::SLOW_OPERATION_THRESHOLD;
 #[derive(Debug)]
 pub(super) struct ActiveTicketReleases {
     pub(super) graph: JobGraph,
-    tickets: Vec<TicketRelease>,
-    /// Regular planning waits until this time, so that it does not delay a quick release.
+    unfinished_releases: Vec<TicketRelease>,
+    /// Regular planning waits for the releases' operations at most until this time, so that running
+    /// the scheduler does not delay a quick release.
     blocks_planning_until: Duration,
 }
 
@@ -27,12 +28,12 @@ struct TicketRelease {
     ticket: String,
     job_indices: Vec<usize>,
     unstoppable_resources: Vec<RemainingResource>,
-    busy_families: BTreeSet<BusyResourceFamily>,
+    busy_resource_families: BTreeSet<BusyResourceFamily>,
 }
 
 impl ActiveTicketReleases {
-    pub(super) fn busy_families(&self) -> impl Iterator<Item = BusyResourceFamily> {
-        self.tickets.iter().flat_map(|release| &release.busy_families).copied()
+    pub(super) fn busy_resource_families(&self) -> impl Iterator<Item = BusyResourceFamily> {
+        self.unfinished_releases.iter().flat_map(|release| &release.busy_resource_families).copied()
     }
 }
 
@@ -50,7 +51,7 @@ impl Controller {
             });
             TicketRelease {
                 ticket,
-                busy_families: busy.collect(),
+                busy_resource_families: busy.collect(),
                 job_indices: steps,
                 unstoppable_resources: release.remaining_resources,
             }
@@ -60,11 +61,11 @@ impl Controller {
         let graph = JobGraph::new(jobs, Some(&steps));
         let releases = ActiveTicketReleases {
             graph,
-            tickets,
+            unfinished_releases: tickets,
             blocks_planning_until: now + SLOW_OPERATION_THRESHOLD,
         };
         self.cancel_leftover_notifications(
-            &releases.busy_families().map(|busy| busy.family).collect(),
+            &releases.busy_resource_families().map(|busy| busy.family).collect(),
         );
         self.ticket_releases = Some(releases);
     }
@@ -77,11 +78,12 @@ impl Controller {
         let stuck = self
             .pending_calls
             .values()
-            .all(|call| call.release_job_index.is_none() && !call.blocks_ticket_release);
+            .all(|call| call.ticket_release_job_index.is_none() && !call.blocks_ticket_release);
         let done = |release: &TicketRelease| {
             release.job_indices.iter().rev().all(|index| releases.graph.is_job_done(*index))
         };
-        for release in releases.tickets.extract_if(.., |release| stuck || done(release)) {
+        for release in releases.unfinished_releases.extract_if(.., |release| stuck || done(release))
+        {
             self.lost_tickets.remove(&release.ticket);
             let event = if release.unstoppable_resources.is_empty() && done(&release) {
                 ControllerEvent::TicketReleased { ticket: release.ticket }
@@ -91,12 +93,12 @@ impl Controller {
                     still_active: release.unstoppable_resources,
                 }
             };
-            self.effects.push_back(Effect::Notify(event));
+            self.pending_effects.push_back(Effect::Notify(event));
             // A release only stops the ticket's resources. Anything else that follows from the loss
             // needs a regular plan.
             self.invalidate_transition_plan("a ticket was lost".to_owned());
         }
-        if !releases.tickets.is_empty() {
+        if !releases.unfinished_releases.is_empty() {
             self.ticket_releases = Some(releases);
         }
     }
@@ -110,11 +112,11 @@ impl Controller {
     ) -> bool {
         let graph = &mut releases.graph;
         graph.complete_pseudo_jobs(|_| true);
-        self.link_pending_fencings_to_jobs(graph, |call| &mut call.release_job_index);
-        let ready: Vec<usize> = graph.ready_jobs().collect();
+        self.link_pending_fencings_to_jobs(graph, |call| &mut call.ticket_release_job_index);
+        let ready: Vec<usize> = graph.ready_job_indices().collect();
         for &index in &ready {
             let job = graph.job(index).clone();
-            if self.resolve_operation_conflict(index, &job, graph) {
+            if self.resolve_conflict_with_running_operation(index, &job, graph) {
                 continue;
             }
             if let (JobKind::Fence { .. }, Some(node)) = (&job.kind, &job.node)
@@ -127,7 +129,7 @@ impl Controller {
             if self.dispatch_job(now, None, &job) {
                 graph.mark_done(index);
             } else if let Some(call) = self.pending_calls.get_mut(&CallId(self.last_call_id)) {
-                call.release_job_index = Some(index);
+                call.ticket_release_job_index = Some(index);
                 call.counts_as_slow_at =
                     Some(releases.blocks_planning_until).filter(|slow_at| now < *slow_at);
             }
@@ -136,9 +138,12 @@ impl Controller {
     }
 
     /// Returns true if the job must not be dispatched, because another operation of its resource is
-    /// running on that node. If that operation does the same as the job, its result counts for the
-    /// job. Otherwise the job waits for it, and interrupts it unless it is a stop.
-    fn resolve_operation_conflict(
+    /// running on that node.
+    ///
+    /// If that operation does the same as the job, its result counts for the job. If the job is a
+    /// notification and a stop or demotion is already running, the job is skipped. Otherwise the
+    /// job waits for the operation, and interrupts it unless it is a stop.
+    fn resolve_conflict_with_running_operation(
         &mut self,
         index: usize,
         job: &Job,
@@ -147,8 +152,8 @@ impl Controller {
         let JobKind::Operation(operation) = &job.kind else { return false };
         let record = &operation.record;
         let same_resource = |call: &PendingCall| {
-            call.node.as_ref() == Some(&record.node)
-                && call.operation.as_ref().is_some_and(|op| op.rsc == record.rsc)
+            call.executing_node.as_ref() == Some(&record.node)
+                && call.operation.as_ref().is_some_and(|op| op.resource_id == record.rsc)
         };
         let Some((id, call)) = self.pending_calls.iter_mut().find(|(_, call)| same_resource(call))
         else {
@@ -161,18 +166,18 @@ impl Controller {
             // fenced.
             graph.mark_done(index);
         } else if task == Some(record.task) && !call.is_recurring {
-            if call.release_job_index.is_none() {
-                call.release_job_index = Some(index);
+            if call.ticket_release_job_index.is_none() {
+                call.ticket_release_job_index = Some(index);
                 graph.mark_running(index);
             }
         } else if !call.blocks_ticket_release {
             call.blocks_ticket_release = true;
-            // A stop is never interrupted, because its failure would get the node fenced. The job
-            // that waits for a stop can be a probe, if the guard or a cleanup has erased the
-            // resource's history.
+            // A stop is never interrupted, because its failure would get the node fenced. A running
+            // stop gets here if the guard or a cleanup has erased the resource's history, so that
+            // the release plans a probe of the resource.
             if task != Some(Task::Stop) {
                 let (call, node) = (*id, record.node.clone());
-                self.effects.push_back(Effect::Interrupt { call, node });
+                self.pending_effects.push_back(Effect::Interrupt { call, node });
             }
         }
         true

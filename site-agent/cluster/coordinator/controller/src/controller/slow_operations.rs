@@ -18,9 +18,9 @@ use crate::graph::JobGraph;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BusyResourceFamily {
     pub(super) family: FamilyId,
-    /// On a remote node, the family of that node's connection resource. Otherwise equal to
-    /// `family`.
-    connection_family: FamilyId,
+    /// If the work runs on a remote node, this is the family of that node's connection resource.
+    /// Otherwise it equals `family`.
+    remote_connection_family: FamilyId,
 }
 
 impl BusyResourceFamily {
@@ -28,7 +28,9 @@ impl BusyResourceFamily {
         let family = families.family_of(resource);
         Self {
             family,
-            connection_family: node.and_then(|n| families.connection_family(n)).unwrap_or(family),
+            remote_connection_family: node
+                .and_then(|n| families.connection_family(n))
+                .unwrap_or(family),
         }
     }
 
@@ -41,13 +43,13 @@ impl BusyResourceFamily {
 #[derive(Debug)]
 pub(super) struct LeftoverNotifications {
     graph: JobGraph,
-    job_by_call: BTreeMap<CallId, usize>,
+    job_index_by_call: BTreeMap<CallId, usize>,
     pub(super) lost_nodes: BTreeSet<String>,
 }
 
 impl LeftoverNotifications {
     pub(super) fn complete_call(&mut self, call: CallId) {
-        if let Some(index) = self.job_by_call.remove(&call) {
+        if let Some(index) = self.job_index_by_call.remove(&call) {
             self.graph.mark_done(index);
         }
     }
@@ -68,7 +70,7 @@ impl Controller {
         let calls: BTreeMap<_, _> =
             operations.filter_map(|(id, call)| Some((*id, call.transition_job_index?))).collect();
         for call in self.pending_calls.values_mut() {
-            if let (Some(index), Some(PendingOperation { rsc, .. })) =
+            if let (Some(index), Some(PendingOperation { resource_id: rsc, .. })) =
                 (call.transition_job_index.take(), &call.operation)
             {
                 let mut seen = BTreeSet::from([self.resource_families.family_of(rsc), None]);
@@ -81,32 +83,36 @@ impl Controller {
                 call.resources_ordered_after = others.cloned().collect();
             }
         }
-        if !calls.is_empty() && graph.has_waiting_job(|job| survives_replan(job, &self.lost_nodes))
+        if !calls.is_empty()
+            && graph.has_waiting_job(|job| survives_replan(job, &self.nodes_lost_since_plan))
         {
             self.leftover_notifications.push(LeftoverNotifications {
                 graph,
-                job_by_call: calls,
-                lost_nodes: self.lost_nodes.clone(),
+                job_index_by_call: calls,
+                lost_nodes: self.nodes_lost_since_plan.clone(),
             });
         }
     }
 
-    /// Cancels the unsent notifications of outdated plans for the `released` families, because they
-    /// could delay the release of a ticket.
+    /// Cancels the unsent clone notifications of outdated plans for the resource families in
+    /// `released`. Those families are being stopped for a lost ticket, and a notification could
+    /// delay the stop.
     pub(super) fn cancel_leftover_notifications(&mut self, released: &BTreeSet<FamilyId>) {
         let family = |job: &Job| self.resource_families.family_of(job.resource.as_ref()?);
-        for tail in &mut self.leftover_notifications {
-            tail.graph.block_jobs(|job| released.contains(&family(job)));
+        for leftover in &mut self.leftover_notifications {
+            leftover.graph.block_jobs(|job| released.contains(&family(job)));
         }
     }
 
-    /// Sends the clone notifications of outdated plans that are now due. Also asks for a new plan
-    /// once the earlier work on a group of resources that the current plan skips has ended.
+    /// Sends the clone notifications of outdated plans that are now due.
+    ///
+    /// Also requests a new plan if a resource family that the current plan skipped as busy is no
+    /// longer busy.
     pub(super) fn send_leftover_notifications(&mut self, now: Duration) {
         if !self.lost_tickets.is_empty() && self.ticket_releases.is_none() {
             return; // the release is not planned yet, so any notification might block it
         }
-        for LeftoverNotifications { mut graph, job_by_call: mut calls, lost_nodes } in
+        for LeftoverNotifications { mut graph, job_index_by_call: mut calls, lost_nodes } in
             std::mem::take(&mut self.leftover_notifications)
         {
             let is_required = |job: &Job| survives_replan(job, &lost_nodes);
@@ -115,7 +121,7 @@ impl Controller {
                 let is_startable = |index: &usize| {
                     is_required(graph.job(*index)) && self.may_dispatch(graph.job(*index))
                 };
-                let Some(index) = graph.ready_jobs().find(is_startable) else { break };
+                let Some(index) = graph.ready_job_indices().find(is_startable) else { break };
                 graph.mark_running(index);
                 if self.dispatch_job(now, None, graph.job(index)) {
                     graph.mark_done(index);
@@ -125,46 +131,54 @@ impl Controller {
             }
             calls.retain(|id, _| self.pending_calls.contains_key(id));
             let queued = !self.pending_calls.is_empty()
-                && graph.ready_jobs().any(|index| is_required(graph.job(index)));
+                && graph.ready_job_indices().any(|index| is_required(graph.job(index)));
             if queued || !calls.is_empty() && graph.has_waiting_job(is_required) {
                 self.leftover_notifications.push(LeftoverNotifications {
                     graph,
-                    job_by_call: calls,
+                    job_index_by_call: calls,
                     lost_nodes,
                 });
             }
         }
         if !self.blocked_resource_families.is_empty()
-            && !self.blocked_resource_families.is_subset(&self.busy_families())
+            && !self.blocked_resource_families.is_subset(&self.busy_resource_families())
         {
             self.blocked_resource_families.clear();
             self.invalidate_transition_plan("a slow operation has ended".to_owned());
         }
     }
 
-    /// Collects the families on which a release or an earlier plan is still working.
-    fn busy_families(&self) -> BTreeSet<BusyResourceFamily> {
-        let in_tail =
-            |id| self.leftover_notifications.iter().any(|tail| tail.job_by_call.contains_key(id));
+    /// Collects the groups of related resources on which a ticket release or an earlier plan is
+    /// still working.
+    fn busy_resource_families(&self) -> BTreeSet<BusyResourceFamily> {
+        let belongs_to_leftover = |id| {
+            self.leftover_notifications
+                .iter()
+                .any(|leftover| leftover.job_index_by_call.contains_key(id))
+        };
         let earlier =
             self.pending_calls.iter().filter(|(_, call)| call.transition_job_index.is_none());
-        let earlier = earlier.filter(|(id, call)| !call.is_notification() || in_tail(*id));
+        let earlier =
+            earlier.filter(|(id, call)| !call.is_clone_notification() || belongs_to_leftover(*id));
         let earlier = earlier.flat_map(|(_, call)| {
-            let target = call.operation.iter().map(|op| (&op.rsc, call.node.as_deref()));
+            let target =
+                call.operation.iter().map(|op| (&op.resource_id, call.executing_node.as_deref()));
             let affected = target.chain(call.resources_ordered_after.iter().map(|rsc| (rsc, None)));
             affected.map(|(rsc, node)| {
                 BusyResourceFamily::for_resource(&self.resource_families, rsc, node)
             })
         });
         earlier
-            .chain(self.ticket_releases.iter().flat_map(ActiveTicketReleases::busy_families))
+            .chain(
+                self.ticket_releases.iter().flat_map(ActiveTicketReleases::busy_resource_families),
+            )
             .collect()
     }
 
     /// Builds the graph of a new plan, and blocks each job that may depend on unfinished work of a
     /// release or an earlier plan.
     pub(super) fn build_graph_blocking_busy_resources(&mut self, jobs: Vec<Job>) -> JobGraph {
-        self.blocked_resource_families = self.busy_families();
+        self.blocked_resource_families = self.busy_resource_families();
         if self.blocked_resource_families.is_empty() {
             return JobGraph::new(jobs, None);
         }
@@ -174,13 +188,13 @@ impl Controller {
         // is blocked. Otherwise a resource that moves there could be stopped without being started.
         let planned =
             jobs.iter().filter_map(|job| BusyResourceFamily::for_job(&self.resource_families, job));
-        let behind =
-            planned.filter(|job| job.family.is_some() && busy.contains(&job.connection_family));
+        let behind = planned
+            .filter(|job| job.family.is_some() && busy.contains(&job.remote_connection_family));
         let mut held: BTreeSet<FamilyId> = behind.map(|job| job.family).collect();
         held.extend(
             self.blocked_resource_families
                 .iter()
-                .flat_map(|busy| [busy.family, busy.connection_family]),
+                .flat_map(|busy| [busy.family, busy.remote_connection_family]),
         );
         let mut graph = JobGraph::new(jobs, None);
         graph.block_jobs(|job| {

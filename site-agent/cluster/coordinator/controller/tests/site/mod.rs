@@ -23,12 +23,12 @@ pub enum PendingCommand {
 pub struct SimulatedSite {
     pub cib: Document,
     pub wall_time: Moment,
-    pub now: Duration,
+    pub monotonic_now: Duration,
     pub controller: Controller,
     pub pending_commands: BTreeMap<CallId, PendingCommand>,
     /// Lines such as `start web on n1`, in dispatch order.
     pub command_log: Vec<String>,
-    pub events: Vec<ControllerEvent>,
+    pub controller_events: Vec<ControllerEvent>,
     /// Entries such as `start web` or `fence n1`. Matching commands always fail.
     pub failing_commands: Vec<String>,
 }
@@ -38,11 +38,11 @@ impl SimulatedSite {
         let mut site = Self {
             cib: doc,
             wall_time: moment,
-            now: Duration::ZERO,
+            monotonic_now: Duration::ZERO,
             controller: Controller::new(0, BTreeSet::new()),
             pending_commands: BTreeMap::new(),
             command_log: Vec::new(),
-            events: Vec::new(),
+            controller_events: Vec::new(),
             failing_commands: Vec::new(),
         };
         site.step(Input::Tick);
@@ -50,7 +50,7 @@ impl SimulatedSite {
     }
 
     pub fn step(&mut self, input: Input) {
-        self.controller.step(self.now, input);
+        self.controller.step(self.monotonic_now, input);
         while let Some(effect) = self.controller.poll_effect() {
             self.apply_effect(effect);
         }
@@ -75,12 +75,12 @@ impl SimulatedSite {
                     limits,
                     ..TransitionPlan::default()
                 };
-                self.controller.step(self.now, Input::Planned(planned));
+                self.controller.step(self.monotonic_now, Input::Planned(planned));
             }
             Effect::Execute { call, node, operation } => {
                 let r = &operation.record;
                 self.command_log.push(format!("{} {} on {node}", r.task, r.rsc));
-                self.write_status(
+                self.apply_status_changes(
                     operation.pending_status_change(self.wall_time.epoch_seconds()).as_slice(),
                 );
                 self.pending_commands.insert(call, PendingCommand::Operation(operation));
@@ -100,12 +100,12 @@ impl SimulatedSite {
             Effect::Leave { call, .. } => {
                 self.pending_commands.insert(call, PendingCommand::Leave);
             }
-            Effect::WriteStatus(change) => self.write_status(&[change]),
-            Effect::Notify(event) => self.events.push(event),
+            Effect::WriteStatus(change) => self.apply_status_changes(&[change]),
+            Effect::Notify(event) => self.controller_events.push(event),
         }
     }
 
-    pub fn write_status(&mut self, changes: &[StatusChange]) {
+    pub fn apply_status_changes(&mut self, changes: &[StatusChange]) {
         history::apply_status_changes(&mut self.cib, changes);
     }
 
@@ -124,7 +124,7 @@ impl SimulatedSite {
             extra_attributes: Vec::new(),
             exempt_from_fail_count: false,
         };
-        self.write_status(&operation.completion_status_changes(&result));
+        self.apply_status_changes(&operation.completion_status_changes(&result));
         self.step(Input::CallFinished { call, succeeded: operation.succeeded(&result) });
     }
 
@@ -138,7 +138,7 @@ impl SimulatedSite {
             }
             PendingCommand::CancelRecurring { node, rsc, task, interval } => {
                 self.pending_commands.remove(&call);
-                self.write_status(&[StatusChange::Cancelled {
+                self.apply_status_changes(&[StatusChange::Cancelled {
                     node,
                     rsc,
                     task,
@@ -163,7 +163,7 @@ impl SimulatedSite {
     pub fn run_until_settled(&mut self, mut choose: impl FnMut(usize) -> usize) {
         for _ in 0..100_000 {
             if self.pending_commands.is_empty()
-                || self.events.contains(&ControllerEvent::TransitionComplete)
+                || self.controller_events.contains(&ControllerEvent::TransitionComplete)
             {
                 return;
             }
@@ -177,7 +177,7 @@ impl SimulatedSite {
         );
     }
 
-    pub fn pending_call_for(&self, rsc: &str) -> CallId {
+    pub fn pending_call_for_resource(&self, rsc: &str) -> CallId {
         let is_for_resource = |command: &PendingCommand| match command {
             PendingCommand::Operation(o) => o.record.rsc == rsc,
             _ => false,

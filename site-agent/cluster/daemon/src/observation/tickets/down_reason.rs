@@ -43,27 +43,29 @@ impl DownReason {
         Self::NoEligibleNode { causes: reasons.into_iter().collect::<Vec<_>>().join("; ") }
     }
 
-    pub(super) fn describe(&self, name: &str) -> String {
+    pub(super) fn describe(&self, resource: &str) -> String {
         match self {
             Self::NodeLost { node } => {
-                format!("{name} was on {node}, which is lost and not known to be off")
+                format!("{resource} was on {node}, which is lost and not known to be off")
             }
             Self::NoCarrier { node, interface } => {
-                format!("{name} is on {interface} of {node}, which has no carrier")
+                format!("{resource} is on {interface} of {node}, which has no carrier")
             }
-            Self::Disabled { .. } => format!("{name} is disabled (target-role)"),
-            Self::Failed => format!("{name} has failed, and its cluster does not start it again"),
-            Self::AwaitingRecovery => format!("{name} has failed and is not recovered yet"),
-            Self::InTransition => format!("{name} is being started or stopped"),
-            Self::Unpromoted => format!("no copy of {name} is promoted"),
+            Self::Disabled { .. } => format!("{resource} is disabled (target-role)"),
+            Self::Failed => {
+                format!("{resource} has failed, and its cluster does not start it again")
+            }
+            Self::AwaitingRecovery => format!("{resource} has failed and is not recovered yet"),
+            Self::InTransition => format!("{resource} is being started or stopped"),
+            Self::Unpromoted => format!("no copy of {resource} is promoted"),
             Self::NodeOnStandby { node } => {
-                format!("{name} has no node to run on, and {node} is on standby")
+                format!("{resource} has no node to run on, and {node} is on standby")
             }
-            Self::NoEligibleNode { causes } => format!("{name} is stopped: {causes}"),
+            Self::NoEligibleNode { causes } => format!("{resource} is stopped: {causes}"),
         }
     }
 
-    pub(super) fn to_finding(&self, name: &str) -> Finding {
+    pub(super) fn to_finding(&self, resource: &str) -> Finding {
         let hint = match self {
             Self::NodeLost { node } => {
                 remedy!(
@@ -76,14 +78,18 @@ impl DownReason {
             }
             Self::Disabled { resource_id } => Remedy::from(Tierce::ClusterStart(&resource_id)),
             Self::Failed | Self::AwaitingRecovery => {
-                remedy!("repair it, then: {}", Tierce::ClusterCleanup(&name))
+                remedy!("repair it, then: {}", Tierce::ClusterCleanup(&resource))
             }
             Self::InTransition => remedy!("wait: {}", Tierce::StatusWatch),
             Self::NodeOnStandby { node } => Remedy::from(Tierce::NodesOnline(&node)),
             Self::Unpromoted | Self::NoEligibleNode { .. } => {
-                remedy!("{} > cib.xml; {}", Tierce::CibShow, Tierce::CibExplain(&name, &"cib.xml"))
+                remedy!(
+                    "{} > cib.xml; {}",
+                    Tierce::CibShow,
+                    Tierce::CibExplain(&resource, &"cib.xml")
+                )
             }
         };
-        Finding::not_running(self.describe(name), hint)
+        Finding::not_running(self.describe(resource), hint)
     }
 }

@@ -12,7 +12,9 @@ use tierce_cib::views::ticket_deps::{
 use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::{Plan, ResourceExplanation};
 
-use super::{CibFacts, DownReason, ServiceState, is_disabled, ticket_flags};
+use super::{
+    DownReason, ResourceAndNodeFacts, ServiceState, is_disabled_by_target_role, ticket_flags,
+};
 use crate::findings;
 
 #[derive(Clone)]
@@ -101,12 +103,13 @@ impl RequiredResources {
         }
     }
 
-    /// Records in `state` which of the ticket's required resources are down, and why.
-    pub(super) fn record_missing_resources(
+    /// Records in `state` whether any required resource of the ticket is down, and why. Also fills
+    /// `state.fail_counts`.
+    pub(super) fn record_outages_and_fail_counts(
         &self,
         ticket: &str,
         plan: &Plan<'_>,
-        facts: &CibFacts,
+        facts: &ResourceAndNodeFacts,
         state: &mut ServiceState,
     ) {
         let (mut missing, mut failed_resources, mut is_explained) = (Vec::new(), Vec::new(), false);
@@ -150,30 +153,31 @@ impl RequiredResources {
                 continue;
             };
             let mut active_nodes = instances.iter().flat_map(|instance| &instance.active_on);
-            let reason = if let Some(node) =
-                active_nodes.find(|node| !facts.online_nodes.contains(*node))
-            {
-                is_explained = true;
-                DownReason::NodeLost { node: node.clone() }
-            } else if facts.disabled_resources.contains(name) || instances.iter().any(is_disabled) {
-                is_explained = true;
-                DownReason::Disabled { resource_id: name.clone() }
-            } else if facts.resources_with_pending_action.contains(name)
-                || instances.iter().any(|c| c.role != c.next_role)
-            {
-                state.in_transition = true;
-                DownReason::InTransition
-            } else if instances.iter().any(|instance| instance.failed) {
-                is_explained = true;
-                DownReason::AwaitingRecovery
-            } else if instances.iter().any(|instance| instance.role != "Stopped") {
-                DownReason::Unpromoted
-            } else if facts.fail_counts.contains_key(name) {
-                failed_resources.push(name.clone());
-                DownReason::Failed
-            } else {
-                DownReason::from_explanation(first)
-            };
+            let reason =
+                if let Some(node) = active_nodes.find(|node| !facts.online_nodes.contains(*node)) {
+                    is_explained = true;
+                    DownReason::NodeLost { node: node.clone() }
+                } else if facts.disabled_resources.contains(name)
+                    || instances.iter().any(is_disabled_by_target_role)
+                {
+                    is_explained = true;
+                    DownReason::Disabled { resource_id: name.clone() }
+                } else if facts.resources_with_pending_action.contains(name)
+                    || instances.iter().any(|c| c.role != c.next_role)
+                {
+                    state.in_transition = true;
+                    DownReason::InTransition
+                } else if instances.iter().any(|instance| instance.failed) {
+                    is_explained = true;
+                    DownReason::AwaitingRecovery
+                } else if instances.iter().any(|instance| instance.role != "Stopped") {
+                    DownReason::Unpromoted
+                } else if facts.fail_counts.contains_key(name) {
+                    failed_resources.push(name.clone());
+                    DownReason::Failed
+                } else {
+                    DownReason::from_explanation(first)
+                };
             missing.push((reason, name));
         }
         state.missing_resource_finding =

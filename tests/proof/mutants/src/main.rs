@@ -223,7 +223,7 @@ fn try_all_detectors(mutants: &[AnyMutant], scope_filter: Option<&str>, timeout:
         let scopes = AnyModelScope::all(false);
         let chosen = scopes.iter().filter(|s| scope_filter.is_none_or(|o| s.name().contains(o)));
         chosen.for_each(|s| {
-            print_detection(MutantDetector::ModelScope(s.name()).detect(bug, timeout))
+            print_detection(MutantDetector::ModelScope(s.name()).detect(bug, timeout));
         });
         if scope_filter.is_none() {
             for test in rule_tests::RULE_TESTS {

@@ -52,7 +52,7 @@ pub struct TraceOptions {
     pub owner: String,
     /// Forces JSON lines or text on stderr. `None` leaves the choice to the environment.
     pub logs_as_json: Option<bool>,
-    /// Defaults to `TIERCE_LOG`, or to `info` if that is unset or invalid.
+    /// Defaults to `info`. `TIERCE_LOG` overrides the level, and the targets that it names.
     pub log_filter: Option<String>,
     pub recorder_location: RecorderLocation,
     pub recorder_bytes: usize,
@@ -107,13 +107,15 @@ impl Drop for TraceGuard {
 ///
 /// # Errors
 ///
-/// Fails if `options.filter` is invalid, logging was already started, or the recorder cannot be
+/// Fails if `options.log_filter` is invalid, logging was already started, or the recorder cannot be
 /// created.
 pub fn init(options: TraceOptions) -> Result<TraceGuard> {
     let env_filter = std::env::var(LOG_FILTER_ENV_VAR).unwrap_or_default().replace(' ', "");
     let is_env_usable = is_usable_filter(&env_filter);
-    let fallback = if is_env_usable { env_filter.as_str() } else { DEFAULT_FILTER };
-    let filter = resolve_filter(options.log_filter.as_deref().unwrap_or(fallback))?;
+    let filter = resolve_filter(
+        options.log_filter.as_deref().unwrap_or(DEFAULT_FILTER),
+        is_env_usable.then_some(&env_filter),
+    )?;
     if crate::global_recorder().is_some() || tracing::dispatcher::has_been_set() {
         return Err(Error::AlreadyStarted);
     }
@@ -163,18 +165,20 @@ pub fn init(options: TraceOptions) -> Result<TraceGuard> {
     Ok(TraceGuard { recorder })
 }
 
-/// A filter must name a level. A word such as `warning` parses as a target, and hides every line.
+/// Each directive must name a level. A typo such as `warning` would otherwise parse as a target.
 fn is_usable_filter(text: &str) -> bool {
-    let Ok(filter) = text.parse::<Targets>() else { return false };
-    !text.is_empty() && (filter.default_level().is_some() || text.contains('='))
+    text.parse::<Targets>().is_ok()
+        && text.split(',').all(|directive| {
+            let level = directive.rsplit('=').next().unwrap_or_default();
+            !level.is_empty() && level.parse::<LevelFilter>().is_ok()
+        })
 }
 
-fn resolve_filter(text: &str) -> Result<Targets> {
-    match text.parse::<Targets>() {
-        Ok(filter) if text.contains(UDP_TARGET) => Ok(filter),
-        Ok(filter) => Ok(filter.with_target(UDP_TARGET, LevelFilter::OFF)),
-        Err(e) => Err(Error::InvalidFilter { filter: text.to_owned(), reason: e.to_string() }),
-    }
+fn resolve_filter(defaults: &str, overrides: Option<&str>) -> Result<Targets> {
+    // A later directive replaces an earlier one for the same target.
+    format!("{UDP_TARGET}=off,{defaults},{}", overrides.unwrap_or(defaults))
+        .parse::<Targets>()
+        .map_err(|e| Error::InvalidFilter { filter: defaults.to_owned(), reason: e.to_string() })
 }
 
 fn log_layer<S>(json: Option<bool>, process: String) -> Box<dyn Layer<S> + Send + Sync>
@@ -254,4 +258,28 @@ where
 
 fn json_quote(text: &str) -> String {
     serde_json::Value::from(text).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::*;
+
+    #[test]
+    fn filter_with_a_directive_that_lacks_a_level_is_unusable() {
+        for text in ["", "warning", "warning,link=debug", "info,", "link=loud"] {
+            assert!(!is_usable_filter(text), "{text}");
+        }
+        assert!(is_usable_filter("warn,link=debug"));
+    }
+
+    #[test]
+    fn overrides_keep_the_defaults_that_they_do_not_name() {
+        let resolve = |overrides| resolve_filter("info,host=error", Some(overrides)).unwrap();
+        assert!(resolve("link=debug").would_enable("agent", &Level::INFO));
+        assert!(!resolve("warn").would_enable("agent", &Level::INFO));
+        assert!(!resolve("debug").would_enable("host", &Level::WARN));
+        assert!(resolve("host=warn").would_enable("host", &Level::WARN));
+    }
 }

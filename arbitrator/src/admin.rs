@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use tierce_api::control::ControlOp;
+use tierce_api::control::{ControlOp, RestartMode};
 use tierce_api::query::ListTenants;
 use tierce_link::{CertInfo, JoinString, Role, Tenant, join};
 
@@ -150,6 +150,19 @@ impl TenantAdmin {
             "; its voter restarts to apply them"
         };
         Ok(format!("tenant {name} has new quotas{restart_notice}"))
+    }
+
+    pub(crate) fn check_restart(&self) -> Result<(), ArbitratorError> {
+        for name in self.data_dir.list_valid_and_invalid_tenant_names()?.0 {
+            let tenant = self.data_dir.tenant_dir(&name);
+            tenant.read_quota()?;
+            let store = tenant.store_dir();
+            tierce_store::check_format_version(&store)
+                .map_err(std::io::Error::other)
+                .map_err(ArbitratorError::io("reading", &store))?;
+        }
+        let Some(socket) = self.daemon_socket()? else { return Ok(()) };
+        client::call_daemon(&socket, ControlOp::Restart { mode: RestartMode::DryRun }).map(drop)
     }
 
     /// Merges the files on disk with the daemon's live state, if a daemon runs.

@@ -33,6 +33,13 @@ pub struct Cli {
 pub enum ArbitratorCommand {
     /// Runs the daemon. It serves all tenants in the data directory on one UDP port.
     Run(RunArgs),
+    /// Checks that this program can read all stores, and that a restart of the daemon would leave
+    /// each tenant a majority.
+    CheckRestart {
+        /// The data directory of the arbitrator.
+        #[arg(long, value_name = "DIR", default_value = crate::DEFAULT_DATA_DIR)]
+        data: PathBuf,
+    },
     /// Manages tenants. These commands work whether or not the daemon is running.
     #[command(subcommand)]
     Tenant(TenantCommand),
@@ -175,6 +182,9 @@ pub fn run_command_line(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 pub fn execute_command(command: ArbitratorCommand) -> ExitCode {
     let result = match command {
         ArbitratorCommand::Run(args) => return daemon::run_daemon(&args),
+        ArbitratorCommand::CheckRestart { data } => TenantAdmin::open(&data, false)
+            .and_then(|admin| admin.check_restart())
+            .map(|()| "a restart would stop no service\n".to_owned()),
         ArbitratorCommand::Tenant(command) => execute_tenant_command(command),
     };
     match result {

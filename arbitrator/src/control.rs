@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tierce_api::control::{
-    API_VERSION, AlarmView, CommandSuccess, ControlOp, ErrorView, Health, Reply, Request, Role,
-    StatusView, TenantView,
+    API_VERSION, AlarmView, CommandSuccess, ControlOp, ErrorView, Health, Reply, Request,
+    RestartMode, Role, StatusView, TenantView,
 };
 use tierce_api::finding::Finding;
 use tierce_api::query::{GetStatus, Handler, ListTenants, dispatch};
 use tierce_remedy::{Tierce, remedy};
 use tierce_rpc::{Connection, FrameError, Listener, Server, ServerLimits};
+use tierce_ticket::member::Member;
 
 use crate::fault_isolation::{ArbitratorError, FailureExitCode};
 use crate::limits::{
@@ -117,6 +118,10 @@ impl Handler for ControlHandler<'_> {
                     |e| refusal_error_view(FailureExitCode::Error, &format!("dumping failed: {e}"));
                 dump.await.map_err(dump_error)?.map_err(to_error_view)?.display().to_string()
             }
+            ControlOp::Restart { mode: RestartMode::DryRun } => {
+                check_restart(shared).await?;
+                "each tenant keeps a majority".to_owned()
+            }
             ControlOp::Stop { .. } => {
                 shared.stop_requested.notify_one();
                 "the daemon is shutting down; the other voters keep renewing leases".to_owned()
@@ -126,6 +131,30 @@ impl Handler for ControlHandler<'_> {
         let took_ms = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
         Ok(CommandSuccess { text, term: None, index: None, took_ms })
     }
+}
+
+async fn check_restart(shared: &DaemonState) -> Result<(), ErrorView> {
+    let members: Vec<_> = shared
+        .supervisor
+        .lock_tenant_states()
+        .iter()
+        .filter_map(|(name, state)| Some((name.clone(), state.member.clone()?)))
+        .collect();
+    for (tenant, member) in members {
+        if let Some(Err(obstacle)) = member.inspect(Member::check_restart).await {
+            return Err(ErrorView {
+                inspect: remedy!("tierce-arbitrator tenant list"),
+                safer_alternative: remedy!(
+                    "restart the arbitrator when that tenant's sites are up"
+                ),
+                ..refusal_error_view(
+                    FailureExitCode::TemporaryFailure,
+                    &format!("tenant {tenant}: {obstacle}"),
+                )
+            });
+        }
+    }
+    Ok(())
 }
 
 fn to_error_view(error: impl Into<ArbitratorError>) -> ErrorView {
@@ -151,7 +180,19 @@ async fn build_status(shared: &Arc<DaemonState>) -> StatusView {
     );
     let finding = (stopped > 0)
         .then(|| Finding::site_fault(&reason, remedy!("tierce-arbitrator tenant list")));
-    let (health, next) = match &finding {
+    let finding = finding.or_else(|| {
+        tierce_sys::program::is_replaced(std::process::id()).then(|| {
+            Finding::site_fault(
+                "the arbitrator still runs the program from before an upgrade",
+                remedy!("tierce-arbitrator check-restart && systemctl restart tierce-arbitrator"),
+            )
+        })
+    });
+    let is_stalled = snapshots.iter().any(|t| t.is_local_disk_stalled);
+    let stall = is_stalled.then(|| tierce_api::health::stalled_disk_finding("this arbitrator"));
+    let findings: Vec<Finding> = stall.into_iter().chain(finding).collect();
+    let reason = findings.first().map_or(reason, |worst| worst.text.clone());
+    let (health, next) = match findings.first() {
         Some(finding) => (finding.severity.into(), finding.remedy.clone()),
         None => (
             Health::Ok,
@@ -164,7 +205,7 @@ async fn build_status(shared: &Arc<DaemonState>) -> StatusView {
         summary: reason.clone(),
         reason,
         remedy: next,
-        findings: finding.into_iter().collect(),
+        findings,
         role: Role::Arbitrator,
         alarms,
         ..StatusView::default()

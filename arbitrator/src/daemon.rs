@@ -278,6 +278,7 @@ fn run_with_resources(
 ) -> Result<ExitCode, ArbitratorError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
+        .on_thread_start(tierce_sys::priority::prefer_current_thread)
         .max_blocking_threads(MAX_BLOCKING_THREADS)
         .build()
         .map_err(ArbitratorError::io("starting a runtime in", &args.data))?;
@@ -300,15 +301,16 @@ fn run_with_resources(
             boot_marker_dir,
         };
         let host = Host::start(options)?;
+        // Under systemd this fails, and the unit sets the limit instead.
+        let _ = tierce_sys::priority::allow_realtime_without_root();
         hardening_steps.push(drop_privileges(run_as_user.as_ref())?);
         let trace = TraceOptions {
             dump_dir: Some(data.recorder_dumps_dir()),
-            log_filter: std::env::var_os("TIERCE_LOG")
-                .is_none()
-                .then(|| DEFAULT_LOG_FILTER.to_owned()),
+            log_filter: Some(DEFAULT_LOG_FILTER.to_owned()),
             ..TraceOptions::for_daemon(trace_process_name(host.local_addr()))
         };
         let _trace = init_tracing(&trace, recorder_dir)?;
+        host.log_scheduling_policy();
         hardening_steps.push(apply_seccomp());
         hardening_steps.push(proc_status.verify_no_capabilities());
         hardening_steps.iter().for_each(HardeningOutcome::log);

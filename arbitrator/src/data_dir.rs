@@ -188,6 +188,10 @@ impl DataDir {
 }
 
 pub(crate) fn create_private_dir(dir: &Path) -> Result<(), ArbitratorError> {
+    // On a frozen file system, `mkdir` blocks even if the directory exists.
+    if dir.is_dir() {
+        return Ok(());
+    }
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -198,10 +202,11 @@ pub(crate) fn create_private_dir(dir: &Path) -> Result<(), ArbitratorError> {
 impl DataDir {
     pub(crate) fn try_lock(&self) -> Result<LockStatus, ArbitratorError> {
         let path = self.root.join("lock");
+        // `O_CREAT` can block on a frozen file system, and `tenant list` must answer then.
         let mut file = OpenOptions::new()
             .read(true)
             .write(true)
-            .create(true)
+            .create(!path.exists())
             .truncate(false)
             .mode(0o600)
             .open(&path)

@@ -8,9 +8,8 @@ use std::time::Duration;
 /// Enough for 5,000 tenants with three sites each.
 pub(crate) const MAX_LINK_CONNECTIONS: usize = 16_384;
 pub(crate) const LINK_EVENT_QUEUE_CAPACITY: usize = 4_096;
-/// The lease renewal period from which the arbitrator derives its idle timeout for connections.
-/// Both ends announce an idle timeout, and the shorter one applies. The site's should apply, so
-/// this value must exceed the renewal period of the slowest timing profile (`cautious`, 8 s).
+/// The lease renewal period that the arbitrator assumes for a tenant's connections, until the
+/// tenant has a ledger with its own lease times.
 pub(crate) const RENEWAL_PERIOD_FOR_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of lost lease renewals that the idle timeout for connections allows for, at one
 /// renewal per `RENEWAL_PERIOD_FOR_IDLE_TIMEOUT`.

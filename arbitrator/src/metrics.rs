@@ -144,6 +144,7 @@ mod tests {
             ticket_count: 3,
             unheld_ticket_count: 0,
             is_quorate: true,
+            is_local_disk_stalled: false,
             applied_index: 4,
             member_counters: MemberCountersSnapshot {
                 lease_renewals_received: renewals,

@@ -29,6 +29,7 @@ tierce_ticket::keywords! {
     }
 }
 
+#[allow(clippy::struct_excessive_bools)] // independent observations
 #[derive(Clone, Debug)]
 pub(crate) struct TenantSnapshot {
     pub(crate) name: String,
@@ -40,6 +41,7 @@ pub(crate) struct TenantSnapshot {
     /// Tickets that should have a holder but have none. Always 0 without quorum.
     pub(crate) unheld_ticket_count: u32,
     pub(crate) is_quorate: bool,
+    pub(crate) is_local_disk_stalled: bool,
     pub(crate) applied_index: u64,
     pub(crate) member_counters: MemberCountersSnapshot,
     pub(crate) store_bytes: u64,
@@ -115,6 +117,8 @@ impl TenantSnapshotCache {
 
 struct MemberStatus {
     participation: Participation,
+    stalled_disks: Vec<MemberName>,
+    is_local_disk_stalled: bool,
     is_quorate: bool,
     ticket_count: u32,
     unheld_ticket_count: u32,
@@ -132,7 +136,7 @@ fn is_quorate(m: &Member) -> bool {
 }
 
 async fn query_member_status(member: &MemberHandle) -> Option<MemberStatus> {
-    let query = member.inspect(|m, _| {
+    let query = member.inspect(|m, now| {
         let count = |predicate: fn(&Ticket) -> bool| {
             let tickets = m.registry().into_iter().flat_map(Registry::tickets);
             u32::try_from(tickets.filter(|t| predicate(t)).count()).unwrap_or(u32::MAX)
@@ -141,6 +145,8 @@ async fn query_member_status(member: &MemberHandle) -> Option<MemberStatus> {
         MemberStatus {
             participation: m.participation().clone(),
             is_quorate: quorate,
+            stalled_disks: m.stalled_disks(now),
+            is_local_disk_stalled: m.disk_stall(now).is_some(),
             ticket_count: count(|_| true),
             unheld_ticket_count: if quorate { count(Ticket::needs_holder) } else { 0 },
             applied_index: m.registry().map_or(0, |d| d.last_applied().0),
@@ -191,6 +197,9 @@ fn snapshot_from_state(
         RunState::Stopped { reason, store_locked: true, .. } => {
             (Phase::Stopped, format!("{reason}; {}", crate::tenant::STORE_LOCKED_HINT))
         }
+        RunState::Stopped { reason, cause: crate::tenant::StopCause::Other, .. } => {
+            (Phase::Stopped, format!("{reason}; to try again: systemctl reload tierce-arbitrator"))
+        }
         RunState::Stopped { reason, .. } => (Phase::Stopped, reason.clone()),
     };
     let alarm = |n: &AlarmRecord| AlarmView {
@@ -205,6 +214,7 @@ fn snapshot_from_state(
         ticket_count: 0,
         unheld_ticket_count: 0,
         is_quorate: false,
+        is_local_disk_stalled: false,
         applied_index: 0,
         member_counters: entry.cumulative_counters(),
         store_bytes: entry.store_bytes,
@@ -261,6 +271,8 @@ fn merge_member_status(
             parts.push(alarm.to_string());
         }
     }
+    snapshot.is_local_disk_stalled = status.is_local_disk_stalled;
+    parts.extend(status.stalled_disks.iter().map(|name| format!("the disk of {name} is stalled")));
     if !snapshot.phase_detail.is_empty() {
         parts.push(std::mem::take(&mut snapshot.phase_detail));
     }

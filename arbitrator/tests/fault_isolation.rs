@@ -47,6 +47,11 @@ async fn damaged_store_stops_only_its_tenant() {
     daemon.send_signal(Signal::SIGHUP);
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(daemon.tenant_state("bad").starts_with("stopped: "));
+    assert!(state.contains("systemctl reload tierce-arbitrator"), "{state}");
+    fs::rename(data.join("tenants/bad/store"), temp_dir.path().join("damaged")).unwrap();
+    let is_back = async || daemon.tenant_state("bad").starts_with("waiting: ");
+    daemon.send_signal(Signal::SIGHUP);
+    wait_for_async("the tenant starts with an empty store", WAIT_TIMEOUT, is_back).await;
     sites.stop().await;
     run_blocking(move || drop(daemon)).await;
 }

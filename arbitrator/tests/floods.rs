@@ -37,11 +37,19 @@ async fn garbage_datagrams_do_not_disrupt_renewals() {
     let baseline = probe.measure_p99_round_trip(200).await;
     let target = daemon.listen_addr;
     let stop = Arc::new(AtomicBool::new(false));
-    let stopped = stop.clone();
-    let sending = std::thread::spawn(move || send_garbage(target, &stopped));
-    let under_garbage = probe.measure_p99_round_trip(300).await;
+    let sent = Arc::new(AtomicU64::new(0));
+    let sending = std::thread::spawn({
+        let (stop, sent) = (stop.clone(), sent.clone());
+        move || send_garbage(target, &stop, &sent)
+    });
+    // The arbitrator preempts the sender, so one measurement may see too little garbage.
+    let mut under_garbage = probe.measure_p99_round_trip(300).await;
+    while sent.load(Ordering::Relaxed) <= 10_000 && !sending.is_finished() {
+        under_garbage = under_garbage.max(probe.measure_p99_round_trip(300).await);
+    }
     stop.store(true, Ordering::Relaxed);
-    let sent = run_blocking(move || sending.join().unwrap()).await;
+    run_blocking(move || sending.join().unwrap()).await;
+    let sent = sent.load(Ordering::Relaxed);
     eprintln!("p99 of an answer: quiet {baseline:?}, under garbage {under_garbage:?}; {sent} sent");
     assert!(sent > 10_000, "only {sent} datagrams of garbage");
     assert!(under_garbage < Duration::from_millis(200), "{under_garbage:?} (quiet: {baseline:?})");
@@ -66,10 +74,10 @@ async fn east_site_session_id(sites: &SitePair) -> Option<SessionId> {
     read.await.flatten()
 }
 
-/// Sends random and QUIC-like datagrams at full rate, and returns their number.
-fn send_garbage(target: SocketAddr, stop: &AtomicBool) -> u64 {
+/// Sends random and QUIC-like datagrams at full rate, and counts them in `sent`.
+fn send_garbage(target: SocketAddr, stop: &AtomicBool, sent: &AtomicU64) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (start, mut sent, mut rng) = (Instant::now(), 0, Random::new(0));
+    let (start, mut rng) = (Instant::now(), Random::new(0));
     let mut bytes = vec![0u8; 65_000];
     while !stop.load(Ordering::Relaxed) && start.elapsed() < Duration::from_mins(1) {
         bytes[..1_500].fill_with(|| rng.next_u64() as u8);
@@ -80,9 +88,10 @@ fn send_garbage(target: SocketAddr, stop: &AtomicBool) -> u64 {
             bytes[..5].copy_from_slice(&[0xc3, 0, 0, 0, 1]);
         }
         let length = if x.is_multiple_of(64) { 65_000 } else { 1 + (x >> 32) as usize % 1_500 };
-        sent += u64::from(socket.send_to(&bytes[..length], target).is_ok());
+        if socket.send_to(&bytes[..length], target).is_ok() {
+            sent.fetch_add(1, Ordering::Relaxed);
+        }
     }
-    sent
 }
 
 #[tokio::test]
@@ -99,7 +108,9 @@ async fn flooding_tenant_does_not_delay_other_tenant() {
 
     let (initial_session, before) = (east_site_session_id(&sites).await, daemon.resident_kib());
     let state = Arc::new(FloodState::default());
-    pin_to_core(daemon.pid(), 1);
+    for thread in std::fs::read_dir(format!("/proc/{}/task", daemon.pid())).unwrap().flatten() {
+        pin_to_core(Pid::from_raw(thread.file_name().to_string_lossy().parse().unwrap()), 1);
+    }
     let flooding = spawn_flood(&loud, daemon.listen_addr, state.clone());
     wait_for_async("the flood is on", WAIT_TIMEOUT, async || {
         state.datagrams_sent.load(Ordering::Relaxed) > 5_000

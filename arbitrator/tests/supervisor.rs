@@ -416,3 +416,21 @@ async fn ticket_quota_excess_is_reported_but_not_enforced() {
     sites.stop().await;
     run_blocking(move || drop(daemon)).await;
 }
+
+#[test]
+fn store_over_quota_stops_tenant_until_quota_is_raised() {
+    let temp_dir = world_readable_tempdir();
+    let daemon = ArbitratorProcess::start(&temp_dir.path().join("arb"));
+    let fixture = TestTenant::new("acme");
+    let dir = fixture.issue_arbitrator_dir();
+    expect_tenant_command_success(&daemon.data_dir, &["add", "acme", "--member-dir", &dir]);
+    let sparse_file = std::fs::File::create(daemon.data_dir.join("tenants/acme/store/filler"));
+    sparse_file.unwrap().set_len(2 << 30).unwrap();
+    wait_for("the tenant stops", WAIT_TIMEOUT, || {
+        let state = daemon.tenant_state("acme");
+        state.starts_with("stopped: ") && state.contains("tenant quota")
+    });
+    let raise = ["quota", "acme", "--store-bytes", "4000000000"];
+    expect_tenant_command_success(&daemon.data_dir, &raise);
+    wait_for("it is back", WAIT_TIMEOUT, || daemon.tenant_state("acme").starts_with("waiting: "));
+}

@@ -125,6 +125,23 @@ tests:
         exp_samples: [{labels: '{alertname="TierceLeaseShort"}', value: 1}]
       - {expr: *firing, eval_time: 33m}
 
+  - name: the headroom is low, and later a lease lapses
+    interval: 1m
+    input_series:
+      - series: 'tierce_lease_tight{tenant="acme", site="paris"}'
+        values: '0x4 1x4 0x40'
+      - series: 'tierce_lapses_total{tenant="acme", site="paris", cause="network"}'
+        values: '0x14 1x35'
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m}
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: [{labels: '{alertname="TierceHeadroomLow"}', value: 1}]
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="TierceLeaseLapsed"}', value: 1}]
+      - {expr: *firing, eval_time: 40m}
+
   - name: every second renewal is lost on one way; a lost connection does not count
     interval: 30s
     input_series:

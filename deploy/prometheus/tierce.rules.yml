@@ -101,7 +101,23 @@ groups:
             Leases of {{ $labels.site }} are renewed late: {{ $value | humanizeDuration }} left on
             average
           effect: "The next fault on the way to the voters stops what runs there."
-          next: "tierce status; tierce config advise --rtt MS --jitter MS"
+          next: "tierce status; tierce config advise"
+
+      - alert: TierceHeadroomLow
+        expr: max by (tenant, site) (tierce_lease_tight) == 1
+        labels: {severity: ticket}
+        annotations:
+          summary: "A renewal at {{ $labels.site }} has used more than half of the headroom"
+          effect: "A delay of twice that length stops the services there."
+          next: "tierce status; tierce config advise"
+
+      - alert: TierceLeaseLapsed
+        expr: sum by (tenant, site, cause) (increase(tierce_lapses_total[15m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "A late renewal has restarted services at {{ $labels.site }}"
+          effect: "Clients had an outage (cause: {{ $labels.cause }}). The services run again."
+          next: "tierce status; tierce config advise"
 
       - alert: TierceRenewalsFail
         expr: |

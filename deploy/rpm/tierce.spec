@@ -34,8 +34,10 @@ find .%{_mandir} -type f -exec gzip -9n {} +
 find .%{_mandir} -type l | while read -r page; do
 	ln -sf "$(readlink "$page").gz" "$page.gz" && rm "$page"
 done
+# The scripts in restart.d are programs, which rpmlint refuses as configuration.
 find . ! -type d ! -name 'tierce-lab*' |
-	sed -e 's/^\.//' -e 's/^.etc.[ln]/%%config(noreplace) &/' >%{_builddir}/files
+	sed -e 's/^\.//' -e '/restart\.d/b' \
+		-e 's/^.etc.[ln]/%%config(noreplace) &/' >%{_builddir}/files
 
 %files -f %{_builddir}/files
 %dir /etc/tierce
@@ -48,8 +50,9 @@ find . ! -type d ! -name 'tierce-lab*' |
 systemd-sysusers tierce.conf
 systemd-tmpfiles --create tierce.conf
 systemctl daemon-reload || :
-# What is enabled starts with the machine once it has a configuration. An upgrade restarts nothing.
+# What is enabled starts with the machine once it has a configuration.
 if [ "$1" = 1 ]; then systemctl enable tierce-agent tierce-gate tierce-arbitrator || :; fi
+if [ "$1" -gt 1 ]; then %{_datadir}/tierce/restart-daemons; fi
 
 %preun
 # In this order: the agent gives its tickets up, and the guard ends only when it guards none.

@@ -194,6 +194,8 @@ test_early() {
 
 # What runs, with its process numbers.
 running() { pgrep -a -f '^/usr/bin/tierce-|^sleep 1000'; }
+# An upgrade gives only the arbitrator a new process.
+survivors() { running | grep -v tierce-arbitrator; }
 term() { inside tierce tickets show web -o json | grep -o '"term": *[0-9]*' | head -1 || true; }
 
 test_upgrade() {
@@ -208,12 +210,12 @@ test_upgrade() {
 		if inside tierce tickets grant web --to paris --yes >/mnt/said 2>&1; then break; fi
 		sleep 1
 	done
-	before="$(running) $(term)"
+	before="$(survivors) $(term)"
 	grep -q 'sleep 1000.*term' <<<"${before//$'\n'/ }" || fail "nothing runs under the ticket: $before"
 	inside dpkg -i /tmp/tierce.deb >/mnt/said 2>&1 || fail "the upgrade: $(cat /mnt/said)"
-	grep -q 'daemons still run' /mnt/said ||
-		fail "nobody is told that older programs run: $(cat /mnt/said)"
-	[ "$(running) $(term)" = "$before" ] ||
+	grep -q 'the agent has restarted' /mnt/said ||
+		fail "the upgrade has not restarted the agent: $(cat /mnt/said)"
+	[ "$(survivors) $(term)" = "$before" ] ||
 		fail "an upgrade changes what runs: $before; $(running) $(term)"
 	# London would take the ticket during the removal, and write to this system's /run.
 	pkill -KILL --parent "$london" || fail "london has ended: $(cat /mnt/london)"

@@ -5,5 +5,6 @@ mod conventions;
 mod cycles;
 mod kit;
 mod language;
+mod latches;
 mod remedies;
 mod supply_chain;

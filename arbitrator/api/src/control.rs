@@ -7,24 +7,24 @@
 //! Programs should rely on the enums and numbers. The text fields are for people.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tierce_remedy::Remedy;
 
 pub use tierce_ticket::configuration::Role;
+use tierce_ticket::data::DataOp;
 pub use tierce_ticket::data::{Certainty, LogAmount, Loss, RejoinPolicy, Unit};
-use tierce_ticket::data::{DataOp, ReplicationState};
 pub use tierce_ticket::entry::{FailoverMode, LossPolicy, Proof, RegrantCondition, SiteState};
-use tierce_ticket::ids::{CopyName, SessionId};
 pub use tierce_ticket::report::SambaReport;
 
 use crate::check::Check;
+pub use crate::copies::{CopyFacts, CopyView};
 use crate::finding::Finding;
+use crate::headroom::{HeadroomView, LapseView, LinkMeasurement};
 use crate::safeguard::SafeguardView;
 pub use crate::states::{
-    CopyState, Health, HolderChange, Participation, PlanStepKind, ResourceState, TicketState,
-    VotingStatus,
+    CopyState, Health, HolderChange, Participation, PlanStepKind, ResourceState, RestartMode,
+    TicketState, VotingStatus,
 };
 use crate::units::Span;
 
@@ -219,8 +219,17 @@ pub enum ControlOp {
     Alerts {
         test: bool,
     },
+    /// Probes the links to all members, and their disks, for this long.
+    #[non_exhaustive]
+    MeasureLinks {
+        duration: Span,
+    },
     /// Rereads the configuration file.
     Reload,
+    /// Restarts this machine's daemon, unless that could stop a service (S6).
+    Restart {
+        mode: RestartMode,
+    },
     /// Shuts the daemon down. With `release`, the daemon first gives up its tickets.
     Stop {
         release: bool,
@@ -272,6 +281,9 @@ pub enum Reply {
     },
     Alerts {
         hooks: Vec<AlertHookView>,
+    },
+    Links {
+        links: Vec<LinkMeasurement>,
     },
     Tenants {
         tenants: Vec<TenantView>,
@@ -326,6 +338,9 @@ pub struct StatusView {
     /// Most severe first. The first finding determines `health`, `summary` and `remedy`.
     #[serde(default)]
     pub findings: Vec<Finding>,
+    /// Risks that do not affect `health`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<Finding>,
     pub tenant: String,
     /// The name of the member that produced this view.
     pub member: String,
@@ -354,10 +369,9 @@ pub struct StatusView {
     pub alarms: Vec<AlarmView>,
     #[serde(rename = "certificate_days")]
     pub certificate_days_left: Option<f64>,
-    /// Set if a comparison with the voters' clocks has shown that this site's clock is faulty.
+    /// The local clock runs too slowly, so this site takes no ticket (S4).
     #[serde(default)]
-    #[serde(rename = "distrusted")]
-    pub clock_distrust_reason: Option<String>,
+    pub distrusts_clock: bool,
     /// The daemon's software version.
     #[serde(default)]
     pub version: String,
@@ -422,6 +436,9 @@ pub struct MemberView {
     pub addresses: Vec<String>,
     /// Compares the member's configuration digest with the local one. `None` for arbitrators.
     pub same_config: Option<bool>,
+    /// `None` for an arbitrator, and for a site that is not connected or has no lease yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub headroom: Option<HeadroomView>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -454,6 +471,11 @@ pub struct TicketView {
     pub warning: Option<Finding>,
     /// The longest network outage that never moves the ticket.
     pub blip_budget_ms: u64,
+    /// The holder's headroom for this ticket's stop budget.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub headroom: Option<HeadroomView>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_lapse: Option<LapseView>,
     /// Maps each site to the reason why it cannot get the ticket, or to an empty string if it can.
     #[serde(rename = "sites")]
     pub grant_blockers: BTreeMap<String, String>,
@@ -488,54 +510,6 @@ pub struct TicketView {
     /// The state of the ticket's Samba server, by site.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub samba: BTreeMap<String, SambaReport>,
-}
-
-/// One site's copy of a ticket's data.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyView {
-    /// `SITE`, or `SITE.NODE` at a site with several nodes.
-    pub site: String,
-    pub state: CopyState,
-    /// Applies to `lag`, `diverged_amount` and `loss`.
-    pub unit: Unit,
-    /// The distance to the primary, according to the last reports of both copies.
-    #[serde(rename = "behind")]
-    pub lag: Option<u64>,
-    /// The writes that this copy has and the primary lacks.
-    #[serde(rename = "own")]
-    pub diverged_amount: Option<u64>,
-    /// The amount that a failover to this copy would lose now.
-    pub loss: Option<u64>,
-    #[serde(rename = "certainty")]
-    pub loss_certainty: Option<Certainty>,
-    /// Explains `state` to operators.
-    pub detail: String,
-}
-
-impl CopyView {
-    /// `None` unless both the amount and its certainty are known.
-    pub fn failover_loss(&self) -> Option<Loss> {
-        Some(Loss { amount: self.unit.amount(self.loss?), certainty: self.loss_certainty? })
-    }
-}
-
-/// A member's view of a ticket's data. Only the agents of the same site read it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyFacts {
-    /// The ledger index at the time of reading.
-    pub applied_index: u64,
-    /// What the ledger records about the replication of the ticket's data.
-    pub data: ReplicationState,
-    pub session: SessionId,
-    /// The copies at the sites that may hold the ticket.
-    pub copies: Vec<CopyName>,
-    /// The subset of `copies` whose sites have a session.
-    pub live_copies: Vec<CopyName>,
-    pub is_moving: bool,
-    /// The cluster's promise time (T in docs/protocol.md).
-    pub lease: Duration,
-    /// Changes when a copy's task must react at once, for example to a new holder or primary.
-    pub state_hash: u64,
 }
 
 /// A route that follows a ticket.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tierce_remedy::{Tierce, remedy};
+pub use tierce_ticket::limits::DISK_STALL_THRESHOLD;
 
 use crate::control::{MemberView, Role, VotingStatus};
 use crate::finding::{Cause, Finding, Severity};
@@ -38,8 +39,18 @@ pub fn find_voter_fault(member: &MemberView) -> Option<Finding> {
     })
 }
 
-pub fn distrusted_clock_finding(reason: &str) -> Finding {
-    Finding::site_fault(reason, remedy!("repair the clock, then: systemctl restart tierce-agent"))
+pub fn distrusted_clock_finding() -> Finding {
+    Finding::site_fault(
+        "the clock runs slower than those of a majority, so the site holds no ticket",
+        remedy!("repair the clock; the site is ready again ten lease times later"),
+    )
+}
+
+/// A member with a stalled disk still renews leases, but cannot vote for a failover (S3).
+pub fn stalled_disk_finding(member: &str) -> Finding {
+    let text = format!("the disk of {member} is stalled; a failover may be impossible");
+    let next_step = remedy!("at {member}: thaw or repair the disk of the data directory");
+    Finding::new(Severity::Degraded, Cause::NoVote, text, next_step)
 }
 
 /// Adds the name of `site` to a finding that this site made about itself, so that the finding also

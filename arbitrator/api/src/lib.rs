@@ -5,6 +5,8 @@
 
 pub mod check;
 pub mod control;
+mod copies;
+pub mod headroom;
 pub mod health;
 pub mod query;
 pub mod safeguard;

@@ -13,6 +13,8 @@ use crate::control::{
     AlertHookView, CommandSuccess, ControlOp, CopyFacts, DecisionView, ErrorView, MAX_LINE_BYTES,
     PlanView, Reply, Request, StatusView, TenantView, TicketView,
 };
+use crate::headroom::LinkMeasurement;
+use crate::units::Span;
 
 /// Any call of the control socket.
 pub trait ControlCall: Call<Request = Request, Error = ErrorView> {}
@@ -130,6 +132,9 @@ queries! {
     CommitCopy = CommitCopy { name: String, op: Box<DataOp> } -> BTreeMap<String, CopyFacts>,
         Reply::Copies { tickets } => tickets,
         commit_copy => |tickets| Reply::Copies { tickets };
+    MeasureLinks = MeasureLinks { duration: Span } -> Vec<LinkMeasurement>,
+        Reply::Links { links } => links,
+        measure_links => |links| Reply::Links { links };
     ListTenants = TenantList {} -> Vec<TenantView>,
         Reply::Tenants { tenants } => tenants,
         list_tenants => |tenants| Reply::Tenants { tenants };

@@ -176,3 +176,15 @@ tierce_ticket::keywords! {
         Unknown = "unknown",
     }
 }
+
+/// What a daemon does once it has found that a restart would stop no service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RestartMode {
+    /// The daemon keeps running. An arbitrator supports only this mode.
+    DryRun,
+    /// The daemon executes the installed program, and keeps its process id.
+    Exec,
+    /// The daemon exits, because the service manager is about to start it again.
+    Exit,
+}

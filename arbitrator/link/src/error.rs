@@ -141,11 +141,13 @@ pub enum Refusal {
     Other,
     /// The dialled node is not the active node of its site; the dialler should try another address.
     StandbyNode,
+    /// The dialled host name has no known address.
+    Unresolved,
 }
 
 impl Refusal {
     /// All refusals, in the order of their counters.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::UnknownTenant,
         Self::WrongCa,
         Self::OutsideValidityPeriod,
@@ -164,6 +166,7 @@ impl Refusal {
         Self::Shutdown,
         Self::Other,
         Self::StandbyNode,
+        Self::Unresolved,
     ];
 
     /// The label used in metrics and JSON.
@@ -187,6 +190,7 @@ impl Refusal {
             Self::Shutdown => "shutdown",
             Self::Other => "other",
             Self::StandbyNode => "stands-by",
+            Self::Unresolved => "unresolved",
         }
     }
 
@@ -211,7 +215,8 @@ impl Refusal {
             Self::TooManyHandshakes => {
                 remedy!("find the client that connects so often; members retry automatically")
             }
-            Self::Timeout => remedy!("check the path for loss of UDP packets"),
+            Self::Timeout => remedy!("check that the member runs, and that UDP packets pass"),
+            Self::Unresolved => remedy!("check the host name, and the resolver of this machine"),
             Self::ProtocolViolation => remedy!("check what sends to this port"),
             Self::DuplicateConnection => remedy!("no action needed: the members are connected"),
             Self::JoinNotServed => remedy!("use an address of a member that serves the authority"),
@@ -296,7 +301,7 @@ pub(crate) fn classify_handshake_error(error: &ConnectionError) -> (Refusal, Ref
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DisconnectReason {
-    /// The packets that this side sent got no response within `Settings::dead_after`.
+    /// The peer answers a new handshake, but not on this connection.
     PeerUnresponsive,
     IdleTimeout,
     /// Holds `None` if the close code is not one of Tierce's.
@@ -476,7 +481,7 @@ mod tests {
             assert_eq!(Refusal::from_close_code(refusal.close_code()), Some(refusal));
         }
         assert_eq!(Refusal::from_close_code(VarInt::from_u32(0)), None);
-        assert_eq!(Refusal::from_close_code(VarInt::from_u32(0x5400 + 18)), None);
+        assert_eq!(Refusal::from_close_code(VarInt::from_u32(0x5400 + 19)), None);
         assert_eq!(Refusal::from_close_code(VarInt::MAX), None);
     }
 }

@@ -48,6 +48,21 @@ impl LeaseClient {
         Ok(Self { client: RequestClient::from_pki_dir(pki_dir)?, addresses, conn: None })
     }
 
+    /// Connects to the current address, unless a connection exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is unreachable or refuses the connection.
+    pub async fn connect(&mut self) -> Result<(), AddressedRequestError> {
+        if self.conn.is_none() {
+            let address = self.addresses.first().cloned().unwrap_or_default();
+            let conn =
+                self.client.connect(&LEASE_PROTOCOL, self.client.local_identity(), &address).await;
+            self.conn = Some(conn.map_err(|error| self.rotate_address_after_error(error))?);
+        }
+        Ok(())
+    }
+
     /// Sends `request` to the current address, without retrying. After an error, the next query
     /// goes to the next address.
     ///
@@ -55,14 +70,7 @@ impl LeaseClient {
     ///
     /// Fails if the node is unreachable, refuses the connection, or does not respond in time.
     pub async fn query(&mut self, request: &[u8]) -> Result<Vec<u8>, AddressedRequestError> {
-        let address = self.addresses.first().cloned().unwrap_or_default();
-        if self.conn.is_none() {
-            match self.client.connect(&LEASE_PROTOCOL, self.client.local_identity(), &address).await
-            {
-                Ok(conn) => self.conn = Some(conn),
-                Err(error) => return Err(self.rotate_address_after_error(error)),
-            }
-        }
+        self.connect().await?;
         let Some(conn) = &self.conn else {
             return Err(self
                 .rotate_address_after_error(RequestError::unreachable("there is no connection")));

@@ -72,9 +72,14 @@ pub const LEASE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 pub const RELAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Enough for 10,000 tickets.
 pub const MAX_LEASE_MESSAGE_BYTES: usize = 2 << 20;
-/// Must be well below the shortest idle timeout of a server, which is 390 ms with the fastest
-/// timing profile.
 pub const REQUEST_KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(50);
+/// A request fails if its server acknowledges no keep-alive for this long.
+pub const REQUEST_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// QUIC fixes its idle timeout at the handshake, but lease times can change. So this exceeds every
+/// lease, and the link itself enforces [`ConnectionTimers::idle_timeout`].
+pub const QUIC_IDLE_TIMEOUT: Duration = Duration::from_mins(10);
+/// A peer may delay an acknowledgement by this much (RFC 9000, 18.2).
+pub const MAX_ACK_DELAY: Duration = Duration::from_millis(25);
 pub const MAX_PKI_FILE_BYTES: u64 = 16 << 20;
 pub const MAX_TENANTS: usize = 10_000;
 /// Bounds the resources that unauthenticated clients can hold.
@@ -132,18 +137,25 @@ impl Default for TenantQuota {
     }
 }
 
+/// The timers of a member connection, which follow its tenant's lease times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConnectionTimers {
+    /// Each side probes a connection that has been quiet for 1.5 times this interval.
+    pub keep_alive_interval: Duration,
+    /// The link reports a peer that acknowledges nothing for this long. After half of this time,
+    /// it starts to dial a replacement.
+    pub unresponsive_after: Duration,
+    /// The link closes a connection on which nothing is acknowledged for this long (I4).
+    pub idle_timeout: Duration,
+}
+
 #[derive(Debug, Clone)]
 pub struct QuicLinkSettings {
     /// Application protocols between members, the preferred first.
     pub alpns: Vec<Vec<u8>>,
-    /// QUIC closes a connection that is silent for this long. By rule I4 of `docs/protocol.md`,
-    /// this is at most the lease renewal period times the number of renewals that may be lost.
-    pub idle_timeout: Duration,
-    /// Only the dialling side sends keep-alives. This should equal the renewal period.
-    pub keep_alive_interval: Duration,
-    /// After sending for this long without an answer, the link drops a connection and dials again.
-    /// It does not wait for the idle timeout or for quinn's growing retransmission interval.
-    pub dead_after: Duration,
+    /// Apply to a tenant until `Link::set_connection_timers` is called. They also determine how
+    /// often the link checks its connections.
+    pub timers: ConnectionTimers,
     /// The round-trip time that QUIC assumes until it has measured one. A handshake is first
     /// retransmitted after three times this duration.
     pub initial_rtt: Duration,
@@ -179,17 +191,20 @@ impl Default for QuicLinkSettings {
 }
 
 impl QuicLinkSettings {
-    /// Derives the timeouts from the lease renewal `period`. `tolerated_losses` is the number of
-    /// consecutive renewals that may be lost; values below 3 count as 3.
-    pub fn for_renewal_period(period: Duration, tolerated_losses: u32) -> Self {
-        let idle_periods = tolerated_losses.max(3);
+    /// For a link that knows no lease times. A silent connection lasts `idle_periods` renewal
+    /// periods, and at least three.
+    pub fn for_renewal_period(period: Duration, idle_periods: u32) -> Self {
+        Self::new(ConnectionTimers {
+            keep_alive_interval: period,
+            unresponsive_after: period * 5 / 2,
+            idle_timeout: period * idle_periods.max(3),
+        })
+    }
+
+    pub fn new(timers: ConnectionTimers) -> Self {
         Self {
             alpns: vec![crate::alpn::MEMBER_ALPN.to_vec()],
-            idle_timeout: period * idle_periods,
-            keep_alive_interval: period,
-            // Allows for two unanswered keep-alives. This is shorter than the idle timeout, so the
-            // link detects a dead peer before QUIC does.
-            dead_after: period * 5 / 2,
+            timers,
             // With this estimate, QUIC retransmits a handshake after 180 and 540 ms, so a peer that
             // comes back is found within half a second. On a slow path, the only cost is two
             // needless packets.
@@ -224,11 +239,11 @@ impl QuicLinkSettings {
         if self.alpns.is_empty() || self.alpns.iter().any(|a| a.is_empty() || a.len() > 32) {
             return invalid("protocol names: at least one, each of 1 to 32 bytes");
         }
-        if self.keep_alive_interval.is_zero() || self.dead_after < self.keep_alive_interval * 2 {
-            return invalid("dead_after must be at least twice keep_alive_interval");
+        if self.timers.keep_alive_interval.is_zero() {
+            return invalid("keep_alive_interval must be above zero");
         }
-        if self.idle_timeout <= self.dead_after {
-            return invalid("idle_timeout must be above dead_after");
+        if self.timers.idle_timeout <= self.timers.unresponsive_after {
+            return invalid("idle_timeout must be above unresponsive_after");
         }
         if self.backoff_min.is_zero() || self.backoff_max < self.backoff_min {
             return invalid("backoff_min must be above zero and at most backoff_max");
@@ -265,13 +280,10 @@ mod tests {
     #[test]
     fn settings_for_all_renewal_periods_are_valid() {
         for period in [100, 200, 1_000, 4_000] {
-            for tolerated_losses in [0, 3, 5] {
-                QuicLinkSettings::for_renewal_period(
-                    Duration::from_millis(period),
-                    tolerated_losses,
-                )
-                .validate()
-                .unwrap();
+            for idle_periods in [0, 3, 5] {
+                QuicLinkSettings::for_renewal_period(Duration::from_millis(period), idle_periods)
+                    .validate()
+                    .unwrap();
             }
         }
     }
@@ -279,7 +291,7 @@ mod tests {
     #[test]
     fn validate_rejects_inconsistent_settings() {
         let mut idle = QuicLinkSettings::default();
-        idle.idle_timeout = idle.dead_after;
+        idle.timers.idle_timeout = idle.timers.unresponsive_after;
         assert!(idle.validate().is_err());
         assert!(
             QuicLinkSettings { alpns: vec![], ..QuicLinkSettings::default() }.validate().is_err()

@@ -10,13 +10,13 @@ use std::time::Duration;
 use quinn::TransportConfig;
 use quinn::crypto::rustls::QuicClientConfig;
 use thiserror::Error;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::error::{Refusal, classify_handshake_error};
 use crate::identity::{Identity, Tenant};
-use crate::limits::{REQUEST_KEEP_ALIVE_INTERVAL, TenantQuota};
+use crate::limits::{REQUEST_IDLE_TIMEOUT, REQUEST_KEEP_ALIVE_INTERVAL, TenantQuota};
 use crate::pki::PkiError;
+use crate::resolver::Resolver;
 use crate::tls::{self, ServerTrust, TenantTls};
 
 pub(crate) struct RequestProtocol {
@@ -72,9 +72,9 @@ impl RequestClient {
         address: &str,
     ) -> Result<RequestConnection, RequestError> {
         let connecting = async {
-            let mut resolved = lookup_host(address).await.map_err(RequestError::unreachable)?;
-            let target = resolved
-                .next()
+            let resolved = Resolver::global().resolve(address).await;
+            let target = *resolved
+                .first()
                 .ok_or_else(|| RequestError::unreachable("the host name resolves to no address"))?;
             let trust = ServerTrust::TenantCa { tls: self.0.clone(), peer: Some(peer.clone()) };
             let (config, refusal) =
@@ -163,9 +163,10 @@ impl RequestConnection {
         let endpoint = quinn::Endpoint::client(local).map_err(RequestError::unreachable)?;
         let crypto = QuicClientConfig::try_from(config).map_err(RequestError::unreachable)?;
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-        // Keep the connection alive during a slow response, because members soon close idle ones.
+        // Keep the connection alive during a slow response.
         let mut transport = TransportConfig::default();
         transport.keep_alive_interval(Some(REQUEST_KEEP_ALIVE_INTERVAL));
+        transport.max_idle_timeout(REQUEST_IDLE_TIMEOUT.try_into().ok());
         config.transport_config(Arc::new(transport));
         let connecting = endpoint.connect_with(config, target, &tenant.to_sni());
         let conn = connecting.map_err(RequestError::unreachable)?.await?;

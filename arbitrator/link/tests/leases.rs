@@ -25,7 +25,7 @@ async fn lease_queries_require_the_sites_own_certificate() {
         assert_eq!(node.query(request).await.unwrap(), [request, b"!"].concat());
     }
     // Keep-alives must hold the connection open beyond the idle timeout.
-    tokio::time::sleep(test_link_settings().idle_timeout * 2).await;
+    tokio::time::sleep(tierce_link::limits::REQUEST_IDLE_TIMEOUT * 5 / 4).await;
     assert_eq!(node.query(b"d").await.unwrap(), b"d!");
 
     for (role, name) in [(Role::Site, "paris"), (Role::Arbitrator, "zurich")] {

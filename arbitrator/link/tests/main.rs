@@ -6,6 +6,7 @@ mod common;
 mod hostile;
 mod joining;
 mod leases;
+mod outages;
 mod reports;
 mod scale;
 mod traffic;

@@ -252,81 +252,6 @@ async fn datagrams_over_quota_are_dropped_and_counted() {
 }
 
 #[tokio::test]
-async fn partition_is_detected_before_idle_timeout_and_heals_quickly() {
-    let fixture = TenantFixture::new("acme");
-    let arb = fixture.start_arbitrator("arb");
-    let proxy = UdpProxy::spawn(arb.addr()).await;
-    let mut settings = test_link_settings();
-    settings.idle_timeout = Duration::from_secs(30);
-    let mut site =
-        TestMember::start(&fixture.issue_credentials(Role::Site, "north"), settings.clone());
-    site.dial(&arb.identity, &[proxy.addr]);
-    site.wait_for_peer_up(&arb.identity).await;
-    proxy.block_traffic();
-    let start = Instant::now();
-    let reason = site
-        .wait_for_event("Down", |e| match e {
-            LinkEvent::Down { reason, .. } => Some(reason),
-            _ => None,
-        })
-        .await;
-    let noticed = start.elapsed();
-    assert_eq!(reason, DisconnectReason::PeerUnresponsive);
-    let bound = settings.keep_alive_interval + settings.dead_after + Duration::from_millis(400);
-    assert!(noticed < bound, "noticed after {noticed:?}");
-    // Keep the partition until quinn's own retransmission interval would have grown to seconds. The
-    // link must still reconnect quickly.
-    sleep(Duration::from_secs(3)).await;
-    proxy.restore_traffic();
-    let start = Instant::now();
-    site.wait_for_peer_up(&arb.identity).await;
-    let healed = start.elapsed();
-    assert!(healed < Duration::from_secs(1), "healed after {healed:?}");
-    eprintln!("cut noticed after {noticed:?}, healed after {healed:?}");
-}
-
-#[tokio::test]
-async fn accepting_side_detects_unresponsive_peer() {
-    let fixture = TenantFixture::new("acme");
-    let long_timeouts =
-        QuicLinkSettings { idle_timeout: Duration::from_secs(30), ..test_link_settings() };
-    let mut arb = TestMember::start(
-        &fixture.issue_credentials(Role::Arbitrator, "arb"),
-        long_timeouts.clone(),
-    );
-    let proxy = UdpProxy::spawn(arb.addr()).await;
-    let site =
-        TestMember::start(&fixture.issue_credentials(Role::Site, "north"), long_timeouts.clone());
-    site.dial(&arb.identity, &[proxy.addr]);
-    arb.wait_for_peer_up(&site.identity).await;
-    // The arbitrator has sent nothing that needs an acknowledgement, so no timeout is running.
-    sleep(long_timeouts.dead_after * 2).await;
-    assert!(!arb.drain_events().iter().any(|e| matches!(e, LinkEvent::Down { .. })));
-    proxy.block_traffic();
-    let start = Instant::now();
-    let (tenant, name) = (site.identity.tenant.clone(), site.identity.name.clone());
-    // Send twice, because a keep-alive received just before the partition may count as the response
-    // to the first datagram.
-    for _ in 0..2 {
-        let _ = arb.link.send_datagram(&tenant, &name, Bytes::from_static(b"anybody?"));
-        sleep(long_timeouts.dead_after / 2).await;
-    }
-    let reason = arb
-        .wait_for_event("Down", |e| match e {
-            LinkEvent::Down { reason, .. } => Some(reason),
-            _ => None,
-        })
-        .await;
-    assert_eq!(reason, DisconnectReason::PeerUnresponsive);
-    // The bound is loose, for busy machines, but still well below the idle timeout.
-    assert!(
-        start.elapsed() < long_timeouts.idle_timeout / 3,
-        "noticed after {:?}",
-        start.elapsed()
-    );
-}
-
-#[tokio::test]
 async fn killed_peer_reconnects_within_a_second_of_restart() {
     let fixture = TenantFixture::new("acme");
     let dir = fixture.issue_credentials(Role::Arbitrator, "arb");
@@ -391,7 +316,7 @@ async fn dial_falls_back_to_second_address() {
 }
 
 #[tokio::test]
-async fn shutdown_is_not_reported_as_too_many_connections() {
+async fn shutdown_is_not_reported_as_overload_or_packet_loss() {
     let fixture = TenantFixture::new("acme");
     let arb = fixture.start_arbitrator("arb");
     let mut site = fixture.start_site("north");
@@ -412,7 +337,7 @@ async fn shutdown_is_not_reported_as_too_many_connections() {
     sleep(Duration::from_secs(2)).await;
     for event in site.drain_events() {
         if let LinkEvent::Refused { reason, .. } = event {
-            assert!(matches!(reason, Refusal::Timeout | Refusal::Shutdown), "{reason:?}");
+            assert_eq!(reason, Refusal::Shutdown);
         }
     }
     // The site must connect to the next process that binds the port.

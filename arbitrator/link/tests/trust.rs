@@ -506,7 +506,7 @@ async fn authority_change_keeps_existing_connections() {
         std::fs::rename(new.issue_credentials(role, node_name), old.member_dir(node_name)).unwrap();
         node.link.reload_tenant(&old.tenant).unwrap();
         // Long enough for a dead connection to be noticed.
-        tokio::time::sleep(test_link_settings().idle_timeout * 2).await;
+        tokio::time::sleep(test_link_settings().timers.idle_timeout * 2).await;
         assert_eq!(
             node.link.connected_peers().len(),
             1,

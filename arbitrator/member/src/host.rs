@@ -1,4 +1,6 @@
-//! Hosts the members of one process, which share a socket and a journal thread.
+//! Hosts the members of one process, which share a socket, a lease thread and a journal thread.
+//!
+//! The lease thread runs the link and the members' tasks, apart from all that can block (S2).
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -17,6 +19,7 @@ use tierce_store::{
     OwnedRecord, Owner, RecoveredState, Store, StoreError, StoreKey, StoreUuid, WriteCompletion,
     Writer, check_free_space, secret,
 };
+use tierce_sys::priority::PriorityRuntime;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::{DurableState, InconsistentJournal, MemberRecord, StoreProgress};
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, StoreId};
@@ -27,6 +30,7 @@ use tracing::Instrument as _;
 
 use crate::boot_marker::BootMarker;
 use crate::clocks;
+use crate::disk_probe::{DiskMonitor, DiskProbe};
 use crate::journal::{Journal, JournalCompletionReceiver, SiteJournal};
 use crate::key::SigningKey;
 use crate::task::{self, MemberEvent, MemberHandle, MemberTask, TaskInput};
@@ -129,28 +133,31 @@ pub enum HostError {
     Io { operation: String, source: std::io::Error },
 }
 
+type InputChannel = (mpsc::Sender<TaskInput>, mpsc::Receiver<TaskInput>);
 type SharedSenderMap<K, V> = Arc<Mutex<HashMap<K, mpsc::Sender<V>>>>;
 
-fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Clones share the same link, journal thread and members.
 #[derive(Clone)]
 pub struct Host {
+    lease_runtime: Arc<PriorityRuntime>,
     link: Link,
     journal_writer: Arc<Writer>,
+    disk_monitor: Arc<Mutex<DiskMonitor>>,
     input_senders_by_tenant: SharedSenderMap<String, TaskInput>,
     completion_senders_by_store: SharedSenderMap<StoreKey, WriteCompletion>,
     boot_marker_dir: Option<PathBuf>,
 }
 
 impl Host {
-    /// Opens the socket and starts the journal thread. Must be called within a tokio runtime.
+    /// Opens the socket and starts the threads. They end with the last `Host` or `MemberHandle`.
     ///
     /// # Errors
     ///
-    /// Fails if the link cannot be bound or the journal thread cannot be spawned.
+    /// Fails if the link cannot be bound or a thread cannot be spawned.
     pub fn start(options: HostOptions) -> Result<Self, HostError> {
         Self::start_with_journal_capacity(options, JOURNAL_QUEUE_CAPACITY)
     }
@@ -159,7 +166,7 @@ impl Host {
     ///
     /// # Errors
     ///
-    /// Fails if the link cannot be bound or the journal thread cannot be spawned.
+    /// Fails if the link cannot be bound or a thread cannot be spawned.
     pub fn start_for_single_member(options: HostOptions) -> Result<Self, HostError> {
         Self::start_with_journal_capacity(options, SINGLE_MEMBER_JOURNAL_CAPACITY)
     }
@@ -168,6 +175,12 @@ impl Host {
         options: HostOptions,
         journal_queue: usize,
     ) -> Result<Self, HostError> {
+        let lease_runtime = PriorityRuntime::spawn("lease").map_err(|source| HostError::Io {
+            operation: "starting the lease thread".to_owned(),
+            source,
+        })?;
+        let runtime_handle = lease_runtime.handle().clone();
+        let _context = runtime_handle.enter();
         let (link, events) = Link::bind(options.listen_addr, options.link_settings)?;
         let completions: SharedSenderMap<StoreKey, WriteCompletion> = Arc::default();
         let routes = completions.clone();
@@ -185,12 +198,24 @@ impl Host {
         let inputs: SharedSenderMap<String, TaskInput> = Arc::default();
         tokio::spawn(route_link_events(events, inputs.clone()));
         Ok(Self {
+            lease_runtime: Arc::new(lease_runtime),
             link,
             journal_writer: Arc::new(writer),
+            disk_monitor: Arc::default(),
             input_senders_by_tenant: inputs,
             completion_senders_by_store: completions,
             boot_marker_dir: options.boot_marker_dir,
         })
+    }
+
+    pub fn log_scheduling_policy(&self) {
+        let message = if self.lease_runtime.is_realtime() {
+            "the lease thread has real-time priority"
+        } else {
+            "real-time priority is not permitted; CPU load may delay renewals"
+        };
+        // An arbitrator hides the lines of this module.
+        tracing::info!(target: "tierce_member", "{message}");
     }
 
     pub fn local_addr(&self) -> Option<SocketAddr> {
@@ -238,7 +263,7 @@ impl Host {
             is_rollback_ruled_out: marked_seq.is_some(),
         };
         let member = restore_member(&options, journal_info, &recovered.records)?;
-        self.register_credentials(&options, &identity)?;
+        let inputs = self.register_member(&options, &identity)?;
         let (completion_tx, completions) = mpsc::channel(JOURNAL_COMPLETION_QUEUE_CAPACITY);
         // Hold the lock while registering, so that the sender is in the map before the store's
         // first completion arrives.
@@ -254,6 +279,7 @@ impl Host {
             identity,
             journal,
             JournalCompletionReceiver::Disk(completions),
+            inputs,
         ))
     }
 
@@ -289,7 +315,7 @@ impl Host {
             &records,
         )?;
         member.step(clocks::now(), Input::ActiveUntil(HolderTime::default()));
-        self.register_credentials(options, &identity)?;
+        let inputs = self.register_member(options, &identity)?;
         let journal = Journal::Site { requests: writes, is_marked_not_rolled_back: false };
         Ok(self.spawn_member_task(
             options,
@@ -297,6 +323,7 @@ impl Host {
             identity,
             journal,
             JournalCompletionReceiver::Site(acks),
+            inputs,
         ))
     }
 
@@ -310,6 +337,20 @@ impl Host {
         }
         Identity::new(&options.tenant, role, options.name.as_str())
             .map_err(|e| HostError::InvalidName(e.to_string()))
+    }
+
+    /// The queue must exist first, because a peer may connect as soon as the link knows the tenant.
+    fn register_member(
+        &self,
+        options: &MemberOptions,
+        identity: &Identity,
+    ) -> Result<InputChannel, HostError> {
+        let (input, inputs) = mpsc::channel(MEMBER_INPUT_QUEUE_CAPACITY);
+        lock(&self.input_senders_by_tenant).insert(options.tenant.clone(), input.clone());
+        self.register_credentials(options, identity).inspect_err(|_| {
+            lock(&self.input_senders_by_tenant).remove(&options.tenant);
+        })?;
+        Ok((input, inputs))
     }
 
     /// Adds the tenant to the link. Fails if the key is readable by others or the certificate is
@@ -344,17 +385,22 @@ impl Host {
         identity: Identity,
         journal: Journal,
         completions: JournalCompletionReceiver,
+        (input, mut inputs): InputChannel,
     ) -> (MemberHandle, mpsc::Receiver<MemberEvent>) {
-        let (input, inputs) = mpsc::channel(MEMBER_INPUT_QUEUE_CAPACITY);
-        lock(&self.input_senders_by_tenant).insert(options.tenant.clone(), input.clone());
         let disk = if let Journal::Disk { writer, key, .. } = &journal {
             Some((writer.clone(), *key))
         } else {
             None
         };
         let is_sole_member = options.role == Role::Site;
-        let (task, events, stats) =
-            MemberTask::new(member, identity, self.link.clone(), journal, &options.peers);
+        let (task, events, stats) = MemberTask::new(
+            member,
+            identity,
+            self.link.clone(),
+            journal,
+            DiskProbe::new(self.disk_monitor.clone()),
+            &options.peers,
+        );
         let (inputs_route, completions_route) =
             (self.input_senders_by_tenant.clone(), self.completion_senders_by_store.clone());
         let (tenant, link) = (options.tenant.clone(), self.link.clone());
@@ -365,7 +411,7 @@ impl Host {
         };
         let running = async move {
             let (identity, events) = (task.identity().clone(), task.event_sender());
-            let running = Box::pin(task.run(inputs, completions));
+            let running = Box::pin(task.run(&mut inputs, completions));
             if is_sole_member {
                 running.await;
             } else if let Err(panic) = tierce_trace::contain_task_panic(running).await {
@@ -378,17 +424,19 @@ impl Host {
                     let _ = writer.submit_close(*key, task::CLOSE_WRITE_ID);
                 }
             }
-            lock(&inputs_route).remove(&tenant);
             if let Some((_, key)) = disk {
                 lock(&completions_route).remove(&key);
             }
             let _ = link.remove_tenant(&identity.tenant);
+            lock(&inputs_route).remove(&tenant);
+            // `MemberHandle::shutdown` waits for this, so its caller can add the tenant again.
+            drop(inputs);
         };
-        tokio::spawn(
+        self.lease_runtime.handle().spawn(
             MemoryAccount::for_tenant(&options.tenant)
                 .charge_task_allocations(running.instrument(span)),
         );
-        (MemberHandle::new(input, stats), events)
+        (MemberHandle::new(input, self.lease_runtime.clone(), stats), events)
     }
 
     /// Closes all connections, and waits a bounded time for the peers to be notified. The member
@@ -409,6 +457,7 @@ async fn route_link_events(
         let tenant = match &event {
             LinkEvent::Up { peer, .. }
             | LinkEvent::Down { peer, .. }
+            | LinkEvent::Reachability { peer, .. }
             | LinkEvent::Datagram { peer, .. }
             | LinkEvent::Frame { peer, .. } => peer.tenant.as_str().to_owned(),
             LinkEvent::Refused { remote, peer, reason, refused_by: by } => {
@@ -417,7 +466,9 @@ async fn route_link_events(
                 let source = peer_uri.clone().or(remote_ip).unwrap_or_default();
                 if throttle.should_log(source, *reason, Instant::now()) {
                     let outcome = match reason {
-                        Refusal::Timeout | Refusal::Shutdown => "attempt failed",
+                        Refusal::Timeout | Refusal::Shutdown | Refusal::Unresolved => {
+                            "attempt failed"
+                        }
                         _ => "refused",
                     };
                     tracing::warn!(
@@ -440,10 +491,13 @@ async fn route_link_events(
         };
         let sender = lock(&inputs).get(&tenant).cloned();
         let Some(sender) = sender else { continue };
-        let changes_peers = matches!(event, LinkEvent::Up { .. } | LinkEvent::Down { .. });
+        let changes_peers = matches!(
+            event,
+            LinkEvent::Up { .. } | LinkEvent::Down { .. } | LinkEvent::Reachability { .. }
+        );
         let input = TaskInput::Link(event);
         if changes_peers {
-            // Wait for room, because `Up` and `Down` must not be lost. The wait is short, because
+            // Wait for room, because these events must not be lost. The wait is short, because
             // the member frees a queue slot with each input that it handles.
             let _ = sender.send(input).await;
         } else if sender.try_send(input).is_err() {

@@ -131,7 +131,7 @@ impl Journal {
         }
     }
 
-    /// A completed probe proves that the journal still accepts durable writes (R15).
+    /// A completed probe proves that the journal still accepts durable writes (S3).
     pub(crate) fn submit_probe_write(&self) -> Result<(), SubmitError> {
         match self {
             Self::Disk { writer, key, .. } => writer.submit_pulse(*key, PROBE_WRITE_ID),

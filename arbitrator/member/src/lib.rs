@@ -13,12 +13,13 @@
 //!
 //! This crate decides nothing about tickets, and a member's task never waits for room in a queue.
 //! If a queue is full, protocol messages are dropped, because the protocol tolerates their loss.
-//! Holder commands and journal writes must not be lost, so an overflow of those stops the member.
+//! Holder commands must not be lost, so an overflow of those stops the member.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod boot_marker;
 mod clocks;
+mod disk_probe;
 mod host;
 mod journal;
 mod key;
@@ -31,7 +32,8 @@ pub use host::{
 pub use journal::{SiteJournal, SiteJournalRequest, SiteWriteAck};
 pub use key::SigningKey;
 pub use task::authority::{CaMigrationError, CaMigrationRefusal, CaMigrationStep};
-pub use task::links::PeerConnectivity;
+pub use task::diagnostics::{EchoResponse, JournalInfo};
+pub use task::links::{PeerConnectivity, connection_timers};
 pub use task::{
     MemberCounters, MemberCountersSnapshot, MemberEvent, MemberHandle, MemberUnavailable,
 };

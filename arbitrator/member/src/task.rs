@@ -2,8 +2,10 @@
 //! carries out its effects.
 
 pub(crate) mod authority;
+pub(crate) mod diagnostics;
 mod event_loop;
 pub(crate) mod links;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -11,37 +13,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tierce_link::{Identity, Link, LinkEvent, Name, PeerToDial, Role as LinkRole, SendError};
+use tierce_link::{Identity, Link, LinkEvent, Name, Role as LinkRole, SendError};
 use tierce_remedy::remedy;
-use tierce_store::{OwnedRecord, SubmitError};
+use tierce_sys::priority::PriorityRuntime;
 use tierce_ticket::command::{Command, CommandOutcome, Refusal, RefusalCode};
 use tierce_ticket::configuration::Role;
-use tierce_ticket::durable::MemberRecord;
-use tierce_ticket::holder::{HealthSignal, HolderCommand};
+use tierce_ticket::holder::HolderCommand;
 use tierce_ticket::ids::{LogIndex, MemberName, PersistId, RequestId, SessionId};
 use tierce_ticket::ledger::Ledger;
-use tierce_ticket::limits::MAX_ADDRESSES_PER_MEMBER;
 use tierce_ticket::member::{Alarm, Effect, Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Lane, Message};
 use tierce_ticket::registry::RegistryEvent;
 use tierce_ticket::time::ClockReadings;
 use tierce_wire::Channel;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant as TokioInstant;
 
 use crate::clocks;
-use crate::host::{ConfiguredPeer, MEMBER_RECORD_KIND, peer_identity};
-use crate::journal::{Journal, JournalCompletion};
+use crate::disk_probe::DiskProbe;
+use crate::host::ConfiguredPeer;
+use crate::journal::Journal;
 use crate::key::SigningKey;
 
 /// Limits the journal writes that one member has submitted and that are not yet durable. Further
-/// writes are queued. If that queue also exceeds this limit, the disk cannot keep up, and the
-/// member stops.
+/// writes are queued, and the core limits their number.
 pub(crate) const MAX_OUTSTANDING_WRITES: usize = 1_024;
 /// Two events for each of 16,384 tickets, plus headroom.
 const EVENT_QUEUE_CAPACITY: usize = 40_960;
-/// Limits the messages that wait for a journal write. Further ones are dropped.
-const MAX_DEFERRED_MESSAGES: usize = 8_192;
 const MAX_IDLE_SLEEP: Duration = Duration::from_hours(1);
 /// Bounds the wait for a new leader at shutdown. A transfer takes a few round trips and writes.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -77,15 +74,10 @@ pub enum MemberEvent {
         /// The sessions that end once all machines of the site are powered off.
         sessions: BTreeSet<SessionId>,
     },
-    PeerUp {
-        name: MemberName,
-        /// Measured during the handshake.
-        rtt: Duration,
-    },
-    PeerDown {
-        name: MemberName,
-        reason: String,
-    },
+    /// The peer has connected, or answers again.
+    PeerUp { name: MemberName, rtt: Duration },
+    /// The peer has disconnected, or has stopped answering.
+    PeerDown { name: MemberName, reason: String },
     /// The member has stopped for good (R6). A site's agent must go into the safe state and exit.
     /// At an arbitrator, only this tenant is affected.
     Fatal(String),
@@ -100,6 +92,7 @@ pub(crate) enum TaskInput {
     Command(Command, oneshot::Sender<CommandOutcome>),
     Inspect(InspectFn),
     Authority(authority::CaMigrationInput),
+    Diagnostic(diagnostics::DiagnosticInput),
     QueryLinks(oneshot::Sender<links::PeerConnectivity>),
     Shutdown(oneshot::Sender<()>),
 }
@@ -163,6 +156,7 @@ impl MemberCounters {
 #[derive(Clone, Debug)]
 pub struct MemberHandle {
     input_tx: mpsc::Sender<TaskInput>,
+    _lease_runtime: Arc<PriorityRuntime>,
     counters: Arc<MemberCounters>,
 }
 
@@ -174,6 +168,7 @@ impl std::fmt::Debug for TaskInput {
             TaskInput::SetPeerAddresses(_) => "SetPeerAddresses",
             TaskInput::Command(..) => "Command",
             TaskInput::Authority(_) => "Authority",
+            TaskInput::Diagnostic(_) => "Diagnostic",
             TaskInput::QueryLinks(_) => "QueryLinks",
             TaskInput::Inspect(_) => "Inspect",
             TaskInput::Shutdown(_) => "Shutdown",
@@ -182,8 +177,12 @@ impl std::fmt::Debug for TaskInput {
 }
 
 impl MemberHandle {
-    pub(crate) fn new(input: mpsc::Sender<TaskInput>, counters: Arc<MemberCounters>) -> Self {
-        Self { input_tx: input, counters }
+    pub(crate) fn new(
+        input: mpsc::Sender<TaskInput>,
+        lease_runtime: Arc<PriorityRuntime>,
+        counters: Arc<MemberCounters>,
+    ) -> Self {
+        Self { input_tx: input, _lease_runtime: lease_runtime, counters }
     }
 
     /// Waits for the command's outcome. No timeout is needed, because the protocol core has its
@@ -205,6 +204,8 @@ impl MemberHandle {
     /// Runs the closure inside the member's task, and returns `None` if the member has stopped. The
     /// task that receives the member's events should spawn this call instead of awaiting it,
     /// because the event queue could overflow while it waits.
+    ///
+    /// The closure delays renewals. It must only copy data out, without I/O or locks.
     pub async fn inspect<R: Send + 'static>(
         &self,
         inspect: impl FnOnce(&Member, ClockReadings) -> R + Send + 'static,
@@ -253,28 +254,9 @@ impl MemberHandle {
         let (done_tx, done_rx) = oneshot::channel();
         if self.input_tx.send(TaskInput::Shutdown(done_tx)).await.is_ok() {
             let _ = done_rx.await;
+            self.input_tx.closed().await;
         }
     }
-}
-
-struct InFlightWrite {
-    id: u64,
-    submitted_at: Instant,
-}
-
-/// Must not be sent until `required_write` is durable.
-struct DeferredMessage {
-    required_write: PersistId,
-    to: MemberName,
-    lane: Lane,
-    envelope: Envelope,
-}
-
-/// Waits in the task until the journal's own queue has room.
-struct QueuedWrite {
-    id: u64,
-    is_checkpoint: bool,
-    records: Vec<OwnedRecord>,
 }
 
 pub(crate) struct MemberTask {
@@ -286,6 +268,8 @@ pub(crate) struct MemberTask {
     event_tx: mpsc::Sender<MemberEvent>,
     counters: Arc<MemberCounters>,
     connected_peers: BTreeSet<MemberName>,
+    /// The connected peers that also answer.
+    reachable_peers: BTreeSet<MemberName>,
     peer_connectivity: links::PeerConnectivity,
     /// These addresses are tried first, because those in the ledger may be outdated.
     configured_peers: Vec<ConfiguredPeer>,
@@ -293,13 +277,13 @@ pub(crate) struct MemberTask {
     pending_command_replies: HashMap<RequestId, oneshot::Sender<CommandOutcome>>,
     next_request_id: RequestId,
     last_acked_write: PersistId,
-    writes_in_flight: VecDeque<InFlightWrite>,
-    queued_writes: VecDeque<QueuedWrite>,
-    deferred_messages: VecDeque<DeferredMessage>,
-    is_journal_probe_in_flight: bool,
-    next_journal_probe_at: Option<TokioInstant>,
+    writes_in_flight: VecDeque<writes::InFlightWrite>,
+    queued_writes: VecDeque<writes::QueuedWrite>,
+    deferred_messages: VecDeque<writes::DeferredMessage>,
+    disk_probe: DiskProbe,
     fatal_error: Option<String>,
     ca_migration: authority::CaMigrationState,
+    diagnostics: diagnostics::DiagnosticState,
 }
 
 impl MemberTask {
@@ -308,11 +292,11 @@ impl MemberTask {
         identity: Identity,
         link: Link,
         journal: Journal,
+        disk_probe: DiskProbe,
         peers: &[ConfiguredPeer],
     ) -> (Self, mpsc::Receiver<MemberEvent>, Arc<MemberCounters>) {
         let (events, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let counters = Arc::new(MemberCounters::default());
-        let is_site = identity.role == LinkRole::Site;
         let mut task = Self {
             member,
             signing_key: key,
@@ -322,6 +306,7 @@ impl MemberTask {
             event_tx: events,
             counters: counters.clone(),
             connected_peers: BTreeSet::new(),
+            reachable_peers: BTreeSet::new(),
             peer_connectivity: BTreeMap::new(),
             configured_peers: Vec::new(),
             dialled_addresses: BTreeMap::new(),
@@ -331,10 +316,10 @@ impl MemberTask {
             writes_in_flight: VecDeque::new(),
             queued_writes: VecDeque::new(),
             deferred_messages: VecDeque::new(),
-            is_journal_probe_in_flight: false,
-            next_journal_probe_at: is_site.then(TokioInstant::now),
+            disk_probe,
             fatal_error: None,
             ca_migration: authority::CaMigrationState::default(),
+            diagnostics: diagnostics::DiagnosticState::default(),
         };
         task.set_configured_peers(peers.to_vec());
         (task, receiver, counters)
@@ -376,44 +361,9 @@ impl MemberTask {
             }
             TaskInput::Inspect(inspect) => inspect(&self.member, clocks::now()),
             TaskInput::Authority(input) => _ = self.handle_ca_migration_input(input),
-            TaskInput::QueryLinks(reply) => drop(reply.send(self.peer_connectivity.clone())),
+            TaskInput::Diagnostic(input) => self.handle_diagnostic_input(input),
+            TaskInput::QueryLinks(reply) => drop(reply.send(self.current_connectivity())),
             TaskInput::Shutdown(_) => {}
-        }
-    }
-
-    fn handle_link_event(&mut self, event: LinkEvent) {
-        match event {
-            LinkEvent::Up { peer, rtt, alpn, .. } => {
-                let Some(name) = peer_member_name(&peer) else { return };
-                self.connected_peers.insert(name.clone());
-                let version = String::from_utf8_lossy(&alpn);
-                tracing::info!(
-                    peer = %name,
-                    rtt_ms = rtt.as_millis() as u64,
-                    %version,
-                    "connected"
-                );
-                self.emit_event(MemberEvent::PeerUp { name: name.clone(), rtt });
-                self.step_core(Input::PeerUp(name));
-                self.broadcast_connected_peers();
-            }
-            LinkEvent::Down { peer, reason, .. } => {
-                let Some(name) = peer_member_name(&peer) else { return };
-                self.connected_peers.remove(&name);
-                self.peer_connectivity.remove(&name);
-                self.broadcast_connected_peers();
-                let reason_text = reason.as_str().to_owned();
-                tracing::warn!(peer = %name, reason = reason_text, "connection lost");
-                self.emit_event(MemberEvent::PeerDown { name: name.clone(), reason: reason_text });
-                self.step_core(Input::PeerDown(name));
-            }
-            LinkEvent::Datagram { peer, bytes } | LinkEvent::Frame { peer, bytes } => {
-                self.dispatch_received_message(&peer, &bytes);
-            }
-            LinkEvent::Refused { .. } => {
-                self.notify_core_if_revoked();
-                self.emit_event(MemberEvent::OwnCertificateReportedRevoked);
-            }
         }
     }
 
@@ -427,6 +377,7 @@ impl MemberTask {
         let Some(from) = peer_member_name(peer) else { return };
         let accepted = match tierce_wire::split_frame(bytes) {
             Ok((Channel::Links, body)) => self.store_connectivity_report(&from, body),
+            Ok((Channel::Diagnostics, body)) => self.handle_diagnostic_frame(&from, body),
             Ok((Channel::Authority, body)) => self.handle_ca_migration_frame(&from, body),
             Ok((Channel::Protocol, _)) | Err(_) => {
                 return self.handle_protocol_frame(peer, from, bytes);
@@ -478,75 +429,6 @@ impl MemberTask {
         }
     }
 
-    fn handle_journal_completion(&mut self, completion: JournalCompletion) {
-        if let JournalCompletion::Failed(reason) = completion {
-            self.fatal_error = Some(reason);
-            return;
-        }
-        self.step_core(Input::Healthy(HealthSignal::Journal));
-        match completion {
-            JournalCompletion::Write { write_id, last_seq } => {
-                self.handle_write_ack(write_id, last_seq);
-            }
-            _ => self.is_journal_probe_in_flight = false,
-        }
-    }
-
-    fn handle_write_ack(&mut self, id: u64, last_seq: u64) {
-        while let Some(&InFlightWrite { id: oldest_id, submitted_at }) =
-            self.writes_in_flight.front()
-        {
-            if oldest_id > id {
-                break;
-            }
-            self.writes_in_flight.pop_front();
-            MemberCounters::increment(&self.counters.journal_writes);
-            let elapsed_us = u64::try_from(submitted_at.elapsed().as_micros()).unwrap_or(u64::MAX);
-            let old = self.counters.avg_write_latency_us.load(Ordering::Relaxed);
-            let smoothed = if old == 0 { elapsed_us } else { (old * 7 + elapsed_us) / 8 };
-            self.counters.avg_write_latency_us.store(smoothed, Ordering::Relaxed);
-        }
-        self.last_acked_write = PersistId(id);
-        self.step_core(Input::Persisted(PersistId(id)));
-        if self.member.durable_record_count() != last_seq {
-            let counted = self.member.durable_record_count();
-            self.fatal_error = Some(format!(
-                "the journal ends at record {last_seq}, but the member expected {counted}"
-            ));
-            return;
-        }
-        while let Some(oldest) = self.deferred_messages.front() {
-            if oldest.required_write > self.last_acked_write {
-                break;
-            }
-            if let Some(DeferredMessage { to, lane, envelope, .. }) =
-                self.deferred_messages.pop_front()
-            {
-                self.send_message(&to, lane, &envelope);
-            }
-        }
-        self.submit_queued_writes();
-    }
-
-    /// Submits a test write once per renewal period, because a site must keep proving that its
-    /// journal accepts durable writes (R15). Does nothing on an arbitrator.
-    fn probe_journal_if_due(&mut self) {
-        let Some(due) = self.next_journal_probe_at else { return };
-        if TokioInstant::now() < due {
-            return;
-        }
-        let renewal_interval =
-            self.member.ledger().map(|l| l.configuration().0.timing.renew_interval);
-        let interval = renewal_interval.unwrap_or(Duration::from_secs(1));
-        self.next_journal_probe_at = Some(TokioInstant::now() + interval);
-        if !self.is_journal_probe_in_flight {
-            match self.journal.submit_probe_write() {
-                Ok(()) => self.is_journal_probe_in_flight = true,
-                Err(e) => tracing::warn!("cannot queue a test write to the disk: {e}"),
-            }
-        }
-    }
-
     fn execute_effects(&mut self) {
         while let Some(effect) = self.member.poll_effect() {
             match effect {
@@ -554,14 +436,7 @@ impl MemberTask {
                 Effect::Checkpoint { id, records } => self.persist_records(id, true, &records),
                 Effect::Send { to, lane, envelope, after_persist: after } => match after {
                     Some(after) if after > self.last_acked_write => {
-                        if self.deferred_messages.len() < MAX_DEFERRED_MESSAGES {
-                            self.deferred_messages.push_back(DeferredMessage {
-                                required_write: after,
-                                to,
-                                lane,
-                                envelope,
-                            });
-                        }
+                        self.defer_message(after, to, lane, envelope);
                     }
                     _ => self.send_message(&to, lane, &envelope),
                 },
@@ -587,8 +462,10 @@ impl MemberTask {
                     self.emit_event(MemberEvent::RegistryReplaced);
                 }
                 Effect::Reconfigured => {
+                    self.sync_timers_to_link();
                     self.dial_ledger_members();
                     self.broadcast_connected_peers();
+                    self.broadcast_headroom();
                     self.emit_event(MemberEvent::Reconfigured);
                 }
                 Effect::LeaderChanged(leader) => {
@@ -624,52 +501,6 @@ impl MemberTask {
         }
     }
 
-    fn persist_records(&mut self, id: PersistId, is_checkpoint: bool, records: &[MemberRecord]) {
-        let encode = |record: &MemberRecord| {
-            let mut payload = postcard::to_stdvec(record)?;
-            if *record == MemberRecord::SigningKey {
-                payload.extend(self.signing_key.private_seed());
-            }
-            Ok::<_, postcard::Error>(OwnedRecord { kind: MEMBER_RECORD_KIND, payload })
-        };
-        match records.iter().map(encode).collect::<Result<Vec<_>, _>>() {
-            Ok(records) => {
-                self.queued_writes.push_back(QueuedWrite { id: id.0, is_checkpoint, records });
-                self.submit_queued_writes();
-            }
-            Err(e) => self.fatal_error = Some(format!("a record cannot be encoded: {e}")),
-        }
-    }
-
-    fn submit_queued_writes(&mut self) {
-        while let Some(write) = self.queued_writes.pop_front() {
-            let QueuedWrite { id, is_checkpoint, records } = write;
-            let result = if self.writes_in_flight.len() >= MAX_OUTSTANDING_WRITES {
-                Err(SubmitError::QueueFull(records))
-            } else {
-                self.journal.submit_write(id, is_checkpoint, records)
-            };
-            match result {
-                Ok(()) => {
-                    self.writes_in_flight
-                        .push_back(InFlightWrite { id, submitted_at: Instant::now() });
-                }
-                Err(SubmitError::QueueFull(records)) => {
-                    self.queued_writes.push_front(QueuedWrite { id, is_checkpoint, records });
-                    if self.queued_writes.len() > MAX_OUTSTANDING_WRITES {
-                        self.fatal_error =
-                            Some("the disk does not keep up with the journal".to_owned());
-                    }
-                    return;
-                }
-                Err(e @ SubmitError::Stopped(_)) => {
-                    self.fatal_error = Some(e.to_string());
-                    return;
-                }
-            }
-        }
-    }
-
     fn send_message(&mut self, to: &MemberName, lane: Lane, envelope: &Envelope) {
         let (true, Ok(name)) = (self.connected_peers.contains(to), Name::new(to.as_str())) else {
             return; // not connected: the protocol sends again
@@ -693,64 +524,6 @@ impl MemberTask {
         } else {
             &self.counters.send_failures
         });
-    }
-
-    /// Also updates the dialled addresses of all peers, including those in the ledger.
-    fn set_configured_peers(&mut self, peers: Vec<ConfiguredPeer>) {
-        self.configured_peers = peers;
-        for peer in self.configured_peers.clone() {
-            self.dial_peer(&peer.name, peer.role, &[]);
-        }
-        self.dial_ledger_members();
-    }
-
-    /// Dials every member of the ledger's newest configuration. Does nothing on an arbitrator,
-    /// which never dials.
-    fn dial_ledger_members(&mut self) {
-        let Some(ledger) = self.member.ledger() else { return };
-        let members: Vec<(MemberName, Role, Vec<String>)> = ledger
-            .configuration()
-            .0
-            .members()
-            .map(|(_, m)| (m.name.clone(), m.role, m.addresses.clone()))
-            .collect();
-        for (name, role, addresses) in members {
-            self.dial_peer(&name, role, &addresses);
-        }
-    }
-
-    /// `known_addresses` come from the ledger, and are tried after the configured ones.
-    fn dial_peer(&mut self, name: &MemberName, role: Role, known_addresses: &[String]) {
-        let configured = self
-            .configured_peers
-            .iter()
-            .filter(|peer| peer.name == *name)
-            .flat_map(|peer| &peer.addresses);
-        let mut addresses: Vec<String> = configured.cloned().collect();
-        for address in known_addresses {
-            if !addresses.contains(address) {
-                addresses.push(address.clone());
-            }
-        }
-        addresses.truncate(MAX_ADDRESSES_PER_MEMBER);
-        let is_local = name.as_str() == self.identity.name.as_str();
-        if self.identity.role == LinkRole::Arbitrator || is_local || addresses.is_empty() {
-            return;
-        }
-        if self
-            .dialled_addresses
-            .get(name)
-            .is_some_and(|known_addresses| *known_addresses == addresses)
-        {
-            return;
-        }
-        let Some(identity) = peer_identity(&self.identity.tenant, role, name) else { return };
-        match self.link.add_peer(PeerToDial { identity, addresses: addresses.clone() }) {
-            Ok(()) => {
-                self.dialled_addresses.insert(name.clone(), addresses);
-            }
-            Err(e) => tracing::error!(peer = %name, "cannot add the peer: {e}"),
-        }
     }
 }
 

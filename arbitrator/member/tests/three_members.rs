@@ -10,12 +10,13 @@ use tempfile::TempDir;
 use tierce_link::{Ca, Name, QuicLinkSettings, Refusal, Role as LinkRole, Tenant, TenantQuota};
 use tierce_member::{
     ConfiguredPeer, Host, HostError, HostOptions, MemberEvent, MemberHandle, MemberOptions,
+    connection_timers,
 };
 use tierce_tests::wait::{Wait, wait_for_async};
 use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition, TicketPolicy};
-use tierce_ticket::holder::{HealthSignal, Holder, HolderCommand};
+use tierce_ticket::holder::{Holder, HolderCommand};
 use tierce_ticket::ids::{MemberName, TicketName};
 use tierce_ticket::member::{Alarm, FoundingPlan, Input, Member, Participation, PlannedMember};
 use tierce_ticket::message::Readiness;
@@ -85,8 +86,7 @@ impl TestCluster {
                 addresses: m.addresses.clone(),
             })
             .collect();
-        let mut link =
-            QuicLinkSettings::for_renewal_period(timing.renew_interval, timing.tolerated_losses);
+        let mut link = QuicLinkSettings::new(connection_timers(&timing));
         let alpns = |version: u8| vec![format!("tierce/{version}").into_bytes()];
         assert_eq!(
             link.alpns,
@@ -134,7 +134,7 @@ async fn run_stub_runner(
                 None => return,
             },
             _ = ticks.tick() => {
-                let _ = member.try_send_core_input(Input::Healthy(HealthSignal::Runner));
+                let _ = member.try_send_core_input(Input::Healthy);
                 let session =
                     member.inspect(|m, _| m.holder().and_then(Holder::session)).await.flatten();
                 if session.is_some() && session != reported_session {

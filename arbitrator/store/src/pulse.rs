@@ -1,6 +1,6 @@
 //! The pulse file: the store's lock, a test of the disk, and the newest known acknowledgement.
 //!
-//! A holder renews its lease only while its disk accepts durable writes (R15). The *pulse* is a
+//! A member reports a disk that no longer completes its writes (S3). The *pulse* is a
 //! write that tests the disk without adding to the journal. Two preallocated blocks, the *slots*,
 //! are written alternately and synced. The file never grows, and one slot is always intact.
 //!

@@ -93,9 +93,11 @@ impl Writer {
             newly_registered_stores: Arc::clone(&new_stores),
             on_completion: Box::new(on_completion),
         };
-        let thread = Builder::new()
-            .name("tierce-journal".to_owned())
-            .spawn(move || worker.run(&commands))?;
+        let thread = Builder::new().name("tierce-journal".to_owned()).spawn(move || {
+            // A takeover waits for this thread's writes.
+            tierce_sys::priority::prefer_current_thread();
+            worker.run(&commands);
+        })?;
         let next_key = AtomicU64::new(1);
         Ok(Writer {
             queue: Some(queue),

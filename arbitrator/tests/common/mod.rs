@@ -19,7 +19,6 @@ use tierce_tests::wait::{wait_for, wait_for_async};
 use tierce_ticket::command::{Command as TicketCommand, CommandOutcome};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition, TicketPolicy};
-use tierce_ticket::holder::HealthSignal;
 use tierce_ticket::member::{FoundingPlan, Input, PlannedMember};
 use tierce_ticket::timing::{Profile, Timing};
 
@@ -339,7 +338,7 @@ impl SitePair {
             tokio::spawn(async move {
                 // The site runs no services, so it can always report that it is able to stop them
                 // (R15).
-                while runner.try_send_core_input(Input::Healthy(HealthSignal::Runner)).is_ok() {
+                while runner.try_send_core_input(Input::Healthy).is_ok() {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             });

@@ -16,7 +16,7 @@ use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::{DurableState, StoreProgress};
 use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition, TicketPolicy};
-use tierce_ticket::holder::{HealthSignal, Holder, HolderCommand};
+use tierce_ticket::holder::{Holder, HolderCommand};
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, RequestId, StoreId, TicketName};
 use tierce_ticket::member::{Effect, FoundingPlan, Input, Member, MemberSettings, PlannedMember};
 use tierce_ticket::message::Readiness;
@@ -165,11 +165,10 @@ impl SimulatedCluster {
     }
 }
 
-/// A site keeps a lease only while its disk and its service runner work (R15). It gets a ticket
+/// A site keeps a lease only while its service runner works (R15). It gets a ticket
 /// only after it has reported that it is ready.
 fn report_healthy_and_ready(member: &mut Member, now: ClockReadings) {
-    member.step(now, Input::Healthy(HealthSignal::Journal));
-    member.step(now, Input::Healthy(HealthSignal::Runner));
+    member.step(now, Input::Healthy);
     if let Some(session) = member.holder().and_then(Holder::session) {
         member.step(now, Input::Readiness(Readiness { session, ..Readiness::default() }));
     }

@@ -1,23 +1,26 @@
-//! The clock audit: checks that this node's clock runs at the same rate as the voters' clocks.
+//! The clock audit compares this node's clock with the voters' clocks (S4).
 //!
 //! Leases assume that no clock's rate is wrong by more than the drift bound ρ. That cannot be
-//! proven in advance, but every renewal response carries a reading of the voter's clock. From these
-//! a node detects afterwards that its own clock drifts, or that it was paused from outside while
-//! its clocks stood still. It then stops its services and raises an alarm.
+//! proven in advance, but every renewal response carries a reading of the voter's clock.
 //!
 //! A voter reads its clock at some point between the sending of a renewal and the receipt of the
 //! response. Between two such readings, the holder's clock therefore advanced by at least `sent₁ −
-//! received₀` and at most `received₁ − sent₀`. The audit compares the advance of the voter's clock
-//! with this range.
+//! received₀` and at most `received₁ − sent₀`. That bounds the ratio of the two rates from both
+//! sides, whatever the network's delays are.
+//!
+//! A pause and a slow clock both let the voter get ahead. Later samples tell them apart: after a
+//! pause, they prove that the ratio has fallen again. A steadily wrong rate never gives that proof.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::ids::MemberId;
 use crate::rules;
+use crate::time::{ClockId, HolderTime, VoterTime};
+use crate::timing::Timing;
 
-use crate::time::{HolderTime, VoterTime};
-use crate::timing::{Timing, format_exact_duration};
+/// One pause can cause two deviations, if the voter reads its clock during the pause.
+const DEVIATIONS_FOR_WRONG_RATE: u32 = 3;
 
 /// A voter's clock ran faster or slower, relative to the holder's, than the drift bound ρ allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,99 +33,165 @@ pub struct ClockDeviation {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct ClockSample {
-    sent_at: HolderTime,
-    received_at: HolderTime,
-    voter_time: VoterTime,
+pub(crate) struct ClockSample {
+    pub(crate) sent_at: HolderTime,
+    pub(crate) received_at: HolderTime,
+    pub(crate) voter_time: VoterTime,
+    pub(crate) clock_id: ClockId,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct SampleOutcome {
+    /// Set at most once for each voter and audit window, so that a wrong rate floods no log.
+    pub(crate) warning: Option<ClockDeviation>,
+    /// How far the voter has got ahead since its previous sample, if drift cannot explain that.
+    pub(crate) suspected_pause: Option<Duration>,
+}
+
+/// The time that passed between two samples of one voter.
+#[derive(Clone, Copy)]
+struct Elapsed {
+    voter: Duration,
+    local_min: Duration,
+    local_max: Duration,
+}
+
+impl Elapsed {
+    fn between(earlier: &ClockSample, later: &ClockSample) -> Self {
+        Self {
+            voter: later.voter_time.since(earlier.voter_time),
+            local_min: later.sent_at.since(earlier.received_at),
+            local_max: later.received_at.since(earlier.sent_at),
+        }
+    }
+
+    /// Zero within the drift bound, and positive if the voter is ahead.
+    fn excess_drift_us(self, timing: &Timing) -> i64 {
+        let excess = |faster, slower| {
+            timing.shorten_for_drift(faster).saturating_sub(slower + timing.slack).as_micros()
+                as i64
+        };
+        excess(self.voter, self.local_max) - excess(self.local_min, self.voter)
+    }
+
+    /// The lower bound on the voter's rate divided by the local rate.
+    fn min_ratio_ppm(self, timing: &Timing) -> u128 {
+        ratio_ppm(self.voter, self.local_max + timing.slack)
+    }
+
+    /// The upper bound on the voter's rate divided by the local rate.
+    fn max_ratio_ppm(self, timing: &Timing) -> u128 {
+        ratio_ppm(self.voter + timing.slack, self.local_min)
+    }
+}
+
+fn ratio_ppm(numerator: Duration, denominator: Duration) -> u128 {
+    (numerator.as_nanos() * 1_000_000).checked_div(denominator.as_nanos()).unwrap_or(u128::MAX)
+}
+
+/// Consecutive deviations of a voter that was ahead, with no proof of a lower ratio between them.
+#[derive(Clone, Copy, Debug)]
+struct DeviationStreak {
+    started_at: HolderTime,
+    count: u32,
+    /// Of the newest deviation.
+    min_ratio_ppm: u128,
 }
 
 #[derive(Clone, Debug)]
-pub struct ClockAudit {
-    timing: Timing,
-    baseline_samples: BTreeMap<MemberId, ClockSample>,
-    voters_ahead_by: BTreeMap<MemberId, Duration>,
+struct VoterClock {
+    /// Kept for up to one audit window, so that a small drift stands out from the round-trip time.
+    baseline: ClockSample,
+    previous: ClockSample,
+    streak: Option<DeviationStreak>,
+    /// The voter's rate counts as too fast until this instant.
+    faster_until: HolderTime,
+    next_warning_at: HolderTime,
+}
+
+impl VoterClock {
+    fn extend_streak(&mut self, now: HolderTime, min_ratio_ppm: u128, timing: &Timing) {
+        let (started_at, count) =
+            self.streak.map_or((now, 1), |s| (s.started_at, s.count.saturating_add(1)));
+        self.streak = Some(DeviationStreak { started_at, count, min_ratio_ppm });
+        // A snapshot of a virtual machine can pause it several times in quick succession.
+        if count >= DEVIATIONS_FOR_WRONG_RATE && now.since(started_at) >= timing.promise / 2 {
+            self.faster_until = now + audit_window(timing);
+        }
+    }
+}
+
+/// Returns the longest time over which the audit compares two clocks. A distrusted clock is trusted
+/// again after this time without a wrong rate.
+pub fn audit_window(timing: &Timing) -> Duration {
+    timing.promise * 10
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClockAudit {
+    clocks: BTreeMap<MemberId, VoterClock>,
 }
 
 impl ClockAudit {
-    pub fn new(timing: Timing) -> Self {
-        Self { timing, baseline_samples: BTreeMap::new(), voters_ahead_by: BTreeMap::new() }
-    }
-
-    pub fn set_timing(&mut self, timing: Timing) {
-        self.timing = timing;
-    }
-
-    /// Each voter's new clock samples are compared with one older sample, the baseline. It must be
-    /// kept long enough for excessive drift to stand out from variation in the round-trip time.
-    fn baseline_lifetime(&self) -> Duration {
-        self.timing.promise * 10
-    }
-
-    /// Compares the clock reading in a renewal response with the voter's baseline sample. Returns
-    /// the deviation if it exceeds the drift bound.
-    pub fn record_sample(
+    /// Samples of one voter must arrive in the order in which their renewals were sent.
+    pub(crate) fn record_sample(
         &mut self,
         voter: MemberId,
-        sent: HolderTime,
-        received: HolderTime,
-        clock: VoterTime,
-    ) -> Option<ClockDeviation> {
-        if clock == VoterTime::UNKNOWN {
-            return None; // The response has no clock reading to compare.
+        sample: ClockSample,
+        timing: &Timing,
+    ) -> SampleOutcome {
+        let (now, mut outcome) = (sample.received_at, SampleOutcome::default());
+        if sample.voter_time == VoterTime::UNKNOWN {
+            return outcome;
         }
-        let sample = ClockSample { sent_at: sent, received_at: received, voter_time: clock };
-        let Some(baseline) = self.baseline_samples.get(&voter).copied() else {
-            self.baseline_samples.insert(voter, sample);
-            return None;
-        };
-        if clock < baseline.voter_time {
-            // The voter's machine has rebooted, so its clock started again.
-            self.baseline_samples.insert(voter, sample);
-            return None;
+        let clock = self.clocks.entry(voter).or_insert(VoterClock {
+            baseline: sample,
+            previous: sample,
+            streak: None,
+            faster_until: HolderTime::default(),
+            next_warning_at: HolderTime::default(),
+        });
+        let previous = std::mem::replace(&mut clock.previous, sample);
+        if !rules::s4_are_samples_comparable(previous.clock_id, sample.clock_id) {
+            (clock.baseline, clock.streak) = (sample, None);
+            return outcome;
         }
-        let voter_elapsed = clock.since(baseline.voter_time);
-        let min_elapsed = sent.since(baseline.received_at);
-        let max_elapsed = received.since(baseline.sent_at);
-        if max_elapsed >= self.baseline_lifetime() {
-            self.baseline_samples.insert(voter, sample);
+        // The drift that is allowed since an old baseline could hide a pause.
+        let mut elapsed = Elapsed::between(&previous, &sample);
+        match elapsed.excess_drift_us(timing) {
+            0 => elapsed = Elapsed::between(&clock.baseline, &sample),
+            // A voter with a wrong rate jumps all the time, and must not shorten the lease.
+            1.. if now >= clock.faster_until => {
+                outcome.suspected_pause = Some(elapsed.voter.saturating_sub(elapsed.local_max));
+            }
+            _ => {}
         }
-        let slack = self.timing.slack;
-        // The range by which a correct voter's clock can have advanced.
-        let limit_fast = self.add_max_drift(max_elapsed) + slack;
-        let limit_slow = self.timing.shorten_for_drift(min_elapsed).saturating_sub(slack);
-        let excess = if voter_elapsed > limit_fast {
-            self.voters_ahead_by.insert(voter, voter_elapsed.saturating_sub(max_elapsed));
-            voter_elapsed.saturating_sub(limit_fast).as_micros() as i64
-        } else if voter_elapsed < limit_slow {
-            -(limit_slow.saturating_sub(voter_elapsed).as_micros() as i64)
+        let excess_drift_us = elapsed.excess_drift_us(timing);
+        let is_window_over = elapsed.local_max >= audit_window(timing);
+        if excess_drift_us > 0 {
+            clock.extend_streak(now, elapsed.min_ratio_ppm(timing), timing);
         } else {
-            return None;
-        };
-        self.baseline_samples.insert(voter, sample);
-        Some(ClockDeviation { voter, excess_drift_us: excess, sample_interval: max_elapsed })
-    }
-
-    fn add_max_drift(&self, duration: Duration) -> Duration {
-        let rho = u128::from(self.timing.rho_ppm);
-        let us = duration.as_micros() * (1_000_000 + rho) / (1_000_000 - rho).max(1);
-        Duration::from_micros(us as u64)
-    }
-
-    /// Returns a reason to distrust this node's clock if the clocks of a majority of voters have
-    /// run ahead of it beyond the drift bound. If only a minority is ahead, those voters are
-    /// presumed at fault. Slow voter clocks are harmless, because they only make promises last
-    /// longer.
-    pub fn distrust_reason(&self, voters: &BTreeSet<MemberId>) -> Option<String> {
-        if !rules::clock_audit_distrusts_local_clock(voters, self.voters_ahead_by.keys()) {
-            return None;
+            let max_ratio_ppm = elapsed.max_ratio_ppm(timing);
+            clock.streak.take_if(|streak| {
+                is_window_over || rules::s4_disproves_rate(max_ratio_ppm, streak.min_ratio_ppm)
+            });
         }
-        let min_lead = self.voters_ahead_by.values().min().copied().unwrap_or_default();
-        Some(format!(
-            "this node's clock is not to be trusted: the clocks of {} voters went ahead of it by \
-             {} or more; the node was paused, or its clock drifts by more than rho",
-            self.voters_ahead_by.len(),
-            format_exact_duration(Duration::from_millis(min_lead.as_millis() as u64))
-        ))
+        if excess_drift_us != 0 || is_window_over {
+            clock.baseline = sample;
+        }
+        if excess_drift_us != 0 && now >= clock.next_warning_at {
+            clock.next_warning_at = now + audit_window(timing);
+            outcome.warning =
+                Some(ClockDeviation { voter, excess_drift_us, sample_interval: elapsed.local_max });
+        }
+        outcome
+    }
+
+    /// Returns the voters whose rate was too fast, relative to this node's, within the last audit
+    /// window. Slower voters are harmless, because their promises only last longer.
+    pub(crate) fn faster_voters(&self, now: HolderTime) -> impl Iterator<Item = &MemberId> {
+        let clocks = self.clocks.iter();
+        clocks.filter(move |(_, clock)| now < clock.faster_until).map(|(voter, _)| voter)
     }
 }
 
@@ -131,71 +200,55 @@ mod tests {
     use super::*;
     use crate::timing::Profile;
 
-    fn holder_time(ms: u64) -> HolderTime {
-        HolderTime::from_nanos(ms * 1_000_000)
-    }
-    fn voter_time(ms: u64) -> VoterTime {
-        VoterTime::from_nanos(ms * 1_000_000)
-    }
-    fn voters() -> BTreeSet<MemberId> {
-        [1, 2, 3].map(MemberId).into()
+    /// Samples one voter for three audit windows, with round trips that vary up to `rtt_max`.
+    /// `voter_clock` maps local time to the voter's. Returns the number of warnings, and whether
+    /// the voter ever counted as faster.
+    fn run_audit(timing: &Timing, voter_clock: impl Fn(Duration) -> Duration) -> (usize, bool) {
+        let mut audit = ClockAudit::default();
+        let (mut warning_count, mut was_faster) = (0, false);
+        for n in (1..).take_while(|n| timing.renew_interval * *n < audit_window(timing) * 3) {
+            let (sent, rtt) = (timing.renew_interval * n, timing.rtt_max * (n * 7 % 11) / 10);
+            let sample = ClockSample {
+                sent_at: HolderTime::default() + sent,
+                received_at: HolderTime::default() + sent + rtt,
+                voter_time: VoterTime::default() + voter_clock(sent + rtt * (n % 3) / 2),
+                clock_id: ClockId::default(),
+            };
+            let outcome = audit.record_sample(MemberId(1), sample, timing);
+            assert!(!was_faster || outcome.suspected_pause.is_none(), "a rate counts as a pause");
+            warning_count += usize::from(outcome.warning.is_some());
+            was_faster |= audit.faster_voters(sample.received_at).next().is_some();
+        }
+        (warning_count, was_faster)
     }
 
     #[test]
     fn drift_within_bound_reports_no_deviation() {
-        let mut audit = ClockAudit::new(Profile::MetroFast.timing());
-        for i in 0..1000u64 {
-            // The voter's clock runs 1 % fast, and the round-trip time varies from 1 to 40 ms.
-            let (sent, rtt) = (i * 130, 1 + i * 7 % 40);
-            let deviation = audit.record_sample(
-                MemberId(1),
-                holder_time(sent),
-                holder_time(sent + rtt),
-                voter_time(1 + (sent + rtt / 2) * 101 / 100),
-            );
-            assert_eq!(deviation, None, "at {i}");
+        for profile in Profile::ALL {
+            assert_eq!(run_audit(&profile.timing(), |t| t * 101 / 99), (0, false), "{profile}");
+            assert_eq!(run_audit(&profile.timing(), |t| t * 99 / 101), (0, false), "{profile}");
         }
     }
 
     #[test]
-    fn local_clock_is_distrusted_only_if_majority_is_ahead() {
-        let mut audit = ClockAudit::new(Profile::MetroFast.timing());
-        for v in 1..=2 {
-            assert_eq!(
-                audit.record_sample(MemberId(v), holder_time(0), holder_time(2), voter_time(1)),
-                None
-            );
+    fn wrong_rate_is_found_despite_jitter_and_warns_once_per_window() {
+        for profile in Profile::ALL {
+            for percent in [50, 90, 104, 110, 120, 135, 150, 200, 1_000] {
+                let (warnings, was_faster) = run_audit(&profile.timing(), |t| t * percent / 100);
+                assert!((1..=3).contains(&warnings), "{profile}, {percent} %: {warnings}");
+                assert_eq!(was_faster, percent > 100, "{profile}, {percent} %");
+            }
         }
-        let deviation = audit.record_sample(
-            MemberId(1),
-            holder_time(130),
-            holder_time(132),
-            voter_time(1 + 130 + 700),
-        );
-        assert!(deviation.is_some_and(|deviation| deviation.excess_drift_us > 600_000));
-        assert_eq!(audit.distrust_reason(&voters()), None);
-        audit.record_sample(
-            MemberId(2),
-            holder_time(130),
-            holder_time(132),
-            voter_time(1 + 130 + 700),
-        );
-        assert!(audit.distrust_reason(&voters()).is_some_and(|w| w.contains("paused")));
     }
 
     #[test]
-    fn slow_voters_are_reported_without_distrusting_local_clock() {
-        let mut audit = ClockAudit::new(Profile::MetroFast.timing());
-        for v in 1..=3 {
-            audit.record_sample(MemberId(v), holder_time(0), holder_time(2), voter_time(1));
-            let deviation = audit.record_sample(
-                MemberId(v),
-                holder_time(5000),
-                holder_time(5002),
-                voter_time(4001),
-            );
-            assert!(deviation.is_some_and(|deviation| deviation.excess_drift_us < 0));
+    fn pause_in_every_lease_is_no_wrong_rate() {
+        for profile in Profile::ALL {
+            let timing = profile.timing();
+            let pause_count = |t: Duration| (t.as_nanos() / timing.promise.as_nanos()) as u32;
+            let (warnings, was_faster) =
+                run_audit(&timing, |t| t + timing.promise / 4 * pause_count(t));
+            assert!(warnings > 0 && !was_faster, "{profile}: {warnings} warnings");
         }
-        assert_eq!(audit.distrust_reason(&voters()), None);
     }
 }

@@ -17,9 +17,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use crate::entry::Entry;
-use crate::limits::{
-    MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_INPUT_DURATION, MAX_TOLERATED_LOST_RENEWALS,
-};
+use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_INPUT_DURATION};
 use crate::timing::Timing;
 
 /// Rejects a duration longer than `MAX_INPUT_DURATION`.
@@ -39,16 +37,6 @@ pub(crate) fn ppm<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::
         Ok(ppm)
     } else {
         Err(D::Error::custom("clock drift is too large"))
-    }
-}
-
-/// Rejects a number of tolerated packet losses above `MAX_TOLERATED_LOST_RENEWALS`.
-pub(crate) fn losses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
-    let losses = u32::deserialize(deserializer)?;
-    if losses <= MAX_TOLERATED_LOST_RENEWALS {
-        Ok(losses)
-    } else {
-        Err(D::Error::custom("too many losses"))
     }
 }
 

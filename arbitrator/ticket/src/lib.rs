@@ -20,6 +20,7 @@
 //! | [`report`] | the sites' reports on themselves, with their [`finding`]s |
 //! | [`signature`] | what members sign, so that a leader cannot forge it (R21) |
 //! | [`audit`] | checks that this node's clock runs at the same rate as the others |
+//! | [`headroom`] | how close the lease has come to a stop, and why |
 //! | [`delegation`] | how the other nodes of a site count the time left (R16) |
 //! | [`replay`] | records the inputs of members and replays them |
 //! | [`timing`] | lease times and their inequalities |
@@ -36,6 +37,7 @@ pub mod entry;
 pub mod failover;
 pub mod finding;
 mod generation;
+pub mod headroom;
 pub mod holder;
 pub mod ids;
 pub mod keyword;

@@ -5,8 +5,6 @@ use core::time::Duration;
 /// The longest duration accepted from any input. A year is enough for any setting, and a sum of
 /// several such durations cannot overflow.
 pub const MAX_INPUT_DURATION: Duration = Duration::from_hours(366 * 24);
-/// The most lost renewals that a timing may be configured to tolerate. Three is usual.
-pub const MAX_TOLERATED_LOST_RENEWALS: u32 = 1_000;
 /// The greatest ledger index accepted from any input. A `Term` has 48 bits for the index, and this
 /// limit leaves room for 2^32 more entries.
 pub const MAX_LOG_INDEX: u64 = (1 << 48) - (1 << 32);
@@ -87,8 +85,8 @@ pub const COMMAND_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long a command waits for its outcome before it is reported as unknown.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most unanswered renewals that a holder remembers for each voter. At the limit, it forgets
-/// the oldest.
-pub const MAX_PENDING_RENEWALS: usize = 32;
+/// the oldest. With each profile, the retries of a whole lease fit (S1).
+pub const MAX_PENDING_RENEWALS: usize = 128;
 /// The registry keeps this many recent decisions for each ticket, so that `history` can show them
 /// without a history database.
 pub const MAX_HISTORY_PER_TICKET: usize = 8;
@@ -117,3 +115,11 @@ pub const MAX_SYSTEM_ID_BYTES: usize = 64;
 /// One `Op::Data` counts as this many operations in the limits above, because it takes that much
 /// more memory than other operations.
 pub const DATA_OP_WEIGHT: usize = 8;
+/// A disk counts as stalled once a write has taken this long. A busy disk can need a second.
+pub const DISK_STALL_THRESHOLD: Duration = Duration::from_secs(2);
+pub const DISK_STALL_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Outlasts a late report. It also keeps a ticket in place when several disks recover at about the
+/// same time.
+pub const DISK_STALL_REPORT_LIFETIME: Duration = Duration::from_secs(3);
+/// With this many writes waiting for its disk, a member collects further records for one write.
+pub const MAX_PENDING_WRITES: usize = 2_048;

@@ -19,7 +19,7 @@ use crate::ids::{
 use crate::ledger::{LedgerMessage, Snapshot};
 use crate::limits;
 use crate::signature::{PublicKey, SignedStatement};
-use crate::time::VoterTime;
+use crate::time::{ClockId, VoterTime};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
@@ -84,6 +84,9 @@ pub enum Message {
     Key(PublicKey),
     /// A fence vote, or a proof of power-off, which also asks for a vote.
     Signed(SignedStatement),
+    /// Repeated for as long as the sender's disk is stalled (S3). The ledger cannot carry this
+    /// report, because it may be unable to commit.
+    DiskStalled,
 }
 
 /// The handshake, which identifies the sender's role, store and configuration file.
@@ -135,6 +138,7 @@ pub struct RenewResponse {
     pub seq: RenewalSeq,
     /// The voter's clock when it answered. The holder uses it to detect clock drift.
     pub voter_time: VoterTime,
+    pub clock_id: ClockId,
     pub verdict: RenewVerdict,
 }
 

@@ -125,6 +125,12 @@ bugs! {
     GuardToldLate = "guard-told-late" breaks "R14";
     /// A node renews although it cannot stop its services.
     RenewsWhileUnableToStop = "renews-unable" breaks "R15";
+    /// Renewals and their responses wait for unrelated writes.
+    AllMessagesAwaitDisk = "all-await-disk" breaks "S3";
+    /// A member with a slow disk gets no further entries.
+    SlowFollowerStarves = "slow-follower-starves" breaks "S3";
+    /// A leader with a stalled disk keeps the leadership.
+    StalledLeaderStays = "stalled-leader-stays" breaks "S3";
     /// The time left at the coordinator counts in full on a node's own clock.
     DelegatedUnscaled = "delegated-unscaled" breaks "R16";
     /// A ticket is released before its services have stopped.
@@ -173,6 +179,12 @@ bugs! {
     WrongKeyIgnored = "wrong-key-ignored" breaks "R21";
     /// A snapshot drops the members' keys.
     SnapshotDropsKeys = "snapshot-drops-keys" breaks "R21";
+    /// An unanswered renewal is not retried before the next period.
+    NoRetry = "no-retry" breaks "S1";
+    /// The answer to a renewal counts from the send time of a later retry.
+    CountedFromRetry = "counted-from-retry" breaks "S1";
+    /// A voter that has reconnected waits for the next periodic renewal.
+    NoRenewalAfterReconnect = "no-renewal-after-reconnect" breaks "S1";
     /// The store's limit grows before the ledger has the new ceiling.
     LimitBeforeCeiling = "limit-before-ceiling" breaks "D1";
     /// A copy is promoted however far it is behind.
@@ -201,8 +213,18 @@ bugs! {
     OpeningNotPromised = "opening-not-promised" breaks "supersession";
     /// An expired lease suffices although the policy requires proof from a fence device.
     LapseIsProof = "lapse-is-proof" breaks "fence proof";
-    /// The clock audit finds nothing.
-    AuditBlind = "audit-blind" breaks "clock audit";
+    /// The clock audit finds no wrong rate.
+    AuditBlind = "audit-blind" breaks "S4";
+    /// A repaired clock stays distrusted.
+    DistrustLatches = "distrust-latches" breaks "S4";
+    /// The clock audit compares readings from different machines or boots.
+    ClockIdIgnored = "clock-id-ignored" breaks "S4";
+    /// Separate pauses count as a wrong rate.
+    PausesAddUp = "pauses-add-up" breaks "S4";
+    /// The services run on after a pause although no majority has granted a renewal since.
+    PauseIgnored = "pause-ignored" breaks "S4";
+    /// A pause shortens the lease even after a majority has granted a new renewal.
+    PauseNeverOutlived = "pause-never-outlived" breaks "S4";
     /// The holder does not shorten the promise time by the bound on clock drift.
     HolderTimeUnscaled = "holder-time-unscaled" breaks "I1";
     /// A configuration in which stopping does not fit into the lease is accepted.

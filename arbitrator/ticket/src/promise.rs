@@ -15,7 +15,7 @@ use std::time::Duration;
 use crate::entry::{FenceTarget, FenceVote, Proof};
 use crate::ids::{ConfigIndex, MemberId, SessionId, Term, TicketId};
 use crate::limits;
-use crate::message::{RenewRefusal, RenewRequest, RenewResponse, RenewVerdict};
+use crate::message::{RenewRefusal, RenewVerdict};
 use crate::registry::Ticket;
 use crate::registry::{Registry, SessionState};
 use crate::rules;
@@ -65,18 +65,6 @@ impl Promises {
     pub fn handle_renewal(
         &mut self,
         now: VoterTime,
-        request: RenewRequest,
-        registry: &Registry,
-        config_index: ConfigIndex,
-        promise: Duration,
-    ) -> RenewResponse {
-        let verdict = self.promise_or_refuse(now, request.session, registry, config_index, promise);
-        RenewResponse { session: request.session, seq: request.seq, voter_time: now, verdict }
-    }
-
-    fn promise_or_refuse(
-        &mut self,
-        now: VoterTime,
         session: SessionId,
         registry: &Registry,
         config_index: ConfigIndex,
@@ -96,8 +84,10 @@ impl Promises {
             }
             None => return RenewVerdict::Refused(RenewRefusal::UnknownSession),
         }
-        if !rules::r1_may_promise(promise, self.max_promise) {
-            // R1: a longer promise time must be on disk before it is promised.
+        // R1: a longer promise time must be on disk before it is promised. Until then the previous
+        // one keeps the lease alive (S3).
+        let promise = rules::r1_promise_time(promise, self.max_promise);
+        if promise.is_zero() {
             return RenewVerdict::Refused(RenewRefusal::NotReady);
         }
         let deadline = self.promise_deadlines.entry(session).or_default();

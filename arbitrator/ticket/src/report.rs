@@ -12,6 +12,7 @@ use tierce_remedy::{Remedy, Tierce};
 
 use crate::entry::Note;
 use crate::finding::{Cause, Finding};
+use crate::headroom::Lapse;
 use crate::ids::{MemberName, Term, TicketName};
 use crate::limits::{
     MAX_INPUT_DURATION, MAX_NOTE_BYTES, MAX_REPORTED_NAMES, MAX_SAMBA_DIGESTS, MAX_SITE_FINDINGS,
@@ -99,6 +100,7 @@ pub struct TicketRecord {
     pub drilled_at: Option<u64>,
     /// The milliseconds that the last planned move from this site took, by destination.
     pub move_durations_ms: BTreeMap<MemberName, u64>,
+    pub last_lapse: Option<Lapse>,
 }
 
 /// Sets one field of a [`TicketRecord`]. The fields have different writers, so no update replaces
@@ -112,6 +114,7 @@ pub enum TicketUpdate {
     Evacuated(bool),
     DrilledAt(u64),
     Moved { to: MemberName, took_ms: u64 },
+    Lapse(Lapse),
 }
 
 /// The result of starting the resources under one grant.
@@ -282,6 +285,7 @@ impl TicketUpdate {
             Self::Fault(Some(fault)) => {
                 fits_in_note(&fault.reason) && fault.remedy.as_deref().is_none_or(fits_in_note)
             }
+            Self::Lapse(lapse) => lapse.duration <= MAX_INPUT_DURATION,
             Self::Start(None)
             | Self::Fault(None)
             | Self::Samba(None)

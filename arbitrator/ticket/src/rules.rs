@@ -7,17 +7,19 @@
 //! [`is_active`] is false at compile time in every installed program. To read a rule as it runs
 //! there, leave out the parts with `is_active`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::data::{Certainty, CopyStep, Loss, MaxLoss};
 use crate::entry::{Op, Proof, RegrantCondition};
 use crate::holder::HolderCommand;
-use crate::ids::{ConfigIndex, LogIndex, MemberId, MemberName, RaftTerm, StoreId, Term, TicketId};
+use crate::ids::{
+    ConfigIndex, LogIndex, MemberId, MemberName, RaftTerm, RenewalSeq, StoreId, Term, TicketId,
+};
 use crate::mutants::{Bug, is_active};
 use crate::quorum;
 use crate::registry::Forgery;
-use crate::time::{HolderTime, VoterTime};
+use crate::time::{ClockId, HolderTime, VoterTime};
 use crate::timing::Timing;
 
 /// A renewal extends the voter's promise to `promise` from now. It never shortens a promise that
@@ -32,8 +34,8 @@ pub(crate) fn r1_promise_deadline(
 
 /// A promise may not be longer than the maximum on the voter's disk, because the voter waits only
 /// that long after a restart.
-pub(crate) fn r1_may_promise(promise: Duration, durable: Duration) -> bool {
-    promise <= durable || is_active(Bug::PromisedBeforeDurable)
+pub(crate) fn r1_promise_time(configured: Duration, durable: Duration) -> Duration {
+    if is_active(Bug::PromisedBeforeDurable) { configured } else { configured.min(durable) }
 }
 
 /// A voter may fence when both its wait after a restart (`quarantine`) and its promise (`timer`)
@@ -256,6 +258,21 @@ pub(crate) fn r15_may_renew(can_stop: bool) -> bool {
     can_stop || is_active(Bug::RenewsWhileUnableToStop)
 }
 
+/// A message waits for the disk only if it depends on a write.
+pub(crate) fn s3_waits_for_disk(depends_on_write: bool) -> bool {
+    depends_on_write || is_active(Bug::AllMessagesAwaitDisk)
+}
+
+/// A member with a slow disk keeps asking for entries.
+pub(crate) fn s3_follows_ledger_in_memory() -> bool {
+    !is_active(Bug::SlowFollowerStarves)
+}
+
+/// A leader with a stalled disk passes the leadership on, if the others can elect a successor.
+pub(crate) fn s3_yields_leadership(others_can_elect: bool) -> bool {
+    others_can_elect && !is_active(Bug::StalledLeaderStays)
+}
+
 /// When another node of the site is told how much of the lease is left, it shortens that time by
 /// the worst drift of both nodes' clocks.
 pub(crate) fn r16_delegated_lease_time(remaining: Duration, rho_ppm: u32) -> Duration {
@@ -370,6 +387,26 @@ pub(crate) fn r21_accepts_snapshot(keeps_keys: bool) -> bool {
     keeps_keys || is_active(Bug::SnapshotDropsKeys)
 }
 
+/// A retry does not wait for the end of the renewal period.
+pub(crate) fn s1_renewal_time(periodic: HolderTime, retry: Option<HolderTime>) -> HolderTime {
+    retry.filter(|_| !is_active(Bug::NoRetry)).map_or(periodic, |retry| retry.min(periodic))
+}
+
+/// An answer counts from the send time of the renewal that it names, which is `pending[answered]`.
+/// The voter may never have received a later retry.
+pub(crate) fn s1_send_time(
+    pending: &VecDeque<(RenewalSeq, HolderTime)>,
+    answered: usize,
+) -> HolderTime {
+    let index = if is_active(Bug::CountedFromRetry) { pending.len() - 1 } else { answered };
+    pending[index].1
+}
+
+/// A voter gets a renewal as soon as it has connected.
+pub(crate) fn s1_renews_after_reconnect(is_voter: bool) -> bool {
+    is_voter && !is_active(Bug::NoRenewalAfterReconnect)
+}
+
 /// Each renewal response lists the tickets that it does not extend.
 pub(crate) fn forced_revoke_unrenewed_grants(
     revoking: BTreeSet<(TicketId, Term)>,
@@ -405,12 +442,38 @@ pub(crate) fn fence_proof_suffices(required: RegrantCondition, proof: Proof) -> 
     suffices || is_active(Bug::LapseIsProof)
 }
 
-/// A node distrusts its own clock when the clocks of a majority have gone ahead of it.
-pub(crate) fn clock_audit_distrusts_local_clock<'a>(
+/// Readings of different clocks have no common origin.
+pub(crate) fn s4_are_samples_comparable(earlier: ClockId, later: ClockId) -> bool {
+    earlier == later || is_active(Bug::ClockIdIgnored)
+}
+
+/// A deviation was a pause if the ratio of the rates has provably been lower since.
+pub(crate) fn s4_disproves_rate(max_ratio_since: u128, min_ratio_during: u128) -> bool {
+    max_ratio_since < min_ratio_during && !is_active(Bug::PausesAddUp)
+}
+
+/// `granted_by` has the voters that granted a renewal that was sent after the pause.
+pub(crate) fn s4_has_lease_outlived_pause(
     voters: &BTreeSet<MemberId>,
-    ahead: impl Iterator<Item = &'a MemberId>,
+    granted_by: &BTreeSet<MemberId>,
 ) -> bool {
-    quorum::has_majority(voters, ahead) && !is_active(Bug::AuditBlind)
+    quorum::has_majority(voters, granted_by) && !is_active(Bug::PauseNeverOutlived)
+}
+
+/// Until the lease has outlived a pause, the services stop earlier by the length of that pause.
+pub(crate) fn s4_stop_time_after_pause(stop_at: HolderTime, pause: Duration) -> HolderTime {
+    if is_active(Bug::PauseIgnored) { stop_at } else { stop_at.minus(pause) }
+}
+
+/// A node distrusts its clock while the clocks of a majority run faster. A faster minority is
+/// presumed to be at fault itself.
+pub(crate) fn s4_distrusts_clock<'a>(
+    voters: &BTreeSet<MemberId>,
+    faster: impl Iterator<Item = &'a MemberId>,
+    was_distrusted: bool,
+) -> bool {
+    (quorum::has_majority(voters, faster) && !is_active(Bug::AuditBlind))
+        || (was_distrusted && is_active(Bug::DistrustLatches))
 }
 
 /// Returns the part of a promise that the holder may rely on: the promise time, less the drift of
@@ -430,10 +493,9 @@ pub(crate) fn i2_stop_time_fits_lease(stop: Duration, holder_time: Duration) -> 
     stop <= holder_time || is_active(Bug::StopDoesNotFit)
 }
 
-/// The time taken by the tolerated number of lost renewals must fit into `budget`: the usable lease
-/// minus the watchdog timeout and the stop budget. After that, the services begin to stop.
-pub(crate) fn i3_lost_renewals_fit_lease(losses: Duration, budget: Duration) -> bool {
-    losses <= budget || is_active(Bug::LossesDoNotFit)
+/// The blip budget must cover a cut of one renewal period, which costs a renewal at any phase.
+pub(crate) fn i3_lost_renewal_fits_blip_budget(period: Duration, budget: Duration) -> bool {
+    period <= budget || is_active(Bug::LossesDoNotFit)
 }
 
 /// An election and two round trips must take less than the promise time T, so that there is a

@@ -10,6 +10,8 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::Incarnation;
+
 macro_rules! instant_type {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -70,6 +72,18 @@ impl VoterTime {
     /// A placeholder that the holder's check for clock drift ignores. The model checker uses it to
     /// switch that check off.
     pub const UNKNOWN: Self = Self(0);
+}
+
+/// Names the clock that a [`VoterTime`] was read from (S4). It changes at each start of a member,
+/// and thus with each boot, and whenever a site's vote moves to another node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockId(pub [u8; 8]);
+
+impl From<Incarnation> for ClockId {
+    /// Keeps half of the random bytes, because a renewal response must fit into one datagram.
+    fn from(Incarnation([_, _, _, _, _, _, _, _, half @ ..]): Incarnation) -> Self {
+        Self(half)
+    }
 }
 
 fn saturating_nanos(d: Duration) -> u64 {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::rules;
+use crate::{limits, rules};
 
 /// The lease times of a cluster, in whole microseconds. The letters on the fields are those of
 /// docs/protocol.md.
@@ -26,7 +26,7 @@ pub struct Timing {
     /// B: the time that a ticket's services get to stop before the guard applies its last resort.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub stop_budget: Duration,
-    /// P: the time between two lease renewals of a site.
+    /// P: the time between two lease renewals of a site, while a majority answers them.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub renew_interval: Duration,
     /// ρ in parts per million: the most by which any clock runs faster or slower than real time.
@@ -42,9 +42,6 @@ pub struct Timing {
     /// Longest round trip between a site and a voter that still counts as working.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub rtt_max: Duration,
-    /// k: the number of renewals that may be lost in a row without any service being stopped.
-    #[serde(deserialize_with = "crate::bounded::losses")]
-    pub tolerated_losses: u32,
     /// Longest time from the loss of the ledger's leader to the next campaign.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub election_timeout: Duration,
@@ -75,6 +72,8 @@ pub struct TimingViolation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Profile {
+    /// A promise time of 0.3 s, for sites of one machine on dedicated metropolitan links.
+    Dedicated,
     /// A promise time of 1 s, for metropolitan networks with round trips of 1 to 5 ms.
     MetroFast,
     /// A promise time of 6 s, for ordinary hosts on one campus.
@@ -87,12 +86,16 @@ pub enum Profile {
 
 impl Profile {
     /// All profiles, fastest first.
-    pub const ALL: [Profile; 4] =
+    pub const ALL: [Profile; 5] =
+        [Profile::Dedicated, Profile::MetroFast, Profile::Lan, Profile::Wan, Profile::Cautious];
+    /// The profiles that also protect databases and uncontained resources, fastest first.
+    pub const GENERAL_PURPOSE: [Profile; 4] =
         [Profile::MetroFast, Profile::Lan, Profile::Wan, Profile::Cautious];
 
     /// The profile's name in the configuration file.
     pub fn as_str(self) -> &'static str {
         match self {
+            Profile::Dedicated => "dedicated",
             Profile::MetroFast => "metro-fast",
             Profile::Lan => "lan",
             Profile::Wan => "wan",
@@ -100,8 +103,8 @@ impl Profile {
         }
     }
 
-    /// All profiles divide the promise time alike: at most a sixth for the watchdog, 33 to 42 % for
-    /// stopping the services, and the rest for riding out lost renewals.
+    /// All profiles divide the promise time alike: at most a sixth for the watchdog, up to 42 % for
+    /// stopping the services, and the rest for riding out network outages.
     pub fn timing(self) -> Timing {
         let ms = Duration::from_millis;
         let base = |promise, watchdog, stop_budget, renew_interval, rtt_max, election| Timing {
@@ -113,14 +116,14 @@ impl Profile {
             slack: ms(20),
             wake_up_latency: ms(20),
             rtt_max: ms(rtt_max),
-            tolerated_losses: 3,
             election_timeout: ms(election),
         };
         match self {
-            Profile::MetroFast => base(1_000, 150, 350, 130, 50, 400),
-            Profile::Lan => base(6_000, 1_000, 2_000, 750, 250, 1_500),
-            Profile::Wan => base(20_000, 2_000, 8_000, 2_500, 1_000, 4_000),
-            Profile::Cautious => base(60_000, 5_000, 25_000, 8_000, 2_000, 10_000),
+            Profile::Dedicated => base(300, 20, 40, 25, 10, 200),
+            Profile::MetroFast => base(1_000, 150, 350, 100, 50, 400),
+            Profile::Lan => base(6_000, 1_000, 2_000, 250, 250, 1_500),
+            Profile::Wan => base(20_000, 2_000, 8_000, 1_100, 1_000, 4_000),
+            Profile::Cautious => base(60_000, 5_000, 25_000, 4_000, 2_000, 10_000),
         }
     }
 }
@@ -143,6 +146,7 @@ pub fn format_exact_duration(d: Duration) -> String {
 }
 
 const MILLION: u128 = 1_000_000;
+const RETRIES_PER_PERIOD: u32 = 5;
 
 impl Timing {
     /// The promise time is limited because a voter must wait that long after each restart before it
@@ -186,15 +190,41 @@ impl Timing {
         Duration::from_micros(us as u64)
     }
 
-    /// Returns how long a network outage may last without stopping a ticket with this
-    /// `stop_budget`. It assumes the worst case: the outage begins just before a renewal, and the
-    /// next successful renewal takes the longest round trip.
-    pub fn max_tolerated_outage(&self, stop_budget: Duration) -> Duration {
+    /// r: the time between two renewals while the answers of a majority are overdue (S1).
+    pub fn retry_interval(&self) -> Duration {
+        self.renew_interval / RETRIES_PER_PERIOD
+    }
+
+    /// Returns how long an answer from the ledger or from a local process may take before it counts
+    /// as missing. It follows T, because frequent renewals do not make these answers faster.
+    pub fn response_timeout(&self) -> Duration {
+        (self.promise / 4).max(2 * self.renew_interval)
+    }
+
+    /// Returns how long a connection may be silent before it is closed. It lasts as long as a
+    /// lease, so it outlives each cut that a ticket with any stop budget survives (I4).
+    pub fn connection_idle_timeout(&self) -> Duration {
         self.usable_lease()
-            .saturating_sub(self.watchdog)
-            .saturating_sub(stop_budget)
-            .saturating_sub(self.renew_interval)
-            .saturating_sub(self.rtt_max)
+    }
+
+    /// Returns the time from sending a renewal until a ticket with this `stop_budget` begins to
+    /// stop, if no later renewal is granted. That is H − W(1+ρ) − B on the holder's clock (R14).
+    pub fn renewal_window(&self, stop_budget: Duration) -> Duration {
+        self.usable_lease().saturating_sub(self.watchdog_with_drift() + stop_budget)
+    }
+
+    /// Returns the blip budget: a shorter network outage does not stop a ticket with this
+    /// `stop_budget` (S1). Rounds down to the millisecond.
+    ///
+    /// In the worst case, the outage begins just before the answer to a renewal arrives, and ends
+    /// just after a retry has left. Both round trips take `rtt_max`, and the holder's clock is
+    /// fast.
+    pub fn max_tolerated_outage(&self, stop_budget: Duration) -> Duration {
+        let timers = self.renew_interval + self.retry_interval();
+        let on_holder_clock = self.renewal_window(stop_budget).saturating_sub(timers);
+        let real_us = on_holder_clock.as_micros() * MILLION / (MILLION + u128::from(self.rho_ppm));
+        let outage_us = real_us.saturating_sub(2 * self.rtt_max.as_micros());
+        Duration::from_millis((outage_us / 1_000) as u64)
     }
 
     /// Returns the time from a crash to the grant at another site, if the crash directly follows a
@@ -270,25 +300,26 @@ impl Timing {
             ("H = T(1−ρ)/(1+ρ) − g", usable_lease),
             "raise the promise time T, or lower the stop budget B",
         );
-        let loss_time = self.renew_interval * self.tolerated_losses + self.rtt_max;
-        let budget = usable_lease.saturating_sub(self.watchdog).saturating_sub(self.stop_budget);
+        let blip_budget = self.max_tolerated_outage(self.stop_budget);
         require(
-            rules::i3_lost_renewals_fit_lease(loss_time, budget),
+            rules::i3_lost_renewal_fits_blip_budget(self.renew_interval, blip_budget),
             "I3",
-            "lost renewals in a row do not stop anything",
-            ("k·P + RTT_max", loss_time),
+            "a cut of one renewal period stops nothing",
+            ("P", self.renew_interval),
             "at most",
-            ("H − W − B", budget),
+            ("the blip budget (H − W(1+ρ) − B − P − r)/(1+ρ) − 2 RTT_max", blip_budget),
             "raise T, or renew more often (smaller P)",
         );
+        // The other half of the table is a reserve for clock drift, reconnects and late answers.
+        let send_time_span = self.retry_interval() * (limits::MAX_PENDING_RENEWALS / 2) as u32;
         require(
-            !self.renew_interval.is_zero(),
+            self.rtt_max < send_time_span,
             "I3",
-            "renewals have a period",
-            ("0", Duration::ZERO),
+            "the holder still knows a renewal's send time when the answer arrives",
+            ("RTT_max", self.rtt_max),
             "below",
-            ("P", self.renew_interval),
-            "set a renewal period",
+            (&format!("{} r", limits::MAX_PENDING_RENEWALS / 2), send_time_span),
+            "renew less often (greater P)",
         );
         require(
             rules::i5_election_fits_promise_time(self),
@@ -308,24 +339,7 @@ impl Timing {
             ("election", self.election_timeout),
             "raise the election time",
         );
-        if let Some(violation) = self.tolerated_losses_violation() {
-            let index = violations.partition_point(|other| other.rule != "I5");
-            violations.insert(index, violation);
-        }
         if violations.is_empty() { Ok(()) } else { Err(violations) }
-    }
-
-    fn tolerated_losses_violation(&self) -> Option<TimingViolation> {
-        (self.tolerated_losses < 3).then(|| TimingViolation {
-            rule: "I3".to_owned(),
-            purpose: "at least three losses are tolerated".to_owned(),
-            left_formula: "minimum".to_owned(),
-            left_value: "3".to_owned(),
-            relation: "at most".to_owned(),
-            right_formula: "k".to_owned(),
-            right_value: self.tolerated_losses.to_string(),
-            hint: "set losses to 3 or more".to_owned(),
-        })
     }
 }
 
@@ -348,7 +362,8 @@ mod tests {
             ("I1", Timing { slack: ms(5), ..good }),
             ("I2", Timing { stop_budget: ms(900), ..good }),
             ("I3", Timing { renew_interval: ms(400), ..good }),
-            ("I3", Timing { tolerated_losses: 1, ..good }),
+            ("I3", Timing { renew_interval: ms(3), ..good }),
+            ("I3", Timing { renew_interval: ms(0), rtt_max: ms(0), ..good }),
             ("I5", Timing { election_timeout: ms(950), ..good }),
             ("bound", Timing { rho_ppm: 200_000, ..good }),
         ];
@@ -373,10 +388,10 @@ mod tests {
     }
 
     #[test]
-    fn loss_count_is_printed_without_a_unit() {
-        let mut timing = Profile::ALL[0].timing();
-        timing.tolerated_losses = 2;
-        let message = timing.validate().unwrap_err()[0].to_string();
-        assert!(message.contains("minimum = 3 is not at most k = 2;"), "{message}");
+    fn blip_budgets_match_the_documented_figures() {
+        let budgets = [Profile::MetroFast, Profile::Lan, Profile::Wan, Profile::Cautious]
+            .map(Profile::timing)
+            .map(|timing| timing.max_tolerated_outage(timing.stop_budget).as_millis());
+        assert_eq!(budgets, [235, 2_025, 6_162, 19_704]);
     }
 }

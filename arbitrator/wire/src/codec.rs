@@ -30,6 +30,8 @@ pub enum Channel {
     Links = 1,
     /// A signed step of the move to a new certificate authority.
     Authority = 2,
+    /// Echo probes, and a site's headroom.
+    Diagnostics = 3,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,6 +83,7 @@ pub fn split_frame(bytes: &[u8]) -> Result<(Channel, &[u8]), WireError> {
         [WIRE_VERSION, 0, body @ ..] => Ok((Channel::Protocol, body)),
         [WIRE_VERSION, 1, body @ ..] => Ok((Channel::Links, body)),
         [WIRE_VERSION, 2, body @ ..] => Ok((Channel::Authority, body)),
+        [WIRE_VERSION, 3, body @ ..] => Ok((Channel::Diagnostics, body)),
         [WIRE_VERSION, ..] => Err(WireError::Malformed),
         [other, ..] => Err(WireError::UnsupportedVersion(*other)),
     }

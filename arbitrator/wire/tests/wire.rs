@@ -8,7 +8,7 @@ use crate::common::{
 };
 use tierce_ticket::ids::{ConfigIndex, RenewalSeq, SessionId};
 use tierce_ticket::message::{Message, RenewRequest, RenewResponse, RenewVerdict};
-use tierce_ticket::time::VoterTime;
+use tierce_ticket::time::{ClockId, VoterTime};
 use tierce_wire::{
     Channel, MAX_MESSAGE_BYTES, WireError, decode_envelope, encode_envelope, encode_frame,
     split_frame,
@@ -32,7 +32,8 @@ fn encoding_matches_golden_bytes() {
     let cluster = "c1".repeat(16);
     let golden = format!("01000807060504030201{cluster}02034d04ac0207");
     assert_eq!(to_hex(&encode_envelope(0x0102_0304_0506_0708, &renew).expect("encodes")), golden);
-    let golden = format!("01000000000000000000{cluster}02034d05ac0207c0843d0001000101092c");
+    let clock = "b0".repeat(8);
+    let golden = format!("01000000000000000000{cluster}02034d05ac0207c0843d{clock}0001000101092c");
     assert_eq!(
         to_hex(&encode_envelope(0, &wrap_in_envelope(sample_renew_response())).expect("encodes")),
         golden
@@ -50,12 +51,17 @@ fn every_message_survives_a_round_trip() {
 
 #[test]
 fn every_channel_begins_with_the_version() {
-    for (channel, byte) in [(Channel::Protocol, 0), (Channel::Links, 1), (Channel::Authority, 2)] {
+    for (channel, byte) in [
+        (Channel::Protocol, 0),
+        (Channel::Links, 1),
+        (Channel::Authority, 2),
+        (Channel::Diagnostics, 3),
+    ] {
         assert_eq!(encode_frame(channel, &7_u8), Ok(vec![1, byte, 7]));
         assert_eq!(split_frame(&[1, byte, 7]), Ok((channel, &[7][..])));
         assert_eq!(split_frame(&[2, byte, 7]), Err(WireError::UnsupportedVersion(2)));
     }
-    assert_eq!(split_frame(&[1, 3, 7]), Err(WireError::Malformed));
+    assert_eq!(split_frame(&[1, 4, 7]), Err(WireError::Malformed));
 }
 
 #[test]
@@ -93,6 +99,7 @@ fn decode_rejects_promise_above_maximum() {
         session: SessionId(1),
         seq: RenewalSeq(1),
         voter_time: VoterTime::from_nanos(1),
+        clock_id: ClockId([0xB0; 8]),
         verdict: RenewVerdict::Promised {
             promise: Duration::from_hours(24),
             config_index: ConfigIndex(1),

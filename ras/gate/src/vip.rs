@@ -217,7 +217,10 @@ impl VipManager {
             // `struct ifa_cacheinfo`: the preferred lifetime, the valid lifetime, and two
             // timestamps that the kernel fills in.
             let mut cache_info = [0u8; 16];
-            cache_info[..4].copy_from_slice(&lifetime_secs.to_ne_bytes());
+            // Without a preferred lifetime, an IPv6 address still answers, but is not chosen as the
+            // source of the host's own connections (RFC 6724, rule 3). IPv4 has no such rule.
+            let preferred_secs = if address.is_ipv6() { 0 } else { lifetime_secs };
+            cache_info[..4].copy_from_slice(&preferred_secs.to_ne_bytes());
             cache_info[4..8].copy_from_slice(&lifetime_secs.to_ne_bytes());
             out.put_attr(6, &cache_info); // IFA_CACHEINFO
             out.put_attr(8, &(IFA_F_NODAD | IFA_F_NOPREFIXROUTE).to_ne_bytes()); // IFA_FLAGS

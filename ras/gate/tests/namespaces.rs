@@ -598,6 +598,8 @@ fn vip_expires_after_its_lifetime() {
         let text = show();
         assert!(text.contains("10.99.0.200/32") && text.contains("fd99::200/128"), "{text}");
         assert!(text.contains("valid_lft 2sec"), "rounded up: {text}");
+        let route = run_shell(&format!("ip -n {} route get fd99::201", lab.holder_ns));
+        assert!(route.contains("src ") && !route.contains("src fd99::200"), "{route}");
         let start = Instant::now();
         Wait::new("the addresses expire", Duration::from_secs(10))
             .with_interval(Duration::from_millis(20))

@@ -7,6 +7,7 @@ use std::time::Duration;
 use nix::sys::stat::{Mode, umask};
 use tierce_routing::{Advertisement, Announcer, Backend, DiagnosticSubject, IpNet, Peer};
 use tierce_rpc::{Connection, Server, ServerLimits};
+use tierce_sys::priority::{Priority, elevate_current_thread};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -52,6 +53,8 @@ pub(crate) async fn run_keeper(
     let (role, advertisement) = (Role::Idle, Advertisement::Withdrawn);
     let mut sessions =
         KeeperState { announcer, backend, prefixes, role, advertisement, lease_deadline: None };
+    // From here on, this thread serves only sockets and the speakers' timers (S2).
+    let _priority = elevate_current_thread(Priority::Protocol);
     let reason = sessions.serve_until_shutdown(&server).await?;
     sessions.shutdown(reason).await;
     let _ = std::fs::remove_file(call.state_file_path("sock"));

@@ -9,7 +9,6 @@ use std::time::Duration;
 use tierce_api::control::{ControlOp, Role};
 use tierce_config::{
     Config, ConfigError, Diagnostic, DiagnosticLevel, check_config, check_referenced_files,
-    explain_timing,
 };
 use tierce_remedy::{Tierce, remedy};
 
@@ -46,7 +45,9 @@ pub(crate) enum ConfigCommand {
     /// Converts agent.toml for another program.
     #[command(subcommand, flatten_help = true, disable_help_subcommand = true)]
     Export(ExportCommand),
-    /// Recommends lease times for the round-trip time that you have measured.
+    /// Measures the links and disks of the running cluster, and recommends a profile.
+    ///
+    /// Before the cluster exists, pass what ping has measured with --rtt.
     Advise(advise::AdviseArgs),
 }
 
@@ -219,7 +220,7 @@ fn check_report_to_json(
         "path": path,
         "sound": failure.is_none(),
         "findings": findings,
-        "timing": config.map(|c| explain_timing(&c.timing())),
+        "timing": config.map(Config::explain_timing),
         "digest": config
             .filter(|_| failure.is_none())
             .map(|c| encode_hex(&c.shared_settings_digest())),
@@ -251,7 +252,7 @@ fn format_check_report(
         out.push('\n');
     }
     if let Some(config) = config {
-        let _ = writeln!(out, "{}", explain_timing(&config.timing()));
+        let _ = writeln!(out, "{}", config.explain_timing());
     }
     let count = |level| diagnostics.iter().filter(|f| f.level == level).count();
     let (errors, warnings) = (count(DiagnosticLevel::Error), count(DiagnosticLevel::Warning));

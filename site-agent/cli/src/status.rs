@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use clap::Args;
 use tierce_api::control::{CopyState, CopyView, Health, MemberView, Role, StatusView, TicketView};
 use tierce_api::finding::Finding;
+use tierce_api::headroom::HeadroomView;
 
 use crate::CliContext;
 use crate::client::Client;
@@ -92,10 +93,15 @@ fn format_status(view: &StatusView, ctx: &CliContext, now: SystemTime) -> String
         }
     };
     section("OTHER PROBLEMS", &format_findings(view.findings.get(1..).unwrap_or_default(), colour));
-    section("WARNINGS", &format_warnings(&view.tickets));
+    section("WARNINGS", &format_warnings(view));
     section("MEMBERS", &members_table(&view.members, wide).render(colour));
     section("TICKETS", &tickets_table(&view.tickets, wide, now).render(colour));
     section("COPIES", &copies_table(&view.tickets).render(colour));
+    let headroom = view.members.iter().filter_map(|member| {
+        let text = format_headroom(member.headroom.as_ref()?, now);
+        Some(format!("{}: {text}\n", escape_controls(&member.name)))
+    });
+    section("LEAST HEADROOM IN THE LAST HOUR", &headroom.collect::<String>());
     section("PROTECTION HERE", &format_protection_layers(&view.tickets));
     let mut alarms = Table::new(&["AT", "WHAT"]);
     for a in &view.alarms {
@@ -122,8 +128,9 @@ fn format_findings(findings: &[Finding], colour: bool) -> String {
     })
 }
 
-fn format_warnings(tickets: &[TicketView]) -> String {
-    tickets.iter().filter_map(|t| t.warning.as_ref()).fold(String::new(), |mut out, warning| {
+fn format_warnings(view: &StatusView) -> String {
+    let ticket_warnings = view.tickets.iter().filter_map(|t| t.warning.as_ref());
+    view.warnings.iter().chain(ticket_warnings).fold(String::new(), |mut out, warning| {
         let _ = writeln!(
             out,
             "{}\n  next: {}",
@@ -132,6 +139,13 @@ fn format_warnings(tickets: &[TicketView]) -> String {
         );
         out
     })
+}
+
+/// Produces "1.2 s of 2.6 s, cause network, at 2026-11-22 14:53:07Z (3 min ago)".
+pub(crate) fn format_headroom(headroom: &HeadroomView, now: SystemTime) -> String {
+    let (least, full) = (format_millis(headroom.least_ms), format_millis(headroom.full_ms));
+    let at = format_rfc3339_with_age(&headroom.at, now);
+    format!("{least} of {full}, cause {}, at {at}", headroom.cause)
 }
 
 fn format_cluster_summary(view: &StatusView) -> String {

@@ -505,6 +505,14 @@ pub(crate) fn format_ticket(t: &TicketView, colour: bool, now: SystemTime) -> St
         "blip budget",
         &format!("a cut below {} never moves it", format_millis(t.blip_budget_ms)),
     );
+    if let Some(headroom) = &t.headroom {
+        write_field("headroom", &crate::status::format_headroom(headroom, now));
+    }
+    if let Some(lapse) = &t.last_lapse {
+        let (duration, site, cause) = (format_millis(lapse.duration_ms), &lapse.site, lapse.cause);
+        let ended = format_rfc3339_with_age(&lapse.ended_at, now);
+        write_field("last lapse", &format!("{duration} at {site}, cause {cause}, until {ended}"));
+    }
     write_field("protection", &t.protection.join(", "));
     write_field("warning", &t.warning.as_ref().map(ToString::to_string).unwrap_or_default());
     let policy = &t.policy;

@@ -80,6 +80,8 @@ pub fn check_config(config: &Config) -> Vec<Diagnostic> {
     checker.check_member_node_lists(config);
     checker.check_local_node_and_cluster_settings(config);
     checker.check_timing(config);
+    checker.check_node_timing(config);
+    checker.check_short_lease(config);
     checker.check_socket_addresses(config);
     checker.check_guard_last_resort(config);
     checker.check_sbd(config);
@@ -298,24 +300,6 @@ impl ConfigChecker {
                 hint,
             );
         }
-        // If the node with the active agent dies, the others notice after 1.5 token timeouts.
-        // Nobody renews the site's lease until then, so the lease must survive that gap.
-        let tolerated_outage = self.timing.max_tolerated_outage(self.timing.stop_budget);
-        let renewal_gap = cluster.token_ms.map(|ms| std::time::Duration::from_millis(ms) * 3 / 2);
-        if let Some(renewal_gap) = renewal_gap.filter(|renewal_gap| *renewal_gap > tolerated_outage)
-        {
-            let message = format!(
-                "the loss of one node can move the tickets to another site: it is noticed after \
-                 {}, and a lease survives only {} without renewal",
-                format_exact_duration(renewal_gap),
-                format_exact_duration(tolerated_outage)
-            );
-            self.report_warning(
-                "[cluster] token-ms",
-                message,
-                "lower it, or choose a slower profile",
-            );
-        }
         // Key files are validated separately, by `check_referenced_files`.
         let node_settings = config
             .node_settings()
@@ -445,6 +429,19 @@ impl ConfigChecker {
                 "use 127.0.0.1 or [::1] and let a local collector read them",
             );
         }
+        let member_addresses = config.members.iter().flat_map(|member| &member.addresses);
+        let literals =
+            member_addresses.filter_map(|address| Some(("member", address.parse().ok()?)));
+        for (key, address) in std::iter::once(("listen", config.listen)).chain(literals) {
+            let mut services = config.tickets.iter().filter_map(|ticket| ticket.address.as_ref());
+            if services.any(|service| service.ip == address.ip()) {
+                self.report_error(
+                    key,
+                    format!("{} is a service address, which moves with its ticket", address.ip()),
+                    "use an address that the machine always has",
+                );
+            }
+        }
         if config.metrics_address.is_some_and(|address| address == config.listen) {
             self.report_error(
                 "metrics",
@@ -520,6 +517,11 @@ mod tests {
             ("role = \"arbitrator\"", "role = \"arbiter\"", "did you mean `arbitrator`"),
             ("paris.example:7800", "paris.example", "has no port"),
             ("[2001:db8::1]:7800", "2001:db8::1:7800", "without brackets"),
+            (
+                "mode = \"auto\"",
+                "mode = \"auto\"\naddress = { ip = '2001:db8::1', interface = 'lo' }",
+                "is a service address",
+            ),
             ("rome.example:7800", "paris.example:7800", "appears twice"),
             ("profile = \"metro-fast\"", "profile = \"metro\"", "did you mean `metro-fast`"),
             ("profile = \"metro-fast\"", "timing = { promise = \"1s\" }", "I2"),
@@ -614,21 +616,6 @@ mod tests {
             let warnings = messages_at_level(&config, DiagnosticLevel::Warning);
             assert!(warnings.iter().any(|e| e.contains(expected)), "{to}: {warnings:?}");
             assert_eq!(messages_at_level(&config, DiagnosticLevel::Error), [] as [&str; 0], "{to}");
-        }
-    }
-
-    #[test]
-    fn token_timeout_exceeding_tolerated_outage_warns() {
-        for (ms, warns) in [(600, false), (20_000, true)] {
-            let text = format!(
-                "tenant = 't'\nsite = 's'\nnode = 'n'\nprofile = 'lan'\ncluster.token-ms = {ms}\n\
-                 [[member]]\nname = 's'\nrole = 'site'\n\
-                 nodes = [{{ name = 'n', id = 1, addresses = ['10.0.0.1'] }}]"
-            );
-            let mut config: Config = toml::from_str(&text).unwrap();
-            config.fill_derived_defaults();
-            let warnings = messages_at_level(&config, DiagnosticLevel::Warning);
-            assert_eq!(warnings.iter().any(|w| w.contains("loss of one node")), warns, "{ms}");
         }
     }
 

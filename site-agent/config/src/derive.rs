@@ -85,7 +85,6 @@ impl Config {
             slack: or_default(overrides.slack, base.slack),
             wake_up_latency: or_default(overrides.wake_up_latency, base.wake_up_latency),
             rtt_max: or_default(overrides.rtt_max, base.rtt_max),
-            tolerated_losses: overrides.max_lost_renewals.unwrap_or(base.tolerated_losses),
             election_timeout: or_default(overrides.election_timeout, base.election_timeout),
         }
     }
@@ -134,7 +133,7 @@ impl Config {
         ] {
             hasher.write_u64(duration.as_nanos() as u64);
         }
-        hasher.write_u64(timing.rho_ppm.into()).write_u64(timing.tolerated_losses.into());
+        hasher.write_u64(timing.rho_ppm.into());
         let plan = self.founding_plan();
         hasher.write_u64(plan.members.len() as u64);
         for member in &plan.members {
@@ -300,10 +299,10 @@ mod tests {
     fn timing_overrides_replace_only_given_profile_values() {
         let config = unvalidated_config_with_edit(
             "profile = \"metro-fast\"\n",
-            "profile = \"lan\"\ntiming = { promise = \"8s\", losses = 4 }\n",
+            "profile = \"lan\"\ntiming = { promise = \"8s\", rho-ppm = 400 }\n",
         );
         let lan = Profile::Lan.timing();
-        let expected = Timing { promise: Duration::from_secs(8), tolerated_losses: 4, ..lan };
+        let expected = Timing { promise: Duration::from_secs(8), rho_ppm: 400, ..lan };
         assert_eq!(config.timing(), expected);
         let none = unvalidated_config_with_edit("profile = \"metro-fast\"\n", "");
         assert_eq!(none.timing(), Profile::Wan.timing());

@@ -12,9 +12,9 @@ pub fn explain_timing(timing: &Timing) -> String {
     let usable_lease = timing.usable_lease();
     let watchdog = timing.watchdog_with_drift();
     let stop_time = timing.stop_budget + watchdog + timing.wake_up_latency;
-    let renewal_time = timing.renew_interval * timing.tolerated_losses + timing.rtt_max;
-    let budget = usable_lease.saturating_sub(timing.watchdog).saturating_sub(timing.stop_budget);
-    let idle = timing.renew_interval * timing.tolerated_losses;
+    let stop_after = timing.renewal_window(timing.stop_budget);
+    let tolerated_outage = timing.max_tolerated_outage(timing.stop_budget);
+    let violations = timing.validate().err().unwrap_or_default();
     let mut out = String::new();
     let mut write_rule = |holds: bool, rule: &str, description: &str, formula: String| {
         let mark = if holds { "holds" } else { "FAILS" };
@@ -47,23 +47,26 @@ pub fn explain_timing(timing: &Timing) -> String {
         ),
     );
     write_rule(
-        renewal_time <= budget && timing.tolerated_losses >= 3,
+        violations.iter().all(|violation| violation.rule != "I3"),
         "I3",
-        &format!("{} renewals lost in a row stop nothing", timing.tolerated_losses),
+        "a cut of one renewal period stops nothing",
         format!(
-            "k*P + RTT_max = {} x {} + {} = {}, at most H - W - B = {}",
-            timing.tolerated_losses,
+            "blip budget = (H - W(1+rho) - B - P - r)/(1+rho) - 2 RTT_max = {}, at least P = {}; \
+             r = {}, RTT_max = {}",
+            format_exact_duration(tolerated_outage),
             format_exact_duration(timing.renew_interval),
-            format_exact_duration(timing.rtt_max),
-            format_exact_duration(renewal_time),
-            format_exact_duration(budget)
+            format_exact_duration(timing.retry_interval()),
+            format_exact_duration(timing.rtt_max)
         ),
     );
     write_rule(
         true,
         "I4",
-        "a dead connection is dropped and reopened before renewals are missed for long",
-        format!("QUIC idle time = k*P = {}, set by the link itself", format_exact_duration(idle)),
+        "a connection outlives a cut within the blip budget",
+        format!(
+            "QUIC idle time = H = {}, set by the link itself",
+            format_exact_duration(timing.connection_idle_timeout())
+        ),
     );
     write_rule(
         timing.election_timeout + 2 * timing.rtt_max < timing.promise
@@ -78,17 +81,17 @@ pub fn explain_timing(timing: &Timing) -> String {
             format_exact_duration(timing.promise)
         ),
     );
-    let tolerated_outage = timing.max_tolerated_outage(timing.stop_budget);
     let worst_takeover = timing.worst_case_takeover_time(timing.rtt_max, Duration::ZERO);
-    let stop_after = usable_lease.saturating_sub(watchdog).saturating_sub(timing.stop_budget);
     let _ = write!(
         out,
-        "\nA site renews every {}. A cut shorter than {} never moves a ticket (blip budget).\n\
+        "\nA site renews every {}, and every {} while the answers of a majority are overdue.\n\
+         A cut shorter than {} stops nothing (blip budget).\n\
          Without renewals a site stops its dependents after {} (H - W - B), counted from the last \
          one answered; deadline D comes after {} (H).\n\
          After a crash another site takes over within {} and two syncs of a disk (T + 2 \
          RTT_max).\n",
         format_exact_duration(timing.renew_interval),
+        format_exact_duration(timing.retry_interval()),
         format_exact_duration(tolerated_outage),
         format_exact_duration(stop_after),
         format_exact_duration(usable_lease),

@@ -23,12 +23,14 @@ mod explain;
 mod fences;
 mod invitee;
 pub mod limits;
+mod node_timing;
 mod nodes;
 mod order;
 mod protection;
 mod referenced_files;
 mod reload;
 mod root_ticket;
+mod short_lease;
 pub mod speakers;
 mod tickets;
 pub mod types;
@@ -44,10 +46,12 @@ use error_context::UnknownKeyOrValue;
 pub use error_context::closest_match;
 pub use explain::explain_timing;
 pub use invitee::InviteeConfig;
+pub use node_timing::NodeTiming;
 pub use nodes::{NODE_SOCKET_NAME, node_settings_to_toml_fragments};
 pub use referenced_files::check_referenced_files;
 pub use root_ticket::INITRAMFS_DATA_DIR;
 use serde::de::DeserializeOwned;
+pub use short_lease::needs_kernel_enforcement;
 pub use tierce_api::units::{ParseSpanError, Span};
 pub use tierce_guard_client::GuardMode;
 use tierce_sys::fs::AtomicWrite;
@@ -184,18 +188,42 @@ impl Config {
     /// # Errors
     ///
     /// Fails if the working directory is unavailable, or the copy cannot be serialized or written.
+    pub fn save_runtime_copy(&self) -> std::io::Result<PathBuf> {
+        let (resolved, text) = self.resolve_and_serialize()?;
+        let path = resolved.runtime_dir().join(IN_USE_CONFIG_FILE_NAME);
+        AtomicWrite::volatile().write(&path, &text)?;
+        Ok(path)
+    }
+
+    /// With a root ticket, saves a copy that survives a reboot. The initramfs starts the agent with
+    /// that copy if `agent.toml` is broken. Blocks on the disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `save_runtime_copy`.
+    pub fn save_boot_copy(&self) -> std::io::Result<()> {
+        if self.root_ticket().is_none() {
+            return Ok(());
+        }
+        let (resolved, text) = self.resolve_and_serialize()?;
+        AtomicWrite::durable().write(&resolved.data.join(IN_USE_CONFIG_FILE_NAME), &text)
+    }
+
+    /// Saves both copies, and returns the path of the one in the runtime directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `save_runtime_copy`.
     pub fn save_as_in_use_config(&self) -> std::io::Result<PathBuf> {
+        let path = self.save_runtime_copy()?;
+        self.save_boot_copy().map(|()| path)
+    }
+
+    fn resolve_and_serialize(&self) -> std::io::Result<(Self, String)> {
         let mut resolved = self.clone();
         resolved.resolve_paths(&std::env::current_dir()?.join("agent.toml"));
         let text = toml::to_string(&resolved).map_err(std::io::Error::other)?;
-        let path = resolved.runtime_dir().join(IN_USE_CONFIG_FILE_NAME);
-        AtomicWrite::volatile().write(&path, &text)?;
-        // With a root ticket, a second copy must survive a reboot: the initramfs starts the agent
-        // with that copy if `agent.toml` is broken.
-        if resolved.root_ticket().is_some() {
-            AtomicWrite::durable().write(&resolved.data.join(IN_USE_CONFIG_FILE_NAME), &text)?;
-        }
-        Ok(path)
+        Ok((resolved, text))
     }
 }
 
@@ -484,7 +512,7 @@ spawn = true
 
 [timing]
 promise = "1s"
-losses = 3
+rho-ppm = 10000
 "#;
         format!("{VALID_TOML}{extra_toml}")
     }

@@ -92,7 +92,6 @@ impl Config {
         };
         let arbitrator = self.members.iter().find(|m| cluster.arbitrator.as_ref() == Some(&m.name));
         let defaults = self.sbd.as_ref().map_or_else(GuardSettings::default, |sbd| GuardSettings {
-            margin_ms: self.timing().watchdog.as_millis() as u64,
             sbd_disks: Some(sbd.disks.clone()),
             sbd_site: Some(format!("{}/{}", self.tenant, self.site)),
             ..GuardSettings::default()
@@ -103,7 +102,7 @@ impl Config {
             control_socket: cluster.socket?,
             key_files: cluster.key_files.unwrap_or_else(|| vec![self.data.join("site.key")]),
             metrics_address: cluster.metrics_address,
-            token_ms: cluster.token_ms,
+            token_ms: self.node_timing().map(|nodes| nodes.token.as_millis() as u64),
             two_node: cluster.two_node == Some(true),
             wait_for_all: cluster.wait_for_all == Some(true),
             tie_breaker: cluster.tie_breaker == Some(true),
@@ -111,7 +110,9 @@ impl Config {
             fence_agent_dir: cluster.fence_agent_dir,
             guard: GuardSettings {
                 last_resort: self.effective_last_resort(),
-                margin_ms: cluster.guard_margin_ms.unwrap_or(defaults.margin_ms),
+                margin_ms: cluster
+                    .guard_margin_ms
+                    .unwrap_or(self.timing().watchdog.as_millis() as u64),
                 ..defaults
             },
             dump: cluster.dump.map(DumpSettings::from),

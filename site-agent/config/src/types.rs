@@ -55,8 +55,11 @@ pub struct Config {
     /// The loopback address on which the agent serves metrics and health checks. Default: none.
     #[serde(rename = "metrics")]
     pub metrics_address: Option<SocketAddr>,
-    /// The lease times: "metro-fast", "lan", "wan" or "cautious".
+    /// The lease times: "dedicated", "metro-fast", "lan", "wan" or "cautious".
     pub profile: Option<Profile>,
+    /// How long this site's disk may stall before its automatic tickets move to a fit site.
+    /// Default: 30s.
+    pub max_disk_stall: Option<Span>,
     /// Lease times that differ from the profile.
     #[serde(default)]
     pub timing: TimingConfig,
@@ -133,9 +136,6 @@ pub struct TimingConfig {
     pub wake_up_latency: Option<Span>,
     /// The longest round trip to a voter on a healthy link.
     pub rtt_max: Option<Span>,
-    /// How many renewals in a row can be lost without any effect (k).
-    #[serde(rename = "losses")]
-    pub max_lost_renewals: Option<u32>,
     /// The longest time from the loss of the ledger's leader to the next election.
     #[serde(rename = "election")]
     pub election_timeout: Option<Span>,
@@ -365,7 +365,8 @@ pub struct AddressConfig {
     /// something else must add the address.
     pub interface: Option<String>,
     /// Whether to use the kernel's gate (nftables). "required": the service does not start without
-    /// it. "preferred" (default): use it if the kernel has it. "off": do not use it.
+    /// it. "preferred" (default): use it if the kernel has it. "off": do not use it. The profile
+    /// "dedicated" always requires it.
     #[serde(default)]
     pub gate: GateMode,
     /// What happens to packets while the gate is closed. "drop" (default): they get no answer.
@@ -569,7 +570,7 @@ pub struct ClusterConfig {
     #[serde(rename = "metrics")]
     pub metrics_address: Option<SocketAddr>,
     /// The token timeout in milliseconds. If the token is missing for this long, the nodes form a
-    /// new ring. Default: 600.
+    /// new ring. Default: the longest that the lease times allow, which is 1600 with "lan".
     pub token_ms: Option<u64>,
     /// At a site of two nodes, let one node continue after it has fenced the other. Default: false.
     pub two_node: Option<bool>,
@@ -584,7 +585,7 @@ pub struct ClusterConfig {
     #[serde(rename = "fence-agents")]
     pub fence_agent_dir: Option<PathBuf>,
     /// The node's guard applies its last resort this many milliseconds before the lease ends.
-    /// Default: 1000, or the watchdog's timeout with SBD.
+    /// Default: `watchdog` of `[timing]`.
     pub guard_margin_ms: Option<u64>,
     pub dump: Option<DumpConfig>,
 }

@@ -1,17 +1,22 @@
 //! The command line of `tierce-agent`.
 
+mod restart;
+
 use std::fmt::Display;
 use std::io::IsTerminal as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use tierce_config::{Config, ConfigError};
+use tierce_link::resolver::Resolver;
 use tierce_remedy::{Remedy, Tierce, remedy};
+use tierce_sys::priority::{Priority, elevate_current_thread};
 
 use crate::backend::cluster::node_process::{NodeSupervisor, stop_orphaned_node};
+use crate::start_backoff::StartLog;
 use crate::stores::unknown_data_format_finding;
 use crate::{agent, early, runner};
 
@@ -49,6 +54,33 @@ pub enum AgentCommand {
         /// foreground, with or without this option.
         #[arg(long)]
         foreground: bool,
+    },
+    /// Restarts the running agent with the installed program, and keeps the services running. The
+    /// agent refuses if a service could stop.
+    Restart {
+        /// The configuration file.
+        #[arg(long, default_value = "/etc/tierce/agent.toml")]
+        config: PathBuf,
+        /// Only tell whether the agent would refuse.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Tells a restart from a stop. The service manager runs this command before it sends SIGTERM.
+    #[command(hide = true)]
+    PrepareStop {
+        /// The configuration file.
+        #[arg(long, default_value = "/etc/tierce/agent.toml")]
+        config: PathBuf,
+        /// The agent's systemd unit.
+        #[arg(long)]
+        unit: Option<String>,
+    },
+    /// Checks that this program could start. The agent runs this command before a restart.
+    #[command(hide = true)]
+    CheckStart {
+        /// The configuration file.
+        #[arg(long, default_value = "/etc/tierce/agent.toml")]
+        config: PathBuf,
     },
     /// Stops all resources of a ticket without the agent's help. The guard runs this command.
     StopTicket {
@@ -112,6 +144,21 @@ pub fn run(args: AgentArgs) -> ExitCode {
             Ok(config) => run_stop_ticket(&ticket, runner::stop_ticket(&config, &ticket)),
             Err(e) => print_config_error(&path, &e),
         },
+        AgentCommand::Restart { config: path, dry_run } => match Config::load(&path) {
+            Ok(config) => restart::restart(&config, dry_run),
+            Err(e) => print_config_error(&path, &e),
+        },
+        AgentCommand::PrepareStop { config, unit } => {
+            if let Ok(config) = Config::load(&config) {
+                restart::prepare_stop(&config, unit.as_deref());
+            }
+            ExitCode::SUCCESS
+        }
+        AgentCommand::CheckStart { config } => {
+            let Err(e) = restart::check_start(&config) else { return ExitCode::SUCCESS };
+            eprintln!("{e}");
+            ExitCode::from(EXIT_CONFIG)
+        }
         AgentCommand::StopNode { config } => run_stop_node(&config),
         AgentCommand::ReleaseUnits => finish_systemd_unit_command(tierce_executor::release_units()),
         AgentCommand::CheckLeases => {
@@ -139,6 +186,10 @@ fn finish_early_boot_command(result: Result<(), impl Display>) -> ExitCode {
 
 fn run_agent(path: &Path, foreground: bool) -> ExitCode {
     crate::heap::tune_allocator();
+    // An agent that has restarted with `exec` inherits the zombies of its previous run.
+    while waitpid(None, Some(WaitPidFlag::WNOHANG))
+        .is_ok_and(|child| child != WaitStatus::StillAlive)
+    {}
     if unit_has_private_mounts() {
         return print_error_with_remedy(
             "the agent's unit has its own mount namespace, which would hide the resources' mounts",
@@ -168,6 +219,7 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
         print_error_with_remedy(&finding.text, effect, Tierce::Doctor, finding.remedy);
         return ExitCode::from(EXIT_CONFIG);
     }
+    let start_log = StartLog::record_and_back_off(&config);
     let _successor = match early::take_over_from_early_agent(&config, || {
         agent::lock_data_dir(&config.data).is_ok()
     }) {
@@ -183,7 +235,11 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
         Ok(guard) => guard,
         Err(e) => return print_start_error(&e, remedy!("the message above")),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    // Blocking tasks share locks with the lease's threads, so busy processes must not starve them.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .on_thread_start(tierce_sys::priority::prefer_current_thread)
+        .enable_all()
+        .build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(e) => {
@@ -200,6 +256,9 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
             return print_start_error(&format!("cannot start a thread: {e}"), remedy!("ulimit -u"));
         }
     };
+    Resolver::global().use_cache_file(config.data.join("addresses.json"));
+    // This thread passes each deadline on to the guard and the kernel.
+    let priority = elevate_current_thread(Priority::MainLoop);
     let exit_action =
         match runtime.block_on(agent::run(backend, config, path, stop_ticket_command_line())) {
             Ok(exit_action) => exit_action,
@@ -213,8 +272,15 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
                 ))
             }
         };
+    drop(priority);
     // Blocking tasks that wait for a disk must not keep the process alive.
-    runtime.shutdown_timeout(Duration::from_secs(1));
+    let is_restart = !matches!(exit_action, agent::ExitAction::Exit(_));
+    runtime.shutdown_timeout(Duration::from_millis(if is_restart { 100 } else { 1_000 }));
+    if let Some(log) = start_log
+        && (is_restart || exit_action == agent::ExitAction::Exit(ExitCode::SUCCESS))
+    {
+        log.clear();
+    }
     // Stop the node only after a successful exit. After a failure or for a restart, the node keeps
     // its resources running, and the next agent adopts it.
     if let Some(node) = node.filter(|_| exit_action == agent::ExitAction::Exit(ExitCode::SUCCESS)) {
@@ -223,6 +289,7 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
     match exit_action {
         agent::ExitAction::Exit(code) => code,
         agent::ExitAction::Restart => reexec_self(),
+        agent::ExitAction::ExitForRestart => ExitCode::SUCCESS,
     }
 }
 
@@ -257,15 +324,11 @@ fn unit_has_private_mounts() -> bool {
 /// Replaces this process with a new run of the same command line, which discards all in-memory
 /// state. Returns only if the `exec` fails.
 fn reexec_self() -> ExitCode {
-    let program = std::env::current_exe().unwrap_or_default();
-    // After an upgrade, the kernel appends " (deleted)" to the path of the running binary. The path
-    // without that suffix is the new binary.
-    let program = program.to_string_lossy().trim_end_matches(" (deleted)").to_owned();
     tierce_trace::flush_log();
-    let error = Command::new(&program).args(std::env::args_os().skip(1)).exec();
-    let effect = "this node's agent has ended, and another node acts for the site";
+    let error = tierce_sys::program::exec_installed();
+    let effect = "the agent has ended; its services stop unless another agent renews their lease";
     print_error_with_remedy(
-        &format!("{program}: {error}"),
+        &format!("{}: {error}", tierce_sys::program::installed_path().display()),
         effect,
         remedy!("the program's file"),
         remedy!("start the agent again"),
@@ -371,7 +434,7 @@ fn close_unleased_gates(path: &Path) -> ExitCode {
 
 /// Returns this program with the arguments that preceded `run`, followed by `stop-ticket`.
 fn stop_ticket_command_line() -> Option<Vec<String>> {
-    let program = std::env::current_exe().ok()?.to_str()?.to_owned();
+    let program = tierce_sys::program::installed_path().to_str()?.to_owned();
     let prefix_args = std::env::args().skip(1).take_while(|a| a != "run");
     let mut args = vec![program];
     args.extend(prefix_args);
@@ -391,7 +454,7 @@ fn print_error(error: &str, effect: &str, inspect: impl Into<Remedy>) -> ExitCod
     print_error_with_remedy(error, effect, inspect, remedy!("remove the cause, then try again"))
 }
 
-fn print_error_with_remedy(
+pub(crate) fn print_error_with_remedy(
     error: &str,
     effect: &str,
     inspect: impl Into<Remedy>,

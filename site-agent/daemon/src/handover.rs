@@ -24,6 +24,8 @@ pub(crate) enum HandoverCause {
     Unreachable,
     #[error("its resources did not stop")]
     StopFailed,
+    #[error("the disk is stalled")]
+    DiskStalled,
 }
 
 /// A site's suitability for a ticket, according to its reports. The best sorts first.
@@ -83,11 +85,16 @@ pub(crate) fn decide_handover(inputs: &HandoverInputs) -> HandoverDecision {
             HandoverDecision::ForcedRevoke(site.clone())
         }
         // A service that is merely unreachable does not move to a site where it has failed before.
-        // It still runs here, and will answer as soon as the network is repaired.
-        (HandoverCause::Unreachable, SiteFitness::FailedBefore)
+        // It still runs here, and will answer as soon as the network is repaired. The same goes for
+        // a stalled disk.
+        (HandoverCause::Unreachable | HandoverCause::DiskStalled, SiteFitness::FailedBefore)
         | (HandoverCause::StopFailed, _)
         | (_, SiteFitness::Unfit) => HandoverDecision::Stay,
-        (_, SiteFitness::FailedBefore) if inputs.is_backing_off => HandoverDecision::Stay,
+        (HandoverCause::DiskStalled, _) | (_, SiteFitness::FailedBefore)
+            if inputs.is_backing_off =>
+        {
+            HandoverDecision::Stay
+        }
         _ => HandoverDecision::Move(site.clone()),
     }
 }
@@ -131,7 +138,7 @@ impl LastHandover {
 
 #[cfg(test)]
 mod tests {
-    use super::HandoverCause::{CrashLoop, StartFailed, StopFailed, Unreachable};
+    use super::HandoverCause::{CrashLoop, DiskStalled, StartFailed, StopFailed, Unreachable};
     use super::HandoverDecision::{ForcedRevoke, Move, Stay};
     use super::SiteFitness::{FailedBefore, Fit, Unfit};
     use super::*;
@@ -169,6 +176,9 @@ mod tests {
             (StartFailed, &[FailedBefore], false, Move(site_name(0))),
             (Unreachable, &[Fit], false, Move(site_name(0))),
             (Unreachable, &[FailedBefore], false, Stay),
+            (DiskStalled, &[Unfit, Fit], false, Move(site_name(1))),
+            (DiskStalled, &[FailedBefore, Unfit], false, Stay),
+            (DiskStalled, &[Fit], true, Stay),
             (StopFailed, &[Fit], true, ForcedRevoke(site_name(0))),
             (StopFailed, &[FailedBefore], false, Stay),
             (StopFailed, &[], false, Stay),

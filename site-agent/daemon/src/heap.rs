@@ -9,7 +9,8 @@ use crate::limits::{HEAP_TRIM_INTERVAL, MAX_MALLOC_ARENAS, MMAP_THRESHOLD_BYTES}
 /// is freed. The history's large but nearly empty tables would then be placed on the heap, where
 /// zeroing them makes all their pages resident.
 ///
-/// The number of arenas is limited too, because one thread does nearly all the work.
+/// The number of arenas is limited too, but not so far that the lease's threads share their locks
+/// with threads that busy processes can preempt.
 #[cfg(target_env = "gnu")]
 pub(crate) fn tune_allocator() {
     for (parameter, value) in

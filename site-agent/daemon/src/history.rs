@@ -20,10 +20,11 @@ use serde::{Deserialize, Serialize};
 use tierce_api::control::{DecisionView, HolderChange};
 use tierce_history::{HistoryIndex, IndexError};
 use tierce_ticket::data::{ANY_LOSS, DataEvent};
-use tierce_ticket::ids::LogIndex;
+use tierce_ticket::headroom::Lapse;
+use tierce_ticket::ids::{LogIndex, MemberName};
 use tierce_ticket::registry::{Registry, RegistryEvent, TicketChange};
 
-use crate::format::format_utc;
+use crate::format::{format_duration, format_utc};
 use crate::limits::{HISTORY_QUEUE_CAPACITY, HISTORY_SYNC_INTERVAL};
 
 const ROWS_PER_PAGE: usize = 512;
@@ -112,7 +113,10 @@ impl History {
         let writer_index = index.clone();
         let thread = std::thread::Builder::new()
             .name("history".to_owned())
-            .spawn(move || run_writer(&writer_index, &queue))
+            .spawn(move || {
+                tierce_sys::priority::prefer_current_thread();
+                run_writer(&writer_index, &queue);
+            })
             .map_err(HistoryError::Thread)?;
         Ok(Self {
             database: Mutex::new(Some(index)),
@@ -332,6 +336,7 @@ fn describe_snapshot_change(change: &TicketChange) -> (String, HolderChange) {
         TicketChange::Resumed => "may move again".to_owned(),
         TicketChange::Proposed { to, note } => format!("proposed: grant to {to}: {note}"),
         TicketChange::ForcedGrant(site) => format!("{site} forces a grant without a majority"),
+        TicketChange::Lapsed { site, lapse } => describe_lapse(site, lapse),
         TicketChange::NewTerm(term) => format!("stays in place under term {term}"),
     };
     (text, HolderChange::Unchanged)
@@ -392,6 +397,9 @@ pub(crate) fn describe_event(
         RegistryEvent::Proposed { ticket, to, mode } => {
             (ticket_name(ticket), format!("proposed: grant to {to} (mode {mode})"))
         }
+        RegistryEvent::Lapsed { ticket, site, lapse } => {
+            (ticket_name(ticket), describe_lapse(site, lapse))
+        }
         RegistryEvent::SiteDeclared { site, state } => (None, format!("{site} declared {state}")),
         RegistryEvent::KeyAdded { member } => (None, format!("{member} has a signing key")),
         RegistryEvent::Forged { forgery: detail, .. } => {
@@ -405,6 +413,11 @@ pub(crate) fn describe_event(
         | RegistryEvent::StartCleared { .. }
         | RegistryEvent::Skipped { .. } => return None,
     })
+}
+
+fn describe_lapse(site: &MemberName, lapse: &Lapse) -> String {
+    let (duration, cause) = (format_duration(lapse.duration), lapse.cause);
+    format!("lease lapsed at {site}, cause {cause}; restarted there after {duration}")
 }
 
 fn describe_data_event(event: &DataEvent) -> Option<String> {

@@ -32,6 +32,7 @@ mod agent;
 mod alerts;
 mod authority;
 mod backend;
+mod background_write;
 mod capabilities;
 mod cli;
 mod clock;
@@ -54,6 +55,7 @@ pub mod runner;
 pub mod samba;
 mod shared;
 mod snapshot;
+mod start_backoff;
 mod stores;
 mod view;
 

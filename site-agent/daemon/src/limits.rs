@@ -27,8 +27,8 @@ pub const MAX_PENDING_RECORDER_DUMPS: usize = 4;
 pub const MIN_FREE_BYTES_FOR_DUMP: u64 = 16 * 1024 * 1024;
 /// Freed blocks of at least this size return to the system. It is glibc's initial value.
 pub const MMAP_THRESHOLD_BYTES: i32 = 128 * 1024;
-/// One arena for the main thread, and one for all others.
-pub const MAX_MALLOC_ARENAS: i32 = 2;
+/// Enough for each long-lived thread to have its own.
+pub const MAX_MALLOC_ARENAS: i32 = 16;
 pub const HEAP_TRIM_INTERVAL: Duration = Duration::from_secs(10);
 pub const MAX_HISTORY_RESULTS: u32 = 10_000;
 
@@ -37,8 +37,8 @@ pub const DISK_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// check, so that systemd does not kill it.
 pub const SYSTEMD_START_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
-/// A standby agent tries this long to reach the active agent. That is enough for the active role to
-/// move to another node.
+/// A standby agent tries this long to reach the active agent, or for as long as the active role
+/// may take to move to another node.
 pub const RELAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A standby agent that relays a request first tries the node that was active last. After this time
 /// it tries all nodes.
@@ -51,7 +51,8 @@ pub const UPLINK_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// A node counts as cut off only after this many consecutive failed probes. A cut-off node also
 /// needs this many polls without an active agent before it becomes a candidate again.
 pub const UPLINK_FAILED_PROBE_THRESHOLD: u32 = 3;
-pub const UPLINK_RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The close frames leave at once. A longer wait would count against the blip budget of a restart.
+pub const LINK_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(20);
 /// A cut-off agent stays active at least this long before it yields, so that the CIB has time to
 /// show which other agents can take over.
 pub const MIN_ACTIVE_TIME_BEFORE_YIELDING: Duration = Duration::from_secs(7);
@@ -157,7 +158,8 @@ pub const SUCCESSOR_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Outside a planned move, the release of a ticket waits this long for a standby to receive the
 /// last writes. Must be less than `SHUTDOWN_RELEASE_GRACE`.
 pub const LAST_WRITES_REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node's copies count as unknown when its agent has sent no request for this long.
+/// A node's copies count as unknown when its agent has sent no request for this long, and for
+/// longer than the ring waits for a silent node.
 pub const NODE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node publishes the rank of each of its copies (its preference for promotion) as a CIB
 /// attribute, and checks this often that the attributes are up to date.
@@ -187,3 +189,8 @@ pub const MAX_HANDLER_OUTPUT_BYTES: usize = 4_096;
 pub const MAX_HANDLER_PROGRAMS: usize = 64;
 pub const MAX_PENDING_COPY_REQUESTS: usize = 4;
 pub const COPY_TASK_START_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Outlasts the freeze for a snapshot, and the failover of a storage path.
+pub const DEFAULT_MAX_DISK_STALL: Duration = Duration::from_secs(30);
+/// How long the main loop waits for a write to the data directory. It is within the blip budget of
+/// every profile.
+pub const BACKGROUND_WRITE_WAIT: Duration = Duration::from_millis(50);

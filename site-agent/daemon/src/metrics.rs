@@ -16,6 +16,7 @@ use tierce_metrics::http::{self, HttpResponse, Request};
 use tierce_metrics::{CONTENT_TYPE, MetricsPage, agent as agent_metrics};
 use tierce_sys::clock::unix_time;
 use tierce_ticket::data::Unit;
+use tierce_ticket::headroom::DelayCause;
 use tierce_ticket::member::Member;
 use tierce_ticket::registry::{Registry, Ticket};
 use tokio::net::TcpListener;
@@ -308,6 +309,12 @@ fn add_ticket_metrics(
 }
 
 fn add_member_metrics(page: &mut MetricsPage, snapshot: &AgentSnapshot) {
+    if let Some(headroom) = snapshot.headroom_view(&snapshot.member_state.local_name, None) {
+        let [least, full] = [headroom.least_ms, headroom.full_ms].map(|ms| ms as f64 / 1_000.0);
+        page.add_sample(&agent_metrics::LEASE_HEADROOM, &[headroom.cause.word()], least);
+        page.add_sample(&agent_metrics::LEASE_FULL_HEADROOM, &[], full);
+        page.add_bool_sample(&agent_metrics::LEASE_TIGHT, &[], headroom.tight);
+    }
     for m in snapshot.member_views() {
         let member = m.name.as_str();
         page.add_bool_sample(&agent_metrics::MEMBER_CONNECTED, &[member], m.connected);
@@ -336,6 +343,15 @@ fn add_counter_metrics(page: &mut MetricsPage, shared: &AgentContext) {
         stats.avg_write_latency_us as f64 / 1e6,
     );
     let state = shared.state();
+    for cause in DelayCause::ALL {
+        let totals = state.lapse_totals.get(cause).copied().unwrap_or_default();
+        page.add_sample(&agent_metrics::LAPSES, &[cause.word()], totals.count as f64);
+        page.add_sample(
+            &agent_metrics::LAPSE_DURATION,
+            &[cause.word()],
+            totals.duration.as_secs_f64(),
+        );
+    }
     for (metric, count) in [
         (&agent_metrics::MESSAGES_IN, stats.messages_in),
         (&agent_metrics::MESSAGES_OUT, stats.messages_out),

@@ -12,7 +12,8 @@ use tierce_api::finding::Finding;
 use tierce_config::Config;
 use tierce_member::{Host, MemberHandle};
 use tierce_remedy::Tierce;
-use tierce_ticket::ids::{MemberName, SessionId, Term, TicketId};
+use tierce_ticket::headroom::{DelayCause, Lapse};
+use tierce_ticket::ids::{MemberName, SessionId, Term, TicketId, TicketName};
 use tierce_ticket::limits::MAX_NOTE_BYTES;
 use tierce_ticket::message::{Readiness, TicketReadiness};
 use tierce_ticket::registry::Registry;
@@ -74,6 +75,12 @@ pub(crate) struct StartStopStats {
     pub(crate) consecutive_failed_starts: u32,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LapseTotals {
+    pub(crate) count: u64,
+    pub(crate) duration: Duration,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct AgentState {
     /// The time at which each node's agent last sent a request about its copies.
@@ -92,6 +99,7 @@ pub(crate) struct AgentState {
     /// mistake them for secrets.
     pub(crate) cluster_object_names: Vec<String>,
     pub(crate) is_disk_full: bool,
+    pub(crate) is_disk_stalled: bool,
     /// Keyed by ticket name.
     pub(crate) missing_prerequisites: BTreeMap<String, MissingPrerequisites>,
     /// Keyed by the site that the faulty devices should fence.
@@ -103,6 +111,9 @@ pub(crate) struct AgentState {
     pub(crate) start_failures: u64,
     pub(crate) stop_failures: u64,
     pub(crate) lease_losses: u64,
+    pub(crate) lapse_totals: BTreeMap<DelayCause, LapseTotals>,
+    /// Oldest first.
+    pub(crate) unpublished_lapses: VecDeque<(TicketName, Lapse)>,
 }
 
 /// The current configuration, which a reload replaces. It is shared between the agent's active and
@@ -250,6 +261,9 @@ impl AgentContext {
 impl AgentState {
     fn readiness_with_failures(&self) -> Option<Readiness> {
         let mut merged = self.runner_readiness.clone()?;
+        if self.is_disk_stalled {
+            merged.not_ready_reason = Some("its disk is stalled".to_owned());
+        }
         if self.is_shutting_down {
             merged.not_ready_reason = Some("the site's agent is leaving".to_owned());
         }

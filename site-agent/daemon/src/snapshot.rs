@@ -54,7 +54,7 @@ pub(crate) struct MemberSnapshot {
     /// This site's session.
     pub(crate) session: Option<SessionId>,
     pub(crate) lease_deadline: Option<HolderTime>,
-    pub(crate) clock_distrust_reason: Option<String>,
+    pub(crate) distrusts_clock: bool,
     pub(crate) voter_leases: Vec<VoterLeaseStatus>,
     pub(crate) connected_peers: BTreeMap<MemberName, PeerSnapshot>,
     /// The sessions and tickets for which the failover controller is collecting fence votes. Empty
@@ -68,6 +68,7 @@ pub(crate) struct MemberSnapshot {
     /// Has an entry for each site with an open session, even without findings.
     pub(crate) live_site_findings: BTreeMap<MemberName, Vec<Finding>>,
     pub(crate) fence_votes_cast: u64,
+    pub(crate) stalled_disks: Vec<MemberName>,
 }
 
 impl MemberSnapshot {
@@ -116,12 +117,7 @@ impl MemberSnapshot {
             is_leader: member.is_ready_leader(),
             session: holder.and_then(Holder::session),
             lease_deadline: holder.and_then(Holder::lease_deadline),
-            // The holder also has a distrust reason while the member is out of service. That is no
-            // clock fault, and `participation` reports it.
-            clock_distrust_reason: holder
-                .and_then(Holder::distrust_reason)
-                .filter(|_| *member.participation() == Participation::Active)
-                .map(ToOwned::to_owned),
+            distrusts_clock: holder.is_some_and(Holder::distrusts_clock),
             voter_leases: holder.map(|h| h.voter_leases().collect()).unwrap_or_default(),
             connected_peers: peers.collect(),
             pending_fence_targets: member
@@ -131,6 +127,7 @@ impl MemberSnapshot {
             promise_remaining: promises.collect(),
             eligibility: BTreeMap::new(),
             live_site_findings: registry.map(live_site_findings).unwrap_or_default(),
+            stalled_disks: member.stalled_disks(now),
             fence_votes_cast: member.promises().map_or(0, |p| p.fence_votes().count() as u64),
             registry: None,
             ledger_configuration: configuration,

@@ -119,19 +119,23 @@ fn holder_with_slow_clock_stops_before_takeover() {
     let Some(library) = find_libfaketime().filter(|_| has_root_and_dummy_agent()) else { return };
     let [paris, rome] = SITES;
     let mut cluster = AgentCluster::new(|_, text| text);
-    // Paris's clock runs 2.5 % slow. After about four seconds, its lag exceeds the tolerance, which
-    // is 1 % plus a fixed slack.
+    // Paris's clock runs 2.5 % slow. Its lag exceeds the tolerance, which is 1 % for each clock
+    // plus a fixed slack, every four seconds. The third time proves the wrong rate.
     cluster.start_agent_with_env(paris, &fake_clock_rate_env(&library, "0.975"));
     cluster.start_agent(rome);
     wait_for_status(&cluster, rome, "the cluster", is_cluster_formed);
     expect_reply(&cluster, rome, &grant_request(paris, 20_000), "done");
+    Wait::new("paris distrusts its clock", Duration::from_mins(1))
+        .with_interval(Duration::from_millis(200))
+        .with_diagnostics(|| cluster.log_tails())
+        .until(|| fetch_status(&cluster, paris)["distrusts_clock"] == true);
     let with_alarms = wait_for_status(&cluster, paris, "the clock alarm", |s| {
         alarm_texts(s).iter().any(|a| a.contains("this node's clock is not to be trusted"))
     });
     let entries = alarm_texts(&with_alarms).join("\n");
     for expected in [
-        "the clocks of 2 voters went ahead of it",
-        "everything is stopped and no lease is renewed",
+        "it runs slower than those of a majority",
+        "the site gives up its tickets",
         "the clock of rome differs by",
         "the clock of zurich differs by",
     ] {
@@ -142,6 +146,10 @@ fn holder_with_slow_clock_stops_before_takeover() {
         first_ticket_holder(s) == Some(rome) && cluster.resource_runs_at(rome)
     });
     assert!(!cluster.resource_runs_at(paris));
+    wait_for_status(&cluster, rome, "the other site says why", |s| {
+        let findings = s["findings"].to_string();
+        findings.contains("paris: the clock runs slower") && findings.contains("paris: its clock")
+    });
     // A restart with a correct clock makes paris eligible again.
     assert_eq!(cluster.terminate_agent(paris), Some(0), "{}", cluster.log_tails());
     cluster.start_agent(paris);
@@ -342,8 +350,10 @@ fn assert_takeover_with_frozen_disk(agent_is_frozen: bool) {
     let [paris, rome] = SITES;
     // Move the flight recorder off the disk that will be frozen. A real installation keeps it in
     // /run.
-    let mut cluster =
-        AgentCluster::new(|_, text| with_lan_profile(&text).replace("/recorder", ".recorder"));
+    let mut cluster = AgentCluster::new(|_, text| {
+        let text = with_lan_profile(&text).replace("/recorder", ".recorder");
+        format!("max-disk-stall = '1h'\n{text}")
+    });
     let [data, original] = [paris, "original"].map(|name| cluster.temp_path(name));
     fs::rename(&data, &original).expect("renamed");
     let disk = tierce_rig::Disk::new(&data).expect("a disk");
@@ -359,6 +369,20 @@ fn assert_takeover_with_frozen_disk(agent_is_frozen: bool) {
         cluster.signal_agent(paris, Signal::SIGSTOP);
     }
     disk.freeze().expect("frozen");
+    if !agent_is_frozen {
+        let frozen_at = Instant::now();
+        for site in SITES {
+            wait_for_status(&cluster, site, "the finding", |status| {
+                status.to_string().contains("the disk of paris is stalled")
+            });
+        }
+        Wait::new("more than a lease", WAIT_TIMEOUT).until(|| {
+            assert!(cluster.resource_runs_at(paris), "{}", cluster.log_tails());
+            frozen_at.elapsed() > Duration::from_secs(7)
+        });
+        cluster.replace_in_config(paris, "'1h'", "'5s'");
+        expect_reply(&cluster, paris, &json!({"ask": "reload"}), "done");
+    }
     Wait::new("the takeover", Duration::from_mins(1))
         .with_diagnostics(|| cluster.log_tails())
         .until(|| {
@@ -375,7 +399,7 @@ fn assert_takeover_with_frozen_disk(agent_is_frozen: bool) {
 }
 
 #[test]
-fn the_agent_stops_its_service_while_its_disk_is_frozen() {
+fn a_holder_with_a_frozen_disk_serves_until_its_limit_and_then_hands_over() {
     assert_takeover_with_frozen_disk(false);
 }
 

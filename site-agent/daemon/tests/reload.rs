@@ -36,6 +36,7 @@ const TOP_LEVEL_CONFIG_EDITS: &[&str] = &[
     "guard = { last-resort = 'off' }",
     "sbd = { disks = [] }",
     "ocf-root = '/usr/lib/ocf/../ocf'",
+    "max-disk-stall = '1m'",
     "recorder = 'other'",
     "alert = [{ name = 'log', program = ['/bin/true'] }]",
     "fence = [{ site = 'rome', device = [{ machine = 'rome', agent = 'fence_dummy' }] }]",

@@ -7,7 +7,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -29,14 +29,30 @@ const OBSERVATION_DIR: &str = "tierce-observed";
 /// effects expire with the lease, or the next holder supersedes them.
 const ENDPOINT_AGENT_TYPES: [&str; 6] = ["bgp", "dns", "drain", "gate", "ospf", "vip"];
 
-static MACHINE_UNCONTAINED_REASON: LazyLock<Option<UncontainedReason>> =
-    LazyLock::new(|| match tierce_containment::check_kernel_support() {
-        Ok(()) => None,
-        Err(Error::Bpf(_)) => {
-            (!tierce_containment::lacks_bpf()).then_some(UncontainedReason::NoEgressRule)
+static KERNEL_SUPPORT: KernelSupport = KernelSupport { is_confirmed: AtomicBool::new(false) };
+
+/// Caches only a success, because a probe also fails while memory or file descriptors are short.
+#[derive(Default)]
+struct KernelSupport {
+    is_confirmed: AtomicBool,
+}
+
+impl KernelSupport {
+    fn find_obstacle(&self, probe: fn() -> Result<(), Error>) -> Option<UncontainedReason> {
+        if self.is_confirmed.load(Ordering::Relaxed) {
+            return None;
         }
-        Err(_) => Some(UncontainedReason::NoCgroups),
-    });
+        let obstacle = match probe() {
+            Ok(()) => None,
+            Err(Error::Bpf(_)) => {
+                (!tierce_containment::lacks_bpf()).then_some(UncontainedReason::NoEgressRule)
+            }
+            Err(_) => Some(UncontainedReason::NoCgroups),
+        };
+        self.is_confirmed.store(obstacle.is_none(), Ordering::Relaxed);
+        obstacle
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum ContainmentEvidence {
@@ -103,7 +119,9 @@ impl<'a> RegistryMembership<'a> {
             (None, Some(ContainmentEvidence::Observed(last))) => observation.escape = last.escape,
             (None, _) => {}
         }
-        observation.obstacle = MACHINE_UNCONTAINED_REASON.or(observation.obstacle);
+        observation.obstacle = KERNEL_SUPPORT
+            .find_obstacle(tierce_containment::check_kernel_support)
+            .or(observation.obstacle);
         classify_containment(&self.spec.agent, self.spec.declared_contained, &observation)
     }
 
@@ -357,4 +375,18 @@ impl<'a> RegistryMembership<'a> {
 fn parent_pid(pid: i32) -> Option<i32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_kernel_probe_is_repeated() {
+        let support = KernelSupport::default();
+        let obstacle = support.find_obstacle(|| Err(Error::NoCgroupHierarchy));
+        assert_eq!(obstacle, Some(UncontainedReason::NoCgroups));
+        assert_eq!(support.find_obstacle(|| Ok(())), None);
+        assert_eq!(support.find_obstacle(|| panic!("a success must be cached")), None);
+    }
 }

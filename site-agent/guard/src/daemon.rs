@@ -7,6 +7,7 @@
 
 mod expiry;
 mod inherit;
+mod shutdown;
 
 use crate::core::{
     BootTime, Effect, GuardReport, GuardStateMachine, Input, InputOutcome, Term, Ticket, TicketSlot,
@@ -333,15 +334,6 @@ impl Daemon {
             self.timer.set(Expiration::OneShot(spec), TimerSetTimeFlags::TFD_TIMER_ABSTIME)
         };
         result.map_err(syscall_error("timer"))
-    }
-
-    fn poll_exit_signal(&mut self) -> Result<bool, GuardError> {
-        let mut should_exit = false;
-        while let Some(info) = self.signal_fd.read_signal().map_err(syscall_error("signals"))? {
-            let number = info.ssi_signo.cast_signed();
-            should_exit |= number == libc::SIGTERM || number == libc::SIGINT;
-        }
-        Ok(should_exit)
     }
 
     fn accept_client(&mut self) {
@@ -682,49 +674,6 @@ impl Daemon {
                     .info("agent connected", format_args!("agent-back guarded={guarded_count}"));
             }
         }
-    }
-
-    fn try_begin_shutdown(&mut self) -> bool {
-        let guarded_count = self.state_machine.guarded_count();
-        if guarded_count == 0 || self.may_exit_while_guarding {
-            let Some(sbd) = &self.sbd else { return true };
-            let may_close = sbd.lock_policy().try_start_shutdown();
-            if !may_close {
-                self.log.warn(
-                    "refusing to exit",
-                    format_args!("end-refused: the node is in a ring that uses SBD"),
-                );
-            }
-            return may_close;
-        }
-        self.log.warn(
-            "refusing to exit",
-            format_args!(
-                "end-refused guarded={guarded_count}: stop the agent first, or start the \
-                 guard with --force"
-            ),
-        );
-        false
-    }
-
-    /// The watchdog keeps running while a ticket is guarded, a reset is pending, or SBD is still
-    /// active.
-    fn disable_watchdog_if_idle(&mut self) {
-        let has_sbd_stopped = self.sbd.as_ref().is_none_or(|sbd| sbd.lock_policy().can_disarm());
-        if self.state_machine.guarded_count() == 0
-            && self.state_machine.ticket_counts().reset_requested == 0
-            && has_sbd_stopped
-        {
-            self.last_resort.disable_watchdog();
-            self.sbd.iter().for_each(SbdMonitor::remove_armed_marker);
-        }
-    }
-
-    fn shut_down(&mut self) {
-        self.disable_watchdog_if_idle();
-        let _ = std::fs::remove_file(&self.socket_path);
-        self.log
-            .info("exiting", format_args!("end guarded={}", self.state_machine.guarded_count()));
     }
 }
 

@@ -8,7 +8,7 @@ use crate::daemon::GuardError;
 use crate::log::Log;
 use crate::options::{Options, SbdOptions};
 use crate::startup::{file_error, syscall_error};
-use crate::sys::{self, boottime_now};
+use crate::sys::boottime_now;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
@@ -21,6 +21,7 @@ use tierce_sbd::core::format::{DiskFault, Uuid, WatchdogState};
 use tierce_sbd::core::receiver::MailboxReceiver;
 use tierce_sbd::core::timeouts::{RECEIVER_POLL_INTERVAL, SENDER_POLL_INTERVAL, SbdTimeouts};
 use tierce_sbd::core::watchdog::{SelfFenceCause, WatchdogPolicy};
+use tierce_sys::priority::{Priority, set_realtime};
 
 /// How long the guard waits at start for enough usable disks. Claiming a new slot alone takes 2 s
 /// or more.
@@ -108,7 +109,7 @@ impl SbdMonitor {
                 if realtime {
                     // An error is ignored here, because the main thread makes the same request and
                     // logs a refusal.
-                    let _ = sys::enable_realtime_scheduling();
+                    let _ = set_realtime(Priority::Guard);
                 }
                 run_disk_loop(&shared, disk_index, disk, receiver, timeouts);
             });

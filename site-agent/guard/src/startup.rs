@@ -1,4 +1,5 @@
 //! One-time setup: instance lock, socket, signals, memory locking and real-time scheduling.
+use tierce_sys::priority::{Priority, set_realtime};
 
 use crate::daemon::GuardError;
 use crate::limits::MAX_CLIENTS;
@@ -73,7 +74,7 @@ pub(crate) fn lock_initial_memory(options: &Options, log: &mut Log) -> Result<bo
 }
 
 pub(crate) fn try_enable_realtime(log: &mut Log) -> bool {
-    let result = sys::enable_realtime_scheduling();
+    let result = set_realtime(Priority::Guard);
     if let Err(errno) = result {
         log.warn_on_stderr(format_args!(
             "scheduling: not real time ({errno}); CPU load may delay the guard"
@@ -100,7 +101,7 @@ pub(crate) fn bind_listener(path: &Path) -> Result<OwnedFd, GuardError> {
 pub(crate) fn open_signalfd() -> Result<SignalFd, GuardError> {
     let mut mask = SigSet::empty();
     for signal in [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
-        mask.add(signal); // SIGHUP is read and ignored: the guard outlives its terminal
+        mask.add(signal); // SIGHUP never ends the guard, which outlives its terminal
     }
     mask.thread_block().map_err(syscall_error("signal mask"))?;
     let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;

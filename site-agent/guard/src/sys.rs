@@ -20,15 +20,6 @@ pub(crate) fn lock_memory(on_fault: bool) -> Result<(), Errno> {
     Errno::result(unsafe { libc::mlockall(flags as libc::c_int) }).map(drop)
 }
 
-/// Uses the lowest `SCHED_RR` priority, which preempts normal tasks but no other real-time work.
-/// Children revert to normal scheduling.
-pub(crate) fn enable_realtime_scheduling() -> Result<(), Errno> {
-    let param = libc::sched_param { sched_priority: 1 };
-    let policy = libc::SCHED_RR | libc::SCHED_RESET_ON_FORK;
-    // SAFETY: `param` is a valid structure that outlives the call; pid 0 is this thread.
-    Errno::result(unsafe { libc::sched_setscheduler(0, policy, &raw const param) }).map(drop)
-}
-
 /// Maps all the stack that the event loop will need, so that `mlockall` covers it.
 #[inline(never)]
 #[allow(clippy::large_stack_arrays)] // the array exists to grow the stack

@@ -1,8 +1,8 @@
 //! Benchmarks Tierce's real daemons against a *peer*: the established product for the same job.
 //!
-//! The peer (booth, corosync, Pacemaker, Patroni, CTDB or a routing daemon) is measured in the same
-//! run, with the same host, network and faults. Each row shows both results and the *bar*, the
-//! limit that Tierce must meet. Progress goes to stderr and the table to stdout.
+//! The peer (booth, keepalived, corosync, Pacemaker, Patroni, CTDB or a routing daemon) is measured
+//! in the same run, with the same host, network and faults. Each row shows both results and the
+//! *bar*, the limit that Tierce must meet. Progress goes to stderr and the table to stdout.
 //!
 //! `table`, `report`, `host_info` and `testbed` are shared. `failover`, `moves`, `overlap`, `scale`
 //! and `tenants` implement the `failover` subcommand. The other subcommands have one module each.
@@ -20,6 +20,7 @@ mod samba;
 mod scale;
 mod scheduler;
 mod site;
+mod steady;
 mod switchover;
 mod table;
 mod tenants;
@@ -59,6 +60,8 @@ enum BenchCommand {
     Scheduler(scheduler::Options),
     /// Compare recovery from a node's power loss with Pacemaker.
     Site(site::Options),
+    /// Compare false failovers and the fastest takeover with keepalived and booth.
+    Steady(steady::Options),
     /// Compare route and DNS switchover with scripted BIRD, FRR, GoBGP and nsupdate.
     Switchover(switchover::Options),
     /// Internal: run the route speaker of one `switchover` site.
@@ -159,6 +162,7 @@ fn main() -> ExitCode {
         BenchCommand::Samba(options) => samba::run_benchmark(&options),
         BenchCommand::Scheduler(options) => scheduler::run_benchmark(&options),
         BenchCommand::Site(options) => site::run_benchmark(&options),
+        BenchCommand::Steady(options) => steady::run_benchmark(options),
         BenchCommand::Switchover(options) => switchover::run_benchmark(options),
         BenchCommand::Speaker(args) => switchover::run_speaker(&args).map(|()| true),
         BenchCommand::Cost(args) => scheduler::run_and_print_process_usage(&args).map(|()| true),

@@ -17,12 +17,16 @@ prepare() {
 	done
 }
 
-clean_up() {
-	trap '' INT TERM
-	# A process that waits for a frozen file system cannot be killed.
-	for disk in "/proc/$!/root/run/testbed"/*/state; do
+# A process that waits for a frozen file system cannot be killed.
+thaw() {
+	for disk in "$1/run/testbed"/*/state; do
 		fsfreeze --unfreeze "$disk" 2>/dev/null || true
 	done
+}
+
+clean_up() {
+	trap '' INT TERM
+	thaw "/proc/$!/root"
 	echo 1 >"$cgroup/cgroup.kill"
 	for _ in {1..300}; do
 		if grep -q 'populated 0' "$cgroup/cgroup.events"; then break; fi
@@ -41,6 +45,6 @@ trap clean_up EXIT
 	echo $BASHPID >"$cgroup/cgroup.procs"
 	# The shell remains as process 1, and reaps orphans.
 	exec unshare --net --mount --pid --cgroup --ipc --uts --fork --kill-child --mount-proc \
-		bash -euc "$(declare -f prepare); prepare; \"\$@\"; exit" sandbox "$@"
+		bash -euc "$(declare -f prepare thaw); prepare; trap 'thaw /' EXIT; \"\$@\"" sandbox "$@"
 ) &
 wait $!

@@ -15,6 +15,7 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "kinds-faults",
     "store",
     "kinds-clusters",
+    "stalled-disks",
     "unit-lifecycle",
     "unit-nodes",
     "node-muting",
@@ -22,6 +23,8 @@ const OPT_IN_SCENARIOS: &[&str] = &[
     "unit-standby",
     "guests-kinds",
     "guests-limits",
+    "restart-pacemaker",
+    "restart-nodes",
 ];
 
 const SERVICES_PAGE: &str = "tests/machines/pages/kinds-services.md";
@@ -60,6 +63,9 @@ const SCENARIOS: &[(&str, &[&str])] = &[
     ("no-bpf", &["tests/machines/pages/no-bpf.md"]),
     ("store", &["tests/machines/pages/store.md"]),
     ("journal", &["tests/machines/pages/journal.md"]),
+    ("restart", &["tests/machines/pages/restart.md"]),
+    ("restart-nodes", &["tests/machines/pages/restart-nodes.md"]),
+    ("restart-pacemaker", &[PACEMAKER_PAGE, "tests/machines/pages/restart-pacemaker.md"]),
     ("frozen", &["tests/machines/pages/frozen.md"]),
     ("evacuate-nodes", &["tests/machines/pages/evacuate-nodes.md"]),
     ("unit-failures", &["tests/machines/pages/unit-failures.md"]),
@@ -83,6 +89,7 @@ const SCENARIOS: &[(&str, &[&str])] = &[
         &[SERVICES_PAGE, "tests/machines/pages/kinds.md", "tests/machines/pages/kinds-faults.md"],
     ),
     ("kinds-clusters", &[SERVICES_PAGE, PACEMAKER_PAGE, "tests/machines/pages/kinds-clusters.md"]),
+    ("stalled-disks", &[PACEMAKER_PAGE, "tests/machines/pages/stalled-disks.md"]),
     ("pacemaker-units", &[PACEMAKER_PAGE, "tests/machines/pages/pacemaker-units.md"]),
     (LSB_SCENARIO, &["docs/tutorial.md"]),
     (

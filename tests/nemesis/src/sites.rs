@@ -27,7 +27,7 @@ use crate::redis_client::RedisWriter;
 const BOOT_TIME_SECS: u32 = 2;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time for the cluster to notice a fault, so that the health check does not pass too early.
-const FAULT_DETECTION_DELAY: Duration = Duration::from_secs(2);
+const FAULT_DETECTION_DELAY: Duration = Duration::from_secs(3);
 /// Limit for `tierce report` to collect from all machines.
 const MAX_REPORT_COLLECTION_TIME: Duration = Duration::from_secs(5);
 /// Added to each outage bound, for load on the test host.
@@ -153,6 +153,7 @@ pub(crate) fn run(
     let plan = MultiNodeOptions {
         tickets: vec![TICKET.into()],
         timing_profile: "lan".into(),
+        uses_profile_token: true,
         boot_delay_secs: BOOT_TIME_SECS,
         network_seed: seed,
         has_private_disks: manager == ClusterStack::Tierce,

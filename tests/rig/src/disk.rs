@@ -127,6 +127,8 @@ impl Disk {
     /// Blocks all writers uninterruptibly, like a failing controller or a lost storage path.
     pub fn freeze(&self) -> Result<()> {
         const FIFREEZE: libc::c_ulong = 0xC004_5877;
+        // After a signal's cleanup has unmounted the disk, this would freeze the host's own.
+        let _cleanup_lock = crate::machine::lock_running_machines();
         filesystem_ioctl(&self.mount_point, FIFREEZE)
             .map_err(RigError::io(format!("freezing {}", self.mount_point.display())))
     }

@@ -5,14 +5,14 @@ use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::disk::unmount_below;
 use crate::error::{Result, RigError};
 use crate::limits::LOG_TAIL_LINES;
-use crate::machine::is_alive;
+use crate::machine::{is_alive, lock_running_machines, remove_cgroups};
 
 /// The signal handler cleans up only in these directories and in the default temporary one.
 const TEMP_ROOTS_TO_CLEAN: [&str; 2] = ["/tmp", "/dev/shm"];
@@ -50,8 +50,8 @@ pub(crate) fn remove_orphaned_dirs(label: &str) {
     }
 }
 
-/// On SIGINT or SIGTERM, removes this process's temporary directories and exits. Must be called
-/// before any other thread starts, so that all threads inherit the signal mask.
+/// On SIGINT or SIGTERM, removes this process's machines and temporary directories, and exits. Must
+/// be called before any other thread starts, so that all threads inherit the signal mask.
 pub fn install_signal_cleanup() -> Result<()> {
     let mut signals = SigSet::empty();
     signals.add(Signal::SIGINT);
@@ -60,20 +60,30 @@ pub fn install_signal_cleanup() -> Result<()> {
     let waiter = std::thread::Builder::new().name("signals".to_owned());
     let waiter = waiter.spawn(move || {
         let Ok(signal) = signals.wait() else { return };
-        remove_process_temp_dirs();
+        let (machines, dirs) = (lock_running_machines(), process_temp_dirs());
+        // Thaw the disks first, because a process that waits for one cannot die.
+        for dir in &dirs {
+            unmount_below(dir);
+        }
+        for (init, run_device) in machines.iter() {
+            let _ = kill(*init, Signal::SIGKILL);
+            remove_cgroups(*run_device);
+        }
+        for dir in dirs {
+            let _ = std::fs::remove_dir_all(dir);
+        }
         std::process::exit(128 + signal as i32);
     });
     waiter.map(drop).map_err(RigError::io("spawning the signal thread"))
 }
 
-fn remove_process_temp_dirs() {
+fn process_temp_dirs() -> Vec<PathBuf> {
     let roots = TEMP_ROOTS_TO_CLEAN.iter().map(PathBuf::from).chain([std::env::temp_dir()]);
-    for entry in roots.flat_map(std::fs::read_dir).flatten().flatten() {
-        if entry.file_name().to_string_lossy().starts_with(&process_dir_prefix()) {
-            unmount_below(&entry.path());
-            let _ = std::fs::remove_dir_all(entry.path());
-        }
-    }
+    let entries = roots.flat_map(std::fs::read_dir).flatten().flatten();
+    entries
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(&process_dir_prefix()))
+        .map(|entry| entry.path())
+        .collect()
 }
 
 /// Follows a file that another process appends to, like `tail -f`.

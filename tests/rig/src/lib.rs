@@ -28,6 +28,7 @@
 pub mod bmc;
 pub mod booth;
 pub mod builder;
+pub mod client_lan;
 mod clock;
 pub mod cluster;
 pub mod data_store;
@@ -37,6 +38,7 @@ mod fenced_store;
 mod files;
 mod freezer;
 pub mod guest;
+pub mod keepalived;
 pub mod lab;
 pub mod limits;
 mod machine;
@@ -61,7 +63,7 @@ pub use files::{LineFollower, create_temp_dir, create_temp_dir_in, install_signa
 pub use freezer::FrozenMachine;
 pub use machine::Machine;
 pub use multicall::dispatch_multicall;
-pub use proc::{ChildProcess, CpuTime, read_cpu_time, read_rss_kib};
+pub use proc::{ChildProcess, CpuTime, read_cpu_time, read_rss_kib, shield_from_load};
 pub use programs::Programs;
 pub use shared_disk::SharedDisk;
 pub use tierce_tests::{random::Random, skip::has_root_and_programs, wait::poll_until};

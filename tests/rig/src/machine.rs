@@ -7,6 +7,7 @@
 //! Each machine spawns processes on a dedicated thread, because a child's PID namespace is a
 //! property of the forking thread.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::Read as _;
 use std::os::fd::OwnedFd;
@@ -14,7 +15,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::JoinHandle;
 
 use nix::sched::{CloneFlags, setns, unshare};
@@ -28,6 +29,13 @@ use crate::limits::POWER_OFF_TIMEOUT;
 use crate::multicall;
 use crate::net::Namespace;
 use crate::proc::{ChildProcess, CpuTime, read_cpu_time};
+
+/// Maps the init process of each running machine to the device number of its `/run`. The cleanup
+/// after a signal keeps this lock until the process exits.
+pub(crate) fn lock_running_machines() -> MutexGuard<'static, BTreeMap<Pid, u64>> {
+    static RUNNING_MACHINES: Mutex<BTreeMap<Pid, u64>> = Mutex::new(BTreeMap::new());
+    RUNNING_MACHINES.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 type SpawnResult = std::io::Result<Child>;
 
@@ -123,6 +131,8 @@ impl Machine {
         let namespace_path = |kind: &str| format!("/proc/{}/ns/{kind}", init_process.pid());
         let mounts = File::open(namespace_path("mnt")).map_err(map_error())?;
         let namespace_inode = fs::metadata(namespace_path("pid")).map_err(map_error())?.ino();
+        let run_dir = fs::metadata(format!("/proc/{}/root/run", init_process.pid()));
+        lock_running_machines().insert(init_process.pid(), run_dir.map_err(map_error())?.dev());
         let mounts = Arc::new(OwnedFd::from(mounts));
         self.powered_on_state = Some(PoweredOnState {
             init_process,
@@ -136,9 +146,8 @@ impl Machine {
 
     /// Blocks until all processes have died, for at most `POWER_OFF_TIMEOUT`.
     pub fn power_off(&mut self) {
-        let run_dir_metadata =
-            self.path_seen_from_host("/run").and_then(|path| fs::metadata(path).ok());
         let Some(mut running) = self.powered_on_state.take() else { return };
+        let run_device = lock_running_machines().remove(&running.init_process.pid());
         for interface in self.interfaces_down_when_off {
             let _ = self.namespace.run_ip(&["link", "set", interface, "down"]);
         }
@@ -150,8 +159,8 @@ impl Machine {
         poll_until(POWER_OFF_TIMEOUT, || {
             pids_in_namespace(running.pid_namespace_inode).iter().all(is_dead).then_some(())
         });
-        if let Some(run_dir_metadata) = run_dir_metadata {
-            remove_cgroups(run_dir_metadata.dev());
+        if let Some(device) = run_device {
+            remove_cgroups(device);
         }
         running.spawn_request_tx = None;
         if let Some(thread) = running.spawner_thread.take() {
@@ -248,7 +257,7 @@ impl Drop for Machine {
 
 /// Removes the cgroups of a machine's resources once they are empty. Their names end with `device`,
 /// the device number of the machine's `/run`.
-fn remove_cgroups(device: u64) {
+pub(crate) fn remove_cgroups(device: u64) {
     let Ok(Ok(entries)) = find_cgroup_root().map(fs::read_dir) else { return };
     for entry in entries.flatten() {
         let name = entry.file_name().into_string().unwrap_or_default();

@@ -80,6 +80,18 @@ pub(crate) fn set_realtime_priority(priority: i32) {
     let _ = unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO, &raw const param) };
 }
 
+/// Gives the calling thread, and the threads that it starts, the best normal priority. On a busy
+/// host they would otherwise stall the switch, with which they share the process's memory locks.
+pub fn shield_from_load() -> Result<()> {
+    // SAFETY: both calls take only numbers.
+    let status = unsafe {
+        // Locking is optional, because a container may limit it.
+        libc::mlockall(libc::MCL_CURRENT | libc::MCL_ONFAULT);
+        libc::setpriority(libc::PRIO_PROCESS, 0, -20)
+    };
+    nix::errno::Errno::result(status).map(drop).map_err(RigError::io("raising the priority"))
+}
+
 /// Turns a failed exit status into an error that carries the program's stderr.
 pub(crate) fn require_success(context: String, output: std::io::Result<Output>) -> Result<Output> {
     let output = output.map_err(RigError::io(&context))?;

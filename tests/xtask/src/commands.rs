@@ -87,7 +87,7 @@ const COMMANDS: &[Part] = &[
     ),
 ];
 
-const BENCHMARKS: [(&str, &str); 8] = [
+const BENCHMARKS: [(&str, &str); 9] = [
     ("data", "PostgreSQL versus a stretched Patroni, then random faults (half an hour)"),
     ("failover", "takeover, planned move, cost of tickets and tenants, versus booth"),
     ("holes", "twelve ways in which booth has two holders at once, tried on both"),
@@ -95,6 +95,7 @@ const BENCHMARKS: [(&str, &str); 8] = [
     ("samba", "clustered Samba versus stock CTDB, then 1,000 random freezes (an hour)"),
     ("scheduler", "CPU and memory of plans, versus the real crm_simulate (half an hour)"),
     ("site", "a node loses its power, versus Pacemaker"),
+    ("steady", "cuts, load and the shortest lease, versus keepalived and booth (40 minutes)"),
     ("switchover", "a route moves, versus birdc, vtysh, gobgp and nsupdate (15 minutes)"),
 ];
 

@@ -26,6 +26,8 @@ pub(crate) struct RunSettings {
     pub(crate) command_args: Vec<String>,
     /// The seed for the randomized tests of `tests/run long`. Zero in all other runs.
     pub(crate) long_run_seed: u32,
+    /// The number of repetitions, if it differs from the default of a piece of `tests/run long`.
+    pub(crate) long_run_count: Option<u32>,
     pub(crate) interrupt_flag: InterruptFlag,
 }
 

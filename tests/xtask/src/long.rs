@@ -27,14 +27,39 @@ pub(crate) struct LongRunOptions {
     /// The seed for the randomized tests. Defaults to a hash of the source code.
     #[arg(long)]
     seed: Option<u32>,
+    /// How often the piece `upgrades` installs the package. The default is 50.
+    #[arg(long)]
+    count: Option<u32>,
     /// Shows which pieces have passed, and runs nothing.
     #[arg(long)]
     list: bool,
 }
 
+const STEADY_SOAK_COMMAND: &str = "tierce-bench steady --check --only soak --minutes 30 --seed";
+
 pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     long_job_requiring_root("long-day", "plays ordinary events in a random order", |cx| {
         parts::run_machine_tests(cx, &["day", "--seed", &cx.settings.long_run_seed.to_string()])
+    })
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    long_job_requiring_root(
+        "upgrades",
+        "upgrades the holder's package under a busy client",
+        |cx| {
+            let count = cx.settings.long_run_count.unwrap_or(50).to_string();
+            parts::run_machine_tests(
+                cx,
+                &["day", "single", "--events=upgrade-holder", "--count", &count],
+            )
+        },
+    )
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    long_job_requiring_root("restart-clusters", "restarts agents at sites of many nodes", |cx| {
+        parts::run_machine_tests(cx, &["pages", "restart-pacemaker", "restart-nodes"])
+    })
+    .with_prerequisites(MACHINE_TEST_PREREQUISITES),
+    long_job_requiring_root("stalled-disks", "freezes the disks at sites of many nodes", |cx| {
+        parts::run_machine_tests(cx, &["pages", "stalled-disks"])
     })
     .with_prerequisites(MACHINE_TEST_PREREQUISITES),
     long_job_requiring_root("kinds-faults", "tests each kind of service under each fault", |cx| {
@@ -95,6 +120,16 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     }),
     long_job_requiring_root("rig-sites", "injects faults into sites of three nodes", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 20 --sites --database --seed")
+    }),
+    long_job_requiring_root("steady-faults", "cuts links, and times the fastest takeover", |cx| {
+        run_with_seed(cx, "tierce-bench steady --check --only takeover,partition,cuts --seed")
+    }),
+    long_job_requiring_root("steady-soak-1", "holds leases under load for half an hour", |cx| {
+        run_with_seed(cx, STEADY_SOAK_COMMAND)
+    }),
+    long_job_requiring_root("steady-soak-2", "does so again with the next seed", |cx| {
+        let seed = cx.settings.long_run_seed.wrapping_add(1);
+        cx.run(cx.release_binary_command(STEADY_SOAK_COMMAND).arg(seed.to_string()))
     }),
     long_job_requiring_root("devices-all", "runs each fence agent against each fault", |cx| {
         cx.run_release_binaries(&["tierce-devices"])
@@ -185,6 +220,7 @@ pub(crate) fn run_or_list_long_jobs(
     let source = source_digest().context("git cannot identify the source code")?;
     let seed = options.seed.unwrap_or(source);
     settings.long_run_seed = seed;
+    settings.long_run_count = options.count;
     settings.log_dir = settings.target_dir.join(format!("long/{source:08x}-{seed}"));
     if options.list {
         for piece in LONG_RUN_PIECES {

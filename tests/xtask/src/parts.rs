@@ -206,6 +206,7 @@ const SIM_MODEL_AND_MUTANT_CHECKS: Part =
         cx.run_release_binaries(&[
             "tierce-sim --seeds 1..301 --faults 160",
             "tierce-sim --seeds 1..301 --faults 60 --liar",
+            "tierce-sim --seeds 1..301 --faults 40 --within-budgets",
             "tierce-model --states 2000000",
             "tierce-mutants",
         ])

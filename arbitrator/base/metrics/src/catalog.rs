@@ -90,6 +90,17 @@ pub mod agent {
             "Failed stops of a ticket's resources at this site";
         LEASE_LOSSES = Counter "tierce_lease_losses_total" ["tenant", "site"]
             "Stops caused by an expired or lost lease";
+        LEASE_HEADROOM = Gauge "tierce_lease_headroom_seconds" ["tenant", "site", "cause"]
+            "Least time left until a stop when a renewal arrived, in the last hour; the cause is \
+             network, disk, processor or restart";
+        LEASE_FULL_HEADROOM = Gauge "tierce_lease_full_headroom_seconds" ["tenant", "site"]
+            "Time left until a stop when a renewal arrives without any delay";
+        LEASE_TIGHT = Gauge "tierce_lease_tight" ["tenant", "site"]
+            "1 while status warns that a renewal has used more than half of the headroom";
+        LAPSES = Counter "tierce_lapses_total" ["tenant", "site", "cause"]
+            "Stops for a late renewal that ended with a start at the same site";
+        LAPSE_DURATION = Counter "tierce_lapse_seconds_total" ["tenant", "site", "cause"]
+            "Total duration of the lapses, from the beginning of the stop to the end of the start";
         MEMBER_CONNECTED = Gauge "tierce_member_connected" ["tenant", "site", "member"]
             "1 if a connection to the member is up";
         LINK_RTT = Gauge "tierce_link_rtt_seconds" ["tenant", "site", "member"]

@@ -91,7 +91,7 @@ commands! {
         "cluster set {resource} {name}={value}",
     ClusterStart(resource: Display) = "cluster start {resource}",
     ClusterTryHelp = "cluster try --help",
-    ConfigAdvise(rtt: Display, jitter: Display) = "config advise --rtt {rtt} --jitter {jitter}",
+    ConfigAdvise = "config advise",
     ConfigCheck = "config check",
     ConfigCheckConfig(file: Display) = "config check --config {file}",
     ConfigCheckFile(file: Display) = "config check {file}",

@@ -6,8 +6,10 @@
 pub mod clock;
 pub mod fs;
 pub mod journald;
+pub mod priority;
 #[cfg(feature = "process")]
 pub mod process;
+pub mod program;
 
 /// The file that [`boot_id`] reads, for error messages.
 pub const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";

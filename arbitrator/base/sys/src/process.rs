@@ -27,6 +27,8 @@ use tokio::io::{AsyncReadExt as _, Interest};
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{sleep, timeout};
 
+use crate::priority::{self, Priority};
+
 /// The longest wait for the end of the output after the program has ended.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 const READ_BUFFER_BYTES: usize = 16 << 10;
@@ -167,7 +169,7 @@ impl ProgramRunner<'_> {
             command.process_group(0);
         }
         command.stdin(stdin_from_bytes(self.stdin)?).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn()?;
+        let mut child = spawn_child(command, self.group).await?;
         let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
         let pid = Pid::from_raw(child.id().cast_signed());
         let child = KillOnDropChild { child: Some(child), pid, group: self.group };
@@ -293,6 +295,48 @@ fn block_on<T: Send>(work: impl Future<Output = io::Result<T>> + Send) -> io::Re
     })
 }
 
+/// `Command::spawn` blocks until the child has been scheduled, has joined its cgroup and has read
+/// its program. That can outlast a short lease, so a thread on the lease's path delegates it.
+async fn spawn_child(command: &mut Command, group: ProcessGroup) -> io::Result<Child> {
+    if !priority::is_current_thread_preferred() {
+        return command.spawn();
+    }
+    let mut owned_command = std::mem::replace(command, Command::new(command.get_program()));
+    let (result_tx, result_rx) = std::sync::mpsc::channel();
+    let (done_tx, done_rx) = tokio::sync::oneshot::channel();
+    thread::Builder::new().name("spawn".into()).spawn(move || {
+        // A fork holds all locks of the allocator, so busy processes must not preempt it.
+        priority::prefer_current_thread();
+        let _ = priority::set_realtime(Priority::MainLoop);
+        let _ = result_tx.send(owned_command.spawn());
+        let _ = done_tx.send(owned_command);
+    })?;
+    let mut pending = PendingSpawn { result_rx: Some(result_rx), group };
+    *command = done_rx.await.map_err(io::Error::other)?;
+    pending.take_child()
+}
+
+/// Waits for the child and kills it when dropped, so that no program starts after its cancellation.
+struct PendingSpawn {
+    result_rx: Option<std::sync::mpsc::Receiver<io::Result<Child>>>,
+    group: ProcessGroup,
+}
+
+impl PendingSpawn {
+    fn take_child(&mut self) -> io::Result<Child> {
+        self.result_rx.take().ok_or(io::ErrorKind::NotFound)?.recv().map_err(io::Error::other)?
+    }
+}
+
+impl Drop for PendingSpawn {
+    fn drop(&mut self) {
+        if let Ok(child) = self.take_child() {
+            let pid = Pid::from_raw(child.id().cast_signed());
+            drop(KillOnDropChild { child: Some(child), pid, group: self.group });
+        }
+    }
+}
+
 /// Kills and reaps a child when dropped, unless it is reaped already.
 struct KillOnDropChild {
     child: Option<Child>,
@@ -402,6 +446,33 @@ mod tests {
         assert_eq!([completion.stdout.text(), completion.stderr.text()], ["ab", "bc"]);
         let error = runner.blocking_output(&mut command).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
+    }
+
+    #[tokio::test]
+    async fn slow_spawn_does_not_block_a_preferred_thread_and_ends_with_its_future() {
+        priority::prefer_current_thread();
+        let (mut parent, child) = std::os::unix::net::UnixStream::pair().unwrap();
+        child.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        let mut command = Command::new("sleep");
+        // SAFETY: the closure makes only system calls.
+        unsafe {
+            command.arg("60").pre_exec(move || {
+                io::Read::read_exact(&mut &child, &mut [0])?;
+                io::Write::write_all(&mut &child, &std::process::id().to_ne_bytes())
+            });
+        }
+        let mut run = Box::pin(spawn_child(&mut command, ProcessGroup::Inherited));
+        assert!(timeout(Duration::from_millis(10), &mut run).await.is_err());
+        io::Write::write_all(&mut parent, &[0]).unwrap();
+        drop(run);
+        let mut pid = [0; 4];
+        io::Read::read_exact(&mut parent, &mut pid).unwrap();
+        let exit = async {
+            while kill(Pid::from_raw(i32::from_ne_bytes(pid)), None).is_ok() {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(Duration::from_secs(20), exit).await.unwrap();
     }
 
     #[tokio::test]

@@ -68,7 +68,12 @@ fn spawn_writer() -> Option<mpsc::Sender<LogQueueItem>> {
             }
         }
     };
-    std::thread::Builder::new().name("log".to_owned()).spawn(write).ok().map(|_| sender)
+    let thread = std::thread::Builder::new().name("log".to_owned()).spawn(move || {
+        // The lease's threads share the queue's and the allocator's locks with this one.
+        tierce_sys::priority::prefer_current_thread();
+        write();
+    });
+    thread.ok().map(|_| sender)
 }
 
 fn write_queued_line_to_stderr(line: &[u8]) {

@@ -240,23 +240,28 @@ impl Recorder {
     }
 
     /// Returns the file's contents and the next sequence number.
+    ///
+    /// The lease's threads need the ring's lock for each message, and copying megabytes into new
+    /// pages can outlast a short lease. So only the changes made meanwhile are copied under it.
     pub(crate) fn copy_ring_file(&self, urgent: bool) -> std::io::Result<(Vec<u8>, u64)> {
-        let mut bytes = Vec::with_capacity(fs::metadata(&self.ring_file_path)?.len() as usize);
-        let ring = if urgent {
-            self.try_lock_ring()
-        } else {
-            Some(self.ring.lock().unwrap_or_else(PoisonError::into_inner))
+        let lock_ring = || {
+            if urgent {
+                self.try_lock_ring()
+            } else {
+                Some(self.ring.lock().unwrap_or_else(PoisonError::into_inner))
+            }
         };
-        if let Some(mut ring) = ring {
-            ring.copy_to(&mut bytes);
-            return Ok((bytes, ring.next_sequence()));
-        }
-        // The lock could not be acquired, perhaps because the panicking thread holds it. Reading
-        // the file without the lock is safe, because the parser detects a half-written record.
+        let start = lock_ring().map(|ring| ring.position());
+        let mut bytes = Vec::with_capacity(fs::metadata(&self.ring_file_path)?.len() as usize);
         File::open(&self.ring_file_path)?
             .take(MAX_RECORDER_BYTES as u64 * 2)
             .read_to_end(&mut bytes)?;
-        Ok((bytes, 0))
+        // A panicking thread may hold the lock. The parser detects its half-written record.
+        let Some((start, mut ring)) = start.and_then(|start| Some((start, lock_ring()?))) else {
+            return Ok((bytes, 0));
+        };
+        ring.copy_changes_since(start, &mut bytes);
+        Ok((bytes, ring.next_sequence()))
     }
 
     pub(crate) fn clock(&self) -> RecorderClock {

@@ -71,6 +71,8 @@ impl Drop for FileMapping {
 pub(crate) struct RingWriter {
     mapping: FileMapping,
     checksum_seed: u32,
+    /// How often the ring has wrapped around.
+    lap: u64,
     write_offset: usize,
     next_sequence: u64,
     pending_receipts: PendingReceipts,
@@ -97,6 +99,7 @@ impl RingWriter {
         Ok(Self {
             mapping,
             checksum_seed: header.checksum_seed(),
+            lap: 0,
             write_offset: 0,
             next_sequence: 0,
             pending_receipts: PendingReceipts::default(),
@@ -133,6 +136,7 @@ impl RingWriter {
                 layout::clear_slot(slot);
                 yield_point();
             }
+            self.lap += 1;
             self.write_offset = 0;
         }
         let record_header = RecordHeader {
@@ -154,10 +158,30 @@ impl RingWriter {
         assert!(self.write_offset.is_multiple_of(SLOT_BYTES) && self.write_offset <= ring.len());
     }
 
-    /// The copy includes the header, so it can be parsed like a recording file.
-    pub(crate) fn copy_to(&mut self, out: &mut Vec<u8>) {
-        out.extend_from_slice(self.mapping.as_mut_slice());
+    pub(crate) fn position(&self) -> RingPosition {
+        RingPosition { lap: self.lap, offset: self.write_offset }
     }
+
+    /// Brings `copy` up to date. It is the whole file, read at any time after `start`.
+    pub(crate) fn copy_changes_since(&mut self, start: RingPosition, copy: &mut Vec<u8>) {
+        let file = self.mapping.as_mut_slice();
+        let (from, to) = (HEADER_PAGE_BYTES + start.offset, HEADER_PAGE_BYTES + self.write_offset);
+        let changed = match self.lap - start.lap {
+            0 => [from..to, 0..0],
+            1 => [from..file.len(), 0..to],
+            _ => [0..file.len(), 0..0],
+        };
+        copy.resize(file.len(), 0);
+        for range in changed {
+            copy[range.clone()].copy_from_slice(&file[range]);
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct RingPosition {
+    lap: u64,
+    offset: usize,
 }
 
 #[derive(Clone, Copy)]

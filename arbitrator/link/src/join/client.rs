@@ -166,7 +166,7 @@ pub async fn fetch_setup(invitation: &Invitation) -> Result<Vec<u8>, JoinError> 
 /// Fails if `dir` cannot be read or written, no server is reachable, the renewal is refused, or the
 /// returned certificate does not match the request.
 pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertInfo, JoinError> {
-    let tls = Arc::new(TenantTls::load(dir, TenantQuota::default())?);
+    let tls = load_tls(dir).await?;
     let (key, csr) = generate_key_and_csr()?;
     let (response, address) =
         request_as_member(&tls, addresses, &CredentialRequest::Renew { csr }).await?;
@@ -181,7 +181,22 @@ pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertI
             reason: "the certificate belongs to another member",
         });
     }
-    grant.write_credentials(dir, &key, &address)
+    let dir = dir.to_owned();
+    run_blocking(move || grant.write_credentials(&dir, &key, &address)).await
+}
+
+async fn load_tls(dir: &Path) -> Result<Arc<TenantTls>, JoinError> {
+    let dir = dir.to_owned();
+    Ok(Arc::new(run_blocking(move || TenantTls::load(&dir, TenantQuota::default())).await?))
+}
+
+/// Keeps file I/O off the caller's event loop, which must outlast a stalled disk.
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        Err(Err(_)) => std::future::pending().await, // the runtime is shutting down
+    }
 }
 
 /// Returns true if a newer CRL was written to `dir`.
@@ -191,7 +206,7 @@ pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertI
 /// Fails if `dir` cannot be read or written, no server provides the CRL, or the CRL is invalid or
 /// lacks known revocations.
 pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinError> {
-    let tls = Arc::new(TenantTls::load(dir, TenantQuota::default())?);
+    let tls = load_tls(dir).await?;
     let outcome = match request_as_member(&tls, addresses, &CredentialRequest::FetchCrl).await {
         // This member's certificate is revoked. Ask again without it, so that the member can still
         // get the CRL and learn of its revocation.
@@ -210,11 +225,11 @@ pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinErr
     };
     let (response, address) = outcome?;
     match response {
-        CredentialResponse::Crl(der) => Ok(crate::pki::store_crl_if_newer(
-            dir,
-            &MemberCredentials::load(dir)?.ca_cert,
-            der.as_deref(),
-        )?),
+        CredentialResponse::Crl(der) => {
+            let (ca_cert, dir) = (MemberCredentials::load(dir)?.ca_cert, dir.to_owned());
+            let store = move || crate::pki::store_crl_if_newer(&dir, &ca_cert, der.as_deref());
+            Ok(run_blocking(store).await?)
+        }
         CredentialResponse::Refused(refusal) => Err(JoinError::Refused(refusal)),
         CredentialResponse::Granted { .. } | CredentialResponse::Setup(_) => {
             Err(JoinError::InvalidResponse { address, reason: "expected a revocation list" })

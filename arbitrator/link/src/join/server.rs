@@ -108,7 +108,7 @@ async fn respond(
     client_cert: Option<CertInfo>,
     counters: &Counters,
 ) -> Option<()> {
-    // The authority does blocking disk I/O, which must stay off the daemon's only runtime thread.
+    // The authority does blocking disk I/O, which must stay off the link's thread.
     let response = tokio::task::spawn_blocking(move || {
         answer_credential_request(&sources, client_cert.as_ref(), &bytes)
     })

@@ -139,7 +139,11 @@ async fn accept_and_serve(
         }
         ConnectionKind::Join { tenant, client_cert } => {
             let ca = lock(&state.authorities).get(&tenant).cloned();
-            let invitations = state.invitations_dir.get().filter(|dir| dir.is_dir()).cloned();
+            let invitations = state.invitations_dir.get().cloned();
+            let existing = tokio::task::spawn_blocking(|| invitations.filter(|dir| dir.is_dir()));
+            let Ok(Ok(invitations)) = timeout(handshake_timeout, existing).await else {
+                return Err(refuse(Refusal::Timeout, None));
+            };
             if ca.is_none() && invitations.is_none() {
                 return Err(refuse(Refusal::JoinNotServed, None));
             }

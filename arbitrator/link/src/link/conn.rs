@@ -3,7 +3,7 @@
 //! One task reads datagrams, and removes the connection from the peer table when it closes. The
 //! other reads and writes frames.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::hello::{ConnectionOrigin, Hello};
-use super::liveness::LivenessTracker;
+use super::liveness::{Liveness, LivenessTracker};
 use super::state::LinkState;
-use super::{ConnId, LinkEvent};
+use super::{ConnId, LinkEvent, congestion};
 use crate::budget::TenantBudget;
 use crate::counters::Counters;
 use crate::error::{DisconnectReason, Refusal};
@@ -37,6 +37,8 @@ pub(super) struct PeerConnection {
     pub(super) frame_tx: mpsc::Sender<Bytes>,
     pub(super) queued_frame_bytes: AtomicUsize,
     pub(super) liveness: Mutex<LivenessTracker>,
+    /// The value of the latest `Reachability` event.
+    pub(super) is_reachable: AtomicBool,
     local_close_reason: Mutex<Option<DisconnectReason>>,
 }
 
@@ -67,9 +69,21 @@ impl PeerConnection {
             frame_tx,
             queued_frame_bytes: AtomicUsize::new(0),
             liveness: Mutex::default(),
+            is_reachable: AtomicBool::new(true),
             local_close_reason: Mutex::default(),
         };
         (Arc::new(conn), frame_rx)
+    }
+
+    pub(super) fn is_suspect(&self) -> bool {
+        let acks = self.quic.stats().frame_rx.acks;
+        let tracker = lock(&self.liveness);
+        tracker.liveness >= Liveness::Suspect && tracker.acks_received == acks
+    }
+
+    /// Sends an empty datagram, which the peer acknowledges and discards.
+    pub(super) fn send_probe(&self) {
+        let _ = congestion::send_datagram(&self.quic, Bytes::new());
     }
 
     /// The close is delayed by up to `linger`, because the peer may still be using this connection.
@@ -84,8 +98,11 @@ impl PeerConnection {
     }
 
     /// Closes the connection and sends `refusal` to the peer. `reason` goes into the local `Down`
-    /// event; if this is called several times, the first reason is kept.
+    /// event; a connection that has already ended keeps its reason.
     pub(super) fn close(&self, reason: DisconnectReason, refusal: Refusal) {
+        if self.quic.close_reason().is_some() {
+            return;
+        }
         lock(&self.local_close_reason).get_or_insert(reason);
         self.quic.close(refusal.close_code(), refusal.as_str().as_bytes());
     }
@@ -141,6 +158,7 @@ async fn read_datagrams(
         TokenBucket::new(Instant::now(), quota.datagrams_per_second, quota.datagram_burst);
     loop {
         let bytes = match conn.quic.read_datagram().await {
+            Ok(probe) if probe.is_empty() => continue,
             Ok(bytes) => bytes,
             Err(error) => return error,
         };

@@ -10,12 +10,12 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aws_lc_rs::rand;
 use bytes::Bytes;
 use quinn::crypto::rustls::HandshakeData;
-use tokio::net::lookup_host;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout, timeout_at};
@@ -23,12 +23,18 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, tim
 use super::accept::peer_certificate;
 use super::conn::{self, ConnectionIo, PeerConnection, read_hello};
 use super::hello::{ConnectionOrigin, DialSeq};
+use super::liveness::Liveness;
 use super::state::LinkState;
 use super::{LinkEvent, PeerToDial, STANDBY_ALPN, crl_exchange, transport};
 use crate::counters::Counters;
 use crate::error::{DisconnectReason, Refusal, RefusedBy, classify_handshake_error};
-use crate::limits::MAX_DIAL_TARGETS_PER_HOST;
+use crate::limits::MAX_ACK_DELAY;
+use crate::resolver::Resolver;
+use crate::sync::lock;
 use crate::tls::{self, ServerTrust, TenantTls};
+
+/// Several, so that one lost packet does not end a working connection.
+const PROBES_BEFORE_REPLACEMENT: u32 = 3;
 
 /// Replaces any existing dialler of the peer. Fails if the link is stopped or the tenant already
 /// has `max_peers` other peers.
@@ -43,11 +49,10 @@ pub(super) fn start_dialler(
     })
 }
 
-/// Closes the connections of silent peers, whichever side dialled. The accepting side needs this
-/// too, to stop sending on a dead connection and to make room for the peer's next dial.
-pub(super) async fn close_dead_connections_loop(state: Arc<LinkState>) {
-    let dead_after = state.settings.dead_after;
-    let period = (dead_after / 4).clamp(Duration::from_millis(5), Duration::from_millis(500));
+/// Probes, reports and closes the connections of silent peers, whichever side dialled.
+pub(super) async fn monitor_connections(state: Arc<LinkState>) {
+    let period = state.settings.timers.unresponsive_after / 8;
+    let period = period.clamp(Duration::from_millis(5), Duration::from_millis(500));
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_tick = std::time::Instant::now();
@@ -60,15 +65,22 @@ pub(super) async fn close_dead_connections_loop(state: Arc<LinkState>) {
         last_tick = now;
         for conn in state.connections() {
             let stats = conn.quic.stats();
-            let (sent, received) =
-                (count_ack_eliciting_frames(&stats.frame_tx), stats.udp_rx.datagrams);
-            let mut liveness = crate::sync::lock(&conn.liveness);
-            liveness.discount_local_stall(overslept);
-            if liveness.detect_dead_peer(now, sent, received, dead_after)
-                && conn.quic.close_reason().is_none()
-            {
+            let sent = count_ack_eliciting_frames(&stats.frame_tx);
+            let timers =
+                lock(&state.timers_by_tenant).get(&conn.peer_cert.identity.tenant).copied();
+            let timers = timers.unwrap_or(state.settings.timers);
+            let mut tracker = lock(&conn.liveness);
+            tracker.discount_local_stall(overslept);
+            let liveness = tracker.update(now, sent, stats.frame_rx.acks, timers);
+            if tracker.poll_probe(now, timers) {
+                conn.send_probe();
+            }
+            drop(tracker);
+            if liveness == Liveness::Expired {
                 Counters::increment(&state.counters.silent_drops);
-                conn.close(DisconnectReason::PeerUnresponsive, Refusal::Timeout);
+                conn.close(DisconnectReason::IdleTimeout, Refusal::Timeout);
+            } else if liveness >= Liveness::Suspect || !conn.is_reachable.load(Ordering::Relaxed) {
+                state.publish_reachability(&conn, liveness < Liveness::Unresponsive);
             }
         }
     }
@@ -89,7 +101,7 @@ async fn dial_loop(state: Arc<LinkState>, spec: PeerToDial, connection_changed: 
     let mut first_index = 0;
     let mut next_crl_exchange = Instant::now();
     loop {
-        wait_until_disconnected(&state, &spec, &connection_changed).await;
+        wait_until_dial_is_needed(&state, &spec, &connection_changed).await;
         // Acquiring cannot fail, because the semaphore is never closed. Only a process that dials
         // more than `MAX_CONCURRENT_DIALS` peers at once waits here.
         let permit = state.dial_permits.acquire().await;
@@ -99,13 +111,21 @@ async fn dial_loop(state: Arc<LinkState>, spec: PeerToDial, connection_changed: 
         match result {
             Ok(index) => {
                 first_index = index;
-                wait_until_disconnected(&state, &spec, &connection_changed).await;
+                wait_until_dial_is_needed(&state, &spec, &connection_changed).await;
                 if started_at.elapsed() > settings.backoff_max {
                     backoff.reset();
                     continue;
                 }
                 // The connection ended at once, so something is wrong. Back off instead of
                 // spinning.
+            }
+            // The existing connection works, so this attempt says nothing about the peer.
+            Err(_)
+                if state
+                    .connection_to(&spec.identity.tenant, &spec.identity.name)
+                    .is_some_and(|conn| !conn.is_suspect()) =>
+            {
+                backoff.reset();
             }
             Err(failure) => {
                 first_index = (first_index + 1) % spec.addresses.len();
@@ -125,14 +145,14 @@ async fn dial_loop(state: Arc<LinkState>, spec: PeerToDial, connection_changed: 
     }
 }
 
-/// Returns once there is no connection to the peer, whichever side dialled it.
-async fn wait_until_disconnected(
+/// Returns once there is no responsive connection to the peer, whichever side dialled it.
+async fn wait_until_dial_is_needed(
     state: &LinkState,
     spec: &PeerToDial,
     connection_changed: &Notify,
 ) {
     let peer = &spec.identity;
-    while state.connection_to(&peer.tenant, &peer.name).is_some() {
+    while state.connection_to(&peer.tenant, &peer.name).is_some_and(|conn| !conn.is_suspect()) {
         connection_changed.notified().await;
     }
 }
@@ -143,6 +163,8 @@ fn report_dial_failure(state: &LinkState, spec: &PeerToDial, failure: &DialFailu
     if matches!(reason, Refusal::DuplicateConnection | Refusal::StandbyNode) {
         return;
     }
+    let is_stopped = reason == Refusal::Timeout && state.has_shut_down(&spec.identity);
+    let (reason, by) = if is_stopped { (Refusal::Shutdown, RefusedBy::Peer) } else { (reason, by) };
     if by == RefusedBy::Local {
         state.counters.count_refusal(reason);
     }
@@ -205,7 +227,7 @@ impl DialFailure {
     fn informativeness(&self) -> u8 {
         match self.reason {
             Refusal::Timeout => 0,
-            Refusal::Other => 1,
+            Refusal::Other | Refusal::Unresolved => 1,
             _ => 2,
         }
     }
@@ -233,6 +255,7 @@ async fn connect_to_peer(
         .collect();
     let (winner, quic) = race_dials(dials, state.settings.dial_stagger, deadline).await?;
     let remote = Some(quic.remote_address());
+    close_stale_connection(state, spec, quic.rtt()).await;
     // The hello needs a round trip of its own, so it gets a fresh timeout.
     let hello_result = timeout(dial_timeout, exchange_hellos(state, &tls, spec, &quic)).await;
     let reason = match hello_result {
@@ -246,6 +269,24 @@ async fn connect_to_peer(
     }
     quic.close(reason.close_code(), reason.as_str().as_bytes());
     Err(DialFailure { remote, reason, refused_by: RefusedBy::Local })
+}
+
+/// A handshake has just shown that the peer answers within `rtt`. If the existing connection
+/// answers too, a cut has ended, and the connection stays. Otherwise the peer has lost it.
+async fn close_stale_connection(state: &LinkState, spec: &PeerToDial, rtt: Duration) {
+    let Some(conn) = state.connection_to(&spec.identity.tenant, &spec.identity.name) else {
+        return;
+    };
+    for _ in 0..PROBES_BEFORE_REPLACEMENT {
+        conn.send_probe();
+        sleep((rtt + MAX_ACK_DELAY) / 2).await;
+        if !conn.is_suspect() {
+            return;
+        }
+    }
+    Counters::increment(&state.counters.silent_drops);
+    conn.close(DisconnectReason::PeerUnresponsive, Refusal::Timeout);
+    state.remove_closed_connection(&conn, DisconnectReason::PeerUnresponsive).await;
 }
 
 /// Starts the dials `stagger` apart, and returns the first success with its index. If all dials
@@ -288,19 +329,20 @@ fn resolve_and_dial(
 ) -> DialFuture {
     let (state, tls, spec) = (state.clone(), tls.clone(), spec.clone());
     Box::pin(async move {
-        let targets: Vec<SocketAddr> = match address.parse() {
-            Ok(literal) => vec![literal],
-            Err(_) => match lookup_host(&address).await {
-                Ok(resolved) => resolved.take(MAX_DIAL_TARGETS_PER_HOST).collect(),
-                Err(_) => return Err(DialFailure::refused_locally(Refusal::Other)),
-            },
-        };
         let stagger = state.settings.dial_stagger;
+        // Give up before the race does, so that the failure names the resolver.
+        let resolved = timeout_at(deadline - stagger, Resolver::global().resolve(&address)).await;
+        let targets = resolved.unwrap_or_default();
+        if targets.is_empty() {
+            return Err(DialFailure::refused_locally(Refusal::Unresolved));
+        }
         let dials = targets
-            .into_iter()
-            .map(|target| dial_socket_addr(state.clone(), tls.clone(), spec.clone(), target))
+            .iter()
+            .map(|&target| dial_socket_addr(state.clone(), tls.clone(), spec.clone(), target))
             .collect();
-        Ok(race_dials(dials, stagger, deadline).await?.1)
+        let (winner, quic) = race_dials(dials, stagger, deadline).await?;
+        Resolver::global().record_good_target(&address, targets[winner]);
+        Ok(quic)
     })
 }
 

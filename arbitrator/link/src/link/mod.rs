@@ -23,20 +23,22 @@
 //!   wait.
 
 mod accept;
+mod congestion;
 mod conn;
 pub(crate) mod crl_exchange;
 mod dial;
 mod hello;
 mod liveness;
 mod rate_limited_socket;
+mod source;
 mod state;
 mod transport;
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aws_lc_rs::rand;
@@ -52,12 +54,15 @@ use crate::join::{
     JoinError, KeyAwaitingCertificate, fetch_crl, renew_certificate, validate_addresses,
 };
 use crate::lease::LeaseQueryHandler;
-use crate::limits::{MAX_FRAME_BYTES, MAX_TENANTS, QuicLinkSettings, TenantQuota};
+use crate::limits::{
+    ConnectionTimers, MAX_FRAME_BYTES, MAX_TENANTS, QuicLinkSettings, TenantQuota,
+};
 use crate::pki::{Ca, CertInfo};
 use crate::report::ReportProvider;
 use crate::sync::lock;
 use crate::tls::{self, TenantTable, TenantTls};
 
+use source::SourceSelector;
 use state::LinkState;
 
 /// The protocol that a node offers while another node is its site's active node. A dialler that
@@ -95,6 +100,9 @@ pub enum LinkEvent {
         conn: ConnId,
         reason: DisconnectReason,
     },
+    /// The peer has stopped or resumed answering. Its connection stays open and accepts messages.
+    /// After `Up`, a peer is reachable.
+    Reachability { peer: Identity, is_reachable: bool },
     /// Datagrams may be lost or reordered.
     Datagram { peer: Identity, bytes: Bytes },
     /// Frames arrive exactly once and in order within one connection.
@@ -134,6 +142,7 @@ pub struct PeerStatus {
 #[derive(Clone)]
 pub struct Link {
     inner: Arc<LinkState>,
+    source_selector: Arc<Mutex<SourceSelector>>,
     _shutdown_guard: Arc<ShutdownGuard>,
 }
 
@@ -191,18 +200,24 @@ impl Link {
         let tls = tls::server_config(&tenants, &settings.alpns)?;
         let counters = Arc::default();
         let server = transport::server_config(tls, &settings)?;
-        let endpoint = transport::bind_endpoint(addr, server, Arc::clone(&counters))?;
+        let source_selector = Arc::default();
+        let endpoint = transport::bind_endpoint(
+            addr,
+            server,
+            Arc::clone(&counters),
+            Arc::clone(&source_selector),
+        )?;
         let mut incarnation = [0; 8];
         rand::fill(&mut incarnation).map_err(|e| LinkError::Tls(e.to_string()))?;
         let (events, event_rx) = mpsc::channel(settings.event_queue_capacity);
         let inner =
             Arc::new(LinkState::new(endpoint, settings, counters, tenants, events, incarnation));
         let accept_task = tokio::spawn(accept::accept_loop(inner.clone()));
-        let liveness_task = tokio::spawn(dial::close_dead_connections_loop(inner.clone()));
+        let liveness_task = tokio::spawn(dial::monitor_connections(inner.clone()));
         lock(&inner.background_tasks)
             .extend([accept_task.abort_handle(), liveness_task.abort_handle()]);
         let guard = Arc::new(ShutdownGuard(inner.clone()));
-        Ok((Self { inner, _shutdown_guard: guard }, event_rx))
+        Ok((Self { inner, source_selector, _shutdown_guard: guard }, event_rx))
     }
 
     pub fn local_addr(&self) -> Option<SocketAddr> {
@@ -239,6 +254,7 @@ impl Link {
         self.inner.tenants.remove(tenant).ok_or_else(unknown)?;
         lock(&self.inner.authorities).remove(tenant);
         lock(&self.inner.removed_members).remove(tenant);
+        lock(&self.inner.timers_by_tenant).remove(tenant);
         self.inner.disconnect_tenant(tenant);
         Ok(())
     }
@@ -422,6 +438,27 @@ impl Link {
         self.inner.disconnect_peer(tenant, name);
     }
 
+    /// Also applies to the tenant's open connections.
+    pub fn set_connection_timers(&self, tenant: &Tenant, timers: ConnectionTimers) {
+        lock(&self.inner.timers_by_tenant).insert(tenant.clone(), timers);
+    }
+
+    /// Where the kernel would send from one of `service_addresses`, the link uses the first of
+    /// `member_addresses` (`host:port`) that this machine has. A link that is bound to one address
+    /// always uses that one.
+    pub fn avoid_source_addresses(
+        &self,
+        service_addresses: Vec<IpAddr>,
+        member_addresses: Vec<String>,
+    ) {
+        if self.local_addr().is_some_and(|local| local.ip().is_unspecified()) {
+            let mut selector = lock(&self.source_selector);
+            selector.service_addresses = service_addresses;
+            selector.member_addresses = member_addresses;
+        }
+    }
+
+    /// Omits peers that have a connection but do not answer on it.
     pub fn connected_peers(&self) -> Vec<PeerStatus> {
         let status = |conn: &Arc<conn::PeerConnection>| PeerStatus {
             identity: conn.peer_cert.identity.clone(),
@@ -431,7 +468,8 @@ impl Link {
             remote: conn.quic.remote_address(),
             certificate: conn.peer_cert.clone(),
         };
-        self.inner.connections().iter().map(status).collect()
+        let connections = self.inner.connections();
+        connections.iter().filter(|c| c.is_reachable.load(Ordering::Relaxed)).map(status).collect()
     }
 
     /// Returns QUIC's smoothed estimate, or `None` if the peer is not connected.
@@ -439,7 +477,8 @@ impl Link {
         Some(self.inner.connection_to(tenant, name)?.quic.rtt())
     }
 
-    /// Never waits. If the send buffer is full, the oldest buffered datagrams are dropped.
+    /// Never waits, not even for the congestion window, so the caller must bound its rate. The peer
+    /// discards an empty datagram.
     ///
     /// # Errors
     ///
@@ -452,7 +491,7 @@ impl Link {
     ) -> Result<(), SendError> {
         let conn = self.inner.connection_to(tenant, name).ok_or(SendError::NotConnected)?;
         let len = bytes.len();
-        match conn.quic.send_datagram(bytes) {
+        match congestion::send_datagram(&conn.quic, bytes) {
             Ok(()) => {
                 let counters = &self.inner.counters;
                 Counters::increment(&counters.datagrams_out);

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
+use super::source::SourceSelector;
 use crate::counters::Counters;
 use crate::limits::{
     CONNECTION_PACKET_BURST, CONNECTION_PACKETS_PER_SECOND, MAX_RATE_LIMITED_SENDERS,
@@ -28,14 +29,15 @@ pub(super) struct RateLimitedSocket {
     socket: Arc<dyn AsyncUdpSocket>,
     limiter: Mutex<PacketLimiter>,
     counters: Arc<Counters>,
+    source_selector: Arc<Mutex<SourceSelector>>,
 }
 
-/// Identifies a connection from its packets: the sender's address, and the connection ID that this
-/// process chose (RFC 9000, 17.3.1). For handshake packets, `connection_id` is all zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct SenderKey {
-    addr: SocketAddr,
-    connection_id: [u8; 8],
+enum SenderKey {
+    Handshake(SocketAddr),
+    /// The connection ID that this process chose (RFC 9000, 17.3.1). It excludes the address,
+    /// because a peer could otherwise evade its limit by migrating.
+    Connection([u8; 8]),
 }
 
 #[derive(Debug)]
@@ -46,15 +48,18 @@ struct PacketLimiter {
 
 fn sender_key(from: SocketAddr, packet: &[u8]) -> SenderKey {
     let short_header = packet.split_first().filter(|(first, _)| *first & 0x80 == 0);
-    let connection_id =
-        short_header.and_then(|(_, rest)| rest.first_chunk().copied()).unwrap_or_default();
-    SenderKey { addr: from, connection_id }
+    let connection_id = short_header.and_then(|(_, rest)| rest.first_chunk().copied());
+    connection_id.map_or(SenderKey::Handshake(from), SenderKey::Connection)
 }
 
 impl RateLimitedSocket {
-    pub(super) fn new(socket: Arc<dyn AsyncUdpSocket>, counters: Arc<Counters>) -> Self {
+    pub(super) fn new(
+        socket: Arc<dyn AsyncUdpSocket>,
+        counters: Arc<Counters>,
+        source_selector: Arc<Mutex<SourceSelector>>,
+    ) -> Self {
         let limiter = PacketLimiter { buckets: HashMap::new(), pruned_at: Instant::now() };
-        Self { socket, limiter: Mutex::new(limiter), counters }
+        Self { socket, limiter: Mutex::new(limiter), counters, source_selector }
     }
 }
 
@@ -82,7 +87,9 @@ impl AsyncUdpSocket for RateLimitedSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.socket.try_send(transmit)
+        // An accepted connection must answer from the address that its peer has dialled.
+        let substitute = || lock(&self.source_selector).substitute_source(transmit.destination);
+        self.socket.try_send(&Transmit { src_ip: transmit.src_ip.or_else(substitute), ..*transmit })
     }
 
     fn poll_recv(
@@ -147,10 +154,7 @@ mod tests {
     fn idle_senders_are_pruned_when_table_is_full() {
         let start = Instant::now();
         let mut limiter = new_limiter(start);
-        let from = |n: usize| SenderKey {
-            addr: SocketAddr::from(([10, 0, (n >> 8) as u8, n as u8], 1)),
-            connection_id: [0; 8],
-        };
+        let from = |n: usize| SenderKey::Connection((n as u64).to_be_bytes());
         assert!((0..2 * MAX_RATE_LIMITED_SENDERS).all(|n| limiter.admit_packets(
             start,
             from(n),

@@ -27,8 +27,8 @@ use crate::identity::{Identity, Name, Tenant};
 use crate::join::server::JoinConnectionLimiter;
 use crate::lease::LeaseQueryHandler;
 use crate::limits::{
-    MAX_CONCURRENT_DIALS, MAX_CONCURRENT_REPORTS, MAX_CONCURRENT_VERDICT_REQUESTS,
-    MAX_FOLLOWER_CONNECTIONS, QuicLinkSettings,
+    ConnectionTimers, MAX_CONCURRENT_DIALS, MAX_CONCURRENT_REPORTS,
+    MAX_CONCURRENT_VERDICT_REQUESTS, MAX_FOLLOWER_CONNECTIONS, QuicLinkSettings,
 };
 use crate::pki::{Ca, is_signed_by};
 use crate::report::ReportProvider;
@@ -46,6 +46,7 @@ pub(super) struct LinkState {
     pub(super) authorities: Mutex<HashMap<Tenant, Arc<Ca>>>,
     /// Members that the ledger of each tenant has removed.
     pub(super) removed_members: Mutex<HashMap<Tenant, Vec<Name>>>,
+    pub(super) timers_by_tenant: Mutex<HashMap<Tenant, ConnectionTimers>>,
     /// Separate from `certificate_renewal_queue`, so that unauthenticated clients cannot block
     /// renewals.
     pub(super) join_queue: JoinConnectionLimiter,
@@ -79,6 +80,8 @@ struct PeerEntry {
     last_dial_seq: DialSeq,
     last_accepted_dial: AcceptedDial,
     connection_changed: Arc<Notify>,
+    /// True if the peer ended its latest connection in order.
+    has_shut_down: bool,
 }
 
 impl PeerEntry {
@@ -93,6 +96,7 @@ impl PeerEntry {
                 dial_seq: DialSeq(0),
             },
             connection_changed: Arc::new(Notify::new()),
+            has_shut_down: false,
         }
     }
 
@@ -126,6 +130,7 @@ impl LinkState {
             incarnation: IncarnationId(u64::from_be_bytes(incarnation).max(1)),
             authorities: Mutex::default(),
             removed_members: Mutex::default(),
+            timers_by_tenant: Mutex::default(),
             join_queue: JoinConnectionLimiter::default(),
             certificate_renewal_queue: JoinConnectionLimiter::default(),
             tie_breaker: Mutex::new(TieBreaker::new(Instant::now())),
@@ -248,6 +253,11 @@ impl LinkState {
             return;
         }
         entry.connection = None;
+        // A member that stops takes its tenant off the link before the link itself closes.
+        entry.has_shut_down = matches!(
+            reason,
+            DisconnectReason::ClosedByPeer(Some(Refusal::Shutdown | Refusal::UnknownTenant))
+        );
         entry.connection_changed.notify_one();
         if entry.dialler.is_none() {
             tenant.remove(&peer.name);
@@ -259,6 +269,27 @@ impl LinkState {
         if let Some(event_permit) = event_permit {
             event_permit.send(LinkEvent::Down { peer: peer.clone(), conn: conn.id, reason });
         }
+    }
+
+    /// Wakes the peer's dialler, and emits `Reachability` if that has changed. If the event queue
+    /// is full, a later call emits the event.
+    pub(super) fn publish_reachability(&self, conn: &PeerConnection, is_reachable: bool) {
+        let peer = &conn.peer_cert.identity;
+        let peers = lock(&self.peers);
+        let Some(entry) = peers.get(&peer.tenant).and_then(|t| t.get(&peer.name)) else { return };
+        entry.connection_changed.notify_one();
+        if entry.connection.as_ref().is_some_and(|current| current.id == conn.id)
+            && let Ok(event_permit) = self.event_tx.try_reserve()
+            && conn.is_reachable.swap(is_reachable, Ordering::Relaxed) != is_reachable
+        {
+            event_permit.send(LinkEvent::Reachability { peer: peer.clone(), is_reachable });
+        }
+    }
+
+    pub(super) fn has_shut_down(&self, peer: &Identity) -> bool {
+        let peers = lock(&self.peers);
+        let entry = peers.get(&peer.tenant).and_then(|entries| entries.get(&peer.name));
+        entry.is_some_and(|entry| entry.has_shut_down && entry.connection.is_none())
     }
 
     pub(super) fn connection_to(
@@ -281,7 +312,7 @@ impl LinkState {
 
 impl LinkState {
     /// Replaces the peer's dialling task with the one that `spawn` starts. The `Notify` passed to
-    /// `spawn` fires whenever the peer connects or disconnects.
+    /// `spawn` fires whenever the peer connects, falls silent or disconnects.
     pub(super) fn register_dialler(
         &self,
         identity: &Identity,

@@ -1,19 +1,21 @@
-//! The QUIC configuration: small windows, no migration, no 0-RTT, and one stream in each direction.
+//! The QUIC configuration: small windows, no 0-RTT, and one stream in each direction.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{EndpointConfig, IdleTimeout, Runtime as _, TokioRuntime, TransportConfig, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
 
+use super::congestion::DatagramsFirstFactory;
 use super::rate_limited_socket::RateLimitedSocket;
+use super::source::SourceSelector;
 use crate::counters::Counters;
 use crate::error::LinkError;
 use crate::limits::{
     CONNECTION_RECEIVE_WINDOW, DATAGRAM_BUFFER_BYTES, MAX_OPEN_HANDSHAKES, PRE_ACCEPT_BUFFER_BYTES,
-    PRE_ACCEPT_BUFFER_TOTAL_BYTES, QuicLinkSettings, SEND_WINDOW, SOCKET_BUFFER_BYTES,
-    STREAM_RECEIVE_WINDOW,
+    PRE_ACCEPT_BUFFER_TOTAL_BYTES, QUIC_IDLE_TIMEOUT, QuicLinkSettings, SEND_WINDOW,
+    SOCKET_BUFFER_BYTES, STREAM_RECEIVE_WINDOW,
 };
 
 pub(super) fn transport_config(
@@ -33,11 +35,8 @@ pub(super) fn transport_config(
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
         .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
         .initial_rtt(settings.initial_rtt)
-        // A value too large for the wire format would disable the timeout; real settings are far
-        // smaller.
-        .max_idle_timeout(IdleTimeout::try_from(settings.idle_timeout).ok())
-        // Only the dialler sends keep-alives, which saves a large arbitrator 2,000 timers.
-        .keep_alive_interval(is_dialler.then_some(settings.keep_alive_interval));
+        .congestion_controller_factory(Arc::new(DatagramsFirstFactory))
+        .max_idle_timeout(IdleTimeout::try_from(QUIC_IDLE_TIMEOUT).ok());
     Arc::new(config)
 }
 
@@ -49,7 +48,8 @@ pub(super) fn server_config(
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     config
         .transport_config(transport_config(settings, false))
-        .migration(false)
+        // A NAT may give the dialler another port or address at any time (S5).
+        .migration(true)
         .max_incoming(MAX_OPEN_HANDSHAKES)
         .incoming_buffer_size(PRE_ACCEPT_BUFFER_BYTES)
         .incoming_buffer_size_total(PRE_ACCEPT_BUFFER_TOTAL_BYTES);
@@ -71,6 +71,7 @@ pub(super) fn bind_endpoint(
     addr: SocketAddr,
     server: quinn::ServerConfig,
     counters: Arc<Counters>,
+    source_selector: Arc<Mutex<SourceSelector>>,
 ) -> Result<quinn::Endpoint, LinkError> {
     let open = || {
         let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
@@ -82,8 +83,11 @@ pub(super) fn bind_endpoint(
         let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
         socket.bind(&addr.into())?;
         let runtime = Arc::new(TokioRuntime);
-        let socket =
-            Arc::new(RateLimitedSocket::new(runtime.wrap_udp_socket(socket.into())?, counters));
+        let socket = Arc::new(RateLimitedSocket::new(
+            runtime.wrap_udp_socket(socket.into())?,
+            counters,
+            source_selector,
+        ));
         let (config, server) = (EndpointConfig::default(), Some(server));
         quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)
     };

@@ -233,6 +233,8 @@ impl KillableMember {
 pub struct UdpProxy {
     pub addr: SocketAddr,
     is_blocked: Arc<AtomicBool>,
+    /// Makes the client appear under a new port, as a NAT does.
+    pub rebind: Arc<tokio::sync::Notify>,
 }
 
 impl UdpProxy {
@@ -240,13 +242,19 @@ impl UdpProxy {
         let front = Arc::new(UdpSocket::bind(ephemeral_loopback_addr()).await.unwrap());
         let addr = front.local_addr().unwrap();
         let is_blocked = Arc::new(AtomicBool::new(false));
+        let rebind = Arc::new(tokio::sync::Notify::new());
+        let task_rebind = rebind.clone();
         let task_blocked = is_blocked.clone();
         tokio::spawn(async move {
-            let back = Arc::new(UdpSocket::bind(ephemeral_loopback_addr()).await.unwrap());
+            let mut back = UdpSocket::bind(ephemeral_loopback_addr()).await.unwrap();
             let mut client: Option<SocketAddr> = None;
             let (mut client_buf, mut server_buf) = ([0u8; 2048], [0u8; 2048]);
             loop {
                 tokio::select! {
+                    biased;
+                    () = task_rebind.notified() => {
+                        back = UdpSocket::bind(ephemeral_loopback_addr()).await.unwrap();
+                    }
                     Ok((n, from)) = front.recv_from(&mut client_buf) => {
                         client = Some(from);
                         if !task_blocked.load(Ordering::Relaxed) {
@@ -261,7 +269,7 @@ impl UdpProxy {
                 }
             }
         });
-        Self { addr, is_blocked }
+        Self { addr, is_blocked, rebind }
     }
 
     pub fn block_traffic(&self) {

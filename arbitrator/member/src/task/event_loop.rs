@@ -15,6 +15,7 @@ use tokio::time::{Instant as TokioInstant, sleep_until};
 
 use super::{CLOSE_WRITE_ID, MAX_IDLE_SLEEP, MemberEvent, MemberTask, TaskInput};
 use crate::clocks;
+use crate::disk_probe::PROBE_INTERVAL;
 use crate::journal::{JournalCompletion, JournalCompletionReceiver};
 
 /// Verifying this many signatures takes about 3 ms. A step that may verify more runs on a blocking
@@ -43,11 +44,12 @@ impl WorkItem {
 impl MemberTask {
     pub(crate) async fn run(
         mut self,
-        mut inputs: mpsc::Receiver<TaskInput>,
+        inputs: &mut mpsc::Receiver<TaskInput>,
         mut completions: JournalCompletionReceiver,
     ) {
         self.notify_core_if_revoked();
         self.sync_removed_members_to_link();
+        self.sync_timers_to_link();
         self.execute_effects();
         let mut shutdown_reply: Option<oneshot::Sender<()>> = None;
         let shares_thread = self.identity.role == Role::Arbitrator;
@@ -67,10 +69,9 @@ impl MemberTask {
                 .time_until_next(now)
                 .unwrap_or(MAX_IDLE_SLEEP)
                 .min(MAX_IDLE_SLEEP);
-            let mut wake_at = TokioInstant::now() + wait;
-            if let Some(probe_at) = self.next_journal_probe_at {
-                wake_at = wake_at.min(probe_at);
-            }
+            // An arbitrator's tenants share one probe, and messages wake them often enough.
+            let wait = if shares_thread { wait } else { wait.min(PROBE_INTERVAL) };
+            let wake_at = TokioInstant::now() + wait;
             let work = tokio::select! {
                 biased;
                 done = completions.recv() => match done {
@@ -118,7 +119,9 @@ impl MemberTask {
                 ));
                 continue;
             }
-            self.probe_journal_if_due();
+            if shutdown_reply.is_none() {
+                self.monitor_disk();
+            }
             self.execute_effects();
             if shares_thread && self.signing_key.take_verify_called_flag() {
                 yield_now().await;

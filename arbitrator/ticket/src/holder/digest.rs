@@ -33,10 +33,14 @@ impl Holder {
             locally_revoked_tickets: locally_revoked,
             next_renewal_seq: _, // the absolute value does not affect behaviour
             next_renewal_at,
+            earliest_retry_at: _, // covered by `hash_retry_state`
+            session_opened_at: _,
             next_session_request_at,
             last_healthy_at: _, // the model refreshes it before each tick
             clock_audit: _,     // inactive, because the model sends no clock readings
-            distrust_reason,
+            suspected_pause: _,
+            distrusts_clock: _,
+            out_of_service_reason,
             is_leaving,
             has_left,
             tickets_checked_each_tick: _, // follows from each ticket's `wake_condition`
@@ -55,7 +59,7 @@ impl Holder {
             lease_deadline == announced_deadline,
             prepared_tickets,
             locally_revoked,
-            distrust_reason.is_some(),
+            out_of_service_reason.is_some(),
             is_leaving,
             has_left,
         )
@@ -89,10 +93,19 @@ impl Holder {
                 remaining(*final_deadline),
             )
                 .hash(hasher);
-            let retry_interval = self.timing.renew_interval * 2;
+            let retry_interval = self.timing.response_timeout();
             release_requested_at.map(|t| now.since(t).min(retry_interval)).hash(hasher);
             (*ticket_deadline == self.ticket_deadline(ticket), parked_until.is_some()).hash(hasher);
         }
+    }
+
+    /// Hashes the state that decides when `voter` gets a retry (S1). A model may leave it out if a
+    /// periodic renewal is due after each of its ticks anyway.
+    pub fn hash_retry_state(&self, now: HolderTime, voter: MemberId, hasher: &mut impl Hasher) {
+        let overdue_at = self.leases_by_voter.get(&voter).and_then(|lease| lease.overdue_at);
+        let (earliest, end) = (self.earliest_retry_at, self.retries_end_at());
+        let remaining = [overdue_at.unwrap_or_default(), earliest, end].map(|t| t.since(now));
+        (remaining, earliest < end).hash(hasher);
     }
 
     /// Hashes the holder's state for one voter: its lease, and the earlier lease ends that apply to
@@ -102,6 +115,7 @@ impl Holder {
         self.voters.contains(&voter).hash(hasher);
         if let Some(VoterLease {
             pending_renewals: _,
+            overdue_at: _, // covered by `hash_retry_state`
             expires_at,
             rtt: _,
             last_refusal,

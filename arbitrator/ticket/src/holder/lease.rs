@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{HeldTicket, Holder, HolderRequest};
-use crate::ids::{ConfigIndex, MemberId, RenewalSeq};
+use crate::ids::{ConfigIndex, MemberId};
 use crate::limits;
-use crate::message::{RenewRefusal, RenewRequest, RenewResponse, RenewVerdict};
+use crate::message::{RenewRefusal, RenewResponse, RenewVerdict};
 use crate::quorum;
 use crate::registry::Registry;
 use crate::rules;
@@ -27,14 +27,9 @@ impl Holder {
         else {
             return;
         };
-        let (_, sent_at) = lease.pending_renewals[index];
+        let sent_at = rules::s1_send_time(&lease.pending_renewals, index);
         lease.pending_renewals.drain(..=index);
         lease.rtt = Some(now.since(sent_at));
-        if let Some(deviation) =
-            self.clock_audit.record_sample(voter, sent_at, now, response.voter_time)
-        {
-            self.clock_deviations.push_back(deviation);
-        }
         let mut revoked_tickets = Vec::new();
         match &response.verdict {
             RenewVerdict::Promised { promise, revoking, .. } => {
@@ -49,6 +44,7 @@ impl Holder {
                     }
                 }
                 lease.expires_at = lease.expires_at.max(Some(end));
+                lease.expect_next_promise(sent_at, now, &self.timing);
                 lease.last_refusal = None;
                 lease.renewal_counts.promised += 1;
             }
@@ -60,6 +56,7 @@ impl Holder {
         if let RenewVerdict::Promised { config_index, .. } = &response.verdict {
             self.note_config_index_seen(*config_index);
         }
+        self.audit_response(now, voter, sent_at, response);
         for ticket in revoked_tickets {
             self.wake_ticket(ticket);
         }
@@ -142,7 +139,7 @@ impl Holder {
     ) -> HolderTime {
         let budget = budget.min(self.timing.stop_budget);
         deadline.map_or(HolderTime::default(), |d| {
-            d.minus(self.timing.watchdog_with_drift()).minus(budget)
+            self.advance_stop_for_pause(d.minus(self.timing.watchdog_with_drift()).minus(budget))
         })
     }
 
@@ -150,7 +147,9 @@ impl Holder {
         let Some(session) = self.session else {
             if now >= self.next_session_request_at {
                 self.next_session_request_at = now + self.timing.renew_interval;
-                if !self.is_leaving && self.can_stop_services(now) && self.distrust_reason.is_none()
+                if !self.is_leaving
+                    && self.can_stop_services(now)
+                    && self.out_of_service_reason.is_none()
                 {
                     // Supersede any open session of this site, because its process has ended. A
                     // site guarantees that only one agent runs at a time, on a single node by
@@ -162,11 +161,12 @@ impl Holder {
             }
             return;
         };
-        if now < self.next_renewal_at {
+        if now < self.renewal_due_at() {
             return;
         }
         self.next_renewal_at = now + self.timing.renew_interval;
-        if !rules::r15_may_renew(self.can_stop_services(now)) || self.distrust_reason.is_some() {
+        self.earliest_retry_at = now + self.timing.retry_interval();
+        if !self.may_renew(now) {
             return; // Let the lease expire, because a timely stop is not assured (R15).
         }
         let fenced =
@@ -177,19 +177,13 @@ impl Holder {
             // A new session is needed if a minority has fenced this one and refuses it permanently,
             // or if it has lost so many tickets to forced revokes that listing them fills every
             // response.
-            self.next_session_request_at = now + self.timing.renew_interval * 2;
+            self.next_session_request_at = now + self.timing.response_timeout();
             self.session_to_supersede = Some(session);
             self.queued_requests.push_back(HolderRequest::OpenSession(Some(session)));
         }
-        let renew = RenewRequest { session, seq: self.next_renewal_seq };
-        self.next_renewal_seq = RenewalSeq(self.next_renewal_seq.0 + 1);
+        let renew = self.new_renewal(session);
         for voter in &self.voters {
-            let lease = self.leases_by_voter.entry(*voter).or_default();
-            if lease.pending_renewals.len() >= limits::MAX_PENDING_RENEWALS {
-                lease.pending_renewals.pop_front();
-            }
-            lease.pending_renewals.push_back((renew.seq, now));
-            lease.renewal_counts.sent += 1;
+            self.leases_by_voter.entry(*voter).or_default().record_sent(renew.seq, now);
         }
         self.queued_requests.push_back(HolderRequest::Renew(renew));
     }

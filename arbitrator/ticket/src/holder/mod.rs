@@ -13,15 +13,15 @@
 //! runner. Lease deadlines go to the guard and the kernel gate, which enforce them even if this
 //! code hangs. Status output calls these protections layers L0 to L2.
 
+mod clock;
 mod digest;
 mod lease;
 mod registry_sync;
+mod renewal;
 mod tick;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
 
 use crate::audit::{ClockAudit, ClockDeviation};
 use crate::ids::{
@@ -43,9 +43,10 @@ pub enum StopReason {
     NoLongerHeld,
     /// The site is releasing all tickets in order to close its session.
     Leaving,
-    /// The node's clock failed the audit, or the member may no longer hold tickets for another
-    /// reason.
-    Distrusted(String),
+    /// The node's clock runs too slowly (S4).
+    ClockDistrusted,
+    /// The member takes no part in the cluster any more, for this reason.
+    OutOfService(String),
 }
 
 /// An instruction from the holder to the node's resource runner, guard or gate.
@@ -135,6 +136,8 @@ enum WakeCondition {
 #[derive(Clone, Debug, Default)]
 struct VoterLease {
     pending_renewals: VecDeque<(RenewalSeq, HolderTime)>,
+    /// When the voter's next promise is overdue (S1). `None` until its first promise.
+    overdue_at: Option<HolderTime>,
     expires_at: Option<HolderTime>,
     rtt: Option<Duration>,
     last_refusal: Option<RenewRefusal>,
@@ -159,15 +162,6 @@ pub struct VoterLeaseStatus {
     /// Cleared by the next promise.
     pub last_refusal: Option<RenewRefusal>,
     pub renewal_counts: RenewalCounts,
-}
-
-/// Evidence that this node is still able to stop its services (R15).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum HealthSignal {
-    /// A journal write succeeded.
-    Journal,
-    /// The resource runner answered.
-    Runner,
 }
 
 /// The state machine that keeps a site's session and decides when its tickets' dependents may run.
@@ -195,11 +189,16 @@ pub struct Holder {
     /// Tickets that an operator has revoked here without a majority.
     locally_revoked_tickets: BTreeSet<TicketId>,
     next_renewal_seq: RenewalSeq,
+    /// When the next periodic renewal is due. A retry may come earlier.
     next_renewal_at: HolderTime,
+    earliest_retry_at: HolderTime,
+    session_opened_at: HolderTime,
     next_session_request_at: HolderTime,
-    last_healthy_at: BTreeMap<HealthSignal, HolderTime>,
+    last_healthy_at: Option<HolderTime>,
     clock_audit: ClockAudit,
-    distrust_reason: Option<String>,
+    suspected_pause: Option<clock::SuspectedPause>,
+    distrusts_clock: bool,
+    out_of_service_reason: Option<String>,
     is_leaving: bool,
     has_left: bool,
     /// All other tickets are *parked*: they are skipped until their `WakeCondition` is met. A tick
@@ -215,7 +214,7 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// The holder requests no session until both health signals have been recorded (R15).
+    /// The holder requests no session until `record_health` has been called (R15).
     pub fn new(site: MemberName, incarnation: Incarnation, timing: Timing) -> Self {
         Self {
             site,
@@ -237,10 +236,14 @@ impl Holder {
             locally_revoked_tickets: BTreeSet::new(),
             next_renewal_seq: RenewalSeq(1),
             next_renewal_at: HolderTime::default(),
+            earliest_retry_at: HolderTime::default(),
+            session_opened_at: HolderTime::default(),
             next_session_request_at: HolderTime::default(),
-            last_healthy_at: BTreeMap::new(),
-            clock_audit: ClockAudit::new(timing),
-            distrust_reason: None,
+            last_healthy_at: None,
+            clock_audit: ClockAudit::default(),
+            suspected_pause: None,
+            distrusts_clock: false,
+            out_of_service_reason: None,
             is_leaving: false,
             has_left: false,
             tickets_checked_each_tick: BTreeSet::new(),
@@ -264,9 +267,6 @@ impl Holder {
     /// Returns true once the session has closed after `start_leaving`.
     pub fn has_left(&self) -> bool {
         self.has_left
-    }
-    pub fn distrust_reason(&self) -> Option<&str> {
-        self.distrust_reason.as_deref()
     }
     pub fn voter_leases(&self) -> impl Iterator<Item = VoterLeaseStatus> + '_ {
         self.voters.iter().map(|voter| {
@@ -309,15 +309,15 @@ impl Holder {
         self.leases_by_voter.retain(|voter, _| voters.contains(voter));
         self.voters = voters;
         self.timing = timing;
-        self.clock_audit.set_timing(timing);
         self.recompute_lease_deadline();
         self.wake_all_tickets();
     }
 
-    /// Must be called regularly for each signal, or the holder stops renewing (R15).
-    pub fn record_health(&mut self, now: HolderTime, signal: HealthSignal) {
+    /// Records that the main loop and the runner respond. Without regular calls, the holder stops
+    /// renewing (R15).
+    pub fn record_health(&mut self, now: HolderTime) {
         let was_healthy = self.can_stop_services(now);
-        self.last_healthy_at.insert(signal, now);
+        self.last_healthy_at = Some(now);
         if !was_healthy && self.can_stop_services(now) {
             self.expedite_session_request();
         }
@@ -331,20 +331,17 @@ impl Holder {
         }
     }
 
-    /// Returns true if all health signals are fresh (R15). A signal stays fresh for two renewal
-    /// periods, but at least for one second or half the lease, whichever is less. The minimum keeps
-    /// one slow journal write from costing the lease.
+    /// Returns true if the last `record_health` is recent (R15): within the response timeout, or
+    /// within the lesser of one second and half the lease.
     pub fn can_stop_services(&self, now: HolderTime) -> bool {
         let floor = Duration::from_secs(1).min(self.timing.usable_lease() / 2);
-        let max_age = (self.timing.renew_interval * 2).max(floor);
-        [HealthSignal::Journal, HealthSignal::Runner]
-            .iter()
-            .all(|a| self.last_healthy_at.get(a).is_some_and(|t| now.since(*t) <= max_age))
+        let max_age = self.timing.response_timeout().max(floor);
+        self.last_healthy_at.is_some_and(|at| now.since(at) <= max_age)
     }
 
     /// Stops all tickets and ends renewals until the process restarts. The first reason is kept.
-    pub fn mark_distrusted(&mut self, reason: &str) {
-        self.distrust_reason.get_or_insert_with(|| reason.to_owned());
+    pub fn take_out_of_service(&mut self, reason: &str) {
+        self.out_of_service_reason.get_or_insert_with(|| reason.to_owned());
         self.wake_all_tickets();
     }
 

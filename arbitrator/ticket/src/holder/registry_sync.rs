@@ -130,7 +130,7 @@ impl Holder {
             let is_rollover = self.session.is_some() && self.session_to_supersede == self.session;
             self.fix_forced_revoke_deadlines();
             self.carried_over_deadline = if is_rollover { self.lease_deadline } else { None };
-            self.next_renewal_at = now;
+            (self.session_opened_at, self.next_renewal_at) = (now, now);
         } else {
             self.carried_over_deadline = None;
             self.has_left |= self.is_leaving;

@@ -11,7 +11,7 @@ use crate::time::{HolderTime, earlier_deadline};
 impl Holder {
     /// Queues the renewals, deadline updates, starts, stops and releases that are due.
     pub fn tick(&mut self, now: HolderTime, registry: &Registry) {
-        self.distrust_self_if_clock_audit_fails();
+        self.update_clock_trust(now);
         self.renew_or_open_session(now, registry);
         self.announce_deadlines();
         if self.earliest_parked_stop().is_some_and(|t| now >= t) {
@@ -73,7 +73,7 @@ impl Holder {
     /// Excludes a ticket from ticks until a timer or an input wakes it. `awaits_release` means that
     /// the ticket is stopped and only needs to be released.
     fn park_if_idle(&mut self, id: TicketId, awaits_release: bool) {
-        let retry_interval = self.timing.renew_interval * 2;
+        let retry_interval = self.timing.response_timeout();
         let Some(held) = self.held_tickets.get_mut(&id) else { return };
         let condition = match (held.phase, held.release_requested_at) {
             _ if !held.lease_ends_before_revoke.is_empty() => return,
@@ -148,15 +148,6 @@ impl Holder {
         assert!(self.release_retries.iter().all(waits), "stale release retry");
     }
 
-    fn distrust_self_if_clock_audit_fails(&mut self) {
-        if self.distrust_reason.is_none()
-            && let Some(reason) = self.clock_audit.distrust_reason(&self.voters)
-        {
-            self.distrust_reason = Some(reason);
-            self.wake_all_tickets();
-        }
-    }
-
     /// Queues the lease deadlines that have changed. Those of tickets under a forced revoke come
     /// first, so that the guard excludes these tickets before it extends the session's deadline.
     fn announce_deadlines(&mut self) {
@@ -204,10 +195,15 @@ impl Holder {
             .filter(|w| !ignores_lease || *w != StopReason::LeaseEnding);
         let release_due = held
             .release_requested_at
-            .is_none_or(|t| now.since(t) >= self.timing.renew_interval * 2);
+            .is_none_or(|t| now.since(t) >= self.timing.response_timeout());
         let must_release = matches!(
             reason,
-            Some(StopReason::Handover | StopReason::RevokedByForce | StopReason::Leaving)
+            Some(
+                StopReason::Handover
+                    | StopReason::RevokedByForce
+                    | StopReason::Leaving
+                    | StopReason::ClockDistrusted
+            )
         );
         // A locally revoked ticket stops now, and is released once the ledger has the revoke.
         let reason = reason
@@ -287,8 +283,8 @@ impl Holder {
         stop_at: HolderTime,
         holding: Option<&Ownership>,
     ) -> Option<StopReason> {
-        if let Some(reason) = &self.distrust_reason {
-            return Some(StopReason::Distrusted(reason.clone()));
+        if let Some(reason) = &self.out_of_service_reason {
+            return Some(StopReason::OutOfService(reason.clone()));
         }
         match holding {
             Some(Ownership::Held { forced_revoke: true, .. }) => {
@@ -300,6 +296,9 @@ impl Holder {
         }
         if self.is_leaving {
             return Some(StopReason::Leaving);
+        }
+        if self.distrusts_clock {
+            return Some(StopReason::ClockDistrusted);
         }
         rules::r14_must_stop(now, stop_at).then_some(StopReason::LeaseEnding)
     }
@@ -320,7 +319,7 @@ impl Holder {
         let next = if self.has_left {
             None
         } else if self.session.is_some() {
-            Some(self.next_renewal_at)
+            Some(self.renewal_due_at())
         } else {
             Some(self.next_session_request_at)
         };
@@ -423,7 +422,7 @@ mod tests {
         (t.phase, t.release_requested_at) = (ServicePhase::Stopped, Some(requested_at));
         holder.wake_ticket(TicketId(7));
         holder.park_if_idle(TicketId(7), true);
-        let retry_at = requested_at + holder.timing.renew_interval * 2;
+        let retry_at = requested_at + holder.timing.response_timeout();
         assert_eq!(holder.release_retries, BTreeSet::from([(retry_at, TicketId(7))]));
         holder.assert_parking_invariants();
         holder.wake_ticket(TicketId(7));

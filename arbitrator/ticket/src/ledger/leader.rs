@@ -111,6 +111,24 @@ impl Ledger {
         }
     }
 
+    /// Makes a leader contact a follower that has just connected. A restarted site cannot renew its
+    /// lease until it knows the leader, so it must not wait for the next heartbeat (I6).
+    ///
+    /// The messages wait for pending writes. Otherwise they would overtake the confirmation of the
+    /// follower's store, and the follower would drop them (R5c).
+    pub fn contact_follower(&mut self, now: VoterTime, follower: MemberId) {
+        self.advance_clock(now);
+        let earlier_effects = self.effects.len();
+        self.resend_if_overdue(follower);
+        self.send_heartbeat(follower);
+        self.flush_state_changes();
+        for effect in self.effects.iter_mut().skip(earlier_effects) {
+            if let LedgerEffect::Send { needs_persist, .. } = effect {
+                *needs_persist = true;
+            }
+        }
+    }
+
     pub(super) fn heartbeat_if_due_soon(&mut self) {
         let interval = self.settings.heartbeat_interval;
         let RoleState::Leader(leader_state) = &mut self.role_state else { return };

@@ -72,6 +72,9 @@ pub enum LedgerMessage {
     },
     /// Leadership transfer: the receiver campaigns at once, without a pre-vote.
     TimeoutNow { raft_term: RaftTerm },
+    /// A member whose replies wait for its disk asks for the entries after `commit_index` (S3).
+    /// The message acknowledges nothing, so it need not wait itself.
+    CatchUp { raft_term: RaftTerm, commit_index: LogIndex },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,6 +142,7 @@ impl LedgerMessage {
             | Self::VoteReply { raft_term, .. }
             | Self::AppendReply { raft_term, .. }
             | Self::SnapshotReply { raft_term, .. }
+            | Self::CatchUp { raft_term, .. }
             | Self::TimeoutNow { raft_term } => *raft_term,
             Self::Append(a) => a.raft_term,
             Self::SnapshotPart(p) => p.raft_term,
@@ -157,6 +161,7 @@ impl LedgerMessage {
             Self::PreVote { last_index, .. } | Self::RequestVote { last_index, .. } => {
                 validate_index(*last_index)
             }
+            Self::CatchUp { commit_index, .. } => validate_index(*commit_index),
             Self::Append(a) => a.validate(),
             Self::AppendReply { outcome, .. } => match outcome {
                 AppendOutcome::Matched(i) => validate_index(*i),
@@ -286,6 +291,7 @@ impl fmt::Display for LedgerMessage {
             Self::SnapshotReply { last_index, offset, .. } => {
                 write!(f, "snapshot {last_index} wants byte {offset}")
             }
+            Self::CatchUp { commit_index, .. } => write!(f, "entries after {commit_index}?"),
             Self::TimeoutNow { raft_term } => write!(f, "campaign now, Raft term is {raft_term}"),
         }
     }

@@ -38,6 +38,7 @@
 //! Further reading: Ongaro's dissertation on Raft (2014), chapters 3, 4, 6 and 9. His note of 2015
 //! on single-server changes explains why a change waits for an entry of the leader's own Raft term.
 
+mod catch_up;
 mod commit;
 mod digest;
 mod durable;
@@ -283,6 +284,9 @@ impl Ledger {
             // The remaining kinds of message are replies, which count only if they come from a
             // member.
             _ if !is_member => {}
+            LedgerMessage::CatchUp { raft_term, commit_index } => {
+                self.on_catch_up(from, raft_term, commit_index);
+            }
             LedgerMessage::PreVoteReply { raft_term, granted } => {
                 self.on_pre_vote_reply(from, raft_term, granted);
             }

@@ -41,6 +41,20 @@ fn higher_term_reply_from_non_member_is_ignored() {
 }
 
 #[test]
+fn reconnected_follower_gets_a_heartbeat_behind_pending_writes() {
+    let mut node = leader_of_three();
+    persist_all(&mut node, 200);
+    for_each([2, 3], |m| node.receive(at_ms(200), MemberId(m), matched_reply(1, 2, 0)));
+    drain_effects(&mut node);
+    node.contact_follower(at_ms(201), MemberId(2));
+    let effects = drain_effects(&mut node);
+    assert!(
+        matches!(effects[..], [LedgerEffect::Send { to: MemberId(2), needs_persist: true, .. }]),
+        "{effects:?}"
+    );
+}
+
+#[test]
 fn heartbeat_is_piggybacked_only_if_due_soon() {
     let mut node = leader_of_three();
     persist_all(&mut node, 200);

@@ -63,7 +63,8 @@ pub enum Alarm {
         skew_ms: i64,
     },
     #[error(
-        "the clock of {member} differs by {excess_us} us over {interval_ms} ms beyond the bound rho"
+        "the clock of {member} differs by {excess_us} us over {interval_ms} ms beyond the bound \
+         rho; one of the two machines was paused, or its clock has a wrong rate"
     )]
     VoterClockDrift {
         member: MemberName,
@@ -73,10 +74,12 @@ pub enum Alarm {
         interval_ms: u64,
     },
     #[error(
-        "{0}; everything is stopped and no lease is renewed; restart the agent once the cause is \
-         known"
+        "this node's clock is not to be trusted: it runs slower than those of a majority, beyond \
+         the bound rho; the site gives up its tickets until the rate is right again"
     )]
-    LocalClockDistrusted(String),
+    LocalClockDistrusted,
+    #[error("this node's clock has the right rate again, and the site can hold tickets")]
+    LocalClockRecovered,
     /// R21: an entry has an operation without the signature that it needs.
     #[error(
         "decision {index} in the ledger forges {forgery}; the forgery had no effect; the leader \

@@ -125,6 +125,7 @@ impl JoinedState {
             | Message::FenceRequest { .. }
             | Message::FencePending { .. }
             | Message::Key(_)
+            | Message::DiskStalled
             | Message::CommandResult { .. }
             | Message::Hello(_)
             | Message::Founding(_)

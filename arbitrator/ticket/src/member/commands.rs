@@ -218,6 +218,19 @@ impl Member {
                     ))
                 };
                 self.finish_command(CommandOrigin::Local(queued.request), outcome);
+            } else if queued.sent_to.is_some()
+                && leader.is_some()
+                && queued.sent_to != leader
+                && queued.command != Command::Read
+                && now.voter >= queued.not_before
+            {
+                // Only a read may be repeated at the new leader. Any other command could take
+                // effect twice, because the former leader may have appended it.
+                let reason = "the leader changed while the command was on its way".to_owned();
+                self.finish_command(
+                    CommandOrigin::Local(queued.request),
+                    CommandOutcome::Unknown { reason },
+                );
             } else if can_propose && now.voter >= queued.not_before {
                 self.execute_as_leader(now, CommandOrigin::Local(queued.request), queued.command);
             } else if leader.is_some()
@@ -225,16 +238,6 @@ impl Member {
                 && queued.sent_to != leader
                 && now.voter >= queued.not_before
             {
-                // Only a read may be repeated at the new leader. Any other command could take
-                // effect twice, because the former leader may have appended it.
-                if queued.sent_to.is_some() && queued.command != Command::Read {
-                    let reason = "the leader changed while the command was on its way".to_owned();
-                    self.finish_command(
-                        CommandOrigin::Local(queued.request),
-                        CommandOutcome::Unknown { reason },
-                    );
-                    continue;
-                }
                 if let Some(to) = &leader {
                     let message = Message::Command {
                         request: queued.request,
@@ -299,6 +302,23 @@ impl Member {
             return;
         }
         self.finish_command(CommandOrigin::Local(request), outcome);
+    }
+
+    /// Completes a forwarded command that has removed this member. The leader's answer follows the
+    /// commit, and a removed member no longer accepts it.
+    pub(super) fn finish_own_removal(&mut self) {
+        let Some(joined) = &self.joined else { return };
+        let index = joined.registry.last_applied();
+        let removal = Command::Remove { name: self.settings.name.clone() };
+        let finished: Vec<_> = self
+            .commands
+            .awaiting_leader
+            .extract_if(.., |queued| queued.command == removal)
+            .collect();
+        for queued in finished {
+            let outcome = CommandOutcome::Done { index, term: None };
+            self.finish_command(CommandOrigin::Local(queued.request), outcome);
+        }
     }
 
     pub(super) fn finish_command(&mut self, origin: CommandOrigin, outcome: CommandOutcome) {

@@ -1,14 +1,115 @@
 //! Emits the output of a step: alarms, one journal write, and the messages that are sent before or
 //! after that write.
 
-use super::{Alarm, Effect, Member, Participation, PendingWrite};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::{Alarm, Effect, Member, OutgoingMessage, Participation, Peer};
 use crate::durable::{MemberRecord, StoreProgress};
-use crate::ids::{ClusterId, MemberId, PersistId};
+use crate::entry::FenceTarget;
+use crate::ids::{ClusterId, Incarnation, MemberId, PersistId};
 use crate::ledger::LedgerRecord;
-use crate::message::Envelope;
+use crate::limits::MAX_PENDING_WRITES;
+use crate::message::{Envelope, Hello, Message, StoreVerdict};
+use crate::rules;
 use crate::time::ClockReadings;
 
+#[derive(Debug)]
+pub(super) struct PendingWrite {
+    id: PersistId,
+    /// The store's record count once this write is durable.
+    store_record_count: u64,
+    announced_record_count: u64,
+    pub(super) ledger_record_count: u64,
+    fence_vote_targets: Vec<FenceTarget>,
+    max_promise: Option<Duration>,
+}
+
+/// Tracks the journal writes that the driver has been given, and which of them are durable.
+#[derive(Debug)]
+pub(super) struct JournalProgress {
+    pub(super) pending_writes: VecDeque<PendingWrite>,
+    /// Counts the records that the current `Ledger` has emitted.
+    pub(super) ledger_record_count: u64,
+    pub(super) last_issued_write: PersistId,
+    pub(super) last_durable_write: PersistId,
+    /// The number of records handed to the driver, counted over the store's whole lifetime.
+    pub(super) issued_record_count: u64,
+    pub(super) durable_record_count: u64,
+    /// The record count that this member reports in messages that wait for the pending writes.
+    /// Writes that only record the counters of other stores do not raise it.
+    pub(super) announced_issued_count: u64,
+    /// The record count that this member reports in messages that do not wait for a write.
+    pub(super) announced_durable_count: u64,
+}
+
+impl JournalProgress {
+    pub(super) fn new(record_count: u64) -> Self {
+        Self {
+            pending_writes: VecDeque::new(),
+            ledger_record_count: 0,
+            last_issued_write: PersistId(0),
+            last_durable_write: PersistId(0),
+            issued_record_count: record_count,
+            durable_record_count: record_count,
+            announced_issued_count: record_count,
+            announced_durable_count: record_count,
+        }
+    }
+}
+
+impl Peer {
+    /// Notes that `write` or an earlier one records this process of the peer. Returns the first
+    /// write that was noted for it.
+    fn first_write_covering(&mut self, process: Incarnation, write: PersistId) -> PersistId {
+        self.recorded_opening.take_if(|(recorded, _)| *recorded != process);
+        self.recorded_opening.get_or_insert((process, write)).1
+    }
+}
+
 impl Member {
+    /// Records a promise time that is longer than any before. A voter may promise it only once it
+    /// is durable (R1), because the voter must wait that long after a restart.
+    pub(super) fn queue_max_promise_if_longer(&mut self, promise: Duration) {
+        let due =
+            self.joined.as_ref().is_some_and(|joined| promise > joined.promises.max_promise());
+        let is_queued = self
+            .queued_records
+            .iter()
+            .any(|r| matches!(r, MemberRecord::MaxPromise(p) if *p >= promise))
+            || self
+                .journal_progress
+                .pending_writes
+                .iter()
+                .any(|write| write.max_promise.is_some_and(|p| p >= promise));
+        if due && !is_queued {
+            self.queued_records.push(MemberRecord::MaxPromise(promise));
+        }
+    }
+
+    pub(super) fn on_persisted(&mut self, now: ClockReadings, id: PersistId) {
+        assert!(
+            id <= self.journal_progress.last_issued_write
+                && id > self.journal_progress.last_durable_write,
+            "persists are reported once, in order"
+        );
+        self.journal_progress.last_durable_write = id;
+        while self.journal_progress.pending_writes.front().is_some_and(|write| write.id <= id) {
+            let Some(write) = self.journal_progress.pending_writes.pop_front() else { break };
+            (
+                self.journal_progress.durable_record_count,
+                self.journal_progress.announced_durable_count,
+            ) = (write.store_record_count, write.announced_record_count);
+            if let Some(joined) = &mut self.joined {
+                joined.ledger.on_persisted(now.voter, write.ledger_record_count);
+                joined.durable_vote_targets.extend(write.fence_vote_targets);
+                if let Some(p) = write.max_promise {
+                    joined.promises.on_max_promise_persisted(p);
+                }
+            }
+        }
+    }
+
     pub(super) fn raise_alarm(&mut self, alarm: Alarm) {
         self.effects.push_back(Effect::Alarm(alarm));
     }
@@ -25,7 +126,7 @@ impl Member {
         if self.participation != Participation::OutOfService(alarm.clone()) {
             self.participation = Participation::OutOfService(alarm.clone());
             if let Some(holder) = self.holder_mut() {
-                holder.mark_distrusted(&alarm.to_string());
+                holder.take_out_of_service(&alarm.to_string());
             }
             self.raise_alarm(alarm);
             self.set_leader(None);
@@ -37,7 +138,13 @@ impl Member {
         // R5c: do not write to an unconfirmed store. If it was rolled back, new records could raise
         // its record count to what the peers last saw, which would hide the rollback.
         let confirmed = self.participation == Participation::Active;
-        if confirmed && self.checkpoint_due {
+        let is_backlog_full = self.journal_progress.pending_writes.len() >= MAX_PENDING_WRITES;
+        if is_backlog_full {
+            // A checkpoint replaces the records, so they stay bounded however long a stall lasts.
+            if self.checkpoint_due {
+                self.queued_records.retain(|record| matches!(record, MemberRecord::MaxPromise(_)));
+            }
+        } else if confirmed && self.checkpoint_due {
             self.checkpoint_due = false;
             self.flush_checkpoint();
         } else if confirmed && !self.queued_records.is_empty() {
@@ -54,8 +161,15 @@ impl Member {
         let pending = (self.journal_progress.last_issued_write
             > self.journal_progress.last_durable_write)
             .then_some(self.journal_progress.last_issued_write);
+        let has_unissued_write = is_backlog_full && self.has_unissued_records();
+        let newest_write =
+            PersistId(self.journal_progress.last_issued_write.0 + u64::from(has_unissued_write));
         for outgoing in std::mem::take(&mut self.outbox) {
-            let after_persist = pending.filter(|_| outgoing.needs_persist);
+            let waits = rules::s3_waits_for_disk(self.depends_on_write(&outgoing, newest_write));
+            if waits && has_unissued_write {
+                continue; // there is no write to wait for yet, and any message may be lost
+            }
+            let after_persist = pending.filter(|_| waits);
             let record_count = if after_persist.is_some() {
                 self.journal_progress.announced_issued_count
             } else {
@@ -72,9 +186,38 @@ impl Member {
         }
     }
 
+    fn has_unissued_records(&self) -> bool {
+        self.checkpoint_due || !self.queued_records.is_empty()
+    }
+
+    /// The confirmation of a peer's store depends only on the write that records its opening. It
+    /// must not wait for later writes, because the peer ignores this member's promises until it has
+    /// a hello (R5b).
+    fn depends_on_write(&mut self, outgoing: &OutgoingMessage, newest_write: PersistId) -> bool {
+        if let Message::Hello(Hello { reply: Some((incarnation, StoreVerdict::Known)), .. }) =
+            &outgoing.message
+            && let Some(peer) = self.peers.get_mut(&outgoing.to)
+        {
+            let write = peer.first_write_covering(*incarnation, newest_write);
+            return write > self.journal_progress.last_durable_write;
+        }
+        outgoing.needs_persist
+    }
+
     pub(super) fn track_pending_write(&mut self, records: &[MemberRecord]) -> PersistId {
         self.journal_progress.last_issued_write =
             PersistId(self.journal_progress.last_issued_write.0 + 1);
+        for record in records {
+            let MemberRecord::ObservedStore { store, incarnation, .. } = record else { continue };
+            for peer in self.peers.values_mut() {
+                if peer.last_hello.as_ref().is_some_and(|hello| hello.store == *store) {
+                    peer.first_write_covering(
+                        *incarnation,
+                        self.journal_progress.last_issued_write,
+                    );
+                }
+            }
+        }
         let fences = records.iter().filter_map(|record| match record {
             MemberRecord::Fence(v) => Some(v.target),
             _ => None,
@@ -90,11 +233,14 @@ impl Member {
             self.journal_progress.announced_issued_count =
                 self.journal_progress.issued_record_count;
         }
+        // A write that overtakes queued records must not report them as durable.
+        let ledger_record_count =
+            if self.has_unissued_records() { 0 } else { self.journal_progress.ledger_record_count };
         self.journal_progress.pending_writes.push_back(PendingWrite {
             id: self.journal_progress.last_issued_write,
             store_record_count: self.journal_progress.issued_record_count,
             announced_record_count: self.journal_progress.announced_issued_count,
-            ledger_record_count: self.journal_progress.ledger_record_count,
+            ledger_record_count,
             fence_vote_targets: fences.collect(),
             max_promise: max_promise.max(),
         });
@@ -156,12 +302,11 @@ impl Member {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::time::Duration;
 
     use super::*;
     use crate::configuration::Role;
     use crate::durable::DurableState;
-    use crate::ids::{Incarnation, MemberName, StoreId};
+    use crate::ids::{MemberName, StoreId};
     use crate::member::{FoundingPlan, MemberSettings, PlannedMember};
     use crate::signature::SimulatedSignatureScheme;
     use crate::time::{HolderTime, VoterTime};
@@ -195,6 +340,28 @@ mod tests {
             now,
         )
         .unwrap()
+    }
+
+    #[test]
+    fn full_backlog_collects_records_and_sends_nothing_that_depends_on_them() {
+        let mut member = found_single_member_cluster();
+        for _ in 0..MAX_PENDING_WRITES + 10 {
+            member.queued_records.push(MemberRecord::SigningKey);
+            member.flush_records_and_messages();
+        }
+        assert_eq!(member.journal_progress.pending_writes.len(), MAX_PENDING_WRITES);
+        member.effects.clear();
+        member.checkpoint_due = true;
+        let (peer, lane) = ("rome".parse().unwrap(), crate::message::Lane::Stream);
+        for needs_persist in [true, false] {
+            member.queue_message(&peer, lane, Message::DiskStalled, needs_persist);
+        }
+        member.flush_records_and_messages();
+        assert!(matches!(member.poll_effect(), Some(Effect::Send { after_persist: None, .. })));
+        assert!(member.effects.is_empty() && member.queued_records.is_empty());
+        member.journal_progress.pending_writes.pop_front();
+        member.flush_records_and_messages();
+        assert!(matches!(member.poll_effect(), Some(Effect::Checkpoint { .. })));
     }
 
     #[test]

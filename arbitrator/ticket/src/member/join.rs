@@ -68,6 +68,7 @@ impl Member {
     pub(super) fn on_peer_connected(&mut self, name: &MemberName) {
         let peer = self.peers.entry(name.clone()).or_default();
         peer.is_connected = true;
+        peer.is_reachable = true;
         peer.last_hello = None;
         peer.hello_requested_at = None;
         self.send_hello(name);
@@ -105,7 +106,7 @@ impl Member {
         }
     }
 
-    fn connected_peers(&self) -> Vec<MemberName> {
+    pub(super) fn connected_peers(&self) -> Vec<MemberName> {
         self.peers
             .iter()
             .filter(|(_, peer)| peer.is_connected)
@@ -116,7 +117,14 @@ impl Member {
     pub(super) fn on_peer_disconnected(&mut self, name: &MemberName) {
         if let Some(p) = self.peers.get_mut(name) {
             p.is_connected = false;
+            p.is_reachable = false;
             p.last_hello = None;
+        }
+    }
+
+    pub(super) fn set_peer_reachability(&mut self, name: &MemberName, is_reachable: bool) {
+        if let Some(peer) = self.peers.get_mut(name) {
+            peer.is_reachable = peer.is_connected && is_reachable;
         }
     }
 
@@ -185,10 +193,18 @@ impl Member {
         let reply = self.evaluate_peer_store(from, cluster, id, record_count, hello);
         match hello.reply {
             None => {
+                let is_store_known = matches!(reply, StoreVerdict::Known);
                 let response = self.build_hello(Some((hello.incarnation, reply)));
                 self.queue_message(from, Lane::Stream, Message::Hello(response), true);
                 self.resend_founding(from, cluster, hello);
                 self.send_readiness(Some(from));
+                if is_store_known
+                    && self.participation == Participation::Active
+                    && let Some(joined) = &mut self.joined
+                    && let Some(follower) = joined.active_config.member_id(from)
+                {
+                    joined.ledger.contact_follower(now.voter, follower);
+                }
             }
             Some((incarnation, _)) if incarnation != self.settings.incarnation => {}
             Some(_) if !rules::r20_believes_rejection_by_peer(!self.was_removed(from)) => {}
@@ -556,7 +572,7 @@ impl Member {
     /// this when it stops, or is removed or replaced. A command is then retried at that voter.
     pub(super) fn transfer_leadership(&mut self, now: ClockReadings) {
         let successor = self
-            .leadership_candidates()
+            .leadership_candidates(now)
             .max_by_key(|voter| voter.match_index)
             .map(|voter| voter.id);
         if let (Some(successor), Some(joined)) = (successor, &mut self.joined) {
@@ -588,7 +604,7 @@ impl Member {
             }
         }
         let successor = self
-            .leadership_candidates()
+            .leadership_candidates(now)
             .find(|voter| voter.role == Role::Arbitrator && voter.match_index >= commit);
         if let (Some(successor), Some(joined)) = (successor, &mut self.joined) {
             self.next_leader_transfer_at = now.voter + interval;
@@ -596,16 +612,20 @@ impl Member {
         }
     }
 
-    /// The other connected voters. Empty unless this member leads.
-    fn leadership_candidates(&self) -> impl Iterator<Item = LeadershipCandidate> {
-        self.joined.iter().flat_map(|joined| {
+    /// The other connected voters with working disks. Empty unless this member leads.
+    fn leadership_candidates(
+        &self,
+        now: ClockReadings,
+    ) -> impl Iterator<Item = LeadershipCandidate> {
+        self.joined.iter().flat_map(move |joined| {
             let others = joined
                 .ledger
                 .configuration()
                 .0
                 .voters
                 .iter()
-                .filter(|(id, _)| **id != joined.local_id);
+                .filter(|(id, _)| **id != joined.local_id)
+                .filter(move |(_, info)| !self.is_disk_stalled_at(now, &info.name));
             others.filter(|(_, info)| self.peer_hello(&info.name).is_some()).filter_map(
                 |(id, info)| {
                     let (match_index, _) = joined.ledger.follower_progress(*id)?;

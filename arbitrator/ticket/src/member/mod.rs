@@ -20,16 +20,19 @@ mod forced;
 mod join;
 mod operations;
 mod receive;
+mod restart;
 mod rollback;
 mod signing;
+mod slow_disk;
 mod step;
 
 pub use self::alarm::Alarm;
+use self::flush::JournalProgress;
+pub use self::restart::{RestartObstacle, check_restart_budget};
 use self::rollback::StoreRollbackDetector;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +41,7 @@ use crate::configuration::{Configuration, Role};
 use crate::durable::{DurableState, InconsistentJournal, MemberRecord, StoreProgress};
 use crate::entry::{EntryPayload, FenceTarget};
 use crate::failover::{FailoverContext, FailoverController, SiteIneligibility};
-use crate::holder::{HealthSignal, Holder, HolderCommand};
+use crate::holder::{Holder, HolderCommand};
 use crate::ids::{
     ClusterId, ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, PersistId, RequestId,
     SessionId, StoreId, Term, TicketId,
@@ -98,6 +101,11 @@ pub enum Input {
     Tick,
     PeerUp(MemberName),
     PeerDown(MemberName),
+    /// A connected peer has stopped or resumed answering. Its hello stays valid (S1).
+    PeerReachability {
+        name: MemberName,
+        is_reachable: bool,
+    },
     /// A message from a peer.
     Received {
         /// Authenticated by the peer's certificate.
@@ -114,7 +122,9 @@ pub enum Input {
     },
     /// Evidence that this node is still able to stop its services. Without it, the holder does not
     /// renew its lease (R15).
-    Healthy(HealthSignal),
+    Healthy,
+    /// The driver's test writes have become overdue (`true`), or are prompt again (S3).
+    DiskStalled(bool),
     /// The agent confirms that all services of the ticket have stopped, so the ticket may be
     /// released (R17).
     Stopped {
@@ -229,54 +239,16 @@ struct JoinedState {
 #[derive(Debug, Default)]
 struct Peer {
     is_connected: bool,
+    /// Implies `is_connected`.
+    is_reachable: bool,
     last_hello: Option<Hello>,
     /// When this member last asked the peer for a hello. Used to limit the rate of such requests.
     hello_requested_at: Option<VoterTime>,
+    /// When the peer's last report of a stalled disk expires.
+    disk_stalled_until: VoterTime,
+    /// The peer's process, and the write after which the opening of its store is durable here.
+    recorded_opening: Option<(Incarnation, PersistId)>,
     cluster: ClusterId,
-}
-
-#[derive(Debug)]
-struct PendingWrite {
-    id: PersistId,
-    /// The store's record count once this write is durable.
-    store_record_count: u64,
-    announced_record_count: u64,
-    ledger_record_count: u64,
-    fence_vote_targets: Vec<FenceTarget>,
-    max_promise: Option<Duration>,
-}
-
-/// Tracks the journal writes that the driver has been given, and which of them are durable.
-#[derive(Debug)]
-struct JournalProgress {
-    pending_writes: VecDeque<PendingWrite>,
-    /// Counts the records that the current `Ledger` has emitted.
-    ledger_record_count: u64,
-    last_issued_write: PersistId,
-    last_durable_write: PersistId,
-    /// The number of records handed to the driver, counted over the store's whole lifetime.
-    issued_record_count: u64,
-    durable_record_count: u64,
-    /// The record count that this member reports in messages that wait for the pending writes.
-    /// Writes that only record the counters of other stores do not raise it.
-    announced_issued_count: u64,
-    /// The record count that this member reports in messages that do not wait for a write.
-    announced_durable_count: u64,
-}
-
-impl JournalProgress {
-    fn new(record_count: u64) -> Self {
-        Self {
-            pending_writes: VecDeque::new(),
-            ledger_record_count: 0,
-            last_issued_write: PersistId(0),
-            last_durable_write: PersistId(0),
-            issued_record_count: record_count,
-            durable_record_count: record_count,
-            announced_issued_count: record_count,
-            announced_durable_count: record_count,
-        }
-    }
 }
 
 #[derive(Debug)]
@@ -325,6 +297,7 @@ pub struct Member {
     next_data_scan_at: VoterTime,
     remote_fencing: RemoteFencing,
     signing: signing::SigningState,
+    slow_disk: slow_disk::SlowDiskState,
 }
 
 impl Member {
@@ -368,6 +341,7 @@ impl Member {
             next_data_scan_at: now.voter,
             remote_fencing: RemoteFencing::default(),
             signing: signing::SigningState::new(scheme),
+            slow_disk: slow_disk::SlowDiskState::default(),
             settings,
         };
         let newer_counters =
@@ -443,7 +417,7 @@ impl Member {
     }
     /// Returns the peer's last hello, or `None` if the peer is not connected or has sent none yet.
     pub fn peer_hello(&self, name: &MemberName) -> Option<&Hello> {
-        self.peers.get(name).filter(|p| p.is_connected).and_then(|p| p.last_hello.as_ref())
+        self.peers.get(name).filter(|p| p.is_reachable).and_then(|p| p.last_hello.as_ref())
     }
     /// Returns true if a proof of power-off would be useful: either a ticket that `session` lost is
     /// blocked until one arrives, or the session has been silent for so long that its site must be
@@ -483,12 +457,16 @@ impl Member {
             }
             Input::PeerUp(name) => self.on_peer_connected(&name),
             Input::PeerDown(name) => self.on_peer_disconnected(&name),
+            Input::PeerReachability { name, is_reachable } => {
+                self.set_peer_reachability(&name, is_reachable);
+            }
             Input::Received { from, envelope } => self.handle_envelope(now, &from, envelope),
             Input::Persisted(id) => self.on_persisted(now, id),
             Input::Command { request, command } => self.handle_local_command(now, request, command),
-            Input::Healthy(signal) => {
+            Input::DiskStalled(is_stalled) => self.set_disk_stalled(now, is_stalled),
+            Input::Healthy => {
                 if let Some(holder) = self.holder_mut() {
-                    holder.record_health(now.holder, signal);
+                    holder.record_health(now.holder);
                 }
             }
             Input::Stopped { ticket, term } => {
@@ -527,6 +505,7 @@ impl Member {
             }
         }
         self.retry_store_confirmation(now);
+        self.cope_with_slow_disk(now);
         self.yield_leadership_to_arbitrator(now);
         self.run_until_idle(now);
     }
@@ -558,6 +537,8 @@ impl Member {
                 wake.on_voter_clock =
                     earlier_deadline(wake.on_voter_clock, joined.failover.next_tick_at(&context));
             }
+            wake.on_voter_clock =
+                earlier_deadline(wake.on_voter_clock, self.slow_disk.next_tick_at());
             wake.on_holder_clock = joined.holder.as_ref().and_then(Holder::next_tick_at);
         }
         wake.on_voter_clock =
@@ -653,48 +634,6 @@ impl Member {
             seed: self.settings.seed,
             voter_change_delay: timing.promise,
             may_lead: true,
-        }
-    }
-
-    /// Records a promise time that is longer than any before. A voter may promise it only once it
-    /// is durable (R1), because the voter must wait that long after a restart.
-    fn queue_max_promise_if_longer(&mut self, promise: Duration) {
-        let due =
-            self.joined.as_ref().is_some_and(|joined| promise > joined.promises.max_promise());
-        let is_queued = self
-            .queued_records
-            .iter()
-            .any(|r| matches!(r, MemberRecord::MaxPromise(p) if *p >= promise))
-            || self
-                .journal_progress
-                .pending_writes
-                .iter()
-                .any(|write| write.max_promise.is_some_and(|p| p >= promise));
-        if due && !is_queued {
-            self.queued_records.push(MemberRecord::MaxPromise(promise));
-        }
-    }
-
-    fn on_persisted(&mut self, now: ClockReadings, id: PersistId) {
-        assert!(
-            id <= self.journal_progress.last_issued_write
-                && id > self.journal_progress.last_durable_write,
-            "persists are reported once, in order"
-        );
-        self.journal_progress.last_durable_write = id;
-        while self.journal_progress.pending_writes.front().is_some_and(|write| write.id <= id) {
-            let Some(write) = self.journal_progress.pending_writes.pop_front() else { break };
-            (
-                self.journal_progress.durable_record_count,
-                self.journal_progress.announced_durable_count,
-            ) = (write.store_record_count, write.announced_record_count);
-            if let Some(joined) = &mut self.joined {
-                joined.ledger.on_persisted(now.voter, write.ledger_record_count);
-                joined.durable_vote_targets.extend(write.fence_vote_targets);
-                if let Some(p) = write.max_promise {
-                    joined.promises.on_max_promise_persisted(p);
-                }
-            }
         }
     }
 }

@@ -324,7 +324,7 @@ impl Member {
             Some(ActiveGrant { term, .. }) => {
                 // A dead site looks eligible until its promises run out. Require a connection too,
                 // so that the holder does not stop its services for a dead successor.
-                if *to != self.settings.name && !self.peers.get(to).is_some_and(|p| p.is_connected)
+                if *to != self.settings.name && !self.peers.get(to).is_some_and(|p| p.is_reachable)
                 {
                     let reason = format!("{to} is not connected to the leader now");
                     let remedy = remedy!("{}; a revoke needs no successor", Tierce::Sites);

@@ -9,6 +9,7 @@ use super::{Member, OutgoingMessage, Participation};
 use crate::command::CommandOutcome;
 use crate::durable::MemberRecord;
 use crate::entry::{FenceTarget, FenceVote};
+use crate::holder::Holder;
 use crate::ids::{ClusterId, MemberId, MemberName};
 use crate::ledger::LedgerMessage;
 use crate::limits;
@@ -42,7 +43,8 @@ impl Member {
         self.observe_store_counters(now, from, id, age);
         match message {
             Message::Hello(hello) => {
-                return self.handle_hello(now, from, cluster, id, age.record_count, &hello);
+                self.handle_hello(now, from, cluster, id, age.record_count, &hello);
+                return self.renew_after_hello(now, from);
             }
             Message::Founding(founding) => return self.handle_founding(now, from, &founding),
             Message::Admitted { assigned_id: member_id, snapshot } => {
@@ -123,6 +125,7 @@ impl Member {
             Message::FencePending { target, remaining: wait } => {
                 self.record_fence_vote_delay(now, id, target, wait);
             }
+            Message::DiskStalled => self.record_peer_disk_stall(now, from),
             Message::Key(key) => self.handle_key_offer(now, from, id, key),
             Message::Signed(signed) => self.handle_signed_message(now, from, id, signed),
             Message::Command { request, command } => {
@@ -133,6 +136,19 @@ impl Member {
             }
             Message::Readiness(report) => joined.failover.record_readiness(from.clone(), report),
             Message::Hello(_) | Message::Founding(_) | Message::Admitted { .. } => {}
+        }
+    }
+
+    /// Sends a renewal over a new connection (S1). The hello triggers it, because members drop what
+    /// arrives before a hello (R5b).
+    fn renew_after_hello(&mut self, now: ClockReadings, from: &MemberName) {
+        if self.participation == Participation::Active
+            && let Some(joined) = &mut self.joined
+            && let Some(voter) = joined.active_config.member_id(from)
+            && let Some(holder) = &mut joined.holder
+            && let Some(renew) = holder.renew_after_reconnect(now.holder, voter)
+        {
+            self.queue_message(from, Lane::Datagram, Message::Renew(renew), false);
         }
     }
 
@@ -160,12 +176,15 @@ impl Member {
         now: ClockReadings,
         renew: RenewRequest,
     ) -> RenewResponse {
-        let refuse = |reason| RenewResponse {
+        let clock_id = self.settings.incarnation.into();
+        let respond = |verdict| RenewResponse {
             session: renew.session,
             seq: renew.seq,
             voter_time: now.voter,
-            verdict: RenewVerdict::Refused(reason),
+            clock_id,
+            verdict,
         };
+        let refuse = |reason| respond(RenewVerdict::Refused(reason));
         let Some(joined) = &mut self.joined else { return refuse(RenewRefusal::NotReady) };
         // After a forced grant, this site promises leases only while it is a ready leader. If it is
         // not leading yet, the grant may not be on disk. If it has stopped leading, a higher
@@ -175,7 +194,8 @@ impl Member {
         }
         let (configuration, index) = joined.ledger.configuration();
         let promise = configuration.timing.promise;
-        joined.promises.handle_renewal(now.voter, renew, &joined.registry, index, promise)
+        let registry = &joined.registry;
+        respond(joined.promises.handle_renewal(now.voter, renew.session, registry, index, promise))
     }
 
     pub(super) fn refuse_renewal_as_not_ready(
@@ -188,6 +208,7 @@ impl Member {
             session: renew.session,
             seq: renew.seq,
             voter_time: now.voter,
+            clock_id: self.settings.incarnation.into(),
             verdict: RenewVerdict::Refused(RenewRefusal::NotReady),
         };
         self.queue_message(from, Lane::Datagram, Message::RenewResponse(response), false);
@@ -267,7 +288,10 @@ impl Member {
 
     /// Sends this site's readiness report to all other voters, or only to the one in `only`.
     pub(super) fn send_readiness(&mut self, only: Option<&MemberName>) {
-        let Some(report) = self.readiness.clone() else { return };
+        let Some(mut report) = self.readiness.clone() else { return };
+        if self.holder().is_some_and(Holder::distrusts_clock) {
+            report.not_ready_reason = Some("its clock runs too slowly".to_owned());
+        }
         let Some(joined) = &mut self.joined else { return };
         joined.failover.record_readiness(self.settings.name.clone(), report.clone());
         let others: Vec<MemberName> = joined

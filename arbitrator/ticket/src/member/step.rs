@@ -14,6 +14,7 @@ use crate::limits;
 use crate::message::{Lane, Message, RenewRequest};
 use crate::registry::{Registry, RegistryEvent, TouchedTickets};
 use crate::remote_fencing;
+use crate::rules;
 use crate::signature::Statement;
 use crate::time::{ClockReadings, VoterTime};
 
@@ -305,6 +306,7 @@ impl Member {
                 && joined.active_config.member(joined.local_id).is_none()
         });
         if removed && self.participation == Participation::Active {
+            self.finish_own_removal();
             self.take_out_of_service(Alarm::Removed);
         }
     }
@@ -415,6 +417,7 @@ impl Member {
         if is_caught_up && !was_caught_up {
             holder.expedite_session_request();
         }
+        let was_clock_distrusted = holder.distrusts_clock();
         holder.tick(now.holder, &joined.registry);
         let (mut requests, mut deviations) = (Vec::new(), Vec::new());
         while let Some(command) = holder.poll_command() {
@@ -426,7 +429,15 @@ impl Member {
         while let Some(deviation) = holder.poll_clock_deviation() {
             deviations.push(deviation);
         }
-        let distrusted = holder.distrust_reason().map(ToOwned::to_owned);
+        if holder.distrusts_clock() != was_clock_distrusted {
+            // The leader must learn this before the releases, or it could grant the tickets back.
+            self.send_readiness(None);
+            self.raise_alarm(if was_clock_distrusted {
+                Alarm::LocalClockRecovered
+            } else {
+                Alarm::LocalClockDistrusted
+            });
+        }
         let busy = !requests.is_empty();
         for request in requests {
             self.handle_holder_request(now, &request);
@@ -435,15 +446,16 @@ impl Member {
         for deviation in deviations {
             self.report_clock_deviation(&deviation);
         }
-        // A member that is out of service has already reported why.
-        if let Some(reason) = distrusted.filter(|_| self.participation == Participation::Active) {
-            self.raise_alarm_once("own-clock", Alarm::LocalClockDistrusted(reason));
-        }
         busy
     }
 
     pub(super) fn handle_holder_request(&mut self, now: ClockReadings, request: &HolderRequest) {
         match *request {
+            // A node that no longer acts for its site cannot have the site's services stopped. Its
+            // renewals would only delay the takeover (R15).
+            HolderRequest::Renew(_) | HolderRequest::OpenSession(_)
+                if !rules::r15_may_renew(rules::r19_may_respond(now.holder, self.active_until)) => {
+            }
             HolderRequest::Renew(renew) => {
                 self.broadcast_renewal(now, renew);
                 self.submit_local_revokes(now);

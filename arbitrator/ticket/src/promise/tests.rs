@@ -5,7 +5,7 @@ use crate::configuration::{Configuration, MemberInfo, Role};
 use crate::entry::{
     Entry, EntryPayload, FailoverMode, LossPolicy, Op, RegrantCondition, TicketPolicy,
 };
-use crate::ids::{ClusterId, Generation, Incarnation, LogIndex, RaftTerm, RenewalSeq, StoreId};
+use crate::ids::{ClusterId, Generation, Incarnation, LogIndex, RaftTerm, StoreId};
 use crate::timing::Profile;
 
 /// The longest promise time that the fixture's voter has on disk, and so may promise.
@@ -107,14 +107,7 @@ impl VoterFixture {
     }
 
     fn renew(&mut self, now: VoterTime, session: SessionId, promise: Duration) -> RenewVerdict {
-        let renew = RenewRequest { session, seq: RenewalSeq(7) };
-        let response =
-            self.voter.handle_renewal(now, renew, &self.registry, ConfigIndex(1), promise);
-        assert_eq!(
-            (response.session, response.seq, response.voter_time),
-            (session, RenewalSeq(7), now)
-        );
-        response.verdict
+        self.voter.handle_renewal(now, session, &self.registry, ConfigIndex(1), promise)
     }
 
     fn may_fence(&self, now: VoterTime, target: FenceTarget) -> bool {
@@ -169,13 +162,13 @@ fn fence_vote_waits_until_renewed_promise_expires() {
 }
 
 #[test]
-fn larger_promise_is_refused_until_durable() {
+fn larger_promise_is_capped_until_durable() {
     let mut fixture = VoterFixture::new();
     let session = fixture.open_session("paris");
-    assert_eq!(
+    assert!(matches!(
         fixture.renew(at_secs(1), session, seconds(11)),
-        RenewVerdict::Refused(RenewRefusal::NotReady)
-    );
+        RenewVerdict::Promised { promise: MAX_PROMISE, .. }
+    ));
     assert_eq!(
         expect_promised(&fixture.renew(at_secs(1), session, MAX_PROMISE)),
         [],

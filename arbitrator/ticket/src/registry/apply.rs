@@ -72,7 +72,13 @@ impl Registry {
             }
             Op::RecordSite { site, update } => self.update_site_record(site, update),
             Op::RecordTicket { ticket, site, update } => {
-                self.update_ticket_record(*ticket, site, update)
+                self.update_ticket_record(*ticket, site, update).and_then(|event| {
+                    if let RegistryEvent::Lapsed { lapse, .. } = event {
+                        let change = TicketChange::Lapsed { site: site.clone(), lapse };
+                        self.ticket_mut(*ticket)?.push_history(entry, change);
+                    }
+                    Ok(event)
+                })
             }
             Op::DeclareSite { site, state, note } => {
                 if !self.voting_site_names().contains(site) {

@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Note, Proof};
+use crate::headroom::Lapse;
 use crate::ids::{LogIndex, MemberName, Term};
 
 /// One entry of a ticket's recent history.
@@ -62,4 +63,9 @@ pub enum TicketChange {
     ForcedGrant(MemberName),
     /// The ticket kept its holder and received a term of a new generation.
     NewTerm(Term),
+    /// The services stopped because the lease was renewed too late, and run at `site` again.
+    Lapsed {
+        site: MemberName,
+        lapse: Lapse,
+    },
 }

@@ -53,12 +53,14 @@ impl Registry {
         }
         let records = &mut self.ticket_mut(ticket)?.records;
         let record = records.entry(site.clone()).or_default();
+        let previous_lapse = record.last_lapse;
         match update.clone() {
             TicketUpdate::Start(start) => record.start = start,
             TicketUpdate::Fault(fault) => record.fault = fault,
             TicketUpdate::Samba(samba) => record.samba = samba,
             TicketUpdate::Diverged(diverged) => record.diverged = diverged,
             TicketUpdate::Evacuated(evacuated) => record.evacuated = evacuated,
+            TicketUpdate::Lapse(lapse) => record.last_lapse = Some(lapse),
             TicketUpdate::DrilledAt(seconds) => record.drilled_at = Some(seconds),
             TicketUpdate::Moved { to, took_ms } => _ = record.move_durations_ms.insert(to, took_ms),
         }
@@ -75,6 +77,10 @@ impl Registry {
         }
         Ok(match update {
             TicketUpdate::Start(None) => RegistryEvent::StartCleared { ticket, site: site.clone() },
+            // A site repeats a report whose outcome it does not know.
+            TicketUpdate::Lapse(lapse) if previous_lapse != Some(*lapse) => {
+                RegistryEvent::Lapsed { ticket, site: site.clone(), lapse: *lapse }
+            }
             _ => RegistryEvent::RecordUpdated {
                 scope: ResolvedAttributeScope::TicketAt(ticket, site.clone()),
             },

@@ -10,6 +10,7 @@ use crate::entry::{
     Entry, FailoverMode, Note, Proof, RegrantCondition, ResolvedAttributeScope, SiteState,
     TicketPolicy,
 };
+use crate::headroom::Lapse;
 use crate::ids::{
     AttributeName, ConfigIndex, Incarnation, LogIndex, MemberName, SessionId, Term, TicketId,
     TicketName,
@@ -309,6 +310,12 @@ pub enum RegistryEvent {
     RecordUpdated {
         scope: ResolvedAttributeScope,
     },
+    /// The services stopped because the lease was renewed too late, and run at `site` again.
+    Lapsed {
+        ticket: TicketId,
+        site: MemberName,
+        lapse: Lapse,
+    },
     /// An operator has cleared a failed start, so the site may try again.
     StartCleared {
         ticket: TicketId,
@@ -391,6 +398,7 @@ impl TouchedTickets {
             RegistryEvent::ConfigurationChanged { .. }
             | RegistryEvent::RecordUpdated { scope: ResolvedAttributeScope::Site(_) }
             | RegistryEvent::AttributeSet { scope: ResolvedAttributeScope::Site(_), .. }
+            | RegistryEvent::Lapsed { .. }
             | RegistryEvent::SiteDeclared { .. }
             | RegistryEvent::MemberRemoved { .. }
             | RegistryEvent::Data { .. }

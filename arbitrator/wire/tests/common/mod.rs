@@ -15,7 +15,7 @@ use tierce_ticket::message::{
     Envelope, Message, RenewRefusal, RenewRequest, RenewResponse, RenewVerdict,
 };
 use tierce_ticket::signature::{PublicKey, Signature, SignedStatement, Statement};
-use tierce_ticket::time::VoterTime;
+use tierce_ticket::time::{ClockId, VoterTime};
 use tierce_ticket::timing::Profile;
 
 pub(crate) fn wrap_in_envelope(message: Message) -> Envelope {
@@ -32,6 +32,7 @@ pub(crate) fn sample_renew_response() -> Message {
         session: SessionId(300),
         seq: RenewalSeq(7),
         voter_time: VoterTime::from_nanos(1_000_000),
+        clock_id: ClockId([0xB0; 8]),
         verdict: RenewVerdict::Promised {
             promise: Duration::from_secs(1),
             config_index: ConfigIndex(1),
@@ -58,6 +59,7 @@ pub(crate) fn sample_messages() -> Vec<Message> {
             session: SessionId(300),
             seq: RenewalSeq(8),
             voter_time: VoterTime::from_nanos(5),
+            clock_id: ClockId([0xB0; 8]),
             verdict: RenewVerdict::Refused(RenewRefusal::Fenced),
         }),
         Message::FenceRequest { target },

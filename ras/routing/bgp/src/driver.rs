@@ -422,6 +422,18 @@ impl SpeakerDriver {
                 || established.is_some()
                 || down_reason.is_some();
             status.bfd = bfd;
+            let has_open =
+                |state| matches!(state, SpeakerState::OpenConfirm | SpeakerState::Established);
+            let has_new_open = has_open(state) && !has_open(status.state);
+            let has_new_routes = status.advertised_routes != advertised;
+            status.anomalies.retain(|anomaly| match anomaly {
+                Anomaly::BfdStartFailed(_) => status.bfd.is_none(),
+                Anomaly::StaleTerm { .. } | Anomaly::NothingToDrain { .. } => !has_new_routes,
+                // A speaker never forgets a prefix.
+                Anomaly::TooManyPrefixes => true,
+                // The others describe the peer's previous OPEN.
+                _ => !has_new_open,
+            });
             if state_changed {
                 status.state = state;
                 status.state_since = Instant::now();
@@ -433,9 +445,6 @@ impl SpeakerDriver {
             }
             if state == SpeakerState::Established && established.is_some() {
                 status.negotiated_params = established;
-            }
-            if status.bfd.is_some() {
-                status.anomalies.retain(|anomaly| !matches!(anomaly, Anomaly::BfdStartFailed(_)));
             }
             let previous_len = status.anomalies.len();
             for anomaly in anomalies {

@@ -357,3 +357,25 @@ async fn collector_survives_garbage_from_peers() {
             .await
     );
 }
+
+#[tokio::test]
+async fn anomalies_end_with_a_repaired_router_and_a_newer_term() {
+    let config = CollectorConfig::loopback(Asn(64_999), HOLD_TIME);
+    let misconfigured = Collector::bind(config).await.unwrap().spawn();
+    let listen_addr = misconfigured.local_addr();
+    let speaker = Speaker::spawn(site_speaker_config(1, listen_addr)).unwrap();
+    let mismatch = Anomaly::PeerAsMismatch { actual: Asn(64_999) };
+    wait_for_status(&speaker, |status| status.anomalies.contains(&mismatch)).await;
+    drop(misconfigured);
+    let config = CollectorConfig { listen_addr, ..CollectorConfig::loopback(ROUTER_AS, HOLD_TIME) };
+    let bind = async || Collector::bind(config.clone()).await;
+    let _repaired = wait_for_async("the port is free", Duration::from_mins(5), bind).await.spawn();
+    wait_until_established(&speaker).await;
+    assert_eq!(speaker.watch_status().borrow().anomalies, []);
+
+    speaker.announce(service_prefix(), BgpTerm(1_005)).unwrap();
+    speaker.announce(service_prefix(), BgpTerm(1_004)).unwrap();
+    wait_for_status(&speaker, |status| !status.anomalies.is_empty()).await;
+    speaker.announce(service_prefix(), BgpTerm(1_006)).unwrap();
+    wait_for_status(&speaker, |status| status.anomalies.is_empty()).await;
+}

@@ -64,3 +64,7 @@ pub const MAX_PACKET_BYTES: usize = 65_535;
 
 /// Every IPv4 host must accept packets of this size (RFC 791).
 pub const MIN_MTU: u16 = 576;
+
+/// A router's anomalies are dropped after this time without a new one. Our own dead interval could
+/// be too short, because that router's hello interval may be the mismatch.
+pub const ANOMALY_LIFETIME: Duration = Duration::from_mins(2);

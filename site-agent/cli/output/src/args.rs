@@ -45,7 +45,7 @@ pub enum OptionValueError {
     /// The name or the equals sign is missing.
     #[error("write NAME=VALUE")]
     InvalidNameValuePair,
-    #[error("choose one of {}", Profile::ALL.map(Profile::as_str).join(", "))]
+    #[error("choose one of {}", Profile::GENERAL_PURPOSE.map(Profile::as_str).join(", "))]
     UnknownProfile,
 }
 

@@ -69,6 +69,19 @@ impl Client {
         self.call(call, RequestKind::Query, self.idle_timeout)
     }
 
+    /// Sends a read-only request on which the daemon works for `duration`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `query`.
+    pub fn long_query<C: ControlCall>(
+        &self,
+        call: C,
+        duration: Duration,
+    ) -> Result<C::Response, Failure> {
+        self.call(call, RequestKind::Query, duration.saturating_add(self.idle_timeout))
+    }
+
     /// Fetches the daemon's status. With `linearizable`, it reflects every decision that the ledger
     /// had committed before this call.
     ///

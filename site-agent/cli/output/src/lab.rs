@@ -72,7 +72,10 @@ pub struct DemoArgs {
 ///
 /// Returns `OptionValueError::UnknownProfile` if no profile has this name.
 pub fn parse_profile(name: &str) -> Result<Profile, OptionValueError> {
-    Profile::ALL.into_iter().find(|p| p.as_str() == name).ok_or(OptionValueError::UnknownProfile)
+    Profile::GENERAL_PURPOSE
+        .into_iter()
+        .find(|p| p.as_str() == name)
+        .ok_or(OptionValueError::UnknownProfile)
 }
 
 const LAB_HELP: &str = "\

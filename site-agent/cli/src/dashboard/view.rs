@@ -12,6 +12,7 @@ use tierce_api::control::{
     API_VERSION, AlarmView, DecisionView, ErrorView, Health, MemberView, Role, RoutePeer,
     SiteState, StatusView, TicketView,
 };
+use tierce_api::headroom::HeadroomView;
 use tierce_cluster::view::MembershipView;
 use tierce_remedy::{Remedy, Tierce};
 
@@ -92,6 +93,8 @@ pub(crate) struct MemberRow {
     pub(crate) held_tickets: usize,
     pub(crate) rtt_ms: Option<f64>,
     pub(crate) promise_left_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) headroom: Option<HeadroomView>,
 }
 
 /// A ticket with its history.
@@ -319,6 +322,7 @@ fn build_member_row(member: &MemberView, status: &StatusView) -> MemberRow {
         held_tickets,
         rtt_ms: member.rtt_ms,
         promise_left_ms: member.promise_left_ms,
+        headroom: member.headroom.clone(),
     }
 }
 

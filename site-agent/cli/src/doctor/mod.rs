@@ -72,7 +72,7 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
         checks.push(check_disk_latency(
             &measure::measure_write_latencies(&data_dir),
             &data_dir,
-            Profile::Wan.timing().renew_interval,
+            Profile::Wan.timing().promise,
         ));
         "the arbitrator".to_owned()
     } else {
@@ -96,6 +96,8 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
                 check_certificate_expiry(daemon_status),
                 protection::check_guard_protects_resources(daemon_status, &config),
             ]);
+            let warnings = daemon_status.warnings.iter().cloned().map(CheckOutcome::Weak);
+            checks.extend(warnings.map(|outcome| Check::new("warning", outcome)));
             checks.extend(protection::checks_from_ticket_warnings(daemon_status));
             let sites = daemon_status.members.iter().filter(|member| member.role == Role::Site);
             let sites: Vec<_> = sites.map(|site| site.name.as_str()).collect();
@@ -114,7 +116,7 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
         checks.push(check_disk_latency(
             &measure::measure_write_latencies(&config.data),
             &config.data,
-            config.timing().renew_interval,
+            config.timing().promise,
         ));
         if config.members.len() > 1 {
             checks.push(check_path_redundancy(&measure::look_up_first_hops(&config)));
@@ -208,7 +210,7 @@ fn check_rtts_fit_lease_times(status: &StatusView, config: &Config) -> Check {
     if !slow.is_empty() {
         let message =
             format!("{slow}: more than half of the longest round trip that the lease times allow");
-        return Check::weak("round trips", message, Tierce::ConfigAdvise(&"MS", &"MS"));
+        return Check::weak("round trips", message, Tierce::ConfigAdvise);
     }
     Check::good("round trips", "they fit the lease times")
 }
@@ -238,12 +240,12 @@ fn check_service_prerequisites(missing: &[String]) -> Check {
     Check::bad("services", missing.join("; "), next)
 }
 
-/// Grades the sorted write `latencies` against the lease renewal `period`. Votes and grants each
-/// wait for one durable write, so a write must take much less than that period.
+/// Grades the sorted write `latencies` against the `promise` time T. Votes and grants each
+/// wait for one durable write, so a write must take much less than a takeover.
 fn check_disk_latency(
     latencies: &std::io::Result<Vec<Duration>>,
     data_dir: &Path,
-    period: Duration,
+    promise: Duration,
 ) -> Check {
     let writes = match latencies {
         Ok(writes) => writes,
@@ -269,14 +271,14 @@ fn check_disk_latency(
         writes.len(),
         format_millis(worst.as_millis() as u64)
     );
-    if worst * 2 > period {
+    if worst * 16 > promise {
         return Check::bad(
             "disk",
             message,
             remedy!("a faster disk for `data`, or a slower profile"),
         );
     }
-    if median * 10 > period {
+    if median * 80 > promise {
         return Check::weak(
             "disk",
             message,
@@ -361,11 +363,10 @@ mod tests {
     }
 
     #[test]
-    fn disk_latency_is_graded_against_renewal_period() {
+    fn disk_latency_is_graded_against_promise_time() {
         let config = Config::parse(VALID_CONFIG, std::path::Path::new("x.toml")).unwrap();
-        let disk = |latencies| {
-            check_disk_latency(&latencies, &config.data, config.timing().renew_interval)
-        };
+        let disk =
+            |latencies| check_disk_latency(&latencies, &config.data, config.timing().promise);
         let grade = |ms: u64| disk(Ok(vec![Duration::from_millis(ms); 3])).grade();
         assert_eq!([2, 100, 500].map(grade), [Grade::Good, Grade::Weak, Grade::Bad]);
         assert_ne!(disk(Err(std::io::Error::other("no right"))).grade(), Grade::Good);

@@ -195,7 +195,7 @@ fn check_clocks_trusted(context: &PreflightContext) -> Vec<Check> {
         context.observations.iter().filter_map(|MemberObservation { status, .. }| {
             Some(health::prefix_finding_with_site(
                 &status.member,
-                &health::distrusted_clock_finding(status.clock_distrust_reason.as_ref()?),
+                &status.distrusts_clock.then(health::distrusted_clock_finding)?,
             ))
         });
     let names: Vec<&str> = context.observations.iter().map(|s| s.status.member.as_str()).collect();
@@ -438,7 +438,7 @@ pub(super) mod tests {
             ("promises", |s| s.status.members[1].promise_left_ms = None),
             ("promises", |s| s.status.members[2].refusal_reason = Some("fenced".to_owned())),
             ("configuration", |s| s.status.members[1].same_config = Some(false)),
-            ("clocks", |s| s.status.clock_distrust_reason = Some("it was paused".to_owned())),
+            ("clocks", |s| s.status.distrusts_clock = true),
             ("certificates", |s| s.status.certificate_days_left = Some(2.0)),
             ("ticket", |s| s.ticket.state = TicketState::Handover),
             ("ticket", |s| {

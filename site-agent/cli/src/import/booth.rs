@@ -232,12 +232,14 @@ fn worst_takeover_time(timing: &Timing) -> Duration {
 fn choose_profile(tickets: &[BoothTicket], named: Option<&str>) -> (Profile, Option<String>) {
     let fastest =
         tickets.iter().filter(|t| !t.is_manual).map(BoothTicket::worst_takeover_time).min();
-    let named = Profile::ALL.into_iter().find(|p| Some(p.as_str()) == named);
+    let named = Profile::GENERAL_PURPOSE.into_iter().find(|p| Some(p.as_str()) == named);
     let fits = |p: &Profile| fastest.is_none_or(|booth| worst_takeover_time(&p.timing()) <= booth);
     let chosen = match (named, fastest) {
         (Some(named), _) => named,
         (None, None) => Profile::Wan,
-        (None, Some(_)) => Profile::ALL.into_iter().rfind(fits).unwrap_or(Profile::MetroFast),
+        (None, Some(_)) => {
+            Profile::GENERAL_PURPOSE.into_iter().rfind(fits).unwrap_or(Profile::MetroFast)
+        }
     };
     let slower_warning = (!fits(&chosen)).then(|| {
         let (takeover, booth) =

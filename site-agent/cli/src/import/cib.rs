@@ -92,7 +92,8 @@ fn convert_ticket_constraints(doc: &Document, profile: Option<&str>) -> Conversi
         };
         let has_enough_time = |p: &Profile| p.timing().stop_budget >= time;
         let is_selected = |p: &Profile| profile.is_none_or(|word| word == p.as_str());
-        let sufficient = Profile::ALL.into_iter().filter(is_selected).find(has_enough_time);
+        let sufficient =
+            Profile::GENERAL_PURPOSE.into_iter().filter(is_selected).find(has_enough_time);
         output.push_blank_line();
         output.push_line(&format!(
             "# stops with it: {}",

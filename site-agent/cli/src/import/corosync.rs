@@ -91,7 +91,7 @@ fn convert_corosync_conf(
         &conf,
         nodes.len(),
         has_nodelist,
-        file.ring_timing(),
+        file.token_ms.map(|_| file.ring_timing()),
     );
     let mut notes: Vec<ConversionNote> = conf
         .entries
@@ -221,8 +221,8 @@ impl CorosyncImport<'_> {
             ),
             ("totem", "token") if token_timeout_ms(conf).is_some() => (
                 Info,
-                "token-ms; without it the ring takes 600 ms and finds a dead node within a \
-                 second: see the times below",
+                "token-ms; it must fit the lease times (I6); without it, the token timeout \
+                 follows the profile",
             ),
             ("totem", "ip_version") => {
                 (Info, "used to resolve host names; `nodes` lists IP addresses")

@@ -348,12 +348,13 @@ struct OutputArgs {
 }
 
 fn profile_parser() -> PossibleValuesParser {
-    PossibleValuesParser::new(Profile::ALL.map(Profile::as_str))
+    PossibleValuesParser::new(Profile::GENERAL_PURPOSE.map(Profile::as_str))
 }
 
 /// Names the fastest profile that allows `stop_budget`, or else a custom `timing` that does.
 fn suggest_timing_for_stop_budget(stop_budget: Duration) -> String {
-    if let Some(profile) = Profile::ALL.into_iter().find(|p| p.timing().stop_budget >= stop_budget)
+    if let Some(profile) =
+        Profile::GENERAL_PURPOSE.into_iter().find(|p| p.timing().stop_budget >= stop_budget)
     {
         return format!(
             "--profile {profile} gives {}",

@@ -120,6 +120,12 @@ fn site_lines(sites: &[MemberRow], width: u16, theme: Theme) -> Vec<Line<'static
         if s.role == Role::Site {
             let _ = write!(facts, ", holds {}", s.held_tickets);
         }
+        if let Some(headroom) = &s.headroom {
+            let _ = write!(facts, ", headroom {}", format_millis(headroom.least_ms));
+            if headroom.tight {
+                let _ = write!(facts, " (LOW: {})", headroom.cause);
+            }
+        }
         let mark = theme.status_badge(s.grade, &s.name);
         let rest = Span::raw(escape_controls(&facts) + "   ");
         let needed = mark.width() + rest.width();

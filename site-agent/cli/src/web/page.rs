@@ -110,6 +110,9 @@ fn render_sites(sites: &[MemberRow]) -> Markup {
                     p.dim {
                         @if site.role == Role::Site {
                             "holds " b { (site.held_tickets) }
+                            @if let Some(headroom) = &site.headroom {
+                                " · headroom " b { (format_millis(headroom.least_ms)) }
+                            }
                             @if site.rtt_ms.is_some() { " · " }
                         }
                         @if let Some(rtt) = site.rtt_ms {

@@ -197,6 +197,7 @@ fn agent_restarts_adopts_and_stops_its_node_process() {
     // passive agent must still feed systemd's watchdog.
     let mut buffer = [0; 256];
     while !manager.recv(&mut buffer).map(|n| buffer[..n].starts_with(b"WATCHDOG=1")).unwrap() {}
+    assert!(buffer.starts_with(b"WATCHDOG=1\nWATCHDOG_USEC=6000000\n"), "it follows the profile");
 
     let first = machines.node_pid("p1").unwrap();
     kill(first, Signal::SIGKILL).unwrap();

@@ -58,6 +58,18 @@ pub struct JournalWrite {
     pub records: Vec<Record>,
 }
 
+impl JournalWrite {
+    /// Gives this write the effect of itself followed by `later`. The result is never larger than
+    /// the whole journal.
+    pub fn merge(&mut self, later: Self) {
+        if later.is_checkpoint {
+            *self = later;
+        } else {
+            self.records.extend(later.records);
+        }
+    }
+}
+
 impl Journal {
     pub(crate) fn apply_write(&mut self, write: &JournalWrite) {
         if write.is_checkpoint {

@@ -16,7 +16,7 @@ use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
 
 use crate::io::HeldLease;
-use crate::limits::{MAX_PENDING_LEASE_PULLS, REVOKE_LEAD_TIME};
+use crate::limits::{LEASE_ANNOUNCEMENT_DELAY, MAX_PENDING_LEASE_PULLS, REVOKE_LEAD_TIME};
 
 /// All times are on this node's monotonic clock.
 #[derive(Debug, Default)]
@@ -29,6 +29,10 @@ pub(crate) struct LeaseTracker {
     /// The send time of each recent pull, by pull id.
     pull_send_times: BTreeMap<u64, Duration>,
     last_pull_id: u64,
+    /// The end of the lease that was extended last. It is kept after that lease has ended.
+    pub(crate) last_deadline: Option<HolderTime>,
+    has_unannounced_extension: bool,
+    pub(crate) announce_at: Option<Duration>,
     /// When a local process last asked to release each ticket, by ticket name. An older request to
     /// reopen the ticket is refused.
     pub(crate) last_release_request_times: BTreeMap<String, Duration>,
@@ -48,7 +52,17 @@ pub(crate) struct RemainingLease {
 
 impl LeaseTracker {
     pub(crate) fn insert_local_lease(&mut self, lease: HeldLease) {
+        self.last_deadline = Some(HolderTime::default() + lease.stop_at + lease.stop_window);
         self.local_leases.insert(lease.ticket.clone(), lease);
+        self.has_unannounced_extension = true;
+    }
+
+    /// Returns true if it is time to tell the other nodes that local leases were extended.
+    pub(crate) fn poll_announcement(&mut self, now: Duration) -> bool {
+        if std::mem::take(&mut self.has_unannounced_extension) {
+            self.announce_at.get_or_insert(now + LEASE_ANNOUNCEMENT_DELAY);
+        }
+        self.announce_at.take_if(|at| *at <= now).is_some()
     }
 
     pub(crate) fn forget_lease(&mut self, ticket: &str) {
@@ -97,6 +111,7 @@ impl LeaseTracker {
         for response in leases {
             let (delegated, last) = self.pulled_leases.entry(response.ticket.clone()).or_default();
             delegated.extend(sent, Term(response.term), response.remaining, response.max_drift_ppm);
+            self.last_deadline = delegated.latest_grant().map(|(_, deadline)| deadline);
             if response.term >= last.term {
                 *last = response;
             }

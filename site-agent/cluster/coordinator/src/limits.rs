@@ -17,8 +17,10 @@ pub const BOOT_GRACE_PERIOD: std::time::Duration = std::time::Duration::from_min
 /// A configuration push is sent as a patch against one CIB version. If the CIB changes while the
 /// patch is in flight, the patch is rebuilt and resent, at most this many times.
 pub const MAX_PUSH_RETRIES: u32 = 50;
-/// The usual interval at which a node queries the remaining lease time.
-pub const MAX_LEASE_PULL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
+/// One renewal extends the leases of all tickets. This delay lets one message announce them all.
+pub const LEASE_ANNOUNCEMENT_DELAY: std::time::Duration = std::time::Duration::from_millis(2);
+/// A node queries the remaining lease time at least this often, even without an announcement.
+pub const MAX_LEASE_PULL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(400);
 /// A node queries the remaining lease time more often as the lease nears its end, down to this
 /// interval.
 pub const MIN_LEASE_PULL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);

@@ -55,6 +55,9 @@ pub(crate) enum Message {
     Leaving {
         node: String,
     },
+    /// Makes the other nodes pull at once, so that their leases never lag behind a renewal (I6). It
+    /// carries no time, because it may be delayed.
+    LeaseExtended,
     /// Queries the remaining time of the leases. Only a node on which a process holds a lease
     /// responds.
     LeasePull {

@@ -5,6 +5,7 @@
 mod config_mistakes;
 mod drain;
 mod fencing;
+mod node_loss;
 mod push;
 mod sim;
 
@@ -269,6 +270,21 @@ fn acquire_or_renew_ticket(site: &mut SimSite, machine: usize, term: u64) -> u64
         Input::HoldTicket { request_id: 900, lease: ticket_lease(term, until) },
     );
     site.now_ns / 1_000_000 + TICKET_LEASE_MS
+}
+
+#[test]
+fn shortened_stop_window_keeps_every_deadline_within_the_lease() {
+    let mut site = site_with_ungranted_ticket(3);
+    site.run_until_settled(20_000);
+    for stop_window in [10, 10, 10, 1, 1, 1].map(Duration::from_secs) {
+        let stop_at = Duration::from_nanos(site.now_ns) + Duration::from_millis(TICKET_LEASE_MS);
+        let lease = HeldLease { stop_window, ..ticket_lease(7, stop_at) };
+        site.send_node_input(0, Input::HoldTicket { request_id: 900, lease });
+        site.run_for(RENEWAL_INTERVAL_MS);
+    }
+    for machine in 0..3 {
+        assert_eq!(site.held_leases(machine)[0].stop_window, Duration::from_secs(1));
+    }
 }
 
 #[test]

@@ -36,7 +36,11 @@ use crate::request::AttachAgent;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeToAgent {
     /// The agent acts for the site from now on, starting from this journal.
-    Activate(Box<Journal>),
+    Activate {
+        journal: Box<Journal>,
+        /// The end of the previous agent's lease, on `CLOCK_BOOTTIME`. Only for display.
+        previous_deadline: Option<Duration>,
+    },
     /// The agent must stop acting at this `CLOCK_BOOTTIME` instant, unless another `ActiveUntil`
     /// extends the time.
     ActiveUntil(Duration),

@@ -5,6 +5,7 @@ use std::future::pending;
 
 use tierce_link::Name;
 use tierce_link::pki::KEY_FILE;
+use tierce_link::resolver::Resolver;
 use tierce_link::verdict::{VERDICT_GRANT_DURATION, Verdict, VerdictClient};
 use tierce_ring::{Input, QuorumReason, RingId, Time, View};
 use tierce_store::secret;
@@ -66,6 +67,10 @@ async fn request_verdicts_while_tied(
         secret::check_permissions(&settings.pki_dir.join(KEY_FILE)).map_err(|e| e.to_string())?;
         VerdictClient::new(&settings.pki_dir, name, addresses).map_err(|e| e.to_string())
     };
+    // The fault that splits the site may also cut the resolver off.
+    for address in &settings.addresses {
+        Resolver::global().cached_targets(address);
+    }
     let (mut cached_client, mut current_lease, mut is_failing) = (None, None, false);
     loop {
         let ring = *tied_ring.borrow_and_update();

@@ -31,8 +31,12 @@ pub(crate) const LAST_RESORT_ATTR: &str = "tierce-last-resort";
 /// the request no longer applies after the reboot.
 pub(crate) const SELF_RESET_REQUEST_ATTR: &str = "tierce-reset";
 pub(crate) const FAULT_ATTR_PREFIX: &str = "tierce-fault-";
+/// Set while the node process runs another build than the installed one.
+pub(crate) const OUTDATED_PROGRAM_ATTR: &str = "tierce-fault-program";
 /// Set while no site agent is attached to the node.
 pub(crate) const AGENT_MISSING_ATTR: &str = "tierce-fault-agent";
+/// Set while the disk of a node whose agent is on standby is stalled.
+pub(crate) const STALLED_DISK_ATTR: &str = "tierce-fault-stall";
 /// Followed by a fence device's id, this prefix forms the name of a node attribute that is set
 /// while the device fails its checks.
 pub(crate) const FENCE_DEVICE_FAULT_ATTR_PREFIX: &str = "tierce-fault-device-";
@@ -120,6 +124,12 @@ pub fn collect_findings(
             .findings
             .extend(finding.map(|f| Finding { text: format!("node {node}: {}", f.text), ..f }));
     }
+    for PrefixedNodeAttribute { node, .. } in node_attributes_with_prefix(doc, STALLED_DISK_ATTR) {
+        let remedy = remedy!("on {node}: thaw or repair the disk of the data directory");
+        collector
+            .findings
+            .push(Finding::site_fault(format!("the disk of {node} is stalled"), remedy));
+    }
     collector.add_ring_link_findings();
     collector.add_offline_or_agentless_node_findings();
     collector.add_fencing_findings();
@@ -128,6 +138,18 @@ pub fn collect_findings(
     collector.add_maintenance_mode_findings();
     collector.add_crash_dump_fault_findings();
     collector.add_failing_alert_findings();
+    // Only one node is named, because the nodes must restart one after the other.
+    if let Some(PrefixedNodeAttribute { node, .. }) =
+        node_attributes_with_prefix(doc, OUTDATED_PROGRAM_ATTR).first()
+    {
+        collector.findings.push(Finding::site_fault(
+            format!("node {node} still runs the program from before an upgrade"),
+            remedy!(
+                "when its services may move, on {node}: systemctl stop tierce-agent; \
+                 systemctl start tierce-agent"
+            ),
+        ));
+    }
     collector.findings
 }
 

@@ -27,6 +27,7 @@ use tierce_guard_client::{
     ArmState, GuardLink, GuardLinkEvent, GuardLinkSettings, GuardTiming, TicketGuardSpec,
 };
 use tierce_remedy::Tierce;
+use tierce_sys::priority::{Priority, elevate_current_thread};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -45,6 +46,11 @@ pub(crate) enum ArmError {
     Disarmed,
     #[error("the guard refuses: {0:?}")]
     Refused(AckCode),
+    #[error(
+        "the watchdog's margin of {margin:?} exceeds the lease's stop window of {stop_window:?}; \
+         restore the previous profile or `guard-margin-ms`, and reboot the node"
+    )]
+    MarginTooLong { margin: Duration, stop_window: Duration },
     #[error("{0}")]
     GuardUnavailable(String),
     /// The resource's record could not be written. Without it, the guard's stop command would not
@@ -148,6 +154,7 @@ impl GuardHandle {
         // The worker's runtime is built on the new thread, because tokio panics if a runtime is
         // dropped inside another one.
         std::thread::Builder::new().name("guard".to_owned()).spawn(move || {
+            let _priority = elevate_current_thread(Priority::MainLoop);
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime.block_on(worker.run(receiver)),
                 Err(error) => tracing::error!(
@@ -318,6 +325,15 @@ fn last_resort_margin(settings: &GuardSettings, lease: &HeldLease) -> Duration {
     }
 }
 
+/// The guard refuses such a lease too, but cannot name the cause.
+fn check_margin(settings: &GuardSettings, lease: &HeldLease) -> Result<(), ArmError> {
+    let (margin, stop_window) = (last_resort_margin(settings, lease), lease.stop_window);
+    if margin > stop_window {
+        return Err(ArmError::MarginTooLong { margin, stop_window });
+    }
+    Ok(())
+}
+
 /// Computes the lease that the kernel enforces on contained resources. Their outgoing packets are
 /// cut off at the time at which the guard applies its last resort.
 pub(crate) fn kernel_enforced_lease(
@@ -458,6 +474,10 @@ impl GuardWorker {
     fn handle_command(&mut self, request: GuardCommand) {
         match request {
             GuardCommand::Arm(lease, reply) => {
+                if let Err(error) = check_margin(&self.settings, &lease) {
+                    let _ = reply.send(Err(error));
+                    return;
+                }
                 let now = boottime_now();
                 let (response_deadline, stop_deadline) =
                     (now.saturating_add(GUARD_ARM_TIMEOUT), now.saturating_add(lease.stop_window));
@@ -631,5 +651,22 @@ mod tests {
         assert!(!disarms());
         std::fs::remove_file(records_path).unwrap();
         assert!(disarms());
+    }
+
+    #[test]
+    fn watchdog_margin_must_fit_stop_window() {
+        let lease = HeldLease {
+            ticket: "web".to_owned(),
+            term: 1,
+            stop_at: Duration::ZERO,
+            stop_window: Duration::from_secs(3),
+            max_drift_ppm: 0,
+        };
+        let mut settings = GuardSettings { margin_ms: 5_000, ..GuardSettings::default() };
+        check_margin(&settings, &lease).unwrap();
+        settings.sbd_disks = Some(Vec::new());
+        assert!(matches!(check_margin(&settings, &lease), Err(ArmError::MarginTooLong { .. })));
+        settings.margin_ms = 1_000;
+        check_margin(&settings, &lease).unwrap();
     }
 }

@@ -20,6 +20,7 @@ use tierce_lock::wire::{
 use tierce_lock::{ClaimId, LockTable};
 use tierce_ring::{NodeId, RingId};
 use tierce_rpc::{Connection, FrameError, Listener, ServerLimits};
+use tierce_sys::priority::{Priority, elevate_current_thread};
 use tierce_transport::{Event, EventStream, Membership};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::{JoinSet, LocalSet};
@@ -85,6 +86,7 @@ impl LockServerHandle {
             settings: settings.clone(),
         };
         std::thread::Builder::new().name("locks".to_owned()).spawn(move || {
+            let _priority = elevate_current_thread(Priority::MainLoop);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let work = Rc::new(server).run(listener, events);
             if let Err(error) = runtime.and_then(|rt| LocalSet::new().block_on(&rt, work)) {

@@ -35,6 +35,7 @@ use tierce_cluster::{NodeCommand, NodeHandle, metrics};
 use tierce_rpc::Call;
 use tierce_store::secret;
 use tierce_sys::clock::boottime;
+use tierce_sys::priority::{Priority, elevate_current_thread};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -121,6 +122,9 @@ fn run_node(path: &Path) -> Result<(), BoxError> {
         owner: settings.control_socket.display().to_string(),
         ..tierce_trace::TraceOptions::for_daemon(format!("site@{}", settings.node))
     })?;
+    tierce_link::resolver::Resolver::global()
+        .use_cache_file(settings.state_dir.join("addresses.json"));
+    let _priority = elevate_current_thread(Priority::MainLoop);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let server = bind_control_socket(&settings.control_socket)?;

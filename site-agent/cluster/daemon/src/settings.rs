@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tierce_coordinator::NodeList;
+pub use tierce_coordinator::limits::REVOKE_LEAD_TIME;
 use tierce_executor::protection::ProtectionPolicy;
 use tierce_guard_client::GuardMode;
 pub use tierce_ring::Timing;
@@ -26,6 +27,9 @@ pub const DEFAULT_CONTROL_SOCKET: &str = "/run/tierce/site.sock";
 pub const NODE_SETTINGS_FILE_NAME: &str = "node.toml";
 /// The subdirectory of the node's state directory that holds the journal of the site's agent.
 pub const AGENT_JOURNAL_DIR: &str = "journal";
+/// SBD's watchdog timeout must last this many of the ring's vote bindings, so that a change of the
+/// membership resets no node.
+pub const SBD_WATCHDOG_FACTOR: u32 = 3;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
@@ -299,8 +303,8 @@ impl NodeSettings {
         if self.guard.last_resort == GuardMode::Off {
             return Err(InvalidSetting::NoWatchdog);
         }
-        if margin.subsec_millis() != 0 || margin < 3 * ring_bound {
-            let min_seconds = (3 * ring_bound).as_secs() + 1;
+        if margin.subsec_millis() != 0 || margin < SBD_WATCHDOG_FACTOR * ring_bound {
+            let min_seconds = (SBD_WATCHDOG_FACTOR * ring_bound).as_secs() + 1;
             return Err(InvalidSetting::InvalidWatchdogTimeout(min_seconds));
         }
         if disks.is_empty() && self.two_node {

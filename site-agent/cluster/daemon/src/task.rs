@@ -310,9 +310,6 @@ impl NodeTask {
             if let Some(effect) = self.cib_writer.defer_if_awaiting_write(effect) {
                 self.apply_effect(effect).await;
             }
-            if self.cib_writer.has_too_many_deferred_effects() {
-                self.flush_cib().await;
-            }
         }
         self.lock_server.publish_time_limits(
             self.node.held_leases(),

@@ -17,6 +17,9 @@
 //! `last_man_standing` and lists of tie breakers give up this guarantee, so they are for sites with
 //! fencing.
 //!
+//! Members have different token timeouts while a change of the profile rolls through a site. Each
+//! binds its vote by its own timeout, and counts its lease by the shortest one in the ring.
+//!
 //! A node may lend its lease (`Ring::lend_quorum_lease`) to another process. That process might not
 //! learn of an early release in time, so the node then keeps the lease until it expires.
 //!
@@ -62,27 +65,25 @@ impl QuorumLease {
         self.deadline
     }
 
-    /// Binds the vote to `members` and, if `quorate`, extends an existing lease. `forwarded_at` is
-    /// when this node last forwarded the token of the same ring.
-    pub(crate) fn bind_vote_and_extend_lease(
+    /// `timing` is this node's own, which is at least as long as that of any ring that it was in.
+    pub(crate) fn bind_vote(
         &mut self,
         now: Time,
-        (ring, members): (u64, &[NodeId]),
-        forwarded_at: Option<Time>,
-        quorate: bool,
+        ring_seq: u64,
+        members: &[NodeId],
         timing: Timing,
     ) {
-        for m in members {
-            self.vote_bindings.insert(
-                *m,
-                VoteBinding { ring_seq: ring, expires_at: now + timing.vote_binding_duration() },
-            );
-        }
-        if let (Some(deadline), Some(forwarded_at)) = (&mut self.deadline, forwarded_at)
-            && quorate
-        {
-            *deadline = (*deadline).max(forwarded_at + timing.quorum_lease_duration());
-        }
+        let binding = VoteBinding { ring_seq, expires_at: now + timing.vote_binding_duration() };
+        self.vote_bindings.extend(members.iter().map(|member| (*member, binding)));
+    }
+
+    /// Extends an existing lease from `confirmed_at`, if given. Shortens a lease that began before
+    /// a member with a shorter token timeout joined.
+    pub(crate) fn renew(&mut self, now: Time, confirmed_at: Option<Time>, timing: Timing) {
+        let duration = timing.quorum_lease_duration();
+        self.deadline = self.deadline.map(|deadline| {
+            confirmed_at.map_or(deadline, |at| deadline.max(at + duration)).min(now + duration)
+        });
     }
 
     /// Counts the lease from `confirmed_at`, a time at which all members of the quorate ring were

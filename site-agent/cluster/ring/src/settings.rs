@@ -118,9 +118,8 @@ pub enum SettingsError {
 /// The ring's timeouts, all derived from the token timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// A node treats the ring as broken after about this long without the token. A member may pause
-    /// for 90 % of this time without being excluded. After a node dies, the others have a new
-    /// quorate view within 1.5 times this timeout.
+    /// A node treats the ring as broken after about this long without the token. If the members'
+    /// settings differ, the shortest one applies.
     pub token_timeout: Duration,
 }
 
@@ -129,7 +128,7 @@ impl Default for Timing {
     /// is also short enough that all nodes learn of a node's failure within a second, whatever the
     /// size of the site.
     fn default() -> Self {
-        Self { token_timeout: Duration::from_millis(600) }
+        Self { token_timeout: Self::MAX_BASE_INTERVAL }
     }
 }
 
@@ -138,11 +137,35 @@ impl Timing {
     pub const MIN_TOKEN_TIMEOUT: Duration = Duration::from_millis(50);
     /// With a longer timeout, failure detection would be too slow to be useful.
     pub const MAX_TOKEN_TIMEOUT: Duration = Duration::from_mins(1);
+    const MAX_BASE_INTERVAL: Duration = Duration::from_millis(600);
 
+    /// Retries, pings and waits that exclude no node are fractions of this interval. It is capped,
+    /// so that a patient ring still forms and repairs losses quickly.
+    pub fn base_interval(self) -> Duration {
+        self.token_timeout.min(Self::MAX_BASE_INTERVAL)
+    }
+    /// A member that pauses for less than this stays in the ring, wherever the token is.
+    pub fn max_tolerated_pause(self) -> Duration {
+        self.token_loss_timeout().saturating_sub(self.token_hold_time())
+    }
+    /// The longest time from a member's failure until the others have a quorate ring without it.
+    /// They wait for the end of their vote bindings, and then need a few rotations.
+    pub fn max_reformation_time(self) -> Duration {
+        self.vote_binding_duration() + self.formation_margin() / 5
+    }
+    /// How long a quorate ring keeps a lost member out. That member is about to be fenced, which
+    /// would stall the ring a second time before the site has renewed its lease. A short token
+    /// timeout leaves time for both stalls.
+    pub fn rejoin_hold_down(self) -> Duration {
+        self.token_timeout.saturating_sub(self.base_interval()).min(self.token_timeout / 2)
+    }
+    fn formation_margin(self) -> Duration {
+        (self.base_interval() * 5 / 16).max(self.token_timeout / 10)
+    }
     /// How long the representative holds the token of an idle ring. Each node wakes once per
     /// rotation, so this determines most of an idle node's CPU use.
     pub fn token_hold_time(self) -> Duration {
-        self.token_timeout * 3 / 20
+        self.base_interval() * 3 / 20
     }
     /// How long a node waits for the token to return before it treats the token as lost. This
     /// exceeds `token_timeout`, because in one rotation the representative may hold the token and
@@ -151,7 +174,7 @@ impl Timing {
         self.token_timeout + self.token_hold_time() / 2
     }
     pub fn token_resend_interval(self) -> Duration {
-        self.token_timeout / 30
+        self.base_interval() / 30
     }
     /// How long a gathering node waits for a node that is reachable but silent.
     pub fn consensus_timeout(self) -> Duration {
@@ -159,17 +182,17 @@ impl Timing {
     }
     /// How often a gathering node repeats its proposal.
     pub fn join_broadcast_interval(self) -> Duration {
-        self.token_timeout / 20
+        self.base_interval() / 20
     }
     /// How long connectivity must be stable before an operational ring is replaced by a better one.
     pub fn connectivity_settle_time(self) -> Duration {
-        self.token_timeout / 10
+        self.base_interval() / 10
     }
     /// How long a node may treat its ring as quorate, counted from the start of the token's last
     /// complete rotation. This is long enough to notice a lost token, agree on new members, and
     /// form the next ring.
     pub fn quorum_lease_duration(self) -> Duration {
-        self.token_timeout * 21 / 16
+        self.token_timeout + self.formation_margin()
     }
     /// How long a node's vote stays bound to the members of its last ring. It is a little longer
     /// than the lease, so that clock rates may differ by a percent.

@@ -65,6 +65,32 @@ fn short_token_timeout_detects_crash_within_300_ms() {
 }
 
 #[test]
+fn crash_is_repaired_within_the_published_bound() {
+    for (token_timeout_ms, nodes) in [(600, 3), (1_600, 3), (1_600, 32), (16_000, 5)] {
+        let mut sim = form_ring(SimConfig { token_timeout_ms, ..SimConfig::fault_free(nodes) });
+        // Traffic renews the vote bindings at the last moment, which is the worst case.
+        sim.submit_message(NodeId(1), 100);
+        sim.run_for(MS);
+        sim.crash(NodeId(1));
+        sim.run_for(sim.settings(NodeId(2)).timing.max_reformation_time().as_nanos() as u64);
+        assert!(
+            sim.is_ring_formed(&sim.configured_node_ids()[1..]) && is_quorate(&sim, 2),
+            "{token_timeout_ms} ms, {nodes} nodes"
+        );
+    }
+}
+
+#[test]
+fn node_with_longer_token_timeout_loses_quorum_as_early_as_its_peers() {
+    let mut sim =
+        form_ring(SimConfig { extra_token_timeout_ms: 15_000, ..SimConfig::fault_free(3) });
+    assert!(is_quorate(&sim, 1));
+    sim.partition(&node_ids(&[1]));
+    sim.run_for(800 * MS);
+    assert!(!is_quorate(&sim, 1));
+}
+
+#[test]
 fn healed_partition_merges_within_500_ms() {
     let mut sim = form_ring(SimConfig::fault_free(5));
     sim.partition(&node_ids(&[4, 5]));

@@ -37,7 +37,14 @@ fn random_config(seed: u64) -> SimConfig {
     SimConfig {
         seed,
         node_count: nodes,
-        token_timeout_ms: if rng.chance_per_mille(300) { 200 } else { 600 },
+        token_timeout_ms: if rng.chance_per_mille(300) {
+            200
+        } else if seed.is_multiple_of(5) {
+            1_600
+        } else {
+            600
+        },
+        extra_token_timeout_ms: if seed.is_multiple_of(7) { 1_000 } else { 0 },
         vote_rules: votes,
         datagram_bytes: 1_100 + rng.range(0, 3) as usize * 4_000,
         latency_range_us: (min_latency, min_latency + rng.range(50, 2_000)),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tierce_ring::{Alarm, Delivery, GroupName, GroupView, Guarantee, RingId, SubmitRefusal, View};
+use tierce_sys::priority::{Priority, elevate_current_thread};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
 
@@ -103,6 +104,7 @@ impl Membership {
             let _ = match opened {
                 Ok((runtime, task)) => {
                     let sent = ready.send(Ok(()));
+                    let _priority = elevate_current_thread(Priority::Protocol);
                     runtime.block_on(task.run());
                     sent
                 }

@@ -27,7 +27,7 @@ use crate::link::{self, Links, Reachability};
 use crate::readiness::{PollableTimerFd, register_readable};
 use crate::settings::Settings;
 use crate::sockets::{SendOutcome, Sockets};
-use crate::store::{RingSeqStore, RingSeqWriteResult};
+use crate::store::{RingSeqStore, RingSeqWriteResult, RingSeqWriter};
 
 /// Uses `CLOCK_BOOTTIME`, so that leases also expire while the machine is suspended.
 pub(crate) fn now() -> Time {
@@ -40,8 +40,7 @@ pub(crate) struct MembershipTask {
     links: Links,
     sockets: Sockets,
     timer: DeadlineTimer,
-    ring_seq_store: Arc<RingSeqStore>,
-    seq_write_result_tx: mpsc::Sender<RingSeqWriteResult>,
+    ring_seq_writer: RingSeqWriter,
     seq_write_result_rx: mpsc::Receiver<RingSeqWriteResult>,
     submission_rx: mpsc::Receiver<(u64, Message)>,
     command_rx: mpsc::Receiver<TaskCommand>,
@@ -87,7 +86,8 @@ impl MembershipTask {
     ) -> Result<Self, MembershipError> {
         settings.validate()?;
         let now = now();
-        let (store, persisted_seq) = RingSeqStore::open(&settings.state_dir)?;
+        let (store, persisted_seq) =
+            RingSeqStore::open(&settings.state_dir, settings.ring.timing.vote_binding_duration())?;
         let sockets = Sockets::bind(settings.local_addresses(), now)?;
         let timer = DeadlineTimer::new().map_err(|cause| {
             MembershipError::SystemResourceUnavailable { context: "cannot create a timer", cause }
@@ -105,14 +105,16 @@ impl MembershipTask {
         // One slot is enough, because the ring sequence number is rarely written, and it does no
         // harm if the writing thread has to wait.
         let (persist_tx, persist_rx) = mpsc::channel(1);
+        let ring_seq_writer = store.spawn_writer(persist_tx).map_err(|cause| {
+            MembershipError::SystemResourceUnavailable { context: "cannot start a thread", cause }
+        })?;
         Ok(Self {
             settings,
             ring,
             links,
             sockets,
             timer,
-            ring_seq_store: Arc::new(store),
-            seq_write_result_tx: persist_tx,
+            ring_seq_writer,
             seq_write_result_rx: persist_rx,
             submission_rx: submissions,
             command_rx: commands,
@@ -261,13 +263,7 @@ impl MembershipTask {
         match effect {
             // Handled by `drain_effects`.
             Effect::Send { .. } => {}
-            Effect::Persist { seq } => {
-                if let Err(reason) =
-                    self.ring_seq_store.persist_in_background(seq, self.seq_write_result_tx.clone())
-                {
-                    self.handle_seq_write_result(Err(reason));
-                }
-            }
+            Effect::Persist { seq } => self.ring_seq_writer.persist(seq),
             Effect::Deliver(delivery) => {
                 if let Some(tag) = delivery.local_tag {
                     self.remove_pending_submission(tag);

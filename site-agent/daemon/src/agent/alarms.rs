@@ -22,7 +22,9 @@ pub(super) fn spawn_recorder_dump_task(dir: PathBuf) -> mpsc::Sender<String> {
     tokio::spawn(async move {
         while let Some(reason) = request_rx.recv().await {
             // Skip the dump on a nearly full disk, because the ledger needs the remaining space.
-            let disk = dir.parent().and_then(|data| nix::sys::statvfs::statvfs(data).ok());
+            let data = dir.parent().map(PathBuf::from);
+            let disk = tokio::task::spawn_blocking(|| nix::sys::statvfs::statvfs(&data?).ok());
+            let disk = disk.await.ok().flatten();
             let free = disk.filter(|disk| disk.blocks() > 0);
             if free
                 .is_some_and(|d| d.blocks_available() * d.fragment_size() < MIN_FREE_BYTES_FOR_DUMP)
@@ -66,10 +68,12 @@ impl Agent {
                 [ticket] if *more == 0 => format!("moved-{ticket}"),
                 _ => "moved-several".to_owned(),
             },
-            Alarm::WallClockSkew { .. } | Alarm::ConfigMismatch { .. } => {
+            Alarm::LocalClockRecovered
+            | Alarm::WallClockSkew { .. }
+            | Alarm::ConfigMismatch { .. } => {
                 return self.shared.raise_alarm_without_logging(alarm.to_string());
             }
-            Alarm::VoterClockDrift { .. } | Alarm::LocalClockDistrusted(_) => "clock".to_owned(),
+            Alarm::VoterClockDrift { .. } | Alarm::LocalClockDistrusted => "clock".to_owned(),
             _ => "member".to_owned(),
         };
         self.record_alarm_with_dump(&reason, alarm.to_string());
@@ -122,12 +126,13 @@ impl Agent {
         if sd_notify::watchdog_enabled().is_none() {
             return;
         }
+        let promise = self.lease_timing.promise;
         let member = self.shared.member.clone();
         tokio::spawn(async move {
             let response =
                 tokio::time::timeout(MEMBER_TASK_RESPONSE_TIMEOUT, member.inspect(|_, _| ())).await;
             if matches!(response, Ok(Some(()))) {
-                super::startup::notify_systemd(&[sd_notify::NotifyState::Watchdog]);
+                super::startup::notify_systemd_watchdog(promise);
             }
         });
     }

@@ -26,6 +26,7 @@ use super::Agent;
 use super::startup::peer_addresses;
 use crate::authority::parse_tenant;
 use crate::backend::ReloadError;
+use crate::background_write::write_in_background;
 use crate::limits::MAX_LEDGER_COMMANDS_IN_FLIGHT;
 use crate::report::build_redactor;
 use crate::runner::LocalTicketStatus;
@@ -35,21 +36,43 @@ use crate::shared::AgentContext;
 struct ConfigDiff {
     missing_tickets: Vec<(TicketName, TicketPolicy)>,
     mismatched_policies: Vec<TicketName>,
+    /// Policies that differ only because their stop budget follows the lease times.
+    outdated_stop_budgets: Vec<(TicketName, TicketPolicy)>,
+    ledger_timing: Timing,
     /// Set only if all sites are configured with this timing and the ledger has another.
     new_timing: Option<Timing>,
 }
 
-fn diff_tickets(registry: &Registry, configured: Vec<(TicketName, TicketPolicy)>) -> ConfigDiff {
+/// Returns the ledger's lease times, with the file's stop budget if that is shorter. A running
+/// service keeps its budget, which must already fit when the file's shorter lease takes effect.
+pub(super) fn runner_timing(ledger: Timing, config: &Config) -> Timing {
+    Timing { stop_budget: ledger.stop_budget.min(config.timing().stop_budget), ..ledger }
+}
+
+fn diff_tickets(
+    registry: &Registry,
+    configured: Vec<(TicketName, TicketPolicy)>,
+    ledger_timing: Timing,
+    file_timing: &Timing,
+) -> ConfigDiff {
     let mut diff = ConfigDiff {
         missing_tickets: Vec::new(),
         mismatched_policies: Vec::new(),
+        outdated_stop_budgets: Vec::new(),
+        ledger_timing,
         new_timing: None,
     };
     for (name, policy) in configured {
+        let follows_timing = |current: &TicketPolicy| {
+            let stop_budget = ledger_timing.stop_budget;
+            policy.stop_budget == file_timing.stop_budget
+                && *current == TicketPolicy { stop_budget, ..policy.clone() }
+        };
         match registry.ticket_by_name(&name) {
             None => diff.missing_tickets.push((name, policy)),
-            Some(t) if t.policy != policy => diff.mismatched_policies.push(name),
-            Some(_) => {}
+            Some(t) if t.policy == policy => {}
+            Some(t) if follows_timing(&t.policy) => diff.outdated_stop_budgets.push((name, policy)),
+            Some(_) => diff.mismatched_policies.push(name),
         }
     }
     diff
@@ -82,7 +105,13 @@ impl Agent {
                     }
                 }
                 let timing_settled = match diff.new_timing {
-                    Some(timing) => commit_timing(&shared, timing).await,
+                    Some(timing) if needs_two_steps(&diff.ledger_timing, &timing) => {
+                        lengthen_timing(&shared, diff.ledger_timing, timing).await
+                    }
+                    Some(timing) => {
+                        commit_timing(&shared, timing).await
+                            && commit_policies(&shared, diff.outdated_stop_budgets).await
+                    }
                     None => true,
                 };
                 if !commit_policies(&shared, diff.missing_tickets).await || !timing_settled {
@@ -132,13 +161,13 @@ impl Agent {
         let active = runs.iter().filter(|(_, run)| run.is_active());
         let active: Vec<_> = active.map(|(name, _)| name.clone()).collect();
         self.shared.runner.backend().reload_config(&old, &new, &active).await?;
-        crate::authority::withdraw_stale_invitations(&new);
         let sent = self
             .shared
             .member
             .try_send_core_input(Input::ConfigReloaded(new.shared_settings_digest()));
         sent.map_err(|_| ReloadError::MemberBusy)?;
         let mut messages = Vec::new();
+        super::startup::avoid_service_addresses(&self.shared.host, &new);
         if peer_addresses(&old) != peer_addresses(&new) {
             let sent = self.shared.member.set_peer_addresses(peer_addresses(&new));
             sent.map_err(|_| ReloadError::AddressesNotApplied)?;
@@ -148,7 +177,7 @@ impl Agent {
             );
             messages.push(format!("this site uses the new addresses; {next}"));
         }
-        self.shared.runner.reconfigure(new.tickets.clone(), self.lease_timing);
+        self.shared.runner.reconfigure(new.tickets.clone(), runner_timing(self.lease_timing, &new));
         // Wait until the runner has applied the new settings. The runner gives commands priority
         // over a reconfiguration, so a later start could otherwise use the old settings.
         self.shared.runner.view().await;
@@ -168,14 +197,25 @@ impl Agent {
         if old.shared_settings_digest() != new.shared_settings_digest() {
             messages.push("the other sites' files must match: reload them too".to_owned());
         }
-        match self.shared.host.link().reload_tenant(&tenant) {
-            Ok(_) => messages.push("the certificate was reloaded".to_owned()),
-            Err(e) => messages.push(format!("the certificate was not reloaded: {e}")),
+        // A device that hangs blocks reads too.
+        let is_disk_stalled = self.shared.state().is_disk_stalled;
+        match (!is_disk_stalled).then(|| self.shared.host.link().reload_tenant(&tenant)) {
+            None => messages.push("the certificate was not reloaded: the disk is stalled".into()),
+            Some(Ok(_)) => messages.push("the certificate was reloaded".to_owned()),
+            Some(Err(e)) => messages.push(format!("the certificate was not reloaded: {e}")),
         }
         self.retry_blocked_tickets(|_, _| true);
-        if let Err(e) = new.save_as_in_use_config() {
+        if let Err(e) = new.save_runtime_copy() {
             tracing::warn!("cannot save the active configuration: {e}");
         }
+        let saved = new.clone();
+        write_in_background(move || {
+            crate::authority::withdraw_stale_invitations(&saved);
+            if let Err(e) = saved.save_boot_copy() {
+                tracing::warn!("cannot save the configuration for the next boot: {e}");
+            }
+        })
+        .await;
         self.redactor = Arc::new(build_redactor(&new));
         self.shared.set_config(new);
         crate::alerts::configure_hooks(&self.shared);
@@ -251,9 +291,10 @@ async fn diff_against_ledger(shared: &Arc<AgentContext>) -> Option<ConfigDiff> {
     let compared = shared.member.inspect(move |member, _| {
         let registry = member.registry()?;
         let ledger_timing = member.ledger()?.configuration().0.timing;
+        let diff = diff_tickets(registry, configured, ledger_timing, &timing);
         let timing = Some(timing)
             .filter(|timing| *timing != ledger_timing && all_site_configs_match(member, registry));
-        Some(ConfigDiff { new_timing: timing, ..diff_tickets(registry, configured) })
+        Some(ConfigDiff { new_timing: timing, ..diff })
     });
     compared.await.flatten()
 }
@@ -265,6 +306,29 @@ pub(super) fn all_site_configs_match(member: &Member, registry: &Registry) -> bo
     let same =
         |site: &MemberName| member.peer_hello(site).is_some_and(|h| h.config_digest == *digest);
     registry.voting_site_names().iter().all(|site| site == name || same(site))
+}
+
+/// Also holds between the steps, because the ledger does not say whether anybody has waited.
+fn needs_two_steps(current: &Timing, target: &Timing) -> bool {
+    let stop_window = |timing: &Timing| timing.stop_budget + timing.watchdog_with_drift();
+    match target.promise.cmp(&current.promise) {
+        std::cmp::Ordering::Equal => stop_window(target) > stop_window(current),
+        order => order.is_gt(),
+    }
+}
+
+/// Longer margins would not fit into the current leases, and would stop the services. So the
+/// promise grows first, and the rest follows a lease later. Returns false if a retry is needed.
+async fn lengthen_timing(shared: &Arc<AgentContext>, current: Timing, target: Timing) -> bool {
+    let interim = Timing { promise: target.promise, ..current };
+    if interim != current && !commit_timing(shared, interim).await {
+        return false;
+    }
+    tokio::time::sleep(current.promise).await;
+    let Some(diff) = diff_against_ledger(shared).await else { return false };
+    (diff.ledger_timing, diff.new_timing) == (interim, Some(target))
+        && commit_timing(shared, target).await
+        && commit_policies(shared, diff.outdated_stop_budgets).await
 }
 
 /// Returns false if the caller should retry. If the ledger refuses the timing as unsafe, a retry
@@ -327,4 +391,19 @@ async fn commit_policies(
         all_settled &= matches!(result, Ok(true));
     }
     all_settled
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resumed_lengthening_waits_again() {
+        use tierce_ticket::timing::Profile;
+
+        let (short, long) = (Profile::Lan.timing(), Profile::Wan.timing());
+        assert!(needs_two_steps(&short, &long));
+        assert!(needs_two_steps(&Timing { promise: long.promise, ..short }, &long));
+        assert!(!needs_two_steps(&long, &short));
+    }
 }

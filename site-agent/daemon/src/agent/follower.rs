@@ -19,8 +19,10 @@ use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::config_sync::runner_timing;
 use super::standby::StandbyServices;
 use super::startup::StartError;
 use super::{ExitAction, SignalAction, SignalListener};
@@ -29,6 +31,9 @@ use crate::backend::limits::MAX_FOLLOWER_POLL_INTERVAL;
 use crate::backend::pacemaker::followers::{LeaseRequest, LeaseResponse};
 use crate::limits::FOLLOWER_RECONNECT_DELAY;
 use crate::runner::{Runner, RunnerCommand, RunnerEvent, RunnerOptions, now};
+
+/// The guard enforces the previous lease during this wait.
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 struct TimedLeaseResponse {
     /// The lease counts from this time, because the response may have been delayed.
@@ -41,27 +46,38 @@ pub(super) async fn run(
     config: Config,
     path: PathBuf,
     stop_command: Option<Vec<String>>,
-    mut signals: SignalListener,
+    signals: &mut SignalListener,
 ) -> Result<ExitAction, StartError> {
     let standby =
-        StandbyServices::start(backend.clone(), &config, "crm_mon -1".to_owned(), None).await?;
-    let mut lease = FollowerLease::new(config.timing(), &config.tickets);
+        StandbyServices::start(backend.clone(), &config, "crm_mon -1".to_owned(), path.clone())
+            .await?;
+    let (request_tx, request_rx) = watch::channel(LeaseRequest::default());
+    let (response_tx, mut response_rx) = mpsc::channel(1);
+    let poller = tokio::spawn(poll_active_agent(config.clone(), request_rx, response_tx));
+    // The margins in this node's file may not fit into the lease under which services already run.
+    let first_response = timeout(FIRST_RESPONSE_TIMEOUT, response_rx.recv()).await.ok().flatten();
+    let timing = first_response.as_ref().map_or(config.timing(), |timed| timed.response.timing);
+    let mut lease = FollowerLease::new(runner_timing(timing, &config), &config.tickets);
     let mut options = RunnerOptions::with_backend(backend, config.clone(), path);
     options.guard_stop_command = stop_command;
     // Only the active agent manages service addresses, routes and DNS names, so remove them here.
     options.config.tickets = config.tickets.iter().map(lease_only_config).collect();
+    options.timing = lease.timing;
     let (runner, mut events) = Runner::spawn(options)?;
-    let (request_tx, request_rx) = watch::channel(LeaseRequest::default());
-    let (response_tx, mut response_rx) = mpsc::channel(1);
-    let poller = tokio::spawn(poll_active_agent(config, request_rx, response_tx));
-    loop {
+    if let Some(timed) = first_response {
+        for command in lease.handle_lease_response(timed.requested_at, timed.response) {
+            runner.send_command(command);
+        }
+    }
+    let exit_action = loop {
         let stop_time = lease
             .next_stop_begin_time()
             .map_or_else(far_future, |at| Instant::now() + at.since(now()));
         let commands = tokio::select! {
             biased;
             action = signals.recv() => match action {
-                SignalAction::Terminate => break,
+                SignalAction::Terminate => break ExitAction::Exit(ExitCode::SUCCESS),
+                SignalAction::Restart(exit_action) => break exit_action,
                 SignalAction::Reload => {
                     tracing::warn!("reload ignored: restart the agent on a follower node instead");
                     continue;
@@ -69,6 +85,11 @@ pub(super) async fn run(
             },
             () = sleep_until(stop_time) => lease.stop_expiring_tickets(now()),
             Some(timed) = response_rx.recv() => {
+                let timing = runner_timing(timed.response.timing, &config);
+                if std::mem::replace(&mut lease.timing, timing) != timing {
+                    let tickets = config.tickets.iter().map(lease_only_config);
+                    runner.reconfigure(tickets.collect(), timing);
+                }
                 lease.handle_lease_response(timed.requested_at, timed.response)
             }
             Some(event) = events.recv() => {
@@ -83,12 +104,12 @@ pub(super) async fn run(
         // because the follower already needs its lease.
         let node = runner.backend().follower_node_name().unwrap_or_default();
         request_tx.send_replace(LeaseRequest { node, ..lease.build_request() });
-    }
+    };
     poller.abort();
     // Leave running services to the guard while the lease lasts, so an upgrade interrupts nothing.
     runner.shutdown().await;
     standby.stop().await;
-    Ok(ExitAction::Exit(ExitCode::SUCCESS))
+    Ok(exit_action)
 }
 
 fn far_future() -> Instant {
@@ -111,13 +132,15 @@ async fn poll_active_agent(
     response_tx: mpsc::Sender<TimedLeaseResponse>,
 ) {
     let local_member = config.members.iter().filter(|member| member.name == config.site);
-    let addresses: Vec<String> = local_member.flat_map(|member| member.addresses.clone()).collect();
-    let interval = config.timing().renew_interval.min(MAX_FOLLOWER_POLL_INTERVAL);
+    let mut addresses: Vec<String> =
+        local_member.flat_map(|member| member.addresses.clone()).collect();
+    let interval = (config.timing().renew_interval / 2).min(MAX_FOLLOWER_POLL_INTERVAL);
     let mut last_error = String::new();
+    let mut keep_address_until = Instant::now();
     loop {
         // Create a new client after each failure, because the certificate may have been replaced.
-        let reason = match LeaseClient::new(&config.pki_dir(), addresses.clone()) {
-            Err(e) => e.to_string(),
+        let reason = match connect_to_active_agent(&config, &addresses).await {
+            Err(reason) => reason,
             Ok(mut follower) => loop {
                 let requested_at = now();
                 let payload = serde_json::to_vec(&*request_rx.borrow()).unwrap_or_default();
@@ -126,7 +149,10 @@ async fn poll_active_agent(
                     serde_json::from_slice(&text).map_err(|e| format!("invalid response: {e}"))
                 });
                 match response {
-                    Ok(response) => {
+                    // The active agent has just restarted. The last lease stays in force.
+                    Ok(None) => sleep(interval / 4).await,
+                    Ok(Some(response)) => {
+                        keep_address_until = Instant::now() + config.timing().promise;
                         if !std::mem::take(&mut last_error).is_empty() {
                             tracing::info!("connected to the active agent of {}", config.site);
                         }
@@ -147,7 +173,29 @@ async fn poll_active_agent(
             tracing::warn!("cannot reach the active agent of {}: {reason}", config.site);
             last_error = reason;
         }
+        if Instant::now() >= keep_address_until && !addresses.is_empty() {
+            addresses.rotate_left(1);
+        }
         sleep(FOLLOWER_RECONNECT_DELAY).await;
+    }
+}
+
+/// Dials the first address in overlapping attempts, and returns the first result. One attempt would
+/// repeat its handshake only after a second, which a lease cannot spare at the end of a cut.
+async fn connect_to_active_agent(
+    config: &Config,
+    addresses: &[String],
+) -> Result<LeaseClient, String> {
+    let mut attempts = JoinSet::new();
+    loop {
+        let mut client =
+            LeaseClient::new(&config.pki_dir(), addresses.to_vec()).map_err(|e| e.to_string())?;
+        attempts.spawn(async move { client.connect().await.map(|()| client) });
+        if let Ok(Some(Ok(result))) =
+            timeout(MAX_FOLLOWER_POLL_INTERVAL, attempts.join_next()).await
+        {
+            return result.map_err(|e| e.to_string());
+        }
     }
 }
 
@@ -177,11 +225,9 @@ enum DependentsState {
 
 impl FollowerLease {
     fn new(timing: Timing, tickets: &[TicketConfig]) -> Self {
-        let budget = |ticket: &TicketConfig| {
-            let configured = ticket.stop_budget.map_or(timing.stop_budget, Duration::from);
-            (ticket.name.clone(), configured.min(timing.stop_budget))
-        };
-        let budgets = tickets.iter().map(budget).collect();
+        let budget =
+            |ticket: &TicketConfig| Some((ticket.name.clone(), ticket.stop_budget?.into()));
+        let budgets = tickets.iter().filter_map(budget).collect();
         let deadline = HolderTime::default();
         Self {
             timing,
@@ -197,7 +243,7 @@ impl FollowerLease {
         let budget =
             self.stop_budgets.get(&ticket.name).copied().unwrap_or(self.timing.stop_budget);
         let deadline = ticket.deadline_override.unwrap_or(self.deadline);
-        deadline.minus(self.timing.watchdog_with_drift()).minus(budget)
+        deadline.minus(self.timing.watchdog_with_drift()).minus(budget.min(self.timing.stop_budget))
     }
 
     fn next_stop_begin_time(&self) -> Option<HolderTime> {
@@ -238,7 +284,7 @@ impl FollowerLease {
         // shorter lease, and the response does not show that the session has changed.
         let deadline_after = |remaining| {
             let mut delegated = DelegatedLease::default();
-            delegated.extend(requested_at, Term::default(), remaining, response.rho_ppm);
+            delegated.extend(requested_at, Term::default(), remaining, response.timing.rho_ppm);
             delegated.latest_grant().map_or(requested_at, |(_, deadline)| deadline)
         };
         let mut removed = self.tickets.clone();
@@ -324,7 +370,7 @@ mod tests {
             LeasedTicket { id: 1, name: "web".to_owned(), term: 7, remaining_override: None };
         LeaseResponse {
             remaining,
-            rho_ppm: 10_000,
+            timing: Profile::Lan.timing(),
             tickets: Vec::from_iter(held.then_some(ticket)),
         }
     }
@@ -408,7 +454,10 @@ mod tests {
         let sent = now();
         lease.handle_lease_response(
             sent,
-            LeaseResponse { rho_ppm: 100_000, ..lease_response(Duration::from_secs(11), true) },
+            LeaseResponse {
+                timing: Timing { rho_ppm: 100_000, ..Profile::Lan.timing() },
+                ..lease_response(Duration::from_secs(11), true)
+            },
         );
         assert_eq!(lease.deadline, sent + Duration::from_secs(9));
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tierce_gate::vip::VipManager;
-use tierce_ticket::command::{Command, CommandOutcome};
+use tierce_ticket::command::{Command, CommandOutcome, RefusalCode};
 use tierce_ticket::ids::{LogIndex, MemberName, TicketId};
 use tierce_ticket::registry::Registry;
 use tierce_ticket::report::{
@@ -57,6 +57,7 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         });
         let Some((facts, applied)) = read.await else { return };
         let Some(applied) = applied.filter(|_| facts.is_quorate()) else { continue };
+        publish_lapses(&shared).await;
         let observed_at = Instant::now();
         let context = AgentSnapshot::capture_with_member_state(&shared, facts).await;
         mark_services_reachable(&shared, &context, observed_at);
@@ -77,12 +78,12 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         if last_synced.as_ref() == Some(&now) {
             continue;
         }
-        let (reports, agent) = (now.1.clone(), shared.clone());
+        let (reports, start_reports) = (now.1.clone(), shared.state().start_reports.clone());
         let read = shared.member.inspect(move |member, _| {
-            let start_report = |id| agent.state().start_reports.get(&id).cloned();
+            let start_report = |id| start_reports.get(&id).cloned();
             Some(commands_to_publish_health(
                 member.registry()?,
-                &agent.member_name,
+                &member.settings().name,
                 &reports,
                 start_report,
             ))
@@ -95,6 +96,21 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
                 tracing::debug!(?outcome, "the health of this site was not published");
             }
         }
+    }
+}
+
+/// Keeps a lapse queued until the ledger has it, or no longer has its ticket.
+async fn publish_lapses(shared: &AgentContext) {
+    let lapses = shared.state().unpublished_lapses.clone();
+    for (name, lapse) in lapses {
+        let update = TicketUpdate::Lapse(lapse);
+        let command = Command::from_ticket_update(&name, &shared.member_name, update);
+        match shared.member.execute_command(command).await {
+            CommandOutcome::Done { .. } => {}
+            CommandOutcome::Refused(refusal) if refusal.code == RefusalCode::NotFound => {}
+            _ => return,
+        }
+        shared.state().unpublished_lapses.pop_front();
     }
 }
 

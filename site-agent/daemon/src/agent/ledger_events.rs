@@ -46,6 +46,7 @@ impl Agent {
         // The previous agent has already reported what was decided before this one started.
         let is_unreported = is_new && index > self.startup_log_index;
         self.update_start_failure_state(event).await;
+        self.exclude_move_from_lapses(event);
         match event {
             RegistryEvent::Granted { ticket, site, term, automatic, .. } => {
                 self.resolve_ticket_name(*ticket).await;

@@ -14,7 +14,8 @@
 //! - `site_fencing`: powers off other sites' machines.
 //! - `copies`: this site's copies of the tickets' data.
 //! - `boot_status`: reports why the boot waits for the root ticket.
-//! - `start_failure`: hands over tickets that this site cannot serve.
+//! - `start_failure` and `disk_stall`: hand over tickets that this site cannot serve.
+//! - `headroom`: measures late renewals, stalls and lapses.
 //! - `health_publisher`: publishes faults to the other sites.
 //! - `alarms`: alarms and dumps.
 //! - `ticket_losses`: combines the alarms for tickets lost together.
@@ -26,8 +27,10 @@ mod certificate;
 mod config_sync;
 mod copies;
 mod decision_log;
+mod disk_stall;
 mod follower;
 mod freeze;
+mod headroom;
 mod health_publisher;
 mod known_sites;
 mod ledger_events;
@@ -42,6 +45,7 @@ mod ticket_losses;
 mod uplink;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -52,6 +56,7 @@ use nix::sys::signal::{
     SigHandler,
     Signal::{SIGHUP, SIGINT, SIGTERM},
 };
+use tierce_api::control::RestartMode;
 use tierce_config::Config;
 use tierce_member::MemberEvent;
 use tierce_ticket::ids::{LogIndex, MemberName, Term, TicketId};
@@ -85,13 +90,17 @@ enum ShutdownKind {
     Fatal(String),
     /// The agent of another node is, or will become, the site's active agent.
     Deactivated(String),
+    /// The next agent adopts the running services (S6).
+    Restart(ExitAction),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum ExitAction {
     Exit(ExitCode),
-    /// The process restarts itself and stands by until it is activated again.
+    /// The process executes the installed program.
     Restart,
+    /// The service manager starts the next agent. Unlike with `Exit`, the node process stays.
+    ExitForRestart,
 }
 
 struct Agent {
@@ -135,10 +144,12 @@ struct Agent {
     ledger_command_permits: Arc<Semaphore>,
     /// The end of this site's lease, as last sent to the runner.
     lease_deadline: HolderTime,
+    headroom: headroom::HeadroomMonitor,
     shutdown_deadline: Option<Instant>,
     /// Stays true after the session has ended.
     has_opened_session: bool,
     certificate_checked_at: Option<Instant>,
+    disk_stall_handovers: Option<tokio::task::JoinHandle<()>>,
     next_revocation_fetch: Instant,
     site_fencers: Vec<site_fencing::SiteFencer>,
     /// Removes secrets from error texts that other members will read. The redactor holds every
@@ -153,6 +164,7 @@ struct SignalListener {
     sigterm: Signal,
     sigint: Signal,
     sighup: Signal,
+    accepted_restart: tokio::sync::watch::Receiver<Option<RestartMode>>,
 }
 
 /// How long a signal may take to get from tokio's signal handler to `SignalListener::recv`.
@@ -161,6 +173,7 @@ const SIGNAL_DELIVERY_TIMEOUT: Duration = Duration::from_millis(20);
 enum SignalAction {
     Terminate,
     Reload,
+    Restart(ExitAction),
 }
 
 impl SignalListener {
@@ -169,6 +182,7 @@ impl SignalListener {
             sigterm: signal(SignalKind::terminate())?,
             sigint: signal(SignalKind::interrupt())?,
             sighup: signal(SignalKind::hangup())?,
+            accepted_restart: crate::control::restart::subscribe(),
         })
     }
 
@@ -177,6 +191,10 @@ impl SignalListener {
             _ = self.sigterm.recv() => SignalAction::Terminate,
             _ = self.sigint.recv() => SignalAction::Terminate,
             _ = self.sighup.recv() => SignalAction::Reload,
+            _ = self.accepted_restart.changed() => match *self.accepted_restart.borrow() {
+                Some(RestartMode::Exit) => SignalAction::Restart(ExitAction::ExitForRestart),
+                _ => SignalAction::Restart(ExitAction::Restart),
+            },
         }
     }
 
@@ -208,6 +226,21 @@ pub(crate) async fn run(
     stop_command: Option<Vec<String>>,
 ) -> Result<ExitAction, StartError> {
     let mut signals = SignalListener::new().map_err(StartError::io("listening for signals"))?;
+    match Box::pin(run_in_role(backend, config, path, stop_command, &mut signals)).await? {
+        ExitAction::Restart if signals.uninstall_and_poll_termination().await => {
+            Ok(ExitAction::Exit(ExitCode::SUCCESS))
+        }
+        exit_action => Ok(exit_action),
+    }
+}
+
+async fn run_in_role(
+    backend: Arc<dyn SiteBackend>,
+    config: Config,
+    path: PathBuf,
+    stop_command: Option<Vec<String>>,
+    signals: &mut SignalListener,
+) -> Result<ExitAction, StartError> {
     if backend.is_clustered() {
         startup::require_site_certificate(&config)?;
     }
@@ -220,38 +253,36 @@ pub(crate) async fn run(
                 &active_config,
                 &path,
                 socket,
-                &mut signals,
+                signals,
             )
             .await?
             {
-                Some(activation) => {
+                ControlFlow::Continue(activation) => {
                     active_config.set(startup::reload_or_keep_config(
                         Config::clone(&active_config.get()),
                         &path,
                     ));
                     Some(activation)
                 }
-                None => return Ok(ExitAction::Exit(ExitCode::SUCCESS)),
+                ControlFlow::Break(exit_action) => return Ok(exit_action),
             }
         }
         AgentRole::Follower => {
             return follower::run(backend, config, path, stop_command, signals).await;
         }
-        AgentRole::Permanent if startup::wait_for_disk_space(&config, &mut signals).await => None,
+        AgentRole::Permanent if startup::wait_for_disk_space(&config, signals).await => None,
         AgentRole::Permanent => return Ok(ExitAction::Exit(ExitCode::SUCCESS)),
     };
     drop(config);
     let mut agent =
         startup::start_agent(backend, active_config, path, stop_command, activation).await?;
     startup::notify_systemd(&[sd_notify::NotifyState::Ready]);
-    let shutdown = agent.run_event_loop(&mut signals).await;
-    startup::notify_systemd(&[sd_notify::NotifyState::Stopping]);
-    match agent.shut_down(shutdown).await {
-        ExitAction::Restart if signals.uninstall_and_poll_termination().await => {
-            Ok(ExitAction::Exit(ExitCode::SUCCESS))
-        }
-        exit_action => Ok(exit_action),
+    let shutdown = agent.run_event_loop(signals).await;
+    // After this message, systemd would wait for the exit of a process that only restarts itself.
+    if !matches!(shutdown, ShutdownKind::Restart(_) | ShutdownKind::Deactivated(_)) {
+        startup::notify_systemd(&[sd_notify::NotifyState::Stopping]);
     }
+    Ok(agent.shut_down(shutdown).await)
 }
 
 /// Never completes if `role` is `None`.
@@ -299,9 +330,11 @@ impl Agent {
             pending_member_inputs: VecDeque::new(),
             ledger_command_permits: Arc::new(Semaphore::new(MAX_LEDGER_COMMANDS_IN_FLIGHT)),
             lease_deadline: HolderTime::default(),
+            headroom: headroom::HeadroomMonitor::default(),
             shutdown_deadline: None,
             has_opened_session: false,
             certificate_checked_at: None,
+            disk_stall_handovers: None,
             next_revocation_fetch: Instant::now(),
             site_fencers: Vec::new(),
             redactor: Arc::new(build_redactor(&config)),
@@ -333,6 +366,7 @@ impl Agent {
                         return ShutdownKind::Immediate { is_success: false };
                     }
                     SignalAction::Terminate => self.start_graceful_shutdown(),
+                    SignalAction::Restart(action) => return ShutdownKind::Restart(action),
                     SignalAction::Reload => match self.reload_config().await {
                         Ok(text) => tracing::info!("{text}"),
                         Err(reason) => self.shared.raise_alarm(format!("the reload was refused: \
@@ -346,6 +380,9 @@ impl Agent {
                     None => return ShutdownKind::Fatal("the member's task has ended".to_owned()),
                 },
                 event = self.runner_events.recv() => match event {
+                    Some(RunnerEvent::CommandsDropped) => {
+                        return ShutdownKind::Fatal("the runner has dropped commands".to_owned());
+                    }
                     Some(event) => self.handle_runner_event(event),
                     None => return ShutdownKind::Fatal("the runner has ended".to_owned()),
                 },
@@ -435,7 +472,9 @@ impl Agent {
     /// The sync is delayed, so that it covers several changes, and so that syncs use at most about
     /// a tenth of the main loop's time.
     fn schedule_runner_sync(&mut self) {
-        let delay = TICKET_CHANGE_BATCH_DELAY.max(self.last_runner_sync_duration * 10);
+        // A sync may have been slow only because of a pause, and a new session waits for the next.
+        let backoff = (self.last_runner_sync_duration * 10).min(self.lease_timing.promise / 2);
+        let delay = TICKET_CHANGE_BATCH_DELAY.max(backoff);
         self.next_runner_sync_at.get_or_insert(Instant::now() + delay);
     }
 
@@ -458,6 +497,7 @@ impl Agent {
         self.retry_due_failed_starts();
         self.retry_refused_starts().await;
         self.hand_over_blocked_tickets();
+        self.handle_disk_stall().await;
         self.monitor_fence_devices();
         self.check_certificate_expiry_if_due();
         self.fetch_revocations_if_due();

@@ -2,6 +2,7 @@
 //! member.
 
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use tierce_config::Config;
 use tierce_link::Link;
@@ -9,6 +10,8 @@ use tokio::sync::oneshot;
 
 use super::certificate;
 use crate::report;
+
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Listens on the address that the member will use once this agent is active. The listener has its
 /// own thread and runtime, so dropping it ends all its tasks and frees the address.
@@ -18,38 +21,48 @@ pub(super) struct StandbyListener {
 }
 
 impl StandbyListener {
-    /// A failure to listen is only logged, so that the agent can still go on standby.
-    pub(super) fn spawn(config: &Config) -> Self {
+    /// Fails only for lack of a thread or a runtime. A failure to listen is retried, so that the
+    /// agent can still go on standby.
+    pub(super) fn spawn(config: &Config) -> std::io::Result<Self> {
         let config = config.clone();
-        let (shutdown_tx, shutdown_rx) = oneshot::channel();
+        let (shutdown_tx, mut shutdown_rx) = oneshot::channel();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let serve = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let (listen, pki) = (config.listen, config.pki_dir());
-            let link = runtime.block_on(async move {
-                let report_config = config.clone();
-                let report_provider = std::sync::Arc::new(move |_: &_| {
-                    report::collect_packed_diagnostics(&report_config)
-                });
-                let link = Link::bind_for_standby_node(listen, &pki, report_provider)
-                    .map_err(std::io::Error::other)?;
+            let link = runtime.block_on(async {
+                let link = tokio::select! {
+                    _ = &mut shutdown_rx => return None,
+                    link = bind_with_retries(&config) => link,
+                };
                 crate::authority::serve_invitations_and_joins(&link, &config);
                 tokio::select! {
                     _ = shutdown_rx => {}
                     () = certificate::run_renewal_loop(&link, &config) => {}
                 }
-                std::io::Result::Ok(link)
+                Some(link)
             });
             // End the link's tasks before dropping the link. Otherwise they would send packets in
             // reaction to the drop of its last handle.
             runtime.shutdown_background();
-            link.map(drop)
+            drop(link);
         };
-        let thread = std::thread::Builder::new().name("standby".to_owned()).spawn(move || {
-            if let Err(error) = serve() {
-                tracing::warn!("cannot serve report requests during standby: {error}");
-            }
-        });
-        Self { shutdown_tx: Some(shutdown_tx), thread: thread.ok() }
+        let thread = std::thread::Builder::new().name("standby".to_owned()).spawn(serve)?;
+        Ok(Self { shutdown_tx: Some(shutdown_tx), thread: Some(thread) })
+    }
+}
+
+async fn bind_with_retries(config: &Config) -> Link {
+    let mut has_warned = false;
+    loop {
+        let report_config = config.clone();
+        let report_provider =
+            std::sync::Arc::new(move |_: &_| report::collect_packed_diagnostics(&report_config));
+        match Link::bind_for_standby_node(config.listen, &config.pki_dir(), report_provider) {
+            Ok(link) => return link,
+            Err(_) if has_warned => {}
+            Err(error) => tracing::warn!("cannot serve report requests during standby: {error}"),
+        }
+        has_warned = true;
+        tokio::time::sleep(BIND_RETRY_INTERVAL).await;
     }
 }
 
@@ -64,7 +77,7 @@ impl Drop for StandbyListener {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, SystemTime};
+    use std::time::SystemTime;
 
     use tierce_link::pki::MemberCredentials;
     use tierce_link::{Ca, Name, Role, Tenant};
@@ -73,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn standby_agent_renews_expiring_certificate() {
+    fn standby_agent_renews_expiring_certificate_once_its_port_is_free() {
         let dir = tempfile::tempdir().unwrap();
         let (ca, data) = (dir.path().join("ca"), dir.path().join("data"));
         let text = format!(
@@ -87,7 +100,8 @@ mod tests {
             ca.display()
         );
         let mut config = Config::parse(&text, &dir.path().join("agent.toml")).unwrap();
-        config.listen = "127.0.0.1:0".parse().unwrap();
+        let port_blocker = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        config.listen = port_blocker.local_addr().unwrap();
         let short_lived_ca = Ca::init(&ca, &Tenant::new("acme").unwrap()).unwrap();
         let short_lived_ca = short_lived_ca.with_certificate_lifetime(Duration::from_secs(5));
         short_lived_ca
@@ -101,7 +115,9 @@ mod tests {
         };
         assert!(remaining() < Duration::from_secs(6));
 
-        let reports = StandbyListener::spawn(&config);
+        let reports = StandbyListener::spawn(&config).unwrap();
+        std::thread::sleep(BIND_RETRY_INTERVAL / 4);
+        drop(port_blocker);
         Wait::new("the renewal", Duration::from_secs(20))
             .with_interval(Duration::from_millis(50))
             .until(|| remaining() >= Duration::from_hours(24));

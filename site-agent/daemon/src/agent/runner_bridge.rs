@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tierce_remedy::Tierce;
-use tierce_ticket::holder::{HealthSignal, Holder, HolderCommand, StopReason};
+use tierce_ticket::holder::{Holder, HolderCommand, StopReason};
 use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::member::Input;
 use tierce_ticket::report::StartReport;
@@ -42,6 +42,7 @@ impl Agent {
             HolderCommand::Stop { ticket, term, reason, deadline: stop_deadline } => {
                 let name = self.resolve_ticket_name(ticket).await;
                 self.record_stop_reason(&name, reason.clone());
+                self.exclude_stop_from_lapses(ticket, &reason);
                 // With loss policy freeze, the service outlives its lease, so the deadline may be
                 // long past. The stop budget then counts from now.
                 let stop_deadline = if self.freeze_policy_tickets.contains(&name) {
@@ -63,6 +64,7 @@ impl Agent {
                 RunnerCommand::Prepare { ticket, name: self.resolve_ticket_name(ticket).await }
             }
             HolderCommand::SetSessionDeadline { deadline } => {
+                self.record_renewal(deadline);
                 let deadline = self.self_granted_lease_deadline().unwrap_or(deadline);
                 self.lease_deadline = deadline;
                 if let Some(role) = &mut self.active_role {
@@ -100,7 +102,9 @@ impl Agent {
         self.startup_log_index = known;
         if timing != self.lease_timing {
             self.lease_timing = timing;
-            self.shared.runner.reconfigure(self.shared.config().tickets.clone(), timing);
+            let config = self.shared.config();
+            let timing = super::config_sync::runner_timing(timing, &config);
+            self.shared.runner.reconfigure(config.tickets.clone(), timing);
         }
     }
 
@@ -135,7 +139,8 @@ impl Agent {
     fn record_stop_reason(&mut self, name: &str, cause: StopReason) {
         let reason = match &cause {
             StopReason::LeaseEnding => "the lease was not renewed in time",
-            StopReason::Distrusted(fault) => fault.as_str(),
+            StopReason::ClockDistrusted => "this node's clock runs too slowly",
+            StopReason::OutOfService(fault) => fault.as_str(),
             StopReason::NoLongerHeld => "this site no longer holds the ticket",
             StopReason::Handover => "the ticket is being moved or revoked",
             StopReason::RevokedByForce => "the ticket is being revoked by force",
@@ -143,8 +148,8 @@ impl Agent {
         };
         tracing::info!(ticket = name, reason, "stopping service");
         let loss_reason = match cause {
-            StopReason::LeaseEnding => reason.to_owned(),
-            StopReason::Distrusted(cause) => cause,
+            StopReason::LeaseEnding | StopReason::ClockDistrusted => reason.to_owned(),
+            StopReason::OutOfService(cause) => cause,
             StopReason::NoLongerHeld => {
                 "the ledger no longer lists this site as the holder".to_owned()
             }
@@ -167,10 +172,10 @@ impl Agent {
     pub(super) fn handle_runner_event(&mut self, event: RunnerEvent) {
         match event {
             RunnerEvent::Alive => {
+                self.detect_stall();
                 // Dropping the signal on a full queue is safe: without it, the member stops
                 // renewing the lease (R15).
-                let _ =
-                    self.shared.member.try_send_core_input(Input::Healthy(HealthSignal::Runner));
+                let _ = self.shared.member.try_send_core_input(Input::Healthy);
                 if let Some(deadline) = self.self_granted_lease_deadline() {
                     self.lease_deadline = deadline;
                     self.shared.runner.send_command(RunnerCommand::RenewLease { deadline });
@@ -178,6 +183,7 @@ impl Agent {
                 return;
             }
             RunnerEvent::Started { ticket, term, elapsed: duration } => {
+                self.detect_lapse(ticket, term);
                 let mut state = self.shared.state();
                 state.start_count += 1;
                 let measured = state.start_stop_stats.entry(ticket).or_default();
@@ -237,8 +243,8 @@ impl Agent {
                     self.shared.history.record_repair(repair);
                 }
             }
-            // The runner has already logged this line.
-            RunnerEvent::HistoryLine { .. } => {}
+            // The runner has already logged the line, and the event loop handles an overflow.
+            RunnerEvent::HistoryLine { .. } | RunnerEvent::CommandsDropped => {}
         }
         self.shared.health_changed.notify_one();
         self.shared.notify_changed();

@@ -1,4 +1,4 @@
-//! The four ways in which an agent shuts down.
+//! The five ways in which an agent shuts down.
 //!
 //! - *Graceful*: the agent stops and releases its tickets and closes its session, as a planned
 //!   stop. Another site can take over at once.
@@ -6,6 +6,7 @@
 //! - *Fatal*: the member cannot continue, for example because its disk failed. No lease will be
 //!   renewed, so the agent stops the services, with the guard as a backstop.
 //! - *Deactivated*: another node of the site takes over, and this process stands by again.
+//! - *Restart*: the agent stops nothing, and the next one adopts the services.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -87,6 +88,7 @@ impl Agent {
                 tracing::warn!("this agent is no longer active: {reason}");
                 ExitAction::Restart
             }
+            ShutdownKind::Restart(action) => action,
             ShutdownKind::Fatal(reason) => {
                 self.handle_fatal_error(&reason).await;
                 ExitAction::Exit(ExitCode::FAILURE)

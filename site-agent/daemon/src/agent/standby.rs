@@ -4,7 +4,9 @@
 //! activation it starts as after a restart, from the journal that the nodes have kept. On
 //! deactivation the process restarts itself, so no state remains.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::Arc;
 
 use tierce_cluster::agent::{
@@ -23,9 +25,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::report_listener::StandbyListener;
-use super::startup::{StartError, bind_metrics, notify_systemd};
+use super::startup::{StartError, bind_metrics, notify_systemd, notify_systemd_watchdog};
 use super::uplink::{CUT_OFF_REASON, UplinkMonitor};
-use super::{SignalAction, SignalListener};
+use super::{ExitAction, SignalAction, SignalListener};
 use crate::backend::SiteBackend;
 use crate::control::{self, relay};
 use crate::limits::{
@@ -38,40 +40,43 @@ use crate::shared::SharedConfig;
 pub(super) struct Activation {
     uplink: UplinkMonitor,
     pub(super) journal: SiteJournal,
+    pub(super) previous_deadline: Option<HolderTime>,
     node_writer: AgentWriteHalf,
     node_reader: AgentReadHalf,
     journal_writes: mpsc::Receiver<SiteJournalRequest>,
     write_acks: mpsc::Sender<SiteWriteAck>,
 }
 
-/// Returns `None` if a termination signal arrives first.
+/// Breaks if a termination signal or a restart comes first.
 pub(super) async fn stand_by_until_activated(
     backend: &Arc<dyn SiteBackend>,
     active_config: &SharedConfig,
     path: &Path,
     socket: &Path,
     signals: &mut SignalListener,
-) -> Result<Option<Activation>, StartError> {
+) -> Result<ControlFlow<ExitAction, Activation>, StartError> {
     let start_services = async |config: &Config| {
-        StandbyServices::start(
-            backend.clone(),
-            config,
-            Tierce::Nodes.to_string(),
-            Some(path.to_owned()),
-        )
-        .await
+        StandbyServices::start(backend.clone(), config, Tierce::Nodes.to_string(), path.to_owned())
+            .await
     };
     let config = active_config.get();
     let mut standby = start_services(&config).await?;
+    let uplink =
+        UplinkMonitor::spawn(&config, socket).map_err(StartError::io("cannot start a thread"))?;
     // This future survives a reload, so that an activation in flight is not lost.
-    let mut pending_activation =
-        std::pin::pin!(wait_for_activation(socket, UplinkMonitor::spawn(&config, socket)));
+    let mut pending_activation = std::pin::pin!(wait_for_activation(socket, uplink));
     let activation = loop {
         let action = tokio::select! {
-            activation = &mut pending_activation => break Some(activation),
+            activation = &mut pending_activation => break ControlFlow::Continue(activation),
             action = signals.recv() => action,
         };
-        let SignalAction::Reload = action else { break None };
+        match action {
+            SignalAction::Terminate => {
+                break ControlFlow::Break(ExitAction::Exit(ExitCode::SUCCESS));
+            }
+            SignalAction::Restart(exit_action) => break ControlFlow::Break(exit_action),
+            SignalAction::Reload => {}
+        }
         let config = active_config.get();
         match relay::reload_standby_config(&**backend, &config, path).await {
             Ok(new) if new == *config => {}
@@ -88,10 +93,10 @@ pub(super) async fn stand_by_until_activated(
 }
 
 /// The service manager kills an agent that misses its watchdog, even on standby.
-async fn feed_systemd_watchdog() {
+async fn feed_systemd_watchdog(promise: std::time::Duration) {
     let Some(limit) = sd_notify::watchdog_enabled() else { return };
     loop {
-        notify_systemd(&[sd_notify::NotifyState::Watchdog]);
+        notify_systemd_watchdog(promise);
         sleep(limit / 3).await;
     }
 }
@@ -104,13 +109,12 @@ pub(super) struct StandbyServices {
 }
 
 impl StandbyServices {
-    /// `inspect_command` shows an operator which node is active. `config_path` is set if `tierce
-    /// config reload` is allowed on this node.
+    /// `inspect_command` shows an operator which node is active.
     pub(super) async fn start(
         backend: Arc<dyn SiteBackend>,
         config: &Config,
         inspect_command: String,
-        config_path: Option<PathBuf>,
+        config_path: PathBuf,
     ) -> Result<Self, StartError> {
         let path = config.control_socket();
         let bound = control::bind(&path);
@@ -122,14 +126,17 @@ impl StandbyServices {
             "agent is on standby until this node is chosen to represent the site"
         );
         let relay = relay::serve(bound, backend, config.clone(), inspect_command, config_path);
-        let mut tasks = vec![tokio::spawn(relay), tokio::spawn(feed_systemd_watchdog())];
+        let mut tasks =
+            vec![tokio::spawn(relay), tokio::spawn(feed_systemd_watchdog(config.timing().promise))];
         let (tenant, site) = (config.tenant.clone(), config.site.clone());
         let metrics_listener = bind_metrics(config).await?;
         tasks.extend(
             metrics_listener
                 .map(|listener| tokio::spawn(metrics::serve_standby(listener, tenant, site))),
         );
-        Ok(Self { report_listener: StandbyListener::spawn(config), tasks })
+        let report_listener =
+            StandbyListener::spawn(config).map_err(StartError::io("cannot start a thread"))?;
+        Ok(Self { report_listener, tasks })
     }
 
     pub(super) async fn stop(self) {
@@ -157,8 +164,15 @@ async fn wait_for_activation(socket: &Path, mut uplink: UplinkMonitor) -> Activa
                     }
                 };
                 match message {
-                    Ok(NodeToAgent::Activate(journal)) => {
-                        return build_activation(*journal, node_writer, node_reader, uplink);
+                    Ok(NodeToAgent::Activate { journal, previous_deadline }) => {
+                        let deadline = previous_deadline.map(|end| HolderTime::default() + end);
+                        return build_activation(
+                            *journal,
+                            deadline,
+                            node_writer,
+                            node_reader,
+                            uplink,
+                        );
                     }
                     Ok(NodeToAgent::Terminate(reason)) => reason,
                     Ok(_) => "the node sent a message meant for the active agent".to_owned(),
@@ -176,6 +190,7 @@ async fn wait_for_activation(socket: &Path, mut uplink: UplinkMonitor) -> Activa
 
 fn build_activation(
     journal: Journal,
+    previous_deadline: Option<HolderTime>,
     node_writer: AgentWriteHalf,
     node_reader: AgentReadHalf,
     uplink: UplinkMonitor,
@@ -195,13 +210,22 @@ fn build_activation(
         request_tx,
         write_ack_rx: ack_rx,
     };
-    Activation { uplink, journal, node_writer, node_reader, journal_writes, write_acks }
+    Activation {
+        uplink,
+        journal,
+        previous_deadline,
+        node_writer,
+        node_reader,
+        journal_writes,
+        write_acks,
+    }
 }
 
 impl Activation {
     /// Returns the member's end of the journal, and the bridge that connects it to the node.
     pub(super) fn split(self) -> (SiteJournal, NodeBridge) {
-        let Self { uplink, journal, node_writer, node_reader, journal_writes, write_acks } = self;
+        let Self { uplink, journal, node_writer, node_reader, journal_writes, write_acks, .. } =
+            self;
         (journal, NodeBridge { uplink, node_writer, node_reader, journal_writes, write_acks })
     }
 }
@@ -274,7 +298,7 @@ impl NodeBridge {
                                 .await;
                         }
                         Ok(NodeToAgent::Terminate(reason)) => return reason,
-                        Ok(NodeToAgent::Activate(_)) => {
+                        Ok(NodeToAgent::Activate { .. }) => {
                             return "the node activated this agent a second time".to_owned();
                         }
                         Err(e) => return format!("lost the connection to the node: {e}"),

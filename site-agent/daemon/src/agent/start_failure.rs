@@ -149,19 +149,28 @@ impl Agent {
             {
                 blocked.handover_considered_at = Some(now);
                 let from = self.move_source_sites.get(ticket).cloned();
-                tokio::spawn(try_hand_over(self.shared.clone(), *ticket, blocked.clone(), from));
+                let TicketFailure { term, cause, reason, .. } = blocked.clone();
+                tokio::spawn(try_hand_over(
+                    self.shared.clone(),
+                    *ticket,
+                    term,
+                    cause,
+                    reason,
+                    from,
+                ));
             }
         }
     }
 }
 
-async fn try_hand_over(
+pub(super) async fn try_hand_over(
     shared: Arc<AgentContext>,
     ticket: TicketId,
-    blocked: TicketFailure,
+    term: Term,
+    cause: HandoverCause,
+    reason: String,
     from: Option<MemberName>,
 ) {
-    let TicketFailure { term, cause, reason, .. } = blocked;
     let Some((name, decision)) = evaluate_handover(&shared, ticket, term, cause, from).await else {
         return;
     };
@@ -218,6 +227,12 @@ async fn evaluate_handover(
         let Ownership::Held { handover, forced_revoke: false, .. } = &t.ownership else {
             return None;
         };
+        // Without a majority that can write, the move would begin only after the disks recover.
+        if cause == HandoverCause::DiskStalled
+            && (member.disk_stall(now).is_none() || !member.has_writable_majority(now))
+        {
+            return None;
+        }
         let sites = match handover {
             None if !stop_failed => handover_candidates(registry, t, from.as_ref()),
             Some(handover) if stop_failed => vec![handover.to.clone()?],

@@ -21,11 +21,13 @@ use tierce_config::{Config, DiagnosticLevel, check_config};
 use tierce_link::pki::{CERT_FILE, MemberCredentials};
 use tierce_link::{QuicLinkSettings, TenantQuota};
 use tierce_member::{
-    ConfiguredPeer, Host, HostError, HostOptions, MemberOptions, store_rollback_advice,
+    ConfiguredPeer, Host, HostError, HostOptions, MemberOptions, connection_timers,
+    store_rollback_advice,
 };
 use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 use tierce_store::{check_free_space, secret};
 use tierce_ticket::configuration::Role;
+use tierce_ticket::headroom::HeadroomTracker;
 use tierce_ticket::ids::NameError;
 use tierce_ticket::member::PlannedMember;
 use tokio::net::TcpListener;
@@ -41,7 +43,7 @@ use crate::history::{History, HistoryError};
 use crate::limits::{
     DISK_SPACE_POLL_INTERVAL, MAX_PENDING_MAIN_LOOP_REQUESTS, SYSTEMD_START_TIMEOUT_EXTENSION,
 };
-use crate::runner::{Runner, RunnerError, RunnerOptions};
+use crate::runner::{LeaseDeadlineFile, Runner, RunnerError, RunnerOptions};
 use crate::shared::{AgentContext, SharedConfig};
 use crate::stores::{history_dir, store_dir};
 use crate::{control, metrics, report};
@@ -241,13 +243,22 @@ pub(super) async fn start_agent(
     let history = History::open(&history_dir(&config))?;
 
     let timing = config.timing();
-    let link = QuicLinkSettings::for_renewal_period(timing.renew_interval, timing.tolerated_losses);
+    let link = QuicLinkSettings {
+        shutdown_timeout: crate::limits::LINK_SHUTDOWN_TIMEOUT,
+        ..QuicLinkSettings::new(connection_timers(&timing))
+    };
     let marker_dir = tierce_trace::default_tmpfs_dir();
     let host = Host::start_for_single_member(HostOptions {
         listen_addr: config.listen,
         link_settings: link,
         boot_marker_dir: marker_dir,
     })?;
+    host.log_scheduling_policy();
+    avoid_service_addresses(&host, &config);
+    let previous_deadline = match &activation {
+        Some(activation) => activation.previous_deadline,
+        None => LeaseDeadlineFile::open(&config.runtime_dir()).1,
+    };
     let mut active_role = None;
     let (member, member_events) = if let Some(activation) = activation {
         let (journal, bridge) = activation.split();
@@ -262,6 +273,10 @@ pub(super) async fn start_agent(
 
     let mut options =
         RunnerOptions::with_backend(backend.clone(), Config::clone(&config), path.clone());
+    // The running services have a lease of the ledger's times, even if the file has new ones.
+    let ledger_timing = member.inspect(|member, _| Some(member.ledger()?.configuration().0.timing));
+    let timing = ledger_timing.await.flatten().unwrap_or(timing);
+    options.timing = super::config_sync::runner_timing(timing, &config);
     options.guard_stop_command = stop_command;
     let (runner, runner_events) = Runner::spawn(options)?;
 
@@ -315,6 +330,8 @@ pub(super) async fn start_agent(
         "agent started"
     );
     let mut agent = Agent::new(shared, member_events, runner_events, request_rx);
+    agent.lease_timing = timing;
+    agent.headroom.tracker = HeadroomTracker::new(previous_deadline);
     agent.active_role = active_role;
     agent.load_fence_devices();
     Ok(agent)
@@ -325,6 +342,13 @@ pub(super) async fn bind_metrics(config: &Config) -> Result<Option<TcpListener>,
     let Some(address) = config.metrics_address else { return Ok(None) };
     let bound = TcpListener::bind(address).await;
     bound.map(Some).map_err(StartError::io(format!("listening on {address} for metrics")))
+}
+
+pub(super) fn avoid_service_addresses(host: &Host, config: &Config) {
+    let services = config.tickets.iter().filter_map(|ticket| Some(ticket.address.as_ref()?.ip));
+    let own = config.members.iter().filter(|member| member.name == config.site);
+    let own = own.flat_map(|member| member.addresses.clone());
+    host.link().avoid_source_addresses(services.collect(), own.collect());
 }
 
 pub(super) fn peer_addresses(config: &Config) -> Vec<ConfiguredPeer> {
@@ -347,6 +371,14 @@ fn member_options(config: &Config) -> Result<MemberOptions, StartError> {
         founding_plan: Some(config.founding_plan()),
         quota: TenantQuota::default(),
     })
+}
+
+/// Feeds systemd's watchdog, and raises its timeout to the promise time if the unit's is shorter.
+/// Otherwise systemd would kill the agent for a pause that the lease survives.
+pub(super) fn notify_systemd_watchdog(promise: std::time::Duration) {
+    let Some(unit_timeout) = sd_notify::watchdog_enabled() else { return };
+    let timeout_us = u32::try_from(unit_timeout.max(promise).as_micros()).unwrap_or(u32::MAX);
+    notify_systemd(&[NotifyState::Watchdog, NotifyState::WatchdogUsec(timeout_us)]);
 }
 
 /// Does nothing without a service manager. A failure is only logged.

@@ -5,7 +5,6 @@
 //! nodes are cut off.
 
 use std::future::pending;
-use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 
 use tierce_cib::xml::Document;
@@ -13,6 +12,7 @@ use tierce_cluster::control::{NODE_CALL_TIMEOUT, call_node_async};
 use tierce_cluster::request::{GetCib, GetState};
 use tierce_cluster::{NodeState, carrier, findings};
 use tierce_config::Config;
+use tierce_link::resolver::Resolver;
 use tierce_member::MemberHandle;
 use tierce_ticket::entry::LossPolicy;
 use tokio::sync::watch;
@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use crate::limits::{
     HOUSEKEEPING_INTERVAL, MIN_ACTIVE_TIME_BEFORE_YIELDING, UPLINK_FAILED_PROBE_THRESHOLD,
-    UPLINK_PROBE_INTERVAL, UPLINK_RESOLVE_INTERVAL,
+    UPLINK_PROBE_INTERVAL,
 };
 
 #[derive(Clone)]
@@ -30,32 +30,27 @@ pub(super) struct UplinkMonitor {
 }
 
 impl UplinkMonitor {
-    pub(super) fn spawn(config: &Config, socket: &Path) -> Self {
+    pub(super) fn spawn(config: &Config, socket: &Path) -> std::io::Result<Self> {
         let (cut_off_tx, is_cut_off) = watch::channel(false);
         let others = config.members.iter().filter(|member| member.name != config.site);
         let names: Vec<String> = others.flat_map(|member| member.addresses.clone()).collect();
         let source = config.listen.ip();
-        // Name resolution can block for seconds when the link is down, so it has its own thread.
-        let (resolved, targets) = watch::channel(Vec::new());
-        let resolve = move || {
-            while !resolved.is_closed() {
-                let addresses: Result<Vec<_>, _> =
-                    names.iter().map(String::to_socket_addrs).collect();
-                if let Ok(addresses) = addresses {
-                    resolved.send_replace(addresses.into_iter().flatten().collect());
-                }
-                std::thread::sleep(UPLINK_RESOLVE_INTERVAL);
-            }
+        let known_targets = move || -> Option<Vec<_>> {
+            let targets: Vec<_> =
+                names.iter().map(|name| Resolver::global().cached_targets(name)).collect();
+            (!targets.iter().any(Vec::is_empty)).then(|| targets.concat())
         };
+        // A standby needs the addresses before it becomes active, even if it monitors nothing.
+        known_targets();
         let probe = move || {
             let mut failed_probes = 0;
             while !cut_off_tx.is_closed() {
-                failed_probes =
-                    if carrier::all_targets_lack_route_or_carrier(source, &targets.borrow()) {
-                        UPLINK_FAILED_PROBE_THRESHOLD.min(failed_probes + 1)
-                    } else {
-                        0
-                    };
+                let targets = known_targets().unwrap_or_default();
+                failed_probes = if carrier::all_targets_lack_route_or_carrier(source, &targets) {
+                    UPLINK_FAILED_PROBE_THRESHOLD.min(failed_probes + 1)
+                } else {
+                    0
+                };
                 let is_down = failed_probes == UPLINK_FAILED_PROBE_THRESHOLD;
                 cut_off_tx.send_if_modified(|is_cut_off| {
                     std::mem::replace(is_cut_off, is_down) != is_down
@@ -63,15 +58,13 @@ impl UplinkMonitor {
                 std::thread::sleep(UPLINK_PROBE_INTERVAL);
             }
         };
-        let thread = || std::thread::Builder::new().name("uplink".to_owned());
+        let thread = std::thread::Builder::new().name("uplink".to_owned());
         // Do not monitor if a ticket has loss policy freeze. Its service keeps running without a
         // link, so changing the active agent gains nothing and could stop the service.
-        if config.ticket_policies().iter().all(|(_, policy)| policy.on_loss != LossPolicy::Freeze)
-            && let Err(e) = thread().spawn(resolve).and_then(|_| thread().spawn(probe))
-        {
-            tracing::warn!("cannot monitor this node's uplink: {e}");
+        if config.ticket_policies().iter().all(|(_, policy)| policy.on_loss != LossPolicy::Freeze) {
+            thread.spawn(probe)?;
         }
-        Self { is_cut_off, node_socket: socket.to_owned() }
+        Ok(Self { is_cut_off, node_socket: socket.to_owned() })
     }
 
     async fn wait_until_cut_off(&mut self) {

@@ -55,6 +55,7 @@ pub(super) fn event_for_decision(
         RegistryEvent::KeyAdded { .. }
         | RegistryEvent::AttributeSet { .. }
         | RegistryEvent::RecordUpdated { .. }
+        | RegistryEvent::Lapsed { .. }
         | RegistryEvent::StartCleared { .. }
         | RegistryEvent::Skipped { .. } => {
             return None;

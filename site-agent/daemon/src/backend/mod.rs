@@ -41,7 +41,10 @@ use crate::data::driver::{CopyRequest, CopyTasks};
 pub(crate) fn select_backend(config: &Config) -> Arc<dyn SiteBackend> {
     match config.site_kind() {
         SiteKind::Standalone => Arc::new(Standalone),
-        SiteKind::Nodes(socket) => Arc::new(cluster::NativeCluster { node_socket: socket }),
+        SiteKind::Nodes(socket) => Arc::new(cluster::NativeCluster {
+            node_socket: socket,
+            max_ring_stall: config.max_node_failover_time(),
+        }),
         SiteKind::Pacemaker { is_follower: follows } => {
             Arc::new(pacemaker::PacemakerBackend::new(config, follows))
         }

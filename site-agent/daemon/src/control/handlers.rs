@@ -3,6 +3,7 @@
 mod agent;
 mod authority;
 pub(super) mod data;
+mod measure;
 mod protection;
 mod remove_member;
 mod without_quorum;
@@ -16,8 +17,10 @@ use tierce_api::control::{
     AlertHookView, CommandSuccess, ControlOp, CopyFacts, DecisionView, PlanView, PolicyView, Reply,
     StatusView, TicketView,
 };
+use tierce_api::headroom::LinkMeasurement;
 use tierce_api::query::{
-    CommitCopy, GetAlerts, GetCopies, GetHistory, GetPlan, GetStatus, GetTicket, Handler, dispatch,
+    CommitCopy, GetAlerts, GetCopies, GetHistory, GetPlan, GetStatus, GetTicket, Handler,
+    MeasureLinks, dispatch,
 };
 use tierce_config::TicketConfig;
 use tierce_remedy::{Tierce, remedy};
@@ -145,6 +148,7 @@ impl Handler for RequestContext<'_> {
             }
             ControlOp::Dump { reason } => self.dump_flight_recorder(reason).await,
             ControlOp::Reload => self.reload_config().await,
+            ControlOp::Restart { mode } => self.restart_agent(mode).await,
             ControlOp::Stop { release } => self.stop_agent(release).await,
             // `dispatch` sends these requests to other methods. They are listed only to keep the
             // match exhaustive.
@@ -155,6 +159,7 @@ impl Handler for RequestContext<'_> {
             | ControlOp::Copies { .. }
             | ControlOp::CommitCopy { .. }
             | ControlOp::Alerts { .. }
+            | ControlOp::MeasureLinks { .. }
             | ControlOp::TenantList { .. }
             | ControlOp::TenantAdd { .. }
             | ControlOp::TenantRemove { .. } => Err(Self::unsupported()),
@@ -167,6 +172,10 @@ impl Handler for RequestContext<'_> {
         }
         let state = self.capture_snapshot(EligibilityScope::All).await?;
         self.run_blocking(move || state.status_view()).await
+    }
+
+    async fn measure_links(&self, query: MeasureLinks) -> HandlerResult<Vec<LinkMeasurement>> {
+        self.probe_members(query.duration.into()).await
     }
 
     async fn get_ticket(&self, query: GetTicket) -> HandlerResult<TicketView> {

@@ -8,6 +8,7 @@
 mod handlers;
 pub(crate) mod relay;
 pub(crate) mod response;
+pub(crate) mod restart;
 mod wait;
 
 use std::path::Path;

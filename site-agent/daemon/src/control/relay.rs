@@ -16,7 +16,8 @@ use super::handlers::data::rejoin_local_copy;
 use super::receive_request;
 use super::response::{self, error_view, exit_code};
 use crate::authority::withdraw_stale_invitations;
-use crate::backend::{ReloadError, SiteBackend};
+use crate::backend::{AgentRole, ReloadError, SiteBackend};
+use crate::background_write::write_in_background;
 use crate::limits::{
     INTRA_SITE_RECONNECT_DELAY, LAST_ACTIVE_NODE_CONNECT_TIMEOUT, RELAY_CONNECT_TIMEOUT,
 };
@@ -26,8 +27,7 @@ struct RelayServer {
     config: Config,
     /// The command that shows the site's nodes.
     inspect_command: String,
-    /// `None` if this agent does not accept reloads.
-    config_path: Option<PathBuf>,
+    config_path: PathBuf,
     last_active_address: watch::Sender<Option<String>>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) async fn serve(
     backend: Arc<dyn SiteBackend>,
     config: Config,
     inspect_command: String,
-    config_path: Option<PathBuf>,
+    config_path: PathBuf,
 ) {
     let site = Arc::new(RelayServer {
         backend,
@@ -62,7 +62,8 @@ pub(crate) async fn reload_standby_config(
         return Err(ReloadError::UnsupportedChanges(refused));
     }
     backend.reload_config(old, &new, &[]).await?;
-    withdraw_stale_invitations(&new);
+    let saved = new.clone();
+    write_in_background(move || withdraw_stale_invitations(&saved)).await;
     Ok(new)
 }
 
@@ -72,12 +73,18 @@ async fn handle_connection(
 ) -> std::io::Result<()> {
     let Some(request) = receive_request(&mut connection).await else { return Ok(()) };
     let (backend, config) = (&*site.backend, &site.config);
-    match (&request, &site.config_path) {
-        (ControlOp::Reload, Some(config_path)) => {
+    let config_path = &site.config_path;
+    match (&request, backend.agent_role()) {
+        (ControlOp::Restart { mode }, _) => {
+            let result =
+                crate::control::restart::handle_request(config, config_path, None, *mode).await;
+            connection.send(response::into_reply(result.map(Reply::Done))).await
+        }
+        (ControlOp::Reload, AgentRole::Elected(_)) => {
             connection.send(site.reload_config(config_path).await).await
         }
         // A rejoin is not forwarded, because each node manages its own copy.
-        (ControlOp::Rejoin { name, how: method }, Some(_)) => {
+        (ControlOp::Rejoin { name, how: method }, AgentRole::Elected(_)) => {
             let handler = |progress| async move {
                 response::into_reply(
                     rejoin_local_copy(backend, config, None, name, *method, &progress)
@@ -163,11 +170,13 @@ impl RelayServer {
                 | ControlOp::Ticket { .. }
                 | ControlOp::Plan { .. }
                 | ControlOp::History { .. }
+                | ControlOp::MeasureLinks { .. }
         );
         let local_member = self.config.members.iter().filter(|member| member.name == *site);
         let addresses: Vec<String> =
             local_member.flat_map(|member| member.addresses.clone()).collect();
-        let deadline = Instant::now() + RELAY_CONNECT_TIMEOUT;
+        let deadline =
+            Instant::now() + RELAY_CONNECT_TIMEOUT.max(self.config.max_node_failover_time());
         loop {
             let reason =
                 match client.run_until_closed(self.connect_to_active_agent(&addresses)).await? {

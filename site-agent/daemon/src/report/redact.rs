@@ -51,6 +51,7 @@ const NON_SECRET_CONFIG_KEYS: &[&str] = &[
     "mode",
     "network",
     "next-hop",
+    "max-disk-stall",
     "ocf-root",
     "on",
     "pki",

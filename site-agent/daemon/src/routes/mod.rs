@@ -7,15 +7,18 @@
 //! because a router accepts one session per host.
 
 mod diagnostics;
+mod speaker_thread;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tierce_api::control::RouteView;
 use tierce_config::RouteConfig;
-use tierce_routing::{Advertisement, AnnounceError, Announcer};
+use tierce_routing::{Advertisement, AnnounceError, Announcer, Backend};
 use tierce_ticket::ids::Term;
 
+use self::speaker_thread::SpeakerThread;
 pub use diagnostics::{check_gate_expiry, preflight_route, required_daemon_config};
 
 pub use tierce_config::speakers::RouteConfigError;
@@ -26,11 +29,17 @@ pub(crate) enum RouteUpdateError {
     Config(#[from] RouteConfigError),
     #[error(transparent)]
     Announce(#[from] AnnounceError),
+    #[error("cannot start the routing thread: {0}")]
+    Thread(#[from] std::io::Error),
 }
 
 /// This node's announcers, keyed by [`RouteConfig::speaker_sharing_key`].
 #[derive(Default)]
-pub(crate) struct RouteAnnouncers(BTreeMap<String, Announcer>);
+pub(crate) struct RouteAnnouncers {
+    announcers: BTreeMap<String, Announcer>,
+    /// Started with the first built-in speaker.
+    speaker_thread: Option<SpeakerThread>,
+}
 
 impl RouteAnnouncers {
     /// Starts the route's announcer, and advertises a standby route if one is configured.
@@ -70,7 +79,7 @@ impl RouteAnnouncers {
     pub(crate) fn remove_unused(&mut self, old_routes: &[RouteConfig], in_use: &[&RouteConfig]) {
         for route in old_routes.iter().filter(|route| !in_use.contains(route)) {
             let prefix = route.prefix();
-            if let Some(announcer) = self.0.get(&route.speaker_sharing_key())
+            if let Some(announcer) = self.announcers.get(&route.speaker_sharing_key())
                 && let Err(error) =
                     announcer.request_advertisement(prefix, Advertisement::Withdrawn)
             {
@@ -83,12 +92,12 @@ impl RouteAnnouncers {
         }
         let in_use: BTreeSet<String> =
             in_use.iter().map(|route| route.speaker_sharing_key()).collect();
-        self.0.retain(|speaker, _| in_use.contains(speaker));
+        self.announcers.retain(|speaker, _| in_use.contains(speaker));
     }
 
     /// Returns the last known state of a route.
     pub(crate) fn route_view(&self, route: &RouteConfig) -> RouteView {
-        match self.0.get(&route.speaker_sharing_key()) {
+        match self.announcers.get(&route.speaker_sharing_key()) {
             Some(announcer) => {
                 diagnostics::route_view(route, announcer.cached_route_status(route.prefix()))
             }
@@ -105,9 +114,17 @@ impl RouteAnnouncers {
         diagnostics::describe_protections(route, &self.route_view(route))
     }
 
+    /// The built-in speakers fall silent unless the next call follows within `max_silence`.
+    pub(crate) fn keep_alive(&self, max_silence: Duration) {
+        if let Some(thread) = &self.speaker_thread {
+            thread.keep_alive(max_silence);
+        }
+    }
+
     /// Closes all sessions gracefully. An external routing daemon keeps its routes.
     pub(crate) async fn shutdown(&mut self) {
-        for announcer in std::mem::take(&mut self.0).into_values() {
+        self.keep_alive(Duration::MAX);
+        for announcer in std::mem::take(&mut self.announcers).into_values() {
             announcer.shutdown("tierce: the agent ends").await;
         }
     }
@@ -116,9 +133,20 @@ impl RouteAnnouncers {
         &mut self,
         route: &RouteConfig,
     ) -> Result<&Announcer, RouteUpdateError> {
-        Ok(match self.0.entry(route.speaker_sharing_key()) {
+        Ok(match self.announcers.entry(route.speaker_sharing_key()) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Announcer::spawn(route.load_backend_settings()?)?),
+            Entry::Vacant(entry) => {
+                let backend = route.load_backend_settings()?;
+                // A routing daemon sends its own keepalives.
+                let _runtime = match (&backend, &mut self.speaker_thread) {
+                    (Backend::Daemon(_), _) => None,
+                    (_, Some(thread)) => Some(thread.handle().enter()),
+                    (_, vacant @ None) => {
+                        Some(vacant.insert(SpeakerThread::spawn()?).handle().enter())
+                    }
+                };
+                entry.insert(Announcer::spawn(backend)?)
+            }
         })
     }
 }

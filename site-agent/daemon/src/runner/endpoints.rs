@@ -26,6 +26,9 @@ use crate::routes::RouteAnnouncers;
 
 /// The address lifetime under loss policy `freeze`, where the address must outlive the lease.
 const INFINITE_ADDRESS_LIFETIME: Duration = Duration::from_secs(u32::MAX as u64);
+/// The kernel keeps an address for at least one second, so a much shorter lease refreshes it only
+/// this often. Each refresh takes the kernel's global routing lock, and wakes all routing daemons.
+const SHORT_LEASE_REFRESH_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EndpointError {
@@ -69,7 +72,9 @@ pub(crate) struct Endpoints {
     gate: LazyHandle<Gate>,
     gate_intents: IntentStore,
     vip_manager: LazyHandle<VipManager>,
-    route_announcers: RouteAnnouncers,
+    addresses_refreshed_at: HolderTime,
+    has_short_lease: bool,
+    pub(super) route_announcers: RouteAnnouncers,
     /// The error of the last gate renewal. Status shows it for every gated ticket.
     gate_renewal_error: Option<String>,
 }
@@ -81,6 +86,8 @@ impl Endpoints {
             gate_intents: IntentStore::new(&config.runtime_dir()),
             gate: LazyHandle::Unopened,
             vip_manager: LazyHandle::Unopened,
+            addresses_refreshed_at: HolderTime::default(),
+            has_short_lease: tierce_config::needs_kernel_enforcement(&config.timing()),
             route_announcers: RouteAnnouncers::default(),
             gate_renewal_error: None,
         }
@@ -262,11 +269,19 @@ impl Endpoints {
                 Err(error) => Err(error.into()),
             };
             tracing::debug!(ticket = %settings.name, "address shut");
+            let ip = address.ip;
             // A failed flush is only logged, because the tracked connections time out by
             // themselves.
-            if let Err(reason) = flush_conntrack(address.ip) {
-                tracing::warn!(ip = %address.ip, reason = %reason, "cannot flush tracked \
-                     connections");
+            let flush = move || {
+                if let Err(reason) = flush_conntrack(ip) {
+                    tracing::warn!(%ip, %reason, "cannot flush tracked connections");
+                }
+            };
+            // A flush takes tens of milliseconds, so a few would end the other tickets' lease.
+            if self.has_short_lease && tierce_sys::priority::is_current_thread_preferred() {
+                tokio::task::spawn_blocking(flush);
+            } else {
+                flush();
             }
         }
         if let Some(name) = &address.interface
@@ -296,6 +311,7 @@ impl Endpoints {
     /// Extends gates and address lifetimes. Gates with the same deadline share one transaction.
     pub(crate) fn renew_gates_and_addresses(&mut self, open: &[(&TicketSettings, HolderTime)]) {
         let mut by_deadline: BTreeMap<u64, Vec<&AddressConfig>> = BTreeMap::new();
+        let mut leased = Vec::new();
         for (settings, deadline) in open {
             let Some(address) = &settings.address else { continue };
             if settings.lease_loss_action == LeaseLossAction::Freeze {
@@ -304,16 +320,27 @@ impl Endpoints {
             if is_gated(settings, address) {
                 by_deadline.entry(deadline.as_nanos()).or_default().push(address);
             }
-            if let Err(reason) = self.add_or_renew_address(address, Some(*deadline)) {
+            leased.push((address, *deadline));
+        }
+        // The gates come first, because they expire sooner and need no global lock.
+        for (deadline, addresses) in by_deadline {
+            self.renew_gate(&addresses, Deadline(deadline));
+        }
+        let now = super::clock::now();
+        if now.since(self.addresses_refreshed_at) < SHORT_LEASE_REFRESH_INTERVAL
+            && leased.iter().all(|(_, deadline)| deadline.since(now) < SHORT_LEASE_REFRESH_INTERVAL)
+        {
+            return;
+        }
+        self.addresses_refreshed_at = now;
+        for (address, deadline) in leased {
+            if let Err(reason) = self.add_or_renew_address(address, Some(deadline)) {
                 tracing::warn!(
                     ip = %address.ip,
                     reason = %reason,
                     "cannot renew the address lifetime"
                 );
             }
-        }
-        for (deadline, addresses) in by_deadline {
-            self.renew_gate(&addresses, Deadline(deadline));
         }
     }
 

@@ -52,6 +52,8 @@ pub(super) struct ManagedTicket {
     pub(super) state_machine: TicketStateMachine,
     /// Overrides the site's lease deadline during a forced revoke.
     pub(super) pinned_deadline: Option<HolderTime>,
+    /// The previous agent's service is being probed. Its address must not lapse meanwhile.
+    pub(super) is_adopting: bool,
     pub(super) readiness_checks: ReadinessChecks,
     /// One slot for each entry of `settings.components`. Dropping a sender cancels that entry's
     /// running action.
@@ -175,8 +177,10 @@ pub(super) struct RunnerTask {
     pub(super) are_reconciler_units_stale: bool,
     pub(super) lease_file: LeaseDeadlineFile,
     pub(super) lease_deadline: Option<HolderTime>,
+    pub(super) first_lease_deadline: Option<HolderTime>,
     pub(super) session: SessionId,
     pub(super) reported_readiness: Option<Readiness>,
+    pub(super) is_readiness_report_deferred: bool,
     pub(super) next_liveness_probe_at: HolderTime,
     pub(super) is_probing_liveness: bool,
     pub(super) is_extending_leases: bool,
@@ -230,8 +234,10 @@ impl RunnerTask {
             tickets_with_pending_effects: BTreeSet::new(),
             lease_file,
             lease_deadline: None,
+            first_lease_deadline: None,
             session: SessionId(0),
             reported_readiness: None,
+            is_readiness_report_deferred: false,
             next_liveness_probe_at: now,
             is_probing_liveness: false,
             is_extending_leases: false,
@@ -254,6 +260,9 @@ impl RunnerTask {
             self.guard.tick(guard::to_boot_time(now));
             self.run_due_work(now);
             self.execute_pending_effects(now);
+            if self.is_readiness_report_deferred {
+                self.report_readiness();
+            }
             self.sync_reconciler_units();
             if let Some(reply) = shutdown_reply {
                 self.shutdown().await;
@@ -374,7 +383,7 @@ impl RunnerTask {
                 Some(index) if self.tickets[index].pending_settings.is_some() => {
                     self.step_state_machine(now, index, Input::RunReconfigured(term));
                 }
-                Some(index) => self.step_state_machine(now, index, Input::Run(term)),
+                Some(index) => self.run_or_adopt(now, index, term),
                 None => self.start_bare_ticket(ticket, term),
             },
             RunnerCommand::Stop { ticket, name, term, deadline: stop_deadline, reason } => {
@@ -506,6 +515,7 @@ impl RunnerTask {
         let stop_at = self.lease_stop_due_at(index);
         self.tickets[index].state_machine.set_lease_stop_at(stop_at);
         self.tickets[index].state_machine.handle_input(now, input);
+        self.tickets[index].end_adoption_if_probed();
         self.tickets_with_pending_effects.insert(index);
     }
 
@@ -648,6 +658,7 @@ impl RunnerTask {
             pending_settings: None,
             id: None,
             pinned_deadline: None,
+            is_adopting: false,
             address_reannounce_times: Vec::new(),
             dns_update: DnsUpdateState::default(),
             next_timer_at: None,

@@ -2,10 +2,13 @@
 
 use std::ffi::OsString;
 
+use tierce_api::finding::Finding;
 use tierce_config::Config;
 use tierce_guard::{BootTime, Ticket};
 use tierce_guard_client::limits::MIN_GUARD_RESPONSE_TIMEOUT;
 use tierce_guard_client::{GuardLink, GuardLinkSettings, GuardTiming};
+use tierce_remedy::remedy;
+use tierce_sys::program;
 use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
@@ -19,12 +22,27 @@ pub(super) fn build_guard_link(config: &Config, timing: &Timing) -> GuardLink {
     GuardLink::new(settings, to_guard_timing(timing))
 }
 
+/// Reports an agent or a guard that still runs the program from before an upgrade.
+pub(super) fn replaced_program_finding(is_guard_replaced: bool) -> Option<Finding> {
+    let (daemon, next) = if program::is_replaced(std::process::id()) {
+        ("agent", remedy!("tierce-agent restart"))
+    } else if is_guard_replaced {
+        ("guard", remedy!("move the tickets away, then: tierce-agent restart"))
+    } else {
+        return None;
+    };
+    Some(Finding::site_fault(
+        format!("the {daemon} still runs the program from before an upgrade"),
+        next,
+    ))
+}
+
 pub(super) fn to_guard_timing(timing: &Timing) -> GuardTiming {
     GuardTiming {
         last_resort_margin: timing.watchdog,
         stop_margin: timing.watchdog_with_drift(),
         stop_budget: timing.stop_budget,
-        response_timeout: MIN_GUARD_RESPONSE_TIMEOUT.max(timing.renew_interval * 2),
+        response_timeout: MIN_GUARD_RESPONSE_TIMEOUT.max(timing.response_timeout()),
     }
 }
 

@@ -32,6 +32,7 @@ impl LeaseDeadlineFile {
             let (recorded_boot_id, nanos) = text.trim().split_once(' ')?;
             (recorded_boot_id == boot_id && !boot_id.is_empty()).then(|| nanos.parse().ok())?
         });
+        let _ = std::fs::create_dir_all(runtime_dir); // the open below reports a failure
         let open = OpenOptions::new().write(true).create(true).truncate(false).open(&path);
         if let Err(error) = &open {
             tracing::warn!(path = %path.display(), %error, "cannot save the lease deadline");

@@ -18,6 +18,7 @@
 //! | `endpoints` | kernel gate and address (L1), routes and DNS (L3, L4) |
 //! | `reconcile` | connects the reconciler, which restores gates, drop-ins and egress rules |
 //! | `site_monitor` | compares the backend's observations with the desired state |
+//! | `adoption` | keeps addresses and followers alive while a restarted agent takes over |
 //! | `last_lease` | keeps the lease's deadline across a restart |
 //! | `removed` | stops resources that were removed from the configuration |
 //! | `stop_ticket` | the emergency stop that the guard runs in place of the agent |
@@ -27,6 +28,7 @@
 //! A ticket with nothing to run at this site is a *bare* ticket. It costs one map entry and no task
 //! or timer, so a site can hold 10,000 of them.
 
+mod adoption;
 mod crash_loop;
 mod effects;
 mod endpoints;
@@ -67,6 +69,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 pub use crate::processes::executor_settings;
 pub(crate) use clock::now;
 pub(crate) use endpoints::gate_all_addresses;
+pub(crate) use last_lease::LeaseDeadlineFile;
 pub use stop_ticket::{StopTicketError, stop_ticket};
 
 use crate::backend::{self, SiteBackend};
@@ -132,6 +135,9 @@ pub enum RunnerCommand {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RunnerEvent {
+    /// Replaces `Alive` after the command queue has overflowed. Only a new agent can bring the
+    /// runner and the holder into agreement again.
+    CommandsDropped,
     /// All of the ticket's resources run, and its endpoints are open.
     Started {
         ticket: TicketId,
@@ -223,6 +229,8 @@ pub struct LocalTicketStatus {
     /// A resource may be running here without a grant: this standby has yet to probe new resources,
     /// or to stop one that it has found running.
     pub may_run_without_grant: bool,
+    /// Reloaded resources or endpoints wait for the next stop.
+    pub has_pending_settings: bool,
     pub routes: Vec<RouteView>,
     /// For each name server, true if it had this site's records at the last update or query.
     pub dns_in_sync: BTreeMap<tierce_dns::DnsEndpoint, bool>,

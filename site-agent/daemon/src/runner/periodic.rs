@@ -94,6 +94,7 @@ impl RunnerTask {
             return;
         }
         self.lease_deadline = Some(deadline);
+        self.first_lease_deadline.get_or_insert(deadline);
         self.guard.renew_site_lease(guard::to_boot_time(deadline));
         let now = clock::now();
         for index in 0..self.tickets.len() {
@@ -112,7 +113,10 @@ impl RunnerTask {
     pub(super) fn renew_endpoints(&mut self) {
         let open: Vec<(usize, HolderTime)> = (0..self.tickets.len())
             .filter(|index| self.tickets[*index].settings.address.is_some())
-            .filter(|index| self.tickets[*index].state_machine.are_endpoints_open())
+            .filter(|index| {
+                let entry = &self.tickets[*index];
+                entry.state_machine.are_endpoints_open() || entry.is_adopting
+            })
             .filter_map(|index| Some((index, self.endpoints_shut_at(index)?)))
             .collect();
         if open.is_empty() {
@@ -199,7 +203,11 @@ impl RunnerTask {
     /// Spawns a trivial task that calls the executor. The runner reports itself alive only when
     /// that task has returned, so a stuck runner stops the lease renewals (R15).
     fn spawn_liveness_probe(&mut self) {
-        if self.is_probing_liveness || self.mailbox.with_inbox(|inbox| inbox.has_overflowed) {
+        if self.mailbox.with_inbox(|inbox| inbox.has_overflowed) {
+            let _ = self.event_tx.try_send(RunnerEvent::CommandsDropped); // repeated at each probe
+            return;
+        }
+        if self.is_probing_liveness {
             return;
         }
         self.is_probing_liveness = true;
@@ -212,6 +220,7 @@ impl RunnerTask {
 
     pub(super) fn report_alive(&mut self) {
         self.is_probing_liveness = false;
+        self.endpoints.route_announcers.keep_alive(self.timing.usable_lease());
         // Drop the event if the channel is full. An agent that does not read its events could not
         // stop services either, so it must not count as alive.
         let _ = self.event_tx.try_send(RunnerEvent::Alive);
@@ -273,6 +282,12 @@ impl RunnerTask {
 
     /// Sends nothing if the readiness equals the last report.
     pub(super) fn report_readiness(&mut self) {
+        let guarded = self.tickets.iter().any(|f| f.settings.plan.requires_guard);
+        // A grant waits for a session's first report, but "not ready" would refuse it.
+        self.is_readiness_report_deferred = guarded && self.guard.is_connecting();
+        if self.is_readiness_report_deferred {
+            return;
+        }
         let mut tickets = Vec::new();
         for entry in &self.tickets {
             let Some(id) = entry.id else { continue };
@@ -290,7 +305,6 @@ impl RunnerTask {
             tickets.extend(readiness.map(|readiness| (id, readiness)));
         }
         tickets.sort_by_key(|(id, _)| *id);
-        let guarded = self.tickets.iter().any(|f| f.settings.plan.requires_guard);
         let missing =
             self.guard.unavailable_reason().filter(|_| guarded && self.guard.is_enabled());
         let not_ready = missing.map(|reason| format!("no node guard: {reason}"));
@@ -313,6 +327,8 @@ impl RunnerTask {
         all_findings.extend(self.removed_resource_findings());
         self.add_uncontained_findings(&mut all_findings);
         all_findings.extend(self.reconciler.failed_repair_findings().cloned());
+        all_findings
+            .extend(super::guard::replaced_program_finding(self.guard.runs_replaced_program()));
         RunnerView {
             tickets: self
                 .index_by_name
@@ -389,6 +405,10 @@ impl RunnerTask {
             may_run_without_grant: entry.state_machine.may_be_running_without_ticket()
                 || entry.pending_settings.is_some()
                     && entry.state_machine.phase() == RunPhase::Stopped,
+            has_pending_settings: entry
+                .pending_settings
+                .as_ref()
+                .is_some_and(|new| !new.has_same_service(&entry.configured_settings)),
             routes: self.endpoints.route_views(&entry.settings),
             dns_in_sync: entry.dns_update.in_sync_by_server.clone(),
             dns_error: entry.dns_update.last_error.clone(),

@@ -94,6 +94,15 @@ impl TicketSettings {
             || !ticket.routes().is_empty()
     }
 
+    /// Compares what runs and how clients reach it, and ignores the times.
+    pub(crate) fn has_same_service(&self, other: &Self) -> bool {
+        self.components == other.components
+            && self.address == other.address
+            && self.dns == other.dns
+            && self.routes == other.routes
+            && self.lease_loss_action == other.lease_loss_action
+    }
+
     /// Returns false if the DNS name resolves only to the service address, which moves with the
     /// ticket.
     pub(crate) fn clients_depend_on_dns_update(&self) -> bool {
@@ -209,7 +218,13 @@ impl TicketSettings {
                 .collect(),
             lease_loss_action: loss,
             readiness_handlers: ticket.gates.clone(),
-            address: ticket.address.clone(),
+            address: ticket.address.clone().map(|mut address| {
+                // An address's own lifetime is at least one second, which outlasts such a lease.
+                if tierce_config::needs_kernel_enforcement(timing) {
+                    address.gate = tierce_config::GateMode::Required;
+                }
+                address
+            }),
             dns: ticket.dns.as_deref().cloned(),
             routes,
         }
@@ -292,4 +307,16 @@ pub(crate) fn ticket_lock_path(settings: &ExecutorSettings, ticket: &str) -> Pat
 /// learn whether a failed stop has collided with that command and should be retried.
 pub(crate) fn emergency_stop_lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
     ticket_lock_path(settings, ticket).with_added_extension("emergency")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dns_name_is_part_of_service() {
+        let old = TicketSettings::empty("web");
+        let dns = toml::from_str("zone = 'test'\nname = 'web.test'\naddresses = []").unwrap();
+        assert!(!old.has_same_service(&TicketSettings { dns: Some(dns), ..old.clone() }));
+    }
 }

@@ -256,7 +256,9 @@ impl RunnerTask {
         if !self.backend.is_clustered() {
             return;
         }
-        if let Some(followers) = self.backend.follower_leases() {
+        if let Some(followers) = self.backend.follower_leases()
+            && !self.awaits_inherited_tickets(now)
+        {
             let active = self
                 .tickets
                 .iter()
@@ -271,7 +273,7 @@ impl RunnerTask {
                 })
             });
             let deadline = self.lease_deadline.unwrap_or_default();
-            followers.publish_lease(deadline, self.timing.rho_ppm, held.collect());
+            followers.publish_lease(deadline, self.timing, held.collect());
         }
         if self.site_monitor.is_polling
             || now.since(self.site_monitor.poll_started_at) < CLUSTER_POLL_INTERVAL

@@ -80,6 +80,8 @@ impl AgentSnapshot {
         } else {
             findings.extend(self.findings_without_majority(tickets));
         }
+        let stalled = self.member_state.stalled_disks.iter();
+        findings.extend(stalled.map(|name| health::stalled_disk_finding(name.as_str())));
         findings.sort();
         findings.dedup();
         // Each site lists its worst fault first, and a stable sort keeps that order.
@@ -565,12 +567,7 @@ impl AgentSnapshot {
     pub(crate) fn local_site_findings(&self) -> Vec<Finding> {
         let (local, mut findings) = (&self.local, Vec::new());
 
-        findings.extend(
-            self.member_state
-                .clock_distrust_reason
-                .as_deref()
-                .map(health::distrusted_clock_finding),
-        );
+        findings.extend(self.member_state.distrusts_clock.then(health::distrusted_clock_finding));
         let guarded = self.config.guard.is_enabled();
         if guarded && local.runner.guard_error.is_some() && !local.runner.tickets.is_empty() {
             findings.push(Finding::site_fault("the guard does not answer", read_logs_remedy()));
@@ -583,6 +580,7 @@ impl AgentSnapshot {
         findings
             .extend(local.certificate_days_remaining().and_then(health::check_certificate_expiry));
         findings.extend(local.fence_device_findings.iter().chain(&local.runner.findings).cloned());
+        findings.extend(local.resolver_finding.clone());
         findings.extend(local.alert_hooks.iter().filter_map(|hook| {
             let description =
                 format!("the alert {} fails: {}", hook.name, hook.last_failure.as_ref()?);

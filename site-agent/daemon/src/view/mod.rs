@@ -4,6 +4,7 @@
 
 mod copies;
 pub(crate) mod findings;
+mod headroom;
 pub(crate) mod plan;
 pub(crate) mod status;
 pub(crate) mod ticket;
@@ -19,6 +20,7 @@ use tierce_api::control::{AlarmView, AlertHookView};
 use tierce_api::finding::Finding;
 use tierce_config::Config;
 use tierce_member::PeerConnectivity;
+use tierce_ticket::headroom::HeadroomReport;
 use tierce_ticket::ids::{MemberName, TicketId};
 use tierce_ticket::report::Fault;
 
@@ -34,12 +36,14 @@ pub(crate) struct LocalAgentState {
     /// Keyed by ticket name.
     pub(crate) ticket_faults: BTreeMap<String, Fault>,
     pub(crate) fence_device_findings: Vec<Finding>,
+    pub(crate) resolver_finding: Option<Finding>,
     pub(crate) is_disk_full: bool,
     pub(crate) alert_hooks: Vec<AlertHookView>,
     pub(crate) start_stop_stats: BTreeMap<TicketId, StartStopStats>,
     pub(crate) alarms: Vec<AlarmView>,
     pub(crate) peer_rtts: BTreeMap<MemberName, Duration>,
     pub(crate) peer_links: PeerConnectivity,
+    pub(crate) headroom: BTreeMap<MemberName, HeadroomReport>,
     pub(crate) fsync_latency: Duration,
     pub(crate) is_fsync_measured: bool,
     pub(crate) certificate_lifetime_left: Option<Duration>,
@@ -49,6 +53,24 @@ impl LocalAgentState {
     fn certificate_days_remaining(&self) -> Option<f64> {
         self.certificate_lifetime_left.map(|remaining| remaining.as_secs_f64() / 86_400.0)
     }
+}
+
+/// Reports the first member whose name resolves slowly or not at all. Never waits for a lookup.
+fn resolver_finding(config: &Config) -> Option<Finding> {
+    let resolver = tierce_link::resolver::Resolver::global();
+    let others = config.members.iter().filter(|member| member.name != config.site);
+    others.flat_map(|member| &member.addresses).find_map(|address| {
+        let effect = if resolver.cached_targets(address).is_empty() {
+            "no address is known"
+        } else {
+            "the last known address stays in use"
+        };
+        let (error, (host, _)) = (resolver.lookup_error(address)?, address.rsplit_once(':')?);
+        Some(Finding::site_fault(
+            format!("looking up {host}: {error}; {effect}"),
+            tierce_remedy::remedy!("check the name and /etc/resolv.conf: getent ahosts {}", host),
+        ))
+    })
 }
 
 /// A copy of all inputs of the views, so that building a view needs no lock and no request.
@@ -65,10 +87,14 @@ impl AgentSnapshot {
         shared: &AgentContext,
         eligibility: EligibilityScope,
     ) -> Option<Self> {
+        // With many clients, a renewal must still wait for one copy of the registry at most.
+        static REGISTRY_COPY: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
+        let permit = REGISTRY_COPY.acquire().await;
         let member_state = shared
             .member
             .inspect(move |m, now| MemberSnapshot::capture(m, now, &eligibility))
             .await?;
+        drop(permit);
         Some(Self::capture_with_member_state(shared, member_state).await)
     }
 
@@ -81,6 +107,7 @@ impl AgentSnapshot {
         let config = shared.config();
         let runner = shared.runner.view().await;
         let links = shared.member.peer_connectivity().await;
+        let headroom = shared.member.headroom_by_site().await;
         let rtts = shared
             .host
             .connected_peers(&config.tenant)
@@ -109,12 +136,14 @@ impl AgentSnapshot {
                 .flatten()
                 .cloned()
                 .collect(),
+            resolver_finding: resolver_finding(&config),
             is_disk_full: state.is_disk_full,
             alert_hooks: shared.alert_hooks.hook_statuses(),
             start_stop_stats: state.start_stop_stats.clone(),
             alarms: state.alarms.iter().cloned().collect(),
             peer_rtts: rtts,
             peer_links: links,
+            headroom,
             fsync_latency: if fsync_us == 0 {
                 ASSUMED_FSYNC_LATENCY
             } else {

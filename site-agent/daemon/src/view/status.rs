@@ -39,6 +39,7 @@ impl AgentSnapshot {
             reason,
             remedy,
             findings,
+            warnings: self.headroom_warnings(),
             tenant: self.config.tenant.clone(),
             member: member_state.local_name.to_string(),
             role: Role::Site,
@@ -57,7 +58,7 @@ impl AgentSnapshot {
             tickets,
             alarms: self.local.alarms.clone(),
             certificate_days_left: self.local.certificate_days_remaining(),
-            clock_distrust_reason: member_state.clock_distrust_reason.clone(),
+            distrusts_clock: member_state.distrusts_clock,
             evacuation_order: Some(self.config.evacuation_order()),
             evacuations: self.evacuation_views(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -118,7 +119,7 @@ impl AgentSnapshot {
             ("P", format_exact_duration(timing.renew_interval)),
             ("rho", format!("{percent} %")),
             ("g", format_exact_duration(timing.slack)),
-            ("k", timing.tolerated_losses.to_string()),
+            ("r", format_exact_duration(timing.retry_interval())),
             ("rtt-max", format_exact_duration(timing.rtt_max)),
             ("election", format_exact_duration(timing.election_timeout)),
             ("blip-budget", format_exact_duration(timing.max_tolerated_outage(timing.stop_budget))),
@@ -199,6 +200,7 @@ impl AgentSnapshot {
             refusal_reason: voter
                 .and_then(|v| v.last_refusal)
                 .map(|r| describe_renewal_refusal(r).to_owned()),
+            headroom: self.headroom_view(name, None).filter(|_| is_site),
             same_config: peer
                 .filter(|_| is_site)
                 .map(|p| p.config_digest == member_state.config_digest),
@@ -236,7 +238,17 @@ pub(super) fn no_majority_remedy(member_state: &crate::snapshot::MemberSnapshot)
                  many nodes, discard the journal instead, as docs/site.md describes"
             )
         }
-        (Participation::OutOfService(_), _) => remedy!("at another member: {}", Tierce::Sites),
+        (Participation::OutOfService(Alarm::Removed | Alarm::CertificatesRevoked), _) => remedy!(
+            "to bring it back, follow docs/disaster.md; at another member: {}",
+            Tierce::Invite(&member_state.local_name)
+        ),
+        (Participation::OutOfService(Alarm::SnapshotDropsKeys), _) => {
+            remedy!("stop the leader (docs/trust.md), then: systemctl restart tierce-agent")
+        }
+        (Participation::OutOfService(_), _) => remedy!(
+            "restart the agent with an empty store; then, at another member: {}",
+            Tierce::SitesAdmit(&member_state.local_name)
+        ),
         (_, Some(members)) if members.is_two_sites_without_arbitrator() => {
             remedy!(
                 "bring the other site back; for a ticket that neither site runs: {}",

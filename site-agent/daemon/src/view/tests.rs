@@ -21,7 +21,7 @@ use tierce_ticket::ids::{
     ClusterId, Generation, Incarnation, LogIndex, MemberId, MemberName, RaftTerm, SessionId,
     StoreId, Term, TicketId,
 };
-use tierce_ticket::member::Participation;
+use tierce_ticket::member::{Alarm, Participation};
 use tierce_ticket::registry::Registry;
 use tierce_ticket::report::{Fault, NameList, SiteReport, SiteUpdate, StartReport, TicketUpdate};
 use tierce_ticket::time::{ClockReadings, HolderTime};
@@ -97,7 +97,7 @@ impl ViewFixture {
             ledger_configuration: Some(configuration),
             session: Some(SessionId(2)),
             lease_deadline: Some(now.holder + Duration::from_millis(900)),
-            clock_distrust_reason: None,
+            distrusts_clock: false,
             voter_leases: Vec::new(),
             connected_peers: peers.collect(),
             pending_fence_targets: BTreeSet::new(),
@@ -105,6 +105,7 @@ impl ViewFixture {
             eligibility: BTreeMap::new(),
             live_site_findings: BTreeMap::new(),
             fence_votes_cast: 0,
+            stalled_disks: Vec::new(),
         };
         let snapshot = AgentSnapshot {
             member_state,
@@ -603,4 +604,20 @@ fn plan_shows_steps_outage_undo_and_refusals() {
     let same = fixture.snapshot.plan_view(&ticket, Some(&member_name("paris")));
     assert!(same.refusal.is_some_and(|r| r.text.contains("holds it already")));
     assert!(ticket.last_term.index() > LogIndex(0));
+}
+
+#[test]
+fn member_out_of_service_names_its_way_back() {
+    for (alarm, command) in [
+        (Alarm::Removed, "tierce invite paris"),
+        (Alarm::CertificatesRevoked, "tierce invite paris"),
+        (Alarm::SnapshotDropsKeys, "systemctl restart tierce-agent"),
+        (Alarm::WrongSigningKey, "tierce sites admit paris"),
+        (Alarm::LedgerViolation(String::new()), "tierce sites admit paris"),
+    ] {
+        let mut fixture = ViewFixture::new();
+        fixture.snapshot.member_state.participation = Participation::OutOfService(alarm);
+        let remedy = fixture.snapshot.status_view().remedy;
+        assert!(remedy.ends_with(command), "{remedy}");
+    }
 }

@@ -84,6 +84,11 @@ impl AgentSnapshot {
             safeguards: status.map(|r| r.protection_assessment.safeguards()).unwrap_or_default(),
             warning: status.and_then(|r| r.protection_assessment.most_severe_warning()),
             blip_budget_ms: saturating_millis(blip_budget),
+            headroom: ticket
+                .holder()
+                .filter(|_| is_known)
+                .and_then(|grant| self.headroom_view(grant.site, Some(ticket.policy.stop_budget))),
+            last_lapse: super::headroom::last_lapse_view(ticket),
             grant_blockers: self.ineligibility_reasons(ticket),
             attributes: self.attributes_by_site(ticket),
             resources: status.map(|r| r.resources.clone()).unwrap_or_default(),

@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tierce_link::{QuicLinkSettings, TenantQuota};
-use tierce_member::{Host, HostOptions, MemberOptions};
+use tierce_member::{Host, HostOptions, MemberOptions, connection_timers};
 use tierce_rig::builder::{
     ClusterBuilder, DaemonPlacement, TicketBuilder, free_loopback_addresses,
 };
@@ -248,10 +248,7 @@ fn spawn_arbitrator(dir: PathBuf, port: u16) -> mpsc::Sender<()> {
             let timing = Profile::Cautious.timing();
             let host = Host::start(HostOptions {
                 listen_addr: format!("127.0.0.1:{port}").parse().expect("an address"),
-                link_settings: QuicLinkSettings::for_renewal_period(
-                    timing.renew_interval,
-                    timing.tolerated_losses,
-                ),
+                link_settings: QuicLinkSettings::new(connection_timers(&timing)),
                 boot_marker_dir: None,
             })
             .expect("a host");

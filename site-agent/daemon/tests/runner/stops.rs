@@ -269,3 +269,23 @@ fn agent_refuses_unit_with_private_mount_namespace() {
     assert!(stderr("", "$$").contains("/none"));
     assert!(stderr("unshare --mount", "1").contains("/none"), "a demo is not a unit");
 }
+
+#[test]
+fn overflowed_runner_requests_a_restart_and_still_stops_its_resources() {
+    let fixture = RunnerFixture::new("record", &dummy_ticket_toml(&["a"]));
+    build_runtime().block_on(async {
+        let mut site = fixture.start_runner();
+        site.spawn_lease_renewal();
+        site.start_web_ticket(7);
+        site.wait_until_web_started(7).await;
+        // The runner shares this thread, so it cannot drain its queue meanwhile.
+        for _ in 0..=tierce_agent::runner::limits::MAX_QUEUED_COMMANDS {
+            let (ticket, name) = (tierce_ticket::ids::TicketId(99), "other".to_owned());
+            site.handle.send_command(tierce_agent::runner::RunnerCommand::Prepare { ticket, name });
+        }
+        site.wait_for_event("the report", |e| matches!(e, RunnerEvent::CommandsDropped)).await;
+        site.stop_web_ticket(7, StopReason::NoLongerHeld);
+        site.wait_until_web_stopped(7).await;
+        site.handle.shutdown().await;
+    });
+}

@@ -68,6 +68,7 @@ impl GuardLink {
             .and_then(|client| start_handshake(client, self.timing.last_resort_margin, now))
         {
             Ok(connection) => self.connection = Some(connection),
+            Err(_) if self.is_upgrading() => self.reconnect_backoff = MIN_RECONNECT_BACKOFF,
             Err(reason) if self.guard_process.is_some() => {
                 if self.reconnect_backoff >= MAX_RECONNECT_BACKOFF {
                     self.mark_guard_lost(reason.to_string());
@@ -121,7 +122,9 @@ impl GuardLink {
 
     pub(crate) fn fail_connection(&mut self, reason: String) {
         self.disconnect();
-        self.mark_guard_lost(reason);
+        if !self.is_upgrading() {
+            self.mark_guard_lost(reason);
+        }
     }
 
     /// The next `tick` reconnects without backoff, and every ticket is then resent.
@@ -135,13 +138,21 @@ impl GuardLink {
         }
     }
 
+    pub(crate) fn peer_pid(&self) -> Option<Pid> {
+        let socket = self.connection.as_ref()?.fd.get_ref().0.as_fd();
+        let pid = getsockopt(&socket, PeerCredentials).ok()?.pid();
+        (pid > 1).then(|| Pid::from_raw(pid))
+    }
+
     /// Sends SIGTERM to the guard, unless a service manager runs it. The guard refuses to exit
     /// while it watches a ticket.
     pub fn shut_down_guard(&mut self) {
-        let peer_pid = self.connection.take().and_then(|connection| {
-            let credentials = getsockopt(&connection.fd.get_ref().0.as_fd(), PeerCredentials);
-            credentials.ok().map(|peer| Pid::from_raw(peer.pid())).filter(|pid| pid.as_raw() > 1)
-        });
+        let peer_pid = self.peer_pid();
+        self.connection = None;
+        // The refusal would put a warning into the log at each restart.
+        if self.tickets.values().any(crate::WatchedTicket::is_armed) {
+            return;
+        }
         let child_pid =
             self.guard_process.as_ref().map(|child| Pid::from_raw(child.id().cast_signed()));
         if let (Some(_), Some(pid)) = (&self.settings.spawn_command, peer_pid.or(child_pid)) {

@@ -21,8 +21,10 @@ mod kernel;
 pub mod limits;
 mod mode;
 mod ring;
+mod send;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::OsString;
@@ -33,15 +35,13 @@ use std::time::Duration;
 use tierce_containment::{GuardRegistration, TicketDirectory};
 use tierce_guard::limits::MAX_BATCH_ENTRIES;
 use tierce_guard::{
-    AckCode, ArmEntry, BootTime, ClientError, InterventionKind, Lease, Reply, SbdRingReport,
-    Status, Term, Ticket, boottime_now,
+    AckCode, BootTime, InterventionKind, Lease, Reply, SbdRingReport, Status, Term, Ticket,
 };
 
-use connection::{GuardConnection, PendingRequest};
+use connection::GuardConnection;
 pub use kernel::KernelLeases;
 use limits::{
-    ARM_REFUSALS_BEFORE_REPORT, MAX_PENDING_REQUESTS, MAX_RECONNECT_BACKOFF, MIN_RECONNECT_BACKOFF,
-    REARM_DELAY,
+    ARM_REFUSALS_BEFORE_REPORT, MAX_RECONNECT_BACKOFF, MIN_RECONNECT_BACKOFF, REARM_DELAY,
 };
 pub use mode::GuardMode;
 
@@ -207,6 +207,7 @@ pub struct GuardLink {
     cached_status: Option<Status>,
     /// True if the guard accepted the last SBD ring report, and that report was not `Left`.
     is_ring_member: bool,
+    upgrade_state: upgrade::UpgradeState,
 }
 
 impl GuardLink {
@@ -227,6 +228,7 @@ impl GuardLink {
             events: VecDeque::new(),
             cached_status: None,
             is_ring_member: false,
+            upgrade_state: upgrade::UpgradeState::Unchecked,
         }
     }
 
@@ -256,9 +258,14 @@ impl GuardLink {
         match &self.guard_loss_reason {
             _ if !self.is_enabled() => Some("it is off"),
             Some(reason) => Some(reason),
-            None if !greeted => Some("it is being started"),
+            None if !greeted && !self.is_upgrading() => Some("it is being started"),
             None => None,
         }
+    }
+
+    /// Returns true while the guard has neither answered a new connection nor been declared lost.
+    pub fn is_connecting(&self) -> bool {
+        self.is_enabled() && self.guard_loss_reason.is_none() && self.unavailable_reason().is_some()
     }
 
     pub fn poll_event(&mut self) -> Option<GuardLinkEvent> {
@@ -434,6 +441,7 @@ impl GuardLink {
             self.guard_process = None;
             tracing::warn!(%status, "guard exited");
         }
+        self.advance_upgrade(now);
         if self.connection.is_none() && now >= self.next_connect_at {
             self.connect(now);
         }
@@ -634,113 +642,5 @@ impl GuardLink {
         for id in unarmed {
             self.queue_arm(id);
         }
-    }
-
-    fn flush_queue(&mut self) {
-        let now = boottime_now();
-        loop {
-            let Some(connection) = self.connection.as_ref().filter(|open| open.is_hello_acked)
-            else {
-                return;
-            };
-            // Send nothing else until the guard has listed its tickets. Those of a previous client
-            // process must be pinned first, or this client's renewals would extend them too.
-            let may_send = connection.has_ticket_list
-                || matches!(self.send_queue.front(), Some(QueuedRequest::ListTickets(_)));
-            if !may_send || connection.pending_requests.len() >= MAX_PENDING_REQUESTS {
-                return;
-            }
-            let Some(request) = self.send_queue.pop_front() else { return };
-            match self.send_request(request) {
-                Ok(Some((seq, term))) => {
-                    if let Some(connection) = &mut self.connection {
-                        connection.pending_requests.push_back(PendingRequest {
-                            seq,
-                            request: SentRequest::Queued(request, term),
-                            sent_at: now,
-                        });
-                    }
-                }
-                Ok(None) => {}
-                Err(ClientError::SendBufferFull) => {
-                    self.send_queue.push_front(request);
-                    return self.mark_guard_lost("it does not read its socket".to_owned());
-                }
-                Err(ClientError::Wire(error)) => {
-                    tracing::error!(
-                        request = request.name(),
-                        %error,
-                        "cannot send a request to the guard"
-                    );
-                }
-                Err(error) => return self.fail_connection(error.to_string()),
-            }
-        }
-    }
-
-    /// Builds the request from the current state and returns its sequence number and term. Returns
-    /// `None` if the request is obsolete.
-    fn send_request(&mut self, request: QueuedRequest) -> Result<Option<(u32, Term)>, ClientError> {
-        let Some(connection) = &mut self.connection else { return Ok(None) };
-        let client = &mut connection.fd.get_mut().0;
-        let timing = self.timing;
-        let seq = match request {
-            QueuedRequest::ListTickets(from) => client.request_ticket_list(Ticket(from))?,
-            QueuedRequest::ReportRing(ring) => client.report_ring_state(ring)?,
-            QueuedRequest::Status => client.request_status()?,
-            QueuedRequest::RenewAll => match self.site_lease_deadline {
-                Some(deadline) => {
-                    client.renew_all(timing.lease_until(deadline, self.timing.stop_budget))?
-                }
-                None => return Ok(None),
-            },
-            QueuedRequest::PinInherited(id) => match self.inherited_terms.get(&id) {
-                Some(term) => client.pin_lease(id, *term)?,
-                None => return Ok(None),
-            },
-            QueuedRequest::Disarm(id, term) => client.disarm(&[(id, term)])?,
-            QueuedRequest::SetStopCommand(id)
-            | QueuedRequest::Arm(id)
-            | QueuedRequest::Pin(id)
-            | QueuedRequest::SetProcessGroups(id) => {
-                let Some(watched) = self.tickets.get_mut(&id) else { return Ok(None) };
-                let (term, ticket) = (watched.spec.term, id);
-                let seq = match request {
-                    QueuedRequest::SetStopCommand(_) => {
-                        watched.has_sent_stop_command = true;
-                        let args: Vec<&[u8]> =
-                            watched.spec.stop_command.iter().map(String::as_bytes).collect();
-                        let seq = client.set_stop_command(ticket, &args)?;
-                        // The reply to `set_ticket_dir` is not tracked, because that request
-                        // succeeds whenever `set_stop_command` does.
-                        client.set_ticket_dir(ticket, watched.spec.ticket_dir)?;
-                        seq
-                    }
-                    QueuedRequest::Pin(_) => client.pin_lease(ticket, term)?,
-                    QueuedRequest::SetProcessGroups(_) if watched.process_groups.is_empty() => {
-                        return Ok(None);
-                    }
-                    QueuedRequest::SetProcessGroups(_) => {
-                        client.set_process_groups(ticket, &watched.process_groups)?
-                    }
-                    _ => {
-                        let Some(deadline) = watched.spec.own_deadline.or(self.site_lease_deadline)
-                        else {
-                            return Ok(None); // no lease yet: the first renewal arms the ticket
-                        };
-                        let lease = timing.lease_until(deadline, watched.spec.stop_budget);
-                        client.arm(&[ArmEntry { ticket, term, lease }])?
-                    }
-                };
-                return Ok(Some((seq, term)));
-            }
-        };
-        Ok(Some((seq, Term(0))))
-    }
-
-    /// True if no request is queued or awaits a reply.
-    pub fn is_idle(&self) -> bool {
-        self.send_queue.is_empty()
-            && self.connection.as_ref().is_none_or(|open| open.pending_requests.is_empty())
     }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use tierce_guard::options::MemoryLockPolicy;
-use tierce_guard::{Daemon, GuardClient, LastResortSpec, Options, TicketListEntry};
+use tierce_guard::{Daemon, GuardClient, LastResortSpec, Options, TicketListEntry, boottime_now};
 
 use super::*;
 

@@ -185,7 +185,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         hole_number: 6,
         name: "disk-hangs",
         description: "every write at the holder hangs, and cannot be interrupted",
-        protecting_rules: "R15: no renewal without a journal write that succeeded lately; R14, L2",
+        protecting_rules: "S3: neither a renewal nor a stop needs the disk; R14, L2",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::hang_holder_disk,
         booth_scenario: BoothScenario::NotApplicable(NO_JOURNAL_REASON),

@@ -308,7 +308,7 @@ impl LoadGenerator {
             | LinkEvent::Down { peer, .. }
             | LinkEvent::Datagram { peer, .. }
             | LinkEvent::Frame { peer, .. } => &peer.tenant,
-            LinkEvent::Refused { .. } => return,
+            LinkEvent::Refused { .. } | LinkEvent::Reachability { .. } => return,
         };
         let Some(n) = endpoint.site_index_by_tenant.get(tenant.as_str()).copied() else { return };
         let messages = self.sites[n].1.handle_link_event(event, &endpoint.link, &mut self.stats);

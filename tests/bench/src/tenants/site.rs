@@ -13,7 +13,7 @@ use tierce_link::{Link, LinkEvent, Name, Tenant};
 use tierce_member::SigningKey;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::{DurableState, StoreProgress};
-use tierce_ticket::holder::{HealthSignal, Holder};
+use tierce_ticket::holder::Holder;
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName, RenewalSeq, StoreId};
 use tierce_ticket::member::{Effect, FoundingPlan, Input, Member, MemberSettings};
 use tierce_ticket::message::{Envelope, Lane, Message, RenewVerdict};
@@ -136,7 +136,7 @@ impl SimulatedSite {
                 let (from, envelope) = (self.arbitrator.clone(), decoded.envelope);
                 self.member.step(read_clocks(), Input::Received { from, envelope });
             }
-            LinkEvent::Refused { .. } => {}
+            LinkEvent::Refused { .. } | LinkEvent::Reachability { .. } => {}
         }
         self.apply_effects(link, stats)
     }
@@ -155,8 +155,7 @@ impl SimulatedSite {
     /// Always reports the journal and the runner as healthy, since a simulated site has neither.
     pub(crate) fn tick(&mut self, link: &Link, stats: &mut RenewalStats) -> Vec<Envelope> {
         let now = read_clocks();
-        self.member.step(now, Input::Healthy(HealthSignal::Journal));
-        self.member.step(now, Input::Healthy(HealthSignal::Runner));
+        self.member.step(now, Input::Healthy);
         self.member.step(now, Input::Tick);
         self.apply_effects(link, stats)
     }

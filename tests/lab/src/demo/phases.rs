@@ -183,7 +183,7 @@ impl PhaseRunner {
         let holder = active.initial_holder_response.site_index;
         let timing = self.timing();
         let budget = timing.max_tolerated_outage(timing.stop_budget);
-        let length = budget.mul_f64(self.rng.sample_uniform(0.4, 0.6));
+        let length = budget.mul_f64(self.rng.sample_uniform(0.9, 0.95));
         if self.stores.max_lost_records == 0 {
             let reason = "commits wait for the standby until the cut ends".to_owned();
             let usual = length + CLIENT_REQUEST_INTERVAL;
@@ -428,7 +428,7 @@ impl PhaseRunner {
         let serving_time = if name == PARTITION_PHASE_NAME && self.stores.max_lost_records == 0 {
             timing.renew_interval / 2 // synchronous commits block as soon as the link is cut
         } else {
-            timing.max_tolerated_outage(timing.stop_budget) + timing.renew_interval + timing.rtt_max
+            timing.renewal_window(timing.stop_budget)
         };
         active.phase.prediction = OutagePrediction {
             typical: worst.saturating_sub(serving_time) + start + CLIENT_REQUEST_INTERVAL / 2,

@@ -28,6 +28,7 @@ pub(super) struct ServiceInstance {
 #[derive(Debug, Default)]
 pub(super) struct EventObservations {
     pub(super) write_ack_times: Vec<Instant>,
+    pub(super) failed_requests: usize,
     pub(super) heartbeats: Vec<(Instant, ServiceInstance)>,
     pub(super) health_samples: Vec<(Instant, Health)>,
 }
@@ -39,6 +40,7 @@ impl EventObservations {
             write_ack_times: self.write_ack_times.pop().into_iter().collect(),
             heartbeats: self.heartbeats.pop().into_iter().collect(),
             health_samples: Vec::new(),
+            failed_requests: 0,
         };
     }
 
@@ -78,6 +80,7 @@ impl EventObservations {
         });
         EventCost {
             overlap: overlaps.max(),
+            failed_requests: self.failed_requests,
             outage: outages.iter().map(|gap| gap.end - gap.start).sum(),
             restarts: lifetimes.len().saturating_sub(1),
             false_status_time: STATUS_SAMPLE_INTERVAL * false_samples.count() as u32,
@@ -92,6 +95,7 @@ pub(super) struct MaxEventCost {
     pub(super) overlap: Option<Duration>,
     pub(super) machine_resets: usize,
     pub(super) command_may_fail: bool,
+    pub(super) requests_may_fail: bool,
     pub(super) outage: Duration,
     pub(super) restarts: usize,
     pub(super) false_status_time: Duration,
@@ -103,6 +107,7 @@ pub(super) struct EventCost {
     /// machine sent only a single heartbeat while another was active.
     pub(super) overlap: Option<Duration>,
     pub(super) lost_writes: usize,
+    pub(super) failed_requests: usize,
     pub(super) outage: Duration,
     pub(super) restarts: usize,
     pub(super) machine_resets: usize,
@@ -114,6 +119,7 @@ pub(super) struct EventCost {
 pub(super) enum CostViolation {
     Overlap,
     LostWrites,
+    FailedRequests,
     Outage,
     Restarts,
     Resets,
@@ -126,6 +132,7 @@ impl EventCost {
         let checks = [
             (CostViolation::Overlap, self.overlap > budget.overlap),
             (CostViolation::LostWrites, self.lost_writes > 0),
+            (CostViolation::FailedRequests, self.failed_requests > 0 && !budget.requests_may_fail),
             (CostViolation::Outage, self.outage > budget.outage),
             (CostViolation::Restarts, self.restarts > budget.restarts),
             (CostViolation::Resets, self.machine_resets > budget.machine_resets),
@@ -141,11 +148,11 @@ impl EventCost {
 
 impl fmt::Display for EventCost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { lost_writes, restarts, machine_resets: resets, .. } = self;
+        let Self { lost_writes, failed_requests, restarts, machine_resets: resets, .. } = self;
         write!(
             f,
             "overlap {:.1} s, lost {lost_writes}, outage {:4.1} s, restarts {restarts}, \
-             resets {resets}, untrue {} s",
+             resets {resets}, untrue {} s, failed {failed_requests}",
             self.overlap.unwrap_or_default().as_secs_f64(),
             self.outage.as_secs_f64(),
             self.false_status_time.as_secs(),

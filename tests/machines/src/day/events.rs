@@ -24,12 +24,16 @@ const NO_IMPACT_BUDGET: MaxEventCost = MaxEventCost {
     overlap: None,
     machine_resets: 0,
     command_may_fail: false,
+    requests_may_fail: true,
     false_status_time: Duration::ZERO,
 };
+/// For restarts of Tierce's own daemons (S6).
+const ZERO_OUTAGE_BUDGET: MaxEventCost =
+    MaxEventCost { outage: Duration::ZERO, requests_may_fail: false, ..NO_IMPACT_BUDGET };
 /// For events that stop the service once and start it again, on any machine.
 pub(super) const RESTART_BUDGET: MaxEventCost =
     MaxEventCost { outage: Duration::from_secs(10), restarts: 1, ..NO_IMPACT_BUDGET };
-pub(super) const SLOW_RESTART_BUDGET: MaxEventCost =
+const SLOW_RESTART_BUDGET: MaxEventCost =
     MaxEventCost { outage: RESTART_BUDGET.outage.saturating_add(STALL_DURATION), ..RESTART_BUDGET };
 /// For failures that Tierce notices only at the resource's next monitor. Until then, the service is
 /// down and the status is wrong.
@@ -68,9 +72,23 @@ pub(super) const OPERATIONAL_EVENTS: &[OperationalEvent] = &[
         max_cost: SLOW_RESTART_BUDGET,
         action: move_with_slow_stop,
     },
-    OperationalEvent { name: "upgrade-tierce", max_cost: RESTART_BUDGET, action: upgrade_tierce },
+    OperationalEvent {
+        name: "upgrade-others",
+        max_cost: ZERO_OUTAGE_BUDGET,
+        action: upgrade_others,
+    },
+    OperationalEvent {
+        name: "upgrade-holder",
+        max_cost: ZERO_OUTAGE_BUDGET,
+        action: upgrade_holder,
+    },
+    OperationalEvent {
+        name: "agent-restart",
+        max_cost: ZERO_OUTAGE_BUDGET,
+        action: |_, holder| holder.run_logged("systemctl restart tierce-agent").map(drop),
+    },
     OperationalEvent { name: "upgrade-service", max_cost: RESTART_BUDGET, action: upgrade_service },
-    OperationalEvent { name: "agent-crash", max_cost: NO_IMPACT_BUDGET, action: crash_agent },
+    OperationalEvent { name: "agent-crash", max_cost: ZERO_OUTAGE_BUDGET, action: crash_agent },
     OperationalEvent {
         name: "service-crash",
         max_cost: MONITOR_RECOVERY_BUDGET,
@@ -133,15 +151,43 @@ fn move_with_slow_stop(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
     })
 }
 
-/// Follows docs/packages.md: one machine after the other, and the holder last.
-fn upgrade_tierce(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
-    let others = cluster.machines.iter().filter(|machine| machine.name != holder.name);
-    for machine in others.chain([holder]) {
-        machine.run_logged(
-            "dpkg -i /opt/tierce.deb; systemctl try-restart tierce-agent tierce-arbitrator",
-        )?;
-        cluster.wait_for_health()?;
-    }
+fn upgrade_others(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
+    let mut others = cluster.machines.iter().filter(|machine| machine.name != holder.name);
+    others.try_for_each(|machine| upgrade_tierce(cluster, machine))
+}
+
+/// A second client sends requests almost without a pause, so that it notices even a short gap.
+fn upgrade_holder(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
+    let service = cluster.setup.service;
+    let read_pid =
+        || holder.run_shell(&format!("pgrep --oldest --exact {}", service.process_name()));
+    let pid = read_pid()?;
+    let address = cluster.setup.service_address.unwrap_or(holder.address);
+    let mut client = ServiceClient::new(service, address);
+    scope(|scope| {
+        let upgrade = scope.spawn(|| upgrade_tierce(cluster, holder));
+        while !upgrade.is_finished() {
+            client.request_heartbeat()?;
+            sleep(Duration::from_millis(5));
+        }
+        upgrade.join().expect("the upgrade does not panic")
+    })?;
+    ensure!(read_pid()? == pid, "the service has a new process id");
+    Ok(())
+}
+
+/// Fails unless the new programs run afterwards. A node process and its guard keep theirs.
+fn upgrade_tierce(cluster: &Cluster<'_>, machine: &Machine) -> Result<()> {
+    machine.run_logged("dpkg -i /opt/tierce.deb")?;
+    cluster.wait_for_health()?;
+    let programs =
+        machine.run_shell("for p in $(pgrep ^tierce-); do readlink /proc/$p/exe || true; done")?;
+    let is_old = |name| programs.contains(&format!("{name} (deleted)"));
+    ensure!(
+        !is_old("agent") && !is_old("arbitrator") && (is_old("site-node") || !is_old("guard")),
+        "{} still runs an old program:\n{programs}",
+        machine.name
+    );
     Ok(())
 }
 

@@ -4,9 +4,7 @@
 use std::fmt;
 
 use super::cost::{CostViolation, EventCost, MaxEventCost};
-use super::events::{
-    MONITOR_RECOVERY_BUDGET, OperationalEvent, RESTART_BUDGET, SLOW_RESTART_BUDGET,
-};
+use super::events::{MONITOR_RECOVERY_BUDGET, OperationalEvent, RESTART_BUDGET};
 
 struct KnownFault {
     setups: &'static [&'static str],
@@ -18,12 +16,6 @@ struct KnownFault {
 
 const KNOWN_FAULTS: &[KnownFault] = &[
     KnownFault {
-        setups: &["single", "stack", "nodes", "database"],
-        events: &["frozen-disk"],
-        max_cost: SLOW_RESTART_BUDGET,
-        cause: "the renewal of a lease waits for the disk",
-    },
-    KnownFault {
         setups: &["database"],
         events: &["reboot-others", "reboot-holder"],
         max_cost: MaxEventCost { command_may_fail: true, ..RESTART_BUDGET },
@@ -34,12 +26,6 @@ const KNOWN_FAULTS: &[KnownFault] = &[
         events: &["reload-network"],
         max_cost: MONITOR_RECOVERY_BUDGET,
         cause: "networkd removes the service address, and only the next monitor repairs it",
-    },
-    KnownFault {
-        setups: &["nodes"],
-        events: &["brief-partition"],
-        max_cost: MaxEventCost { machine_resets: 1, ..MONITOR_RECOVERY_BUDGET },
-        cause: "the ring's timeout is shorter than the lease's blip budget",
     },
 ];
 

@@ -33,6 +33,9 @@ pub(crate) struct Options {
     /// Plays only these events, in this order.
     #[arg(long, value_delimiter = ',')]
     events: Vec<String>,
+    /// Plays the events this many times.
+    #[arg(long, default_value_t = 1)]
+    count: usize,
     /// Afterwards plays more of the events, in a random order that follows from this seed.
     #[arg(long)]
     seed: Option<u64>,
@@ -50,7 +53,7 @@ impl Options {
 
     fn build_event_sequence(&self) -> Result<Vec<&'static OperationalEvent>> {
         let selected = select_named_or_all(OPERATIONAL_EVENTS, &self.events, |event| event.name)?;
-        let mut schedule = selected.clone();
+        let mut schedule = selected.repeat(self.count);
         if let Some(mut random) = self.seed.map(Random::new) {
             schedule.extend((0..RANDOM_EVENT_COUNT).map(|_| random.pick(&selected)));
         }

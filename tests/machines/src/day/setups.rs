@@ -33,7 +33,7 @@ pub(super) struct ClusterSetup {
     sites: [SiteLayout; 2],
     /// The address that moves with the ticket. If it is `None`, the client tries each server in
     /// turn.
-    service_address: Option<Ipv4Addr>,
+    pub(super) service_address: Option<Ipv4Addr>,
 }
 
 const SINGLE_NODE_SETUP: ClusterSetup = ClusterSetup {

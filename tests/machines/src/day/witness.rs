@@ -151,6 +151,7 @@ impl<'a> ClusterWitness<'a> {
                 observations.acknowledged_ids.insert(id);
                 observations.current_event.write_ack_times.push(Instant::now());
             } else {
+                self.lock_observations().current_event.failed_requests += 1;
                 clients.rotate_left(1);
             }
         });

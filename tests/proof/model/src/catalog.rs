@@ -111,6 +111,20 @@ fn lease_expiry_scopes(core: &Scope) -> Vec<Scope> {
             ..core.clone()
         },
         Scope {
+            name: "retries",
+            description: "P spans ticks; overdue renewals are retried, and answers cross retries",
+            promise_duration: 9,
+            changed_promise_duration: 9,
+            renew_interval: 3,
+            delivers_responses_separately: true,
+            required_coverage: &[
+                CoverageEvent::GrantedAfterLapse,
+                CoverageEvent::OldHolderRanUntilLastTick,
+                CoverageEvent::RetrySent,
+            ],
+            ..core.clone()
+        },
+        Scope {
             name: "both-ways",
             description: "both sites' networks lose; a minority fences a session that lives",
             both_sites_lossy: true,

@@ -127,6 +127,7 @@ fn coverage_property(event: CoverageEvent) -> Property<TicketModel> {
         OldDiskRefused,
         WipedVoterReadmitted,
         FirstSiteRegainedTicket,
+        RetrySent,
         ConcurrentLeaders
     )
 }

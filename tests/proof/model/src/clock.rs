@@ -54,17 +54,16 @@ pub fn holder_time_to_units(t: HolderTime) -> u64 {
 ///
 /// Panics unless the holder's lease is exactly the promise scaled by the drift bound (I1), and the
 /// stop budget fits into that lease (I2).
-pub fn build_timing(promise: u64, stop_budget: u64) -> Timing {
+pub fn build_timing(promise: u64, stop_budget: u64, renew_interval: u64) -> Timing {
     let t = Timing {
         promise: units_to_duration(promise),
         watchdog: Duration::ZERO,
         stop_budget: units_to_duration(stop_budget),
-        renew_interval: units_to_duration(1),
+        renew_interval: units_to_duration(renew_interval),
         rho_ppm: 200_000,
         slack: Duration::ZERO,
         wake_up_latency: Duration::ZERO,
         rtt_max: Duration::ZERO,
-        tolerated_losses: 3,
         election_timeout: units_to_duration(1),
     };
     let holder_ns = t.usable_lease().as_nanos();

@@ -9,7 +9,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use tierce_ticket::entry::FenceTarget;
-use tierce_ticket::holder::{HealthSignal, Holder, HolderCommand, HolderRequest};
+use tierce_ticket::holder::{Holder, HolderCommand, HolderRequest};
 use tierce_ticket::ids::{
     ConfigIndex, Incarnation, MemberId, MemberName, SessionId, Term, TicketId,
 };
@@ -223,8 +223,7 @@ impl Member {
         };
         let (now, registry) = (holder_time(self.clock), log.registry_at(self.applied_entry_count));
         let site_holder = Arc::make_mut(&mut s.holder);
-        site_holder.record_health(now, HealthSignal::Journal);
-        site_holder.record_health(now, HealthSignal::Runner);
+        site_holder.record_health(now);
         site_holder.tick(now, registry);
         while let Some(command) = site_holder.poll_command() {
             s.guard.apply_command(&command, mutant);
@@ -355,7 +354,11 @@ impl Member {
             self.promises.max_promise().hash(hasher);
             self.promises.fence_votes().for_each(|v| (v.target, v.basis as u8).hash(hasher));
         }
+        let has_retries = self.timing(log).renew_interval > units_to_duration(1);
         for (clock, site_holder) in sites {
+            if has_retries {
+                site_holder.hash_retry_state(holder_time(*clock), self.id, hasher);
+            }
             site_holder.hash_voter_state(holder_time(*clock), self.id, hasher);
         }
         if let Some(s) = &self.site {

@@ -79,6 +79,8 @@ pub struct Scope {
     pub promise_duration: u64,
     /// The time that the services may take to stop, in clock units.
     pub stop_budget: u64,
+    /// The renewal period P, in clock units. With 1, a site renews in each tick and needs no retry.
+    pub renew_interval: u64,
     /// The promise duration after the `SetTiming` action, in clock units.
     pub changed_promise_duration: u64,
     pub clock_rates: ClockRateCombinations,
@@ -136,6 +138,7 @@ impl Scope {
         spare_member_count: 0,
         promise_duration: 6,
         stop_budget: 0,
+        renew_interval: 1,
         changed_promise_duration: 6,
         clock_rates: ClockRateCombinations::All,
         both_sites_lossy: false,
@@ -179,11 +182,15 @@ impl Scope {
         self.fault_targets.contains(&i) && !(site_only && i > 1) && !(voter_only && i < 2)
     }
     pub fn timing_with_longest_promise(&self) -> Timing {
-        build_timing(self.promise_duration.max(self.changed_promise_duration), self.stop_budget)
+        build_timing(
+            self.promise_duration.max(self.changed_promise_duration),
+            self.stop_budget,
+            self.renew_interval,
+        )
     }
     /// The timing that the `SetTiming` action installs.
     pub fn changed_timing(&self) -> Timing {
-        build_timing(self.changed_promise_duration, self.stop_budget)
+        build_timing(self.changed_promise_duration, self.stop_budget, self.renew_interval)
     }
     pub fn other_site(&self, site: &MemberName) -> MemberName {
         member_name(usize::from(site.as_str() == "a"))
@@ -210,7 +217,7 @@ impl Scope {
             voters: ids.map(|id| (id, self.member_info(id))).collect(),
             learners: BTreeMap::new(),
             next_member_id: MemberId(self.initial_voter_count() + self.spare_member_count + 1),
-            timing: build_timing(self.promise_duration, self.stop_budget),
+            timing: build_timing(self.promise_duration, self.stop_budget, self.renew_interval),
             digest: [0; 16],
         }
     }

@@ -12,7 +12,7 @@ use tierce_ticket::ids::{ConfigIndex, MemberId, RenewalSeq, SessionId, Term, Tic
 use tierce_ticket::message::{RenewRequest, RenewResponse, RenewVerdict};
 use tierce_ticket::registry::Ticket;
 use tierce_ticket::registry::{Registry, RegistryEvent, Session};
-use tierce_ticket::time::VoterTime;
+use tierce_ticket::time::{ClockId, VoterTime};
 
 use crate::clock::{ClockRate, duration_to_units, holder_time, voter_time};
 use crate::digest::new_deterministic_hasher;
@@ -92,6 +92,7 @@ pub enum CoverageEvent {
     WipedVoterReadmitted,
     FirstSiteRegainedTicket,
     ConcurrentLeaders,
+    RetrySent,
 }
 
 impl CoverageEvent {
@@ -125,6 +126,9 @@ impl CoverageEvent {
             }
             CoverageEvent::GrantedOnDeviceProof => {
                 "sometimes: a ticket is granted on a device's proof"
+            }
+            CoverageEvent::RetrySent => {
+                "sometimes: a retry leaves before an earlier answer arrives"
             }
             CoverageEvent::PromiseGrew => "sometimes: a larger T is promised",
             CoverageEvent::VotersChangedTwice => "sometimes: the voters change twice",
@@ -265,6 +269,13 @@ impl World {
         let member = &self.members[i];
         let (sent_at, local_id) = (member.clock, member.id);
         let voters = self.log.registry_at(member.applied_entry_count).configuration().voter_ids();
+        let is_retry = self.messages_in_flight.iter().any(|msg| {
+            matches!(msg, Message::RenewResponse { site, request_sent_at, .. }
+                if *site == i && (1..scope.renew_interval).contains(&(sent_at - request_sent_at)))
+        });
+        if is_retry {
+            self.mark_coverage(CoverageEvent::RetrySent);
+        }
         for to in voters {
             let msg = Message::Renew { site: i, to, renew, sent_at };
             // A site's renewal to itself needs no network. The second site, which takes the ticket
@@ -355,9 +366,14 @@ impl World {
         }
         let promise = registry.configuration().timing.promise;
         let promises = Arc::make_mut(&mut member.promises);
-        let mut response =
-            promises.handle_renewal(voter_time(member.clock), renew, registry, index, promise);
-        response.voter_time = VoterTime::UNKNOWN; // the model does not check clock drift
+        let now = voter_time(member.clock);
+        let mut response = RenewResponse {
+            session: renew.session,
+            seq: renew.seq,
+            voter_time: VoterTime::UNKNOWN, // the model does not check clock drift
+            clock_id: ClockId::default(),
+            verdict: promises.handle_renewal(now, renew.session, registry, index, promise),
+        };
         if let RenewVerdict::Promised { revoking, promise, .. } = &mut response.verdict {
             if mutant == Some(Mutant::ForcedRevokeOmitted) {
                 revoking.clear();

@@ -31,6 +31,10 @@ pub(crate) fn detector_for(bug: Bug) -> MutantDetector {
         Bug::VoteWithoutRegistry => {
             ScriptedTest("a restarted voter knows the registry of its vote")
         }
+        Bug::AllMessagesAwaitDisk => ScriptedTest("stalled disks end no lease"),
+        Bug::SlowFollowerStarves | Bug::StalledLeaderStays => {
+            ScriptedTest("a holder with a stalled disk hands over")
+        }
         Bug::NoQuarantine => ModelScope("restart"),
         Bug::AdmittedStoreUntracked => ScriptedTest("a rollback after admission is detected"),
         Bug::StaleStoreAgeCounts => ScriptedTest("a late message from a wiped store is harmless"),
@@ -83,9 +87,18 @@ pub(crate) fn detector_for(bug: Bug) -> MutantDetector {
         Bug::RevokeForgotten | Bug::StartedDuringRevoke => ModelScope("revoke-unseen"),
         Bug::ForcedRevokeNotNamed | Bug::ForcedRevokeAtOnce => ModelScope("forced-revoke"),
         Bug::OpeningNotPromised => ModelScope("coordinator"),
-        Bug::AuditBlind => ScriptedTest("a paused guest distrusts its clock"),
+        Bug::PausesAddUp => ScriptedTest("pauses within the budget stop nothing"),
+        Bug::PauseNeverOutlived => ScriptedTest("an outlived pause is forgotten"),
+        Bug::PauseIgnored => ScriptedTest("a pause beyond the lease stops the services"),
+        Bug::AuditBlind | Bug::DistrustLatches => {
+            ScriptedTest("a slow clock holds no ticket until it is repaired")
+        }
+        Bug::ClockIdIgnored => ScriptedTest("another uptime is no clock fault"),
         Bug::StopDoesNotFit => ScriptedTest("an accepted configuration lets a site stop"),
-        Bug::LossesDoNotFit => ScriptedTest("an accepted configuration tolerates k losses"),
+        Bug::LossesDoNotFit => ScriptedTest("an accepted configuration survives a lost renewal"),
+        Bug::NoRetry => ScriptedTest("a cut within the blip budget stops nothing"),
+        Bug::CountedFromRetry => ModelScope("retries"),
+        Bug::NoRenewalAfterReconnect => ScriptedTest("a reconnect is followed by a renewal"),
         Bug::ElectionDoesNotFit => ScriptedTest("an accepted configuration takes over within T"),
     }
 }

@@ -26,11 +26,15 @@ impl World {
         match command {
             HolderCommand::Run { ticket, term } => {
                 let n = &mut self.nodes[i];
-                n.running_services.insert(*ticket, RunningService { term: *term });
+                n.running_services
+                    .insert(*ticket, RunningService { term: *term, is_stopping: false });
                 n.guard_deadlines.insert(*ticket, n.session_deadline);
                 n.unrenewed_tickets.remove(ticket);
             }
             HolderCommand::Stop { ticket, term, .. } => {
+                if let Some(service) = self.nodes[i].running_services.get_mut(ticket) {
+                    service.is_stopping = true;
+                }
                 let budget = self.timing.stop_budget.as_nanos() as u64;
                 let duration_ns = match self.nodes[i].stop_duration {
                     StopDuration::WithinBudget => self.rng.below(budget),

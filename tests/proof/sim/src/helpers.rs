@@ -6,6 +6,7 @@ use std::time::Duration;
 use tierce_ticket::command::{Command, CommandOutcome};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{FailoverMode, LossPolicy, RegrantCondition, TicketPolicy};
+use tierce_ticket::holder::Holder;
 use tierce_ticket::ids::{MemberName, RequestId, Term, TicketId, TicketName};
 use tierce_ticket::member::{Input, Member, Participation};
 use tierce_ticket::registry::Ownership;
@@ -72,6 +73,12 @@ impl World {
         }
     }
 
+    /// No write that the node begins in the next `ms` milliseconds completes before they are over.
+    pub fn stall_disk(&mut self, node: usize, ms: u64) {
+        let disk = &mut self.nodes[node].disk;
+        disk.busy_until = disk.busy_until.max(self.now + ms * crate::NANOS_PER_MS);
+    }
+
     /// The site whose services actually run, which may differ from the holder in the registry.
     pub fn site_running_ticket(&self, ticket_id: TicketId) -> Option<&str> {
         self.nodes
@@ -100,9 +107,37 @@ impl World {
         })
     }
 
+    /// False for an arbitrator, and for a node that is down.
+    pub fn distrusts_clock(&self, i: usize) -> bool {
+        self.nodes[i].member.as_ref().and_then(Member::holder).is_some_and(Holder::distrusts_clock)
+    }
+
     /// The first node that considers itself the leader. During a partition there may be several.
     pub fn leader(&self) -> Option<usize> {
         self.nodes.iter().position(|n| n.member.as_ref().is_some_and(Member::is_ready_leader))
+    }
+
+    /// Like `with_running_ticket`, for a world from `new_stopped` with any timing. The ticket moves
+    /// automatically, and has the whole stop budget.
+    pub fn start_with_running_ticket(&mut self) {
+        let promise_ms = self.timing.promise.as_millis() as u64;
+        self.start_all_members();
+        assert!(
+            self.run_until(20 * promise_ms, World::all_members_active),
+            "{}",
+            log_tail(&self.log)
+        );
+        self.run_for_ms(promise_ms);
+        let stop_budget = self.timing.stop_budget;
+        let policy = TicketPolicy { stop_budget, ..permissive_ticket_policy(FailoverMode::Auto) };
+        self.execute_command_ok(0, Command::SetTicket { name: ticket_name("web"), policy });
+        self.execute_command_ok(
+            0,
+            Command::Grant { name: ticket_name("web"), to: member_name("a") },
+        );
+        let is_running =
+            self.run_until(2 * promise_ms, |w| w.site_running_ticket(TicketId(1)) == Some("a"));
+        assert!(is_running, "the ticket does not run\n{}", log_tail(&self.log));
     }
 
     /// Founds a cluster, and waits until ticket `web` (ID 1) runs at site a.

@@ -15,6 +15,7 @@
 //! - EPOCH: a ticket's term only grows, and all members agree on the holder of a term;
 //! - HIST: all members apply the same entries (`history`);
 //! - a voter never promises a session that it voted to fence, even after a restart (`invariants`);
+//! - AVAIL: no service stops while all faults are within the budgets (`availability`);
 //! - the members' internal invariants.
 //!
 //! The seed determines a fault `plan`. After the faults, the cluster must recover within bounded
@@ -24,6 +25,7 @@
 
 #![allow(clippy::missing_errors_doc, reason = "callers are tests, which fail on any error")]
 
+pub mod availability;
 pub mod byzantine;
 pub mod clock;
 pub mod disk;

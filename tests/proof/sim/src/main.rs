@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use clap::Parser;
 use tierce_sim::byzantine::add_byzantine_faults;
-use tierce_sim::log_tail;
 use tierce_sim::plan::{FaultPlan, REQUIRED_FAULT_KINDS, SimConfig, generate_plan};
 use tierce_sim::shrink::shrink_plan;
 use tierce_sim::simulation::{RunFailure, RunStats, run_plan};
+use tierce_sim::{availability, log_tail};
 
 /// Simulates a Tierce cluster under random faults on virtual time, and checks all invariants after
 /// every event.
@@ -45,6 +45,9 @@ struct Args {
     /// Makes one member forge messages on behalf of the others (R20).
     #[arg(long)]
     liar: bool,
+    /// Keeps all faults within the budgets of a profile, and fails if the service ever stops.
+    #[arg(long, conflicts_with_all = ["liar", "log", "events"])]
+    within_budgets: bool,
     /// Number of seeds to run in parallel. The default is the number of cores.
     #[arg(long)]
     jobs: Option<usize>,
@@ -109,6 +112,14 @@ impl Args {
         if self.liar { add_byzantine_faults(seed, &config, plan) } else { plan }
     }
 
+    fn simulate(&self, seed: u64, plan: &FaultPlan) -> Result<RunStats, RunFailure> {
+        if self.within_budgets {
+            availability::run_seed(seed, self.faults)
+        } else {
+            run_plan(seed, plan, false)
+        }
+    }
+
     fn run_single_seed(&self, seed: u64) -> Result<bool> {
         let plan = self.fault_plan(seed);
         let started_at = Instant::now();
@@ -117,7 +128,7 @@ impl Args {
         } else if self.log.is_some() {
             run_and_write_log(seed, &plan, self.log.as_ref(), self.until.as_deref())?
         } else {
-            run_plan(seed, &plan, false)
+            self.simulate(seed, &plan)
         };
         match result {
             Ok(stats) => {
@@ -150,7 +161,7 @@ impl Args {
                             break;
                         }
                         let plan = self.fault_plan(seed);
-                        match run_plan(seed, &plan, false) {
+                        match self.simulate(seed, &plan) {
                             Ok(stats) => {
                                 let mut t = total.lock().expect("no thread panics");
                                 accumulate_stats(&mut t.0, &stats);
@@ -185,11 +196,16 @@ impl Args {
         }
         let (stats, seeds) = total.into_inner().expect("no thread panics");
         println!("{seeds} seeds, nothing broke; {}", format_summary(&stats, started_at.elapsed()));
-        report_fault_coverage(&stats, seeds)
+        self.within_budgets || report_fault_coverage(&stats, seeds)
     }
 
     fn report_failure(&self, seed: u64, plan: &FaultPlan, failure: &RunFailure) {
         println!("seed {seed} at {:.3} s: {}", failure.failed_at_ns as f64 / 1e9, failure.message);
+        if self.within_budgets {
+            let faults = self.faults;
+            println!("reproduce: tests/run sim --seed {seed} --faults {faults} --within-budgets");
+            return;
+        }
         let liar = if self.liar { " --liar" } else { "" };
         println!("reproduce: tests/run sim --seed {seed} --faults {}{liar}", self.faults);
         println!("debug: add --events FILE, then run tierce trace replay FILE");

@@ -18,6 +18,8 @@ pub struct Network {
     pub duplicate_percent: u64,
     /// Directed (from, to) pairs of node indices.
     pub blocked_links: BTreeSet<(usize, usize)>,
+    /// This node receives no messages on streams.
+    pub datagram_only_receiver: Option<usize>,
 }
 
 impl Network {
@@ -28,6 +30,7 @@ impl Network {
             loss_percent: 0,
             duplicate_percent: 0,
             blocked_links: BTreeSet::new(),
+            datagram_only_receiver: None,
         }
     }
 
@@ -40,6 +43,7 @@ impl Network {
         is_datagram: bool,
     ) -> impl Iterator<Item = u64> + use<> {
         let is_lost = self.blocked_links.contains(&(from, to))
+            || (!is_datagram && self.datagram_only_receiver == Some(to))
             || ((is_datagram || rng.chance_percent(10)) && rng.chance_percent(self.loss_percent));
         let copies = match (is_lost, rng.chance_percent(self.duplicate_percent)) {
             (true, _) => 0,

@@ -18,6 +18,8 @@ use crate::disk::Disk;
 #[derive(Clone, Copy, Debug)]
 pub struct RunningService {
     pub term: Term,
+    /// The holder has ordered the stop.
+    pub is_stopping: bool,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -95,13 +95,22 @@ fn run_with_capture(
     );
     w.logging = capture == CaptureMode::Log;
     w.recorded_events = (capture == CaptureMode::Events).then(Vec::new);
+    let result = catch_violation(&mut w, |w, stats| {
+        inject_plan_and_assert_recovery(w, &config, plan, stats);
+    });
+    (result, w)
+}
+
+/// Runs `scenario`, and turns its panic into a `RunFailure`.
+pub(crate) fn catch_violation(
+    w: &mut World,
+    scenario: impl FnOnce(&mut World, &mut RunStats),
+) -> Result<RunStats, RunFailure> {
     let mut stats = RunStats::default();
     CATCHING_PANICS.set(true);
-    let outcome = catch_unwind(AssertUnwindSafe(|| {
-        inject_plan_and_assert_recovery(&mut w, &config, plan, &mut stats);
-    }));
+    let outcome = catch_unwind(AssertUnwindSafe(|| scenario(w, &mut stats)));
     CATCHING_PANICS.set(false);
-    let result = match outcome {
+    match outcome {
         Ok(()) => {
             stats.virtual_time_ns = w.now;
             stats.member_steps = w.member_step_count;
@@ -121,8 +130,7 @@ fn run_with_capture(
             let message = message.unwrap_or_else(|| "panic without a message".to_owned());
             Err(RunFailure { message, failed_at_ns: w.now, log: w.log.clone() })
         }
-    };
-    (result, w)
+    }
 }
 
 fn inject_plan_and_assert_recovery(
@@ -227,28 +235,9 @@ fn registry_of_node(n: &crate::node::Node) -> &Registry {
     n.member.as_ref().and_then(Member::registry).expect("every member has a registry again")
 }
 
-/// Acts as the operator, who must restart a site that distrusts its clock. If any site was
-/// restarted, waits two promise durations, because its peers may need a whole one to confirm its
-/// store (R5c).
-fn restart_sites_with_clock_alarm(w: &mut World, promise_ms: u64) {
-    let distrusted = |n: &crate::node::Node| {
-        let m = n.member.as_ref().filter(|m| *m.participation() == Participation::Active);
-        m.and_then(Member::holder).is_some_and(|h| h.distrust_reason().is_some())
-    };
-    let sites: Vec<usize> = (0..w.nodes.len()).filter(|i| distrusted(&w.nodes[*i])).collect();
-    for i in &sites {
-        w.crash_member(*i);
-        w.start_member(*i);
-    }
-    if !sites.is_empty() {
-        w.run_for_ms(2 * promise_ms);
-    }
-}
-
 /// Wipes and admits one member at a time, as an operator would.
 fn readmit_lost_members(w: &mut World, injector: &mut FaultInjector, promise_ms: u64) {
     for _ in 0..3 * w.nodes.len() {
-        restart_sites_with_clock_alarm(w, promise_ms);
         injector.prune_recovered_nodes(w);
         let is_inactive = |i: &usize| {
             let participation = w.nodes[*i].member.as_ref().map(Member::participation);
@@ -268,9 +257,9 @@ fn readmit_lost_members(w: &mut World, injector: &mut FaultInjector, promise_ms:
         let _ = w.execute_command(leader, FaultInjector::admit_command(w, i));
         w.run_for_ms(2 * promise_ms);
     }
-    // A site needs some time to notice that its clock lost time during a pause.
     w.run_for_ms(promise_ms);
-    restart_sites_with_clock_alarm(w, promise_ms);
+    let trusts_all_clocks = |w: &World| (0..w.nodes.len()).all(|i| !w.distrusts_clock(i));
+    assert!(w.run_until(15 * promise_ms, trusts_all_clocks), "S4: a repaired clock is distrusted");
     let all_active = w.run_until(15 * promise_ms, World::all_members_active);
     assert!(all_active, "some members are still inactive after the repairs");
 }

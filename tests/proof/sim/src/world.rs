@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use tierce_tests::random::Random;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::MemberRecord;
 use tierce_ticket::entry::Op;
-use tierce_ticket::holder::{HealthSignal, Holder};
+use tierce_ticket::holder::Holder;
 use tierce_ticket::ids::{
     LogIndex, MemberName, PersistId, RequestId, SessionId, StoreId, Term, TicketId,
 };
@@ -108,6 +109,8 @@ pub struct World {
     /// These tickets may run at two sites at once without failing the test (invariant EXCL),
     /// because an operator's command has accepted that risk.
     pub tickets_allowed_to_overlap: BTreeSet<TicketId>,
+    /// The term under which the first ticket must keep running (invariant AVAIL).
+    pub(crate) required_term: Option<Term>,
     pub member_step_count: u64,
     event_queue: BinaryHeap<ScheduledEvent>,
     last_event_seq: u64,
@@ -174,6 +177,7 @@ impl World {
             forged_entries: Vec::new(),
             unguarded_tickets: BTreeSet::new(),
             tickets_allowed_to_overlap: BTreeSet::new(),
+            required_term: None,
             member_step_count: 0,
             event_queue: BinaryHeap::new(),
             last_event_seq: 0,
@@ -317,6 +321,7 @@ impl World {
             }
         }
         self.assert_mutual_exclusion();
+        self.assert_availability(None);
     }
 
     fn next_effect(&mut self, i: usize) -> Option<Effect> {
@@ -361,6 +366,7 @@ impl World {
                 if let Some(registry) = n.member.as_ref().and_then(Member::registry) {
                     assert_run_matches_grant(n.name.as_str(), &command, registry);
                 }
+                self.assert_availability(Some(&command));
                 self.execute_holder_command(i, incarnation, &command);
             }
             Effect::CommandFinished { request, outcome } => {
@@ -483,9 +489,8 @@ impl World {
             SimEvent::ReportLiveness { node, incarnation } => {
                 let n = &self.nodes[node];
                 if n.incarnation == incarnation && n.is_responsive() && n.role == Role::Site {
-                    self.step_member(node, Input::Healthy(HealthSignal::Journal));
                     if !self.nodes[node].is_runner_hung {
-                        self.step_member(node, Input::Healthy(HealthSignal::Runner));
+                        self.step_member(node, Input::Healthy);
                     }
                     let next_at = self.now + self.timing.renew_interval.as_nanos() as u64;
                     self.schedule_event(next_at, SimEvent::ReportLiveness { node, incarnation });
@@ -592,7 +597,11 @@ impl World {
     }
 
     pub fn run_for_ms(&mut self, ms: u64) {
-        let until = self.now + ms * NANOS_PER_MS;
+        self.run_for(Duration::from_millis(ms));
+    }
+
+    pub fn run_for(&mut self, duration: Duration) {
+        let until = self.now + duration.as_nanos() as u64;
         while self.run_next_event(until) {}
     }
 

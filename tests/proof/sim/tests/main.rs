@@ -1,5 +1,7 @@
 //! Simulator tests: scripted scenarios, random fault plans, rule tests and replay.
 
+mod availability;
+mod commands;
 mod hostile;
 mod membership;
 mod no_quorum;

@@ -283,25 +283,6 @@ fn isolated_holder_stops_before_standby_starts() {
 }
 
 #[test]
-fn short_partition_causes_no_takeover() {
-    let mut w = World::with_running_ticket(3, 2, 1, FailoverMode::Auto);
-    let budget = w.timing.max_tolerated_outage(w.timing.stop_budget).as_millis() as u64;
-    let term = w.latest_terms[&WEB_TICKET];
-    for _ in 0..5 {
-        w.isolate_node(0);
-        w.run_for_ms(budget);
-        assert_eq!(
-            w.site_running_ticket(WEB_TICKET),
-            Some("a"),
-            "a cut within the blip budget stops nothing"
-        );
-        w.heal_network();
-        w.run_for_ms(2_000);
-    }
-    assert_eq!((w.site_running_ticket(WEB_TICKET), w.latest_terms[&WEB_TICKET]), (Some("a"), term));
-}
-
-#[test]
 fn holder_survives_loss_of_either_other_voter() {
     let mut w = World::with_running_ticket(4, 2, 1, FailoverMode::Auto);
     w.crash_member(2);

@@ -120,6 +120,7 @@ pub struct ClusterBuilder {
     members: Vec<Member>,
     ca_sites: &'static [&'static str],
     quorum_arbitrator: Option<&'static str>,
+    token_ms: Option<u32>,
     /// Top-level lines that all sites share.
     top_level_toml: String,
     /// TOML tables, such as tickets, that are rendered after the `[[member]]` tables.
@@ -161,6 +162,11 @@ impl ClusterBuilder {
     /// Names the arbitrator that breaks the tie when a site's nodes split into equal halves.
     pub fn quorum_arbitrator(self, quorum_arbitrator: Option<&'static str>) -> Self {
         Self { quorum_arbitrator, ..self }
+    }
+
+    /// With `None`, the ring's token timeout follows the profile.
+    pub fn token_ms(self, token_ms: Option<u32>) -> Self {
+        Self { token_ms, ..self }
     }
 
     /// Sets the guard's last resort and command line. An empty `command` keeps the default.

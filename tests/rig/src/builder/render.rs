@@ -102,6 +102,7 @@ impl ClusterBuilder {
             text += &toml_line("node", machine);
             cluster.extend(self.placement.map(|_| toml_line("folder", "{dir}/{machine}")));
             cluster.extend(self.placement.map(|_| toml_line("keys", vec!["{dir}/{site}.key"])));
+            cluster.extend(self.token_ms.map(|ms| toml_line("token-ms", ms)));
             cluster.extend(self.quorum_arbitrator.map(|name| toml_line("arbitrator", name)));
         } else if let MemberKind::Pacemaker(nodes) = &site.kind {
             cluster =

@@ -29,6 +29,8 @@ const MAX_REPLY_BYTES: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeReply {
+    /// The number of the request, counted from 0. Always 0 over HTTP.
+    pub sequence: u64,
     pub received_at: MonoTime,
     pub sent_at: MonoTime,
     pub site: Arc<str>,
@@ -220,6 +222,7 @@ fn record_reply(
         replies.pop_front();
     }
     replies.push_back(ProbeReply {
+        sequence: response.sequence,
         received_at,
         sent_at: response.sent_at,
         site,
@@ -263,6 +266,7 @@ mod tests {
     fn reply_sent_at(ms: u64, site: &str, term: u64) -> ProbeReply {
         let at = MonoTime(ms * 1_000_000);
         ProbeReply {
+            sequence: ms,
             received_at: at + Duration::from_millis(2),
             sent_at: at,
             site: site.into(),

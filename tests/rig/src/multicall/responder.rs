@@ -73,14 +73,8 @@ pub(super) fn spawn_responders(at: &str, site: &str, term: u64, log: &Path) -> s
     let invalid_address =
         |e| std::io::Error::new(std::io::ErrorKind::InvalidInput, format!("{at}: {e}"));
     let at: SocketAddrV4 = at.parse().map_err(invalid_address)?;
-    let bind = |kind| {
-        let socket = Socket::new(Domain::IPV4, kind, None)?;
-        socket.set_freebind_v4(true)?;
-        socket.set_reuse_address(true)?;
-        socket.bind(&at.into()).map(|()| socket)
-    };
-    let socket = UdpSocket::from(bind(Type::DGRAM)?);
-    let listener = bind(Type::STREAM)?;
+    let socket = UdpSocket::from(bind_nonlocal(at, Type::DGRAM)?);
+    let listener = bind_nonlocal(at, Type::STREAM)?;
     listener.listen(LISTEN_BACKLOG)?;
     write_term_file(log, term)?;
     spawn_http_server(
@@ -89,21 +83,54 @@ pub(super) fn spawn_responders(at: &str, site: &str, term: u64, log: &Path) -> s
         File::open(path_with_suffix(log, ".term"))?,
     )?;
     let (term, site) = (File::open(path_with_suffix(log, ".term"))?, site.to_owned());
+    spawn_udp_server(socket, site, move || read_term_file(&term))
+}
+
+fn bind_nonlocal(at: SocketAddrV4, kind: Type) -> std::io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, kind, None)?;
+    socket.set_freebind_v4(true)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&at.into()).map(|()| socket)
+}
+
+/// The thread ends when the socket is shut down.
+fn spawn_udp_server(
+    socket: UdpSocket,
+    site: String,
+    read_term: impl Fn() -> u64 + Send + 'static,
+) -> std::io::Result<()> {
     std::thread::Builder::new().name("answers".to_owned()).spawn(move || {
         set_realtime_priority(NETWORK_THREAD_PRIORITY);
         let mut bytes = [0; 8];
-        loop {
+        while !matches!(socket.peek(&mut bytes), Ok(0)) {
             let Ok((8, from)) = socket.recv_from(&mut bytes) else { continue };
-            let number = u64::from_be_bytes(bytes);
-            let (term, at) = (read_term_file(&term), MonoTime::now());
+            let sequence = u64::from_be_bytes(bytes);
+            let (term, sent_at) = (read_term(), MonoTime::now());
+            let response = ProbeResponse { sequence, sent_at, term, site: site.clone() };
             // Ignore errors, because sending fails while the gate blocks the service address.
-            let _ = socket.send_to(
-                &ProbeResponse { sequence: number, sent_at: at, term, site: site.clone() }.encode(),
-                from,
-            );
+            let _ = socket.send_to(&response.encode(), from);
         }
     })?;
     Ok(())
+}
+
+/// Answers UDP probes from the rig's own process, with term 0, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct UdpResponder(Socket);
+
+impl UdpResponder {
+    pub(crate) fn start(at: SocketAddrV4, site: &str) -> std::io::Result<Self> {
+        let socket = bind_nonlocal(at, Type::DGRAM)?;
+        spawn_udp_server(socket.try_clone()?.into(), site.to_owned(), || 0)?;
+        Ok(Self(socket))
+    }
+}
+
+impl Drop for UdpResponder {
+    fn drop(&mut self) {
+        // Linux reports an error for an unconnected socket, but still wakes its reader.
+        let _ = self.0.shutdown(std::net::Shutdown::Read);
+    }
 }
 
 fn spawn_http_server(listener: TcpListener, site: String, term: File) -> std::io::Result<()> {

@@ -99,6 +99,8 @@ pub struct MultiNodeOptions {
     /// If true, no arbitrator runs, and the tickets are manual with the loss policy `freeze`.
     pub omits_arbitrator: bool,
     pub timing_profile: String,
+    /// If false, the ring's token timeout is 600 ms, so that tests do not wait long for dead nodes.
+    pub uses_profile_token: bool,
     /// How long a rebooted machine waits before it starts the agent. The first boot has no delay.
     pub boot_delay_secs: u32,
     pub network_seed: u64,
@@ -110,6 +112,7 @@ impl MultiNodeOptions {
     fn cluster_builder(&self) -> ClusterBuilder {
         let mut builder = ClusterBuilder::new(crate::tierce::TENANT, &self.timing_profile)
             .with_setting("control", "/run/tierce/agent.sock")
+            .token_ms((!self.uses_profile_token).then_some(600))
             .quorum_arbitrator(self.allows_even_split.then_some(MEMBER_NAMES[2]));
         let node = |n: usize| Node {
             name: BmcCluster::node_name(n),

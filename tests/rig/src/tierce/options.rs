@@ -19,6 +19,15 @@ pub struct LeasePreset {
 }
 
 impl LeasePreset {
+    pub const DEDICATED: Self = Self {
+        promise: Duration::from_millis(300),
+        timing_profile: "dedicated",
+        timing_overrides: &[],
+    };
+    pub const LAN: Self =
+        Self { promise: Duration::from_secs(6), timing_profile: "lan", timing_overrides: &[] };
+    pub const WAN: Self =
+        Self { promise: Duration::from_secs(20), timing_profile: "wan", timing_overrides: &[] };
     /// The unmodified `metro-fast` profile, whose promises last one second.
     pub const METRO_FAST: Self = Self {
         promise: Duration::from_secs(1),
@@ -91,6 +100,8 @@ pub struct TwoSiteOptions {
     /// Adds a network host that is not a cluster member.
     pub has_outsider_host: bool,
     pub network_seed: u64,
+    /// Further tables for the file of each site, such as a ticket.
+    pub extra_toml: String,
 }
 
 impl TwoSiteOptions {
@@ -108,6 +119,7 @@ impl TwoSiteOptions {
             installable_builds: Vec::new(),
             has_outsider_host: false,
             network_seed: seed,
+            extra_toml: String::new(),
         }
     }
 
@@ -144,6 +156,7 @@ impl TwoSiteOptions {
                 &params,
             ));
         }
+        builder = builder.append_toml(&self.extra_toml);
         (0..self.resourceless_ticket_count).fold(builder, |partial, n| {
             partial.ticket(&TicketBuilder::automatic(&Self::resourceless_ticket_name(n)))
         })

@@ -32,7 +32,10 @@ use crate::anomaly::Anomaly;
 use crate::config::{AnnounceMethod, NetworkKind, OspfConfig};
 use crate::database::{FloodState, LsaDatabase};
 use crate::error::OspfError;
-use crate::limits::{MAX_ANOMALIES, MAX_PREFIXES, MIN_EARLY_HELLO_GAP, SHUTDOWN_TIMEOUT};
+use crate::limits::{
+    ANOMALY_LIFETIME, MAX_ANOMALIES, MAX_NEIGHBOURS, MAX_PREFIXES, MIN_EARLY_HELLO_GAP,
+    SHUTDOWN_TIMEOUT,
+};
 use crate::metric::{Metric, OspfTerm};
 use crate::neighbour::{LocalRouterParams, Neighbour, NeighbourState};
 use crate::wire::lsa::{self, Lsa, LsaKey, ROUTER_FLAG_EXTERNAL, ROUTER_FLAG_HOST, RouterLink};
@@ -169,6 +172,8 @@ pub struct Speaker {
     database: LsaDatabase,
     prefix_states: BTreeMap<Ipv4Net, PrefixState>,
     anomalies: Vec<Anomaly>,
+    /// When the anomalies of each sender are dropped, unless it causes another one.
+    anomaly_expiries: BTreeMap<Ipv4Addr, Instant>,
     next_hello_at: Option<Instant>,
     last_hello_at: Option<Instant>,
     shutdown_deadline: Option<Instant>,
@@ -196,6 +201,7 @@ impl Speaker {
             designated_routers: DesignatedRouters::default(),
             prefix_states: BTreeMap::new(),
             anomalies: Vec::new(),
+            anomaly_expiries: BTreeMap::new(),
             next_hello_at: None,
             last_hello_at: None,
             shutdown_deadline: None,
@@ -233,6 +239,7 @@ impl Speaker {
             Input::Announce { .. } | Input::Tick => {}
         }
         self.handle_timers(now);
+        self.expire_anomalies(now);
         self.reconcile_adjacencies_and_lsas(now);
     }
 
@@ -339,6 +346,7 @@ impl Speaker {
     }
 
     fn withdraw(&mut self, prefix: Ipv4Net) {
+        self.anomalies.retain(|anomaly| anomaly.prefix() != Some(prefix));
         let metric = self.prefix_states.get_mut(&prefix).and_then(|route| route.metric.take());
         if metric.is_some()
             && matches!(self.config.announce_method, AnnounceMethod::External { .. })
@@ -360,7 +368,25 @@ impl Speaker {
         LsaKey { ls_type: lsa::LS_TYPE_ROUTER, link_state_id: id, advertising_router: id }
     }
 
+    fn expire_anomalies(&mut self, now: Instant) {
+        let previous = std::mem::take(&mut self.anomaly_expiries);
+        self.anomalies.retain(|anomaly| match anomaly.sender() {
+            Some(sender) => {
+                let expiry = previous.get(&sender).copied().unwrap_or(now + ANOMALY_LIFETIME);
+                self.anomaly_expiries.insert(sender, expiry);
+                now < expiry
+            }
+            None if *anomaly == Anomaly::TooManyNeighbours => {
+                self.neighbours.len() >= MAX_NEIGHBOURS
+            }
+            None => true,
+        });
+    }
+
     fn report_anomaly(&mut self, anomaly: Anomaly) {
+        if let Some(sender) = anomaly.sender() {
+            self.anomaly_expiries.remove(&sender); // `expire_anomalies` starts a new lifetime
+        }
         if self.anomalies.contains(&anomaly) {
             return;
         }

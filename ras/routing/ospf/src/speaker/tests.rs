@@ -432,3 +432,33 @@ fn stub_link_metric_encodes_term() {
     assert!(lsa.body().ends_with(&stub.concat()), "{:?}", lsa.body());
     assert_eq!(lsa.body()[0], ROUTER_FLAG_HOST, "the E bit must be clear");
 }
+
+#[test]
+fn anomalies_end_after_their_routers_have_left() {
+    let mut fixture = Fixture::new(|_| {});
+    fixture.delivers_packets = false;
+    let config = &fixture.speaker.config;
+    let hello = PacketBody::Hello(Hello {
+        mask: Ipv4Addr::new(255, 255, 255, 252),
+        hello_interval: config.hello_interval_secs(),
+        options: OPTION_E,
+        priority: 0,
+        dead_interval: config.dead_interval.as_secs() as u32,
+        dr: Ipv4Addr::UNSPECIFIED,
+        bdr: Ipv4Addr::UNSPECIFIED,
+        neighbours: vec![],
+    });
+    for n in 0..=MAX_NEIGHBOURS as u32 {
+        fixture.send_to_speaker(Ipv4Addr::from(1_000 + n), &hello);
+        fixture.advance_time(Duration::from_millis(1));
+    }
+    assert_eq!(fixture.speaker.anomalies(), [Anomaly::TooManyNeighbours]);
+    for _ in 0..2 {
+        fixture.send_to_speaker(LOCAL_ID, &hello);
+        fixture.advance_time(ANOMALY_LIFETIME * 3 / 4);
+        let duplicate = Anomaly::DuplicateRouterId { from: Some(PEER_ADDRESS) };
+        assert_eq!(fixture.speaker.anomalies(), [duplicate]);
+    }
+    fixture.advance_time(ANOMALY_LIFETIME);
+    assert_eq!(fixture.speaker.anomalies(), []);
+}

@@ -240,9 +240,9 @@ fn failure_detection_times_are_compared() {
             .map(|t| (t.before.as_millis(), t.after.as_millis()))
             .collect::<Vec<_>>()
     };
-    assert_eq!(times(TWO_NODE_CONF), [(5_000, 5_000), (6_000, 1_000), (11_000, 7_500)]);
+    assert_eq!(times(TWO_NODE_CONF), [(5_000, 5_000), (6_000, 1_000), (11_000, 5_685)]);
     let default_token = TWO_NODE_CONF.replace("token: 5000", "consensus: 4000");
-    assert_eq!(times(&default_token), [(3_000, 600), (4_000, 120), (7_000, 900)]);
+    assert_eq!(times(&default_token), [(3_000, 1_600), (4_000, 320), (7_000, 1_852)]);
     let third = "node {\nring0_addr: 10.0.0.3\nname: n3\nnodeid: 3\n}\n}\nquorum {";
     let three = TWO_NODE_CONF.replace("}\nquorum {", third);
     assert_eq!(times(&three)[0], (5_650, 5_000));

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use tierce_cluster::settings::Timing;
+use tierce_config::NodeTiming;
+use tierce_ticket::timing::Profile;
 
 use super::conf::CorosyncConf;
 use crate::import::TimingComparison;
@@ -15,8 +17,12 @@ pub(super) fn compare_failure_detection_times(
     conf: &CorosyncConf,
     node_count: usize,
     has_nodelist: bool,
-    ring_timing: Timing,
+    explicit_timing: Option<Timing>,
 ) -> Vec<TimingComparison> {
+    let ring_timing =
+        explicit_timing.unwrap_or_else(|| NodeTiming::longest(&Profile::Lan.timing()).ring());
+    let label =
+        if explicit_timing.is_some() { "token timeout" } else { "token timeout (profile lan)" };
     let number = |key| conf.get("totem", key).and_then(|value| value.parse::<u32>().ok());
     // With a nodelist, corosync adds `token_coefficient` for each node beyond the second.
     let extra_nodes = if has_nodelist { node_count.saturating_sub(2) as u32 } else { 0 };
@@ -27,12 +33,12 @@ pub(super) fn compare_failure_detection_times(
     let consensus = number("consensus").map(|ms| Duration::from_millis(ms.into()));
     let consensus = consensus.unwrap_or(token * 6 / 5);
     [
-        ("token timeout", token, ring_timing.token_timeout),
+        (label, token, ring_timing.token_timeout),
         ("consensus timeout", consensus, ring_timing.consensus_timeout()),
         (
             "worst-case time to detect a failed node",
             token + consensus,
-            ring_timing.token_timeout * 3 / 2,
+            ring_timing.max_reformation_time(),
         ),
     ]
     .map(|(label, before, after)| TimingComparison { label, before, after })

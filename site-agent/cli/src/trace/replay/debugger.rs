@@ -202,7 +202,7 @@ fn is_housekeeping_input(event: &RecordedEvent) -> bool {
     use tierce_ticket::replay::RecordedEventKind;
     matches!(
         event.kind,
-        RecordedEventKind::Input(Input::Tick | Input::Healthy(_) | Input::Persisted(_))
+        RecordedEventKind::Input(Input::Tick | Input::Healthy | Input::Persisted(_))
     )
 }
 

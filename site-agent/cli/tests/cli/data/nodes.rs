@@ -338,6 +338,11 @@ fn node_standby_moves_primary_then_ticket_without_loss() {
     scenario.assert_no_writes_lost(primary);
     let (succeeded, output) = scenario.run_tierce(primary, "tickets move db --to paris");
     assert!(!succeeded && output.contains("tierce nodes online"), "{output}");
+    scenario.run_tierce_checked(2, &format!("nodes online {}", BmcCluster::node_name(1)));
+    scenario.wait_until("paris takes the ticket back", || {
+        scenario.run_tierce(primary, "tickets move db --to paris").0.then_some(())
+    });
+    scenario.wait_for_acked_writes(&[1]);
 }
 
 #[test]

@@ -13,9 +13,7 @@ use tierce_scheduler::{
 };
 
 use crate::graph::JobGraph;
-use crate::limits::{
-    CALL_RESPONSE_GRACE_PERIOD, Limits, NODE_SHUTDOWN_TIMEOUT, SLOW_OPERATION_THRESHOLD,
-};
+use crate::limits::{Limits, NODE_SHUTDOWN_TIMEOUT, SLOW_OPERATION_THRESHOLD};
 use release::ActiveTicketReleases;
 use slow_operations::{BusyResourceFamily, LeftoverNotifications, survives_replan};
 
@@ -268,7 +266,7 @@ pub struct Controller {
     nodes_lost_since_plan: BTreeSet<String>,
     nodes_exempt_from_fencing: BTreeSet<String>,
     replan_at: Option<Duration>,
-    /// Failed attempts by target node. `Input::ClusterChanged` resets them.
+    /// Failed attempts by target node. `Input::ClusterChanged` and the recheck timer reset them.
     fencing_failures_by_node: BTreeMap<String, u32>,
     resource_families: ResourceFamilies,
     /// The running plan skips these groups of related resources, because earlier work on them is
@@ -473,6 +471,7 @@ impl Controller {
         }
         if self.replan_at.is_some_and(|deadline| deadline <= now) {
             self.replan_at = None;
+            self.fencing_failures_by_node.clear();
             self.invalidate_all_plans("recheck timer expired".to_owned());
         }
     }
@@ -644,7 +643,7 @@ impl Controller {
             is_recurring: false,
             description: job.description.clone(),
             fencing: None,
-            response_deadline: now + CALL_RESPONSE_GRACE_PERIOD,
+            response_deadline: now + self.limits.response_grace(),
             blocks_ticket_release: false,
         };
         let effect = match &job.kind {

@@ -40,6 +40,8 @@ pub struct Limits {
     /// From `migration-limit`. With `None`, only the other limits apply to live migrations.
     pub max_parallel_migrations_per_node: Option<usize>,
     pub fencing_timeout: Duration,
+    /// A silent node can delay any response by this long.
+    pub max_ring_stall_ms: u32,
     /// Fencing of a node pauses after this many consecutive failures.
     pub max_fencing_attempts: u32,
 }
@@ -52,12 +54,17 @@ impl Default for Limits {
             all_tickets_limit_factor: ALL_TICKETS_LIMIT_FACTOR,
             max_parallel_migrations_per_node: None,
             fencing_timeout: DEFAULT_FENCING_TIMEOUT,
+            max_ring_stall_ms: 0,
             max_fencing_attempts: DEFAULT_MAX_FENCING_ATTEMPTS,
         }
     }
 }
 
 impl Limits {
+    pub(crate) fn response_grace(&self) -> Duration {
+        CALL_RESPONSE_GRACE_PERIOD + Duration::from_millis(self.max_ring_stall_ms.into())
+    }
+
     /// Reads the cluster options. Missing or invalid values fall back to the defaults.
     pub fn from_plan(plan: &Plan<'_>) -> Self {
         let number =
@@ -76,6 +83,7 @@ impl Limits {
                 .map_or(ALL_TICKETS_LIMIT_FACTOR, |_| 1),
             max_parallel_migrations_per_node: number("migration-limit"),
             fencing_timeout: fencing.map_or(defaults.fencing_timeout, Duration::from_millis),
+            max_ring_stall_ms: 0,
             max_fencing_attempts: attempts
                 .and_then(|n| n.try_into().ok())
                 .unwrap_or(defaults.max_fencing_attempts),

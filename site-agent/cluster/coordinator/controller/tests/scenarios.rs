@@ -163,8 +163,9 @@ fn a_lost_node_is_fenced_before_its_resources_start_elsewhere() {
 }
 
 #[test]
-fn fencing_gives_up_after_max_attempts_and_retries_after_change() {
+fn fencing_gives_up_after_max_attempts_and_retries_after_recheck_or_change() {
     let mut site = settled_site("", "");
+    site.recheck_interval = Some(Duration::from_mins(15));
     site.failing_commands.push("fence n1".to_owned());
     site.command_log.clear();
     site.apply_status_changes(&[StatusChange::NodePresence {
@@ -184,6 +185,11 @@ fn fencing_gives_up_after_max_attempts_and_retries_after_change() {
         [ControllerEvent::FencingAbandoned { node: "n1".to_owned(), attempts: 10 }]
     );
     assert!(!site.command_log.iter().any(|l| l.starts_with("start web")), "{:?}", site.command_log);
+    site.monotonic_now = site.controller.poll_deadline().expect("a recheck is due");
+    site.step(Input::Tick);
+    site.run_until_settled(|_| 0);
+    assert_eq!(site.command_log.iter().filter(|l| *l == "reboot n1").count(), 20);
+    site.command_log.clear();
     site.failing_commands.clear();
     site.step(Input::ClusterChanged { reason: "device repaired".to_owned() });
     assert_eq!(site.command_log.last().unwrap(), "reboot n1");

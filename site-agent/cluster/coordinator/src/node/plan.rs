@@ -181,6 +181,8 @@ impl Node {
             (planned, reasons) = fallback;
             withheld = self.fencings_to_withhold(clock, &reasons, node_list);
         }
+        planned.limits.max_ring_stall_ms =
+            self.ring_timing.max_reformation_time().as_millis() as u32;
         planned.nodes_exempt_from_fencing =
             withheld.iter().map(|withheld| withheld.node.clone()).collect();
         if let Some((remaining, _)) = self

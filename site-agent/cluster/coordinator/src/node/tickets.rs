@@ -205,6 +205,11 @@ impl Node {
         state.is_some_and(|t| is_true(t.attr("granted")) || is_true(t.attr(RELEASING_ATTRIBUTE)))
     }
 
+    /// The end of the lease that was extended last, even if it has passed. Only for display.
+    pub fn last_lease_deadline(&self) -> Option<Duration> {
+        self.leases.last_deadline.map(|deadline| Duration::from_nanos(deadline.as_nanos()))
+    }
+
     /// Omits granted tickets whose remaining time this node has not learned yet.
     pub fn held_leases(&self) -> Vec<HeldLease> {
         let lookup = |(ticket, term): (&str, u64)| {
@@ -212,7 +217,8 @@ impl Node {
             let state = self.ticket_states().find(|t| t.id() == Some(ticket))?;
             let stop_window =
                 Duration::from_millis(numeric_attribute(state, STOP_WINDOW_ATTRIBUTE)?);
-            Some(HeldLease { stop_window, ..lease })
+            // The grant's window would outlast the lease after the lease times have been shortened.
+            Some(HeldLease { stop_window: stop_window.min(lease.stop_window), ..lease })
         };
         self.leased_tickets().filter_map(lookup).collect()
     }
@@ -343,6 +349,11 @@ impl Node {
         self.leased_tickets().map(due).min()
     }
 
+    pub(super) fn pull_leases(&mut self, now: Duration) {
+        let (node, pull_id) = (self.name.clone(), self.leases.start_pull(now));
+        self.submit_to_ring(&Message::LeasePull { node, pull_id }, Guarantee::Agreed);
+    }
+
     /// Revokes tickets whose lease is running out, queries the remaining lease time if that is due,
     /// and retries the operations that wait for a lease.
     pub(super) fn run_lease_timers(&mut self, now: Duration) {
@@ -358,11 +369,10 @@ impl Node {
             self.submit_to_ring(&Message::Status(changes), Guarantee::Agreed);
         }
         if self.ring_view.is_some() && self.next_lease_pull_at().is_some_and(|due| due <= now) {
-            let pull_id = self.leases.start_pull(now);
-            self.submit_to_ring(
-                &Message::LeasePull { node: self.name.clone(), pull_id },
-                Guarantee::Agreed,
-            );
+            self.pull_leases(now);
+        }
+        if self.leases.poll_announcement(now) {
+            self.submit_to_ring(&Message::LeaseExtended, Guarantee::Agreed);
         }
         for OperationAwaitingLease { abandon_at: deadline, call_id: call, operation } in
             std::mem::take(&mut self.operations_awaiting_lease)

@@ -81,6 +81,16 @@ impl SimSite {
         self.schedule_event(AGENT_START_DELAY, i, Event::AgentStarted);
     }
 
+    /// Returns the running machine whose agent was activated and whose ring is quorate.
+    pub fn renewing_agent(&self) -> Option<usize> {
+        self.machines.iter().position(|m| {
+            m.is_powered_on
+                && m.agent.is_active
+                && m.paused_until <= self.now_ns
+                && m.ring.is_quorate(Time::from_nanos(self.now_ns))
+        })
+    }
+
     /// Returns the indices of the machines whose agent is active and has a valid lease.
     pub fn active_agents(&self) -> Vec<usize> {
         let is_active = |m: &Machine| {

@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, unreachable_pub, dead_code)] // all of it is test code
 
 mod agent;
+mod patches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -20,9 +21,11 @@ use tierce_coordinator::{
     ClockReading, Effect, Input, Journal, Node, NodeCommand, NodeStartupState, Role,
     strip_transient_status,
 };
-use tierce_ring::{self as ring, NodeId, Recipients, Ring, Settings, Time, VoteRules};
+use tierce_ring::{self as ring, NodeId, Recipients, Ring, Settings, Time, Timing, VoteRules};
 use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{OperationResult, Task};
+
+pub use patches::{patch_adding_resource, patch_editing_config, patch_replacing_text};
 
 const NANOS_PER_MS: u64 = 1_000_000;
 const ONE_WAY_LATENCY: u64 = NANOS_PER_MS / 4;
@@ -76,6 +79,7 @@ struct Machine {
     pending_actions: BTreeMap<u64, NodeCommand>,
     running_resources: BTreeSet<String>,
     next_tick_at: u64,
+    paused_until: u64,
 }
 
 pub struct SimSite {
@@ -83,6 +87,7 @@ pub struct SimSite {
     /// How far the clocks of the `Node`s are ahead of those of the `Ring`s; see `jump_node_clocks`.
     node_clock_offset: u64,
     machines: Vec<Machine>,
+    ring_timing: Timing,
     event_queue: BTreeMap<(u64, u64), (usize, u32, Event)>,
     last_event_id: u64,
     cut_links: BTreeSet<(usize, usize)>,
@@ -129,14 +134,23 @@ impl SimSite {
 
     /// Powers on all machines, each with the given CIB on its disk.
     pub fn with_cib(nodes: usize, stored_cib: &str) -> Self {
+        Self::with_ring_timing(nodes, stored_cib, Timing::default())
+    }
+
+    pub fn with_ring_timing(nodes: usize, stored_cib: &str, ring_timing: Timing) -> Self {
         let machine = |i: usize| Machine {
             is_powered_on: false,
             incarnation: 0,
-            ring: Ring::new(ring_settings(i, nodes), 0, Time::from_nanos(NANOS_PER_MS)).unwrap(),
+            ring: Ring::new(
+                ring_settings(i, nodes, ring_timing),
+                0,
+                Time::from_nanos(NANOS_PER_MS),
+            )
+            .unwrap(),
             node: Node::new(
                 node_id(i),
                 &node_name(i),
-                node_startup_state(stored_cib, Journal::default(), nodes),
+                node_startup_state(stored_cib, Journal::default(), nodes, ring_timing),
             ),
             stored_journal: Journal::default(),
             agent: FakeSiteAgent::default(),
@@ -145,10 +159,12 @@ impl SimSite {
             pending_actions: BTreeMap::new(),
             running_resources: BTreeSet::new(),
             next_tick_at: 0,
+            paused_until: 0,
         };
         let mut site = Self {
             now_ns: NANOS_PER_MS,
             node_clock_offset: 0,
+            ring_timing,
             machines: (0..nodes).map(machine).collect(),
             event_queue: BTreeMap::new(),
             last_event_id: 0,
@@ -194,13 +210,15 @@ impl SimSite {
         let (count, now) = (self.machines.len(), Time::from_nanos(self.now_ns));
         let m = &mut self.machines[i];
         (m.is_powered_on, m.incarnation) = (true, m.incarnation + 1);
-        m.ring = Ring::new(ring_settings(i, count), m.persisted_ring_seq, now).unwrap();
+        m.ring = Ring::new(ring_settings(i, count, self.ring_timing), m.persisted_ring_seq, now)
+            .unwrap();
         m.node = Node::new(
             node_id(i),
             &node_name(i),
-            node_startup_state(&m.stored_cib, m.stored_journal.clone(), count),
+            node_startup_state(&m.stored_cib, m.stored_journal.clone(), count, self.ring_timing),
         );
         m.agent = FakeSiteAgent::default();
+        m.next_tick_at = 0;
         self.log.push(format!("{} ms: {} is on", self.now_ns / NANOS_PER_MS, node_name(i)));
         self.schedule_link_updates(i);
         self.schedule_event(0, i, Event::Tick);
@@ -215,6 +233,21 @@ impl SimSite {
         m.pending_actions.clear();
         self.log.push(format!("{} ms: {} is off", self.now_ns / NANOS_PER_MS, node_name(i)));
         self.schedule_link_updates(i);
+    }
+
+    /// Delays all events of machine `i`. Its links count as down until the pause ends.
+    pub fn pause(&mut self, i: usize, duration: Duration) {
+        let duration = duration.as_nanos() as u64;
+        self.machines[i].paused_until = self.now_ns + duration;
+        for other in (0..self.machines.len()).filter(|other| *other != i) {
+            for (delay, is_reachable) in [(LINK_DOWN_DELAY, false), (duration, true)] {
+                self.schedule_event(delay, other, Event::Reachability { peer: i, is_reachable });
+            }
+        }
+    }
+
+    pub fn is_paused(&self, i: usize) -> bool {
+        self.now_ns < self.machines[i].paused_until
     }
 
     /// Requests a shutdown, waits until the node has left, and boots it again 300 ms later.
@@ -326,7 +359,9 @@ impl SimSite {
             }
             self.now_ns = at;
             let alive = self.machines[i].incarnation == incarnation;
-            if alive && (self.machines[i].is_powered_on || matches!(event, Event::PowerOn)) {
+            if alive && self.is_paused(i) {
+                self.schedule_event(self.machines[i].paused_until - at, i, event);
+            } else if alive && (self.machines[i].is_powered_on || matches!(event, Event::PowerOn)) {
                 self.handle_event(i, event);
             }
             self.assert_nothing_runs_twice();
@@ -337,6 +372,8 @@ impl SimSite {
     fn handle_event(&mut self, i: usize, event: Event) {
         let now = Time::from_nanos(self.now_ns);
         match event {
+            // A superseded tick would schedule another one, so their number would only grow.
+            Event::Tick if self.machines[i].next_tick_at > self.now_ns => return,
             Event::Tick => {
                 self.machines[i].next_tick_at = 0;
                 self.machines[i].ring.step(now, ring::Input::Tick);
@@ -350,7 +387,7 @@ impl SimSite {
                 }
             }
             Event::Reachability { peer: other, is_reachable } => {
-                if self.is_connected(i, other) == is_reachable {
+                if (self.is_connected(i, other) && !self.is_paused(other)) == is_reachable {
                     let node = node_id(other);
                     self.machines[i]
                         .ring
@@ -616,6 +653,10 @@ impl SimSite {
         self.machines.iter().position(|m| m.is_powered_on && m.running_resources.contains(rsc))
     }
 
+    pub fn held_leases(&self, i: usize) -> Vec<tierce_coordinator::HeldLease> {
+        self.machines[i].node.held_leases()
+    }
+
     pub fn ring_view(&self, i: usize) -> ring::View {
         self.machines[i].ring.view().cloned().unwrap()
     }
@@ -690,10 +731,21 @@ impl SimSite {
     }
 }
 
-fn node_startup_state(cib: &str, journal: Journal, count: usize) -> NodeStartupState {
+fn node_startup_state(
+    cib: &str,
+    journal: Journal,
+    count: usize,
+    ring_timing: Timing,
+) -> NodeStartupState {
     let nodes = (0..count).map(|i| (node_id(i).0, node_name(i))).collect();
     let cib = Document::parse(cib.to_owned()).unwrap();
-    NodeStartupState { cib, journal, node_list: nodes, vote_rules: VoteRules::default() }
+    NodeStartupState {
+        cib,
+        journal,
+        node_list: nodes,
+        ring_timing,
+        vote_rules: VoteRules::default(),
+    }
 }
 
 fn node_id(i: usize) -> NodeId {
@@ -704,46 +756,11 @@ fn node_name(i: usize) -> String {
     format!("n{}", i + 1)
 }
 
-fn ring_settings(i: usize, count: usize) -> Settings {
-    Settings::new(node_id(i), (0..count).map(node_id))
+fn ring_settings(i: usize, count: usize, timing: Timing) -> Settings {
+    Settings { timing, ..Settings::new(node_id(i), (0..count).map(node_id)) }
 }
 
 pub fn wall_time_after_start(since: Duration) -> Moment {
     Moment::from_epoch_seconds(START_UNIX_SECS + i64::try_from(since.as_secs()).unwrap(), 0)
         .unwrap()
-}
-
-pub fn patch_replacing_text(text: &str, from: &str, to: &str) -> String {
-    assert!(text.contains(from), "{text}");
-    let old = Document::parse(text.to_owned()).unwrap();
-    let mut new = Document::parse(text.replace(from, to)).unwrap();
-    let version = tierce_cib::version::Version::from_element(old.root()).unwrap();
-    version.bumped(tierce_cib::version::ChangeScope::Configuration).write_to(&mut new);
-    tierce_cib::patch::diff(&old, &new).unwrap().to_xml()
-}
-
-/// `edit` receives the CIB's text up to the status section.
-pub fn patch_editing_config(text: &str, edit: impl FnOnce(String) -> String) -> String {
-    let (configuration, status) = text.split_once("<status").unwrap();
-    let old = Document::parse(text.to_owned()).unwrap();
-    let mut new = Document::parse(edit(configuration.to_owned()) + "<status" + status).unwrap();
-    let version = tierce_cib::version::Version::from_element(old.root()).unwrap();
-    version.bumped(tierce_cib::version::ChangeScope::Configuration).write_to(&mut new);
-    tierce_cib::patch::diff(&old, &new).unwrap().to_xml()
-}
-
-pub fn patch_adding_resource(text: &str, rsc: &str) -> String {
-    let old = Document::parse(text.to_owned()).unwrap();
-    let mut new = old.clone();
-    let resources =
-        new.root().child("configuration").unwrap().child("resources").unwrap().node_id();
-    let primitive = new.append_element(resources, "primitive");
-    for (key, value) in
-        [("id", rsc), ("class", "ocf"), ("provider", "pacemaker"), ("type", "Dummy")]
-    {
-        new.set_attr(primitive, key, value);
-    }
-    let version = tierce_cib::version::Version::from_element(old.root()).unwrap();
-    version.bumped(tierce_cib::version::ChangeScope::Configuration).write_to(&mut new);
-    tierce_cib::patch::diff(&old, &new).unwrap().to_xml()
 }

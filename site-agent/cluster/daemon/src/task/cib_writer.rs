@@ -8,12 +8,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use tierce_coordinator::Effect;
 use tokio::task::JoinSet;
 
 use super::NodeTask;
-use crate::limits::MAX_PENDING_JOURNAL_WRITES;
 use crate::store::{CibStore, StoreError, VersionPolicy};
 
 pub(super) struct CibWriter {
@@ -21,6 +21,7 @@ pub(super) struct CibWriter {
     /// The task that is writing the CIB, if any. The set never holds more than one task.
     current_write: JoinSet<Result<(), StoreError>>,
     effects_after_current_write: Vec<Effect>,
+    write_started_at: Instant,
     /// `Some` if the CIB has changed during the current write, so that another write must follow.
     effects_after_next_write: Option<Vec<Effect>>,
     /// The ids of the requests that are answered only once the write of the CIB has ended, even if
@@ -34,6 +35,7 @@ impl CibWriter {
         Self {
             store: Arc::new(store),
             current_write: JoinSet::new(),
+            write_started_at: Instant::now(),
             effects_after_current_write: Vec::new(),
             effects_after_next_write: None,
             requests_awaiting_disk: BTreeSet::new(),
@@ -44,9 +46,8 @@ impl CibWriter {
         !self.current_write.is_empty()
     }
 
-    pub(super) fn has_too_many_deferred_effects(&self) -> bool {
-        self.effects_after_next_write.as_ref().unwrap_or(&self.effects_after_current_write).len()
-            >= MAX_PENDING_JOURNAL_WRITES / 2
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
+        self.is_writing().then_some(self.write_started_at)
     }
 
     /// Queues the effect and returns `None` if it must wait until the CIB is on disk. Otherwise
@@ -59,10 +60,19 @@ impl CibWriter {
         if !needs_disk || !self.is_writing() {
             return Some(effect);
         }
-        self.effects_after_next_write
-            .as_mut()
-            .unwrap_or(&mut self.effects_after_current_write)
-            .push(effect);
+        let deferred =
+            self.effects_after_next_write.as_mut().unwrap_or(&mut self.effects_after_current_write);
+        // Journal writes are merged, so that a stalled disk cannot make the queue grow without end.
+        match (deferred.iter_mut().find(|e| matches!(e, Effect::PersistJournal(..))), effect) {
+            (
+                Some(Effect::PersistJournal(head, write)),
+                Effect::PersistJournal(new_head, later),
+            ) => {
+                *head = new_head;
+                write.merge(later);
+            }
+            (_, effect) => deferred.push(effect),
+        }
         None
     }
 
@@ -79,6 +89,7 @@ impl NodeTask {
         if writer.is_writing() {
             writer.effects_after_next_write.get_or_insert_default();
         } else {
+            writer.write_started_at = Instant::now();
             let (store, cib) = (Arc::clone(&writer.store), self.node.cib().clone());
             writer
                 .current_write

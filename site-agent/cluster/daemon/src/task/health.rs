@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use tierce_api::health::DISK_STALL_THRESHOLD;
 use tierce_cib::views::teardown::TIMEOUT_NODE_ATTRIBUTE_PREFIX;
 use tierce_coordinator::Role;
 use tierce_fencing::FailureKind;
@@ -18,8 +19,9 @@ use crate::carrier;
 use crate::findings::{
     AGENT_MISSING_ATTR, BOOT_INFO_ATTR, CRASH_DUMP_FAULT_ATTR, FAULT_ATTR_PREFIX,
     FENCE_DEVICE_FAULT_ATTR_PREFIX, LAST_RESORT_ATTR, NO_CARRIER_ATTR_PREFIX,
-    RING_LINK_FAULT_ATTR_PREFIX, SBD_FAULT_ATTR, UNREADABLE_RESOURCE_RECORD_ATTR,
-    UNREPAIRED_SETTING_ATTR, ip_address_resources, transient_attributes,
+    OUTDATED_PROGRAM_ATTR, RING_LINK_FAULT_ATTR_PREFIX, SBD_FAULT_ATTR, STALLED_DISK_ATTR,
+    UNREADABLE_RESOURCE_RECORD_ATTR, UNREPAIRED_SETTING_ATTR, ip_address_resources,
+    transient_attributes,
 };
 use crate::limits::{
     MISSING_AGENT_REPORT_DELAY, SBD_FAULT_REPORT_DELAY, SILENT_RING_LINK_REPORT_DELAY,
@@ -42,6 +44,8 @@ pub(super) struct HealthState {
     /// Maps each address whose interface has no carrier to that interface, as of the last completed
     /// `carrier_check`.
     addresses_without_carrier: BTreeMap<IpAddr, String>,
+    is_program_outdated: bool,
+    program_check: Option<JoinHandle<bool>>,
     carrier_check: Option<JoinHandle<BTreeMap<IpAddr, String>>>,
 }
 
@@ -63,6 +67,7 @@ impl NodeTask {
         }
         let mut faults = self.ring_link_fault_attributes().await;
         faults.extend(self.no_carrier_attributes().await);
+        faults.extend(self.outdated_program_attribute().await);
         let unreadable = self.repair_resource_records();
         faults.extend(
             unreadable.map(|path| {
@@ -78,6 +83,13 @@ impl NodeTask {
             faults.insert(repairs::REPAIRS_ATTRIBUTE.to_owned(), json);
         }
         faults.extend(self.alerts.node_attributes_for_failing_agents());
+        // The active agent reports the stall of its own node.
+        let waits = [self.journal_store.waiting_since(), self.cib_writer.waiting_since()];
+        if waits.iter().flatten().any(|since| since.elapsed() >= DISK_STALL_THRESHOLD)
+            && !self.node.is_local_agent_active()
+        {
+            faults.insert(STALLED_DISK_ATTR.to_owned(), "stalled".to_owned());
+        }
         faults.extend(self.protection_attributes());
         faults.extend(self.systemd_unit_timeout_attributes());
         faults.extend(
@@ -185,6 +197,19 @@ impl NodeTask {
             ))
         };
         ip_address_resources(self.node.cib()).filter_map(to_fault).collect()
+    }
+
+    /// Uses the result of the last background check, so it never waits for the disk.
+    async fn outdated_program_attribute(&mut self) -> Option<(String, String)> {
+        let health = &mut self.health;
+        if let Some(check) = health.program_check.take_if(|check| check.is_finished()) {
+            health.is_program_outdated = check.await.unwrap_or_default();
+        }
+        let check = || tierce_sys::program::differs_from_installed(std::process::id());
+        health.program_check.get_or_insert_with(|| spawn_blocking(check));
+        health
+            .is_program_outdated
+            .then(|| (OUTDATED_PROGRAM_ATTR.to_owned(), "outdated".to_owned()))
     }
 
     /// Monitors the device once, after `interval`. This replaces any monitor that is already

@@ -27,7 +27,8 @@ impl NodeTask {
             journal_written = journal.head.records_written,
             "this node's agent is now the active agent of the site"
         );
-        self.send_to_agent(NodeToAgent::Activate(journal));
+        let previous_deadline = self.node.last_lease_deadline();
+        self.send_to_agent(NodeToAgent::Activate { journal, previous_deadline });
     }
 
     /// Tells the local agent to exit, and closes its connection. Another node's agent can become
@@ -116,17 +117,20 @@ impl NodeTask {
     pub(super) fn retry_failed_writes(&mut self) {
         // No retry happens during a CIB write. Journal writes may be queued behind it, and
         // rewriting the whole journal now would store their records twice.
-        if self.cib_writer.is_writing()
-            || !(self.journal_store.is_closed_after_failure() || self.cib_write_failed)
+        if self.cib_writer.is_writing() {
+            return;
+        }
+        if self.journal_store.rewrite_if_reopened(self.node.journal()) {
+            tracing::info!("local copy of the site's journal repaired");
+        }
+        if !(self.journal_store.is_closed_after_failure() || self.cib_write_failed)
             || read_clock().monotonic < self.disk_write_retry_at
         {
             return;
         }
         self.disk_write_retry_at = read_clock().monotonic + DISK_WRITE_RETRY_DELAY;
-        if self.journal_store.is_closed_after_failure()
-            && self.journal_store.reopen_and_rewrite(self.node.journal()).is_ok()
-        {
-            tracing::info!("local copy of the site's journal repaired");
+        if self.journal_store.is_closed_after_failure() {
+            self.journal_store.start_reopening();
         }
         if self.cib_write_failed {
             self.persist_and_propagate_cib_change();

@@ -74,7 +74,13 @@ impl NodeHandle {
         locks::wait_for_previous_quorum_leases(settings).await;
         let agent_lease_bound = config.ring.timing.vote_binding_duration();
         let (nodes, votes) = (settings.node_list(), config.ring.vote_rules.clone());
-        let stored = NodeStartupState { cib: doc, journal, node_list: nodes, vote_rules: votes };
+        let stored = NodeStartupState {
+            cib: doc,
+            journal,
+            node_list: nodes,
+            vote_rules: votes,
+            ring_timing: config.ring.timing,
+        };
         let node = Node::new(settings.node_id()?, &settings.node, stored);
         let membership = Arc::new(Membership::start(config, node.encode_announcement())?);
         let events = membership.subscribe().await?;

@@ -24,20 +24,20 @@ const MAX_CLIENT_LATENCY: Duration = Duration::from_millis(200);
 
 /// A Redis server. `REDIS_CONSTRAINTS_XML` puts it under the ticket, on the same node as the
 /// witness resource `web`.
-const REDIS_RESOURCE_XML: &str = concat!(
+pub const REDIS_RESOURCE_XML: &str = concat!(
     r#"<primitive id="server" class="ocf" provider="heartbeat" type="anything">"#,
     r#"
 <instance_attributes id="s"><nvpair id="s1" name="binfile" value="/usr/bin/redis-server"/>
 <nvpair id="s2" name="cmdline_options" value="--protected-mode no --dir /run/tierce"/>
 <nvpair id="s3" name="pidfile" value="/run/tierce/server.pid"/></instance_attributes></primitive>"#,
 );
-const REDIS_CONSTRAINTS_XML: &str = concat!(
+pub const REDIS_CONSTRAINTS_XML: &str = concat!(
     r#"<rsc_ticket id="b0" rsc="server" ticket="web" loss-policy="stop"/>"#,
     "\n",
     r#"<rsc_colocation id="b1" rsc="server" with-rsc="web" score="INFINITY"/>"#,
 );
 
-fn connect_to_redis() -> Option<(usize, RedisClient)> {
+pub fn connect_to_redis() -> Option<(usize, RedisClient)> {
     site_machine_indices(0)
         .find_map(|n| Some((n, RedisClient::connect(VirtualNetwork::address(n))?)))
 }
@@ -69,7 +69,7 @@ fn run_redis_client(stop_rx: &Receiver<()>) -> ClientStats {
 
 /// Waits until the first site holds the ticket, all its nodes have joined, and Redis accepts
 /// connections. Returns the machine that runs Redis.
-fn wait_until_serving(sites: &MultiNodeRig) -> usize {
+pub fn wait_until_serving(sites: &MultiNodeRig) -> usize {
     wait_until(sites, "the site is whole and serves", || {
         sites.ticket_view(0, "web").filter(|ticket| ticket.state == TicketState::Held)?;
         site_machine_indices(0).all(|n| sites.is_fully_joined(n)).then_some(())?;

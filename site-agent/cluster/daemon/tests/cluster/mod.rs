@@ -9,6 +9,7 @@ mod guest_dumps;
 mod handover;
 mod harness;
 mod link_failures;
+mod node_loss;
 mod operator_commands;
 mod pacemaker;
 mod pair;

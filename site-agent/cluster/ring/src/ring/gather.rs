@@ -32,13 +32,15 @@ pub(super) struct Connectivity {
     /// is added when its reachability changes, or when it stays silent for a whole consensus
     /// timeout.
     pub(super) unresponsive_peers: NodeSet,
+    /// Lost members, with the end of their `Timing::rejoin_hold_down`.
+    pub(super) held_down_peers: BTreeMap<NodeId, Time>,
     /// The membership that this node would propose, computed from `node_reports`.
     pub(super) clique: NodeSet,
     pub(super) clique_changed_at: Time,
     /// When `clique` began to differ from the current ring's members.
     pub(super) clique_diverged_at: Time,
     pub(super) token_visits_since_clique_change: u32,
-    /// When the token last returned after being away for at least a quarter of the token timeout.
+    /// When the token last returned after being away for at least a quarter of the base interval.
     pub(super) token_steady_since: Time,
     pub(super) last_token_visit_at: Time,
     pub(super) next_join_broadcast_at: Option<Time>,
@@ -80,10 +82,31 @@ impl Ring {
             self.connectivity.node_reports.iter().map(|(n, r)| (*n, r.version)).collect();
         self.gather_state.report_versions_at_start.clone_from(&versions);
         self.gather_state.report_versions_at_last_timeout = versions;
-        self.gather_state.consensus_deadline = now + self.settings.timing.consensus_timeout();
+        self.gather_state.consensus_deadline = now + self.ring_timing().consensus_timeout();
         self.connectivity.clique_changed_at = now;
         self.recompute_clique(now);
         self.broadcast_join(now);
+    }
+
+    /// Holds down the `previous` members that the new ring lacks, unless they left gracefully.
+    pub(super) fn hold_down_lost_members(&mut self, now: Time, previous: &NodeSet) {
+        let (until, members) =
+            (now + self.ring_timing().rejoin_hold_down(), &self.current_ring.members);
+        let Connectivity { held_down_peers, node_reports, .. } = &mut self.connectivity;
+        let lost = previous.iter().filter(|n| !node_reports.get(n).is_some_and(|r| r.has_left));
+        held_down_peers.extend(lost.map(|n| (*n, until)));
+        held_down_peers.retain(|n, until| *until > now && !members.contains(n));
+    }
+
+    pub(super) fn expire_hold_downs(&mut self, now: Time) {
+        let held_count = self.connectivity.held_down_peers.len();
+        self.connectivity
+            .held_down_peers
+            .retain(|_, until| *until > now && self.quorum.reason != QuorumReason::TooFewVotes);
+        if self.connectivity.held_down_peers.len() < held_count {
+            self.recompute_clique(now);
+            self.schedule_join_broadcast(now);
+        }
     }
 
     fn responsive_nodes(&self) -> NodeSet {
@@ -92,7 +115,12 @@ impl Ring {
             .reachable_peers
             .difference(&self.connectivity.unresponsive_peers)
             .copied();
-        responsive.filter(|n| self.configured_nodes.contains(n)).chain([self.local_id()]).collect()
+        let is_held_down =
+            |n: &NodeId| self.quorum.quorate && self.connectivity.held_down_peers.contains_key(n);
+        responsive
+            .filter(|n| self.configured_nodes.contains(n) && !is_held_down(n))
+            .chain([self.local_id()])
+            .collect()
     }
 
     fn local_report_version(&self) -> ReportVersion {
@@ -174,7 +202,7 @@ impl Ring {
             self.connectivity.join_rebroadcasts_remaining -= 1;
             Some(now + timing.join_broadcast_interval())
         } else {
-            reaches_non_member.then(|| now + timing.token_timeout / 3)
+            reaches_non_member.then(|| now + timing.base_interval() / 3)
         };
         if !to.is_empty() {
             self.pending_effects
@@ -299,7 +327,7 @@ impl Ring {
         let connectivity = &mut self.connectivity;
         connectivity.token_visits_since_clique_change =
             connectivity.token_visits_since_clique_change.saturating_add(1);
-        if now >= connectivity.last_token_visit_at + self.settings.timing.token_timeout / 4 {
+        if now >= connectivity.last_token_visit_at + self.settings.timing.base_interval() / 4 {
             connectivity.token_steady_since = now;
         }
         connectivity.last_token_visit_at = now;
@@ -317,7 +345,7 @@ impl Ring {
             (&self.connectivity, self.settings.timing.connectivity_settle_time());
         let settled = (now >= connectivity.clique_changed_at + settle
             || now >= connectivity.clique_diverged_at + settle * 4)
-            && now >= connectivity.token_steady_since + self.settings.timing.token_timeout / 3;
+            && now >= connectivity.token_steady_since + self.settings.timing.base_interval() / 3;
         !connectivity.clique.iter().eq(&self.current_ring.members)
             && connectivity.token_visits_since_clique_change >= 2
             && settled
@@ -388,7 +416,7 @@ impl Ring {
             let silent: NodeSet = self.responsive_nodes().into_iter().filter(silent).collect();
             self.gather_state.report_versions_at_last_timeout =
                 self.connectivity.node_reports.iter().map(|(n, r)| (*n, r.version)).collect();
-            self.gather_state.consensus_deadline = now + self.settings.timing.consensus_timeout();
+            self.gather_state.consensus_deadline = now + self.ring_timing().consensus_timeout();
             if !silent.is_empty() {
                 self.connectivity.unresponsive_peers.extend(silent);
                 self.recompute_clique(now);
@@ -416,7 +444,7 @@ impl Ring {
         let times = [
             since + timing.connectivity_settle_time() / 2,
             since + timing.connectivity_settle_time(),
-            self.started_at + timing.token_timeout,
+            self.started_at + timing.base_interval(),
             self.gather_state.consensus_deadline,
         ];
         times
@@ -462,13 +490,13 @@ impl Ring {
         {
             return false;
         }
-        // When the whole site starts, its links come up one by one. Wait up to one token timeout
+        // When the whole site starts, its links come up one by one. Wait up to one base interval
         // for all nodes, rather than form a ring with only some of them.
         let is_cold_start =
             clique.iter().all(|n| reports[n].installed_ring.seq == reports[n].version.incarnation);
         !is_cold_start
             || clique.len() == self.configured_nodes.len()
-            || now >= self.started_at + timing.token_timeout
+            || now >= self.started_at + timing.base_interval()
     }
 
     fn start_ring(&mut self, now: Time) {
@@ -484,7 +512,7 @@ impl Ring {
         }
         self.enter_forming_phase(now, RingId { seq, representative: self.local_id() }, &clique);
         if let Some(forming) = &self.forming_ring {
-            let token = forming.initial_token();
+            let token = forming.initial_token(self.settings.timing);
             self.validate_and_accept_token(now, token);
         }
     }

@@ -48,6 +48,7 @@ impl Ring {
         self.obligation_set = NodeSet::from([self.local_id()]);
         self.counters.rings_installed += 1;
         self.move_member_reports_to_current_ring();
+        self.hold_down_lost_members(now, &before);
         self.recompute_clique(now);
         self.connectivity.token_visits_since_clique_change = 0;
         self.schedule_join_broadcast(now);
@@ -285,7 +286,7 @@ impl Ring {
     /// Updates the lease and the `wait_for_all` and `last_man_standing` state to match
     /// `self.quorum`.
     fn sync_lease_and_vote_rules_with_quorum(&mut self, now: Time) {
-        let timing = self.settings.timing;
+        let timing = self.ring_timing();
         let confirmed_at = self.current_ring.members_confirmed_at.unwrap_or(now);
         if self.quorum.quorate && !self.quorum_lease.start_or_extend(now, confirmed_at, timing) {
             // The token was away for so long that others may have gone on without this node.

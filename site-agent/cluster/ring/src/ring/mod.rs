@@ -40,7 +40,7 @@ use crate::limits::{
 };
 use crate::outbox::Outbox;
 use crate::quorum_lease::QuorumLease;
-use crate::settings::{Settings, SettingsError};
+use crate::settings::{Settings, SettingsError, Timing};
 use crate::wire::body::MessageBody;
 use crate::wire::{FormationStage, MemberProgress, Packet};
 
@@ -168,6 +168,13 @@ impl Ring {
         self.settings.local_id
     }
 
+    /// The timeouts of the least patient member of the forming or current ring.
+    fn ring_timing(&self) -> Timing {
+        let ring = self.forming_ring.as_ref().unwrap_or(&self.current_ring);
+        ring.shortest_token_timeout
+            .map_or(self.settings.timing, |token_timeout| Timing { token_timeout })
+    }
+
     /// Defaults to the sum of the votes of all configured nodes and the arbitrator.
     fn expected_votes(&self) -> u32 {
         let node_votes = || self.settings.node_votes.iter().map(|n| n.1).sum::<u32>();
@@ -193,6 +200,7 @@ impl Ring {
         if self.quorum_lease_deadline().is_some_and(|until| until <= now) {
             self.lose_quorum(QuorumReason::NoRing);
         }
+        self.expire_hold_downs(now);
         self.handle_input(now, input);
         match self.phase {
             Phase::Starting | Phase::Left => {}
@@ -257,7 +265,7 @@ impl Ring {
             }
             Input::Leave => {
                 self.leave_deadline =
-                    self.leave_deadline.or(Some(now + self.settings.timing.token_timeout));
+                    self.leave_deadline.or(Some(now + self.settings.timing.base_interval()));
                 self.request_token(now);
             }
         }
@@ -370,20 +378,15 @@ impl Ring {
     /// Called on every token visit. Implements the rules BELIEF and BOUND, which the `quorum_lease`
     /// module describes.
     fn renew_lease_and_bind_vote(&mut self, now: Time) {
-        let timing = self.settings.timing;
+        let timing = self.ring_timing();
         let quorate = self
             .forming_ring
             .as_ref()
             .map_or(self.quorum.quorate, |forming| forming.would_be_quorate);
         let ring = self.forming_ring.as_mut().unwrap_or(&mut self.current_ring);
         ring.members_confirmed_at = ring.token_forwarded_at;
-        self.quorum_lease.bind_vote_and_extend_lease(
-            now,
-            (ring.id.seq, &ring.members),
-            ring.members_confirmed_at,
-            quorate,
-            timing,
-        );
+        self.quorum_lease.bind_vote(now, ring.id.seq, &ring.members, self.settings.timing);
+        self.quorum_lease.renew(now, ring.members_confirmed_at.filter(|_| quorate), timing);
     }
 
     fn quorum_lease_deadline(&self) -> Option<Time> {

@@ -10,6 +10,7 @@ use crate::ids::{NodeId, NodeSet, RingId, Time};
 use crate::limits::{MAX_FRAMES_IN_FLIGHT, MAX_RETRANSMIT_REQUESTS};
 use crate::outbox::Outbox;
 use crate::retransmit::{Reassembler, RetransmitBuffer};
+use crate::settings::Timing;
 use crate::wire::body::MemberState;
 use crate::wire::{FormationStage, Frame, MAX_FRAME_HEADER_BYTES, MemberProgress, Token};
 
@@ -39,6 +40,8 @@ pub(super) struct RingState {
     pub(super) token_forwarded_at: Option<Time>,
     /// The start of the token's last complete rotation. All members were present at that time.
     pub(super) members_confirmed_at: Option<Time>,
+    /// `Token::shortest_timeout` at the last visit.
+    pub(super) shortest_token_timeout: Option<Duration>,
     pub(super) last_sent_frame_seq: u64,
     /// Kept for retransmission until a later token or data packet shows that the token arrived.
     pub(super) unacked_token: Option<UnackedToken>,
@@ -103,6 +106,7 @@ impl RingState {
             idle_token_visits: 0,
             token_forwarded_at: None,
             members_confirmed_at: None,
+            shortest_token_timeout: None,
             last_sent_frame_seq: 0,
             unacked_token: None,
             has_resent_token_early: false,
@@ -116,7 +120,7 @@ impl RingState {
         }
     }
 
-    pub(super) fn initial_token(&self) -> Token {
+    pub(super) fn initial_token(&self, timing: Timing) -> Token {
         let progress = |n: &NodeId| MemberProgress {
             node: *n,
             received_up_to: 0,
@@ -130,6 +134,7 @@ impl RingState {
             stage: FormationStage::Entering,
             last_frame_seq: 0,
             idle_visits: 0,
+            shortest_timeout: timing.token_timeout,
             arbitrator_vote_remaining_ms: 0,
             member_progress: self.members.iter().map(progress).collect(),
             retransmit_requests: Vec::new(),

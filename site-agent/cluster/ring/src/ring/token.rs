@@ -22,7 +22,7 @@ use core::time::Duration;
 use super::Ring;
 use super::state::{HeldToken, RingState, UnackedToken};
 use crate::ids::{NodeId, Time};
-use crate::io::{Effect, Phase, Recipients};
+use crate::io::{Effect, Phase, QuorumReason, Recipients};
 use crate::limits::MAX_PACKET_BYTES;
 use crate::wire::body::{MemberState, MessageBody};
 use crate::wire::{
@@ -102,6 +102,8 @@ impl Ring {
     fn run_token_visit(&mut self, now: Time, mut token: Token) {
         self.counters.token_visits += 1;
         self.record_token_visit(now);
+        token.shortest_timeout = token.shortest_timeout.min(self.settings.timing.token_timeout);
+        self.forming_or_current_ring_mut().shortest_token_timeout = Some(token.shortest_timeout);
         self.renew_lease_and_bind_vote(now);
         let before = token.clone();
         let backlogged = token
@@ -365,12 +367,17 @@ impl Ring {
 
     /// Only the representative holds the token, and only while the ring is idle or a singleton.
     fn forward_or_hold_token(&mut self, now: Time, mut token: Token) {
-        let (local_id, timing) = (self.local_id(), self.settings.timing);
+        let (local_id, timing) = (self.local_id(), self.ring_timing());
+        let has_bound_votes = self.quorum.reason == QuorumReason::VotesBound;
         let forming = self.forming_ring.is_some();
         let state = self.forming_or_current_ring_mut();
         let member_count = state.members.len();
         let idle_visits = usize::from(token.idle_visits);
         let hold_time = match token.stage {
+            // Only a token visit can show that the bindings have ended.
+            FormationStage::Open if has_bound_votes && idle_visits >= 2 * member_count => {
+                timing.connectivity_settle_time() / 4
+            }
             FormationStage::Open if idle_visits >= 2 * member_count => timing.token_hold_time(),
             // An idle ring in this stage is just waiting for the quorum leases of absent nodes to
             // expire, so slow the token down.

@@ -13,11 +13,14 @@ pub(crate) mod reader;
 #[cfg(test)]
 mod tests;
 
+use core::time::Duration;
+
 use bytes::{BufMut, Bytes};
 
 use self::reader::{DecodeError, Reader};
 use crate::ids::{NodeId, NodeSet, RingId};
 use crate::limits::{MAX_NODES, MAX_PACKET_BYTES, MAX_RETRANSMIT_REQUESTS};
+use crate::settings::Timing;
 
 /// The first byte of every packet.
 const PROTOCOL_VERSION: u8 = 1;
@@ -112,6 +115,8 @@ pub(crate) struct Token {
     /// The number of consecutive visits with no new frame, no retransmit request, and no change in
     /// the stage or in a member's progress.
     pub(crate) idle_visits: u16,
+    /// The shortest token timeout among the members visited so far. Sent in whole milliseconds.
+    pub(crate) shortest_timeout: Duration,
     /// The remaining validity of the arbitrator's vote when the token was written. Zero if there is
     /// no vote.
     pub(crate) arbitrator_vote_remaining_ms: u32,
@@ -292,6 +297,7 @@ fn put_token(out: &mut Vec<u8>, t: &Token) {
     out.put_u64(t.last_frame_seq);
     out.put_u16(t.idle_visits);
     out.put_u32(t.arbitrator_vote_remaining_ms);
+    out.put_u16(t.shortest_timeout.as_millis() as u16);
     out.put_u16(t.member_progress.len() as u16);
     for m in &t.member_progress {
         out.put_u32(m.node.0);
@@ -401,6 +407,10 @@ fn decode_token(r: &mut Reader) -> Result<Token, DecodeError> {
         _ => return Err("unknown token stage"),
     };
     let (seq, idle_visits, arbitrator_vote_ms) = (r.read_seq()?, r.read_u16()?, r.read_u32()?);
+    let shortest_timeout = Duration::from_millis(r.read_u16()?.into());
+    if shortest_timeout < Timing::MIN_TOKEN_TIMEOUT {
+        return Err("invalid timeout in token");
+    }
     let n = r.read_count(13, MAX_NODES)?;
     let mut progress = Vec::with_capacity(n);
     for _ in 0..n {
@@ -432,6 +442,7 @@ fn decode_token(r: &mut Reader) -> Result<Token, DecodeError> {
         stage,
         last_frame_seq: seq,
         idle_visits,
+        shortest_timeout,
         arbitrator_vote_remaining_ms: arbitrator_vote_ms,
         member_progress: progress,
         retransmit_requests,

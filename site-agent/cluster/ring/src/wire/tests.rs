@@ -51,6 +51,7 @@ fn sample_packets() -> Vec<Vec<u8>> {
         stage: FormationStage::Closing,
         last_frame_seq: 10,
         idle_visits: 3,
+        shortest_timeout: Duration::from_millis(600),
         arbitrator_vote_remaining_ms: 500,
         member_progress: [1, 2, 300].map(progress).to_vec(),
         retransmit_requests: vec![4, 6],

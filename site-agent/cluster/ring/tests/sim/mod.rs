@@ -28,6 +28,8 @@ pub(crate) struct SimConfig {
     pub(crate) seed: u64,
     pub(crate) node_count: u32,
     pub(crate) token_timeout_ms: u64,
+    /// Nodes with an odd id have a token timeout that is longer by this much.
+    pub(crate) extra_token_timeout_ms: u64,
     pub(crate) vote_rules: VoteRules,
     pub(crate) datagram_bytes: usize,
     /// The minimum and maximum one-way latency, both inclusive.
@@ -47,6 +49,7 @@ impl SimConfig {
             seed: 1,
             node_count: nodes,
             token_timeout_ms: 600,
+            extra_token_timeout_ms: 0,
             vote_rules: VoteRules::default(),
             datagram_bytes: 1_350,
             latency_range_us: (50, 150),
@@ -151,7 +154,8 @@ impl Simulation {
 
     pub(crate) fn settings(&self, local_id: NodeId) -> Settings {
         let mut s = Settings::new(local_id, self.configured_nodes.iter().copied());
-        s.timing.token_timeout = Duration::from_millis(self.config.token_timeout_ms);
+        let extra_ms = self.config.extra_token_timeout_ms * u64::from(local_id.0 % 2);
+        s.timing.token_timeout = Duration::from_millis(self.config.token_timeout_ms + extra_ms);
         s.vote_rules = self.config.vote_rules.clone();
         s.max_datagram_bytes = self.config.datagram_bytes;
         s

@@ -15,7 +15,7 @@ use super::mtu::MtuDiscovery;
 use super::wire::{Ping, PingEcho};
 use crate::limits::PING_HISTORY_LEN;
 
-/// The ping interval and the timeouts of a path. They are fractions of the ring's token timeout, so
+/// The ping interval and the timeouts of a path. They derive from the ring's token timeout, so
 /// that a dead node is already reported as unreachable when the token times out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkTiming {
@@ -27,13 +27,14 @@ pub struct LinkTiming {
 }
 
 impl LinkTiming {
-    /// Sends six pings per token timeout. A path is late after 2.5 ping intervals of silence, and
-    /// down after five.
+    /// Sends six pings per base interval of the ring. A path is late after 2.5 ping intervals of
+    /// silence, and down one ping interval before the token times out.
     pub fn from_token_timeout(token_timeout: Duration) -> Self {
+        let ping_interval = tierce_ring::Timing { token_timeout }.base_interval() / 6;
         Self {
-            ping_interval: token_timeout / 6,
-            late_after: token_timeout * 5 / 12,
-            down_after: token_timeout * 5 / 6,
+            ping_interval,
+            late_after: ping_interval * 5 / 2,
+            down_after: token_timeout.saturating_sub(ping_interval),
         }
     }
 }

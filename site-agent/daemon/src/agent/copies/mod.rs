@@ -120,9 +120,10 @@ async fn mark_lost_node_copies_unknown(
     started_at: Instant,
 ) {
     let (config, last_contact) = (shared.config(), shared.state().node_last_seen.clone());
+    let timeout = NODE_HEARTBEAT_TIMEOUT.max(config.max_node_failover_time());
     let silent = config.local_site_nodes().iter().map(|node| node.name.clone()).filter(|node| {
         members.as_ref().is_some_and(|members| !members.contains(node))
-            || last_contact.get(node).unwrap_or(&started_at).elapsed() >= NODE_HEARTBEAT_TIMEOUT
+            || last_contact.get(node).unwrap_or(&started_at).elapsed() >= timeout
     });
     let silent: BTreeSet<String> = silent.collect();
     let read = shared.member.inspect(move |member, _| {

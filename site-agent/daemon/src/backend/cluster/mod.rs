@@ -38,11 +38,17 @@ use crate::data::primary::request::{RejoinCopy, call_agent};
 pub(super) struct NativeCluster {
     /// The socket of the local node process.
     pub(super) node_socket: PathBuf,
+    /// A request that passes through the ring can stall for this long when a node is lost.
+    pub(super) max_ring_stall: Duration,
 }
 
 impl NativeCluster {
-    async fn grant_leases_to_nodes(&self, leases: Vec<HeldLease>) -> Result<(), BackendError> {
-        Ok(call_node_async(&self.node_socket, HoldTickets(leases), CLUSTER_REQUEST_TIMEOUT).await?)
+    async fn grant_leases_to_nodes(
+        &self,
+        leases: Vec<HeldLease>,
+        timeout: Duration,
+    ) -> Result<(), BackendError> {
+        Ok(call_node_async(&self.node_socket, HoldTickets(leases), timeout).await?)
     }
 }
 
@@ -67,14 +73,13 @@ impl SiteBackend for NativeCluster {
     async fn start_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError> {
         let deadline = Instant::now() + timeout;
         let now = Duration::from_nanos(crate::clock::now().as_nanos());
-        if let Err(refusal) = self.grant_leases_to_nodes(vec![lease.clone()]).await {
+        let ring_timeout = CLUSTER_REQUEST_TIMEOUT + self.max_ring_stall;
+        if let Err(refusal) = self.grant_leases_to_nodes(vec![lease.clone()], ring_timeout).await {
             // The nodes refuse a term that they have already released. After a short partition,
             // the site may still hold the ticket in that term, so reopen the ticket and try again.
             let reopen = ReopenTicket { ticket: lease.ticket.clone(), requested_at: now };
-            call_node_async(&self.node_socket, reopen, CLUSTER_REQUEST_TIMEOUT)
-                .await
-                .map_err(|_| refusal)?;
-            self.grant_leases_to_nodes(vec![lease.clone()]).await?;
+            call_node_async(&self.node_socket, reopen, ring_timeout).await.map_err(|_| refusal)?;
+            self.grant_leases_to_nodes(vec![lease.clone()], ring_timeout).await?;
         }
         wait_for_start(&self.node_socket, &lease.ticket, deadline).await
     }
@@ -139,7 +144,7 @@ impl SiteBackend for NativeCluster {
             call_node_async(&self.node_socket, ExtendLeases(draining), CLUSTER_REQUEST_TIMEOUT)
                 .await?;
         }
-        self.grant_leases_to_nodes(running).await
+        self.grant_leases_to_nodes(running, CLUSTER_REQUEST_TIMEOUT).await
     }
 
     /// Unlike with Pacemaker, there are no manual grants or revocations to correct, because the

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::Pid;
 use tierce_cluster::control::{ControlError, call_node_async};
 use tierce_cluster::request::ReloadSettings;
@@ -26,6 +26,7 @@ use tierce_cluster::settings::{NODE_SETTINGS_FILE_NAME, NodeSettings};
 use tierce_config::{Config, SiteKind};
 
 use crate::backend::ReloadError;
+use crate::background_write::write_in_background;
 use crate::data::primary;
 
 const NODE_PROGRAM: &str = "tierce-site-node";
@@ -59,10 +60,6 @@ impl NodeSupervisor {
         if config.local_site_nodes().is_empty() {
             return Ok(None);
         }
-        // Reap zombies. The agent restarts itself with `exec`, and so inherits the children of its
-        // previous run.
-        let reap = || waitpid(None, Some(WaitPidFlag::WNOHANG));
-        while reap().is_ok_and(|status| status != WaitStatus::StillAlive) {}
         let state: Arc<(Mutex<SupervisorState>, Condvar)> = Arc::default();
         let (shared, config, path) = (state.clone(), config.clone(), path.to_owned());
         let watch = move || supervise_node(&shared.0, &shared.1, &config, &path, &socket);
@@ -142,7 +139,7 @@ pub(crate) fn stop_orphaned_node(config: &Config) -> nix::Result<bool> {
     Ok(true)
 }
 
-fn listener_pid(socket: &Path) -> Option<Pid> {
+pub(crate) fn listener_pid(socket: &Path) -> Option<Pid> {
     let peer = getsockopt(&UnixStream::connect(socket).ok()?, PeerCredentials).ok()?;
     // The kernel reports PID 0 for a process in another PID namespace.
     (peer.pid() > 0).then(|| Pid::from_raw(peer.pid()))
@@ -178,7 +175,6 @@ fn write_node_settings(settings: &NodeSettings, path: &Path) -> io::Result<PathB
 }
 
 /// Stages the new settings, and makes them permanent only if the node accepts them or is down.
-#[expect(clippy::disallowed_methods, reason = "the node must accept the staged file first")]
 pub(super) async fn reload_node_settings(
     socket: &Path,
     old: &Config,
@@ -191,11 +187,15 @@ pub(super) async fn reload_node_settings(
         });
     }
     let in_use = config.data.join(NODE_SETTINGS_FILE_NAME);
-    let staged = in_use.with_extension("new");
-    let write_error = |e: io::Error| ReloadError::Write(in_use.clone(), e);
+    // The runtime directory takes the file even while the disk is stalled.
+    let staged = config.runtime_dir().join(format!("node-{}.toml", std::process::id()));
     let Some(settings) = config.node_settings() else { return Ok(()) };
-    let file = write_node_settings(&settings, &staged).map_err(write_error)?;
-    match call_node_async(socket, ReloadSettings(file), RELOAD_TIMEOUT).await {
+    std::fs::create_dir_all(config.runtime_dir())
+        .and_then(|()| settings.write(&staged))
+        .map_err(|e| ReloadError::Write(staged.clone(), e))?;
+    let response = call_node_async(socket, ReloadSettings(staged.clone()), RELOAD_TIMEOUT).await;
+    let _ = std::fs::remove_file(staged);
+    match response {
         // A node that is down reads the file at its next start.
         Ok(()) | Err(ControlError::Unreachable { .. }) => {}
         Err(ControlError::Refused(refusal)) => {
@@ -203,7 +203,13 @@ pub(super) async fn reload_node_settings(
         }
         Err(error) => return Err(ReloadError::Node(error)),
     }
-    std::fs::rename(staged, &in_use).map_err(write_error)
+    write_in_background(move || {
+        if let Err(e) = settings.write(&in_use) {
+            tracing::warn!("cannot write {}: {e}", in_use.display());
+        }
+    })
+    .await;
+    Ok(())
 }
 
 fn describe_exit(status: Option<WaitStatus>) -> String {

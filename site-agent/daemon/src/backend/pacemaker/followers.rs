@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::time::HolderTime;
+use tierce_ticket::timing::Timing;
 
 use crate::backend::limits::FOLLOWER_SILENCE_TIMEOUT;
 use crate::clock;
@@ -26,12 +27,12 @@ pub(crate) struct LeaseRequest {
     pub(crate) guard_error: Option<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LeaseResponse {
     /// Time until the site's lease ends.
     pub(crate) remaining: Duration,
-    /// The largest clock drift that the ledger allows for, in parts per million.
-    pub(crate) rho_ppm: u32,
+    /// The lease times in force, which may differ from those in the follower's file.
+    pub(crate) timing: Timing,
     /// The tickets that this site holds.
     pub(crate) tickets: Vec<LeasedTicket>,
 }
@@ -54,10 +55,10 @@ pub(crate) struct PublishedTicket {
     pub(crate) deadline_override: Option<HolderTime>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 struct PublishedLease {
     deadline: HolderTime,
-    max_drift_ppm: u32,
+    timing: Timing,
     tickets: Vec<PublishedTicket>,
 }
 
@@ -74,7 +75,7 @@ pub(crate) struct FollowerLeases(Arc<Mutex<LeaseTable>>);
 
 #[derive(Debug, Default)]
 struct LeaseTable {
-    published: PublishedLease,
+    published: Option<PublishedLease>,
     followers: BTreeMap<String, FollowerState>,
 }
 
@@ -83,10 +84,10 @@ impl FollowerLeases {
     pub(crate) fn publish_lease(
         &self,
         deadline: HolderTime,
-        rho_ppm: u32,
+        timing: Timing,
         tickets: Vec<PublishedTicket>,
     ) {
-        self.lock_table().published = PublishedLease { deadline, max_drift_ppm: rho_ppm, tickets };
+        self.lock_table().published = Some(PublishedLease { deadline, timing, tickets });
     }
 
     fn lock_table(&self) -> MutexGuard<'_, LeaseTable> {
@@ -94,12 +95,16 @@ impl FollowerLeases {
     }
 
     /// A malformed request gets an empty response, which allows nothing.
+    ///
+    /// The response is JSON's `null` until the first `publish_lease`. A lease without tickets would
+    /// make the followers stop the services that a restarted agent is about to adopt.
     pub(crate) fn handle_encoded_request(&self, request: &[u8]) -> Vec<u8> {
         let Ok(request) = serde_json::from_slice(request) else { return Vec::new() };
-        serde_json::to_vec(&self.handle_request(request, clock::now())).unwrap_or_default()
+        let response = self.handle_request(request, clock::now());
+        serde_json::to_vec(&response).unwrap_or_default()
     }
 
-    fn handle_request(&self, request: LeaseRequest, now: HolderTime) -> LeaseResponse {
+    fn handle_request(&self, request: LeaseRequest, now: HolderTime) -> Option<LeaseResponse> {
         let mut table = self.lock_table();
         let LeaseTable { published, followers } = &mut *table;
         let follower = followers.entry(request.node).or_default();
@@ -108,6 +113,7 @@ impl FollowerLeases {
         follower
             .ticket_deadlines
             .retain(|ticket, deadline| request.active_tickets.contains(ticket) && now < *deadline);
+        let published = published.as_ref()?;
         let mut tickets = Vec::new();
         for PublishedTicket { id, name, term, deadline_override: ticket_deadline } in
             &published.tickets
@@ -125,11 +131,11 @@ impl FollowerLeases {
                 });
             }
         }
-        LeaseResponse {
+        Some(LeaseResponse {
             remaining: published.deadline.since(now),
-            rho_ppm: published.max_drift_ppm,
+            timing: published.timing,
             tickets,
-        }
+        })
     }
 
     /// A node is listed until it has confirmed the stop or its deadline has passed.
@@ -169,6 +175,8 @@ impl FollowerLeases {
 
 #[cfg(test)]
 mod tests {
+    use tierce_ticket::timing::Profile;
+
     use super::*;
 
     const fn at_ms(ms: u64) -> HolderTime {
@@ -191,20 +199,20 @@ mod tests {
                 deadline_override: None,
             }]
         };
-        nodes.publish_lease(at_ms(1_000), 0, held());
-        let response = nodes.handle_request(lease_request(&[]), at_ms(400));
+        nodes.publish_lease(at_ms(1_000), Profile::Lan.timing(), held());
+        let response = nodes.handle_request(lease_request(&[]), at_ms(400)).unwrap();
         assert_eq!((response.remaining, response.tickets.len()), (Duration::from_millis(600), 1));
-        nodes.publish_lease(at_ms(1_000), 0, Vec::new());
+        nodes.publish_lease(at_ms(1_000), Profile::Lan.timing(), Vec::new());
         assert_eq!(nodes.nodes_allowing_ticket("web", at_ms(500)), ["n2"], "n2 has not polled yet");
         // n2 learns of the release, and is still stopping.
-        assert_eq!(nodes.handle_request(lease_request(&["web"]), at_ms(500)).tickets, []);
+        assert_eq!(nodes.handle_request(lease_request(&["web"]), at_ms(500)).unwrap().tickets, []);
         assert_eq!(nodes.nodes_allowing_ticket("web", at_ms(600)), ["n2"]);
         nodes.handle_request(lease_request(&[]), at_ms(700));
         assert!(nodes.nodes_allowing_ticket("web", at_ms(700)).is_empty());
 
-        nodes.publish_lease(at_ms(2_000), 0, held());
+        nodes.publish_lease(at_ms(2_000), Profile::Lan.timing(), held());
         nodes.handle_request(lease_request(&[]), at_ms(800));
-        nodes.publish_lease(at_ms(2_000), 0, Vec::new());
+        nodes.publish_lease(at_ms(2_000), Profile::Lan.timing(), Vec::new());
         assert_eq!(nodes.nodes_allowing_ticket("web", at_ms(1_999)), ["n2"], "it may be cut off");
         assert!(
             nodes.nodes_allowing_ticket("web", at_ms(2_000)).is_empty(),

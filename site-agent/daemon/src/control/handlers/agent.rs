@@ -1,6 +1,6 @@
-//! Handles requests to the agent process itself: dump the flight recorder, reload, and stop.
+//! Handles requests to the agent process itself: dump the flight recorder, reload, restart, stop.
 
-use tierce_api::control::CommandSuccess;
+use tierce_api::control::{CommandSuccess, RestartMode};
 use tierce_remedy::{Tierce, remedy};
 use tokio::sync::oneshot;
 
@@ -50,6 +50,17 @@ impl RequestContext<'_> {
             ))),
             Err(_) => Err(response::member_stopped_error()),
         }
+    }
+
+    pub(super) async fn restart_agent(&self, mode: RestartMode) -> HandlerResult {
+        let agent = &**self.shared;
+        crate::control::restart::handle_request(
+            &agent.config(),
+            &agent.config_path,
+            Some(agent),
+            mode,
+        )
+        .await
     }
 
     pub(super) async fn stop_agent(&self, release: bool) -> HandlerResult {

@@ -36,6 +36,8 @@ pub enum Action {
     Propose(usize),
     Read(usize),
     Compact(usize),
+    /// A node with unsynced records asks for the entries after its commit index (S3).
+    CatchUp(usize),
     /// A leader proposes the next step of `Scope::voter_changes`. If the previous change is too
     /// recent (R11), its clock advances first.
     ChangeVoters(usize),
@@ -67,6 +69,9 @@ pub fn collect_enabled_actions(scope: &Scope, cluster: &LedgerCluster, actions: 
     for (i, node) in cluster.nodes.iter().enumerate() {
         if !node.unsynced_records.is_empty() {
             actions.push(Action::SyncRecord(i));
+            if is_allowed(BudgetedAction::CatchUp) && scope.initiating_nodes.contains(&i) {
+                actions.push(Action::CatchUp(i));
+            }
         }
         if scope.initiating_nodes.contains(&i) {
             push_node_actions(scope, cluster, i, actions);
@@ -198,6 +203,10 @@ pub fn apply_action(
                 let result = node.ledger.request_read(node.clock, context);
                 debug_assert!(result.is_ok(), "only leaders are asked");
             });
+        }
+        Action::CatchUp(i) => {
+            cluster.spend_budget(BudgetedAction::CatchUp);
+            cluster.step_node(scope, i, mutant, |node| node.ledger.request_catch_up());
         }
         Action::Compact(i) => compact_log(scope, &mut cluster, i, mutant)?,
         Action::ChangeVoters(i) => propose_voter_change(scope, &mut cluster, i, mutant)?,

@@ -46,7 +46,9 @@ pub(super) fn can_have_effect(envelope: &Envelope, from: &Node, to: &Node) -> bo
             *raft_term > receiver_term
                 || (*granted && message_term == receiver_term && role == LedgerRole::Candidate)
         }
-        LedgerMessage::AppendReply { .. } | LedgerMessage::SnapshotReply { .. } => {
+        LedgerMessage::AppendReply { .. }
+        | LedgerMessage::SnapshotReply { .. }
+        | LedgerMessage::CatchUp { .. } => {
             message_term > receiver_term
                 || (message_term == receiver_term && role == LedgerRole::Leader)
         }
@@ -148,6 +150,7 @@ pub(super) fn message_digest(message: &LedgerMessage) -> u64 {
         LedgerMessage::SnapshotReply { round, last_index, offset, .. } => {
             (round, last_index, offset).hash(&mut hasher);
         }
+        LedgerMessage::CatchUp { commit_index, .. } => commit_index.hash(&mut hasher),
         LedgerMessage::TimeoutNow { .. } => {}
     }
     hasher.finish()

@@ -25,10 +25,11 @@ pub enum BudgetedAction {
     Propose,
     Read,
     Compact,
+    CatchUp,
 }
 
 impl BudgetedAction {
-    pub const COUNT: usize = 7;
+    pub const COUNT: usize = 8;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +80,7 @@ pub fn small_scopes() -> Vec<Scope> {
         replication_scope(),
         vote_durability_scope(),
         crash_scope(),
+        catch_up_scope(),
         read_scope(),
         snapshot_scope(),
         replace_leader_scope(),
@@ -102,6 +104,9 @@ pub fn large_scopes() -> Vec<Scope> {
             "ledger-votes" => &[(ElectionTimeout, 4), (Crash, 3), (Propose, 1), (Heartbeat, 1)],
             "ledger-crash" => {
                 &[(ElectionTimeout, 4), (Crash, 3), (Propose, 2), (Heartbeat, 1), (Duplicate, 1)]
+            }
+            "ledger-catch-up" => {
+                &[(ElectionTimeout, 2), (Crash, 2), (Propose, 2), (BudgetedAction::CatchUp, 2)]
             }
             "ledger-read" => {
                 &[(ElectionTimeout, 3), (Read, 3), (Propose, 2), (Heartbeat, 2), (Duplicate, 2)]
@@ -169,6 +174,18 @@ fn vote_durability_scope() -> Scope {
             CoverageEvent::UnsyncedRecordsLost,
         ],
         ..election_scope()
+    }
+}
+
+fn catch_up_scope() -> Scope {
+    use BudgetedAction::{CatchUp, Crash, Propose};
+    Scope {
+        name: "ledger-catch-up",
+        description: "a member asks for entries while its journal lags, and crashes",
+        syncs_immediately: false,
+        action_budget: &[(Propose, 1), (CatchUp, 1), (Crash, 1)],
+        required_coverage: &[CoverageEvent::UnsyncedRecordsLost],
+        ..replication_scope()
     }
 }
 

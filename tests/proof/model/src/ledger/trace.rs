@@ -55,6 +55,7 @@ pub fn format_action(cluster: &LedgerCluster, action: &Action) -> String {
         Action::SyncRecord(i) => format!("a record of {} becomes durable", cluster.nodes[*i].id),
         Action::Propose(i) => format!("{} proposes", cluster.nodes[*i].id),
         Action::Read(i) => format!("a read is asked of {}", cluster.nodes[*i].id),
+        Action::CatchUp(i) => format!("{} asks for entries", cluster.nodes[*i].id),
         Action::Compact(i) => format!("{} takes a snapshot", cluster.nodes[*i].id),
         Action::ChangeVoters(i) => format!("{} changes the voters", cluster.nodes[*i].id),
     }

@@ -2,25 +2,27 @@
 //! causes an outage rather than an overlap. Each test panics on failure, and `tests/proof/mutants`
 //! uses them to detect mutants.
 
+mod clocks;
 mod ledger;
+mod restart;
+mod rollback;
 mod signatures;
+mod slow_disk;
+mod timing;
 mod trust;
 
+use std::time::Duration;
+
 use tierce_ticket::command::Command;
-use tierce_ticket::configuration::Role;
-use tierce_ticket::delegation::{DelegatedLease, DelegationResponse};
-use tierce_ticket::durable::StoreProgress;
 use tierce_ticket::entry::{FailoverMode, FenceTarget};
-use tierce_ticket::ids::{SessionId, StoreId, Term, TicketId};
+use tierce_ticket::ids::TicketId;
 use tierce_ticket::limits;
-use tierce_ticket::member::{Alarm, Effect, Input, Member, Participation};
+use tierce_ticket::member::{Alarm, Effect, Input, Member};
 use tierce_ticket::message::{Envelope, Message};
 use tierce_ticket::registry::Registry;
-use tierce_ticket::time::HolderTime;
-use tierce_ticket::timing::{Profile, Timing};
+use tierce_ticket::timing::Timing;
 
 use crate::disk::DiskHealth;
-use crate::network::Network;
 use crate::node::StopDuration;
 use crate::{NANOS_PER_MS, World, log_tail, member_name, permissive_ticket_policy, ticket_name};
 
@@ -65,27 +67,27 @@ pub const RULE_TESTS: &[RuleTest] = &[
     RuleTest {
         name: "a rolled-back store stays excluded",
         rule_id: "R5c",
-        run: rolled_back_store_stays_excluded_across_restarts,
+        run: rollback::rolled_back_store_stays_excluded_across_restarts,
     },
     RuleTest {
         name: "a rollback after admission is detected",
         rule_id: "R5b",
-        run: rollback_of_newly_admitted_store_is_detected,
+        run: rollback::rollback_of_newly_admitted_store_is_detected,
     },
     RuleTest {
         name: "a detected rollback is persisted",
         rule_id: "R5d",
-        run: detected_rollback_is_persisted,
+        run: rollback::detected_rollback_is_persisted,
     },
     RuleTest {
         name: "a late message from a wiped store is harmless",
         rule_id: "R5b",
-        run: late_message_from_wiped_store_causes_no_exclusion,
+        run: rollback::late_message_from_wiped_store_causes_no_exclusion,
     },
     RuleTest {
         name: "a lost hello is requested again",
         rule_id: "R5b",
-        run: rollback_is_detected_after_lost_hello,
+        run: rollback::rollback_is_detected_after_lost_hello,
     },
     RuleTest {
         name: "a failed write ends the member",
@@ -133,6 +135,26 @@ pub const RULE_TESTS: &[RuleTest] = &[
         run: overwritten_timing_entry_causes_no_outage,
     },
     RuleTest {
+        name: "stalled disks end no lease",
+        rule_id: "S3",
+        run: slow_disk::stalled_disks_end_no_lease,
+    },
+    RuleTest {
+        name: "a holder with a stalled disk hands over",
+        rule_id: "S3",
+        run: slow_disk::stalled_holder_hands_over,
+    },
+    RuleTest {
+        name: "a short stall of the main loop stops nothing",
+        rule_id: "R15",
+        run: slow_disk::short_main_loop_stall_stops_nothing,
+    },
+    RuleTest {
+        name: "a node that no longer acts stops renewing",
+        rule_id: "R15",
+        run: slow_disk::inactive_node_stops_renewing,
+    },
+    RuleTest {
         name: "a hung runner causes a takeover",
         rule_id: "R15",
         run: hung_runner_causes_takeover,
@@ -140,7 +162,7 @@ pub const RULE_TESTS: &[RuleTest] = &[
     RuleTest {
         name: "a node's lease ends before its coordinator's",
         rule_id: "R16",
-        run: delegated_lease_expires_before_coordinator_lease,
+        run: timing::delegated_lease_expires_before_coordinator_lease,
     },
     RuleTest {
         name: "a relocated member ignores renewals on its old node",
@@ -188,29 +210,69 @@ pub const RULE_TESTS: &[RuleTest] = &[
         run: signatures::snapshot_without_keys_is_rejected,
     },
     RuleTest {
+        name: "a planned restart stops no service",
+        rule_id: "S6",
+        run: restart::planned_restart_stops_no_service,
+    },
+    RuleTest {
+        name: "a restart needs a majority of the others",
+        rule_id: "S6",
+        run: restart::restart_requires_majority_of_others,
+    },
+    RuleTest {
         name: "a restarted member learns its peers' readiness",
         rule_id: "readiness",
         run: restarted_member_learns_peer_readiness,
     },
     RuleTest {
-        name: "a paused guest distrusts its clock",
-        rule_id: "clock audit",
-        run: paused_guest_raises_clock_alarm,
+        name: "pauses within the budget stop nothing",
+        rule_id: "S4",
+        run: clocks::repeated_pauses_only_warn,
+    },
+    RuleTest {
+        name: "an outlived pause is forgotten",
+        rule_id: "S4",
+        run: clocks::outlived_pause_leaves_whole_blip_budget,
+    },
+    RuleTest {
+        name: "a pause beyond the lease stops the services",
+        rule_id: "S4",
+        run: clocks::pause_beyond_lease_stops_services,
+    },
+    RuleTest {
+        name: "a slow clock holds no ticket until it is repaired",
+        rule_id: "S4",
+        run: clocks::slow_clock_holds_no_ticket_until_repaired,
+    },
+    RuleTest {
+        name: "another uptime is no clock fault",
+        rule_id: "S4",
+        run: clocks::voters_on_new_machines_raise_no_alarm,
+    },
+    RuleTest {
+        name: "a cut within the blip budget stops nothing",
+        rule_id: "S1",
+        run: timing::cut_within_blip_budget_stops_nothing,
+    },
+    RuleTest {
+        name: "a reconnect is followed by a renewal",
+        rule_id: "S1",
+        run: timing::reconnect_triggers_renewal,
     },
     RuleTest {
         name: "an accepted configuration lets a site stop",
         rule_id: "I2",
-        run: valid_timing_leaves_time_to_stop,
+        run: timing::valid_timing_leaves_time_to_stop,
     },
     RuleTest {
-        name: "an accepted configuration tolerates k losses",
+        name: "an accepted configuration survives a lost renewal",
         rule_id: "I3",
-        run: valid_timing_tolerates_lost_renewals,
+        run: timing::valid_timing_tolerates_lost_renewals,
     },
     RuleTest {
         name: "an accepted configuration takes over within T",
         rule_id: "I5",
-        run: valid_timing_bounds_takeover_time,
+        run: timing::valid_timing_bounds_takeover_time,
     },
 ];
 
@@ -395,159 +457,6 @@ fn session_is_replaced_after_max_forced_revokes() {
     );
 }
 
-/// Restores a backup while the voter is powered off, so only its peers can detect the rollback.
-fn rolled_back_store_stays_excluded_across_restarts() {
-    let mut w = World::with_running_ticket(18, 2, 1, FailoverMode::Auto);
-    w.run_for_ms(100);
-    let backup = w.backup_store(2);
-    w.execute_command_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
-    w.run_for_ms(2_000);
-    w.power_off(2);
-    w.restore_store(2, backup);
-    for n in 0..6 {
-        w.start_member(2);
-        w.run_for_ms(1_500);
-        let participation = w.nodes[2].member.as_ref().map(Member::participation);
-        assert!(
-            matches!(participation, Some(Participation::OutOfService(_))),
-            "start {n}\n{}",
-            log_tail(&w.log)
-        );
-        w.crash_member(2);
-        // Restart a peer too. The excluded voter must not record that restart, because new records
-        // would let its store's counters catch up and hide the rollback.
-        w.crash_member(n % 2);
-        w.start_member(n % 2);
-    }
-}
-
-/// Only site b can detect that the arbitrator's store was rolled back. Once site b has told the
-/// arbitrator so, the arbitrator must stay excluded, even if it restarts while site b is down.
-fn detected_rollback_is_persisted() {
-    let mut w = World::with_running_ticket(19, 2, 1, FailoverMode::Auto);
-    w.run_for_ms(100);
-    let backup = w.backup_store(2);
-    // With site a down, only site b observes the store's later writes.
-    w.power_off(0);
-    w.run_for_ms(3_000);
-    w.execute_command_ok(1, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
-    w.power_off(2);
-    w.restore_store(2, backup);
-    w.start_member(2);
-    let is_excluded = |w: &World| {
-        let participation = w.nodes[2].member.as_ref().map(Member::participation);
-        matches!(participation, Some(Participation::OutOfService(Alarm::StoreRolledBack { .. })))
-    };
-    assert!(w.run_until(3_000, is_excluded), "{}", log_tail(&w.log));
-    w.run_for_ms(100);
-    // Restart the voter without site b.
-    w.power_off(2);
-    w.power_off(1);
-    w.start_member(0);
-    w.start_member(2);
-    w.run_for_ms(3 * w.timing.promise.as_millis() as u64);
-    assert!(is_excluded(&w), "the rolled-back voter is active again\n{}", log_tail(&w.log));
-}
-
-/// Calls `after_event` after each simulation event while the admission is pending.
-fn wipe_and_readmit_arbitrator(w: &mut World, mut after_event: impl FnMut(&mut World)) {
-    let identity = |w: &World| w.nodes[2].member.as_ref().and_then(Member::cluster_and_member_id);
-    let old = identity(w).expect("the member is a voter");
-    w.crash_member(2);
-    w.wipe_store(2);
-    w.start_member(2);
-    w.run_for_ms(1_000);
-    let admit = Command::Admit {
-        name: member_name("y"),
-        role: Role::Arbitrator,
-        store: StoreId::default(),
-        addresses: vec!["y:1".to_owned()],
-    };
-    let request = w.submit_command(0, admit);
-    while !w.nodes[0].command_outcomes.contains_key(&request) {
-        assert!(w.run_next_event(w.now + 20_000_000_000), "{}", log_tail(&w.log));
-        after_event(w);
-    }
-    w.run_for_ms(2_000);
-    assert!(identity(w).is_some_and(|new| new.1 > old.1), "{}", log_tail(&w.log));
-}
-
-/// The arbitrator's hello messages are dropped while it is readmitted. Its peers must still track
-/// the counters of its new store, or they would miss the rollback.
-fn rollback_of_newly_admitted_store_is_detected() {
-    let mut w = World::with_running_ticket(33, 2, 1, FailoverMode::Auto);
-    wipe_and_readmit_arbitrator(&mut w, |w| {
-        for site in [0, 1] {
-            w.intercept_messages((2, site), |m| matches!(m, Message::Hello(_)));
-        }
-    });
-    let backup = w.backup_store(2);
-    w.execute_command_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
-    w.run_for_ms(100);
-    w.power_off(2);
-    w.restore_store(2, backup);
-    w.start_member(2);
-    w.run_for_ms(3_000);
-    let participation = w.nodes[2].member.as_ref().map(Member::participation);
-    assert!(
-        matches!(participation, Some(Participation::OutOfService(_))),
-        "{participation:?}\n{}",
-        log_tail(&w.log)
-    );
-}
-
-/// A delayed message from a voter's previous store carries a high record count. The replacement
-/// store has fewer records, but the peers must not conclude that it was rolled back.
-fn late_message_from_wiped_store_causes_no_exclusion() {
-    let mut w = World::with_running_ticket(20, 2, 1, FailoverMode::Auto);
-    let identity = w.nodes[2].member.as_ref().and_then(Member::cluster_and_member_id);
-    let (cluster, old) = identity.expect("the member is a voter");
-    wipe_and_readmit_arbitrator(&mut w, |_| {});
-    let target = FenceTarget::Session(SessionId(1));
-    let message = Message::FencePending { target, remaining: ms(0) };
-    for i in [0, 1] {
-        let message = message.clone();
-        let envelope = Envelope {
-            cluster,
-            from: old,
-            age: StoreProgress { open_count: 1, record_count: 1_000_000 },
-            message,
-        };
-        w.step_member(i, Input::Received { from: member_name("y"), envelope });
-    }
-    w.crash_member(2);
-    w.start_member(2);
-    assert!(w.run_until(5_000, World::all_members_active), "{}", log_tail(&w.log));
-}
-
-/// All hello messages from the arbitrator to site b are lost for a second. Site b must request
-/// another, because without one it does not track the store counters that reveal a rollback.
-fn rollback_is_detected_after_lost_hello() {
-    let mut w = World::with_running_ticket(34, 2, 1, FailoverMode::Auto);
-    w.crash_member(1);
-    w.start_member(1);
-    let deadline = w.now + 1_000 * NANOS_PER_MS;
-    while w.now < deadline {
-        w.intercept_messages((2, 1), |m| matches!(m, Message::Hello(_)));
-        w.run_next_event(deadline);
-    }
-    let backup = w.backup_store(2);
-    w.execute_command_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
-    w.run_for_ms(1_000);
-    // Leave site b as the only member that can detect the rollback.
-    w.power_off(0);
-    w.power_off(2);
-    w.restore_store(2, backup);
-    w.start_member(2);
-    w.run_for_ms(3 * w.timing.promise.as_millis() as u64);
-    let participation = w.nodes[2].member.as_ref().map(Member::participation);
-    assert!(
-        matches!(participation, Some(Participation::OutOfService(_))),
-        "{participation:?}\n{}",
-        log_tail(&w.log)
-    );
-}
-
 /// A voter must not acknowledge an entry that it failed to write, and must rejoin after a repair.
 fn write_failure_terminates_member() {
     let mut w = World::with_running_ticket(19, 2, 1, FailoverMode::Auto);
@@ -699,7 +608,7 @@ fn restarted_member_learns_peer_readiness() {
 /// That instance must not answer renewals after its `ActiveUntil` deadline (R19).
 fn relocated_member_ignores_renewals_on_old_node() {
     let mut w = World::with_running_ticket(1, 2, 1, FailoverMode::Auto);
-    let deadline = w.local_time(1).holder + ms(300);
+    let deadline = w.local_time(1).holder + Duration::from_millis(300);
     w.step_member(1, Input::ActiveUntil(deadline));
     w.run_for_ms(250);
     let mut old_instance = w.nodes[1].member.take().expect("the member is running");
@@ -722,125 +631,4 @@ fn relocated_member_ignores_renewals_on_old_node() {
         !std::iter::from_fn(|| old_instance.poll_effect()).any(|e| is_response(&e)),
         "b promises twice"
     );
-}
-
-/// The holder's virtual machine is paused for longer than a lease, and its clocks do not advance
-/// meanwhile.
-fn paused_guest_raises_clock_alarm() {
-    let mut w = World::with_running_ticket(10, 2, 1, FailoverMode::Auto);
-    w.run_for_ms(2_000);
-    w.pause_guest(0);
-    w.run_for_ms(5_000);
-    // The ticket is now at the other site, so the resumed services would overlap with it. Real
-    // deployments prevent that by fencing. Here we clear the services instead.
-    w.nodes[0].running_services.clear();
-    w.resume_guest(0);
-    let alarmed =
-        |w: &World| w.nodes[0].alarms.iter().any(|a| matches!(a, Alarm::LocalClockDistrusted(_)));
-    assert!(w.run_until(3_000, alarmed), "{}", log_tail(&w.log));
-}
-
-/// Starts a cluster with the ticket running at site a. Returns `None` if `timing` is invalid.
-fn cluster_with_timing(timing: Timing, seed: u64) -> Option<World> {
-    timing.validate().ok()?;
-    let mut w = World::new_stopped(seed, 2, 1, timing, Network::healthy((1, 3)));
-    w.logging = true;
-    w.start_all_members();
-    assert!(w.run_until(20_000, World::all_members_active), "{}", log_tail(&w.log));
-    w.run_for_ms(1_000);
-    let stop_budget = timing.stop_budget;
-    let policy = tierce_ticket::entry::TicketPolicy {
-        stop_budget,
-        ..permissive_ticket_policy(FailoverMode::Auto)
-    };
-    w.execute_command_ok(0, Command::SetTicket { name: ticket_name("web"), policy });
-    w.execute_command_ok(0, Command::Grant { name: ticket_name("web"), to: member_name("a") });
-    let is_running = w.run_until(2_000, |w| w.site_running_ticket(WEB_TICKET) == Some("a"));
-    assert!(is_running, "the ticket must run with valid timing\n{}", log_tail(&w.log));
-    Some(w)
-}
-
-fn ms(n: u64) -> std::time::Duration {
-    std::time::Duration::from_millis(n)
-}
-
-/// Even if timers fire as late as the timing allows, an isolated site must stop its services before
-/// the guard has to kill them. The test also passes if `Timing::validate` refuses this timing.
-fn valid_timing_leaves_time_to_stop() {
-    let base = Profile::MetroFast.timing();
-    let (renew_interval, rtt_max) = (ms(10), ms(5));
-    let timing =
-        Timing { stop_budget: ms(700), wake_up_latency: ms(150), renew_interval, rtt_max, ..base };
-    for seed in 0..100 {
-        let Some(mut w) = cluster_with_timing(timing, seed) else { return };
-        w.nodes[0].stop_duration = StopDuration::AtBudget;
-        w.max_timer_delay_ns = timing.wake_up_latency.as_nanos() as u64;
-        w.isolate_node(0);
-        w.run_for_ms(3_000);
-        assert!(
-            !w.log.contains("guard kills"),
-            "the guard had to kill the service\n{}",
-            log_tail(&w.log)
-        );
-    }
-}
-
-/// A node borrows its lease from the site's coordinator, and must give it up first. This tests the
-/// worst case: the node's clock is slow and the coordinator's clock is fast, both by the maximum
-/// rate error ρ.
-fn delegated_lease_expires_before_coordinator_lease() {
-    let timing = Profile::MetroFast.timing();
-    let rho = f64::from(timing.rho_ppm) / 1e6;
-    let remaining = ms(800);
-    let mut node = DelegatedLease::default();
-    let requested_at = HolderTime::from_nanos(5_000 * NANOS_PER_MS);
-    let seq = node.start_request(requested_at, WEB_TICKET).seq;
-    node.handle_response(&timing, DelegationResponse { seq, term: Term(7), remaining });
-    let (_, until) = node.unexpired_grant(requested_at).expect("time is left");
-    let node_ends = until.since(requested_at).as_secs_f64() / (1.0 - rho);
-    let coordinator_ends = remaining.as_secs_f64() / (1.0 + rho);
-    assert!(node_ends <= coordinator_ends, "{node_ends} s, D is after {coordinator_ends} s");
-}
-
-fn valid_timing_tolerates_lost_renewals() {
-    let timing = Timing { renew_interval: ms(300), ..Profile::MetroFast.timing() };
-    let Some(mut w) = cluster_with_timing(timing, 12) else { return };
-    let term = w.latest_terms[&WEB_TICKET];
-    // Cut the holder off for just under `tolerated_losses` renewal intervals. Each round starts at
-    // a different offset within the interval.
-    for phase in 0..10 {
-        w.run_for_ms(2_000 + phase * 30);
-        w.isolate_node(0);
-        w.run_for_ms(u64::from(timing.tolerated_losses) * 300 - 10);
-        w.heal_network();
-        w.run_for_ms(2_000);
-    }
-    assert_eq!(
-        (w.site_running_ticket(WEB_TICKET), w.latest_terms[&WEB_TICKET]),
-        (Some("a"), term),
-        "{}",
-        log_tail(&w.log)
-    );
-}
-
-fn valid_timing_bounds_takeover_time() {
-    let timing = Timing { election_timeout: ms(3_000), ..Profile::MetroFast.timing() };
-    for seed in 13..18 {
-        let Some(mut w) = cluster_with_timing(timing, seed) else { return };
-        let failed_at = w.now;
-        w.power_off(0);
-        if let Some(l) = w.leader() {
-            w.crash_member(l);
-            w.start_member(l);
-        }
-        assert!(
-            w.run_until(10_000, |w| w.site_running_ticket(WEB_TICKET) == Some("b")),
-            "{}",
-            log_tail(&w.log)
-        );
-        // 1,010 ms is the promise duration on the slowest clock. The rest is a margin for messages,
-        // writes and timers.
-        let elapsed_ms = (w.now - failed_at) / NANOS_PER_MS;
-        assert!(elapsed_ms <= 1_010 + 150, "takeover took {elapsed_ms} ms\n{}", log_tail(&w.log));
-    }
 }

@@ -266,4 +266,6 @@ pub(super) fn snapshot_without_keys_is_rejected() {
     w.start_member(1);
     let key = running_member(&w, 1).registry().and_then(|registry| registry.member_key(SITE_A));
     assert!(key.is_some(), "the snapshot has reached the disk");
+    let is_active = |w: &World| *running_member(w, 1).participation() == Participation::Active;
+    assert!(w.run_until(3_000, is_active), "a restart does not bring b back");
 }

@@ -31,6 +31,7 @@ pub struct SimulatedSite {
     pub controller_events: Vec<ControllerEvent>,
     /// Entries such as `start web` or `fence n1`. Matching commands always fail.
     pub failing_commands: Vec<String>,
+    pub recheck_interval: Option<Duration>,
 }
 
 impl SimulatedSite {
@@ -44,6 +45,7 @@ impl SimulatedSite {
             command_log: Vec::new(),
             controller_events: Vec::new(),
             failing_commands: Vec::new(),
+            recheck_interval: None,
         };
         site.step(Input::Tick);
         site
@@ -73,6 +75,7 @@ impl SimulatedSite {
                     resource_families: families,
                     ticket_releases: releases,
                     limits,
+                    replan_after: self.recheck_interval,
                     ..TransitionPlan::default()
                 };
                 self.controller.step(self.monotonic_now, Input::Planned(planned));

@@ -16,6 +16,8 @@
     - name: Install the package
       ansible.builtin.apt:
         deb: "{{ tierce_package }}"
+      # An upgrade restarts the daemon, which needs the votes of the other members.
+      throttle: 1
       when: tierce_package | length > 0
 
     - name: See whether the machine has joined

@@ -1,0 +1,57 @@
+//! Views of the copies of a ticket's data.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tierce_ticket::data::{Certainty, Loss, ReplicationState, Unit};
+use tierce_ticket::ids::{CopyName, SessionId};
+
+use crate::states::CopyState;
+
+/// One site's copy of a ticket's data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyView {
+    /// `SITE`, or `SITE.NODE` at a site with several nodes.
+    pub site: String,
+    pub state: CopyState,
+    /// Applies to `lag`, `diverged_amount` and `loss`.
+    pub unit: Unit,
+    /// The distance to the primary, according to the last reports of both copies.
+    #[serde(rename = "behind")]
+    pub lag: Option<u64>,
+    /// The writes that this copy has and the primary lacks.
+    #[serde(rename = "own")]
+    pub diverged_amount: Option<u64>,
+    /// The amount that a failover to this copy would lose now.
+    pub loss: Option<u64>,
+    #[serde(rename = "certainty")]
+    pub loss_certainty: Option<Certainty>,
+    /// Explains `state` to operators.
+    pub detail: String,
+}
+
+impl CopyView {
+    /// `None` unless both the amount and its certainty are known.
+    pub fn failover_loss(&self) -> Option<Loss> {
+        Some(Loss { amount: self.unit.amount(self.loss?), certainty: self.loss_certainty? })
+    }
+}
+
+/// A member's view of a ticket's data. Only the agents of the same site read it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyFacts {
+    /// The ledger index at the time of reading.
+    pub applied_index: u64,
+    /// What the ledger records about the replication of the ticket's data.
+    pub data: ReplicationState,
+    pub session: SessionId,
+    /// The copies at the sites that may hold the ticket.
+    pub copies: Vec<CopyName>,
+    /// The subset of `copies` whose sites have a session.
+    pub live_copies: Vec<CopyName>,
+    pub is_moving: bool,
+    /// The cluster's promise time (T in docs/protocol.md).
+    pub lease: Duration,
+    /// Changes when a copy's task must react at once, for example to a new holder or primary.
+    pub state_hash: u64,
+}

@@ -1,0 +1,172 @@
+//! Echo probes, and the exchange of headroom between sites. Both are for display only, so they
+//! bypass the protocol core and the ledger.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tierce_link::{Name, Role as LinkRole};
+use tierce_ticket::configuration::Role;
+use tierce_ticket::headroom::HeadroomReport;
+use tierce_ticket::ids::MemberName;
+use tierce_ticket::time::HolderTime;
+use tierce_wire::{Channel, encode_frame};
+use tokio::sync::{mpsc, oneshot};
+
+use super::{MemberHandle, MemberTask, MemberUnavailable, TaskInput};
+use crate::clocks;
+use crate::journal::Journal;
+
+#[derive(Serialize, Deserialize)]
+enum DiagnosticMessage {
+    EchoRequest { sent_at: HolderTime },
+    EchoResponse { sent_at: HolderTime, journal: JournalInfo },
+    Headroom(HeadroomReport),
+}
+
+/// A member's answer to a probe. Both times are on this member's clock.
+#[derive(Clone, Debug)]
+pub struct EchoResponse {
+    pub from: MemberName,
+    /// As the peer has returned it. The receiver must match it with a probe.
+    pub sent_at: HolderTime,
+    pub received_at: HolderTime,
+    pub journal: JournalInfo,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct JournalInfo {
+    /// The smoothed duration of durable writes, or the age of a stalled one.
+    pub write_latency_us: u64,
+    /// True if the nodes of a site keep the journal together.
+    pub is_replicated: bool,
+}
+
+pub(crate) enum DiagnosticInput {
+    Probe(HolderTime, mpsc::Sender<EchoResponse>),
+    SetHeadroom(HeadroomReport),
+    QueryHeadroom(oneshot::Sender<BTreeMap<MemberName, HeadroomReport>>),
+}
+
+#[derive(Default)]
+pub(super) struct DiagnosticState {
+    echo_listeners: Vec<mpsc::Sender<EchoResponse>>,
+    /// Includes this site.
+    pub(super) headroom_by_site: BTreeMap<MemberName, HeadroomReport>,
+}
+
+impl MemberHandle {
+    /// Sends an echo probe to all members, including this one, and returns its `sent_at`.
+    /// `listener` receives the responses to all probes until it is closed.
+    pub async fn send_probe(&self, listener: mpsc::Sender<EchoResponse>) -> HolderTime {
+        let sent_at = clocks::now().holder;
+        let input = DiagnosticInput::Probe(sent_at, listener);
+        let _ = self.input_tx.send(TaskInput::Diagnostic(input)).await;
+        sent_at
+    }
+
+    /// Sends this site's headroom to the other sites, now and whenever they connect.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input queue is full or the member has stopped.
+    pub fn publish_headroom(&self, report: HeadroomReport) -> Result<(), MemberUnavailable> {
+        let input = TaskInput::Diagnostic(DiagnosticInput::SetHeadroom(report));
+        self.input_tx.try_send(input).map_err(|_| MemberUnavailable)
+    }
+
+    /// Returns the last report of this site and of each connected one.
+    pub async fn headroom_by_site(&self) -> BTreeMap<MemberName, HeadroomReport> {
+        let (reply, reports) = oneshot::channel();
+        let input = DiagnosticInput::QueryHeadroom(reply);
+        let _ = self.input_tx.send(TaskInput::Diagnostic(input)).await;
+        reports.await.unwrap_or_default()
+    }
+}
+
+impl MemberTask {
+    pub(super) fn handle_diagnostic_input(&mut self, input: DiagnosticInput) {
+        let local_name = self.member.settings().name.clone();
+        match input {
+            DiagnosticInput::Probe(sent_at, listener) => {
+                let listeners = &mut self.diagnostics.echo_listeners;
+                listeners.retain(|other| !other.is_closed() && !other.same_channel(&listener));
+                listeners.push(listener);
+                for peer in &self.connected_peers {
+                    self.send_diagnostic(peer, &DiagnosticMessage::EchoRequest { sent_at });
+                }
+                self.deliver_echo(&local_name, sent_at, self.journal_info());
+            }
+            DiagnosticInput::SetHeadroom(report) => {
+                self.diagnostics.headroom_by_site.insert(local_name, report);
+                self.broadcast_headroom();
+            }
+            DiagnosticInput::QueryHeadroom(reply) => {
+                let _ = reply.send(self.diagnostics.headroom_by_site.clone());
+            }
+        }
+    }
+
+    /// Returns `None` if the frame is malformed.
+    pub(super) fn handle_diagnostic_frame(
+        &mut self,
+        from: &MemberName,
+        frame: &[u8],
+    ) -> Option<()> {
+        match postcard::from_bytes(frame).ok()? {
+            DiagnosticMessage::EchoRequest { sent_at } => {
+                let journal = self.journal_info();
+                let response = DiagnosticMessage::EchoResponse { sent_at, journal };
+                self.send_diagnostic(from, &response);
+            }
+            DiagnosticMessage::EchoResponse { sent_at, journal } => {
+                self.deliver_echo(from, sent_at, journal);
+            }
+            DiagnosticMessage::Headroom(report) => {
+                if self.identity.role == LinkRole::Site && self.connected_peers.contains(from) {
+                    self.diagnostics.headroom_by_site.insert(from.clone(), report);
+                }
+            }
+        }
+        Some(())
+    }
+
+    pub(super) fn broadcast_headroom(&self) -> Option<()> {
+        let report = *self.diagnostics.headroom_by_site.get(&self.member.settings().name)?;
+        for (_, peer) in self.member.ledger()?.configuration().0.members() {
+            if peer.role == Role::Site && self.connected_peers.contains(&peer.name) {
+                self.send_diagnostic(&peer.name, &DiagnosticMessage::Headroom(report));
+            }
+        }
+        Some(())
+    }
+
+    fn journal_info(&self) -> JournalInfo {
+        let stall = self.member.disk_stall(clocks::now()).unwrap_or_default();
+        let average_us = self.counters.snapshot().avg_write_latency_us;
+        JournalInfo {
+            write_latency_us: average_us.max(stall.as_micros() as u64),
+            is_replicated: matches!(self.journal, Journal::Site { .. }),
+        }
+    }
+
+    fn deliver_echo(&self, from: &MemberName, sent_at: HolderTime, journal: JournalInfo) {
+        for listener in &self.diagnostics.echo_listeners {
+            let _ = listener.try_send(EchoResponse {
+                from: from.clone(),
+                sent_at,
+                received_at: clocks::now().holder,
+                journal,
+            });
+        }
+    }
+
+    /// Probes travel as datagrams, so that they are lost as often as renewals are.
+    fn send_diagnostic(&self, to: &MemberName, message: &DiagnosticMessage) -> Option<()> {
+        let (tenant, to) = (&self.identity.tenant, Name::new(to.as_str()).ok()?);
+        let frame = encode_frame(Channel::Diagnostics, message).ok()?.into();
+        match message {
+            DiagnosticMessage::Headroom(_) => self.link.send_frame(tenant, &to, frame).ok(),
+            _ => self.link.send_datagram(tenant, &to, frame).ok(),
+        }
+    }
+}

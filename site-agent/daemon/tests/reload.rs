@@ -89,7 +89,7 @@ fn reload_applies_each_key_like_restart_or_refuses_it_by_name() {
     cluster.start_agent_with_env(paris, &env);
     let mut ignored = Vec::new();
     for change in TOP_LEVEL_CONFIG_EDITS.iter().chain(TICKET_CONFIG_EDITS) {
-        fetch_settings_fingerprint(&cluster);
+        fetch_settings_fingerprint(&cluster, 1);
         let original = std::fs::read_to_string(&path).unwrap();
         let mut file: toml::Value = toml::from_str(&original).unwrap();
         let table = if TOP_LEVEL_CONFIG_EDITS.contains(change) {
@@ -109,11 +109,11 @@ fn reload_applies_each_key_like_restart_or_refuses_it_by_name() {
             std::fs::write(&path, original).unwrap();
             continue;
         }
-        let reloaded = fetch_settings_fingerprint(&cluster);
+        let reloaded = fetch_settings_fingerprint(&cluster, 2);
         cluster.kill_agent(paris);
         std::fs::write(cluster.temp_path("paris.log"), "").unwrap();
         cluster.start_agent_with_env(paris, &env);
-        if fetch_settings_fingerprint(&cluster) != reloaded {
+        if fetch_settings_fingerprint(&cluster, 1) != reloaded {
             ignored.push(key);
         }
     }
@@ -121,11 +121,13 @@ fn reload_applies_each_key_like_restart_or_refuses_it_by_name() {
 }
 
 /// Returns what identifies the settings in force at paris: the runner's fingerprint, the
-/// configuration digest and the number of alert hooks.
-fn fetch_settings_fingerprint(cluster: &AgentCluster) -> (String, Value, usize) {
-    // The status request waits for the runner, so afterwards the runner's fingerprint is in the
-    // log.
-    let status = wait_for_status(cluster, "paris", "an answer", |s| s["reply"] == "status");
+/// configuration digest and the number of alert hooks. The log has its own thread, so this waits
+/// until it shows that the runner has loaded its settings `load_count` times.
+fn fetch_settings_fingerprint(cluster: &AgentCluster, load_count: usize) -> (String, Value, usize) {
+    let status = wait_for_status(cluster, "paris", "the fingerprint", |s| {
+        s["reply"] == "status"
+            && cluster.read_log("paris").matches("have the fingerprint ").count() >= load_count
+    });
     let log = cluster.read_log("paris");
     let fingerprint = log.rsplit_once("fingerprint ").expect("a fingerprint").1[..16].to_owned();
     let alerts = expect_reply(cluster, "paris", &json!({"ask": "alerts", "test": false}), "alerts");

@@ -16,7 +16,7 @@ use crate::limits::{
 };
 
 /// The task dumps the flight recorder once per request, one dump at a time. Failures come in
-/// bursts, and a thread per dump would use more memory than the rest of the agent.
+/// bursts, and concurrent dumps would use more memory than the rest of the agent.
 pub(super) fn spawn_recorder_dump_task(dir: PathBuf) -> mpsc::Sender<String> {
     let (request_tx, mut request_rx) = mpsc::channel::<String>(MAX_PENDING_RECORDER_DUMPS);
     tokio::spawn(async move {
@@ -33,8 +33,13 @@ pub(super) fn spawn_recorder_dump_task(dir: PathBuf) -> mpsc::Sender<String> {
                 continue;
             }
             let dir = dir.clone();
-            let dump = tokio::task::spawn_blocking(move || tierce_trace::dump(&reason, &dir));
-            match dump.await {
+            // A new thread has normal priority. At that of the blocking pool, dumps would starve
+            // the stop actions that run at the same time.
+            let (result_tx, result_rx) = tokio::sync::oneshot::channel();
+            let _ = std::thread::Builder::new()
+                .name("dump".to_owned())
+                .spawn(move || drop(result_tx.send(tierce_trace::dump(&reason, &dir))));
+            match result_rx.await {
                 Ok(Ok(path)) => {
                     tracing::info!(path = %path.display(), "flight recording saved");
                 }

@@ -258,11 +258,9 @@ fn attribute_set_precedence_matches_crm_simulate() {
                 for pair in 0..random.index(4) {
                     let name = random.pick(&["a", "b", "c"]);
                     let value = random.pick(&["1", "2", "#default", "x y", ""]);
-                    // The suffix shows which set has won, but would spoil the keyword.
-                    let suffix = if value == "#default" { String::new() } else { set.to_string() };
                     let _ = write!(
                         resources,
-                        "<nvpair id='{id}-{pair}' name='{name}' value='{value}{suffix}'/>"
+                        "<nvpair id='{id}-{pair}' name='{name}' value='{value}{set}'/>"
                     );
                 }
                 resources += "</instance_attributes>";

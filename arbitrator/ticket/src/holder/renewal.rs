@@ -52,6 +52,18 @@ impl Holder {
         Some(renew)
     }
 
+    /// Returns true if the site holds tickets, and the time to stop has come for all of them (R14).
+    pub(crate) fn have_all_tickets_lapsed(&self, now: HolderTime) -> bool {
+        let mut stop_times = self
+            .held_tickets
+            .values()
+            .map(|held| self.latest_stop_start(held.stop_budget, self.lease_deadline));
+        // A new session has no deadline yet, but may still adopt running services.
+        self.lease_deadline.is_some()
+            && !self.held_tickets.is_empty()
+            && stop_times.all(|stop_at| now >= stop_at)
+    }
+
     pub(super) fn may_renew(&self, now: HolderTime) -> bool {
         rules::r15_may_renew(self.can_stop_services(now)) && self.out_of_service_reason.is_none()
     }

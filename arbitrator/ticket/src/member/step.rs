@@ -496,13 +496,19 @@ impl Member {
             .iter()
             .map(|(id, m)| (*id, m.name.clone()))
             .collect();
+        // A silent voter may still receive. Once the services must stop, further renewals would
+        // only extend its promise, and delay the takeover (S1).
+        let has_lapsed =
+            joined.holder.as_ref().is_some_and(|holder| holder.have_all_tickets_lapsed(now.holder));
         for (id, name) in voters {
+            let is_silent =
+                self.peers.get(&name).is_some_and(|p| p.is_connected && !p.is_reachable);
             if id == local_id {
                 let response = self.promise_or_refuse_renewal(now, renew);
                 if let Some(holder) = self.holder_mut() {
                     holder.handle_renewal_response(now.holder, local_id, &response);
                 }
-            } else {
+            } else if !(has_lapsed && is_silent) {
                 self.queue_message(&name, Lane::Datagram, Message::Renew(renew), false);
             }
         }

@@ -235,12 +235,14 @@ fn programs_and_tests_use_same_dependency_features() {
     let libraries = |edges: &str| -> BTreeSet<String> {
         let out = Command::new(env!("CARGO"))
             .args(["tree", "--workspace", "--locked", "--offline", "--prefix", "none"])
-            .args(["--no-dedupe", "--format", "{p} with {f}", "--edges", edges])
+            .args(["--format", "{p} with {f}", "--edges", edges])
             .current_dir(repo_root())
             .output()
             .expect("cargo runs");
         assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-        String::from_utf8_lossy(&out.stdout).lines().map(str::to_owned).collect()
+        // Cargo marks repeated subtrees. With `--no-dedupe`, it would take minutes to print them.
+        let tree = String::from_utf8_lossy(&out.stdout);
+        tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
     };
     let (programs, tests) = (libraries("normal"), libraries("normal,dev"));
     assert!(programs.len() > 200, "{} libraries were found", programs.len());

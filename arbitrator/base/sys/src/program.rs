@@ -6,6 +6,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nix::libc;
+
 /// The kernel appends this to the path of a running program whose file was unlinked.
 const DELETED_SUFFIX: &str = " (deleted)";
 /// The start of an ELF file holds the sizes of its segments and its build id.
@@ -35,7 +37,12 @@ pub fn differs_from_installed(pid: u32) -> bool {
 /// Returns only if that fails.
 pub fn exec_installed() -> io::Error {
     let mut args = std::env::args_os();
-    Command::new(installed_path()).arg0(args.next().unwrap_or_default()).args(args).exec()
+    let error =
+        Command::new(installed_path()).arg0(args.next().unwrap_or_default()).args(args).exec();
+    // `exec` has restored the default action, with which a closed log pipe would kill the caller.
+    // SAFETY: ignoring a signal installs no handler.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
+    error
 }
 
 fn strip_deleted_suffix(path: &Path) -> Option<PathBuf> {

@@ -377,7 +377,7 @@ impl MemberTask {
         let Some(from) = peer_member_name(peer) else { return };
         let accepted = match tierce_wire::split_frame(bytes) {
             Ok((Channel::Links, body)) => self.store_connectivity_report(&from, body),
-            Ok((Channel::Diagnostics, body)) => self.handle_diagnostic_frame(&from, body),
+            Ok((Channel::Diagnostics, body)) => self.handle_diagnostic_frame(peer, &from, body),
             Ok((Channel::Authority, body)) => self.handle_ca_migration_frame(&from, body),
             Ok((Channel::Protocol, _)) | Err(_) => {
                 return self.handle_protocol_frame(peer, from, bytes);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use tierce_link::{Name, Role as LinkRole};
+use tierce_link::{Identity, Name, Role as LinkRole};
 use tierce_ticket::configuration::Role;
 use tierce_ticket::headroom::HeadroomReport;
 use tierce_ticket::ids::MemberName;
@@ -109,6 +109,7 @@ impl MemberTask {
     /// Returns `None` if the frame is malformed.
     pub(super) fn handle_diagnostic_frame(
         &mut self,
+        peer: &Identity,
         from: &MemberName,
         frame: &[u8],
     ) -> Option<()> {
@@ -122,7 +123,10 @@ impl MemberTask {
                 self.deliver_echo(from, sent_at, journal);
             }
             DiagnosticMessage::Headroom(report) => {
-                if self.identity.role == LinkRole::Site && self.connected_peers.contains(from) {
+                if self.identity.role == LinkRole::Site
+                    && peer.role == LinkRole::Site
+                    && self.connected_peers.contains(from)
+                {
                     self.diagnostics.headroom_by_site.insert(from.clone(), report);
                 }
             }

@@ -178,19 +178,18 @@ async fn build_status(shared: &Arc<DaemonState>) -> StatusView {
         snapshots.len(),
         snapshots.len() - stopped
     );
-    let finding = (stopped > 0)
+    let stopped_tenants = (stopped > 0)
         .then(|| Finding::site_fault(&reason, remedy!("tierce-arbitrator tenant list")));
-    let finding = finding.or_else(|| {
-        tierce_sys::program::is_replaced(std::process::id()).then(|| {
-            Finding::site_fault(
-                "the arbitrator still runs the program from before an upgrade",
-                remedy!("tierce-arbitrator check-restart && systemctl restart tierce-arbitrator"),
-            )
-        })
+    let outdated_program = tierce_sys::program::is_replaced(std::process::id()).then(|| {
+        Finding::site_fault(
+            "the arbitrator still runs the program from before an upgrade",
+            remedy!("tierce-arbitrator check-restart && systemctl restart tierce-arbitrator"),
+        )
     });
     let is_stalled = snapshots.iter().any(|t| t.is_local_disk_stalled);
     let stall = is_stalled.then(|| tierce_api::health::stalled_disk_finding("this arbitrator"));
-    let findings: Vec<Finding> = stall.into_iter().chain(finding).collect();
+    let findings: Vec<Finding> =
+        [stall, stopped_tenants, outdated_program].into_iter().flatten().collect();
     let reason = findings.first().map_or(reason, |worst| worst.text.clone());
     let (health, next) = match findings.first() {
         Some(finding) => (finding.severity.into(), finding.remedy.clone()),

@@ -1,5 +1,4 @@
 //! One-time setup: instance lock, socket, signals, memory locking and real-time scheduling.
-use tierce_sys::priority::{Priority, set_realtime};
 
 use crate::daemon::GuardError;
 use crate::limits::MAX_CLIENTS;
@@ -18,6 +17,7 @@ use std::fs::{File, OpenOptions};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use tierce_sys::priority::{Priority, set_realtime};
 
 #[allow(clippy::cast_possible_wrap)] // MAX_CLIENTS is small
 const LISTEN_BACKLOG: i32 = MAX_CLIENTS as i32;

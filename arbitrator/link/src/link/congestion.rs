@@ -15,7 +15,7 @@ use quinn::congestion::{Controller, ControllerFactory, CubicConfig};
 use quinn_proto::RttEstimator;
 
 /// quinn wants room for a full packet, and does not report its one MTU probe to `on_sent`.
-const DATAGRAM_HEADROOM_BYTES: u64 = 2 * 1_500;
+const DATAGRAM_RESERVE_BYTES: u64 = 2 * 1_500;
 
 pub(super) fn send_datagram(
     quic: &quinn::Connection,
@@ -55,7 +55,7 @@ impl Controller for DatagramsFirst {
         if self.unsent_datagram_bytes.load(Relaxed) == 0 {
             return self.cubic.window();
         }
-        self.cubic.window().max(self.max_bytes_in_flight + DATAGRAM_HEADROOM_BYTES)
+        self.cubic.window().max(self.max_bytes_in_flight + DATAGRAM_RESERVE_BYTES)
     }
 
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet: u64) {

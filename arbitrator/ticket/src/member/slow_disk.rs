@@ -68,7 +68,7 @@ impl Member {
         }
     }
 
-    pub(super) fn cope_with_slow_disk(&mut self, now: ClockReadings) {
+    pub(super) fn tick_slow_disk(&mut self, now: ClockReadings) {
         if self.participation != Participation::Active {
             return;
         }

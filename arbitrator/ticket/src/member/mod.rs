@@ -505,7 +505,7 @@ impl Member {
             }
         }
         self.retry_store_confirmation(now);
-        self.tick_slow_disk(now);
+        self.handle_slow_disk(now);
         self.yield_leadership_to_arbitrator(now);
         self.run_until_idle(now);
     }

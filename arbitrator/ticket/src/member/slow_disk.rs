@@ -68,7 +68,7 @@ impl Member {
         }
     }
 
-    pub(super) fn tick_slow_disk(&mut self, now: ClockReadings) {
+    pub(super) fn handle_slow_disk(&mut self, now: ClockReadings) {
         if self.participation != Participation::Active {
             return;
         }

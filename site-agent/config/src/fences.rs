@@ -92,17 +92,14 @@ impl ConfigChecker {
                 self.report_error("[sbd]", message, "rename that node");
             }
         }
-        if node.guard.last_resort_margin() != self.timing.watchdog {
-            self.report_error(
-                "[sbd]",
-                "`guard-margin-ms` differs from `watchdog`",
-                "remove that key",
-            );
+        // A node keeps a shorter margin while the lease grows, and SBD then uses that timeout.
+        if node.guard.last_resort_margin() > self.timing.watchdog {
+            self.report_error("[sbd]", "`guard-margin-ms` exceeds `watchdog`", "remove that key");
         } else if let Err(message) = node.sbd_guard_args() {
             self.report_error(
                 "[sbd]",
                 message.to_string(),
-                "see docs/sbd.md; the timeout is `watchdog` in [timing]",
+                "see docs/sbd.md; the timeout is `watchdog` in [timing], or `guard-margin-ms`",
             );
         }
     }

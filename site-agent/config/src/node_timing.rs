@@ -278,6 +278,16 @@ mod tests {
     }
 
     #[test]
+    fn sbd_node_keeps_its_pinned_times_under_a_longer_watchdog() {
+        let guard_args = |keys: &str| {
+            let config = parse(NODES, "cautious", &format!("sbd.disks = ['/dev/a']\n{keys}"));
+            config.unwrap().node_settings().unwrap().sbd_guard_args().unwrap()
+        };
+        let keys = "timing.watchdog = '8s'\ncluster = { token-ms = 1450, guard-margin-ms = 5000 }";
+        assert_eq!(guard_args(keys), guard_args(""));
+    }
+
+    #[test]
     fn refusal_names_the_line_to_write() {
         let large_budget = "timing.stop-budget = '3600ms'";
         for (site, profile, keys, line) in [

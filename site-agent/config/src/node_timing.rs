@@ -172,6 +172,13 @@ impl Config {
         self.node_timing().map_or(Duration::ZERO, |nodes| nodes.max_renewal_gap())
     }
 
+    /// Returns the token timeout to use instead, if this node's own breaks I6 under `lease`. The
+    /// lease in force can be shorter than the file's until all sites have the same file.
+    pub fn required_token_timeout(&self, lease: Timing) -> Option<Duration> {
+        let in_force = NodeTiming { lease, ..self.node_timing()? };
+        (!in_force.holds()).then(|| self.derive_node_timing(lease).token)
+    }
+
     fn node_timing_for(&self, lease: Timing) -> NodeTiming {
         let derived = self.derive_node_timing(lease);
         let token_ms = self.cluster.as_ref().and_then(|cluster| cluster.token_ms);
@@ -285,6 +292,20 @@ mod tests {
         };
         let keys = "timing.watchdog = '8s'\ncluster = { token-ms = 1450, guard-margin-ms = 5000 }";
         assert_eq!(guard_args(keys), guard_args(""));
+    }
+
+    #[test]
+    fn token_is_checked_against_the_lease_in_force() {
+        for (site, keys, in_force, required_ms) in [
+            (NODES, "", Profile::Lan, Some(1_600)),
+            (NODES, "", Profile::Wan, None),
+            (NODES, "cluster.token-ms = 1600", Profile::Lan, None),
+            (PACEMAKER, "", Profile::Lan, None),
+        ] {
+            let config = parse(site, "wan", keys).unwrap();
+            let required = config.required_token_timeout(in_force.timing());
+            assert_eq!(required, required_ms.map(Duration::from_millis));
+        }
     }
 
     #[test]

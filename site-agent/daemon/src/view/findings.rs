@@ -581,6 +581,16 @@ impl AgentSnapshot {
             .extend(local.certificate_days_remaining().and_then(health::check_certificate_expiry));
         findings.extend(local.fence_device_findings.iter().chain(&local.runner.findings).cloned());
         findings.extend(local.resolver_finding.clone());
+        if let Some(lease) = self.member_state.ledger_timing()
+            && let Some(token) = self.config.required_token_timeout(lease)
+        {
+            let text = "the loss of one node could end the lease that is in force (I6)";
+            let remedy = remedy!(
+                "use one profile at all sites, or restart the nodes with token-ms = {}",
+                token.as_millis()
+            );
+            findings.push(Finding::site_fault(text, remedy));
+        }
         findings.extend(local.alert_hooks.iter().filter_map(|hook| {
             let description =
                 format!("the alert {} fails: {}", hook.name, hook.last_failure.as_ref()?);

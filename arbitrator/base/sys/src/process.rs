@@ -10,10 +10,13 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
+use std::net::Shutdown;
 use std::os::fd::{FromRawFd as _, OwnedFd};
 use std::os::unix::fs::FileExt as _;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -25,6 +28,7 @@ use nix::unistd::Pid;
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncReadExt as _, Interest};
 use tokio::net::unix::pipe::Receiver;
+use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{sleep, timeout};
 
 use crate::priority::{self, Priority};
@@ -42,6 +46,16 @@ pub enum ProcessGroup {
     FromSetsid,
     /// The program stays in the caller's group. The runner signals only the program.
     Inherited,
+}
+
+impl ProcessGroup {
+    fn signal(self, pid: Pid, signal: Signal) {
+        // Errors are ignored, because waiting for the exit shows whether the signal worked.
+        let _ = match self {
+            Self::New | Self::FromSetsid => killpg(pid, signal),
+            Self::Inherited => kill(pid, signal),
+        };
+    }
 }
 
 /// The part of an output stream that the runner keeps.
@@ -170,9 +184,8 @@ impl ProgramRunner<'_> {
         }
         command.stdin(stdin_from_bytes(self.stdin)?).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = spawn_child(command, self.group).await?;
-        let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-        let pid = Pid::from_raw(child.id().cast_signed());
-        let child = KillOnDropChild { child: Some(child), pid, group: self.group };
+        let pipes = child.child.as_mut().map(|child| (child.stdout.take(), child.stderr.take()));
+        let (stdout, stderr) = pipes.unwrap_or_default();
         let mut stdout = OutputCollector::new(stdout.map(OwnedFd::from), self.stdout_limit)?;
         let mut stderr = OutputCollector::new(stderr.map(OwnedFd::from), self.stderr_limit)?;
         let mut supervision = Box::pin(self.wait_or_kill(child, cancel));
@@ -297,42 +310,58 @@ fn block_on<T: Send>(work: impl Future<Output = io::Result<T>> + Send) -> io::Re
 
 /// `Command::spawn` blocks until the child has been scheduled, has joined its cgroup and has read
 /// its program. That can outlast a short lease, so a thread on the lease's path delegates it.
-async fn spawn_child(command: &mut Command, group: ProcessGroup) -> io::Result<Child> {
+async fn spawn_child(command: &mut Command, group: ProcessGroup) -> io::Result<KillOnDropChild> {
     if !priority::is_current_thread_preferred() {
-        return command.spawn();
+        return KillOnDropChild::spawn(command, group);
+    }
+    let (pid_rx, pid_tx) = UnixStream::pair()?;
+    pid_rx.set_nonblocking(true)?;
+    let pid_tx = Arc::new(pid_tx);
+    // The closure stays in the command, and must do nothing in a later run.
+    let weak_pid_tx = Arc::downgrade(&pid_tx);
+    // SAFETY: the closure makes only system calls and atomic operations. It frees nothing, because
+    // the spawning thread holds a strong reference.
+    unsafe {
+        command.pre_exec(move || {
+            let Some(socket) = weak_pid_tx.upgrade() else { return Ok(()) };
+            io::Write::write_all(&mut &*socket, &std::process::id().to_ne_bytes())
+        });
     }
     let mut owned_command = std::mem::replace(command, Command::new(command.get_program()));
-    let (result_tx, result_rx) = std::sync::mpsc::channel();
-    let (done_tx, done_rx) = tokio::sync::oneshot::channel();
+    let (result_tx, result_rx) = oneshot::channel();
     thread::Builder::new().name("spawn".into()).spawn(move || {
         // A fork holds all locks of the allocator, so busy processes must not preempt it.
         priority::prefer_current_thread();
         let _ = priority::set_realtime(Priority::MainLoop);
-        let _ = result_tx.send(owned_command.spawn());
-        let _ = done_tx.send(owned_command);
+        let child = KillOnDropChild::spawn(&mut owned_command, group);
+        drop(pid_tx);
+        let _ = result_tx.send((owned_command, child));
     })?;
-    let mut pending = PendingSpawn { result_rx: Some(result_rx), group };
-    *command = done_rx.await.map_err(io::Error::other)?;
-    pending.take_child()
+    let mut pending = PendingSpawn { result_rx, pid_rx, group };
+    let (returned_command, child) = (&mut pending.result_rx).await.map_err(io::Error::other)?;
+    *command = returned_command;
+    child
 }
 
-/// Waits for the child and kills it when dropped, so that no program starts after its cancellation.
+/// Ensures, without waiting, that no program starts after its cancellation.
+///
+/// The child sends its pid just before `exec`. A drop shuts the socket down. Then either the pid
+/// has arrived and the child is killed, or the child fails to send it and ends.
 struct PendingSpawn {
-    result_rx: Option<std::sync::mpsc::Receiver<io::Result<Child>>>,
+    result_rx: oneshot::Receiver<(Command, io::Result<KillOnDropChild>)>,
+    pid_rx: UnixStream,
     group: ProcessGroup,
-}
-
-impl PendingSpawn {
-    fn take_child(&mut self) -> io::Result<Child> {
-        self.result_rx.take().ok_or(io::ErrorKind::NotFound)?.recv().map_err(io::Error::other)?
-    }
 }
 
 impl Drop for PendingSpawn {
     fn drop(&mut self) {
-        if let Ok(child) = self.take_child() {
-            let pid = Pid::from_raw(child.id().cast_signed());
-            drop(KillOnDropChild { child: Some(child), pid, group: self.group });
+        let _ = self.pid_rx.shutdown(Shutdown::Read);
+        let mut pid = [0; 4];
+        // After the spawn, `KillOnDropChild` is responsible.
+        if io::Read::read_exact(&mut self.pid_rx, &mut pid).is_ok()
+            && matches!(self.result_rx.try_recv(), Err(TryRecvError::Empty))
+        {
+            self.group.signal(Pid::from_raw(i32::from_ne_bytes(pid)), Signal::SIGKILL);
         }
     }
 }
@@ -345,12 +374,14 @@ struct KillOnDropChild {
 }
 
 impl KillOnDropChild {
+    fn spawn(command: &mut Command, group: ProcessGroup) -> io::Result<Self> {
+        let child = command.spawn()?;
+        let pid = Pid::from_raw(child.id().cast_signed());
+        Ok(Self { child: Some(child), pid, group })
+    }
+
     fn signal(&self, signal: Signal) {
-        // Errors are ignored, because waiting for the exit shows whether the signal worked.
-        let _ = match self.group {
-            ProcessGroup::New | ProcessGroup::FromSetsid => killpg(self.pid, signal),
-            ProcessGroup::Inherited => kill(self.pid, signal),
-        };
+        self.group.signal(self.pid, signal);
     }
 
     /// The child must have ended, or this blocks.
@@ -451,7 +482,7 @@ mod tests {
     #[tokio::test]
     async fn slow_spawn_does_not_block_a_preferred_thread_and_ends_with_its_future() {
         priority::prefer_current_thread();
-        let (mut parent, child) = std::os::unix::net::UnixStream::pair().unwrap();
+        let (mut parent, child) = UnixStream::pair().unwrap();
         child.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         let mut command = Command::new("sleep");
         // SAFETY: the closure makes only system calls.
@@ -463,8 +494,9 @@ mod tests {
         }
         let mut run = Box::pin(spawn_child(&mut command, ProcessGroup::Inherited));
         assert!(timeout(Duration::from_millis(10), &mut run).await.is_err());
-        io::Write::write_all(&mut parent, &[0]).unwrap();
+        // A drop that waited would let the child time out, and the next lines fail.
         drop(run);
+        io::Write::write_all(&mut parent, &[0]).unwrap();
         let mut pid = [0; 4];
         io::Read::read_exact(&mut parent, &mut pid).unwrap();
         let exit = async {
@@ -473,6 +505,16 @@ mod tests {
             }
         };
         timeout(Duration::from_secs(20), exit).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn preferred_thread_runs_one_command_twice() {
+        priority::prefer_current_thread();
+        let mut command = shell_command("printf abc");
+        for _ in 0..2 {
+            let output = ProgramRunner::new(LONG_TIMEOUT).output(&mut command).await.unwrap();
+            assert_eq!(output.stdout, b"abc");
+        }
     }
 
     #[tokio::test]

@@ -315,7 +315,9 @@ impl Executor {
         command.env_clear().env("PATH", &settings.search_path).current_dir("/").kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         #[expect(clippy::disallowed_methods, reason = "systemd needs the id of the live process")]
-        let placeholder = command.spawn()?;
+        let spawn = move || command.spawn();
+        // A spawn waits until the child has read its program from disk.
+        let placeholder = tokio::task::spawn_blocking(spawn).await.map_err(io::Error::other)??;
         let pid = placeholder.id().ok_or(io::Error::from(io::ErrorKind::NotFound))?;
         self.0.systemd.move_process_to_new_scope(settings, id, pid).await?;
         let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup"))?;

@@ -268,3 +268,18 @@ async fn idle_connections_do_not_block_joins_or_renewals() {
     assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
     assert!(silent.iter().all(|(_, conn)| conn.close_reason().is_none()));
 }
+
+#[test]
+fn credentials_are_reloaded_off_the_event_loop() {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().max_blocking_threads(1).build().unwrap().block_on(async {
+        let fixture = TenantFixture::new("acme");
+        let site = fixture.start_site("north");
+        let (release_tx, release_rx) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || release_rx.recv());
+        let mut reload = Box::pin(site.link.reload_tenant_async(&site.identity.tenant));
+        assert!(tokio::time::timeout(Duration::from_millis(10), &mut reload).await.is_err());
+        drop(release_tx);
+        assert_eq!(reload.await.unwrap().identity, site.identity);
+    });
+}

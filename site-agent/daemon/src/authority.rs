@@ -89,7 +89,7 @@ pub(crate) async fn update_revocation_list(
             tokio::task::spawn_blocking(move || Ca::open(&dir)?.sync_crl_with_member(&pki))
                 .await??;
         if is_newer {
-            link.reload_tenant(&tenant)?;
+            link.reload_tenant_async(&tenant).await?;
         }
         is_newer
     } else {

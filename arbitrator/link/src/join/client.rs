@@ -171,7 +171,7 @@ pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertI
     let (response, address) =
         request_as_member(&tls, addresses, &CredentialRequest::Renew { csr }).await?;
     let grant = VerifiedCertificate::from_response(response, &address)?;
-    let member = MemberCredentials::load(dir)?;
+    let member = load_credentials(dir).await?;
     if grant.ca != *member.ca_cert {
         return Err(JoinError::InvalidResponse { address, reason: "it names another authority" });
     }
@@ -185,13 +185,20 @@ pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertI
     run_blocking(move || grant.write_credentials(&dir, &key, &address)).await
 }
 
+async fn load_credentials(dir: &Path) -> Result<MemberCredentials, PkiError> {
+    let dir = dir.to_owned();
+    run_blocking(move || MemberCredentials::load(&dir)).await
+}
+
 async fn load_tls(dir: &Path) -> Result<Arc<TenantTls>, JoinError> {
     let dir = dir.to_owned();
     Ok(Arc::new(run_blocking(move || TenantTls::load(&dir, TenantQuota::default())).await?))
 }
 
 /// Keeps file I/O off the caller's event loop, which must outlast a stalled disk.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
@@ -226,7 +233,7 @@ pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinErr
     let (response, address) = outcome?;
     match response {
         CredentialResponse::Crl(der) => {
-            let (ca_cert, dir) = (MemberCredentials::load(dir)?.ca_cert, dir.to_owned());
+            let (ca_cert, dir) = (load_credentials(dir).await?.ca_cert, dir.to_owned());
             let store = move || crate::pki::store_crl_if_newer(&dir, &ca_cert, der.as_deref());
             Ok(run_blocking(store).await?)
         }

@@ -19,6 +19,7 @@ mod message;
 pub(crate) mod server;
 mod setup;
 
+pub(crate) use client::run_blocking;
 pub use client::{
     JoinError, KeyAwaitingCertificate, fetch_crl, fetch_setup, join, renew_certificate,
 };

@@ -51,7 +51,8 @@ use crate::error::{DisconnectReason, LinkError, Refusal, RefusedBy, SendError};
 use crate::frame::FRAME_HEADER_BYTES;
 use crate::identity::{Identity, Name, Tenant};
 use crate::join::{
-    JoinError, KeyAwaitingCertificate, fetch_crl, renew_certificate, validate_addresses,
+    JoinError, KeyAwaitingCertificate, fetch_crl, renew_certificate, run_blocking,
+    validate_addresses,
 };
 use crate::lease::LeaseQueryHandler;
 use crate::limits::{
@@ -283,6 +284,16 @@ impl Link {
         Ok(new.local_cert.clone())
     }
 
+    /// Like [`Self::reload_tenant`], but a stalled disk does not block the caller's thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `reload_tenant`.
+    pub async fn reload_tenant_async(&self, tenant: &Tenant) -> Result<CertInfo, LinkError> {
+        let (link, tenant) = (self.clone(), tenant.clone());
+        run_blocking(move || link.reload_tenant(&tenant)).await
+    }
+
     /// Obtains a new certificate from one of `addresses`, and reloads the tenant.
     ///
     /// # Errors
@@ -297,7 +308,7 @@ impl Link {
         let unknown = || LinkError::UnknownTenant(tenant.clone());
         let dir = self.inner.tenants.get(tenant).ok_or_else(unknown)?.pki_dir.clone();
         renew_certificate(&dir, addresses).await?;
-        Ok(self.reload_tenant(tenant)?)
+        Ok(self.reload_tenant_async(tenant).await?)
     }
 
     /// Fetches the authority's revocation list from one of `addresses`. If it is newer than the
@@ -315,7 +326,7 @@ impl Link {
         let dir = self.inner.tenants.get(tenant).ok_or_else(unknown)?.pki_dir.clone();
         let is_newer = fetch_crl(&dir, addresses).await?;
         if is_newer {
-            self.reload_tenant(tenant)?;
+            self.reload_tenant_async(tenant).await?;
         }
         Ok(is_newer)
     }

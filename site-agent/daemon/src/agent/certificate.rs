@@ -152,7 +152,7 @@ async fn renew_certificate(
         let pki = config.pki_dir();
         tokio::task::spawn_blocking(move || Ca::open(&dir)?.rotate_member_credentials(&pki))
             .await??;
-        link.reload_tenant(tenant)?;
+        link.reload_tenant_async(tenant).await?;
     } else {
         link.renew_certificate(tenant, &other_member_addresses(config)).await?;
     }

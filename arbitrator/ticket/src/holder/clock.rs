@@ -1,6 +1,6 @@
 //! The holder's reaction to a pause of its machine, and to a wrong rate of its clock (S4).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Holder;
@@ -14,7 +14,8 @@ use crate::{quorum, rules};
 #[derive(Clone, Debug)]
 pub(super) struct SuspectedPause {
     detected_at: HolderTime,
-    duration: Duration,
+    /// The sum of each voter's jumps. All voters see the same pauses, so the largest sum counts.
+    duration_by_voter: BTreeMap<MemberId, Duration>,
     /// The voters that have granted a renewal that was sent after `detected_at`.
     granted_by: BTreeSet<MemberId>,
 }
@@ -48,10 +49,11 @@ impl Holder {
         if let Some(duration) = outcome.suspected_pause {
             let pause = self.suspected_pause.get_or_insert(SuspectedPause {
                 detected_at: now,
-                duration,
+                duration_by_voter: BTreeMap::new(),
                 granted_by: BTreeSet::new(),
             });
-            pause.duration = pause.duration.max(duration);
+            let total = pause.duration_by_voter.entry(voter).or_default();
+            *total = total.saturating_add(duration);
             // The pause counts against the blip budget until the next renewal is granted.
             self.next_renewal_at = self.next_renewal_at.min(self.earliest_retry_at);
         }
@@ -69,7 +71,8 @@ impl Holder {
         } else {
             self.timing.renew_interval + self.timing.retry_interval() + self.timing.rtt_max * 2
         };
-        let early_stop_at = rules::s4_stop_time_after_pause(stop_at, pause.duration);
+        let duration = pause.duration_by_voter.values().copied().max().unwrap_or_default();
+        let early_stop_at = rules::s4_stop_time_after_pause(stop_at, duration);
         early_stop_at.max(pause.detected_at + grace_period).min(stop_at)
     }
 
@@ -80,5 +83,36 @@ impl Holder {
             self.distrusts_clock = distrusts_clock;
             self.wake_all_tickets();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Incarnation, RenewalSeq, SessionId};
+    use crate::message::RenewRefusal;
+    use crate::time::{ClockId, VoterTime};
+    use crate::timing::Profile;
+
+    #[test]
+    fn successive_pauses_add_up_but_their_witnesses_do_not() {
+        let at = |secs| HolderTime::default() + Duration::from_secs(secs);
+        let timing = Profile::Cautious.timing();
+        let mut holder = Holder::new("paris".parse().unwrap(), Incarnation::default(), timing);
+        holder.voters = (1..=3).map(MemberId).collect();
+        // The pauses last 2 s and 3 s.
+        for (local_secs, voter_secs) in [(1, 1), (2, 4), (3, 8)] {
+            let response = RenewResponse {
+                session: SessionId(1),
+                seq: RenewalSeq(1),
+                voter_time: VoterTime::default() + Duration::from_secs(voter_secs),
+                clock_id: ClockId::default(),
+                verdict: RenewVerdict::Refused(RenewRefusal::UnknownSession),
+            };
+            for voter in [MemberId(2), MemberId(3)] {
+                holder.audit_response(at(local_secs), voter, at(local_secs), &response);
+            }
+        }
+        assert_eq!(holder.advance_stop_for_pause(at(30)), at(25));
     }
 }

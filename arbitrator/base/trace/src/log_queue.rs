@@ -8,8 +8,8 @@ use std::sync::{OnceLock, mpsc};
 use crate::journald::JournalEntry;
 use crate::limits::{LOG_FLUSH_TIMEOUT, LOG_QUEUE_BYTES};
 
-/// Holds `None` if the writer thread could not be started. The log is then written directly.
-static LOG_QUEUE_SENDER: OnceLock<Option<mpsc::Sender<LogQueueItem>>> = OnceLock::new();
+/// Empty until the writer thread has started.
+static LOG_QUEUE_SENDER: OnceLock<mpsc::Sender<LogQueueItem>> = OnceLock::new();
 static QUEUED_BYTES: AtomicUsize = AtomicUsize::new(0);
 static DROPPED_LINES: AtomicUsize = AtomicUsize::new(0);
 
@@ -25,7 +25,7 @@ pub(crate) struct QueuedStderr;
 
 impl Write for QueuedStderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let Some(queue) = LOG_QUEUE_SENDER.get_or_init(spawn_writer) else {
+        let Some(queue) = get_or_try_init(&LOG_QUEUE_SENDER, spawn_writer) else {
             return io::stderr().write(line);
         };
         enqueue(queue, line.len(), LogQueueItem::Line(line.to_vec()));
@@ -38,10 +38,16 @@ impl Write for QueuedStderr {
 }
 
 pub(crate) fn enqueue_journal_entry(entry: JournalEntry) {
-    match LOG_QUEUE_SENDER.get_or_init(spawn_writer) {
+    match get_or_try_init(&LOG_QUEUE_SENDER, spawn_writer) {
         Some(queue) => enqueue(queue, entry.size_in_bytes(), LogQueueItem::Journal(entry)),
         None => entry.send(),
     }
+}
+
+/// Does not store a failure, so the next line tries again. If two threads race, one sender is
+/// dropped, which ends its writer.
+fn get_or_try_init<T>(cell: &OnceLock<T>, init: impl FnOnce() -> Option<T>) -> Option<&T> {
+    cell.get().or_else(|| init().map(|value| cell.get_or_init(|| value)))
 }
 
 fn enqueue(queue: &mpsc::Sender<LogQueueItem>, bytes: usize, message: LogQueueItem) {
@@ -90,9 +96,22 @@ fn release_queued_bytes(bytes: usize) {
 
 /// Waits until the log is written, for one second at most. Call it before an `exec`.
 pub fn flush_log() {
-    if let Some(Some(queue)) = LOG_QUEUE_SENDER.get() {
+    if let Some(queue) = LOG_QUEUE_SENDER.get() {
         let (done, flushed) = mpsc::channel();
         let _ = queue.send(LogQueueItem::Flush(done));
         let _ = flushed.recv_timeout(LOG_FLUSH_TIMEOUT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_start_of_log_thread_is_retried() {
+        let cell = OnceLock::<u8>::new();
+        assert_eq!(get_or_try_init(&cell, || None), None);
+        assert_eq!(get_or_try_init(&cell, || Some(1)), Some(&1));
+        assert_eq!(get_or_try_init(&cell, || panic!("a second start")), Some(&1));
     }
 }

@@ -164,7 +164,7 @@ impl fmt::Display for Anomaly {
             ),
             Self::TooManyPrefixes => f.write_str(
                 "too many prefixes for one speaker; the last was not announced; use another \
-                 speaker",
+                 speaker, or clear withdrawn prefixes: systemctl restart tierce-agent",
             ),
             Self::NothingToDrain { prefix } => write!(
                 f,

@@ -486,6 +486,22 @@ mod tests {
     }
 
     #[test]
+    fn withdrawn_prefixes_fill_the_speaker_until_it_restarts() {
+        let mut full = Speaker::new(sample_config()).unwrap();
+        for address in (1..=u32::MAX).map(Ipv4Addr::from).take(MAX_PREFIXES_PER_SPEAKER) {
+            let prefix: IpNet = format!("{address}/32").parse().unwrap();
+            full.announce_as_holder(prefix, BgpTerm(1), Med(1));
+            full.withdraw(prefix);
+        }
+        full.handle_input(Instant::now(), announce_input(5));
+        assert_eq!(drain_effects(&mut full), [SpeakerEffect::Anomaly(Anomaly::TooManyPrefixes)]);
+        assert!(Anomaly::TooManyPrefixes.to_string().contains("systemctl restart tierce-agent"));
+        let mut restarted = Speaker::new(sample_config()).unwrap();
+        restarted.handle_input(Instant::now(), announce_input(5));
+        assert_eq!(restarted.desired_routes().count(), 1);
+    }
+
+    #[test]
     fn older_term_is_not_announced_even_after_withdrawal() {
         let now = Instant::now();
         let mut speaker = Speaker::new(sample_config()).unwrap();

@@ -171,7 +171,11 @@ impl fmt::Display for Anomaly {
                 "{prefix} was not announced with term {requested}: it had the newer term {known}"
             ),
             Self::TooManyPrefixes { prefix } => {
-                write!(f, "{prefix} was not announced: there are too many prefixes")
+                write!(
+                    f,
+                    "{prefix} was not announced: there are too many prefixes; clear withdrawn \
+                     ones: systemctl restart tierce-agent"
+                )
             }
             Self::LsaIdConflict { prefix, conflicting_prefix: other } => write!(
                 f,

@@ -16,7 +16,9 @@ const MIN_RESTART_BUDGET: Duration = Duration::from_secs(1);
 /// The reason why a restart of a member could end a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestartObstacle {
-    #[error("only {responsive} of the other voters answer, and a restart needs {required}")]
+    #[error(
+        "only {responsive} of the other voters answer and can write, and a restart needs {required}"
+    )]
     NoMajority { responsive: usize, required: usize },
     #[error("this member knows no leader")]
     NoLeader,
@@ -54,11 +56,16 @@ impl Member {
         };
         let (voters, timing) = (&joined.active_config.voters, &joined.active_config.timing);
         let others = || voters.iter().filter(|(id, _)| **id != joined.local_id);
-        let responsive =
-            others().filter(|(id, voter)| self.is_responsive(joined, now, **id, voter)).count();
-        if joined.holder.is_none() && responsive == 0 {
+        let answering: Vec<_> =
+            others().filter(|(id, voter)| self.is_responsive(joined, now, **id, voter)).collect();
+        if joined.holder.is_none() && answering.is_empty() {
             return Ok(());
         }
+        // A voter with a stalled disk can neither elect a leader nor commit while this one is away.
+        let responsive = answering
+            .iter()
+            .filter(|(_, voter)| !self.is_disk_stalled_at(now, &voter.name))
+            .count();
         // Of one or two voters, the others are never a majority. Then all leases pause.
         let majority = quorum::majority_size(voters.len());
         let required = majority.min(others().count());

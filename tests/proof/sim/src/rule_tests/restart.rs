@@ -66,6 +66,12 @@ pub(super) fn planned_restart_stops_no_service() {
 
 pub(super) fn restart_requires_majority_of_others() {
     let mut w = lan_cluster(7, 2, 1);
+    let refusal = Err(RestartObstacle::NoMajority { responsive: 1, required: 2 });
+    for (is_stalled, expected) in [(true, refusal), (false, Ok(()))] {
+        w.step_member(1, Input::DiskStalled(is_stalled));
+        w.run_for_ms(4_000);
+        assert_eq!([0, 2].map(|node| check_restart(&w, node)), [expected; 2]);
+    }
     // A frozen member keeps its connections.
     w.freeze_member(1);
     w.run_for_ms(4_000);

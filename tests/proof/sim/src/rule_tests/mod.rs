@@ -260,6 +260,11 @@ pub const RULE_TESTS: &[RuleTest] = &[
         run: timing::reconnect_triggers_renewal,
     },
     RuleTest {
+        name: "a deaf holder does not delay the takeover",
+        rule_id: "S1",
+        run: timing::deaf_holder_does_not_delay_takeover,
+    },
+    RuleTest {
         name: "an accepted configuration lets a site stop",
         rule_id: "I2",
         run: timing::valid_timing_leaves_time_to_stop,

@@ -2,6 +2,7 @@
 
 use tierce_ticket::delegation::{DelegatedLease, DelegationResponse};
 use tierce_ticket::ids::Term;
+use tierce_ticket::member::Input;
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::{Profile, Timing};
 
@@ -85,6 +86,23 @@ pub(super) fn reconnect_triggers_renewal() {
     w.heal_network();
     w.run_for(w.timing.retry_interval() / 2);
     assert!(w.nodes[0].session_deadline > deadline, "no renewal follows the reconnect");
+}
+
+/// The holder can send but not receive. Its last renewal must leave before its services stop.
+pub(super) fn deaf_holder_does_not_delay_takeover() {
+    let timing = Profile::Lan.timing();
+    // The stop begins another W earlier, which leaves time for drift, votes and writes.
+    let bound = timing.usable_lease().saturating_sub(timing.stop_budget) + timing.promise;
+    for seed in 0..3 {
+        let mut w = cluster_with_timing(timing, seed).expect("a profile is valid");
+        for voter in [1, 2] {
+            w.network.blocked_links.insert((voter, 0));
+            let name = w.nodes[voter].name.clone();
+            w.step_member(0, Input::PeerReachability { name, is_reachable: false });
+        }
+        let has_moved = |w: &World| w.site_running_ticket(WEB_TICKET) == Some("b");
+        assert!(w.run_until(bound.as_millis() as u64, has_moved), "{}", log_tail(&w.log));
+    }
 }
 
 pub(super) fn valid_timing_bounds_takeover_time() {

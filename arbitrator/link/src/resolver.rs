@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
@@ -60,6 +61,7 @@ pub struct Resolver {
     entries: Mutex<BTreeMap<String, CacheEntry>>,
     /// Locked for the whole of a write, so that an older state cannot replace a newer one.
     cache_file: Mutex<Option<PathBuf>>,
+    is_save_queued: AtomicBool,
     lookup_finished: Notify,
 }
 
@@ -72,8 +74,8 @@ impl Resolver {
     }
 
     fn new(lookup: fn(&str) -> io::Result<Vec<SocketAddr>>) -> Arc<Self> {
-        let (entries, cache_file, lookup_finished) = Default::default();
-        Arc::new(Self { lookup, entries, cache_file, lookup_finished })
+        let (entries, cache_file, is_save_queued, lookup_finished) = Default::default();
+        Arc::new(Self { lookup, entries, cache_file, is_save_queued, lookup_finished })
     }
 
     /// Loads `path` with blocking I/O, and saves later changes there. Ignores an unreadable file.
@@ -177,7 +179,12 @@ impl Resolver {
     }
 
     fn save(&self) {
+        // The queued save includes this change, so a frozen disk blocks at most two threads.
+        if self.is_save_queued.swap(true, Ordering::SeqCst) {
+            return;
+        }
         let cache_file = lock(&self.cache_file);
+        self.is_save_queued.store(false, Ordering::SeqCst);
         let Some(path) = cache_file.as_ref() else { return };
         let json = serde_json::to_vec(&*lock(&self.entries)).unwrap_or_default();
         if let Err(error) = AtomicWrite::durable().write(path, json) {
@@ -188,7 +195,7 @@ impl Resolver {
 
 #[cfg(test)]
 mod tests {
-    use tierce_tests::wait::wait_for_async;
+    use tierce_tests::wait::{Wait, wait_for_async};
     use tokio::time::timeout;
 
     use super::*;
@@ -231,5 +238,15 @@ mod tests {
             wrong.resolve(NAME).await == [target(3), target(2)]
         })
         .await;
+    }
+
+    #[test]
+    fn only_one_save_waits_behind_a_stalled_write() {
+        let resolver = Resolver::new(|_| Ok(Vec::new()));
+        let _stalled_write = lock(&resolver.cache_file);
+        for _ in 0..5 {
+            assert!(resolver.spawn(Resolver::save));
+        }
+        Wait::new("four threads end", TIMEOUT).until(|| Arc::strong_count(&resolver) == 2);
     }
 }

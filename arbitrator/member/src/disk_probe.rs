@@ -19,17 +19,20 @@ pub(crate) struct DiskMonitor {
     pending_since: Option<Instant>,
     is_submitted: bool,
     is_stalled: bool,
+    completed_probes: u64,
+    last_latency: Duration,
 }
 
 /// One member's access to the shared [`DiskMonitor`].
 pub(crate) struct DiskProbe {
     monitor: Arc<Mutex<DiskMonitor>>,
     owns_pending_write: bool,
+    seen_probes: u64,
 }
 
 impl DiskProbe {
     pub(crate) fn new(monitor: Arc<Mutex<DiskMonitor>>) -> Self {
-        Self { monitor, owns_pending_write: false }
+        Self { monitor, owns_pending_write: false, seen_probes: 0 }
     }
 
     /// Returns true while the disk is stalled. Calls `submit` if a test write is due, which returns
@@ -49,18 +52,25 @@ impl DiskProbe {
         monitor.is_stalled
     }
 
-    /// Returns the latency of the test write that has just completed. Only a prompt write ends a
-    /// stall, so a disk that stays slow counts as one long stall.
-    pub(crate) fn complete(&mut self, now: Instant) -> Option<Duration> {
+    /// Returns the latency of the latest test write once, whichever member submitted it.
+    pub(crate) fn take_latency(&mut self) -> Option<Duration> {
+        let monitor = lock(&self.monitor);
+        let seen_probes = std::mem::replace(&mut self.seen_probes, monitor.completed_probes);
+        (seen_probes != monitor.completed_probes).then_some(monitor.last_latency)
+    }
+
+    /// Only a prompt write ends a stall, so a disk that stays slow counts as one long stall.
+    pub(crate) fn complete(&mut self, now: Instant) {
         let mut monitor = lock(&self.monitor);
         (monitor.is_submitted, self.owns_pending_write) = (false, false);
-        let started_at = monitor.pending_since.take()?;
+        let Some(started_at) = monitor.pending_since.take() else { return };
         monitor.next_probe_at = Some(started_at + PROBE_INTERVAL);
         let latency = now - started_at;
         if latency < DISK_STALL_THRESHOLD && std::mem::take(&mut monitor.is_stalled) {
             tracing::info!(parent: None, "the disk works again");
         }
-        Some(latency)
+        monitor.completed_probes += 1;
+        monitor.last_latency = latency;
     }
 }
 
@@ -95,5 +105,16 @@ mod tests {
         assert!(!second.poll(at(6_000), no_write));
         assert!(!second.poll(at(7_000), || false));
         assert!(second.poll(at(9_000), || false), "a queue that stays full is a stall too");
+    }
+
+    #[test]
+    fn each_tenant_sees_the_shared_latency_once() {
+        let (monitor, start, latency) = (Arc::default(), Instant::now(), Duration::from_millis(7));
+        let mut probes = [(); 2].map(|()| DiskProbe::new(Arc::clone(&monitor)));
+        probes[0].poll(start, || true);
+        probes[0].complete(start + latency);
+        for probe in &mut probes {
+            assert_eq!([probe.take_latency(), probe.take_latency()], [Some(latency), None]);
+        }
     }
 }

@@ -46,9 +46,8 @@ impl MemberTask {
                 self.handle_write_ack(write_id, last_seq);
             }
             JournalCompletion::Probe => {
-                if let Some(latency) = self.disk_probe.complete(Instant::now()) {
-                    self.record_write_latency(latency);
-                }
+                self.disk_probe.complete(Instant::now());
+                self.record_probe_latency();
             }
             JournalCompletion::Failed(reason) => self.fatal_error = Some(reason),
             JournalCompletion::Closed => {}
@@ -57,6 +56,7 @@ impl MemberTask {
 
     /// Submits a test write if one is due, and tells the core when a stall begins or ends.
     pub(super) fn monitor_disk(&mut self) {
+        self.record_probe_latency();
         let submit = || self.journal.submit_probe_write().is_ok();
         let is_stalled = self.disk_probe.poll(Instant::now(), submit);
         if is_stalled != self.member.disk_stall(clocks::now()).is_some() {
@@ -79,6 +79,12 @@ impl MemberTask {
             && self.deferred_messages.back() != Some(&message)
         {
             self.deferred_messages.push_back(message);
+        }
+    }
+
+    fn record_probe_latency(&mut self) {
+        if let Some(latency) = self.disk_probe.take_latency() {
+            self.record_write_latency(latency);
         }
     }
 

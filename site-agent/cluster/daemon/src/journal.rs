@@ -159,15 +159,17 @@ impl JournalStore {
     }
 
     /// If the store has been reopened, writes the whole journal as a checkpoint and returns true.
-    pub(crate) fn rewrite_if_reopened(&mut self, journal: &Journal) -> bool {
+    /// After an error, the store stays closed.
+    pub(crate) fn rewrite_if_reopened(
+        &mut self,
+        journal: &Journal,
+    ) -> Result<bool, JournalStoreError> {
         let finished = self.reopening.take_if(|thread| thread.is_finished());
-        let Some(Ok(Ok(store))) = finished.map(JoinHandle::join) else { return false };
+        let Some(Ok(reopened)) = finished.map(JoinHandle::join) else { return Ok(false) };
+        self.start_writer(reopened?)?;
         let checkpoint = JournalWrite { is_checkpoint: true, records: journal.records.clone() };
-        self.start_writer(store).is_ok()
-            && self
-                .submit_write(journal.head, checkpoint)
-                .inspect_err(|_| self.writer = None)
-                .is_ok()
+        self.submit_write(journal.head, checkpoint).inspect_err(|_| self.writer = None)?;
+        Ok(true)
     }
 
     /// Queues a batch without waiting for the disk. An error means that the store is no longer
@@ -306,7 +308,7 @@ mod tests {
         let repaired = Journal { head: head(2, 5), is_complete: true, records: records.clone() };
         journal_store.start_reopening();
         tierce_tests::wait::Wait::new("the repair", std::time::Duration::from_secs(30))
-            .until(|| journal_store.rewrite_if_reopened(&repaired));
+            .until(|| journal_store.rewrite_if_reopened(&repaired).unwrap());
         while journal_store.last_durable_batch_id < journal_store.last_submitted_batch_id {
             journal_store.record_write_completion(&completions.recv().await.unwrap()).unwrap();
         }
@@ -347,5 +349,19 @@ mod tests {
         let error = JournalStore::open(dir.path(), "n1", completion_tx).unwrap_err();
         assert!(matches!(error, StoreError::UnknownFormat { found: 99 }), "{error}");
         assert_eq!(read_files_recursively(dir.path()), before);
+    }
+
+    #[test]
+    fn failed_reopening_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut store, journal) =
+            JournalStore::open(dir.path(), "n1", mpsc::channel(1).0).unwrap();
+        store.close_after_failure();
+        std::fs::write(dir.path().join("journal/control.0"), control_file_with_version(99))
+            .unwrap();
+        store.start_reopening();
+        tierce_tests::wait::Wait::new("the error", std::time::Duration::from_secs(30))
+            .until(|| store.rewrite_if_reopened(&journal).is_err());
+        assert!(store.is_closed_after_failure());
     }
 }

@@ -120,8 +120,18 @@ impl NodeTask {
         if self.cib_writer.is_writing() {
             return;
         }
-        if self.journal_store.rewrite_if_reopened(self.node.journal()) {
-            tracing::info!("local copy of the site's journal repaired");
+        match self.journal_store.rewrite_if_reopened(self.node.journal()) {
+            Ok(true) => tracing::info!("local copy of the site's journal repaired"),
+            Ok(false) => {}
+            Err(error) => {
+                // The error can name the free space, which differs from one retry to the next.
+                let prefix = "this node cannot repair its copy of the site's journal";
+                let message = format!("{prefix}: {error}");
+                match self.recent_alarms.iter_mut().find(|alarm| alarm.starts_with(prefix)) {
+                    Some(alarm) => *alarm = message,
+                    None => self.raise_alarm(message),
+                }
+            }
         }
         if !(self.journal_store.is_closed_after_failure() || self.cib_write_failed)
             || read_clock().monotonic < self.disk_write_retry_at
